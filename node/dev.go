@@ -8,7 +8,6 @@ import (
 	"io"
 	"maps"
 	"math"
-	"net"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -27,7 +26,7 @@ import (
 type Dev struct {
 	Nodes    int    // 1 to 9
 	Dir      string // has a data directory for each node
-	Port     int    // of the first node's API; node i uses Port+10i to Port+10i+3; 0 means free ports
+	Port     int    // of the first node's API; node i uses Port+10i to Port+10i+3
 	TipBytes int64  // of each node; 0 means 16 MiB
 	LogLevel string
 	LogJSON  bool
@@ -54,12 +53,8 @@ func RunDev(ctx context.Context, d Dev) error {
 	if d.Nodes < 1 || d.Nodes > maxExpect {
 		return &ConfigError{"nodes", strconv.Itoa(d.Nodes), fmt.Sprintf("want 1 to %d", maxExpect)}
 	}
-	if most := math.MaxUint16 - devPortStride*(d.Nodes-1) - devPorts + 1; d.Port < 0 || d.Port > most {
-		return &ConfigError{"port", strconv.Itoa(d.Port), fmt.Sprintf("want 0 to %d, so that there are ports for %d nodes", most, d.Nodes)}
-	}
-	configs, err := d.configs()
-	if err != nil {
-		return err
+	if most := math.MaxUint16 - devPortStride*(d.Nodes-1) - devPorts + 1; d.Port < 1 || d.Port > most {
+		return &ConfigError{"port", strconv.Itoa(d.Port), fmt.Sprintf("want 1 to %d, so that there are ports for %d nodes", most, d.Nodes)}
 	}
 	nodes, ctx := errgroup.WithContext(ctx)
 	var caller sync.WaitGroup // runs Ready, which may wait for something that the nodes do
@@ -76,7 +71,7 @@ func RunDev(ctx context.Context, d Dev) error {
 			caller.Go(func() { d.Ready(list) })
 		}
 	}
-	for _, c := range configs {
+	for _, c := range d.configs() {
 		// The nodes stop together, so each would warn about the others.
 		c.hush = func() bool { return ctx.Err() != nil }
 		nodes.Go(func() error {
@@ -111,25 +106,21 @@ func devRaft() *raft.Config {
 	return c
 }
 
-func (d Dev) configs() ([]Config, error) {
-	ports, err := d.ports()
-	if err != nil {
-		return nil, err
-	}
-	at := func(port int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(port)) }
+func (d Dev) configs() []Config {
+	at := func(node, port int) string { return fmt.Sprintf("127.0.0.1:%d", d.Port+devPortStride*node+port) }
 	var seeds []string // a single node must have none
-	for _, p := range ports {
+	for i := range d.Nodes {
 		if d.Nodes > 1 {
-			seeds = append(seeds, at(p[3]))
+			seeds = append(seeds, at(i, 3))
 		}
 	}
 	expect := d.expect()
 	var out []Config
-	for i, p := range ports {
+	for i := range d.Nodes {
 		c := DefaultConfig()
 		c.ID = devName(i)
 		c.Dir = filepath.Join(d.Dir, c.ID)
-		c.API, c.HTTP, c.Raft, c.Gossip = at(p[0]), at(p[1]), at(p[2]), at(p[3])
+		c.API, c.HTTP, c.Raft, c.Gossip = at(i, 0), at(i, 1), at(i, 2), at(i, 3)
 		c.BootstrapExpect, c.Join = expect[i], seeds
 		c.TipBytes = cmp.Or(d.TipBytes, devTipBytes)
 		c.SegmentBytes = devSegmentBytes
@@ -140,7 +131,7 @@ func (d Dev) configs() ([]Config, error) {
 		c.LogJSON, c.Version, c.LogOutput = d.LogJSON, d.Version, d.LogOutput
 		out = append(out, c)
 	}
-	return out, nil
+	return out
 }
 
 // expect returns the bootstrap-expect of each node. In an existing cluster, the first members keep their
@@ -167,24 +158,3 @@ func (d Dev) expect() []int {
 }
 
 func devName(i int) string { return fmt.Sprintf("n%d", i+1) }
-
-// ports returns the ports of each node for API, HTTP, Raft and gossip.
-func (d Dev) ports() ([][devPorts]int, error) {
-	out := make([][devPorts]int, d.Nodes)
-	for i := range out {
-		for j := range out[i] {
-			out[i][j] = d.Port + devPortStride*i + j
-			if d.Port != 0 {
-				continue
-			}
-			// Stays open until all ports are chosen, so that none is chosen twice.
-			l, err := net.Listen("tcp", "127.0.0.1:0")
-			if err != nil {
-				return nil, fmt.Errorf("find a free port: %w", err)
-			}
-			defer l.Close()
-			out[i][j] = l.Addr().(*net.TCPAddr).Port
-		}
-	}
-	return out, nil
-}

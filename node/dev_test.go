@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -64,7 +65,7 @@ func TestDevMembersChange(t *testing.T) {
 		defer cancel()
 		left := make(chan string, nodes)
 		err := RunDev(ctx, Dev{
-			Nodes: nodes, Dir: dir, LogLevel: "debug", LogOutput: log,
+			Nodes: nodes, Port: devPort(t, nodes), Dir: dir, LogLevel: "debug", LogOutput: log,
 			Left: func(id string, err error) { left <- fmt.Sprint(id, " ", err) },
 			Ready: func(a []Addresses) {
 				go func() { // Left is called meanwhile
@@ -119,4 +120,9 @@ func TestDevMembersChange(t *testing.T) {
 			t.Errorf("nodes %v, and %d have left", a, len(left))
 		}
 	})
+}
+
+// devPort reserves the ports of a dev cluster and returns the first one.
+func devPort(t *testing.T, nodes int) int {
+	return int(netip.MustParseAddrPort(freeAddresses(t, nodes*devPortStride)[0]).Port())
 }

@@ -68,7 +68,7 @@ func TestCluster(t *testing.T) {
 	ready := make(chan []Addresses, 1)
 	ended := make(chan error, 1)
 	go func() {
-		ended <- RunDev(ctx, Dev{Nodes: 3, Dir: t.TempDir(), LogLevel: "debug", LogOutput: log, Ready: func(a []Addresses) { ready <- a }})
+		ended <- RunDev(ctx, Dev{Nodes: 3, Port: devPort(t, 3), Dir: t.TempDir(), LogLevel: "debug", LogOutput: log, Ready: func(a []Addresses) { ready <- a }})
 	}()
 	defer func() {
 		cancel()

@@ -325,7 +325,7 @@ func TestLostDirectory(t *testing.T) {
 		defer log.dumpIfFailed()
 		ctx, cancel := context.WithTimeout(context.Background(), patience)
 		defer cancel()
-		return RunDev(ctx, Dev{Nodes: 3, Dir: dir, LogLevel: "debug", LogOutput: log, Left: left, Ready: func(a []Addresses) {
+		return RunDev(ctx, Dev{Nodes: 3, Port: devPort(t, 3), Dir: dir, LogLevel: "debug", LogOutput: log, Left: left, Ready: func(a []Addresses) {
 			f(a)
 			cancel()
 		}})

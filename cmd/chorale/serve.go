@@ -203,7 +203,7 @@ func newDevCmd() *cobra.Command {
 	f := cmd.Flags()
 	f.IntVar(&d.Nodes, "nodes", 3, "`number` of nodes, 1 to 9")
 	f.StringVar(&d.Dir, "dir", "chorale-dev", "`directory` for the data of all nodes")
-	f.IntVar(&d.Port, "port", 7070, "first `port`; 0 lets the system choose all")
+	f.IntVar(&d.Port, "port", 7070, "API `port` of the first node")
 	addNodeFlags(cmd, &d.TipBytes, &d.LogLevel, &d.LogJSON)
 	cmd.Flag("log-level").DefValue = "warn"
 	d.LogLevel = "warn"

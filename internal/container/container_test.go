@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/internal/procs"
 )
 
 // messages is the number of messages that the test publishes, to three topics in turn.
@@ -145,15 +146,14 @@ func newProject(t *testing.T) *project {
 	p.env = append(os.Environ(), "CHORALE_IMAGE="+p.image)
 	for _, letter := range []string{"a", "b", "c"} {
 		for _, variable := range []string{"CHORALE_PORT_", "CHORALE_HTTP_PORT_"} {
-			l, err := net.Listen("tcp", "127.0.0.1:0")
+			free, err := procs.FreePorts(1)
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer l.Close() // until all ports are chosen, so that they differ
-			_, port, _ := net.SplitHostPort(l.Addr().String())
+			_, port, _ := net.SplitHostPort(free[0])
 			p.env = append(p.env, variable+strings.ToUpper(letter)+"="+port)
 			if variable == "CHORALE_PORT_" {
-				p.addresses["chorale-"+letter] = l.Addr().String()
+				p.addresses["chorale-"+letter] = free[0]
 			}
 		}
 	}
@@ -167,8 +167,9 @@ func (p *project) build(t *testing.T) (dir string) {
 	if err := os.Mkdir(filepath.Join(dir, "data"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	p.env = append(p.env, "CGO_ENABLED=0")
-	p.run(t.Context(), t, "go", "build", "-trimpath", "-o", filepath.Join(dir, "chorale"), "chorale/cmd/chorale")
+	if err := procs.Build(filepath.Join(dir, "chorale"), ""); err != nil {
+		t.Fatal(err)
+	}
 	return dir
 }
 

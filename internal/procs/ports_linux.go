@@ -2,23 +2,16 @@ package procs
 
 import "syscall"
 
-// reservePort binds a socket to a free port and never closes it. Linux then gives the port neither to a process that asks for any
-// free port nor to an outgoing connection. SO_REUSEADDR lets another process listen on it, because this one doesn't. The option
-// is set after bind, otherwise two calls could get the same port.
-func reservePort() (int, error) {
+// reservePort binds a socket to the port and never closes it, so a second call for the port fails. SO_REUSEADDR still lets
+// a node listen there, because this socket doesn't. The option is set after bind, which would otherwise succeed twice.
+func reservePort(port int) error {
 	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return 0, err
+		return err
 	}
-	if err := syscall.Bind(fd, &syscall.SockaddrInet4{}); err != nil {
-		return 0, err
+	if err := syscall.Bind(fd, &syscall.SockaddrInet4{Port: port}); err != nil {
+		syscall.Close(fd)
+		return err
 	}
-	if err := syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1); err != nil {
-		return 0, err
-	}
-	addr, err := syscall.Getsockname(fd)
-	if err != nil {
-		return 0, err
-	}
-	return addr.(*syscall.SockaddrInet4).Port, nil
+	return syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1)
 }

@@ -4,11 +4,11 @@ package procs
 
 import "net"
 
-// reservePort returns a port that is free now. Another process may take it.
-func reservePort() (int, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+// reservePort only checks that the port is free now. Another process may still take it.
+func reservePort(port int) error {
+	l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: port})
 	if err != nil {
-		return 0, err
+		return err
 	}
-	return l.Addr().(*net.TCPAddr).Port, l.Close()
+	return l.Close()
 }

@@ -161,9 +161,11 @@ func (c *Cluster) Leader(ctx context.Context) (*Node, error) {
 	}
 }
 
-// Build builds chorale from this source tree. ldflags are for the linker.
+// Build builds chorale from this source tree like `make build` does, so both share the build cache. ldflags are for the linker.
 func Build(binary, ldflags string) error {
-	if out, err := exec.Command("go", "build", "-ldflags", ldflags, "-o", binary, "chorale/cmd/chorale").CombinedOutput(); err != nil {
+	build := exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w "+ldflags, "-o", binary, "chorale/cmd/chorale")
+	build.Env = append(os.Environ(), "CGO_ENABLED=0")
+	if out, err := build.CombinedOutput(); err != nil {
 		return fmt.Errorf("build chorale: %w\n%s", err, out)
 	}
 	return nil
