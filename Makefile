@@ -1,11 +1,11 @@
-# Everything a developer needs; `make` prints the list. Only Go and make are
-# required, but for the targets that say otherwise.
+# Run `make` to list the targets. They need only Go and make, unless their
+# description says otherwise.
 
 GO      ?= go
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null)
 LDFLAGS := -s -w $(if $(VERSION),-X main.version=$(VERSION))
 FUZZTIME ?= 2m
-# The long forms of what make test does in a short one.
+# Sizes of the long fault-injection runs. make test runs short versions of them.
 HISTORIES ?= 10000
 ROUNDS    ?= 20
 
@@ -18,23 +18,23 @@ RACE    := $(if $(shell command -v $(CC_NAME) 2>/dev/null),-race)
 .DEFAULT_GOAL := help
 
 .PHONY: help
-help: ## this list
+help: ## print this list
 	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "make %-8s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: build
-build: ## bin/chorale, static
+build: ## build the static binary bin/chorale
 	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/chorale ./cmd/chorale
 
-# Many tests wait for processes, elections and disks, so one package more runs at a time
-# than a small machine has processors; with many more, elections there would come late.
-# The race detector has each process sleep a second at its end unless it is told otherwise.
+# Many tests wait for processes, elections and disks, so -p 3 keeps two cores busy.
+# A much higher value would delay elections on such a machine.
+# By default, the race detector makes each process sleep for a second before it exits.
 .PHONY: test
-test: ## all tests, under the race detector where a C compiler is at hand
+test: ## run all tests, with the race detector if a C compiler is installed
 	@$(if $(RACE),:,echo 'no C compiler ($(CC_NAME)): testing without the race detector')
 	GORACE="atexit_sleep_ms=10 $$GORACE" $(GO) test $(RACE) -count=1 -p 3 -timeout 20m ./...
 
 .PHONY: lint
-lint: ## gofmt, go vet, staticcheck, govulncheck
+lint: ## run gofmt, go vet, staticcheck and govulncheck
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); \
 	  if [ -n "$$unformatted" ]; then echo "gofmt would change:"; echo "$$unformatted"; exit 1; fi
 	$(GO) vet ./...
@@ -52,16 +52,16 @@ demo: build ## start three nodes, import a stream, kill the leader, recover, com
 	@$(GO) build -o bin/demo ./internal/demo && exec bin/demo
 
 .PHONY: sim
-sim: ## run HISTORIES=10000 simulated clusters; each finding prints the command that repeats it
+sim: ## run HISTORIES=10000 simulated clusters; each finding prints the command that reproduces it
 	$(GO) test -count=1 -timeout 0 -run 'TestSim$$' ./jepsen/sim -histories $(HISTORIES)
 
 .PHONY: jepsen
-jepsen: sim ## make sim, planted bugs, and ROUNDS=20 of killed processes
+jepsen: sim ## run make sim, the mutation tests, and ROUNDS=20 rounds of killing processes
 	$(GO) test -count=1 -timeout 0 -v ./jepsen/mutations
 	$(GO) test -count=1 -timeout 0 -v ./jepsen/procs -rounds $(ROUNDS)
 
 .PHONY: life
-life: ## 5,000 messages per second while nodes are added, removed and replaced; ROUNDS=20
+life: ## publish 5,000 messages per second while nodes are added, removed and replaced; ROUNDS=20
 	$(GO) test -count=1 -timeout 30m -parallel 1 -v -run 'TestLife$$|TestMembers$$' ./jepsen/procs -rate 5000 -rounds $(ROUNDS) -calm 3s -gap 2s
 
 .PHONY: upgrade
@@ -73,17 +73,17 @@ upgrade: ## upgrade a cluster from OLD=COMMIT to this tree under load
 	  $(GO) test -count=1 -timeout 10m -v -run 'TestUpgrade$$' ./jepsen/procs -old $$dir/chorale
 
 .PHONY: bench
-bench: ## the Go benchmarks; docs/benchmarks.md has the others
+bench: ## run the Go benchmarks; docs/benchmarks.md has the others
 	$(GO) test -run '^$$' -bench . -benchmem ./...
 
-# It takes about 15 minutes on a quiet machine. bench/compare is a module of its own, so that Chorale doesn't depend on NATS.
+# This takes about 15 minutes on an idle machine. bench/compare is a separate module, so that Chorale doesn't depend on NATS.
 .PHONY: compare
-compare: build ## the same work on Chorale and NATS JetStream; ARGS='-scenarios publish -rounds 1'
+compare: build ## run the same workload on Chorale and NATS JetStream; ARGS='-scenarios publish -rounds 1'
 	cd bench/compare && $(GO) run . -chorale $(CURDIR)/bin/chorale -report $(CURDIR)/bin/compare.html $(ARGS)
 
-# Go makes each new input small before it goes on, for a minute unless it is told otherwise.
+# By default, Go spends up to a minute minimizing each new input, hence -fuzzminimizetime.
 .PHONY: fuzz
-fuzz: ## every fuzz target for FUZZTIME=2m
+fuzz: ## run every fuzz target for FUZZTIME=2m
 	@for dir in $$(grep -rl --include='*_test.go' '^func Fuzz' . | xargs -n1 dirname | sort -u); do \
 	  for target in $$(grep -hoE '^func Fuzz[A-Za-z0-9_]+' $$dir/*_test.go | cut -c6-); do \
 	    echo "$$dir $$target"; \
@@ -92,18 +92,18 @@ fuzz: ## every fuzz target for FUZZTIME=2m
 	done
 
 .PHONY: proto
-proto: ## api/*.pb.go from api/chorale.proto (needs protoc)
+proto: ## generate api/*.pb.go from api/chorale.proto (needs protoc)
 	@command -v protoc >/dev/null || { echo 'protoc is not installed (package protobuf-compiler)'; exit 1; }
 	$(GO) build -o bin/ google.golang.org/protobuf/cmd/protoc-gen-go google.golang.org/grpc/cmd/protoc-gen-go-grpc
 	cd api && PATH="$(CURDIR)/bin:$$PATH" protoc --go_out=. --go_opt=paths=source_relative \
 	  --go-grpc_out=. --go-grpc_opt=paths=source_relative chorale.proto
 
 .PHONY: image
-image: build ## the container image chorale:dev (needs docker)
+image: build ## build the container image chorale:dev (needs docker)
 	mkdir -p bin/image/data && cp bin/chorale bin/image/
 	docker build -t $(IMAGE) -f deploy/Dockerfile bin/image
 
 .PHONY: clean
-clean: ## remove what the targets above leave behind
+clean: ## remove build output and cached test results
 	rm -rf bin coverage.out
 	$(GO) clean -testcache
