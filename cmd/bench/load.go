@@ -50,7 +50,7 @@ func newPublishCmd() *cobra.Command {
 	f.IntVar(&p.Publishers, "publishers", p.Publishers, "number of publishers")
 	f.IntVar(&p.Messages, "messages", 0, "stop after this many messages; 0 means after --for")
 	f.Var(cli.PositiveDuration(&p.For), "for", "how long to publish")
-	f.IntVar(&p.Rate, "rate", 0, "messages per second of all publishers; 0 means no limit")
+	f.IntVar(&p.Rate, "rate", 0, "total messages per second; 0 means no limit")
 	f.BoolVar(&p.Sync, "sync", false, "wait for each acknowledgement before the next message")
 	f.Var(&p.size, "size", "payload size")
 	f.IntVar(&p.Topics, "topics", p.Topics, "number of topics")
@@ -75,7 +75,7 @@ func (p *publishCmd) run(cmd *cobra.Command, c *client.Client, _ []string) error
 
 const subscribeLong = `Subscribe to live messages with many clients, and report how many messages arrive and how long each
 takes from publish to delivery. Run "chorale bench publish" in another terminal. If it runs on
-another machine, the latencies are only right if both clocks agree.
+another machine, the latencies are only accurate if both clocks agree.
 
 Without a filter, all clients subscribe to bench/**, where "chorale bench publish" publishes.`
 
@@ -132,7 +132,7 @@ func newRecoverCmd() *cobra.Command {
 	r := recoverCmd{}
 	cmd := &cobra.Command{
 		Use:     "recover [FILTER ...]",
-		Short:   "Let many clients recover at the same time",
+		Short:   "Measure many clients recovering at the same time",
 		Long:    recoverLong,
 		Example: "  chorale bench recover 'app/orders/**' --clients 100\n  chorale bench recover --from -1h",
 		Args:    cli.Filters(0),

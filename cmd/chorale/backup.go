@@ -23,7 +23,7 @@ import (
 
 const backupLong = `Copy the whole cluster into a directory: messages with their sequence numbers and times,
 topics, producers and retention policies. This works from any node, while messages are
-published.
+being published.
 
 If DIR has an earlier backup of the same cluster, only new files are copied. The others
 are read and checked. Files that the new backup doesn't need are removed at the end. If
@@ -89,7 +89,7 @@ func newRestoreCmd() *cobra.Command {
 	return cmd
 }
 
-// addFlags adds what all commands about backups have in common.
+// addFlags adds the flags that all backup commands share.
 func (b *backupCmd) addFlags(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&b.json, "json", false, "print a JSON object")
 	cmd.ValidArgsFunction = cli.FirstArg(cobra.FixedCompletions(nil, cobra.ShellCompDirectiveFilterDirs))
@@ -259,8 +259,8 @@ func freeSpace(dir string) backup.Space {
 	}
 }
 
-// lockBackup locks a backup for writing, and creates its directory, or for reading. Reading works without a
-// lock if the file system doesn't support it or is read-only.
+// lockBackup locks a backup for reading or writing. For writing, it also creates the directory. Reading
+// works without a lock if the file system doesn't support it or is read-only.
 func lockBackup(dir string, write bool) (unlock func() error, err error) {
 	l := flock.New(filepath.Join(dir, backup.LockFile))
 	locked := true

@@ -15,13 +15,13 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const drainLong = `Stop a node for maintenance, without an interruption for clients. The node hands leadership
-over, answers open publishes, sends its subscribers to other nodes, and ends. It stays a
-member and continues where it was when you start it again. To take a node out of the
+const drainLong = `Stop a node for maintenance, without interrupting clients. The node transfers leadership,
+answers pending publishes, sends its subscribers to other nodes, and exits. It stays a
+member and resumes where it left off when you start it again. To take a node out of the
 cluster, use "chorale members remove".
 
-The cluster refuses this if the other voters have no majority. The command returns when the
-node has ended, which takes at most its --shutdown-timeout.`
+The cluster refuses if the other voters can't form a majority. The command returns when the
+node has exited, which takes at most its --shutdown-timeout.`
 
 func newDrainCmd() *cobra.Command {
 	cmd := &cobra.Command{Use: "drain ID", Short: "Stop a node for maintenance", Long: drainLong, Example: "  chorale drain n2"}
@@ -29,7 +29,7 @@ func newDrainCmd() *cobra.Command {
 	return cmd
 }
 
-// endTimeout is longer than a node takes to end, even if its disk hangs.
+// endTimeout is longer than a node takes to exit, even if its disk hangs.
 const endTimeout = 30 * time.Second
 
 // drain finds the node's address in the list of members, and asks the node itself.
@@ -65,8 +65,8 @@ func (m *membersCmd) drain(cmd *cobra.Command, c *client.Client, args []string) 
 	return m.report(cmd, n.NodeId, "has ended. It stays a member")
 }
 
-// hasEnded reports whether the node has closed its gossip address, which it does last, and the other nodes
-// know. The address may not be reachable from here, and there may be no other nodes.
+// hasEnded reports whether the node has closed its gossip address, which it does last, and the other nodes have
+// noticed. Neither check is enough alone: the address may be unreachable from here, and there may be no other nodes.
 func hasEnded(ctx context.Context, c *client.Client, id, gossip string) bool {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()

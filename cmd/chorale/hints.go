@@ -30,7 +30,7 @@ func meant(filter string) string {
 	return strings.Join(levels, "/")
 }
 
-// hintFilters prints which filters match no topic. That's no error, because topics can appear later.
+// hintFilters prints which filters match no topic. That is not an error, because topics can appear later.
 func hintFilters(ctx context.Context, c *client.Client, w io.Writer, filters []string) {
 	for _, f := range filters {
 		if f == "**" || exists(ctx, c, f) {
@@ -44,14 +44,14 @@ func hintFilters(ctx context.Context, c *client.Client, w io.Writer, filters []s
 	}
 }
 
-// hintTopic warns if a new topic looks like one of MQTT or NATS.
+// hintTopic warns if a new topic looks like an MQTT or NATS name.
 func hintTopic(ctx context.Context, c *client.Client, w io.Writer, name string) {
 	if m := meant(name); m != "" && !strings.Contains(m, "*") && !exists(ctx, c, name) {
 		fmt.Fprintf(w, "chorale: '%s' is a new topic of one level; did you mean '%s'? Levels are separated by /\n", name, m)
 	}
 }
 
-// exists reports whether a filter matches a topic, or the cluster doesn't answer.
+// exists reports whether a filter matches a topic. It also returns true if the cluster doesn't answer.
 func exists(ctx context.Context, c *client.Client, filter string) bool {
 	for range c.Topics(ctx, filter) {
 		return true

@@ -52,7 +52,7 @@ func newImportCmd() *cobra.Command {
 	}
 	p.AddFlags(cmd)
 	f := cmd.Flags()
-	f.Var(&p.cap, "cap", "pad payloads to this size at most")
+	f.Var(&p.cap, "cap", "pad payloads up to this size")
 	f.BoolVar(&p.skipBad, "skip-bad", false, "leave out malformed lines, and count them")
 	f.BoolVar(&p.json, "json", false, "print what was stored as a JSON object")
 	f.Var(cli.PositiveDuration(&p.timeout), "timeout", "give up if a message isn't acknowledged within this time")
@@ -140,7 +140,7 @@ type importRun struct {
 	before uint64 // lines that earlier runs have stored
 
 	skipped uint64
-	// Only for callbacks, until the publisher is closed.
+	// Accessed only by callbacks, until the publisher is closed.
 	stored, bytes uint64
 }
 

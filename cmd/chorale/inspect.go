@@ -12,8 +12,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const inspectLong = `Read data files of a node completely, check them, and print what they contain. The command
-checks all checksums, that no message is missing, and that the indexes match the messages.
+const inspectLong = `Read a node's data files in full, check them, and print what they contain. The command
+verifies checksums, and checks that no message is missing and that the indexes match the messages.
 
 The exit code is 1 if a file is damaged. You can inspect the files of a running node.`
 

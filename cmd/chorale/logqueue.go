@@ -28,7 +28,7 @@ type logQueue struct {
 type logEntry struct {
 	line    []byte
 	dropped int64         // lines before this one
-	flushed chan struct{} // not nil: there is no line, and this channel is closed
+	flushed chan struct{} // if not nil, this is a flush request: close it instead of writing a line
 }
 
 // newLogQueue returns a queue for out, with a goroutine that never ends. If json is true, the queue's own

@@ -73,9 +73,9 @@ get exactly their messages, in order, from any point in the past, from any node.
 
 Filters:  a/b  one topic    a/b/**  a subtree    a/*/c  any one level    **  everything
 
-Every flag can also be set by an environment variable (CHORALE_TIP_SIZE=1GiB) or by a
-line in the --config file (tip-size = 1GiB). Flags win over the environment, and the
-environment over the file.
+You can also set flags with an environment variable (CHORALE_TIP_SIZE=1GiB) or a line in
+the --config file (tip-size = 1GiB). Flags override the environment, which overrides the
+file. --yes works only on the command line.
 
 Exit codes: 0 success, 1 failure, 2 wrong usage. 3 means that a node must not run with its data
 directory, because it was removed or another copy of the directory is in use.`
@@ -114,7 +114,7 @@ func newRootCmd() *cobra.Command {
 func newVersionCmd() *cobra.Command {
 	return &cobra.Command{
 		Use:   "version",
-		Short: "Print the version and what it was built with",
+		Short: "Print version and build information",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			_, err := fmt.Fprintf(cmd.OutOrStdout(), "chorale %s (%s %s/%s), feature level %d\n",
@@ -127,7 +127,7 @@ func newVersionCmd() *cobra.Command {
 // version is set by the linker: go build -ldflags '-X main.version=v1.2.3'.
 var version string
 
-// versionString returns the version from the linker, or else the tag or commit that Go has found.
+// versionString returns the version from the linker, or else the tag or commit from the build info.
 func versionString() string {
 	if info, ok := debug.ReadBuildInfo(); ok && version == "" {
 		return info.Main.Version

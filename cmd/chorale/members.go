@@ -20,14 +20,14 @@ import (
 const membersLong = `Show and change which nodes belong to the cluster.
 
 To add a node, start it with an empty data directory and --join. It copies the data and
-then votes. With --non-voter it stays a read replica. You can also choose the role before
+then becomes a voter. With --non-voter it stays a read replica. You can also choose the role before
 you start the node, with "chorale members add".
 
 A removed node stops, and the cluster refuses its data directory for good. With an empty
 data directory it can join again as a new node. So if a node has lost its disk, remove it
 first, and then start it with an empty data directory.
 
-The cluster doesn't remove silent nodes, unless the leader runs with serve
+The cluster doesn't remove unresponsive nodes, unless the leader runs with serve
 --remove-dead-after. It refuses changes that would leave it without a running majority.`
 
 const listMembersLong = `Show the role, health and progress of each node. Removed nodes are listed for a while.
@@ -39,7 +39,7 @@ const removeLong = `Remove a node for good. It stops, and the cluster refuses it
 With an empty data directory it can join again as a new node.
 
 The command shows what will happen and asks first; use --yes in scripts. It returns when
-the other nodes work without this one, so you can then switch it off.`
+the other nodes no longer need this one, so you can then shut it down.`
 
 type membersCmd struct {
 	cli.Connection
@@ -86,14 +86,14 @@ func newMembersCmd() *cobra.Command {
 	})
 	add(&cobra.Command{
 		Use: "transfer-leadership [ID]", Short: "Make another voter the leader", Args: cobra.MaximumNArgs(1),
-		Long: "Make another voter the leader: the named one, or the one that has caught up best.\nPublishers wait for a moment.",
+		Long: "Make another voter the leader: the named one, or the most up-to-date one.\nPublishers wait for a moment.",
 	}, (*membersCmd).transfer)
 	return cmd
 }
 
 type memberFunc func(*membersCmd, *cobra.Command, *client.Client, []string) error
 
-// newMemberFlags completes a command about members. By default it has the ID of a node as its argument.
+// newMemberFlags adds the shared flags to a members command. By default, the command takes a node ID as its argument.
 func newMemberFlags(cmd *cobra.Command, run memberFunc) *membersCmd {
 	m := &membersCmd{}
 	m.AddFlags(cmd)
@@ -180,7 +180,7 @@ type removal struct {
 	Voters []string `json:"voters_left"`
 }
 
-// removalOf returns what the removal of a node means. It's false if the node isn't a member.
+// removalOf returns the consequences of removing a node. member is false if the node isn't a member.
 func removalOf(id string, list *api.ListMembersResponse) (r removal, member bool) {
 	r.Node, r.Voters = id, []string{}
 	for _, m := range list.Members {

@@ -65,7 +65,7 @@ func printRaw(w *bufio.Writer, d client.Delivery) error {
 	return w.WriteByte('\n')
 }
 
-// jsonMessage has a payload that isn't UTF-8 in payload_base64. Keys and values of headers likewise.
+// jsonMessage is the JSON form of a message. Payloads, header keys and header values that aren't UTF-8 are in base64.
 type jsonMessage struct {
 	Seq           uint64       `json:"seq"`
 	Prev          uint64       `json:"prev"`

@@ -85,7 +85,7 @@ func (p *publishCmd) run(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
-	signal.Ignore(syscall.SIGPIPE) // else it ends the program before that can say what is stored
+	signal.Ignore(syscall.SIGPIPE) // otherwise SIGPIPE kills the program before it reports what was stored
 	c, err := p.Connect(cmd.Context())
 	if err != nil {
 		return err
@@ -139,7 +139,7 @@ func (p *publishCmd) check(cmd *cobra.Command, args []string) (headers []client.
 	return headers, nil
 }
 
-// messages yields the messages of the arguments or of stdin. An error is in the last pair.
+// messages yields the messages of the arguments or of stdin. It stops after yielding an error.
 func (p *publishCmd) messages(ctx context.Context, in io.Reader, args []string, headers []client.Header) iter.Seq2[client.Message, error] {
 	return func(yield func(client.Message, error) bool) {
 		for i := 1; i < len(args); i++ {
@@ -171,7 +171,7 @@ func (p *publishCmd) messages(ctx context.Context, in io.Reader, args []string, 
 // publishEach publishes the messages one by one, with many in flight. It stops at the first error, and
 // stores no message after that one.
 func (p *publishCmd) publishEach(cmd *cobra.Command, pub *client.Publisher, args []string, headers []client.Header) error {
-	// An error in a callback cancels ctx. So it's reported at once, even if stdin is a pipe without a further line.
+	// An error in a callback cancels ctx. So it's reported at once, even if stdin is an idle pipe.
 	ctx, stop := context.WithCancelCause(cmd.Context())
 	defer stop(nil)
 	stored := 0 // written by the goroutine of the callbacks, which has ended when Close returns
@@ -200,7 +200,7 @@ func (p *publishCmd) publishEach(cmd *cobra.Command, pub *client.Publisher, args
 		return nil
 	}
 	err := publish()
-	_ = pub.Close(context.WithoutCancel(ctx)) // callbacks have its errors
+	_ = pub.Close(context.WithoutCancel(ctx)) // the callbacks receive its errors
 	if cause := context.Cause(ctx); cause != nil {
 		err = cause
 	}

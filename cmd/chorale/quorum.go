@@ -15,8 +15,8 @@ import (
 )
 
 const recoverQuorumLong = `Continue with one node when a majority of the voters is lost for good. The node becomes the
-only voter of a new cluster. If a majority can still come back, start that instead: then
-nothing is lost.
+only voter of a new cluster. If a majority can still come back, restart those nodes
+instead, and nothing is lost.
 
 First stop all survivors and compare them with --inspect, which changes nothing. It
 accepts several directories and prints the best one first. If they are on different machines,
@@ -48,7 +48,7 @@ func newRecoverQuorumCmd() *cobra.Command {
 		RunE:              c.run,
 		ValidArgsFunction: cobra.FixedCompletions(nil, cobra.ShellCompDirectiveFilterDirs),
 	}
-	cmd.Flags().BoolVar(&c.inspect, "inspect", false, "only show what each directory has")
+	cmd.Flags().BoolVar(&c.inspect, "inspect", false, "only show what each directory contains")
 	cmd.Flags().BoolVar(&c.json, "json", false, "with --inspect: print a JSON array")
 	cli.AddYes(cmd)
 	return cmd

@@ -27,7 +27,7 @@ exceed either limit. The filter is one of
   a/b     one topic
 
 Policies are independent: a message is deleted when it exceeds the limit of any policy. So
-the shortest limit counts. With a year for ** and a week for app/debug/**, debug messages
+the strictest limit applies. With a year for ** and a week for app/debug/**, debug messages
 are kept for a week. With a week for **, a year for app/debug/** changes nothing.
 
 A policy for ** deletes whole files, oldest first. It never keeps less than you asked
@@ -38,20 +38,20 @@ A policy for a subtree or topic deletes individual messages. They can stay up to
 longer than --age, for example 33 days instead of 32. Subscribers don't get deleted
 messages, but their disk space is only freed when files are merged.
 
-Ages count only while the cluster runs, so a wrong clock deletes nothing. After a day of
+Messages age only while the cluster runs, so a wrong clock deletes nothing. After a day of
 downtime, messages expire a day later.
 
 A subscription that starts at expired messages continues with the oldest one that is left.
-"chorale subscribe" prints on stderr in which topics messages have expired.`
+"chorale subscribe" lists the affected topics on stderr.`
 
-const setRetentionLong = `Set the policy of a filter, and replace the one it had: ** is the whole stream, a/b/** a
+const setRetentionLong = `Set or replace the policy for a filter: ** is the whole stream, a/b/** a
 subtree, a/b one topic. Policies of other filters don't change.
 
 If the policy would delete messages right now, the command shows how many and asks first.
 Deleted messages cannot be restored. Use --dry-run to see what would be deleted, and --yes
 in scripts.
 
---age is a time such as 90m, 36h or 7d. --bytes is a size with its unit, such as 10GiB. For
+--age is a duration such as 90m, 36h or 7d. --bytes is a size with its unit, such as 10GiB. For
 ** it limits the size of the files (see chorale status), for a subtree or topic the size of
 its messages (see chorale topics).`
 
@@ -93,11 +93,11 @@ func newRetentionCmd() *cobra.Command {
 		Long: "Show the policies and what they have deleted, the oldest message, and the size of all files.",
 	})
 	change := &cobra.Command{
-		Use: "set FILTER", Short: "Set a policy by age or size; it deletes messages", Long: setRetentionLong, Args: cobra.ExactArgs(1), RunE: set.Connected(set.set),
+		Use: "set FILTER", Short: "Set a policy that deletes messages by age or size", Long: setRetentionLong, Args: cobra.ExactArgs(1), RunE: set.Connected(set.set),
 		Example:           "  chorale retention set '**' --age 30d\n  chorale retention set 'app/debug/**' --age 7d --bytes 10GiB",
 		ValidArgsFunction: cli.FirstArg(cli.CompleteTopics(&set.Connection)),
 	}
-	change.Flags().Var(cli.PositiveDuration(&set.age), "age", "delete messages that are older")
+	change.Flags().Var(cli.PositiveDuration(&set.age), "age", "delete messages older than this")
 	change.Flags().Var(&set.bytes, "bytes", "delete the oldest messages beyond this size")
 	change.Flags().BoolVar(&set.dryRun, "dry-run", false, "show what would be deleted now, and change nothing")
 	cli.AddYes(change)
@@ -229,7 +229,7 @@ func unixNano(ns int64) time.Time {
 	return time.Unix(0, ns)
 }
 
-// policyStatus is a policy and what it has deleted. Without limits, it is a former policy.
+// policyStatus is a policy and what it has deleted. Without limits, it describes a policy that was removed.
 type policyStatus struct {
 	Filter        string `json:"filter"`
 	MaxAge        string `json:"max_age,omitempty"` // as --age

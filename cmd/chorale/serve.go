@@ -25,13 +25,13 @@ Remove --bootstrap-expect after the first start. --payload-limit and --segment-s
 apply to a new cluster; change them later with "chorale settings".
 
 To add a node, start it with an empty data directory and --join. It copies the data and
-then votes, or never votes with --non-voter.
+then becomes a voter. With --non-voter, it stays a read replica.
 
 A node with data remembers the addresses of the others. Keep --join in case they all change.
 "chorale members" shows and changes the nodes of a cluster.
 
-SIGTERM or Ctrl-C stops the node gracefully; a second one ends it at once. SIGHUP reads
-the log level from the --config file again.
+SIGTERM or Ctrl-C stops the node gracefully; a second one kills it. SIGHUP reloads
+the log level from the --config file.
 
 A node listens on four addresses: the API for clients, HTTP for /healthz, /readyz and
 /metrics, and Raft and gossip for the other nodes. By default, only this machine can reach
@@ -46,7 +46,7 @@ const serveExample = `  chorale serve --id n1 --data /var/lib/chorale --bootstra
 // page cache: with nine tenths, a node in a container of 512 MiB hung while it read its files.
 const heapShare = 0.7
 
-// flushWait limits the wait for a reader of the log that hangs.
+// flushWait limits how long flushing waits for a blocked log output.
 const flushWait = time.Second
 
 // limitMemory keeps the heap below the memory limit of the container. Without it, the heap may
@@ -84,7 +84,7 @@ func newServeCmd() *cobra.Command {
 	f.StringVar(&c.Gossip, "gossip-addr", c.Gossip, "`host:port` for gossip, TCP and UDP")
 	f.StringVar(&c.Advertise, "advertise", "", "`host` by which other nodes and clients reach this node")
 	f.Var(&cli.Addresses{List: &c.Join}, "join", "gossip addresses of other nodes")
-	f.IntVar(&c.BootstrapExpect, "bootstrap-expect", 0, "create a cluster when this `number` of empty nodes have met")
+	f.IntVar(&c.BootstrapExpect, "bootstrap-expect", 0, "create a cluster from this `number` of empty nodes")
 	f.BoolVar(&c.NonVoter, "non-voter", false, "join as a read replica that never votes")
 	f.StringVar(&c.GossipKey, "gossip-key", "", "`key` that encrypts gossip: 16, 24 or 32 bytes in base64")
 	f.Var((*cli.Size)(&c.SegmentBytes), "segment-size", "size of data files, for a new cluster only")
@@ -98,7 +98,7 @@ func newServeCmd() *cobra.Command {
 	f.Var((*cli.Size)(&c.ScrubRate), "scrub-rate", "bytes/s for --scrub-every; 0 means just fast enough")
 	f.Var((*cli.Size)(&c.FetchRate), "fetch-rate", "bytes/s for copying data files; 0 is unlimited")
 	f.IntVar(&c.MaxRecoveries, "max-recoveries", 0, "`number` of clients catching up at once; 0 is half of the CPUs")
-	f.Var(cli.DurationOrZero(&c.RemoveDead), "remove-dead-after", "remove a node for good after this much silence; 0 means never")
+	f.Var(cli.DurationOrZero(&c.RemoveDead), "remove-dead-after", "remove a node for good if it's down this long; 0 means never")
 	f.Var(cli.PositiveDuration(&c.ShutdownTimeout), "shutdown-timeout", "stop within this time, even if something hangs")
 	f.BoolVar(&c.Pprof, "pprof", false, "serve /debug/pprof on the HTTP address")
 	addNodeFlags(cmd, &c.TipBytes, &c.LogLevel, &c.LogJSON)
@@ -112,7 +112,7 @@ func queueLog(cmd *cobra.Command, json bool) io.Writer {
 	return q
 }
 
-// flushLog writes the rest of the queue of queueLog, if the command has one.
+// flushLog flushes the queue that queueLog installed, if the command has one.
 func flushLog(cmd *cobra.Command) {
 	if q, ok := cmd.ErrOrStderr().(*logQueue); ok {
 		q.Flush(flushWait)
@@ -175,8 +175,8 @@ Raft, and the network on loopback.
 
 The first node has its API at port 7070, the second at 7080, and so on. HTTP, Raft and
 gossip use the next three ports. Ctrl-C stops all nodes. Run the command again with the
-same --dir to continue. --nodes can then be higher, which adds nodes, or lower, if a
-majority still runs.`
+same --dir to continue. You can then raise --nodes to add nodes, or lower it as long as
+a majority still runs.`
 
 func newDevCmd() *cobra.Command {
 	d := node.Dev{TipBytes: 64 << 20, Version: versionString()}

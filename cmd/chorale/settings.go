@@ -16,7 +16,7 @@ effect on all nodes at once and survives restarts.
 
   payload-limit  the largest payload of a message, up to 16MiB
   segment-size   the size of data files, 64KiB to 4GiB
-  topic-limit    the largest number of topics; 10000000 in a new cluster
+  topic-limit    the maximum number of topics; 10000000 in a new cluster
 
 At the topic limit, messages to new topics are refused. Existing topics aren't affected.
 The flags --payload-limit and --segment-size of chorale serve only apply to a new cluster.`

@@ -28,7 +28,7 @@ come from a sample stream in the format of "chorale import", or with --live from
                most --stores stores, by default as many as fixed3.
   lower_bound  the least waste that is possible with this number of stores
 
-Waste is what a client reads of other topics when it only wants one topic or one subtree.`
+Waste is the data from other topics that a client reads when it wants one topic or one subtree.`
 
 type splitCmd struct {
 	cli.Connection
@@ -52,7 +52,7 @@ func newSplitCmd() *cobra.Command {
 	p.AddFlags(cmd)
 	f := cmd.Flags()
 	f.BoolVar(&p.live, "live", false, "use the topics of the cluster at --addr")
-	f.StringVar(&p.stores, "stores", layout.Fixed3, "highest `number` of stores for adaptive")
+	f.StringVar(&p.stores, "stores", layout.Fixed3, "maximum `number` of stores for adaptive")
 	f.BoolVar(&p.json, "json", false, "print JSON")
 	f.StringVar(&p.html, "html", "", "draw the stores and their topics in this HTML `file`")
 	return cmd

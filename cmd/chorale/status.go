@@ -18,12 +18,12 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const statusLong = `Show the state of the cluster and of each node. The command asks the nodes of --addr and
+const statusLong = `Show the state of the cluster and of each node. The command asks the nodes in --addr and
 all other members that it can reach. --json shows much more.
 
 --watch repeats this every second (see --every), and shows how fast messages arrive.
 
---ready prints nothing and succeeds if every node of --addr is ready. Use it in scripts
+--ready prints nothing and succeeds if every node in --addr is ready. Use it in scripts
 and health checks. With --wait it waits until they are.`
 
 // statusTimeout limits the wait for one node.
@@ -51,7 +51,7 @@ func newStatusCmd() *cobra.Command {
 	s.AddFlags(cmd)
 	f := cmd.Flags()
 	f.BoolVar(&s.json, "json", false, "print everything as a JSON object")
-	f.BoolVar(&s.ready, "ready", false, "print nothing, and succeed if every node of --addr is ready")
+	f.BoolVar(&s.ready, "ready", false, "print nothing, and succeed if every node in --addr is ready")
 	f.Var(cli.DurationOrZero(&s.wait), "wait", "with --ready: wait this long until the nodes are ready")
 	f.BoolVarP(&s.watch, "watch", "w", false, "repeat until interrupted")
 	f.Var(cli.PositiveDuration(&s.every), "every", "with --watch: time between two updates")
@@ -126,7 +126,7 @@ func otherMembers(nodes []cli.NodeStatus) (addresses []string, answered bool) {
 	return addresses, answered
 }
 
-// awaitReady returns when every node of --addr is ready, or says which isn't.
+// awaitReady returns when every node in --addr is ready, or says which isn't.
 func (s *statusCmd) awaitReady(ctx context.Context, c *client.Client) error {
 	var problems []string
 	err := poll(ctx, max(s.wait, time.Nanosecond), func(context.Context) bool {
@@ -147,7 +147,7 @@ func (s *statusCmd) awaitReady(ctx context.Context, c *client.Client) error {
 	return err
 }
 
-// repeat prints the status until it is interrupted. Nodes that don't answer are no error.
+// repeat prints the status until it is interrupted. Nodes that don't answer are not an error.
 func (s *statusCmd) repeat(cmd *cobra.Command, c *client.Client) error {
 	ticker := time.NewTicker(s.every)
 	defer ticker.Stop()
@@ -203,7 +203,7 @@ func statusObject(nodes []cli.NodeStatus) any {
 	return map[string]any{"time": time.Now().UTC(), "nodes": list}
 }
 
-// newest returns the status of the node that has most messages. At least one must have answered.
+// newest returns the status of the node that has the most messages. At least one must have answered.
 func newest(nodes []cli.NodeStatus) *api.GetStatusResponse {
 	answered := slices.DeleteFunc(slices.Clone(nodes), func(n cli.NodeStatus) bool { return n.Err != nil })
 	return slices.MaxFunc(answered, func(a, b cli.NodeStatus) int { return cmp.Compare(a.Status.LastSeq, b.Status.LastSeq) }).Status
@@ -292,7 +292,7 @@ func nodeRow(n cli.NodeStatus, newest *api.GetStatusResponse) string {
 	}, "\t")
 }
 
-// problems lists what an operator should know about a node, as predicates.
+// problems lists what an operator should know about a node, as phrases that follow its name.
 func problems(s *api.GetStatusResponse) (out []string) {
 	if s.GetNotReady() != "" {
 		out = append(out, "is not ready: "+s.NotReady)

@@ -25,7 +25,7 @@ const subscribeLong = `Print the messages that match the filters, in order, and 
 
   first   the oldest message that the cluster keeps (the default)
   tip     the next new message
-  SEQ     this sequence number; one beyond the end is an error
+  SEQ     this sequence number, at most that of the next new message
   TIME    2026-01-31T09:00:00Z, or in local time 2026-01-31 09:00 or 2026-01-31
   -AGE    this long ago: -90s, -2h, -3d
 
@@ -63,7 +63,7 @@ func newSubscribeCmd() *cobra.Command {
 	s.AddFlags(cmd)
 	f := cmd.Flags()
 	f.Var(&s.from, "from", fromUsage)
-	f.BoolVar(&s.untilTip, "until-tip", false, "stop at the message that is the newest now")
+	f.BoolVar(&s.untilTip, "until-tip", false, "stop at the current end of the stream")
 	f.Uint64VarP(&s.limit, "limit", "n", 0, "stop after this `number` of messages; 0 means never")
 	f.VarP(&s.output, "output", "o", "output format")
 	f.Var(cli.PositiveDuration(&s.timeout), "timeout", "give up if the subscription doesn't start in time")

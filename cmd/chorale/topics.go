@@ -17,7 +17,7 @@ import (
 )
 
 const topicsLong = `Show topics as a tree, with the messages and bytes of each subtree. Without a filter, show
-all topics. The numbers include messages that retention has deleted since.
+all topics. The numbers include messages that retention has since deleted.
 
 --json prints one object per topic: name, messages, bytes, last_seq and deleted_before.
 Retention has deleted the topic's messages before the sequence number deleted_before.`

@@ -20,8 +20,8 @@ The exit code is 1 if a node differs or does not answer.
 
 By default the command compares the hashes that the nodes have stored. With --deep,
 every node first reads all its files, at 64 MiB per second, and repairs damaged ones.
-Nodes also do that regularly by themselves (serve --scrub-every). The newest messages,
-which are in no file yet, are not compared.`
+Nodes also do that regularly on their own (serve --scrub-every). The newest messages,
+which aren't in a file yet, are not compared.`
 
 type verifyCmd struct {
 	statusCmd
@@ -54,7 +54,7 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 	if err != nil {
 		return err
 	}
-	// A node can be a moment behind the others, above all after it has read all its files. So nodes that
+	// A node can be a moment behind the others, especially after it has read all its files. So nodes that
 	// differ are asked a few times.
 	const tries = 5
 	var nodes []nodeFiles

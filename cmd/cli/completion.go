@@ -24,8 +24,8 @@ func CompleteFlag(cmd *cobra.Command, flag string, words ...string) {
 	}
 }
 
-// Complete offers the names of list that start with the typed word. It offers nothing if the cluster
-// doesn't answer in time, because a shell shows no errors.
+// Complete offers the names returned by list that start with the typed word. It offers nothing if the
+// cluster doesn't answer in time, because a shell shows no errors.
 func Complete(n *Connection, list func(ctx context.Context, c *client.Client, word string) ([]string, error)) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, _ []string, word string) ([]string, cobra.ShellCompDirective) {
 		if err := Apply(cmd); err != nil {

@@ -18,8 +18,8 @@ import (
 // MaxLineBytes is the longest line of stdin: the largest payload and a topic fit.
 const MaxLineBytes = message.MaxPayloadBytes + 2048
 
-// Lines yields the lines of in, without LF or CR LF. After an error, which is in the last pair, it stops.
-// When ctx ends, it stops at once with the error of ctx, even if nothing can be read.
+// Lines yields the lines of in, without LF or CR LF. It stops after yielding an error. When ctx ends, it
+// stops at once with the error of ctx, even if nothing can be read.
 func Lines(ctx context.Context, in io.Reader) iter.Seq2[string, error] {
 	return func(yield func(string, error) bool) {
 		s := bufio.NewScanner(Interruptible(ctx, in))
@@ -50,7 +50,7 @@ func Interruptible(ctx context.Context, in io.Reader) io.Reader {
 	return r
 }
 
-// Filters accepts valid filters, at least min.
+// Filters requires at least min arguments, all of them valid filters.
 func Filters(min int) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) == 0 {
@@ -63,8 +63,8 @@ func Filters(min int) cobra.PositionalArgs {
 	}
 }
 
-// AddYes adds --yes, with which Confirm and ConfirmWord ask nothing. Apply accepts it only on the
-// command line: as a lasting setting it would confirm every deletion.
+// AddYes adds --yes, which makes Confirm and ConfirmWord skip the prompt. Apply accepts it only on the
+// command line: as a persistent setting it would confirm every deletion.
 func AddYes(cmd *cobra.Command) {
 	cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation")
 }
@@ -76,7 +76,7 @@ func Confirm(cmd *cobra.Command, question string) error {
 	})
 }
 
-// ConfirmWord is like Confirm, but only this word confirms, so that it doesn't happen by habit.
+// ConfirmWord is like Confirm, but the user must type word, which prevents confirming out of habit.
 func ConfirmWord(cmd *cobra.Command, question, word string) error {
 	return ask(cmd, question+": ", func(answer string) bool { return answer == word })
 }

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// Bytes prints a size in the largest unit that keeps it at 1 or more.
+// Bytes formats a size in the largest unit that keeps it at 1 or more.
 func Bytes(n uint64) string {
 	for _, u := range units[:binaryUnits] {
 		if f := float64(n) / u.bytes; f >= 1 {
@@ -26,7 +26,7 @@ func Bytes(n uint64) string {
 	return strconv.FormatUint(n, 10) + " B"
 }
 
-// Count prints a number with separated thousands.
+// Count formats a number with thousands separators.
 func Count(n uint64) string {
 	s := strconv.FormatUint(n, 10)
 	for i := len(s) - 3; i > 0; i -= 3 {
@@ -35,7 +35,7 @@ func Count(n uint64) string {
 	return s
 }
 
-// Plural prints a number and the singular or plural of what it counts.
+// Plural formats a number and the singular or plural of what it counts.
 func Plural[N int | uint32 | uint64](n N, what string) string {
 	if n != 1 {
 		what += "s"
@@ -111,7 +111,7 @@ func Report(w io.Writer, r interface{ WriteTable(io.Writer) error }, asJSON bool
 // Progress is a bar on a terminal. The zero value prints nothing. It is safe for concurrent use.
 type Progress struct{ bar *progressbar.ProgressBar }
 
-// NewProgress returns a bar, or the zero value if w is no terminal. A total of 0 is unknown.
+// NewProgress returns a bar, or the zero value if w is not a terminal. A total of 0 means unknown.
 func NewProgress(w io.Writer, total int64, unit string) *Progress {
 	if !IsTerminal(w) {
 		return &Progress{}
@@ -127,7 +127,7 @@ func NewProgress(w io.Writer, total int64, unit string) *Progress {
 	)}
 }
 
-// Add adds to how much is done.
+// Add advances the bar by n.
 func (p *Progress) Add(n int) {
 	if p.bar != nil {
 		_ = p.bar.Add(n)

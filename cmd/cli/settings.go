@@ -1,5 +1,5 @@
-// Package cli has what the commands share: the values of flags and where they come from, the
-// connection to a cluster, and how questions, numbers and progress look.
+// Package cli provides what the commands share: flag types, configuration, connections to a cluster,
+// prompts and output formatting.
 package cli
 
 import (
@@ -17,8 +17,8 @@ import (
 
 const envPrefix = "CHORALE_"
 
-// commandLineOnly are the flags that neither the environment nor the file can set. A lasting "yes"
-// would confirm every deletion.
+// commandLineOnly are the flags that neither the environment nor the file can set. A persistent "yes" would
+// confirm every deletion.
 var commandLineOnly = []string{"config", "help", "version", "yes"}
 
 // setting is a value from the environment or the file.

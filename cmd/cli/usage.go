@@ -89,8 +89,8 @@ func flagError(cmd *cobra.Command, err error) error {
 	return Usagef("%w%s", err, didYouMean(unknown.GetSpecifiedName(), names, "--"))
 }
 
-// didYouMean returns the names that are similar to a word, as the end of an error, or "". It uses
-// what cobra does for commands.
+// didYouMean returns the names that are similar to a word, as the end of an error, or "". It reuses cobra's
+// suggestions for commands.
 func didYouMean(word string, names []string, prefix string) string {
 	if len(word) < 3 {
 		return ""

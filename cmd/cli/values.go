@@ -62,10 +62,10 @@ type Duration struct {
 	min   time.Duration
 }
 
-// PositiveDuration returns a flag for a time that is more than 0. The value of p is the default.
+// PositiveDuration returns a flag for a positive duration. The value of p is the default.
 func PositiveDuration(p *time.Duration) *Duration { return &Duration{p, 1} }
 
-// DurationOrZero returns a flag for a time that can be 0, which turns something off.
+// DurationOrZero returns a flag for a duration that can be 0, which turns something off.
 func DurationOrZero(p *time.Duration) *Duration { return &Duration{p, 0} }
 
 // Set implements pflag.Value.
@@ -94,7 +94,7 @@ func (d *Duration) String() string {
 
 const day = 24 * time.Hour
 
-// DurationString prints a duration in the short form that flags accept: 7d, 36h, 1h30m.
+// DurationString formats a duration in the short form that flags accept: 7d, 36h, 1h30m.
 func DurationString(d time.Duration) string {
 	switch s := d.String(); {
 	case d == 0:
