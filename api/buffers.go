@@ -7,8 +7,8 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// Buffers is the pool of buffers for frames. Get a buffer, fill it, and wrap it with mem.NewBuffer(b, Buffers). A new buffer contains
-// old data. Safe for concurrent use.
+// Buffers is the pool of buffers for frames. Get a buffer, fill it, and wrap it with mem.NewBuffer(b, Buffers). Buffers
+// are not zeroed. Safe for concurrent use.
 var Buffers mem.BufferPool = new(bufferPool)
 
 const (

@@ -8,7 +8,7 @@ type Frame struct {
 	Topics     []*TopicName
 	TrimPoints []*TrimPoint
 	Deleted    []*DeletedTopic
-	// DeletedAsOf belongs to Deleted.
+	// DeletedAsOf was the end of the stream when the node computed Deleted.
 	DeletedAsOf uint64
 	ScannedSeq  uint64
 	TipSeq      uint64
@@ -34,8 +34,8 @@ type BatchFrame struct {
 // BatchBytes returns the batch. It is valid until Release.
 func (f *BatchFrame) BatchBytes() []byte { return bufferBytes(f.Batch) }
 
-// Release releases the batch. A publisher calls it after the acknowledgement, because it may have to send the batch again, and a node
-// when the batch is in a Raft entry. Further calls do nothing.
+// Release releases the batch. A publisher calls it after the acknowledgement, because it may have to resend the batch. A
+// node calls it once the batch is in a Raft entry. Further calls do nothing.
 func (f *BatchFrame) Release() { release(&f.Batch) }
 
 func bufferBytes(b mem.Buffer) []byte {

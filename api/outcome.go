@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// ReasonUnknown is the reason of an error with codes.Aborted that means: the call may have taken effect, or may do so later.
+// ReasonUnknown marks a codes.Aborted error of a call that may have taken effect, or may do so later.
 const ReasonUnknown = "UNKNOWN_OUTCOME"
 
 // Unknown returns an error with ReasonUnknown.
@@ -20,8 +20,8 @@ func Unknown(message string) error {
 	return st.Err()
 }
 
-// Once converts the error of a call that must not be repeated blindly. Answers of a node and failed connections stay as they are. If the
-// connection broke during the call, the result is an Unknown.
+// Once converts the error of a call that must not be repeated blindly. Errors sent by a node and failures to connect are
+// returned unchanged. If the connection broke during the call, the result has ReasonUnknown.
 func Once(err error) error {
 	s := status.Convert(err)
 	switch s.Code() {
@@ -39,8 +39,8 @@ func Once(err error) error {
 	return Unknown(s.Message())
 }
 
-// Unreached reports whether a call failed because there was no connection, so that no node has received it. gRPC has no code for that,
-// only a text.
+// Unreached reports whether a call failed because there was no connection, so that no node has received it. gRPC has no
+// status code for that, so Unreached matches the error text.
 func Unreached(err error) bool {
 	s := status.Convert(err)
 	return s.Code() == codes.Unavailable && (strings.Contains(s.Message(), "while dialing") || strings.Contains(s.Message(), "resolver"))

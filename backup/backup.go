@@ -29,13 +29,13 @@ import (
 // format is the newest version of the description.
 const format = 1
 
-// The names in a backup.
+// File names in a backup directory.
 const (
 	descriptionFile = "backup.json"
 	unfinishedFile  = "unfinished"
 	newStateFile    = "state.new"
 	dataDir         = "segments"
-	// LockFile is for programs that use the directory, to exclude each other.
+	// LockFile is locked by the program that is using the directory.
 	LockFile = "lock"
 )
 
@@ -51,7 +51,7 @@ var (
 	ErrNewer = errors.New("a newer version of chorale made this backup: use that version")
 	// ErrNone means that there is no complete backup.
 	ErrNone = errors.New("no backup")
-	// ErrNotEmpty means that a directory holds something else than a backup.
+	// ErrNotEmpty means that a directory holds something other than a backup.
 	ErrNotEmpty = errors.New("the directory is not empty and holds no backup: name an empty one, or one that does not exist yet")
 )
 
@@ -59,7 +59,7 @@ var (
 type Description struct {
 	Format  int    `json:"format"`
 	Cluster string `json:"cluster_id"` // 32 hexadecimal digits
-	// Seq and Time of the newest message; Time is zero without one.
+	// Seq and Time of the newest message; Time is zero if there is none.
 	Seq  uint64    `json:"seq"`
 	Time time.Time `json:"time"`
 	// OldestSeq is the oldest message that is left.
@@ -74,7 +74,7 @@ type Description struct {
 	Taken   time.Time `json:"taken_at"`
 	Node    string    `json:"taken_from"`
 	Version string    `json:"taken_by"`
-	// Sum is the SHA-256 of the file with an empty sum.
+	// Sum is the SHA-256 of the file, computed with this field empty.
 	Sum string `json:"sum"`
 }
 
@@ -139,7 +139,7 @@ func readDescription(fsys disk.FS) (*Description, error) {
 		return nil, err
 	}
 	defer f.Close()
-	b, err := io.ReadAll(io.NewSectionReader(f, 0, 64<<10)) // it has some hundred bytes
+	b, err := io.ReadAll(io.NewSectionReader(f, 0, 64<<10)) // the file is a few hundred bytes long
 	if err != nil {
 		return nil, err
 	}
@@ -181,8 +181,8 @@ func list(fsys disk.FS, dir string) ([]fs.FileInfo, error) {
 	return entries, err
 }
 
-// find returns the description of the backup in a directory. It is nil if the directory is empty, or if
-// the first backup was only begun. The error is ErrNotEmpty if there is anything else.
+// find returns the description of the backup in a directory. It is nil if the directory is empty, or if the
+// first backup is unfinished. The error is ErrNotEmpty if there is anything else.
 func find(fsys disk.FS) (d *Description, begun bool, err error) {
 	d, err = readDescription(fsys)
 	if errors.Is(err, ErrDamaged) {
@@ -208,14 +208,14 @@ func find(fsys disk.FS) (d *Description, begun bool, err error) {
 	return nil, begun, nil
 }
 
-// Fit returns an error if no backup may be written to the directory.
+// Fit returns an error if the directory can't be used for a backup.
 func Fit(fsys disk.FS) error {
 	_, _, err := find(fsys)
 	return err
 }
 
-// Exists returns ErrNone if the directory holds other files than those of a backup. It accepts an empty directory
-// and a damaged backup, which Verify reports.
+// Exists returns ErrNone if the directory holds something other than a backup. It accepts an empty directory and
+// a damaged backup, which Verify reports.
 func Exists(fsys disk.FS) error {
 	_, _, err := find(fsys)
 	if !errors.Is(err, ErrNotEmpty) {
@@ -264,7 +264,7 @@ type BadFile struct {
 }
 
 // Verify reads a whole backup. It returns its description and the data files that are bad. The error is
-// ErrNone, ErrNewer, ErrDamaged (the description or the state), or that of the disk or of ctx.
+// ErrNone, ErrNewer, ErrDamaged (the description or the state), a disk error, or ctx.Err().
 func Verify(ctx context.Context, fsys disk.FS, report func(done, total int64)) (Description, []BadFile, error) {
 	d, saved, err := complete(fsys)
 	if err != nil {
@@ -292,7 +292,7 @@ func check(ctx context.Context, fsys disk.FS, dir string, f segments.FileMeta) e
 	return err
 }
 
-// errBadCopy means that a copied file has another hash than the manifest says.
+// errBadCopy means that the hash of a copied file doesn't match the manifest.
 var errBadCopy = errors.New("the copy differs from the original")
 
 // receive calls read with a writer that passes the bytes to w, and checks that they are the data file f.
@@ -307,7 +307,7 @@ func receive(f segments.FileMeta, w io.Writer, read func(io.Writer) error) error
 	return nil
 }
 
-// removeData removes the data files from a directory that a manifest doesn't name.
+// removeData removes the data files in dir that m doesn't list.
 func removeData(fsys disk.FS, dir string, m segments.Manifest) (removed int, err error) {
 	return remove(fsys, dir, func(name string) bool {
 		named := slices.ContainsFunc(m.Files, func(f segments.FileMeta) bool { return f.Name() == name })

@@ -17,8 +17,8 @@ import (
 // Restore creates a new cluster from a backup.
 type Restore struct {
 	From disk.FS // root of the backup
-	// Open opens the data directory of the first node. It must be empty, or hold an unfinished restore of
-	// the same cluster, whose ID it is given.
+	// Open opens the data directory of the first node. It must be empty, or hold an unfinished restore of the
+	// cluster with the given ID.
 	Open  func(cluster string) (Target, error)
 	Space Space
 	// Progress is called with the bytes of the data files that are copied. It may be nil.

@@ -15,8 +15,8 @@ import (
 	"chorale/segments"
 )
 
-// maxStates bounds how many states one backup reads. Another one is needed if files of the last one were
-// deleted before they could be copied, or if a node is behind the backup that exists.
+// maxStates bounds how many states one backup reads. A backup reads the state again if files were deleted
+// before it could copy them, or if the node's state is older than the existing backup.
 const maxStates = 10
 
 var (
@@ -44,13 +44,13 @@ type Take struct {
 	Progress func(done, total int64)
 }
 
-// Taken says what a backup did.
+// Taken is the result of a backup.
 type Taken struct {
 	Description
-	// Before is the seq of the earlier backup, 0 without one.
+	// Before is the seq of the earlier backup, 0 if there is none.
 	Before uint64
-	// Copied files came from the cluster. Bad of them replaced damaged ones. Kept files were there and
-	// sound. Removed files were no longer needed.
+	// Numbers of files: Copied from the cluster, Kept from the earlier backup, and Removed as no longer needed.
+	// Bad counts the copies that replaced a damaged file.
 	Copied, Bad, Kept, Removed int
 	CopiedBytes                int64
 	// States is how many states were read.
@@ -80,7 +80,7 @@ func (t Take) Run(ctx context.Context) (Taken, error) {
 	return x.finish(saved)
 }
 
-// prepare looks at the directory, and marks an empty one.
+// prepare checks the directory, and marks an empty one as an unfinished backup.
 func (x *takeRun) prepare() (err error) {
 	if x.old, _, err = find(x.To); err != nil {
 		return err

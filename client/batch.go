@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// batchBytes is the size of a full batch. A larger unit makes a batch of its own.
+// batchBytes is the size of a full batch. A larger unit gets its own batch.
 const batchBytes = 256 << 10
 
 // unit is one message, or several that are stored together or not at all.
@@ -65,7 +65,7 @@ type batch struct {
 // next returns the number after the last unit.
 func (b *batch) next() uint64 { return b.first + uint64(len(b.units)) }
 
-// encode makes the frame of what the builder has, and empties the builder.
+// encode encodes the builder's contents into the batch's frame and resets the builder.
 func (b *batch) encode(from *message.Builder, producer ProducerID) {
 	buffer := api.Buffers.Get(from.Bytes())
 	*buffer = from.Encode((*buffer)[:0], producer)
@@ -112,7 +112,7 @@ func (b *batch) entries() [][]message.Entry {
 	return out
 }
 
-// undecided is an answer that doesn't decide a batch.
+// undecided is the error for a response that leaves a batch without a final outcome.
 type undecided struct {
 	text    string
 	nothing bool // this attempt stored nothing

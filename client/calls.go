@@ -22,7 +22,7 @@ const stateTimeout = time.Minute
 
 var errStalled = errors.New("no answer in time")
 
-// try makes a call on one node after another until one succeeds, on each at most once.
+// try makes a call on each node in turn until one succeeds.
 func (c *Client) try(ctx context.Context, call func(context.Context, *node) error) error {
 	var last error
 	told := false // last came from a node, so it says more than a failed connection
@@ -46,7 +46,7 @@ func (c *Client) try(ctx context.Context, call func(context.Context, *node) erro
 	return last
 }
 
-// tryOne makes a call on a node. The error is a *nodeError, ErrClosed, or that of ctx.
+// tryOne makes a call on a node. The error is a *nodeError, ErrClosed, or ctx.Err().
 func (c *Client) tryOne(ctx context.Context, n *node, call func(context.Context, *node) error) error {
 	err := call(ctx, n)
 	switch {
@@ -110,7 +110,7 @@ func receive[R any](ctx context.Context, stall time.Duration, open func(context.
 	return err
 }
 
-// stream is like try, for a call with many responses. It tries no other node after the first response, because
+// stream is like try, for a call with many responses. It doesn't fail over after the first response, because
 // the responses of two nodes may not fit together.
 func stream[R any](ctx context.Context, c *Client, stall time.Duration, open func(context.Context, *node) (grpc.ServerStreamingClient[R], error), take func(*R) bool) error {
 	return c.try(ctx, func(ctx context.Context, n *node) error {
@@ -184,23 +184,22 @@ func (c *Client) SetRetention(ctx context.Context, policies ...*api.RetentionPol
 	return err
 }
 
-// SetRules replaces the policies of subtrees. known is the number of the set that the caller has read
-// with Retention. If the policies have changed since, the error is an ErrRulesChanged. Messages beyond
-// the limits are deleted at once and cannot be restored.
+// SetRules replaces the policies of subtrees. known is the version number of the policies, as returned by
+// Retention. If the policies have changed since, the error is an ErrRulesChanged. Messages beyond the
+// limits are deleted at once and cannot be restored.
 func (c *Client) SetRules(ctx context.Context, known uint64, rules ...*api.RetentionPolicy) error {
 	_, err := get(ctx, c, api.StreamClient.SetRules, &api.SetRulesRequest{Known: known, Rules: rules})
 	return err
 }
 
-// Cluster makes a call about members on one node after another, until one answers. A call that changes
-// something must wrap its error with api.Once, so that it isn't made twice. Then the error may be an
-// ErrUncertain.
+// Cluster calls the cluster service on each node in turn until one answers. A call that changes something
+// must wrap its error with api.Once, so that it isn't made twice. Then the error may be an ErrUncertain.
 func (c *Client) Cluster(ctx context.Context, call func(context.Context, api.ClusterClient) error) error {
 	return c.ask(ctx, func(ctx context.Context, n *node) error { return call(ctx, api.NewClusterClient(n.conn)) })
 }
 
 // Topics ranges over the topics that match the filters, sorted by name. Without filters, it ranges over all
-// topics. An error is in the last pair.
+// topics. It stops after yielding an error.
 func (c *Client) Topics(ctx context.Context, filters ...string) iter.Seq2[*api.TopicStats, error] {
 	return func(yield func(*api.TopicStats, error) bool) {
 		err := stream(ctx, c, c.stall, func(ctx context.Context, n *node) (grpc.ServerStreamingClient[api.ListTopicsResponse], error) {

@@ -16,7 +16,7 @@ const (
 	defaultConnectTimeout = 5 * time.Second
 )
 
-// Ports says which port of a node a client needs.
+// Ports is a hint for error messages that lists a node's default ports.
 const Ports = "The API of a node has port 7070 by default; 7071 is HTTP, 7072 Raft and 7073 gossip"
 
 // Options of a client. The zero value is a client without encryption and credentials.
@@ -50,8 +50,8 @@ type Client struct {
 	running sync.WaitGroup // the goroutines of publishers and subscriptions
 }
 
-// Dial returns a client for the cluster of the nodes at these addresses (host:port, or what gRPC
-// resolves). It connects when it is used, so nodes may be down. Close the client when you are done.
+// Dial returns a client for the cluster of the nodes at these addresses (host:port or any gRPC target). It
+// connects lazily, so nodes may be down. Close the client when you are done.
 func Dial(addresses []string, o Options) (*Client, error) {
 	c := &Client{stall: o.StallAfter, connect: cmp.Or(o.ConnectTimeout, defaultConnectTimeout)}
 	if c.stall <= 0 {

@@ -1,11 +1,11 @@
-// Package client publishes to and subscribes from a Chorale cluster.
+// Package client publishes and subscribes to messages in a Chorale cluster.
 //
 //	c, err := client.Dial([]string{"node1:7070", "node2:7070", "node3:7070"}, client.Options{})
 //	defer c.Close()
 //
-// Any node can do everything. The client uses one node, and another one when that fails. It
-// learns the addresses of all nodes from the first one that answers. So one address is enough,
-// as long as that node runs when the program starts.
+// Any node can serve any request. The client uses one node and fails over to another. It learns the
+// addresses of all nodes from the first one that answers. So one address is enough, as long as that node
+// runs when the program starts.
 //
 // # Publishing
 //
@@ -24,9 +24,9 @@
 // message only if its topic has no newer message than you expect; otherwise, the error is a
 // *ConditionError.
 //
-// A program that must continue after a crash sets the Producer and the number of its first
-// message in PublisherOptions. Messages that the cluster already has are then acknowledged with
-// their first seq, and not stored again. Client.LastNumber returns the last number that is stored.
+// A program that must continue after a crash sets the Producer and the number of its first message in
+// PublisherOptions. Messages that the cluster already has are then acknowledged with their original seq,
+// and not stored again. Client.LastNumber returns the last number that is stored.
 //
 // # Subscribing
 //
@@ -42,19 +42,19 @@
 //		fmt.Printf("%d %s %s\n", m.Seq, m.Topic, m.Payload)
 //	}
 //
-// A subscription delivers exactly the messages that match its filters, in the order of the
-// stream. Then it waits for new ones, unless UntilTip is set. If its node fails, it continues
-// with the next message on another node. The client verifies each message, and that none is
-// missing. If that fails, the error is a *ViolationError.
+// A subscription delivers exactly the messages that match its filters, in the order of the stream. Then it
+// waits for new ones, unless UntilTip is set. If its node fails, it continues with the next message on
+// another node. The client verifies each message and checks that none is missing. If that fails, the error
+// is a *ViolationError.
 //
-// To resume after a restart, store the text of a Position and pass it to Resume. It works on any
-// node, since nodes keep no state of subscribers.
+// To resume after a restart, store the text of a Position and pass it to Resume. It works on any node,
+// since nodes keep no subscriber state.
 //
 // If retention deletes messages before they are delivered, SubscribeOptions.OnExpired reports each gap
 // once, even if the program stops and resumes. Without OnExpired, the subscription may end with ErrExpired.
 //
-// Slow subscribers are never disconnected. They need a limited amount of memory in the client and the node. Use NextBatch
-// to read millions of messages per second.
+// Slow subscribers are never disconnected. Their memory use is bounded in both the client and the node. Use NextBatch to
+// read millions of messages per second.
 //
 // # Waiting
 //

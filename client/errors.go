@@ -16,16 +16,16 @@ import (
 // Every error of this package wraps one of these, or is a *ConditionError, a *ViolationError or the
 // error of a context that ended. Use errors.Is to decide what your program does about it.
 var (
-	// ErrInvalid: a name, a filter, a message or an option breaks a rule. Nothing was stored, and a
-	// retry gives the same error.
+	// ErrInvalid: a name, a filter, a message or an option is invalid. Nothing was stored, and a retry gives
+	// the same error.
 	ErrInvalid = errors.New("invalid")
-	// ErrUncertain: a message was sent, but its publisher ended before the answer came, so it may be
-	// stored or not. The same applies to a change of members.
+	// ErrUncertain: a message was sent, but its publisher ended before the answer came, so it may or may not be
+	// stored. The same applies to a change of members.
 	ErrUncertain = errors.New("outcome unknown")
 	// ErrUnpublished: a message is certainly not stored, because its publisher ended first.
 	ErrUnpublished = errors.New("not published")
-	// ErrProducer: the cluster expects another number from this producer, or has forgotten it because
-	// it was idle for long.
+	// ErrProducer: the cluster expects a different number from this producer, or has forgotten it because it
+	// was idle for too long.
 	ErrProducer = errors.New("producer state differs")
 	// ErrUnavailable: no node could do what was asked.
 	ErrUnavailable = errors.New("no node available")
@@ -50,8 +50,8 @@ var (
 	ErrClosed = errors.New("closed")
 )
 
-// ConditionError is the outcome of a unit with a condition that is false. Nothing of the unit was
-// stored, and a retry gives the same error.
+// ConditionError is the outcome of a unit whose condition failed. No part of the unit was stored, and a
+// retry gives the same error.
 type ConditionError struct {
 	// Index of the message with the condition, within the unit.
 	Index int
@@ -64,8 +64,8 @@ func (e *ConditionError) Error() string {
 	return fmt.Sprintf("condition failed: the last seq of the topic of message %d of the unit is %d", e.Index, e.LastSeq)
 }
 
-// ViolationError says that a node delivered damaged or incomplete messages. It ends the subscription.
-// Nothing of that response was returned, so you can resume at Position without a gap or a repeat.
+// ViolationError says that a node delivered damaged or incomplete messages. It ends the subscription. No
+// message from that response was returned, so you can resume at Position without a gap or a repeat.
 type ViolationError struct {
 	// Node is the address of the node.
 	Node string
@@ -87,13 +87,13 @@ func (e *ViolationError) Error() string {
 // Unwrap makes errors.Is find message.ErrCorrupt.
 func (e *ViolationError) Unwrap() error { return e.Err }
 
-// invalid is an ErrInvalid whose text says by itself what is invalid.
+// invalid is an ErrInvalid whose text needs no "invalid" prefix.
 type invalid struct{ error }
 
 // Is makes errors.Is find ErrInvalid.
 func (invalid) Is(target error) bool { return target == ErrInvalid }
 
-// Unwrap returns the error itself.
+// Unwrap returns the underlying error.
 func (i invalid) Unwrap() error { return i.error }
 
 // nodeError is the error of a call to a node.
@@ -102,8 +102,7 @@ type nodeError struct {
 	node  string
 	text  string
 	retry bool // another node may do better
-	// answered says that the text comes from the node, not from the connection; unreached that there
-	// was no connection.
+	// answered is true if the text comes from the node. unreached is true if connecting failed.
 	answered, unreached bool
 }
 
@@ -126,10 +125,10 @@ func (e *nodeError) full() error {
 	return fmt.Errorf("%w: %w", e.kind, e)
 }
 
-// kindWords are what nodes put before an error. The kind says the same.
+// kindWords matches the prefixes of a node's error text that only repeat the kind.
 var kindWords = regexp.MustCompile(`^((invalid|unavailable|outcome unknown): )+`)
 
-// failure returns what the error of a call to a node means.
+// failure classifies the error from a call to a node.
 func (n *node) failure(err error) *nodeError {
 	if e := new(nodeError); errors.As(err, &e) {
 		return e
@@ -144,7 +143,7 @@ func (n *node) failure(err error) *nodeError {
 		kind: ErrUnavailable, node: n.address, text: kindWords.ReplaceAllString(st.Message(), ""), retry: true,
 		answered: reason != "" || st.Code() != codes.Unavailable, unreached: api.Unreached(err),
 	}
-	// gRPC wraps the reason why there is no connection in more words.
+	// Strip gRPC's boilerplate from the dial error.
 	if _, text, ok := strings.Cut(e.text, "Error while dialing: "); ok {
 		e.text = strings.TrimSuffix(text, `"`)
 	}

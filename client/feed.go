@@ -63,7 +63,7 @@ func (s *source) receive(frame *api.Frame) error {
 	return err
 }
 
-// run feeds until the subscription ends or is complete, or no node can continue.
+// run passes frames to the subscription until it is closed or complete, or no node can continue.
 func (f *feed) run(s *source) {
 	defer close(f.frames)
 	for {
@@ -112,8 +112,8 @@ func (f *feed) pass(out feedResult) bool {
 	}
 }
 
-// open opens a stream on some node. It tries until ctx ends or a node gives an answer that no other node
-// can improve.
+// open opens a stream on some node. It tries until ctx ends or a node returns an error that isn't
+// retryable.
 func (f *feed) open(ctx context.Context) (*source, error) {
 	attempts, cancel := context.WithCancel(ctx)
 	defer cancel()

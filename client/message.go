@@ -30,9 +30,9 @@ type Message struct {
 
 // Ack says that a unit (one message, or an atomic group) is stored on a majority of the nodes.
 type Ack struct {
-	// Seq of the unit's first message. The others have the next ones. 0 if Forgotten.
+	// Seq of the unit's first message. The others follow consecutively. 0 if Forgotten.
 	Seq uint64
-	// Duplicate means that the unit was stored before. Seq is from that time.
+	// Duplicate means that the unit was stored before. Seq is then its original seq.
 	Duplicate bool
 	// Forgotten means that the unit was decided so long ago that the cluster no longer knows its seq.
 	Forgotten bool
@@ -41,7 +41,7 @@ type Ack struct {
 // Delivery is a message of a subscription.
 //
 // You may keep it: its bytes are never changed or reused. But up to 256 KiB of neighbouring messages share
-// their memory with it. To keep only a few messages for long, keep clones.
+// their memory with it. If you retain only a few messages, clone them.
 type Delivery struct {
 	Seq uint64
 	// Prev is the seq of the topic's previous message; 0 for its first.
@@ -104,7 +104,7 @@ func (b *Batch) All() iter.Seq[Delivery] {
 	}
 }
 
-// keep leaves the buffer to the garbage collector, because the program may keep messages of it.
+// keep leaves the buffer to the garbage collector, because the program may keep messages that point into it.
 func (b *Batch) keep() { b.frame.Records = nil }
 
 // Release returns the buffer to the pool. Messages that Next returned stay valid. You may call Release

@@ -20,12 +20,12 @@ import (
 )
 
 const (
-	// After a failure, a node rests for backoffMin, then twice as long each time up to backoffMax,
-	// give or take a quarter. An election takes about as long as backoffMax.
+	// After a failure, the client avoids a node for backoffMin. The backoff doubles up to backoffMax, with 25 %
+	// jitter. An election takes about as long as backoffMax.
 	backoffMin = 25 * time.Millisecond
 	backoffMax = 500 * time.Millisecond
-	// reconnectMax is the longest pause between attempts to connect in the background. An attempt that is
-	// needed comes at once.
+	// reconnectMax is the longest pause between attempts to connect in the background. A call that needs the
+	// node triggers an attempt immediately.
 	reconnectMax = 2 * time.Second
 	// connectTimeout is how long one attempt to connect may take.
 	connectTimeout = 3 * time.Second
@@ -59,7 +59,7 @@ type nodes struct {
 	list    []*node // replaced when it changes: first those of the program, then the learned ones
 	turn    int
 	reached bool      // a node has ever answered
-	cluster string    // ID of the cluster, "" until a node told it
+	cluster string    // ID of the cluster, "" until a node reports it
 	learned time.Time // when the client last asked for the members
 }
 
@@ -103,8 +103,8 @@ func (s *nodes) nameCluster(ctx context.Context, method string) context.Context 
 	return metadata.AppendToOutgoingContext(ctx, api.ClusterKey, s.cluster)
 }
 
-// belongs notes the cluster that a node belongs to, "" if it has none yet. A client stays with the
-// first cluster that it meets.
+// belongs records the cluster that a node belongs to, "" if it has none yet. A client stays with the first
+// cluster that it meets.
 func (s *nodes) belongs(n *node, cluster string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -124,7 +124,7 @@ func (s *nodes) all() []*node {
 	return s.list
 }
 
-// next returns the node to try now. If all nodes rest, it waits for the first one.
+// next returns the node to try now. If all nodes are in backoff, it waits for the earliest backoff to end.
 func (s *nodes) next(ctx context.Context) (*node, error) {
 	for slow := 1; ; slow++ {
 		n, rest := s.pick()
@@ -140,8 +140,8 @@ func (s *nodes) next(ctx context.Context) (*node, error) {
 	}
 }
 
-// pick returns the node whose rest ends first, and when. A node that works doesn't rest. Learned nodes
-// rest from the start, so they are tried when the others fail.
+// pick returns the node whose backoff ends first, and that time. A working node has no backoff. Learned
+// nodes start with one, so they are tried only when the others fail.
 func (s *nodes) pick() (best *node, rest time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -155,7 +155,7 @@ func (s *nodes) pick() (best *node, rest time.Time) {
 	return best, best.rest
 }
 
-// settles waits until the node is connected or can't be. It returns false if that takes longer than
+// settles waits until the attempt to connect succeeds or fails. It returns false if that takes longer than
 // connectGrace.
 func (s *nodes) settles(ctx context.Context, n *node) bool {
 	ctx, cancel := context.WithDeadline(ctx, s.connect(n).Add(connectGrace))
@@ -175,7 +175,7 @@ func (s *nodes) settles(ctx context.Context, n *node) bool {
 	}
 }
 
-// connect makes an idle node connect, and returns when it began to.
+// connect starts connecting to an idle node and returns when the attempt began.
 func (s *nodes) connect(n *node) time.Time {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -186,9 +186,8 @@ func (s *nodes) connect(n *node) time.Time {
 	return n.dialed
 }
 
-// failed lets a node rest. The others connect at once, so that it is known which of them can be reached
-// when they are needed. answered says that the error came from the node. The result says whether any node
-// has ever answered.
+// failed starts a node's backoff and connects to the other nodes, so that they are ready for a failover.
+// answered says that the error came from the node. The result says whether any node has ever answered.
 func (s *nodes) failed(n *node, answered bool) (reached bool) {
 	s.mu.Lock()
 	s.reached = s.reached || answered

@@ -40,7 +40,7 @@ func (p Position) String() string {
 	return text + "&sum=" + positionSum(text)
 }
 
-// UnmarshalText reads what MarshalText wrote. If the text was changed or cut, it returns ErrInvalid.
+// UnmarshalText reads what MarshalText wrote. If the text was modified or truncated, it returns ErrInvalid.
 func (p *Position) UnmarshalText(b []byte) error {
 	text, sum, _ := strings.Cut(string(b), "&sum=")
 	query, ok := strings.CutPrefix(text, positionPrefix)

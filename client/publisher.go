@@ -26,26 +26,26 @@ type PublisherOptions struct {
 	Producer ProducerID
 	// FirstNumber is the number of the first message or atomic group; 0 means 1. It needs a Producer.
 	FirstNumber uint64
-	// MaxMessages is how many messages may be undecided before Publish blocks, from 1 to 16,384; 0 means
-	// 16,384.
+	// MaxMessages is how many messages may be awaiting an outcome before Publish blocks, from 1 to 16,384; 0
+	// means 16,384.
 	MaxMessages int
-	// MaxBytes is how many encoded bytes may be undecided before Publish blocks; 0 means 32 MiB. A larger
-	// message or group is published alone.
+	// MaxBytes is how many encoded bytes may be awaiting an outcome before Publish blocks; 0 means 32 MiB. A
+	// larger message or group is published alone.
 	MaxBytes int64
-	// StopOnInvalid ends the publisher at the first message that breaks a rule, so that nothing published
-	// after it is stored. Otherwise only that message fails. A publisher with a Producer always stops,
-	// because its numbers must not have holes.
+	// StopOnInvalid ends the publisher at the first invalid message, so that nothing published after it is
+	// stored. Otherwise only that message fails. A publisher with a Producer always stops, because its numbers
+	// must not have gaps.
 	StopOnInvalid bool
-	// GiveUpAfter is how long a message may be undecided before the publisher ends; 0 means 2 minutes.
+	// GiveUpAfter is how long a message may wait for its outcome before the publisher ends; 0 means 2 minutes.
 	// Messages that it has sent then get ErrUncertain, the others ErrUnpublished.
 	GiveUpAfter time.Duration
 	// OnWait is called when the publisher waits for nodes, and when it continues. See Wait.
 	OnWait func(Wait)
 }
 
-// Publisher publishes messages in the order of the calls, as one idempotent producer. It uses one
-// node, and another one when that fails, but only one cluster: if a node belongs to another cluster,
-// the publisher ends with ErrOtherCluster. Safe for concurrent use.
+// Publisher publishes messages in the order of the calls, as one idempotent producer. It fails over between
+// the nodes of one cluster. If a node belongs to another cluster, the publisher ends with ErrOtherCluster.
+// Safe for concurrent use.
 type Publisher struct {
 	client  *Client
 	options PublisherOptions
@@ -59,8 +59,8 @@ type Publisher struct {
 	ended  chan struct{} // closed when the goroutine has ended
 
 	mu sync.Mutex
-	// queue holds the undecided batches by number; queue[:sent] were sent. open takes units, which are
-	// in the builder until it is closed.
+	// queue holds the undecided batches by number; queue[:sent] were sent. open is the batch being filled; its
+	// units stay in the builder until it is closed.
 	queue   []*batch
 	sent    int
 	open    *batch
@@ -117,8 +117,8 @@ func (p *Publisher) given() bool { return p.options.Producer != (ProducerID{}) }
 // copied before Publish returns.
 func (p *Publisher) Publish(ctx context.Context, m Message) *Result { return p.PublishAtomic(ctx, m) }
 
-// PublishAtomic is Publish for several messages, of any topics, that are stored together and next to
-// each other, or not at all.
+// PublishAtomic is Publish for several messages, of any topics, that are stored with consecutive seqs, or
+// not at all.
 func (p *Publisher) PublishAtomic(ctx context.Context, unit ...Message) *Result {
 	r := &Result{done: make(chan struct{})}
 	entries := make([]message.Entry, len(unit))
@@ -135,7 +135,7 @@ func (p *Publisher) PublishAtomic(ctx context.Context, unit ...Message) *Result 
 // the outcome; it may be nil. If PublishFunc returns an error, the message was not accepted and done is
 // not called.
 //
-// The callbacks are called in the order of publishing. They must not block, not even in Publish.
+// The callbacks are called in the order of publishing. They must not block. Note that Publish can block.
 func (p *Publisher) PublishFunc(ctx context.Context, m Message, done func(Ack, error)) error {
 	return p.accept(ctx, done, []message.Entry{m.entry()})
 }
@@ -232,7 +232,7 @@ func (p *Publisher) Producer() ProducerID {
 	return p.producer
 }
 
-// Flush waits until everything that was accepted before the call is decided, or ctx ends. The error is
+// Flush waits until everything that was accepted before the call has an outcome, or ctx ends. The error is
 // the context's, or why the publisher ended. The outcome of each message is in its Result.
 func (p *Publisher) Flush(ctx context.Context) error {
 	p.mu.Lock()
@@ -254,8 +254,8 @@ func (p *Publisher) Flush(ctx context.Context) error {
 	return p.failure
 }
 
-// Close accepts no more messages, waits as Flush does, and ends the publisher. When
-// it returns, every Result is resolved, whatever the error.
+// Close stops accepting messages, waits as Flush does, and ends the publisher. When it returns, every
+// Result is resolved, whatever the error.
 func (p *Publisher) Close(ctx context.Context) error {
 	p.mu.Lock()
 	p.closed = true

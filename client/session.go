@@ -50,7 +50,7 @@ func (p *Publisher) pending() bool {
 	return false
 }
 
-// session sends batches to a node, several ahead of the answers, until one of the two directions fails.
+// session sends batches to a node, with several in flight, until sending or receiving fails.
 func (p *Publisher) session(n *node) error {
 	ctx, cancel := context.WithCancelCause(p.ctx)
 	defer cancel(nil)
@@ -198,7 +198,7 @@ func (p *Publisher) settle(units int) {
 	p.moved = make(chan struct{})
 }
 
-// rearm sets the timers to what is due now. The caller holds the lock.
+// rearm resets the stall and give-up timers. The caller holds the lock.
 func (p *Publisher) rearm() {
 	if p.stall != nil {
 		p.stall.Stop()
@@ -212,7 +212,7 @@ func (p *Publisher) rearm() {
 	}
 }
 
-// oldest returns when the oldest undecided unit came; zero without any. The caller holds the lock.
+// oldest returns when the oldest undecided unit was accepted, or zero if there is none. The caller holds the lock.
 func (p *Publisher) oldest() time.Time {
 	if len(p.queue) > 0 {
 		return p.queue[0].since
@@ -264,7 +264,7 @@ func (p *Publisher) handle(n *node, err error) {
 		p.fail(fmt.Errorf("%w: the cluster has forgotten the producer; the outcome from number %d on is uncertain", ErrProducer, b.first))
 	case u.forgotten && p.given():
 		p.fail(fmt.Errorf("%w: the cluster does not know the producer, so number %d cannot follow", ErrProducer, b.first))
-	case u.forgotten: // it was idle for long
+	case u.forgotten: // it was idle for too long
 		p.renew()
 	case errors.Is(e, ErrDenied), errors.Is(e, ErrOtherCluster) && !e.retry:
 		p.fail(e.full())
@@ -273,11 +273,11 @@ func (p *Publisher) handle(n *node, err error) {
 	}
 }
 
-// refused handles a batch that breaks a rule of the node, although it passed the client's checks. The
+// refused handles a batch that the node rejects as invalid, although it passed the client's checks. The
 // batch is halved until the refused unit is alone. That unit fails.
 //
-// Numbers must not have holes, so later units need a new producer. Copies of them may still arrive under
-// the old one. They are not stored twice, because the cluster refuses numbers after the hole.
+// Numbers must not have gaps, so later units need a new producer. Copies of them may still arrive under the
+// old one. They are not stored twice, because the cluster refuses numbers after the gap.
 func (p *Publisher) refused(u *undecided) {
 	p.mu.Lock()
 	b := p.queue[0]
@@ -346,7 +346,7 @@ func (p *Publisher) overdue() {
 	p.fail(fmt.Errorf("%w for %v: %w", ErrUnavailable, p.options.GiveUpAfter, why))
 }
 
-// fail ends the publisher. Its goroutine resolves what is left. The first error counts.
+// fail ends the publisher. Its goroutine resolves what is left. Only the first error is kept.
 func (p *Publisher) fail(err error) {
 	p.mu.Lock()
 	if p.failure == nil {

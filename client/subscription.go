@@ -27,9 +27,8 @@ type Start struct {
 // First begins with the oldest matching message that isn't deleted.
 func First() Start { return Start{} }
 
-// Tip begins after every message that the cluster acknowledged before the call to
-// Subscribe, whichever node answers. What is published after Subscribe has returned is
-// delivered.
+// Tip begins after every message that the cluster acknowledged before the call to Subscribe, whichever node
+// answers. Messages published after Subscribe returns are delivered.
 func Tip() Start {
 	return Start{request: &api.SubscribeRequest{Start: &api.SubscribeRequest_FromTip{FromTip: true}}}
 }
@@ -39,11 +38,11 @@ func AfterSeq(seq uint64) Start {
 	return Start{request: &api.SubscribeRequest{Start: &api.SubscribeRequest_AfterSeq{AfterSeq: seq}}}
 }
 
-// FromTime begins with the first message of this stream time or a later one. If there is
-// none yet, the subscription waits for it.
+// FromTime begins with the first message whose time is t or later. If there is none yet, the subscription
+// waits for it.
 func FromTime(t time.Time) Start {
 	nanos := t.UnixNano()
-	switch { // they reach from 1677 to 2262
+	switch { // int64 nanoseconds cover the years 1677 to 2262
 	case t.Before(time.Unix(0, math.MinInt64)):
 		nanos = math.MinInt64
 	case t.After(time.Unix(0, math.MaxInt64)):
@@ -52,9 +51,9 @@ func FromTime(t time.Time) Start {
 	return Start{request: &api.SubscribeRequest{Start: &api.SubscribeRequest_FromTime{FromTime: nanos}}}
 }
 
-// Resume begins after a position. In another cluster, Subscribe returns ErrOtherCluster. The
-// subscription uses the filters of the position, so SubscribeOptions.Filters must be empty or
-// the same.
+// Resume begins after a position. If the position is from another cluster, Subscribe returns
+// ErrOtherCluster. The subscription uses the filters of the position, so SubscribeOptions.Filters must be
+// empty or the same.
 func Resume(p Position) Start { return Start{request: AfterSeq(p.Seq).request, position: p} }
 
 // SubscribeOptions say what a subscription delivers.
@@ -67,8 +66,8 @@ type SubscribeOptions struct {
 	// While no leader can tell where the stream ends, Subscribe waits. Without UntilTip the
 	// subscription follows the stream.
 	UntilTip bool
-	// BatchBytes is how many bytes of messages a node sends at a time, from 4 KiB to 4 MiB. A larger
-	// message comes alone. 0 means 256 KiB.
+	// BatchBytes is how many bytes of messages a node sends at a time, from 4 KiB to 4 MiB. A larger message is
+	// sent alone. 0 means 256 KiB.
 	BatchBytes int
 	// OnWait is called when the subscription waits for nodes, and when it continues. See Wait.
 	OnWait func(Wait)
@@ -86,9 +85,9 @@ type SubscribeOptions struct {
 // Last, and perhaps others between After and Last.
 type Expired = verify.Expired
 
-// Subscription delivers exactly the messages that match its filters, in order, each once, whichever
-// nodes serve it. It verifies each message (see ViolationError). Only Position, TipSeq and Close may be called
-// by several goroutines.
+// Subscription delivers exactly the messages that match its filters, in order, each once, whichever nodes
+// serve it. It verifies each message (see ViolationError). Only Position, TipSeq and Close may be called
+// concurrently.
 type Subscription struct {
 	feed     *feed
 	cancel   context.CancelFunc
@@ -200,8 +199,8 @@ func (s *Subscription) Next(ctx context.Context) (Delivery, error) {
 	return delivery(r, b.topics.Name(r.Topic())), nil
 }
 
-// Messages ranges over the messages as Next returns them. The end of a subscription
-// with UntilTip ends the range; any other error is in the last pair.
+// Messages ranges over the messages as Next returns them. The end of a subscription with UntilTip ends the
+// range; any other error is yielded last.
 func (s *Subscription) Messages(ctx context.Context) iter.Seq2[Delivery, error] {
 	return func(yield func(Delivery, error) bool) {
 		for {
@@ -213,7 +212,7 @@ func (s *Subscription) Messages(ctx context.Context) iter.Seq2[Delivery, error] 
 	}
 }
 
-// NextBatch returns the messages of one response, without copying them. Position then is after all of
+// NextBatch returns the messages of one response, without copying them. It advances Position past all of
 // them. See Next for waiting and errors.
 func (s *Subscription) NextBatch(ctx context.Context) (*Batch, error) {
 	b, err := s.batch(ctx)

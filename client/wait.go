@@ -14,15 +14,15 @@ const (
 	waitRepeat = 5 * time.Second
 )
 
-// Wait says why a publisher or a subscription waits, or that it continues. Its String is a line for
-// a log.
+// Wait says why a publisher or a subscription waits, or that it continues. Its String method returns a log
+// line.
 //
-// OnWait gets one when no node has served for a quarter of a second, then every five seconds while the
-// wait lasts, and one when the wait is over. Failovers that take less time are not reported. A node that
-// doesn't answer counts as failed after Options.StallAfter.
+// OnWait gets one when no node has been available for a quarter of a second, then every five seconds while
+// the wait lasts, and one when the wait is over. Failovers that take less time are not reported. A node
+// that doesn't answer counts as failed after Options.StallAfter.
 //
-// There is one call at a time, and the publisher or subscription waits for it. So OnWait should
-// return soon. It must not close the client or the publisher.
+// Calls are serialized and block the publisher or subscription, so OnWait should return quickly. It must
+// not close the client or the publisher.
 type Wait struct {
 	// Node is the address of the node that failed last, or that serves now.
 	Node string
@@ -57,7 +57,7 @@ type waiter struct {
 	calls  chan struct{} // full while onWait runs
 
 	mu    sync.Mutex
-	since time.Time  // when the wait began; zero without one
+	since time.Time  // when the wait began; zero if there is none
 	told  time.Time  // when onWait was last called for this wait; zero if it wasn't
 	err   *nodeError // the last error of this wait
 	erred time.Time
@@ -67,7 +67,7 @@ func newWaiter(onWait func(Wait)) *waiter {
 	return &waiter{onWait: onWait, calls: make(chan struct{}, 1)}
 }
 
-// fail says that a node didn't serve, and returns how long the wait has lasted.
+// fail records a node's failure and returns how long the wait has lasted.
 func (w *waiter) fail(e *nodeError) time.Duration {
 	w.mu.Lock()
 	now := time.Now()
@@ -84,7 +84,7 @@ func (w *waiter) fail(e *nodeError) time.Duration {
 	return waited
 }
 
-// report calls onWait, if it is time for that.
+// report calls onWait, if a report is due.
 func (w *waiter) report(e *nodeError) {
 	w.calls <- struct{}{}
 	defer func() { <-w.calls }()
@@ -103,7 +103,7 @@ func (w *waiter) report(e *nodeError) {
 	}
 }
 
-// serve says that a node has done what it was asked for, so the wait is over.
+// serve records that a node has succeeded, which ends the wait.
 func (w *waiter) serve(node string) {
 	w.calls <- struct{}{}
 	defer func() { <-w.calls }()
@@ -116,14 +116,14 @@ func (w *waiter) serve(node string) {
 	}
 }
 
-// idle says that there is nothing to wait for.
+// idle records that there is nothing to wait for.
 func (w *waiter) idle() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.since, w.told, w.err = time.Time{}, time.Time{}, nil
 }
 
-// lastError returns why the wait lasts, or nil.
+// lastError returns the cause of the current wait, or nil.
 func (w *waiter) lastError() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -62,7 +62,7 @@ func Before(spans []Span, seq uint64) (out []Span) {
 	return out
 }
 
-// Switch says that the next frame comes from another node.
+// Switch tells the verifier that the next frame comes from another node.
 func (v *Verifier) Switch() { v.gaps.trimPoints, v.gaps.emptied = nil, nil }
 
 // Gaps returns what was found since the last call, by ascending At.
@@ -103,8 +103,8 @@ func (s Span) covers(topic string) bool {
 	return topic == s.Filter || ok && strings.HasPrefix(topic+"/", subtree)
 }
 
-// reportEmptied reports gaps in topics of which all messages are deleted. The node names such topics early,
-// so each one waits until a frame passes its last message.
+// reportEmptied reports gaps in topics whose messages are all deleted. The node names such topics early, so
+// each one waits until a frame passes its last message.
 func (v *Verifier) reportEmptied(f *api.Frame) *Finding {
 	later := []*api.DeletedTopic(nil)
 	for _, d := range append(v.gaps.emptied, f.Deleted...) {

@@ -48,7 +48,7 @@ func (v *Verifier) Finished() bool { return v.scanned >= v.until }
 // Topics returns the names of the topics so far.
 func (v *Verifier) Topics() Topics { return v.topics }
 
-// Finding says what is wrong with a frame.
+// Finding describes why a frame failed verification.
 type Finding struct {
 	Seq    uint64 // of the message that shows it; 0 if none does
 	Reason string
