@@ -27,7 +27,7 @@ const (
 // Decision is the result of Decide.
 type Decision struct {
 	Action  Action
-	Why     string   // for people
+	Why     string   // human-readable
 	Voters  []string // of Bootstrap, in ascending order
 	Cluster [16]byte // of Follow
 }
@@ -47,7 +47,7 @@ func Decide(self Member, others []Member) Decision {
 	}
 	others = slices.SortedFunc(slices.Values(others), func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
 	empty := []string{self.ID}
-	var first *Member // that has data of the cluster which is being bootstrapped
+	var first *Member // a node that has already bootstrapped this cluster
 	for _, m := range others {
 		switch {
 		case m.HasData && m.Bootstrapping && m.Expect == expect && expect > 1:

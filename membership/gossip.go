@@ -32,7 +32,7 @@ type Config struct {
 	ID        string
 	Bind      string // host:port; port 0 means any free port
 	Advertise string // host:port for the other nodes; "" means the bound address
-	Key       []byte // of 16, 24 or 32 bytes encrypts gossip; nil doesn't
+	Key       []byte // encrypts gossip: 16, 24 or 32 bytes, or nil for no encryption
 	Meta      Meta
 
 	Seeds []string // host:port of nodes to contact
@@ -74,8 +74,8 @@ type Gossip struct {
 	mu      sync.Mutex
 	meta    Meta
 	members map[string]Member // without this node
-	// moved has nodes that were seen at another address than the one in members. memberlist trusts
-	// the old address for a while, even if the node has restarted elsewhere.
+	// moved has nodes that were seen at a different address from the one in members. memberlist trusts the old
+	// address for a while, even if the node has restarted elsewhere.
 	moved   map[string]Member
 	changed chan struct{} // closed at the next change
 }
@@ -130,8 +130,8 @@ func resolve(hostPort string) (ip string, port int, err error) {
 	return a.IP.String(), a.Port, nil
 }
 
-// outward replaces ip, to which the advertised name resolves, if it is a loopback address that other nodes
-// can't reach. On Debian, a host's own name resolves to 127.0.1.1.
+// outward returns a routable address in place of ip if the advertised name resolves to a loopback address.
+// On Debian, a host's own name resolves to 127.0.1.1.
 func (c Config) outward(ip, bind string) string {
 	host, _, _ := net.SplitHostPort(c.Advertise)
 	bound := net.ParseIP(bind)
@@ -276,8 +276,8 @@ func (g *Gossip) Member(id string) (Member, bool) {
 	return m, ok
 }
 
-// Moved returns a node that was seen at another address than the one that Member returns. Gossip
-// can't know which of the two is current.
+// Moved returns a node that was seen at a different address from the one that Member returns. Gossip can't
+// know which of the two is current.
 func (g *Gossip) Moved(id string) (Member, bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

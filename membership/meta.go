@@ -14,7 +14,7 @@ type Meta struct {
 	Expect  int      // --bootstrap-expect, or 0
 	HasData bool     // the data directory has a Raft log
 
-	// Bootstrapping is true on the first members of a cluster until all of them have data.
+	// Bootstrapping is true on the initial members of a cluster until all of them have data.
 	Bootstrapping bool
 
 	Ending  bool // the node is about to shut down

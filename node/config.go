@@ -30,14 +30,13 @@ type Config struct {
 	ID  string // must never change
 	Dir string // data directory
 
-	// The node listens at these addresses, host:port. Port 0 means any free port.
+	// The node listens on these addresses, host:port. Port 0 means any free port.
 	API, HTTP, Raft, Gossip string
-	// Advertise is the host name or IP address by which others reach the node. "" means the one that it
-	// listens at.
+	// Advertise is the host name or IP address by which others reach the node. "" means the listen address.
 	Advertise string
 
-	// BootstrapExpect is the number of empty nodes that bootstrap a cluster together. With 0, an empty
-	// node joins a cluster. A node with data may keep the value that it was started with first.
+	// BootstrapExpect is the number of empty nodes that bootstrap a cluster together. With 0, an empty node
+	// joins a cluster. A node with data may keep the value from its first start.
 	BootstrapExpect int
 	// NonVoter makes a node that joins a cluster a read replica. An operator can still promote it.
 	NonVoter bool
@@ -47,7 +46,7 @@ type Config struct {
 	GossipKey string
 
 	replica.Tuning
-	// StoreBytes is the size from which a subtree gets a store of its own.
+	// StoreBytes is the target size of a store: compaction makes about one store per StoreBytes of input.
 	StoreBytes int64
 	// MaxRecoveries limits the subscriptions that catch up at the same time while messages are published.
 	// 0 means half the number of processors.
@@ -63,7 +62,7 @@ type Config struct {
 	LogJSON bool
 	Pprof   bool   // serve /debug/pprof
 	Version string // of the program
-	// LogOutput must not block, or the node does. Nil means standard error.
+	// LogOutput must not block, because that would block the node. Nil means standard error.
 	LogOutput io.Writer
 
 	// raft overrides Raft's timeouts if it isn't nil.
@@ -126,7 +125,7 @@ const (
 	minShutdown      = time.Second
 )
 
-// noPurpose refuses a node with an empty directory that should neither join nor bootstrap a cluster.
+// noPurpose is the error for an empty node that is configured neither to join nor to bootstrap a cluster.
 var noPurpose = &ConfigError{"join", "", "the data directory is empty: name the gossip address of a node in the cluster, or set bootstrap-expect to create a cluster (1 for a single node)"}
 
 // checkDir refuses a directory before anything is written to it.
@@ -140,7 +139,7 @@ func (c Config) checkDir() error {
 	return nil
 }
 
-// CheckID returns a *ConfigError if a node can't have the ID.
+// CheckID returns a *ConfigError if id is not a valid node ID.
 func CheckID(id string) error {
 	if !validID.MatchString(id) {
 		return &ConfigError{"id", id, "want 1 to 63 letters, digits, dots, dashes and underscores, the first a letter or digit"}

@@ -134,7 +134,7 @@ func (d Dev) configs() []Config {
 	return out
 }
 
-// expect returns the bootstrap-expect of each node. In an existing cluster, the first members keep their
+// expect returns the bootstrap-expect of each node. In an existing cluster, the initial members keep their
 // value, and 0 makes the others join. Errors are ignored, because a node reports them when it starts.
 func (d Dev) expect() []int {
 	ids := make([]datadir.Identity, maxExpect)

@@ -47,8 +47,8 @@ func (d directory) find(id raft.ServerID) (membership.Member, bool) {
 	return m, ok && d.ours(m)
 }
 
-// current returns m, or the node at a second address that gossip has for the same ID. The second one is right
-// if the cluster has registered its run, or if m isn't alive.
+// current returns m, or the node at a second address that gossip has for the same ID. It prefers the second
+// one if the cluster has registered its run, or if m isn't alive.
 func (d directory) current(m membership.Member) membership.Member {
 	record, _ := d.members().Find(m.ID)
 	if moved, ok := d.gossip.Moved(m.ID); ok && d.ours(moved) && (m.State != "alive" || moved.Run == uint64(record.Run)) {

@@ -207,7 +207,7 @@ func (p *process) askJoin(ctx context.Context) (cluster raftfsm.ClusterID, err e
 	return cluster, err
 }
 
-// saveRegistration saves that the cluster has registered the present run of this node.
+// saveRegistration records that the cluster has registered the current run of this node.
 func (p *process) saveRegistration(index uint64) error {
 	return p.dir.Change(func(id *datadir.Identity) { id.Directory = id.Register(index) })
 }
@@ -222,7 +222,7 @@ func (p *process) confirmMembership(ctx context.Context) error {
 	for confirmed := false; ; {
 		var news <-chan struct{}
 		changed := p.gossip.Changed()
-		// A node that is bootstrapping has no data yet. The cluster would take its directory for a new one.
+		// A node that is bootstrapping has no data yet. The cluster would mistake its directory for a new one.
 		mayAsk := p.hasData.Load() || p.dir.Identity().Joining
 		if mayAsk && p.waiting.Load().(string) == "" && (!confirmed || p.replica.NotReady() != "") {
 			_, err := p.askJoin(ctx)
@@ -248,7 +248,7 @@ func (p *process) confirmMembership(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		}
-		select { // combines news that come in quick succession
+		select { // coalesces changes that arrive in quick succession
 		case <-time.After(watchEvery):
 		case <-ctx.Done():
 			return nil

@@ -18,7 +18,7 @@ const (
 	// stoppedByError is logged when a node ends with an error.
 	stoppedByError = "stopped by an error"
 
-	repeatEvery = time.Hour   // for a fault that lasts
+	repeatEvery = time.Hour   // for a persistent fault
 	faultOver   = time.Minute // after the last line about a fault, it counts as over
 	maxFaults   = 1000        // that are remembered
 )
@@ -68,7 +68,7 @@ type logFilter struct {
 	faults map[string]fault
 }
 
-// fault has the times of its last line, and of the last one that was logged.
+// fault records when a fault last occurred and when it was last logged.
 type fault struct{ last, logged time.Time }
 
 func newLogFilter() *logFilter {

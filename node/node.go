@@ -189,7 +189,7 @@ func (p *process) run() error {
 	return err
 }
 
-// runLog stops the replica if the Raft log fails. The leadership can't be transferred without the log.
+// runLog stops the replica if the Raft log fails. Leadership can't be transferred without the log.
 func (p *process) runLog(ctx context.Context) error {
 	err := p.raftLog.Run(ctx)
 	if err != nil {
@@ -208,7 +208,7 @@ func (p *process) announceStop() {
 	}
 }
 
-// closeServers closes the connections of clients after they had time to receive their last responses.
+// closeServers closes the connections of clients after they have had time to receive their last responses.
 func (p *process) closeServers() {
 	p.stopStep.Store("clients to receive their last responses")
 	p.server.SetReady(false)

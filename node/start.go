@@ -257,8 +257,8 @@ func (p *process) checkIdentity() error {
 	return nil
 }
 
-// saveRun saves a random ID for this run, which the cluster will register. It waits while the disk is full: if
-// the directory didn't have the registered run, the cluster would take it for an old copy at the next start.
+// saveRun saves a random ID for this run, which the cluster will register. It waits while the disk is full: if the
+// directory didn't have the registered run, the cluster would mistake it for an old copy at the next start.
 func (p *process) saveRun() error {
 	run := members.Run(datadir.Random())
 	var failed error

@@ -221,8 +221,8 @@ func (p *process) seedOf(m membership.Member) string {
 	return ""
 }
 
-// watchLeader checks until ctx ends that this node can call the API of the leader. A follower needs it to
-// forward publishes. Raft has its own connections, so it doesn't notice.
+// watchLeader keeps checking that this node can call the leader's API, until ctx ends. A follower needs it
+// to forward publishes. Raft has its own connections, so it doesn't notice.
 func (p *process) watchLeader(ctx context.Context) error {
 	tick := time.NewTicker(leaderEvery)
 	defer tick.Stop()

@@ -20,7 +20,7 @@ type Refusal struct {
 
 func (e *Refusal) Error() string { return e.Text }
 
-// The reasons of refusals.
+// Reasons for refusals.
 const (
 	ReasonUnknown        = "UNKNOWN_NODE"
 	ReasonLastVoter      = "LAST_VOTER"

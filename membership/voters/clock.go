@@ -25,7 +25,7 @@ const (
 )
 
 // Clock is a node's view of the cluster's time, which the leader gives to messages. It is the time that a
-// majority of the voters has, so a single wrong clock does no harm. Clock is safe for concurrent use.
+// majority of the voters agrees on, so a single wrong clock does no harm. Clock is safe for concurrent use.
 type Clock struct {
 	wall func() time.Time
 	log  hclog.Logger
@@ -84,7 +84,7 @@ func (c *Clock) forFollowers() raftfsm.Clock {
 	return c.read()
 }
 
-// Follow takes over the time that the leader has sent.
+// Follow adopts the time that the leader has sent.
 func (c *Clock) Follow(leader raftfsm.Clock) {
 	if leader == (raftfsm.Clock{}) {
 		return
@@ -95,9 +95,9 @@ func (c *Clock) Follow(leader raftfsm.Clock) {
 	c.set(leader, leader.Time)
 }
 
-// lead sets the cluster's time on the leader. It compares this node's clock with those of the other voters that
-// have answered. Without a majority, it chooses the clock that is nearest to the last known time. It returns the
-// shift of the cluster's time, and whether a majority of the voters has that time.
+// lead sets the cluster's time on the leader. It compares this node's clock with those of the other voters that have answered.
+// Without a majority, it continues from the last known cluster time. If there is none, it chooses the clock nearest to the
+// newest message. It returns the shift of the cluster's time, and whether a majority of the voters has that time.
 func (c *Clock) lead(stream raftfsm.View, others []time.Duration, voters int) (shift time.Duration, majority bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -117,7 +117,7 @@ func (c *Clock) lead(stream raftfsm.View, others []time.Duration, voters int) (s
 	now.Sure = majority && (voters > 1 || time.Since(c.steady) >= steadyTime)
 	stamped := now.Time
 	if !now.Sure && stamped < stream.SureTime {
-		stamped = max(stamped, stream.LastTime) // an unsure clock doesn't set the time back to before a sure time
+		stamped = max(stamped, stream.LastTime) // an unconfirmed clock must not go back past a confirmed time
 	}
 	c.set(now, stamped)
 	return c.shift + ahead, majority
@@ -129,7 +129,7 @@ func (c *Clock) hasMajority(others []time.Duration, voters int) bool {
 	return majority
 }
 
-// relative returns how far all clocks are ahead of this node's clock, including that one itself.
+// relative returns how far all clocks are ahead of this node's clock, including 0 for its own.
 func relative(others []time.Duration, own time.Duration) []time.Duration {
 	clocks := []time.Duration{0}
 	for _, shift := range others {
@@ -215,7 +215,7 @@ type clockComparison struct {
 	majority bool          // a majority of the voters has that time
 }
 
-// wrongClock reports whether a majority of the voters has another time than a node.
+// wrongClock reports whether a node's clock disagrees with a majority of the voters.
 func (v view) wrongClock(id raft.ServerID) bool {
 	return v.clocks.majority && (v.reports[id].Shift-v.clocks.shift).Abs() > Tolerance
 }

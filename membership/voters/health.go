@@ -18,7 +18,7 @@ import (
 const (
 	// aliveTime is how long a node counts as alive after an answer.
 	aliveTime = 3 * time.Second
-	// lagAllowed is how many committed entries a node that has caught up may still have to apply.
+	// lagAllowed is how many committed entries a node may lag behind and still count as caught up.
 	lagAllowed = 256
 )
 

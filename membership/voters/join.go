@@ -14,7 +14,7 @@ import (
 type JoinRequest struct {
 	ID          raft.ServerID
 	Incarnation members.Incarnation
-	// Runs are those of members.Directory. The last one is the present run.
+	// Runs are those of members.Directory. The last one is the current run.
 	Runs []members.Run
 	// LogEnd is the index of the last entry in the node's log when it started.
 	LogEnd  uint64
@@ -28,7 +28,7 @@ type JoinRequest struct {
 func (q JoinRequest) run() members.Run { return members.Directory{Runs: q.Runs}.Run() }
 
 // Join makes a node a member, and adds it to Raft's configuration as a non-voter. It becomes a voter when
-// it has caught up. Join returns the index of the entry that registered the node's present run, or 0. Only
+// it has caught up. Join returns the index of the entry that registered the node's current run, or 0. Only
 // the leader can do that, but every node refuses a node that it knows to be removed.
 func (r *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, err error) {
 	list, _ := r.Members()
@@ -47,7 +47,7 @@ func (r *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, er
 	case err != nil:
 		return 0, &Refusal{ReasonFeatures, fmt.Sprintf("node %s runs version %s: %v", q.ID, q.Version, err)}
 	case !known && configured && !q.HasData:
-		// A first member that has lost its disk before it introduced itself, or has not bootstrapped yet.
+		// An initial member that lost its disk before it registered, or has not bootstrapped yet.
 		return 0, r.explain(members.ErrOtherDirectory, q.ID)
 	case !known && !configured && q.HasData:
 		return 0, &Refusal{ReasonStrange, fmt.Sprintf("node %s has data but isn't a member of this cluster: empty its data directory and start it with --join", q.ID)}
@@ -96,8 +96,8 @@ func (r *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, er
 	return 0, nil
 }
 
-// checkCopy refuses a node that runs on a copy of a data directory. It finds out if another copy is
-// registered or still runs, and if the node has acknowledged entries that this copy lacks.
+// checkCopy refuses a node that runs on a copy of a data directory. It detects a copy if another one is
+// registered or still running, or if this one lacks entries that the node has acknowledged.
 func (r *Voters) checkCopy(ctx context.Context, q JoinRequest, m members.Member) error {
 	switch {
 	case q.run() == 0 || q.run() == m.Run || m.Removed || m.Incarnation != 0 && m.Incarnation != q.Incarnation:
@@ -114,7 +114,7 @@ func (r *Voters) checkCopy(ctx context.Context, q JoinRequest, m members.Member)
 	return nil
 }
 
-// appliedBefore returns the last entry that the node is known to have applied before its present run.
+// appliedBefore returns the last entry that the node is known to have applied before its current run.
 func (r Report) appliedBefore(q JoinRequest) uint64 {
 	switch {
 	case r.Incarnation != q.Incarnation || !q.HasData:

@@ -18,7 +18,7 @@ const (
 	retryEvery     = 100 * time.Millisecond
 )
 
-// RemovedError ends a node that was removed from its cluster.
+// RemovedError stops a node that was removed from its cluster.
 type RemovedError struct{ ID raft.ServerID }
 
 func (e *RemovedError) Error() string {
@@ -148,7 +148,7 @@ func (v view) canElectWithout(id raft.ServerID, nodes map[raft.ServerID]Health) 
 }
 
 // handOver makes the best successor the leader. If none is known to have caught up, Raft chooses the node
-// that has most of the log.
+// that has the longest log.
 func (r *Voters) handOver(ctx context.Context) error {
 	_, err := r.transfer(ctx, "")
 	var refused *Refusal

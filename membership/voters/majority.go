@@ -34,12 +34,12 @@ func (h Health) Made(job uint64, sum segments.Hash) int {
 	return 1
 }
 
-// WithMajority waits until a majority of the voters has new files, and then calls then. The leader uses it
-// before each manifest edit, so that a majority has the files that the manifest names.
+// WithMajority waits until a majority of the voters has new files, and runs the callback. The leader uses
+// it before each manifest edit, so that a majority has the files that the manifest names.
 //
-// has returns how many of the files a voter has, or a negative number if the voter can't build them. then gets
-// the number of files that a majority has, or a negative number if too many voters failed. No member joins or
-// leaves while then runs.
+// has returns how many of the files a voter has, or a negative number if the voter can't build them. The
+// callback receives the number of files that a majority has, or a negative number if too many voters failed.
+// No member joins or leaves while it runs.
 func (r *Voters) WithMajority(ctx context.Context, has func(Health) int, then func(n int) error) error {
 	for {
 		unlock, err := r.lock(ctx)

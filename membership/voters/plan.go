@@ -58,7 +58,7 @@ type step struct {
 // next returns the most urgent step, or false if none is due. If the step concerns the leader itself,
 // leadership must be transferred first. While no other node can lead, next continues with other nodes.
 //
-// Servers that aren't in the list stay: they are first members that have not introduced themselves yet.
+// Servers that aren't in the list stay: they are initial members that have not registered yet.
 func (v view) next() (step, bool) {
 	successor, err := v.successor("")
 	for _, kind := range []stepKind{stepRemove, stepDemote, stepPromote} {
@@ -121,7 +121,7 @@ func (v view) stays(s raft.Server) bool {
 	return s.Suffrage == raft.Voter && (!known || m.Voter && !m.Removed)
 }
 
-// others returns the number of voters without one node.
+// others returns the number of voters other than id.
 func (v view) others(id raft.ServerID) (n int) {
 	for _, s := range v.servers {
 		if s.Suffrage == raft.Voter && s.ID != id {
@@ -132,8 +132,8 @@ func (v view) others(id raft.ServerID) (n int) {
 }
 
 // mayLose returns an error if the cluster can't do without the vote of a node. A majority of the remaining
-// voters must be alive, must know the new configuration, and must have all files, because the leaving node
-// may have the last copy of one.
+// voters must be alive, must know the current configuration, and must have all files, because the leaving
+// node may have the last copy of one.
 func (v view) mayLose(id raft.ServerID) error {
 	if s, ok := v.find(id); !ok || !v.stays(s) {
 		return nil
@@ -165,8 +165,8 @@ func (v view) mayLose(id raft.ServerID) error {
 	if n < majority {
 		return refuse(ReasonQuorum, n, "run", fmt.Sprintf("start %v first, or remove that node instead", dead))
 	}
-	// Raft gives no vote to a candidate that isn't a voter in its own configuration. If only nodes that
-	// leave or fail knew the new configuration, nobody could be elected.
+	// A Raft node doesn't vote for a candidate that its own configuration doesn't list as a voter. If only
+	// nodes that leave or fail knew the new configuration, nobody could be elected.
 	if n -= len(behind); n < majority {
 		return refuse(ReasonBehind, n, "know the current voters", fmt.Sprintf("wait until %v have caught up with the log (see chorale members list)", behind))
 	}
@@ -204,7 +204,7 @@ func (v view) successor(id raft.ServerID) (raft.Server, error) {
 	return s, nil
 }
 
-// bestSuccessor returns the voter that lacks least of the log. It prefers voters with a right clock.
+// bestSuccessor returns the voter with the smallest lag. It prefers voters with a correct clock.
 func (v view) bestSuccessor() (best raft.Server, err error) {
 	for _, s := range v.servers {
 		r := v.reports[s.ID]
@@ -245,7 +245,7 @@ func (v view) unknown(id raft.ServerID) error {
 	return &Refusal{ReasonUnknown, fmt.Sprintf("there is no node %s: the members are %v", id, slices.Compact(ids))}
 }
 
-// longestSilent returns the member that has been silent for longest, and for how long. Only the time since the
+// longestSilent returns the member that has been silent the longest, and for how long. Only the time since the
 // leader's election counts. The ID is "" if there is no other member.
 func (v view) longestSilent(elected time.Time) (id raft.ServerID, longest time.Duration) {
 	for _, s := range v.servers {

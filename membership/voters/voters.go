@@ -29,7 +29,7 @@ const (
 	// defaultSteady is how long a node must have been caught up before it votes. A voter that falls behind
 	// again would slow down every commit.
 	defaultSteady = 3 * time.Second
-	// transferRetries is how often a failed transfer of leadership is repeated.
+	// transferRetries is how many times a failed leadership transfer is retried.
 	transferRetries = 3
 	// deadRetry is the pause after a dead node could not be removed.
 	deadRetry = time.Minute
@@ -75,7 +75,7 @@ type Voters struct {
 	// changing is locked while members change, so that the conditions of a change stay true until it is
 	// made. It is a channel because waiting for it can be cancelled.
 	changing chan struct{}
-	calls    sync.WaitGroup // calls of Raft that have not returned
+	calls    sync.WaitGroup // calls to Raft that have not returned
 
 	mu      sync.Mutex
 	ended   bool // Raft must not be called any more
@@ -191,7 +191,7 @@ func (r *Voters) reconcile(ctx context.Context) error {
 	return nil
 }
 
-// removeDead removes the member that has been silent for longest, if Options.RemoveDead and the rules of
+// removeDead removes the member that has been silent the longest, if Options.RemoveDead and the rules of
 // Remove allow it. The next one can follow when this one has left Raft's configuration.
 func (r *Voters) removeDead(ctx context.Context, begun time.Time) error {
 	if r.RemoveDead <= 0 {
@@ -222,8 +222,8 @@ func (r *Voters) transfer(ctx context.Context, to raft.ServerID) (raft.ServerID,
 		err = r.callRaft(ctx, func(now *raft.Raft) raft.Future {
 			return now.LeadershipTransferToServer(target.ID, target.Address)
 		})
-		// Under load, a transfer fails if the target doesn't get the newest entries in time. It comes
-		// closer each time, because Raft takes no writes during a transfer.
+		// Under load, a transfer fails if the target doesn't get the newest entries in time. It catches up with
+		// each attempt, because Raft takes no writes during a transfer.
 		if err == nil || errors.Is(err, raft.ErrNotLeader) || ctx.Err() != nil || try == transferRetries {
 			return target.ID, err
 		}
@@ -248,8 +248,8 @@ func (r *Voters) callRaft(ctx context.Context, call func(*raft.Raft) raft.Future
 	}
 }
 
-// End prevents further calls of Raft. The channel that it returns is closed when all earlier calls have
-// returned. Raft must not be shut down before, because then they would never return.
+// End prevents further calls to Raft. The channel that it returns is closed when all earlier calls have
+// returned. Raft must not be shut down earlier, or they would never return.
 func (r *Voters) End() <-chan struct{} {
 	r.mu.Lock()
 	r.ended = true

@@ -89,8 +89,8 @@ func (d *Dir) Close() error { return d.lock.Unlock() }
 // Foreign lists the files in the directory that don't belong to Chorale.
 func (d *Dir) Foreign() []string { return d.foreign }
 
-// removeUnfinished removes temporary files of a killed process, and unfinished snapshots, which Raft
-// would keep forever. The packages that own the other directories clean them up themselves.
+// removeUnfinished removes temporary files of a killed process, and unfinished snapshots, which Raft would
+// keep forever. The packages that own the other directories clean up their own files.
 func (d *Dir) removeUnfinished(ours []string) error {
 	for _, name := range ours {
 		dir := path.Dir(name)

@@ -25,7 +25,7 @@ type Identity struct {
 	Cluster raftfsm.ClusterID `json:"cluster_id,omitzero"`
 	// Expect is the --bootstrap-expect with which the node bootstrapped its cluster, 0 if it joined.
 	Expect int `json:"bootstrap_expect"`
-	// Bootstrapping is true until all first members of the cluster have data.
+	// Bootstrapping is true until all initial members of the cluster have data.
 	Bootstrapping bool `json:"bootstrapping,omitempty"`
 	// Joining is true after the cluster has admitted the node, until the node has data.
 	Joining bool `json:"joining,omitempty"`

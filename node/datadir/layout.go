@@ -62,7 +62,7 @@ func list(dir string) (ours, foreign []string, err error) {
 	return ours, foreign, nil
 }
 
-// Empty reports whether a directory has no data of Chorale, or doesn't exist.
+// Empty reports whether a directory has no Chorale data, or doesn't exist.
 func Empty(dir string) bool {
 	ours, _, err := list(dir)
 	return err == nil && len(ours) == 0

@@ -22,7 +22,7 @@ func owner(dir string) (uid, gid int, err error) {
 	return os.Geteuid(), os.Getegid(), nil
 }
 
-// CheckOwner refuses to run as root in a directory of another user. That user couldn't read files
+// CheckOwner refuses to run as root in a directory that another user owns. That user couldn't read files
 // that root creates, so a later start would treat them as lost.
 func CheckOwner(dir string) error {
 	uid, _, err := owner(dir)

@@ -34,7 +34,7 @@ type Server struct {
 	Voter bool   `json:"voter"`
 }
 
-// Report says what a stopped node has.
+// Report describes the data of a stopped node.
 type Report struct {
 	Directory string `json:"directory"`
 	Node      string `json:"node_id"`
@@ -46,7 +46,7 @@ type Report struct {
 	// LastIndex and LastTerm belong to the last entry of the log, or of the snapshot if the log is empty.
 	LastIndex uint64 `json:"last_index"`
 	LastTerm  uint64 `json:"last_term"`
-	// SnapshotIndex and SnapshotTerm belong to the last entry of the newest snapshot, 0 without one.
+	// SnapshotIndex and SnapshotTerm belong to the last entry of the newest snapshot, 0 if there is none.
 	SnapshotIndex uint64 `json:"snapshot_index"`
 	SnapshotTerm  uint64 `json:"snapshot_term"`
 	OldestSeq     uint64 `json:"oldest_seq"`
@@ -54,7 +54,7 @@ type Report struct {
 	// acknowledged.
 	CommittedSeq uint64 `json:"committed_seq"`
 	LastSeq      uint64 `json:"last_seq"`
-	// LastTime is the time of the newest message in ns since 1970 UTC, 0 without one.
+	// LastTime is the time of the newest message in ns since 1970 UTC, 0 if there is none.
 	LastTime int64 `json:"last_time"`
 	// Missing lists data files that are missing or damaged.
 	Missing []File `json:"missing_files"`
@@ -131,7 +131,7 @@ func (r *Recovery) Close() error {
 func (r *Recovery) load() error {
 	topics := topic.NewTable()
 	var err error
-	// Nothing is flushed to files. The next snapshot will contain all messages that are in no file.
+	// Nothing is flushed to files. The next snapshot will contain all messages that aren't in a file.
 	r.history, err = segments.Open(segments.Options{FS: r.dir.Files, Dir: replica.Dir, Topics: topics, MaxSealed: math.MaxInt})
 	if err != nil {
 		return fmt.Errorf("open the data files: %w", err)

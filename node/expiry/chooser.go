@@ -13,7 +13,7 @@ import (
 const (
 	// ChooseEvery is how often a leader must ask its Chooser, because trim points rise while no file changes.
 	ChooseEvery = 10 * time.Second
-	// maxLists is how many topic lists are read at once, except for a range with more files.
+	// maxLists limits the topic lists that one update reads. The last range is read in full even if it exceeds the limit.
 	maxLists = 256
 )
 

@@ -69,7 +69,7 @@ func (e *Expirer) Run(ctx context.Context) {
 	}
 }
 
-// expireRanges deletes files by the retention of the whole stream.
+// expireRanges deletes files according to the retention policy for the whole stream.
 func (e *Expirer) expireRanges(ctx context.Context, now int64) {
 	m, r := e.History.Manifest(), e.State.View().Retention
 	oldest := r.Oldest(m, e.State.Before(now-r.Age))
@@ -131,7 +131,7 @@ func (e *Expirer) trimPoint(ctx context.Context, rule retention.Rule, p *retenti
 	return max(seq, e.State.Before(now-rule.Age)+1), nil
 }
 
-// trimPointByBytes returns the start of the oldest range that a rule's limit of bytes keeps, or 0 if it keeps all.
+// trimPointByBytes returns the start of the oldest range that a rule's size limit keeps, or 0 if it keeps all.
 func (e *Expirer) trimPointByBytes(ctx context.Context, rule retention.Rule, p *retention.TrimPoints) (uint64, error) {
 	if rule.Bytes == 0 {
 		return 0, nil
@@ -171,7 +171,7 @@ func (e *Expirer) size(filter string, r segments.Range, p *retention.TrimPoints)
 	return n, err
 }
 
-// byTopic returns the trim points by topic ID. It raises those that are lower than lowest.
+// byTopic returns the trim points by topic ID. Each is at least lowest.
 func (e *Expirer) byTopic(p *retention.TrimPoints, lowest uint64) segments.TrimPoints {
 	return segments.TrimPoints{
 		Highest: max(p.Highest(), lowest),

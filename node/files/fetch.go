@@ -22,8 +22,8 @@ const (
 	// asked.
 	pieceBytes   = 1 << 20
 	pieceTimeout = 10 * time.Second
-	// A node that failed is not asked for minNodePause to maxNodePause. Until suspectTime has passed, it
-	// is asked only if the other nodes don't have the file.
+	// A node that failed is skipped for a backoff between minNodePause and maxNodePause. Until suspectTime has
+	// passed, it is asked only if the other nodes don't have the file.
 	minNodePause, maxNodePause = 250 * time.Millisecond, 5 * time.Second
 	suspectTime                = time.Minute
 )
@@ -100,8 +100,8 @@ func (f *fetcher) discard(name string) error {
 	return err
 }
 
-// fetch copies the missing rest of a file and installs it. If that fails, it keeps what has arrived for
-// the next call, unless ctx was cancelled with errReplaced. badCopies is how many copies of the file were
+// fetch copies the remainder of a file and installs it. If that fails, it keeps what has arrived for the
+// next call, unless ctx was cancelled with errReplaced. badCopies is how many copies of the file were
 // damaged so far; the next copy comes from another node.
 func (f *fetcher) fetch(ctx context.Context, m segments.FileMeta, badCopies int) error {
 	nodes, err := f.nodes(int(m.Hash[0]) + badCopies)
@@ -193,7 +193,7 @@ func (f *fetcher) download(ctx context.Context, d *files.Download, nodes []raft.
 	return nil
 }
 
-// fail records the failure of a node, unless it only lacks a sound copy of one file.
+// fail records the failure of a node, unless it only lacks an intact copy of one file.
 func (f *fetcher) fail(id raft.ServerID, err error) {
 	if errors.Is(err, segments.ErrNotHere) || errors.Is(err, segments.ErrCorrupt) {
 		return
@@ -235,8 +235,7 @@ func (p *piece) Write(b []byte) (n int, err error) {
 	return n, p.diskErr
 }
 
-// backoff returns the pause after a number of failures in a row: least after the first one, then twice as
-// long each time, up to most.
+// backoff returns an exponential backoff for consecutive failures, in the range [least, most].
 func backoff(failures int, least, most time.Duration) time.Duration {
 	return min(least<<min(failures-1, 20), most)
 }

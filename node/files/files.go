@@ -37,8 +37,8 @@ type Options struct {
 	Log  hclog.Logger
 	// ScrubEvery is how often each file is read. 0 means never.
 	ScrubEvery time.Duration
-	// ScrubRate limits how many bytes per second that takes. 0 means twice the rate that ScrubEvery
-	// requires, and at least minScrubRate.
+	// ScrubRate limits how many bytes per second Scrub reads. 0 means twice the rate that ScrubEvery requires,
+	// and at least minScrubRate.
 	ScrubRate int64
 	// CaughtUp is closed when the node is ready. Scrub begins then.
 	CaughtUp <-chan struct{}
@@ -59,7 +59,7 @@ type Keeper struct {
 	mu sync.Mutex
 	// missing are the files that this node lacks and doesn't build. Only Repair changes the map.
 	missing map[segments.Hash]*missingFile
-	// progress is when the last bytes of missing files arrived. It is zero if Repair misses none.
+	// progress is when the last bytes of missing files arrived. It is zero if no file is missing.
 	progress  time.Time
 	fetchRate float64
 	scrub     ScrubStatus // without Every and Due
@@ -78,7 +78,7 @@ type missingFile struct {
 	searched            time.Time
 }
 
-// New returns a Keeper. Run Repair and Scrub to make it work.
+// New returns a Keeper. The caller must run Repair and Scrub.
 func New(o Options) (*Keeper, error) {
 	downloads, err := files.OpenDownloads(o.Root, files.DownloadsDir)
 	if err != nil {
@@ -108,7 +108,7 @@ func (k *Keeper) Lacking() string {
 	return "the file " + file
 }
 
-// String returns since when the file is missing, and why.
+// String describes when the file went missing, and why.
 func (m *missingFile) String() string {
 	if m == nil {
 		return "and will be fetched"
@@ -120,8 +120,8 @@ func (m *missingFile) String() string {
 	return fmt.Sprintf("%s: %v", since, m.err)
 }
 
-// Explain adds to the error of a reader why a file is missing. From then on, Repair prefers that file.
-// Explain returns other errors unchanged.
+// Explain annotates a reader's error with the reason why a file is missing. From then on, Repair prefers
+// that file. Explain returns other errors unchanged.
 func (k *Keeper) Explain(err error) error {
 	var missing *segments.MissingError
 	if !errors.As(err, &missing) {
@@ -185,7 +185,7 @@ func (k *Keeper) FetchStatus() FetchStatus {
 	return s
 }
 
-// Progressing reports whether files are missing and still arrive.
+// Progressing reports whether files are missing and downloads are still making progress.
 func (k *Keeper) Progressing() bool {
 	missing := k.FetchStatus().Missing > 0
 	k.mu.Lock()

@@ -26,7 +26,7 @@ const (
 	// searchEvery is how often this node's own disk is searched for a file that no other node has. An
 	// operator may have put it back.
 	searchEvery = 30 * time.Second
-	// reportEvery is how often the log shows progress, and at most one reason of a failure.
+	// reportEvery is how often the log shows progress, and at most one failure.
 	reportEvery = 10 * time.Second
 	// Repair waits up to currentTimeout until the manifest is current.
 	currentCheck, currentTimeout = 50 * time.Millisecond, 15 * time.Second
@@ -199,8 +199,8 @@ func (r *repair) wait() time.Duration {
 	return wait
 }
 
-// report logs the progress when files begin to be missing, every reportEvery, and when none is missing
-// any more. It also updates what FetchStatus and Progressing return.
+// report logs the progress when files first go missing, every reportEvery, and when none is missing any
+// more. It also updates what FetchStatus and Progressing return.
 func (r *repair) report() {
 	k, now, counts := r.k, time.Now(), r.k.fetcher.Counts()
 	first, last := r.started.IsZero(), len(r.k.missing) == 0

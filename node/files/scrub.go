@@ -22,7 +22,7 @@ const (
 	minScrubRate = 1 << 20
 	// scrubRetry is the pause after a file could not be read although it isn't damaged.
 	scrubRetry = 10 * time.Minute
-	// saveEvery is how often the state is saved. A crash loses as much work.
+	// saveEvery is how often the state is saved. A crash loses at most this much work.
 	saveEvery = 30 * time.Second
 	scrubFile = "scrub.json"
 
@@ -41,7 +41,7 @@ type Damage struct {
 
 // ScrubState is saved in scrubFile, so that the scrub resumes after a restart.
 type ScrubState struct {
-	// Round is when the present round began. LastSeq and LastHash are the first seq and the hash of the last
+	// Round is when the current round began. LastSeq and LastHash are the first seq and the hash of the last
 	// file that it has read.
 	Round    time.Time
 	LastSeq  uint64
@@ -55,7 +55,7 @@ type ScrubStatus struct {
 	ScrubState
 	Every        time.Duration // 0 if it is off
 	Bytes, Sound int64         // found undamaged since the start: bytes and files
-	Due          int           // files that the present round has not read yet
+	Due          int           // files that the current round has not read yet
 }
 
 // Scrub reads all files in a round every Options.ScrubEvery, until ctx ends. Damaged files become missing, so

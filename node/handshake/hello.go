@@ -65,7 +65,7 @@ func (n Node) known(id raft.ServerID) Known {
 	return Known{m.Incarnation, m.Run, m.Changed}
 }
 
-// Check returns an error if the caller meant another node than this one.
+// Check returns an error if the caller meant a different node.
 func (n Node) Check(h Hello) error {
 	none, ours := raftfsm.ClusterID{}, n.Cluster()
 	switch {

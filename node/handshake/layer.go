@@ -63,8 +63,8 @@ func NewTransport(l *Layer, addresses raft.ServerAddressProvider) *raft.NetworkT
 }
 
 // Address returns the address by which Raft calls a node: ID@host:port. A node that may have moved has
-// several places, separated by commas. The address contains the ID because Raft reuses connections by
-// address, and another node may take over the host and port.
+// several host:port pairs, separated by commas. The address contains the ID because Raft reuses connections
+// by address, and another node may take over the host and port.
 func Address(id raft.ServerID, places ...string) raft.ServerAddress {
 	return raft.ServerAddress(string(id) + "@" + strings.Join(places, ","))
 }

@@ -70,7 +70,7 @@ type peer struct {
 	stream  *forwardStream // nil before the first batch and after a failure
 }
 
-// New returns Peers that connect when they are used. The options come after the usual ones.
+// New returns Peers that connect lazily. The options are applied after the defaults.
 func New(d Directory, o ...grpc.DialOption) *Peers {
 	p := &Peers{directory: d, options: o, peers: make(map[raft.ServerID]*peer)}
 	p.life, p.end = context.WithCancel(context.Background())

@@ -8,9 +8,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// ErrForked means that a leader has another entry in the place of a committed one. A majority of the voters must have
-// lost acknowledged messages, for example because old copies of data directories were restored. Raft would overwrite
-// the last copies.
+// ErrForked means that a leader has sent an entry that conflicts with a committed one. A majority of the voters must
+// have lost acknowledged messages, for example because old copies of data directories were restored. Raft would
+// overwrite the last copies.
 var ErrForked = errors.New("the cluster has lost acknowledged messages that this node still has")
 
 // Committed records that the entries up to index are committed. From then on they can't be replaced (ErrForked).

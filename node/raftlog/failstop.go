@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// retryPause is the pause before a call is repeated that failed because the disk was full.
+// retryPause is the pause before retrying a call that failed because the disk was full.
 const retryPause = 200 * time.Millisecond
 
 // Err returns the first failure, or nil.
@@ -40,8 +40,8 @@ func (s *Store) Run(ctx context.Context) error {
 	return s.Err()
 }
 
-// avoidPanic is called before an error is returned over which Raft would panic. If Run reports the failure, it ends
-// the calling goroutine instead. Raft's main loop then ends in order, and the node can log why it stops.
+// avoidPanic is called before returning an error that would make Raft panic. If Run reports the failure, it ends
+// the calling goroutine instead. Raft's main loop then exits cleanly, and the node can log why it stops.
 func (s *Store) avoidPanic() {
 	if s.watched.Load() {
 		runtime.Goexit()
@@ -66,7 +66,7 @@ func (s *Store) call(what string, f func() error) error {
 	return s.fail(what, err)
 }
 
-// get is call for a function with a result.
+// get is like call, for a function with a result.
 func get[T any](s *Store, what string, f func() (T, error)) (out T, err error) {
 	err = s.call(what, func() error {
 		out, err = f()
@@ -75,7 +75,7 @@ func get[T any](s *Store, what string, f func() (T, error)) (out T, err error) {
 	return out, err
 }
 
-// set is call for a function whose error Raft can't handle. While Run runs, set waits until the disk has space.
+// set is like call, for a function whose error Raft can't handle. While Run runs, set waits until the disk has space.
 func (s *Store) set(f func() error) error {
 	for {
 		err := s.call("set", f)

@@ -19,8 +19,8 @@ const (
 	snapshotsDir = "snapshots" // raft.FileSnapshotStore uses this name
 )
 
-// limits of the log. Followers are served from the cache, which holds half a second of the fastest publishing that was
-// measured.
+// limits configures the log. Followers are served from the cache, which holds half a second of entries at the highest
+// measured publish rate.
 var limits = wal.Limits{File: 64 << 20, Cache: 32 << 20}
 
 var errOldSnapshot = errors.New("this node has a newer snapshot")
@@ -102,8 +102,8 @@ func openSnapshots(dir string, retain int, log hclog.Logger) (raft.SnapshotStore
 }
 
 // Snapshots returns the snapshot store to pass to Raft. It tells the log about each new snapshot. It hides snapshots
-// that the log doesn't continue: if the newest one is unreadable, Raft would otherwise use an older one, and then
-// panic, or vote without entries that this node has acknowledged.
+// that would leave a gap before the log: if the newest one is unreadable, Raft would otherwise use an older one, and
+// then panic, or vote without entries that this node has acknowledged.
 func (s *Store) Snapshots(inner raft.SnapshotStore) raft.SnapshotStore {
 	return &snapshots{SnapshotStore: inner, log: s}
 }
@@ -115,8 +115,8 @@ type snapshots struct {
 }
 
 // Create implements raft.SnapshotStore. It refuses a snapshot that is older than the newest one. A leader can send
-// one if it doesn't know yet how far this node is. Raft would reset the state machine, delete the log that leads to
-// the current state, and panic because of the missing entries.
+// one if it doesn't know yet how far this node has advanced. Raft would reset the state machine, delete the log
+// that leads to the current state, and panic because of the missing entries.
 func (s *snapshots) Create(version raft.SnapshotVersion, index, term uint64, c raft.Configuration, at uint64, t raft.Transport) (raft.SnapshotSink, error) {
 	if m := s.log.newest.Load(); m != nil && index < m.index {
 		return nil, fmt.Errorf("%w: it ends at index %d, the refused one at %d", errOldSnapshot, m.index, index)
@@ -130,7 +130,7 @@ func (s *snapshots) Create(version raft.SnapshotVersion, index, term uint64, c r
 }
 
 // removeUnfinished removes the files of a snapshot that has failed with err. Raft's store keeps them if the disk is
-// full, where they take the last space until the next start.
+// full, and they would use up the remaining space until the next start.
 func (s *snapshots) removeUnfinished(end position, err error) error {
 	if err == nil || s.dir == "" {
 		return err

@@ -20,7 +20,8 @@ import (
 
 const (
 	stableFile = "stable.db"
-	// lockWait limits how long bbolt waits for the lock of its file. It is free, because the data directory has a lock, too.
+	// lockWait limits how long bbolt waits for the lock of its file. The lock should be free, because the data directory is
+	// already locked.
 	lockWait = time.Second
 )
 
@@ -52,7 +53,7 @@ func openDiskLog(dir string) (l diskLog, err error) {
 	return l, err
 }
 
-// stable is a raft.StableStore in a bbolt file. bbolt doesn't notice damaged values, and panics over damaged pages. So
+// stable is a raft.StableStore in a bbolt file. bbolt doesn't notice damaged values, and panics on damaged pages. So
 // each value has a checksum, and panics become errors.
 type stable struct{ db *raftboltdb.BoltStore }
 

@@ -1,4 +1,4 @@
-// Package raftlog stores Raft's log and snapshots, and guards them against damage, failing disks and defects of Raft.
+// Package raftlog stores Raft's log and snapshots, and guards them against damage, failing disks and bugs in hashicorp/raft.
 package raftlog
 
 import (
@@ -100,7 +100,7 @@ func (s *Store) read(index uint64, log *raft.Log) error {
 func (s *Store) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{log}) }
 
 // StoreLogs implements raft.LogStore. It adds a checksum to entries that this node has created as leader, and checks
-// those of another leader. If one is damaged, Raft asks the leader for it again.
+// entries received from the leader. If one is damaged, StoreLogs fails and the leader resends it.
 func (s *Store) StoreLogs(logs []*raft.Log) error {
 	for _, l := range logs {
 		if len(l.Extensions) == 0 {

@@ -75,8 +75,8 @@ func (w *Watchdog) overdue() error {
 	return nil
 }
 
-// Files returns f with a watch on each call that changes a file. Reads aren't watched: one that hangs blocks only its
-// own reader.
+// Files wraps f so that each call that changes a file is watched. Reads aren't watched: one that hangs blocks only
+// its own reader.
 func (w *Watchdog) Files(f disk.FS) disk.FS { return watchedFS{f, w} }
 
 type watchedFS struct {

@@ -10,8 +10,8 @@ import (
 
 const (
 	backlogCheck = 500 * time.Millisecond
-	// backlogPause is how long a batch waits if the backlog is three quarters of the limit. The wait grows without bound towards
-	// the limit, so publishers slow down to what compaction can do.
+	// backlogPause is how long a batch waits if the backlog is three quarters of the limit. The wait grows steeply near the
+	// limit, so publishers slow down to the pace of compaction.
 	backlogPause = 10 * time.Millisecond
 )
 
@@ -21,7 +21,7 @@ func (r *Replica) Backlog() int {
 	return compactor.Backlog(compactor.Ranges(r.history.Manifest()), r.settings.Compaction.Within(v.Retention.Bytes, v.Retention.Age))
 }
 
-// watchBacklog is a duty of the leader. It tells awaitCompaction how much is left to do.
+// watchBacklog runs on the leader. It tells awaitCompaction how much is left to do.
 func (r *Replica) watchBacklog(ctx context.Context) {
 	defer r.backlog.Store(0)
 	for r.settings.Compact && pause(ctx, backlogCheck) {

@@ -21,8 +21,8 @@ type RetentionStatus struct {
 	Subtrees   raftfsm.Subtrees
 }
 
-// Retention returns the retention, including all changes from before the call. Other nodes than the leader
-// return ErrNotLeader.
+// Retention returns the retention, including all changes from before the call. It returns ErrNotLeader if
+// this node isn't the leader.
 func (r *Replica) Retention(ctx context.Context) (RetentionStatus, error) {
 	if err := r.confirmLeader(ctx); err != nil {
 		return RetentionStatus{}, err
@@ -35,7 +35,7 @@ func (r *Replica) Retention(ctx context.Context) (RetentionStatus, error) {
 	return k, nil
 }
 
-// Preview returns what a policy would delete now. Other nodes than the leader return ErrNotLeader.
+// Preview returns what a policy would delete now. It returns ErrNotLeader if this node isn't the leader.
 func (r *Replica) Preview(ctx context.Context, policy retention.Rule) (expiry.Deletion, error) {
 	if err := r.confirmLeader(ctx); err != nil {
 		return expiry.Deletion{}, err
@@ -53,7 +53,7 @@ func (r *Replica) expirer() *expiry.Expirer {
 	})
 }
 
-// SetRetention replaces the retention of the whole stream. Other nodes than the leader return ErrNotLeader.
+// SetRetention replaces the retention of the whole stream. It returns ErrNotLeader if this node isn't the leader.
 func (r *Replica) SetRetention(ctx context.Context, change raftfsm.Retention) error {
 	err := r.configure(ctx, raftfsm.Encode(change))
 	if err == nil {
@@ -63,7 +63,7 @@ func (r *Replica) SetRetention(ctx context.Context, change raftfsm.Retention) er
 }
 
 // SetRules replaces the retention rules of subtrees. The error wraps raftfsm.ErrRulesChanged if the rules have
-// changed since the caller read them. Other nodes than the leader return ErrNotLeader.
+// changed since the caller read them. It returns ErrNotLeader if this node isn't the leader.
 func (r *Replica) SetRules(ctx context.Context, change raftfsm.SetRules) error {
 	if err := retention.RulesAfter(change.Known, change.Rules).Check(); err != nil {
 		return fmt.Errorf("%w: %w", ErrInvalid, err)
@@ -79,8 +79,8 @@ func (r *Replica) SetRules(ctx context.Context, change raftfsm.SetRules) error {
 // cluster is bootstrapped.
 func (r *Replica) ClusterSettings() raftfsm.Settings { return r.fsm.Settings() }
 
-// ChangeSettings changes those settings of the cluster that aren't 0, and returns all of them. Other nodes than
-// the leader return ErrNotLeader.
+// ChangeSettings changes those settings of the cluster that aren't 0, and returns all of them. It returns
+// ErrNotLeader if this node isn't the leader.
 func (r *Replica) ChangeSettings(ctx context.Context, change raftfsm.Settings) (raftfsm.Settings, error) {
 	if err := r.configure(ctx, raftfsm.Encode(change)); err != nil {
 		return raftfsm.Settings{}, err
@@ -109,9 +109,9 @@ func (r *Replica) configure(ctx context.Context, command []byte) error {
 	return nil
 }
 
-// Producer returns the last number of a producer, or 0 if it is unknown. Batches that were in flight at the
-// time of the call count, because the producer continues with the next number. Other nodes than the leader return
-// ErrNotLeader.
+// Producer returns the last number of a producer, or 0 if it is unknown. It includes batches that were in flight
+// at the time of the call, because the producer continues with the next number. It returns ErrNotLeader if this
+// node isn't the leader.
 func (r *Replica) Producer(ctx context.Context, id message.ProducerID) (last uint64, err error) {
 	if err := r.confirmLeader(ctx); err != nil {
 		return 0, err

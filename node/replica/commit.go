@@ -17,7 +17,7 @@ const (
 	// entryBytes bounds an entry of several batches. Large entries share the cost of an fsync, but an entry must
 	// arrive within Raft's time limit for calls, and later ones wait for it.
 	entryBytes = 512 << 10
-	// inFlight bounds the entries without a result: one is stored by the leader, and one by the followers. Meanwhile
+	// inFlight bounds the pending entries: the leader stores one while the followers store the previous one. Meanwhile
 	// batches gather for the next entry, so they share its syncs. This needs no timer and adds no delay at low load.
 	inFlight = 2
 	// transferWait is much longer than a transfer of leadership can take. hashicorp/raft 1.8.0 can lose track of
@@ -26,7 +26,7 @@ const (
 	transferGap  = 2 * time.Second
 )
 
-// ErrTransferStuck stops a replica whose Raft refuses entries forever. A restart of the node helps.
+// ErrTransferStuck stops a replica whose Raft refuses entries forever. Restarting the node fixes it.
 var ErrTransferStuck = errors.New("a transfer of leadership doesn't end: restart the node")
 
 // proposal is a batch of messages, a command, or, with neither, a barrier.
@@ -37,7 +37,7 @@ type proposal struct {
 	done func(outcomes []raftfsm.Outcome, result raftfsm.Result, err error)
 }
 
-// committer turns proposals into Raft entries, and returns their results in the order of put.
+// committer turns proposals into Raft entries, and returns their results in the order in which they were queued.
 type committer struct {
 	raft *raft.Raft
 	now  func() raftfsm.Clock
@@ -55,12 +55,12 @@ type committer struct {
 	stopped     context.Context
 	raftStopped context.CancelFunc
 
-	// firstRefused and lastRefused are when Raft refused entries because of the present transfer of leadership.
+	// firstRefused and lastRefused are when Raft refused entries because of the current transfer of leadership.
 	// Only collect uses them.
 	firstRefused, lastRefused time.Time
 }
 
-// flight is an entry without a result. Its future is nil if the committer was closed before.
+// flight is an entry that is awaiting its result. Its future is nil if the committer was already closed.
 type flight struct {
 	future    raft.Future
 	proposals []proposal
@@ -170,7 +170,7 @@ func (c *committer) apply(ps []proposal) raft.Future {
 }
 
 // collect acknowledges publishes: it returns the result of each entry, in order, after a majority has stored the
-// entry and this node has applied it. It ends after propose.
+// entry and this node has applied it. It exits after propose does.
 func (c *committer) collect() {
 	for f := range c.flying {
 		result, err := c.await(f)
@@ -182,7 +182,7 @@ func (c *committer) collect() {
 				p.done(nil, raftfsm.Result{}, err)
 			case p.batch == nil:
 				p.done(nil, result, nil)
-			case result.Err != nil: // nothing of the entry was stored
+			case result.Err != nil: // no part of the entry was stored
 				p.done(nil, result, fmt.Errorf("%w: %w", ErrUnavailable, result.Err))
 			default:
 				p.done(result.Outcomes[batches], result, nil)
@@ -220,7 +220,7 @@ func (c *committer) await(f flight) (result raftfsm.Result, err error) {
 	return result, nil
 }
 
-// classify wraps an error of Raft in ErrUnavailable if the entry can't be committed any more, else in ErrUnknown.
+// classify wraps a Raft error in ErrUnavailable if the entry can't be committed any more, else in ErrUnknown.
 func classify(err error) error {
 	for _, refused := range []error{raft.ErrNotLeader, raft.ErrLeadershipTransferInProgress, raft.ErrEnqueueTimeout} {
 		if errors.Is(err, refused) {

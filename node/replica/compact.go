@@ -19,7 +19,7 @@ import (
 	"chorale/segments"
 )
 
-// cancelWait is how long a leader proposes no job after it canceled one, because the next would be the same.
+// cancelWait is how long a leader waits after canceling a job, because the next would be the same.
 const cancelWait = 10 * time.Second
 
 // builds is what this node builds for compaction jobs. It is safe for concurrent use.
@@ -35,7 +35,7 @@ type builds struct {
 type buildResult struct {
 	Job    uint64 // its index in the log, or 0
 	Files  []segments.FileMeta
-	Failed error // why no node can build it
+	Failed error // why this node couldn't build it
 }
 
 // Sum identifies the files. It is zero if the job failed.
@@ -157,8 +157,8 @@ func (r *Replica) hasStores(first, last uint64) bool {
 	return false
 }
 
-// tryBuild builds a job and keeps the result. There is no limit on its speed while further jobs wait. It returns false if an input must be repaired first. An error
-// means that the disk failed.
+// tryBuild builds a job and keeps the result. It ignores the rate limit if more than two jobs' worth of ranges are
+// waiting. It returns false if an input must be repaired first. An error means that the disk failed.
 func (r *Replica) tryBuild(ctx context.Context, job raftfsm.ActiveJob, over <-chan struct{}) (done bool, err error) {
 	begin, limiter := time.Now(), disk.NewLimiter(r.settings.CompactRate)
 	behind := r.Backlog() > 2*r.settings.Compaction.FanOut
@@ -187,7 +187,7 @@ func (r *Replica) tryBuild(ctx context.Context, job raftfsm.ActiveJob, over <-ch
 	return true, nil
 }
 
-// directCompaction is a duty of the leader. It drops stores without messages, proposes jobs, and installs their
+// directCompaction runs on the leader. It drops stores without messages, proposes jobs, and installs their
 // results when a majority has built them. It continues the job of an earlier leader.
 func (r *Replica) directCompaction(ctx context.Context) {
 	chooser := expiry.NewChooser(r.fsm.FSM, r.history)

@@ -91,8 +91,8 @@ func (s *Subscription) noteDeleted(after, to uint64) {
 	}
 }
 
-// Deleted returns the matching topics without messages whose last message Next has skipped since the previous
-// call. asOf was the end of the stream when they were found, or is 0 if Next can't have skipped any.
+// Deleted returns the matching topics that have no messages left and whose last message Next has skipped since the
+// previous call. asOf was the end of the stream when they were found, or is 0 if Next can't have skipped any.
 func (s *Subscription) Deleted() (topics []Deleted, asOf uint64) {
 	topics, asOf = s.deleted, s.deletedAsOf
 	s.deleted, s.deletedAsOf = nil, 0

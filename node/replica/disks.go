@@ -17,7 +17,7 @@ const (
 	handOverWait = 10 * time.Second
 )
 
-// fullError refuses batches until the nodes have space.
+// fullError returns the error for batches that are refused because these nodes are low on space.
 func fullError(nodes []string) error {
 	return fmt.Errorf("%w: the cluster takes no new messages because its disks are nearly full (%s): free space there, or delete old messages with chorale retention set",
 		ErrUnavailable, strings.Join(nodes, "; "))
@@ -36,8 +36,8 @@ func (r *Replica) checkDisks(bytes int) error {
 	return nil
 }
 
-// watchDisks is a duty of the leader. It makes checkDisks refuse batches while no majority of the voters has
-// space. If a majority has, but the leader hasn't, it hands over leadership.
+// watchDisks runs on the leader. It makes checkDisks refuse batches while no majority of the voters has
+// space. If a majority has space but the leader doesn't, it hands over leadership.
 func (r *Replica) watchDisks(ctx context.Context) {
 	defer r.full.Store(nil)
 	var tried time.Time

@@ -18,7 +18,7 @@ const (
 	// leaderWait is how long a call waits for a leader. It is a little longer than an election, so clients don't
 	// see an error at each failover.
 	leaderWait = time.Second
-	// retryWait is the pause after a command of the leader that failed.
+	// retryWait is the pause after one of the leader's commands has failed.
 	retryWait = 200 * time.Millisecond
 )
 
@@ -117,7 +117,7 @@ func (r *Replica) otherLeader(raftNode *raft.Raft) raft.ServerID {
 	return ""
 }
 
-// beginTerm starts the leader's duties. The function that it returns stops them and waits for their end.
+// beginTerm starts the leader's duties. The function that it returns stops them and waits for them to exit.
 func (r *Replica) beginTerm(ctx context.Context) (end func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var duties sync.WaitGroup
@@ -136,7 +136,7 @@ func (r *Replica) beginTerm(ctx context.Context) (end func()) {
 }
 
 // takeOver waits until everything that earlier leaders committed is applied, bootstraps the cluster if it is
-// new, and then lets this node serve as the leader. It returns false if ctx ends before.
+// new, and then lets this node serve as the leader. It returns false if ctx ends first.
 func (r *Replica) takeOver(ctx context.Context) bool {
 	for _, err := r.put(ctx, nil); err != nil; _, err = r.put(ctx, nil) {
 		if !pause(ctx, retryWait) {
@@ -226,9 +226,8 @@ func (r *Replica) put(ctx context.Context, command []byte) (raftfsm.Result, erro
 // confirmLeader returns nil if this node leads and has applied everything that was committed before the call,
 // so it can answer for the cluster.
 //
-// It commits a barrier, which a leader that was replaced without knowing can't do. raft.VerifyLeader would be
-// cheaper, but it counts answers to heartbeats from before the call. After a pause of the process, these
-// prove nothing.
+// It commits a barrier, which a deposed leader can't do. raft.VerifyLeader would be cheaper, but it counts
+// answers to heartbeats from before the call. After a pause of the process, these prove nothing.
 func (r *Replica) confirmLeader(ctx context.Context) error {
 	if _, leads := r.leadership.now(); !leads {
 		return ErrNotLeader

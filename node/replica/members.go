@@ -32,7 +32,7 @@ func (m member) Serves() error {
 	return nil
 }
 
-// Voters decides who may vote.
+// Voters returns the component that decides which nodes may vote.
 func (r *Replica) Voters() *voters.Voters { return r.voters }
 
 // Members returns the replicated list of members. The caller must not change it.
@@ -47,7 +47,7 @@ func (r *Replica) FeatureLevel() raftfsm.FeatureLevel { return r.fsm.View().Feat
 // Subtrees returns the retention rules of subtrees and their trim points, as far as this node knows.
 func (r *Replica) Subtrees() raftfsm.Subtrees { return r.fsm.Subtrees() }
 
-// ReportHealth takes the cluster's time from the leader and returns this node's health. Other callers than the leader
+// ReportHealth takes the cluster's time from the leader and returns this node's health. Callers other than the leader
 // pass the zero time, which changes nothing.
 func (r *Replica) ReportHealth(leader raftfsm.Clock) voters.Health {
 	r.clock.Follow(leader)

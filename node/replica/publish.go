@@ -22,13 +22,13 @@ var (
 	errNoLeader     = fmt.Errorf("%w: no leader is known", ErrUnavailable)
 	errShuttingDown = fmt.Errorf("%w: this node is shutting down", ErrUnavailable)
 	// ErrUnknown means that the batch may be stored now, later or never. A retry with the same producer numbers
-	// finds out.
+	// reveals the outcome.
 	ErrUnknown = errors.New("outcome unknown")
 	// ErrOtherCluster means that the resume position belongs to another cluster.
 	ErrOtherCluster = errors.New("the position is of another cluster")
 )
 
-// PayloadError refuses a batch with a payload above the cluster's limit.
+// PayloadError is the error for a batch with a payload above the cluster's limit.
 type PayloadError struct {
 	Limit int
 	Text  string // of the leader

@@ -1,5 +1,5 @@
-// Package replica runs Raft, the state machine and everything that follows from the log on one node. Submit takes
-// publishes, and committer.collect acknowledges them.
+// Package replica runs Raft, the state machine and the background tasks of one node. Submit takes publishes, and
+// committer.collect acknowledges them.
 //
 // The package has no listeners: files, network and clock are passed in, so a simulation can run many replicas in
 // one process.

@@ -19,7 +19,7 @@ const (
 	resultsWait = 2 * time.Second // for the results of entries in flight
 	leaveWait   = 4 * time.Second // until the other nodes no longer need this one
 	changeWait  = time.Second     // for an unfinished change of members
-	stopWait    = 8 * time.Second // for everything; what takes longer hangs in the disk
+	stopWait    = 8 * time.Second // for everything; anything slower is stuck in disk I/O
 	// shortageWait is the pause before a task that failed because of a shortage is started again.
 	shortageWait = time.Second
 	// forever is longer than a shutdown takes.
@@ -29,8 +29,8 @@ const (
 var errHung = errors.New("the node didn't stop in time, because a write or a call to another node hangs")
 
 // Run runs the replica until ctx ends or something fails. If ctx ends, the replica hands over leadership and
-// returns nil. If a write hangs, Run returns after stopWait all the same and leaves a goroutine behind, so
-// the process must exit. Run can only be called once.
+// returns nil. If a write hangs, Run returns after stopWait anyway and leaves a goroutine behind, so the
+// process must exit. Run can only be called once.
 func (r *Replica) Run(ctx context.Context) error {
 	raftNode, err := r.start()
 	if err != nil {
@@ -73,7 +73,7 @@ func (r *Replica) Run(ctx context.Context) error {
 	}
 }
 
-// failure returns why the replica stops, or nil if it was told to or doesn't stop.
+// failure returns the error that stopped the replica, or nil if it is running or was asked to stop.
 func (r *Replica) failure() error {
 	if err := context.Cause(r.life); err != context.Canceled {
 		return err
@@ -99,7 +99,7 @@ func (r *Replica) start() (*raft.Raft, error) {
 		return nil, errors.New("start raft: its log failed")
 	}
 	if err != nil {
-		// Raft only logs why a snapshot can't be restored. The state machine has told Fail.
+		// Raft only logs why a snapshot can't be restored. The state machine has passed the cause to Fail.
 		return nil, fmt.Errorf("start raft: %w", cmp.Or(r.failure(), err))
 	}
 	r.committer.raft = raftNode

@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Tuning has the settings of an operator, which are flags of chorale serve.
+// Tuning holds the settings that operators choose with flags of chorale serve.
 type Tuning struct {
 	TipBytes int64 // memory for the newest messages
 	// SegmentBytes and PayloadLimit only matter if this node bootstraps a cluster; see raftfsm.Settings.
@@ -50,11 +50,11 @@ func DefaultTuning() Tuning {
 	}
 }
 
-// Settings are the settings of a replica. Fields that must not be 0 get their default.
+// Settings are the settings of a replica. Zero selects the default, unless it is a valid value for the field.
 type Settings struct {
 	Tuning
 	ID raft.ServerID
-	// Cluster returns the ID of a new cluster. If it is nil, the first leader draws one.
+	// Cluster returns the ID of a new cluster. If it is nil, the first leader generates a random one.
 	Cluster    func() raftfsm.ClusterID
 	QueueBytes int64 // limits the batches between Submit and done
 	Compaction compactor.Settings
@@ -89,7 +89,7 @@ func (s Settings) withDefaults() Settings {
 }
 
 // maxAppendEntries bounds the entries of one call to a follower. It only matters for followers that catch up:
-// the others never lack so many. See also minTrailing.
+// the others never lag that far. See also minTrailing.
 const maxAppendEntries = 64
 
 // RaftConfig returns the Raft configuration of a real node. docs/decisions/timings.md has the reasons.

@@ -27,8 +27,8 @@ const (
 	minTrailing, maxTrailing = 4 * maxAppendEntries, 16384
 )
 
-// snapshot takes a snapshot after SnapshotBytes of log. Raft itself only counts entries, which have between 100
-// bytes and 1 MiB.
+// snapshot takes a snapshot after SnapshotBytes of log. Raft itself only counts entries, which range from about
+// 100 bytes to many megabytes.
 func (r *Replica) snapshot(ctx context.Context) error {
 	raftNode := r.running()
 	last, quiet := int64(0), 0
@@ -64,8 +64,8 @@ func (r *Replica) snapshot(ctx context.Context) error {
 	return nil
 }
 
-// trailingEntries returns how many entries of average size have keep bytes. They stay in the log, so a follower
-// that was away for a moment needs no snapshot.
+// trailingEntries returns how many entries of average size add up to keep bytes. They stay in the log, so a
+// follower that was away for a moment needs no snapshot.
 func trailingEntries(bytes, entries, keep int64) uint64 {
 	average := max(bytes/max(entries, 1), 1)
 	return uint64(min(max(keep/average, minTrailing), maxTrailing))

@@ -25,9 +25,9 @@ const (
 	// addition, the newest message is younger than freshAge or no entry has arrived for quietTime.
 	freshAge  = 2 * time.Second
 	quietTime = 300 * time.Millisecond
-	// contactWait is how long a follower stays ready without contact to a leader.
+	// contactWait is how long a follower stays ready without contact with a leader.
 	contactWait = 3 * time.Second
-	// topicPage is how many topics are read at once, since the state machine waits.
+	// topicPage is how many topics are read at once, since reading blocks the state machine.
 	topicPage = 1024
 )
 

@@ -35,7 +35,7 @@ type SubscribeRequest struct {
 	Cluster    raftfsm.ClusterID // that After comes from; zero if unknown
 }
 
-// BeyondEndError refuses a start after the end of the stream.
+// BeyondEndError is the error for a start after the end of the stream.
 type BeyondEndError struct{ After, End uint64 }
 
 func (e *BeyondEndError) Error() string {
@@ -58,8 +58,8 @@ type Subscription struct {
 	deletedAsOf uint64
 }
 
-// Subscribe starts a subscription on this node. Errors wrap ErrInvalid, ErrUnavailable or ErrOtherCluster, or are
-// a *BeyondEndError. A start before the oldest message is no error: TrimPoints and Deleted say what is missing.
+// Subscribe starts a subscription on this node. Errors wrap ErrInvalid, ErrUnavailable or ErrOtherCluster, or are a
+// *BeyondEndError. A start before the oldest message is not an error: TrimPoints and Deleted say what is missing.
 func (r *Replica) Subscribe(ctx context.Context, q SubscribeRequest) (*Subscription, error) {
 	filters, err := topic.ParseFilters(q.Filters...)
 	if err != nil {
@@ -151,8 +151,8 @@ func (r *Replica) clusterEnd(ctx context.Context) (end uint64, err error) {
 	return end, nil
 }
 
-// LeaderEnd returns the end of the stream, which covers everything that was acknowledged before the call. Other
-// nodes than the leader return ErrNotLeader.
+// LeaderEnd returns the end of the stream, which covers everything that was acknowledged before the call. It
+// returns ErrNotLeader if this node isn't the leader.
 func (r *Replica) LeaderEnd(ctx context.Context) (uint64, error) {
 	if err := r.confirmLeader(ctx); err != nil {
 		return 0, err

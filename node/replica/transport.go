@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// stepDownAfter is how long a leader may have entries without committing any. It is also the time-out of calls
-	// to followers, so a call that hasn't succeeded by then never will.
+	// stepDownAfter is how long a leader may have pending entries without committing any. It is also the time-out
+	// of calls to followers, so a call that hasn't succeeded by then never will.
 	stepDownAfter = 30 * time.Second
 	// muteElections is how many election timeouts a leader that steps down is mute. The others can then elect a
 	// leader, even if their first votes are split.
@@ -110,8 +110,8 @@ type position struct{ index, term uint64 }
 // maxUnread is how many unread answers a pipeline keeps. Raft stops sending before there are so many.
 const maxUnread = 64
 
-// pipeline also tells the follower at once when its last entry is committed. Raft only does that with the next entry,
-// or after CommitTimeout.
+// pipeline wraps a raft.AppendPipeline and tells the follower at once when its last entry is committed. Raft only
+// does that with the next entry, or after CommitTimeout.
 //
 // It keeps answers that Raft doesn't read. Raft stops reading when a follower refuses entries, but may already be sending
 // the next ones. Its own pipeline would then wait for a reader forever, and the follower would get no more entries.
@@ -123,7 +123,7 @@ type pipeline struct {
 	close     context.CancelFunc
 	wake      chan struct{} // capacity 1: transport.committed has changed
 	sending   disk.IOLock
-	// last repeats the newest request without its entries. Guarded by sending.
+	// last is a copy of the newest request without its entries. Guarded by sending.
 	last raft.AppendEntriesRequest
 }
 
@@ -201,8 +201,8 @@ func (p *pipeline) send(q *raft.AppendEntriesRequest, a *raft.AppendEntriesRespo
 	return p.AppendPipeline.AppendEntries(q, a)
 }
 
-// tell tells the follower when the last entry that was sent is committed. For earlier entries, the next entry does that.
-// A pipeline from an earlier term may have sent another entry with this index, so the terms must match.
+// tell notifies the follower when the last entry that was sent is committed. For earlier entries, the next entry does
+// that. A pipeline from an earlier term may have sent another entry with this index, so the terms must match.
 func (p *pipeline) tell() {
 	for {
 		select {

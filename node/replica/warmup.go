@@ -24,8 +24,8 @@ const (
 	warmUpRetry = 5 * time.Second
 )
 
-// warmUp fills the tip from files after a restart, when it only has the messages that are in no file yet. It
-// fills a second tip, which then replaces the first one, so readers don't wait.
+// warmUp fills the tip from files after a restart, when it only has the messages that aren't in a file yet.
+// It fills a second tip, which then replaces the first one, so readers don't wait.
 type warmUp struct {
 	source  recovery.Source
 	paused  func(func()) // calls a function while nothing is appended to the tip
@@ -70,7 +70,7 @@ func (w *warmUp) change(edit func(*WarmUpStatus)) {
 	edit(&w.status)
 }
 
-// run warms up the tip each time that it was emptied, once the node serves clients.
+// run warms up the tip whenever it has been emptied, once the node serves clients.
 func (w *warmUp) run(ctx context.Context) error {
 	select {
 	case <-w.ready:

@@ -85,8 +85,8 @@ func (s *Server) VerifyFiles(ctx context.Context, q *api.VerifyFilesRequest) (*a
 	return out, nil
 }
 
-// ReadState implements api.ClusterServer. There is only one call at a time, because pages of the state that change
-// during the call are in memory twice.
+// ReadState implements api.ClusterServer. Only one call runs at a time, because each page of the state that
+// changes during the call is copied.
 func (s *Server) ReadState(_ *api.ReadStateRequest, stream grpc.ServerStreamingServer[api.ReadStateResponse]) error {
 	if err := s.ready(); err != nil {
 		return err

@@ -39,7 +39,7 @@ func (s *Server) interceptUnary(ctx context.Context, q any, info *grpc.UnaryServ
 	return answer, s.toStatus(err)
 }
 
-// once has the calls that a client must not repeat if the answer is lost.
+// once lists the calls that a client must not repeat if the answer is lost.
 var once = map[string]bool{
 	api.Cluster_ChangeMember_FullMethodName:       true,
 	api.Cluster_TransferLeadership_FullMethodName: true,

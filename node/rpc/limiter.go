@@ -37,7 +37,7 @@ func newLimiter(n int, lastPublish func() time.Time, waited func(time.Duration))
 	return &limiter{semaphore.NewWeighted(int64(n)), lastPublish, waited}
 }
 
-// acquire waits for a slot. The caller must call release after it has sent what it read. The only error is that of ctx.
+// acquire waits for a slot. The caller must call release after it has sent what it read. It fails only if ctx ends.
 func (l *limiter) acquire(ctx context.Context) (release func(), err error) {
 	if time.Since(l.lastPublish()) > publishPause {
 		return func() {}, ctx.Err()

@@ -15,7 +15,7 @@ import (
 // maxPending limits the batches of one stream that wait for their result. The replica limits their bytes.
 const maxPending = 4096
 
-// Publish implements api.StreamServer. Results have the order of the batches.
+// Publish implements api.StreamServer. Results are sent in the order of the batches.
 func (s *Server) Publish(stream grpc.BidiStreamingServer[api.PublishRequest, api.PublishResponse]) error {
 	ctx := stream.Context()
 	if err := stream.SendHeader(metadata.Pairs(api.ClusterKey, s.cluster())); err != nil {

@@ -63,7 +63,7 @@ type Server struct {
 	end  context.CancelFunc
 	// reading has one permit, for ReadState.
 	reading *semaphore.Weighted
-	// stopping is true if the node is drained, or checks whether that is possible. Drain holds draining.
+	// stopping is true if the node is being drained, or is checking whether that is possible. Drain holds draining.
 	stopping atomic.Bool
 	draining sync.Mutex
 	api.UnimplementedStreamServer
@@ -93,7 +93,7 @@ func (s *Server) GRPC() *grpc.Server { return s.grpc }
 // HTTP returns the handler for health checks, metrics and profiles.
 func (s *Server) HTTP() http.Handler {
 	mux := http.NewServeMux()
-	// A node that is alive but not ready replays its log, for example. Restarting it wouldn't help.
+	// A node can be alive but not ready, for example while it replays its log. Restarting it wouldn't help.
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
 		if why := s.incomplete(); why != "" {

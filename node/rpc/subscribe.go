@@ -156,7 +156,7 @@ func (d *delivery) await(ctx context.Context) error {
 	}
 }
 
-// catchingUp reports whether a subscription still catches up: it is far from the end, or its last read was full.
+// catchingUp reports whether a subscription is still catching up: it is far from the end, or its last read was full.
 func catchingUp(position, end uint64, full bool) bool {
 	return position < end && (full || position+liveLag < end)
 }
@@ -214,7 +214,7 @@ func (d *delivery) sendFrame(frame *api.Frame) error {
 }
 
 // addTopics adds the deleted topics to a frame, and the names of topics that the client doesn't know yet. Names that
-// don't fit are sent before, in frames without messages: small messages can have long names.
+// don't fit are sent first, in frames without messages: small messages can have long names.
 func (d *delivery) addTopics(frame *api.Frame) error {
 	room := maxNamesBytes
 	for _, t := range d.deleted {

@@ -23,7 +23,7 @@ const (
 	recordBytes = 37 // without extensions and data
 )
 
-// Records are log entries. Those of the log itself have types that Raft doesn't use.
+// Records are log entries. The WAL's own control records have types that Raft doesn't use.
 const (
 	startType raft.LogType = 255 - iota // the first record of a file; Index is where the file before it ends
 	endType                             // the last record of a frame; Index is the commit index
@@ -35,7 +35,7 @@ type file struct {
 	number uint64
 	salt   uint64 // the first 8 bytes: the magic and a random number
 	size   int64  // where the next frame begins
-	// continued: the log has a file after this one.
+	// continued is true if the log has a file after this one.
 	continued bool
 }
 
@@ -53,7 +53,8 @@ func checkMagic(b []byte) error {
 	return nil
 }
 
-// seal starts the frame at an offset. It is written after everything before that offset is durable.
+// seal returns the marker that starts the frame at an offset. The marker is written only after everything
+// before that offset is durable.
 func (f *file) seal(at int64) uint64 { return f.salt + uint64(at) }
 
 // sum is the checksum of a record. It depends on the file and the position, so a block in the wrong place is noticed.
@@ -146,7 +147,7 @@ func (f *file) frame(b []byte, at int64) (records []raft.Log) {
 	return nil
 }
 
-// sealed reports whether a frame begins after the one at an offset. Then that one was durable.
+// sealed reports whether a frame begins after the one at an offset. If so, the earlier frame was durable.
 func (f *file) sealed(b []byte, at int64) bool {
 	for at += blockBytes; at+sealBytes <= int64(len(b)); at += blockBytes {
 		if binary.LittleEndian.Uint64(b[at:]) == f.seal(at) {

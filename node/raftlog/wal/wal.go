@@ -17,7 +17,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// keepBytes is the largest capacity of a buffer that is used again.
+// keepBytes is the capacity of the largest buffer that is kept for reuse.
 const keepBytes = 4 << 20
 
 // Limits are in bytes.
@@ -39,7 +39,7 @@ type Log struct {
 	writing disk.IOLock // guards the next four fields, and is held during each change
 	files   []*file
 	tail    *file // the file that the next frame is appended to, or nil if it needs a new one
-	failed  error // what can't be repaired while the process runs
+	failed  error // sticky error; all later writes return it
 	buffer  []byte
 
 	mu      sync.RWMutex // guards the following fields; not held during I/O
@@ -65,8 +65,8 @@ func (e *entry) memory() int64 {
 	return int64(e.size) + 128
 }
 
-// Open opens the log in a directory and verifies all of it. It returns ErrDamaged if something is missing that was
-// durable. An incomplete write at the end was never acknowledged, and is ignored.
+// Open opens the log in a directory and verifies all of it. It returns ErrDamaged if durable data is missing or
+// fails its checksum. An incomplete write at the end was never acknowledged, and is ignored.
 func Open(fsys disk.FS, dir string, limits Limits) (*Log, error) {
 	l := &Log{fsys: fsys, dir: dir, limits: limits, writing: disk.NewIOLock()}
 	if err := fsys.MkdirAll(dir); err != nil {
@@ -89,9 +89,9 @@ func Open(fsys disk.FS, dir string, limits Limits) (*Log, error) {
 			return nil, errors.Join(err, l.closeFiles())
 		}
 	}
-	l.buffer = nil // it has the size of a file
+	l.buffer = nil // it has grown to the size of a whole file
 	if n := len(l.files); n == 0 {
-		err = l.begin() // from now on, a log without files is a lost one
+		err = l.begin() // from now on, an empty directory means that the log was lost
 	} else if l.files[n-1].continued {
 		err = l.missing(l.files[n-1].number + 1)
 	}
@@ -211,7 +211,7 @@ func (l *Log) write(records []*raft.Log) (f *file, at int64, err error) {
 	}
 	at = f.size + sealBytes
 	f.size += int64(len(frame))
-	// Begin the next frame. From now on, damage to this one can't be taken for an incomplete write.
+	// Begin the next frame. From now on, damage to this one can't be mistaken for an incomplete write.
 	if _, err := f.Write(binary.LittleEndian.AppendUint64(nil, f.seal(f.size))); err != nil {
 		l.tail = nil
 	}
@@ -249,7 +249,7 @@ func (l *Log) begin() error {
 func (l *Log) StoreLog(log *raft.Log) error { return l.StoreLogs([]*raft.Log{log}) }
 
 // StoreLogs implements raft.LogStore. The first entry replaces what the log has from its index on. If there is a gap
-// before it, the log begins anew.
+// before it, all older entries are discarded.
 func (l *Log) StoreLogs(logs []*raft.Log) error {
 	l.writing.Lock()
 	defer l.writing.Unlock()
@@ -293,7 +293,7 @@ func (l *Log) forget(from, to uint64) {
 }
 
 // DeleteRange implements raft.LogStore, but only deletes entries from the start of the log. StoreLogs replaces those at
-// the end. After a crash, deleted entries can be back, unless all were deleted.
+// the end. After a crash, deleted entries can reappear, unless all were deleted.
 func (l *Log) DeleteRange(first, last uint64) error {
 	l.writing.Lock()
 	defer l.writing.Unlock()
