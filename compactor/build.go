@@ -42,7 +42,7 @@ func Ranges(m segments.Manifest) []Range {
 //
 // A build that was interrupted starts again, but doesn't write finished files twice. Only one build of a
 // history may run at a time. The error is ErrImpossible, segments.ErrNotHere or segments.ErrCorrupt if an
-// input must be repaired first, that of the disk, or that of ctx or pace.
+// input must be repaired first, a disk error, or an error from ctx or pace.
 func Build(ctx context.Context, history *segments.History, job segments.Job, points *retention.TrimPoints, pace Pace) ([]segments.FileMeta, error) {
 	inputs, err := inputsOf(history.Manifest(), job)
 	if err != nil {

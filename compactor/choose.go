@@ -9,22 +9,22 @@ import (
 
 // Range is the file of a memtable, or the files of a sorted run.
 type Range struct {
-	// Level is how often the messages were merged; 0 for the file of a memtable.
+	// Level is how many times the messages were merged; 0 for the file of a memtable.
 	Level    int
 	Messages uint64
 	Bytes    int64 // of its files
 	Span     int64 // ns from its first message to its last
-	// Falls says that the first message has an earlier time than the last one of the previous range, because
-	// a clock was set back. These two ranges are never merged, since times must ascend within a file.
+	// Falls is true if the first message has an earlier time than the last one of the previous range, because a
+	// clock was set back. These two ranges are never merged, since times must ascend within a file.
 	Falls bool
 	Files []segments.Hash
 }
 
-// maxMessages is the limit of a file.
+// maxMessages is the maximum number of messages in a file.
 const maxMessages = math.MaxUint32
 
-// large reports whether a range isn't merged any more, unless there are too many ranges. Merging would write its bytes again,
-// and readers would gain little.
+// large reports whether a range is too large to be worth merging, unless there are too many ranges. Merging would write
+// its bytes again, and readers would gain little.
 func (s Settings) large(r Range) bool { return r.Bytes >= s.LargeBytes || s.full(r) }
 
 // full reports whether FanOut ranges of this size would make a range that is too large.
@@ -35,16 +35,16 @@ func (s Settings) full(r Range) bool {
 
 // Settings of Choose and Rewrite. They may change at any time, since they only affect the next job.
 type Settings struct {
-	// FanOut is how many neighbouring ranges of a level become one of the next; at least 2.
+	// FanOut is how many neighbouring ranges of a level are merged into one range of the next level; at least 2.
 	FanOut int
-	// LargeBytes is the size from which a range isn't merged any more. If there are more than MaxFiles/2 ranges, larger ones
-	// are merged, too.
+	// LargeBytes is the size at which a range is no longer merged. If there are more than MaxFiles/2 ranges, larger ones are
+	// merged, too.
 	LargeBytes int64
 	// A range gets a store for each StoreBytes, up to MaxStores.
 	StoreBytes int64
 	MaxStores  int
-	// MaxFiles is how many files there can be. A job gets at least one store, and at most 1/FanOut of the
-	// files that are still possible.
+	// MaxFiles limits the total number of files. A job gets at least one store, and at most 1/FanOut of the
+	// remaining allowance.
 	MaxFiles int
 	// MaxBacklog is how many ranges may wait to be merged before the leader refuses new messages.
 	MaxBacklog int
@@ -90,8 +90,8 @@ func (s Settings) Validate() error {
 
 // Choose returns the next compaction job, or false if none is due. ranges are those of the manifest.
 //
-// The level with the most neighbouring ranges goes first, or the newest of them if several have as many.
-// Within a level, the oldest ranges go first.
+// It picks the longest sequence of neighbouring ranges of one level, the newest in case of a tie, and
+// merges its oldest FanOut ranges.
 func Choose(ranges []Range, s Settings) (segments.Job, bool) {
 	done := s.large
 	if len(ranges) > s.MaxFiles/2 {
@@ -140,8 +140,8 @@ func runs(ranges []Range, done func(Range) bool) (out [][]Range) {
 	return out
 }
 
-// Outputs returns the range of seqs that a job with these inputs covers; 0, 0 if the manifest has other
-// files.
+// Outputs returns the range of seqs that a job with these inputs covers. first or last is 0 if the first or
+// last input isn't in the manifest.
 func Outputs(m segments.Manifest, inputs []segments.Hash) (first, last uint64) {
 	if len(inputs) == 0 {
 		return 0, 0
@@ -169,8 +169,8 @@ func Rewrite(ranges []Range, i int, left int64, s Settings) (segments.Job, bool)
 	return s.job(ranges, ranges[i:i+1], left), true
 }
 
-// job returns the job that merges the ranges in due, which have this many bytes. all has all ranges of the
-// manifest.
+// job returns the job that merges the ranges in due, which have this many bytes. all lists every range in
+// the manifest.
 func (s Settings) job(all, due []Range, bytes int64) segments.Job {
 	j := segments.Job{}
 	for _, r := range due {

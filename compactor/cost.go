@@ -4,8 +4,8 @@ import (
 	"slices"
 )
 
-// ReadCost says how much a split makes readers read in vain, if each topic, or each subtree, is read once.
-// Waste is the bytes read but not wanted. A ratio is bytes read divided by bytes wanted.
+// ReadCost measures the unwanted data that a split makes readers read if each topic, or each subtree, is
+// read once. Waste is the bytes read but not wanted. A ratio is bytes read divided by bytes wanted.
 type ReadCost struct {
 	Readers      int     `json:"readers"`
 	SumWaste     float64 `json:"sum_waste_bytes"` // of all readers

@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// bundle is a store in the making: topics that will be in the same file.
+// bundle is a store under construction: topics that will be in the same file.
 type bundle struct {
 	readers    float64 // of its topics, and of the subtrees that contain it
 	bytes      float64
@@ -23,7 +23,7 @@ var closeness = [...]float64{1, 0.1, 0.01}
 const precision = 500
 
 // Adaptive computes the split that compactions use: it divides the topics over at most budget stores,
-// budget >= 1, so that readers of single topics and of subtrees read as little else as possible.
+// budget >= 1, so that readers of single topics and of subtrees read as little unwanted data as possible.
 func Adaptive(t *Tree, budget int) Split {
 	if budget >= len(t.Topics) {
 		return PerTopic(t)
@@ -221,7 +221,8 @@ type leastWeight struct {
 	price                     float64
 }
 
-// candidate is a start of groups. It's the best one for ends from since on, up to the next candidate.
+// candidate is a possible start of a group. It is the best start for groups that end at since or later,
+// until the next candidate takes over.
 type candidate struct{ start, since int32 }
 
 // solve merges the bundles of each group and returns the groups. It reuses the memory of in, and links the

@@ -9,7 +9,7 @@ import (
 	"chorale/topic"
 )
 
-// Volume is how much a topic has in the range that is compacted.
+// Volume is the size of a topic in the range being compacted.
 type Volume struct {
 	Topic    string
 	Bytes    uint64
@@ -69,7 +69,7 @@ func commonLevels(levels []string, name string) (n int, rest string) {
 	return n, rest
 }
 
-// Split says in which store each topic of a tree is.
+// Split assigns each topic of a tree to a store.
 type Split struct {
 	Stores  int
 	StoreOf []int32 // by topic of the tree; 0 <= StoreOf[i] < Stores

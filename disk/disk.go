@@ -1,5 +1,5 @@
-// Package disk abstracts the file system. OS is the real one. Mem is one in memory for tests, which can simulate power cuts
-// and failing disks. It keeps the promises of FS and no others, so code that relies on more fails in a test.
+// Package disk abstracts the file system. OS is the real one. Mem is an in-memory file system for tests that can simulate
+// power cuts and failing disks. It gives the guarantees of FS and no others, so code that relies on more fails in a test.
 package disk
 
 import (
@@ -29,7 +29,7 @@ type FS interface {
 	MkdirAll(dir string) error
 	// List returns the entries of a directory, sorted by name.
 	List(dir string) ([]fs.FileInfo, error)
-	// SyncDir makes changes of names in a directory durable.
+	// SyncDir makes creations, renames and removals in a directory durable.
 	SyncDir(dir string) error
 }
 
@@ -54,7 +54,7 @@ func (l IOLock) Lock() { l <- struct{}{} }
 
 func (l IOLock) Unlock() { <-l }
 
-// TempSuffix ends the names of unfinished files, which can be removed at the next start.
+// TempSuffix is the suffix of unfinished files, which can be removed at the next start.
 const TempSuffix = ".tmp"
 
 // Incidental reports whether a file comes from the file system or a tool, for example lost+found, .nfs0001 or .DS_Store. A

@@ -24,7 +24,7 @@ var failures = map[string]syscall.Errno{
 type rule struct {
 	op, glob string
 	after    int64 // calls that pass first
-	times    int64 // calls that are hit at most; -1 is no limit
+	times    int64 // maximum number of calls to affect; -1 is no limit
 	limit    int64 // bytes that are written first; -1 is none
 	action   string
 	errno    syscall.Errno // of fail
@@ -37,7 +37,7 @@ type verdict struct {
 	hit   bool    // the error comes from a fault
 	lie   bool    // a sync that makes nothing durable
 	pass  int     // bytes of a failed write that are written nevertheless
-	flips []int64 // bits of the file that are read wrong
+	flips []int64 // bits of the file that reads return flipped
 }
 
 // Fault adds a fault, which is a line of text so that tests can log and repeat it:

@@ -25,7 +25,7 @@ type Mem struct {
 	life    uint64 // number of crashes so far
 	root    *inode
 	made    bool    // a MkdirAll has made the root durable; until then a crash loses everything
-	pending []*move // changes of names, oldest first, up to the first unsettled one
+	pending []*move // changes of names, oldest first, starting with the first unsettled one
 	faults  []*rule
 }
 

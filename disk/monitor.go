@@ -19,7 +19,7 @@ const (
 	maxDefault   = 1 << 30
 	// A tenth of the disk's inodes is reserved, too, up to maxFiles.
 	maxFiles = 1000
-	// Publishing resumes when 1/margin more than the reserve is free, so that it doesn't stop and resume all the time.
+	// Publishing resumes when free space exceeds the reserve by 1/margin, to avoid flapping.
 	margin = 8
 )
 

@@ -16,8 +16,8 @@ type Space struct {
 	FreeFiles, Files int64
 }
 
-// SpaceOf returns the space for the files of a directory. If the directory doesn't exist
-// yet, its nearest parent counts.
+// SpaceOf returns the space for the files of a directory. If the directory doesn't exist yet, SpaceOf uses
+// its nearest existing parent.
 func SpaceOf(dir string) (Space, error) {
 	path, err := filepath.Abs(dir)
 	if err != nil {

@@ -19,9 +19,8 @@ import (
 //	40          table     for each topic: uint16 length, name; then zeros up to a multiple of 8
 //	            records   padded
 //
-// The messages of an atomic unit follow each other and have the same producer number. Each unit has the
-// number of the one before, plus 1. The table has the topics in the order in which the records first
-// use them, and no others.
+// The messages of an atomic unit follow each other and have the same producer number. Units are numbered
+// consecutively. The table has the topics in the order in which the records first use them, and no others.
 const (
 	batchMagic = 0x31424843 // "CHB1"
 	// BatchHeadBytes is the size of a batch's head.
@@ -167,7 +166,7 @@ func (v Batch) checkUnit(i int, r Record, left int, number uint64) error {
 	case v.Producer == ProducerID{}:
 		want = 0
 	case i == 0:
-		want = max(r.Number(), 1) // any but 0
+		want = max(r.Number(), 1) // any number except 0
 	case begins:
 		want++
 	}

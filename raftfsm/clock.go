@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Clock is what a leader's clocks show.
+// Clock is a reading of the leader's clocks.
 type Clock struct {
 	// Time is the wall-clock time in ns since 1970 UTC. Messages are stamped with it. Nothing else
 	// depends on it, because it can be wrong.
@@ -16,7 +16,7 @@ type Clock struct {
 	// from the uptime of the previous one with a monotonic clock, so a wrong wall clock doesn't
 	// matter. Time during which no node ran doesn't count.
 	Uptime int64
-	// Sure says that the clocks of most nodes agree with Time.
+	// Sure is true if a majority of the voters' clocks agrees with Time.
 	Sure bool
 }
 
@@ -49,12 +49,12 @@ const maxLag = int64(time.Minute)
 // streamClock decides the times of messages. It follows the leader's clock, forwards and back. If it never
 // went back, one leader with a clock in the future would spoil the times of all later messages.
 //
-// Only a sure clock can set the time back to before the newest sure time. Otherwise a machine that boots in
-// 1970 could do it.
+// Only a clock that a majority confirms (Clock.Sure) can go back past the newest confirmed time. Otherwise
+// a machine that boots in 1970 could do it.
 type streamClock struct {
 	time   int64 // of the newest message
 	uptime int64
-	sure   int64 // the newest time that was sure
+	sure   int64 // the newest time that a majority confirmed
 }
 
 // advance sets the clock to that of a leader, and reports whether the stream's time was set back.
@@ -78,7 +78,7 @@ func (c *streamClock) advance(now Clock) (fell bool) {
 }
 
 // advance sets the stream's clock to that of a leader. If time is set back, a new segment begins, because
-// times must ascend within a file. The error is that of the disk.
+// times must ascend within a file. Any error is a disk error.
 func (f *FSM) advance(now Clock) error {
 	f.mu.Lock()
 	fell := f.state.clock.advance(now)

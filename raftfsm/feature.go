@@ -9,7 +9,7 @@ import (
 // FeatureLevel is the version of the replicated log: it decides which commands, encodings and files the log
 // may contain. The leader raises the cluster's level when all members run a build that reads the next one.
 // So nodes can be upgraded one after the other, and none gets an entry that it can't read. The level never
-// falls. docs/decisions/upgrade.md says how to add one.
+// decreases. docs/decisions/upgrade.md says how to add one.
 type FeatureLevel uint8
 
 // newestFeatures is the level of this version of the program.
@@ -34,12 +34,12 @@ func NewestFeatures() FeatureLevel {
 // FeatureError is returned when a cluster uses a higher feature level than this build reads.
 type FeatureError struct{ Cluster, Newest FeatureLevel }
 
-// Error says what to do.
+// Error implements error.
 func (e *FeatureError) Error() string {
 	return fmt.Sprintf("the cluster uses feature level %d, and this version reads levels up to %d: install the version that the other nodes run; no data is lost", e.Cluster, e.Newest)
 }
 
-// Unwrap makes it an ErrNewer.
+// Unwrap returns ErrNewer.
 func (e *FeatureError) Unwrap() error { return ErrNewer }
 
 // Check returns a *FeatureError if a build that reads levels up to newest can't read level l.
@@ -50,7 +50,7 @@ func (l FeatureLevel) Check(newest FeatureLevel) error {
 	return nil
 }
 
-// ErrFeaturesRaised refuses to raise the feature level to one that the cluster has already.
+// ErrFeaturesRaised is returned if the cluster already has the requested feature level.
 var ErrFeaturesRaised = errors.New("the cluster uses that feature level already")
 
 // RaiseFeatures is the command that raises the feature level.

@@ -90,7 +90,7 @@ func newState() state { return state{features: 1, producers: newProducers()} }
 
 // TopicStats counts the messages of a topic.
 type TopicStats struct {
-	// Bytes are of padded records.
+	// Bytes includes the padding of records.
 	Messages, Bytes, LastSeq uint64
 }
 
@@ -188,14 +188,14 @@ type View struct {
 	Index     uint64  // last applied Raft index
 	LastSeq   uint64
 	LastTime  int64 // of the newest message; it can be set back
-	SureTime  int64 // the newest time that was sure; see Clock
+	SureTime  int64 // the newest time that a majority confirmed; see Clock
 	Uptime    int64
 	Producers int
 	Retention Retention
 	Features  FeatureLevel
 }
 
-// View returns the present state.
+// View returns the current state.
 func (f *FSM) View() View {
 	f.mu.Lock()
 	defer f.mu.Unlock()

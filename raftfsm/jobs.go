@@ -11,13 +11,13 @@ import (
 
 // Errors of commands about compaction jobs.
 var (
-	// ErrJobActive refuses a job while another one is active.
+	// ErrJobActive is returned if another job is active.
 	ErrJobActive = errors.New("another compaction job is active")
-	// ErrJobInputs refuses a job whose inputs are not whole neighbouring ranges of the manifest.
+	// ErrJobInputs is returned for a job whose inputs are not whole neighbouring ranges of the manifest.
 	ErrJobInputs = errors.New("the job's inputs are not whole neighbouring ranges of the manifest")
-	// ErrJobEdit refuses an edit that differs from its job.
+	// ErrJobEdit is returned for an edit that differs from its job.
 	ErrJobEdit = errors.New("the edit differs from its compaction job")
-	// ErrJobOver refuses the edit or the cancellation of a job that isn't active.
+	// ErrJobOver is returned for the edit or the cancellation of a job that isn't active.
 	ErrJobOver = errors.New("the compaction job isn't active")
 )
 

@@ -16,7 +16,7 @@ const (
 	TooManyTopics
 )
 
-// String returns the name for messages.
+// String returns the name used in error messages.
 func (k OutcomeKind) String() string {
 	names := [...]string{"", "stored", "duplicate", "duplicate-forgotten", "condition-failed", "number-gap", "producer-unknown", "too-many-topics"}
 	if k == 0 || int(k) >= len(names) {

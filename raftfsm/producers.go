@@ -8,14 +8,14 @@ import (
 )
 
 const (
-	// MaxProducers is how many producers are remembered. If there are more, the one that has been idle for
+	// MaxProducers is how many producers are remembered. If there are more, the one that has been idle the
 	// longest is forgotten.
 	MaxProducers = 1_000_000
-	// OutcomeWindow is for how many units of a producer the outcomes are remembered, to answer retries. If
-	// MaxRuns is reached, there can be fewer.
+	// OutcomeWindow is how many outcomes are remembered per producer, to answer retries. If MaxRuns is reached,
+	// there can be fewer.
 	OutcomeWindow = 1 << 16
 	// MaxRuns limits the runs of all producers, not counting the newest run of each. At the limit, the oldest runs
-	// of the producer that has been idle for longest are forgotten. A retry then gets DuplicateForgotten.
+	// of the producer that has been idle the longest are forgotten. A retry then gets DuplicateForgotten.
 	MaxRuns = 1 << 21
 
 	maxRunUnits = 1 << 31
@@ -106,7 +106,7 @@ func (t *producers) touch(id message.ProducerID, uptime int64) (slot uint32, ok 
 	return slot, true
 }
 
-// add adds a producer. If there are too many, it removes the one that has been idle for longest.
+// add adds a producer. If there are too many, it removes the one that has been idle the longest.
 func (t *producers) add(id message.ProducerID, uptime int64) (slot uint32) {
 	if len(t.index) >= t.maxProducers {
 		t.remove(t.oldest)

@@ -85,8 +85,8 @@ func (s *restored) readState(r *frames.Reader, newest FeatureLevel) {
 	t.retention, t.subtrees, t.members, t.job = v.Retention, v.Subtrees, v.Members, v.Job
 }
 
-// readSized reads a length and as many bytes. The buffer grows with the bytes that are really there, because
-// the length may be wrong.
+// readSized reads a length and then that many bytes. The buffer grows with the bytes that are really there,
+// because the length may be wrong.
 func readSized(r *frames.Reader) []byte {
 	var b bytes.Buffer
 	io.CopyN(&b, sectionBytes{r}, int64(r.UpTo(math.MaxInt32)))
@@ -195,7 +195,7 @@ func (s *restored) readManifest(r *frames.Reader) {
 	s.manifest = m
 }
 
-// sectionBytes makes an io.Reader of a frames.Reader.
+// sectionBytes adapts a frames.Reader to io.Reader.
 type sectionBytes struct{ r *frames.Reader }
 
 func (s sectionBytes) Read(b []byte) (int, error) {
@@ -287,8 +287,8 @@ func (f *FSM) install(s *restored) error {
 	if len(s.memtables) > 0 {
 		next = s.memtables[0].First
 	}
-	// Subscriptions continue meanwhile, so the order matters: first the end of the stream and the topics, to which trim
-	// points refer, then the trim points, which must explain each message that the files lack, and then the files.
+	// Subscriptions continue meanwhile, so the order matters. The end of the stream and the topics come first, because trim
+	// points refer to them. Trim points come before the files, because they must cover each message that the files lack.
 	f.mu.Lock()
 	f.state = s.state
 	f.mu.Unlock()

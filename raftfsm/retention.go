@@ -11,15 +11,15 @@ import (
 
 // Errors of commands about retention.
 var (
-	// ErrBadRetention refuses a limit below 0.
+	// ErrBadRetention is returned for a negative limit.
 	ErrBadRetention = errors.New("bad retention")
-	// ErrNotExpired refuses to delete messages that must be kept.
+	// ErrNotExpired is returned for deleting messages that must be kept.
 	ErrNotExpired = errors.New("not expired")
-	// ErrDeletedAlready refuses to delete messages that are deleted already.
+	// ErrDeletedAlready is returned if the messages are already deleted.
 	ErrDeletedAlready = errors.New("deleted already")
-	// ErrRulesChanged refuses a command that was made for earlier rules.
+	// ErrRulesChanged is returned for a command that was made for earlier rules.
 	ErrRulesChanged = errors.New("the rules have changed")
-	// ErrBadDrop refuses to drop files that aren't in the manifest, or that are needed.
+	// ErrBadDrop is returned for dropping files that aren't in the manifest, or that are needed.
 	ErrBadDrop = errors.New("these files can't be dropped")
 )
 
@@ -28,7 +28,7 @@ var (
 type Retention struct {
 	// Age is in ns of uptime. A range may be deleted when its newest message is older.
 	Age int64
-	// Bytes is the size of the files. A range may be deleted when the newer ranges have as many bytes.
+	// Bytes is the size of the files. A range may be deleted when the newer ranges hold at least this many bytes.
 	Bytes int64
 }
 
@@ -99,7 +99,7 @@ type Subtrees struct {
 
 // SetRules replaces the rules of subtrees.
 type SetRules struct {
-	Known uint64 // number of the rules that it replaces
+	Known uint64 // version (Rules.Number) of the rules that it replaces
 	Rules []retention.Rule
 }
 
@@ -140,7 +140,7 @@ func (s Subtrees) replace(c SetRules) (Subtrees, error) {
 
 // Trim is the command that raises the trim points of some rules.
 type Trim struct {
-	Rules  uint64 // number of the rules that the trim points are for
+	Rules  uint64 // version (Rules.Number) of the rules that the trim points are for
 	Uptime int64  // of the cluster, ns
 	Points []RulePoint
 }

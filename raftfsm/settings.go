@@ -13,9 +13,8 @@ import (
 // ErrBadSettings is the result of settings that break a rule.
 var ErrBadSettings = errors.New("bad settings")
 
-// Settings apply to the whole cluster and can change while it runs. They are part of the
-// replicated state because nodes must not differ in them, and because an election must not
-// decide what a cluster accepts.
+// Settings apply to the whole cluster and can change while it runs. They are part of the replicated state
+// because nodes must agree on them, and because an election must not decide what a cluster accepts.
 type Settings struct {
 	// SegmentBytes is the size of records at which a segment is cut.
 	SegmentBytes int64
@@ -119,8 +118,8 @@ func (f *FSM) setGenesis(g Genesis) {
 	f.history.SetTarget(g.Settings.SegmentBytes)
 }
 
-// Settings returns the settings in force on this node. They are zero before the genesis.
-// It takes no lock, so that each publish can ask.
+// Settings returns the settings in force on this node. They are zero before the genesis. It takes no lock,
+// so it is cheap enough to call for each publish.
 func (f *FSM) Settings() Settings {
 	if s := f.settings.Load(); s != nil {
 		return *s

@@ -19,7 +19,7 @@ import (
 type snapshot struct {
 	state     state
 	names     *topic.Table // the first state.stats.Len() names never change
-	oldest    uint32       // slot of the producer that has been idle for longest
+	oldest    uint32       // slot of the producer that has been idle the longest
 	producers int          // how many
 	manifest  segments.Manifest
 	memtables []segments.Memtable

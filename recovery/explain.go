@@ -18,7 +18,7 @@ type Part struct {
 
 // Explain estimates what a cursor reads and delivers from seq after+1 to until, without reading messages from
 // files. It calls take for each part of the stream, in order, and stops at the newest message. The last range of
-// files counts as a whole, although a cursor switches to the tip as soon as it can.
+// files is counted in full, although a cursor switches to the tip as soon as it can.
 func (s Source) Explain(f *topic.Filters, after, until uint64, take func(Part) error) error {
 	sel, t := topic.NewSelection(s.Topics, f), trimmer{topics: s.Topics}
 	t.set(s.trimPoints())

@@ -28,7 +28,7 @@ type Source struct {
 
 // Cursor delivers the messages of a set of filters in order. It is not safe for concurrent use.
 //
-// It reads either the files or the tip. To switch, it opens a reader of the other one at its position.
+// It reads from either the files or the tip. To switch, it opens a new reader at its current position.
 type Cursor struct {
 	source    Source
 	filters   *topic.Filters
@@ -49,8 +49,8 @@ func NewCursor(s Source, f *topic.Filters, after uint64) *Cursor {
 }
 
 // Next appends padded records to dst, up to limit bytes. It leaves out deleted messages; see NewTrimPoints. It
-// can return no message if a long part of the stream has none that match. At the live end it waits for a message
-// or for ctx. dst and Progress are valid even if there is an error.
+// may return no messages if a long part of the stream has none that match. At the live end it waits for a
+// message or for ctx. dst and Progress are valid even if there is an error.
 func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, message.Progress, error) {
 	for {
 		before, start := c.pos, len(dst)

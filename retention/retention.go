@@ -29,8 +29,8 @@ type Rule struct {
 	Filter string // a/b/**, or a/b
 	// Age is in nanoseconds of uptime; see Ages. 0 means no limit.
 	Age int64
-	// Bytes is the minimum of records to keep. The messages in a range of files can be deleted if newer
-	// ranges have at least this many bytes. 0 means no limit.
+	// Bytes is the minimum size of the records to keep. The messages in a range of files can be deleted if
+	// newer ranges have at least this many bytes. 0 means no limit.
 	Bytes int64
 }
 
@@ -71,7 +71,7 @@ func cutSubtree(filter string) (name string, below bool) {
 
 // Rules is the set of all rules. It can only be replaced as a whole.
 type Rules struct {
-	// Number rises by one with each change. A new cluster has number 0 and no rules.
+	// Number is the version of the set, incremented with each change. A new cluster has number 0 and no rules.
 	Number uint64
 	// List is sorted by filter, without duplicates.
 	List []Rule

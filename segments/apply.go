@@ -11,8 +11,8 @@ import (
 // maxTarget keeps seqs and offsets within a file in 32 bits.
 const maxTarget = 4 << 30
 
-// SetTarget sets how many bytes of padded records make a memtable full, up to 4 GiB. All nodes must use the
-// same value. 0 means that a memtable is never full.
+// SetTarget sets how many bytes of padded records fill a memtable, up to 4 GiB. All nodes must use the same
+// value. 0 means that a memtable is never full.
 func (h *History) SetTarget(bytes int64) { h.target = min(bytes, maxTarget) }
 
 // Append copies a record, which must have the next seq. Readers see it after Publish.
@@ -32,7 +32,7 @@ func (h *History) Append(r message.Record) {
 func (h *History) Publish() { h.end.Store(h.next - 1) }
 
 // CutIfFull seals the open memtable if it is full. It must be called after each log entry, so that all nodes
-// write the same files. The error is that of the disk.
+// write the same files. Any error is a disk error.
 func (h *History) CutIfFull() error {
 	if h.open == nil || h.target == 0 || h.open.bytes < h.target {
 		return nil
@@ -41,7 +41,7 @@ func (h *History) CutIfFull() error {
 }
 
 // Cut seals the open memtable, if there is one. If too many memtables wait for Build, it writes their files
-// itself. The error is that of the disk.
+// itself. Any error is a disk error.
 func (h *History) Cut() error {
 	if h.open == nil {
 		return nil

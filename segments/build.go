@@ -36,7 +36,7 @@ func (h *History) Build(ctx context.Context) error {
 }
 
 // BuildOne writes the file of the oldest sealed memtable that has none, and returns false if there is no such
-// memtable. The error is that of the disk.
+// memtable. Any error is a disk error.
 func (h *History) BuildOne() (bool, error) {
 	h.building.Lock()
 	defer h.building.Unlock()

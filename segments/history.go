@@ -62,7 +62,7 @@ type Options struct {
 	// Replayed is closed when the node has replayed its log after a restart. Until then no file is deleted, and
 	// no memtable is written if its file seems to exist. nil means that there is nothing to replay.
 	Replayed <-chan struct{}
-	// Warn is called with each damaged or deviating file, from any goroutine. It may be nil.
+	// Warn is called with each file that is damaged or differs from the cluster's, from any goroutine. It may be nil.
 	Warn func(error)
 }
 
@@ -79,7 +79,7 @@ type History struct {
 	view atomic.Pointer[view]
 	end  atomic.Uint64
 
-	// Only for the goroutine that applies the log:
+	// Accessed only by the goroutine that applies the log:
 	target  int64 // size of a full memtable
 	open    *memtable
 	next    uint64 // seq of the next message

@@ -16,7 +16,7 @@ type memtable struct {
 	first  uint64
 	chunks atomic.Pointer[[]chunk]
 
-	// Only for the goroutine that appends, until the memtable is sealed. Then they are constant.
+	// Accessed only by the goroutine that appends, until the memtable is sealed. Then they are constant.
 	count               uint64
 	bytes               int64 // of padded records
 	used                int   // of the last chunk

@@ -16,21 +16,21 @@ import (
 // MergeOptions describe a merge: it replaces neighbouring ranges by one sorted run.
 type MergeOptions struct {
 	Inputs []FileMeta // all files of the ranges, in the order of the manifest
-	// Split divides the topics over stores. It gets those that keep messages, in tree order. of returns the store of a
-	// topic, 0 to stores-1.
+	// Split divides the topics over stores. It receives the topics that still have messages, in tree order. It
+	// returns a function that maps a topic to its store, 0 to stores-1.
 	Split func(topics []format.TopicVolume) (stores int, of func(topic uint32) int)
 	// TrimPoint returns the trim point of a topic. Messages before it are left out, except for the last one of the range, so
 	// that each range has a file.
 	TrimPoint func(topic string) uint64
-	// Pace is called with the size of each read, and can end the merge by an error.
+	// Pace is called with the size of each read, and can abort the merge by returning an error.
 	Pace func(bytes int64) error
 }
 
 // mergeRead is how many bytes of neighbouring blocks are read at once.
 const mergeRead = 1 << 20
 
-// merge copies blocks from its inputs to its stores. It only decodes the blocks whose topics go to several stores, or of which
-// some messages are deleted.
+// merge copies blocks from its inputs to its stores. It only decodes the blocks whose topics go to several stores, or that
+// contain deleted messages.
 type merge struct {
 	h      *History
 	o      MergeOptions
@@ -49,7 +49,7 @@ type mergeInput struct {
 	fates  map[uint32]fate // by topic
 }
 
-// fate is what happens to the messages that an input has of a topic.
+// fate is what happens to one topic's messages in one input.
 type fate struct {
 	store int  // or -1 if all are deleted
 	whole bool // none is deleted
@@ -274,7 +274,8 @@ func (m *merge) writeBlock(w *format.Writer, p mergePart, b mergeBlock, stored [
 	return err
 }
 
-// addOutputs adds files that Merge has written. Unless all are there, they become orphans.
+// addOutputs adds files that Merge has written. If all is false, the merge is incomplete, and files that
+// aren't in the manifest become orphans.
 func (h *History) addOutputs(files []*file, all bool) error {
 	var deviating []*file
 	h.mu.Lock()

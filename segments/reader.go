@@ -39,12 +39,12 @@ func (r *Reader) BytesExamined() int64 { return r.q.BytesExamined }
 // report progress.
 const scanBudget = 16 << 20
 
-// Read appends padded records of wanted messages to dst, up to limit bytes but at least one record. It can append
-// nothing although there is more to read. The reader is at the end if Progress.Scanned equals History.End.
+// Read appends padded records of wanted messages to dst, up to limit bytes but at least one record. It may append
+// nothing even if there is more to read. The reader is at the end if Progress.Scanned equals History.End.
 //
-// Errors are ErrExpired, ErrNotHere, ErrCorrupt and those of the disk. After ErrCorrupt, the damaged file counts as
-// missing, so Read can return ErrNotHere until there is a good copy. dst and Progress are valid even if
-// there is an error.
+// Errors are ErrExpired, ErrNotHere, ErrCorrupt and disk errors. After ErrCorrupt, the damaged file counts as
+// missing, so Read can return ErrNotHere until there is a good copy. dst and Progress are valid even if there is an
+// error.
 func (r *Reader) Read(dst []byte, limit int) ([]byte, message.Progress, error) {
 	out := scan.Output{Bytes: dst, Limit: len(dst) + limit}
 	var err error

@@ -55,8 +55,8 @@ func (h *History) Reclaim(meta FileMeta) error {
 }
 
 // Import verifies the download of a missing file and adds the file to the history. ErrBadCopy means that the bytes
-// are wrong, but another node may have a good copy. Other errors are those of the disk. If the file isn't missing
-// any more, the download is deleted.
+// are wrong, but another node may have a good copy. Other errors are disk errors. If the file isn't missing any
+// more, the download is deleted.
 func (h *History) Import(d *files.Download) error {
 	if wanted, err := h.beginImport(d.Meta); !wanted {
 		return errors.Join(err, d.Drop())
@@ -92,7 +92,7 @@ func (h *History) addImported(meta FileMeta) error {
 	return nil
 }
 
-// beginImport reports whether the file is missing.
+// beginImport marks a missing file as being imported. It returns false if this node already has the file.
 func (h *History) beginImport(meta FileMeta) (bool, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -151,13 +151,13 @@ func (h *History) acquire(hash Hash) (*file, disk.File, error) {
 	return nil, nil, fmt.Errorf("%w: no file with hash %s", ErrNotHere, hash)
 }
 
-// Topics returns the topic list of a file of the manifest. The error is ErrNotHere, ErrCorrupt, or that of the disk.
+// Topics returns the topic list of a file of the manifest. The error is ErrNotHere, ErrCorrupt, or a disk error.
 func (h *History) Topics(hash Hash) (list []format.TopicVolume, err error) {
 	f, handle, err := h.acquire(hash)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _ = f.Release() }() // a file that can't be deleted is no reader's problem
+	defer func() { _ = f.Release() }() // a file that can't be deleted doesn't affect the reader
 	list, err = f.Topics(handle)
 	if errors.Is(err, ErrCorrupt) {
 		h.markDamaged(f, err)
@@ -167,7 +167,7 @@ func (h *History) Topics(hash Hash) (list []format.TopicVolume, err error) {
 
 // DeleteUnneeded deletes files that aren't needed: orphans whose range is complete without them or has expired, outputs of
 // cancelled compactions, and quarantined files that the manifest has replaced. It keeps the outputs of the active
-// compaction, which has the range from first to last, or 0, 0 if there is none. Call it when the log is replayed
+// compaction, which has the range from first to last, or 0, 0 if there is none. Call it after the log has been replayed
 // and when a compaction ends.
 func (h *History) DeleteUnneeded(first, last uint64) error {
 	var names []string

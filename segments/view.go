@@ -138,7 +138,7 @@ func (h *History) quarantine(file string) error {
 	return errors.Join(err, h.o.FS.SyncDir(h.o.Dir))
 }
 
-// quarantineAll puts files in quarantine that this node has built, but that differ from those of the cluster.
+// quarantineAll quarantines files that this node has built, but that differ from those of the cluster.
 func (h *History) quarantineAll(deviating []*file) error {
 	var errs []error
 	for _, f := range deviating {
@@ -209,9 +209,9 @@ func (h *History) find(metas []FileMeta) map[Hash]*file {
 	return here
 }
 
-// replace sets the manifest to next, whose files are in here if they are on this node. Files that are only in the old
-// manifest are deleted if they have expired. If their range is complete, it's superseded, and reconcile decides how long
-// it stays. Otherwise they become orphans, since a later edit can name them again. The caller holds h.mu.
+// replace sets the manifest to next. The last argument holds those of its files that are on this node. Files that are only in
+// the old manifest are deleted if they have expired. If their range is complete, it's superseded, and reconcile decides how
+// long it stays. Otherwise they become orphans, since a later edit can name them again. The caller holds h.mu.
 func (h *History) replace(v *view, next Manifest, here map[Hash]*file) {
 	old := view{manifest: v.manifest, files: v.files}
 	for _, f := range v.files { // builds and imports may have ended since find

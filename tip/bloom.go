@@ -2,9 +2,9 @@ package tip
 
 import "slices"
 
-// bloom is a Bloom filter of the topics in a full block. A reader of a few topics in a busy partition
-// uses it to skip blocks without looking at their entries. The first reader that needs a block's filter
-// builds it, so the writer has no cost. About one block in 20 passes without having a wanted topic.
+// bloom is a Bloom filter of the topics in a full block. A reader of a few topics in a busy partition uses
+// it to skip blocks without looking at their entries. The first reader that needs a block's filter builds
+// it, so filters cost the writer nothing. About one block in 20 is a false positive.
 type bloom []uint64
 
 const (

@@ -14,7 +14,7 @@ const (
 	minAhead, maxAhead = 8, 48 // records
 	// group is the number of records that are prefetched and copied at a time.
 	group = 4
-	// maxRecordAhead is the number of bytes that are prefetched of a record.
+	// maxRecordAhead is the number of bytes to prefetch per record, at most.
 	maxRecordAhead = 1 << 10
 )
 
@@ -90,8 +90,8 @@ func (p *prefetcher) load(r *ring, w *window, to int, prefetch func(base uintptr
 	}
 }
 
-// copyRecords copies the records of c at these units, relative to start, as many as fit. It copies
-// neighbors at once.
+// copyRecords copies the records of c at these units, relative to start, as many as fit. Adjacent records
+// take a single copy.
 func (r *Reader) copyRecords(c *chunk, units []uint32, start uint32, out *output) (took int) {
 	from, to, room, had := 0, 0, out.room, len(out.dst)
 	count := 0 // of records in c.buf[from:to]

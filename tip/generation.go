@@ -26,7 +26,7 @@ type generation struct {
 	waiters  atomic.Pointer[chan struct{}] // closed by the next publish; nil if nobody waits
 	replaced atomic.Bool
 
-	// Only for the writer:
+	// Accessed only by the writer:
 	nextSeq uint64
 	// Evicted memory: young since the last switch of the grace period, old before it.
 	young, old garbage

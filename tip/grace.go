@@ -5,8 +5,8 @@ import "sync/atomic"
 // grace implements grace periods, as in RCU: the writer learns when no reader can see evicted memory any
 // more, and neither side waits for the other.
 //
-// A reader enters on the current side and leaves it later. Evicted memory can be used again when each
-// side has been empty once since the eviction. Switching sides makes sure that the old one runs empty.
+// A reader enters on the current side and leaves it later. Evicted memory can be used again when each side
+// has been empty once since the eviction. Switching sides makes sure that the old one drains.
 type grace struct {
 	side    atomic.Uint32
 	readers [2]struct {
@@ -15,7 +15,7 @@ type grace struct {
 	}
 }
 
-// enter returns the side for leave. Until then, memory that the reader finds doesn't change.
+// enter begins a read and returns the side to pass to leave. Until leave, no memory that the reader finds is reused.
 func (g *grace) enter() uint32 {
 	side := g.side.Load()
 	g.readers[side].n.Add(1)

@@ -15,15 +15,15 @@ type block struct {
 	filled  uint32   // number of entries; readers may look at it if there is a next block
 	visible atomic.Uint32
 	next    atomic.Pointer[block]
-	// version is odd while the block isn't in use, and changes with each use. So a reader notices if a
-	// block that it remembers is another one now.
+	// version is odd while the block isn't in use, and changes with each use. So a reader notices if a block
+	// that it remembers has been reused.
 	version atomic.Uint32
 	bloom   atomic.Pointer[bloom] // nil until a reader builds it
 	// prev is block number-1, jump is block number&(number-1). With these, any block can be found from
 	// the newest in a logarithmic number of steps. They may point to evicted blocks.
 	prev, jump *block
 
-	// Only for the writer:
+	// Accessed only by the writer:
 	owner *partition
 	link  *block // in a list of a chunk or of the pool
 	batch uint64 // last batch that added an entry
@@ -91,7 +91,7 @@ type index struct {
 	pool   pool
 	active atomic.Int64 // number of partitions with blocks
 
-	// Only for the writer:
+	// Accessed only by the writer:
 	batch   uint64   // counts batches
 	touched []*block // blocks with entries of this batch
 }

@@ -31,9 +31,9 @@ const (
 	windowGrowth = 8       // the next window is at most this much longer or shorter
 	maxWindow    = 1 << 31 // so that positions in a window have 32 bits
 
-	// settled is the number of messages in a window from which its density replaces the earlier estimate.
+	// settled is the number of messages in a window at which its density replaces the earlier estimate.
 	settled = 4096
-	// nearlyAll is the density from which a scan is always cheaper.
+	// nearlyAll is the density above which a scan is always cheaper.
 	nearlyAll = 0.95
 	// maxEstimated is about how many partitions an estimate looks at.
 	maxEstimated = 4096
@@ -69,8 +69,8 @@ func (p *plan) searched(units uint64, messages, entries, wanted int) {
 	p.resize(float64(units) * min(max(growth, 1.0/windowGrowth), windowGrowth))
 }
 
-// resize sets the length of the next window. Slightly longer windows than radix.TwoDigits don't pay,
-// because sorting them takes another pass.
+// resize sets the length of the next window. Windows slightly longer than radix.TwoDigits aren't
+// worthwhile, because sorting them takes another pass.
 func (p *plan) resize(units float64) {
 	p.window = min(units, maxWindow)
 	if units > radix.TwoDigits && units < 4*radix.TwoDigits {

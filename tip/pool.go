@@ -9,7 +9,7 @@ const blockEntries = 1024
 // blocks, so that 100,000 quiet partitions don't take 8 KiB each.
 type sizes struct {
 	small, medium, large int
-	crowded              int // number of messages from which a partition gets large blocks
+	crowded              int // number of messages at which a partition gets large blocks
 }
 
 var defaultSizes = sizes{small: 64, medium: 512, large: blockEntries, crowded: 32 * blockEntries}
@@ -79,7 +79,7 @@ func (l *pool) take(size int) *block {
 	return f.pop()
 }
 
-// give takes back a list of blocks that no reader can see any more.
+// give returns a list of blocks to the pool once no reader can see them.
 func (l *pool) give(b *block) {
 	for b != nil {
 		next, size := b.link, len(b.entries)

@@ -53,7 +53,7 @@ type ring struct {
 	chunkBytes int
 	shift      uint // position >> shift is the number of the chunk
 
-	// Only for the writer:
+	// Accessed only by the writer:
 	cur    *chunk // the newest; nil while the ring is empty
 	off    int    // end of the last record in cur
 	next   uint64 // number of the next chunk

@@ -73,7 +73,7 @@ func (t *Tip) First() uint64 { return t.current.Load().firstSeq.Load() }
 // Head returns the newest published seq, or 0.
 func (t *Tip) Head() uint64 { return t.current.Load().headEnd.Load() }
 
-// Wait returns nil as soon as Head is greater than after. It returns an error if ctx ends before.
+// Wait returns nil as soon as Head is greater than after. It returns an error if ctx ends first.
 func (t *Tip) Wait(ctx context.Context, after uint64) error {
 	for t.Head() <= after {
 		g := t.current.Load()
@@ -93,5 +93,5 @@ type Stats struct {
 	Partitions         int // with messages in the ring
 }
 
-// Stats returns the present numbers.
+// Stats returns the current statistics.
 func (t *Tip) Stats() Stats { return t.current.Load().stats() }

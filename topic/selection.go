@@ -19,7 +19,7 @@ type Selection struct {
 	named []uint32 // see Named
 }
 
-// results has two bits for each topic: 0 if it wasn't checked yet, matching or other.
+// results has two bits for each topic: 0 if it wasn't checked yet, otherwise whether it matches.
 type results [resultsPerPage / 4]byte
 
 const (

@@ -11,7 +11,7 @@ import (
 	"chorale/compactor"
 )
 
-// WriteTable writes the comparison for people.
+// WriteTable writes the comparison as a table.
 func (c Comparison) WriteTable(w io.Writer) error {
 	total := uint64(0)
 	for _, v := range c.tree.Topics {

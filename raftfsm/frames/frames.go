@@ -51,7 +51,7 @@ const (
 	end
 )
 
-// String is the name in messages.
+// String returns the name used in error messages.
 func (s Section) String() string {
 	names := [...]string{"head", "state", "topics", "producers", "manifest", "memtables", "end"}
 	if int(s) < len(names) {

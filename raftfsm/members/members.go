@@ -14,24 +14,24 @@ import (
 
 // Errors of changes.
 var (
-	// ErrRemoved refuses a node that was removed.
+	// ErrRemoved is returned for a node that was removed.
 	ErrRemoved = errors.New("the node was removed from the cluster")
-	// ErrOtherDirectory refuses a join under the ID of a member with another data directory: the node's disk
-	// was replaced, or two nodes have the same ID.
+	// ErrOtherDirectory is returned for a join under the ID of a member with another data directory: the node's
+	// disk was replaced, or two nodes have the same ID.
 	ErrOtherDirectory = errors.New("the id belongs to a member with another data directory")
-	// ErrOtherRun refuses a join with a copy of a member's data directory, if another copy was started
+	// ErrOtherRun is returned for a join with a copy of a member's data directory, if another copy was started
 	// since this one was made.
 	ErrOtherRun = errors.New("another copy of the data directory is the member")
-	// ErrMember refuses to invite a member.
+	// ErrMember is returned if an invited node is already a member.
 	ErrMember = errors.New("the node is a member already")
-	// ErrBad refuses an invalid change.
+	// ErrBad is returned for an invalid change.
 	ErrBad = errors.New("bad change of members")
-	// ErrFull refuses more than MaxLive members.
+	// ErrFull is returned if there would be more than MaxLive members.
 	ErrFull = errors.New("the cluster is full")
 )
 
 const (
-	// MaxLive is the largest number of members, MaxRecords includes removed ones. The oldest removal is
+	// MaxLive is the largest number of members. MaxRecords also counts removed ones. The oldest removal is
 	// forgotten first.
 	MaxLive    = 256
 	MaxRecords = 1024
@@ -57,8 +57,8 @@ type Incarnation uint64
 // Member is the record of a node ID.
 type Member struct {
 	ID string
-	// Incarnation is 0 if the node was invited and has not joined, or is one of the first members and has
-	// not contacted the leader yet.
+	// Incarnation is 0 if the node was invited and has not joined, or is one of the initial members and has not
+	// contacted the leader yet.
 	Incarnation Incarnation
 	// Run is the registered start of the node, or 0.
 	Run Run
@@ -103,7 +103,7 @@ const (
 	SetVoter
 )
 
-// String returns the name for messages.
+// String returns the name used in error messages.
 func (o Op) String() string {
 	names := [...]string{"", "join", "invite", "remove", "set-voter"}
 	if o >= Join && int(o) < len(names) {

@@ -17,7 +17,7 @@ type Directory struct {
 	Registered uint64 `json:"registered,omitempty"`
 }
 
-// Run returns the present start, or 0.
+// Run returns the current start, or 0.
 func (d Directory) Run() Run {
 	if len(d.Runs) == 0 {
 		return 0
@@ -31,7 +31,7 @@ func (d Directory) Started(r Run) Directory {
 	return d
 }
 
-// Register returns the directory after the Raft entry with this index has registered the present start.
+// Register returns the directory after the Raft entry with this index has registered the current start.
 func (d Directory) Register(index uint64) Directory {
 	if index > d.Registered {
 		d.Runs, d.Registered = []Run{d.Run()}, index

@@ -62,7 +62,7 @@ func (f *File) hold() error {
 	return nil
 }
 
-// Unhold ends one Hold. Its error comes from the deletion of a dropped file.
+// Unhold ends one Hold. It returns an error if deleting a dropped file fails.
 func (f *File) Unhold() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -97,7 +97,7 @@ func (f *File) Acquire() (disk.File, error) {
 	return f.handle, nil
 }
 
-// Release ends one Acquire. Its error comes from the deletion of a dropped file.
+// Release ends one Acquire. It returns an error if deleting a dropped file fails.
 func (f *File) Release() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

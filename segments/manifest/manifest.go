@@ -42,7 +42,7 @@ type FileMeta struct {
 	Hash                Hash
 	Sum                 uint32 // checksum of the footer, to recognize a file without hashing it
 
-	// Level counts how often the messages were merged: 0 for a file that was written from a memtable.
+	// Level counts how many times the messages were merged: 0 for a file that was written from a memtable.
 	Level uint8
 	// Topics is the number of topics.
 	Topics uint32

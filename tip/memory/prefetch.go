@@ -19,8 +19,8 @@ func PrefetchBytes(p uintptr, n int)
 //go:noescape
 func PrefetchRecords(base uintptr, units []uint32, bytes int)
 
-// PrefetchRecordsL2 is like PrefetchRecords, but loads into the second-level cache, which can wait for
-// more lines at the same time.
+// PrefetchRecordsL2 is like PrefetchRecords, but loads into the second-level cache, which allows more
+// outstanding misses.
 //
 //go:noescape
 func PrefetchRecordsL2(base uintptr, units []uint32, bytes int)
