@@ -53,7 +53,7 @@ func (c *chorale) Publisher(ctx context.Context) (publisher, error) {
 type choralePublisher struct {
 	client *client.Client
 	out    *client.Publisher
-	failed error // only for callbacks until out is closed
+	failed error // accessed only by callbacks until out is closed
 }
 
 func (p *choralePublisher) Publish(topic string, payload []byte, acknowledged func()) error {

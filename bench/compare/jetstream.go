@@ -22,7 +22,7 @@ import (
 
 const (
 	stream = "compare"
-	// maxPending messages of a publisher may be in flight. More makes JetStream slower.
+	// maxPending limits a publisher's messages in flight. A higher limit makes JetStream slower.
 	maxPending = 4096
 )
 

@@ -121,7 +121,7 @@ func (r *run) flood(ctx context.Context, size, publishers int) error {
 	return err
 }
 
-// send publishes messages while more returns true for their number, and waits until all are durable.
+// send publishes messages as long as more(sent) returns true, and waits until all are durable.
 func (r *run) send(ctx context.Context, seed uint64, size int, more func(sent int) bool) (sent int, err error) {
 	p, err := r.Publisher(ctx)
 	if err != nil {
@@ -178,7 +178,7 @@ func (r *run) live(ctx context.Context) error {
 	return nil
 }
 
-// steady publishes at a fixed rate and returns the times to the acknowledgements.
+// steady publishes at a fixed rate and returns the acknowledgement latencies.
 func (r *run) steady(ctx context.Context, rate int, duration time.Duration) (*latencies, error) {
 	p, err := r.Publisher(ctx)
 	if err != nil {

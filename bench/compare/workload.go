@@ -61,7 +61,7 @@ type part struct {
 	messages int
 }
 
-// subtree i of the workload.
+// subtreeFilter returns the filter for subtree i of the workload.
 func subtreeFilter(i int) string { return fmt.Sprintf("app/%02d/**", i) }
 
 // parts returns the subtrees of the first n messages, and the topic that comes closest to one message in ten thousand.

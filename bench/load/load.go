@@ -75,7 +75,7 @@ func newReport(tallies []*tally, took time.Duration, measured string) *Report {
 	return r
 }
 
-// WriteTable writes the report for people.
+// WriteTable writes the report as a table.
 func (r *Report) WriteTable(w io.Writer) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(t, "messages\t%d\tin %.2f s, clients: %d\n", r.Messages, r.Seconds, r.Clients)

@@ -41,8 +41,8 @@ const progressEvery = 1024
 // closeTimeout limits the wait for the last acknowledgements.
 const closeTimeout = 10 * time.Second
 
-// Publish publishes messages and waits for all acknowledgements. If ctx ends, it reports what was
-// published until then. With a fixed rate, a latency starts when the message was due.
+// Publish publishes messages and waits for all acknowledgements. If ctx ends, it reports what was published
+// until then. With a fixed rate, latency is measured from when the message was due.
 func Publish(ctx context.Context, c *client.Client, o PublishOptions) (*Report, error) {
 	topics := make([]string, o.Topics)
 	for i := range topics {
@@ -83,7 +83,7 @@ func (p *publisher) run(ctx context.Context, c *client.Client) (err error) {
 	if err != nil {
 		return err
 	}
-	var refused error // only for callbacks until out is closed
+	var refused error // accessed only by callbacks until out is closed
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 		defer cancel()
@@ -131,10 +131,10 @@ func (p *publisher) more(n int) bool {
 	return time.Since(p.begun) < p.For
 }
 
-// sleepUntil sleeps until the given time. It returns an error if ctx ends before.
+// sleepUntil sleeps until the given time. It returns an error if ctx ends first.
 func sleepUntil(ctx context.Context, at time.Time) error {
 	wait := time.Until(at)
-	if wait < time.Millisecond { // a timer isn't more exact
+	if wait < time.Millisecond { // below the resolution of timers
 		return ctx.Err()
 	}
 	t := time.NewTimer(wait)

@@ -25,8 +25,8 @@ type SubscribeOptions struct {
 	Progress func(messages int)
 }
 
-// Subscribe receives new messages. A latency is the time from the publish of a message by Publish to
-// its delivery here, so both clocks must agree.
+// Subscribe receives new messages. It measures latency from the timestamp that Publish puts in each
+// payload, so both clocks must agree.
 func Subscribe(ctx context.Context, c *client.Client, o SubscribeOptions) (*Report, error) {
 	tallies := make([]*tally, o.Subscribers)
 	var first atomic.Int64 // arrival of the first message, ns since 1970

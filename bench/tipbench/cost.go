@@ -17,8 +17,7 @@ type cost struct {
 	allocs, allocBytes uint64
 }
 
-// costOf lets workers work at the same time, each on its own thread. work returns the number of
-// messages.
+// costOf runs the workers concurrently, each on its own thread. work returns the number of messages.
 func costOf(workers int, work func(worker int) int) cost {
 	var cpu, messages atomic.Int64
 	var wg sync.WaitGroup

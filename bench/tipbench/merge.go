@@ -23,7 +23,7 @@ type MergeOptions struct {
 	Density float64
 	Rounds  int
 	Seed    uint64
-	// Progress is called with the number of finished and of all steps.
+	// Progress is called with the number of finished and total steps.
 	Progress func(done, total int64)
 }
 
@@ -116,7 +116,7 @@ func RunMerge(ctx context.Context, o MergeOptions) (*MergeReport, error) {
 	return r, nil
 }
 
-// WriteTable writes the report for people.
+// WriteTable writes the report as a table.
 func (r *MergeReport) WriteTable(w io.Writer) error {
 	fmt.Fprintf(w, "CPU nanoseconds per message, %d messages, %g of the tip wanted, medians of %d rounds\n\n", r.Messages, r.Density, r.Rounds)
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)

@@ -28,7 +28,7 @@ type Options struct {
 	Selectivities []float64
 	Rounds        int
 	Seed          uint64
-	// Progress is called with the number of finished and of all scenarios.
+	// Progress is called with the number of finished and total scenarios.
 	Progress func(done, total int64)
 }
 
@@ -61,7 +61,7 @@ type Scenario struct {
 	MessageBytes int    `json:"message_bytes"`
 	Partitions   int    `json:"partitions"`
 	Topics       int    `json:"topics"`
-	// Readers recover at the same time, each with other filters.
+	// Readers recover at the same time, each with different filters.
 	Readers int `json:"readers"`
 	// Selectivity is the share of the messages that each reader wants.
 	Selectivity float64 `json:"selectivity"`
@@ -72,7 +72,7 @@ type Scenario struct {
 type Report struct {
 	Rounds    int      `json:"rounds"`
 	Scenarios []Result `json:"scenarios"`
-	// Skipped says which scenarios the stream has no suitable topics for.
+	// Skipped lists the scenarios for which the stream has no suitable topics.
 	Skipped []string `json:"skipped,omitempty"`
 }
 
@@ -138,7 +138,7 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	return report, nil
 }
 
-// measure lets the readers recover in each way.
+// measure times the readers' recovery with each method.
 func (r *ring) measure(ctx context.Context, readers int, share float64, rounds int) (out Result, err error) {
 	filters, buffers := make([]*topic.Filters, readers), make([][]byte, readers)
 	for i := range filters {
@@ -204,7 +204,7 @@ const legend = `CPU nanoseconds per delivered message, medians of %d rounds
 
 `
 
-// WriteTable writes the report for people.
+// WriteTable writes the report as a table.
 func (r *Report) WriteTable(w io.Writer) error {
 	fmt.Fprintf(w, legend, r.Rounds)
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)

@@ -39,7 +39,7 @@ func main() {
 	}
 }
 
-// run plays the demo in a temporary directory.
+// run runs the demo in a temporary directory.
 func run(ctx context.Context, binary, data string) (err error) {
 	begun := time.Now()
 	dir, err := os.MkdirTemp("", "chorale-demo-")

@@ -16,7 +16,7 @@ import (
 // acks counts acknowledgements, and measures the longest wait between two of them.
 type acks struct {
 	count atomic.Int64
-	// Only for callbacks, until the publisher is closed.
+	// Accessed only by callbacks, until the publisher is closed.
 	last    time.Time
 	longest time.Duration
 }

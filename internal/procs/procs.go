@@ -1,4 +1,5 @@
-// Package procs runs a cluster of real processes, for tests and the demo. The nodes run on loopback, or on hosts of the caller.
+// Package procs runs a cluster of real processes, for tests and the demo. The nodes run on loopback, or on hosts that the
+// caller provides.
 package procs
 
 import (
@@ -91,7 +92,7 @@ func (c *Cluster) NewNode(name string) (*Node, error) {
 	return c.NewNodeAt(name, hosts[0]), nil
 }
 
-// NewNodeAt is like NewNode, on a host of the caller.
+// NewNodeAt is like NewNode, but on host h.
 func (c *Cluster) NewNodeAt(name string, h Host) *Node {
 	data := filepath.Join(c.dir, name)
 	n := &Node{Name: name, Host: h, Dir: data, LogFile: data + ".log", Binary: c.binary, Flags: slices.Clone(c.flags)}
@@ -126,7 +127,7 @@ func (c *Cluster) Start(ctx context.Context) error {
 	return err
 }
 
-// Dial returns a client that knows these nodes and no others. It tries the first one first.
+// Dial returns a client that knows these nodes and no others. It starts with the first node.
 func Dial(nodes ...*Node) (*client.Client, error) {
 	var addrs []string
 	for _, n := range nodes {
@@ -135,7 +136,7 @@ func Dial(nodes ...*Node) (*client.Client, error) {
 	return client.Dial(addrs, client.Options{Fixed: true, ConnectTimeout: -1})
 }
 
-// Leader waits for a node that says that it leads.
+// Leader waits for a node that reports being the leader.
 func (c *Cluster) Leader(ctx context.Context) (*Node, error) {
 	all, err := Dial(c.Nodes...)
 	if err != nil {

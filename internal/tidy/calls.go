@@ -8,8 +8,8 @@ import (
 )
 
 var (
-	// deterministic directories may use neither the clock nor chance: the result of their code
-	// depends on its input alone.
+	// deterministic directories may use neither the clock nor randomness: the result of their code depends on
+	// its input alone.
 	deterministic = []string{"topic", "retention", "message", "tip", "segments", "recovery", "raftfsm", "compactor"}
 
 	// withoutFiles must not import os. Code that needs files takes a disk.FS.

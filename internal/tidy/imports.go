@@ -44,7 +44,7 @@ var mayImport = map[string][]string{
 // simulation runs whole nodes in its own process, so it may import anything.
 const simulation = "jepsen/sim/"
 
-// topOf returns the top-level directory of a path. Below internal that is the second one.
+// topOf returns the top-level directory of a path. For paths in internal, it includes the subdirectory.
 func topOf(path string) string {
 	parts := strings.SplitN(path, "/", 3)
 	if parts[0] == "internal" && len(parts) > 1 {

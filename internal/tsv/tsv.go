@@ -2,8 +2,8 @@
 //
 //	unix seconds <TAB> topic <TAB> size in bytes <TAB> short payload
 //
-// which may be compressed with gzip or zstd. The size is the one of the original message.
-// Line.Payload makes a payload of this size.
+// which may be compressed with gzip or zstd. The size is that of the original message. Line.Payload makes a
+// payload of this size.
 package tsv
 
 import (

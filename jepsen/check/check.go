@@ -56,8 +56,8 @@ func All(h *history.History, stream []history.Message, deleted ...history.TrimPo
 // farOff is the smallest step back, in ns, that the time of messages may make.
 const farOff = int64(60e9)
 
-// Chain finds a wrong seq, a prev that isn't the previous message of the topic, and a time that falls a little. Time may fall only
-// to correct a clock that was far off.
+// Chain finds a wrong seq, a prev that isn't the previous message of the topic, and a timestamp that goes back slightly.
+// Time may go back only to correct a clock that was far off.
 func Chain(stream []history.Message) []Finding {
 	f := findings{name: "broken-chain"}
 	last, time := map[string]uint64{}, int64(0)
@@ -104,9 +104,9 @@ type reader struct {
 	timed  bool // it started at a time, so it may be told of older messages
 }
 
-// Reads finds readers that didn't receive exactly the matching messages, and sessions that don't continue each other. A deleted
-// message may be missing if the reader was told so once. If the reader hasn't come to a later message of the topic or to the end of
-// the stream, it may be told later.
+// Reads finds readers that didn't receive exactly the matching messages, and sessions that don't resume where the previous
+// one ended. A deleted message may be missing if the reader was told so once. If the reader hasn't come to a later message
+// of the topic or to the end of the stream, it may be told later.
 func Reads(reads []history.Read, stream []history.Message, deleted ...history.TrimPoint) []Finding {
 	f := findings{name: "wrong-read"}
 	readers := map[int]*reader{}

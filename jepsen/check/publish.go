@@ -69,7 +69,7 @@ func Lost(p *Placed) []Finding {
 	return f.list
 }
 
-// Misplaced finds acknowledged units that have another seq than the answer said.
+// Misplaced finds acknowledged units whose seq differs from the acknowledged one.
 func Misplaced(p *Placed) []Finding {
 	f := findings{name: "misplaced"}
 	for _, a := range p.h.Attempts {
@@ -81,7 +81,7 @@ func Misplaced(p *Placed) []Finding {
 	return f.list
 }
 
-// Resurrected finds units in the stream although they were refused or all their attempts failed.
+// Resurrected finds units that are in the stream although they were refused or all their attempts failed.
 func Resurrected(p *Placed) []Finding {
 	f := findings{name: "resurrected"}
 	may := make([]bool, len(p.seqs))
@@ -187,7 +187,7 @@ func Answers(p *Placed) []Finding {
 // sent come earlier, units that were sent after its answer come later.
 type window struct{ after, before uint64 }
 
-// Conditions finds units that were stored although a condition was false, and refusals although it was true all the time.
+// Conditions finds units that were stored although a condition was false, or refused although it was true throughout.
 func Conditions(p *Placed) []Finding {
 	f := findings{name: "wrong-condition"}
 	for u, unit := range p.h.Units {

@@ -62,8 +62,8 @@ func (m Message) String() string {
 	return fmt.Sprintf("seq %d (prev %d, time %d, %s, %d bytes)", m.Seq, m.Prev, m.Time, m.Topic, len(m.Body))
 }
 
-// Read is one session of a reader. It must have received every message in (After, To] that Filters match, or been told that it
-// was deleted. The sessions of one reader continue each other.
+// Read is one session of a reader. It must have received every message in (After, To] that Filters match, or been told
+// that it was deleted. Each session of a reader resumes where the previous one ended.
 type Read struct {
 	Reader   int       `json:"reader"`
 	Node     string    `json:"node"`

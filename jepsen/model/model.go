@@ -76,14 +76,14 @@ type State struct {
 	producers map[int]map[uint64]Outcome
 }
 
-// Advance sets the cluster's uptime, which never falls.
+// Advance sets the cluster's uptime, which never decreases.
 func (s *State) Advance(now int64) { s.clock.Uptime = max(s.clock.Uptime, now) }
 
 // Age returns the age of a message in ns of uptime.
 func (s *State) Age(seq uint64) int64 { return s.clock.Uptime - s.stored[seq-1] }
 
-// tick applies a leader's clock. The time of the stream falls if it is more than a minute ahead of that clock, unless the clock
-// itself is known to be wrong.
+// tick applies a leader's clock. The time of the stream goes back if it is more than a minute ahead of that clock, unless
+// the clock itself is known to be wrong.
 func (s *State) tick(now Clock) {
 	before := s.clock
 	s.Advance(now.Uptime)

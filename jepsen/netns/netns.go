@@ -1,5 +1,5 @@
 // Package netns builds a network of hosts from Linux network namespaces. Real processes on these hosts can be
-// disconnected from each other, in one direction too, and can move to other addresses.
+// disconnected from each other, in one or both directions, and can move to other addresses.
 //
 // Call Enter first. It restarts the program in its own network namespace, so that the network of the machine isn't
 // affected. Nothing remains when the program ends, however it ends: namespaces have no names, and processes on the

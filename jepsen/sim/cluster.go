@@ -292,8 +292,8 @@ const lingering = time.Minute
 // limits are small, so that entries are read from the disk, too, and the log has several files.
 var limits = wal.Limits{File: 256 << 10, Cache: 8 << 10}
 
-// run runs the node until it is stopped or fails. The guard of the log runs longer: a real process takes its
-// hanging writes with it, but here they return later and still need the guard.
+// run runs the node until it is stopped or fails. The log's watchdog runs longer: a real process takes its
+// hanging writes with it, but here they return later and still need the watchdog.
 func (p *process) run(log *raftlog.Store) error {
 	if p.life.Err() != nil {
 		return nil // the power failed before it began
@@ -304,7 +304,7 @@ func (p *process) run(log *raftlog.Store) error {
 		_ = log.Run(guarded) // log.Err has the error
 		p.kill()
 	}()
-	time.Sleep(time.Microsecond) // let the guard start
+	time.Sleep(time.Microsecond) // let the watchdog start
 	if !p.introduce() {
 		return nil
 	}
@@ -326,7 +326,7 @@ func (m *machine) bootstrap(p *process) error {
 	return nil
 }
 
-// watch waits for the process to end, and reports an end that nobody asked for.
+// watch waits for the process to end, and reports an unexpected exit.
 func (m *machine) watch(p *process) {
 	select {
 	case <-p.down:

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// steady is how long a node must have caught up before it becomes a voter.
+	// steady is how long a node must stay caught up before it becomes a voter.
 	steady = 500 * time.Millisecond
 	// operatorPause is the time between two attempts, operatorWait the time-out of each.
 	operatorPause = 200 * time.Millisecond

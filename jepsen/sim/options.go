@@ -1,6 +1,6 @@
 // Package sim runs a cluster of three nodes in one process, with publishers, subscribers and faults. Disks and network
-// are simulated, and time is virtual (testing/synctest), so a history of many seconds takes a fraction of one.
-// Everything follows from one seed. Package check judges what the clients saw.
+// are simulated, and time is virtual (testing/synctest), so a history of many seconds takes about a second of CPU
+// time. Everything follows from one seed. Package check judges what the clients saw.
 package sim
 
 import (

@@ -38,7 +38,7 @@ func (p *program) run(ctx context.Context) {
 	}
 }
 
-// live is one run of the program. It publishes units and new ones, and returns those without an outcome.
+// live is one run of the program. It publishes the given units and then new ones, and returns those without an outcome.
 func (p *program) live(ctx context.Context, units []outgoing) (left []outgoing) {
 	cl := p.c.dial(p.rng)
 	defer cl.Close()

@@ -6,8 +6,8 @@ import (
 	"chorale/raftfsm"
 )
 
-// nextVersion is the feature level of a version to come. In some histories the machines start with
-// this one and are upgraded to the next, one by one.
+// nextVersion is the feature level of a future version. In some histories, the machines start with the
+// current version and are upgraded one by one.
 var nextVersion = raftfsm.NewestFeatures() + 1
 
 // version returns the feature level of the version that a machine starts next. The caller holds

@@ -24,10 +24,10 @@ import (
 	"github.com/gofrs/flock"
 )
 
-// ErrRuntime means that the replacements don't fit the installed Go version.
+// ErrRuntime means that the replacements don't apply to the installed Go version.
 var ErrRuntime = errors.New("this version of the Go runtime cannot be fixed")
 
-// seedVariable is the environment variable that the fixed runtime reads.
+// seedVariable is the environment variable that the patched runtime reads.
 const seedVariable = "CHORALE_SIM_SEED"
 
 // Edit replaces a text that occurs exactly once in a source file. An empty Old appends New to the file.

@@ -15,7 +15,7 @@ const slack = time.Minute
 
 // Clocks compares what leaders put into the log with the time that really passed.
 type Clocks struct {
-	// Falls is how often the time of messages fell.
+	// Falls counts how many times message timestamps went back.
 	Falls int
 	// Wrong describes the first message with a wrong time although its leader was sure of the time.
 	Wrong string

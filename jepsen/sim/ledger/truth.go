@@ -17,7 +17,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Truth is what follows from the committed log.
+// Truth is the expected state, derived from the committed log.
 type Truth struct {
 	// Stream has every message, including expired ones.
 	Stream []history.Message
@@ -32,7 +32,7 @@ type Truth struct {
 
 	// Drops counts the commands that deleted files without remaining messages.
 	Drops int
-	// Rewrites counts the compactions that replaced one range by itself.
+	// Rewrites counts the compactions that rewrote a single range.
 	Rewrites int
 
 	ranges    map[[2]uint64]bool // first and last seq of each range that files ever had

@@ -38,7 +38,7 @@ const (
 	nameTime = 200 * time.Microsecond
 )
 
-// wait takes up to most, and sometimes eight times as long. It fails if the drive is off.
+// wait sleeps for a random time in the range [0, most], and sometimes eight times as long. It fails if the drive is off.
 func (d *Drive) wait(most time.Duration) error {
 	d.mu.Lock()
 	t := time.Duration(d.rng.Int64N(int64(most)))

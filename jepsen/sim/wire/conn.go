@@ -113,7 +113,7 @@ func (c *conn) Read(b []byte) (int, error) {
 	}
 }
 
-// fail ends this end. The first error counts, except that a closed connection stays closed.
+// fail breaks this side of the connection. The first error is kept, except that a closed connection stays closed.
 func (c *conn) fail(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -2,8 +2,8 @@
 // independently. Connections behave like those of TCP: what a cut link loses is sent again, so bytes come late, but none are
 // missing.
 //
-// The package waits only with timers, channels and conditions, and never while it holds a lock, so its time is virtual inside a
-// testing/synctest bubble.
+// The package waits only with timers, channels and condition variables, and never while it holds a lock, so its time is
+// virtual inside a testing/synctest bubble.
 package wire
 
 import (
