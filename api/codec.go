@@ -147,7 +147,7 @@ func unmarshal(data mem.BufferSlice, into fields) (err error) {
 			return protowire.ParseError(n)
 		}
 		if field > protowire.MaxValidNumber {
-			return fmt.Errorf("field number %d is above the maximum of protobuf, %d", field, protowire.MaxValidNumber)
+			return fmt.Errorf("field number %d is above the protobuf maximum of %d", field, protowire.MaxValidNumber)
 		}
 		at += n
 		if n = protowire.ConsumeFieldValue(field, wire, b[at:]); n < 0 {

@@ -52,7 +52,7 @@ var (
 	// ErrNone means that there is no complete backup.
 	ErrNone = errors.New("no backup")
 	// ErrNotEmpty means that a directory holds something other than a backup.
-	ErrNotEmpty = errors.New("the directory is not empty and holds no backup: name an empty one, or one that does not exist yet")
+	ErrNotEmpty = errors.New("the directory is not empty and holds no backup: choose an empty or new directory")
 )
 
 // Description is the content of backup.json.
@@ -121,7 +121,7 @@ func decode(b []byte) (*Description, error) {
 	err := json.Unmarshal(b, d)
 	switch {
 	case d.Format > format: // whatever else it says
-		return nil, fmt.Errorf("%w: %s has format %d, the newest one known here is %d", ErrNewer, descriptionFile, d.Format, format)
+		return nil, fmt.Errorf("%w: %s has format %d, but this version reads formats up to %d", ErrNewer, descriptionFile, d.Format, format)
 	case err != nil:
 		return nil, fmt.Errorf("%w: %s: %w", ErrDamaged, descriptionFile, err)
 	case d.Format != format || !bytes.Equal(d.encode(), b):
@@ -186,7 +186,7 @@ func list(fsys disk.FS, dir string) ([]fs.FileInfo, error) {
 func find(fsys disk.FS) (d *Description, begun bool, err error) {
 	d, err = readDescription(fsys)
 	if errors.Is(err, ErrDamaged) {
-		err = fmt.Errorf("%w: if the cluster still runs, rename the file to %q and run chorale backup again, which uses every data file that is sound", err, unfinishedFile)
+		err = fmt.Errorf("%w: if the cluster still runs, rename the file to %q and run chorale backup again, which reuses every intact data file", err, unfinishedFile)
 	}
 	if d != nil || err != nil {
 		return d, false, err
@@ -221,12 +221,12 @@ func Exists(fsys disk.FS) error {
 	if !errors.Is(err, ErrNotEmpty) {
 		return nil
 	}
-	what := "but something else"
+	what := "the directory holds other files"
 	if f, err := fsys.Open("identity.json"); err == nil {
 		what = "this is the data directory of a node"
 		f.Close()
 	}
-	return fmt.Errorf("%w is here, %s: name the directory that chorale backup has written", ErrNone, what)
+	return fmt.Errorf("%w found: %s: name the directory that chorale backup wrote to", ErrNone, what)
 }
 
 // complete returns the description of a complete backup, and its state.
@@ -239,9 +239,9 @@ func complete(fsys disk.FS) (Description, *raftfsm.Saved, error) {
 	case err != nil:
 		return Description{}, nil, err
 	case begun:
-		return Description{}, nil, fmt.Errorf("%w is complete here: the first one was interrupted; run chorale backup again to continue it", ErrNone)
+		return Description{}, nil, fmt.Errorf("%w has finished here: the first one was interrupted; run chorale backup again to continue it", ErrNone)
 	case d == nil:
-		return Description{}, nil, fmt.Errorf("%w is here: the directory is empty or does not exist", ErrNone)
+		return Description{}, nil, fmt.Errorf("%w found: the directory is empty or does not exist", ErrNone)
 	}
 	saved, file, err := readState(fsys, d.State.Name)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -137,7 +137,7 @@ func TestRefusals(t *testing.T) {
 			other.publish(60)
 			_, err := other.take(to)
 			return err
-		}, "of cluster 01000000000000000000000000000000, and node n1 is of cluster 02"},
+		}, "of cluster 01000000000000000000000000000000, and node n1 belongs to cluster 02"},
 		"a node that is behind": {func() error {
 			behind := newCluster(t, 1)
 			behind.publish(3)

@@ -88,7 +88,7 @@ func (x *takeRun) prepare() (err error) {
 	if x.old != nil {
 		x.out.Before = x.old.Seq
 	} else if err = x.To.MkdirAll("."); err == nil {
-		err = write(x.To, unfinishedFile, []byte("A backup was begun here and is not complete. Run chorale backup again to continue it.\n"))
+		err = write(x.To, unfinishedFile, []byte("This backup is incomplete. Run chorale backup again to continue it.\n"))
 	}
 	if err != nil {
 		return err
@@ -191,7 +191,7 @@ func (x *takeRun) readState(ctx context.Context) (*raftfsm.Saved, error) {
 	x.out.Description = d
 	switch {
 	case x.old != nil && x.old.Cluster != d.Cluster:
-		return nil, fmt.Errorf("the directory holds a backup of cluster %s, and node %s is of cluster %s: name another directory, or nodes of that cluster with --addr",
+		return nil, fmt.Errorf("the directory holds a backup of cluster %s, but node %s belongs to cluster %s: name another directory, or nodes of that cluster with --addr",
 			x.old.Cluster, node, d.Cluster)
 	case x.old != nil && x.old.Seq > d.Seq:
 		return nil, fmt.Errorf("%w: it has messages up to %d, and node %s up to %d: if the node is behind, try again or name another node with --addr; "+

@@ -148,7 +148,7 @@ func (b *batch) decided(r *api.PublishResponse) error {
 		}
 	}
 	if units != uint64(len(b.units)) {
-		return &undecided{text: fmt.Sprintf("outcomes of %d units for %d", units, len(b.units))}
+		return &undecided{text: fmt.Sprintf("got outcomes for %d units, want %d", units, len(b.units))}
 	}
 	return nil
 }

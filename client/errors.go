@@ -41,9 +41,9 @@ var (
 	ErrRefused = errors.New("refused")
 	// ErrTooManyTopics is an ErrRefused: the topic of a message is new, and the cluster has as many
 	// topics as its setting topic-limit allows. Messages to existing topics are still stored.
-	ErrTooManyTopics = fmt.Errorf("%w: the topic is new, and the cluster has reached its limit of topics: use an existing topic, or raise the limit with chorale settings set topic-limit", ErrRefused)
+	ErrTooManyTopics = fmt.Errorf("%w: the topic is new, and the cluster has reached its topic limit: use an existing topic, or raise the limit with chorale settings set topic-limit", ErrRefused)
 	// ErrRulesChanged is an ErrRefused: the retention policies of subtrees have changed since the caller read them.
-	ErrRulesChanged = fmt.Errorf("%w: the retention policies have changed meanwhile", ErrRefused)
+	ErrRulesChanged = fmt.Errorf("%w: the retention policies have changed in the meantime", ErrRefused)
 	// ErrDenied: the credentials don't allow the call.
 	ErrDenied = errors.New("denied")
 	// ErrClosed: the client, publisher or subscription is closed.
@@ -61,7 +61,7 @@ type ConditionError struct {
 
 // Error names the topic's last seq.
 func (e *ConditionError) Error() string {
-	return fmt.Sprintf("condition failed: the last seq of the topic of message %d of the unit is %d", e.Index, e.LastSeq)
+	return fmt.Sprintf("condition failed: message %d of the unit: its topic's last seq is %d", e.Index, e.LastSeq)
 }
 
 // ViolationError says that a node delivered damaged or incomplete messages. It ends the subscription. No

@@ -185,9 +185,9 @@ func (f *feed) check(n *node, o *api.Opened) error {
 	}
 	switch {
 	case o.AfterSeq != after:
-		reason = fmt.Sprintf("it starts after seq %d, %d was asked for", o.AfterSeq, after)
+		reason = fmt.Sprintf("it starts after seq %d, want %d", o.AfterSeq, after)
 	case !slices.Equal(o.Filters, f.request.Filters):
-		reason = fmt.Sprintf("it understood the filters as %q, they are %q", o.Filters, f.request.Filters)
+		reason = fmt.Sprintf("it understood the filters as %q, want %q", o.Filters, f.request.Filters)
 	default:
 		f.request.ClusterId = o.ClusterId // the next node must belong to it, too
 		return nil

@@ -66,7 +66,7 @@ type nodes struct {
 // dialNodes returns the nodes at these addresses. Nothing is connected yet.
 func dialNodes(c *Client, addresses []string, o Options) (*nodes, error) {
 	if len(addresses) == 0 {
-		return nil, errors.New("no address of a node")
+		return nil, errors.New("no node address given")
 	}
 	s := &nodes{client: c, fixed: o.Fixed, turn: rand.IntN(len(addresses))}
 	s.options = append(api.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithConnectParams(grpc.ConnectParams{

@@ -273,9 +273,9 @@ func TestConditions(t *testing.T) {
 		expected *uint64
 		want     string
 	}{
-		{at(5), "condition failed: the last seq of the topic of message 1 of the unit is 0"},
+		{at(5), "condition failed: message 1 of the unit: its topic's last seq is 0"},
 		{at(0), "<nil>"},
-		{at(0), "condition failed: the last seq of the topic of message 1 of the unit is 2"},
+		{at(0), "condition failed: message 1 of the unit: its topic's last seq is 2"},
 		{at(2), "<nil>"},
 		{nil, "<nil>"},
 	} {

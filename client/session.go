@@ -296,7 +296,7 @@ func (p *Publisher) refused(u *undecided) {
 		}
 	}
 	if b.uncertain {
-		p.fail(fmt.Errorf("%w: a node refuses number %d, which was sent before: %w", ErrProducer, number, err))
+		p.fail(fmt.Errorf("%w: a node refused number %d, which was sent before: %w", ErrProducer, number, err))
 		return
 	}
 	p.stopAt(err)
@@ -362,7 +362,7 @@ func (p *Publisher) abandon() {
 	p.mu.Lock()
 	p.closed = true
 	if p.failure == nil && p.resolved < p.accepted {
-		p.failure = fmt.Errorf("%w: the publisher, before everything was decided", ErrClosed)
+		p.failure = fmt.Errorf("%w: the publisher still had messages with no known outcome", ErrClosed)
 	}
 	left, cause := append(p.queue, p.open), p.failure
 	p.queue, p.open = nil, &batch{}

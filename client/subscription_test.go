@@ -287,7 +287,7 @@ func TestViolationsAreReported(t *testing.T) {
 		}, "topic elsewhere, which no filter matches"},
 		"renamed topic": {func(m *api.SubscribeResponse) {
 			m.Topics = append(m.Topics, &api.TopicName{Id: 1, Name: "t/2"})
-		}, `topic id 1 is called "t/2" and was "t/1"`},
+		}, `topic id 1 is now named "t/2", but was "t/1"`},
 		"old news":     {func(m *api.SubscribeResponse) { m.ScannedSeq = 3 }, "scanned up to 3"},
 		"from nowhere": {func(m *api.SubscribeResponse) { m.ScannedSeq = m.TipSeq + 1 }, "the tip is at 40"},
 	} {
@@ -467,7 +467,7 @@ func TestWrongOpeningsAreRefused(t *testing.T) {
 		lie  func(o *api.Opened)
 		want string
 	}{
-		"start":   {func(o *api.Opened) { o.AfterSeq++ }, "it starts after seq 8, 7 was asked for"},
+		"start":   {func(o *api.Opened) { o.AfterSeq++ }, "it starts after seq 8, want 7"},
 		"filters": {func(o *api.Opened) { o.Filters = []string{"t/0"} }, `it understood the filters as ["t/0"], they are ["t/1"]`},
 	} {
 		c := filled(t, 1, 20)

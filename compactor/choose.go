@@ -83,7 +83,7 @@ func (s Settings) Validate() error {
 	case s.MaxBacklog < s.FanOut:
 		return fmt.Errorf("backlog of %d ranges: a job needs %d", s.MaxBacklog, s.FanOut)
 	case s.MaxStores <= 0 || s.MaxStores > segments.MaxStores:
-		return fmt.Errorf("%d stores a range: 1 to %d are possible", s.MaxStores, segments.MaxStores)
+		return fmt.Errorf("%d stores per range: must be 1 to %d", s.MaxStores, segments.MaxStores)
 	}
 	return nil
 }

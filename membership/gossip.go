@@ -182,7 +182,7 @@ func (g *Gossip) Run(ctx context.Context) error {
 		}
 	}
 	if err := g.list.Leave(leaveWait); err != nil {
-		g.config.Log.Debug("can't tell the other nodes that this one leaves", "error", err)
+		g.config.Log.Debug("can't tell the other nodes that this one is leaving", "error", err)
 	}
 	return nil
 }
@@ -220,7 +220,7 @@ func (g *Gossip) lookup(ctx context.Context, address string) ([]string, error) {
 	if err != nil {
 		if !g.unresolved[address] && !errors.Is(err, context.Canceled) {
 			g.unresolved[address] = true
-			g.config.Log.Warn("waiting for a host name of --join to resolve", "address", address, "error", err)
+			g.config.Log.Warn("waiting for a host name in --join to resolve", "address", address, "error", err)
 		}
 		return nil, err
 	}
@@ -386,7 +386,7 @@ func (d delegate) NotifyConflict(existing, other *memberlist.Node) {
 	if g.moved[other.Name].Run == meta.Run {
 		return
 	}
-	g.config.Log.Info("a node has another address now", "id", existing.Name, "before", existing.Address(), "now", other.Address())
+	g.config.Log.Info("a node's address has changed", "id", existing.Name, "before", existing.Address(), "now", other.Address())
 	g.moved[other.Name] = Member{ID: other.Name, State: "alive", Gossip: other.Address(), Meta: meta}
 	g.notify()
 }

@@ -76,7 +76,7 @@ func ReadBatch(b []byte) (Batch, error) { return parseBatch(b, false) }
 
 func parseBatch(b []byte, bodies bool) (Batch, error) {
 	if n, ok := BatchBytes(b); !ok || n != len(b) {
-		return Batch{}, fmt.Errorf("%w: a batch of %d bytes has another size in its head", ErrCorrupt, len(b))
+		return Batch{}, fmt.Errorf("%w: a batch of %d bytes has a different size in its head", ErrCorrupt, len(b))
 	}
 	if len(b) > MaxBatchBytes {
 		return Batch{}, fmt.Errorf("%w: batch of %d bytes: at most %d are allowed", ErrCorrupt, len(b), MaxBatchBytes)

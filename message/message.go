@@ -120,7 +120,7 @@ func (r Record) Stamp(topic uint32, seq, prev uint64, time int64) {
 // Check verifies both checksums and the structure of the body.
 func (r Record) Check() error {
 	if len(r) < HeadBytes || r.Size() != len(r) {
-		return fmt.Errorf("%w: a record of %d bytes has another size in its head", ErrCorrupt, len(r))
+		return fmt.Errorf("%w: a record of %d bytes has a different size in its head", ErrCorrupt, len(r))
 	}
 	if got, want := Sum(r[:36]), binary.LittleEndian.Uint32(r[36:]); got != want {
 		return fmt.Errorf("%w: seq %d: head checksum %08x, want %08x", ErrCorrupt, r.Seq(), got, want)

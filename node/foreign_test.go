@@ -25,7 +25,7 @@ func TestJoinOtherCluster(t *testing.T) {
 	}
 	joins := two
 	joins.Join = []string{a.Gossip}
-	wants(t, refused(t, joins), "join", a.Gossip, "at this address is node", two.Dir, "node "+one.ID,
+	wants(t, refused(t, joins), "join", a.Gossip, "this address belongs to node", two.Dir, "node "+one.ID,
 		"To keep the data in the directory, leave out join", "restore from a backup", "chorale recover-quorum")
 	deadline := time.Now().Add(patience)
 	for !one.LogOutput.(*testLog).says("ignoring a node of another cluster") {
@@ -114,7 +114,7 @@ func TestJoinEachOther(t *testing.T) {
 		nodes = append(nodes, c)
 	}
 	a, _ := boot(t, nodes[0])
-	wants(t, refused(t, nodes[1]), "join", "at this address is node")
+	wants(t, refused(t, nodes[1]), "join", "this address belongs to node")
 	for deadline := time.Now().Add(patience); !nodes[0].LogOutput.(*testLog).says("ignoring a node of another cluster"); <-time.After(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatal("the node that serves has not noticed the other one")

@@ -208,7 +208,7 @@ func TestCopyOfRunningNode(t *testing.T) {
 	}
 	for _, id := range firstNodes { // one of them leads
 		w.start("copy of " + id)
-		wants(t, w.ends("copy of "+id), "node "+id+" must not run with this data directory", "another process runs as this node")
+		wants(t, w.ends("copy of "+id), "node "+id+" must not run with this data directory", "another process is running as this node")
 	}
 	for i := range 20 {
 		publish(t, w.nodes["n1"].client, "a", strconv.Itoa(i))

@@ -236,7 +236,7 @@ func (p *process) confirmMembership(ctx context.Context) error {
 			case errors.Is(err, errNoCluster):
 				news = changed // ask as soon as gossip finds a node
 			case err != nil:
-				p.log.Debug("no node confirms that this one is a member", "error", err)
+				p.log.Debug("no node has confirmed that this one is a member", "error", err)
 			}
 			confirmed = confirmed || err == nil
 		}

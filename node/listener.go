@@ -20,11 +20,11 @@ const minDescriptors = 64
 func descriptorLimit() (int, error) {
 	var files syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files); err != nil {
-		return 0, fmt.Errorf("read the limit of open files: %w", err)
+		return 0, fmt.Errorf("read the open file limit: %w", err)
 	}
 	n := int(min(files.Cur, 1<<20))
 	if n < minDescriptors {
-		return 0, fmt.Errorf("the limit of open files is %d, but a node needs at least %d: raise it (ulimit -n, LimitNOFILE)", n, minDescriptors)
+		return 0, fmt.Errorf("the open file limit is %d, but a node needs at least %d: raise it (ulimit -n, LimitNOFILE)", n, minDescriptors)
 	}
 	return n, nil
 }
@@ -61,7 +61,7 @@ func (l *limitListener) Accept() (net.Conn, error) {
 			return conn, nil
 		}
 		l.warn.Do(func() {
-			l.log.Warn("too many connections: refusing new ones; to allow more, raise the limit of open files", "address", l.Addr(), "connections", l.limit)
+			l.log.Warn("too many connections: refusing new ones; to allow more, raise the open file limit", "address", l.Addr(), "connections", l.limit)
 		})
 	}
 }

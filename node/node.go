@@ -110,7 +110,7 @@ func (p *process) openAndRun() (err error) {
 		}
 	}()
 	if err := p.open(); err != nil && p.ctx.Err() != nil && errors.Is(err, context.Canceled) {
-		p.log.Info("stopped during the start")
+		p.log.Info("stopped during startup")
 		return nil
 	} else if err != nil {
 		return err

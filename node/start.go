@@ -42,7 +42,7 @@ func (p *process) open() error {
 	}
 	p.onClose(p.dir.Close)
 	p.dir.Files = disk.Patient(p.dir.Files, func(err error) {
-		p.log.Warn("waiting for a free file descriptor: raise the limit of open files if this happens again", "error", err)
+		p.log.Warn("waiting for a free file descriptor: raise the open file limit if this happens again", "error", err)
 	})
 	if foreign := p.dir.Foreign(); len(foreign) > 0 {
 		p.log.Warn("ignoring files that don't belong to Chorale", "directory", p.config.Dir, "files", foreign)

@@ -204,7 +204,7 @@ func (p *process) checkForeignNodes(seen map[string]bool, starting bool) error {
 
 // wrongCluster lists all remedies, because the node can't know which cluster is wanted, and the remedy
 // for one can destroy the other.
-const wrongCluster = "at this address is node %s of cluster %x, but the data directory %s belongs to cluster %x. " +
+const wrongCluster = "this address belongs to node %s of cluster %x, but the data directory %s belongs to cluster %x. " +
 	"To keep the data in the directory, leave out join, or name nodes of its own cluster. " +
 	"After a restore from a backup, start this node without join, and let the others join it with empty directories. " +
 	"If the other cluster has replaced this one (chorale recover-quorum), empty the directory and leave out bootstrap-expect: the node then joins as a new one"

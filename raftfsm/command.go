@@ -74,7 +74,7 @@ func decodeJSON(b []byte, into any) error {
 		return err
 	}
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return errors.New("there is more after the value")
+		return errors.New("unexpected data after the value")
 	}
 	return nil
 }
@@ -159,7 +159,7 @@ func (e *Entry) decode(b []byte) error {
 
 func (e *Entry) decodePublish(b []byte) error {
 	if len(b) < publishHeadBytes-entryHeadBytes {
-		return fmt.Errorf("%w: publish of %d bytes is cut", ErrCorrupt, len(b))
+		return fmt.Errorf("%w: publish of %d bytes is truncated", ErrCorrupt, len(b))
 	}
 	var err error
 	if e.Clock, err = readClock(b); err != nil {

@@ -51,7 +51,7 @@ func (l FeatureLevel) Check(newest FeatureLevel) error {
 }
 
 // ErrFeaturesRaised is returned if the cluster already has the requested feature level.
-var ErrFeaturesRaised = errors.New("the cluster uses that feature level already")
+var ErrFeaturesRaised = errors.New("the cluster already uses that feature level")
 
 // RaiseFeatures is the command that raises the feature level.
 type RaiseFeatures struct{ Level FeatureLevel }
@@ -62,7 +62,7 @@ func (f *FSM) raiseFeatures(_ uint64, c RaiseFeatures) error {
 		return err
 	}
 	if c.Level <= f.state.features {
-		return fmt.Errorf("%w: %d, asked for was %d", ErrFeaturesRaised, f.state.features, c.Level)
+		return fmt.Errorf("%w: %d, requested %d", ErrFeaturesRaised, f.state.features, c.Level)
 	}
 	f.mu.Lock()
 	f.state.features = c.Level

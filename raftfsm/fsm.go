@@ -27,7 +27,7 @@ var (
 	// ErrNoGenesis is the result of any other command before the genesis.
 	ErrNoGenesis = errors.New("the cluster has no genesis yet")
 	// ErrGenesisExists is the result of a second genesis.
-	ErrGenesisExists = errors.New("the cluster has a genesis already")
+	ErrGenesisExists = errors.New("the cluster already has a genesis")
 	// ErrBadGenesis is the result of an invalid genesis.
 	ErrBadGenesis = errors.New("bad genesis")
 )

@@ -38,7 +38,7 @@ type CancelJob struct{ Index uint64 }
 func (f *FSM) startJob(index uint64, j segments.Job) error {
 	switch {
 	case f.state.job.Index != 0:
-		return fmt.Errorf("%w: that of entry %d", ErrJobActive, f.state.job.Index)
+		return fmt.Errorf("%w: the job from entry %d", ErrJobActive, f.state.job.Index)
 	case !f.history.Manifest().Fits(j) || j.Stores == 0 || j.Stores > segments.MaxStores:
 		return ErrJobInputs
 	}
@@ -79,7 +79,7 @@ func (j ActiveJob) checkEdit(e segments.Edit) error {
 	case e.Job != j.Index:
 		return fmt.Errorf("%w: %d", ErrJobOver, e.Job)
 	case !slices.Equal(e.Remove, j.Inputs) || len(e.Add) > int(j.Stores):
-		return fmt.Errorf("%w: it replaces %d files by %d, the job %d by at most %d", ErrJobEdit, len(e.Remove), len(e.Add), len(j.Inputs), j.Stores)
+		return fmt.Errorf("%w: it replaces %d files with %d, but the job replaces %d with at most %d", ErrJobEdit, len(e.Remove), len(e.Add), len(j.Inputs), j.Stores)
 	}
 	return nil
 }

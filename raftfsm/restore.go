@@ -144,7 +144,7 @@ func (s *restored) readProducers(r *frames.Reader) {
 			return
 		}
 		if _, twice := table.index[p.id]; twice || p.id == (message.ProducerID{}) || p.seen < seen {
-			r.Fail("producer %x is there twice or out of order", p.id)
+			r.Fail("producer %x is duplicated or out of order", p.id)
 			return
 		}
 		seen = p.seen

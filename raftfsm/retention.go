@@ -133,7 +133,7 @@ func (s Subtrees) replace(c SetRules) (Subtrees, error) {
 	}
 	slices.Sort(filters)
 	if n := len(slices.Compact(filters)); n > retention.MaxTrimPoints {
-		return s, fmt.Errorf("%w set: with the trim points of earlier rules, which stay, there are %d filters: at most %d are allowed", retention.ErrBad, n, retention.MaxTrimPoints)
+		return s, fmt.Errorf("%w set: including the trim points kept from earlier rules, there are %d filters: at most %d are allowed", retention.ErrBad, n, retention.MaxTrimPoints)
 	}
 	return Subtrees{rules, s.TrimPoints}, nil
 }

@@ -51,7 +51,7 @@ func (h *History) Reclaim(meta FileMeta) error {
 		}
 		return h.addImported(meta)
 	}
-	return fmt.Errorf("%w: %s has no sound copy of %s", ErrNotHere, h.o.Dir, meta.Name())
+	return fmt.Errorf("%w: %s has no intact copy of %s", ErrNotHere, h.o.Dir, meta.Name())
 }
 
 // Import verifies the download of a missing file and adds the file to the history. ErrBadCopy means that the bytes
@@ -104,7 +104,7 @@ func (h *History) beginImport(meta FileMeta) (bool, error) {
 	case v.files[i] != nil:
 		return false, nil
 	case h.importing[meta.Hash]:
-		return false, fmt.Errorf("segments: %s is being imported already", meta.Name())
+		return false, fmt.Errorf("segments: %s is already being imported", meta.Name())
 	}
 	h.importing[meta.Hash] = true
 	return true, nil

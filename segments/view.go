@@ -142,7 +142,7 @@ func (h *History) quarantine(file string) error {
 func (h *History) quarantineAll(deviating []*file) error {
 	var errs []error
 	for _, f := range deviating {
-		errs = append(errs, fmt.Errorf("this node built seqs %d to %d as %s, the cluster has another file; it is kept as %s%s",
+		errs = append(errs, fmt.Errorf("this node built seqs %d to %d as %s, but the cluster has a different file; it is kept as %s%s",
 			f.Meta.First, f.Meta.Last, f.Meta.Hash, f.Path, format.QuarantinedSuffix), h.quarantine(f.Path))
 	}
 	return errors.Join(errs...)

@@ -33,7 +33,7 @@ func Validate(name string) error {
 		return invalid(ErrTopic, name, why)
 	}
 	if strings.Contains(name, star) {
-		return invalid(ErrTopic, name, "it has a '*'; only filters may")
+		return invalid(ErrTopic, name, "it has a '*', which is only allowed in filters")
 	}
 	return nil
 }

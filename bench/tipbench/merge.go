@@ -34,7 +34,7 @@ const recordUnits = 22
 func (o MergeOptions) validate() error {
 	for _, k := range o.Sources {
 		if k < 1 || k > o.Messages {
-			return fmt.Errorf("%d sources: 1 to as many as messages (%d) are allowed", k, o.Messages)
+			return fmt.Errorf("%d sources: must be between 1 and the number of messages (%d)", k, o.Messages)
 		}
 	}
 	if !(o.Density >= 0.0001 && o.Density <= 1) || o.Rounds < 1 {

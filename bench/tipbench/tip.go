@@ -43,7 +43,7 @@ func (o Options) validate() error {
 	}
 	for _, share := range o.Selectivities {
 		if !(share > 0 && share <= 1) {
-			return fmt.Errorf("selectivity %g: more than 0, up to 1 is allowed", share)
+			return fmt.Errorf("selectivity %g: must be greater than 0 and at most 1", share)
 		}
 	}
 	for _, n := range slices.Concat([]int{o.Topics, o.Rounds}, o.Partitions, o.Readers) {

@@ -61,7 +61,7 @@ func newPublishCmd() *cobra.Command {
 
 func (p *publishCmd) run(cmd *cobra.Command, c *client.Client, _ []string) error {
 	if p.Publishers < 1 || p.Topics < 1 || p.Topics > 1_000_000 || p.Messages < 0 || p.Rate < 0 {
-		return cli.Usagef("--publishers must be at least 1, --topics 1 to 1000000, and --messages and --rate not negative")
+		return cli.Usagef("--publishers must be at least 1, --topics must be 1 to 1000000, and --messages and --rate must not be negative")
 	}
 	if err := topic.Validate(p.Topic); err != nil {
 		return cli.Usagef("--topic: %w", err)
@@ -106,7 +106,7 @@ func newSubscribeCmd() *cobra.Command {
 
 func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []string) error {
 	if s.Subscribers < 1 || s.Messages < 0 {
-		return cli.Usagef("--subscribers must be at least 1, and --messages not negative")
+		return cli.Usagef("--subscribers must be at least 1, and --messages must not be negative")
 	}
 	if s.Filters = filters; len(filters) == 0 {
 		s.Filters = []string{load.DefaultTopic + "/**"}

@@ -198,7 +198,7 @@ func (b *backupCmd) printVerified(w io.Writer, d backup.Description, bad []backu
 	describe(t, d)
 	fmt.Fprintf(t, "taken\t%s by version %s\n", d.Taken.Local().Format(time.DateTime), d.Version)
 	if len(files) == 0 {
-		fmt.Fprintln(t, "result\tall files are sound")
+		fmt.Fprintln(t, "result\tall files are intact")
 	}
 	for _, f := range files {
 		fmt.Fprintf(t, "damaged\tmessages %s to %s, %s: %s\n", cli.Count(f.First), cli.Count(f.Last), f.Name, f.Why)
@@ -277,7 +277,7 @@ func lockBackup(dir string, write bool) (unlock func() error, err error) {
 		}
 	}
 	if err == nil && !locked {
-		err = errors.New("another process uses it: try again later")
+		err = errors.New("another process is using it: try again later")
 	}
 	if err != nil {
 		return nil, fmt.Errorf("backup %s: %w", dir, err)

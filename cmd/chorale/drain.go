@@ -44,7 +44,7 @@ func (m *membersCmd) drain(cmd *cobra.Command, c *client.Client, args []string) 
 	}
 	n := list.Members[i]
 	if n.ApiAddress == "" || n.Gossip != "alive" {
-		return fmt.Errorf("node %s doesn't run (gossip: %s)", n.NodeId, n.Gossip)
+		return fmt.Errorf("node %s isn't running (gossip: %s)", n.NodeId, n.Gossip)
 	}
 	node, err := client.Dial([]string{n.ApiAddress}, client.Options{Fixed: true})
 	if err != nil {
@@ -57,12 +57,12 @@ func (m *membersCmd) drain(cmd *cobra.Command, c *client.Client, args []string) 
 	}
 	err = poll(cmd.Context(), endTimeout, func(ctx context.Context) bool { return hasEnded(ctx, c, n.NodeId, drained.GossipAddress) })
 	if errors.Is(err, errTimeout) {
-		return fmt.Errorf("node %s didn't end within %v: its log says what it waits for", n.NodeId, endTimeout)
+		return fmt.Errorf("node %s didn't exit within %v: its log says what it is waiting for", n.NodeId, endTimeout)
 	}
 	if err != nil {
 		return err
 	}
-	return m.report(cmd, n.NodeId, "has ended. It stays a member")
+	return m.report(cmd, n.NodeId, "has stopped. It is still a member")
 }
 
 // hasEnded reports whether the node has closed its gossip address, which it does last, and the other nodes have

@@ -47,7 +47,7 @@ func hintFilters(ctx context.Context, c *client.Client, w io.Writer, filters []s
 // hintTopic warns if a new topic looks like an MQTT or NATS name.
 func hintTopic(ctx context.Context, c *client.Client, w io.Writer, name string) {
 	if m := meant(name); m != "" && !strings.Contains(m, "*") && !exists(ctx, c, name) {
-		fmt.Fprintf(w, "chorale: '%s' is a new topic of one level; did you mean '%s'? Levels are separated by /\n", name, m)
+		fmt.Fprintf(w, "chorale: '%s' is a new single-level topic; did you mean '%s'? Levels are separated by /\n", name, m)
 	}
 }
 

@@ -200,11 +200,11 @@ func (r removal) String() string {
 	stops := "It stops"
 	switch {
 	case !r.Runs:
-		stops = "It doesn't run now"
+		stops = "It isn't running"
 	case r.Role == "leader":
 		stops = "It hands leadership over and stops"
 	}
-	return fmt.Sprintf("Node %s (%s) leaves the cluster for good.\n%s, and can join again only with an empty data directory.\nThe voters are then: %s. At least %d must run.",
+	return fmt.Sprintf("Node %s (%s) leaves the cluster for good.\n%s, and can join again only with an empty data directory.\nRemaining voters: %s. At least %d must run.",
 		r.Node, r.Role, stops, strings.Join(r.Voters, ", "), len(r.Voters)/2+1)
 }
 
@@ -222,7 +222,7 @@ func (m *membersCmd) remove(cmd *cobra.Command, c *client.Client, args []string)
 	case m.dryRun && m.json:
 		return cli.JSON(cmd.OutOrStdout(), r)
 	case m.dryRun && !member:
-		return m.report(cmd, r.Node, "is no member of the cluster")
+		return m.report(cmd, r.Node, "is not a member of the cluster")
 	case m.dryRun:
 		_, err := fmt.Fprintln(cmd.OutOrStdout(), r)
 		return err
@@ -236,7 +236,7 @@ func (m *membersCmd) remove(cmd *cobra.Command, c *client.Client, args []string)
 	if err := changeMember(cmd.Context(), c, q); err != nil {
 		return err
 	}
-	return m.report(cmd, r.Node, "is removed. It can join again only with an empty data directory")
+	return m.report(cmd, r.Node, "was removed. It can join again only with an empty data directory")
 }
 
 func (m *membersCmd) transfer(cmd *cobra.Command, c *client.Client, args []string) error {
@@ -255,7 +255,7 @@ func (m *membersCmd) transfer(cmd *cobra.Command, c *client.Client, args []strin
 		return err == nil && list.LeaderId == leader
 	})
 	if errors.Is(err, errTimeout) {
-		return fmt.Errorf("node %s was chosen, but doesn't lead after %v: see chorale members list", leader, leadTimeout)
+		return fmt.Errorf("node %s was chosen, but still isn't the leader after %v: see chorale members list", leader, leadTimeout)
 	}
 	if err != nil {
 		return err
@@ -296,7 +296,7 @@ func printMembers(w io.Writer, r *api.ListMembersResponse) error {
 	}
 	switch held := r.FeatureLevel.GetHeld(); {
 	case len(r.Members) == 0:
-		fmt.Fprintf(w, "\nNode %s doesn't belong to a cluster yet. See chorale status for what it waits for.\n", r.NodeId)
+		fmt.Fprintf(w, "\nNode %s doesn't belong to a cluster yet. Run chorale status to see what it is waiting for.\n", r.NodeId)
 	case r.LeaderId == "":
 		fmt.Fprintf(w, "\nNo leader is known: this is only what node %s knows. Nothing can change until a majority of the\nvoters runs. If it is lost for good, see chorale recover-quorum --help.\n", r.NodeId)
 	case held != "":

@@ -134,7 +134,7 @@ func (p *publishCmd) check(cmd *cobra.Command, args []string) (headers []client.
 		if p.topic != "" {
 			line = "the payload"
 		}
-		fmt.Fprintf(cmd.ErrOrStderr(), "Type one message per line: %s. Ctrl-D ends.\n", line)
+		fmt.Fprintf(cmd.ErrOrStderr(), "Type one message per line: %s. Press Ctrl-D to finish.\n", line)
 	}
 	return headers, nil
 }

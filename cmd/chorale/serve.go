@@ -191,10 +191,10 @@ func newDevCmd() *cobra.Command {
 			d.Ready = func(list []node.Addresses) { printDev(out, list) }
 			d.Left = func(id string, err error) {
 				if err == nil {
-					fmt.Fprintf(out, "\n%s was drained and has stopped. The others go on. Run chorale dev again to start it.\n", id)
+					fmt.Fprintf(out, "\n%s was drained and has stopped. The others keep running. Run chorale dev again to start it.\n", id)
 					return
 				}
-				fmt.Fprintf(out, "\n%s has stopped, the others go on: %v\nTo replace it, stop chorale dev, delete %s, and run chorale dev again.\n", id, err, filepath.Join(d.Dir, id))
+				fmt.Fprintf(out, "\n%s has stopped, but the others keep running: %v\nTo replace it, stop chorale dev, delete %s, and run chorale dev again.\n", id, err, filepath.Join(d.Dir, id))
 			}
 			d.LogOutput = queueLog(cmd, d.LogJSON)
 			return inUse(configError(node.RunDev(cmd.Context(), d)), "choose others with --port; 0 lets the system choose")

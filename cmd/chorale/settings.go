@@ -96,7 +96,7 @@ func (s *settingsCmd) list(cmd *cobra.Command, c *client.Client, _ []string) err
 		return err
 	}
 	if status.Settings == nil {
-		return fmt.Errorf("node %s doesn't belong to a cluster yet: chorale status shows what it waits for", status.NodeId)
+		return fmt.Errorf("node %s doesn't belong to a cluster yet: chorale status shows what it is waiting for", status.NodeId)
 	}
 	return s.print(cmd, status.Settings)
 }

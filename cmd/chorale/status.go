@@ -54,7 +54,7 @@ func newStatusCmd() *cobra.Command {
 	f.BoolVar(&s.ready, "ready", false, "print nothing, and succeed if every node in --addr is ready")
 	f.Var(cli.DurationOrZero(&s.wait), "wait", "with --ready: wait this long until the nodes are ready")
 	f.BoolVarP(&s.watch, "watch", "w", false, "repeat until interrupted")
-	f.Var(cli.PositiveDuration(&s.every), "every", "with --watch: time between two updates")
+	f.Var(cli.PositiveDuration(&s.every), "every", "with --watch: time between updates")
 	cmd.MarkFlagsMutuallyExclusive("watch", "ready", "json")
 	return cmd
 }
@@ -263,7 +263,7 @@ func printCluster(w io.Writer, s *api.GetStatusResponse) {
 	fmt.Fprintf(t, "stream\t%s\n", stream)
 	fmt.Fprintf(t, "topics\t%s\n", cli.Count(s.Topics))
 	if n := s.History.GetBacklog(); n > 0 {
-		fmt.Fprintf(t, "compaction\t%s of the stream wait\n", cli.Plural(n, "part"))
+		fmt.Fprintf(t, "compaction\t%s of the stream waiting\n", cli.Plural(n, "part"))
 	}
 	if c := s.Settings; c != nil {
 		fmt.Fprintf(t, "settings\tpayload-limit %s, segment-size %s, topic-limit %s\n", cli.Bytes(c.PayloadLimit), cli.Bytes(c.SegmentBytes), cli.Count(c.TopicLimit))

@@ -123,7 +123,7 @@ func printExpired(w io.Writer) func(client.Expired) {
 		case topics <= most:
 			fmt.Fprintf(w, "chorale: messages of %s after seq %s up to %s have expired\n", e.Topic, cli.Count(e.After), cli.Count(e.Last))
 		case topics == most+1:
-			fmt.Fprintln(w, "chorale: messages of more topics have expired")
+			fmt.Fprintln(w, "chorale: messages in other topics have also expired")
 		}
 	}
 }

@@ -167,7 +167,7 @@ func compareFiles(nodes []nodeFiles) (out []difference) {
 		}
 		for name, f := range named {
 			if !has[name] && f.FirstSeq <= n.end && f.LastSeq >= n.oldest {
-				add(&api.FileCheck{Name: name, FirstSeq: f.FirstSeq, LastSeq: f.LastSeq}, "in other files than on node "+by[name])
+				add(&api.FileCheck{Name: name, FirstSeq: f.FirstSeq, LastSeq: f.LastSeq}, "in different files than on node "+by[name])
 			}
 		}
 	}
@@ -239,7 +239,7 @@ func (v *verifyCmd) printFiles(w io.Writer, nodes []nodeFiles, differences []dif
 	if out.UpTo == 0 {
 		fmt.Fprintln(t, "\nNothing was compared: the messages are not in files yet.")
 	} else {
-		fmt.Fprintf(t, "\nCompared up to message %s. Newer ones are not in files of all nodes yet.\n", cli.Count(out.UpTo))
+		fmt.Fprintf(t, "\nCompared up to message %s. Newer ones are not yet in files on every node.\n", cli.Count(out.UpTo))
 	}
 	return t.Flush()
 }

@@ -22,14 +22,14 @@ func TestCompareFiles(t *testing.T) {
 	other.Hash = []byte("x")
 	whole := nodeFiles{id: "n1", oldest: 1, end: 30, files: []*api.FileCheck{a, b, c}}
 	for want, n := range map[string]nodeFiles{
-		"":                    {id: "n2", oldest: 1, end: 30, files: []*api.FileCheck{a, b, c}},
-		" ":                   {id: "n2", oldest: 1, end: 10, files: []*api.FileCheck{a}},
-		"  ":                  {id: "n2", oldest: 11, end: 30, files: []*api.FileCheck{b, c}},
-		"   ":                 {NodeStatus: cli.NodeStatus{Err: errors.New("down")}},
-		"n2 b missing":        {id: "n2", oldest: 1, end: 30, files: []*api.FileCheck{a, missing, c}},
-		"n2 b damaged:":       {id: "n2", oldest: 1, end: 30, files: []*api.FileCheck{a, bad, c}},
-		"n2 b has hash 78":    {id: "n2", oldest: 1, end: 30, files: []*api.FileCheck{a, other, c}},
-		"n2 b in other files": {id: "n2", oldest: 1, end: 30, files: []*api.FileCheck{a, c}},
+		"":                        {id: "n2", oldest: 1, end: 30, files: []*api.FileCheck{a, b, c}},
+		" ":                       {id: "n2", oldest: 1, end: 10, files: []*api.FileCheck{a}},
+		"  ":                      {id: "n2", oldest: 11, end: 30, files: []*api.FileCheck{b, c}},
+		"   ":                     {NodeStatus: cli.NodeStatus{Err: errors.New("down")}},
+		"n2 b missing":            {id: "n2", oldest: 1, end: 30, files: []*api.FileCheck{a, missing, c}},
+		"n2 b damaged:":           {id: "n2", oldest: 1, end: 30, files: []*api.FileCheck{a, bad, c}},
+		"n2 b has hash 78":        {id: "n2", oldest: 1, end: 30, files: []*api.FileCheck{a, other, c}},
+		"n2 b in different files": {id: "n2", oldest: 1, end: 30, files: []*api.FileCheck{a, c}},
 	} {
 		got := compareFiles([]nodeFiles{whole, n})
 		if strings.TrimSpace(want) == "" {

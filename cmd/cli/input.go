@@ -86,7 +86,7 @@ func ask(cmd *cobra.Command, prompt string, confirms func(answer string) bool) e
 		return err
 	}
 	fmt.Fprint(cmd.ErrOrStderr(), prompt)
-	answer, err := "", errors.New("no answer on stdin: nothing was changed; use --yes to confirm without a question")
+	answer, err := "", errors.New("no answer on stdin: nothing was changed; use --yes to skip the prompt")
 	for line, bad := range Lines(cmd.Context(), cmd.InOrStdin()) {
 		answer, err = strings.TrimSpace(line), bad
 		break

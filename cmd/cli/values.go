@@ -76,9 +76,9 @@ func (d *Duration) Set(s string) error {
 		return nil
 	}
 	if d.min > 0 {
-		return errors.New("want a time more than 0 with its unit, such as 500ms, 90s, 36h or 7d")
+		return errors.New("want a positive duration with a unit, such as 500ms, 90s, 36h or 7d")
 	}
-	return errors.New("want a time with its unit, such as 500ms, 90s, 36h or 7d, or 0")
+	return errors.New("want a duration with a unit, such as 500ms, 90s, 36h or 7d, or 0")
 }
 
 // Type implements pflag.Value.

@@ -103,7 +103,7 @@ func (n *Node) AwaitExit(ctx context.Context) (last string, err error) {
 	stop := context.AfterFunc(ctx, func() { n.cmd.Process.Kill() })
 	n.wait()
 	if !stop() {
-		return "", fmt.Errorf("node %s doesn't exit by itself: %w", n.Name, ctx.Err())
+		return "", fmt.Errorf("node %s didn't exit on its own: %w", n.Name, ctx.Err())
 	}
 	return n.lastLines(1)
 }

@@ -157,7 +157,7 @@ func (c *Cluster) Leader(ctx context.Context) (*Node, error) {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			return nil, fmt.Errorf("no node leads: %w", ctx.Err())
+			return nil, fmt.Errorf("no leader: %w", ctx.Err())
 		}
 	}
 }

@@ -122,7 +122,7 @@ func (r *Voters) Transfer(ctx context.Context, id raft.ServerID) (raft.ServerID,
 	if errors.Is(err, raft.ErrNotLeader) { // a try that seemed to fail has succeeded late
 		err = retry(ctx, func() error {
 			if _, to = r.Raft().LeaderWithID(); to == "" {
-				return errors.New("no leader was elected yet")
+				return errors.New("no leader has been elected yet")
 			}
 			return nil
 		})
@@ -205,7 +205,7 @@ func (r *Voters) explain(err error, id raft.ServerID) error {
 	case errors.Is(err, members.ErrOtherRun):
 		return Superseded(id)
 	case errors.Is(err, members.ErrMember):
-		return &Refusal{ReasonMember, fmt.Sprintf("node %s is a member already: use promote or demote to change its role", id)}
+		return &Refusal{ReasonMember, fmt.Sprintf("node %s is already a member: use promote or demote to change its role", id)}
 	case errors.Is(err, members.ErrFull):
 		return &Refusal{ReasonFull, err.Error() + ": remove a member that isn't needed"}
 	}

@@ -81,7 +81,7 @@ func (r *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, er
 		m = now
 	}
 	if !configured {
-		r.Log.Info("a node joins", "node", q.ID, "voter", q.Voter)
+		r.Log.Info("a node is joining", "node", q.ID, "voter", q.Voter)
 		err := r.callRaft(ctx, func(now *raft.Raft) raft.Future {
 			return now.AddNonvoter(q.ID, raft.ServerAddress(q.ID), 0, askTimeout)
 		})
@@ -106,7 +106,7 @@ func (r *Voters) checkCopy(ctx context.Context, q JoinRequest, m members.Member)
 		return Superseded(q.ID)
 	}
 	if h, err := r.ask(ctx, q.ID); err == nil && h.Run != q.run() {
-		return copied(q.ID, "another process runs as this node")
+		return copied(q.ID, "another process is running as this node")
 	}
 	if had := r.Reports()[q.ID].appliedBefore(q); q.LogEnd < had {
 		return copied(q.ID, fmt.Sprintf("it is an old copy that ends at entry %d, but the node already had entry %d", q.LogEnd, had))

@@ -57,7 +57,7 @@ func (r *Voters) AwaitRemoval(ctx context.Context) {
 	wait, cancel := context.WithTimeout(ctx, removalTimeout)
 	defer cancel()
 	if err := r.awaitNotNeeded(wait, r.ID); err != nil && ctx.Err() == nil {
-		r.Log.Error("this node stops, although the other nodes still need its vote: make sure that they run, and start this node once more with its data directory", "waited", removalTimeout, "error", err)
+		r.Log.Error("this node is stopping, although the other nodes still need its vote: make sure that they run, and start this node once more with its data directory", "waited", removalTimeout, "error", err)
 	}
 }
 
@@ -77,7 +77,7 @@ func needed(id raft.ServerID, nodes map[raft.ServerID]Health) error {
 			continue
 		}
 		if slices.Contains(l.Voters, id) {
-			err = fmt.Errorf("it is still a voter for the leader, node %s", leader)
+			err = fmt.Errorf("the leader, node %s, still counts it as a voter", leader)
 			continue
 		}
 		followers := 0

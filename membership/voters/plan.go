@@ -199,7 +199,7 @@ func (v view) successor(id raft.ServerID) (raft.Server, error) {
 	case !r.Fresh(v.now) || r.CaughtUpSince.IsZero():
 		return s, &Refusal{ReasonBehind, fmt.Sprintf("node %s can't lead because it is down or has not caught up: wait until it has (see chorale members list), or choose another node", id)}
 	case v.wrongClock(id):
-		return s, &Refusal{ReasonClock, fmt.Sprintf("node %s can't lead because its clock is %s that of most nodes: set it right, for example with NTP", id, apart(r.Shift-v.clocks.shift))}
+		return s, &Refusal{ReasonClock, fmt.Sprintf("node %s can't lead because its clock is %s that of most nodes: correct it, for example with NTP", id, apart(r.Shift-v.clocks.shift))}
 	}
 	return s, nil
 }

@@ -218,7 +218,7 @@ func (r *Recovery) problem(id Identity) string {
 	_, err := list.Alone(max(r.fsm.View().Index, 1), id.Node, id.Incarnation, r.configured())
 	switch {
 	case r.Cluster == "":
-		return "it has no data of a cluster: empty the directory, and let the node join or bootstrap a cluster"
+		return "it holds no cluster data: empty the directory, and let the node join or bootstrap a cluster"
 	case errors.Is(err, members.ErrRemoved):
 		return "the node was removed from its cluster: recover another node"
 	case errors.Is(err, members.ErrOtherDirectory):

@@ -191,7 +191,7 @@ func TestMissing(t *testing.T) {
 // TestProblems checks nodes that can't be recovered.
 func TestProblems(t *testing.T) {
 	for want, make := range map[string]func(*stopped){
-		"no data of a cluster": func(f *stopped) { f.configure("a", "b") },
+		"no cluster data": func(f *stopped) { f.configure("a", "b") },
 		"was removed from its cluster": func(f *stopped) {
 			f.configure("a", "b")
 			f.bootstrap()

@@ -163,7 +163,7 @@ func (k *Keeper) restore(ctx context.Context, m segments.FileMeta, badCopies int
 		k.o.Log.Info("found a missing file on this node's disk", "file", m.Name())
 		return nil
 	}
-	return fmt.Errorf("no other node gave the file of messages %d to %d: %w", m.First, m.Last, err)
+	return fmt.Errorf("no other node sent the file with messages %d to %d: %w", m.First, m.Last, err)
 }
 
 // finish records the result of an attempt, and when to try again.

@@ -168,7 +168,7 @@ func (k *Keeper) loadScrub() {
 		f.Close()
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		k.o.Log.Warn("all files are verified again, because it is not known when that was done", "file", scrubFile, "error", err)
+		k.o.Log.Warn("verifying all files again, because the time of the last check is unknown", "file", scrubFile, "error", err)
 	}
 	k.changeScrub(func(status *ScrubStatus) { status.ScrubState = s })
 }

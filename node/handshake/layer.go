@@ -75,7 +75,7 @@ func splitAddress(a raft.ServerAddress) (id raft.ServerID, places []string, err 
 	case !ok || name == "":
 		return "", nil, fmt.Errorf("address %q does not name a node", a)
 	case rest == "":
-		return "", nil, fmt.Errorf("the address of node %s is not known: make sure that it runs", name)
+		return "", nil, fmt.Errorf("the address of node %s is not known: make sure that it is running", name)
 	}
 	return raft.ServerID(name), strings.Split(rest, ","), nil
 }

@@ -200,7 +200,7 @@ func (p *Peers) Fetch(ctx context.Context, from raft.ServerID, h segments.Hash, 
 		r, err := stream.Recv()
 		switch {
 		case errors.Is(err, io.EOF) && written < length:
-			return fmt.Errorf("%w: the copy of the other node is too short: %w", segments.ErrCorrupt, io.ErrUnexpectedEOF)
+			return fmt.Errorf("%w: the other node's copy is too short: %w", segments.ErrCorrupt, io.ErrUnexpectedEOF)
 		case errors.Is(err, io.EOF):
 			return nil
 		case status.Code(err) == codes.NotFound:

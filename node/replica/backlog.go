@@ -33,7 +33,7 @@ func (r *Replica) watchBacklog(ctx context.Context) {
 func (r *Replica) awaitCompaction(ctx context.Context) error {
 	n, limit := r.backlog.Load(), int64(r.settings.Compaction.MaxBacklog)
 	if n >= limit {
-		return fmt.Errorf("%w: the cluster takes no new messages because compaction has fallen behind: %d parts of the stream wait, at most %d may: try again later, and look for failed compaction jobs in the leader's log",
+		return fmt.Errorf("%w: the cluster takes no new messages because compaction has fallen behind: %d parts of the stream are waiting, and the limit is %d: try again later, and look for failed compaction jobs in the leader's log",
 			ErrUnavailable, n, limit)
 	}
 	if over := n - limit/2; over > 0 {

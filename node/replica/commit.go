@@ -27,7 +27,7 @@ const (
 )
 
 // ErrTransferStuck stops a replica whose Raft refuses entries forever. Restarting the node fixes it.
-var ErrTransferStuck = errors.New("a transfer of leadership doesn't end: restart the node")
+var ErrTransferStuck = errors.New("a leadership transfer is stuck: restart the node")
 
 // proposal is a batch of messages, a command, or, with neither, a barrier.
 type proposal struct {
@@ -233,7 +233,7 @@ func classify(err error) error {
 	return fmt.Errorf("%w: %w", ErrUnknown, err)
 }
 
-// checkTransfer stops the node if a transfer of leadership doesn't end.
+// checkTransfer stops the node if a leadership transfer is stuck.
 func (c *committer) checkTransfer(err error) {
 	if !errors.Is(err, raft.ErrLeadershipTransferInProgress) {
 		c.lastRefused = time.Time{}

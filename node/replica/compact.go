@@ -179,7 +179,7 @@ func (r *Replica) tryBuild(ctx context.Context, job raftfsm.ActiveJob, over <-ch
 		r.log.Error("compaction job failed", "job", job.Index, "error", err)
 		r.builds.setResult(buildResult{Job: job.Index, Failed: err})
 	case errors.Is(err, segments.ErrNotHere), errors.Is(err, segments.ErrCorrupt):
-		r.log.Warn("compaction job waits for the repair of an input", "job", job.Index, "error", err)
+		r.log.Warn("compaction job is waiting for an input to be repaired", "job", job.Index, "error", err)
 		return false, nil
 	default:
 		return false, err
@@ -226,7 +226,7 @@ func (r *Replica) directCompaction(ctx context.Context) {
 
 var (
 	errNothingToDo = errors.New("no compaction job is due")
-	errMinority    = errors.New("a majority of the voters failed, or built other files than the leader")
+	errMinority    = errors.New("a majority of the voters failed, or built files that differ from the leader's")
 )
 
 // dropFiles removes stores without messages from the manifest. It returns false if that failed.

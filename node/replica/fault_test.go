@@ -78,7 +78,7 @@ func TestReadiness(t *testing.T) {
 		follower := c.follower()
 		follower.isolate()
 		pass(contactWait + time.Second)
-		if why := follower.replica.NotReady(); !strings.HasPrefix(why, "no contact to a leader") {
+		if why := follower.replica.NotReady(); !strings.HasPrefix(why, "no contact with a leader") {
 			t.Errorf("without contact: got %q", why)
 		}
 		follower.connect()

@@ -233,7 +233,7 @@ func (r *Replica) confirmLeader(ctx context.Context) error {
 		return ErrNotLeader
 	}
 	if _, err := r.put(ctx, nil); err != nil {
-		return fmt.Errorf("%w: this node could not confirm that it leads: %w", ErrUnavailable, err)
+		return fmt.Errorf("%w: this node could not confirm that it is the leader: %w", ErrUnavailable, err)
 	}
 	return nil
 }

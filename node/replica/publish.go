@@ -18,14 +18,14 @@ var (
 	// ErrUnavailable means that nothing was stored. Retry at another node, or later.
 	ErrUnavailable = errors.New("unavailable")
 	// ErrNotLeader wraps ErrUnavailable. Only the leader can do what was asked.
-	ErrNotLeader    = fmt.Errorf("%w: this node does not lead", ErrUnavailable)
+	ErrNotLeader    = fmt.Errorf("%w: this node is not the leader", ErrUnavailable)
 	errNoLeader     = fmt.Errorf("%w: no leader is known", ErrUnavailable)
 	errShuttingDown = fmt.Errorf("%w: this node is shutting down", ErrUnavailable)
 	// ErrUnknown means that the batch may be stored now, later or never. A retry with the same producer numbers
 	// reveals the outcome.
 	ErrUnknown = errors.New("outcome unknown")
 	// ErrOtherCluster means that the resume position belongs to another cluster.
-	ErrOtherCluster = errors.New("the position is of another cluster")
+	ErrOtherCluster = errors.New("the position belongs to another cluster")
 )
 
 // PayloadError is the error for a batch with a payload above the cluster's limit.

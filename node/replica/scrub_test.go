@@ -178,7 +178,7 @@ func TestAlone(t *testing.T) {
 		}
 		pass(2 * scrubEvery)
 		said := n.replica.Lacking()
-		for _, part := range []string{bad.Name(), "is missing since 2000-01-", "no other node gave"} {
+		for _, part := range []string{bad.Name(), "is missing since 2000-01-", "no other node sent"} {
 			if !strings.Contains(said, part) {
 				t.Errorf("got %q, want it to contain %q", said, part)
 			}
@@ -189,7 +189,7 @@ func TestAlone(t *testing.T) {
 		}
 		_, _, err = s.Next(t.Context(), nil, 1<<20)
 		s.Close()
-		if !errors.Is(err, segments.ErrNotHere) || !strings.Contains(err.Error(), bad.Name()) || !strings.Contains(err.Error(), "no other node gave") {
+		if !errors.Is(err, segments.ErrNotHere) || !strings.Contains(err.Error(), bad.Name()) || !strings.Contains(err.Error(), "no other node sent") {
 			t.Errorf("a reader got %v", err)
 		}
 		if got := n.read(bad.Last, "**"); !slices.Equal(got, want[bad.Last:]) {

@@ -85,7 +85,7 @@ func (r *Replica) NotReady() string {
 	}
 	if _, leader := raftNode.LeaderWithID(); raftNode.State() != raft.Leader {
 		if d := time.Since(raftNode.LastContact()); d > contactWait {
-			return fmt.Sprintf("no contact to a leader (last known: %s) for %v", cmp.Or(leader, "none"), d.Round(time.Second))
+			return fmt.Sprintf("no contact with a leader (last known: %s) for %v", cmp.Or(leader, "none"), d.Round(time.Second))
 		}
 	}
 	return ""

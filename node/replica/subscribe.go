@@ -70,7 +70,7 @@ func (r *Replica) Subscribe(ctx context.Context, q SubscribeRequest) (*Subscript
 		return nil, fmt.Errorf("%w: %s", ErrUnavailable, r.NotReady())
 	}
 	if q.Cluster != (raftfsm.ClusterID{}) && q.Cluster != cluster {
-		return nil, fmt.Errorf("%w: it is of %x, this is %x", ErrOtherCluster, q.Cluster, cluster)
+		return nil, fmt.Errorf("%w: it is from cluster %x, but this is cluster %x", ErrOtherCluster, q.Cluster, cluster)
 	}
 	var end uint64
 	if q.FromTip || q.UntilTip {
@@ -192,7 +192,7 @@ func cutAfter(dst []byte, start int, until uint64) ([]byte, int) {
 	for rest := dst[start:]; len(rest) > 0; count++ {
 		r, tail, err := message.Split(rest)
 		if err != nil {
-			panic(fmt.Sprintf("a cursor returned bytes that are no records: %v", err))
+			panic(fmt.Sprintf("a cursor returned bytes that are not records: %v", err))
 		}
 		if r.Seq() > until {
 			return dst[:len(dst)-len(rest)], count

@@ -22,7 +22,7 @@ const (
 	muteElections = 10
 )
 
-var errMute = errors.New("this node is mute, so that another one can lead")
+var errMute = errors.New("this node is staying silent so that another one can become the leader")
 
 // Transport is the Raft transport that a replica needs.
 type Transport interface {

@@ -139,7 +139,7 @@ func (w *warmUp) copy(ctx context.Context, from *recovery.Cursor, to *tip.Tip, b
 		size := message.Record(rest).Size()
 		r := message.Record(rest[:size])
 		if r.Seq() != next {
-			return buf, fmt.Errorf("message %d was deleted meanwhile", next)
+			return buf, fmt.Errorf("message %d was deleted in the meantime", next)
 		}
 		to.Append(w.source.Topics.Partition(r.Topic()), r)
 		rest = rest[message.Stride(size):]

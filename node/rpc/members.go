@@ -98,7 +98,7 @@ func (s *Server) Drain(ctx context.Context, q *api.DrainRequest) (*api.DrainResp
 			return nil, err
 		}
 	}
-	s.Log.Info("draining: this node stops and remains a member")
+	s.Log.Info("draining: this node is stopping but remains a member")
 	s.Options.Drain()
 	drained = true
 	return &api.DrainResponse{GossipAddress: s.GossipAddress}, nil

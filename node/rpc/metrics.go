@@ -124,7 +124,7 @@ var statusMetrics = []statusMetric{
 	number("tip_pool_blocks", "Blocks in the block pool of the tip's partition indexes.", func(s stats) int64 { return int64(s.Tip.Blocks) }),
 	number("tip_pool_free_blocks", "Free blocks in the block pool of the tip's partition indexes.", func(s stats) int64 { return int64(s.Tip.FreeBlocks) }),
 
-	number("disk_free_bytes", "Free space on the disk of the data directory, without what messages in memory need later.", func(s stats) int64 { return s.Disk.Free }),
+	number("disk_free_bytes", "Free space on the disk of the data directory, minus the space needed for messages that are still in memory.", func(s stats) int64 { return s.Disk.Free }),
 	number("disk_reserve_bytes", "The node refuses new messages while less than this is free on its disk.", func(s stats) int64 { return s.Disk.Reserve }),
 	flag("disk_low", "1 if the node refuses new messages because its disk is nearly full.", func(s stats) bool { return s.Disk.Low }),
 
@@ -136,8 +136,8 @@ var statusMetrics = []statusMetric{
 	number("data_mismatches_total", "Data files that this node has built differently from the cluster. This is a bug or a hardware fault.", func(s stats) int64 { return s.Mismatches }),
 	number("durable_seq", "Sequence number up to which this node has all messages in data files.", func(s stats) uint64 { return s.History.DurableEnd }),
 	number("memtable_bytes", "Memory for messages that aren't in a data file yet.", func(s stats) int64 { return int64(s.History.MemoryBytes) }),
-	number("cache_bytes", "Memory for parts of files that were read and are kept for other readers.", func(s stats) int64 { return int64(s.History.CacheBytes) }),
-	number("compaction_backlog", "Parts of the stream that wait for compaction. The leader slows down publishers at half of the limit.", func(s stats) int { return s.Backlog }),
+	number("cache_bytes", "Memory that caches parts of files for other readers.", func(s stats) int64 { return int64(s.History.CacheBytes) }),
+	number("compaction_backlog", "Parts of the stream waiting for compaction. The leader slows down publishers at half of the limit.", func(s stats) int { return s.Backlog }),
 	number("compaction_job_index", "Log index of the running compaction job; 0 if there is none.", func(s stats) uint64 { return s.Job }),
 
 	number("fetch_received_files_total", "Data files received from other nodes.", func(s stats) int64 { return int64(s.Fetch.Files) }),
@@ -145,14 +145,14 @@ var statusMetrics = []statusMetric{
 	number("fetch_discarded_bytes_total", "Received bytes of data files that were discarded, because they were damaged or no longer needed.", func(s stats) int64 { return int64(s.Fetch.Dropped) }),
 	number("scrub_read_bytes_total", "Bytes of data files that checks found undamaged.", func(s stats) int64 { return int64(s.Scrub.Bytes) }),
 	number("scrub_damaged_files_total", "Data files that a check found damaged or missing.", func(s stats) int64 { return int64(s.Scrub.Bad) }),
-	number("scrub_due_files", "Data files that the present round of checks has not read yet.", func(s stats) int64 { return int64(s.Scrub.Due) }),
-	number("scrub_round_timestamp_seconds", "Unix time when the present round of checks began; 0 if there is none.", func(s stats) int64 { return unixNano(s.Scrub.Round) / 1e9 }),
+	number("scrub_due_files", "Data files that the current round of checks has not read yet.", func(s stats) int64 { return int64(s.Scrub.Due) }),
+	number("scrub_round_timestamp_seconds", "Unix time when the current round of checks began; 0 if there is none.", func(s stats) int64 { return unixNano(s.Scrub.Round) / 1e9 }),
 
 	{newDesc("clock_ahead_seconds", "How far this node's clock is ahead of the cluster's time."), prometheus.GaugeValue, func(s stats) float64 { return s.ClockAhead.Seconds() }},
 	flag("clock_wrong", "1 if this node's clock differs from the cluster's time by more than 10 seconds.", func(s stats) bool { return s.ClockWrong != "" }),
 
 	flag("raft_leader", "1 if this node is the leader.", func(s stats) bool { return s.State == "leader" }),
-	number("raft_term", "Current term of Raft.", func(s stats) uint64 { return s.Term }),
+	number("raft_term", "Current Raft term.", func(s stats) uint64 { return s.Term }),
 	number("raft_last_index", "Index of the last entry in the Raft log.", func(s stats) uint64 { return s.Last }),
 	number("raft_commit_index", "Index of the last entry in the Raft log that is known to be committed.", func(s stats) uint64 { return s.Commit }),
 	number("raft_applied_index", "Index of the last entry in the Raft log that was applied.", func(s stats) uint64 { return s.Applied }),

@@ -385,7 +385,7 @@ func TestWithoutCluster(t *testing.T) {
 		says string
 	}{
 		"direct":    {t.Context(), "no leader is known"},
-		"forwarded": {metadata.AppendToOutgoingContext(t.Context(), api.ForwardedKey, "1"), "does not lead"},
+		"forwarded": {metadata.AppendToOutgoingContext(t.Context(), api.ForwardedKey, "1"), "is not the leader"},
 	} {
 		stream, err := r.client.Publish(c.ctx)
 		if err != nil {

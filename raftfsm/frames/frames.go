@@ -155,7 +155,7 @@ func NewReader(r io.Reader) *Reader {
 	fr := &Reader{r: r, buf: make([]byte, HeadBytes+MaxBytes)}
 	head := fr.buf[:len(magic)+8]
 	if _, err := io.ReadFull(r, head); err != nil {
-		fr.Fail("head is cut: %w", err)
+		fr.Fail("head is truncated: %w", err)
 		return fr
 	}
 	fr.offset = int64(len(head))
@@ -167,7 +167,7 @@ func NewReader(r io.Reader) *Reader {
 	case fr.sum != binary.LittleEndian.Uint32(head[12:]):
 		fr.Fail("checksum of the head does not match")
 	case found > version:
-		fr.Err = fmt.Errorf("%w: snapshot has version %d, known up to %d", ErrNewer, found, version)
+		fr.Err = fmt.Errorf("%w: snapshot has version %d, but the newest supported is %d", ErrNewer, found, version)
 	case found == 0:
 		fr.Fail("version is 0")
 	}
@@ -209,7 +209,7 @@ func (r *Reader) next() {
 	}
 	head := r.buf[:HeadBytes]
 	if _, err := io.ReadFull(r.r, head); err != nil {
-		r.Fail("frame is cut: %w", err)
+		r.Fail("frame is truncated: %w", err)
 		return
 	}
 	s, size := Section(binary.LittleEndian.Uint32(head)), int(binary.LittleEndian.Uint32(head[4:]))
@@ -223,7 +223,7 @@ func (r *Reader) next() {
 	}
 	payload := r.buf[HeadBytes : HeadBytes+size]
 	if _, err := io.ReadFull(r.r, payload); err != nil {
-		r.Fail("frame is cut: %w", err)
+		r.Fail("frame is truncated: %w", err)
 		return
 	}
 	r.sum = message.SumMore(r.sum, head[:8])
@@ -268,7 +268,7 @@ func (r *Reader) Uvarint() (v uint64) {
 			return v
 		}
 	}
-	r.Fail("number does not end")
+	r.Fail("number is unterminated")
 	return 0
 }
 
@@ -276,7 +276,7 @@ func (r *Reader) Uvarint() (v uint64) {
 func (r *Reader) UpTo(limit uint64) uint64 {
 	v := r.Uvarint()
 	if v > limit {
-		r.Fail("number %d where at most %d is possible", v, limit)
+		r.Fail("number %d exceeds the maximum of %d", v, limit)
 		return 0
 	}
 	return v

@@ -23,9 +23,9 @@ var (
 	// since this one was made.
 	ErrOtherRun = errors.New("another copy of the data directory is the member")
 	// ErrMember is returned if an invited node is already a member.
-	ErrMember = errors.New("the node is a member already")
+	ErrMember = errors.New("the node is already a member")
 	// ErrBad is returned for an invalid change.
-	ErrBad = errors.New("bad change of members")
+	ErrBad = errors.New("invalid membership change")
 	// ErrFull is returned if there would be more than MaxLive members.
 	ErrFull = errors.New("the cluster is full")
 )
@@ -216,7 +216,7 @@ func (l List) put(m Member) (List, error) {
 		}
 	}
 	if m.live() && live >= MaxLive {
-		return l, fmt.Errorf("%w: it has %d members, as many as are allowed", ErrFull, live)
+		return l, fmt.Errorf("%w: it has %d members, which is the maximum", ErrFull, live)
 	}
 	out := slices.Clone(l)
 	i, known := out.search(m.ID)

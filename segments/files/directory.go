@@ -85,7 +85,7 @@ func (d *Directory) Adopt(path string, meta manifest.FileMeta) (*File, error) {
 		return nil, err
 	}
 	if size != meta.Bytes || f.Footer.Sum != meta.Sum || f.Header != meta.Header() {
-		return nil, f.Damage(0, fmt.Errorf("it is another file: seqs %d to %d, %d bytes, footer checksum %08x; want %d to %d, %d, %08x",
+		return nil, f.Damage(0, fmt.Errorf("it is a different file: seqs %d to %d, %d bytes, footer checksum %08x; want %d to %d, %d, %08x",
 			f.Header.First, f.Header.Last, size, f.Footer.Sum, meta.First, meta.Last, meta.Bytes, meta.Sum))
 	}
 	return d.New(f, meta), nil

@@ -19,7 +19,7 @@ var (
 	// ErrBadCopy means that the downloaded bytes are wrong. Another node may have a good copy.
 	ErrBadCopy = errors.New("the copy of the file is damaged")
 	// ErrBusy is returned for a download that is already in progress.
-	ErrBusy = errors.New("the file is being downloaded already")
+	ErrBusy = errors.New("the file is already being downloaded")
 )
 
 const (

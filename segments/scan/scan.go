@@ -270,7 +270,7 @@ func (c *Scan) collect(p piece, start, end uint32) (rest piece, err error) {
 	for p.from < p.to {
 		r, _, err := message.Split(w.buf[p.from:p.to])
 		if err == nil && (r.Seq() < c.first || r.Seq() > c.last) {
-			err = fmt.Errorf("seq %d is none of the file's", r.Seq())
+			err = fmt.Errorf("seq %d is not in the file", r.Seq())
 		}
 		if err != nil {
 			f := c.parts[p.part].file

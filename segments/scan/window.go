@@ -76,7 +76,7 @@ func (w *window) orderBySlots(start, end uint32) error {
 		}
 	}
 	if n != len(w.refs) {
-		return fmt.Errorf("%w: %d of %d records have the seq of another one", format.ErrCorrupt, len(w.refs)-n, len(w.refs))
+		return fmt.Errorf("%w: %d of %d records have a duplicate seq", format.ErrCorrupt, len(w.refs)-n, len(w.refs))
 	}
 	return nil
 }

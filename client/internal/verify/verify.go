@@ -154,7 +154,7 @@ func (v *Verifier) message(r message.Record, last uint64) *Finding {
 func (v *Verifier) announce(a *api.TopicName) *Finding {
 	t := v.topics.make(a.Id)
 	if t.name != "" && t.name != a.Name || a.Name == "" {
-		return found(0, "topic id %d is called %q and was %q", a.Id, a.Name, t.name)
+		return found(0, "topic id %d is now named %q, but was %q", a.Id, a.Name, t.name)
 	}
 	if t.name == "" {
 		t.name, t.wanted = a.Name, v.filters.Match(a.Name)
