@@ -118,7 +118,7 @@ func (p *process) openAndRun() (err error) {
 	return p.run()
 }
 
-// await returns the result of openAndRun. It stops waiting ShutdownTimeout after the shutdown began, so
+// await returns the result of openAndRun. Once shutdown begins, it waits at most ShutdownTimeout, so
 // that a hanging disk or node can't keep the process alive.
 func (p *process) await(ended <-chan error) error {
 	select {
@@ -198,7 +198,7 @@ func (p *process) runLog(ctx context.Context) error {
 	return err
 }
 
-// announceStop tells the other nodes that this one stops on purpose.
+// announceStop tells the other nodes that this one is stopping on purpose.
 func (p *process) announceStop() {
 	p.stopStep.Store("gossip to reach the other nodes")
 	if p.graceful.Load() {

@@ -173,7 +173,7 @@ func (p *process) warnOfUnusedFlags() {
 }
 
 // checkForeignNodes logs each node of another cluster once. It returns an error if --join or the data
-// directory must be wrong: this node is starting, is the only voter that it knows, and finds a foreign
+// directory must be wrong: this node is starting, knows of no other voter, and finds a foreign
 // node at an address of --join. A node that knows other voters continues: after a restart of all nodes,
 // it may find foreign nodes before those of its own cluster.
 func (p *process) checkForeignNodes(seen map[string]bool, starting bool) error {

@@ -66,7 +66,7 @@ func (r *record) share(seq uint64, body []byte) []byte {
 	return body
 }
 
-// maxBody is the size in bytes from which the history has only a hash of a message.
+// maxBody is the size limit in bytes for bodies in the history. Larger messages are recorded as a hash.
 const maxBody = 512
 
 // bodyOf returns headers and payload as nodes store them, or a hash.

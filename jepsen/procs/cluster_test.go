@@ -132,7 +132,7 @@ func (c *cluster) pause(longest time.Duration) {
 	time.Sleep(time.Duration(c.rng.Int64N(int64(longest))))
 }
 
-// finalReaders is the number of the first of the readers that read everything from one node each.
+// finalReaders is the number of the first final reader. Each final reader reads everything from one node.
 const finalReaders = 100
 
 // readAll reads everything from each node.
@@ -147,7 +147,7 @@ func (c *cluster) readAll() {
 	}
 }
 
-// check checks the history. It keeps it if there are findings.
+// check checks the history. It keeps the history if there are findings.
 func (c *cluster) check() {
 	c.t.Helper()
 	h := c.rec.History()

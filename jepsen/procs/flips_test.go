@@ -86,7 +86,7 @@ type part struct {
 	off, bytes int64
 }
 
-// parts returns the parts of a data file. The blocks are there three times.
+// parts returns the parts of a data file. The blocks are listed three times.
 func (c *cluster) parts(path string, content []byte) []part {
 	c.t.Helper()
 	f, err := format.Open(bytes.NewReader(content), int64(len(content)), path)

@@ -8,7 +8,7 @@ import (
 )
 
 // TestRetry publishes through a follower, through the leader, and through a leader that is replaced meanwhile. Then it publishes
-// the same messages with the same numbers through another node, which must answer each with the seq of the first time.
+// the same messages with the same numbers through another node, which must answer each with its original seq.
 func TestRetry(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, chorale, smallFiles...)

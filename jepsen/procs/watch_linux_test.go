@@ -185,7 +185,7 @@ func (w *watcher) handle(event uint32, file string) {
 	}
 }
 
-// has reports whether the node has a data file for which is returns true.
+// has reports whether the node has a data file that satisfies the predicate.
 func (w *watcher) has(is func(name string, first, last uint64) bool) bool {
 	entries, err := os.ReadDir(filepath.Join(w.node.Dir, segmentsDir))
 	if err != nil {

@@ -71,7 +71,7 @@ type machine struct {
 	features atomic.Uint32
 	// ahead is the error of the machine's clock in ns.
 	ahead atomic.Int64
-	// starting is a lock for booting the machine. A channel, so that waiting for it is virtual time.
+	// starting is a lock for booting the machine. It is a channel, so waiting for it uses virtual time.
 	starting chan struct{}
 	// copied: the disk is a copy of another machine's, so the process is expected to end.
 	copied bool
@@ -289,7 +289,7 @@ func (m *machine) boot() (*process, error) {
 // lingering is how long a hanging call can outlive its process.
 const lingering = time.Minute
 
-// limits are small, so that entries are read from the disk, too, and the log has several files.
+// limits are small, so that some entries are read from disk and the log has several files.
 var limits = wal.Limits{File: 256 << 10, Cache: 8 << 10}
 
 // run runs the node until it is stopped or fails. The log's watchdog runs longer: a real process takes its

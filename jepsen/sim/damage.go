@@ -73,7 +73,7 @@ func (n *nemesis) damageFile() {
 	}
 }
 
-// markDamaged records that a file is damaged. It returns false if it was already.
+// markDamaged records that a file is damaged. It returns false if the file was already marked.
 func (c *cluster) markDamaged(name string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -42,7 +42,7 @@ func (c *cluster) publisher(id int, producer bool) *publisher {
 	return p
 }
 
-// flying is a batch that was sent.
+// flying is a batch in flight.
 type flying struct {
 	units    []outgoing
 	attempts []int

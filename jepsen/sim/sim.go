@@ -169,7 +169,7 @@ func (c *cluster) storm() {
 }
 
 // settle waits for everything in flight and then publishes through each node. Afterwards the stream is complete, and
-// the cluster is known to work. The publishers are numbered from first on.
+// the cluster is known to work. The publishers are numbered starting at first.
 func (c *cluster) settle(first int) {
 	time.Sleep(time.Until(c.net.Arrival()))
 	c.setDeadline(time.Now().Add(publishWithin))
@@ -188,7 +188,7 @@ func (c *cluster) settle(first int) {
 // finals is the number of the first reader that reads everything at the end.
 const finals = 100
 
-// readAll reads the whole stream from each node. The readers are numbered from reader on.
+// readAll reads the whole stream from each node. The readers are numbered starting at reader.
 func (c *cluster) readAll(reader int) [][]history.Message {
 	c.sameTrimPoints()
 	streams := make([][]history.Message, nodes)

@@ -193,7 +193,7 @@ func (f *fetcher) download(ctx context.Context, d *files.Download, nodes []raft.
 	return nil
 }
 
-// fail records the failure of a node, unless it only lacks an intact copy of one file.
+// fail records the failure of a node, unless the node merely lacks an intact copy of one file.
 func (f *fetcher) fail(id raft.ServerID, err error) {
 	if errors.Is(err, segments.ErrNotHere) || errors.Is(err, segments.ErrCorrupt) {
 		return

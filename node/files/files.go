@@ -71,7 +71,7 @@ type missingFile struct {
 	requested time.Time // when a reader first needed it, zero if none did
 	err       error     // of the last attempt to get it
 
-	// Only Repair uses the rest.
+	// Only Repair uses the remaining fields.
 	cancel              context.CancelCauseFunc // nil if it is not being fetched
 	failures, badCopies int
 	retry               time.Time

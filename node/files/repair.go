@@ -39,7 +39,7 @@ type repair struct {
 	results chan result
 	warn    rate.Sometimes
 
-	// What report needs. The times are zero while no file is missing.
+	// State used by report. The times are zero while no file is missing.
 	started, reported time.Time
 	atStart, atReport Counts
 }

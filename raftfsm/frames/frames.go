@@ -38,7 +38,7 @@ var (
 	ErrNewer = errors.New("written by a newer version: upgrade this node")
 )
 
-// Section is a part of a snapshot. They are in this order.
+// Section is a part of a snapshot. Sections appear in the order listed below.
 type Section uint32
 
 // The sections.

@@ -67,7 +67,7 @@ func (m FileMeta) Header() format.Header {
 	return format.Header{First: m.First, Last: m.Last, FirstTime: m.FirstTime, LastTime: m.LastTime}
 }
 
-// check refuses a description that no file can have.
+// check refuses an impossible description.
 func (m FileMeta) check() error {
 	n := m.Last - m.First + 1
 	if m.First == 0 || m.Last < m.First || n > format.MaxMessages || m.LastTime < m.FirstTime ||
@@ -119,7 +119,7 @@ func (m Manifest) Fits(j Job) bool {
 	return border(start) && border(end)
 }
 
-// Manifest lists the live files in the order of their ranges. Those of one range are sorted by ancestor
+// Manifest lists the live files in the order of their ranges. Files within a range are sorted by ancestor
 // and hash. Immutable.
 type Manifest struct{ Files []FileMeta }
 

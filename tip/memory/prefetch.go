@@ -11,10 +11,10 @@ import "unsafe"
 //go:noescape
 func Prefetch(p unsafe.Pointer)
 
-// PrefetchBytes loads n bytes from p on.
+// PrefetchBytes loads n bytes starting at p.
 func PrefetchBytes(p uintptr, n int)
 
-// PrefetchRecords loads, for each unit, the given number of bytes from base+8*unit on.
+// PrefetchRecords loads, for each unit, the given number of bytes starting at base+8*unit.
 //
 //go:noescape
 func PrefetchRecords(base uintptr, units []uint32, bytes int)
