@@ -98,7 +98,7 @@ type History struct {
 	wake     chan struct{} // capacity 1; wakes Build
 }
 
-// cacheBytes is the size of the cache that readers share.
+// cacheBytes limits the cached blocks, and separately the cached indexes.
 const cacheBytes = 64 << 20
 
 // Open opens the directory of data files and deletes unfinished ones. The manifest is empty until Restore or

@@ -62,21 +62,21 @@ func (c *Scan) readRun(run []extent, at int, wait bool) (int, error) {
 // returns false if wait isn't set.
 func (c *Scan) records(stored *storedRun, run []extent, wait bool) (records []byte, ok bool, err error) {
 	p, block := stored.part, run[0].block
-	load := func() (cached, int64, error) {
+	load := func() ([]byte, int64, error) {
 		b, err := stored.block(run)
 		if err != nil {
-			return cached{}, 0, err
+			return nil, 0, err
 		}
 		records, err := p.file.Decompress(p.index.Blocks[block], b)
-		return cached{records: records}, int64(cap(records)), err
+		return records, int64(cap(records)), err
 	}
-	v, ok := cached{}, true
+	ok = true
 	if wait {
-		v, err = c.Cache.get(key{p.file, block}, load)
+		records, err = c.Cache.blocks.get(key{p.file, block}, load)
 	} else {
-		v, ok, err = c.Cache.try(key{p.file, block}, load)
+		records, ok, err = c.Cache.blocks.try(key{p.file, block}, load)
 	}
-	return v.records, ok, c.reportDamage(p.file, err)
+	return records, ok, c.reportDamage(p.file, err)
 }
 
 // copyWanted copies wanted records into the window.
@@ -111,7 +111,7 @@ func (s *storedRun) block(run []extent) ([]byte, error) {
 	i := run[0].block
 	if i < s.from || i >= s.to {
 		n, size := 1, int(blocks[i].Stored)
-		for n < len(run) && size+int(blocks[run[n].block].Stored) <= maxRun && !c.Cache.has(key{s.part.file, run[n].block}) {
+		for n < len(run) && size+int(blocks[run[n].block].Stored) <= maxRun && !c.Cache.blocks.has(key{s.part.file, run[n].block}) {
 			size += int(blocks[run[n].block].Stored)
 			n++
 		}

@@ -55,13 +55,13 @@ func (s *Scanner) Explain(q *Query, trims TrimPoints, first, last, pos uint64, l
 	p.Asked, p.Touched = len(list), len(c.parts)
 	for _, f := range list {
 		p.IndexBytes += uint64(f.IndexBytes())
-		p.cached(uint64(f.IndexBytes()), s.Cache.has(key{f, indexBlock}))
+		p.cached(uint64(f.IndexBytes()), s.Cache.indexes.has(f))
 	}
 	for _, e := range c.blocks {
 		x := &c.parts[e.part]
 		stored := uint64(x.index.Blocks[e.block].Stored)
 		p.Stored += stored
-		p.cached(stored, s.Cache.has(key{x.file, e.block}))
+		p.cached(stored, s.Cache.blocks.has(key{x.file, e.block}))
 		p.Decoded += uint64(e.bytes)
 		p.Blocks++
 	}

@@ -117,22 +117,22 @@ func (c *Scan) hold(f *files.File) (*part, error) {
 	}
 	c.parts = append(c.parts, part{file: f})
 	p := &c.parts[len(c.parts)-1]
-	v, err := c.Cache.get(key{f, indexBlock}, func() (cached, int64, error) {
+	index, err := c.Cache.indexes.get(f, func() (*format.Index, int64, error) {
 		if err := c.openHandle(p); err != nil {
-			return cached{}, 0, err
+			return nil, 0, err
 		}
 		x, err := f.Index(p.handle)
 		if err != nil {
-			return cached{}, 0, err
+			return nil, 0, err
 		}
 		c.q.BytesRead += f.IndexBytes()
 		c.q.BytesExamined += f.IndexBytes()
-		return cached{index: x}, x.MemoryBytes(), nil
+		return x, x.MemoryBytes(), nil
 	})
 	if c.handles > maxHandles {
 		c.closeHandles()
 	}
-	p.index = v.index
+	p.index = index
 	return p, c.reportDamage(f, err)
 }
 

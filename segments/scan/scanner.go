@@ -3,7 +3,6 @@ package scan
 
 import (
 	"errors"
-	"math"
 
 	"chorale/segments/files"
 	"chorale/segments/format"
@@ -23,23 +22,25 @@ type Scanner struct {
 // which they lie there.
 const WindowBytes = 4 << 20
 
-// Cache has decompressed blocks, and indexes.
-type Cache = cache[key, cached]
+// Cache keeps indexes and decoded blocks for all readers. Each kind has its own limit, so that a reader of many blocks doesn't
+// evict the indexes, which every reader needs. It is safe for concurrent use.
+type Cache struct {
+	indexes *cache[*files.File, *format.Index]
+	blocks  *cache[key, []byte]
+}
 
-// NewCache returns a cache of limit bytes.
-func NewCache(limit int64) *Cache { return newCache[key, cached](limit) }
+// NewCache returns a cache with up to limit bytes of indexes, and as many of blocks.
+func NewCache(limit int64) *Cache {
+	return &Cache{newCache[*files.File, *format.Index](limit), newCache[key, []byte](limit)}
+}
 
-// key names a block, or the index of the file by indexBlock.
+// Bytes returns how much memory the cache uses.
+func (c *Cache) Bytes() int64 { return c.indexes.Bytes() + c.blocks.Bytes() }
+
+// key names a block.
 type key struct {
 	file  *files.File
 	block uint32
-}
-
-const indexBlock = math.MaxUint32
-
-type cached struct {
-	records []byte
-	index   *format.Index
 }
 
 // reportDamage calls OnDamage if err says that the file is damaged. It returns err.
