@@ -1,15 +1,11 @@
 package format
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io"
-	"runtime"
 
 	"chorale/message"
-
-	"github.com/klauspost/compress/zstd"
 )
 
 // File is the header and the footer of a data file. Methods read the rest through the io.ReaderAt that they are given.
@@ -140,41 +136,9 @@ func (f *File) ReadBlocks(r io.ReaderAt, blocks []Block, buf []byte) error {
 
 // Decompress returns the records of a block, in memory of their own.
 func (f *File) Decompress(b Block, stored []byte) ([]byte, error) {
-	if b.Stored == b.Bytes {
-		return bytes.Clone(stored), nil
-	}
-	records, err := decoder.DecodeAll(stored, make([]byte, 0, b.Bytes))
-	if err == nil && len(records) != int(b.Bytes) {
-		err = fmt.Errorf("%d bytes of records, want %d", len(records), b.Bytes)
-	}
+	records, err := decodeBlock(stored, int(b.Bytes))
 	if err != nil {
 		return nil, f.Damage(b.Off, err)
 	}
 	return records, nil
-}
-
-// Encoder and decoder are shared, because their buffers are large. Each can work on one block per processor at a time. They
-// are created at program start, because otherwise their goroutines could belong to a testing/synctest bubble. The settings
-// of the encoder are part of the format: all replicas must write the same bytes.
-var (
-	decoder = newDecoder()
-	encoder = newEncoder()
-)
-
-func newDecoder() *zstd.Decoder {
-	d, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(0), zstd.WithDecoderMaxMemory(message.MaxRecordBytes))
-	if err != nil {
-		panic(fmt.Sprintf("format: zstd decoder: %v", err))
-	}
-	return d
-}
-
-func newEncoder() *zstd.Encoder {
-	e, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(runtime.GOMAXPROCS(0)),
-		zstd.WithEncoderCRC(false), zstd.WithWindowSize(128<<10))
-	if err != nil {
-		panic(fmt.Sprintf("format: zstd encoder: %v", err))
-	}
-	e.EncodeAll([]byte{0}, nil) // the first call starts goroutines
-	return e
 }

@@ -12,7 +12,7 @@ import (
 type Block struct {
 	Off                 int64  // in the file
 	Stored              uint32 // bytes in the file
-	Bytes               uint32 // of its records; equals Stored if the block isn't compressed
+	Bytes               uint32 // of its records
 	First, Last         uint32 // seqs
 	Count               uint32 // records
 	Sum                 uint32 // checksum of the stored bytes
@@ -105,7 +105,7 @@ func decodeBlocks(b []byte, h Header, blockBytes int64) ([]Block, error) {
 			return nil, fmt.Errorf("%w: the entry of block %d is incomplete", ErrCorrupt, len(blocks))
 		}
 		stored, size, first, length, count := f[0], f[1]*message.Align, f[2], f[3], f[4]
-		if f[1] > message.MaxRecordBytes/message.Align || stored == 0 || stored > size || count == 0 || count > size/minStride || first > span || length > span-first || length < count-1 {
+		if f[1] > message.MaxRecordBytes/message.Align || stored == 0 || stored > 2*size || count == 0 || count > size/minStride || first > span || length > span-first || length < count-1 {
 			return nil, fmt.Errorf("%w: block %d: %d records of %d bytes in %d, with seqs +%d to +%d more of +%d",
 				ErrCorrupt, len(blocks), count, size, stored, first, length, span)
 		}

@@ -33,6 +33,8 @@ const (
 func WriteSorted(to io.Writer, h Header, chunks [][]byte, name func(topic uint32) string) (Summary, error) {
 	w := NewWriter(to, h, name)
 	g := newRowGroup()
+	most := min(h.Last-h.First+1, RowGroupBytes/minStride)
+	g.records, g.of = make([][]byte, 0, most), make([]int32, 0, most)
 	for _, rest := range chunks {
 		for len(rest) > 0 {
 			n := message.Stride(message.Record(rest).Size())
@@ -89,7 +91,8 @@ func (g *rowGroup) write(w *Writer) {
 	var block []byte
 	for _, h := range heads {
 		to := g.topics[h].next
-		for _, r := range sorted[from:to] {
+		for _, i := range sorted[from:to] {
+			r := g.records[i]
 			if len(block) > 0 && len(block)+len(r) > blockTarget {
 				w.Add(block)
 				block = block[:0]
@@ -154,8 +157,8 @@ func commonLevels(a, b string) (n int) {
 	return n
 }
 
-// sort groups the records by head. Within a group they stay in the order of the stream.
-func (g *rowGroup) sort(heads []int32) [][]byte {
+// sort returns the indexes of the records, grouped by head. Within a group they stay in the order of the stream.
+func (g *rowGroup) sort(heads []int32) []int32 {
 	for _, t := range g.topics {
 		g.topics[t.head].next += int(t.Messages)
 	}
@@ -163,10 +166,10 @@ func (g *rowGroup) sort(heads []int32) [][]byte {
 	for _, h := range heads {
 		g.topics[h].next, end = end, end+g.topics[h].next
 	}
-	sorted := make([][]byte, end)
-	for i, r := range g.records {
+	sorted := make([]int32, end)
+	for i := range g.records {
 		h := &g.topics[g.topics[g.of[i]].head]
-		sorted[h.next] = r
+		sorted[h.next] = int32(i)
 		h.next++
 	}
 	return sorted

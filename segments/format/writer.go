@@ -23,7 +23,7 @@ type Writer struct {
 	index  []byte // the block index
 	blocks uint32
 	topics map[uint32]*topicEntry
-	buf    []byte   // of the encoder
+	coder  blockEncoder
 	ids    []uint32 // of describe
 }
 
@@ -49,17 +49,10 @@ func (w *Writer) write(b []byte) {
 	w.n += int64(len(b))
 }
 
-// A block is stored compressed if that reduces it to this share of its size, or less.
-const maxCompressed = 0.9
-
 // Add writes a block of padded records, which ascend. It doesn't count them; see Count.
 func (w *Writer) Add(records []byte) {
 	x, topics := w.describe(records)
-	w.buf = encoder.EncodeAll(records, w.buf[:0])
-	stored := w.buf
-	if float64(len(stored)) > maxCompressed*float64(len(records)) {
-		stored = records
-	}
+	stored := w.coder.encode(records)
 	x.Stored, x.Sum = uint32(len(stored)), message.Sum(stored)
 	w.Copy(x, stored, topics)
 }

@@ -1,0 +1,156 @@
+package format
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"runtime"
+
+	"chorale/message"
+
+	"github.com/klauspost/compress/zstd"
+)
+
+// A block stores the bodies of its records first, and then their heads. Bodies are compressed with zstd if that pays off.
+// Heads are delta-encoded, which makes them as small as zstd would, in a fraction of the time.
+
+const (
+	// sumsAt is the offset of the two checksums that end a record's head. They are stored and not computed again, so they
+	// protect a message all the way from its publisher to its subscribers.
+	sumsAt    = 32
+	sumsBytes = message.HeadBytes - sumsAt
+
+	// Bodies are stored compressed if that saves at least 1/minSaving of their size.
+	minSaving = 8
+	// maxSkipped is how many blocks in a row may be stored without trying to compress them.
+	maxSkipped = 16
+	// decoderSlack is the spare capacity that zstd needs for its fastest loop.
+	decoderSlack = 16
+)
+
+// blockEncoder encodes the blocks of one file.
+type blockEncoder struct {
+	heads, bodies, compressed, out []byte
+
+	failures int // attempts in a row that didn't save enough
+	skip     int // blocks before the next attempt
+}
+
+// encode returns the stored form of padded records. The result is valid until the next call.
+func (e *blockEncoder) encode(records []byte) []byte {
+	e.heads, e.bodies = e.heads[:0], e.bodies[:0]
+	var seq, time uint64 // of the previous record
+	for len(records) > 0 {
+		r := message.Record(records[:message.Record(records).Size()])
+		for _, v := range [...]uint64{uint64(len(r.Body())), uint64(r.Topic()), r.Seq() - seq, r.Seq() - r.Prev(), uint64(r.Time()) - time} {
+			e.heads = binary.AppendUvarint(e.heads, v)
+		}
+		e.heads = append(e.heads, r[sumsAt:message.HeadBytes]...)
+		e.bodies = append(e.bodies, r.Body()...)
+		seq, time, records = r.Seq(), uint64(r.Time()), records[message.Stride(len(r)):]
+	}
+	stored := e.compress(e.bodies)
+	e.out = binary.AppendUvarint(e.out[:0], uint64(len(e.bodies)))
+	e.out = binary.AppendUvarint(e.out, uint64(len(stored)))
+	e.out = append(append(e.out, stored...), e.heads...)
+	return e.out
+}
+
+// compress returns the compressed bodies, or the bodies themselves. Neighboring blocks tend to have similar payloads, so
+// it backs off after repeated failures. Small blocks don't count as failures, because even text compresses badly there.
+func (e *blockEncoder) compress(bodies []byte) []byte {
+	if e.skip > 0 {
+		e.skip--
+		return bodies
+	}
+	e.compressed = encoder.EncodeAll(bodies, e.compressed[:0])
+	if len(e.compressed) < len(bodies)-len(bodies)/minSaving {
+		e.failures = 0
+		return e.compressed
+	}
+	if len(bodies) >= unrelatedBytes {
+		e.skip = min(e.failures, maxSkipped)
+		e.failures++
+	}
+	return bodies
+}
+
+var errBlockSizes = errors.New("the sizes in the block don't add up")
+
+// decodeBlock returns the padded records of a block, which must have size bytes.
+func decodeBlock(b []byte, size int) ([]byte, error) {
+	var n [2]uint64
+	b, ok := takeUvarints(b, n[:])
+	plain, stored := n[0], n[1]
+	if !ok || plain > uint64(size) || stored > uint64(len(b)) {
+		return nil, errBlockSizes
+	}
+	records := make([]byte, size, size+decoderSlack)
+	bodies, heads := b[:stored], b[stored:]
+	if stored != plain {
+		// The bodies go to the end of the result. From there, each one only moves towards the start.
+		var err error
+		if bodies, err = decoder.DecodeAll(bodies, records[size-int(plain):][:0]); err != nil {
+			return nil, err
+		}
+	}
+	return records, joinRecords(records, heads, bodies)
+}
+
+// joinRecords fills dst with the padded records that consist of heads and bodies.
+func joinRecords(dst, heads, bodies []byte) error {
+	le := binary.LittleEndian
+	var seq, time uint64
+	for len(heads) > 0 {
+		var f [5]uint64
+		rest, ok := takeUvarints(heads, f[:])
+		if !ok || len(rest) < sumsBytes || f[0] > uint64(len(bodies)) {
+			return errBlockSizes
+		}
+		size := message.HeadBytes + int(f[0])
+		stride := message.Stride(size)
+		if stride > len(dst) {
+			return errBlockSizes
+		}
+		seq, time = seq+f[2], time+f[4]
+		le.PutUint32(dst, uint32(size))
+		le.PutUint32(dst[4:], uint32(f[1]))
+		le.PutUint64(dst[8:], seq)
+		le.PutUint64(dst[16:], seq-f[3])
+		le.PutUint64(dst[24:], time)
+		le.PutUint64(dst[sumsAt:], le.Uint64(rest))
+		copy(dst[message.HeadBytes:size], bodies)
+		clear(dst[size:stride])
+		dst, heads, bodies = dst[stride:], rest[sumsBytes:], bodies[f[0]:]
+	}
+	if len(dst)+len(bodies) > 0 {
+		return errBlockSizes
+	}
+	return nil
+}
+
+// Encoder and decoder are shared, because their buffers are large. Each can work on one block per processor at a time. They
+// are created at program start, because otherwise their goroutines could belong to a testing/synctest bubble. The settings
+// of the encoder are part of the format: all replicas must write the same bytes.
+var (
+	decoder = newDecoder()
+	encoder = newEncoder()
+)
+
+func newDecoder() *zstd.Decoder {
+	d, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(0), zstd.WithDecoderMaxMemory(message.MaxRecordBytes))
+	if err != nil {
+		panic(fmt.Sprintf("format: zstd decoder: %v", err))
+	}
+	return d
+}
+
+func newEncoder() *zstd.Encoder {
+	e, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(runtime.GOMAXPROCS(0)),
+		zstd.WithEncoderCRC(false), zstd.WithWindowSize(128<<10))
+	if err != nil {
+		panic(fmt.Sprintf("format: zstd encoder: %v", err))
+	}
+	e.EncodeAll([]byte{0}, nil) // the first call starts goroutines
+	return e
+}
