@@ -1,15 +1,20 @@
 // Package mutations plants bugs in the product and checks that the simulation finds each. A *.patch file describes a bug and changes
 // a file of this tree or of a library. It is a unified diff without line numbers. The removed and context lines must occur exactly
 // once in the file. The files themselves aren't changed, because the go command builds with an overlay.
+//
+// All patches go into one binary, because a build takes longer than finding a bug. A patch must therefore change behavior only if
+// PLANTED is true. That is the case in a process that was started with the name of the patch as its last argument.
 package mutations
 
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -44,35 +49,63 @@ func TestPatches(t *testing.T) {
 	}
 }
 
-// TestBugsAreFound builds the simulation with each patch and runs histories until one has a finding.
+// TestBugsAreFound turns on one bug at a time and runs histories until one has a finding. The same history must pass without the bug.
 func TestBugsAreFound(t *testing.T) {
-	for name, edits := range patches(t) {
+	all := patches(t)
+	sim, wal := build(t, "jepsen/sim", all), build(t, path.Dir(formatFile), all)
+	for name, edits := range all {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			dir, inFormat := "jepsen/sim", edits[0].File == absolute(t, formatFile)
-			if inFormat {
-				dir = path.Dir(formatFile)
-			}
-			binary, err := fixed.Build(t.TempDir(), absolute(t, dir), replaceLibrary(t, edits), edits...)
-			if err != nil && !errors.Is(err, fixed.ErrRuntime) {
-				t.Fatal(err)
-			}
-			if inFormat {
-				if out, err := fixed.Run(t.Context(), binary, 1, 5*time.Minute, "-test.run", formatTest); err == nil {
-					t.Errorf("%s doesn't find the bug:\n%s", formatTest, out)
+			run := func(seed uint64, bug string) (string, error) {
+				if edits[0].File == absolute(t, formatFile) {
+					return fixed.Run(t.Context(), wal, seed, 5*time.Minute, "-test.run", formatTest, bug)
 				}
-				return
+				return fixed.Run(t.Context(), sim, seed, 5*time.Minute, "-test.run", "TestHistory$", "-test.v", "-history", fmt.Sprint(seed), bug)
 			}
 			for seed := uint64(1); seed <= maxHistories; seed++ {
-				out, err := fixed.Run(t.Context(), binary, seed, 5*time.Minute, "-test.run", "TestHistory$", "-test.v", "-history", fmt.Sprint(seed))
-				if err != nil {
-					t.Logf("found by seed %d: %s", seed, firstFinding(out))
-					return
+				out, err := run(seed, name)
+				if err == nil {
+					continue
 				}
+				t.Logf("found by seed %d: %s", seed, firstFinding(out))
+				if out, err := run(seed, "none"); err != nil {
+					t.Errorf("seed %d also fails without the bug: %v\n%s", seed, err, out)
+				}
+				return
 			}
 			t.Errorf("%d histories don't find the bug", maxHistories)
 		})
 	}
+}
+
+// plantedFile is added to each package that is patched.
+const plantedFile = `package %s
+
+import "os"
+
+var planted = os.Args[len(os.Args)-1]
+`
+
+// build builds the tests of a package with all patches.
+func build(t *testing.T, pkg string, patches map[string][]fixed.Edit) string {
+	t.Helper()
+	var all []fixed.Edit
+	var flags []string
+	for _, name := range slices.Sorted(maps.Keys(patches)) {
+		edits := slices.Clone(patches[name])
+		flags = append(flags, replaceLibrary(t, edits)...)
+		dir := filepath.Dir(edits[0].File)
+		added := fixed.Edit{File: filepath.Join(dir, "planted.go"), New: fmt.Sprintf(plantedFile, filepath.Base(dir))}
+		if !slices.Contains(all, added) {
+			all = append(all, added)
+		}
+		all = append(all, edits...)
+	}
+	binary, err := fixed.Build(t.TempDir(), absolute(t, pkg), flags, all...)
+	if err != nil && !errors.Is(err, fixed.ErrRuntime) {
+		t.Fatal(err)
+	}
+	return binary
 }
 
 // firstFinding returns the first line of the output that describes a failure.
@@ -101,7 +134,7 @@ func patches(t *testing.T) map[string][]fixed.Edit {
 			t.Fatal(err)
 		}
 		name := strings.TrimSuffix(file, ".patch")
-		if out[name] = parse(t, string(b)); len(out[name]) == 0 {
+		if out[name] = parse(t, strings.ReplaceAll(string(b), "PLANTED", fmt.Sprintf("(planted == %q)", name))); len(out[name]) == 0 {
 			t.Fatalf("%s has no changes", file)
 		}
 	}
@@ -177,7 +210,7 @@ func replaceLibrary(t *testing.T, edits []fixed.Edit) (flags []string) {
 	list.Dir = from
 	module, err := list.Output()
 	must(err)
-	library := filepath.Join(dir, "library")
+	library := filepath.Join(dir, path.Base(strings.TrimSpace(string(module))))
 	must(os.CopyFS(library, os.DirFS(from)))
 	edits[0].File = filepath.Join(library, filepath.Base(edits[0].File))
 	mod, err := os.ReadFile(filepath.Join(here, "go.mod"))

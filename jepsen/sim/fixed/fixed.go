@@ -30,7 +30,7 @@ var ErrRuntime = errors.New("this version of the Go runtime cannot be fixed")
 // seedVariable is the environment variable that the patched runtime reads.
 const seedVariable = "CHORALE_SIM_SEED"
 
-// Edit replaces a text that occurs exactly once in a source file. An empty Old appends New to the file.
+// Edit replaces a text that occurs exactly once in a source file. An empty Old appends New to the file, which need not exist.
 type Edit struct {
 	File     string // absolute
 	Old, New string
@@ -122,7 +122,7 @@ func overlay(dir string, edits []Edit) (string, error) {
 	for _, e := range edits {
 		if _, ok := texts[e.File]; !ok {
 			b, err := os.ReadFile(e.File)
-			if err != nil {
+			if err != nil && !errors.Is(err, os.ErrNotExist) {
 				return "", err
 			}
 			texts[e.File] = string(b)
@@ -183,7 +183,7 @@ func Build(dir, pkg string, flags []string, edits ...Edit) (string, error) {
 	}
 	defer lock.Unlock()
 	binary := filepath.Join(dir, "fixed.test")
-	args := append([]string{"test", "-c", "-ldflags", "-s -w", "-overlay", description, "-o", binary}, flags...)
+	args := append([]string{"test", "-c", "-trimpath", "-vet=off", "-ldflags", "-s -w", "-overlay", description, "-o", binary}, flags...)
 	build := exec.Command("go", append(args, ".")...)
 	build.Dir = pkg
 	if out, err := build.CombinedOutput(); err != nil {
