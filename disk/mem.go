@@ -345,6 +345,9 @@ func (f *memFile) put(p []byte) {
 		n.data, n.rewritten = slices.Clone(n.data), true
 		p = p[copy(n.data[start:], p):]
 	}
+	if len(n.data)+len(p) > cap(n.data) {
+		n.data = slices.Grow(n.data, len(n.data)+len(p)) // append grows large slices by only a quarter
+	}
 	n.data = append(n.data, p...)
 }
 

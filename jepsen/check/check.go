@@ -13,7 +13,6 @@ import (
 
 	"chorale/jepsen/history"
 	"chorale/jepsen/model"
-	"chorale/topic"
 )
 
 // Finding is one anomaly.
@@ -169,14 +168,7 @@ func (s *reader) session(f *findings, r history.Read, want []history.Message) {
 
 // Deleted reports whether a message is before one of the trim points.
 func Deleted(points []history.TrimPoint, m history.Message) bool {
-	for _, f := range points {
-		if m.Seq >= f.Seq {
-			continue
-		}
-		filters, err := topic.ParseFilters(f.Filter)
-		if err != nil || filters.Match(m.Topic) {
-			return err == nil
-		}
-	}
-	return false
+	return slices.ContainsFunc(points, func(p history.TrimPoint) bool {
+		return m.Seq < p.Seq && model.Match([]string{p.Filter}, m.Topic)
+	})
 }

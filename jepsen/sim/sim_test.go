@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -37,11 +38,12 @@ const realTime = 5 * time.Minute
 // spoiled is a pool that overwrites each buffer that it gets back, so that a buffer that was returned too early is found.
 type spoiled struct{ mem.BufferPool }
 
+var garbage = bytes.Repeat([]byte{0xdd}, 4096)
+
 // Put implements mem.BufferPool.
 func (p spoiled) Put(b *[]byte) {
-	all := (*b)[:cap(*b)]
-	for i := range all {
-		all[i] = 0xdd
+	for rest := (*b)[:cap(*b)]; len(rest) > 0; {
+		rest = rest[copy(rest, garbage):]
 	}
 	p.BufferPool.Put(b)
 }
