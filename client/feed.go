@@ -76,7 +76,9 @@ func (f *feed) run(s *source) {
 		// The end is known by now. Another node might see an earlier one.
 		f.request.Start, f.request.UntilTip = &api.SubscribeRequest_AfterSeq{AfterSeq: f.scanned}, false
 		if s, err = f.open(f.ctx); err != nil {
-			f.pass(feedResult{err: err})
+			if f.ctx.Err() == nil { // otherwise the subscriber must get ErrClosed
+				f.pass(feedResult{err: err})
+			}
 			return
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"runtime"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 )
@@ -143,5 +144,26 @@ func TestPublisherKeepsItsCluster(t *testing.T) {
 	}
 	if n := len(second.payloads()); n > 0 {
 		t.Errorf("%d messages are in the other cluster", n)
+	}
+}
+
+// TestCloseDuringFailover: Next returns ErrClosed, not the error of a context that the caller never cancelled.
+func TestCloseDuringFailover(t *testing.T) {
+	c := newCluster(t, 1)
+	cl := c.dial(t, Options{})
+	var all []*Subscription
+	var waiting sync.WaitGroup
+	for range 20 { // a select decides which error is returned
+		waiting.Add(1)
+		done := sync.OnceFunc(waiting.Done)
+		all = append(all, subscribe(t, cl, SubscribeOptions{Filters: []string{"a"}, OnWait: func(Wait) { done() }}))
+	}
+	c.nodes[0].stop()
+	waiting.Wait()
+	for _, s := range all {
+		s.Close()
+		if _, err := s.Next(ctx); !errors.Is(err, ErrClosed) {
+			t.Fatalf("got %v, want ErrClosed", err)
+		}
 	}
 }
