@@ -8,6 +8,7 @@ FUZZTIME ?= 2m
 # Sizes of the long fault-injection runs. make test runs short versions of them.
 HISTORIES ?= 10000
 ROUNDS    ?= 20
+SOAK      ?= 2h
 
 IMAGE   ?= chorale:dev
 
@@ -64,6 +65,10 @@ jepsen: sim ## run make sim, the mutation tests, and ROUNDS=20 rounds of killing
 .PHONY: life
 life: ## publish 5,000 messages per second while nodes are added, removed and replaced; ROUNDS=20
 	$(GO) test -count=1 -timeout 30m -parallel 1 -v -run 'TestLife$$|TestMembers$$' ./jepsen/procs -rate 5000 -rounds $(ROUNDS) -calm 3s -gap 2s
+
+.PHONY: soak
+soak: ## use all of package client for SOAK=2h while nodes are killed and paused (needs a C compiler)
+	$(GO) test -race -count=1 -timeout 0 -v -run 'TestSoak$$' ./jepsen/procs -soak $(SOAK)
 
 .PHONY: upgrade
 upgrade: ## upgrade a cluster from OLD=COMMIT to this tree under load
