@@ -205,7 +205,7 @@ func (p *process) retry(f func() error, warn func(error)) error {
 
 // openRaftLog opens the Raft log and the snapshots, and finds out whether they have data.
 func (p *process) openRaftLog() (raft.SnapshotStore, error) {
-	log, snapshots, err := p.dir.OpenLog(snapshotsKept, p.log.Named("snapshots"))
+	log, snapshots, err := p.dir.OpenLog(snapshotsKept, p.log.Named("raftlog"))
 	if err != nil {
 		return nil, err
 	}

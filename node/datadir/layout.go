@@ -27,7 +27,7 @@ const (
 
 var (
 	topNames      = regexp.MustCompile(`^((identity|peers|scrub|restoring)\.json(\.tmp)?|lock|raft|segments|downloads)$`)
-	raftNames     = regexp.MustCompile(`^([0-9]{8}\.wal(\.tmp)?|stable\.db|snapshots)$`)
+	raftNames     = regexp.MustCompile(`^([0-9]{8}\.wal(\.tmp)?|stable\.db(\.tmp)?|snapshots)$`)
 	snapshotNames = regexp.MustCompile(`^([0-9]+-[0-9]+-[0-9]+(\.tmp)?|permTest)$`)
 )
 

@@ -31,6 +31,9 @@ func (s *Store) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(s.failed, cancel)()
+	if s.keeper != nil {
+		go s.keepFiles(ctx) // not awaited, because it can hang in the disk
+	}
 	if err := s.watchdog.Run(ctx); err != nil {
 		return s.fail("watchdog", err)
 	}
@@ -38,6 +41,20 @@ func (s *Store) Run(ctx context.Context) error {
 		s.watched.Store(false)
 	}
 	return s.Err()
+}
+
+// keepFiles checks the files every second until ctx ends.
+func (s *Store) keepFiles(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(time.Second):
+		}
+		if err := s.keeper.check(); err != nil && !disk.IsShortage(err) {
+			_ = s.fail("check the files", err) // Run returns it
+		}
+	}
 }
 
 // avoidPanic is called before returning an error that would make Raft panic. If Run reports the failure, it ends

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 
@@ -77,6 +78,14 @@ func OpenDir(dir string, retain int, logger hclog.Logger) (*Store, raft.Snapshot
 	if err := s.Reconcile(snapshots); err != nil {
 		return nil, nil, errors.Join(err, s.Close())
 	}
+	k := &keeper{files: disk.OS(dir), inner: inner, logger: logger}
+	if k.dir, err = k.files.Open("."); err != nil {
+		return nil, nil, errors.Join(err, s.Close())
+	}
+	if list, _ := snapshots.List(); len(list) > 0 { // Reconcile has just read it
+		k.keep(list[0].ID)
+	}
+	s.keeper = k
 	return s, snapshots, nil
 }
 
@@ -94,7 +103,7 @@ func openSnapshots(dir string, retain int, log hclog.Logger) (raft.SnapshotStore
 		return nil, err
 	}
 	for _, s := range list {
-		if err := syncDir(filepath.Join(dir, snapshotsDir, s.ID)); err != nil {
+		if err := syncDir(filepath.Join(dir, snapshotsDir, s.ID)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, err
 		}
 	}
@@ -154,6 +163,10 @@ func (s *snapshots) List() ([]*raft.SnapshotMeta, error) {
 	}
 	var usable []*raft.SnapshotMeta
 	for _, m := range all {
+		// Raft lists a copy, such as NAME.bak, with the ID of the original, even after it has deleted that.
+		if _, err := os.Stat(filepath.Join(s.dir, m.ID)); s.dir != "" && errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
 		if s.log.continues(m.Index, first, last) {
 			usable = append(usable, m)
 		}
@@ -181,6 +194,9 @@ func (s *sink) Close() error {
 		return err
 	case err != nil:
 		return s.store.log.fail("save a snapshot", err)
+	}
+	if k := s.store.log.keeper; k != nil {
+		k.keep(s.ID())
 	}
 	return s.store.log.saved(s.end)
 }

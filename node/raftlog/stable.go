@@ -4,9 +4,13 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io/fs"
+	"os"
 	"path/filepath"
 	"runtime/debug"
 	"slices"
+	"strings"
+	"sync"
 	"time"
 
 	"chorale/disk"
@@ -28,16 +32,16 @@ const (
 // diskLog is Raft's log, and the store for its term and vote and the end of the newest snapshot.
 type diskLog struct {
 	*wal.Log
-	stable
+	*stable
 }
 
-func (l diskLog) Close() error { return errors.Join(l.Log.Close(), l.db.Close()) }
+func (l diskLog) Close() error { return errors.Join(l.Log.Close(), l.db.Close(), l.file.Close()) }
 
 // openDiskLog opens the log and the stable store in dir, or creates them.
 func openDiskLog(dir string) (l diskLog, err error) {
 	// The log is created first, so it can't be missing if there is a stable store.
-	stables, _ := filepath.Glob(filepath.Join(dir, stableFile))
-	logs, _ := filepath.Glob(filepath.Join(dir, "*.wal"))
+	stables, _ := fs.Glob(os.DirFS(dir), stableFile)
+	logs, _ := fs.Glob(os.DirFS(dir), strings.Repeat("[0-9]", 8)+".wal")
 	if len(stables) > 0 && len(logs) == 0 {
 		return l, fmt.Errorf("%w: all .wal files are missing: remove the node (chorale members remove), empty its data directory, and start it with --join", errDiscontinuous)
 	}
@@ -55,25 +59,51 @@ func openDiskLog(dir string) (l diskLog, err error) {
 
 // stable is a raft.StableStore in a bbolt file. bbolt doesn't notice damaged values, and panics on damaged pages. So
 // each value has a checksum, and panics become errors.
-type stable struct{ db *raftboltdb.BoltStore }
+type stable struct {
+	path string
+	file disk.File // for reopen
+	mu   sync.Mutex
+	db   *raftboltdb.BoltStore
+}
 
-func openStable(path string) (s stable, err error) {
-	err = recoverPanic(func() error {
-		s.db, err = raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: &bbolt.Options{Timeout: lockWait}})
+func openStable(path string) (s *stable, err error) {
+	s = &stable{path: path}
+	if err = s.open(); err == nil {
+		s.file, err = disk.OS(filepath.Dir(path)).Open(filepath.Base(path))
+	}
+	return s, err
+}
+
+// reopen continues in the new file if undelete has written one.
+func (s *stable) reopen(undelete func(disk.File) (bool, error)) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if done, err := undelete(s.file); !done || err != nil {
+		return err
+	}
+	return errors.Join(s.db.Close(), s.open())
+}
+
+func (s *stable) open() error {
+	err := recoverPanic(func() error {
+		db, err := raftboltdb.New(raftboltdb.Options{Path: s.path, BoltOptions: &bbolt.Options{Timeout: lockWait}})
 		if err != nil {
 			return err
 		}
-		return s.db.Sync() // a process that was killed may have left pages that can be read, but aren't durable
+		s.db = db
+		return db.Sync() // a process that was killed may have left pages that can be read, but aren't durable
 	})
 	if err != nil {
-		return s, fmt.Errorf("open %s: %w", path, err)
+		return fmt.Errorf("open %s: %w", s.path, err)
 	}
-	return s, nil
+	return nil
 }
 
 // Set stores the value twice. If the newest meta page is damaged, bbolt silently uses the state before the last
 // transaction, and the node would forget its last vote.
-func (s stable) Set(key, value []byte) error {
+func (s *stable) Set(key, value []byte) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	sealed := binary.LittleEndian.AppendUint32(slices.Clone(value), sumOf(key, value))
 	return recoverPanic(func() error {
 		if err := s.db.Set(key, sealed); err != nil {
@@ -83,7 +113,9 @@ func (s stable) Set(key, value []byte) error {
 	})
 }
 
-func (s stable) Get(key []byte) (value []byte, err error) {
+func (s *stable) Get(key []byte) (value []byte, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	err = recoverPanic(func() error {
 		value, err = s.db.Get(key)
 		return err
@@ -100,11 +132,11 @@ func (s stable) Get(key []byte) (value []byte, err error) {
 
 func sumOf(key, value []byte) uint32 { return message.SumMore(message.SumMore(0, key), value) }
 
-func (s stable) SetUint64(key []byte, value uint64) error {
+func (s *stable) SetUint64(key []byte, value uint64) error {
 	return s.Set(key, binary.LittleEndian.AppendUint64(nil, value))
 }
 
-func (s stable) GetUint64(key []byte) (uint64, error) {
+func (s *stable) GetUint64(key []byte) (uint64, error) {
 	b, err := s.Get(key)
 	if err != nil {
 		return 0, err

@@ -37,6 +37,7 @@ type Store struct {
 	inner    Inner
 	name     string // for error messages
 	watchdog *Watchdog
+	keeper   *keeper // nil if the inner store has no directory
 	// failed is cancelled by the first failure, which is its cause.
 	failed    context.Context
 	setFailed context.CancelCauseFunc
@@ -65,7 +66,13 @@ func (s *Store) Close() error {
 	if s.Err() != nil && s.watchdog.busy() {
 		return s.Err()
 	}
-	return s.inner.Close()
+	var err error
+	if s.keeper != nil {
+		if lost := s.keeper.close(); s.Err() == nil { // otherwise Run has reported the cause
+			err = lost
+		}
+	}
+	return errors.Join(err, s.inner.Close())
 }
 
 // IsMonotonic implements raft.MonotonicLogStore. Raft then deletes the log when it installs a snapshot; see

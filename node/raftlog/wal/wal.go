@@ -323,7 +323,7 @@ func (l *Log) DeleteRange(first, last uint64) error {
 // deleteBefore deletes the files before f.
 func (l *Log) deleteBefore(f *file) error {
 	for l.files[0] != f {
-		if err := l.fsys.Remove(path.Join(l.dir, fileName(l.files[0].number))); err != nil {
+		if err := l.fsys.Remove(path.Join(l.dir, fileName(l.files[0].number))); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 		// After a crash, no file may be missing between two others.
@@ -334,6 +334,29 @@ func (l *Log) deleteBefore(f *file) error {
 		l.files = l.files[1:]
 	}
 	return nil
+}
+
+// CheckFiles calls undelete for each file while nothing is written to it. It returns ErrDamaged if a file was shortened.
+func (l *Log) CheckFiles(undelete func(disk.File) (bool, error)) error {
+	for number := uint64(0); ; number++ {
+		l.writing.Lock() // for one file at a time, so that new entries don't wait long
+		i := slices.IndexFunc(l.files, func(f *file) bool { return f.number >= number })
+		if i < 0 {
+			l.writing.Unlock()
+			return nil
+		}
+		f := l.files[i]
+		size, err := f.Size()
+		if err == nil && size < f.size {
+			err = l.damaged(f, size)
+		} else if err == nil {
+			_, err = undelete(f.File)
+		}
+		l.writing.Unlock()
+		if number = f.number; err != nil {
+			return err
+		}
+	}
 }
 
 // FirstIndex implements raft.LogStore.

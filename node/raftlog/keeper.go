@@ -1,0 +1,84 @@
+package raftlog
+
+import (
+	"errors"
+	"fmt"
+	"path"
+	"sync"
+
+	"chorale/disk"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+// keeper writes Raft's files again if another program deletes them. The node has them open, so their contents are
+// still there. Stopping the node would lose them, and a cleanup script usually runs on all nodes at once.
+type keeper struct {
+	files  disk.FS
+	dir    disk.File
+	inner  diskLog
+	logger hclog.Logger
+
+	mu       sync.Mutex
+	snapshot []disk.File // of the newest snapshot
+	waits    bool        // for disk space
+}
+
+// keep opens the files of a snapshot, instead of those of the previous one.
+func (k *keeper) keep(id string) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.closeSnapshot()
+	for _, name := range []string{"state.bin", "meta.json"} { // raft.FileSnapshotStore uses these names
+		if f, err := k.files.Open(path.Join(snapshotsDir, id, name)); err == nil { // Raft reports a damaged snapshot
+			k.snapshot = append(k.snapshot, f)
+		}
+	}
+}
+
+func (k *keeper) closeSnapshot() {
+	for _, f := range k.snapshot {
+		_ = f.Close() // it was only read
+	}
+	k.snapshot = nil
+}
+
+// check writes deleted files again. It returns an error if the next start wouldn't find what the node stores.
+func (k *keeper) check() error {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	// Another directory at this path may have the data of another node.
+	if err := disk.CheckName(k.dir); err != nil {
+		return fmt.Errorf("the directory was deleted, moved or hidden by a mount: %w", err)
+	}
+	restored := 0
+	undelete := func(f disk.File) (bool, error) {
+		done, err := disk.Undelete(f)
+		if done {
+			restored++
+		}
+		return done, err
+	}
+	err := errors.Join(k.inner.reopen(undelete), k.inner.CheckFiles(undelete))
+	for _, f := range k.snapshot {
+		if err == nil {
+			_, err = undelete(f)
+		}
+	}
+	if restored > 0 {
+		k.logger.Warn("restored deleted files in the raft directory: never delete files there, use chorale retention set to free space", "files", restored)
+	}
+	waited := k.waits
+	if k.waits = disk.IsShortage(err); k.waits && !waited {
+		k.logger.Error("files in the raft directory were deleted: free disk space, and don't stop the node until it has restored them", "error", err)
+	}
+	return err
+}
+
+func (k *keeper) close() error {
+	err := k.check()
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.closeSnapshot()
+	return errors.Join(err, k.dir.Close())
+}
