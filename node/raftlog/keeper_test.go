@@ -133,3 +133,15 @@ func TestFilesDeletedWhileClosed(t *testing.T) {
 		}
 	}
 }
+
+// TestOnlyEmptyFileLeft deletes all files of the log except the newest. After a write to a full disk, that one has no
+// entries.
+func TestOnlyEmptyFileLeft(t *testing.T) {
+	d := newUsedDir(t)
+	d.restart(4)
+	d.must(d.StoreLogs(nil), d.Close())
+	d.run("rm *[1-5].wal")
+	if err := d.open(); !errors.Is(err, errDiscontinuous) {
+		t.Errorf("got %v, want %v", err, errDiscontinuous)
+	}
+}

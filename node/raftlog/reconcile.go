@@ -24,6 +24,9 @@ func (s *Store) Reconcile(snapshots raft.SnapshotStore) error {
 	if _, err := s.Get(termKey); err != nil && (first > 0 || len(usable) > 0) {
 		return fmt.Errorf("%w: %s: Raft's term and vote are missing, but there are entries or snapshots", errDiscontinuous, s.name)
 	}
+	if committed, _ := s.inner.GetCommitIndex(); last == 0 && committed > 0 && (len(usable) == 0 || usable[0].Index < committed) {
+		return fmt.Errorf("%w: %s: it is empty, but had entry %d, which is in no snapshot", errDiscontinuous, s.name, committed)
+	}
 	if len(usable) == 0 {
 		if m := s.newest.Load(); m != nil && (first != 1 || last < m.index) {
 			return fmt.Errorf("%w: %s: the newest snapshot, which ends at index %d, is missing or damaged, and the log has only entries %d to %d",

@@ -61,7 +61,13 @@ func (s *Store) setNewest(p position) error {
 
 // OpenDir opens the log and the snapshots in dir and makes sure that they fit together. It keeps the newest retain
 // snapshots.
-func OpenDir(dir string, retain int, logger hclog.Logger) (*Store, raft.SnapshotStore, error) {
+func OpenDir(dir string, retain int, logger hclog.Logger) (_ *Store, _ raft.SnapshotStore, err error) {
+	defer func() {
+		if errors.Is(err, errDiscontinuous) || errors.Is(err, wal.ErrDamaged) {
+			err = fmt.Errorf("%w. If files were moved, put them back. Otherwise remove the node (chorale members remove), and start it "+
+				"with an empty data directory and --join. If no node can start, restore a backup", err)
+		}
+	}()
 	inner, err := openDiskLog(dir)
 	if err != nil {
 		return nil, nil, fmt.Errorf("open the raft log in %s: %w", dir, err)

@@ -43,7 +43,7 @@ func openDiskLog(dir string) (l diskLog, err error) {
 	stables, _ := fs.Glob(os.DirFS(dir), stableFile)
 	logs, _ := fs.Glob(os.DirFS(dir), strings.Repeat("[0-9]", 8)+".wal")
 	if len(stables) > 0 && len(logs) == 0 {
-		return l, fmt.Errorf("%w: all .wal files are missing: remove the node (chorale members remove), empty its data directory, and start it with --join", errDiscontinuous)
+		return l, fmt.Errorf("%w: all .wal files are missing", errDiscontinuous)
 	}
 	if l.Log, err = wal.Open(disk.OS(dir), ".", limits); err != nil {
 		return l, err
