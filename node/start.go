@@ -97,7 +97,7 @@ func (p *process) openReplica(snapshots raft.SnapshotStore, transport *raft.Netw
 		Snapshots: snapshots,
 		Transport: transport,
 		Peers:     p.peers,
-		Space:     func() (disk.Space, error) { return disk.SpaceOf(p.config.Dir) },
+		Space:     func() (disk.Space, error) { return datadir.Space(p.config.Dir, disk.SpaceOf) },
 		Log:       p.log,
 	})
 	if err == nil {

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"regexp"
 
+	"chorale/disk"
 	"chorale/node/replica"
 	"chorale/segments/files"
 	"chorale/segments/format"
@@ -60,6 +61,20 @@ func list(dir string) (ours, foreign []string, err error) {
 		}
 	}
 	return ours, foreign, nil
+}
+
+// Space returns the space of the fullest disk of a data directory: its subdirectories can be volumes of their own.
+func Space(dir string, of func(dir string) (disk.Space, error)) (least disk.Space, err error) {
+	for i, sub := range []string{raftDir, snapshotsDir, replica.Dir} {
+		s, err := of(filepath.Join(dir, sub))
+		if err != nil {
+			return s, err
+		}
+		if i == 0 || s.Free < least.Free {
+			least = s
+		}
+	}
+	return least, nil
 }
 
 // Empty reports whether a directory has no Chorale data, or doesn't exist.

@@ -1,6 +1,7 @@
 package raftlog
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -20,9 +21,13 @@ const (
 	snapshotsDir = "snapshots" // raft.FileSnapshotStore uses this name
 )
 
-// limits configures the log. Followers are served from the cache, which holds half a second of entries at the highest
-// measured publish rate.
-var limits = wal.Limits{File: 64 << 20, Cache: 32 << 20}
+// limitsFor returns the limits of the log on a disk of this size, which is 0 if it is unknown. A small disk gets small
+// files, because only whole files are deleted. Followers are served from the cache, which holds half a second of the
+// fastest publishing that was measured.
+func limitsFor(diskBytes int64) wal.Limits {
+	const file = 64 << 20
+	return wal.Limits{File: min(cmp.Or(diskBytes/32, file), file), Cache: 32 << 20}
+}
 
 var errOldSnapshot = errors.New("this node has a newer snapshot")
 

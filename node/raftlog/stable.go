@@ -45,7 +45,8 @@ func openDiskLog(dir string) (l diskLog, err error) {
 	if len(stables) > 0 && len(logs) == 0 {
 		return l, fmt.Errorf("%w: all .wal files are missing", errDiscontinuous)
 	}
-	if l.Log, err = wal.Open(disk.OS(dir), ".", limits); err != nil {
+	space, _ := disk.SpaceOf(dir) // zero if it is unknown
+	if l.Log, err = wal.Open(disk.OS(dir), ".", limitsFor(space.Total)); err != nil {
 		return l, err
 	}
 	if l.stable, err = openStable(filepath.Join(dir, stableFile)); err == nil {

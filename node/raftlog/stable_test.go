@@ -86,3 +86,11 @@ func TestMissingFiles(t *testing.T) {
 		}
 	}
 }
+
+func TestFileSizeFitsDisk(t *testing.T) {
+	for total, want := range map[int64]int64{0: 64 << 20, 64 << 20: 2 << 20, 1 << 40: 64 << 20} {
+		if got := limitsFor(total).File; got != want {
+			t.Errorf("disk of %d bytes: files of %d, want %d", total, got, want)
+		}
+	}
+}

@@ -76,3 +76,18 @@ func TestDiskWithoutSpace(t *testing.T) {
 		}
 	})
 }
+
+// TestSmallEntriesOnSmallDisk checks that a node takes a snapshot before the padding of small entries fills its disk.
+func TestSmallEntriesOnSmallDisk(t *testing.T) {
+	inBubble(t, 1, nil, func(c *cluster) {
+		n := c.leader()
+		space, _ := n.space()
+		for range space.Total / diskShare / quietShare / entryPadding {
+			n.mustPublish("a", "x")
+		}
+		c.until("there is a snapshot", func() bool {
+			list, _ := n.snaps.List()
+			return len(list) > 0
+		})
+	})
+}

@@ -17,7 +17,9 @@ const (
 	// 1/quietShare of SnapshotBytes is enough.
 	quietChecks, quietShare = 10, 8
 	// The log may take 1/diskShare of the disk, because data files and two snapshots need space too.
-	diskShare     = 8
+	diskShare = 8
+	// entryPadding is the most that the log adds to an entry: each write fills whole blocks of the disk.
+	entryPadding  = 4096
 	snapshotRetry = 10 * time.Second
 	// A follower can apply the newest entries, take a snapshot and truncate its log before the leader knows. The
 	// leader then sends older entries. A leader without these entries would send an older snapshot instead, which
@@ -39,7 +41,8 @@ func (r *Replica) snapshot(ctx context.Context) error {
 		}
 		space, due := r.space.Status(), r.settings.SnapshotBytes
 		if space.Total > 0 {
-			due = min(due, space.Total/diskShare)
+			data := float64(bytes+1) / float64(bytes+1+entries*entryPadding) // the share of the log that isn't padding
+			due = min(due, int64(data*float64(space.Total/diskShare)))
 		}
 		if bytes < due && (bytes < due/quietShare || quiet < quietChecks) {
 			continue
