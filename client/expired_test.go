@@ -228,3 +228,30 @@ func TestCallbackLeavesTheSubscription(t *testing.T) {
 		}
 	}
 }
+
+// TestResumeAfterPanic checks that no gap is lost if OnExpired panics at the second gap of a call.
+func TestResumeAfterPanic(t *testing.T) {
+	c := newCluster(t, 1)
+	for _, name := range []string{"t/1", "t/2", "t/3"} {
+		c.store(name, "x")
+	}
+	c.nodes[0].frameMessages = 3
+	c.nodes[0].expires("t/**", 3)
+	var told []string
+	o := SubscribeOptions{Filters: []string{"t/**"}, From: AfterSeq(0), UntilTip: true, OnExpired: func(e Expired) {
+		if told = append(told, e.Topic); len(told) == 2 {
+			panic("mine")
+		}
+	}}
+	cl := c.dial(t, Options{})
+	s := subscribe(t, cl, o)
+	func() {
+		defer func() { _ = recover() }()
+		_, _ = s.Next(ctx)
+	}()
+	o.From = Resume(s.Position())
+	rest(t, subscribe(t, cl, o))
+	if want := []string{"t/1", "t/2", "t/1", "t/2"}; !slices.Equal(told, want) {
+		t.Errorf("got gaps in %v, want %v", told, want)
+	}
+}

@@ -167,3 +167,19 @@ func TestCloseDuringFailover(t *testing.T) {
 		}
 	}
 }
+
+// TestNothingAfterClose checks that a closed subscription doesn't return the messages that it has buffered.
+func TestNothingAfterClose(t *testing.T) {
+	c := newCluster(t, 1)
+	for range 10 {
+		c.store("a", "x")
+	}
+	s := subscribe(t, c.dial(t, Options{}), SubscribeOptions{Filters: []string{"a"}})
+	if _, err := s.Next(ctx); err != nil {
+		t.Fatal(err)
+	}
+	s.Close()
+	if d, err := s.Next(ctx); !errors.Is(err, ErrClosed) {
+		t.Errorf("got seq %d and error %v, want ErrClosed", d.Seq, err)
+	}
+}

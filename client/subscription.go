@@ -74,7 +74,8 @@ type SubscribeOptions struct {
 	// OnExpired is called when retention has deleted messages before they could be delivered: once
 	// for each gap in a topic. Next and NextBatch call it before the position passes the gap, and
 	// then continue. OnExpired must not call them. If it panics, the position doesn't change, and
-	// the next call reports the same gap again.
+	// the next call reports the same gap again. A subscription that resumes at this position reports all
+	// gaps of the interrupted call again.
 	//
 	// Without OnExpired, the subscription skips such gaps, with one exception: it ends with
 	// ErrExpired if the oldest messages that it asked for are deleted.
@@ -246,9 +247,15 @@ func (s *Subscription) pass(seq uint64) error {
 	return nil
 }
 
+var errSubscriptionClosed = fmt.Errorf("%w: the subscription", ErrClosed)
+
 // batch waits for a verified batch that has messages, and makes it current.
 func (s *Subscription) batch(ctx context.Context) (*Batch, error) {
 	for s.err == nil {
+		if s.feed.ctx.Err() != nil {
+			s.err = errSubscriptionClosed
+			break
+		}
 		if b := s.current; b != nil && b.count > 0 {
 			return b, nil
 		}
@@ -262,7 +269,7 @@ func (s *Subscription) batch(ctx context.Context) (*Batch, error) {
 		select {
 		case in, ok := <-s.feed.frames:
 			if !ok {
-				in.err = fmt.Errorf("%w: the subscription", ErrClosed)
+				in.err = errSubscriptionClosed
 			}
 			if s.err = in.err; s.err == nil {
 				s.current = s.verify(in)
@@ -311,6 +318,6 @@ func (s *Subscription) Position() Position {
 // response.
 func (s *Subscription) TipSeq() uint64 { return s.tip.Load() }
 
-// Close ends the subscription. A waiting Next returns ErrClosed. Messages that were returned stay
-// valid. You may call Close again.
+// Close ends the subscription. Waiting and later calls of Next return ErrClosed. Messages that were
+// returned stay valid. You may call Close again.
 func (s *Subscription) Close() { s.cancel() }
