@@ -81,7 +81,7 @@ func newRig(t *testing.T, bootstrap bool) *rig {
 	store := raft.NewInmemStore()
 	r := &rig{t: t, files: disk.NewMem(1)}
 	var err error
-	r.replica, err = replica.Open(replica.Settings{ID: "solo", Tuning: replica.Tuning{TipBytes: 1 << 20, SegmentBytes: 64 << 10}, Raft: config}, replica.Environment{
+	r.replica, err = replica.Open(replica.Settings{ID: "solo", Tuning: replica.Tuning{TipBytes: 1 << 20, SegmentBytes: 64 << 10, SnapshotBytes: 1 << 30}, Raft: config}, replica.Environment{
 		Files: r.files, Logs: store, Stable: store, Snapshots: raft.NewInmemSnapshotStore(),
 		Transport: transport, Peers: noPeers{}, Log: hclog.NewNullLogger(),
 	})
