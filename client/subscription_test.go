@@ -468,7 +468,7 @@ func TestWrongOpeningsAreRefused(t *testing.T) {
 		want string
 	}{
 		"start":   {func(o *api.Opened) { o.AfterSeq++ }, "it starts after seq 8, want 7"},
-		"filters": {func(o *api.Opened) { o.Filters = []string{"t/0"} }, `it understood the filters as ["t/0"], they are ["t/1"]`},
+		"filters": {func(o *api.Opened) { o.Filters = []string{"t/0"} }, `it understood the filters as ["t/0"], want ["t/1"]`},
 	} {
 		c := filled(t, 1, 20)
 		c.nodes[0].onFrame = func(m *api.SubscribeResponse) error {
