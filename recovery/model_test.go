@@ -351,3 +351,22 @@ func (w *world) expire() {
 		w.rise("**", w.history.Oldest())
 	}
 }
+
+// TestSparseReaderSwitchesEarly checks that a reader with few messages doesn't search files for what the tip has.
+func TestSparseReaderSwitchesEarly(t *testing.T) {
+	const perFile = 10
+	w := newWorld(t, 16<<10, 1)
+	for range 30 {
+		w.publish(slices.Repeat([]string{"a/b"}, perFile), func() int { return 100 })
+		w.build()
+		w.install()
+	}
+	filters, err := topic.ParseFilters("other")
+	check(t, err)
+	c := recovery.NewCursor(w.source(), filters, 0)
+	defer c.Close()
+	_, p, err := c.Next(t.Context(), nil, 1<<20)
+	if first := w.tip.First(); err != nil || p.Scanned >= first+perFile {
+		t.Errorf("read files up to seq %d, error %v; the tip starts at %d", p.Scanned, err, first)
+	}
+}

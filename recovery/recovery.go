@@ -95,6 +95,7 @@ func (c *Cursor) readHistory(dst []byte, limit int) ([]byte, message.Progress, e
 	if c.history == nil {
 		c.history = c.source.History.NewReader(c.sel, c.pos)
 	}
+	c.history.StopAt(c.source.Tip.First() - 1) // the tip is cheaper
 	dst, p, err := c.history.Read(dst, limit)
 	c.pos = p.Scanned
 	return dst, p, err

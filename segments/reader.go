@@ -3,6 +3,7 @@ package segments
 import (
 	"errors"
 	"fmt"
+	"math"
 
 	"chorale/message"
 	"chorale/segments/files"
@@ -12,9 +13,10 @@ import (
 
 // Reader reads the wanted messages of the history in order. Not safe for concurrent use.
 type Reader struct {
-	h   *History
-	q   *scan.Query
-	pos uint64 // the last seq that was considered
+	h    *History
+	q    *scan.Query
+	pos  uint64 // the last seq that was considered
+	stop uint64 // see StopAt
 
 	// at is the position of seq pos+1 in the memtable with this serial number. The reader has no pointer to the
 	// memtable, because an idle reader would keep its memory.
@@ -26,8 +28,11 @@ type Reader struct {
 
 // NewReader returns a reader of the selected messages after seq after. The caller must call Close.
 func (h *History) NewReader(sel *topic.Selection, after uint64) *Reader {
-	return &Reader{h: h, q: h.scanner.NewQuery(sel), pos: after}
+	return &Reader{h: h, q: h.scanner.NewQuery(sel), pos: after, stop: math.MaxUint64}
 }
+
+// StopAt makes Read return once it has reached seq. It may still return later messages that it has already loaded.
+func (r *Reader) StopAt(seq uint64) { r.stop = seq }
 
 // BytesRead returns how many bytes this reader has read from files.
 func (r *Reader) BytesRead() int64 { return r.q.BytesRead }
@@ -48,7 +53,7 @@ const scanBudget = 16 << 20
 func (r *Reader) Read(dst []byte, limit int) ([]byte, message.Progress, error) {
 	out := scan.Output{Bytes: dst, Limit: len(dst) + limit}
 	var err error
-	for spent := int64(0); err == nil && spent < scanBudget && !out.Full; {
+	for spent := int64(0); err == nil && spent < scanBudget && !out.Full && r.pos < r.stop; {
 		var n int64
 		if n, err = r.step(&out); n == 0 {
 			break
