@@ -251,7 +251,7 @@ func (m *merge) writeBlock(w *format.Writer, p mergePart, b mergeBlock, stored [
 		w.Copy(x, stored, p.topics[b.number])
 		return nil
 	}
-	records, err := p.Decompress(x, stored)
+	records, err := p.Decompress(nil, x, stored)
 	var kept []byte
 	for err == nil && len(records) > 0 {
 		var r message.Record

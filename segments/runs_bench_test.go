@@ -146,7 +146,7 @@ func benchBare(b *testing.B, s *stream) {
 
 func bareDecompress(b *testing.B, f *format.File, blocks []format.Block, stored []byte) (n int64) {
 	for _, x := range blocks {
-		records, err := f.Decompress(x, stored[:x.Stored])
+		records, err := f.Decompress(nil, x, stored[:x.Stored])
 		check(b, err)
 		n += int64(len(records))
 		stored = stored[x.Stored:]

@@ -2,14 +2,13 @@ package segments
 
 import (
 	"fmt"
-	"runtime"
-	"runtime/debug"
 	"strings"
 	"testing"
 
 	"chorale/disk"
 	"chorale/message"
 	"chorale/segments/format"
+	"chorale/segments/scan"
 	"chorale/topic"
 
 	"github.com/cockroachdb/datadriven"
@@ -17,12 +16,7 @@ import (
 
 // TestTranscripts plays the files of testdata: the life of a history in a form
 // that a person can read. Run with -rewrite to refresh them, and read the diff.
-//
-// How much is read of segments depends on whether their tables are still known, and the
-// garbage collector takes these at any time: so it runs when a transcript says so (cold),
-// and not otherwise.
 func TestTranscripts(t *testing.T) {
-	defer debug.SetGCPercent(debug.SetGCPercent(-1))
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		if strings.Contains(path, "fuzz") {
 			return
@@ -198,7 +192,7 @@ func (p *play) readOnce(t *testing.T, d *datadriven.TestData) string {
 	var after, limit uint64 = 0, 1 << 20
 	d.MaybeScanArgs(t, "after", &after)
 	if d.HasArg("cold") {
-		runtime.GC()
+		p.log.scanner.Cache = scan.NewCache(cacheBytes)
 	}
 	var out strings.Builder
 	r := p.log.NewReader(topic.NewSelection(p.table, filters(t, strings.Fields(d.Input)...)), after)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"slices"
 
 	"chorale/message"
 
@@ -77,15 +78,15 @@ func (e *blockEncoder) compress(bodies []byte) []byte {
 
 var errBlockSizes = errors.New("the sizes in the block don't add up")
 
-// decodeBlock returns the padded records of a block, which must have size bytes.
-func decodeBlock(b []byte, size int) ([]byte, error) {
+// decodeBlock returns the padded records of a block, which must have size bytes. It uses buf if that is large enough.
+func decodeBlock(buf, b []byte, size int) ([]byte, error) {
 	var n [2]uint64
 	b, ok := takeUvarints(b, n[:])
 	plain, stored := n[0], n[1]
 	if !ok || plain > uint64(size) || stored > uint64(len(b)) {
 		return nil, errBlockSizes
 	}
-	records := make([]byte, size, size+decoderSlack)
+	records := slices.Grow(buf[:0], size+decoderSlack)[:size]
 	bodies, heads := b[:stored], b[stored:]
 	if stored != plain {
 		// The bodies go to the end of the result. From there, each one only moves towards the start.

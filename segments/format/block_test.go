@@ -20,7 +20,7 @@ func TestBlockRoundTrip(t *testing.T) {
 				rapid.Uint32().Draw(t, "topic"), rapid.Uint64().Draw(t, "seq"), rapid.Uint64().Draw(t, "prev"), rapid.Int64().Draw(t, "time")))
 		}
 		stored := new(blockEncoder).encode(records)
-		if got, err := decodeBlock(stored, len(records)); err != nil || !bytes.Equal(got, records) {
+		if got, err := decodeBlock(bytes.Repeat([]byte{0xdd}, 2000), stored, len(records)); err != nil || !bytes.Equal(got, records) {
 			t.Fatalf("got %x, error %v; want %x", got, err, records)
 		}
 		if len(stored) > 2*len(records) {
@@ -52,5 +52,5 @@ func FuzzBlock(f *testing.F) {
 		r := message.AppendPadded(nil, message.NewRecord(message.Draft{Payload: make([]byte, payload)}, 1, 2, 0, 3))
 		f.Add(new(blockEncoder).encode(bytes.Repeat(r, 2)), uint16(2*len(r)))
 	}
-	f.Fuzz(func(t *testing.T, b []byte, size uint16) { _, _ = decodeBlock(b, int(size)) })
+	f.Fuzz(func(t *testing.T, b []byte, size uint16) { _, _ = decodeBlock(nil, b, int(size)) })
 }

@@ -93,7 +93,7 @@ func (e *examiner) blocks(r io.ReaderAt, blocks []Block) {
 		err := e.file.ReadBlocks(r, []Block{b}, stored)
 		var records []byte
 		if err == nil {
-			records, err = e.file.Decompress(b, stored)
+			records, err = e.file.Decompress(nil, b, stored)
 		}
 		if err == nil {
 			err = e.records(b, records)

@@ -134,9 +134,9 @@ func (f *File) ReadBlocks(r io.ReaderAt, blocks []Block, buf []byte) error {
 	return nil
 }
 
-// Decompress returns the records of a block, in memory of their own.
-func (f *File) Decompress(b Block, stored []byte) ([]byte, error) {
-	records, err := decodeBlock(stored, int(b.Bytes))
+// Decompress returns the records of a block. It overwrites buf if that is large enough, and allocates memory otherwise.
+func (f *File) Decompress(buf []byte, b Block, stored []byte) ([]byte, error) {
+	records, err := decodeBlock(buf, stored, int(b.Bytes))
 	if err != nil {
 		return nil, f.Damage(b.Off, err)
 	}

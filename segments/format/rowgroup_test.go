@@ -66,7 +66,7 @@ func layOut(t *rapid.T, names []string, records []message.Record) (out []block) 
 	}
 	f, x := openFile(t, file.Bytes())
 	for _, e := range x.Blocks {
-		rest, err := f.Decompress(e, file.Bytes()[e.Off:][:e.Stored])
+		rest, err := f.Decompress(nil, e, file.Bytes()[e.Off:][:e.Stored])
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -85,7 +85,7 @@ func TestStoreDump(t *testing.T) {
 		}
 		dump(&out, "footer", b[len(b)-FooterBytes:], len(b)-FooterBytes)
 		for i, e := range x.Blocks {
-			records, err := f.Decompress(e, b[e.Off:e.Off+int64(e.Stored)])
+			records, err := f.Decompress(nil, e, b[e.Off:e.Off+int64(e.Stored)])
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -114,7 +114,7 @@ func holdsItsRecords(t *testing.T, b []byte, want []message.Record) {
 	var got []message.Record
 	holds := map[uint32][]uint32{}
 	for i, e := range x.Blocks {
-		records, err := f.Decompress(e, b[e.Off:e.Off+int64(e.Stored)])
+		records, err := f.Decompress(nil, e, b[e.Off:e.Off+int64(e.Stored)])
 		if err != nil {
 			t.Fatal(err)
 		}

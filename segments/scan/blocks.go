@@ -59,15 +59,24 @@ func (c *Scan) readRun(run []extent, at int, wait bool) (int, error) {
 }
 
 // records returns the records of the first block of run. If another reader is loading the block, records waits for it, or
-// returns false if wait isn't set.
+// returns false if wait isn't set. The result is valid until the next call.
 func (c *Scan) records(stored *storedRun, run []extent, wait bool) (records []byte, ok bool, err error) {
 	p, block := stored.part, run[0].block
-	load := func() ([]byte, int64, error) {
+	x := p.index.Blocks[block]
+	decode := func(buf []byte) ([]byte, error) {
 		b, err := stored.block(run)
 		if err != nil {
-			return nil, 0, err
+			return nil, err
 		}
-		records, err := p.file.Decompress(p.index.Blocks[block], b)
+		return p.file.Decompress(buf, x, b)
+	}
+	// A block that is hardly compressed isn't cached: decoding it again costs less than allocating memory for it.
+	if x.Stored > x.Bytes/4*3 {
+		c.w.block, err = decode(c.w.block)
+		return c.w.block, true, c.reportDamage(p.file, err)
+	}
+	load := func() ([]byte, int64, error) {
+		records, err := decode(nil)
 		return records, int64(cap(records)), err
 	}
 	ok = true

@@ -15,7 +15,8 @@ type window struct {
 	sorted bool     // refs were found in order
 	next   int      // index in refs of the next record to emit
 	slots  []uint32 // buffer of orderBySlots
-	stored []byte   // buffer for compressed blocks
+	stored []byte   // buffer for stored blocks
+	block  []byte   // buffer for the records of a block that isn't cached
 }
 
 // piece is a part of buf. Its records are wanted, and ascend.
