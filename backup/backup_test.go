@@ -137,7 +137,7 @@ func TestRefusals(t *testing.T) {
 			other.publish(60)
 			_, err := other.take(to)
 			return err
-		}, "of cluster 01000000000000000000000000000000, and node n1 belongs to cluster 02"},
+		}, "of cluster 01000000000000000000000000000000, but node n1 belongs to cluster 02"},
 		"a node that is behind": {func() error {
 			behind := newCluster(t, 1)
 			behind.publish(3)
@@ -178,7 +178,7 @@ func TestRefusals(t *testing.T) {
 	if _, err := c.take(foreign); !errors.Is(err, ErrNotEmpty) || !strings.Contains(err.Error(), "holiday.jpg") {
 		t.Errorf("a folder with something else: %v", err)
 	}
-	if _, _, err := verify(foreign); !errors.Is(err, ErrNone) || !strings.Contains(err.Error(), "something else") {
+	if _, _, err := verify(foreign); !errors.Is(err, ErrNone) || !strings.Contains(err.Error(), "holds other files") {
 		t.Errorf("no backup: %v", err)
 	}
 	if _, _, err := verify(disk.NewMem(1)); !errors.Is(err, ErrNone) {

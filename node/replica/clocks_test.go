@@ -130,17 +130,17 @@ func TestUptimeIsStored(t *testing.T) {
 	inBubble(t, 1, nil, func(c *cluster) {
 		n := c.leader()
 		n.publishTime()
-		c.retain(raftfsm.Retention{Age: int64(day)})
+		c.retain(raftfsm.Retention{Age: int64(48 * time.Minute)})
 		for range 10 {
-			pass(3 * time.Hour)
+			pass(6 * time.Minute)
 			if err := n.stop(); err != nil {
 				t.Fatal(err)
 			}
 			n.start()
 			n = c.leader()
 		}
-		if up := time.Duration(n.replica.fsm.View().Uptime); up < 20*time.Hour || up > 31*time.Hour {
-			t.Errorf("uptime after 30 hours: got %v", up)
+		if up := time.Duration(n.replica.fsm.View().Uptime); up < 40*time.Minute || up > 62*time.Minute {
+			t.Errorf("uptime after an hour: got %v", up)
 		}
 	})
 }

@@ -16,7 +16,7 @@ import (
 )
 
 // largeRange is between the sizes of 8 and 16 merged files of memtables.
-const largeRange = 5500
+const largeRange = 4000
 
 // compacting makes small segments, and merges each two ranges so slowly that every node learns of a job before the
 // first one has finished it.

@@ -13,16 +13,16 @@ import (
 func TestPreview(t *testing.T) {
 	for name, policy := range map[string]retention.Rule{
 		"stream by bytes":  {Filter: "**", Bytes: 1},
-		"stream by age":    {Filter: "**", Age: int64(30 * time.Minute)},
+		"stream by age":    {Filter: "**", Age: int64(3 * time.Minute)},
 		"subtree by bytes": {Filter: "part0/**", Bytes: 3 << 10},
-		"subtree by age":   {Filter: "part0/**", Age: int64(30 * time.Minute)},
-		"topic by both":    {Filter: "part0/topic0", Age: int64(30 * time.Minute), Bytes: 1},
+		"subtree by age":   {Filter: "part0/**", Age: int64(3 * time.Minute)},
+		"topic by both":    {Filter: "part0/topic0", Age: int64(3 * time.Minute), Bytes: 1},
 		"nothing":          {Filter: "part0/**", Age: int64(time.Hour) * 24},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, 3, compacting, func(c *cluster) {
 				c.traffic(c.leader(), 9)
-				pass(time.Hour)
+				pass(6 * time.Minute)
 				c.traffic(c.leader(), 2)
 				before, _ := c.leftEverywhere(policy.Filter)
 				d, err := c.leader().replica.Preview(context.Background(), policy)

@@ -114,9 +114,9 @@ func TestLive(t *testing.T) {
 	inBubble(t, 1, nil, func(c *cluster) {
 		n := c.leader()
 		n.mustPublish("a/b", "old")
-		pass(time.Hour)
+		pass(time.Minute)
 		middle := time.Now().UnixNano()
-		pass(time.Hour)
+		pass(time.Minute)
 		live, err := n.subscribe(SubscribeRequest{Filters: []string{"a/**"}, FromTip: true})
 		if err != nil {
 			t.Fatal(err)
@@ -128,7 +128,7 @@ func TestLive(t *testing.T) {
 			t.Errorf("without messages: got %v", err)
 		}
 		go func() {
-			pass(time.Hour)
+			pass(time.Minute)
 			n.mustPublish("a/b", "new")
 		}()
 		if err := live.Wait(context.Background()); err != nil {
