@@ -19,7 +19,7 @@ func wrap(b []byte) mem.Buffer {
 	return mem.NewBuffer(p, Buffers)
 }
 
-// cut parts a message into pieces, as HTTP/2 frames do.
+// cut splits a message into pieces, as HTTP/2 frames do.
 func cut(b []byte, piece int) (out mem.BufferSlice) {
 	for c := range slices.Chunk(b, piece) {
 		out = append(out, mem.Copy(c, Buffers))
@@ -124,7 +124,7 @@ func TestBatchFrameIsPublishRequestOnTheWire(t *testing.T) {
 	})
 }
 
-// counter is a pool that counts what is out.
+// counter is a pool that counts the buffers in use.
 type counter struct{ out int }
 
 func (c *counter) Get(n int) *[]byte { c.out++; b := make([]byte, n); return &b }

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// TestOnce: after which errors nobody knows what became of the call.
+// TestOnce checks which errors leave the outcome of a call unknown.
 func TestOnce(t *testing.T) {
 	told, err := status.New(codes.Unavailable, "no leader is known").WithDetails(&errdetails.ErrorInfo{Reason: "UNAVAILABLE"})
 	if err != nil {

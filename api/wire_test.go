@@ -95,7 +95,7 @@ func connect(t testing.TB, n *wireNode, serve []grpc.ServerOption, dial []grpc.D
 	return NewStreamClient(conn)
 }
 
-// plainOptions are ours without the codec: what a generated client has.
+// plainOptions returns our gRPC options without the codec, as a generated client would use.
 func plainOptions() ([]grpc.ServerOption, []grpc.DialOption) {
 	return ServerOptions()[1:], append(DialOptions()[1:], grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessageBytes)))
 }

@@ -81,7 +81,7 @@ func (c *cluster) publish(n int) {
 	}
 }
 
-// expire lets the oldest file go, wholly.
+// expire deletes the oldest file.
 func (c *cluster) expire() {
 	c.t.Helper()
 	c.apply(raftfsm.Encode(segments.Edit{Remove: []segments.Hash{c.history.Manifest().Files[0].Hash}}))
@@ -150,7 +150,7 @@ func (c *cluster) mustTake(to disk.FS) Taken {
 	return took
 }
 
-// sound verifies a backup that must be whole, and is its seq.
+// sound checks that a backup is intact, and returns its seq.
 func sound(t *testing.T, fsys disk.FS) uint64 {
 	t.Helper()
 	d, bad, err := verify(fsys)

@@ -12,7 +12,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// note returns a callback that writes down what it is told.
+// note returns a callback that records each outcome in lines.
 func note(lines *[]string) func(Ack, error) {
 	return func(a Ack, err error) {
 		if err != nil {
@@ -23,7 +23,7 @@ func note(lines *[]string) func(Ack, error) {
 	}
 }
 
-// of builds a batch of units with so many messages each.
+// of builds a batch. units gives the number of messages in each unit.
 func of(lines *[]string, units ...int) *batch {
 	b, builder := &batch{first: 5}, new(message.Builder)
 	for _, n := range units {
@@ -87,8 +87,7 @@ func TestFail(t *testing.T) {
 	}
 }
 
-// TestPart: any part of a batch, under any numbers, has the units, the messages and the conditions
-// that it had.
+// TestPart checks that splitting and renumbering a batch preserves its units, messages and conditions.
 func TestPart(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		build := func(first uint64, producer ProducerID, units [][]message.Entry) *batch {

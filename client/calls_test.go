@@ -163,7 +163,7 @@ func TestBadDials(t *testing.T) {
 	}
 }
 
-// sayingStatus answers the question for its status with an error, and counts.
+// sayingStatus fails status requests and counts them.
 type sayingStatus struct {
 	*fakeNode
 	err   error

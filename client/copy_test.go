@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// store is a server that gives what it is told to.
+// store is a fake node with canned responses.
 type store struct {
 	api.UnimplementedPeerServer
 	api.UnimplementedClusterServer

@@ -16,8 +16,8 @@ import (
 	"chorale/topic"
 )
 
-// expires makes the fake node delete: of the topics that the filter matches, everything
-// before seq. Its frames then say so, as those of a real node do.
+// expires deletes the messages before seq in the topics that match the filter. The fake node then reports
+// that in its frames, like a real one.
 func (n *fakeNode) expires(filter string, seq uint64) {
 	n.cluster.mu.Lock()
 	defer n.cluster.mu.Unlock()
@@ -35,7 +35,7 @@ func (c *fakeCluster) oldest(f *topic.Filters) uint64 {
 	return max(all.Oldest(f.Canonical()), 1)
 }
 
-// deleted reports whether a floor covers the record. The lock is held.
+// deleted reports whether a trim point covers the record. The lock is held.
 func (c *fakeCluster) deleted(name string, seq uint64) bool {
 	return slices.ContainsFunc(c.trimPoints, func(f *api.TrimPoint) bool {
 		filters, err := topic.ParseFilters(f.Filter)
@@ -43,7 +43,7 @@ func (c *fakeCluster) deleted(name string, seq uint64) bool {
 	})
 }
 
-// prune leaves out of a frame what is deleted, and explains it.
+// prune removes deleted messages from a frame and reports the deletion in it.
 func (c *fakeCluster) prune(m *api.SubscribeResponse, after uint64, f *topic.Filters) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -70,8 +70,7 @@ func (c *fakeCluster) prune(m *api.SubscribeResponse, after uint64, f *topic.Fil
 	}
 }
 
-// TestOnExpired: a program is told what was deleted of a topic before it was delivered, and
-// gets the rest.
+// TestOnExpired checks that deleted messages are reported and all others are delivered.
 func TestOnExpired(t *testing.T) {
 	c := filled(t, 1, 40)
 	c.nodes[0].expires("t/1", 15)
@@ -87,9 +86,8 @@ func TestOnExpired(t *testing.T) {
 	}
 }
 
-// TestGapsAreToldOnce: however often a reader stops and resumes, and wherever it starts, it
-// is told once of each topic of which messages were deleted before it could have them, and
-// of no other; and what it gets and what it is told of is everything.
+// TestGapsAreToldOnce checks that each gap is reported exactly once, wherever a reader starts and however
+// often it resumes. Every matching message must be either delivered or reported as deleted.
 func TestGapsAreToldOnce(t *testing.T) {
 	for seed := range *seeds {
 		rng := rand.New(rand.NewPCG(seed, 1))
@@ -137,7 +135,7 @@ func TestGapsAreToldOnce(t *testing.T) {
 	}
 }
 
-// complete holds what a reader got and was told against the stream.
+// complete compares a reader's messages and reported gaps with the stream.
 func (c *fakeCluster) complete(t *testing.T, seed uint64, filter string, got map[uint64]bool, told map[string][]Expired) {
 	t.Helper()
 	f, err := topic.ParseFilters(filter)
@@ -166,8 +164,8 @@ func (c *fakeCluster) complete(t *testing.T, seed uint64, filter string, got map
 	}
 }
 
-// TestErrExpired: without OnExpired, a reader of which nothing is left up to some message gets an
-// error; one that misses a part, or nothing, goes on.
+// TestErrExpired checks subscriptions without OnExpired. They fail if all matching messages at their start
+// are deleted, and continue if only some topics are affected.
 func TestErrExpired(t *testing.T) {
 	c := filled(t, 1, 40)
 	c.nodes[0].expires("t/1", 15)
@@ -187,8 +185,7 @@ func TestErrExpired(t *testing.T) {
 	}
 }
 
-// TestCallbackLeavesTheSubscription: if OnExpired panics or ends its goroutine, the
-// subscription is where it was.
+// TestCallbackLeavesTheSubscription: if OnExpired panics or ends its goroutine, the position doesn't change.
 func TestCallbackLeavesTheSubscription(t *testing.T) {
 	for name, leave := range map[string]func(){"panic": func() { panic("mine") }, "goexit": runtime.Goexit} {
 		c := filled(t, 1, 40)

@@ -366,7 +366,7 @@ func (n *fakeNode) misbehave(f func() verdict) {
 	n.onBatch = f
 }
 
-// known is how far this node knows the stream, and a channel that tells of more.
+// known returns the records that this node has, and a channel that signals new ones.
 func (n *fakeNode) known() (records []message.Record, names []string, grown chan struct{}) {
 	c := n.cluster
 	c.mu.Lock()

@@ -10,8 +10,7 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// spoiled is a pool that overwrites each buffer it gets back, so that a view of a buffer
-// that was returned too early shows.
+// spoiled is a pool that overwrites each returned buffer, to expose any use after release.
 type spoiled struct{ mem.BufferPool }
 
 // Put implements mem.BufferPool.

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// set is a set of nodes that refuse to be connected to, but for some that say nothing.
+// set returns n nodes that refuse connections, except for the silent ones, which never answer.
 func set(t *testing.T, n int, silent ...string) *nodes {
 	var addresses []string
 	for i := range n {

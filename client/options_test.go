@@ -11,7 +11,7 @@ import (
 	"chorale/api"
 )
 
-// These tests are for sentences in the documentation of options that no other test holds.
+// These tests check documented behavior of options that no other test covers.
 
 // TestMaxBytes: a unit that is larger than MaxBytes is published alone.
 func TestMaxBytes(t *testing.T) {

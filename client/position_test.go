@@ -28,7 +28,7 @@ func TestPositionTextIsGoldenAndReadsBack(t *testing.T) {
 	}
 }
 
-// FuzzPosition: what is accepted survives the way to text and back.
+// FuzzPosition checks that an accepted position survives a round trip through its text form.
 func FuzzPosition(f *testing.F) {
 	f.Add("chorale1:cluster=c&filter=%2A%2A&seq=1&sum=00000000")
 	f.Add(Position{Cluster: "c", Filters: []string{"**"}}.String())

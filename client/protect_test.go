@@ -96,7 +96,7 @@ func TestClosedClient(t *testing.T) {
 	}
 }
 
-// TestNothingIsRemembered: neither a Flush that ended nor the error of a wait that is over.
+// TestNothingIsRemembered checks that a cancelled Flush and a finished wait leave no stale state.
 func TestNothingIsRemembered(t *testing.T) {
 	c := newCluster(t, 1)
 	dead, err := Dial([]string{"127.0.0.1:1"}, Options{Fixed: true, ConnectTimeout: -1})

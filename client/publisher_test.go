@@ -166,8 +166,8 @@ func TestPublishGivesUp(t *testing.T) {
 	})
 }
 
-// Each unit has its own time: that the one before it was decided late changes
-// nothing. Whoever waits for room learns that there will be none.
+// TestPublishGivesUpOnTheOldest checks that each unit has its own deadline, even if the previous one was
+// answered late. Calls that wait for room fail when the publisher gives up.
 func TestPublishGivesUpOnTheOldest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -289,8 +289,8 @@ func TestConditions(t *testing.T) {
 	}
 }
 
-// A node with a lower limit refuses what passed the local rules: the others of the
-// batch are stored, once and in order, and the limit is remembered.
+// TestARefusedUnitHurtsNoOther uses a node with a lower limit than the client's. The rest of the batch must
+// be stored once and in order, and the client must remember the limit.
 func TestARefusedUnitHurtsNoOther(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -492,8 +492,8 @@ func TestCloseResolvesWhatItCannotFinish(t *testing.T) {
 	})
 }
 
-// A lone message leaves at once; under load a batch is what came while eight others
-// were on their way.
+// TestBatchesFormByThemselves: a single message is sent at once. While eight batches are in flight, new
+// messages form the next.
 func TestBatchesFormByThemselves(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)

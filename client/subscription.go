@@ -227,8 +227,8 @@ func (s *Subscription) NextBatch(ctx context.Context) (*Batch, error) {
 	return b, nil
 }
 
-// pass moves the position. Before that, it reports what was deleted up to there. A gap counts as
-// reported when OnExpired has returned.
+// pass reports the gaps up to seq, and then moves the position there. A gap counts as reported when OnExpired
+// has returned.
 func (s *Subscription) pass(seq uint64) error {
 	for len(s.gaps) > 0 && s.gaps[0].At <= seq {
 		switch e := s.gaps[0].Expired; {

@@ -193,7 +193,7 @@ func deliverAnyway(t *testing.T, seed uint64) {
 	}
 }
 
-// readSome reads messages until there were so many, or nothing came for a second.
+// readSome reads count messages, or until none has arrived for a second.
 func readSome(t *testing.T, s *Subscription, count int) (seqs []uint64) {
 	for len(seqs) < count {
 		short, cancel := context.WithTimeout(ctx, time.Second)
@@ -241,8 +241,8 @@ func (c *fakeCluster) matching(list []string, after uint64) (seqs []uint64) {
 	return seqs
 }
 
-// TestViolationsAreReported: each lie of a node in its second response with messages
-// ends the subscription with the position before it, whose messages are all there.
+// TestViolationsAreReported corrupts a node's second response in several ways. The subscription must deliver
+// everything before that response, and end at that position.
 func TestViolationsAreReported(t *testing.T) {
 	split := func(m *api.SubscribeResponse) (out [][]byte) {
 		for b := m.Records; len(b) > 0; {
@@ -390,8 +390,7 @@ func TestAStalledNodeIsLeft(t *testing.T) {
 	})
 }
 
-// A subscriber that does not read stops the node, keeps its place, and is not
-// taken for stalled.
+// A subscriber that doesn't read applies backpressure and keeps its position. That doesn't count as a stall.
 func TestASlowSubscriberCostsBoundedMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -584,8 +583,7 @@ func TestLaggingNodes(t *testing.T) {
 	})
 }
 
-// The end of a subscription with UntilTip is that of the first opening, also when
-// the node that finishes it knows more.
+// A subscription with UntilTip keeps its original end, even after a failover to a node with newer messages.
 func TestUntilTipEndsWhereItSaid(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := filled(t, 2, 30)

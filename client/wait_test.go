@@ -48,7 +48,7 @@ func (l *waitLog) take(t *testing.T) (lines []string) {
 	return lines
 }
 
-// want holds the beginnings of the lines against what was told since.
+// want checks that the new reports start with these prefixes.
 func (l *waitLog) want(t *testing.T, lines ...string) {
 	t.Helper()
 	if got := l.take(t); !slices.EqualFunc(got, lines, strings.HasPrefix) {
@@ -56,7 +56,7 @@ func (l *waitLog) want(t *testing.T, lines ...string) {
 	}
 }
 
-// wantMinute holds the number of lines against that of a minute of waiting.
+// wantMinute checks that the number of reports matches a wait of one minute.
 func (l *waitLog) wantMinute(t *testing.T) {
 	t.Helper()
 	if got := l.take(t); len(got) < 60/5-4 || len(got) > 60/5+3 {
@@ -64,7 +64,7 @@ func (l *waitLog) wantMinute(t *testing.T) {
 	}
 }
 
-// trouble is a way in which a node does not serve, and how a wait for it is told.
+// trouble is a node failure and the report that OnWait must get for it.
 type trouble struct {
 	name       string
 	begin, end func(n *fakeNode)
@@ -299,7 +299,7 @@ func TestWaitCalls(t *testing.T) {
 	})
 }
 
-// TestLastError: what a node said a moment ago tells more than that another one can't be reached.
+// TestLastError checks that a recent error from a node takes precedence over a failed connection.
 func TestLastError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWaiter(nil)

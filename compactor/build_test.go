@@ -59,8 +59,7 @@ func (h *history) open() {
 	h.check(err)
 }
 
-// restart loses the power: what the manifest names and what is durable stays. All
-// messages must be in files.
+// restart simulates a power cut. The manifest and synced data survive. All messages must be in files.
 func (h *history) restart() {
 	h.t.Helper()
 	m := h.log.Manifest()
@@ -114,7 +113,7 @@ func (h *history) install(e segments.Edit) {
 	h.check(mismatch)
 }
 
-// read is all that a filter selects, from the history and from the slice.
+// read returns the messages that match a filter, from both the history and the model.
 func (h *history) read(filter string, after uint64) (got, want []uint64) {
 	h.t.Helper()
 	filters, err := topic.ParseFilters(filter)
@@ -143,7 +142,7 @@ func (h *history) read(filter string, after uint64) (got, want []uint64) {
 	return got, want
 }
 
-// same holds the history against the slice.
+// same compares the history with the model.
 func (h *history) same() {
 	h.t.Helper()
 	for _, filter := range []string{"**", "p1/**", "p0/t0", "p2/t7", "*/t1", "none"} {
@@ -158,7 +157,7 @@ func (h *history) same() {
 	}
 }
 
-// plan is of ranges [from, from+n) of the manifest.
+// plan returns a job for the ranges [from, from+n) of the manifest.
 func (h *history) plan(from, n int, stores uint32) segments.Job {
 	p := segments.Job{Stores: stores}
 	for _, r := range Ranges(h.log.Manifest())[from : from+n] {
@@ -169,8 +168,7 @@ func (h *history) plan(from, n int, stores uint32) segments.Job {
 
 var errInterrupted = errors.New("interrupted")
 
-// build builds a plan in one go, or is interrupted after so many bytes first, by an
-// error or by a loss of power.
+// build runs a job. Each interruption first aborts it after that many bytes, with an error or a power cut.
 func (h *history) build(p segments.Job, interruptions ...int64) []segments.FileMeta {
 	h.t.Helper()
 	for i, left := range interruptions {
@@ -206,8 +204,8 @@ func (h *history) folder() map[string]string {
 	return out
 }
 
-// A plan gives the same bytes on every node, however often the build was interrupted,
-// and what is read does not change.
+// TestBuildIsDeterministic checks that a job writes the same bytes on every node, however often it is
+// interrupted, and preserves the messages.
 func TestBuildIsDeterministic(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
@@ -318,7 +316,7 @@ func TestBuildImpossible(t *testing.T) {
 	}
 }
 
-// What was rewritten as often as may be says so, whatever the levels of the inputs.
+// TestLevels checks that merging 16 files in pairs gives one range of level 4.
 func TestLevels(t *testing.T) {
 	h := newHistory(t, 1)
 	rng := rand.New(rand.NewPCG(1, 1))

@@ -68,13 +68,13 @@ func parseRanges(t *testing.T, input string) (ranges []Range) {
 	return ranges
 }
 
-// number is a hash that tells which range it is of.
+// number returns a fake hash that identifies range i.
 func number(i int) (h segments.Hash) {
 	binary.BigEndian.PutUint64(h[:], uint64(i))
 	return h
 }
 
-// compacted is a stream and its compaction as sizes alone.
+// compacted models a stream and its compaction by sizes only.
 type compacted struct {
 	Settings
 	segment int64   // bytes of the file of a memtable
@@ -155,8 +155,8 @@ func (m *compacted) install() {
 	m.job = segments.Job{}
 }
 
-// Whatever the stream, if compaction is fast enough: few small neighbours, so few files, and nothing is
-// written again once it is in a large range, as long as there are not too many of these.
+// TestBounds checks that the number of files stays small if compaction keeps up. Large ranges must not be
+// rewritten unless there are too many of them.
 func TestBounds(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := &compacted{

@@ -116,7 +116,7 @@ func TestSplitProperties(t *testing.T) {
 	})
 }
 
-// TestLens holds the lens against a reader that walks all topics for each name.
+// TestLens compares ReadCosts with a brute-force calculation.
 func TestLens(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		tree := NewTree(drawVolumes(t))
@@ -157,9 +157,8 @@ func TestLens(t *testing.T) {
 
 func near(a, b float64) bool { return math.Abs(a-b) <= 1e-6*math.Max(math.Abs(a), math.Abs(b))+1 }
 
-// TestPartition holds the monotone queue against trying every set partition: for
-// single topics it finds the best there is, for bundles the best of those that are
-// consecutive in its order.
+// TestPartition compares leastWeight with a brute-force search. The result must be optimal for single topics.
+// For bundles, it must be the best grouping of consecutive ones.
 func TestPartition(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(2, 8).Draw(t, "bundles")

@@ -13,9 +13,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestBuildLeavesOut: plans leave out what lies below their floors, on every node alike, but for
-// the last message of a range; what is left is read, counted and found by its time, behind a
-// restart too.
+// TestBuildLeavesOut checks that all nodes drop messages before the trim points, except for the last one of a
+// range. Reading, counting and seeking by time must still work, also after a restart.
 func TestBuildLeavesOut(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {

@@ -52,8 +52,8 @@ func BenchmarkApply(b *testing.B) {
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*perBatch), "ns/msg")
 }
 
-// BenchmarkSnapshot captures a state of a million topics and a hundred thousand
-// producers: what Apply waits for. ms/persist is what the writer beside it takes.
+// BenchmarkSnapshot measures how long a snapshot of 1,000,000 topics and 100,000 producers blocks Apply.
+// ms/persist is the time to write it in the background.
 func BenchmarkSnapshot(b *testing.B) {
 	f := newFixture(b, 1<<30)
 	var builder message.Builder

@@ -12,13 +12,13 @@ import (
 	"pgregory.net/rapid"
 )
 
-// store is a file with the messages that it holds, which only its node knows.
+// heldStore is a file and its messages, which the manifest doesn't list.
 type heldStore struct {
 	segments.FileMeta
 	held map[string][]uint64 // seqs by topic
 }
 
-// left reports whether a message of it lies above all floors.
+// left reports whether the file has a message that no trim point deletes.
 func (s heldStore) left(floors []retention.TrimPoint) bool {
 	for name, seqs := range s.held {
 		gone := uint64(0)
@@ -105,9 +105,8 @@ func ancestor(held map[string][]uint64) string {
 	return ""
 }
 
-// TestDrops: of files of which nothing is left all go that do not leave a range without one and
-// that no plan reads; where a drop is refused for what is left, something is. What stays is a
-// manifest with the same ranges.
+// TestDrops checks that a fully expired file can be dropped, unless its range has no other file or a job
+// reads it. A file refused as not expired must have a live message. The ranges must not change.
 func TestDrops(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m, stores := drawFiles(t)
@@ -153,7 +152,7 @@ func TestDrops(t *testing.T) {
 	})
 }
 
-// TestUnknownFiles: what is not there, stands twice or out of order is refused.
+// TestUnknownFiles checks that unknown, repeated and unsorted files are refused.
 func TestUnknownFiles(t *testing.T) {
 	m := segments.Manifest{Files: []segments.FileMeta{
 		{First: 1, Last: 3, Messages: 1, Hash: segments.Hash{1}, Ancestor: "a"},

@@ -34,7 +34,7 @@ type fixture struct {
 
 var testCluster = ClusterID{1, 2, 3}
 
-// newFixture has applied a genesis with that segment size; 0 means none.
+// newFixture returns a replica after a genesis with this segment size, or without a genesis if it is 0.
 func newFixture(tb tester, segmentBytes int64) *fixture {
 	f := &fixture{tb: tb}
 	f.restart(segmentBytes)
@@ -71,7 +71,7 @@ func (f *fixture) apply(data []byte) Result {
 	return f.fsm.Apply(&raft.Log{Index: f.index, Data: data}).(Result)
 }
 
-// must is apply of what is not refused.
+// must applies an entry and fails the test if it is refused.
 func (f *fixture) must(data []byte) Result {
 	f.tb.Helper()
 	r := f.apply(data)
@@ -130,5 +130,5 @@ func (f *fixture) restore(b []byte) error {
 	return err
 }
 
-// at is a leader's clock by which wall-clock time and uptime are the same.
+// at returns a clock whose wall time and uptime are both now.
 func at(now int64) Clock { return Clock{Time: now, Uptime: now} }

@@ -68,7 +68,7 @@ func (b modelBatch) encode() []byte {
 	return builder.Encode(nil, id)
 }
 
-// publish returns one outcome a unit of each batch.
+// publish returns one outcome per unit of each batch.
 func (m *model) publish(now Clock, batches []modelBatch) [][]Outcome {
 	m.tick(now)
 	m.producers = slices.DeleteFunc(m.producers, func(p *modelProducer) bool { return p.seen < m.clock.Uptime-m.retention })
@@ -157,7 +157,7 @@ func (m *model) unit(u modelUnit) Outcome {
 	return v
 }
 
-// expand turns the outcomes of a batch back into one a unit, as a client does.
+// expand converts the merged outcomes of a batch to one per unit, as a client does.
 func expand(list []Outcome, units []modelUnit) ([]Outcome, error) {
 	var out []Outcome
 	for _, o := range list {

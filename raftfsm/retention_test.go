@@ -14,8 +14,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// keptBy is what may go by the words of Retention alone: range after range, from the
-// oldest on, as long as one of the limits is broken. older is the last message above the age.
+// keptBy is a naive model of Retention: it deletes the oldest range as long as a limit is exceeded. older is
+// the last message that exceeds the age limit.
 func keptBy(r Retention, ranges []segments.Range, older uint64) (oldest uint64) {
 	size := func(list []segments.Range) (n int64) {
 		for _, x := range list {
@@ -73,9 +73,8 @@ func TestRetentionOldest(t *testing.T) {
 	}
 }
 
-// A random life of two replicas, one of which restarts from snapshots all the time:
-// what is kept is exactly what the naive model keeps, the chain of each topic is whole
-// from the oldest seq on, and both replicas have the same snapshots.
+// TestRetentionModel applies random commands to two replicas, one of which often restarts from a snapshot.
+// Both must keep the same messages as the model, without gaps, and write identical snapshots.
 func TestRetentionModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		a, b := newFixture(rt, 400), newFixture(rt, 400)
@@ -143,8 +142,8 @@ func TestRetentionModel(t *testing.T) {
 	})
 }
 
-// whole checks that a replica has everything from oldest on, provably: a first message
-// of a topic follows one before oldest, each other one the one before it.
+// whole checks that a replica has all messages from oldest on. Each must link to the previous one of its
+// topic, and the first to a seq before oldest.
 func whole(rt *rapid.T, f *fixture, oldest uint64) {
 	next, last := oldest, map[uint32]uint64{}
 	for _, r := range f.stream() {

@@ -7,8 +7,8 @@ import (
 	"chorale/raftfsm/members"
 )
 
-// A state under its own cluster's id is what it was, but for the members; under another
-// one it can be restored, and differs in nothing else.
+// TestForNewCluster checks that ForNewCluster changes only the cluster ID and the members, and that the
+// result can be restored.
 func TestForNewCluster(t *testing.T) {
 	f := newFixture(t, 2_000)
 	for _, e := range randomEntries(4, 12) {

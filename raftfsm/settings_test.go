@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// TestSettings: a change leaves what it doesn't name, a bad one changes nothing, and a
-// snapshot has what is in force.
+// TestSettings: a change affects only the named settings, an invalid one has no effect, and snapshots keep
+// the result.
 func TestSettings(t *testing.T) {
 	f := newFixture(t, 0)
 	if r := f.apply(Encode(Settings{PayloadLimit: 5})); !errors.Is(r.Err, ErrNoGenesis) {

@@ -123,8 +123,8 @@ func contents(t *testing.T, fsys disk.FS) map[string]string {
 	return out
 }
 
-// A snapshot is of the entry at which it was taken, however long it is written
-// while Apply goes on. Views run beside both.
+// TestPersistBesideApply checks that a snapshot isn't affected by entries applied while it is written. Views
+// are read concurrently.
 func TestPersistBesideApply(t *testing.T) {
 	entries := randomEntries(2, 200)
 	f, twin := newFixture(t, 20_000), newFixture(t, 20_000)
@@ -242,8 +242,8 @@ func TestRestoreFindsDamage(t *testing.T) {
 	}
 }
 
-// reseal makes the checksums of a snapshot fit again, where its frames can be told
-// apart, so that what is behind them is tested.
+// reseal recomputes the frame checksums of a snapshot, so that tests reach the code that decodes the
+// payloads.
 func reseal(b []byte) []byte {
 	b = bytes.Clone(b)
 	if len(b) < 16 {
@@ -262,7 +262,7 @@ func reseal(b []byte) []byte {
 	return b
 }
 
-// everything is a command for each part of the state that messages don't fill.
+// everything returns commands that set each part of the state that publishing doesn't.
 func everything(f *fixture) [][]byte {
 	return [][]byte{
 		Encode(RaiseFeatures{2}),
@@ -274,7 +274,7 @@ func everything(f *fixture) [][]byte {
 	}
 }
 
-// Rules for the topics of randomEntries, and a floor by the first of them.
+// Rules for the topics of randomEntries, and a trim point for the first rule.
 var (
 	someRules = SetRules{Rules: []retention.Rule{{Filter: "part1/**", Age: 5}, {Filter: "part2/x1/3", Bytes: 7}}}
 	someTrims = Trim{Rules: 1, Uptime: 1 << 40, Points: []RulePoint{{Rule: 0, Seq: 9}}}
@@ -313,8 +313,8 @@ func TestSubscriptionsDuringRestore(t *testing.T) {
 	})
 }
 
-// Whatever the state has is in its snapshot: a machine that was restored from it
-// looks alike in every view, and not only in its own next snapshot.
+// TestSnapshotHoldsEveryView checks that a restored state machine returns the same views as the original.
+// Comparing only snapshots would miss fields that they omit.
 func TestSnapshotHoldsEveryView(t *testing.T) {
 	f := newFixture(t, 2_000)
 	f.newest, f.fsm.newest = 2, 2
@@ -355,8 +355,8 @@ func TestSnapshotHoldsEveryView(t *testing.T) {
 	}
 }
 
-// Behind right checksums everything is checked again: what a wrong writer wrote is
-// refused or taken, without a panic, and what is taken can be gone on from.
+// FuzzRestore restores malformed snapshots with valid checksums. Restore must not panic, and an accepted
+// state must be usable.
 func FuzzRestore(f *testing.F) {
 	x := newFixture(f, 2_000)
 	x.newest, x.fsm.newest = 2, 2

@@ -15,7 +15,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// subtreesModel is rules and floors in slices, asked by filters alone.
+// subtreesModel is a naive model of rules and trim points.
 type subtreesModel struct {
 	number uint64
 	rules  []retention.Rule
@@ -35,7 +35,7 @@ func (m *subtreesModel) of(t rapid.TB, name string) (seq uint64) {
 	return seq
 }
 
-// may is whether the manifest leaves open that all of a rule before seq has expired.
+// may reports whether the manifest allows a rule's trim point to rise to seq.
 func (m *subtreesModel) may(r retention.Rule, seq uint64, f *fixture) bool {
 	v := f.fsm.View()
 	byAge, starts := r.Age > 0 && seq <= f.fsm.Before(v.Uptime-r.Age)+1, false
@@ -56,8 +56,8 @@ func (m *subtreesModel) draw(rt *rapid.T) (c SetRules, good bool) {
 	return c, good
 }
 
-// TestSubtreesModel: a random life of two replicas, one of which restarts from snapshots: both
-// answer alike, floors are those of the model and never fall, and the snapshots are the same.
+// TestSubtreesModel applies random commands to two replicas, one of which restarts from snapshots. Results
+// and snapshots must be equal. Trim points must match the model and never decrease.
 func TestSubtreesModel(t *testing.T) {
 	names := []string{"a", "a/b", "a/b/c", "c/d", "e"}
 	rapid.Check(t, func(rt *rapid.T) {
@@ -124,7 +124,7 @@ func TestSubtreesModel(t *testing.T) {
 	})
 }
 
-// rise proposes floors, some of which cannot be, and compares the answer with the model's.
+// rise proposes valid and invalid trim points, and compares the result with the model.
 func (m *subtreesModel) rise(rt *rapid.T, a *fixture, now int64, both func([]byte) Result) {
 	x := Trim{Rules: rapid.SampledFrom([]uint64{m.number, m.number, m.number, m.number + 1}).Draw(rt, "number"), Uptime: now}
 	for i := range m.rules {
@@ -150,7 +150,7 @@ func (m *subtreesModel) rise(rt *rapid.T, a *fixture, now int64, both func([]byt
 	}
 }
 
-// above is a topic that all floors of a filter hold for, and no others but those of its topics.
+// above returns a topic that matches the filter, but no narrower rule.
 func above(filter string) string {
 	if name, ok := bytes.CutSuffix([]byte(filter), []byte("/**")); ok {
 		return string(name) + "/no/rule/has/this"

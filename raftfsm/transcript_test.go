@@ -384,7 +384,7 @@ func (tr *transcript) files() string {
 	return b.String()
 }
 
-// answer prints a Result, and what the machine stopped for.
+// answer prints a Result, and the reason if the state machine has halted.
 func (tr *transcript) answer(r Result) string {
 	var b strings.Builder
 	for i, list := range r.Outcomes {

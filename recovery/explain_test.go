@@ -9,7 +9,7 @@ import (
 	"chorale/topic"
 )
 
-// explain compares what is told of a subscription with the model.
+// explain compares the result of Explain with the model.
 func (w *world) explain(list []string, after uint64) {
 	f, err := topic.ParseFilters(list...)
 	check(w.t, err)

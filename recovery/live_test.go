@@ -27,9 +27,8 @@ func (w *world) draft(n int, rng *rand.Rand) {
 	}
 }
 
-// TestCursorsBesideWriter runs cursors at once with the writer, whose ring is so
-// small that they fall off all the time, with the builder, and with edits. For the
-// race detector above all.
+// TestCursorsBesideWriter runs cursors concurrently with writes, builds and edits, mainly for the race
+// detector. The tip is so small that cursors often fall back to files.
 func TestCursorsBesideWriter(t *testing.T) {
 	w := newWorld(t, tip.MinBytes, 20_000)
 	w.draft(20_000, rand.New(rand.NewPCG(1, 1)))
@@ -108,8 +107,8 @@ func TestCursorWaitsAtTheEnd(t *testing.T) {
 	}
 }
 
-// TestCursorIsTakenOver: a cursor that stands in the tip goes on where another tip has taken its
-// place, also if that holds the next message.
+// TestCursorIsTakenOver checks that a cursor continues after the tip is replaced, even if the new tip already
+// has its next message.
 func TestCursorIsTakenOver(t *testing.T) {
 	w := newWorld(t, tip.MinBytes, 1000)
 	f, err := topic.ParseFilters("**")

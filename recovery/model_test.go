@@ -192,7 +192,7 @@ func (w *world) next(ctx context.Context, s *subscriber, limit int) error {
 	return err
 }
 
-// gone is what trimPoints say, by the filters alone.
+// gone reports whether the trim points delete a message, using only filter matching.
 func (w *world) gone(trimPoints []retention.TrimPoint, r message.Record) bool {
 	for _, f := range trimPoints {
 		if r.Seq() < f.Seq && w.parsed(f.Filter).Match(w.table.Name(r.Topic())) {
@@ -202,7 +202,7 @@ func (w *world) gone(trimPoints []retention.TrimPoint, r message.Record) bool {
 	return false
 }
 
-// parsed is a filter, which many messages are held against.
+// parsed returns a parsed filter, cached because many messages are matched against it.
 func (w *world) parsed(filter string) *topic.Filters {
 	f := w.filters[filter]
 	if f == nil {
@@ -214,7 +214,7 @@ func (w *world) parsed(filter string) *topic.Filters {
 	return f
 }
 
-// rise lets a floor rise.
+// rise lets a trim point rise.
 func (w *world) rise(filter string, seq uint64) {
 	f := retention.TrimPoint{Filter: filter, Seq: seq}
 	w.risen = append(w.risen, f)
@@ -240,9 +240,8 @@ var someFilters = rapid.SliceOfN(rapid.SampledFrom([]string{
 	"**", "a", "a/**", "a/1", "a/b1/**", "a/*/c2", "*", "*/y/**", "x0/y/z0", "x1/**", "*/*/z3", "nothing/here/**",
 }), 1, 3)
 
-// TestCursorAgainstModel is the claim of this room: whatever happens beside it, a
-// cursor delivers exactly filter(stream), and its position never lies. Run more
-// with -rapid.checks=100000.
+// TestCursorAgainstModel checks the main guarantee: a cursor delivers exactly the matching messages up to its
+// position, whatever else happens. Run more with -rapid.checks=100000.
 func TestCursorAgainstModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) { runModel(rt) })
 }

@@ -8,8 +8,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestAges: a message never counts as older than it is, and counts as expired at most a 32nd
-// of the age and two marks' distance late.
+// TestAges checks that a message never expires early. It may expire late by 1/32 of its age plus two
+// intervals between marks.
 func TestAges(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var a Ages

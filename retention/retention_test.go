@@ -19,8 +19,8 @@ var somePoints = rapid.SliceOfN(rapid.Custom(func(t *rapid.T) TrimPoint {
 	return TrimPoint{someFilters.Draw(t, "filter"), rapid.Uint64Range(1, 20).Draw(t, "seq")}
 }), 0, 8)
 
-// TestTrimPointsModel: the floor of a topic is the highest one whose filter matches it, in
-// whatever order they came; that of a filter holds for each topic that it matches.
+// TestTrimPointsModel checks that a topic's trim point is the highest matching one, regardless of insertion
+// order. A filter's trim point must apply to every topic that it matches.
 func TestTrimPointsModel(t *testing.T) {
 	names := []string{"a", "a/b", "a/b/c", "a/b/c/d", "a/c", "a-b", "a-b/c", "x", "x/y", "x/y/z", "b"}
 	rapid.Check(t, func(t *rapid.T) {
@@ -89,7 +89,7 @@ func TestTrimPointsModel(t *testing.T) {
 	})
 }
 
-// TestOldest: what is left of a subscription is what is left of the part that has most.
+// TestOldest checks that Oldest returns the lowest trim point of the filters.
 func TestOldest(t *testing.T) {
 	f := NewTrimPoints([]TrimPoint{{"a/**", 10}, {"a/b/**", 20}, {"x", 5}})
 	for _, c := range []struct {
@@ -109,7 +109,7 @@ func TestOldest(t *testing.T) {
 	}
 }
 
-// TestRefusals: what is wrong is named, with what is allowed.
+// TestRefusals checks that errors name the invalid value and the allowed ones.
 func TestRefusals(t *testing.T) {
 	for _, c := range []struct {
 		rules Rules

@@ -15,8 +15,8 @@ import (
 	"chorale/topic"
 )
 
-// cluster is some nodes that apply the same log, each at its own pace in all that is
-// not the log: who builds what and when, what is lost and repaired, who restarts.
+// cluster is a set of nodes that apply the same log. Each builds files, loses and repairs them, and restarts
+// independently.
 type cluster struct {
 	*stream // makes the messages; its log is that of the first node
 	rng     *rand.Rand
@@ -185,8 +185,8 @@ func (c *cluster) compactSome(t *testing.T) {
 	c.apply(t, edit) // the others build nothing, and fetch the stores
 }
 
-// dropSome takes a store away that all of a node may have or not, and may be reading; not the
-// one with the last message of its range.
+// dropSome drops a store, which nodes may lack or be reading. It never drops the store with the last message
+// of a range.
 func (c *cluster) dropSome(t *testing.T) {
 	files := c.log.Manifest().Files
 	for range 3 {
@@ -236,7 +236,7 @@ func (c *cluster) damage(t *testing.T) {
 	}
 }
 
-// keep makes a snapshot of now.
+// keep takes a snapshot of a node.
 func (c *cluster) keep(m *member) {
 	x := snapshot{entries: len(c.entries), manifest: m.log.Manifest(), pending: m.log.Pending()}
 	x.next = max(x.manifest.End()+1, m.log.Oldest())
@@ -314,7 +314,7 @@ func (c *cluster) spoil(t *testing.T, m *member) {
 	}
 }
 
-// append takes messages in that the model has.
+// append appends messages from the model to the node.
 func (m *member) append(messages []message.Record) {
 	for _, r := range messages {
 		m.log.Append(r)
@@ -360,8 +360,8 @@ func (c *cluster) follow(t *testing.T, n *member, r *follower) error {
 	return err
 }
 
-// TestLayersModel plays random lives of a cluster: content and order never differ, and
-// in the end the nodes have the same files to the byte, and no others.
+// TestLayersModel runs random operations on a cluster. Readers must get the model's messages in order, and
+// all nodes must end with identical files.
 func TestLayersModel(t *testing.T) {
 	for seed := range uint64(8) {
 		c := newCluster(t, seed, seed%2 == 1)
@@ -420,7 +420,7 @@ func (c *cluster) finish(t *testing.T, seed uint64) {
 	}
 }
 
-// settled brings a node to rest: all is built, proposed files aside nothing waits.
+// settled finishes all pending work of a node.
 func (c *cluster) settled(t *testing.T, n *member) {
 	t.Helper()
 	n.upToDate()

@@ -115,8 +115,8 @@ func (n *crashNode) repair() error {
 	return nil
 }
 
-// TestCrashAtEveryStep: whatever was committed is here after a restart, nothing
-// half is served, and nothing unfinished is left.
+// TestCrashAtEveryStep checks that committed data survives a crash, that no partial data is served, and that
+// no temporary files remain.
 func TestCrashAtEveryStep(t *testing.T) {
 	for seed := range uint64(8) {
 		survived := false
@@ -189,8 +189,8 @@ func (n *crashNode) noneUnfinished(t *testing.T) {
 	}
 }
 
-// TestFilesOfAFormerLifeAreNotWrittenAgain: after a restart the same memtables are
-// cut again, their files are recognised by what they would hold.
+// TestFilesOfAFormerLifeAreNotWrittenAgain checks that a restarted node recognizes its existing files by
+// their hashes, and reuses them.
 func TestFilesOfAFormerLifeAreNotWrittenAgain(t *testing.T) {
 	n := newCrashNode(t, 1)
 	check(t, n.run())
@@ -212,8 +212,7 @@ func TestFilesOfAFormerLifeAreNotWrittenAgain(t *testing.T) {
 	}
 }
 
-// TestDiskErrorsEndTheBuild: nothing of a file that could not be finished is ever
-// named, and the error says which.
+// TestDiskErrorsEndTheBuild checks that an unfinished file is never proposed, and that the error names it.
 func TestDiskErrorsEndTheBuild(t *testing.T) {
 	for _, fault := range []string{
 		"on create *.tmp fail EACCES", "on write *.tmp limit 100 fail ENOSPC", "on sync *.tmp fail EIO",

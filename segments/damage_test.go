@@ -59,8 +59,7 @@ func (d *damaged) keep(t testing.TB) *damaged {
 	return d
 }
 
-// reset is the directory as it was, before anything was broken, and a log that was
-// restarted on it.
+// reset restores the undamaged directory and reopens the history.
 func (d *damaged) reset(t testing.TB) {
 	entries, err := d.fsys.List("data")
 	check(t, err)
@@ -79,8 +78,8 @@ func (d *damaged) restart(t testing.TB) {
 	check(t, d.log.Restore(Manifest{Files: d.files}, uint64(len(d.all)+1)))
 }
 
-// verify reads everything with the middle file broken: what comes is right, up to
-// the damage at most; the damage has a name; and a peer's copy heals it.
+// verify reads everything while the middle file is damaged. Messages before the damage must be correct, the
+// error must name the damage, and a peer's copy must repair it.
 func (d *damaged) verify(t *testing.T, what string, offset int) {
 	t.Helper()
 	everything := filters(t, "**")
@@ -223,8 +222,8 @@ func readFile(t testing.TB, l *History, h Hash) []byte {
 	return b
 }
 
-// TestReadErrorIsDamage: what the disk cannot give back is repaired like any other
-// damage; a disk that cannot open files is not mistaken for one.
+// TestReadErrorIsDamage checks that a failed read counts as damage and is repaired, but a failure to open a
+// file doesn't.
 func TestReadErrorIsDamage(t *testing.T) {
 	d := newDamaged(t)
 	d.reset(t)
@@ -356,8 +355,8 @@ func TestDroppedFileIsNotAcquired(t *testing.T) {
 	}
 }
 
-// TestRestoreForgetsWhatEditsRemoved: files that went while this node was away go
-// here too; a manifest that is older than the present one costs nothing.
+// TestRestoreForgetsWhatEditsRemoved checks that Restore deletes files that expired while the node was away.
+// Restoring an older manifest must not delete newer files.
 func TestRestoreForgetsWhatEditsRemoved(t *testing.T) {
 	d := newDamaged(t)
 	d.reset(t)

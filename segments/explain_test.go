@@ -65,7 +65,7 @@ func (s *stream) cold(t testing.TB, fsys disk.FS) *History {
 	return l
 }
 
-// mixed is a history of segments, sorted runs and memory, cold.
+// mixed returns a history with segments, sorted runs and memtables, and with empty caches.
 func mixed(t testing.TB, fsys disk.FS, seed uint64) *stream {
 	s := segmented(t, fsys, 7, 90, 300, seed)
 	rng := rand.New(rand.NewPCG(seed, 5))
@@ -120,9 +120,8 @@ func within(t testing.TB, w world, what string, a Amount, n uint64) {
 	}
 }
 
-// TestExplainAgainstReading: bytes that are read and looked through are those that were
-// told, to the byte; messages are exact but for the range in whose middle the start
-// lies, where they are within the bounds.
+// TestExplainAgainstReading checks that Explain predicts the bytes read and examined exactly. Message counts
+// must be exact too, or within the bounds if the read starts inside the range.
 func TestExplainAgainstReading(t *testing.T) {
 	for seed := range uint64(12) {
 		fsys := &watched{FS: disk.NewMem(seed).Mount()}
@@ -176,8 +175,7 @@ func (s *stream) expectVolume(t testing.TB, w world, f *topic.Filters, p Plan, m
 	}
 }
 
-// explain compares what a node tells with the model, also where it goes on reading what
-// a sorted run has replaced.
+// explain compares a node's Explain with the model, even while the node still reads superseded files.
 func (c *cluster) explain(t *testing.T, n *member) {
 	t.Helper()
 	w := world{0, someFilters[c.rng.IntN(len(someFilters))], n.log.Oldest() - 1}

@@ -42,8 +42,7 @@ func (s *stream) highest() (seq uint64) {
 	return seq
 }
 
-// drop lets trims rise over all that a store of the manifest has, and is the edit that takes
-// it away.
+// drop raises the trim points past all messages of a store, and returns the edit that removes it.
 func (s *stream) drop(m FileMeta, topics []format.TopicVolume) Edit {
 	for _, t := range topics {
 		s.trims[t.ID] = max(s.trims[t.ID], t.Last+1)
@@ -85,7 +84,7 @@ func (s *stream) reopen(t testing.TB, fsys disk.FS) {
 	s.upToDate()
 }
 
-// beginReplay is reopen for who calls upToDate at the end of the Raft log.
+// beginReplay is like reopen, but the caller must call upToDate after replaying the Raft log.
 func (s *stream) beginReplay(t testing.TB, fsys disk.FS) {
 	t.Helper()
 	l, err := s.open(fsys)
@@ -98,7 +97,7 @@ func (s *stream) open(fsys disk.FS) (*History, error) {
 	return Open(Options{FS: fsys, Dir: "data", Topics: s.table, MaxSealed: 2, Replayed: s.replayed, Warn: func(err error) { s.warns = append(s.warns, err) }})
 }
 
-// upToDate says that the log is replayed, once or again.
+// upToDate marks the log as replayed. It may be called repeatedly.
 func (s *stream) upToDate() {
 	select {
 	case <-s.replayed:
@@ -180,8 +179,8 @@ func (s *stream) read(t testing.TB, f *topic.Filters, after uint64, limit int) (
 	return out, nil
 }
 
-// seqs splits records, which must be those of the model; so many, unless count is
-// negative. What lies below trims is left out of the answer.
+// seqs checks records against the model and returns their seqs, without deleted ones. It expects count
+// records, unless count is negative.
 func (s *stream) seqs(t testing.TB, b []byte, count int) (out []uint64) {
 	t.Helper()
 	for len(b) > 0 {
@@ -237,7 +236,7 @@ func picker(r *rand.Rand, payload int) func() (string, int) {
 	}
 }
 
-// meta describes a segment that is nowhere.
+// meta describes a segment that has no file.
 func meta(first, last uint64) FileMeta {
 	return FileMeta{
 		First: first, Last: last, FirstTime: int64(first), LastTime: int64(last),

@@ -84,8 +84,8 @@ func TestCutFollowsTheLogAlone(t *testing.T) {
 	}
 }
 
-// TestPendingIsAllThatIsNotInFiles: a snapshot's bytes, chunk borders and records
-// larger than a chunk included.
+// TestPendingIsAllThatIsNotInFiles checks the memtables of a snapshot, including chunk boundaries and
+// oversized records.
 func TestPendingIsAllThatIsNotInFiles(t *testing.T) {
 	s := newStream(t, disk.NewMem(1).Mount())
 	s.log.SetTarget(60_000)
@@ -113,8 +113,7 @@ func TestPendingIsAllThatIsNotInFiles(t *testing.T) {
 	}
 }
 
-// TestBackPressure: without a builder the cut builds what is too much, so that
-// memory stays bounded.
+// TestBackPressure checks that Cut writes files itself if Build doesn't run, so that memory stays bounded.
 func TestBackPressure(t *testing.T) {
 	s := newStream(t, disk.NewMem(1).Mount())
 	s.log.SetTarget(1)
@@ -195,7 +194,7 @@ func TestNamesInTheDirectory(t *testing.T) {
 	}
 }
 
-// TestRestoreRefuses what cannot be a snapshot's, and changes nothing.
+// TestRestoreRefuses checks that an invalid snapshot is refused and changes nothing.
 func TestRestoreRefuses(t *testing.T) {
 	s := newStream(t, disk.NewMem(1).Mount())
 	s.entry(3, func() (string, int) { return "a", 5 })

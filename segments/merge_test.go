@@ -57,8 +57,8 @@ func TestThousandsOfStores(t *testing.T) {
 	}
 }
 
-// TestMergeCopiesBlocks: a merge writes what its inputs have, but for the indexes, if no topics are separated. So what doesn't
-// compress stays as it is.
+// TestMergeCopiesBlocks checks that a merge copies blocks unchanged, compressed or not, if their topics stay
+// together.
 func TestMergeCopiesBlocks(t *testing.T) {
 	s := newStream(t, disk.NewMem(1).Mount())
 	s.log.SetTarget(1)

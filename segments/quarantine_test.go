@@ -7,8 +7,8 @@ import (
 	"chorale/segments/format"
 )
 
-// TestQuarantinedFilesGo: a quarantined file stays while its file is wanted, and goes when that
-// was replaced or has expired, also when the node has started again.
+// TestQuarantinedFilesGo checks that a quarantined file is kept until the original is replaced or expires,
+// even across restarts.
 func TestQuarantinedFilesGo(t *testing.T) {
 	d := newDamaged(t)
 	aside := func(m FileMeta) bool {

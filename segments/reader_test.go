@@ -68,8 +68,7 @@ func TestHundredThousandPartitions(t *testing.T) {
 	s.expect(t, 0, 1<<22, "**")
 }
 
-// TestOneBlockForOneMessage: who resumes in the middle of a large partition does
-// not read what is before.
+// TestOneBlockForOneMessage checks that a reader that resumes inside a large partition skips earlier blocks.
 func TestOneBlockForOneMessage(t *testing.T) {
 	s := newStream(t, disk.NewMem(1).Mount())
 	s.log.SetTarget(1)

@@ -74,7 +74,7 @@ func (d *damaged) healed(t *testing.T) {
 	}
 }
 
-// TestVerifyIsNoDamage: what keeps a file from being read, but is not the file's fault.
+// TestVerifyIsNoDamage checks that errors unrelated to a file's contents don't count as damage.
 func TestVerifyIsNoDamage(t *testing.T) {
 	d := newDamaged(t)
 	ended := errors.New("the node ends")
@@ -93,7 +93,7 @@ func TestVerifyIsNoDamage(t *testing.T) {
 	}
 }
 
-// TestReclaim: a file whose reading alone had failed, and one that a person put back.
+// TestReclaim reclaims a file after a transient read error, and one that an operator put back.
 func TestReclaim(t *testing.T) {
 	for kind, d := range map[string]*damaged{"segment": newDamaged(t), "store": newDamagedRun(t)} {
 		d.reset(t)

@@ -9,9 +9,8 @@ import (
 	"chorale/disk"
 )
 
-// replaying is a history whose node has started again without a snapshot: built are the
-// files that it had built before, for which no edit has come yet; what was published comes
-// again by replay. replayed is to be closed at the end of the log.
+// replaying returns a history that was restarted without a snapshot. built lists its existing files, which no
+// edit has named yet. replay appends the messages again. Close replayed at the end of the log.
 func replaying(t *testing.T) (s *stream, built []FileMeta, replay func(), replayed chan struct{}) {
 	fsys := disk.NewMem(1)
 	s = newStream(t, fsys.Mount())
@@ -58,8 +57,8 @@ func (s *stream) installs(t *testing.T, metas ...FileMeta) {
 	check(t, mismatch)
 }
 
-// TestFormerFilesWaitForTheirEdits: what a node built in a former life is not built again
-// while it replays its log, however many memtables that are, and each edit finds its file.
+// TestFormerFilesWaitForTheirEdits checks that a replay doesn't rebuild files from before the restart,
+// however many there are. Each edit must find its file.
 func TestFormerFilesWaitForTheirEdits(t *testing.T) {
 	s, built, replay, replayed := replaying(t)
 	replay()
@@ -91,8 +90,8 @@ func TestFormerFilesWaitForTheirEdits(t *testing.T) {
 	s.expect(t, 0, 1000, "**")
 }
 
-// TestFormerFileOfOtherBytes: the edit names another file than the one that is here, so the
-// memtable waits no longer, and what is here is put aside.
+// TestFormerFileOfOtherBytes replays an edit whose hash differs from the local file. The node must build the
+// memtable at once, warn, and report the edit's file as missing.
 func TestFormerFileOfOtherBytes(t *testing.T) {
 	s, built, replay, _ := replaying(t)
 	replay()
@@ -124,9 +123,8 @@ func TestReplayedWakesBuild(t *testing.T) {
 	}
 }
 
-// TestReplayKeepsWhatIsNamedAgain: a store that one edit removes and a later one names again
-// is here after a replay of both, for it may be nowhere else. At the end of the log what is
-// named by none goes.
+// TestReplayKeepsWhatIsNamedAgain checks that a replay keeps a store that one edit removes and a later one
+// adds again: it may be the only copy. Unused files are deleted after the replay.
 func TestReplayKeepsWhatIsNamedAgain(t *testing.T) {
 	fsys := disk.NewMem(1)
 	s := segmented(t, fsys.Mount(), 3, 90, 100, 1)

@@ -68,8 +68,7 @@ func BenchmarkRun(b *testing.B) {
 	b.Run("bare", func(b *testing.B) { perCPU(b, func() { benchBare(b, s) }) })
 }
 
-// perCPU reports the processor time of a turn, which other programs disturb less than
-// the clock.
+// perCPU reports CPU time per iteration, which depends less on other load than wall time.
 func perCPU(b *testing.B, run func()) {
 	before := cpuTime(b)
 	run()
@@ -114,8 +113,7 @@ func benchFilter(b *testing.B, s *stream, list ...string) {
 	b.ReportMetric(float64(messages)/b.Elapsed().Seconds(), "msg/s")
 }
 
-// benchBare reads, checks and decompresses the same files, and nothing else: the floor
-// of reading everything.
+// benchBare only reads, checks and decompresses the files. That is a lower bound for reading everything.
 func benchBare(b *testing.B, s *stream) {
 	messages, stored, raw := uint64(0), int64(0), int64(0)
 	buf := make([]byte, 0, 1<<20)

@@ -140,8 +140,8 @@ func (n *planNode) compactRanges(ranges []Range) error {
 	return n.commit(e)
 }
 
-// TestCrashAtEveryStepOfAPlan: whatever was committed is here after a restart, nothing
-// half is served, and nothing is left that the manifest does not name.
+// TestCrashAtEveryStepOfAPlan crashes during compaction. Committed data must survive, no partial data may be
+// served, and only the manifest's files may remain.
 func TestCrashAtEveryStepOfAPlan(t *testing.T) {
 	for seed := range uint64(2) {
 		survived := false
@@ -187,8 +187,8 @@ func (n *planNode) whole(t *testing.T, when string) {
 	}
 }
 
-// TestStoresOfAFormerLifeAreNotWrittenAgain: what was finished before a crash is
-// recognised by what it would hold.
+// TestStoresOfAFormerLifeAreNotWrittenAgain checks that stores finished before a crash are recognized and
+// reused.
 func TestStoresOfAFormerLifeAreNotWrittenAgain(t *testing.T) {
 	n := newPlanNode(t, 2)
 	for len(n.edits) < planEntries {
@@ -220,7 +220,7 @@ func TestStoresOfAFormerLifeAreNotWrittenAgain(t *testing.T) {
 	n.expect(t, 0, 1000, "**")
 }
 
-// TestDiskErrorsEndTheBuildOfARun: nothing that could not be finished is named.
+// TestDiskErrorsEndTheBuildOfARun checks that an unfinished store is never used.
 func TestDiskErrorsEndTheBuildOfARun(t *testing.T) {
 	for _, fault := range []string{
 		"on create *.tmp fail EACCES", "on write *.tmp limit 100 fail ENOSPC", "on sync *.tmp fail EIO",

@@ -13,8 +13,8 @@ import (
 	"chorale/topic"
 )
 
-// buildRun builds the stores of some neighbouring ranges, as a node does for a plan, without
-// what lies below trims but for the last message, and returns the edit that installs them.
+// buildRun merges neighbouring ranges like a compaction job, and returns the edit that installs the stores.
+// It drops deleted messages, except for the last one of the range.
 func (s *stream) buildRun(l *History, ranges []Range, stores int, storeOf func(id uint32) int) (Edit, error) {
 	edit := Edit{Job: 7}
 	for _, x := range ranges {
@@ -140,8 +140,8 @@ func (s *stream) expectSeek(t testing.TB, at int64) {
 	}
 }
 
-// TestRestoreGoesBack: to a manifest from before a compaction. The sorted run is read in
-// place of the segments, which are gone, until the edit comes again.
+// TestRestoreGoesBack restores a manifest from before a compaction. Its segments are deleted, so readers must
+// use the sorted run until the edit is replayed.
 func TestRestoreGoesBack(t *testing.T) {
 	s := segmented(t, disk.NewMem(1).Mount(), 4, 30, 50, 1)
 	before := s.log.Manifest()
@@ -166,8 +166,8 @@ func TestRestoreGoesBack(t *testing.T) {
 	}
 }
 
-// TestOnlyWhatIsWantedIsRead: stores that have nothing wanted are not even opened, and
-// what a reader has unpacked the next one finds.
+// TestOnlyWhatIsWantedIsRead checks that stores without wanted topics aren't opened, and that readers share
+// decompressed blocks.
 func TestOnlyWhatIsWantedIsRead(t *testing.T) {
 	m := disk.NewMem(1)
 	s := segmented(t, m.Mount(), 3, 400, 900, 1)

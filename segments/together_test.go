@@ -12,8 +12,7 @@ import (
 	"chorale/topic"
 )
 
-// yielding is a file system each of whose reads lets others go first, so that readers meet at
-// the blocks.
+// yielding is a file system that yields on each read, so that readers contend for blocks.
 type yielding struct{ disk.FS }
 
 func (y yielding) Open(name string) (disk.File, error) {
@@ -30,9 +29,8 @@ func (f yieldingFile) ReadAt(b []byte, off int64) (int, error) {
 	return f.File.ReadAt(b, off)
 }
 
-// TestReadersTogether: readers that meet at the blocks of a sorted run, and leave for later what
-// others unpack, get what each wants, in order, whatever cache and windows hold. Where a
-// store is damaged each has an error or what is right; and all of it once the store is back.
+// TestReadersTogether checks that concurrent readers of the same blocks get their messages in order, for any
+// cache and window size. A damaged store may cause errors until it is repaired, but never wrong messages.
 func TestReadersTogether(t *testing.T) {
 	for seed := range uint64(2) {
 		fsys := disk.NewMem(seed)

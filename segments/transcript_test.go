@@ -96,7 +96,7 @@ func (p *play) command(t *testing.T, d *datadriven.TestData) string {
 	return p.trouble(t, d)
 }
 
-// trouble is what goes wrong, and what is done about it.
+// trouble runs the commands that inject and repair faults.
 func (p *play) trouble(t *testing.T, d *datadriven.TestData) string {
 	switch d.Cmd {
 	case "flip":
@@ -150,7 +150,7 @@ func trimLines(s string) string {
 	return strings.ReplaceAll(strings.Join(lines, "\n"), "\n\n", "\n")
 }
 
-// entryOf publishes an entry; a line is a topic, and perhaps how often.
+// entryOf publishes an entry. Each input line is a topic with an optional count.
 func (p *play) entryOf(t *testing.T, d *datadriven.TestData) string {
 	for line := range strings.Lines(d.Input) {
 		name, n := "", 1
@@ -186,8 +186,8 @@ func (p *play) installAll(t *testing.T) string {
 	return out.String()
 }
 
-// readOnce reads to the end or the error, and counts what the disk gave; cold: also the
-// tables of segments that were known.
+// readOnce reads until the end or an error, and counts the bytes read from disk. With "cold", it collects
+// garbage first.
 func (p *play) readOnce(t *testing.T, d *datadriven.TestData) string {
 	var after, limit uint64 = 0, 1 << 20
 	d.MaybeScanArgs(t, "after", &after)
@@ -214,8 +214,8 @@ func (p *play) readOnce(t *testing.T, d *datadriven.TestData) string {
 	}
 }
 
-// compactOf builds a sorted run of some ranges; elsewhere: on another node, whose files the
-// peer has; deviating: not as the plan says. Topics go to stores by their first levels.
+// compactOf merges ranges, grouping topics by their first level. With "elsewhere", the peer builds the files.
+// With "deviating", the files differ from those of the job.
 func (p *play) compactOf(t *testing.T, d *datadriven.TestData) string {
 	from, to, levels := 1, 0, 1
 	d.MaybeScanArgs(t, "from", &from)

@@ -209,9 +209,9 @@ func (h *History) find(metas []FileMeta) map[Hash]*file {
 	return here
 }
 
-// replace sets the manifest to next. The last argument holds those of its files that are on this node. Files that are only in
-// the old manifest are deleted if they have expired. If their range is complete, it's superseded, and reconcile decides how
-// long it stays. Otherwise they become orphans, since a later edit can name them again. The caller holds h.mu.
+// replace sets the manifest to next. here holds the files of next that this node has. Files that leave the manifest are
+// deleted if they have expired. A replaced range stays readable until reconcile drops it, if this node has all its
+// files. Other files become orphans, since a later edit can name them again. The caller holds h.mu.
 func (h *History) replace(v *view, next Manifest, here map[Hash]*file) {
 	old := view{manifest: v.manifest, files: v.files}
 	for _, f := range v.files { // builds and imports may have ended since find

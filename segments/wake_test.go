@@ -9,8 +9,7 @@ import (
 	"chorale/disk"
 )
 
-// TestBuildSleepsUntilThereIsWork: a cut wakes it, and so does an edit that removes
-// a file; nothing else has to come by.
+// TestBuildSleepsUntilThereIsWork checks that Build wakes after a cut, and after an edit that removes a file.
 func TestBuildSleepsUntilThereIsWork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := disk.NewMem(1)

@@ -3,7 +3,7 @@ package tip
 import "sync/atomic"
 
 // grace implements grace periods, as in RCU: the writer learns when no reader can see evicted memory any
-// more, and neither side waits for the other.
+// more, and never waits. Active readers are counted in one of two counters, called sides.
 //
 // A reader enters on the current side and leaves it later. Evicted memory can be used again when each side
 // has been empty once since the eviction. Switching sides makes sure that the old one drains.

@@ -86,7 +86,7 @@ func TestLapped(t *testing.T) {
 	}
 }
 
-// TestEvictedWhileGathering runs a reader at the floor with so many partitions that chunks are evicted
+// TestEvictedWhileGathering runs a reader at the oldest message with so many partitions that chunks are evicted
 // while it reads their indexes. It must get each message, or ErrEvicted.
 func TestEvictedWhileGathering(t *testing.T) {
 	const partitions = 2000

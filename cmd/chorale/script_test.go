@@ -171,7 +171,7 @@ func gone(ts *testscript.TestScript, _ bool, _ []string) {
 	ts.Fatalf("nothing has gone within 30 s")
 }
 
-// risen waits until the floor of a filter has come to a seq.
+// risen waits until the trim point of a filter has come to a seq.
 func risen(ts *testscript.TestScript, _ bool, args []string) {
 	c, err := client.Dial([]string{ts.Getenv("CHORALE_ADDR")}, client.Options{})
 	ts.Check(err)

@@ -71,7 +71,7 @@ func TestAnInterruptIsNoAnswer(t *testing.T) {
 	}
 }
 
-// TestNoSettingConfirms: a variable that somebody exported long ago is no answer.
+// TestNoSettingConfirms checks that an environment variable can't confirm a prompt.
 func TestNoSettingConfirms(t *testing.T) {
 	t.Setenv("CHORALE_YES", "true")
 	_, err := run(t.Context(), strings.NewReader(""), func(cmd *cobra.Command) error {

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// TestServiceLinks: what Kubernetes and Docker set for a service called chorale is no port.
+// TestServiceLinks checks that the CHORALE_PORT which Kubernetes and Docker set isn't used for --port.
 func TestServiceLinks(t *testing.T) {
 	fromEnv := func() string { s, _ := lookup(nil, "port"); return s.value }
 	t.Setenv("CHORALE_PORT", "tcp://10.0.0.9:7070")

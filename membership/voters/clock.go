@@ -55,8 +55,8 @@ func NewClock(wall func() time.Time, log hclog.Logger) *Clock {
 // Wall returns the time of this node's wall clock in ns since 1970 UTC.
 func (c *Clock) Wall() int64 { return c.wall().UnixNano() }
 
-// shiftOf returns how far a wall clock with this time is ahead of this node's monotonic clock. Shifts can still be
-// compared after this node's wall clock was set.
+// shiftOf returns the shift of a wall clock: its offset from this node's monotonic clock. Shifts stay
+// comparable even if this node's wall clock is set.
 func (c *Clock) shiftOf(wall int64) time.Duration { return time.Duration(wall) - time.Since(c.begun) }
 
 // Now returns the cluster's time.

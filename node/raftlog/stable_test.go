@@ -14,7 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// TestStableDamage damages each block of the file with Raft's term. Then it has the right term, or an error says so.
+// TestStableDamage damages each block of the stable store. It must return the right term or an error.
 func TestStableDamage(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, stableFile)

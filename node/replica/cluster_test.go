@@ -306,7 +306,7 @@ func (n *testNode) Health(_ context.Context, id raft.ServerID, leader raftfsm.Cl
 	return voters.Health{}, fmt.Errorf("%w: %s is down", ErrUnavailable, id)
 }
 
-// Now implements Peers.
+// LeaderEnd implements Peers.
 func (n *testNode) LeaderEnd(ctx context.Context, leader raft.ServerID) (uint64, error) {
 	for _, m := range n.c.machines() {
 		if m.id == leader && m.replica != nil {

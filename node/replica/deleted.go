@@ -72,7 +72,7 @@ func (r *Replica) emptiedTopics(p *retention.TrimPoints) *emptied {
 	return out
 }
 
-// noteDeleted records the matching topics whose last message is deleted and has a seq from after+1 to to.
+// noteDeleted records the matching topics that have no messages left and whose last seq is in (after, to].
 func (s *Subscription) noteDeleted(after, to uint64) {
 	p := s.cursor.TrimPoints()
 	if p.Highest() <= after+1 {

@@ -119,8 +119,8 @@ func TestFail(t *testing.T) {
 	})
 }
 
-// TestLeaderStepsDown checks that a leader makes room if its heartbeats arrive but its entries don't, and doesn't
-// disturb the next one.
+// TestLeaderStepsDown checks that a leader steps down if its heartbeats arrive but its entries don't. It must
+// not disturb the next leader.
 func TestLeaderStepsDown(t *testing.T) {
 	inBubble(t, 3, nil, func(c *cluster) {
 		old := c.leader()

@@ -343,8 +343,8 @@ func TestDeadAreRemoved(t *testing.T) {
 	})
 }
 
-// TestRemovalWaitsForTheConfiguration checks that a node isn't removed while a third one doesn't know about a new
-// voter, because it would refuse its vote.
+// TestRemovalWaitsForTheConfiguration checks that a removal waits until the remaining voters know about a new
+// voter. Otherwise they would refuse to vote for it.
 func TestRemovalWaitsForTheConfiguration(t *testing.T) {
 	inBubble(t, 3, withIncarnations, func(c *cluster) {
 		c.introduceAll()

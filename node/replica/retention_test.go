@@ -151,7 +151,7 @@ func TestRetentionByAge(t *testing.T) {
 	})
 }
 
-// TestRetentionAndReaders checks that readers hear of the trim point when messages expire in front of them.
+// TestRetentionAndReaders checks that readers get the trim point if messages expire before they are read.
 func TestRetentionAndReaders(t *testing.T) {
 	tune := func(s *Settings) {
 		compacting(s)

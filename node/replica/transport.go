@@ -17,8 +17,8 @@ const (
 	// stepDownAfter is how long a leader may have pending entries without committing any. It is also the time-out
 	// of calls to followers, so a call that hasn't succeeded by then never will.
 	stepDownAfter = 30 * time.Second
-	// muteElections is how many election timeouts a leader that steps down is mute. The others can then elect a
-	// leader, even if their first votes are split.
+	// muteElections is how long a leader stays mute after it steps down, in election timeouts. The others can
+	// then elect a leader, even if their first votes are split.
 	muteElections = 10
 )
 

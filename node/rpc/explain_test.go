@@ -45,8 +45,7 @@ func (r *rig) explain(q *api.SubscribeRequest) (*api.Opened, []*api.ExplainPart,
 	}
 }
 
-// TestExplain compares explanations with what the subscriptions then deliver. After the node has read enough, its own
-// rate is used for estimates.
+// TestExplain compares explanations with what the subscriptions then deliver.
 func TestExplain(t *testing.T) {
 	r := newRig(t, true)
 	for range 60 { // 1.9 MiB; the tip has 1 MiB

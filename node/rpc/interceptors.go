@@ -45,7 +45,7 @@ var once = map[string]bool{
 	api.Cluster_TransferLeadership_FullMethodName: true,
 }
 
-// askLeader forwards a call to the leader. none is a nil pointer of the answer's type, which the handler has returned.
+// askLeader forwards a call to the leader. none is the handler's nil result, which only supplies the type of the answer.
 func (s *Server) askLeader(ctx context.Context, method string, q, none any) (any, error) {
 	leader, local := s.Replica.Leader()
 	if local { // this node has just become the leader

@@ -106,7 +106,7 @@ func TestNoLimitWithoutPublishers(t *testing.T) {
 	})
 }
 
-// TestRecovers checks which subscriptions count as recoveries.
+// TestCatchingUp checks which subscriptions count as recoveries.
 func TestCatchingUp(t *testing.T) {
 	for _, c := range []struct {
 		what          string

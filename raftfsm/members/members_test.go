@@ -10,7 +10,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// life is what the naive model knows of an id: no record, but what happened to it.
+// life is the history of a node ID in the model.
 type life struct {
 	holder  Incarnation // the folder that stands for the id, 0: none or not known
 	member  bool        // somebody does
@@ -99,9 +99,8 @@ func show(list List) string {
 	return strings.Join(lines, "\n")
 }
 
-// TestModel compares lists with the model over random lives of a few ids and folders,
-// and holds them to what must never happen, in words of its own: a folder that was
-// removed comes back, or an empty one takes the place of one that may count.
+// TestModel compares the list with the model after random changes. A removed data directory must never
+// return, and an empty one must never replace a member that may have voted.
 func TestModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var list List
@@ -177,7 +176,7 @@ func TestLimits(t *testing.T) {
 	}
 }
 
-// TestValidID holds ids to what a file name, a flag and a table can hold.
+// TestValidID checks that IDs are safe to use in file names, flags and tables.
 func TestValidID(t *testing.T) {
 	for id, want := range map[string]bool{
 		"a": true, "N1": true, "n-1.example_org": true, strings.Repeat("x", 63): true,
@@ -189,8 +188,8 @@ func TestValidID(t *testing.T) {
 	}
 }
 
-// TestAlone: all others are removed, whoever names them, but for the invited; and who was
-// removed, or has another folder, is not left over.
+// TestAlone checks that Alone removes all other nodes but keeps invitations. The survivor must not be a
+// removed node or have another data directory.
 func TestAlone(t *testing.T) {
 	l := List{}
 	for i, c := range []Change{

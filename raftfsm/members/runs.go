@@ -39,8 +39,8 @@ func (d Directory) Register(index uint64) Directory {
 	return d
 }
 
-// Superseded reports whether the member has another directory, or another copy of this one. A record that is
-// older than the last registration proves nothing, because it comes from a node that lags behind.
+// Superseded reports whether m shows that the cluster uses another directory for this node, or another copy
+// of this one. It ignores a record older than the last registration, which comes from a lagging node.
 func (d Directory) Superseded(m Member) bool {
 	return m.Changed > d.Registered && m.Run != 0 && !m.Removed &&
 		(m.Incarnation != d.Incarnation || !slices.Contains(d.Runs, m.Run))

@@ -7,9 +7,9 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestCopies lets copies of one data directory start in any order, and at times lose the answer
-// to their registration. Whatever happens, the member is always the copy that was registered
-// last, every other one learns from the newest list that it is not, and the member never does.
+// TestCopies starts copies of a data directory in random order, and drops some answers to their
+// registrations. The copy that registered last must be the member. All others, and only they, must find that
+// they are superseded.
 func TestCopies(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		type copied struct {

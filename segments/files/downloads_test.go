@@ -38,8 +38,7 @@ func open(t *testing.T, fsys disk.FS) *Downloads {
 	return s
 }
 
-// TestResume: a copy that broke off goes on at its byte in another life, and is whole
-// then.
+// TestResume checks that an interrupted download resumes at the same offset after a restart.
 func TestResume(t *testing.T) {
 	fsys := disk.NewMem(1)
 	b, m := content(1, 1000)
@@ -79,8 +78,8 @@ func TestResume(t *testing.T) {
 	}
 }
 
-// TestBad: what is not the file is thrown away, whatever life it is from, and the next
-// copy is sound.
+// TestBad checks that wrong bytes are discarded, even those from before a restart, and that the next download
+// succeeds.
 func TestBad(t *testing.T) {
 	b, m := content(1, 1000)
 	flipped := bytes.Clone(b)
@@ -158,9 +157,8 @@ func whole(t *testing.T, fsys *disk.Mem, b []byte, m manifest.FileMeta, what str
 	}
 }
 
-// TestPowerLostAtEveryStep: the power goes at any step of a fetch, twice: the file is whole
-// in the end, nothing else ever has its name, and each loss costs at most what had not
-// reached the disk, and one copy, if it tore what is left.
+// TestPowerLostAtEveryStep cuts the power twice, at any step of a download. Only a complete file may get the
+// final name. Each cut may cost the unsynced bytes, or a whole download after a torn write.
 func TestPowerLostAtEveryStep(t *testing.T) {
 	b, m := content(1, 2000)
 	for seed := range uint64(20) {
@@ -271,8 +269,8 @@ func TestForeign(t *testing.T) {
 	}
 }
 
-// TestUnwanted: what nothing wants is named, and of the rest what is too much, the
-// smallest first; never what is being written.
+// TestUnwanted checks that Unwanted lists unneeded downloads, and the smallest ones above the limit, but no
+// active ones.
 func TestUnwanted(t *testing.T) {
 	fsys := disk.NewMem(1)
 	s := open(t, fsys)

@@ -5,8 +5,7 @@ import (
 	"testing"
 )
 
-// TestSoundHeaderOfAnotherFile: a header that is right by itself is refused by the
-// footer that does not know it.
+// TestSoundHeaderOfAnotherFile checks that the footer's checksum detects a valid header from another file.
 func TestSoundHeaderOfAnotherFile(t *testing.T) {
 	b := small(t, 1, 10)
 	h, err := DecodeHeader(b)

@@ -46,7 +46,7 @@ func FuzzFooter(f *testing.F) {
 	})
 }
 
-// FuzzTopicList: past its checksum, a topic list is decoded or refused without a panic.
+// FuzzTopicList checks that a topic list with a valid checksum is decoded or refused without a panic.
 func FuzzTopicList(f *testing.F) {
 	for _, n := range []int{1, 20, 300} {
 		whole := small(f, 1, n)
@@ -59,7 +59,7 @@ func FuzzTopicList(f *testing.F) {
 	})
 }
 
-// FuzzExamine: a whole file of any bytes is reported, never a panic.
+// FuzzExamine checks that Examine never panics.
 func FuzzExamine(f *testing.F) {
 	f.Add(small(f, 1, 3))
 	f.Add(small(f, 9, 40))

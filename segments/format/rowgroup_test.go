@@ -83,9 +83,8 @@ func layOut(t *rapid.T, names []string, records []message.Record) (out []block) 
 	return out
 }
 
-// TestRowGroup: every record stands in one block; within a block in the order of the
-// stream; blocks keep their bound; large topics share none, and the topics of the blocks
-// follow on each other in the order of the tree.
+// TestRowGroup checks that each record is in exactly one block, in stream order. Blocks must respect the size
+// limit and be in tree order. Large topics must not share blocks.
 func TestRowGroup(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		names, records := drawn(t)

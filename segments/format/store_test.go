@@ -17,9 +17,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// fileOf writes a file with the topics that take wants, of a stream of so many
-// messages from seq first on, with row groups of so many bytes, and returns its bytes and
-// the records in it.
+// fileOf generates messages from seq first on, and writes those whose topic take accepts. rowGroup is in
+// bytes. It returns the file and its records.
 func fileOf(t testing.TB, rowGroup int, first uint64, messages, payload int, take func(name string) bool) ([]byte, []message.Record) {
 	t.Helper()
 	table := topic.NewTable()
@@ -149,7 +148,7 @@ func holdsItsRecords(t *testing.T, b []byte, want []message.Record) {
 	}
 }
 
-// TestTopicIndexModel: any lists survive encoding, in the only one they have.
+// TestTopicIndexModel checks that block lists survive a round trip and have a unique encoding.
 func TestTopicIndexModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		blocks := rapid.IntRange(1, 300).Draw(rt, "blocks")
@@ -229,7 +228,7 @@ func TestEveryFlippedBitOfAStore(t *testing.T) {
 	}
 }
 
-// TestStoreTablesThatLie: sound checksums over tables that say other than the records.
+// TestStoreTablesThatLie uses indexes that have valid checksums but contradict the records.
 func TestStoreTablesThatLie(t *testing.T) {
 	for _, rowGroup := range []int{500, 3000} {
 		b, _ := fileOf(t, rowGroup, 1, 120, 60, belowA)

@@ -8,8 +8,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// store describes store n of a sorted run. The run has as many stores as the parameter of says, and
-// each has an equal share of the messages.
+// store describes store n of a sorted run. The last argument is the number of stores, which share the
+// messages equally.
 func store(first, last uint64, n, of byte) FileMeta {
 	m := meta(first, last)
 	m.Level, m.Ancestor = 1, string('a'+rune(n))

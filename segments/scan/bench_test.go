@@ -7,8 +7,7 @@ import (
 	"testing"
 )
 
-// BenchmarkOrder finds where a slot for each seq of a window overtakes sorting:
-// denseShare.
+// BenchmarkOrder finds the density at which orderBySlots beats sorting; see denseShare.
 func BenchmarkOrder(b *testing.B) {
 	const span = 1 << 15
 	for _, share := range []int{2, 8, 16, 32, 64, 128} {

@@ -9,8 +9,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestCacheModel: a key's value is always its own, the bytes never pass the limit, and the
-// ones used last are here.
+// TestCacheModel checks that the cache returns the right values, respects its limit, and keeps the most
+// recently used.
 func TestCacheModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		const limit = 100
@@ -68,7 +68,7 @@ func TestLoadedOnceForAll(t *testing.T) {
 	}
 }
 
-// TestTry: who tries does not wait for another one, and makes what nobody makes.
+// TestTry checks that try loads a missing value, but doesn't wait if another caller is loading it.
 func TestTry(t *testing.T) {
 	c := newCache[string, int](10)
 	begun, release := make(chan struct{}), make(chan struct{})

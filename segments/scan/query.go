@@ -13,8 +13,8 @@ type Query struct {
 	topics        *topic.Table
 
 	asked  int      // how many topics of files were compared with the selection
-	wanted []uint32 // the wanted topics of the table, which are listed once asked exceeds its size
-	listed uint32   // how many topics of the table wanted covers
+	wanted []uint32 // IDs of the wanted topics; filled once asked exceeds the number of topics
+	listed uint32   // topics with a lower ID were already considered for wanted
 }
 
 // NewQuery returns a query for the selected topics.
@@ -26,7 +26,7 @@ func (q *Query) Wants(id uint32) bool { return q.sel.Match(id) }
 // Concerns reports whether a file can have a wanted topic. ancestor is that of the file.
 func (q *Query) Concerns(ancestor string) bool { return q.sel.Reaches(ancestor) }
 
-// If a file has more than searchShare times the wanted topics, searching for these is faster than checking all of its topics.
+// Looking up each wanted topic beats scanning a file's topics if fewer than 1/searchShare of them are wanted.
 const searchShare = 16
 
 // blocks returns the blocks of a file that can have a wanted message, ascending.

@@ -22,8 +22,8 @@ type Gap struct {
 	Expired
 }
 
-// Span is a deleted part of the stream that a subscriber has passed: the messages after After, up to
-// Last, of the topics that match Filter.
+// Span is a deleted part of the stream that a subscriber has passed: the seqs in (After, Last] of the topics
+// that match Filter.
 //
 // The subscriber doesn't know which of these topics had messages there. It learns that from the next
 // message of a topic, which has the seq of the previous one. Until then positions contain the span, so a
@@ -51,7 +51,7 @@ func (v *Verifier) Resume(spans []Span) { v.gaps.spans = spans }
 // Spans returns the spans that are open after the last frame.
 func (v *Verifier) Spans() []Span { return v.gaps.spans }
 
-// Before returns the parts of spans up to a seq within the last frame. A subscriber that resumes there reads the rest again.
+// Before truncates spans at seq, for a subscriber that stops within the last frame. It reads the rest again when it resumes.
 func Before(spans []Span, seq uint64) (out []Span) {
 	for _, s := range spans {
 		if s.After < seq {
@@ -103,8 +103,8 @@ func (s Span) covers(topic string) bool {
 	return topic == s.Filter || ok && strings.HasPrefix(topic+"/", subtree)
 }
 
-// reportEmptied reports gaps in topics whose messages are all deleted. The node names such topics early, so
-// each one waits until a frame passes its last message.
+// reportEmptied reports gaps in topics whose messages are all deleted. The node can list such a topic early,
+// so its gap is held back until a frame reaches the topic's last seq.
 func (v *Verifier) reportEmptied(f *api.Frame) *Finding {
 	later := []*api.DeletedTopic(nil)
 	for _, d := range append(v.gaps.emptied, f.Deleted...) {

@@ -115,7 +115,7 @@ func (m *model) ended() {
 	}
 }
 
-// restarted makes the deleted entries of the model reappear that the store has again.
+// restarted adds entries back to the model if they were deleted but reappeared in the store after a restart.
 func (m *model) restarted(s raft.LogStore) {
 	if len(m.durable) == 0 {
 		return
@@ -593,7 +593,7 @@ func FuzzOpen(f *testing.F) {
 	})
 }
 
-// other is a log store of which Raft deletes what is in the way before it stores entries.
+// other wraps Raft's in-memory store. Like Raft, it deletes conflicting entries before it stores new ones.
 type other struct{ *raft.InmemStore }
 
 func (s other) StoreLogs(logs []*raft.Log) error {
