@@ -56,6 +56,8 @@ var fixes = []Edit{
 	{"alg.go", "hashkey[i] = uintptr(bootstrapRand())", "hashkey[i] = uintptr(i) + 1"},
 	{"alg.go", "key[i] = bootstrapRand()", "key[i] = uint64(i) + 1"},
 	{"malloc.go", "randomizeHeapBase = goexperiment.RandomizedHeapBase64 &&", "randomizeHeapBase = false && goexperiment.RandomizedHeapBase64 &&"},
+	// Huge pages are only for speed: on a virtual machine, page faults can take a third of a history's time.
+	{"mem_linux.go", "if debug.disablethp != 0 {\n\t\tsysNoHugePageOS(v, n)", "if true {\n\t\tsysHugePageOS(v, n)"},
 	{"proc.go", "if pp.schedtick%61 == 0 &&", "if false &&"},
 	{"proc.go", "func retake(now int64) uint32 {\n", "func retake(now int64) uint32 {\n\treturn 0\n"},
 	{"rand.go", "func rand() uint64 {\n", `func rand() uint64 {
