@@ -43,7 +43,7 @@ func (s *Store) Run(ctx context.Context) error {
 	return s.Err()
 }
 
-// keepFiles checks the files every second until ctx ends.
+// keepFiles checks the files and stores the commit index every second, until ctx ends.
 func (s *Store) keepFiles(ctx context.Context) {
 	for {
 		select {
@@ -54,6 +54,7 @@ func (s *Store) keepFiles(ctx context.Context) {
 		if err := s.keeper.check(); err != nil && !disk.IsShortage(err) {
 			_ = s.fail("check the files", err) // Run returns it
 		}
+		_ = s.call("store the commit index", s.keeper.inner.StoreCommitIndex) // Run returns a failure
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -144,4 +145,21 @@ func TestOnlyEmptyFileLeft(t *testing.T) {
 	if err := d.open(); !errors.Is(err, errDiscontinuous) {
 		t.Errorf("got %v, want %v", err, errDiscontinuous)
 	}
+}
+
+// TestIdleLogStoresCommitIndex kills a node after its last entry was committed. No leader may replace that entry.
+func TestIdleLogStoresCommitIndex(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newUsedDir(t)
+		ctx, cancel := context.WithTimeout(t.Context(), Deadline+time.Millisecond)
+		defer cancel()
+		d.must(d.Run(ctx))
+		d.run("cp -R . ../killed")
+		d.path = filepath.Join(d.path, "../killed")
+		d.must(d.Close(), d.open())
+		defer d.Close()
+		if err := d.StoreLog(&raft.Log{Index: 4, Term: 2}); !errors.Is(err, ErrForked) {
+			t.Errorf("got %v, want %v", err, ErrForked)
+		}
+	})
 }

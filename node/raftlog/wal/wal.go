@@ -36,11 +36,13 @@ type Log struct {
 	limits    Limits
 	committed atomic.Uint64
 
-	writing disk.IOLock // guards the next four fields, and is held during each change
+	writing disk.IOLock // guards the next six fields, and is held during each change
 	files   []*file
 	tail    *file // the file that the next frame is appended to, or nil if it needs a new one
 	failed  error // sticky error; all later writes return it
 	buffer  []byte
+	stored  uint64 // the commit index of the last frame
+	written bool   // since the last call of StoreCommitIndex
 
 	mu      sync.RWMutex // guards the following fields; not held during I/O
 	first   uint64       // index of entries[0]
@@ -198,7 +200,8 @@ func (l *Log) write(records []*raft.Log) (f *file, at int64, err error) {
 		}
 	}
 	f = l.tail
-	frame := f.appendFrame(l.buffer[:0], f.size, l.committed.Load(), records)
+	l.stored, l.written = l.committed.Load(), true
+	frame := f.appendFrame(l.buffer[:0], f.size, l.stored, records)
 	if cap(frame) <= keepBytes {
 		l.buffer = frame
 	}
@@ -417,6 +420,18 @@ func (l *Log) StageCommitIndex(index uint64) error {
 		old = l.committed.Load()
 	}
 	return nil
+}
+
+// StoreCommitIndex stores a new commit index if nothing was written since the previous call. Without it, an idle node
+// that is killed forgets that its last entries are committed.
+func (l *Log) StoreCommitIndex() (err error) {
+	l.writing.Lock()
+	defer l.writing.Unlock()
+	if l.tail != nil && !l.written && l.committed.Load() > l.stored {
+		_, _, err = l.write(nil)
+	}
+	l.written = false
+	return err
 }
 
 // GetCommitIndex implements raft.CommitTrackingLogStore.
