@@ -83,13 +83,23 @@ func (d *Dir) Identity() Identity {
 	return d.identity
 }
 
+// identityDeleted reports whether another program has deleted the identity, but not the rest. A running node calls
+// Change all the time, which then writes the file again.
+func (d *Dir) identityDeleted() bool {
+	if _, err := os.Stat(filepath.Join(d.path, identityFile)); !errors.Is(err, fs.ErrNotExist) {
+		return false
+	}
+	_, err := os.Stat(filepath.Join(d.path, snapshotsDir))
+	return err == nil
+}
+
 // Change applies edit to the identity. It returns after the new identity is durable.
 func (d *Dir) Change(edit func(*Identity)) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	next := d.identity
 	edit(&next)
-	if reflect.DeepEqual(next, d.identity) {
+	if reflect.DeepEqual(next, d.identity) && !d.identityDeleted() {
 		return nil
 	}
 	if err := d.writeJSON(identityFile, next); err != nil {
