@@ -17,7 +17,9 @@ type Range struct {
 	// Falls is true if the first message has an earlier time than the last one of the previous range, because a
 	// clock was set back. These two ranges are never merged, since times must ascend within a file.
 	Falls bool
-	Files []segments.Hash
+	// Missing is true if the leader lacks one of the files. It may be lost for good, so no job uses the range.
+	Missing bool
+	Files   []segments.Hash
 }
 
 // maxMessages is the maximum number of messages in a file.
@@ -127,7 +129,7 @@ func Backlog(ranges []Range, s Settings) (n int) {
 func runs(ranges []Range, done func(Range) bool) (out [][]Range) {
 	start := 0
 	for i, r := range ranges {
-		if done(r) {
+		if done(r) || r.Missing {
 			start = i + 1
 			continue
 		}
@@ -163,7 +165,7 @@ func Outputs(m segments.Manifest, inputs []segments.Hash) (first, last uint64) {
 //
 // If callers wait until half of the messages are deleted, each message is written once more on average.
 func Rewrite(ranges []Range, i int, left int64, s Settings) (segments.Job, bool) {
-	if !s.large(ranges[i]) {
+	if !s.large(ranges[i]) || ranges[i].Missing {
 		return segments.Job{}, false
 	}
 	return s.job(ranges, ranges[i:i+1], left), true

@@ -2,6 +2,7 @@ package expiry
 
 import (
 	"context"
+	"errors"
 
 	"chorale/raftfsm"
 	"chorale/retention"
@@ -34,6 +35,9 @@ func (e *Expirer) Preview(ctx context.Context, policy retention.Rule) (d Deletio
 	// count includes the whole last range, so subtract what the policy keeps of it.
 	sel := topic.NewSelection(e.Topics, f)
 	all, err := e.count(ctx, sel, e.byTopic(p, 0), d.Before)
+	if errors.Is(err, segments.ErrNotHere) || errors.Is(err, segments.ErrCorrupt) {
+		return atMost(m, d.Before), nil // retention is the only way to delete a file that all nodes have lost
+	}
 	if err != nil {
 		return Deletion{}, err
 	}
@@ -45,6 +49,17 @@ func (e *Expirer) Preview(ctx context.Context, policy retention.Rule) (d Deletio
 		return Deletion{}, nil
 	}
 	return d, nil
+}
+
+// atMost estimates a deletion without reading files: all messages before a seq, and the size of their files.
+func atMost(m segments.Manifest, before uint64) Deletion {
+	messages, bytes := before-max(m.Oldest(), 1), uint64(0)
+	for _, f := range m.Files {
+		if f.First < before {
+			bytes += uint64(f.Bytes)
+		}
+	}
+	return Deletion{before, segments.Amount{Estimate: messages, High: messages}, segments.Amount{Estimate: bytes, High: bytes}}
 }
 
 // count returns how much of a selection is left in the ranges that begin before a seq.

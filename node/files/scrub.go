@@ -24,6 +24,8 @@ const (
 	scrubRetry = 10 * time.Minute
 	// saveEvery is how often the state is saved. A crash loses at most this much work.
 	saveEvery = 30 * time.Second
+	// listEvery is how often Watch lists the files.
+	listEvery = time.Minute
 	scrubFile = "scrub.json"
 
 	// checkRate is how many bytes per second Checks reads. A page ends after pageFiles or pageTime.
@@ -93,6 +95,21 @@ func (k *Keeper) Scrub(ctx context.Context) error {
 		if time.Since(saved) >= saveEvery {
 			k.saveScrub()
 			saved = time.Now()
+		}
+	}
+	return nil
+}
+
+// Watch finds files that another program has deleted or shortened, until ctx ends. The scrub can take a week to
+// notice, and the other nodes may have lost their copies by then.
+func (k *Keeper) Watch(ctx context.Context) error {
+	for sleep(ctx, listEvery) {
+		var last Check
+		for more := true; more && ctx.Err() == nil; {
+			var page []Check
+			if page, more, _ = k.Checks(ctx, last.First, last.Hash[:], false); more { // the scrub reports errors
+				last = page[len(page)-1]
+			}
 		}
 	}
 	return nil
@@ -194,9 +211,9 @@ func (k *Keeper) Checks(ctx context.Context, afterSeq uint64, afterHash []byte, 
 	if err != nil {
 		return nil, false, fmt.Errorf("list the data files: %w", err)
 	}
-	sizes := make(map[string]int64, len(entries))
+	infos := make(map[string]fs.FileInfo, len(entries))
 	for _, e := range entries {
-		sizes[e.Name()] = e.Size()
+		infos[e.Name()] = e
 	}
 	limit, begin := disk.NewLimiter(checkRate), time.Now()
 	for _, f := range filesAfter(k.o.History.Files(), afterSeq, afterHash) {
@@ -204,7 +221,7 @@ func (k *Keeper) Checks(ctx context.Context, afterSeq uint64, afterHash []byte, 
 			return page, true, nil
 		}
 		c := Check{FileState: f}
-		if size, exists := sizes[f.Name()]; f.Here && (deep || !exists || size != f.Bytes) {
+		if e := infos[f.Name()]; f.Here && (deep || e == nil || e.Size() != f.Bytes && e.Mode()&fs.ModeSymlink == 0) {
 			err := k.verify(ctx, f.FileMeta, limit)
 			if errors.Is(err, segments.ErrCorrupt) {
 				c.Bad = err

@@ -22,6 +22,9 @@ import (
 // cancelWait is how long a leader waits after canceling a job, because the next would be the same.
 const cancelWait = 10 * time.Second
 
+// repairWait is how long a job waits for a missing input. Then it fails, so that other ranges can be merged.
+const repairWait = time.Minute
+
 // builds is what this node builds for compaction jobs. It is safe for concurrent use.
 type builds struct {
 	mu          sync.Mutex
@@ -132,13 +135,16 @@ func (r *Replica) build(ctx context.Context, job raftfsm.ActiveJob, over <-chan 
 		case <-ctx.Done():
 		}
 	}()
-	for {
+	for late := time.After(repairWait); ; {
 		repaired := r.history.Changed()
 		if done, err := r.tryBuild(ctx, job, over); done || err != nil {
 			return err
 		}
 		select {
 		case <-repaired:
+		case <-late:
+			r.builds.setResult(buildResult{Job: job.Index, Failed: segments.ErrNotHere})
+			return nil
 		case <-over:
 			return nil
 		case <-ctx.Done():

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"chorale/message"
+	"chorale/raftfsm"
+	"chorale/retention"
 	"chorale/segments"
 	"chorale/tip"
 )
@@ -219,5 +221,46 @@ func TestAlone(t *testing.T) {
 		if n.replica.Lacking() != "" {
 			t.Error(n.replica.Lacking())
 		}
+	})
+}
+
+// TestDeletedOnOneNodeAfterAnother checks that nodes replace deleted files long before the scrub reads them.
+func TestDeletedOnOneNodeAfterAnother(t *testing.T) {
+	inBubble(t, 3, compacting, func(c *cluster) {
+		c.bothKinds()
+		before := c.leader().contents()
+		for i, how := range []string{"removed", "cut"} {
+			n := c.nodes[i]
+			for _, m := range n.replica.Files() {
+				if err := harm[how](n, m, Dir+"/"+m.Name()); err != nil {
+					t.Fatal(err)
+				}
+			}
+			pass(70 * time.Second)
+			c.identical(before)
+		}
+	})
+}
+
+// TestLostEverywhere checks that compaction continues without a file that no node has, and that retention can delete it.
+func TestLostEverywhere(t *testing.T) {
+	inBubble(t, 1, compacting, func(c *cluster) {
+		n := c.leader()
+		c.bothKinds()
+		lost := n.kinds()[0]
+		if err := n.files.Lose(Dir + "/" + lost.Name()); err != nil {
+			t.Fatal(err)
+		}
+		c.traffic(n, 8)
+		pass(2 * time.Minute)
+		if got := n.levels()[0]; got > 2 {
+			t.Errorf("%d ranges were never merged", got)
+		}
+		d, err := n.replica.Preview(c.t.Context(), retention.Rule{Filter: "**", Bytes: 1})
+		if err != nil || d.Before <= lost.Last || d.Messages.High < lost.Last {
+			t.Errorf("preview: %+v, %v", d, err)
+		}
+		c.retain(raftfsm.Retention{Bytes: 1})
+		c.until("nothing is missing", func() bool { return n.replica.Lacking() == "" })
 	})
 }
