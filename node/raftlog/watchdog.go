@@ -13,6 +13,8 @@ import (
 // change of a data file.
 const Deadline = 10 * time.Second
 
+const checkEvery = Deadline / 10
+
 // Watchdog notices operations that hang. A leader with a hanging disk would otherwise send heartbeats forever, and no
 // other node would take over. Safe for concurrent use.
 type Watchdog struct {
@@ -21,8 +23,9 @@ type Watchdog struct {
 }
 
 type operation struct {
-	what  string
-	since time.Time
+	what string
+	// taken counts the checks instead of reading the clock, so a pause of the whole process or machine doesn't count.
+	taken time.Duration
 }
 
 // NewWatchdog returns a watchdog without operations.
@@ -30,7 +33,7 @@ func NewWatchdog() *Watchdog { return &Watchdog{operations: make(map[*operation]
 
 // Begin starts to watch an operation. Call end when it is over.
 func (w *Watchdog) Begin(what string) (end func()) {
-	o := &operation{what, time.Now()}
+	o := &operation{what: what}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.operations[o] = struct{}{}
@@ -50,7 +53,7 @@ func (w *Watchdog) busy() bool {
 
 // Run returns an error when an operation takes longer than Deadline, or nil when ctx ends.
 func (w *Watchdog) Run(ctx context.Context) error {
-	tick := time.NewTicker(Deadline / 10)
+	tick := time.NewTicker(checkEvery)
 	defer tick.Stop()
 	for {
 		select {
@@ -68,8 +71,8 @@ func (w *Watchdog) overdue() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for o := range w.operations {
-		if d := time.Since(o.since); d > Deadline {
-			return fmt.Errorf("the disk hangs: %s has taken %v, at most %v is allowed", o.what, d.Round(time.Second), Deadline)
+		if o.taken += checkEvery; o.taken > Deadline {
+			return fmt.Errorf("the disk hangs: %s has taken %v, at most %v is allowed", o.what, o.taken, Deadline)
 		}
 	}
 	return nil
