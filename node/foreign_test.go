@@ -53,15 +53,7 @@ func (l *testLog) says(what string) bool {
 func TestJoinOneOfTwoClusters(t *testing.T) {
 	t.Parallel()
 	seeds := freeAddresses(t, 2)
-	w := &testCluster{t: t, nodes: map[string]*testNode{}}
-	t.TempDir() // so that the directories are removed after the nodes have ended
-	t.Cleanup(func() {
-		for id := range w.nodes {
-			if err := w.stop(id); err != nil {
-				t.Errorf("%s ended with %v", id, err)
-			}
-		}
-	})
+	w := emptyCluster(t)
 	for i, id := range []string{"e", "f"} {
 		w.add(id, func(c *Config) { c.BootstrapExpect, c.Gossip = 1, seeds[i] })
 		w.awaitReady(id)

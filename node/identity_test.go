@@ -27,14 +27,7 @@ func (m machine) runs(c *Config) {
 // newMachines starts a cluster of three nodes with fixed addresses.
 func newMachines(t *testing.T) (*testCluster, []machine) {
 	free := freeAddresses(t, 12)
-	w := &testCluster{t: t, nodes: map[string]*testNode{}}
-	t.Cleanup(func() {
-		for id := range w.nodes {
-			if err := w.stop(id); err != nil {
-				t.Errorf("%s ended with %v", id, err)
-			}
-		}
-	})
+	w := emptyCluster(t)
 	var machines []machine
 	for i := 0; i < len(free); i += 4 {
 		machines = append(machines, machine{free[i], free[i+1], free[i+2], free[i+3]})

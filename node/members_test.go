@@ -44,16 +44,10 @@ func freeAddresses(t *testing.T, n int) []string {
 	return out
 }
 
-// newTestCluster starts a cluster of three nodes.
-func newTestCluster(t *testing.T) *testCluster {
+// emptyCluster returns a cluster without nodes. Nodes that are added stop when the test ends.
+func emptyCluster(t *testing.T) *testCluster {
 	w := &testCluster{t: t, nodes: map[string]*testNode{}}
-	w.seeds = freeAddresses(t, 3)
-	for i, gossip := range w.seeds {
-		w.add(fmt.Sprintf("n%d", i+1), func(c *Config) { c.BootstrapExpect, c.Gossip = 3, gossip })
-	}
-	for _, id := range []string{"n1", "n2", "n3"} {
-		w.awaitReady(id)
-	}
+	t.TempDir() // so that the directories are removed after the nodes have ended
 	t.Cleanup(func() {
 		for id := range w.nodes {
 			if err := w.stop(id); err != nil {
@@ -61,6 +55,19 @@ func newTestCluster(t *testing.T) *testCluster {
 			}
 		}
 	})
+	return w
+}
+
+// newTestCluster starts a cluster of three nodes.
+func newTestCluster(t *testing.T) *testCluster {
+	w := emptyCluster(t)
+	w.seeds = freeAddresses(t, 3)
+	for i, gossip := range w.seeds {
+		w.add(fmt.Sprintf("n%d", i+1), func(c *Config) { c.BootstrapExpect, c.Gossip = 3, gossip })
+	}
+	for _, id := range []string{"n1", "n2", "n3"} {
+		w.awaitReady(id)
+	}
 	return w
 }
 
