@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// ReasonUnknown marks a codes.Aborted error of a call that may have taken effect, or may do so later.
+// ReasonUnknown means that a failed call may have taken effect, or may do so later. Its status code is codes.Aborted.
 const ReasonUnknown = "UNKNOWN_OUTCOME"
 
 // Unknown returns an error with ReasonUnknown.

@@ -46,8 +46,8 @@ type Config struct {
 }
 
 const (
-	// A node that knows no other contacts its seeds in each round. Otherwise it does so now and then,
-	// which reunites groups of nodes that lost contact.
+	// If a node knows no other running node, it contacts its seeds in each round. Otherwise it does so now and then, which
+	// reunites groups of nodes that lost contact.
 	round     = time.Second
 	seedEvery = 30 * time.Second
 

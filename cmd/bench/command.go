@@ -4,8 +4,8 @@ package bench
 
 import "github.com/spf13/cobra"
 
-const benchLong = `Test a running cluster with publish, subscribe and recover, or measure recovery from memory on
-this machine with tip and merge.`
+const benchLong = `The commands "publish", "subscribe" and "recover" test a running cluster. The commands "tip"
+and "merge" measure recovery from memory on this machine.`
 
 // NewCommand returns `chorale bench`.
 func NewCommand() *cobra.Command {

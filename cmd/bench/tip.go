@@ -7,9 +7,11 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const tipLong = `Fill a tip, the buffer with the newest messages, and recover from it in three ways: linear reads
-everything, merge always uses the partition indexes, and index chooses between the two, as a node
-does.
+const tipLong = `Fill a tip, the buffer with the newest messages, and recover from it in three ways:
+
+  linear  reads all messages
+  merge   always uses the partition indexes
+  index   chooses between the two, as a node does
 
 If several flags have several values, every combination is measured.`
 

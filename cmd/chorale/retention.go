@@ -51,9 +51,9 @@ If the policy would delete messages right now, the command shows how many and as
 Deleted messages cannot be restored. Use --dry-run to see what would be deleted, and --yes
 in scripts.
 
---age is a duration such as 90m, 36h or 7d. --bytes is a size with its unit, such as 10GiB. For
-** it limits the size of the files (see chorale status), for a subtree or topic the size of
-its messages (see chorale topics).`
+--age is a duration such as 90m, 36h or 7d. --bytes is a size with its unit, such as 10GiB.
+For the filter **, --bytes limits the size of the files (see chorale status). For a subtree or
+topic, it limits the size of the messages (see chorale topics).`
 
 type retentionCmd struct {
 	cli.Connection

@@ -25,7 +25,7 @@ const subscribeLong = `Print the messages that match the filters, in order, and 
 
   first   the oldest message that the cluster keeps (the default)
   tip     the next new message
-  SEQ     this sequence number, at most that of the next new message
+  SEQ     this sequence number (at most the newest one plus 1)
   TIME    2026-01-31T09:00:00Z, or in local time 2026-01-31 09:00 or 2026-01-31
   -AGE    this long ago: -90s, -2h, -3d
 

@@ -54,8 +54,8 @@ func FirstArg(complete cobra.CompletionFunc) cobra.CompletionFunc {
 	}
 }
 
-// CompleteTopics offers the next level of the topics that start with the typed word, as a shell does
-// with directories, and the whole subtree.
+// CompleteTopics completes a topic one level at a time, as a shell does with directories. It also offers the filter for
+// the whole subtree, such as a/b/**.
 func CompleteTopics(n *Connection) cobra.CompletionFunc {
 	complete := Complete(n, func(ctx context.Context, c *client.Client, word string) ([]string, error) {
 		parent := word[:strings.LastIndexByte(word, '/')+1]

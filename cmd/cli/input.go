@@ -39,7 +39,7 @@ func Lines(ctx context.Context, in io.Reader) iter.Seq2[string, error] {
 }
 
 // Interruptible returns a reader whose calls fail when ctx ends. Reading a terminal or a pipe can't be
-// interrupted, so a goroutine does that. It ends with the input or with the process.
+// interrupted, so a separate goroutine reads the input. That goroutine may block until the process exits.
 func Interruptible(ctx context.Context, in io.Reader) io.Reader {
 	r, w := io.Pipe()
 	go func() {

@@ -31,12 +31,13 @@ type Clock struct {
 	log  hclog.Logger
 
 	mu    sync.Mutex
-	now   raftfsm.Clock // the cluster's time at the moment at
+	now   raftfsm.Clock // the cluster's time when it was last set; "at" says when that was
 	at    time.Time
-	known bool // now is the cluster's time and not only that of this node
+	known bool // this node has led, or has received the time from a leader
 	leads bool
 	begun time.Time
-	// shift is the wall clock minus the time since begun. It has not jumped since steady.
+	// shift is the offset of the wall clock from the monotonic clock; see shiftOf. steady is when the last jump of the wall
+	// clock was noticed, or when the Clock was created.
 	shift  time.Duration
 	steady time.Time
 	ahead  time.Duration // the wall clock minus the cluster's time

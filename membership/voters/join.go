@@ -14,7 +14,7 @@ import (
 type JoinRequest struct {
 	ID          raft.ServerID
 	Incarnation members.Incarnation
-	// Runs are those of members.Directory. The last one is the current run.
+	// Runs identify the starts of the node with this data directory; see members.Directory. The last one is the current run.
 	Runs []members.Run
 	// LogEnd is the index of the last entry in the node's log when it started.
 	LogEnd  uint64
@@ -28,8 +28,8 @@ type JoinRequest struct {
 func (q JoinRequest) run() members.Run { return members.Directory{Runs: q.Runs}.Run() }
 
 // Join makes a node a member, and adds it to Raft's configuration as a non-voter. It becomes a voter when
-// it has caught up. Join returns the index of the entry that registered the node's current run, or 0. Only
-// the leader can do that, but every node refuses a node that it knows to be removed.
+// it has caught up. Join returns the index of the entry that registered the node's current run, or 0. Only the leader
+// can accept the request. Any node refuses it if its member list shows that the sender was removed.
 func (r *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, err error) {
 	list, _ := r.Members()
 	if m, _ := list.Find(string(q.ID)); m.Removed && m.Incarnation == q.Incarnation {

@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// removalTimeout is how long a removed node keeps running for the other nodes, changeTimeout how long
-	// the command that removes or demotes a node waits for them.
+	// These timeouts limit the wait until the cluster no longer needs a node's vote. removalTimeout applies to the removed
+	// node itself. changeTimeout applies to the command that removes or demotes it.
 	removalTimeout = time.Minute
 	changeTimeout  = 10 * time.Second
 	retryEvery     = 100 * time.Millisecond

@@ -84,7 +84,7 @@ func (v view) majorityHas(has func(Health) int) int {
 	return majorityOf(counts)
 }
 
-// majorityOf returns the highest number that a majority of the counts reaches.
+// majorityOf returns the highest n such that more than half of the counts are at least n.
 func majorityOf(counts []int) int {
 	if len(counts) == 0 {
 		return 0

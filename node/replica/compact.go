@@ -25,7 +25,8 @@ const cancelWait = 10 * time.Second
 // repairWait is how long a job waits for a missing input. Then it fails, so that other ranges can be merged.
 const repairWait = time.Minute
 
-// builds is what this node builds for compaction jobs. It is safe for concurrent use.
+// builds tracks the compaction job that this node is running, and the result of the last one. It is safe for concurrent
+// use.
 type builds struct {
 	mu          sync.Mutex
 	first, last uint64 // the range that is being built; 0, 0 if none is

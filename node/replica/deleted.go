@@ -91,8 +91,9 @@ func (s *Subscription) noteDeleted(after, to uint64) {
 	}
 }
 
-// Deleted returns the matching topics that have no messages left and whose last message Next has skipped since the
-// previous call. asOf was the end of the stream when they were found, or is 0 if Next can't have skipped any.
+// Deleted returns matching topics whose messages have all expired. A topic is reported once Next has passed the
+// seq of its last message. Each call clears the list. asOf was the end of the stream when the topics were found, or is
+// 0 if Next can't have skipped any.
 func (s *Subscription) Deleted() (topics []Deleted, asOf uint64) {
 	topics, asOf = s.deleted, s.deletedAsOf
 	s.deleted, s.deletedAsOf = nil, 0

@@ -87,7 +87,8 @@ type Replica struct {
 
 	// previousEnd is the last index of the log at the start. Earlier runs applied no later entry.
 	previousEnd uint64
-	// replayed ends when the log is applied up to previousEnd, caughtUp when the replica can serve clients.
+	// These contexts are signals. replayed is canceled when the log is applied up to previousEnd. caughtUp is canceled when
+	// the replica can serve clients.
 	replayed, caughtUp       context.Context
 	setReplayed, setCaughtUp context.CancelFunc
 	// life ends when the replica begins to stop. Its cause says why.

@@ -168,8 +168,8 @@ func (s *guardedStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error
 	return meta, data, err
 }
 
-// guardedSink stores one snapshot. If neither receives nor made is true, the snapshot is from another node and
-// arrived while this node was taking its own. Then it is refused.
+// guardedSink stores one snapshot. If the fields "receives" and "made" are both false, the snapshot is from another node
+// and arrived while this node was taking its own. Then it is refused.
 type guardedSink struct {
 	raft.SnapshotSink
 	gate           *snapshotGate

@@ -21,8 +21,8 @@ import (
 
 const (
 	catchUpCheck = 50 * time.Millisecond
-	// A follower that receives old entries also receives old commit indexes. So it has only caught up if, in
-	// addition, the newest message is younger than freshAge or no entry has arrived for quietTime.
+	// A follower that receives old entries also receives old commit indexes. So reaching the commit index isn't enough. The
+	// follower has caught up only if its newest message is younger than freshAge or no entry has arrived for quietTime.
 	freshAge  = 2 * time.Second
 	quietTime = 300 * time.Millisecond
 	// contactWait is how long a follower stays ready without contact with a leader.

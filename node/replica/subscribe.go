@@ -32,7 +32,7 @@ type SubscribeRequest struct {
 	FromTip    bool
 	FromOldest bool
 	UntilTip   bool              // end with the last message that was acknowledged before the call
-	Cluster    raftfsm.ClusterID // that After comes from; zero if unknown
+	Cluster    raftfsm.ClusterID // the cluster that assigned the seq in After; zero if unknown
 }
 
 // BeyondEndError is the error for a start after the end of the stream.

@@ -114,7 +114,8 @@ const maxUnread = 64
 // does that with the next entry, or after CommitTimeout.
 //
 // It keeps answers that Raft doesn't read. Raft stops reading when a follower refuses entries, but may already be sending
-// the next ones. Its own pipeline would then wait for a reader forever, and the follower would get no more entries.
+// the next ones. Without this wrapper, the pipeline would then wait for a reader forever, and the follower would get no
+// more entries.
 type pipeline struct {
 	raft.AppendPipeline
 	answers   chan raft.AppendFuture
@@ -201,8 +202,9 @@ func (p *pipeline) send(q *raft.AppendEntriesRequest, a *raft.AppendEntriesRespo
 	return p.AppendPipeline.AppendEntries(q, a)
 }
 
-// tell notifies the follower when the last entry that was sent is committed. For earlier entries, the next entry does
-// that. A pipeline from an earlier term may have sent another entry with this index, so the terms must match.
+// tell notifies the follower when the last entry that was sent is committed. Earlier entries need no notification,
+// because later requests carry the commit index. A pipeline from an earlier term may have sent another entry with this
+// index, so the terms must match.
 func (p *pipeline) tell() {
 	for {
 		select {

@@ -26,7 +26,8 @@ func NewDirectory(fsys disk.FS) *Directory {
 	return &Directory{fs: fsys, removing: disk.NewIOLock(), owners: make(map[string]*File)}
 }
 
-// Claim must be called before a new file gets this path. Afterwards the path has no owner.
+// Claim takes a path away from its owner, so that the old File can't delete a new file there. Call it before a new file
+// gets this path.
 func (d *Directory) Claim(path string) {
 	d.removing.Lock()
 	defer d.removing.Unlock()

@@ -1,5 +1,5 @@
-// Package files manages the data files on a node's disk. It opens a file once for all its readers, deletes it after the
-// last one, and stores unfinished downloads from other nodes.
+// Package files manages the data files on a node's disk. All readers of a file share one handle. A dropped file stays on
+// the disk until its last reader has finished. The package also stores unfinished downloads from other nodes.
 package files
 
 import (

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// collectAbove is the smallest heap that Collect collects. After a collection, it waits until the heap has doubled.
+// collectAbove is the heap size above which Collect runs the garbage collector. After a collection, it waits until the
+// heap has doubled.
 const collectAbove = 48 << 20
 
 // Collect collects garbage when all other goroutines are blocked, so that it doesn't change their order. Call stop to end it.

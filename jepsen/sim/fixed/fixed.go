@@ -3,8 +3,8 @@
 // Virtual time alone doesn't make a program repeatable. The runtime makes random choices: which ready case a select takes, which
 // of two simultaneous timers fires first, the order of a map, and what math/rand returns. It also preempts goroutines after 10 ms
 // of real time, and runs others during a slow system call. Build replaces these few lines of the runtime with a build overlay, so
-// only this binary is affected. The choices then follow from a seed. Run starts the binary on one processor and without garbage
-// collection, because both would change the order of goroutines.
+// only this binary is affected. The choices then follow from a seed. Run starts the binary on one processor and without
+// automatic garbage collection. A second processor or a collection would change the order of goroutines.
 package fixed
 
 import (
@@ -47,8 +47,8 @@ func (e Edit) Apply(text string) (string, error) {
 	return strings.Replace(text, e.Old, e.New, 1), nil
 }
 
-// fixes are the edits of package runtime, and of package context, which cancels children in the order of a map whose keys are
-// addresses. File is relative to the directory of package runtime.
+// fixes make the packages runtime and context deterministic. Without them, a context cancels its children in map order,
+// which depends on their memory addresses. File is relative to the directory of package runtime.
 var fixes = []Edit{
 	{"synctest.go", "func synctestRun(f func()) {\n", "func synctestRun(f func()) {\n\tfixRand()\n"},
 	{"select.go", "cheaprandn(uint32(norder + 1))", "bubbleRandn(uint32(norder + 1))"},
@@ -56,7 +56,7 @@ var fixes = []Edit{
 	{"alg.go", "hashkey[i] = uintptr(bootstrapRand())", "hashkey[i] = uintptr(i) + 1"},
 	{"alg.go", "key[i] = bootstrapRand()", "key[i] = uint64(i) + 1"},
 	{"malloc.go", "randomizeHeapBase = goexperiment.RandomizedHeapBase64 &&", "randomizeHeapBase = false && goexperiment.RandomizedHeapBase64 &&"},
-	// Huge pages are only for speed: on a virtual machine, page faults can take a third of a history's time.
+	// Huge pages are only for speed: on a virtual machine, page faults can take a third of a simulation's run time.
 	{"mem_linux.go", "if debug.disablethp != 0 {\n\t\tsysNoHugePageOS(v, n)", "if true {\n\t\tsysHugePageOS(v, n)"},
 	{"proc.go", "if pp.schedtick%61 == 0 &&", "if false &&"},
 	{"proc.go", "func retake(now int64) uint32 {\n", "func retake(now int64) uint32 {\n\treturn 0\n"},

@@ -251,8 +251,8 @@ func (l *Log) begin() error {
 // StoreLog implements raft.LogStore.
 func (l *Log) StoreLog(log *raft.Log) error { return l.StoreLogs([]*raft.Log{log}) }
 
-// StoreLogs implements raft.LogStore. The first entry replaces what the log has from its index on. If there is a gap
-// before it, all older entries are discarded.
+// StoreLogs implements raft.LogStore. It replaces all stored entries at or after logs[0].Index. If there is a gap before
+// that index, all older entries are discarded.
 func (l *Log) StoreLogs(logs []*raft.Log) error {
 	l.writing.Lock()
 	defer l.writing.Unlock()
@@ -339,7 +339,8 @@ func (l *Log) deleteBefore(f *file) error {
 	return nil
 }
 
-// CheckFiles calls undelete for each file while nothing is written to it. It returns ErrDamaged if a file was shortened.
+// CheckFiles calls undelete for each file, to restore it if another program has deleted it. Writes wait during each
+// call. It returns ErrDamaged if a file was shortened.
 func (l *Log) CheckFiles(undelete func(disk.File) (bool, error)) error {
 	for number := uint64(0); ; number++ {
 		l.writing.Lock() // for one file at a time, so that new entries don't wait long
