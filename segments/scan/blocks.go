@@ -1,61 +1,54 @@
 package scan
 
 import (
+	"fmt"
 	"slices"
 
 	"chorale/message"
 )
 
-// readBlocks copies the records of blocks into the window, from at on.
-func (c *Scan) readBlocks(blocks []extent, at int) error {
+// readBlocks adds the wanted records of blocks to the window, which ends at seq end. It first skips the blocks that other readers
+// are loading, so readers of the same range load different blocks at the same time.
+func (c *Scan) readBlocks(blocks []extent, end uint64) error {
 	c.later = c.later[:0]
-	at, err := c.readRuns(blocks, at, false)
-	if err == nil {
-		_, err = c.readRuns(c.later, at, true)
+	if err := c.readRuns(blocks, end, false); err != nil {
+		return err
 	}
-	return err
+	return c.readRuns(c.later, end, true)
 }
 
-// readRuns reads neighbouring blocks together. Unless wait is set, it skips blocks that another reader is loading, and adds
-// them to c.later.
-func (c *Scan) readRuns(blocks []extent, at int, wait bool) (int, error) {
+// readRuns calls readRun for each run of neighboring blocks.
+func (c *Scan) readRuns(blocks []extent, end uint64, wait bool) error {
 	for len(blocks) > 0 {
 		n := 1
 		for n < len(blocks) && blocks[n].part == blocks[0].part && blocks[n].block == blocks[n-1].block+1 {
 			n++
 		}
-		var err error
-		if at, err = c.readRun(blocks[:n], at, wait); err != nil {
-			return at, err
+		if err := c.readRun(blocks[:n], end, wait); err != nil {
+			return err
 		}
 		blocks = blocks[n:]
 	}
-	return at, nil
+	return nil
 }
 
-// readRun copies the wanted records of neighbouring blocks from the cache into the window. Unless wait is set, it skips blocks
-// that another reader is loading. So readers of the same range load different blocks at the same time.
-func (c *Scan) readRun(run []extent, at int, wait bool) (int, error) {
+// readRun adds the wanted records of neighboring blocks to the window. Unless wait is set, it skips blocks that another reader
+// is loading, and adds them to c.later.
+func (c *Scan) readRun(run []extent, end uint64, wait bool) error {
 	p := &c.parts[run[0].part]
 	stored := storedRun{scan: c, part: p}
 	for i, e := range run {
 		records, ok, err := c.records(&stored, run[i:], wait)
 		if err != nil {
-			return at, err
+			return err
 		}
 		if !ok {
 			c.later = append(c.later, e)
-			continue
-		}
-		from := at
-		if at, err = c.copyWanted(records, at); err != nil {
-			return at, c.reportDamage(p.file, p.file.Damage(p.index.Blocks[e.block].Off, err))
-		}
-		if from < at {
-			c.w.pieces = append(c.w.pieces, piece{from: from, to: at, part: e.part})
+		} else if err := c.addWanted(records, end); err != nil {
+			return c.reportDamage(p.file, p.file.Damage(p.index.Blocks[e.block].Off, err))
 		}
 	}
-	return at, nil
+	return nil
 }
 
 // records returns the records of the first block of run. If another reader is loading the block, records waits for it, or
@@ -88,22 +81,22 @@ func (c *Scan) records(stored *storedRun, run []extent, wait bool) (records []by
 	return records, ok, c.reportDamage(p.file, err)
 }
 
-// copyWanted copies wanted records into the window.
-func (c *Scan) copyWanted(records []byte, at int) (int, error) {
-	if c.q.sel.All() {
-		return at + copy(c.w.buf[at:], records), nil
-	}
+// addWanted adds the wanted records of a block to the window, except those that the reader has already passed.
+func (c *Scan) addWanted(records []byte, end uint64) error {
 	for len(records) > 0 {
 		r, rest, err := message.Split(records)
 		if err != nil {
-			return at, err
+			return err
 		}
-		if c.q.sel.Match(r.Topic()) {
-			at += copy(c.w.buf[at:], records[:len(records)-len(rest)])
+		if r.Seq() < c.first || r.Seq() > end {
+			return fmt.Errorf("seq %d doesn't belong to the block", r.Seq())
+		}
+		if r.Seq() > c.end && c.q.sel.Match(r.Topic()) {
+			c.w.add(uint32(r.Seq()-c.first), records[:len(records)-len(rest)])
 		}
 		records = rest
 	}
-	return at, nil
+	return nil
 }
 
 // storedRun has the stored bytes of neighbouring blocks.

@@ -15,9 +15,8 @@ import (
 	"chorale/segments/format"
 )
 
-// Scan reads the wanted messages of one range in the order of the stream. The files are sorted by topic. So the
-// scan proceeds in windows: it loads all wanted blocks that begin in a range of seqs, and sorts their messages. A window
-// ends before the first seq of the next block. Messages after that are carried over to the next window.
+// Scan reads the wanted messages of one range in the order of the stream. Files are sorted by topic, so the scan proceeds in
+// windows: it loads all wanted blocks of a range of seqs, and sorts their messages. No block belongs to two windows.
 type Scan struct {
 	*Scanner
 	q           *Query
@@ -26,7 +25,6 @@ type Scan struct {
 	parts       []part
 	blocks      []extent // still to be loaded, ascending by first
 	later       []extent // blocks of this window that other readers are loading
-	reach       uint32   // last seq of the blocks that were loaded
 	end         uint64   // last seq of the window
 	handles     int      // how many parts have an open file
 	w           *window
@@ -76,17 +74,10 @@ func (s *Scanner) Open(q *Query, first, last, pos uint64, list []*files.File) (*
 		slices.SortFunc(c.blocks, func(a, b extent) int { return cmp.Compare(a.first, b.first) })
 	}
 	c.pool = &windows[min(len(windows)-1, bits.Len64(uint64(total)))]
-	c.w = c.emptyWindow()
-	return c, nil
-}
-
-func (c *Scan) emptyWindow() *window {
-	w, _ := c.pool.Get().(*window)
-	if w == nil {
-		w = new(window)
+	if c.w, _ = c.pool.Get().(*window); c.w == nil {
+		c.w = new(window)
 	}
-	w.pieces, w.refs, w.next = w.pieces[:0], w.refs[:0], 0
-	return w
+	return c, nil
 }
 
 // add adds a file if it has wanted blocks from seq start on.
@@ -189,26 +180,12 @@ func (c *Scan) Load() (int64, error) {
 	start := uint32(c.end + 1 - c.first)
 	chosen, size, end := c.choose(start)
 	c.q.BytesExamined += int64(size)
-	before, w := c.w, c.emptyWindow()
-	at := w.carry(before, size)
-	c.pool.Put(before)
-	c.w = w
-	if err := c.readBlocks(chosen, at); err != nil {
+	c.w.reset(size)
+	if err := c.readBlocks(chosen, c.first+uint64(end)); err != nil {
 		return int64(size), err
 	}
 	if c.handles > maxHandles {
 		c.closeHandles()
-	}
-	pieces := w.pieces
-	w.pieces, w.refs, w.next, w.sorted = w.pieces[:0], w.refs[:0], 0, true
-	for _, p := range pieces {
-		rest, err := c.collect(p, start, end)
-		if err != nil {
-			return int64(size), err
-		}
-		if rest.from < rest.to {
-			w.pieces = append(w.pieces, rest) // never overtakes the loop
-		}
 	}
 	c.end = c.first + uint64(end)
 	return int64(size), c.order(start, end)
@@ -231,23 +208,14 @@ func (c *Scan) order(start, end uint32) error {
 	return nil
 }
 
-// choose removes the blocks of the next window from the list: those that can have its first seq, and as many more as fit. It
-// returns them in the order of the files, with the sum of their bytes and the last seq of the window.
-//
-// A window loads at least as much as the last one has carried over, so carrying never costs more than reading. If possible,
-// it ends where nothing must be carried over, for example at the end of a row group.
+// choose removes the blocks of the next window from the list. It returns them in the order of the files, with the sum of their
+// bytes and the last seq of the window. A full window ends as soon as the next block doesn't overlap it, which is at the end of
+// a row group at the latest.
 func (c *Scan) choose(start uint32) (chosen []extent, size int, end uint32) {
-	carried := c.w.carried()
-	budget := max(c.Window, carried)
-	n := 0
-	for ; n < len(c.blocks); n++ {
-		e := c.blocks[n]
-		if n+carried > 0 && size+carried >= c.Window && e.first > c.reach ||
-			n > 0 && e.first > start && size+int(e.bytes) > budget {
-			break
-		}
-		size += int(e.bytes)
-		c.reach = max(c.reach, e.last)
+	n, reach := 0, start
+	for ; n < len(c.blocks) && (size < c.Window || c.blocks[n].first <= reach); n++ {
+		size += int(c.blocks[n].bytes)
+		reach = max(reach, c.blocks[n].last)
 	}
 	chosen, c.blocks = c.blocks[:n], c.blocks[n:]
 	end = uint32(c.last - c.first)
@@ -258,36 +226,6 @@ func (c *Scan) choose(start uint32) (chosen []extent, size int, end uint32) {
 		return cmp.Or(cmp.Compare(a.part, b.part), cmp.Compare(a.block, b.block))
 	})
 	return chosen, size, end
-}
-
-// collect finds the records of a piece up to seq end, and returns the rest of the piece.
-func (c *Scan) collect(p piece, start, end uint32) (rest piece, err error) {
-	w := c.w
-	before := uint32(0)
-	if len(w.refs) > 0 {
-		before = uint32(w.refs[len(w.refs)-1] >> 32)
-	}
-	for p.from < p.to {
-		r, _, err := message.Split(w.buf[p.from:p.to])
-		if err == nil && (r.Seq() < c.first || r.Seq() > c.last) {
-			err = fmt.Errorf("seq %d is not in the file", r.Seq())
-		}
-		if err != nil {
-			f := c.parts[p.part].file
-			return p, c.reportDamage(f, f.Damage(format.HeaderBytes, fmt.Errorf("blocks: %w", err)))
-		}
-		seq := uint32(r.Seq() - c.first)
-		if seq > end {
-			break
-		}
-		if seq >= start {
-			w.sorted = w.sorted && seq >= before
-			before = seq
-			w.refs = append(w.refs, uint64(seq)<<32|uint64(p.from/message.Align))
-		}
-		p.from += message.Stride(len(r))
-	}
-	return p, nil
 }
 
 // Emit appends records of the window until the output is full. It returns the last seq that it has considered.

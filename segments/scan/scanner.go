@@ -13,7 +13,7 @@ import (
 type Scanner struct {
 	Cache  *Cache
 	Topics *topic.Table
-	Window int // bytes to load at a time; more if the first blocks are larger
+	Window int // bytes to load at a time; more if blocks overlap
 	// OnDamage is called with a file that is damaged or absent.
 	OnDamage func(f *files.File, cause error)
 }

@@ -4,46 +4,32 @@ import (
 	"fmt"
 	"slices"
 
+	"chorale/message"
 	"chorale/segments/format"
 )
 
 // window is the memory of a scan.
 type window struct {
 	buf    []byte
-	pieces []piece  // records after the end of the window, for the next one
 	refs   []uint64 // wanted records, ascending: seq << 32 | offset in buf / message.Align
-	sorted bool     // refs were found in order
 	next   int      // index in refs of the next record to emit
 	slots  []uint32 // buffer of orderBySlots
 	stored []byte   // buffer for stored blocks
 	block  []byte   // buffer for the records of a block that isn't cached
 }
 
-// piece is a part of buf. Its records are wanted, and ascend.
-type piece struct {
-	from, to int
-	part     uint32 // of the scan
+// reset empties the window and makes room for size bytes.
+func (w *window) reset(size int) {
+	if cap(w.buf) < size {
+		w.buf = make([]byte, size+size/8) // the next window is often slightly larger
+	}
+	w.buf, w.refs, w.next = w.buf[:0], w.refs[:0], 0
 }
 
-// carried returns how many bytes go to the next window.
-func (w *window) carried() (n int) {
-	for _, p := range w.pieces {
-		n += p.to - p.from
-	}
-	return n
-}
-
-// carry copies the pieces of the previous window, and makes room for size more bytes at offset at.
-func (w *window) carry(before *window, size int) (at int) {
-	need := before.carried() + size
-	w.buf = slices.Grow(w.buf[:0], need)[:need]
-	for _, p := range before.pieces {
-		n := copy(w.buf[at:], before.buf[p.from:p.to])
-		p.from, p.to = at, at+n
-		w.pieces = append(w.pieces, p)
-		at += n
-	}
-	return at
+// add adds a padded record. seq is relative to the start of the range.
+func (w *window) add(seq uint32, padded []byte) {
+	w.refs = append(w.refs, uint64(seq)<<32|uint64(len(w.buf)/message.Align))
+	w.buf = append(w.buf, padded...)
 }
 
 // denseShare decides how to sort. If at least one of denseShare seqs is wanted, an array with a slot for each seq is faster
@@ -52,7 +38,7 @@ const denseShare = 16
 
 // order sorts the refs of a window from seq start to end.
 func (w *window) order(start, end uint32) error {
-	if w.sorted {
+	if slices.IsSorted(w.refs) {
 		return nil
 	}
 	if len(w.refs)*denseShare < int(end-start) {
