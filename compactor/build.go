@@ -18,14 +18,18 @@ var ErrImpossible = errors.New("the compaction job cannot be built")
 // ends the build.
 type Pace func(ctx context.Context, bytes int64) error
 
-// Ranges returns the ranges of a manifest for Choose.
-func Ranges(m segments.Manifest) []Range {
+// Ranges returns the ranges of a manifest for Choose. The missing files are those that this node doesn't have.
+func Ranges(m segments.Manifest, missing ...segments.FileMeta) []Range {
+	incomplete := map[uint64]bool{}
+	for _, f := range missing {
+		incomplete[f.First] = true
+	}
 	var out []Range
 	var end int64
 	for _, r := range m.Ranges() {
 		f := r.Files[0]
 		x := Range{Level: int(f.Level), Messages: r.Last - r.First + 1, Span: f.LastTime - f.FirstTime, Falls: f.FirstTime < end}
-		end = f.LastTime
+		x.Missing, end = incomplete[r.First], f.LastTime
 		for _, f := range r.Files {
 			x.Bytes += f.Bytes
 			x.Files = append(x.Files, f.Hash)

@@ -67,14 +67,7 @@ func (c *Chooser) empty(ranges []segments.Range, first, last uint64) (out []segm
 // first.
 func (c *Chooser) Next(s compactor.Settings) (segments.Job, bool) {
 	m, v := c.history.Manifest(), c.state.View()
-	ranges := compactor.Ranges(m)
-	missing := map[uint64]bool{}
-	for _, f := range c.history.Missing() {
-		missing[f.First] = true
-	}
-	for i, r := range m.Ranges() {
-		ranges[i].Missing = missing[r.First]
-	}
+	ranges := compactor.Ranges(m, c.history.Missing()...)
 	s = s.Within(v.Retention.Bytes, v.Retention.Age)
 	if job, due := compactor.Choose(ranges, s); due {
 		return job, true

@@ -18,7 +18,8 @@ const (
 // Backlog returns how many ranges of the stream wait for compaction.
 func (r *Replica) Backlog() int {
 	v := r.fsm.View()
-	return compactor.Backlog(compactor.Ranges(r.history.Manifest()), r.settings.Compaction.Within(v.Retention.Bytes, v.Retention.Age))
+	ranges := compactor.Ranges(r.history.Manifest(), r.history.Missing()...)
+	return compactor.Backlog(ranges, r.settings.Compaction.Within(v.Retention.Bytes, v.Retention.Age))
 }
 
 // watchBacklog runs on the leader. It tells awaitCompaction how much is left to do.

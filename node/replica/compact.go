@@ -136,10 +136,14 @@ func (r *Replica) build(ctx context.Context, job raftfsm.ActiveJob, over <-chan 
 		case <-ctx.Done():
 		}
 	}()
-	for late := time.After(repairWait); ; {
+	var late <-chan time.Time
+	for {
 		repaired := r.history.Changed()
 		if done, err := r.tryBuild(ctx, job, over); done || err != nil {
 			return err
+		}
+		if late == nil {
+			late = time.After(repairWait)
 		}
 		select {
 		case <-repaired:
