@@ -161,7 +161,7 @@ func TestCloseDuringFailover(t *testing.T) {
 	c.nodes[0].stop()
 	waiting.Wait()
 	for _, s := range all {
-		s.Close()
+		time.AfterFunc(time.Millisecond, s.Close)
 		if _, err := s.Next(ctx); !errors.Is(err, ErrClosed) {
 			t.Fatalf("got %v, want ErrClosed", err)
 		}
