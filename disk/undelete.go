@@ -42,6 +42,10 @@ func Undelete(f File) (bool, error) {
 	if err := fsys.MkdirAll("."); err != nil {
 		return false, err
 	}
+	size, _ := old.Size() // if this fails, so does the copy
+	if space, err := SpaceOf(dir); err == nil && space.Free < size {
+		return false, fmt.Errorf("restore %s: %w", old.Name(), unix.ENOSPC) // trying would fill the disk
+	}
 	err := WriteFile(fsys, ".", name, func(w io.Writer) error {
 		_, err := io.Copy(w, io.NewSectionReader(old, 0, math.MaxInt64))
 		return err

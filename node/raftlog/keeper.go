@@ -3,6 +3,7 @@ package raftlog
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"path"
 	"sync"
 
@@ -57,13 +58,15 @@ func (k *keeper) check() error {
 		if done {
 			restored++
 		}
+		if errors.Is(err, fs.ErrNotExist) {
+			return false, nil // the other program has deleted the copy, too; the next check tries again
+		}
 		return done, err
 	}
 	err := errors.Join(k.inner.reopen(undelete), k.inner.CheckFiles(undelete))
 	for _, f := range k.snapshot {
-		if err == nil {
-			_, err = undelete(f)
-		}
+		_, failed := undelete(f)
+		err = errors.Join(err, failed)
 	}
 	if restored > 0 {
 		k.logger.Warn("restored deleted files in the raft directory: never delete files there, use chorale retention set to free space", "files", restored)

@@ -61,10 +61,11 @@ func openDiskLog(dir string) (l diskLog, err error) {
 // stable is a raft.StableStore in a bbolt file. bbolt doesn't notice damaged values, and panics on damaged pages. So
 // each value has a checksum, and panics become errors.
 type stable struct {
-	path string
-	file disk.File // for reopen
-	mu   sync.Mutex
-	db   *raftboltdb.BoltStore
+	path   string
+	file   disk.File // for reopen
+	mu     sync.Mutex
+	db     *raftboltdb.BoltStore
+	closed bool // reopen has failed, and must try again
 }
 
 func openStable(path string) (s *stable, err error) {
@@ -79,10 +80,12 @@ func openStable(path string) (s *stable, err error) {
 func (s *stable) reopen(undelete func(disk.File) (bool, error)) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if done, err := undelete(s.file); !done || err != nil {
+	if done, err := undelete(s.file); err != nil || !done && !s.closed {
 		return err
 	}
-	return errors.Join(s.db.Close(), s.open())
+	err := errors.Join(s.db.Close(), s.open())
+	s.closed = err != nil
+	return err
 }
 
 func (s *stable) open() error {

@@ -37,6 +37,7 @@ type file struct {
 	size   int64  // where the next frame begins
 	// continued is true if the log has a file after this one.
 	continued bool
+	obsolete  bool // the log itself has begun to delete the file
 }
 
 func fileName(number uint64) string { return fmt.Sprintf("%08d.wal", number) }

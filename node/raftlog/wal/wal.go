@@ -326,6 +326,7 @@ func (l *Log) DeleteRange(first, last uint64) error {
 // deleteBefore deletes the files before f.
 func (l *Log) deleteBefore(f *file) error {
 	for l.files[0] != f {
+		l.files[0].obsolete = true
 		if err := l.fsys.Remove(path.Join(l.dir, fileName(l.files[0].number))); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -341,13 +342,13 @@ func (l *Log) deleteBefore(f *file) error {
 
 // CheckFiles calls undelete for each file, to restore it if another program has deleted it. Writes wait during each
 // call. It returns ErrDamaged if a file was shortened.
-func (l *Log) CheckFiles(undelete func(disk.File) (bool, error)) error {
+func (l *Log) CheckFiles(undelete func(disk.File) (bool, error)) (all error) {
 	for number := uint64(0); ; number++ {
 		l.writing.Lock() // for one file at a time, so that new entries don't wait long
-		i := slices.IndexFunc(l.files, func(f *file) bool { return f.number >= number })
+		i := slices.IndexFunc(l.files, func(f *file) bool { return f.number >= number && !f.obsolete })
 		if i < 0 {
 			l.writing.Unlock()
-			return nil
+			return all
 		}
 		f := l.files[i]
 		size, err := f.Size()
@@ -357,9 +358,7 @@ func (l *Log) CheckFiles(undelete func(disk.File) (bool, error)) error {
 			_, err = undelete(f.File)
 		}
 		l.writing.Unlock()
-		if number = f.number; err != nil {
-			return err
-		}
+		number, all = f.number, errors.Join(all, err) // the other files can still be saved
 	}
 }
 
