@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// CheckName returns an error if an open file or directory no longer has its name. The error wraps fs.ErrNotExist,
-// unless another file has the name now. Files of Mem aren't checked.
+// CheckName returns an error if the path of an open file or directory no longer leads to it. The error wraps fs.ErrNotExist
+// if nothing exists at that path. Files of the simulated disk (Mem) aren't checked.
 func CheckName(f File) error {
 	o, ok := f.(osFile)
 	if !ok {
@@ -30,8 +30,8 @@ func CheckName(f File) error {
 	return err
 }
 
-// Undelete writes an open file again if another program has deleted it, and reports whether it did. Afterwards f is
-// the new file. Other goroutines may read f meanwhile, but must not write it.
+// Undelete restores a file that another program has deleted, by copying it from the open descriptor f. It reports whether it
+// made a copy. If so, f now refers to the copy. During the call, other goroutines may read f but must not write to it.
 func Undelete(f File) (bool, error) {
 	if err := CheckName(f); !errors.Is(err, fs.ErrNotExist) {
 		return false, err
@@ -42,7 +42,7 @@ func Undelete(f File) (bool, error) {
 	if err := fsys.MkdirAll("."); err != nil {
 		return false, err
 	}
-	size, _ := old.Size() // if this fails, so does the copy
+	size, _ := old.Size() // if Size fails, the copy below fails too
 	if space, err := SpaceOf(dir); err == nil && space.Free < size {
 		return false, fmt.Errorf("restore %s: %w", old.Name(), unix.ENOSPC) // trying would fill the disk
 	}

@@ -8,9 +8,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// ErrForked means that a leader has sent an entry that conflicts with a committed one. A majority of the voters must
-// have lost acknowledged messages, for example because old copies of data directories were restored. Raft would
-// overwrite the last copies.
+// ErrForked means that a leader has sent an entry that conflicts with a committed entry. A majority of the voters must have
+// lost acknowledged messages, for example because old copies of data directories were restored. Without this error, Raft
+// would overwrite the last copies of those messages.
 var ErrForked = errors.New("the cluster has lost acknowledged messages that this node still has")
 
 // Committed records that the entries up to index are committed. From then on they can't be replaced (ErrForked).
@@ -18,9 +18,9 @@ func (s *Store) Committed(index uint64) {
 	_ = s.inner.StageCommitIndex(index) // the next write reports an error
 }
 
-// checkCommitted returns ErrForked if logs would replace different entries that are committed. Raft can store the same
-// entries again after it has installed a snapshot. Two histories can use the same terms, so checkCommitted compares
-// checksums.
+// checkCommitted returns ErrForked if a new entry differs from the committed entry at the same index. Identical entries are
+// allowed, because Raft can store them again after it installs a snapshot. The comparison uses checksums, because two forked
+// histories can have the same terms.
 func (s *Store) checkCommitted(logs []*raft.Log) error {
 	committed, err := s.inner.GetCommitIndex()
 	if err != nil {

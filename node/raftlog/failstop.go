@@ -18,21 +18,21 @@ const retryPause = 200 * time.Millisecond
 // Err returns the first failure, or nil.
 func (s *Store) Err() error { return context.Cause(s.failed) }
 
-// fail makes cause the failure of the store, unless there is one already. It returns the failure.
+// fail marks the store as failed. It keeps and returns only the first failure.
 func (s *Store) fail(what string, cause error) error {
 	s.setFailed(fmt.Errorf("%w: %s: %s: %w", errFailed, s.name, what, cause))
 	return s.Err()
 }
 
-// Run returns the first failure, or nil when ctx ends. A call that takes longer than Deadline counts as a failure.
-// Run must run as long as Raft does.
+// Run blocks until the store fails, and returns the failure. It returns nil if ctx ends first. A call to the inner store
+// that takes longer than Deadline counts as a failure. Run must be active for as long as Raft is running.
 func (s *Store) Run(ctx context.Context) error {
 	s.watched.Store(true)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(s.failed, cancel)()
 	if s.keeper != nil {
-		go s.keepFiles(ctx) // not awaited, because it can hang in the disk
+		go s.keepFiles(ctx) // Run doesn't wait for this goroutine, because disk I/O can hang
 	}
 	if err := s.watchdog.Run(ctx); err != nil {
 		return s.fail("watchdog", err)
@@ -52,22 +52,22 @@ func (s *Store) keepFiles(ctx context.Context) {
 		case <-time.After(time.Second):
 		}
 		if err := s.keeper.check(); err != nil && !disk.IsShortage(err) {
-			_ = s.fail("check the files", err) // Run returns it
+			_ = s.fail("check the files", err) // Run reports the failure
 		}
-		_ = s.call("store the commit index", s.keeper.inner.StoreCommitIndex) // Run returns a failure
+		_ = s.call("store the commit index", s.keeper.inner.StoreCommitIndex) // Run reports any failure
 	}
 }
 
-// avoidPanic is called before returning an error that would make Raft panic. If Run reports the failure, it ends
-// the calling goroutine instead. Raft's main loop then exits cleanly, and the node can log why it stops.
+// avoidPanic ends the calling goroutine, but only if Run is there to report the failure. Call it before you return an error
+// that would make Raft panic. Raft's main loop then exits cleanly, and the node can log why it stops.
 func (s *Store) avoidPanic() {
 	if s.watched.Load() {
 		runtime.Goexit()
 	}
 }
 
-// call calls the inner store. An error makes the store fail for good, with two exceptions: something
-// doesn't exist, or disk space or file descriptors are short. After these the caller may try again.
+// call runs f, an operation on the inner store, under the watchdog. An error marks the store as permanently failed. The
+// exceptions are a missing entry or key, and a shortage of disk space or file descriptors. The caller may retry after these.
 func (s *Store) call(what string, f func() error) error {
 	if err := s.Err(); err != nil {
 		return err
@@ -84,7 +84,7 @@ func (s *Store) call(what string, f func() error) error {
 	return s.fail(what, err)
 }
 
-// get is like call, for a function with a result.
+// get wraps s.call for a function that returns a value.
 func get[T any](s *Store, what string, f func() (T, error)) (out T, err error) {
 	err = s.call(what, func() error {
 		out, err = f()
@@ -93,7 +93,7 @@ func get[T any](s *Store, what string, f func() (T, error)) (out T, err error) {
 	return out, err
 }
 
-// set is like call, for a function whose error Raft can't handle. While Run runs, set waits until the disk has space.
+// set wraps s.call for a write whose error Raft can't handle. While Run is active, it retries until the disk has space.
 func (s *Store) set(f func() error) error {
 	for {
 		err := s.call("set", f)
@@ -104,7 +104,7 @@ func (s *Store) set(f func() error) error {
 	}
 }
 
-// notFound reports whether an entry or a key doesn't exist. Raft itself recognizes a missing key by this text.
+// notFound reports whether err means that an entry or a key is missing. For keys it compares the error text, as Raft does.
 func notFound(err error) bool {
 	return errors.Is(err, raft.ErrLogNotFound) || err.Error() == "not found"
 }

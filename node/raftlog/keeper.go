@@ -12,8 +12,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// keeper writes Raft's files again if another program deletes them. The node has them open, so their contents are
-// still there. Stopping the node would lose them, and a cleanup script usually runs on all nodes at once.
+// keeper restores Raft's files if another program deletes them. The node has the files open, so it can still read them.
+// Stopping the node instead would lose the data, possibly everywhere: a cleanup script usually runs on all nodes at once.
 type keeper struct {
 	files  disk.FS
 	dir    disk.File
@@ -21,11 +21,11 @@ type keeper struct {
 	logger hclog.Logger
 
 	mu       sync.Mutex
-	snapshot []disk.File // of the newest snapshot
-	waits    bool        // for disk space
+	snapshot []disk.File // the open files of the newest snapshot
+	waits    bool        // the last check ran out of disk space or file descriptors
 }
 
-// keep opens the files of a snapshot, instead of those of the previous one.
+// keep opens the files of a snapshot so that they can be restored. It closes the files of the previous snapshot.
 func (k *keeper) keep(id string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -44,11 +44,11 @@ func (k *keeper) closeSnapshot() {
 	k.snapshot = nil
 }
 
-// check writes deleted files again. It returns an error if the next start wouldn't find what the node stores.
+// check restores deleted files. It returns an error if the node wouldn't find all of its data after a restart.
 func (k *keeper) check() error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	// Another directory at this path may have the data of another node.
+	// If the path now leads to a different directory, don't write there: it may hold another node's data.
 	if err := disk.CheckName(k.dir); err != nil {
 		return fmt.Errorf("the directory was deleted, moved or hidden by a mount: %w", err)
 	}

@@ -9,8 +9,8 @@ import (
 
 var termKey = []byte("CurrentTerm") // Raft uses this name
 
-// Reconcile makes sure that the log continues the newest snapshot without a gap, and deletes entries that the snapshot
-// has replaced. Call it before Raft starts, with the result of Snapshots.
+// Reconcile checks that there is no gap between the newest snapshot and the log, and deletes entries that the snapshot has
+// replaced. Call it before Raft starts, and pass the store that s.Snapshots returns.
 func (s *Store) Reconcile(snapshots raft.SnapshotStore) error {
 	usable, err := snapshots.List()
 	if err != nil {
@@ -20,7 +20,7 @@ func (s *Store) Reconcile(snapshots raft.SnapshotStore) error {
 	if err != nil {
 		return err
 	}
-	// Raft stores a term before it has anything else.
+	// Raft stores its term before any entry or snapshot.
 	if _, err := s.Get(termKey); err != nil && (first > 0 || len(usable) > 0) {
 		return fmt.Errorf("%w: %s: Raft's term and vote are missing, but there are entries or snapshots", errDiscontinuous, s.name)
 	}
@@ -51,8 +51,8 @@ func (s *Store) bounds() (first, last uint64, err error) {
 	return first, last, err
 }
 
-// continues reports whether the log, from first to last, continues a snapshot that ends at index. If this node had a
-// newer snapshot, the log must also reach the end of that one.
+// continues reports whether the log entries [first, last] follow the snapshot at the given index without a gap. If this node
+// once had a newer snapshot, the log must also reach the end of that newer snapshot.
 func (s *Store) continues(index, first, last uint64) bool {
 	m := s.newest.Load()
 	if m == nil || index >= m.index {
@@ -61,7 +61,7 @@ func (s *Store) continues(index, first, last uint64) bool {
 	return first > 0 && first <= index+1 && last >= m.index
 }
 
-// deleteReplaced deletes the entries up to the end of a snapshot if the log has another entry there, or none.
+// deleteReplaced deletes the entries that a snapshot covers, unless a log entry matches the snapshot's index and term.
 func (s *Store) deleteReplaced(end position, first, last uint64) error {
 	if first == 0 || first > end.index {
 		return nil

@@ -21,9 +21,9 @@ const (
 	snapshotsDir = "snapshots" // raft.FileSnapshotStore uses this name
 )
 
-// limitsFor returns the limits of the log on a disk of this size, which is 0 if it is unknown. A small disk gets small
-// files, because only whole files are deleted. Followers are served from the cache, which holds half a second of the
-// fastest publishing that was measured.
+// limitsFor returns the log's limits for a disk of the given size (0 if unknown). A small disk gets small files, because the
+// log frees space only by deleting whole files. The leader serves followers from the cache, which holds half a second of
+// entries at the highest measured publish rate.
 func limitsFor(diskBytes int64) wal.Limits {
 	const file = 64 << 20
 	return wal.Limits{File: min(cmp.Or(diskBytes/32, file), file), Cache: 32 << 20}
@@ -34,8 +34,8 @@ var errOldSnapshot = errors.New("this node has a newer snapshot")
 // position is the index and term of an entry.
 type position struct{ index, term uint64 }
 
-// newestKey holds the end of the newest snapshot: index and term, 8 bytes each, little-endian. It remains if the
-// files of the snapshot are lost.
+// newestKey is the stable store's key for the index and term of the newest snapshot (8 bytes each, little-endian). The value
+// survives even if the snapshot's files are lost.
 var newestKey = []byte("chorale-newest-snapshot")
 
 func (s *Store) loadNewest() error {
@@ -51,7 +51,7 @@ func (s *Store) loadNewest() error {
 	return nil
 }
 
-// setNewest records the end of a complete snapshot, if it is newer than the recorded one.
+// setNewest records where a complete snapshot ends, unless the same or a later index is already recorded.
 func (s *Store) setNewest(p position) error {
 	if old := s.newest.Load(); old != nil && old.index >= p.index {
 		return nil
@@ -64,8 +64,7 @@ func (s *Store) setNewest(p position) error {
 	return nil
 }
 
-// OpenDir opens the log and the snapshots in dir and makes sure that they fit together. It keeps the newest retain
-// snapshots.
+// OpenDir opens the log and the snapshots in dir and calls Reconcile. retain is the number of snapshots to keep.
 func OpenDir(dir string, retain int, logger hclog.Logger) (_ *Store, _ raft.SnapshotStore, err error) {
 	defer func() {
 		if errors.Is(err, errDiscontinuous) || errors.Is(err, wal.ErrDamaged) {
@@ -93,7 +92,7 @@ func OpenDir(dir string, retain int, logger hclog.Logger) (_ *Store, _ raft.Snap
 	if k.dir, err = k.files.Open("."); err != nil {
 		return nil, nil, errors.Join(err, s.Close())
 	}
-	if list, _ := snapshots.List(); len(list) > 0 { // Reconcile has just read it
+	if list, _ := snapshots.List(); len(list) > 0 { // the same call has just succeeded in Reconcile
 		k.keep(list[0].ID)
 	}
 	s.keeper = k
@@ -102,8 +101,8 @@ func OpenDir(dir string, retain int, logger hclog.Logger) (_ *Store, _ raft.Snap
 
 func syncDir(dir string) error { return disk.OS(dir).SyncDir(".") }
 
-// openSnapshots opens Raft's snapshot store and syncs what it contains. A process that was killed may have left a
-// snapshot that is readable but not durable, and Raft soon deletes the entries that it covers.
+// openSnapshots opens Raft's snapshot store and syncs its directories. A killed process may have left a snapshot that is
+// readable but not durable. The snapshot must be durable before Raft deletes the entries that it covers.
 func openSnapshots(dir string, retain int, log hclog.Logger) (raft.SnapshotStore, error) {
 	store, err := raft.NewFileSnapshotStoreWithLogger(dir, retain, log)
 	if err != nil {
@@ -121,9 +120,9 @@ func openSnapshots(dir string, retain int, log hclog.Logger) (raft.SnapshotStore
 	return store, errors.Join(syncDir(filepath.Join(dir, snapshotsDir)), syncDir(dir))
 }
 
-// Snapshots returns the snapshot store to pass to Raft. It tells the log about each new snapshot. It hides snapshots
-// that would leave a gap before the log: if the newest one is unreadable, Raft would otherwise use an older one, and
-// then panic, or vote without entries that this node has acknowledged.
+// Snapshots wraps a snapshot store for Raft. The wrapper tells the log about each new snapshot, and hides snapshots that
+// would leave a gap before the log. Without this, Raft could fall back to such a snapshot if the newest is unreadable. Raft
+// would then panic, or vote without entries that this node has acknowledged.
 func (s *Store) Snapshots(inner raft.SnapshotStore) raft.SnapshotStore {
 	return &snapshots{SnapshotStore: inner, log: s}
 }
@@ -134,9 +133,9 @@ type snapshots struct {
 	dir string // "" if the inner store has no directory
 }
 
-// Create implements raft.SnapshotStore. It refuses a snapshot that is older than the newest one. A leader can send
-// one if it doesn't know yet how far this node has advanced. Raft would reset the state machine, delete the log
-// that leads to the current state, and panic because of the missing entries.
+// Create implements raft.SnapshotStore. It refuses a snapshot that is older than this node's newest snapshot. A leader can
+// send an old snapshot before it learns how far this node has advanced. If Create accepted it, Raft would reset the state
+// machine, delete the entries that lead to the current state, and then panic because they are missing.
 func (s *snapshots) Create(version raft.SnapshotVersion, index, term uint64, c raft.Configuration, at uint64, t raft.Transport) (raft.SnapshotSink, error) {
 	if m := s.log.newest.Load(); m != nil && index < m.index {
 		return nil, fmt.Errorf("%w: it ends at index %d, the refused one at %d", errOldSnapshot, m.index, index)
@@ -149,8 +148,8 @@ func (s *snapshots) Create(version raft.SnapshotVersion, index, term uint64, c r
 	return &sink{SnapshotSink: inner, store: s, end: end}, nil
 }
 
-// removeUnfinished removes the files of a snapshot that has failed with err. Raft's store keeps them if the disk is
-// full, and they would use up the remaining space until the next start.
+// removeUnfinished removes the temporary files of a snapshot if err isn't nil. Raft's store leaves them behind when the disk
+// is full, and they would occupy the remaining space until the next start.
 func (s *snapshots) removeUnfinished(end position, err error) error {
 	if err == nil || s.dir == "" {
 		return err
@@ -174,7 +173,7 @@ func (s *snapshots) List() ([]*raft.SnapshotMeta, error) {
 	}
 	var usable []*raft.SnapshotMeta
 	for _, m := range all {
-		// Raft lists a copy, such as NAME.bak, with the ID of the original, even after it has deleted that.
+		// Raft lists a copied directory, such as NAME.bak, under the original's ID, even after the original is deleted.
 		if _, err := os.Stat(filepath.Join(s.dir, m.ID)); s.dir != "" && errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
@@ -193,8 +192,9 @@ type sink struct {
 	done  bool
 }
 
-// Close implements raft.SnapshotSink. An error makes the log fail, because later syncs of the same directory may
-// succeed without making anything durable. Raft would only log it. After a shortage of disk space Raft tries again.
+// Close implements raft.SnapshotSink. Raft would only log an error from Close, but after a failed sync, later syncs of the
+// directory may succeed without making anything durable. So an error marks the Store as failed. A full disk is an exception:
+// Raft tries again later.
 func (s *sink) Close() error {
 	if s.done {
 		return s.SnapshotSink.Close()
@@ -218,8 +218,8 @@ func (s *sink) Cancel() error {
 	return s.store.removeUnfinished(s.end, s.SnapshotSink.Cancel())
 }
 
-// saved records a new snapshot while Raft runs. The node must restart if the log ends with the same index as the
-// snapshot, but another term: Raft would keep comparing the leader's entries with the old term, and refuse them all.
+// saved records a new snapshot while Raft runs. If the last log entry has the snapshot's index but a different term, the
+// node must restart. Otherwise Raft would keep comparing the leader's entries with the old term, and refuse them all.
 func (s *Store) saved(end position) error {
 	if err := s.setNewest(end); err != nil {
 		return err

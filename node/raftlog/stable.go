@@ -24,12 +24,11 @@ import (
 
 const (
 	stableFile = "stable.db"
-	// lockWait limits how long bbolt waits for the lock of its file. The lock should be free, because the data directory is
-	// already locked.
+	// lockWait limits how long bbolt waits for its file lock. The lock should be free: the node has locked the data directory.
 	lockWait = time.Second
 )
 
-// diskLog is Raft's log, and the store for its term and vote and the end of the newest snapshot.
+// diskLog combines Raft's log with the stable store, which holds the term, the vote and the end of the newest snapshot.
 type diskLog struct {
 	*wal.Log
 	*stable
@@ -39,7 +38,7 @@ func (l diskLog) Close() error { return errors.Join(l.Log.Close(), l.db.Close(),
 
 // openDiskLog opens the log and the stable store in dir, or creates them.
 func openDiskLog(dir string) (l diskLog, err error) {
-	// The log is created first, so it can't be missing if there is a stable store.
+	// The log is created before the stable store. So if only the stable store exists, the log was lost.
 	stables, _ := fs.Glob(os.DirFS(dir), stableFile)
 	logs, _ := fs.Glob(os.DirFS(dir), strings.Repeat("[0-9]", 8)+".wal")
 	if len(stables) > 0 && len(logs) == 0 {
@@ -62,10 +61,10 @@ func openDiskLog(dir string) (l diskLog, err error) {
 // each value has a checksum, and panics become errors.
 type stable struct {
 	path   string
-	file   disk.File // for reopen
+	file   disk.File // stays open, so that a deleted file can be restored
 	mu     sync.Mutex
 	db     *raftboltdb.BoltStore
-	closed bool // reopen has failed, and must try again
+	closed bool // the last call to reopen failed, so the next call must retry
 }
 
 func openStable(path string) (s *stable, err error) {
@@ -76,7 +75,7 @@ func openStable(path string) (s *stable, err error) {
 	return s, err
 }
 
-// reopen continues in the new file if undelete has written one.
+// reopen calls undelete on the database file. If the file had to be restored, it opens the database again.
 func (s *stable) reopen(undelete func(disk.File) (bool, error)) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -103,8 +102,8 @@ func (s *stable) open() error {
 	return nil
 }
 
-// Set stores the value twice. If the newest meta page is damaged, bbolt silently uses the state before the last
-// transaction, and the node would forget its last vote.
+// Set stores the value twice, in two transactions. If the newest meta page is damaged, bbolt silently drops the last
+// transaction. With a single write, the node would then forget its last vote.
 func (s *stable) Set(key, value []byte) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -152,7 +151,7 @@ func (s *stable) GetUint64(key []byte) (uint64, error) {
 }
 
 func recoverPanic(f func() error) (err error) {
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // reading after the end of a truncated file faults
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // bbolt uses mmap, so a truncated file causes a memory fault
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("%w: %v", raftfsm.ErrCorrupt, p)

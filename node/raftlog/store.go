@@ -15,16 +15,16 @@ import (
 )
 
 var (
-	// errFailed is wrapped by the first error or timeout of a store, and by every later call.
+	// errFailed is wrapped by the first error or timeout of a store. Every later call returns that same error.
 	errFailed = errors.New("the raft log has failed")
-	// ErrStartAgain is wrapped by a failure that a restart of the node repairs.
+	// ErrStartAgain marks a failure that can be repaired by restarting the node.
 	ErrStartAgain = errors.New("restart the node to repair its raft log")
 
 	errDiscontinuous = errors.New("the raft log has a gap")
 )
 
-// Inner is what a Store guards: a wal.Log, and a store for Raft's term and vote. StoreLogs must replace all entries from
-// the first new one on, and all others if there is a gap before it.
+// Inner is the storage that a Store guards: a wal.Log, plus a store for Raft's term and vote. Its StoreLogs must replace all
+// entries at or after the first new index. If there is a gap before that index, it must also discard all older entries.
 type Inner interface {
 	raft.CommitTrackingLogStore
 	raft.StableStore
@@ -38,18 +38,18 @@ type Store struct {
 	name     string // for error messages
 	watchdog *Watchdog
 	keeper   *keeper // nil if the inner store has no directory
-	// failed is cancelled by the first failure, which is its cause.
+	// failed is cancelled at the first failure. context.Cause returns that failure.
 	failed    context.Context
 	setFailed context.CancelCauseFunc
-	// watched is true while Run runs, and after it has returned a failure.
+	// watched is true while Run is active. It stays true if Run returns a failure.
 	watched atomic.Bool
-	// shortage is why the last entries could not be stored, if the disk was full.
+	// shortage is the error of the last StoreLogs if disk space or file descriptors ran out. Otherwise it is nil.
 	shortage atomic.Pointer[error]
-	// newest is the end of the newest snapshot, or nil.
+	// newest is the last entry that the newest snapshot covers, or nil.
 	newest atomic.Pointer[position]
 }
 
-// Wrap returns a store that guards inner. Error messages contain name.
+// Wrap returns a Store that guards the inner store. The name appears in error messages.
 func Wrap(inner Inner, name string) (*Store, error) {
 	s := &Store{inner: inner, name: name, watchdog: NewWatchdog()}
 	s.failed, s.setFailed = context.WithCancelCause(context.Background())
@@ -60,8 +60,8 @@ func Wrap(inner Inner, name string) (*Store, error) {
 	return s, nil
 }
 
-// Close closes the inner store. After a failure it doesn't wait for a call that hangs, and leaves the inner store
-// open, because the process is about to end.
+// Close closes the inner store. If the store has failed and a call is still in progress, that call may hang. Close then
+// returns at once and leaves the inner store open, because the process is about to exit.
 func (s *Store) Close() error {
 	if s.Err() != nil && s.watchdog.busy() {
 		return s.Err()
@@ -75,7 +75,7 @@ func (s *Store) Close() error {
 	return errors.Join(err, s.inner.Close())
 }
 
-// IsMonotonic implements raft.MonotonicLogStore. Raft then deletes the log when it installs a snapshot; see
+// IsMonotonic implements raft.MonotonicLogStore. Returning true makes Raft delete the log when it installs a snapshot. See
 // docs/decisions/diverged-log.md.
 func (s *Store) IsMonotonic() bool { return true }
 
@@ -85,8 +85,8 @@ func (s *Store) FirstIndex() (uint64, error) { return get(s, "first index", s.in
 // LastIndex implements raft.LogStore.
 func (s *Store) LastIndex() (uint64, error) { return get(s, "last index", s.inner.LastIndex) }
 
-// GetLog implements raft.LogStore. If the log lacks the entry where the newest snapshot ends, GetLog returns an empty
-// one with the term of the snapshot, because Raft compares that term with the leader's.
+// GetLog implements raft.LogStore. The log may lack the last entry that the newest snapshot covers. Raft still compares the
+// term of that entry with the leader's log, so GetLog returns an empty entry with the snapshot's term.
 func (s *Store) GetLog(index uint64, log *raft.Log) error {
 	err := s.read(index, log)
 	if m := s.newest.Load(); m != nil && m.index == index && index > 1 && errors.Is(err, raft.ErrLogNotFound) {
@@ -106,8 +106,8 @@ func (s *Store) read(index uint64, log *raft.Log) error {
 // StoreLog implements raft.LogStore.
 func (s *Store) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{log}) }
 
-// StoreLogs implements raft.LogStore. It adds a checksum to entries that this node has created as leader, and checks
-// entries received from the leader. If one is damaged, StoreLogs fails and the leader resends it.
+// StoreLogs implements raft.LogStore. On the leader, it adds a checksum to each new entry. On a follower, it verifies the
+// checksums. If an entry is damaged, StoreLogs returns an error and the leader resends the entry.
 func (s *Store) StoreLogs(logs []*raft.Log) error {
 	for _, l := range logs {
 		if len(l.Extensions) == 0 {
@@ -154,9 +154,9 @@ func (s *Store) checkGap(index uint64) error {
 
 // DeleteRange implements raft.LogStore. It only deletes entries at the start of the log that the newest snapshot covers.
 //
-// Raft makes two other calls, which must delete less. Before it replaces entries at the end, it deletes them. StoreLogs does
-// that itself, so the old entries stay if storing fails. After it has installed a snapshot, Raft deletes the whole log, but
-// continues as if the entries after the snapshot were still there.
+// In two cases, DeleteRange deliberately deletes less than Raft asks for:
+//   - Raft deletes conflicting entries before it stores new ones. We leave that to StoreLogs, so a failed write keeps them.
+//   - Raft deletes the whole log after it installs a snapshot, but still relies on the entries after that snapshot.
 func (s *Store) DeleteRange(first, last uint64) error {
 	start, err := s.FirstIndex()
 	m := s.newest.Load()

@@ -9,8 +9,7 @@ import (
 	"chorale/disk"
 )
 
-// Deadline is the longest time that a watched operation can take: applying a log entry, a call of the log store, or a
-// change of a data file.
+// Deadline is the time limit for a watched operation: applying a log entry, calling the log store, or changing a data file.
 const Deadline = 10 * time.Second
 
 const checkEvery = Deadline / 10
@@ -19,19 +18,19 @@ const checkEvery = Deadline / 10
 // other node would take over. Safe for concurrent use.
 type Watchdog struct {
 	mu         sync.Mutex
-	operations map[*operation]struct{} // under way
+	operations map[*operation]struct{} // in progress
 }
 
 type operation struct {
 	what string
-	// taken counts the checks instead of reading the clock, so a pause of the whole process or machine doesn't count.
+	// taken grows by checkEvery at each check. It ignores the clock, so a pause of the process or machine doesn't count.
 	taken time.Duration
 }
 
-// NewWatchdog returns a watchdog without operations.
+// NewWatchdog returns an idle watchdog.
 func NewWatchdog() *Watchdog { return &Watchdog{operations: make(map[*operation]struct{})} }
 
-// Begin starts to watch an operation. Call end when it is over.
+// Begin starts watching an operation. Call the returned function when the operation has finished.
 func (w *Watchdog) Begin(what string) (end func()) {
 	o := &operation{what: what}
 	w.mu.Lock()
@@ -44,7 +43,7 @@ func (w *Watchdog) Begin(what string) (end func()) {
 	}
 }
 
-// busy reports whether an operation is under way.
+// busy reports whether an operation is in progress.
 func (w *Watchdog) busy() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -78,8 +77,7 @@ func (w *Watchdog) overdue() error {
 	return nil
 }
 
-// Files wraps f so that each call that changes a file is watched. Reads aren't watched: one that hangs blocks only
-// its own reader.
+// Files wraps f and watches each call that changes a file. It ignores reads, because a hanging read blocks only its caller.
 func (w *Watchdog) Files(f disk.FS) disk.FS { return watchedFS{f, w} }
 
 type watchedFS struct {

@@ -7,8 +7,8 @@ import (
 	"chorale/message"
 )
 
-// readBlocks adds the wanted records of blocks to the window, which ends at seq end. It first skips the blocks that other readers
-// are loading, so readers of the same range load different blocks at the same time.
+// readBlocks adds the wanted records of the blocks to the window. end is the window's last seq. Blocks that other readers
+// are loading are left for a second pass, so readers of the same range load different blocks in parallel.
 func (c *Scan) readBlocks(blocks []extent, end uint64) error {
 	c.later = c.later[:0]
 	if err := c.readRuns(blocks, end, false); err != nil {
@@ -17,7 +17,7 @@ func (c *Scan) readBlocks(blocks []extent, end uint64) error {
 	return c.readRuns(c.later, end, true)
 }
 
-// readRuns calls readRun for each run of neighboring blocks.
+// readRuns splits the blocks into runs and reads each run. A run is a series of blocks that are adjacent in one file.
 func (c *Scan) readRuns(blocks []extent, end uint64, wait bool) error {
 	for len(blocks) > 0 {
 		n := 1
@@ -32,8 +32,8 @@ func (c *Scan) readRuns(blocks []extent, end uint64, wait bool) error {
 	return nil
 }
 
-// readRun adds the wanted records of neighboring blocks to the window. Unless wait is set, it skips blocks that another reader
-// is loading, and adds them to c.later.
+// readRun adds the wanted records of a run to the window. If wait is false, it skips blocks that another reader is loading,
+// and adds those blocks to c.later.
 func (c *Scan) readRun(run []extent, end uint64, wait bool) error {
 	p := &c.parts[run[0].part]
 	stored := storedRun{scan: c, part: p}
@@ -51,8 +51,8 @@ func (c *Scan) readRun(run []extent, end uint64, wait bool) error {
 	return nil
 }
 
-// records returns the records of the first block of run. If another reader is loading the block, records waits for it, or
-// returns false if wait isn't set. The result is valid until the next call.
+// records returns the decoded records of the block run[0]. If another reader is loading that block, the call waits if wait
+// is true, and otherwise returns ok == false. The result is valid until the next call.
 func (c *Scan) records(stored *storedRun, run []extent, wait bool) (records []byte, ok bool, err error) {
 	p, block := stored.part, run[0].block
 	x := p.index.Blocks[block]
@@ -63,7 +63,7 @@ func (c *Scan) records(stored *storedRun, run []extent, wait bool) (records []by
 		}
 		return p.file.Decompress(buf, x, b)
 	}
-	// A block that is hardly compressed isn't cached: decoding it again costs less than allocating memory for it.
+	// Don't cache a block that compressed poorly: decoding it again costs less than allocating memory for it.
 	if x.Stored > x.Bytes/4*3 {
 		c.w.block, err = decode(c.w.block)
 		return c.w.block, true, c.reportDamage(p.file, err)
@@ -99,15 +99,15 @@ func (c *Scan) addWanted(records []byte, end uint64) error {
 	return nil
 }
 
-// storedRun has the stored bytes of neighbouring blocks.
+// storedRun reads adjacent blocks and buffers them as they are stored in the file, before decompression.
 type storedRun struct {
 	scan     *Scan
 	part     *part
-	from, to uint32 // blocks
+	from, to uint32 // the blocks [from, to) are in scan.w.stored
 }
 
-// block returns the stored bytes of the first block of run. If it must read them, it also reads the next blocks, up to
-// one that is in the cache.
+// block returns the stored bytes of run[0]. If they aren't buffered yet, it reads them together with the following blocks of
+// the run. The read stops at the first cached block, or at maxRun bytes.
 func (s *storedRun) block(run []extent) ([]byte, error) {
 	blocks, c := s.part.index.Blocks, s.scan
 	i := run[0].block

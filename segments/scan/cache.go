@@ -5,15 +5,15 @@ import (
 	"sync"
 )
 
-// cache is an LRU cache for values that are expensive to load and that many readers need. Readers that need the same value
-// at the same time load it once. Safe for concurrent use.
+// cache is an LRU cache for values that are expensive to load and that many readers need. Concurrent requests for the same
+// value share a single load. The cache is safe for concurrent use.
 type cache[K comparable, V any] struct {
 	limit int64
 
 	mu      sync.Mutex
 	used    int64
 	entries map[K]*entry[K, V]
-	order   list.List // of *entry, the most recently used first; without those being loaded
+	order   list.List // holds each *entry that has finished loading, most recently used first
 }
 
 type entry[K comparable, V any] struct {
@@ -29,8 +29,8 @@ func newCache[K comparable, V any](limit int64) *cache[K, V] {
 	return &cache[K, V]{limit: limit, entries: make(map[K]*entry[K, V])}
 }
 
-// get returns the value of a key. If it isn't in the cache, one caller loads it while the others wait. load also returns the
-// size of the value. If load fails, all waiting callers get the error, and the next one tries again.
+// get returns the value for a key. On a miss, one caller runs the load function, which returns the value and its size. Other
+// callers wait. If loading fails, they all get the error, and the next call tries again.
 func (c *cache[K, V]) get(key K, load func() (V, int64, error)) (V, error) {
 	e := c.find(key, load)
 	<-e.loaded
@@ -48,7 +48,7 @@ func (c *cache[K, V]) try(key K, load func() (V, int64, error)) (value V, ok boo
 	}
 }
 
-// find returns the entry of a key. It loads the value unless another caller does.
+// find returns the entry for a key, and loads the value on a miss. It doesn't wait if another caller is loading the value.
 func (c *cache[K, V]) find(key K, load func() (V, int64, error)) *entry[K, V] {
 	c.mu.Lock()
 	if e := c.entries[key]; e != nil {

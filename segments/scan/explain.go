@@ -8,7 +8,7 @@ import (
 // Amount is an estimate with bounds: Low <= Estimate <= High.
 type Amount struct{ Low, Estimate, High uint64 }
 
-// Exactly returns the amount n, which is certain.
+// Exactly returns an Amount that is known to be exactly n.
 func Exactly(n uint64) Amount { return Amount{n, n, n} }
 
 // Plus returns the sum of two amounts.
@@ -19,32 +19,33 @@ func (a Amount) Plus(b Amount) Amount {
 // Exact reports whether the amount is certain.
 func (a Amount) Exact() bool { return a.Low == a.High }
 
-// TrimPoints say which messages in files are deleted: those before the trim point of their topic. The zero value means none.
+// TrimPoints says which messages count as deleted although they are still in files. A message is deleted if its seq is below
+// the trim point of its topic. The zero value means that no messages are deleted.
 type TrimPoints struct {
 	Of      func(id uint32) uint64 // trim point of a topic
-	Highest uint64                 // of all topics, or 0
+	Highest uint64                 // highest trim point of any topic, or 0
 }
 
-// Plan says what a reader would read of one range of the history, and what it would find there.
+// Plan describes what a reader would read from one range of the history, and what it would find there.
 type Plan struct {
 	First, Last uint64
-	Files       int // of the range; 0 for messages in memory
-	Asked       int // how many of them may have a wanted topic
-	Touched     int // how many of them have blocks that are read
+	Files       int // number of files in the range; 0 if the messages are in memory
+	Asked       int // number of files that may contain a wanted topic
+	Touched     int // number of files from which blocks would be read
 	Blocks      uint64
 	IndexBytes  uint64 // bytes of the indexes
 	Stored      uint64 // bytes of the blocks, as they are in the files
 	Cached      uint64 // how many bytes of indexes and blocks are in the cache now
 	Decoded     uint64 // bytes of the blocks after decompression
-	// Messages and Bytes are what the reader finds: wanted messages, and bytes of their records.
+	// Messages is the number of wanted messages, and Bytes is the size of their records.
 	Messages, Bytes Amount
 }
 
 // Read returns how many bytes are read from files.
 func (p Plan) Read() uint64 { return p.IndexBytes + p.Stored }
 
-// Explain returns the plan for a reader at pos. list has the files of the range from first to last that can have wanted
-// messages. Explain reads indexes and topic lists, but no blocks. It returns the errors of Open.
+// Explain returns the plan for reading the range [first, last], starting after seq pos. Pass the files of the range that may
+// contain wanted messages. Explain reads indexes and topic lists, but no blocks. It returns the same errors as Open.
 func (s *Scanner) Explain(q *Query, trims TrimPoints, first, last, pos uint64, list []*files.File) (Plan, error) {
 	p := Plan{First: pos + 1, Last: last}
 	c, err := s.Open(q, first, last, pos, list)
@@ -83,7 +84,7 @@ func (p *Plan) cached(bytes uint64, here bool) {
 	}
 }
 
-// count adds what the topic list of a file says about wanted topics.
+// count adds a file's wanted messages and their bytes to the plan. The numbers come from the file's topic list.
 func (p *Plan) count(c *Scan, x *part, trims TrimPoints) error {
 	if err := c.openHandle(x); err != nil {
 		return err
@@ -106,8 +107,8 @@ func (p *Plan) count(c *Scan, x *part, trims TrimPoints) error {
 	return nil
 }
 
-// portion estimates how much of a topic's n messages or bytes lies at or after seq from. If from is
-// in the middle, it assumes that they are spread evenly.
+// portion estimates how many of a topic's n messages (or bytes) are at or after the given seq. It assumes that they are
+// spread evenly between t.First and t.Last.
 func portion(n uint64, t format.TopicVolume, from uint64) Amount {
 	if from <= t.First {
 		return Exactly(n)

@@ -5,16 +5,16 @@ import (
 	"chorale/topic"
 )
 
-// Query is the selection of a reader, and statistics about what was read for it. It is not safe for concurrent use.
+// Query holds the topics that a reader wants, and counts the bytes read for that reader. It is not safe for concurrent use.
 type Query struct {
-	BytesRead     int64 // from files
-	BytesExamined int64 // of indexes that were read, and of records in the blocks, cached or not
+	BytesRead     int64 // bytes read from files
+	BytesExamined int64 // bytes of indexes read from files, plus decoded bytes of blocks (including cached blocks)
 	sel           *topic.Selection
 	topics        *topic.Table
 
-	asked  int      // how many topics of files were compared with the selection
-	wanted []uint32 // IDs of the wanted topics; filled once asked exceeds the number of topics
-	listed uint32   // topics with a lower ID were already considered for wanted
+	asked  int      // number of topics compared with the selection so far, summed over all files
+	wanted []uint32 // IDs of the wanted topics; built only when q.asked exceeds the size of the topic table
+	listed uint32   // q.wanted is complete for all IDs below this value
 }
 
 // NewQuery returns a query for the selected topics.
@@ -23,13 +23,13 @@ func (s *Scanner) NewQuery(sel *topic.Selection) *Query { return &Query{sel: sel
 // Wants reports whether a topic is wanted.
 func (q *Query) Wants(id uint32) bool { return q.sel.Match(id) }
 
-// Concerns reports whether a file can have a wanted topic. ancestor is that of the file.
+// Concerns reports whether a file may contain a wanted topic, given the common ancestor of the file's topics.
 func (q *Query) Concerns(ancestor string) bool { return q.sel.Reaches(ancestor) }
 
-// Looking up each wanted topic beats scanning a file's topics if fewer than 1/searchShare of them are wanted.
+// If a file has over searchShare times as many topics as the query wants, lookups are faster than scanning all its topics.
 const searchShare = 16
 
-// blocks returns the blocks of a file that can have a wanted message, ascending.
+// blocks returns the numbers of the file's blocks that may contain a wanted message, in ascending order.
 func (q *Query) blocks(x *format.Index) []uint32 {
 	if q.sel.All() {
 		all := make([]uint32, len(x.Blocks))

@@ -15,33 +15,33 @@ import (
 	"chorale/segments/format"
 )
 
-// Scan reads the wanted messages of one range in the order of the stream. Files are sorted by topic, so the scan proceeds in
-// windows: it loads all wanted blocks of a range of seqs, and sorts their messages. No block belongs to two windows.
+// Scan reads the wanted messages of one range in seq order. Files are sorted by topic, so the scan works on one window of
+// consecutive seqs at a time. It loads the window's wanted blocks and sorts their messages. No block spans two windows.
 type Scan struct {
 	*Scanner
 	q           *Query
-	first, last uint64 // of the range
-	messages    uint64 // in the files
+	first, last uint64 // first and last seq of the range
+	messages    uint64 // number of messages in the files, wanted or not
 	parts       []part
-	blocks      []extent // still to be loaded, ascending by first
+	blocks      []extent // blocks still to be loaded; sorted by first seq if they exceed one window
 	later       []extent // blocks of this window that other readers are loading
 	end         uint64   // last seq of the window
 	handles     int      // how many parts have an open file
 	w           *window
-	pool        *sync.Pool // of w
+	pool        *sync.Pool // Close returns w to this pool
 }
 
-// part is a file with wanted messages. The scan holds it.
+// part is a file with wanted messages. The scan calls Hold on the file, so that it stays on disk.
 type part struct {
 	file   *files.File
 	handle disk.File // nil while it isn't needed
 	index  *format.Index
 }
 
-// extent is a wanted block. Seqs are relative to the first one of the range.
+// extent describes a wanted block. Its seqs are relative to the first seq of the range.
 type extent struct {
 	first, last uint32
-	bytes       uint32 // of its records
+	bytes       uint32 // size of the decoded records
 	part        uint32 // index in parts
 	block       uint32 // index in the part's Blocks
 }
@@ -49,14 +49,15 @@ type extent struct {
 const (
 	// maxHandles is how many files a scan leaves open between windows.
 	maxHandles = 64
-	// maxRun is how many stored bytes of neighbouring blocks are read at once.
+	// maxRun limits the size in bytes of a single read of adjacent blocks.
 	maxRun = 1 << 20
 )
 
-// windows has a pool for each order of magnitude of a scan's size, so that small scans don't use large buffers.
+// windows pools the buffers by scan size, with one pool per power of two, so that small scans don't use large buffers.
 var windows [32]sync.Pool
 
-// Open starts a scan after seq pos in the files of the range from first to last. If the error is files.ErrDropped, the caller must try again with the current view. The caller must call Close.
+// Open starts a scan of the given files, which belong to the range [first, last]. The scan begins after seq pos, and the
+// caller must close it. If Open returns files.ErrDropped, the caller must retry with the range's current files.
 func (s *Scanner) Open(q *Query, first, last, pos uint64, list []*files.File) (*Scan, error) {
 	c := &Scan{Scanner: s, q: q, first: first, last: last, end: pos}
 	for _, f := range list {
@@ -80,7 +81,7 @@ func (s *Scanner) Open(q *Query, first, last, pos uint64, list []*files.File) (*
 	return c, nil
 }
 
-// add adds a file if it has wanted blocks from seq start on.
+// add adds a file to the scan if it has wanted blocks that end at or after the given seq, which is relative to c.first.
 func (c *Scan) add(f *files.File, start uint32) error {
 	p, err := c.hold(f)
 	if err != nil {
@@ -101,7 +102,7 @@ func (c *Scan) add(f *files.File, start uint32) error {
 	return nil
 }
 
-// hold adds a file to parts, with its index.
+// hold protects a file from deletion, appends it to c.parts and loads its index.
 func (c *Scan) hold(f *files.File) (*part, error) {
 	if err := f.Hold(); err != nil {
 		return nil, err
@@ -175,7 +176,7 @@ func (c *Scan) End() uint64 { return c.end }
 // Done reports whether the window is the last one.
 func (c *Scan) Done() bool { return c.end >= c.last }
 
-// Load loads the next window and returns how many bytes of records its blocks have.
+// Load loads the next window and returns the decoded size of its blocks, in bytes.
 func (c *Scan) Load() (int64, error) {
 	start := uint32(c.end + 1 - c.first)
 	chosen, size, end := c.choose(start)
@@ -191,7 +192,7 @@ func (c *Scan) Load() (int64, error) {
 	return int64(size), c.order(start, end)
 }
 
-// order sorts the window. It returns an error if a seq occurs twice, or if one is missing although all are wanted.
+// order sorts the window. It fails if sorting finds a duplicate seq, or if every seq should be present but some are missing.
 func (c *Scan) order(start, end uint32) error {
 	err := c.w.order(start, end)
 	complete := c.messages == c.last-c.first+1 // no message has expired
@@ -208,9 +209,9 @@ func (c *Scan) order(start, end uint32) error {
 	return nil
 }
 
-// choose removes the blocks of the next window from the list. It returns them in the order of the files, with the sum of their
-// bytes and the last seq of the window. A full window ends as soon as the next block doesn't overlap it, which is at the end of
-// a row group at the latest.
+// choose removes the next window's blocks from c.blocks. It returns them in file order, with their decoded size and the
+// window's last seq. After the window reaches c.Window bytes, it keeps growing while the next block overlaps its seqs. Such
+// overlaps never extend past the end of a row group.
 func (c *Scan) choose(start uint32) (chosen []extent, size int, end uint32) {
 	n, reach := 0, start
 	for ; n < len(c.blocks) && (size < c.Window || c.blocks[n].first <= reach); n++ {
@@ -228,7 +229,7 @@ func (c *Scan) choose(start uint32) (chosen []extent, size int, end uint32) {
 	return chosen, size, end
 }
 
-// Emit appends records of the window until the output is full. It returns the last seq that it has considered.
+// Emit appends the window's records to the output until the output is full. It returns the seq after which reading resumes.
 func (c *Scan) Emit(out *Output) uint64 {
 	w := c.w
 	for _, ref := range w.refs[w.next:] {

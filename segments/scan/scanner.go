@@ -9,7 +9,7 @@ import (
 	"chorale/topic"
 )
 
-// Scanner is what all scans of a history share.
+// Scanner holds the cache and the settings that all scans of a history share.
 type Scanner struct {
 	Cache  *Cache
 	Topics *topic.Table
@@ -18,18 +18,17 @@ type Scanner struct {
 	OnDamage func(f *files.File, cause error)
 }
 
-// WindowBytes is the usual size of a window. It should fit into the CPU cache, because records aren't read in the order in
-// which they lie there.
+// WindowBytes is the usual size of a window. A window should fit into the CPU cache, because Emit accesses it out of order.
 const WindowBytes = 4 << 20
 
-// Cache keeps indexes and decoded blocks for all readers. Each kind has its own limit, so that a reader of many blocks doesn't
-// evict the indexes, which every reader needs. It is safe for concurrent use.
+// Cache keeps indexes and decoded blocks for all readers. Indexes and blocks have separate limits, so a reader of many
+// blocks doesn't evict the indexes, which every reader needs. A Cache is safe for concurrent use.
 type Cache struct {
 	indexes *cache[*files.File, *format.Index]
 	blocks  *cache[key, []byte]
 }
 
-// NewCache returns a cache with up to limit bytes of indexes, and as many of blocks.
+// NewCache returns an empty cache. The limit is in bytes, and applies separately to indexes and to blocks.
 func NewCache(limit int64) *Cache {
 	return &Cache{newCache[*files.File, *format.Index](limit), newCache[key, []byte](limit)}
 }
@@ -37,7 +36,7 @@ func NewCache(limit int64) *Cache {
 // Bytes returns how much memory the cache uses.
 func (c *Cache) Bytes() int64 { return c.indexes.Bytes() + c.blocks.Bytes() }
 
-// key names a block.
+// key identifies a block in the cache.
 type key struct {
 	file  *files.File
 	block uint32
@@ -51,10 +50,10 @@ func (s *Scanner) reportDamage(f *files.File, err error) error {
 	return err
 }
 
-// Output is where a read appends its records.
+// Output collects the records of a read.
 type Output struct {
 	Bytes []byte
-	Limit int // of the length of Bytes; the first record may exceed it
+	Limit int // maximum length of Bytes; only the first record may exceed it
 	Count int
 	Full  bool // the next record did not fit
 }

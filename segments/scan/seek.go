@@ -9,8 +9,8 @@ import (
 	"chorale/segments/format"
 )
 
-// SeekTime returns the last seq before the first message of time t or later in a range that has such
-// messages. It returns the errors of Open and Load.
+// SeekTime finds the first message whose time is t or later, and returns its seq minus 1. The range [first, last] must
+// contain such a message. SeekTime returns the same errors as Open and Load.
 func (s *Scanner) SeekTime(first, last uint64, list []*files.File, t int64) (uint64, error) {
 	c := &Scan{Scanner: s, q: new(Query), first: first, last: last, w: new(window)}
 	defer c.Close()
@@ -23,7 +23,7 @@ func (s *Scanner) SeekTime(first, last uint64, list []*files.File, t int64) (uin
 	for i := range c.parts {
 		c.blocks = append(c.blocks, seek.narrow(first, uint32(i), c.parts[i].index.Blocks)...)
 	}
-	// Start with the largest blocks, because they exclude the most others.
+	// Start with the largest blocks, because they narrow the search the most.
 	slices.SortStableFunc(c.blocks, func(a, b extent) int { return cmp.Compare(b.bytes, a.bytes) })
 	for _, e := range c.blocks {
 		if seek.before+1 == seek.at {
@@ -42,12 +42,12 @@ func (s *Scanner) SeekTime(first, last uint64, list []*files.File, t int64) (uin
 // timeSeek finds the first message with time t or later.
 type timeSeek struct {
 	t      int64
-	before uint64 // the last seq that is known to be earlier
+	before uint64 // the last seq that is known to have a time before t
 	at     uint64 // the first seq that is known to have time t or later
 }
 
-// narrow narrows the search with the times in the block index of a file. It returns the blocks that have both earlier and
-// later messages. They are all in one row group.
+// narrow tightens the search bounds, using the times in a file's block index. It returns the blocks that begin before time
+// s.t and end at or after it. These blocks are all in one row group.
 func (s *timeSeek) narrow(first uint64, part uint32, blocks []format.Block) (mixed []extent) {
 	for i, b := range blocks {
 		switch {
@@ -63,7 +63,7 @@ func (s *timeSeek) narrow(first uint64, part uint32, blocks []format.Block) (mix
 	return mixed
 }
 
-// read narrows the search with the records of a block.
+// read tightens the search bounds, using the records of a block.
 func (s *timeSeek) read(c *Scan, e extent) error {
 	p := &c.parts[e.part]
 	records, _, err := c.records(&storedRun{scan: c, part: p}, []extent{e}, true)

@@ -8,12 +8,12 @@ import (
 	"chorale/segments/format"
 )
 
-// window is the memory of a scan.
+// window holds the records that a scan has loaded, and its reusable buffers.
 type window struct {
 	buf    []byte
 	refs   []uint64 // wanted records, ascending: seq << 32 | offset in buf / message.Align
 	next   int      // index in refs of the next record to emit
-	slots  []uint32 // buffer of orderBySlots
+	slots  []uint32 // buffer for orderBySlots
 	stored []byte   // buffer for stored blocks
 	block  []byte   // buffer for the records of a block that isn't cached
 }
@@ -32,11 +32,11 @@ func (w *window) add(seq uint32, padded []byte) {
 	w.buf = append(w.buf, padded...)
 }
 
-// denseShare decides how to sort. If at least one of denseShare seqs is wanted, an array with a slot for each seq is faster
-// than comparing (BenchmarkOrder).
+// denseShare selects the sort algorithm. If at least 1/denseShare of a window's seqs are wanted, filling an array with one
+// slot per seq is faster than a comparison sort (see BenchmarkOrder).
 const denseShare = 16
 
-// order sorts the refs of a window from seq start to end.
+// order sorts w.refs by seq. All seqs must be in [start, end].
 func (w *window) order(start, end uint32) error {
 	if slices.IsSorted(w.refs) {
 		return nil

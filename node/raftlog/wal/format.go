@@ -14,7 +14,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Frames begin at multiples of blockBytes, so a write never touches a disk sector that has acknowledged data.
+// A frame holds the records of one write. Frames begin at multiples of blockBytes, so a write never touches a disk sector
+// that holds acknowledged data.
 const blockBytes = 4096
 
 const (
@@ -23,9 +24,9 @@ const (
 	recordBytes = 37 // without extensions and data
 )
 
-// Records are log entries. The WAL's own control records have types that Raft doesn't use.
+// A record is either a Raft log entry or a control record. Control records have types that Raft doesn't use.
 const (
-	startType raft.LogType = 255 - iota // the first record of a file; Index is where the file before it ends
+	startType raft.LogType = 255 - iota // the first record of a file; Index is the end offset of the previous file
 	endType                             // the last record of a frame; Index is the commit index
 )
 
@@ -58,15 +59,15 @@ func checkMagic(b []byte) error {
 // before that offset is durable.
 func (f *file) seal(at int64) uint64 { return f.salt + uint64(at) }
 
-// sum is the checksum of a record. It depends on the file and the position, so a block in the wrong place is noticed.
+// sum returns the checksum of a record. It includes the file's salt and the offset, so a misplaced block fails the check.
 func (f *file) sum(at int64, record []byte) uint32 {
 	return message.SumMore(uint32(f.salt>>32)+uint32(at), record)
 }
 
-// markContinued records at the end of the file that another one follows. So Open notices if that one is missing.
+// markContinued appends a marker to show that another file follows, so that Open notices if the next file is missing.
 func (f *file) markContinued() {
 	if at, err := f.Size(); err == nil {
-		_, _ = f.Write(binary.LittleEndian.AppendUint64(nil, ^f.seal(at))) // the log works without it
+		_, _ = f.Write(binary.LittleEndian.AppendUint64(nil, ^f.seal(at))) // the log also works without the marker
 	}
 }
 
@@ -74,7 +75,7 @@ func nextBlock(at int64) int64 { return (at + blockBytes - 1) &^ (blockBytes - 1
 
 func recordSize(l *raft.Log) int { return recordBytes + len(l.Extensions) + len(l.Data) }
 
-// appendFrame appends the frame that begins at an offset of the file.
+// appendFrame encodes a frame for the given file offset and appends it to b.
 func (f *file) appendFrame(b []byte, at int64, commit uint64, records []*raft.Log) []byte {
 	start := len(b)
 	b = binary.LittleEndian.AppendUint64(b, f.seal(at))
@@ -105,8 +106,8 @@ func (f *file) appendRecord(b []byte, at int64, l *raft.Log) []byte {
 	return b
 }
 
-// record decodes the record at the start of b, which is at an offset of the file. It returns false if the record is
-// incomplete or damaged. The record uses the memory of b.
+// record decodes the record at the start of b, which was read from the given file offset. It returns false if the record is
+// incomplete or damaged. The result shares memory with b.
 func (f *file) record(b []byte, at int64) (l raft.Log, ok bool) {
 	if len(b) < recordBytes {
 		return l, false
@@ -129,8 +130,8 @@ func (f *file) record(b []byte, at int64) (l raft.Log, ok bool) {
 	return l, true
 }
 
-// frame decodes the frame at an offset of the file, whose content is b. The last record has endType. It returns nil if
-// the frame is incomplete or damaged.
+// frame decodes the frame at the given offset of b, which holds the whole file. It returns nil if the frame is incomplete or
+// damaged. Otherwise the last record is of type endType.
 func (f *file) frame(b []byte, at int64) (records []raft.Log) {
 	for at += sealBytes; at < int64(len(b)); {
 		l, ok := f.record(b[at:], at)
@@ -140,7 +141,7 @@ func (f *file) frame(b []byte, at int64) (records []raft.Log) {
 		at += int64(recordSize(&l))
 		if records = append(records, l); l.Type == endType {
 			if nextBlock(at) > int64(len(b)) {
-				return nil // a write that has failed in the padding
+				return nil // the write stopped partway through the padding
 			}
 			return records
 		}
@@ -148,7 +149,7 @@ func (f *file) frame(b []byte, at int64) (records []raft.Log) {
 	return nil
 }
 
-// sealed reports whether a frame begins after the one at an offset. If so, the earlier frame was durable.
+// sealed reports whether b has a seal after the given offset. Such a seal proves that the frame at that offset was durable.
 func (f *file) sealed(b []byte, at int64) bool {
 	for at += blockBytes; at+sealBytes <= int64(len(b)); at += blockBytes {
 		if binary.LittleEndian.Uint64(b[at:]) == f.seal(at) {

@@ -20,9 +20,9 @@ import (
 // keepBytes is the capacity of the largest buffer that is kept for reuse.
 const keepBytes = 4 << 20
 
-// Limits are in bytes.
+// Limits holds the size limits of a log, in bytes.
 type Limits struct {
-	File  int64 // a file that reaches this size is followed by a new one
+	File  int64 // the log starts a new file when the current file reaches this size
 	Cache int64 // memory for the newest entries
 }
 
@@ -38,20 +38,20 @@ type Log struct {
 
 	writing disk.IOLock // guards the next six fields, and is held during each change
 	files   []*file
-	tail    *file // the file that the next frame is appended to, or nil if it needs a new one
+	tail    *file // the file to append to, or nil if the next write must start a new file
 	failed  error // sticky error; all later writes return it
 	buffer  []byte
 	stored  uint64 // the commit index of the last frame
-	written bool   // since the last call of StoreCommitIndex
+	written bool   // a frame was written since the last call to StoreCommitIndex
 
 	mu      sync.RWMutex // guards the following fields; not held during I/O
 	first   uint64       // index of entries[0]
 	entries []entry
 	cached  uint64 // no entry before this index is in memory
-	bytes   int64  // memory of entries
+	bytes   int64  // memory used by cached entries
 }
 
-// entry says where a log entry is.
+// entry is the location of a log entry on disk, plus its cached copy.
 type entry struct {
 	file *file
 	at   int64
@@ -59,7 +59,7 @@ type entry struct {
 	log  *raft.Log // nil if it isn't in memory
 }
 
-// memory returns the bytes of an entry in memory.
+// memory estimates how many bytes the entry uses in the cache.
 func (e *entry) memory() int64 {
 	if e.log == nil {
 		return 0
@@ -74,7 +74,7 @@ func Open(fsys disk.FS, dir string, limits Limits) (*Log, error) {
 	if err := fsys.MkdirAll(dir); err != nil {
 		return nil, err
 	}
-	// A killed process may have left names and data that can be read, but aren't durable.
+	// A killed process may have left directory entries and data that are readable but not durable.
 	if err := fsys.SyncDir(dir); err != nil {
 		return nil, err
 	}
@@ -107,7 +107,7 @@ func (l *Log) missing(number uint64) error {
 	return fmt.Errorf("%w: %s is missing", ErrDamaged, path.Join(l.dir, fileName(number)))
 }
 
-// load reads a file.
+// load opens and verifies a file, and adds its entries to the log.
 func (l *Log) load(number uint64) error {
 	f := &file{number: number}
 	var err error
@@ -145,7 +145,7 @@ func (l *Log) load(number uint64) error {
 	return nil
 }
 
-// replay applies a frame of the newest file, and moves the end of the file.
+// replay applies one frame of the file that is being loaded, and advances f.size past that frame.
 func (l *Log) replay(f *file, records []raft.Log) error {
 	at := f.size + sealBytes
 	for i := range records {
@@ -166,7 +166,7 @@ func (l *Log) replay(f *file, records []raft.Log) error {
 	return nil
 }
 
-// checkPrevious checks that the file before f is there and complete. Its valid frames must end where f says.
+// checkPrevious checks that the file before f exists, and that its valid frames end at the offset recorded in f.
 func (l *Log) checkPrevious(f *file, end int64) error {
 	n := len(l.files)
 	if n == 1 {
@@ -214,7 +214,7 @@ func (l *Log) write(records []*raft.Log) (f *file, at int64, err error) {
 	}
 	at = f.size + sealBytes
 	f.size += int64(len(frame))
-	// Begin the next frame. From now on, damage to this one can't be mistaken for an incomplete write.
+	// Write the seal that starts the next frame. Damage to the synced frame then can't be mistaken for an incomplete write.
 	if _, err := f.Write(binary.LittleEndian.AppendUint64(nil, f.seal(f.size))); err != nil {
 		l.tail = nil
 	}
@@ -286,7 +286,7 @@ func (l *Log) put(index uint64, e entry) {
 	l.cached = min(l.cached, index)
 }
 
-// forget removes entries from memory.
+// forget evicts the entries [from, to) from the cache.
 func (l *Log) forget(from, to uint64) {
 	for i := from; i < to; i++ {
 		e := &l.entries[i-l.first]
@@ -295,12 +295,12 @@ func (l *Log) forget(from, to uint64) {
 	}
 }
 
-// DeleteRange implements raft.LogStore, but only deletes entries from the start of the log. StoreLogs replaces those at
-// the end. After a crash, deleted entries can reappear, unless all were deleted.
+// DeleteRange implements raft.LogStore, but only deletes entries from the start of the log. Use StoreLogs to replace entries
+// at the end. Deleted entries can reappear after a crash, unless the call emptied the log.
 func (l *Log) DeleteRange(first, last uint64) error {
 	l.writing.Lock()
 	defer l.writing.Unlock()
-	end := min(last+1, l.end()) // only changed by holders of l.writing
+	end := min(last+1, l.end()) // l.end() can't change while we hold l.writing
 	switch {
 	case l.failed != nil:
 		return l.failed
@@ -330,7 +330,7 @@ func (l *Log) deleteBefore(f *file) error {
 		if err := l.fsys.Remove(path.Join(l.dir, fileName(l.files[0].number))); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
-		// After a crash, no file may be missing between two others.
+		// Sync after each removal, so that a crash can't leave a gap in the file numbers.
 		if err := l.fsys.SyncDir(l.dir); err != nil {
 			return err
 		}
@@ -340,8 +340,8 @@ func (l *Log) deleteBefore(f *file) error {
 	return nil
 }
 
-// CheckFiles calls undelete for each file, to restore it if another program has deleted it. Writes wait during each
-// call. It returns ErrDamaged if a file was shortened.
+// CheckFiles calls undelete on each file, to restore files that another program has deleted. Each of these calls blocks
+// writes to the log. CheckFiles returns ErrDamaged if a file was truncated.
 func (l *Log) CheckFiles(undelete func(disk.File) (bool, error)) (all error) {
 	for number := uint64(0); ; number++ {
 		l.writing.Lock() // for one file at a time, so that new entries don't wait long
@@ -358,7 +358,7 @@ func (l *Log) CheckFiles(undelete func(disk.File) (bool, error)) (all error) {
 			_, err = undelete(f.File)
 		}
 		l.writing.Unlock()
-		number, all = f.number, errors.Join(all, err) // the other files can still be saved
+		number, all = f.number, errors.Join(all, err) // continue after an error, to restore the other files
 	}
 }
 
@@ -422,8 +422,8 @@ func (l *Log) StageCommitIndex(index uint64) error {
 	return nil
 }
 
-// StoreCommitIndex stores a new commit index if nothing was written since the previous call. Without it, an idle node
-// that is killed forgets that its last entries are committed.
+// StoreCommitIndex writes the commit index if it has advanced and the log has been idle since the previous call. Without
+// this write, an idle node that is killed would forget that its last entries are committed.
 func (l *Log) StoreCommitIndex() (err error) {
 	l.writing.Lock()
 	defer l.writing.Unlock()
