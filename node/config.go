@@ -35,28 +35,28 @@ type Config struct {
 	// Advertise is the host name or IP address by which others reach the node. "" means the listen address.
 	Advertise string
 
-	// BootstrapExpect is the number of empty nodes that bootstrap a cluster together. With 0, an empty node
-	// joins a cluster. A node with data may keep the value from its first start.
+	// BootstrapExpect is the number of empty nodes that bootstrap a cluster together. If it is 0, an empty node joins an
+	// existing cluster. On later starts, it must be 0 or the value with which the node bootstrapped.
 	BootstrapExpect int
-	// NonVoter makes a node that joins a cluster a read replica. An operator can still promote it.
+	// NonVoter makes the node join its cluster as a read replica. An operator can promote it later.
 	NonVoter bool
-	// Join has gossip addresses of other nodes, as host:port.
+	// Join lists the gossip addresses of other nodes, as host:port.
 	Join []string
-	// GossipKey encrypts gossip. It has 16, 24 or 32 bytes in base64, or is empty for no encryption.
+	// GossipKey encrypts gossip. It is 16, 24 or 32 bytes, encoded in base64. "" turns encryption off.
 	GossipKey string
 
 	replica.Tuning
 	// StoreBytes is the target size of a store: compaction makes about one store per StoreBytes of input.
 	StoreBytes int64
-	// MaxRecoveries limits the subscriptions that catch up at the same time while messages are published.
-	// 0 means half the number of processors.
+	// MaxRecoveries limits how many subscriptions can catch up at the same time. The limit only applies while messages are
+	// being published. 0 means half the number of processors.
 	MaxRecoveries int
 
 	// ShutdownTimeout limits how long the node waits for clients, disks and other nodes when it stops.
 	ShutdownTimeout time.Duration
 
 	LogLevel string // trace, debug, info, warn, error
-	// Reload makes the node call Reread for a new log level. No other setting can change while it runs.
+	// A signal on Reload makes the node call Reread to get a new log level. All other settings need a restart.
 	Reload  <-chan os.Signal
 	Reread  func() (logLevel string, err error)
 	LogJSON bool
@@ -65,13 +65,13 @@ type Config struct {
 	// LogOutput must not block, because that would block the node. Nil means standard error.
 	LogOutput io.Writer
 
-	// raft overrides Raft's timeouts if it isn't nil.
+	// raft, if not nil, overrides Raft's timeouts.
 	raft *raft.Config
-	// apiAddress overrides the advertised address of the API if it isn't "".
+	// apiAddress, if not "", overrides the advertised address of the API.
 	apiAddress string
 	// lookup resolves host names; nil means the system's resolver.
 	lookup func(ctx context.Context, host string) ([]string, error)
-	// hush reports whether to leave out warnings. It may be nil.
+	// hush, if not nil, reports whether the logger should drop warnings and errors.
 	hush func() bool
 }
 
@@ -92,7 +92,7 @@ func DefaultConfig() Config {
 	}
 }
 
-// ConfigError reports a setting with which a node can't run.
+// ConfigError reports a setting that prevents the node from running.
 type ConfigError struct {
 	Key     string // name of the flag
 	Value   string
@@ -104,7 +104,7 @@ func (e *ConfigError) Error() string {
 }
 
 var (
-	validName = regexp.MustCompile(`^[A-Za-z0-9._-]*$`) // of a host
+	validName = regexp.MustCompile(`^[A-Za-z0-9._-]*$`) // a host name
 	validID   = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 	logLevels = []string{"trace", "debug", "info", "warn", "error"}
 )
@@ -128,7 +128,7 @@ const (
 // noPurpose is the error for an empty node that is configured neither to join nor to bootstrap a cluster.
 var noPurpose = &ConfigError{"join", "", "the data directory is empty: name the gossip address of a node in the cluster, or set bootstrap-expect to create a cluster (1 for a single node)"}
 
-// checkDir refuses a directory before anything is written to it.
+// checkDir returns an error if the node can't start with its data directory. It writes nothing.
 func (c Config) checkDir() error {
 	if err := datadir.CheckOwner(c.Dir); err != nil {
 		return &ConfigError{"data", c.Dir, err.Error()}
@@ -224,7 +224,6 @@ func (c Config) compaction() compactor.Settings {
 	return s
 }
 
-// gossipKey returns the decoded key.
 func (c Config) gossipKey() ([]byte, error) {
 	key, err := base64.StdEncoding.DecodeString(c.GossipKey)
 	if n := len(key); err != nil || n != 0 && n != 16 && n != 24 && n != 32 {
@@ -255,8 +254,8 @@ func (c Config) advertised(bound net.Addr) string {
 	return net.JoinHostPort(cmp.Or(c.Advertise, host), port)
 }
 
-// checkMemory refuses a tip that takes too much of the node's memory. Otherwise the node would start, and
-// be killed when the tip is full. It allows any size if the amount of memory is unknown.
+// checkMemory rejects a tip that would take too much of the node's memory. Without this check, the node would start and then
+// be killed as the tip fills up. If the amount of memory is unknown, any size is allowed.
 func checkMemory(tip int64, memory ...memlimit.Provider) error {
 	for _, provider := range memory {
 		have, err := provider()

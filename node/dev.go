@@ -22,21 +22,21 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// Dev configures a cluster in one process, to try Chorale.
+// Dev configures a cluster that runs in one process, for trying out Chorale.
 type Dev struct {
 	Nodes    int    // 1 to 9
-	Dir      string // has a data directory for each node
-	Port     int    // of the first node's API; node i uses Port+10i to Port+10i+3
-	TipBytes int64  // of each node; 0 means 16 MiB
+	Dir      string // contains one data directory per node
+	Port     int    // API port of the first node; node i uses Port+10i to Port+10i+3
+	TipBytes int64  // tip size of each node; 0 means 16 MiB
 	LogLevel string
 	LogJSON  bool
 	Version  string
 	// LogOutput must not block. Nil means standard error.
 	LogOutput io.Writer
-	// Ready is called once, when all nodes that have not left are ready.
+	// Ready is called once, when every node is either ready or has left the cluster.
 	Ready func([]Addresses)
-	// Left is called when a node stops and the others continue. The error is nil if the node was drained,
-	// and says why if it was removed or not admitted.
+	// Left is called when one node stops while the others keep running. If the node was drained, err is nil. If it was
+	// removed or not admitted, err gives the reason.
 	Left func(id string, err error)
 }
 
@@ -90,8 +90,8 @@ func RunDev(ctx context.Context, d Dev) error {
 	return nodes.Wait()
 }
 
-// NotMember reports whether Run has returned err because the node must not run with its data directory.
-// Starting it again doesn't help.
+// NotMember reports whether an error from Run means that the node must not run with its current data directory. Restarting
+// the node doesn't help.
 func NotMember(err error) bool {
 	var removed *voters.RemovedError
 	var refused *notMemberError
@@ -108,7 +108,7 @@ func devRaft() *raft.Config {
 
 func (d Dev) configs() []Config {
 	at := func(node, port int) string { return fmt.Sprintf("127.0.0.1:%d", d.Port+devPortStride*node+port) }
-	var seeds []string // a single node must have none
+	var seeds []string // must be empty if there is only one node
 	for i := range d.Nodes {
 		if d.Nodes > 1 {
 			seeds = append(seeds, at(i, 3))
@@ -134,8 +134,8 @@ func (d Dev) configs() []Config {
 	return out
 }
 
-// expect returns the bootstrap-expect of each node. In an existing cluster, the initial members keep their
-// value, and 0 makes the others join. Errors are ignored, because a node reports them when it starts.
+// expect returns the BootstrapExpect of each node. If the cluster already exists, its initial members keep their value. The
+// other nodes get 0, so they join. Read errors are ignored here, because each node reports them when it starts.
 func (d Dev) expect() []int {
 	ids := make([]datadir.Identity, maxExpect)
 	existing := 0 // bootstrap-expect of the existing cluster, if there is one

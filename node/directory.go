@@ -17,10 +17,10 @@ import (
 type directory struct {
 	gossip  *membership.Gossip
 	self    handshake.Node
-	members func() members.List // replicated
+	members func() members.List // returns the replicated member list
 }
 
-// others returns the other nodes of this cluster, and those without a cluster. Running nodes come first.
+// others returns the other nodes that belong to this cluster or have no cluster yet. Running nodes come first.
 func (d directory) others() []membership.Member {
 	var alive, rest []membership.Member
 	for _, m := range d.gossip.Members() {
@@ -35,7 +35,7 @@ func (d directory) others() []membership.Member {
 	return append(alive, rest...)
 }
 
-// ours reports whether a node belongs to this cluster, or to none yet.
+// ours reports whether m belongs to this cluster. It also returns true if m or this node has no cluster yet.
 func (d directory) ours(m membership.Member) bool {
 	none, own := raftfsm.ClusterID{}, d.self.Cluster()
 	return m.Cluster == own || m.Cluster == none || own == none
@@ -47,8 +47,8 @@ func (d directory) find(id raft.ServerID) (membership.Member, bool) {
 	return m, ok && d.ours(m)
 }
 
-// current returns m, or the node at a second address that gossip has for the same ID. It prefers the second
-// one if the cluster has registered its run, or if m isn't alive.
+// current handles a node ID that gossip has seen at two addresses. It returns the node at the second address if m isn't
+// alive, or if the cluster has registered the run ID of that second node. Otherwise it returns m.
 func (d directory) current(m membership.Member) membership.Member {
 	record, _ := d.members().Find(m.ID)
 	if moved, ok := d.gossip.Moved(m.ID); ok && d.ours(moved) && (m.State != "alive" || moved.Run == uint64(record.Run)) {
@@ -63,8 +63,8 @@ func (d directory) API(id raft.ServerID) (string, bool) {
 	return m.API, ok && m.API != ""
 }
 
-// Hello implements peers.Directory. A node that belongs to no cluster yet asks to join the
-// cluster of the node that it calls.
+// Hello implements peers.Directory. If this node has no cluster yet, it is calling in order to join, so the Hello names the
+// cluster of the called node.
 func (d directory) Hello(to raft.ServerID) handshake.Hello {
 	h := d.self.Hello(to)
 	if m, ok := d.find(to); ok && h.Cluster == (raftfsm.ClusterID{}) {
@@ -81,9 +81,8 @@ func (d directory) Others() (ids []raft.ServerID) {
 	return ids
 }
 
-// ServerAddr implements raft.ServerAddressProvider. It never fails, because Raft would then use an
-// older address, which may belong to another node now. If no address is known, it returns one that
-// can't be called.
+// ServerAddr implements raft.ServerAddressProvider. It never returns an error, because Raft would then use an older address,
+// which may belong to another node now. For an unknown node, it returns an address that can't be dialed.
 func (d directory) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	m, _ := d.find(id)
 	if moved, ok := d.gossip.Moved(string(id)); ok && d.ours(moved) && m.Raft != "" && moved.Raft != m.Raft {
@@ -92,8 +91,8 @@ func (d directory) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	return handshake.Address(id, m.Raft), nil
 }
 
-// status lists the nodes in Raft's configuration and in gossip. Gossip still remembers nodes that were
-// removed, or that stopped before they became members. These are left out.
+// status lists the nodes in Raft's configuration and in gossip. It omits nodes that were removed or that stopped before they
+// became members, even though gossip still remembers them.
 func (d directory) status(servers []raft.Server, leader raft.ServerID) []*api.MemberStatus {
 	byID := map[string]*api.MemberStatus{}
 	for _, s := range servers {

@@ -22,18 +22,17 @@ import (
 
 const (
 	formEvery = time.Second
-	// joinWait limits the call to one node. A leader commits two entries before it answers.
+	// joinWait is the timeout of a join request to one node. The leader commits two entries before it answers.
 	joinWait = 5 * time.Second
 	// confirmEvery is how often a node asks whether it is a member, until it gets an answer.
 	confirmEvery = 2 * time.Second
-	// seedWait is how long an empty node waits for a node named in its --join before it asks others.
-	// Gossip reports the nodes one by one, in any order.
+	// seedWait is how long an empty node waits for gossip to find a seed, which is a node named in --join. After that, it
+	// asks other nodes to admit it. The wait is needed because gossip finds nodes one by one, in any order.
 	seedWait = 3 * time.Second
 )
 
-// form returns when the node may run Raft: it has data, bootstraps a cluster with others, or was
-// admitted to one. An empty node must not run Raft earlier: if its ID has voted before, it could vote
-// twice in the same term.
+// form blocks until the node may run Raft: the node has data, is bootstrapping a cluster, or was admitted to a cluster. An
+// empty node must not run Raft earlier. If its ID has voted before, it could vote twice in the same term.
 func (p *process) form(ctx context.Context) error {
 	for last := ""; ; {
 		changed := p.gossip.Changed()
@@ -85,7 +84,7 @@ func (p *process) bootstrap(voters []string) error {
 	}
 	var c raft.Configuration
 	for _, id := range voters {
-		// Raft gets the current address from the directory. This one only has to be unique.
+		// Raft looks up the real address with directory.ServerAddr. This placeholder only has to be unique.
 		c.Servers = append(c.Servers, raft.Server{ID: raft.ServerID(id), Address: raft.ServerAddress(id)})
 	}
 	if err := p.replica.Bootstrap(c); err != nil {
@@ -95,17 +94,17 @@ func (p *process) bootstrap(voters []string) error {
 	return p.gossip.Update(p.meta())
 }
 
-// notMemberError says why a node must not run with its data directory. Starting it again doesn't help.
+// notMemberError says why a node must not run with its current data directory. Restarting the node doesn't help.
 type notMemberError struct{ reason, text string }
 
 func (e *notMemberError) Error() string { return e.text }
 
-// finalReasons are refusals that don't change when the node asks again.
+// finalReasons are the reasons for a refusal that is final: asking again would give the same answer.
 var finalReasons = []string{
 	voters.ReasonCopy, voters.ReasonRemoved, voters.ReasonOtherDirectory, voters.ReasonStrange, voters.ReasonFull, voters.ReasonFeatures, "OTHER_CLUSTER",
 }
 
-// finalRefusal returns a *notMemberError if err is a final refusal, or nil.
+// finalRefusal returns a *notMemberError if err has one of the finalReasons. Otherwise it returns nil.
 func finalRefusal(err error) error {
 	var refused *voters.Refusal
 	if errors.As(err, &refused) && slices.Contains(finalReasons, refused.Reason) {
@@ -119,8 +118,7 @@ func finalRefusal(err error) error {
 	return nil
 }
 
-// join asks the cluster to admit this empty node. It returns d if the node was admitted, and otherwise
-// whether to wait or to give up.
+// join asks the cluster to admit this empty node. It returns d on success, and otherwise a decision to wait or give up.
 func (p *process) join(ctx context.Context, d membership.Decision) (membership.Decision, error) {
 	if _, wait := p.joinTargets(); wait != "" {
 		return membership.Decision{Action: membership.Wait, Why: wait}, nil
@@ -137,9 +135,8 @@ func (p *process) join(ctx context.Context, d membership.Decision) (membership.D
 	return d, p.dir.Change(func(id *datadir.Identity) { id.Cluster, id.Joining = cluster, true })
 }
 
-// joinTargets returns the nodes that can admit this one. If an empty node must not ask them yet, wait
-// says why. Gossip can connect several clusters by mistake. Then joinTargets returns only clusters of
-// nodes that --join names.
+// joinTargets returns the nodes that can admit this node. If an empty node must not ask them yet, the result "wait" gives
+// the reason. Gossip can connect several clusters by mistake, so the clusters of the nodes in --join take priority.
 func (p *process) joinTargets() (targets []membership.Member, wait string) {
 	metSeed, seeded := false, map[raftfsm.ClusterID]bool{}
 	for _, m := range p.directory.others() {
@@ -212,17 +209,17 @@ func (p *process) saveRegistration(index uint64) error {
 	return p.dir.Change(func(id *datadir.Identity) { id.Directory = id.Register(index) })
 }
 
-// confirmMembership asks the cluster whether this node is still a member, and registers its run. It asks
-// again while no leader contacts the node, and after recheckMembership. A node may have no other way to
-// learn that it was removed, or that its data directory is a copy. The error then says why it must not
-// run. If no other node answers, this one keeps running.
+// confirmMembership asks the cluster to confirm that this node is still a member, and to register its run ID. It asks again
+// while the replica isn't ready, and after each call of recheckMembership. This may be the only way for a node to learn that
+// it was removed, or that its data directory is a copy. In these cases, confirmMembership returns an error that stops the
+// node. If no other node answers, this node keeps running.
 func (p *process) confirmMembership(ctx context.Context) error {
 	tick := time.NewTicker(confirmEvery)
 	defer tick.Stop()
 	for confirmed := false; ; {
 		var news <-chan struct{}
 		changed := p.gossip.Changed()
-		// A node that is bootstrapping has no data yet. The cluster would mistake its directory for a new one.
+		// A bootstrapping node must not ask until it has data. The cluster would mistake its directory for a new one.
 		mayAsk := p.hasData.Load() || p.dir.Identity().Joining
 		if mayAsk && p.waiting.Load().(string) == "" && (!confirmed || p.replica.NotReady() != "") {
 			_, err := p.askJoin(ctx)

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// minDescriptors is the lowest limit of open files with which a node starts.
+// A node refuses to start if its open file limit is below minDescriptors.
 const minDescriptors = 64
 
 // descriptorLimit returns how many files and connections the process may open.
@@ -29,8 +29,8 @@ func descriptorLimit() (int, error) {
 	return n, nil
 }
 
-// limitListener accepts a limited number of connections. It closes further ones at once, so that the
-// clients try another node instead of waiting. It is safe for concurrent use.
+// limitListener limits the number of open connections. It closes excess connections at once, so that clients try another
+// node instead of waiting. It is safe for concurrent use.
 type limitListener struct {
 	net.Listener
 	handshake.Conns
@@ -39,13 +39,12 @@ type limitListener struct {
 	warn  rate.Sometimes
 }
 
-// listen returns a listener for an address.
 func listen(address string, limit int, log hclog.Logger) (*limitListener, error) {
 	l, err := net.Listen("tcp", address)
 	return &limitListener{Listener: l, limit: limit, log: log, warn: rate.Sometimes{Interval: time.Minute}}, err
 }
 
-// Accept implements net.Listener. Servers call it again if no file descriptor was free.
+// Accept implements net.Listener. If it fails because no file descriptor is free, the servers call it again.
 func (l *limitListener) Accept() (net.Conn, error) {
 	for {
 		conn, err := l.Listener.Accept()

@@ -18,9 +18,9 @@ const (
 	// stoppedByError is logged when a node ends with an error.
 	stoppedByError = "stopped by an error"
 
-	repeatEvery = time.Hour   // for a persistent fault
-	faultOver   = time.Minute // after the last line about a fault, it counts as over
-	maxFaults   = 1000        // that are remembered
+	repeatEvery = time.Hour   // how often a persistent fault is logged
+	faultOver   = time.Minute // a fault is over if it hasn't occurred for this long
+	maxFaults   = 1000        // how many faults the filter remembers
 )
 
 func (c Config) logger(filter *logFilter) hclog.Logger {
@@ -58,10 +58,10 @@ func (p *process) reload() {
 	p.log.SetLevel(hclog.LevelFromString(level))
 }
 
-// logFilter keeps routine lines and repetitions of Raft and memberlist out of the log. Instead, it logs
-// one line when another node stops and one when it is back. It is safe for concurrent use.
+// logFilter drops routine and repeated log lines from Raft and memberlist. Instead, it logs one line when another node
+// stops, and one when that node is back. It is safe for concurrent use.
 //
-// The logger calls it, so it must not log while it holds mu.
+// The logger calls the filter, so the filter must not log while it holds mu.
 type logFilter struct {
 	mu     sync.Mutex
 	states map[string]string // state of each node, from gossip
@@ -75,8 +75,7 @@ func newLogFilter() *logFilter {
 	return &logFilter{states: map[string]string{}, faults: map[string]fault{}}
 }
 
-// reportNodes logs which nodes have stopped or come back. While this node starts, it doesn't report nodes
-// that it has not met yet.
+// reportNodes logs which nodes have stopped or come back. During startup, it skips nodes that it hasn't seen alive yet.
 func (f *logFilter) reportNodes(nodes []*api.MemberStatus, started bool, log hclog.Logger) {
 	var changed []*api.MemberStatus
 	f.mu.Lock()
@@ -105,8 +104,8 @@ func (f *logFilter) reportNodes(nodes []*api.MemberStatus, started bool, log hcl
 }
 
 var (
-	// routine matches lines about normal starts, stops and elections, and about nodes that stopped, which
-	// reportNodes logs.
+	// routine matches lines about normal starts, stops and elections. It also matches lines about stopped nodes, because
+	// reportNodes already logs those nodes.
 	routine = regexp.MustCompile(`^(no known peers|heartbeat timeout reached|Election timeout reached|entering candidate state|` +
 		`pre-vote campaign failed|peer has newer term|failed to get previous log|appendEntries rejected|failed to contact$|failed to read metadata: .*no such file|` +
 		`memberlist: (Suspect|Marking|Refuting) )|(transport shutdown|use of closed network connection|this node has no cluster yet)$`)
@@ -128,9 +127,9 @@ func (f *logFilter) excludes(msg string, args []any, now time.Time) bool {
 		return false // no error
 	}
 	if len(args) > 1 {
-		line += fmt.Sprint(args[1]) // in lines of Raft, this is the other node
+		line += fmt.Sprint(args[1]) // in Raft's log lines, this argument names the other node
 	}
-	line = port.ReplaceAllString(line, "") // differs between connections
+	line = port.ReplaceAllString(line, "") // the port differs between connections
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.faults) >= maxFaults {

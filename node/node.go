@@ -34,7 +34,7 @@ type Addresses struct{ ID, API, HTTP, Raft, Gossip string }
 // must end the process, because a part of the node may still be running.
 func Run(ctx context.Context, c Config) error { return runNode(ctx, c, func(Addresses) {}) }
 
-// runNode also calls ready when the node is ready for the first time.
+// runNode is like Run, but calls the function "ready" when the node first becomes ready.
 func runNode(ctx context.Context, c Config, ready func(Addresses)) error {
 	if err := c.Validate(); err != nil {
 		return err
@@ -71,22 +71,22 @@ type process struct {
 	directory directory
 	peers     *peers.Peers
 	replica   *replica.Replica
-	opened    atomic.Pointer[replica.Replica] // replica, for goroutines that start before it
+	opened    atomic.Pointer[replica.Replica] // the same replica, for goroutines that start before it is open
 	server    *rpc.Server
 	http      *http.Server
 	api, web  *limitListener
 	closers   []func() error // called in reverse order
 
 	knownPeers []string    // gossip addresses from an earlier run
-	logEnd     uint64      // index of the last Raft entry at the start
-	hasData    atomic.Bool // in the Raft log or a snapshot
+	logEnd     uint64      // index of the last Raft entry at startup
+	hasData    atomic.Bool // true if the Raft log or a snapshot has data
 
 	waiting     atomic.Value // string: why Raft isn't running yet, or ""
 	leaderError atomic.Value // string: why the API of the leader can't be called, or ""
 	// recheck makes confirmMembership ask the cluster again.
 	recheck chan struct{}
 
-	// ctx ends when the node begins to stop. stop ends it.
+	// ctx ends when the node begins to shut down. Call stop to cancel it.
 	ctx      context.Context
 	stop     context.CancelFunc
 	graceful atomic.Bool  // stopping on request, not because of an error
@@ -145,8 +145,8 @@ func (p *process) run() error {
 	p.log.Info("listening", "api", p.addresses.API, "http", p.addresses.HTTP, "raft", p.addresses.Raft, "gossip", p.addresses.Gossip)
 	var g run.Group
 	add := func(f func() error) { g.Add(f, func(error) { p.stop() }) }
-	// The group returns the error of the first actor that returns. This one hides errors that are only
-	// a consequence of the shutdown.
+	// The group returns the error of the first actor that exits. This actor exits as soon as the shutdown begins, which
+	// hides errors that the shutdown causes in other actors.
 	add(func() error { <-p.ctx.Done(); return nil })
 	var failed error
 	add(func() error {
@@ -182,7 +182,7 @@ func (p *process) run() error {
 		return nil
 	}
 	var newer *raftfsm.FeatureError
-	if errors.As(err, &newer) { // saved, so that the next start is refused at once
+	if errors.As(err, &newer) { // save the feature level, so that the next start fails at once
 		err = errors.Join(err, p.saveFeatures(newer.Cluster))
 	}
 	p.log.Error(stoppedByError, "error", err)
@@ -208,7 +208,7 @@ func (p *process) announceStop() {
 	}
 }
 
-// closeServers closes the connections of clients after they have had time to receive their last responses.
+// closeServers gives clients time to receive their last responses, and then closes their connections.
 func (p *process) closeServers() {
 	p.stopStep.Store("clients to receive their last responses")
 	p.server.SetReady(false)

@@ -28,7 +28,7 @@ const (
 	retryEvery      = time.Second // while the disk is full or a host name doesn't resolve
 	lookupWait      = 10 * time.Second
 	readHeaderLimit = 10 * time.Second
-	idleLimit       = time.Minute // of an HTTP connection between two requests
+	idleLimit       = time.Minute // how long an HTTP connection may be idle between requests
 )
 
 // open creates all parts of the node. When it returns, only the listeners and gossip are active.
@@ -55,7 +55,7 @@ func (p *process) open() error {
 	if err != nil {
 		return err
 	}
-	if p.knownPeers, err = p.dir.Peers(); err != nil { // gossip replaces the list
+	if p.knownPeers, err = p.dir.Peers(); err != nil { // not fatal: gossip will write a new list
 		p.log.Warn("ignoring the list of known nodes", "directory", p.config.Dir, "error", err)
 	}
 	if err := p.checkIdentity(); err != nil {
@@ -136,7 +136,7 @@ func (p *process) listen() (*handshake.Layer, error) {
 		p.onClose(func() error { listener.CloseAll(); listener.Close(); return nil })
 		return listener, nil
 	}
-	// The rest is for data files and for connections to other nodes.
+	// The listeners get three quarters of the descriptors. The rest is for data files and outgoing connections.
 	if p.api, err = bind("api-addr", p.config.API, descriptors/2); err != nil {
 		return nil, err
 	}
@@ -229,8 +229,8 @@ func (p *process) openRaftLog() (raft.SnapshotStore, error) {
 	return snapshots, nil
 }
 
-// checkIdentity compares the configuration with the identity in the data directory. A directory without
-// data can still get another node ID.
+// checkIdentity compares the configuration with the identity in the data directory. The node ID may change as long as the
+// directory has no data.
 func (p *process) checkIdentity() error {
 	c, id, hasData := p.config, p.dir.Identity(), p.hasData.Load()
 	expect := func(allowed string, args ...any) error {
@@ -257,8 +257,8 @@ func (p *process) checkIdentity() error {
 	return nil
 }
 
-// saveRun saves a random ID for this run, which the cluster will register. It waits while the disk is full: if the
-// directory didn't have the registered run, the cluster would mistake it for an old copy at the next start.
+// saveRun saves a random ID for this run (one start of the node). The cluster will register this ID. If the disk is full,
+// saveRun waits: at the next start, the cluster would mistake a directory without the ID for an old copy.
 func (p *process) saveRun() error {
 	run := members.Run(datadir.Random())
 	var failed error

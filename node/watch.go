@@ -22,11 +22,11 @@ import (
 
 const (
 	watchEvery = 100 * time.Millisecond
-	// startWindow is how long a node counts as starting. During that time, other nodes that don't run
-	// are not reported, and a wrong --join ends the node.
+	// startWindow is how long a node counts as starting. During that time, it doesn't report nodes that it hasn't seen alive
+	// yet, and it exits if --join names a node of another cluster.
 	startWindow = 10 * time.Second
-	// leaderEvery is how often a follower calls the API of the leader. After leaderWait without an
-	// answer it reports that it isn't ready.
+	// leaderEvery is how often a follower calls the leader's API. If the follower gets no answer for longer than leaderWait,
+	// it reports that it isn't ready.
 	leaderEvery = 2 * time.Second
 	leaderWait  = 3 * time.Second
 )
@@ -38,7 +38,7 @@ func (p *process) watch(ctx context.Context) error {
 	ready, wasReady := false, false
 	foreign, started := map[string]bool{}, time.Now()
 	for {
-		if err := p.update(); err != nil && !disk.IsShortage(err) { // otherwise the next round tries again
+		if err := p.update(); err != nil && !disk.IsShortage(err) { // after a shortage, the next round tries again
 			return err
 		}
 		if why := p.notReady(); (why == "") != ready {
@@ -67,7 +67,7 @@ func (p *process) watch(ctx context.Context) error {
 	}
 }
 
-// update saves what the replica has learned, and sends it to the other nodes.
+// update saves what the replica has learned about the cluster in the identity file, and refreshes the gossip metadata.
 func (p *process) update() error {
 	if cluster := p.replica.Cluster(); cluster != (raftfsm.ClusterID{}) {
 		if known := p.cluster(); known != (raftfsm.ClusterID{}) && known != cluster {
@@ -113,7 +113,7 @@ func (p *process) bootstrapped() bool {
 // cluster returns the zero ID until the node knows its cluster.
 func (p *process) cluster() raftfsm.ClusterID { return p.dir.Identity().Cluster }
 
-// members returns the replicated member list, nil if the replica isn't open yet.
+// members returns the replicated member list, or nil if the replica isn't open yet.
 func (p *process) members() members.List {
 	if r := p.opened.Load(); r != nil {
 		return r.Members()
@@ -172,10 +172,9 @@ func (p *process) warnOfUnusedFlags() {
 	}
 }
 
-// checkForeignNodes logs each node of another cluster once. It returns an error if --join or the data
-// directory must be wrong: this node is starting, knows of no other voter, and finds a foreign
-// node at an address of --join. A node that knows other voters continues: after a restart of all nodes,
-// it may find foreign nodes before those of its own cluster.
+// checkForeignNodes logs each node of another cluster once. It returns an error if this node is starting, knows no other
+// voter, and finds a foreign node at a --join address. In that case, either --join or the data directory is wrong. A node
+// that knows other voters keeps running: after all nodes restart, it may just have found the foreign nodes first.
 func (p *process) checkForeignNodes(seen map[string]bool, starting bool) error {
 	servers := p.replica.Servers()
 	if starting && p.hasData.Load() && servers == nil {
@@ -202,8 +201,8 @@ func (p *process) checkForeignNodes(seen map[string]bool, starting bool) error {
 	return nil
 }
 
-// wrongCluster lists all remedies, because the node can't know which cluster is wanted, and the remedy
-// for one can destroy the other.
+// wrongCluster lists all remedies, because the node can't know which cluster the operator wants to keep. The remedy that
+// keeps one cluster can destroy the other.
 const wrongCluster = "this address belongs to node %s of cluster %x, but the data directory %s belongs to cluster %x. " +
 	"To keep the data in the directory, leave out join, or name nodes of its own cluster. " +
 	"After a restore from a backup, start this node without join, and let the others join it with empty directories. " +
@@ -221,8 +220,8 @@ func (p *process) seedOf(m membership.Member) string {
 	return ""
 }
 
-// watchLeader keeps checking that this node can call the leader's API, until ctx ends. A follower needs it
-// to forward publishes. Raft has its own connections, so it doesn't notice.
+// watchLeader keeps checking that this node can call the leader's API, until ctx ends. A follower needs that API to forward
+// publishes. Raft uses separate connections, so it doesn't notice when the API is unreachable.
 func (p *process) watchLeader(ctx context.Context) error {
 	tick := time.NewTicker(leaderEvery)
 	defer tick.Stop()

@@ -1,5 +1,5 @@
-// Package datadir manages the data directory of a node: its lock and identity, restoring a backup into
-// it, and recovering the node after its cluster has lost the majority for good.
+// Package datadir manages the data directory of a node, including its lock and identity. It also restores backups, and
+// recovers a node whose cluster has permanently lost its majority.
 package datadir
 
 import (
@@ -42,8 +42,8 @@ type Dir struct {
 	identity Identity
 }
 
-// Open locks the data directory and loads its identity. In a new directory, it creates the identity of the
-// given node. An existing directory may belong to another node, which the caller must check.
+// Open locks the data directory and loads its identity. If the directory is new, Open creates an identity for the given
+// node. The caller must check that an existing directory doesn't belong to another node.
 func Open(path, node string) (*Dir, error) {
 	if err := checkLinks(path); err != nil {
 		return nil, err
@@ -104,7 +104,7 @@ func (d *Dir) removeUnfinished(ours []string) error {
 	return nil
 }
 
-// OpenLog opens the Raft log and the snapshots. Raft deletes all but the newest keep snapshots.
+// OpenLog opens the Raft log and the snapshots. The parameter "keep" is the number of snapshots that Raft retains.
 func (d *Dir) OpenLog(keep int, log hclog.Logger) (*raftlog.Store, raft.SnapshotStore, error) {
 	if err := d.Files.MkdirAll(raftDir); err != nil {
 		return nil, nil, fmt.Errorf("data directory: %w", err)
@@ -112,7 +112,7 @@ func (d *Dir) OpenLog(keep int, log hclog.Logger) (*raftlog.Store, raft.Snapshot
 	return raftlog.OpenDir(filepath.Join(d.path, raftDir), keep, log)
 }
 
-// Peers returns the gossip addresses of the nodes that an earlier run knew.
+// Peers returns the gossip addresses that an earlier run saved with SavePeers.
 func (d *Dir) Peers() (addresses []string, err error) {
 	b, err := os.ReadFile(filepath.Join(d.path, peersFile))
 	if errors.Is(err, fs.ErrNotExist) {

@@ -23,21 +23,21 @@ type Identity struct {
 	members.Directory
 	// Cluster is zero until the node knows it.
 	Cluster raftfsm.ClusterID `json:"cluster_id,omitzero"`
-	// Expect is the --bootstrap-expect with which the node bootstrapped its cluster, 0 if it joined.
+	// Expect is the --bootstrap-expect with which the node bootstrapped its cluster, or 0 if the node joined.
 	Expect int `json:"bootstrap_expect"`
 	// Bootstrapping is true until all initial members of the cluster have data.
 	Bootstrapping bool `json:"bootstrapping,omitempty"`
 	// Joining is true after the cluster has admitted the node, until the node has data.
 	Joining bool `json:"joining,omitempty"`
-	// Recovering is true while Recovery.Run changes the directory, and after it was interrupted.
+	// Recovering is true while Recovery.Run changes the directory. It stays true if the recovery is interrupted.
 	Recovering bool `json:"recovering,omitempty"`
 	// Former is the cluster that the node belonged to before Recovery.Run.
 	Former raftfsm.ClusterID `json:"former_cluster_id,omitzero"`
-	// Features is the feature level of the cluster. A version that doesn't know it refuses to start.
+	// Features is the feature level of the cluster. A Chorale version that doesn't support this level refuses to start.
 	Features raftfsm.FeatureLevel `json:"feature_level,omitempty"`
 }
 
-// ReadIdentity returns the identity of a data directory that may be in use.
+// ReadIdentity returns the identity of a data directory. It takes no lock, so the directory may be in use.
 func ReadIdentity(path string) (id Identity, err error) {
 	b, err := os.ReadFile(filepath.Join(path, identityFile))
 	if err != nil {
@@ -69,22 +69,21 @@ func (d *Dir) load(node string, ours []string) (err error) {
 	return d.Change(func(id *Identity) { id.Node, id.Incarnation = node, members.Incarnation(Random()) })
 }
 
-// Random returns a random number other than 0, for an incarnation or a run.
+// Random returns a nonzero random number, for use as a members.Incarnation or a members.Run.
 func Random() uint64 {
 	var b [8]byte
 	rand.Read(b[:])
 	return binary.LittleEndian.Uint64(b[:]) | 1
 }
 
-// Identity returns the current identity.
 func (d *Dir) Identity() Identity {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.identity
 }
 
-// identityDeleted reports whether another program has deleted the identity, but not the rest. A running node calls
-// Change all the time, which then writes the file again.
+// identityDeleted reports whether another program has deleted the identity file but left the rest of the directory. Change
+// then writes the file again. This happens soon, because a running node calls Change frequently.
 func (d *Dir) identityDeleted() bool {
 	if _, err := os.Stat(filepath.Join(d.path, identityFile)); !errors.Is(err, fs.ErrNotExist) {
 		return false
@@ -93,7 +92,7 @@ func (d *Dir) identityDeleted() bool {
 	return err == nil
 }
 
-// Change applies edit to the identity. It returns after the new identity is durable.
+// Change calls edit to modify the identity. It returns after the new identity is durable.
 func (d *Dir) Change(edit func(*Identity)) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -15,8 +15,7 @@ import (
 	"chorale/segments/format"
 )
 
-// Files and directories in a data directory. Package files adds scrub.json, which says when each data
-// file was last verified.
+// Files and directories in a data directory. Package node/files adds scrub.json, which records the scrub's progress.
 const (
 	identityFile = "identity.json"
 	peersFile    = "peers.json"     // last known gossip addresses of other nodes
@@ -45,7 +44,7 @@ var directories = []struct {
 	{files.DownloadsDir, func(name string) bool { _, ok := files.DownloadOf(name); return ok }},
 }
 
-// list returns the entries of all directories, Chorale's own and foreign ones, as relative paths.
+// list returns the entries of all directories as relative paths. It separates Chorale's entries from foreign ones.
 func list(dir string) (ours, foreign []string, err error) {
 	for _, d := range directories {
 		entries, err := os.ReadDir(filepath.Join(dir, d.path))
@@ -63,7 +62,7 @@ func list(dir string) (ours, foreign []string, err error) {
 	return ours, foreign, nil
 }
 
-// Space returns the space of the fullest disk of a data directory: its subdirectories can be volumes of their own.
+// Space returns the space of the fullest disk that a data directory uses. Subdirectories can be on separate volumes.
 func Space(dir string, of func(dir string) (disk.Space, error)) (least disk.Space, err error) {
 	for i, sub := range []string{raftDir, snapshotsDir, replica.Dir} {
 		s, err := of(filepath.Join(dir, sub))
@@ -83,7 +82,7 @@ func Empty(dir string) bool {
 	return err == nil && len(ours) == 0
 }
 
-// checkLinks refuses symbolic links to directories that don't exist: their disk may not be mounted yet.
+// checkLinks returns an error if a directory is a dangling symbolic link. The target's disk may not be mounted yet.
 func checkLinks(dir string) error {
 	for _, d := range directories {
 		name := filepath.Join(dir, d.path)

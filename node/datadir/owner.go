@@ -22,8 +22,8 @@ func owner(dir string) (uid, gid int, err error) {
 	return os.Geteuid(), os.Getegid(), nil
 }
 
-// CheckOwner refuses to run as root in a directory that another user owns. That user couldn't read files
-// that root creates, so a later start would treat them as lost.
+// CheckOwner returns an error if the process runs as root but another user owns the directory. That user couldn't read the
+// files that root creates, so a later start as that user would treat them as lost.
 func CheckOwner(dir string) error {
 	uid, _, err := owner(dir)
 	if errors.Is(err, fs.ErrNotExist) || err == nil && (os.Geteuid() != 0 || uid == 0) {
@@ -39,13 +39,13 @@ func CheckOwner(dir string) error {
 	return fmt.Errorf("it belongs to user %s, who can't read files that root creates: run chorale as this user (sudo -u '%s' chorale serve ...), or change the owner to root", name, name)
 }
 
-// restoreOwner gives all files to the owner of the directory, after root has created some.
+// restoreOwner makes the directory's owner the owner of all files in it. It only acts if the process runs as root.
 func restoreOwner(dir string) error {
 	uid, gid, err := owner(dir)
 	if err != nil || os.Geteuid() != 0 || uid == 0 {
 		return err
 	}
-	if dir, err = filepath.EvalSymlinks(dir); err != nil { // with systemd /var/lib/chorale is a link
+	if dir, err = filepath.EvalSymlinks(dir); err != nil { // under systemd, /var/lib/chorale is a link
 		return err
 	}
 	return filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {

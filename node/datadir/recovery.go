@@ -46,38 +46,37 @@ type Report struct {
 	// LastIndex and LastTerm belong to the last entry of the log, or of the snapshot if the log is empty.
 	LastIndex uint64 `json:"last_index"`
 	LastTerm  uint64 `json:"last_term"`
-	// SnapshotIndex and SnapshotTerm belong to the last entry of the newest snapshot, 0 if there is none.
+	// SnapshotIndex and SnapshotTerm identify the last entry of the newest snapshot. They are 0 if there is no snapshot.
 	SnapshotIndex uint64 `json:"snapshot_index"`
 	SnapshotTerm  uint64 `json:"snapshot_term"`
 	OldestSeq     uint64 `json:"oldest_seq"`
-	// CommittedSeq is the last message that is known to be committed. Later ones may never have been
-	// acknowledged.
+	// CommittedSeq is the last seq that is known to be committed. Later messages may never have been acknowledged.
 	CommittedSeq uint64 `json:"committed_seq"`
 	LastSeq      uint64 `json:"last_seq"`
-	// LastTime is the time of the newest message in ns since 1970 UTC, 0 if there is none.
+	// LastTime is the time of the newest message in Unix nanoseconds, or 0 if there are no messages.
 	LastTime int64 `json:"last_time"`
 	// Missing lists data files that are missing or damaged.
 	Missing []File `json:"missing_files"`
 	// Servers is Raft's newest configuration.
 	Servers []Server `json:"servers"`
-	// Problem says why this node can't be recovered, "" if it can.
+	// Problem says why this node can't be recovered. It is "" if recovery is possible.
 	Problem string `json:"problem"`
 }
 
-// Compare sorts the best report first: the one whose last entry has the highest term, then the highest
-// index. Every acknowledged message that any of the nodes has is on that node.
+// Compare sorts the best node to recover first. It compares the last log entries by term, and then by index. If any of the
+// nodes has an acknowledged message, the best node has it too.
 func Compare(a, b Report) int {
 	return cmp.Or(cmp.Compare(b.LastTerm, a.LastTerm), cmp.Compare(b.LastIndex, a.LastIndex), len(a.Missing)-len(b.Missing))
 }
 
-// Recovery makes a stopped node the only voter of a new cluster, after the old cluster has lost its
-// majority for good. It is not safe for concurrent use.
+// Recovery makes a stopped node the only voter of a new cluster, after the old cluster has permanently lost its majority. It
+// is not safe for concurrent use.
 type Recovery struct {
 	Report
 
 	dir       *Dir
 	store     *raftlog.Store
-	log       raft.LogStore // store, except in tests
+	log       raft.LogStore // the same as the field above, except in tests
 	snapshots raft.SnapshotStore
 
 	fsm     *raftfsm.FSM
@@ -86,8 +85,8 @@ type Recovery struct {
 	halted  error
 }
 
-// OpenRecovery locks the data directory of a stopped node and applies its whole log in memory. It cleans up
-// the files as every start does, and changes nothing else.
+// OpenRecovery locks the data directory of a stopped node and applies the whole log in memory. On disk, it only does the
+// cleanup that a normal start does.
 func OpenRecovery(path string) (_ *Recovery, err error) {
 	for _, name := range []string{identityFile, raftDir} {
 		if _, err := os.Stat(filepath.Join(path, name)); errors.Is(err, fs.ErrNotExist) {
@@ -105,7 +104,7 @@ func OpenRecovery(path string) (_ *Recovery, err error) {
 			err = errors.Join(err, r.Close())
 		}
 	}()
-	// Keep one snapshot: the next one starts a new cluster, and older ones belong to the old cluster.
+	// Keep only one snapshot. Run writes the first snapshot of a new cluster, and the old cluster's must not remain.
 	if r.store, r.snapshots, err = r.dir.OpenLog(1, hclog.NewNullLogger()); err != nil {
 		return nil, err
 	}
@@ -114,7 +113,7 @@ func OpenRecovery(path string) (_ *Recovery, err error) {
 		return nil, fmt.Errorf("data directory %s: %w", path, err)
 	}
 	r.Directory = path
-	r.Term, _ = r.store.GetUint64([]byte("CurrentTerm")) // an error means that none is stored
+	r.Term, _ = r.store.GetUint64([]byte("CurrentTerm")) // an error means that no term is stored
 	r.Term = max(r.Term, r.LastTerm)
 	return r, nil
 }
@@ -198,7 +197,7 @@ func (r *Recovery) fillReport() {
 	v, id := r.fsm.View(), r.dir.Identity()
 	r.Node, r.Unfinished = id.Node, id.Recovering
 	r.OldestSeq, r.LastSeq, r.LastTime = r.history.Oldest(), v.LastSeq, v.LastTime
-	// A leader only proposes a manifest edit for messages that it has applied, so they are committed.
+	// All messages in the manifest are committed, because a leader only adds messages that it has applied.
 	r.CommittedSeq = max(r.CommittedSeq, r.history.Manifest().End())
 	if v.Genesis.Cluster != (raftfsm.ClusterID{}) {
 		r.Cluster = fmt.Sprintf("%x", v.Genesis.Cluster)
@@ -239,7 +238,7 @@ func (r *Recovery) configured() (ids []string) {
 	return ids
 }
 
-// Check returns why this node can't or needn't be recovered, or nil.
+// Check returns an error if recovering this node is impossible or unnecessary.
 func (r *Recovery) Check() error {
 	if r.Problem != "" {
 		return fmt.Errorf("data directory %s: %s", r.Directory, r.Problem)

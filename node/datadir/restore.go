@@ -19,8 +19,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Restore is a locked data directory for the first node of a new cluster, which gets the content of a
-// backup. It implements backup.Target.
+// Restore is a locked data directory into which a backup is restored. The directory then belongs to the first node of a new
+// cluster. Restore implements backup.Target.
 type Restore struct {
 	dir  *Dir
 	node string
@@ -32,8 +32,8 @@ type unfinished struct {
 	Cluster string `json:"from_cluster_id"`
 }
 
-// BeginRestore prepares a directory for a backup of the cluster. The directory must be empty, or hold
-// an unfinished restore with the same arguments.
+// BeginRestore prepares a directory for restoring a backup of the given cluster. The directory must be empty, or hold an
+// unfinished restore with the same arguments.
 func BeginRestore(path, node, cluster string) (*Restore, error) {
 	want := unfinished{node, cluster}
 	begun, err := checkTarget(path, want)
@@ -45,7 +45,7 @@ func BeginRestore(path, node, cluster string) (*Restore, error) {
 		return nil, err
 	}
 	if begun {
-		err = os.RemoveAll(filepath.Join(path, raftDir)) // no node has used it: there is no identity
+		err = os.RemoveAll(filepath.Join(path, raftDir)) // safe: without an identity, no node has run here
 	} else {
 		err = d.writeJSON(restoreFile, want)
 	}
@@ -55,8 +55,7 @@ func BeginRestore(path, node, cluster string) (*Restore, error) {
 	return &Restore{d, node}, nil
 }
 
-// checkTarget reports whether an earlier run has begun the same restore. It refuses a directory that has
-// anything else.
+// checkTarget reports whether the same restore was started earlier. Any other content in the directory is an error.
 func checkTarget(path string, want unfinished) (begun bool, err error) {
 	entries, err := os.ReadDir(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -95,8 +94,7 @@ func (r *Restore) Dir() string { return replica.Dir }
 // Close implements backup.Target.
 func (r *Restore) Close() error { return errors.Join(restoreOwner(r.dir.path), r.dir.Close()) }
 
-// Bootstrap implements backup.Target. It writes the identity last, because a node can start once the
-// directory has one.
+// Bootstrap implements backup.Target. It writes the identity last, because a node can start as soon as that file exists.
 func (r *Restore) Bootstrap(s *raftfsm.Saved) (cluster raftfsm.ClusterID, err error) {
 	rand.Read(cluster[:])
 	if err := r.writeSnapshot(s.Index, s.ForNewCluster(cluster)); err != nil {
@@ -111,10 +109,10 @@ func (r *Restore) Bootstrap(s *raftfsm.Saved) (cluster raftfsm.ClusterID, err er
 	return cluster, r.dir.Files.Remove(restoreFile)
 }
 
-// writeSnapshot writes Raft's files with the state as the only snapshot and the node as the only voter.
+// writeSnapshot creates Raft's files. They contain one snapshot of the state, in which this node is the only voter.
 func (r *Restore) writeSnapshot(index uint64, state raft.FSMSnapshot) (err error) {
 	const (
-		term    = 1            // the first one that Raft uses
+		term    = 1            // Raft's first term
 		address = "restored:0" // not used: nodes find each other by ID
 	)
 	log, snapshots, err := r.dir.OpenLog(1, hclog.NewNullLogger())
@@ -135,5 +133,5 @@ func (r *Restore) writeSnapshot(index uint64, state raft.FSMSnapshot) (err error
 	if err := log.SetUint64([]byte("CurrentTerm"), term); err != nil {
 		return err
 	}
-	return r.dir.Files.SyncDir(raftDir) // for the new directory of the snapshots
+	return r.dir.Files.SyncDir(raftDir) // makes the new snapshot directory durable
 }

@@ -11,14 +11,14 @@ import (
 )
 
 const (
-	// ChooseEvery is how often a leader must ask its Chooser, because trim points rise while no file changes.
+	// ChooseEvery is how often a leader must poll its Chooser. Trim points can advance even if no file changes.
 	ChooseEvery = 10 * time.Second
-	// maxLists limits the topic lists that one update reads. The last range is read in full even if it exceeds the limit.
+	// maxLists limits how many topic lists Chooser.update reads per call. The limit is only checked between ranges.
 	maxLists = 256
 )
 
-// Chooser chooses what compaction does next: delete stores without messages, merge ranges, or rewrite a range of
-// which at least half has expired. Only one goroutine may use it.
+// Chooser chooses what compaction does next: delete fully expired stores, merge ranges, or rewrite a range that is at least
+// half expired. A range is the set of files that cover the same seqs. Only one goroutine may use a Chooser.
 type Chooser struct {
 	state   *raftfsm.FSM
 	history *segments.History
@@ -26,15 +26,15 @@ type Chooser struct {
 	ranges  map[uint64]remains                                // by first seq
 }
 
-// remains is what retention has left of a range of stores.
+// The type remains describes the unexpired part of a range of stores.
 type remains struct {
 	version
-	empty []segments.Hash // stores without messages
-	bytes int64           // about the size of the range after a rewrite
+	empty []segments.Hash // stores whose messages have all expired
+	bytes int64           // estimated size of the range after a rewrite
 	half  bool            // a rewrite saves at least half of the messages and bytes
 }
 
-// version tells whether remains are up to date.
+// version identifies the files and trim points of a range. If it changes, the range must be counted again.
 type version struct {
 	files      int
 	first      segments.Hash
@@ -46,7 +46,7 @@ func NewChooser(state *raftfsm.FSM, h *segments.History) *Chooser {
 	return &Chooser{state: state, history: h, topics: h.Topics}
 }
 
-// Empty returns stores without messages, except those that the active job reads.
+// Empty returns the stores whose messages have all expired. It omits the inputs of the active job.
 func (c *Chooser) Empty(job raftfsm.ActiveJob) []segments.Hash {
 	m := c.history.Manifest()
 	c.update(m.Ranges(), c.state.TrimPoints())
@@ -63,8 +63,8 @@ func (c *Chooser) empty(ranges []segments.Range, first, last uint64) (out []segm
 	return out
 }
 
-// Next returns the next job: to merge ranges, or to rewrite the oldest range of which half has expired. Call Empty
-// first.
+// Next returns the next job, which merges ranges or rewrites the oldest range that is at least half expired. Call Empty
+// first, because it refreshes the counts that Next uses.
 func (c *Chooser) Next(s compactor.Settings) (segments.Job, bool) {
 	m, v := c.history.Manifest(), c.state.View()
 	ranges := compactor.Ranges(m, c.history.Missing()...)
@@ -82,7 +82,7 @@ func (c *Chooser) Next(s compactor.Settings) (segments.Job, bool) {
 	return segments.Job{}, false
 }
 
-// update reads the topic lists of the ranges in which a trim point has risen since the last call.
+// update recounts the ranges whose files or trim points have changed since the last call.
 func (c *Chooser) update(ranges []segments.Range, p *retention.TrimPoints) {
 	before, read := c.ranges, 0
 	c.ranges = make(map[uint64]remains, len(before))
@@ -107,7 +107,7 @@ func (c *Chooser) update(ranges []segments.Range, p *retention.TrimPoints) {
 	}
 }
 
-// count returns what remains of a range. Like compaction, it keeps the last message of the range.
+// count measures the unexpired part of a range. The range's last message always counts, because compaction keeps it.
 func (c *Chooser) count(r segments.Range, p *retention.TrimPoints) (x remains, err error) {
 	var all, left format.TopicVolume
 	var size int64

@@ -1,5 +1,4 @@
-// Package expiry deletes messages that retention doesn't keep. The leader finds them and proposes commands; every
-// node applies these.
+// Package expiry deletes expired messages. The leader finds them and proposes commands, which every node applies.
 package expiry
 
 import (
@@ -18,7 +17,7 @@ import (
 
 const (
 	checkEvery = time.Second
-	// The uptime is stored when it has grown by 1/uptimeSteps of the shortest age, and by at least uptimeEvery.
+	// The uptime is stored after 1/uptimeSteps of the shortest retention age, but at most once per uptimeEvery.
 	uptimeSteps = 32
 	uptimeEvery = time.Minute
 )
@@ -38,7 +37,7 @@ type Options struct {
 // Expirer deletes expired messages while its node leads. Only one goroutine may use it.
 type Expirer struct {
 	Options
-	// sizes are the bytes of subtrees in ranges, from this check. previous are those of the check before.
+	// sizes caches the size of each subtree in each range during a check. previous is the cache of the check before.
 	sizes, previous map[subtreeRange]int64
 }
 
@@ -52,7 +51,7 @@ type subtreeRange struct {
 // New returns an Expirer for one term of a leader.
 func New(o Options) *Expirer { return &Expirer{Options: o} }
 
-// Run proposes to delete what has expired, until ctx ends. It retries what was refused.
+// Run proposes the deletion of expired messages, until ctx ends. Refused proposals are retried at the next check.
 func (e *Expirer) Run(ctx context.Context) {
 	tick := time.NewTicker(checkEvery)
 	defer tick.Stop()
@@ -98,8 +97,8 @@ func (e *Expirer) trimSubtrees(ctx context.Context, now int64) {
 	}
 }
 
-// storeUptime commits the uptime if messages still have to expire by age, and no other command has stored it
-// lately. Without it, an idle cluster would forget its uptime when all nodes restart.
+// storeUptime commits the cluster's uptime, which is the clock for expiry by age. Otherwise an idle cluster would lose its
+// uptime when all nodes restart. It does nothing if the stored uptime is recent, or no message is left to expire.
 func (e *Expirer) storeUptime(ctx context.Context, now int64) {
 	v := e.State.View()
 	shortest, longest := v.Retention.Age, v.Retention.Age
@@ -131,7 +130,7 @@ func (e *Expirer) trimPoint(ctx context.Context, rule retention.Rule, p *retenti
 	return max(seq, e.State.Before(now-rule.Age)+1), nil
 }
 
-// trimPointByBytes returns the start of the oldest range that a rule's size limit keeps, or 0 if it keeps all.
+// trimPointByBytes returns the first seq of the oldest range that a rule's size limit keeps, or 0 if nothing expires.
 func (e *Expirer) trimPointByBytes(ctx context.Context, rule retention.Rule, p *retention.TrimPoints) (uint64, error) {
 	if rule.Bytes == 0 {
 		return 0, nil
@@ -151,7 +150,7 @@ func (e *Expirer) trimPointByBytes(ctx context.Context, rule retention.Rule, p *
 	return 0, nil
 }
 
-// size returns a lower bound of the bytes that are left of a subtree in a range.
+// size returns a lower bound on the unexpired bytes of a subtree in a range.
 func (e *Expirer) size(filter string, r segments.Range, p *retention.TrimPoints) (int64, error) {
 	f, err := topic.ParseFilters(filter)
 	if err != nil {
@@ -171,7 +170,7 @@ func (e *Expirer) size(filter string, r segments.Range, p *retention.TrimPoints)
 	return n, err
 }
 
-// byTopic returns the trim points by topic ID. Each is at least lowest.
+// byTopic returns the trim points by topic ID. Trim points below the parameter "lowest" are raised to that value.
 func (e *Expirer) byTopic(p *retention.TrimPoints, lowest uint64) segments.TrimPoints {
 	return segments.TrimPoints{
 		Highest: max(p.Highest(), lowest),
@@ -179,7 +178,7 @@ func (e *Expirer) byTopic(p *retention.TrimPoints, lowest uint64) segments.TrimP
 	}
 }
 
-// trimPointsIn lists the trim points within a range, of topics that f matches or, if f is nil, of all.
+// trimPointsIn returns the trim points that affect a range, as a cache key. If f isn't nil, they must also match f.
 func trimPointsIn(r segments.Range, p *retention.TrimPoints, f *topic.Filters) string {
 	if p.Highest() <= r.First {
 		return ""

@@ -10,7 +10,7 @@ import (
 	"chorale/topic"
 )
 
-// Deletion is what a policy deletes: the messages that match its filter before a seq. Before is 0 if there are none.
+// Deletion describes what a policy deletes: the matching messages with seq < Before. Before is 0 if nothing is deleted.
 type Deletion struct {
 	Before          uint64
 	Messages, Bytes segments.Amount
@@ -32,11 +32,11 @@ func (e *Expirer) Preview(ctx context.Context, policy retention.Rule) (d Deletio
 	if err != nil {
 		return Deletion{}, err
 	}
-	// count includes the whole last range, so subtract what the policy keeps of it.
+	// e.count always counts the last range in full, so subtract the part of that range that the policy keeps.
 	sel := topic.NewSelection(e.Topics, f)
 	all, err := e.count(ctx, sel, e.byTopic(p, 0), d.Before)
 	if errors.Is(err, segments.ErrNotHere) || errors.Is(err, segments.ErrCorrupt) {
-		return atMost(m, d.Before), nil // retention is the only way to delete a file that all nodes have lost
+		return atMost(m, d.Before), nil // don't fail: only retention can delete a file that all nodes have lost
 	}
 	if err != nil {
 		return Deletion{}, err
@@ -51,7 +51,7 @@ func (e *Expirer) Preview(ctx context.Context, policy retention.Rule) (d Deletio
 	return d, nil
 }
 
-// atMost estimates a deletion without reading files: all messages before a seq, and the size of their files.
+// atMost estimates a deletion without reading files. It counts all messages before a seq, and the size of their files.
 func atMost(m segments.Manifest, before uint64) Deletion {
 	messages, bytes := before-max(m.Oldest(), 1), uint64(0)
 	for _, f := range m.Files {

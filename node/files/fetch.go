@@ -18,12 +18,11 @@ import (
 )
 
 const (
-	// pieceBytes is how much one request asks for. If it takes longer than pieceTimeout, another node is
-	// asked.
+	// pieceBytes is how much one request asks for. If a request exceeds pieceTimeout, the fetcher asks another node.
 	pieceBytes   = 1 << 20
 	pieceTimeout = 10 * time.Second
-	// A node that failed is skipped for a backoff between minNodePause and maxNodePause. Until suspectTime has
-	// passed, it is asked only if the other nodes don't have the file.
+	// After a node fails, the fetcher skips it for a pause that grows from minNodePause to maxNodePause. The fetcher then
+	// asks that node last, until suspectTime has passed since the failure.
 	minNodePause, maxNodePause = 250 * time.Millisecond, 5 * time.Second
 	suspectTime                = time.Minute
 )
@@ -65,7 +64,7 @@ type nodeFailure struct {
 	err   error
 }
 
-// Counts are totals since the start.
+// Counts holds the fetch statistics since the node started.
 type Counts struct {
 	Active   int   // fetches in progress
 	Files    int64 // files that were fetched
@@ -80,7 +79,6 @@ func newFetcher(peers Peers, downloads *files.Downloads, install func(*files.Dow
 	}
 }
 
-// Counts returns the totals.
 func (f *fetcher) Counts() Counts {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -100,9 +98,9 @@ func (f *fetcher) discard(name string) error {
 	return err
 }
 
-// fetch copies the remainder of a file and installs it. If that fails, it keeps what has arrived for the
-// next call, unless ctx was cancelled with errReplaced. badCopies is how many copies of the file were
-// damaged so far; the next copy comes from another node.
+// fetch downloads the rest of a file and installs the file. If the download fails, fetch keeps the received bytes for the
+// next call, unless ctx was canceled with errReplaced. badCopies is the number of damaged copies received so far. It rotates
+// the list of nodes, so that the next copy comes from a different node.
 func (f *fetcher) fetch(ctx context.Context, m segments.FileMeta, badCopies int) error {
 	nodes, err := f.nodes(int(m.Hash[0]) + badCopies)
 	if begun, _ := f.downloads.Begun(m); err != nil && begun < m.Bytes {
@@ -138,8 +136,8 @@ func (f *fetcher) fetch(ctx context.Context, m segments.FileMeta, badCopies int)
 	return err
 }
 
-// nodes returns the nodes to ask for a file, in this order. Different values of start spread the load over
-// the nodes. Nodes that failed recently come last. The error says why there are none.
+// nodes returns the nodes in the order in which to ask them for a file. The parameter "start" rotates the list to spread the
+// load. Nodes that failed recently come last. If no node is available, the error says why.
 func (f *fetcher) nodes(start int) (nodes []raft.ServerID, err error) {
 	others := f.peers.Others() // without the lock, because Others may lock too
 	f.mu.Lock()
@@ -203,12 +201,12 @@ func (f *fetcher) fail(id raft.ServerID, err error) {
 	f.failed[id] = nodeFailure{f.failed[id].times + 1, time.Now(), err}
 }
 
-// piece is a part of a file that a node was asked for. Its Write appends to the download.
+// piece is the part of a file that one request fetches. Its Write method appends to the download.
 type piece struct {
 	f       *fetcher
 	d       *files.Download
 	left    int64 // bytes that have not arrived
-	diskErr error // of this node
+	diskErr error // error from writing to the local disk
 }
 
 func (p *piece) fetch(ctx context.Context, from raft.ServerID) error {

@@ -17,8 +17,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// progressTimeout is how long a node that has just started waits for more bytes of its missing files
-// before it serves clients without them.
+// progressTimeout is how long a starting node waits for stalled downloads. After that, it serves clients even though files
+// are missing.
 const progressTimeout = 2 * time.Minute
 
 // Options configure a Keeper.
@@ -31,7 +31,7 @@ type Options struct {
 	// Current reports whether this node has applied all entries that it knows to be committed. Before
 	// that, its manifest may name files that have been replaced.
 	Current func() bool
-	// Root is the data directory, Dir the directory of the data files in it.
+	// Root is the data directory. Dir is the subdirectory that holds the data files.
 	Root disk.FS
 	Dir  string
 	Log  hclog.Logger
@@ -47,38 +47,37 @@ type Options struct {
 // Builds knows the files that this node is building itself.
 type Builds interface {
 	Makes(segments.FileMeta) bool
-	// Changed returns a channel that is closed when Makes may return something else.
+	// Changed returns a channel that is closed when the result of Makes may have changed.
 	Changed() <-chan struct{}
 }
 
-// Keeper keeps the files of one node. It is safe for concurrent use.
+// Keeper repairs and verifies the data files of one node. It is safe for concurrent use.
 type Keeper struct {
 	o       Options
 	fetcher *fetcher
 
 	mu sync.Mutex
-	// missing are the files that this node lacks and doesn't build. Only Repair changes the map.
+	// missing holds the files that this node lacks and isn't building. Only Repair changes the map.
 	missing map[segments.Hash]*missingFile
 	// progress is when the last bytes of missing files arrived. It is zero if no file is missing.
 	progress  time.Time
 	fetchRate float64
-	scrub     ScrubStatus // without Every and Due
+	scrub     ScrubStatus // the fields Every and Due are not set here
 }
 
-// missingFile is what is known about a missing file.
 type missingFile struct {
 	since     time.Time
-	requested time.Time // when a reader first needed it, zero if none did
-	err       error     // of the last attempt to get it
+	requested time.Time // when a reader first needed the file, or zero
+	err       error     // why the last attempt to get the file failed
 
 	// Only Repair uses the remaining fields.
-	cancel              context.CancelCauseFunc // nil if it is not being fetched
+	cancel              context.CancelCauseFunc // nil unless the file is being fetched
 	failures, badCopies int
 	retry               time.Time
 	searched            time.Time
 }
 
-// New returns a Keeper. The caller must run Repair and Scrub.
+// New returns a Keeper. The caller must run Repair, Scrub and Watch.
 func New(o Options) (*Keeper, error) {
 	downloads, err := files.OpenDownloads(o.Root, files.DownloadsDir)
 	if err != nil {
@@ -90,8 +89,7 @@ func New(o Options) (*Keeper, error) {
 	}, nil
 }
 
-// Lacking describes the messages that this node can't serve because files are missing. It returns "" if
-// there are none.
+// Lacking describes the messages that this node can't serve because files are missing, or returns "".
 func (k *Keeper) Lacking() string {
 	files := k.o.History.Files()
 	lacking := slices.DeleteFunc(slices.Clone(files), func(f segments.FileState) bool { return f.Readable })
@@ -120,8 +118,8 @@ func (m *missingFile) String() string {
 	return fmt.Sprintf("%s: %v", since, m.err)
 }
 
-// Explain annotates a reader's error with the reason why a file is missing. From then on, Repair prefers
-// that file. Explain returns other errors unchanged.
+// Explain annotates a reader's error with the reason why a file is missing. It also makes Repair fetch that file first.
+// Explain returns other errors unchanged.
 func (k *Keeper) Explain(err error) error {
 	var missing *segments.MissingError
 	if !errors.As(err, &missing) {
@@ -131,7 +129,7 @@ func (k *Keeper) Explain(err error) error {
 	defer k.mu.Unlock()
 	m := k.missing[missing.Meta.Hash]
 	if m == nil {
-		return err // it has arrived meanwhile
+		return err // the file has arrived in the meantime
 	}
 	if m.requested.IsZero() {
 		m.requested = time.Now()
@@ -142,16 +140,15 @@ func (k *Keeper) Explain(err error) error {
 // FetchStatus is the progress of fetching missing files.
 type FetchStatus struct {
 	Counts
-	Missing      int   // files of the manifest that aren't here
+	Missing      int   // files in the manifest that this node lacks
 	MissingBytes int64 // their size
-	PartialBytes int64 // how much of that is here, in unfinished downloads
+	PartialBytes int64 // the part of MissingBytes that is already downloaded
 	AllBytes     int64 // size of all files of the manifest
 	Limit        int64 // bytes per second, 0 for no limit
 	Rate         float64
-	Left         time.Duration // estimate, 0 if unknown
+	Left         time.Duration // estimated time to finish, 0 if unknown
 }
 
-// String describes the progress.
 func (s FetchStatus) String() string {
 	left := s.MissingBytes - s.PartialBytes
 	text := fmt.Sprintf("%.1f %% of the data is here, %d files (%s) are missing", 100*(1-float64(left)/float64(max(s.AllBytes, 1))), s.Missing, mib(left))
@@ -163,8 +160,7 @@ func (s FetchStatus) String() string {
 
 func mib(bytes int64) string { return fmt.Sprintf("%.1f MiB", float64(bytes)/(1<<20)) }
 
-// FetchStatus returns the progress of fetching missing files. Files that this node builds itself aren't
-// missing.
+// FetchStatus returns the progress of fetching missing files. Files that this node is building don't count as missing.
 func (k *Keeper) FetchStatus() FetchStatus {
 	s := FetchStatus{Counts: k.fetcher.Counts(), Limit: k.o.FetchRate}
 	for _, f := range k.o.History.Files() {

@@ -19,14 +19,14 @@ const (
 	maxFetches = 4
 	// maxDownloads is how many unfinished downloads are kept.
 	maxDownloads = 16
-	// After a failed attempt, a file is tried again after minPause to maxPause, or after minBadPause to
-	// maxBadPause if a complete copy was damaged.
+	// The pause before a file is retried grows from minPause to maxPause. If the download was complete but damaged, the
+	// pause grows from minBadPause to maxBadPause instead.
 	minPause, maxPause       = 100 * time.Millisecond, 5 * time.Second
 	minBadPause, maxBadPause = time.Second, time.Hour
-	// searchEvery is how often this node's own disk is searched for a file that no other node has. An
-	// operator may have put it back.
+	// searchEvery is how often Repair searches the local disk for a file that no other node has. An operator may have put
+	// the file back.
 	searchEvery = 30 * time.Second
-	// reportEvery is how often the log shows progress, and at most one failure.
+	// reportEvery is how often Repair logs its progress. It also logs at most one failure per interval.
 	reportEvery = 10 * time.Second
 	// Repair waits up to currentTimeout until the manifest is current.
 	currentCheck, currentTimeout = 50 * time.Millisecond, 15 * time.Second
@@ -39,7 +39,7 @@ type repair struct {
 	results chan result
 	warn    rate.Sometimes
 
-	// State used by report. The times are zero while no file is missing.
+	// The report method uses these fields. The times are zero while no file is missing.
 	started, reported time.Time
 	atStart, atReport Counts
 }
@@ -134,9 +134,9 @@ func (r *repair) next(missing []segments.FileMeta) (best segments.FileMeta, ok b
 	return best, ok
 }
 
-// before reports whether to fetch a before b. Files that readers wait for come first, then unfinished
-// downloads, then the newest, because a node that was away for a short time lacks only those. The caller
-// holds Keeper.mu.
+// before reports whether file a has priority over file b. Files that readers are waiting for come first, and unfinished
+// downloads come second. Otherwise the newer file wins, because a node that was briefly down lacks only the newest files.
+// The caller holds Keeper.mu.
 func (r *repair) before(a, b segments.FileMeta) bool {
 	requestedA, requestedB := r.k.missing[a.Hash].requested, r.k.missing[b.Hash].requested
 	_, begunA := r.k.fetcher.downloads.Begun(a)
@@ -152,7 +152,7 @@ func (r *repair) before(a, b segments.FileMeta) bool {
 	return a.First > b.First
 }
 
-// restore gets a file from another node, or finds it on this node's disk if search is true.
+// restore fetches a file from another node. If that fails and search is true, it looks for the file on the local disk.
 func (k *Keeper) restore(ctx context.Context, m segments.FileMeta, badCopies int, search bool) error {
 	err := k.fetcher.fetch(ctx, m, badCopies)
 	if err == nil {
@@ -166,7 +166,7 @@ func (k *Keeper) restore(ctx context.Context, m segments.FileMeta, badCopies int
 	return fmt.Errorf("no other node sent the file with messages %d to %d: %w", m.First, m.Last, err)
 }
 
-// finish records the result of an attempt, and when to try again.
+// finish records the result of an attempt, and schedules a retry if the attempt failed.
 func (r *repair) finish(ctx context.Context, done result) {
 	r.running--
 	a := r.k.missing[done.meta.Hash]
@@ -199,8 +199,8 @@ func (r *repair) wait() time.Duration {
 	return wait
 }
 
-// report logs the progress when files first go missing, every reportEvery, and when none is missing any
-// more. It also updates what FetchStatus and Progressing return.
+// report logs the progress when a repair begins, once per reportEvery while it runs, and when it ends. It also updates the
+// values that FetchStatus and Progressing use.
 func (r *repair) report() {
 	k, now, counts := r.k, time.Now(), r.k.fetcher.Counts()
 	first, last := r.started.IsZero(), len(r.k.missing) == 0

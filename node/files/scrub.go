@@ -28,7 +28,7 @@ const (
 	listEvery = time.Minute
 	scrubFile = "scrub.json"
 
-	// checkRate is how many bytes per second Checks reads. A page ends after pageFiles or pageTime.
+	// Keeper.Checks reads checkRate bytes per second. It ends a page after pageFiles files, or when pageTime has passed.
 	checkRate = 64 << 20
 	pageFiles = 4096
 	pageTime  = time.Second
@@ -43,8 +43,8 @@ type Damage struct {
 
 // ScrubState is saved in scrubFile, so that the scrub resumes after a restart.
 type ScrubState struct {
-	// Round is when the current round began. LastSeq and LastHash are the first seq and the hash of the last
-	// file that it has read.
+	// Round is when the current round began. LastSeq and LastHash identify the file that the round read last. Note that
+	// LastSeq is the first seq of that file.
 	Round    time.Time
 	LastSeq  uint64
 	LastHash segments.Hash
@@ -55,13 +55,13 @@ type ScrubState struct {
 // ScrubStatus is the progress of the scrub.
 type ScrubStatus struct {
 	ScrubState
-	Every        time.Duration // 0 if it is off
-	Bytes, Sound int64         // found undamaged since the start: bytes and files
+	Every        time.Duration // 0 if scrubbing is off
+	Bytes, Sound int64         // bytes and files found undamaged since the node started
 	Due          int           // files that the current round has not read yet
 }
 
-// Scrub reads all files in a round every Options.ScrubEvery, until ctx ends. Damaged files become missing, so
-// Repair replaces them.
+// Scrub reads all files once per Options.ScrubEvery, until ctx ends. Each pass is called a round. Damaged files are marked
+// as missing, so Repair replaces them.
 func (k *Keeper) Scrub(ctx context.Context) error {
 	select {
 	case <-k.o.CaughtUp:
@@ -115,7 +115,7 @@ func (k *Keeper) Watch(ctx context.Context) error {
 	return nil
 }
 
-// filesAfter returns the files after the one with this first seq and hash.
+// filesAfter returns the files that follow a given file, which is identified by its first seq and its hash.
 func filesAfter(files []segments.FileState, seq uint64, hash []byte) []segments.FileState {
 	start := slices.IndexFunc(files, func(f segments.FileState) bool { return bytes.Equal(f.Hash[:], hash) }) + 1
 	if start == 0 { // at the beginning, or the file has been replaced
@@ -165,7 +165,6 @@ func (k *Keeper) verify(ctx context.Context, meta segments.FileMeta, limit disk.
 	return err
 }
 
-// ScrubStatus returns the progress of the scrub.
 func (k *Keeper) ScrubStatus() ScrubStatus {
 	k.mu.Lock()
 	s := k.scrub
@@ -176,7 +175,7 @@ func (k *Keeper) ScrubStatus() ScrubStatus {
 	return s
 }
 
-// loadScrub loads the saved state. Without one, a new round begins.
+// loadScrub loads the saved state. If no state was saved, a new round begins.
 func (k *Keeper) loadScrub() {
 	s := ScrubState{Round: time.Now()}
 	f, err := k.o.Root.Open(scrubFile)
@@ -197,15 +196,15 @@ func (k *Keeper) saveScrub() {
 	}
 }
 
-// Check is the state of a file of the manifest on this node.
+// Check is the result of checking this node's copy of a file in the manifest.
 type Check struct {
 	segments.FileState
 	Bad error // the damage that this check found
 }
 
-// Checks returns a page of the manifest's files after the one with this first seq and hash, and whether
-// there are more. It reads files with a wrong size, and all files if deep is true. Damaged files become
-// missing, so Repair replaces them.
+// Checks verifies one page of the manifest's files, and reports whether more pages follow. The page starts after the file
+// with the given first seq and hash. If deep is true, Checks reads every file. Otherwise it only reads files whose size is
+// wrong. Damaged files are marked as missing, so Repair replaces them.
 func (k *Keeper) Checks(ctx context.Context, afterSeq uint64, afterHash []byte, deep bool) (page []Check, more bool, err error) {
 	entries, err := k.o.Root.List(k.o.Dir)
 	if err != nil {
@@ -225,7 +224,7 @@ func (k *Keeper) Checks(ctx context.Context, afterSeq uint64, afterHash []byte, 
 			err := k.verify(ctx, f.FileMeta, limit)
 			if errors.Is(err, segments.ErrCorrupt) {
 				c.Bad = err
-			} else if err != nil && !errors.Is(err, segments.ErrNotHere) { // in memory, or just replaced
+			} else if err != nil && !errors.Is(err, segments.ErrNotHere) { // ErrNotHere: still in memory, or just replaced
 				return page, false, err
 			}
 		}

@@ -16,11 +16,11 @@ type Conns struct {
 	closed bool
 }
 
-// openConn leaves its set when it is closed.
+// openConn is a connection that removes itself from its set on Close.
 type openConn struct {
 	net.Conn
 	set    *Conns
-	number uint64 // in the order of Add
+	number uint64 // Add numbers the connections in order
 }
 
 // Close implements net.Conn.
@@ -31,8 +31,8 @@ func (c *openConn) Close() error {
 	return c.Conn.Close()
 }
 
-// Add adds a connection and returns it. If the set is closed or has limit connections, Add closes the
-// connection and returns false.
+// Add adds conn to the set and returns a wrapper to use in its place. If the set is closed or has reached the limit, Add
+// closes conn and returns false.
 func (s *Conns) Add(conn net.Conn, limit int) (net.Conn, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -49,7 +49,7 @@ func (s *Conns) Add(conn net.Conn, limit int) (net.Conn, bool) {
 	return c, true
 }
 
-// CloseAll closes the set and all of its connections, always in the same order, so that simulations can be repeated.
+// CloseAll closes the set and all of its connections. The order is fixed, so that simulations are reproducible.
 func (s *Conns) CloseAll() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -1,8 +1,8 @@
-// Package handshake checks that a connection between two nodes reaches the intended node. An address
-// isn't enough, because containers and test clusters reuse addresses.
+// Package handshake checks that a connection between two nodes reaches the intended node. An address isn't enough, because
+// containers and test clusters reuse addresses.
 //
-// Each connection starts with a Hello. The called node refuses it if it was meant for another node or
-// cluster. Raft's connections carry it in front of Raft's own protocol, API calls carry it as metadata.
+// Each connection starts with a Hello. The called node refuses the connection if the Hello names another node or cluster.
+// Raft connections send the Hello before Raft's own protocol begins. API calls send it as metadata.
 package handshake
 
 import (
@@ -43,24 +43,24 @@ type Node struct {
 	Cluster   func() raftfsm.ClusterID
 	Directory func() members.Directory
 	Members   func() members.List
-	// Recheck is called when the member list of another node has another data directory for this node.
-	// That list may be out of date, so Recheck must ask the cluster.
+	// Recheck is called when another node's member list names a different data directory for this node. That list may be out
+	// of date, so Recheck must ask the cluster.
 	Recheck func()
 }
 
-// Hello returns what this node says when it calls another one.
+// Hello returns the Hello that this node sends when it calls another node.
 func (n Node) Hello(to raft.ServerID) Hello {
 	return Hello{Cluster: n.Cluster(), From: n.ID, To: to, Known: n.known(to)}
 }
 
-// Answer returns what this node says to a caller that it accepts. The caller passes it to CheckAnswer,
-// because either of the two nodes can run on a copied data directory.
+// Answer returns this node's reply to an accepted Hello. The calling node passes the reply to CheckAnswer. Both sides check,
+// because either node may be running on a copied data directory.
 func (n Node) Answer(h Hello) Known { return n.known(h.From) }
 
 func (n Node) known(id raft.ServerID) Known {
 	m, _ := n.Members().Find(string(id))
 	if m.Removed {
-		return Known{} // a removed node learns that when it asks to join
+		return Known{} // the node learns of its removal when it asks to join
 	}
 	return Known{m.Incarnation, m.Run, m.Changed}
 }
@@ -79,8 +79,8 @@ func (n Node) Check(h Hello) error {
 	return n.CheckAnswer(h.From, h.Known)
 }
 
-// CheckAnswer returns an error if the other node's member list has another data directory for this node, or
-// another copy of it.
+// CheckAnswer returns an error if, according to the other node's member list, this node runs on the wrong data directory or
+// on an outdated copy of the right one.
 func (n Node) CheckAnswer(from raft.ServerID, k Known) error {
 	if !n.Directory().Superseded(members.Member{Incarnation: k.Incarnation, Run: k.Run, Changed: k.Changed}) {
 		return nil
@@ -99,8 +99,7 @@ func DialOptions(to raft.ServerID, hello func(to raft.ServerID) Hello) []grpc.Di
 	})
 }
 
-// CheckCall returns an error if an API call comes from a node that intended to call another one. ctx is
-// the context of the handler.
+// CheckCall returns an error if the Hello of an API call was meant for a different node. ctx is the handler's context.
 func (n Node) CheckCall(ctx context.Context) error {
 	for _, b := range metadata.ValueFromIncomingContext(ctx, metadataKey) {
 		h, err := read[Hello](strings.NewReader(b))

@@ -25,7 +25,7 @@ const (
 	dialTimeout = 2 * time.Second
 	// helloTimeout is how long the called node waits for a Hello.
 	helloTimeout = 10 * time.Second
-	// maxMessageBytes limits a Hello and an answer.
+	// maxMessageBytes limits the size of a Hello or an answer.
 	maxMessageBytes = 1 << 10
 )
 
@@ -42,7 +42,7 @@ type Layer struct {
 	// Connect opens a connection to a host:port.
 	Connect func(ctx context.Context, address string) (net.Conn, error)
 	Log     hclog.Logger
-	conns   Conns // of both directions, because Raft doesn't close all of them
+	conns   Conns // incoming and outgoing; tracked because Raft doesn't close all of them
 }
 
 // answer is the reply to a Hello. Refused says why the called node refuses the connection.
@@ -51,7 +51,7 @@ type answer struct {
 	Known   Known
 }
 
-// NewTransport returns Raft's transport. It closes the layer when it is closed.
+// NewTransport returns Raft's transport. Closing the transport also closes the layer.
 func NewTransport(l *Layer, addresses raft.ServerAddressProvider) *raft.NetworkTransport {
 	return raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		ServerAddressProvider: addresses,
@@ -98,7 +98,7 @@ func (l *Layer) Close() error {
 	return l.Listener.Close()
 }
 
-// Dial implements raft.StreamLayer for addresses that Address returned.
+// Dial implements raft.StreamLayer. The address must come from the function Address.
 func (l *Layer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	id, places, err := splitAddress(address)
 	if err != nil {
@@ -140,8 +140,7 @@ func (l *Layer) sendHello(conn net.Conn, to raft.ServerID, deadline time.Time) e
 	return conn.SetDeadline(time.Time{})
 }
 
-// Accept implements net.Listener. The first Read waits for the Hello, so that a silent caller doesn't
-// delay others.
+// Accept implements net.Listener. It leaves the handshake to the first Read, so a silent caller can't delay others.
 func (l *Layer) Accept() (net.Conn, error) {
 	conn, err := l.Listener.Accept()
 	if err != nil {
@@ -176,13 +175,13 @@ func (l *Layer) receiveHello(conn net.Conn) error {
 	return errors.Join(refused, conn.SetDeadline(time.Time{}))
 }
 
-// connection is a connection for Raft.
+// connection delays Raft's reads until the handshake is complete.
 type connection struct {
 	net.Conn
 	ready func() error // waits for the handshake
 }
 
-// add returns the connection for Raft. It fails if the layer is closed.
+// add tracks conn and wraps it for Raft. It fails if the layer is closed.
 func (l *Layer) add(conn net.Conn, ready func() error) (net.Conn, error) {
 	conn, ok := l.conns.Add(conn, math.MaxInt)
 	if !ok {
@@ -191,8 +190,8 @@ func (l *Layer) add(conn net.Conn, ready func() error) (net.Conn, error) {
 	return &connection{conn, ready}, nil
 }
 
-// Read implements net.Conn. It returns io.EOF for a connection that was refused or that this node
-// closed, because Raft logs other errors.
+// Read implements net.Conn. If this node has refused or closed the connection, Read returns io.EOF, because Raft would log
+// any other error.
 func (c *connection) Read(b []byte) (int, error) {
 	if c.ready() != nil {
 		return 0, io.EOF
@@ -212,7 +211,7 @@ func encode(v any) []byte {
 	return b
 }
 
-// read reads a Hello or an answer. The decoder may read too much, but Raft sends nothing until both have arrived.
+// read decodes a Hello or an answer. The decoder reads ahead, which is safe: Raft sends nothing during the handshake.
 func read[T any](r io.Reader) (v T, err error) {
 	err = json.NewDecoder(io.LimitReader(r, maxMessageBytes)).Decode(&v)
 	return v, err

@@ -17,14 +17,14 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// forwardStream forwards batches to the leader. It sends the next batch without waiting for the result of the last one.
+// forwardStream forwards batches to the leader. It sends each batch without waiting for earlier results.
 type forwardStream struct {
 	grpc.BidiStreamingClient[api.PublishRequest, api.PublishResponse]
 	cancel context.CancelFunc
 
 	mu      sync.Mutex
 	lastID  uint64
-	pending []pendingBatch // without a result yet, by ID
+	pending []pendingBatch // batches without a result yet, sorted by ID
 	err     error          // why the stream has ended
 }
 
@@ -56,11 +56,11 @@ func (p *Peers) Submit(ctx context.Context, leader raft.ServerID, batch []byte, 
 			return
 		}
 	}
-	// gRPC gets a copy: if the stream fails, it may still read the bytes after done was called, when the caller reuses them.
+	// gRPC needs a copy. The caller reuses the batch after done is called, but a failed stream may still be reading it.
 	frame := &api.BatchFrame{ID: id, Batch: mem.Copy(batch, api.Buffers)}
 	defer frame.Release()
 	if err := s.SendMsg(frame); err != nil {
-		// receive gets the cause and ends all pending batches, including this one.
+		// The goroutine in s.receive will see the error and fail all pending batches, including this one.
 		s.cancel()
 		n.stream = nil
 	}
@@ -77,7 +77,7 @@ func (p *Peers) openStream(n *peer) (*forwardStream, error) {
 	s := &forwardStream{BidiStreamingClient: stream, cancel: cancel}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if err := p.life.Err(); err != nil { // Close may already wait for the receivers
+	if err := p.life.Err(); err != nil { // Close may already be waiting for the receivers
 		cancel()
 		return nil, err
 	}
@@ -123,7 +123,7 @@ func (s *forwardStream) receive() error {
 	}
 }
 
-// fail ends all pending batches. The leader may have stored them.
+// fail reports ErrUnknown for all pending batches, because the leader may have stored them.
 func (s *forwardStream) fail(cause error) {
 	s.mu.Lock()
 	pending := s.pending

@@ -28,7 +28,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Directory has the addresses of the other nodes. Safe for concurrent use.
+// Directory provides the addresses of the other nodes. It is safe for concurrent use.
 type Directory interface {
 	// API returns the API address of a node, or false if it isn't known.
 	API(id raft.ServerID) (address string, ok bool)
@@ -44,8 +44,8 @@ var dialBackoff = grpc.ConnectParams{
 	MinConnectTimeout: 2 * time.Second,
 }
 
-// dialKeepalive notices a node that disappears without closing its connections. The timeout also applies to sent bytes
-// that TCP doesn't acknowledge.
+// dialKeepalive detects a node that disappears without closing its connections. The timeout also limits how long TCP waits
+// for the acknowledgement of sent bytes.
 var dialKeepalive = keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 3 * time.Second}
 
 // Peers implements replica.Peers. Safe for concurrent use.
@@ -64,8 +64,8 @@ type Peers struct {
 type peer struct {
 	address string
 	conn    *grpc.ClientConn
-	// sending has one permit, held while a batch is forwarded. So batches keep their order, and senders wait if the other
-	// node doesn't read.
+	// sending is a lock that is held while a batch is forwarded. It keeps batches in order, and makes senders wait if the
+	// other node stops reading.
 	sending *semaphore.Weighted
 	stream  *forwardStream // nil before the first batch and after a failure
 }
@@ -89,8 +89,7 @@ func (p *Peers) Close() {
 	p.running.Wait()
 }
 
-// drop closes a connection in the background, because that takes seconds if the other node doesn't answer. The caller holds
-// the lock.
+// drop closes a connection in the background: closing takes seconds if the other node is silent. The caller holds p.mu.
 func (p *Peers) drop(n *peer) { p.running.Go(func() { n.conn.Close() }) }
 
 // peer returns the connection to a node. It creates a new one if the node's address has changed.
@@ -128,7 +127,7 @@ func markForwarded(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, api.ForwardedKey, "1")
 }
 
-// Forward forwards a unary call to the leader and fills answer.
+// Forward forwards a unary call to the leader, and stores the response in the parameter "answer".
 func (p *Peers) Forward(ctx context.Context, leader raft.ServerID, method string, request, answer any) error {
 	n, err := p.peer(leader)
 	if err != nil {
@@ -137,8 +136,8 @@ func (p *Peers) Forward(ctx context.Context, leader raft.ServerID, method string
 	return n.conn.Invoke(markForwarded(ctx), method, request, answer)
 }
 
-// AskJoin asks node id to admit this one. That node forwards the request to the leader. cluster is the cluster that this
-// node belongs to, or "" if none.
+// AskJoin sends this node's join request to the given node, which forwards it to the leader. The parameter "cluster" is this
+// node's cluster ID, or "" if it has no cluster yet.
 func (p *Peers) AskJoin(ctx context.Context, id raft.ServerID, cluster string, q voters.JoinRequest) (*api.JoinResponse, error) {
 	n, err := p.peer(id)
 	if err != nil {

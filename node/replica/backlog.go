@@ -22,7 +22,7 @@ func (r *Replica) Backlog() int {
 	return compactor.Backlog(ranges, r.settings.Compaction.Within(v.Retention.Bytes, v.Retention.Age))
 }
 
-// watchBacklog runs on the leader. It tells awaitCompaction how much is left to do.
+// watchBacklog runs on the leader. It keeps r.backlog up to date for awaitCompaction.
 func (r *Replica) watchBacklog(ctx context.Context) {
 	defer r.backlog.Store(0)
 	for r.settings.Compact && pause(ctx, backlogCheck) {
@@ -30,7 +30,7 @@ func (r *Replica) watchBacklog(ctx context.Context) {
 	}
 }
 
-// awaitCompaction slows down a publisher if compaction has fallen behind, and refuses its batch at the limit.
+// awaitCompaction delays a batch if compaction has fallen behind. It refuses the batch if the backlog is at its limit.
 func (r *Replica) awaitCompaction(ctx context.Context) error {
 	n, limit := r.backlog.Load(), int64(r.settings.Compaction.MaxBacklog)
 	if n >= limit {

@@ -12,17 +12,17 @@ import (
 	"chorale/retention"
 )
 
-// RetentionStatus has the retention policies, and what is left of the stream.
+// RetentionStatus describes the retention policies and the unexpired part of the stream.
 type RetentionStatus struct {
 	raftfsm.Retention
 	Oldest     uint64 // seq of the oldest message
-	OldestTime int64  // of that message if it is in a file, else 0
-	Bytes      int64  // of the files
+	OldestTime int64  // time of the oldest message, or 0 if it isn't in a file yet
+	Bytes      int64  // total size of the data files
 	Subtrees   raftfsm.Subtrees
 }
 
-// Retention returns the retention, including all changes from before the call. It returns ErrNotLeader if
-// this node isn't the leader.
+// Retention returns the retention status, including all changes committed before the call. It returns ErrNotLeader if this
+// node isn't the leader.
 func (r *Replica) Retention(ctx context.Context) (RetentionStatus, error) {
 	if err := r.confirmLeader(ctx); err != nil {
 		return RetentionStatus{}, err
@@ -79,8 +79,8 @@ func (r *Replica) SetRules(ctx context.Context, change raftfsm.SetRules) error {
 // cluster is bootstrapped.
 func (r *Replica) ClusterSettings() raftfsm.Settings { return r.fsm.Settings() }
 
-// ChangeSettings changes those settings of the cluster that aren't 0, and returns all of them. It returns
-// ErrNotLeader if this node isn't the leader.
+// ChangeSettings applies the nonzero fields of its argument to the cluster's settings, and returns the complete new
+// settings. It returns ErrNotLeader if this node isn't the leader.
 func (r *Replica) ChangeSettings(ctx context.Context, change raftfsm.Settings) (raftfsm.Settings, error) {
 	if err := r.configure(ctx, raftfsm.Encode(change)); err != nil {
 		return raftfsm.Settings{}, err
@@ -109,9 +109,9 @@ func (r *Replica) configure(ctx context.Context, command []byte) error {
 	return nil
 }
 
-// Producer returns the last number of a producer, or 0 if it is unknown. It includes batches that were in flight
-// at the time of the call, because the producer continues with the next number. It returns ErrNotLeader if this
-// node isn't the leader.
+// Producer returns the number of a producer's last message, or 0 if the producer is unknown. It first waits for batches in
+// flight, so that the producer can safely continue with the next number. It returns ErrNotLeader if this node isn't the
+// leader.
 func (r *Replica) Producer(ctx context.Context, id message.ProducerID) (last uint64, err error) {
 	if err := r.confirmLeader(ctx); err != nil {
 		return 0, err

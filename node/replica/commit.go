@@ -14,14 +14,14 @@ import (
 )
 
 const (
-	// entryBytes bounds an entry of several batches. Large entries share the cost of an fsync, but an entry must
-	// arrive within Raft's time limit for calls, and later ones wait for it.
+	// entryBytes limits the size of an entry that combines several batches. In a larger entry, more batches share one fsync.
+	// But an entry must arrive within Raft's RPC timeout, and it delays all later entries.
 	entryBytes = 512 << 10
-	// inFlight bounds the pending entries: the leader stores one while the followers store the previous one. Meanwhile
-	// batches gather for the next entry, so they share its syncs. This needs no timer and adds no delay at low load.
+	// inFlight limits the number of pending entries: the leader stores one entry while the followers store the previous one.
+	// Batches that arrive meanwhile share the next entry and its fsync. This needs no timer and adds no delay at low load.
 	inFlight = 2
-	// transferWait is much longer than a transfer of leadership can take. hashicorp/raft 1.8.0 can lose track of
-	// one, and then refuses entries forever. Refusals more than transferGap apart belong to different transfers.
+	// hashicorp/raft 1.8.0 can lose track of a leadership transfer, and then refuses entries forever. A transfer counts as
+	// stuck after transferWait. Refusals more than transferGap apart belong to different transfers.
 	transferWait = 10 * time.Second
 	transferGap  = 2 * time.Second
 )
@@ -29,7 +29,7 @@ const (
 // ErrTransferStuck stops a replica whose Raft refuses entries forever. Restarting the node fixes it.
 var ErrTransferStuck = errors.New("a leadership transfer is stuck: restart the node")
 
-// proposal is a batch of messages, a command, or, with neither, a barrier.
+// proposal is a batch of messages or a command. If both fields are nil, it is a barrier.
 type proposal struct {
 	batch   []byte
 	command []byte
@@ -48,15 +48,15 @@ type committer struct {
 	mu     sync.Mutex
 	queue  []proposal
 	closed bool
-	wake   chan struct{} // capacity 1: queue or closed has changed
+	wake   chan struct{} // capacity 1; signals a change of c.queue or c.closed
 
 	flying chan flight
-	// stopped ends when Raft has stopped. Raft doesn't answer entries that it hasn't applied by then.
+	// The context "stopped" ends when Raft has shut down. Raft never answers entries that it hasn't applied by then.
 	stopped     context.Context
 	raftStopped context.CancelFunc
 
-	// firstRefused and lastRefused are when Raft refused entries because of the current transfer of leadership.
-	// Only collect uses them.
+	// firstRefused and lastRefused are when Raft first and last refused an entry during the current leadership transfer.
+	// Only committer.collect uses them.
 	firstRefused, lastRefused time.Time
 }
 
@@ -72,7 +72,7 @@ func newCommitter(now func() raftfsm.Clock, fail func(error), committed func(pos
 		fail:      fail,
 		committed: committed,
 		wake:      make(chan struct{}, 1),
-		// One entry waits in propose, and one in collect.
+		// The methods propose and collect each hold one more entry.
 		flying: make(chan flight, inFlight-2),
 	}
 	c.stopped, c.raftStopped = context.WithCancel(context.Background())
@@ -106,7 +106,7 @@ func (c *committer) signal() {
 	}
 }
 
-// take waits for proposals and returns the ones for the next entry. After close, it returns all remaining ones.
+// take waits for proposals and returns those for the next entry. If the committer is closed, it returns the whole queue.
 func (c *committer) take() (ps []proposal, closed bool) {
 	for {
 		c.mu.Lock()
@@ -127,8 +127,8 @@ func (c *committer) take() (ps []proposal, closed bool) {
 	}
 }
 
-// entryLen returns how many proposals the next entry has: a command alone, or batches up to entryBytes and the
-// barriers between them.
+// entryLen returns how many proposals go into the next entry. A command gets an entry of its own. Batches share an entry of
+// up to entryBytes. Barriers queued between these batches use the same entry.
 func entryLen(queue []proposal) int {
 	bytes := 0
 	for i, p := range queue {
@@ -140,7 +140,7 @@ func entryLen(queue []proposal) int {
 	return len(queue)
 }
 
-// propose gives entries to Raft until close.
+// propose passes entries to Raft until the committer is closed.
 func (c *committer) propose() {
 	defer close(c.flying)
 	for {
@@ -169,8 +169,8 @@ func (c *committer) apply(ps []proposal) raft.Future {
 	return c.raft.Apply(raftfsm.EncodePublish(c.now(), batches), 0)
 }
 
-// collect acknowledges publishes: it returns the result of each entry, in order, after a majority has stored the
-// entry and this node has applied it. It exits after propose does.
+// collect acknowledges publishes. It delivers the result of each entry, in order, after a majority has stored the entry and
+// this node has applied it. It exits after committer.propose has exited.
 func (c *committer) collect() {
 	for f := range c.flying {
 		result, err := c.await(f)
@@ -211,23 +211,23 @@ func (c *committer) await(f flight) (result raftfsm.Result, err error) {
 	if err != nil {
 		return result, classify(err)
 	}
-	applied := f.future.(raft.ApplyFuture) // a barrier is one, too
+	applied := f.future.(raft.ApplyFuture) // the future of a barrier also has this type
 	c.committed(position{applied.Index(), c.raft.CurrentTerm()})
-	result, _ = applied.Response().(raftfsm.Result) // a barrier has none
+	result, _ = applied.Response().(raftfsm.Result) // a barrier has no response
 	if errors.Is(result.Err, raftfsm.ErrHalted) {
 		return raftfsm.Result{}, fmt.Errorf("%w: %w", ErrUnknown, result.Err)
 	}
 	return result, nil
 }
 
-// classify wraps a Raft error in ErrUnavailable if the entry can't be committed any more, else in ErrUnknown.
+// classify wraps a Raft error in ErrUnavailable if the entry can never be committed. Otherwise it uses ErrUnknown.
 func classify(err error) error {
 	for _, refused := range []error{raft.ErrNotLeader, raft.ErrLeadershipTransferInProgress, raft.ErrEnqueueTimeout} {
 		if errors.Is(err, refused) {
 			return fmt.Errorf("%w: %w", ErrUnavailable, err)
 		}
 	}
-	if disk.IsShortage(err) { // the leader had no space for it in its log
+	if disk.IsShortage(err) { // the leader couldn't write the entry to its log
 		return fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
 	return fmt.Errorf("%w: %w", ErrUnknown, err)

@@ -19,17 +19,16 @@ import (
 	"chorale/segments"
 )
 
-// cancelWait is how long a leader waits after canceling a job, because the next would be the same.
+// cancelWait is how long a leader waits after canceling a job. Without a pause, it would propose the same job at once.
 const cancelWait = 10 * time.Second
 
-// repairWait is how long a job waits for a missing input. Then it fails, so that other ranges can be merged.
+// repairWait is how long a job waits for a missing input file. Then the job fails, so that other ranges can be merged.
 const repairWait = time.Minute
 
-// builds tracks the compaction job that this node is running, and the result of the last one. It is safe for concurrent
-// use.
+// The type builds tracks this node's running compaction job and its latest result. It is safe for concurrent use.
 type builds struct {
 	mu          sync.Mutex
-	first, last uint64 // the range that is being built; 0, 0 if none is
+	first, last uint64 // the range that is being built; both are 0 if no job runs
 	inputs      []segments.Hash
 	result      buildResult
 	changed     chan struct{} // closed at the next change
@@ -37,12 +36,12 @@ type builds struct {
 
 // buildResult is the result of the newest job that this node has finished.
 type buildResult struct {
-	Job    uint64 // its index in the log, or 0
+	Job    uint64 // log index of the job, or 0
 	Files  []segments.FileMeta
-	Failed error // why this node couldn't build it
+	Failed error // why the job failed on this node
 }
 
-// Sum identifies the files. It is zero if the job failed.
+// Sum returns a hash over all output files, or zero if the job failed.
 func (b buildResult) Sum() (sum segments.Hash) {
 	if b.Failed != nil {
 		return sum
@@ -90,7 +89,7 @@ func (b *builds) Changed() <-chan struct{} {
 	return changed
 }
 
-// compact builds the active compaction job, and deletes what is left of earlier ones.
+// compact runs each compaction job that becomes active, and deletes leftover files of earlier jobs.
 func (r *Replica) compact(ctx context.Context) error {
 	select {
 	case <-r.caughtUp.Done():
@@ -117,9 +116,9 @@ func (r *Replica) compact(ctx context.Context) error {
 	return nil
 }
 
-// build builds a job. If the job is over because faster nodes have built it, this node still finishes, because
-// that is cheaper than copying the stores. Meanwhile it serves readers from the inputs. If the job was canceled,
-// it stops.
+// build writes the stores of a job, and stops early if the job is canceled. If faster nodes complete the job first, this
+// node keeps building, because that is cheaper than copying their stores. Until it is done, it serves readers from the input
+// files.
 func (r *Replica) build(ctx context.Context, job raftfsm.ActiveJob, over <-chan struct{}) error {
 	first, last := compactor.Outputs(r.history.Manifest(), job.Inputs)
 	r.log.Debug("compaction job started", "job", job.Index, "first", first, "last", last)
@@ -168,8 +167,8 @@ func (r *Replica) hasStores(first, last uint64) bool {
 	return false
 }
 
-// tryBuild builds a job and keeps the result. It ignores the rate limit if more than two jobs' worth of ranges are
-// waiting. It returns false if an input must be repaired first. An error means that the disk failed.
+// tryBuild makes one attempt at a job and records the result. It ignores the rate limit if the backlog would fill more than
+// two jobs. It returns false if an input must be repaired first. An error means that the disk failed.
 func (r *Replica) tryBuild(ctx context.Context, job raftfsm.ActiveJob, over <-chan struct{}) (done bool, err error) {
 	begin, limiter := time.Now(), disk.NewLimiter(r.settings.CompactRate)
 	behind := r.Backlog() > 2*r.settings.Compaction.FanOut
@@ -198,8 +197,8 @@ func (r *Replica) tryBuild(ctx context.Context, job raftfsm.ActiveJob, over <-ch
 	return true, nil
 }
 
-// directCompaction runs on the leader. It drops stores without messages, proposes jobs, and installs their
-// results when a majority has built them. It continues the job of an earlier leader.
+// directCompaction runs on the leader. It drops fully expired stores, proposes jobs, and adds a job's stores to the manifest
+// when a majority has built them. It also takes over a job that an earlier leader started.
 func (r *Replica) directCompaction(ctx context.Context) {
 	chooser := expiry.NewChooser(r.fsm.FSM, r.history)
 	for {
@@ -240,7 +239,7 @@ var (
 	errMinority    = errors.New("a majority of the voters failed, or built files that differ from the leader's")
 )
 
-// dropFiles removes stores without messages from the manifest. It returns false if that failed.
+// dropFiles removes fully expired stores from the manifest, and reports whether it succeeded.
 func (r *Replica) dropFiles(ctx context.Context, files []segments.Hash) bool {
 	result, err := r.put(ctx, raftfsm.Encode(raftfsm.DropFiles{Files: files}))
 	if err = cmp.Or(err, result.Err); err != nil {

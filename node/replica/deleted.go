@@ -9,7 +9,7 @@ import (
 	"chorale/retention"
 )
 
-// Deleted is a topic whose messages have all expired. Last was its newest message.
+// Deleted is a topic whose messages have all expired. Last is the seq of its last message.
 type Deleted struct {
 	Topic uint32
 	Last  uint64
@@ -23,21 +23,21 @@ type emptiedCache struct {
 	topics *emptied
 }
 
-// allTrimPoints has the trim points of the subtrees and the whole stream, and what they were made from.
+// allTrimPoints caches the combined trim points of the subtrees and the whole stream. The first two fields are the key.
 type allTrimPoints struct {
 	subtrees *retention.TrimPoints
 	oldest   uint64
 	all      *retention.TrimPoints
 }
 
-// emptied lists the topics that had no messages left when the stream ended at seq end, ascending by Last.
+// The type emptied lists fully expired topics, sorted by Last. Its field "end" was the newest seq when the list was made.
 type emptied struct {
 	trimPoints *retention.TrimPoints
 	end        uint64
 	topics     []Deleted
 }
 
-// trimPoints returns the trim points that this node has applied, of subtrees and of the whole stream.
+// trimPoints returns this node's current trim points, both for subtrees and for the whole stream.
 func (r *Replica) trimPoints() *retention.TrimPoints {
 	subtrees, oldest := r.fsm.TrimPoints(), r.history.Oldest()
 	if p := r.emptied.trimPoints.Load(); p != nil && p.subtrees == subtrees && p.oldest == oldest {
@@ -51,8 +51,8 @@ func (r *Replica) trimPoints() *retention.TrimPoints {
 	return all
 }
 
-// emptiedTopics returns the topics without messages. It looks at every topic, so subscriptions with the same trim
-// points share the result.
+// emptiedTopics returns the topics whose messages have all expired. This takes a scan of all topics, so subscriptions with
+// the same trim points share the result.
 func (r *Replica) emptiedTopics(p *retention.TrimPoints) *emptied {
 	cache := &r.emptied
 	cache.mu.Lock()
@@ -91,9 +91,9 @@ func (s *Subscription) noteDeleted(after, to uint64) {
 	}
 }
 
-// Deleted returns matching topics whose messages have all expired. A topic is reported once Next has passed the
-// seq of its last message. Each call clears the list. asOf was the end of the stream when the topics were found, or is
-// 0 if Next can't have skipped any.
+// Deleted returns the matching topics whose messages have all expired, and clears that list. A topic is reported after Next
+// has passed the seq of the topic's last message. asOf is the seq at which the stream ended when the topics were found. It
+// is 0 if Next can't have skipped any expired messages.
 func (s *Subscription) Deleted() (topics []Deleted, asOf uint64) {
 	topics, asOf = s.deleted, s.deletedAsOf
 	s.deleted, s.deletedAsOf = nil, 0

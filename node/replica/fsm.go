@@ -21,7 +21,7 @@ type stateMachine struct {
 	committed func(index uint64) // called for each entry; can be nil
 	restored  func()
 	gate      snapshotGate
-	// bytes and entries were applied since the last snapshot.
+	// These count the bytes and entries applied since the last snapshot.
 	bytes, entries atomic.Int64
 }
 
@@ -72,7 +72,7 @@ func (m *stateMachine) capture() (s raft.FSMSnapshot, err error) {
 	return s, err
 }
 
-// paused calls f while nothing is applied.
+// paused calls f, and prevents entries from being applied until f returns.
 func (m *stateMachine) paused(f func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -86,10 +86,10 @@ func (m *stateMachine) appliedAll(r *raft.Raft) bool {
 	return commit > 0 && r.AppliedIndex() >= commit && r.Stats()["fsm_pending"] == "0" && !m.applying.Load()
 }
 
-// replayed reports whether this run has applied all entries that earlier runs may have applied. These are the
-// entries up to previousEnd, or up to the end of the log if a leader has removed some since.
+// replayed reports whether the node has reapplied every entry that it may have applied before its restart. These are the
+// entries up to previousEnd, or up to the end of the log if a leader has truncated the log since then.
 func (m *stateMachine) replayed(r *raft.Raft, previousEnd uint64) bool {
-	index := m.View().Index // without Raft's own entries, which may be the last ones
+	index := m.View().Index // doesn't count Raft's internal entries, which may be at the end of the log
 	if m.appliedAll(r) {
 		index = max(index, r.AppliedIndex())
 	}

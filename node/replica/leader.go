@@ -26,7 +26,7 @@ const (
 type leadership struct {
 	mu      sync.Mutex
 	leader  raft.ServerID // "" if unknown
-	serving bool          // this node leads and has applied everything that was committed before
+	serving bool          // this node leads and has applied everything that earlier leaders committed
 	changed chan struct{} // closed at the next change
 }
 
@@ -50,7 +50,7 @@ func (l *leadership) set(leader raft.ServerID, serving bool) {
 	l.changed = make(chan struct{})
 }
 
-// await is like now, but waits for a leader if none is known.
+// await is like leadership.now, but waits for a leader if none is known.
 func (l *leadership) await(ctx context.Context, limit time.Duration) (leader raft.ServerID, local bool) {
 	if leader, local = l.now(); leader != "" {
 		return leader, local
@@ -82,7 +82,7 @@ func (r *Replica) lead(ctx context.Context) error {
 	})
 	raftNode.RegisterObserver(observer)
 	defer raftNode.DeregisterObserver(observer)
-	r.leadership.set(r.otherLeader(raftNode), false) // the observer doesn't report a leader that was known before
+	r.leadership.set(r.otherLeader(raftNode), false) // the observer only reports later changes
 
 	endTerm := func() {}
 	defer func() {
@@ -94,7 +94,7 @@ func (r *Replica) lead(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case leads := <-raftNode.LeaderCh():
-			// Two wins in a row mean that leadership was lost in between.
+			// Always end the previous term: if LeaderCh delivers true twice in a row, leadership was lost in between.
 			endTerm()
 			endTerm = func() {}
 			r.leadership.set(r.otherLeader(raftNode), false)
@@ -109,7 +109,7 @@ func (r *Replica) lead(ctx context.Context) error {
 	}
 }
 
-// otherLeader returns the leader's ID, or "" if it is unknown or this node.
+// otherLeader returns the leader's ID. It returns "" if no leader is known or if this node is the leader.
 func (r *Replica) otherLeader(raftNode *raft.Raft) raft.ServerID {
 	if _, id := raftNode.LeaderWithID(); id != r.settings.ID {
 		return id
@@ -135,8 +135,8 @@ func (r *Replica) beginTerm(ctx context.Context) (end func()) {
 	}
 }
 
-// takeOver waits until everything that earlier leaders committed is applied, bootstraps the cluster if it is
-// new, and then lets this node serve as the leader. It returns false if ctx ends first.
+// takeOver prepares this node to serve as the leader. It waits until the node has applied everything that earlier leaders
+// committed. If the cluster is new, takeOver also bootstraps it. It returns false if ctx ends first.
 func (r *Replica) takeOver(ctx context.Context) bool {
 	for _, err := r.put(ctx, nil); err != nil; _, err = r.put(ctx, nil) {
 		if !pause(ctx, retryWait) {
@@ -202,7 +202,7 @@ func (r *Replica) proposeSegments(ctx context.Context) {
 	}
 }
 
-// put commits a command, or a barrier if it is nil, and returns the result.
+// put commits a command and returns the result. If the command is nil, it commits a barrier.
 func (r *Replica) put(ctx context.Context, command []byte) (raftfsm.Result, error) {
 	type answer struct {
 		result raftfsm.Result
@@ -223,11 +223,11 @@ func (r *Replica) put(ctx context.Context, command []byte) (raftfsm.Result, erro
 	}
 }
 
-// confirmLeader returns nil if this node leads and has applied everything that was committed before the call,
-// so it can answer for the cluster.
+// confirmLeader returns nil if this node leads and has applied everything that was committed before the call. The node can
+// then answer for the cluster.
 //
-// It commits a barrier, which a deposed leader can't do. raft.VerifyLeader would be cheaper, but it counts
-// answers to heartbeats from before the call. After a pause of the process, these prove nothing.
+// It commits a barrier, which a deposed leader can't do. raft.VerifyLeader would be cheaper, but it counts replies to
+// heartbeats sent before the call. If the process was paused, another node may have been elected since those replies.
 func (r *Replica) confirmLeader(ctx context.Context) error {
 	if _, leads := r.leadership.now(); !leads {
 		return ErrNotLeader

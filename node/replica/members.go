@@ -47,15 +47,14 @@ func (r *Replica) FeatureLevel() raftfsm.FeatureLevel { return r.fsm.View().Feat
 // Subtrees returns the retention rules of subtrees and their trim points, as far as this node knows.
 func (r *Replica) Subtrees() raftfsm.Subtrees { return r.fsm.Subtrees() }
 
-// ReportHealth takes the cluster's time from the leader and returns this node's health. Callers other than the leader
-// pass the zero time, which changes nothing.
+// ReportHealth adopts the cluster's time that the leader sent, and returns this node's health. Callers other than the leader
+// pass the zero time, which leaves the clock unchanged.
 func (r *Replica) ReportHealth(leader raftfsm.Clock) voters.Health {
 	r.clock.Follow(leader)
 	return r.Health()
 }
 
-// Health returns what the leader needs to know about this node. Files that the node is building don't count as
-// missing.
+// Health returns what the leader needs to know about this node. Files that are being built don't count as missing.
 func (r *Replica) Health() voters.Health {
 	built, _ := r.builds.newest()
 	h := voters.Health{

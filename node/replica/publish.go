@@ -31,7 +31,7 @@ var (
 // PayloadError is the error for a batch with a payload above the cluster's limit.
 type PayloadError struct {
 	Limit int
-	Text  string // of the leader
+	Text  string // the leader's error message
 }
 
 func newPayloadError(p payload, limit int) *PayloadError {
@@ -41,11 +41,12 @@ func newPayloadError(p payload, limit int) *PayloadError {
 
 func (e *PayloadError) Error() string { return e.Text }
 
-// Submit publishes an encoded batch, through the leader if that is another node. It blocks while the queue is
-// full, and for up to leaderWait if no leader is known. done is called exactly once, in the order of one
-// goroutine's calls, and must not block. The caller must not change the batch until then.
+// Submit publishes an encoded batch. A follower forwards the batch to the leader. Submit blocks while the queue is full. If
+// no leader is known, it also blocks for up to leaderWait.
 //
-// Errors wrap ErrInvalid, ErrUnavailable or ErrUnknown.
+// The callback "done" is called exactly once and must not block. The caller must not change the batch before that call. One
+// goroutine's batches are answered in order, except that a refusal can overtake earlier results. Errors wrap ErrInvalid,
+// ErrUnavailable or ErrUnknown.
 func (r *Replica) Submit(ctx context.Context, batch []byte, done func([]raftfsm.Outcome, error)) {
 	largest, done := r.accept(ctx, batch, done)
 	if done == nil {
@@ -61,7 +62,7 @@ func (r *Replica) Submit(ctx context.Context, batch []byte, done func([]raftfsm.
 	}
 }
 
-// SubmitLocal is like Submit, but returns ErrNotLeader if this node doesn't lead.
+// SubmitLocal is like Submit, but fails with ErrNotLeader instead of forwarding the batch.
 func (r *Replica) SubmitLocal(ctx context.Context, batch []byte, done func([]raftfsm.Outcome, error)) {
 	largest, done := r.accept(ctx, batch, done)
 	if done == nil {
@@ -74,8 +75,8 @@ func (r *Replica) SubmitLocal(ctx context.Context, batch []byte, done func([]raf
 	r.propose(ctx, batch, largest, done)
 }
 
-// accept checks a batch and waits for room in the queue. The done that it returns also frees that room. It is
-// nil if the batch was refused.
+// accept checks a batch and reserves room for it in the queue. It returns a callback that frees the room and then calls
+// "done". If it refuses the batch, it passes the error to "done" and returns a nil callback.
 func (r *Replica) accept(ctx context.Context, batch []byte, done func([]raftfsm.Outcome, error)) (payload, func([]raftfsm.Outcome, error)) {
 	largest, err := check(batch)
 	if err != nil {

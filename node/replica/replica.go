@@ -40,15 +40,15 @@ type Environment struct {
 	Log       hclog.Logger
 	// Wall is the wall clock, time.Now if nil.
 	Wall func() time.Time
-	// Space returns the space on the disk with all of these files. If it is nil, the disk is never full.
+	// Space returns the space on the disk that holds the files, log and snapshots. If Space is nil, the disk is never full.
 	Space func() (disk.Space, error)
 }
 
 // Peers calls other nodes. It is safe for concurrent use.
 type Peers interface {
-	// Submit calls SubmitLocal on the leader. It calls done once, with the leader's answer or its own error:
-	// ErrUnavailable if the batch can't have arrived, else ErrUnknown. Batches to one node keep their order.
-	// The caller must not change the batch before done.
+	// Submit calls SubmitLocal on the leader, and passes the answer to the callback "done" exactly once. If there is no
+	// answer, the error is ErrUnknown, or ErrUnavailable if the batch can't have arrived. Batches sent to the same node keep
+	// their order. The caller must not change the batch until the callback runs.
 	Submit(ctx context.Context, leader raft.ServerID, batch []byte, done func([]raftfsm.Outcome, error))
 	files.Peers
 	// Health returns the status of another node. It also tells that node the cluster's time if this node leads.
@@ -74,7 +74,7 @@ type Replica struct {
 	transport  *mutableTransport
 	committer  *committer
 	leadership *leadership
-	queued     *semaphore.Weighted   // bytes of batches between Submit and done
+	queued     *semaphore.Weighted   // bytes of submitted batches that have no result yet
 	full       atomic.Pointer[error] // why this leader refuses batches; see watchDisks
 	backlog    atomic.Int64          // ranges that wait for compaction, while this node leads
 
@@ -85,10 +85,10 @@ type Replica struct {
 	emptied    emptiedCache
 	mismatches atomic.Int64
 
-	// previousEnd is the last index of the log at the start. Earlier runs applied no later entry.
+	// previousEnd is the last index of the log at startup. The node can't have applied a later entry before it restarted.
 	previousEnd uint64
-	// These contexts are signals. replayed is canceled when the log is applied up to previousEnd. caughtUp is canceled when
-	// the replica can serve clients.
+	// These contexts serve as one-time signals. The first is canceled when the log is applied up to previousEnd. The second
+	// is canceled when the replica can serve clients.
 	replayed, caughtUp       context.Context
 	setReplayed, setCaughtUp context.CancelFunc
 	// life ends when the replica begins to stop. Its cause says why.
@@ -103,15 +103,15 @@ type Replica struct {
 const Dir = "segments"
 
 const (
-	// maxSealed is how many memtables may wait to be written to segments. Each costs about SegmentBytes of
-	// memory, and as much in a snapshot.
+	// maxSealed is how many memtables may wait to be written to segments. Each takes about SegmentBytes of memory, and adds
+	// the same amount to a snapshot.
 	maxSealed = 2
-	// maxMemtables is how many memtables the leader may have before publishers wait. A memtable stays until a
-	// majority has its segment, and one of these nodes may be slow.
+	// maxMemtables is how many memtables the leader may have before publishers must wait. A memtable stays in memory until a
+	// majority has written its segment, so a slow node can make memtables pile up.
 	maxMemtables = 8
 )
 
-// Open opens the data files. Run does the rest.
+// Open creates a replica and opens its data files. Call Run to start the replica.
 func Open(s Settings, env Environment) (*Replica, error) {
 	s = s.withDefaults()
 	if err := s.Compaction.Validate(); err != nil {
@@ -181,7 +181,7 @@ func (r *Replica) mismatch(err error) {
 	r.log.Error("a file built here differs from the cluster's: fetching the right one", "error", err)
 }
 
-// running returns nil until Raft has started.
+// running returns the Raft instance, or nil if Raft hasn't started yet.
 func (r *Replica) running() *raft.Raft { return r.raft.Load() }
 
 // Bootstrap writes the first configuration of a new cluster. It returns raft.ErrCantBootstrap if the node has

@@ -19,8 +19,8 @@ const (
 	resultsWait = 2 * time.Second // for the results of entries in flight
 	leaveWait   = 4 * time.Second // until the other nodes no longer need this one
 	changeWait  = time.Second     // for an unfinished change of members
-	stopWait    = 8 * time.Second // for everything; anything slower is stuck in disk I/O
-	// shortageWait is the pause before a task that failed because of a shortage is started again.
+	stopWait    = 8 * time.Second // for the whole shutdown; a longer one is stuck in disk I/O
+	// shortageWait is the pause before restarting a task that ran out of disk space or file descriptors.
 	shortageWait = time.Second
 	// forever is longer than a shutdown takes.
 	forever = time.Hour
@@ -28,9 +28,9 @@ const (
 
 var errHung = errors.New("the node didn't stop in time, because a write or a call to another node hangs")
 
-// Run runs the replica until ctx ends or something fails. If ctx ends, the replica hands over leadership and
-// returns nil. If a write hangs, Run returns after stopWait anyway and leaves a goroutine behind, so the
-// process must exit. Run can only be called once.
+// Run runs the replica until ctx ends or something fails. If ctx ends, the replica transfers leadership and Run returns nil.
+// If a write hangs, Run still returns after stopWait. It then leaks a goroutine, so the process must exit. Run can only be
+// called once.
 func (r *Replica) Run(ctx context.Context) error {
 	raftNode, err := r.start()
 	if err != nil {
@@ -86,7 +86,7 @@ func (r *Replica) start() (*raft.Raft, error) {
 	r.starting.Lock()
 	defer r.starting.Unlock()
 	var raftNode *raft.Raft
-	// If the log is damaged, package raftlog ends the goroutine that reads it, because Raft would panic.
+	// Use a separate goroutine: if the log is damaged, package raftlog ends the reading goroutine to avoid a panic in Raft.
 	started := make(chan error, 1)
 	go func() {
 		defer close(started)
@@ -99,7 +99,7 @@ func (r *Replica) start() (*raft.Raft, error) {
 		return nil, errors.New("start raft: its log failed")
 	}
 	if err != nil {
-		// Raft only logs why a snapshot can't be restored. The state machine has passed the cause to Fail.
+		// Raft's error doesn't say why a snapshot can't be restored, but the state machine has passed the cause to Fail.
 		return nil, fmt.Errorf("start raft: %w", cmp.Or(r.failure(), err))
 	}
 	r.committer.raft = raftNode
@@ -140,8 +140,8 @@ func (r *Replica) stopRaft(raftNode *raft.Raft, results <-chan struct{}, gracefu
 	r.committer.raftStopped()
 }
 
-// throughShortages runs a task again when it fails because of a shortage, such as a full disk. Meanwhile the
-// node serves readers.
+// throughShortages runs a task, and restarts it whenever it runs out of disk space or file descriptors. The node keeps
+// serving readers in the meantime.
 func throughShortages(ctx context.Context, log hclog.Logger, task func(context.Context) error) error {
 	for waits := false; ; waits = true {
 		err := task(ctx)

@@ -20,23 +20,23 @@ type Tuning struct {
 	PayloadLimit int
 	// DiskReserve is the free space below which a node takes no new messages; 0 means a tenth of the disk, up to 1 GiB.
 	DiskReserve int64
-	// SnapshotBytes is how much log is written before a snapshot is taken. Half as much stays in the log.
+	// SnapshotBytes is how much log is written between snapshots. After a snapshot, the log keeps half this amount.
 	SnapshotBytes int64
-	// Compact lets this node propose compaction jobs when it leads. Every node runs them.
+	// Compact lets this node propose compaction jobs when it leads. All nodes run the jobs, regardless of this setting.
 	Compact bool
 	// CompactRate limits the bytes per second that compaction copies, unless it has fallen behind.
 	CompactRate int64
-	// ScrubEvery is how often each data file is verified; 0 means never. ScrubRate limits the bytes per second that
-	// this reads; 0 means as many as ScrubEvery needs.
+	// ScrubEvery is how often each data file is verified; 0 means never. ScrubRate limits how many bytes per second the
+	// scrub reads; 0 derives the rate from ScrubEvery.
 	ScrubEvery time.Duration
 	ScrubRate  int64
-	// FetchRate limits the bytes per second of data files from other nodes; 0 means no limit.
+	// FetchRate limits how many bytes per second are fetched from other nodes; 0 means no limit.
 	FetchRate int64
-	// RemoveDead is how long a member may be silent before this node removes it when it leads; 0 means forever.
+	// RemoveDead is how long this node, as the leader, waits before it removes a silent member; 0 means forever.
 	RemoveDead time.Duration
 }
 
-// DefaultTuning returns the values of a node without flags.
+// DefaultTuning returns the values that apply if no flags are given.
 func DefaultTuning() Tuning {
 	return Tuning{
 		TipBytes:      256 << 20,
@@ -50,13 +50,13 @@ func DefaultTuning() Tuning {
 	}
 }
 
-// Settings are the settings of a replica. Zero selects the default, unless it is a valid value for the field.
+// Settings configure a replica. A zero field gets its default, unless zero is a valid value for that field.
 type Settings struct {
 	Tuning
 	ID raft.ServerID
-	// Cluster returns the ID of a new cluster. If it is nil, the first leader generates a random one.
+	// Cluster returns the ID to give a new cluster. If the function is nil, the first leader generates a random ID.
 	Cluster    func() raftfsm.ClusterID
-	QueueBytes int64 // limits the batches between Submit and done
+	QueueBytes int64 // limits the total size of submitted batches that have no result yet
 	Compaction compactor.Settings
 	// Incarnation and Run identify the data directory and this start of the node; see members.Directory.
 	Incarnation members.Incarnation
@@ -88,8 +88,8 @@ func (s Settings) withDefaults() Settings {
 	return s
 }
 
-// maxAppendEntries bounds the entries of one call to a follower. It only matters for followers that catch up:
-// the others never lag that far. See also minTrailing.
+// maxAppendEntries limits the number of entries in one call to a follower. Only a follower that is catching up lags far
+// enough to reach the limit. See also minTrailing.
 const maxAppendEntries = 64
 
 // RaftConfig returns the Raft configuration of a real node. docs/decisions/timings.md has the reasons.
@@ -101,7 +101,7 @@ func RaftConfig() *raft.Config {
 	c.CommitTimeout = 100 * time.Millisecond
 	c.MaxAppendEntries = maxAppendEntries
 	c.NoLegacyTelemetry = true
-	// Replica.snapshot counts bytes. This threshold is for very small entries.
+	// Replica.snapshot triggers most snapshots, by size. Raft's threshold only matters if entries are very small.
 	c.SnapshotInterval = 30 * time.Second
 	c.SnapshotThreshold = 1 << 16
 	c.TrailingLogs = 2048

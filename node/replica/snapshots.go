@@ -13,24 +13,24 @@ import (
 
 const (
 	snapshotCheck = time.Second
-	// An idle node takes a snapshot earlier, so its next start replays less: after quietChecks without new entries,
-	// 1/quietShare of SnapshotBytes is enough.
+	// An idle node takes a snapshot early, so that it has less to replay at its next start. After quietChecks checks without
+	// new entries, the threshold drops to SnapshotBytes/quietShare.
 	quietChecks, quietShare = 10, 8
 	// The log may take 1/diskShare of the disk, because data files and two snapshots need space too.
 	diskShare = 8
-	// entryPadding is the most that the log adds to an entry: each write fills whole blocks of the disk.
+	// entryPadding is the maximum padding per log entry. The log pads each write to whole disk blocks.
 	entryPadding  = 4096
 	snapshotRetry = 10 * time.Second
-	// A follower can apply the newest entries, take a snapshot and truncate its log before the leader knows. The
-	// leader then sends older entries. A leader without these entries would send an older snapshot instead, which
-	// the follower must refuse. So each log keeps
+	// A follower can apply the newest entries, take a snapshot and truncate its log before the leader notices. The
+	// leader then resends older entries. If the leader no longer had those entries, it would send an outdated snapshot,
+	// which the follower must refuse. To prevent this, each log keeps at least minTrailing entries after a snapshot:
 	//
 	//	minTrailing > maxAppendEntries * (calls in flight + 1)
 	minTrailing, maxTrailing = 4 * maxAppendEntries, 16384
 )
 
-// snapshot takes a snapshot after SnapshotBytes of log. Raft itself only counts entries, which range from about
-// 100 bytes to many megabytes.
+// snapshot takes a snapshot whenever the log has grown by SnapshotBytes. Raft's own trigger isn't enough: it counts entries,
+// and their size ranges from about 100 bytes to many megabytes.
 func (r *Replica) snapshot(ctx context.Context) error {
 	raftNode := r.running()
 	last, quiet := int64(0), 0
@@ -67,8 +67,8 @@ func (r *Replica) snapshot(ctx context.Context) error {
 	return nil
 }
 
-// trailingEntries returns how many entries of average size add up to keep bytes. They stay in the log, so a
-// follower that was away for a moment needs no snapshot.
+// trailingEntries converts "keep", a size in bytes, to a number of average entries. That many entries stay in the log after
+// a snapshot, so a follower that was briefly down can catch up from the log.
 func trailingEntries(bytes, entries, keep int64) uint64 {
 	average := max(bytes/max(entries, 1), 1)
 	return uint64(min(max(keep/average, minTrailing), maxTrailing))
@@ -76,17 +76,17 @@ func trailingEntries(bytes, entries, keep int64) uint64 {
 
 var errSnapshotBusy = errors.New("this node is taking or receiving another snapshot")
 
-// snapshotGate keeps a node from taking a snapshot while it receives one. Raft retries the one that is refused.
+// snapshotGate keeps a node from taking and receiving snapshots at the same time. Raft retries the refused operation.
 //
-// hashicorp/raft 1.8.0 does both at once. If the received snapshot is older, the state goes back to it. The
-// entries between the two are no longer in the log, and Raft panics at the first of them.
+// hashicorp/raft 1.8.0 allows both at once. If the received snapshot is the older one, restoring it rolls the state back.
+// The entries between the two snapshots are no longer in the log, so Raft panics when it tries to apply them.
 type snapshotGate struct {
 	mu                sync.Mutex
 	making, receiving bool
 }
 
-// make captures the state, unless a snapshot is being received. The node receives none until Raft has truncated
-// its log.
+// make captures the state, unless a snapshot is being received. The gate then refuses incoming snapshots until Raft has
+// truncated its log.
 func (g *snapshotGate) make(capture func() (raft.FSMSnapshot, error)) (raft.FSMSnapshot, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -101,7 +101,7 @@ func (g *snapshotGate) make(capture func() (raft.FSMSnapshot, error)) (raft.FSMS
 	return &madeSnapshot{s, g}, nil
 }
 
-// receive reports whether a snapshot may be received. If so, the node takes none until received is called.
+// receive reports whether a snapshot may be received. If so, the gate refuses local snapshots until g.received is called.
 func (g *snapshotGate) receive() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -118,7 +118,7 @@ func (g *snapshotGate) finish(what *bool) {
 	*what = false
 }
 
-// guard returns the snapshot store for Raft.
+// guard wraps a snapshot store so that incoming snapshots must pass the gate.
 func (g *snapshotGate) guard(s raft.SnapshotStore) raft.SnapshotStore { return &guardedStore{s, g} }
 
 type madeSnapshot struct {
@@ -126,8 +126,8 @@ type madeSnapshot struct {
 	gate *snapshotGate
 }
 
-// Persist implements raft.FSMSnapshot. It tells the sink that its snapshot is made here, which Raft doesn't say
-// when it creates the sink.
+// Persist implements raft.FSMSnapshot. It marks the sink as holding a local snapshot. When Raft creates a sink, it doesn't
+// say whether the snapshot is local or received.
 func (s *madeSnapshot) Persist(to raft.SnapshotSink) error {
 	if sink, ok := to.(*guardedSink); ok {
 		sink.made = true
@@ -159,7 +159,7 @@ func (s *guardedStore) Create(version raft.SnapshotVersion, index, term uint64, 
 	return &guardedSink{SnapshotSink: inner, gate: s.gate, receives: receives}, nil
 }
 
-// Open implements raft.SnapshotStore. Raft doesn't restore a received snapshot that it can't open.
+// Open implements raft.SnapshotStore. If it fails, Raft won't call Restore, so Open must release the gate itself.
 func (s *guardedStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	meta, data, err := s.SnapshotStore.Open(id)
 	if err != nil {
@@ -168,15 +168,15 @@ func (s *guardedStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error
 	return meta, data, err
 }
 
-// guardedSink stores one snapshot. If the fields "receives" and "made" are both false, the snapshot is from another node
-// and arrived while this node was taking its own. Then it is refused.
+// guardedSink stores one snapshot. If the fields "receives" and "made" are both false, the snapshot arrived from another
+// node while this node was taking its own. Close refuses such a snapshot.
 type guardedSink struct {
 	raft.SnapshotSink
 	gate           *snapshotGate
 	receives, made bool
 }
 
-// Close implements raft.SnapshotSink. Raft restores a received snapshot next.
+// Close implements raft.SnapshotSink. A received snapshot keeps holding the gate until Raft has restored it.
 func (s *guardedSink) Close() error {
 	if !s.receives && !s.made {
 		return errors.Join(errSnapshotBusy, s.SnapshotSink.Cancel())

@@ -107,19 +107,19 @@ type Status struct {
 	Mismatches int64  // files built here that differed from the cluster's
 	Scrub      files.ScrubStatus
 	Fetch      files.FetchStatus
-	// NewestFeatures is the highest feature level that this version knows. FeaturesHeld says why it isn't in use.
+	// NewestFeatures is the highest feature level that this version knows. FeaturesHeld says why that level isn't in use.
 	NewestFeatures raftfsm.FeatureLevel
 	FeaturesHeld   string
-	// ClockAhead is how far this node's clock is ahead of the cluster's time. ClockWrong says what is wrong with
-	// it, or is "".
+	// ClockAhead is how far this node's clock is ahead of the cluster's time. ClockWrong describes what is wrong with the
+	// clock, or is "" if the clock is fine.
 	ClockAhead time.Duration
 	ClockWrong string
 	Disk       disk.SpaceStatus
-	// Applied, Last, Commit and Term are Raft's.
+	// Raft's applied index, last index, commit index and current term.
 	Applied, Last, Commit, Term uint64
 }
 
-// Status returns the current status. Its parts are read one after the other.
+// Status returns the current status. The fields are not read atomically, so they may be slightly inconsistent.
 func (r *Replica) Status() Status {
 	s := Status{
 		ID: r.settings.ID, State: "starting", View: r.fsm.View(),
@@ -142,10 +142,9 @@ func (r *Replica) Status() Status {
 	return s
 }
 
-// ID returns the node's ID.
 func (r *Replica) ID() raft.ServerID { return r.settings.ID }
 
-// Leader returns the leader's ID, or "" if it is unknown, and whether it is this node.
+// Leader returns the leader's ID, or "" if no leader is known. It also reports whether this node is the leader.
 func (r *Replica) Leader() (id raft.ServerID, local bool) { return r.leadership.now() }
 
 // Cluster returns the cluster's ID. It is zero before the cluster is bootstrapped.
@@ -177,11 +176,10 @@ func (r *Replica) HasLog() bool {
 // Files returns the files of the manifest. The caller must not change them.
 func (r *Replica) Files() []segments.FileMeta { return r.history.Manifest().Files }
 
-// Lacking describes the messages that this node can't serve because a file is missing, and why; "" if there are
-// none.
+// Lacking describes the messages that this node can't serve because files are missing, or returns "".
 func (r *Replica) Lacking() string { return r.files.Lacking() }
 
-// Checks reports what this node has of the manifest's files; see files.Keeper.Checks.
+// Checks verifies this node's copies of the files in the manifest; see files.Keeper.Checks.
 func (r *Replica) Checks(ctx context.Context, afterSeq uint64, afterHash []byte, deep bool) ([]files.Check, bool, error) {
 	return r.files.Checks(ctx, afterSeq, afterHash, deep)
 }
@@ -192,20 +190,20 @@ func (r *Replica) OpenFile(h segments.Hash) (disk.File, segments.FileMeta, error
 	return r.history.OpenFile(h)
 }
 
-// State captures the replicated state. Release it soon, because changes need twice the memory until then.
+// State returns a snapshot of the replicated state. Release it soon: until then, changed data is in memory twice.
 func (r *Replica) State() (raft.FSMSnapshot, error) { return r.fsm.capture() }
 
-// TopicName returns the name of a topic that was delivered.
+// TopicName returns the name of a topic. The ID must come from a subscription.
 func (r *Replica) TopicName(id uint32) string { return r.topics.Name(id) }
 
 // Topic has the statistics of a topic.
 type Topic struct {
 	Name string
 	raftfsm.TopicStats
-	TrimPoint uint64 // or 0
+	TrimPoint uint64 // 0 if the topic has no trim point
 }
 
-// Topics lists the topics that match the filters, by name. Without filters it lists all topics.
+// Topics lists the topics that match the filters, sorted by name. Without filters, it lists all topics.
 func (r *Replica) Topics(filters ...string) ([]Topic, error) {
 	if len(filters) == 0 {
 		filters = []string{"**"}
@@ -227,7 +225,7 @@ func (r *Replica) Topics(filters ...string) ([]Topic, error) {
 	return out, nil
 }
 
-// replayProgress describes how far a node that isn't ready has applied the log.
+// replayProgress describes how much of the log a starting node has applied.
 func replayProgress(applied, commit uint64) string {
 	if applied >= commit {
 		return "waiting for the leader's newest messages"

@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// arrivalWait is how long a subscription waits for its start to reach this node, before the client tries
-	// another one.
+	// arrivalWait is how long a subscription waits for this node to catch up to the start position. After that, the client
+	// tries another node.
 	arrivalWait = 2 * time.Second
 	// endWait limits how long a subscription waits for the leader to say where the stream ends.
 	endWait = 2 * time.Second
@@ -27,7 +27,7 @@ const (
 type SubscribeRequest struct {
 	Filters []string
 	After   uint64 // start after this seq
-	// These replace After: start at a time, after everything acknowledged before the call, or at the oldest message.
+	// These fields override After. FromTip starts after the last message that was acknowledged before the call.
 	FromTime   int64
 	FromTip    bool
 	FromOldest bool
@@ -35,7 +35,7 @@ type SubscribeRequest struct {
 	Cluster    raftfsm.ClusterID // the cluster that assigned the seq in After; zero if unknown
 }
 
-// BeyondEndError is the error for a start after the end of the stream.
+// BeyondEndError reports a start position that is after the end of the stream.
 type BeyondEndError struct{ After, End uint64 }
 
 func (e *BeyondEndError) Error() string {
@@ -44,7 +44,7 @@ func (e *BeyondEndError) Error() string {
 
 // Subscription reads the messages of one subscriber. Only one goroutine may use it.
 type Subscription struct {
-	// After, Until and Oldest are explained in api.Opened. Until is 0 without UntilTip.
+	// See api.Opened for the meaning of these fields. Until is 0 unless the request set UntilTip.
 	After, Until, Oldest uint64
 	Filters              []string
 
@@ -53,7 +53,7 @@ type Subscription struct {
 	filters  *topic.Filters
 	source   recovery.Source
 	cursor   *recovery.Cursor
-	// deleted and deletedAsOf are what Deleted returns next.
+	// The next call of Deleted returns these two fields.
 	deleted     []Deleted
 	deletedAsOf uint64
 }
@@ -105,15 +105,15 @@ func (r *Replica) startOf(ctx context.Context, q SubscribeRequest, oldest, end u
 			return 0, fmt.Errorf("%w: %w", ErrUnavailable, r.files.Explain(err))
 		}
 		if after < r.history.Oldest() {
-			after = 0 // deleted messages may be from that time, too
+			after = 0 // the requested time may also include deleted messages
 		}
 		return after, err
 	}
 	return q.After, r.awaitSeq(ctx, q.After)
 }
 
-// awaitSeq waits until this node has seq. It returns a BeyondEndError if the stream ends before seq, and
-// ErrUnavailable if only this node lacks it.
+// awaitSeq waits until this node has applied seq. It returns a BeyondEndError if the stream ends before seq. It returns
+// ErrUnavailable if the message exists but doesn't reach this node in time.
 func (r *Replica) awaitSeq(ctx context.Context, seq uint64) error {
 	if seq <= r.End() {
 		return nil
@@ -133,8 +133,7 @@ func (r *Replica) awaitSeq(ctx context.Context, seq uint64) error {
 	return nil
 }
 
-// clusterEnd returns a seq that covers everything that the cluster acknowledged before the call. Only the leader
-// knows it.
+// clusterEnd asks the leader for the end of the stream, which includes every message acknowledged before the call.
 func (r *Replica) clusterEnd(ctx context.Context) (end uint64, err error) {
 	leader, local := r.leadership.await(ctx, leaderWait)
 	if leader == "" {
@@ -160,7 +159,7 @@ func (r *Replica) LeaderEnd(ctx context.Context) (uint64, error) {
 	return r.End(), nil
 }
 
-// Wait waits until Next would not block, or until ctx ends. A subscriber needs no buffer meanwhile.
+// Wait blocks until Next can return at once, or until ctx ends. It lets a subscriber wait without holding a buffer.
 func (s *Subscription) Wait(ctx context.Context) error {
 	if s.ended() {
 		return nil
@@ -170,8 +169,8 @@ func (s *Subscription) Wait(ctx context.Context) error {
 
 func (s *Subscription) ended() bool { return s.untilTip && s.cursor.Position() >= s.Until }
 
-// Next appends padded records to dst, like recovery.Cursor.Next. It returns io.EOF after Until. Other errors are
-// those of ctx, segments.ErrNotHere and segments.ErrCorrupt.
+// Next appends padded records to dst, like recovery.Cursor.Next. It returns io.EOF once it has reached s.Until. It can also
+// fail with the error of ctx, segments.ErrNotHere or segments.ErrCorrupt.
 func (s *Subscription) Next(ctx context.Context, dst []byte, limit int) ([]byte, message.Progress, error) {
 	if s.ended() {
 		return dst, message.Progress{Scanned: s.Position()}, io.EOF
@@ -186,7 +185,7 @@ func (s *Subscription) Next(ctx context.Context, dst []byte, limit int) ([]byte,
 	return dst, p, s.replica.files.Explain(err)
 }
 
-// cutAfter removes the messages after until from the records in dst[start:], and counts the others.
+// cutAfter removes the records with seq > until from dst[start:], and counts the records that remain there.
 func cutAfter(dst []byte, start int, until uint64) ([]byte, int) {
 	count := 0
 	for rest := dst[start:]; len(rest) > 0; count++ {
@@ -202,7 +201,7 @@ func cutAfter(dst []byte, start int, until uint64) ([]byte, int) {
 	return dst, count
 }
 
-// Explain calls take for each part of the stream that the subscription would read, from its start to Until.
+// Explain passes each part of the stream that the subscription would read to the callback, up to s.Until.
 func (s *Subscription) Explain(take func(recovery.Part) error) error {
 	return s.source.Explain(s.filters, min(max(s.After, s.Oldest-1), s.Until), s.Until, take)
 }
@@ -210,7 +209,7 @@ func (s *Subscription) Explain(take func(recovery.Part) error) error {
 // TrimPoints returns the trim points that explain why Next left out messages since the last call.
 func (s *Subscription) TrimPoints() []retention.TrimPoint { return s.cursor.NewTrimPoints() }
 
-// Position returns the last seq that was considered, from which another subscription can resume.
+// Position returns the last seq that the subscription has scanned. A new subscription can resume after that seq.
 func (s *Subscription) Position() uint64 {
 	if s.untilTip {
 		return min(s.cursor.Position(), s.Until)

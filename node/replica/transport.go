@@ -14,11 +14,11 @@ import (
 )
 
 const (
-	// stepDownAfter is how long a leader may have pending entries without committing any. It is also the time-out
-	// of calls to followers, so a call that hasn't succeeded by then never will.
+	// stepDownAfter is how long a leader may have pending entries without committing any. It equals the timeout of calls to
+	// followers, so waiting longer wouldn't help.
 	stepDownAfter = 30 * time.Second
-	// muteElections is how long a leader stays mute after it steps down, in election timeouts. The others can
-	// then elect a leader, even if their first votes are split.
+	// muteElections is how long a leader stays muted when it steps down, in election timeouts. This gives the other nodes
+	// time to elect a leader, even after a split vote.
 	muteElections = 10
 )
 
@@ -31,10 +31,10 @@ type Transport interface {
 	raft.WithClose
 }
 
-// mutableTransport can be muted: the node then answers other nodes, but sends no entries, heartbeats or vote
-// requests. It is safe for concurrent use.
+// mutableTransport is a transport that can be muted. A muted node still answers other nodes, but sends no entries,
+// heartbeats or vote requests. The transport is safe for concurrent use.
 //
-// It also closes open pipelines, so that Raft doesn't wait for a node that doesn't answer.
+// Close also closes all open pipelines, so that Raft's shutdown doesn't wait for an unresponsive node.
 type mutableTransport struct {
 	Transport
 	mutedUntil atomic.Int64 // in ns since 1970
@@ -44,7 +44,7 @@ type mutableTransport struct {
 	committed atomic.Pointer[position]
 
 	mu        sync.Mutex
-	pipelines map[*pipeline]struct{} // open ones; nil after Close
+	pipelines map[*pipeline]struct{} // the open pipelines; nil after Close
 }
 
 func newMutableTransport(t Transport) *mutableTransport {
@@ -104,18 +104,17 @@ func (r countingReader) Read(b []byte) (int, error) {
 	return r.Reader.Read(b)
 }
 
-// position is the index of a committed entry, and a term that is not older than the entry.
+// position holds the index of a committed entry, and a term that is at least the entry's term.
 type position struct{ index, term uint64 }
 
-// maxUnread is how many unread answers a pipeline keeps. Raft stops sending before there are so many.
+// maxUnread is how many unread answers a pipeline can buffer. Raft stops sending before the buffer is full.
 const maxUnread = 64
 
-// pipeline wraps a raft.AppendPipeline and tells the follower at once when its last entry is committed. Raft only
-// does that with the next entry, or after CommitTimeout.
+// pipeline wraps a raft.AppendPipeline. It notifies the follower as soon as the last entry sent is committed. Raft itself
+// only sends the commit index with the next entry, or after CommitTimeout.
 //
-// It keeps answers that Raft doesn't read. Raft stops reading when a follower refuses entries, but may already be sending
-// the next ones. Without this wrapper, the pipeline would then wait for a reader forever, and the follower would get no
-// more entries.
+// The wrapper also buffers answers. When a follower refuses entries, Raft stops reading answers, but it may already be
+// sending more entries. Without the buffer, that send would block forever, and the follower would get no more entries.
 type pipeline struct {
 	raft.AppendPipeline
 	answers   chan raft.AppendFuture
@@ -124,7 +123,7 @@ type pipeline struct {
 	close     context.CancelFunc
 	wake      chan struct{} // capacity 1: transport.committed has changed
 	sending   disk.IOLock
-	// last is a copy of the newest request without its entries. Guarded by sending.
+	// last is a copy of the newest request, without its entries. The lock p.sending guards it.
 	last raft.AppendEntriesRequest
 }
 
@@ -213,7 +212,7 @@ func (p *pipeline) tell() {
 			c, q := *p.transport.committed.Load(), p.last
 			if c == (position{q.PrevLogEntry, q.PrevLogTerm}) && q.Term == c.term && q.LeaderCommitIndex < c.index {
 				q.LeaderCommitIndex = c.index
-				p.send(&q, new(raft.AppendEntriesResponse)) // if this fails, Raft's next request does, too
+				p.send(&q, new(raft.AppendEntriesResponse)) // if this fails, Raft's next request fails too
 			}
 			p.sending.Unlock()
 		case <-p.closed.Done():
@@ -243,7 +242,7 @@ func (t *mutableTransport) Close() error {
 	return t.Transport.Close()
 }
 
-// stepDown mutes this node for a while if it leads but commits nothing, so that another node can lead.
+// stepDown mutes this node for a while if it is the leader but can't commit its entries. Another node can then take over.
 func (r *Replica) stepDown(ctx context.Context) error {
 	type progress struct{ committed, caughtUp uint64 }
 	var last progress

@@ -24,8 +24,8 @@ const (
 	warmUpRetry = 5 * time.Second
 )
 
-// warmUp fills the tip from files after a restart, when it only has the messages that aren't in a file yet.
-// It fills a second tip, which then replaces the first one, so readers don't wait.
+// warmUp refills the tip from files. After a restart, the tip only has the messages that aren't in a file yet. To avoid
+// blocking readers, warmUp fills a second tip, which then replaces the first.
 type warmUp struct {
 	source  recovery.Source
 	paused  func(func()) // calls a function while nothing is appended to the tip
@@ -39,8 +39,7 @@ type warmUp struct {
 
 // WarmUpStatus describes the warm-up of the tip.
 type WarmUpStatus struct {
-	// From is the oldest message that the tip will have, and At the newest one so far. Both are 0 if no warm-up
-	// runs.
+	// From is the first seq that the warm-up loads. At is the seq that it has reached. Both are 0 if no warm-up is running.
 	From, At uint64
 	Done     int // how many warm-ups succeeded
 }
@@ -57,7 +56,6 @@ func (w *warmUp) tipEmptied() {
 	}
 }
 
-// Status returns the current status.
 func (w *warmUp) Status() WarmUpStatus {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -70,7 +68,7 @@ func (w *warmUp) change(edit func(*WarmUpStatus)) {
 	edit(&w.status)
 }
 
-// run warms up the tip whenever it has been emptied, once the node serves clients.
+// run waits until the node serves clients. From then on, it warms up the tip whenever the tip has been emptied.
 func (w *warmUp) run(ctx context.Context) error {
 	select {
 	case <-w.ready:
@@ -93,7 +91,7 @@ func (w *warmUp) run(ctx context.Context) error {
 	return nil
 }
 
-// fill fills another tip, if there are older messages and room for them, and lets it replace the live one.
+// fill loads a second tip and swaps it in. It does nothing if there are no older messages, or no room for them.
 func (w *warmUp) fill(ctx context.Context) error {
 	live, begin := w.source.Tip, time.Now()
 	first, err := w.firstSeq()
@@ -117,7 +115,7 @@ func (w *warmUp) fill(ctx context.Context) error {
 		if cursor.Position()+1 < live.First() {
 			err = errors.New("the tip was emptied again")
 		}
-		for err == nil && cursor.Position() < live.Head() { // messages that came since
+		for err == nil && cursor.Position() < live.Head() { // copy the messages that arrived in the meantime
 			buf, err = w.copy(ctx, cursor, next, buf)
 		}
 		if err == nil && !live.ReplaceWith(next) {
@@ -148,7 +146,7 @@ func (w *warmUp) copy(ctx context.Context, from *recovery.Cursor, to *tip.Tip, b
 	return buf, err
 }
 
-// firstSeq returns the oldest message that the tip has room for, or 0 if a warm-up isn't worth it.
+// firstSeq returns the seq of the oldest message that fits into the tip, or 0 if a warm-up would gain too little.
 func (w *warmUp) firstSeq() (first uint64, err error) {
 	s, stats := w.source, w.source.Tip.Stats()
 	room := stats.Capacity/8*7 - stats.Bytes // the rest is for new messages
@@ -178,7 +176,7 @@ func (w *warmUp) firstSeq() (first uint64, err error) {
 	return first, nil
 }
 
-// everything matches all topics.
+// everything returns a filter that matches all topics.
 func everything() *topic.Filters {
 	f, err := topic.ParseFilters("**")
 	if err != nil {

@@ -20,7 +20,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// noLeader is the error of calls that need a leader.
+// noLeader is the error text for a call that needs the leader when no leader is known.
 const noLeader = "no leader is known: the cluster has no majority of its voters, so nothing can change until enough of them run again; if they are lost for good, see chorale recover-quorum --help"
 
 // newStatus returns a gRPC status with an ErrorInfo. Its metadata has the values that the message mentions.
@@ -57,8 +57,8 @@ func (s *Server) others() string {
 	return strings.Join(out, ",")
 }
 
-// toStatus returns the gRPC status for an error. Clients repeat a call that ends with Unavailable. Handlers of calls that
-// must not be repeated prevent that with api.Once or api.Unknown.
+// toStatus returns the gRPC status for an error. Clients retry calls that fail with Unavailable. If a call must not be
+// retried, its handler converts the error with api.Once or api.Unknown.
 func (s *Server) toStatus(err error) error {
 	if _, ok := status.FromError(err); ok {
 		return err

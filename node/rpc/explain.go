@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc"
 )
 
-// A response of Explain has at most explainParts parts. Clients expect one within explainInterval.
+// Explain sends a response when it has collected explainParts parts, or when explainInterval has passed.
 const (
 	explainParts    = 256
 	explainInterval = time.Second

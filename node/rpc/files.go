@@ -85,8 +85,8 @@ func (s *Server) VerifyFiles(ctx context.Context, q *api.VerifyFilesRequest) (*a
 	return out, nil
 }
 
-// ReadState implements api.ClusterServer. Only one call runs at a time, because each page of the state that
-// changes during the call is copied.
+// ReadState implements api.ClusterServer. Only one call runs at a time, to limit memory use: the node must copy each page of
+// the state that changes during a call.
 func (s *Server) ReadState(_ *api.ReadStateRequest, stream grpc.ServerStreamingServer[api.ReadStateResponse]) error {
 	if err := s.ready(); err != nil {
 		return err

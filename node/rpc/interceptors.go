@@ -45,7 +45,7 @@ var once = map[string]bool{
 	api.Cluster_TransferLeadership_FullMethodName: true,
 }
 
-// askLeader forwards a call to the leader. none is the handler's nil result, which only supplies the type of the answer.
+// askLeader forwards a call to the leader. The handler's nil result, "none", only supplies the type of the answer.
 func (s *Server) askLeader(ctx context.Context, method string, q, none any) (any, error) {
 	leader, local := s.Replica.Leader()
 	if local { // this node has just become the leader
@@ -77,7 +77,7 @@ func (s *Server) checkTarget(ctx context.Context) error {
 	return s.Self.CheckCall(ctx)
 }
 
-// sameCluster refuses the ID of another cluster.
+// sameCluster returns an error if id names a different cluster.
 func (s *Server) sameCluster(id string) error {
 	if own := s.cluster(); id != "" && own != "" && id != own {
 		return &voters.Refusal{Reason: "OTHER_CLUSTER", Text: fmt.Sprintf("this node belongs to cluster %s, not %s", own, id)}

@@ -10,17 +10,17 @@ import (
 )
 
 const (
-	// maxHold is how long one read can keep its slot. Otherwise a client that doesn't read would block the others.
+	// maxHold is how long one read can keep its slot. Without this limit, a stalled client would block the others.
 	maxHold = 20 * time.Millisecond
-	// maxWait is how long a recovery waits for a slot before it reads without one. Its client expects a response every
-	// api.ProgressInterval.
+	// maxWait is how long a recovery waits for a slot. After that, it reads without a slot, because its client expects a
+	// response every api.ProgressInterval.
 	maxWait = time.Second
-	// The limit ends when nothing was published for publishPause.
+	// publishPause is how long the limit stays in effect after the last publish.
 	publishPause = time.Second
 )
 
-// limiter limits how many recoveries read and send at the same time while messages are published. Otherwise many
-// clients that recover at once take the processors away from publishers. The longest waiter is served first.
+// limiter limits how many recoveries (subscriptions that are catching up) read and send at the same time. This keeps them
+// from taking the processors away from publishers. Slots are granted in the order of arrival.
 type limiter struct {
 	slots *semaphore.Weighted
 	// lastPublish returns the time of the newest message.
@@ -28,8 +28,8 @@ type limiter struct {
 	waited      func(time.Duration)
 }
 
-// newLimiter returns a limiter with n slots; 0 means half of the processors. It calls waited with the time that each
-// limited read has waited.
+// newLimiter returns a limiter with n slots; 0 means half the number of processors. The callback "waited" receives the time
+// that each read spent waiting for a slot.
 func newLimiter(n int, lastPublish func() time.Time, waited func(time.Duration)) *limiter {
 	if n == 0 {
 		n = max(runtime.GOMAXPROCS(0)/2, 1)
@@ -37,7 +37,7 @@ func newLimiter(n int, lastPublish func() time.Time, waited func(time.Duration))
 	return &limiter{semaphore.NewWeighted(int64(n)), lastPublish, waited}
 }
 
-// acquire waits for a slot. The caller must call release after it has sent what it read. It fails only if ctx ends.
+// acquire waits for a slot, and fails only if ctx ends. The caller must call release after sending its response.
 func (l *limiter) acquire(ctx context.Context) (release func(), err error) {
 	if time.Since(l.lastPublish()) > publishPause {
 		return func() {}, ctx.Err()

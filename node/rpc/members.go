@@ -54,7 +54,7 @@ func (s *Server) changeMember(ctx context.Context, q *api.ChangeMemberRequest) e
 	return fmt.Errorf("%w: change %v: want add, add-non-voter, remove, promote or demote", replica.ErrInvalid, q.Change)
 }
 
-// uncertain marks an error after which a change of members may still be committed. Clients must not repeat it blindly.
+// uncertain marks err if the membership change may still be committed, so that clients don't blindly retry the change.
 func uncertain(err error) error {
 	if errors.Is(err, replica.ErrUnknown) {
 		return api.Unknown(err.Error())
@@ -82,8 +82,8 @@ func (s *Server) Drain(ctx context.Context, q *api.DrainRequest) (*api.DrainResp
 	}
 	s.draining.Lock()
 	defer s.draining.Unlock()
-	// Other nodes see that this one is stopping before it asks about them. So if two nodes drain at the same time, at
-	// least one sees the other.
+	// Mark this node as stopping before checking the other nodes. If two nodes drain at the same time, at least one of them
+	// then sees that the other is stopping.
 	if !s.stopping.CompareAndSwap(false, true) { // already drained
 		return &api.DrainResponse{GossipAddress: s.GossipAddress}, nil
 	}

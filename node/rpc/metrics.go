@@ -13,7 +13,7 @@ import (
 
 const namespace = "chorale"
 
-// metrics has the metrics that calls update. The other collectors read their values when they are scraped.
+// metrics holds the metrics that handlers update. All other metrics are computed when they are scraped.
 type metrics struct {
 	registry      *prometheus.Registry
 	batches       *prometheus.CounterVec
@@ -58,7 +58,7 @@ func newMetrics(o Options) *metrics {
 	return m
 }
 
-// published counts a batch. failure is nil if it was acknowledged.
+// published records the result of a batch. A nil failure means that the batch was acknowledged.
 func (m *metrics) published(bytes int, took time.Duration, failure *api.PublishError) {
 	outcome := "ok"
 	if failure != nil {

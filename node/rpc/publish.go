@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-// maxPending limits the batches of one stream that wait for their result. The replica limits their bytes.
+// maxPending limits how many batches of one stream can wait for a result. The replica limits their total size.
 const maxPending = 4096
 
 // Publish implements api.StreamServer. Results are sent in the order of the batches.
@@ -21,7 +21,7 @@ func (s *Server) Publish(stream grpc.BidiStreamingServer[api.PublishRequest, api
 	if err := stream.SendHeader(metadata.Pairs(api.ClusterKey, s.cluster())); err != nil {
 		return err
 	}
-	// Without a message, RecvMsg blocks until this handler returns. So another goroutine receives.
+	// Receive in another goroutine: if the client sends nothing, RecvMsg blocks until this handler returns.
 	pending := make(chan chan *api.PublishResponse, maxPending)
 	var last error
 	go func() {
@@ -37,7 +37,7 @@ func (s *Server) Publish(stream grpc.BidiStreamingServer[api.PublishRequest, api
 			select {
 			case result, more = <-pending:
 			case <-s.life.Done():
-				return s.life.Err() // all batches that have arrived have their result
+				return s.life.Err() // every batch received so far has been answered
 			}
 		}
 		if !more {
@@ -57,7 +57,7 @@ func (s *Server) Publish(stream grpc.BidiStreamingServer[api.PublishRequest, api
 	}
 }
 
-// receive submits batches until the stream ends. It returns io.EOF if the client has ended it.
+// receive submits batches until the stream ends. It returns io.EOF if the client closed the stream.
 func (s *Server) receive(stream grpc.ServerStream, pending chan<- chan *api.PublishResponse) error {
 	ctx := stream.Context()
 	submit := s.Replica.Submit

@@ -1,5 +1,5 @@
-// Package rpc implements the gRPC and HTTP services of a node. It translates requests for the replica, and the
-// replica's answers and errors for clients.
+// Package rpc implements the gRPC and HTTP services of a node. It turns requests into calls to the replica, and turns the
+// replica's results and errors into responses.
 package rpc
 
 import (
@@ -26,10 +26,10 @@ import (
 	"google.golang.org/grpc/reflection"
 )
 
-// Options of a server.
+// Options configure a Server.
 type Options struct {
 	Replica *replica.Replica
-	// Forward makes a unary call to the leader and fills answer.
+	// Forward makes a unary call to the leader, and stores the response in the parameter "answer".
 	Forward func(ctx context.Context, leader raft.ServerID, method string, request, answer any) error
 	// Self refuses calls that are intended for another node.
 	Self    handshake.Node
@@ -37,7 +37,7 @@ type Options struct {
 	Version string
 	// Members returns the nodes of the cluster, as known from Raft's configuration and gossip.
 	Members func() []*api.MemberStatus
-	// Drain starts to stop the node and returns at once.
+	// Drain begins the shutdown of the node and returns at once.
 	Drain func()
 	// GossipAddress is the host:port that the node closes last when it stops.
 	GossipAddress string
@@ -46,8 +46,8 @@ type Options struct {
 	// Unreached returns why the node can't call the leader, or "".
 	Unreached func() string
 	Pprof     bool
-	// MaxRecoveries limits the subscriptions that catch up at the same time while messages are published; 0 means
-	// half of the processors.
+	// MaxRecoveries limits how many subscriptions can catch up at the same time. The limit only applies while messages are
+	// being published. 0 means half the number of processors.
 	MaxRecoveries int
 }
 
@@ -61,9 +61,9 @@ type Server struct {
 	// life ends when the node stops. Streams then end, and their clients go to other nodes.
 	life context.Context
 	end  context.CancelFunc
-	// reading has one permit, for ReadState.
+	// reading allows only one ReadState call at a time.
 	reading *semaphore.Weighted
-	// stopping is true if the node is being drained, or is checking whether that is possible. Drain holds draining.
+	// stopping is true while the node drains or checks whether it can drain. The mutex serializes calls of Drain.
 	stopping atomic.Bool
 	draining sync.Mutex
 	api.UnimplementedStreamServer
@@ -71,7 +71,7 @@ type Server struct {
 	api.UnimplementedClusterServer
 }
 
-// New returns a server. The caller serves GRPC and HTTP.
+// New returns a server. The caller must connect Server.GRPC and Server.HTTP to listeners.
 func New(o Options) *Server {
 	s := &Server{Options: o, metrics: newMetrics(o), health: health.NewServer(), reading: semaphore.NewWeighted(1)}
 	s.life, s.end = context.WithCancel(context.Background())
@@ -87,7 +87,6 @@ func New(o Options) *Server {
 	return s
 }
 
-// GRPC returns the gRPC server.
 func (s *Server) GRPC() *grpc.Server { return s.grpc }
 
 // HTTP returns the handler for health checks, metrics and profiles.
@@ -126,7 +125,7 @@ func (s *Server) SetReady(ready bool) {
 // End ends all streams. Batches that have arrived still get their results.
 func (s *Server) End() { s.end() }
 
-// ready returns nil, or an error with the reason and other nodes to try.
+// ready returns nil if the node can serve clients. Otherwise the error gives the reason and names other nodes to try.
 func (s *Server) ready() error {
 	if why := s.NotReady(); why != "" {
 		return s.unavailable("this node is not ready: " + why)
@@ -134,8 +133,8 @@ func (s *Server) ready() error {
 	return nil
 }
 
-// incomplete returns why clients should prefer other nodes: this one doesn't serve, can't forward publishes, or lacks a
-// file. It still serves what it can.
+// incomplete returns why clients should prefer other nodes, or "". The reason is that this node isn't ready, can't forward
+// publishes, or lacks a file. The node still serves the requests that it can.
 func (o Options) incomplete() string { return cmp.Or(o.NotReady(), o.Unreached(), o.Replica.Lacking()) }
 
 // cluster returns the ID of the cluster, or "" if there is none yet.

@@ -19,13 +19,12 @@ const (
 	defaultBatchBytes = 256 << 10
 	minBatchBytes     = 4 << 10
 	maxBatchBytes     = 4 << 20
-	// progressInterval is how often a subscription without messages sends its position. Clients expect it within twice
-	// this time.
+	// progressInterval is how often an idle subscription sends its position. Clients allow twice this time.
 	progressInterval = api.ProgressInterval / 2
-	// liveLag is how many messages a subscription can be behind the newest one without counting as a recovery.
+	// A subscription counts as a recovery if it lags by more than liveLag messages.
 	liveLag = 4096
-	// maxNamesBytes limits the topic names in a response, each with nameHeadBytes. So a response with names, records and
-	// trim points stays below api.MaxMessageBytes.
+	// maxNamesBytes limits the total size of the topic names in a response, counting nameHeadBytes of overhead per name.
+	// This keeps a response with names, records and trim points below api.MaxMessageBytes.
 	maxNamesBytes = 8 << 20
 	nameHeadBytes = 16
 )
@@ -56,7 +55,6 @@ func batchBytes(requested uint32) int {
 	return int(min(max(requested, minBatchBytes), maxBatchBytes))
 }
 
-// subscribe starts the subscription that q describes.
 func (s *Server) subscribe(ctx context.Context, q *api.SubscribeRequest) (*replica.Subscription, error) {
 	if err := s.ready(); err != nil {
 		return nil, err
@@ -97,13 +95,13 @@ type delivery struct {
 	sub    *replica.Subscription
 	stream grpc.ServerStream
 	limit  int
-	// full is true if the last read was more than half full, and more messages are left.
+	// full is true if the last read filled more than half of the buffer and more messages are waiting.
 	full  bool
 	named topicSet
-	// sent is the last position that the client was sent, at sentAt.
+	// sent is the last position that was sent to the client. sentAt is when that happened.
 	sent   uint64
 	sentAt time.Time
-	// The next frame tells the client about these.
+	// The next frame carries the following fields to the client.
 	trimPoints []*api.TrimPoint
 	deleted    []replica.Deleted
 	asOf       uint64
@@ -137,8 +135,8 @@ func (d *delivery) run(ctx context.Context) error {
 	}
 }
 
-// await waits for messages, and sends the position meanwhile. If the node loses its cluster, no messages arrive, so
-// await returns an error that sends the client to another node.
+// await waits for messages, and regularly sends the position while it waits. A node that loses contact with its cluster gets
+// no more messages. In that case, await returns an error that sends the client to another node.
 func (d *delivery) await(ctx context.Context) error {
 	for {
 		wait, cancel := context.WithTimeout(ctx, progressInterval)
@@ -156,12 +154,12 @@ func (d *delivery) await(ctx context.Context) error {
 	}
 }
 
-// catchingUp reports whether a subscription is still catching up: it is far from the end, or its last read was full.
+// catchingUp reports whether a subscription is far from the end, or has a lot left to read (see delivery.full).
 func catchingUp(position, end uint64, full bool) bool {
 	return position < end && (full || position+liveLag < end)
 }
 
-// end returns the last message that the subscription can deliver now.
+// end returns the seq of the last message that the subscription can deliver now.
 func (d *delivery) end() uint64 {
 	end := d.server.Replica.End()
 	if d.sub.Until != 0 {
@@ -182,8 +180,8 @@ func (d *delivery) read(ctx context.Context) (*api.Frame, int, error) {
 	return &api.Frame{Records: mem.NewBuffer(buffer, api.Buffers), ScannedSeq: d.sub.Position(), TipSeq: d.server.Replica.End()}, p.Count, err
 }
 
-// deliver sends a frame with messages. One without messages is only sent if the client needs to know the position, or
-// that messages were deleted.
+// deliver sends a frame. It skips a frame without messages, unless the client needs a position update or must be told about
+// deleted messages.
 func (d *delivery) deliver(frame *api.Frame, count int, last bool) error {
 	if count == 0 {
 		if time.Since(d.sentAt) < progressInterval && len(d.trimPoints)+len(d.deleted) == 0 && !(last && frame.ScannedSeq > d.sent) {
@@ -213,8 +211,8 @@ func (d *delivery) sendFrame(frame *api.Frame) error {
 	return d.stream.SendMsg(frame)
 }
 
-// addTopics adds the deleted topics to a frame, and the names of topics that the client doesn't know yet. Names that
-// don't fit are sent first, in frames without messages: small messages can have long names.
+// addTopics adds two lists to a frame: deleted topics, and topic names that the client doesn't know yet. The names can be
+// much larger than the messages. If they don't fit, addTopics sends some ahead, in frames without messages.
 func (d *delivery) addTopics(frame *api.Frame) error {
 	room := maxNamesBytes
 	for _, t := range d.deleted {
@@ -237,8 +235,8 @@ func (d *delivery) addTopics(frame *api.Frame) error {
 	return nil
 }
 
-// addName adds the name of a topic to the frame if the client doesn't know it. If there is no room for the name and
-// extra bytes, it first sends what the frame has so far.
+// addName adds a topic's name to the frame, unless the client already knows the name. It also reserves "extra" bytes. If the
+// frame has no room, addName first sends the names and deleted topics collected so far.
 func (d *delivery) addName(frame *api.Frame, room *int, id uint32, extra int) error {
 	isNew, name := d.named.add(id), ""
 	if isNew {
@@ -257,12 +255,12 @@ func (d *delivery) addName(frame *api.Frame, room *int, id uint32, extra int) er
 	return nil
 }
 
-// topicSet is a set of topic IDs, with one bit for each. A page is allocated when it gets its first ID.
+// topicSet is a bitmap of topic IDs. Its pages are allocated on first use.
 type topicSet struct{ pages []*[topicPageWords]uint64 }
 
 const topicPageWords = 512 // 32,768 IDs in 4 KiB
 
-// add reports whether the ID is new.
+// add inserts the ID and reports whether it is new.
 func (s *topicSet) add(id uint32) bool {
 	page, bit := int(id/(64*topicPageWords)), id%(64*topicPageWords)
 	for len(s.pages) <= page {
