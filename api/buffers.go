@@ -12,10 +12,10 @@ import (
 var Buffers mem.BufferPool = new(bufferPool)
 
 const (
-	// The smallest and the largest pooled buffer: a page and the largest message.
+	// Pooled buffers range from one page to the size of the largest message.
 	bufferBitsMin = 12
 	bufferBitsMax = 25
-	// Data often has a size that is a power of two, plus a few fields. With this slack it doesn't need a buffer of twice the size.
+	// A frame is often slightly larger than a power of two. Without this slack, it would need a buffer twice as large.
 	bufferSlackBytes = 4 << 10
 )
 

@@ -95,7 +95,7 @@ func (f *BatchFrame) marshal() mem.BufferSlice {
 	return join(appendUint64(nil, fieldID, f.ID), fieldBatch, f.Batch, nil)
 }
 
-// join inserts a bytes field between the encoded fields before and after it without copying it. Empty fields are omitted, as in proto3.
+// join returns head, then b as a bytes field, then tail. It doesn't copy b. As in proto3, an empty field is omitted.
 func join(head []byte, field protowire.Number, b mem.Buffer, tail []byte) mem.BufferSlice {
 	if n := len(bufferBytes(b)); n == 0 {
 		return mem.BufferSlice{mem.SliceBuffer(append(head, tail...))}

@@ -6,8 +6,8 @@ import (
 	"google.golang.org/grpc"
 )
 
-// WithCallContext returns dial options that pass the context of each call through change, which can add
-// metadata. The method is the full name, such as Stream_Publish_FullMethodName.
+// WithCallContext returns dial options that call the change function on the context of each call, for example to add
+// metadata. The function gets the full method name, such as Stream_Publish_FullMethodName.
 func WithCallContext(change func(ctx context.Context, method string) context.Context) []grpc.DialOption {
 	return []grpc.DialOption{
 		grpc.WithChainUnaryInterceptor(func(ctx context.Context, method string, q, answer any, c *grpc.ClientConn, call grpc.UnaryInvoker, o ...grpc.CallOption) error {

@@ -19,15 +19,15 @@ type Frame struct {
 // RecordBytes returns the records. They are valid until Release.
 func (f *Frame) RecordBytes() []byte { return bufferBytes(f.Records) }
 
-// Release releases the records. A sender calls it after SendMsg, a receiver when it no longer needs the records. Further calls do
-// nothing.
+// Release frees the buffer. A sender calls it after SendMsg. A receiver calls it when it no longer needs the
+// records. Further calls do nothing.
 func (f *Frame) Release() { release(&f.Records) }
 
 // BatchFrame is a PublishRequest whose batch is in a pooled buffer. Use it from one goroutine.
 type BatchFrame struct {
 	ID uint64
-	// Batch is nil or a reference that the owner of the frame must release. To keep the batch for longer than the frame, take it
-	// and set the field to nil.
+	// Batch is nil or a reference that the owner of the frame must release. To keep the batch for longer than the
+	// frame, copy the reference and set this field to nil.
 	Batch mem.Buffer
 }
 

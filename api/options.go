@@ -7,15 +7,15 @@ import (
 	"google.golang.org/grpc/keepalive"
 )
 
-// ProgressInterval is how often a node sends a response on every subscription, if necessary without records. A client that
-// receives nothing for several intervals considers the connection dead.
+// ProgressInterval is how often a node sends a response on every subscription, even if it has no records to send. A
+// client that receives nothing for several intervals considers the connection dead.
 const ProgressInterval = 2 * time.Second
 
 // ClusterKey is the metadata key for the ID of the intended cluster. Nodes of other clusters refuse the call.
 const ClusterKey = "chorale-cluster"
 
-// ForwardedKey is the metadata key that marks a forwarded call. It is never forwarded again. Otherwise two nodes that consider each
-// other the leader would forward it forever.
+// ForwardedKey is the metadata key that marks a forwarded call. Such a call is never forwarded again. Otherwise it
+// would loop forever between two nodes that each think the other is the leader.
 const ForwardedKey = "chorale-forwarded"
 
 const (
@@ -48,7 +48,7 @@ func DialOptions() []grpc.DialOption {
 		grpc.WithStaticConnWindowSize(connectionWindowBytes),
 		grpc.WithWriteBufferSize(socketBufferBytes),
 		grpc.WithReadBufferSize(socketBufferBytes),
-		// The client retries itself, also on other nodes. gRPC would need a copy of the data.
+		// Our client does its own retries, and can switch nodes. gRPC's retries would need a copy of the data.
 		grpc.WithDisableRetry(),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepaliveEvery, Timeout: keepaliveTimeout}),
 	}

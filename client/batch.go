@@ -28,7 +28,7 @@ func (u unit) resolve(a Ack, err error) {
 	}
 }
 
-// checkUnit checks what a node will check, and returns an upper bound of the encoded size.
+// checkUnit runs the same checks as a node, and returns an upper bound of the encoded size.
 func checkUnit(entries []message.Entry, payloadLimit int) (size int, err error) {
 	if len(entries) == 0 || len(entries) > message.MaxBatchMessages {
 		return 0, fmt.Errorf("unit of %d messages: 1 to %d are allowed", len(entries), message.MaxBatchMessages)
@@ -56,7 +56,7 @@ func checkUnit(entries []message.Entry, payloadLimit int) (size int, err error) 
 type batch struct {
 	first uint64 // number of the first unit
 	units []unit
-	since time.Time // when the first unit came
+	since time.Time // when the first unit was accepted
 	frame api.BatchFrame
 	// uncertain says that the batch was sent and not answered, so it may be stored.
 	uncertain bool
@@ -75,7 +75,7 @@ func (b *batch) encode(from *message.Builder, producer ProducerID) {
 	}
 }
 
-// part returns the units from..to-1 as a new batch, with other numbers or another producer.
+// part returns b.units[from:to] as a new batch for the given producer. Its unit numbers start at first.
 func (b *batch) part(from, to int, first uint64, producer ProducerID) *batch {
 	out := &batch{first: first, units: b.units[from:to], since: b.since, uncertain: b.uncertain}
 	var builder message.Builder
@@ -117,9 +117,9 @@ type undecided struct {
 	text    string
 	nothing bool // this attempt stored nothing
 	invalid bool // the batch breaks a rule of the node
-	limit   int  // the payload limit, if a payload is larger
-	// forgotten says that the cluster doesn't know the producer; next is the number that the cluster
-	// expects, if units before the batch are missing.
+	limit   int  // the payload limit, if a payload exceeded it
+	// forgotten is true if the cluster doesn't know the producer. If units before this batch are missing, next is
+	// set to the number that the cluster expects.
 	forgotten bool
 	next      uint64
 }
@@ -127,8 +127,8 @@ type undecided struct {
 // Error returns what the node said.
 func (u *undecided) Error() string { return u.text }
 
-// decided returns nil if the answer decides all units of the batch. Otherwise the publisher ignores the
-// answer and sends the batch again: units that are already stored then count as duplicates.
+// decided returns nil if the answer has a final outcome for every unit of the batch. Otherwise the publisher ignores
+// the answer and sends the batch again: units that are already stored then count as duplicates.
 func (b *batch) decided(r *api.PublishResponse) error {
 	if e := r.GetError(); e != nil {
 		invalid := e.Kind == api.PublishError_INVALID

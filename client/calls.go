@@ -25,7 +25,7 @@ var errStalled = errors.New("no answer in time")
 // try makes a call on each node in turn until one succeeds.
 func (c *Client) try(ctx context.Context, call func(context.Context, *node) error) error {
 	var last error
-	told := false // last came from a node, so it says more than a failed connection
+	told := false // true if a node sent the saved error, which is more useful than a connection error
 	for tries := 0; tries < len(c.nodes.all()); tries++ {
 		n, err := c.nodes.next(ctx)
 		if err != nil {
@@ -74,7 +74,7 @@ func (c *Client) ask(ctx context.Context, call func(context.Context, *node) erro
 	})
 }
 
-// get calls a method of the stream service as ask does.
+// get calls a method of the Stream service through c.ask.
 func get[Q, R any](ctx context.Context, c *Client, method func(api.StreamClient, context.Context, *Q, ...grpc.CallOption) (*R, error), q *Q) (r *R, err error) {
 	err = c.ask(ctx, func(ctx context.Context, n *node) error {
 		r, err = method(n.stream, ctx, q)
@@ -83,8 +83,8 @@ func get[Q, R any](ctx context.Context, c *Client, method func(api.StreamClient,
 	return r, err
 }
 
-// receive calls take for each response of a stream until take returns false. It returns errStalled if the
-// next response takes longer than stall.
+// receive calls take for each response of a stream until take returns false. It returns errStalled if the next
+// response takes longer than the stall timeout.
 func receive[R any](ctx context.Context, stall time.Duration, open func(context.Context) (grpc.ServerStreamingClient[R], error), take func(*R) bool) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -184,16 +184,15 @@ func (c *Client) SetRetention(ctx context.Context, policies ...*api.RetentionPol
 	return err
 }
 
-// SetRules replaces the policies of subtrees. known is the version number of the policies, as returned by
-// Retention. If the policies have changed since, the error is an ErrRulesChanged. Messages beyond the
-// limits are deleted at once and cannot be restored.
+// SetRules replaces the policies of subtrees. Pass it the RulesNumber that Retention returned. If the policies have changed
+// since then, the error is ErrRulesChanged. Messages beyond the limits are deleted at once and cannot be restored.
 func (c *Client) SetRules(ctx context.Context, known uint64, rules ...*api.RetentionPolicy) error {
 	_, err := get(ctx, c, api.StreamClient.SetRules, &api.SetRulesRequest{Known: known, Rules: rules})
 	return err
 }
 
-// Cluster calls the cluster service on each node in turn until one answers. A call that changes something
-// must wrap its error with api.Once, so that it isn't made twice. Then the error may be an ErrUncertain.
+// Cluster calls the cluster service on each node in turn until one answers. A call that changes something must wrap
+// its error with api.Once, so that the change isn't made twice. Such a call can fail with ErrUncertain.
 func (c *Client) Cluster(ctx context.Context, call func(context.Context, api.ClusterClient) error) error {
 	return c.ask(ctx, func(ctx context.Context, n *node) error { return call(ctx, api.NewClusterClient(n.conn)) })
 }
@@ -247,9 +246,9 @@ func (c *Client) ReadState(ctx context.Context, w io.Writer) (id string, err err
 	return id, err
 }
 
-// ReadFile writes a data file to w, for a backup. The file is named by its SHA-256, which the caller
-// must check. If a node fails, the next one continues. The error is fs.ErrNotExist if no running node
-// has the file.
+// ReadFile writes a data file to w, for a backup. The file is identified by its SHA-256, and the caller must check
+// the data against it. If a node fails, the download continues from the next node. The error is fs.ErrNotExist if no
+// running node has the file.
 func (c *Client) ReadFile(ctx context.Context, hash [32]byte, w io.Writer) error {
 	var offset, size uint64
 	var failed error // of w

@@ -19,18 +19,18 @@ const (
 // Ports is a hint for error messages that lists a node's default ports.
 const Ports = "The API of a node has port 7070 by default; 7071 is HTTP, 7072 Raft and 7073 gossip"
 
-// Options of a client. The zero value is a client without encryption and credentials.
+// Options configure a client. With the zero value, the client uses no encryption and no credentials.
 type Options struct {
-	// StallAfter is how long the client waits for an answer or a delivery before it tries another
-	// node; 0 means 10 s. A subscription hears from its node every api.ProgressInterval.
+	// StallAfter is how long the client waits for an answer or a delivery before it tries another node. The default
+	// is 10 s. Even an idle subscription gets a response every api.ProgressInterval.
 	StallAfter time.Duration
-	// ConnectTimeout is how long publishers and subscriptions try to reach a node for the first
-	// time. Then they fail with ErrUnavailable, because the addresses are probably wrong. Once
-	// any node has answered, they wait for nodes as long as their own options say. 0 means 5 s;
-	// a negative value means no limit, for programs that may start long before the cluster.
+	// ConnectTimeout is how long publishers and subscriptions try to reach a node for the first time. When it
+	// expires, they fail with ErrUnavailable, because the addresses are probably wrong. Once any node has answered,
+	// they wait for nodes as long as their own options say. 0 means 5 s; a negative value means no limit, for
+	// programs that may start long before the cluster.
 	ConnectTimeout time.Duration
-	// Fixed makes the client use only the addresses that it is given. Otherwise it learns the other
-	// nodes of the cluster from the first one that answers, and uses them when that one fails.
+	// Fixed makes the client use only the addresses that it is given. Otherwise it learns the other nodes of the
+	// cluster from the first node that answers, and uses them when the given addresses fail.
 	Fixed bool
 	// DialOptions are applied last, for example grpc.WithTransportCredentials for TLS, or
 	// grpc.WithPerRPCCredentials for a token. The client ignores HTTPS_PROXY and similar variables; to
@@ -38,7 +38,7 @@ type Options struct {
 	DialOptions []grpc.DialOption
 }
 
-// Client connects to a cluster. It stays with the first cluster that it reaches. Safe for concurrent use.
+// Client connects to a cluster. It only ever uses the first cluster that it reaches. Safe for concurrent use.
 type Client struct {
 	nodes   *nodes
 	stall   time.Duration // StallAfter
@@ -46,7 +46,7 @@ type Client struct {
 
 	ctx     context.Context // ends with Close
 	cancel  context.CancelFunc
-	mu      sync.Mutex     // orders start and Close
+	mu      sync.Mutex     // keeps start from racing with Close
 	running sync.WaitGroup // the goroutines of publishers and subscriptions
 }
 
@@ -66,8 +66,8 @@ func Dial(addresses []string, o Options) (*Client, error) {
 	return c, nil
 }
 
-// Close ends all publishers and subscriptions of the client, and its connections. Close publishers first:
-// messages that are not acknowledged yet get ErrUncertain or ErrUnpublished. You may call Close again.
+// Close ends all publishers and subscriptions of the client, and closes its connections. Close your publishers first.
+// Otherwise, messages that are not acknowledged yet get ErrUncertain or ErrUnpublished. You may call Close again.
 func (c *Client) Close() error {
 	c.mu.Lock()
 	first := c.ctx.Err() == nil
@@ -91,8 +91,8 @@ func (c *Client) start(run func()) error {
 	return nil
 }
 
-// failed notes that a node did not serve a publisher or a subscription. It returns an error if no node
-// was ever reached and the ConnectTimeout is over: then the addresses are probably wrong.
+// failed records that a node couldn't serve a publisher or a subscription. It returns an error if ConnectTimeout has
+// passed and the client has never reached any node, because the addresses are then probably wrong.
 func (c *Client) failed(n *node, e *nodeError, w *waiter) error {
 	waited := w.fail(e)
 	if reached := c.nodes.failed(n, e.answered); reached || c.connect < 0 || waited < c.connect {

@@ -3,9 +3,8 @@
 //	c, err := client.Dial([]string{"node1:7070", "node2:7070", "node3:7070"}, client.Options{})
 //	defer c.Close()
 //
-// Any node can serve any request. The client uses one node and fails over to another. It learns the
-// addresses of all nodes from the first one that answers. So one address is enough, as long as that node
-// runs when the program starts.
+// Any node can serve any request. The client uses one node and fails over to another. It learns the addresses of all nodes
+// from the first one that answers. So one address is enough, as long as that node is running when the program starts.
 //
 // # Publishing
 //
@@ -19,14 +18,12 @@
 // stored twice. Publish blocks while too many messages are in flight. Flush waits until all
 // messages are acknowledged; Close does the same and ends the publisher.
 //
-// PublishFunc calls a function with each outcome instead of returning a Result, which is faster.
-// PublishAtomic stores several messages together or not at all. Message.ExpectedLastSeq stores a
-// message only if its topic has no newer message than you expect; otherwise, the error is a
-// *ConditionError.
+// PublishFunc calls a function with each outcome. This is faster than returning a Result. PublishAtomic stores
+// several messages together or not at all. If you set Message.ExpectedLastSeq, the message is stored only if the
+// last seq of its topic has that value. Otherwise, the error is a *ConditionError.
 //
-// A program that must continue after a crash sets the Producer and the number of its first message in
-// PublisherOptions. Messages that the cluster already has are then acknowledged with their original seq,
-// and not stored again. Client.LastNumber returns the last number that is stored.
+// To continue after a crash, set Producer and FirstNumber in PublisherOptions. If the cluster already has a message, it
+// returns the original seq and doesn't store the message again. Client.LastNumber returns the last number that is stored.
 //
 // # Subscribing
 //
@@ -42,13 +39,12 @@
 //		fmt.Printf("%d %s %s\n", m.Seq, m.Topic, m.Payload)
 //	}
 //
-// A subscription delivers exactly the messages that match its filters, in the order of the stream. Then it
-// waits for new ones, unless UntilTip is set. If its node fails, it continues with the next message on
-// another node. The client verifies each message and checks that none is missing. If that fails, the error
-// is a *ViolationError.
+// A subscription delivers exactly the messages that match its filters, in the order of the stream. Then it waits for new
+// ones, unless UntilTip is set. If the node fails, the subscription continues with the next message on another node. The
+// client verifies each message and checks that none is missing. If a check fails, the error is a *ViolationError.
 //
-// To resume after a restart, store the text of a Position and pass it to Resume. It works on any node,
-// since nodes keep no subscriber state.
+// To resume after a restart, save the subscription's Position as text. Later, unmarshal it and pass it to Resume. A
+// position works on any node, since nodes keep no subscriber state.
 //
 // If retention deletes messages before they are delivered, SubscribeOptions.OnExpired reports each gap
 // once, even if the program stops and resumes. Without OnExpired, the subscription may end with ErrExpired.
@@ -58,13 +54,13 @@
 //
 // # Waiting
 //
-// Publishers and subscriptions wait while no node can serve them, for example because there is no
-// leader. OnWait in their options reports why, and when they continue:
+// Publishers and subscriptions wait while no node can serve them, for example because there is no leader. Set OnWait
+// in their options to learn why they are waiting and when they continue:
 //
 //	OnWait: func(w client.Wait) { log.Print(w) }
 //
-// If the client never reached any node, they fail after a few seconds, because the addresses are
-// probably wrong. See Options.ConnectTimeout.
+// If the client has never reached any node, publishers and subscriptions fail after a few seconds, because the
+// addresses are probably wrong. See Options.ConnectTimeout.
 //
 // # Errors
 //

@@ -20,12 +20,12 @@ var (
 	// the same error.
 	ErrInvalid = errors.New("invalid")
 	// ErrUncertain: a message was sent, but its publisher ended before the answer came, so it may or may not be
-	// stored. The same applies to a change of members.
+	// stored. A membership change that gets no answer also returns this error.
 	ErrUncertain = errors.New("outcome unknown")
 	// ErrUnpublished: a message is certainly not stored, because its publisher ended first.
 	ErrUnpublished = errors.New("not published")
-	// ErrProducer: the cluster expects a different number from this producer, or has forgotten it because it
-	// was idle for too long.
+	// ErrProducer: the cluster expects a different number from this producer, or has forgotten the producer after a
+	// long idle time.
 	ErrProducer = errors.New("producer state differs")
 	// ErrUnavailable: no node could do what was asked.
 	ErrUnavailable = errors.New("no node available")
@@ -34,13 +34,13 @@ var (
 	// ErrExpired: retention has deleted the oldest messages that the subscription asked for, before they
 	// could be delivered. See SubscribeOptions.OnExpired.
 	ErrExpired = errors.New("deleted before it was delivered")
-	// ErrOtherCluster: the node doesn't belong to the cluster of the resume position, or of the nodes that
-	// the client has used before.
+	// ErrOtherCluster: the node's cluster differs from the one in the resume position, or from the one that the
+	// client has used so far.
 	ErrOtherCluster = errors.New("another cluster")
 	// ErrRefused: the cluster refused the request. The text says why.
 	ErrRefused = errors.New("refused")
-	// ErrTooManyTopics is an ErrRefused: the topic of a message is new, and the cluster has as many
-	// topics as its setting topic-limit allows. Messages to existing topics are still stored.
+	// ErrTooManyTopics is an ErrRefused: the topic of a message is new, and the cluster has as many topics as its
+	// topic-limit setting allows. Messages to existing topics are still stored.
 	ErrTooManyTopics = fmt.Errorf("%w: the topic is new, and the cluster has reached its topic limit: use an existing topic, or raise the limit with chorale settings set topic-limit", ErrRefused)
 	// ErrRulesChanged is an ErrRefused: the retention policies of subtrees have changed since the caller read them.
 	ErrRulesChanged = fmt.Errorf("%w: the retention policies have changed in the meantime", ErrRefused)
@@ -50,10 +50,10 @@ var (
 	ErrClosed = errors.New("closed")
 )
 
-// ConditionError is the outcome of a unit whose condition failed. No part of the unit was stored, and a
-// retry gives the same error.
+// ConditionError is the outcome of a unit (one message, or an atomic group) whose condition failed. No part of the
+// unit was stored, and a retry gives the same error.
 type ConditionError struct {
-	// Index of the message with the condition, within the unit.
+	// Index says which message of the unit had the failed condition.
 	Index int
 	// LastSeq is the last seq of that message's topic; 0 if the topic doesn't exist.
 	LastSeq uint64
@@ -69,9 +69,9 @@ func (e *ConditionError) Error() string {
 type ViolationError struct {
 	// Node is the address of the node.
 	Node string
-	// Position is the last one that was verified.
+	// Position is the last verified position.
 	Position Position
-	// Seq of the message that shows the violation; 0 if none does.
+	// Seq identifies the message that failed the check; 0 if the violation isn't about one message.
 	Seq uint64
 	// Reason says what is wrong.
 	Reason string
@@ -101,7 +101,7 @@ type nodeError struct {
 	kind  error // one of the variables above
 	node  string
 	text  string
-	retry bool // another node may do better
+	retry bool // another node may succeed
 	// answered is true if the text comes from the node. unreached is true if connecting failed.
 	answered, unreached bool
 }

@@ -13,11 +13,11 @@ import (
 	"google.golang.org/grpc"
 )
 
-// framesAhead is how many frames wait for the subscriber, besides those in gRPC's window.
+// framesAhead is how many frames are buffered for the subscriber, in addition to gRPC's flow-control window.
 const framesAhead = 2
 
-// feed reads the frames of a subscription from one node after another. It uses only the
-// position of a frame; the subscription verifies the rest.
+// feed reads the frames of a subscription and switches nodes after a failure. It looks only at the ScannedSeq of a
+// frame. The subscription verifies the contents.
 type feed struct {
 	client  *Client
 	ctx     context.Context       // ends with the subscription
@@ -25,14 +25,14 @@ type feed struct {
 	frames  chan feedResult
 	waits   *waiter
 
-	scanned, until uint64 // how far the frames have come, and where they end
+	scanned, until uint64 // the seq reached so far, and the seq at which the subscription ends
 }
 
 // feedResult is a frame, or the reason why there are no more.
 type feedResult struct {
 	frame api.Frame
 	node  string
-	first bool // of a stream
+	first bool // this is the first frame of a gRPC stream
 	err   error
 }
 
@@ -63,7 +63,7 @@ func (s *source) receive(frame *api.Frame) error {
 	return err
 }
 
-// run passes frames to the subscription until it is closed or complete, or no node can continue.
+// run passes frames to the subscription until the subscription is closed or complete, or an error can't be retried.
 func (f *feed) run(s *source) {
 	defer close(f.frames)
 	for {
@@ -73,7 +73,7 @@ func (f *feed) run(s *source) {
 			return
 		}
 		_ = f.client.failed(s.node, s.node.failure(err), f.waits) // nil, because this node was reached
-		// The end is known by now. Another node might see an earlier one.
+		// The first node has already set f.until. Clear UntilTip, or the next node might choose an earlier end.
 		f.request.Start, f.request.UntilTip = &api.SubscribeRequest_AfterSeq{AfterSeq: f.scanned}, false
 		if s, err = f.open(f.ctx); err != nil {
 			if f.ctx.Err() == nil { // otherwise the subscriber must get ErrClosed
@@ -146,7 +146,7 @@ func (f *feed) open(ctx context.Context) (*source, error) {
 	}
 }
 
-// try opens a stream on one node and takes its first response. ctx bounds only that.
+// try opens a stream on one node and waits for the first response. ctx limits only this wait, not the stream.
 func (f *feed) try(ctx context.Context, n *node) (_ *source, err error) {
 	whole, cancel := context.WithCancelCause(f.ctx)
 	s := &source{node: n, cancel: cancel, late: time.AfterFunc(f.client.stall, func() { cancel(errStalled) })}
@@ -173,7 +173,7 @@ func (f *feed) try(ctx context.Context, n *node) (_ *source, err error) {
 	return s, f.check(n, s.opened)
 }
 
-// check compares what a node has opened with the request.
+// check verifies that the cluster, start and filters in a node's first response match the request.
 func (f *feed) check(n *node, o *api.Opened) error {
 	if known := f.request.ClusterId; known != "" && o.ClusterId != known {
 		return n.otherCluster(o.ClusterId, known)
@@ -191,7 +191,7 @@ func (f *feed) check(n *node, o *api.Opened) error {
 	case !slices.Equal(o.Filters, f.request.Filters):
 		reason = fmt.Sprintf("it understood the filters as %q, want %q", o.Filters, f.request.Filters)
 	default:
-		f.request.ClusterId = o.ClusterId // the next node must belong to it, too
+		f.request.ClusterId = o.ClusterId // the next node must belong to the same cluster
 		return nil
 	}
 	return &ViolationError{Node: n.address, Position: Position{Cluster: o.ClusterId, Seq: after, Filters: f.request.Filters}, Reason: reason}

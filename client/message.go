@@ -23,28 +23,28 @@ type Message struct {
 	Topic   string
 	Headers []Header
 	Payload []byte
-	// ExpectedLastSeq is a condition, or nil: the message is stored only if this is the last seq of its
-	// topic. 0 means that the topic must not exist.
+	// If ExpectedLastSeq is not nil, the message is stored only if the last seq of its topic has this value. 0 means
+	// that the topic must not exist.
 	ExpectedLastSeq *uint64
 }
 
 // Ack says that a unit (one message, or an atomic group) is stored on a majority of the nodes.
 type Ack struct {
-	// Seq of the unit's first message. The others follow consecutively. 0 if Forgotten.
+	// Seq is the seq of the unit's first message, or 0 if Forgotten is set. The other messages follow without a gap.
 	Seq uint64
 	// Duplicate means that the unit was stored before. Seq is then its original seq.
 	Duplicate bool
-	// Forgotten means that the unit was decided so long ago that the cluster no longer knows its seq.
+	// Forgotten means that the cluster stored or refused the unit so long ago that it no longer knows the outcome.
 	Forgotten bool
 }
 
 // Delivery is a message of a subscription.
 //
-// You may keep it: its bytes are never changed or reused. But up to 256 KiB of neighbouring messages share
-// their memory with it. If you retain only a few messages, clone them.
+// You may keep it: its bytes are never changed or reused. But it shares a buffer with up to 256 KiB of other
+// messages, and keeps that whole buffer in memory. If you keep only a few messages, clone them.
 type Delivery struct {
 	Seq uint64
-	// Prev is the seq of the topic's previous message; 0 for its first.
+	// Prev is the seq of the topic's previous message; 0 if there is none.
 	Prev    uint64
 	Time    time.Time
 	Topic   string
@@ -72,8 +72,8 @@ func delivery(r message.Record, topic string) Delivery {
 	return d
 }
 
-// Batch has verified messages of a subscription, in order. It uses a pooled buffer: call Release when you
-// are done, and don't use the batch after that. You may pass a batch to another goroutine.
+// Batch holds verified messages of a subscription, in order. It uses a pooled buffer: call Release when you are
+// done, and don't use the batch after that. You may pass a batch to another goroutine.
 type Batch struct {
 	frame   api.Frame // owns the buffer of the records, unless keep was called
 	records []byte
@@ -85,7 +85,7 @@ type Batch struct {
 // Len returns the number of messages, at least 1.
 func (b *Batch) Len() int { return b.count }
 
-// ScannedSeq returns the seq of the position after the batch.
+// ScannedSeq returns the subscription's Position.Seq at the end of the batch.
 func (b *Batch) ScannedSeq() uint64 { return b.scanned }
 
 // All ranges over the messages. Their bytes are valid until Release. To keep one, use Clone.

@@ -29,34 +29,34 @@ const (
 	reconnectMax = 2 * time.Second
 	// connectTimeout is how long one attempt to connect may take.
 	connectTimeout = 3 * time.Second
-	// connectGrace is how long a call waits for a connection before it tries the next node. A machine
-	// that is switched off does not refuse connections.
+	// connectGrace is how long a call waits for a connection before it tries the next node. The limit is needed
+	// because connecting to a machine that is switched off hangs instead of failing.
 	connectGrace = 250 * time.Millisecond
-	// learnEvery is how often the client asks for the members of the cluster while it is used.
+	// learnEvery is how often an active client refreshes its list of cluster members.
 	learnEvery = 5 * time.Minute
 )
 
 // node is an address and its connection.
 type node struct {
 	address string
-	learned bool // from the cluster, not from the program
+	learned bool // the address came from the cluster, not from the program
 	conn    *grpc.ClientConn
 	stream  api.StreamClient
 
 	// Guarded by nodes.mu:
 	failures int       // in a row
-	rest     time.Time // until when other nodes are preferred; zero if it works
-	dialed   time.Time // when it began to connect
+	rest     time.Time // end of the backoff; zero if the node works
+	dialed   time.Time // when the client began to connect
 }
 
 // nodes are the nodes that a client knows. Calls go to those that work, in turn.
 type nodes struct {
 	client  *Client
-	fixed   bool // never learn any
+	fixed   bool // use only the addresses that the program gave
 	options []grpc.DialOption
 
 	mu      sync.Mutex
-	list    []*node // replaced when it changes: first those of the program, then the learned ones
+	list    []*node // copy-on-write; the program's addresses come before the learned ones
 	turn    int
 	reached bool      // a node has ever answered
 	cluster string    // ID of the cluster, "" until a node reports it
@@ -92,8 +92,8 @@ func (s *nodes) add(n *node) (err error) {
 	return err
 }
 
-// nameCluster makes each call name the cluster, once it is known. A node of another cluster refuses
-// the call. Only GetStatus works on any node.
+// nameCluster adds the cluster ID, once it is known, to the metadata of a call, so that nodes of other clusters
+// refuse the call. GetStatus is exempt and works on any node.
 func (s *nodes) nameCluster(ctx context.Context, method string) context.Context {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -103,8 +103,8 @@ func (s *nodes) nameCluster(ctx context.Context, method string) context.Context 
 	return metadata.AppendToOutgoingContext(ctx, api.ClusterKey, s.cluster)
 }
 
-// belongs records the cluster that a node belongs to, "" if it has none yet. A client stays with the first
-// cluster that it meets.
+// belongs checks that node n is in the client's cluster, which is the first cluster that any node reported. The
+// cluster argument is the ID that n reported, or "" if n hasn't joined a cluster yet.
 func (s *nodes) belongs(n *node, cluster string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -140,8 +140,8 @@ func (s *nodes) next(ctx context.Context) (*node, error) {
 	}
 }
 
-// pick returns the node whose backoff ends first, and that time. A working node has no backoff. Learned
-// nodes start with one, so they are tried only when the others fail.
+// pick returns the node whose backoff ends first, and when it ends. A working node has no backoff. Learned nodes
+// start with a backoff, so they are tried only when the other nodes fail.
 func (s *nodes) pick() (best *node, rest time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -167,7 +167,7 @@ func (s *nodes) settles(ctx context.Context, n *node) bool {
 				return false
 			}
 		case connectivity.TransientFailure:
-			n.conn.ResetConnectBackoff() // for the next time
+			n.conn.ResetConnectBackoff() // reconnect now, so that a later call may succeed
 			return true
 		default:
 			return true
@@ -175,7 +175,7 @@ func (s *nodes) settles(ctx context.Context, n *node) bool {
 	}
 }
 
-// connect starts connecting to an idle node and returns when the attempt began.
+// connect starts connecting to an idle node and returns the start time of the attempt.
 func (s *nodes) connect(n *node) time.Time {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -186,8 +186,8 @@ func (s *nodes) connect(n *node) time.Time {
 	return n.dialed
 }
 
-// failed starts a node's backoff and connects to the other nodes, so that they are ready for a failover.
-// answered says that the error came from the node. The result says whether any node has ever answered.
+// failed starts a node's backoff and connects to the other nodes, so that they are ready for a failover. Pass true
+// if the node itself sent the error. The result says whether any node has ever answered.
 func (s *nodes) failed(n *node, answered bool) (reached bool) {
 	s.mu.Lock()
 	s.reached = s.reached || answered
@@ -221,7 +221,7 @@ func (s *nodes) learn(from *node) {
 		err = s.belongs(from, st.ClusterId)
 	}
 	var left []*node
-	defer func() { // without the lock, because it takes seconds if a node doesn't answer
+	defer func() { // without the lock, because Close takes seconds if a node doesn't answer
 		for _, n := range left {
 			n.conn.Close()
 		}
@@ -246,7 +246,7 @@ func (s *nodes) learn(from *node) {
 	})
 	for address, ok := range unknown {
 		if ok {
-			_ = s.add(&node{address: address, learned: true, rest: time.Now()}) // a bad address is no use
+			_ = s.add(&node{address: address, learned: true, rest: time.Now()}) // skip invalid addresses
 		}
 	}
 }

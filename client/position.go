@@ -12,12 +12,12 @@ import (
 	"chorale/topic"
 )
 
-// Position is where a subscription can continue: all matching messages up to Seq were delivered, and none
-// after it. It works on any node and doesn't expire, because nodes store no positions.
+// Position is where a subscription can continue: exactly the matching messages up to Seq have been delivered. A
+// position works on any node and doesn't expire, because nodes store no positions.
 type Position struct {
 	Cluster string
 	Seq     uint64
-	// Filters are sorted, without those that others include.
+	// Filters is sorted. A filter is left out if another filter already covers it.
 	Filters []string
 	// spans are the deleted parts of the stream before Seq that OnExpired may still have to report.
 	spans []verify.Span

@@ -24,7 +24,7 @@ type PublisherOptions struct {
 	// Producer identifies the publisher; zero means a random ID. A program that sets it can continue after
 	// a restart: it publishes the same messages with the same numbers, and none is stored twice.
 	Producer ProducerID
-	// FirstNumber is the number of the first message or atomic group; 0 means 1. It needs a Producer.
+	// FirstNumber is the number of the first message or atomic group; 0 means 1. It requires Producer to be set.
 	FirstNumber uint64
 	// MaxMessages is how many messages may be awaiting an outcome before Publish blocks, from 1 to 16,384; 0
 	// means 16,384.
@@ -32,12 +32,11 @@ type PublisherOptions struct {
 	// MaxBytes is how many encoded bytes may be awaiting an outcome before Publish blocks; 0 means 32 MiB. A
 	// larger message or group is published alone.
 	MaxBytes int64
-	// StopOnInvalid ends the publisher at the first invalid message, so that nothing published after it is
-	// stored. Otherwise only that message fails. A publisher with a Producer always stops, because its numbers
-	// must not have gaps.
+	// StopOnInvalid ends the publisher at the first invalid message, so that nothing published after it is stored. Otherwise
+	// only that message fails. If Producer is set, the publisher always ends, because its numbers must not have gaps.
 	StopOnInvalid bool
 	// GiveUpAfter is how long a message may wait for its outcome before the publisher ends; 0 means 2 minutes.
-	// Messages that it has sent then get ErrUncertain, the others ErrUnpublished.
+	// Messages that were already sent then fail with ErrUncertain. The others fail with ErrUnpublished.
 	GiveUpAfter time.Duration
 	// OnWait is called when the publisher waits for nodes, and when it continues. See Wait.
 	OnWait func(Wait)
@@ -49,7 +48,7 @@ type PublisherOptions struct {
 type Publisher struct {
 	client  *Client
 	options PublisherOptions
-	// The limits for undecided units:
+	// These semaphores limit the undecided units: those that have no outcome yet.
 	messages, bytes *semaphore.Weighted
 	waits           *waiter
 
@@ -59,8 +58,8 @@ type Publisher struct {
 	ended  chan struct{} // closed when the goroutine has ended
 
 	mu sync.Mutex
-	// queue holds the undecided batches by number; queue[:sent] were sent. open is the batch being filled; its
-	// units stay in the builder until it is closed.
+	// queue holds the undecided batches in order, and queue[:sent] are in flight. The open batch is still being
+	// filled: its messages stay in the builder until closeOpen encodes them.
 	queue   []*batch
 	sent    int
 	open    *batch
@@ -70,11 +69,11 @@ type Publisher struct {
 	accepted, resolved uint64        // units
 	moved              chan struct{} // closed and replaced when resolved grows
 	closed             bool
-	invalid            error // the message at which the publisher stopped
-	failure            error // why it ended by itself
+	invalid            error // the error of the invalid message that stopped the publisher
+	failure            error // the error that ended the publisher
 
-	stall  *time.Timer // an answer is late
-	giveUp *time.Timer // the oldest unit has waited too long
+	stall  *time.Timer // fires if an answer is late
+	giveUp *time.Timer // fires if the oldest unit has waited too long
 }
 
 // Publisher returns a new publisher. Close it when you are done.
@@ -112,13 +111,13 @@ func (c *Client) Publisher(o PublisherOptions) (*Publisher, error) {
 // given reports whether the program chose the producer.
 func (p *Publisher) given() bool { return p.options.Producer != (ProducerID{}) }
 
-// Publish accepts a message and returns its future outcome. While the publisher is full, Publish
-// blocks until ctx ends. An accepted message no longer depends on ctx. Topic, headers and payload are
-// copied before Publish returns.
+// Publish accepts a message and returns its future outcome. If MaxMessages or MaxBytes is reached, Publish blocks
+// until there is room or ctx ends. Once the message is accepted, canceling ctx has no effect on it. Topic, headers
+// and payload are copied before Publish returns.
 func (p *Publisher) Publish(ctx context.Context, m Message) *Result { return p.PublishAtomic(ctx, m) }
 
-// PublishAtomic is Publish for several messages, of any topics, that are stored with consecutive seqs, or
-// not at all.
+// PublishAtomic is like Publish for several messages, which may have different topics. Either all of them are
+// stored, with consecutive seqs, or none is.
 func (p *Publisher) PublishAtomic(ctx context.Context, unit ...Message) *Result {
 	r := &Result{done: make(chan struct{})}
 	entries := make([]message.Entry, len(unit))
@@ -131,11 +130,11 @@ func (p *Publisher) PublishAtomic(ctx context.Context, unit ...Message) *Result 
 	return r
 }
 
-// PublishFunc is Publish with a callback instead of a Result, which is faster. done is called once with
-// the outcome; it may be nil. If PublishFunc returns an error, the message was not accepted and done is
-// not called.
+// PublishFunc is like Publish, but faster, because it uses a callback instead of a Result. It calls done once with the
+// outcome, unless done is nil. If PublishFunc returns an error, the message was not accepted and done is not called.
 //
-// The callbacks are called in the order of publishing. They must not block. Note that Publish can block.
+// The callbacks are called in the order of publishing. They must not block, so don't publish from a callback:
+// Publish can block.
 func (p *Publisher) PublishFunc(ctx context.Context, m Message, done func(Ack, error)) error {
 	return p.accept(ctx, done, []message.Entry{m.entry()})
 }
@@ -183,7 +182,7 @@ func (p *Publisher) accept(ctx context.Context, done func(Ack, error), entries [
 	return nil
 }
 
-// weight returns how much of the limits a unit takes. A unit that is larger than the publisher's limits takes everything.
+// weight returns how much a unit counts against the limits. It is capped at the limits, so that a larger unit still fits.
 func (p *Publisher) weight(u unit) (messages, bytes int64) {
 	return min(int64(u.messages), int64(p.options.MaxMessages)), min(int64(u.bytes), p.options.MaxBytes)
 }
@@ -214,8 +213,8 @@ func (p *Publisher) over() error {
 // stops reports whether the publisher ends at an invalid message.
 func (p *Publisher) stops() bool { return p.given() || p.options.StopOnInvalid }
 
-// stopAt makes the publisher refuse all further messages, if its options say that it stops at an invalid
-// one. Messages that it has accepted are still published.
+// stopAt makes the publisher refuse all further messages, if it is configured to stop at an invalid message.
+// Messages that it has already accepted are still published.
 func (p *Publisher) stopAt(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -232,8 +231,8 @@ func (p *Publisher) Producer() ProducerID {
 	return p.producer
 }
 
-// Flush waits until everything that was accepted before the call has an outcome, or ctx ends. The error is
-// the context's, or why the publisher ended. The outcome of each message is in its Result.
+// Flush waits until everything that was accepted before the call has an outcome, or ctx ends. It returns the
+// context's error, or the error that ended the publisher. The outcome of each message is in its Result.
 func (p *Publisher) Flush(ctx context.Context) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -254,8 +253,8 @@ func (p *Publisher) Flush(ctx context.Context) error {
 	return p.failure
 }
 
-// Close stops accepting messages, waits as Flush does, and ends the publisher. When it returns, every
-// Result is resolved, whatever the error.
+// Close stops accepting messages, waits as Flush does, and ends the publisher. When it returns, even with an error,
+// every Result has its outcome.
 func (p *Publisher) Close(ctx context.Context) error {
 	p.mu.Lock()
 	p.closed = true
@@ -276,10 +275,9 @@ type Result struct {
 // Done is closed when the outcome is known.
 func (r *Result) Done() <-chan struct{} { return r.done }
 
-// Wait returns the outcome, or the context's error if that ends first. That doesn't stop the publish,
-// and you may call Wait again. The errors are *ConditionError, ErrInvalid, ErrUncertain,
-// ErrUnpublished, and, if the publisher didn't accept the message, ErrClosed or the error of Publish's
-// context.
+// Wait returns the outcome, or the context's error if ctx ends first. In that case the publish continues, and you may call
+// Wait again. A failed publish returns *ConditionError, ErrInvalid, ErrTooManyTopics, ErrUncertain or ErrUnpublished. If the
+// publisher didn't accept the message, the error can also be ErrClosed or the error of Publish's context.
 func (r *Result) Wait(ctx context.Context) (Ack, error) {
 	select {
 	case <-r.done:

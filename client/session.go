@@ -14,8 +14,7 @@ import (
 
 var errCallback = errors.New("a callback ended the goroutine that receives answers")
 
-// run is the publisher's goroutine: one session with a node after another while there is something to
-// send.
+// run is the publisher's goroutine. While there is something to send, it picks a node and runs a session with it.
 func (p *Publisher) run() {
 	defer close(p.ended)
 	defer p.abandon() // also if a callback ends this goroutine
@@ -32,7 +31,7 @@ func (p *Publisher) run() {
 	}
 }
 
-// pending waits for a unit. It returns false if the publisher ends.
+// pending waits until there is a unit to send. It returns false if the publisher ends.
 func (p *Publisher) pending() bool {
 	for p.ctx.Err() == nil {
 		p.mu.Lock()
@@ -55,7 +54,7 @@ func (p *Publisher) session(n *node) error {
 	ctx, cancel := context.WithCancelCause(p.ctx)
 	defer cancel(nil)
 	p.mu.Lock()
-	p.stall = time.AfterFunc(p.client.stall, func() { cancel(errStalled) }) // for the opening, too
+	p.stall = time.AfterFunc(p.client.stall, func() { cancel(errStalled) }) // also covers opening the stream
 	p.mu.Unlock()
 	s, err := p.connect(ctx, n)
 	if err == nil {
@@ -80,7 +79,7 @@ func (p *Publisher) session(n *node) error {
 
 type publishStream = grpc.BidiStreamingClient[api.PublishRequest, api.PublishResponse]
 
-// connect opens a stream. The node names its cluster before anything is sent.
+// connect opens a stream. It checks the node's cluster ID before any batch is sent.
 func (p *Publisher) connect(ctx context.Context, n *node) (publishStream, error) {
 	s, err := n.stream.Publish(ctx)
 	if err != nil {
@@ -152,7 +151,7 @@ func (p *Publisher) closeOpen() {
 	p.open = &batch{first: b.next(), units: make([]unit, 0, len(b.units))}
 }
 
-// receive takes answers until one of them, or the stream, ends the session.
+// receive handles answers until the stream fails or an answer leaves its batch undecided.
 func (p *Publisher) receive(n *node, s publishStream) error {
 	for expected := uint64(1); ; expected++ {
 		r, err := s.Recv()
@@ -189,7 +188,7 @@ func (p *Publisher) retire(b *batch, resolve func()) {
 	resolve()
 }
 
-// settle counts resolved units.
+// settle adds to the count of resolved units and wakes Flush.
 func (p *Publisher) settle(units int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -212,7 +211,7 @@ func (p *Publisher) rearm() {
 	}
 }
 
-// oldest returns when the oldest undecided unit was accepted, or zero if there is none. The caller holds the lock.
+// oldest returns the time at which the oldest undecided unit was accepted, or zero. The caller holds the lock.
 func (p *Publisher) oldest() time.Time {
 	if len(p.queue) > 0 {
 		return p.queue[0].since
@@ -227,8 +226,8 @@ func (p *Publisher) notify() {
 	}
 }
 
-// rewind makes the next session send all undecided batches again. It marks those that were sent as uncertain,
-// except for the oldest one if the node has said that it isn't stored.
+// rewind makes the next session send all undecided batches again. It marks the batches in flight as uncertain. The
+// exception is the oldest batch, if the node has answered that it didn't store that batch.
 func (p *Publisher) rewind(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -250,21 +249,21 @@ func (p *Publisher) handle(n *node, err error) {
 	}
 	e := n.failure(err)
 	lost := p.client.failed(n, e, p.waits)
-	b := new(batch) // the one that the answer is about
+	b := new(batch) // the batch that the answer is about
 	if p.mu.Lock(); len(p.queue) > 0 {
 		b = p.queue[0]
 	}
 	p.mu.Unlock()
 	switch {
 	case u.next > 0 && u.next < b.first:
-		// The cluster expects a unit that the publisher no longer has: the cluster has lost it, or the program's
-		// first number was wrong. In all other cases, sending the queue again helps.
+		// The cluster expects a unit that the publisher no longer has. Either the cluster has lost that unit, or
+		// FirstNumber was wrong. Any other gap in the numbers is fixed by sending the queue again.
 		p.fail(fmt.Errorf("%w: its next number is %d in the cluster and %d here", ErrProducer, u.next, b.first))
 	case u.forgotten && b.uncertain:
 		p.fail(fmt.Errorf("%w: the cluster has forgotten the producer; the outcome from number %d on is uncertain", ErrProducer, b.first))
 	case u.forgotten && p.given():
 		p.fail(fmt.Errorf("%w: the cluster does not know the producer, so number %d cannot follow", ErrProducer, b.first))
-	case u.forgotten: // it was idle for too long
+	case u.forgotten: // the producer was idle for too long
 		p.renew()
 	case errors.Is(e, ErrDenied), errors.Is(e, ErrOtherCluster) && !e.retry:
 		p.fail(e.full())
@@ -276,8 +275,8 @@ func (p *Publisher) handle(n *node, err error) {
 // refused handles a batch that the node rejects as invalid, although it passed the client's checks. The
 // batch is halved until the refused unit is alone. That unit fails.
 //
-// Numbers must not have gaps, so later units need a new producer. Copies of them may still arrive under the
-// old one. They are not stored twice, because the cluster refuses numbers after the gap.
+// Numbers must not have gaps, so later units need a new producer ID. Copies that were sent with the old ID may still
+// arrive. They are not stored, because the cluster refuses numbers after the gap.
 func (p *Publisher) refused(u *undecided) {
 	p.mu.Lock()
 	b := p.queue[0]
@@ -290,7 +289,7 @@ func (p *Publisher) refused(u *undecided) {
 	}
 	p.mu.Unlock()
 	number, err := b.first, error(invalid{u})
-	if u.limit > 0 { // the client's own error fits a single message better
+	if u.limit > 0 { // the client's own error describes the message rather than the batch
 		if _, why := checkUnit(b.entries()[0], u.limit); why != nil {
 			err = invalid{why}
 		}
@@ -312,8 +311,8 @@ func (p *Publisher) refused(u *undecided) {
 	}
 }
 
-// renew gives the publisher a new random producer, and all undecided units new numbers. The caller must know
-// that none of these units can be stored under the old producer.
+// renew gives the publisher a new random producer ID and renumbers all undecided units. The caller must know that
+// none of these units can be stored under the old producer.
 func (p *Publisher) renew() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -346,7 +345,7 @@ func (p *Publisher) overdue() {
 	p.fail(fmt.Errorf("%w for %v: %w", ErrUnavailable, p.options.GiveUpAfter, why))
 }
 
-// fail ends the publisher. Its goroutine resolves what is left. Only the first error is kept.
+// fail ends the publisher. Its goroutine then fails the remaining units. Only the first error is kept.
 func (p *Publisher) fail(err error) {
 	p.mu.Lock()
 	if p.failure == nil {
@@ -356,7 +355,7 @@ func (p *Publisher) fail(err error) {
 	p.cancel()
 }
 
-// abandon resolves what is undecided when the publisher ends.
+// abandon fails all undecided units when the publisher ends.
 func (p *Publisher) abandon() {
 	p.giveUp.Stop()
 	p.mu.Lock()

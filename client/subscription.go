@@ -20,8 +20,8 @@ import (
 
 // Start says where a subscription begins. The zero value is First.
 type Start struct {
-	request  *api.SubscribeRequest // with nothing but its Start; nil for First
-	position Position              // of Resume
+	request  *api.SubscribeRequest // only the Start field is set; nil for First
+	position Position              // set by Resume
 }
 
 // First begins with the oldest matching message that isn't deleted.
@@ -51,9 +51,8 @@ func FromTime(t time.Time) Start {
 	return Start{request: &api.SubscribeRequest{Start: &api.SubscribeRequest_FromTime{FromTime: nanos}}}
 }
 
-// Resume begins after a position. If the position is from another cluster, Subscribe returns
-// ErrOtherCluster. The subscription uses the filters of the position, so SubscribeOptions.Filters must be
-// empty or the same.
+// Resume begins after a position. If the position is from another cluster, Subscribe returns ErrOtherCluster. The
+// subscription uses the filters of the position, so SubscribeOptions.Filters must be empty or list the same filters.
 func Resume(p Position) Start { return Start{request: AfterSeq(p.Seq).request, position: p} }
 
 // SubscribeOptions say what a subscription delivers.
@@ -61,29 +60,27 @@ type SubscribeOptions struct {
 	// Filters is one or more of a/b, a/b/**, a/*/c, **.
 	Filters []string
 	From    Start
-	// UntilTip ends the subscription after the newest message at the time of the call:
-	// everything that the cluster acknowledged before is delivered, whichever node answers.
-	// While no leader can tell where the stream ends, Subscribe waits. Without UntilTip the
-	// subscription follows the stream.
+	// UntilTip ends the subscription after the newest message at the time of the Subscribe call. Every matching message that
+	// the cluster acknowledged before the call is delivered, whichever node answers. Only the leader knows where the stream
+	// ends, so Subscribe waits while there is no leader. Without UntilTip, the subscription keeps waiting for new messages.
 	UntilTip bool
 	// BatchBytes is how many bytes of messages a node sends at a time, from 4 KiB to 4 MiB. A larger message is
 	// sent alone. 0 means 256 KiB.
 	BatchBytes int
 	// OnWait is called when the subscription waits for nodes, and when it continues. See Wait.
 	OnWait func(Wait)
-	// OnExpired is called when retention has deleted messages before they could be delivered: once
-	// for each gap in a topic. Next and NextBatch call it before the position passes the gap, and
-	// then continue. OnExpired must not call them. If it panics, the position doesn't change, and
-	// the next call reports the same gap again. A subscription that resumes at this position reports all
-	// gaps of the interrupted call again.
+	// OnExpired is called when retention has deleted messages before they could be delivered: once for each gap in a
+	// topic. Next and NextBatch call it before the position passes the gap, and then continue. OnExpired must not
+	// call Next or NextBatch. If it panics, the position doesn't change, and the next read reports the same gap
+	// again. If you resume from that position instead, all gaps of the interrupted read are reported again.
 	//
 	// Without OnExpired, the subscription skips such gaps, with one exception: it ends with
 	// ErrExpired if the oldest messages that it asked for are deleted.
 	OnExpired func(Expired)
 }
 
-// Expired says that messages of a topic were deleted before they could be delivered: the one with seq
-// Last, and perhaps others between After and Last.
+// Expired says that messages of a topic were deleted before they could be delivered. The message with seq Last was
+// deleted. Other messages of the topic between After and Last may have been deleted too.
 type Expired = verify.Expired
 
 // Subscription delivers exactly the messages that match its filters, in order, each once, whichever nodes
@@ -95,17 +92,17 @@ type Subscription struct {
 	verifier *verify.Verifier
 	expired  func(Expired)
 	tip      atomic.Uint64
-	current  *Batch       // what Next is walking
+	current  *Batch       // the batch that Next reads from
 	gaps     []verify.Gap // not reported to the program yet
-	err      error        // why it has ended
+	err      error        // why the subscription ended
 
 	mu       sync.Mutex
 	position Position
 }
 
-// Subscribe opens a subscription and returns when a node has accepted it. ctx bounds only that; Close
-// ends the subscription. The errors are ErrInvalid, ErrOutOfRange, ErrOtherCluster, ErrDenied,
-// *ViolationError, ErrUnavailable if no node was reached within the ConnectTimeout, or the context's.
+// Subscribe opens a subscription and returns when a node has accepted it. ctx limits only this wait. Use Close to
+// end the subscription. The errors are ErrInvalid, ErrOutOfRange, ErrOtherCluster, ErrDenied, *ViolationError,
+// ErrUnavailable if no node was reached within the ConnectTimeout, or the context's error.
 func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscription, error) {
 	request, filters, err := o.request()
 	if err != nil {
@@ -116,7 +113,7 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 	f.ctx = whole
 	opened := false
 	defer func() {
-		if !opened { // or OnWait panicked
+		if !opened { // after an error, or a panic in OnWait
 			cancel()
 		}
 	}()
@@ -154,7 +151,7 @@ func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, erro
 	if err != nil {
 		return nil, nil, invalid{err}
 	}
-	if position.Filters != nil { // with other filters, its seq would claim messages that were never delivered
+	if position.Filters != nil { // resuming with other filters would skip messages that were never delivered
 		own, err := topic.ParseFilters(position.Filters...)
 		if err != nil {
 			return nil, nil, fmt.Errorf("%w: position: %w", ErrInvalid, err)
@@ -175,10 +172,9 @@ func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, erro
 	}, filters, nil
 }
 
-// Next returns the next message. It waits for one until ctx ends, after which it
-// may be called again. io.EOF is the end of a subscription with UntilTip. Any other
-// error ends the subscription: *ViolationError, ErrOutOfRange, ErrExpired,
-// ErrOtherCluster, ErrInvalid, ErrDenied, ErrClosed.
+// Next returns the next message. If ctx ends first, Next returns the context's error, and you may call it again. If
+// UntilTip is set, Next returns io.EOF after the last message. Any other error ends the subscription:
+// *ViolationError, ErrOutOfRange, ErrExpired, ErrOtherCluster, ErrInvalid, ErrDenied, ErrClosed.
 func (s *Subscription) Next(ctx context.Context) (Delivery, error) {
 	b, err := s.batch(ctx)
 	if err != nil {
@@ -200,8 +196,8 @@ func (s *Subscription) Next(ctx context.Context) (Delivery, error) {
 	return delivery(r, b.topics.Name(r.Topic())), nil
 }
 
-// Messages ranges over the messages as Next returns them. The end of a subscription with UntilTip ends the
-// range; any other error is yielded last.
+// Messages ranges over the messages as Next returns them. The loop ends at io.EOF without yielding it. Any other
+// error is yielded, and then the loop ends.
 func (s *Subscription) Messages(ctx context.Context) iter.Seq2[Delivery, error] {
 	return func(yield func(Delivery, error) bool) {
 		for {
@@ -249,7 +245,7 @@ func (s *Subscription) pass(seq uint64) error {
 
 var errSubscriptionClosed = fmt.Errorf("%w: the subscription", ErrClosed)
 
-// batch waits for a verified batch that has messages, and makes it current.
+// batch waits for a verified batch that has messages, and stores it in s.current.
 func (s *Subscription) batch(ctx context.Context) (*Batch, error) {
 	for s.err == nil {
 		if s.feed.ctx.Err() != nil {
@@ -318,6 +314,6 @@ func (s *Subscription) Position() Position {
 // response.
 func (s *Subscription) TipSeq() uint64 { return s.tip.Load() }
 
-// Close ends the subscription. Waiting and later calls of Next return ErrClosed. Messages that were
-// returned stay valid. You may call Close again.
+// Close ends the subscription. Next then returns ErrClosed, even if it was already waiting. Messages that were
+// returned earlier stay valid. You may call Close again.
 func (s *Subscription) Close() { s.cancel() }

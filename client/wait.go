@@ -14,17 +14,16 @@ const (
 	waitRepeat = 5 * time.Second
 )
 
-// Wait says why a publisher or a subscription waits, or that it continues. Its String method returns a log
-// line.
+// Wait reports why a publisher or a subscription is waiting, or that the wait is over. String formats it for a log.
 //
-// OnWait gets one when no node has been available for a quarter of a second, then every five seconds while
-// the wait lasts, and one when the wait is over. Failovers that take less time are not reported. A node
-// that doesn't answer counts as failed after Options.StallAfter.
+// OnWait is first called when no node has been available for 250 ms, so a faster failover is not reported. It is
+// called again every five seconds, and once more when the wait is over. A node that doesn't answer counts as failed
+// after Options.StallAfter.
 //
 // Calls are serialized and block the publisher or subscription, so OnWait should return quickly. It must
 // not close the client or the publisher.
 type Wait struct {
-	// Node is the address of the node that failed last, or that serves now.
+	// Node is the address of the node that failed last. When the wait is over, it is the node now in use.
 	Node string
 	// Err is what was wrong with the node. It is nil when the wait is over.
 	Err error
@@ -32,7 +31,7 @@ type Wait struct {
 	For time.Duration
 }
 
-// String returns one line of text.
+// String returns a log line.
 func (w Wait) String() string {
 	what, since := "waiting", "for"
 	if w.Err == nil {
@@ -74,7 +73,7 @@ func (w *waiter) fail(e *nodeError) time.Duration {
 	if w.since.IsZero() {
 		w.since = now
 	}
-	// An answer from a node says more than a failed connection.
+	// Prefer a recent error from a node to a connection error, which is less useful.
 	if w.err == nil || !e.unreached || w.err.unreached || now.Sub(w.erred) >= waitRepeat {
 		w.err, w.erred = e, now
 	}

@@ -11,7 +11,6 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// report prints the result of a load test.
 func report(cmd *cobra.Command, r *load.Report, err error, asJSON bool) error {
 	if err != nil {
 		return err
@@ -19,8 +18,8 @@ func report(cmd *cobra.Command, r *load.Report, err error, asJSON bool) error {
 	return cli.Report(cmd.OutOrStdout(), r, asJSON)
 }
 
-const publishLong = `Publish as fast as the cluster accepts messages, or at a fixed rate, and report the rate and the
-time from each publish to its acknowledgement.
+const publishLong = `Publish as fast as the cluster accepts messages, or at a fixed rate. Report the throughput and
+the time from each publish to its acknowledgement.
 
 The topics are spread over 100 subtrees of --topic, from bench/00 to bench/99. The messages stay
 in the cluster. To delete them, use "chorale retention set".`
@@ -48,7 +47,7 @@ func newPublishCmd() *cobra.Command {
 	p.AddFlags(cmd)
 	f := cmd.Flags()
 	f.IntVar(&p.Publishers, "publishers", p.Publishers, "number of publishers")
-	f.IntVar(&p.Messages, "messages", 0, "stop after this many messages; 0 means after --for")
+	f.IntVar(&p.Messages, "messages", 0, "stop after this many messages; if 0, --for applies")
 	f.Var(cli.PositiveDuration(&p.For), "for", "how long to publish")
 	f.IntVar(&p.Rate, "rate", 0, "total messages per second; 0 means no limit")
 	f.BoolVar(&p.Sync, "sync", false, "wait for each acknowledgement before the next message")
@@ -73,9 +72,9 @@ func (p *publishCmd) run(cmd *cobra.Command, c *client.Client, _ []string) error
 	return report(cmd, r, err, p.json)
 }
 
-const subscribeLong = `Subscribe to live messages with many clients, and report how many messages arrive and how long each
-takes from publish to delivery. Run "chorale bench publish" in another terminal. If it runs on
-another machine, the latencies are only accurate if both clocks agree.
+const subscribeLong = `Subscribe to live messages with many clients, and report how many messages arrive and how long
+each takes from publish to delivery. Run "chorale bench publish" in another terminal. If the
+publisher runs on another machine, the latencies are only accurate if both clocks agree.
 
 Without a filter, all clients subscribe to bench/**, where "chorale bench publish" publishes.`
 
@@ -98,7 +97,7 @@ func newSubscribeCmd() *cobra.Command {
 	s.AddFlags(cmd)
 	f := cmd.Flags()
 	f.IntVar(&s.Subscribers, "subscribers", s.Subscribers, "number of subscribers, all with the same filters")
-	f.IntVar(&s.Messages, "messages", 0, "stop when each subscriber has this many messages; 0 means after --for")
+	f.IntVar(&s.Messages, "messages", 0, "stop at this many messages per subscriber; if 0, --for applies")
 	f.Var(cli.PositiveDuration(&s.For), "for", "how long to receive after the first message")
 	f.BoolVar(&s.json, "json", false, "print JSON")
 	return cmd
@@ -118,8 +117,9 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 	return report(cmd, r, err, s.json)
 }
 
-const recoverLong = `Let many clients recover at the same time, as after a restart, and report how long each takes. Each
-client uses one of the filters. Without a filter, all clients read the whole stream.`
+const recoverLong = `Start many clients that catch up at the same time, as they would after a restart. Report how
+long each client takes. Each client uses one of the filters. Without a filter, all clients read
+the whole stream.`
 
 type recoverCmd struct {
 	cli.Connection

@@ -11,7 +11,7 @@ const tipLong = `Fill a tip, the buffer with the newest messages, and recover fr
 
   linear  reads all messages
   merge   always uses the partition indexes
-  index   chooses between the two, as a node does
+  index   chooses between linear and merge, as a node does
 
 If several flags have several values, every combination is measured.`
 
@@ -43,7 +43,7 @@ func newTipCmd() *cobra.Command {
 	f.IntSliceVar(&o.Partitions, "partitions", []int{1000}, "number of topic partitions")
 	f.IntVar(&o.Topics, "topics", 1, "topics per partition")
 	f.IntSliceVar(&o.Readers, "readers", []int{1}, "number of readers, each with its own filters")
-	f.Float64SliceVar(&o.Selectivities, "selectivity", []float64{0.001, 0.01, 0.1, 1}, "`shares` of messages that each reader wants")
+	f.Float64SliceVar(&o.Selectivities, "selectivity", []float64{0.001, 0.01, 0.1, 1}, "`shares` of all messages that a reader reads")
 	f.Lookup("selectivity").DefValue = "0.001,0.01,0.1,1" // without trailing zeros
 	f.StringVar(&o.Data, "data", "", "fill the tip with the sample stream in this `file`")
 	f.Uint64Var(&o.Seed, "seed", 1, "seed for random choices")
@@ -52,8 +52,8 @@ func newTipCmd() *cobra.Command {
 	return cmd
 }
 
-const mergeLong = `Merge the entries of many partition indexes into one order, with a heap and with the radix sort
-that Chorale uses. A recovery from memory spends part of its time on this.`
+const mergeLong = `Merge the entries of many partition indexes into one sorted sequence, which is one step of a
+recovery from memory. The command compares a heap with the radix sort that Chorale uses.`
 
 func newMergeCmd() *cobra.Command {
 	o, asJSON := tipbench.MergeOptions{}, false
@@ -77,7 +77,7 @@ func newMergeCmd() *cobra.Command {
 	f := cmd.Flags()
 	f.IntSliceVar(&o.Sources, "sources", []int{1, 4, 16, 64, 256, 1024, 4096, 10_000}, "numbers of indexes to merge")
 	f.IntVar(&o.Messages, "messages", 200_000, "number of entries in all indexes")
-	f.Float64Var(&o.Density, "density", 0.1, "`share` of the tip's messages that the indexes have")
+	f.Float64Var(&o.Density, "density", 0.1, "`fraction` of the tip's messages that are in the indexes")
 	f.IntVar(&o.Rounds, "rounds", 5, "number of measurements; results are medians")
 	f.Uint64Var(&o.Seed, "seed", 1, "seed for random choices")
 	f.BoolVar(&asJSON, "json", false, "print JSON")

@@ -25,27 +25,28 @@ const backupLong = `Copy the whole cluster into a directory: messages with their
 topics, producers and retention policies. This works from any node, while messages are
 being published.
 
-If DIR has an earlier backup of the same cluster, only new files are copied. The others
-are read and checked. Files that the new backup doesn't need are removed at the end. If
-the command fails, the earlier backup is still there, and the next run continues.
+If DIR has an earlier backup of the same cluster, only new files are copied. Files that are
+already in DIR are read and checked. Files that the new backup doesn't need are removed at the
+end. If the command fails, the earlier backup is still there, and the next run continues where
+this one stopped.
 
 To use a backup, see chorale restore.`
 
 const verifyBackupLong = `Read all files of a backup and compare them with their checksums. No node is needed.
 
-The exit code is 1 if a file is missing or damaged. Run chorale backup again to copy it from
-the cluster.`
+The exit code is 1 if a file is missing or damaged. Run chorale backup again to copy that file
+from the cluster.`
 
-const restoreLong = `Create a new cluster from a backup. The command fills the data directory of its first
-node. Sequence numbers, times, topics, producers and retention policies stay the same. The
-cluster gets a new id, so that nodes and subscribers of the old one notice the change.
+const restoreLong = `Create a new cluster from a backup. The command fills the data directory of the new cluster's
+first node. Sequence numbers, times, topics, producers and retention policies stay the same. The
+cluster gets a new id, so that nodes and subscribers of the old cluster notice the change.
 
 Then start that node with the same --id and --data, without --bootstrap-expect. Start the
 other nodes with empty data directories and --join.
 
-The data directory must be empty or missing. Run the command as the user that will
-run the node, or as root if the directory already belongs to that user. If it was
-interrupted, run it again to continue.`
+The data directory must be empty or not exist yet. Run the command as the user that will run the
+node. You can also run it as root if the directory already belongs to that user. If the restore
+is interrupted, run the command again to continue.`
 
 type backupCmd struct {
 	cli.Connection
@@ -85,11 +86,10 @@ func newRestoreCmd() *cobra.Command {
 	}
 	r.addFlags(cmd)
 	cmd.Flags().StringVar(&r.id, "id", r.id, "`name` of the node; it can't change later")
-	cmd.Flags().StringVar(&r.data, "data", "chorale-data", "data `directory`, which must be empty or missing")
+	cmd.Flags().StringVar(&r.data, "data", "chorale-data", "data `directory`, which must be new or empty")
 	return cmd
 }
 
-// addFlags adds the flags that all backup commands share.
 func (b *backupCmd) addFlags(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&b.json, "json", false, "print a JSON object")
 	cmd.ValidArgsFunction = cli.FirstArg(cobra.FixedCompletions(nil, cobra.ShellCompDirectiveFilterDirs))
@@ -140,7 +140,7 @@ func printTaken(w io.Writer, taken backup.Taken) error {
 	return t.Flush()
 }
 
-// describe prints what a backup has, as rows of a table.
+// describe prints a summary of a backup as rows of a table.
 func describe(w io.Writer, d backup.Description) {
 	messages := "none"
 	if d.Seq > 0 {
@@ -259,8 +259,8 @@ func freeSpace(dir string) backup.Space {
 	}
 }
 
-// lockBackup locks a backup for reading or writing. For writing, it also creates the directory. Reading
-// works without a lock if the file system doesn't support it or is read-only.
+// lockBackup locks a backup for reading or writing. For writing, it also creates the directory. Reading works
+// without a lock if the file system doesn't support locks or is read-only.
 func lockBackup(dir string, write bool) (unlock func() error, err error) {
 	l := flock.New(filepath.Join(dir, backup.LockFile))
 	locked := true

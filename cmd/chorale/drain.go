@@ -20,8 +20,8 @@ answers pending publishes, sends its subscribers to other nodes, and exits. It s
 member and resumes where it left off when you start it again. To take a node out of the
 cluster, use "chorale members remove".
 
-The cluster refuses if the other voters can't form a majority. The command returns when the
-node has exited, which takes at most its --shutdown-timeout.`
+The cluster refuses to drain a node if the other voters can't form a majority. The command
+returns when the node has exited. The node's --shutdown-timeout limits how long this takes.`
 
 func newDrainCmd() *cobra.Command {
 	cmd := &cobra.Command{Use: "drain ID", Short: "Stop a node for maintenance", Long: drainLong, Example: "  chorale drain n2"}
@@ -65,8 +65,8 @@ func (m *membersCmd) drain(cmd *cobra.Command, c *client.Client, args []string) 
 	return m.report(cmd, n.NodeId, "has stopped. It is still a member")
 }
 
-// hasEnded reports whether the node has closed its gossip address, which it does last, and the other nodes have
-// noticed. Neither check is enough alone: the address may be unreachable from here, and there may be no other nodes.
+// hasEnded reports whether the node has closed its gossip port (its last step) and the other nodes have noticed.
+// Neither check is enough alone: the address may be unreachable from here, and there may be no other nodes.
 func hasEnded(ctx context.Context, c *client.Client, id, gossip string) bool {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()

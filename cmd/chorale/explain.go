@@ -15,10 +15,10 @@ import (
 const explainLong = `Show how much a subscription would read and deliver, up to the newest message. The node
 looks at the indexes of its files and at the messages in memory. It reads no messages from files.
 
-Each line is a range of the stream, in files or in memory (the tip). FILES says how many
-of the range's files have matching messages. READ is what is read from these files, DECODED
-its size after decompression, and DELIVER the size of the matching messages. Numbers with a ~
-are estimates.
+Each line is a range of the stream, in files or in memory (the tip). FILES says how many of the
+range's files have matching messages. READ is the amount of data read from these files. DECODED
+is the size of that data after decompression. DELIVER is the size of the matching messages.
+Numbers with a ~ are estimates.
 
 --from works as in chorale subscribe.`
 
@@ -71,7 +71,7 @@ func printExplanation(w io.Writer, x *api.ExplainResponse) error {
 	t := cli.Table(w)
 	fmt.Fprintln(t, "FROM SEQ\tTO SEQ\tIN\tFILES\tREAD\tDECODED\tDELIVER\tMESSAGES")
 	for parts := x.Parts; len(parts) > 0; {
-		// Neighbours without a matching message share a line.
+		// Adjacent ranges without a matching message share a line.
 		n, p, files, read := 1, parts[0], uint64(parts[0].Files), parts[0].ReadBytes
 		for ; p.FilesRead == 0 && n < len(parts) && parts[n].FilesRead == 0 && parts[n].Source == p.Source && p.Files > 0; n++ {
 			files, read = files+uint64(parts[n].Files), read+parts[n].ReadBytes

@@ -10,7 +10,7 @@ import (
 	"chorale/client"
 )
 
-// foreignWildcards are those of MQTT and NATS. Here they are ordinary names.
+// foreignWildcards maps the wildcards of MQTT and NATS to ours. Chorale treats #, > and + as ordinary names.
 var foreignWildcards = map[string]string{"#": "**", ">": "**", "+": "*"}
 
 // meant returns the filter or topic that a user of MQTT or NATS probably means, or "".

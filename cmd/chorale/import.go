@@ -23,7 +23,7 @@ has four columns, separated by tabs:
 
   unix seconds   topic   size in bytes   short payload
 
-The payload is padded with generated text to the given size, up to --cap.
+The payload is padded with generated text to the size in the third column, but not beyond --cap.
 
 You can interrupt and repeat an import: each line is stored once, even if you continue on
 another machine or compress the file differently. The cluster identifies the text by its
@@ -89,7 +89,7 @@ func (p *importCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	return cmp.Or(err, reported)
 }
 
-// openText opens the file, or a temporary copy of stdin, which must be read twice.
+// openText opens the named file. For "-", it copies stdin to a temporary file, because the input is read twice.
 func openText(cmd *cobra.Command, name string) (*os.File, error) {
 	if name != "-" {
 		f, err := os.Open(name)
@@ -106,8 +106,8 @@ func openText(cmd *cobra.Command, name string) (*os.File, error) {
 	return f, errors.Join(err, os.Remove(f.Name()))
 }
 
-// survey reads the text to the end, so that a damaged file is found before anything is sent. It returns
-// the producer of the text, which is derived from its hash, and the number of lines.
+// survey reads the text to the end, so that a damaged file is found before anything is sent. It returns a producer
+// ID derived from the hash of the text, and the number of lines.
 func survey(ctx context.Context, f *os.File) (id client.ProducerID, lines int64, err error) {
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return id, 0, err
@@ -133,7 +133,7 @@ func survey(ctx context.Context, f *os.File) (id client.ProducerID, lines int64,
 	}
 }
 
-// importRun is one run over a text. Lines are numbered from 1, without malformed ones.
+// importRun is the state of one import. Lines are numbered from 1, and malformed lines get no number.
 type importRun struct {
 	*importCmd
 	bar    *cli.Progress
@@ -144,7 +144,7 @@ type importRun struct {
 	stored, bytes uint64
 }
 
-// publish sends the lines that aren't stored yet. It stops at the first error, and waits for what it has sent.
+// publish sends the lines that aren't stored yet. It stops at the first error, and waits for the messages in flight.
 func (r *importRun) publish(ctx context.Context, pub *client.Publisher, file io.Reader) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)

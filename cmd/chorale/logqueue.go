@@ -20,19 +20,19 @@ type logQueue struct {
 	entries chan logEntry
 	dropped atomic.Int64 // since the last line that was queued
 
-	notice hclog.Logger // writes to text
+	notice hclog.Logger // formats the warning about dropped lines into the text buffer
 	text   bytes.Buffer
 	missed int64 // dropped lines that are not reported yet
 }
 
 type logEntry struct {
 	line    []byte
-	dropped int64         // lines before this one
+	dropped int64         // number of lines dropped just before this entry
 	flushed chan struct{} // if not nil, this is a flush request: close it instead of writing a line
 }
 
-// newLogQueue returns a queue for out, with a goroutine that never ends. If json is true, the queue's own
-// lines are JSON.
+// newLogQueue returns a queue that writes to out. Its goroutine never ends. If json is true, the warning about
+// dropped lines is formatted as JSON.
 func newLogQueue(out io.Writer, json bool) *logQueue {
 	q := &logQueue{out: out, entries: make(chan logEntry, logQueueSize)}
 	q.notice = hclog.New(&hclog.LoggerOptions{Name: "log", JSONFormat: json, Output: &q.text})
@@ -51,7 +51,7 @@ func (q *logQueue) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// Flush waits until all queued lines are written, but not longer than wait.
+// Flush waits until all queued lines are written or the given time has passed.
 func (q *logQueue) Flush(wait time.Duration) {
 	late := time.NewTimer(wait)
 	defer late.Stop()

@@ -78,7 +78,8 @@ the --config file (tip-size = 1GiB). Flags override the environment, which overr
 file. --yes works only on the command line.
 
 Exit codes: 0 success, 1 failure, 2 wrong usage. 3 means that a node must not run with its data
-directory, because it was removed or another copy of the directory is in use.`
+directory: either the node was removed from the cluster, or another copy of the directory is in
+use.`
 
 func newRootCmd() *cobra.Command {
 	root := &cobra.Command{

@@ -23,23 +23,24 @@ To add a node, start it with an empty data directory and --join. It copies the d
 then becomes a voter. With --non-voter it stays a read replica. You can also choose the role before
 you start the node, with "chorale members add".
 
-A removed node stops, and the cluster refuses its data directory for good. With an empty
-data directory it can join again as a new node. So if a node has lost its disk, remove it
-first, and then start it with an empty data directory.
+A removed node stops, and the cluster never accepts its data directory again. The node can only
+rejoin as a new node, with an empty data directory. So if a node has lost its disk, first remove
+the node, and then start it with an empty data directory.
 
-The cluster doesn't remove unresponsive nodes, unless the leader runs with serve
---remove-dead-after. It refuses changes that would leave it without a running majority.`
+The cluster doesn't remove unresponsive nodes, unless the leader was started with
+--remove-dead-after. The cluster refuses changes that would leave it without a running
+majority.`
 
 const listMembersLong = `Show the role, health and progress of each node. Removed nodes are listed for a while.
 
 GOSSIP is alive, dead (it disappeared or failed), left (it was stopped), drained (stopped by
 chorale drain), or unknown.`
 
-const removeLong = `Remove a node for good. It stops, and the cluster refuses its data directory from then on.
-With an empty data directory it can join again as a new node.
+const removeLong = `Remove a node permanently. The node stops, and the cluster never accepts its data directory
+again. The node can only rejoin as a new node, with an empty data directory.
 
-The command shows what will happen and asks first; use --yes in scripts. It returns when
-the other nodes no longer need this one, so you can then shut it down.`
+The command shows what will happen and asks for confirmation. Use --yes in scripts. When the
+command returns, the cluster no longer needs the node, and you can shut it down.`
 
 type membersCmd struct {
 	cli.Connection
@@ -68,25 +69,25 @@ func newMembersCmd() *cobra.Command {
 	}
 	m := add(join, (*membersCmd).add)
 	join.Flags().BoolVar(&m.nonVoter, "non-voter", false, "the node will be a read replica, which never votes")
-	remove := &cobra.Command{Use: "remove ID", Short: "Remove a node for good", Long: removeLong}
+	remove := &cobra.Command{Use: "remove ID", Short: "Remove a node permanently", Long: removeLong}
 	m = add(remove, (*membersCmd).remove)
 	remove.Flags().BoolVar(&m.dryRun, "dry-run", false, "show what would happen, and change nothing")
 	cli.AddYes(remove)
 	add(&cobra.Command{
-		Use: "promote ID", Short: "Make a read replica a voter",
-		Long: "Make a read replica a voter. It votes as soon as it has caught up.",
+		Use: "promote ID", Short: "Turn a read replica into a voter",
+		Long: "Turn a read replica into a voter. It votes as soon as it has caught up.",
 	}, func(m *membersCmd, cmd *cobra.Command, c *client.Client, args []string) error {
 		return m.change(cmd, c, args[0], api.ChangeMemberRequest_PROMOTE, "votes as soon as it has caught up")
 	})
 	add(&cobra.Command{
-		Use: "demote ID", Short: "Make a voter a read replica",
-		Long: "Make a voter a read replica. It keeps its data and serves subscriptions, but it no longer\nvotes or leads.",
+		Use: "demote ID", Short: "Turn a voter into a read replica",
+		Long: "Turn a voter into a read replica. It keeps its data and serves subscriptions, but it no longer\nvotes or leads.",
 	}, func(m *membersCmd, cmd *cobra.Command, c *client.Client, args []string) error {
 		return m.change(cmd, c, args[0], api.ChangeMemberRequest_DEMOTE, "becomes a read replica")
 	})
 	add(&cobra.Command{
 		Use: "transfer-leadership [ID]", Short: "Make another voter the leader", Args: cobra.MaximumNArgs(1),
-		Long: "Make another voter the leader: the named one, or the most up-to-date one.\nPublishers wait for a moment.",
+		Long: "Make another voter the leader. Without an ID, the most up-to-date voter is chosen.\nPublishing pauses briefly.",
 	}, (*membersCmd).transfer)
 	return cmd
 }
@@ -152,7 +153,7 @@ func changeMember(ctx context.Context, c *client.Client, q *api.ChangeMemberRequ
 	}))
 }
 
-// maybeDone adds advice to an error that leaves open whether the change was made.
+// maybeDone adds advice to an error if it is unknown whether the change was made.
 func maybeDone(err error) error {
 	if errors.Is(err, client.ErrUncertain) {
 		return fmt.Errorf("%w\nThe change may have been made, or may still be made when a majority runs. Check chorale members list before you try again", err)
@@ -210,7 +211,7 @@ func (r removal) String() string {
 
 func (m *membersCmd) remove(cmd *cobra.Command, c *client.Client, args []string) error {
 	q := &api.ChangeMemberRequest{Change: api.ChangeMemberRequest_REMOVE, NodeId: args[0], DryRun: true}
-	if err := changeMember(cmd.Context(), c, q); err != nil { // don't ask about what the cluster refuses
+	if err := changeMember(cmd.Context(), c, q); err != nil { // don't prompt if the cluster would refuse anyway
 		return err
 	}
 	list, err := listMembers(cmd.Context(), c)
@@ -249,7 +250,7 @@ func (m *membersCmd) transfer(cmd *cobra.Command, c *client.Client, args []strin
 	if err != nil {
 		return maybeDone(err)
 	}
-	// The node was told to stand for election. Wait until it leads, so that the next command finds it.
+	// The node was told to stand for election. Wait until it leads, so that the next command sees the new leader.
 	err = poll(cmd.Context(), leadTimeout, func(ctx context.Context) bool {
 		list, err := listMembers(ctx, c)
 		return err == nil && list.LeaderId == leader
@@ -269,7 +270,7 @@ const leadTimeout = 10 * time.Second
 // errTimeout means that a condition didn't become true in time.
 var errTimeout = errors.New("timeout")
 
-// poll waits until done returns true. It asks ten times a second.
+// poll calls the done function every 100 ms until it returns true or the timeout expires.
 func poll(ctx context.Context, timeout time.Duration, done func(context.Context) bool) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, errTimeout)
 	defer cancel()

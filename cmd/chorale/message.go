@@ -49,8 +49,8 @@ func printText(w *bufio.Writer, d client.Delivery) error {
 	return err
 }
 
-// printable reports whether a payload can be printed without quotes. If it starts with a quote, it can't,
-// because it would look like a quoted one.
+// printable reports whether a payload can be printed without quotes. A payload that starts with a quote must be
+// quoted, or it would be mistaken for quoted output.
 func printable(b []byte) bool {
 	if len(b) > 0 && b[0] == '"' || !utf8.Valid(b) {
 		return false

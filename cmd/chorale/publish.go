@@ -26,17 +26,17 @@ majority of the nodes has it on disk.
 
   chorale publish TOPIC PAYLOAD...       each payload is a message
   chorale publish --topic TOPIC          each line of stdin is a message
-  chorale publish                        lines of stdin: topic, a tab, payload
+  chorale publish                        each line of stdin is a topic, a tab and a payload
 
 A line ends with LF or CR LF, which is not part of the payload. To publish a payload with
 several lines, use an argument.
 
 The command stops at the first message that can't be stored, and says where to continue.
 
---atomic stores all messages, with consecutive sequence numbers, or none.
+--atomic stores either all messages or none. The messages get consecutive sequence numbers.
 
---expect SEQ stores the message only if SEQ is the last sequence number of its topic. 0
-means that the topic must not exist yet. With --atomic, this applies to the first message.`
+--expect SEQ stores the message only if SEQ is the last sequence number of its topic. Use 0 if
+the topic must not exist yet. With --atomic, the condition applies to the first message.`
 
 const publishExample = `  chorale publish app/orders/created '{"id": 1}'
   tail -f access.log | chorale publish --topic web/access
@@ -171,7 +171,7 @@ func (p *publishCmd) messages(ctx context.Context, in io.Reader, args []string, 
 // publishEach publishes the messages one by one, with many in flight. It stops at the first error, and
 // stores no message after that one.
 func (p *publishCmd) publishEach(cmd *cobra.Command, pub *client.Publisher, args []string, headers []client.Header) error {
-	// An error in a callback cancels ctx. So it's reported at once, even if stdin is an idle pipe.
+	// An error in a callback cancels ctx, so the error is reported at once, even if stdin is an idle pipe.
 	ctx, stop := context.WithCancelCause(cmd.Context())
 	defer stop(nil)
 	stored := 0 // written by the goroutine of the callbacks, which has ended when Close returns
@@ -190,7 +190,7 @@ func (p *publishCmd) publishEach(cmd *cobra.Command, pub *client.Publisher, args
 				}
 				stored++
 				if err := p.print(cmd.OutOrStdout(), a.Seq, m.Topic); err != nil {
-					stop(fmt.Errorf("printing sequence numbers: %v", err)) // without EPIPE, which counts as success
+					stop(fmt.Errorf("printing sequence numbers: %v", err)) // not %w: a wrapped EPIPE would exit with 0
 				}
 			})
 			if err != nil {

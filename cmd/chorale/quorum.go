@@ -14,24 +14,26 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const recoverQuorumLong = `Continue with one node when a majority of the voters is lost for good. The node becomes the
-only voter of a new cluster. If a majority can still come back, restart those nodes
-instead, and nothing is lost.
+const recoverQuorumLong = `Continue with one node when a majority of the voters is permanently lost. The node becomes the
+only voter of a new cluster. If a majority can still come back, restart those nodes instead, and
+nothing is lost.
 
-First stop all survivors and compare them with --inspect, which changes nothing. It
-accepts several directories and prints the best one first. If they are on different machines,
-compare the last entries: the highest term wins, then the highest index. If the chosen node
-lacks files, copy them from the segments directory of another survivor.
+First stop all surviving nodes. Compare their data directories with --inspect, which changes
+nothing and prints the best directory first. If the directories are on different machines,
+inspect each one and compare the "last entry" lines. Choose the node with the highest term. If
+the terms are equal, choose the highest index. If the chosen node lacks files, copy them from
+the segments directory of another survivor.
 
-Messages that this node doesn't have are lost. The cluster gets a new id, so subscribers
+Messages that the chosen node doesn't have are lost. The cluster gets a new id, so subscribers
 can't resume from old positions.
 
 All other nodes are removed from the cluster. Empty their data directories or move them away
-before you start this node, even if a node seems lost. Otherwise, a majority of them can
-continue as the old cluster and accept messages that the new one never gets. To let them join
-again, start them with empty directories and --join, without --bootstrap-expect.
+before you start the chosen node. Do this even for nodes that seem lost. Otherwise, these nodes
+could form a majority, continue as the old cluster, and accept messages that the new cluster
+never gets. To add them to the new cluster, start them with empty directories and --join,
+without --bootstrap-expect.
 
-The command shows what will happen and asks for the node's id first.`
+The command shows what will happen and asks you to confirm by typing the node's id.`
 
 type recoverQuorumCmd struct {
 	inspect, json bool
@@ -41,7 +43,7 @@ func newRecoverQuorumCmd() *cobra.Command {
 	var c recoverQuorumCmd
 	cmd := &cobra.Command{
 		Use:               "recover-quorum DIR...",
-		Short:             "Continue with one node when a majority is lost for good",
+		Short:             "Continue with one node when a majority is permanently lost",
 		Long:              recoverQuorumLong,
 		Example:           "  chorale recover-quorum --inspect /var/lib/chorale\n  chorale recover-quorum /var/lib/chorale",
 		Args:              cobra.MinimumNArgs(1),
@@ -70,7 +72,7 @@ func (c *recoverQuorumCmd) run(cmd *cobra.Command, dirs []string) error {
 	return errors.Join(c.recover(cmd, s), s.Close())
 }
 
-// compare prints what the directories have, the best one first. An unreadable one doesn't hide the others.
+// compare prints a report for each directory, best first. If a directory is unreadable, the others are still printed.
 func (c *recoverQuorumCmd) compare(cmd *cobra.Command, dirs []string) error {
 	var reports []datadir.Report
 	var all error

@@ -26,30 +26,31 @@ exceed either limit. The filter is one of
   a/b/**  a subtree: a/b and everything below it
   a/b     one topic
 
-Policies are independent: a message is deleted when it exceeds the limit of any policy. So
-the strictest limit applies. With a year for ** and a week for app/debug/**, debug messages
-are kept for a week. With a week for **, a year for app/debug/** changes nothing.
+Policies are independent: a message is deleted when it exceeds the limit of any policy. So the
+strictest limit applies. For example, if ** has a limit of a year and app/debug/** has a limit
+of a week, debug messages are kept for a week. If you swap the limits, all messages are kept for
+a week.
 
 A policy for ** deletes whole files, oldest first. It never keeps less than you asked
 for, but it can keep more: a file stays until all of its messages have expired. The
 newest file always stays.
 
-A policy for a subtree or topic deletes individual messages. They can stay up to 1/32
-longer than --age, for example 33 days instead of 32. Subscribers don't get deleted
-messages, but their disk space is only freed when files are merged.
+A policy for a subtree or topic deletes individual messages. They can stay up to 1/32 longer
+than --age, for example 33 days instead of 32. Subscribers don't get deleted messages, but the
+disk space is only freed when files are merged.
 
 Messages age only while the cluster runs, so a wrong clock deletes nothing. After a day of
 downtime, messages expire a day later.
 
-A subscription that starts at expired messages continues with the oldest one that is left.
-"chorale subscribe" lists the affected topics on stderr.`
+If a subscription asks for messages that have expired, it continues with the oldest remaining
+message. "chorale subscribe" lists the affected topics on stderr.`
 
 const setRetentionLong = `Set or replace the policy for a filter: ** is the whole stream, a/b/** a
 subtree, a/b one topic. Policies of other filters don't change.
 
-If the policy would delete messages right now, the command shows how many and asks first.
-Deleted messages cannot be restored. Use --dry-run to see what would be deleted, and --yes
-in scripts.
+If the policy would delete messages right now, the command shows how many and asks for
+confirmation. Deleted messages cannot be restored. Use --dry-run to see what would be deleted,
+and --yes in scripts.
 
 --age is a duration such as 90m, 36h or 7d. --bytes is a size with its unit, such as 10GiB.
 For the filter **, --bytes limits the size of the files (see chorale status). For a subtree or
@@ -104,7 +105,7 @@ func newRetentionCmd() *cobra.Command {
 	add(&set, change)
 	add(&unset, &cobra.Command{
 		Use: "clear FILTER", Short: "Remove a policy, so that it deletes nothing more", Args: cobra.ExactArgs(1),
-		Long:    "Remove the policy of a filter. What it has deleted stays deleted, and \"chorale retention list\"\nstill shows it.",
+		Long:    "Remove the policy of a filter. Deleted messages don't come back.\n\"chorale retention list\" still shows what the policy has deleted.",
 		Example: "  chorale retention clear 'app/debug/**'",
 		RunE:    unset.Connected(unset.clear),
 		ValidArgsFunction: cli.FirstArg(cli.Complete(&unset.Connection, func(ctx context.Context, c *client.Client, _ string) (filters []string, err error) {
@@ -141,7 +142,7 @@ func (r *retentionCmd) set(cmd *cobra.Command, c *client.Client, args []string) 
 	if err := replacePolicy(cmd.Context(), c, policy.Filter, policy); err != nil {
 		return err
 	}
-	// The leader deletes in the background. Wait a little, so that the list shows it.
+	// The leader deletes in the background. Wait a little, so that the list shows the deletion.
 	err = poll(cmd.Context(), 10*time.Second, func(ctx context.Context) bool {
 		kept, err := c.Retention(ctx)
 		return due.BeforeSeq == 0 || err == nil && slices.ContainsFunc(policies(kept), func(p policyStatus) bool {
@@ -182,8 +183,8 @@ func (r *retentionCmd) printPreview(w io.Writer, filter string, due *api.Preview
 	return err
 }
 
-// replacePolicy replaces the policy of a filter, or removes it. The policies of subtrees and topics are
-// replaced together, so it tries again if another one changes at the same time.
+// replacePolicy replaces the policy of a filter, or removes it. The API replaces all subtree and topic policies in
+// one call, so replacePolicy retries if another client changes any of them at the same time.
 func replacePolicy(ctx context.Context, c *client.Client, filter string, policy ...*api.RetentionPolicy) error {
 	if filter == retention.WholeStream {
 		return c.SetRetention(ctx, policy...)
@@ -221,7 +222,7 @@ func (r *retentionCmd) list(cmd *cobra.Command, c *client.Client, _ []string) er
 	return printRetention(cmd.OutOrStdout(), kept)
 }
 
-// unixNano converts a time of the API, which is 0 if there is none.
+// unixNano converts an API timestamp. 0 becomes the zero time.
 func unixNano(ns int64) time.Time {
 	if ns == 0 {
 		return time.Time{}
@@ -229,15 +230,15 @@ func unixNano(ns int64) time.Time {
 	return time.Unix(0, ns)
 }
 
-// policyStatus is a policy and what it has deleted. Without limits, it describes a policy that was removed.
+// policyStatus is a policy and what it has deleted. If neither limit is set, the policy has been removed.
 type policyStatus struct {
 	Filter        string `json:"filter"`
-	MaxAge        string `json:"max_age,omitempty"` // as --age
+	MaxAge        string `json:"max_age,omitempty"` // in the format of --age
 	MaxBytes      uint64 `json:"max_bytes,omitempty"`
-	DeletedBefore uint64 `json:"deleted_before"` // a seq; 0 or 1 means nothing
+	DeletedBefore uint64 `json:"deleted_before"` // a seq; 0 or 1 means that nothing was deleted
 }
 
-// policies lists the policy of the whole stream first.
+// policies returns the status of all policies, starting with the policy of the whole stream.
 func policies(kept *api.GetRetentionResponse) []policyStatus {
 	var trimPoints []retention.TrimPoint
 	for _, f := range kept.GetTrimPoints() {

@@ -27,31 +27,30 @@ apply to a new cluster; change them later with "chorale settings".
 To add a node, start it with an empty data directory and --join. It copies the data and
 then becomes a voter. With --non-voter, it stays a read replica.
 
-A node with data remembers the addresses of the others. Keep --join in case they all change.
-"chorale members" shows and changes the nodes of a cluster.
+After its first start, a node remembers the addresses of the other nodes. Keep --join anyway, in
+case all of those addresses change. "chorale members" shows and changes the nodes of a cluster.
 
-SIGTERM or Ctrl-C stops the node gracefully; a second one kills it. SIGHUP reloads
-the log level from the --config file.
+SIGTERM or Ctrl-C stops the node gracefully. A second signal kills it. SIGHUP reloads the log
+level from the --config file.
 
-A node listens on four addresses: the API for clients, HTTP for /healthz, /readyz and
-/metrics, and Raft and gossip for the other nodes. By default, only this machine can reach
-them. --advertise is the host name or IP address by which others reach this node. It is
-required if an address listens on all interfaces.`
+A node listens on four addresses: the API for clients, HTTP for /healthz, /readyz and /metrics,
+and Raft and gossip for the other nodes. By default, only this machine can reach them.
+--advertise is the host name or IP address by which others reach this node. It is required if
+the node listens on all interfaces.`
 
 const serveExample = `  chorale serve --id n1 --data /var/lib/chorale --bootstrap-expect 3 \
     --api-addr :7070 --http-addr :7071 --raft-addr :7072 --gossip-addr :7073 \
     --advertise n1.example.org --join n2.example.org:7073,n3.example.org:7073`
 
-// heapShare is the part of a container's memory that the Go heap may take. The rest is for the
-// page cache: with nine tenths, a node in a container of 512 MiB hung while it read its files.
+// heapShare is the part of a container's memory that the Go heap may take. The rest is for the page cache. With a
+// share of 0.9, a node in a 512 MiB container hung while it read its files.
 const heapShare = 0.7
 
 // flushWait limits how long flushing waits for a blocked log output.
 const flushWait = time.Second
 
-// limitMemory keeps the heap below the memory limit of the container. Without it, the heap may
-// grow to twice what is in use, and the kernel kills the node. GOMEMLIMIT in the environment
-// takes precedence.
+// limitMemory keeps the heap below the memory limit of the container. Otherwise the heap may grow to twice the size
+// of the live data, and the kernel kills the node. GOMEMLIMIT in the environment takes precedence.
 func limitMemory(container memlimit.Provider) {
 	_, _ = memlimit.Set(memlimit.WithProvider(container), memlimit.WithRatio(heapShare)) // fails without cgroups, and then there is no limit
 }
@@ -92,13 +91,13 @@ func newServeCmd() *cobra.Command {
 	f.Var(&payload, "payload-limit", "largest payload, for a new cluster only")
 	f.Var((*cli.Size)(&c.DiskReserve), "disk-reserve", "free space to keep; 0 means 10 % of the disk, up to 1 GiB")
 	f.BoolVar(&c.Compact, "compact", c.Compact, "compact data files while this node leads")
-	f.Var((*cli.Size)(&c.CompactRate), "compact-rate", "bytes/s for compaction")
+	f.Var((*cli.Size)(&c.CompactRate), "compact-rate", "limit compaction to this many bytes/s")
 	f.Var((*cli.Size)(&c.StoreBytes), "store-size", "size of compacted files")
 	f.Var(cli.DurationOrZero(&c.ScrubEvery), "scrub-every", "read and check each file this often; 0 means never")
-	f.Var((*cli.Size)(&c.ScrubRate), "scrub-rate", "bytes/s for --scrub-every; 0 means just fast enough")
+	f.Var((*cli.Size)(&c.ScrubRate), "scrub-rate", "bytes/s for checking files; 0 adapts to --scrub-every")
 	f.Var((*cli.Size)(&c.FetchRate), "fetch-rate", "bytes/s for copying data files; 0 is unlimited")
 	f.IntVar(&c.MaxRecoveries, "max-recoveries", 0, "`number` of clients catching up at once; 0 is half of the CPUs")
-	f.Var(cli.DurationOrZero(&c.RemoveDead), "remove-dead-after", "remove a node for good if it's down this long; 0 means never")
+	f.Var(cli.DurationOrZero(&c.RemoveDead), "remove-dead-after", "permanently remove a node that is down this long; 0 is never")
 	f.Var(cli.PositiveDuration(&c.ShutdownTimeout), "shutdown-timeout", "stop within this time, even if something hangs")
 	f.BoolVar(&c.Pprof, "pprof", false, "serve /debug/pprof on the HTTP address")
 	addNodeFlags(cmd, &c.TipBytes, &c.LogLevel, &c.LogJSON)
@@ -119,8 +118,8 @@ func flushLog(cmd *cobra.Command) {
 	}
 }
 
-// handleSignals keeps a node alive when the reader of its log stops, as journald does for a restart.
-// SIGHUP reads the log level again.
+// handleSignals makes SIGHUP reload the log level. It also ignores SIGPIPE, so that the node survives if the reader
+// of its log exits, for example when journald restarts.
 func handleSignals(c *node.Config) (restore func()) {
 	signal.Ignore(syscall.SIGPIPE)
 	hangups := make(chan os.Signal, 1)

@@ -18,14 +18,15 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const splitLong = `Compare ways to group topics into stores, the files that compaction writes. The sizes of the topics
-come from a sample stream in the format of "chorale import", or with --live from a running cluster.
+const splitLong = `Compare ways to group topics into stores, the files that compaction writes. The sizes of the
+topics come from a sample stream in the format of "chorale import". With --live, they come from
+a running cluster.
 
   fixed3       one store for all topics with the same first three levels
   partition    one store per topic partition
   topic        one store per topic
-  adaptive     what Chorale does: large topics alone, small related ones together. It makes at
-               most --stores stores, by default as many as fixed3.
+  adaptive     what Chorale does: a large topic gets its own store, and small related topics share
+               one. --stores limits the number of stores (default: as many as fixed3 makes).
   lower_bound  the least waste that is possible with this number of stores
 
 Waste is the data from other topics that a client reads when it wants one topic or one subtree.`

@@ -21,10 +21,10 @@ import (
 const statusLong = `Show the state of the cluster and of each node. The command asks the nodes in --addr and
 all other members that it can reach. --json shows much more.
 
---watch repeats this every second (see --every), and shows how fast messages arrive.
+--watch refreshes the status every second (see --every), and shows how fast messages arrive.
 
---ready prints nothing and succeeds if every node in --addr is ready. Use it in scripts
-and health checks. With --wait it waits until they are.`
+--ready prints nothing and succeeds if every node in --addr is ready. Use it in scripts and
+health checks. Add --wait to give the nodes time to become ready.`
 
 // statusTimeout limits the wait for one node.
 const statusTimeout = 3 * time.Second
@@ -52,7 +52,7 @@ func newStatusCmd() *cobra.Command {
 	f := cmd.Flags()
 	f.BoolVar(&s.json, "json", false, "print everything as a JSON object")
 	f.BoolVar(&s.ready, "ready", false, "print nothing, and succeed if every node in --addr is ready")
-	f.Var(cli.DurationOrZero(&s.wait), "wait", "with --ready: wait this long until the nodes are ready")
+	f.Var(cli.DurationOrZero(&s.wait), "wait", "with --ready: wait up to this long for the nodes")
 	f.BoolVarP(&s.watch, "watch", "w", false, "repeat until interrupted")
 	f.Var(cli.PositiveDuration(&s.every), "every", "with --watch: time between updates")
 	cmd.MarkFlagsMutuallyExclusive("watch", "ready", "json")
@@ -87,8 +87,8 @@ func (s *statusCmd) run(cmd *cobra.Command, _ []string) error {
 	return printStatus(cmd.OutOrStdout(), nodes)
 }
 
-// ask asks the nodes of --addr, and then the other members. The error says that none answered, or that they
-// belong to different clusters.
+// ask gets the status of the nodes in --addr, and then of the other members. It returns an error if no node
+// answered, or if the nodes belong to different clusters.
 func (s *statusCmd) ask(ctx context.Context, c *client.Client) ([]cli.NodeStatus, error) {
 	nodes := cli.AskAll(ctx, c, statusTimeout)
 	others, answered := otherMembers(nodes)
@@ -106,7 +106,7 @@ func (s *statusCmd) ask(ctx context.Context, c *client.Client) ([]cli.NodeStatus
 	return nodes, cli.OneCluster(nodes)
 }
 
-// otherMembers returns the addresses of the members that were not asked, by id or by address.
+// otherMembers returns the addresses of the members whose ID and address don't appear in nodes.
 func otherMembers(nodes []cli.NodeStatus) (addresses []string, answered bool) {
 	known := map[string]bool{"": true}
 	var members []*api.MemberStatus
@@ -126,7 +126,7 @@ func otherMembers(nodes []cli.NodeStatus) (addresses []string, answered bool) {
 	return addresses, answered
 }
 
-// awaitReady returns when every node in --addr is ready, or says which isn't.
+// awaitReady waits until every node in --addr is ready. After a timeout, the error lists the nodes that aren't.
 func (s *statusCmd) awaitReady(ctx context.Context, c *client.Client) error {
 	var problems []string
 	err := poll(ctx, max(s.wait, time.Nanosecond), func(context.Context) bool {
@@ -226,7 +226,7 @@ func printStatus(w io.Writer, nodes []cli.NodeStatus) error {
 		if !asked[m.NodeId] {
 			health := m.Gossip // such as drained or dead
 			if health == "alive" {
-				health = "unreachable" // from here, but not for the other nodes
+				health = "unreachable" // the other nodes can reach it, but this command can't
 			}
 			fmt.Fprintf(t, "%s\t%s\t%s\t\t\t\t\t%s\n", m.NodeId, memberRole(m), health, m.ApiAddress)
 		}
@@ -245,7 +245,7 @@ func printStatus(w io.Writer, nodes []cli.NodeStatus) error {
 	return nil
 }
 
-// stopped reports whether the node at an address was stopped on purpose. The table says so.
+// stopped reports whether the node at an address was stopped on purpose. The table already shows this.
 func stopped(s *api.GetStatusResponse, address string) bool {
 	return slices.ContainsFunc(s.Members, func(m *api.MemberStatus) bool {
 		return m.ApiAddress == address && (m.Gossip == "drained" || m.Gossip == "left")
@@ -281,7 +281,7 @@ func nodeRow(n cli.NodeStatus, newest *api.GetStatusResponse) string {
 		health = "not ready"
 	}
 	if s.State == "follower" && slices.ContainsFunc(s.Members, func(m *api.MemberStatus) bool { return m.NodeId == s.NodeId && !m.Voter }) {
-		role = "non-voter" // which Raft counts as a follower, too
+		role = "non-voter" // Raft reports non-voters as followers
 	}
 	if s.Disk.GetTotalBytes() > 0 {
 		free = cli.Bytes(s.Disk.FreeBytes)

@@ -30,11 +30,13 @@ const subscribeLong = `Print the messages that match the filters, in order, and 
   -AGE    this long ago: -90s, -2h, -3d
 
 While no node can serve the subscription, the command waits and says why on stderr. It also
-warns there if messages that you asked for have expired (see chorale retention).
+prints a warning if messages that you asked for have expired (see chorale retention).
 
-Output formats: text has seq, time, topic and payload, separated by tabs; a payload that
-isn't one line of text is quoted. json has one object per line. raw has only payloads,
-each followed by a newline.`
+Output formats:
+
+  text    seq, time, topic and payload, separated by tabs; binary or multi-line payloads are quoted
+  json    one object per line
+  raw     only the payloads, each followed by a newline`
 
 const subscribeExample = `  chorale subscribe 'app/orders/**' --from -2h
   chorale subscribe 'app/**' 'web/*/errors' --from first --until-tip --output json`
@@ -54,7 +56,7 @@ func newSubscribeCmd() *cobra.Command {
 	s := subscribeCmd{output: cli.Choice{Value: formatText, Allowed: []string{formatText, formatJSON, formatRaw}}, timeout: 15 * time.Second}
 	cmd := &cobra.Command{
 		Use:     "subscribe FILTER...",
-		Short:   "Print messages, from any point in the past to the live end",
+		Short:   "Print messages from any point in the past, then follow new ones",
 		Long:    subscribeLong,
 		Example: subscribeExample,
 		Args:    cli.Filters(1),
@@ -131,8 +133,8 @@ func printExpired(w io.Writer) func(client.Expired) {
 // silence is how long subscribe waits for a first message before it checks the filters.
 const silence = 2 * time.Second
 
-// print writes messages and returns their number. It flushes after each batch, so live messages appear at
-// once, and old ones take few writes. It stops the hint at the first message.
+// print writes messages and returns their number. It flushes after each batch, so live messages appear at once,
+// while catching up needs few writes. It stops the hint timer at the first message.
 func (s *subscribeCmd) print(cmd *cobra.Command, sub *client.Subscription, bar *cli.Progress, hint *time.Timer) (n uint64, err error) {
 	out := bufio.NewWriterSize(cmd.OutOrStdout(), 256<<10)
 	write, start := messagePrinter(s.output.Value), sub.Position().Seq

@@ -108,8 +108,8 @@ func (s *subtree) count(messages, bytes uint64) {
 	s.messages, s.bytes, s.topics = s.messages+messages, s.bytes+bytes, s.topics+1
 }
 
-// print writes the subtree with depth levels below it; -1 means all. The prefixes are for its own line and
-// for those below it.
+// print writes the subtree down to the given depth; -1 means no limit. It prefixes the subtree's own line with
+// "first", and the lines below it with "rest".
 func (s *subtree) print(out io.Writer, first, rest string, depth int, sort string) {
 	fmt.Fprintf(out, "%13s  %11s  %9s  %s%s\n", cli.Count(s.messages), cli.Bytes(s.bytes), cli.Count(s.topics), first, s.level)
 	if depth == 0 {

@@ -18,10 +18,10 @@ import (
 const verifyLong = `Check that all nodes have the same data files. It is enough to name one node in --addr.
 The exit code is 1 if a node differs or does not answer.
 
-By default the command compares the hashes that the nodes have stored. With --deep,
-every node first reads all its files, at 64 MiB per second, and repairs damaged ones.
-Nodes also do that regularly on their own (serve --scrub-every). The newest messages,
-which aren't in a file yet, are not compared.`
+By default the command compares the hashes that the nodes have stored. With --deep, every node
+first reads all its files, at 64 MiB per second, and repairs damaged ones. Nodes also run this
+check regularly (see --scrub-every in "chorale serve"). The newest messages, which aren't in a
+file yet, are not compared.`
 
 type verifyCmd struct {
 	statusCmd
@@ -96,7 +96,7 @@ type nodeFiles struct {
 	oldest, end uint64 // seqs
 }
 
-// filesOf asks a node for its files. With deep, the node reads them first.
+// filesOf asks a node for its files. If deep is set, the node reads them first.
 func filesOf(ctx context.Context, n cli.NodeStatus, deep bool) nodeFiles {
 	out := nodeFiles{NodeStatus: n, id: n.Status.GetNodeId()}
 	if out.Err != nil {
@@ -135,8 +135,8 @@ type difference struct {
 	damaged bool
 }
 
-// compareFiles compares the nodes that answered. A node that is behind, or has deleted old files earlier than
-// the others, only has to agree on the rest.
+// compareFiles compares the nodes that answered. A node may lag behind, or delete old files earlier than the others.
+// So a node isn't expected to have files outside its own range of seqs.
 func compareFiles(nodes []nodeFiles) (out []difference) {
 	named, by := map[string]*api.FileCheck{}, map[string]string{}
 	for _, n := range nodes {

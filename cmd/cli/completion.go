@@ -24,7 +24,7 @@ func CompleteFlag(cmd *cobra.Command, flag string, words ...string) {
 	}
 }
 
-// Complete offers the names returned by list that start with the typed word. It offers nothing if the
+// Complete calls the list function and offers the names that start with the typed word. It offers nothing if the
 // cluster doesn't answer in time, because a shell shows no errors.
 func Complete(n *Connection, list func(ctx context.Context, c *client.Client, word string) ([]string, error)) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, _ []string, word string) ([]string, cobra.ShellCompDirective) {
@@ -74,7 +74,7 @@ func CompleteTopics(n *Connection) cobra.CompletionFunc {
 	}
 }
 
-// nextLevels cuts topics after the level that follows parent. The names are sorted.
+// nextLevels shortens each topic name to one level below parent. The names must be sorted.
 func nextLevels(names iter.Seq[string], parent, word string) []string {
 	var out []string
 	for name := range names {

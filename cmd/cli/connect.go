@@ -52,7 +52,7 @@ func (n *Connection) Connect(ctx context.Context) (*client.Client, error) {
 	nodes := AskAll(ctx, c, connectTimeout)
 	err = OneCluster(nodes)
 	if err == nil && !slices.ContainsFunc(nodes, func(s NodeStatus) bool { return s.Err == nil }) {
-		_, err = c.Status(ctx, "") // with its longer timeout
+		_, err = c.Status(ctx, "") // try again with the client's longer timeout
 		err = n.Unreachable(err)
 	}
 	if err != nil {
@@ -61,7 +61,7 @@ func (n *Connection) Connect(ctx context.Context) (*client.Client, error) {
 	return c, nil
 }
 
-// Connected returns a function for a command that connects, calls run with the client, and closes it.
+// Connected returns a RunE function that connects, calls run, and then closes the client.
 func (n *Connection) Connected(run func(*cobra.Command, *client.Client, []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		c, err := n.Connect(cmd.Context())

@@ -15,11 +15,11 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// MaxLineBytes is the longest line of stdin: the largest payload and a topic fit.
+// MaxLineBytes limits the length of a line on stdin. It leaves room for the largest payload plus a topic.
 const MaxLineBytes = message.MaxPayloadBytes + 2048
 
-// Lines yields the lines of in, without LF or CR LF. It stops after yielding an error. When ctx ends, it
-// stops at once with the error of ctx, even if nothing can be read.
+// Lines yields the lines of the input, without LF or CR LF. It stops after yielding an error. When ctx ends, it
+// stops at once with the error of ctx, even if a read is blocked.
 func Lines(ctx context.Context, in io.Reader) iter.Seq2[string, error] {
 	return func(yield func(string, error) bool) {
 		s := bufio.NewScanner(Interruptible(ctx, in))
@@ -76,7 +76,7 @@ func Confirm(cmd *cobra.Command, question string) error {
 	})
 }
 
-// ConfirmWord is like Confirm, but the user must type word, which prevents confirming out of habit.
+// ConfirmWord is like Confirm, but the user must type the given word. This prevents confirming out of habit.
 func ConfirmWord(cmd *cobra.Command, question, word string) error {
 	return ask(cmd, question+": ", func(answer string) bool { return answer == word })
 }

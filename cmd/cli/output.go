@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// Bytes formats a size in the largest unit that keeps it at 1 or more.
+// Bytes formats a size with a suitable binary unit, such as 1.5 MiB.
 func Bytes(n uint64) string {
 	for _, u := range units[:binaryUnits] {
 		if f := float64(n) / u.bytes; f >= 1 {
@@ -52,7 +52,7 @@ func IsTerminal(stream any) bool {
 // Table returns a writer that aligns columns, which are separated by tabs.
 func Table(w io.Writer) *tabwriter.Writer { return tabwriter.NewWriter(w, 0, 0, 2, ' ', 0) }
 
-// JSON prints v as an indented object. Messages of the API go through Object first.
+// JSON prints v as an indented object. Convert a protobuf message with Object before you pass it to JSON.
 func JSON(w io.Writer, v any) error {
 	e := json.NewEncoder(w)
 	e.SetEscapeHTML(false)
@@ -60,8 +60,8 @@ func JSON(w io.Writer, v any) error {
 	return e.Encode(v)
 }
 
-// Object converts a message of the API for encoding/json: numbers are numbers, and fields like
-// last_time are in RFC 3339. The standard encoding of protobuf has strings for 64-bit numbers.
+// Object converts a protobuf message to a map for encoding/json. Unlike protojson, it keeps 64-bit integers as
+// numbers instead of strings. Fields such as last_time become RFC 3339 times.
 func Object(m proto.Message) map[string]any { return object(m.ProtoReflect()) }
 
 func object(m protoreflect.Message) map[string]any {
@@ -142,7 +142,7 @@ func (p *Progress) SetOf(n, total int64) {
 	}
 }
 
-// Close removes the bar from the terminal. It reappears with the next progress.
+// Close removes the bar from the terminal. The bar reappears at the next update.
 func (p *Progress) Close() {
 	if p.bar != nil {
 		_ = p.bar.Clear()

@@ -27,7 +27,7 @@ type setting struct {
 	place string // for errors: CHORALE_ADDR, or chorale.conf:3: addr
 }
 
-// Apply sets the flags that are not on the command line from the environment, or else from the file.
+// Apply fills in the flags that the command line didn't set. It looks in the environment first, then in the config file.
 func Apply(cmd *cobra.Command) error {
 	file, err := configFile(cmd)
 	if err != nil {
@@ -52,9 +52,9 @@ func Apply(cmd *cobra.Command) error {
 	return err
 }
 
-// lookup returns the value of a flag from the environment, or else from the file. Kubernetes and
-// Docker set CHORALE_PORT to something like tcp://10.0.0.9:7070 for a service called chorale, which
-// isn't meant for --port.
+// lookup returns the value of a flag from the environment, or else from the file. Kubernetes and Docker set
+// CHORALE_PORT to something like tcp://10.0.0.9:7070 if a service is called chorale. Such a value isn't meant for
+// --port, so lookup ignores it.
 func lookup(file map[string]setting, flag string) (setting, bool) {
 	value := os.Getenv(EnvName(flag))
 	if value != "" && !(strings.HasSuffix(flag, "port") && strings.Contains(value, "://")) {
@@ -69,7 +69,7 @@ func EnvName(flag string) string {
 	return envPrefix + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
 }
 
-// warnUnknown warns of environment variables that look like misspelt settings. It ignores others,
+// warnUnknown warns of environment variables that look like misspelt settings. It ignores other unknown variables,
 // because Kubernetes sets variables with the same prefix for a service called chorale.
 func warnUnknown(cmd *cobra.Command) {
 	known := []string{"CONFIG"}
@@ -105,8 +105,8 @@ func configFile(cmd *cobra.Command) (map[string]setting, error) {
 	return parseConfig(path, f, flagNames(cmd.Root()))
 }
 
-// flagNames lists the flags of all commands. So one file can serve a node and the clients on the same
-// machine: each takes the keys that it has.
+// flagNames lists the flags of all commands. The config file may set any of them, so a node and the clients on the
+// same machine can share one file. Each command uses only its own keys.
 func flagNames(root *cobra.Command) []string {
 	names := map[string]bool{}
 	var visit func(*cobra.Command)

@@ -26,7 +26,7 @@ func Usagef(format string, args ...any) error {
 // with a fixed set of values.
 func Prepare(root *cobra.Command) {
 	root.SetFlagErrorFunc(flagError)
-	// The usage of "chorale members" is only "chorale members [command]".
+	// For a command group such as "chorale members", print only the usage line that ends in "[command]".
 	root.SetUsageTemplate(strings.Replace(root.UsageTemplate(), "{{if .Runnable}}", "{{if and .Runnable (or (ne .Use .Name) (not .HasAvailableSubCommands))}}", 1))
 	prepare(root)
 }
@@ -78,7 +78,7 @@ func argsError(cmd *cobra.Command, args []string, err error) error {
 	return Usagef("wrong number of arguments: %d. Usage: %s", len(args), usage)
 }
 
-// flagError adds the flag that the user probably meant to the error for an unknown one.
+// flagError returns a UsageError. If the flag is unknown, the error suggests similar flags.
 func flagError(cmd *cobra.Command, err error) error {
 	var unknown *pflag.NotExistError
 	if !errors.As(err, &unknown) {
@@ -89,8 +89,7 @@ func flagError(cmd *cobra.Command, err error) error {
 	return Usagef("%w%s", err, didYouMean(unknown.GetSpecifiedName(), names, "--"))
 }
 
-// didYouMean returns the names that are similar to a word, as the end of an error, or "". It reuses cobra's
-// suggestions for commands.
+// didYouMean returns an error suffix that suggests names similar to word, or "". It reuses cobra's command suggestions.
 func didYouMean(word string, names []string, prefix string) string {
 	if len(word) < 3 {
 		return ""

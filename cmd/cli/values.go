@@ -16,8 +16,8 @@ import (
 // Size is a flag for an amount of memory or disk, such as 1048576, 64KiB or 1.5GiB.
 type Size int64
 
-// units begins with the binary units, which Bytes prints. Set takes the first unit that a text ends with, so "B" must come
-// after "MB".
+// The order of units matters. Bytes prints only the binary units, which must come first. Size.Set uses the first
+// suffix that matches, so "B" must come after "MB".
 var units = []struct {
 	name  string
 	bytes float64
@@ -51,7 +51,7 @@ func (b *Size) Type() string { return "size" }
 // String implements pflag.Value.
 func (b *Size) String() string {
 	if *b == 0 {
-		return "0" // which the help text doesn't show as a default
+		return "0" // pflag hides a default of "0" in the help text
 	}
 	return Bytes(uint64(*b))
 }
@@ -86,7 +86,7 @@ func (d *Duration) Type() string { return "duration" }
 
 // String implements pflag.Value.
 func (d *Duration) String() string {
-	if d.value == nil { // pflag asks a zero value for its default
+	if d.value == nil { // pflag also calls String on a zero Duration
 		return "0"
 	}
 	return DurationString(*d.value)
@@ -133,7 +133,7 @@ type From struct {
 	text string
 }
 
-// timeLayouts are in the local time zone if they don't name one.
+// timeLayouts are the formats that --from accepts. A time without a zone is local time.
 var timeLayouts = []string{time.RFC3339Nano, "2006-01-02T15:04:05", "2006-01-02 15:04:05", "2006-01-02 15:04", time.DateOnly}
 
 // Set implements pflag.Value.
@@ -205,7 +205,7 @@ func (c *Choice) String() string { return c.Value }
 
 // Addresses is a flag for a list of host:port, separated by commas. It can be repeated.
 type Addresses struct {
-	List *[]string // the value; before the flag is set, the default
+	List *[]string // holds the default until the flag is set
 	set  bool
 }
 

@@ -9,14 +9,14 @@ import (
 	"chorale/retention"
 )
 
-// Expired says that messages of a topic were deleted before they could be delivered: the one with seq
-// Last, and perhaps others between After and Last.
+// Expired says that messages of a topic were deleted before they could be delivered. The message with seq Last was
+// deleted. Other messages of the topic between After and Last may have been deleted too.
 type Expired struct {
 	Topic       string
 	After, Last uint64
 }
 
-// Gap is an Expired that must be reported before the message At is delivered.
+// Gap describes deleted messages. It must be reported before the message with seq At is delivered.
 type Gap struct {
 	At uint64
 	Expired
@@ -25,13 +25,13 @@ type Gap struct {
 // Span is a deleted part of the stream that a subscriber has passed: the seqs in (After, Last] of the topics
 // that match Filter.
 //
-// The subscriber doesn't know which of these topics had messages there. It learns that from the next
-// message of a topic, which has the seq of the previous one. Until then positions contain the span, so a
-// subscriber that resumes can still report the gap. After Until the span isn't needed, because the node has
-// named each topic that had no messages left.
+// The subscriber doesn't know which of these topics had messages there. It finds out from each topic's next message,
+// which carries the seq of the previous message. Meanwhile the span is open: positions include it, so a resumed
+// subscription can still report the gap. The span closes once the subscriber passes seq Until. By then, each
+// affected topic has either had a message or been listed by the node as empty.
 //
-// From is where a gap in this span begins. It is before After if an earlier span was open, because the
-// message that would have shown the earlier gap may be deleted too.
+// From is the seq at which a reported gap begins. It normally equals After. If an earlier span was still open, From goes
+// back to the start of that span, because the message that would have revealed the earlier gap may be deleted too.
 type Span struct {
 	Filter                   string
 	From, After, Last, Until uint64
@@ -39,8 +39,8 @@ type Span struct {
 
 // gaps finds messages that were deleted before they could be delivered.
 type gaps struct {
-	spans      []Span                // open at the current position; replaced when they change
-	trimPoints *retention.TrimPoints // of the node that delivers now
+	spans      []Span                // open at the current position; copy-on-write
+	trimPoints *retention.TrimPoints // sent by the current node
 	emptied    []*api.DeletedTopic
 	found      []Gap
 }
@@ -51,7 +51,7 @@ func (v *Verifier) Resume(spans []Span) { v.gaps.spans = spans }
 // Spans returns the spans that are open after the last frame.
 func (v *Verifier) Spans() []Span { return v.gaps.spans }
 
-// Before truncates spans at seq, for a subscriber that stops within the last frame. It reads the rest again when it resumes.
+// Before truncates spans at seq, for a subscriber that stops in the middle of a frame and will read the rest on resuming.
 func Before(spans []Span, seq uint64) (out []Span) {
 	for _, s := range spans {
 		if s.After < seq {
@@ -65,7 +65,7 @@ func Before(spans []Span, seq uint64) (out []Span) {
 // Switch tells the verifier that the next frame comes from another node.
 func (v *Verifier) Switch() { v.gaps.trimPoints, v.gaps.emptied = nil, nil }
 
-// Gaps returns what was found since the last call, by ascending At.
+// Gaps returns the gaps found since the last call, sorted by their At field.
 func (v *Verifier) Gaps() []Gap {
 	found := v.gaps.found
 	v.gaps.found = nil
@@ -76,8 +76,8 @@ func (v *Verifier) Gaps() []Gap {
 // Oldest returns the seq before which all matching messages are known to be deleted, or 0.
 func (v *Verifier) Oldest() uint64 { return v.trimPoints.Oldest(v.filters.Canonical()) }
 
-// reportGap records a gap in a topic: the message with seq last was deleted, and perhaps others since the
-// last delivered one. The gap must be reported before message at.
+// reportGap records Gap{At: at, Last: last} for a topic. The gap begins after the topic's last delivered message. If
+// there is none, it begins at the start of the subscription or of an open span, whichever is earlier.
 func (v *Verifier) reportGap(at uint64, t *topicState, last uint64) {
 	after := t.last
 	if after == 0 {
@@ -91,7 +91,7 @@ func (v *Verifier) reportGap(at uint64, t *topicState, last uint64) {
 	v.gaps.found = append(v.gaps.found, Gap{at, Expired{t.name, after, last}})
 }
 
-// inSpan reports whether the message seq of a topic shows a gap: the previous one, prev, is in a span.
+// inSpan reports whether the message with this seq reveals a gap, because its predecessor prev lies in an open span.
 func (g *gaps) inSpan(topic string, prev, seq uint64) bool {
 	return slices.ContainsFunc(g.spans, func(s Span) bool {
 		return prev > s.After && prev <= s.Last && seq <= s.Until && s.covers(topic)
@@ -123,8 +123,8 @@ func (v *Verifier) reportEmptied(f *api.Frame) *Finding {
 	return nil
 }
 
-// advance adds spans for what is deleted between two positions, and removes those that aren't needed any more.
-// asOf was the end of the stream when the node listed the topics without messages.
+// advance opens spans for the deleted seqs in (after, to], and removes the spans that have closed. asOf is the seq
+// at which the stream ended when the node listed the empty topics.
 func (g *gaps) advance(filters []string, after, to, asOf uint64) {
 	if len(g.spans) == 0 && g.trimPoints.Highest() <= after+1 {
 		return
@@ -151,7 +151,7 @@ func (g *gaps) advance(filters []string, after, to, asOf uint64) {
 	g.spans = spans
 }
 
-// overlap reports whether a topic may match both a and one of the other filters.
+// overlap reports whether a topic may match both the first filter and at least one of the others.
 func overlap(a string, others ...string) bool {
 	prefix := func(filter string) string { // common to all topics that match
 		name, _, wild := strings.Cut(filter, "*")

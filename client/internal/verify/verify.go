@@ -1,6 +1,6 @@
-// Package verify checks that a subscription receives each matching message once, intact and in order.
-// Each message has the seq of the previous one of its topic, so a missing message is noticed without
-// trusting the nodes. They are only trusted to say which messages retention has deleted.
+// Package verify checks that a subscription receives each matching message once, intact and in order. Each message
+// carries the seq of the previous message in its topic, so a missing message is noticed without trusting the nodes.
+// They are only trusted to say which messages retention has deleted.
 package verify
 
 import (
@@ -16,8 +16,8 @@ import (
 
 // Verifier checks the frames of one subscription, which may come from several nodes.
 //
-// After each accepted frame, every matching message between the start and Scanned was delivered, in
-// order, once, or is deleted according to a trim point.
+// After each accepted frame, every matching message between the start and Scanned() has either been delivered, once
+// and in order, or been deleted according to a trim point.
 type Verifier struct {
 	filters    *topic.Filters
 	after      uint64 // where the subscription starts
@@ -29,14 +29,14 @@ type Verifier struct {
 	gaps       gaps
 }
 
-// New returns the verifier of a subscription that starts after seq after and ends with seq until, which
-// is math.MaxUint64 for one that has no end.
+// New returns the verifier of a subscription to the seqs in (after, until]. If the subscription has no end, pass
+// math.MaxUint64 for until.
 func New(filters *topic.Filters, after, until uint64) *Verifier {
 	return &Verifier{filters: filters, after: after, until: until, scanned: after, from: math.MinInt64}
 }
 
-// StartAt makes Accept leave out messages that are older than a time. The node can't do that if the time
-// is in the future.
+// StartAt makes Accept leave out messages that are older than the given time. The client must do this itself if the
+// time is in the future, because the node then sends all new messages.
 func (v *Verifier) StartAt(time int64) { v.from = time }
 
 // Scanned returns the seq up to which everything is verified.
@@ -45,22 +45,22 @@ func (v *Verifier) Scanned() uint64 { return v.scanned }
 // Finished reports whether the subscription is complete.
 func (v *Verifier) Finished() bool { return v.scanned >= v.until }
 
-// Topics returns the names of the topics so far.
+// Topics returns the names of the topics announced so far.
 func (v *Verifier) Topics() Topics { return v.topics }
 
 // Finding describes why a frame failed verification.
 type Finding struct {
-	Seq    uint64 // of the message that shows it; 0 if none does
+	Seq    uint64 // the message that failed the check, or 0
 	Reason string
-	Err    error // of a checksum, or nil
+	Err    error // a decoding or checksum error, or nil
 }
 
 func found(seq uint64, format string, args ...any) *Finding {
 	return &Finding{Seq: seq, Reason: fmt.Sprintf(format, args...)}
 }
 
-// Accept verifies a frame and returns the records to deliver, and their number. Records after the end
-// are left out. After a finding, the verifier can't be used any more.
+// Accept verifies a frame and returns the records to deliver, and their number. Records after the end of the
+// subscription are left out. Once Accept has returned a Finding, the verifier can't be used any more.
 func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding) {
 	for _, t := range f.Topics {
 		if bad := v.announce(t); bad != nil {
@@ -123,8 +123,8 @@ func (v *Verifier) addTrimPoints(f *api.Frame) *Finding {
 	return nil
 }
 
-// message verifies the message that follows seq last. The previous message of its topic must have been
-// delivered, be before the start, or be deleted.
+// message verifies one record, and requires r.Seq() > last. If the previous message in its topic comes after the
+// start of the subscription, that message must have been delivered or deleted.
 func (v *Verifier) message(r message.Record, last uint64) *Finding {
 	seq, prev := r.Seq(), r.Prev()
 	if seq <= last {
@@ -162,8 +162,8 @@ func (v *Verifier) announce(a *api.TopicName) *Finding {
 	return nil
 }
 
-// Topics is a table by topic ID, in pages that never move. Another goroutine may read names from a copy
-// while the original grows: a name is written once, before the copy is made.
+// Topics is a table indexed by topic ID. It is stored in pages that never move. Another goroutine may read names
+// from a copy while the original grows: a name is written once, before the copy is made.
 type Topics struct{ pages []*[topicPageSize]topicState }
 
 const topicPageSize = 1024
