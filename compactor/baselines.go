@@ -6,9 +6,9 @@ import (
 	"chorale/topic"
 )
 
-// These simpler splits show what the adaptive one gains. Only `chorale split` and tests use them.
+// These simpler splits are baselines to compare Adaptive with, in `chorale split` and in tests.
 
-// Fixed3 gives a store to the topics that share their first three levels.
+// Fixed3 puts topics into the same store if they share their first three levels.
 func Fixed3(t *Tree) Split {
 	return keyed(t, func(name string) string { return topic.Head(name, 3) })
 }
@@ -25,7 +25,7 @@ func PerTopic(t *Tree) Split {
 	return s
 }
 
-// keyed gives a store to the topics with the same key.
+// keyed puts topics into the same store if they have the same key.
 func keyed(t *Tree, key func(string) string) Split {
 	numbers := make(map[string]int32)
 	s := Split{StoreOf: make([]int32, len(t.Topics))}
@@ -42,9 +42,9 @@ func keyed(t *Tree, key func(string) string) Split {
 	return s
 }
 
-// LowerBound returns a lower bound for the bytes that readers of single topics waste with this many stores.
-// It ignores subtrees. Then each price per store gives a bound, by Lagrangian relaxation of the number of
-// stores. LowerBound returns the highest one.
+// LowerBound returns a lower bound for the bytes that readers of single topics waste with this many stores. It ignores
+// readers of subtrees, so it can find the optimal grouping for any price per store. Each such grouping gives a bound
+// (Lagrangian relaxation). LowerBound searches over the prices and returns the highest bound.
 func LowerBound(t *Tree, stores int) float64 {
 	topics := make([]bundle, len(t.Topics))
 	next := make([]int32, len(t.Topics))

@@ -14,8 +14,7 @@ import (
 // ErrImpossible marks a job that no node can build. It must be cancelled.
 var ErrImpossible = errors.New("the compaction job cannot be built")
 
-// Pace limits the speed of a build. It waits until the build may read or write this many bytes. An error
-// ends the build.
+// Pace limits the speed of a build. It blocks until the build may read or write this many bytes. An error ends the build.
 type Pace func(ctx context.Context, bytes int64) error
 
 // Ranges returns the ranges of a manifest for Choose. The missing files are those that this node doesn't have.
@@ -39,14 +38,13 @@ func Ranges(m segments.Manifest, missing ...segments.FileMeta) []Range {
 	return out
 }
 
-// Build writes the files of a job and returns their descriptions, which the edit of the manifest needs. The
-// files are then durable. They depend only on the job, the trim points and the messages, so all nodes build
-// the same files. Deleted messages are left out, except for the last message of the range, so that each
-// range has a file.
+// Build writes and syncs the files of a job, and returns their descriptions for the manifest edit. The files depend only on
+// the job, the trim points and the messages, so all nodes build the same files. Build leaves out deleted messages. It always
+// keeps the last message of the range, so that each range has at least one file.
 //
-// A build that was interrupted starts again, but doesn't write finished files twice. Only one build of a
-// history may run at a time. The error is ErrImpossible, segments.ErrNotHere or segments.ErrCorrupt if an
-// input must be repaired first, a disk error, or an error from ctx or pace.
+// After an interruption, call Build again: it doesn't rewrite finished files. Only one build per history may run at a time.
+// segments.ErrNotHere and segments.ErrCorrupt mean that an input must be repaired first. Other possible errors are
+// ErrImpossible, disk errors, and errors from ctx or the pace callback.
 func Build(ctx context.Context, history *segments.History, job segments.Job, points *retention.TrimPoints, pace Pace) ([]segments.FileMeta, error) {
 	inputs, err := inputsOf(history.Manifest(), job)
 	if err != nil {
@@ -74,7 +72,7 @@ func inputsOf(m segments.Manifest, job segments.Job) ([]segments.FileMeta, error
 	return inputs, nil
 }
 
-// assign splits topics over at most budget stores. storeOf only works for these topics.
+// assign splits the topics over stores, with stores <= budget. storeOf only accepts the ids of these topics.
 func assign(volumes []format.TopicVolume, budget int) (stores int, storeOf func(id uint32) int) {
 	in := make([]Volume, len(volumes))
 	ids := make(map[string]uint32, len(volumes))

@@ -14,10 +14,10 @@ type Range struct {
 	Messages uint64
 	Bytes    int64 // of its files
 	Span     int64 // ns from its first message to its last
-	// Falls is true if the first message has an earlier time than the last one of the previous range, because a
-	// clock was set back. These two ranges are never merged, since times must ascend within a file.
+	// Falls is true if time jumps backwards between the previous range and this range, because a clock was set back. The two
+	// ranges are never merged, since times must ascend within a file.
 	Falls bool
-	// Missing is true if the leader lacks one of the files. It may be lost for good, so no job uses the range.
+	// Missing is true if the leader lacks one of the files. That file may be lost forever, so no job uses the range.
 	Missing bool
 	Files   []segments.Hash
 }
@@ -25,11 +25,11 @@ type Range struct {
 // maxMessages is the maximum number of messages in a file.
 const maxMessages = math.MaxUint32
 
-// large reports whether a range is too large to be worth merging, unless there are too many ranges. Merging would write
-// its bytes again, and readers would gain little.
+// large reports whether a range is too large to be worth merging: its bytes would be written again, and readers would gain
+// little. Choose only merges large ranges if there are too many ranges.
 func (s Settings) large(r Range) bool { return r.Bytes >= s.LargeBytes || s.full(r) }
 
-// full reports whether FanOut ranges of this size would make a range that is too large.
+// full reports whether merging FanOut ranges like r would exceed maxMessages, RangeBytes or RangeSpan.
 func (s Settings) full(r Range) bool {
 	fanOut := int64(s.FanOut)
 	return r.Messages > maxMessages/uint64(fanOut) || s.RangeBytes > 0 && r.Bytes > s.RangeBytes/fanOut || s.RangeSpan > 0 && r.Span > s.RangeSpan/fanOut
@@ -39,27 +39,25 @@ func (s Settings) full(r Range) bool {
 type Settings struct {
 	// FanOut is how many neighbouring ranges of a level are merged into one range of the next level; at least 2.
 	FanOut int
-	// LargeBytes is the size at which a range is no longer merged. If there are more than MaxFiles/2 ranges, larger ones are
-	// merged, too.
+	// A range of LargeBytes or more is only merged if there are more than MaxFiles/2 ranges.
 	LargeBytes int64
-	// A range gets a store for each StoreBytes, up to MaxStores.
+	// A range gets one store per StoreBytes of data, but no more than MaxStores.
 	StoreBytes int64
 	MaxStores  int
-	// MaxFiles limits the total number of files. A job gets at least one store, and at most 1/FanOut of the
-	// remaining allowance.
+	// MaxFiles limits the total number of files. A job may use 1/FanOut of the files that are still allowed, and always gets
+	// at least one store.
 	MaxFiles int
 	// MaxBacklog is how many ranges may wait to be merged before the leader refuses new messages.
 	MaxBacklog int
-	// RangeBytes and RangeSpan limit the size of a range and the time that it covers, roughly. 0 means no
-	// limit.
+	// RangeBytes and RangeSpan are approximate limits for the size and the time span of a range. 0 means no limit.
 	RangeBytes, RangeSpan int64
 }
 
-// keptRanges is the smallest number of ranges in a stream with limited retention, roughly.
+// If retention is limited, the retained messages should be spread over at least keptRanges ranges.
 const keptRanges = 8
 
-// Within returns the settings for a stream whose retention is limited to this many bytes or ns; 0 means no
-// limit. Retention deletes whole ranges, so they must stay small.
+// Within adapts the settings to a retention limit on size (in bytes) or age (in ns). 0 means no limit. Retention only
+// deletes whole ranges, so a range must be small compared with the limit.
 func (s Settings) Within(bytes, age int64) Settings {
 	if bytes > 0 {
 		s.RangeBytes = max(bytes/keptRanges, 1)
@@ -90,10 +88,10 @@ func (s Settings) Validate() error {
 	return nil
 }
 
-// Choose returns the next compaction job, or false if none is due. ranges are those of the manifest.
+// Choose returns the next compaction job for the ranges of a manifest, or false if no job is due.
 //
-// It picks the longest sequence of neighbouring ranges of one level, the newest in case of a tie, and
-// merges its oldest FanOut ranges.
+// It finds the longest sequence of neighbouring ranges of one level. In a tie, the newest sequence wins. The job merges the
+// oldest FanOut ranges of that sequence.
 func Choose(ranges []Range, s Settings) (segments.Job, bool) {
 	done := s.large
 	if len(ranges) > s.MaxFiles/2 {
@@ -125,7 +123,7 @@ func Backlog(ranges []Range, s Settings) (n int) {
 	return n
 }
 
-// runs returns the runs of neighbouring ranges that have the same level, aren't done, and can be merged.
+// runs returns the sequences of neighbouring ranges of one level that can be merged. It skips a range r if done(r) is true.
 func runs(ranges []Range, done func(Range) bool) (out [][]Range) {
 	start := 0
 	for i, r := range ranges {
@@ -142,8 +140,8 @@ func runs(ranges []Range, done func(Range) bool) (out [][]Range) {
 	return out
 }
 
-// Outputs returns the range of seqs that a job with these inputs covers. first or last is 0 if the first or
-// last input isn't in the manifest.
+// Outputs returns the range of seqs that a job with these inputs covers. If the first or last input isn't in the manifest,
+// the corresponding result is 0.
 func Outputs(m segments.Manifest, inputs []segments.Hash) (first, last uint64) {
 	if len(inputs) == 0 {
 		return 0, 0
@@ -159,9 +157,8 @@ func Outputs(m segments.Manifest, inputs []segments.Hash) (first, last uint64) {
 	return first, last
 }
 
-// Rewrite returns the job that rewrites ranges[i] alone, to free the space of deleted messages. left is
-// roughly how many bytes the range will have afterwards. Rewrite returns false for a small range, because it
-// will be merged anyway.
+// Rewrite returns a job that rewrites only ranges[i], to free the space of deleted messages. The argument left estimates how
+// many bytes will remain. Rewrite returns false for a small range, which will be merged anyway.
 //
 // If callers wait until half of the messages are deleted, each message is written once more on average.
 func Rewrite(ranges []Range, i int, left int64, s Settings) (segments.Job, bool) {
@@ -171,8 +168,7 @@ func Rewrite(ranges []Range, i int, left int64, s Settings) (segments.Job, bool)
 	return s.job(ranges, ranges[i:i+1], left), true
 }
 
-// job returns the job that merges the ranges in due, which have this many bytes. all lists every range in
-// the manifest.
+// job returns a compaction job, given all ranges of the manifest, the ranges to merge, and the expected output size.
 func (s Settings) job(all, due []Range, bytes int64) segments.Job {
 	j := segments.Job{}
 	for _, r := range due {

@@ -4,8 +4,8 @@ import (
 	"slices"
 )
 
-// ReadCost measures the unwanted data that a split makes readers read if each topic, or each subtree, is
-// read once. Waste is the bytes read but not wanted. A ratio is bytes read divided by bytes wanted.
+// ReadCost measures how much unwanted data is read with a given split, assuming one reader per topic or one per subtree.
+// Waste is the bytes read but not wanted. A ratio is bytes read divided by bytes wanted.
 type ReadCost struct {
 	Readers      int     `json:"readers"`
 	SumWaste     float64 `json:"sum_waste_bytes"` // of all readers
@@ -30,7 +30,7 @@ func (t *Tree) inners() []int32 {
 	return nodes
 }
 
-// ReadCosts returns what a split costs the readers of single topics and those of subtrees.
+// ReadCosts returns the cost of a split for readers of single topics and for readers of subtrees.
 func ReadCosts(t *Tree, s Split) (topics, subtrees ReadCost) {
 	stores := s.bytesOf(t)
 	topics = readCost(len(t.Topics), func(i int) (float64, float64, string) {
@@ -65,7 +65,7 @@ func (t *Tree) subtreeReads(s Split, stores []uint64) (reads, wanted []float64) 
 	for node := len(t.parent) - 1; node > 0; node-- {
 		wanted[t.parent[node]] += wanted[node]
 	}
-	mark := make([]int32, len(t.parent)) // the last store that was counted, + 1
+	mark := make([]int32, len(t.parent)) // for each node: 1 + the last store that was counted
 	for store, topics := range s.members() {
 		for _, topic := range topics {
 			for node := t.node[topic]; node > 0 && mark[node] != int32(store)+1; node = t.parent[node] {

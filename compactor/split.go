@@ -8,22 +8,22 @@ import (
 
 // bundle is a store under construction: topics that will be in the same file.
 type bundle struct {
-	readers    float64 // of its topics, and of the subtrees that contain it
+	readers    float64 // one per topic, plus one per subtree that contains the bundle
 	bytes      float64
 	head, tail int32 // linked list of topics through grouping.next
 	sibling    int32 // next bundle that waits at the same node
 }
 
-// closeness has the values that Adaptive tries. Below the root, two bundles are only merged if that wastes less
-// than this share of the price of a store. 1 keeps the topics of a subtree together. Small values leave
-// them free to be grouped with topics of the same size from other subtrees.
+// closeness lists the factors that Adaptive tries. Below the root, two bundles are only merged if the added waste is less
+// than the factor times the price of a store. A factor of 1 keeps the topics of a subtree together. A small factor leaves
+// them free to be grouped with topics of similar size from other subtrees.
 var closeness = [...]float64{1, 0.1, 0.01}
 
-// precision ends the search for a price: the split has at least budget - budget/precision stores.
+// The search for a price stops when the number of stores is between budget - budget/precision and budget.
 const precision = 500
 
-// Adaptive computes the split that compactions use: it divides the topics over at most budget stores,
-// budget >= 1, so that readers of single topics and of subtrees read as little unwanted data as possible.
+// Adaptive computes the split that compactions use. It divides the topics over stores so that readers of single topics and
+// of subtrees read as little unwanted data as possible. budget is the maximum number of stores, and must be at least 1.
 func Adaptive(t *Tree, budget int) Split {
 	if budget >= len(t.Topics) {
 		return PerTopic(t)
@@ -43,12 +43,12 @@ func Adaptive(t *Tree, budget int) Split {
 	return best
 }
 
-// grouping groups topics for a given price per store. Its memory is reused for each price.
+// grouping groups topics for a given price: the bytes of waste that an extra store must save. It is reused for each price.
 type grouping struct {
 	tree    *Tree
-	least   float64 // bytes of the smallest topic: a merge costs each reader at least that
-	next    []int32 // topic → next topic of its bundle, -1
-	waiting []int32 // node → first bundle waiting there, -1
+	least   float64 // bytes of the smallest topic; any merge adds at least this much waste per reader
+	next    []int32 // topic → next topic of its bundle, or -1
+	waiting []int32 // node → first bundle waiting there, or -1
 	bundles []bundle
 	closed  []bundle
 	meet    []bundle // the bundles at the current node
@@ -66,12 +66,12 @@ func newGrouping(t *Tree) *grouping {
 	return g
 }
 
-// search finds the lowest price per store for which the split has at most budget stores. It returns the
-// split and the price. near is the first guess.
+// search finds the lowest price per store that keeps the number of stores within the budget. It returns the split and the
+// price. The last argument is the first price to try.
 //
-// The number of stores is roughly a power of the price. So the search doubles its steps until it has
-// both bounds, and then interpolates between their logarithms. Every third step is a bisection, in case
-// the interpolation converges slowly.
+// The search doubles its step until it has one price that is too low and one that is high enough. Then it interpolates on a
+// log-log scale, because the number of stores is roughly a power of the price. Every third step is a bisection, in case the
+// interpolation converges slowly.
 func (g *grouping) search(budget int, closeness, near float64) (Split, float64) {
 	var low, high probe // low.stores > budget >= high.stores, once set
 	var found Split
@@ -116,9 +116,8 @@ func between(low, high probe, budget int, halve bool) float64 {
 	return low.logPrice + float64((high.logPrice-low.logPrice)*min(max(share, 0.02), 0.98))
 }
 
-// log2 approximates the binary logarithm of x > 0, plus a constant: it reads the bits of x as an integer.
-// math.Log isn't used because its result may depend on the processor, and all nodes must find the same
-// split.
+// log2 approximates the binary logarithm of x > 0, plus a constant, by reading the bits of x as an integer. It avoids
+// math.Log, whose result may depend on the processor, because all nodes must find the same split.
 func log2(x float64) float64 { return float64(math.Float64bits(x)) / (1 << 52) }
 
 // exp2 is the inverse of log2.
@@ -161,8 +160,8 @@ func (g *grouping) gather(node int32) {
 	}
 }
 
-// rise passes the bundles to the parent. A bundle is closed if merging it with any other one would cost
-// more than a store of its own.
+// rise passes the current node's bundles up to its parent. If even the cheapest merge would waste more than the price of a
+// store, a bundle is closed instead: it becomes a store as it is.
 func (g *grouping) rise(parent int32, price float64) {
 	for _, b := range g.meet {
 		b.readers++
@@ -176,7 +175,7 @@ func (g *grouping) rise(parent int32, price float64) {
 	}
 }
 
-// split returns the result of the last call of group. Stores are numbered in the order of their first topic.
+// split returns the split that g.group computed last. Stores are numbered in the order of their first topic.
 func (g *grouping) split() Split {
 	s := Split{Stores: len(g.closed), StoreOf: make([]int32, len(g.tree.Topics))}
 	for i, b := range g.closed {
@@ -206,27 +205,27 @@ func (s Split) renumbered() Split {
 // leastWeight groups bundles at the lowest cost. A group costs the price of a store, plus the bytes that
 // its readers read and don't want.
 //
-// Bundles are sorted by bytes per reader, and groups are consecutive in that order. For single topics this
-// is optimal, because swapping topics of two groups into that order never costs more. For larger bundles it's
-// a heuristic.
+// It sorts the bundles by bytes per reader, and only groups bundles that are consecutive in that order. If each bundle is a
+// single topic, this is optimal: swapping two out-of-order topics between groups never raises the cost. For larger bundles
+// it is a heuristic.
 //
 // The best start of a group never moves back as its end moves forward, because the costs have the Monge
 // property. So a queue of candidate starts is enough (Hirschberg and Larmore, "The least weight subsequence
 // problem", 1987).
 type leastWeight struct {
-	readers, bytes, own, best []float64 // prefix sums, and cost of the first j bundles
+	readers, bytes, own, best []float64 // three prefix sums; best[j] is the lowest cost of the first j bundles
 	from                      []int32
 	queue                     []candidate
 	out                       []bundle
 	price                     float64
 }
 
-// candidate is a possible start of a group. It is the best start for groups that end at since or later,
-// until the next candidate takes over.
+// candidate is a possible start of a group. It is the best start for groups with end >= since, until the next candidate in
+// the queue takes over.
 type candidate struct{ start, since int32 }
 
-// solve merges the bundles of each group and returns the groups. It reuses the memory of in, and links the
-// topics of a group through next.
+// solve finds the cheapest grouping and returns one merged bundle per group. It overwrites the input slice, and joins the
+// bundles' topic lists by updating next[topic].
 func (p *leastWeight) solve(in []bundle, price float64, next []int32) []bundle {
 	if len(in) < 2 {
 		return in
@@ -272,14 +271,14 @@ func (p *leastWeight) prepare(in []bundle, price float64) {
 	}
 }
 
-// cost returns the cost of the first j bundles if the last group begins after the first start ones. The
-// conversion to float64 prevents a fused multiply-add, as in between.
+// cost returns the cost of the first j bundles if the last group consists of the bundles [start, j). The conversion to
+// float64 prevents a fused multiply-add, which would make the split depend on the processor.
 func (p *leastWeight) cost(start, j int32) float64 {
 	product := float64((p.readers[j] - p.readers[start]) * (p.bytes[j] - p.bytes[start]))
 	return p.best[start] + p.price + product - (p.own[j] - p.own[start])
 }
 
-// offer adds j to the candidates for groups that end after j.
+// offer adds j to the queue as a possible start of later groups, and removes the candidates that j beats.
 func (p *leastWeight) offer(j, n int32, first int) {
 	for len(p.queue) > first+1 {
 		last := p.queue[len(p.queue)-1]

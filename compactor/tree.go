@@ -1,5 +1,5 @@
-// Package compactor merges small files into sorted runs. Choose decides what to merge, Adaptive how the
-// topics are split over files, and Build writes the files.
+// Package compactor merges small files into sorted runs. Choose decides what to merge, Adaptive decides how to split the
+// topics over files, and Build writes the files.
 package compactor
 
 import (
@@ -16,14 +16,14 @@ type Volume struct {
 	Messages uint64
 }
 
-// Tree is the topic tree with its volumes, in preorder: a parent comes before its children. Node 0 is the
-// root. Immutable.
+// Tree is an immutable topic tree with the size of each topic. Nodes are numbered in preorder, so a parent comes before its
+// children, and node 0 is the root.
 type Tree struct {
 	Topics []Volume // in the order of the tree
 	parent []int32
-	topic  []int32 // index into Topics of the topic that ends here, or -1
-	node   []int32 // of each topic
-	inner  []bool  // has children
+	topic  []int32 // for each node: the index of its topic in Topics, or -1
+	node   []int32 // for each topic: its node
+	inner  []bool  // for each node: whether it has children
 }
 
 // NewTree returns the tree of topics, each of which must be valid and unique.
@@ -56,7 +56,7 @@ func NewTree(volumes []Volume) *Tree {
 	return t
 }
 
-// commonLevels counts the leading levels that name shares with levels, and returns the rest of the name.
+// commonLevels counts how many leading levels of a name match the given list. It also returns the rest of the name.
 func commonLevels(levels []string, name string) (n int, rest string) {
 	rest = name
 	for _, want := range levels {
@@ -72,7 +72,7 @@ func commonLevels(levels []string, name string) (n int, rest string) {
 // Split assigns each topic of a tree to a store.
 type Split struct {
 	Stores  int
-	StoreOf []int32 // by topic of the tree; 0 <= StoreOf[i] < Stores
+	StoreOf []int32 // indexed like Tree.Topics; 0 <= StoreOf[i] < Stores
 }
 
 // bytesOf returns the size of each store.

@@ -19,8 +19,8 @@ import (
 //	40          table     for each topic: uint16 length, name; then zeros up to a multiple of 8
 //	            records   padded
 //
-// The messages of an atomic unit follow each other and have the same producer number. Units are numbered
-// consecutively. The table has the topics in the order in which the records first use them, and no others.
+// An atomic unit is a group of messages that are stored together or not at all. Its messages are adjacent and share one
+// producer number. Units are numbered consecutively. The table lists only the topics in use, ordered by first use.
 const (
 	batchMagic = 0x31424843 // "CHB1"
 	// BatchHeadBytes is the size of a batch's head.
@@ -34,10 +34,10 @@ const (
 // ProducerID identifies a producer. Zero means none.
 type ProducerID [16]byte
 
-// Batch is a decoded batch. It refers to the encoded bytes.
+// Batch is a decoded batch. Its slices point into the encoded bytes.
 type Batch struct {
 	Producer ProducerID
-	Topics   [][]byte // names; the records' Topic is an index into it
+	Topics   [][]byte // topic names; Record.Topic returns an index into this slice
 	Count    int      // number of records
 	Records  []byte   // padded
 }
@@ -45,8 +45,8 @@ type Batch struct {
 // Number returns the producer number of a record in a batch.
 func (r Record) Number() uint64 { return r.Seq() }
 
-// Expected returns the condition of a record in a batch, if it has one: the last sequence number that
-// the topic must have, or 0 if the topic must not exist.
+// Expected returns the publish condition of a record in a batch: seq must be the topic's last sequence number. If seq is 0,
+// the topic must not exist. ok is false if the record has no condition.
 func (r Record) Expected() (seq uint64, ok bool) {
 	if p := r.Prev(); p > 0 {
 		return p - 1, true
@@ -54,10 +54,10 @@ func (r Record) Expected() (seq uint64, ok bool) {
 	return 0, false
 }
 
-// UnitLeft returns how many messages the atomic unit has from this record on.
+// UnitLeft returns how many messages are left in the atomic unit, including this record.
 func (r Record) UnitLeft() int { return int(r.Time()) }
 
-// BatchBytes returns the length of the batch at the start of b, and whether b has all of it.
+// BatchBytes returns the length of the batch at the start of b, and whether b contains the whole batch.
 func BatchBytes(b []byte) (n int, ok bool) {
 	if len(b) < BatchHeadBytes {
 		return 0, false
@@ -66,8 +66,7 @@ func BatchBytes(b []byte) (n int, ok bool) {
 	return n, n >= BatchHeadBytes && n <= len(b)
 }
 
-// ParseBatch decodes a batch from a client. It checks everything except the names of topics. Errors
-// wrap ErrCorrupt.
+// ParseBatch decodes a batch from a client. It checks everything except the topic names. Errors wrap ErrCorrupt.
 func ParseBatch(b []byte) (Batch, error) { return parseBatch(b, true) }
 
 // ReadBatch decodes a batch that ParseBatch accepted before. It checks the checksum of the batch, but
@@ -119,7 +118,6 @@ func parseTable(b []byte, count int) ([][]byte, error) {
 	return names, nil
 }
 
-// check checks the records.
 func (v Batch) check(bodies bool) error {
 	rest, left, number, used := v.Records, 0, uint64(0), 0
 	for i := range v.Count {
@@ -154,8 +152,8 @@ func (v Batch) check(bodies bool) error {
 	return nil
 }
 
-// checkUnit checks that message i begins or continues an atomic unit. left is the number of messages
-// that the last unit still lacks, and number its producer number.
+// checkUnit checks that message i begins or continues an atomic unit. left is the number of messages that the current unit
+// still lacks. number is the producer number of the previous message.
 func (v Batch) checkUnit(i int, r Record, left int, number uint64) error {
 	begins := left == 0
 	if begins && (r.Time() < 1 || r.Time() > int64(v.Count-i)) || !begins && r.UnitLeft() != left {
@@ -197,13 +195,11 @@ type Builder struct {
 type Entry struct {
 	Topic string
 	Draft Draft
-	// Expected is the last sequence number that the topic must have, 0 if the topic must not exist,
-	// or nil for no condition.
+	// Expected, if not nil, is the last sequence number that the topic must have. 0 means that the topic must not exist.
 	Expected *uint64
 }
 
-// Add adds an atomic unit with its producer number, which is 0 without a producer. The caller must have
-// checked the limits.
+// Add adds an atomic unit. number is its producer number, or 0 if the batch has no producer. Add doesn't check size limits.
 func (b *Builder) Add(number uint64, unit ...Entry) {
 	if b.topics == nil {
 		b.topics = make(map[string]uint32)
@@ -214,7 +210,7 @@ func (b *Builder) Add(number uint64, unit ...Entry) {
 		r := Record(b.records[start:])
 		var condition uint64
 		if e.Expected != nil {
-			condition = min(*e.Expected, math.MaxUint64-1) + 1 // the stream never gets that long
+			condition = min(*e.Expected, math.MaxUint64-1) + 1 // avoids overflow; no real seq is this large
 		}
 		binary.LittleEndian.PutUint32(r[4:], b.topic(e.Topic))
 		binary.LittleEndian.PutUint64(r[8:], number)

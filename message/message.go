@@ -1,8 +1,7 @@
 // Package message defines the encoding of messages. It is the same on the wire, in the Raft log, in memory and in files.
 //
-// A message is a record, a fixed head of 40 bytes and a body. The publisher encodes the body. When the
-// message gets its sequence number, the state machine completes the head. After that the record is only
-// copied.
+// An encoded message is called a record. It has a 40-byte head and a body. The publisher encodes the body. The state machine
+// completes the head when it assigns the sequence number. After that, the record is copied but never changed.
 //
 //	offset size
 //	0      4    size      bytes of head and body
@@ -39,8 +38,7 @@ const (
 	MaxHeaderBytes = 64 << 10
 	// MaxHeaderKeyBytes limits the key of a header.
 	MaxHeaderKeyBytes = 255
-	// MaxPayloadBytes is the largest payload limit that a cluster can set, DefaultPayloadLimit the
-	// limit if it sets none.
+	// MaxPayloadBytes is the largest payload limit that a cluster can set. DefaultPayloadLimit applies if no limit is set.
 	MaxPayloadBytes     = 16 << 20
 	DefaultPayloadLimit = 1 << 20
 	// MaxRecordBytes limits a record with its padding.
@@ -58,11 +56,10 @@ func Sum(b []byte) uint32 { return crc32.Checksum(b, castagnoli) }
 // SumMore extends a checksum with b. The checksum of no bytes is 0.
 func SumMore(sum uint32, b []byte) uint32 { return crc32.Update(sum, castagnoli, b) }
 
-// Record is an encoded message without its padding. Its methods don't check the bytes: Check or Split
-// must have accepted them.
+// Record is an encoded message without its padding. Its accessors assume valid bytes, so call Check or Split first.
 type Record []byte
 
-// Size returns the size from the head. Unlike len(r), it is also right if other bytes follow.
+// Size returns the size that is stored in the head. Unlike len(r), it is correct even if r extends past the record.
 func (r Record) Size() int { return int(binary.LittleEndian.Uint32(r)) }
 
 // Topic returns the id of the topic.
@@ -192,7 +189,7 @@ func (d Draft) EncodedBytes() int {
 	return Stride(HeadBytes + uvarintLen(uint64(n)) + n + len(d.Payload))
 }
 
-// appendRecord appends the padded record of a draft, without what Stamp adds.
+// appendRecord appends the padded record of a draft. The fields that Stamp sets are left zero.
 func appendRecord(dst []byte, d Draft) []byte {
 	start := len(dst)
 	dst = append(dst, make([]byte, HeadBytes)...)
@@ -255,8 +252,8 @@ func checkBody(b []byte) error {
 	return nil
 }
 
-// lengthPrefixed returns the field at the start of b, which has a uvarint length before it. It only
-// accepts the shortest form of the length, so that each message has one encoding.
+// lengthPrefixed reads a uvarint length from b and returns that many following bytes. It only accepts the shortest form of
+// the length, so that each message has exactly one encoding.
 func lengthPrefixed(b []byte) (field, rest []byte, ok bool) {
 	n, w := binary.Uvarint(b)
 	if w != uvarintLen(n) || n > uint64(len(b)-w) {

@@ -10,15 +10,15 @@ import (
 	"chorale/topic"
 )
 
-// Part is what a cursor would read of one range of the history, or of the tip.
+// Part describes what a cursor would read from one range of the history, or from the tip.
 type Part struct {
-	segments.Plan // only First, Last, Messages and Bytes if Tip is true
+	segments.Plan // if Tip is true, only First, Last, Messages and Bytes are set
 	Tip           bool
 }
 
-// Explain estimates what a cursor reads and delivers from seq after+1 to until, without reading messages from
-// files. It calls take for each part of the stream, in order, and stops at the newest message. The last range of
-// files is counted in full, although a cursor switches to the tip as soon as it can.
+// Explain estimates what a cursor would read and deliver for the seqs (after, until]. It reads no messages from files. It
+// passes each part of the stream to the callback, in order, and stops at the newest message. The last range of files is
+// counted in full, although a real cursor switches to the tip as soon as it can.
 func (s Source) Explain(f *topic.Filters, after, until uint64, take func(Part) error) error {
 	sel, t := topic.NewSelection(s.Topics, f), trimmer{topics: s.Topics}
 	t.set(s.trimPoints())
@@ -57,7 +57,7 @@ func (s Source) Explain(f *topic.Filters, after, until uint64, take func(Part) e
 // tipReadBytes is the size of one read in explainTip.
 const tipReadBytes = 1 << 20
 
-// explainTip counts the selected messages in the tip from seq after+1 to until by reading them.
+// explainTip reads the seqs (after, until] from the tip and counts the selected messages.
 func (s Source) explainTip(sel *topic.Selection, t *trimmer, after, until uint64) (Part, error) {
 	var messages, bytes uint64
 	var records []byte

@@ -1,6 +1,5 @@
-// Package recovery delivers the messages of a subscription in order: first from files, then from memory, then
-// as they are published. If a reader falls behind, it returns to the files. Cursor.read decides between files
-// and memory.
+// Package recovery delivers the messages of a subscription in order: first from files, then from memory, then as they are
+// published. A reader that falls behind goes back to the files. Cursor.read chooses between files and memory.
 package recovery
 
 import (
@@ -14,7 +13,7 @@ import (
 	"chorale/topic"
 )
 
-// Source is what cursors read. Messages are added to the history before the tip, so there is never a gap:
+// Source is what cursors read. Each message is added to the history first and to the tip second, so there is never a gap:
 //
 //	Tip.First() <= History.End()+1
 type Source struct {
@@ -26,7 +25,7 @@ type Source struct {
 	TrimPoints func() *retention.TrimPoints
 }
 
-// Cursor delivers the messages of a set of filters in order. It is not safe for concurrent use.
+// Cursor delivers the messages that match a set of filters, in order. It is not safe for concurrent use.
 //
 // It reads from either the files or the tip. To switch, it opens a new reader at its current position.
 type Cursor struct {
@@ -34,11 +33,11 @@ type Cursor struct {
 	filters   *topic.Filters
 	sel       *topic.Selection
 	trimmer   trimmer
-	reported  map[string]uint64     // trim points that were ever added to unread, by filter
-	unread    []retention.TrimPoint // for NewTrimPoints
-	oldest    uint64                // see oldestWanted
-	oldestFor *retention.TrimPoints // the trim points for which oldest was computed
-	pos       uint64                // the last seq that was considered
+	reported  map[string]uint64     // highest trim point ever added to c.unread, by filter
+	unread    []retention.TrimPoint // what NewTrimPoints will return next
+	oldest    uint64                // cached result of oldestWanted
+	oldestFor *retention.TrimPoints // the trim points from which c.oldest was computed
+	pos       uint64                // the last seq that was delivered or skipped
 	history   *segments.Reader      // nil while the cursor reads the tip
 	tip       *tip.Reader           // nil while the cursor reads files
 }
@@ -48,9 +47,9 @@ func NewCursor(s Source, f *topic.Filters, after uint64) *Cursor {
 	return &Cursor{source: s, filters: f, sel: topic.NewSelection(s.Topics, f), trimmer: trimmer{topics: s.Topics}, pos: after}
 }
 
-// Next appends padded records to dst, up to limit bytes. It leaves out deleted messages; see NewTrimPoints. It
-// may return no messages if a long part of the stream has none that match. At the live end it waits for a
-// message or for ctx. dst and Progress are valid even if there is an error.
+// Next appends padded records to dst, up to the byte limit. It leaves out deleted messages; see NewTrimPoints. It may return
+// without messages after it has scanned many that don't match. At the live end, it waits until a message arrives or ctx
+// ends. dst and Progress are valid even if there is an error.
 func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, message.Progress, error) {
 	for {
 		before, start := c.pos, len(dst)
@@ -59,20 +58,20 @@ func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 		}
 		dst, p, err := c.read(dst, limit)
 		if errors.Is(err, segments.ErrExpired) && c.oldestWanted() > c.pos+1 {
-			err = nil // it was deleted during the read: the next read skips it
+			err = nil // the next messages expired during the read; c.skip will move past them
 			if c.pos == before {
 				continue
 			}
 		}
-		// Read the trim points after the messages: they are set before files change.
+		// Load the trim points after the read. They are raised before files lose messages, so they explain every gap.
 		c.trimmer.set(c.source.trimPoints())
 		dst, p.Count = c.trimmer.trim(dst, start, p.Count, before)
 		c.reportTrimPoints(before)
 		if err != nil || c.pos > before {
 			return dst, p, err
 		}
-		// There was nothing to read, usually because this is the live end. Wait returns at once if the next
-		// message was evicted from the tip meanwhile, or is in the history but not yet in the tip.
+		// There was nothing to read, usually because this is the live end. If instead the next message was just evicted from
+		// the tip, Wait returns at once and the loop continues in the files.
 		if err := c.source.Tip.Wait(ctx, c.pos); err != nil {
 			return dst, p, err
 		}
@@ -121,7 +120,7 @@ func (c *Cursor) leaveHistory() {
 	}
 }
 
-// Position returns the last seq that was considered. Another cursor can resume there.
+// Position returns the last seq that was delivered or skipped. Another cursor can resume there.
 func (c *Cursor) Position() uint64 { return c.pos }
 
 // Close releases the resources of the cursor.

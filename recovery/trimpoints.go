@@ -13,7 +13,6 @@ type trimmer struct {
 	ids    map[uint32]uint64 // trim points by topic ID; filled on demand
 }
 
-// set replaces the trim points.
 func (t *trimmer) set(points *retention.TrimPoints) {
 	if points != t.points {
 		t.points, t.ids = points, map[uint32]uint64{}
@@ -30,13 +29,13 @@ func (t *trimmer) of(id uint32) uint64 {
 	return point
 }
 
-// keeps reports whether a message must be delivered, because it isn't before its trim point.
+// keeps reports whether retention keeps a message, which means that it is at or after its topic's trim point.
 func (t *trimmer) keeps(r message.Record) bool {
 	return r.Seq() >= t.points.Highest() || r.Seq() >= t.of(r.Topic())
 }
 
-// trim removes deleted messages from the padded records dst[start:] and returns how many are left. after is a
-// seq before the first record.
+// trim removes deleted messages from the padded records in dst[start:]. It returns the shortened dst and the number of
+// remaining records. All records must have seq > after.
 func (t *trimmer) trim(dst []byte, start, count int, after uint64) ([]byte, int) {
 	if t.points.Highest() <= after+1 {
 		return dst, count
@@ -56,7 +55,7 @@ func (t *trimmer) trim(dst []byte, start, count int, after uint64) ([]byte, int)
 	return dst[:to], count
 }
 
-// reportTrimPoints makes NewTrimPoints return the trim points that may have deleted messages after a seq.
+// reportTrimPoints queues trim points for NewTrimPoints, if they are new and may have deleted messages with seq > after.
 func (c *Cursor) reportTrimPoints(after uint64) {
 	if c.trimmer.points.Highest() <= after+1 {
 		return
@@ -86,8 +85,8 @@ func (c *Cursor) TrimPoints() *retention.TrimPoints { return c.trimmer.points }
 // Wants reports whether the filters match a topic.
 func (c *Cursor) Wants(id uint32) bool { return c.sel.Match(id) }
 
-// oldestWanted returns the seq before which all matching messages are deleted, or 0 if no trim point is after
-// the position.
+// oldestWanted returns the first seq that the cursor needs to read, because all earlier matching messages are deleted. It
+// returns 0 if the cursor has passed all trim points.
 func (c *Cursor) oldestWanted() uint64 {
 	f := c.source.trimPoints()
 	if f.Highest() <= c.pos+1 {
@@ -113,7 +112,6 @@ func (c *Cursor) skip() bool {
 	return true
 }
 
-// trimPoints returns the current trim points.
 func (s Source) trimPoints() *retention.TrimPoints {
 	if s.TrimPoints == nil {
 		return nil

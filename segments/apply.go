@@ -8,7 +8,7 @@ import (
 	"chorale/message"
 )
 
-// maxTarget keeps seqs and offsets within a file in 32 bits.
+// maxTarget limits the size of a memtable, so that relative seqs and offsets in its file fit into 32 bits.
 const maxTarget = 4 << 30
 
 // SetTarget sets how many bytes of padded records fill a memtable, up to 4 GiB. All nodes must use the same
@@ -40,7 +40,7 @@ func (h *History) CutIfFull() error {
 	return h.Cut()
 }
 
-// Cut seals the open memtable, if there is one. If too many memtables wait for Build, it writes their files
+// Cut seals the open memtable, if there is one. If too many sealed memtables are waiting for Build, Cut writes their files
 // itself. Any error is a disk error.
 func (h *History) Cut() error {
 	if h.open == nil {
@@ -69,9 +69,9 @@ func (h *History) wakeBuild() {
 	}
 }
 
-// Install applies a committed edit. refused says why an edit can't be applied; all nodes refuse the same ones.
-// mismatch says that this node has built a file that differs from the one in the edit. Then its own file is
-// put in quarantine, and the right one must be fetched from another node.
+// Install applies a committed edit. The first error says why the edit is invalid. All nodes refuse the same edits. The
+// second error means that the edit was applied, but that this node had built a file with different contents. Install
+// quarantines that file, and the node must fetch the correct file from another node.
 func (h *History) Install(e Edit) (refused, mismatch error) {
 	next, err := h.Manifest().Apply(e)
 	if err == nil && next.End() >= h.next {
@@ -92,9 +92,8 @@ func (h *History) Install(e Edit) (refused, mismatch error) {
 	return nil, h.quarantineAll(deviating)
 }
 
-// Restore replaces the history by that of a snapshot. m is its manifest, next the seq of the first message in
-// its memtables. The caller must then append the messages of these memtables, and call Cut after each one
-// that was sealed.
+// Restore resets the history to a snapshot, given the snapshot's manifest and the first seq of its memtables. The caller
+// must then append the messages of these memtables, and call Cut after each sealed memtable.
 func (h *History) Restore(m Manifest, next uint64) error {
 	if err := m.Check(); err != nil {
 		return fmt.Errorf("%w: manifest: %w", ErrCorrupt, err)
@@ -114,7 +113,7 @@ func (h *History) Restore(m Manifest, next uint64) error {
 			}
 			here[t.file.Meta.Hash] = t.file
 			if m.Index(t.file.Meta) < 0 {
-				h.orphans[t.file.Meta.Name()] = true // the snapshot can have the same memtable
+				h.orphans[t.file.Meta.Name()] = true // keep the file: the snapshot may contain the same memtable
 			}
 		}
 		v.memtables = nil

@@ -13,8 +13,8 @@ import (
 	"chorale/segments/manifest"
 )
 
-// Build writes sealed memtables to files, and deletes files that edits have removed. It returns nil when ctx
-// ends, or the error of the disk.
+// Build is the background loop that writes sealed memtables to files and deletes the files that edits have removed. It
+// returns nil when ctx ends. Any error is a disk error.
 func (h *History) Build(ctx context.Context) error {
 	replayed := h.o.Replayed
 	for ctx.Err() == nil {
@@ -35,8 +35,8 @@ func (h *History) Build(ctx context.Context) error {
 	return nil
 }
 
-// BuildOne writes the file of the oldest sealed memtable that has none, and returns false if there is no such
-// memtable. Any error is a disk error.
+// BuildOne writes the oldest sealed memtable that has no file yet. It returns false if there is no such memtable. Any error
+// is a disk error.
 func (h *History) BuildOne() (bool, error) {
 	h.building.Lock()
 	defer h.building.Unlock()
@@ -60,7 +60,7 @@ func (h *History) BuildOne() (bool, error) {
 			m.file = f
 			deviating = h.reconcile(v)
 		})
-	} else { // a Restore came first, or an edit that found the file
+	} else { // the memtable was dropped meanwhile, by Restore or by an edit that found its file on disk
 		deviating = h.addFile(f)
 	}
 	h.mu.Unlock()
@@ -68,8 +68,8 @@ func (h *History) BuildOne() (bool, error) {
 	return true, nil
 }
 
-// due lists the memtables that must be written now. While the log is replayed, a memtable waits if its file
-// seems to exist: the replay will reach the edit that names it.
+// due lists the memtables that must be written now. During log replay, it skips a memtable if an orphan has the same range.
+// That orphan is probably the memtable's file, and a later edit in the log will add it to the manifest.
 func (h *History) due() (out []*memtable) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -128,11 +128,11 @@ func (h *History) build(m *memtable) (*file, error) {
 	return f, h.o.FS.SyncDir(h.o.Dir)
 }
 
-// writeFile writes a data file. It's durable after the next SyncDir. write writes the bytes, and temp is the
-// start of a temporary name.
+// writeFile creates a data file under a temporary name that starts with temp, and then renames it. The write callback
+// produces the contents. The file is durable after the next SyncDir.
 //
-// If find isn't nil, the file may exist already. Then writeFile first calls write only to hash the bytes. If find
-// has a file with this hash, writeFile returns that one and writes nothing.
+// Pass a find callback if the file may exist already. writeFile then first hashes the contents without storing them. If the
+// callback finds a file with this hash, writeFile returns that file and writes nothing.
 func (h *History) writeFile(temp string, level uint8, find func(FileMeta) (*file, bool), write func(io.Writer) (format.Summary, error)) (*file, FileMeta, error) {
 	if find != nil {
 		s, err := write(io.Discard)
@@ -151,7 +151,7 @@ func (h *History) writeFile(temp string, level uint8, find func(FileMeta) (*file
 		return err
 	})
 	if err != nil {
-		_ = h.o.FS.Remove(temp) // or Open does it at the next start
+		_ = h.o.FS.Remove(temp) // if this fails, Open deletes the file at the next start
 		return nil, FileMeta{}, err
 	}
 	meta, f := manifest.Describe(s, level), s.File

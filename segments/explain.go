@@ -17,16 +17,16 @@ type (
 	TrimPoints = scan.TrimPoints
 )
 
-// Explain calls take with what a reader of the selection would read and find in each range of the history, from
-// seq after+1 to until. It reads no messages from files. Messages before the trim point of their topic don't
-// count. The last plan covers its whole range, which can end after until. Errors are those of Reader.Read and
-// take.
+// Explain estimates what a reader of the selection would read and find in the seqs (after, until]. It passes one Plan per
+// range to the callback, and reads no messages from files. Messages before the trim point of their topic don't count. The
+// last plan may extend past the interval, to the end of its range. It returns the callback's error, or the same errors as
+// Reader.Read.
 func (h *History) Explain(sel *topic.Selection, trims TrimPoints, after, until uint64, take func(Plan) error) error {
 	r := h.NewReader(sel, after)
 	for until = min(until, h.End()); r.pos < until; {
 		p, err := r.plan(trims, until)
 		if errors.Is(err, files.ErrDropped) {
-			continue // the next view has other files
+			continue // the file has left the manifest; retry with the new view
 		}
 		if err != nil {
 			return err
@@ -39,7 +39,7 @@ func (h *History) Explain(sel *topic.Selection, trims TrimPoints, after, until u
 	return nil
 }
 
-// plan explains the range or memtable that has the next message.
+// plan returns the Plan for the range or memtable that contains the next message.
 func (r *Reader) plan(trims TrimPoints, until uint64) (Plan, error) {
 	end, v := r.h.End(), r.h.view.Load()
 	next := r.pos + 1
@@ -62,7 +62,7 @@ func (r *Reader) plan(trims TrimPoints, until uint64) (Plan, error) {
 	return p, err
 }
 
-// count reads the records of a memtable up to seq last.
+// count counts the wanted messages of a memtable in the seqs (r.pos, last].
 func (r *Reader) count(m *memtable, trims TrimPoints, last uint64) Plan {
 	var messages, bytes uint64
 	at := m.seek(r.pos + 1)

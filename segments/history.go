@@ -39,9 +39,9 @@ const MaxStores = manifest.MaxStores
 var (
 	// ErrExpired is returned for a position before the oldest message.
 	ErrExpired = errors.New("the position is older than the oldest kept message")
-	// ErrNotHere is returned for a part of the stream whose file isn't on this node, or not yet.
+	// ErrNotHere means that a needed file is not on this node. The node may fetch it later.
 	ErrNotHere = files.ErrNotHere
-	// ErrBadCopy is returned by Import if the bytes aren't those of the file.
+	// ErrBadCopy is returned by Import if a download doesn't match the file's size or hash.
 	ErrBadCopy = files.ErrBadCopy
 	// ErrCorrupt marks a damaged file.
 	ErrCorrupt = format.ErrCorrupt
@@ -56,13 +56,12 @@ type Options struct {
 	FS     disk.FS
 	Dir    string
 	Topics *topic.Table
-	// MaxSealed is how many sealed memtables may wait for Build. At the limit, Cut writes a file itself. This
-	// bounds memory.
+	// MaxSealed bounds memory: if more sealed memtables than this are waiting for Build, Cut writes files itself.
 	MaxSealed int
 	// Replayed is closed when the node has replayed its log after a restart. Until then no file is deleted, and
 	// no memtable is written if its file seems to exist. nil means that there is nothing to replay.
 	Replayed <-chan struct{}
-	// Warn is called with each file that is damaged or differs from the cluster's, from any goroutine. It may be nil.
+	// Warn, if not nil, reports each file that is damaged or differs from the cluster's copy. Any goroutine may call it.
 	Warn func(error)
 }
 
@@ -74,8 +73,8 @@ type History struct {
 	scanner scan.Scanner
 	dir     *files.Directory
 
-	// view is what readers see, and end the newest visible seq. A reader must load end first. Then its view has
-	// all messages up to end.
+	// h.view is what readers see, and h.end is the newest visible seq. A reader must load h.end first, so that the view is
+	// sure to contain all messages up to that seq.
 	view atomic.Pointer[view]
 	end  atomic.Uint64
 
@@ -98,11 +97,10 @@ type History struct {
 	wake     chan struct{} // capacity 1; wakes Build
 }
 
-// cacheBytes limits the cached blocks, and separately the cached indexes.
+// cacheBytes is the size limit of the block cache. The index cache has its own limit of the same size.
 const cacheBytes = 64 << 20
 
-// Open opens the directory of data files and deletes unfinished ones. The manifest is empty until Restore or
-// Install.
+// Open opens the directory of data files and deletes unfinished files. The manifest is empty until Restore or Install.
 func Open(o Options) (*History, error) {
 	if o.Warn == nil {
 		o.Warn = func(error) {}
@@ -201,7 +199,7 @@ func (h *History) Unwritten() (bytes int64) {
 type FileState struct {
 	FileMeta
 	Here     bool // on this node, or about to be written from a memtable
-	Readable bool // its messages can be read, if necessary from the files that it replaces
+	Readable bool // the messages can be read, from this file or from the files that it replaces
 }
 
 // Files lists the files of the manifest.
@@ -215,7 +213,7 @@ func (h *History) Files() []FileState {
 	return out
 }
 
-// Missing lists the files of the manifest that this node must fetch from another one.
+// Missing lists the files of the manifest that this node must fetch from another node.
 func (h *History) Missing() (out []FileMeta) {
 	v := h.view.Load()
 	for i, m := range v.manifest.Files {
@@ -226,8 +224,8 @@ func (h *History) Missing() (out []FileMeta) {
 	return out
 }
 
-// Proposals lists the files of memtables that aren't in the manifest, oldest first. The leader proposes edits
-// that add them.
+// Proposals lists the files that were written from memtables but aren't in the manifest yet, oldest first. The leader
+// proposes edits that add them.
 func (h *History) Proposals() (out []FileMeta) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -240,8 +238,8 @@ func (h *History) Proposals() (out []FileMeta) {
 	return out
 }
 
-// Changed returns a channel that is closed when Proposals or Missing may have changed. Call it before
-// them.
+// Changed returns a channel that is closed when the result of Proposals or Missing may have changed. Get the channel before
+// you call these methods, or you may miss a change.
 func (h *History) Changed() <-chan struct{} {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -255,7 +253,7 @@ type Stats struct {
 	Bytes        int64 // of these files
 	Missing      int   // how many of these files this node must fetch
 	MissingBytes int64
-	Superseded   int   // replaced files, which are still read because a new one is missing
+	Superseded   int   // replaced files that are still read because a replacement is missing
 	Orphans      int   // data files that no manifest has named
 	Memtables    int   // including the open one
 	MemoryBytes  int64 // of memtables
@@ -264,7 +262,6 @@ type Stats struct {
 	DurableEnd   uint64
 }
 
-// Stats returns the current numbers.
 func (h *History) Stats() Stats {
 	s := Stats{End: h.End(), DurableEnd: h.DurableEnd(), CacheBytes: h.scanner.Cache.Bytes()}
 	v := h.view.Load()

@@ -16,18 +16,18 @@ type memtable struct {
 	first  uint64
 	chunks atomic.Pointer[[]chunk]
 
-	// Accessed only by the goroutine that appends, until the memtable is sealed. Then they are constant.
+	// Only the appending goroutine accesses these fields until the memtable is sealed. After that, they never change.
 	count               uint64
 	bytes               int64 // of padded records
-	used                int   // of the last chunk
+	used                int   // bytes used in the last chunk
 	firstTime, lastTime int64
 
 	// Guarded by History.mu.
 	sealed bool
-	file   *file // with its messages, once it is written
+	file   *file // nil until the memtable has been written
 }
 
-// chunk is memory for records. Records never move, and a list of chunks never changes.
+// chunk is a buffer of records. Records never move. To add a chunk, the memtable copies its list of chunks.
 type chunk struct {
 	first uint64 // seq of its first record
 	bytes []byte
@@ -67,8 +67,7 @@ func (m *memtable) append(r message.Record) {
 	m.count++
 }
 
-// last returns the seq of the last message. Unless the memtable is sealed, only the goroutine that appends may
-// call it.
+// last returns the seq of the last message. While the memtable is open, only the appending goroutine may call it.
 func (m *memtable) last() uint64 { return m.first + m.count - 1 }
 
 func (m *memtable) memoryBytes() (n int64) {
@@ -78,7 +77,7 @@ func (m *memtable) memoryBytes() (n int64) {
 	return n
 }
 
-// recordPos is the position of a record. The zero value is that of the first one.
+// recordPos is the position of a record in a memtable. The zero value points to the first record.
 type recordPos struct{ chunk, off uint32 }
 
 // at returns the padded record at p, and the position of the next one.
@@ -103,8 +102,7 @@ func (m *memtable) seek(seq uint64) recordPos {
 	return p
 }
 
-// seekTime returns the seq before the first message with time t or later. If there is none up to seq last, it
-// returns last.
+// seekTime returns the highest seq <= last whose time is before t, or m.first-1 if there is no such message.
 func (m *memtable) seekTime(t int64, last uint64) uint64 {
 	chunks := *m.chunks.Load()
 	n := sort.Search(len(chunks), func(i int) bool {

@@ -13,14 +13,14 @@ import (
 	"chorale/topic"
 )
 
-// MergeOptions describe a merge: it replaces neighbouring ranges by one sorted run.
+// MergeOptions describes a merge, which replaces neighbouring ranges by one sorted run.
 type MergeOptions struct {
 	Inputs []FileMeta // all files of the ranges, in the order of the manifest
 	// Split divides the topics over stores. It receives the topics that still have messages, in tree order. It
 	// returns a function that maps a topic to its store, 0 to stores-1.
 	Split func(topics []format.TopicVolume) (stores int, of func(topic uint32) int)
-	// TrimPoint returns the trim point of a topic. Messages before it are left out, except for the last one of the range, so
-	// that each range has a file.
+	// TrimPoint returns the trim point of a topic. The merge leaves out the topic's earlier messages. It always keeps the
+	// last message of the range, so that each range has at least one file.
 	TrimPoint func(topic string) uint64
 	// Pace is called with the size of each read, and can abort the merge by returning an error.
 	Pace func(bytes int64) error
@@ -51,8 +51,8 @@ type mergeInput struct {
 
 // fate is what happens to one topic's messages in one input.
 type fate struct {
-	store int  // or -1 if all are deleted
-	whole bool // none is deleted
+	store int  // destination, or -1 if all messages are deleted
+	whole bool // no message is deleted
 }
 
 // mergePart is what a store gets from one input.
@@ -68,9 +68,9 @@ type mergeBlock struct {
 	copied bool // the store gets the whole block
 }
 
-// Merge writes the stores of a sorted run and returns their descriptions, in the order of the manifest. The files are durable,
-// and wait for the edit that adds them to the manifest, or for DeleteUnneeded. A store that exists already, for example after a
-// restart, is not written again. The bytes depend only on the options and the inputs.
+// Merge writes the stores of a sorted run and returns their descriptions, in the order of the manifest. The files are
+// durable, but unused until an edit adds them to the manifest. If no edit does, DeleteUnneeded deletes them. A store that
+// exists already, for example after a restart, is not written again. The bytes depend only on the options and the inputs.
 func (h *History) Merge(o MergeOptions) ([]FileMeta, error) {
 	m := &merge{h: h, o: o, trims: make(map[uint32]uint64)}
 	first, last := o.Inputs[0], o.Inputs[len(o.Inputs)-1]
@@ -95,7 +95,7 @@ func (h *History) Merge(o MergeOptions) ([]FileMeta, error) {
 	return metas, errors.Join(err, h.addOutputs(files, err == nil))
 }
 
-// open holds an input, and reads its indexes and its topic list.
+// open protects an input file from deletion, and reads its indexes and its topic list.
 func (m *merge) open(meta FileMeta) error {
 	v := m.h.view.Load()
 	i := v.manifest.Index(meta)
@@ -115,7 +115,7 @@ func (m *merge) open(meta FileMeta) error {
 
 func (m *merge) close() {
 	for _, in := range m.inputs {
-		_ = in.Unhold() // a file that can't be deleted doesn't matter here
+		_ = in.Unhold() // failing to delete a dropped input doesn't affect the merge
 	}
 }
 
@@ -136,7 +136,7 @@ func (m *merge) divide() {
 	}
 }
 
-// keeps reports whether any of these messages are kept.
+// keeps reports whether the merge keeps any of the messages that v describes.
 func (m *merge) keeps(v format.TopicVolume) bool {
 	return v.Last >= m.trims[v.ID] || v.Last == m.header.Last
 }
@@ -177,7 +177,7 @@ func (m *merge) divideInput(in *mergeInput, of func(topic uint32) int) {
 	}
 }
 
-// write returns the descriptions of all stores, and the files that aren't in the manifest yet.
+// write writes the stores. It returns descriptions of all stores, but only the files that aren't in the manifest yet.
 func (m *merge) write() (metas []FileMeta, files []*file, err error) {
 	find := m.h.finder(m.header.First, m.header.Last)
 	for i, parts := range m.stores {
@@ -274,14 +274,14 @@ func (m *merge) writeBlock(w *format.Writer, p mergePart, b mergeBlock, stored [
 	return err
 }
 
-// addOutputs adds files that Merge has written. If all is false, the merge is incomplete, and files that
-// aren't in the manifest become orphans.
+// addOutputs registers the files that Merge has written. The flag says whether the merge wrote all its stores. If it didn't,
+// the files that aren't in the manifest become orphans.
 func (h *History) addOutputs(files []*file, all bool) error {
 	var deviating []*file
 	h.mu.Lock()
 	if all {
 		for _, f := range files {
-			f.Own() // an edit may have adopted the file before the others were there
+			f.Own() // during the merge, an edit may have opened the same path as another File
 			delete(h.orphans, f.Meta.Name())
 		}
 		h.change(func(v *view) {
@@ -303,8 +303,8 @@ func (h *History) addOutputs(files []*file, all bool) error {
 	return nil
 }
 
-// finder returns a function that reports whether a store of a merge exists already. If the store is an orphan, the function
-// also returns its file; if it is in the manifest, the file is nil. finder returns nil if no store of this range can exist.
+// finder returns the find callback for writeFile, or nil if no store of this range can exist yet. The callback reports
+// whether a store exists already. It returns the file of an orphan, but a nil file for a store that is in the manifest.
 func (h *History) finder(first, last uint64) func(FileMeta) (*file, bool) {
 	v := h.view.Load()
 	h.mu.Lock()
@@ -322,7 +322,7 @@ func (h *History) finder(first, last uint64) func(FileMeta) (*file, bool) {
 	}
 }
 
-// read calls use with an input, and handles damage.
+// read opens an input file and passes it to the callback. A corrupt or absent file is marked as damaged.
 func (m *merge) read(f *file, use func(io.ReaderAt) error) error {
 	handle, err := f.Acquire()
 	if errors.Is(err, fs.ErrNotExist) {

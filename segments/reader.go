@@ -15,41 +15,40 @@ import (
 type Reader struct {
 	h    *History
 	q    *scan.Query
-	pos  uint64 // the last seq that was considered
+	pos  uint64 // the last seq that was returned or skipped
 	stop uint64 // see StopAt
 
-	// at is the position of seq pos+1 in the memtable with this serial number. The reader has no pointer to the
-	// memtable, because an idle reader would keep its memory.
+	// r.at is the position of seq pos+1 in the memtable with this serial number. The reader holds no pointer to the
+	// memtable, because an idle reader would then prevent it from being freed.
 	serial uint64
 	at     recordPos
 
-	scan *scan.Scan // of the range that has pos+1; nil outside of files
+	scan *scan.Scan // reads the range that contains seq pos+1; nil unless files are being read
 }
 
-// NewReader returns a reader of the selected messages after seq after. The caller must call Close.
+// NewReader returns a reader of the selected messages, starting at seq after+1. The caller must call Close.
 func (h *History) NewReader(sel *topic.Selection, after uint64) *Reader {
 	return &Reader{h: h, q: h.scanner.NewQuery(sel), pos: after, stop: math.MaxUint64}
 }
 
-// StopAt makes Read return once it has reached seq. It may still return later messages that it has already loaded.
+// StopAt tells Read to stop at seq. Read may still return later messages that it has already loaded.
 func (r *Reader) StopAt(seq uint64) { r.stop = seq }
 
 // BytesRead returns how many bytes this reader has read from files.
 func (r *Reader) BytesRead() int64 { return r.q.BytesRead }
 
-// BytesExamined returns how many bytes of indexes and records it has examined, from files or from the cache.
+// BytesExamined returns how many bytes of indexes and records this reader has examined, from files or from the cache.
 func (r *Reader) BytesExamined() int64 { return r.q.BytesExamined }
 
-// scanBudget limits the bytes that a Read examines if it finds nothing. So its caller can check the context and
-// report progress.
+// scanBudget limits the bytes that one Read examines. So even if nothing matches, Read returns regularly, and the caller can
+// check its context and report progress.
 const scanBudget = 16 << 20
 
-// Read appends padded records of wanted messages to dst, up to limit bytes but at least one record. It may append
-// nothing even if there is more to read. The reader is at the end if Progress.Scanned equals History.End.
+// Read appends the wanted messages to dst as padded records. Only the first record may exceed the byte limit. Read may
+// append nothing even if there is more to read. The reader is at the end if Progress.Scanned equals History.End.
 //
-// Errors are ErrExpired, ErrNotHere, ErrCorrupt and disk errors. After ErrCorrupt, the damaged file counts as
-// missing, so Read can return ErrNotHere until there is a good copy. dst and Progress are valid even if there is an
-// error.
+// Errors are ErrExpired, ErrNotHere, ErrCorrupt and disk errors. dst and Progress are valid even after an error. After
+// ErrCorrupt, the damaged file counts as missing, so Read can return ErrNotHere until the node has a good copy.
 func (r *Reader) Read(dst []byte, limit int) ([]byte, message.Progress, error) {
 	out := scan.Output{Bytes: dst, Limit: len(dst) + limit}
 	var err error
@@ -63,8 +62,8 @@ func (r *Reader) Read(dst []byte, limit int) ([]byte, message.Progress, error) {
 	return out.Bytes, message.Progress{Count: out.Count, Scanned: r.pos}, err
 }
 
-// step reads the next messages from a memtable or from files. It returns how many bytes it has examined, at least 1,
-// or 0 at the end.
+// step reads the next messages from a memtable or from files. It returns roughly how many bytes it has examined. A result of
+// 0 tells Read to stop.
 func (r *Reader) step(out *scan.Output) (int64, error) {
 	if r.scan != nil {
 		return r.stepFile(out)
@@ -121,8 +120,8 @@ func (r *Reader) openRange(v *view) (int64, error) {
 	return r.q.BytesRead - before + 1, nil
 }
 
-// choose returns the files of the next range that can have wanted messages, and the number of all its files. If
-// one that it needs is missing, choose returns the files that this range replaces.
+// choose picks the files of the next range that may contain wanted messages. It also returns the total number of files in
+// the range. If a needed file is missing, it falls back to the superseded files that the range replaces.
 func (r *Reader) choose(v *view) (chosen fileRange, all int, err error) {
 	i := v.manifest.Find(r.pos + 1)
 	list := v.filesAt(r.pos + 1)
@@ -144,7 +143,7 @@ func (r *Reader) choose(v *view) (chosen fileRange, all int, err error) {
 	return x, len(list), nil
 }
 
-// stepFile appends the rest of the window, or loads the next one.
+// stepFile appends the remaining messages of the scan's current window, or loads the next window.
 func (r *Reader) stepFile(out *scan.Output) (int64, error) {
 	c := r.scan
 	if r.pos < c.End() {

@@ -11,9 +11,9 @@ import (
 	"chorale/segments/format"
 )
 
-// Verify reads a whole file and compares it with its hash. If the file is damaged or absent, the error wraps
-// ErrCorrupt, and the file is handled as in markDamaged. The error is ErrNotHere if the file was missing before, or
-// isn't in the manifest. Verify calls pace before each read with the number of bytes, and returns its error.
+// Verify reads a whole file and checks its hash. If the file is damaged or has disappeared, Verify calls markDamaged and the
+// error wraps ErrCorrupt. The error is ErrNotHere if the file was already known to be missing, or isn't in the manifest.
+// Before each read, Verify passes the number of bytes to the pace callback, and stops if the callback fails.
 func (h *History) Verify(meta FileMeta, pace func(bytes int64) error) error {
 	all := h.view.Load().all()
 	i := slices.IndexFunc(all, func(f *file) bool { return f.Meta.Hash == meta.Hash })
@@ -21,7 +21,7 @@ func (h *History) Verify(meta FileMeta, pace func(bytes int64) error) error {
 		return fmt.Errorf("%w: %s", ErrNotHere, meta.Name())
 	}
 	f := all[i]
-	defer func() { _ = f.Unhold() }() // a file that can't be deleted is not damaged
+	defer func() { _ = f.Unhold() }() // failing to delete a dropped file is not a sign of damage
 	opened, err := files.Verify(h.o.FS, f.Path, f.Meta, pace)
 	if err == nil || !opened && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -31,8 +31,8 @@ func (h *History) Verify(meta FileMeta, pace func(bytes int64) error) error {
 	return err
 }
 
-// Reclaim looks for a good copy of a missing file on this disk: one that an operator has put there, or the one in
-// quarantine, which may be good if reading it failed only once. If there is none, the error is ErrNotHere.
+// Reclaim looks for a good copy of a missing file on the local disk. An operator may have put a copy there, or the
+// quarantined file may be intact because the read error was temporary. Without a good copy, the error is ErrNotHere.
 func (h *History) Reclaim(meta FileMeta) error {
 	if wanted, err := h.beginImport(meta); !wanted {
 		return err
@@ -54,9 +54,8 @@ func (h *History) Reclaim(meta FileMeta) error {
 	return fmt.Errorf("%w: %s has no intact copy of %s", ErrNotHere, h.o.Dir, meta.Name())
 }
 
-// Import verifies the download of a missing file and adds the file to the history. ErrBadCopy means that the bytes
-// are wrong, but another node may have a good copy. Other errors are disk errors. If the file isn't missing any
-// more, the download is deleted.
+// Import verifies a download and adds the file to the history. If the file is no longer missing, Import deletes the
+// download. ErrBadCopy means that the bytes are wrong, but another node may have a good copy. Other errors are disk errors.
 func (h *History) Import(d *files.Download) error {
 	if wanted, err := h.beginImport(d.Meta); !wanted {
 		return errors.Join(err, d.Drop())
@@ -116,8 +115,8 @@ func (h *History) endImport(hash Hash) {
 	delete(h.importing, hash)
 }
 
-// OpenFile opens a file of the manifest for another node. It stays readable until it is closed, even if an edit
-// removes it. The error is ErrNotHere if the file is missing or isn't in the manifest.
+// OpenFile opens a file of the manifest so that another node can download it. The file stays readable until it is closed,
+// even if an edit removes it. The error is ErrNotHere if the file is missing or isn't in the manifest.
 func (h *History) OpenFile(hash Hash) (disk.File, FileMeta, error) {
 	f, handle, err := h.acquire(hash)
 	if err != nil {
@@ -157,7 +156,7 @@ func (h *History) Topics(hash Hash) (list []format.TopicVolume, err error) {
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _ = f.Release() }() // a file that can't be deleted doesn't affect the reader
+	defer func() { _ = f.Release() }() // failing to delete a dropped file doesn't affect the result
 	list, err = f.Topics(handle)
 	if errors.Is(err, ErrCorrupt) {
 		h.markDamaged(f, err)
@@ -165,10 +164,9 @@ func (h *History) Topics(hash Hash) (list []format.TopicVolume, err error) {
 	return list, err
 }
 
-// DeleteUnneeded deletes files that aren't needed: orphans whose range is complete without them or has expired, outputs of
-// cancelled compactions, and quarantined files that the manifest has replaced. It keeps the outputs of the active
-// compaction, which has the range from first to last, or 0, 0 if there is none. Call it after the log has been replayed
-// and when a compaction ends.
+// DeleteUnneeded deletes the outputs of cancelled compactions. It also deletes orphans and quarantined files whose range has
+// expired or is covered by other files. It keeps the outputs of the active compaction: pass the range of that compaction, or
+// 0, 0 if none is active. Call it after the log has been replayed, and whenever a compaction ends.
 func (h *History) DeleteUnneeded(first, last uint64) error {
 	var names []string
 	var outputs []*file
@@ -208,7 +206,7 @@ func (h *History) DeleteUnneeded(first, last uint64) error {
 	return errors.Join(errs...)
 }
 
-// hasLike reports whether the manifest has files of the same range as a data file with this name.
+// hasLike reports whether the manifest contains exactly the range that appears in this file name.
 func (v *view) hasLike(name string) bool {
 	first, last, _ := format.RangeOf(name)
 	i := v.manifest.Find(first)

@@ -7,11 +7,11 @@ import (
 	"chorale/segments/files"
 )
 
-// SeekTime returns the last seq with a time before t, or the seq before the oldest message if there is none. All
-// later messages have time t or later.
+// SeekTime returns the last seq whose time is before t, or Oldest()-1 if there is no such message. All later messages have
+// time t or later.
 //
-// Times ascend within a file or memtable. But the next one can begin earlier, if a clock was set back. So the search
-// starts with the newest messages.
+// Times ascend within a file or memtable. But if a clock was set back, time can jump backwards from one file or memtable to
+// the next. So the search starts with the newest messages.
 func (h *History) SeekTime(t int64) (after uint64, err error) {
 	for {
 		end, v := h.End(), h.view.Load()
@@ -39,7 +39,7 @@ func (h *History) SeekTime(t int64) (after uint64, err error) {
 	}
 }
 
-// seekMemtables returns false if all messages in memory have time t or later.
+// seekMemtables is like SeekTime, but only searches the memtables. It returns false if they have no message before time t.
 func (v *view) seekMemtables(t int64, end uint64) (after uint64, ok bool) {
 	for i, m := range slices.Backward(v.memtables) {
 		if m.first > end {
@@ -56,8 +56,8 @@ func (v *view) seekMemtables(t int64, end uint64) (after uint64, ok bool) {
 	return 0, false
 }
 
-// readable returns the files of the range that f belongs to. If one of them is missing, it returns the first range that
-// they replace and that has messages with time t or later.
+// readable returns the files of the range that f belongs to. If a file is missing, it falls back to the superseded ranges
+// for the same seqs, and returns the first range that has a message with time t or later.
 func (v *view) readable(f FileMeta, t int64) (fileRange, error) {
 	list := v.filesAt(f.First)
 	missing := slices.Index(list, nil)

@@ -27,7 +27,7 @@ type fileRange struct {
 	files       []*file
 }
 
-// memtableAt returns the memtable that has seq, and the last seq that can be read from it, which is at most end.
+// memtableAt returns the memtable that contains seq, or nil. It also returns min(end, last seq of that memtable).
 func (v *view) memtableAt(seq, end uint64) (*memtable, uint64) {
 	for i, m := range slices.Backward(v.memtables) {
 		if m.first <= seq {
@@ -40,7 +40,7 @@ func (v *view) memtableAt(seq, end uint64) (*memtable, uint64) {
 	return nil, 0
 }
 
-// filesAt returns the files of the range in the manifest that has seq.
+// filesAt returns the manifest's files for the range that contains seq. Missing files are nil.
 func (v *view) filesAt(seq uint64) []*file {
 	i := v.manifest.Find(seq)
 	if i == len(v.files) {
@@ -54,13 +54,13 @@ func (v *view) inMemory(m FileMeta) bool {
 	return len(v.memtables) > 0 && v.memtables[0].first <= m.First
 }
 
-// lacks reports whether the i-th file must be fetched from another node. The file of a memtable is written instead.
+// lacks reports whether file i must be fetched from another node: it isn't here, and can't be written from a memtable.
 func (v *view) lacks(i int) bool {
 	m := v.manifest.Files[i]
 	return v.files[i] == nil && (m.Level > 0 || !v.inMemory(m))
 }
 
-// complete reports whether this node has all files of the ranges from seq first to last, except for deleted ranges.
+// complete reports whether this node has all files for the seqs [first, last]. It ignores expired ranges.
 func (v *view) complete(first, last uint64) bool {
 	if first = max(first, v.manifest.Oldest()); first > last {
 		return true
@@ -110,8 +110,8 @@ func (h *History) change(edit func(v *view)) {
 	h.changed = make(chan struct{})
 }
 
-// adopt opens a file of the manifest that is in the directory. It returns nil if there is none. A damaged file is put in
-// quarantine.
+// adopt opens the local file that m describes. It returns nil if the file is absent or unusable, and quarantines a damaged
+// file.
 func (h *History) adopt(m FileMeta) *file {
 	name := h.path(m.Name())
 	f, err := h.dir.Adopt(name, m)
@@ -138,7 +138,7 @@ func (h *History) quarantine(file string) error {
 	return errors.Join(err, h.o.FS.SyncDir(h.o.Dir))
 }
 
-// quarantineAll quarantines files that this node has built, but that differ from those of the cluster.
+// quarantineAll quarantines deviating files: files that this node has built, but that differ from the cluster's copies.
 func (h *History) quarantineAll(deviating []*file) error {
 	var errs []error
 	for _, f := range deviating {
@@ -148,9 +148,9 @@ func (h *History) quarantineAll(deviating []*file) error {
 	return errors.Join(errs...)
 }
 
-// markDamaged handles a file with a bad checksum, and one that has disappeared. It puts the file in quarantine, and the
-// history then reports it as missing, so that package node/files fetches a good copy from another node. The file is
-// renamed first, because the good copy will get the same name.
+// markDamaged handles a file that has a bad checksum or has disappeared. It quarantines the file and then marks it as
+// missing, so that package node/files fetches a good copy from another node. The order matters, because the good copy will
+// get the same name.
 func (h *History) markDamaged(f *file, cause error) {
 	if !f.MarkDamaged() {
 		return // another reader has already reported it
@@ -182,8 +182,8 @@ func (h *History) remove(v *view, files []*file) {
 	}
 }
 
-// find returns the files that are on this node, by hash. It leaves out files that this node has built and that aren't in
-// the manifest yet, because reconcile adds them.
+// find looks for the given files on this node and returns them by hash, together with the files already in use. It leaves
+// out newly built files that aren't in the manifest yet, because h.reconcile adds those.
 func (h *History) find(metas []FileMeta) map[Hash]*file {
 	here := make(map[Hash]*file)
 	built := make(map[FileMeta]bool)
@@ -209,12 +209,12 @@ func (h *History) find(metas []FileMeta) map[Hash]*file {
 	return here
 }
 
-// replace sets the manifest to next. here holds the files of next that this node has. Files that leave the manifest are
-// deleted if they have expired. A replaced range stays readable until reconcile drops it, if this node has all its
-// files. Other files become orphans, since a later edit can name them again. The caller holds h.mu.
+// replace installs a new manifest. The map holds the files that this node has. Expired files are deleted. If this node has
+// all files of a replaced range, the range stays readable until h.reconcile drops it. Other files that leave the manifest
+// become orphans, since a later edit can add them again. The caller holds h.mu.
 func (h *History) replace(v *view, next Manifest, here map[Hash]*file) {
 	old := view{manifest: v.manifest, files: v.files}
-	for _, f := range v.files { // builds and imports may have ended since find
+	for _, f := range v.files { // a build or an import may have finished after h.find ran
 		if f == nil {
 			continue
 		}
@@ -254,9 +254,8 @@ func (h *History) replace(v *view, next Manifest, here map[Hash]*file) {
 	}
 }
 
-// reconcile adds files that this node has built to the manifest's files, and removes memtables and superseded ranges that
-// aren't needed any more. It returns files that this node has built and that differ from the manifest. The caller holds
-// h.mu.
+// reconcile starts to use locally built files once the manifest lists them. It drops memtables and superseded ranges that
+// are no longer needed. It returns the locally built files that differ from the manifest. The caller holds h.mu.
 func (h *History) reconcile(v *view) (deviating []*file) {
 	h.outputs = slices.DeleteFunc(h.outputs, func(f *file) bool {
 		i := v.manifest.Index(f.Meta)
@@ -294,8 +293,8 @@ func (h *History) reconcile(v *view) (deviating []*file) {
 	return deviating
 }
 
-// reconcileMemtable handles a memtable whose range is in the manifest. done means that the memtable isn't needed any more,
-// and deviates that its file differs from the one in the manifest.
+// reconcileMemtable handles a memtable whose range is in the manifest. It reports whether the memtable can be dropped, and
+// whether the memtable's file differs from the file in the manifest.
 func (h *History) reconcileMemtable(v *view, m *memtable) (done, deviates bool) {
 	i := v.manifest.Find(m.first)
 	switch {
@@ -308,19 +307,19 @@ func (h *History) reconcileMemtable(v *view, m *memtable) (done, deviates bool) 
 		v.superseded = append(v.superseded, fileRange{m.first, m.last(), []*file{m.file}})
 		return true, false
 	case v.manifest.Files[i].Level > 0:
-		return false, false // wait for its own file, or for all stores of the range
+		return false, false // keep the memtable until its file is written or all stores of the range are here
 	case m.file == nil:
 		return v.files[i] != nil, false
 	case m.file.Meta == v.manifest.Files[i]:
-		m.file.Own() // an edit may have found it at the same time
+		m.file.Own() // meanwhile, an edit may have opened the same path as another File
 		v.files[i] = m.file
 		return true, false
 	}
 	return true, true
 }
 
-// deviatingOutputs returns the stores that this node has built for a range of the edit, but that the edit doesn't have. The
-// caller holds h.mu.
+// deviatingOutputs returns the locally built stores that differ from the stores that the edit adds for the same range. Call
+// it after h.reconcile, which takes the matching stores out of h.outputs. The caller holds h.mu.
 func (h *History) deviatingOutputs(e Edit) (out []*file) {
 	h.outputs = slices.DeleteFunc(h.outputs, func(f *file) bool {
 		other := slices.ContainsFunc(e.Add, func(m FileMeta) bool {
@@ -334,8 +333,8 @@ func (h *History) deviatingOutputs(e Edit) (out []*file) {
 	return out
 }
 
-// addFile adds a complete file that belongs to no memtable. It becomes an orphan if it isn't in the manifest. The result is
-// that of reconcile. The caller holds h.mu.
+// addFile adds a complete file that belongs to no memtable. The file becomes an orphan if it isn't in the manifest. addFile
+// returns the deviating files that h.reconcile finds. The caller holds h.mu.
 func (h *History) addFile(f *file) (deviating []*file) {
 	old := h.view.Load()
 	i := old.manifest.Index(f.Meta)

@@ -2,16 +2,16 @@ package tip
 
 import "slices"
 
-// bloom is a Bloom filter of the topics in a full block. A reader of a few topics in a busy partition uses
-// it to skip blocks without looking at their entries. The first reader that needs a block's filter builds
-// it, so filters cost the writer nothing. About one block in 20 is a false positive.
+// bloom is a Bloom filter of the topics in a full block. It lets a reader that wants only a few topics of a busy partition
+// skip whole blocks. A filter is built by the first reader that needs it, so the writer has no extra work. About one block
+// in 20 is a false positive.
 type bloom []uint64
 
 const (
 	bloomBits = 8 // per entry
-	// maxNamed is the number of topics up to which a reader uses the filters.
+	// A reader uses Bloom filters only if it selects at most maxNamed topics.
 	maxNamed = 16
-	// bloomCost is the cost of a check, in entries that could be read in the same time.
+	// Checking a Bloom filter takes as long as reading bloomCost index entries.
 	bloomCost = 40
 )
 
@@ -25,7 +25,7 @@ func newBloom(entries []uint64) bloom {
 	return f
 }
 
-// bits returns the two bits of a topic. The length of f is a power of two.
+// bits returns the indexes of the two bits that represent a topic. The length of f must be a power of two.
 func (f bloom) bits(topic uint32) (a, b uint32) {
 	h := uint64(topic) * 0x9e3779b97f4a7c15
 	h = (h ^ h>>32) * 0xbf58476d1ce4e5b9
@@ -38,8 +38,7 @@ func (f bloom) mayHave(topic uint32) bool {
 	return f[a/64]>>(a%64)&1 != 0 && f[b/64]>>(b%64)&1 != 0
 }
 
-// mayHave reports whether a full block may have one of these topics. The reader must be in a grace
-// period.
+// mayHave reports whether a full block may contain any of these topics. Call it between grace.enter and grace.leave.
 func (b *block) mayHave(topics []uint32) bool {
 	f := b.bloom.Load()
 	if f == nil {

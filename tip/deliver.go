@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// Records are prefetched twice: far ahead into the second-level cache, enough to keep the CPU's
-	// miss buffers busy, and one group ahead into the first-level cache.
+	// Each record is prefetched twice. The first prefetch loads it into the L2 cache, about aheadBytes before it is copied,
+	// which keeps the CPU's miss buffers busy. The second loads it into the L1 cache, one group before it is copied.
 	aheadBytes         = 8 << 10
 	minAhead, maxAhead = 8, 48 // records
 	// group is the number of records that are prefetched and copied at a time.
@@ -18,23 +18,22 @@ const (
 	maxRecordAhead = 1 << 10
 )
 
-// piece is a chunk with positions relative to those of a window.
+// piece locates a chunk relative to the start of a window.
 type piece struct {
 	chunk *chunk
-	start uint32 // it wraps if the chunk begins before the window
+	start uint32 // in units; wraps around if the chunk begins before the window
 	units uint32 // length
 }
 
 func (p *piece) has(unit uint32) bool { return p.chunk != nil && unit-p.start < p.units }
 
-// find sets p to the chunk with this unit. The chunk is nil if it was evicted.
+// find sets p to the chunk that contains position lo+unit. p.chunk is nil if that chunk was evicted.
 func (p *piece) find(r *ring, lo uint64, unit uint32) {
 	number := (lo + uint64(unit)) >> r.shift
 	p.chunk, p.start, p.units = r.chunk(number), uint32(number<<r.shift-lo), 1<<r.shift
 }
 
-// deliver copies the records of the window, as many as fit. It reports whether there may be more to
-// read.
+// deliver copies as many of the window's records as fit into the output. It reports whether there may be more to read.
 func (r *Reader) deliver(out *output) (more bool) {
 	w, ring := &r.window, &r.gen.ring
 	var here piece
@@ -65,13 +64,13 @@ func (r *Reader) deliver(out *output) (more bool) {
 	return out.room > 0 || out.count == 0
 }
 
-// prefetcher prefetches the records of a window. It has loaded those before index next.
+// prefetcher prefetches the records of a window. The records in window.units[:next] are done.
 type prefetcher struct {
 	next int
 	in   piece
 }
 
-// load prefetches the records before index to.
+// load prefetches the records in w.units[p.next:to].
 func (p *prefetcher) load(r *ring, w *window, to int, prefetch func(base uintptr, units []uint32, bytes int)) {
 	to = min(to, len(w.units))
 	for p.next < to {
@@ -90,8 +89,8 @@ func (p *prefetcher) load(r *ring, w *window, to int, prefetch func(base uintptr
 	}
 }
 
-// copyRecords copies the records of c at these units, relative to start, as many as fit. Adjacent records
-// take a single copy.
+// copyRecords copies the records at the given positions until the output is full. start is the position of c. All positions
+// are relative to the window. Adjacent records are copied together.
 func (r *Reader) copyRecords(c *chunk, units []uint32, start uint32, out *output) (took int) {
 	from, to, room, had := 0, 0, out.room, len(out.dst)
 	count := 0 // of records in c.buf[from:to]

@@ -10,17 +10,17 @@ import (
 	"chorale/tip/memory"
 )
 
-// generation is a ring with its partition indexes. ReplaceWith starts the next one.
+// generation is a ring with its partition indexes. ReplaceWith switches the tip to another generation.
 type generation struct {
 	ring  ring
 	index index
 	grace grace
 
-	// The seq of the head is stored before and after its position. If a reader loads the same seq from both, the position
-	// belongs to that seq.
+	// These fields form a seqlock. The writer stores the newest seq in headBegin, then sets headPosition, then stores the
+	// seq again in headEnd. If a reader loads the same seq from both fields, the position belongs to that seq.
 	headBegin, headPosition, headEnd atomic.Uint64
-	// The first position and seq are updated before anything is evicted. So if a reader doesn't find a chunk or block, it sees
-	// that the first position is after its own.
+	// Position and seq of the oldest message. The writer advances them before it evicts anything. So a reader that can't
+	// find a chunk or block always sees that its own position is too old.
 	firstPosition, firstSeq atomic.Uint64
 
 	waiters  atomic.Pointer[chan struct{}] // closed by the next publish; nil if nobody waits
@@ -28,7 +28,7 @@ type generation struct {
 
 	// Accessed only by the writer:
 	nextSeq uint64
-	// Evicted memory: young since the last switch of the grace period, old before it.
+	// g.young was evicted after the last switch of sides (see grace). g.old was evicted before that switch.
 	young, old garbage
 }
 
@@ -128,7 +128,7 @@ func (g *generation) reset(next uint64) {
 		g.evict()
 	}
 	g.recycle()
-	// Skip a chunk, so that no reader is at the new head by chance.
+	// Skip a chunk number, so that no reader's old position can equal the position of the new head.
 	g.ring.next++
 	g.ring.oldest++
 	g.firstPosition.Store(g.ring.position())
@@ -145,7 +145,7 @@ func (g *generation) wake() {
 	}
 }
 
-// wait returns nil when there may be a message after seq after, or another generation.
+// wait blocks until the head may have passed the given seq, or until the generation is replaced. It can return early.
 func (g *generation) wait(ctx context.Context, after uint64) error {
 	w := g.waiters.Load()
 	if w == nil {
@@ -155,7 +155,7 @@ func (g *generation) wait(ctx context.Context, after uint64) error {
 			return nil
 		}
 	}
-	// publish and ReplaceWith make their change visible before they look for waiters.
+	// No wake-up is lost: Publish and ReplaceWith make their change visible before they look for waiters.
 	if g.headEnd.Load() > after || g.replaced.Load() {
 		return nil
 	}

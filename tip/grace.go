@@ -2,11 +2,11 @@ package tip
 
 import "sync/atomic"
 
-// grace implements grace periods, as in RCU: the writer learns when no reader can see evicted memory any
-// more, and never waits. Active readers are counted in one of two counters, called sides.
+// grace implements grace periods, as in RCU. It tells the writer, without blocking, when no reader can see evicted memory
+// any more. Each active reader is counted in one of two counters, called sides.
 //
-// A reader enters on the current side and leaves it later. Evicted memory can be used again when each side
-// has been empty once since the eviction. Switching sides makes sure that the old one drains.
+// Evicted memory can be reused when each side has been empty at least once since the eviction. New readers always enter on
+// the current side. So after the writer switches sides, the old side eventually becomes empty.
 type grace struct {
 	side    atomic.Uint32
 	readers [2]struct {
@@ -15,7 +15,7 @@ type grace struct {
 	}
 }
 
-// enter begins a read and returns the side to pass to leave. Until leave, no memory that the reader finds is reused.
+// enter begins a read, and g.leave(side) ends it. In between, the writer reuses no memory that the reader can reach.
 func (g *grace) enter() uint32 {
 	side := g.side.Load()
 	g.readers[side].n.Add(1)
@@ -24,7 +24,7 @@ func (g *grace) enter() uint32 {
 
 func (g *grace) leave(side uint32) { g.readers[side].n.Add(-1) }
 
-// next switches sides if the other one is empty. Only the writer may call it.
+// next switches to the other side if that side has no readers. Only the writer may call it.
 func (g *grace) next() bool {
 	old := g.side.Load()
 	if g.readers[1-old].n.Load() != 0 {

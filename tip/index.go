@@ -5,27 +5,26 @@ import (
 	"sync/atomic"
 )
 
-// block is a part of a partition's index. An entry has the id of a topic in its upper half, and the
-// position of the message, relative to base, in its lower half. Readers may only follow blocks in a
-// grace period.
+// block is a part of a partition's index. The upper 32 bits of an entry are a topic id. The lower 32 bits are the position
+// of the message, relative to base. Readers may only access blocks between grace.enter and grace.leave.
 type block struct {
 	entries []uint64 // of fixed length
 	base    uint64   // position of the first message
-	number  uint64   // counts the partition's blocks
-	filled  uint32   // number of entries; readers may look at it if there is a next block
+	number  uint64   // serial number within the partition
+	filled  uint32   // entries in use; readers may only read it once the next block exists
 	visible atomic.Uint32
 	next    atomic.Pointer[block]
-	// version is odd while the block isn't in use, and changes with each use. So a reader notices if a block
-	// that it remembers has been reused.
+	// version is odd after the block is evicted, and becomes even when the block is reused. A reader compares versions to
+	// tell whether a block that it remembers is still valid.
 	version atomic.Uint32
 	bloom   atomic.Pointer[bloom] // nil until a reader builds it
-	// prev is block number-1, jump is block number&(number-1). With these, any block can be found from
-	// the newest in a logarithmic number of steps. They may point to evicted blocks.
+	// In block n, prev points to block n-1 and jump points to block n&(n-1). These links lead from the newest block to any
+	// other in a logarithmic number of steps. They may point to evicted blocks.
 	prev, jump *block
 
 	// Accessed only by the writer:
 	owner *partition
-	link  *block // in a list of a chunk or of the pool
+	link  *block // next block in a chunk's list or in a free list
 	batch uint64 // last batch that added an entry
 }
 
@@ -34,11 +33,11 @@ func (b *block) position(i int) uint64 { return b.base + uint64(uint32(b.entries
 // partition is the index of a topic partition.
 type partition struct {
 	oldest, newest atomic.Pointer[block] // nil without messages in the ring
-	blocks         uint64                // number of blocks that were ever opened; for the writer
+	blocks         uint64                // number of blocks ever opened; only the writer uses it
 }
 
-// seek returns the first entry at or after a position. The block is nil if the index is empty. The
-// reader must be in a grace period.
+// seek returns the first entry at or after a position. The block is nil if the index is empty. Call seek between grace.enter
+// and grace.leave.
 func (p *partition) seek(position uint64) (*block, int) {
 	b, oldest := p.newest.Load(), p.oldest.Load()
 	if b == nil || oldest == nil || oldest.number > b.number {
@@ -66,8 +65,8 @@ func (p *partition) seek(position uint64) (*block, int) {
 	return b, lo
 }
 
-// estimate returns about how many messages of the partition are in the ring. If any were evicted, it
-// assumes that half of the oldest block's were.
+// estimate returns roughly how many messages of the partition are in the ring. If the ring has evicted anything, half of the
+// messages in the oldest block are assumed to be evicted.
 func (p *partition) estimate(evicted bool) int {
 	b, oldest := p.newest.Load(), p.oldest.Load()
 	if b == nil || oldest == nil || oldest.number > b.number {
@@ -85,14 +84,14 @@ func (p *partition) estimate(evicted bool) int {
 
 const pageLen = 256
 
-// index has the indexes of all partitions by their ids.
+// index holds all partition indexes, by partition id.
 type index struct {
 	pages  atomic.Pointer[[]*[pageLen]partition]
 	pool   pool
 	active atomic.Int64 // number of partitions with blocks
 
 	// Accessed only by the writer:
-	batch   uint64   // counts batches
+	batch   uint64   // number of the current batch; each Publish ends a batch
 	touched []*block // blocks with entries of this batch
 }
 
@@ -132,13 +131,13 @@ func (x *index) grow(id uint32) *partition {
 		pages = *old
 	}
 	for int(id/pageLen) >= len(pages) {
-		pages = append(pages, new([pageLen]partition)) // writes after the end that readers see
+		pages = append(pages, new([pageLen]partition)) // safe: readers don't look past the old length
 	}
 	x.pages.Store(&pages)
 	return x.partition(id)
 }
 
-// open adds a block after last, which is nil if the partition has none.
+// open appends a block to a partition. last is the newest block so far, or nil if the partition has no blocks.
 func (x *index) open(r *ring, p *partition, last *block) *block {
 	b := x.pool.take(x.pool.sizes.of(p.estimate(r.oldest > 0)))
 	b.owner, b.base, b.filled = p, r.position(), 0
@@ -162,7 +161,7 @@ func (x *index) open(r *ring, p *partition, last *block) *block {
 	return b
 }
 
-// jump returns block number&(number-1), or nil if it was evicted.
+// jump returns the block that b.jump must point to, or nil if that block was evicted.
 func (p *partition) jump(b *block) *block {
 	target := b.number & (b.number - 1)
 	if b.prev == nil || target < p.oldest.Load().number {
@@ -185,8 +184,8 @@ func (x *index) publish() {
 	x.batch++
 }
 
-// evict goes through the blocks of an evicted chunk. A block whose last message is in this chunk is
-// removed and added to out. The others move to the chunk of their last message.
+// evict handles the blocks of an evicted chunk. If a block's last message is in this chunk, the block moves from the index
+// to the list *out. Otherwise it moves to the list of the chunk that holds its last message.
 func (x *index) evict(r *ring, c *chunk, out **block) {
 	b := c.blocks
 	c.blocks = nil
@@ -203,7 +202,7 @@ func (x *index) evict(r *ring, c *chunk, out **block) {
 	}
 }
 
-// remove removes a block and all older ones of its partition. The blocks of a chunk come in any order.
+// remove unlinks a block and all older blocks of its partition. It may be called for a chunk's blocks in any order.
 func (x *index) remove(b *block) {
 	p := b.owner
 	b.owner = nil

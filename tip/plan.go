@@ -9,29 +9,29 @@ import (
 
 // The costs of a scan and of the indexes in nanoseconds, measured with `chorale bench tip`. Only their ratios matter.
 const (
-	costScan      = 3.1   // a record that is scanned
-	costScanByte  = 0.018 // a byte of it
-	costCopyByte  = 0.050 // a byte that is copied
-	costBreak     = 23    // the end of a run of selected records, which the CPU mispredicts
-	costBreakByte = 0.077 // reduces costBreak for each byte of a record, since the CPU waits for memory meanwhile
+	costScan      = 3.1   // scanning a record
+	costScanByte  = 0.018 // scanning a byte
+	costCopyByte  = 0.050 // copying a byte
+	costBreak     = 23    // the mispredicted branch at the end of a run of selected records
+	costBreakByte = 0.077 // subtracted from costBreak per byte of a record, since waiting for memory hides that cost
 
-	costEntry     = 1.5   // an index entry that is read
-	costBlock     = 420   // the next index block
-	costFetch     = 15    // a record that was found by an index
-	costFetchByte = 0.035 // a byte of it
-	costVisit     = 18    // a partition, in each window
-	costFind      = 150   // the first entry in a partition's index
+	costEntry     = 1.5   // reading an index entry
+	costBlock     = 420   // moving to the next index block
+	costFetch     = 15    // fetching a record that an index points to
+	costFetchByte = 0.035 // fetching a byte of such a record
+	costVisit     = 18    // visiting a partition, once per window
+	costFind      = 150   // finding the reader's position in a partition's index
 )
 
 const (
-	// A window should have windowWanted selected messages, whose positions fit into the CPU caches. With
-	// many partitions it should have more: windowVisit for each partition.
+	// The target for a window is windowWanted selected messages, so that their positions fit into the CPU caches. With many
+	// partitions, the target rises to windowVisit messages per partition.
 	windowWanted = 8192
 	windowVisit  = 8
-	windowGrowth = 8       // the next window is at most this much longer or shorter
+	windowGrowth = 8       // the length changes by at most this factor from one window to the next
 	maxWindow    = 1 << 31 // so that positions in a window have 32 bits
 
-	// settled is the number of messages in a window at which its density replaces the earlier estimate.
+	// settled is how many messages a window needs for its measured density to fully replace the earlier estimate.
 	settled = 4096
 	// nearlyAll is the density above which a scan is always cheaper.
 	nearlyAll = 0.95
@@ -45,12 +45,12 @@ const (
 // wrong estimate only affects one window.
 type plan struct {
 	density float64 // selected messages, as a share of all
-	looked  float64 // index entries to read for each message; at least density
+	looked  float64 // index entries to read per message of the stream; looked >= density
 	window  float64 // length of the next window in units; 0 means a chunk
 	wanted  float64 // selected messages that the window should have
 }
 
-// saw updates the density.
+// saw updates the density estimate, given how many messages the reader has passed and how many of them it wanted.
 func (p *plan) saw(messages, wanted int) {
 	density := float64(wanted) / float64(max(messages, 1))
 	if p.density != unknown {
@@ -78,8 +78,7 @@ func (p *plan) resize(units float64) {
 	}
 }
 
-// indexed decides whether to use the indexes for the next window. head and end are the seq and position
-// of the head.
+// indexed decides whether to use the indexes for the next window. head is the newest seq, and end is the position after it.
 func (r *Reader) indexed(head, end uint64) bool {
 	p, ids := &r.plan, r.sel.Partitions()
 	messages, partitions := float64(head-r.scanned), float64(len(ids))
@@ -92,8 +91,8 @@ func (r *Reader) indexed(head, end uint64) bool {
 		return false
 	}
 	r.estimate(ids, head)
-	// If only a part of the partitions is selected, the density may be much lower. The first window
-	// will tell, and reading entries is cheap.
+	// The estimate is too high if the reader wants only some topics of its partitions. In that case, try the indexes anyway:
+	// reading entries is cheap, and the first window reveals the real density.
 	index := r.cheaper(messages, partitions, stride) || len(ids) > 0 && !r.sel.PartitionCovered(ids[len(ids)/2])
 	if p.density > 0 {
 		p.resize(p.wanted / p.density * stride / unitBytes)
@@ -118,8 +117,7 @@ func (r *Reader) cheaper(messages, partitions, stride float64) bool {
 	return index < messages*(costScan+costScanByte*stride+p.density*costCopyByte*stride+breaks)
 }
 
-// estimate sets the density from the sizes of the partitions' indexes, as if all their topics were
-// selected.
+// estimate computes a first density from the sizes of the partition indexes. It assumes that all their topics are selected.
 func (r *Reader) estimate(ids []uint32, head uint64) {
 	x := &r.gen.index
 	step := 1 + len(ids)/maxEstimated

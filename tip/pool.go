@@ -2,11 +2,11 @@ package tip
 
 import "sync/atomic"
 
-// blockEntries is the number of entries in a slab, from which blocks are cut, and in the largest blocks.
+// blockEntries is the number of entries in the largest blocks. Smaller blocks are cut from slabs of this size.
 const blockEntries = 1024
 
-// sizes are the numbers of entries in blocks. A partition with few messages in the ring gets small
-// blocks, so that 100,000 quiet partitions don't take 8 KiB each.
+// sizes defines the three block sizes, in entries. A partition with few messages in the ring gets small blocks, so that
+// 100,000 quiet partitions don't take 8 KiB each.
 type sizes struct {
 	small, medium, large int
 	crowded              int // number of messages at which a partition gets large blocks
@@ -25,8 +25,8 @@ func (s sizes) of(n int) int {
 	return s.large
 }
 
-// pool is the shared pool of blocks for all partition indexes. Only the writer uses it, except for the
-// counters, which count entries.
+// pool is the shared pool of blocks for all partition indexes. Only the writer uses it, but any goroutine may read the
+// atomic counters. They count entries, not blocks.
 type pool struct {
 	sizes                sizes
 	small, medium, large freeList
@@ -79,7 +79,7 @@ func (l *pool) take(size int) *block {
 	return f.pop()
 }
 
-// give returns a list of blocks to the pool once no reader can see them.
+// give puts a list of blocks back into the pool. The blocks must no longer be visible to any reader.
 func (l *pool) give(b *block) {
 	for b != nil {
 		next, size := b.link, len(b.entries)
@@ -90,8 +90,8 @@ func (l *pool) give(b *block) {
 	}
 }
 
-// trim gives 1/64 of the free blocks to the garbage collector if more are free than in use. It is called for each new chunk, so the
-// memory is freed after the ring has been filled a few times.
+// trim releases 1/64 of the free blocks to the garbage collector if more than half of the pool is free. It runs for each new
+// chunk, so surplus memory is freed after the ring has wrapped around a few times.
 func (l *pool) trim() {
 	const minIdle = 64 * blockEntries
 	if l.idle.Load() <= max(l.used.Load(), minIdle) {
@@ -104,7 +104,7 @@ func (l *pool) trim() {
 	}
 }
 
-// blocks converts a number of entries to large blocks.
+// blocks returns how many large blocks are needed to hold this many entries.
 func (l *pool) blocks(entries int64) int {
 	return int((entries + int64(l.sizes.large) - 1) / int64(l.sizes.large))
 }

@@ -13,20 +13,20 @@ type Reader struct {
 	method Method
 
 	scanned uint64 // last seq that was read
-	at      uint64 // position after it, if placed
+	at      uint64 // position of the next record; only valid if placed is true
 	placed  bool
 
 	plan     plan
 	window   window
 	cursors  []cursor // for the selected partitions, in the order of their ids
-	gathered uint64   // the cursors are after all entries before this position
+	gathered uint64   // the cursors have passed all entries before this position
 	named    []uint32 // ids of the selected topics, if there are only a few and no wildcards
 }
 
-// idleCursors is the number of cursors, of 48 bytes each, that a reader at the head keeps.
+// idleCursors limits the memory of a reader that has caught up. If it has more cursors (48 bytes each), it frees them all.
 const idleCursors = 1024
 
-// Seek moves the reader to the message after seq after.
+// Seek makes the reader continue at seq after+1.
 func (r *Reader) Seek(after uint64) {
 	r.scanned, r.placed = after, false
 	r.window.end()
@@ -39,7 +39,7 @@ func (r *Reader) Seek(after uint64) {
 type Method uint8
 
 const (
-	Planned Method = iota // the cheaper of the two
+	Planned Method = iota // choose the cheaper method for each window
 	Linear                // read all records
 	Indexed               // use the partition indexes
 )
@@ -60,8 +60,8 @@ func (o *output) add(records []byte, count int) {
 	o.count += count
 }
 
-// Read appends padded records to dst. It stops at the head, or before the records exceed limit bytes, but
-// returns at least one. It never blocks.
+// Read appends padded records to dst until it reaches the head or the byte limit. The first record is appended even if it
+// exceeds the limit. Read never blocks.
 //
 // After ErrEvicted, the records and the Progress are still valid. The caller must continue in the files, and call Seek before it
 // uses this reader again.
@@ -102,7 +102,7 @@ func (r *Reader) step(out *output) (more bool, err error) {
 	}
 	c := r.gen.ring.chunk(r.at >> r.gen.ring.shift)
 	if c == nil {
-		return true, nil // it was just evicted, and the next step returns ErrEvicted
+		return true, nil // the chunk was just evicted; the next step returns ErrEvicted
 	}
 	if all {
 		return r.readAll(c, head, end, out), nil
@@ -110,7 +110,7 @@ func (r *Reader) step(out *output) (more bool, err error) {
 	return r.scan(c, end, out), nil
 }
 
-// place finds the position of the next message. It leaves placed false if the reader is ahead of the tip.
+// place finds the position of the next message. r.placed stays false if the reader is ahead of the tip.
 func (r *Reader) place(head, end uint64) error {
 	ring := &r.gen.ring
 	r.placed = false
@@ -149,7 +149,7 @@ func (r *Reader) evicted() error {
 	return nil
 }
 
-// moveTo moves the reader to off in c, or to the next chunk if that is the end of c.
+// moveTo moves the reader to a byte offset in c. At the end of a finished chunk, it moves on to the next chunk.
 func (r *Reader) moveTo(c *chunk, off int, end uint64) {
 	ring := &r.gen.ring
 	r.at = c.number<<ring.shift + uint64(off/unitBytes)

@@ -10,43 +10,42 @@ import (
 	"chorale/tip/memory"
 )
 
-// A position counts units of 8 bytes since the first record. Positions are never reused. The upper bits
-// of a position are the number of its chunk.
+// A position is the address of a record, in units of 8 bytes. Positions are never reused. The upper bits of a position are
+// the number of its chunk.
 const unitBytes = message.Align
 
 const (
 	minChunkBytes = 64 << 10
 	maxChunkBytes = 4 << 20
-	// markEvery is the number of records between two marks in a chunk. To find a seq, a reader starts
-	// at a mark.
+	// A chunk saves one record offset, a mark, per markEvery records. To find a seq, a reader walks forward from a mark.
 	markEvery = 16
 	minStride = (message.HeadBytes + 1 + message.Align - 1) &^ (message.Align - 1)
-	// spareChunks are allocated in addition to the ring, for the time in which readers still see
-	// evicted chunks. If they aren't enough, chunks come from the Go heap, which must clear them first.
+	// spareChunks is the number of extra chunks that the writer can use while readers still see evicted chunks. Any further
+	// chunks come from the Go heap, which is slower because Go zeroes them.
 	spareChunks = 32
 )
 
-// chunk is a part of the ring with whole records. A record that is larger than a chunk gets its own.
+// chunk is a part of the ring. Records never span chunks: an oversized record gets a larger chunk of its own.
 type chunk struct {
 	number uint64
 	first  uint64 // seq of the first record
 	buf    []byte
-	// used is the end of the last record, and last its seq. They are set when the next chunk begins, and
-	// readers only use them if the head is after the chunk.
+	// The end offset and the seq of the last record. The writer sets both when the chunk is finished. Readers only use them
+	// once the head has moved past the chunk.
 	used   int
 	last   uint64
 	marks  []uint32 // marks[i] is where record first+i*markEvery begins, in units
 	heap   bool     // buf is on the Go heap
-	blocks *block   // index blocks whose last message is in this chunk or a later one; for the writer
+	blocks *block   // writer only: index blocks to check when this chunk is evicted
 }
 
-// stride returns the size of the padded record at off.
+// stride returns the size of the padded record at the given byte offset.
 func (c *chunk) stride(off int) int {
 	return message.Stride(int(binary.LittleEndian.Uint32(c.buf[off:])))
 }
 
-// ring is a ring buffer of chunks. Chunk n is in slot n % len(slots). The chunks have at most capacity
-// bytes, unless the newest record alone is larger.
+// ring is a ring buffer of chunks. Chunk n is in slot n % len(slots). The total size of the chunks stays within the
+// capacity, unless the newest record alone is larger.
 type ring struct {
 	slots      []atomic.Pointer[chunk]
 	capacity   int64
@@ -63,7 +62,7 @@ type ring struct {
 	arena  []byte // memory that no chunk uses yet
 }
 
-// chunkBytesFor returns a power of two, about 1/64 of the ring and at most 1/8.
+// chunkBytesFor returns the chunk size for a ring: a power of two that is about 1/64 of the capacity, and at most 1/8.
 func chunkBytesFor(capacity int64) int {
 	n := max(minChunkBytes, min(maxChunkBytes, floorPow2(capacity/64)))
 	return int(min(n, floorPow2(capacity/8)))
@@ -78,8 +77,8 @@ func (r *ring) init(capacity int64) {
 	r.slots = make([]atomic.Pointer[chunk], capacity/int64(r.chunkBytes))
 }
 
-// reserve maps the memory of a large ring. The caller must unmap it. On the Go heap, the garbage
-// collector would let garbage grow to the size of the ring.
+// reserve maps the memory of a large ring outside the Go heap. If the ring were on the heap, the garbage collector would let
+// garbage grow to the size of the ring. The caller must unmap the result.
 func (r *ring) reserve() (mapped []byte) {
 	if r.chunkBytes >= memory.HugePage {
 		r.arena, mapped = memory.Map(int64(len(r.slots)+spareChunks) * int64(r.chunkBytes))
@@ -91,8 +90,7 @@ func (r *ring) slot(number uint64) *atomic.Pointer[chunk] {
 	return &r.slots[number%uint64(len(r.slots))]
 }
 
-// chunk returns the chunk with this number, or nil if it was evicted. The reader must be in a grace
-// period.
+// chunk returns the chunk with this number, or nil if it was evicted. Call it between grace.enter and grace.leave.
 func (r *ring) chunk(number uint64) *chunk {
 	if c := r.slot(number).Load(); c != nil && c.number == number {
 		return c
@@ -100,7 +98,7 @@ func (r *ring) chunk(number uint64) *chunk {
 	return nil
 }
 
-// position returns the position of the next record, if it fits into the chunk.
+// position returns the position that the next record gets if it fits into the current chunk.
 func (r *ring) position() uint64 {
 	if r.cur == nil {
 		return r.next << r.shift
@@ -126,14 +124,14 @@ func (r *ring) put(rec message.Record, stride int) {
 // fits reports whether the current chunk has room for a record.
 func (r *ring) fits(stride int) bool { return r.cur != nil && r.off+stride <= r.chunkBytes }
 
-// full reports whether a chunk must be evicted before one of this size can be added.
+// full reports whether the writer must evict a chunk to make room for a new chunk of this size.
 func (r *ring) full(size int) bool {
 	return r.oldest < r.next && r.live+int64(size) > r.capacity
 }
 
-// open adds a chunk with room for stride bytes. Its first record will have this seq.
+// open adds a chunk that is large enough for its first record, which has the given stride and seq.
 func (r *ring) open(stride int, seq uint64) {
-	if r.cur != nil && r.cur.used == 0 { // otherwise put has set it, and readers may use it already
+	if r.cur != nil && r.cur.used == 0 { // if r.put has set these fields, readers may already be reading them
 		r.cur.used, r.cur.last = r.off, seq-1
 	}
 	c := r.take(max(r.chunkBytes, stride))
@@ -159,7 +157,7 @@ func (r *ring) take(size int) *chunk {
 	return c
 }
 
-// keep takes back an evicted chunk that no reader can see any more.
+// keep saves an evicted chunk for reuse. The chunk must no longer be visible to any reader.
 func (r *ring) keep(c *chunk) {
 	if !c.heap || len(r.spare) < spareChunks {
 		r.spare = append(r.spare, c)

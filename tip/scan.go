@@ -19,7 +19,7 @@ func (r *Reader) scan(c *chunk, end uint64, out *output) (more bool) {
 	first, stop := int(r.at-start)*unitBytes, r.gen.ring.end(c, end)
 	buf := c.buf[:stop]
 	ahead := uintptr(unsafe.Pointer(unsafe.SliceData(buf))) + scanAhead
-	// buf[run:off] are selected records that weren't copied yet, wanted their number.
+	// buf[run:off] holds selected records that weren't copied yet. The variable wanted counts them.
 	run, off, passed, wanted, had := first, first, uint64(0), 0, out.count
 	full := false
 	for off < len(buf) {
@@ -49,7 +49,7 @@ func (r *Reader) scan(c *chunk, end uint64, out *output) (more bool) {
 	return !full
 }
 
-// readAll copies all records of c from the reader's position on, up to the last that fits. It reports
+// readAll copies the records of c from the reader's position until the output is full. It doesn't filter them. It reports
 // whether there may be more to read.
 func (r *Reader) readAll(c *chunk, head, end uint64, out *output) (more bool) {
 	ring := &r.gen.ring
@@ -70,8 +70,9 @@ func (r *Reader) readAll(c *chunk, head, end uint64, out *output) (more bool) {
 	return to == stop
 }
 
-// cut returns the end and the seq of the last record that fits into room bytes from off on. before is
-// the seq of the record before off. last is the last visible seq in c, which doesn't fit.
+// cut returns the end offset and the seq of the last record that fits into c.buf[off:off+room]. The first record there has
+// seq before+1. The argument last is the newest visible seq in c, and the caller must have checked that its record does not
+// fit.
 func (c *chunk) cut(off int, before, last uint64, room int) (to int, seq uint64) {
 	limit := off + room
 	to, seq = off, before

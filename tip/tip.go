@@ -38,19 +38,17 @@ func New(size int64) *Tip {
 	return t
 }
 
-// Append adds a stamped record. Its seq must be one more than that of the last record. Readers don't
-// see it before Publish.
+// Append adds a stamped record, which must have the next seq. Readers see the record after Publish.
 func (t *Tip) Append(partition uint32, r message.Record) { t.current.Load().append(partition, r) }
 
 // Publish makes all appended messages visible and wakes the goroutines in Wait.
 func (t *Tip) Publish() { t.current.Load().publish() }
 
-// Reset removes all messages. The next message must have seq next.
+// Reset removes all messages. The next message appended must have the given seq.
 func (t *Tip) Reset(next uint64) { t.current.Load().reset(next) }
 
-// ReplaceWith replaces the messages of t by those of other, which must not be used any more. It returns
-// false and does nothing if the two don't end with the same message, or if one has messages that aren't
-// published.
+// ReplaceWith replaces the contents of t with the contents of another tip. Don't use the other tip afterwards. If the tips
+// end at different seqs, or if either has unpublished messages, ReplaceWith does nothing and returns false.
 func (t *Tip) ReplaceWith(other *Tip) bool {
 	old, next := t.current.Load(), other.current.Load()
 	if old.nextSeq != next.nextSeq || t.Head()+1 != old.nextSeq || other.Head()+1 != old.nextSeq {
@@ -62,7 +60,7 @@ func (t *Tip) ReplaceWith(other *Tip) bool {
 	return true
 }
 
-// NewReader returns a reader of the selected messages after seq after. Only the reader may use sel.
+// NewReader returns a reader of the selected messages, starting at seq after+1. The reader takes ownership of sel.
 func (t *Tip) NewReader(sel *topic.Selection, after uint64) *Reader {
 	return &Reader{tip: t, gen: t.current.Load(), sel: sel, scanned: after, plan: plan{density: unknown}}
 }
@@ -73,7 +71,7 @@ func (t *Tip) First() uint64 { return t.current.Load().firstSeq.Load() }
 // Head returns the newest published seq, or 0.
 func (t *Tip) Head() uint64 { return t.current.Load().headEnd.Load() }
 
-// Wait returns nil as soon as Head is greater than after. It returns an error if ctx ends first.
+// Wait blocks until Head() > after. It returns an error if ctx ends first.
 func (t *Tip) Wait(ctx context.Context, after uint64) error {
 	for t.Head() <= after {
 		g := t.current.Load()
@@ -89,7 +87,7 @@ type Stats struct {
 	First, Head        uint64
 	Bytes, Capacity    int64
 	Blocks, FreeBlocks int // of the partition indexes, in units of 1024 entries of 8 bytes
-	HighWater          int // the most Blocks ever in use
+	HighWater          int // the highest value that Blocks has reached
 	Partitions         int // with messages in the ring
 }
 

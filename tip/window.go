@@ -9,41 +9,40 @@ import (
 	"chorale/tip/radix"
 )
 
-// cursor is a reader's position in the index of a partition. It has passed all entries before
-// block.entries[i].
+// cursor is a reader's position in the index of a partition. The next entry to read is block.entries[i].
 type cursor struct {
 	partition *partition // nil if the partition has never had a message
 	block     *block
-	entries   *uint64 // the first of block, for prefetching
+	entries   *uint64 // &block.entries[0], for prefetching
 	id        uint32
 	i         uint32
-	version   uint32 // of block
-	took      uint16 // about how many entries the last window had
+	version   uint32 // block.version when the cursor was saved
+	took      uint16 // roughly how many entries the cursor read in the last window
 	covered   bool   // all topics of the partition are selected
 }
 
 const (
-	// cursorsAhead is how many cursors ahead gather prefetches.
+	// cursorsAhead is the prefetch distance of Reader.gather, in cursors.
 	cursorsAhead = 8
-	// maxAheadEntries is the number of entries that it prefetches for each.
+	// maxAheadEntries limits how many entries are prefetched per cursor.
 	maxAheadEntries = 64
 )
 
-// window is a part of the ring, and the selected records in it that weren't delivered yet.
+// window is the part of the ring that a reader is working on. It lists the selected records in that part.
 type window struct {
 	lo, hi uint64    // positions
 	seq    uint64    // last seq before hi
 	units  []uint32  // positions of the selected records relative to lo, ascending
-	list   *[]uint32 // the memory of units, from the pool
-	next   int       // index in units of the next record
-	bytes  int       // about the size of a record
+	list   *[]uint32 // pooled backing array of the units slice
+	next   int       // units[next] is the next record to deliver
+	bytes  int       // estimated size of a record
 
 	// While gathering:
 	sorted  bool
 	entries int
 }
 
-// Readers share sorters and lists, so one that has nothing to deliver needs neither.
+// Sorters and position lists are pooled, so that an idle reader holds no memory for them.
 var (
 	sorters = sync.Pool{New: func() any { return new(radix.Sorter) }}
 	lists   = sync.Pool{New: func() any { return new([]uint32) }}
@@ -67,7 +66,7 @@ func (w *window) end() {
 	}
 }
 
-// updateCursors adds cursors for new partitions. If the reader was moved back, it resets all of them.
+// updateCursors adds cursors for new partitions. If the reader was moved back, all cursors are reset.
 func (r *Reader) updateCursors() {
 	if r.gathered > r.at {
 		for i := range r.cursors {
@@ -135,7 +134,7 @@ func (r *Reader) gather(head, end uint64) bool {
 	return true
 }
 
-// prefetch loads what collect will read.
+// prefetch loads the entries that Reader.collect will read into the CPU cache.
 func (c *cursor) prefetch() {
 	if c.block != nil {
 		memory.Prefetch(unsafe.Pointer(c.block))
@@ -164,7 +163,7 @@ func (r *Reader) collect(c *cursor) {
 		next, n := b.next.Load(), int(b.visible.Load())
 		memory.Prefetch(unsafe.Pointer(next))
 		if i < n && b.position(i) < w.lo {
-			b, i = c.partition.seek(w.lo) // a scan has passed the cursor
+			b, i = c.partition.seek(w.lo) // the cursor is out of date, because the reader has scanned past it
 			continue
 		}
 		if next != nil && !c.covered && r.skips(b) {
@@ -197,8 +196,8 @@ func (c *cursor) set(b *block, i int) {
 	}
 }
 
-// take adds the selected records of some entries to the window. It returns the number of entries that
-// are in the window.
+// take adds the positions of the selected entries to the window. It stops at the end of the window, and returns how many
+// entries it has read, selected or not.
 func (r *Reader) take(entries []uint64, base uint64, covered bool) int {
 	w := &r.window
 	units, n, lo, hi := w.units, 0, w.lo, w.hi
@@ -222,8 +221,8 @@ func (r *Reader) skips(b *block) bool {
 	return len(r.named) > 0 && len(b.entries) >= r.gen.index.pool.sizes.medium && int(b.filled) == len(b.entries) && !b.mayHave(r.named)
 }
 
-// wants reports whether a topic is selected. Comparing a few ids is faster than matching each topic of a
-// partition once.
+// wants reports whether a topic is selected. If the reader names only a few topics, it compares ids. That is faster than
+// Selection.Match, which must check the name of each topic in the partition once.
 func (r *Reader) wants(topic uint32) bool {
 	if r.named != nil {
 		return slices.Contains(r.named, topic)

@@ -18,7 +18,7 @@ func (l *list[T]) len() uint32 { return l.n.Load() }
 // at returns element i, which must exist.
 func (l *list[T]) at(i uint32) *T { return &(*l.pages.Load())[i/pageLen][i%pageLen] }
 
-// get is like at, but panics if element i doesn't exist.
+// get returns element i. It panics if the element doesn't exist.
 func (l *list[T]) get(i uint32) *T {
 	if n := l.len(); i >= n {
 		panic(fmt.Sprintf("topic: id %d doesn't exist, the table has %d", i, n))
@@ -33,16 +33,16 @@ func (l *list[T]) append(v T) {
 		if p := l.pages.Load(); p != nil {
 			pages = *p
 		}
-		pages = append(pages, new([pageLen]T)) // writes after the end that readers see
+		pages = append(pages, new([pageLen]T)) // safe: readers don't look past the old length
 		l.pages.Store(&pages)
 	}
 	*l.at(i) = v
 	l.n.Add(1)
 }
 
-// index is a hash table of ids with open addressing, for one writer and any number of readers. A slot
-// has id+1, or 0 if it is empty. Ids are never removed. A reader may use the old slots while the
-// writer replaces them: it only misses ids that are added meanwhile.
+// index is a hash table of ids with open addressing, for one writer and any number of readers. A slot holds id+1, or 0 if it
+// is empty. Ids are never removed. A reader may keep using the old slots while the writer replaces them. Such a reader only
+// misses the ids that are added meanwhile.
 type index struct {
 	slots atomic.Pointer[[]atomic.Uint32]
 }
@@ -52,7 +52,7 @@ func (x *index) init() {
 	x.slots.Store(&slots)
 }
 
-// find returns the id with this hash for which same returns true.
+// find returns the id that has this hash and for which same(id) is true.
 func (x *index) find(hash uint64, same func(id uint32) bool) (uint32, bool) {
 	slots := *x.slots.Load()
 	mask := uint64(len(slots) - 1)
@@ -67,13 +67,13 @@ func (x *index) find(hash uint64, same func(id uint32) bool) (uint32, bool) {
 	}
 }
 
-// insert adds id, which must be the number of ids in the index.
+// insert adds an id. Ids must be inserted in order, starting at 0.
 func (x *index) insert(hash uint64, id uint32, hashOf func(id uint32) uint64) {
 	x.reserve(id, 1, hashOf)
 	place(*x.slots.Load(), hash, id)
 }
 
-// reserve makes room for more ids after the first n, so that at most 3/4 of the slots are used.
+// reserve grows an index of n ids until n+more ids would fill at most 3/4 of the slots.
 func (x *index) reserve(n, more uint32, hashOf func(id uint32) uint64) {
 	size := len(*x.slots.Load())
 	for uint64(size)/4*3 < uint64(n)+uint64(more) {

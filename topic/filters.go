@@ -20,8 +20,8 @@ type Filters struct {
 	root      node
 	all       bool
 	canonical []string
-	// partitions has the names of the partitions that the set can match. If a filter doesn't begin with two fixed levels,
-	// other partitions can match, too, and anywhere is true.
+	// partitions lists the partitions that the filters name. The field anywhere is true if other partitions can match, too,
+	// because a filter has a wildcard in its first two levels.
 	partitions []string
 	anywhere   bool
 }
@@ -30,7 +30,7 @@ type Filters struct {
 type filter struct {
 	text   string
 	levels []string // without "**" at the end
-	below  bool     // it has "**" at the end
+	below  bool     // the filter ends with "**"
 }
 
 // ParseFilters returns a set of 1 to MaxFilters filters, which may overlap. Errors wrap ErrFilter.
@@ -80,7 +80,7 @@ func parseFilter(text string) (filter, error) {
 	}
 	rest, below := strings.CutSuffix(text, "/"+subtree)
 	f.below = below
-	why := misplacedSlash(text) // in rest it would be reported at the wrong place
+	why := misplacedSlash(text) // check the full text: without "/**", an inner slash could look like a trailing slash
 	if why == "" {
 		why = violation(rest)
 	}
@@ -96,13 +96,13 @@ func parseFilter(text string) (filter, error) {
 			return f, invalid(ErrFilter, text, "'*' must be a whole level, as in a/*/c")
 		}
 	}
-	if rest == star && below { // every topic has a first level
+	if rest == star && below { // "*/**" equals "**", because every topic has a first level
 		return filter{text: subtree, below: true}, nil
 	}
 	return f, nil
 }
 
-// partition returns the partition of all topics that the filter can match, if there is only one.
+// partition returns the only partition that the filter can match, or false if the filter can match several.
 func (f filter) partition() (string, bool) {
 	switch {
 	case len(f.levels) == 0 || f.levels[0] == star:
@@ -115,15 +115,14 @@ func (f filter) partition() (string, bool) {
 	return f.levels[0] + "/" + f.levels[1], true
 }
 
-// Match reports whether a filter matches a topic, whose name must be valid. Without "*", the cost doesn't depend on the
-// number of filters.
+// Match reports whether any filter matches the topic name, which must be valid. Unless filters contain "*", the cost doesn't
+// depend on the number of filters.
 func (f *Filters) Match(name string) bool { return f.root.match(name) }
 
 // All reports whether the set contains "**".
 func (f *Filters) All() bool { return f.all }
 
-// Canonical returns the filters in order, without those that another one covers. The caller must not
-// change the slice.
+// Canonical returns the sorted filters, except those that a wider filter makes redundant. Don't modify the slice.
 func (f *Filters) Canonical() []string { return f.canonical }
 
 // extent returns how much of a partition the set can match.

@@ -5,21 +5,21 @@ import (
 	"strings"
 )
 
-// Selection applies filters to the topics of a table for one reader. It remembers the result for each
-// topic. It is not safe for concurrent use, but the table may grow meanwhile.
+// Selection applies filters to the topics of a table for one reader, and caches the result for each topic. It is not safe
+// for concurrent use, but another goroutine may add topics to the table.
 type Selection struct {
 	table   *Table
 	filters *Filters
-	results []*results // by id/resultsPerPage; nil if no topic of the page was asked for
+	results []*results // pages, indexed by id/resultsPerPage; a page is nil until it is needed
 
-	partitions []uint32 // that may have matching topics, ascending
+	partitions []uint32 // ids of the partitions that may have matching topics, ascending
 	seen       uint32   // number of partitions in the table that were checked
 	missing    []string // partitions that the filters name and that don't exist yet
 
 	named []uint32 // see Named
 }
 
-// results has two bits for each topic: 0 if it wasn't checked yet, otherwise whether it matches.
+// results is a page of cached match results, two bits per topic. 0 means that the topic wasn't checked yet.
 type results [resultsPerPage / 4]byte
 
 const (
@@ -60,9 +60,9 @@ func (s *Selection) Match(id uint32) bool {
 // All reports whether every topic matches.
 func (s *Selection) All() bool { return s.filters.all }
 
-// Named returns the ids of the selected topics, if there are at most limit filters and each names one
-// topic. A reader can then compare ids. Topics that don't exist yet are missing until a later call.
-// The slice is valid until the next call.
+// Named returns the ids of the selected topics, so that a reader can compare ids instead of calling Match. ok is false if a
+// filter has a wildcard or if the number of filters exceeds limit. Topics that don't exist yet are left out. The slice is
+// valid until the next call.
 func (s *Selection) Named(limit int) (ids []uint32, ok bool) {
 	names := s.filters.canonical
 	if len(names) > limit {
@@ -86,9 +86,8 @@ func (s *Selection) Named(limit int) (ids []uint32, ok bool) {
 // Partitions returns the ids of all partitions that may have a matching topic, in ascending order.
 // The slice is valid until the next call.
 //
-// A reader must load the head of the stream before it calls Partitions. Then the result has the
-// partition of each matching message up to that head, because the table publishes a partition before
-// the message is appended.
+// A reader must load the head of the stream before it calls Partitions. The result is then complete for all messages up to
+// that head, because a partition is added to the table before its first message is appended.
 func (s *Selection) Partitions() []uint32 {
 	n := s.table.Partitions()
 	if n == s.seen {
@@ -121,12 +120,12 @@ func (s *Selection) findMissing() {
 	slices.Sort(s.partitions)
 }
 
-// PartitionCovered reports whether all topics of a partition match, present and future ones.
+// PartitionCovered reports whether all topics of a partition match, including topics that don't exist yet.
 func (s *Selection) PartitionCovered(p uint32) bool {
 	return s.filters.all || s.filters.extent(s.table.PartitionName(p)) == everything
 }
 
-// Reaches reports whether the filters can match the topic name or a topic below it.
+// Reaches reports whether the filters can match the given topic or any topic below it.
 func (s *Selection) Reaches(name string) bool {
 	return name == "" || s.filters.all || s.filters.root.extent(name, false) != nothing
 }

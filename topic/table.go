@@ -33,7 +33,7 @@ func NewTable() *Table {
 // Unknown is the id that LookupAll returns for topics that don't exist.
 const Unknown = ^uint32(0)
 
-// Intern returns the id of a topic, and whether it is new. The name must be valid. Intern copies it.
+// Intern returns the id of a topic, and adds the topic if it is new. The name must be valid. Intern copies the name.
 func (t *Table) Intern(name []byte) (id uint32, fresh bool) {
 	hash := maphash.Bytes(t.seed, name)
 	if id, ok := t.find(hash, name); ok {
@@ -45,7 +45,7 @@ func (t *Table) Intern(name []byte) (id uint32, fresh bool) {
 	}
 	e := entry{name: t.copyName(name)}
 	e.partition = t.internPartition(Partition(e.name))
-	// Readers see the partition first, then the entry, then its place in the index.
+	// Update the index last, so that a reader that finds the id also finds the entry and the partition.
 	t.topics.append(e)
 	t.byName.insert(hash, id, t.hash)
 	return id, true
@@ -89,8 +89,8 @@ func (t *Table) Lookup(name string) (id uint32, ok bool) {
 
 // LookupAll sets ids[i] to the id of names[i], or to Unknown.
 //
-// In a large table each step of a lookup waits for memory. So LookupAll first touches the index, then
-// the entries, then the names: the CPU loads those of many topics at the same time.
+// In a large table, each step of a lookup is a cache miss. So the first two loops only warm the CPU cache with the slots,
+// entries and names of all topics, which lets the misses overlap. The third loop does the real lookups.
 func (t *Table) LookupAll(names [][]byte, ids []uint32) {
 	slots := *t.byName.slots.Load()
 	for i, name := range names {

@@ -26,8 +26,8 @@ var (
 	ErrFilter = errors.New("invalid filter")
 )
 
-// Validate checks a name: it has 1 to 32 levels with slashes between them and 1 to 1,024 bytes of
-// UTF-8. No level is empty, and there are no control characters and no '*'. Errors wrap ErrTopic.
+// Validate checks a topic name. A valid name has 1 to 1,024 bytes of UTF-8 and 1 to 32 non-empty levels, separated by
+// slashes. It contains no control characters and no '*'. Errors wrap ErrTopic.
 func Validate(name string) error {
 	if why := violation(name); why != "" {
 		return invalid(ErrTopic, name, why)
@@ -41,7 +41,7 @@ func Validate(name string) error {
 // Partition returns the first two levels of a valid name.
 func Partition(name string) string { return Head(name, 2) }
 
-// Head returns the first levels of a valid name, or all of it if it has fewer.
+// Head shortens a valid name to at most the given number of levels.
 func Head(name string, levels int) string {
 	for i := range len(name) {
 		if name[i] == '/' {
@@ -53,8 +53,8 @@ func Head(name string, levels int) string {
 	return name
 }
 
-// Compare orders names so that each topic is followed by the topics below it: a slash sorts before
-// every other byte. In byte order "a-b" would be between "a" and "a/b".
+// Compare defines tree order, in which each topic is directly followed by the topics below it. To achieve this, a slash
+// sorts before every other byte. In plain byte order, "a-b" would come between "a" and "a/b".
 func Compare(a, b string) int {
 	i, n := 0, min(len(a), len(b))
 	for i+8 <= n && load64(a, i) == load64(b, i) { // neighbors in sorted lists share long prefixes

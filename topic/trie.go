@@ -4,8 +4,8 @@ import "strings"
 
 // node is a node of a trie of filters. Each node leads to at least one filter.
 type node struct {
-	// literal has the levels that all filters below n begin with, joined by slashes. One comparison of it rejects most
-	// topics. Only compress sets it.
+	// literal holds the levels that all filters below this node begin with, joined by slashes. With it, a single string
+	// comparison rejects most topics. Only the compress method sets it.
 	literal string
 	words   map[string]*node // by the next level
 	star    *node            // if the next level is "*"
@@ -42,8 +42,9 @@ func (n *node) child(level string) *node {
 	return c
 }
 
-// covers reports whether another filter in the trie matches every topic that filter f matches. levels and below are the
-// part of f that is left at n. The trie contains f, too: own is true if n is on its path, and then the end of f doesn't count.
+// covers reports whether a filter f is redundant, because another filter in the trie matches all its topics. The first two
+// arguments are the part of f that remains at n. The trie also contains f, which must not count as covering itself. So the
+// argument own says whether n is on the path of f.
 func (n *node) covers(levels []string, below, own bool) bool {
 	last := len(levels) == 0
 	if n.below && !(own && last && below) {
@@ -58,7 +59,7 @@ func (n *node) covers(levels []string, below, own bool) bool {
 	return n.star != nil && n.star.covers(levels[1:], below, own && levels[0] == star)
 }
 
-// compress merges chains of nodes into literals. After that, only match and extent may be called.
+// compress merges chains of nodes into literals. Afterwards, only the methods match and extent may be called.
 func (n *node) compress() {
 	var literal []string
 	for n.star == nil && !n.here && !n.below && len(n.words) == 1 {
@@ -112,8 +113,8 @@ const (
 	everything
 )
 
-// extent returns whether the filters can match all, some or none of the topics in a subtree. rest is the name of the subtree's
-// top, without the levels that lead to n. If alone is true, only the top itself counts.
+// extent returns whether the filters can match all, some or none of the topics in a subtree. rest is the name of the
+// subtree's root, without the levels that lead to n. If alone is true, the topics below that root are ignored.
 func (n *node) extent(rest string, alone bool) extent {
 	if n.literal != "" {
 		if more, ok := strings.CutPrefix(n.literal, rest); ok && (rest == "" || more != "" && more[0] == '/') {

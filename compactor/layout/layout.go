@@ -1,5 +1,5 @@
-// Package layout compares the adaptive split of topics over stores, compactor.Adaptive, with simpler ones, by what they cost
-// the readers of a stream. `chorale split` prints the result.
+// Package layout compares compactor.Adaptive with simpler ways to split topics over stores. It measures how much unwanted
+// data readers must read with each split. `chorale split` prints the result.
 package layout
 
 import (
@@ -27,23 +27,22 @@ type Comparison struct {
 	tree    *compactor.Tree
 }
 
-// Layout is what one split costs. The lower bound has no split, only a number of stores and
-// a sum of waste.
+// Layout holds the costs of one split. The entry for the lower bound only sets Name, Stores and SumWaste.
 type Layout struct {
 	Name   string `json:"name"`
 	Stores int    `json:"stores"`
-	// The next four figures are copies of those in Topics.
+	// The next four fields are copied from the Topics field.
 	SumWaste      float64 `json:"sum_waste_bytes"`
 	MaxWaste      float64 `json:"max_waste_bytes"`
 	WorstRatio    float64 `json:"worst_ratio"`
 	Amplification float64 `json:"byte_weighted_amplification"`
-	// Topics is the cost if each topic is read once, Subtrees if each subtree is.
+	// Topics is the cost of reading each topic once. Subtrees is the cost of reading each subtree once.
 	Topics   *compactor.ReadCost `json:"topics,omitempty"`
 	Subtrees *compactor.ReadCost `json:"subtrees,omitempty"`
 	storeOf  []int32
 }
 
-// ParseBudget parses a number of stores: a count, or "fixed3" for as many as that split makes.
+// ParseBudget parses a number of stores. The value "fixed3" means as many stores as compactor.Fixed3 would create.
 func ParseBudget(s string, t *compactor.Tree) (int, error) {
 	if s == Fixed3 {
 		return compactor.Fixed3(t).Stores, nil
@@ -55,8 +54,8 @@ func ParseBudget(s string, t *compactor.Tree) (int, error) {
 	return n, nil
 }
 
-// Compare splits the topics in every way. The adaptive split may make up to budget stores. Step is
-// called before each split with its name.
+// Compare runs every split algorithm on the tree. budget limits the number of stores in the adaptive split. Before each
+// algorithm runs, Compare passes its name to the step callback.
 func Compare(ctx context.Context, stream string, t *compactor.Tree, budget int, step func(string)) (Comparison, error) {
 	c := Comparison{Stream: stream, Topics: len(t.Topics), tree: t}
 	for _, a := range []struct {

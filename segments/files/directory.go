@@ -11,9 +11,9 @@ import (
 	"chorale/segments/manifest"
 )
 
-// Directory makes sure that deleting a File doesn't delete another one with the same name. File names contain the
-// hash of the contents, so a new file can get the name of a dropped one that still has readers. Each name has one
-// owner, and only the owner's deletion removes the file from the disk.
+// Directory keeps an old File from deleting a newer file with the same path. File names depend only on the contents, so a
+// new file can get the name of a dropped file that still has readers. Therefore one File owns each path, and only the owner
+// can delete the file from the disk.
 type Directory struct {
 	fs       disk.FS
 	removing disk.IOLock // held while a file is deleted; taken before mu
@@ -43,14 +43,14 @@ func (d *Directory) New(f *format.File, meta manifest.FileMeta) *File {
 	return x
 }
 
-// Own makes f the owner of its path, instead of another File with the same contents. It doesn't wait for I/O.
+// Own makes f the owner of its path, replacing any previous owner. It doesn't wait for I/O.
 func (f *File) Own() {
 	f.dir.mu.Lock()
 	defer f.dir.mu.Unlock()
 	f.dir.owners[f.Path] = f
 }
 
-// remove deletes a file from the disk if it owns its path.
+// remove deletes f from the disk, but only if f owns its path.
 func (d *Directory) remove(f *File) error {
 	d.removing.Lock()
 	defer d.removing.Unlock()
@@ -69,8 +69,8 @@ func (d *Directory) remove(f *File) error {
 	return nil
 }
 
-// Adopt adds a file from an earlier run or another node. It compares header and footer with meta. Everything else is
-// verified when it is read. The error wraps fs.ErrNotExist, format.ErrCorrupt, ErrForeign or ErrNewer.
+// Adopt adds a file that was downloaded, or written before a restart. It only compares size, header and footer with meta.
+// Readers verify the rest. The error wraps fs.ErrNotExist, format.ErrCorrupt, ErrForeign or ErrNewer.
 func (d *Directory) Adopt(path string, meta manifest.FileMeta) (*File, error) {
 	h, err := d.fs.Open(path)
 	if err != nil {

@@ -13,15 +13,15 @@ import (
 // Download is a download in progress. It ends with Keep, Drop or MoveTo. It is not safe for concurrent use.
 type Download struct {
 	Meta    manifest.FileMeta
-	Resumed int64 // bytes of an earlier download that are used
-	Dropped int64 // bytes of an earlier download that can't be used
+	Resumed int64 // bytes reused from an earlier attempt
+	Dropped int64 // bytes of an earlier attempt that had to be discarded
 
 	d   *Downloads
 	f   disk.File // nil after close
 	sum *Digest
 }
 
-// reopen continues an existing file.
+// reopen opens a partial download for appending, and hashes the bytes that it already contains.
 func (p *Download) reopen() (err error) {
 	if p.f, err = p.d.fs.Append(p.d.path(p.Meta.Name())); err != nil {
 		return err
@@ -55,7 +55,7 @@ func (p *Download) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// Keep interrupts the download. Resume can continue it.
+// Keep pauses the download and keeps its bytes, so that Resume can continue it.
 func (p *Download) Keep() error {
 	err := p.close()
 	p.d.set(p.Meta.Name(), download{p.sum.bytes, false})

@@ -29,16 +29,14 @@ const (
 	downloadSuffix = ".part"
 )
 
-// DownloadOf returns the name of the data file that an unfinished download will become, and false if
-// the name isn't that of a download.
+// DownloadOf maps the name of an unfinished download to the name of its data file. It returns false for other names.
 func DownloadOf(name string) (of string, ok bool) {
 	of, part := strings.CutSuffix(name, downloadSuffix)
 	_, _, ok = format.RangeOf(of)
 	return of, part && ok
 }
 
-// Downloads is the directory of unfinished downloads. They can be resumed, even after a restart. Safe for concurrent
-// use.
+// Downloads is the directory of unfinished downloads, which can be resumed even after a restart. Safe for concurrent use.
 type Downloads struct {
 	fs  disk.FS
 	dir string
@@ -53,8 +51,7 @@ type download struct {
 	busy  bool
 }
 
-// OpenDownloads reads the directory, and creates it if necessary. It ignores files that aren't
-// downloads.
+// OpenDownloads reads the directory, and creates it if necessary. It ignores files that aren't downloads.
 func OpenDownloads(fsys disk.FS, dir string) (*Downloads, error) {
 	d := &Downloads{fs: fsys, dir: dir, known: make(map[string]*download)}
 	if err := fsys.MkdirAll(dir); err != nil {
@@ -95,8 +92,8 @@ func (d *Downloads) Stats() (files int, bytes int64) {
 	return len(d.known), bytes
 }
 
-// Unwanted lists idle downloads that can be removed: all that aren't wanted, and the smallest of the others if there are
-// more than atMost.
+// Unwanted lists the idle downloads that can be removed because the callback doesn't want them. If the number of remaining
+// idle downloads exceeds atMost, it also lists the surplus, smallest first.
 func (d *Downloads) Unwanted(wanted func(name string) bool, atMost int) (names []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -129,7 +126,7 @@ func (d *Downloads) Remove(name string) (bytes int64, err error) {
 	return x.bytes, d.remove(name)
 }
 
-// remove deletes a download that the caller has made busy.
+// remove deletes a download that the caller has marked as busy.
 func (d *Downloads) remove(name string) error {
 	err := d.fs.Remove(d.path(name))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -151,8 +148,8 @@ func (d *Downloads) set(name string, x download) {
 	*d.known[name] = x
 }
 
-// Resume starts or continues the download of a file. To continue, it must read the existing bytes, because it hashes
-// them. If that fails, the download starts from the beginning.
+// Resume starts or continues the download of a file. To continue, it first reads and hashes the bytes that were already
+// downloaded. If they can't be read, the download starts from the beginning.
 func (d *Downloads) Resume(m manifest.FileMeta) (*Download, error) {
 	name := m.Name()
 	d.mu.Lock()

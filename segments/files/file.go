@@ -11,8 +11,8 @@ import (
 	"chorale/segments/manifest"
 )
 
-// File is a data file on the disk. It is open while it has readers. After Drop it is deleted as soon as it has no holds.
-// Safe for concurrent use.
+// File is a data file on the disk. It is open while it has readers. After Drop, it is deleted as soon as every Hold and
+// Acquire has ended. Safe for concurrent use.
 type File struct {
 	*format.File
 	Meta manifest.FileMeta
@@ -21,15 +21,15 @@ type File struct {
 	mu      disk.IOLock
 	handle  disk.File // nil without readers
 	readers int
-	holds   int // including readers
+	holds   int // active Hold and Acquire calls
 	dropped bool
-	damaged bool // or absent
+	damaged bool // the file is corrupt or has disappeared
 }
 
 var (
 	// ErrDropped is returned for a dropped file. The caller must try again with the current view of the history.
 	ErrDropped = errors.New("the file was dropped")
-	// ErrNotHere is returned for a part of the stream whose file isn't on this node, or not yet.
+	// ErrNotHere means that a needed file is not on this node. The node may fetch it later.
 	ErrNotHere = errors.New("the file with this part of the stream is not on this node")
 )
 
@@ -47,7 +47,7 @@ func (e *MissingError) Error() string {
 // Unwrap returns ErrNotHere.
 func (e *MissingError) Unwrap() error { return ErrNotHere }
 
-// Hold keeps the file on the disk until Unhold. The error is ErrDropped.
+// Hold keeps the file on the disk until Unhold is called. It returns ErrDropped if the file has already been deleted.
 func (f *File) Hold() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -79,7 +79,7 @@ func (f *File) unhold() error {
 	return nil
 }
 
-// Acquire holds the file and opens it. If it has disappeared from the disk, the error wraps fs.ErrNotExist.
+// Acquire is like Hold, but also opens the file. If the file has disappeared, the error wraps fs.ErrNotExist.
 func (f *File) Acquire() (disk.File, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -112,7 +112,7 @@ func (f *File) Release() error {
 	return errors.Join(err, f.unhold())
 }
 
-// Drop deletes the file as soon as it has no holds.
+// Drop deletes the file as soon as every Hold and Acquire has ended.
 func (f *File) Drop() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -40,7 +40,7 @@ const readBytes = 256 << 10
 // Verify reads a whole file and compares it with its description. It reads from the device and not from the page cache, if
 // the system allows that. It calls pace before each read with the number of bytes, and stops if pace returns an error.
 //
-// If opened is false, the error doesn't mean that the file is damaged: it couldn't be opened, or pace has failed.
+// If the first result is false, the error is no sign of damage: the file couldn't be opened, or the callback failed.
 func Verify(fsys disk.FS, path string, meta manifest.FileMeta, pace func(bytes int64) error) (opened bool, err error) {
 	f, err := fsys.Open(path)
 	if err != nil {
@@ -68,7 +68,7 @@ func Verify(fsys disk.FS, path string, meta manifest.FileMeta, pace func(bytes i
 	if err = sum.Check(meta); err == nil {
 		return true, nil
 	}
-	// Find out where the damage is. If Examine finds none, this is a good file with other contents.
+	// Find out where the damage is. If Examine finds none, the file is intact, but it is not the expected file.
 	if damage := format.Examine(f, meta.Bytes, path).Err(); damage != nil {
 		err = fmt.Errorf("%w (%w)", damage, err)
 	}

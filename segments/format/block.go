@@ -16,8 +16,8 @@ import (
 // Heads are delta-encoded, which makes them as small as zstd would, in a fraction of the time.
 
 const (
-	// sumsAt is the offset of the two checksums that end a record's head. They are stored and not computed again, so they
-	// protect a message all the way from its publisher to its subscribers.
+	// sumsAt is the offset of the two checksums at the end of a record's head. Blocks store them instead of recomputing
+	// them, so they protect a message all the way from its publisher to its subscribers.
 	sumsAt    = 32
 	sumsBytes = message.HeadBytes - sumsAt
 
@@ -57,8 +57,9 @@ func (e *blockEncoder) encode(records []byte) []byte {
 	return e.out
 }
 
-// compress returns the compressed bodies, or the bodies themselves. Neighboring blocks tend to have similar payloads, so
-// it backs off after repeated failures. Small blocks don't count as failures, because even text compresses badly there.
+// compress returns the compressed bodies, or the original bodies if compression saves too little. After repeated failures it
+// skips some blocks, since neighbouring blocks tend to have similar payloads. Small blocks don't count as failures, because
+// they compress badly even if they contain text.
 func (e *blockEncoder) compress(bodies []byte) []byte {
 	if e.skip > 0 {
 		e.skip--
@@ -78,7 +79,7 @@ func (e *blockEncoder) compress(bodies []byte) []byte {
 
 var errBlockSizes = errors.New("the sizes in the block don't add up")
 
-// decodeBlock returns the padded records of a block, which must have size bytes. It uses buf if that is large enough.
+// decodeBlock returns the padded records of a block, given their total size. It reuses buf if buf is large enough.
 func decodeBlock(buf, b []byte, size int) ([]byte, error) {
 	var n [2]uint64
 	b, ok := takeUvarints(b, n[:])
@@ -89,7 +90,7 @@ func decodeBlock(buf, b []byte, size int) ([]byte, error) {
 	records := slices.Grow(buf[:0], size+decoderSlack)[:size]
 	bodies, heads := b[:stored], b[stored:]
 	if stored != plain {
-		// The bodies go to the end of the result. From there, each one only moves towards the start.
+		// Decompress into the end of the result. This is safe, because joinRecords only moves bodies towards the start.
 		var err error
 		if bodies, err = decoder.DecodeAll(bodies, records[size-int(plain):][:0]); err != nil {
 			return nil, err
@@ -98,7 +99,7 @@ func decodeBlock(buf, b []byte, size int) ([]byte, error) {
 	return records, joinRecords(records, heads, bodies)
 }
 
-// joinRecords fills dst with the padded records that consist of heads and bodies.
+// joinRecords combines each head with its body and writes the padded records to dst.
 func joinRecords(dst, heads, bodies []byte) error {
 	le := binary.LittleEndian
 	var seq, time uint64

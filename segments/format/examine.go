@@ -23,11 +23,11 @@ type Report struct {
 	Blocks    int           `json:"blocks"`
 	Records   uint64        `json:"record_bytes"` // of all blocks, before compression
 	Topics    []TopicVolume `json:"topics"`
-	Findings  []string      `json:"findings"` // empty for a sound file
+	Findings  []string      `json:"findings"` // empty if the file is intact
 	first     error
 }
 
-// maxFindings bounds the list of findings. Further ones usually have the same cause.
+// maxFindings limits how many problems a report lists. Further problems usually have the same cause.
 const maxFindings = 20
 
 func (r *Report) add(finding error) {
@@ -43,12 +43,12 @@ func (r *Report) add(finding error) {
 	r.Findings = append(r.Findings, finding.Error())
 }
 
-// Err returns the first finding, or nil for a sound file.
+// Err returns the first problem that was found, or nil if the file is intact.
 func (r *Report) Err() error { return r.first }
 
-// Examine reads a whole file and checks everything that can be checked without other files: the checksums, and that each
-// message names the previous one of its topic. Then it makes the indexes again from the messages and compares them with the
-// file. If the file is damaged, the report has what could be read.
+// Examine reads a whole file and checks everything that can be checked without other files. It verifies the checksums and
+// each message's link to the previous message of its topic. Then it rebuilds the indexes from the messages and compares them
+// with the stored indexes. If the file is damaged, the report describes the readable parts.
 func Examine(r io.ReaderAt, size int64, path string) *Report {
 	x := &Report{Path: path, Bytes: size}
 	sum := sha256.New()
@@ -85,7 +85,7 @@ type examiner struct {
 	topics map[uint32]*TopicVolume // counted from the messages
 }
 
-// blocks checks all blocks, and compares the file with one that has the same blocks and new indexes.
+// blocks checks all blocks. To check the indexes, it rebuilds the file from the blocks and compares the hashes.
 func (e *examiner) blocks(r io.ReaderAt, blocks []Block) {
 	w := NewWriter(io.Discard, e.file.Header, func(id uint32) string { return e.topics[id].Name })
 	for _, b := range blocks {
@@ -120,8 +120,8 @@ func (e *examiner) blocks(r io.ReaderAt, blocks []Block) {
 	}
 }
 
-// records checks the records of a block and counts them. Within a file, the records of a topic are in the order of the
-// stream. The oldest ones can be missing, because they were deleted.
+// records checks and counts the records of a block. Within a file, the records of a topic are in stream order. The Prev of a
+// topic's first record is not checked, because the previous message may be deleted or in another file.
 func (e *examiner) records(b Block, records []byte) error {
 	h := e.file.Header
 	for len(records) > 0 {

@@ -8,9 +8,9 @@ import (
 	"chorale/message"
 )
 
-// File is the header and the footer of a data file. Methods read the rest through the io.ReaderAt that they are given.
-// Errors name the file, the offset and the cause. A failed read counts as damage, since the repair is the same. Safe for
-// concurrent use.
+// File holds the header and the footer of a data file. Its methods read the rest from an io.ReaderAt, and are safe for
+// concurrent use. Errors name the file, the offset and the cause. A failed read counts as damage, since it is repaired in
+// the same way.
 type File struct {
 	Path   string
 	Size   int64
@@ -60,7 +60,7 @@ func (f *File) read(r io.ReaderAt, off, n int64) ([]byte, error) {
 func (f *File) readInto(r io.ReaderAt, b []byte, off int64) error {
 	if n, err := r.ReadAt(b, off); n < len(b) {
 		if errors.Is(err, io.EOF) {
-			err = io.ErrUnexpectedEOF // callers take io.EOF for the end of a subscription
+			err = io.ErrUnexpectedEOF // callers would mistake io.EOF for the end of a subscription
 		}
 		return f.Damage(off, fmt.Errorf("only %d of %d bytes could be read: %w", n, len(b), err))
 	}
@@ -119,8 +119,7 @@ func (f *File) Topics(r io.ReaderAt) (list []TopicVolume, err error) {
 	return list, err
 }
 
-// ReadBlocks fills buf with the stored bytes of neighbouring blocks, in one call to the disk, and
-// verifies them.
+// ReadBlocks reads the stored bytes of neighbouring blocks into buf with one disk read, and verifies their checksums.
 func (f *File) ReadBlocks(r io.ReaderAt, blocks []Block, buf []byte) error {
 	if err := f.readInto(r, buf, blocks[0].Off); err != nil {
 		return err
@@ -134,7 +133,7 @@ func (f *File) ReadBlocks(r io.ReaderAt, blocks []Block, buf []byte) error {
 	return nil
 }
 
-// Decompress returns the records of a block. It overwrites buf if that is large enough, and allocates memory otherwise.
+// Decompress returns the records of a block. It reuses buf if buf is large enough.
 func (f *File) Decompress(buf []byte, b Block, stored []byte) ([]byte, error) {
 	records, err := decodeBlock(buf, stored, int(b.Bytes))
 	if err != nil {

@@ -1,4 +1,4 @@
-// Package format reads and writes data files. docs/formats.md has the layout to the byte.
+// Package format reads and writes data files. docs/formats.md describes the exact layout.
 //
 // A file has a header, blocks of messages, three sections that say what is in the blocks, and a footer. The manifest has
 // the checksum of the footer. The footer has the checksums of the header and the sections, and the block index has those
@@ -36,7 +36,7 @@ const (
 	MaxMessages = math.MaxUint32
 )
 
-// Magics at the start and at the end of a file.
+// Magic strings at the start and at the end of a file.
 const headMagic, tailMagic = "CHORSEG\n", "\nGESROHC"
 
 // Header is the start of a file.
@@ -45,7 +45,7 @@ type Header struct {
 	FirstTime, LastTime int64  // of the first and last message of the range, in ns
 }
 
-// Encode returns the HeaderBytes of the header.
+// Encode returns the encoded header, whose length is HeaderBytes.
 func (h Header) Encode() []byte {
 	le := binary.LittleEndian
 	b := make([]byte, HeaderBytes)
@@ -59,8 +59,8 @@ func (h Header) Encode() []byte {
 	return b
 }
 
-// DecodeHeader decodes the start of a file. In all versions, magic, version and checksum have the same offsets. So it can
-// tell whether a file is foreign, damaged or newer.
+// DecodeHeader decodes the start of a file. The magic string, the version and the checksum have the same offsets in all
+// versions. So DecodeHeader can tell whether a file is damaged, is from a newer version, or is not a data file at all.
 func DecodeHeader(b []byte) (Header, error) {
 	le := binary.LittleEndian
 	if len(b) < HeaderBytes {
@@ -92,7 +92,7 @@ type Section int
 // The sections, in the order of the file.
 const (
 	BlockIndex Section = iota // where the blocks are and what is in them
-	TopicList                 // the topics, and how much there is of each
+	TopicList                 // the topics, with their message counts and sizes
 	TopicIndex                // which blocks have which topic
 	sectionCount
 )
@@ -111,13 +111,13 @@ type Footer struct {
 	Sum       uint32 // of the footer itself; set by Encode
 }
 
-// SectionRef says where a section is, and its checksum.
+// SectionRef holds the location and the checksum of a section.
 type SectionRef struct {
 	Off, Bytes int64
 	Sum        uint32
 }
 
-// Encode sets Sum and returns the FooterBytes of the footer.
+// Encode sets t.Sum and returns the encoded footer, whose length is FooterBytes.
 func (t *Footer) Encode() []byte {
 	le := binary.LittleEndian
 	b := make([]byte, FooterBytes)

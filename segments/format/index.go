@@ -8,11 +8,11 @@ import (
 	"chorale/message"
 )
 
-// Block is an entry of a block index. Seqs are relative to the first one of the file.
+// Block is an entry of the block index. Its seqs are relative to Header.First.
 type Block struct {
 	Off                 int64  // in the file
 	Stored              uint32 // bytes in the file
-	Bytes               uint32 // of its records
+	Bytes               uint32 // size of the decoded, padded records
 	First, Last         uint32 // seqs
 	Count               uint32 // records
 	Sum                 uint32 // checksum of the stored bytes
@@ -57,7 +57,7 @@ func (x *Index) OfTopics(wanted func(id uint32) bool) []uint32 {
 	return marked(marks)
 }
 
-// OfList is OfTopics for a list of topics.
+// OfList is like OfTopics, but takes a list of topic ids.
 func (x *Index) OfList(ids []uint32) []uint32 {
 	marks := make([]bool, len(x.Blocks))
 	for _, id := range ids {
@@ -93,8 +93,8 @@ func appendBlock(b []byte, h Header, x Block) []byte {
 	return binary.LittleEndian.AppendUint32(b, x.Sum)
 }
 
-// decodeBlocks decodes the block index. Together the blocks must have blockBytes bytes. The checksum of the index has already
-// been verified, so the limits only protect readers from allocating too much memory.
+// decodeBlocks decodes the block index. The stored sizes must add up to blockBytes. The caller has already verified the
+// checksum, so the range checks here only keep readers from allocating too much memory.
 func decodeBlocks(b []byte, h Header, blockBytes int64) ([]Block, error) {
 	blocks := make([]Block, 0, len(b)/(2*minEntryBytes))
 	off, span := int64(HeaderBytes), h.Last-h.First

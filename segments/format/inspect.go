@@ -13,8 +13,8 @@ import (
 	"chorale/disk"
 )
 
-// Inspect examines a data file and prints a Report, as text or as JSON. The text only lists the topics if topics is set. The
-// error is the first finding or that of the disk.
+// Inspect examines a data file and prints a Report, as text or as JSON. The topics flag adds the topic list to the text
+// form. Inspect returns the first problem that it found in the file, or an I/O error.
 func Inspect(fsys disk.FS, name string, w io.Writer, asJSON, topics bool) error {
 	f, err := fsys.Open(name)
 	if err != nil {

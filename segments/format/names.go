@@ -19,8 +19,7 @@ var (
 	unfinishedName = regexp.MustCompile(`^[0-9]{20}-[0-9]{20}[-.].*\` + disk.TempSuffix + `$`)
 )
 
-// FileName returns the name of a data file: its range of seqs, and the first 16 digits of its
-// SHA-256.
+// FileName returns the name of a data file: its range of seqs and the first 16 hex digits of its SHA-256.
 func FileName(first, last uint64, hash string) string {
 	return fmt.Sprintf("%020d-%020d-%.16s.seg", first, last, hash)
 }
@@ -39,10 +38,10 @@ func RangeOf(name string) (first, last uint64, ok bool) {
 	return first, last, true
 }
 
-// IsUnfinished reports whether a file was still being written when its node ended.
+// IsUnfinished reports whether this is the temporary name that a data file has while it is being written.
 func IsUnfinished(name string) bool { return unfinishedName.MatchString(name) }
 
-// IsOurs reports whether a name in the directory of data files is one that Chorale gives.
+// IsOurs reports whether this is the name of a data file, including quarantined and unfinished files.
 func IsOurs(name string) bool {
 	_, _, data := RangeOf(strings.TrimSuffix(path.Base(name), QuarantinedSuffix))
 	return data || IsUnfinished(name)

@@ -8,9 +8,9 @@ import (
 	"chorale/topic"
 )
 
-// A row group is a stretch of the stream that was sorted by topic when it was written: the messages of a memtable, or
-// RowGroupBytes of it. Its blocks have one topic or a few small neighbours. Larger groups bring more messages of a topic
-// together, but take more memory to read in the order of the stream.
+// A row group is a part of the stream that is sorted by topic when it is written. A memtable becomes one row group, or
+// several if it exceeds RowGroupBytes. Each block holds one topic, or a few small topics that are adjacent in tree order.
+// Larger groups keep more messages of a topic together, but a reader needs more memory to restore the order of the stream.
 
 const (
 	// RowGroupBytes is the largest size of a row group.
@@ -23,13 +23,13 @@ const (
 	// separateBytes is how many bytes a topic must have in a row group to get blocks of its own.
 	separateBytes = 8 << 10
 
-	// unrelatedBytes is the size at which a shared block ends before a topic that has no level in common with the
-	// previous one. Each common level doubles the size, up to maxCommon levels.
+	// Once a shared block has reached unrelatedBytes, the next topic starts a new block. This threshold doubles for each
+	// leading level that the topic has in common with the previous topic, up to maxCommon levels.
 	unrelatedBytes = 2 << 10
 	maxCommon      = 5
 )
 
-// WriteSorted writes a file of consecutive messages. chunks have their padded records in the order of the stream.
+// WriteSorted writes consecutive messages to a file, sorted by topic. The chunks hold padded records in stream order.
 func WriteSorted(to io.Writer, h Header, chunks [][]byte, name func(topic uint32) string) (Summary, error) {
 	w := NewWriter(to, h, name)
 	g := newRowGroup()
@@ -55,14 +55,14 @@ type rowGroup struct {
 	records [][]byte // padded, in the order of the stream
 	bytes   int
 	of      []int32          // topic of each record, as an index in topics
-	index   map[uint32]int32 // of a topic in topics
+	index   map[uint32]int32 // maps a topic id to its index in g.topics
 	topics  []groupTopic
 }
 
 type groupTopic struct {
 	TopicVolume
-	head int32 // the first of the topics that share its blocks
-	next int   // of a head: where its next record goes
+	head int32 // index of the first topic in the set that shares blocks with this topic
+	next int   // only used in that first topic: where the set's next record goes in the sorted order
 }
 
 func newRowGroup() *rowGroup { return &rowGroup{index: make(map[uint32]int32)} }
@@ -104,7 +104,7 @@ func (g *rowGroup) write(w *Writer) {
 	}
 }
 
-// share decides which topics share blocks. It returns the first topic of each group that does, in tree order.
+// share divides the topics into sets that share blocks. It returns the first topic (the head) of each set, in tree order.
 func (g *rowGroup) share() (heads []int32) {
 	order := make([]int32, len(g.topics))
 	for i := range order {
@@ -125,12 +125,12 @@ func (g *rowGroup) share() (heads []int32) {
 // sharing decides whether a topic shares blocks with the previous one, in tree order.
 type sharing struct {
 	name  string // of the previous topic
-	last  int    // its bytes
-	bytes int    // of the topics that share so far
+	last  int    // bytes of the previous topic
+	bytes int    // bytes of all topics in the current set
 }
 
-// next reports whether a topic shares blocks with the previous one. Small topics do, until the block is full. The fewer
-// levels two neighbours have in common, the earlier a block ends. So the reader of a subtree gets few other messages.
+// next reports whether a topic shares a block with the previous topic. Small topics share a block until it is full. A block
+// ends earlier between topics with few common levels, so that the reader of a subtree loads few unwanted messages.
 func (s *sharing) next(name string, bytes int) bool {
 	shares := s.bytes > 0 && s.last < separateBytes && bytes < separateBytes && s.bytes+bytes <= blockTarget &&
 		s.bytes < unrelatedBytes<<min(commonLevels(s.name, name), maxCommon)
@@ -157,7 +157,7 @@ func commonLevels(a, b string) (n int) {
 	return n
 }
 
-// sort returns the indexes of the records, grouped by head. Within a group they stay in the order of the stream.
+// sort returns the indexes of the records, grouped by the sets of topics that share blocks. Each set stays in stream order.
 func (g *rowGroup) sort(heads []int32) []int32 {
 	for _, t := range g.topics {
 		g.topics[t.head].next += int(t.Messages)

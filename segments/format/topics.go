@@ -8,7 +8,7 @@ import (
 	"chorale/topic"
 )
 
-// TopicVolume is how much of one topic a file has.
+// TopicVolume counts the messages and bytes of one topic in a file.
 type TopicVolume struct {
 	Name     string `json:"name"`
 	ID       uint32 `json:"id"`
@@ -31,7 +31,7 @@ const (
 	indexedTopicBytes = 3 // smallest entry of the topic index
 )
 
-// appendTopicList encodes volumes, which must be in tree order. A name only has the bytes that differ from the one before.
+// appendTopicList encodes volumes, which must be in tree order. Each name omits the prefix shared with the previous name.
 func appendTopicList(b []byte, first uint64, volumes []TopicVolume) []byte {
 	before := ""
 	for _, v := range volumes {
@@ -84,7 +84,7 @@ type topicIndex struct {
 	ends    []uint32 // of each topic's entry in encoded
 }
 
-// each calls f with the runs of neighbouring blocks of the i-th topic.
+// each calls f for each run of consecutive blocks [from, to) that contain the i-th topic.
 func (x *topicIndex) each(i int, f func(from, to uint32)) {
 	b := x.encoded[:x.ends[i]]
 	if i > 0 {
@@ -109,7 +109,7 @@ func (x *topicIndex) mark(i int, blocks []bool) {
 	})
 }
 
-// takeRun decodes a run of blocks. Its start is relative to block at.
+// takeRun decodes a run of blocks [from, to). The encoded start is relative to the given block number.
 func takeRun(b []byte, at uint32) (from, to uint32, rest []byte, ok bool) {
 	var f [2]uint64
 	if b, ok = takeUvarints(b, f[:1]); !ok {
@@ -166,7 +166,7 @@ type blockList struct {
 	encoded  []byte
 }
 
-// add adds a block. Blocks ascend.
+// add adds a block. Blocks must be added in ascending order.
 func (l *blockList) add(block uint32) {
 	switch {
 	case l.to == block+1:
@@ -193,7 +193,7 @@ func (l *blockList) endRun() {
 	l.at, l.to = l.to+1, 0
 }
 
-// appendTopicIndex encodes the index. The lists ascend by id.
+// appendTopicIndex encodes the topic index. The lists must be sorted by id.
 func appendTopicIndex(b []byte, lists []*blockList) []byte {
 	next := uint32(0)
 	for _, l := range lists {

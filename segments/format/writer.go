@@ -17,14 +17,14 @@ type Writer struct {
 	to     io.Writer
 	hash   hash.Hash
 	n      int64
-	err    error // the first one; nothing is written after it
+	err    error // the first write error; nothing is written after it
 	header Header
 	name   func(topic uint32) string
 	index  []byte // the block index
 	blocks uint32
 	topics map[uint32]*topicEntry
 	coder  blockEncoder
-	ids    []uint32 // of describe
+	ids    []uint32 // buffer that w.describe reuses
 }
 
 // topicEntry is what the indexes say about a topic.
@@ -33,7 +33,7 @@ type topicEntry struct {
 	blocks blockList
 }
 
-// NewWriter starts a file. name returns the names of topics.
+// NewWriter starts a file. The callback maps a topic id to its name.
 func NewWriter(to io.Writer, h Header, name func(topic uint32) string) *Writer {
 	w := &Writer{to: to, hash: sha256.New(), header: h, name: name, topics: make(map[uint32]*topicEntry)}
 	w.write(h.Encode())
@@ -49,7 +49,7 @@ func (w *Writer) write(b []byte) {
 	w.n += int64(len(b))
 }
 
-// Add writes a block of padded records, which ascend. It doesn't count them; see Count.
+// Add writes a block of padded records, which must be sorted by seq. Call Count as well, to add them to the topic list.
 func (w *Writer) Add(records []byte) {
 	x, topics := w.describe(records)
 	stored := w.coder.encode(records)
@@ -57,7 +57,7 @@ func (w *Writer) Add(records []byte) {
 	w.Copy(x, stored, topics)
 }
 
-// describe returns the entry of a block, and its topics in any order.
+// describe returns the index entry for a block of records, and their topic ids, unsorted and possibly repeated.
 func (w *Writer) describe(records []byte) (x Block, topics []uint32) {
 	topics = w.ids[:0]
 	first := message.Record(records)
@@ -74,8 +74,8 @@ func (w *Writer) describe(records []byte) (x Block, topics []uint32) {
 	return x, topics
 }
 
-// Copy writes a block as another file has it. The seqs of x are relative to the start of the new file. topics are those in
-// the block, which can occur several times.
+// Copy writes a block that is already encoded. The seqs in x must be relative to the start of the new file. The last
+// argument lists the topics in the block, and may contain duplicates.
 func (w *Writer) Copy(x Block, stored []byte, topics []uint32) {
 	w.index = appendBlock(w.index, w.header, x)
 	for _, id := range topics {
@@ -85,7 +85,7 @@ func (w *Writer) Copy(x Block, stored []byte, topics []uint32) {
 	w.write(stored)
 }
 
-// Count adds messages to what the topic list says about a topic. Its messages must be counted in ascending order.
+// Count adds v to its topic's totals in the topic list. The calls for one topic must be in the order of their seqs.
 func (w *Writer) Count(v TopicVolume) {
 	t := &w.topic(v.ID).volume
 	if t.Messages == 0 {
@@ -108,10 +108,10 @@ type Summary struct {
 	Hash     [sha256.Size]byte
 	File     *File // without a path
 	Messages uint64
-	Ancestor string // the deepest node of the topic tree that contains all topics; "" is the root
+	Ancestor string // the deepest common ancestor of the file's topics; "" is the root
 }
 
-// Finish writes the sections and the footer. The error is the first one of the underlying io.Writer.
+// Finish writes the sections and the footer. It returns the first error from the underlying io.Writer.
 func (w *Writer) Finish() (Summary, error) {
 	volumes, lists := make([]TopicVolume, 0, len(w.topics)), make([]*blockList, 0, len(w.topics))
 	var s Summary
@@ -132,7 +132,7 @@ func (w *Writer) Finish() (Summary, error) {
 	return s, w.err
 }
 
-// ancestor returns the deepest node that contains a and b, and with them all topics between them.
+// ancestor returns the deepest common ancestor of two topics. Its subtree includes all topics between them in tree order.
 func ancestor(a, b string) string {
 	for a != "" && a != b && !strings.HasPrefix(b, a+"/") {
 		a = a[:max(0, strings.LastIndexByte(a, '/'))]

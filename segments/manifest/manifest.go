@@ -1,5 +1,5 @@
-// Package manifest is the replicated list of data files. It says which ranges of the stream they cover, and which edits of
-// the list are allowed.
+// Package manifest defines the replicated list of data files. The list says which range of the stream each file covers. The
+// package also decides which edits of the list are allowed.
 package manifest
 
 import (
@@ -34,8 +34,8 @@ func (h *Hash) UnmarshalText(text []byte) error {
 // FileMeta describes a data file.
 type FileMeta struct {
 	First, Last uint64 // seqs of the range, inclusive
-	// FirstTime and LastTime are the times of the messages First and Last, in ns. Times ascend within a file, but the next
-	// file can begin earlier, if a clock was set back.
+	// FirstTime and LastTime are the times of the range's first and last message, in ns. Times ascend within a file. But if
+	// a clock was set back, FirstTime can be earlier than the LastTime of the previous range.
 	FirstTime, LastTime int64
 	Messages            uint64 // in the file
 	Bytes               int64  // of the file
@@ -46,7 +46,7 @@ type FileMeta struct {
 	Level uint8
 	// Topics is the number of topics.
 	Topics uint32
-	// Ancestor is the deepest node of the topic tree that contains all topics, or "" for the root.
+	// Ancestor is the deepest common ancestor of the file's topics in the topic tree, or "" for the root.
 	Ancestor string
 }
 
@@ -78,8 +78,8 @@ func (m FileMeta) check() error {
 	return nil
 }
 
-// Edit changes the manifest. It can add files after the end, remove whole ranges from the start, and
-// replace neighbouring whole ranges by files of exactly the same seqs.
+// Edit is a change to the manifest. It can append files, remove the oldest ranges, and replace neighbouring ranges by files
+// that cover exactly the same seqs.
 type Edit struct {
 	Job    uint64 // index of the compaction job that the edit completes, or 0
 	Remove []Hash
@@ -90,8 +90,7 @@ type Edit struct {
 
 // Job is a compaction job: every node merges the same files into new ones.
 type Job struct {
-	// Inputs are the files to replace, in the order of the manifest: all files of one or more
-	// neighbouring ranges.
+	// Inputs are the files to replace: all files of one or more neighbouring ranges, in the order of the manifest.
 	Inputs []Hash
 	// Stores is the largest number of new files, 1 to MaxStores.
 	Stores uint32
@@ -100,7 +99,7 @@ type Job struct {
 // MaxStores is the largest number of files that a job can make.
 const MaxStores = 1 << 16
 
-// Fits reports whether the manifest has the inputs of the job, as whole neighbouring ranges.
+// Fits reports whether the job's inputs are exactly the files of one or more neighbouring ranges in the manifest.
 func (m Manifest) Fits(j Job) bool {
 	if len(j.Inputs) == 0 {
 		return false
@@ -119,8 +118,7 @@ func (m Manifest) Fits(j Job) bool {
 	return border(start) && border(end)
 }
 
-// Manifest lists the live files in the order of their ranges. Files within a range are sorted by ancestor
-// and hash. Immutable.
+// Manifest is an immutable list of the live files, sorted by range, then by ancestor, then by hash.
 type Manifest struct{ Files []FileMeta }
 
 // Range is a part of the stream that is covered by the file of a memtable, or by the files of a sorted run.
@@ -201,7 +199,7 @@ func compareFiles(a, b FileMeta) int {
 	return cmp.Or(cmp.Compare(a.First, b.First), cmp.Compare(a.Ancestor, b.Ancestor), bytes.Compare(a.Hash[:], b.Hash[:]))
 }
 
-// Replace returns the edit that completes a compaction: add takes the place of remove.
+// Replace returns the edit that completes a compaction job by replacing its input files with its output files.
 func (m Manifest) Replace(job uint64, remove []Hash, add []FileMeta) Edit {
 	var before, after uint64
 	for _, f := range m.Files {
@@ -215,7 +213,7 @@ func (m Manifest) Replace(job uint64, remove []Hash, add []FileMeta) Edit {
 	return Edit{Job: job, Remove: remove, Add: add, Trims: after < before}
 }
 
-// Apply returns the manifest after an edit, or why the edit is refused.
+// Apply returns the manifest that results from an edit, or an error if the edit is not allowed.
 func (m Manifest) Apply(e Edit) (Manifest, error) {
 	next := Manifest{Files: make([]FileMeta, 0, len(m.Files)+len(e.Add))}
 	remove := make(map[Hash]bool, len(e.Remove))
@@ -246,8 +244,8 @@ func (m Manifest) Apply(e Edit) (Manifest, error) {
 	return next, nil
 }
 
-// keepsBorders refuses a change after which the files start or end earlier than before. It also refuses a new start inside an
-// old range, and a new range across the old end.
+// keepsBorders checks the boundaries of a new manifest. Oldest and End must not decrease. The new manifest must not start in
+// the middle of an old range, and no new range may cross the end of the old manifest.
 func (m Manifest) keepsBorders(next Manifest) error {
 	switch {
 	case next.End() < m.End():
@@ -268,7 +266,7 @@ func (m Manifest) keepsBorders(next Manifest) error {
 	return nil
 }
 
-// keepsMessages refuses a change that loses messages, unless trims is set. New ranges must always be full.
+// keepsMessages refuses a change that loses messages, unless trims is true. An appended range must have all its messages.
 func (m Manifest) keepsMessages(next Manifest, trims bool) error {
 	i := 0
 	for _, r := range next.Ranges() {

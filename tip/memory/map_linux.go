@@ -6,8 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Map returns at least size bytes in huge pages, outside of the Go heap, or nil if the system refuses.
-// The caller must pass mapped to Unmap.
+// Map allocates memory of at least the given size in huge pages, outside the Go heap. It returns nil if the system refuses.
+// To free the memory, pass the second result to Unmap.
 func Map(size int64) (usable, mapped []byte) {
 	mapped, err := unix.Mmap(-1, 0, int(size)+HugePage, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE|unix.MAP_NORESERVE)
 	if err != nil {

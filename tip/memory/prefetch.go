@@ -4,7 +4,7 @@ package memory
 
 import "unsafe"
 
-// None of these functions fault, whatever the address.
+// These functions are safe to call with any address, even an invalid one.
 
 // Prefetch loads the cache line at p.
 //
@@ -19,8 +19,7 @@ func PrefetchBytes(p uintptr, n int)
 //go:noescape
 func PrefetchRecords(base uintptr, units []uint32, bytes int)
 
-// PrefetchRecordsL2 is like PrefetchRecords, but loads into the second-level cache, which allows more
-// outstanding misses.
+// PrefetchRecordsL2 is like PrefetchRecords, but loads into the L2 cache, which can have more loads in flight.
 //
 //go:noescape
 func PrefetchRecordsL2(base uintptr, units []uint32, bytes int)

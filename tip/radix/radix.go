@@ -3,7 +3,7 @@
 package radix
 
 const (
-	// lowBits are ignored, because positions differ by at least MinDistance.
+	// The sort ignores this many low bits, because positions differ by at least MinDistance.
 	lowBits = 2
 	// MinDistance is the smallest allowed difference between two positions.
 	MinDistance = 1 << lowBits
@@ -25,7 +25,7 @@ type Sorter struct {
 	buf    []uint32
 }
 
-// Sort sorts positions less than span in ascending order.
+// Sort sorts positions in ascending order. Every position must be less than span.
 func (s *Sorter) Sort(a []uint32, span uint64) {
 	if len(a) <= short {
 		insertion(a)
@@ -55,8 +55,7 @@ func (s *Sorter) Sort(a []uint32, span uint64) {
 	copy(a, buf)
 }
 
-// distribute copies positions to dst in the order of one digit. counts has the number of positions with
-// each value of the digit.
+// distribute copies src to dst, sorted by one digit. counts[d] must be the number of positions whose digit is d.
 func distribute(dst, src []uint32, counts *[1 << digitBits]uint32, shift uint) {
 	sum := uint32(0)
 	for i, n := range counts {
