@@ -1,5 +1,4 @@
-// Package backup copies a cluster into a directory, checks such a copy, and creates another cluster
-// from it.
+// Package backup copies a cluster into a directory, verifies such a backup, and creates a new cluster from it.
 package backup
 
 import (
@@ -26,7 +25,7 @@ import (
 	"chorale/segments/files"
 )
 
-// format is the newest version of the description.
+// format is the newest version of the format of backup.json.
 const format = 1
 
 // File names in a backup directory.
@@ -45,7 +44,7 @@ var (
 )
 
 var (
-	// ErrDamaged means that the backup is not what was written.
+	// ErrDamaged means that a file of the backup was changed or lost after it was written.
 	ErrDamaged = errors.New("the backup is damaged")
 	// ErrNewer means that a newer version of chorale made the backup.
 	ErrNewer = errors.New("a newer version of chorale made this backup: use that version")
@@ -59,14 +58,14 @@ var (
 type Description struct {
 	Format  int    `json:"format"`
 	Cluster string `json:"cluster_id"` // 32 hexadecimal digits
-	// Seq and Time of the newest message; Time is zero if there is none.
+	// Seq and Time belong to the newest message. Time is zero if there are no messages.
 	Seq  uint64    `json:"seq"`
 	Time time.Time `json:"time"`
-	// OldestSeq is the oldest message that is left.
+	// OldestSeq is the seq of the oldest message that retention has not deleted.
 	OldestSeq uint64 `json:"oldest_seq"`
 	Topics    uint32 `json:"topics"`
 	Producers int    `json:"producers"`
-	// Files and Bytes count the data files. Everything else is in State.
+	// Files and Bytes are the number and total size of the data files. They don't include the state file.
 	Files int       `json:"files"`
 	Bytes int64     `json:"bytes"`
 	State StateFile `json:"state"`
@@ -74,7 +73,7 @@ type Description struct {
 	Taken   time.Time `json:"taken_at"`
 	Node    string    `json:"taken_from"`
 	Version string    `json:"taken_by"`
-	// Sum is the SHA-256 of the file, computed with this field empty.
+	// Sum is the SHA-256 of backup.json, computed with this field empty.
 	Sum string `json:"sum"`
 }
 
@@ -85,7 +84,6 @@ type StateFile struct {
 	SHA256 string `json:"sha256"`
 }
 
-// describe returns the description of a state.
 func describe(s *raftfsm.Saved, file StateFile) Description {
 	d := Description{
 		Format: format, Cluster: hex.EncodeToString(s.Genesis.Cluster[:]), Seq: s.LastSeq, OldestSeq: s.Manifest.Oldest(),
@@ -100,7 +98,7 @@ func describe(s *raftfsm.Saved, file StateFile) Description {
 	return d
 }
 
-// encode returns the content of the file, with its sum.
+// encode returns the content of backup.json, including the checksum.
 func (d Description) encode() []byte {
 	marshal := func() []byte {
 		b, err := json.MarshalIndent(d, "", "  ")
@@ -120,7 +118,7 @@ func decode(b []byte) (*Description, error) {
 	d := new(Description)
 	err := json.Unmarshal(b, d)
 	switch {
-	case d.Format > format: // whatever else it says
+	case d.Format > format: // checked first, because a newer format may fail to parse
 		return nil, fmt.Errorf("%w: %s has format %d, but this version reads formats up to %d", ErrNewer, descriptionFile, d.Format, format)
 	case err != nil:
 		return nil, fmt.Errorf("%w: %s: %w", ErrDamaged, descriptionFile, err)
@@ -130,7 +128,7 @@ func decode(b []byte) (*Description, error) {
 	return d, nil
 }
 
-// readDescription returns nil if there is none.
+// readDescription reads backup.json. It returns nil if the file doesn't exist.
 func readDescription(fsys disk.FS) (*Description, error) {
 	f, err := fsys.Open(descriptionFile)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -172,7 +170,7 @@ func readState(fsys disk.FS, name string) (*raftfsm.Saved, StateFile, error) {
 	return saved, file, err
 }
 
-// list returns the entries of a directory, and none if it doesn't exist.
+// list returns the entries of a directory. A missing directory counts as empty.
 func list(fsys disk.FS, dir string) ([]fs.FileInfo, error) {
 	entries, err := fsys.List(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -181,8 +179,8 @@ func list(fsys disk.FS, dir string) ([]fs.FileInfo, error) {
 	return entries, err
 }
 
-// find returns the description of the backup in a directory. It is nil if the directory is empty, or if the
-// first backup is unfinished. The error is ErrNotEmpty if there is anything else.
+// find returns the description of the backup in a directory. d is nil if the directory is empty or its first backup is
+// unfinished. In the second case, begun is true. find returns ErrNotEmpty if the directory has other files and no backup.
 func find(fsys disk.FS) (d *Description, begun bool, err error) {
 	d, err = readDescription(fsys)
 	if errors.Is(err, ErrDamaged) {
@@ -214,8 +212,8 @@ func Fit(fsys disk.FS) error {
 	return err
 }
 
-// Exists returns ErrNone if the directory holds something other than a backup. It accepts an empty directory and
-// a damaged backup, which Verify reports.
+// Exists returns ErrNone if the directory holds something other than a backup. It returns nil for an empty
+// directory and for a damaged backup. Use Verify to detect those cases.
 func Exists(fsys disk.FS) error {
 	_, _, err := find(fsys)
 	if !errors.Is(err, ErrNotEmpty) {
@@ -229,7 +227,7 @@ func Exists(fsys disk.FS) error {
 	return fmt.Errorf("%w found: %s: name the directory that chorale backup wrote to", ErrNone, what)
 }
 
-// complete returns the description of a complete backup, and its state.
+// complete reads the description and the state of a finished backup, and checks that they match.
 func complete(fsys disk.FS) (Description, *raftfsm.Saved, error) {
 	if err := Exists(fsys); err != nil {
 		return Description{}, nil, err
@@ -263,8 +261,8 @@ type BadFile struct {
 	Why error // fs.ErrNotExist or ErrDamaged
 }
 
-// Verify reads a whole backup. It returns its description and the data files that are bad. The error is
-// ErrNone, ErrNewer, ErrDamaged (the description or the state), a disk error, or ctx.Err().
+// Verify reads a whole backup, and returns the description and the data files that are missing or damaged. The
+// error is ErrNone, ErrNewer, a disk error, ctx.Err(), or ErrDamaged if the description or the state is damaged.
 func Verify(ctx context.Context, fsys disk.FS, report func(done, total int64)) (Description, []BadFile, error) {
 	d, saved, err := complete(fsys)
 	if err != nil {
@@ -283,7 +281,7 @@ func Verify(ctx context.Context, fsys disk.FS, report func(done, total int64)) (
 	return d, bad, nil
 }
 
-// check reads a data file. The error is fs.ErrNotExist or ErrDamaged if the file is bad.
+// check verifies a data file. It returns fs.ErrNotExist if the file is missing, and ErrDamaged if it is damaged.
 func check(ctx context.Context, fsys disk.FS, dir string, f segments.FileMeta) error {
 	opened, err := files.Verify(fsys, path.Join(dir, f.Name()), f, func(int64) error { return ctx.Err() })
 	if err != nil && opened {
@@ -295,7 +293,7 @@ func check(ctx context.Context, fsys disk.FS, dir string, f segments.FileMeta) e
 // errBadCopy means that the hash of a copied file doesn't match the manifest.
 var errBadCopy = errors.New("the copy differs from the original")
 
-// receive calls read with a writer that passes the bytes to w, and checks that they are the data file f.
+// receive copies a data file to w and checks it against f. The read callback must write the file to the writer it is given.
 func receive(f segments.FileMeta, w io.Writer, read func(io.Writer) error) error {
 	sum := files.NewDigest()
 	if err := read(io.MultiWriter(w, sum)); err != nil {
@@ -332,7 +330,7 @@ func remove(fsys disk.FS, dir string, useless func(name string) bool) (removed i
 	return removed, fsys.SyncDir(dir)
 }
 
-// Space returns the free bytes on the disk that files will be written to. nil means that this is unknown.
+// Space returns the free bytes on the destination disk. If a Space is nil, free space is not checked.
 type Space func() (int64, error)
 
 func (s Space) check(want int64) error {
@@ -346,8 +344,7 @@ func (s Space) check(want int64) error {
 	return err
 }
 
-// eachFile ranges over the files of a manifest. It reports the bytes of those that are done, unless report
-// is nil.
+// eachFile iterates over the files of a manifest. If report is not nil, it receives the progress in bytes after each file.
 func eachFile(m segments.Manifest, report func(done, total int64)) iter.Seq[segments.FileMeta] {
 	return func(yield func(segments.FileMeta) bool) {
 		var done, total int64

@@ -17,26 +17,26 @@ import (
 // Restore creates a new cluster from a backup.
 type Restore struct {
 	From disk.FS // root of the backup
-	// Open opens the data directory of the first node. It must be empty, or hold an unfinished restore of the
-	// cluster with the given ID.
+	// Open opens the data directory of the first node. The directory must be empty, or hold an unfinished restore
+	// of the cluster with the given ID.
 	Open  func(cluster string) (Target, error)
 	Space Space
-	// Progress is called with the bytes of the data files that are copied. It may be nil.
+	// Progress, if not nil, is called after each data file with the number of bytes copied so far.
 	Progress func(done, total int64)
 }
 
 // Target is the data directory of the first node of a new cluster.
 type Target interface {
-	// Files is the root of the directory, Dir the directory of the data files in it.
+	// Files returns the data directory. Dir returns the name of the subdirectory that holds the data files.
 	Files() disk.FS
 	Dir() string
-	// Bootstrap writes the state after the data files, and returns the ID of the new cluster. From then on, a
-	// node can start with the directory.
+	// Bootstrap writes the state and returns the ID of the new cluster. It is called after all data files have been
+	// copied. Once it succeeds, a node can start with the directory.
 	Bootstrap(s *raftfsm.Saved) (raftfsm.ClusterID, error)
 	Close() error
 }
 
-// Run restores the backup. After an error no node can start with the directory, and another Run continues.
+// Run restores the backup. If it fails, no node can start with the data directory. Call Run again to continue the restore.
 func (r Restore) Run(ctx context.Context) (d Description, cluster raftfsm.ClusterID, err error) {
 	d, saved, err := complete(r.From)
 	if err != nil {
@@ -67,7 +67,7 @@ func (r Restore) copyFiles(ctx context.Context, to Target, m segments.Manifest) 
 	if err := errors.Join(ctx.Err(), r.Space.check(want), to.Files().MkdirAll(to.Dir())); err != nil {
 		return err
 	}
-	if _, err := removeData(to.Files(), to.Dir(), m); err != nil { // of an earlier restore
+	if _, err := removeData(to.Files(), to.Dir(), m); err != nil { // left over from an earlier restore
 		return err
 	}
 	for f := range eachFile(m, r.Progress) {

@@ -15,8 +15,8 @@ import (
 	"chorale/segments"
 )
 
-// maxStates bounds how many states one backup reads. A backup reads the state again if files were deleted
-// before it could copy them, or if the node's state is older than the existing backup.
+// maxStates limits how many times one backup reads the replicated state. A backup reads the state again if files
+// were deleted before it could copy them, or if the node's state is older than the existing backup.
 const maxStates = 10
 
 var (
@@ -24,7 +24,7 @@ var (
 	errDamaged = errors.New("the cluster sent a damaged file: run chorale verify --deep to repair it, and then chorale backup again")
 )
 
-// Source is the cluster. A *client.Client is one.
+// Source is the cluster to back up. *client.Client implements it.
 type Source interface {
 	// ReadState writes the replicated state of a node to w, and returns the node's ID.
 	ReadState(ctx context.Context, w io.Writer) (node string, err error)
@@ -37,23 +37,23 @@ type Take struct {
 	Source  Source
 	To      disk.FS // root of the backup
 	Space   Space
-	Version string // of chorale
-	// Pause is how long to wait before the third and each later try with a newer state; 0 means a second.
+	Version string // chorale's version, for the description
+	// Pause is the wait before each attempt to read the state, except for the first two. 0 means one second.
 	Pause time.Duration
-	// Progress is called with the bytes of the data files that are copied or checked. It may be nil.
+	// Progress, if not nil, is called after each data file with the number of bytes copied or checked so far.
 	Progress func(done, total int64)
 }
 
 // Taken is the result of a backup.
 type Taken struct {
 	Description
-	// Before is the seq of the earlier backup, 0 if there is none.
+	// Before is the last seq of the previous backup, or 0 if this is the first backup.
 	Before uint64
-	// Numbers of files: Copied from the cluster, Kept from the earlier backup, and Removed as no longer needed.
-	// Bad counts the copies that replaced a damaged file.
+	// These fields count the data files that were copied from the cluster, kept from the previous backup, or
+	// removed because they are no longer needed. Bad counts the copies that replaced a damaged file.
 	Copied, Bad, Kept, Removed int
 	CopiedBytes                int64
-	// States is how many states were read.
+	// States is how many times the replicated state was read.
 	States int
 }
 
@@ -65,8 +65,8 @@ type takeRun struct {
 	done map[string]bool // data files that this run has checked or copied
 }
 
-// Run brings the backup in a directory up to date. After an error, the earlier backup is still there, and
-// the next run continues with the files that were copied.
+// Run brings the backup in a directory up to date. If it fails, the directory still holds any backup that was
+// completed, and the next run reuses the files that were already copied.
 func (t Take) Run(ctx context.Context) (Taken, error) {
 	t.Pause = cmp.Or(t.Pause, time.Second)
 	x := &takeRun{Take: t, done: make(map[string]bool)}
@@ -80,7 +80,7 @@ func (t Take) Run(ctx context.Context) (Taken, error) {
 	return x.finish(saved)
 }
 
-// prepare checks the directory, and marks an empty one as an unfinished backup.
+// prepare checks the directory. If there is no backup yet, it writes the marker file of an unfinished backup.
 func (x *takeRun) prepare() (err error) {
 	if x.old, _, err = find(x.To); err != nil {
 		return err
@@ -103,8 +103,8 @@ func write(fsys disk.FS, name string, b []byte) error {
 	})
 }
 
-// copy copies a state and its data files. If some of them are deleted by then, it starts again with a newer
-// state; most of the files are copied already.
+// copy copies the replicated state and its data files. If the cluster has deleted some of the files in the
+// meantime, copy starts again with a newer state. This is cheap, because most files have been copied already.
 func (x *takeRun) copy(ctx context.Context) (*raftfsm.Saved, error) {
 	for {
 		saved, err := x.readState(ctx)
@@ -157,9 +157,9 @@ func (x *takeRun) checkSpace(m segments.Manifest) error {
 	return x.Space.check(want)
 }
 
-// readState copies the state of a node, and describes it.
+// readState copies the state of a node to newStateFile, and stores its description in x.out.
 func (x *takeRun) readState(ctx context.Context) (*raftfsm.Saved, error) {
-	if x.out.States++; x.out.States > 2 { // nodes need not be at the same entry
+	if x.out.States++; x.out.States > 2 { // give lagging nodes time to catch up
 		select {
 		case <-time.After(x.Pause):
 		case <-ctx.Done():
@@ -200,7 +200,7 @@ func (x *takeRun) readState(ctx context.Context) (*raftfsm.Saved, error) {
 	return saved, nil
 }
 
-// checkOrCopy checks a file that is in the directory, or copies it from the cluster.
+// checkOrCopy copies a data file from the cluster, unless the backup already has an intact copy.
 func (x *takeRun) checkOrCopy(ctx context.Context, f segments.FileMeta) error {
 	err := check(ctx, x.To, dataDir, f)
 	if err == nil {
@@ -227,7 +227,7 @@ func (x *takeRun) checkOrCopy(ctx context.Context, f segments.FileMeta) error {
 	return nil
 }
 
-// finish replaces the description, and then removes what only the old one needed.
+// finish replaces the description, and then removes the files that only the previous backup needed.
 func (x *takeRun) finish(saved *raftfsm.Saved) (Taken, error) {
 	d := &x.out.Description
 	err := x.To.Rename(newStateFile, d.State.Name)

@@ -15,8 +15,8 @@ type location struct {
 	name string
 }
 
-// move is a change of a name: create (from nowhere), rename, or remove (to nowhere). It is settled after both directories were
-// synced.
+// move records that a file was created (from is zero), renamed, or removed (to is zero). A move is settled once
+// both directories have been synced. A settled move survives a crash.
 type move struct {
 	node                 *inode
 	from, to             location
@@ -48,8 +48,8 @@ func (m *Mem) move(n *inode, from, to location) {
 	m.pending = append(m.pending, &move{node: n, from: from, to: to, fromSynced: from.dir == nil, toSynced: to.dir == nil})
 }
 
-// syncNames marks the moves of a directory as synced. It applies the moves before the first unsettled one. The others
-// wait for that one, or for the next crash.
+// syncNames records in each pending move that dir was synced. Then it makes the moves durable in order, and stops at
+// the first unsettled move. Later moves stay pending until that move is settled, or until the next crash.
 func (m *Mem) syncNames(dir *inode) {
 	if dir.broken {
 		return
@@ -64,8 +64,8 @@ func (m *Mem) syncNames(dir *inode) {
 	}
 }
 
-// Crash simulates a power cut. Unsynced changes are durable, lost or torn, depending on the seed. All open files and mounts then fail
-// with ErrPowerLost. Stalled calls return. Faults stay active.
+// Crash simulates a power cut. The seed decides whether unsynced changes are kept, lost or partly kept. All open
+// files and mounts then fail with ErrPowerLost. Stalled calls return. Faults stay active.
 func (m *Mem) Crash() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -112,7 +112,7 @@ func keepMoves(moves []*move, rng *rand.Rand) {
 	}
 }
 
-// afterCrash returns a copy of what is left of n.
+// afterCrash returns a copy of n that contains only what survives the crash.
 func afterCrash(n *inode, rng *rand.Rand) *inode {
 	if !n.isDir() {
 		data := n.data
@@ -130,7 +130,7 @@ func afterCrash(n *inode, rng *rand.Rand) *inode {
 	return out
 }
 
-// tear returns what is left of a dirty file.
+// tear returns the contents that a file with unsynced changes has after a crash.
 func tear(n *inode, rng *rand.Rand) []byte {
 	sure := len(n.synced)
 	if n.rewritten {
@@ -157,7 +157,7 @@ func tear(n *inode, rng *rand.Rand) []byte {
 	return out
 }
 
-// Unsynced lists what a crash can still change: files by name, directories with a slash at the end.
+// Unsynced returns the names of the files and directories that a crash can still change. Directory names end with a slash.
 func (m *Mem) Unsynced() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -188,8 +188,8 @@ func (m *Mem) Unsynced() []string {
 	return out
 }
 
-// The following methods change files like a failing device or a careless operator: at once and durably. Open files see the
-// change, and faults don't apply.
+// The following methods simulate a failing device or a careless operator. Their changes are durable at once and
+// visible through open files. Faults don't apply to these methods.
 
 // ReadFile returns a copy of a file's bytes.
 func (m *Mem) ReadFile(name string) (b []byte, err error) {
@@ -200,7 +200,7 @@ func (m *Mem) ReadFile(name string) (b []byte, err error) {
 	return b, err
 }
 
-// PutFile sets a file's bytes, and creates it if necessary.
+// PutFile replaces the contents of a file. It creates the file if necessary.
 func (m *Mem) PutFile(name string, data []byte) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

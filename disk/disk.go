@@ -12,8 +12,8 @@ import (
 	"strings"
 )
 
-// FS is a directory tree. Names are relative to its root, as in fs.ValidPath. Errors name the file and wrap
-// those of io/fs. Safe for concurrent use.
+// FS is a directory tree. Names are relative to its root, as in fs.ValidPath. Errors include the file name and
+// wrap the errors of io/fs. An FS is safe for concurrent use.
 type FS interface {
 	// Create creates or truncates a file for writing. Its name is durable after SyncDir.
 	Create(name string) (File, error)
@@ -23,7 +23,7 @@ type FS interface {
 	Open(name string) (File, error)
 	// Rename moves a file, and replaces newName atomically. It is durable after SyncDir of both parents.
 	Rename(oldName, newName string) error
-	// Remove deletes a file, durably after SyncDir. Open files can still be read.
+	// Remove deletes a file. The removal is durable after SyncDir. A file that is already open can still be read.
 	Remove(name string) error
 	// MkdirAll creates a directory and its parents, durably. Before the first call, a crash can lose the whole tree.
 	MkdirAll(dir string) error
@@ -38,8 +38,8 @@ type File interface {
 	io.Writer
 	io.ReaderAt
 	io.Closer
-	// Sync makes the contents durable. If it fails, everything written since the last successful Sync can be lost, even if
-	// a later one succeeds.
+	// Sync makes the contents durable. If it fails, everything written since the last successful Sync can be lost,
+	// even if a later Sync succeeds.
 	Sync() error
 	Size() (int64, error)
 }
@@ -57,11 +57,11 @@ func (l IOLock) Unlock() { <-l }
 // TempSuffix is the suffix of unfinished files, which can be removed at the next start.
 const TempSuffix = ".tmp"
 
-// Incidental reports whether a file comes from the file system or a tool, for example lost+found, .nfs0001 or .DS_Store. A
-// directory with only such files counts as empty.
+// Incidental reports whether a file was created by the file system or by a tool, for example lost+found,
+// .nfs0001 or .DS_Store. A directory with only such files counts as empty.
 func Incidental(name string) bool { return name == "lost+found" || strings.HasPrefix(name, ".") }
 
-// WriteFile creates dir/name with the bytes that write writes. After a crash, the file is either complete or absent.
+// WriteFile creates dir/name and calls write to fill it. After a crash, the file is either complete or absent.
 func WriteFile(fsys FS, dir, name string, write func(io.Writer) error) error {
 	final := path.Join(dir, name)
 	temp := final + TempSuffix
@@ -80,7 +80,7 @@ func WriteFile(fsys FS, dir, name string, write func(io.Writer) error) error {
 	return nil
 }
 
-// WriteSynced creates a file and syncs its contents, but not its name.
+// WriteSynced creates a file and syncs its contents. It doesn't sync the directory, so a crash can still lose the file.
 func WriteSynced(fsys FS, name string, write func(io.Writer) error) (err error) {
 	f, err := fsys.Create(name)
 	if err != nil {
@@ -97,8 +97,8 @@ func WriteSynced(fsys FS, name string, write func(io.Writer) error) (err error) 
 	return f.Sync()
 }
 
-// Forget asks the system to drop the file from the page cache, so that the next reads come from the device.
-// Systems that can't do that ignore it.
+// Forget asks the operating system to drop the file from the page cache, so that the next reads come from the
+// device. It does nothing on systems other than Linux.
 func Forget(f File) {
 	if x, ok := f.(interface{ forget() }); ok {
 		x.forget()

@@ -23,20 +23,20 @@ var failures = map[string]syscall.Errno{
 // rule is an active fault. Guarded by Mem.mu.
 type rule struct {
 	op, glob string
-	after    int64 // calls that pass first
+	after    int64 // number of calls to let through before the fault applies
 	times    int64 // maximum number of calls to affect; -1 is no limit
-	limit    int64 // bytes that are written first; -1 is none
+	limit    int64 // bytes that can be written before writes fail; -1 is no limit
 	action   string
-	errno    syscall.Errno // of fail
-	bit      int64         // of flip
-	gate     chan struct{} // of stall: closed to let stalled calls continue
+	errno    syscall.Errno // for "fail": the error to return
+	bit      int64         // for "flip": the bit to invert
+	gate     chan struct{} // for "stall": closed to let stalled calls continue
 }
 
 // verdict is the effect of the faults on a call.
 type verdict struct {
 	hit   bool    // the error comes from a fault
 	lie   bool    // a sync that makes nothing durable
-	pass  int     // bytes of a failed write that are written nevertheless
+	pass  int     // how many bytes a failing write still writes
 	flips []int64 // bits of the file that reads return flipped
 }
 
@@ -44,7 +44,7 @@ type verdict struct {
 //
 //	on OP GLOB [after N] [times N] [limit BYTES] ACTION
 //
-// DESIGN.md explains the words. Examples:
+// DESIGN.md explains the syntax. Examples:
 //
 //	on sync "*.seg" after 2 fail EIO
 //	on write "*" limit 1048576 fail ENOSPC
@@ -79,7 +79,7 @@ func (m *Mem) Release() {
 	m.faults = slices.DeleteFunc(m.faults, func(r *rule) bool { return r.action == "stall" })
 }
 
-// release lets the calls that are stalled now continue.
+// release unblocks the calls that are currently stalled. The faults stay active.
 func (m *Mem) release() {
 	for _, r := range m.faults {
 		if r.action == "stall" {
@@ -100,7 +100,7 @@ func (v *mount) admit(op string, bytes int, names ...string) (verdict, error) {
 		out.pass = 0
 		return fail(ErrPowerLost)
 	}
-	for _, r := range slices.Clone(v.m.faults) { // they can change during a stall
+	for _, r := range slices.Clone(v.m.faults) { // cloned, because the list can change during a stall
 		if !slices.Contains(v.m.faults, r) || !r.hits(op, names, &out.pass) {
 			continue
 		}
@@ -130,7 +130,7 @@ func (v *mount) admit(op string, bytes int, names ...string) (verdict, error) {
 	return out, nil
 }
 
-// hits counts a call and reports whether the fault applies. It lowers pass to the bytes that are written.
+// hits counts a call and reports whether the fault applies. For a failing write, it lowers *pass to the bytes still allowed.
 func (r *rule) hits(op string, names []string, pass *int) bool {
 	if r.op != "any" && r.op != op || r.times == 0 || !slices.ContainsFunc(names, r.matches) {
 		return false

@@ -2,5 +2,5 @@ package disk
 
 import "golang.org/x/sys/unix"
 
-// forget drops clean pages.
+// forget drops the file's clean pages from the page cache.
 func (o osFile) forget() { _ = unix.Fadvise(int(o.Fd()), 0, 0, unix.FADV_DONTNEED) }

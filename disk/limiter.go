@@ -7,24 +7,24 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// minBurst lets slow limiters pass a useful number of bytes at once.
+// minBurst is the smallest burst size. It keeps a limiter with a low rate from waiting in many tiny steps.
 const minBurst = 64 << 10
 
 // Limiter limits how many bytes per second are read, written or fetched. It is safe for concurrent use.
 type Limiter struct{ limit *rate.Limiter }
 
-// NewLimiter returns a limiter of a rate in bytes per second; 0 means no limit.
+// NewLimiter returns a limiter that allows perSecond bytes per second. 0 means no limit.
 func NewLimiter(perSecond int64) Limiter {
 	if perSecond == 0 {
 		return Limiter{rate.NewLimiter(rate.Inf, 0)}
 	}
 	burst := int(max(perSecond/16, minBurst))
 	l := rate.NewLimiter(rate.Limit(perSecond), burst)
-	l.AllowN(time.Now(), burst) // so that many short-lived limiters don't exceed the rate
+	l.AllowN(time.Now(), burst) // start with no tokens, or many short-lived limiters would exceed the rate
 	return Limiter{l}
 }
 
-// Wait waits until this many bytes may pass, or until ctx ends.
+// Wait blocks until the rate allows the given number of bytes, or until ctx ends.
 func (l Limiter) Wait(ctx context.Context, bytes int64) error {
 	if l.limit.Limit() == rate.Inf {
 		return ctx.Err()

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// ErrPowerLost is the error of files and mounts from before a crash. It wraps fs.ErrClosed.
+// ErrPowerLost is returned by files and mounts that were opened before a crash. It wraps fs.ErrClosed.
 var ErrPowerLost = fmt.Errorf("the power was lost: %w", fs.ErrClosed)
 
 // Mem is a file system in memory that can simulate failures; see Fault, Crash and FlipBit. After a crash, the file
@@ -25,16 +25,16 @@ type Mem struct {
 	life    uint64 // number of crashes so far
 	root    *inode
 	made    bool    // a MkdirAll has made the root durable; until then a crash loses everything
-	pending []*move // changes of names, oldest first, starting with the first unsettled one
+	pending []*move // moves that are not durable yet, oldest first; see syncNames
 	faults  []*rule
 }
 
 // inode is a file or a directory. Guarded by Mem.mu.
 type inode struct {
-	// For a directory: its entries, and those that a crash keeps.
+	// For a directory: the current entries, and the entries that survive a crash.
 	names, durable map[string]*inode
 
-	// For a file: its bytes, and those that a crash keeps. data only grows by append, so synced can share its array.
+	// For a file: the current bytes, and the bytes that survive a crash. They can share an array, as data is append-only.
 	data, synced []byte
 	rewritten    bool // data doesn't begin with synced
 	broken       bool // a sync has failed, so later ones have no effect
@@ -56,8 +56,8 @@ func NewMem(seed uint64) *Mem {
 	return m
 }
 
-// Mount returns the file system for one process. After the next Crash, all of its calls fail with ErrPowerLost,
-// so that a crashed process that still runs can't change the files of the next one.
+// Mount returns the file system for one simulated process. After the next Crash, all calls to it fail with ErrPowerLost. So
+// goroutines that are left over from the crashed process can't change the files of the restarted process.
 func (m *Mem) Mount() FS {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -70,7 +70,7 @@ func (m *Mem) find(op, name string) (*inode, error) {
 		return n, nil
 	}
 	for part := range strings.SplitSeq(name, "/") {
-		if n = n.names[part]; n == nil { // a file has no names
+		if n = n.names[part]; n == nil { // names is nil if n is a file
 			return nil, &fs.PathError{Op: op, Path: name, Err: fs.ErrNotExist}
 		}
 	}
@@ -110,10 +110,10 @@ func (m *Mem) parent(op, name string) (location, error) {
 type mount struct {
 	m      *Mem
 	life   uint64
-	always bool // it works after crashes, too
+	always bool // the mount keeps working after a crash
 }
 
-// begin checks names and faults, and takes the lock. It doesn't hold the lock if it returns an error.
+// begin validates the names, locks Mem.mu and applies the faults. If it returns an error, the lock is not held.
 func (v *mount) begin(op string, names ...string) error {
 	if err := validate(op, names...); err != nil {
 		return err
@@ -291,14 +291,13 @@ func (i memInfo) Mode() fs.FileMode {
 	return 0o600
 }
 
-// memFile is an open file.
 type memFile struct {
 	mount    *mount
 	name     string
 	node     *inode
 	writable bool
 	// Guarded by Mem.mu.
-	at     int64 // of the next Write
+	at     int64 // offset of the next Write
 	closed bool
 }
 
@@ -306,14 +305,14 @@ func (f *memFile) fail(op string, err error) error {
 	return &fs.PathError{Op: op, Path: f.name, Err: err}
 }
 
-// begin checks faults and takes the lock. It holds the lock even if it returns an error.
+// begin locks Mem.mu and applies the faults. The caller must unlock, even after an error.
 func (f *memFile) begin(op string, bytes int) (verdict, error) {
 	f.mount.m.mu.Lock()
 	if f.closed {
 		return verdict{}, f.fail(op, fs.ErrClosed)
 	}
 	v, err := f.mount.admit(op, bytes, f.name)
-	if err == nil && f.closed { // while it was stalled
+	if err == nil && f.closed { // the file was closed while the call was stalled
 		return verdict{}, f.fail(op, fs.ErrClosed)
 	}
 	return v, err
@@ -338,15 +337,15 @@ func (f *memFile) put(p []byte) {
 		return
 	}
 	f.at += int64(len(p))
-	if gap := start - int64(len(n.data)); gap > 0 { // another handle truncated it
+	if gap := start - int64(len(n.data)); gap > 0 { // another handle truncated the file
 		n.data = append(n.data, make([]byte, gap)...)
 	}
-	if start < int64(len(n.data)) { // another handle wrote here; synced shares the array
+	if start < int64(len(n.data)) { // another handle wrote here; clone first, because synced shares the array
 		n.data, n.rewritten = slices.Clone(n.data), true
 		p = p[copy(n.data[start:], p):]
 	}
 	if len(n.data)+len(p) > cap(n.data) {
-		n.data = slices.Grow(n.data, len(n.data)+len(p)) // append grows large slices by only a quarter
+		n.data = slices.Grow(n.data, len(n.data)+len(p)) // double it: append grows large slices by only a quarter
 	}
 	n.data = append(n.data, p...)
 }

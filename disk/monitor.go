@@ -13,27 +13,27 @@ import (
 
 const (
 	checkEvery = time.Second
-	// The default reserve is a tenth of the disk, up to maxDefault. That is enough for messages that aren't in files yet, a
-	// snapshot and the growing log.
+	// The reserve is the space that must be free for the node to accept messages. The default is a tenth of the disk, up
+	// to maxDefault. That is enough for the messages that aren't in files yet, a snapshot and the growing log.
 	defaultShare = 10
 	maxDefault   = 1 << 30
 	// A tenth of the disk's inodes is reserved, too, up to maxFiles.
 	maxFiles = 1000
-	// Publishing resumes when free space exceeds the reserve by 1/margin, to avoid flapping.
+	// To avoid flapping, publishing resumes only when reserve + reserve/margin is free.
 	margin = 8
 )
 
 // SpaceStatus is the free space of a disk, and whether it's enough.
 type SpaceStatus struct {
-	// Space is that of the disk. Free is reduced by the messages in memory, because they will be written to files.
+	// Space.Free excludes the size of the messages in memory, because they will soon be written to files.
 	Space
 	Reserve int64
-	// Low becomes true when less than the reserve is free, in bytes or files (inodes). It becomes false when the reserve and
-	// the margin are free.
+	// Low becomes true when the free bytes or the free inodes fall below their reserve. It becomes false again when
+	// both reach reserve + reserve/margin.
 	Low bool
 }
 
-// reservedFiles returns the reserve in files (inodes).
+// reservedFiles returns the number of reserved inodes.
 func (s SpaceStatus) reservedFiles() int64 { return min(s.Files/defaultShare, maxFiles) }
 
 // String says how much is free.
@@ -51,7 +51,8 @@ func formatSize(n int64) string {
 	return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20))
 }
 
-// SpaceMonitor watches the free space of a disk, so that a node can refuse messages before the disk is full. Safe for concurrent use.
+// SpaceMonitor watches the free space of a disk, so that a node can refuse messages before the disk is full. It
+// is safe for concurrent use.
 type SpaceMonitor struct {
 	space   func() (Space, error)
 	pending func() int64
@@ -65,8 +66,8 @@ type SpaceMonitor struct {
 	failed bool
 }
 
-// NewSpaceMonitor returns a monitor. space returns the free space; if it is nil, the disk is never full. pending returns how many bytes in
-// memory will soon be written to files. A reserve of 0 means the default.
+// NewSpaceMonitor returns a monitor that calls space to measure the disk. If space is nil, the disk never counts as full.
+// The pending callback returns how many bytes in memory will soon be written to files. A reserve of 0 selects the default.
 func NewSpaceMonitor(space func() (Space, error), pending func() int64, reserve int64, log hclog.Logger) *SpaceMonitor {
 	m := &SpaceMonitor{space: space, pending: pending, reserve: reserve, log: log}
 	m.check()
@@ -94,8 +95,8 @@ func (m *SpaceMonitor) Status() SpaceStatus {
 	return m.status
 }
 
-// Admit is called before bytes are written, and returns the status. A fast publisher can fill a small disk between two checks of
-// Run, so Admit also checks the disk after many bytes.
+// Admit counts bytes that are about to be written, and returns the status. A fast publisher can fill a small disk
+// between two of Run's checks. So Admit checks the disk itself once it has counted more than Reserve/margin bytes.
 func (m *SpaceMonitor) Admit(bytes int64) SpaceStatus {
 	s := m.Status()
 	if m.written.Add(bytes) > s.Reserve/margin {
@@ -104,8 +105,8 @@ func (m *SpaceMonitor) Admit(bytes int64) SpaceStatus {
 	return s
 }
 
-// Spare returns an error that wraps ENOSPC if less than half of the reserve is free. Work that
-// can wait, such as compaction, must not take the rest.
+// Spare returns an error that wraps ENOSPC if less than half of the reserve is free. Work that can wait, such as
+// compaction, must not use that last half.
 func (m *SpaceMonitor) Spare() error {
 	if s := m.Status(); s.Free < s.Reserve/2 || s.FreeFiles < s.reservedFiles()/2 {
 		return fmt.Errorf("%w: %v", syscall.ENOSPC, s)

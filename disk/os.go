@@ -7,8 +7,8 @@ import (
 	"path/filepath"
 )
 
-// OS is the real file system below a root directory, which MkdirAll creates if necessary.
-// Files have mode 0600, directories 0750. Unlike Mem, it doesn't check names.
+// OS returns the real file system below a root directory. MkdirAll creates the root if necessary. Files have
+// mode 0600, and directories have mode 0750. Unlike Mem, OS doesn't validate names.
 func OS(root string) FS { return osFS{root: root, sync: syncDirectory} }
 
 type osFS struct {
@@ -40,8 +40,8 @@ func (o osFS) Rename(oldName, newName string) error {
 
 func (o osFS) Remove(name string) error { return os.Remove(o.full(name)) }
 
-// MkdirAll also syncs the parents of directories that exist already, from the root down: an earlier
-// process may have crashed before it synced them.
+// MkdirAll syncs the parent of every directory from dir up to the root, even if the directory already exists. An
+// earlier process may have created the directory and crashed before the sync.
 func (o osFS) MkdirAll(dir string) error {
 	full, err := filepath.Abs(o.full(dir))
 	if err != nil {
@@ -62,7 +62,7 @@ func (o osFS) MkdirAll(dir string) error {
 		d = filepath.Dir(d)
 		err := o.sync(d)
 		if d == existed && errors.Is(err, fs.ErrPermission) {
-			return nil // the operator created it and doesn't let this process read it
+			return nil // the operator created d, and this process may not read it
 		}
 		if err != nil {
 			return err

@@ -27,8 +27,8 @@ func IsShortage(err error) bool {
 		errors.As(err, &failed) && failed.Op != "sync" && failed.Op != "syncdir"
 }
 
-// Patient returns a file system whose calls wait until a file descriptor is free, instead of failing. It calls short once per
-// shortage, from any goroutine.
+// Patient returns a file system whose calls wait until a file descriptor is free, instead of failing. The
+// callback is called once at the start of each shortage, from any goroutine.
 func Patient(fsys FS, short func(error)) FS { return &patient{FS: fsys, report: short} }
 
 type patient struct {

@@ -11,12 +11,12 @@ import (
 // Space describes the disk that a directory is on. Free and Total are bytes.
 type Space struct {
 	Free, Total int64
-	// Files is how many files (inodes) the disk can hold, and FreeFiles how many more. Both are 0 if the
-	// file system has no such limit.
+	// Files is the total number of inodes, and FreeFiles is the number of unused inodes. Both are 0 if the file
+	// system doesn't limit the number of files.
 	FreeFiles, Files int64
 }
 
-// SpaceOf returns the space for the files of a directory. If the directory doesn't exist yet, SpaceOf uses
+// SpaceOf returns the free and total space of the disk that holds dir. If dir doesn't exist yet, SpaceOf uses
 // its nearest existing parent.
 func SpaceOf(dir string) (Space, error) {
 	path, err := filepath.Abs(dir)

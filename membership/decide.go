@@ -6,13 +6,13 @@ import (
 	"slices"
 )
 
-// Action is what a node does about Raft when it starts.
+// Action says whether and how a starting node starts Raft.
 type Action string
 
 const (
 	// Resume starts Raft with the log in the data directory.
 	Resume Action = "resume"
-	// Wait decides again when gossip has news: nodes are missing, or another one must bootstrap first.
+	// Wait means that nodes are missing, or that another node must bootstrap first. Call Decide again when gossip changes.
 	Wait Action = "wait"
 	// Join asks a node of an existing cluster for membership and then starts Raft.
 	Join Action = "join"
@@ -20,7 +20,7 @@ const (
 	Bootstrap Action = "bootstrap"
 	// Follow starts Raft and waits for the node that has bootstrapped Decision.Cluster.
 	Follow Action = "follow"
-	// Refuse ends the node: its flags contradict what gossip knows.
+	// Refuse stops the node, because its flags conflict with what gossip reports about the other nodes.
 	Refuse Action = "refuse"
 )
 
@@ -28,12 +28,12 @@ const (
 type Decision struct {
 	Action  Action
 	Why     string   // human-readable
-	Voters  []string // of Bootstrap, in ascending order
-	Cluster [16]byte // of Follow
+	Voters  []string // for Bootstrap: the initial voters, sorted
+	Cluster [16]byte // for Follow: the ID of the new cluster
 }
 
-// Decide returns what the node self must do, given all other nodes that gossip knows. Dead nodes
-// count if they have data. It is a pure function.
+// Decide returns what a starting node must do, given all other nodes that gossip knows. It ignores dead nodes
+// unless they have data. It is a pure function.
 func Decide(self Member, others []Member) Decision {
 	decide := func(a Action, why string, args ...any) Decision {
 		return Decision{Action: a, Why: fmt.Sprintf(why, args...)}

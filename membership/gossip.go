@@ -36,18 +36,18 @@ type Config struct {
 	Meta      Meta
 
 	Seeds []string // host:port of nodes to contact
-	// Save is called with the gossip addresses of all known nodes when they change. They can be Seeds of the
-	// next run.
+	// Save is called with the gossip addresses of all known nodes whenever the addresses change. Pass them as Seeds
+	// after a restart.
 	Save func(addresses []string) error
-	// Conflict is called when another process gossips under this node's ID. It may be an earlier
-	// run of the node, if gossip hasn't noticed yet that it ended.
+	// Conflict is called when another process gossips under this node's ID. That process may be an earlier run of
+	// this node, if gossip hasn't noticed yet that the run has ended.
 	Conflict func()
 	Log      hclog.Logger
 }
 
 const (
-	// If a node knows no other running node, it contacts its seeds in each round. Otherwise it does so now and then, which
-	// reunites groups of nodes that lost contact.
+	// A node that knows no other running node contacts its seeds in each round. Otherwise it contacts them at
+	// intervals of seedEvery, to reunite groups of nodes that have lost contact.
 	round     = time.Second
 	seedEvery = 30 * time.Second
 
@@ -66,16 +66,16 @@ type Gossip struct {
 
 	unresolved map[string]bool // addresses that Run has warned about
 
-	// updating is held while changed metadata is sent: memberlist drops what it hasn't sent when the
-	// node leaves.
+	// updating is held while changed metadata is being sent, so that a concurrent Update waits for the send, too.
+	// This matters because memberlist drops unsent updates when the node leaves.
 	updating sync.Mutex
-	// mu is taken in memberlist's callbacks, which hold its locks. So no method of memberlist may be
-	// called while holding mu.
+	// memberlist holds its own locks while it runs the callbacks, and the callbacks lock mu. To avoid a deadlock,
+	// never call memberlist while holding mu.
 	mu      sync.Mutex
 	meta    Meta
 	members map[string]Member // without this node
-	// moved has nodes that were seen at a different address from the one in members. memberlist trusts the old
-	// address for a while, even if the node has restarted elsewhere.
+	// moved holds the nodes that were seen at a new address while g.members still has the old address. memberlist
+	// keeps the old address for a while, even if the node has restarted elsewhere.
 	moved   map[string]Member
 	changed chan struct{} // closed at the next change
 }
@@ -130,8 +130,8 @@ func resolve(hostPort string) (ip string, port int, err error) {
 	return a.IP.String(), a.Port, nil
 }
 
-// outward returns a routable address in place of ip if the advertised name resolves to a loopback address.
-// On Debian, a host's own name resolves to 127.0.1.1.
+// outward returns the IP address to advertise. That is normally ip. But if the advertised host name resolves to a loopback
+// address, outward looks for a routable address. This happens on Debian, where a host's own name resolves to 127.0.1.1.
 func (c Config) outward(ip, bind string) string {
 	host, _, _ := net.SplitHostPort(c.Advertise)
 	bound := net.ParseIP(bind)
@@ -159,7 +159,7 @@ func (c Config) outward(ip, bind string) string {
 // Address returns the gossip address that the other nodes use.
 func (g *Gossip) Address() string { return g.address }
 
-// Run contacts the seeds until ctx ends. Then it tells the others that the node leaves.
+// Run contacts the seeds periodically until ctx ends. Then it tells the other nodes that this node is leaving.
 func (g *Gossip) Run(ctx context.Context) error {
 	tick := time.NewTicker(round)
 	defer tick.Stop()
@@ -190,8 +190,8 @@ func (g *Gossip) Run(ctx context.Context) error {
 // Close stops gossiping at once.
 func (g *Gossip) Close() error { return g.list.Shutdown() }
 
-// contact exchanges state with one seed after the other. So a node that shuts down waits for at most one
-// that doesn't answer.
+// contact exchanges state with the seeds one at a time, and checks ctx in between. So a shutdown waits for at
+// most one unresponsive seed.
 func (g *Gossip) contact(ctx context.Context) {
 	for _, seed := range g.config.Seeds {
 		if ctx.Err() != nil {
@@ -276,8 +276,8 @@ func (g *Gossip) Member(id string) (Member, bool) {
 	return m, ok
 }
 
-// Moved returns a node that was seen at a different address from the one that Member returns. Gossip can't
-// know which of the two is current.
+// Moved returns the node with its new address, if it was seen at an address other than the one that Member
+// reports. Gossip can't tell which of the two addresses is current.
 func (g *Gossip) Moved(id string) (Member, bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -285,7 +285,7 @@ func (g *Gossip) Moved(id string) (Member, bool) {
 	return m, ok
 }
 
-// Members returns the other nodes by ID, dead ones included.
+// Members returns all other nodes, including dead ones, sorted by ID.
 func (g *Gossip) Members() []Member {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -299,7 +299,7 @@ func (g *Gossip) Changed() <-chan struct{} {
 	return g.changed
 }
 
-// notify closes the channel of Changed. The caller holds mu.
+// notify closes and replaces the channel that Changed returns. The caller holds mu.
 func (g *Gossip) notify() {
 	close(g.changed)
 	g.changed = make(chan struct{})
@@ -331,7 +331,7 @@ func (g *Gossip) set(n *memberlist.Node, state string) {
 	g.notify()
 }
 
-// forgetReused clears each address of a dead node if a running node uses it now.
+// forgetReused clears those addresses of dead nodes that a running node now uses.
 func forgetReused(members map[string]Member, self Meta) {
 	used := map[string]bool{self.API: true, self.HTTP: true, self.Raft: true}
 	for _, m := range members {
@@ -367,7 +367,7 @@ func (d delegate) NodeMeta(int) []byte {
 
 func (d delegate) NotifyJoin(n *memberlist.Node)   { d.g.set(n, "alive") }
 func (d delegate) NotifyUpdate(n *memberlist.Node) { d.g.set(n, "alive") }
-func (d delegate) NotifyLeave(n *memberlist.Node)  { d.g.set(n, "dead") } // or it has left: see Meta.Ending
+func (d delegate) NotifyLeave(n *memberlist.Node)  { d.g.set(n, "dead") } // also after a clean shutdown; see Meta.Ending
 
 // NotifyConflict is called when a node is seen at another address: it has moved, or two processes
 // have its ID.

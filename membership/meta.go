@@ -9,7 +9,7 @@ import (
 
 // Meta is what a node publishes about itself by gossip.
 type Meta struct {
-	Cluster [16]byte // zero if the node belongs to none yet
+	Cluster [16]byte // zero if the node doesn't belong to a cluster yet
 	Run     uint64   // a random number, new at each start
 	Expect  int      // --bootstrap-expect, or 0
 	HasData bool     // the data directory has a Raft log
@@ -18,12 +18,12 @@ type Meta struct {
 	Bootstrapping bool
 
 	Ending  bool // the node is about to shut down
-	Drained bool // because an operator drained it
+	Drained bool // the node is shutting down because an operator drained it
 
 	// API, HTTP and Raft are the addresses at which other nodes and clients reach the node.
 	API, HTTP, Raft string
 
-	Version string // of the program
+	Version string // chorale's version
 }
 
 // Encode returns m in msgpack, which memberlist uses for its own messages too.

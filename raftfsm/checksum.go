@@ -9,8 +9,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// The leader that creates an entry puts a checksum into its extensions, which Raft stores
-// and replicates with the entry:
+// When the leader creates an entry, it puts a checksum (the seal) into raft.Log.Extensions. Raft stores and
+// replicates that field with the entry. The columns are offset, size and name:
 //
 //	0  4  magic  "CHL1"
 //	4  4  sum    CRC-32C of index, term (8 bytes each, little-endian), type (1),
@@ -35,7 +35,7 @@ func Seal(l *raft.Log) {
 	l.Extensions = binary.LittleEndian.AppendUint32(b, sum(l))
 }
 
-// CheckSeal returns an ErrCorrupt if an entry isn't what the leader sealed.
+// CheckSeal returns an ErrCorrupt if the entry's checksum is missing or wrong.
 func CheckSeal(l *raft.Log) error {
 	if len(l.Extensions) != sealBytes || binary.LittleEndian.Uint32(l.Extensions) != sealMagic {
 		return fmt.Errorf("%w: entry %d has no checksum", ErrCorrupt, l.Index)

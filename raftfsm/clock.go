@@ -12,9 +12,9 @@ type Clock struct {
 	// Time is the wall-clock time in ns since 1970 UTC. Messages are stamped with it. Nothing else
 	// depends on it, because it can be wrong.
 	Time int64
-	// Uptime is how long the cluster has run, in ns. It decides what expires. Each leader continues
-	// from the uptime of the previous one with a monotonic clock, so a wrong wall clock doesn't
-	// matter. Time during which no node ran doesn't count.
+	// Uptime is how long the cluster has been running, in ns. It decides what expires. Each leader starts from the
+	// previous leader's uptime and advances it with a monotonic clock, so a wrong wall clock doesn't matter. Time
+	// during which no node was running doesn't count.
 	Uptime int64
 	// Sure is true if a majority of the voters' clocks agrees with Time.
 	Sure bool
@@ -42,22 +42,22 @@ func readClock(b []byte) (Clock, error) {
 	return c, nil
 }
 
-// maxLag is how far the leader's clock may lag behind the newest message before the stream's time is set
-// back. Until then the stream's time stops, which hides small differences between leaders.
+// maxLag is how far the leader's clock may lag behind the newest message before the stream's time is set back. If the lag is
+// smaller, the stream's time stands still until the clock catches up. This hides small differences between leaders.
 const maxLag = int64(time.Minute)
 
-// streamClock decides the times of messages. It follows the leader's clock, forwards and back. If it never
-// went back, one leader with a clock in the future would spoil the times of all later messages.
+// streamClock assigns the timestamps of messages. It follows the leader's clock, even backwards. If it never
+// went back, one leader with a clock in the future would spoil the timestamps of all later messages.
 //
-// Only a clock that a majority confirms (Clock.Sure) can go back past the newest confirmed time. Otherwise
-// a machine that boots in 1970 could do it.
+// Only a clock that a majority confirms (Clock.Sure) can set the time back to before the newest confirmed time.
+// Without this rule, a leader whose clock starts in 1970 after a reboot would stamp messages with that date.
 type streamClock struct {
-	time   int64 // of the newest message
+	time   int64 // timestamp of the newest message
 	uptime int64
 	sure   int64 // the newest time that a majority confirmed
 }
 
-// advance sets the clock to that of a leader, and reports whether the stream's time was set back.
+// advance applies a reading of the leader's clock, and reports whether the stream's time was set back.
 func (c *streamClock) advance(now Clock) (fell bool) {
 	passed := max(now.Uptime-c.uptime, 0)
 	c.uptime += passed
@@ -77,8 +77,8 @@ func (c *streamClock) advance(now Clock) (fell bool) {
 	return fell
 }
 
-// advance sets the stream's clock to that of a leader. If time is set back, a new segment begins, because
-// times must ascend within a file. Any error is a disk error.
+// advance applies a reading of the leader's clock. If this sets the stream's time back, advance starts a new
+// segment, because timestamps must not decrease within a file. Any error is a disk error.
 func (f *FSM) advance(now Clock) error {
 	f.mu.Lock()
 	fell := f.state.clock.advance(now)
@@ -101,7 +101,7 @@ func (f *FSM) age(uptime int64) {
 	}
 }
 
-// Before returns the last message that was certainly stored before an uptime, or 0.
+// Before returns the seq of the last message that is known to have been stored before the given uptime, or 0.
 func (f *FSM) Before(uptime int64) uint64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -14,25 +14,25 @@ import (
 )
 
 var (
-	// ErrCorrupt marks an entry or a snapshot whose bytes are not what a node wrote.
+	// ErrCorrupt means that an entry or a snapshot is damaged or malformed.
 	ErrCorrupt = frames.ErrCorrupt
 	// ErrNewer marks an entry or a snapshot that a newer version wrote.
 	ErrNewer = frames.ErrNewer
 )
 
-// A Raft entry has a head of 8 bytes: the kind of its command, the version of that kind, zeros.
-// The body of a publish is binary, since it is frequent. All other commands are JSON.
+// A Raft entry starts with an 8-byte header: one byte for the kind of command, one for its version, and six zero
+// bytes. Publish entries are frequent, so their body is binary. All other commands are JSON.
 const (
 	entryHeadBytes   = 8
 	entryVersion     = 1
 	publishHeadBytes = entryHeadBytes + clockBytes + 4
-	// MaxBatches bounds the batches of one publish entry.
+	// MaxBatches is the maximum number of batches in one publish entry.
 	MaxBatches = 1 << 16
 
 	kindPublish = 2
 )
 
-// commands lists the commands by kind. The kinds are part of the log. A publish has its own path.
+// commands is indexed by kind. The kinds are stored in the log, so they must not change. kindPublish is handled separately.
 var commands = [...]command{
 	1:  jsonCommand((*FSM).applyGenesis),
 	3:  jsonCommand((*FSM).applyEdit),
@@ -79,7 +79,7 @@ func decodeJSON(b []byte, into any) error {
 	return nil
 }
 
-// Encode returns the Raft entry of a command. EncodePublish is for messages.
+// Encode returns the Raft entry for a command. Use EncodePublish for messages.
 func Encode(c any) []byte {
 	for kind, known := range commands {
 		if known.of != reflect.TypeOf(c) {
@@ -95,8 +95,7 @@ func Encode(c any) []byte {
 	panic(fmt.Sprintf("raftfsm: %T isn't a command", c))
 }
 
-// EncodePublish returns the Raft entry of at most MaxBatches batches, which message.ParseBatch must have
-// accepted. It copies them.
+// EncodePublish copies up to MaxBatches batches into a new Raft entry. Each batch must have passed message.ParseBatch.
 func EncodePublish(now Clock, batches [][]byte) []byte {
 	if len(batches) > MaxBatches {
 		panic(fmt.Sprintf("raftfsm: an entry of %d batches, at most %d are allowed", len(batches), MaxBatches))
@@ -118,9 +117,9 @@ func appendEntryHead(b []byte, kind byte) []byte {
 	return append(b, kind, entryVersion, 0, 0, 0, 0, 0, 0)
 }
 
-// Entry is a decoded Raft entry. It shares the entry's bytes.
+// Entry is a decoded Raft entry. It shares memory with the encoded entry.
 type Entry struct {
-	// Command is what Encode was given; nil for a publish.
+	// Command is the value that was passed to Encode, or nil for a publish.
 	Command any
 	// Clock is what the leader's clocks showed when it proposed a publish.
 	Clock Clock
@@ -136,7 +135,7 @@ func DecodeEntry(b []byte) (Entry, error) {
 	return e, e.decode(b)
 }
 
-// decode is DecodeEntry for an Entry that is reused.
+// decode is like DecodeEntry, but reuses the memory of e.
 func (e *Entry) decode(b []byte) error {
 	*e = Entry{Batches: e.Batches[:0]}
 	switch {

@@ -6,10 +6,10 @@ import (
 	"strconv"
 )
 
-// FeatureLevel is the version of the replicated log: it decides which commands, encodings and files the log
-// may contain. The leader raises the cluster's level when all members run a build that reads the next one.
-// So nodes can be upgraded one after the other, and none gets an entry that it can't read. The level never
-// decreases. docs/decisions/upgrade.md says how to add one.
+// FeatureLevel is the version of the replicated log: it decides which commands, encodings and files the log may
+// contain. The leader raises the cluster's level only when all members support the new level. So nodes can be
+// upgraded one at a time, and no node gets an entry that it can't read. The level never decreases.
+// docs/decisions/upgrade.md explains how to add a level.
 type FeatureLevel uint8
 
 // newestFeatures is the level of this version of the program.
@@ -19,7 +19,7 @@ const newestFeatures FeatureLevel = 1
 // -ldflags '-X chorale/raftfsm.featureLevel=2'.
 var featureLevel string
 
-// NewestFeatures returns the highest feature level that this build reads. It reads all lower ones.
+// NewestFeatures returns the highest feature level that this build supports. All lower levels are supported, too.
 func NewestFeatures() FeatureLevel {
 	if featureLevel == "" {
 		return newestFeatures
@@ -42,7 +42,7 @@ func (e *FeatureError) Error() string {
 // Unwrap returns ErrNewer.
 func (e *FeatureError) Unwrap() error { return ErrNewer }
 
-// Check returns a *FeatureError if a build that reads levels up to newest can't read level l.
+// Check returns a *FeatureError if l is too high for a build. newest is the highest level that the build supports.
 func (l FeatureLevel) Check(newest FeatureLevel) error {
 	if l > newest {
 		return &FeatureError{l, newest}
@@ -56,7 +56,8 @@ var ErrFeaturesRaised = errors.New("the cluster already uses that feature level"
 // RaiseFeatures is the command that raises the feature level.
 type RaiseFeatures struct{ Level FeatureLevel }
 
-// raiseFeatures stops the node if it can't read the level. The leader has checked that all members can.
+// raiseFeatures raises the feature level. The leader has checked that all members support the new level. If this
+// node doesn't support it after all, the returned error stops the node.
 func (f *FSM) raiseFeatures(_ uint64, c RaiseFeatures) error {
 	if err := c.Level.Check(f.newest); err != nil {
 		return err

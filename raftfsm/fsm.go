@@ -1,6 +1,5 @@
-// Package raftfsm is the replicated state machine. It applies committed Raft entries: it decides which
-// messages are stored and assigns their seqs. All nodes reach the same state, because it depends only on the
-// entries.
+// Package raftfsm is the replicated state machine. It applies committed Raft entries: it decides which messages
+// are stored and assigns their seqs. The state depends only on the entries, so all nodes reach the same state.
 package raftfsm
 
 import (
@@ -24,7 +23,7 @@ import (
 var (
 	// ErrHalted is the result of every entry after the state machine has stopped. It wraps the cause.
 	ErrHalted = errors.New("the state machine has stopped")
-	// ErrNoGenesis is the result of any other command before the genesis.
+	// ErrNoGenesis is the result of any command that is applied before the Genesis command.
 	ErrNoGenesis = errors.New("the cluster has no genesis yet")
 	// ErrGenesisExists is the result of a second genesis.
 	ErrGenesisExists = errors.New("the cluster already has a genesis")
@@ -42,29 +41,29 @@ type Options struct {
 	Halt func(error)
 	// Mismatch is called if this node has built a file that differs from the one in the manifest.
 	Mismatch func(error)
-	// Features is the highest feature level that this build reads; default NewestFeatures.
+	// Features is the highest feature level that this build supports. 0 means NewestFeatures().
 	Features FeatureLevel
 }
 
-// FSM implements raft.FSM. Any goroutine may call its other methods.
+// FSM implements raft.FSM. Any goroutine may call the methods that aren't part of that interface.
 type FSM struct {
 	topics   *topic.Table
 	tip      *tip.Tip
 	history  *segments.History
 	halt     func(error)
 	mismatch func(error)
-	newest   FeatureLevel // that this build reads
+	newest   FeatureLevel // the highest level that this build supports
 
-	// Only the goroutine that applies entries changes these. It holds mu while it does. Other goroutines
-	// must hold mu to read them.
+	// Only the goroutine that applies entries changes the following fields, and it holds mu to change them. Other
+	// goroutines must hold mu to read them.
 	mu             sync.Mutex
 	halted         error // wraps ErrHalted; nil while running
 	state          state
 	jobChanged     chan struct{} // closed and replaced when the active job changes
-	membersChanged chan struct{} // the same for the list of members
-	// trimPoints are those of state. Cursors read them without a lock.
+	membersChanged chan struct{} // closed and replaced when the member list changes
+	// trimPoints mirrors state.subtrees.TrimPoints, so that cursors can read it without a lock.
 	trimPoints atomic.Pointer[retention.TrimPoints]
-	// settings are those of state. Publishers read them without a lock.
+	// settings mirrors state.genesis.Settings, so that publishers can read it without a lock.
 	settings atomic.Pointer[Settings]
 
 	scratch scratch
@@ -104,13 +103,13 @@ func New(o Options) *FSM {
 
 // Result is what Apply returns for an entry.
 type Result struct {
-	// Outcomes has a list per batch of a publish.
+	// Outcomes is set for a publish entry. It has one list for each batch.
 	Outcomes [][]Outcome
-	// Err says why a command was refused, or is ErrHalted.
+	// Err says why a command was refused. It wraps ErrHalted if the state machine has stopped.
 	Err error
 }
 
-// Apply implements raft.FSM; the answer is a Result.
+// Apply implements raft.FSM. It returns a Result.
 func (f *FSM) Apply(l *raft.Log) any {
 	if f.halted != nil {
 		return Result{Err: f.halted}
@@ -148,9 +147,9 @@ func (f *FSM) applied(index uint64) {
 	f.mu.Unlock()
 }
 
-// fail handles an entry that can't be applied. If its checksum is right, the entry is malformed on all nodes.
-// Then it is refused, because otherwise all nodes would stop for good. If the checksum is wrong, only this
-// node has a damaged entry, and it stops.
+// fail handles an entry that can't be applied. A malformed entry with a correct checksum is malformed on all nodes. Such an
+// entry is only refused, because stopping would take down the whole cluster permanently. A wrong checksum means that only
+// this node's copy is damaged, so the node stops. It also stops after a disk error or an entry of a newer version.
 func (f *FSM) fail(l *raft.Log, err error) Result {
 	err = fmt.Errorf("entry %d: %w", l.Index, err)
 	if !errors.Is(err, ErrCorrupt) || CheckSeal(l) != nil {
@@ -171,7 +170,7 @@ func (f *FSM) applyGenesis(_ uint64, g Genesis) error {
 	return nil
 }
 
-// stop ends the state machine. Nothing changes after it.
+// stop halts the state machine. The state never changes afterwards.
 func (f *FSM) stop(cause error) Result {
 	f.mu.Lock()
 	f.halted = fmt.Errorf("%w: %w", ErrHalted, cause)
@@ -187,7 +186,7 @@ type View struct {
 	Genesis   Genesis // zero before genesis
 	Index     uint64  // last applied Raft index
 	LastSeq   uint64
-	LastTime  int64 // of the newest message; it can be set back
+	LastTime  int64 // timestamp of the newest message; it can decrease
 	SureTime  int64 // the newest time that a majority confirmed; see Clock
 	Uptime    int64
 	Producers int
@@ -205,8 +204,8 @@ func (f *FSM) View() View {
 	}
 }
 
-// EachTopic calls fn for n topics, beginning with ID from. It doesn't hold the lock while it calls fn, so fn
-// doesn't delay Apply.
+// EachTopic calls fn for up to n topics, starting at the given ID. It doesn't hold the lock while it calls fn,
+// so fn doesn't delay Apply.
 func (f *FSM) EachTopic(from uint32, n int, fn func(id uint32, s TopicStats)) {
 	end := uint64(from) + uint64(max(n, 0))
 	end = min(end, math.MaxUint32)
@@ -236,7 +235,7 @@ func (f *FSM) AllTopicStats() (stats Pages[TopicStats], end uint64) {
 	return f.state.stats.Capture(), f.state.seq
 }
 
-// Producer returns the last number of a producer.
+// Producer returns the number of the last unit that was applied for a producer.
 func (f *FSM) Producer(id message.ProducerID) (last uint64, ok bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

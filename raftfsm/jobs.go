@@ -13,22 +13,22 @@ import (
 var (
 	// ErrJobActive is returned if another job is active.
 	ErrJobActive = errors.New("another compaction job is active")
-	// ErrJobInputs is returned for a job whose inputs are not whole neighbouring ranges of the manifest.
+	// ErrJobInputs is returned if a job's inputs are not exactly the files of adjacent ranges in the manifest.
 	ErrJobInputs = errors.New("the job's inputs are not whole neighbouring ranges of the manifest")
-	// ErrJobEdit is returned for an edit that differs from its job.
+	// ErrJobEdit is returned for a manifest edit that doesn't match its compaction job.
 	ErrJobEdit = errors.New("the edit differs from its compaction job")
-	// ErrJobOver is returned for the edit or the cancellation of a job that isn't active.
+	// ErrJobOver is returned if a manifest edit or a CancelJob refers to a job that isn't active.
 	ErrJobOver = errors.New("the compaction job isn't active")
 )
 
-// ActiveJob is the compaction job that all nodes are building. There is at most one. It ends when its edit is
-// applied, when it is cancelled, or when another edit removes one of its inputs. The zero value means that
-// there is none.
+// ActiveJob is the compaction job that all nodes are working on. At most one job is active. It ends when its
+// manifest edit is applied, when it is cancelled, or when another edit removes one of its inputs. The zero value
+// means that no job is active.
 type ActiveJob struct {
 	Index uint64 // of the Raft entry that started it
 	segments.Job
-	// TrimPoints are those at that entry. They decide which messages are left out, so that all nodes build
-	// the same files.
+	// TrimPoints decide which messages the job leaves out. They are fixed when the job starts, so that all nodes
+	// build the same files.
 	TrimPoints *retention.TrimPoints
 }
 
@@ -62,7 +62,7 @@ func (f *FSM) setJob(j ActiveJob) {
 	f.jobChanged = make(chan struct{})
 }
 
-// Job returns the active compaction job. The channel is closed when it changes.
+// Job returns the active compaction job, and a channel that is closed when the job changes.
 func (f *FSM) Job() (ActiveJob, <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -91,7 +91,7 @@ func (f *FSM) applyEdit(_ uint64, e segments.Edit) error {
 	return f.changeFiles(e)
 }
 
-// changeFiles changes the manifest. The active job ends if it loses an input.
+// changeFiles applies an edit to the manifest. If the edit removes an input of the active job, the job ends.
 func (f *FSM) changeFiles(e segments.Edit) error {
 	refused, mismatch := f.history.Install(e)
 	if mismatch != nil && f.mismatch != nil {

@@ -22,17 +22,16 @@ func (f *FSM) setMembers(l members.List) {
 	f.membersChanged = make(chan struct{})
 }
 
-// Members returns the list of members, which callers must not change. The channel is closed when it
-// changes.
+// Members returns the member list, and a channel that is closed when the list changes. Callers must not modify the list.
 func (f *FSM) Members() (members.List, <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.state.members, f.membersChanged
 }
 
-// StartNewCluster makes this node the only member of a new cluster with the same data. configured are the nodes in
-// Raft's configuration. The change isn't in the log, so the caller must take a snapshot before the next
-// entry is applied. If the node can't be a member, StartNewCluster returns an error and changes nothing.
+// StartNewCluster makes this node the only member of a new cluster with the same data. Pass the nodes in Raft's
+// configuration as the last argument. The change isn't in the log, so the caller must take a snapshot before the
+// next entry is applied. If the node can't be a member, StartNewCluster returns an error and changes nothing.
 func (f *FSM) StartNewCluster(cluster ClusterID, id string, directory members.Incarnation, configured []string) error {
 	switch {
 	case f.halted != nil:

@@ -2,7 +2,7 @@ package raftfsm
 
 import "fmt"
 
-// OutcomeKind says whether a unit was stored, or why not. The values are part of the snapshot.
+// OutcomeKind says whether a unit (one message or an atomic group) was stored, or why not. Snapshots store these values.
 type OutcomeKind uint8
 
 // The kinds; api.Outcome explains each.
@@ -28,19 +28,19 @@ func (k OutcomeKind) String() string {
 // Outcome is the result of one or more consecutive units of a batch.
 type Outcome struct {
 	Kind OutcomeKind
-	// Seq depends on Kind. For Stored and Duplicate it's the seq of the first message; the others follow
-	// without a gap. For ConditionFailed it's the last seq of the topic, for NumberGap the producer's next
-	// number. Otherwise it's 0.
+	// Seq depends on Kind. For Stored and Duplicate, it's the seq of the first message, and the other messages
+	// follow without a gap. For ConditionFailed, it's the last seq of the topic. For NumberGap, it's the number
+	// that the producer must send next. Otherwise it's 0.
 	Seq   uint64
 	Units uint32 // how many units have this outcome, at least 1
-	Index uint32 // for ConditionFailed: the index in its unit of the message whose condition failed
+	Index uint32 // for ConditionFailed: which message of the unit failed its condition
 }
 
 // outcomeList collects the outcomes of batches. Equal outcomes of consecutive units are merged.
 type outcomeList struct {
 	list  []Outcome
-	start int    // of the current batch within list
-	next  uint64 // seq after the last unit of the last run
+	start int    // index in list at which the current batch starts
+	next  uint64 // the seq that follows the most recently added unit
 }
 
 // begin starts the next batch.

@@ -1,15 +1,14 @@
 package raftfsm
 
-// pageItems is the number of items per page. The first change of a page after a capture copies the
-// whole page.
+// pageItems is the number of items per page. The first write to a page after Capture copies the whole page.
 const pageItems = 256
 
-// Pages is an array with fast snapshots (copy-on-write). Capture copies only two words per page. A captured
-// page is copied before it changes, so other goroutines can read a capture. The zero value is empty.
+// Pages is a copy-on-write array with fast snapshots. Capture copies only two words per page. A captured page is
+// copied before it changes, so other goroutines can safely read the result of Capture. The zero value is empty.
 type Pages[T any] struct {
 	pages []page[T]
 	count uint32
-	epoch uint64 // pages of an older epoch belong to a capture
+	epoch uint64 // incremented by Capture; a page with an older epoch is shared and must not change
 }
 
 type page[T any] struct {
@@ -31,7 +30,7 @@ func (p *Pages[T]) Grow(n uint32) {
 // At returns an item for reading.
 func (p *Pages[T]) At(i uint32) *T { return &p.pages[i/pageItems].items[i%pageItems] }
 
-// Edit returns an item for writing, until the next capture.
+// Edit returns an item for writing. The pointer is valid until the next Capture.
 func (p *Pages[T]) Edit(i uint32) *T {
 	g := &p.pages[i/pageItems]
 	if g.epoch != p.epoch {

@@ -11,20 +11,20 @@ const (
 	// MaxProducers is how many producers are remembered. If there are more, the one that has been idle the
 	// longest is forgotten.
 	MaxProducers = 1_000_000
-	// OutcomeWindow is how many outcomes are remembered per producer, to answer retries. If MaxRuns is reached,
-	// there can be fewer.
+	// OutcomeWindow is how many outcomes are remembered per producer, to answer retries. Fewer may be remembered if
+	// MaxRuns is reached.
 	OutcomeWindow = 1 << 16
-	// MaxRuns limits the runs of all producers, not counting the newest run of each. At the limit, the oldest runs
-	// of the producer that has been idle the longest are forgotten. A retry then gets DuplicateForgotten.
+	// MaxRuns limits the total number of runs (see type run), not counting each producer's newest run. At the limit, the
+	// producer that has been idle the longest loses its oldest runs. A retry of their units gets DuplicateForgotten.
 	MaxRuns = 1 << 21
 
 	maxRunUnits = 1 << 31
 )
 
-// run is the remembered outcome of consecutive units of one producer.
+// run records consecutive units of one producer that had the same outcome (run-length encoding).
 type run struct {
-	first  uint64 // number
-	seq    uint64 // Stored: of the first message; ConditionFailed: last seq of the topic
+	first  uint64 // the producer's number for the first unit
+	seq    uint64 // Stored: seq of the first message; ConditionFailed: last seq of the topic
 	units  uint32
 	detail uint32 // Stored: messages per unit; ConditionFailed: index of the message
 	kind   OutcomeKind
@@ -32,7 +32,7 @@ type run struct {
 
 func (r run) end() uint64 { return r.first + uint64(r.units) }
 
-// extends reports whether a further unit with that outcome belongs to the run.
+// extends reports whether the producer's next unit, which has the given outcome, can be added to the run.
 func (r run) extends(kind OutcomeKind, seq uint64, detail uint32) bool {
 	if r.kind != kind || r.detail != detail || r.units == maxRunUnits {
 		return false
@@ -51,27 +51,27 @@ func (r run) outcome(number uint64) Outcome {
 	return Outcome{Kind: r.kind, Seq: r.seq, Index: r.detail}
 }
 
-// producer is what the state machine remembers about a producer. Its runs have no gaps, and newest ends with
-// last. Elements of runs never change, because snapshots share them.
+// producer is what the state machine remembers about a producer. Together, p.runs and p.newest cover consecutive
+// unit numbers up to p.last. The elements of p.runs never change, because snapshots share them.
 type producer struct {
 	id           message.ProducerID
-	last         uint64 // number
-	seen         int64  // uptime
-	older, newer uint32 // neighbours in the list; none at the ends
+	last         uint64 // number of the last unit
+	seen         int64  // the cluster's uptime when the producer was last active
+	older, newer uint32 // slots of the neighbours in the list, or the constant none
 	newest       run
 	runs         []run
 }
 
 const none = ^uint32(0)
 
-// producers is a table of producers with a linked list in the order of their last activity.
+// producers is the table of all producers. A linked list orders them from least to most recently active.
 type producers struct {
 	slots          Pages[producer]
 	index          map[message.ProducerID]uint32
 	free           []uint32
 	oldest, latest uint32 // ends of the list
-	withRuns       uint32 // the oldest producer that can have runs
-	runs           int    // of all producers
+	withRuns       uint32 // all producers before this slot in the list have an empty runs slice
+	runs           int    // sum of len(p.runs) over all producers
 	maxProducers   int    // limits are fields so that tests can make them small
 	maxRuns        int
 }
@@ -93,7 +93,7 @@ func (t *producers) find(id message.ProducerID) (*producer, bool) {
 	return t.slots.At(slot), true
 }
 
-// touch moves a producer to the end of the list and returns its slot.
+// touch marks a producer as the most recently active, and returns its slot.
 func (t *producers) touch(id message.ProducerID, uptime int64) (slot uint32, ok bool) {
 	if slot, ok = t.index[id]; !ok {
 		return none, false
@@ -131,7 +131,7 @@ func (t *producers) put(p producer) {
 	t.runs += len(p.runs)
 }
 
-// expire forgets the producers that were last seen before an uptime.
+// expire forgets the producers that were last active before the given uptime.
 func (t *producers) expire(before int64) {
 	for t.oldest != none && t.slots.At(t.oldest).seen < before {
 		t.remove(t.oldest)
@@ -196,7 +196,7 @@ func (t *producers) record(slot uint32, v Outcome, messages int) {
 	p.newest = run{first: p.last, seq: v.Seq, units: 1, detail: detail, kind: v.Kind}
 }
 
-// push appends the newest run to the older ones, and forgets runs that exceed the limits.
+// push appends p.newest to p.runs, and forgets the runs that exceed the limits.
 func (t *producers) push(p *producer) {
 	p.runs = append(p.runs, p.newest)
 	t.runs++
@@ -218,7 +218,7 @@ func (t *producers) push(p *producer) {
 	}
 }
 
-// recall returns the answer to a retry, 1 <= number <= last.
+// recall returns the outcome for a retried unit. The number must be between 1 and p.last.
 func (p *producer) recall(number uint64) Outcome {
 	if number >= p.newest.first {
 		return p.newest.outcome(number)
@@ -230,7 +230,7 @@ func (p *producer) recall(number uint64) Outcome {
 	return p.runs[i].outcome(number)
 }
 
-// numberRuns sets the first number of each run of a restored producer, backwards from the last number.
+// numberRuns computes run.first for each run of a restored producer, by counting backwards from p.last.
 func (p *producer) numberRuns() error {
 	next := p.last + 1
 	place := func(r *run) bool {

@@ -13,9 +13,9 @@ import (
 type scratch struct {
 	entry   Entry
 	batches []message.Batch
-	topics  []topicRef // of the tables of all batches
+	topics  []topicRef // the topic tables of all batches, concatenated
 	ids     []uint32
-	record  []byte // the one that is being stamped
+	record  []byte // copy of the record that is being stamped
 }
 
 // topicRef is an entry of a batch's topic table.
@@ -66,8 +66,8 @@ func (f *FSM) readBatches(batches [][]byte) error {
 			p := topicRef{id: s.ids[k]}
 			if p.id != topic.Unknown {
 				p.partition = f.topics.Partition(p.id)
-				// Reading the stats here also brings them into the processor's cache, for many topics at the
-				// same time. store would wait for the memory once per topic.
+				// This check also loads the stats into the CPU cache, and the loads for many topics overlap. Without it,
+				// f.store would wait for one cache miss per topic.
 				if last := f.state.stats.At(p.id).LastSeq; last > f.state.seq {
 					panic(fmt.Sprintf("raftfsm: topic %d has seq %d, the stream ends at %d", p.id, last, f.state.seq))
 				}
@@ -81,7 +81,7 @@ func (f *FSM) readBatches(batches [][]byte) error {
 	return nil
 }
 
-// find looks up a topic. The table keeps no reference to the name.
+// find looks up a topic. The unsafe conversion is fine, because the table keeps no reference to the name.
 func (f *FSM) find(name []byte) topicRef {
 	id, ok := f.topics.Lookup(unsafe.String(unsafe.SliceData(name), len(name)))
 	if !ok {
@@ -127,8 +127,8 @@ func (f *FSM) applyBatch(b *message.Batch, topics []topicRef, out *outcomeList) 
 	}
 }
 
-// admit finds or adds the producer of a batch, or returns why the whole batch is refused. The numbers in a
-// batch have no gaps, so it's enough to check the first one.
+// admit finds or adds the producer of a batch, or returns why the whole batch is refused. The units of a batch
+// are numbered consecutively, so it's enough to check the first number.
 func (f *FSM) admit(b *message.Batch) (slot uint32, refusal Outcome) {
 	number := first(b.Records).Number()
 	slot, known := f.state.producers.touch(b.Producer, f.state.clock.uptime)
@@ -143,8 +143,8 @@ func (f *FSM) admit(b *message.Batch) (slot uint32, refusal Outcome) {
 	return slot, Outcome{}
 }
 
-// check decides whether a unit of n messages can be stored. It returns Stored with the seq of the first
-// message, ConditionFailed or TooManyTopics.
+// check decides whether a unit of n messages can be stored. If so, it returns Stored with the seq that the first
+// message will get. Otherwise it returns ConditionFailed or TooManyTopics.
 func (f *FSM) check(unit []byte, n int, names [][]byte, topics []topicRef) Outcome {
 	rest := unit
 	for i := range n {
@@ -169,7 +169,7 @@ func (f *FSM) check(unit []byte, n int, names [][]byte, topics []topicRef) Outco
 // tooManyTopics reports whether the new topics of a unit would exceed the limit.
 func (f *FSM) tooManyTopics(unit []byte, n int, names [][]byte, topics []topicRef) bool {
 	limit, now := f.state.genesis.Settings.TopicLimit, int64(f.state.stats.Len())
-	if limit == 0 || now+int64(len(names)) <= limit { // even if all are new
+	if limit == 0 || now+int64(len(names)) <= limit { // there is room even if all topics of the batch are new
 		return false
 	}
 	var created map[uint32]bool
@@ -185,8 +185,8 @@ func (f *FSM) tooManyTopics(unit []byte, n int, names [][]byte, topics []topicRe
 	return len(created) > 0 && now+int64(len(created)) > limit
 }
 
-// topicOf returns entry i of a batch's topic table. It looks a new topic up again, since an earlier unit of
-// the same entry may have added it.
+// topicOf returns element i of a batch's topic table. If the topic was unknown, topicOf looks it up again,
+// because an earlier unit of the same Raft entry may have created it.
 func (f *FSM) topicOf(i uint32, names [][]byte, topics []topicRef) topicRef {
 	if topics[i].id == topic.Unknown {
 		topics[i] = f.find(names[i])
@@ -194,8 +194,8 @@ func (f *FSM) topicOf(i uint32, names [][]byte, topics []topicRef) topicRef {
 	return topics[i]
 }
 
-// store appends the first n records to the stream and returns the rest. It stamps copies, because Raft may
-// still be sending the entry to followers.
+// store appends the first n records to the stream and returns the rest. It copies each record before stamping
+// it, because Raft may still be sending the original bytes to followers.
 func (f *FSM) store(records []byte, n int, names [][]byte, topics []topicRef) []byte {
 	s := &f.state
 	for range n {
@@ -219,7 +219,7 @@ func (f *FSM) store(records []byte, n int, names [][]byte, topics []topicRef) []
 	return records
 }
 
-// intern adds a topic when its first message is stored. A refused message adds none.
+// intern creates a topic when its first message is stored. A refused message never creates a topic.
 func (f *FSM) intern(name []byte) topicRef {
 	id, fresh := f.topics.Intern(name)
 	if fresh {
@@ -228,12 +228,12 @@ func (f *FSM) intern(name []byte) topicRef {
 	return topicRef{id: id, partition: f.topics.Partition(id)}
 }
 
-// first returns the first of concatenated records, which must have been checked.
+// first returns the first record in a buffer of validated records.
 func first(records []byte) message.Record {
 	return message.Record(records[:message.Record(records).Size()])
 }
 
-// skip returns concatenated records without the first n, which must have been checked.
+// skip returns what follows the first n records in a buffer of validated records.
 func skip(records []byte, n int) []byte {
 	for range n {
 		records = records[message.Stride(message.Record(records).Size()):]

@@ -19,16 +19,16 @@ import (
 // restored is a snapshot that was read and checked, but not installed.
 type restored struct {
 	state     state
-	present   uint32 // how many topics the table has already
-	names     []byte // of the further topics, concatenated
-	ends      []int  // of each of them within names
+	present   uint32 // how many topics this node already knows
+	names     []byte // names of the topics that are new to this node, concatenated
+	ends      []int  // the offset at which each of those names ends
 	manifest  segments.Manifest
 	memtables []segments.Memtable
 }
 
-// Restore implements raft.FSM. A damaged snapshot changes nothing. A disk error or a snapshot of a newer
-// version stops the state machine. Topic IDs never change, so the snapshot must begin with the topics that
-// this node has already.
+// Restore implements raft.FSM. A damaged snapshot changes nothing. A disk error or a snapshot of a newer version
+// stops the state machine. Topic IDs never change, so the snapshot's topic list must begin with the topics that
+// this node already knows.
 func (f *FSM) Restore(r io.ReadCloser) error {
 	if f.halted != nil {
 		return f.halted
@@ -85,8 +85,8 @@ func (s *restored) readState(r *frames.Reader, newest FeatureLevel) {
 	t.retention, t.subtrees, t.members, t.job = v.Retention, v.Subtrees, v.Members, v.Job
 }
 
-// readSized reads a length and then that many bytes. The buffer grows with the bytes that are really there,
-// because the length may be wrong.
+// readSized reads a length and then that many bytes. The length may be wrong, so the buffer grows as the bytes
+// arrive instead of being allocated in advance.
 func readSized(r *frames.Reader) []byte {
 	var b bytes.Buffer
 	io.CopyN(&b, sectionBytes{r}, int64(r.UpTo(math.MaxInt32)))
@@ -287,8 +287,9 @@ func (f *FSM) install(s *restored) error {
 	if len(s.memtables) > 0 {
 		next = s.memtables[0].First
 	}
-	// Subscriptions continue meanwhile, so the order matters. The end of the stream and the topics come first, because trim
-	// points refer to them. Trim points come before the files, because they must cover each message that the files lack.
+	// Subscriptions keep reading during a restore, so the order matters. Install the topics and the last seq first,
+	// because trim points refer to them. Install the trim points before the files, so that a reader never finds a
+	// message missing from the files without a trim point that explains why.
 	f.mu.Lock()
 	f.state = s.state
 	f.mu.Unlock()

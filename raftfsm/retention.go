@@ -13,22 +13,22 @@ import (
 var (
 	// ErrBadRetention is returned for a negative limit.
 	ErrBadRetention = errors.New("bad retention")
-	// ErrNotExpired is returned for deleting messages that must be kept.
+	// ErrNotExpired is returned if a command would delete messages that must be kept.
 	ErrNotExpired = errors.New("not expired")
 	// ErrDeletedAlready is returned if the messages are already deleted.
 	ErrDeletedAlready = errors.New("deleted already")
-	// ErrRulesChanged is returned for a command that was made for earlier rules.
+	// ErrRulesChanged is returned if a command is based on an outdated version of the rules.
 	ErrRulesChanged = errors.New("the rules have changed")
-	// ErrBadDrop is returned for dropping files that aren't in the manifest, or that are needed.
+	// ErrBadDrop is returned if DropFiles names a file that isn't in the manifest or is still needed.
 	ErrBadDrop = errors.New("these files can't be dropped")
 )
 
-// Retention limits the whole stream: the oldest ranges of files that exceed one of the limits may be
-// deleted. 0 means no limit.
+// Retention is the retention policy for the whole stream. It deletes whole ranges, oldest first, if they exceed
+// either limit. A range is a set of files that cover the same seqs. A limit of 0 means no limit.
 type Retention struct {
-	// Age is in ns of uptime. A range may be deleted when its newest message is older.
+	// Age is in ns of uptime. A range may be deleted when its newest message is older than Age.
 	Age int64
-	// Bytes is the size of the files. A range may be deleted when the newer ranges hold at least this many bytes.
+	// Bytes limits the total file size. A range may be deleted when the newer ranges hold at least this many bytes.
 	Bytes int64
 }
 
@@ -42,11 +42,11 @@ func (f *FSM) setRetention(_ uint64, r Retention) error {
 	return nil
 }
 
-// Oldest returns the first seq that must be kept, which is the start of a range. older is the last message
-// that is older than Age. The newest range is always kept.
+// Oldest returns the first seq that must be kept, which is the start of a range. The second argument is the seq
+// of the last message that is older than r.Age. The newest range is always kept.
 func (r Retention) Oldest(m segments.Manifest, older uint64) uint64 {
 	ranges := m.Ranges()
-	var newer int64 // bytes of the ranges after the one in the loop
+	var newer int64 // total size of ranges[i:]
 	for i := len(ranges) - 1; i > 0; i-- {
 		for _, f := range ranges[i].Files {
 			newer += f.Bytes
@@ -60,13 +60,13 @@ func (r Retention) Oldest(m segments.Manifest, older uint64) uint64 {
 
 // Expire is the command that deletes all ranges of files before a seq. Package node/expiry proposes it.
 type Expire struct {
-	Uptime int64 // of the cluster, ns
-	// Oldest is the first seq that is kept, the start of a range. 0 only moves the uptime.
+	Uptime int64 // the cluster's uptime in ns
+	// Oldest is the first seq to keep. It must be the start of a range. If it is 0, the command only advances the uptime.
 	Oldest uint64
 }
 
-// expire checks the command against the current retention, which may have changed since the leader proposed
-// it. It also advances the uptime, so that messages expire even if nothing is published.
+// expire deletes the ranges before x.Oldest if the current policy allows it. The policy may have changed since the
+// leader proposed the command. expire also advances the uptime, so that messages expire even if nothing is published.
 func (f *FSM) expire(_ uint64, x Expire) error {
 	f.age(x.Uptime)
 	if x.Oldest == 0 {
@@ -90,14 +90,14 @@ func (f *FSM) expire(_ uint64, x Expire) error {
 	return f.changeFiles(e)
 }
 
-// Subtrees is the retention of subtrees: the rules in force, and the trim points that they and
-// earlier rules have set. Immutable.
+// Subtrees is the retention state of subtrees: the current rules, and the trim points that current or earlier
+// rules have set. It is immutable.
 type Subtrees struct {
 	Rules      retention.Rules
 	TrimPoints *retention.TrimPoints
 }
 
-// SetRules replaces the rules of subtrees.
+// SetRules is the command that replaces all retention rules for subtrees.
 type SetRules struct {
 	Known uint64 // version (Rules.Number) of the rules that it replaces
 	Rules []retention.Rule
@@ -111,8 +111,8 @@ func (f *FSM) setRules(_ uint64, c SetRules) error {
 	return err
 }
 
-// replace returns the state with other rules. A client may repeat a change because the answer was lost. Then
-// it succeeds again.
+// replace returns s with the rules of c. Repeating the last change succeeds and changes nothing, because a
+// client may retry if the response was lost.
 func (s Subtrees) replace(c SetRules) (Subtrees, error) {
 	rules := retention.RulesAfter(c.Known, c.Rules)
 	if rules.Number == s.Rules.Number && slices.Equal(rules.List, s.Rules.List) {
@@ -141,13 +141,13 @@ func (s Subtrees) replace(c SetRules) (Subtrees, error) {
 // Trim is the command that raises the trim points of some rules.
 type Trim struct {
 	Rules  uint64 // version (Rules.Number) of the rules that the trim points are for
-	Uptime int64  // of the cluster, ns
+	Uptime int64  // the cluster's uptime in ns
 	Points []RulePoint
 }
 
 // RulePoint is the trim point of one rule.
 type RulePoint struct {
-	Rule int    // its index in the rules
+	Rule int    // index into Rules.List
 	Seq  uint64 // the first message that is kept
 }
 
@@ -161,9 +161,9 @@ func (f *FSM) trim(_ uint64, t Trim) error {
 	return err
 }
 
-// raise returns the state with all trim points of t, or an error. older returns the last message that is
-// older than an age. The manifest can't prove that a limit in bytes is exceeded, so raise only checks that
-// the trim point is the start of a range, and otherwise trusts the leader.
+// raise returns s with all trim points of t applied, or an error. older(age) must return the seq of the last
+// message that is older than age. The manifest doesn't show whether a subtree exceeds its size limit. So for a
+// size limit, raise only checks that the trim point is the start of a range, and trusts the leader for the rest.
 func (s Subtrees) raise(t Trim, m segments.Manifest, older func(age int64) uint64) (Subtrees, error) {
 	if t.Rules != s.Rules.Number {
 		return s, fmt.Errorf("%w: they have number %d, and the trim points are for number %d", ErrRulesChanged, s.Rules.Number, t.Rules)
@@ -193,19 +193,19 @@ func (f *FSM) setSubtrees(s Subtrees) {
 	f.trimPoints.Store(s.TrimPoints)
 }
 
-// TrimPoints returns the trim points of subtrees. A trim point is raised before files lose messages, so the
-// trim points explain each message that is missing from the files.
+// TrimPoints returns the trim points of subtrees. A trim point is raised before messages are deleted from the
+// files, so the trim points account for every missing message.
 func (f *FSM) TrimPoints() *retention.TrimPoints { return f.trimPoints.Load() }
 
-// Subtrees returns the retention of subtrees.
+// Subtrees returns the retention rules and trim points of subtrees.
 func (f *FSM) Subtrees() Subtrees {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.state.subtrees
 }
 
-// DropFiles is the command that removes files without any messages after their trim points. They are in the
-// order of the manifest.
+// DropFiles is the command that removes files in which every message is before the trim point of its topic. The
+// files must be listed in manifest order.
 type DropFiles struct{ Files []segments.Hash }
 
 func (f *FSM) dropFiles(_ uint64, d DropFiles) error {
@@ -216,9 +216,9 @@ func (f *FSM) dropFiles(_ uint64, d DropFiles) error {
 	return f.changeFiles(e)
 }
 
-// edit returns the edit that removes the files, or an error. The manifest doesn't list the topics of a file.
-// So edit trusts the leader, unless the manifest and the trim points prove it wrong. Each range must keep a
-// file. The inputs of the active job must stay, because otherwise the job would end.
+// edit returns the manifest edit that removes the files, or an error. The manifest doesn't list the topics of a file, so
+// edit can't verify that all messages have expired. It trusts the leader, unless the manifest and the trim points prove the
+// leader wrong. Each range must keep at least one file. The inputs of the active job must stay, or the job would end.
 func (d DropFiles) edit(m segments.Manifest, points *retention.TrimPoints, inputs []segments.Hash) (segments.Edit, error) {
 	e := segments.Edit{Remove: d.Files, Trims: true}
 	rest := d.Files

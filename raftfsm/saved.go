@@ -9,7 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Saved is the contents of a snapshot, for programs that don't run a node, such as a backup.
+// Saved is a decoded snapshot. It is for code that reads snapshots without running a node, such as package backup.
 type Saved struct {
 	View
 	Topics   uint32

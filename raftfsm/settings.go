@@ -10,13 +10,13 @@ import (
 	"chorale/message"
 )
 
-// ErrBadSettings is the result of settings that break a rule.
+// ErrBadSettings means that a setting is out of range.
 var ErrBadSettings = errors.New("bad settings")
 
 // Settings apply to the whole cluster and can change while it runs. They are part of the replicated state
-// because nodes must agree on them, and because an election must not decide what a cluster accepts.
+// because all nodes must agree on them. What a cluster accepts must not depend on which node is the leader.
 type Settings struct {
-	// SegmentBytes is the size of records at which a segment is cut.
+	// SegmentBytes is the target size of a segment. A new segment starts when the records reach this total size.
 	SegmentBytes int64
 	// PayloadLimit is the largest payload of a message in bytes.
 	PayloadLimit int64
@@ -25,7 +25,7 @@ type Settings struct {
 	TopicLimit int64
 }
 
-// DefaultTopicLimit is the TopicLimit of a new cluster, MaxTopicLimit the largest one.
+// DefaultTopicLimit is the TopicLimit of a new cluster. MaxTopicLimit is the highest value allowed.
 const (
 	DefaultTopicLimit = 10_000_000
 	MaxTopicLimit     = math.MaxUint32 - 1
@@ -50,12 +50,11 @@ func (c *ClusterID) UnmarshalText(text []byte) error {
 // Genesis is the first command of a cluster.
 type Genesis struct {
 	Cluster ClusterID // not zero
-	// ProducerRetention is the uptime in ns after which an idle producer is forgotten; 0 means never.
+	// ProducerRetention is how long an idle producer is remembered, in ns of uptime. 0 means forever.
 	ProducerRetention int64
 	Settings          Settings // can be changed later
 }
 
-// validate returns an ErrBadGenesis if the genesis breaks a rule.
 func (g Genesis) validate() error {
 	switch {
 	case g.Cluster == ClusterID{}:
@@ -69,8 +68,8 @@ func (g Genesis) validate() error {
 	return nil
 }
 
-// Limits of Settings.SegmentBytes. Operators can't choose less than MinSegmentBytes, because
-// each segment is a file; tests and simulations can.
+// Limits of Settings.SegmentBytes. Operators can't choose less than MinSegmentBytes, because tiny segments would
+// mean too many files. Tests and simulations can use smaller values.
 const (
 	MinSegmentBytes = 64 << 10
 	MaxSegmentBytes = 4 << 30
@@ -89,8 +88,8 @@ func (s Settings) Check() error {
 	return nil
 }
 
-// With returns the settings after a change. Settings that are 0 in the change stay as they
-// are, so that two changes at the same time don't undo each other.
+// With returns s updated with the non-zero fields of its argument. The other fields keep their values, so that
+// concurrent changes to different settings don't undo each other.
 func (s Settings) With(change Settings) Settings {
 	return Settings{
 		SegmentBytes: cmp.Or(change.SegmentBytes, s.SegmentBytes),
@@ -99,7 +98,7 @@ func (s Settings) With(change Settings) Settings {
 	}
 }
 
-// changeSettings changes the settings that aren't 0 in change.
+// changeSettings applies the non-zero fields of the given settings.
 func (f *FSM) changeSettings(_ uint64, change Settings) error {
 	g := f.state.genesis
 	g.Settings = g.Settings.With(change)

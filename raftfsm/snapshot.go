@@ -14,13 +14,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// snapshot is an immutable copy of the state. It shares topics and producers with the state machine; see
-// Pages.
+// snapshot is an immutable copy of the state. It shares topic stats and producers with the state machine; see Pages.
 type snapshot struct {
 	state     state
 	names     *topic.Table // the first state.stats.Len() names never change
 	oldest    uint32       // slot of the producer that has been idle the longest
-	producers int          // how many
+	producers int          // number of producers
 	manifest  segments.Manifest
 	memtables []segments.Memtable
 }
@@ -71,8 +70,8 @@ func (s *snapshot) Persist(sink raft.SnapshotSink) error {
 // Release implements raft.FSMSnapshot.
 func (s *snapshot) Release() { *s = snapshot{} }
 
-// savedState is the part of a snapshot that is JSON. Topics, producers, files and messages are stored
-// separately, because there can be many.
+// savedState is the State section of a snapshot, encoded as JSON. Topics, producers, files and messages have
+// their own sections, because there can be many of them.
 type savedState struct {
 	Features               FeatureLevel
 	Genesis                Genesis

@@ -9,26 +9,26 @@ import (
 const (
 	// agesEvery is the finest resolution of Ages.
 	agesEvery = int64(100 * time.Millisecond)
-	// agesSteps limits how late a message expires: by 1/agesSteps of its age.
+	// agesSteps sets the precision of Ages: a message expires late by at most 1/agesSteps of its age.
 	agesSteps = 32
 )
 
-// Ages knows the age of each message in uptime, which is how long the cluster has run. It doesn't use the times
-// of messages, because they come from wall clocks. These can be wrong, and a wrong age deletes data.
+// Ages tracks the age of messages, measured in uptime (how long the cluster has been running). It doesn't use
+// message timestamps, because they come from wall clocks, and a wrong clock could delete data too early.
 //
 // The zero value is for an empty stream. Copies are independent of each other.
 type Ages struct {
 	marks []Mark // immutable, ascending
-	open  Mark   // the newest one, which can still change
+	open  Mark   // the newest mark, which can still change
 }
 
-// Mark says that all messages up to Seq were stored by an uptime.
+// Mark records that all messages up to Seq had been stored when the cluster's uptime was Uptime.
 type Mark struct {
 	Seq    uint64
 	Uptime int64
 }
 
-// Add records that seq was the last message at an uptime. Neither may decrease.
+// Add records that the stream ended at seq at the given uptime. Neither value may decrease between calls.
 func (a *Ages) Add(seq uint64, uptime int64) {
 	if seq == a.open.Seq {
 		return
@@ -39,8 +39,8 @@ func (a *Ages) Add(seq uint64, uptime int64) {
 	a.open = Mark{seq, uptime}
 }
 
-// thin removes marks in place. The older the marks are, the farther apart they can be. Without
-// a mark, a message seems younger than it is, never older.
+// thin removes unneeded marks in place. The older the marks are, the farther apart they can be. Removing a mark
+// is safe: it can make messages seem younger than they are, but never older.
 func thin(marks []Mark, uptime int64) []Mark {
 	out := marks[:0]
 	for i, m := range marks {
@@ -54,7 +54,7 @@ func thin(marks []Mark, uptime int64) []Mark {
 	return out
 }
 
-// Before returns the last message that was certainly stored before an uptime, or 0.
+// Before returns the seq of the last message that is known to have been stored before the given uptime, or 0.
 func (a *Ages) Before(uptime int64) uint64 {
 	if a.open.Uptime < uptime {
 		return a.open.Seq
@@ -74,7 +74,7 @@ func (a *Ages) Marks() []Mark {
 	return append(slices.Clone(a.marks), a.open)
 }
 
-// AgesOf returns Ages with these marks, which must ascend.
+// AgesOf returns Ages with the given marks, which must be in ascending order.
 func AgesOf(marks []Mark) Ages {
 	if len(marks) == 0 {
 		return Ages{}

@@ -1,5 +1,5 @@
-// Package retention has the policies for subtrees and topics (rules), and the trim points that say which
-// messages are deleted because of them. See docs/decisions/subtree-retention.md.
+// Package retention defines rules, which are retention policies for a subtree or a topic. It also defines trim
+// points, which say which messages the rules have deleted. See docs/decisions/subtree-retention.md.
 package retention
 
 import (
@@ -15,22 +15,22 @@ import (
 var ErrBad = errors.New("invalid retention policy")
 
 const (
-	// MaxRules bounds the rules of a set.
+	// MaxRules is the maximum number of rules.
 	MaxRules = 1000
-	// MaxTrimPoints bounds the trim points of current and former rules.
+	// MaxTrimPoints is the maximum number of trim points, including those that former rules have set.
 	MaxTrimPoints = 4096
 	// WholeStream is the filter that matches everything. Rules can't use it: the policy for the whole
 	// stream is separate and deletes whole files, oldest first.
 	WholeStream = "**"
 )
 
-// Rule limits the messages of a subtree or of a topic. Those that exceed a limit may be deleted.
+// Rule is the retention policy of a subtree or a topic. Messages that exceed either limit may be deleted.
 type Rule struct {
 	Filter string // a/b/**, or a/b
 	// Age is in nanoseconds of uptime; see Ages. 0 means no limit.
 	Age int64
-	// Bytes is the minimum size of the records to keep. The messages in a range of files can be deleted if
-	// newer ranges have at least this many bytes. 0 means no limit.
+	// Bytes is how many bytes of matching records to keep at least. The matching messages in a range of files can
+	// be deleted if those in newer ranges add up to this size. 0 means no limit.
 	Bytes int64
 }
 
@@ -45,7 +45,7 @@ func (r Rule) Check() error {
 	return nil
 }
 
-// CheckFilter returns an ErrBad for a filter that no rule can have.
+// CheckFilter returns an ErrBad if the filter is not allowed in a rule.
 func CheckFilter(filter string) error {
 	if filter == WholeStream {
 		return fmt.Errorf("%w: want a subtree such as a/b/**, or one topic; ** is the whole stream", ErrBad)
@@ -60,8 +60,8 @@ func CheckFilter(filter string) error {
 	return nil
 }
 
-// cutSubtree returns the topic of a filter, or the top of its subtree. below is true for a subtree. The top
-// of the whole stream is "".
+// cutSubtree returns the filter without its trailing "/**", and reports whether the filter is a subtree. For the
+// whole stream, the name is "".
 func cutSubtree(filter string) (name string, below bool) {
 	if filter == WholeStream {
 		return "", true
@@ -93,7 +93,7 @@ func (r Rules) Check() error {
 	return nil
 }
 
-// RulesAfter returns the set that replaces the one with number known. It sorts the rules.
+// RulesAfter returns a set with the given rules, sorted by filter. Its version is known+1.
 func RulesAfter(known uint64, list []Rule) Rules {
 	list = slices.Clone(list)
 	slices.SortFunc(list, func(a, b Rule) int { return strings.Compare(a.Filter, b.Filter) })

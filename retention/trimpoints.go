@@ -13,7 +13,7 @@ type TrimPoint struct {
 	Seq    uint64
 }
 
-// Name returns the topic of the filter, or the top of its subtree.
+// Name returns the filter without a trailing "/**", or "" for the whole stream.
 func (p TrimPoint) Name() string {
 	name, _ := cutSubtree(p.Filter)
 	return name
@@ -23,11 +23,11 @@ func (p TrimPoint) Name() string {
 type TrimPoints struct {
 	list    []TrimPoint       // sorted by filter
 	topics  map[string]uint64 // trim points of single topics
-	below   map[string]uint64 // trim points of subtrees, by their top
+	below   map[string]uint64 // trim points of subtrees, keyed by the subtree's root
 	highest uint64
 }
 
-// NewTrimPoints returns a set without the trim points that others imply.
+// NewTrimPoints returns a set of the given trim points. It omits a point if a wider filter has the same or a higher seq.
 func NewTrimPoints(list []TrimPoint) *TrimPoints {
 	all := &TrimPoints{topics: map[string]uint64{}, below: map[string]uint64{}}
 	for _, p := range list {
@@ -64,7 +64,7 @@ func NewTrimPoints(list []TrimPoint) *TrimPoints {
 	return out
 }
 
-// MarshalJSON returns the list.
+// MarshalJSON encodes the set as a list.
 func (t *TrimPoints) MarshalJSON() ([]byte, error) { return json.Marshal(t.List()) }
 
 // UnmarshalJSON is the inverse of MarshalJSON.
@@ -95,7 +95,7 @@ func (t *TrimPoints) above(name string) (seq uint64) {
 	return max(seq, t.below[""])
 }
 
-// With returns the set with further trim points. It never lowers one.
+// With returns a set that also contains the given trim points. It never lowers an existing trim point.
 func (t *TrimPoints) With(risen ...TrimPoint) *TrimPoints {
 	if len(risen) == 0 {
 		return t
@@ -103,8 +103,8 @@ func (t *TrimPoints) With(risen ...TrimPoint) *TrimPoints {
 	return NewTrimPoints(append(slices.Clone(t.List()), risen...))
 }
 
-// Of returns the trim point of a topic, or of all topics that a filter matches. 0 and 1 mean that nothing is
-// deleted.
+// Of returns the trim point of a topic. For a filter, it returns the highest trim point that applies to all
+// matching topics. Both 0 and 1 mean that the trim point deletes nothing.
 func (t *TrimPoints) Of(filter string) uint64 {
 	if t == nil {
 		return 0
@@ -128,8 +128,8 @@ func (t *TrimPoints) Highest() uint64 {
 	return t.highest
 }
 
-// Reach returns the highest trim point of the topic with this name and of all topics below it. None of their
-// messages from that seq on are deleted. The name "" means all topics.
+// Reach returns the highest trim point that applies to the named topic or to any topic below it. In that
+// subtree, no message at or after the returned seq is deleted. The name "" means all topics.
 func (t *TrimPoints) Reach(name string) (seq uint64) {
 	if t == nil || name == "" {
 		return t.Highest()
@@ -143,8 +143,8 @@ func (t *TrimPoints) Reach(name string) (seq uint64) {
 	return seq
 }
 
-// Oldest returns the first seq that can have a matching message. It is 0 if one of the filters has no trim
-// point.
+// Oldest returns the lowest trim point of the filters, so all matching messages before that seq are deleted. It
+// returns 0 if one of the filters has no trim point.
 func (t *TrimPoints) Oldest(filters []string) uint64 {
 	if t == nil || len(filters) == 0 {
 		return 0

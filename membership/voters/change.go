@@ -14,7 +14,7 @@ import (
 
 // Refusal says why a change was refused, and what to do instead.
 type Refusal struct {
-	Reason string // for programs, one of the constants below
+	Reason string // machine-readable; one of the constants below
 	Text   string
 }
 
@@ -40,7 +40,7 @@ const (
 	ReasonUnfinished = "UNFINISHED"
 )
 
-// Invite lets a node join with an empty data directory, as a voter or not.
+// Invite allows a node to join with an empty data directory, as a voter or as a non-voter.
 func (r *Voters) Invite(ctx context.Context, id raft.ServerID, voter bool) error {
 	return r.change(ctx, members.Change{Op: members.Invite, ID: string(id), Voter: voter}, func(v view) error {
 		if _, listed := v.list.Find(string(id)); !listed {
@@ -52,8 +52,8 @@ func (r *Voters) Invite(ctx context.Context, id raft.ServerID, voter bool) error
 	})
 }
 
-// Remove removes a node for good. It returns when the other nodes no longer need the node's vote, so it can
-// be switched off.
+// Remove removes a node permanently. It returns when the other nodes no longer need the node's vote. The node
+// can then be switched off.
 func (r *Voters) Remove(ctx context.Context, id raft.ServerID) error {
 	if err := r.remove(ctx, id); err != nil {
 		return err
@@ -65,7 +65,7 @@ func (r *Voters) remove(ctx context.Context, id raft.ServerID) error {
 	return r.change(ctx, members.Change{Op: members.Remove, ID: string(id)}, func(v view) error { return v.mayRemove(id) })
 }
 
-// MayRemove returns the error that Remove would return, and changes nothing.
+// MayRemove runs the safety checks of Remove without changing anything.
 func (r *Voters) MayRemove(ctx context.Context, id raft.ServerID) error {
 	unlock, err := r.begin(ctx)
 	if err != nil {
@@ -82,8 +82,7 @@ func (v view) mayRemove(id raft.ServerID) error {
 	return v.mayLose(id)
 }
 
-// SetVoter promotes or demotes a member. After a demotion, it returns when the other nodes no longer need
-// the node's vote.
+// SetVoter promotes or demotes a member. For a demotion, it waits until the other nodes no longer need the member's vote.
 func (r *Voters) SetVoter(ctx context.Context, id raft.ServerID, voter bool) error {
 	check := func(v view) error { return v.mayRemove(id) }
 	if voter {
@@ -107,7 +106,7 @@ func (r *Voters) finish(ctx context.Context, id raft.ServerID, done string) erro
 	return nil
 }
 
-// Transfer makes another voter the leader, the best one if the ID is "". It returns the new leader.
+// Transfer transfers leadership to the given voter, or to the best successor if id is "". It returns the new leader.
 func (r *Voters) Transfer(ctx context.Context, id raft.ServerID) (raft.ServerID, error) {
 	unlock, err := r.begin(ctx)
 	if err != nil {
@@ -117,9 +116,9 @@ func (r *Voters) Transfer(ctx context.Context, id raft.ServerID) (raft.ServerID,
 	if id == r.ID {
 		return id, nil
 	}
-	r.Running(ctx) // this leader may have just been elected, and know nothing about the others
+	r.Running(ctx) // refresh the reports: a newly elected leader knows nothing about the other nodes
 	to, err := r.transfer(ctx, id)
-	if errors.Is(err, raft.ErrNotLeader) { // a try that seemed to fail has succeeded late
+	if errors.Is(err, raft.ErrNotLeader) { // an attempt that seemed to fail has succeeded after all
 		err = retry(ctx, func() error {
 			if _, to = r.Raft().LeaderWithID(); to == "" {
 				return errors.New("no leader has been elected yet")
@@ -142,7 +141,7 @@ func (r *Voters) begin(ctx context.Context) (unlock func(), err error) {
 	return r.lock(ctx)
 }
 
-// change commits a change of the member list if check allows it.
+// change commits a change to the member list if the check callback returns nil.
 func (r *Voters) change(ctx context.Context, c members.Change, check func(view) error) error {
 	unlock, err := r.begin(ctx)
 	if err != nil {
@@ -160,8 +159,8 @@ func (r *Voters) change(ctx context.Context, c members.Change, check func(view) 
 	return r.commit(ctx, c)
 }
 
-// checkNow asks all nodes and then checks a change. A node that died a moment ago must not count as part of
-// the remaining majority. Nodes that are only a little behind get some time to catch up.
+// checkNow asks all nodes for their health before it calls check, so that a node that just died doesn't count towards the
+// remaining majority. If the check fails because nodes lag or lack files, checkNow retries for up to catchUpTimeout.
 func (r *Voters) checkNow(ctx context.Context, check func(view) error) error {
 	for until := time.Now().Add(catchUpTimeout); ; {
 		running := r.Running(ctx)

@@ -17,21 +17,21 @@ import (
 const (
 	// Tolerance is how far apart two clocks may be and still count as the same.
 	Tolerance = 10 * time.Second
-	// steadyTime is how long the clock of a single node must run without a jump until it is trusted.
+	// steadyTime is how long the wall clock must run without a jump before it is trusted, if there is only one voter.
 	steadyTime = 10 * time.Minute
-	// maxUptime is the most that the uptime grows between two comparisons. If more time has passed, the
-	// machine was suspended or its monotonic clock jumped.
+	// maxUptime limits how much the cluster's uptime can grow between two clock comparisons. A longer gap means
+	// that the machine was suspended or that its monotonic clock jumped.
 	maxUptime = 10 * time.Second
 )
 
-// Clock is a node's view of the cluster's time, which the leader gives to messages. It is the time that a
-// majority of the voters agrees on, so a single wrong clock does no harm. Clock is safe for concurrent use.
+// Clock is a node's view of the cluster's time, with which the leader stamps messages. The cluster's time is the time
+// that a majority of the voters agrees on, so a single wrong clock does no harm. Clock is safe for concurrent use.
 type Clock struct {
 	wall func() time.Time
 	log  hclog.Logger
 
 	mu    sync.Mutex
-	now   raftfsm.Clock // the cluster's time when it was last set; "at" says when that was
+	now   raftfsm.Clock // the cluster's time at the moment c.at
 	at    time.Time
 	known bool // this node has led, or has received the time from a leader
 	leads bool
@@ -41,7 +41,7 @@ type Clock struct {
 	shift  time.Duration
 	steady time.Time
 	ahead  time.Duration // the wall clock minus the cluster's time
-	wrong  string        // what is wrong with the wall clock
+	wrong  string        // describes the problem if the wall clock is wrong
 }
 
 // NewClock returns a Clock that shows the time of this node's wall clock until this node leads or Follow is called.
@@ -56,8 +56,8 @@ func NewClock(wall func() time.Time, log hclog.Logger) *Clock {
 // Wall returns the time of this node's wall clock in ns since 1970 UTC.
 func (c *Clock) Wall() int64 { return c.wall().UnixNano() }
 
-// shiftOf returns the shift of a wall clock: its offset from this node's monotonic clock. Shifts stay
-// comparable even if this node's wall clock is set.
+// shiftOf returns the shift of a wall-clock reading: its offset from this node's monotonic clock. The shifts of
+// different nodes stay comparable even if this node's wall clock is changed.
 func (c *Clock) shiftOf(wall int64) time.Duration { return time.Duration(wall) - time.Since(c.begun) }
 
 // Now returns the cluster's time.
@@ -96,9 +96,10 @@ func (c *Clock) Follow(leader raftfsm.Clock) {
 	c.set(leader, leader.Time)
 }
 
-// lead sets the cluster's time on the leader. It compares this node's clock with those of the other voters that have answered.
-// Without a majority, it continues from the last known cluster time. If there is none, it chooses the clock nearest to the
-// newest message. It returns the shift of the cluster's time, and whether a majority of the voters has that time.
+// lead sets the cluster's time on the leader. It compares this node's clock with the shifts of the other voters
+// that have answered. If no majority agrees on a time, lead continues from the last known cluster time. If that
+// time is unknown too, lead chooses the clock that is closest to the time of the newest message. It returns the
+// shift of the cluster's time, and whether a majority of the voters agrees with that time.
 func (c *Clock) lead(stream raftfsm.View, others []time.Duration, voters int) (shift time.Duration, majority bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -130,7 +131,7 @@ func (c *Clock) hasMajority(others []time.Duration, voters int) bool {
 	return majority
 }
 
-// relative returns how far all clocks are ahead of this node's clock, including 0 for its own.
+// relative returns how far each clock is ahead of this node's clock. The result includes a 0 for this node.
 func relative(others []time.Duration, own time.Duration) []time.Duration {
 	clocks := []time.Duration{0}
 	for _, shift := range others {
@@ -139,8 +140,8 @@ func relative(others []time.Duration, own time.Duration) []time.Duration {
 	return clocks
 }
 
-// choose returns the time on which a majority of the voters agrees. Without a majority, it returns the time that
-// is nearest to the likely one. All times are relative to this node's clock.
+// choose returns the time on which a majority of the voters agrees. If there is no such time, it returns the
+// clock that is closest to the caller's estimate (likely). All times are relative to this node's clock.
 func choose(clocks []time.Duration, voters int, likely time.Duration) (ahead time.Duration, majority bool) {
 	slices.Sort(clocks)
 	for i, first := range clocks {
@@ -159,8 +160,8 @@ func choose(clocks []time.Duration, voters int, likely time.Duration) (ahead tim
 	return slices.MinFunc(clocks, func(a, b time.Duration) int { return cmp.Compare((a - likely).Abs(), (b - likely).Abs()) }), false
 }
 
-// set changes the cluster's time. It compares this node's clock with the time that messages get, and logs once that
-// it is wrong, and once that it is right again.
+// set changes the cluster's time. It also compares this node's wall clock with the time that new messages get
+// (stamped). It logs once when the wall clock becomes wrong, and once when the clock is right again.
 func (c *Clock) set(now raftfsm.Clock, stamped int64) {
 	c.now, c.at = now, time.Now()
 	c.ahead = time.Duration(c.wall().UnixNano() - stamped)
@@ -176,7 +177,7 @@ func (c *Clock) set(now raftfsm.Clock, stamped int64) {
 	}
 }
 
-// detectJump notices that the wall clock was set.
+// detectJump updates c.shift. If the wall clock has jumped, it logs a warning and resets c.steady.
 func (c *Clock) detectJump(wall int64) {
 	shift := c.shiftOf(wall)
 	if jump := shift - c.shift; jump.Abs() > Tolerance {
@@ -186,7 +187,7 @@ func (c *Clock) detectJump(wall int64) {
 	c.shift = shift
 }
 
-// Status returns how far this node's clock is ahead of the cluster's time, and what is wrong with it or "".
+// Status returns how far this node's clock is ahead of the cluster's time. If the clock is wrong, it also returns a message.
 func (c *Clock) Status() (ahead time.Duration, wrong string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -212,8 +213,8 @@ func round(d time.Duration) string {
 
 // clockComparison is what the leader found out by comparing the clocks of the voters.
 type clockComparison struct {
-	shift    time.Duration // of the cluster's time
-	majority bool          // a majority of the voters has that time
+	shift    time.Duration // the shift of the cluster's time; see Clock.shiftOf
+	majority bool          // a majority of the voters agrees with the cluster's time
 }
 
 // wrongClock reports whether a node's clock disagrees with a majority of the voters.
@@ -221,8 +222,8 @@ func (v view) wrongClock(id raft.ServerID) bool {
 	return v.clocks.majority && (v.reports[id].Shift-v.clocks.shift).Abs() > Tolerance
 }
 
-// CompareClocks sets the cluster's time on a node that begins to lead. It asks the other voters until a majority
-// has the same time, for a second at most.
+// CompareClocks sets the cluster's time on a new leader. It asks all voters for their time, and waits until a
+// majority agrees, but no longer than a second.
 func (r *Voters) CompareClocks(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
@@ -245,7 +246,7 @@ func (r *Voters) setTime() {
 	r.clocks = c
 }
 
-// shifts returns the latest shifts of the other voters' clocks, and the number of all voters.
+// shifts returns the latest shifts of the other voters' clocks, and the total number of voters.
 func (v view) shifts() (others []time.Duration, voters int) {
 	for _, id := range v.voters {
 		if report := v.reports[id]; id != v.self && report.Fresh(v.now) {

@@ -11,7 +11,7 @@ import (
 )
 
 // nextFeatures returns the highest feature level that all members support, and whether it is higher than the
-// one in use. All members must run, because one that is down may come back with any version.
+// current level. All members must be running, because a member that is down may come back with any version.
 func (v view) nextFeatures(running map[raft.ServerID]bool) (l raftfsm.FeatureLevel, due bool) {
 	l = v.newest
 	for _, s := range v.servers {
@@ -23,7 +23,7 @@ func (v view) nextFeatures(running map[raft.ServerID]bool) (l raftfsm.FeatureLev
 	return l, l > v.features
 }
 
-// raiseFeatures raises the feature level if all members support a higher one. It can't be lowered again.
+// raiseFeatures raises the feature level if all members support a higher level. This can't be undone.
 func (r *Voters) raiseFeatures(ctx context.Context, running map[raft.ServerID]bool) error {
 	if r.View().Features >= r.Features {
 		return nil
@@ -47,8 +47,8 @@ func (r *Voters) raiseFeatures(ctx context.Context, running map[raft.ServerID]bo
 	return err
 }
 
-// FeaturesHeld returns why the leader doesn't raise the feature level to the highest one that it supports. It
-// returns "" if there is no reason, and on nodes that don't lead.
+// FeaturesHeld explains what keeps the leader from raising the feature level to the highest level that it
+// supports. It returns "" if nothing does, or if this node isn't the leader.
 func (r *Voters) FeaturesHeld() string {
 	if r.View().Features >= r.Features || r.Raft() == nil || r.Serves() != nil {
 		return ""
@@ -68,7 +68,7 @@ func (v view) featuresHeld() string {
 		}
 	}
 	if len(out) == 0 {
-		return "" // the leader is about to raise it
+		return "" // the leader is about to raise the level
 	}
 	return fmt.Sprintf("level %d waits: %s", v.newest, strings.Join(out, "; "))
 }

@@ -28,7 +28,7 @@ type Health struct {
 	Run         members.Run
 	// Leader is the leader that the node follows.
 	Leader raft.ServerID
-	// Voters are the voters in the newest configuration of its Raft log, sorted.
+	// Voters lists the voters in the newest configuration in the node's Raft log, sorted.
 	Voters  []raft.ServerID
 	Applied uint64
 	// Ends is true if the node is shutting down.
@@ -36,21 +36,21 @@ type Health struct {
 
 	MissingFiles int
 	MissingBytes int64
-	// Undurable is the number of files of the manifest that aren't on its disk. They are missing, or will
-	// be built from memory.
+	// Undurable counts the files in the manifest that aren't on the node's disk. Such a file is either missing, or
+	// the node has yet to build it from messages in memory.
 	Undurable int
-	// Built are its segments that the manifest doesn't name yet, oldest first.
+	// Built lists the segments that the node has built but that aren't in the manifest yet, oldest first.
 	Built []segments.Hash
-	// Job is the last compaction job that it finished, JobSum the checksum of the outputs.
+	// Job is the last compaction job that the node finished. JobSum is the checksum of that job's output files.
 	Job    uint64
 	JobSum segments.Hash
 	Disk   disk.SpaceStatus
 
 	Version string
-	// Features is the highest feature level that its version supports.
+	// Features is the highest feature level that the node's version supports.
 	Features raftfsm.FeatureLevel
-	// Wall is the time of its wall clock in ns since 1970 UTC. Shift is the result of Clock.shiftOf on the
-	// node that asked.
+	// Wall is the node's wall-clock time in ns since 1970 UTC. Shift is not sent: the receiver computes it from
+	// Wall with Clock.shiftOf.
 	Wall  int64
 	Shift time.Duration `json:"-"`
 }
@@ -58,15 +58,15 @@ type Health struct {
 // Report is what the leader knows about a node.
 type Report struct {
 	Health
-	Heard time.Time // last answer
+	Heard time.Time // when the node last answered
 	// CaughtUpSince is zero if the node hasn't caught up.
 	CaughtUpSince time.Time
-	// Former is the last entry that earlier runs of the node had applied.
+	// Former is the index of the last entry that the node is known to have applied before its latest restart.
 	Former uint64
-	Lag    uint64 // committed entries that it has not applied
+	Lag    uint64 // number of committed entries that the node has not applied
 }
 
-// Fresh reports whether the node is alive.
+// Fresh reports whether the node has answered within aliveTime, and therefore counts as alive.
 func (r Report) Fresh(now time.Time) bool { return !r.Heard.IsZero() && now.Sub(r.Heard) < aliveTime }
 
 // ask returns the health of a node.
@@ -84,7 +84,7 @@ func (r *Voters) ask(ctx context.Context, id raft.ServerID) (Health, error) {
 	return h, err
 }
 
-// askAll asks nodes at the same time and returns the answers. It calls received for each as it arrives.
+// askAll asks the nodes for their health concurrently and returns the answers. The callback gets each answer on arrival.
 func (r *Voters) askAll(ctx context.Context, ids []raft.ServerID, received func(raft.ServerID, Health)) map[raft.ServerID]Health {
 	var mu sync.Mutex
 	var g errgroup.Group
@@ -107,7 +107,7 @@ func (r *Voters) askAll(ctx context.Context, ids []raft.ServerID, received func(
 	return out
 }
 
-// Running asks all servers of Raft's configuration, and returns those that run and aren't shutting down.
+// Running asks all servers in Raft's configuration for their health. It returns those that answer and aren't shutting down.
 func (r *Voters) Running(ctx context.Context) map[raft.ServerID]bool {
 	var ids []raft.ServerID
 	for _, s := range r.configuration().Servers {
@@ -122,7 +122,7 @@ func (r *Voters) Running(ctx context.Context) map[raft.ServerID]bool {
 	return running
 }
 
-// everyHealth asks all servers of Raft's configuration and all members.
+// everyHealth asks every node in Raft's configuration or in the member list for its health.
 func (r *Voters) everyHealth(ctx context.Context) map[raft.ServerID]Health {
 	ids := []raft.ServerID{r.ID}
 	for _, s := range r.configuration().Servers {

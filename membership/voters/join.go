@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// JoinRequest comes from a node that wants to become a member, and from each member after a start.
+// JoinRequest is sent by a node that wants to become a member. Members also send it each time they start.
 type JoinRequest struct {
 	ID          raft.ServerID
 	Incarnation members.Incarnation
@@ -27,9 +27,9 @@ type JoinRequest struct {
 
 func (q JoinRequest) run() members.Run { return members.Directory{Runs: q.Runs}.Run() }
 
-// Join makes a node a member, and adds it to Raft's configuration as a non-voter. It becomes a voter when
-// it has caught up. Join returns the index of the entry that registered the node's current run, or 0. Only the leader
-// can accept the request. Any node refuses it if its member list shows that the sender was removed.
+// Join makes a node a member, and adds it to Raft's configuration as a non-voter. If the node should vote, it is
+// promoted after it has caught up. Join returns the index of the entry that registered the node's current run, or 0.
+// Only the leader can accept a request, but any node can refuse a sender that the member list shows as removed.
 func (r *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, err error) {
 	list, _ := r.Members()
 	if m, _ := list.Find(string(q.ID)); m.Removed && m.Incarnation == q.Incarnation {
@@ -47,14 +47,14 @@ func (r *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, er
 	case err != nil:
 		return 0, &Refusal{ReasonFeatures, fmt.Sprintf("node %s runs version %s: %v", q.ID, q.Version, err)}
 	case !known && configured && !q.HasData:
-		// An initial member that lost its disk before it registered, or has not bootstrapped yet.
+		// The sender is an initial member that lost its disk before it registered, or that has not bootstrapped yet.
 		return 0, r.explain(members.ErrOtherDirectory, q.ID)
 	case !known && !configured && q.HasData:
 		return 0, &Refusal{ReasonStrange, fmt.Sprintf("node %s has data but isn't a member of this cluster: empty its data directory and start it with --join", q.ID)}
 	case q.ID == r.ID && m.Removed && !q.HasData:
 		return 0, &Refusal{ReasonMember, fmt.Sprintf("node %s is being removed: try again", q.ID)}
 	case m.Removed && configured && !q.HasData:
-		// The vote of the removed node must end before the node can join again with an empty directory.
+		// The removed node must leave Raft's configuration, and so lose its vote, before it rejoins with an empty directory.
 		err := r.callRaft(ctx, func(now *raft.Raft) raft.Future { return now.RemoveServer(q.ID, 0, askTimeout) })
 		if err != nil {
 			return 0, err
@@ -71,8 +71,8 @@ func (r *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, er
 		if err == nil {
 			break
 		}
-		// An earlier request of the node, whose caller has given up, may have been applied meanwhile. Then
-		// the refusal is about an outdated record, so check the new one.
+		// The node may have given up on an earlier request that has been applied in the meantime. In that case the
+		// commit was refused because m is outdated, so try again with the current record.
 		list, _ := r.Members()
 		now, _ := list.Find(string(q.ID))
 		if now == m {
@@ -96,8 +96,8 @@ func (r *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, er
 	return 0, nil
 }
 
-// checkCopy refuses a node that runs on a copy of a data directory. It detects a copy if another one is
-// registered or still running, or if this one lacks entries that the node has acknowledged.
+// checkCopy refuses a node that runs on a copy of a data directory. There are three signs of a copy: another
+// copy is registered, another copy is still running, or the log lacks entries that the node had already applied.
 func (r *Voters) checkCopy(ctx context.Context, q JoinRequest, m members.Member) error {
 	switch {
 	case q.run() == 0 || q.run() == m.Run || m.Removed || m.Incarnation != 0 && m.Incarnation != q.Incarnation:

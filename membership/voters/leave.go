@@ -32,8 +32,8 @@ func (r *Voters) Removed() bool {
 	return m.Removed && r.Incarnation != 0 && m.Incarnation == r.Incarnation
 }
 
-// Watch returns a *RemovedError when this node was removed and the other nodes no longer need its vote. It
-// returns nil when ctx ends.
+// Watch blocks until this node has been removed and the other nodes no longer need its vote. Then it returns a
+// *RemovedError. It returns nil if ctx ends before the removal.
 func (r *Voters) Watch(ctx context.Context) error {
 	for {
 		_, changed := r.Members()
@@ -51,8 +51,7 @@ func (r *Voters) Watch(ctx context.Context) error {
 	return &RemovedError{r.ID}
 }
 
-// AwaitRemoval waits until the other nodes no longer need the vote of this one, which was removed. It waits
-// a minute at most.
+// AwaitRemoval is called on a removed node. It waits up to a minute until the other nodes no longer need this node's vote.
 func (r *Voters) AwaitRemoval(ctx context.Context) {
 	wait, cancel := context.WithTimeout(ctx, removalTimeout)
 	defer cancel()
@@ -61,15 +60,15 @@ func (r *Voters) AwaitRemoval(ctx context.Context) {
 	}
 }
 
-// awaitNotNeeded waits until the other nodes no longer need the vote of a node. If ctx ends first, the error
-// says why they need it.
+// awaitNotNeeded waits until the other nodes no longer need the vote of the given node. If ctx ends first, the
+// error says why the vote is still needed.
 func (r *Voters) awaitNotNeeded(ctx context.Context, id raft.ServerID) error {
 	return retry(ctx, func() error { return needed(id, r.everyHealth(ctx)) })
 }
 
-// needed returns why the other nodes still need the vote of a node. It returns nil if another node leads, a
-// majority of the voters follows it, and all of these have the same configuration, in which the node has no
-// vote. It only trusts the nodes' own reports, because messages from a leaving node can be lost.
+// needed returns an error that says why the other nodes still need the vote of the given node. It returns nil if another
+// node leads with a configuration in which the given node has no vote. A majority of the voters must also follow that leader
+// and have the same configuration. Only the nodes' own reports count, because messages from a leaving node can be lost.
 func needed(id raft.ServerID, nodes map[raft.ServerID]Health) error {
 	err := errors.New("no other node leads")
 	for leader, l := range nodes {
@@ -94,8 +93,8 @@ func needed(id raft.ServerID, nodes map[raft.ServerID]Health) error {
 	return err
 }
 
-// Leave prepares the shutdown of this node. A leader hands leadership over if enough other voters run. A node
-// that was removed or demoted waits until the other nodes no longer need its vote.
+// Leave prepares this node for shutdown. A leader transfers leadership if enough other voters are running. A
+// node that was removed or demoted waits until the other nodes no longer need its vote.
 func (r *Voters) Leave(ctx context.Context) error {
 	v := r.view()
 	self, _ := v.find(r.ID)
@@ -106,9 +105,9 @@ func (r *Voters) Leave(ctx context.Context) error {
 	return retry(ctx, func() error {
 		nodes := r.everyHealth(ctx)
 		if v.stays(self) && !v.canElectWithout(r.ID, nodes) {
-			return nil // no other node can lead: the cluster must wait for this node, or shuts down as a whole
+			return nil // no other node can be elected: the cluster must wait for this node, or all nodes are stopping
 		}
-		if r.Raft().State() == raft.Leader { // perhaps once more, if its successor missed an election
+		if r.Raft().State() == raft.Leader { // this node can be re-elected if its successor fails to win the election
 			if err := r.handOver(ctx); err != nil {
 				return fmt.Errorf("leadership was not transferred: %w", err)
 			}
@@ -123,7 +122,7 @@ func (r *Voters) Leave(ctx context.Context) error {
 	})
 }
 
-// MayStop returns an error if the other voters that run are too few to elect a leader without this node.
+// MayStop returns an error if too few other voters are running to elect a leader without this node.
 func (r *Voters) MayStop(ctx context.Context) error {
 	v := r.view()
 	self, _ := v.find(r.ID)
@@ -147,8 +146,8 @@ func (v view) canElectWithout(id raft.ServerID, nodes map[raft.ServerID]Health) 
 	return run >= (v.others(id)+1)/2+1
 }
 
-// handOver makes the best successor the leader. If none is known to have caught up, Raft chooses the node
-// that has the longest log.
+// handOver transfers leadership to the best successor. If no voter is known to have caught up, Raft chooses the
+// node with the longest log.
 func (r *Voters) handOver(ctx context.Context) error {
 	_, err := r.transfer(ctx, "")
 	var refused *Refusal

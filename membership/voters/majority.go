@@ -10,10 +10,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// hurryPause is how often the leader asks all nodes while WithMajority waits.
+// hurryPause is the pause between rounds of health requests while WithMajority is waiting.
 const hurryPause = 100 * time.Millisecond
 
-// Has returns how many of these segments the node has built and fsynced, up to the first that it lacks.
+// Has returns how many of the given segments the node has built and synced. It stops counting at the first missing segment.
 func (h Health) Has(files []segments.FileMeta) int {
 	lacks := slices.IndexFunc(files, func(f segments.FileMeta) bool { return !slices.Contains(h.Built, f.Hash) })
 	if lacks < 0 {
@@ -22,8 +22,8 @@ func (h Health) Has(files []segments.FileMeta) int {
 	return lacks
 }
 
-// Made returns 1 if the node has finished this compaction job with this result, -1 if it failed or has another
-// result, and 0 if it hasn't finished.
+// Made returns 1 if the node has finished the compaction job with the given checksum. It returns -1 if the job
+// failed on the node or produced a different checksum, and 0 if the node hasn't finished the job.
 func (h Health) Made(job uint64, sum segments.Hash) int {
 	switch {
 	case h.Job != job:
@@ -34,12 +34,12 @@ func (h Health) Made(job uint64, sum segments.Hash) int {
 	return 1
 }
 
-// WithMajority waits until a majority of the voters has new files, and runs the callback. The leader uses
-// it before each manifest edit, so that a majority has the files that the manifest names.
+// WithMajority waits until a majority of the voters has some new files. It then runs the callback then(n). The leader
+// calls WithMajority before each manifest edit, so that the manifest only lists files that a majority has.
 //
-// has returns how many of the files a voter has, or a negative number if the voter can't build them. The
-// callback receives the number of files that a majority has, or a negative number if too many voters failed.
-// No member joins or leaves while it runs.
+// The has callback returns how many of the files a voter has, or a negative number if the voter can't build
+// them. n is the number of files that a majority has, or a negative number if too many voters failed. No member
+// joins or leaves while then(n) is running.
 func (r *Voters) WithMajority(ctx context.Context, has func(Health) int, then func(n int) error) error {
 	for {
 		unlock, err := r.lock(ctx)
@@ -66,8 +66,8 @@ func (r *Voters) WithMajority(ctx context.Context, has func(Health) int, then fu
 	}
 }
 
-// majorityHas returns what a majority of the voters has according to their latest answers. A voter that will
-// be removed or demoted counts as having nothing, because it may leave at any time.
+// majorityHas returns how many of the files a majority of the voters has, according to their latest reports. A
+// voter that will be removed or demoted counts as having no files, because it may leave at any time.
 func (v view) majorityHas(has func(Health) int) int {
 	var counts []int
 	for _, s := range v.servers {

@@ -15,13 +15,13 @@ import (
 type view struct {
 	self    raft.ServerID
 	servers []raft.Server   // Raft's newest configuration
-	voters  []raft.ServerID // of that configuration, sorted
+	voters  []raft.ServerID // the voters in that configuration, sorted
 	list    members.List
 	reports map[raft.ServerID]Report
 	now     time.Time
 	steady  time.Duration
 	clocks  clockComparison
-	// features is the feature level in use, newest the highest one that the leader supports.
+	// features is the cluster's current feature level. newest is the highest level that the leader supports.
 	features, newest raftfsm.FeatureLevel
 }
 
@@ -48,17 +48,17 @@ const (
 	stepTransfer stepKind = "transfer of leadership"
 )
 
-// step is one step from Raft's configuration towards the member list.
+// step is one change that brings Raft's configuration closer to the member list.
 type step struct {
 	kind   stepKind
 	server raft.Server
 	why    string
 }
 
-// next returns the most urgent step, or false if none is due. If the step concerns the leader itself,
-// leadership must be transferred first. While no other node can lead, next continues with other nodes.
+// next returns the most urgent step, or false if none is due. If the leader itself must be removed or demoted, the
+// step is a leadership transfer. If no other node can take over, next skips the leader and considers the other nodes.
 //
-// Servers that aren't in the list stay: they are initial members that have not registered yet.
+// A server that isn't in the member list is left alone: it is an initial member that has not registered yet.
 func (v view) next() (step, bool) {
 	successor, err := v.successor("")
 	for _, kind := range []stepKind{stepRemove, stepDemote, stepPromote} {
@@ -95,8 +95,8 @@ func (v view) due(kind stepKind, s raft.Server) (why string, due bool) {
 	return fmt.Sprintf("it has been caught up for %v", steady.Round(time.Millisecond)), m.Voter && !m.Removed && !votes && ready
 }
 
-// Of returns the voters of a configuration, sorted. Nodes compare them to find out whether they have the
-// same configuration, because the index that hashicorp/raft v1.8.0 returns is always 0.
+// Of returns the voters of a configuration, sorted. Nodes compare these lists to see whether they have the same
+// configuration. They can't compare the configuration's index, because hashicorp/raft v1.8.0 always reports it as 0.
 func Of(c raft.Configuration) (ids []raft.ServerID) {
 	for _, s := range c.Servers {
 		if s.Suffrage == raft.Voter {
@@ -131,9 +131,9 @@ func (v view) others(id raft.ServerID) (n int) {
 	return n
 }
 
-// mayLose returns an error if the cluster can't do without the vote of a node. A majority of the remaining
-// voters must be alive, must know the current configuration, and must have all files, because the leaving
-// node may have the last copy of one.
+// mayLose returns an error if the cluster still needs the vote of a node. A majority of the remaining voters
+// must be alive and know the current configuration. They must also have all files, because the leaving node may
+// hold the last copy of a file.
 func (v view) mayLose(id raft.ServerID) error {
 	if s, ok := v.find(id); !ok || !v.stays(s) {
 		return nil
@@ -165,12 +165,12 @@ func (v view) mayLose(id raft.ServerID) error {
 	if n < majority {
 		return refuse(ReasonQuorum, n, "run", fmt.Sprintf("start %v first, or remove that node instead", dead))
 	}
-	// A Raft node doesn't vote for a candidate that its own configuration doesn't list as a voter. If only
-	// nodes that leave or fail knew the new configuration, nobody could be elected.
+	// A Raft node only votes for candidates that are voters in its own configuration. So if all nodes that know the
+	// current configuration leave or fail, the remaining nodes may be unable to elect a leader.
 	if n -= len(behind); n < majority {
 		return refuse(ReasonBehind, n, "know the current voters", fmt.Sprintf("wait until %v have caught up with the log (see chorale members list)", behind))
 	}
-	// A dead node couldn't send its files anyway.
+	// Missing files only matter if the leaving node is alive. A dead node can't send its files anyway.
 	alive := id == v.self || v.reports[id].Fresh(v.now)
 	if n -= len(incomplete); alive && n < majority {
 		return refuse(ReasonFiles, n, "have all data files", fmt.Sprintf(
@@ -179,7 +179,7 @@ func (v view) mayLose(id raft.ServerID) error {
 	return nil
 }
 
-// successor returns the next leader: the node with this ID, or the best one if the ID is "".
+// successor returns the node with the given ID, or an error if that node can't lead. If id is "", it picks the best voter.
 func (v view) successor(id raft.ServerID) (raft.Server, error) {
 	if id == "" {
 		return v.bestSuccessor()
@@ -245,8 +245,8 @@ func (v view) unknown(id raft.ServerID) error {
 	return &Refusal{ReasonUnknown, fmt.Sprintf("there is no node %s: the members are %v", id, slices.Compact(ids))}
 }
 
-// longestSilent returns the member that has been silent the longest, and for how long. Only the time since the
-// leader's election counts. The ID is "" if there is no other member.
+// longestSilent returns the member that has gone the longest without answering, and that duration. Only the time
+// since the leader's election counts. The ID is "" if there is no other member.
 func (v view) longestSilent(elected time.Time) (id raft.ServerID, longest time.Duration) {
 	for _, s := range v.servers {
 		if m, _ := v.list.Find(string(s.ID)); s.ID == v.self || m.Removed {

@@ -1,8 +1,8 @@
 // Package voters decides which nodes are members of the cluster and which of them vote.
 //
-// An operator's changes go to the replicated member list (package members), which says what each node
-// should be. The leader then changes Raft's configuration accordingly, one server at a time and only if the
-// cluster stays available. view.due decides when a node may vote.
+// Operators change the replicated member list (package members), which says which role each node should have.
+// The leader then changes Raft's configuration to match, one server at a time and only if the cluster stays
+// available. view.due decides when a node may vote.
 package voters
 
 import (
@@ -46,7 +46,7 @@ type Node interface {
 	Command(ctx context.Context, entry []byte) (raftfsm.Result, error)
 	// Serves returns an error if this node isn't the leader or doesn't take commands yet.
 	Serves() error
-	// Health returns the health of this node, Ask that of another one. Ask also sends the leader's clock.
+	// Health returns the health of this node. Ask requests the health of another node, and sends it the leader's clock.
 	Health() Health
 	Ask(ctx context.Context, id raft.ServerID, leader raftfsm.Clock) (Health, error)
 }
@@ -55,7 +55,7 @@ type Node interface {
 type Options struct {
 	Node
 	ID raft.ServerID
-	// Incarnation and Run identify the data directory and this start. They can be 0 in tests.
+	// Incarnation identifies the data directory, and Run identifies this start of the node. Both can be 0 in tests.
 	Incarnation members.Incarnation
 	Run         members.Run
 	// Features is the highest feature level that this version supports.
@@ -68,12 +68,12 @@ type Options struct {
 	Log        hclog.Logger
 }
 
-// Voters answers questions about members on every node, and changes them on the leader. It is safe for concurrent use.
+// Voters manages the members. Any node can query them, but only the leader can change them. It is safe for concurrent use.
 type Voters struct {
 	Options
 
-	// changing is locked while members change, so that the conditions of a change stay true until it is
-	// made. It is a channel because waiting for it can be cancelled.
+	// changing is a lock that is held from checking a membership change until the change is made, so that the check
+	// stays valid. It is a channel so that a context can cancel the wait.
 	changing chan struct{}
 	calls    sync.WaitGroup // calls to Raft that have not returned
 
@@ -81,11 +81,11 @@ type Voters struct {
 	ended   bool // Raft must not be called any more
 	reports map[raft.ServerID]Report
 	clocks  clockComparison
-	asked   chan struct{} // closed when all servers were asked again
-	hurry   chan struct{} // has a value if WithMajority needs new answers
+	asked   chan struct{} // closed and replaced after each round of health requests
+	hurry   chan struct{} // WithMajority sends on it to start the next round early
 }
 
-// New returns the Voters of a node that doesn't lead.
+// New returns the Voters of a node. Call Lead when the node becomes the leader.
 func New(o Options) *Voters {
 	if o.Steady == 0 {
 		o.Steady = defaultSteady
@@ -100,7 +100,7 @@ func New(o Options) *Voters {
 // the member list requires it, raises the feature level, and removes dead nodes.
 func (r *Voters) Lead(ctx context.Context) {
 	r.mu.Lock()
-	clear(r.reports) // of an earlier term
+	clear(r.reports) // they are from an earlier term
 	r.mu.Unlock()
 	failed := func(err error, what string) bool {
 		if err == nil || ctx.Err() != nil {
@@ -136,7 +136,7 @@ func (r *Voters) Lead(ctx context.Context) {
 	}
 }
 
-// answersComplete wakes the goroutines that wait for new answers of all servers.
+// answersComplete wakes the goroutines that are waiting for a round of health requests to finish.
 func (r *Voters) answersComplete() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -162,7 +162,7 @@ func (r *Voters) lock(ctx context.Context) (unlock func(), err error) {
 	}
 }
 
-// reconcile takes the next step from Raft's configuration towards the member list, if one is due.
+// reconcile brings Raft's configuration one step closer to the member list, if a step is due.
 func (r *Voters) reconcile(ctx context.Context) error {
 	unlock, err := r.lock(ctx)
 	if err != nil {
@@ -191,8 +191,8 @@ func (r *Voters) reconcile(ctx context.Context) error {
 	return nil
 }
 
-// removeDead removes the member that has been silent the longest, if Options.RemoveDead and the rules of
-// Remove allow it. The next one can follow when this one has left Raft's configuration.
+// removeDead removes the member that has been silent the longest, if Options.RemoveDead and the checks of Remove
+// allow it. It removes no further member until that member has left Raft's configuration.
 func (r *Voters) removeDead(ctx context.Context, begun time.Time) error {
 	if r.RemoveDead <= 0 {
 		return nil
@@ -212,7 +212,7 @@ func (r *Voters) removeDead(ctx context.Context, begun time.Time) error {
 	return nil
 }
 
-// transfer makes another voter the leader, the best one if to is "".
+// transfer transfers leadership to the given voter, or to the best successor if the ID is "".
 func (r *Voters) transfer(ctx context.Context, to raft.ServerID) (raft.ServerID, error) {
 	target, err := r.view().successor(to)
 	if err != nil {
@@ -222,15 +222,15 @@ func (r *Voters) transfer(ctx context.Context, to raft.ServerID) (raft.ServerID,
 		err = r.callRaft(ctx, func(now *raft.Raft) raft.Future {
 			return now.LeadershipTransferToServer(target.ID, target.Address)
 		})
-		// Under load, a transfer fails if the target doesn't get the newest entries in time. It catches up with
-		// each attempt, because Raft takes no writes during a transfer.
+		// Under load, a transfer fails if the target doesn't get the newest entries in time. Retrying helps: Raft
+		// accepts no writes during a transfer, so the target gets closer with each attempt.
 		if err == nil || errors.Is(err, raft.ErrNotLeader) || ctx.Err() != nil || try == transferRetries {
 			return target.ID, err
 		}
 	}
 }
 
-// callRaft calls Raft and waits for the result, or for ctx.
+// callRaft calls Raft and waits until the result arrives or ctx ends.
 func (r *Voters) callRaft(ctx context.Context, call func(*raft.Raft) raft.Future) error {
 	r.mu.Lock()
 	if r.ended {
@@ -248,8 +248,8 @@ func (r *Voters) callRaft(ctx context.Context, call func(*raft.Raft) raft.Future
 	}
 }
 
-// End prevents further calls to Raft. The channel that it returns is closed when all earlier calls have
-// returned. Raft must not be shut down earlier, or they would never return.
+// End prevents further calls to Raft. The returned channel is closed when all calls in progress have returned.
+// Wait for the channel before you shut Raft down, or those calls will never return.
 func (r *Voters) End() <-chan struct{} {
 	r.mu.Lock()
 	r.ended = true
@@ -262,7 +262,7 @@ func (r *Voters) End() <-chan struct{} {
 	return returned
 }
 
-// Reports returns the latest answers.
+// Reports returns the latest health report of each node.
 func (r *Voters) Reports() map[raft.ServerID]Report {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -1,4 +1,4 @@
-// Package frames is the encoding of a snapshot: sections, divided into frames with checksums.
+// Package frames encodes snapshots. A snapshot consists of sections, and each section is split into frames with checksums.
 package frames
 
 import (
@@ -11,20 +11,20 @@ import (
 	"chorale/message"
 )
 
-// A snapshot is a head and frames. The payloads of consecutive frames of one kind form a section. The
-// checksum of a frame continues that of the frame before it, so no frame can be lost, repeated, moved or
-// taken from another snapshot.
+// A snapshot is a header followed by frames. A section consists of the payloads of consecutive frames with the
+// same section number. Each frame's checksum continues from the previous checksum, so the reader detects a frame
+// that was lost, repeated, moved or taken from another snapshot. The columns are offset, size and name:
 //
 //	head   0  8  magic    "CHSNAP" and two zeros
 //	       8  4  version
 //	       12 4  sum      CRC-32C of bytes 0..12
 //	frame  0  4  section
 //	       4  4  size     of the payload, at most 256 KiB; 0 only in the last frame
-//	       8  4  sum      CRC-32C of bytes 0..8 and the payload, continued from the sum before
+//	       8  4  sum      CRC-32C of bytes 0..8 and the payload, continued from the previous sum
 //	       12    payload
 const (
 	magic = "CHSNAP\x00\x00"
-	// HeadBytes is the size of the head of a frame, MaxBytes the largest payload.
+	// HeadBytes is the size of a frame's header. MaxBytes is the maximum size of its payload.
 	HeadBytes = 12
 	MaxBytes  = 256 << 10
 
@@ -32,7 +32,7 @@ const (
 )
 
 var (
-	// ErrCorrupt marks bytes that are not what a node wrote.
+	// ErrCorrupt means that the bytes are damaged or malformed.
 	ErrCorrupt = errors.New("damaged replicated state")
 	// ErrNewer marks bytes that a newer version wrote.
 	ErrNewer = errors.New("written by a newer version: upgrade this node")
@@ -60,7 +60,7 @@ func (s Section) String() string {
 	return fmt.Sprintf("section %d", uint32(s))
 }
 
-// Writer writes sections as frames. After an error it does nothing; End returns it.
+// Writer writes sections as frames. After an error, it writes nothing more, and End returns the error.
 type Writer struct {
 	w       io.Writer
 	section Section
@@ -69,7 +69,7 @@ type Writer struct {
 	err     error
 }
 
-// NewWriter writes the head.
+// NewWriter writes the snapshot's header to w and returns a Writer for the sections.
 func NewWriter(w io.Writer) *Writer {
 	fw := &Writer{w: w, buf: make([]byte, 0, HeadBytes+MaxBytes)}
 	fw.buf = append(fw.buf, magic...)
@@ -115,7 +115,7 @@ func (w *Writer) seal() {
 	w.write()
 }
 
-// Bytes appends to the section.
+// Bytes appends b to the current section.
 func (w *Writer) Bytes(b []byte) {
 	for len(b) > 0 && w.err == nil {
 		n := min(len(b), cap(w.buf)-len(w.buf))
@@ -127,7 +127,7 @@ func (w *Writer) Bytes(b []byte) {
 	}
 }
 
-// String appends to the section.
+// String appends s to the current section.
 func (w *Writer) String(s string) {
 	w.Bytes(unsafe.Slice(unsafe.StringData(s), len(s)))
 }
@@ -146,11 +146,11 @@ type Reader struct {
 	payload []byte // rest of the frame
 	buf     []byte
 	sum     uint32
-	offset  int64 // of the next frame
-	Err     error // the first one
+	offset  int64 // position of the next frame in the snapshot
+	Err     error // the first error
 }
 
-// NewReader reads the head of a snapshot.
+// NewReader reads the snapshot's header from r and returns a Reader for the sections.
 func NewReader(r io.Reader) *Reader {
 	fr := &Reader{r: r, buf: make([]byte, HeadBytes+MaxBytes)}
 	head := fr.buf[:len(magic)+8]
@@ -181,7 +181,7 @@ func (r *Reader) Fail(format string, args ...any) {
 	}
 }
 
-// Begin expects the end of the current section and the start of the next one.
+// Begin starts reading section s. It sets Err if the previous section has unread bytes.
 func (r *Reader) Begin(s Section) {
 	if len(r.payload) > 0 {
 		r.Fail("%d bytes too many", len(r.payload))
@@ -189,7 +189,7 @@ func (r *Reader) Begin(s Section) {
 	r.section = s
 }
 
-// End expects the end of the snapshot.
+// End checks that the snapshot ends here, and returns the first error.
 func (r *Reader) End() error {
 	r.Begin(end)
 	if r.next(); r.Err == nil {

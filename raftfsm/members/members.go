@@ -12,15 +12,15 @@ import (
 	"slices"
 )
 
-// Errors of changes.
+// Errors that List.Apply returns.
 var (
 	// ErrRemoved is returned for a node that was removed.
 	ErrRemoved = errors.New("the node was removed from the cluster")
-	// ErrOtherDirectory is returned for a join under the ID of a member with another data directory: the node's
-	// disk was replaced, or two nodes have the same ID.
+	// ErrOtherDirectory is returned if a node joins with a member's ID but with a different data directory. Either
+	// the node's disk was replaced, or two nodes have the same ID.
 	ErrOtherDirectory = errors.New("the id belongs to a member with another data directory")
-	// ErrOtherRun is returned for a join with a copy of a member's data directory, if another copy was started
-	// since this one was made.
+	// ErrOtherRun is returned if a node joins with an outdated copy of a member's data directory. A copy is
+	// outdated once the node has been started from another copy.
 	ErrOtherRun = errors.New("another copy of the data directory is the member")
 	// ErrMember is returned if an invited node is already a member.
 	ErrMember = errors.New("the node is already a member")
@@ -31,11 +31,11 @@ var (
 )
 
 const (
-	// MaxLive is the largest number of members. MaxRecords also counts removed ones. The oldest removal is
-	// forgotten first.
+	// MaxLive is the maximum number of members. MaxRecords is the maximum length of the list, including removed
+	// members. If the list gets longer, the member that was removed first is forgotten.
 	MaxLive    = 256
 	MaxRecords = 1024
-	// MaxIDBytes is the longest ID.
+	// MaxIDBytes is the maximum length of a node ID.
 	MaxIDBytes = 63
 )
 
@@ -54,13 +54,13 @@ func ValidID(id string) bool {
 // Incarnation is the random ID of a data directory. 0 means that it isn't known.
 type Incarnation uint64
 
-// Member is the record of a node ID.
+// Member is the list's record for one node ID.
 type Member struct {
 	ID string
 	// Incarnation is 0 if the node was invited and has not joined, or is one of the initial members and has not
 	// contacted the leader yet.
 	Incarnation Incarnation
-	// Run is the registered start of the node, or 0.
+	// Run identifies the last start of the node that the cluster has registered, or is 0.
 	Run Run
 	// Voter: the node should vote once it has caught up.
 	Voter bool
@@ -72,7 +72,7 @@ type Member struct {
 	Changed uint64
 }
 
-// List has all records, ascending by ID. It is immutable.
+// List holds all records, sorted by ID. It is immutable.
 type List []Member
 
 // Find returns the record of an ID.
@@ -88,7 +88,7 @@ func (l List) search(id string) (int, bool) {
 	return slices.BinarySearchFunc(l, id, func(m Member, id string) int { return cmp.Compare(m.ID, id) })
 }
 
-// Op is the kind of a Change. The values are part of the log.
+// Op is the kind of a Change. The values are stored in the log, so they must not change.
 type Op uint8
 
 // The changes.
@@ -118,11 +118,12 @@ type Change struct {
 	ID string
 	// Incarnation is only set for Join.
 	Incarnation Incarnation
-	// Run is what a Join registers. The registered run must be After or 0, otherwise the Join is refused.
+	// Run is the run that a Join registers, and After is the run that it replaces. The Join is refused if a third
+	// run is registered.
 	Run, After Run
 	// Voter is for Join, Invite and SetVoter.
 	Voter bool
-	// HasData is for Join: the data directory has data of the cluster.
+	// HasData is only set for Join. It is true if the data directory already holds data of the cluster.
 	HasData bool
 }
 
@@ -134,8 +135,7 @@ func (c Change) check() error {
 	return nil
 }
 
-// Apply returns the list after the change of the Raft entry with this index. If it returns an error,
-// nothing changes.
+// Apply returns the list with c applied. index is the Raft index of c. After an error, the list is unchanged.
 func (l List) Apply(index uint64, c Change) (List, error) {
 	if err := c.check(); err != nil {
 		return l, err
@@ -171,20 +171,19 @@ func (m Member) apply(known bool, c Change) (Member, error) {
 	return m, nil
 }
 
-// join decides whether a node with this data directory may have the ID.
+// join decides whether a node may use the ID. This depends on the ID's record and on the node's data directory:
 //
 //	record                     directory empty       directory with data
-//	none                       becomes a member      becomes a member (one of the first)
+//	none                       becomes a member      becomes a member (an initial member)
 //	removed, this directory    refused               refused
 //	removed, another directory becomes a member      refused
 //	invited                    becomes a member      refused
 //	member, this directory     stays a member        stays a member; its run is registered if
-//	                                                 the registered one is of the same copy
+//	                                                 the previous run used the same copy
 //	member, directory unknown  refused               stays a member with this directory
 //	member, another directory  refused               refused
 //
-// An empty directory may belong to a node that has voted and lost its data. So it never replaces a
-// member.
+// A node with an empty directory never replaces a member, because the node may have voted and then lost its data.
 func (m Member) join(known bool, c Change) (Member, error) {
 	voter := c.Voter && (!m.Invited || m.Voter)
 	fresh := Member{ID: c.ID, Incarnation: c.Incarnation, Run: c.Run, Voter: voter}
@@ -231,10 +230,9 @@ func (l List) put(m Member) (List, error) {
 	return out, nil
 }
 
-// Alone returns the list after all nodes but one were lost. That node becomes a voter with this data
-// directory. All others are removed, including those in configured, which may have no record yet.
-// Invitations stay. It returns an error if the node was removed, or if its ID belongs to another data
-// directory.
+// Alone returns the list for a cluster that has lost all nodes except id. That node becomes a voter with the given data
+// directory. All other nodes are removed, including the nodes in Raft's configuration (configured), which may have no record
+// yet. Invitations are kept. Alone returns an error if the node was removed, or if its ID belongs to another data directory.
 func (l List) Alone(index uint64, id string, directory Incarnation, configured []string) (List, error) {
 	others := slices.Clone(configured)
 	for _, m := range l {
@@ -263,7 +261,7 @@ func (l List) Alone(index uint64, id string, directory Incarnation, configured [
 // live reports whether a record counts towards MaxLive.
 func (m Member) live() bool { return !m.Removed || m.Invited }
 
-// forget drops the oldest removal. There is one, since MaxLive is less than MaxRecords.
+// forget drops the record of the member that was removed first. A full list always has one, since MaxLive < MaxRecords.
 func (l List) forget() List {
 	oldest := -1
 	for i, m := range l {
