@@ -89,7 +89,7 @@ func (c *chorale) Subscribe(ctx context.Context, node int, filter string, all bo
 		for {
 			b, err := s.NextBatch(ctx)
 			if err != nil {
-				return // stopped; a missing message is noticed by the caller
+				return // the subscription was stopped; the caller notices missing messages
 			}
 			for m := range b.All() {
 				receive(m.Payload)

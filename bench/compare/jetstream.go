@@ -29,7 +29,7 @@ const (
 // jetStream is NATS JetStream with a stream of three replicas.
 type jetStream struct {
 	binary string
-	fsync  bool // before each acknowledgement; otherwise every two minutes, which is the default
+	fsync  bool // sync before each acknowledgement instead of every two minutes, which is the default
 	batch  bool // use the batch publisher of orbit.go
 
 	urls  []string
@@ -139,7 +139,7 @@ type natsPublisher struct {
 	conn      *nats.Conn
 	js        jetstream.JetStream
 	inBatches bool
-	batch     jetstreamext.FastPublisher // nil until it is needed, because it can't be closed without a message
+	batch     jetstreamext.FastPublisher // created on first use, because an empty batch can't be closed
 	failed    atomic.Pointer[error]
 }
 
@@ -193,7 +193,7 @@ func (j *jetStream) Subscribe(ctx context.Context, node int, filter string, all 
 	if err != nil {
 		return nil, err
 	}
-	if !all { // JetStream delivers new messages faster by push, and old ones by pull
+	if !all { // push consumers are faster for new messages, and pull consumers are faster for old messages
 		push, err := conn.JetStream()
 		if err == nil {
 			_, err = push.Subscribe(subject(filter), func(m *nats.Msg) { receive(m.Data) }, nats.OrderedConsumer(), nats.DeliverNew(), nats.BindStream(stream))

@@ -1,6 +1,6 @@
-// Command compare does the same work on three nodes of Chorale and of NATS JetStream, in turn, and reports medians and ratios.
-// Chorale always syncs messages to the disks of a majority before it acknowledges them. JetStream does so with "sync_interval:
-// always"; by default it syncs every two minutes. The command is a module of its own, so that Chorale doesn't depend on NATS.
+// Command compare runs the same workload on three-node clusters of Chorale and NATS JetStream, and reports medians and
+// ratios. Chorale always syncs a message on a majority of the nodes before it acknowledges the message. JetStream does that
+// only with "sync_interval: always". The command is a separate module, so that Chorale doesn't depend on NATS.
 package main
 
 import (
@@ -21,8 +21,8 @@ const scenarioTimeout = 10 * time.Minute
 func main() {
 	log.SetFlags(log.Ltime)
 	scenarios := flag.String("scenarios", "publish,live,recover,failover", "what to compare, separated by commas")
-	systems := flag.String("systems", "chorale,js-fsync,js,js-batch", "which systems, separated by commas")
-	rounds := flag.Int("rounds", 3, "rounds; the report has medians")
+	systems := flag.String("systems", "chorale,js-fsync,js,js-batch", "systems to compare, separated by commas")
+	rounds := flag.Int("rounds", 3, "number of rounds; the report shows the medians")
 	busy := flag.Duration("for", 5*time.Second, "duration of each load")
 	total := flag.Int("messages", 3_000_000, "messages to recover")
 	binary := flag.String("chorale", "../../bin/chorale", "the binary to compare")

@@ -14,7 +14,7 @@ import (
 // run is one measurement of one system.
 type run struct {
 	system
-	label string // the first part of the names of results
+	label string // prefix of the result names
 	add   func(name string, value float64)
 	busy  time.Duration // how long a load lasts
 	seed  uint64
@@ -212,7 +212,7 @@ func (r *run) recover(ctx context.Context) error {
 	onePercent := trees[0]
 	for _, t := range trees {
 		if t.messages >= r.total/100 {
-			onePercent = t // the last one that is large enough; later trees are smaller
+			onePercent = t // subtrees get smaller, so this ends at the smallest subtree with at least 1 %
 		}
 	}
 	for _, one := range []struct {
@@ -232,7 +232,7 @@ func (r *run) recover(ctx context.Context) error {
 	return r.mixed(ctx, trees[:32])
 }
 
-// catchUp starts a client for each part, which reads it from the start of the stream.
+// catchUp starts one client per part and measures how long the clients take to read their parts from the beginning.
 func (r *run) catchUp(ctx context.Context, parts []part) error {
 	before, err := measure(r)
 	if err != nil {

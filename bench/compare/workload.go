@@ -10,7 +10,7 @@ import (
 const (
 	subtrees         = 100
 	topicsPerSubtree = 100
-	skew             = 1.01 // of the Zipf distributions over the subtrees and over the topics of each
+	skew             = 1.01 // Zipf exponent, both for choosing a subtree and for choosing a topic in it
 	noiseBytes       = 16 << 20
 )
 
@@ -18,7 +18,7 @@ const (
 type workload struct {
 	subtree, topic *rand.Zipf
 	names          []string
-	noise          []byte // payloads are parts of it, so they don't compress
+	noise          []byte // random bytes that payloads are copied from, so that payloads don't compress
 	offsets        *rand.Rand
 }
 
@@ -61,10 +61,9 @@ type part struct {
 	messages int
 }
 
-// subtreeFilter returns the filter for subtree i of the workload.
 func subtreeFilter(i int) string { return fmt.Sprintf("app/%02d/**", i) }
 
-// parts returns the subtrees of the first n messages, and the topic that comes closest to one message in ten thousand.
+// parts counts the first n messages by subtree. It also returns the topic whose share is closest to 0.01 %.
 func parts(seed uint64, n int) (trees []part, rare part) {
 	w := newWorkload(seed)
 	counts := map[string]int{}

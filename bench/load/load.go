@@ -1,5 +1,4 @@
-// Package load puts load on a running cluster through the Go client and measures rates and
-// latencies as an application sees them.
+// Package load runs load tests on a cluster through the Go client, so it sees the same rates and latencies as applications.
 package load
 
 import (
@@ -50,7 +49,7 @@ func newTally() *tally {
 	return &tally{latency: hdrhistogram.New(1, time.Hour.Microseconds(), 3)}
 }
 
-// took records one latency. Clocks of two machines can differ, so it may be negative.
+// took records one latency. d may be negative, because the clocks of two machines can differ.
 func (t *tally) took(d time.Duration) {
 	_ = t.latency.RecordValue(min(max(d.Microseconds(), 1), time.Hour.Microseconds()))
 }
@@ -75,7 +74,6 @@ func newReport(tallies []*tally, took time.Duration, measured string) *Report {
 	return r
 }
 
-// WriteTable writes the report as a table.
 func (r *Report) WriteTable(w io.Writer) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(t, "messages\t%d\tin %.2f s, clients: %d\n", r.Messages, r.Seconds, r.Clients)
@@ -92,8 +90,7 @@ func (r *Report) WriteTable(w io.Writer) error {
 	return t.Flush()
 }
 
-// stampBytes is the length of the time at the start of a payload: nanoseconds since 1970 in decimal,
-// and a space.
+// stampBytes is the length of the timestamp at the start of a payload: decimal Unix nanoseconds followed by a space.
 const stampBytes = 20
 
 // filler returns text that compresses by about a third, like JSON with random values.
@@ -106,7 +103,7 @@ func filler(size int) []byte {
 	return b
 }
 
-// stamp writes the time to the start of a payload, if it is long enough.
+// stamp writes a timestamp to the start of the payload, unless the payload is too short.
 func stamp(payload []byte, now time.Time) {
 	if len(payload) >= stampBytes {
 		strconv.AppendInt(payload[:0], now.UnixNano(), 10)
@@ -114,7 +111,7 @@ func stamp(payload []byte, now time.Time) {
 	}
 }
 
-// stamped returns the time that stamp wrote, and false if there is none.
+// stamped returns the timestamp at the start of the payload, or false if there is none.
 func stamped(payload []byte) (time.Time, bool) {
 	text, _, found := strings.Cut(string(payload[:min(len(payload), stampBytes)]), " ")
 	ns, err := strconv.ParseInt(text, 10, 64)

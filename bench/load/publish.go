@@ -14,8 +14,7 @@ import (
 // PublishOptions describe a publishing load.
 type PublishOptions struct {
 	Publishers int
-	// Messages is the number for all publishers together. 0 means as many as they can send in
-	// For.
+	// Messages is the total for all publishers. If it is 0, they publish until the duration in the field For has passed.
 	Messages int
 	For      time.Duration
 	// Rate is messages per second of all publishers together; 0 means as fast as possible.
@@ -25,7 +24,7 @@ type PublishOptions struct {
 	// Size is the size of a payload. If it is at least 20 bytes, the payload starts with the time
 	// of the publish, which Subscribe needs to measure latencies.
 	Size int
-	// Topics is the number of topics, Topic the subtree that they are in.
+	// Topics is the number of topics. Topic names the subtree that contains them.
 	Topics int
 	Topic  string
 	// Progress is called regularly with the number of messages that were sent since the last call.
@@ -66,7 +65,6 @@ func Publish(ctx context.Context, c *client.Client, o PublishOptions) (*Report, 
 	return newReport(tallies, time.Since(begun), "from publish to acknowledgement"), err
 }
 
-// publisher is one of the publishers of a load.
 type publisher struct {
 	PublishOptions
 	*tally
@@ -74,8 +72,8 @@ type publisher struct {
 	next     int // index of the next topic
 	payload  []byte
 	begun    time.Time
-	share    int           // messages to send; 0 means until For is over
-	interval time.Duration // between two messages; 0 means none
+	share    int           // this publisher's share of PublishOptions.Messages
+	interval time.Duration // time between two messages; 0 means no pause
 }
 
 func (p *publisher) run(ctx context.Context, c *client.Client) (err error) {

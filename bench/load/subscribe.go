@@ -16,17 +16,17 @@ import (
 // SubscribeOptions describe live subscribers.
 type SubscribeOptions struct {
 	Subscribers int
-	Filters     []string // of each subscriber
+	Filters     []string // every subscriber uses all of these filters
 	// Messages ends the test when each subscriber has received this many. 0 means no limit.
 	Messages int
-	// For ends the test this long after the first message.
+	// For is the duration of the test, counted from the first message.
 	For time.Duration
 	// Progress is called with the number of messages that arrived since the last call.
 	Progress func(messages int)
 }
 
-// Subscribe receives new messages. It measures latency from the timestamp that Publish puts in each
-// payload, so both clocks must agree.
+// Subscribe receives new messages. It measures latency from the timestamp that Publish puts in each payload, so the clocks
+// of the publisher and the subscriber must agree.
 func Subscribe(ctx context.Context, c *client.Client, o SubscribeOptions) (*Report, error) {
 	tallies := make([]*tally, o.Subscribers)
 	var first atomic.Int64 // arrival of the first message, ns since 1970
@@ -61,8 +61,8 @@ func Subscribe(ctx context.Context, c *client.Client, o SubscribeOptions) (*Repo
 	return newReport(tallies, took, "from publish to delivery"), err
 }
 
-// receive counts the messages of a subscription until it ends or more returns false. It measures their
-// latencies if they are live.
+// receive counts the messages of a subscription until the subscription ends or the callback returns false. If live is true,
+// it also measures their latencies.
 func receive(ctx context.Context, s *client.Subscription, t *tally, live bool, more func(now time.Time, messages int) bool) error {
 	for {
 		b, err := s.NextBatch(ctx)
@@ -101,8 +101,8 @@ type RecoverOptions struct {
 	Progress func(messages int)
 }
 
-// Recover lets all clients read everything up to the newest message at the same time. A latency is the
-// time that one client needed.
+// Recover runs all clients concurrently, and each client reads up to the newest message. The latencies in the report are the
+// clients' total recovery times.
 func Recover(ctx context.Context, o RecoverOptions) (*Report, error) {
 	tallies := make([]*tally, o.Clients)
 	clients := make([]*client.Client, o.Clients)

@@ -8,16 +8,16 @@ import (
 	"time"
 )
 
-// cost is what a piece of work took.
+// cost is the time and memory that a piece of work used.
 type cost struct {
 	cpu      time.Duration // of the threads that did the work
 	wall     time.Duration
 	messages int
-	// Of the whole process.
+	// Allocations are counted for the whole process.
 	allocs, allocBytes uint64
 }
 
-// costOf runs the workers concurrently, each on its own thread. work returns the number of messages.
+// costOf measures concurrent workers, each on its own thread. The callback returns how many messages the worker handled.
 func costOf(workers int, work func(worker int) int) cost {
 	var cpu, messages atomic.Int64
 	var wg sync.WaitGroup
@@ -46,7 +46,6 @@ func (c cost) cpuPerMessage() float64    { return float64(c.cpu) / float64(max(c
 func (c cost) wallPerMessage() float64   { return float64(c.wall) / float64(max(c.messages, 1)) }
 func (c cost) allocsPerMessage() float64 { return float64(c.allocs) / float64(max(c.messages, 1)) }
 
-// median returns the median of a figure.
 func median(rounds []cost, figure func(cost) float64) float64 {
 	list := make([]float64, len(rounds))
 	for i, c := range rounds {

@@ -6,5 +6,5 @@ import "time"
 
 var started = time.Now()
 
-// threadTime returns the elapsed time, because only Linux has a clock for each thread.
+// threadTime falls back to wall-clock time, because the per-thread CPU clock is used only on Linux.
 func threadTime() time.Duration { return time.Since(started) }

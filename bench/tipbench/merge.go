@@ -15,11 +15,11 @@ import (
 
 // MergeOptions describe a comparison of ways to merge partition indexes.
 type MergeOptions struct {
-	// Sources are the numbers of indexes to merge.
+	// Sources lists how many indexes to merge. Each value is measured separately.
 	Sources []int
 	// Messages is the number of entries in all indexes together.
 	Messages int
-	// Density is the wanted share of the tip's messages.
+	// Density is the fraction of the tip's messages that the merged indexes cover.
 	Density float64
 	Rounds  int
 	Seed    uint64
@@ -27,8 +27,7 @@ type MergeOptions struct {
 	Progress func(done, total int64)
 }
 
-// recordUnits is the size of a record with a payload of 128 bytes. Positions in the tip count units of 8
-// bytes.
+// recordUnits is the size of a record with a 128-byte payload, in the 8-byte units that the tip uses for positions.
 const recordUnits = 22
 
 func (o MergeOptions) validate() error {
@@ -46,7 +45,7 @@ func (o MergeOptions) validate() error {
 	return nil
 }
 
-// sources returns the entries of k indexes, whose messages alternate at random, and the end of the tip.
+// sources spreads the messages randomly over k indexes. It returns the entries of each index and the tip's end position.
 func (o MergeOptions) sources(k int) (sources [][]uint64, end uint32) {
 	rnd := rand.New(rand.NewPCG(o.Seed, uint64(k)))
 	sources = make([][]uint64, k)
@@ -61,14 +60,14 @@ func (o MergeOptions) sources(k int) (sources [][]uint64, end uint32) {
 
 // MergeReport is the result of a comparison. Programs read its JSON form.
 type MergeReport struct {
-	Chosen   string        `json:"chosen"` // the way that the tip uses
+	Chosen   string        `json:"chosen"` // the algorithm that the tip uses
 	Messages int           `json:"messages"`
 	Density  float64       `json:"density"`
 	Rounds   int           `json:"rounds"`
 	Merges   []MergeResult `json:"merges"`
 }
 
-// MergeResult is what one way to merge costs per message.
+// MergeResult is the cost per message of one merge algorithm.
 type MergeResult struct {
 	Name    string  `json:"name"`
 	Sources int     `json:"sources"`
@@ -76,17 +75,17 @@ type MergeResult struct {
 	Allocs  float64 `json:"allocs_per_message"`
 }
 
-// merger appends the positions of all entries to into, in ascending order. A position is the lower half of
-// an entry, as in the tip. The positions of each source ascend, and all are below end.
+// merger appends the positions of all entries to its first argument, in ascending order. As in the tip, the position is the
+// lower 32 bits of an entry. Each source is sorted by position, and all positions are less than the last argument.
 type merger func(into []uint32, sources [][]uint64, end uint32) []uint32
 
-// The ways to merge.
+// Names of the merge algorithms.
 const (
 	standardHeap = "container_heap"
 	radixSort    = "radix"
 )
 
-// RunMerge compares the ways to merge.
+// RunMerge compares the merge algorithms.
 func RunMerge(ctx context.Context, o MergeOptions) (*MergeReport, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
@@ -116,7 +115,6 @@ func RunMerge(ctx context.Context, o MergeOptions) (*MergeReport, error) {
 	return r, nil
 }
 
-// WriteTable writes the report as a table.
 func (r *MergeReport) WriteTable(w io.Writer) error {
 	fmt.Fprintf(w, "CPU nanoseconds per message, %d messages, %g of the tip wanted, medians of %d rounds\n\n", r.Messages, r.Density, r.Rounds)
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
@@ -128,7 +126,7 @@ func (r *MergeReport) WriteTable(w io.Writer) error {
 	return t.Flush()
 }
 
-// sourceHeap has the rest of each source.
+// sourceHeap holds the entries of each source that aren't merged yet.
 type sourceHeap [][]uint64
 
 func (h sourceHeap) Len() int           { return len(h) }
@@ -162,8 +160,7 @@ func mergeByHeap(into []uint32, sources [][]uint64, _ uint32) []uint32 {
 	return into
 }
 
-// radixMerger collects and sorts one window of positions after the other, like the tip. It keeps its
-// memory between calls.
+// radixMerger merges as the tip does: it collects and sorts one window of positions at a time. It reuses its buffers.
 type radixMerger struct {
 	next   []int // next entry of each source
 	sorter radix.Sorter

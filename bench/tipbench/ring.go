@@ -18,16 +18,16 @@ import (
 
 const (
 	readBytes  = 256 << 10 // how much a reader takes at a time, as in a node
-	blockBytes = 8 << 10   // a block of the partition indexes
+	blockBytes = 8 << 10   // size of one block of a partition index
 )
 
-// ring is a full tip.
+// ring is a tip that is filled with messages for a benchmark.
 type ring struct {
 	Scenario
 	tip      *tip.Tip
 	table    *topic.Table
 	last     []uint64 // sequence number of each topic's last message
-	next     uint64   // sequence number
+	next     uint64   // sequence number of the next message
 	counts   []int    // messages in the tip, by topic
 	messages int      // sum of counts
 }
@@ -120,15 +120,15 @@ func (r *ring) count() {
 // errNoShare means that no set of partitions or topics holds the wanted share.
 var errNoShare = errors.New("no partitions or topics hold about this share of the messages")
 
-// filters chooses random filters for one reader, which wants a share of the messages: whole partitions,
-// or single topics if partitions are too large.
+// filters chooses random filters that match about the given share of the messages. It picks whole partitions, or single
+// topics if the partitions are too large.
 func (r *ring) filters(share float64, reader int) (*topic.Filters, error) {
 	sizes := make([]int, r.table.Partitions())
 	for id, n := range r.counts {
 		sizes[r.table.Partition(uint32(id))] += n
 	}
 	partition := func(p int) string { return r.table.PartitionName(uint32(p)) + "/**" }
-	if share >= 1 { // every first level, because the tip has a shortcut for "**"
+	if share >= 1 { // use one filter per top-level subtree, because "**" would take a shortcut in the tip
 		var names []string
 		for p := range sizes {
 			first, _, _ := strings.Cut(partition(p), "/")
@@ -149,7 +149,7 @@ func (r *ring) filters(share float64, reader int) (*topic.Filters, error) {
 	return topic.ParseFilters(names...)
 }
 
-// pick returns names whose sizes add up to about want, or nil if it finds none.
+// pick returns random names whose sizes add up to about the wanted total, or nil if it finds no such set.
 func pick(rnd *rand.Rand, sizes []int, want float64, name func(int) string) []string {
 	for range 20 {
 		sum, names := 0.0, []string(nil)

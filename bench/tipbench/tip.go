@@ -17,8 +17,7 @@ import (
 
 // Options describe a run. Every combination of the lists is measured.
 type Options struct {
-	// Data is a sample stream to use instead of random messages. Its payloads keep their sizes,
-	// up to MessageBytes.
+	// Data is the path of a sample stream to use instead of random messages. MessageBytes then caps the payload sizes.
 	Data          string
 	RingBytes     int64 // size of the tip
 	MessageBytes  []int // payload
@@ -61,7 +60,7 @@ type Scenario struct {
 	MessageBytes int    `json:"message_bytes"`
 	Partitions   int    `json:"partitions"`
 	Topics       int    `json:"topics"`
-	// Readers recover at the same time, each with different filters.
+	// Readers is the number of readers that recover at the same time, each with different filters.
 	Readers int `json:"readers"`
 	// Selectivity is the share of the messages that each reader wants.
 	Selectivity float64 `json:"selectivity"`
@@ -76,8 +75,8 @@ type Report struct {
 	Skipped []string `json:"skipped,omitempty"`
 }
 
-// Result holds medians of the rounds, per delivered message unless the name says otherwise. "index"
-// is what a node does, "merge" always uses the partition indexes.
+// Result holds the medians of all rounds. Times are per delivered message. There are three methods: "linear" scans the whole
+// tip, "merge" always uses the partition indexes, and "index" lets the tip choose, as it does in a node.
 type Result struct {
 	Scenario
 	Delivered int     `json:"delivered"` // to all readers, in one round
@@ -90,8 +89,7 @@ type Result struct {
 	IndexWall  float64 `json:"index_wall_ns_per_message"`
 	Ratio      float64 `json:"ratio"`      // LinearCPU / IndexCPU
 	ColdRatio  float64 `json:"cold_ratio"` // LinearCPU / ColdCPU
-	// Better is min(LinearCPU, MergeCPU) / IndexCPU. The node chose the wrong way if it is
-	// below 0.95.
+	// Better is min(LinearCPU, MergeCPU) / IndexCPU. A value below 0.95 means that the tip chose the slower method.
 	Better     float64 `json:"better_ratio"`
 	Allocs     float64 `json:"index_allocs_per_recovery"`
 	AllocBytes float64 `json:"index_alloc_bytes_per_recovery"`
@@ -155,9 +153,9 @@ func (r *ring) measure(ctx context.Context, readers int, share float64, rounds i
 		if err := ctx.Err(); err != nil {
 			return out, err
 		}
-		linear = append(linear, recoverAll(tip.Linear)) // leaves nothing in the caches that the next one needs
+		linear = append(linear, recoverAll(tip.Linear)) // also evicts the CPU caches for the cold run
 		cold = append(cold, recoverAll(tip.Planned))
-		for i := range 2 { // in turn, because each warms the caches for the other
+		for i := range 2 { // alternate the order, because the first run warms the caches for the second
 			if (n+i)%2 == 0 {
 				index = append(index, recoverAll(tip.Planned))
 			} else {
@@ -188,7 +186,7 @@ func (r *ring) recover(f *topic.Filters, method tip.Method, buf []byte) (deliver
 	for {
 		_, p, err := reader.Read(buf, cap(buf))
 		if err != nil {
-			panic(err) // nothing is appended meanwhile
+			panic(err) // can't happen, because nothing is appended during the read
 		}
 		delivered += p.Count
 		if p.Scanned >= r.tip.Head() {
@@ -204,7 +202,6 @@ const legend = `CPU nanoseconds per delivered message, medians of %d rounds
 
 `
 
-// WriteTable writes the report as a table.
 func (r *Report) WriteTable(w io.Writer) error {
 	fmt.Fprintf(w, legend, r.Rounds)
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)

@@ -22,7 +22,7 @@ const payloadCap = 1024
 
 func main() {
 	binary := flag.String("chorale", "bin/chorale", "the chorale `program`")
-	data := flag.String("data", "testdata/forge.tsv.zst", "the sample stream, a `file`")
+	data := flag.String("data", "testdata/forge.tsv.zst", "the `file` with the sample stream")
 	limit := flag.Duration("limit", 3*time.Minute, "give up after this time")
 	flag.Parse()
 

@@ -44,8 +44,8 @@ func (a *acks) await(ctx context.Context, n int) error {
 	return nil
 }
 
-// publishAll publishes the stream. It kills the leader in the middle, starts it again after three quarters, and
-// returns it.
+// publishAll publishes the stream. It kills the leader when half of the messages are acknowledged, and restarts that node
+// when three quarters are acknowledged. It returns the node that it killed.
 func publishAll(ctx context.Context, c *procs.Cluster, stream []tsv.Line) (killed *procs.Node, err error) {
 	all, err := procs.Dial(c.Nodes...)
 	if err != nil {
@@ -60,7 +60,7 @@ func publishAll(ctx context.Context, c *procs.Cluster, stream []tsv.Line) (kille
 			return err
 		}
 		var err error
-		if killed, err = c.Leader(ctx); err != nil { // a busy machine may have elected another one
+		if killed, err = c.Leader(ctx); err != nil { // on a busy machine, the leader may have changed
 			return err
 		}
 		if err := killed.Kill(); err != nil {

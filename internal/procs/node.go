@@ -15,17 +15,17 @@ import (
 // stopTimeout is how long a node may take to stop before it is killed.
 const stopTimeout = 10 * time.Second
 
-// Node is a node and, while it runs, its process. Use it from one goroutine; only Name and Host may be read by others.
-// Changes of the fields take effect at the next start.
+// Node controls the process of one Chorale node. Use it from one goroutine. Other goroutines may read only Name and Host.
+// Changes to the fields take effect at the next start.
 type Node struct {
 	Name string
 	Host
 	Dir     string // data directory
-	LogFile string // has the output of all its processes
+	LogFile string // collects the output of all runs of the node
 	Binary  string
 	Flags   []string // further flags of `chorale serve`
 
-	bootstrap int      // number of nodes of the first cluster; 0 for a node that joins later
+	bootstrap int      // initial size of the cluster; 0 for a node that joins later
 	seeds     []string // gossip addresses
 	cmd       *exec.Cmd
 	exited    chan struct{} // closed when the process has exited

@@ -5,14 +5,14 @@ import (
 	"math/rand/v2"
 )
 
-// Operating systems don't choose ports from this range by themselves, neither for outgoing connections nor for port 0.
+// Operating systems don't assign ephemeral ports from this range.
 const (
 	firstPort = 10000
 	lastPort  = 19999
 )
 
-// FreePorts returns n loopback addresses with consecutive ports on which nothing listens. On Linux, no other call gets one of
-// these ports until this process ends, even in another process and while the node that uses the port is down.
+// FreePorts returns n loopback addresses with consecutive free ports. On Linux, the ports stay reserved until this process
+// ends, even while no node listens on them. No other call to FreePorts, in any process, gets a reserved port.
 func FreePorts(n int) (addrs []string, err error) {
 	const ports = lastPort - firstPort + 1
 	start := rand.IntN(ports)

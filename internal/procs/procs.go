@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// portsPerNode are for the API, HTTP, Raft and gossip.
+	// Each node needs ports for the API, HTTP, Raft and gossip.
 	portsPerNode = 4
 	pollEvery    = 20 * time.Millisecond
 )
@@ -25,7 +25,7 @@ const (
 // Host says where a node runs.
 type Host struct {
 	API, HTTP, Raft, Gossip string // addresses
-	// Launch starts a process on the host; nil for (*exec.Cmd).Start.
+	// Launch starts a process on the host. If it is nil, (*exec.Cmd).Start is used.
 	Launch func(*exec.Cmd) error
 }
 
@@ -54,7 +54,7 @@ type Cluster struct {
 	flags       []string
 }
 
-// New prepares a cluster of n nodes on loopback. Data directories and logs are below dir, and flags are further flags of
+// New prepares a cluster of n nodes on loopback, with data directories and logs in dir. The flags are passed to
 // `chorale serve`. Call Start to start the nodes.
 func New(binary, dir string, n int, flags ...string) (*Cluster, error) {
 	hosts, err := loopback(n)

@@ -8,18 +8,16 @@ import (
 )
 
 var (
-	// deterministic directories may use neither the clock nor randomness: the result of their code depends on
-	// its input alone.
+	// deterministic lists the directories that must not use the clock or randomness, so results depend only on the input.
 	deterministic = []string{"topic", "retention", "message", "tip", "segments", "recovery", "raftfsm", "compactor"}
 
-	// withoutFiles must not import os. Code that needs files takes a disk.FS.
+	// withoutFiles lists the directories that must not import os. Code that needs files takes a disk.FS.
 	withoutFiles = append([]string{"membership", "api"}, deterministic...)
 
-	// withGoroutines may start goroutines outside of tests.
+	// withGoroutines lists the directories that may start goroutines outside of tests.
 	withGoroutines = []string{"node", "membership", "client", "bench", "jepsen", "cmd", "internal/procs"}
 
-	// withDurableDirectories must create directories with disk.OS(dir).MkdirAll, which syncs their
-	// parents.
+	// withDurableDirectories lists the packages that must use disk.OS(dir).MkdirAll, which syncs the parent directories.
 	withDurableDirectories = []string{"node", "backup"}
 
 	// clock lists the functions of package time that read the clock or wait for it.

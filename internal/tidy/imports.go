@@ -41,7 +41,7 @@ var mayImport = map[string][]string{
 	"internal/demo":      {"client", "message", "topic", "internal/tsv", "internal/procs"},
 }
 
-// simulation runs whole nodes in its own process, so it may import anything.
+// The simulation runs whole nodes inside the test process, so it may import anything.
 const simulation = "jepsen/sim/"
 
 // topOf returns the top-level directory of a path. For paths in internal, it includes the subdirectory.

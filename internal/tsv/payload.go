@@ -2,7 +2,7 @@ package tsv
 
 import "hash/fnv"
 
-// words are what payloads are made of. They compress about as well as source code.
+// words is the vocabulary of generated payloads, which compress about as well as source code.
 var words = [...]string{
 	"func ", "return ", "if ", "err ", "!= ", "nil ", "{\n\t", "}\n", "for ", "range ", "string ", "int ",
 	"struct ", "type ", "var ", "const ", "import ", "package ", "public ", "static ", "void ", "class ",
@@ -17,8 +17,8 @@ var words = [...]string{
 	"target ", "module ", "export ", "require(", "new ", "null ", "this.",
 }
 
-// Payload appends the payload of the message to dst: Short, and then text up to the original size or the
-// limit. It is the same in every run and on every machine.
+// Payload appends the message's payload to dst. The payload is l.Short, padded with generated text to min(l.Size, limit)
+// bytes. It is the same in every run and on every machine.
 func (l Line) Payload(dst []byte, limit int64) []byte {
 	start := len(dst)
 	dst = append(dst, l.Short...)

@@ -1,8 +1,8 @@
-// Package tsv reads sample streams: text files with a message per line,
+// Package tsv reads sample streams, which are text files with one message per line:
 //
 //	unix seconds <TAB> topic <TAB> size in bytes <TAB> short payload
 //
-// which may be compressed with gzip or zstd. The size is that of the original message. Line.Payload makes a
+// A file may be compressed with gzip or zstd. The third column is the size of the original message. Line.Payload generates a
 // payload of this size.
 package tsv
 
@@ -27,7 +27,7 @@ const MaxLineBytes = 1 << 20
 
 // Line is one message of a sample stream.
 type Line struct {
-	Number uint64 // in the text, from 1
+	Number uint64 // line number, starting at 1
 	Time   int64  // seconds since 1970 UTC
 	Topic  string
 	Size   int64  // of the original payload
@@ -42,8 +42,7 @@ type LineError struct {
 
 func (e *LineError) Error() string { return fmt.Sprintf("line %d: %s", e.Number, e.Reason) }
 
-// Lines returns all lines of a stream. It returns a malformed line as a *LineError and continues. Any
-// other error is the last result.
+// Lines iterates over a stream. For a malformed line, it yields a *LineError and continues. It stops after any other error.
 func Lines(r io.Reader) iter.Seq2[Line, error] {
 	return func(yield func(Line, error) bool) {
 		text, err := Decompress(r)

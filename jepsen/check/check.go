@@ -1,7 +1,7 @@
 // Package check finds anomalies in histories. Each checker is a small function for one kind of anomaly.
 //
-// Checkers compare what clients were told with the final stream, which was read after all faults had ended. Same and Chain
-// check that stream itself.
+// Checkers compare what clients were told with the final stream, which was read after all faults had ended. The functions
+// Same and Chain check the final stream itself.
 package check
 
 import (
@@ -21,7 +21,6 @@ type Finding struct {
 	Text  string
 }
 
-// String is the finding as one line.
 func (f Finding) String() string { return f.Check + ": " + f.Text }
 
 // maxFindings limits the findings of one checker.
@@ -39,7 +38,7 @@ func (f *findings) add(format string, args ...any) {
 	}
 }
 
-// All runs every checker that needs only a history, the final stream and what retention has deleted of it.
+// All runs every checker that needs only a history, the final stream and the trim points.
 func All(h *history.History, stream []history.Message, deleted ...history.TrimPoint) []Finding {
 	out := Chain(stream)
 	p, more := Place(h, stream)
@@ -52,7 +51,7 @@ func All(h *history.History, stream []history.Message, deleted ...history.TrimPo
 	return append(out, Reads(h.Reads, stream, deleted...)...)
 }
 
-// farOff is the smallest step back, in ns, that the time of messages may make.
+// farOff is a threshold in ns. Message timestamps may go backward only by more than this.
 const farOff = int64(60e9)
 
 // Chain finds a wrong seq, a prev that isn't the previous message of the topic, and a timestamp that goes back slightly.
@@ -94,18 +93,18 @@ func equal(a, b history.Message) bool {
 	return a.Seq == b.Seq && a.Prev == b.Prev && a.Time == b.Time && a.Topic == b.Topic && bytes.Equal(a.Body, b.Body)
 }
 
-// reader is what the sessions of one reader have in common.
+// reader is the state that carries over from one session of a reader to the next.
 type reader struct {
 	to     uint64
 	missed map[string][]history.Message // by topic: neither delivered nor reported as deleted
 	last   map[string]uint64            // the last message of each topic that was delivered
 	ended  bool
-	timed  bool // it started at a time, so it may be told of older messages
+	timed  bool // the reader started at a timestamp, so it may be told that older messages were deleted
 }
 
 // Reads finds readers that didn't receive exactly the matching messages, and sessions that don't resume where the previous
-// one ended. A deleted message may be missing if the reader was told so once. If the reader hasn't come to a later message
-// of the topic or to the end of the stream, it may be told later.
+// session ended. A deleted message may be missing, but the reader must be notified exactly once. The notification is due
+// when the reader reaches a later message of the same topic or the end of the stream.
 func Reads(reads []history.Read, stream []history.Message, deleted ...history.TrimPoint) []Finding {
 	f := findings{name: "wrong-read"}
 	readers := map[int]*reader{}
@@ -144,7 +143,7 @@ func Reads(reads []history.Read, stream []history.Message, deleted ...history.Tr
 func (s *reader) session(f *findings, r history.Read, want []history.Message) {
 	got, early := r.Messages, int64(math.MinInt64)
 	if r.FromTime != 0 {
-		early = r.FromTime // the session starts at the first message that isn't older
+		early = r.FromTime // the session starts at the first message at or after this time
 	}
 	for _, m := range want {
 		switch {

@@ -11,7 +11,7 @@ import (
 type Placed struct {
 	h      *history.History
 	stream []history.Message
-	seqs   [][]uint64          // of each message of each unit; 0 if it isn't in the stream
+	seqs   [][]uint64          // indexed by unit, then by message; 0 if the message isn't in the stream
 	topics map[string][]uint64 // the seqs of each topic, ascending
 }
 
@@ -48,7 +48,7 @@ func Place(h *history.History, stream []history.Message) (*Placed, []Finding) {
 	return p, append(twice.list, foreign.list...)
 }
 
-// name returns the arguments of unitName.
+// name returns the arguments for the format string unitName.
 func (p *Placed) name(u int) []any { return []any{u, p.h.Units[u].Client, p.h.Units[u].Number} }
 
 const unitName = "unit %d (client %d, number %d)"
@@ -69,7 +69,7 @@ func Lost(p *Placed) []Finding {
 	return f.list
 }
 
-// Misplaced finds acknowledged units whose seq differs from the acknowledged one.
+// Misplaced finds units whose seq in the stream differs from the seq in their acknowledgement.
 func Misplaced(p *Placed) []Finding {
 	f := findings{name: "misplaced"}
 	for _, a := range p.h.Attempts {
@@ -119,7 +119,7 @@ func Torn(p *Placed) []Finding {
 	return f.list
 }
 
-// Reordered finds producers whose units aren't in the order of their numbers, or have a gap that no refusal explains.
+// Reordered finds producers whose units are stored out of order. It also finds skipped units that no refusal explains.
 func Reordered(p *Placed) []Finding {
 	f := findings{name: "nonmonotonic-producer"}
 	refused := make([]bool, len(p.seqs))
@@ -127,7 +127,7 @@ func Reordered(p *Placed) []Finding {
 		refused[a.Unit] = refused[a.Unit] || a.Result == history.Refused
 	}
 	last, hole := map[int]uint64{}, map[int]int{}
-	for u, unit := range p.h.Units { // in the order of their numbers for each client
+	for u, unit := range p.h.Units { // each client's units are sorted by number
 		at := p.seqs[u][0]
 		switch {
 		case unit.Number == 0:
@@ -155,7 +155,7 @@ func conditional(u history.Unit) bool {
 	return false
 }
 
-// Answers finds units of producers whose attempts got different answers.
+// Answers finds numbered units that got conflicting answers in different attempts.
 func Answers(p *Placed) []Finding {
 	f := findings{name: "changed-answer"}
 	first := map[int]history.Attempt{}
@@ -183,11 +183,11 @@ func Answers(p *Placed) []Finding {
 	return f.list
 }
 
-// window is the part of the stream in which a unit must have been stored or refused. Units that were acknowledged before it was
-// sent come earlier, units that were sent after its answer come later.
+// window is the range of seqs in which a unit U must have been stored or refused. The range starts after all units that were
+// acknowledged before U was sent. It ends before all units that were sent after U was answered.
 type window struct{ after, before uint64 }
 
-// Conditions finds units that were stored although a condition was false, or refused although it was true throughout.
+// Conditions finds units that were stored despite a false condition, or refused although the condition held all along.
 func Conditions(p *Placed) []Finding {
 	f := findings{name: "wrong-condition"}
 	for u, unit := range p.h.Units {

@@ -7,7 +7,7 @@ import (
 	"chorale/jepsen/history"
 )
 
-// span is the time in which a unit was decided: from its first invoke to its first final answer.
+// span is the period in which a unit was stored or refused: from its first attempt to its first final answer.
 type span struct{ invoke, answer uint64 }
 
 func (p *Placed) spans() []span {
@@ -25,8 +25,8 @@ func (p *Placed) spans() []span {
 	return out
 }
 
-// windows returns the window of each unit. It goes through all moments forward to find the highest seq that was acknowledged
-// before, and backward to find the lowest seq that was sent later.
+// windows returns the window of each unit. A forward pass over all sends and answers finds the highest seq that was
+// acknowledged before the unit was sent. A backward pass finds the lowest seq that was sent after the unit was answered.
 func (p *Placed) windows() []window {
 	type moment struct {
 		at     uint64
@@ -67,7 +67,7 @@ func (p *Placed) windows() []window {
 	return out
 }
 
-// RealTime finds units that come before one that was acknowledged earlier, or after one that was sent later.
+// RealTime checks real-time order: if unit A was acknowledged before unit B was sent, A must come before B in the stream.
 func RealTime(p *Placed) []Finding {
 	f := findings{name: "back-in-time"}
 	for u, w := range p.windows() {

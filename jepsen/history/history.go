@@ -1,8 +1,8 @@
 // Package history records what clients sent to a cluster and what they received, so that it can be checked afterwards.
 //
-// A history has units (what a publisher wants to store), attempts (each time a unit was sent, with the answer), reads (what a
-// subscriber received) and faults (for the person who reads a finding). Times of invocations and returns are ticks of one logical
-// clock, which shows whether two operations overlapped.
+// A history consists of units (what a publisher wants to store), attempts (each send of a unit, with its answer), reads
+// (what a subscriber received) and faults. Faults are recorded only to help you understand a finding. One logical clock
+// stamps all sends and answers, which shows whether two operations overlapped.
 package history
 
 import "fmt"
@@ -10,7 +10,7 @@ import "fmt"
 // Unit is a group of messages that are stored together or not at all.
 type Unit struct {
 	Client   int     `json:"client"`
-	Number   uint64  `json:"number,omitempty"` // producer number; 0 from a publisher without an identity
+	Number   uint64  `json:"number,omitempty"` // the producer's number for this unit; 0 without a producer ID
 	Messages []Draft `json:"messages"`
 }
 
@@ -18,22 +18,22 @@ type Unit struct {
 type Draft struct {
 	Topic    string  `json:"topic"`
 	Body     []byte  `json:"body"`               // headers and payload as encoded
-	Expected *uint64 `json:"expected,omitempty"` // the topic's last seq must be this
+	Expected *uint64 `json:"expected,omitempty"` // condition: the topic's last seq must equal this value
 }
 
 // Result is the answer to a publisher.
 type Result string
 
-// The results. Only Stored, Duplicate and Refused are final answers.
+// Possible results. The first four are final, so the publisher doesn't retry. Seq and Index are fields of Attempt.
 const (
-	Stored          Result = "stored"           // it has Seq
-	Duplicate       Result = "duplicate"        // an earlier attempt has Seq
-	Forgotten       Result = "forgotten"        // decided earlier; the cluster has forgotten the result
-	Refused         Result = "refused"          // the condition of message Index is false: the last seq of its topic is Seq
+	Stored          Result = "stored"           // this attempt stored the unit at Seq
+	Duplicate       Result = "duplicate"        // an earlier attempt stored the unit at Seq
+	Forgotten       Result = "forgotten"        // a retry, but the cluster has forgotten the original result
+	Refused         Result = "refused"          // the condition of message Index failed: its topic's last seq is Seq
 	Gap             Result = "gap"              // the next number of the producer must be Seq
-	ProducerUnknown Result = "producer unknown" // must start with number 1
-	Failed          Result = "failed"           // this attempt hasn't stored it and won't
-	Unknown         Result = "unknown"          // may have stored it
+	ProducerUnknown Result = "producer unknown" // the producer must start with number 1
+	Failed          Result = "failed"           // this attempt hasn't stored the unit and never will
+	Unknown         Result = "unknown"          // this attempt may have stored the unit
 )
 
 // Attempt is one attempt to store a unit. Return is 0 until there is an answer.
@@ -62,8 +62,8 @@ func (m Message) String() string {
 	return fmt.Sprintf("seq %d (prev %d, time %d, %s, %d bytes)", m.Seq, m.Prev, m.Time, m.Topic, len(m.Body))
 }
 
-// Read is one session of a reader. It must have received every message in (After, To] that Filters match, or been told
-// that it was deleted. Each session of a reader resumes where the previous one ended.
+// Read is one session of a reader. Every matching message in the range (After, To] must have been delivered or reported as
+// deleted. Each session of a reader resumes where the previous session ended.
 type Read struct {
 	Reader   int       `json:"reader"`
 	Node     string    `json:"node"`
@@ -77,7 +77,7 @@ type Read struct {
 	Ended bool `json:"ended,omitempty"`
 }
 
-// Expired tells a reader that the message Last of a topic was deleted, and perhaps others after After.
+// Expired tells a reader that a topic's messages in the range (After, Last] were deleted. Last is the newest such message.
 type Expired struct {
 	Topic string `json:"topic"`
 	After uint64 `json:"after"`

@@ -22,7 +22,7 @@ func (r *Recorder) Unit(u Unit) int {
 	return len(r.h.Units) - 1
 }
 
-// Invoke records that a unit is sent to a node, and returns the index of the attempt. Its result is Unknown until Answer.
+// Invoke records that a unit is sent to a node, and returns the attempt's index. The attempt's result starts as Unknown.
 func (r *Recorder) Invoke(unit int, node string) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -30,7 +30,7 @@ func (r *Recorder) Invoke(unit int, node string) int {
 	return len(r.h.Attempts) - 1
 }
 
-// Answer records the answer to an attempt. It uses only Result, Seq, Index and Error of a.
+// Answer records the answer to an attempt. It uses only a.Result, a.Seq, a.Index and a.Error.
 func (r *Recorder) Answer(attempt int, a Attempt) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -48,7 +48,6 @@ func (r *Recorder) Read(s Read) {
 	r.h.Reads = append(r.h.Reads, s)
 }
 
-// Fault records a fault.
 func (r *Recorder) Fault(time int64, text string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

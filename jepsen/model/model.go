@@ -1,5 +1,5 @@
-// Package model is the simplest program that behaves like the stream: a slice of messages, a filter function and a step function.
-// It shares no code with the product, so that a mistake must be made twice to go unnoticed.
+// Package model is a minimal reference implementation of the stream: a slice of messages, a filter function and a step
+// function. It shares no code with Chorale, so a mistake goes unnoticed only if both implementations make it.
 package model
 
 import (
@@ -9,8 +9,7 @@ import (
 	"chorale/jepsen/history"
 )
 
-// Match reports whether any filter matches the topic. "*" matches one level, and "**" at the end matches the topic before it and
-// everything below.
+// Match reports whether any filter matches the topic. "*" matches one level. "a/**" matches "a" and all topics below "a".
 func Match(filters []string, topic string) bool {
 	for _, f := range filters {
 		if matchLevels(strings.Split(f, "/"), strings.Split(topic, "/")) {
@@ -60,7 +59,8 @@ type Outcome struct {
 	Index  uint32
 }
 
-// Clock is what a leader writes to the log: the time and the cluster's uptime in ns, and whether a majority of the clocks agrees.
+// Clock is the clock reading that a leader writes to the log: the time and the cluster's uptime, both in ns. Sure is true if
+// a majority of the nodes' clocks agree on the time.
 type Clock struct {
 	Time, Uptime int64
 	Sure         bool
@@ -71,7 +71,7 @@ type State struct {
 	Stream    []history.Message
 	clock     Clock
 	sure      int64   // the newest time that a majority agreed on
-	stored    []int64 // the uptime of each message
+	stored    []int64 // the cluster's uptime when each message was stored
 	last      map[string]uint64
 	producers map[int]map[uint64]Outcome
 }
@@ -82,8 +82,8 @@ func (s *State) Advance(now int64) { s.clock.Uptime = max(s.clock.Uptime, now) }
 // Age returns the age of a message in ns of uptime.
 func (s *State) Age(seq uint64) int64 { return s.clock.Uptime - s.stored[seq-1] }
 
-// tick applies a leader's clock. The time of the stream goes back if it is more than a minute ahead of that clock, unless
-// the clock itself is known to be wrong.
+// tick applies a leader's clock. If the stream's time is more than a minute ahead, it is set back to the leader's time,
+// unless the leader's clock is known to be wrong.
 func (s *State) tick(now Clock) {
 	before := s.clock
 	s.Advance(now.Uptime)
@@ -127,7 +127,7 @@ func (s *State) Step(now Clock, u history.Unit) Outcome {
 	return o
 }
 
-// store appends the unit if all its conditions are true before it.
+// store appends the unit if all its conditions are true. It checks them before it appends the first message.
 func (s *State) store(u history.Unit) Outcome {
 	for i, m := range u.Messages {
 		if m.Expected != nil && *m.Expected != s.last[m.Topic] {

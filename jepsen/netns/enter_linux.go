@@ -14,9 +14,9 @@ import (
 // unable is the exit code of a restarted program that can't create a network in its namespace.
 const unable = 125
 
-// Enter restarts the program in its own network namespace, with the same arguments, and returns its exit code and true.
-// In the restarted program it returns false. It also returns false if the system doesn't allow namespaces; Missing then
-// has the reason. Call it first, from the main goroutine.
+// Enter runs the program again as a child process in a new network namespace, with the same arguments. In the parent, it
+// returns the child's exit code and true. In the child, it returns false. It also returns false if the system doesn't allow
+// namespaces. Call Missing for the reason. Call Enter before anything else, from the main goroutine.
 func Enter() (code int, ran bool) {
 	if os.Getenv(variable) != "" {
 		if err := probe(); err != nil {
@@ -52,7 +52,7 @@ func namespaces() []uintptr {
 	return out
 }
 
-// restarted returns this program in new namespaces.
+// restarted returns a command that runs this program again in new namespaces.
 func restarted(flags uintptr) *exec.Cmd {
 	cmd := exec.Command("/proc/self/exe", os.Args[1:]...)
 	cmd.Args[0] = os.Args[0]

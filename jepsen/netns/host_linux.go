@@ -26,11 +26,11 @@ type Host struct {
 	name     string
 	addr     netip.Addr
 	hardware net.HardwareAddr
-	handle   *netlink.Handle // of its namespace
+	handle   *netlink.Handle // netlink handle for the host's namespace
 	link     netlink.Link
 	port     netlink.Link // the other end of the virtual cable, at the bridge
 
-	// calls has the functions to run on a thread in the namespace. It is nil for the clients, whose namespace is that of the program.
+	// calls carries functions to the namespace's thread. It is nil for the clients' host, which uses the program's namespace.
 	calls     chan func()
 	ended     chan struct{}
 	namespace int // file descriptor of the namespace
@@ -38,11 +38,11 @@ type Host struct {
 
 func (h *Host) Addr() netip.Addr { return h.addr }
 
-// String returns the first address of the host.
+// String returns the host's name, which is its original address or "clients".
 func (h *Host) String() string { return h.name }
 
-// run creates the namespace and runs calls in it. The thread is never unlocked, so it ends with the goroutine, and the
-// processes that it started are killed.
+// run creates the namespace and runs the functions from h.calls in it. The thread stays locked, so it ends with the
+// goroutine. The kernel then kills the processes that the thread started.
 func (h *Host) run(ready chan<- error) {
 	defer close(h.ended)
 	runtime.LockOSThread()
@@ -67,7 +67,7 @@ func (h *Host) run(ready chan<- error) {
 	}
 }
 
-// Do runs call in the host's namespace. Goroutines that it starts are outside of it.
+// Do runs a function in the host's namespace. Goroutines that the function starts run outside the namespace.
 func (h *Host) Do(call func()) {
 	if h.calls == nil {
 		call()
@@ -81,7 +81,7 @@ func (h *Host) Do(call func()) {
 	<-done
 }
 
-// Start starts a process on the host. It is killed when this program ends or the network is closed.
+// Start starts a process on the host. The process is killed when this program ends or the network is closed.
 func (h *Host) Start(cmd *exec.Cmd) error {
 	if cmd.SysProcAttr == nil {
 		cmd.SysProcAttr = &syscall.SysProcAttr{}
@@ -92,7 +92,7 @@ func (h *Host) Start(cmd *exec.Cmd) error {
 	return err
 }
 
-// Reaches connects from the host to an IP address and port.
+// Reaches checks that the host can open a TCP connection to an IP address and port.
 func (h *Host) Reaches(ctx context.Context, address string) error {
 	var err error
 	h.Do(func() {
@@ -137,7 +137,7 @@ func address(a netip.Addr) *netlink.Addr {
 	return &netlink.Addr{IPNet: &net.IPNet{IP: a.AsSlice(), Mask: net.CIDRMask(prefix, 32)}}
 }
 
-// attach adds the host's address to a device and enables it.
+// attach assigns the host's address to a device and enables the device.
 func (h *Host) attach(name string) (err error) {
 	if h.link, err = h.handle.LinkByName(name); err != nil {
 		return fmt.Errorf("device %s of %s: %w", name, h, err)
@@ -167,7 +167,6 @@ func awaitUp(handle *netlink.Handle, name string) error {
 	}
 }
 
-// updateNeighbor updates the neighbour table entry for another host.
 func (h *Host) updateNeighbor(to *Host) error {
 	if h.network.cut[[2]*Host{h, to}] {
 		return h.setNeighbor(to.addr, noHost)
@@ -185,8 +184,8 @@ func (h *Host) setNeighbor(at netip.Addr, hardware net.HardwareAddr) error {
 	return nil
 }
 
-// close ends the host's thread and the processes that it started. The namespace disappears some time later, so the virtual
-// cable is deleted explicitly: its name is used again.
+// close ends the host's thread, which kills the host's processes. The kernel removes the namespace only some time later, so
+// the virtual cable (a veth pair) is deleted explicitly to free its name for reuse.
 func (h *Host) close() error {
 	var err error
 	if h.calls == nil {

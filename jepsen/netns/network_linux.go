@@ -16,7 +16,7 @@ const (
 	prefix = 24
 	// maxNetworks is the maximum number of networks of a program.
 	maxNetworks = 250
-	// maxAddresses is the maximum number of addresses of a network, including former ones of hosts that moved.
+	// maxAddresses limits the addresses in a network. The old addresses of hosts that have moved count too.
 	maxAddresses = 250
 )
 
@@ -26,8 +26,8 @@ var networks atomic.Int32
 // noHost is an unused hardware address. Packets sent there are lost silently, as if a cable were unplugged.
 var noHost = net.HardwareAddr{0x02, 0xff, 0, 0, 0, 0}
 
-// Network is a bridge with hosts. Each host has a static neighbour table. To cut a host off from another, its entry gets a
-// wrong hardware address, so neither packet filters nor traffic control are needed. Use a Network from one goroutine.
+// Network is a bridge with hosts. Each host has a static neighbour table. To drop packets from A to B, A's entry for B gets
+// a wrong hardware address. This needs neither packet filters nor traffic control. Use a Network from one goroutine.
 type Network struct {
 	number    byte
 	clients   *Host
@@ -110,7 +110,7 @@ func (n *Network) Host() (_ *Host, err error) {
 	return h, errors.Join(err, awaitUp(h.handle, device), awaitUp(n.clients.handle, attrs.Name), awaitUp(n.clients.handle, n.bridge()))
 }
 
-// assign gives a host the next addresses.
+// assign gives a host the next unused IP address and hardware address.
 func (n *Network) assign(h *Host) {
 	n.addresses++
 	h.addr = netip.AddrFrom4([4]byte{10, 77, n.number, byte(n.addresses)})
@@ -151,7 +151,7 @@ func (n *Network) Unplug(h *Host) error {
 	return n.Partition([]*Host{h}, rest)
 }
 
-// Heal ends all cuts.
+// Heal reconnects all hosts.
 func (n *Network) Heal() error {
 	var err error
 	for pair := range n.cut {

@@ -35,7 +35,7 @@ import (
 
 func serverID(name string) raft.ServerID { return raft.ServerID(name) }
 
-// cluster is the simulated machines and everything that happens to them.
+// cluster holds the simulated machines and records everything that happens to them.
 type cluster struct {
 	seed     uint64
 	plan     plan
@@ -49,15 +49,15 @@ type cluster struct {
 	level    hclog.Level // of the nodes' logs; 0 for none
 	applied  uint64      // the newest entry that any node had applied at the last call of sameTrimPoints
 
-	booting   sync.WaitGroup // faults that end by themselves
+	booting   sync.WaitGroup // goroutines that end a fault after a delay, for example by rebooting a machine
 	operating sync.WaitGroup // unfinished work of operators
 
 	mu       sync.Mutex
 	findings []check.Finding
 	deadline time.Time         // when clients give up; zero for never
-	known    map[string]uint64 // the last seq of each topic that a publisher was told
+	known    map[string]uint64 // by topic: the newest seq that was reported to a publisher
 	damaged  map[string]bool   // data files that were damaged on one machine
-	seen     map[string]bool   // events
+	seen     map[string]bool   // the events that have happened; see seen.go
 }
 
 // machine is a computer. Its disk survives its process.
@@ -69,24 +69,24 @@ type machine struct {
 	starts int
 	// features is the highest feature level that the installed version knows.
 	features atomic.Uint32
-	// ahead is the error of the machine's clock in ns.
+	// ahead is how far the machine's clock is ahead of the correct time, in ns.
 	ahead atomic.Int64
-	// starting is a lock for booting the machine. It is a channel, so waiting for it uses virtual time.
+	// starting is the lock for booting the machine. It is a channel, because waiting for a mutex would stop virtual time.
 	starting chan struct{}
-	// copied: the disk is a copy of another machine's, so the process is expected to end.
+	// copied is true if the disk is a copy of another machine's disk. The process is then expected to exit.
 	copied bool
-	// incarnation counts the disks that the machine has had. Above 1, its node joined a running cluster.
+	// incarnation counts the disks that the machine has had. If it is above 1, the node joins an existing cluster.
 	incarnation atomic.Int64
 	// joined is the newest incarnation that the cluster has admitted.
 	joined atomic.Int64
-	// leaving: an operator removes the node, so it may end. held: the operator replaces the disk, and
-	// nobody else may boot the machine.
+	// leaving is true while an operator removes the node, which is then allowed to exit. The held flag is true while the
+	// operator replaces the disk. Only the operator may boot the machine during that time.
 	leaving, held atomic.Bool
 
 	mu        sync.Mutex
 	live      *process // nil while down
 	remembers members.Directory
-	excused   bool // its disk has failed on purpose: the node may end, reads may fail
+	excused   bool // a disk fault was injected, so the node may exit and reads may fail
 }
 
 // process is one run of a node on a machine.
@@ -94,7 +94,7 @@ type process struct {
 	m       *machine
 	drive   *power.Drive
 	replica *replica.Replica
-	opened  atomic.Pointer[replica.Replica] // replica, for goroutines that start before it
+	opened  atomic.Pointer[replica.Replica] // the same replica, for goroutines that start before it is open
 
 	host      *wire.Host
 	self      handshake.Node
@@ -102,10 +102,10 @@ type process struct {
 	peers     *peers.Peers
 	server    *rpc.Server
 
-	life  context.Context // of the process
+	life  context.Context // canceled when the process is stopped or killed
 	kill  context.CancelFunc
-	down  chan struct{} // closed when clients lose the node
-	ended chan struct{} // closed when Run has returned err
+	down  chan struct{} // closed when clients lose their connection to the node
+	ended chan struct{} // closed when the process has exited and err is set
 	err   error
 }
 
@@ -138,7 +138,6 @@ func (c *cluster) rng(actor string, number int) *rand.Rand {
 	return rand.New(rand.NewPCG(c.seed, h))
 }
 
-// id returns the ID of the cluster.
 func (c *cluster) id() raftfsm.ClusterID { return raftfsm.ClusterID{1, byte(c.seed)} }
 
 // found records a finding.
@@ -173,14 +172,13 @@ type logWriter struct {
 	name string
 }
 
-// Write implements io.Writer.
 func (w logWriter) Write(line []byte) (int, error) {
 	w.c.log.Printf("%12v %s %s", time.Since(w.c.begin), w.name, bytes.TrimSpace(line))
 	return len(line), nil
 }
 
-// start boots a machine that isn't running, unless an operator holds it. The first start of each machine
-// forms the same cluster.
+// start boots a machine, unless it is already running or an operator is replacing its disk. Machines that still have their
+// first disk all bootstrap Raft with the same configuration.
 func (m *machine) start() {
 	m.starting <- struct{}{}
 	defer func() { <-m.starting }()
@@ -189,11 +187,11 @@ func (m *machine) start() {
 	}
 }
 
-// bootNow boots the machine. The caller holds starting.
+// bootNow boots the machine. The caller must hold the lock m.starting.
 func (m *machine) bootNow() {
 	m.starts++
 	p, err := m.boot()
-	if err != nil && m.isExcused() { // the disk is repaired, as in ended
+	if err != nil && m.isExcused() { // repair the disk and try again, as machine.ended does
 		m.disk.ClearFaults()
 		m.disk.Crash()
 		p, err = m.boot()
@@ -207,7 +205,7 @@ func (m *machine) bootNow() {
 	m.mu.Unlock()
 }
 
-// excuse marks a machine whose disk fails on purpose. The mark stays, because damage may be noticed late.
+// excuse allows the node to fail because of an injected disk fault. This is permanent, since damage may be noticed late.
 func (m *machine) excuse() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -235,7 +233,7 @@ func (m *machine) boot() (*process, error) {
 		ledger.Log
 		raft.StableStore
 	}{written, stable}
-	if !m.copied { // what a copy stores isn't evidence of a commit
+	if !m.copied { // entries on a copied disk don't count toward a majority
 		if inner.Log, err = m.c.ledger.Witness(written, m.index); err != nil {
 			return nil, err
 		}
@@ -289,14 +287,14 @@ func (m *machine) boot() (*process, error) {
 // lingering is how long a hanging call can outlive its process.
 const lingering = time.Minute
 
-// limits are small, so that some entries are read from disk and the log has several files.
+// The WAL limits are small, so that some entries are read from disk and the log has several files.
 var limits = wal.Limits{File: 256 << 10, Cache: 8 << 10}
 
-// run runs the node until it is stopped or fails. The log's watchdog runs longer: a real process takes its
-// hanging writes with it, but here they return later and still need the watchdog.
+// run runs the node until it is stopped or fails. The log's watchdog keeps running for a while afterwards. In a real
+// process, hanging writes end when the process exits. In the simulation, they return later and still need the watchdog.
 func (p *process) run(log *raftlog.Store) error {
 	if p.life.Err() != nil {
-		return nil // the power failed before it began
+		return nil // the power failed before the node started
 	}
 	guarded, done := context.WithCancel(context.Background())
 	defer time.AfterFunc(lingering, done)
@@ -340,8 +338,8 @@ func (m *machine) watch(p *process) {
 	}
 }
 
-// ended restarts a node that stopped by itself. The only good reasons are a broken disk and errors that
-// ask for a restart.
+// ended restarts a node that stopped by itself, unless the node was removed or is a copy. The stop is a finding, except
+// after an injected disk fault or an error that asks for a restart.
 func (m *machine) ended(err error) {
 	if m.copied {
 		return
@@ -363,7 +361,7 @@ func (m *machine) ended(err error) {
 	m.start()
 }
 
-// take disconnects the clients of the machine's process and returns it.
+// take marks the machine as down and disconnects its clients. It returns the process that was running, or nil.
 func (m *machine) take() *process {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -382,8 +380,8 @@ func (m *machine) process() *process {
 	return m.live
 }
 
-// crash ends the process at once: by a loss of power, or by kill -9, which keeps unsynced writes. Goroutines
-// that still run reach neither disk nor network, and end by themselves.
+// crash ends the process immediately. It simulates a power loss if power is true. Otherwise it simulates kill -9, which
+// keeps unsynced writes. Leftover goroutines can't reach the disk or the network, and end by themselves.
 func (m *machine) crash(power bool) {
 	p := m.take()
 	if p == nil {
@@ -400,8 +398,7 @@ func (m *machine) crash(power bool) {
 	}
 }
 
-// stop shuts the process down gracefully. Meanwhile another operator can remove the node or replace its
-// disk.
+// stop shuts the process down gracefully. During the shutdown, an operator may remove the node or replace its disk.
 func (m *machine) stop() {
 	incarnation, p := m.incarnation.Load(), m.take()
 	if p == nil {
@@ -414,7 +411,7 @@ func (m *machine) stop() {
 	}
 }
 
-// leader returns the index of a node that considers itself the leader, or else a random one.
+// leader returns the index of a node that considers itself the leader. If there is none, it returns a random index.
 func (c *cluster) leader(rng *rand.Rand) int {
 	for i, m := range c.machines {
 		if p := m.process(); p != nil && p.replica.Status().State == "leader" {

@@ -13,14 +13,14 @@ import (
 	"chorale/raftfsm/members"
 )
 
-// directory returns what the data directory remembers of the node's membership.
+// directory returns the membership state that a real node keeps in its data directory.
 func (m *machine) directory() members.Directory {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.remembers
 }
 
-// began records another start of the node. Run numbers are unique, like the random ones of real nodes.
+// began records a start of the node and gives it a unique run number. Real nodes use random run numbers.
 func (m *machine) began() members.Directory {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -35,7 +35,7 @@ func (m *machine) began() members.Directory {
 	return m.remembers
 }
 
-// join asks a leader to register this run. If the data directory is a copy, the answer ends the process.
+// join asks the leader to register this start of the node. If the leader detects a copied disk, the process is killed.
 func (p *process) join(ctx context.Context, e *replica.Replica, hasData bool) error {
 	h, d := p.replica.Health(), p.m.directory()
 	q := voters.JoinRequest{
@@ -82,8 +82,8 @@ func copyOf(to, from *disk.Mem, dir string) error {
 	return nil
 }
 
-// copyDirectory copies a node's data directory in some histories, and starts the copy while the node runs. The
-// copy must end by itself, and the cluster must continue.
+// copyDirectory copies a node's data directory, if the plan says so, and starts a second process on the copy while the node
+// runs. The second process must exit by itself, and the cluster must keep working.
 func (c *cluster) copyDirectory() {
 	if !c.plan.copied {
 		return

@@ -29,11 +29,10 @@ func (n *nemesis) hangDisk() {
 	m.excuse()
 	pause := 12*time.Second + time.Duration(n.rng.Int64N(int64(4*time.Second)))
 	n.stall(m, pause)
-	time.Sleep(pause) // otherwise calm would end it
+	time.Sleep(pause) // wait here, or cluster.calm would end the hang early
 }
 
-// damageFile damages a data file that every machine has and that is still intact everywhere: on one machine,
-// or on all at different places.
+// damageFile truncates, deletes or corrupts a data file on one machine. It picks a file that is intact on all machines.
 func (n *nemesis) damageFile() {
 	m := n.c.machines[n.rng.IntN(nodes)]
 	count := map[string]int{}

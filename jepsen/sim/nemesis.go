@@ -104,7 +104,7 @@ func (n *nemesis) halfIsolateLeader() {
 	}
 }
 
-// someLinks applies a fault to about 1/oneIn of the links, including those of the clients.
+// someLinks applies a fault to each link with probability 1/oneIn. This includes the links to and from the clients.
 func (n *nemesis) someLinks(oneIn int, what string, fault func(from, to int)) {
 	names := [nodes + 1]string{nodes: "the clients"}
 	for i, m := range n.c.machines {
@@ -120,7 +120,7 @@ func (n *nemesis) someLinks(oneIn int, what string, fault func(from, to int)) {
 	}
 }
 
-// crash cuts the power of machines or kills their processes, for up to two seconds.
+// crash cuts the power of machines or kills their processes. Each machine restarts within two seconds.
 func (n *nemesis) crash(machines ...int) {
 	for _, i := range machines {
 		n.c.crashFor(n.c.machines[i], n.rng.IntN(3) > 0, time.Duration(n.rng.Int64N(int64(2*time.Second))))
@@ -139,8 +139,9 @@ func (c *cluster) crashFor(m *machine, power bool, pause time.Duration) {
 	})
 }
 
-// setClock sets the clock of a machine: to the right time, ahead, back, or to 1970. If the plan wants a majority of correct clocks,
-// it always picks the same machine. Otherwise it sometimes sets all clocks, like a wrong time server that is soon repaired.
+// setClock sets a machine's clock to the correct time, to the future, to the past, or to 1970. If the plan requires a
+// majority of correct clocks, setClock always picks the same machine. Otherwise it sometimes sets all clocks for a few
+// seconds, as a faulty time server would.
 func (n *nemesis) setClock() {
 	leader, machines := n.c.leader(n.rng), []int{n.rng.IntN(nodes)}
 	ahead := pick(n.rng, 0, 5*time.Second, time.Hour, 400*24*time.Hour, -time.Hour, -time.Duration(time.Now().UnixNano()))
@@ -181,8 +182,7 @@ func (n *nemesis) restart() {
 	}
 }
 
-// exchange kills two nodes and restarts each at the other's address. The other nodes learn of it at different
-// times.
+// exchange kills two nodes and restarts each at the other's address. Peers learn the new addresses at different times.
 func (n *nemesis) exchange() {
 	i := n.rng.IntN(nodes)
 	k := (i + 1 + n.rng.IntN(nodes-1)) % nodes
@@ -222,8 +222,8 @@ func (n *nemesis) stall(m *machine, pause time.Duration) {
 	})
 }
 
-// partThenKill repeats a sequence that has lost data in another system: isolate one node, write, cut the power of
-// a second one, and let these two form the majority.
+// partThenKill replays a sequence that lost data in another system. It isolates node A while clients write, and crashes node
+// B. Then it reconnects A and isolates node C, so that A and B must form the majority.
 func (n *nemesis) partThenKill() {
 	i := n.rng.IntN(nodes)
 	n.isolate(i)

@@ -24,7 +24,7 @@ const (
 	closeWait = 2 * time.Second
 )
 
-// directory finds the addresses of other nodes, as gossip does for a real one.
+// directory looks up the addresses of other nodes. Real nodes use gossip for this.
 type directory struct {
 	*machine
 	self handshake.Node
@@ -58,7 +58,7 @@ func (d directory) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	return handshake.Address(id, d.find(id)+raftPort), nil
 }
 
-// transport is Raft's transport. It notes when a snapshot has arrived.
+// transport wraps Raft's transport to record an event when a snapshot was installed.
 type transport struct {
 	*raft.NetworkTransport
 	c *cluster
@@ -73,7 +73,7 @@ func (t transport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, q *r
 	return err
 }
 
-// fetcher notes when a data file has arrived.
+// fetcher wraps peers.Peers to record an event when a data file was fetched.
 type fetcher struct {
 	*peers.Peers
 	c *cluster

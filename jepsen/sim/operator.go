@@ -19,13 +19,13 @@ import (
 const (
 	// steady is how long a node must stay caught up before it becomes a voter.
 	steady = 500 * time.Millisecond
-	// operatorPause is the time between two attempts, operatorWait the time-out of each.
+	// operatorPause is the time between two attempts. operatorWait is the timeout of each attempt.
 	operatorPause = 200 * time.Millisecond
 	operatorWait  = 3 * time.Second
 )
 
-// operator replaces machines while faults happen: it removes a node, gives its machine an empty disk, and lets it
-// join again. It brings every removed machine back.
+// operator replaces machines while faults happen. It removes a node, gives the machine an empty disk, and lets the node join
+// again. It brings every removed machine back.
 type operator struct {
 	c   *cluster
 	rng *rand.Rand
@@ -42,10 +42,9 @@ func (o *operator) run(ctx context.Context) {
 	}
 }
 
-// leaderCall is a call on the leader.
 type leaderCall = func(context.Context, *replica.Replica) error
 
-// lead makes a call on the leader.
+// lead calls a function with the leader's replica. It fails if there is no leader.
 func (c *cluster) lead(call leaderCall) error {
 	ctx, cancel := context.WithTimeout(context.Background(), operatorWait)
 	defer cancel()
@@ -59,7 +58,7 @@ func (c *cluster) lead(call leaderCall) error {
 	return errors.New("nobody leads")
 }
 
-// insist repeats a call on the leader until it succeeds. It returns false at the clients' deadline.
+// insist retries a call on the leader until the call succeeds. It gives up and returns false at the clients' deadline.
 func (c *cluster) insist(what string, call leaderCall) bool {
 	for {
 		err := c.lead(call)
@@ -95,11 +94,11 @@ func (o *operator) replace(ctx context.Context, m *machine) {
 		}
 		time.Sleep(operatorPause)
 	}
-	// The last attempt may have been committed. The next leader knows.
+	// Even a failed attempt may have been committed, so ask the current leader whether the node was removed.
 	gone := false
 	if !o.c.insist("removal of "+m.name, func(ctx context.Context, e *replica.Replica) error {
 		if _, err := e.Producer(ctx, message.ProducerID{1}); err != nil {
-			return err // after this answer, the member list is current
+			return err // the member list is known to be current only after this call has succeeded
 		}
 		r, _ := e.Members().Find(m.name)
 		if gone = r.Removed; gone && has(e, m.name) {
@@ -118,13 +117,13 @@ func (o *operator) replace(ctx context.Context, m *machine) {
 	m.incarnation.Add(1)
 	m.crash(true)
 	m.disk.Wipe()
-	// It gets the newest build, because the feature level may rise before it is a member again.
+	// Install the newest version, because the feature level may rise before the node is a member again.
 	m.features.Store(uint32(nextVersion))
 	m.bootNow()
 	m.held.Store(false)
 	<-m.starting
-	// Wait until it votes again before the next one is removed. With a single voter, entries would be committed that
-	// the ledger never sees on two disks.
+	// Wait until the node is a voter again before removing the next node. Otherwise a single voter could remain, and it would
+	// commit entries that the ledger never sees on two disks.
 	o.c.insist("return of "+m.name, func(_ context.Context, e *replica.Replica) error {
 		if !slices.Contains(e.Servers(), raft.Server{ID: serverID(m.name), Address: raft.ServerAddress(m.name), Suffrage: raft.Voter}) {
 			return errNotYet
@@ -134,9 +133,9 @@ func (o *operator) replace(ctx context.Context, m *machine) {
 	o.c.saw("a machine was replaced")
 }
 
-// replaceLeaderOfTwo makes one machine a read replica and then replaces the leader of the remaining two voters while its answers
-// are lost. The other voter needs the leader's vote and must get it. Nothing else is broken, so a cluster that can't elect
-// a leader now never will.
+// replaceLeaderOfTwo makes one node a read replica, which leaves two voters. It then replaces the leader while the network
+// drops the leader's answers. The other voter may need the old leader's vote to be elected, and must get that vote. No other
+// fault is active, so a cluster that can't elect a leader here is stuck forever.
 func (c *cluster) replaceLeaderOfTwo() {
 	o := &operator{c, c.rng("parting", 0)}
 	c.setDeadline(time.Now().Add(settleWithin))
@@ -174,8 +173,8 @@ func (c *cluster) replaceLeaderOfTwo() {
 	c.saw("the leader of two voters left")
 }
 
-// introduce registers the node with the cluster, as package node does: before Raft runs if the disk is empty, otherwise
-// in the background. It returns false if the process ended first.
+// introduce registers the node with the cluster, as package node does. A node with an empty disk registers before Raft
+// starts. Other nodes register in the background. The result is false if the process ended while it waited to register.
 func (p *process) introduce() bool {
 	if !p.m.c.plan.registers() {
 		return true

@@ -1,6 +1,6 @@
-// Package sim runs a cluster of three nodes in one process, with publishers, subscribers and faults. Disks and network
-// are simulated, and time is virtual (testing/synctest), so a history of many seconds takes about a second of CPU
-// time. Everything follows from one seed. Package check judges what the clients saw.
+// Package sim runs a cluster of three nodes in one process, with publishers, subscribers and faults. Disks and network are
+// simulated, and time is virtual (testing/synctest), so a run of many seconds takes about a second of CPU time. One seed
+// determines everything that happens. The checkers in jepsen/check then verify what the clients saw.
 package sim
 
 import (
@@ -16,24 +16,24 @@ import (
 // nodes is the size of the cluster.
 const nodes = 3
 
-// Options of a history. Everything else follows from the seed; see plan.
+// Options configure one run. All other parameters are derived from the seed; see the type plan.
 type Options struct {
 	Seed uint64
 	// Log receives the log lines of the nodes and the injected faults; nil for none.
 	Log io.Writer
 }
 
-// plan is what the seed decides before anything runs.
+// plan holds the parameters of a run. They are derived from the seed before the run starts.
 type plan struct {
 	tipBytes, segmentBytes    int64
 	append                    int    // entries per AppendEntries request
-	trailing, threshold       uint64 // of Raft's snapshots, in entries
+	trailing, threshold       uint64 // Raft's TrailingLogs and SnapshotThreshold
 	storm                     time.Duration
 	probes                    int
 	producers, plain, readers int
-	programs                  int  // that publish with the public client
+	programs                  int  // number of publishers that use the Go client
 	finalCrash                bool // all nodes lose power before the final reads
-	finalRestart              bool // all nodes are restarted after them, and read again
+	finalRestart              bool // after the final reads, all nodes are restarted and read again
 	meanPause                 time.Duration
 	maxUnits, maxUnitMessages int
 	conditional               int // percentage of units with a condition
@@ -43,14 +43,14 @@ type plan struct {
 	compactRate               int64
 	replaced                  bool                 // machines are removed, wiped, and join again
 	leaderLeaves              bool                 // at the end, the leader of two voters leaves and its answers are lost
-	copied                    bool                 // a copy of a data directory is started at the end
+	copied                    bool                 // at the end, a process starts on a copy of a data directory
 	retained                  bool                 // the retention of the stream changes now and then
 	ruled                     bool                 // the retention of subtrees changes now and then
-	earliest                  raftfsm.FeatureLevel // of the version that the machines start with
+	earliest                  raftfsm.FeatureLevel // feature level of the version that the machines start with
 	clocks                    clocks
 }
 
-// clocks says whose clocks change while they run.
+// clocks says which machines can get a wrong clock during a run.
 type clocks int
 
 const (
@@ -101,8 +101,8 @@ func newPlan(rng *rand.Rand) plan {
 	}
 }
 
-// settings are tiny, so that messages move from memory to files all the time, and Raft keeps so few entries that a
-// follower that was away needs a snapshot.
+// settings returns a node's settings. The sizes are tiny, so that messages constantly move from memory to files. Raft keeps
+// so few entries that a follower needs a snapshot after an outage.
 func (p plan) settings(name string) replica.Settings {
 	c := replica.RaftConfig()
 	c.CommitTimeout = 20 * time.Millisecond

@@ -13,11 +13,11 @@ import (
 	"chorale/jepsen/sim/ledger"
 )
 
-// programs is the number of the first program.
+// programs is the client ID of the first program.
 const programs = 50
 
-// program publishes with the public client. Now and then it crashes, and continues with the first message that has no outcome. Use it
-// from one goroutine.
+// program simulates an application that publishes with the Go client. It crashes now and then, and resumes with the first
+// unit that has no outcome. Use it from one goroutine.
 type program struct {
 	c      *cluster
 	id     int
@@ -38,7 +38,7 @@ func (p *program) run(ctx context.Context) {
 	}
 }
 
-// live is one run of the program. It publishes the given units and then new ones, and returns those without an outcome.
+// live runs the program once. It publishes the given units and then new units, and returns the units without an outcome.
 func (p *program) live(ctx context.Context, units []outgoing) (left []outgoing) {
 	cl := p.c.dial(p.rng)
 	defer cl.Close()
@@ -83,7 +83,7 @@ func (p *program) live(ctx context.Context, units []outgoing) (left []outgoing) 
 	if ctx.Err() != nil || p.rng.IntN(3) > 0 { // no crash
 		done, cancel := context.WithTimeout(context.Background(), settleWithin)
 		defer cancel()
-		_ = publisher.Close(done) // the results say the same
+		_ = publisher.Close(done) // the results of the units report the same error
 	}
 	cl.Close()
 	answered.Wait()
@@ -101,7 +101,7 @@ func (p *program) live(ctx context.Context, units []outgoing) (left []outgoing) 
 	return left
 }
 
-// answer converts the outcome of a unit.
+// answer converts the client's result for a unit to the form that the history records.
 func answer(ack client.Ack, err error) history.Attempt {
 	refused := new(client.ConditionError)
 	switch {

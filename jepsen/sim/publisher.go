@@ -20,13 +20,13 @@ const (
 	patience = 5 * time.Second
 )
 
-// publisher sends units. If it has a producer ID, it retries each until it has a final answer. Use it from one
-// goroutine.
+// publisher sends units directly to a node's replica. If it has a producer ID, it retries each unit until the answer is
+// final. Use it from one goroutine.
 type publisher struct {
 	c        *cluster
 	id       int
 	name     string
-	producer message.ProducerID // zero: never retries
+	producer message.ProducerID // if zero, the publisher never retries
 	rng      *rand.Rand
 	number   uint64
 	made     int
@@ -110,8 +110,8 @@ func (p *publisher) round(units []outgoing) []outgoing {
 	return left
 }
 
-// send submits a batch to the publisher's node. It is answered exactly once: by the node, by the loss of the
-// connection, or by the time-out.
+// send submits a batch to the publisher's node. The batch gets exactly one answer: the node's response, a connection error
+// or a timeout.
 func (p *publisher) send(ctx context.Context, units []outgoing) *flying {
 	f := &flying{units: units, answered: make(chan struct{})}
 	m := p.c.machines[p.node]
@@ -146,7 +146,7 @@ func (f *flying) answer(outcomes []raftfsm.Outcome, err error) {
 	})
 }
 
-// settle records the answers of a batch and returns the units without a final one.
+// settle records the answers to a batch and returns the units that have no final answer yet.
 func (p *publisher) settle(f *flying) []outgoing {
 	as, bad := answers(f.units, f.outcomes, f.err)
 	if bad != nil {

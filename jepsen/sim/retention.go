@@ -63,8 +63,8 @@ func randomRules(rng *rand.Rand) (out []retention.Rule) {
 	return out
 }
 
-// sameTrimPoints waits until all nodes have the same trim points, so that they deliver the same messages. After a restart of all
-// nodes they may first agree on older ones, so it also waits until they have applied what they had before.
+// sameTrimPoints waits until all nodes have the same trim points, so that they deliver the same messages. After all nodes
+// restart, they may briefly agree on outdated trim points. So each node must also have applied the log up to c.applied.
 func (c *cluster) sameTrimPoints() {
 	var known map[string]bool
 	least, most := uint64(0), uint64(0)

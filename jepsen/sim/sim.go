@@ -17,8 +17,8 @@ import (
 	"chorale/segments"
 )
 
-// How much virtual time the cluster has to recover after all faults have ended. A leader may wait 30 s for a node
-// that was killed while it installed a snapshot, and Raft waits another 10.24 s before it contacts that node again.
+// These timeouts limit the virtual time in which the cluster must recover after all faults end. A leader may wait 30 s for a
+// node that was killed while installing a snapshot. Raft then waits another 10.24 s before it contacts that node again.
 const (
 	settleWithin  = 45 * time.Second
 	publishWithin = 45 * time.Second
@@ -77,7 +77,7 @@ func Run(o Options) Report {
 		}
 		m.stop()
 	}
-	// After this, a goroutine that still runs is a leak, and the bubble reports it.
+	// Any goroutine that still runs after this sleep has leaked, and synctest reports it.
 	time.Sleep(2 * lingering)
 	r := Report{History: c.rec.History(), Stream: longest(streams), Virtual: time.Since(c.begin)}
 	c.lookAtHistory(r.History)
@@ -101,8 +101,8 @@ func Run(o Options) Report {
 	return r
 }
 
-// align drops the beginning of streams until all start at the same message. A node that doesn't know of an expiry yet
-// delivers more.
+// align drops messages from the front of the streams until all streams start at the same seq. This is needed because a node
+// that hasn't applied an expiry yet still delivers the expired messages.
 func align(streams [][]history.Message) {
 	oldest := uint64(0)
 	for _, s := range streams {
@@ -118,7 +118,6 @@ func align(streams [][]history.Message) {
 	}
 }
 
-// longest returns the stream that the others are compared with.
 func longest(streams [][]history.Message) []history.Message {
 	return slices.MaxFunc(streams, func(a, b []history.Message) int { return len(a) - len(b) })
 }
@@ -168,8 +167,8 @@ func (c *cluster) storm() {
 	}
 }
 
-// settle waits for everything in flight and then publishes through each node. Afterwards the stream is complete, and
-// the cluster is known to work. The publishers are numbered starting at first.
+// settle waits for all packets in flight and then publishes through each node. Afterwards the stream is complete, and the
+// cluster is known to work. The argument is the ID of the first publisher.
 func (c *cluster) settle(first int) {
 	time.Sleep(time.Until(c.net.Arrival()))
 	c.setDeadline(time.Now().Add(publishWithin))
@@ -185,10 +184,10 @@ func (c *cluster) settle(first int) {
 	}
 }
 
-// finals is the number of the first reader that reads everything at the end.
+// finals is the lowest ID of the final readers, which read the whole stream at the end of a run.
 const finals = 100
 
-// readAll reads the whole stream from each node. The readers are numbered starting at reader.
+// readAll reads the whole stream from each node. The argument is the ID of the first reader.
 func (c *cluster) readAll(reader int) [][]history.Message {
 	c.sameTrimPoints()
 	streams := make([][]history.Message, nodes)

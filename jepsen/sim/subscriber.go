@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc"
 )
 
-// dial returns a client of the nodes at these addresses, or of the whole cluster, which it learns from one of them.
+// dial returns a client that uses only the given addresses. Without addresses, it discovers the cluster from a random node.
 func (c *cluster) dial(rng *rand.Rand, addresses ...string) *client.Client {
 	o := client.Options{Fixed: len(addresses) > 0, ConnectTimeout: -1, DialOptions: []grpc.DialOption{grpc.WithContextDialer(c.clients.Dial)}}
 	if !o.Fixed {
@@ -38,7 +38,7 @@ type subscriber struct {
 	client  *client.Client
 	filters []string
 	from    client.Start
-	time    int64 // if the start is a time
+	time    int64 // start time in Unix ns; 0 unless the reader starts at a time
 	fromTip bool
 	slow    time.Duration
 	ended   bool // the last session came to the end of the stream
@@ -94,11 +94,11 @@ func (s *subscriber) finish() {
 	}
 }
 
-// probes is the number of the first reader that probe creates.
+// probes is the lowest ID of the readers that cluster.probe creates.
 const probes = 1_000_000
 
-// probe reads short parts of the stream until ctx ends. Most start close to the oldest message of the tip, where reads
-// move from files to memory.
+// probe reads short parts of the stream until ctx ends. Most reads start near the oldest message in the tip, where a
+// subscription switches from files to memory.
 func (c *cluster) probe(ctx context.Context, number int) {
 	rng := c.rng("probe", number)
 	cl := c.dial(rng)
@@ -148,7 +148,7 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 	if s.ended && r.To < acknowledged {
 		s.found("wrong-now", "ends at %d, but %d was acknowledged before the call", r.To, acknowledged)
 	}
-	for _, d := range kept { // late, so that messages whose memory was used again are found
+	for _, d := range kept { // copy the messages only now, to detect buffers that were reused too early
 		r.Messages = append(r.Messages, history.Message{Seq: d.Seq, Prev: d.Prev, Time: d.Time.UnixNano(), Topic: d.Topic,
 			Body: message.NewRecord(message.Draft{Headers: d.Headers, Payload: d.Payload}, 0, 1, 0, 0).Body()})
 	}
@@ -163,10 +163,10 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 	}
 }
 
-// read mixes the ways of reading, and returns everything that it got. It may stop early.
+// read calls Next and NextBatch in a random mix and returns all messages that it got. It may stop early.
 func (s *subscriber) read(ctx context.Context, sub *client.Subscription) (kept []client.Delivery, err error) {
 	var held []*client.Batch
-	batches := s.rng.IntN(4) // of four reads
+	batches := s.rng.IntN(4) // how many of every four reads use NextBatch
 	for left := pick(s.rng, 1, 10, 100, math.MaxInt); left > 0 && ctx.Err() == nil; left-- {
 		if s.rng.IntN(4) >= batches {
 			var d client.Delivery
@@ -186,7 +186,7 @@ func (s *subscriber) read(ctx context.Context, sub *client.Subscription) (kept [
 			return kept, err
 		}
 		if i := s.rng.IntN(len(held) + 1); i < len(held) {
-			held[i].Release() // some are released twice, others never
+			held[i].Release() // some batches are released twice, and some are never released
 		}
 		s.c.lagging(sub.Position().Seq)
 		if s.slow > 0 {

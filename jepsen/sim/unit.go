@@ -18,7 +18,7 @@ type outgoing struct {
 	drafts []message.Draft
 }
 
-// topics of the simulation: partitions with many topics and with few, topics with others below them, and rare ones.
+// topics lists the simulation's topics. It includes large and small partitions, topics with subtopics, and rare topics.
 var topics = []string{
 	"app/orders/created", "app/orders/created/eu", "app/orders/filled", "app/orders",
 	"app/prices/a", "app/prices/b", "app/prices/c/bid", "app/prices/c/ask", "sys", "sys/log", "sys/log/n1/warn", "x/y/z/deep/er",
@@ -61,7 +61,7 @@ func (c *cluster) draw(rng *rand.Rand, client int, number uint64, tag string) ou
 	return o
 }
 
-// expectation returns a condition for a topic: usually its last known seq.
+// expectation returns the expected seq for a conditional publish. This is usually the topic's last known seq.
 func (c *cluster) expectation(rng *rand.Rand, topic string) uint64 {
 	if rng.IntN(10) == 0 {
 		return uint64(rng.IntN(50))
@@ -86,7 +86,7 @@ func (c *cluster) learn(o outgoing, a history.Attempt) {
 	}
 }
 
-// acknowledged returns the newest seq that any publisher was told.
+// acknowledged returns the newest seq that was reported to any publisher.
 func (c *cluster) acknowledged() (newest uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -10,8 +10,7 @@ import (
 // current version and are upgraded one by one.
 var nextVersion = raftfsm.NewestFeatures() + 1
 
-// version returns the feature level of the version that a machine starts next. The caller holds
-// starting.
+// version sometimes upgrades the machine, and returns the feature level for its next start. The caller must hold m.starting.
 func (m *machine) version() raftfsm.FeatureLevel {
 	version := raftfsm.FeatureLevel(m.features.Load())
 	if version == 0 {
@@ -25,8 +24,8 @@ func (m *machine) version() raftfsm.FeatureLevel {
 	return version
 }
 
-// checkFeatures waits until the feature level is the highest that all machines know. A higher one
-// would have stopped a node.
+// checkFeatures waits until the cluster uses the highest feature level that all machines support. If the cluster had chosen
+// a higher level, a node would have stopped.
 func (c *cluster) checkFeatures() {
 	want := nextVersion
 	for _, m := range c.machines {

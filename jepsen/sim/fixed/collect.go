@@ -7,11 +7,11 @@ import (
 	"time"
 )
 
-// collectAbove is the heap size above which Collect runs the garbage collector. After a collection, it waits until the
-// heap has doubled.
+// collectAbove is the smallest heap size that triggers a collection. The heap must also have doubled since the last one.
 const collectAbove = 48 << 20
 
-// Collect collects garbage when all other goroutines are blocked, so that it doesn't change their order. Call stop to end it.
+// Collect starts a goroutine that collects garbage only while all other goroutines are blocked, so that collections don't
+// change the order in which goroutines run. Call the returned function to stop collecting.
 func Collect() (stop func()) {
 	done := make(chan struct{})
 	var wg sync.WaitGroup

@@ -1,10 +1,12 @@
 // Package fixed builds test binaries with a deterministic Go runtime.
 //
-// Virtual time alone doesn't make a program repeatable. The runtime makes random choices: which ready case a select takes, which
-// of two simultaneous timers fires first, the order of a map, and what math/rand returns. It also preempts goroutines after 10 ms
-// of real time, and runs others during a slow system call. Build replaces these few lines of the runtime with a build overlay, so
-// only this binary is affected. The choices then follow from a seed. Run starts the binary on one processor and without
-// automatic garbage collection. A second processor or a collection would change the order of goroutines.
+// Virtual time alone doesn't make a program repeatable. The runtime makes random choices: which ready case a select takes,
+// which of two simultaneous timers fires first, the order of a map, and what math/rand returns. It also switches goroutines
+// after 10 ms of real time and during slow system calls.
+//
+// Build patches the runtime so that a seed determines these choices. It uses a build overlay, so no other binary is
+// affected. Run starts the binary on one processor and without automatic garbage collection, because a second processor or a
+// collection would change the order of goroutines.
 package fixed
 
 import (
@@ -24,19 +26,18 @@ import (
 	"github.com/gofrs/flock"
 )
 
-// ErrRuntime means that the replacements don't apply to the installed Go version.
+// ErrRuntime means that the runtime patches don't apply to the installed Go version.
 var ErrRuntime = errors.New("this version of the Go runtime cannot be fixed")
 
 // seedVariable is the environment variable that the patched runtime reads.
 const seedVariable = "CHORALE_SIM_SEED"
 
-// Edit replaces a text that occurs exactly once in a source file. An empty Old appends New to the file, which need not exist.
+// Edit replaces text that occurs exactly once in a source file. If Old is empty, New is appended, and the file may be new.
 type Edit struct {
 	File     string // absolute
 	Old, New string
 }
 
-// Apply applies the edit to the text of the file.
 func (e Edit) Apply(text string) (string, error) {
 	if e.Old == "" {
 		return text + e.New, nil
@@ -47,8 +48,8 @@ func (e Edit) Apply(text string) (string, error) {
 	return strings.Replace(text, e.Old, e.New, 1), nil
 }
 
-// fixes make the packages runtime and context deterministic. Without them, a context cancels its children in map order,
-// which depends on their memory addresses. File is relative to the directory of package runtime.
+// fixes are the edits that make the packages runtime and context deterministic. An unpatched context cancels its children in
+// map order, which depends on their memory addresses. The paths are relative to the directory of package runtime.
 var fixes = []Edit{
 	{"synctest.go", "func synctestRun(f func()) {\n", "func synctestRun(f func()) {\n\tfixRand()\n"},
 	{"select.go", "cheaprandn(uint32(norder + 1))", "bubbleRandn(uint32(norder + 1))"},
@@ -118,7 +119,7 @@ func fixRand() {
 `},
 }
 
-// overlay writes the edited files and the overlay description for the go command to dir. It returns the name of the latter.
+// overlay writes the edited files to dir, along with a JSON file for go's -overlay flag. It returns the JSON file's path.
 func overlay(dir string, edits []Edit) (string, error) {
 	replace, texts := map[string]string{}, map[string]string{}
 	for _, e := range edits {
@@ -162,9 +163,8 @@ func runtimeEdits() ([]Edit, error) {
 	return out, nil
 }
 
-// Build compiles the tests of the package in directory pkg to a binary in dir, which must be empty, and returns its name. It passes
-// flags to the go command and applies edits to source files. If the error is ErrRuntime, the binary works but isn't
-// deterministic.
+// Build compiles the tests in directory pkg with the given go flags and source edits. It writes the binary to dir, which
+// must be empty, and returns the binary's path. If the error is ErrRuntime, the binary works but isn't deterministic.
 func Build(dir, pkg string, flags []string, edits ...Edit) (string, error) {
 	fixed, err := runtimeEdits()
 	if err != nil {
@@ -178,7 +178,7 @@ func Build(dir, pkg string, flags []string, edits ...Edit) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	// The first build compiles the standard library again. Others wait, so that they find it in the build cache.
+	// The first build recompiles the standard library. Concurrent builds wait for the lock and then use the build cache.
 	lock := flock.New(filepath.Join(os.TempDir(), fmt.Sprintf("chorale-fixed-build-%d.lock", os.Getuid())))
 	if err := lock.Lock(); err != nil {
 		return "", err
@@ -194,11 +194,11 @@ func Build(dir, pkg string, flags []string, edits ...Edit) (string, error) {
 	return binary, unfixed
 }
 
-// memory limits the heap. Below it, only Collect collects garbage.
+// memory is the heap limit. Below this limit, the garbage collector runs only when Collect starts it.
 const memory = "GOMEMLIMIT=1500MiB"
 
-// Run runs the binary with a seed for the runtime and returns its output. After limit, it makes the process print its goroutines
-// and kills it.
+// Run runs the binary with a seed for the runtime and returns the output. If the process exceeds the time limit, it gets
+// SIGQUIT, so that it prints its goroutines and exits.
 func Run(ctx context.Context, binary string, seed uint64, limit time.Duration, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()

@@ -17,7 +17,7 @@ const slack = time.Minute
 type Clocks struct {
 	// Falls counts how many times message timestamps went back.
 	Falls int
-	// Wrong describes the first message with a wrong time although its leader was sure of the time.
+	// Wrong describes the first message that got a wrong timestamp although the leader was sure of the time.
 	Wrong string
 
 	hasty string        // describes the first entry whose uptime rose faster than time passed
@@ -37,8 +37,8 @@ func (c *Clocks) note(e raft.Log, uptime int64) {
 	}
 }
 
-// messages checks the time of the messages that an entry stored, from index first on. A leader is sure of the time if it
-// has compared clocks with a majority.
+// messages checks the timestamps in s.Stream[first:], which are the messages that the entry stored. A leader is sure of the
+// time if it has compared clocks with a majority.
 func (c *Clocks) messages(e raft.Log, sure bool, s *model.State, first int) {
 	for _, m := range s.Stream[first:] {
 		if m.Time < c.last {
@@ -51,8 +51,8 @@ func (c *Clocks) messages(e raft.Log, sure bool, s *model.State, first int) {
 	}
 }
 
-// Compare returns the findings. If right is set, a majority of the clocks was always right, so messages must have the right
-// time.
+// Compare returns the findings. Pass true if a majority of the clocks was always correct. Only then is a wrong message
+// timestamp a finding.
 func (c *Clocks) Compare(right bool) (out []check.Finding) {
 	if c.hasty != "" {
 		out = append(out, check.Finding{Check: "hasty-uptime", Text: c.hasty})

@@ -1,5 +1,5 @@
-// Package ledger derives what a simulated cluster has committed from what its nodes stored in their logs, and the stream
-// that follows from it.
+// Package ledger watches what the nodes of a simulated cluster store in their Raft logs. From this, it works out which
+// entries are committed and what the stream must contain.
 package ledger
 
 import (
@@ -17,9 +17,9 @@ import (
 type Ledger struct {
 	mu   sync.Mutex
 	last []map[uint64]raft.Log // by node, then index
-	// alone has the entries that a node stored while it was the only voter. They are committed without others.
+	// alone holds the entries that a node stored while it was the only voter. They are committed without a second node.
 	alone map[uint64]raft.Log
-	sole  []bool // by node: its newest configuration has no other voter
+	sole  []bool // by node: true if the node is the only voter in its newest configuration
 }
 
 // Name returns the ID of a node.
@@ -42,7 +42,7 @@ func (l *Ledger) note(node int, e raft.Log) {
 	if e.Type == raft.LogConfiguration {
 		voters := slices.DeleteFunc(raft.DecodeConfiguration(e.Data).Servers, func(s raft.Server) bool { return s.Suffrage != raft.Voter })
 		l.sole[node] = len(voters) == 1 && voters[0].ID == raft.ServerID(Name(node))
-		if l.sole[node] { // commits everything before it as well
+		if l.sole[node] { // this also commits all earlier entries
 			for i, before := range l.last[node] {
 				if i < e.Index {
 					l.alone[i] = before
@@ -73,7 +73,7 @@ func (l *Ledger) committed(index uint64) (raft.Log, bool) {
 	return e, ok
 }
 
-// Log is a part of raftlog.Inner.
+// Log is the part of raftlog.Inner that stores log entries.
 type Log interface {
 	raft.CommitTrackingLogStore
 	io.Closer
@@ -86,7 +86,7 @@ type Witness struct {
 	node   int
 }
 
-// Witness wraps the log of a node. It first reports what an earlier process stored without having reported it.
+// Witness wraps a node's log. It first records the existing entries, in case a process crashed before reporting them.
 func (l *Ledger) Witness(j Log, node int) (Witness, error) {
 	first, _ := j.FirstIndex()
 	last, _ := j.LastIndex()

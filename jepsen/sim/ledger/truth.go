@@ -30,18 +30,18 @@ type Truth struct {
 	// Clocks compares the leaders' clocks with real time.
 	Clocks Clocks
 
-	// Drops counts the commands that deleted files without remaining messages.
+	// Drops counts the commands that deleted files in which all messages had expired.
 	Drops int
 	// Rewrites counts the compactions that rewrote a single range.
 	Rewrites int
 
-	ranges    map[[2]uint64]bool // first and last seq of each range that files ever had
+	ranges    map[[2]uint64]bool // first and last seq of every range that was ever added to the manifest
 	rules     retention.Rules
 	outcomes  map[string][]model.Outcome // of each unit, by the body of its first message
 	retention raftfsm.Retention
 }
 
-// Replay applies the log up to an index to the model. It reports entries that no majority has or that can't be decoded.
+// Replay applies the log to the model, up to the given index. It reports entries that lack a majority or can't be decoded.
 func (l *Ledger) Replay(applied uint64) (Truth, []check.Finding) {
 	t := Truth{Oldest: 1, TrimPoints: map[string]uint64{}, outcomes: map[string][]model.Outcome{}, ranges: map[[2]uint64]bool{}}
 	var s model.State
@@ -83,7 +83,7 @@ func (t *Truth) step(s *model.State, entry raft.Log) error {
 		t.Clocks.note(entry, c.Uptime)
 		s.Advance(c.Uptime)
 		t.rise(s, c)
-	case raftfsm.DropFiles: // the trim points say what it may delete
+	case raftfsm.DropFiles: // deletes only messages that are already below a trim point
 		t.Drops++
 	case segments.Edit:
 		if len(c.Add) > 0 {
@@ -125,7 +125,7 @@ func (t *Truth) expire(s *model.State, x raftfsm.Expire) {
 	t.Oldest = x.Oldest
 }
 
-// rise raises the trim points of subtrees in the same way. A rise that was computed from outdated rules is refused.
+// rise raises the trim points of subtrees, with the same age check as Truth.expire. It ignores commands with outdated rules.
 func (t *Truth) rise(s *model.State, x raftfsm.Trim) {
 	if x.Rules != t.rules.Number {
 		return
@@ -166,7 +166,7 @@ func (t Truth) Left(stream []history.Message) (out []history.Message) {
 	return out
 }
 
-// tooEarly finds readers that were told that a message is deleted, although that doesn't follow from the log.
+// tooEarly finds messages that were reported to a reader as deleted, although the committed log doesn't delete them.
 func (t Truth) tooEarly(h *history.History) (out []check.Finding) {
 	points := t.Deleted()
 	for _, r := range h.Reads {
@@ -180,7 +180,7 @@ func (t Truth) tooEarly(h *history.History) (out []check.Finding) {
 	return out
 }
 
-// Compare compares the stream, which starts at oldest, and all answers to publishers with the model.
+// Compare checks the stream and all answers to publishers against the model. The last argument is the cluster's oldest seq.
 func (t Truth) Compare(h *history.History, stream []history.Message, oldest uint64) []check.Finding {
 	if oldest > t.Oldest {
 		return []check.Finding{{Check: "expired-too-early", Text: fmt.Sprintf("the oldest message is %d, but messages from %d on must exist", oldest, t.Oldest)}}

@@ -1,5 +1,5 @@
-// Package power simulates the disk of a node: a file system with latency, whose machine can lose power, and a simple replacement for
-// Raft's snapshot store, which needs a real disk.
+// Package power simulates a node's disk as a file system that has latency and can lose power. It also replaces Raft's
+// snapshot store and stable store, which need a real disk.
 package power
 
 import (
@@ -16,8 +16,8 @@ import (
 // ErrOff is returned by a drive after its process has ended.
 var ErrOff = errors.New("the process has ended")
 
-// Drive is the file system of one process. Changes take time without holding a lock, so a crash can hit unsynced writes and
-// unfinished syncs. After Off, the process can't change anything, except through a call that already hangs in the disk.
+// Drive is the file system of one process. Operations sleep without holding a lock, so a crash can happen before or during a
+// sync. After Off is called, the process can't change the disk, except through a call that is already hanging.
 type Drive struct {
 	disk.FS
 	off atomic.Bool
@@ -28,7 +28,7 @@ type Drive struct {
 // Off disconnects the drive when its process ends.
 func (d *Drive) Off() { d.off.Store(true) }
 
-// NewDrive returns a drive whose latencies follow from seed.
+// NewDrive returns a drive whose latencies are derived from the seed.
 func NewDrive(fsys disk.FS, seed uint64) *Drive {
 	return &Drive{FS: fsys, rng: rand.New(rand.NewPCG(seed, 0xd15c))}
 }
@@ -38,7 +38,7 @@ const (
 	nameTime = 200 * time.Microsecond
 )
 
-// wait sleeps for a random time in the range [0, most], and sometimes eight times as long. It fails if the drive is off.
+// wait sleeps for a random time up to the given maximum, and sometimes eight times as long. It fails if the drive is off.
 func (d *Drive) wait(most time.Duration) error {
 	d.mu.Lock()
 	t := time.Duration(d.rng.Int64N(int64(most)))
@@ -131,7 +131,7 @@ func (f *file) Sync() error {
 	return f.d.wait(syncTime / 2)
 }
 
-// readFile passes the content of a file to read.
+// readFile opens a file and passes its content to the callback.
 func readFile(fsys disk.FS, name string, read func(io.Reader) error) error {
 	f, err := fsys.Open(name)
 	if err != nil {

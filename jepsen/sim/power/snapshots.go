@@ -116,7 +116,7 @@ func (k *sink) Close() error {
 		return err
 	}
 	for _, m := range list[min(keptSnapshots, len(list)):] {
-		// Two snapshots can be completed at the same time.
+		// Another snapshot that finished at the same time may have deleted the file already.
 		if err := k.store.fsys.Remove(path.Join(snapshotDir, m.ID+snapshotSuffix)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}

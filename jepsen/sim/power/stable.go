@@ -12,7 +12,7 @@ import (
 
 const stableFile = "stable.json"
 
-// Stable is a raft.StableStore, because raft-boltdb needs a real disk. It writes all values to a JSON file at each change.
+// Stable is a raft.StableStore that rewrites one JSON file on each change. It replaces raft-boltdb, which needs a real disk.
 type Stable struct {
 	fsys   disk.FS
 	mu     disk.IOLock

@@ -21,9 +21,9 @@ type conn struct {
 	changed  sync.Cond
 	incoming []packet // on their way to this end
 	data     bytes.Buffer
-	err      error // after data
+	err      error // Read returns this error once the buffered data is used up
 	deadline time.Time
-	alarm    *time.Timer // for deadline
+	alarm    *time.Timer // wakes Read at the deadline
 }
 
 // packet is data, or the end of the connection.
@@ -113,7 +113,7 @@ func (c *conn) Read(b []byte) (int, error) {
 	}
 }
 
-// fail breaks this side of the connection. The first error is kept, except that a closed connection stays closed.
+// fail makes this end of the connection return err, unless this end is already closed.
 func (c *conn) fail(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -130,7 +130,7 @@ func (c *conn) Close() error {
 	return nil
 }
 
-// close closes this end, and tells the other one if tell is set.
+// close closes this end of the connection. If tell is true, it sends EOF to the other end.
 func (c *conn) close(tell bool) {
 	c.mu.Lock()
 	first := c.err != net.ErrClosed

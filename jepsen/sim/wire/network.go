@@ -1,9 +1,8 @@
 // Package wire simulates the network between the processes of one test. Each direction of each link can be cut or slowed
-// independently. Connections behave like those of TCP: what a cut link loses is sent again, so bytes come late, but none are
-// missing.
+// independently. Connections behave like TCP: dropped data is sent again, so bytes can arrive late but are never skipped.
 //
-// The package waits only with timers, channels and condition variables, and never while it holds a lock, so its time is
-// virtual inside a testing/synctest bubble.
+// The package blocks only on timers, channels and condition variables, and never while it holds a lock. This lets virtual
+// time advance inside a testing/synctest bubble.
 package wire
 
 import (
@@ -32,14 +31,14 @@ type link struct {
 // Network connects the nodes 0..n-1 and a machine with clients. Safe for concurrent use.
 type Network struct {
 	mu      sync.Mutex
-	links   [][]link     // the last ones are those of the clients
+	links   [][]link     // by sender, then by receiver; the last index is the clients' machine
 	places  []place      // by address
 	homes   []home       // by node
 	mute    map[int]bool // nodes whose answers are lost
-	arrival time.Time    // when everything sent so far has arrived
+	arrival time.Time    // when all packets sent so far will have arrived
 }
 
-// place is a machine with an address. dark means that it has no power, so it doesn't even refuse connections.
+// place is a machine with an address. If dark is true, the machine has no power, so it doesn't even refuse connections.
 type place struct {
 	host *Host // nil if no process runs there
 	dark bool
@@ -47,7 +46,7 @@ type place struct {
 
 // home has the addresses of a node, as indexes into Network.places.
 type home struct {
-	next        int       // from its next start on
+	next        int       // the address that the node gets at its next start
 	now, before int       // its present and its previous address
 	since       time.Time // when it first started at its present address
 }
@@ -81,8 +80,8 @@ func (w *Network) Slow(from, to int, extra time.Duration) {
 	w.links[from][to].extra = extra
 }
 
-// LoseAnswers drops everything that a node sends on connections that others have opened. It still receives and serves requests,
-// and its own calls succeed.
+// LoseAnswers drops everything that a node sends on incoming connections. The node still receives and serves requests, and
+// its own calls succeed.
 func (w *Network) LoseAnswers(node int, lost bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -112,7 +111,7 @@ func (w *Network) latency(from, to int) time.Duration {
 	return d
 }
 
-// Arrival returns when everything sent so far has arrived, including packets of nodes that have stopped since.
+// Arrival returns the time when all packets sent so far will have arrived, including packets from stopped nodes.
 func (w *Network) Arrival() time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -129,7 +128,7 @@ func (w *Network) Exchange(a, b int) {
 const (
 	// rumour is the longest time until every node knows a new address.
 	rumour = 3 * time.Second
-	// nodesTold makes some nodes learn of a new address earlier than others.
+	// nodesTold is the number of different delays with which nodes learn a new address.
 	nodesTold = 3
 )
 
@@ -147,8 +146,8 @@ func (w *Network) Find(from, to int) string {
 // Address returns an address without a port. Node i starts at Address(i).
 func Address(place int) string { return fmt.Sprintf("10.0.0.%d", place+1) }
 
-// Attach connects a process of a node, and disconnects one that still has the same address. A process with a copy of the node's
-// data directory gets an address that no other node knows. There can be only one copy.
+// Attach connects a node's process to the network, and disconnects any older process at the same address. A process with a
+// copy of the node's data directory gets an address that no other node knows. There can be only one copy.
 func (w *Network) Attach(node int, isCopy bool) *Host {
 	var old *Host
 	defer func() {
@@ -169,10 +168,10 @@ func (w *Network) Attach(node int, isCopy bool) *Host {
 	return h
 }
 
-// Clients returns a host for clients. Nobody can call it.
+// Clients returns a host for clients. It can open connections but can't accept any.
 func (w *Network) Clients() *Host { return newHost(w, len(w.homes), -1) }
 
-// Host is the network of one process.
+// Host is one process's access to the network.
 type Host struct {
 	net   *Network
 	node  int
@@ -191,8 +190,8 @@ func newHost(w *Network, node, place int) *Host {
 	return h
 }
 
-// Close disconnects the process. The other ends of its connections learn that at once, or, if the machine loses its power, when
-// they send something after its next start.
+// Close disconnects the process. Normally its peers get EOF. If power is true, Close simulates a power loss: the peers
+// notice nothing until their data reaches the restarted machine, which resets the connection.
 func (h *Host) Close(power bool) {
 	h.net.mu.Lock()
 	if h.place >= 0 && h.net.places[h.place].host == h {
@@ -295,7 +294,7 @@ func (h *Host) Dial(ctx context.Context, address string) (net.Conn, error) {
 	}
 }
 
-// find returns the listener at an address, or nil. lost means that no answer would arrive.
+// find returns the listener at an address, or nil. The second result is true if a connection attempt would get no answer.
 func (w *Network) find(from int, address string) (l *listener, lost bool) {
 	ip, port, _ := strings.Cut(address, ":")
 	port = ":" + port
@@ -329,7 +328,7 @@ func (l *listener) connect(from *Host) *conn {
 	}
 }
 
-// add notes a connection that ends with the host. It returns false if the host is closed.
+// add registers a connection, so that closing the host also closes it. The result is false if the host is already closed.
 func (h *Host) add(c *conn) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -345,7 +344,7 @@ func (h *Host) remove(c *conn) {
 	h.conns = slices.DeleteFunc(h.conns, func(other *conn) bool { return other == c })
 }
 
-// outcome says what happens to something that is sent to this host.
+// outcome says what happens to a packet.
 type outcome int
 
 const (
@@ -354,7 +353,7 @@ const (
 	refused         // the machine doesn't know the connection
 )
 
-// reach returns what happens to data for a connection of this host.
+// reach returns what happens to a packet that is sent to c.
 func (w *Network) reach(c *conn) outcome {
 	w.mu.Lock()
 	defer w.mu.Unlock()
