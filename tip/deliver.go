@@ -83,7 +83,7 @@ func (p *prefetcher) load(r *ring, w *window, to int, prefetch func(base uintptr
 		for n < to && p.in.has(w.units[n]) {
 			n++
 		}
-		base := uintptr(unsafe.Pointer(unsafe.SliceData(p.in.chunk.buf))) - uintptr(p.in.start)*unitBytes
+		base := uintptr(unsafe.Pointer(unsafe.SliceData(p.in.chunk.buf))) - uintptr(int32(p.in.start))*unitBytes
 		prefetch(base, w.units[p.next:n], min(w.bytes, maxRecordAhead))
 		p.next = n
 	}

@@ -166,7 +166,8 @@ func (r *Reader) collect(c *cursor) {
 			b, i = c.partition.seek(w.lo) // the cursor is out of date, because the reader has scanned past it
 			continue
 		}
-		if next != nil && !c.covered && r.skips(b) {
+		// r.named may lack a topic that was created after the window began, so a skipped block must end within the window.
+		if next != nil && next.base <= w.hi && !c.covered && r.skips(b) {
 			i = int(b.filled)
 			w.entries += bloomCost
 		} else if i < n {

@@ -1,0 +1,37 @@
+package tip
+
+import (
+	"testing"
+
+	"chorale/message"
+	"chorale/topic"
+)
+
+// TestCursorsStayInTheWindow checks that a reader skips no index entry after the end of its window. The writer may have added
+// such entries meanwhile, for a selected topic that didn't exist when the window began.
+func TestCursorsStayInTheWindow(t *testing.T) {
+	tip, table := New(64<<20), topic.NewTable()
+	publish := func(name string, messages int) {
+		id, _ := table.Intern([]byte(name))
+		for range messages {
+			tip.Append(table.Partition(id), message.NewRecord(message.Draft{}, id, tip.Head()+1, 0, 1))
+			tip.Publish()
+		}
+	}
+	filters, err := topic.ParseFilters("a/b/old", "a/b/new")
+	if err != nil {
+		t.Fatal(err)
+	}
+	publish("a/b/old", 1)
+	publish("a/b/other", 20_000)
+	r := tip.NewReader(topic.NewSelection(table, filters), tip.Head()-1)
+	head, end := r.gen.head()
+	if err := r.place(head, end); err != nil {
+		t.Fatal(err)
+	}
+	publish("a/b/other", 2000) // fills the block in which the window ends
+	r.gather(head, end)
+	if c := r.cursors[0]; c.block.position(int(c.i)) != end {
+		t.Errorf("the cursor is at %d, want the end of the window, %d", c.block.position(int(c.i)), end)
+	}
+}
