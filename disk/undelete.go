@@ -44,7 +44,7 @@ func Undelete(f File) (bool, error) {
 	}
 	size, _ := old.Size() // if Size fails, the copy below fails too
 	if space, err := SpaceOf(dir); err == nil && space.Free < size {
-		return false, fmt.Errorf("restore %s: %w", old.Name(), unix.ENOSPC) // trying would fill the disk
+		return false, &fs.PathError{Op: "restore", Path: old.Name(), Err: unix.ENOSPC} // trying would fill the disk
 	}
 	err := WriteFile(fsys, ".", name, func(w io.Writer) error {
 		_, err := io.Copy(w, io.NewSectionReader(old, 0, math.MaxInt64))
