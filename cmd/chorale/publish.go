@@ -168,13 +168,14 @@ func (p *publishCmd) messages(ctx context.Context, in io.Reader, args []string, 
 	}
 }
 
-// publishEach publishes the messages one by one, with many in flight. It stops at the first error, and
-// stores no message after that one.
+// publishEach publishes the messages one by one, with many in flight. It stops at the first error. Later
+// messages are stored only if the error was the topic limit and they were already in flight.
 func (p *publishCmd) publishEach(cmd *cobra.Command, pub *client.Publisher, args []string, headers []client.Header) error {
 	// An error in a callback cancels ctx, so the error is reported at once, even if stdin is an idle pipe.
 	ctx, stop := context.WithCancelCause(cmd.Context())
 	defer stop(nil)
-	stored := 0 // written by the goroutine of the callbacks, which has ended when Close returns
+	// The callbacks count the stored messages and note the number of the last one. They have all returned when Close returns.
+	stored, last := 0, 0
 	publish := func() error {
 		n := 0
 		for m, err := range p.messages(ctx, cmd.InOrStdin(), args, headers) {
@@ -182,13 +183,13 @@ func (p *publishCmd) publishEach(cmd *cobra.Command, pub *client.Publisher, args
 				return err
 			}
 			n++
-			place := placeOf(n, args)
+			number, place := n, placeOf(n, args)
 			err = pub.PublishFunc(ctx, m, func(a client.Ack, err error) {
 				if err != nil {
 					stop(fmt.Errorf("%s: %w", place, err))
 					return
 				}
-				stored++
+				stored, last = stored+1, number
 				if err := p.print(cmd.OutOrStdout(), a.Seq, m.Topic); err != nil {
 					stop(fmt.Errorf("printing sequence numbers: %v", err)) // not %w: a wrapped EPIPE would exit with 0
 				}
@@ -207,7 +208,7 @@ func (p *publishCmd) publishEach(cmd *cobra.Command, pub *client.Publisher, args
 	if err == nil || len(args) == 2 {
 		return err
 	}
-	how := howToContinue(stored, args, errors.Is(err, client.ErrUncertain))
+	how := howToContinue(stored, last, args, errors.Is(err, client.ErrUncertain))
 	if cmd.Context().Err() != nil && !p.quiet {
 		fmt.Fprintf(cmd.ErrOrStderr(), "chorale: %s\n", how)
 	}
@@ -223,9 +224,11 @@ func placeOf(n int, args []string) string {
 }
 
 // howToContinue says what is stored after publishing stopped, and what to publish next.
-func howToContinue(stored int, args []string, uncertain bool) string {
+func howToContinue(stored, last int, args []string, uncertain bool) string {
 	next := placeOf(stored+1, args)
 	switch count := cli.Plural(stored, "message"); {
+	case last > stored:
+		return fmt.Sprintf("%s stored. Everything up to %s was already sent, and only the messages to new topics were refused", count, placeOf(last, args))
 	case uncertain:
 		return fmt.Sprintf("%s stored. %s and later ones may be stored, too: check that before you publish them again", count, next)
 	case len(args) > 0:
