@@ -34,6 +34,9 @@ func main() {
 }
 
 func compare(scenarios, systems []string, rounds int, binary, page string, r run) error {
+	if _, err := os.Stat(binary); err != nil {
+		return fmt.Errorf("%w (run make build first)", err)
+	}
 	dir, err := os.MkdirTemp("", "compare")
 	if err != nil {
 		return err

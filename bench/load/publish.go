@@ -132,7 +132,7 @@ func (p *publisher) more(n int) bool {
 // sleepUntil sleeps until the given time. It returns an error if ctx ends first.
 func sleepUntil(ctx context.Context, at time.Time) error {
 	wait := time.Until(at)
-	if wait < time.Millisecond { // below the resolution of timers
+	if wait <= 0 {
 		return ctx.Err()
 	}
 	t := time.NewTimer(wait)

@@ -206,7 +206,7 @@ const day = 24 * time.Hour
 
 func round(d time.Duration) string {
 	if d.Abs() >= 2*day {
-		return fmt.Sprintf("%d days", (d+day/2)/day)
+		return fmt.Sprintf("%d days", d.Round(day)/day)
 	}
 	return d.Round(time.Second).String()
 }
