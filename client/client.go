@@ -26,7 +26,7 @@ type Options struct {
 	StallAfter time.Duration
 	// ConnectTimeout is how long publishers and subscriptions try to reach a node for the first time. When it
 	// expires, they fail with ErrUnavailable, because the addresses are probably wrong. Once any node has answered,
-	// they wait for nodes as long as their own options say. 0 means 5 s; a negative value means no limit, for
+	// this limit no longer applies. 0 means 5 s; a negative value means no limit, for
 	// programs that may start long before the cluster.
 	ConnectTimeout time.Duration
 	// Fixed makes the client use only the addresses that it is given. Otherwise it learns the other nodes of the

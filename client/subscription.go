@@ -75,7 +75,7 @@ type SubscribeOptions struct {
 	// again. If you resume from that position instead, all gaps of the interrupted read are reported again.
 	//
 	// Without OnExpired, the subscription skips such gaps, with one exception: it ends with
-	// ErrExpired if the oldest messages that it asked for are deleted.
+	// ErrExpired if retention has deleted everything that its filters match, up to the end of the gap.
 	OnExpired func(Expired)
 }
 

@@ -44,7 +44,7 @@ type Settings struct {
 	// A range gets one store per StoreBytes of data, but no more than MaxStores.
 	StoreBytes int64
 	MaxStores  int
-	// MaxFiles limits the total number of files. A job may use 1/FanOut of the files that are still allowed, and always gets
+	// MaxFiles limits the total number of files. A job may create up to 1/FanOut of the remaining allowance, but always gets
 	// at least one store.
 	MaxFiles int
 	// MaxBacklog is how many ranges may wait to be merged before the leader refuses new messages.

@@ -331,7 +331,7 @@ func (g *Gossip) set(n *memberlist.Node, state string) {
 	g.notify()
 }
 
-// forgetReused clears those addresses of dead nodes that a running node now uses.
+// forgetReused clears a dead node's address if a running node now uses that address.
 func forgetReused(members map[string]Member, self Meta) {
 	used := map[string]bool{self.API: true, self.HTTP: true, self.Raft: true}
 	for _, m := range members {

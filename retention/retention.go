@@ -29,7 +29,7 @@ type Rule struct {
 	Filter string // a/b/**, or a/b
 	// Age is in nanoseconds of uptime; see Ages. 0 means no limit.
 	Age int64
-	// Bytes is how many bytes of matching records to keep at least. The matching messages in a range of files can
+	// Bytes is the minimum total size of matching records to keep. The matching messages in a range of files can
 	// be deleted if those in newer ranges add up to this size. 0 means no limit.
 	Bytes int64
 }

@@ -31,7 +31,7 @@ const (
 	windowGrowth = 8       // the length changes by at most this factor from one window to the next
 	maxWindow    = 1 << 31 // so that positions in a window have 32 bits
 
-	// settled is how many messages a window needs for its measured density to fully replace the earlier estimate.
+	// If a window has at least this many messages, its measured density fully replaces the earlier estimate.
 	settled = 4096
 	// nearlyAll is the density above which a scan is always cheaper.
 	nearlyAll = 0.95

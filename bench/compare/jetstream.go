@@ -29,7 +29,7 @@ const (
 // jetStream is NATS JetStream with a stream of three replicas.
 type jetStream struct {
 	binary string
-	fsync  bool // sync before each acknowledgement instead of every two minutes, which is the default
+	fsync  bool // sync before each acknowledgement; by default, JetStream syncs every two minutes
 	batch  bool // use the batch publisher of orbit.go
 
 	urls  []string

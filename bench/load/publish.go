@@ -14,7 +14,7 @@ import (
 // PublishOptions describe a publishing load.
 type PublishOptions struct {
 	Publishers int
-	// Messages is the total for all publishers. If it is 0, they publish until the duration in the field For has passed.
+	// Messages is the total for all publishers. If it is 0, the field For sets how long they publish.
 	Messages int
 	For      time.Duration
 	// Rate is messages per second of all publishers together; 0 means as fast as possible.

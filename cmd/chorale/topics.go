@@ -20,7 +20,7 @@ const topicsLong = `Show topics as a tree, with the messages and bytes of each s
 all topics. The numbers include messages that retention has since deleted.
 
 --json prints one object per topic: name, messages, bytes, last_seq and deleted_before.
-Retention has deleted the topic's messages before the sequence number deleted_before.`
+deleted_before is a sequence number: retention has deleted the topic's earlier messages.`
 
 type topicsCmd struct {
 	cli.Connection

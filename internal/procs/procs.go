@@ -162,7 +162,7 @@ func (c *Cluster) Leader(ctx context.Context) (*Node, error) {
 	}
 }
 
-// Build builds chorale from this source tree like `make build` does, so both share the build cache. ldflags are for the linker.
+// Build builds chorale from this source tree as `make build` does, to share its build cache. The linker gets ldflags.
 func Build(binary, ldflags string) error {
 	build := exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w "+ldflags, "-o", binary, "chorale/cmd/chorale")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")

@@ -51,7 +51,7 @@ func All(h *history.History, stream []history.Message, deleted ...history.TrimPo
 	return append(out, Reads(h.Reads, stream, deleted...)...)
 }
 
-// farOff is a threshold in ns. Message timestamps may go backward only by more than this.
+// farOff is a threshold in ns. If timestamps go back by more, a wrong clock was corrected. A smaller step back is a bug.
 const farOff = int64(60e9)
 
 // Chain finds a wrong seq, a prev that isn't the previous message of the topic, and a timestamp that goes back slightly.

@@ -47,7 +47,7 @@ type cluster struct {
 	begin    time.Time
 	log      *log.Logger
 	level    hclog.Level // of the nodes' logs; 0 for none
-	applied  uint64      // the newest entry that any node had applied at the last call of sameTrimPoints
+	applied  uint64      // the highest applied index that the last call of sameTrimPoints saw on any node
 
 	booting   sync.WaitGroup // goroutines that end a fault after a delay, for example by rebooting a machine
 	operating sync.WaitGroup // unfinished work of operators

@@ -42,7 +42,7 @@ type plan struct {
 	compaction                compactor.Settings
 	compactRate               int64
 	replaced                  bool                 // machines are removed, wiped, and join again
-	leaderLeaves              bool                 // at the end, the leader of two voters leaves and its answers are lost
+	leaderLeaves              bool                 // at the end, the leader leaves a two-voter cluster; its answers are lost
 	copied                    bool                 // at the end, a process starts on a copy of a data directory
 	retained                  bool                 // the retention of the stream changes now and then
 	ruled                     bool                 // the retention of subtrees changes now and then

@@ -34,7 +34,7 @@ func (h Health) Made(job uint64, sum segments.Hash) int {
 	return 1
 }
 
-// WithMajority waits until a majority of the voters has some new files. It then runs the callback then(n). The leader
+// WithMajority waits until a majority of the voters has some new files. After that, it calls then(n). The leader
 // calls WithMajority before each manifest edit, so that the manifest only lists files that a majority has.
 //
 // The has callback returns how many of the files a voter has, or a negative number if the voter can't build

@@ -76,7 +76,7 @@ type Recovery struct {
 
 	dir       *Dir
 	store     *raftlog.Store
-	log       raft.LogStore // the same as the field above, except in tests
+	log       raft.LogStore // the same as r.store, except in tests
 	snapshots raft.SnapshotStore
 
 	fsm     *raftfsm.FSM

@@ -17,7 +17,7 @@ import (
 
 const (
 	checkEvery = time.Second
-	// The uptime is stored after 1/uptimeSteps of the shortest retention age, but at most once per uptimeEvery.
+	// The leader stores the uptime at an interval of max(shortest retention age / uptimeSteps, uptimeEvery).
 	uptimeSteps = 32
 	uptimeEvery = time.Minute
 )

@@ -15,7 +15,7 @@ import (
 )
 
 var (
-	// errFailed is wrapped by the first error or timeout of a store. Every later call returns that same error.
+	// errFailed marks the first error or timeout of a store. Every later call returns that same error.
 	errFailed = errors.New("the raft log has failed")
 	// ErrStartAgain marks a failure that can be repaired by restarting the node.
 	ErrStartAgain = errors.New("restart the node to repair its raft log")

@@ -25,7 +25,7 @@ const cancelWait = 10 * time.Second
 // repairWait is how long a job waits for a missing input file. Then the job fails, so that other ranges can be merged.
 const repairWait = time.Minute
 
-// The type builds tracks this node's running compaction job and its latest result. It is safe for concurrent use.
+// builds is the record of this node's running compaction job and its latest result. It is safe for concurrent use.
 type builds struct {
 	mu          sync.Mutex
 	first, last uint64 // the range that is being built; both are 0 if no job runs

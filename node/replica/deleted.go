@@ -30,7 +30,7 @@ type allTrimPoints struct {
 	all      *retention.TrimPoints
 }
 
-// The type emptied lists fully expired topics, sorted by Last. Its field "end" was the newest seq when the list was made.
+// emptied is a list of fully expired topics, sorted by Last. Its field "end" was the newest seq when the list was made.
 type emptied struct {
 	trimPoints *retention.TrimPoints
 	end        uint64
@@ -93,7 +93,7 @@ func (s *Subscription) noteDeleted(after, to uint64) {
 
 // Deleted returns the matching topics whose messages have all expired, and clears that list. A topic is reported after Next
 // has passed the seq of the topic's last message. asOf is the seq at which the stream ended when the topics were found. It
-// is 0 if Next can't have skipped any expired messages.
+// is 0 if Next has only read seqs at or after the highest trim point.
 func (s *Subscription) Deleted() (topics []Deleted, asOf uint64) {
 	topics, asOf = s.deleted, s.deletedAsOf
 	s.deleted, s.deletedAsOf = nil, 0

@@ -85,7 +85,7 @@ type Replica struct {
 	emptied    emptiedCache
 	mismatches atomic.Int64
 
-	// previousEnd is the last index of the log at startup. The node can't have applied a later entry before it restarted.
+	// previousEnd is the last index of the log at startup. Earlier runs applied no entry after this index.
 	previousEnd uint64
 	// These contexts serve as one-time signals. The first is canceled when the log is applied up to previousEnd. The second
 	// is canceled when the replica can serve clients.

@@ -118,8 +118,8 @@ type Change struct {
 	ID string
 	// Incarnation is only set for Join.
 	Incarnation Incarnation
-	// Run is the run that a Join registers, and After is the run that it replaces. The Join is refused if a third
-	// run is registered.
+	// Run is the run that a Join registers, and After is the run that it replaces. The Join is refused if the
+	// registered run is neither of these two.
 	Run, After Run
 	// Voter is for Join, Invite and SetVoter.
 	Voter bool

@@ -40,7 +40,7 @@ const readBytes = 256 << 10
 // Verify reads a whole file and compares it with its description. It reads from the device and not from the page cache, if
 // the system allows that. It calls pace before each read with the number of bytes, and stops if pace returns an error.
 //
-// If the first result is false, the error is no sign of damage: the file couldn't be opened, or the callback failed.
+// If opened is false, the error doesn't indicate damage: the file couldn't be opened, or the callback failed.
 func Verify(fsys disk.FS, path string, meta manifest.FileMeta, pace func(bytes int64) error) (opened bool, err error) {
 	f, err := fsys.Open(path)
 	if err != nil {

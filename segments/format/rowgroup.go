@@ -62,7 +62,7 @@ type rowGroup struct {
 type groupTopic struct {
 	TopicVolume
 	head int32 // index of the first topic in the set that shares blocks with this topic
-	next int   // only used in that first topic: where the set's next record goes in the sorted order
+	next int   // only set in the head topic: the index in the sorted order for the set's next record
 }
 
 func newRowGroup() *rowGroup { return &rowGroup{index: make(map[uint32]int32)} }

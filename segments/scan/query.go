@@ -26,7 +26,7 @@ func (q *Query) Wants(id uint32) bool { return q.sel.Match(id) }
 // Concerns reports whether a file may contain a wanted topic, given the common ancestor of the file's topics.
 func (q *Query) Concerns(ancestor string) bool { return q.sel.Reaches(ancestor) }
 
-// If a file has over searchShare times as many topics as the query wants, lookups are faster than scanning all its topics.
+// If the query wants fewer than 1/searchShare of a file's topics, looking them up is faster than scanning all topics.
 const searchShare = 16
 
 // blocks returns the numbers of the file's blocks that may contain a wanted message, in ascending order.

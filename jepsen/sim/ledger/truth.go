@@ -30,7 +30,7 @@ type Truth struct {
 	// Clocks compares the leaders' clocks with real time.
 	Clocks Clocks
 
-	// Drops counts the commands that deleted files in which all messages had expired.
+	// Drops counts the commands that deleted fully expired files.
 	Drops int
 	// Rewrites counts the compactions that rewrote a single range.
 	Rewrites int

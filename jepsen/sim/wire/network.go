@@ -128,7 +128,7 @@ func (w *Network) Exchange(a, b int) {
 const (
 	// rumour is the longest time until every node knows a new address.
 	rumour = 3 * time.Second
-	// nodesTold is the number of different delays with which nodes learn a new address.
+	// nodesTold is the number of steps in which a new address spreads, so that nodes learn it at different times.
 	nodesTold = 3
 )
 

@@ -93,7 +93,7 @@ func Open(fsys disk.FS, dir string, limits Limits) (*Log, error) {
 	}
 	l.buffer = nil // it has grown to the size of a whole file
 	if n := len(l.files); n == 0 {
-		err = l.begin() // from now on, an empty directory means that the log was lost
+		err = l.begin() // create a file now, so that a later start can tell a lost log from a new one
 	} else if l.files[n-1].continued {
 		err = l.missing(l.files[n-1].number + 1)
 	}
