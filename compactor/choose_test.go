@@ -169,8 +169,9 @@ func TestBounds(t *testing.T) {
 			},
 			segment: rapid.Int64Range(1<<10, 8<<20).Draw(t, "segment bytes"), rng: rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0)),
 		}
-		// The largest job takes less time than FanOut memtables need to fill.
-		m.speed = max(float64(m.FanOut), float64(m.LargeBytes)/float64(m.segment)) * rapid.Float64Range(5, 50).Draw(t, "speed")
+		// The largest job of small ranges takes less time than FanOut memtables need to fill. If large ranges are merged too, each byte is
+		// written up to 12 times, and compaction must still keep up.
+		m.speed = max(float64(m.FanOut), float64(m.LargeBytes)/float64(m.segment)) * rapid.Float64Range(16, 50).Draw(t, "speed")
 		for range rapid.IntRange(1, 3000).Draw(t, "segments") {
 			m.cut()
 			m.check(t)
