@@ -51,7 +51,7 @@ func (c *cluster) draw(rng *rand.Rand, client int, number uint64, tag string) ou
 			d.Payload = append(d.Payload, make([]byte, rng.IntN(c.plan.payload))...)
 		}
 		m := history.Draft{Topic: topic(rng), Body: message.NewRecord(d, 0, 1, 0, 0).Body()}
-		if i == 0 && rng.IntN(100) < c.plan.conditional {
+		if rng.IntN(100*(i+1)) < c.plan.conditional {
 			expected := c.expectation(rng, m.Topic)
 			m.Expected = &expected
 		}
