@@ -171,9 +171,10 @@ func (r *run) live(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		r.record("server cores", (after.cpu-before.cpu)/time.Since(begun).Seconds())
+		time.Sleep(time.Second) // the slowest deliveries arrive after the last acknowledgement
 		measuring.Store(false)
 		r.recordLatencies(delivered)
-		r.record("server cores", (after.cpu-before.cpu)/time.Since(begun).Seconds())
 	}
 	return nil
 }
@@ -187,8 +188,8 @@ func (r *run) steady(ctx context.Context, rate int, duration time.Duration) (*la
 	w, took, payload := newWorkload(r.seed), newLatencies(), make([]byte, 128)
 	begun := time.Now()
 	for sent := 0; time.Since(begun) < duration && ctx.Err() == nil; time.Sleep(500 * time.Microsecond) {
-		for due := int(time.Since(begun).Seconds() * float64(rate)); sent < due; sent++ {
-			now := time.Now()
+		now := time.Now() // if Publish blocks, the wait counts for all messages that are due
+		for due := int(now.Sub(begun).Seconds() * float64(rate)); sent < due; sent++ {
 			w.fill(payload, now)
 			var acknowledged func()
 			if sent%16 == 0 { // enough for percentiles

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"time"
 
 	"chorale/client"
@@ -34,6 +35,9 @@ type PublishOptions struct {
 // subtrees is the number of subtrees that the topics are spread over.
 const subtrees = 100
 
+// fillerBytes is much more than a block of a data file holds, so compression finds few repeated payloads.
+const fillerBytes = 1 << 20
+
 // progressEvery is the number of messages between two calls of Progress.
 const progressEvery = 1024
 
@@ -47,13 +51,14 @@ func Publish(ctx context.Context, c *client.Client, o PublishOptions) (*Report, 
 	for i := range topics {
 		topics[i] = fmt.Sprintf("%s/%02d/%06d", o.Topic, i%subtrees, i)
 	}
+	text := filler(fillerBytes + o.Size)
 	tallies := make([]*tally, o.Publishers)
 	g, ctx := errgroup.WithContext(ctx)
 	begun := time.Now()
 	for i := range tallies {
 		tallies[i] = newTally()
 		p := publisher{
-			PublishOptions: o, tally: tallies[i], topics: topics, next: i, payload: filler(o.Size), begun: begun,
+			PublishOptions: o, tally: tallies[i], topics: topics, next: i, text: text, payload: make([]byte, o.Size), begun: begun,
 			share: (o.Messages + o.Publishers - 1 - i) / o.Publishers,
 		}
 		if o.Rate > 0 {
@@ -69,7 +74,8 @@ type publisher struct {
 	PublishOptions
 	*tally
 	topics   []string
-	next     int // index of the next topic
+	next     int    // index of the next topic
+	text     []byte // payloads are random parts of it
 	payload  []byte
 	begun    time.Time
 	share    int           // this publisher's share of PublishOptions.Messages
@@ -95,6 +101,7 @@ func (p *publisher) run(ctx context.Context, c *client.Client) (err error) {
 				return nil
 			}
 		}
+		copy(p.payload, p.text[rand.IntN(fillerBytes):])
 		stamp(p.payload, due)
 		m := client.Message{Topic: p.topics[p.next%len(p.topics)], Payload: p.payload}
 		p.next += p.Publishers

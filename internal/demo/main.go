@@ -90,7 +90,7 @@ func run(ctx context.Context, binary, data string) (err error) {
 			return fmt.Errorf("%s from %s: %w", filter, from.Name, err)
 		}
 	}
-	fmt.Printf("\nEvery acknowledged message is there once, in order, on every node.\nThe demo took %.0f s.\n", time.Since(begun).Seconds())
+	fmt.Printf("\nEvery acknowledged message is there once and in order, even on the node that was killed.\nThe demo took %.0f s.\n", time.Since(begun).Seconds())
 	return nil
 }
 
