@@ -100,6 +100,9 @@ func (s *Selection) Partitions() []uint32 {
 			}
 		}
 	} else {
+		if _, ok := s.table.LookupPartition(s.table.PartitionName(n - 1)); !ok {
+			n-- // the writer is still adding this partition, so the next call must look again
+		}
 		s.findMissing()
 	}
 	s.seen = n
