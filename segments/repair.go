@@ -175,7 +175,10 @@ func (h *History) DeleteUnneeded(first, last uint64) error {
 	for name := range h.orphans {
 		a, b, _ := format.RangeOf(name)
 		if (a != first || b != last) && v.complete(a, b) {
-			names = append(names, name)
+			// Never delete a file of the manifest: it may be the only copy.
+			if !slices.ContainsFunc(v.filesAt(a), func(f *file) bool { return f != nil && f.Meta.Name() == name }) {
+				names = append(names, name)
+			}
 			delete(h.orphans, name)
 		}
 	}

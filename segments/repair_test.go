@@ -117,3 +117,25 @@ func TestReclaim(t *testing.T) {
 		d.healed(t)
 	}
 }
+
+// TestRepairedFileIsNoOrphan checks that a file that couldn't be opened at the start isn't deleted after its repair.
+func TestRepairedFileIsNoOrphan(t *testing.T) {
+	for name, repair := range map[string]func(*damaged, FileMeta) error{
+		"reclaim": func(d *damaged, m FileMeta) error { return d.log.Reclaim(m) },
+		"import":  func(d *damaged, m FileMeta) error { return importFile(d.log, m, d.copies[m.Name()]) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			d := newDamaged(t)
+			check(t, d.fsys.Fault("on open *.seg times 1 fail EMFILE"))
+			d.restart(t)
+			m := d.log.Missing()[0]
+			check(t, repair(d, m))
+			if n := d.log.Stats().Orphans; n != 0 {
+				t.Errorf("%d orphans, want 0", n)
+			}
+			d.log.orphans[m.Name()] = true // even a wrong entry must not delete the file
+			check(t, d.log.DeleteUnneeded(0, 0))
+			check(t, d.log.Verify(m, anyPace))
+		})
+	}
+}

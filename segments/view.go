@@ -348,6 +348,7 @@ func (h *History) addFile(f *file) (deviating []*file) {
 			return
 		}
 		v.files[i] = f
+		delete(h.orphans, f.Meta.Name())
 		deviating = h.reconcile(v)
 	})
 	return deviating
