@@ -41,16 +41,15 @@ func (h *History) Explain(sel *topic.Selection, trims TrimPoints, after, until u
 
 // plan returns the Plan for the range or memtable that contains the next message.
 func (r *Reader) plan(trims TrimPoints, until uint64) (Plan, error) {
-	end, v := r.h.End(), r.h.view.Load()
+	end, v := r.h.visible()
 	next := r.pos + 1
 	if next < v.manifest.Oldest() {
 		return Plan{}, fmt.Errorf("%w: position %d, the oldest message is %d", ErrExpired, next, v.manifest.Oldest())
 	}
-	if m, last := v.memtableAt(next, end); m != nil {
+	if m, last := v.memtableAt(next, end); m != nil && next <= end {
 		return r.count(m, trims, min(last, until)), nil
 	}
-	i := v.manifest.Find(next)
-	if i == len(v.files) {
+	if next > end || v.manifest.Find(next) == len(v.files) {
 		return Plan{}, fmt.Errorf("%w: position %d, a snapshot of the state is being installed", ErrNotHere, next)
 	}
 	x, of, err := r.choose(v)

@@ -73,8 +73,7 @@ type History struct {
 	scanner scan.Scanner
 	dir     *files.Directory
 
-	// h.view is what readers see, and h.end is the newest visible seq. A reader must load h.end first, so that the view is
-	// sure to contain all messages up to that seq.
+	// h.view is what readers see, and h.end is the newest visible seq. Readers load both with h.visible.
 	view atomic.Pointer[view]
 	end  atomic.Uint64
 
@@ -146,6 +145,17 @@ func (h *History) Oldest() uint64 { return h.view.Load().manifest.Oldest() }
 
 // End returns the newest visible seq, or 0 if there is none.
 func (h *History) End() uint64 { return h.end.Load() }
+
+// visible returns the end and the view as they were at the same moment. An end from another moment could point past the
+// records in the view's memtables, because Append adds memtables and Restore can move the end backwards.
+func (h *History) visible() (end uint64, v *view) {
+	for {
+		v = h.view.Load()
+		if end = h.End(); h.view.Load() == v {
+			return end, v
+		}
+	}
+}
 
 // DurableEnd returns the last seq such that all messages up to it are in files on this node.
 func (h *History) DurableEnd() uint64 {

@@ -68,7 +68,7 @@ func (r *Reader) step(out *scan.Output) (int64, error) {
 	if r.scan != nil {
 		return r.stepFile(out)
 	}
-	end, v := r.h.End(), r.h.view.Load()
+	end, v := r.h.visible()
 	next := r.pos + 1
 	switch {
 	case next > end:

@@ -14,7 +14,7 @@ import (
 // the next. So the search starts with the newest messages.
 func (h *History) SeekTime(t int64) (after uint64, err error) {
 	for {
-		end, v := h.End(), h.view.Load()
+		end, v := h.visible()
 		if after, ok := v.seekMemtables(t, end); ok {
 			return after, nil
 		}
