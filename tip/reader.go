@@ -120,6 +120,9 @@ func (r *Reader) place(head, end uint64) error {
 		return r.evicted()
 	}
 	lo, hi := r.gen.firstPosition.Load()>>ring.shift, (end-1)>>ring.shift
+	if lo > hi { // all chunks up to end were evicted; after a Reset, newer chunks may reuse their seqs
+		return r.evicted()
+	}
 	for lo < hi {
 		mid := (lo + hi + 1) / 2
 		if c := ring.chunk(mid); c == nil || c.first <= want {

@@ -35,3 +35,19 @@ func TestCursorsStayInTheWindow(t *testing.T) {
 		t.Errorf("the cursor is at %d, want the end of the window, %d", c.block.position(int(c.i)), end)
 	}
 }
+
+// TestPlaceAfterReset checks that a reader that loaded the head before a Reset stays out of the chunks added after it.
+func TestPlaceAfterReset(t *testing.T) {
+	tip := New(1 << 20)
+	for seq := range uint64(10) {
+		tip.Append(0, message.NewRecord(message.Draft{}, 0, seq+1, 0, 1))
+	}
+	tip.Publish()
+	r := tip.NewReader(selection(t, topic.NewTable(), "**"), 5)
+	head, end := r.gen.head()
+	tip.Reset(1)
+	tip.Append(0, message.NewRecord(message.Draft{}, 0, 1, 0, 1))
+	if err := r.place(head, end); err != nil || r.placed {
+		t.Errorf("placed %v at %d with the end at %d, error %v; want the reader to wait", r.placed, r.at, end, err)
+	}
+}
