@@ -59,6 +59,8 @@ type Health struct {
 type Report struct {
 	Health
 	Heard time.Time // when the node last answered
+	// Joined is when the leader added the node to Raft's configuration. The next answer resets it to zero.
+	Joined time.Time
 	// CaughtUpSince is zero if the node hasn't caught up.
 	CaughtUpSince time.Time
 	// Former is the index of the last entry that the node is known to have applied before its latest restart.

@@ -3,6 +3,7 @@ package voters
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
@@ -82,6 +83,9 @@ func (r *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, er
 	}
 	if !configured {
 		r.Log.Info("a node is joining", "node", q.ID, "voter", q.Voter)
+		r.mu.Lock()
+		r.reports[q.ID] = Report{Joined: time.Now()}
+		r.mu.Unlock()
 		err := r.callRaft(ctx, func(now *raft.Raft) raft.Future {
 			return now.AddNonvoter(q.ID, raft.ServerAddress(q.ID), 0, askTimeout)
 		})

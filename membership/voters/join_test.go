@@ -74,3 +74,25 @@ func TestLateRegistration(t *testing.T) {
 		}
 	}
 }
+
+// TestSilenceStartsAtJoin: the time before a node joined doesn't count as silence, even if its ID was used before.
+func TestSilenceStartsAtJoin(t *testing.T) {
+	now := time.Now()
+	for _, heard := range []time.Time{{}, now.Add(-time.Hour)} {
+		log := hclog.NewNullLogger()
+		r := New(Options{Node: &delayed{}, ID: "leader", Clock: NewClock(time.Now, log), Log: log})
+		r.reports["a"] = Report{Heard: heard}
+		r.End() // Join stops at its call to Raft
+		if _, err := r.Join(t.Context(), JoinRequest{ID: "a", Incarnation: 1}); !errors.Is(err, raft.ErrRaftShutdown) {
+			t.Fatal(err)
+		}
+		v := r.view()
+		v.servers, v.now = []raft.Server{{ID: "a"}}, now
+		if _, silent := v.longestSilent(now.Add(-day)); silent > 0 {
+			t.Errorf("the node is silent for %v when it joins", silent)
+		}
+		if v.reports["a"].Fresh(now) {
+			t.Error("the node counts as alive before it has answered")
+		}
+	}
+}

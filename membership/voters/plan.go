@@ -246,16 +246,14 @@ func (v view) unknown(id raft.ServerID) error {
 }
 
 // longestSilent returns the member that has gone the longest without answering, and that duration. Only the time
-// since the leader's election counts. The ID is "" if there is no other member.
+// since the leader's election and since the member joined counts. The ID is "" if there is no other member.
 func (v view) longestSilent(elected time.Time) (id raft.ServerID, longest time.Duration) {
 	for _, s := range v.servers {
 		if m, _ := v.list.Find(string(s.ID)); s.ID == v.self || m.Removed {
 			continue
 		}
-		since := elected
-		if heard := v.reports[s.ID].Heard; heard.After(since) {
-			since = heard
-		}
+		r := v.reports[s.ID]
+		since := slices.MaxFunc([]time.Time{elected, r.Joined, r.Heard}, time.Time.Compare)
 		if silent := v.now.Sub(since); id == "" || silent > longest {
 			id, longest = s.ID, silent
 		}
