@@ -149,14 +149,17 @@ func (r *Voters) record(id raft.ServerID, h Health) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	old := r.reports[id]
+	if old.Incarnation != h.Incarnation {
+		old = Report{} // it describes another data directory
+	}
 	n := Report{Health: h, Heard: now, Former: old.Former, Lag: commit - min(h.Applied, commit)}
 	if n.Lag <= lagAllowed && h.MissingFiles == 0 {
 		n.CaughtUpSince = old.CaughtUpSince
-		if old.CaughtUpSince.IsZero() || !old.Fresh(now) || old.Incarnation != h.Incarnation {
+		if old.CaughtUpSince.IsZero() || !old.Fresh(now) {
 			n.CaughtUpSince = now
 		}
 	}
-	if old.Run != h.Run && old.Incarnation == h.Incarnation {
+	if old.Run != h.Run {
 		n.Former = max(old.Former, old.Applied)
 	}
 	r.reports[id] = n
