@@ -3,6 +3,7 @@ package disk
 import (
 	"errors"
 	"io/fs"
+	"os"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -23,8 +24,9 @@ func IsShortage(err error) bool {
 		return true
 	}
 	var failed *fs.PathError
+	var rename *os.LinkError
 	return (errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)) &&
-		errors.As(err, &failed) && failed.Op != "sync" && failed.Op != "syncdir"
+		(errors.As(err, &rename) || errors.As(err, &failed) && failed.Op != "sync" && failed.Op != "syncdir")
 }
 
 // Patient returns a file system whose calls wait until a file descriptor is free, instead of failing. The

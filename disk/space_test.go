@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"path/filepath"
 	"syscall"
 	"testing"
@@ -44,6 +45,15 @@ func TestIsShortage(t *testing.T) {
 	for _, err := range []error{nil, errors.New("x"), syscall.ENOSPC} { // the last one may come from a sync
 		if IsShortage(err) {
 			t.Errorf("%v passes", err)
+		}
+	}
+}
+
+// TestRenameShortage checks the error type of os.Rename, which differs from that of the other calls.
+func TestRenameShortage(t *testing.T) {
+	for cause, want := range map[error]bool{syscall.ENOSPC: true, syscall.EDQUOT: true, syscall.EIO: false} {
+		if err := fmt.Errorf("wrapped: %w", &os.LinkError{Op: "rename", Err: cause}); IsShortage(err) != want {
+			t.Errorf("%v: want a shortage: %v", err, want)
 		}
 	}
 }
