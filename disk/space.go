@@ -35,7 +35,7 @@ func SpaceOf(dir string) (Space, error) {
 		return Space{}, &fs.PathError{Op: "statfs", Path: path, Err: err}
 	}
 	return Space{
-		Free: int64(st.Bavail) * int64(st.Bsize), Total: int64(st.Blocks) * int64(st.Bsize),
+		Free: int64(st.Bavail) * blockSize(&st), Total: int64(st.Blocks) * blockSize(&st),
 		FreeFiles: int64(st.Ffree), Files: int64(st.Files),
 	}, nil
 }

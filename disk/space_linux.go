@@ -1,0 +1,6 @@
+package disk
+
+import "golang.org/x/sys/unix"
+
+// blockSize returns the unit of the block counts. On Linux, Bsize is only the preferred size of a transfer.
+func blockSize(st *unix.Statfs_t) int64 { return int64(st.Frsize) }
