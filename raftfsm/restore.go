@@ -311,7 +311,8 @@ func (f *FSM) install(s *restored) error {
 	}
 	f.history.Publish()
 	f.tip.Publish()
-	f.settings.Store(&s.state.genesis.Settings)
+	settings := s.state.genesis.Settings // a pointer into s would keep the whole snapshot in memory
+	f.settings.Store(&settings)
 	f.setJob(s.state.job)
 	f.setMembers(s.state.members)
 	return nil
