@@ -4309,7 +4309,7 @@ func (x *JoinResponse) GetRegistered() uint64 {
 
 type GetHealthRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A Clock of package raftfsm, as JSON: the cluster's time, if the caller leads.
+	// A SentClock of package membership/voters, as JSON: the cluster's time, if the caller leads.
 	Clock         []byte `protobuf:"bytes,1,opt,name=clock,proto3" json:"clock,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -44,6 +44,12 @@ type Clock struct {
 	wrong  string        // describes the problem if the wall clock is wrong
 }
 
+// SentClock is the cluster's time in a health request. Clock is zero unless the sender believes that it leads.
+type SentClock struct {
+	raftfsm.Clock
+	Sender raft.ServerID
+}
+
 // NewClock returns a Clock that shows the time of this node's wall clock until this node leads or Follow is called.
 func NewClock(wall func() time.Time, log hclog.Logger) *Clock {
 	c := &Clock{wall: wall, log: log, begun: time.Now()}

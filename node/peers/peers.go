@@ -14,7 +14,6 @@ import (
 	"chorale/membership/voters"
 	"chorale/node/handshake"
 	"chorale/node/replica"
-	"chorale/raftfsm"
 	"chorale/segments"
 
 	"github.com/hashicorp/raft"
@@ -151,7 +150,7 @@ func (p *Peers) AskJoin(ctx context.Context, id raft.ServerID, cluster string, q
 }
 
 // Health implements replica.Peers.
-func (p *Peers) Health(ctx context.Context, id raft.ServerID, leader raftfsm.Clock) (h voters.Health, err error) {
+func (p *Peers) Health(ctx context.Context, id raft.ServerID, leader voters.SentClock) (h voters.Health, err error) {
 	n, err := p.peer(id)
 	if err != nil {
 		return h, err

@@ -144,3 +144,28 @@ func TestUptimeIsStored(t *testing.T) {
 		}
 	})
 }
+
+// TestClockOfFormerLeader checks that nodes ignore the clock of a sender that doesn't lead.
+func TestClockOfFormerLeader(t *testing.T) {
+	inBubble(t, 3, nil, func(c *cluster) {
+		old := c.leader()
+		pass(5 * time.Second)
+		if _, err := old.replica.Voters().Transfer(context.Background(), ""); err != nil {
+			t.Fatal(err)
+		}
+		c.until("another node leads", func() bool { return c.leader() != old })
+		pass(5 * time.Second)
+		stale := raftfsm.Clock{Time: time.Now().UnixNano(), Uptime: int64(day)}
+		for _, n := range c.nodes {
+			if n == old {
+				continue
+			}
+			if _, err := (member{old.replica}).Ask(context.Background(), n.id, stale); err != nil {
+				t.Fatal(err)
+			}
+			if up := time.Duration(n.replica.clock.Now().Uptime); up >= day {
+				t.Errorf("the uptime of node %s jumped to %v", n.id, up)
+			}
+		}
+	})
+}

@@ -297,7 +297,7 @@ func (n *testNode) Fetch(_ context.Context, from raft.ServerID, h segments.Hash,
 }
 
 // Health implements Peers.
-func (n *testNode) Health(_ context.Context, id raft.ServerID, leader raftfsm.Clock) (voters.Health, error) {
+func (n *testNode) Health(_ context.Context, id raft.ServerID, leader voters.SentClock) (voters.Health, error) {
 	for _, m := range n.c.machines() {
 		if e := m.reachable.Load(); m.id == id && e != nil && n.reachable.Load() != nil {
 			return e.ReportHealth(leader), nil

@@ -22,7 +22,7 @@ func (m member) Command(ctx context.Context, entry []byte) (raftfsm.Result, erro
 }
 
 func (m member) Ask(ctx context.Context, id raft.ServerID, leader raftfsm.Clock) (voters.Health, error) {
-	return m.env.Peers.Health(ctx, id, leader)
+	return m.env.Peers.Health(ctx, id, voters.SentClock{Clock: leader, Sender: m.settings.ID})
 }
 
 func (m member) Serves() error {
@@ -47,11 +47,14 @@ func (r *Replica) FeatureLevel() raftfsm.FeatureLevel { return r.fsm.View().Feat
 // Subtrees returns the retention rules of subtrees and their trim points, as far as this node knows.
 func (r *Replica) Subtrees() raftfsm.Subtrees { return r.fsm.Subtrees() }
 
-// ReportHealth adopts the cluster's time that the leader sent, and returns this node's health. Callers other than the leader
-// pass the zero time, which leaves the clock unchanged.
-func (r *Replica) ReportHealth(leader raftfsm.Clock) voters.Health {
-	r.clock.Follow(leader)
-	return r.Health()
+// ReportHealth adopts the cluster's time that the leader sent, and returns this node's health. It ignores the time of any
+// other sender: a former leader's uptime can be far ahead, which would make new messages expire.
+func (r *Replica) ReportHealth(sent voters.SentClock) voters.Health {
+	h := r.Health()
+	if h.Leader != "" && sent.Sender == h.Leader {
+		r.clock.Follow(sent.Clock)
+	}
+	return h
 }
 
 // Health returns what the leader needs to know about this node. Files that are being built don't count as missing.

@@ -52,7 +52,7 @@ type Peers interface {
 	Submit(ctx context.Context, leader raft.ServerID, batch []byte, done func([]raftfsm.Outcome, error))
 	files.Peers
 	// Health returns the status of another node. It also tells that node the cluster's time if this node leads.
-	Health(ctx context.Context, id raft.ServerID, leader raftfsm.Clock) (voters.Health, error)
+	Health(ctx context.Context, id raft.ServerID, leader voters.SentClock) (voters.Health, error)
 	// LeaderEnd calls Replica.LeaderEnd on the leader.
 	LeaderEnd(ctx context.Context, leader raft.ServerID) (uint64, error)
 }

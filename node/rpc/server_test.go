@@ -64,7 +64,7 @@ func (noPeers) Fetch(context.Context, raft.ServerID, segments.Hash, int64, int64
 	return errors.New("there are no other nodes")
 }
 
-func (noPeers) Health(context.Context, raft.ServerID, raftfsm.Clock) (voters.Health, error) {
+func (noPeers) Health(context.Context, raft.ServerID, voters.SentClock) (voters.Health, error) {
 	return voters.Health{}, errors.New("there are no other nodes")
 }
 

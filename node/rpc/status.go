@@ -8,10 +8,10 @@ import (
 
 	"chorale/api"
 	"chorale/disk"
+	"chorale/membership/voters"
 	"chorale/message"
 	"chorale/node/files"
 	"chorale/node/replica"
-	"chorale/raftfsm"
 
 	"google.golang.org/grpc"
 )
@@ -60,7 +60,7 @@ func (s *Server) GetEnd(ctx context.Context, _ *api.GetEndRequest) (*api.GetEndR
 
 // GetHealth implements api.PeerServer.
 func (s *Server) GetHealth(_ context.Context, q *api.GetHealthRequest) (*api.GetHealthResponse, error) {
-	var leader raftfsm.Clock
+	var leader voters.SentClock
 	if err := json.Unmarshal(q.Clock, &leader); err != nil {
 		return nil, fmt.Errorf("%w: clock: %w", replica.ErrInvalid, err)
 	}
