@@ -57,6 +57,9 @@ func (r *Replica) catchUp(ctx context.Context) error {
 	return nil
 }
 
+// CaughtUp reports whether this node has caught up with its cluster at least once since it started.
+func (r *Replica) CaughtUp() bool { return r.caughtUp.Err() != nil }
+
 // NotReady returns why this node can't serve clients, or "" if it can.
 func (r *Replica) NotReady() string {
 	raftNode := r.running()

@@ -401,6 +401,9 @@ func TestWithoutCluster(t *testing.T) {
 	if _, err := r.drain(&api.SubscribeRequest{Filters: []string{"**"}}); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "cluster") {
 		t.Errorf("subscribe: %v", err)
 	}
+	if err := r.server.ListTopics(&api.ListTopicsRequest{}, nil); status.Code(err) != codes.Unavailable {
+		t.Errorf("topics: %v", err)
+	}
 	if st, err := r.client.GetStatus(t.Context(), &api.GetStatusRequest{}); err != nil || st.NotReady == "" || st.ClusterId != "" {
 		t.Errorf("status: %v, %v", st, err)
 	}

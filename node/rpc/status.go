@@ -18,8 +18,12 @@ import (
 
 const topicsPerPage = 1000
 
-// ListTopics implements api.StreamServer.
+// ListTopics implements api.StreamServer. It refuses until the node has caught up once, because topics would be missing.
+// After that, it also works without a leader.
 func (s *Server) ListTopics(q *api.ListTopicsRequest, stream grpc.ServerStreamingServer[api.ListTopicsResponse]) error {
+	if err := s.ready(); err != nil && !s.Replica.CaughtUp() {
+		return err
+	}
 	topics, err := s.Replica.Topics(q.Filters...)
 	if err != nil {
 		return err
