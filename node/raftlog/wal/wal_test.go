@@ -371,6 +371,40 @@ func TestTornSector(t *testing.T) {
 	}
 }
 
+// TestShortages lets each operation of the disk fail once. The log must then accept an entry, and have it after a restart.
+func TestShortages(t *testing.T) {
+	for seed := range uint64(20) {
+		for after := 0; ; after++ {
+			fsys, rng, m := disk.NewMem(seed), rand.New(rand.NewPCG(seed, 1)), newModel()
+			l := open(t, fsys)
+			err := fsys.Fault(fmt.Sprintf("on any * after %d times 1 fail EMFILE", after))
+			if err != nil {
+				t.Fatal(err)
+			}
+			for i := 0; i < 12 && err == nil; i++ {
+				x := m.next(rng.IntN)
+				m.began(x)
+				err = x.do(l)
+				m.ended()
+			}
+			if err == nil && after > 100 { // the log ignores some failures
+				break
+			}
+			if failed := new(fs.PathError); errors.As(err, &failed) && failed.Op == "sync" {
+				continue // syncing an open file needs no file descriptor
+			}
+			fsys.ClearFaults()
+			if err = l.StoreLogs(entries(m.end, m.end, 99)); err == nil {
+				l, err = Open(fsys, "raft", small)
+			}
+			var got raft.Log
+			if err != nil || l.GetLog(m.end, &got) != nil || got.Term != 99 {
+				t.Fatalf("seed %d, operation %d: term %d, error %v", seed, after, got.Term, err)
+			}
+		}
+	}
+}
+
 // TestFailures lets writes and syncs fail. After a full disk the log goes on, after anything else it doesn't.
 func TestFailures(t *testing.T) {
 	for _, c := range []struct {
