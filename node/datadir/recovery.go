@@ -104,8 +104,8 @@ func OpenRecovery(path string) (_ *Recovery, err error) {
 			err = errors.Join(err, r.Close())
 		}
 	}()
-	// Keep only one snapshot. Run writes the first snapshot of a new cluster, and the old cluster's must not remain.
-	if r.store, r.snapshots, err = r.dir.OpenLog(1, hclog.NewNullLogger()); err != nil {
+	// Raft lists only as many snapshots as it keeps. List all of them, because the newest may be damaged.
+	if r.store, r.snapshots, err = r.dir.OpenLog(math.MaxInt, hclog.NewNullLogger()); err != nil {
 		return nil, err
 	}
 	r.log = r.store
@@ -259,6 +259,15 @@ func (r *Recovery) Run() (cluster raftfsm.ClusterID, err error) {
 	if err := r.Check(); err != nil {
 		return cluster, err
 	}
+	// Reopen the log to keep only one snapshot. The old cluster's snapshots must not remain.
+	if err := r.store.Close(); err != nil {
+		r.store = nil
+		return cluster, err
+	}
+	if r.store, r.snapshots, err = r.dir.OpenLog(1, hclog.NewNullLogger()); err != nil {
+		return cluster, err
+	}
+	r.log = r.store
 	if err := r.dir.Change(func(id *Identity) { id.Recovering = true }); err != nil {
 		return cluster, err
 	}

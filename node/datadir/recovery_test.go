@@ -2,8 +2,11 @@ package datadir
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -16,6 +19,7 @@ import (
 	"chorale/tip"
 	"chorale/topic"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 )
 
@@ -264,5 +268,51 @@ func TestCompare(t *testing.T) {
 	}
 	if want := "new lacks short long"; strings.Join(got, " ") != want {
 		t.Errorf("%v, want %s", got, want)
+	}
+}
+
+// TestRecoverFromOlderSnapshot damages the newest snapshot. After the recovery, only the new cluster's snapshot may remain.
+func TestRecoverFromOlderSnapshot(t *testing.T) {
+	must := func(errs ...error) {
+		t.Helper()
+		if err := errors.Join(errs...); err != nil {
+			t.Fatal(err)
+		}
+	}
+	f, path := newStopped(t), t.TempDir()
+	d, err := Open(path, "a")
+	must(err)
+	must(d.Change(func(*Identity) {}))
+	store, snapshots, err := d.OpenLog(2, hclog.NewNullLogger())
+	must(err)
+	f.configure("a", "b", "c")
+	f.bootstrap()
+	var sink raft.SnapshotSink
+	_, transport := raft.NewInmemTransport("")
+	for range 2 {
+		f.publish(1)
+		r, err := f.open("a", 7)
+		must(err)
+		state, err := r.fsm.Snapshot()
+		must(err)
+		sink, err = snapshots.Create(raft.SnapshotVersionMax, r.LastIndex, r.LastTerm, raft.Configuration{Servers: r.servers}, 1, transport)
+		must(err)
+		for last, _ := store.LastIndex(); last < r.LastIndex; last++ {
+			var l raft.Log
+			must(f.logs.GetLog(last+1, &l), store.StoreLog(&l))
+		}
+		must(state.Persist(sink))
+	}
+	f.publish(1)
+	var l raft.Log
+	must(f.logs.GetLog(f.next-1, &l), store.StoreLog(&l), store.SetUint64([]byte("CurrentTerm"), 3), store.Close(), d.Close())
+	must(os.Truncate(filepath.Join(path, snapshotsDir, sink.ID(), "state.bin"), 1))
+
+	r, err := OpenRecovery(path)
+	must(err)
+	_, err = r.Run()
+	must(err, r.Close())
+	if left, _ := os.ReadDir(filepath.Join(path, snapshotsDir)); r.LastSeq != 3 || len(left) != 1 {
+		t.Errorf("%d messages and %d snapshots, want 3 and 1", r.LastSeq, len(left))
 	}
 }
