@@ -1,10 +1,12 @@
 package rpc
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"time"
 
 	"chorale/api"
 	"chorale/node/replica"
@@ -16,6 +18,9 @@ import (
 )
 
 const fileChunkBytes = 256 << 10
+
+// stateStall is how long ReadState waits for a client that doesn't read. The next client waits a minute for its turn.
+const stateStall = 30 * time.Second
 
 // FetchFile implements api.PeerServer.
 func (s *Server) FetchFile(q *api.FetchFileRequest, stream grpc.ServerStreamingServer[api.FetchFileResponse]) error {
@@ -116,8 +121,16 @@ type stateSink struct {
 }
 
 func (s *stateSink) Write(b []byte) (int, error) {
-	if err := s.stream.Send(&api.ReadStateResponse{Data: b}); err != nil {
-		return 0, err
+	// Send has no timeout. If it blocks, it ends when the handler returns.
+	sent, data := make(chan error, 1), bytes.Clone(b)
+	go func() { sent <- s.stream.Send(&api.ReadStateResponse{Data: data}) }()
+	select {
+	case err := <-sent:
+		if err != nil {
+			return 0, err
+		}
+		return len(b), nil
+	case <-time.After(stateStall):
+		return 0, fmt.Errorf("%w: the client stopped reading for %v", replica.ErrUnavailable, stateStall)
 	}
-	return len(b), nil
 }
