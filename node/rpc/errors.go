@@ -60,7 +60,8 @@ func (s *Server) others() string {
 // toStatus returns the gRPC status for an error. Clients retry calls that fail with Unavailable. If a call must not be
 // retried, its handler converts the error with api.Once or api.Unknown.
 func (s *Server) toStatus(err error) error {
-	if _, ok := status.FromError(err); ok {
+	// FromError also finds a peer's status that is only the cause of this node's error. The client must not get that code.
+	if _, ok := status.FromError(err); ok && !errors.Is(err, replica.ErrUnavailable) && !errors.Is(err, replica.ErrUnknown) {
 		return err
 	}
 	var beyond *replica.BeyondEndError
