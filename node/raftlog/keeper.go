@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path"
+	"slices"
 	"sync"
 
 	"chorale/disk"
@@ -22,6 +23,7 @@ type keeper struct {
 
 	mu       sync.Mutex
 	snapshot []disk.File // the open files of the newest snapshot
+	unopened []string    // the files of the newest snapshot that wait for a file descriptor
 	waits    bool        // the last check ran out of disk space or file descriptors
 }
 
@@ -30,11 +32,19 @@ func (k *keeper) keep(id string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.closeSnapshot()
-	for _, name := range []string{"state.bin", "meta.json"} { // raft.FileSnapshotStore uses these names
-		if f, err := k.files.Open(path.Join(snapshotsDir, id, name)); err == nil { // Raft reports a damaged snapshot
+	dir := path.Join(snapshotsDir, id)
+	k.unopened = []string{path.Join(dir, "state.bin"), path.Join(dir, "meta.json")} // raft.FileSnapshotStore uses these names
+	k.openSnapshot()
+}
+
+func (k *keeper) openSnapshot() {
+	k.unopened = slices.DeleteFunc(k.unopened, func(name string) bool {
+		f, err := k.files.Open(name)
+		if err == nil {
 			k.snapshot = append(k.snapshot, f)
 		}
-	}
+		return !disk.IsShortage(err) // Raft reports a damaged snapshot
+	})
 }
 
 func (k *keeper) closeSnapshot() {
@@ -52,6 +62,7 @@ func (k *keeper) check() error {
 	if err := disk.CheckName(k.dir); err != nil {
 		return fmt.Errorf("the directory was deleted, moved or hidden by a mount: %w", err)
 	}
+	k.openSnapshot()
 	restored := 0
 	undelete := func(f disk.File) (bool, error) {
 		done, err := disk.Undelete(f)

@@ -5,9 +5,12 @@ import (
 	"errors"
 	"os/exec"
 	"path/filepath"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"chorale/disk"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -162,4 +165,22 @@ func TestIdleLogStoresCommitIndex(t *testing.T) {
 			t.Errorf("got %v, want %v", err, ErrForked)
 		}
 	})
+}
+
+// noDescriptors is a file system that can't open files.
+type noDescriptors struct{ disk.FS }
+
+func (noDescriptors) Open(string) (disk.File, error) { return nil, syscall.EMFILE }
+
+func TestSnapshotKeptAfterShortage(t *testing.T) {
+	d := newUsedDir(t)
+	files := d.keeper.files
+	d.keeper.files = noDescriptors{files}
+	d.snapshot(4)
+	d.must(d.keeper.check())
+	d.keeper.files = files
+	d.must(d.keeper.check())
+	d.run("rm -r snapshots")
+	d.restart(4)
+	d.must(d.Close())
 }
