@@ -30,7 +30,8 @@ another machine or compress the file differently. The cluster identifies the tex
 hash, and remembers how many of its lines are stored. Text from stdin ("-") is read
 completely before the import starts.
 
-The import stops at the first malformed line. Use --skip-bad to leave such lines out.`
+The import stops at the first malformed line. Use --skip-bad to leave such lines out.
+It also stops before a line that would exceed the topic limit. Raise the limit and repeat it.`
 
 type importCmd struct {
 	cli.Connection
@@ -73,7 +74,11 @@ func (p *importCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	if err != nil {
 		return err
 	}
-	run := importRun{importCmd: p, before: before, bar: cli.NewProgress(cmd.ErrOrStderr(), lines, "lines")}
+	fits, err := topicBudget(cmd.Context(), c, uint64(lines)+1) // the last line may have no line end
+	if err != nil {
+		return err
+	}
+	run := importRun{importCmd: p, before: before, fits: fits, bar: cli.NewProgress(cmd.ErrOrStderr(), lines, "lines")}
 	pub, err := c.Publisher(client.PublisherOptions{Producer: id, FirstNumber: before + 1, GiveUpAfter: p.timeout, OnWait: func(w client.Wait) {
 		run.bar.Close()
 		cli.Waiting(cmd.ErrOrStderr())(w)
@@ -133,10 +138,34 @@ func survey(ctx context.Context, f *os.File) (id client.ProducerID, lines int64,
 	}
 }
 
+// topicBudget returns a function that counts a topic and reports whether it is within the topic limit. The import
+// must check this itself: a line that the cluster refuses uses up its number, so the next run would skip it.
+func topicBudget(ctx context.Context, c *client.Client, lines uint64) (func(string) bool, error) {
+	status, err := c.Status(ctx, "")
+	limit := status.GetSettings().GetTopicLimit()
+	if err != nil || limit == 0 || status.Topics+lines <= limit {
+		return func(string) bool { return true }, err
+	}
+	known, count := map[string]bool{}, status.Topics
+	for t, err := range c.Topics(ctx) {
+		if err != nil {
+			return nil, err
+		}
+		known[t.Name] = true
+	}
+	return func(name string) bool {
+		if !known[name] && count < limit {
+			known[name], count = true, count+1
+		}
+		return known[name]
+	}, nil
+}
+
 // importRun is the state of one import. Lines are numbered from 1, and malformed lines get no number.
 type importRun struct {
 	*importCmd
 	bar    *cli.Progress
+	fits   func(topic string) bool
 	before uint64 // lines that earlier runs have stored
 
 	skipped uint64
@@ -173,9 +202,15 @@ func (r *importRun) send(ctx context.Context, stop context.CancelCauseFunc, pub 
 		if number++; number <= r.before {
 			continue
 		}
+		if !r.fits(line.Topic) {
+			return fmt.Errorf("line %d: %w\nThen repeat the import: it continues with this line", line.Number, client.ErrTooManyTopics)
+		}
 		payload = line.Payload(payload[:0], int64(r.cap))
 		size := uint64(len(payload))
 		err = pub.PublishFunc(ctx, client.Message{Topic: line.Topic, Payload: payload}, func(_ client.Ack, err error) {
+			if errors.Is(err, client.ErrTooManyTopics) { // the topics or the limit have changed since topicBudget
+				err = fmt.Errorf("%w\nRepeating the import skips this line and any later refused lines, and counts them as stored. Use chorale publish for them", err)
+			}
 			if err != nil {
 				stop(fmt.Errorf("line %d: %w", line.Number, err))
 				return
