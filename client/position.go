@@ -58,7 +58,10 @@ func (p *Position) UnmarshalText(b []byte) error {
 	out := Position{Cluster: fields.Get("cluster"), Seq: seq}
 	for _, text := range fields["deleted"] {
 		var s verify.Span
-		_, bad := fmt.Sscanf(text, "%d-%d-%d-%d %s", &s.From, &s.After, &s.Last, &s.Until, &s.Filter)
+		_, bad := fmt.Sscanf(text, "%d-%d-%d-%d", &s.From, &s.After, &s.Last, &s.Until)
+		if _, s.Filter, _ = strings.Cut(text, " "); s.Filter == "" { // the filter may contain spaces
+			bad = errors.New("a deleted range has no filter")
+		}
 		out.spans, err = append(out.spans, s), errors.Join(err, bad)
 	}
 	if err != nil {

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"reflect"
 	"testing"
+
+	"chorale/client/internal/verify"
 )
 
 func TestPositionTextIsGoldenAndReadsBack(t *testing.T) {
@@ -44,4 +46,14 @@ func FuzzPosition(f *testing.F) {
 			t.Fatalf("%+v became %+v, %v", p, back, err)
 		}
 	})
+}
+
+func TestPositionKeepsSpanFilters(t *testing.T) {
+	for _, filter := range []string{"**", "my app/**", " a ", "a\u00a0b", "a&sum=%s+"} {
+		p := Position{Cluster: "c", Seq: 9, Filters: []string{"**"}, spans: []verify.Span{{Filter: filter, From: 1, After: 2, Last: 3, Until: 10}}}
+		var back Position
+		if err := back.UnmarshalText([]byte(p.String())); err != nil || !reflect.DeepEqual(back, p) {
+			t.Errorf("%q: %+v, %v", filter, back.spans, err)
+		}
+	}
 }
