@@ -24,6 +24,9 @@ func Lines(ctx context.Context, in io.Reader) iter.Seq2[string, error] {
 	return func(yield func(string, error) bool) {
 		s := bufio.NewScanner(Interruptible(ctx, in))
 		s.Buffer(nil, MaxLineBytes)
+		s.Split(func(data []byte, atEOF bool) (int, []byte, error) {
+			return bufio.ScanLines(data, atEOF && s.Err() == nil) // after a failed read, the rest is not a whole line
+		})
 		n := 1
 		for ; s.Scan(); n++ {
 			if !yield(s.Text(), nil) {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/iotest"
 )
 
 // TestLines: every kind of line end is left out, nothing else is.
@@ -52,5 +53,17 @@ func TestBadEnds(t *testing.T) {
 	defer w.Close()
 	if err := last(ctx, terminal); !errors.Is(err, context.Canceled) {
 		t.Errorf("a terminal that nobody types into: %v", err)
+	}
+}
+
+// TestFailedRead: the fragment before a read error is not a line.
+func TestFailedRead(t *testing.T) {
+	var got []string
+	var last error
+	for line, err := range Lines(t.Context(), io.MultiReader(strings.NewReader("a\nb\nfrag"), iotest.ErrReader(io.ErrNoProgress))) {
+		got, last = append(got, line), err
+	}
+	if !slices.Equal(got, []string{"a", "b", ""}) || !errors.Is(last, io.ErrNoProgress) {
+		t.Errorf("got %q, %v", got, last)
 	}
 }
