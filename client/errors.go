@@ -139,9 +139,10 @@ func (n *node) failure(err error) *nodeError {
 			reason = info.Reason
 		}
 	}
+	gaveUp := errors.Is(err, errStalled) || st.Code() == codes.Canceled || st.Code() == codes.DeadlineExceeded
 	e := &nodeError{
 		kind: ErrUnavailable, node: n.address, text: kindWords.ReplaceAllString(st.Message(), ""), retry: true,
-		answered: reason != "" || st.Code() != codes.Unavailable, unreached: api.Unreached(err),
+		answered: reason != "" || st.Code() != codes.Unavailable && !gaveUp, unreached: api.Unreached(err),
 	}
 	// Strip gRPC's boilerplate from the dial error.
 	if _, text, ok := strings.Cut(e.text, "Error while dialing: "); ok {

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -160,7 +161,7 @@ func (f *feed) try(ctx context.Context, n *node) (_ *source, err error) {
 		}
 	}()
 	if s.stream, err = n.stream.Subscribe(whole, f.request); err != nil {
-		return nil, err
+		return nil, cmp.Or(context.Cause(whole), err)
 	}
 	var first api.Frame
 	if err := s.receive(&first); err != nil {

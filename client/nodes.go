@@ -108,6 +108,7 @@ func (s *nodes) nameCluster(ctx context.Context, method string) context.Context 
 func (s *nodes) belongs(n *node, cluster string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.reached = true // even if the node stalls after this answer
 	if s.cluster = cmp.Or(s.cluster, cluster); cluster == "" || cluster == s.cluster {
 		return nil
 	}

@@ -3,12 +3,15 @@ package client
 import (
 	"context"
 	"errors"
+	"net"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"chorale/api"
+
+	"google.golang.org/grpc"
 )
 
 // These tests check documented behavior of options that no other test covers.
@@ -95,6 +98,52 @@ func TestFixed(t *testing.T) {
 		c.nodes[0].stop()
 		if _, err := p.Publish(ctx, Message{Topic: "a"}).Wait(ctx); !errors.Is(err, ErrUnavailable) {
 			t.Errorf("without the given node: %v", err)
+		}
+	})
+}
+
+// TestConnectTimeout: the default is 5 s, and the client's own timeouts don't count as answers.
+func TestConnectTimeout(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		drop := grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		})
+		for _, call := range []string{"publish", "subscribe", "ask and subscribe"} {
+			c, err := Dial([]string{"passthrough:///hole"}, Options{StallAfter: 100 * time.Millisecond, DialOptions: []grpc.DialOption{drop}})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if call == "ask and subscribe" {
+				c.LastNumber(ctx, ProducerID{1})
+			}
+			short, cancel := context.WithTimeout(ctx, time.Minute)
+			begin := time.Now()
+			if call == "publish" {
+				_, err = publisher(t, c, PublisherOptions{}).Publish(ctx, Message{Topic: "a"}).Wait(short)
+			} else {
+				_, err = c.Subscribe(short, SubscribeOptions{Filters: []string{"a"}})
+			}
+			if took := time.Since(begin); !errors.Is(err, ErrUnavailable) || took < 5*time.Second || took > 6500*time.Millisecond {
+				t.Errorf("%s after %v: %v", call, took, err)
+			}
+			cancel()
+			c.Close()
+		}
+	})
+}
+
+// TestConnectTimeoutAfterAnAnswer: once a node has accepted a subscription, the limit no longer applies.
+func TestConnectTimeoutAfterAnAnswer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		s := subscribe(t, c.dial(t, Options{ConnectTimeout: time.Second}), SubscribeOptions{Filters: []string{"**"}})
+		c.nodes[0].stop()
+		time.Sleep(time.Minute)
+		c.nodes[0].start()
+		c.fill(1)
+		if _, err := s.Next(ctx); err != nil {
+			t.Error(err)
 		}
 	})
 }
