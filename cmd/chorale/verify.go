@@ -61,8 +61,12 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 	var differences []difference
 	for try := 0; ; try++ {
 		nodes = nodes[:0]
-		for _, n := range members {
-			nodes = append(nodes, filesOf(cmd.Context(), n, v.deep && try == 0))
+		for i, n := range members {
+			deep := v.deep && try == 0
+			nodes = append(nodes, filesOf(cmd.Context(), n, deep))
+			if deep { // a later, shallow try must not hide a failure
+				members[i].Err = nodes[i].Err
+			}
 		}
 		if err := cmd.Context().Err(); err != nil {
 			return err

@@ -1,12 +1,16 @@
 package main
 
 import (
+	"context"
 	"errors"
+	"net"
 	"strings"
 	"testing"
 
 	"chorale/api"
 	"chorale/cmd/cli"
+
+	"google.golang.org/grpc"
 )
 
 func check(name string, first, last uint64) *api.FileCheck {
@@ -41,5 +45,49 @@ func TestCompareFiles(t *testing.T) {
 		if len(got) != 1 || !strings.HasPrefix(got[0].Node+" "+got[0].File+" "+got[0].What, want) {
 			t.Errorf("%v, want %q", got, want)
 		}
+	}
+}
+
+// shakyNode answers shallow checks without a difference. A deep check finds a missing file, or fails with deepErr.
+type shakyNode struct {
+	api.UnimplementedStreamServer
+	api.UnimplementedClusterServer
+	id      string
+	deepErr error
+}
+
+func (n *shakyNode) GetStatus(context.Context, *api.GetStatusRequest) (*api.GetStatusResponse, error) {
+	return &api.GetStatusResponse{NodeId: n.id, ClusterId: "c"}, nil
+}
+
+func (n *shakyNode) VerifyFiles(_ context.Context, q *api.VerifyFilesRequest) (*api.VerifyFilesResponse, error) {
+	if q.Deep {
+		return &api.VerifyFilesResponse{Files: []*api.FileCheck{{Name: "a", State: api.FileCheck_MISSING}}}, n.deepErr
+	}
+	return &api.VerifyFilesResponse{}, nil
+}
+
+// TestFailedDeepCheck: the failure still counts after another node has caused a retry.
+func TestFailedDeepCheck(t *testing.T) {
+	var addresses []string
+	for _, n := range []*shakyNode{{id: "a"}, {id: "b", deepErr: errors.New("cut")}} {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		s := grpc.NewServer(api.ServerOptions()...)
+		api.RegisterStreamServer(s, n)
+		api.RegisterClusterServer(s, n)
+		go s.Serve(l)
+		t.Cleanup(s.Stop)
+		addresses = append(addresses, l.Addr().String())
+	}
+	var out strings.Builder
+	cmd := newVerifyCmd()
+	cmd.SetOut(&out)
+	cmd.SetErr(&out)
+	cmd.SetArgs([]string{"--deep", "--addr", strings.Join(addresses, ",")})
+	if cmd.ExecuteContext(t.Context()) == nil {
+		t.Errorf("no error:\n%s", &out)
 	}
 }
