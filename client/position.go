@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -21,6 +22,8 @@ type Position struct {
 	Filters []string
 	// spans are the deleted parts of the stream before Seq that OnExpired may still have to report.
 	spans []verify.Span
+	// notBefore is the time given to FromTime, in Unix nanoseconds. It is 0 once a message has been delivered.
+	notBefore int64
 }
 
 // positionPrefix is the version of the text form.
@@ -35,6 +38,9 @@ func (p Position) String() string {
 	fields := url.Values{"cluster": {p.Cluster}, "filter": p.Filters, "seq": {strconv.FormatUint(p.Seq, 10)}}
 	for _, s := range p.spans {
 		fields.Add("deleted", fmt.Sprintf("%d-%d-%d-%d %s", s.From, s.After, s.Last, s.Until, s.Filter))
+	}
+	if p.notBefore != 0 {
+		fields.Set("time", strconv.FormatInt(p.notBefore, 10))
 	}
 	text := positionPrefix + fields.Encode()
 	return text + "&sum=" + positionSum(text)
@@ -51,11 +57,12 @@ func (p *Position) UnmarshalText(b []byte) error {
 	}
 	fields, err := url.ParseQuery(query)
 	seq, seqErr := strconv.ParseUint(fields.Get("seq"), 10, 64)
+	notBefore, timeErr := strconv.ParseInt(cmp.Or(fields.Get("time"), "0"), 10, 64)
 	filters, filterErr := topic.ParseFilters(fields["filter"]...)
-	if err = errors.Join(err, seqErr, filterErr); err == nil && fields.Get("cluster") == "" {
+	if err = errors.Join(err, seqErr, timeErr, filterErr); err == nil && fields.Get("cluster") == "" {
 		err = errors.New("no cluster")
 	}
-	out := Position{Cluster: fields.Get("cluster"), Seq: seq}
+	out := Position{Cluster: fields.Get("cluster"), Seq: seq, notBefore: notBefore}
 	for _, text := range fields["deleted"] {
 		var s verify.Span
 		_, bad := fmt.Sscanf(text, "%d-%d-%d-%d", &s.From, &s.After, &s.Last, &s.Until)

@@ -3,7 +3,9 @@ package client
 import (
 	"errors"
 	"reflect"
+	"strings"
 	"testing"
+	"time"
 
 	"chorale/client/internal/verify"
 )
@@ -55,5 +57,21 @@ func TestPositionKeepsSpanFilters(t *testing.T) {
 		if err := back.UnmarshalText([]byte(p.String())); err != nil || !reflect.DeepEqual(back, p) {
 			t.Errorf("%q: %+v, %v", filter, back.spans, err)
 		}
+	}
+}
+
+// TestResumeBeforeFromTime: positions keep the start time until a message is delivered.
+func TestResumeBeforeFromTime(t *testing.T) {
+	c := filled(t, 1, 10) // message i has the time of i microseconds
+	cl, from := c.dial(t, Options{}), FromTime(time.UnixMicro(15))
+	for _, want := range []int{0, 0, 2, 3} {
+		s := subscribe(t, cl, SubscribeOptions{Filters: []string{"**"}, From: from, UntilTip: true})
+		got, text := rest(t, s), s.Position().String()
+		var p Position
+		if err := p.UnmarshalText([]byte(text)); err != nil || len(got) != want || strings.Contains(text, "time=") != (want == 0) {
+			t.Fatalf("got %q, want %d messages; position %s: %v", got, want, text, err)
+		}
+		from = Resume(p)
+		c.fill(3)
 	}
 }

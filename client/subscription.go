@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -39,7 +40,7 @@ func AfterSeq(seq uint64) Start {
 }
 
 // FromTime begins with the first message whose time is t or later. If there is none yet, the subscription
-// waits for it.
+// waits for it, also after Resume.
 func FromTime(t time.Time) Start {
 	nanos := t.UnixNano()
 	switch { // int64 nanoseconds cover the years 1677 to 2262
@@ -108,6 +109,7 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 	if err != nil {
 		return nil, err
 	}
+	notBefore := cmp.Or(request.GetFromTime(), o.From.position.notBefore)
 	f := &feed{client: c, request: request, frames: make(chan feedResult, framesAhead), waits: newWaiter(o.OnWait), until: math.MaxUint64}
 	whole, cancel := context.WithCancel(c.ctx)
 	f.ctx = whole
@@ -127,11 +129,11 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 	}
 	s := &Subscription{
 		feed: f, cancel: cancel, expired: o.OnExpired, verifier: verify.New(filters, first.AfterSeq, f.until),
-		position: Position{Cluster: first.ClusterId, Seq: first.AfterSeq, Filters: request.Filters, spans: o.From.position.spans},
+		position: Position{Cluster: first.ClusterId, Seq: first.AfterSeq, Filters: request.Filters, spans: o.From.position.spans, notBefore: notBefore},
 	}
 	s.verifier.Resume(o.From.position.spans)
-	if start, ok := o.From.request.GetStart().(*api.SubscribeRequest_FromTime); ok {
-		s.verifier.StartAt(start.FromTime)
+	if notBefore != 0 {
+		s.verifier.StartAt(notBefore)
 	}
 	if err := c.start(func() { f.run(source) }); err != nil {
 		source.close()
@@ -240,6 +242,9 @@ func (s *Subscription) pass(seq uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.position.Seq = seq
+	if s.current != nil && s.current.count > 0 { // a message is being delivered, and times never decrease
+		s.position.notBefore = 0
+	}
 	return nil
 }
 

@@ -157,7 +157,7 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 	if err := resume.UnmarshalText([]byte(sub.Position().String())); err != nil {
 		s.found("bad-position", "%v", err)
 	}
-	s.from, s.time, s.fromTip = client.Resume(resume), 0, false
+	s.from, s.fromTip = client.Resume(resume), false
 	if len(r.Expired) > 0 {
 		s.c.saw("a reader was told of deleted messages")
 	}
