@@ -22,7 +22,8 @@ var (
 	// ErrUncertain: a message was sent, but its publisher ended before the answer came, so it may or may not be
 	// stored. A membership change that gets no answer also returns this error.
 	ErrUncertain = errors.New("outcome unknown")
-	// ErrUnpublished: a message is certainly not stored, because its publisher ended first.
+	// ErrUnpublished: the publisher ended before it could store the message. If PublisherOptions.Producer is set, an
+	// earlier publisher may have stored the message under the same number. Otherwise it is certainly not stored.
 	ErrUnpublished = errors.New("not published")
 	// ErrProducer: the cluster expects a different number from this producer, or has forgotten the producer after a
 	// long idle time.
