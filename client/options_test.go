@@ -78,10 +78,15 @@ func TestBatchBytes(t *testing.T) {
 		asked.Store(r.MaxBatchBytes)
 		return nil
 	}
-	for _, size := range []int{0, 4 << 10, 4 << 20} {
+	for _, size := range []int{0, 1, 4 << 10, 4 << 20, 32 << 20} {
 		subscribe(t, c.dial(t, Options{}), SubscribeOptions{Filters: []string{"a"}, BatchBytes: size}).Close()
 		if got := asked.Load(); int(got) != size {
 			t.Errorf("BatchBytes %d: the node is asked for %d", size, got)
+		}
+	}
+	for _, size := range []int{-1, 32<<20 + 1} {
+		if _, err := c.dial(t, Options{}).Subscribe(ctx, SubscribeOptions{Filters: []string{"a"}, BatchBytes: size}); !errors.Is(err, ErrInvalid) {
+			t.Errorf("BatchBytes %d: %v", size, err)
 		}
 	}
 }
@@ -144,6 +149,79 @@ func TestConnectTimeoutAfterAnAnswer(t *testing.T) {
 		c.fill(1)
 		if _, err := s.Next(ctx); err != nil {
 			t.Error(err)
+		}
+	})
+}
+
+// TestStallAfterDefault: the client tries another node after 10 s.
+func TestStallAfterDefault(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, next := newCluster(t, 2), mute
+		for _, n := range c.nodes {
+			n.misbehave(func() (v verdict) {
+				v, next = next, take
+				return v
+			})
+		}
+		begin := time.Now()
+		_, err := publisher(t, c.dial(t, Options{}), PublisherOptions{}).Publish(ctx, Message{Topic: "a"}).Wait(ctx)
+		if took := time.Since(begin); err != nil || took.Truncate(time.Second) != 10*time.Second {
+			t.Errorf("after %v: %v", took, err)
+		}
+	})
+}
+
+func TestPublisherOptionRanges(t *testing.T) {
+	c := newCluster(t, 1).dial(t, Options{})
+	for want, list := range map[error][]PublisherOptions{
+		nil:        {{FirstNumber: 1}, {FirstNumber: 2, Producer: ProducerID{1}}, {MaxMessages: 1}, {MaxMessages: 16_384}},
+		ErrInvalid: {{FirstNumber: 2}, {MaxMessages: -1}, {MaxMessages: 16_385}},
+	} {
+		for _, o := range list {
+			if _, err := c.Publisher(o); !errors.Is(err, want) {
+				t.Errorf("%+v: %v, want %v", o, err, want)
+			}
+		}
+	}
+}
+
+// TestDefaultLimits: Publish blocks after 16,384 messages or 32 MiB.
+func TestDefaultLimits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for size, want := range map[int]int{0: 16_384, 1<<20 - 1000: 32} {
+			p := publisher(t, newCluster(t, 0).dial(t, Options{}, "dead"), PublisherOptions{})
+			short, cancel := context.WithTimeout(ctx, time.Second)
+			m, got := Message{Topic: "a", Payload: make([]byte, size)}, 0
+			for got <= want && p.PublishFunc(short, m, nil) == nil {
+				got++
+			}
+			cancel()
+			if got != want {
+				t.Errorf("accepted %d messages of %d bytes, want %d", got, size, want)
+			}
+		}
+	})
+}
+
+// TestClientRefusal: a message that the client itself refuses ends the publisher only with StopOnInvalid or Producer.
+func TestClientRefusal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for _, test := range []struct {
+			options PublisherOptions
+			later   error
+			stored  int
+		}{{PublisherOptions{}, nil, 2}, {PublisherOptions{StopOnInvalid: true}, ErrClosed, 1}, {PublisherOptions{Producer: ProducerID{1}}, ErrClosed, 1}} {
+			c := newCluster(t, 1)
+			p := publisher(t, c.dial(t, Options{}), test.options)
+			results := []*Result{p.Publish(ctx, Message{Topic: "a"}), p.Publish(ctx, Message{Topic: "a//b"}), p.Publish(ctx, Message{Topic: "a"})}
+			for i, want := range []error{nil, ErrInvalid, test.later} {
+				if _, err := results[i].Wait(ctx); !errors.Is(err, want) {
+					t.Errorf("%+v: message %d: %v, want %v", test.options, i, err, want)
+				}
+			}
+			if err := p.Close(ctx); err != nil || len(c.payloads()) != test.stored {
+				t.Errorf("%+v: %d stored: %v", test.options, len(c.payloads()), err)
+			}
 		}
 	})
 }

@@ -24,10 +24,10 @@ type PublisherOptions struct {
 	// Producer identifies the publisher; zero means a random ID. A program that sets it can continue after
 	// a restart: it publishes the same messages with the same numbers, and none is stored twice.
 	Producer ProducerID
-	// FirstNumber is the number of the first message or atomic group; 0 means 1. It requires Producer to be set.
+	// FirstNumber is the number of the first message or atomic group; 0 means 1. A number above 1 requires Producer.
 	FirstNumber uint64
 	// MaxMessages is how many messages may be awaiting an outcome before Publish blocks, from 1 to 16,384; 0
-	// means 16,384.
+	// means 16,384. Other values give ErrInvalid.
 	MaxMessages int
 	// MaxBytes is how many encoded bytes may be awaiting an outcome before Publish blocks; 0 means 32 MiB. A
 	// larger message or group is published alone.
@@ -81,7 +81,10 @@ func (c *Client) Publisher(o PublisherOptions) (*Publisher, error) {
 	if o.FirstNumber > 1 && o.Producer == (ProducerID{}) {
 		return nil, fmt.Errorf("%w: a first number of %d needs the producer that it belongs to", ErrInvalid, o.FirstNumber)
 	}
-	if o.MaxMessages <= 0 || o.MaxMessages > maxMessages {
+	if o.MaxMessages < 0 || o.MaxMessages > maxMessages {
+		return nil, fmt.Errorf("%w: max messages %d: 0 to %d are allowed", ErrInvalid, o.MaxMessages, maxMessages)
+	}
+	if o.MaxMessages == 0 {
 		o.MaxMessages = maxMessages
 	}
 	if o.MaxBytes <= 0 {

@@ -65,8 +65,8 @@ type SubscribeOptions struct {
 	// the cluster acknowledged before the call is delivered, whichever node answers. Only the leader knows where the stream
 	// ends, so Subscribe waits while there is no leader. Without UntilTip, the subscription keeps waiting for new messages.
 	UntilTip bool
-	// BatchBytes is how many bytes of messages a node sends at a time, from 4 KiB to 4 MiB. A larger message is
-	// sent alone. 0 means 256 KiB.
+	// BatchBytes is how many bytes of messages a node sends at a time. A larger message is sent alone. 0 means
+	// 256 KiB. The node uses at least 4 KiB and at most 4 MiB. A value below 0 or above 32 MiB gives ErrInvalid.
 	BatchBytes int
 	// OnWait is called when the subscription waits for nodes, and when it continues. See Wait.
 	OnWait func(Wait)

@@ -80,3 +80,12 @@ func TestOtherCluster(t *testing.T) {
 		}
 	}
 }
+
+// TestBatchBytesLimits checks the numbers that client.SubscribeOptions documents.
+func TestBatchBytesLimits(t *testing.T) {
+	for asked, want := range map[uint32]int{0: 256 << 10, 4<<10 - 1: 4 << 10, 5000: 5000, 4<<20 + 1: 4 << 20} {
+		if got := batchBytes(asked); got != want {
+			t.Errorf("asked for %d: got %d, want %d", asked, got, want)
+		}
+	}
+}
