@@ -31,7 +31,7 @@ hash, and remembers how many of its lines are stored. Text from stdin ("-") is r
 completely before the import starts.
 
 The import stops at the first malformed line. Use --skip-bad to leave such lines out.
-It also stops before a line that would exceed the topic limit. Raise the limit and repeat it.`
+It also stops before a line that would exceed the topic limit. Raise the limit and import again.`
 
 type importCmd struct {
 	cli.Connection

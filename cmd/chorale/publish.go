@@ -168,8 +168,8 @@ func (p *publishCmd) messages(ctx context.Context, in io.Reader, args []string, 
 	}
 }
 
-// publishEach publishes the messages one by one, with many in flight. It stops at the first error. Later
-// messages are stored only if the error was the topic limit and they were already in flight.
+// publishEach publishes the messages one by one, with many in flight. It stops at the first error. If a message exceeds
+// the topic limit, later messages that are already in flight can still be stored.
 func (p *publishCmd) publishEach(cmd *cobra.Command, pub *client.Publisher, args []string, headers []client.Header) error {
 	// An error in a callback cancels ctx, so the error is reported at once, even if stdin is an idle pipe.
 	ctx, stop := context.WithCancelCause(cmd.Context())

@@ -35,9 +35,9 @@ A policy for ** deletes whole files, oldest first. It never keeps less than you 
 for, but it can keep more: a file stays until all of its messages have expired. The
 newest file always stays.
 
-A policy for a subtree or topic deletes individual messages. They can stay up to 1/32 longer
-than --age, for example 33 days instead of 32. Subscribers don't get deleted messages, but the
-disk space is only freed when files are merged.
+A policy for a subtree or topic deletes individual messages. Deletion can be late by up to
+1/32 of --age: one day for --age 32d. Subscribers don't get deleted messages, but the disk
+space is only freed when files are merged.
 
 Messages age only while the cluster runs, so a wrong clock deletes nothing. After a day of
 downtime, messages expire a day later.

@@ -106,7 +106,7 @@ func (s *statusCmd) ask(ctx context.Context, c *client.Client) ([]cli.NodeStatus
 	return nodes, cli.OneCluster(nodes)
 }
 
-// otherMembers returns the addresses of the members whose ID and address don't appear in nodes.
+// otherMembers returns the addresses of the members that haven't been asked for their status yet.
 func otherMembers(nodes []cli.NodeStatus) (addresses []string, answered bool) {
 	known := map[string]bool{"": true}
 	var members []*api.MemberStatus
