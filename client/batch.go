@@ -118,8 +118,8 @@ type undecided struct {
 	nothing bool // this attempt stored nothing
 	invalid bool // the batch breaks a rule of the node
 	limit   int  // the payload limit, if a payload exceeded it
-	// forgotten is true if the cluster doesn't know the producer. If units before this batch are missing, next is
-	// set to the number that the cluster expects.
+	// forgotten is true if the cluster doesn't know the producer. The field "next" is the unit number that the cluster
+	// expects. It is only set if the cluster found a gap in the numbers.
 	forgotten bool
 	next      uint64
 }

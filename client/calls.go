@@ -25,7 +25,7 @@ var errStalled = errors.New("no answer in time")
 // try makes a call on each node in turn until one succeeds.
 func (c *Client) try(ctx context.Context, call func(context.Context, *node) error) error {
 	var last error
-	told := false // true if a node sent the saved error, which is more useful than a connection error
+	told := false // true if "last" came from a node; a connection error must not replace it
 	for tries := 0; tries < len(c.nodes.all()); tries++ {
 		n, err := c.nodes.next(ctx)
 		if err != nil {

@@ -118,7 +118,7 @@ func (e *nodeError) Error() string {
 // Unwrap returns the kind.
 func (e *nodeError) Unwrap() error { return e.kind }
 
-// full returns the error with its kind in the text, unless the node's message says it already.
+// full prefixes the error's text with its kind. ErrInvalid and ErrOutOfRange need no prefix.
 func (e *nodeError) full() error {
 	if e.kind == ErrInvalid || e.kind == ErrOutOfRange {
 		return e

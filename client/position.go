@@ -20,7 +20,8 @@ type Position struct {
 	Seq     uint64
 	// Filters is sorted. A filter is left out if another filter already covers it.
 	Filters []string
-	// spans are the deleted parts of the stream before Seq that OnExpired may still have to report.
+	// spans lists the ranges before Seq in which retention has deleted messages. After Resume, OnExpired may still have
+	// to report gaps in these ranges.
 	spans []verify.Span
 	// notBefore is the time given to FromTime, in Unix nanoseconds. It is 0 once a message has been delivered.
 	notBefore int64

@@ -33,7 +33,7 @@ type PublisherOptions struct {
 	// larger message or group is published alone.
 	MaxBytes int64
 	// StopOnInvalid ends the publisher at the first invalid message, so that nothing published after it is stored. Otherwise
-	// only that message fails. If Producer is set, the publisher always ends, because its numbers must not have gaps.
+	// only that message fails. Setting Producer implies StopOnInvalid, because a producer's numbers must not have gaps.
 	StopOnInvalid bool
 	// GiveUpAfter is how long a message may wait for its outcome before the publisher ends; 0 means 2 minutes.
 	// Messages that were already sent then fail with ErrUncertain. The others fail with ErrUnpublished.
@@ -185,7 +185,8 @@ func (p *Publisher) accept(ctx context.Context, done func(Ack, error), entries [
 	return nil
 }
 
-// weight returns how much a unit counts against the limits. It is capped at the limits, so that a larger unit still fits.
+// weight returns how much a unit counts against the limits. The weight never exceeds a limit, or an oversized unit would
+// block forever.
 func (p *Publisher) weight(u unit) (messages, bytes int64) {
 	return min(int64(u.messages), int64(p.options.MaxMessages)), min(int64(u.bytes), p.options.MaxBytes)
 }

@@ -28,8 +28,8 @@ type Start struct {
 // First begins with the oldest matching message that isn't deleted.
 func First() Start { return Start{} }
 
-// Tip begins after every message that the cluster acknowledged before the call to Subscribe, whichever node
-// answers. Messages published after Subscribe returns are delivered.
+// Tip begins at the end of the stream. It skips all messages that were acknowledged before the call to Subscribe, even if
+// the node lags behind. Messages published after Subscribe returns are delivered.
 func Tip() Start {
 	return Start{request: &api.SubscribeRequest{Start: &api.SubscribeRequest_FromTip{FromTip: true}}}
 }
@@ -73,10 +73,11 @@ type SubscribeOptions struct {
 	// OnExpired is called when retention has deleted messages before they could be delivered: once for each gap in a
 	// topic. Next and NextBatch call it before the position passes the gap, and then continue. OnExpired must not
 	// call Next or NextBatch. If it panics, the position doesn't change, and the next read reports the same gap
-	// again. If you resume from that position instead, all gaps of the interrupted read are reported again.
+	// again. A new subscription that resumes from that position also repeats the gaps that the read had reported before
+	// the panic.
 	//
-	// Without OnExpired, the subscription skips such gaps, with one exception: it ends with
-	// ErrExpired if retention has deleted everything that its filters match, up to the end of the gap.
+	// Without OnExpired, the result depends on how much retention has deleted. If it has trimmed all matching topics past
+	// the gap, the subscription ends with ErrExpired. Otherwise it skips the gap.
 	OnExpired func(Expired)
 }
 
@@ -242,7 +243,7 @@ func (s *Subscription) pass(seq uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.position.Seq = seq
-	if s.current != nil && s.current.count > 0 { // a message is being delivered, and times never decrease
+	if s.current != nil && s.current.count > 0 { // this message has reached the start time, so all later ones have too
 		s.position.notBefore = 0
 	}
 	return nil
