@@ -31,8 +31,8 @@ var (
 	snapshotNames = regexp.MustCompile(`^([0-9]+-[0-9]+-[0-9]+(\.tmp)?|permTest)$`)
 )
 
-// directories lists all directories, and which names in them belong to Chorale. All other files are
-// foreign, such as lost+found, .nfs0001 or NAME.bak. A node ignores them.
+// directories lists the data directory and its subdirectories. Each entry has a function that recognizes Chorale's files.
+// All other files are foreign, such as lost+found, .nfs0001 or NAME.bak. A node ignores them.
 var directories = []struct {
 	path string
 	ours func(name string) bool

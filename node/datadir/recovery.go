@@ -63,8 +63,8 @@ type Report struct {
 	Problem string `json:"problem"`
 }
 
-// Compare sorts the best node to recover first. It compares the last log entries by term, and then by index. If any of the
-// nodes has an acknowledged message, the best node has it too.
+// Compare orders reports so that the best candidate for recovery comes first. It compares the last log entries by term,
+// and then by index. If any of the nodes has an acknowledged message, the best node has it too.
 func Compare(a, b Report) int {
 	return cmp.Or(cmp.Compare(b.LastTerm, a.LastTerm), cmp.Compare(b.LastIndex, a.LastIndex), len(a.Missing)-len(b.Missing))
 }
@@ -277,7 +277,7 @@ func (r *Recovery) Run() (cluster raftfsm.ClusterID, err error) {
 	}
 	return cluster, r.dir.Change(func(id *Identity) {
 		id.Former, id.Cluster, id.Recovering, id.Joining, id.Bootstrapping = id.Cluster, cluster, false, false, false
-		id.Runs, id.Registered = nil, 0 // the new cluster has registered no run
+		id.Runs, id.Registered = nil, 0 // the node has never started in the new cluster
 	})
 }
 
