@@ -26,7 +26,7 @@ type Chooser struct {
 	ranges  map[uint64]remains                                // by first seq
 }
 
-// A value of type remains describes the unexpired part of a range of stores.
+// The type "remains" describes the unexpired part of a range of stores.
 type remains struct {
 	version
 	empty []segments.Hash // stores whose messages have all expired

@@ -37,7 +37,8 @@ type Options struct {
 // Expirer deletes expired messages while its node leads. Only one goroutine may use it.
 type Expirer struct {
 	Options
-	// sizes caches the size of each subtree in each range during a check. previous is the cache of the check before.
+	// sizes caches the size of each subtree in each range during a check. The next check moves this cache to e.previous
+	// and reuses the sizes that are still valid.
 	sizes, previous map[subtreeRange]int64
 }
 
@@ -130,7 +131,8 @@ func (e *Expirer) trimPoint(ctx context.Context, rule retention.Rule, p *retenti
 	return max(seq, e.State.Before(now-rule.Age)+1), nil
 }
 
-// trimPointByBytes returns the first seq of the oldest range that a rule's size limit keeps, or 0 if nothing expires.
+// trimPointByBytes returns the trim point for a rule's size limit, or 0 if nothing expires. It keeps whole ranges, newest
+// first, until the subtree's bytes in them reach the limit.
 func (e *Expirer) trimPointByBytes(ctx context.Context, rule retention.Rule, p *retention.TrimPoints) (uint64, error) {
 	if rule.Bytes == 0 {
 		return 0, nil

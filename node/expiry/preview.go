@@ -36,7 +36,7 @@ func (e *Expirer) Preview(ctx context.Context, policy retention.Rule) (d Deletio
 	sel := topic.NewSelection(e.Topics, f)
 	all, err := e.count(ctx, sel, e.byTopic(p, 0), d.Before)
 	if errors.Is(err, segments.ErrNotHere) || errors.Is(err, segments.ErrCorrupt) {
-		return atMost(m, d.Before), nil // don't fail: only retention can delete a file that all nodes have lost
+		return atMost(m, d.Before), nil // don't fail: the operator may need this policy to get rid of a lost file
 	}
 	if err != nil {
 		return Deletion{}, err
