@@ -188,7 +188,7 @@ func (r *run) steady(ctx context.Context, rate int, duration time.Duration) (*la
 	w, took, payload := newWorkload(r.seed), newLatencies(), make([]byte, 128)
 	begun := time.Now()
 	for sent := 0; time.Since(begun) < duration && ctx.Err() == nil; time.Sleep(500 * time.Microsecond) {
-		now := time.Now() // if Publish blocks, the wait counts for all messages that are due
+		now := time.Now() // shared by all due messages, so their latency includes the time that Publish blocks
 		for due := int(now.Sub(begun).Seconds() * float64(rate)); sent < due; sent++ {
 			w.fill(payload, now)
 			var acknowledged func()
@@ -213,7 +213,7 @@ func (r *run) recover(ctx context.Context) error {
 	onePercent := trees[0]
 	for _, t := range trees {
 		if t.messages >= r.total/100 {
-			onePercent = t // subtrees get smaller, so this ends at the smallest subtree with at least 1 %
+			onePercent = t // large subtrees come first, so the last match is the smallest with at least 1 %
 		}
 	}
 	for _, one := range []struct {
