@@ -11,7 +11,7 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// unable is the exit code of a restarted program that can't create a network in its namespace.
+// Enter's child process exits with this code if it can't create a network in its namespace.
 const unable = 125
 
 // Enter runs the program again as a child process in a new network namespace, with the same arguments. In the parent, it

@@ -6,7 +6,7 @@
 // with the program. The package doesn't need root if ordinary users may create namespaces.
 package netns
 
-// variable names the environment variable that Enter sets for the restarted program.
+// Enter sets this environment variable, so that the child process knows that it runs in the namespace.
 const variable = "CHORALE_TEST_NAMESPACE"
 
 var missing error
