@@ -214,7 +214,8 @@ func (l *Log) write(records []*raft.Log) (f *file, at int64, err error) {
 	}
 	at = f.size + sealBytes
 	f.size += int64(len(frame))
-	// Write the seal that starts the next frame. Damage to the synced frame then can't be mistaken for an incomplete write.
+	// Write the seal that starts the next frame. It proves that this frame was synced. If the frame is damaged later,
+	// Open reports the damage instead of ignoring the frame as an incomplete write.
 	if _, err := f.Write(binary.LittleEndian.AppendUint64(nil, f.seal(f.size))); err != nil {
 		l.tail = nil
 	}
