@@ -11,8 +11,8 @@ import (
 // maxTarget limits the size of a memtable, so that relative seqs and offsets in its file fit into 32 bits.
 const maxTarget = 4 << 30
 
-// SetTarget sets how many bytes of padded records fill a memtable, up to 4 GiB. All nodes must use the same
-// value. 0 means that a memtable is never full.
+// SetTarget sets the size at which a memtable is full, up to 4 GiB. The size includes the padding of the records. All
+// nodes must use the same value. 0 means that a memtable is never full.
 func (h *History) SetTarget(bytes int64) { h.target = min(bytes, maxTarget) }
 
 // Append copies a record, which must have the next seq. Readers see it after Publish.

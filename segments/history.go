@@ -146,8 +146,8 @@ func (h *History) Oldest() uint64 { return h.view.Load().manifest.Oldest() }
 // End returns the newest visible seq, or 0 if there is none.
 func (h *History) End() uint64 { return h.end.Load() }
 
-// visible returns the end and the view as they were at the same moment. An end from another moment could point past the
-// records in the view's memtables, because Append adds memtables and Restore can move the end backwards.
+// visible returns the end and the view as they were at the same moment. If they were loaded independently, Append or
+// Restore could run in between. The end could then point past the last record of the view.
 func (h *History) visible() (end uint64, v *view) {
 	for {
 		v = h.view.Load()

@@ -281,7 +281,7 @@ func (h *History) addOutputs(files []*file, all bool) error {
 	h.mu.Lock()
 	if all {
 		for _, f := range files {
-			f.Own() // during the merge, an edit may have opened the same path as another File
+			f.Own() // during the merge, Install may have created a second File for this path
 			delete(h.orphans, f.Meta.Name())
 		}
 		h.change(func(v *view) {
@@ -304,7 +304,8 @@ func (h *History) addOutputs(files []*file, all bool) error {
 }
 
 // finder returns the find callback for writeFile, or nil if no store of this range can exist yet. The callback reports
-// whether a store exists already. It returns the file of an orphan, but a nil file for a store that is in the manifest.
+// whether a store exists already. If the store is an orphan, the callback also returns its file. If the store is in the
+// manifest, it returns nil and true.
 func (h *History) finder(first, last uint64) func(FileMeta) (*file, bool) {
 	v := h.view.Load()
 	h.mu.Lock()

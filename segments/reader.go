@@ -18,8 +18,8 @@ type Reader struct {
 	pos  uint64 // the last seq that was returned or skipped
 	stop uint64 // see StopAt
 
-	// r.at is the position of seq pos+1 in the memtable with this serial number. The reader holds no pointer to the
-	// memtable, because an idle reader would then prevent it from being freed.
+	// These fields locate the next message: r.serial identifies its memtable, and r.at is its position there. The reader
+	// holds no pointer to the memtable, because an idle reader would then prevent it from being freed.
 	serial uint64
 	at     recordPos
 

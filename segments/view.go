@@ -311,15 +311,16 @@ func (h *History) reconcileMemtable(v *view, m *memtable) (done, deviates bool) 
 	case m.file == nil:
 		return v.files[i] != nil, false
 	case m.file.Meta == v.manifest.Files[i]:
-		m.file.Own() // meanwhile, an edit may have opened the same path as another File
+		m.file.Own() // meanwhile, Install may have created a second File for this path
 		v.files[i] = m.file
 		return true, false
 	}
 	return true, true
 }
 
-// deviatingOutputs returns the locally built stores that differ from the stores that the edit adds for the same range. Call
-// it after h.reconcile, which takes the matching stores out of h.outputs. The caller holds h.mu.
+// deviatingOutputs compares this node's compaction outputs with the edit's stores for the same range. It returns the
+// outputs that differ. Call it after h.reconcile, which takes the matching stores out of h.outputs. The caller holds
+// h.mu.
 func (h *History) deviatingOutputs(e Edit) (out []*file) {
 	h.outputs = slices.DeleteFunc(h.outputs, func(f *file) bool {
 		other := slices.ContainsFunc(e.Add, func(m FileMeta) bool {
