@@ -293,7 +293,7 @@ func check(ctx context.Context, fsys disk.FS, dir string, f segments.FileMeta) e
 // errBadCopy means that the hash of a copied file doesn't match the manifest.
 var errBadCopy = errors.New("the copy differs from the original")
 
-// receive copies a data file to w and checks it against f. The read callback must write the file to the writer it is given.
+// receive copies a data file to w and checks it against f. The callback supplies the contents of the file.
 func receive(f segments.FileMeta, w io.Writer, read func(io.Writer) error) error {
 	sum := files.NewDigest()
 	if err := read(io.MultiWriter(w, sum)); err != nil {

@@ -38,7 +38,7 @@ type Take struct {
 	To      disk.FS // root of the backup
 	Space   Space
 	Version string // chorale's version, for the description
-	// Pause is the wait before each attempt to read the state, except for the first two. 0 means one second.
+	// Pause is how long Run waits before it reads the state again. The first retry doesn't wait. 0 means one second.
 	Pause time.Duration
 	// Progress, if not nil, is called after each data file with the number of bytes copied or checked so far.
 	Progress func(done, total int64)
