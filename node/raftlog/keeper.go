@@ -23,7 +23,7 @@ type keeper struct {
 
 	mu       sync.Mutex
 	snapshot []disk.File // the open files of the newest snapshot
-	unopened []string    // the files of the newest snapshot that wait for a file descriptor
+	unopened []string    // snapshot files to open later, because no file descriptor was free
 	waits    bool        // the last check ran out of disk space or file descriptors
 }
 
@@ -43,7 +43,7 @@ func (k *keeper) openSnapshot() {
 		if err == nil {
 			k.snapshot = append(k.snapshot, f)
 		}
-		return !disk.IsShortage(err) // Raft reports a damaged snapshot
+		return !disk.IsShortage(err) // retry only after a shortage; Raft itself reports a damaged snapshot
 	})
 }
 

@@ -121,8 +121,8 @@ func openSnapshots(dir string, retain int, log hclog.Logger) (raft.SnapshotStore
 }
 
 // Snapshots wraps a snapshot store for Raft. The wrapper tells the log about each new snapshot, and hides snapshots that
-// would leave a gap before the log. Without this, Raft could fall back to such a snapshot if the newest is unreadable. Raft
-// would then panic, or vote without entries that this node has acknowledged.
+// would leave a gap before the log. Without this, Raft could fall back to such a snapshot if the newest is unreadable.
+// Raft would then panic, or the node would vote although it has lost acknowledged entries.
 func (s *Store) Snapshots(inner raft.SnapshotStore) raft.SnapshotStore {
 	return &snapshots{SnapshotStore: inner, log: s}
 }
@@ -192,9 +192,9 @@ type sink struct {
 	done  bool
 }
 
-// Close implements raft.SnapshotSink. Raft would only log an error from Close, but after a failed sync, later syncs of the
-// directory may succeed without making anything durable. So an error marks the Store as failed. A full disk is an exception:
-// Raft tries again later.
+// Close implements raft.SnapshotSink. An error marks the Store as failed, because Raft would only log it and continue.
+// That is unsafe: after a failed sync, later syncs of the directory may succeed without making anything durable. A full
+// disk is an exception: Raft tries again later.
 func (s *sink) Close() error {
 	if s.done {
 		return s.SnapshotSink.Close()
