@@ -232,7 +232,7 @@ func (p *process) watchLeader(ctx context.Context) error {
 		var err error
 		if leader != "" && !self {
 			call, cancel := context.WithTimeout(ctx, leaderWait)
-			_, err = p.peers.Health(call, leader, raftfsm.Clock{})
+			_, err = p.peers.Health(call, leader, voters.SentClock{})
 			cancel()
 		}
 		if ctx.Err() != nil {
