@@ -16,7 +16,7 @@ func within(ts *testscript.TestScript, neg bool, args []string) {
 	ts.Check(err)
 	want, err := regexp.Compile("(?m)" + args[1])
 	ts.Check(err)
-	for deadline := time.Now().Add(limit); ; <-time.After(100 * time.Millisecond) {
+	for deadline := time.Now().Add(limit); ; <-time.After(400 * time.Millisecond) {
 		_ = ts.Exec(args[2], args[3:]...)
 		out := ts.ReadFile("stdout")
 		if want.MatchString(out) {
