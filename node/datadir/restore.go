@@ -64,7 +64,9 @@ func checkTarget(path string, want unfinished) (begun bool, err error) {
 	if err != nil {
 		return false, fmt.Errorf("can't be read: %w", err)
 	}
-	entries = slices.DeleteFunc(entries, func(e fs.DirEntry) bool { return e.Name() == lockFile || disk.Incidental(e.Name()) })
+	entries = slices.DeleteFunc(entries, func(e fs.DirEntry) bool {
+		return e.Name() == lockFile || e.Name() == restoreFile+disk.TempSuffix || disk.Incidental(e.Name())
+	})
 	if len(entries) == 0 {
 		return false, nil
 	}

@@ -154,9 +154,9 @@ func (s *snapshots) removeUnfinished(end position, err error) error {
 	if err == nil || s.dir == "" {
 		return err
 	}
-	files, _ := filepath.Glob(filepath.Join(s.dir, fmt.Sprintf("%d-%d-*%s", end.term, end.index, disk.TempSuffix)))
+	files, _ := fs.Glob(os.DirFS(s.dir), fmt.Sprintf("%d-%d-*%s", end.term, end.index, disk.TempSuffix))
 	for _, path := range files {
-		err = errors.Join(err, os.RemoveAll(path))
+		err = errors.Join(err, os.RemoveAll(filepath.Join(s.dir, path)))
 	}
 	return err
 }
