@@ -68,7 +68,7 @@ type Read struct {
 	Reader   int       `json:"reader"`
 	Node     string    `json:"node"`
 	Filters  []string  `json:"filters"`
-	FromTime int64     `json:"fromTime,omitempty"` // if set, the requested start, which also applies after resuming
+	FromTime int64     `json:"fromTime,omitempty"` // if set, the requested start, which applies until a message is delivered
 	After    uint64    `json:"after"`
 	To       uint64    `json:"to"` // the last resume position
 	Messages []Message `json:"messages"`

@@ -158,6 +158,9 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 		s.found("bad-position", "%v", err)
 	}
 	s.from, s.fromTip = client.Resume(resume), false
+	if len(kept) > 0 {
+		s.time = 0 // the start is over, even if the time of the stream falls later
+	}
 	if len(r.Expired) > 0 {
 		s.c.saw("a reader was told of deleted messages")
 	}
