@@ -60,7 +60,7 @@ func TestBugsAreFound(t *testing.T) {
 				if edits[0].File == absolute(t, formatFile) {
 					return fixed.Run(t.Context(), wal, seed, 5*time.Minute, "-test.run", formatTest, bug)
 				}
-				return fixed.Run(t.Context(), sim, seed, 5*time.Minute, "-test.run", "TestHistory$", "-test.v", "-history", fmt.Sprint(seed), bug)
+				return fixed.Run(t.Context(), sim, seed, 5*time.Minute, "-test.run", "TestHistory$", "-test.v", "-first", "-history", fmt.Sprint(seed), bug)
 			}
 			for seed := uint64(1); seed <= maxHistories; seed++ {
 				out, err := run(seed, name)

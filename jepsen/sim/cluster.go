@@ -37,6 +37,7 @@ func serverID(name string) raft.ServerID { return raft.ServerID(name) }
 
 // cluster holds the simulated machines and records everything that happens to them.
 type cluster struct {
+	failFast bool
 	seed     uint64
 	plan     plan
 	net      *wire.Network
@@ -115,6 +116,7 @@ func newCluster(o Options) *cluster {
 		ledger: ledger.New(nodes), log: log.New(io.Discard, "", 0), known: map[string]uint64{}, damaged: map[string]bool{}, seen: map[string]bool{},
 	}
 	c.clients = c.net.Clients()
+	c.failFast = o.FailFast
 	if o.Log != nil {
 		c.log.SetOutput(o.Log)
 		c.level = hclog.Debug
@@ -145,6 +147,9 @@ func (c *cluster) found(what, format string, args ...any) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.findings = append(c.findings, check.Finding{Check: what, Text: fmt.Sprintf("after %v: ", time.Since(c.begin)) + fmt.Sprintf(format, args...)})
+	if c.failFast {
+		panic(c.findings[0])
+	}
 }
 
 func (c *cluster) setDeadline(t time.Time) {

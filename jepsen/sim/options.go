@@ -21,6 +21,8 @@ type Options struct {
 	Seed uint64
 	// Log receives the log lines of the nodes and the injected faults; nil for none.
 	Log io.Writer
+	// FailFast makes the run panic at its first finding.
+	FailFast bool
 }
 
 // plan holds the parameters of a run. They are derived from the seed before the run starts.

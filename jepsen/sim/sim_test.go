@@ -29,6 +29,7 @@ var (
 	seed      = flag.Uint64("seed", 0, "run this one seed and print the nodes' logs")
 	one       = flag.Uint64("history", 0, "for TestHistory: the seed")
 	verbose   = flag.Bool("log", false, "with -history: print the nodes' logs")
+	first     = flag.Bool("first", false, "with -history: stop at the first finding")
 	digested  = flag.Bool("digest", false, "with -history: print a checksum of the history")
 )
 
@@ -142,7 +143,7 @@ func TestHistory(t *testing.T) {
 		seeds = []uint64{*one}
 	}
 	for _, s := range seeds {
-		o := Options{Seed: s}
+		o := Options{Seed: s, FailFast: *first}
 		if *verbose {
 			o.Log = os.Stderr
 		}
