@@ -28,12 +28,13 @@ build: ## build the static binary bin/chorale
 
 # Many tests wait for processes, elections and disks, so -p 3 keeps two cores busy.
 # A much higher value would delay elections on such a machine.
-# By default, the race detector makes each process sleep for a second before it exits.
+# By default, the race detector makes each process sleep for a second before it exits,
+# and it maps new shadow memory for each large allocation, which causes many page faults.
 # make lint runs go vet.
 .PHONY: test
 test: ## run all tests, with the race detector if a C compiler is installed
 	@$(if $(RACE),:,echo 'no C compiler ($(CC_NAME)): testing without the race detector')
-	GORACE="atexit_sleep_ms=10 $$GORACE" $(GO) test $(RACE) -vet=off -count=1 -p 3 -timeout 20m ./...
+	GORACE="atexit_sleep_ms=10 clear_shadow_mmap_threshold=67108864 $$GORACE" $(GO) test $(RACE) -vet=off -count=1 -p 3 -timeout 20m ./...
 
 .PHONY: lint
 lint: ## run gofmt, go vet, staticcheck and govulncheck

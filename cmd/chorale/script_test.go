@@ -67,7 +67,7 @@ func TestScripts(t *testing.T) {
 			}
 			// Otherwise each command of a script sleeps a second before it ends, if the race
 			// detector is in it.
-			e.Setenv("GORACE", "atexit_sleep_ms=10")
+			e.Setenv("GORACE", "atexit_sleep_ms=10 "+os.Getenv("GORACE"))
 			e.Setenv("CHORALE_ADDR", "127.0.0.1:"+e.Getenv("PORT"))
 			return nil
 		},
