@@ -202,8 +202,7 @@ const memory = "GOMEMLIMIT=1500MiB"
 func Run(ctx context.Context, binary string, seed uint64, limit time.Duration, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	// Virtual time can wait, so tests with real timeouts get the processors first.
-	c := exec.CommandContext(ctx, "nice", append([]string{binary}, args...)...)
+	c := exec.CommandContext(ctx, binary, args...)
 	// A collection that Collect starts must end before other goroutines continue, hence gcstoptheworld=2.
 	c.Env = append(os.Environ(), fmt.Sprintf("%s=%d", seedVariable, seed),
 		"GOMAXPROCS=1", "GOGC=off", memory, "GODEBUG=asyncpreemptoff=1,gcstoptheworld=2")
