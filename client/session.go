@@ -226,8 +226,8 @@ func (p *Publisher) notify() {
 	}
 }
 
-// rewind makes the next session send all undecided batches again. It marks the batches in flight as uncertain. The
-// exception is the oldest batch, if the node has answered that it didn't store that batch.
+// rewind makes the next session send all undecided batches again. It marks the batches in flight as uncertain. If the
+// node answered that it didn't store the oldest batch, rewind leaves that batch as it is.
 func (p *Publisher) rewind(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

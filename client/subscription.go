@@ -73,11 +73,11 @@ type SubscribeOptions struct {
 	// OnExpired is called when retention has deleted messages before they could be delivered: once for each gap in a
 	// topic. Next and NextBatch call it before the position passes the gap, and then continue. OnExpired must not
 	// call Next or NextBatch. If it panics, the position doesn't change, and the next read reports the same gap
-	// again. A new subscription that resumes from that position also repeats the gaps that the read had reported before
-	// the panic.
+	// again. One read can report several gaps. If you pass the position to Resume after a panic, the new subscription
+	// reports all of them again.
 	//
-	// Without OnExpired, the result depends on how much retention has deleted. If it has trimmed all matching topics past
-	// the gap, the subscription ends with ErrExpired. Otherwise it skips the gap.
+	// Without OnExpired, the result depends on how much retention has deleted. The subscription ends with ErrExpired if
+	// all matching topics have lost all their messages up to the end of the gap. Otherwise it skips the gap.
 	OnExpired func(Expired)
 }
 
@@ -243,7 +243,7 @@ func (s *Subscription) pass(seq uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.position.Seq = seq
-	if s.current != nil && s.current.count > 0 { // this message has reached the start time, so all later ones have too
+	if s.current != nil && s.current.count > 0 { // a message is being delivered, so FromTime has nothing more to skip
 		s.position.notBefore = 0
 	}
 	return nil

@@ -19,8 +19,8 @@ type (
 
 // Explain estimates what a reader of the selection would read and find in the seqs (after, until]. It passes one Plan per
 // range to the callback, and reads no messages from files. Messages before the trim point of their topic don't count. The
-// last plan may extend past the interval, to the end of its range. It returns the callback's error, or the same errors as
-// Reader.Read.
+// last plan may extend past the interval, to the end of its range. Explain returns the callback's error, or the same
+// errors as Reader.Read.
 func (h *History) Explain(sel *topic.Selection, trims TrimPoints, after, until uint64, take func(Plan) error) error {
 	r := h.NewReader(sel, after)
 	for until = min(until, h.End()); r.pos < until; {

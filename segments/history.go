@@ -58,8 +58,8 @@ type Options struct {
 	Topics *topic.Table
 	// MaxSealed bounds memory: if more sealed memtables than this are waiting for Build, Cut writes files itself.
 	MaxSealed int
-	// Replayed is closed when the node has replayed its log after a restart. Until then no file is deleted, and
-	// no memtable is written if its file seems to exist. nil means that there is nothing to replay.
+	// Replayed is closed when the node has replayed its log after a restart. Until then, Build deletes no files. It also
+	// skips each memtable whose file seems to exist already. nil means that there is nothing to replay.
 	Replayed <-chan struct{}
 	// Warn, if not nil, reports each file that is damaged or differs from the cluster's copy. Any goroutine may call it.
 	Warn func(error)

@@ -188,7 +188,7 @@ func (r *run) steady(ctx context.Context, rate int, duration time.Duration) (*la
 	w, took, payload := newWorkload(r.seed), newLatencies(), make([]byte, 128)
 	begun := time.Now()
 	for sent := 0; time.Since(begun) < duration && ctx.Err() == nil; time.Sleep(500 * time.Microsecond) {
-		now := time.Now() // shared by all due messages, so their latency includes the time that Publish blocks
+		now := time.Now() // one start time for the whole burst, so the latencies include any wait in Publish
 		for due := int(now.Sub(begun).Seconds() * float64(rate)); sent < due; sent++ {
 			w.fill(payload, now)
 			var acknowledged func()

@@ -41,8 +41,8 @@ func (h *Host) Addr() netip.Addr { return h.addr }
 // String returns the host's name, which is its original address or "clients".
 func (h *Host) String() string { return h.name }
 
-// run creates the namespace and runs the functions from h.calls in it. The thread stays locked, so it ends with the
-// goroutine. The kernel then kills the processes that the thread started.
+// run creates the namespace and runs the functions from h.calls in it. It never calls UnlockOSThread, so Go ends the OS
+// thread when run returns. The kernel then kills the processes that the thread started.
 func (h *Host) run(ready chan<- error) {
 	defer close(h.ended)
 	runtime.LockOSThread()

@@ -104,7 +104,8 @@ func OpenRecovery(path string) (_ *Recovery, err error) {
 			err = errors.Join(err, r.Close())
 		}
 	}()
-	// Raft lists only as many snapshots as it keeps. List all of them, because the newest may be damaged.
+	// The newest snapshot may be damaged, so we need the older ones too. Pass MaxInt as the number of snapshots to keep,
+	// because Raft also uses that number to limit the result of List.
 	if r.store, r.snapshots, err = r.dir.OpenLog(math.MaxInt, hclog.NewNullLogger()); err != nil {
 		return nil, err
 	}

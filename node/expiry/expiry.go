@@ -42,7 +42,7 @@ type Expirer struct {
 	sizes, previous map[subtreeRange]int64
 }
 
-// subtreeRange identifies the part of a subtree that is left in a range.
+// subtreeRange is the key of Expirer.sizes. It identifies the unexpired messages of one subtree in one range.
 type subtreeRange struct {
 	first, last uint64
 	filter      string
@@ -131,8 +131,9 @@ func (e *Expirer) trimPoint(ctx context.Context, rule retention.Rule, p *retenti
 	return max(seq, e.State.Before(now-rule.Age)+1), nil
 }
 
-// trimPointByBytes returns the trim point for a rule's size limit, or 0 if nothing expires. It keeps whole ranges, newest
-// first, until the subtree's bytes in them reach the limit.
+// trimPointByBytes returns the trim point for a rule's size limit, or 0 if nothing expires. It adds up the subtree's
+// bytes range by range, newest first, until the sum reaches the limit. The subtree's messages in all older ranges
+// expire.
 func (e *Expirer) trimPointByBytes(ctx context.Context, rule retention.Rule, p *retention.TrimPoints) (uint64, error) {
 	if rule.Bytes == 0 {
 		return 0, nil

@@ -155,7 +155,8 @@ func (s *Store) checkGap(index uint64) error {
 // DeleteRange implements raft.LogStore. It only deletes entries at the start of the log that the newest snapshot covers.
 //
 // In two cases, DeleteRange deliberately deletes less than Raft asks for:
-//   - Raft deletes conflicting entries before it stores new ones. We leave that to StoreLogs, so a failed write keeps them.
+//   - Raft deletes conflicting entries before it stores new ones. DeleteRange keeps them, and StoreLogs
+//     replaces them. So the old entries survive if the new ones can't be written.
 //   - Raft deletes the whole log after it installs a snapshot, but still relies on the entries after that snapshot.
 func (s *Store) DeleteRange(first, last uint64) error {
 	start, err := s.FirstIndex()
