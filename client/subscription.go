@@ -76,8 +76,9 @@ type SubscribeOptions struct {
 	// again. One read can report several gaps. If you pass the position to Resume after a panic, the new subscription
 	// reports all of them again.
 	//
-	// Without OnExpired, the result depends on how much retention has deleted. The subscription ends with ErrExpired if
-	// all matching topics have lost all their messages up to the end of the gap. Otherwise it skips the gap.
+	// Without OnExpired, the result depends on how much retention has deleted. If it has deleted the start of the
+	// stream for all matching topics, and the gap lies in that part, the subscription ends with ErrExpired. Otherwise
+	// it skips the gap.
 	OnExpired func(Expired)
 }
 

@@ -19,8 +19,8 @@ type MergeOptions struct {
 	// Split divides the topics over stores. It receives the topics that still have messages, in tree order. It
 	// returns a function that maps a topic to its store, 0 to stores-1.
 	Split func(topics []format.TopicVolume) (stores int, of func(topic uint32) int)
-	// TrimPoint returns the trim point of a topic. The merge leaves out the topic's earlier messages. It always keeps the
-	// last message of the range, so that each range has at least one file.
+	// TrimPoint returns the seq before which a topic's messages have expired. The merge leaves out these messages. It
+	// always keeps the last message of the range, so that each range has at least one file.
 	TrimPoint func(topic string) uint64
 	// Pace is called with the size of each read, and can abort the merge by returning an error.
 	Pace func(bytes int64) error
@@ -177,7 +177,7 @@ func (m *merge) divideInput(in *mergeInput, of func(topic uint32) int) {
 	}
 }
 
-// write writes the stores. It returns descriptions of all stores, but only the files that aren't in the manifest yet.
+// write writes the stores. It returns a FileMeta for every store, and a file for each store that isn't in the manifest yet.
 func (m *merge) write() (metas []FileMeta, files []*file, err error) {
 	find := m.h.finder(m.header.First, m.header.Last)
 	for i, parts := range m.stores {

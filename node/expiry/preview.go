@@ -32,7 +32,8 @@ func (e *Expirer) Preview(ctx context.Context, policy retention.Rule) (d Deletio
 	if err != nil {
 		return Deletion{}, err
 	}
-	// e.count always counts the last range in full, so subtract the part of that range that the policy keeps.
+	// d.Before may lie inside a range, but e.count only counts whole ranges. So count twice, without and with the policy,
+	// and take the difference.
 	sel := topic.NewSelection(e.Topics, f)
 	all, err := e.count(ctx, sel, e.byTopic(p, 0), d.Before)
 	if errors.Is(err, segments.ErrNotHere) || errors.Is(err, segments.ErrCorrupt) {

@@ -61,8 +61,8 @@ func (s *Store) continues(index, first, last uint64) bool {
 	return first > 0 && first <= index+1 && last >= m.index
 }
 
-// deleteReplaced deletes the entries that a snapshot covers. It keeps them if the log agrees with the snapshot, that is,
-// if it has the snapshot's last entry with the same term.
+// deleteReplaced checks whether the log has the snapshot's last entry, with the same term. If not, it deletes the entries
+// that the snapshot covers.
 func (s *Store) deleteReplaced(end position, first, last uint64) error {
 	if first == 0 || first > end.index {
 		return nil
