@@ -154,7 +154,7 @@ func (n *node) failure(err error) *nodeError {
 	case codes.InvalidArgument:
 		e.kind, e.retry = ErrInvalid, false
 	case codes.OutOfRange:
-		e.kind, e.retry = ErrOutOfRange, false // the node has asked the leader
+		e.kind, e.retry = ErrOutOfRange, false // don't retry: the leader has confirmed where the stream ends
 	case codes.FailedPrecondition, codes.NotFound:
 		switch e.kind, e.retry = ErrRefused, false; reason {
 		case "OTHER_CLUSTER":

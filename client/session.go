@@ -289,7 +289,7 @@ func (p *Publisher) refused(u *undecided) {
 	}
 	p.mu.Unlock()
 	number, err := b.first, error(invalid{u})
-	if u.limit > 0 { // the client's own error describes the message rather than the batch
+	if u.limit > 0 { // prefer the error of checkUnit: it describes the message, not the whole batch
 		if _, why := checkUnit(b.entries()[0], u.limit); why != nil {
 			err = invalid{why}
 		}

@@ -260,7 +260,7 @@ func (h *History) Changed() <-chan struct{} {
 type Stats struct {
 	Files        int   // in the manifest
 	Merged       int   // how many of these files compaction has written
-	Bytes        int64 // of these files
+	Bytes        int64 // size of all files in the manifest
 	Missing      int   // how many of these files this node must fetch
 	MissingBytes int64
 	Superseded   int   // replaced files that are still read because a replacement is missing

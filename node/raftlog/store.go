@@ -157,7 +157,8 @@ func (s *Store) checkGap(index uint64) error {
 // In two cases, DeleteRange deliberately deletes less than Raft asks for:
 //   - Raft deletes conflicting entries before it stores new ones. DeleteRange keeps them, and StoreLogs
 //     replaces them. So the old entries survive if the new ones can't be written.
-//   - Raft deletes the whole log after it installs a snapshot, but still relies on the entries after that snapshot.
+//   - Raft deletes the whole log after it installs a snapshot, but it still needs the later entries. DeleteRange
+//     keeps those entries.
 func (s *Store) DeleteRange(first, last uint64) error {
 	start, err := s.FirstIndex()
 	m := s.newest.Load()
