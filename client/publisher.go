@@ -185,8 +185,8 @@ func (p *Publisher) accept(ctx context.Context, done func(Ack, error), entries [
 	return nil
 }
 
-// weight returns how much a unit counts against the limits. The weight never exceeds a limit, or an oversized unit would
-// block forever.
+// weight returns how much a unit counts against the limits. Each result is capped at its limit. Without the cap, a unit
+// that is larger than a limit would block forever.
 func (p *Publisher) weight(u unit) (messages, bytes int64) {
 	return min(int64(u.messages), int64(p.options.MaxMessages)), min(int64(u.bytes), p.options.MaxBytes)
 }

@@ -61,7 +61,7 @@ type SubscribeOptions struct {
 	// Filters is one or more of a/b, a/b/**, a/*/c, **.
 	Filters []string
 	From    Start
-	// UntilTip ends the subscription after the newest message at the time of the Subscribe call. Every matching message that
+	// UntilTip ends the subscription at the seq that was the newest when you called Subscribe. Every matching message that
 	// the cluster acknowledged before the call is delivered, whichever node answers. Only the leader knows where the stream
 	// ends, so Subscribe waits while there is no leader. Without UntilTip, the subscription keeps waiting for new messages.
 	UntilTip bool

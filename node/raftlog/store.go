@@ -152,7 +152,7 @@ func (s *Store) checkGap(index uint64) error {
 	return err
 }
 
-// DeleteRange implements raft.LogStore. It only deletes entries at the start of the log that the newest snapshot covers.
+// DeleteRange implements raft.LogStore. It deletes only from the start of the log, and only up to the newest snapshot.
 //
 // In two cases, DeleteRange deliberately deletes less than Raft asks for:
 //   - Raft deletes conflicting entries before it stores new ones. DeleteRange keeps them, and StoreLogs

@@ -224,7 +224,9 @@ func (l *Log) write(records []*raft.Log) (f *file, at int64, err error) {
 
 // begin starts a new file.
 func (l *Log) begin() error {
-	l.tail = nil // the old file must not grow: the new file records its size, and may exist even if begin fails
+	// The new file records the size of the old file, so no more frames may go to the old file. This holds even if begin
+	// fails, because the new file may already be on disk.
+	l.tail = nil
 	f := &file{number: 1, salt: newSalt()}
 	start := &raft.Log{Type: startType}
 	if n := len(l.files); n > 0 {
