@@ -170,7 +170,7 @@ func (r *Recovery) loadSnapshot() error {
 	return errors.Join(failed...)
 }
 
-// applyLog applies all entries after the snapshot. The log doesn't say which of them were committed.
+// applyLog applies all entries after the snapshot. Even those after the stored commit index may have been committed.
 func (r *Recovery) applyLog() error {
 	last, err := r.log.LastIndex()
 	if err != nil {
