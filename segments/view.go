@@ -209,8 +209,8 @@ func (h *History) find(metas []FileMeta) map[Hash]*file {
 	return here
 }
 
-// replace installs a new manifest. The map holds the files that this node has. Expired files are deleted. A range that
-// a merge has replaced moves to v.superseded, unless one of its files is missing. Readers can use it there until
+// replace installs a new manifest. The map holds the files that this node has. Expired files are deleted. After a merge,
+// each old range moves to v.superseded, unless one of its files is missing. Readers can use the range there until
 // h.reconcile drops it. Other files that leave the manifest become orphans, since a later edit can add them again. The
 // caller holds h.mu.
 func (h *History) replace(v *view, next Manifest, here map[Hash]*file) {
