@@ -18,8 +18,8 @@ const recoverQuorumLong = `Continue with one node when a majority of the voters 
 only voter of a new cluster. If a majority can still come back, restart those nodes instead, and
 nothing is lost.
 
-First stop all surviving nodes. Compare their data directories with --inspect, which changes
-nothing and prints the best directory first. If the directories are on different machines,
+First stop all surviving nodes. Compare their data directories with --inspect, which changes no
+data and prints the best directory first. If the directories are on different machines,
 inspect each one and compare the "last entry" lines. Choose the node with the highest term. If
 the terms are equal, choose the highest index. If the chosen node lacks files, copy them from
 the segments directory of another survivor.
