@@ -65,8 +65,9 @@ func (f *file) sum(at int64, record []byte) uint32 {
 }
 
 // markContinued appends a marker to show that another file follows, so that Open notices if the next file is missing.
+// It omits a marker that would reach the end of a block, because that could complete the padding of a torn frame.
 func (f *file) markContinued() {
-	if at, err := f.Size(); err == nil {
+	if at, err := f.Size(); err == nil && at%blockBytes+sealBytes < blockBytes {
 		_, _ = f.Write(binary.LittleEndian.AppendUint64(nil, ^f.seal(at))) // the log also works without the marker
 	}
 }
