@@ -189,9 +189,14 @@ func TestCopiedDirectory(t *testing.T) {
 
 // TestCopyOfRunningNode starts copies of running nodes, including the leader. They must be refused, because they
 // can lack entries that the original has acknowledged.
+//
+// Only a leader refuses copies. If a busy machine caused an election, the copy could win it, and the original would stop instead.
 func TestCopyOfRunningNode(t *testing.T) {
 	t.Parallel()
-	w := newTestCluster(t)
+	w := newTestCluster(t, func(c *Config) {
+		c.raft = devRaft()
+		c.raft.HeartbeatTimeout, c.raft.ElectionTimeout, c.raft.LeaderLeaseTimeout = 4*time.Second, 4*time.Second, 4*time.Second
+	})
 	publish(t, w.nodes["n1"].client, "a", "x")
 	for _, id := range firstNodes {
 		w.until(id+" is registered", func() bool { return w.registered(id) })

@@ -59,11 +59,16 @@ func emptyCluster(t *testing.T) *testCluster {
 }
 
 // newTestCluster starts a cluster of three nodes.
-func newTestCluster(t *testing.T) *testCluster {
+func newTestCluster(t *testing.T, edits ...func(*Config)) *testCluster {
 	w := emptyCluster(t)
 	w.seeds = freeAddresses(t, 3)
 	for i, gossip := range w.seeds {
-		w.add(fmt.Sprintf("n%d", i+1), func(c *Config) { c.BootstrapExpect, c.Gossip = 3, gossip })
+		w.add(fmt.Sprintf("n%d", i+1), func(c *Config) {
+			c.BootstrapExpect, c.Gossip = 3, gossip
+			for _, edit := range edits {
+				edit(c)
+			}
+		})
 	}
 	for _, id := range []string{"n1", "n2", "n3"} {
 		w.awaitReady(id)
