@@ -179,6 +179,9 @@ func (p *process) introduce() bool {
 	if !p.m.c.plan.registers() {
 		return true
 	}
+	if p.life.Err() != nil {
+		return false // the machine may already have a new disk, which this process must not register
+	}
 	incarnation := p.m.incarnation.Load()
 	hasData := incarnation == 1 || p.m.joined.Load() == incarnation
 	register := func() bool {
