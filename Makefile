@@ -16,6 +16,9 @@ IMAGE   ?= chorale:dev
 CC_NAME := $(firstword $(shell $(GO) env CC))
 RACE    := $(if $(shell command -v $(CC_NAME) 2>/dev/null),-race)
 
+# These targets link without debug information, so the compiler need not produce any. Tests that build programs inherit the flag.
+build test: export GOFLAGS := $(shell $(GO) env GOFLAGS) -gcflags=all=-dwarf=false
+
 .DEFAULT_GOAL := help
 
 .PHONY: help

@@ -188,6 +188,7 @@ func Build(dir, pkg string, flags []string, edits ...Edit) (string, error) {
 	args := append([]string{"test", "-c", "-trimpath", "-vet=off", "-ldflags", "-s -w", "-overlay", description, "-o", binary}, flags...)
 	build := exec.Command("go", append(args, ".")...)
 	build.Dir = pkg
+	build.Env = append(build.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build %s: %w\n%s", pkg, err, out)
 	}
