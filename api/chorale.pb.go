@@ -624,12 +624,14 @@ type SubscribeRequest struct {
 	//	*SubscribeRequest_FromTime
 	//	*SubscribeRequest_FromTip
 	Start isSubscribeRequest_Start `protobuf_oneof:"start"`
-	// End after the last message that the cluster acknowledged before the call, or slightly later.
+	// End after the last message that the cluster acknowledged before the call, or later; see Opened.until_seq.
 	UntilTip bool `protobuf:"varint,5,opt,name=until_tip,json=untilTip,proto3" json:"until_tip,omitempty"`
 	// The cluster of the resume position, if there is one.
 	ClusterId string `protobuf:"bytes,6,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// The largest size of the records in one response, in bytes. 0 lets the node choose.
 	MaxBatchBytes uint32 `protobuf:"varint,7,opt,name=max_batch_bytes,json=maxBatchBytes,proto3" json:"max_batch_bytes,omitempty"`
+	// If not 0, end with this seq. Use it in place of until_tip to continue a read on another node.
+	UntilSeq      uint64 `protobuf:"varint,8,opt,name=until_seq,json=untilSeq,proto3" json:"until_seq,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -726,6 +728,13 @@ func (x *SubscribeRequest) GetMaxBatchBytes() uint32 {
 	return 0
 }
 
+func (x *SubscribeRequest) GetUntilSeq() uint64 {
+	if x != nil {
+		return x.UntilSeq
+	}
+	return 0
+}
+
 type isSubscribeRequest_Start interface {
 	isSubscribeRequest_Start()
 }
@@ -770,7 +779,7 @@ type SubscribeResponse struct {
 	// Topics without remaining messages whose last message was at or before scanned_seq. No later message would show that something is
 	// missing.
 	Deleted []*DeletedTopic `protobuf:"bytes,7,rep,name=deleted,proto3" json:"deleted,omitempty"`
-	// The end of the stream when `deleted` was computed. 0 if nothing was deleted.
+	// `deleted` describes the topics as they were at this seq. 0 if nothing was deleted.
 	DeletedAsOf   uint64 `protobuf:"varint,8,opt,name=deleted_as_of,json=deletedAsOf,proto3" json:"deleted_as_of,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -977,7 +986,7 @@ type Opened struct {
 	Filters []string `protobuf:"bytes,3,rep,name=filters,proto3" json:"filters,omitempty"`
 	// Delivery starts after this seq.
 	AfterSeq uint64 `protobuf:"varint,4,opt,name=after_seq,json=afterSeq,proto3" json:"after_seq,omitempty"`
-	// Delivery ends with this seq if until_tip is set.
+	// If the request has an end, delivery ends with this seq, or with the highest deleted_as_of if that is later.
 	UntilSeq uint64 `protobuf:"varint,5,opt,name=until_seq,json=untilSeq,proto3" json:"until_seq,omitempty"`
 	// The oldest seq that hasn't been deleted from the matching topics.
 	OldestSeq     uint64 `protobuf:"varint,6,opt,name=oldest_seq,json=oldestSeq,proto3" json:"oldest_seq,omitempty"`
@@ -4613,7 +4622,7 @@ const file_chorale_proto_rawDesc = "" +
 	"\vUNSPECIFIED\x10\x00\x12\v\n" +
 	"\aINVALID\x10\x01\x12\x0f\n" +
 	"\vUNAVAILABLE\x10\x02\x12\v\n" +
-	"\aUNKNOWN\x10\x03\"\xf4\x01\n" +
+	"\aUNKNOWN\x10\x03\"\x91\x02\n" +
 	"\x10SubscribeRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x12\x1d\n" +
@@ -4622,7 +4631,8 @@ const file_chorale_proto_rawDesc = "" +
 	"\tuntil_tip\x18\x05 \x01(\bR\buntilTip\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x06 \x01(\tR\tclusterId\x12&\n" +
-	"\x0fmax_batch_bytes\x18\a \x01(\rR\rmaxBatchBytesB\a\n" +
+	"\x0fmax_batch_bytes\x18\a \x01(\rR\rmaxBatchBytes\x12\x1b\n" +
+	"\tuntil_seq\x18\b \x01(\x04R\buntilSeqB\a\n" +
 	"\x05start\"\xd2\x02\n" +
 	"\x11SubscribeResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +

@@ -86,6 +86,27 @@ func TestOnExpired(t *testing.T) {
 	}
 }
 
+// TestGapRevealedAfterTheEnd deletes all messages of a topic, and adds a new one after the end of the read was chosen.
+func TestGapRevealedAfterTheEnd(t *testing.T) {
+	c := newCluster(t, 1)
+	c.store("a", "deleted")
+	c.store("b", "kept")
+	c.nodes[0].expires("a", 2)
+	c.nodes[0].onFrame = func(m *api.SubscribeResponse) error {
+		if m.Opened != nil {
+			c.store("a", "new")
+		}
+		return nil
+	}
+	var told []Expired
+	got := rest(t, subscribe(t, c.dial(t, Options{}), SubscribeOptions{
+		Filters: []string{"**"}, UntilTip: true, OnExpired: func(e Expired) { told = append(told, e) },
+	}))
+	if want := []Expired{{Topic: "a", Last: 1}}; !slices.Equal(told, want) || len(got) != 2 {
+		t.Errorf("got messages %q and gaps %v, want two messages and %v", got, told, want)
+	}
+}
+
 // TestGapsAreToldOnce checks that each gap is reported exactly once, wherever a reader starts and however
 // often it resumes. Every matching message must be either delivered or reported as deleted.
 func TestGapsAreToldOnce(t *testing.T) {

@@ -471,6 +471,7 @@ func (n *fakeNode) deliver(r *api.SubscribeRequest, s grpc.ServerStreamingServer
 		}
 		m.ScannedSeq = after
 		n.cluster.prune(m, from, f)
+		until = max(until, m.DeletedAsOf)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"slices"
 	"time"
 
@@ -17,8 +18,8 @@ import (
 // framesAhead is how many frames are buffered for the subscriber, in addition to gRPC's flow-control window.
 const framesAhead = 2
 
-// feed reads the frames of a subscription and switches nodes after a failure. It looks only at the ScannedSeq of a
-// frame. The subscription verifies the contents.
+// feed reads the frames of a subscription and switches nodes after a failure. It only tracks how far the stream
+// has been read. The subscription verifies the contents.
 type feed struct {
 	client  *Client
 	ctx     context.Context       // ends with the subscription
@@ -74,8 +75,10 @@ func (f *feed) run(s *source) {
 			return
 		}
 		_ = f.client.failed(s.node, s.node.failure(err), f.waits) // nil, because this node was reached
-		// The first node has already set f.until. Clear UntilTip, or the next node might choose an earlier end.
-		f.request.Start, f.request.UntilTip = &api.SubscribeRequest_AfterSeq{AfterSeq: f.scanned}, false
+		f.request.Start = &api.SubscribeRequest_AfterSeq{AfterSeq: f.scanned}
+		if f.until != math.MaxUint64 { // the next node must not choose a new end
+			f.request.UntilTip, f.request.UntilSeq = false, f.until
+		}
 		if s, err = f.open(f.ctx); err != nil {
 			if f.ctx.Err() == nil { // otherwise the subscriber must get ErrClosed
 				f.pass(feedResult{err: err})
@@ -95,11 +98,10 @@ func (f *feed) relay(s *source) error {
 		}
 		f.waits.serve(s.node.address)
 		f.client.nodes.worked(s.node)
-		scanned := out.frame.ScannedSeq
+		f.scanned, f.until = max(f.scanned, out.frame.ScannedSeq), max(f.until, out.frame.DeletedAsOf)
 		if !f.pass(out) {
 			return f.ctx.Err()
 		}
-		f.scanned = max(f.scanned, scanned)
 	}
 	return nil
 }

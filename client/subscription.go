@@ -64,6 +64,9 @@ type SubscribeOptions struct {
 	// UntilTip ends the subscription at the seq that was the newest when you called Subscribe. Every matching message that
 	// the cluster acknowledged before the call is delivered, whichever node answers. Only the leader knows where the stream
 	// ends, so Subscribe waits while there is no leader. Without UntilTip, the subscription keeps waiting for new messages.
+	//
+	// If retention has deleted unread messages in the subtrees of the filters, the end can move to a later seq. Only the newer
+	// messages reveal some gaps, and the subscription reports every gap before it ends.
 	UntilTip bool
 	// BatchBytes is how many bytes of messages a node sends at a time. A larger message is sent alone. 0 means
 	// 256 KiB. The node uses at least 4 KiB and at most 4 MiB. A value below 0 or above 32 MiB gives ErrInvalid.

@@ -593,6 +593,8 @@ func TestUntilTipEndsWhereItSaid(t *testing.T) {
 			n.onSubscribe = func(r *api.SubscribeRequest) error {
 				if r.UntilTip {
 					bounded.Add(1)
+				} else if r.UntilSeq != 30 {
+					t.Errorf("the second node was asked to end at seq %d, want 30", r.UntilSeq)
 				}
 				return nil
 			}

@@ -82,6 +82,9 @@ func TestTrimPointsModel(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, name := range names {
+			if seq := model(name); filters.Match(name) && seq > 1 && !f.DeletesAfter(seq-2, want) {
+				t.Fatalf("%v delete seq %d of %s, but nothing of %q", all, seq-1, name, want)
+			}
 			if filters.Match(name) && model(name) < oldest {
 				t.Fatalf("%v: of %q all before %d has gone, of %s before %d", all, want, oldest, name, model(name))
 			}

@@ -143,6 +143,14 @@ func (t *TrimPoints) Reach(name string) (seq uint64) {
 	return seq
 }
 
+// DeletesAfter reports whether a message after seq may be deleted in a topic that matches one of the filters.
+func (t *TrimPoints) DeletesAfter(seq uint64, filters []string) bool {
+	return t.Highest() > seq+1 && slices.ContainsFunc(filters, func(filter string) bool {
+		prefix, _, _ := strings.Cut(filter, "*")
+		return t.Reach(strings.TrimSuffix(prefix, "/")) > seq+1
+	})
+}
+
 // Oldest returns the lowest trim point of the filters, so all matching messages before that seq are deleted. It
 // returns 0 if one of the filters has no trim point.
 func (t *TrimPoints) Oldest(filters []string) uint64 {

@@ -98,8 +98,7 @@ type reader struct {
 	to     uint64
 	missed map[string][]history.Message // by topic: neither delivered nor reported as deleted
 	last   map[string]uint64            // the last message of each topic that was delivered
-	ended  bool
-	timed  bool // the reader started at a timestamp, so it may be told that older messages were deleted
+	timed  bool                         // the reader started at a timestamp, so it may be told that older messages were deleted
 }
 
 // Reads finds readers that didn't receive exactly the matching messages, and sessions that don't resume where the previous
@@ -120,17 +119,15 @@ func Reads(reads []history.Read, stream []history.Message, deleted ...history.Tr
 		case s.to != r.After:
 			f.add("reader %d on %s starts after %d, but stopped at %d", r.Reader, r.Node, r.After, s.to)
 		}
-		if s.to, s.ended = r.To, r.Ended; r.To > uint64(len(stream)) {
+		if s.to = r.To; r.To > uint64(len(stream)) {
 			f.add("reader %d on %s read to %d, the stream ends at %d", r.Reader, r.Node, r.To, len(stream))
 		}
 		s.session(&f, r, model.Select(stream, r.Filters, r.After, r.To))
-	}
-	for _, id := range slices.Sorted(maps.Keys(readers)) {
-		s := readers[id]
 		for _, topic := range slices.Sorted(maps.Keys(s.missed)) {
 			for _, m := range s.missed[topic] {
-				if s.ended || m.Seq < s.last[topic] || !Deleted(deleted, m) {
-					f.add("reader %d didn't receive %v, and wasn't told that it is deleted", id, m)
+				if r.Ended || m.Seq < s.last[topic] || !Deleted(deleted, m) {
+					f.add("reader %d didn't receive %v, and wasn't told that it is deleted", r.Reader, m)
+					delete(s.missed, topic)
 					break
 				}
 			}

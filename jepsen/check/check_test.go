@@ -87,6 +87,7 @@ func TestDeletedMessages(t *testing.T) {
 		{"told twice", func(h *history.History) {
 			h.Reads[0].Expired, h.Reads[1].Expired = []history.Expired{gap}, []history.Expired{gap}
 		}, false},
+		{"told only after the end", func(h *history.History) { h.Reads[0].Ended, h.Reads[1].Expired = true, []history.Expired{gap} }, false},
 		{"not told", func(*history.History) {}, false},
 		{"stopped before", func(h *history.History) { h.Reads = h.Reads[:1] }, true},
 		{"not told at the end", func(h *history.History) { h.Reads = h.Reads[:1]; h.Reads[0].Ended = true }, false},

@@ -6,7 +6,9 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"chorale/raftfsm"
 	"chorale/retention"
+	"chorale/topic"
 )
 
 // Deleted is a topic whose messages have all expired. Last is the seq of its last message.
@@ -19,8 +21,9 @@ type Deleted struct {
 type emptiedCache struct {
 	trimPoints atomic.Pointer[allTrimPoints]
 
-	mu     sync.Mutex // held while all topics are searched
-	topics *emptied
+	mu          sync.Mutex
+	snapshot    *topicSnapshot
+	snapshotFor *retention.TrimPoints // the trim points at the time of the snapshot
 }
 
 // allTrimPoints caches the combined trim points of the subtrees and the whole stream. The first two fields are the key.
@@ -30,11 +33,14 @@ type allTrimPoints struct {
 	all      *retention.TrimPoints
 }
 
-// emptied is a list of fully expired topics, sorted by Last. Its field "end" was the newest seq when the list was made.
-type emptied struct {
-	trimPoints *retention.TrimPoints
-	end        uint64
-	topics     []Deleted
+// topicSnapshot is the state of all topics at one seq. It is safe for concurrent use.
+type topicSnapshot struct {
+	seq   uint64
+	stats raftfsm.Pages[raftfsm.TopicStats]
+
+	mu         sync.Mutex // held while all topics are searched
+	emptied    []Deleted
+	emptiedFor *retention.TrimPoints
 }
 
 // trimPoints returns this node's current trim points, both for subtrees and for the whole stream.
@@ -51,37 +57,56 @@ func (r *Replica) trimPoints() *retention.TrimPoints {
 	return all
 }
 
-// emptiedTopics returns the topics whose messages have all expired. This takes a scan of all topics, so subscriptions with
-// the same trim points share the result.
-func (r *Replica) emptiedTopics(p *retention.TrimPoints) *emptied {
+// topicsAt returns a snapshot that is at least as new as the trim points. Subscriptions share it until they change.
+func (r *Replica) topicsAt(p *retention.TrimPoints) *topicSnapshot {
 	cache := &r.emptied
 	cache.mu.Lock()
 	defer cache.mu.Unlock()
-	if cache.topics != nil && cache.topics.trimPoints == p {
-		return cache.topics
+	if cache.snapshotFor != p {
+		stats, end := r.fsm.AllTopicStats()
+		cache.snapshot, cache.snapshotFor = &topicSnapshot{seq: end, stats: stats}, p
 	}
-	stats, end := r.fsm.AllTopicStats()
-	out := &emptied{trimPoints: p, end: end}
-	for id := range stats.Len() {
-		if last := stats.At(id).LastSeq; last < p.Highest() && last < p.Of(r.topics.Name(id)) {
-			out.topics = append(out.topics, Deleted{id, last})
+	return cache.snapshot
+}
+
+// emptiedBy returns the topics that the trim points leave without messages, sorted by Last. This takes a scan of all
+// topics, so the result is cached.
+func (t *topicSnapshot) emptiedBy(p *retention.TrimPoints, names *topic.Table) []Deleted {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.emptiedFor == p {
+		return t.emptied
+	}
+	t.emptied, t.emptiedFor = nil, p
+	for id := range t.stats.Len() {
+		if last := t.stats.At(id).LastSeq; last < p.Highest() && last < p.Of(names.Name(id)) {
+			t.emptied = append(t.emptied, Deleted{id, last})
 		}
 	}
-	slices.SortFunc(out.topics, func(a, b Deleted) int { return cmp.Compare(a.Last, b.Last) })
-	cache.topics = out
-	return out
+	slices.SortFunc(t.emptied, func(a, b Deleted) int { return cmp.Compare(a.Last, b.Last) })
+	return t.emptied
 }
 
 // noteDeleted records the matching topics that have no messages left and whose last seq is in (after, to].
+//
+// Other topics reveal their gap with their next message, at or before snapshot.seq. So a bounded subscription must read on
+// to that seq. It then keeps the snapshot, so that its end moves only once.
 func (s *Subscription) noteDeleted(after, to uint64) {
 	p := s.cursor.TrimPoints()
-	if p.Highest() <= after+1 {
+	if !p.DeletesAfter(after, s.Filters) {
 		return
 	}
-	found := s.replica.emptiedTopics(p)
-	s.deletedAsOf = found.end
-	i, _ := slices.BinarySearchFunc(found.topics, after+1, func(d Deleted, seq uint64) int { return cmp.Compare(d.Last, seq) })
-	for _, d := range found.topics[i:] {
+	snapshot := s.atEnd
+	if snapshot == nil {
+		snapshot = s.replica.topicsAt(p)
+	}
+	if s.bounded && snapshot.seq >= s.Until {
+		s.Until, s.atEnd = snapshot.seq, snapshot
+	}
+	s.deletedAsOf = snapshot.seq
+	emptied := snapshot.emptiedBy(p, s.replica.topics)
+	i, _ := slices.BinarySearchFunc(emptied, after+1, func(d Deleted, seq uint64) int { return cmp.Compare(d.Last, seq) })
+	for _, d := range emptied[i:] {
 		if d.Last > to {
 			break
 		}
@@ -92,8 +117,8 @@ func (s *Subscription) noteDeleted(after, to uint64) {
 }
 
 // Deleted returns the matching topics whose messages have all expired, and clears that list. A topic is reported after Next
-// has passed the seq of the topic's last message. asOf is the seq at which the stream ended when the topics were found. It
-// is 0 if Next has only read seqs at or after the highest trim point.
+// has passed the seq of the topic's last message. The list describes the topics as they were at seq asOf, which
+// is 0 if no trim point applies to what Next has read.
 func (s *Subscription) Deleted() (topics []Deleted, asOf uint64) {
 	topics, asOf = s.deleted, s.deletedAsOf
 	s.deleted, s.deletedAsOf = nil, 0

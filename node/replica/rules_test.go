@@ -203,3 +203,40 @@ func TestRuleFreesSpace(t *testing.T) {
 		}
 	})
 }
+
+// TestRetentionMovesTheEndOnce lets retention overtake a read with UntilTip twice, while its topics get new messages. The read
+// must end, and every topic that lost messages must be listed. A read that retention doesn't affect keeps its end.
+func TestRetentionMovesTheEndOnce(t *testing.T) {
+	inBubble(t, 1, compacting, func(c *cluster) {
+		n := c.leader()
+		c.traffic(n, 2)
+		open := func(filter string) *Subscription {
+			s, err := n.subscribe(SubscribeRequest{Filters: []string{filter}, UntilTip: true})
+			if err != nil {
+				t.Fatal(err)
+			}
+			return s
+		}
+		overtaken, other := open("part0/**"), open("part1/**")
+		defer overtaken.Close()
+		defer other.Close()
+		ends := []uint64{n.replica.End()}
+		c.rule(retention.Rule{Filter: "part0/**", Age: int64(time.Minute)})
+		for range 2 {
+			pass(2 * time.Minute)
+			c.traffic(n, 1)
+			ends = append(ends, n.replica.End())
+			for _, s := range []*Subscription{overtaken, other} {
+				if _, _, err := s.Next(t.Context(), nil, 100); err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+		if other.Until != ends[0] || overtaken.Until != ends[1] {
+			t.Errorf("the reads end at %d and %d, want %d", other.Until, overtaken.Until, ends[:2])
+		}
+		if topics, asOf := overtaken.Deleted(); len(topics) != 5 || asOf != ends[1] {
+			t.Errorf("got %v as of seq %d, want 5 topics as of seq %d", topics, asOf, ends[1])
+		}
+	})
+}

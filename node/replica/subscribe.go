@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,6 +33,7 @@ type SubscribeRequest struct {
 	FromTip    bool
 	FromOldest bool
 	UntilTip   bool              // end with the last message that was acknowledged before the call
+	Until      uint64            // if not 0, end with this seq instead
 	Cluster    raftfsm.ClusterID // the cluster that assigned the seq in After; zero if unknown
 }
 
@@ -44,15 +46,16 @@ func (e *BeyondEndError) Error() string {
 
 // Subscription reads the messages of one subscriber. Only one goroutine may use it.
 type Subscription struct {
-	// See api.Opened for the meaning of these fields. Until is 0 unless the request set UntilTip.
+	// See api.Opened for the meaning of these fields. Until is 0 if the request has no end. Next can raise it.
 	After, Until, Oldest uint64
 	Filters              []string
 
-	replica  *Replica
-	untilTip bool
-	filters  *topic.Filters
-	source   recovery.Source
-	cursor   *recovery.Cursor
+	replica *Replica
+	bounded bool // the subscription ends at Until
+	filters *topic.Filters
+	source  recovery.Source
+	cursor  *recovery.Cursor
+	atEnd   *topicSnapshot // the topics at seq Until, or nil; see noteDeleted
 	// The next call of Deleted returns these two fields.
 	deleted     []Deleted
 	deletedAsOf uint64
@@ -83,9 +86,9 @@ func (r *Replica) Subscribe(ctx context.Context, q SubscribeRequest) (*Subscript
 	if err != nil {
 		return nil, err
 	}
-	s := &Subscription{After: after, Oldest: oldest, Filters: filters.Canonical(), replica: r, untilTip: q.UntilTip, filters: filters}
-	if q.UntilTip {
-		s.Until = max(end, after)
+	s := &Subscription{After: after, Oldest: oldest, Filters: filters.Canonical(), replica: r, filters: filters}
+	if s.bounded = q.UntilTip || q.Until > 0; s.bounded {
+		s.Until = max(cmp.Or(q.Until, end), after)
 	}
 	s.source = recovery.Source{History: r.history, Tip: r.tip, Topics: r.topics, TrimPoints: r.trimPoints}
 	s.cursor = recovery.NewCursor(s.source, filters, after)
@@ -167,7 +170,7 @@ func (s *Subscription) Wait(ctx context.Context) error {
 	return s.source.Tip.Wait(ctx, s.cursor.Position())
 }
 
-func (s *Subscription) ended() bool { return s.untilTip && s.cursor.Position() >= s.Until }
+func (s *Subscription) ended() bool { return s.bounded && s.cursor.Position() >= s.Until }
 
 // Next appends padded records to dst, like recovery.Cursor.Next. It returns io.EOF once it has reached s.Until. It can also
 // fail with the error of ctx, segments.ErrNotHere or segments.ErrCorrupt.
@@ -177,11 +180,11 @@ func (s *Subscription) Next(ctx context.Context, dst []byte, limit int) ([]byte,
 	}
 	start, before := len(dst), s.cursor.Position()
 	dst, p, err := s.cursor.Next(ctx, dst, limit)
-	if s.untilTip && p.Scanned > s.Until {
+	s.noteDeleted(before, p.Scanned)
+	if s.bounded && p.Scanned > s.Until {
 		dst, p.Count = cutAfter(dst, start, s.Until)
 		p.Scanned = s.Until
 	}
-	s.noteDeleted(before, p.Scanned)
 	return dst, p, s.replica.files.Explain(err)
 }
 
@@ -211,7 +214,7 @@ func (s *Subscription) TrimPoints() []retention.TrimPoint { return s.cursor.NewT
 
 // Position returns the last seq that the subscription has scanned. A new subscription can resume after that seq.
 func (s *Subscription) Position() uint64 {
-	if s.untilTip {
+	if s.bounded {
 		return min(s.cursor.Position(), s.Until)
 	}
 	return s.cursor.Position()

@@ -59,7 +59,7 @@ func (s *Server) subscribe(ctx context.Context, q *api.SubscribeRequest) (*repli
 	if err := s.ready(); err != nil {
 		return nil, err
 	}
-	r := replica.SubscribeRequest{Filters: q.Filters, UntilTip: q.UntilTip}
+	r := replica.SubscribeRequest{Filters: q.Filters, UntilTip: q.UntilTip, Until: q.UntilSeq}
 	switch start := q.Start.(type) {
 	case *api.SubscribeRequest_AfterSeq:
 		r.After = start.AfterSeq

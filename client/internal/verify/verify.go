@@ -62,6 +62,7 @@ func found(seq uint64, format string, args ...any) *Finding {
 // Accept verifies a frame and returns the records to deliver, and their number. Records after the end of the
 // subscription are left out. Once Accept has returned a Finding, the verifier can't be used any more.
 func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding) {
+	v.until = max(v.until, f.DeletedAsOf) // any message up to there can reveal a gap
 	for _, t := range f.Topics {
 		if bad := v.announce(t); bad != nil {
 			return nil, 0, bad
