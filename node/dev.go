@@ -81,10 +81,12 @@ func RunDev(ctx context.Context, d Dev) error {
 			}
 			change(func() {
 				delete(serving, c.ID)
-				left++
-				d.Left(c.ID, err)
+				if left++; left < d.Nodes || err == nil { // the error of the last node is the result
+					d.Left(c.ID, err)
+					err = nil
+				}
 			})
-			return nil
+			return err
 		})
 	}
 	return nodes.Wait()

@@ -189,14 +189,9 @@ func TestCopiedDirectory(t *testing.T) {
 
 // TestCopyOfRunningNode starts copies of running nodes, including the leader. They must be refused, because they
 // can lack entries that the original has acknowledged.
-//
-// Only a leader refuses copies. If a busy machine caused an election, the copy could win it, and the original would stop instead.
 func TestCopyOfRunningNode(t *testing.T) {
 	t.Parallel()
-	w := newTestCluster(t, func(c *Config) {
-		c.raft = devRaft()
-		c.raft.HeartbeatTimeout, c.raft.ElectionTimeout, c.raft.LeaderLeaseTimeout = 4*time.Second, 4*time.Second, 4*time.Second
-	})
+	w := newTestCluster(t)
 	publish(t, w.nodes["n1"].client, "a", "x")
 	for _, id := range firstNodes {
 		w.until(id+" is registered", func() bool { return w.registered(id) })
@@ -214,6 +209,10 @@ func TestCopyOfRunningNode(t *testing.T) {
 	if got := recoverAll(t, w.nodes["n2"].client); len(got) != 21 {
 		t.Errorf("%d messages", len(got))
 	}
+
+	w.stopped("n2", "n3") // now there is no leader that could refuse a copy
+	w.start("copy of n1")
+	wants(t, w.ends("copy of n1"), "another process is running as this node")
 }
 
 // registered reports whether the cluster has registered the node's present run.

@@ -206,7 +206,7 @@ func (p *process) askJoin(ctx context.Context) (cluster raftfsm.ClusterID, err e
 
 // saveRegistration records that the cluster has registered the current run of this node.
 func (p *process) saveRegistration(index uint64) error {
-	return p.dir.Change(func(id *datadir.Identity) { id.Directory = id.Register(index) })
+	return p.dir.Change(func(id *datadir.Identity) { id.Directory, id.RaftAddress = id.Register(index), p.addresses.Raft })
 }
 
 // confirmMembership asks the cluster to confirm that this node is still a member, and to register its run ID. It asks again

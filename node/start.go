@@ -11,6 +11,7 @@ import (
 
 	"chorale/disk"
 	"chorale/membership"
+	"chorale/membership/voters"
 	"chorale/node/datadir"
 	"chorale/node/handshake"
 	"chorale/node/peers"
@@ -46,6 +47,13 @@ func (p *process) open() error {
 	})
 	if foreign := p.dir.Foreign(); len(foreign) > 0 {
 		p.log.Warn("ignoring files that don't belong to Chorale", "directory", p.config.Dir, "files", foreign)
+	}
+	p.self = handshake.Node{
+		ID: raft.ServerID(p.config.ID), Cluster: p.cluster, Members: p.members, Recheck: p.recheckMembership,
+		Directory: func() members.Directory { return p.dir.Identity().Directory },
+	}
+	if err := p.checkOriginal(); err != nil {
+		return err
 	}
 	layer, err := p.listen()
 	if err != nil {
@@ -153,16 +161,24 @@ func (p *process) listen() (*handshake.Layer, error) {
 		HTTP: p.config.advertised(p.web.Addr()),
 		Raft: p.config.advertised(raftListener.Addr()),
 	}
-	p.self = handshake.Node{
-		ID: raft.ServerID(p.config.ID), Cluster: p.cluster, Members: p.members, Recheck: p.recheckMembership,
-		Directory: func() members.Directory { return p.dir.Identity().Directory },
+	return &handshake.Layer{Listener: raftListener, Advertise: p.addresses.Raft, Node: p.self, Connect: dialTCP, Log: p.log.Named("raft")}, nil
+}
+
+func dialTCP(ctx context.Context, address string) (net.Conn, error) {
+	return new(net.Dialer).DialContext(ctx, "tcp", address)
+}
+
+// checkOriginal returns an error if this node still answers at its last registered address. The data directory is then a
+// copy. A leader would refuse the copy too, but during an election the copy could vote, or even win.
+//
+// Call checkOriginal before listening, so that the node doesn't call itself.
+func (p *process) checkOriginal() error {
+	id := p.dir.Identity()
+	if id.Node != p.config.ID || !p.self.RunsAt(p.ctx, id.RaftAddress) {
+		return nil
 	}
-	return &handshake.Layer{
-		Listener: raftListener, Advertise: p.addresses.Raft, Node: p.self, Log: p.log.Named("raft"),
-		Connect: func(ctx context.Context, address string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "tcp", address)
-		},
-	}, nil
+	p.log.Error("this node is already running", "address", id.RaftAddress)
+	return finalRefusal(voters.AlreadyRunning(p.self.ID))
 }
 
 // awaitName waits until a host name resolves: after a power failure the DNS server may start later
@@ -263,7 +279,9 @@ func (p *process) saveRun() error {
 	run := members.Run(datadir.Random())
 	var failed error
 	err := p.retry(func() error {
-		failed = p.dir.Change(func(id *datadir.Identity) { id.Node, id.Directory = p.config.ID, id.Started(run) })
+		failed = p.dir.Change(func(id *datadir.Identity) {
+			id.Node, id.Directory, id.RaftAddress = p.config.ID, id.Started(run), cmp.Or(id.RaftAddress, p.addresses.Raft)
+		})
 		if disk.IsShortage(failed) {
 			return failed
 		}

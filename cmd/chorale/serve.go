@@ -196,7 +196,7 @@ func newDevCmd() *cobra.Command {
 				fmt.Fprintf(out, "\n%s has stopped, but the others keep running: %v\nTo replace it, stop chorale dev, delete %s, and run chorale dev again.\n", id, err, filepath.Join(d.Dir, id))
 			}
 			d.LogOutput = queueLog(cmd, d.LogJSON)
-			return inUse(configError(node.RunDev(cmd.Context(), d)), "choose others with --port; 0 lets the system choose")
+			return inUse(configError(node.RunDev(cmd.Context(), d)), "choose others with --port")
 		},
 	}
 	f := cmd.Flags()

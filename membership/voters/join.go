@@ -110,7 +110,7 @@ func (r *Voters) checkCopy(ctx context.Context, q JoinRequest, m members.Member)
 		return Superseded(q.ID)
 	}
 	if h, err := r.ask(ctx, q.ID); err == nil && h.Run != q.run() {
-		return copied(q.ID, "another process is running as this node")
+		return AlreadyRunning(q.ID)
 	}
 	if had := r.Reports()[q.ID].appliedBefore(q); q.LogEnd < had {
 		return copied(q.ID, fmt.Sprintf("it is an old copy that ends at entry %d, but the node already had entry %d", q.LogEnd, had))
@@ -132,6 +132,11 @@ func (r Report) appliedBefore(q JoinRequest) uint64 {
 // Superseded returns the error for a node whose data directory isn't the newest copy.
 func Superseded(id raft.ServerID) error {
 	return copied(id, "another copy of it was started since this one was made")
+}
+
+// AlreadyRunning returns the error for a node that starts while another copy of its data directory is in use.
+func AlreadyRunning(id raft.ServerID) error {
+	return copied(id, "another process is running as this node")
 }
 
 func copied(id raft.ServerID, why string) error {

@@ -96,3 +96,25 @@ func TestSilenceStartsAtJoin(t *testing.T) {
 		}
 	}
 }
+
+// answering is a leader that reaches run 7 of every node.
+type answering struct{ delayed }
+
+func (*answering) Ask(context.Context, raft.ServerID, raftfsm.Clock) (Health, error) {
+	return Health{Incarnation: 1, Run: 7}, nil
+}
+
+// TestJoinWhileOriginalRuns checks that the leader refuses a copy that couldn't reach the original itself.
+func TestJoinWhileOriginalRuns(t *testing.T) {
+	list, err := members.List(nil).Apply(1, members.Change{Op: members.Join, ID: "a", Incarnation: 1, Run: 7, HasData: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	log := hclog.NewNullLogger()
+	r := New(Options{Node: &answering{delayed{list: list, index: 1}}, ID: "leader", Clock: NewClock(time.Now, log), Log: log})
+	r.End()
+	_, err = r.Join(t.Context(), JoinRequest{ID: "a", Incarnation: 1, Runs: []members.Run{7, 13}, HasData: true})
+	if want := AlreadyRunning("a"); err == nil || err.Error() != want.Error() {
+		t.Errorf("got %v, want %v", err, want)
+	}
+}

@@ -21,6 +21,8 @@ import (
 type Identity struct {
 	Node string `json:"node_id"`
 	members.Directory
+	// RaftAddress is the address that the node advertised in its last registered run, or else in its first run.
+	RaftAddress string `json:"raft_address,omitempty"`
 	// Cluster is zero until the node knows it.
 	Cluster raftfsm.ClusterID `json:"cluster_id,omitzero"`
 	// Expect is the --bootstrap-expect with which the node bootstrapped its cluster, or 0 if the node joined.

@@ -229,3 +229,29 @@ func TestLayerCloses(t *testing.T) {
 		t.Errorf("Raft gets the address %s", got)
 	}
 }
+
+// TestRunsAt checks which processes at a node's former address count as that node.
+func TestRunsAt(t *testing.T) {
+	directory := func(registered uint64, runs ...members.Run) func() members.Directory {
+		return func() members.Directory { return members.Directory{Incarnation: 1, Runs: runs, Registered: registered} }
+	}
+	for _, c := range []struct {
+		what, id  string
+		cluster   byte
+		directory func() members.Directory
+		want      bool
+	}{
+		{"the original", "a", 1, directory(20, 2), true},
+		{"the original after a restart", "a", 1, directory(30, 3), true},
+		{"an outdated copy", "a", 1, directory(10, 1, 4), false},
+		{"another node", "b", 1, directory(20, 2), false},
+		{"a node of another cluster", "a", 2, directory(20, 2), false},
+	} {
+		starting, other := newLayer(t, "a", 1).Node, newLayer(t, c.id, c.cluster)
+		starting.Directory, other.Node.Directory, other.Node.Recheck = directory(20, 2), c.directory, func() {}
+		go serve(other)
+		if got := starting.RunsAt(t.Context(), other.Listener.Addr().String()); got != c.want {
+			t.Errorf("%s: got %v, want %v", c.what, got, c.want)
+		}
+	}
+}

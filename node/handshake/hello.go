@@ -86,7 +86,7 @@ func (n Node) CheckAnswer(from raft.ServerID, k Known) error {
 		return nil
 	}
 	n.Recheck()
-	return fmt.Errorf("the member list of node %s has another data directory for node %s, or another copy of it", from, n.ID)
+	return fmt.Errorf("according to node %s, node %s runs on the wrong data directory, or on an outdated copy", from, n.ID)
 }
 
 // metadataKey is the gRPC metadata that carries a Hello. Clients send none.

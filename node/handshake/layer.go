@@ -121,23 +121,45 @@ func (l *Layer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Con
 }
 
 func (l *Layer) sendHello(conn net.Conn, to raft.ServerID, deadline time.Time) error {
-	if err := conn.SetDeadline(deadline); err != nil {
+	known, err := greet(conn, l.Node.Hello(to), deadline)
+	if err != nil {
 		return err
 	}
-	if _, err := conn.Write(encode(l.Node.Hello(to))); err != nil {
-		return err
+	return l.Node.CheckAnswer(to, known)
+}
+
+// greet sends a Hello and returns the answer. It returns an error if the called node refuses.
+func greet(conn net.Conn, h Hello, deadline time.Time) (Known, error) {
+	if err := conn.SetDeadline(deadline); err != nil {
+		return Known{}, err
+	}
+	if _, err := conn.Write(encode(h)); err != nil {
+		return Known{}, err
 	}
 	a, err := read[answer](conn)
 	switch {
 	case err != nil:
-		return fmt.Errorf("it did not answer the handshake: %w", err)
+		return Known{}, fmt.Errorf("it did not answer the handshake: %w", err)
 	case a.Refused != "":
-		return fmt.Errorf("it refused: %s", a.Refused)
+		return Known{}, fmt.Errorf("it refused: %s", a.Refused)
 	}
-	if err := l.Node.CheckAnswer(to, a.Known); err != nil {
-		return err
+	return a.Known, conn.SetDeadline(time.Time{})
+}
+
+// RunsAt reports whether another process answers as this node at a Raft address. A process whose data directory is an
+// outdated copy of this node's doesn't count.
+func (n Node) RunsAt(ctx context.Context, hostPort string) bool {
+	d, deadline := n.Directory(), time.Now().Add(dialTimeout)
+	if len(d.Runs) == 0 {
+		return false
 	}
-	return conn.SetDeadline(time.Time{})
+	conn, err := (&net.Dialer{Deadline: deadline}).DialContext(ctx, "tcp", hostPort)
+	if err != nil {
+		return false
+	}
+	defer conn.Close()
+	_, err = greet(conn, Hello{n.Cluster(), n.ID, n.ID, Known{d.Incarnation, d.Runs[0], d.Registered}}, deadline)
+	return err == nil
 }
 
 // Accept implements net.Listener. It leaves the handshake to the first Read, so a silent caller can't delay others.
