@@ -65,7 +65,7 @@ func (c *Client) tryOne(ctx context.Context, n *node, call func(context.Context,
 	return e
 }
 
-// ask is like try, for a call with one response, which must arrive before the client's stall timeout.
+// ask wraps c.try for a unary call. Each node must respond within Options.StallAfter.
 func (c *Client) ask(ctx context.Context, call func(context.Context, *node) error) error {
 	return c.try(ctx, func(ctx context.Context, n *node) error {
 		ctx, cancel := context.WithTimeout(ctx, c.stall)
@@ -83,8 +83,8 @@ func get[Q, R any](ctx context.Context, c *Client, method func(api.StreamClient,
 	return r, err
 }
 
-// receive calls take for each response of a stream until take returns false. It returns errStalled if the next
-// response takes longer than the stall timeout.
+// receive passes each response of a stream to the callback "take" until that returns false. It returns errStalled if the
+// next response takes longer than the stall timeout.
 func receive[R any](ctx context.Context, stall time.Duration, open func(context.Context) (grpc.ServerStreamingClient[R], error), take func(*R) bool) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -212,8 +212,8 @@ func (c *Client) Topics(ctx context.Context, filters ...string) iter.Seq2[*api.T
 	}
 }
 
-// Explain ranges over what a node would read for a subscription up to the newest message. The last
-// response has the total. After an error, the loop ends. Explain returns the same errors as Subscribe.
+// Explain yields the parts of the stream that a subscription would read, up to the newest message. The last response has the
+// total. After an error, the loop ends. Explain returns the same errors as Subscribe.
 func (c *Client) Explain(ctx context.Context, o SubscribeOptions) iter.Seq2[*api.ExplainResponse, error] {
 	return func(yield func(*api.ExplainResponse, error) bool) {
 		q, _, err := o.request()

@@ -16,7 +16,7 @@ const (
 	defaultConnectTimeout = 5 * time.Second
 )
 
-// Ports is a hint for error messages that lists a node's default ports.
+// Ports lists a node's default ports. Error messages include it as a hint.
 const Ports = "The API of a node has port 7070 by default; 7071 is HTTP, 7072 Raft and 7073 gossip"
 
 // Options configure a client. With the zero value, the client uses no encryption and no credentials.
@@ -50,8 +50,8 @@ type Client struct {
 	running sync.WaitGroup // the goroutines of publishers and subscriptions
 }
 
-// Dial returns a client for the cluster of the nodes at these addresses (host:port or any gRPC target). It
-// connects lazily, so nodes may be down. Close the client when you are done.
+// Dial returns a client for a cluster. Each address names a node, as host:port or any gRPC target. The client connects
+// lazily, so nodes may be down. Close the client when you are done.
 func Dial(addresses []string, o Options) (*Client, error) {
 	c := &Client{stall: o.StallAfter, connect: cmp.Or(o.ConnectTimeout, defaultConnectTimeout)}
 	if c.stall <= 0 {

@@ -35,8 +35,8 @@ var (
 	// ErrExpired: retention has deleted the oldest messages that the subscription asked for, before they
 	// could be delivered. See SubscribeOptions.OnExpired.
 	ErrExpired = errors.New("deleted before it was delivered")
-	// ErrOtherCluster: the node's cluster differs from the one in the resume position, or from the one that the
-	// client has used so far.
+	// ErrOtherCluster: the node belongs to the wrong cluster. Either the resume position names another cluster, or the
+	// client has already used another cluster.
 	ErrOtherCluster = errors.New("another cluster")
 	// ErrRefused: the cluster refused the request. The text says why.
 	ErrRefused = errors.New("refused")

@@ -13,7 +13,7 @@ import (
 	"chorale/topic"
 )
 
-// Position is where a subscription can continue: exactly the matching messages up to Seq have been delivered. A
+// Position is where a subscription can continue. The matching messages up to Seq have been delivered, and no others. A
 // position works on any node and doesn't expire, because nodes store no positions.
 type Position struct {
 	Cluster string

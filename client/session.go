@@ -226,8 +226,8 @@ func (p *Publisher) notify() {
 	}
 }
 
-// rewind makes the next session send all undecided batches again. It marks the batches in flight as uncertain. The
-// oldest batch doesn't become uncertain if the node answered that this attempt stored nothing.
+// rewind makes the next session send all undecided batches again. It marks the batches in flight as uncertain. If the node
+// answered that it stored nothing, the oldest batch keeps its previous state.
 func (p *Publisher) rewind(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

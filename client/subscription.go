@@ -76,11 +76,11 @@ type SubscribeOptions struct {
 	// OnExpired is called when retention has deleted messages before they could be delivered: once for each gap in a
 	// topic. Next and NextBatch call it before the position passes the gap, and then continue. OnExpired must not
 	// call Next or NextBatch. If it panics, the position doesn't change, and the next read reports the same gap
-	// again. One read can report several gaps. If OnExpired panics on one of them and you use Resume, the new
-	// subscription reports all of them again.
+	// again. One read can report several gaps. If you use Resume after a panic, the new subscription reports all gaps of
+	// that read again.
 	//
-	// Without OnExpired, the result depends on how much retention has deleted. If it has deleted every matching message
-	// up to the end of the gap, the subscription ends with ErrExpired. Otherwise it skips the gap.
+	// Without OnExpired, the result depends on how much retention has deleted. The subscription ends with ErrExpired if no
+	// matching topic has messages left up to the end of the gap. Otherwise it skips the gap.
 	OnExpired func(Expired)
 }
 

@@ -31,7 +31,7 @@ type Node struct {
 	exited    chan struct{} // closed when the process has exited
 }
 
-// Join sets the nodes that the node contacts when it starts.
+// Join makes n contact the given nodes when it starts.
 func (n *Node) Join(others ...*Node) {
 	n.seeds = nil
 	for _, o := range others {

@@ -127,7 +127,7 @@ func (c *Cluster) Start(ctx context.Context) error {
 	return err
 }
 
-// Dial returns a client that knows these nodes and no others. It starts with the first node.
+// Dial returns a client that knows these nodes and no others. It starts with a random one.
 func Dial(nodes ...*Node) (*client.Client, error) {
 	var addrs []string
 	for _, n := range nodes {
@@ -162,7 +162,7 @@ func (c *Cluster) Leader(ctx context.Context) (*Node, error) {
 	}
 }
 
-// Build builds chorale from this source tree as `make build` does, to share its build cache. The linker gets ldflags.
+// Build compiles chorale with the flags of `make build`, so both share the build cache. The linker gets ldflags.
 func Build(binary, ldflags string) error {
 	build := exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w "+ldflags, "-o", binary, "chorale/cmd/chorale")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")

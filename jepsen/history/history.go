@@ -29,7 +29,7 @@ const (
 	Stored          Result = "stored"           // this attempt stored the unit at Seq
 	Duplicate       Result = "duplicate"        // an earlier attempt stored the unit at Seq
 	Forgotten       Result = "forgotten"        // a retry, but the cluster has forgotten the original result
-	Refused         Result = "refused"          // the condition of message Index failed: its topic's last seq is Seq
+	Refused         Result = "refused"          // Messages[Index] failed its condition; Seq is the topic's last seq
 	Gap             Result = "gap"              // the next number of the producer must be Seq
 	ProducerUnknown Result = "producer unknown" // the producer must start with number 1
 	Failed          Result = "failed"           // this attempt hasn't stored the unit and never will
@@ -68,7 +68,7 @@ type Read struct {
 	Reader   int       `json:"reader"`
 	Node     string    `json:"node"`
 	Filters  []string  `json:"filters"`
-	FromTime int64     `json:"fromTime,omitempty"` // if set, the requested start, which applies until a message is delivered
+	FromTime int64     `json:"fromTime,omitempty"` // requested start time, if any; applies until the first delivery
 	After    uint64    `json:"after"`
 	To       uint64    `json:"to"` // the last resume position
 	Messages []Message `json:"messages"`

@@ -21,8 +21,8 @@ const (
 	// pieceBytes is how much one request asks for. If a request exceeds pieceTimeout, the fetcher asks another node.
 	pieceBytes   = 1 << 20
 	pieceTimeout = 10 * time.Second
-	// After a node fails, the fetcher skips it for a pause that grows from minNodePause to maxNodePause. The fetcher then
-	// asks that node last, until suspectTime has passed since the failure.
+	// After a node fails, the fetcher skips it for a pause that grows from minNodePause to maxNodePause. After the pause,
+	// the fetcher still prefers other nodes until the failure is older than suspectTime.
 	minNodePause, maxNodePause = 250 * time.Millisecond, 5 * time.Second
 	suspectTime                = time.Minute
 )

@@ -43,8 +43,8 @@ type Damage struct {
 
 // ScrubState is saved in scrubFile, so that the scrub resumes after a restart.
 type ScrubState struct {
-	// Round is when the current round began. LastSeq and LastHash identify the file that the round read last. Note that
-	// LastSeq is the first seq of that file.
+	// Round is when the current round began. The round continues after the file that starts at seq LastSeq and has the hash
+	// LastHash.
 	Round    time.Time
 	LastSeq  uint64
 	LastHash segments.Hash
@@ -100,7 +100,7 @@ func (k *Keeper) Scrub(ctx context.Context) error {
 	return nil
 }
 
-// Watch finds files that another program has deleted or shortened, until ctx ends. The scrub can take a week to
+// Watch runs until ctx ends and finds files that another program has deleted or truncated. The scrub can take a week to
 // notice, and the other nodes may have lost their copies by then.
 func (k *Keeper) Watch(ctx context.Context) error {
 	for sleep(ctx, listEvery) {

@@ -79,8 +79,8 @@ func (n Node) Check(h Hello) error {
 	return n.CheckAnswer(h.From, h.Known)
 }
 
-// CheckAnswer returns an error if, according to the other node's member list, this node runs on the wrong data directory or
-// on an outdated copy of the right one.
+// CheckAnswer compares this node's data directory with the record in the other node's member list. It returns an error if
+// the directory is the wrong one or an outdated copy.
 func (n Node) CheckAnswer(from raft.ServerID, k Known) error {
 	if !n.Directory().Superseded(members.Member{Incarnation: k.Incarnation, Run: k.Run, Changed: k.Changed}) {
 		return nil

@@ -21,7 +21,7 @@ const (
 	// Batches that arrive meanwhile share the next entry and its fsync. This needs no timer and adds no delay at low load.
 	inFlight = 2
 	// hashicorp/raft 1.8.0 can lose track of a leadership transfer, and then refuses entries forever. A transfer counts as
-	// stuck after transferWait. Refusals more than transferGap apart belong to different transfers.
+	// stuck after transferWait. If Raft refuses no entry for transferGap, the next refusal counts as a new transfer.
 	transferWait = 10 * time.Second
 	transferGap  = 2 * time.Second
 )
@@ -72,7 +72,7 @@ func newCommitter(now func() raftfsm.Clock, fail func(error), committed func(pos
 		fail:      fail,
 		committed: committed,
 		wake:      make(chan struct{}, 1),
-		// The methods propose and collect each hold one more entry.
+		// Two entries in flight are outside the channel: one in c.propose and one in c.collect.
 		flying: make(chan flight, inFlight-2),
 	}
 	c.stopped, c.raftStopped = context.WithCancel(context.Background())

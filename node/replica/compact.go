@@ -116,9 +116,9 @@ func (r *Replica) compact(ctx context.Context) error {
 	return nil
 }
 
-// build writes the stores of a job, and stops early if the job is canceled. If faster nodes complete the job first, this
-// node keeps building, because that is cheaper than copying their stores. Until it is done, it serves readers from the input
-// files.
+// build writes a job's stores (its output files), and stops early if the job is canceled. If faster nodes complete the job
+// first, this node keeps building, because that is cheaper than copying their stores. Until it is done, it serves readers
+// from the input files.
 func (r *Replica) build(ctx context.Context, job raftfsm.ActiveJob, over <-chan struct{}) error {
 	first, last := compactor.Outputs(r.history.Manifest(), job.Inputs)
 	r.log.Debug("compaction job started", "job", job.Index, "first", first, "last", last)

@@ -61,7 +61,7 @@ type Settings struct {
 	// Incarnation and Run identify the data directory and this start of the node; see members.Directory.
 	Incarnation members.Incarnation
 	Run         members.Run
-	// Steady is how long a new node must have been caught up before it may vote.
+	// Steady is how long a new node must stay caught up before it may vote.
 	Steady time.Duration
 	// Features is the highest feature level that this version knows.
 	Features raftfsm.FeatureLevel

@@ -67,8 +67,8 @@ func (r *Replica) snapshot(ctx context.Context) error {
 	return nil
 }
 
-// trailingEntries converts "keep", a size in bytes, to a number of average entries. That many entries stay in the log after
-// a snapshot, so a follower that was briefly down can catch up from the log.
+// trailingEntries returns how many entries of average size fit into "keep" bytes. That many entries stay in the log after a
+// snapshot, so a follower that was briefly down can catch up from the log.
 func trailingEntries(bytes, entries, keep int64) uint64 {
 	average := max(bytes/max(entries, 1), 1)
 	return uint64(min(max(keep/average, minTrailing), maxTrailing))

@@ -204,7 +204,7 @@ func cutAfter(dst []byte, start int, until uint64) ([]byte, int) {
 	return dst, count
 }
 
-// Explain passes each part of the stream that the subscription would read to the callback, up to s.Until.
+// Explain runs the callback for each part of the stream that the subscription would read, up to s.Until.
 func (s *Subscription) Explain(take func(recovery.Part) error) error {
 	return s.source.Explain(s.filters, min(max(s.After, s.Oldest-1), s.Until), s.Until, take)
 }

@@ -104,14 +104,14 @@ func (r countingReader) Read(b []byte) (int, error) {
 	return r.Reader.Read(b)
 }
 
-// position holds the index of a committed entry, and a term that is at least the entry's term.
+// position holds the index of a committed entry and this node's term after the commit. The entry's own term can be lower.
 type position struct{ index, term uint64 }
 
 // maxUnread is how many unread answers a pipeline can buffer. Raft stops sending before the buffer is full.
 const maxUnread = 64
 
-// pipeline wraps a raft.AppendPipeline. It notifies the follower as soon as the last entry sent is committed. Raft itself
-// only sends the commit index with the next entry, or after CommitTimeout.
+// pipeline wraps a raft.AppendPipeline. It sends the commit index as soon as the follower's newest entry commits. Raft
+// itself only sends the commit index with the next entry, or after CommitTimeout.
 //
 // The wrapper also buffers answers. When a follower refuses entries, Raft stops reading answers, but it may already be
 // sending more entries. Without the buffer, that send would block forever, and the follower would get no more entries.

@@ -84,7 +84,7 @@ type Edit struct {
 	Job    uint64 // index of the compaction job that the edit completes, or 0
 	Remove []Hash
 	Add    []FileMeta
-	// Trims allows the edit to remove expired messages from ranges. Such an edit can also remove single stores of a range.
+	// Trims allows the edit to remove expired messages from ranges. It may then also drop some of a range's files.
 	Trims bool
 }
 
@@ -121,7 +121,7 @@ func (m Manifest) Fits(j Job) bool {
 // Manifest is an immutable list of the live files, sorted by range, then by ancestor, then by hash.
 type Manifest struct{ Files []FileMeta }
 
-// Range is a part of the stream that is covered by the file of a memtable, or by the files of a sorted run.
+// Range is a part of the stream with its files: either one flushed memtable, or the output of one compaction job.
 type Range struct {
 	First, Last uint64
 	Files       []FileMeta // part of Manifest.Files
@@ -174,7 +174,7 @@ func (m Manifest) Oldest() uint64 {
 	return m.Files[0].First
 }
 
-// Find returns the index of the first file of the range that has seq, or len(m.Files).
+// Find looks up the range that contains seq. It returns the index of that range's first file, or len(m.Files).
 func (m Manifest) Find(seq uint64) int {
 	i := sort.Search(len(m.Files), func(i int) bool { return m.Files[i].Last >= seq })
 	if i < len(m.Files) && m.Files[i].First > seq {

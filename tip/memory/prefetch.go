@@ -14,7 +14,7 @@ func Prefetch(p unsafe.Pointer)
 // PrefetchBytes loads n bytes starting at p.
 func PrefetchBytes(p uintptr, n int)
 
-// PrefetchRecords loads, for each unit, the given number of bytes starting at base+8*unit.
+// PrefetchRecords loads the first bytes of several records. Record i starts at base+8*units[i].
 //
 //go:noescape
 func PrefetchRecords(base uintptr, units []uint32, bytes int)

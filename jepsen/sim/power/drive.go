@@ -17,7 +17,7 @@ import (
 var ErrOff = errors.New("the process has ended")
 
 // Drive is the file system of one process. Operations sleep without holding a lock, so a crash can happen before or during a
-// sync. After Off is called, the process can't change the disk, except through a call that is already hanging.
+// sync. After Off, the process can't change the disk. Only a call that already hangs in the wrapped FS can still finish.
 type Drive struct {
 	disk.FS
 	off atomic.Bool
