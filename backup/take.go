@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"chorale/disk"
+	"chorale/internal/wait"
 	"chorale/raftfsm"
 	"chorale/segments"
 )
@@ -160,9 +161,7 @@ func (x *takeRun) checkSpace(m segments.Manifest) error {
 // readState copies the state of a node to newStateFile, and stores its description in x.out.
 func (x *takeRun) readState(ctx context.Context) (*raftfsm.Saved, error) {
 	if x.out.States++; x.out.States > 2 { // give lagging nodes time to catch up
-		select {
-		case <-time.After(x.Pause):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, x.Pause) {
 			return nil, ctx.Err()
 		}
 	}

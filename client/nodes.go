@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/wait"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
@@ -129,9 +130,7 @@ func (s *nodes) all() []*node {
 func (s *nodes) next(ctx context.Context) (*node, error) {
 	for slow := 1; ; slow++ {
 		n, rest := s.pick()
-		select {
-		case <-time.After(time.Until(rest)):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, time.Until(rest)) {
 			return nil, ctx.Err()
 		}
 		if s.settles(ctx, n) || slow >= len(s.all()) {

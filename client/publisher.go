@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"chorale/internal/wait"
 	"chorale/message"
 
 	"golang.org/x/sync/semaphore"
@@ -244,9 +245,7 @@ func (p *Publisher) Flush(ctx context.Context) error {
 		moved := p.moved
 		p.mu.Unlock()
 		var err error
-		select {
-		case <-moved:
-		case <-ctx.Done():
+		if !wait.For(ctx, moved) {
 			err = ctx.Err()
 		}
 		p.mu.Lock()

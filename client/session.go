@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/wait"
 
 	"google.golang.org/grpc"
 )
@@ -41,10 +42,7 @@ func (p *Publisher) pending() bool {
 			return true
 		}
 		p.waits.idle()
-		select {
-		case <-p.wake:
-		case <-p.ctx.Done():
-		}
+		wait.For(p.ctx, p.wake)
 	}
 	return false
 }

@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"time"
 
+	"chorale/internal/wait"
+
 	"github.com/hashicorp/go-hclog"
 )
 
@@ -76,16 +78,11 @@ func NewSpaceMonitor(space func() (Space, error), pending func() int64, reserve 
 
 // Run checks the disk every second until ctx ends.
 func (m *SpaceMonitor) Run(ctx context.Context) error {
-	tick := time.NewTicker(checkEvery)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-			m.check()
-		case <-ctx.Done():
-			return nil
-		}
+	tick := time.Tick(checkEvery)
+	for wait.For(ctx, tick) {
+		m.check()
 	}
+	return nil
 }
 
 // Status returns the result of the last check.

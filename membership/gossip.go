@@ -13,6 +13,8 @@ import (
 	"sync"
 	"time"
 
+	"chorale/internal/wait"
+
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/memberlist"
 )
@@ -161,8 +163,7 @@ func (g *Gossip) Address() string { return g.address }
 
 // Run contacts the seeds periodically until ctx ends. Then it tells the other nodes that this node is leaving.
 func (g *Gossip) Run(ctx context.Context) error {
-	tick := time.NewTicker(round)
-	defer tick.Stop()
+	tick := time.Tick(round)
 	var saved []string
 	var contacted time.Time
 	for ctx.Err() == nil {
@@ -176,10 +177,7 @@ func (g *Gossip) Run(ctx context.Context) error {
 			}
 			saved = known
 		}
-		select {
-		case <-ctx.Done():
-		case <-tick.C:
-		}
+		wait.For(ctx, tick)
 	}
 	if err := g.list.Leave(leaveWait); err != nil {
 		g.config.Log.Debug("can't tell the other nodes that this one is leaving", "error", err)

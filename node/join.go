@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"chorale/internal/wait"
 	"chorale/membership"
 	"chorale/membership/voters"
 	"chorale/node/datadir"
@@ -214,8 +215,7 @@ func (p *process) saveRegistration(index uint64) error {
 // it was removed, or that its data directory is a copy. In these cases, confirmMembership returns an error that stops the
 // node. If no other node answers, this node keeps running.
 func (p *process) confirmMembership(ctx context.Context) error {
-	tick := time.NewTicker(confirmEvery)
-	defer tick.Stop()
+	tick := time.Tick(confirmEvery)
 	for confirmed := false; ; {
 		var news <-chan struct{}
 		changed := p.gossip.Changed()
@@ -238,16 +238,14 @@ func (p *process) confirmMembership(ctx context.Context) error {
 			confirmed = confirmed || err == nil
 		}
 		select {
-		case <-tick.C:
+		case <-tick:
 		case <-news:
 		case <-p.recheck:
 			confirmed = false
 		case <-ctx.Done():
 			return nil
 		}
-		select { // coalesces changes that arrive in quick succession
-		case <-time.After(watchEvery):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, watchEvery) { // coalesces changes that arrive in quick succession
 			return nil
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"chorale/disk"
+	"chorale/internal/wait"
 	"chorale/membership"
 	"chorale/membership/voters"
 	"chorale/node/datadir"
@@ -211,10 +212,8 @@ func (p *process) retry(f func() error, warn func(error)) error {
 		if first && p.ctx.Err() == nil {
 			warn(err)
 		}
-		select {
-		case <-p.ctx.Done():
+		if !wait.Sleep(p.ctx, retryEvery) {
 			return p.ctx.Err()
-		case <-time.After(retryEvery):
 		}
 	}
 }

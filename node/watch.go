@@ -9,6 +9,7 @@ import (
 
 	"chorale/api"
 	"chorale/disk"
+	"chorale/internal/wait"
 	"chorale/membership"
 	"chorale/membership/voters"
 	"chorale/message"
@@ -33,8 +34,7 @@ const (
 
 // watch keeps readiness, the identity and gossip up to date until ctx ends.
 func (p *process) watch(ctx context.Context) error {
-	tick := time.NewTicker(watchEvery)
-	defer tick.Stop()
+	tick := time.Tick(watchEvery)
 	ready, wasReady := false, false
 	foreign, started := map[string]bool{}, time.Now()
 	for {
@@ -62,7 +62,7 @@ func (p *process) watch(ctx context.Context) error {
 			return nil
 		case <-p.config.Reload:
 			p.reload()
-		case <-tick.C:
+		case <-tick:
 		}
 	}
 }
@@ -223,8 +223,7 @@ func (p *process) seedOf(m membership.Member) string {
 // watchLeader keeps checking that this node can call the leader's API, until ctx ends. A follower needs that API to forward
 // publishes. Raft uses separate connections, so it doesn't notice when the API is unreachable.
 func (p *process) watchLeader(ctx context.Context) error {
-	tick := time.NewTicker(leaderEvery)
-	defer tick.Stop()
+	tick := time.Tick(leaderEvery)
 	var last raft.ServerID
 	var answered time.Time
 	for {
@@ -250,9 +249,7 @@ func (p *process) watchLeader(ctx context.Context) error {
 		} else if was != "" && why == "" {
 			p.log.Info("the API of the leader can be reached again", "leader", leader)
 		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
+		if !wait.For(ctx, tick) {
 			return nil
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/internal/wait"
 
 	"golang.org/x/sync/errgroup"
 )
@@ -138,16 +139,8 @@ func (p *publisher) more(n int) bool {
 
 // sleepUntil sleeps until the given time. It returns an error if ctx ends first.
 func sleepUntil(ctx context.Context, at time.Time) error {
-	wait := time.Until(at)
-	if wait <= 0 {
-		return ctx.Err()
-	}
-	t := time.NewTimer(wait)
-	defer t.Stop()
-	select {
-	case <-t.C:
+	if d := time.Until(at); d > 0 && wait.Sleep(ctx, d) {
 		return nil
-	case <-ctx.Done():
-		return ctx.Err()
 	}
+	return ctx.Err()
 }

@@ -13,6 +13,7 @@ import (
 	"chorale/api"
 	"chorale/client"
 	"chorale/cmd/cli"
+	"chorale/internal/wait"
 
 	"github.com/spf13/cobra"
 )
@@ -274,14 +275,8 @@ var errTimeout = errors.New("timeout")
 func poll(ctx context.Context, timeout time.Duration, done func(context.Context) bool) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, errTimeout)
 	defer cancel()
-	tick := time.NewTicker(100 * time.Millisecond)
-	defer tick.Stop()
-	for !done(ctx) {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		}
+	if !wait.Until(ctx, 100*time.Millisecond, func() bool { return done(ctx) }) {
+		return context.Cause(ctx)
 	}
 	return nil
 }

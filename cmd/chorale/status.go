@@ -14,6 +14,7 @@ import (
 	"chorale/api"
 	"chorale/client"
 	"chorale/cmd/cli"
+	"chorale/internal/wait"
 
 	"github.com/spf13/cobra"
 )
@@ -149,8 +150,7 @@ func (s *statusCmd) awaitReady(ctx context.Context, c *client.Client) error {
 
 // repeat prints the status until it is interrupted. Nodes that don't answer are not an error.
 func (s *statusCmd) repeat(cmd *cobra.Command, c *client.Client) error {
-	ticker := time.NewTicker(s.every)
-	defer ticker.Stop()
+	tick := time.Tick(s.every)
 	out, terminal := cmd.OutOrStdout(), cli.IsTerminal(cmd.OutOrStdout())
 	var lastSeq uint64
 	var last time.Time
@@ -182,9 +182,7 @@ func (s *statusCmd) repeat(cmd *cobra.Command, c *client.Client) error {
 		if _, err := text.WriteTo(out); err != nil {
 			return err
 		}
-		select {
-		case <-ticker.C:
-		case <-cmd.Context().Done():
+		if !wait.For(cmd.Context(), tick) {
 			return nil
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"chorale/client"
 	"chorale/internal/procs"
 	"chorale/internal/tsv"
+	"chorale/internal/wait"
 
 	"golang.org/x/sync/errgroup"
 )
@@ -32,14 +33,8 @@ func (a *acks) add() {
 
 // await waits until there are n acknowledgements.
 func (a *acks) await(ctx context.Context, n int) error {
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	for a.count.Load() < int64(n) {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
+	if !wait.Until(ctx, time.Millisecond, func() bool { return a.count.Load() >= int64(n) }) {
+		return ctx.Err()
 	}
 	return nil
 }

@@ -140,15 +140,14 @@ func (n *Node) AwaitReady(ctx context.Context, seq uint64) error {
 		return err
 	}
 	defer c.Close()
-	tick := time.NewTicker(pollEvery)
-	defer tick.Stop()
+	tick := time.Tick(pollEvery)
 	for {
 		s, err := c.Status(ctx, n.API)
 		if err == nil && s.NotReady == "" && s.LastSeq >= seq {
 			return nil
 		}
 		select {
-		case <-tick.C:
+		case <-tick:
 		case <-n.exited:
 			lines, err := n.lastLines(5)
 			return errors.Join(fmt.Errorf("node %s has exited: %s", n.Name, lines), err)

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/internal/wait"
 )
 
 const (
@@ -143,8 +144,7 @@ func (c *Cluster) Leader(ctx context.Context) (*Node, error) {
 		return nil, err
 	}
 	defer all.Close()
-	tick := time.NewTicker(pollEvery)
-	defer tick.Stop()
+	tick := time.Tick(pollEvery)
 	for {
 		for _, n := range c.Nodes {
 			if !n.Running() {
@@ -154,9 +154,7 @@ func (c *Cluster) Leader(ctx context.Context) (*Node, error) {
 				return n, nil
 			}
 		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
+		if !wait.For(ctx, tick) {
 			return nil, fmt.Errorf("no leader: %w", ctx.Err())
 		}
 	}

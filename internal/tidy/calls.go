@@ -20,8 +20,11 @@ var (
 	// withDurableDirectories lists the packages that must use disk.OS(dir).MkdirAll, which syncs the parent directories.
 	withDurableDirectories = []string{"node", "backup"}
 
-	// clock lists the functions of package time that read the clock or wait for it.
-	clock = []string{"Now", "Since", "Until", "After", "AfterFunc", "NewTimer", "NewTicker", "Tick", "Sleep"}
+	// clock lists the functions that read the clock or wait for it, by package.
+	clock = map[string][]string{
+		"time": {"Now", "Since", "Until", "After", "AfterFunc", "NewTimer", "NewTicker", "Tick", "Sleep"},
+		"wait": {"Sleep", "Until", "Retry"},
+	}
 )
 
 func (t *tree) checkCalls(f file) {
@@ -48,11 +51,11 @@ func (t *tree) checkCalls(f file) {
 			if ok && x.Name == "os" && strings.HasPrefix(n.Sel.Name, "Mkdir") && !f.test && slices.Contains(withDurableDirectories, f.top) {
 				t.report(n.Pos(), "%s must not call os.%s: use disk.OS(dir).MkdirAll, or a crash can lose the directory", f.top, n.Sel.Name)
 			}
-			if !ok || x.Name != "time" || !slices.Contains(clock, n.Sel.Name) {
+			if !ok || !slices.Contains(clock[x.Name], n.Sel.Name) {
 				return true
 			}
 			if pure {
-				t.report(n.Pos(), "%s must not call time.%s: take the time as an argument", f.top, n.Sel.Name)
+				t.report(n.Pos(), "%s must not call %s.%s: take the time as an argument", f.top, x.Name, n.Sel.Name)
 			}
 			if !maySleep && n.Sel.Name == "Sleep" {
 				t.report(n.Pos(), "time.Sleep in a test: wait for the event, or use testing/synctest")

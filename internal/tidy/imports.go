@@ -34,12 +34,16 @@ var mayImport = map[string][]string{
 	"cmd":   {"topic", "retention", "message", "disk", "segments", "compactor", "api", "node", "client", "backup", "bench", "internal/tsv"},
 
 	"jepsen":             {"client", "message", "topic", "internal/tsv", "internal/procs"},
+	everywhere:           {},
 	"internal/tidy":      {},
 	"internal/container": {},
 	"internal/tsv":       {"topic"},
 	"internal/procs":     {"client", "disk"},
 	"internal/demo":      {"client", "message", "topic", "internal/tsv", "internal/procs"},
 }
+
+// everywhere is the package that all directories may import.
+const everywhere = "internal/wait"
 
 // The simulation runs whole nodes inside the test process, so it may import anything.
 const simulation = "jepsen/sim/"
@@ -65,7 +69,7 @@ func (t *tree) checkImports(f file) {
 	for _, spec := range f.ast.Imports {
 		path, _ := strconv.Unquote(spec.Path.Value)
 		path, own := strings.CutPrefix(path, module)
-		if top := topOf(path); own && top != f.top && !slices.Contains(allowed, top) {
+		if top := topOf(path); own && top != f.top && top != everywhere && !slices.Contains(allowed, top) {
 			t.report(spec.Pos(), "%s must not import %s: see the import table (internal/tidy/imports.go)", f.top, top)
 		}
 	}

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"time"
+
+	"chorale/internal/wait"
 )
 
 // nemesis injects random faults. Use it from one goroutine.
@@ -26,10 +28,7 @@ func (n *nemesis) run(ctx context.Context) {
 }
 
 func (n *nemesis) sleep(ctx context.Context, most time.Duration) {
-	select {
-	case <-time.After(time.Duration(n.rng.Int64N(int64(most)))):
-	case <-ctx.Done():
-	}
+	wait.Sleep(ctx, time.Duration(n.rng.Int64N(int64(most))))
 }
 
 // calm repairs the network and the disks.

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"chorale/internal/wait"
 	"chorale/membership/voters"
 	"chorale/message"
 	"chorale/node/replica"
@@ -32,12 +33,7 @@ type operator struct {
 }
 
 func (o *operator) run(ctx context.Context) {
-	for {
-		select {
-		case <-time.After(time.Duration(o.rng.Int64N(int64(4 * time.Second)))):
-		case <-ctx.Done():
-			return
-		}
+	for wait.Sleep(ctx, time.Duration(o.rng.Int64N(int64(4*time.Second)))) {
 		o.replace(ctx, o.c.machines[o.rng.IntN(nodes)])
 	}
 }
@@ -187,9 +183,7 @@ func (p *process) introduce() bool {
 	register := func() bool {
 		join := func(ctx context.Context, e *replica.Replica) error { return p.join(ctx, e, hasData) }
 		for p.m.c.lead(join) != nil {
-			select {
-			case <-time.After(operatorPause):
-			case <-p.life.Done():
+			if !wait.Sleep(p.life, operatorPause) {
 				return false
 			}
 		}

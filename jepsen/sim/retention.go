@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"chorale/internal/wait"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 	"chorale/retention"
@@ -17,10 +18,7 @@ import (
 func (c *cluster) retain(ctx context.Context) {
 	rng := c.rng("retainer", 0)
 	for ctx.Err() == nil {
-		select {
-		case <-time.After(time.Duration(rng.Int64N(int64(3 * time.Second)))):
-		case <-ctx.Done():
-		}
+		wait.Sleep(ctx, time.Duration(rng.Int64N(int64(3*time.Second))))
 		change := setRetention(raftfsm.Retention{Age: int64(pick(rng, 0, time.Second, 4*time.Second)), Bytes: pick(rng, 0, int64(4<<10), 64<<10)})
 		if c.plan.ruled && (!c.plan.retained || rng.IntN(2) == 0) {
 			change = setRules(randomRules(rng))

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"chorale/internal/wait"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 
@@ -119,7 +120,7 @@ func (r *Voters) Transfer(ctx context.Context, id raft.ServerID) (raft.ServerID,
 	r.Running(ctx) // refresh the reports: a newly elected leader knows nothing about the other nodes
 	to, err := r.transfer(ctx, id)
 	if errors.Is(err, raft.ErrNotLeader) { // an attempt that seemed to fail has succeeded after all
-		err = retry(ctx, func() error {
+		err = wait.Retry(ctx, retryEvery, func() error {
 			if _, to = r.Raft().LeaderWithID(); to == "" {
 				return errors.New("no leader has been elected yet")
 			}
@@ -176,9 +177,7 @@ func (r *Voters) checkNow(ctx context.Context, check func(view) error) error {
 		if !errors.As(err, &refused) || refused.Reason != ReasonFiles && refused.Reason != ReasonBehind || time.Now().After(until) {
 			return err
 		}
-		select {
-		case <-time.After(askEvery):
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, askEvery) {
 			return err
 		}
 	}

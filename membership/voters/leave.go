@@ -7,6 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"chorale/internal/wait"
+
 	"github.com/hashicorp/raft"
 )
 
@@ -40,9 +42,7 @@ func (r *Voters) Watch(ctx context.Context) error {
 		if r.Removed() {
 			break
 		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
+		if !wait.For(ctx, changed) {
 			return nil
 		}
 	}
@@ -63,7 +63,7 @@ func (r *Voters) AwaitRemoval(ctx context.Context) {
 // awaitNotNeeded waits until the other nodes no longer need the vote of the given node. If ctx ends first, the
 // error says why the vote is still needed.
 func (r *Voters) awaitNotNeeded(ctx context.Context, id raft.ServerID) error {
-	return retry(ctx, func() error { return needed(id, r.everyHealth(ctx)) })
+	return wait.Retry(ctx, retryEvery, func() error { return needed(id, r.everyHealth(ctx)) })
 }
 
 // needed returns an error that says why the other nodes still need the vote of the given node. It returns nil if another
@@ -102,7 +102,7 @@ func (r *Voters) Leave(ctx context.Context) error {
 	if self.Suffrage != raft.Voter || v.others(r.ID) == 0 || v.stays(self) && !led {
 		return nil
 	}
-	return retry(ctx, func() error {
+	return wait.Retry(ctx, retryEvery, func() error {
 		nodes := r.everyHealth(ctx)
 		if v.stays(self) && !v.canElectWithout(r.ID, nodes) {
 			return nil // no other node can be elected: the cluster must wait for this node, or all nodes are stopping
@@ -158,21 +158,4 @@ func (r *Voters) handOver(ctx context.Context) error {
 		return nil
 	}
 	return err
-}
-
-// retry calls try until it succeeds or ctx ends, and returns its last error.
-func retry(ctx context.Context, try func() error) error {
-	tick := time.NewTicker(retryEvery)
-	defer tick.Stop()
-	for {
-		err := try()
-		if err == nil {
-			return nil
-		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return err
-		}
-	}
 }

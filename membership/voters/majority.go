@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"chorale/internal/wait"
 	"chorale/segments"
 
 	"github.com/hashicorp/raft"
@@ -58,9 +59,7 @@ func (r *Voters) WithMajority(ctx context.Context, has func(Health) int, then fu
 		case r.hurry <- struct{}{}:
 		default:
 		}
-		select {
-		case <-asked:
-		case <-ctx.Done():
+		if !wait.For(ctx, asked) {
 			return ctx.Err()
 		}
 	}

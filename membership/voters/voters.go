@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"chorale/internal/wait"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 
@@ -109,8 +110,7 @@ func (r *Voters) Lead(ctx context.Context) {
 		r.Log.Warn(what, "error", err)
 		return true
 	}
-	tick := time.NewTicker(askEvery)
-	defer tick.Stop()
+	tick := time.Tick(askEvery)
 	begun, removeAfter := time.Now(), time.Time{}
 	for {
 		_, changed := r.Members()
@@ -123,13 +123,10 @@ func (r *Voters) Lead(ctx context.Context) {
 			removeAfter = time.Now().Add(deadRetry)
 		}
 		select {
-		case <-tick.C:
+		case <-tick:
 		case <-changed:
 		case <-r.hurry:
-			select {
-			case <-time.After(hurryPause):
-			case <-ctx.Done():
-			}
+			wait.Sleep(ctx, hurryPause)
 		case <-ctx.Done():
 			return
 		}

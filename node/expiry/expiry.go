@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"chorale/internal/wait"
 	"chorale/raftfsm"
 	"chorale/retention"
 	"chorale/segments"
@@ -54,14 +55,8 @@ func New(o Options) *Expirer { return &Expirer{Options: o} }
 
 // Run proposes the deletion of expired messages, until ctx ends. Refused proposals are retried at the next check.
 func (e *Expirer) Run(ctx context.Context) {
-	tick := time.NewTicker(checkEvery)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return
-		}
+	tick := time.Tick(checkEvery)
+	for wait.For(ctx, tick) {
 		now := e.Uptime()
 		e.expireRanges(ctx, now)
 		e.trimSubtrees(ctx, now)

@@ -188,15 +188,3 @@ func (k *Keeper) Progressing() bool {
 	defer k.mu.Unlock()
 	return missing && (k.progress.IsZero() || time.Since(k.progress) < progressTimeout)
 }
-
-// sleep returns false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}

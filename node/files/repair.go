@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"chorale/internal/wait"
 	"chorale/segments"
 
 	"golang.org/x/time/rate"
@@ -52,7 +53,7 @@ type result struct {
 // Repair fetches missing files until ctx ends. It doesn't fetch what this node is building itself.
 func (k *Keeper) Repair(ctx context.Context) error {
 	for until := time.Now().Add(currentTimeout); !k.o.Current() && time.Now().Before(until); {
-		if !sleep(ctx, currentCheck) {
+		if !wait.Sleep(ctx, currentCheck) {
 			return nil
 		}
 	}

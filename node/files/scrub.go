@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"chorale/disk"
+	"chorale/internal/wait"
 	"chorale/segments"
 )
 
@@ -63,10 +64,7 @@ type ScrubStatus struct {
 // Scrub reads all files once per Options.ScrubEvery, until ctx ends. Each pass is called a round. Damaged files are marked
 // as missing, so Repair replaces them.
 func (k *Keeper) Scrub(ctx context.Context) error {
-	select {
-	case <-k.o.CaughtUp:
-	case <-ctx.Done():
-	}
+	wait.For(ctx, k.o.CaughtUp)
 	if k.o.ScrubEvery <= 0 || ctx.Err() != nil {
 		return nil
 	}
@@ -77,7 +75,7 @@ func (k *Keeper) Scrub(ctx context.Context) error {
 		s := k.scrubState()
 		left := filesAfter(files, s.LastSeq, s.LastHash[:])
 		if len(left) == 0 {
-			if sleep(ctx, min(time.Until(s.Round.Add(k.o.ScrubEvery)), k.o.ScrubEvery)) {
+			if wait.Sleep(ctx, min(time.Until(s.Round.Add(k.o.ScrubEvery)), k.o.ScrubEvery)) {
 				k.changeScrub(func(s *ScrubStatus) { s.Round, s.LastSeq, s.LastHash = time.Now(), 0, segments.Hash{} })
 			}
 			continue
@@ -87,7 +85,7 @@ func (k *Keeper) Scrub(ctx context.Context) error {
 		if err != nil && !errors.Is(err, segments.ErrCorrupt) && !errors.Is(err, segments.ErrNotHere) {
 			if ctx.Err() == nil {
 				k.o.Log.Warn("a file could not be verified", "file", next.Name(), "error", err, "retry in", scrubRetry)
-				sleep(ctx, min(scrubRetry, k.o.ScrubEvery/10))
+				wait.Sleep(ctx, min(scrubRetry, k.o.ScrubEvery/10))
 			}
 			continue
 		}
@@ -103,7 +101,7 @@ func (k *Keeper) Scrub(ctx context.Context) error {
 // Watch runs until ctx ends and finds files that another program has deleted or truncated. The scrub can take a week to
 // notice, and the other nodes may have lost their copies by then.
 func (k *Keeper) Watch(ctx context.Context) error {
-	for sleep(ctx, listEvery) {
+	for wait.Sleep(ctx, listEvery) {
 		var last Check
 		for more := true; more && ctx.Err() == nil; {
 			var page []Check

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"chorale/disk"
+	"chorale/internal/wait"
 
 	"github.com/hashicorp/raft"
 )
@@ -45,12 +46,7 @@ func (s *Store) Run(ctx context.Context) error {
 
 // keepFiles checks the files and stores the commit index every second, until ctx ends.
 func (s *Store) keepFiles(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(time.Second):
-		}
+	for wait.Sleep(ctx, time.Second) {
 		if err := s.keeper.check(); err != nil && !disk.IsShortage(err) {
 			_ = s.fail("check the files", err) // Run reports the failure
 		}

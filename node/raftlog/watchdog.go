@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"chorale/disk"
+	"chorale/internal/wait"
 )
 
 // Deadline is the time limit for a watched operation: applying a log entry, calling the log store, or changing a data file.
@@ -52,18 +53,13 @@ func (w *Watchdog) busy() bool {
 
 // Run returns an error when an operation takes longer than Deadline, or nil when ctx ends.
 func (w *Watchdog) Run(ctx context.Context) error {
-	tick := time.NewTicker(checkEvery)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-			if err := w.overdue(); err != nil {
-				return err
-			}
-		case <-ctx.Done():
-			return nil
+	tick := time.Tick(checkEvery)
+	for wait.For(ctx, tick) {
+		if err := w.overdue(); err != nil {
+			return err
 		}
 	}
+	return nil
 }
 
 func (w *Watchdog) overdue() error {

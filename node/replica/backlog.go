@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"chorale/compactor"
+	"chorale/internal/wait"
 )
 
 const (
@@ -25,7 +26,7 @@ func (r *Replica) Backlog() int {
 // watchBacklog runs on the leader. It keeps r.backlog up to date for awaitCompaction.
 func (r *Replica) watchBacklog(ctx context.Context) {
 	defer r.backlog.Store(0)
-	for r.settings.Compact && pause(ctx, backlogCheck) {
+	for r.settings.Compact && wait.Sleep(ctx, backlogCheck) {
 		r.backlog.Store(int64(r.Backlog()))
 	}
 }
@@ -38,7 +39,7 @@ func (r *Replica) awaitCompaction(ctx context.Context) error {
 			ErrUnavailable, n, limit)
 	}
 	if over := n - limit/2; over > 0 {
-		pause(ctx, backlogPause*time.Duration(over)/time.Duration(limit-n))
+		wait.Sleep(ctx, backlogPause*time.Duration(over)/time.Duration(limit-n))
 	}
 	return nil
 }

@@ -13,6 +13,7 @@ import (
 
 	"chorale/compactor"
 	"chorale/disk"
+	"chorale/internal/wait"
 	"chorale/membership/voters"
 	"chorale/node/expiry"
 	"chorale/raftfsm"
@@ -226,7 +227,7 @@ func (r *Replica) directCompaction(ctx context.Context) {
 			case <-ctx.Done():
 			}
 		} else if err != nil {
-			pause(ctx, retryWait)
+			wait.Sleep(ctx, retryWait)
 		}
 		if ctx.Err() != nil {
 			return
@@ -285,7 +286,7 @@ func (r *Replica) finishJob(ctx context.Context, job raftfsm.ActiveJob, built bu
 	if _, err := r.put(ctx, raftfsm.Encode(raftfsm.CancelJob{Index: job.Index})); err != nil {
 		return err
 	}
-	pause(ctx, cancelWait)
+	wait.Sleep(ctx, cancelWait)
 	return nil
 }
 

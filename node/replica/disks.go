@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"chorale/disk"
+	"chorale/internal/wait"
 
 	"github.com/hashicorp/raft"
 )
@@ -41,7 +42,7 @@ func (r *Replica) checkDisks(bytes int) error {
 func (r *Replica) watchDisks(ctx context.Context) {
 	defer r.full.Store(nil)
 	var tried time.Time
-	for pause(ctx, diskCheck) {
+	for wait.Sleep(ctx, diskCheck) {
 		var low []string
 		var able []raft.ServerID
 		voters, reports := 0, r.voters.Reports()

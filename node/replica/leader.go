@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"chorale/internal/wait"
 	"chorale/membership/voters"
 	"chorale/raftfsm"
 	"chorale/segments"
@@ -64,9 +65,7 @@ func (l *leadership) await(ctx context.Context, limit time.Duration) (leader raf
 		if leader != "" {
 			return leader, local
 		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
+		if !wait.For(ctx, changed) {
 			return "", false
 		}
 	}
@@ -139,14 +138,14 @@ func (r *Replica) beginTerm(ctx context.Context) (end func()) {
 // committed. If the cluster is new, takeOver also bootstraps it. It returns false if ctx ends first.
 func (r *Replica) takeOver(ctx context.Context) bool {
 	for _, err := r.put(ctx, nil); err != nil; _, err = r.put(ctx, nil) {
-		if !pause(ctx, retryWait) {
+		if !wait.Sleep(ctx, retryWait) {
 			return false
 		}
 	}
 	r.setReplayed()
 	r.setCaughtUp()
 	for r.Cluster() == (raftfsm.ClusterID{}) {
-		if err := r.proposeGenesis(ctx); err != nil && !pause(ctx, retryWait) {
+		if err := r.proposeGenesis(ctx); err != nil && !wait.Sleep(ctx, retryWait) {
 			return false
 		}
 	}
@@ -178,12 +177,10 @@ func (r *Replica) proposeSegments(ctx context.Context) {
 		changed := r.history.Changed()
 		segmentsHere := r.history.Proposals()
 		if len(segmentsHere) == 0 {
-			select {
-			case <-changed:
-				continue
-			case <-ctx.Done():
+			if !wait.For(ctx, changed) {
 				return
 			}
+			continue
 		}
 		has := func(h voters.Health) int { return h.Has(segmentsHere) }
 		err := r.voters.WithMajority(ctx, has, func(n int) error {
@@ -195,7 +192,7 @@ func (r *Replica) proposeSegments(ctx context.Context) {
 		})
 		if err != nil {
 			r.log.Debug("segments were not added to the manifest", "error", err)
-			if !pause(ctx, retryWait) {
+			if !wait.Sleep(ctx, retryWait) {
 				return
 			}
 		}
@@ -236,16 +233,4 @@ func (r *Replica) confirmLeader(ctx context.Context) error {
 		return fmt.Errorf("%w: this node could not confirm that it is the leader: %w", ErrUnavailable, err)
 	}
 	return nil
-}
-
-// pause returns false if ctx ends before d has passed.
-func pause(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"chorale/disk"
+	"chorale/internal/wait"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -151,7 +152,7 @@ func throughShortages(ctx context.Context, log hclog.Logger, task func(context.C
 		if !waits {
 			log.Error("waiting until there is space on the disk or a free file descriptor", "error", err)
 		}
-		if !pause(ctx, shortageWait) {
+		if !wait.Sleep(ctx, shortageWait) {
 			return nil
 		}
 	}

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"chorale/internal/wait"
+
 	"github.com/hashicorp/raft"
 )
 
@@ -34,7 +36,7 @@ const (
 func (r *Replica) snapshot(ctx context.Context) error {
 	raftNode := r.running()
 	last, quiet := int64(0), 0
-	for pause(ctx, snapshotCheck) {
+	for wait.Sleep(ctx, snapshotCheck) {
 		bytes, entries := r.fsm.bytes.Load(), r.fsm.entries.Load()
 		if quiet++; entries != last {
 			last, quiet = entries, 0
@@ -61,7 +63,7 @@ func (r *Replica) snapshot(ctx context.Context) error {
 			r.log.Warn("a snapshot failed and will be retried", "error", err)
 			r.fsm.bytes.Add(bytes)
 			r.fsm.entries.Add(entries)
-			pause(ctx, snapshotRetry)
+			wait.Sleep(ctx, snapshotRetry)
 		}
 	}
 	return nil

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"chorale/disk"
+	"chorale/internal/wait"
 	"chorale/membership/voters"
 	"chorale/node/files"
 	"chorale/raftfsm"
@@ -36,7 +37,7 @@ func (r *Replica) catchUp(ctx context.Context) error {
 	raftNode := r.running()
 	var last uint64
 	var since time.Time
-	for pause(ctx, catchUpCheck) && r.caughtUp.Err() == nil {
+	for wait.Sleep(ctx, catchUpCheck) && r.caughtUp.Err() == nil {
 		v := r.fsm.View()
 		if v.Index != last || since.IsZero() {
 			last, since = v.Index, time.Now()

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"chorale/disk"
+	"chorale/internal/wait"
 
 	"github.com/hashicorp/raft"
 )
@@ -247,7 +248,7 @@ func (r *Replica) stepDown(ctx context.Context) error {
 	type progress struct{ committed, caughtUp uint64 }
 	var last progress
 	raftNode, since := r.running(), time.Now()
-	for pause(ctx, stepDownAfter/30) {
+	for wait.Sleep(ctx, stepDownAfter/30) {
 		now := progress{raftNode.CommitIndex(), r.transport.progress.Load()}
 		if raftNode.State() != raft.Leader || now != last || now.committed >= raftNode.LastIndex() {
 			last, since = now, time.Now()

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"chorale/internal/wait"
 	"chorale/message"
 	"chorale/recovery"
 	"chorale/segments"
@@ -70,22 +71,16 @@ func (w *warmUp) change(edit func(*WarmUpStatus)) {
 
 // run waits until the node serves clients. From then on, it warms up the tip whenever the tip has been emptied.
 func (w *warmUp) run(ctx context.Context) error {
-	select {
-	case <-w.ready:
-	case <-ctx.Done():
-	}
+	wait.For(ctx, w.ready)
 	for ctx.Err() == nil {
-		select {
-		case <-w.emptied:
-		case <-ctx.Done():
-		}
+		wait.For(ctx, w.emptied)
 		for ctx.Err() == nil {
 			err := w.fill(ctx)
 			if err == nil {
 				break
 			}
 			w.log.Debug("warming up the tip failed and will be retried", "error", err)
-			pause(ctx, warmUpRetry)
+			wait.Sleep(ctx, warmUpRetry)
 		}
 	}
 	return nil

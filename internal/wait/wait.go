@@ -1,0 +1,53 @@
+// Package wait waits for time to pass, for a condition, or for another goroutine.
+package wait
+
+import (
+	"context"
+	"time"
+)
+
+// For receives from c. It returns false if ctx ends first.
+func For[T any](ctx context.Context, c <-chan T) bool {
+	select {
+	case <-c:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// Sleep waits until d has passed. It returns false if ctx ends first.
+func Sleep(ctx context.Context, d time.Duration) bool { return For(ctx, time.After(d)) }
+
+// Until calls done at once and then periodically, until it returns true. Until returns false if ctx ends first.
+func Until(ctx context.Context, every time.Duration, done func() bool) bool {
+	for tick := time.Tick(every); !done(); {
+		if !For(ctx, tick) {
+			return false
+		}
+	}
+	return true
+}
+
+// Retry calls try at once and then periodically, until it succeeds or ctx ends. It returns the last result of try.
+func Retry(ctx context.Context, every time.Duration, try func() error) (err error) {
+	Until(ctx, every, func() bool {
+		err = try()
+		return err == nil
+	})
+	return err
+}
+
+// Signal wakes the goroutine that receives from it. It holds at most one pending wake-up.
+type Signal chan struct{}
+
+// NewSignal returns a Signal without a pending wake-up.
+func NewSignal() Signal { return make(Signal, 1) }
+
+// Notify wakes the receiver, now or when it next waits. It never blocks.
+func (s Signal) Notify() {
+	select {
+	case s <- struct{}{}:
+	default:
+	}
+}
