@@ -55,7 +55,7 @@ type Publisher struct {
 
 	ctx    context.Context
 	cancel context.CancelFunc
-	wake   chan struct{} // there may be something to send
+	wake   wait.Signal   // there may be something to send
 	ended  chan struct{} // closed when the goroutine has ended
 
 	mu sync.Mutex
@@ -97,7 +97,7 @@ func (c *Client) Publisher(o PublisherOptions) (*Publisher, error) {
 	p := &Publisher{
 		client: c, options: o, producer: o.Producer, waits: newWaiter(o.OnWait),
 		messages: semaphore.NewWeighted(int64(o.MaxMessages)), bytes: semaphore.NewWeighted(o.MaxBytes),
-		wake: make(chan struct{}, 1), ended: make(chan struct{}), moved: make(chan struct{}),
+		wake: wait.NewSignal(), ended: make(chan struct{}), moved: make(chan struct{}),
 		open: &batch{first: max(o.FirstNumber, 1)},
 	}
 	if !p.given() {
@@ -181,7 +181,7 @@ func (p *Publisher) accept(ctx context.Context, done func(Ack, error), entries [
 		if len(p.queue) == 0 {
 			p.giveUp.Reset(p.options.GiveUpAfter)
 		}
-		p.notify()
+		p.wake.Notify()
 	}
 	return nil
 }

@@ -181,7 +181,7 @@ func (p *Publisher) retire(b *batch, resolve func()) {
 	p.mu.Unlock()
 	b.frame.Release()
 	p.release(b.units...)
-	p.notify()
+	p.wake.Notify()
 	defer p.settle(len(b.units))
 	resolve()
 }
@@ -215,13 +215,6 @@ func (p *Publisher) oldest() time.Time {
 		return p.queue[0].since
 	}
 	return p.open.since
-}
-
-func (p *Publisher) notify() {
-	select {
-	case p.wake <- struct{}{}:
-	default:
-	}
 }
 
 // rewind makes the next session send all undecided batches again. It marks the batches in flight as uncertain. If the node

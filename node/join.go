@@ -211,7 +211,7 @@ func (p *process) saveRegistration(index uint64) error {
 }
 
 // confirmMembership asks the cluster to confirm that this node is still a member, and to register its run ID. It asks again
-// while the replica isn't ready, and after each call of recheckMembership. This may be the only way for a node to learn that
+// while the replica isn't ready, and whenever p.recheck is notified. This may be the only way for a node to learn that
 // it was removed, or that its data directory is a copy. In these cases, confirmMembership returns an error that stops the
 // node. If no other node answers, this node keeps running.
 func (p *process) confirmMembership(ctx context.Context) error {
@@ -248,13 +248,5 @@ func (p *process) confirmMembership(ctx context.Context) error {
 		if !wait.Sleep(ctx, watchEvery) { // coalesces changes that arrive in quick succession
 			return nil
 		}
-	}
-}
-
-// recheckMembership makes confirmMembership ask again.
-func (p *process) recheckMembership() {
-	select {
-	case p.recheck <- struct{}{}:
-	default:
 	}
 }

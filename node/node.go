@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"chorale/internal/wait"
 	"chorale/membership"
 	"chorale/node/datadir"
 	"chorale/node/handshake"
@@ -43,7 +44,7 @@ func runNode(ctx context.Context, c Config, ready func(Addresses)) error {
 		return err
 	}
 	filter := newLogFilter()
-	p := &process{config: c, log: c.logger(filter), logFilter: filter, ready: ready, started: time.Now(), recheck: make(chan struct{}, 1)}
+	p := &process{config: c, log: c.logger(filter), logFilter: filter, ready: ready, started: time.Now(), recheck: wait.NewSignal()}
 	p.waiting.Store("starting")
 	p.leaderError.Store("")
 	p.stopStep.Store("the start of the node")
@@ -84,7 +85,7 @@ type process struct {
 	waiting     atomic.Value // string: why Raft isn't running yet, or ""
 	leaderError atomic.Value // string: why the API of the leader can't be called, or ""
 	// recheck makes confirmMembership ask the cluster again.
-	recheck chan struct{}
+	recheck wait.Signal
 
 	// ctx ends when the node begins to shut down. Call stop to cancel it.
 	ctx      context.Context

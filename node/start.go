@@ -50,7 +50,7 @@ func (p *process) open() error {
 		p.log.Warn("ignoring files that don't belong to Chorale", "directory", p.config.Dir, "files", foreign)
 	}
 	p.self = handshake.Node{
-		ID: raft.ServerID(p.config.ID), Cluster: p.cluster, Members: p.members, Recheck: p.recheckMembership,
+		ID: raft.ServerID(p.config.ID), Cluster: p.cluster, Members: p.members, Recheck: p.recheck.Notify,
 		Directory: func() members.Directory { return p.dir.Identity().Directory },
 	}
 	if err := p.checkOriginal(); err != nil {
@@ -307,7 +307,7 @@ func (p *process) startGossip() error {
 	}
 	p.gossip, err = membership.Start(membership.Config{
 		ID: c.ID, Bind: c.Gossip, Advertise: advertise, Key: key, Meta: p.meta(),
-		Seeds: slices.Concat(c.Join, p.knownPeers), Save: p.dir.SavePeers, Conflict: p.recheckMembership, Log: p.log.Named("gossip"),
+		Seeds: slices.Concat(c.Join, p.knownPeers), Save: p.dir.SavePeers, Conflict: p.recheck.Notify, Log: p.log.Named("gossip"),
 	})
 	if err != nil {
 		return fmt.Errorf("gossip-addr: %w", err)

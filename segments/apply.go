@@ -50,7 +50,7 @@ func (h *History) Cut() error {
 	h.open.sealed = true
 	h.mu.Unlock()
 	h.open = nil
-	h.wakeBuild()
+	h.wake.Notify()
 	for len(h.due()) > h.o.MaxSealed {
 		switch _, err := h.BuildOne(); {
 		case disk.IsShortage(err):
@@ -60,13 +60,6 @@ func (h *History) Cut() error {
 		}
 	}
 	return nil
-}
-
-func (h *History) wakeBuild() {
-	select {
-	case h.wake <- struct{}{}:
-	default:
-	}
 }
 
 // Install applies a committed edit. The first error says why the edit is invalid. All nodes refuse the same edits. The
@@ -88,7 +81,7 @@ func (h *History) Install(e Edit) (refused, mismatch error) {
 		deviating = append(h.reconcile(v), h.deviatingOutputs(e)...)
 	})
 	h.mu.Unlock()
-	h.wakeBuild()
+	h.wake.Notify()
 	return nil, h.quarantineAll(deviating)
 }
 
@@ -121,7 +114,7 @@ func (h *History) Restore(m Manifest, next uint64) error {
 		deviating = h.reconcile(v)
 	})
 	h.mu.Unlock()
-	h.wakeBuild()
+	h.wake.Notify()
 	h.end.Store(next - 1)
 	h.warn(h.quarantineAll(deviating))
 	return nil

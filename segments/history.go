@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 
 	"chorale/disk"
+	"chorale/internal/wait"
 	"chorale/segments/files"
 	"chorale/segments/format"
 	"chorale/segments/manifest"
@@ -93,7 +94,7 @@ type History struct {
 	quarantined map[string]bool // original names of files in quarantine
 
 	building disk.IOLock
-	wake     chan struct{} // capacity 1; wakes Build
+	wake     wait.Signal // wakes Build
 }
 
 // cacheBytes is the size limit of the block cache. The index cache has its own limit of the same size.
@@ -106,7 +107,7 @@ func Open(o Options) (*History, error) {
 	}
 	h := &History{
 		o: o, dir: files.NewDirectory(o.FS), next: 1, changed: make(chan struct{}), importing: make(map[Hash]bool),
-		orphans: make(map[string]bool), quarantined: make(map[string]bool), building: disk.NewIOLock(), wake: make(chan struct{}, 1),
+		orphans: make(map[string]bool), quarantined: make(map[string]bool), building: disk.NewIOLock(), wake: wait.NewSignal(),
 	}
 	h.scanner = scan.Scanner{Cache: scan.NewCache(cacheBytes), Topics: o.Topics, Window: scan.WindowBytes, OnDamage: h.markDamaged}
 	h.view.Store(&view{})

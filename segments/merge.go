@@ -294,7 +294,7 @@ func (h *History) addOutputs(files []*file, all bool) error {
 		}
 	}
 	h.mu.Unlock()
-	h.wakeBuild()
+	h.wake.Notify()
 	err := h.quarantineAll(deviating)
 	if !all {
 		return err

@@ -86,7 +86,7 @@ func (h *History) addImported(meta FileMeta) error {
 	delete(h.quarantined, meta.Name())
 	deviating := h.addFile(f)
 	h.mu.Unlock()
-	h.wakeBuild()
+	h.wake.Notify()
 	h.warn(h.quarantineAll(deviating))
 	return nil
 }

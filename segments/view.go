@@ -170,7 +170,7 @@ func (h *History) markDamaged(f *file, cause error) {
 			return lost
 		})
 	})
-	h.wakeBuild()
+	h.wake.Notify()
 }
 
 // remove schedules files for deletion, except for those in the manifest. The caller holds h.mu.

@@ -55,10 +55,7 @@ func (r *Voters) WithMajority(ctx context.Context, has func(Health) int, then fu
 			return then(n)
 		}
 		unlock()
-		select {
-		case r.hurry <- struct{}{}:
-		default:
-		}
+		r.hurry.Notify()
 		if !wait.For(ctx, asked) {
 			return ctx.Err()
 		}

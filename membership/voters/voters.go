@@ -83,7 +83,7 @@ type Voters struct {
 	reports map[raft.ServerID]Report
 	clocks  clockComparison
 	asked   chan struct{} // closed and replaced after each round of health requests
-	hurry   chan struct{} // WithMajority sends on it to start the next round early
+	hurry   wait.Signal   // WithMajority sends on it to start the next round early
 }
 
 // New returns the Voters of a node. Call Lead when the node becomes the leader.
@@ -93,7 +93,7 @@ func New(o Options) *Voters {
 	}
 	return &Voters{
 		Options: o, changing: make(chan struct{}, 1), reports: make(map[raft.ServerID]Report),
-		asked: make(chan struct{}), hurry: make(chan struct{}, 1),
+		asked: make(chan struct{}), hurry: wait.NewSignal(),
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"chorale/disk"
+	"chorale/internal/wait"
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/raft"
@@ -48,7 +49,7 @@ type committer struct {
 	mu     sync.Mutex
 	queue  []proposal
 	closed bool
-	wake   chan struct{} // capacity 1; signals a change of c.queue or c.closed
+	wake   wait.Signal // signals a change of c.queue or c.closed
 
 	flying chan flight
 	// The context "stopped" ends when Raft has shut down. Raft never answers entries that it hasn't applied by then.
@@ -71,7 +72,7 @@ func newCommitter(now func() raftfsm.Clock, fail func(error), committed func(pos
 		now:       now,
 		fail:      fail,
 		committed: committed,
-		wake:      make(chan struct{}, 1),
+		wake:      wait.NewSignal(),
 		// Two entries in flight are outside the channel: one in c.propose and one in c.collect.
 		flying: make(chan flight, inFlight-2),
 	}
@@ -87,7 +88,7 @@ func (c *committer) put(p proposal) bool {
 		return false
 	}
 	c.queue = append(c.queue, p)
-	c.signal()
+	c.wake.Notify()
 	return true
 }
 
@@ -96,14 +97,7 @@ func (c *committer) close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.closed = true
-	c.signal()
-}
-
-func (c *committer) signal() {
-	select {
-	case c.wake <- struct{}{}:
-	default:
-	}
+	c.wake.Notify()
 }
 
 // take waits for proposals and returns those for the next entry. If the committer is closed, it returns the whole queue.

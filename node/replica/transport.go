@@ -122,7 +122,7 @@ type pipeline struct {
 	transport *mutableTransport
 	closed    context.Context
 	close     context.CancelFunc
-	wake      chan struct{} // capacity 1: transport.committed has changed
+	wake      wait.Signal // transport.committed has changed
 	sending   disk.IOLock
 	// last is a copy of the newest request, without its entries. The lock p.sending guards it.
 	last raft.AppendEntriesRequest
@@ -144,7 +144,7 @@ func (t *mutableTransport) AppendEntriesPipeline(id raft.ServerID, to raft.Serve
 		return nil, raft.ErrTransportShutdown
 	}
 	p := &pipeline{
-		AppendPipeline: inner, answers: make(chan raft.AppendFuture, maxUnread), transport: t, wake: make(chan struct{}, 1), sending: disk.NewIOLock(),
+		AppendPipeline: inner, answers: make(chan raft.AppendFuture, maxUnread), transport: t, wake: wait.NewSignal(), sending: disk.NewIOLock(),
 	}
 	p.closed, p.close = context.WithCancel(context.Background())
 	t.pipelines[p] = struct{}{}
@@ -177,10 +177,7 @@ func (t *mutableTransport) commit(p position) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for p := range t.pipelines {
-		select {
-		case p.wake <- struct{}{}:
-		default:
-		}
+		p.wake.Notify()
 	}
 }
 

@@ -32,7 +32,7 @@ type warmUp struct {
 	paused  func(func()) // calls a function while nothing is appended to the tip
 	ready   <-chan struct{}
 	log     hclog.Logger
-	emptied chan struct{} // capacity 1
+	emptied wait.Signal
 
 	mu     sync.Mutex
 	status WarmUpStatus
@@ -46,15 +46,12 @@ type WarmUpStatus struct {
 }
 
 func newWarmUp(source recovery.Source, paused func(func()), ready <-chan struct{}, log hclog.Logger) *warmUp {
-	return &warmUp{source: source, paused: paused, ready: ready, log: log, emptied: make(chan struct{}, 1)}
+	return &warmUp{source: source, paused: paused, ready: ready, log: log, emptied: wait.NewSignal()}
 }
 
 // tipEmptied starts a warm-up.
 func (w *warmUp) tipEmptied() {
-	select {
-	case w.emptied <- struct{}{}:
-	default:
-	}
+	w.emptied.Notify()
 }
 
 func (w *warmUp) Status() WarmUpStatus {
