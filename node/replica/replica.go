@@ -71,7 +71,7 @@ type Replica struct {
 	clock   *voters.Clock
 
 	watchdog   *raftlog.Watchdog
-	transport  *mutableTransport
+	transport  *raftTransport
 	committer  *committer
 	leadership *leadership
 	queued     *semaphore.Weighted   // bytes of submitted batches that have no result yet
@@ -128,7 +128,7 @@ func Open(s Settings, env Environment) (*Replica, error) {
 		tip:        tip.New(s.TipBytes),
 		clock:      voters.NewClock(env.Wall, env.Log.Named("clock")),
 		watchdog:   raftlog.NewWatchdog(),
-		transport:  newMutableTransport(env.Transport),
+		transport:  newRaftTransport(env.Transport),
 		leadership: newLeadership(),
 		queued:     semaphore.NewWeighted(s.QueueBytes),
 		builds:     newBuilds(),

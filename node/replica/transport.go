@@ -32,11 +32,11 @@ type Transport interface {
 	raft.WithClose
 }
 
-// mutableTransport is a transport that can be muted. A muted node still answers other nodes, but sends no entries,
+// raftTransport is a transport that can be muted. A muted node still answers other nodes, but sends no entries,
 // heartbeats or vote requests. The transport is safe for concurrent use.
 //
 // Close also closes all open pipelines, so that Raft's shutdown doesn't wait for an unresponsive node.
-type mutableTransport struct {
+type raftTransport struct {
 	Transport
 	mutedUntil atomic.Int64 // in ns since 1970
 	// progress counts the entries and parts of snapshots that lagging followers have accepted.
@@ -48,13 +48,13 @@ type mutableTransport struct {
 	pipelines map[*pipeline]struct{} // the open pipelines; nil after Close
 }
 
-func newMutableTransport(t Transport) *mutableTransport {
-	return &mutableTransport{Transport: t, pipelines: make(map[*pipeline]struct{})}
+func newRaftTransport(t Transport) *raftTransport {
+	return &raftTransport{Transport: t, pipelines: make(map[*pipeline]struct{})}
 }
 
-func (t *mutableTransport) mute(d time.Duration) { t.mutedUntil.Store(time.Now().Add(d).UnixNano()) }
+func (t *raftTransport) mute(d time.Duration) { t.mutedUntil.Store(time.Now().Add(d).UnixNano()) }
 
-func (t *mutableTransport) muted() error {
+func (t *raftTransport) muted() error {
 	if until := t.mutedUntil.Load(); until > 0 && time.Now().UnixNano() < until {
 		return errMute
 	}
@@ -62,7 +62,7 @@ func (t *mutableTransport) muted() error {
 }
 
 // AppendEntries implements raft.Transport.
-func (t *mutableTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) error {
+func (t *raftTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) error {
 	if err := t.muted(); err != nil {
 		return err
 	}
@@ -74,7 +74,7 @@ func (t *mutableTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress
 }
 
 // RequestVote implements raft.Transport.
-func (t *mutableTransport) RequestVote(id raft.ServerID, to raft.ServerAddress, q *raft.RequestVoteRequest, a *raft.RequestVoteResponse) error {
+func (t *raftTransport) RequestVote(id raft.ServerID, to raft.ServerAddress, q *raft.RequestVoteRequest, a *raft.RequestVoteResponse) error {
 	if err := t.muted(); err != nil {
 		return err
 	}
@@ -82,7 +82,7 @@ func (t *mutableTransport) RequestVote(id raft.ServerID, to raft.ServerAddress, 
 }
 
 // RequestPreVote implements raft.WithPreVote.
-func (t *mutableTransport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, q *raft.RequestPreVoteRequest, a *raft.RequestPreVoteResponse) error {
+func (t *raftTransport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, q *raft.RequestPreVoteRequest, a *raft.RequestPreVoteResponse) error {
 	if err := t.muted(); err != nil {
 		return err
 	}
@@ -90,7 +90,7 @@ func (t *mutableTransport) RequestPreVote(id raft.ServerID, to raft.ServerAddres
 }
 
 // InstallSnapshot implements raft.Transport.
-func (t *mutableTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, q *raft.InstallSnapshotRequest, a *raft.InstallSnapshotResponse, data io.Reader) error {
+func (t *raftTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, q *raft.InstallSnapshotRequest, a *raft.InstallSnapshotResponse, data io.Reader) error {
 	return t.Transport.InstallSnapshot(id, to, q, a, countingReader{data, &t.progress})
 }
 
@@ -119,7 +119,7 @@ const maxUnread = 64
 type pipeline struct {
 	raft.AppendPipeline
 	answers   chan raft.AppendFuture
-	transport *mutableTransport
+	transport *raftTransport
 	closed    context.Context
 	close     context.CancelFunc
 	wake      wait.Signal // transport.committed has changed
@@ -129,7 +129,7 @@ type pipeline struct {
 }
 
 // AppendEntriesPipeline implements raft.Transport.
-func (t *mutableTransport) AppendEntriesPipeline(id raft.ServerID, to raft.ServerAddress) (raft.AppendPipeline, error) {
+func (t *raftTransport) AppendEntriesPipeline(id raft.ServerID, to raft.ServerAddress) (raft.AppendPipeline, error) {
 	if err := t.muted(); err != nil {
 		return nil, err
 	}
@@ -172,7 +172,7 @@ func (p *pipeline) receive() {
 }
 
 // commit lets the followers know that an entry is committed.
-func (t *mutableTransport) commit(p position) {
+func (t *raftTransport) commit(p position) {
 	t.committed.Store(&p)
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -229,7 +229,7 @@ func (p *pipeline) Close() error {
 }
 
 // Close implements raft.WithClose.
-func (t *mutableTransport) Close() error {
+func (t *raftTransport) Close() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for p := range t.pipelines {

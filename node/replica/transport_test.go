@@ -35,7 +35,7 @@ func TestUnreadAnswers(t *testing.T) {
 					}
 				}
 			}()
-			voice := newMutableTransport(leader)
+			voice := newRaftTransport(leader)
 			p, err := voice.AppendEntriesPipeline("follower", follower.LocalAddr())
 			if err != nil {
 				t.Fatal(err)
