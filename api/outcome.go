@@ -12,12 +12,25 @@ import (
 const ReasonUnknown = "UNKNOWN_OUTCOME"
 
 // Unknown returns an error with ReasonUnknown.
-func Unknown(message string) error {
-	st := status.New(codes.Aborted, message)
-	if with, err := st.WithDetails(&errdetails.ErrorInfo{Reason: ReasonUnknown, Domain: "chorale"}); err == nil {
-		st = with
+func Unknown(message string) error { return Error(codes.Aborted, ReasonUnknown, message, nil) }
+
+// Error returns a gRPC status with an ErrorInfo. Its metadata has the values that the message mentions.
+func Error(code codes.Code, reason, message string, metadata map[string]string) error {
+	st := status.New(code, message)
+	if detailed, err := st.WithDetails(&errdetails.ErrorInfo{Reason: reason, Domain: "chorale", Metadata: metadata}); err == nil {
+		st = detailed
 	}
 	return st.Err()
+}
+
+// Reason returns the reason that a node sent with an error, or "" if there is none.
+func Reason(err error) string {
+	for _, d := range status.Convert(err).Details() {
+		if info, ok := d.(*errdetails.ErrorInfo); ok {
+			return info.Reason
+		}
+	}
+	return ""
 }
 
 // Once converts the error of a call that must not be repeated blindly. Errors sent by a node and failures to connect are
@@ -28,12 +41,7 @@ func Once(err error) error {
 	case codes.OK, codes.Unimplemented:
 		return err
 	}
-	for _, d := range s.Details() {
-		if _, ok := d.(*errdetails.ErrorInfo); ok {
-			return err
-		}
-	}
-	if Unreached(err) {
+	if Reason(err) != "" || Unreached(err) {
 		return err
 	}
 	return Unknown(s.Message())

@@ -8,7 +8,6 @@ import (
 
 	"chorale/api"
 
-	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -134,12 +133,7 @@ func (n *node) failure(err error) *nodeError {
 	if e := new(nodeError); errors.As(err, &e) {
 		return e
 	}
-	st, reason := status.Convert(err), ""
-	for _, d := range st.Details() {
-		if info, ok := d.(*errdetails.ErrorInfo); ok {
-			reason = info.Reason
-		}
-	}
+	st, reason := status.Convert(err), api.Reason(err)
 	gaveUp := errors.Is(err, errStalled) || st.Code() == codes.Canceled || st.Code() == codes.DeadlineExceeded
 	e := &nodeError{
 		kind: ErrUnavailable, node: n.address, text: kindWords.ReplaceAllString(st.Message(), ""), retry: true,

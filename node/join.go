@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"chorale/api"
 	"chorale/internal/wait"
 	"chorale/membership"
 	"chorale/membership/voters"
@@ -17,7 +18,6 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
-	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/status"
 )
 
@@ -111,10 +111,8 @@ func finalRefusal(err error) error {
 	if errors.As(err, &refused) && slices.Contains(finalReasons, refused.Reason) {
 		return &notMemberError{refused.Reason, refused.Text}
 	}
-	for _, d := range status.Convert(err).Details() {
-		if info, ok := d.(*errdetails.ErrorInfo); ok && slices.Contains(finalReasons, info.Reason) {
-			return &notMemberError{info.Reason, status.Convert(err).Message()}
-		}
+	if reason := api.Reason(err); slices.Contains(finalReasons, reason) {
+		return &notMemberError{reason, status.Convert(err).Message()}
 	}
 	return nil
 }

@@ -15,22 +15,12 @@ import (
 	"chorale/segments"
 
 	"github.com/hashicorp/raft"
-	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
 
 // noLeader is the error text for a call that needs the leader when no leader is known.
 const noLeader = "no leader is known: the cluster has no majority of its voters, so nothing can change until enough of them run again; if they are lost for good, see chorale recover-quorum --help"
-
-// newStatus returns a gRPC status with an ErrorInfo. Its metadata has the values that the message mentions.
-func newStatus(code codes.Code, reason, message string, metadata map[string]string) error {
-	st := status.New(code, message)
-	if detailed, err := st.WithDetails(&errdetails.ErrorInfo{Reason: reason, Domain: "chorale", Metadata: metadata}); err == nil {
-		st = detailed
-	}
-	return st.Err()
-}
 
 // unavailable returns an error that names other nodes to try.
 func (s *Server) unavailable(message string) error {
@@ -43,7 +33,7 @@ func (s *Server) tryOthers(reason, message string, metadata map[string]string) e
 		message += "; other nodes: " + with["nodes"]
 	}
 	maps.Copy(with, metadata)
-	return newStatus(codes.Unavailable, reason, message, with)
+	return api.Error(codes.Unavailable, reason, message, with)
 }
 
 // others lists the other nodes that are alive, as ID=ADDRESS.
@@ -69,19 +59,19 @@ func (s *Server) toStatus(err error) error {
 	var missing *segments.MissingError
 	switch {
 	case errors.As(err, &refused) && refused.Reason == voters.ReasonUnknown:
-		return newStatus(codes.NotFound, refused.Reason, refused.Text, nil)
+		return api.Error(codes.NotFound, refused.Reason, refused.Text, nil)
 	case errors.As(err, &refused):
-		return newStatus(codes.FailedPrecondition, refused.Reason, refused.Text, nil)
+		return api.Error(codes.FailedPrecondition, refused.Reason, refused.Text, nil)
 	case errors.Is(err, raftfsm.ErrRulesChanged):
-		return newStatus(codes.FailedPrecondition, "RULES_CHANGED", err.Error(), nil)
+		return api.Error(codes.FailedPrecondition, "RULES_CHANGED", err.Error(), nil)
 	case errors.Is(err, replica.ErrInvalid):
-		return newStatus(codes.InvalidArgument, "INVALID", err.Error(), nil)
+		return api.Error(codes.InvalidArgument, "INVALID", err.Error(), nil)
 	case errors.As(err, &beyond):
-		return newStatus(codes.OutOfRange, "BEYOND_END", err.Error(), map[string]string{"end": strconv.FormatUint(beyond.End, 10)})
+		return api.Error(codes.OutOfRange, "BEYOND_END", err.Error(), map[string]string{"end": strconv.FormatUint(beyond.End, 10)})
 	case errors.Is(err, replica.ErrOtherCluster):
-		return newStatus(codes.FailedPrecondition, "OTHER_CLUSTER", err.Error(), nil)
+		return api.Error(codes.FailedPrecondition, "OTHER_CLUSTER", err.Error(), nil)
 	case errors.Is(err, segments.ErrCorrupt):
-		return newStatus(codes.DataLoss, "DAMAGED", err.Error(), map[string]string{"nodes": s.others()})
+		return api.Error(codes.DataLoss, "DAMAGED", err.Error(), map[string]string{"nodes": s.others()})
 	case errors.As(err, &missing):
 		return s.tryOthers("MISSING_FILE", err.Error(), map[string]string{
 			"file": missing.Meta.Name(), "position": strconv.FormatUint(missing.Position, 10),
@@ -93,7 +83,7 @@ func (s *Server) toStatus(err error) error {
 	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
 		return status.FromContextError(err).Err()
 	}
-	return newStatus(codes.Internal, "INTERNAL", err.Error(), nil)
+	return api.Error(codes.Internal, "INTERNAL", err.Error(), nil)
 }
 
 // notLeading reports whether a call failed because this node isn't the leader.

@@ -29,7 +29,7 @@ func (s *Server) FetchFile(q *api.FetchFileRequest, stream grpc.ServerStreamingS
 	}
 	file, meta, err := s.Replica.OpenFile(segments.Hash(q.Hash))
 	if errors.Is(err, segments.ErrNotHere) {
-		return newStatus(codes.NotFound, "NOT_FOUND", err.Error(), nil)
+		return api.Error(codes.NotFound, "NOT_FOUND", err.Error(), nil)
 	}
 	if err != nil {
 		return err
