@@ -32,8 +32,8 @@ func (c *Client) try(ctx context.Context, call func(context.Context, *node) erro
 			return err
 		}
 		err = c.tryOne(ctx, n, call)
-		e := new(nodeError)
-		if !errors.As(err, &e) {
+		e, ok := errors.AsType[*nodeError](err)
+		if !ok {
 			return err
 		}
 		if !told || e.answered {

@@ -130,7 +130,7 @@ var kindWords = regexp.MustCompile(`^((invalid|unavailable|outcome unknown): )+`
 
 // failure classifies the error from a call to a node.
 func (n *node) failure(err error) *nodeError {
-	if e := new(nodeError); errors.As(err, &e) {
+	if e, ok := errors.AsType[*nodeError](err); ok {
 		return e
 	}
 	st, reason := status.Convert(err), api.Reason(err)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"math"
 	"slices"
+	"sort"
 )
 
 // bundle is a store under construction: topics that will be in the same file.
@@ -289,17 +290,13 @@ func (p *leastWeight) offer(j, n int32, first int) {
 		p.queue = p.queue[:len(p.queue)-1]
 	}
 	last := p.queue[len(p.queue)-1]
-	lo, hi := max(last.since, j+1), n+1
-	for lo < hi {
-		middle := (lo + hi) / 2
-		if p.cost(j, middle) <= p.cost(last.start, middle) {
-			hi = middle
-		} else {
-			lo = middle + 1
-		}
-	}
-	if lo <= n {
-		p.queue = append(p.queue, candidate{j, lo})
+	since := max(last.since, j+1)
+	since += int32(sort.Search(int(n+1-since), func(i int) bool {
+		end := since + int32(i)
+		return p.cost(j, end) <= p.cost(last.start, end)
+	}))
+	if since <= n {
+		p.queue = append(p.queue, candidate{j, since})
 	}
 }
 

@@ -100,11 +100,10 @@ func (t *Tree) name(node int32) string {
 // firstTopic returns the first topic at or below a node. In preorder, a node without a topic is followed
 // by its first child.
 func (t *Tree) firstTopic(node int32) int32 {
-	for int(node) < len(t.topic) {
-		if t.topic[node] >= 0 {
-			return t.topic[node]
+	for _, id := range t.topic[node:] {
+		if id >= 0 {
+			return id
 		}
-		node++
 	}
 	return -1
 }

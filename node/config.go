@@ -20,6 +20,7 @@ import (
 	"chorale/node/datadir"
 	"chorale/node/replica"
 	"chorale/raftfsm"
+	"chorale/raftfsm/members"
 
 	"github.com/KimMachineGun/automemlimit/memlimit"
 	"github.com/hashicorp/raft"
@@ -105,7 +106,6 @@ func (e *ConfigError) Error() string {
 
 var (
 	validName = regexp.MustCompile(`^[A-Za-z0-9._-]*$`) // a host name
-	validID   = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 	logLevels = []string{"trace", "debug", "info", "warn", "error"}
 )
 
@@ -141,7 +141,7 @@ func (c Config) checkDir() error {
 
 // CheckID returns a *ConfigError if id is not a valid node ID.
 func CheckID(id string) error {
-	if !validID.MatchString(id) {
+	if !members.ValidID(id) {
 		return &ConfigError{"id", id, "want 1 to 63 letters, digits, dots, dashes and underscores, the first a letter or digit"}
 	}
 	return nil

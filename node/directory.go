@@ -2,6 +2,7 @@ package node
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 
 	"chorale/api"
@@ -114,10 +115,5 @@ func (d directory) status(servers []raft.Server, leader raft.ServerID) []*api.Me
 		s.RaftAddress, s.ApiAddress, s.HttpAddress, s.Gossip = m.Raft, m.API, m.HTTP, m.State
 		s.Version = m.Version
 	}
-	out := make([]*api.MemberStatus, 0, len(byID))
-	for _, s := range byID {
-		out = append(out, s)
-	}
-	slices.SortFunc(out, func(a, b *api.MemberStatus) int { return cmp.Compare(a.NodeId, b.NodeId) })
-	return out
+	return slices.SortedFunc(maps.Values(byID), func(a, b *api.MemberStatus) int { return cmp.Compare(a.NodeId, b.NodeId) })
 }

@@ -107,8 +107,7 @@ var finalReasons = []string{
 
 // finalRefusal returns a *notMemberError if err has one of the finalReasons. Otherwise it returns nil.
 func finalRefusal(err error) error {
-	var refused *voters.Refusal
-	if errors.As(err, &refused) && slices.Contains(finalReasons, refused.Reason) {
+	if refused, ok := errors.AsType[*voters.Refusal](err); ok && slices.Contains(finalReasons, refused.Reason) {
 		return &notMemberError{refused.Reason, refused.Text}
 	}
 	if reason := api.Reason(err); slices.Contains(finalReasons, reason) {

@@ -182,8 +182,7 @@ func (p *process) run() error {
 		p.log.Info("stopped")
 		return nil
 	}
-	var newer *raftfsm.FeatureError
-	if errors.As(err, &newer) { // save the feature level, so that the next start fails at once
+	if newer, ok := errors.AsType[*raftfsm.FeatureError](err); ok { // save the feature level, so that the next start fails at once
 		err = errors.Join(err, p.saveFeatures(newer.Cluster))
 	}
 	p.log.Error(stoppedByError, "error", err)

@@ -271,8 +271,7 @@ func (p *publishCmd) publishUnit(cmd *cobra.Command, c *client.Client, pub *clie
 		unit[0].ExpectedLastSeq = &p.expect
 	}
 	ack, err := pub.PublishAtomic(cmd.Context(), unit...).Wait(cmd.Context())
-	var failed *client.ConditionError
-	if errors.As(err, &failed) {
+	if failed, ok := errors.AsType[*client.ConditionError](err); ok {
 		is := fmt.Sprintf("it is %d", failed.LastSeq)
 		if failed.LastSeq == 0 {
 			is = "the topic doesn't exist"

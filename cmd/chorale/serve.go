@@ -162,8 +162,7 @@ func inUse(err error, choose string) error {
 
 // configError turns a refused value into a usage error that names the flag.
 func configError(err error) error {
-	var bad *node.ConfigError
-	if errors.As(err, &bad) {
+	if bad, ok := errors.AsType[*node.ConfigError](err); ok {
 		return cli.Usagef("--%s = %q (or %s): %s", bad.Key, bad.Value, cli.EnvName(bad.Key), bad.Allowed)
 	}
 	return err

@@ -42,8 +42,7 @@ func (p *process) join(ctx context.Context, e *replica.Replica, hasData bool) er
 		ID: serverID(p.m.name), Incarnation: h.Incarnation, Runs: d.Runs, LogEnd: math.MaxUint64, Features: h.Features, Voter: true, HasData: hasData,
 	}
 	registered, err := e.Voters().Join(ctx, q)
-	var refused *voters.Refusal
-	if errors.As(err, &refused) && refused.Reason == voters.ReasonCopy {
+	if refused, ok := errors.AsType[*voters.Refusal](err); ok && refused.Reason == voters.ReasonCopy {
 		p.m.c.note("%s: %v", p.m.name, err)
 		p.kill()
 	}

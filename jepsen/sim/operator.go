@@ -81,8 +81,7 @@ func (o *operator) replace(ctx context.Context, m *machine) {
 	defer m.leaving.Store(false)
 	remove := func(ctx context.Context, e *replica.Replica) error { return e.Voters().Remove(ctx, serverID(m.name)) }
 	for err := o.c.lead(remove); err != nil; err = o.c.lead(remove) {
-		var refused *voters.Refusal
-		if errors.As(err, &refused) && refused.Reason == voters.ReasonRemoved {
+		if refused, ok := errors.AsType[*voters.Refusal](err); ok && refused.Reason == voters.ReasonRemoved {
 			break // an earlier attempt was committed, but its answer was lost
 		}
 		if ctx.Err() != nil {

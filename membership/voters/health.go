@@ -12,7 +12,6 @@ import (
 	"chorale/segments"
 
 	"github.com/hashicorp/raft"
-	"golang.org/x/sync/errgroup"
 )
 
 const (
@@ -89,23 +88,22 @@ func (r *Voters) ask(ctx context.Context, id raft.ServerID) (Health, error) {
 // askAll asks the nodes for their health concurrently and returns the answers. The callback gets each answer on arrival.
 func (r *Voters) askAll(ctx context.Context, ids []raft.ServerID, received func(raft.ServerID, Health)) map[raft.ServerID]Health {
 	var mu sync.Mutex
-	var g errgroup.Group
+	var wg sync.WaitGroup
 	out := make(map[raft.ServerID]Health)
 	for _, id := range ids {
-		g.Go(func() error {
+		wg.Go(func() {
 			h, err := r.ask(ctx, id)
 			if err != nil {
 				r.Log.Debug("a node does not answer", "node", id, "error", err)
-				return nil
+				return
 			}
 			received(id, h)
 			mu.Lock()
 			defer mu.Unlock()
 			out[id] = h
-			return nil
 		})
 	}
-	_ = g.Wait()
+	wg.Wait()
 	return out
 }
 

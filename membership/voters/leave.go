@@ -150,8 +150,7 @@ func (v view) canElectWithout(id raft.ServerID, nodes map[raft.ServerID]Health) 
 // node with the longest log.
 func (r *Voters) handOver(ctx context.Context) error {
 	_, err := r.transfer(ctx, "")
-	var refused *Refusal
-	if errors.As(err, &refused) {
+	if _, ok := errors.AsType[*Refusal](err); ok {
 		err = r.callRaft(ctx, func(now *raft.Raft) raft.Future { return now.LeadershipTransfer() })
 	}
 	if errors.Is(err, raft.ErrNotLeader) {

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -185,10 +186,7 @@ func (r *Replica) proposeSegments(ctx context.Context) {
 		has := func(h voters.Health) int { return h.Has(segmentsHere) }
 		err := r.voters.WithMajority(ctx, has, func(n int) error {
 			result, err := r.put(ctx, raftfsm.Encode(segments.Edit{Add: segmentsHere[:n]}))
-			if err != nil {
-				return err
-			}
-			return result.Err // perhaps an earlier leader has added them
+			return cmp.Or(err, result.Err) // perhaps an earlier leader has added them
 		})
 		if err != nil {
 			r.log.Debug("segments were not added to the manifest", "error", err)

@@ -100,8 +100,7 @@ func publishError(err error) *api.PublishError {
 	case errors.Is(err, replica.ErrUnavailable):
 		out.Kind = api.PublishError_UNAVAILABLE
 	}
-	var payload *replica.PayloadError
-	if errors.As(err, &payload) {
+	if payload, ok := errors.AsType[*replica.PayloadError](err); ok {
 		out.PayloadLimit = uint64(payload.Limit)
 	}
 	return out

@@ -109,10 +109,8 @@ func (m Manifest) Fits(j Job) bool {
 	if start < 0 || end > len(m.Files) {
 		return false
 	}
-	for i, h := range j.Inputs {
-		if m.Files[start+i].Hash != h {
-			return false
-		}
+	if !slices.EqualFunc(m.Files[start:end], j.Inputs, func(f FileMeta, h Hash) bool { return f.Hash == h }) {
+		return false
 	}
 	border := func(i int) bool { return i == 0 || i == len(m.Files) || m.Files[i-1].First != m.Files[i].First }
 	return border(start) && border(end)
