@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"math"
 	"sync"
 	"sync/atomic"
 
@@ -201,30 +200,6 @@ func (f *FSM) View() View {
 	s := &f.state
 	return View{
 		Genesis: s.genesis, Index: s.index, LastSeq: s.seq, LastTime: s.clock.time, SureTime: s.clock.sure, Uptime: s.clock.uptime, Producers: len(s.producers.index), Retention: s.retention, Features: s.features,
-	}
-}
-
-// EachTopic calls fn for up to n topics, starting at the given ID. It doesn't hold the lock while it calls fn,
-// so fn doesn't delay Apply.
-func (f *FSM) EachTopic(from uint32, n int, fn func(id uint32, s TopicStats)) {
-	end := uint64(from) + uint64(max(n, 0))
-	end = min(end, math.MaxUint32)
-	var page [pageItems]TopicStats
-	for uint64(from) < end {
-		f.mu.Lock()
-		got := 0
-		for got < len(page) && uint64(from)+uint64(got) < min(end, uint64(f.state.stats.Len())) {
-			page[got] = *f.state.stats.At(from + uint32(got))
-			got++
-		}
-		f.mu.Unlock()
-		if got == 0 {
-			return
-		}
-		for i, s := range page[:got] {
-			fn(from+uint32(i), s)
-		}
-		from += uint32(got)
 	}
 }
 

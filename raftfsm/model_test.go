@@ -288,13 +288,15 @@ func compareState(t *rapid.T, f *fixture, m *model) {
 		t.Fatalf("stream is %v, want %v", got, m.messages)
 	}
 	var names []string
-	f.fsm.EachTopic(0, 1<<20, func(id uint32, s TopicStats) {
+	stats, _ := f.fsm.AllTopicStats()
+	for id := range stats.Len() {
+		s := *stats.At(id)
 		name := f.topics.Name(id)
 		names = append(names, name)
 		if s != volumes[name] {
 			t.Fatalf("topic %s has %+v, want %+v", name, s, volumes[name])
 		}
-	})
+	}
 	if !slices.Equal(names, m.topics) || int(f.topics.Len()) != len(names) {
 		t.Fatalf("topics are %v, want %v", names, m.topics)
 	}

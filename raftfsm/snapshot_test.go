@@ -138,7 +138,12 @@ func TestPersistBesideApply(t *testing.T) {
 			default:
 				f.fsm.View()
 				f.fsm.Producer(message.ProducerID{'p'})
-				f.fsm.EachTopic(0, 1<<30, func(uint32, TopicStats) {})
+				stats, _ := f.fsm.AllTopicStats()
+				for id := range stats.Len() {
+					if s := stats.At(id); s.Messages > s.LastSeq {
+						t.Errorf("topic %d has %+v", id, *s)
+					}
+				}
 			}
 		}
 	})

@@ -307,9 +307,11 @@ func (tr *transcript) show(t *testing.T, what string) string {
 	var b strings.Builder
 	switch what {
 	case "topics":
-		tr.fsm.EachTopic(0, 1000, func(id uint32, s TopicStats) {
+		stats, _ := tr.fsm.AllTopicStats()
+		for id := range stats.Len() {
+			s := *stats.At(id)
 			fmt.Fprintf(&b, "%d %s: %d messages, %d bytes, last %d\n", id, tr.topics.Name(id), s.Messages, s.Bytes, s.LastSeq)
-		})
+		}
 		if b.Len() == 0 {
 			return "none\n"
 		}

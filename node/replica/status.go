@@ -28,8 +28,6 @@ const (
 	quietTime = 300 * time.Millisecond
 	// contactWait is how long a follower stays ready without contact with a leader.
 	contactWait = 3 * time.Second
-	// topicPage is how many topics are read at once, since reading blocks the state machine.
-	topicPage = 1024
 )
 
 // catchUp waits until this node has applied the log and has all files. Then the node is ready for clients.
@@ -218,12 +216,11 @@ func (r *Replica) Topics(filters ...string) ([]Topic, error) {
 	}
 	var out []Topic
 	trimPoints := r.fsm.TrimPoints()
-	for from := uint32(0); from < r.topics.Len(); from += topicPage {
-		r.fsm.EachTopic(from, topicPage, func(id uint32, s raftfsm.TopicStats) {
-			if name := r.topics.Name(id); f.Match(name) {
-				out = append(out, Topic{name, s, trimPoints.Of(name)})
-			}
-		})
+	stats, _ := r.fsm.AllTopicStats()
+	for id := range min(stats.Len(), r.topics.Len()) {
+		if name := r.topics.Name(id); f.Match(name) {
+			out = append(out, Topic{name, *stats.At(id), trimPoints.Of(name)})
+		}
 	}
 	slices.SortFunc(out, func(a, b Topic) int { return strings.Compare(a.Name, b.Name) })
 	return out, nil
