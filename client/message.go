@@ -91,15 +91,10 @@ func (b *Batch) ScannedSeq() uint64 { return b.scanned }
 // All ranges over the messages. Their bytes are valid until Release. To keep one, use Clone.
 func (b *Batch) All() iter.Seq[Delivery] {
 	return func(yield func(Delivery) bool) {
-		for rest := b.records; len(rest) > 0; {
-			r, tail, err := message.Split(rest)
-			if err != nil {
-				panic(err) // it was verified
-			}
+		for r := range message.Records(b.records) {
 			if !yield(delivery(r, b.topics.Name(r.Topic()))) {
 				return
 			}
-			rest = tail
 		}
 	}
 }

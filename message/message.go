@@ -25,6 +25,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"iter"
 	"math/bits"
 	"strings"
 )
@@ -138,6 +139,22 @@ func Split(b []byte) (r Record, rest []byte, err error) {
 		return nil, nil, fmt.Errorf("%w: a record has %d bytes, but %d are left", ErrCorrupt, size, len(b))
 	}
 	return Record(b[:size:size]), b[Stride(size):], nil
+}
+
+// Records ranges over padded records that are known to be valid. It panics if Split fails.
+func Records(b []byte) iter.Seq[Record] {
+	return func(yield func(Record) bool) {
+		for rest := b; len(rest) > 0; {
+			r, tail, err := Split(rest)
+			if err != nil {
+				panic(err)
+			}
+			if !yield(r) {
+				return
+			}
+			rest = tail
+		}
+	}
 }
 
 // Header is a key with a value.

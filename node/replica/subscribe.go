@@ -190,18 +190,15 @@ func (s *Subscription) Next(ctx context.Context, dst []byte, limit int) ([]byte,
 
 // cutAfter removes the records with seq > until from dst[start:], and counts the records that remain there.
 func cutAfter(dst []byte, start int, until uint64) ([]byte, int) {
-	count := 0
-	for rest := dst[start:]; len(rest) > 0; count++ {
-		r, tail, err := message.Split(rest)
-		if err != nil {
-			panic(fmt.Sprintf("a cursor returned bytes that are not records: %v", err))
-		}
+	end, count := start, 0
+	for r := range message.Records(dst[start:]) {
 		if r.Seq() > until {
-			return dst[:len(dst)-len(rest)], count
+			break
 		}
-		rest = tail
+		end += message.Stride(len(r))
+		count++
 	}
-	return dst, count
+	return dst[:end], count
 }
 
 // Explain runs the callback for each part of the stream that the subscription would read, up to s.Until.

@@ -125,14 +125,12 @@ func (w *warmUp) fill(ctx context.Context) error {
 func (w *warmUp) copy(ctx context.Context, from *recovery.Cursor, to *tip.Tip, buf []byte) ([]byte, error) {
 	next := from.Position() + 1
 	buf, _, err := from.Next(ctx, buf[:0], warmUpRead)
-	for rest := buf; len(rest) > 0; next++ {
-		size := message.Record(rest).Size()
-		r := message.Record(rest[:size])
+	for r := range message.Records(buf) {
 		if r.Seq() != next {
 			return buf, fmt.Errorf("message %d was deleted in the meantime", next)
 		}
 		to.Append(w.source.Topics.Partition(r.Topic()), r)
-		rest = rest[message.Stride(size):]
+		next++
 	}
 	to.Publish()
 	return buf, err

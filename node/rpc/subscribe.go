@@ -222,12 +222,7 @@ func (d *delivery) addTopics(frame *api.Frame) error {
 		frame.Deleted = append(frame.Deleted, &api.DeletedTopic{TopicId: t.Topic, LastSeq: t.Last})
 	}
 	d.deleted = nil
-	for rest := frame.RecordBytes(); len(rest) > 0; {
-		r, tail, err := message.Split(rest)
-		if err != nil {
-			panic(fmt.Sprintf("a subscription delivered invalid records: %v", err))
-		}
-		rest = tail
+	for r := range message.Records(frame.RecordBytes()) {
 		if err := d.addName(frame, &room, r.Topic(), 0); err != nil {
 			return err
 		}
