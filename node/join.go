@@ -118,8 +118,8 @@ func finalRefusal(err error) error {
 
 // join asks the cluster to admit this empty node. It returns d on success, and otherwise a decision to wait or give up.
 func (p *process) join(ctx context.Context, d membership.Decision) (membership.Decision, error) {
-	if _, wait := p.joinTargets(); wait != "" {
-		return membership.Decision{Action: membership.Wait, Why: wait}, nil
+	if _, why := p.joinTargets(); why != "" {
+		return membership.Decision{Action: membership.Wait, Why: why}, nil
 	}
 	cluster, err := p.askJoin(ctx)
 	var refused *notMemberError

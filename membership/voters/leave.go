@@ -53,9 +53,9 @@ func (r *Voters) Watch(ctx context.Context) error {
 
 // AwaitRemoval is called on a removed node. It waits up to a minute until the other nodes no longer need this node's vote.
 func (r *Voters) AwaitRemoval(ctx context.Context) {
-	wait, cancel := context.WithTimeout(ctx, removalTimeout)
+	limited, cancel := context.WithTimeout(ctx, removalTimeout)
 	defer cancel()
-	if err := r.awaitNotNeeded(wait, r.ID); err != nil && ctx.Err() == nil {
+	if err := r.awaitNotNeeded(limited, r.ID); err != nil && ctx.Err() == nil {
 		r.Log.Error("this node is stopping, although the other nodes still need its vote: make sure that they run, and start this node once more with its data directory", "waited", removalTimeout, "error", err)
 	}
 }
