@@ -19,10 +19,7 @@ const unable = 125
 // namespaces. Call Missing for the reason. Call Enter before anything else, from the main goroutine.
 func Enter() (code int, ran bool) {
 	if os.Getenv(variable) != "" {
-		if err := probe(); err != nil {
-			fmt.Fprintln(os.Stderr, "in a network namespace:", err)
-			return unable, true
-		}
+		probe()
 		return 0, false
 	}
 	runtime.LockOSThread() // the child is killed when the thread that started it ends
@@ -66,18 +63,18 @@ func restarted(flags uintptr) *exec.Cmd {
 	return cmd
 }
 
-// probe enables the loopback device, and creates a small network to see whether the system allows it.
-func probe() error {
+// probe enables the loopback device, and creates a small network to see whether the system allows it. If not, it exits.
+func probe() {
+	fatal := func(why ...any) {
+		fmt.Fprintln(os.Stderr, "in a network namespace:", fmt.Sprint(why...))
+		os.Exit(unable)
+	}
 	if err := loopback(); err != nil {
-		return err
+		fatal(err)
 	}
-	n, err := New()
-	if err != nil {
-		return err
-	}
+	n := New(fatal)
 	defer n.Close()
-	_, err = n.Host()
-	return err
+	n.Host()
 }
 
 // loopback enables the loopback device, which is off in a new namespace.

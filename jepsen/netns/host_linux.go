@@ -106,31 +106,16 @@ func (h *Host) Reaches(ctx context.Context, address string) error {
 }
 
 // Move gives the host another address. The old one no longer answers.
-func (h *Host) Move() error {
+func (h *Host) Move() {
 	old := *h
-	if h.network.addresses == maxAddresses {
-		return fmt.Errorf("all %d addresses are in use", maxAddresses)
-	}
 	h.network.assign(h)
 	h.hardware = old.hardware
-	if err := h.handle.AddrDel(h.link, address(old.addr)); err != nil {
-		return fmt.Errorf("remove address %v: %w", old.addr, err)
+	h.network.must(h.handle.AddrDel(h.link, address(old.addr)), "remove address %v", old.addr)
+	h.network.must(h.handle.AddrAdd(h.link, address(h.addr)), "add address %v", h.addr)
+	for _, other := range h.network.others(h) {
+		other.setNeighbor(old.addr, noHost)
+		other.updateNeighbor(h)
 	}
-	if err := h.handle.AddrAdd(h.link, address(h.addr)); err != nil {
-		return fmt.Errorf("add address %v: %w", h.addr, err)
-	}
-	for _, other := range h.network.hosts {
-		if other == h {
-			continue
-		}
-		if err := other.setNeighbor(old.addr, noHost); err != nil {
-			return err
-		}
-		if err := other.updateNeighbor(h); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 func address(a netip.Addr) *netlink.Addr {
@@ -138,50 +123,44 @@ func address(a netip.Addr) *netlink.Addr {
 }
 
 // attach assigns the host's address to a device and enables the device.
-func (h *Host) attach(name string) (err error) {
-	if h.link, err = h.handle.LinkByName(name); err != nil {
-		return fmt.Errorf("device %s of %s: %w", name, h, err)
-	}
-	if err := h.handle.AddrAdd(h.link, address(h.addr)); err != nil {
-		return fmt.Errorf("add address %v: %w", h.addr, err)
-	}
-	if err := h.handle.LinkSetUp(h.link); err != nil {
-		return fmt.Errorf("enable device %s of %s: %w", name, h, err)
-	}
-	return nil
+func (h *Host) attach(name string) {
+	h.link = h.findLink(name)
+	h.network.must(h.handle.AddrAdd(h.link, address(h.addr)), "add address %v", h.addr)
+	h.network.must(h.handle.LinkSetUp(h.link), "enable device %s of %s", name, h)
+}
+
+func (h *Host) findLink(name string) netlink.Link {
+	link, err := h.handle.LinkByName(name)
+	h.network.must(err, "device %s of %s", name, h)
+	return link
 }
 
 // awaitUp waits until a device is active. Packets sent earlier are lost.
-func awaitUp(handle *netlink.Handle, name string) error {
+func (h *Host) awaitUp(name string) {
 	for limit := time.Now().Add(upWait); ; time.Sleep(time.Millisecond) {
-		link, err := handle.LinkByName(name)
-		if err != nil {
-			return fmt.Errorf("device %s: %w", name, err)
-		}
+		link := h.findLink(name)
 		if link.Attrs().OperState == netlink.OperUp {
-			return nil
+			return
 		}
 		if time.Now().After(limit) {
-			return fmt.Errorf("device %s is %v after %v, want up", name, link.Attrs().OperState, upWait)
+			h.network.fatal(fmt.Errorf("device %s is %v after %v, want up", name, link.Attrs().OperState, upWait))
 		}
 	}
 }
 
-func (h *Host) updateNeighbor(to *Host) error {
+func (h *Host) updateNeighbor(to *Host) {
 	if h.network.cut[[2]*Host{h, to}] {
-		return h.setNeighbor(to.addr, noHost)
+		h.setNeighbor(to.addr, noHost)
+	} else {
+		h.setNeighbor(to.addr, to.hardware)
 	}
-	return h.setNeighbor(to.addr, to.hardware)
 }
 
-func (h *Host) setNeighbor(at netip.Addr, hardware net.HardwareAddr) error {
+func (h *Host) setNeighbor(at netip.Addr, hardware net.HardwareAddr) {
 	err := h.handle.NeighSet(&netlink.Neigh{
 		LinkIndex: h.link.Attrs().Index, Family: netlink.FAMILY_V4, State: netlink.NUD_PERMANENT, IP: at.AsSlice(), HardwareAddr: hardware,
 	})
-	if err != nil {
-		return fmt.Errorf("set the neighbour entry of %s for %v: %w", h, at, err)
-	}
-	return nil
+	h.network.must(err, "set the neighbour entry of %s for %v", h, at)
 }
 
 // close ends the host's thread, which kills the host's processes. The kernel removes the namespace only some time later, so
@@ -189,9 +168,7 @@ func (h *Host) setNeighbor(at netip.Addr, hardware net.HardwareAddr) error {
 func (h *Host) close() error {
 	var err error
 	if h.calls == nil {
-		if h.link != nil {
-			err = h.handle.LinkDel(h.link)
-		}
+		err = h.handle.LinkDel(h.link)
 	} else {
 		if h.port != nil {
 			err = h.network.clients.handle.LinkDel(h.port)
@@ -200,8 +177,6 @@ func (h *Host) close() error {
 		<-h.ended
 		unix.Close(h.namespace)
 	}
-	if h.handle != nil {
-		h.handle.Close()
-	}
+	h.handle.Close()
 	return err
 }

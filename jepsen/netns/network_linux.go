@@ -29,6 +29,7 @@ var noHost = net.HardwareAddr{0x02, 0xff, 0, 0, 0, 0}
 // Network is a bridge with hosts. Each host has a static neighbour table. To drop packets from A to B, A's entry for B gets
 // a wrong hardware address. This needs neither packet filters nor traffic control. Use a Network from one goroutine.
 type Network struct {
+	fatal     func(...any)
 	number    byte
 	clients   *Host
 	hosts     []*Host // clients first
@@ -36,30 +37,31 @@ type Network struct {
 	addresses int // in use, or used before a host moved
 }
 
-// New creates a network. The program must have called Enter.
-func New() (_ *Network, err error) {
+// New creates a network. The program must have called Enter. If the network can't be created or changed, it calls fatal,
+// which must not return. Tests pass t.Fatal.
+func New(fatal func(...any)) *Network {
 	number := networks.Add(1)
 	if number > maxNetworks {
-		return nil, fmt.Errorf("the limit of %d networks is reached", maxNetworks)
+		fatal(fmt.Errorf("the limit of %d networks is reached", maxNetworks))
 	}
-	n := &Network{number: byte(number), cut: map[[2]*Host]bool{}}
-	defer func() {
-		if err != nil {
-			n.Close()
-		}
-	}()
-	n.clients = &Host{network: n, name: "clients"}
+	n := &Network{fatal: fatal, number: byte(number), cut: map[[2]*Host]bool{}}
+	handle, err := netlink.NewHandle(unix.NETLINK_ROUTE)
+	n.must(err, "netlink")
+	n.clients = &Host{network: n, name: "clients", handle: handle}
 	n.assign(n.clients)
-	if n.clients.handle, err = netlink.NewHandle(unix.NETLINK_ROUTE); err != nil {
-		return nil, fmt.Errorf("netlink: %w", err)
-	}
 	n.hosts = append(n.hosts, n.clients)
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name, attrs.HardwareAddr = n.bridge(), n.clients.hardware
-	if err := n.clients.handle.LinkAdd(&netlink.Bridge{LinkAttrs: attrs}); err != nil {
-		return nil, fmt.Errorf("create a bridge: %w", err)
+	n.must(n.clients.handle.LinkAdd(&netlink.Bridge{LinkAttrs: attrs}), "create a bridge")
+	n.clients.attach(n.bridge())
+	return n
+}
+
+// must calls n.fatal if err is not nil. The other arguments describe the step that failed.
+func (n *Network) must(err error, format string, args ...any) {
+	if err != nil {
+		n.fatal(fmt.Errorf("%s: %w", fmt.Sprintf(format, args...), err))
 	}
-	return n, n.clients.attach(n.bridge())
 }
 
 func (n *Network) bridge() string { return fmt.Sprintf("chorale%d", n.number) }
@@ -68,97 +70,75 @@ func (n *Network) bridge() string { return fmt.Sprintf("chorale%d", n.number) }
 func (n *Network) Clients() *Host { return n.clients }
 
 // Host adds a host.
-func (n *Network) Host() (_ *Host, err error) {
-	if n.addresses == maxAddresses {
-		return nil, fmt.Errorf("all %d addresses are in use", maxAddresses)
-	}
+func (n *Network) Host() *Host {
 	h := &Host{network: n, calls: make(chan func()), ended: make(chan struct{})}
 	n.assign(h)
 	h.name = h.addr.String()
 	ready := make(chan error)
 	go h.run(ready)
-	if err := <-ready; err != nil {
-		return nil, err
-	}
+	n.must(<-ready, "host %s", h)
 	n.hosts = append(n.hosts, h)
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name = fmt.Sprintf("port%d.%d", n.number, n.addresses)
-	master, err := n.clients.handle.LinkByName(n.bridge())
-	if err != nil {
-		return nil, fmt.Errorf("the bridge: %w", err)
-	}
-	attrs.MasterIndex = master.Attrs().Index
+	attrs.MasterIndex = n.clients.link.Attrs().Index
 	cable := netlink.NewVeth(attrs)
 	cable.PeerName, cable.PeerHardwareAddr, cable.PeerNamespace = device, h.hardware, netlink.NsFd(h.namespace)
-	if err := n.clients.handle.LinkAdd(cable); err != nil {
-		return nil, fmt.Errorf("create a pair of devices: %w", err)
+	n.must(n.clients.handle.LinkAdd(cable), "create a pair of devices")
+	h.port = n.clients.findLink(attrs.Name)
+	n.must(n.clients.handle.LinkSetUp(h.port), "enable device %s", attrs.Name)
+	h.attach(device)
+	for _, other := range n.others(h) {
+		h.updateNeighbor(other)
+		other.updateNeighbor(h)
 	}
-	if h.port, err = n.clients.handle.LinkByName(attrs.Name); err != nil {
-		return nil, fmt.Errorf("device %s: %w", attrs.Name, err)
-	}
-	if err := n.clients.handle.LinkSetUp(h.port); err != nil {
-		return nil, fmt.Errorf("enable device %s: %w", attrs.Name, err)
-	}
-	if err := h.attach(device); err != nil {
-		return nil, err
-	}
-	for _, other := range n.hosts {
-		if other != h {
-			err = errors.Join(err, h.updateNeighbor(other), other.updateNeighbor(h))
-		}
-	}
-	return h, errors.Join(err, awaitUp(h.handle, device), awaitUp(n.clients.handle, attrs.Name), awaitUp(n.clients.handle, n.bridge()))
+	h.awaitUp(device)
+	n.clients.awaitUp(attrs.Name)
+	n.clients.awaitUp(n.bridge())
+	return h
+}
+
+// others returns all hosts except h.
+func (n *Network) others(h *Host) []*Host {
+	return slices.DeleteFunc(slices.Clone(n.hosts), func(other *Host) bool { return other == h })
 }
 
 // assign gives a host the next unused IP address and hardware address.
 func (n *Network) assign(h *Host) {
+	if n.addresses == maxAddresses {
+		n.fatal(fmt.Errorf("all %d addresses are in use", maxAddresses))
+	}
 	n.addresses++
 	h.addr = netip.AddrFrom4([4]byte{10, 77, n.number, byte(n.addresses)})
 	h.hardware = net.HardwareAddr{0x02, 0, 10, 77, n.number, byte(n.addresses)}
 }
 
 // Cut silently drops what one host sends to another.
-func (n *Network) Cut(from, to *Host) error {
+func (n *Network) Cut(from, to *Host) {
 	n.cut[[2]*Host{from, to}] = true
-	return from.updateNeighbor(to)
+	from.updateNeighbor(to)
 }
 
 // Partition disconnects the groups from each other, in both directions.
-func (n *Network) Partition(groups ...[]*Host) error {
-	var err error
+func (n *Network) Partition(groups ...[]*Host) {
 	for i, g := range groups {
-		for j, other := range groups {
-			for _, from := range g {
-				for _, to := range other {
-					if i != j {
-						err = errors.Join(err, n.Cut(from, to))
-					}
-				}
+		for _, a := range g {
+			for _, b := range slices.Concat(groups[i+1:]...) {
+				n.Cut(a, b)
+				n.Cut(b, a)
 			}
 		}
 	}
-	return err
 }
 
 // Unplug disconnects a host from all others, including the clients.
-func (n *Network) Unplug(h *Host) error {
-	var rest []*Host
-	for _, other := range n.hosts {
-		if other != h {
-			rest = append(rest, other)
-		}
-	}
-	return n.Partition([]*Host{h}, rest)
-}
+func (n *Network) Unplug(h *Host) { n.Partition([]*Host{h}, n.others(h)) }
 
 // Heal reconnects all hosts.
-func (n *Network) Heal() error {
-	var err error
+func (n *Network) Heal() {
 	for pair := range n.cut {
 		delete(n.cut, pair)
-		err = errors.Join(err, pair[0].updateNeighbor(pair[1]))
+		pair[0].updateNeighbor(pair[1])
 	}
-	return err
 }
 
 // Close deletes the network and kills the processes on its hosts.

@@ -41,13 +41,11 @@ func network(t *testing.T, hosts int) (*Network, []*Host) {
 	if Missing() != nil {
 		t.Skip(Missing())
 	}
-	n, err := New()
-	must(t, err)
+	n := New(t.Fatal)
 	t.Cleanup(func() { must(t, n.Close()) })
 	var out []*Host
 	for range hosts {
-		h, err := n.Host()
-		must(t, err)
+		h := n.Host()
 		out = append(out, h)
 	}
 	return n, out
@@ -109,15 +107,15 @@ func TestNetwork(t *testing.T) {
 		}
 	}
 	check("new", func(from, to *Host) bool { return false })
-	must(t, n.Partition([]*Host{a}, []*Host{b, c}))
+	n.Partition([]*Host{a}, []*Host{b, c})
 	check("parted", func(from, to *Host) bool { return from == a && (to == b || to == c) })
-	must(t, n.Heal())
-	must(t, n.Cut(b, c))
+	n.Heal()
+	n.Cut(b, c)
 	check("cut in one direction", func(from, to *Host) bool { return from == b && to == c })
-	must(t, n.Heal())
-	must(t, n.Unplug(b))
+	n.Heal()
+	n.Unplug(b)
 	check("unplugged", func(from, to *Host) bool { return from == b })
-	must(t, n.Heal())
+	n.Heal()
 	check("healed", func(from, to *Host) bool { return false })
 }
 
@@ -127,14 +125,14 @@ func TestNetworks(t *testing.T) {
 	two, b := network(t, 2)
 	inOne, _ := listen(t, a[0])
 	inTwo, _ := listen(t, b[0])
-	must(t, one.Unplug(a[0]))
+	one.Unplug(a[0])
 	for _, from := range []*Host{a[1], one.Clients()} {
 		unreachable(t, from, inOne)
 	}
 	for _, from := range []*Host{b[1], two.Clients()} {
 		reaches(t, from, inTwo)
 	}
-	must(t, one.Heal())
+	one.Heal()
 	reaches(t, a[1], inOne)
 }
 
@@ -168,11 +166,11 @@ func TestOneWay(t *testing.T) {
 			t.Fatalf("got %q, want %q", buf[:k], text)
 		}
 	}
-	must(t, n.Cut(hosts[0], hosts[1]))
+	n.Cut(hosts[0], hosts[1])
 	send(a, b, "lost")
 	send(b, a, "the other way")
 	receive(a, "the other way")
-	must(t, n.Heal())
+	n.Heal()
 	send(a, b, "healed")
 	receive(b, "healed")
 }
@@ -187,14 +185,14 @@ func TestConnection(t *testing.T) {
 	there, err := l.Accept()
 	must(t, err)
 	defer there.Close()
-	must(t, n.Unplug(hosts[0]))
+	n.Unplug(hosts[0])
 	_, err = here.Write([]byte("late\n"))
 	must(t, err)
 	must(t, there.SetReadDeadline(time.Now().Add(silence)))
 	if _, err := there.Read(make([]byte, 10)); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Fatalf("during the cut: got %v, want a timeout", err)
 	}
-	must(t, n.Heal())
+	n.Heal()
 	must(t, there.SetReadDeadline(time.Now().Add(timeout)))
 	if line, err := bufio.NewReader(there).ReadString('\n'); line != "late\n" {
 		t.Fatalf("got %q, %v, want the line", line, err)
@@ -205,7 +203,7 @@ func TestConnection(t *testing.T) {
 func TestMove(t *testing.T) {
 	n, hosts := network(t, 2)
 	old, _ := listen(t, hosts[0])
-	must(t, hosts[0].Move())
+	hosts[0].Move()
 	address, _ := listen(t, hosts[0])
 	if address == old {
 		t.Fatalf("got the old address %s", old)
@@ -214,9 +212,9 @@ func TestMove(t *testing.T) {
 		reaches(t, from, address)
 		unreachable(t, from, old)
 	}
-	must(t, n.Unplug(hosts[0]))
+	n.Unplug(hosts[0])
 	unreachable(t, hosts[1], address)
-	must(t, n.Heal())
+	n.Heal()
 	reaches(t, hosts[1], address)
 }
 
@@ -225,10 +223,8 @@ func TestCloseKills(t *testing.T) {
 	if Missing() != nil {
 		t.Skip(Missing())
 	}
-	n, err := New()
-	must(t, err)
-	h, err := n.Host()
-	must(t, err)
+	n := New(t.Fatal)
+	h := n.Host()
 	sleeper := exec.Command("sleep", "1000")
 	must(t, h.Start(sleeper))
 	must(t, n.Close())

@@ -26,10 +26,7 @@ func newHostCluster(t *testing.T, flags ...string) *hostCluster {
 	if netns.Missing() != nil {
 		t.Skip(netns.Missing())
 	}
-	network, err := netns.New()
-	if err != nil {
-		t.Fatal(err)
-	}
+	network := netns.New(t.Fatal)
 	t.Cleanup(func() {
 		if err := network.Close(); err != nil {
 			t.Error(err)
@@ -38,10 +35,7 @@ func newHostCluster(t *testing.T, flags ...string) *hostCluster {
 	c := &hostCluster{net: network, hosts: map[string]*netns.Host{}}
 	var hosts []procs.Host
 	for i := range 3 {
-		h, err := network.Host()
-		if err != nil {
-			t.Fatal(err)
-		}
+		h := network.Host()
 		c.hosts[fmt.Sprintf("n%d", i+1)] = h
 		hosts = append(hosts, procs.HostAt(h.Addr().String(), h.Start))
 	}
@@ -56,8 +50,7 @@ func newHostCluster(t *testing.T, flags ...string) *hostCluster {
 // newNode prepares a node on a new host. It joins when it is started.
 func (c *hostCluster) newNode(name string) *procs.Node {
 	c.t.Helper()
-	h, err := c.net.Host()
-	c.must(err)
+	h := c.net.Host()
 	c.hosts[name] = h
 	n := c.NewNodeAt(name, procs.HostAt(h.Addr().String(), h.Start))
 	c.all = append(c.all, n)
@@ -114,7 +107,7 @@ func TestLife(t *testing.T) {
 func (c *hostCluster) removeHost(n *procs.Node) {
 	c.t.Helper()
 	c.remove(n)
-	c.must(c.net.Unplug(c.hosts[n.Name]))
+	c.net.Unplug(c.hosts[n.Name])
 	c.checkReachable(c.net.Clients(), n.API, false)
 }
 
@@ -123,7 +116,7 @@ func (c *hostCluster) move(n *procs.Node) *procs.Node {
 	c.t.Helper()
 	n.Stop()
 	h := c.hosts[n.Name]
-	c.must(h.Move())
+	h.Move()
 	moved := *n
 	moved.Host = procs.HostAt(h.Addr().String(), h.Start)
 	i := slices.Index(c.Nodes, n)

@@ -1,7 +1,6 @@
 package procs
 
 import (
-	"errors"
 	"testing"
 	"time"
 
@@ -12,7 +11,7 @@ import (
 // partition is a fault of the network between the leader a, the followers b and c, and the clients.
 type partition struct {
 	name  string
-	start func(n *netns.Network, a, b, c *netns.Host) error
+	start func(n *netns.Network, a, b, c *netns.Host)
 	// unreachable lists pairs of which the first can't connect to the second: 0 to 2 are the nodes, 3 the clients.
 	unreachable [][2]int
 	// available is set if clients can still publish.
@@ -20,29 +19,31 @@ type partition struct {
 }
 
 var partitions = []partition{
-	{"the leader is disconnected from the followers", func(n *netns.Network, a, b, c *netns.Host) error {
-		return n.Partition([]*netns.Host{a}, []*netns.Host{b, c})
+	{"the leader is disconnected from the followers", func(n *netns.Network, a, b, c *netns.Host) {
+		n.Partition([]*netns.Host{a}, []*netns.Host{b, c})
 	}, [][2]int{{0, 1}, {0, 2}, {1, 0}, {2, 0}}, true},
-	{"a follower is disconnected from all", func(n *netns.Network, a, b, c *netns.Host) error {
-		return n.Unplug(b)
+	{"a follower is disconnected from all", func(n *netns.Network, a, b, c *netns.Host) {
+		n.Unplug(b)
 	}, [][2]int{{1, 0}, {1, 2}, {0, 1}, {2, 1}, {3, 1}}, true},
-	{"the leader and a follower are disconnected", func(n *netns.Network, a, b, c *netns.Host) error {
-		return n.Partition([]*netns.Host{a}, []*netns.Host{b})
+	{"the leader and a follower are disconnected", func(n *netns.Network, a, b, c *netns.Host) {
+		n.Partition([]*netns.Host{a}, []*netns.Host{b})
 	}, [][2]int{{0, 1}, {1, 0}}, true},
-	{"the leader's packets are lost", func(n *netns.Network, a, b, c *netns.Host) error {
-		return errors.Join(n.Cut(a, b), n.Cut(a, c))
+	{"the leader's packets are lost", func(n *netns.Network, a, b, c *netns.Host) {
+		n.Cut(a, b)
+		n.Cut(a, c)
 	}, [][2]int{{0, 1}, {0, 2}, {1, 0}, {2, 0}}, true},
-	{"all nodes are disconnected from each other", func(n *netns.Network, a, b, c *netns.Host) error {
-		return n.Partition([]*netns.Host{a}, []*netns.Host{b}, []*netns.Host{c})
+	{"all nodes are disconnected from each other", func(n *netns.Network, a, b, c *netns.Host) {
+		n.Partition([]*netns.Host{a}, []*netns.Host{b}, []*netns.Host{c})
 	}, [][2]int{{0, 1}, {0, 2}, {1, 0}, {1, 2}, {2, 0}, {2, 1}}, false},
-	{"the leader is disconnected from all", func(n *netns.Network, a, b, c *netns.Host) error {
-		return n.Unplug(a)
+	{"the leader is disconnected from all", func(n *netns.Network, a, b, c *netns.Host) {
+		n.Unplug(a)
 	}, [][2]int{{0, 1}, {0, 2}, {1, 0}, {2, 0}, {3, 0}}, true},
-	{"packets to the leader are lost", func(n *netns.Network, a, b, c *netns.Host) error {
-		return errors.Join(n.Cut(b, a), n.Cut(c, a))
+	{"packets to the leader are lost", func(n *netns.Network, a, b, c *netns.Host) {
+		n.Cut(b, a)
+		n.Cut(c, a)
 	}, [][2]int{{0, 1}, {0, 2}, {1, 0}, {2, 0}}, true},
-	{"the followers are disconnected from each other", func(n *netns.Network, a, b, c *netns.Host) error {
-		return n.Partition([]*netns.Host{b}, []*netns.Host{c})
+	{"the followers are disconnected from each other", func(n *netns.Network, a, b, c *netns.Host) {
+		n.Partition([]*netns.Host{b}, []*netns.Host{c})
 	}, [][2]int{{1, 2}, {2, 1}}, true},
 }
 
@@ -80,14 +81,14 @@ func (c *hostCluster) partition(p partition, publisher int) {
 	}
 	check(true)
 	c.logf("%s (leader %s, followers %s and %s)", p.name, nodes[0].Name, nodes[1].Name, nodes[2].Name)
-	c.must(p.start(c.net, hosts[0], hosts[1], hosts[2]))
+	p.start(c.net, hosts[0], hosts[1], hosts[2])
 	check(false)
 	if p.available {
 		c.publishOne(publisher)
 	}
 	c.pause(2 * time.Second)
 	c.logf("the network is repaired")
-	c.must(c.net.Heal())
+	c.net.Heal()
 	check(true)
 	c.awaitReady(c.Nodes...)
 }
