@@ -293,16 +293,18 @@ func check(ctx context.Context, fsys disk.FS, dir string, f segments.FileMeta) e
 // errBadCopy means that the hash of a copied file doesn't match the manifest.
 var errBadCopy = errors.New("the copy differs from the original")
 
-// receive copies a data file to w and checks it against f. The callback supplies the contents of the file.
-func receive(f segments.FileMeta, w io.Writer, read func(io.Writer) error) error {
-	sum := files.NewDigest()
-	if err := read(io.MultiWriter(w, sum)); err != nil {
-		return err
-	}
-	if err := sum.Check(f); err != nil {
-		return fmt.Errorf("%w: %w", errBadCopy, err)
-	}
-	return nil
+// receive copies a data file into dir and checks it against f. The callback supplies the contents of the file.
+func receive(fsys disk.FS, dir string, f segments.FileMeta, read func(io.Writer) error) error {
+	return disk.WriteFile(fsys, dir, f.Name(), func(w io.Writer) error {
+		sum := files.NewDigest()
+		if err := read(io.MultiWriter(w, sum)); err != nil {
+			return err
+		}
+		if err := sum.Check(f); err != nil {
+			return fmt.Errorf("%w: %w", errBadCopy, err)
+		}
+		return nil
+	})
 }
 
 // removeData removes the data files in dir that m doesn't list.

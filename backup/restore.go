@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"math"
 	"path"
 
 	"chorale/disk"
@@ -89,14 +88,9 @@ func (r Restore) copyFiles(ctx context.Context, to Target, m segments.Manifest) 
 }
 
 func (r Restore) copyFile(to Target, f segments.FileMeta) error {
-	from, err := r.From.Open(path.Join(dataDir, f.Name()))
-	if err != nil {
-		return err
-	}
-	defer from.Close()
-	return disk.WriteFile(to.Files(), to.Dir(), f.Name(), func(w io.Writer) error {
-		return receive(f, w, func(w io.Writer) error {
-			_, err := io.Copy(w, io.NewSectionReader(from, 0, math.MaxInt64))
+	return disk.ReadFile(r.From, path.Join(dataDir, f.Name()), func(from io.Reader) error {
+		return receive(to.Files(), to.Dir(), f, func(w io.Writer) error {
+			_, err := io.Copy(w, from)
 			return err
 		})
 	})

@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"errors"
@@ -89,19 +88,12 @@ func (x *takeRun) prepare() (err error) {
 	if x.old != nil {
 		x.out.Before = x.old.Seq
 	} else if err = x.To.MkdirAll("."); err == nil {
-		err = write(x.To, unfinishedFile, []byte("This backup is incomplete. Run chorale backup again to continue it.\n"))
+		err = disk.WriteBytes(x.To, ".", unfinishedFile, []byte("This backup is incomplete. Run chorale backup again to continue it.\n"))
 	}
 	if err != nil {
 		return err
 	}
 	return x.To.MkdirAll(dataDir)
-}
-
-func write(fsys disk.FS, name string, b []byte) error {
-	return disk.WriteFile(fsys, ".", name, func(w io.Writer) error {
-		_, err := w.Write(b)
-		return err
-	})
 }
 
 // copy copies the replicated state and its data files. If the cluster has deleted some of the files in the
@@ -165,16 +157,12 @@ func (x *takeRun) readState(ctx context.Context) (*raftfsm.Saved, error) {
 			return nil, ctx.Err()
 		}
 	}
-	f, err := x.To.Create(newStateFile)
+	var node string
+	err := disk.WriteSynced(x.To, newStateFile, func(w io.Writer) (err error) {
+		node, err = x.Source.ReadState(ctx, w)
+		return err
+	})
 	if err != nil {
-		return nil, err
-	}
-	w := bufio.NewWriter(f)
-	node, err := x.Source.ReadState(ctx, w)
-	if err == nil {
-		err = errors.Join(w.Flush(), f.Sync())
-	}
-	if err = errors.Join(err, f.Close()); err != nil {
 		return nil, err
 	}
 	saved, file, err := readState(x.To, newStateFile)
@@ -210,9 +198,7 @@ func (x *takeRun) checkOrCopy(ctx context.Context, f segments.FileMeta) error {
 	if !bad && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	err = disk.WriteFile(x.To, dataDir, f.Name(), func(w io.Writer) error {
-		return receive(f, w, func(w io.Writer) error { return x.Source.ReadFile(ctx, f.Hash, w) })
-	})
+	err = receive(x.To, dataDir, f, func(w io.Writer) error { return x.Source.ReadFile(ctx, f.Hash, w) })
 	if errors.Is(err, errBadCopy) {
 		return fmt.Errorf("%w: %w", errDamaged, err)
 	} else if err != nil {
@@ -235,7 +221,7 @@ func (x *takeRun) finish(saved *raftfsm.Saved) (Taken, error) {
 	}
 	if err == nil {
 		d.Taken = time.Now().UTC().Truncate(time.Second)
-		err = write(x.To, descriptionFile, d.encode())
+		err = disk.WriteBytes(x.To, ".", descriptionFile, d.encode())
 	}
 	if err != nil {
 		return Taken{}, err

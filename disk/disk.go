@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math"
 	"path"
 	"strings"
 )
@@ -61,6 +62,16 @@ const TempSuffix = ".tmp"
 // .nfs0001 or .DS_Store. A directory with only such files counts as empty.
 func Incidental(name string) bool { return name == "lost+found" || strings.HasPrefix(name, ".") }
 
+// ReadFile opens a file and calls read with its contents.
+func ReadFile(fsys FS, name string, read func(io.Reader) error) error {
+	f, err := fsys.Open(name)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return read(io.NewSectionReader(f, 0, math.MaxInt64))
+}
+
 // WriteFile creates dir/name and calls write to fill it. After a crash, the file is either complete or absent.
 func WriteFile(fsys FS, dir, name string, write func(io.Writer) error) error {
 	final := path.Join(dir, name)
@@ -78,6 +89,14 @@ func WriteFile(fsys FS, dir, name string, write func(io.Writer) error) error {
 		return fmt.Errorf("write %s: %w", final, err)
 	}
 	return nil
+}
+
+// WriteBytes is WriteFile for contents that are already in memory.
+func WriteBytes(fsys FS, dir, name string, b []byte) error {
+	return WriteFile(fsys, dir, name, func(w io.Writer) error {
+		_, err := w.Write(b)
+		return err
+	})
 }
 
 // WriteSynced creates a file and syncs its contents. It doesn't sync the directory, so a crash can still lose the file.

@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path"
@@ -135,10 +134,7 @@ func (d *Dir) writeJSON(name string, v any) error {
 	if err != nil {
 		return err
 	}
-	err = disk.WriteFile(d.Files, ".", name, func(w io.Writer) error {
-		_, err := w.Write(append(b, '\n'))
-		return err
-	})
+	err = disk.WriteBytes(d.Files, ".", name, append(b, '\n'))
 	if err != nil {
 		return fmt.Errorf("data directory %s: write %s: %w", d.path, name, err)
 	}

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"math"
 	"slices"
 	"sort"
 	"time"
@@ -176,11 +175,7 @@ func (k *Keeper) ScrubStatus() ScrubStatus {
 // loadScrub loads the saved state. If no state was saved, a new round begins.
 func (k *Keeper) loadScrub() {
 	s := ScrubState{Round: time.Now()}
-	f, err := k.o.Root.Open(scrubFile)
-	if err == nil {
-		err = json.NewDecoder(io.NewSectionReader(f, 0, math.MaxInt64)).Decode(&s)
-		f.Close()
-	}
+	err := disk.ReadFile(k.o.Root, scrubFile, func(r io.Reader) error { return json.NewDecoder(r).Decode(&s) })
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		k.o.Log.Warn("verifying all files again, because the time of the last check is unknown", "file", scrubFile, "error", err)
 	}

@@ -4,7 +4,6 @@ package power
 
 import (
 	"errors"
-	"io"
 	"math/rand/v2"
 	"sync"
 	"sync/atomic"
@@ -129,18 +128,4 @@ func (f *file) Sync() error {
 		return err
 	}
 	return f.d.wait(syncTime / 2)
-}
-
-// readFile opens a file and passes its content to the callback.
-func readFile(fsys disk.FS, name string, read func(io.Reader) error) error {
-	f, err := fsys.Open(name)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	size, err := f.Size()
-	if err != nil {
-		return err
-	}
-	return read(io.NewSectionReader(f, 0, size))
 }

@@ -74,7 +74,7 @@ func (s *Snapshots) List() ([]*raft.SnapshotMeta, error) {
 // Open implements raft.SnapshotStore.
 func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	var c snapshot
-	err := readFile(s.fsys, path.Join(snapshotDir, id+snapshotSuffix), func(r io.Reader) error { return json.NewDecoder(r).Decode(&c) })
+	err := disk.ReadFile(s.fsys, path.Join(snapshotDir, id+snapshotSuffix), func(r io.Reader) error { return json.NewDecoder(r).Decode(&c) })
 	if err != nil {
 		return nil, nil, fmt.Errorf("snapshot %s: %w", id, err)
 	}

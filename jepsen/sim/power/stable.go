@@ -22,7 +22,7 @@ type Stable struct {
 // OpenStable opens the store on a disk.
 func OpenStable(fsys disk.FS) (*Stable, error) {
 	s := &Stable{fsys: fsys, mu: disk.NewIOLock(), values: map[string][]byte{}}
-	err := readFile(fsys, stableFile, func(r io.Reader) error { return json.NewDecoder(r).Decode(&s.values) })
+	err := disk.ReadFile(fsys, stableFile, func(r io.Reader) error { return json.NewDecoder(r).Decode(&s.values) })
 	if errors.Is(err, fs.ErrNotExist) {
 		err = nil
 	}

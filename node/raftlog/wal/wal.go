@@ -235,10 +235,7 @@ func (l *Log) begin() error {
 	frame := f.appendFrame(nil, 0, l.committed.Load(), []*raft.Log{start})
 	f.size = int64(len(frame))
 	frame = binary.LittleEndian.AppendUint64(frame, f.seal(f.size))
-	err := disk.WriteFile(l.fsys, l.dir, fileName(f.number), func(w io.Writer) error {
-		_, err := w.Write(frame)
-		return err
-	})
+	err := disk.WriteBytes(l.fsys, l.dir, fileName(f.number), frame)
 	if err != nil {
 		return err
 	}
