@@ -53,11 +53,12 @@ type cluster struct {
 	booting   sync.WaitGroup // goroutines that end a fault after a delay, for example by rebooting a machine
 	operating sync.WaitGroup // unfinished work of operators
 
+	deadline atomic.Int64 // when clients give up, in Unix ns; 0 for never
+	damaged  sync.Map     // names of the data files that were damaged on one machine
+
 	mu       sync.Mutex
 	findings []check.Finding
-	deadline time.Time         // when clients give up; zero for never
 	known    map[string]uint64 // by topic: the newest seq that was reported to a publisher
-	damaged  map[string]bool   // data files that were damaged on one machine
 	seen     map[string]bool   // the events that have happened; see seen.go
 }
 
@@ -83,11 +84,13 @@ type machine struct {
 	// leaving is true while an operator removes the node, which is then allowed to exit. The held flag is true while the
 	// operator replaces the disk. Only the operator may boot the machine during that time.
 	leaving, held atomic.Bool
+	// excused is true after an injected disk fault, so the node may exit and reads may fail. This is permanent, since
+	// damage may be noticed late.
+	excused atomic.Bool
+	live    atomic.Pointer[process] // nil while down
 
 	mu        sync.Mutex
-	live      *process // nil while down
 	remembers members.Directory
-	excused   bool // a disk fault was injected, so the node may exit and reads may fail
 }
 
 // process is one run of a node on a machine.
@@ -113,7 +116,7 @@ type process struct {
 func newCluster(o Options) *cluster {
 	c := &cluster{
 		seed: o.Seed, plan: newPlan(rand.New(rand.NewPCG(o.Seed, 0))), net: wire.New(nodes, o.Seed), begin: time.Now(),
-		ledger: ledger.New(nodes), log: log.New(io.Discard, "", 0), known: map[string]uint64{}, damaged: map[string]bool{}, seen: map[string]bool{},
+		ledger: ledger.New(nodes), log: log.New(io.Discard, "", 0), known: map[string]uint64{}, seen: map[string]bool{},
 	}
 	c.clients = c.net.Clients()
 	c.failFast = o.FailFast
@@ -152,17 +155,20 @@ func (c *cluster) found(what, format string, args ...any) {
 	}
 }
 
-func (c *cluster) setDeadline(t time.Time) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.deadline = t
-}
+func (c *cluster) setDeadline(t time.Time) { c.deadline.Store(t.UnixNano()) }
 
 // expired reports whether the clients' deadline has passed.
 func (c *cluster) expired() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return !c.deadline.IsZero() && time.Now().After(c.deadline)
+	deadline := c.deadline.Load()
+	return deadline != 0 && time.Now().UnixNano() > deadline
+}
+
+// after calls end after a pause, to end a fault. It doesn't wait.
+func (c *cluster) after(pause time.Duration, end func()) {
+	c.booting.Go(func() {
+		time.Sleep(pause)
+		end()
+	})
 }
 
 func (c *cluster) note(format string, args ...any) {
@@ -196,7 +202,7 @@ func (m *machine) start() {
 func (m *machine) bootNow() {
 	m.starts++
 	p, err := m.boot()
-	if err != nil && m.isExcused() { // repair the disk and try again, as machine.ended does
+	if err != nil && m.excused.Load() { // repair the disk and try again, as machine.ended does
 		m.disk.ClearFaults()
 		m.disk.Crash()
 		p, err = m.boot()
@@ -205,22 +211,7 @@ func (m *machine) bootNow() {
 		m.c.found("no-start", "%s does not start: %v", m.name, err)
 		return
 	}
-	m.mu.Lock()
-	m.live = p
-	m.mu.Unlock()
-}
-
-// excuse allows the node to fail because of an injected disk fault. This is permanent, since damage may be noticed late.
-func (m *machine) excuse() {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.excused = true
-}
-
-func (m *machine) isExcused() bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.excused
+	m.live.Store(p)
 }
 
 // boot assembles a node as package node does, but with a simulated network and disk.
@@ -353,7 +344,7 @@ func (m *machine) ended(err error) {
 		m.take()
 		return
 	}
-	if m.isExcused() || errors.Is(err, raftlog.ErrStartAgain) || errors.Is(err, replica.ErrTransferStuck) {
+	if m.excused.Load() || errors.Is(err, raftlog.ErrStartAgain) || errors.Is(err, replica.ErrTransferStuck) {
 		m.c.note("%s ended by itself: %v", m.name, err)
 		m.c.saw("a node ended by itself")
 		m.disk.ClearFaults()
@@ -368,22 +359,15 @@ func (m *machine) ended(err error) {
 
 // take marks the machine as down and disconnects its clients. It returns the process that was running, or nil.
 func (m *machine) take() *process {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	p := m.live
+	p := m.live.Swap(nil)
 	if p != nil {
 		close(p.down)
-		m.live = nil
 	}
 	return p
 }
 
 // process returns the running process, or nil.
-func (m *machine) process() *process {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.live
-}
+func (m *machine) process() *process { return m.live.Load() }
 
 // crash ends the process immediately. It simulates a power loss if power is true. Otherwise it simulates kill -9, which
 // keeps unsynced writes. Leftover goroutines can't reach the disk or the network, and end by themselves.
@@ -411,7 +395,7 @@ func (m *machine) stop() {
 	}
 	p.kill()
 	<-p.ended
-	if p.err != nil && !m.wasRemoved(p.err) && !m.isExcused() && m.incarnation.Load() == incarnation {
+	if p.err != nil && !m.wasRemoved(p.err) && !m.excused.Load() && m.incarnation.Load() == incarnation {
 		m.c.found("bad-stop", "%s was stopped gracefully and says: %v", m.name, p.err)
 	}
 }

@@ -17,7 +17,7 @@ func (n *nemesis) failDisk() {
 	fault := fmt.Sprintf(`on %s "*" after %d times 1 fail %s`,
 		pick(n.rng, "sync", "sync", "write", "create", "rename", "syncdir"), n.rng.IntN(10), pick(n.rng, "EIO", "ENOSPC"))
 	n.c.note("%s: %s", m.name, fault)
-	m.excuse()
+	m.excused.Store(true)
 	if err := m.disk.Fault(fault); err != nil {
 		panic(err)
 	}
@@ -26,7 +26,7 @@ func (n *nemesis) failDisk() {
 // hangDisk makes a disk hang for longer than the node's deadline.
 func (n *nemesis) hangDisk() {
 	m := n.c.machines[n.rng.IntN(nodes)]
-	m.excuse()
+	m.excused.Store(true)
 	pause := 12*time.Second + time.Duration(n.rng.Int64N(int64(4*time.Second)))
 	n.stall(m, pause)
 	time.Sleep(pause) // wait here, or cluster.calm would end the hang early
@@ -56,7 +56,7 @@ func (n *nemesis) damageFile() {
 			continue
 		}
 		name, size := path.Join(replica.Dir, file), int64(len(files[file]))
-		m.excuse()
+		m.excused.Store(true)
 		var what string
 		switch n.rng.IntN(3) {
 		case 0:
@@ -74,17 +74,11 @@ func (n *nemesis) damageFile() {
 
 // markDamaged records that a file is damaged. It returns false if the file was already marked.
 func (c *cluster) markDamaged(name string) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.damaged[name] {
-		return false
-	}
-	c.damaged[name] = true
-	return true
+	_, marked := c.damaged.LoadOrStore(name, true)
+	return !marked
 }
 
 func (c *cluster) isDamaged(name string) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.damaged[name]
+	_, marked := c.damaged.Load(name)
+	return marked
 }

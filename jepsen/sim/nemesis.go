@@ -132,10 +132,7 @@ func (c *cluster) crashFor(m *machine, power bool, pause time.Duration) {
 	}
 	c.note("crash %s for %v, power cut: %v", m.name, pause, power)
 	m.crash(power)
-	c.booting.Go(func() {
-		time.Sleep(pause)
-		m.start()
-	})
+	c.after(pause, m.start)
 }
 
 // setClock sets a machine's clock to the correct time, to the future, to the past, or to 1970. If the plan requires a
@@ -153,8 +150,7 @@ func (n *nemesis) setClock() {
 		if n.rng.IntN(2) == 0 {
 			machines = []int{0, 1, 2}
 			repaired := time.Duration(n.rng.Int64N(int64(4 * time.Second)))
-			n.c.booting.Go(func() {
-				time.Sleep(repaired)
+			n.c.after(repaired, func() {
 				for _, m := range n.c.machines {
 					m.ahead.Store(0)
 				}
@@ -165,9 +161,7 @@ func (n *nemesis) setClock() {
 		m := n.c.machines[i]
 		n.c.note("set the clock of %s %v ahead", m.name, ahead)
 		m.ahead.Store(int64(ahead))
-		if i == leader && ahead.Abs() > time.Minute {
-			n.c.saw("the clock of a leader became wrong")
-		}
+		n.c.sawIf(i == leader && ahead.Abs() > time.Minute, "the clock of a leader became wrong")
 	}
 }
 
@@ -197,10 +191,7 @@ func (n *nemesis) exchange() {
 	}
 	for _, m := range pair {
 		pause := time.Duration(n.rng.Int64N(int64(3 * time.Second)))
-		n.c.booting.Go(func() {
-			time.Sleep(pause)
-			m.start()
-		})
+		n.c.after(pause, m.start)
 	}
 	n.c.saw("nodes exchanged their addresses")
 }
@@ -215,10 +206,7 @@ func (n *nemesis) stall(m *machine, pause time.Duration) {
 	if err := m.disk.Fault(`on sync "*" stall`); err != nil {
 		panic(fmt.Sprintf("the stall was refused: %v", err))
 	}
-	n.c.booting.Go(func() {
-		time.Sleep(pause)
-		m.disk.Release()
-	})
+	n.c.after(pause, m.disk.Release)
 }
 
 // partThenKill replays a sequence that lost data in another system. It isolates node A while clients write, and crashes node

@@ -67,9 +67,7 @@ type transport struct {
 // InstallSnapshot implements raft.Transport.
 func (t transport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, q *raft.InstallSnapshotRequest, a *raft.InstallSnapshotResponse, data io.Reader) error {
 	err := t.NetworkTransport.InstallSnapshot(id, to, q, a, data)
-	if err == nil && a.Success {
-		t.c.saw("a snapshot was sent")
-	}
+	t.c.sawIf(err == nil && a.Success, "a snapshot was sent")
 	return err
 }
 
@@ -82,9 +80,7 @@ type fetcher struct {
 // Fetch implements replica.Peers.
 func (f fetcher) Fetch(ctx context.Context, from raft.ServerID, h segments.Hash, offset, length int64, w io.Writer) error {
 	err := f.Peers.Fetch(ctx, from, h, offset, length, w)
-	if err == nil {
-		f.c.saw("a data file was fetched")
-	}
+	f.c.sawIf(err == nil, "a data file was fetched")
 	return err
 }
 

@@ -156,10 +156,7 @@ func (c *cluster) replaceLeaderOfTwo() {
 	c.note("%s leaves, its answers are lost", c.machines[leader].name)
 	c.net.LoseAnswers(leader, true)
 	lost := time.Duration(o.rng.Int64N(int64(3 * time.Second)))
-	c.booting.Go(func() {
-		time.Sleep(lost)
-		c.net.LoseAnswers(leader, false)
-	})
+	c.after(lost, func() { c.net.LoseAnswers(leader, false) })
 	ctx, cancel := context.WithTimeout(context.Background(), settleWithin)
 	defer cancel()
 	o.replace(ctx, c.machines[leader])

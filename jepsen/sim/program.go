@@ -95,9 +95,7 @@ func (p *program) live(ctx context.Context, units []outgoing) (left []outgoing) 
 			p.c.found("bad-answer", "program %d: number %d has an outcome, but not number %d", p.id, units[i].unit.Number, left[0].unit.Number)
 		}
 	}
-	if len(left) > 0 {
-		p.c.saw("a program continued after a crash")
-	}
+	p.c.sawIf(len(left) > 0, "a program continued after a crash")
 	return left
 }
 

@@ -31,6 +31,12 @@ func (c *cluster) saw(event string) {
 	c.seen[event] = true
 }
 
+func (c *cluster) sawIf(happened bool, event string) {
+	if happened {
+		c.saw(event)
+	}
+}
+
 // lookAtHistory records the events that the clients saw.
 func (c *cluster) lookAtHistory(h *history.History) {
 	byResult := map[history.Result]string{
@@ -43,34 +49,22 @@ func (c *cluster) lookAtHistory(h *history.History) {
 		}
 	}
 	for _, r := range h.Reads {
-		if len(r.Messages) > 1000 && r.Reader < finals {
-			c.saw("a reader passed 1000 messages")
-		}
+		c.sawIf(len(r.Messages) > 1000 && r.Reader < finals, "a reader passed 1000 messages")
 	}
 }
 
 // lookAtLog records the events that the committed log shows.
 func (c *cluster) lookAtLog(t ledger.Truth) {
-	if len(t.TrimPoints) > 0 {
-		c.saw("messages of a subtree expired")
-	}
-	if t.Drops > 0 {
-		c.saw("a file without remaining messages was deleted")
-	}
-	if t.Rewrites > 0 {
-		c.saw("a range was rewritten in place")
-	}
-	if t.Clocks.Falls > 0 {
-		c.saw("the stream's time fell")
-	}
+	c.sawIf(len(t.TrimPoints) > 0, "messages of a subtree expired")
+	c.sawIf(t.Drops > 0, "a file without remaining messages was deleted")
+	c.sawIf(t.Rewrites > 0, "a range was rewritten in place")
+	c.sawIf(t.Clocks.Falls > 0, "the stream's time fell")
 }
 
 // lookAtFiles records the events that the files of a manifest show.
 func (c *cluster) lookAtFiles(m segments.Manifest) {
 	for _, r := range m.Ranges() {
-		if !r.Full() {
-			c.saw("a merge left out deleted messages")
-		}
+		c.sawIf(!r.Full(), "a merge left out deleted messages")
 	}
 }
 

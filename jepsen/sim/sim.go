@@ -67,13 +67,9 @@ func Run(o Options) Report {
 		if p := m.process(); p != nil {
 			s := p.replica.Status()
 			applied, oldest = max(applied, s.Applied), max(oldest, s.History.Oldest)
-			if s.History.Merged > 0 {
-				c.saw("segments became stores")
-			}
+			c.sawIf(s.History.Merged > 0, "segments became stores")
 			c.lookAtFiles(segments.Manifest{Files: p.replica.Files()})
-			if s.WarmUp.Done > 0 {
-				c.saw("a tip was filled from the history")
-			}
+			c.sawIf(s.WarmUp.Done > 0, "a tip was filled from the history")
 		}
 		m.stop()
 	}
@@ -90,9 +86,7 @@ func Run(o Options) Report {
 	r.Findings = append(r.Findings, findings...)
 	r.Findings = append(r.Findings, truth.Clocks.Compare(c.plan.clocks != anyClock)...)
 	r.Findings = append(r.Findings, truth.Compare(r.History, r.Stream, oldest)...)
-	if oldest > 1 {
-		c.saw("messages expired")
-	}
+	c.sawIf(oldest > 1, "messages expired")
 	if len(r.Stream) < len(truth.Stream) {
 		r.Stream = truth.Stream
 	}

@@ -161,9 +161,7 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 	if len(kept) > 0 {
 		s.time = 0 // the start is over, even if the time of the stream falls later
 	}
-	if len(r.Expired) > 0 {
-		s.c.saw("a reader was told of deleted messages")
-	}
+	s.c.sawIf(len(r.Expired) > 0, "a reader was told of deleted messages")
 }
 
 // read calls Next and NextBatch in a random mix and returns all messages that it got. It may stop early.
