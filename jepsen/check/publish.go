@@ -147,12 +147,7 @@ func Reordered(p *Placed) []Finding {
 }
 
 func conditional(u history.Unit) bool {
-	for _, m := range u.Messages {
-		if m.Expected != nil {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(u.Messages, func(m history.Draft) bool { return m.Expected != nil })
 }
 
 // Answers finds numbered units that got conflicting answers in different attempts.

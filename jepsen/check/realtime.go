@@ -1,6 +1,7 @@
 package check
 
 import (
+	"cmp"
 	"math"
 	"slices"
 
@@ -38,15 +39,7 @@ func (p *Placed) windows() []window {
 	for u, s := range spans {
 		ms = append(ms, moment{s.invoke, u, false}, moment{s.answer, u, true})
 	}
-	slices.SortFunc(ms, func(a, b moment) int {
-		switch {
-		case a.at < b.at:
-			return -1
-		case a.at > b.at:
-			return 1
-		}
-		return 0
-	})
+	slices.SortFunc(ms, func(a, b moment) int { return cmp.Compare(a.at, b.at) })
 	out := make([]window, len(spans))
 	high := uint64(0)
 	for _, m := range ms {

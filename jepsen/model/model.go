@@ -3,6 +3,7 @@
 package model
 
 import (
+	"slices"
 	"sort"
 	"strings"
 
@@ -11,12 +12,8 @@ import (
 
 // Match reports whether any filter matches the topic. "*" matches one level. "a/**" matches "a" and all topics below "a".
 func Match(filters []string, topic string) bool {
-	for _, f := range filters {
-		if matchLevels(strings.Split(f, "/"), strings.Split(topic, "/")) {
-			return true
-		}
-	}
-	return false
+	levels := strings.Split(topic, "/")
+	return slices.ContainsFunc(filters, func(f string) bool { return matchLevels(strings.Split(f, "/"), levels) })
 }
 
 func matchLevels(filter, topic []string) bool {
