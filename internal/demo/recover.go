@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"io"
 	"slices"
 	"time"
 
@@ -33,20 +32,13 @@ func recoverFrom(ctx context.Context, n *procs.Node, stream []tsv.Line, filter s
 	}
 	defer sub.Close()
 	check := comparison{want: want}
-	for {
-		batch, err := sub.NextBatch(ctx)
-		if err == io.EOF {
-			break
-		}
+	for d, err := range sub.Messages(ctx) {
 		if err != nil {
 			return err
 		}
-		for d := range batch.All() {
-			if err := check.message(d); err != nil {
-				return err
-			}
+		if err := check.message(d); err != nil {
+			return err
 		}
-		batch.Release()
 	}
 	if err := check.end(); err != nil {
 		return err
