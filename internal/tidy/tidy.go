@@ -4,12 +4,12 @@
 package tidy
 
 import (
-	"cmp"
 	"fmt"
 	"go/ast"
 	"go/parser"
 	"go/token"
 	"io/fs"
+	"maps"
 	"path"
 	"slices"
 	"strings"
@@ -19,20 +19,6 @@ const (
 	maxFunctionLines = 70  // outside of tests and generated code
 	maxDesignWords   = 700 // in a DESIGN.md: about one page
 )
-
-// Finding is a violation of a rule.
-type Finding struct {
-	Path string // from the root of the repository
-	Line int    // 0 if the finding is about the whole file or directory
-	Text string
-}
-
-func (f Finding) String() string {
-	if f.Line == 0 {
-		return f.Path + ": " + f.Text
-	}
-	return fmt.Sprintf("%s:%d: %s", f.Path, f.Line, f.Text)
-}
 
 type file struct {
 	path string
@@ -49,11 +35,11 @@ type tree struct {
 	fsys     fs.FS
 	fset     *token.FileSet
 	files    []file
-	findings []Finding
+	findings []string
 }
 
-// Check returns the violations in all Go files of a repository, except in generated ones.
-func Check(fsys fs.FS) ([]Finding, error) {
+// check returns the violations in all Go files of a repository, except in generated ones.
+func check(fsys fs.FS) ([]string, error) {
 	t := &tree{fsys: fsys, fset: token.NewFileSet()}
 	if err := fs.WalkDir(fsys, ".", t.load); err != nil {
 		return nil, err
@@ -66,9 +52,6 @@ func Check(fsys fs.FS) ([]Finding, error) {
 		}
 	}
 	t.checkDocs()
-	slices.SortFunc(t.findings, func(a, b Finding) int {
-		return cmp.Or(cmp.Compare(a.Path, b.Path), cmp.Compare(a.Line, b.Line), cmp.Compare(a.Text, b.Text))
-	})
 	return t.findings, nil
 }
 
@@ -102,11 +85,11 @@ func (t *tree) load(p string, d fs.DirEntry, err error) error {
 
 func (t *tree) report(pos token.Pos, format string, args ...any) {
 	p := t.fset.Position(pos)
-	t.findings = append(t.findings, Finding{Path: p.Filename, Line: p.Line, Text: fmt.Sprintf(format, args...)})
+	t.reportAt(fmt.Sprintf("%s:%d", p.Filename, p.Line), format, args...)
 }
 
-func (t *tree) reportAt(path, format string, args ...any) {
-	t.findings = append(t.findings, Finding{Path: path, Text: fmt.Sprintf(format, args...)})
+func (t *tree) reportAt(where, format string, args ...any) {
+	t.findings = append(t.findings, where+": "+fmt.Sprintf(format, args...))
 }
 
 func (t *tree) checkFunctions(f file) {
@@ -130,8 +113,8 @@ func (t *tree) checkDocs() {
 			documented[dir] = documented[dir] || f.ast.Doc != nil
 		}
 	}
-	for dir, ok := range documented {
-		if !ok {
+	for _, dir := range slices.Sorted(maps.Keys(documented)) {
+		if !documented[dir] {
 			t.reportAt(dir, "the package has no comment")
 		}
 	}

@@ -14,7 +14,7 @@ import (
 
 // TestTree checks the whole repository.
 func TestTree(t *testing.T) {
-	findings, err := Check(os.DirFS("../.."))
+	findings, err := check(os.DirFS("../.."))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -44,7 +44,7 @@ func TestRules(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			findings, err := Check(fsys)
+			findings, err := check(fsys)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -72,7 +72,7 @@ func TestFunctionLength(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		findings, err := Check(fsys)
+		findings, err := check(fsys)
 		if got := fmt.Sprint(findings); err != nil || got != c.want {
 			t.Errorf("a function of %d lines: got %s, %v, want %s", c.lines, got, err, c.want)
 		}
@@ -82,7 +82,7 @@ func TestFunctionLength(t *testing.T) {
 func TestDesignLength(t *testing.T) {
 	for words, want := range map[int]int{700: 0, 701: 1} {
 		fsys := fstest.MapFS{"tip/DESIGN.md": {Data: []byte(strings.Repeat("word ", words))}}
-		if findings, err := Check(fsys); err != nil || len(findings) != want {
+		if findings, err := check(fsys); err != nil || len(findings) != want {
 			t.Errorf("%d words: got %v, %v, want %d findings", words, findings, err, want)
 		}
 	}
