@@ -11,5 +11,8 @@ and "merge" measure recovery from memory on this machine.`
 func NewCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "bench", Short: "Measure the speed of a cluster or of this machine", Long: benchLong}
 	cmd.AddCommand(newPublishCmd(), newSubscribeCmd(), newRecoverCmd(), newTipCmd(), newMergeCmd())
+	for _, sub := range cmd.Commands() {
+		sub.Flags().Bool("json", false, "print JSON")
+	}
 	return cmd
 }

@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"io"
 	"time"
 
 	"chorale/bench/load"
@@ -11,10 +12,13 @@ import (
 	"github.com/spf13/cobra"
 )
 
-func report(cmd *cobra.Command, r *load.Report, err error, asJSON bool) error {
+// finish removes the bar. It then prints the report, unless the benchmark has failed.
+func finish(cmd *cobra.Command, bar *cli.Progress, r interface{ WriteTable(io.Writer) error }, err error) error {
+	bar.Close()
 	if err != nil {
 		return err
 	}
+	asJSON, _ := cmd.Flags().GetBool("json") // every benchmark has this flag
 	return cli.Report(cmd.OutOrStdout(), r, asJSON)
 }
 
@@ -28,7 +32,6 @@ type publishCmd struct {
 	cli.Connection
 	load.PublishOptions
 	size cli.Size
-	json bool
 }
 
 func newPublishCmd() *cobra.Command {
@@ -54,7 +57,6 @@ func newPublishCmd() *cobra.Command {
 	f.Var(&p.size, "size", "payload size")
 	f.IntVar(&p.Topics, "topics", p.Topics, "number of topics")
 	f.StringVar(&p.Topic, "topic", p.Topic, "subtree to publish to")
-	f.BoolVar(&p.json, "json", false, "print JSON")
 	return cmd
 }
 
@@ -68,8 +70,7 @@ func (p *publishCmd) run(cmd *cobra.Command, c *client.Client, _ []string) error
 	bar := cli.NewProgress(cmd.ErrOrStderr(), int64(p.Messages), "messages")
 	p.Size, p.Progress = int(p.size), bar.Add
 	r, err := load.Publish(cmd.Context(), c, p.PublishOptions)
-	bar.Close()
-	return report(cmd, r, err, p.json)
+	return finish(cmd, bar, r, err)
 }
 
 const subscribeLong = `Subscribe to live messages with many clients, and report how many messages arrive and how long
@@ -81,7 +82,6 @@ Without a filter, all clients subscribe to bench/**, where "chorale bench publis
 type subscribeCmd struct {
 	cli.Connection
 	load.SubscribeOptions
-	json bool
 }
 
 func newSubscribeCmd() *cobra.Command {
@@ -99,7 +99,6 @@ func newSubscribeCmd() *cobra.Command {
 	f.IntVar(&s.Subscribers, "subscribers", s.Subscribers, "number of subscribers, all with the same filters")
 	f.IntVar(&s.Messages, "messages", 0, "stop at this many messages per subscriber; if 0, --for applies")
 	f.Var(cli.PositiveDuration(&s.For), "for", "how long to receive after the first message")
-	f.BoolVar(&s.json, "json", false, "print JSON")
 	return cmd
 }
 
@@ -113,8 +112,7 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 	bar := cli.NewProgress(cmd.ErrOrStderr(), int64(s.Messages*s.Subscribers), "messages")
 	s.Progress = bar.Add
 	r, err := load.Subscribe(cmd.Context(), c, s.SubscribeOptions)
-	bar.Close()
-	return report(cmd, r, err, s.json)
+	return finish(cmd, bar, r, err)
 }
 
 const recoverLong = `Start many clients that catch up at the same time, as they would after a restart. Report how
@@ -125,7 +123,6 @@ type recoverCmd struct {
 	cli.Connection
 	clients int
 	from    cli.From
-	json    bool
 }
 
 func newRecoverCmd() *cobra.Command {
@@ -142,7 +139,6 @@ func newRecoverCmd() *cobra.Command {
 	f := cmd.Flags()
 	f.IntVar(&r.clients, "clients", 32, "number of clients")
 	f.Var(&r.from, "from", "where to start: first, SEQ, TIME or -AGE")
-	f.BoolVar(&r.json, "json", false, "print JSON")
 	return cmd
 }
 
@@ -157,6 +153,5 @@ func (r *recoverCmd) run(cmd *cobra.Command, _ *client.Client, filters []string)
 	result, err := load.Recover(cmd.Context(), load.RecoverOptions{
 		Clients: r.clients, Filters: filters, From: r.from.Start, Dial: r.Dial, Progress: bar.Add,
 	})
-	bar.Close()
-	return report(cmd, result, err, r.json)
+	return finish(cmd, bar, result, err)
 }

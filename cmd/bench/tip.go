@@ -16,7 +16,7 @@ const tipLong = `Fill a tip, the buffer with the newest messages, and recover fr
 If several flags have several values, every combination is measured.`
 
 func newTipCmd() *cobra.Command {
-	o, size, asJSON := tipbench.Options{}, cli.Size(256<<20), false
+	o, size := tipbench.Options{}, cli.Size(256<<20)
 	cmd := &cobra.Command{
 		Use:   "tip",
 		Short: "Measure recovery from memory, without a cluster",
@@ -27,14 +27,9 @@ func newTipCmd() *cobra.Command {
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "scenarios")
-			defer bar.Close()
 			o.RingBytes, o.Progress = int64(size), bar.SetOf
 			r, err := tipbench.Run(cmd.Context(), o)
-			if err != nil {
-				return err
-			}
-			bar.Close()
-			return cli.Report(cmd.OutOrStdout(), r, asJSON)
+			return finish(cmd, bar, r, err)
 		},
 	}
 	f := cmd.Flags()
@@ -48,7 +43,6 @@ func newTipCmd() *cobra.Command {
 	f.StringVar(&o.Data, "data", "", "fill the tip with the sample stream in this `file`")
 	f.Uint64Var(&o.Seed, "seed", 1, "seed for random choices")
 	f.IntVar(&o.Rounds, "rounds", 5, "number of measurements; results are medians")
-	f.BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
 }
 
@@ -56,7 +50,7 @@ const mergeLong = `Merge the entries of many partition indexes into one sorted s
 recovery from memory. The command compares a heap with the radix sort that Chorale uses.`
 
 func newMergeCmd() *cobra.Command {
-	o, asJSON := tipbench.MergeOptions{}, false
+	o := tipbench.MergeOptions{}
 	cmd := &cobra.Command{
 		Use:   "merge",
 		Short: "Compare ways to merge partition indexes",
@@ -64,14 +58,9 @@ func newMergeCmd() *cobra.Command {
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "steps")
-			defer bar.Close()
 			o.Progress = bar.SetOf
 			r, err := tipbench.RunMerge(cmd.Context(), o)
-			if err != nil {
-				return err
-			}
-			bar.Close()
-			return cli.Report(cmd.OutOrStdout(), r, asJSON)
+			return finish(cmd, bar, r, err)
 		},
 	}
 	f := cmd.Flags()
@@ -80,6 +69,5 @@ func newMergeCmd() *cobra.Command {
 	f.Float64Var(&o.Density, "density", 0.1, "`fraction` of the tip's messages that are in the indexes")
 	f.IntVar(&o.Rounds, "rounds", 5, "number of measurements; results are medians")
 	f.Uint64Var(&o.Seed, "seed", 1, "seed for random choices")
-	f.BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
 }
