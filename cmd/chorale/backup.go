@@ -97,8 +97,7 @@ func (b *backupCmd) addFlags(cmd *cobra.Command) {
 }
 
 func (b *backupCmd) run(cmd *cobra.Command, c *client.Client, args []string) error {
-	dir, bar := args[0], cli.NewProgress(cmd.ErrOrStderr(), 0, "B")
-	defer bar.Close()
+	dir := args[0]
 	if err := backup.Fit(disk.OS(dir)); err != nil {
 		return fmt.Errorf("backup %s: %w", dir, err)
 	}
@@ -107,11 +106,12 @@ func (b *backupCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 		return err
 	}
 	defer unlock()
+	bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "B")
 	taken, err := backup.Take{To: disk.OS(dir), Source: c, Space: freeSpace(dir), Version: versionString(), Progress: bar.SetOf}.Run(cmd.Context())
+	bar.Close()
 	if err != nil {
 		return fmt.Errorf("backup %s: %w", dir, diskFull(err))
 	}
-	bar.Close()
 	if b.json {
 		return cli.JSON(cmd.OutOrStdout(), struct {
 			backup.Description
@@ -158,12 +158,11 @@ func (b *backupCmd) verify(cmd *cobra.Command, args []string) error {
 	}
 	defer unlock()
 	bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "B")
-	defer bar.Close()
 	d, bad, err := backup.Verify(cmd.Context(), disk.OS(args[0]), bar.SetOf)
+	bar.Close()
 	if err != nil {
 		return fmt.Errorf("backup %s: %w", args[0], err)
 	}
-	bar.Close()
 	if err := b.printVerified(cmd.OutOrStdout(), d, bad); err != nil {
 		return err
 	}
@@ -216,15 +215,14 @@ func (b *backupCmd) restore(cmd *cobra.Command, args []string) error {
 	}
 	defer unlock()
 	bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "B")
-	defer bar.Close()
 	d, cluster, err := backup.Restore{
 		From: disk.OS(args[0]), Space: freeSpace(b.data), Progress: bar.SetOf,
 		Open: func(cluster string) (backup.Target, error) { return datadir.BeginRestore(b.data, b.id, cluster) },
 	}.Run(cmd.Context())
+	bar.Close()
 	if err != nil {
 		return fmt.Errorf("restore %s: %w", args[0], diskFull(err))
 	}
-	bar.Close()
 	if b.json {
 		return cli.JSON(cmd.OutOrStdout(), struct {
 			Node    string `json:"node_id"`

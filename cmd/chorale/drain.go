@@ -25,8 +25,8 @@ returns when the node has exited. The node's --shutdown-timeout limits how long 
 
 func newDrainCmd() *cobra.Command {
 	cmd := &cobra.Command{Use: "drain ID", Short: "Stop a node for maintenance", Long: drainLong, Example: "  chorale drain n2"}
-	newMemberFlags(cmd, (*membersCmd).drain)
-	return cmd
+	var m membersCmd
+	return m.nodeCommand(cmd, m.drain)
 }
 
 // endTimeout is longer than a node takes to exit, even if its disk hangs.

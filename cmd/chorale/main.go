@@ -50,11 +50,10 @@ func run(args []string, in io.Reader, out, errs io.Writer) int {
 	}
 	cmd, err := root.ExecuteContextC(ctx)
 	defer flushLog(cmd)
-	var usage *cli.UsageError
 	switch {
 	case err == nil, errors.Is(err, syscall.EPIPE):
 		return exitOK
-	case errors.As(err, &usage), !started:
+	case errors.As(err, new(*cli.UsageError)), !started:
 		fmt.Fprintf(cmd.ErrOrStderr(), "chorale: %v\nRun '%s --help' for usage.\n", err, cmd.CommandPath())
 		return exitUsage
 	case errors.Is(err, context.Canceled) && ctx.Err() != nil:
@@ -134,4 +133,18 @@ func versionString() string {
 		return info.Main.Version
 	}
 	return version
+}
+
+// adminCmd holds --addr and --json for a group of commands. They can share it, because only one of them runs.
+type adminCmd struct {
+	cli.Connection
+	json bool
+}
+
+// command adds the flags to cmd, and makes it call run with a connected client. It returns cmd.
+func (a *adminCmd) command(cmd *cobra.Command, run cli.ClientFunc) *cobra.Command {
+	a.AddFlags(cmd)
+	cmd.Flags().BoolVar(&a.json, "json", false, "print a JSON object")
+	cmd.RunE = a.Connected(run)
+	return cmd
 }

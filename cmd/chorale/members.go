@@ -44,8 +44,7 @@ The command shows what will happen and asks for confirmation. Use --yes in scrip
 command returns, the cluster no longer needs the node, and you can shut it down.`
 
 type membersCmd struct {
-	cli.Connection
-	json     bool
+	adminCmd
 	dryRun   bool
 	nonVoter bool
 }
@@ -58,49 +57,36 @@ func newMembersCmd() *cobra.Command {
 		Example: "  chorale members list\n  chorale members remove n3\n  chorale members add n4 --non-voter\n" +
 			"  chorale members transfer-leadership n2",
 	}
-	add := func(sub *cobra.Command, run memberFunc) *membersCmd {
-		m := newMemberFlags(sub, run)
-		cmd.AddCommand(sub)
-		return m
-	}
-	add(&cobra.Command{Use: "list", Short: "Show the role, health and progress of each node", Long: listMembersLong, Args: cobra.NoArgs}, (*membersCmd).list)
+	var m membersCmd
+	add := func(sub *cobra.Command, run cli.ClientFunc) { cmd.AddCommand(m.nodeCommand(sub, run)) }
+	add(&cobra.Command{Use: "list", Short: "Show the role, health and progress of each node", Long: listMembersLong, Args: cobra.NoArgs}, m.list)
 	join := &cobra.Command{
 		Use: "add ID", Short: "Choose the role of a node before it joins", ValidArgsFunction: cobra.NoFileCompletions,
 		Long: "Choose the role of a node before it joins. Then start it with an empty data directory and\n--join. Without this command, a node joins as a voter, unless you start it with --non-voter.",
 	}
-	m := add(join, (*membersCmd).add)
+	add(join, m.add)
 	join.Flags().BoolVar(&m.nonVoter, "non-voter", false, "the node will be a read replica, which never votes")
 	remove := &cobra.Command{Use: "remove ID", Short: "Remove a node permanently", Long: removeLong}
-	m = add(remove, (*membersCmd).remove)
+	add(remove, m.remove)
 	remove.Flags().BoolVar(&m.dryRun, "dry-run", false, "show what would happen, and change nothing")
 	cli.AddYes(remove)
 	add(&cobra.Command{
 		Use: "promote ID", Short: "Turn a read replica into a voter",
 		Long: "Turn a read replica into a voter. It votes as soon as it has caught up.",
-	}, func(m *membersCmd, cmd *cobra.Command, c *client.Client, args []string) error {
-		return m.change(cmd, c, args[0], api.ChangeMemberRequest_PROMOTE, "votes as soon as it has caught up")
-	})
+	}, m.change(api.ChangeMemberRequest_PROMOTE, "votes as soon as it has caught up"))
 	add(&cobra.Command{
 		Use: "demote ID", Short: "Turn a voter into a read replica",
 		Long: "Turn a voter into a read replica. It keeps its data and serves subscriptions, but it no longer\nvotes or leads.",
-	}, func(m *membersCmd, cmd *cobra.Command, c *client.Client, args []string) error {
-		return m.change(cmd, c, args[0], api.ChangeMemberRequest_DEMOTE, "becomes a read replica")
-	})
+	}, m.change(api.ChangeMemberRequest_DEMOTE, "becomes a read replica"))
 	add(&cobra.Command{
 		Use: "transfer-leadership [ID]", Short: "Make another voter the leader", Args: cobra.MaximumNArgs(1),
 		Long: "Make another voter the leader. Without an ID, the most up-to-date voter is chosen.\nPublishing pauses briefly.",
-	}, (*membersCmd).transfer)
+	}, m.transfer)
 	return cmd
 }
 
-type memberFunc func(*membersCmd, *cobra.Command, *client.Client, []string) error
-
-// newMemberFlags adds the shared flags to a members command. By default, the command takes a node ID as its argument.
-func newMemberFlags(cmd *cobra.Command, run memberFunc) *membersCmd {
-	m := &membersCmd{}
-	m.AddFlags(cmd)
-	cmd.Flags().BoolVar(&m.json, "json", false, "print a JSON object")
-	cmd.RunE = m.Connected(func(cmd *cobra.Command, c *client.Client, args []string) error { return run(m, cmd, c, args) })
+// nodeCommand is like command, but by default cmd takes a node ID as its argument.
+func (m *membersCmd) nodeCommand(cmd *cobra.Command, run cli.ClientFunc) *cobra.Command {
 	if cmd.Args == nil {
 		cmd.Args = cobra.ExactArgs(1)
 	}
@@ -115,7 +101,7 @@ func newMemberFlags(cmd *cobra.Command, run memberFunc) *membersCmd {
 			return ids, err
 		}))
 	}
-	return m
+	return m.command(cmd, run)
 }
 
 func listMembers(ctx context.Context, c *client.Client) (*api.ListMembersResponse, error) {
@@ -134,17 +120,21 @@ func (m *membersCmd) list(cmd *cobra.Command, c *client.Client, _ []string) erro
 }
 
 func (m *membersCmd) add(cmd *cobra.Command, c *client.Client, args []string) error {
+	what, role := api.ChangeMemberRequest_ADD, "voter"
 	if m.nonVoter {
-		return m.change(cmd, c, args[0], api.ChangeMemberRequest_ADD_NON_VOTER, "can join as a read replica: start it with an empty data directory and --join")
+		what, role = api.ChangeMemberRequest_ADD_NON_VOTER, "read replica"
 	}
-	return m.change(cmd, c, args[0], api.ChangeMemberRequest_ADD, "can join as a voter: start it with an empty data directory and --join")
+	return m.change(what, "can join as a "+role+": start it with an empty data directory and --join")(cmd, c, args)
 }
 
-func (m *membersCmd) change(cmd *cobra.Command, c *client.Client, id string, what api.ChangeMemberRequest_Change, done string) error {
-	if err := changeMember(cmd.Context(), c, &api.ChangeMemberRequest{Change: what, NodeId: id}); err != nil {
-		return err
+// change returns a function that changes the node named in its arguments, and reports what was done.
+func (m *membersCmd) change(what api.ChangeMemberRequest_Change, done string) cli.ClientFunc {
+	return func(cmd *cobra.Command, c *client.Client, args []string) error {
+		if err := changeMember(cmd.Context(), c, &api.ChangeMemberRequest{Change: what, NodeId: args[0]}); err != nil {
+			return err
+		}
+		return m.report(cmd, args[0], done)
 	}
-	return m.report(cmd, id, done)
 }
 
 func changeMember(ctx context.Context, c *client.Client, q *api.ChangeMemberRequest) error {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -57,8 +58,7 @@ For the filter **, --bytes limits the size of the files (see chorale status). Fo
 topic, it limits the size of the messages (see chorale topics).`
 
 type retentionCmd struct {
-	cli.Connection
-	json   bool
+	adminCmd
 	dryRun bool
 	age    time.Duration
 	bytes  sizeWithUnit
@@ -83,39 +83,33 @@ func newRetentionCmd() *cobra.Command {
 		Example: "  chorale retention list\n  chorale retention set '**' --age 365d --bytes 500GiB\n" +
 			"  chorale retention set 'app/debug/**' --age 7d\n  chorale retention clear 'app/debug/**'",
 	}
-	var list, set, unset retentionCmd
-	add := func(r *retentionCmd, sub *cobra.Command) {
-		r.AddFlags(sub)
-		sub.Flags().BoolVar(&r.json, "json", false, "print a JSON object")
-		cmd.AddCommand(sub)
-	}
-	add(&list, &cobra.Command{
-		Use: "list", Short: "Show the policies and what they have deleted", Args: cobra.NoArgs, RunE: list.Connected(list.list),
+	var r retentionCmd
+	list := &cobra.Command{
+		Use: "list", Short: "Show the policies and what they have deleted", Args: cobra.NoArgs,
 		Long: "Show the policies and what they have deleted, the oldest message, and the size of all files.",
-	})
-	change := &cobra.Command{
-		Use: "set FILTER", Short: "Set a policy that deletes messages by age or size", Long: setRetentionLong, Args: cobra.ExactArgs(1), RunE: set.Connected(set.set),
-		Example:           "  chorale retention set '**' --age 30d\n  chorale retention set 'app/debug/**' --age 7d --bytes 10GiB",
-		ValidArgsFunction: cli.FirstArg(cli.CompleteTopics(&set.Connection)),
 	}
-	change.Flags().Var(cli.PositiveDuration(&set.age), "age", "delete messages older than this")
-	change.Flags().Var(&set.bytes, "bytes", "delete the oldest messages beyond this size")
-	change.Flags().BoolVar(&set.dryRun, "dry-run", false, "show what would be deleted now, and change nothing")
-	cli.AddYes(change)
-	add(&set, change)
-	add(&unset, &cobra.Command{
+	set := &cobra.Command{
+		Use: "set FILTER", Short: "Set a policy that deletes messages by age or size", Long: setRetentionLong, Args: cobra.ExactArgs(1),
+		Example:           "  chorale retention set '**' --age 30d\n  chorale retention set 'app/debug/**' --age 7d --bytes 10GiB",
+		ValidArgsFunction: cli.FirstArg(cli.CompleteTopics(&r.Connection)),
+	}
+	set.Flags().Var(cli.PositiveDuration(&r.age), "age", "delete messages older than this")
+	set.Flags().Var(&r.bytes, "bytes", "delete the oldest messages beyond this size")
+	set.Flags().BoolVar(&r.dryRun, "dry-run", false, "show what would be deleted now, and change nothing")
+	cli.AddYes(set)
+	unset := &cobra.Command{
 		Use: "clear FILTER", Short: "Remove a policy, so that it deletes nothing more", Args: cobra.ExactArgs(1),
 		Long:    "Remove the policy of a filter. Deleted messages don't come back.\n\"chorale retention list\" still shows what the policy has deleted.",
 		Example: "  chorale retention clear 'app/debug/**'",
-		RunE:    unset.Connected(unset.clear),
-		ValidArgsFunction: cli.FirstArg(cli.Complete(&unset.Connection, func(ctx context.Context, c *client.Client, _ string) (filters []string, err error) {
+		ValidArgsFunction: cli.FirstArg(cli.Complete(&r.Connection, func(ctx context.Context, c *client.Client, _ string) (filters []string, err error) {
 			kept, err := c.Retention(ctx)
 			for _, p := range append(kept.GetPolicies(), kept.GetRules()...) {
 				filters = append(filters, p.Filter)
 			}
 			return filters, err
 		})),
-	})
+	}
+	cmd.AddCommand(r.command(list, r.list), r.command(set, r.set), r.command(unset, r.clear))
 	return cmd
 }
 
@@ -273,17 +267,14 @@ func printRetention(w io.Writer, kept *api.GetRetentionResponse) error {
 		fmt.Fprintln(t, "FILTER\tAGE\tBYTES\tDELETED")
 	}
 	for _, p := range rows {
-		age, bytes, deleted := "-", "-", "nothing"
-		if p.MaxAge != "" {
-			age = p.MaxAge
-		}
+		bytes, deleted := "-", "nothing"
 		if p.MaxBytes > 0 {
 			bytes = cli.Bytes(p.MaxBytes)
 		}
 		if p.DeletedBefore > 1 {
 			deleted = "before seq " + cli.Count(p.DeletedBefore)
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\n", p.Filter, age, bytes, deleted)
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\n", p.Filter, cmp.Or(p.MaxAge, "-"), bytes, deleted)
 	}
 	fmt.Fprintf(t, "\noldest message\t%s", cli.Count(kept.OldestSeq))
 	if kept.OldestTime > 0 {

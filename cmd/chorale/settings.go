@@ -21,28 +21,21 @@ effect on all nodes at once and survives restarts.
 At the topic limit, messages to new topics are refused. Existing topics aren't affected.
 The flags --payload-limit and --segment-size of chorale serve only apply to a new cluster.`
 
-type settingsCmd struct {
-	cli.Connection
-	json bool
-}
+type settingsCmd struct{ adminCmd }
 
 func newSettingsCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "settings", Short: "Show and change the settings of the cluster", Long: settingsLong,
 		Example: "  chorale settings list\n  chorale settings set payload-limit 4MiB",
 	}
-	var list, set settingsCmd
-	add := func(s *settingsCmd, sub *cobra.Command) {
-		s.AddFlags(sub)
-		sub.Flags().BoolVar(&s.json, "json", false, "print a JSON object")
-		cmd.AddCommand(sub)
-	}
-	add(&list, &cobra.Command{Use: "list", Short: "Show the settings", Args: cobra.NoArgs, RunE: list.Connected(list.list)})
-	add(&set, &cobra.Command{
+	var s settingsCmd
+	list := &cobra.Command{Use: "list", Short: "Show the settings", Args: cobra.NoArgs}
+	set := &cobra.Command{
 		Use: "set NAME VALUE", Short: "Change a setting on all nodes", Example: "  chorale settings set payload-limit 4MiB",
-		Args: checkSetting, RunE: set.Connected(set.set),
+		Args:              checkSetting,
 		ValidArgsFunction: cli.FirstArg(cobra.FixedCompletions([]string{"payload-limit", "segment-size", "topic-limit"}, cobra.ShellCompDirectiveNoFileComp)),
-	})
+	}
+	cmd.AddCommand(s.command(list, s.list), s.command(set, s.set))
 	return cmd
 }
 

@@ -7,13 +7,13 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"chorale/api"
 	"chorale/client"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 )
 
@@ -61,8 +61,11 @@ func (n *Connection) Connect(ctx context.Context) (*client.Client, error) {
 	return c, nil
 }
 
+// ClientFunc runs a command with a connected client.
+type ClientFunc func(cmd *cobra.Command, c *client.Client, args []string) error
+
 // Connected returns a RunE function that connects, calls run, and then closes the client.
-func (n *Connection) Connected(run func(*cobra.Command, *client.Client, []string) error) func(*cobra.Command, []string) error {
+func (n *Connection) Connected(run ClientFunc) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		c, err := n.Connect(cmd.Context())
 		if err != nil {
@@ -103,15 +106,14 @@ func AskAll(ctx context.Context, c *client.Client, timeout time.Duration) []Node
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	out := make([]NodeStatus, len(c.Addresses()))
-	var g errgroup.Group
+	var g sync.WaitGroup
 	for i, address := range c.Addresses() {
-		g.Go(func() error {
+		g.Go(func() {
 			st, err := c.Status(ctx, address)
 			out[i] = NodeStatus{address, st, err}
-			return nil
 		})
 	}
-	_ = g.Wait()
+	g.Wait()
 	return out
 }
 

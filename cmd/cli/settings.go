@@ -4,6 +4,7 @@ package cli
 
 import (
 	"bufio"
+	"cmp"
 	"fmt"
 	"io"
 	"maps"
@@ -90,10 +91,7 @@ func warnUnknown(cmd *cobra.Command) {
 
 // configFile reads the file of --config or CHORALE_CONFIG, if there is one.
 func configFile(cmd *cobra.Command) (map[string]setting, error) {
-	path := cmd.Flag("config").Value.String()
-	if path == "" {
-		path = os.Getenv(EnvName("config"))
-	}
+	path := cmp.Or(cmd.Flag("config").Value.String(), os.Getenv(EnvName("config")))
 	if path == "" {
 		return nil, nil
 	}

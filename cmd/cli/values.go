@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -147,12 +148,7 @@ func (f *From) Set(s string) (err error) {
 func (f *From) Type() string { return "position" }
 
 // String implements pflag.Value.
-func (f *From) String() string {
-	if f.text == "" {
-		return "first"
-	}
-	return f.text
-}
+func (f *From) String() string { return cmp.Or(f.text, "first") }
 
 func parseStart(s string, now time.Time) (client.Start, error) {
 	if s == "first" {
