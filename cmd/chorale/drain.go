@@ -67,13 +67,28 @@ func (m *membersCmd) drain(cmd *cobra.Command, c *client.Client, args []string) 
 
 // hasEnded reports whether the node has closed its gossip port (its last step) and the other nodes have noticed.
 // Neither check is enough alone: the address may be unreachable from here, and there may be no other nodes.
+// If both checks time out, nothing is known about the node, so hasEnded returns false.
 func hasEnded(ctx context.Context, c *client.Client, id, gossip string) bool {
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	const timeout = 2 * time.Second // for each check
+	dialCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if conn, err := new(net.Dialer).DialContext(ctx, "tcp", gossip); err == nil {
+	if conn, err := new(net.Dialer).DialContext(dialCtx, "tcp", gossip); err == nil {
 		conn.Close()
 		return false
 	}
-	list, err := listMembers(ctx, c)
-	return err != nil || !slices.ContainsFunc(list.Members, func(m *api.Member) bool { return m.NodeId == id && m.Gossip == "alive" })
+	closed := inTime(dialCtx)
+	listCtx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	list, err := listMembers(listCtx, c)
+	if err != nil {
+		return closed || inTime(listCtx)
+	}
+	return !slices.ContainsFunc(list.Members, func(m *api.Member) bool { return m.NodeId == id && m.Gossip == "alive" })
+}
+
+// inTime reports whether ctx, which must have a deadline, is still live. It also looks at the clock, because a
+// network call can time out just before ctx.Err is set.
+func inTime(ctx context.Context) bool {
+	deadline, _ := ctx.Deadline()
+	return ctx.Err() == nil && time.Now().Before(deadline)
 }
