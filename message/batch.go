@@ -42,7 +42,7 @@ type Batch struct {
 	Records  []byte   // padded
 }
 
-// Number returns the producer number of a record in a batch.
+// Number returns the producer number of a record in a batch. A producer numbers its atomic units, so retries can be detected.
 func (r Record) Number() uint64 { return r.Seq() }
 
 // Expected returns the publish condition of a record in a batch: seq must be the topic's last sequence number. If seq is 0,
@@ -152,8 +152,8 @@ func (v Batch) check(bodies bool) error {
 	return nil
 }
 
-// checkUnit checks that message i begins or continues an atomic unit. left is the number of messages that the current unit
-// still lacks. number is the producer number of the previous message.
+// checkUnit checks that message i begins or continues an atomic unit. The argument left says how many more messages the
+// current unit needs. The argument number is the previous message's producer number.
 func (v Batch) checkUnit(i int, r Record, left int, number uint64) error {
 	begins := left == 0
 	if begins && (r.Time() < 1 || r.Time() > int64(v.Count-i)) || !begins && r.UnitLeft() != left {

@@ -269,7 +269,7 @@ func checkBody(b []byte) error {
 	return nil
 }
 
-// lengthPrefixed reads a uvarint length from b and returns that many following bytes. It only accepts the shortest form of
+// lengthPrefixed reads a uvarint length n from b and returns the next n bytes. It only accepts the shortest form of
 // the length, so that each message has exactly one encoding.
 func lengthPrefixed(b []byte) (field, rest []byte, ok bool) {
 	n, w := binary.Uvarint(b)

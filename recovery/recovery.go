@@ -48,8 +48,8 @@ func NewCursor(s Source, f *topic.Filters, after uint64) *Cursor {
 }
 
 // Next appends padded records to dst, up to the byte limit. It leaves out deleted messages; see NewTrimPoints. It may return
-// without messages after it has scanned many that don't match. At the live end, it waits until a message arrives or ctx
-// ends. dst and Progress are valid even if there is an error.
+// without messages after it has scanned many that don't match. Once the cursor has caught up, Next waits until a message
+// arrives or ctx ends. dst and Progress are valid even if there is an error.
 func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, message.Progress, error) {
 	for {
 		before, start := c.pos, len(dst)
@@ -63,14 +63,14 @@ func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 				continue
 			}
 		}
-		// Load the trim points after the read. They are raised before files lose messages, so they explain every gap.
+		// Load the trim points after the read. They are raised before messages are deleted, so they explain every gap.
 		c.trimmer.set(c.source.trimPoints())
 		dst, p.Count = c.trimmer.trim(dst, start, p.Count, before)
 		c.reportTrimPoints(before)
 		if err != nil || c.pos > before {
 			return dst, p, err
 		}
-		// There was nothing to read, usually because this is the live end. If instead the next message was just evicted from
+		// There was nothing to read, usually because the cursor has caught up. If instead the next message was just evicted from
 		// the tip, Wait returns at once and the loop continues in the files.
 		if err := c.source.Tip.Wait(ctx, c.pos); err != nil {
 			return dst, p, err

@@ -55,7 +55,7 @@ func (t *trimmer) trim(dst []byte, start, count int, after uint64) ([]byte, int)
 	return dst[:to], count
 }
 
-// reportTrimPoints queues trim points for NewTrimPoints, if they are new and may have deleted messages with seq > after.
+// reportTrimPoints queues each unreported trim point that may hide a message with seq > after. See NewTrimPoints.
 func (c *Cursor) reportTrimPoints(after uint64) {
 	if c.trimmer.points.Highest() <= after+1 {
 		return
@@ -71,8 +71,8 @@ func (c *Cursor) reportTrimPoints(after uint64) {
 	}
 }
 
-// NewTrimPoints returns the trim points that explain why messages were left out since the last call. With them,
-// a client can check that no other message is missing.
+// NewTrimPoints returns the trim points that the cursor has come across since the last call, even for unselected topics. A
+// client uses them to tell deleted messages from lost ones.
 func (c *Cursor) NewTrimPoints() []retention.TrimPoint {
 	points := c.unread
 	c.unread = nil
@@ -85,8 +85,8 @@ func (c *Cursor) TrimPoints() *retention.TrimPoints { return c.trimmer.points }
 // Wants reports whether the filters match a topic.
 func (c *Cursor) Wants(id uint32) bool { return c.sel.Match(id) }
 
-// oldestWanted returns the first seq that the cursor needs to read, because all earlier matching messages are deleted. It
-// returns 0 if the cursor has passed all trim points.
+// oldestWanted returns the first seq that the cursor needs to read. All earlier matching messages are deleted. The result
+// is 0 if the cursor has passed all trim points.
 func (c *Cursor) oldestWanted() uint64 {
 	f := c.source.trimPoints()
 	if f.Highest() <= c.pos+1 {

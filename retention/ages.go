@@ -22,7 +22,7 @@ type Ages struct {
 	open  Mark   // the newest mark, which can still change
 }
 
-// Mark records that all messages up to Seq had been stored when the cluster's uptime was Uptime.
+// Mark says that the stream had reached Seq at the given Uptime of the cluster.
 type Mark struct {
 	Seq    uint64
 	Uptime int64
@@ -54,7 +54,7 @@ func thin(marks []Mark, uptime int64) []Mark {
 	return out
 }
 
-// Before returns the seq of the last message that is known to have been stored before the given uptime, or 0.
+// Before returns the highest seq that was definitely stored before the given uptime, or 0.
 func (a *Ages) Before(uptime int64) uint64 {
 	if a.open.Uptime < uptime {
 		return a.open.Seq

@@ -1,5 +1,5 @@
-// Package retention defines rules, which are retention policies for a subtree or a topic. It also defines trim
-// points, which say which messages the rules have deleted. See docs/decisions/subtree-retention.md.
+// Package retention defines rules and trim points. A rule is the retention policy of a subtree or a topic. A trim point
+// records which messages a rule has deleted. See docs/decisions/subtree-retention.md.
 package retention
 
 import (
@@ -17,7 +17,7 @@ var ErrBad = errors.New("invalid retention policy")
 const (
 	// MaxRules is the maximum number of rules.
 	MaxRules = 1000
-	// MaxTrimPoints is the maximum number of trim points, including those that former rules have set.
+	// MaxTrimPoints is the maximum number of trim points, including those left over from removed rules.
 	MaxTrimPoints = 4096
 	// WholeStream is the filter that matches everything. Rules can't use it: the policy for the whole
 	// stream is separate and deletes whole files, oldest first.
@@ -29,8 +29,8 @@ type Rule struct {
 	Filter string // a/b/**, or a/b
 	// Age is in nanoseconds of uptime; see Ages. 0 means no limit.
 	Age int64
-	// Bytes is the minimum total size of matching records to keep. The matching messages in a range of files can
-	// be deleted if those in newer ranges add up to this size. 0 means no limit.
+	// Bytes is the minimum total size of matching records to keep. Once newer files hold this many matching bytes, the
+	// matching messages in older files can be deleted. 0 means no limit.
 	Bytes int64
 }
 

@@ -143,7 +143,7 @@ func (t *TrimPoints) Reach(name string) (seq uint64) {
 	return seq
 }
 
-// DeletesAfter reports whether a message after seq may be deleted in a topic that matches one of the filters.
+// DeletesAfter reports whether the trim points may delete any message that comes after seq and matches the filters.
 func (t *TrimPoints) DeletesAfter(seq uint64, filters []string) bool {
 	return t.Highest() > seq+1 && slices.ContainsFunc(filters, func(filter string) bool {
 		prefix, _, _ := strings.Cut(filter, "*")

@@ -92,7 +92,7 @@ func (h *History) replaying() bool {
 }
 
 // deleteRemoved deletes files that edits have removed. While the log is replayed it does nothing: a later edit
-// can name the same file again, and if all nodes are replaying, there may be no other copy.
+// can add the same file again, and if all nodes are replaying, there may be no other copy.
 func (h *History) deleteRemoved() error {
 	if h.replaying() {
 		return nil

@@ -17,7 +17,7 @@ type (
 	TrimPoints = scan.TrimPoints
 )
 
-// Explain estimates what a reader of the selection would read and find in the seqs (after, until]. It passes one Plan per
+// Explain estimates the cost and the result of reading the selected topics in the seqs (after, until]. It passes one Plan per
 // range to the callback, and reads no messages from files. Messages before the trim point of their topic don't count. The
 // last plan may extend past the interval, to the end of its range. Explain returns the callback's error, or the same
 // errors as Reader.Read.

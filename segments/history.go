@@ -34,7 +34,7 @@ type (
 	file = files.File
 )
 
-// MaxStores is the largest number of stores in a sorted run.
+// MaxStores is the maximum number of files (stores) that one merge can write.
 const MaxStores = manifest.MaxStores
 
 var (
@@ -89,8 +89,8 @@ type History struct {
 	changed     chan struct{} // closed and replaced when the view changes
 	importing   map[Hash]bool
 	removed     []*file         // files that edits have removed; BuildOne deletes them
-	outputs     []*file         // stores of a compaction that no edit has named yet
-	orphans     map[string]bool // names of data files that no manifest has named yet
+	outputs     []*file         // files from Merge that aren't in the manifest yet
+	orphans     map[string]bool // names of unused data files; a later edit may add them to the manifest
 	quarantined map[string]bool // original names of files in quarantine
 
 	building disk.IOLock
@@ -158,7 +158,7 @@ func (h *History) visible() (end uint64, v *view) {
 	}
 }
 
-// DurableEnd returns the last seq such that all messages up to it are in files on this node.
+// DurableEnd returns the seq up to which this node has all messages in files.
 func (h *History) DurableEnd() uint64 {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -260,12 +260,12 @@ func (h *History) Changed() <-chan struct{} {
 // Stats describes a history.
 type Stats struct {
 	Files        int   // in the manifest
-	Merged       int   // how many of these files compaction has written
+	Merged       int   // manifest files that were written by compaction
 	Bytes        int64 // size of all files in the manifest
-	Missing      int   // how many of these files this node must fetch
+	Missing      int   // manifest files that this node must fetch
 	MissingBytes int64
 	Superseded   int   // replaced files that are still read because a replacement is missing
-	Orphans      int   // data files that no manifest has named
+	Orphans      int   // unused data files that aren't in the manifest
 	Memtables    int   // including the open one
 	MemoryBytes  int64 // of memtables
 	CacheBytes   int64 // of the cache that readers share

@@ -13,11 +13,11 @@ import (
 	"chorale/topic"
 )
 
-// MergeOptions describes a merge, which replaces neighbouring ranges by one sorted run.
+// MergeOptions describes a merge, which turns neighbouring ranges into one sorted run: files (stores) split by topic.
 type MergeOptions struct {
 	Inputs []FileMeta // all files of the ranges, in the order of the manifest
-	// Split divides the topics over stores. It receives the topics that still have messages, in tree order. It
-	// returns a function that maps a topic to its store, 0 to stores-1.
+	// Split assigns the topics to stores. It receives the topics that still have messages, in tree order (see
+	// topic.Compare). It returns a function that maps a topic to its store, 0 to stores-1.
 	Split func(topics []format.TopicVolume) (stores int, of func(topic uint32) int)
 	// TrimPoint returns the seq before which a topic's messages have expired. The merge leaves out these messages. It
 	// always keeps the last message of the range, so that each range has at least one file.
@@ -29,8 +29,8 @@ type MergeOptions struct {
 // mergeRead is how many bytes of neighbouring blocks are read at once.
 const mergeRead = 1 << 20
 
-// merge copies blocks from its inputs to its stores. It only decodes the blocks whose topics go to several stores, or that
-// contain deleted messages.
+// merge copies blocks from its inputs to its stores. It decodes a block only if the block contains deleted messages or its
+// topics go to several stores.
 type merge struct {
 	h      *History
 	o      MergeOptions
@@ -274,8 +274,8 @@ func (m *merge) writeBlock(w *format.Writer, p mergePart, b mergeBlock, stored [
 	return err
 }
 
-// addOutputs registers the files that Merge has written. The flag says whether the merge wrote all its stores. If it didn't,
-// the files that aren't in the manifest become orphans.
+// addOutputs registers the files that Merge has written. If the merge was incomplete (all is false), the files that aren't
+// in the manifest become orphans.
 func (h *History) addOutputs(files []*file, all bool) error {
 	var deviating []*file
 	h.mu.Lock()

@@ -121,7 +121,7 @@ func (r *Reader) openRange(v *view) (int64, error) {
 }
 
 // choose picks the files of the next range that may contain wanted messages. It also returns the total number of files in
-// the range. If a needed file is missing, it falls back to the superseded files that the range replaces.
+// the range. If a needed file is missing, it falls back to the old files from before the merge.
 func (r *Reader) choose(v *view) (chosen fileRange, all int, err error) {
 	i := v.manifest.Find(r.pos + 1)
 	list := v.filesAt(r.pos + 1)

@@ -72,7 +72,7 @@ func (h *History) Import(d *files.Download) error {
 	return h.addImported(d.Meta)
 }
 
-// addImported adds a good file that is in the directory under its final name.
+// addImported adds a verified file to the history. The file must already have its final path.
 func (h *History) addImported(meta FileMeta) error {
 	name := h.path(meta.Name())
 	f, err := h.dir.Adopt(name, meta)
@@ -165,8 +165,8 @@ func (h *History) Topics(hash Hash) (list []format.TopicVolume, err error) {
 }
 
 // DeleteUnneeded deletes the outputs of cancelled compactions. It also deletes orphans and quarantined files whose range has
-// expired or is covered by other files. It keeps the outputs of the active compaction: pass the range of that compaction, or
-// 0, 0 if none is active. Call it after the log has been replayed, and whenever a compaction ends.
+// expired or is covered by other files. To protect the outputs of the active compaction, pass its range. Pass 0, 0 if none
+// is active. Call DeleteUnneeded after log replay and whenever a compaction ends.
 func (h *History) DeleteUnneeded(first, last uint64) error {
 	var names []string
 	var outputs []*file

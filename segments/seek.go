@@ -56,8 +56,8 @@ func (v *view) seekMemtables(t int64, end uint64) (after uint64, ok bool) {
 	return 0, false
 }
 
-// readable returns the files of the range that f belongs to. If one of them is missing, readable uses the old ranges
-// that were merged into this range. It returns the first old range that ends at time t or later.
+// readable returns the files of the range that f belongs to. If one is missing, readable falls back to the ranges from
+// before the merge, and returns the first of those that ends at time t or later.
 func (v *view) readable(f FileMeta, t int64) (fileRange, error) {
 	list := v.filesAt(f.First)
 	missing := slices.Index(list, nil)

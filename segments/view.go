@@ -17,7 +17,7 @@ import (
 type view struct {
 	manifest   Manifest
 	files      []*file     // by index in manifest.Files; nil if the file isn't on this node
-	superseded []fileRange // replaced ranges, which are read until all files that replace them are on this node
+	superseded []fileRange // inputs of a merge; readers can use them until this node has all the outputs
 	memtables  []*memtable
 }
 
@@ -210,9 +210,8 @@ func (h *History) find(metas []FileMeta) map[Hash]*file {
 }
 
 // replace installs a new manifest. The map holds the files that this node has. Expired files are deleted. After a merge,
-// each old range moves to v.superseded, unless one of its files is missing. Readers can use the range there until
-// h.reconcile drops it. Other files that leave the manifest become orphans, since a later edit can add them again. The
-// caller holds h.mu.
+// each complete old range moves to v.superseded, where it stays readable until h.reconcile drops it. Other files that leave
+// the manifest become orphans, since a later edit can add them again. The caller holds h.mu.
 func (h *History) replace(v *view, next Manifest, here map[Hash]*file) {
 	old := view{manifest: v.manifest, files: v.files}
 	for _, f := range v.files { // a build or an import may have finished after h.find ran
@@ -336,7 +335,7 @@ func (h *History) deviatingOutputs(e Edit) (out []*file) {
 }
 
 // addFile adds a complete file that belongs to no memtable. The file becomes an orphan if it isn't in the manifest. addFile
-// returns the deviating files that h.reconcile finds. The caller holds h.mu.
+// returns the files to quarantine (see h.reconcile). The caller holds h.mu.
 func (h *History) addFile(f *file) (deviating []*file) {
 	old := h.view.Load()
 	i := old.manifest.Index(f.Meta)

@@ -8,20 +8,20 @@ import (
 )
 
 const (
-	// Each record is prefetched twice. The first prefetch loads it into the L2 cache, about aheadBytes before it is copied,
-	// which keeps the CPU's miss buffers busy. The second loads it into the L1 cache, one group before it is copied.
+	// Each record is prefetched twice. The first prefetch loads it into the L2 cache, about aheadBytes ahead of the copy,
+	// so that many cache misses overlap. The second loads it into the L1 cache, one group ahead of the copy.
 	aheadBytes         = 8 << 10
 	minAhead, maxAhead = 8, 48 // records
 	// group is the number of records that are prefetched and copied at a time.
 	group = 4
-	// maxRecordAhead is the number of bytes to prefetch per record, at most.
+	// maxRecordAhead is the maximum number of bytes to prefetch per record.
 	maxRecordAhead = 1 << 10
 )
 
 // piece locates a chunk relative to the start of a window.
 type piece struct {
 	chunk *chunk
-	start uint32 // in units; wraps around if the chunk begins before the window
+	start uint32 // in 8-byte units; wraps around if the chunk begins before the window
 	units uint32 // length
 }
 

@@ -28,7 +28,7 @@ type generation struct {
 
 	// Accessed only by the writer:
 	nextSeq uint64
-	// g.young was evicted after the last switch of sides (see grace). g.old was evicted before that switch.
+	// g.young holds the memory evicted since grace.next last succeeded. g.old holds the memory evicted before that.
 	young, old garbage
 }
 

@@ -15,7 +15,7 @@ type grace struct {
 	}
 }
 
-// enter begins a read, and g.leave(side) ends it. In between, the writer reuses no memory that the reader can reach.
+// enter begins a read, and g.leave(side) ends it. In between, the writer doesn't reuse memory that the reader can reach.
 func (g *grace) enter() uint32 {
 	side := g.side.Load()
 	g.readers[side].n.Add(1)

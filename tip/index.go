@@ -32,7 +32,7 @@ func (b *block) position(i int) uint64 { return b.base + uint64(uint32(b.entries
 
 // partition is the index of a topic partition.
 type partition struct {
-	oldest, newest atomic.Pointer[block] // nil without messages in the ring
+	oldest, newest atomic.Pointer[block] // nil if the partition has no messages in the ring
 	blocks         uint64                // number of blocks ever opened; only the writer uses it
 }
 
@@ -43,7 +43,7 @@ func (p *partition) seek(position uint64) (*block, int) {
 	if b == nil || oldest == nil || oldest.number > b.number {
 		return nil, 0
 	}
-	if oldest.base >= position { // most recoveries start at the first message
+	if oldest.base >= position { // readers that catch up usually start at the oldest message
 		return oldest, 0
 	}
 	for b.base > position && b.number > oldest.number {

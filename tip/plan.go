@@ -7,13 +7,13 @@ import (
 	"chorale/tip/radix"
 )
 
-// The costs of a scan and of the indexes in nanoseconds, measured with `chorale bench tip`. Only their ratios matter.
+// The costs of scanning and of index reads, in nanoseconds, measured with `chorale bench tip`. Only their ratios matter.
 const (
 	costScan      = 3.1   // scanning a record
 	costScanByte  = 0.018 // scanning a byte
 	costCopyByte  = 0.050 // copying a byte
 	costBreak     = 23    // the mispredicted branch at the end of a run of selected records
-	costBreakByte = 0.077 // subtracted from costBreak per byte of a record, since waiting for memory hides that cost
+	costBreakByte = 0.077 // reduces costBreak per record byte: with large records, memory latency hides the misprediction
 
 	costEntry     = 1.5   // reading an index entry
 	costBlock     = 420   // moving to the next index block
@@ -31,23 +31,23 @@ const (
 	windowGrowth = 8       // the length changes by at most this factor from one window to the next
 	maxWindow    = 1 << 31 // so that positions in a window have 32 bits
 
-	// If a window has at least this many messages, its measured density fully replaces the earlier estimate.
+	// If a window has at least this many messages, its measured density (see plan) replaces the earlier estimate.
 	settled = 4096
 	// nearlyAll is the density above which a scan is always cheaper.
 	nearlyAll = 0.95
-	// maxEstimated is about how many partitions an estimate looks at.
+	// maxEstimated limits how many partitions Reader.estimate samples.
 	maxEstimated = 4096
 	// unknown is the density before the first estimate.
 	unknown = -1
 )
 
-// plan is a reader's estimate for the next messages. The reader chooses between a scan and the indexes for each window, so a
-// wrong estimate only affects one window.
+// plan holds a reader's estimates about the upcoming messages. The reader chooses between a scan and the indexes for each
+// window, so a wrong estimate only affects one window.
 type plan struct {
-	density float64 // selected messages, as a share of all
+	density float64 // fraction of all messages that are selected
 	looked  float64 // index entries to read per message of the stream; looked >= density
-	window  float64 // length of the next window in units; 0 means a chunk
-	wanted  float64 // selected messages that the window should have
+	window  float64 // length of the next window in 8-byte units; 0 means one chunk
+	wanted  float64 // target number of selected messages per window
 }
 
 // saw updates the density estimate, given how many messages the reader has passed and how many of them it wanted.

@@ -23,7 +23,7 @@ type Reader struct {
 	named    []uint32 // ids of the selected topics, if there are only a few and no wildcards
 }
 
-// idleCursors limits the memory of a reader that has caught up. If it has more cursors (48 bytes each), it frees them all.
+// A reader that has caught up frees all its cursors (48 bytes each) if it has more than idleCursors.
 const idleCursors = 1024
 
 // Seek makes the reader continue at seq after+1.

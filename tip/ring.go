@@ -17,7 +17,7 @@ const unitBytes = message.Align
 const (
 	minChunkBytes = 64 << 10
 	maxChunkBytes = 4 << 20
-	// A chunk saves one record offset, a mark, per markEvery records. To find a seq, a reader walks forward from a mark.
+	// markEvery is the number of records between marks (saved offsets). To find a seq, a reader walks forward from a mark.
 	markEvery = 16
 	minStride = (message.HeadBytes + 1 + message.Align - 1) &^ (message.Align - 1)
 	// spareChunks is the number of extra chunks that the writer can use while readers still see evicted chunks. Any further
@@ -62,7 +62,7 @@ type ring struct {
 	arena  []byte // memory that no chunk uses yet
 }
 
-// chunkBytesFor returns the chunk size for a ring: a power of two that is about 1/64 of the capacity, and at most 1/8.
+// chunkBytesFor returns a power of two near capacity/64, clamped to the chunk size limits. It never exceeds capacity/8.
 func chunkBytesFor(capacity int64) int {
 	n := max(minChunkBytes, min(maxChunkBytes, floorPow2(capacity/64)))
 	return int(min(n, floorPow2(capacity/8)))

@@ -12,7 +12,7 @@ import (
 // scanAhead is how many bytes ahead a scan prefetches.
 const scanAhead = 4 << 10
 
-// scan reads all records of c from the reader's position on, and copies the selected ones. It reports
+// scan reads the records of c, starting at the reader's position, and copies the selected ones. It reports
 // whether there may be more to read.
 func (r *Reader) scan(c *chunk, end uint64, out *output) (more bool) {
 	start := c.number << r.gen.ring.shift
@@ -70,9 +70,8 @@ func (r *Reader) readAll(c *chunk, head, end uint64, out *output) (more bool) {
 	return to == stop
 }
 
-// cut returns the end offset and the seq of the last record that fits into c.buf[off:off+room]. The first record there has
-// seq before+1. The argument last is the newest visible seq in c, and the caller must have checked that its record does not
-// fit.
+// cut returns the end offset and the seq of the last record that fits into c.buf[off:off+room]. The record at off has seq
+// before+1. The argument last is the newest visible seq in c. Call cut only if that newest record doesn't fit.
 func (c *chunk) cut(off int, before, last uint64, room int) (to int, seq uint64) {
 	limit := off + room
 	to, seq = off, before

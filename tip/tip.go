@@ -86,7 +86,7 @@ func (t *Tip) Wait(ctx context.Context, after uint64) error {
 type Stats struct {
 	First, Head        uint64
 	Bytes, Capacity    int64
-	Blocks, FreeBlocks int // of the partition indexes, in units of 1024 entries of 8 bytes
+	Blocks, FreeBlocks int // used and free memory of the partition indexes, in 8 KiB blocks
 	HighWater          int // the highest value that Blocks has reached
 	Partitions         int // with messages in the ring
 }

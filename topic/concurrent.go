@@ -73,7 +73,7 @@ func (x *index) insert(hash uint64, id uint32, hashOf func(id uint32) uint64) {
 	place(*x.slots.Load(), hash, id)
 }
 
-// reserve grows an index of n ids until n+more ids would fill at most 3/4 of the slots.
+// reserve makes room for more ids in an index that holds n ids. It keeps the load factor at or below 3/4.
 func (x *index) reserve(n, more uint32, hashOf func(id uint32) uint64) {
 	size := len(*x.slots.Load())
 	for uint64(size)/4*3 < uint64(n)+uint64(more) {

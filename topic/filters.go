@@ -20,8 +20,8 @@ type Filters struct {
 	root      node
 	all       bool
 	canonical []string
-	// partitions lists the partitions that the filters name. The field anywhere is true if other partitions can match, too,
-	// because a filter has a wildcard in its first two levels.
+	// partitions lists the partitions that appear by name in the filters. If a filter has a wildcard in its first two
+	// levels, other partitions can match too, and the field anywhere is true.
 	partitions []string
 	anywhere   bool
 }

@@ -14,7 +14,7 @@ type Selection struct {
 
 	partitions []uint32 // ids of the partitions that may have matching topics, ascending
 	seen       uint32   // number of partitions in the table that were checked
-	missing    []string // partitions that the filters name and that don't exist yet
+	missing    []string // partitions that appear in the filters but don't exist yet
 
 	named []uint32 // see Named
 }
@@ -86,8 +86,8 @@ func (s *Selection) Named(limit int) (ids []uint32, ok bool) {
 // Partitions returns the ids of all partitions that may have a matching topic, in ascending order.
 // The slice is valid until the next call.
 //
-// A reader must load the head of the stream before it calls Partitions. The result is then complete for all messages up to
-// that head, because a partition is added to the table before its first message is appended.
+// A reader must load the head of the stream (the newest seq) before it calls Partitions. The result is then complete for
+// all messages up to that head, because a partition is added to the table before its first message is appended.
 func (s *Selection) Partitions() []uint32 {
 	n := s.table.Partitions()
 	if n == s.seen {

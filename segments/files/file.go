@@ -1,5 +1,5 @@
-// Package files manages the data files on a node's disk. All readers of a file share one handle. A dropped file stays on
-// the disk until its last reader has finished. The package also stores unfinished downloads from other nodes.
+// Package files manages the data files on a node's disk. All readers of a file share one handle. A file that is marked for
+// deletion (dropped) stays on the disk until its last reader has finished. The package also stores unfinished downloads.
 package files
 
 import (

@@ -26,7 +26,7 @@ func (s *Digest) Write(b []byte) (int, error) {
 	return s.hash.Write(b)
 }
 
-// Check compares the file with its description.
+// Check compares the size and the hash with meta.
 func (s *Digest) Check(meta manifest.FileMeta) error {
 	if got := manifest.Hash(s.hash.Sum(nil)); s.bytes != meta.Bytes || got != meta.Hash {
 		return fmt.Errorf("%d bytes with hash %s, want %d and %s", s.bytes, got, meta.Bytes, meta.Hash)
@@ -37,8 +37,8 @@ func (s *Digest) Check(meta manifest.FileMeta) error {
 // readBytes is how much of a file is read at once.
 const readBytes = 256 << 10
 
-// Verify reads a whole file and compares it with its description. It reads from the device and not from the page cache, if
-// the system allows that. It calls pace before each read with the number of bytes, and stops if pace returns an error.
+// Verify reads a whole file and compares its size and hash with meta. It bypasses the page cache if the system allows that.
+// It calls pace before each read with the number of bytes, and stops if pace returns an error.
 //
 // If opened is false, the error doesn't indicate damage: the file couldn't be opened, or the callback failed.
 func Verify(fsys disk.FS, path string, meta manifest.FileMeta, pace func(bytes int64) error) (opened bool, err error) {

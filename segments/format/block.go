@@ -13,11 +13,11 @@ import (
 )
 
 // A block stores the bodies of its records first, and then their heads. Bodies are compressed with zstd if that pays off.
-// Heads are delta-encoded, which makes them as small as zstd would, in a fraction of the time.
+// Heads are delta-encoded, which saves as much space as zstd and is much faster.
 
 const (
-	// sumsAt is the offset of the two checksums at the end of a record's head. Blocks store them instead of recomputing
-	// them, so they protect a message all the way from its publisher to its subscribers.
+	// sumsAt is the offset of the two checksums at the end of a record's head. The checksums are stored, never recomputed,
+	// so they protect a message all the way from its publisher to its subscribers.
 	sumsAt    = 32
 	sumsBytes = message.HeadBytes - sumsAt
 
@@ -57,9 +57,9 @@ func (e *blockEncoder) encode(records []byte) []byte {
 	return e.out
 }
 
-// compress returns the compressed bodies, or the original bodies if compression saves too little. After repeated failures it
-// skips some blocks, since neighbouring blocks tend to have similar payloads. Small blocks don't count as failures, because
-// they compress badly even if they contain text.
+// compress returns the compressed bodies, or the original bodies if compression saves too little. After several such
+// failures it stops trying for a few blocks, since neighbouring blocks tend to have similar payloads. Small blocks don't
+// count as failures, because they compress badly even if they contain text.
 func (e *blockEncoder) compress(bodies []byte) []byte {
 	if e.skip > 0 {
 		e.skip--

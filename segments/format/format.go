@@ -32,7 +32,7 @@ const (
 	// HeaderBytes and FooterBytes are the sizes of header and footer.
 	HeaderBytes = 64
 	FooterBytes = 64
-	// MaxMessages makes sure that a seq relative to the start of the file fits into 32 bits.
+	// MaxMessages limits the length of a file's range, so that relative seqs fit into 32 bits.
 	MaxMessages = math.MaxUint32
 )
 

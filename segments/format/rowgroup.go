@@ -23,8 +23,8 @@ const (
 	// separateBytes is how many bytes a topic must have in a row group to get blocks of its own.
 	separateBytes = 8 << 10
 
-	// Once a shared block has reached unrelatedBytes, the next topic starts a new block. This threshold doubles for each
-	// leading level that the topic has in common with the previous topic, up to maxCommon levels.
+	// Once a shared block has reached unrelatedBytes, the next topic starts a new block. Related topics stay together
+	// longer: the threshold doubles for each leading level shared with the previous topic, up to maxCommon levels.
 	unrelatedBytes = 2 << 10
 	maxCommon      = 5
 )
@@ -61,8 +61,8 @@ type rowGroup struct {
 
 type groupTopic struct {
 	TopicVolume
-	head int32 // index of the first topic in the set that shares blocks with this topic
-	next int   // only set in the head topic: the index in the sorted order for the set's next record
+	head int32 // topics that share blocks form a set; this is the index of the set's first topic
+	next int   // where g.sort puts the set's next record; only used in the set's first topic
 }
 
 func newRowGroup() *rowGroup { return &rowGroup{index: make(map[uint32]int32)} }
@@ -129,8 +129,8 @@ type sharing struct {
 	bytes int    // bytes of all topics in the current set
 }
 
-// next reports whether a topic shares a block with the previous topic. Small topics share a block until it is full. A block
-// ends earlier between topics with few common levels, so that the reader of a subtree loads few unwanted messages.
+// next reports whether a topic shares a block with the previous topic. Small topics share a block until it is full.
+// Unrelated topics start a new block sooner, so that the reader of a subtree loads few unwanted messages.
 func (s *sharing) next(name string, bytes int) bool {
 	shares := s.bytes > 0 && s.last < separateBytes && bytes < separateBytes && s.bytes+bytes <= blockTarget &&
 		s.bytes < unrelatedBytes<<min(commonLevels(s.name, name), maxCommon)
@@ -142,7 +142,7 @@ func (s *sharing) next(name string, bytes int) bool {
 	return shares
 }
 
-// commonLevels returns how many levels two names have in common.
+// commonLevels returns how many leading levels two names have in common.
 func commonLevels(a, b string) (n int) {
 	i := 0
 	for i < min(len(a), len(b)) && a[i] == b[i] {

@@ -81,7 +81,7 @@ func decodeTopicList(b []byte, h Header, topics uint32) ([]TopicVolume, error) {
 type topicIndex struct {
 	encoded []byte
 	ids     []uint32 // of the topics, ascending
-	ends    []uint32 // of each topic's entry in encoded
+	ends    []uint32 // end offset of each topic's entry in x.encoded
 }
 
 // each calls f for each run of consecutive blocks [from, to) that contain the i-th topic.

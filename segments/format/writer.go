@@ -57,7 +57,7 @@ func (w *Writer) Add(records []byte) {
 	w.Copy(x, stored, topics)
 }
 
-// describe returns the index entry for a block of records, and their topic ids, unsorted and possibly repeated.
+// describe returns the index entry and the topic ids of a block of records. The ids are unsorted and may repeat.
 func (w *Writer) describe(records []byte) (x Block, topics []uint32) {
 	topics = w.ids[:0]
 	first := message.Record(records)

@@ -67,7 +67,7 @@ func (m FileMeta) Header() format.Header {
 	return format.Header{First: m.First, Last: m.Last, FirstTime: m.FirstTime, LastTime: m.LastTime}
 }
 
-// check refuses an impossible description.
+// check returns an error if the fields are out of range or contradict each other.
 func (m FileMeta) check() error {
 	n := m.Last - m.First + 1
 	if m.First == 0 || m.Last < m.First || n > format.MaxMessages || m.LastTime < m.FirstTime ||
@@ -84,7 +84,7 @@ type Edit struct {
 	Job    uint64 // index of the compaction job that the edit completes, or 0
 	Remove []Hash
 	Add    []FileMeta
-	// Trims allows the edit to remove expired messages from ranges. It may then also drop some of a range's files.
+	// Trims allows the edit to remove expired messages from ranges. Such an edit may also drop some of a range's files.
 	Trims bool
 }
 
@@ -125,7 +125,7 @@ type Range struct {
 	Files       []FileMeta // part of Manifest.Files
 }
 
-// Messages returns how many messages the files of the range have.
+// Messages returns the number of messages in the range's files.
 func (r Range) Messages() (n uint64) {
 	for _, f := range r.Files {
 		n += f.Messages
@@ -156,7 +156,7 @@ func (m Manifest) RangeLen(i int) int {
 	return n
 }
 
-// End returns the last seq of the files, or 0 without files.
+// End returns the last seq that the files cover, or 0 if the manifest is empty.
 func (m Manifest) End() uint64 {
 	if len(m.Files) == 0 {
 		return 0
@@ -164,7 +164,7 @@ func (m Manifest) End() uint64 {
 	return m.Files[len(m.Files)-1].Last
 }
 
-// Oldest returns the first seq of the files, or 1 without files.
+// Oldest returns the first seq that the files cover, or 1 if the manifest is empty.
 func (m Manifest) Oldest() uint64 {
 	if len(m.Files) == 0 {
 		return 1
@@ -284,7 +284,7 @@ func (m Manifest) keepsMessages(next Manifest, trims bool) error {
 	return nil
 }
 
-// Check refuses gaps between ranges, and files that don't belong to their range.
+// Check returns an error if there is a gap between ranges, or if a file is invalid or doesn't match its range.
 func (m Manifest) Check() error {
 	end := uint64(0)
 	for _, r := range m.Ranges() {

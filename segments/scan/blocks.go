@@ -7,8 +7,8 @@ import (
 	"chorale/message"
 )
 
-// readBlocks adds the wanted records of the blocks to the window. end is the window's last seq. Blocks that other readers
-// are loading are left for a second pass, so readers of the same range load different blocks in parallel.
+// readBlocks adds the wanted records of the blocks to the window. end is the window's last seq. If another reader is
+// loading a block, readBlocks leaves it for a second pass. So readers of one range load different blocks in parallel.
 func (c *Scan) readBlocks(blocks []extent, end uint64) error {
 	c.later = c.later[:0]
 	if err := c.readRuns(blocks, end, false); err != nil {
@@ -51,8 +51,8 @@ func (c *Scan) readRun(run []extent, end uint64, wait bool) error {
 	return nil
 }
 
-// records returns the decoded records of the block run[0]. If another reader is loading that block, the call waits if wait
-// is true, and otherwise returns ok == false. The result is valid until the next call.
+// records returns the decoded records of the block run[0]. ok is false if another reader is loading that block and wait is
+// false. The result is valid until the next call.
 func (c *Scan) records(stored *storedRun, run []extent, wait bool) (records []byte, ok bool, err error) {
 	p, block := stored.part, run[0].block
 	x := p.index.Blocks[block]
@@ -99,7 +99,7 @@ func (c *Scan) addWanted(records []byte, end uint64) error {
 	return nil
 }
 
-// storedRun reads adjacent blocks and buffers them as they are stored in the file, before decompression.
+// storedRun reads adjacent blocks from a file and buffers their undecoded bytes.
 type storedRun struct {
 	scan     *Scan
 	part     *part

@@ -53,7 +53,7 @@ const (
 	maxRun = 1 << 20
 )
 
-// windows pools the buffers by scan size, with one pool per power of two, so that small scans don't use large buffers.
+// windows holds reusable buffers. Scans of similar size (by power of two) share a pool, so small scans don't get large buffers.
 var windows [32]sync.Pool
 
 // Open starts a scan of the given files, which belong to the range [first, last]. The scan begins after seq pos, and the
@@ -81,7 +81,7 @@ func (s *Scanner) Open(q *Query, first, last, pos uint64, list []*files.File) (*
 	return c, nil
 }
 
-// add adds a file to the scan if it has wanted blocks that end at or after the given seq, which is relative to c.first.
+// add adds a file's wanted blocks to the scan. It skips blocks that end before seq c.first+start.
 func (c *Scan) add(f *files.File, start uint32) error {
 	p, err := c.hold(f)
 	if err != nil {
@@ -192,7 +192,7 @@ func (c *Scan) Load() (int64, error) {
 	return int64(size), c.order(start, end)
 }
 
-// order sorts the window. It fails if sorting finds a duplicate seq, or if every seq should be present but some are missing.
+// order sorts the window. It fails if sorting finds a duplicate seq, or if a scan of all topics has an unexpected gap.
 func (c *Scan) order(start, end uint32) error {
 	err := c.w.order(start, end)
 	complete := c.messages == c.last-c.first+1 // no message has expired

@@ -1,5 +1,5 @@
-// Package radix has a radix sort for positions. The tip uses it to merge many partition indexes. The cost per message is a few
-// nanoseconds and doesn't depend on the number of indexes.
+// Package radix sorts the positions of records with a radix sort. The tip uses it to merge many partition indexes. The cost
+// per message is a few nanoseconds and doesn't depend on the number of indexes.
 package radix
 
 const (
@@ -11,10 +11,10 @@ const (
 	digitBits = 11
 	digit     = 1<<digitBits - 1
 
-	// TwoDigits is the largest span that is sorted in two passes instead of three.
+	// TwoDigits is the largest span (see Sort) that takes two passes instead of three.
 	TwoDigits = 1 << (lowBits + 2*digitBits)
 
-	// short is the number of positions up to which insertion sort is faster.
+	// Insertion sort is faster for up to this many positions.
 	short = 48
 )
 
