@@ -18,7 +18,7 @@ const (
 	Join Action = "join"
 	// Bootstrap starts Raft with Decision.Voters as the first configuration.
 	Bootstrap Action = "bootstrap"
-	// Follow starts Raft and waits for the node that has bootstrapped Decision.Cluster.
+	// Follow starts Raft and waits to be contacted. Another node has already bootstrapped Decision.Cluster.
 	Follow Action = "follow"
 	// Refuse stops the node, because its flags conflict with what gossip reports about the other nodes.
 	Refuse Action = "refuse"

@@ -48,13 +48,13 @@ type Config struct {
 }
 
 const (
-	// A node that knows no other running node contacts its seeds in each round. Otherwise it contacts them at
-	// intervals of seedEvery, to reunite groups of nodes that have lost contact.
+	// An isolated node contacts its seeds once per round. Other nodes do so once per seedEvery, which reunites the cluster
+	// after a network partition.
 	round     = time.Second
 	seedEvery = 30 * time.Second
 
 	updateWait  = time.Second            // for changed metadata to be sent
-	reclaimWait = 5 * time.Second        // before a dead node's ID may return at another address
+	reclaimWait = 5 * time.Second        // before a dead node's ID can be reused at another address
 	leaveWait   = 500 * time.Millisecond // for the other nodes to hear that this one leaves
 	answerWait  = 2 * time.Second        // for a node to answer
 	lookupWait  = 10 * time.Second       // for DNS
@@ -68,8 +68,8 @@ type Gossip struct {
 
 	unresolved map[string]bool // addresses that Run has warned about
 
-	// updating is held while changed metadata is being sent, so that a concurrent Update waits for the send, too.
-	// This matters because memberlist drops unsent updates when the node leaves.
+	// updating is held while changed metadata is being sent, so a concurrent Update waits for the send, too. Otherwise
+	// the caller could shut the node down, and memberlist would drop the unsent update.
 	updating sync.Mutex
 	// memberlist holds its own locks while it runs the callbacks, and the callbacks lock mu. To avoid a deadlock,
 	// never call memberlist while holding mu.
@@ -236,7 +236,7 @@ func (g *Gossip) known() (addresses []string) {
 	return addresses
 }
 
-// Update changes this node's metadata. It returns when the change was sent, or after a second.
+// Update changes this node's metadata. It waits up to a second for the change to be sent.
 func (g *Gossip) Update(m Meta) error {
 	if _, err := m.Encode(); err != nil {
 		return err
@@ -274,8 +274,8 @@ func (g *Gossip) Member(id string) (Member, bool) {
 	return m, ok
 }
 
-// Moved returns the node with its new address, if it was seen at an address other than the one that Member
-// reports. Gossip can't tell which of the two addresses is current.
+// Moved returns the second record of a node that gossip has seen at two addresses. Member returns the first record. Gossip
+// can't tell which address is current.
 func (g *Gossip) Moved(id string) (Member, bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -297,13 +297,11 @@ func (g *Gossip) Changed() <-chan struct{} {
 	return g.changed
 }
 
-// notify closes and replaces the channel that Changed returns. The caller holds mu.
 func (g *Gossip) notify() {
 	close(g.changed)
 	g.changed = make(chan struct{})
 }
 
-// set stores what memberlist reports about a node.
 func (g *Gossip) set(n *memberlist.Node, state string) {
 	if n.Name == g.config.ID {
 		return

@@ -47,7 +47,7 @@ type Config struct {
 	GossipKey string
 
 	replica.Tuning
-	// StoreBytes is the target size of a store: compaction makes about one store per StoreBytes of input.
+	// StoreBytes is the target size of a store (a compacted file). Compaction writes about one store per StoreBytes of input.
 	StoreBytes int64
 	// MaxRecoveries limits how many subscriptions can catch up at the same time. The limit only applies while messages are
 	// being published. 0 means half the number of processors.
@@ -254,8 +254,8 @@ func (c Config) advertised(bound net.Addr) string {
 	return net.JoinHostPort(cmp.Or(c.Advertise, host), port)
 }
 
-// checkMemory rejects a tip that would take too much of the node's memory. Without this check, the node would start and then
-// be killed as the tip fills up. If the amount of memory is unknown, any size is allowed.
+// checkMemory rejects a tip (the ring buffer of new messages) that needs more than two thirds of the memory. Otherwise the
+// node would be killed as the tip fills up. If the amount of memory is unknown, any size is allowed.
 func checkMemory(tip int64, memory ...memlimit.Provider) error {
 	for _, provider := range memory {
 		have, err := provider()

@@ -33,7 +33,7 @@ type Dev struct {
 	Version  string
 	// LogOutput must not block. Nil means standard error.
 	LogOutput io.Writer
-	// Ready is called once, when every node is either ready or has left the cluster.
+	// Ready is called once, when all nodes that haven't left the cluster are ready.
 	Ready func([]Addresses)
 	// Left is called when one node stops while the others keep running. If the node was drained, err is nil. If it was
 	// removed or not admitted, err gives the reason.
@@ -81,7 +81,7 @@ func RunDev(ctx context.Context, d Dev) error {
 			}
 			change(func() {
 				delete(serving, c.ID)
-				if left++; left < d.Nodes || err == nil { // the error of the last node is the result
+				if left++; left < d.Nodes || err == nil { // if no node remains, RunDev returns the error instead
 					d.Left(c.ID, err)
 					err = nil
 				}

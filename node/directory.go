@@ -48,8 +48,8 @@ func (d directory) find(id raft.ServerID) (membership.Member, bool) {
 	return m, ok && d.ours(m)
 }
 
-// current handles a node ID that gossip has seen at two addresses. It returns the node at the second address if m isn't
-// alive, or if the cluster has registered the run ID of that second node. Otherwise it returns m.
+// current picks one record for a node that gossip has seen at two addresses. It prefers the second record if m isn't alive,
+// or if the second record's run ID matches the member list. Otherwise it returns m.
 func (d directory) current(m membership.Member) membership.Member {
 	record, _ := d.members().Find(m.ID)
 	if moved, ok := d.gossip.Moved(m.ID); ok && d.ours(moved) && (m.State != "alive" || moved.Run == uint64(record.Run)) {
@@ -64,8 +64,8 @@ func (d directory) API(id raft.ServerID) (string, bool) {
 	return m.API, ok && m.API != ""
 }
 
-// Hello implements peers.Directory. If this node has no cluster yet, it is calling in order to join, so the Hello names the
-// cluster of the called node.
+// Hello implements peers.Directory. A node that is still joining has no cluster ID, so it uses the cluster ID of the node
+// that it calls.
 func (d directory) Hello(to raft.ServerID) handshake.Hello {
 	h := d.self.Hello(to)
 	if m, ok := d.find(to); ok && h.Cluster == (raftfsm.ClusterID{}) {

@@ -27,8 +27,8 @@ const (
 	joinWait = 5 * time.Second
 	// confirmEvery is how often a node asks whether it is a member, until it gets an answer.
 	confirmEvery = 2 * time.Second
-	// seedWait is how long an empty node waits for gossip to find a seed, which is a node named in --join. After that, it
-	// asks other nodes to admit it. The wait is needed because gossip finds nodes one by one, in any order.
+	// seedWait is how long an empty node waits for gossip to find a seed (a node named in --join). After that, the node
+	// sends its join request to any node that it has found. Gossip finds nodes in any order, so a seed may not come first.
 	seedWait = 3 * time.Second
 )
 
@@ -100,7 +100,7 @@ type notMemberError struct{ reason, text string }
 
 func (e *notMemberError) Error() string { return e.text }
 
-// finalReasons are the reasons for a refusal that is final: asking again would give the same answer.
+// finalReasons lists the refusals that a retry can't fix.
 var finalReasons = []string{
 	voters.ReasonCopy, voters.ReasonRemoved, voters.ReasonOtherDirectory, voters.ReasonStrange, voters.ReasonFull, voters.ReasonFeatures, "OTHER_CLUSTER",
 }
@@ -133,8 +133,8 @@ func (p *process) join(ctx context.Context, d membership.Decision) (membership.D
 	return d, p.dir.Change(func(id *datadir.Identity) { id.Cluster, id.Joining = cluster, true })
 }
 
-// joinTargets returns the nodes that can admit this node. If an empty node must not ask them yet, the result "wait" gives
-// the reason. Gossip can connect several clusters by mistake, so the clusters of the nodes in --join take priority.
+// joinTargets returns the nodes that can admit this node, and the reason why an empty node must wait, if any. Gossip can
+// connect several clusters by mistake. In that case, joinTargets prefers a cluster that --join points to.
 func (p *process) joinTargets() (targets []membership.Member, wait string) {
 	metSeed, seeded := false, map[raftfsm.ClusterID]bool{}
 	for _, m := range p.directory.others() {
@@ -202,7 +202,7 @@ func (p *process) askJoin(ctx context.Context) (cluster raftfsm.ClusterID, err e
 	return cluster, err
 }
 
-// saveRegistration records that the cluster has registered the current run of this node.
+// saveRegistration records that the member list has this node's current run ID, as of the given log index.
 func (p *process) saveRegistration(index uint64) error {
 	return p.dir.Change(func(id *datadir.Identity) { id.Directory, id.RaftAddress = id.Register(index), p.addresses.Raft })
 }

@@ -35,7 +35,7 @@ type Addresses struct{ ID, API, HTTP, Raft, Gossip string }
 // must end the process, because a part of the node may still be running.
 func Run(ctx context.Context, c Config) error { return runNode(ctx, c, func(Addresses) {}) }
 
-// runNode is like Run, but calls the function "ready" when the node first becomes ready.
+// runNode is like Run, but calls the ready callback when the node first becomes ready.
 func runNode(ctx context.Context, c Config, ready func(Addresses)) error {
 	if err := c.Validate(); err != nil {
 		return err

@@ -169,8 +169,8 @@ func dialTCP(ctx context.Context, address string) (net.Conn, error) {
 	return new(net.Dialer).DialContext(ctx, "tcp", address)
 }
 
-// checkOriginal returns an error if this node still answers at its last registered address. The data directory is then a
-// copy. A leader would refuse the copy too, but during an election the copy could vote, or even win.
+// checkOriginal returns an error if another process is running as this node at the saved Raft address. This data directory
+// is then a copy. A leader would refuse the copy too, but during an election the copy could vote, or even win.
 //
 // Call checkOriginal before listening, so that the node doesn't call itself.
 func (p *process) checkOriginal() error {
@@ -272,8 +272,8 @@ func (p *process) checkIdentity() error {
 	return nil
 }
 
-// saveRun saves a random ID for this run (one start of the node). The cluster will register this ID. If the disk is full,
-// saveRun waits: at the next start, the cluster would mistake a directory without the ID for an old copy.
+// saveRun saves a random ID for this run (one start of the node), which the cluster then registers. If the disk is full,
+// saveRun waits for space. Without the saved ID, the directory would look like an old copy at the next start.
 func (p *process) saveRun() error {
 	run := members.Run(datadir.Random())
 	var failed error

@@ -23,8 +23,8 @@ import (
 
 const (
 	watchEvery = 100 * time.Millisecond
-	// startWindow is how long a node counts as starting. During that time, it doesn't report nodes that it hasn't seen alive
-	// yet, and it exits if --join names a node of another cluster.
+	// startWindow is how long a node counts as starting. A starting node doesn't warn about nodes that it hasn't seen yet.
+	// It may also exit if --join points to another cluster; see checkForeignNodes.
 	startWindow = 10 * time.Second
 	// leaderEvery is how often a follower calls the leader's API. If the follower gets no answer for longer than leaderWait,
 	// it reports that it isn't ready.
@@ -38,7 +38,7 @@ func (p *process) watch(ctx context.Context) error {
 	ready, wasReady := false, false
 	foreign, started := map[string]bool{}, time.Now()
 	for {
-		if err := p.update(); err != nil && !disk.IsShortage(err) { // after a shortage, the next round tries again
+		if err := p.update(); err != nil && !disk.IsShortage(err) { // if disk space or descriptors ran out, retry later
 			return err
 		}
 		if why := p.notReady(); (why == "") != ready {
@@ -201,14 +201,14 @@ func (p *process) checkForeignNodes(seen map[string]bool, starting bool) error {
 	return nil
 }
 
-// wrongCluster lists all remedies, because the node can't know which cluster the operator wants to keep. The remedy that
-// keeps one cluster can destroy the other.
+// wrongCluster is the error text for a --join address in another cluster. It lists all remedies, because only the operator
+// knows which cluster to keep, and the wrong remedy destroys data.
 const wrongCluster = "this address belongs to node %s of cluster %x, but the data directory %s belongs to cluster %x. " +
 	"To keep the data in the directory, leave out join, or name nodes of its own cluster. " +
 	"After a restore from a backup, start this node without join, and let the others join it with empty directories. " +
 	"If the other cluster has replaced this one (chorale recover-quorum), empty the directory and leave out bootstrap-expect: the node then joins as a new one"
 
-// seedOf returns the address in --join that belongs to a node, or "".
+// seedOf returns the --join address that resolves to m's gossip address, or "".
 func (p *process) seedOf(m membership.Member) string {
 	for _, seed := range p.config.Join {
 		host, port, _ := net.SplitHostPort(seed)

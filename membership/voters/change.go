@@ -37,7 +37,7 @@ const (
 	ReasonFiles          = "FILES_AT_RISK"
 	ReasonFeatures       = "UNKNOWN_FEATURES"
 	ReasonClock          = "WRONG_CLOCK"
-	// ReasonUnfinished means that the change was made but has not taken effect yet.
+	// ReasonUnfinished means that the member list was changed, but the cluster still needs the node's vote.
 	ReasonUnfinished = "UNFINISHED"
 )
 

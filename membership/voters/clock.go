@@ -17,15 +17,15 @@ import (
 const (
 	// Tolerance is how far apart two clocks may be and still count as the same.
 	Tolerance = 10 * time.Second
-	// steadyTime is how long the wall clock must run without a jump before it is trusted, if there is only one voter.
+	// steadyTime applies to a cluster with one voter. Its wall clock is trusted after running this long without a jump.
 	steadyTime = 10 * time.Minute
 	// maxUptime limits how much the cluster's uptime can grow between two clock comparisons. A longer gap means
 	// that the machine was suspended or that its monotonic clock jumped.
 	maxUptime = 10 * time.Second
 )
 
-// Clock is a node's view of the cluster's time, with which the leader stamps messages. The cluster's time is the time
-// that a majority of the voters agrees on, so a single wrong clock does no harm. Clock is safe for concurrent use.
+// Clock tracks the cluster's time, which is the time that a majority of the voters agrees on. The leader uses it for message
+// timestamps, so a single wrong clock does no harm. Clock is safe for concurrent use.
 type Clock struct {
 	wall func() time.Time
 	log  hclog.Logger
@@ -50,7 +50,7 @@ type SentClock struct {
 	Sender raft.ServerID
 }
 
-// NewClock returns a Clock that shows the time of this node's wall clock until this node leads or Follow is called.
+// NewClock returns a Clock that starts at the local wall-clock time. It is adjusted when this node leads or calls Follow.
 func NewClock(wall func() time.Time, log hclog.Logger) *Clock {
 	c := &Clock{wall: wall, log: log, begun: time.Now()}
 	c.at, c.steady = c.begun, c.begun
@@ -62,8 +62,8 @@ func NewClock(wall func() time.Time, log hclog.Logger) *Clock {
 // Wall returns the time of this node's wall clock in ns since 1970 UTC.
 func (c *Clock) Wall() int64 { return c.wall().UnixNano() }
 
-// shiftOf returns the shift of a wall-clock reading: its offset from this node's monotonic clock. The shifts of
-// different nodes stay comparable even if this node's wall clock is changed.
+// shiftOf converts a reading of any node's wall clock to a "shift": an offset from this node's monotonic clock. Shifts stay
+// comparable even if this node's wall clock is changed.
 func (c *Clock) shiftOf(wall int64) time.Duration { return time.Duration(wall) - time.Since(c.begun) }
 
 // Now returns the cluster's time.
@@ -166,8 +166,8 @@ func choose(clocks []time.Duration, voters int, likely time.Duration) (ahead tim
 	return slices.MinFunc(clocks, func(a, b time.Duration) int { return cmp.Compare((a - likely).Abs(), (b - likely).Abs()) }), false
 }
 
-// set changes the cluster's time. It also compares this node's wall clock with the time that new messages get
-// (stamped). It logs once when the wall clock becomes wrong, and once when the clock is right again.
+// set changes the cluster's time. The local wall clock counts as wrong if it is too far from "stamped", the timestamp for new
+// messages. set logs once when the clock becomes wrong, and once when it is right again.
 func (c *Clock) set(now raftfsm.Clock, stamped int64) {
 	c.now, c.at = now, time.Now()
 	c.ahead = time.Duration(c.wall().UnixNano() - stamped)

@@ -47,8 +47,8 @@ func (r *Voters) raiseFeatures(ctx context.Context, running map[raft.ServerID]bo
 	return err
 }
 
-// FeaturesHeld explains what keeps the leader from raising the feature level to the highest level that it
-// supports. It returns "" if nothing does, or if this node isn't the leader.
+// FeaturesHeld explains why the cluster can't move to the leader's highest feature level yet. It returns "" if there is no
+// obstacle, or if this node isn't the leader.
 func (r *Voters) FeaturesHeld() string {
 	if r.View().Features >= r.Features || r.Raft() == nil || r.Serves() != nil {
 		return ""

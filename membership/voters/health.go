@@ -35,8 +35,8 @@ type Health struct {
 
 	MissingFiles int
 	MissingBytes int64
-	// Undurable counts the files in the manifest that aren't on the node's disk. Such a file is either missing, or
-	// the node has yet to build it from messages in memory.
+	// Undurable counts the files that the manifest lists but the node doesn't have on disk. It includes missing files, and
+	// files that the node has yet to build from messages in memory.
 	Undurable int
 	// Built lists the segments that the node has built but that aren't in the manifest yet, oldest first.
 	Built []segments.Hash
@@ -58,11 +58,11 @@ type Health struct {
 type Report struct {
 	Health
 	Heard time.Time // when the node last answered
-	// Joined is when the leader added the node to Raft's configuration. The next answer resets it to zero.
+	// Joined is when the leader added the node to Raft's configuration. It is reset to zero when the node first answers.
 	Joined time.Time
 	// CaughtUpSince is zero if the node hasn't caught up.
 	CaughtUpSince time.Time
-	// Former is the index of the last entry that the node is known to have applied before its latest restart.
+	// Former is the highest applied index that the node reported before its latest restart.
 	Former uint64
 	Lag    uint64 // number of committed entries that the node has not applied
 }
@@ -70,7 +70,6 @@ type Report struct {
 // Fresh reports whether the node has answered within aliveTime, and therefore counts as alive.
 func (r Report) Fresh(now time.Time) bool { return !r.Heard.IsZero() && now.Sub(r.Heard) < aliveTime }
 
-// ask returns the health of a node.
 func (r *Voters) ask(ctx context.Context, id raft.ServerID) (Health, error) {
 	if id == r.ID {
 		h := r.Health()

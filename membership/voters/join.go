@@ -15,7 +15,7 @@ import (
 type JoinRequest struct {
 	ID          raft.ServerID
 	Incarnation members.Incarnation
-	// Runs identify the starts of the node with this data directory; see members.Directory. The last one is the current run.
+	// Runs has an ID for each recent run (process start) on this data directory, the current run last. See members.Directory.
 	Runs []members.Run
 	// LogEnd is the index of the last entry in the node's log when it started.
 	LogEnd  uint64
@@ -28,9 +28,9 @@ type JoinRequest struct {
 
 func (q JoinRequest) run() members.Run { return members.Directory{Runs: q.Runs}.Run() }
 
-// Join makes a node a member, and adds it to Raft's configuration as a non-voter. If the node should vote, it is
-// promoted after it has caught up. Join returns the index of the entry that registered the node's current run, or 0.
-// Only the leader can accept a request, but any node can refuse a sender that the member list shows as removed.
+// Join makes a node a member, and adds it to Raft's configuration as a non-voter. A future voter is promoted after it has
+// caught up. Join also registers the node's run ID in the member list, and returns the log index of that change, or 0. Only
+// the leader can accept a request, but any node can refuse a request from a removed member.
 func (r *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, err error) {
 	list, _ := r.Members()
 	if m, _ := list.Find(string(q.ID)); m.Removed && m.Incarnation == q.Incarnation {
@@ -72,8 +72,8 @@ func (r *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, er
 		if err == nil {
 			break
 		}
-		// The node may have given up on an earlier request that has been applied in the meantime. In that case the
-		// commit was refused because m is outdated, so try again with the current record.
+		// An earlier request from this node may have timed out and then been applied after all. In that case the commit was
+		// refused because m is outdated, so try again with the current record.
 		list, _ := r.Members()
 		now, _ := list.Find(string(q.ID))
 		if now == m {
@@ -118,7 +118,7 @@ func (r *Voters) checkCopy(ctx context.Context, q JoinRequest, m members.Member)
 	return nil
 }
 
-// appliedBefore returns the last entry that the node is known to have applied before its current run.
+// appliedBefore returns the highest applied index that the node reported before its current run.
 func (r Report) appliedBefore(q JoinRequest) uint64 {
 	switch {
 	case r.Incarnation != q.Incarnation || !q.HasData:

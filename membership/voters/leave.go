@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// These timeouts limit the wait until the cluster no longer needs a node's vote. removalTimeout applies to the removed
-	// node itself. changeTimeout applies to the command that removes or demotes it.
+	// A removed node waits up to removalTimeout until the cluster no longer needs its vote. Remove and SetVoter wait up to
+	// changeTimeout for the same condition.
 	removalTimeout = time.Minute
 	changeTimeout  = 10 * time.Second
 	retryEvery     = 100 * time.Millisecond
@@ -66,9 +66,9 @@ func (r *Voters) awaitNotNeeded(ctx context.Context, id raft.ServerID) error {
 	return wait.Retry(ctx, retryEvery, func() error { return needed(id, r.everyHealth(ctx)) })
 }
 
-// needed returns an error that says why the other nodes still need the vote of the given node. It returns nil if another
-// node leads with a configuration in which the given node has no vote. A majority of the voters must also follow that leader
-// and have the same configuration. Only the nodes' own reports count, because messages from a leaving node can be lost.
+// needed returns an error if the cluster still needs the vote of node id. It returns nil once another node leads, id is not
+// among that leader's voters, and a majority reports the same leader and voters. needed relies only on what the nodes
+// report, because messages from a leaving node can be lost.
 func needed(id raft.ServerID, nodes map[raft.ServerID]Health) error {
 	err := errors.New("no other node leads")
 	for leader, l := range nodes {

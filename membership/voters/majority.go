@@ -35,12 +35,11 @@ func (h Health) Made(job uint64, sum segments.Hash) int {
 	return 1
 }
 
-// WithMajority waits until a majority of the voters has some new files. After that, it calls then(n). The leader
-// calls WithMajority before each manifest edit, so that the manifest only lists files that a majority has.
+// WithMajority waits until a majority of the voters has new files, and passes their number n to the "then" callback. The
+// leader calls it before each manifest edit, so that the manifest only lists files that a majority has.
 //
-// The has callback returns how many of the files a voter has, or a negative number if the voter can't build
-// them. n is the number of files that a majority has, or a negative number if too many voters failed. No member
-// joins or leaves while then(n) is running.
+// The "has" callback returns how many of the files one voter has, or a negative number if that voter can't build them. If
+// too many voters fail, n is negative too. No member joins or leaves while the "then" callback is running.
 func (r *Voters) WithMajority(ctx context.Context, has func(Health) int, then func(n int) error) error {
 	for {
 		unlock, err := r.lock(ctx)

@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// view is what the leader knows when it decides about members. Its methods are pure functions.
+// view is a snapshot of the state on which membership decisions are based. Its methods are pure functions.
 type view struct {
 	self    raft.ServerID
 	servers []raft.Server   // Raft's newest configuration
@@ -245,8 +245,8 @@ func (v view) unknown(id raft.ServerID) error {
 	return &Refusal{ReasonUnknown, fmt.Sprintf("there is no node %s: the members are %v", id, slices.Compact(ids))}
 }
 
-// longestSilent returns the member that has gone the longest without answering, and that duration. Only the time
-// since the leader's election and since the member joined counts. The ID is "" if there is no other member.
+// longestSilent returns the member that has been silent the longest, and for how long. Silence before the leader's election
+// or before the member joined doesn't count. The ID is "" if there is no other member.
 func (v view) longestSilent(elected time.Time) (id raft.ServerID, longest time.Duration) {
 	for _, s := range v.servers {
 		if m, _ := v.list.Find(string(s.ID)); s.ID == v.self || m.Removed {

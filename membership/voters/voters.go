@@ -36,7 +36,7 @@ const (
 	deadRetry = time.Minute
 )
 
-// Node is the node that runs this package.
+// Node is the interface through which Voters uses the local node.
 type Node interface {
 	// Raft returns nil until Raft has started.
 	Raft() *raft.Raft
@@ -64,7 +64,7 @@ type Options struct {
 	Clock    *Clock
 	// Steady is how long a node must have been caught up before it votes. 0 means defaultSteady.
 	Steady time.Duration
-	// RemoveDead is how long a member may be silent before it is removed. 0 means forever.
+	// RemoveDead is how long a member may be silent before it is removed. 0 turns automatic removal off.
 	RemoveDead time.Duration
 	Log        hclog.Logger
 }
@@ -73,8 +73,8 @@ type Options struct {
 type Voters struct {
 	Options
 
-	// changing is a lock that is held from checking a membership change until the change is made, so that the check
-	// stays valid. It is a channel so that a context can cancel the wait.
+	// changing is a lock that makes checking and applying a membership change atomic. It is a channel so that a context can
+	// cancel the wait.
 	changing chan struct{}
 	calls    sync.WaitGroup // calls to Raft that have not returned
 
@@ -149,7 +149,7 @@ func (r *Voters) configuration() raft.Configuration {
 	return raft.Configuration{}
 }
 
-// lock prevents other changes of members until unlock is called.
+// lock blocks other membership changes until unlock is called.
 func (r *Voters) lock(ctx context.Context) (unlock func(), err error) {
 	select {
 	case r.changing <- struct{}{}:

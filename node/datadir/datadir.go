@@ -88,8 +88,8 @@ func (d *Dir) Close() error { return d.lock.Unlock() }
 // Foreign lists the files in the directory that don't belong to Chorale.
 func (d *Dir) Foreign() []string { return d.foreign }
 
-// removeUnfinished removes temporary files of a killed process, and unfinished snapshots, which Raft would
-// keep forever. The packages that own the other directories clean up their own files.
+// removeUnfinished removes the temporary files and unfinished snapshots that a killed process has left. Raft would keep such
+// snapshots forever. Other subdirectories are cleaned up by the packages that own them.
 func (d *Dir) removeUnfinished(ours []string) error {
 	for _, name := range ours {
 		dir := path.Dir(name)
@@ -103,7 +103,7 @@ func (d *Dir) removeUnfinished(ours []string) error {
 	return nil
 }
 
-// OpenLog opens the Raft log and the snapshots. The parameter "keep" is the number of snapshots that Raft retains.
+// OpenLog opens the Raft log and the snapshots. keep is the number of snapshots that Raft retains.
 func (d *Dir) OpenLog(keep int, log hclog.Logger) (*raftlog.Store, raft.SnapshotStore, error) {
 	if err := d.Files.MkdirAll(raftDir); err != nil {
 		return nil, nil, fmt.Errorf("data directory: %w", err)

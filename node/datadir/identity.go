@@ -21,7 +21,7 @@ import (
 type Identity struct {
 	Node string `json:"node_id"`
 	members.Directory
-	// RaftAddress is the address that the node advertised in its last registered run, or else in its first run.
+	// RaftAddress is the advertised address. It is set at first start, and updated whenever the cluster confirms membership.
 	RaftAddress string `json:"raft_address,omitempty"`
 	// Cluster is zero until the node knows it.
 	Cluster raftfsm.ClusterID `json:"cluster_id,omitzero"`
@@ -84,8 +84,8 @@ func (d *Dir) Identity() Identity {
 	return d.identity
 }
 
-// identityDeleted reports whether another program has deleted the identity file but left the rest of the directory. Change
-// then writes the file again. This happens soon, because a running node calls Change frequently.
+// identityDeleted reports whether another program has deleted the identity file but left the rest of the directory. If so,
+// the next call to Change restores the file. A running node calls Change several times per second.
 func (d *Dir) identityDeleted() bool {
 	if _, err := os.Stat(filepath.Join(d.path, identityFile)); !errors.Is(err, fs.ErrNotExist) {
 		return false

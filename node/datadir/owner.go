@@ -39,8 +39,7 @@ func CheckOwner(dir string) error {
 	return fmt.Errorf("it belongs to user %s, who can't read files that root creates: run chorale as this user (sudo -u '%s' chorale serve ...), or change the owner to root", name, name)
 }
 
-// restoreOwner chowns all files in a directory to the user who owns that directory. It only acts if the process runs as
-// root.
+// restoreOwner chowns all files in a directory to the directory's owner, if the process runs as root.
 func restoreOwner(dir string) error {
 	uid, gid, err := owner(dir)
 	if err != nil || os.Geteuid() != 0 || uid == 0 {

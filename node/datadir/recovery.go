@@ -63,8 +63,8 @@ type Report struct {
 	Problem string `json:"problem"`
 }
 
-// Compare orders reports so that the best candidate for recovery comes first. It compares the last log entries by term,
-// and then by index. If any of the nodes has an acknowledged message, the best node has it too.
+// Compare sorts the best candidate for recovery first: highest last term, then highest last index, then fewest missing
+// files. If any of the nodes has an acknowledged message, the best node has it too.
 func Compare(a, b Report) int {
 	return cmp.Or(cmp.Compare(b.LastTerm, a.LastTerm), cmp.Compare(b.LastIndex, a.LastIndex), len(a.Missing)-len(b.Missing))
 }

@@ -17,8 +17,8 @@ const (
 	maxLists = 256
 )
 
-// Chooser chooses what compaction does next: delete fully expired stores, merge ranges, or rewrite a range that is at least
-// half expired. A range is the set of files that cover the same seqs. Only one goroutine may use a Chooser.
+// Chooser picks the next compaction task: delete fully expired stores (compacted files), merge ranges, or rewrite a
+// half-expired range. A range is the set of files that cover the same seqs. Only one goroutine may use a Chooser.
 type Chooser struct {
 	state   *raftfsm.FSM
 	history *segments.History
@@ -26,7 +26,7 @@ type Chooser struct {
 	ranges  map[uint64]remains                                // by first seq
 }
 
-// The type "remains" describes the unexpired part of a range of stores.
+// remains describes the unexpired part of a range of stores.
 type remains struct {
 	version
 	empty []segments.Hash // stores whose messages have all expired

@@ -73,7 +73,7 @@ func (e *Expirer) expireRanges(ctx context.Context, now int64) {
 	}
 }
 
-// trimSubtrees raises the trim points of subtrees.
+// trimSubtrees raises the trim point of each topic subtree that has a rule. A trim point is the first seq that is kept.
 func (e *Expirer) trimSubtrees(ctx context.Context, now int64) {
 	s := e.State.Subtrees()
 	trim := raftfsm.Trim{Rules: s.Rules.Number, Uptime: now}
@@ -108,7 +108,7 @@ func (e *Expirer) storeUptime(ctx context.Context, now int64) {
 	}
 }
 
-// put commits a command, and reports whether it had an effect.
+// put commits a command, and reports whether the state machine accepted it.
 func (e *Expirer) put(ctx context.Context, command any) bool {
 	result, err := e.Command(ctx, raftfsm.Encode(command))
 	if err = cmp.Or(err, result.Err); err != nil {
@@ -168,7 +168,7 @@ func (e *Expirer) size(filter string, r segments.Range, p *retention.TrimPoints)
 	return n, err
 }
 
-// byTopic returns the trim points by topic ID. Trim points below the parameter "lowest" are raised to that value.
+// byTopic returns the trim points by topic ID. Each result is max(trim point, lowest).
 func (e *Expirer) byTopic(p *retention.TrimPoints, lowest uint64) segments.TrimPoints {
 	return segments.TrimPoints{
 		Highest: max(p.Highest(), lowest),
@@ -176,7 +176,7 @@ func (e *Expirer) byTopic(p *retention.TrimPoints, lowest uint64) segments.TrimP
 	}
 }
 
-// trimPointsIn returns the trim points that affect a range, as a cache key. If f isn't nil, they must also match f.
+// trimPointsIn builds a cache key from the trim points that affect a range. If f is not nil, only matching ones count.
 func trimPointsIn(r segments.Range, p *retention.TrimPoints, f *topic.Filters) string {
 	if p.Highest() <= r.First {
 		return ""

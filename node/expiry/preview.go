@@ -63,8 +63,7 @@ func atMost(m segments.Manifest, before uint64) Deletion {
 	return Deletion{before, segments.Amount{Estimate: messages, High: messages}, segments.Amount{Estimate: bytes, High: bytes}}
 }
 
-// count estimates the number and size of the selected messages that haven't expired. It covers each range whose first
-// seq is less than the parameter "before".
+// count estimates the number and size of the selected, unexpired messages in all ranges with First < before.
 func (e *Expirer) count(ctx context.Context, sel *topic.Selection, p segments.TrimPoints, before uint64) (left Deletion, err error) {
 	err = e.History.Explain(sel, p, e.History.Oldest()-1, before-1, func(p segments.Plan) error {
 		left.Messages, left.Bytes = left.Messages.Plus(p.Messages), left.Bytes.Plus(p.Bytes)

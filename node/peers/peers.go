@@ -126,7 +126,7 @@ func markForwarded(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, api.ForwardedKey, "1")
 }
 
-// Forward forwards a unary call to the leader, and stores the response in the parameter "answer".
+// Forward forwards a unary call to the leader, and decodes the response into answer.
 func (p *Peers) Forward(ctx context.Context, leader raft.ServerID, method string, request, answer any) error {
 	n, err := p.peer(leader)
 	if err != nil {
@@ -135,8 +135,8 @@ func (p *Peers) Forward(ctx context.Context, leader raft.ServerID, method string
 	return n.conn.Invoke(markForwarded(ctx), method, request, answer)
 }
 
-// AskJoin sends this node's join request to the given node, which forwards it to the leader. The parameter "cluster" is this
-// node's cluster ID, or "" if it has no cluster yet.
+// AskJoin sends this node's join request to the given node, which forwards it to the leader. cluster is this node's cluster
+// ID, or "" if it has none yet.
 func (p *Peers) AskJoin(ctx context.Context, id raft.ServerID, cluster string, q voters.JoinRequest) (*api.JoinResponse, error) {
 	n, err := p.peer(id)
 	if err != nil {

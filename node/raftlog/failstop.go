@@ -54,8 +54,8 @@ func (s *Store) keepFiles(ctx context.Context) {
 	}
 }
 
-// avoidPanic ends the calling goroutine, but only if Run is there to report the failure. Call it before you return an error
-// that would make Raft panic. Raft's main loop then exits cleanly, and the node can log why it stops.
+// avoidPanic ends the calling goroutine, so that Raft's main loop exits cleanly and the node can log why it stops. Call it
+// before returning an error that would make Raft panic. It does nothing unless Run can report the failure.
 func (s *Store) avoidPanic() {
 	if s.watched.Load() {
 		runtime.Goexit()

@@ -61,8 +61,8 @@ func (s *Store) continues(index, first, last uint64) bool {
 	return first > 0 && first <= index+1 && last >= m.index
 }
 
-// deleteReplaced checks whether the log has the snapshot's last entry, with the same term. If not, it deletes the entries
-// that the snapshot covers.
+// deleteReplaced deletes the entries that the snapshot covers, unless the log agrees with the snapshot. They agree if the
+// log has an entry with the snapshot's index and term.
 func (s *Store) deleteReplaced(end position, first, last uint64) error {
 	if first == 0 || first > end.index {
 		return nil

@@ -120,9 +120,9 @@ func openSnapshots(dir string, retain int, log hclog.Logger) (raft.SnapshotStore
 	return store, errors.Join(syncDir(filepath.Join(dir, snapshotsDir)), syncDir(dir))
 }
 
-// Snapshots wraps a snapshot store for Raft. The wrapper tells the log about each new snapshot, and hides snapshots that
-// would leave a gap before the log. Without this, Raft could fall back to such a snapshot if the newest is unreadable.
-// Raft would then panic, or the node would vote although it has lost acknowledged entries.
+// Snapshots wraps a snapshot store for Raft. The wrapper tells the log about each new snapshot, and hides snapshots that are
+// too old to connect to the log. Otherwise Raft could fall back to one of them if the newest is unreadable. Raft would then
+// panic, or the node would vote although it has lost acknowledged entries.
 func (s *Store) Snapshots(inner raft.SnapshotStore) raft.SnapshotStore {
 	return &snapshots{SnapshotStore: inner, log: s}
 }

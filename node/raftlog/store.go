@@ -60,8 +60,8 @@ func Wrap(inner Inner, name string) (*Store, error) {
 	return s, nil
 }
 
-// Close closes the inner store. If the store has failed and a call is still in progress, that call may hang. Close then
-// returns at once and leaves the inner store open, because the process is about to exit.
+// Close closes the inner store. The exception is a failed store with a call in progress, because that call may hang. Close
+// then returns at once and leaves the inner store open; the process is about to exit anyway.
 func (s *Store) Close() error {
 	if s.Err() != nil && s.watchdog.busy() {
 		return s.Err()

@@ -48,9 +48,9 @@ func (s *Server) others() string {
 }
 
 // toStatus returns the gRPC status for an error. Clients retry calls that fail with Unavailable. If a call must not be
-// retried, its handler converts the error with api.Once or api.Unknown.
+// retried, convert its error with api.Once or api.Unknown first.
 func (s *Server) toStatus(err error) error {
-	// FromError also finds a peer's status that is only the cause of this node's error. The client must not get that code.
+	// Return a gRPC status unchanged, unless a replica error wraps it. That status is from a peer and would mislead clients.
 	if _, ok := status.FromError(err); ok && !errors.Is(err, replica.ErrUnavailable) && !errors.Is(err, replica.ErrUnknown) {
 		return err
 	}

@@ -19,7 +19,7 @@ import (
 
 const fileChunkBytes = 256 << 10
 
-// stateStall is how long ReadState waits for a client that doesn't read. The next client waits a minute for its turn.
+// stateStall is how long ReadState waits for a stalled client. It must be below the one-minute timeout of queued clients.
 const stateStall = 30 * time.Second
 
 // FetchFile implements api.PeerServer.
@@ -90,8 +90,8 @@ func (s *Server) VerifyFiles(ctx context.Context, q *api.VerifyFilesRequest) (*a
 	return out, nil
 }
 
-// ReadState implements api.ClusterServer. Only one call runs at a time, to limit memory use: the node must copy each page of
-// the state that changes during a call.
+// ReadState implements api.ClusterServer. Only one call runs at a time, because each call holds a copy-on-write snapshot of
+// the state, which can take a lot of memory.
 func (s *Server) ReadState(_ *api.ReadStateRequest, stream grpc.ServerStreamingServer[api.ReadStateResponse]) error {
 	if err := s.ready(); err != nil {
 		return err
@@ -121,7 +121,7 @@ type stateSink struct {
 }
 
 func (s *stateSink) Write(b []byte) (int, error) {
-	// Send has no timeout. If it blocks, it ends when the handler returns.
+	// Send has no timeout, so it runs in a goroutine. gRPC unblocks it when the handler returns.
 	sent, data := make(chan error, 1), bytes.Clone(b)
 	go func() { sent <- s.stream.Send(&api.ReadStateResponse{Data: data}) }()
 	select {

@@ -45,7 +45,7 @@ var once = map[string]bool{
 	api.Cluster_TransferLeadership_FullMethodName: true,
 }
 
-// askLeader forwards a call to the leader. The handler's nil result, "none", only supplies the type of the answer.
+// askLeader forwards a call to the leader. none is the typed nil that the handler returned; it determines the response type.
 func (s *Server) askLeader(ctx context.Context, method string, q, none any) (any, error) {
 	leader, local := s.Replica.Leader()
 	if local { // this node has just become the leader

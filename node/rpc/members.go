@@ -54,7 +54,7 @@ func (s *Server) changeMember(ctx context.Context, q *api.ChangeMemberRequest) e
 	return fmt.Errorf("%w: change %v: want add, add-non-voter, remove, promote or demote", replica.ErrInvalid, q.Change)
 }
 
-// uncertain marks err if the membership change may still be committed, so that clients don't blindly retry the change.
+// uncertain returns an api.Unknown error if the change may still be committed, so that clients don't blindly retry it.
 func uncertain(err error) error {
 	if errors.Is(err, replica.ErrUnknown) {
 		return api.Unknown(err.Error())

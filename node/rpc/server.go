@@ -29,7 +29,7 @@ import (
 // Options configure a Server.
 type Options struct {
 	Replica *replica.Replica
-	// Forward makes a unary call to the leader, and stores the response in the parameter "answer".
+	// Forward makes a unary call to the leader, and decodes the response into answer.
 	Forward func(ctx context.Context, leader raft.ServerID, method string, request, answer any) error
 	// Self refuses calls that are intended for another node.
 	Self    handshake.Node
@@ -39,7 +39,7 @@ type Options struct {
 	Members func() []*api.MemberStatus
 	// Drain begins the shutdown of the node and returns at once.
 	Drain func()
-	// GossipAddress is the host:port that the node closes last when it stops.
+	// GossipAddress is the last host:port that a stopping node closes. "chorale drain" polls it to see if the node has stopped.
 	GossipAddress string
 	// NotReady returns why the node can't serve clients, or "".
 	NotReady func() string
@@ -133,8 +133,8 @@ func (s *Server) ready() error {
 	return nil
 }
 
-// incomplete returns why clients should prefer other nodes, or "". The reason is that this node isn't ready, can't forward
-// publishes, or lacks a file. The node still serves the requests that it can.
+// incomplete returns why clients should prefer other nodes: this node isn't ready, can't forward publishes, or lacks a file.
+// It returns "" if none of these applies. An incomplete node still serves the requests that it can.
 func (o Options) incomplete() string { return cmp.Or(o.NotReady(), o.Unreached(), o.Replica.Lacking()) }
 
 // cluster returns the ID of the cluster, or "" if there is none yet.

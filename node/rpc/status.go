@@ -18,8 +18,8 @@ import (
 
 const topicsPerPage = 1000
 
-// ListTopics implements api.StreamServer. It refuses until the node has caught up once, because topics would be missing.
-// After that, it also works without a leader.
+// ListTopics implements api.StreamServer. It fails until the node has caught up for the first time, because the list would
+// be incomplete. After that, it works even without a leader.
 func (s *Server) ListTopics(q *api.ListTopicsRequest, stream grpc.ServerStreamingServer[api.ListTopicsResponse]) error {
 	if err := s.ready(); err != nil && !s.Replica.CaughtUp() {
 		return err

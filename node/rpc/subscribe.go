@@ -21,7 +21,7 @@ const (
 	maxBatchBytes     = 4 << 20
 	// progressInterval is how often an idle subscription sends its position. Clients allow twice this time.
 	progressInterval = api.ProgressInterval / 2
-	// A subscription counts as a recovery if it lags by more than liveLag messages.
+	// A subscription counts as catching up, and is subject to the limiter, if it lags by more than liveLag messages.
 	liveLag = 4096
 	// maxNamesBytes limits the total size of the topic names in a response, counting nameHeadBytes of overhead per name.
 	// This keeps a response with names, records and trim points below api.MaxMessageBytes.

@@ -64,8 +64,8 @@ func (f *file) sum(at int64, record []byte) uint32 {
 	return message.SumMore(uint32(f.salt>>32)+uint32(at), record)
 }
 
-// markContinued appends a marker to show that another file follows, so that Open notices if the next file is missing.
-// It omits a marker that would reach the end of a block, because that could complete the padding of a torn frame.
+// markContinued appends a marker to show that another file follows, so that Open notices if the next file is missing. It
+// skips the marker if that would fill a block: the extra bytes could make a partly written frame look complete.
 func (f *file) markContinued() {
 	if at, err := f.Size(); err == nil && at%blockBytes+sealBytes < blockBytes {
 		_, _ = f.Write(binary.LittleEndian.AppendUint64(nil, ^f.seal(at))) // the log also works without the marker

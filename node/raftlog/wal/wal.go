@@ -415,7 +415,7 @@ func (l *Log) GetLog(index uint64, log *raft.Log) error {
 	return err
 }
 
-// StageCommitIndex implements raft.CommitTrackingLogStore. The commit index is stored with the next entries, or by Close.
+// StageCommitIndex implements raft.CommitTrackingLogStore. The index becomes durable with the next write to the log.
 func (l *Log) StageCommitIndex(index uint64) error {
 	for old := l.committed.Load(); index > old && !l.committed.CompareAndSwap(old, index); {
 		old = l.committed.Load()
