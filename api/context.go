@@ -6,7 +6,7 @@ import (
 	"google.golang.org/grpc"
 )
 
-// WithCallContext returns dial options that call the change function on the context of each call, for example to add
+// WithCallContext returns dial options that pass the context of each RPC through a function, for example to add
 // metadata. The function gets the full method name, such as Stream_Publish_FullMethodName.
 func WithCallContext(change func(ctx context.Context, method string) context.Context) []grpc.DialOption {
 	return []grpc.DialOption{

@@ -8,7 +8,7 @@ type Frame struct {
 	Topics     []*TopicName
 	TrimPoints []*TrimPoint
 	Deleted    []*DeletedTopic
-	// DeletedAsOf was the end of the stream when the node computed Deleted.
+	// DeletedAsOf is the stream's last seq at the time the node computed Deleted.
 	DeletedAsOf uint64
 	ScannedSeq  uint64
 	TipSeq      uint64

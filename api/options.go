@@ -11,7 +11,7 @@ import (
 // client that receives nothing for several intervals considers the connection dead.
 const ProgressInterval = 2 * time.Second
 
-// ClusterKey is the metadata key for the ID of the intended cluster. Nodes of other clusters refuse the call.
+// ClusterKey is the metadata key for the cluster ID that the caller expects. Nodes of other clusters refuse the call.
 const ClusterKey = "chorale-cluster"
 
 // ForwardedKey is the metadata key that marks a forwarded call. Such a call is never forwarded again. Otherwise it
@@ -19,7 +19,7 @@ const ClusterKey = "chorale-cluster"
 const ForwardedKey = "chorale-forwarded"
 
 const (
-	// MaxMessageBytes is the largest size of a gRPC message. The largest batch and the largest record fit.
+	// MaxMessageBytes is the size limit of a gRPC message. It leaves room for the largest batch or record.
 	MaxMessageBytes = 32 << 20
 
 	streamWindowBytes     = 8 << 20

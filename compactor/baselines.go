@@ -42,7 +42,7 @@ func keyed(t *Tree, key func(string) string) Split {
 	return s
 }
 
-// LowerBound returns a lower bound for the bytes that readers of single topics waste with this many stores. It ignores
+// LowerBound returns a lower bound on the waste of single-topic readers, for the given number of stores. It ignores
 // readers of subtrees, so it can find the optimal grouping for any price per store. Each such grouping gives a bound
 // (Lagrangian relaxation). LowerBound searches over the prices and returns the highest bound.
 func LowerBound(t *Tree, stores int) float64 {

@@ -72,7 +72,7 @@ func inputsOf(m segments.Manifest, job segments.Job) ([]segments.FileMeta, error
 	return inputs, nil
 }
 
-// assign splits the topics over stores, with stores <= budget. storeOf only accepts the ids of these topics.
+// assign divides the topics among stores. budget is the maximum number of stores. storeOf only accepts IDs from volumes.
 func assign(volumes []format.TopicVolume, budget int) (stores int, storeOf func(id uint32) int) {
 	in := make([]Volume, len(volumes))
 	ids := make(map[string]uint32, len(volumes))

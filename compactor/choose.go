@@ -7,9 +7,9 @@ import (
 	"chorale/segments"
 )
 
-// Range is the file of a memtable, or the files of a sorted run.
+// Range is a set of files that cover the same seqs: either one segment, or the stores of a sorted run.
 type Range struct {
-	// Level is how many times the messages were merged; 0 for the file of a memtable.
+	// Level is how many times the messages were merged; 0 for a segment.
 	Level    int
 	Messages uint64
 	Bytes    int64 // of its files

@@ -9,22 +9,22 @@ import (
 
 // bundle is a store under construction: topics that will be in the same file.
 type bundle struct {
-	readers    float64 // one per topic, plus one per subtree that contains the bundle
+	readers    float64 // one per topic, plus one each time the bundle or a part of it moved up the tree
 	bytes      float64
 	head, tail int32 // linked list of topics through grouping.next
 	sibling    int32 // next bundle that waits at the same node
 }
 
-// closeness lists the factors that Adaptive tries. Below the root, two bundles are only merged if the added waste is less
-// than the factor times the price of a store. A factor of 1 keeps the topics of a subtree together. A small factor leaves
-// them free to be grouped with topics of similar size from other subtrees.
+// closeness lists the factors that Adaptive tries. Below the root, two bundles are only merged if that adds less waste
+// than factor × price (see grouping). A factor of 1 keeps the topics of a subtree together. A small factor leaves them
+// free to be grouped with topics of similar size from other subtrees.
 var closeness = [...]float64{1, 0.1, 0.01}
 
-// The search for a price stops when the number of stores is between budget - budget/precision and budget.
+// The search for a price stops when budget - budget/precision <= stores <= budget.
 const precision = 500
 
-// Adaptive computes the split that compactions use. It divides the topics over stores so that readers of single topics and
-// of subtrees read as little unwanted data as possible. budget is the maximum number of stores, and must be at least 1.
+// Adaptive computes the split that compactions use. It divides the topics among stores to minimize waste: the unwanted
+// bytes that readers of topics and subtrees must read. budget is the maximum number of stores, and must be at least 1.
 func Adaptive(t *Tree, budget int) Split {
 	if budget >= len(t.Topics) {
 		return PerTopic(t)
@@ -44,7 +44,7 @@ func Adaptive(t *Tree, budget int) Split {
 	return best
 }
 
-// grouping groups topics for a given price: the bytes of waste that an extra store must save. It is reused for each price.
+// grouping groups topics into stores for a given price. The price is how many bytes of waste an extra store must save.
 type grouping struct {
 	tree    *Tree
 	least   float64 // bytes of the smallest topic; any merge adds at least this much waste per reader
@@ -210,9 +210,8 @@ func (s Split) renumbered() Split {
 // single topic, this is optimal: swapping two out-of-order topics between groups never raises the cost. For larger bundles
 // it is a heuristic.
 //
-// The best start of a group never moves back as its end moves forward, because the costs have the Monge
-// property. So a queue of candidate starts is enough (Hirschberg and Larmore, "The least weight subsequence
-// problem", 1987).
+// The costs have the Monge property: a group that ends later never has an earlier best start. So a queue of candidate
+// starts is enough (Hirschberg and Larmore, "The least weight subsequence problem", 1987).
 type leastWeight struct {
 	readers, bytes, own, best []float64 // three prefix sums; best[j] is the lowest cost of the first j bundles
 	from                      []int32

@@ -1,5 +1,5 @@
-// Package compactor merges small files into sorted runs. Choose decides what to merge, Adaptive decides how to split the
-// topics over files, and Build writes the files.
+// Package compactor merges small files into sorted runs: sets of files (stores) that cover the same seqs but different
+// topics. Choose decides what to merge, Adaptive divides the topics among stores, and Build writes them.
 package compactor
 
 import (
@@ -26,7 +26,7 @@ type Tree struct {
 	inner  []bool  // for each node: whether it has children
 }
 
-// NewTree returns the tree of topics, each of which must be valid and unique.
+// NewTree builds a tree from a list of topics. The names must be valid and unique.
 func NewTree(volumes []Volume) *Tree {
 	t := &Tree{
 		Topics: slices.Clone(volumes),

@@ -46,10 +46,10 @@ func readClock(b []byte) (Clock, error) {
 // smaller, the stream's time stands still until the clock catches up. This hides small differences between leaders.
 const maxLag = int64(time.Minute)
 
-// streamClock assigns the timestamps of messages. It follows the leader's clock, even backwards. If it never
-// went back, one leader with a clock in the future would spoil the timestamps of all later messages.
+// streamClock assigns the timestamps of messages. It follows the leader's clock, even backwards. Otherwise, one leader
+// whose clock is far ahead would spoil the timestamps of all later messages.
 //
-// Only a clock that a majority confirms (Clock.Sure) can set the time back to before the newest confirmed time.
+// The time can't go back further than the newest confirmed time, unless a majority confirms the new reading (Clock.Sure).
 // Without this rule, a leader whose clock starts in 1970 after a reboot would stamp messages with that date.
 type streamClock struct {
 	time   int64 // timestamp of the newest message

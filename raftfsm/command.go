@@ -48,7 +48,7 @@ var commands = [...]command{
 	13: jsonCommand((*FSM).changeSettings),
 }
 
-// command says how the commands of a kind are decoded and applied.
+// command holds the functions that decode and apply one kind of command.
 type command struct {
 	of     reflect.Type
 	decode func([]byte) (any, error)

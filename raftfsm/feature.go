@@ -31,7 +31,7 @@ func NewestFeatures() FeatureLevel {
 	return FeatureLevel(n)
 }
 
-// FeatureError is returned when a cluster uses a higher feature level than this build reads.
+// FeatureError is returned when a cluster uses a higher feature level than this build supports.
 type FeatureError struct{ Cluster, Newest FeatureLevel }
 
 // Error implements error.
@@ -42,7 +42,7 @@ func (e *FeatureError) Error() string {
 // Unwrap returns ErrNewer.
 func (e *FeatureError) Unwrap() error { return ErrNewer }
 
-// Check returns a *FeatureError if l is too high for a build. newest is the highest level that the build supports.
+// Check returns a *FeatureError if l is higher than the newest level that a build supports.
 func (l FeatureLevel) Check(newest FeatureLevel) error {
 	if l > newest {
 		return &FeatureError{l, newest}

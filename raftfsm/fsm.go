@@ -20,7 +20,7 @@ import (
 )
 
 var (
-	// ErrHalted is the result of every entry after the state machine has stopped. It wraps the cause.
+	// ErrHalted is returned for every entry once the state machine has stopped. It wraps the cause.
 	ErrHalted = errors.New("the state machine has stopped")
 	// ErrNoGenesis is the result of any command that is applied before the Genesis command.
 	ErrNoGenesis = errors.New("the cluster has no genesis yet")
@@ -86,7 +86,7 @@ type state struct {
 
 func newState() state { return state{features: 1, producers: newProducers()} }
 
-// TopicStats counts the messages of a topic.
+// TopicStats holds the message count, total size and last seq of a topic.
 type TopicStats struct {
 	// Bytes includes the padding of records.
 	Messages, Bytes, LastSeq uint64

@@ -32,7 +32,7 @@ type ActiveJob struct {
 	TrimPoints *retention.TrimPoints
 }
 
-// CancelJob cancels the job that the Raft entry with this index started.
+// CancelJob is the command that cancels a compaction job. Index must match ActiveJob.Index.
 type CancelJob struct{ Index uint64 }
 
 func (f *FSM) startJob(index uint64, j segments.Job) error {

@@ -4,7 +4,7 @@ import (
 	"chorale/raftfsm/members"
 )
 
-// changeMember changes the list of members. The leader has checked that a majority stays alive.
+// changeMember changes the list of members. The leader has checked that the cluster will still have a quorum.
 func (f *FSM) changeMember(index uint64, c members.Change) error {
 	list, err := f.state.members.Apply(index, c)
 	if err != nil {

@@ -43,10 +43,9 @@ type outcomeList struct {
 	next  uint64 // the seq that follows the most recently added unit
 }
 
-// begin starts the next batch.
 func (o *outcomeList) begin() { o.start, o.next = len(o.list), 0 }
 
-// add adds the outcome of a unit with this many messages.
+// add appends the outcome of one unit. The last argument is the number of messages in the unit.
 func (o *outcomeList) add(v Outcome, messages int) {
 	placed := v.Kind == Stored || v.Kind == Duplicate
 	if n := len(o.list); n > o.start {

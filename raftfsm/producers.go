@@ -15,7 +15,7 @@ const (
 	// MaxRuns is reached.
 	OutcomeWindow = 1 << 16
 	// MaxRuns limits the total number of runs (see type run), not counting each producer's newest run. At the limit, the
-	// producer that has been idle the longest loses its oldest runs. A retry of their units gets DuplicateForgotten.
+	// producer that has been idle the longest loses its oldest runs. Retrying a unit of a lost run returns DuplicateForgotten.
 	MaxRuns = 1 << 21
 
 	maxRunUnits = 1 << 31
@@ -70,7 +70,7 @@ type producers struct {
 	index          map[message.ProducerID]uint32
 	free           []uint32
 	oldest, latest uint32 // ends of the list
-	withRuns       uint32 // all producers before this slot in the list have an empty runs slice
+	withRuns       uint32 // where push starts looking for runs to forget; earlier producers have none
 	runs           int    // sum of len(p.runs) over all producers
 	maxProducers   int    // limits are fields so that tests can make them small
 	maxRuns        int
@@ -178,7 +178,7 @@ func (t *producers) unlink(slot uint32) {
 	}
 }
 
-// record remembers the outcome of the producer's next unit, which has this many messages.
+// record remembers the outcome of the producer's next unit. The last argument is the number of messages in the unit.
 func (t *producers) record(slot uint32, v Outcome, messages int) {
 	detail := v.Index
 	if v.Kind == Stored {

@@ -66,8 +66,8 @@ func (f *FSM) readBatches(batches [][]byte) error {
 			p := topicRef{id: s.ids[k]}
 			if p.id != topic.Unknown {
 				p.partition = f.topics.Partition(p.id)
-				// This check also loads the stats into the CPU cache, and the loads for many topics overlap. Without it,
-				// f.store would wait for one cache miss per topic.
+				// This check also prefetches the stats, and the CPU can do that for many topics in parallel.
+				// Otherwise f.store would wait for one cache miss per topic.
 				if last := f.state.stats.At(p.id).LastSeq; last > f.state.seq {
 					panic(fmt.Sprintf("raftfsm: topic %d has seq %d, the stream ends at %d", p.id, last, f.state.seq))
 				}

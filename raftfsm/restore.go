@@ -288,8 +288,8 @@ func (f *FSM) install(s *restored) error {
 		next = s.memtables[0].First
 	}
 	// Subscriptions keep reading during a restore, so the order matters. Install the topics and the last seq first,
-	// because trim points refer to them. Install the trim points before the files, so that a reader always finds a
-	// trim point for each message that is missing from the files.
+	// because trim points refer to them. Install the trim points before the files. Otherwise a reader could find that a
+	// message is missing and see no trim point that explains it.
 	f.mu.Lock()
 	f.state = s.state
 	f.mu.Unlock()

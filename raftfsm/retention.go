@@ -23,8 +23,8 @@ var (
 	ErrBadDrop = errors.New("these files can't be dropped")
 )
 
-// Retention is the retention policy for the whole stream. It deletes whole ranges, oldest first, if they exceed
-// either limit. A range is a set of files that cover the same seqs. A limit of 0 means no limit.
+// Retention is the retention policy for the whole stream. When either limit is exceeded, it deletes whole ranges,
+// oldest first. A range is a set of files that cover the same seqs. A limit of 0 means no limit.
 type Retention struct {
 	// Age is in ns of uptime. A range may be deleted when its newest message is older than Age.
 	Age int64
@@ -90,8 +90,8 @@ func (f *FSM) expire(_ uint64, x Expire) error {
 	return f.changeFiles(e)
 }
 
-// Subtrees is the retention state of subtrees: the current rules, and the trim points that current or earlier
-// rules have set. It is immutable.
+// Subtrees holds the retention rules and trim points of subtrees. A trim point is the first seq that retention keeps.
+// It stays in effect even if its rule is removed. Subtrees is immutable.
 type Subtrees struct {
 	Rules      retention.Rules
 	TrimPoints *retention.TrimPoints
@@ -204,7 +204,7 @@ func (f *FSM) Subtrees() Subtrees {
 	return f.state.subtrees
 }
 
-// DropFiles is the command that removes files in which every message is before the trim point of its topic. The
+// DropFiles is the command that removes files that contain only expired messages, according to the trim points. The
 // files must be listed in manifest order.
 type DropFiles struct{ Files []segments.Hash }
 

@@ -20,8 +20,8 @@ type Settings struct {
 	SegmentBytes int64
 	// PayloadLimit is the largest payload of a message in bytes.
 	PayloadLimit int64
-	// TopicLimit is how many topics there can be. Topics are never removed, and each one takes memory on
-	// every node. 0 means no limit, and only tests use it.
+	// TopicLimit is the maximum number of topics. Topics are never removed, and each one takes memory on every node.
+	// 0 means no limit, and only tests use it.
 	TopicLimit int64
 }
 
@@ -47,7 +47,7 @@ func (c *ClusterID) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// Genesis is the first command of a cluster.
+// Genesis is the first command of a cluster. It sets the cluster's ID and initial settings.
 type Genesis struct {
 	Cluster ClusterID // not zero
 	// ProducerRetention is how long an idle producer is remembered, in ns of uptime. 0 means forever.
@@ -117,8 +117,8 @@ func (f *FSM) setGenesis(g Genesis) {
 	f.history.SetTarget(g.Settings.SegmentBytes)
 }
 
-// Settings returns the settings in force on this node. They are zero before the genesis. It takes no lock,
-// so it is cheap enough to call for each publish.
+// Settings returns the settings in force on this node. They are zero until Genesis is applied. The method takes no
+// lock, so it is cheap enough to call for each publish.
 func (f *FSM) Settings() Settings {
 	if s := f.settings.Load(); s != nil {
 		return *s

@@ -127,7 +127,7 @@ func (s *snapshot) writeProducers(w *frames.Writer) {
 	}
 }
 
-// writeRun doesn't write the first number of a run, because numberRuns can compute it.
+// writeRun omits r.first, because numberRuns computes it during a restore.
 func writeRun(w *frames.Writer, r run) {
 	w.Uvarint(uint64(r.kind))
 	w.Uvarint(uint64(r.units))

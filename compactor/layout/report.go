@@ -59,7 +59,6 @@ func formatBytes(b float64) string {
 	return format(b) + " " + units[unit]
 }
 
-// format formats a number with about three digits.
 func format(v float64) string {
 	switch {
 	case v >= 100 || v == math.Trunc(v):

@@ -57,10 +57,10 @@ type Incarnation uint64
 // Member is the list's record for one node ID.
 type Member struct {
 	ID string
-	// Incarnation is 0 if the node was invited and has not joined, or is one of the initial members and has not
-	// contacted the leader yet.
+	// Incarnation identifies the node's data directory. It is 0 for a new, invited node until it joins, and for an
+	// initial member until it contacts the leader.
 	Incarnation Incarnation
-	// Run identifies the last start of the node that the cluster has registered, or is 0.
+	// Run identifies the node's most recent registered start. It is 0 if none is registered.
 	Run Run
 	// Voter: the node should vote once it has caught up.
 	Voter bool
@@ -118,8 +118,8 @@ type Change struct {
 	ID string
 	// Incarnation is only set for Join.
 	Incarnation Incarnation
-	// Run is the run that a Join registers, and After is the run that it replaces. The Join is refused if the
-	// registered run is neither of these two.
+	// Run and After are only set for Join, which changes Member.Run from After to Run. The Join is refused if
+	// Member.Run is set and equals neither of them.
 	Run, After Run
 	// Voter is for Join, Invite and SetVoter.
 	Voter bool
@@ -231,8 +231,8 @@ func (l List) put(m Member) (List, error) {
 }
 
 // Alone returns the list for a cluster that has lost all nodes except id. That node becomes a voter with the given data
-// directory. All other nodes are removed, including the nodes in Raft's configuration (configured), which may have no record
-// yet. Invitations are kept. Alone returns an error if the node was removed, or if its ID belongs to another data directory.
+// directory. Alone removes all other members, and all other nodes in Raft's configuration (configured) even if they have no
+// record. Invitations are kept. Alone returns an error if the node was removed, or if its ID belongs to another data directory.
 func (l List) Alone(index uint64, id string, directory Incarnation, configured []string) (List, error) {
 	others := slices.Clone(configured)
 	for _, m := range l {

@@ -10,7 +10,7 @@ type Run uint64
 // that the registered run is not among its own Runs.
 type Directory struct {
 	Incarnation Incarnation `json:"incarnation"`
-	// Runs lists the node's runs, from the last run that it knows to be registered up to the current run.
+	// Runs starts with the last run that is known to be registered, and ends with the current run.
 	Runs []Run `json:"runs"`
 	// Registered is the index of the Raft entry that registered Runs[0], or 0.
 	Registered uint64 `json:"registered,omitempty"`
@@ -30,7 +30,7 @@ func (d Directory) Started(r Run) Directory {
 	return d
 }
 
-// Register returns a copy of d that records that the current run was registered at the given Raft index.
+// Register returns a copy of d with the current run marked as registered at the given Raft index.
 func (d Directory) Register(index uint64) Directory {
 	if index > d.Registered {
 		d.Runs, d.Registered = []Run{d.Run()}, index
@@ -38,8 +38,8 @@ func (d Directory) Register(index uint64) Directory {
 	return d
 }
 
-// Superseded reports whether m shows that the cluster uses a different directory for this node, or a different copy of
-// d. It returns false unless m is newer than d's last registration, because an older record comes from a lagging node.
+// Superseded reports whether, according to m, another directory or another copy of d has replaced d. It only trusts a
+// record that is newer than d's last registration, because an older record comes from a lagging node.
 func (d Directory) Superseded(m Member) bool {
 	return m.Changed > d.Registered && m.Run != 0 && !m.Removed &&
 		(m.Incarnation != d.Incarnation || !slices.Contains(d.Runs, m.Run))

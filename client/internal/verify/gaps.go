@@ -22,16 +22,16 @@ type Gap struct {
 	Expired
 }
 
-// Span is a deleted part of the stream that a subscriber has passed: the seqs in (After, Last] of the topics
-// that match Filter.
+// Span is a deleted part of the stream that a subscriber has skipped. It covers the seqs in (After, Last], but only in
+// topics that match Filter.
 //
 // The subscriber doesn't know which of these topics had messages there. It finds out from each topic's next message,
-// which carries the seq of the previous message. Meanwhile the span is open: positions include it, so a resumed
-// subscription can still report the gap. The span closes once the subscriber passes seq Until. By then, each
-// affected topic has either had a message or been listed by the node as empty.
+// which carries the seq of the previous message. While the subscriber waits, the span is open. Saved positions include
+// open spans, so a resumed subscription can still report the gap. The span closes once the subscriber passes seq Until.
+// By then, the node has either sent a message from each affected topic or reported the topic as empty.
 //
-// From is the seq at which a reported gap begins. It normally equals After. If an earlier span was still open, From goes
-// back to the start of that span, because the message that would have revealed the earlier gap may be deleted too.
+// From is the seq at which a reported gap begins. It normally equals After. If an earlier span is still open, the new
+// span inherits its From. This is because the message that would reveal the earlier gap may now be deleted too.
 type Span struct {
 	Filter                   string
 	From, After, Last, Until uint64
@@ -45,13 +45,13 @@ type gaps struct {
 	found      []Gap
 }
 
-// Resume sets the spans of the position at which the subscription starts.
+// Resume restores the open spans from a saved position.
 func (v *Verifier) Resume(spans []Span) { v.gaps.spans = spans }
 
 // Spans returns the spans that are open after the last frame.
 func (v *Verifier) Spans() []Span { return v.gaps.spans }
 
-// Before truncates spans at seq, for a subscriber that stops in the middle of a frame and will read the rest on resuming.
+// Before truncates spans at seq. A subscriber that stops in the middle of a frame needs this to save its position.
 func Before(spans []Span, seq uint64) (out []Span) {
 	for _, s := range spans {
 		if s.After < seq {
@@ -73,7 +73,7 @@ func (v *Verifier) Gaps() []Gap {
 	return found
 }
 
-// Oldest returns the seq before which all matching messages are known to be deleted, or 0.
+// Oldest returns the lowest trim point of the filters, or 0. All matching messages before that seq are deleted.
 func (v *Verifier) Oldest() uint64 { return v.trimPoints.Oldest(v.filters.Canonical()) }
 
 // reportGap records Gap{At: at, Last: last} for a topic. The gap begins after the topic's last delivered message. If
@@ -91,7 +91,7 @@ func (v *Verifier) reportGap(at uint64, t *topicState, last uint64) {
 	v.gaps.found = append(v.gaps.found, Gap{at, Expired{t.name, after, last}})
 }
 
-// inSpan reports whether the message with this seq reveals a gap, because its predecessor prev lies in an open span.
+// inSpan reports whether a message reveals a gap: its predecessor, prev, lies in a span that is still open at seq.
 func (g *gaps) inSpan(topic string, prev, seq uint64) bool {
 	return slices.ContainsFunc(g.spans, func(s Span) bool {
 		return prev > s.After && prev <= s.Last && seq <= s.Until && s.covers(topic)
@@ -123,8 +123,8 @@ func (v *Verifier) reportEmptied(f *api.Frame) *Finding {
 	return nil
 }
 
-// advance opens spans for the deleted seqs in (after, to], and removes the spans that have closed. asOf is the seq
-// at which the stream ended when the node listed the empty topics.
+// advance opens spans for the deleted seqs in (after, to], and removes the spans that have closed. asOf was the last
+// seq of the stream when the node listed the empty topics.
 func (g *gaps) advance(filters []string, after, to, asOf uint64) {
 	if len(g.spans) == 0 && g.trimPoints.Highest() <= after+1 {
 		return

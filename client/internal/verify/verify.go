@@ -1,6 +1,6 @@
 // Package verify checks that a subscription receives each matching message once, intact and in order. Each message
-// carries the seq of the previous message in its topic, so a missing message is noticed without trusting the nodes.
-// They are only trusted to say which messages retention has deleted.
+// carries the seq of the previous message in its topic, so a missing message is noticed without trusting the nodes. The
+// verifier only relies on the nodes to say which messages retention has deleted.
 package verify
 
 import (
@@ -16,8 +16,8 @@ import (
 
 // Verifier checks the frames of one subscription, which may come from several nodes.
 //
-// After each accepted frame, every matching message between the start and Scanned() has either been delivered, once
-// and in order, or been deleted according to a trim point.
+// After each accepted frame, all matching messages up to Scanned() are accounted for. Each one was either delivered
+// once and in order, or deleted according to a trim point.
 type Verifier struct {
 	filters    *topic.Filters
 	after      uint64 // where the subscription starts
@@ -30,13 +30,13 @@ type Verifier struct {
 }
 
 // New returns the verifier of a subscription to the seqs in (after, until]. If the subscription has no end, pass
-// math.MaxUint64 for until.
+// math.MaxUint64 for until. A frame with a higher DeletedAsOf moves the end to that seq.
 func New(filters *topic.Filters, after, until uint64) *Verifier {
 	return &Verifier{filters: filters, after: after, until: until, scanned: after, from: math.MinInt64}
 }
 
-// StartAt makes Accept leave out messages that are older than the given time. The client must do this itself if the
-// time is in the future, because the node then sends all new messages.
+// StartAt makes Accept skip messages until the first one at or after the given time. This is needed for a start time in
+// the future, because the node then sends all new messages.
 func (v *Verifier) StartAt(time int64) { v.from = time }
 
 // Scanned returns the seq up to which everything is verified.
@@ -62,7 +62,7 @@ func found(seq uint64, format string, args ...any) *Finding {
 // Accept verifies a frame and returns the records to deliver, and their number. Records after the end of the
 // subscription are left out. Once Accept has returned a Finding, the verifier can't be used any more.
 func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding) {
-	v.until = max(v.until, f.DeletedAsOf) // any message up to there can reveal a gap
+	v.until = max(v.until, f.DeletedAsOf) // read on to DeletedAsOf: any message up to it can reveal a gap
 	for _, t := range f.Topics {
 		if bad := v.announce(t); bad != nil {
 			return nil, 0, bad
@@ -94,7 +94,7 @@ func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding
 		if last, rest = r.Seq(), tail; r.Time() < v.from {
 			records, count = rest, count-1
 		} else {
-			v.from = math.MinInt64 // times never decrease
+			v.from = math.MinInt64 // deliver all later messages, even if the time is set back
 		}
 	}
 	if f.ScannedSeq < last || f.ScannedSeq > f.TipSeq {
@@ -106,7 +106,6 @@ func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding
 	return records, count, nil
 }
 
-// addTrimPoints adds the trim points of a frame.
 func (v *Verifier) addTrimPoints(f *api.Frame) *Finding {
 	var added []retention.TrimPoint
 	for _, p := range f.TrimPoints {
@@ -171,7 +170,7 @@ const topicPageSize = 1024
 
 type topicState struct {
 	name   string
-	last   uint64 // seq of the topic's message that was delivered last
+	last   uint64 // seq of the topic's last message that was verified or reported as deleted
 	wanted bool
 }
 
