@@ -11,24 +11,26 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 )
 
-// scenarioTimeout limits one scenario on one system.
+// scenarioTimeout limits one scenario on one system, in addition to the duration of its six or fewer loads.
 const scenarioTimeout = 10 * time.Minute
 
 func main() {
 	log.SetFlags(log.Ltime)
-	scenarios := flag.String("scenarios", "publish,live,recover,failover", "what to compare, separated by commas")
+	scenarios := flag.String("scenarios", "publish,live,recover,failover,idle", "what to compare, separated by commas")
 	systems := flag.String("systems", "chorale,js-fsync,js,js-batch", "systems to compare, separated by commas")
 	rounds := flag.Int("rounds", 3, "number of rounds; the report shows the medians")
 	busy := flag.Duration("for", 5*time.Second, "duration of each load")
 	total := flag.Int("messages", 3_000_000, "messages to recover")
+	only := flag.String("only", "", "of publish and live, run only the loads whose name contains this")
 	binary := flag.String("chorale", "../../bin/chorale", "the binary to compare")
 	report := flag.String("report", "compare.html", "write a page with the results to this file")
 	flag.Parse()
-	if err := compare(strings.Split(*scenarios, ","), strings.Split(*systems, ","), *rounds, *binary, *report, run{busy: *busy, total: *total, seed: 1}); err != nil {
+	if err := compare(strings.Split(*scenarios, ","), strings.Split(*systems, ","), *rounds, *binary, *report, run{busy: *busy, total: *total, seed: 1, only: *only}); err != nil {
 		log.Fatal(err)
 	}
 }
@@ -42,7 +44,7 @@ func compare(scenarios, systems []string, rounds int, binary, page string, r run
 		return err
 	}
 	defer os.RemoveAll(dir)
-	all, err := build(dir, binary)
+	all, err := build(dir, binary, systems)
 	if err != nil {
 		return err
 	}
@@ -74,7 +76,10 @@ func compare(scenarios, systems []string, rounds int, binary, page string, r run
 }
 
 // build builds the NATS server and returns all systems by name.
-func build(dir, binary string) (map[string]system, error) {
+func build(dir, binary string, systems []string) (map[string]system, error) {
+	if slices.Equal(systems, []string{"chorale"}) {
+		return map[string]system{"chorale": &chorale{binary: binary}}, nil
+	}
 	nats := filepath.Join(dir, "nats-server")
 	if out, err := exec.Command("go", "build", "-o", nats, "github.com/nats-io/nats-server/v2").CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("build nats-server: %w\n%s", err, out)
@@ -89,7 +94,7 @@ func build(dir, binary string) (map[string]system, error) {
 
 // scenario runs a scenario on a new cluster.
 func (r run) scenario(name, dir string) error {
-	work := map[string]func(context.Context) error{"publish": r.publish, "live": r.live, "recover": r.recover, "failover": r.failover}[name]
+	work := map[string]func(context.Context) error{"publish": r.publish, "live": r.live, "recover": r.recover, "failover": r.failover, "idle": r.idle}[name]
 	if work == nil {
 		return fmt.Errorf("unknown scenario %q", name)
 	}
@@ -97,7 +102,7 @@ func (r run) scenario(name, dir string) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	ctx, cancel := context.WithTimeout(context.Background(), scenarioTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), scenarioTimeout+6*r.busy)
 	defer cancel()
 	defer r.Stop()
 	if err := r.Start(ctx, dir); err != nil {

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -14,11 +15,18 @@ import (
 // run is one measurement of one system.
 type run struct {
 	system
+	only  string // loads of publish and live run only if their label contains this
 	label string // prefix of the result names
 	add   func(name string, value float64)
 	busy  time.Duration // how long a load lasts
 	seed  uint64
 	total int // messages to recover
+}
+
+// begin sets the label of the next results, and reports whether they are wanted.
+func (r *run) begin(format string, args ...any) bool {
+	r.label = fmt.Sprintf(format, args...)
+	return strings.Contains(r.label, r.only)
 }
 
 // record adds a result. Its name ends with the unit.
@@ -58,7 +66,6 @@ func (r *run) publish(ctx context.Context) error {
 	}
 	for _, size := range []int{128, 1024} {
 		for _, publishers := range []int{1, 4} {
-			r.label = fmt.Sprintf("%d B, publishers: %d", size, publishers)
 			if err := r.flood(ctx, size, publishers); err != nil {
 				return err
 			}
@@ -68,7 +75,9 @@ func (r *run) publish(ctx context.Context) error {
 }
 
 func (r *run) oneAtATime(ctx context.Context, label string) error {
-	r.label = label
+	if !r.begin("%s", label) {
+		return nil
+	}
 	p, err := r.Publisher(ctx)
 	if err != nil {
 		return err
@@ -94,6 +103,9 @@ func (r *run) oneAtATime(ctx context.Context, label string) error {
 
 // flood publishes as fast as possible.
 func (r *run) flood(ctx context.Context, size, publishers int) error {
+	if !r.begin("%d B, publishers: %d", size, publishers) {
+		return nil
+	}
 	before, err := measure(r)
 	if err != nil {
 		return err
@@ -118,6 +130,7 @@ func (r *run) flood(ctx context.Context, size, publishers int) error {
 	r.record("messages/s", n/took)
 	r.record("CPU s per million", (after.cpu-before.cpu)/n*1e6)
 	r.record("bytes per payload byte", (after.written-before.written)/n/float64(size)/nodes)
+	r.record("memory of a node, MiB", after.memory/(1<<20))
 	return err
 }
 
@@ -153,7 +166,9 @@ func (r *run) live(ctx context.Context) error {
 		defer stop()
 	}
 	for _, rate := range []int{500, 5000, 20_000} {
-		r.label = fmt.Sprintf("deliver %d/s live", rate)
+		if !r.begin("deliver %d/s live", rate) {
+			continue
+		}
 		if _, err := r.steady(ctx, rate, time.Second); err != nil { // warm up
 			return err
 		}
@@ -299,6 +314,23 @@ func (r *run) mixed(ctx context.Context, trees []part) error {
 	if err == nil {
 		r.recordLatencies(together)
 	}
+	return err
+}
+
+// idle measures the CPU time of a node without clients.
+func (r *run) idle(ctx context.Context) error {
+	r.label = "idle"
+	if _, err := r.steady(ctx, 500, time.Second); err != nil {
+		return err
+	}
+	time.Sleep(3 * time.Second)
+	before, err := measure(r)
+	if err != nil {
+		return err
+	}
+	time.Sleep(r.busy)
+	after, err := measure(r)
+	r.record("% of a core per node", 100*(after.cpu-before.cpu)/r.busy.Seconds()/nodes)
 	return err
 }
 
