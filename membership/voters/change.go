@@ -165,14 +165,7 @@ func (r *Voters) change(ctx context.Context, c members.Change, check func(view) 
 func (r *Voters) checkNow(ctx context.Context, check func(view) error) error {
 	for until := time.Now().Add(catchUpTimeout); ; {
 		running := r.Running(ctx)
-		v := r.view()
-		for id, report := range v.reports {
-			if !running[id] {
-				report.Heard = time.Time{}
-				v.reports[id] = report
-			}
-		}
-		err := check(v)
+		err := check(r.view().only(running))
 		var refused *Refusal
 		if !errors.As(err, &refused) || refused.Reason != ReasonFiles && refused.Reason != ReasonBehind || time.Now().After(until) {
 			return err

@@ -152,7 +152,7 @@ func (r *Voters) record(id raft.ServerID, h Health) {
 	n := Report{Health: h, Heard: now, Former: old.Former, Lag: commit - min(h.Applied, commit)}
 	if n.Lag <= lagAllowed && h.MissingFiles == 0 {
 		n.CaughtUpSince = old.CaughtUpSince
-		if old.CaughtUpSince.IsZero() || !old.Fresh(now) {
+		if old.CaughtUpSince.IsZero() || !old.Fresh(now) || old.Run != h.Run {
 			n.CaughtUpSince = now
 		}
 	}

@@ -2,6 +2,7 @@ package voters
 
 import (
 	"testing"
+	"time"
 
 	"chorale/raftfsm/members"
 
@@ -28,6 +29,20 @@ func TestAppliedBefore(t *testing.T) {
 		q := JoinRequest{Incarnation: c.health.Incarnation, Runs: []members.Run{9}, HasData: true}
 		if got := r.Reports()["a"].appliedBefore(q); got != c.want {
 			t.Errorf("after run %d: got entry %d, want %d", c.health.Run, got, c.want)
+		}
+	}
+}
+
+// TestStoppedNodeIsNotPromoted: if the only voter promoted a node that has just stopped, the cluster would lose its majority.
+func TestStoppedNodeIsNotPromoted(t *testing.T) {
+	now := time.Now()
+	v := view{
+		self: "a", now: now, servers: []raft.Server{{ID: "a"}, {ID: "b", Suffrage: raft.Nonvoter}}, list: members.List{{ID: "b", Voter: true}},
+		reports: map[raft.ServerID]Report{"b": {Heard: now.Add(-time.Second), CaughtUpSince: now.Add(-time.Hour)}},
+	}
+	for _, runs := range []bool{false, true} {
+		if _, due := v.only(map[raft.ServerID]bool{"a": true, "b": runs}).next(); due != runs {
+			t.Errorf("the node runs: %v, it is promoted: %v", runs, due)
 		}
 	}
 }

@@ -125,9 +125,9 @@ func (r *Voters) Leave(ctx context.Context) error {
 // MayStop returns an error if too few other voters are running to elect a leader without this node.
 func (r *Voters) MayStop(ctx context.Context) error {
 	v := r.view()
-	self, _ := v.find(r.ID)
+	self, member := v.find(r.ID)
 	switch {
-	case !v.stays(self) || v.canElectWithout(r.ID, r.everyHealth(ctx)):
+	case !member || !v.stays(self) || v.canElectWithout(r.ID, r.everyHealth(ctx)):
 		return nil
 	case v.others(r.ID) == 0:
 		return &Refusal{ReasonQuorum, fmt.Sprintf("node %s is the only voter, and nothing can be published without it: add others first, or stop it with SIGTERM", r.ID)}

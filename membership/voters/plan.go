@@ -2,6 +2,7 @@ package voters
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -36,6 +37,19 @@ func (r *Voters) view() view {
 		self: r.ID, servers: c.Servers, voters: Of(c), list: list, reports: r.Reports(), now: time.Now(), steady: r.Steady,
 		clocks: clocks, features: state.Features, newest: r.Features,
 	}
+}
+
+// only returns a view in which no nodes but the given ones count as alive. Without it, a node that has just stopped
+// would count for up to aliveTime.
+func (v view) only(running map[raft.ServerID]bool) view {
+	v.reports = maps.Clone(v.reports)
+	for id, report := range v.reports {
+		if !running[id] {
+			report.Heard = time.Time{}
+			v.reports[id] = report
+		}
+	}
+	return v
 }
 
 // stepKind is a change of Raft's configuration, or a transfer of leadership.

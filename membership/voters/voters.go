@@ -118,7 +118,7 @@ func (r *Voters) Lead(ctx context.Context) {
 		r.setTime()
 		r.answersComplete()
 		failed(r.raiseFeatures(ctx, running), "the feature level could not be raised, retrying")
-		failed(r.reconcile(ctx), "Raft's configuration could not be changed, retrying")
+		failed(r.reconcile(ctx, running), "Raft's configuration could not be changed, retrying")
 		if time.Now().After(removeAfter) && failed(r.removeDead(ctx, begun), "a dead node could not be removed") {
 			removeAfter = time.Now().Add(deadRetry)
 		}
@@ -160,13 +160,13 @@ func (r *Voters) lock(ctx context.Context) (unlock func(), err error) {
 }
 
 // reconcile brings Raft's configuration one step closer to the member list, if a step is due.
-func (r *Voters) reconcile(ctx context.Context) error {
+func (r *Voters) reconcile(ctx context.Context, running map[raft.ServerID]bool) error {
 	unlock, err := r.lock(ctx)
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	s, due := r.view().next()
+	s, due := r.view().only(running).next()
 	if !due {
 		return nil
 	}
