@@ -32,6 +32,7 @@ type Cursor struct {
 	source    Source
 	filters   *topic.Filters
 	sel       *topic.Selection
+	watcher   *tip.Watcher
 	trimmer   trimmer
 	reported  map[string]uint64     // highest trim point ever added to c.unread, by filter
 	unread    []retention.TrimPoint // what NewTrimPoints will return next
@@ -44,7 +45,8 @@ type Cursor struct {
 
 // NewCursor returns a cursor that starts at seq after+1.
 func NewCursor(s Source, f *topic.Filters, after uint64) *Cursor {
-	return &Cursor{source: s, filters: f, sel: topic.NewSelection(s.Topics, f), trimmer: trimmer{topics: s.Topics}, pos: after}
+	sel := topic.NewSelection(s.Topics, f)
+	return &Cursor{source: s, filters: f, sel: sel, watcher: s.Tip.Watch(sel), trimmer: trimmer{topics: s.Topics}, pos: after}
 }
 
 // Next appends padded records to dst, up to the byte limit. It leaves out deleted messages; see NewTrimPoints. It may return
@@ -120,8 +122,14 @@ func (c *Cursor) leaveHistory() {
 	}
 }
 
+// Wait blocks until Next may find a matching message, or until ctx ends.
+func (c *Cursor) Wait(ctx context.Context) error { return c.watcher.Wait(ctx, c.pos) }
+
 // Position returns the last seq that was delivered or skipped. Another cursor can resume there.
 func (c *Cursor) Position() uint64 { return c.pos }
 
 // Close releases the resources of the cursor.
-func (c *Cursor) Close() { c.leaveHistory() }
+func (c *Cursor) Close() {
+	c.leaveHistory()
+	c.watcher.Close()
+}

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"sync/atomic"
 
+	"chorale/internal/wait"
 	"chorale/message"
 	"chorale/topic"
 )
@@ -24,7 +25,10 @@ const (
 
 // Tip holds the newest messages of the stream. Only one goroutine may call Append, Publish, Reset and
 // ReplaceWith. All other methods are safe for concurrent use.
-type Tip struct{ current atomic.Pointer[generation] }
+type Tip struct {
+	current  atomic.Pointer[generation]
+	watchers watchers
+}
 
 // New returns an empty tip with a capacity of size bytes, which must be between MinBytes and MaxBytes.
 // Memory is allocated as the ring fills. The first message appended must have seq 1; call Reset to
@@ -33,7 +37,7 @@ func New(size int64) *Tip {
 	if size < MinBytes || size > MaxBytes {
 		panic(fmt.Sprintf("tip: capacity of %d bytes: %d to %d are allowed", size, MinBytes, int64(MaxBytes)))
 	}
-	t := &Tip{}
+	t := &Tip{watchers: watchers{of: map[uint32][]wait.Signal{}}}
 	t.current.Store(newGeneration(size))
 	return t
 }
@@ -42,10 +46,18 @@ func New(size int64) *Tip {
 func (t *Tip) Append(partition uint32, r message.Record) { t.current.Load().append(partition, r) }
 
 // Publish makes all appended messages visible and wakes the goroutines in Wait.
-func (t *Tip) Publish() { t.current.Load().publish() }
+func (t *Tip) Publish() {
+	g := t.current.Load()
+	g.publish()
+	t.watchers.wake(g.index.changed...)
+	g.index.changed = g.index.changed[:0]
+}
 
 // Reset removes all messages. The next message appended must have the given seq.
-func (t *Tip) Reset(next uint64) { t.current.Load().reset(next) }
+func (t *Tip) Reset(next uint64) {
+	t.current.Load().reset(next)
+	t.watchers.wake(anyPartition)
+}
 
 // ReplaceWith replaces the contents of t with the contents of another tip. Don't use the other tip afterwards. If the tips
 // end at different seqs, or if either has unpublished messages, ReplaceWith does nothing and returns false.

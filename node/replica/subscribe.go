@@ -162,9 +162,10 @@ func (r *Replica) LeaderEnd(ctx context.Context) (uint64, error) {
 	return r.End(), nil
 }
 
-// Wait blocks until Next can return at once, or until ctx ends. It lets a subscriber wait without holding a buffer.
+// Wait returns nil when Next can return at once. It lets a subscriber wait without holding a buffer. If only other topics get
+// messages, Wait may sleep until ctx ends, and return nil then. It returns the error of ctx if there is nothing new at all.
 func (s *Subscription) Wait(ctx context.Context) error {
-	if s.ended() {
+	if s.ended() || !s.bounded && s.cursor.Wait(ctx) == nil {
 		return nil
 	}
 	return s.source.Tip.Wait(ctx, s.cursor.Position())

@@ -110,11 +110,13 @@ type delivery struct {
 // run delivers messages until the subscription ends. It returns nil if all requested messages were sent.
 func (d *delivery) run(ctx context.Context) error {
 	for {
+		// Decide this before waiting: a live subscription falls behind while it sleeps through messages of other topics.
+		recovering := catchingUp(d.sub.Position(), d.end(), d.full)
 		if err := d.await(ctx); err != nil {
 			return err
 		}
 		release := func() {}
-		if catchingUp(d.sub.Position(), d.end(), d.full) {
+		if recovering {
 			var err error
 			if release, err = d.server.recoveries.acquire(ctx); err != nil {
 				return err
