@@ -25,7 +25,7 @@ import (
 	"chorale/segments/files"
 )
 
-// format is the newest version of the format of backup.json.
+// format is the format version that this package writes to backup.json.
 const format = 1
 
 // File names in a backup directory.
@@ -50,7 +50,7 @@ var (
 	ErrNewer = errors.New("a newer version of chorale made this backup: use that version")
 	// ErrNone means that there is no complete backup.
 	ErrNone = errors.New("no backup")
-	// ErrNotEmpty means that a directory holds something other than a backup.
+	// ErrNotEmpty means that a directory has files but no backup.
 	ErrNotEmpty = errors.New("the directory is not empty and holds no backup: choose an empty or new directory")
 )
 
@@ -212,8 +212,8 @@ func Fit(fsys disk.FS) error {
 	return err
 }
 
-// Exists returns ErrNone if the directory holds something other than a backup. It returns nil for an empty
-// directory and for a damaged backup. Use Verify to detect those cases.
+// Exists returns ErrNone if the directory has files but no backup. A nil result doesn't prove that there is a usable
+// backup: the directory may be empty, or the backup may be unfinished or damaged. Verify detects those cases.
 func Exists(fsys disk.FS) error {
 	_, _, err := find(fsys)
 	if !errors.Is(err, ErrNotEmpty) {
@@ -261,8 +261,8 @@ type BadFile struct {
 	Why error // fs.ErrNotExist or ErrDamaged
 }
 
-// Verify reads a whole backup, and returns the description and the data files that are missing or damaged. The
-// error is ErrNone, ErrNewer, a disk error, ctx.Err(), or ErrDamaged if the description or the state is damaged.
+// Verify reads a whole backup, and returns the description and the data files that are missing or damaged. The error is
+// ErrDamaged only if the description or the state is damaged. It can also be ErrNone, ErrNewer, ctx.Err() or a disk error.
 func Verify(ctx context.Context, fsys disk.FS, report func(done, total int64)) (Description, []BadFile, error) {
 	d, saved, err := complete(fsys)
 	if err != nil {

@@ -16,11 +16,11 @@ import (
 // Restore creates a new cluster from a backup.
 type Restore struct {
 	From disk.FS // root of the backup
-	// Open opens the data directory of the first node. The directory must be empty, or hold an unfinished restore
-	// of the cluster with the given ID.
+	// Open opens the data directory of the first node. The directory must be empty, or hold an unfinished restore of
+	// the same cluster. The argument is the cluster ID from the backup.
 	Open  func(cluster string) (Target, error)
 	Space Space
-	// Progress, if not nil, is called after each data file with the number of bytes copied so far.
+	// Progress, if not nil, is called after each data file with the number of bytes copied or checked so far.
 	Progress func(done, total int64)
 }
 

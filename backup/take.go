@@ -65,8 +65,8 @@ type takeRun struct {
 	done map[string]bool // data files that this run has checked or copied
 }
 
-// Run brings the backup in a directory up to date. If it fails, the directory still holds any backup that was
-// completed, and the next run reuses the files that were already copied.
+// Run brings the backup in a directory up to date. If it fails, the last complete backup stays usable. The next run
+// reuses the files that were already copied.
 func (t Take) Run(ctx context.Context) (Taken, error) {
 	t.Pause = cmp.Or(t.Pause, time.Second)
 	x := &takeRun{Take: t, done: make(map[string]bool)}

@@ -130,7 +130,7 @@ func afterCrash(n *inode, rng *rand.Rand) *inode {
 	return out
 }
 
-// tear returns the contents that a file with unsynced changes has after a crash.
+// tear simulates torn writes. It returns the contents of a dirty file after a crash.
 func tear(n *inode, rng *rand.Rand) []byte {
 	sure := len(n.synced)
 	if n.rewritten {

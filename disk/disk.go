@@ -45,8 +45,8 @@ type File interface {
 	Size() (int64, error)
 }
 
-// IOLock is a mutex that can be held during I/O. It is a channel, because the fake clock of testing/synctest stops while a
-// goroutine waits for a sync.Mutex.
+// IOLock is a mutex that can be held during I/O. It is a channel, because the fake clock of testing/synctest can't
+// advance while a goroutine waits for a sync.Mutex.
 type IOLock chan struct{}
 
 func NewIOLock() IOLock { return make(IOLock, 1) }
@@ -72,7 +72,7 @@ func ReadFile(fsys FS, name string, read func(io.Reader) error) error {
 	return read(io.NewSectionReader(f, 0, math.MaxInt64))
 }
 
-// WriteFile creates dir/name and calls write to fill it. After a crash, the file is either complete or absent.
+// WriteFile creates dir/name and calls write to fill it. A crash never leaves a partial file under that name.
 func WriteFile(fsys FS, dir, name string, write func(io.Writer) error) error {
 	final := path.Join(dir, name)
 	temp := final + TempSuffix

@@ -40,7 +40,7 @@ type verdict struct {
 	flips []int64 // bits of the file that reads return flipped
 }
 
-// Fault adds a fault, which is a line of text so that tests can log and repeat it:
+// Fault injects a fault. The fault is described by a line of text, so that tests can log and repeat it:
 //
 //	on OP GLOB [after N] [times N] [limit BYTES] ACTION
 //

@@ -36,7 +36,7 @@ type inode struct {
 
 	// For a file: the current bytes, and the bytes that survive a crash. They can share an array, as data is append-only.
 	data, synced []byte
-	rewritten    bool // data doesn't begin with synced
+	rewritten    bool // synced bytes were truncated or overwritten
 	broken       bool // a sync has failed, so later ones have no effect
 }
 

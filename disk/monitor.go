@@ -27,7 +27,7 @@ const (
 
 // SpaceStatus is the free space of a disk, and whether it's enough.
 type SpaceStatus struct {
-	// Space.Free excludes the size of the messages in memory, because they will soon be written to files.
+	// Space.Free is reduced by the size of the messages in memory that will soon be written to files.
 	Space
 	Reserve int64
 	// Low becomes true when the free bytes or the free inodes fall below their reserve. It becomes false again when

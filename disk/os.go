@@ -62,7 +62,7 @@ func (o osFS) MkdirAll(dir string) error {
 		d = filepath.Dir(d)
 		err := o.sync(d)
 		if d == existed && errors.Is(err, fs.ErrPermission) {
-			return nil // the operator created d, and this process may not read it
+			return nil // the operator created d, and this process isn't allowed to read it
 		}
 		if err != nil {
 			return err

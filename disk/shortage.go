@@ -15,8 +15,8 @@ func TooManyOpen(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
 }
 
-// IsShortage reports whether an error is a shortage that can end while the process runs: a full disk, an exhausted
-// quota, or too many open files. The caller should wait and try again.
+// IsShortage reports whether an error comes from a temporary lack of resources: a full disk, an exhausted quota, or
+// too many open files. The caller should wait and try again.
 //
 // After any other error the disk may have lost data. That includes a sync that fails because the disk is full.
 func IsShortage(err error) bool {

@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// CheckName returns an error if the path of an open file or directory no longer leads to it. The error wraps fs.ErrNotExist
-// if nothing exists at that path. Files of the simulated disk (Mem) aren't checked.
+// CheckName returns an error if an open file or directory has been deleted, renamed or replaced. The error wraps
+// fs.ErrNotExist if nothing exists at the original path. Files of the simulated disk (Mem) aren't checked.
 func CheckName(f File) error {
 	o, ok := f.(osFile)
 	if !ok {

@@ -24,7 +24,7 @@ type Report struct {
 	Seconds           float64 `json:"seconds"`
 	MessagesPerSecond float64 `json:"messages_per_second"`
 	BytesPerSecond    float64 `json:"payload_bytes_per_second"`
-	// Measured says what Latency measures.
+	// Measured describes the interval that Latency covers, such as "from publish to delivery".
 	Measured string `json:"measured"`
 	// Latency is nil if nothing was measured.
 	Latency *Latency `json:"latency_ms,omitempty"`
@@ -54,7 +54,7 @@ func (t *tally) took(d time.Duration) {
 	_ = t.latency.RecordValue(min(max(d.Microseconds(), 1), time.Hour.Microseconds()))
 }
 
-// newReport adds up the tallies of all clients, which were busy for the given time.
+// newReport adds up the tallies of all clients. took is the duration of the test.
 func newReport(tallies []*tally, took time.Duration, measured string) *Report {
 	all := newTally()
 	for _, t := range tallies {

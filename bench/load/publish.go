@@ -19,7 +19,7 @@ type PublishOptions struct {
 	// Messages is the total for all publishers. If it is 0, the field For sets how long they publish.
 	Messages int
 	For      time.Duration
-	// Rate is messages per second of all publishers together; 0 means as fast as possible.
+	// Rate is the combined rate of all publishers, in messages per second. 0 means as fast as possible.
 	Rate int
 	// Sync makes each publisher wait for an acknowledgement before it sends the next message.
 	Sync bool
@@ -36,7 +36,8 @@ type PublishOptions struct {
 // subtrees is the number of subtrees that the topics are spread over.
 const subtrees = 100
 
-// fillerBytes is much more than a block of a data file holds, so compression finds few repeated payloads.
+// fillerBytes is the size of the text that payloads are cut from. It is much larger than a block of a data file, so
+// compression finds few repeated payloads.
 const fillerBytes = 1 << 20
 
 // progressEvery is the number of messages between two calls of Progress.
@@ -45,8 +46,8 @@ const progressEvery = 1024
 // closeTimeout limits the wait for the last acknowledgements.
 const closeTimeout = 10 * time.Second
 
-// Publish publishes messages and waits for all acknowledgements. If ctx ends, it reports what was published
-// until then. With a fixed rate, latency is measured from when the message was due.
+// Publish publishes messages and waits for all acknowledgements. If ctx ends, it reports what was published until
+// then. With a fixed rate, latency is measured from each message's scheduled send time.
 func Publish(ctx context.Context, c *client.Client, o PublishOptions) (*Report, error) {
 	topics := make([]string, o.Topics)
 	for i := range topics {
@@ -76,7 +77,7 @@ type publisher struct {
 	*tally
 	topics   []string
 	next     int    // index of the next topic
-	text     []byte // payloads are random parts of it
+	text     []byte // payloads are copied from random offsets in text
 	payload  []byte
 	begun    time.Time
 	share    int           // this publisher's share of PublishOptions.Messages
@@ -129,7 +130,7 @@ func (p *publisher) run(ctx context.Context, c *client.Client) (err error) {
 	return nil
 }
 
-// more reports whether a publisher that has sent n messages sends another one.
+// more reports whether the publisher should continue after n messages.
 func (p *publisher) more(n int) bool {
 	if p.Messages > 0 {
 		return n < p.share

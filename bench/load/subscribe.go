@@ -19,7 +19,7 @@ type SubscribeOptions struct {
 	Filters     []string // every subscriber uses all of these filters
 	// Messages ends the test when each subscriber has received this many. 0 means no limit.
 	Messages int
-	// For is the duration of the test, counted from the first message.
+	// For limits the duration of the test, even if Messages is set. The time starts at the first message.
 	For time.Duration
 	// Progress is called with the number of messages that arrived since the last call.
 	Progress func(messages int)
@@ -52,7 +52,7 @@ func Subscribe(ctx context.Context, c *client.Client, o SubscribeOptions) (*Repo
 	}
 	err := g.Wait()
 	if errors.Is(err, context.Canceled) {
-		err = nil // the time is over, or the user has interrupted the test
+		err = nil // o.For has elapsed, or the user has interrupted the test
 	}
 	took := time.Duration(0)
 	if at := first.Load(); at != 0 {
@@ -91,7 +91,7 @@ func receive(ctx context.Context, s *client.Subscription, t *tally, live bool, m
 	}
 }
 
-// RecoverOptions describe clients that recover at the same time.
+// RecoverOptions describe clients that recover (catch up on past messages) at the same time.
 type RecoverOptions struct {
 	Clients int
 	Filters []string // each client uses one of them

@@ -10,7 +10,7 @@ import (
 
 // cost is the time and memory that a piece of work used.
 type cost struct {
-	cpu      time.Duration // of the threads that did the work
+	cpu      time.Duration // summed over the worker threads
 	wall     time.Duration
 	messages int
 	// Allocations are counted for the whole process.

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	readBytes  = 256 << 10 // how much a reader takes at a time, as in a node
+	readBytes  = 256 << 10 // size of one read; a node uses the same size
 	blockBytes = 8 << 10   // size of one block of a partition index
 )
 
@@ -98,7 +98,6 @@ func (r *ring) fillFromFile(ctx context.Context) error {
 	return nil
 }
 
-// count counts the messages that are in the tip.
 func (r *ring) count() {
 	r.counts = make([]int, r.table.Len())
 	everything, _ := topic.ParseFilters("**")

@@ -1,5 +1,5 @@
-// Package tipbench measures recovery from memory without a cluster: what a delivered message costs
-// with the partition indexes of the tip and without them, and how fast the indexes can be merged.
+// Package tipbench benchmarks reads from the tip, the in-memory buffer of the newest messages. It needs no cluster. It measures
+// the cost per delivered message, with and without the partition indexes. It also compares ways to merge the indexes.
 package tipbench
 
 import (
@@ -15,12 +15,12 @@ import (
 	"chorale/topic"
 )
 
-// Options describe a run. Every combination of the lists is measured.
+// Options describe a run. Run measures every combination of the values in the slice fields.
 type Options struct {
 	// Data is the path of a sample stream to use instead of random messages. MessageBytes then caps the payload sizes.
 	Data          string
 	RingBytes     int64 // size of the tip
-	MessageBytes  []int // payload
+	MessageBytes  []int // payload sizes
 	Partitions    []int
 	Topics        int // per partition
 	Readers       []int
@@ -53,7 +53,7 @@ func (o Options) validate() error {
 	return nil
 }
 
-// Scenario is one measurement.
+// Scenario holds the parameters of one measurement.
 type Scenario struct {
 	Data         string `json:"data,omitempty"`
 	RingBytes    int64  `json:"ring_bytes"`
@@ -71,7 +71,7 @@ type Scenario struct {
 type Report struct {
 	Rounds    int      `json:"rounds"`
 	Scenarios []Result `json:"scenarios"`
-	// Skipped lists the scenarios for which the stream has no suitable topics.
+	// Skipped lists the scenarios in which no filters were found for the requested selectivity.
 	Skipped []string `json:"skipped,omitempty"`
 }
 
@@ -96,7 +96,7 @@ type Result struct {
 	Memory     Memory  `json:"tip"`
 }
 
-// Memory is what the tip holds.
+// Memory describes the size of the tip's contents and indexes.
 type Memory struct {
 	Messages   int   `json:"messages"`
 	Bytes      int64 `json:"bytes"`

@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// finish removes the bar. It then prints the report, unless the benchmark has failed.
+// finish removes the progress bar. It then prints the report, unless the benchmark has failed.
 func finish(cmd *cobra.Command, bar *cli.Progress, r interface{ WriteTable(io.Writer) error }, err error) error {
 	bar.Close()
 	if err != nil {

@@ -242,7 +242,7 @@ func (b *backupCmd) restore(cmd *cobra.Command, args []string) error {
 	return t.Flush()
 }
 
-// diskFull adds advice to the error of a full disk.
+// diskFull adds advice to a disk-full error.
 func diskFull(err error) error {
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 		return fmt.Errorf("%w: free some space, and run the same command again to continue", err)

@@ -29,10 +29,10 @@ func newDrainCmd() *cobra.Command {
 	return m.nodeCommand(cmd, m.drain)
 }
 
-// endTimeout is longer than a node takes to exit, even if its disk hangs.
+// endTimeout limits the wait for a drained node to exit. It is longer than the default --shutdown-timeout.
 const endTimeout = 30 * time.Second
 
-// drain finds the node's address in the list of members, and asks the node itself.
+// drain finds the node's address in the list of members, sends the request directly to that node, and waits for it to exit.
 func (m *membersCmd) drain(cmd *cobra.Command, c *client.Client, args []string) error {
 	list, err := listMembers(cmd.Context(), c)
 	if err != nil {
@@ -86,8 +86,8 @@ func hasEnded(ctx context.Context, c *client.Client, id, gossip string) bool {
 	return !slices.ContainsFunc(list.Members, func(m *api.Member) bool { return m.NodeId == id && m.Gossip == "alive" })
 }
 
-// inTime reports whether ctx, which must have a deadline, is still live. It also looks at the clock, because a
-// network call can time out just before ctx.Err is set.
+// inTime reports whether ctx has not ended yet. It also compares the deadline with the clock, because a network call
+// can time out just before ctx.Err is set. ctx must have a deadline.
 func inTime(ctx context.Context) bool {
 	deadline, _ := ctx.Deadline()
 	return ctx.Err() == nil && time.Now().Before(deadline)

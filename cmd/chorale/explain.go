@@ -89,7 +89,7 @@ func printExplanation(w io.Writer, x *api.ExplainResponse) error {
 	return t.Flush()
 }
 
-// amount prints a number, with a ~ if it's an estimate.
+// amount formats a number, with a ~ if it's an estimate.
 func amount(a *api.Amount, print func(uint64) string) string {
 	if a.GetLow() != a.GetHigh() {
 		return "~" + print(a.GetEstimate())

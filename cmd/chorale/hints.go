@@ -13,7 +13,7 @@ import (
 // foreignWildcards maps the wildcards of MQTT and NATS to ours. Chorale treats #, > and + as ordinary names.
 var foreignWildcards = map[string]string{"#": "**", ">": "**", "+": "*"}
 
-// meant returns the filter or topic that a user of MQTT or NATS probably means, or "".
+// meant translates a filter or topic from MQTT or NATS syntax to ours. It returns "" if there is nothing to suggest.
 func meant(filter string) string {
 	levels, changed := strings.Split(filter, "/"), false
 	if len(levels) == 1 && strings.Contains(strings.Trim(filter, "."), ".") {

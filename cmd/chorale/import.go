@@ -74,7 +74,7 @@ func (p *importCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	if err != nil {
 		return err
 	}
-	fits, err := topicBudget(cmd.Context(), c, uint64(lines)+1) // the last line may have no line end
+	fits, err := topicBudget(cmd.Context(), c, uint64(lines)+1) // the last line may lack a newline
 	if err != nil {
 		return err
 	}
@@ -138,8 +138,9 @@ func survey(ctx context.Context, f *os.File) (id client.ProducerID, lines int64,
 	}
 }
 
-// topicBudget returns a function that counts a topic and reports whether it is within the topic limit. The import
-// must check this itself: a line that the cluster refuses uses up its number, so the next run would skip it.
+// topicBudget returns a function that reports whether a topic fits within the topic limit. The function counts each
+// new topic that it accepts. The import must check the limit before it sends a line. If the cluster refused the line,
+// it would still record the line's number, and the next run would skip that line.
 func topicBudget(ctx context.Context, c *client.Client, lines uint64) (func(string) bool, error) {
 	status, err := c.Status(ctx, "")
 	limit := status.GetSettings().GetTopicLimit()

@@ -9,12 +9,11 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// logQueueSize is how many lines can wait for a slow reader.
+// logQueueSize is the number of lines that are buffered while the output is slow.
 const logQueueSize = 4096
 
-// logQueue is a log output that never blocks. One goroutine writes the lines to the real output. If the
-// queue is full, lines are dropped, and their number is logged as soon as the output works again. It is
-// safe for concurrent use.
+// logQueue is a log output that never blocks. One goroutine writes the lines to the real output. If the queue is full, lines are
+// dropped, and a warning with their count is logged when the output recovers. A logQueue is safe for concurrent use.
 type logQueue struct {
 	out     io.Writer
 	entries chan logEntry

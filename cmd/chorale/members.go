@@ -127,7 +127,7 @@ func (m *membersCmd) add(cmd *cobra.Command, c *client.Client, args []string) er
 	return m.change(what, "can join as a "+role+": start it with an empty data directory and --join")(cmd, c, args)
 }
 
-// change returns a function that changes the node named in its arguments, and reports what was done.
+// change returns a handler that applies a membership change to the node in args[0]. done is the success message.
 func (m *membersCmd) change(what api.ChangeMemberRequest_Change, done string) cli.ClientFunc {
 	return func(cmd *cobra.Command, c *client.Client, args []string) error {
 		if err := changeMember(cmd.Context(), c, &api.ChangeMemberRequest{Change: what, NodeId: args[0]}); err != nil {
@@ -144,7 +144,7 @@ func changeMember(ctx context.Context, c *client.Client, q *api.ChangeMemberRequ
 	}))
 }
 
-// maybeDone adds advice to an error if it is unknown whether the change was made.
+// maybeDone adds advice to an error if the outcome of the change is unknown.
 func maybeDone(err error) error {
 	if errors.Is(err, client.ErrUncertain) {
 		return fmt.Errorf("%w\nThe change may have been made, or may still be made when a majority runs. Check chorale members list before you try again", err)
@@ -152,7 +152,6 @@ func maybeDone(err error) error {
 	return err
 }
 
-// report prints what was done with a node.
 func (m *membersCmd) report(cmd *cobra.Command, id, done string) error {
 	if m.json {
 		return cli.JSON(cmd.OutOrStdout(), struct {
@@ -164,7 +163,7 @@ func (m *membersCmd) report(cmd *cobra.Command, id, done string) error {
 	return err
 }
 
-// removal is what happens when a member is removed.
+// removal describes the consequences of removing a member.
 type removal struct {
 	Node   string   `json:"node_id"`
 	Role   string   `json:"role"`
@@ -255,7 +254,7 @@ func (m *membersCmd) transfer(cmd *cobra.Command, c *client.Client, args []strin
 	return m.report(cmd, leader, "leads")
 }
 
-// leadTimeout is longer than an election takes.
+// leadTimeout limits the wait for the new leader. It is longer than an election takes.
 const leadTimeout = 10 * time.Second
 
 // errTimeout means that a condition didn't become true in time.

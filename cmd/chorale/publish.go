@@ -110,7 +110,7 @@ func (p *publishCmd) run(cmd *cobra.Command, args []string) error {
 	return p.publishEach(cmd, pub, args, headers)
 }
 
-// check finds wrong usage before anything is sent. It returns the headers.
+// check validates the arguments and flags before anything is sent. It returns the parsed headers.
 func (p *publishCmd) check(cmd *cobra.Command, args []string) (headers []client.Header, err error) {
 	switch {
 	case len(args) == 1 && p.topic == "":
@@ -139,7 +139,7 @@ func (p *publishCmd) check(cmd *cobra.Command, args []string) (headers []client.
 	return headers, nil
 }
 
-// messages yields the messages of the arguments or of stdin. It stops after yielding an error.
+// messages yields the messages from the arguments or from stdin. It stops after yielding an error.
 func (p *publishCmd) messages(ctx context.Context, in io.Reader, args []string, headers []client.Header) iter.Seq2[client.Message, error] {
 	return func(yield func(client.Message, error) bool) {
 		for i := 1; i < len(args); i++ {
@@ -174,7 +174,7 @@ func (p *publishCmd) publishEach(cmd *cobra.Command, pub *client.Publisher, args
 	// An error in a callback cancels ctx, so the error is reported at once, even if stdin is an idle pipe.
 	ctx, stop := context.WithCancelCause(cmd.Context())
 	defer stop(nil)
-	// The callbacks count the stored messages and note the number of the last one. They have all returned when Close returns.
+	// stored counts the stored messages, and last is the input position of the last one. Callbacks update both until Close.
 	stored, last := 0, 0
 	publish := func() error {
 		n := 0
@@ -201,7 +201,7 @@ func (p *publishCmd) publishEach(cmd *cobra.Command, pub *client.Publisher, args
 		return nil
 	}
 	err := publish()
-	_ = pub.Close(context.WithoutCancel(ctx)) // the callbacks receive its errors
+	_ = pub.Close(context.WithoutCancel(ctx)) // the callbacks report any errors
 	if cause := context.Cause(ctx); cause != nil {
 		err = cause
 	}
@@ -215,7 +215,6 @@ func (p *publishCmd) publishEach(cmd *cobra.Command, pub *client.Publisher, args
 	return fmt.Errorf("%w\n%s", err, how)
 }
 
-// placeOf says where message n comes from.
 func placeOf(n int, args []string) string {
 	if len(args) > 0 {
 		return fmt.Sprintf("payload %d of %d", n, len(args)-1)
@@ -223,7 +222,7 @@ func placeOf(n int, args []string) string {
 	return fmt.Sprintf("line %d of stdin", n)
 }
 
-// howToContinue says what is stored after publishing stopped, and what to publish next.
+// howToContinue returns advice for a failed publish: which messages were stored, and where to resume.
 func howToContinue(stored, last int, args []string, uncertain bool) string {
 	next := placeOf(stored+1, args)
 	switch count := cli.Plural(stored, "message"); {
@@ -286,7 +285,6 @@ func (p *publishCmd) publishUnit(cmd *cobra.Command, c *client.Client, pub *clie
 	return err
 }
 
-// print prints that a message is stored.
 func (p *publishCmd) print(out io.Writer, seq uint64, topic string) (err error) {
 	switch {
 	case p.json:

@@ -64,7 +64,7 @@ type retentionCmd struct {
 	bytes  sizeWithUnit
 }
 
-// sizeWithUnit is a size that must have a unit. Otherwise a forgotten unit would delete nearly everything.
+// sizeWithUnit is a size that must have a unit. Otherwise, typing 10 instead of 10GiB would delete nearly everything.
 type sizeWithUnit struct{ cli.Size }
 
 // Set implements pflag.Value.

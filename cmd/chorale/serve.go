@@ -46,13 +46,13 @@ const serveExample = `  chorale serve --id n1 --data /var/lib/chorale --bootstra
 // share of 0.9, a node in a 512 MiB container hung while it read its files.
 const heapShare = 0.7
 
-// flushWait limits how long flushing waits for a blocked log output.
+// flushWait limits the final flush of the log, in case the output is blocked.
 const flushWait = time.Second
 
 // limitMemory keeps the heap below the memory limit of the container. Otherwise the heap may grow to twice the size
 // of the live data, and the kernel kills the node. GOMEMLIMIT in the environment takes precedence.
 func limitMemory(container memlimit.Provider) {
-	_, _ = memlimit.Set(memlimit.WithProvider(container), memlimit.WithRatio(heapShare)) // fails without cgroups, and then there is no limit
+	_, _ = memlimit.Set(memlimit.WithProvider(container), memlimit.WithRatio(heapShare)) // fails if there is no cgroup
 }
 
 func newServeCmd() *cobra.Command {
@@ -160,7 +160,7 @@ func inUse(err error, choose string) error {
 	return err
 }
 
-// configError turns a refused value into a usage error that names the flag.
+// configError turns a node.ConfigError into a usage error that names the flag.
 func configError(err error) error {
 	if bad, ok := errors.AsType[*node.ConfigError](err); ok {
 		return cli.Usagef("--%s = %q (or %s): %s", bad.Key, bad.Value, cli.EnvName(bad.Key), bad.Allowed)

@@ -96,7 +96,7 @@ func (p *splitCmd) run(cmd *cobra.Command, args []string) error {
 	return cli.Report(cmd.OutOrStdout(), c, p.json)
 }
 
-// volumes returns the name of the stream and the volumes of its topics.
+// volumes returns the name of the stream and the size of each topic, in bytes and messages.
 func (p *splitCmd) volumes(ctx context.Context, args []string) (string, []compactor.Volume, error) {
 	if p.live {
 		return p.liveVolumes(ctx)
@@ -114,7 +114,7 @@ func (p *splitCmd) volumes(ctx context.Context, args []string) (string, []compac
 	return stream, volumes, err
 }
 
-// sampleVolumes sums up a sample stream by topic.
+// sampleVolumes adds up the messages and bytes of each topic in a sample stream.
 func sampleVolumes(ctx context.Context, r io.Reader) ([]compactor.Volume, error) {
 	index := make(map[string]int)
 	var volumes []compactor.Volume

@@ -188,7 +188,6 @@ func (s *statusCmd) repeat(cmd *cobra.Command, c *client.Client) error {
 	}
 }
 
-// statusObject converts answers for cli.JSON.
 func statusObject(nodes []cli.NodeStatus) any {
 	list := []map[string]any{}
 	for _, n := range nodes {
@@ -201,7 +200,7 @@ func statusObject(nodes []cli.NodeStatus) any {
 	return map[string]any{"time": time.Now().UTC(), "nodes": list}
 }
 
-// newest returns the status of the node that has the most messages. At least one must have answered.
+// newest returns the status of the node with the highest last seq. At least one node must have answered.
 func newest(nodes []cli.NodeStatus) *api.GetStatusResponse {
 	answered := slices.DeleteFunc(slices.Clone(nodes), func(n cli.NodeStatus) bool { return n.Err != nil })
 	return slices.MaxFunc(answered, func(a, b cli.NodeStatus) int { return cmp.Compare(a.Status.LastSeq, b.Status.LastSeq) }).Status
@@ -243,7 +242,7 @@ func printStatus(w io.Writer, nodes []cli.NodeStatus) error {
 	return nil
 }
 
-// stopped reports whether the node at an address was stopped on purpose. The table already shows this.
+// stopped reports whether the node at an address was stopped on purpose. Such a node needs no error message.
 func stopped(s *api.GetStatusResponse, address string) bool {
 	return slices.ContainsFunc(s.Members, func(m *api.MemberStatus) bool {
 		return m.ApiAddress == address && (m.Gossip == "drained" || m.Gossip == "left")
@@ -290,7 +289,7 @@ func nodeRow(n cli.NodeStatus, newest *api.GetStatusResponse) string {
 	}, "\t")
 }
 
-// problems lists what an operator should know about a node, as phrases that follow its name.
+// problems lists what an operator should know about a node. Each entry is printed after the node's ID.
 func problems(s *api.GetStatusResponse) (out []string) {
 	if s.GetNotReady() != "" {
 		out = append(out, "is not ready: "+s.NotReady)

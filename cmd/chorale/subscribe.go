@@ -104,7 +104,7 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 	return err
 }
 
-// open applies --timeout to the start of the subscription only.
+// open starts the subscription. --timeout limits only this step.
 func (s *subscribeCmd) open(ctx context.Context, c *client.Client, o client.SubscribeOptions) (*client.Subscription, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
@@ -133,8 +133,8 @@ func printExpired(w io.Writer) func(client.Expired) {
 // silence is how long subscribe waits for a first message before it checks the filters.
 const silence = 2 * time.Second
 
-// print writes messages and returns their number. It flushes after each batch, so live messages appear at once,
-// while catching up needs few writes. It stops the hint timer at the first message.
+// print writes messages and returns how many it wrote. It flushes once per batch, which shows live messages at once
+// and needs few writes during catch-up. It stops the hint timer at the first message.
 func (s *subscribeCmd) print(cmd *cobra.Command, sub *client.Subscription, bar *cli.Progress, hint *time.Timer) (n uint64, err error) {
 	out := bufio.NewWriterSize(cmd.OutOrStdout(), 256<<10)
 	write, start := messagePrinter(s.output.Value), sub.Position().Seq

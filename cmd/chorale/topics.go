@@ -82,14 +82,14 @@ func (t *topicsCmd) run(cmd *cobra.Command, c *client.Client, filters []string) 
 	return out.Flush()
 }
 
-// subtree is one level of topic names, with the sums of everything below it.
+// subtree is a node in the tree of topics. Its counts include all topics below it.
 type subtree struct {
 	level                   string
 	messages, bytes, topics uint64
 	below                   map[string]*subtree
 }
 
-// add counts a topic at each of its levels.
+// add adds a topic's counts to every subtree that contains the topic.
 func (s *subtree) add(name string, messages, bytes uint64) {
 	for level := range strings.SplitSeq(name, "/") {
 		s.count(messages, bytes)

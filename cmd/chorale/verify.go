@@ -54,8 +54,8 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 	if err != nil {
 		return err
 	}
-	// A node can be a moment behind the others, especially after it has read all its files. So nodes that
-	// differ are asked a few times.
+	// A node can be a moment behind the others, especially after it has read all its files. So if there are
+	// differences, ask all nodes again, up to five times.
 	const tries = 5
 	var nodes []nodeFiles
 	var differences []difference
@@ -73,7 +73,7 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 		}
 		differences = compareFiles(nodes)
 		damaged := slices.ContainsFunc(differences, func(d difference) bool { return d.damaged })
-		if len(differences) == 0 || damaged || try == tries { // a damaged file is already being repaired
+		if len(differences) == 0 || damaged || try == tries { // report damage now, before a repair hides it
 			break
 		}
 		time.Sleep(time.Second)
@@ -92,7 +92,7 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 	return nil
 }
 
-// nodeFiles has the data files of a node, or the error.
+// nodeFiles lists the data files of a node. Err is set if the request failed.
 type nodeFiles struct {
 	cli.NodeStatus
 	id          string
@@ -248,7 +248,6 @@ func (v *verifyCmd) printFiles(w io.Writer, nodes []nodeFiles, differences []dif
 	return t.Flush()
 }
 
-// seqRange prints first to last, or none.
 func seqRange(first, last uint64) string {
 	if last < max(first, 1) {
 		return "none"

@@ -17,15 +17,15 @@ const (
 	maxCompletions    = 1000
 )
 
-// CompleteFlag offers words as values of a flag.
+// CompleteFlag registers the words as shell completions for a flag's value.
 func CompleteFlag(cmd *cobra.Command, flag string, words ...string) {
 	if err := cmd.RegisterFlagCompletionFunc(flag, cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp)); err != nil {
 		panic(err) // there is no such flag
 	}
 }
 
-// Complete calls the list function and offers the names that start with the typed word. It offers nothing if the
-// cluster doesn't answer in time, because a shell shows no errors.
+// Complete returns a shell completion function. That function calls list and offers the names that start with the
+// typed word. It ignores errors from list, such as a timeout, because a shell can't show them.
 func Complete(n *Connection, list func(ctx context.Context, c *client.Client, word string) ([]string, error)) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, _ []string, word string) ([]string, cobra.ShellCompDirective) {
 		if err := Apply(cmd); err != nil {

@@ -40,7 +40,7 @@ func (n *Connection) Dial() (*client.Client, error) {
 	return c, nil
 }
 
-// connectTimeout limits the wait for nodes that don't answer while others do.
+// connectTimeout limits how long an unresponsive node delays Connect, provided that another node answers.
 const connectTimeout = time.Second
 
 // Connect returns a client after it has checked that a node answers and that all nodes belong to one cluster.
@@ -85,7 +85,7 @@ func Call[Q, R any](ctx context.Context, c *client.Client, method func(api.Clust
 	return r, err
 }
 
-// Unreachable adds advice to the error of a client that reaches no node.
+// Unreachable adds advice to err if it wraps client.ErrUnavailable.
 func (n *Connection) Unreachable(err error) error {
 	if !errors.Is(err, client.ErrUnavailable) {
 		return err
@@ -94,7 +94,7 @@ func (n *Connection) Unreachable(err error) error {
 		err, strings.Join(n.Addrs, ", "), EnvName("addr"), client.Ports)
 }
 
-// NodeStatus is the answer of one node, or the error.
+// NodeStatus is the result of a status request to one node.
 type NodeStatus struct {
 	Address string
 	Status  *api.GetStatusResponse
@@ -133,7 +133,7 @@ func OneCluster(nodes []NodeStatus) error {
 	return nil
 }
 
-// Waiting returns a function that prints to w why the client waits for nodes.
+// Waiting returns an OnWait callback that prints the reason for the wait to w.
 func Waiting(w io.Writer) func(client.Wait) {
 	return func(wait client.Wait) { fmt.Fprintf(w, "chorale: %v\n", wait) }
 }

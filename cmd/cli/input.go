@@ -95,7 +95,7 @@ func ask(cmd *cobra.Command, prompt string, confirms func(answer string) bool) e
 		break
 	}
 	if err != nil || !IsTerminal(cmd.InOrStdin()) {
-		fmt.Fprintln(cmd.ErrOrStderr()) // nobody pressed Enter
+		fmt.Fprintln(cmd.ErrOrStderr()) // end the prompt's line, because no terminal echoed a newline
 	}
 	if err == nil && !confirms(answer) {
 		return fmt.Errorf("not confirmed, the answer was %.40q: nothing was changed", answer)

@@ -35,7 +35,7 @@ func Count(n uint64) string {
 	return s
 }
 
-// Plural formats a number and the singular or plural of what it counts.
+// Plural formats a count with a noun, such as "1 file" or "2 files".
 func Plural[N int | uint32 | uint64](n N, what string) string {
 	if n != 1 {
 		what += "s"
@@ -43,7 +43,7 @@ func Plural[N int | uint32 | uint64](n N, what string) string {
 	return Count(uint64(n)) + " " + what
 }
 
-// IsTerminal reports whether a stream of a command is a terminal.
+// IsTerminal reports whether a command's stdin, stdout or stderr is a terminal.
 func IsTerminal(stream any) bool {
 	f, ok := stream.(*os.File)
 	return ok && term.IsTerminal(int(f.Fd()))
@@ -108,7 +108,7 @@ func Report(w io.Writer, r interface{ WriteTable(io.Writer) error }, asJSON bool
 	return r.WriteTable(w)
 }
 
-// Progress is a bar on a terminal. The zero value prints nothing. It is safe for concurrent use.
+// Progress is a progress bar on a terminal. It is safe for concurrent use. The zero value prints nothing.
 type Progress struct{ bar *progressbar.ProgressBar }
 
 // NewProgress returns a bar, or the zero value if w is not a terminal. A total of 0 means unknown.
@@ -134,7 +134,7 @@ func (p *Progress) Add(n int) {
 	}
 }
 
-// SetOf sets how much of a total is done.
+// SetOf sets the progress to n out of total.
 func (p *Progress) SetOf(n, total int64) {
 	if p.bar != nil {
 		p.bar.ChangeMax64(total)

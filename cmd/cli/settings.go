@@ -18,11 +18,11 @@ import (
 
 const envPrefix = "CHORALE_"
 
-// commandLineOnly are the flags that neither the environment nor the file can set. A persistent "yes" would
+// commandLineOnly are the flags that neither the environment nor the config file can set. A persistent "yes" would
 // confirm every deletion.
 var commandLineOnly = []string{"config", "help", "version", "yes"}
 
-// setting is a value from the environment or the file.
+// setting is a value from the environment or the config file.
 type setting struct {
 	value string
 	place string // for errors: CHORALE_ADDR, or chorale.conf:3: addr
@@ -89,7 +89,7 @@ func warnUnknown(cmd *cobra.Command) {
 	}
 }
 
-// configFile reads the file of --config or CHORALE_CONFIG, if there is one.
+// configFile reads the file named by --config or CHORALE_CONFIG, if there is one.
 func configFile(cmd *cobra.Command) (map[string]setting, error) {
 	path := cmp.Or(cmd.Flag("config").Value.String(), os.Getenv(EnvName("config")))
 	if path == "" {

@@ -22,8 +22,8 @@ func Usagef(format string, args ...any) error {
 	return &UsageError{fmt.Errorf(format, args...)}
 }
 
-// Prepare gives all commands clear errors for wrong arguments and flags, and completion for flags
-// with a fixed set of values.
+// Prepare replaces cobra's argument and flag errors with clearer ones, in root and all its subcommands. It also adds
+// shell completion to every Choice flag.
 func Prepare(root *cobra.Command) {
 	root.SetFlagErrorFunc(flagError)
 	// For a command group such as "chorale members", print only the usage line that ends in "[command]".
@@ -52,7 +52,7 @@ func prepare(cmd *cobra.Command) {
 	}
 }
 
-// wantSubcommand refuses a command without one of its subcommands.
+// wantSubcommand returns the usage error for a missing or unknown subcommand.
 func wantSubcommand(cmd *cobra.Command, args []string) error {
 	var names []string
 	for _, sub := range cmd.Commands() {

@@ -66,7 +66,7 @@ type Duration struct {
 // PositiveDuration returns a flag for a positive duration. The value of p is the default.
 func PositiveDuration(p *time.Duration) *Duration { return &Duration{p, 1} }
 
-// DurationOrZero returns a flag for a duration that can be 0, which turns something off.
+// DurationOrZero is like PositiveDuration, but the flag also accepts 0.
 func DurationOrZero(p *time.Duration) *Duration { return &Duration{p, 0} }
 
 // Set implements pflag.Value.

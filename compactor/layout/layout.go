@@ -1,5 +1,5 @@
-// Package layout compares compactor.Adaptive with simpler ways to split topics over stores. It measures how much unwanted
-// data readers must read with each split. `chorale split` prints the result.
+// Package layout compares compactor.Adaptive with simpler ways to split topics over stores (compacted files). For
+// each split, it measures the waste: data that readers must read but don't want. `chorale split` prints the result.
 package layout
 
 import (

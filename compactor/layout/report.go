@@ -75,8 +75,7 @@ var pageSource string
 
 var page = template.Must(template.New("page").Parse(pageSource))
 
-// WritePage writes a self-contained HTML page that draws the topics of all splits next to each
-// other, coloured by store.
+// WritePage writes a self-contained HTML page with one treemap per split. Each topic has the colour of its store.
 func (c Comparison) WritePage(w io.Writer) error {
 	type split struct {
 		Name    string  `json:"name"`
