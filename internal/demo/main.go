@@ -39,7 +39,6 @@ func main() {
 	}
 }
 
-// run runs the demo in a temporary directory.
 func run(ctx context.Context, binary, data string) (err error) {
 	begun := time.Now()
 	dir, err := os.MkdirTemp("", "chorale-demo-")

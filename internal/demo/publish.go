@@ -17,7 +17,7 @@ import (
 // acks counts acknowledgements, and measures the longest wait between two of them.
 type acks struct {
 	count atomic.Int64
-	// Accessed only by callbacks, until the publisher is closed.
+	// Until the publisher is closed, only its callbacks may access these fields.
 	last    time.Time
 	longest time.Duration
 }
@@ -31,7 +31,6 @@ func (a *acks) add() {
 	a.count.Add(1)
 }
 
-// await waits until there are n acknowledgements.
 func (a *acks) await(ctx context.Context, n int) error {
 	if !wait.Until(ctx, time.Millisecond, func() bool { return a.count.Load() >= int64(n) }) {
 		return ctx.Err()

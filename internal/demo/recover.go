@@ -47,7 +47,6 @@ func recoverFrom(ctx context.Context, n *procs.Node, stream []tsv.Line, filter s
 	return nil
 }
 
-// comparison checks delivered messages one after the other.
 type comparison struct {
 	want    []tsv.Line
 	next    int

@@ -23,7 +23,7 @@ type Node struct {
 	Dir     string // data directory
 	LogFile string // collects the output of all runs of the node
 	Binary  string
-	Flags   []string // further flags of `chorale serve`
+	Flags   []string // extra flags for `chorale serve`
 
 	bootstrap int      // initial size of the cluster; 0 for a node that joins later
 	seeds     []string // gossip addresses
@@ -60,7 +60,7 @@ func (n *Node) lastLines(count int) (string, error) {
 	return strings.Join(lines[max(0, len(lines)-count):], "\n"), err
 }
 
-// Running reports whether the node was started and not stopped. It doesn't notice a process that exits by itself.
+// Running reports whether the node was started and not stopped. It stays true if the process exits by itself.
 func (n *Node) Running() bool { return n.cmd != nil }
 
 // PID returns the process ID of a running node.
@@ -74,7 +74,7 @@ func (n *Node) Start() error {
 	defer log.Close() // the process has its own file descriptor
 	cmd := exec.Command(n.Binary, n.args()...)
 	cmd.Stdout, cmd.Stderr = log, log
-	// The user's settings aren't meant for this cluster.
+	// Don't let the user's CHORALE_ variables configure this cluster.
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "CHORALE_") })
 	launch := n.Launch
 	if launch == nil {
@@ -92,7 +92,6 @@ func (n *Node) Start() error {
 	return nil
 }
 
-// wait returns when the process has exited.
 func (n *Node) wait() {
 	<-n.exited
 	n.cmd = nil

@@ -128,7 +128,7 @@ func (c *Cluster) Start(ctx context.Context) error {
 	return err
 }
 
-// Dial returns a client that knows these nodes and no others. It starts with a random one.
+// Dial returns a client that uses only the given nodes. It connects to a random node first.
 func Dial(nodes ...*Node) (*client.Client, error) {
 	var addrs []string
 	for _, n := range nodes {
@@ -160,7 +160,7 @@ func (c *Cluster) Leader(ctx context.Context) (*Node, error) {
 	}
 }
 
-// Build compiles chorale with the flags of `make build`, so both share the build cache. The linker gets ldflags.
+// Build compiles chorale and passes ldflags to the linker. It uses the same flags as `make build`, to share the build cache.
 func Build(binary, ldflags string) error {
 	build := exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w "+ldflags, "-o", binary, "chorale/cmd/chorale")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")

@@ -20,7 +20,7 @@ var (
 	// withDurableDirectories lists the packages that must use disk.OS(dir).MkdirAll, which syncs the parent directories.
 	withDurableDirectories = []string{"node", "backup"}
 
-	// clock lists the functions that read the clock or wait for it, by package.
+	// clock lists, by package, the functions that read the clock or wait for time to pass.
 	clock = map[string][]string{
 		"time": {"Now", "Since", "Until", "After", "AfterFunc", "NewTimer", "NewTicker", "Tick", "Sleep"},
 		"wait": {"Sleep", "Until", "Retry"},

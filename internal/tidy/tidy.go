@@ -1,6 +1,6 @@
-// Package tidy checks the project's own rules: which package may import which, what deterministic
-// code may call, how long a function or a DESIGN.md may be, and that each package has a comment. Its
-// test runs the rules over the whole repository.
+// Package tidy checks the project's own coding rules. They restrict imports, calls in deterministic code, and the length of
+// functions and DESIGN.md files. They also require a comment for each package. The test of this package applies the rules to
+// the whole repository.
 package tidy
 
 import (

@@ -30,7 +30,7 @@ type Line struct {
 	Number uint64 // line number, starting at 1
 	Time   int64  // seconds since 1970 UTC
 	Topic  string
-	Size   int64  // of the original payload
+	Size   int64  // size of the original payload in bytes
 	Short  string // start of the payload
 }
 
@@ -106,7 +106,7 @@ func parse(s string) (l Line, reason string) {
 	return l, ""
 }
 
-// Decompress returns the text of r, which may be compressed.
+// Decompress returns a reader that decompresses r if it contains gzip or zstd data. Other data passes through unchanged.
 func Decompress(r io.Reader) (io.ReadCloser, error) {
 	in := bufio.NewReaderSize(r, 64<<10)
 	head, err := in.Peek(4)

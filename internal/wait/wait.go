@@ -19,7 +19,7 @@ func For[T any](ctx context.Context, c <-chan T) bool {
 // Sleep waits until d has passed. It returns false if ctx ends first.
 func Sleep(ctx context.Context, d time.Duration) bool { return For(ctx, time.After(d)) }
 
-// Until calls done at once and then periodically, until it returns true. Until returns false if ctx ends first.
+// Until polls done, first immediately and then periodically, until done returns true. The result is false if ctx ends first.
 func Until(ctx context.Context, every time.Duration, done func() bool) bool {
 	for tick := time.Tick(every); !done(); {
 		if !For(ctx, tick) {

@@ -26,7 +26,6 @@ func (f Finding) String() string { return f.Check + ": " + f.Text }
 // maxFindings limits the findings of one checker.
 const maxFindings = 10
 
-// findings collects the findings of one checker.
 type findings struct {
 	name string
 	list []Finding
@@ -51,11 +50,11 @@ func All(h *history.History, stream []history.Message, deleted ...history.TrimPo
 	return append(out, Reads(h.Reads, stream, deleted...)...)
 }
 
-// farOff is a threshold in ns. If timestamps go back by more, a wrong clock was corrected. A smaller step back is a bug.
+// farOff is a threshold in ns. A timestamp that goes back further counts as a clock correction. A smaller step back is a bug.
 const farOff = int64(60e9)
 
-// Chain finds a wrong seq, a prev that isn't the previous message of the topic, and a timestamp that goes back slightly.
-// Time may go back only to correct a clock that was far off.
+// Chain checks that seqs are consecutive, that each Prev is the seq of the topic's previous message, and that timestamps
+// don't go back. It allows a step back of more than a minute, which counts as the correction of a wrong clock.
 func Chain(stream []history.Message) []Finding {
 	f := findings{name: "broken-chain"}
 	last, time := map[string]uint64{}, int64(0)
@@ -97,12 +96,12 @@ func equal(a, b history.Message) bool {
 type reader struct {
 	to     uint64
 	missed map[string][]history.Message // by topic: neither delivered nor reported as deleted
-	last   map[string]uint64            // the last message of each topic that was delivered
+	last   map[string]uint64            // by topic: the seq of the last delivered message
 	timed  bool                         // the reader started at a timestamp, so it may be told that older messages were deleted
 }
 
-// Reads finds readers that didn't receive exactly the matching messages, and sessions that don't resume where the previous
-// session ended. A deleted message may be missing, but the reader must be notified exactly once. The notification is due
+// Reads checks that each reader received exactly the messages that match its filters, and that each session resumed where the
+// previous one ended. A deleted message may be missing, but the reader must be notified exactly once. The notification is due
 // when the reader reaches a later message of the same topic or the end of the stream.
 func Reads(reads []history.Read, stream []history.Message, deleted ...history.TrimPoint) []Finding {
 	f := findings{name: "wrong-read"}
@@ -136,7 +135,7 @@ func Reads(reads []history.Read, stream []history.Message, deleted ...history.Tr
 	return f.list
 }
 
-// session compares one session with the messages that match.
+// session compares what one session delivered with want, the messages that match its filters.
 func (s *reader) session(f *findings, r history.Read, want []history.Message) {
 	got, early := r.Messages, int64(math.MinInt64)
 	if r.FromTime != 0 {
@@ -162,7 +161,7 @@ func (s *reader) session(f *findings, r history.Read, want []history.Message) {
 	}
 }
 
-// Deleted reports whether a message is before one of the trim points.
+// Deleted reports whether any of the trim points allows m to be deleted.
 func Deleted(points []history.TrimPoint, m history.Message) bool {
 	return slices.ContainsFunc(points, func(p history.TrimPoint) bool {
 		return m.Seq < p.Seq && model.Match([]string{p.Filter}, m.Topic)

@@ -7,7 +7,7 @@ import (
 	"chorale/jepsen/history"
 )
 
-// Placed is a history with the position of each unit in the final stream.
+// Placed is a history plus the position of each unit (see history.Unit) in the final stream.
 type Placed struct {
 	h      *history.History
 	stream []history.Message
@@ -15,8 +15,8 @@ type Placed struct {
 	topics map[string][]uint64 // the seqs of each topic, ascending
 }
 
-// Place looks up each unit in the stream. It also finds messages that are stored twice, that nobody published, or whose topic has
-// changed.
+// Place looks up each unit in the stream. It also finds messages that were stored twice, stored under the wrong topic, or never
+// published.
 func Place(h *history.History, stream []history.Message) (*Placed, []Finding) {
 	twice, foreign := findings{name: "duplicate"}, findings{name: "unexpected"}
 	p := &Placed{h: h, stream: stream, seqs: make([][]uint64, len(h.Units)), topics: map[string][]uint64{}}
@@ -119,7 +119,7 @@ func Torn(p *Placed) []Finding {
 	return f.list
 }
 
-// Reordered finds producers whose units are stored out of order. It also finds skipped units that no refusal explains.
+// Reordered finds producers whose units are stored out of order. It also finds skipped units that had no condition.
 func Reordered(p *Placed) []Finding {
 	f := findings{name: "nonmonotonic-producer"}
 	refused := make([]bool, len(p.seqs))
@@ -220,7 +220,7 @@ func (p *Placed) refusal(f *findings, a history.Attempt, w window) {
 	}
 }
 
-// lastOf returns the newest seq of a topic before a position of the stream.
+// lastOf returns the topic's highest seq that is less than the given seq, or 0 if there is none.
 func (p *Placed) lastOf(topic string, below uint64) uint64 {
 	seqs := p.topics[topic]
 	if i, _ := slices.BinarySearch(seqs, below); i > 0 {

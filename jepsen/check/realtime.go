@@ -8,7 +8,7 @@ import (
 	"chorale/jepsen/history"
 )
 
-// span is the period in which a unit was stored or refused: from its first attempt to its first final answer.
+// span is the period in which a unit was stored or refused. It lasts from the first attempt until a final answer arrives.
 type span struct{ invoke, answer uint64 }
 
 func (p *Placed) spans() []span {

@@ -21,7 +21,7 @@ type Draft struct {
 	Expected *uint64 `json:"expected,omitempty"` // condition: the topic's last seq must equal this value
 }
 
-// Result is the answer to a publisher.
+// Result is the answer that a publisher gets for one attempt.
 type Result string
 
 // Possible results. The first four are final, so the publisher doesn't retry. Seq and Index are fields of Attempt.
@@ -30,7 +30,7 @@ const (
 	Duplicate       Result = "duplicate"        // an earlier attempt stored the unit at Seq
 	Forgotten       Result = "forgotten"        // a retry, but the cluster has forgotten the original result
 	Refused         Result = "refused"          // Messages[Index] failed its condition; Seq is the topic's last seq
-	Gap             Result = "gap"              // the next number of the producer must be Seq
+	Gap             Result = "gap"              // the producer skipped a number; Seq is the expected number
 	ProducerUnknown Result = "producer unknown" // the producer must start with number 1
 	Failed          Result = "failed"           // this attempt hasn't stored the unit and never will
 	Unknown         Result = "unknown"          // this attempt may have stored the unit
@@ -70,7 +70,7 @@ type Read struct {
 	Filters  []string  `json:"filters"`
 	FromTime int64     `json:"fromTime,omitempty"` // requested start time, if any; applies until the first delivery
 	After    uint64    `json:"after"`
-	To       uint64    `json:"to"` // the last resume position
+	To       uint64    `json:"to"` // the reader's position when the session ended
 	Messages []Message `json:"messages"`
 	Expired  []Expired `json:"expired,omitempty"`
 	// Ended means that the reader came to the end of the stream.

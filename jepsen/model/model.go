@@ -49,7 +49,7 @@ func Select(stream []history.Message, filters []string, after, to uint64) []hist
 	return out
 }
 
-// Outcome is the result of a unit.
+// Outcome is the result of publishing a unit.
 type Outcome struct {
 	Result history.Result
 	Seq    uint64
@@ -79,8 +79,8 @@ func (s *State) Advance(now int64) { s.clock.Uptime = max(s.clock.Uptime, now) }
 // Age returns the age of a message in ns of uptime.
 func (s *State) Age(seq uint64) int64 { return s.clock.Uptime - s.stored[seq-1] }
 
-// tick applies a leader's clock. If the stream's time is more than a minute ahead, it is set back to the leader's time,
-// unless the leader's clock is known to be wrong.
+// tick updates the stream's time from a leader's clock. The time goes back only if the clock is more than a minute behind.
+// Exception: if that clock is also behind s.sure and no majority confirms it, the time advances with the uptime instead.
 func (s *State) tick(now Clock) {
 	before := s.clock
 	s.Advance(now.Uptime)

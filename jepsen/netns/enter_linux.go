@@ -16,7 +16,7 @@ const unable = 125
 
 // Enter runs the program again as a child process in a new network namespace, with the same arguments. In the parent, it
 // returns the child's exit code and true. In the child, it returns false. It also returns false if the system doesn't allow
-// namespaces. Call Missing for the reason. Call Enter before anything else, from the main goroutine.
+// namespaces; Missing then returns the reason. Call Enter before anything else, from the main goroutine.
 func Enter() (code int, ran bool) {
 	if os.Getenv(variable) != "" {
 		probe()
@@ -63,7 +63,7 @@ func restarted(flags uintptr) *exec.Cmd {
 	return cmd
 }
 
-// probe enables the loopback device, and creates a small network to see whether the system allows it. If not, it exits.
+// probe enables the loopback device and creates a small trial network. It exits the process if either step fails.
 func probe() {
 	fatal := func(why ...any) {
 		fmt.Fprintln(os.Stderr, "in a network namespace:", fmt.Sprint(why...))

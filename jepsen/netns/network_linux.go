@@ -14,7 +14,7 @@ import (
 
 const (
 	prefix = 24
-	// maxNetworks is the maximum number of networks of a program.
+	// maxNetworks is how many networks one process can create.
 	maxNetworks = 250
 	// maxAddresses limits the addresses in a network. The old addresses of hosts that have moved count too.
 	maxAddresses = 250
@@ -34,11 +34,11 @@ type Network struct {
 	clients   *Host
 	hosts     []*Host // clients first
 	cut       map[[2]*Host]bool
-	addresses int // in use, or used before a host moved
+	addresses int // number of addresses assigned so far
 }
 
-// New creates a network. The program must have called Enter. If the network can't be created or changed, it calls fatal,
-// which must not return. Tests pass t.Fatal.
+// New creates a network. The program must have called Enter. If New or a later change to the network fails, fatal is called.
+// That function must not return. Tests pass t.Fatal.
 func New(fatal func(...any)) *Network {
 	number := networks.Add(1)
 	if number > maxNetworks {
@@ -97,7 +97,6 @@ func (n *Network) Host() *Host {
 	return h
 }
 
-// others returns all hosts except h.
 func (n *Network) others(h *Host) []*Host {
 	return slices.DeleteFunc(slices.Clone(n.hosts), func(other *Host) bool { return other == h })
 }

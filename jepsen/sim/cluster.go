@@ -47,11 +47,11 @@ type cluster struct {
 	ledger   *ledger.Ledger
 	begin    time.Time
 	log      *log.Logger
-	level    hclog.Level // of the nodes' logs; 0 for none
-	applied  uint64      // the highest applied index that the last call of sameTrimPoints saw on any node
+	level    hclog.Level // log level of the nodes; 0 turns their logs off
+	applied  uint64      // highest applied index on any node, as of the last call to sameTrimPoints
 
 	booting   sync.WaitGroup // goroutines that end a fault after a delay, for example by rebooting a machine
-	operating sync.WaitGroup // unfinished work of operators
+	operating sync.WaitGroup // goroutines that replace machines or change the retention
 
 	deadline atomic.Int64 // when clients give up, in Unix ns; 0 for never
 	damaged  sync.Map     // names of the data files that were damaged on one machine
@@ -62,14 +62,14 @@ type cluster struct {
 	seen     map[string]bool   // the events that have happened; see seen.go
 }
 
-// machine is a computer. Its disk survives its process.
+// machine is a simulated computer. Its disk keeps its contents when the node's process ends.
 type machine struct {
 	c      *cluster
 	index  int
 	name   string
 	disk   *disk.Mem
 	starts int
-	// features is the highest feature level that the installed version knows.
+	// features is the highest feature level (version of the log format) that the installed Chorale version supports.
 	features atomic.Uint32
 	// ahead is how far the machine's clock is ahead of the correct time, in ns.
 	ahead atomic.Int64
@@ -84,8 +84,8 @@ type machine struct {
 	// leaving is true while an operator removes the node, which is then allowed to exit. The held flag is true while the
 	// operator replaces the disk. Only the operator may boot the machine during that time.
 	leaving, held atomic.Bool
-	// excused is true after an injected disk fault, so the node may exit and reads may fail. This is permanent, since
-	// damage may be noticed late.
+	// excused is true after an injected disk fault, which allows the node to exit with an error. The flag is never cleared,
+	// because the node may notice the damage much later.
 	excused atomic.Bool
 	live    atomic.Pointer[process] // nil while down
 
@@ -134,7 +134,7 @@ func newCluster(o Options) *cluster {
 	return c
 }
 
-// rng returns the random source of one actor.
+// rng returns a random source for one actor, such as a publisher. It depends only on the seed and the arguments.
 func (c *cluster) rng(actor string, number int) *rand.Rand {
 	h := uint64(number + 1)
 	for _, b := range []byte(actor) {
@@ -163,7 +163,7 @@ func (c *cluster) expired() bool {
 	return deadline != 0 && time.Now().UnixNano() > deadline
 }
 
-// after calls end after a pause, to end a fault. It doesn't wait.
+// after schedules the end of a fault: it calls end in the background after the pause.
 func (c *cluster) after(pause time.Duration, end func()) {
 	c.booting.Go(func() {
 		time.Sleep(pause)
@@ -280,7 +280,7 @@ func (m *machine) boot() (*process, error) {
 	return p, nil
 }
 
-// lingering is how long a hanging call can outlive its process.
+// lingering is how long a hanging disk call can outlive the simulated process that made it.
 const lingering = time.Minute
 
 // The WAL limits are small, so that some entries are read from disk and the log has several files.
@@ -325,17 +325,17 @@ func (m *machine) watch(p *process) {
 	select {
 	case <-p.down:
 	case <-p.ended:
-		p.kill() // also ends its other goroutines
+		p.kill() // stop the process's other goroutines
 		select {
-		case <-p.down: // it was stopped
+		case <-p.down: // the simulation stopped the process on purpose
 		default:
 			m.ended(p.err)
 		}
 	}
 }
 
-// ended restarts a node that stopped by itself, unless the node was removed or is a copy. The stop is a finding, except
-// after an injected disk fault or an error that asks for a restart.
+// ended restarts a node that exited by itself, unless the node was removed or runs on a copied disk. Each restart is a
+// finding, unless a disk fault was injected or err says that the node needs a restart.
 func (m *machine) ended(err error) {
 	if m.copied {
 		return

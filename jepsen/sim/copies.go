@@ -81,8 +81,8 @@ func copyOf(to, from *disk.Mem, dir string) error {
 	return nil
 }
 
-// copyDirectory copies a node's data directory, if the plan says so, and starts a second process on the copy while the node
-// runs. The second process must exit by itself, and the cluster must keep working.
+// copyDirectory copies a node's data directory and starts a second process on the copy while the original node runs. The
+// second process must exit by itself, and the cluster must keep working. This happens only if c.plan.copied is set.
 func (c *cluster) copyDirectory() {
 	if !c.plan.copied {
 		return

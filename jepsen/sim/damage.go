@@ -10,8 +10,8 @@ import (
 	"chorale/node/replica"
 )
 
-// failDisk makes one of the next calls to a machine's disk fail. As on a real disk, a file whose sync fails may
-// lose what was written. The node may end, and is then restarted with a working disk.
+// failDisk makes one of the next calls to a machine's disk fail. As on a real disk, a failed sync may lose the unsynced
+// writes. If the node exits, it is restarted with a working disk.
 func (n *nemesis) failDisk() {
 	m := n.c.machines[n.rng.IntN(nodes)]
 	fault := fmt.Sprintf(`on %s "*" after %d times 1 fail %s`,
@@ -23,7 +23,7 @@ func (n *nemesis) failDisk() {
 	}
 }
 
-// hangDisk makes a disk hang for longer than the node's deadline.
+// hangDisk makes a disk hang for longer than the watchdog of the Raft log allows.
 func (n *nemesis) hangDisk() {
 	m := n.c.machines[n.rng.IntN(nodes)]
 	m.excused.Store(true)

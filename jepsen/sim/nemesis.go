@@ -88,7 +88,7 @@ func (n *nemesis) isolate(i int) {
 	}
 }
 
-// halfIsolateLeader drops either everything that the leader sends or everything that it should receive.
+// halfIsolateLeader drops either all outgoing or all incoming traffic between the leader and the other nodes.
 func (n *nemesis) halfIsolateLeader() {
 	i, deaf := n.c.leader(n.rng), n.rng.IntN(2) == 0
 	n.c.note("half isolate %s, deaf: %v", n.c.machines[i].name, deaf)
@@ -136,7 +136,7 @@ func (c *cluster) crashFor(m *machine, power bool, pause time.Duration) {
 }
 
 // setClock sets a machine's clock to the correct time, to the future, to the past, or to 1970. If the plan requires a
-// majority of correct clocks, setClock always picks the same machine. Otherwise it sometimes sets all clocks for a few
+// majority of correct clocks, setClock always picks the same machine. Otherwise it sometimes makes all clocks wrong for a few
 // seconds, as a faulty time server would.
 func (n *nemesis) setClock() {
 	leader, machines := n.c.leader(n.rng), []int{n.rng.IntN(nodes)}

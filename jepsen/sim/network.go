@@ -84,7 +84,7 @@ func (f fetcher) Fetch(ctx context.Context, from raft.ServerID, h segments.Hash,
 	return err
 }
 
-// connect creates the node's connections to others, as package node does.
+// connect sets up the Raft transport and the gRPC clients for other nodes, as package node does.
 func (p *process) connect(log hclog.Logger) {
 	m := p.m
 	p.host = m.c.net.Attach(m.index, m.copied)
@@ -105,7 +105,7 @@ func (p *process) connect(log hclog.Logger) {
 	p.peers = peers.New(known, grpc.WithContextDialer(p.host.Dial))
 }
 
-// members returns the addresses that the machine knows.
+// members returns the API address of each node, as far as this machine knows. An address can be outdated.
 func (m *machine) members() (out []*api.MemberStatus) {
 	for i, other := range m.c.machines {
 		out = append(out, &api.MemberStatus{NodeId: other.name, ApiAddress: m.c.net.Find(m.index, i) + apiPort})
@@ -120,7 +120,7 @@ func (p *process) serve(log hclog.Logger) {
 		Unreached: func() string { return "" }, Members: p.m.members, Drain: func() {},
 	})
 	listener := p.host.Listen(apiPort)
-	go func() { _ = p.server.GRPC().Serve(listener) }() // it ends with the listener
+	go func() { _ = p.server.GRPC().Serve(listener) }() // Serve returns when the listener is closed
 }
 
 // disconnect ends the connections after the replica has stopped.

@@ -93,7 +93,7 @@ func (o *operator) replace(ctx context.Context, m *machine) {
 	gone := false
 	if !o.c.insist("removal of "+m.name, func(ctx context.Context, e *replica.Replica) error {
 		if _, err := e.Producer(ctx, message.ProducerID{1}); err != nil {
-			return err // the member list is known to be current only after this call has succeeded
+			return err // e.Producer confirms the leadership; without that, the member list may be stale
 		}
 		r, _ := e.Members().Find(m.name)
 		if gone = r.Removed; gone && has(e, m.name) {
@@ -128,8 +128,8 @@ func (o *operator) replace(ctx context.Context, m *machine) {
 	o.c.saw("a machine was replaced")
 }
 
-// replaceLeaderOfTwo makes one node a read replica, which leaves two voters. It then replaces the leader while the network
-// drops the leader's answers. The other voter may need the old leader's vote to be elected, and must get that vote. No other
+// replaceLeaderOfTwo makes one node a non-voter, which leaves two voters. It then replaces the leader while the network drops
+// the leader's responses. The old leader must keep voting, because the other voter may need that vote to be elected. No other
 // fault is active, so a cluster that can't elect a leader here is stuck forever.
 func (c *cluster) replaceLeaderOfTwo() {
 	o := &operator{c, c.rng("parting", 0)}

@@ -28,14 +28,14 @@ type Options struct {
 // plan holds the parameters of a run. They are derived from the seed before the run starts.
 type plan struct {
 	tipBytes, segmentBytes    int64
-	append                    int    // entries per AppendEntries request
-	trailing, threshold       uint64 // Raft's TrailingLogs and SnapshotThreshold
-	storm                     time.Duration
-	probes                    int
-	producers, plain, readers int
-	programs                  int  // number of publishers that use the Go client
-	finalCrash                bool // all nodes lose power before the final reads
-	finalRestart              bool // after the final reads, all nodes are restarted and read again
+	append                    int           // entries per AppendEntries request
+	trailing, threshold       uint64        // Raft's TrailingLogs and SnapshotThreshold
+	storm                     time.Duration // how long faults are injected
+	probes                    int           // number of goroutines that make short reads; see cluster.probe
+	producers, plain, readers int           // number of publishers with a producer ID, publishers without one, and subscribers
+	programs                  int           // number of publishers that use the Go client
+	finalCrash                bool          // all nodes lose power before the final reads
+	finalRestart              bool          // after the final reads, all nodes are restarted and read again
 	meanPause                 time.Duration
 	maxUnits, maxUnitMessages int
 	conditional               int // percentage of units with a condition

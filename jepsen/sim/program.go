@@ -17,7 +17,7 @@ import (
 const programs = 50
 
 // program simulates an application that publishes with the Go client. It crashes now and then, and resumes with the first
-// unit that has no outcome. Use it from one goroutine.
+// unit that has no final answer. Use it from one goroutine.
 type program struct {
 	c      *cluster
 	id     int
@@ -27,7 +27,7 @@ type program struct {
 
 func (c *cluster) program(id int) *program { return &program{c: c, id: id, rng: c.rng("program", id)} }
 
-// run publishes until ctx ends and every unit has its outcome.
+// run publishes until ctx ends and every unit has a final answer.
 func (p *program) run(ctx context.Context) {
 	var left []outgoing
 	for ; ctx.Err() == nil || len(left) > 0; time.Sleep(50 * time.Millisecond) {
@@ -38,7 +38,7 @@ func (p *program) run(ctx context.Context) {
 	}
 }
 
-// live runs the program once. It publishes the given units and then new units, and returns the units without an outcome.
+// live runs the program until it exits or crashes. It resends units, publishes new ones, and returns those with no final answer.
 func (p *program) live(ctx context.Context, units []outgoing) (left []outgoing) {
 	cl := p.c.dial(p.rng)
 	defer cl.Close()

@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// window is how many batches a publisher has in flight.
+	// window is how many batches of new units a publisher creates at a time.
 	window = 3
 	// patience is how long a publisher waits for an answer.
 	patience = 5 * time.Second

@@ -13,8 +13,8 @@ import (
 	"chorale/retention"
 )
 
-// retain changes the retention of the stream and of subtrees until ctx ends. Then it removes all limits, so that the final readers
-// get the same messages.
+// retain changes the retention of the stream and of subtrees until ctx ends. Then it removes all limits, so that no messages
+// expire while the nodes' streams are compared.
 func (c *cluster) retain(ctx context.Context) {
 	rng := c.rng("retainer", 0)
 	for ctx.Err() == nil {
@@ -47,7 +47,7 @@ func setRules(rules []retention.Rule) leaderCall {
 	}
 }
 
-// randomRules returns rules for subtrees of every depth and for topics.
+// randomRules returns random retention rules for single topics and for subtrees of different depths.
 func randomRules(rng *rand.Rand) (out []retention.Rule) {
 	for _, filter := range []string{"app/**", "app/orders", "app/orders/**", "app/orders/created", "app/prices/**", "app/rare/**", "sys/**", "sys/log/n1/warn", "x/**"} {
 		if rng.IntN(3) > 0 {

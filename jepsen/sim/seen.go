@@ -61,14 +61,14 @@ func (c *cluster) lookAtLog(t ledger.Truth) {
 	c.sawIf(t.Clocks.Falls > 0, "the stream's time fell")
 }
 
-// lookAtFiles records the events that the files of a manifest show.
+// lookAtFiles records an event if the manifest shows that a compaction dropped deleted messages.
 func (c *cluster) lookAtFiles(m segments.Manifest) {
 	for _, r := range m.Ranges() {
 		c.sawIf(!r.Full(), "a merge left out deleted messages")
 	}
 }
 
-// lagging records an event if a reader's next message is no longer in the tip.
+// lagging records an event if the message after the given seq has left the tip (the in-memory ring buffer) of any node.
 func (c *cluster) lagging(at uint64) {
 	for _, m := range c.machines {
 		if p := m.process(); p != nil && at+1 < p.replica.TipFirst() {

@@ -17,26 +17,26 @@ import (
 	"chorale/segments"
 )
 
-// These timeouts limit the virtual time in which the cluster must recover after all faults end. A leader may wait 30 s for a
+// After all faults end, the cluster must recover within these timeouts, in virtual time. A leader may wait 30 s for a
 // node that was killed while installing a snapshot. Raft then waits another 10.24 s before it contacts that node again.
 const (
 	settleWithin  = 45 * time.Second
 	publishWithin = 45 * time.Second
 )
 
-// Report is the result of one history.
+// Report is the result of one run.
 type Report struct {
 	Findings []check.Finding
 	History  *history.History
 	// Stream has all messages that were ever stored. Expired ones come from the model.
 	Stream []history.Message
-	// Seen lists the events that happened.
+	// Seen lists the events from seen.go that happened in this run.
 	Seen string
 	// Virtual is how much virtual time passed.
 	Virtual time.Duration
 }
 
-// Run runs one history. It must be called inside a bubble of testing/synctest.
+// Run runs one simulation and checks its history. It must be called inside a testing/synctest bubble.
 func Run(o Options) Report {
 	defer fixed.Collect()()
 	c := newCluster(o)

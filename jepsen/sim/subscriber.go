@@ -33,7 +33,7 @@ func (c *cluster) dial(rng *rand.Rand, addresses ...string) *client.Client {
 type subscriber struct {
 	c       *cluster
 	id      int
-	node    string // "" for any
+	node    string // the node to read from; "" for any node
 	rng     *rand.Rand
 	client  *client.Client
 	filters []string
@@ -42,7 +42,7 @@ type subscriber struct {
 	fromTip bool
 	slow    time.Duration
 	ended   bool // the last session came to the end of the stream
-	broken  bool // there was a finding
+	broken  bool // this reader has reported a finding
 }
 
 func (s *subscriber) found(what, format string, args ...any) {
@@ -159,7 +159,7 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 	}
 	s.from, s.fromTip = client.Resume(resume), false
 	if len(kept) > 0 {
-		s.time = 0 // the start is over, even if the time of the stream falls later
+		s.time = 0 // the start time applies only until the first delivery, even if timestamps go back later
 	}
 	s.c.sawIf(len(r.Expired) > 0, "a reader was told of deleted messages")
 }

@@ -13,7 +13,7 @@ import (
 
 // outgoing is a unit that waits to be sent.
 type outgoing struct {
-	index  int // in the history
+	index  int // index into History.Units
 	unit   history.Unit
 	drafts []message.Draft
 }
@@ -29,7 +29,7 @@ var filterSets = [][]string{
 	{"app/prices/c/**", "app/prices/a"}, {"x/**"}, {"*/log"}, {"none/of/this"}, {"app/**", "app/orders/**", "sys/**"},
 }
 
-// topic picks a topic. A few are frequent, and some are new.
+// topic picks a random topic. It favors the start of the list, and occasionally generates a name that isn't listed.
 func topic(rng *rand.Rand) string {
 	if rng.IntN(40) == 0 {
 		return fmt.Sprintf("app/rare/t%d", rng.IntN(200))
@@ -71,7 +71,7 @@ func (c *cluster) expectation(rng *rand.Rand, topic string) uint64 {
 	return c.known[topic]
 }
 
-// learn remembers the seqs in the answer to a unit.
+// learn updates c.known with the seqs from an answer.
 func (c *cluster) learn(o outgoing, a history.Attempt) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

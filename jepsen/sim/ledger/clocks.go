@@ -10,18 +10,18 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// slack is the longest time between reading the clocks and storing the entry. The disk can hang in between.
+// slack is the longest allowed delay between reading the leader's clocks and storing the entry. The disk can hang in between.
 const slack = time.Minute
 
-// Clocks compares what leaders put into the log with the time that really passed.
+// Clocks compares the timestamps and uptimes in the log with the simulation's true time.
 type Clocks struct {
 	// Falls counts how many times message timestamps went back.
 	Falls int
-	// Wrong describes the first message that got a wrong timestamp although the leader was sure of the time.
+	// Wrong describes the first message that got a wrong timestamp although a majority of the clocks agreed on the time.
 	Wrong string
 
-	hasty string        // describes the first entry whose uptime rose faster than time passed
-	least time.Duration // the smallest difference between uptime and time so far
+	hasty string        // describes the first entry in which the uptime advanced faster than the true time
+	least time.Duration // minimum of uptime minus true time so far
 	any   bool
 	last  int64
 }
@@ -37,8 +37,8 @@ func (c *Clocks) note(e raft.Log, uptime int64) {
 	}
 }
 
-// messages checks the timestamps in s.Stream[first:], which are the messages that the entry stored. A leader is sure of the
-// time if it has compared clocks with a majority.
+// messages checks the timestamps in s.Stream[first:], which are the messages that the entry stored. The argument sure is true
+// if a majority of the clocks agreed with the entry's time.
 func (c *Clocks) messages(e raft.Log, sure bool, s *model.State, first int) {
 	for _, m := range s.Stream[first:] {
 		if m.Time < c.last {

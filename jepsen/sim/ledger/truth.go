@@ -24,20 +24,20 @@ type Truth struct {
 	// Oldest is the trim point of the stream: the first seq that must still exist.
 	Oldest uint64
 
-	// TrimPoints has the trim points of subtrees by filter.
+	// TrimPoints maps the filter of each subtree to its trim point.
 	TrimPoints map[string]uint64
 
-	// Clocks compares the leaders' clocks with real time.
+	// Clocks compares the leaders' clocks with the simulation's true time.
 	Clocks Clocks
 
 	// Drops counts the commands that deleted fully expired files.
 	Drops int
-	// Rewrites counts the compactions that rewrote a single range.
+	// Rewrites counts the compactions that rewrote the files of one seq range without merging it with other ranges.
 	Rewrites int
 
 	ranges    map[[2]uint64]bool // first and last seq of every range that was ever added to the manifest
 	rules     retention.Rules
-	outcomes  map[string][]model.Outcome // of each unit, by the body of its first message
+	outcomes  map[string][]model.Outcome // outcomes of each unit, keyed by the body of its first message
 	retention raftfsm.Retention
 }
 
@@ -155,7 +155,7 @@ func (t Truth) Deleted() []history.TrimPoint {
 	return append(t.trimPoints(), history.TrimPoint{Filter: retention.WholeStream, Seq: t.Oldest})
 }
 
-// Left returns the messages that aren't below a trim point.
+// Left returns the messages that remain after the trim points of subtrees are applied. It ignores t.Oldest.
 func (t Truth) Left(stream []history.Message) (out []history.Message) {
 	points := t.trimPoints()
 	for _, m := range stream {

@@ -16,7 +16,7 @@ import (
 var ErrOff = errors.New("the process has ended")
 
 // Drive is the file system of one process. Operations sleep without holding a lock, so a crash can happen before or during a
-// sync. After Off, the process can't change the disk. Only a call that already hangs in the wrapped FS can still finish.
+// sync. After Off, the process can't change the disk, except through a call that is already blocked in the wrapped FS.
 type Drive struct {
 	disk.FS
 	off atomic.Bool
@@ -119,7 +119,7 @@ func (f *file) Write(b []byte) (int, error) {
 	return f.File.Write(b)
 }
 
-// Sync implements disk.File. The data becomes durable halfway through.
+// Sync implements disk.File. The data becomes durable in the middle of the call, so a crash can come before or after that.
 func (f *file) Sync() error {
 	if err := f.d.wait(syncTime / 2); err != nil {
 		return err

@@ -25,7 +25,6 @@ const (
 // Snapshots is a raft.SnapshotStore. Each snapshot is a JSON file, and the names sort by age.
 type Snapshots struct{ fsys disk.FS }
 
-// snapshot is the content of a file.
 type snapshot struct {
 	Meta  raft.SnapshotMeta
 	State []byte

@@ -44,7 +44,7 @@ func (s *Stable) Get(key []byte) ([]byte, error) {
 	if value, ok := s.values[string(key)]; ok {
 		return value, nil
 	}
-	return nil, errors.New("not found") // Raft compares the text
+	return nil, errors.New("not found") // Raft checks for this exact error text
 }
 
 // SetUint64 implements raft.StableStore.

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// conn is one end of a connection. It implements net.Conn. A write never blocks, because histories send little.
+// conn is one end of a connection. It implements net.Conn. Writes never block: a run sends too little data to need flow control.
 type conn struct {
 	host     *Host
 	peer     *conn
@@ -26,7 +26,7 @@ type conn struct {
 	alarm    *time.Timer // wakes Read at the deadline
 }
 
-// packet is data, or the end of the connection.
+// packet carries either data or the error that ends the connection.
 type packet struct {
 	at   time.Time
 	data []byte
@@ -51,7 +51,7 @@ func (c *conn) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// send sends a packet to this end.
+// send queues a packet from the peer. The packet arrives at c after the link's latency.
 func (c *conn) send(p packet) {
 	p.at = time.Now().Add(c.host.net.latency(c.peer.host.node, c.host.node))
 	c.mu.Lock()
@@ -64,7 +64,7 @@ func (c *conn) send(p packet) {
 	c.incoming = append(c.incoming, p)
 }
 
-// arrive delivers the packets whose time has come.
+// arrive delivers the packets that are due.
 func (c *conn) arrive() {
 	how := c.host.net.reach(c)
 	if how == refused {
@@ -123,7 +123,7 @@ func (c *conn) fail(err error) {
 	c.changed.Broadcast()
 }
 
-// Close implements net.Conn. What was written still arrives.
+// Close implements net.Conn. Data that was already written still reaches the peer.
 func (c *conn) Close() error {
 	c.host.remove(c)
 	c.close(true)

@@ -132,7 +132,7 @@ const (
 	nodesTold = 3
 )
 
-// Find returns the address that one node knows for another, without a port. It can be outdated.
+// Find returns the address of node "to" as node "from" knows it. The address has no port and can be outdated.
 func (w *Network) Find(from, to int) string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -328,7 +328,7 @@ func (l *listener) connect(from *Host) *conn {
 	}
 }
 
-// add registers a connection, so that closing the host also closes it. The result is false if the host is already closed.
+// add registers c, so that Host.Close closes it. The result is false if the host is already closed.
 func (h *Host) add(c *conn) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
