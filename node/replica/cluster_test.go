@@ -47,13 +47,14 @@ type testNode struct {
 	replica   *Replica
 	cancel    context.CancelFunc
 	ended     chan error
-	fetched   atomic.Int64            // files that other nodes copied from this one
-	reachable atomic.Pointer[Replica] // nil while no other node reaches it
-	stingy    atomic.Bool             // other nodes can't copy its files
-	ahead     atomic.Int64            // of its wall clock, in ns
-	free      atomic.Int64            // bytes on its disk
-	voteless  atomic.Bool             // answers to its vote requests are lost
-	narrow    atomic.Bool             // its large entries are lost
+	fetched   atomic.Int64               // files that other nodes copied from this one
+	reachable atomic.Pointer[Replica]    // nil while no other node reaches it
+	stingy    atomic.Bool                // other nodes can't copy its files
+	ahead     atomic.Int64               // of its wall clock, in ns
+	free      atomic.Int64               // bytes on its disk
+	voteless  atomic.Bool                // answers to its vote requests are lost
+	nextSync  atomic.Pointer[chan error] // if set, the next write to the log waits for its result here
+	narrow    atomic.Bool                // its large entries are lost
 }
 
 // lossy is a transport that loses answers to vote requests while the node is voteless, and large entries while it
@@ -128,13 +129,21 @@ func (p lossyPipeline) AppendEntries(q *raft.AppendEntriesRequest, a *raft.Appen
 const commitTimeout = 50 * time.Millisecond
 
 // syncedLog takes time to store entries, like a disk.
-type syncedLog struct{ *raft.InmemStore }
+type syncedLog struct {
+	*raft.InmemStore
+	node *testNode
+}
 
 const syncTime = 300 * time.Microsecond
 
 // StoreLogs implements raft.LogStore.
 func (s syncedLog) StoreLogs(logs []*raft.Log) error {
 	time.Sleep(syncTime)
+	if sync := s.node.nextSync.Swap(nil); sync != nil {
+		if err := <-*sync; err != nil {
+			return err
+		}
+	}
 	return s.InmemStore.StoreLogs(logs)
 }
 
@@ -208,7 +217,7 @@ func (n *testNode) start() {
 	_, n.transport = raft.NewInmemTransport(raft.ServerAddress(n.id))
 	var err error
 	n.replica, err = Open(n.settings, Environment{
-		Files: n.files.Mount(), Logs: syncedLog{n.store}, Stable: n.store, Snapshots: n.snaps,
+		Files: n.files.Mount(), Logs: syncedLog{n.store, n}, Stable: n.store, Snapshots: n.snaps,
 		Transport: lossy{n.transport, n}, Peers: n, Space: n.space, Wall: func() time.Time { return time.Now().Add(time.Duration(n.ahead.Load())) },
 		Log: hclog.New(&hclog.LoggerOptions{Name: string(n.id), Level: hclog.Debug, Output: n.c}),
 	})

@@ -7,7 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"chorale/disk"
 	"chorale/internal/wait"
 	"chorale/raftfsm"
 
@@ -18,7 +17,7 @@ const (
 	// entryBytes limits the size of an entry that combines several batches. In a larger entry, more batches share one fsync.
 	// But an entry must arrive within Raft's RPC timeout, and it delays all later entries.
 	entryBytes = 512 << 10
-	// inFlight limits the number of pending entries: the leader stores one entry while the followers store the previous one.
+	// inFlight limits the number of pending entries: one is being stored while the previous one commits.
 	// Batches that arrive meanwhile share the next entry and its fsync. This needs no timer and adds no delay at low load.
 	inFlight = 2
 	// hashicorp/raft 1.8.0 can lose track of a leadership transfer, and then refuses entries forever. A transfer counts as
@@ -215,14 +214,12 @@ func (c *committer) await(f flight) (result raftfsm.Result, err error) {
 }
 
 // classify wraps a Raft error in ErrUnavailable if the entry can never be committed. Otherwise it uses ErrUnknown.
+// That includes entries that the leader failed to store, because its followers may have them.
 func classify(err error) error {
 	for _, refused := range []error{raft.ErrNotLeader, raft.ErrLeadershipTransferInProgress, raft.ErrEnqueueTimeout} {
 		if errors.Is(err, refused) {
 			return fmt.Errorf("%w: %w", ErrUnavailable, err)
 		}
-	}
-	if disk.IsShortage(err) { // the leader couldn't write the entry to its log
-		return fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
 	return fmt.Errorf("%w: %w", ErrUnknown, err)
 }

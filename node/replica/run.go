@@ -92,7 +92,8 @@ func (r *Replica) start() (*raft.Raft, error) {
 	go func() {
 		defer close(started)
 		var err error
-		raftNode, err = raft.NewRaft(r.raftConfig(), r.fsm, r.env.Logs, r.env.Stable, r.fsm.gate.guard(r.env.Snapshots), r.transport)
+		logs := announcingLog{r.env.Logs, r.transport}
+		raftNode, err = raft.NewRaft(r.raftConfig(), r.fsm, logs, r.env.Stable, r.fsm.gate.guard(r.env.Snapshots), r.transport)
 		started <- err
 	}()
 	err, ok := <-started

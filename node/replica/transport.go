@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"io"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"chorale/disk"
 	"chorale/internal/wait"
+	"chorale/raftfsm"
 
 	"github.com/hashicorp/raft"
 )
@@ -43,6 +45,8 @@ type raftTransport struct {
 	progress atomic.Uint64
 	// committed is the newest entry that this node has committed as leader.
 	committed atomic.Pointer[position]
+	// newest is the last write of commands to this node's log as leader. It may still be in progress.
+	newest atomic.Pointer[logWrite]
 
 	mu        sync.Mutex
 	pipelines map[*pipeline]struct{} // the open pipelines; nil after Close
@@ -108,11 +112,52 @@ func (r countingReader) Read(b []byte) (int, error) {
 // position holds the index of a committed entry and this node's term after the commit. The entry's own term can be lower.
 type position struct{ index, term uint64 }
 
+// logWrite is a write of new entries to the leader's log.
+type logWrite struct {
+	entries []*raft.Log
+	stored  chan struct{} // closed if and when the write succeeds
+}
+
+// announcingLog passes a leader's new commands to the transport before it stores them. The leader and its followers then
+// sync at the same time (Ongaro, "Consensus: Bridging Theory and Practice", section 10.2.1).
+type announcingLog struct {
+	raft.LogStore
+	transport *raftTransport
+}
+
+// IsMonotonic implements raft.MonotonicLogStore.
+func (l announcingLog) IsMonotonic() bool {
+	m, ok := l.LogStore.(raft.MonotonicLogStore)
+	return ok && m.IsMonotonic()
+}
+
+// StoreLogs implements raft.LogStore.
+func (l announcingLog) StoreLogs(entries []*raft.Log) error {
+	if first := entries[0]; first.Type != raft.LogCommand || len(first.Extensions) > 0 { // a follower's entries are sealed
+		return l.LogStore.StoreLogs(entries)
+	}
+	for _, e := range entries {
+		raftfsm.Seal(e)
+	}
+	w := &logWrite{entries, make(chan struct{})}
+	l.transport.newest.Store(w)
+	l.transport.wakePipelines()
+	runtime.Gosched() // let the pipelines send before this thread blocks in the sync
+	if err := l.LogStore.StoreLogs(entries); err != nil {
+		// Raft steps down now. A pipeline that waits for this write could block it, and it would keep sending heartbeats.
+		l.transport.mu.Lock()
+		defer l.transport.mu.Unlock()
+		l.transport.closePipelines()
+		return err
+	}
+	close(w.stored)
+	return nil
+}
+
 // maxUnread is how many unread answers a pipeline can buffer. Raft stops sending before the buffer is full.
 const maxUnread = 64
 
-// pipeline wraps a raft.AppendPipeline. It sends the commit index as soon as the follower's newest entry commits. Raft
-// itself only sends the commit index with the next entry, or after CommitTimeout.
+// pipeline wraps a raft.AppendPipeline, and sends entries and the commit index sooner than Raft would. See sendAhead.
 //
 // The wrapper also buffers answers. When a follower refuses entries, Raft stops reading answers, but it may already be
 // sending more entries. Without the buffer, that send would block forever, and the follower would get no more entries.
@@ -122,7 +167,7 @@ type pipeline struct {
 	transport *raftTransport
 	closed    context.Context
 	close     context.CancelFunc
-	wake      wait.Signal // transport.committed has changed
+	wake      wait.Signal // transport.committed or transport.newest has changed
 	sending   disk.IOLock
 	// last is a copy of the newest request, without its entries. The lock p.sending guards it.
 	last raft.AppendEntriesRequest
@@ -148,7 +193,11 @@ func (t *raftTransport) AppendEntriesPipeline(id raft.ServerID, to raft.ServerAd
 	}
 	p.closed, p.close = context.WithCancel(context.Background())
 	t.pipelines[p] = struct{}{}
-	go p.tell()
+	go func() {
+		for wait.For(p.closed, p.wake) {
+			p.sendAhead()
+		}
+	}()
 	go p.receive()
 	return p, nil
 }
@@ -160,6 +209,11 @@ func (p *pipeline) receive() {
 	for {
 		select {
 		case a := <-p.AppendPipeline.Consumer():
+			// Raft assumes that it has stored whatever a follower acknowledges.
+			w, sent := p.transport.newest.Load(), a.Request().Entries
+			if w != nil && len(sent) > 0 && sent[0] == w.entries[0] && !wait.For(p.closed, w.stored) {
+				return
+			}
 			select {
 			case p.answers <- a:
 			case <-p.closed.Done():
@@ -174,6 +228,10 @@ func (p *pipeline) receive() {
 // commit lets the followers know that an entry is committed.
 func (t *raftTransport) commit(p position) {
 	t.committed.Store(&p)
+	t.wakePipelines()
+}
+
+func (t *raftTransport) wakePipelines() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for p := range t.pipelines {
@@ -185,6 +243,9 @@ func (t *raftTransport) commit(p position) {
 func (p *pipeline) AppendEntries(q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
 	p.sending.Lock()
 	defer p.sending.Unlock()
+	if sent := p.last.PrevLogEntry; q.PrevLogEntry < sent && q.PrevLogEntry+uint64(len(q.Entries)) <= sent {
+		return nil, nil // sendAhead got there first. Raft reads answers from Consumer, and ignores this future.
+	}
 	return p.send(q, a)
 }
 
@@ -192,30 +253,36 @@ func (p *pipeline) send(q *raft.AppendEntriesRequest, a *raft.AppendEntriesRespo
 	if err := p.transport.muted(); err != nil {
 		return nil, err
 	}
+	future, err := p.AppendPipeline.AppendEntries(q, a)
+	if err != nil {
+		return nil, err
+	}
 	p.last = *q
 	if n := len(q.Entries); n > 0 {
 		p.last.PrevLogEntry, p.last.PrevLogTerm, p.last.Entries = q.Entries[n-1].Index, q.Entries[n-1].Term, nil
 	}
-	return p.AppendPipeline.AppendEntries(q, a)
+	return future, nil
 }
 
-// tell notifies the follower when the last entry that was sent is committed. Earlier entries need no notification,
-// because later requests carry the commit index. A pipeline from an earlier term may have sent another entry with this
-// index, so the terms must match.
-func (p *pipeline) tell() {
-	for {
-		select {
-		case <-p.wake:
-			p.sending.Lock()
-			c, q := *p.transport.committed.Load(), p.last
-			if c == (position{q.PrevLogEntry, q.PrevLogTerm}) && q.Term == c.term && q.LeaderCommitIndex < c.index {
-				q.LeaderCommitIndex = c.index
-				p.send(&q, new(raft.AppendEntriesResponse)) // if this fails, Raft's next request fails too
-			}
-			p.sending.Unlock()
-		case <-p.closed.Done():
-			return
-		}
+// sendAhead sends one of two things to a follower that is up to date:
+//   - the entries that the leader is storing. Raft would send them after the sync.
+//   - the commit index, once it reaches the follower's newest entry. Raft would send it with the next entry, or after
+//     CommitTimeout.
+//
+// The pipeline may be left over from an earlier term, so the terms must match.
+func (p *pipeline) sendAhead() {
+	p.sending.Lock()
+	defer p.sending.Unlock()
+	q := p.last
+	if c := p.transport.committed.Load(); c != nil && c.term == q.Term {
+		q.LeaderCommitIndex = max(q.LeaderCommitIndex, c.index)
+	}
+	if w := p.transport.newest.Load(); w != nil && w.entries[0].Term == q.Term && w.entries[0].Index == q.PrevLogEntry+1 {
+		q.Entries = w.entries
+	}
+	newlyCommitted := q.LeaderCommitIndex > p.last.LeaderCommitIndex && q.LeaderCommitIndex == q.PrevLogEntry && q.PrevLogTerm == q.Term
+	if len(q.Entries) > 0 || newlyCommitted {
+		p.send(&q, new(raft.AppendEntriesResponse)) // if this fails, Raft's next request fails too
 	}
 }
 
@@ -232,12 +299,17 @@ func (p *pipeline) Close() error {
 func (t *raftTransport) Close() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	t.closePipelines()
+	t.pipelines = nil
+	return t.Transport.Close()
+}
+
+// closePipelines makes all sends on the open pipelines fail. The caller holds t.mu.
+func (t *raftTransport) closePipelines() {
 	for p := range t.pipelines {
 		p.close()
 		_ = p.AppendPipeline.Close()
 	}
-	t.pipelines = nil
-	return t.Transport.Close()
 }
 
 // stepDown mutes this node for a while if it is the leader but can't commit its entries. Another node can then take over.

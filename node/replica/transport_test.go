@@ -1,9 +1,13 @@
 package replica
 
 import (
+	"errors"
 	"io"
+	"syscall"
 	"testing"
 	"time"
+
+	"chorale/message"
 
 	"github.com/hashicorp/raft"
 )
@@ -16,31 +20,7 @@ func TestUnreadAnswers(t *testing.T) {
 		"refusal":    {Term: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			listen := func() *raft.NetworkTransport {
-				n, err := raft.NewTCPTransport("127.0.0.1:0", nil, 1, time.Minute, io.Discard)
-				if err != nil {
-					t.Fatal(err)
-				}
-				t.Cleanup(func() { _ = n.Close() })
-				return n
-			}
-			leader, follower := listen(), listen()
-			go func() {
-				for {
-					select {
-					case q := <-follower.Consumer():
-						q.Respond(&answer, nil)
-					case <-t.Context().Done():
-						return
-					}
-				}
-			}()
-			voice := newRaftTransport(leader)
-			p, err := voice.AppendEntriesPipeline("follower", follower.LocalAddr())
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer p.Close()
+			voice, p := tcpPipeline(t, answer)
 			sent := make(chan error)
 			go func() {
 				for err := error(nil); err == nil; {
@@ -69,5 +49,105 @@ func TestUnreadAnswers(t *testing.T) {
 			for next() == nil {
 			}
 		})
+	}
+}
+
+// TestFollowersSyncWithLeader stalls the leader's sync. The followers must get the entry meanwhile, and the publisher must
+// wait. If the sync then fails, the publisher must not be told that nothing was stored.
+func TestFollowersSyncWithLeader(t *testing.T) {
+	for syncErr, want := range map[error]error{nil: nil, syscall.ENOSPC: ErrUnknown} {
+		inBubble(t, 3, nil, func(c *cluster) {
+			c.pass(time.Minute)
+			leader := c.leader()
+			leader.mustPublish("a", "first")
+			before, _ := leader.store.LastIndex()
+			sync, result := make(chan error), make(chan error, 1)
+			leader.nextSync.Store(&sync)
+			go func() {
+				_, err := leader.publish(batchOf(message.ProducerID{}, 0, "a", "second"))
+				result <- err
+			}()
+			c.pass(10 * syncTime)
+			for _, n := range c.nodes {
+				if last, _ := n.store.LastIndex(); (last > before) != (n != leader) || len(result) > 0 {
+					t.Errorf("during the sync of entry %d, %s has entry %d, and there are %d results", before+1, n.id, last, len(result))
+				}
+			}
+			sync <- syncErr
+			if err := <-result; !errors.Is(err, want) {
+				t.Errorf("got %v, want %v", err, want)
+			}
+			c.pass(time.Minute)
+			for _, n := range c.nodes {
+				if got := n.read(0, "**"); len(got) != 2 {
+					t.Errorf("%s delivers %q, want both messages", n.id, got)
+				}
+			}
+		})
+	}
+}
+
+// tcpPipeline returns a transport, and its pipeline to a follower that always gives the same answer.
+func tcpPipeline(t *testing.T, answer raft.AppendEntriesResponse) (*raftTransport, raft.AppendPipeline) {
+	listen := func() *raft.NetworkTransport {
+		n, err := raft.NewTCPTransport("127.0.0.1:0", nil, 1, time.Minute, io.Discard)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = n.Close() })
+		return n
+	}
+	leader, follower := listen(), listen()
+	go func() {
+		for {
+			select {
+			case q := <-follower.Consumer():
+				q.Respond(&answer, nil)
+			case <-t.Context().Done():
+				return
+			}
+		}
+	}()
+	voice := newRaftTransport(leader)
+	p, err := voice.AppendEntriesPipeline("follower", follower.LocalAddr())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = p.Close() })
+	return voice, p
+}
+
+// fullLog is a log whose writes fail after they have called stall.
+type fullLog struct {
+	raft.LogStore
+	stall func()
+}
+
+func (l fullLog) StoreLogs([]*raft.Log) error {
+	l.stall()
+	return syscall.ENOSPC
+}
+
+// TestPipelineDuringFailedWrite sends Raft's periodic requests while the leader's write stalls and then fails. None may
+// block, because Raft could then never stop its heartbeats.
+func TestPipelineDuringFailedWrite(t *testing.T) {
+	transport, p := tcpPipeline(t, raft.AppendEntriesResponse{Term: 1, Success: true})
+	send := func(previous uint64) error {
+		_, err := p.AppendEntries(&raft.AppendEntriesRequest{Term: 1, PrevLogEntry: previous}, new(raft.AppendEntriesResponse))
+		return err
+	}
+	stall := func() {
+		for range 10 {
+			if err := send(1); err != nil {
+				t.Error(err)
+			}
+			p.(*pipeline).sendAhead()
+		}
+	}
+	if err := (announcingLog{fullLog{stall: stall}, transport}).StoreLogs([]*raft.Log{{Term: 1, Index: 2}}); err == nil {
+		t.Error("the write succeeded")
+	}
+	if err := send(2); err == nil {
+		t.Error("the pipeline is still open")
 	}
 }
