@@ -22,11 +22,11 @@ const (
 )
 
 // limitsFor returns the log's limits for a disk of the given size (0 if unknown). A small disk gets small files, because the
-// log frees space only by deleting whole files. The leader serves followers from the cache, which holds half a second of
+// log frees space only by deleting whole files. The leader serves followers from the cache, which holds about 0.2 s of
 // entries at the highest measured publish rate.
 func limitsFor(diskBytes int64) wal.Limits {
 	const file = 64 << 20
-	return wal.Limits{File: min(cmp.Or(diskBytes/32, file), file), Cache: 32 << 20}
+	return wal.Limits{File: min(cmp.Or(diskBytes/32, file), file), Cache: 16 << 20}
 }
 
 var errOldSnapshot = errors.New("this node has a newer snapshot")

@@ -20,6 +20,10 @@ import (
 // keepBytes is the capacity of the largest buffer that is kept for reuse.
 const keepBytes = 4 << 20
 
+// After a frame of at least uncachedBytes, the file is dropped from the page cache. The log is rarely read, so its pages would
+// only displace those of data files.
+const uncachedBytes = 64 << 10
+
 // Limits holds the size limits of a log, in bytes.
 type Limits struct {
 	File  int64 // the log starts a new file when the current file reaches this size
@@ -211,6 +215,9 @@ func (l *Log) write(records []*raft.Log) (f *file, at int64, err error) {
 	}
 	if err := f.Sync(); err != nil {
 		return nil, 0, err
+	}
+	if len(frame) >= uncachedBytes {
+		disk.Forget(f.File)
 	}
 	at = f.size + sealBytes
 	f.size += int64(len(frame))
