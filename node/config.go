@@ -50,7 +50,7 @@ type Config struct {
 	// StoreBytes is the target size of a store (a compacted file). Compaction writes about one store per StoreBytes of input.
 	StoreBytes int64
 	// MaxRecoveries limits how many subscriptions can catch up at the same time. The limit only applies while messages are
-	// being published. 0 means half the number of processors.
+	// being published. 0 means all processors but one.
 	MaxRecoveries int
 
 	// ShutdownTimeout limits how long the node waits for clients, disks and other nodes when it stops.

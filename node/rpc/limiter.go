@@ -4,6 +4,7 @@ import (
 	"context"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/semaphore"
@@ -21,20 +22,24 @@ const (
 
 // limiter limits how many recoveries (subscriptions that are catching up) read and send at the same time. This keeps them
 // from taking the processors away from publishers. Slots are granted in the order of arrival.
+//
+// While recoveries are queued, a slot stays unused after each read for as long as the read took. gRPC and the kernel are
+// still sending the response during that time.
 type limiter struct {
-	slots *semaphore.Weighted
+	slots   *semaphore.Weighted
+	waiting atomic.Int64 // number of recoveries that wait for a slot
 	// lastPublish returns the time of the newest message.
 	lastPublish func() time.Time
 	waited      func(time.Duration)
 }
 
-// newLimiter returns a limiter with n slots; 0 means half the number of processors. The callback "waited" receives the time
+// newLimiter returns a limiter with n slots; 0 means all processors but one. The callback "waited" receives the time
 // that each read spent waiting for a slot.
 func newLimiter(n int, lastPublish func() time.Time, waited func(time.Duration)) *limiter {
 	if n == 0 {
-		n = max(runtime.GOMAXPROCS(0)/2, 1)
+		n = max(runtime.GOMAXPROCS(0)-1, 1)
 	}
-	return &limiter{semaphore.NewWeighted(int64(n)), lastPublish, waited}
+	return &limiter{slots: semaphore.NewWeighted(int64(n)), lastPublish: lastPublish, waited: waited}
 }
 
 // acquire waits for a slot, and fails only if ctx ends. The caller must call release after sending its response.
@@ -45,12 +50,22 @@ func (l *limiter) acquire(ctx context.Context) (release func(), err error) {
 	start := time.Now()
 	wait, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
+	l.waiting.Add(1)
 	err = l.slots.Acquire(wait, 1)
+	l.waiting.Add(-1)
 	l.waited(time.Since(start))
 	if err != nil {
 		return func() {}, ctx.Err()
 	}
 	free := sync.OnceFunc(func() { l.slots.Release(1) })
 	late := time.AfterFunc(maxHold, free)
-	return func() { late.Stop(); free() }, nil
+	granted := time.Now()
+	return func() {
+		if held := time.Since(granted); l.waiting.Load() > 0 {
+			late.Reset(min(held, maxHold-held))
+			return
+		}
+		late.Stop()
+		free()
+	}, nil
 }

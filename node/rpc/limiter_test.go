@@ -174,3 +174,26 @@ func TestFullRead(t *testing.T) {
 		}
 	}
 }
+
+// TestLimiterRests checks that a slot stays unused after a read, but only if other recoveries are queued.
+func TestLimiterRests(t *testing.T) {
+	for clients, want := range map[int]time.Duration{1: 6 * time.Millisecond, 3: 11 * time.Millisecond} {
+		synctest.Test(t, func(t *testing.T) {
+			l, start := newLimiter(1, time.Now, ignoreWait), time.Now()
+			var all sync.WaitGroup
+			for range clients {
+				all.Go(func() {
+					for range 6 / clients {
+						release, _ := l.acquire(t.Context())
+						time.Sleep(time.Millisecond)
+						release()
+					}
+				})
+			}
+			all.Wait()
+			if got := time.Since(start); got != want {
+				t.Errorf("%d clients: six reads of 1 ms took %v of virtual time, want %v", clients, got, want)
+			}
+		})
+	}
+}

@@ -47,7 +47,7 @@ type Options struct {
 	Unreached func() string
 	Pprof     bool
 	// MaxRecoveries limits how many subscriptions can catch up at the same time. The limit only applies while messages are
-	// being published. 0 means half the number of processors.
+	// being published. 0 means all processors but one.
 	MaxRecoveries int
 }
 
