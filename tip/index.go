@@ -141,7 +141,7 @@ func (x *index) grow(id uint32) *partition {
 // open appends a block to a partition. last is the newest block so far, or nil if the partition has no blocks.
 func (x *index) open(r *ring, p *partition, last *block) *block {
 	b := x.pool.take(x.pool.sizes.of(p.estimate(r.oldest > 0)))
-	b.owner, b.base, b.filled = p, r.position(), 0
+	b.owner, b.base, b.filled, b.batch = p, r.position(), 0, 0
 	b.number, b.prev = p.blocks, last
 	b.jump = p.jump(b)
 	if b.version.Load()%2 != 0 {

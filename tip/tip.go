@@ -1,6 +1,6 @@
 // Package tip keeps the newest messages in a ring buffer, so clients that fall behind can catch up from
 // memory. Each topic partition has an index of its messages, so a read costs what the client asked for
-// rather than what the buffer holds. There is one writer. Readers are lock-free and never block it.
+// rather than what the buffer holds. There is one writer. Reads are lock-free and never block it.
 package tip
 
 import (
@@ -51,6 +51,11 @@ func (t *Tip) Publish() {
 	g.publish()
 	t.watchers.wake(g.index.changed...)
 	g.index.changed = g.index.changed[:0]
+	// Sleeping readers must move on before the ring evicts their positions, or they would have to read files.
+	if now := g.ring.next; int64(now-g.wokeAll)*int64(g.ring.chunkBytes) >= g.ring.capacity/4 {
+		g.wokeAll = now
+		t.watchers.wake(anyPartition)
+	}
 }
 
 // Reset removes all messages. The next message appended must have the given seq.

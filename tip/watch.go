@@ -62,7 +62,7 @@ func (w *Watcher) register(partitions []uint32) {
 	w.partitions = partitions
 }
 
-// anyPartition is a key for which every watcher registers. It stands for partitions that are new, and for a Reset.
+// anyPartition is a key for which every watcher registers, so it wakes all of them.
 const anyPartition = ^uint32(0)
 
 // watchers lists the watchers of each partition.
