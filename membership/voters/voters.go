@@ -178,6 +178,9 @@ func (r *Voters) reconcile(ctx context.Context, running map[raft.ServerID]bool) 
 	case stepDemote:
 		err = r.callRaft(ctx, func(now *raft.Raft) raft.Future { return now.DemoteVoter(id, 0, askTimeout) })
 	case stepPromote:
+		if h, err := r.ask(ctx, id); err != nil || h.Ends { // the last round of answers may have taken seconds
+			return err
+		}
 		err = r.callRaft(ctx, func(now *raft.Raft) raft.Future { return now.AddVoter(id, s.server.Address, 0, askTimeout) })
 	case stepTransfer:
 		_, err = r.transfer(ctx, "")
