@@ -97,7 +97,7 @@ func newSubscribeCmd() *cobra.Command {
 	s.AddFlags(cmd)
 	f := cmd.Flags()
 	f.IntVar(&s.Subscribers, "subscribers", s.Subscribers, "number of subscribers, all with the same filters")
-	f.IntVar(&s.Messages, "messages", 0, "stop at this many messages per subscriber; if 0, --for applies")
+	f.IntVar(&s.Messages, "messages", 0, "stop early, at this many messages per subscriber")
 	f.Var(cli.PositiveDuration(&s.For), "for", "how long to receive after the first message")
 	return cmd
 }

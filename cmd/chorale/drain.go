@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"syscall"
 	"time"
 
 	"chorale/api"
@@ -21,7 +22,7 @@ member and resumes where it left off when you start it again. To take a node out
 cluster, use "chorale members remove".
 
 The cluster refuses to drain a node if the other voters can't form a majority. The command
-returns when the node has exited. The node's --shutdown-timeout limits how long this takes.`
+waits up to 30 seconds for the node to exit.`
 
 func newDrainCmd() *cobra.Command {
 	cmd := &cobra.Command{Use: "drain ID", Short: "Stop a node for maintenance", Long: drainLong, Example: "  chorale drain n2"}
@@ -72,11 +73,12 @@ func hasEnded(ctx context.Context, c *client.Client, id, gossip string) bool {
 	const timeout = 2 * time.Second // for each check
 	dialCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if conn, err := new(net.Dialer).DialContext(dialCtx, "tcp", gossip); err == nil {
+	conn, err := new(net.Dialer).DialContext(dialCtx, "tcp", gossip)
+	if err == nil {
 		conn.Close()
 		return false
 	}
-	closed := inTime(dialCtx)
+	closed := errors.Is(err, syscall.ECONNREFUSED)
 	listCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	list, err := listMembers(listCtx, c)
