@@ -149,6 +149,7 @@ func (c *cluster) replaceLeaderOfTwo() {
 		})
 	}
 	vote(false)
+	defer vote(true)
 	leader := c.leader(o.rng)
 	if leader == readOnly {
 		return
@@ -161,7 +162,6 @@ func (c *cluster) replaceLeaderOfTwo() {
 	defer cancel()
 	o.replace(ctx, c.machines[leader])
 	c.booting.Wait()
-	vote(true)
 	c.saw("the leader of two voters left")
 }
 
