@@ -57,8 +57,8 @@ type Incarnation uint64
 // Member is the list's record for one node ID.
 type Member struct {
 	ID string
-	// Incarnation identifies the node's data directory. It is 0 for a new, invited node until it joins, and for an
-	// initial member until it contacts the leader.
+	// Incarnation identifies the node's data directory. It is 0 until a newly invited node joins, or until an initial member
+	// contacts the leader.
 	Incarnation Incarnation
 	// Run identifies the node's most recent registered start. It is 0 if none is registered.
 	Run Run
@@ -118,7 +118,7 @@ type Change struct {
 	ID string
 	// Incarnation is only set for Join.
 	Incarnation Incarnation
-	// Run and After are only set for Join, which changes Member.Run from After to Run. The Join is refused if
+	// Run is the node's current run, and After is its previously registered run. Only a Join sets them. The Join is refused if
 	// Member.Run is set and equals neither of them.
 	Run, After Run
 	// Voter is for Join, Invite and SetVoter.
@@ -231,8 +231,9 @@ func (l List) put(m Member) (List, error) {
 }
 
 // Alone returns the list for a cluster that has lost all nodes except id. That node becomes a voter with the given data
-// directory. Alone removes all other members, and all other nodes in Raft's configuration (configured) even if they have no
-// record. Invitations are kept. Alone returns an error if the node was removed, or if its ID belongs to another data directory.
+// directory. Alone marks all other members as removed. It does the same for the other IDs in "configured" (Raft's
+// configuration), even if they have no record. Invitations are kept. Alone returns an error if the node was removed, or if
+// its ID belongs to another data directory.
 func (l List) Alone(index uint64, id string, directory Incarnation, configured []string) (List, error) {
 	others := slices.Clone(configured)
 	for _, m := range l {

@@ -38,8 +38,8 @@ func (d Directory) Register(index uint64) Directory {
 	return d
 }
 
-// Superseded reports whether, according to m, another directory or another copy of d has replaced d. It only trusts a
-// record that is newer than d's last registration, because an older record comes from a lagging node.
+// Superseded reports whether the record m shows that the member now uses another directory, or another copy of d. It only
+// trusts a record that is newer than d's last registration, because an older record comes from a lagging node.
 func (d Directory) Superseded(m Member) bool {
 	return m.Changed > d.Registered && m.Run != 0 && !m.Removed &&
 		(m.Incarnation != d.Incarnation || !slices.Contains(d.Runs, m.Run))
