@@ -12,7 +12,7 @@ const MaxFilters = 10_000
 
 const (
 	star    = "*"  // matches any one level
-	subtree = "**" // as the last level: matches the topic before it and everything below that topic
+	subtree = "**" // only valid as the last level: a/b/** matches a/b and everything below it
 )
 
 // Filters is a set of filters. It is immutable and safe for concurrent use.

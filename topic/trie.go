@@ -42,9 +42,9 @@ func (n *node) child(level string) *node {
 	return c
 }
 
-// covers reports whether a filter f is redundant, because another filter in the trie matches all its topics. The first two
-// arguments are the part of f that remains at n. The trie also contains f, which must not count as covering itself. So the
-// argument own says whether n is on the path of f.
+// covers reports whether a filter f is redundant, because another filter in the trie matches all its topics. The argument
+// "levels" holds the levels of f that come after n, and "below" is true if f ends with "**". The trie also contains f, which
+// must not count as covering itself. To detect that case, "own" is true while the search follows the path of f itself.
 func (n *node) covers(levels []string, below, own bool) bool {
 	last := len(levels) == 0
 	if n.below && !(own && last && below) {
