@@ -34,8 +34,8 @@ const (
 	Outcome_DUPLICATE Outcome_Kind = 2
 	// An earlier attempt was answered, but so long ago that the cluster has forgotten the result.
 	Outcome_DUPLICATE_FORGOTTEN Outcome_Kind = 3
-	// The condition of message `index` of the unit is false: the last seq of its topic is `seq`. Nothing was stored. A retry gets the
-	// same answer.
+	// A message's condition failed. `index` is the message's position in the unit, and `seq` is the actual last seq of its
+	// topic. Nothing was stored. A retry gets the same answer.
 	Outcome_CONDITION_FAILED Outcome_Kind = 4
 	// An earlier unit is missing: the next number of the producer is `seq`. Nothing was stored. Send the missing units first.
 	Outcome_NUMBER_GAP Outcome_Kind = 5
@@ -624,9 +624,10 @@ type SubscribeRequest struct {
 	//	*SubscribeRequest_FromTime
 	//	*SubscribeRequest_FromTip
 	Start isSubscribeRequest_Start `protobuf_oneof:"start"`
-	// End after the last message that the cluster acknowledged before the call, or later; see Opened.until_seq.
+	// End after the last message that the cluster acknowledged before the call. The actual end can be later: see
+	// Opened.until_seq.
 	UntilTip bool `protobuf:"varint,5,opt,name=until_tip,json=untilTip,proto3" json:"until_tip,omitempty"`
-	// The cluster of the resume position, if there is one.
+	// The ID of the cluster that the resume position came from. Empty if the client isn't resuming.
 	ClusterId string `protobuf:"bytes,6,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// The largest size of the records in one response, in bytes. 0 lets the node choose.
 	MaxBatchBytes uint32 `protobuf:"varint,7,opt,name=max_batch_bytes,json=maxBatchBytes,proto3" json:"max_batch_bytes,omitempty"`
@@ -746,7 +747,8 @@ type SubscribeRequest_AfterSeq struct {
 
 type SubscribeRequest_FromTime struct {
 	// At the first message with this time (ns since 1970 UTC) or a later one. If there is none yet, the node delivers all new
-	// messages, including older ones. The client needs them to prove that nothing is missing, and then drops them.
+	// messages, even those with an earlier timestamp. The client needs them to prove that nothing is missing, and then drops
+	// them.
 	FromTime int64 `protobuf:"varint,3,opt,name=from_time,json=fromTime,proto3,oneof"`
 }
 
@@ -773,11 +775,11 @@ type SubscribeResponse struct {
 	ScannedSeq uint64 `protobuf:"varint,4,opt,name=scanned_seq,json=scannedSeq,proto3" json:"scanned_seq,omitempty"`
 	// The newest seq that the node knows.
 	TipSeq uint64 `protobuf:"varint,5,opt,name=tip_seq,json=tipSeq,proto3" json:"tip_seq,omitempty"`
-	// New trim points up to scanned_seq. They explain why a message can follow one of its topic that wasn't delivered: that one has
-	// been deleted.
+	// New trim points up to scanned_seq. They explain gaps: a message can point to a previous message that was deleted and
+	// therefore not delivered.
 	TrimPoints []*TrimPoint `protobuf:"bytes,6,rep,name=trim_points,json=trimPoints,proto3" json:"trim_points,omitempty"`
-	// Topics without remaining messages whose last message was at or before scanned_seq. No later message would show that something is
-	// missing.
+	// Topics whose messages have all been deleted. A topic is listed once scanned_seq reaches its last seq. The client can't
+	// detect these gaps itself, because the topics have no later message.
 	Deleted []*DeletedTopic `protobuf:"bytes,7,rep,name=deleted,proto3" json:"deleted,omitempty"`
 	// `deleted` describes the topics as they were at this seq. 0 if nothing was deleted.
 	DeletedAsOf   uint64 `protobuf:"varint,8,opt,name=deleted_as_of,json=deletedAsOf,proto3" json:"deleted_as_of,omitempty"`
@@ -924,7 +926,7 @@ func (x *DeletedTopic) GetLastSeq() uint64 {
 	return 0
 }
 
-// TrimPoint says that the messages before seq whose topic matches the filter are deleted.
+// TrimPoint applies to the topics that match the filter. Their messages before seq are deleted.
 type TrimPoint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// a/b/**, one topic, or ** for the whole stream.
@@ -982,7 +984,7 @@ type Opened struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	NodeId    string                 `protobuf:"bytes,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	// The filters in order, without those that others include.
+	// The sorted filters, except those that a wider filter makes redundant.
 	Filters []string `protobuf:"bytes,3,rep,name=filters,proto3" json:"filters,omitempty"`
 	// Delivery starts after this seq.
 	AfterSeq uint64 `protobuf:"varint,4,opt,name=after_seq,json=afterSeq,proto3" json:"after_seq,omitempty"`
@@ -1194,7 +1196,8 @@ type ExplainPart struct {
 	Source   ExplainPart_Source     `protobuf:"varint,1,opt,name=source,proto3,enum=chorale.v1.ExplainPart_Source" json:"source,omitempty"`
 	FirstSeq uint64                 `protobuf:"varint,2,opt,name=first_seq,json=firstSeq,proto3" json:"first_seq,omitempty"`
 	LastSeq  uint64                 `protobuf:"varint,3,opt,name=last_seq,json=lastSeq,proto3" json:"last_seq,omitempty"`
-	// The number of files; those whose index is read; those whose blocks are read.
+	// `files` counts all files of this part. `files_asked` counts those whose index is read, and `files_read` those whose blocks
+	// are read.
 	Files      uint32 `protobuf:"varint,4,opt,name=files,proto3" json:"files,omitempty"`
 	FilesAsked uint32 `protobuf:"varint,5,opt,name=files_asked,json=filesAsked,proto3" json:"files_asked,omitempty"`
 	FilesRead  uint32 `protobuf:"varint,6,opt,name=files_read,json=filesRead,proto3" json:"files_read,omitempty"`
@@ -1555,7 +1558,7 @@ type TopicStats struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Name     string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Messages uint64                 `protobuf:"varint,2,opt,name=messages,proto3" json:"messages,omitempty"`
-	// Encoded records, including deleted ones, as for messages.
+	// The size of the encoded records. Both `messages` and `bytes` include deleted messages.
 	Bytes   uint64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	LastSeq uint64 `protobuf:"varint,4,opt,name=last_seq,json=lastSeq,proto3" json:"last_seq,omitempty"`
 	// Messages of the topic before this seq are deleted by a policy of a subtree. 0 if none are.
@@ -1909,7 +1912,7 @@ func (x *GetStatusResponse) GetDisk() *DiskStatus {
 // The disk of the data directory, in bytes.
 type DiskStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Doesn't include space that messages in memory will need.
+	// Free space, minus the space needed to write the messages that are still in memory.
 	FreeBytes  uint64 `protobuf:"varint,1,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
 	TotalBytes uint64 `protobuf:"varint,2,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`
 	// The node accepts no new messages while less than this is free.
@@ -2118,7 +2121,7 @@ type FeatureLevel struct {
 	InUse uint32                 `protobuf:"varint,1,opt,name=in_use,json=inUse,proto3" json:"in_use,omitempty"`
 	// The highest level that the node supports.
 	Newest uint32 `protobuf:"varint,2,opt,name=newest,proto3" json:"newest,omitempty"`
-	// Why the leader can't raise the level to its newest one. Empty on other nodes.
+	// Why the leader can't raise `in_use` to `newest`. Empty on other nodes.
 	Held          string `protobuf:"bytes,3,opt,name=held,proto3" json:"held,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2311,7 +2314,7 @@ type ScrubStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// How often all files are read. 0 for never.
 	EverySeconds uint64 `protobuf:"varint,1,opt,name=every_seconds,json=everySeconds,proto3" json:"every_seconds,omitempty"`
-	// What was found undamaged since the node started.
+	// The bytes and files that have passed the check since the node started.
 	Bytes      uint64 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	SoundFiles uint64 `protobuf:"varint,3,opt,name=sound_files,json=soundFiles,proto3" json:"sound_files,omitempty"`
 	// The number of files that were ever found damaged or missing, and the last of them.
@@ -2319,7 +2322,7 @@ type ScrubStatus struct {
 	LastBadFile   string `protobuf:"bytes,5,opt,name=last_bad_file,json=lastBadFile,proto3" json:"last_bad_file,omitempty"`
 	LastBadTime   int64  `protobuf:"varint,6,opt,name=last_bad_time,json=lastBadTime,proto3" json:"last_bad_time,omitempty"`
 	LastBadReason string `protobuf:"bytes,7,opt,name=last_bad_reason,json=lastBadReason,proto3" json:"last_bad_reason,omitempty"`
-	// When the node began to read all files (ns since 1970 UTC), and how many it has not read since then.
+	// When the current pass over all files began (ns since 1970 UTC), and how many files remain in that pass.
 	RoundTime     int64  `protobuf:"varint,8,opt,name=round_time,json=roundTime,proto3" json:"round_time,omitempty"`
 	DueFiles      uint64 `protobuf:"varint,9,opt,name=due_files,json=dueFiles,proto3" json:"due_files,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3169,7 +3172,8 @@ type RetentionPolicy struct {
 	Filter string `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
 	// Delete messages that are older, in ns. 0 for no limit.
 	MaxAge int64 `protobuf:"varint,2,opt,name=max_age,json=maxAge,proto3" json:"max_age,omitempty"`
-	// Delete messages beyond this size: of files for the whole stream, of records for a subtree. 0 for no limit.
+	// Delete the oldest messages beyond this total size. A policy for the whole stream counts the size of the files. Other
+	// policies count the size of the records. 0 for no limit.
 	MaxBytes      uint64 `protobuf:"varint,3,opt,name=max_bytes,json=maxBytes,proto3" json:"max_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3271,7 +3275,7 @@ type GetRetentionResponse struct {
 	OldestTime int64  `protobuf:"varint,3,opt,name=oldest_time,json=oldestTime,proto3" json:"oldest_time,omitempty"`
 	// The size of all files.
 	Bytes uint64 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	// The policies of subtrees by filter, and the number of this set. 0 if there never was one.
+	// The policies of subtrees, sorted by filter. `rules_number` is the version of this list, or 0 if the list was never set.
 	Rules       []*RetentionPolicy `protobuf:"bytes,5,rep,name=rules,proto3" json:"rules,omitempty"`
 	RulesNumber uint64             `protobuf:"varint,6,opt,name=rules_number,json=rulesNumber,proto3" json:"rules_number,omitempty"`
 	// The trim points of subtrees by filter. They stay when their policy is removed.
@@ -3548,7 +3552,7 @@ func (*SetRetentionResponse) Descriptor() ([]byte, []int) {
 
 type SetRulesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The number of the set that is replaced.
+	// The version of the rules to replace: the rules_number that GetRetention returned.
 	Known         uint64             `protobuf:"varint,1,opt,name=known,proto3" json:"known,omitempty"`
 	Rules         []*RetentionPolicy `protobuf:"bytes,2,rep,name=rules,proto3" json:"rules,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3601,7 +3605,7 @@ func (x *SetRulesRequest) GetRules() []*RetentionPolicy {
 
 type SetRulesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The number of the new set.
+	// The version of the new rules.
 	Number        uint64 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3685,7 +3689,7 @@ type ListMembersResponse struct {
 	Members []*Member              `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
 	// Empty if there is none. The lag is unknown then.
 	LeaderId string `protobuf:"bytes,2,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
-	// The node that answered: the leader, or a node that knows none.
+	// The node that answered. This is the leader, unless the called node knows no leader.
 	NodeId        string        `protobuf:"bytes,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	FeatureLevel  *FeatureLevel `protobuf:"bytes,4,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3772,7 +3776,7 @@ type Member struct {
 	LogLag       uint64 `protobuf:"varint,11,opt,name=log_lag,json=logLag,proto3" json:"log_lag,omitempty"`
 	MissingFiles uint64 `protobuf:"varint,12,opt,name=missing_files,json=missingFiles,proto3" json:"missing_files,omitempty"`
 	MissingBytes uint64 `protobuf:"varint,13,opt,name=missing_bytes,json=missingBytes,proto3" json:"missing_bytes,omitempty"`
-	// Log and files have caught up for a while.
+	// The node has all files, and its log_lag is small.
 	CaughtUp bool `protobuf:"varint,14,opt,name=caught_up,json=caughtUp,proto3" json:"caught_up,omitempty"`
 	// Empty if unknown.
 	Version       string `protobuf:"bytes,15,opt,name=version,proto3" json:"version,omitempty"`
@@ -4023,7 +4027,7 @@ func (*ChangeMemberResponse) Descriptor() ([]byte, []int) {
 
 type DrainRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Other nodes refuse the call.
+	// The node to drain. The called node refuses the call if this isn't its own ID.
 	NodeId        string `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4068,7 +4072,7 @@ func (x *DrainRequest) GetNodeId() string {
 
 type DrainResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The last address that the node releases when it stops.
+	// The node closes this address last. Poll it to see whether the node has stopped.
 	GossipAddress string `protobuf:"bytes,1,opt,name=gossip_address,json=gossipAddress,proto3" json:"gossip_address,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -41,8 +41,8 @@ const (
 // Stream publishes and delivers messages.
 type StreamClient interface {
 	// Publish stores batches and answers each in order. Many can be in flight. Any node accepts them and forwards them to the
-	// leader. The response header chorale-payload-limit has the largest allowed payload in bytes. GetStatus returns the current
-	// limit if it changes.
+	// leader. The response header chorale-payload-limit has the largest allowed payload in bytes. The limit can change later:
+	// call GetStatus for the current value.
 	Publish(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[PublishRequest, PublishResponse], error)
 	// Subscribe delivers exactly the messages that the filters match, in order, from the start position on. It ends at the tip if
 	// until_tip is set. While there is nothing to deliver, the node sends a response without records every two seconds, so that a
@@ -59,11 +59,11 @@ type StreamClient interface {
 	ListTopics(ctx context.Context, in *ListTopicsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListTopicsResponse], error)
 	// GetStatus returns the state of this node and what it knows about the cluster.
 	GetStatus(ctx context.Context, in *GetStatusRequest, opts ...grpc.CallOption) (*GetStatusResponse, error)
-	// GetProducer returns the last number of an idempotent producer.
+	// GetProducer returns the number that an idempotent producer gave its last unit (see Outcome).
 	GetProducer(ctx context.Context, in *GetProducerRequest, opts ...grpc.CallOption) (*GetProducerResponse, error)
 	// GetRetention returns the retention policies and what has expired.
 	GetRetention(ctx context.Context, in *GetRetentionRequest, opts ...grpc.CallOption) (*GetRetentionResponse, error)
-	// PreviewRetention estimates what a policy would delete at once.
+	// PreviewRetention estimates what a policy would delete if it were set now.
 	PreviewRetention(ctx context.Context, in *PreviewRetentionRequest, opts ...grpc.CallOption) (*PreviewRetentionResponse, error)
 	// SetRetention replaces the policy of the whole stream. Without a policy, everything is kept. Deleted messages can't be restored.
 	// The policies of subtrees stay.
@@ -218,8 +218,8 @@ func (c *streamClient) SetRules(ctx context.Context, in *SetRulesRequest, opts .
 // Stream publishes and delivers messages.
 type StreamServer interface {
 	// Publish stores batches and answers each in order. Many can be in flight. Any node accepts them and forwards them to the
-	// leader. The response header chorale-payload-limit has the largest allowed payload in bytes. GetStatus returns the current
-	// limit if it changes.
+	// leader. The response header chorale-payload-limit has the largest allowed payload in bytes. The limit can change later:
+	// call GetStatus for the current value.
 	Publish(grpc.BidiStreamingServer[PublishRequest, PublishResponse]) error
 	// Subscribe delivers exactly the messages that the filters match, in order, from the start position on. It ends at the tip if
 	// until_tip is set. While there is nothing to deliver, the node sends a response without records every two seconds, so that a
@@ -236,11 +236,11 @@ type StreamServer interface {
 	ListTopics(*ListTopicsRequest, grpc.ServerStreamingServer[ListTopicsResponse]) error
 	// GetStatus returns the state of this node and what it knows about the cluster.
 	GetStatus(context.Context, *GetStatusRequest) (*GetStatusResponse, error)
-	// GetProducer returns the last number of an idempotent producer.
+	// GetProducer returns the number that an idempotent producer gave its last unit (see Outcome).
 	GetProducer(context.Context, *GetProducerRequest) (*GetProducerResponse, error)
 	// GetRetention returns the retention policies and what has expired.
 	GetRetention(context.Context, *GetRetentionRequest) (*GetRetentionResponse, error)
-	// PreviewRetention estimates what a policy would delete at once.
+	// PreviewRetention estimates what a policy would delete if it were set now.
 	PreviewRetention(context.Context, *PreviewRetentionRequest) (*PreviewRetentionResponse, error)
 	// SetRetention replaces the policy of the whole stream. Without a policy, everything is kept. Deleted messages can't be restored.
 	// The policies of subtrees stay.
@@ -532,7 +532,7 @@ const (
 // Cluster is for operators. Any node accepts these calls and forwards them to the leader. A refusal is FAILED_PRECONDITION, or
 // NOT_FOUND for an unknown node. Its text says what to do, and google.rpc.ErrorInfo has the reason.
 type ClusterClient interface {
-	// ListMembers returns the members and how far each is. Without a leader, the node returns what it knows itself.
+	// ListMembers returns the members and their replication progress. Without a leader, the node returns what it knows itself.
 	ListMembers(ctx context.Context, in *ListMembersRequest, opts ...grpc.CallOption) (*ListMembersResponse, error)
 	// ChangeMember adds, removes, promotes or demotes a node. It returns when the change is committed. Raft's configuration
 	// follows within seconds.
@@ -545,8 +545,8 @@ type ClusterClient interface {
 	// VerifyFiles returns the state of each data file on this node, in pages. With deep set, it reads each file first. The node
 	// repairs damaged files.
 	VerifyFiles(ctx context.Context, in *VerifyFilesRequest, opts ...grpc.CallOption) (*VerifyFilesResponse, error)
-	// ReadState streams the replicated state of the called node for a backup. Peer.FetchFile has the data files that the state
-	// names. A node serves one caller at a time.
+	// ReadState streams the replicated state of the called node for a backup. Use Peer.FetchFile to download the data files that
+	// the state lists. A node serves one caller at a time.
 	ReadState(ctx context.Context, in *ReadStateRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadStateResponse], error)
 	// ChangeSettings changes settings of the cluster and returns all of them.
 	ChangeSettings(ctx context.Context, in *ChangeSettingsRequest, opts ...grpc.CallOption) (*ClusterSettings, error)
@@ -646,7 +646,7 @@ func (c *clusterClient) ChangeSettings(ctx context.Context, in *ChangeSettingsRe
 // Cluster is for operators. Any node accepts these calls and forwards them to the leader. A refusal is FAILED_PRECONDITION, or
 // NOT_FOUND for an unknown node. Its text says what to do, and google.rpc.ErrorInfo has the reason.
 type ClusterServer interface {
-	// ListMembers returns the members and how far each is. Without a leader, the node returns what it knows itself.
+	// ListMembers returns the members and their replication progress. Without a leader, the node returns what it knows itself.
 	ListMembers(context.Context, *ListMembersRequest) (*ListMembersResponse, error)
 	// ChangeMember adds, removes, promotes or demotes a node. It returns when the change is committed. Raft's configuration
 	// follows within seconds.
@@ -659,8 +659,8 @@ type ClusterServer interface {
 	// VerifyFiles returns the state of each data file on this node, in pages. With deep set, it reads each file first. The node
 	// repairs damaged files.
 	VerifyFiles(context.Context, *VerifyFilesRequest) (*VerifyFilesResponse, error)
-	// ReadState streams the replicated state of the called node for a backup. Peer.FetchFile has the data files that the state
-	// names. A node serves one caller at a time.
+	// ReadState streams the replicated state of the called node for a backup. Use Peer.FetchFile to download the data files that
+	// the state lists. A node serves one caller at a time.
 	ReadState(*ReadStateRequest, grpc.ServerStreamingServer[ReadStateResponse]) error
 	// ChangeSettings changes settings of the cluster and returns all of them.
 	ChangeSettings(context.Context, *ChangeSettingsRequest) (*ClusterSettings, error)
@@ -892,9 +892,10 @@ const (
 type PeerClient interface {
 	// FetchFile streams a data file, which is named by the hash of its content.
 	FetchFile(ctx context.Context, in *FetchFileRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FetchFileResponse], error)
-	// Join makes a node a member, or confirms that it is one. Any node forwards the call to the leader. Refusals are those of Cluster.
+	// Join makes a node a member, or confirms that it is one. Any node forwards the call to the leader. Refusals use the same
+	// error codes as the Cluster service.
 	Join(ctx context.Context, in *JoinRequest, opts ...grpc.CallOption) (*JoinResponse, error)
-	// GetHealth returns the progress of a node to the leader.
+	// GetHealth returns this node's replication progress. The leader calls it.
 	GetHealth(ctx context.Context, in *GetHealthRequest, opts ...grpc.CallOption) (*GetHealthResponse, error)
 	// GetEnd returns the end of the stream after the leader has confirmed that it still leads. Other nodes return UNAVAILABLE.
 	GetEnd(ctx context.Context, in *GetEndRequest, opts ...grpc.CallOption) (*GetEndResponse, error)
@@ -965,9 +966,10 @@ func (c *peerClient) GetEnd(ctx context.Context, in *GetEndRequest, opts ...grpc
 type PeerServer interface {
 	// FetchFile streams a data file, which is named by the hash of its content.
 	FetchFile(*FetchFileRequest, grpc.ServerStreamingServer[FetchFileResponse]) error
-	// Join makes a node a member, or confirms that it is one. Any node forwards the call to the leader. Refusals are those of Cluster.
+	// Join makes a node a member, or confirms that it is one. Any node forwards the call to the leader. Refusals use the same
+	// error codes as the Cluster service.
 	Join(context.Context, *JoinRequest) (*JoinResponse, error)
-	// GetHealth returns the progress of a node to the leader.
+	// GetHealth returns this node's replication progress. The leader calls it.
 	GetHealth(context.Context, *GetHealthRequest) (*GetHealthResponse, error)
 	// GetEnd returns the end of the stream after the leader has confirmed that it still leads. Other nodes return UNAVAILABLE.
 	GetEnd(context.Context, *GetEndRequest) (*GetEndResponse, error)

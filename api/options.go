@@ -26,7 +26,7 @@ const (
 	connectionWindowBytes = 16 << 20
 	socketBufferBytes     = 256 << 10
 
-	// After this time without traffic, a client checks whether the node is alive. Nodes allow such checks twice as often.
+	// After this time without traffic, a client checks whether the node is alive. Nodes allow one check per keepaliveEvery/2.
 	keepaliveEvery   = 20 * time.Second
 	keepaliveTimeout = 10 * time.Second
 
