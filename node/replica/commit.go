@@ -21,7 +21,7 @@ const (
 	// Batches that arrive meanwhile share the next entry and its fsync. This needs no timer and adds no delay at low load.
 	inFlight = 2
 	// hashicorp/raft 1.8.0 can lose track of a leadership transfer, and then refuses entries forever. A transfer counts as
-	// stuck after transferWait. If Raft refuses no entry for transferGap, the next refusal counts as a new transfer.
+	// stuck after transferWait. Consecutive refusals count as separate transfers if they are more than transferGap apart.
 	transferWait = 10 * time.Second
 	transferGap  = 2 * time.Second
 )
@@ -72,7 +72,7 @@ func newCommitter(now func() raftfsm.Clock, fail func(error), committed func(pos
 		fail:      fail,
 		committed: committed,
 		wake:      wait.NewSignal(),
-		// Two entries in flight are outside the channel: one in c.propose and one in c.collect.
+		// Subtract 2, because c.propose and c.collect each hold one entry in flight.
 		flying: make(chan flight, inFlight-2),
 	}
 	c.stopped, c.raftStopped = context.WithCancel(context.Background())

@@ -57,7 +57,8 @@ func (r *Replica) trimPoints() *retention.TrimPoints {
 	return all
 }
 
-// topicsAt returns a snapshot that is at least as new as the trim points. Subscriptions share it until they change.
+// topicsAt returns a snapshot that is at least as new as the trim points. Subscriptions share the snapshot until the trim
+// points change.
 func (r *Replica) topicsAt(p *retention.TrimPoints) *topicSnapshot {
 	cache := &r.emptied
 	cache.mu.Lock()
@@ -89,8 +90,9 @@ func (t *topicSnapshot) emptiedBy(p *retention.TrimPoints, names *topic.Table) [
 
 // noteDeleted records the matching topics that have no messages left and whose last seq is in (after, to].
 //
-// Other topics reveal their gap with their next message, at or before snapshot.seq. So a bounded subscription must read on
-// to that seq. It then keeps the snapshot, so that its end moves only once.
+// If a topic still has messages, the client detects the deletion when it receives the next one. That message can be as late
+// as snapshot.seq. So noteDeleted extends a bounded subscription to that seq. The subscription then keeps using the same
+// snapshot, so it is extended only once.
 func (s *Subscription) noteDeleted(after, to uint64) {
 	p := s.cursor.TrimPoints()
 	if !p.DeletesAfter(after, s.Filters) {
@@ -117,8 +119,8 @@ func (s *Subscription) noteDeleted(after, to uint64) {
 }
 
 // Deleted returns the matching topics whose messages have all expired, and clears that list. A topic is reported after Next
-// has passed the seq of the topic's last message. The list describes the topics as they were at seq asOf, which
-// is 0 if no trim point applies to what Next has read.
+// has passed the seq of the topic's last message. The list describes the topics as they were at seq asOf. If no trim point
+// affects the seqs that Next has scanned, asOf is 0.
 func (s *Subscription) Deleted() (topics []Deleted, asOf uint64) {
 	topics, asOf = s.deleted, s.deletedAsOf
 	s.deleted, s.deletedAsOf = nil, 0

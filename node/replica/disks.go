@@ -37,8 +37,8 @@ func (r *Replica) checkDisks(bytes int) error {
 	return nil
 }
 
-// watchDisks runs on the leader. While no majority of the voters has disk space, it makes checkDisks refuse batches. If a
-// majority has space but the leader's disk is full, watchDisks transfers leadership.
+// watchDisks runs on the leader. It makes checkDisks refuse batches while full disks leave too few voters for a majority. If
+// a majority has space but the leader's disk is full, watchDisks transfers leadership.
 func (r *Replica) watchDisks(ctx context.Context) {
 	defer r.full.Store(nil)
 	var tried time.Time

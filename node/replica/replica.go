@@ -46,9 +46,9 @@ type Environment struct {
 
 // Peers calls other nodes. It is safe for concurrent use.
 type Peers interface {
-	// Submit calls SubmitLocal on the leader, and passes the answer to the callback "done" exactly once. A batch that can't
-	// have arrived fails with ErrUnavailable. Other unanswered batches fail with ErrUnknown. Batches sent to the same node
-	// keep their order. The caller must not change the batch until the callback runs.
+	// Submit calls SubmitLocal on the leader, and passes the answer to the callback "done" exactly once. If a batch definitely
+	// didn't reach the leader, it fails with ErrUnavailable. Other unanswered batches fail with ErrUnknown. Batches sent to the
+	// same node keep their order. The caller must not change the batch until the callback runs.
 	Submit(ctx context.Context, leader raft.ServerID, batch []byte, done func([]raftfsm.Outcome, error))
 	files.Peers
 	// Health returns the status of another node. It also tells that node the cluster's time if this node leads.

@@ -87,7 +87,8 @@ func (r *Replica) start() (*raft.Raft, error) {
 	r.starting.Lock()
 	defer r.starting.Unlock()
 	var raftNode *raft.Raft
-	// Use a separate goroutine: if the log is damaged, package raftlog ends the reading goroutine to avoid a panic in Raft.
+	// Call NewRaft in its own goroutine. If the log is damaged, package raftlog calls runtime.Goexit to keep Raft from
+	// panicking.
 	started := make(chan error, 1)
 	go func() {
 		defer close(started)

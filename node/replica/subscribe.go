@@ -108,7 +108,7 @@ func (r *Replica) startOf(ctx context.Context, q SubscribeRequest, oldest, end u
 			return 0, fmt.Errorf("%w: %w", ErrUnavailable, r.files.Explain(err))
 		}
 		if after < r.history.Oldest() {
-			after = 0 // the requested time may also include deleted messages
+			after = 0 // some messages after the requested time may have been deleted
 		}
 		return after, err
 	}
@@ -162,8 +162,9 @@ func (r *Replica) LeaderEnd(ctx context.Context) (uint64, error) {
 	return r.End(), nil
 }
 
-// Wait returns nil when Next can return at once. It lets a subscriber wait without holding a buffer. If only other topics get
-// messages, Wait may sleep until ctx ends, and return nil then. It returns the error of ctx if there is nothing new at all.
+// Wait returns nil when Next can return at once. It lets a subscriber wait without holding a buffer. Messages that don't
+// match the filters may not wake Wait. It then blocks until ctx ends, but still returns nil. It returns the error of ctx if
+// there is nothing new at all.
 func (s *Subscription) Wait(ctx context.Context) error {
 	if s.ended() || !s.bounded && s.cursor.Wait(ctx) == nil {
 		return nil

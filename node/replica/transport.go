@@ -45,7 +45,8 @@ type raftTransport struct {
 	progress atomic.Uint64
 	// committed is the newest entry that this node has committed as leader.
 	committed atomic.Pointer[position]
-	// newest is the last write of commands to this node's log as leader. It may still be in progress.
+	// newest is the latest log write that this node started as leader. It may still be in progress. Only writes of
+	// commands count.
 	newest atomic.Pointer[logWrite]
 
 	mu        sync.Mutex
@@ -133,7 +134,7 @@ func (l announcingLog) IsMonotonic() bool {
 
 // StoreLogs implements raft.LogStore.
 func (l announcingLog) StoreLogs(entries []*raft.Log) error {
-	if first := entries[0]; first.Type != raft.LogCommand || len(first.Extensions) > 0 { // a follower's entries are sealed
+	if first := entries[0]; first.Type != raft.LogCommand || len(first.Extensions) > 0 { // on a follower, Extensions already has the leader's checksum
 		return l.LogStore.StoreLogs(entries)
 	}
 	for _, e := range entries {
@@ -144,7 +145,8 @@ func (l announcingLog) StoreLogs(entries []*raft.Log) error {
 	l.transport.wakePipelines()
 	runtime.Gosched() // let the pipelines send before this thread blocks in the sync
 	if err := l.LogStore.StoreLogs(entries); err != nil {
-		// Raft steps down now. A pipeline that waits for this write could block it, and it would keep sending heartbeats.
+		// Raft steps down now. Close the pipelines, because they may be waiting for this write. Otherwise Raft could get stuck and
+		// keep sending heartbeats.
 		l.transport.mu.Lock()
 		defer l.transport.mu.Unlock()
 		l.transport.closePipelines()
@@ -209,7 +211,8 @@ func (p *pipeline) receive() {
 	for {
 		select {
 		case a := <-p.AppendPipeline.Consumer():
-			// Raft assumes that it has stored whatever a follower acknowledges.
+			// Delay the answer until the leader's own write is done. Raft assumes that the leader stores each entry before a follower
+			// acknowledges it.
 			w, sent := p.transport.newest.Load(), a.Request().Entries
 			if w != nil && len(sent) > 0 && sent[0] == w.entries[0] && !wait.For(p.closed, w.stored) {
 				return
