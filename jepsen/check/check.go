@@ -50,7 +50,8 @@ func All(h *history.History, stream []history.Message, deleted ...history.TrimPo
 	return append(out, Reads(h.Reads, stream, deleted...)...)
 }
 
-// farOff is a threshold in ns. A timestamp that goes back further counts as a clock correction. A smaller step back is a bug.
+// farOff is a threshold in ns. If timestamps go back by more than farOff, that counts as a clock correction. A smaller step
+// back is a bug.
 const farOff = int64(60e9)
 
 // Chain checks that seqs are consecutive, that each Prev is the seq of the topic's previous message, and that timestamps

@@ -119,7 +119,8 @@ func Torn(p *Placed) []Finding {
 	return f.list
 }
 
-// Reordered finds producers whose units are stored out of order. It also finds skipped units that had no condition.
+// Reordered finds producers whose units are stored out of order. It also finds gaps: an unconditional unit is missing, but a
+// later unit of the same producer is stored.
 func Reordered(p *Placed) []Finding {
 	f := findings{name: "nonmonotonic-producer"}
 	refused := make([]bool, len(p.seqs))

@@ -334,8 +334,8 @@ func (m *machine) watch(p *process) {
 	}
 }
 
-// ended restarts a node that exited by itself, unless the node was removed or runs on a copied disk. Each restart is a
-// finding, unless a disk fault was injected or err says that the node needs a restart.
+// ended restarts a node that exited by itself, unless the node was removed or runs on a copied disk. It also records the
+// exit as a finding, unless a disk fault was injected or err asks for a restart.
 func (m *machine) ended(err error) {
 	if m.copied {
 		return

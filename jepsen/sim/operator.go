@@ -117,8 +117,8 @@ func (o *operator) replace(ctx context.Context, m *machine) {
 	m.bootNow()
 	m.held.Store(false)
 	<-m.starting
-	// Wait until the node is a voter again before removing the next node. Otherwise a single voter could remain, and it would
-	// commit entries that the ledger never sees on two disks.
+	// Wait until the node is a voter again before removing the next node. Otherwise a single voter could remain and commit
+	// entries alone. Package ledger expects each committed entry to be on two disks.
 	o.c.insist("return of "+m.name, func(_ context.Context, e *replica.Replica) error {
 		if !slices.Contains(e.Servers(), raft.Server{ID: serverID(m.name), Address: raft.ServerAddress(m.name), Suffrage: raft.Voter}) {
 			return errNotYet

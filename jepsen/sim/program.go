@@ -13,7 +13,7 @@ import (
 	"chorale/jepsen/sim/ledger"
 )
 
-// programs is the client ID of the first program.
+// The client IDs of simulated applications (see the type program) start at this value.
 const programs = 50
 
 // program simulates an application that publishes with the Go client. It crashes now and then, and resumes with the first

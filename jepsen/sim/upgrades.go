@@ -10,7 +10,8 @@ import (
 // current version and are upgraded one by one.
 var nextVersion = raftfsm.NewestFeatures() + 1
 
-// version returns the feature level for the machine's next start, sometimes after an upgrade. The caller must hold m.starting.
+// version returns the feature level for the machine's next start. It may randomly upgrade the machine first. The caller must
+// hold m.starting.
 func (m *machine) version() raftfsm.FeatureLevel {
 	version := raftfsm.FeatureLevel(m.features.Load())
 	if version == 0 {
