@@ -116,7 +116,7 @@ func (r *ring) count() {
 	}
 }
 
-// errNoShare means that no set of partitions or topics holds the wanted share.
+// errNoShare means that ring.filters found no filters that match the requested fraction of the messages.
 var errNoShare = errors.New("no partitions or topics hold about this share of the messages")
 
 // filters chooses random filters that match about the given share of the messages. It picks whole partitions, or single
