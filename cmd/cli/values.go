@@ -17,8 +17,8 @@ import (
 // Size is a flag for an amount of memory or disk, such as 1048576, 64KiB or 1.5GiB.
 type Size int64
 
-// The order of units matters. Bytes prints only the binary units, which must come first. Size.Set uses the first
-// suffix that matches, so "B" must come after "MB".
+// The order of units matters. The binary units must come first, because the function Bytes uses units[:binaryUnits].
+// Size.Set uses the first suffix that matches, so "B" must come after "MB".
 var units = []struct {
 	name  string
 	bytes float64
