@@ -397,7 +397,7 @@ func TestGarbage(t *testing.T) {
 		{&api.SubscribeRequest{Filters: []string{"a//b"}}, codes.InvalidArgument, "a//b"},
 		{&api.SubscribeRequest{Filters: []string{"a"}, ClusterId: "xyz"}, codes.InvalidArgument, "32 hexadecimal digits"},
 		{&api.SubscribeRequest{Filters: []string{"a"}, ClusterId: strings.Repeat("00", 15) + "01"}, codes.FailedPrecondition, "another cluster"},
-		{&api.SubscribeRequest{Filters: []string{"a"}, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: 99}}, codes.OutOfRange, "the newest is 1, so at most 2 is possible"},
+		{&api.SubscribeRequest{Filters: []string{"a"}, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: 99}}, codes.OutOfRange, "the newest message is 1, so start at 2 or earlier"},
 	} {
 		stream, err := c.Subscribe(t.Context(), bad.q)
 		if err == nil {

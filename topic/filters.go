@@ -21,7 +21,7 @@ type Filters struct {
 	all       bool
 	canonical []string
 	// partitions lists the partitions that appear by name in the filters. If a filter has a wildcard in its first two
-	// levels, other partitions can match too, and the field anywhere is true.
+	// levels, other partitions can match too. The field "anywhere" is then true.
 	partitions []string
 	anywhere   bool
 }

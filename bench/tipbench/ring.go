@@ -117,7 +117,7 @@ func (r *ring) count() {
 }
 
 // errNoShare means that ring.filters found no filters that match the requested fraction of the messages.
-var errNoShare = errors.New("no partitions or topics hold about this share of the messages")
+var errNoShare = errors.New("found no set of partitions or topics that is close to this selectivity")
 
 // filters chooses random filters that match about the given share of the messages. It picks whole partitions, or single
 // topics if the partitions are too large.

@@ -47,7 +47,7 @@ func (o Options) validate() error {
 	}
 	for _, n := range slices.Concat([]int{o.Topics, o.Rounds}, o.Partitions, o.Readers) {
 		if n < 1 || n > 1<<20 {
-			return fmt.Errorf("%d partitions, topics, readers or rounds: 1 to %d are allowed", n, 1<<20)
+			return fmt.Errorf("invalid count %d: partitions, topics, readers and rounds must each be between 1 and %d", n, 1<<20)
 		}
 	}
 	return nil

@@ -45,7 +45,7 @@ func newImportCmd() *cobra.Command {
 	p := importCmd{cap: 1024, timeout: time.Minute}
 	cmd := &cobra.Command{
 		Use:     "import FILE|-",
-		Short:   "Publish a sample stream from a file, each line once",
+		Short:   "Publish a sample stream from a file, skipping lines already imported",
 		Long:    importLong,
 		Example: "  chorale import testdata/forge.tsv.zst\n  zcat feed.tsv.gz | head -1000 | chorale import -",
 		Args:    cobra.ExactArgs(1),

@@ -97,7 +97,7 @@ func newServeCmd() *cobra.Command {
 	f.Var(cli.DurationOrZero(&c.ScrubEvery), "scrub-every", "read and check each file this often; 0 means never")
 	f.Var((*cli.Size)(&c.ScrubRate), "scrub-rate", "bytes/s for checking files; 0 derives it from --scrub-every")
 	f.Var((*cli.Size)(&c.FetchRate), "fetch-rate", "bytes/s for copying data files; 0 is unlimited")
-	f.IntVar(&c.MaxRecoveries, "max-recoveries", 0, "`number` of clients catching up at once; 0 is all CPUs but one")
+	f.IntVar(&c.MaxRecoveries, "max-recoveries", 0, "max `number` of clients catching up at once; 0 means CPUs - 1")
 	f.Var(cli.DurationOrZero(&c.RemoveDead), "remove-dead-after", "permanently remove a node that is down this long; 0 is never")
 	f.Var(cli.PositiveDuration(&c.ShutdownTimeout), "shutdown-timeout", "stop within this time, even if something hangs")
 	f.BoolVar(&c.Pprof, "pprof", false, "serve /debug/pprof on the HTTP address")

@@ -53,7 +53,7 @@ func newSplitCmd() *cobra.Command {
 	p.AddFlags(cmd)
 	f := cmd.Flags()
 	f.BoolVar(&p.live, "live", false, "use the topics of the cluster at --addr")
-	f.StringVar(&p.stores, "stores", layout.Fixed3, "maximum `number` of stores for adaptive")
+	f.StringVar(&p.stores, "stores", layout.Fixed3, "maximum `number` of stores in the adaptive split")
 	f.BoolVar(&p.json, "json", false, "print JSON")
 	f.StringVar(&p.html, "html", "", "draw the stores and their topics in this HTML `file`")
 	return cmd

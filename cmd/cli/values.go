@@ -171,7 +171,7 @@ func parseStart(s string, now time.Time) (client.Start, error) {
 		case err != nil:
 			continue
 		case t.After(now):
-			return client.Start{}, errors.New("this time is in the future; tip is the next new message")
+			return client.Start{}, errors.New("this time is in the future: use --from tip to start at the next new message")
 		}
 		return client.FromTime(t), nil
 	}

@@ -156,7 +156,7 @@ func (s *reader) session(f *findings, r history.Read, want []history.Message) {
 	for _, e := range r.Expired {
 		left := slices.DeleteFunc(slices.Clone(s.missed[e.Topic]), func(m history.Message) bool { return m.Seq > e.After && m.Seq <= e.Last })
 		if len(left) == len(s.missed[e.Topic]) && !s.timed {
-			f.add("reader %d on %s %q (%d, %d]: was told of %+v, but missed nothing there", r.Reader, r.Node, r.Filters, r.After, r.To, e)
+			f.add("reader %d on %s %q (%d, %d]: was told that the range %+v expired, but missed no message in it", r.Reader, r.Node, r.Filters, r.After, r.To, e)
 		}
 		s.missed[e.Topic] = left
 	}

@@ -189,7 +189,7 @@ func Conditions(p *Placed) []Finding {
 	for u, unit := range p.h.Units {
 		for i, m := range unit.Messages {
 			if at := p.seqs[u][0]; m.Expected != nil && at != 0 && p.lastOf(m.Topic, at) != *m.Expected {
-				f.add(unitName+": stored at %d, but message %d expected its topic at %d, and it was at %d",
+				f.add(unitName+": stored at seq %d despite a false condition: message %d expected its topic's last seq to be %d, but it was %d",
 					append(p.name(u), at, i, *m.Expected, p.lastOf(m.Topic, at))...)
 			}
 		}
@@ -216,7 +216,7 @@ func (p *Placed) refusal(f *findings, a history.Attempt, w window) {
 	_, known := slices.BinarySearch(seqs, a.Seq)
 	known = known || a.Seq == 0
 	if !known || a.Seq >= w.before || next <= w.after {
-		f.add(unitName+": %s refused it because %s was at seq %d. That was so until seq %d, but the refusal came between %d and %d",
+		f.add(unitName+": %s refused it and wrongly reported the last seq of %s as %d. The topic's next message has seq %d, and the refusal came between seqs %d and %d",
 			append(p.name(a.Unit), a.Node, m.Topic, a.Seq, next, w.after, w.before)...)
 	}
 }

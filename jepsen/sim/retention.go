@@ -81,5 +81,5 @@ func (c *cluster) sameTrimPoints() {
 			return
 		}
 	}
-	c.found("diverged", "%v after everything was healed nodes know other rules or trim points: %v", settleWithin, known)
+	c.found("diverged", "nodes still have different or outdated rules or trim points %v after all faults ended: %v", settleWithin, known)
 }

@@ -68,7 +68,7 @@ func (c *cluster) lookAtFiles(m segments.Manifest) {
 	}
 }
 
-// lagging records an event if the message after the given seq has left the tip (the in-memory ring buffer) of any node.
+// lagging takes a reader's position. It records an event if some node no longer has the next message in its tip.
 func (c *cluster) lagging(at uint64) {
 	for _, m := range c.machines {
 		if p := m.process(); p != nil && at+1 < p.replica.TipFirst() {

@@ -157,7 +157,7 @@ func (c *cluster) storm() {
 	}
 	clients.Wait()
 	if c.expired() {
-		c.found("stuck", "%v after everything was healed publishers still wait for answers", settleWithin)
+		c.found("stuck", "publishers are still waiting for answers %v after all faults ended", settleWithin)
 	}
 }
 
@@ -211,7 +211,7 @@ func (c *cluster) compareFiles() {
 			return
 		}
 	}
-	c.found("diverged", "the data files differ %v after the heal: %s", settleWithin, difference)
+	c.found("diverged", "the data files still differ %v after all faults ended: %s", settleWithin, difference)
 }
 
 // difference describes a difference between the data files of the nodes, or returns "". It ignores files that were
@@ -228,7 +228,7 @@ func (c *cluster) difference() string {
 		}
 		for _, name := range slices.Sorted(maps.Keys(first)) {
 			if b, ok := other[name]; (!ok || !bytes.Equal(b, first[name])) && !c.isDamaged(name) {
-				return fmt.Sprintf("%s of %s: %d bytes, of %s: %d", name, c.machines[0].name, len(first[name]), m.name, len(b))
+				return fmt.Sprintf("file %s differs between %s (%d bytes) and %s (%d bytes)", name, c.machines[0].name, len(first[name]), m.name, len(b))
 			}
 		}
 		for _, name := range slices.Sorted(maps.Keys(other)) {

@@ -25,8 +25,8 @@ func (m *machine) version() raftfsm.FeatureLevel {
 	return version
 }
 
-// checkFeatures waits until the cluster uses the highest feature level that all machines support. If the cluster had chosen
-// a higher level, a node would have stopped.
+// checkFeatures waits until the cluster uses the highest feature level that all machines support. A level that is too high
+// needs no extra check: a node stops if it doesn't support the level.
 func (c *cluster) checkFeatures() {
 	want := nextVersion
 	for _, m := range c.machines {

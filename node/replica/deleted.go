@@ -70,7 +70,7 @@ func (r *Replica) topicsAt(p *retention.TrimPoints) *topicSnapshot {
 	return cache.snapshot
 }
 
-// emptiedBy returns the topics that the trim points leave without messages, sorted by Last. This takes a scan of all
+// emptiedBy returns the topics whose messages are all before their trim point, sorted by Last. This takes a scan of all
 // topics, so the result is cached.
 func (t *topicSnapshot) emptiedBy(p *retention.TrimPoints, names *topic.Table) []Deleted {
 	t.mu.Lock()

@@ -37,7 +37,7 @@ func (r *Replica) checkDisks(bytes int) error {
 	return nil
 }
 
-// watchDisks runs on the leader. It makes checkDisks refuse batches while full disks leave too few voters for a majority. If
+// watchDisks runs on the leader. If the voters with free space are not a majority, it makes checkDisks refuse batches. If
 // a majority has space but the leader's disk is full, watchDisks transfers leadership.
 func (r *Replica) watchDisks(ctx context.Context) {
 	defer r.full.Store(nil)

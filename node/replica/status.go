@@ -22,7 +22,7 @@ import (
 
 const (
 	catchUpCheck = 50 * time.Millisecond
-	// A follower that receives old entries also receives old commit indexes. So reaching the commit index isn't enough. The
+	// While a follower is catching up, its commit index also lags the leader's. So reaching the commit index isn't enough. The
 	// follower has caught up only if its newest message is younger than freshAge or no entry has arrived for quietTime.
 	freshAge  = 2 * time.Second
 	quietTime = 300 * time.Millisecond

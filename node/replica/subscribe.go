@@ -41,7 +41,7 @@ type SubscribeRequest struct {
 type BeyondEndError struct{ After, End uint64 }
 
 func (e *BeyondEndError) Error() string {
-	return fmt.Sprintf("a start at message %d is beyond the end of the stream: the newest is %d, so at most %d is possible", e.After+1, e.End, e.End+1)
+	return fmt.Sprintf("message %d is beyond the end of the stream: the newest message is %d, so start at %d or earlier", e.After+1, e.End, e.End+1)
 }
 
 // Subscription reads the messages of one subscriber. Only one goroutine may use it.
@@ -163,8 +163,8 @@ func (r *Replica) LeaderEnd(ctx context.Context) (uint64, error) {
 }
 
 // Wait returns nil when Next can return at once. It lets a subscriber wait without holding a buffer. Messages that don't
-// match the filters may not wake Wait. It then blocks until ctx ends, but still returns nil. It returns the error of ctx if
-// there is nothing new at all.
+// match the filters may not wake Wait. So when ctx ends, Wait checks for new messages, matching or not. It returns nil if
+// there are any, and the error of ctx otherwise.
 func (s *Subscription) Wait(ctx context.Context) error {
 	if s.ended() || !s.bounded && s.cursor.Wait(ctx) == nil {
 		return nil

@@ -45,8 +45,8 @@ type raftTransport struct {
 	progress atomic.Uint64
 	// committed is the newest entry that this node has committed as leader.
 	committed atomic.Pointer[position]
-	// newest is the latest log write that this node started as leader. It may still be in progress. Only writes of
-	// commands count.
+	// newest is the latest log write that this node started as leader. It may still be in progress. Writes of Raft's
+	// internal entries are not recorded here.
 	newest atomic.Pointer[logWrite]
 
 	mu        sync.Mutex

@@ -183,7 +183,7 @@ func (m Member) apply(known bool, c Change) (Member, error) {
 //	member, directory unknown  refused               stays a member with this directory
 //	member, another directory  refused               refused
 //
-// A node with an empty directory never replaces a member, because the node may have voted and then lost its data.
+// A node with an empty directory can't use a member's ID: it may be that member after a disk loss, and could vote twice.
 func (m Member) join(known bool, c Change) (Member, error) {
 	voter := c.Voter && (!m.Invited || m.Voter)
 	fresh := Member{ID: c.ID, Incarnation: c.Incarnation, Run: c.Run, Voter: voter}
