@@ -33,7 +33,7 @@ func Reason(err error) string {
 	return ""
 }
 
-// Once converts the error of a call that must not be repeated blindly. Errors sent by a node and failures to connect are
+// Once converts a call's error to show whether the call may have taken effect. Errors sent by a node and failures to connect are
 // returned unchanged. If the connection broke during the call, the result has ReasonUnknown.
 func Once(err error) error {
 	s := status.Convert(err)

@@ -44,7 +44,7 @@ func (n *node) child(level string) *node {
 
 // covers reports whether a filter f is redundant, because another filter in the trie matches all its topics. The argument
 // "levels" holds the levels of f that come after n, and "below" is true if f ends with "**". The trie also contains f, which
-// must not count as covering itself. To detect that case, "own" is true while the search follows the path of f itself.
+// must not count as covering itself. So "own" is true if the path from the root to n is the beginning of f.
 func (n *node) covers(levels []string, below, own bool) bool {
 	last := len(levels) == 0
 	if n.below && !(own && last && below) {

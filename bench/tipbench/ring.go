@@ -148,7 +148,7 @@ func (r *ring) filters(share float64, reader int) (*topic.Filters, error) {
 	return topic.ParseFilters(names...)
 }
 
-// pick returns random names whose sizes add up to about the wanted total, or nil if it finds no such set.
+// pick chooses random partitions or topics that together have about "want" messages. It returns their filters, or nil if it fails.
 func pick(rnd *rand.Rand, sizes []int, want float64, name func(int) string) []string {
 	for range 20 {
 		sum, names := 0.0, []string(nil)

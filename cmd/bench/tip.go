@@ -13,7 +13,7 @@ const tipLong = `Fill a tip, the buffer with the newest messages, and recover fr
   merge   always uses the partition indexes
   index   chooses between linear and merge, as a node does
 
-If several flags have several values, every combination is measured.`
+Some flags take a list of values. The command measures every combination of these values.`
 
 func newTipCmd() *cobra.Command {
 	o, size := tipbench.Options{}, cli.Size(256<<20)

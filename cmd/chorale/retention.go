@@ -40,8 +40,8 @@ A policy for a subtree or topic deletes individual messages. Deletion can be lat
 1/32 of --age: one day for --age 32d. Subscribers don't get deleted messages, but the disk
 space is only freed when files are merged.
 
-Messages age only while the cluster runs, so a wrong clock deletes nothing. After a day of
-downtime, messages expire a day later.
+The cluster measures age by its uptime, so a wrong clock can't make messages expire. After a day
+of downtime, messages expire a day later.
 
 If a subscription asks for messages that have expired, it continues with the oldest remaining
 message. "chorale subscribe" lists the affected topics on stderr.`
@@ -86,7 +86,7 @@ func newRetentionCmd() *cobra.Command {
 	var r retentionCmd
 	list := &cobra.Command{
 		Use: "list", Short: "Show the policies and what they have deleted", Args: cobra.NoArgs,
-		Long: "Show the policies and what they have deleted, the oldest message, and the size of all files.",
+		Long: "Show the policies and what they have deleted. Also show the oldest message and the total file size.",
 	}
 	set := &cobra.Command{
 		Use: "set FILTER", Short: "Set a policy that deletes messages by age or size", Long: setRetentionLong, Args: cobra.ExactArgs(1),

@@ -102,8 +102,8 @@ type reader struct {
 }
 
 // Reads checks that each reader received exactly the messages that match its filters, and that each session resumed where the
-// previous one ended. A deleted message may be missing, but the reader must be notified exactly once. The notification is due
-// when the reader reaches a later message of the same topic or the end of the stream.
+// previous one ended. A deleted message may be missing, but the reader must be notified exactly once. This must happen by the
+// time the reader gets a later message of that topic, or reaches the end of the stream.
 func Reads(reads []history.Read, stream []history.Message, deleted ...history.TrimPoint) []Finding {
 	f := findings{name: "wrong-read"}
 	readers := map[int]*reader{}

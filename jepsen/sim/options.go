@@ -32,7 +32,7 @@ type plan struct {
 	trailing, threshold       uint64        // Raft's TrailingLogs and SnapshotThreshold
 	storm                     time.Duration // how long faults are injected
 	probes                    int           // number of goroutines that make short reads; see cluster.probe
-	producers, plain, readers int           // client counts; producers publish with a producer ID, plain publishers without one
+	producers, plain, readers int           // number of publishers with a producer ID, publishers without one, and subscribers
 	programs                  int           // number of publishers that use the Go client
 	finalCrash                bool          // all nodes lose power before the final reads
 	finalRestart              bool          // after the final reads, all nodes are restarted and read again

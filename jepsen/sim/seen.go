@@ -68,7 +68,7 @@ func (c *cluster) lookAtFiles(m segments.Manifest) {
 	}
 }
 
-// lagging takes a reader's position. It records an event if some node no longer has the next message in its tip.
+// lagging records an event if a reader at the given seq has fallen behind the oldest message in any node's tip.
 func (c *cluster) lagging(at uint64) {
 	for _, m := range c.machines {
 		if p := m.process(); p != nil && at+1 < p.replica.TipFirst() {

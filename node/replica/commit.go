@@ -21,7 +21,7 @@ const (
 	// Batches that arrive meanwhile share the next entry and its fsync. This needs no timer and adds no delay at low load.
 	inFlight = 2
 	// hashicorp/raft 1.8.0 can lose track of a leadership transfer, and then refuses entries forever. A transfer counts as
-	// stuck after transferWait. If Raft refuses no entry for longer than transferGap, that wait starts over.
+	// stuck after transferWait. That timer restarts if two refusals are more than transferGap apart.
 	transferWait = 10 * time.Second
 	transferGap  = 2 * time.Second
 )

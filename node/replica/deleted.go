@@ -90,8 +90,8 @@ func (t *topicSnapshot) emptiedBy(p *retention.TrimPoints, names *topic.Table) [
 
 // noteDeleted records the matching topics that have no messages left and whose last seq is in (after, to].
 //
-// If a topic still has messages, the client detects the deletion when it receives the next one. That message can be as late
-// as snapshot.seq. So noteDeleted extends a bounded subscription to that seq. The subscription then keeps using the same
+// If a topic still has messages, the client detects the deletion when it receives the next one. That message can have any
+// seq up to snapshot.seq. So noteDeleted extends a bounded subscription to that seq. The subscription then keeps using the same
 // snapshot, so it is extended only once.
 func (s *Subscription) noteDeleted(after, to uint64) {
 	p := s.cursor.TrimPoints()

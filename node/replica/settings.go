@@ -88,8 +88,8 @@ func (s Settings) withDefaults() Settings {
 	return s
 }
 
-// maxAppendEntries limits the number of entries in one call to a follower. Only a follower that is catching up lags far
-// enough to reach the limit. See also minTrailing.
+// maxAppendEntries limits the number of entries in one call to a follower. Calls reach this limit only while
+// the follower is catching up. See also minTrailing.
 const maxAppendEntries = 64
 
 // RaftConfig returns the Raft configuration of a real node. docs/decisions/timings.md has the reasons.

@@ -162,8 +162,8 @@ func (r *Replica) LeaderEnd(ctx context.Context) (uint64, error) {
 	return r.End(), nil
 }
 
-// Wait returns nil when Next can return at once. It lets a subscriber wait without holding a buffer. Messages that don't
-// match the filters may not wake Wait. So when ctx ends, Wait checks for new messages, matching or not. It returns nil if
+// Wait returns nil when Next can return at once. It lets a subscriber wait without holding a buffer. Wait might keep
+// blocking if no new message matches. So when ctx ends, Wait checks for new messages, matching or not. It returns nil if
 // there are any, and the error of ctx otherwise.
 func (s *Subscription) Wait(ctx context.Context) error {
 	if s.ended() || !s.bounded && s.cursor.Wait(ctx) == nil {
@@ -208,7 +208,7 @@ func (s *Subscription) Explain(take func(recovery.Part) error) error {
 	return s.source.Explain(s.filters, min(max(s.After, s.Oldest-1), s.Until), s.Until, take)
 }
 
-// TrimPoints returns the trim points that explain why Next left out messages since the last call.
+// TrimPoints returns the trim points that are new since its last call. They explain why Next skipped messages.
 func (s *Subscription) TrimPoints() []retention.TrimPoint { return s.cursor.NewTrimPoints() }
 
 // Position returns the last seq that the subscription has scanned. A new subscription can resume after that seq.

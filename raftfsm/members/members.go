@@ -57,8 +57,8 @@ type Incarnation uint64
 // Member is the list's record for one node ID.
 type Member struct {
 	ID string
-	// Incarnation identifies the node's data directory. It is 0 until a newly invited node joins, or until an initial member
-	// contacts the leader.
+	// Incarnation identifies the node's data directory. For a newly invited node, it is 0 until the node joins. For an initial
+	// member, it is 0 until the member contacts the leader.
 	Incarnation Incarnation
 	// Run identifies the node's most recent registered start. It is 0 if none is registered.
 	Run Run
@@ -231,8 +231,8 @@ func (l List) put(m Member) (List, error) {
 }
 
 // Alone returns the list for a cluster that has lost all nodes except id. That node becomes a voter with the given data
-// directory. Alone marks all other members as removed. It does the same for the other IDs in "configured" (Raft's
-// configuration), even if they have no record. Invitations are kept. Alone returns an error if the node was removed, or if
+// directory. Alone marks all other members as removed. This includes nodes that have no record but are in Raft's
+// configuration (the argument "configured"). Invitations are kept. Alone returns an error if the node was removed, or if
 // its ID belongs to another data directory.
 func (l List) Alone(index uint64, id string, directory Incarnation, configured []string) (List, error) {
 	others := slices.Clone(configured)
