@@ -27,7 +27,7 @@ type MergeOptions struct {
 	Progress func(done, total int64)
 }
 
-// recordUnits is the size of a record with a 128-byte payload, in the 8-byte units that the tip uses for positions.
+// recordUnits is the size of a record with a 128-byte payload. Like positions in the tip, it counts 8-byte units.
 const recordUnits = 22
 
 func (o MergeOptions) validate() error {

@@ -23,7 +23,7 @@ has four columns, separated by tabs:
 
   unix seconds   topic   size in bytes   short payload
 
-The payload is padded with generated text to the size in the third column, but not beyond --cap.
+The command pads each payload with generated text to its listed size, or to --cap if that is less.
 
 You can interrupt and repeat an import: each line is stored once, even if you continue on
 another machine or compress the file differently. The cluster identifies the text by its

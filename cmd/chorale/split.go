@@ -29,7 +29,7 @@ a running cluster.
                one. --stores limits the number of stores (default: as many as fixed3 makes).
   lower_bound  the least waste that is possible with this number of stores
 
-Waste is the data from other topics that a client reads when it wants one topic or one subtree.`
+Reading one topic or subtree also reads the other topics in its stores. That extra data is waste.`
 
 type splitCmd struct {
 	cli.Connection

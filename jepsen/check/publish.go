@@ -179,7 +179,7 @@ func Answers(p *Placed) []Finding {
 	return f.list
 }
 
-// window is the range of seqs in which a unit U must have been stored or refused. The range starts after all units that were
+// window bounds where in the stream the cluster stored or refused a unit U. It starts after all units that were
 // acknowledged before U was sent. It ends before all units that were sent after U was answered.
 type window struct{ after, before uint64 }
 

@@ -280,7 +280,7 @@ func (m *machine) boot() (*process, error) {
 	return p, nil
 }
 
-// lingering is how long a hanging disk call can outlive the simulated process that made it.
+// lingering is how long a disk call can keep hanging after its simulated process has exited.
 const lingering = time.Minute
 
 // The WAL limits are small, so that some entries are read from disk and the log has several files.

@@ -129,8 +129,8 @@ func (o *operator) replace(ctx context.Context, m *machine) {
 }
 
 // replaceLeaderOfTwo makes one node a non-voter, which leaves two voters. It then replaces the leader while the network drops
-// the leader's responses. The old leader must keep voting, because the other voter may need that vote to be elected. No other
-// fault is active, so a cluster that can't elect a leader here is stuck forever.
+// the leader's responses. The old leader must keep voting, because the other voter may need that vote to be elected. No
+// other fault is active, so no random restart can rescue a stuck election.
 func (c *cluster) replaceLeaderOfTwo() {
 	o := &operator{c, c.rng("parting", 0)}
 	c.setDeadline(time.Now().Add(settleWithin))

@@ -90,8 +90,8 @@ func (t *topicSnapshot) emptiedBy(p *retention.TrimPoints, names *topic.Table) [
 
 // noteDeleted records the matching topics that have no messages left and whose last seq is in (after, to].
 //
-// If a topic still has messages, the client detects the deletion when it receives the next one. That message can have any
-// seq up to snapshot.seq. So noteDeleted extends a bounded subscription to that seq. The subscription then keeps using the same
+// If a topic still has messages, the client detects the deletion when it receives the next one. That message may come after
+// s.Until, so noteDeleted extends a bounded subscription to snapshot.seq. The subscription then keeps using the same
 // snapshot, so it is extended only once.
 func (s *Subscription) noteDeleted(after, to uint64) {
 	p := s.cursor.TrimPoints()
@@ -119,8 +119,8 @@ func (s *Subscription) noteDeleted(after, to uint64) {
 }
 
 // Deleted returns the matching topics whose messages have all expired, and clears that list. A topic is reported after Next
-// has passed the seq of the topic's last message. The list describes the topics as they were at seq asOf. If no trim point
-// affects the seqs that Next has scanned, asOf is 0.
+// has passed the seq of the topic's last message. The list describes the topics as they were at seq asOf. That seq is 0
+// if no trim point affects the scanned range.
 func (s *Subscription) Deleted() (topics []Deleted, asOf uint64) {
 	topics, asOf = s.deleted, s.deletedAsOf
 	s.deleted, s.deletedAsOf = nil, 0

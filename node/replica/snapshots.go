@@ -24,8 +24,8 @@ const (
 	entryPadding  = 4096
 	snapshotRetry = 10 * time.Second
 	// A follower can apply the newest entries, take a snapshot and truncate its log before the leader notices. The
-	// leader then resends older entries. If the leader no longer had those entries, it would send an outdated snapshot,
-	// which the follower must refuse. To prevent this, each log keeps at least minTrailing entries after a snapshot:
+	// leader then resends older entries. If it had already deleted them, it would send its snapshot instead. The follower would
+	// refuse that as outdated. To prevent this, each log keeps at least minTrailing entries after a snapshot:
 	//
 	//	minTrailing > maxAppendEntries * (calls in flight + 1)
 	minTrailing, maxTrailing = 4 * maxAppendEntries, 16384

@@ -162,9 +162,9 @@ func (r *Replica) LeaderEnd(ctx context.Context) (uint64, error) {
 	return r.End(), nil
 }
 
-// Wait returns nil when Next can return at once. It lets a subscriber wait without holding a buffer. Wait might keep
-// blocking if no new message matches. So when ctx ends, Wait checks for new messages, matching or not. It returns nil if
-// there are any, and the error of ctx otherwise.
+// Wait returns nil when Next can return at once. It lets a subscriber wait without holding a buffer. Messages that don't
+// match may not wake it. When ctx ends, Wait still returns nil if such messages have arrived, so that Next can skip them.
+// Otherwise it returns the error of ctx.
 func (s *Subscription) Wait(ctx context.Context) error {
 	if s.ended() || !s.bounded && s.cursor.Wait(ctx) == nil {
 		return nil

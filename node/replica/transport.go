@@ -41,11 +41,11 @@ type Transport interface {
 type raftTransport struct {
 	Transport
 	mutedUntil atomic.Int64 // in ns since 1970
-	// progress counts the entries and parts of snapshots that lagging followers have accepted.
+	// progress increases whenever a lagging follower accepts entries or part of a snapshot.
 	progress atomic.Uint64
 	// committed is the newest entry that this node has committed as leader.
 	committed atomic.Pointer[position]
-	// newest is the latest log write that this node started as leader. It may still be in progress. Writes of Raft's
+	// newest is this node's latest log write as leader. It may still be in progress. Writes of Raft's
 	// internal entries are not recorded here.
 	newest atomic.Pointer[logWrite]
 
