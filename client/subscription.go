@@ -74,7 +74,7 @@ type SubscribeOptions struct {
 	// OnWait is called when the subscription waits for nodes, and when it continues. See Wait.
 	OnWait func(Wait)
 	// OnExpired is called when retention has deleted messages before they could be delivered: once for each gap in a
-	// topic. Next and NextBatch call it before the position passes the gap, and then continue. OnExpired must not
+	// topic. Next and NextBatch call it before they return the topic's next message, or io.EOF. OnExpired must not
 	// call Next or NextBatch. If it panics, the position doesn't change, and the next read reports the same gap
 	// again. One read can report several gaps. If you use Resume after a panic, the new subscription reports all gaps of
 	// that read again.

@@ -60,7 +60,7 @@ func run(ctx context.Context, binary, data string) (err error) {
 	if err != nil {
 		return err
 	}
-	fmt.Printf("Three nodes on this machine, and %s messages: changes in 25 public repositories.\n\n", count(len(stream)))
+	fmt.Printf("Three nodes on this machine, and %s messages: changes in 13 public repositories.\n\n", count(len(stream)))
 	if err := c.Start(ctx); err != nil {
 		return err
 	}

@@ -190,7 +190,7 @@ func (r *Replica) tryBuild(ctx context.Context, job raftfsm.ActiveJob, over <-ch
 		r.log.Error("compaction job failed", "job", job.Index, "error", err)
 		r.builds.setResult(buildResult{Job: job.Index, Failed: err})
 	case errors.Is(err, segments.ErrNotHere), errors.Is(err, segments.ErrCorrupt):
-		r.log.Warn("compaction job is waiting for an input to be repaired", "job", job.Index, "error", err)
+		r.log.Warn("compaction job is waiting until an input is written or repaired", "job", job.Index, "error", err)
 		return false, nil
 	default:
 		return false, err
