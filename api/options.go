@@ -37,7 +37,7 @@ const (
 // DialOptions returns the transport options for connecting to a node. The caller adds credentials.
 func DialOptions() []grpc.DialOption {
 	return []grpc.DialOption{
-		// HTTPS_PROXY is meant for the web, but Docker can set it in every container.
+		// Ignore HTTPS_PROXY. Docker can set it in every container, but nodes must not be reached through a web proxy.
 		grpc.WithNoProxy(),
 		grpc.WithDefaultCallOptions(
 			grpc.ForceCodecV2(Codec()),

@@ -4,7 +4,7 @@ import "strings"
 
 // node is a node of a trie of filters. Each node leads to at least one filter.
 type node struct {
-	// literal is the common prefix of all filters below this node, in whole levels. With it, a single string
+	// literal holds the next levels that all filters through this node share, such as "b/c". With it, a single string
 	// comparison rejects most topics. Only the compress method sets it.
 	literal string
 	words   map[string]*node // by the next level

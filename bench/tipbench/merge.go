@@ -27,7 +27,7 @@ type MergeOptions struct {
 	Progress func(done, total int64)
 }
 
-// recordUnits is the size of a record with a 128-byte payload. Like positions in the tip, it counts 8-byte units.
+// recordUnits is the size of a record with a 128-byte payload. The unit is 8 bytes, as for positions in the tip.
 const recordUnits = 22
 
 func (o MergeOptions) validate() error {

@@ -76,7 +76,7 @@ type Report struct {
 }
 
 // Result holds the medians of all rounds. Times are per delivered message. There are three methods: "linear" scans the whole
-// tip, "merge" always uses the partition indexes, and "index" lets the tip choose, as it does in a node.
+// tip, "merge" always merges the partition indexes. "index" uses them only if the tip expects that to be faster, as in a node.
 type Result struct {
 	Scenario
 	Delivered int     `json:"delivered"` // to all readers, in one round
@@ -136,7 +136,7 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	return report, nil
 }
 
-// measure times the readers' recovery with each method.
+// measure reports how long the readers take to recover with each method.
 func (r *ring) measure(ctx context.Context, readers int, share float64, rounds int) (out Result, err error) {
 	filters, buffers := make([]*topic.Filters, readers), make([][]byte, readers)
 	for i := range filters {

@@ -25,7 +25,7 @@ func finish(cmd *cobra.Command, bar *cli.Progress, r interface{ WriteTable(io.Wr
 const publishLong = `Publish as fast as the cluster accepts messages, or at a fixed rate. Report the throughput and
 the time from each publish to its acknowledgement.
 
-The topics are spread over 100 subtrees of --topic, from bench/00 to bench/99. The messages stay
+The topics are spread over 100 subtrees, by default bench/00 to bench/99. The messages stay
 in the cluster. To delete them, use "chorale retention set".`
 
 type publishCmd struct {

@@ -42,7 +42,7 @@ first node. Sequence numbers, times, topics, producers and retention policies st
 cluster gets a new id, so that nodes and subscribers of the old cluster notice the change.
 
 Then start that node with the same --id and --data, without --bootstrap-expect. Start the
-other nodes with empty data directories and --join.
+other nodes with --join and an empty data directory.
 
 The data directory must be empty or not exist yet. Run the command as the user that will run the
 node. You can also run it as root if the directory already belongs to that user. If the restore

@@ -26,7 +26,7 @@ has four columns, separated by tabs:
 The command pads each payload with generated text to its listed size, or to --cap if that is less.
 
 You can interrupt and repeat an import: each line is stored once, even if you continue on
-another machine or compress the file differently. The cluster identifies the text by its
+another machine or compress the file differently. The cluster identifies the input by its
 hash, and remembers how many of its lines are stored. Text from stdin ("-") is read
 completely before the import starts.
 

@@ -41,7 +41,7 @@ const removeLong = `Remove a node permanently. The node stops, and the cluster n
 again. The node can only rejoin as a new node, with an empty data directory.
 
 The command shows what will happen and asks for confirmation. Use --yes in scripts. When the
-command returns, the cluster no longer needs the node, and you can shut it down.`
+command returns, the cluster no longer needs the node, and you can shut down its machine.`
 
 type membersCmd struct {
 	adminCmd

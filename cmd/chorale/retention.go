@@ -29,8 +29,7 @@ exceed either limit. The filter is one of
 
 Policies are independent: a message is deleted when it exceeds the limit of any policy. So the
 strictest limit applies. For example, if ** has a limit of a year and app/debug/** has a limit
-of a week, debug messages are kept for a week. If you swap the limits, all messages are kept for
-a week.
+of a week, debug messages are kept for a week. A subtree can't keep messages longer than ** does.
 
 A policy for ** deletes whole files, oldest first. It never keeps less than you asked
 for, but it can keep more: a file stays until all of its messages have expired. The
@@ -40,7 +39,7 @@ A policy for a subtree or topic deletes individual messages. Deletion can be lat
 1/32 of --age: one day for --age 32d. Subscribers don't get deleted messages, but the disk
 space is only freed when files are merged.
 
-The cluster measures age by its uptime, so a wrong clock can't make messages expire. After a day
+A message ages only while the cluster runs. The wall clock has no effect on its age. After a day
 of downtime, messages expire a day later.
 
 If a subscription asks for messages that have expired, it continues with the oldest remaining

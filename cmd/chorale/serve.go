@@ -33,10 +33,10 @@ case all of those addresses change. "chorale members" shows and changes the node
 SIGTERM or Ctrl-C stops the node gracefully. A second signal kills it. SIGHUP reloads the log
 level from the --config file.
 
-A node listens on four addresses: the API for clients, HTTP for /healthz, /readyz and /metrics,
-and Raft and gossip for the other nodes. By default, only this machine can reach them.
---advertise is the host name or IP address by which others reach this node. It is required if
-the node listens on all interfaces.`
+A node listens on four addresses: API (for clients), HTTP (/healthz, /readyz, /metrics), Raft
+and gossip (both for other nodes). By default, only this machine can reach them. --advertise is
+the host name or IP address by which others reach this node. It is required if the node listens
+on all interfaces.`
 
 const serveExample = `  chorale serve --id n1 --data /var/lib/chorale --bootstrap-expect 3 \
     --api-addr :7070 --http-addr :7071 --raft-addr :7072 --gossip-addr :7073 \
@@ -91,7 +91,7 @@ func newServeCmd() *cobra.Command {
 	f.Var((*cli.Size)(&c.SnapshotBytes), "snapshot-size", "take a snapshot after this much log")
 	f.Var(&payload, "payload-limit", "largest payload, for a new cluster only")
 	f.Var((*cli.Size)(&c.DiskReserve), "disk-reserve", "free space to keep; 0 means 10 % of the disk, up to 1 GiB")
-	f.BoolVar(&c.Compact, "compact", c.Compact, "compact data files while this node leads")
+	f.BoolVar(&c.Compact, "compact", c.Compact, "as leader, start compaction on all nodes")
 	f.Var((*cli.Size)(&c.CompactRate), "compact-rate", "limit compaction to this many bytes/s")
 	f.Var((*cli.Size)(&c.StoreBytes), "store-size", "size of compacted files")
 	f.Var(cli.DurationOrZero(&c.ScrubEvery), "scrub-every", "read and check each file this often; 0 means never")

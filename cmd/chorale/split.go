@@ -22,12 +22,12 @@ const splitLong = `Compare ways to group topics into stores, the files that comp
 topics come from a sample stream in the format of "chorale import". With --live, they come from
 a running cluster.
 
-  fixed3       one store for all topics with the same first three levels
+  fixed3       one store per three-level prefix, such as a/b/c
   partition    one store per topic partition
   topic        one store per topic
   adaptive     what Chorale does: a large topic gets its own store, and small related topics share
                one. --stores limits the number of stores (default: as many as fixed3 makes).
-  lower_bound  the least waste that is possible with this number of stores
+  lower_bound  the best result that any split could reach within --stores
 
 Reading one topic or subtree also reads the other topics in its stores. That extra data is waste.`
 

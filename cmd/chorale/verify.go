@@ -19,9 +19,9 @@ const verifyLong = `Check that all nodes have the same data files. It is enough 
 The exit code is 1 if a node differs or does not answer.
 
 By default the command compares the hashes that the nodes have stored. With --deep, every node
-first reads all its files, at 64 MiB per second, and repairs damaged ones. Nodes also run this
-check regularly (see --scrub-every in "chorale serve"). The newest messages, which aren't in a
-file yet, are not compared.`
+first reads all its files, at 64 MiB per second, and repairs damaged ones. Each node also checks
+its own files regularly (see --scrub-every in "chorale serve"). The newest messages, which
+aren't in a file yet, are not compared.`
 
 type verifyCmd struct {
 	statusCmd

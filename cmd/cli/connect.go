@@ -40,7 +40,7 @@ func (n *Connection) Dial() (*client.Client, error) {
 	return c, nil
 }
 
-// connectTimeout is how long Connect waits for all nodes to answer. If none answers, it retries with a longer timeout.
+// connectTimeout is how long Connect collects answers from the nodes. If it gets none, it retries with a longer timeout.
 const connectTimeout = time.Second
 
 // Connect returns a client after it has checked that a node answers and that all nodes belong to one cluster.

@@ -60,7 +60,7 @@ func (n *Node) lastLines(count int) (string, error) {
 	return strings.Join(lines[max(0, len(lines)-count):], "\n"), err
 }
 
-// Running reports whether the node was started and not stopped. It stays true if the process exits by itself.
+// Running is true from Start until Stop, Kill or AwaitExit, even if the process has already exited.
 func (n *Node) Running() bool { return n.cmd != nil }
 
 // PID returns the process ID of a running node.

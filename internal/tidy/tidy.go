@@ -1,6 +1,6 @@
-// Package tidy checks the project's own coding rules. They restrict imports, calls in deterministic code, and the length of
-// functions and DESIGN.md files. They also require a comment for each package. The test of this package applies the rules to
-// the whole repository.
+// Package tidy checks the project's own coding rules. They limit what packages may import, what deterministic code may
+// call, and how long functions and DESIGN.md files may be. They also require a comment for each package. The test of this
+// package applies the rules to the whole repository.
 package tidy
 
 import (

@@ -1,6 +1,6 @@
 // Package check finds anomalies in histories. Each checker is a small function for one kind of anomaly.
 //
-// Checkers compare what clients were told with the final stream, which was read after all faults had ended. The functions
+// Checkers compare the clients' results against the final stream, which was read after all faults had ended. The functions
 // Same and Chain check the final stream itself.
 package check
 
@@ -55,7 +55,7 @@ func All(h *history.History, stream []history.Message, deleted ...history.TrimPo
 const farOff = int64(60e9)
 
 // Chain checks that seqs are consecutive, that each Prev is the seq of the topic's previous message, and that timestamps
-// don't go back. It allows a step back of more than a minute, which counts as the correction of a wrong clock.
+// make no small steps back. A large step back (over a minute) means that a wrong clock was corrected.
 func Chain(stream []history.Message) []Finding {
 	f := findings{name: "broken-chain"}
 	last, time := map[string]uint64{}, int64(0)

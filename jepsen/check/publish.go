@@ -179,8 +179,8 @@ func Answers(p *Placed) []Finding {
 	return f.list
 }
 
-// window bounds where in the stream the cluster stored or refused a unit U. It starts after all units that were
-// acknowledged before U was sent. It ends before all units that were sent after U was answered.
+// window is the range of seqs in which the cluster must have stored or refused a unit U. The lower bound is the highest seq
+// already acknowledged when U was sent. The upper bound is the lowest seq of any unit sent after U was answered.
 type window struct{ after, before uint64 }
 
 // Conditions finds units that were stored despite a false condition, or refused although the condition held all along.

@@ -188,8 +188,8 @@ func (w logWriter) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// start boots a machine, unless it is already running or an operator is replacing its disk. Machines that still have their
-// first disk all bootstrap Raft with the same configuration.
+// start boots a machine, unless it is already running or an operator is replacing its disk. If its disk was never replaced,
+// the machine bootstraps Raft. All machines use the same initial configuration.
 func (m *machine) start() {
 	m.starting <- struct{}{}
 	defer func() { <-m.starting }()

@@ -135,8 +135,8 @@ func (c *cluster) crashFor(m *machine, power bool, pause time.Duration) {
 	c.after(pause, m.start)
 }
 
-// setClock sets a machine's clock to the correct time, to the future, to the past, or to 1970. If the plan requires a
-// majority of correct clocks, setClock always picks the same machine. Otherwise it sometimes makes all clocks wrong for a few
+// setClock sets a machine's clock to the correct time, to the future, to the past, or to 1970. With oneClock, it always
+// picks the same machine, so that most clocks stay correct. With anyClock, it sometimes makes all clocks wrong for a few
 // seconds, as a faulty time server would.
 func (n *nemesis) setClock() {
 	leader, machines := n.c.leader(n.rng), []int{n.rng.IntN(nodes)}

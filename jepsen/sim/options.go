@@ -35,7 +35,7 @@ type plan struct {
 	producers, plain, readers int           // number of publishers with a producer ID, publishers without one, and subscribers
 	programs                  int           // number of publishers that use the Go client
 	finalCrash                bool          // all nodes lose power before the final reads
-	finalRestart              bool          // after the final reads, all nodes are restarted and read again
+	finalRestart              bool          // after the final reads, restart all nodes and repeat the reads
 	meanPause                 time.Duration
 	maxUnits, maxUnitMessages int
 	conditional               int // percentage of units with a condition

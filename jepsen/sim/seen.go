@@ -18,7 +18,7 @@ var events = []string{
 	"a machine was replaced", "nodes exchanged their addresses", "a copied data directory was refused", "the leader of two voters left", "a machine was upgraded", "messages expired", "messages of a subtree expired", "a reader was told of deleted messages", "a merge left out deleted messages",
 	"a file without remaining messages was deleted", "a range was rewritten in place",
 	"a program continued after a crash",
-	"the clock of a leader became wrong", "the stream's time fell",
+	"the clock of a leader became wrong", "timestamps went backwards",
 }
 
 // saw records an event.
@@ -58,7 +58,7 @@ func (c *cluster) lookAtLog(t ledger.Truth) {
 	c.sawIf(len(t.TrimPoints) > 0, "messages of a subtree expired")
 	c.sawIf(t.Drops > 0, "a file without remaining messages was deleted")
 	c.sawIf(t.Rewrites > 0, "a range was rewritten in place")
-	c.sawIf(t.Clocks.Falls > 0, "the stream's time fell")
+	c.sawIf(t.Clocks.Falls > 0, "timestamps went backwards")
 }
 
 // lookAtFiles records an event if the manifest shows that a compaction dropped deleted messages.

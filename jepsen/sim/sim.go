@@ -28,7 +28,7 @@ const (
 type Report struct {
 	Findings []check.Finding
 	History  *history.History
-	// Stream has all messages that were ever stored. Expired ones come from the model.
+	// Stream has all messages that were ever stored. Expired ones are rebuilt from the committed log.
 	Stream []history.Message
 	// Seen lists the events from seen.go that happened in this run.
 	Seen string
@@ -73,7 +73,7 @@ func Run(o Options) Report {
 		}
 		m.stop()
 	}
-	// Any goroutine that still runs after this sleep has leaked, and synctest reports it.
+	// After this sleep, synctest reports any remaining goroutine as a leak.
 	time.Sleep(2 * lingering)
 	r := Report{History: c.rec.History(), Stream: longest(streams), Virtual: time.Since(c.begin)}
 	c.lookAtHistory(r.History)

@@ -159,7 +159,7 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 	}
 	s.from, s.fromTip = client.Resume(resume), false
 	if len(kept) > 0 {
-		s.time = 0 // after the first delivery, the reader also gets messages with timestamps before its start time
+		s.time = 0 // the start time only selects the first message
 	}
 	s.c.sawIf(len(r.Expired) > 0, "a reader was told of deleted messages")
 }

@@ -168,8 +168,8 @@ func (r *Replica) hasStores(first, last uint64) bool {
 	return false
 }
 
-// tryBuild makes one attempt at a job and records the result. It ignores the rate limit if the backlog would fill more than
-// two jobs. It returns false if an input must be repaired first. An error means that the disk failed.
+// tryBuild makes one attempt at a job and records the result. It ignores the rate limit if clearing the backlog would take
+// more than two jobs. It returns false if an input must be repaired first. An error means that the disk failed.
 func (r *Replica) tryBuild(ctx context.Context, job raftfsm.ActiveJob, over <-chan struct{}) (done bool, err error) {
 	begin, limiter := time.Now(), disk.NewLimiter(r.settings.CompactRate)
 	behind := r.Backlog() > 2*r.settings.Compaction.FanOut

@@ -90,9 +90,9 @@ func (t *topicSnapshot) emptiedBy(p *retention.TrimPoints, names *topic.Table) [
 
 // noteDeleted records the matching topics that have no messages left and whose last seq is in (after, to].
 //
-// If a topic still has messages, the client detects the deletion when it receives the next one. That message may come after
-// s.Until, so noteDeleted extends a bounded subscription to snapshot.seq. The subscription then keeps using the same
-// snapshot, so it is extended only once.
+// Partly expired topics aren't recorded: the client sees the gap when it receives the topic's next message. That message
+// may come after s.Until, so noteDeleted raises s.Until to the seq of the topicSnapshot. The subscription then keeps using
+// the same snapshot, so it is extended only once.
 func (s *Subscription) noteDeleted(after, to uint64) {
 	p := s.cursor.TrimPoints()
 	if !p.DeletesAfter(after, s.Filters) {

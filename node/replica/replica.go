@@ -107,7 +107,7 @@ const (
 	// the same amount to a snapshot.
 	maxSealed = 2
 	// maxMemtables is how many memtables the leader may have before publishers must wait. A memtable stays in memory until a
-	// majority has written its segment, so a slow node can make memtables pile up.
+	// majority has written it to a segment file, so a slow node can make memtables pile up.
 	maxMemtables = 8
 )
 

@@ -23,9 +23,10 @@ const (
 	// entryPadding is the maximum padding per log entry. The log pads each write to whole disk blocks.
 	entryPadding  = 4096
 	snapshotRetry = 10 * time.Second
-	// A follower can apply the newest entries, take a snapshot and truncate its log before the leader notices. The
-	// leader then resends older entries. If it had already deleted them, it would send its snapshot instead. The follower would
-	// refuse that as outdated. To prevent this, each log keeps at least minTrailing entries after a snapshot:
+	// A follower can apply the newest entries, take a snapshot and truncate its log before its acknowledgements reach the
+	// leader. The leader then resends older entries. If the leader's log no longer had them, the leader would send a snapshot,
+	// which the follower would refuse as outdated. To prevent this, each log keeps at least minTrailing entries after a
+	// snapshot:
 	//
 	//	minTrailing > maxAppendEntries * (calls in flight + 1)
 	minTrailing, maxTrailing = 4 * maxAppendEntries, 16384

@@ -134,7 +134,7 @@ func (l announcingLog) IsMonotonic() bool {
 
 // StoreLogs implements raft.LogStore.
 func (l announcingLog) StoreLogs(entries []*raft.Log) error {
-	if first := entries[0]; first.Type != raft.LogCommand || len(first.Extensions) > 0 { // on a follower, Extensions already has the leader's checksum
+	if first := entries[0]; first.Type != raft.LogCommand || len(first.Extensions) > 0 { // only a follower's entries have Extensions yet
 		return l.LogStore.StoreLogs(entries)
 	}
 	for _, e := range entries {
@@ -211,8 +211,8 @@ func (p *pipeline) receive() {
 	for {
 		select {
 		case a := <-p.AppendPipeline.Consumer():
-			// Delay the answer until the leader's own write is done. Raft assumes that the leader stores each entry before a follower
-			// acknowledges it.
+			// Delay the answer until the leader's own write is done. hashicorp/raft assumes that the leader stores each entry before
+			// a follower acknowledges it.
 			w, sent := p.transport.newest.Load(), a.Request().Entries
 			if w != nil && len(sent) > 0 && sent[0] == w.entries[0] && !wait.For(p.closed, w.stored) {
 				return
@@ -272,7 +272,7 @@ func (p *pipeline) send(q *raft.AppendEntriesRequest, a *raft.AppendEntriesRespo
 //   - the commit index, once it reaches the follower's newest entry. Raft would send it with the next entry, or after
 //     CommitTimeout.
 //
-// The pipeline may be left over from an earlier term, so the terms must match.
+// The pipeline may be left over from an earlier term, so sendAhead ignores entries and commits of other terms.
 func (p *pipeline) sendAhead() {
 	p.sending.Lock()
 	defer p.sending.Unlock()
