@@ -33,8 +33,8 @@ func Reason(err error) string {
 	return ""
 }
 
-// Once is for calls that must not be repeated. It marks err if the call may have taken effect. Errors sent by a node and
-// failures to connect are returned unchanged. If the connection broke during the call, the result has ReasonUnknown.
+// Once converts the error of a call that is unsafe to retry. The result says whether the call may have taken effect. Errors sent
+// by a node and failures to connect are returned unchanged. If the connection broke during the call, the result has ReasonUnknown.
 func Once(err error) error {
 	s := status.Convert(err)
 	switch s.Code() {

@@ -44,7 +44,7 @@ func (n *node) child(level string) *node {
 
 // covers reports whether a filter f is redundant, because another filter in the trie matches all its topics. The argument
 // "levels" holds the levels of f that come after n, and "below" is true if f ends with "**". The trie also contains f, which
-// must not count as covering itself. To skip f, "own" stays true while the search follows f's own path through the trie.
+// must not count as covering itself. The argument "own" prevents that: it is true while the search is on f's path.
 func (n *node) covers(levels []string, below, own bool) bool {
 	last := len(levels) == 0
 	if n.below && !(own && last && below) {

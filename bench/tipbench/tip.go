@@ -75,8 +75,8 @@ type Report struct {
 	Skipped []string `json:"skipped,omitempty"`
 }
 
-// Result holds the medians of all rounds. Times are per delivered message. There are three methods: "linear" scans the whole
-// tip, "merge" always merges the partition indexes. "index" uses them only if the tip expects that to be faster, as in a node.
+// Result holds the medians of all rounds. Times are per delivered message. The method "linear" scans the whole tip, and
+// "merge" merges the partition indexes. The method "index" picks the one that should be faster, as a node does.
 type Result struct {
 	Scenario
 	Delivered int     `json:"delivered"` // to all readers, in one round

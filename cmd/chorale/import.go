@@ -23,7 +23,7 @@ has four columns, separated by tabs:
 
   unix seconds   topic   size in bytes   short payload
 
-The command pads each payload with generated text to its listed size, or to --cap if that is less.
+The command pads each payload with generated text to the size in column 3, but not beyond --cap.
 
 You can interrupt and repeat an import: each line is stored once, even if you continue on
 another machine or compress the file differently. The cluster identifies the input by its

@@ -76,9 +76,9 @@ You can also set flags with an environment variable (CHORALE_TIP_SIZE=1GiB) or a
 the --config file (tip-size = 1GiB). Flags override the environment, which overrides the
 file. --yes works only on the command line.
 
-Exit codes: 0 success, 1 failure, 2 wrong usage. 3 means that a node must not run with its data
-directory: either the node was removed from the cluster, or another copy of the directory is in
-use.`
+Exit codes: 0 success, 1 failure, 2 wrong usage. A node exits with 3 if it was removed from the
+cluster, or if another copy of its data directory is in use. Don't restart the node with that
+data directory.`
 
 func newRootCmd() *cobra.Command {
 	root := &cobra.Command{

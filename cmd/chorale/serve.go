@@ -91,7 +91,7 @@ func newServeCmd() *cobra.Command {
 	f.Var((*cli.Size)(&c.SnapshotBytes), "snapshot-size", "take a snapshot after this much log")
 	f.Var(&payload, "payload-limit", "largest payload, for a new cluster only")
 	f.Var((*cli.Size)(&c.DiskReserve), "disk-reserve", "free space to keep; 0 means 10 % of the disk, up to 1 GiB")
-	f.BoolVar(&c.Compact, "compact", c.Compact, "as leader, start compaction on all nodes")
+	f.BoolVar(&c.Compact, "compact", c.Compact, "schedule compaction if this node leads")
 	f.Var((*cli.Size)(&c.CompactRate), "compact-rate", "limit compaction to this many bytes/s")
 	f.Var((*cli.Size)(&c.StoreBytes), "store-size", "size of compacted files")
 	f.Var(cli.DurationOrZero(&c.ScrubEvery), "scrub-every", "read and check each file this often; 0 means never")

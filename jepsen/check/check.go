@@ -98,7 +98,7 @@ type reader struct {
 	to     uint64
 	missed map[string][]history.Message // by topic: neither delivered nor reported as deleted
 	last   map[string]uint64            // by topic: the seq of the last delivered message
-	timed  bool                         // the reader started at a timestamp, so it may be told that older messages were deleted
+	timed  bool                         // the reader started at a timestamp, so expiry notices may cover messages before its start
 }
 
 // Reads checks that each reader received exactly the messages that match its filters, and that each session resumed where the

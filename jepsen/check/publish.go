@@ -206,7 +206,7 @@ func Conditions(p *Placed) []Finding {
 func (p *Placed) refusal(f *findings, a history.Attempt, w window) {
 	m := p.h.Units[a.Unit].Messages[min(int(a.Index), len(p.h.Units[a.Unit].Messages)-1)]
 	if m.Expected == nil || *m.Expected == a.Seq {
-		f.add(unitName+": %s refused message %d, but its condition is true at %d", append(p.name(a.Unit), a.Node, a.Index, a.Seq)...)
+		f.add(unitName+": %s refused message %d, but the reported last seq %d meets the message's condition", append(p.name(a.Unit), a.Node, a.Index, a.Seq)...)
 		return
 	}
 	next, seqs := uint64(math.MaxUint64), p.topics[m.Topic]

@@ -334,8 +334,8 @@ func (m *machine) watch(p *process) {
 	}
 }
 
-// ended restarts a node that exited by itself, unless the node was removed or runs on a copied disk. It also records the
-// exit as a finding, unless a disk fault was injected or err asks for a restart.
+// ended restarts a node that exited by itself, unless the node was removed or runs on a copied disk. An exit is also
+// expected after an injected disk fault, or if err asks for a restart. Any other exit is a finding.
 func (m *machine) ended(err error) {
 	if m.copied {
 		return

@@ -129,8 +129,8 @@ func (o *operator) replace(ctx context.Context, m *machine) {
 }
 
 // replaceLeaderOfTwo makes one node a non-voter, which leaves two voters. It then replaces the leader while the network drops
-// the leader's responses. The old leader must keep answering vote requests, or the other voter can't win an election. No
-// other fault is active, so no random restart can rescue a stuck election.
+// the leader's responses. The old leader must keep answering vote requests, or the other voter can't win an election. This
+// runs without other faults, because a random restart could hide a stuck election.
 func (c *cluster) replaceLeaderOfTwo() {
 	o := &operator{c, c.rng("parting", 0)}
 	c.setDeadline(time.Now().Add(settleWithin))

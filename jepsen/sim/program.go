@@ -92,7 +92,7 @@ func (p *program) live(ctx context.Context, units []outgoing) (left []outgoing) 
 		case a.Result == history.Failed || a.Result == history.Unknown:
 			left = append(left, units[i])
 		case len(left) > 0:
-			p.c.found("bad-answer", "program %d: number %d has an outcome, but not number %d", p.id, units[i].unit.Number, left[0].unit.Number)
+			p.c.found("bad-answer", "program %d: unit %d has a final answer, but the earlier unit %d has none", p.id, units[i].unit.Number, left[0].unit.Number)
 		}
 	}
 	p.c.sawIf(len(left) > 0, "a program continued after a crash")

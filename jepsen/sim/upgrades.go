@@ -44,5 +44,5 @@ func (c *cluster) checkFeatures() {
 			return
 		}
 	}
-	c.found("features", "the feature level is %d, and all nodes know level %d", got, want)
+	c.found("features", "the feature level is %d, but the highest level that all nodes support is %d", got, want)
 }

@@ -91,8 +91,8 @@ func (t *topicSnapshot) emptiedBy(p *retention.TrimPoints, names *topic.Table) [
 // noteDeleted records the matching topics that have no messages left and whose last seq is in (after, to].
 //
 // Partly expired topics aren't recorded: the client sees the gap when it receives the topic's next message. That message
-// may come after s.Until, so noteDeleted raises s.Until to the seq of the topicSnapshot. The subscription then keeps using
-// the same snapshot, so it is extended only once.
+// may come after s.Until, so noteDeleted raises s.Until to the seq of the topicSnapshot. The subscription then keeps that
+// snapshot, so s.Until rises only once.
 func (s *Subscription) noteDeleted(after, to uint64) {
 	p := s.cursor.TrimPoints()
 	if !p.DeletesAfter(after, s.Filters) {

@@ -86,8 +86,8 @@ func (m *stateMachine) appliedAll(r *raft.Raft) bool {
 	return commit > 0 && r.AppliedIndex() >= commit && r.Stats()["fsm_pending"] == "0" && !m.applying.Load()
 }
 
-// replayed reports whether the node has reapplied every entry that it may have applied before its restart. These are the
-// entries up to previousEnd, or up to the end of the log if a leader has truncated the log since then.
+// replayed reports whether the node has reapplied every entry that it may have applied before its restart. These entries
+// end at previousEnd. If a leader has since truncated the log, they end at its last index.
 func (m *stateMachine) replayed(r *raft.Raft, previousEnd uint64) bool {
 	index := m.View().Index // doesn't count Raft's internal entries, which may be at the end of the log
 	if m.appliedAll(r) {

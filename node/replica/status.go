@@ -22,8 +22,8 @@ import (
 
 const (
 	catchUpCheck = 50 * time.Millisecond
-	// While a follower is catching up, its commit index also lags the leader's. So reaching the commit index isn't enough. In
-	// addition, either the follower's newest message must be younger than freshAge, or its log must be idle for quietTime.
+	// While a follower is catching up, its commit index also lags the leader's. So reaching the commit index isn't enough. The
+	// follower also waits until it has a message younger than freshAge, or until its log is idle for quietTime.
 	freshAge  = 2 * time.Second
 	quietTime = 300 * time.Millisecond
 	// contactWait is how long a follower stays ready without contact with a leader.

@@ -162,9 +162,9 @@ func (r *Replica) LeaderEnd(ctx context.Context) (uint64, error) {
 	return r.End(), nil
 }
 
-// Wait returns nil when Next can return at once. It lets a subscriber wait without holding a buffer. Wait might keep
-// blocking while only non-matching messages arrive. When ctx ends, Wait returns nil if there are such messages for Next to
-// skip, and ctx.Err() if there are none.
+// Wait blocks until Next has something to return. It lets a subscriber wait without holding a buffer. Wait might keep
+// blocking while only non-matching messages arrive. When ctx ends, Wait checks for such messages. If there are any, it
+// returns nil so that Next can skip them. Otherwise it returns ctx.Err().
 func (s *Subscription) Wait(ctx context.Context) error {
 	if s.ended() || !s.bounded && s.cursor.Wait(ctx) == nil {
 		return nil

@@ -110,7 +110,7 @@ func (r countingReader) Read(b []byte) (int, error) {
 	return r.Reader.Read(b)
 }
 
-// position holds the index of a committed entry and this node's term after the commit. The entry's own term can be lower.
+// position describes a commit: the entry's index, and this node's term right afterwards. The entry's own term can be lower.
 type position struct{ index, term uint64 }
 
 // logWrite is a write of new entries to the leader's log.
@@ -134,7 +134,7 @@ func (l announcingLog) IsMonotonic() bool {
 
 // StoreLogs implements raft.LogStore.
 func (l announcingLog) StoreLogs(entries []*raft.Log) error {
-	if first := entries[0]; first.Type != raft.LogCommand || len(first.Extensions) > 0 { // only a follower's entries have Extensions yet
+	if first := entries[0]; first.Type != raft.LogCommand || len(first.Extensions) > 0 { // sealed entries mean that this node is a follower
 		return l.LogStore.StoreLogs(entries)
 	}
 	for _, e := range entries {

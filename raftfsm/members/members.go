@@ -118,7 +118,7 @@ type Change struct {
 	ID string
 	// Incarnation is only set for Join.
 	Incarnation Incarnation
-	// Run is the node's current run. After is the registered run that it follows. Only a Join sets them. The Join is refused if
+	// Run is the node's current run. After is its previous registered run. Only a Join sets them. The Join is refused if
 	// Member.Run is set and equals neither of them.
 	Run, After Run
 	// Voter is for Join, Invite and SetVoter.

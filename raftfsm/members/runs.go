@@ -38,7 +38,7 @@ func (d Directory) Register(index uint64) Directory {
 	return d
 }
 
-// Superseded reports whether m shows that the node has moved on to another data directory, or to a clone of this one. It only
+// Superseded reports whether the node now uses another data directory or a copy of d, according to the record m. It only
 // trusts a record that is newer than d's last registration, because an older record comes from a lagging node.
 func (d Directory) Superseded(m Member) bool {
 	return m.Changed > d.Registered && m.Run != 0 && !m.Removed &&
