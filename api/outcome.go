@@ -33,8 +33,9 @@ func Reason(err error) string {
 	return ""
 }
 
-// Once converts the error of a call that is unsafe to retry. The result says whether the call may have taken effect. Errors sent
-// by a node and failures to connect are returned unchanged. If the connection broke during the call, the result has ReasonUnknown.
+// Once is for calls that are unsafe to retry. Pass it the error that such a call returned. The result says whether the call may
+// have taken effect. Errors sent by a node and failures to connect are returned unchanged. If the connection broke during
+// the call, the result has ReasonUnknown.
 func Once(err error) error {
 	s := status.Convert(err)
 	switch s.Code() {

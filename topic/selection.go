@@ -13,7 +13,7 @@ type Selection struct {
 	results []*results // pages, indexed by id/resultsPerPage; a page is nil until it is needed
 
 	partitions []uint32 // ids of the partitions that may have matching topics, ascending
-	seen       uint32   // number of partitions in the table that were checked
+	seen       uint32   // how many of the table's partitions have been checked
 	missing    []string // partitions that appear in the filters but don't exist yet
 
 	named []uint32 // see Named

@@ -4,8 +4,8 @@ import "strings"
 
 // node is a node of a trie of filters. Each node leads to at least one filter.
 type node struct {
-	// literal holds the next levels that all filters through this node share, such as "b/c". With it, a single string
-	// comparison rejects most topics. Only the compress method sets it.
+	// If all filters that pass through this node continue with the same levels, such as "b/c", literal holds those levels.
+	// With it, a single string comparison rejects most topics. Only the compress method sets it.
 	literal string
 	words   map[string]*node // by the next level
 	star    *node            // if the next level is "*"
@@ -44,7 +44,8 @@ func (n *node) child(level string) *node {
 
 // covers reports whether a filter f is redundant, because another filter in the trie matches all its topics. The argument
 // "levels" holds the levels of f that come after n, and "below" is true if f ends with "**". The trie also contains f, which
-// must not count as covering itself. The argument "own" prevents that: it is true while the search is on f's path.
+// must not count as covering itself. To recognize f, the search uses the argument "own", which is true as long as the path
+// to n consists of f's own levels.
 func (n *node) covers(levels []string, below, own bool) bool {
 	last := len(levels) == 0
 	if n.below && !(own && last && below) {
@@ -113,8 +114,8 @@ const (
 	everything
 )
 
-// extent returns whether the filters can match all, some or none of the topics in a subtree. rest is the name of the
-// subtree's root, without the levels that lead to n. If alone is true, the topics below that root are ignored.
+// extent returns whether the filters can match all, some or none of the topics in a subtree. The argument "rest" is the
+// path from n to the subtree's root. If alone is true, the topics below that root are ignored.
 func (n *node) extent(rest string, alone bool) extent {
 	if n.literal != "" {
 		if more, ok := strings.CutPrefix(n.literal, rest); ok && (rest == "" || more != "" && more[0] == '/') {

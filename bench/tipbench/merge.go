@@ -27,7 +27,8 @@ type MergeOptions struct {
 	Progress func(done, total int64)
 }
 
-// recordUnits is the size of a record with a 128-byte payload. The unit is 8 bytes, as for positions in the tip.
+// recordUnits is the size of a record with a 128-byte payload. Like positions in the tip, this size is counted in units of
+// 8 bytes.
 const recordUnits = 22
 
 func (o MergeOptions) validate() error {
@@ -75,8 +76,9 @@ type MergeResult struct {
 	Allocs  float64 `json:"allocs_per_message"`
 }
 
-// merger appends the positions of all entries to its first argument, in ascending order. As in the tip, the position is the
-// lower 32 bits of an entry. Each source is sorted by position, and all positions are less than the last argument.
+// A merger is a function that merges the sources. It appends the position of each entry to "into", in ascending order. As
+// in the tip, the position is the lower 32 bits of an entry. Each source is sorted by position, and all positions are less
+// than the last argument.
 type merger func(into []uint32, sources [][]uint64, end uint32) []uint32
 
 // Names of the merge algorithms.

@@ -76,7 +76,8 @@ type Report struct {
 }
 
 // Result holds the medians of all rounds. Times are per delivered message. The method "linear" scans the whole tip, and
-// "merge" merges the partition indexes. The method "index" picks the one that should be faster, as a node does.
+// "merge" merges the partition indexes. The third method, "index", is what a node does: it uses "linear" or "merge",
+// whichever should be faster.
 type Result struct {
 	Scenario
 	Delivered int     `json:"delivered"` // to all readers, in one round

@@ -39,8 +39,8 @@ A policy for a subtree or topic deletes individual messages. Deletion can be lat
 1/32 of --age: one day for --age 32d. Subscribers don't get deleted messages, but the disk
 space is only freed when files are merged.
 
-A message ages only while the cluster runs. The wall clock has no effect on its age. After a day
-of downtime, messages expire a day later.
+A message ages only while the cluster runs. Changing the system clock doesn't change a message's
+age. After a day of downtime, messages expire a day later.
 
 If a subscription asks for messages that have expired, it continues with the oldest remaining
 message. "chorale subscribe" lists the affected topics on stderr.`

@@ -24,8 +24,8 @@ func CompleteFlag(cmd *cobra.Command, flag string, words ...string) {
 	}
 }
 
-// Complete returns a shell completion function. That function calls list and offers the names that start with the
-// typed word. It ignores errors from list, such as a timeout, because a shell can't show them.
+// Complete returns a shell completion function. That function gets names from the callback "list", and offers those that
+// start with what the user has typed. It ignores errors from list, such as a timeout, because a shell can't show them.
 func Complete(n *Connection, list func(ctx context.Context, c *client.Client, word string) ([]string, error)) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, _ []string, word string) ([]string, cobra.ShellCompDirective) {
 		if err := Apply(cmd); err != nil {

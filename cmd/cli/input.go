@@ -66,8 +66,8 @@ func Filters(min int) cobra.PositionalArgs {
 	}
 }
 
-// AddYes adds --yes, which makes Confirm and ConfirmWord skip the prompt. The flag works only on the command line. In the
-// environment or the config file, it would confirm every deletion.
+// AddYes adds --yes, which makes Confirm and ConfirmWord skip the prompt. The flag works only on the command line. If the
+// environment or the config file could set it, every deletion would be confirmed automatically.
 func AddYes(cmd *cobra.Command) {
 	cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation")
 }

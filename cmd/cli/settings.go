@@ -25,7 +25,7 @@ var commandLineOnly = []string{"config", "help", "version", "yes"}
 // setting is a value from the environment or the config file.
 type setting struct {
 	value string
-	place string // for errors: CHORALE_ADDR, or chorale.conf:3: addr
+	place string // where the value came from, for error messages; such as "CHORALE_ADDR" or "chorale.conf:3: addr"
 }
 
 // Apply fills in the flags that the command line didn't set. It looks in the environment first, then in the config file.

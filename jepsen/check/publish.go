@@ -179,8 +179,9 @@ func Answers(p *Placed) []Finding {
 	return f.list
 }
 
-// window is the range of seqs in which the cluster must have stored or refused a unit U. The lower bound is the highest seq
-// already acknowledged when U was sent. The upper bound is the lowest seq of any unit sent after U was answered.
+// window says when the cluster stored or refused a unit U: at some point between two seqs of the stream. The lower bound is
+// the highest seq already acknowledged when U was sent. Once U has been answered, any newly sent unit must come later in
+// the stream. The lowest seq of these later units is the upper bound.
 type window struct{ after, before uint64 }
 
 // Conditions finds units that were stored despite a false condition, or refused although the condition held all along.

@@ -27,7 +27,7 @@ func (p *Placed) spans() []span {
 }
 
 // windows returns the window of each unit. A forward pass over all sends and answers finds the highest seq that was
-// acknowledged before the unit was sent. A backward pass finds the lowest seq of any unit sent after this unit was answered.
+// acknowledged before the unit was sent. A backward pass finds the window's upper bound.
 func (p *Placed) windows() []window {
 	type moment struct {
 		at     uint64

@@ -163,7 +163,7 @@ func (c *cluster) expired() bool {
 	return deadline != 0 && time.Now().UnixNano() > deadline
 }
 
-// after schedules the end of a fault: it calls end in the background after the pause.
+// The method "after" schedules the end of a fault: a goroutine sleeps for the pause and then runs the callback.
 func (c *cluster) after(pause time.Duration, end func()) {
 	c.booting.Go(func() {
 		time.Sleep(pause)
@@ -287,7 +287,8 @@ const lingering = time.Minute
 var limits = wal.Limits{File: 256 << 10, Cache: 8 << 10}
 
 // run runs the node until it is stopped or fails. The log's watchdog keeps running for a while afterwards. In a real
-// process, hanging writes end when the process exits. In the simulation, they return later and still need the watchdog.
+// process, hanging writes end when the process exits. In the simulation, hanging writes outlive the process, so the
+// watchdog must keep running until they return.
 func (p *process) run(log *raftlog.Store) error {
 	if p.life.Err() != nil {
 		return nil // the power failed before the node started
@@ -334,8 +335,9 @@ func (m *machine) watch(p *process) {
 	}
 }
 
-// ended restarts a node that exited by itself, unless the node was removed or runs on a copied disk. An exit is also
-// expected after an injected disk fault, or if err asks for a restart. Any other exit is a finding.
+// The method "ended" handles a node that exited by itself. It restarts the node, unless the node was removed or runs on a
+// copied disk. Those two kinds of exit are expected. An exit is also expected if it follows an injected disk fault, or if
+// its error asks for a restart. Any other exit is a finding.
 func (m *machine) ended(err error) {
 	if m.copied {
 		return
@@ -369,7 +371,7 @@ func (m *machine) take() *process {
 // process returns the running process, or nil.
 func (m *machine) process() *process { return m.live.Load() }
 
-// crash ends the process immediately. It simulates a power loss if power is true. Otherwise it simulates kill -9, which
+// crash ends the process immediately. The argument says whether to simulate a power loss. Otherwise it simulates kill -9, which
 // keeps unsynced writes. Leftover goroutines can't reach the disk or the network, and end by themselves.
 func (m *machine) crash(power bool) {
 	p := m.take()

@@ -128,9 +128,10 @@ func (o *operator) replace(ctx context.Context, m *machine) {
 	o.c.saw("a machine was replaced")
 }
 
-// replaceLeaderOfTwo makes one node a non-voter, which leaves two voters. It then replaces the leader while the network drops
-// the leader's responses. The old leader must keep answering vote requests, or the other voter can't win an election. This
-// runs without other faults, because a random restart could hide a stuck election.
+// replaceLeaderOfTwo makes one node a non-voter, which leaves two voters. It then removes the leader from the cluster and
+// replaces its disk. Meanwhile, the network drops that node's responses for a while. The old leader must keep answering
+// vote requests, or the other voter can't win an election. This runs without other faults, because a random restart could
+// hide a stuck election.
 func (c *cluster) replaceLeaderOfTwo() {
 	o := &operator{c, c.rng("parting", 0)}
 	c.setDeadline(time.Now().Add(settleWithin))

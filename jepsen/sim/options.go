@@ -32,7 +32,7 @@ type plan struct {
 	trailing, threshold       uint64        // Raft's TrailingLogs and SnapshotThreshold
 	storm                     time.Duration // how long faults are injected
 	probes                    int           // number of goroutines that make short reads; see cluster.probe
-	producers, plain, readers int           // number of publishers with a producer ID, publishers without one, and subscribers
+	producers, plain, readers int           // numbers of clients; "plain" publishers have no producer ID
 	programs                  int           // number of publishers that use the Go client
 	finalCrash                bool          // all nodes lose power before the final reads
 	finalRestart              bool          // after the final reads, restart all nodes and repeat the reads
@@ -44,7 +44,7 @@ type plan struct {
 	compaction                compactor.Settings
 	compactRate               int64
 	replaced                  bool                 // machines are removed, wiped, and join again
-	leaderLeaves              bool                 // at the end, the leader leaves a two-voter cluster; its answers are lost
+	leaderLeaves              bool                 // at the end, the leader is removed from a two-voter cluster while the network drops its responses
 	copied                    bool                 // at the end, a process starts on a copy of a data directory
 	retained                  bool                 // the retention of the stream changes now and then
 	ruled                     bool                 // the retention of subtrees changes now and then

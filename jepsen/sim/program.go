@@ -38,7 +38,8 @@ func (p *program) run(ctx context.Context) {
 	}
 }
 
-// live runs the program until it exits or crashes. It resends units, publishes new ones, and returns those with no final answer.
+// live runs the program until it exits or crashes. It resends the given units and publishes new ones. It returns all units
+// that still have no final answer.
 func (p *program) live(ctx context.Context, units []outgoing) (left []outgoing) {
 	cl := p.c.dial(p.rng)
 	defer cl.Close()
@@ -83,7 +84,7 @@ func (p *program) live(ctx context.Context, units []outgoing) (left []outgoing) 
 	if ctx.Err() != nil || p.rng.IntN(3) > 0 { // no crash
 		done, cancel := context.WithTimeout(context.Background(), settleWithin)
 		defer cancel()
-		_ = publisher.Close(done) // the results of the units report the same error
+		_ = publisher.Close(done) // if Close fails, result.Wait above returns the same error
 	}
 	cl.Close()
 	answered.Wait()

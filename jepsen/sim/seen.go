@@ -9,7 +9,7 @@ import (
 	"chorale/segments"
 )
 
-// events lists what must happen at least once in a hundred histories. A missing event means that the faults are too weak.
+// Each of these events must occur at least once in 100 simulation runs. A missing event means that the faults are too weak.
 var events = []string{
 	"a snapshot was sent", "a data file was fetched", "segments became stores", "a tip was filled from the history",
 	"a retry was a duplicate", "a condition failed", "a number was missing", "an outcome stayed unknown", "a batch was refused",

@@ -178,7 +178,7 @@ func (c *cluster) settle(first int) {
 	}
 }
 
-// finals is the lowest ID of the final readers, which read the whole stream at the end of a run.
+// The final readers read the whole stream at the end of a run. Their IDs start at this value.
 const finals = 100
 
 // readAll reads the whole stream from each node. The argument is the ID of the first reader.

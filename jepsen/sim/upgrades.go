@@ -6,8 +6,8 @@ import (
 	"chorale/raftfsm"
 )
 
-// nextVersion is the feature level of a future version. In some histories, the machines start with the
-// current version and are upgraded one by one.
+// nextVersion is the feature level of a future version. In some runs, the machines start with the current version and are
+// upgraded one by one.
 var nextVersion = raftfsm.NewestFeatures() + 1
 
 // version returns the feature level for the machine's next start. It may randomly upgrade the machine first. The caller must
@@ -25,8 +25,8 @@ func (m *machine) version() raftfsm.FeatureLevel {
 	return version
 }
 
-// checkFeatures waits until the cluster uses the highest feature level that all machines support. A level that is too high
-// needs no extra check: a node stops if it doesn't support the level.
+// checkFeatures waits until the cluster uses the highest feature level that all machines support. If the cluster ever picks
+// a higher level, a node that doesn't support it stops, which is already reported as a finding.
 func (c *cluster) checkFeatures() {
 	want := nextVersion
 	for _, m := range c.machines {

@@ -21,7 +21,8 @@ const (
 	// Batches that arrive meanwhile share the next entry and its fsync. This needs no timer and adds no delay at low load.
 	inFlight = 2
 	// hashicorp/raft 1.8.0 can lose track of a leadership transfer, and then refuses entries forever. A transfer counts as
-	// stuck after transferWait. That timer restarts if transferGap passes without a refused entry.
+	// stuck after transferWait. This time is counted from the first entry that Raft refuses. The count restarts if two
+	// refusals are more than transferGap apart.
 	transferWait = 10 * time.Second
 	transferGap  = 2 * time.Second
 )

@@ -26,7 +26,8 @@ type emptiedCache struct {
 	snapshotFor *retention.TrimPoints // the trim points at the time of the snapshot
 }
 
-// allTrimPoints caches the combined trim points of the subtrees and the whole stream. The first two fields are the key.
+// allTrimPoints caches the combined trim points of the subtrees and the whole stream. The fields "subtrees" and "oldest"
+// are the cache key.
 type allTrimPoints struct {
 	subtrees *retention.TrimPoints
 	oldest   uint64
@@ -57,8 +58,8 @@ func (r *Replica) trimPoints() *retention.TrimPoints {
 	return all
 }
 
-// topicsAt returns a snapshot that is at least as new as the trim points. Subscriptions share the snapshot until the trim
-// points change.
+// topicsAt returns a snapshot of the topics that was taken after the trim points p took effect. Subscriptions share the
+// snapshot until the trim points change.
 func (r *Replica) topicsAt(p *retention.TrimPoints) *topicSnapshot {
 	cache := &r.emptied
 	cache.mu.Lock()
@@ -90,9 +91,10 @@ func (t *topicSnapshot) emptiedBy(p *retention.TrimPoints, names *topic.Table) [
 
 // noteDeleted records the matching topics that have no messages left and whose last seq is in (after, to].
 //
-// Partly expired topics aren't recorded: the client sees the gap when it receives the topic's next message. That message
-// may come after s.Until, so noteDeleted raises s.Until to the seq of the topicSnapshot. The subscription then keeps that
-// snapshot, so s.Until rises only once.
+// A topic that still has messages isn't recorded. Its oldest remaining message points back to a deleted one, which tells
+// the client about the deletion. But the subscription could end before that message. So noteDeleted extends the
+// subscription: it raises s.Until to the seq of the topicSnapshot. Every partly expired topic has a remaining message at or
+// before that seq. The subscription then keeps that snapshot, so s.Until rises only once.
 func (s *Subscription) noteDeleted(after, to uint64) {
 	p := s.cursor.TrimPoints()
 	if !p.DeletesAfter(after, s.Filters) {

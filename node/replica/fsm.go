@@ -87,7 +87,7 @@ func (m *stateMachine) appliedAll(r *raft.Raft) bool {
 }
 
 // replayed reports whether the node has reapplied every entry that it may have applied before its restart. These entries
-// end at previousEnd. If a leader has since truncated the log, they end at its last index.
+// end at previousEnd. If a leader has since truncated this node's log, reaching the end of the shorter log is enough.
 func (m *stateMachine) replayed(r *raft.Raft, previousEnd uint64) bool {
 	index := m.View().Index // doesn't count Raft's internal entries, which may be at the end of the log
 	if m.appliedAll(r) {

@@ -51,7 +51,7 @@ type Peers interface {
 	// same node keep their order. The caller must not change the batch until the callback runs.
 	Submit(ctx context.Context, leader raft.ServerID, batch []byte, done func([]raftfsm.Outcome, error))
 	files.Peers
-	// Health returns the status of another node. It also tells that node the cluster's time if this node leads.
+	// Health returns the status of another node. If the caller is the leader, the call also carries the cluster's time.
 	Health(ctx context.Context, id raft.ServerID, leader voters.SentClock) (voters.Health, error)
 	// LeaderEnd calls Replica.LeaderEnd on the leader.
 	LeaderEnd(ctx context.Context, leader raft.ServerID) (uint64, error)

@@ -24,9 +24,9 @@ const (
 	entryPadding  = 4096
 	snapshotRetry = 10 * time.Second
 	// A follower can apply the newest entries, take a snapshot and truncate its log before its acknowledgements reach the
-	// leader. The leader then resends older entries. If the leader's log no longer had them, the leader would send a snapshot,
-	// which the follower would refuse as outdated. To prevent this, each log keeps at least minTrailing entries after a
-	// snapshot:
+	// leader. Without those acknowledgements, the leader resends entries that the follower already has. If the leader's log no
+	// longer had them, the leader would send a snapshot. The follower would refuse that snapshot, because its own is newer. To
+	// prevent this, each log keeps at least minTrailing entries after a snapshot:
 	//
 	//	minTrailing > maxAppendEntries * (calls in flight + 1)
 	minTrailing, maxTrailing = 4 * maxAppendEntries, 16384
@@ -162,7 +162,8 @@ func (s *guardedStore) Create(version raft.SnapshotVersion, index, term uint64, 
 	return &guardedSink{SnapshotSink: inner, gate: s.gate, receives: receives}, nil
 }
 
-// Open implements raft.SnapshotStore. If it fails, Raft won't call Restore, so Open must release the gate itself.
+// Open implements raft.SnapshotStore. Normally Restore releases the gate. If Open fails, Raft never calls Restore, so Open
+// releases the gate instead.
 func (s *guardedStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	meta, data, err := s.SnapshotStore.Open(id)
 	if err != nil {

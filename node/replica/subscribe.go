@@ -28,7 +28,8 @@ const (
 type SubscribeRequest struct {
 	Filters []string
 	After   uint64 // start after this seq
-	// These fields override After. FromTip starts after the last message that was acknowledged before the call.
+	// FromTime, FromTip and FromOldest override the field After. FromTip starts after the last message that was acknowledged
+	// before the call.
 	FromTime   int64
 	FromTip    bool
 	FromOldest bool
@@ -46,7 +47,7 @@ func (e *BeyondEndError) Error() string {
 
 // Subscription reads the messages of one subscriber. Only one goroutine may use it.
 type Subscription struct {
-	// See api.Opened for the meaning of these fields. Until is 0 if the request has no end. Next can raise it.
+	// See api.Opened for the meaning of these fields. Until is 0 if the request has no end. The method Next can increase Until.
 	After, Until, Oldest uint64
 	Filters              []string
 
@@ -162,9 +163,9 @@ func (r *Replica) LeaderEnd(ctx context.Context) (uint64, error) {
 	return r.End(), nil
 }
 
-// Wait blocks until Next has something to return. It lets a subscriber wait without holding a buffer. Wait might keep
-// blocking while only non-matching messages arrive. When ctx ends, Wait checks for such messages. If there are any, it
-// returns nil so that Next can skip them. Otherwise it returns ctx.Err().
+// Wait blocks until Next has something to return. It lets a subscriber wait without holding a buffer. Wait may keep
+// blocking when only non-matching messages arrive. So when ctx ends, Wait checks whether any non-matching messages have
+// arrived. If there are any, it returns nil so that Next can skip them. Otherwise it returns ctx.Err().
 func (s *Subscription) Wait(ctx context.Context) error {
 	if s.ended() || !s.bounded && s.cursor.Wait(ctx) == nil {
 		return nil

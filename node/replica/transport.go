@@ -45,8 +45,8 @@ type raftTransport struct {
 	progress atomic.Uint64
 	// committed is the newest entry that this node has committed as leader.
 	committed atomic.Pointer[position]
-	// newest is this node's latest log write as leader. It may still be in progress. Writes of Raft's
-	// internal entries are not recorded here.
+	// newest is the latest write that this node made to its log while it was the leader. It may still be in progress. Writes
+	// of Raft's internal entries are not recorded here.
 	newest atomic.Pointer[logWrite]
 
 	mu        sync.Mutex
@@ -110,7 +110,8 @@ func (r countingReader) Read(b []byte) (int, error) {
 	return r.Reader.Read(b)
 }
 
-// position describes a commit: the entry's index, and this node's term right afterwards. The entry's own term can be lower.
+// position holds the index of a committed entry, and the term that this node was in just after the commit. The entry's own
+// term can be lower.
 type position struct{ index, term uint64 }
 
 // logWrite is a write of new entries to the leader's log.
@@ -134,7 +135,8 @@ func (l announcingLog) IsMonotonic() bool {
 
 // StoreLogs implements raft.LogStore.
 func (l announcingLog) StoreLogs(entries []*raft.Log) error {
-	if first := entries[0]; first.Type != raft.LogCommand || len(first.Extensions) > 0 { // sealed entries mean that this node is a follower
+	// Entries that come from a leader already have their checksum in Extensions. So this node is a follower if it is set.
+	if first := entries[0]; first.Type != raft.LogCommand || len(first.Extensions) > 0 {
 		return l.LogStore.StoreLogs(entries)
 	}
 	for _, e := range entries {

@@ -136,7 +136,8 @@ func (w *warmUp) copy(ctx context.Context, from *recovery.Cursor, to *tip.Tip, b
 	return buf, err
 }
 
-// firstSeq returns the seq of the oldest message that fits into the tip, or 0 if a warm-up would gain too little.
+// firstSeq returns the seq at which the warm-up starts: as far back as the tip has room for. It returns 0 if a warm-up
+// would gain too little.
 func (w *warmUp) firstSeq() (first uint64, err error) {
 	s, stats := w.source, w.source.Tip.Stats()
 	room := stats.Capacity/8*7 - stats.Bytes // the rest is for new messages

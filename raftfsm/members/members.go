@@ -60,7 +60,8 @@ type Member struct {
 	// Incarnation identifies the node's data directory. For a newly invited node, it is 0 until the node joins. For an initial
 	// member, it is 0 until the member contacts the leader.
 	Incarnation Incarnation
-	// Run identifies the node's most recent registered start. It is 0 if none is registered.
+	// Each time the node starts, it picks a random ID and registers it with the cluster. Run is the latest registered ID. It
+	// is 0 if none is registered.
 	Run Run
 	// Voter: the node should vote once it has caught up.
 	Voter bool
@@ -118,8 +119,9 @@ type Change struct {
 	ID string
 	// Incarnation is only set for Join.
 	Incarnation Incarnation
-	// Run is the node's current run. After is its previous registered run. Only a Join sets them. The Join is refused if
-	// Member.Run is set and equals neither of them.
+	// Run is the random ID that the node picked at its latest start. The field After holds the run that the node registered
+	// before this one. Only a Join sets them. The Join is refused if the cluster has registered a run for this member, and
+	// that run is neither Run nor After.
 	Run, After Run
 	// Voter is for Join, Invite and SetVoter.
 	Voter bool
@@ -178,8 +180,7 @@ func (m Member) apply(known bool, c Change) (Member, error) {
 //	removed, this directory    refused               refused
 //	removed, another directory becomes a member      refused
 //	invited                    becomes a member      refused
-//	member, this directory     stays a member        stays a member; its run is registered if
-//	                                                 the previous run used the same copy
+//	member, this directory     stays a member        stays a member; refused if it is an outdated copy
 //	member, directory unknown  refused               stays a member with this directory
 //	member, another directory  refused               refused
 //

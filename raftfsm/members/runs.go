@@ -6,8 +6,8 @@ import "slices"
 type Run uint64
 
 // Directory is the membership information that a node stores in its data directory. It is used to detect copies
-// of the directory. The cluster registers each run of a node. If two copies are started, the second copy finds
-// that the registered run is not among its own Runs.
+// of the directory. The cluster registers each run of a node. Once one copy has started and registered its run, any other
+// copy can tell that it is outdated: that run is missing from its Runs.
 type Directory struct {
 	Incarnation Incarnation `json:"incarnation"`
 	// Runs starts with the last run that is known to be registered, and ends with the current run.
@@ -38,8 +38,9 @@ func (d Directory) Register(index uint64) Directory {
 	return d
 }
 
-// Superseded reports whether the node now uses another data directory or a copy of d, according to the record m. It only
-// trusts a record that is newer than d's last registration, because an older record comes from a lagging node.
+// Superseded reports whether d is outdated. That is the case if m shows a later start of the node from another directory,
+// such as a copy of d. It only trusts a record that is newer than d's last registration, because an older record comes from
+// a lagging node.
 func (d Directory) Superseded(m Member) bool {
 	return m.Changed > d.Registered && m.Run != 0 && !m.Removed &&
 		(m.Incarnation != d.Incarnation || !slices.Contains(d.Runs, m.Run))
