@@ -37,7 +37,7 @@ const (
 	// A message's condition failed. `index` is the message's position in the unit, and `seq` is the actual last seq of its
 	// topic. Nothing was stored. A retry gets the same answer.
 	Outcome_CONDITION_FAILED Outcome_Kind = 4
-	// An earlier unit is missing: the next number of the producer is `seq`. Nothing was stored. Send the missing units first.
+	// An earlier unit is missing. `seq` holds the expected unit number. Nothing was stored. Send the missing units first.
 	Outcome_NUMBER_GAP Outcome_Kind = 5
 	// The producer is new or forgotten and must start with number 1. Nothing was stored.
 	Outcome_PRODUCER_UNKNOWN Outcome_Kind = 6
@@ -158,7 +158,8 @@ const (
 	ExplainPart_UNSPECIFIED ExplainPart_Source = 0
 	// The files of one range.
 	ExplainPart_FILES ExplainPart_Source = 1
-	// Messages that are neither in files nor in the tip.
+	// Messages that have left the tip (the buffer of the newest messages) and are waiting in a memtable to be written to a
+	// file.
 	ExplainPart_MEMORY ExplainPart_Source = 2
 	ExplainPart_TIP    ExplainPart_Source = 3
 )
@@ -631,7 +632,8 @@ type SubscribeRequest struct {
 	ClusterId string `protobuf:"bytes,6,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// The largest size of the records in one response, in bytes. 0 lets the node choose.
 	MaxBatchBytes uint32 `protobuf:"varint,7,opt,name=max_batch_bytes,json=maxBatchBytes,proto3" json:"max_batch_bytes,omitempty"`
-	// If not 0, end with this seq. Use it in place of until_tip to continue a read on another node.
+	// If not 0, end with this seq. Use this field to resume an until_tip subscription on another node: set it to the original
+	// subscription's end seq.
 	UntilSeq      uint64 `protobuf:"varint,8,opt,name=until_seq,json=untilSeq,proto3" json:"until_seq,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -746,9 +748,9 @@ type SubscribeRequest_AfterSeq struct {
 }
 
 type SubscribeRequest_FromTime struct {
-	// At the first message with this time (ns since 1970 UTC) or a later one. If there is none yet, the node delivers all new
-	// messages, even those with an earlier timestamp. The client needs them to prove that nothing is missing, and then drops
-	// them.
+	// At the first message with this time (ns since 1970 UTC) or a later one. If all stored messages are older, delivery
+	// starts with the next new message. If from_time is in the future, even new messages can have an earlier time. The
+	// client uses such older messages only to check that none is missing, and doesn't pass them to the application.
 	FromTime int64 `protobuf:"varint,3,opt,name=from_time,json=fromTime,proto3,oneof"`
 }
 
@@ -767,7 +769,7 @@ func (*SubscribeRequest_FromTip) isSubscribeRequest_Start() {}
 type SubscribeResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Opened *Opened                `protobuf:"bytes,1,opt,name=opened,proto3" json:"opened,omitempty"`
-	// Topics that this subscription uses for the first time.
+	// The ID and name of each topic that hasn't appeared in an earlier response.
 	Topics []*TopicName `protobuf:"bytes,2,rep,name=topics,proto3" json:"topics,omitempty"`
 	// Padded records in the order of their seq.
 	Records []byte `protobuf:"bytes,3,opt,name=records,proto3" json:"records,omitempty"`
@@ -775,13 +777,13 @@ type SubscribeResponse struct {
 	ScannedSeq uint64 `protobuf:"varint,4,opt,name=scanned_seq,json=scannedSeq,proto3" json:"scanned_seq,omitempty"`
 	// The newest seq that the node knows.
 	TipSeq uint64 `protobuf:"varint,5,opt,name=tip_seq,json=tipSeq,proto3" json:"tip_seq,omitempty"`
-	// New trim points up to scanned_seq. They explain gaps: a message can point to a previous message that was deleted and
-	// therefore not delivered.
+	// The trim points (see TrimPoint) up to scanned_seq that no earlier response has listed. They explain gaps: a message can
+	// point to a previous message that was deleted and therefore not delivered.
 	TrimPoints []*TrimPoint `protobuf:"bytes,6,rep,name=trim_points,json=trimPoints,proto3" json:"trim_points,omitempty"`
-	// Topics whose messages have all been deleted. A topic is listed once scanned_seq reaches its last seq. The client can't
-	// detect these gaps itself, because the topics have no later message.
+	// Topics whose messages have all been deleted. The node lists a topic when scanned_seq reaches the topic's last seq.
+	// Without this list, the client wouldn't notice the deletion, because no later message points back to the deleted ones.
 	Deleted []*DeletedTopic `protobuf:"bytes,7,rep,name=deleted,proto3" json:"deleted,omitempty"`
-	// `deleted` describes the topics as they were at this seq. 0 if nothing was deleted.
+	// The stream's last seq at the time the node computed `deleted`. 0 if nothing was deleted.
 	DeletedAsOf   uint64 `protobuf:"varint,8,opt,name=deleted_as_of,json=deletedAsOf,proto3" json:"deleted_as_of,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -988,9 +990,10 @@ type Opened struct {
 	Filters []string `protobuf:"bytes,3,rep,name=filters,proto3" json:"filters,omitempty"`
 	// Delivery starts after this seq.
 	AfterSeq uint64 `protobuf:"varint,4,opt,name=after_seq,json=afterSeq,proto3" json:"after_seq,omitempty"`
-	// If the request has an end, delivery ends with this seq, or with the highest deleted_as_of if that is later.
+	// The seq at which delivery ends, if the request has an end. Deletions can move the end: if a later SubscribeResponse has
+	// a higher deleted_as_of, delivery ends at that seq instead.
 	UntilSeq uint64 `protobuf:"varint,5,opt,name=until_seq,json=untilSeq,proto3" json:"until_seq,omitempty"`
-	// The oldest seq that hasn't been deleted from the matching topics.
+	// The seq at which the matching topics' history starts. All matching messages before it are deleted.
 	OldestSeq     uint64 `protobuf:"varint,6,opt,name=oldest_seq,json=oldestSeq,proto3" json:"oldest_seq,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1561,7 +1564,7 @@ type TopicStats struct {
 	// The size of the encoded records. Both `messages` and `bytes` include deleted messages.
 	Bytes   uint64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	LastSeq uint64 `protobuf:"varint,4,opt,name=last_seq,json=lastSeq,proto3" json:"last_seq,omitempty"`
-	// Messages of the topic before this seq are deleted by a policy of a subtree. 0 if none are.
+	// The topic's trim point: a subtree policy has deleted all earlier messages. 0 if it has deleted none.
 	TrimSeq       uint64 `protobuf:"varint,5,opt,name=trim_seq,json=trimSeq,proto3" json:"trim_seq,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2115,7 +2118,7 @@ func (x *ChangeSettingsRequest) GetTopicLimit() uint64 {
 	return 0
 }
 
-// The feature level says which features the cluster can use. It rises when all members support the next one.
+// The feature level says which features the cluster can use. It rises when all members support the next level.
 type FeatureLevel struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	InUse uint32                 `protobuf:"varint,1,opt,name=in_use,json=inUse,proto3" json:"in_use,omitempty"`
@@ -2670,7 +2673,7 @@ type TipStatus struct {
 	CapacityBytes  uint64                 `protobuf:"varint,4,opt,name=capacity_bytes,json=capacityBytes,proto3" json:"capacity_bytes,omitempty"`
 	PoolBlocks     uint64                 `protobuf:"varint,5,opt,name=pool_blocks,json=poolBlocks,proto3" json:"pool_blocks,omitempty"`
 	PoolFreeBlocks uint64                 `protobuf:"varint,6,opt,name=pool_free_blocks,json=poolFreeBlocks,proto3" json:"pool_free_blocks,omitempty"`
-	// Progress of the warm-up after a restart: the first message that the tip will have, and the message that was read last. 0 if
+	// After a restart, a warm-up refills the tip from files. It starts at fill_from_seq and has reached fill_at_seq. Both are 0 if
 	// there is no warm-up.
 	FillFromSeq   uint64 `protobuf:"varint,7,opt,name=fill_from_seq,json=fillFromSeq,proto3" json:"fill_from_seq,omitempty"`
 	FillAtSeq     uint64 `protobuf:"varint,8,opt,name=fill_at_seq,json=fillAtSeq,proto3" json:"fill_at_seq,omitempty"`
@@ -3164,8 +3167,8 @@ func (x *FetchFileResponse) GetSize() uint64 {
 	return 0
 }
 
-// RetentionPolicy deletes the oldest messages that exceed one of its limits. A policy for the whole stream deletes whole files, and
-// never the newest.
+// RetentionPolicy deletes the oldest messages that exceed one of its limits. A policy for the whole stream deletes only
+// entire files, and always keeps the newest file.
 type RetentionPolicy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ** for the whole stream, a/b/** for a subtree, a/b for a topic.
@@ -3768,9 +3771,9 @@ type Member struct {
 	ApiAddress  string `protobuf:"bytes,6,opt,name=api_address,json=apiAddress,proto3" json:"api_address,omitempty"`
 	HttpAddress string `protobuf:"bytes,7,opt,name=http_address,json=httpAddress,proto3" json:"http_address,omitempty"`
 	RaftAddress string `protobuf:"bytes,8,opt,name=raft_address,json=raftAddress,proto3" json:"raft_address,omitempty"`
-	// The node may join and hasn't yet.
+	// The node is allowed to join, but hasn't joined yet.
 	Invited bool `protobuf:"varint,9,opt,name=invited,proto3" json:"invited,omitempty"`
-	// The leader has a recent answer from this node. The fields below come from it.
+	// The leader has a recent answer from this node. The fields below come from that answer.
 	Heard bool `protobuf:"varint,10,opt,name=heard,proto3" json:"heard,omitempty"`
 	// Committed entries that the node hasn't applied.
 	LogLag       uint64 `protobuf:"varint,11,opt,name=log_lag,json=logLag,proto3" json:"log_lag,omitempty"`
@@ -4072,7 +4075,7 @@ func (x *DrainRequest) GetNodeId() string {
 
 type DrainResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The node closes this address last. Poll it to see whether the node has stopped.
+	// The node listens on this address until the very end of its shutdown. Poll it to see whether the node has stopped.
 	GossipAddress string `protobuf:"bytes,1,opt,name=gossip_address,json=gossipAddress,proto3" json:"gossip_address,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4270,7 +4273,7 @@ func (x *JoinRequest) GetRequest() []byte {
 type JoinResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// The index of the entry that registered this start of the node.
+	// A node registers with the cluster each time it starts. This is the Raft index of its current registration.
 	Registered    uint64 `protobuf:"varint,2,opt,name=registered,proto3" json:"registered,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4322,7 +4325,7 @@ func (x *JoinResponse) GetRegistered() uint64 {
 
 type GetHealthRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A SentClock of package membership/voters, as JSON: the cluster's time, if the caller leads.
+	// The cluster's time, if the caller is the leader. The format is JSON; see SentClock in package membership/voters.
 	Clock         []byte `protobuf:"bytes,1,opt,name=clock,proto3" json:"clock,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4367,7 +4370,7 @@ func (x *GetHealthRequest) GetClock() []byte {
 
 type GetHealthResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A Health of package membership/voters, as JSON.
+	// The JSON encoding of the Go type Health in package membership/voters.
 	Health        []byte `protobuf:"bytes,1,opt,name=health,proto3" json:"health,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

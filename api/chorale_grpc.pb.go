@@ -52,14 +52,15 @@ type StreamClient interface {
 	// BEYOND_END in google.rpc.ErrorInfo); FAILED_PRECONDITION if cluster_id belongs to another cluster; UNAVAILABLE if this node
 	// can't serve now; DATA_LOSS if its files are damaged.
 	Subscribe(ctx context.Context, in *SubscribeRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[SubscribeResponse], error)
-	// Explain estimates what a subscription would read and deliver on this node, without reading messages from files. The parts of the
-	// stream come in order, and the last response has the total. It returns the codes of Subscribe.
+	// Explain estimates what a subscription would read and deliver on this node, without reading messages from files. The
+	// responses list ranges of messages in seq order, and the last response has the total. The error codes are the same as
+	// for Subscribe.
 	Explain(ctx context.Context, in *SubscribeRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ExplainResponse], error)
 	// ListTopics lists topics by name, with their number of messages and bytes.
 	ListTopics(ctx context.Context, in *ListTopicsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListTopicsResponse], error)
 	// GetStatus returns the state of this node and what it knows about the cluster.
 	GetStatus(ctx context.Context, in *GetStatusRequest, opts ...grpc.CallOption) (*GetStatusResponse, error)
-	// GetProducer returns the number that an idempotent producer gave its last unit (see Outcome).
+	// GetProducer returns an idempotent producer's last unit number. A unit is an atomic group of messages.
 	GetProducer(ctx context.Context, in *GetProducerRequest, opts ...grpc.CallOption) (*GetProducerResponse, error)
 	// GetRetention returns the retention policies and what has expired.
 	GetRetention(ctx context.Context, in *GetRetentionRequest, opts ...grpc.CallOption) (*GetRetentionResponse, error)
@@ -229,14 +230,15 @@ type StreamServer interface {
 	// BEYOND_END in google.rpc.ErrorInfo); FAILED_PRECONDITION if cluster_id belongs to another cluster; UNAVAILABLE if this node
 	// can't serve now; DATA_LOSS if its files are damaged.
 	Subscribe(*SubscribeRequest, grpc.ServerStreamingServer[SubscribeResponse]) error
-	// Explain estimates what a subscription would read and deliver on this node, without reading messages from files. The parts of the
-	// stream come in order, and the last response has the total. It returns the codes of Subscribe.
+	// Explain estimates what a subscription would read and deliver on this node, without reading messages from files. The
+	// responses list ranges of messages in seq order, and the last response has the total. The error codes are the same as
+	// for Subscribe.
 	Explain(*SubscribeRequest, grpc.ServerStreamingServer[ExplainResponse]) error
 	// ListTopics lists topics by name, with their number of messages and bytes.
 	ListTopics(*ListTopicsRequest, grpc.ServerStreamingServer[ListTopicsResponse]) error
 	// GetStatus returns the state of this node and what it knows about the cluster.
 	GetStatus(context.Context, *GetStatusRequest) (*GetStatusResponse, error)
-	// GetProducer returns the number that an idempotent producer gave its last unit (see Outcome).
+	// GetProducer returns an idempotent producer's last unit number. A unit is an atomic group of messages.
 	GetProducer(context.Context, *GetProducerRequest) (*GetProducerResponse, error)
 	// GetRetention returns the retention policies and what has expired.
 	GetRetention(context.Context, *GetRetentionRequest) (*GetRetentionResponse, error)
@@ -897,7 +899,8 @@ type PeerClient interface {
 	Join(ctx context.Context, in *JoinRequest, opts ...grpc.CallOption) (*JoinResponse, error)
 	// GetHealth returns this node's replication progress. The leader calls it.
 	GetHealth(ctx context.Context, in *GetHealthRequest, opts ...grpc.CallOption) (*GetHealthResponse, error)
-	// GetEnd returns the end of the stream after the leader has confirmed that it still leads. Other nodes return UNAVAILABLE.
+	// GetEnd returns the end of the stream. Only the leader answers, after confirming that it still leads. Other nodes return
+	// UNAVAILABLE.
 	GetEnd(ctx context.Context, in *GetEndRequest, opts ...grpc.CallOption) (*GetEndResponse, error)
 }
 
@@ -971,7 +974,8 @@ type PeerServer interface {
 	Join(context.Context, *JoinRequest) (*JoinResponse, error)
 	// GetHealth returns this node's replication progress. The leader calls it.
 	GetHealth(context.Context, *GetHealthRequest) (*GetHealthResponse, error)
-	// GetEnd returns the end of the stream after the leader has confirmed that it still leads. Other nodes return UNAVAILABLE.
+	// GetEnd returns the end of the stream. Only the leader answers, after confirming that it still leads. Other nodes return
+	// UNAVAILABLE.
 	GetEnd(context.Context, *GetEndRequest) (*GetEndResponse, error)
 	mustEmbedUnimplementedPeerServer()
 }
