@@ -29,7 +29,8 @@ func limitsFor(diskBytes int64) wal.Limits {
 	return wal.Limits{File: min(cmp.Or(diskBytes/32, file), file), Cache: 16 << 20}
 }
 
-var errOldSnapshot = errors.New("this node has a newer snapshot")
+// ErrOldSnapshot refuses a snapshot from the leader. The leader recognizes the error by its text.
+var ErrOldSnapshot = errors.New("this node has a newer snapshot")
 
 // position is the index and term of an entry.
 type position struct{ index, term uint64 }
@@ -138,7 +139,7 @@ type snapshots struct {
 // machine, delete the entries that lead to the current state, and then panic because they are missing.
 func (s *snapshots) Create(version raft.SnapshotVersion, index, term uint64, c raft.Configuration, at uint64, t raft.Transport) (raft.SnapshotSink, error) {
 	if m := s.log.newest.Load(); m != nil && index < m.index {
-		return nil, fmt.Errorf("%w: it ends at index %d, the refused one at %d", errOldSnapshot, m.index, index)
+		return nil, fmt.Errorf("%w: it ends at index %d, the refused one at %d", ErrOldSnapshot, m.index, index)
 	}
 	end := position{index, term}
 	inner, err := s.SnapshotStore.Create(version, index, term, c, at, t)

@@ -47,7 +47,7 @@ func (r *Replica) snapshot(ctx context.Context) error {
 			data := float64(bytes+1) / float64(bytes+1+entries*entryPadding) // the share of the log that isn't padding
 			due = min(due, int64(data*float64(space.Total/diskShare)))
 		}
-		if bytes < due && (bytes < due/quietShare || quiet < quietChecks) {
+		if !r.transport.snapshotRefused.Swap(false) && bytes < due && (bytes < due/quietShare || quiet < quietChecks) {
 			continue
 		}
 		if space.Total > 0 && space.Free < r.history.Stats().MemoryBytes {

@@ -5,12 +5,14 @@ import (
 	"errors"
 	"io"
 	"runtime"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"chorale/disk"
 	"chorale/internal/wait"
+	"chorale/node/raftlog"
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/raft"
@@ -43,6 +45,8 @@ type raftTransport struct {
 	mutedUntil atomic.Int64 // in ns since 1970
 	// progress increases whenever a lagging follower accepts entries or part of a snapshot.
 	progress atomic.Uint64
+	// snapshotRefused means that a follower has a newer snapshot than this node. It is stuck until this node takes a new one.
+	snapshotRefused atomic.Bool
 	// committed is the newest entry that this node has committed as leader.
 	committed atomic.Pointer[position]
 	// newest is the latest write that this node made to its log while it was the leader. It may still be in progress. Writes
@@ -96,7 +100,11 @@ func (t *raftTransport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, 
 
 // InstallSnapshot implements raft.Transport.
 func (t *raftTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, q *raft.InstallSnapshotRequest, a *raft.InstallSnapshotResponse, data io.Reader) error {
-	return t.Transport.InstallSnapshot(id, to, q, a, countingReader{data, &t.progress})
+	err := t.Transport.InstallSnapshot(id, to, q, a, countingReader{data, &t.progress})
+	if err != nil && strings.Contains(err.Error(), raftlog.ErrOldSnapshot.Error()) {
+		t.snapshotRefused.Store(true)
+	}
+	return err
 }
 
 type countingReader struct {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"chorale/message"
+	"chorale/node/raftlog"
 
 	"github.com/hashicorp/raft"
 )
@@ -149,5 +150,27 @@ func TestPipelineDuringFailedWrite(t *testing.T) {
 	}
 	if err := send(2); err == nil {
 		t.Error("the pipeline is still open")
+	}
+}
+
+// TestRefusedSnapshotIsRenewed checks that an idle leader takes a snapshot if a follower has a newer one. A former leader can
+// have sent it that snapshot, and the follower then accepts neither older entries nor an older snapshot.
+func TestRefusedSnapshotIsRenewed(t *testing.T) {
+	for refusal, want := range map[error]int{raftlog.ErrOldSnapshot: 1, syscall.ENOSPC: 0} {
+		inBubble(t, 1, nil, func(c *cluster) {
+			leader := c.leader()
+			leader.mustPublish("a", "x")
+			address, follower := raft.NewInmemTransport("follower")
+			leader.transport.Connect(address, follower)
+			go func() {
+				q := <-follower.Consumer()
+				q.Respond(nil, errors.New("failed to create snapshot: "+refusal.Error())) // only the text crosses the network
+			}()
+			_ = leader.replica.transport.InstallSnapshot("follower", address, new(raft.InstallSnapshotRequest), new(raft.InstallSnapshotResponse), nil)
+			c.pass(3 * snapshotCheck)
+			if list, _ := leader.snaps.List(); len(list) != want {
+				t.Errorf("after %q: got %d snapshots, want %d", refusal, len(list), want)
+			}
+		})
 	}
 }
