@@ -5,8 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"runtime/debug"
+	"strings"
+	"time"
 
 	"chorale/api"
+	"chorale/internal/wait"
 	"chorale/membership/voters"
 	"chorale/node/replica"
 
@@ -32,11 +35,25 @@ func (s *Server) interceptUnary(ctx context.Context, q any, info *grpc.UnaryServ
 	if err := s.checkTarget(ctx); err != nil {
 		return nil, s.toStatus(err)
 	}
-	answer, err = handle(ctx, q)
-	if errors.Is(err, replica.ErrNotLeader) && !forwarded(ctx) {
+	for deadline := time.Now().Add(electionWait); ; {
+		answer, err = handle(ctx, q)
+		if !errors.Is(err, replica.ErrNotLeader) || forwarded(ctx) {
+			return answer, s.toStatus(err)
+		}
 		answer, err = s.askLeader(ctx, info.FullMethod, q, answer)
+		if !missedLeader(err) || time.Now().After(deadline) || !wait.Sleep(ctx, electionPoll) {
+			return answer, s.toStatus(err)
+		}
 	}
-	return answer, s.toStatus(err)
+}
+
+// A call for the leader is retried for up to electionWait, so that an ordinary election doesn't look like a lost majority.
+const electionWait, electionPoll = 2 * time.Second, 50 * time.Millisecond
+
+// missedLeader reports whether a call was refused because it reached no leader. Such a call had no effect.
+func missedLeader(err error) bool {
+	text := status.Convert(err).Message()
+	return strings.HasPrefix(text, noLeader) || strings.HasPrefix(text, replica.ErrNotLeader.Error())
 }
 
 // once lists the calls that a client must not repeat if the answer is lost.

@@ -589,3 +589,21 @@ func TestDrainTwice(t *testing.T) {
 		t.Errorf("second Drain: %v, stopping %v", err, r.server.stopping.Load())
 	}
 }
+
+// TestCallDuringElection checks that a call is repeated while there is no leader, but not if it may have had an effect.
+func TestCallDuringElection(t *testing.T) {
+	r := newRig(t, false)
+	for first, repeated := range map[error]bool{replica.ErrNotLeader: true, replica.ErrUnknown: false} {
+		results := []error{first, nil}
+		_, err := r.server.interceptUnary(t.Context(), nil, new(grpc.UnaryServerInfo), func(context.Context, any) (_ any, err error) {
+			err, results = results[0], results[1:]
+			return nil, err
+		})
+		if (err == nil) != repeated {
+			t.Errorf("after %q: got %v", first, err)
+		}
+	}
+	if err := r.server.toStatus(replica.ErrNotLeader); !missedLeader(err) {
+		t.Errorf("the answer of a former leader isn't recognized: %v", err)
+	}
+}
