@@ -102,11 +102,8 @@ func TestDevMembersChange(t *testing.T) {
 		wait(left, "n2 <nil>")
 	})
 	during(3, func(a []Addresses, left <-chan string) {
-		err := settled(func() error {
-			_, err := api.NewClusterClient(conn(t, a[0].API)).ChangeMember(t.Context(), &api.ChangeMemberRequest{NodeId: "n3", Change: api.ChangeMemberRequest_REMOVE})
-			return err
-		})
-		if err != nil {
+		w := &testCluster{t: t, nodes: map[string]*testNode{"n1": {admin: api.NewClusterClient(conn(t, a[0].API))}}}
+		if err := w.change("n1", "n3", api.ChangeMemberRequest_REMOVE); err != nil {
 			t.Error(err)
 		}
 		wait(left, "n3 node n3 was removed")

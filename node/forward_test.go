@@ -37,10 +37,15 @@ func TestAnyNodeAnswers(t *testing.T) {
 				t.Errorf("%s at %s: %v", name, id, err)
 			}
 		}
-		if r, err := n.client.GetRetention(ctx, &api.GetRetentionRequest{}); err != nil || len(r.Rules) != 1 || r.RulesNumber != 1 {
+		var r *api.GetRetentionResponse
+		err := settled(func() (err error) { r, err = n.client.GetRetention(ctx, &api.GetRetentionRequest{}); return err })
+		if err != nil || len(r.Rules) != 1 || r.RulesNumber != 1 {
 			t.Errorf("GetRetention at %s: %v, %v; want the one rule", id, r, err)
 		}
-		_, err := n.admin.ChangeMember(ctx, &api.ChangeMemberRequest{Change: api.ChangeMemberRequest_REMOVE, NodeId: "nobody"})
+		err = settled(func() error {
+			_, err := n.admin.ChangeMember(ctx, &api.ChangeMemberRequest{Change: api.ChangeMemberRequest_REMOVE, NodeId: "nobody"})
+			return err
+		})
 		if status.Code(err) != codes.NotFound {
 			t.Errorf("removing an unknown node at %s: %v, want NotFound", id, err)
 		}

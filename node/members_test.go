@@ -338,7 +338,7 @@ func TestDrain(t *testing.T) {
 				leader = id
 			}
 		}
-		return heard == 3
+		return heard == 3 && leader != ""
 	})
 	if err := drain(leader); err != nil {
 		t.Fatal(err)

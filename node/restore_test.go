@@ -94,6 +94,7 @@ func TestRestore(t *testing.T) {
 		t.Errorf("the node that joined has %d messages", len(got))
 	}
 	publish(t, dial(t, joined.API), "c", "new")
+	recoverAll(t, now) // waits for the new message, in case n1 no longer leads
 	list, err := now.GetStatus(t.Context(), &api.GetStatusRequest{})
 	if err != nil || len(list.Members) != 2 || list.LastSeq < 202 {
 		t.Errorf("%v, %v", list, err)

@@ -5,7 +5,6 @@ import (
 	"net/http"
 	"strings"
 	"testing"
-	"time"
 )
 
 // TestLeaderUnreachable checks that a follower reports that it isn't ready if Raft works but the API of the leader
@@ -25,27 +24,14 @@ func TestLeaderUnreachable(t *testing.T) {
 			}
 		}
 	})
-	waiting := map[string]bool{}
-	for id, n := range w.nodes {
+	for _, n := range w.nodes {
 		n.at = <-n.ready
-		waiting[id] = true
 	}
-	for deadline := time.Now().Add(patience); len(waiting) == 2; {
-		if time.Now().After(deadline) {
-			t.Fatal("both nodes stay ready")
-		}
-		for id := range waiting {
-			if why := readyz(t, w.nodes[id].at.HTTP); strings.Contains(why, "cannot reach the API of the leader") {
-				delete(waiting, id)
-			}
-		}
-		<-time.After(100 * time.Millisecond)
-	}
-	for id := range waiting {
-		if why := readyz(t, w.nodes[id].at.HTTP); why != "ok\n" {
-			t.Errorf("the leader is not ready: %s", why)
-		}
-	}
+	within(t, "the leader is ready, and the follower says why it isn't", func() bool {
+		const why = "cannot reach the API of the leader"
+		a, b := readyz(t, w.nodes["n1"].at.HTTP), readyz(t, w.nodes["n2"].at.HTTP)
+		return a == "ok\n" && strings.Contains(b, why) || b == "ok\n" && strings.Contains(a, why)
+	})
 }
 
 func readyz(t *testing.T, address string) string {
