@@ -26,7 +26,7 @@ const (
 	// A follower can apply the newest entries, take a snapshot and truncate its log before its acknowledgements reach the
 	// leader. Without those acknowledgements, the leader resends entries that the follower already has. If the leader's log no
 	// longer had them, the leader would send a snapshot. The follower would refuse that snapshot, because its own is newer. To
-	// prevent this, each log keeps at least minTrailing entries after a snapshot:
+	// prevent this, a log with enough disk space keeps at least minTrailing entries after a snapshot:
 	//
 	//	minTrailing > maxAppendEntries * (calls in flight + 1)
 	minTrailing, maxTrailing = 4 * maxAppendEntries, 16384
@@ -47,14 +47,19 @@ func (r *Replica) snapshot(ctx context.Context) error {
 			data := float64(bytes+1) / float64(bytes+1+entries*entryPadding) // the share of the log that isn't padding
 			due = min(due, int64(data*float64(space.Total/diskShare)))
 		}
-		if !r.transport.snapshotRefused.Swap(false) && bytes < due && (bytes < due/quietShare || quiet < quietChecks) {
+		// If publishing has stopped because the disk is full, the log must not keep what retention deletes.
+		reclaim := space.Low && entries > 0 && quiet > 0
+		if !r.transport.snapshotRefused.Swap(false) && !reclaim && bytes < due && (bytes < due/quietShare || quiet < quietChecks) {
 			continue
 		}
 		if space.Total > 0 && space.Free < r.history.Stats().MemoryBytes {
 			continue // a snapshot has the messages of all memtables, and wouldn't fit
 		}
-		c := raftNode.ReloadableConfig()
-		if keep := trailingEntries(bytes, entries, due/2); keep != c.TrailingLogs {
+		keep := trailingEntries(bytes, entries, due/2)
+		if reclaim {
+			keep = 1
+		}
+		if c := raftNode.ReloadableConfig(); keep != c.TrailingLogs {
 			c.TrailingLogs = keep
 			if err := raftNode.ReloadConfig(c); err != nil {
 				return fmt.Errorf("change Raft's configuration: %w", err)
