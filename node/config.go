@@ -53,6 +53,8 @@ type Config struct {
 	// being published. 0 means all processors but one.
 	MaxRecoveries int
 
+	// ElectionTimeout is how long a follower waits for a silent leader before it starts an election.
+	ElectionTimeout time.Duration
 	// ShutdownTimeout limits how long the node waits for clients, disks and other nodes when it stops.
 	ShutdownTimeout time.Duration
 
@@ -66,8 +68,6 @@ type Config struct {
 	// LogOutput must not block, because that would block the node. Nil means standard error.
 	LogOutput io.Writer
 
-	// raft, if not nil, overrides Raft's timeouts.
-	raft *raft.Config
 	// apiAddress, if not "", overrides the advertised address of the API.
 	apiAddress string
 	// lookup resolves host names; nil means the system's resolver.
@@ -87,6 +87,7 @@ func DefaultConfig() Config {
 		StoreBytes: compactor.DefaultSettings().StoreBytes,
 		LogLevel:   "info",
 
+		ElectionTimeout: replica.RaftConfig().ElectionTimeout,
 		ShutdownTimeout: 10 * time.Second,
 
 		Version: "unknown",
@@ -123,6 +124,8 @@ const (
 	minScrubEvery    = time.Second
 	minRemoveDead    = 10 * time.Second
 	minShutdown      = time.Second
+	minElection      = 200 * time.Millisecond
+	maxElection      = 2 * time.Second
 )
 
 // noPurpose is the error for an empty node that is configured neither to join nor to bootstrap a cluster.
@@ -179,6 +182,9 @@ func (c Config) Validate() error {
 			return &ConfigError{t.key, t.value.String(), fmt.Sprintf("want at least %v, or 0 for never", t.min)}
 		}
 	}
+	if c.ElectionTimeout < minElection || c.ElectionTimeout > maxElection {
+		return &ConfigError{"election-timeout", c.ElectionTimeout.String(), fmt.Sprintf("want %v to %v", minElection, maxElection)}
+	}
 	if c.ShutdownTimeout < minShutdown {
 		return &ConfigError{"shutdown-timeout", c.ShutdownTimeout.String(), fmt.Sprintf("want at least %v", minShutdown)}
 	}
@@ -215,6 +221,14 @@ func span(key string, min, max int64) string {
 		return fmt.Sprintf("%d to %d", min, max)
 	}
 	return fmt.Sprintf("%v to %v", message.Size(min), message.Size(max))
+}
+
+// raft returns Raft's configuration. A leader without a majority steps down shortly before the others replace it.
+func (c Config) raft() *raft.Config {
+	r := replica.RaftConfig()
+	r.LeaderLeaseTimeout += c.ElectionTimeout - r.ElectionTimeout
+	r.HeartbeatTimeout, r.ElectionTimeout = c.ElectionTimeout, c.ElectionTimeout
+	return r
 }
 
 // compaction returns the settings for compaction jobs that this node plans when it leads.

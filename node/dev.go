@@ -12,13 +12,12 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"time"
 
 	"chorale/membership/voters"
 	"chorale/node/datadir"
-	"chorale/node/replica"
 	"chorale/raftfsm"
 
-	"github.com/hashicorp/raft"
 	"golang.org/x/sync/errgroup"
 )
 
@@ -45,6 +44,8 @@ const (
 	devSegmentBytes = 4 << 20
 	devPortStride   = 10
 	devPorts        = 4 // per node
+	// All nodes share one machine, so a stall of half a second doesn't mean that a node is dead.
+	devElectionTimeout = time.Second
 )
 
 // RunDev runs the cluster on the loopback interface. It returns when ctx ends, a node fails, or all nodes
@@ -100,14 +101,6 @@ func NotMember(err error) bool {
 	return errors.As(err, &removed) || errors.As(err, &refused)
 }
 
-// devRaft returns a configuration with Raft's default timeouts, which are longer than ours. All nodes
-// share one machine, so a stall of half a second doesn't mean that a node is dead.
-func devRaft() *raft.Config {
-	c, slow := replica.RaftConfig(), raft.DefaultConfig()
-	c.HeartbeatTimeout, c.ElectionTimeout, c.LeaderLeaseTimeout = slow.HeartbeatTimeout, slow.ElectionTimeout, slow.LeaderLeaseTimeout
-	return c
-}
-
 func (d Dev) configs() []Config {
 	at := func(node, port int) string { return fmt.Sprintf("127.0.0.1:%d", d.Port+devPortStride*node+port) }
 	var seeds []string // must be empty if there is only one node
@@ -127,7 +120,7 @@ func (d Dev) configs() []Config {
 		c.TipBytes = cmp.Or(d.TipBytes, devTipBytes)
 		c.SegmentBytes = devSegmentBytes
 		if d.Nodes > 1 {
-			c.raft = devRaft()
+			c.ElectionTimeout = devElectionTimeout
 		}
 		c.LogLevel = cmp.Or(d.LogLevel, c.LogLevel)
 		c.LogJSON, c.Version, c.LogOutput = d.LogJSON, d.Version, d.LogOutput

@@ -92,13 +92,11 @@ func TestDevMembersChange(t *testing.T) {
 		}
 	}
 	during(3, func(a []Addresses, left <-chan string) {
-		err := settled(func() error {
-			_, err := api.NewClusterClient(conn(t, a[1].API)).Drain(t.Context(), &api.DrainRequest{NodeId: "n2"})
-			return err
+		admin := api.NewClusterClient(conn(t, a[1].API))
+		(&testCluster{t: t}).until("n2 drains", func() bool { // refused while another node stalls
+			_, err := admin.Drain(t.Context(), &api.DrainRequest{NodeId: "n2"})
+			return err == nil
 		})
-		if err != nil {
-			t.Error(err)
-		}
 		wait(left, "n2 <nil>")
 	})
 	during(3, func(a []Addresses, left <-chan string) {

@@ -150,10 +150,11 @@ func TestForeignNodeAtAddress(t *testing.T) {
 func (w *testCluster) copyOf(id, as string) {
 	w.t.Helper()
 	c := w.nodes[id].config
-	dir := w.t.TempDir()
-	if err := os.CopyFS(dir, os.DirFS(c.Dir)); err != nil {
-		w.t.Fatal(err)
-	}
+	var dir string
+	w.until("the directory is copied", func() bool { // fails if a running node renames a file meanwhile
+		dir = w.t.TempDir()
+		return os.CopyFS(dir, os.DirFS(c.Dir)) == nil
+	})
 	c.Dir, c.LogOutput = dir, single(w.t, dir).LogOutput
 	machine{"127.0.0.1:0", "127.0.0.1:0", "127.0.0.1:0", "127.0.0.1:0"}.runs(&c)
 	w.nodes[as] = &testNode{config: c}

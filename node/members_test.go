@@ -80,6 +80,7 @@ func newTestCluster(t *testing.T, edits ...func(*Config)) *testCluster {
 func (w *testCluster) add(id string, tune func(*Config)) {
 	c := single(w.t, w.t.TempDir())
 	c.ID, c.Join, c.BootstrapExpect = id, w.seeds, 0
+	c.ElectionTimeout = devElectionTimeout
 	if tune != nil {
 		tune(&c)
 	}
@@ -222,20 +223,16 @@ func TestMembers(t *testing.T) {
 	}
 	wants(t, w.ends("n4"), "n4 was removed from the cluster", "empty the directory")
 	w.untilRole("n1", "n4", api.Member_NONE)
-	st, err := w.nodes["n1"].client.GetStatus(t.Context(), &api.GetStatusRequest{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, m := range st.Members { // gossip still knows it
-		if m.NodeId == "n4" {
-			t.Errorf("status lists the removed node: %v", m)
-		}
-	}
+	w.until("status omits it, although gossip still knows it", func() bool {
+		st, err := w.nodes["n1"].client.GetStatus(t.Context(), &api.GetStatusRequest{})
+		return err == nil && len(st.Members) == 3
+	})
 	w.start("n4")
 	wants(t, w.ends("n4"), "n4 was removed from the cluster", "empty the directory")
-	if m := w.member("n3", "n4"); m.GetDesiredRole() != api.Member_NONE || m.GetRole() != api.Member_NONE {
-		t.Errorf("it is listed as %v", m)
-	}
+	w.until("it is listed as removed", func() bool {
+		m := w.member("n3", "n4")
+		return m.GetDesiredRole() == api.Member_NONE && m.GetRole() == api.Member_NONE
+	})
 
 	if err := os.RemoveAll(old.config.Dir); err != nil {
 		t.Fatal(err)
@@ -271,9 +268,10 @@ func TestRemovedWhileStopped(t *testing.T) {
 	w.nodes["n3"].config.BootstrapExpect = 0
 	w.start("n3")
 	wants(t, w.ends("n3"), "n3 was removed from the cluster")
-	if m := w.member("n1", "replica"); m.Role != api.Member_NON_VOTER || m.DesiredRole != api.Member_NON_VOTER || m.Gossip != "alive" {
-		t.Errorf("the replica is %v", m)
-	}
+	w.until("the replica is alive and still doesn't vote", func() bool {
+		m := w.member("n1", "replica")
+		return m.Role == api.Member_NON_VOTER && m.DesiredRole == api.Member_NON_VOTER && m.Gossip == "alive"
+	})
 	publish(t, w.nodes["replica"].client, "a", "x")
 }
 
@@ -340,9 +338,7 @@ func TestDrain(t *testing.T) {
 		}
 		return heard == 3 && leader != ""
 	})
-	if err := drain(leader); err != nil {
-		t.Fatal(err)
-	}
+	w.until("it drains", func() bool { return drain(leader) == nil }) // refused while another node stalls
 	n := w.nodes[leader]
 	if err := <-n.ended; err != nil {
 		t.Errorf("it ended with %v", err)

@@ -97,7 +97,7 @@ func (p *process) openReplica(snapshots raft.SnapshotStore, transport *raft.Netw
 		Incarnation: id.Incarnation,
 		Run:         id.Run(),
 		Version:     p.config.Version,
-		Raft:        p.config.raft,
+		Raft:        p.config.raft(),
 	}, replica.Environment{
 		Files:     p.dir.Files,
 		Logs:      p.raftLog,
@@ -120,6 +120,7 @@ func (p *process) createServers() {
 		Replica: p.replica, Forward: p.peers.Forward, Log: p.log.Named("server"), Version: p.config.Version,
 		Self: p.self, Members: p.memberStatus, NotReady: p.notReady, Unreached: func() string { return p.leaderError.Load().(string) },
 		Drain: p.drain, GossipAddress: p.addresses.Gossip, Pprof: p.config.Pprof, MaxRecoveries: p.config.MaxRecoveries,
+		ElectionTimeout: p.config.ElectionTimeout,
 	})
 	p.http = &http.Server{
 		Handler: p.server.HTTP(), ReadHeaderTimeout: readHeaderLimit, IdleTimeout: idleLimit,

@@ -35,7 +35,7 @@ func (s *Server) interceptUnary(ctx context.Context, q any, info *grpc.UnaryServ
 	if err := s.checkTarget(ctx); err != nil {
 		return nil, s.toStatus(err)
 	}
-	for deadline := time.Now().Add(electionWait); ; {
+	for deadline := time.Now().Add(electionRounds * s.ElectionTimeout); ; {
 		answer, err = handle(ctx, q)
 		if !errors.Is(err, replica.ErrNotLeader) || forwarded(ctx) {
 			return answer, s.toStatus(err)
@@ -47,8 +47,9 @@ func (s *Server) interceptUnary(ctx context.Context, q any, info *grpc.UnaryServ
 	}
 }
 
-// A call for the leader is retried for up to electionWait, so that an ordinary election doesn't look like a lost majority.
-const electionWait, electionPoll = 2 * time.Second, 50 * time.Millisecond
+// A call for the leader is retried for electionRounds election timeouts, so that an ordinary election doesn't look like a
+// lost majority.
+const electionRounds, electionPoll = 6, 50 * time.Millisecond
 
 // missedLeader reports whether a call was refused because it reached no leader. Such a call had no effect.
 func missedLeader(err error) bool {

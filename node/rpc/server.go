@@ -49,6 +49,8 @@ type Options struct {
 	// MaxRecoveries limits how many subscriptions can catch up at the same time. The limit only applies while messages are
 	// being published. 0 means all processors but one.
 	MaxRecoveries int
+	// ElectionTimeout is Raft's election timeout.
+	ElectionTimeout time.Duration
 }
 
 // Server implements the services of a node.

@@ -110,7 +110,8 @@ func newRig(t *testing.T, bootstrap bool) *rig {
 	}
 	r.server = New(Options{
 		Replica: r.replica, Log: hclog.NewNullLogger(), Version: "test", NotReady: r.notReady, Unreached: func() string { return "" }, Pprof: true,
-		Members: func() []*api.MemberStatus { r.mu.Lock(); defer r.mu.Unlock(); return r.members() },
+		ElectionTimeout: replica.RaftConfig().ElectionTimeout,
+		Members:         func() []*api.MemberStatus { r.mu.Lock(); defer r.mu.Unlock(); return r.members() },
 	})
 	r.listen()
 	if bootstrap {
