@@ -102,11 +102,11 @@ fuzz: ## run every fuzz target for FUZZTIME=2m
 	done
 
 .PHONY: proto
-proto: ## generate api/*.pb.go from api/chorale.proto (needs protoc)
+proto: ## generate api/*.pb.go from api/*.proto (needs protoc)
 	@command -v protoc >/dev/null || { echo 'protoc is not installed (package protobuf-compiler)'; exit 1; }
 	$(GO) build -o bin/ google.golang.org/protobuf/cmd/protoc-gen-go google.golang.org/grpc/cmd/protoc-gen-go-grpc
 	cd api && PATH="$(CURDIR)/bin:$$PATH" protoc --go_out=. --go_opt=paths=source_relative \
-	  --go-grpc_out=. --go-grpc_opt=paths=source_relative chorale.proto
+	  --go-grpc_out=. --go-grpc_opt=paths=source_relative *.proto
 
 .PHONY: image
 image: build ## build the container image chorale:dev (needs docker)

@@ -14,6 +14,12 @@ const ProgressInterval = 2 * time.Second
 // ClusterKey is the metadata key for the cluster ID that the caller expects. Nodes of other clusters refuse the call.
 const ClusterKey = "chorale-cluster"
 
+// AuthorizationKey is the metadata key for a token. Its value is "Bearer " and the token's secret.
+const AuthorizationKey = "authorization"
+
+// NodeName is a DNS name that the certificate of every node contains. A certificate with this name has all rights.
+const NodeName = "node.chorale"
+
 // ForwardedKey is the metadata key that marks a forwarded call. Such a call is never forwarded again. Otherwise it
 // would loop forever between two nodes that each think the other is the leader.
 const ForwardedKey = "chorale-forwarded"

@@ -3,6 +3,7 @@ package client
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"fmt"
 	"strings"
 	"sync"
@@ -21,6 +22,10 @@ const Ports = "The API of a node has port 7070 by default; 7071 is HTTP, 7072 Ra
 
 // Options configure a client. With the zero value, the client uses no encryption and no credentials.
 type Options struct {
+	// TLS, if not nil, encrypts all connections. Set its RootCAs unless the system trusts the cluster's CA.
+	TLS *tls.Config
+	// Token is a secret from "chorale token create". Without TLS, anyone on the network can read it.
+	Token string
 	// StallAfter is how long the client waits for an answer or a delivery before it tries another node. The default
 	// is 10 s. Even an idle subscription gets a response every api.ProgressInterval.
 	StallAfter time.Duration
@@ -32,9 +37,8 @@ type Options struct {
 	// Fixed makes the client use only the addresses that it is given. Otherwise it learns the other nodes of the
 	// cluster from the first node that answers, and uses them when the given addresses fail.
 	Fixed bool
-	// DialOptions are applied last, for example grpc.WithTransportCredentials for TLS, or
-	// grpc.WithPerRPCCredentials for a token. The client ignores HTTPS_PROXY and similar variables; to
-	// use a proxy, pass a grpc.WithContextDialer that connects through it.
+	// DialOptions are applied last. The client ignores HTTPS_PROXY and similar variables; to use a proxy, pass a
+	// grpc.WithContextDialer that connects through it.
 	DialOptions []grpc.DialOption
 }
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -16,6 +17,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 )
@@ -75,6 +77,17 @@ func dialNodes(c *Client, addresses []string, o Options) (*nodes, error) {
 		MinConnectTimeout: connectTimeout,
 	}))
 	s.options = append(s.options, api.WithCallContext(s.nameCluster)...)
+	if o.TLS != nil {
+		s.options = append(s.options, grpc.WithTransportCredentials(credentials.NewTLS(o.TLS)))
+	}
+	if strings.ContainsFunc(o.Token, func(r rune) bool { return r <= ' ' || r > '~' }) {
+		return nil, errors.New("the token contains a space, a line break or another invalid character")
+	}
+	if o.Token != "" {
+		s.options = append(s.options, api.WithCallContext(func(ctx context.Context, _ string) context.Context {
+			return metadata.AppendToOutgoingContext(ctx, api.AuthorizationKey, "Bearer "+o.Token)
+		})...)
+	}
 	s.options = append(s.options, o.DialOptions...)
 	for _, a := range addresses {
 		if err := s.add(&node{address: a}); err != nil {

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"context"
 	"errors"
 	"io"
 	"time"
@@ -60,10 +61,6 @@ func (s *Server) Publish(stream grpc.BidiStreamingServer[api.PublishRequest, api
 // receive submits batches until the stream ends. It returns io.EOF if the client closed the stream.
 func (s *Server) receive(stream grpc.ServerStream, pending chan<- chan *api.PublishResponse) error {
 	ctx := stream.Context()
-	submit := s.Replica.Submit
-	if forwarded(ctx) {
-		submit = s.Replica.SubmitLocal
-	}
 	for {
 		frame := new(api.BatchFrame)
 		if err := stream.RecvMsg(frame); err != nil {
@@ -77,13 +74,22 @@ func (s *Server) receive(stream grpc.ServerStream, pending chan<- chan *api.Publ
 			return ctx.Err()
 		}
 		start, id, bytes := time.Now(), frame.ID, len(frame.BatchBytes())
-		submit(ctx, frame.BatchBytes(), func(outcomes []raftfsm.Outcome, err error) {
+		s.submit(ctx, frame.BatchBytes(), func(outcomes []raftfsm.Outcome, err error) {
 			frame.Release()
 			r := publishResponse(id, outcomes, err)
 			s.metrics.published(bytes, time.Since(start), r.Error)
 			result <- r
 		})
 	}
+}
+
+// submit publishes a batch for the caller. See replica.Replica.Submit.
+func (s *Server) submit(ctx context.Context, batch []byte, done func([]raftfsm.Outcome, error)) {
+	if forwarded(ctx) {
+		s.Replica.SubmitLocal(ctx, batch, done)
+		return
+	}
+	s.Replica.Submit(ctx, batch, done)
 }
 
 func publishResponse(id uint64, outcomes []raftfsm.Outcome, err error) *api.PublishResponse {
