@@ -129,3 +129,36 @@ func (f *Filters) Canonical() []string { return f.canonical }
 func (f *Filters) extent(partition string) extent {
 	return f.root.extent(partition, !strings.Contains(partition, "/"))
 }
+
+// Covers reports whether the filter outer matches every topic that the filter inner can match. Both must be valid, and
+// outer must come from Canonical.
+func Covers(outer, inner string) bool {
+	for outer != subtree {
+		a, restOuter, _ := strings.Cut(outer, "/")
+		b, restInner, _ := strings.Cut(inner, "/")
+		if a == "" || b == "" {
+			return outer == inner
+		}
+		if b == subtree || a != star && a != b {
+			return false
+		}
+		outer, inner = restOuter, restInner
+	}
+	return true
+}
+
+// Overlap reports whether some topic matches both filters. They must be valid.
+func Overlap(f, g string) bool {
+	for f != subtree && g != subtree {
+		a, restF, _ := strings.Cut(f, "/")
+		b, restG, _ := strings.Cut(g, "/")
+		if a == "" || b == "" {
+			return f == g
+		}
+		if a != b && a != star && b != star {
+			return false
+		}
+		f, g = restF, restG
+	}
+	return true
+}

@@ -9,7 +9,7 @@ import (
 
 var (
 	// deterministic lists the directories that must not use the clock or randomness, so results depend only on the input.
-	deterministic = []string{"topic", "retention", "message", "tip", "segments", "recovery", "raftfsm", "compactor"}
+	deterministic = []string{"access", "topic", "retention", "message", "tip", "segments", "recovery", "raftfsm", "compactor"}
 
 	// withoutFiles lists the directories that must not import os. Code that needs files takes a disk.FS.
 	withoutFiles = append([]string{"membership", "api"}, deterministic...)

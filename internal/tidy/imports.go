@@ -14,6 +14,7 @@ const module = "chorale/"
 var mayImport = map[string][]string{
 	"topic":     {},
 	"retention": {"topic"},
+	"access":    {"topic"},
 	"message":   {},
 	"disk":      {},
 
@@ -22,11 +23,11 @@ var mayImport = map[string][]string{
 
 	"membership": {"topic", "message", "disk", "tip", "segments", "raftfsm"},
 	"api":        {},
-	"raftfsm":    {"topic", "retention", "message", "disk", "tip", "segments"},
+	"raftfsm":    {"access", "topic", "retention", "message", "disk", "tip", "segments"},
 	"recovery":   {"topic", "retention", "message", "disk", "tip", "segments"},
 	"compactor":  {"topic", "retention", "message", "disk", "segments"},
 
-	"node":   {"topic", "retention", "message", "disk", "tip", "segments", "membership", "api", "raftfsm", "recovery", "compactor"},
+	"node":   {"access", "topic", "retention", "message", "disk", "tip", "segments", "membership", "api", "raftfsm", "recovery", "compactor"},
 	"client": {"api", "message", "topic", "retention"},
 	"backup": {"disk", "segments", "raftfsm"},
 

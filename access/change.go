@@ -1,0 +1,169 @@
+package access
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"chorale/topic"
+)
+
+const (
+	// maxEntries limits the number of tokens in a cluster, and separately the number of subtrees with a quota. The
+	// administrator of a subtree can use only maxDelegated of each, so that it can't lock out the others.
+	maxEntries, maxDelegated = 10_000, 1_000
+	// maxDepth limits the number of ancestors of a token, including Root.
+	maxDepth = 8
+)
+
+// Change is the command that changes a policy. Besides By, exactly one field is set.
+type Change struct {
+	By ID // the token that makes the change
+	// Create adds a child of By. Apply sets its ID and Parent, and makes it expire no later than its parent.
+	Create *Token `json:",omitempty"`
+	// Revoke deletes the token with this name and its descendants.
+	Revoke string    `json:",omitempty"`
+	Rotate *Rotation `json:",omitempty"`
+	// Limit replaces a quota. The zero Quota removes it.
+	Limit *Limit `json:",omitempty"`
+}
+
+// Rotation gives a token a new secret.
+type Rotation struct{ Name, Hash string }
+
+// Apply returns the policy after the change in the Raft entry with the given index. It checks the rights of c.By here, in log
+// order, so a token can change nothing after it was revoked.
+func (p *Policy) Apply(index uint64, c Change) (*Policy, error) {
+	by := p.ByID(c.By)
+	switch {
+	case by == nil:
+		return nil, fmt.Errorf("%w: the token was revoked", ErrDenied)
+	case len(by.Admin) == 0:
+		return nil, by.CheckAdmin(everything)
+	case c.Create != nil:
+		return p.create(by, ID(index), *c.Create)
+	case c.Rotate != nil:
+		return p.rotate(by, *c.Rotate)
+	case c.Limit != nil && c.Limit.Token != "":
+		return p.limitToken(by, *c.Limit)
+	case c.Limit != nil:
+		return p.limitSubtree(by, *c.Limit)
+	}
+	return p.revoke(by, c.Revoke)
+}
+
+func (p *Policy) create(by *Token, id ID, t Token) (*Policy, error) {
+	if err := t.prepare(); err != nil {
+		return nil, err
+	}
+	if err := by.CheckAdmin(slices.Concat(t.Publish, t.Subscribe, t.Admin)...); err != nil {
+		return nil, err
+	}
+	if p.byName[t.Name] != nil {
+		return nil, fmt.Errorf("%w: a token named %s already exists: choose another name, or rotate or revoke that token", ErrInvalid, t.Name)
+	}
+	if len(slices.Collect(p.lineage(by.ID))) >= maxDepth {
+		return nil, fmt.Errorf("%w: tokens can be nested %d deep: create this one with an ancestor of token %s", ErrInvalid, maxDepth, by.Name)
+	}
+	if len(p.tokens) >= maxEntries || !by.Operator() && len(p.Tokens(p.Team(by))) > maxDelegated {
+		return nil, tooMany("tokens")
+	}
+	t.ID, t.Parent = id, by.ID
+	if by.Expires != 0 && (t.Expires == 0 || t.Expires > by.Expires) {
+		t.Expires = by.Expires
+	}
+	return newPolicy(append(slices.Clone(p.tokens), &t), p.subtrees), nil
+}
+
+func tooMany(what string) error {
+	return fmt.Errorf("%w: too many %s: a cluster can have %d, and the administrator of a subtree %d; remove unused ones",
+		ErrInvalid, what, maxEntries, maxDelegated)
+}
+
+// managed returns a copy of a token that the caller manages. The error omits the name, which may be a misplaced secret.
+func (p *Policy) managed(by *Token, name string) (Token, error) {
+	t := p.byName[name]
+	if t == nil || !p.manages(by, t) {
+		return Token{}, fmt.Errorf("token %w: chorale token list shows the names of the tokens that you manage", ErrNotFound)
+	}
+	return *t, nil
+}
+
+func (p *Policy) replace(t Token) *Policy {
+	tokens := slices.Clone(p.tokens)
+	tokens[slices.Index(tokens, p.byID[t.ID])] = &t
+	return newPolicy(tokens, p.subtrees)
+}
+
+func (p *Policy) revoke(by *Token, name string) (*Policy, error) {
+	revoked, err := p.managed(by, name)
+	if err != nil {
+		return nil, err
+	}
+	kept := slices.DeleteFunc(slices.Clone(p.tokens), func(t *Token) bool { return p.descends(t, &revoked) })
+	return newPolicy(kept, p.subtrees), nil
+}
+
+func (p *Policy) rotate(by *Token, r Rotation) (*Policy, error) {
+	t, err := p.managed(by, r.Name)
+	switch {
+	case err != nil:
+		return nil, err
+	case !p.descends(&t, by): // otherwise an operator could take over a token that outlives its own
+		return nil, fmt.Errorf("%w: only token %s and its ancestors can rotate it: revoke it instead", ErrDenied, t.Name)
+	case t.Hash == "":
+		return nil, fmt.Errorf("%w: token %s has no secret, because it belongs to a client certificate", ErrInvalid, t.Name)
+	}
+	t.Hash = r.Hash
+	return p.replace(t), nil
+}
+
+func (p *Policy) limitToken(by *Token, l Limit) (*Policy, error) {
+	t, err := p.managed(by, l.Token)
+	switch {
+	case err != nil:
+		return nil, err
+	case l.Subtree != "":
+		return nil, fmt.Errorf("%w: a quota is for a token or for a subtree, not for both", ErrInvalid)
+	case l.Topics != 0:
+		return nil, fmt.Errorf("%w: topics don't belong to a token: limit the topics of its subtree instead", ErrInvalid)
+	case t.ID == by.ID && !by.Operator():
+		return nil, fmt.Errorf("%w: token %s can't change its own quota: ask the administrator who created it", ErrDenied, t.Name)
+	}
+	t.Quota = l.Quota
+	return p.replace(t), nil
+}
+
+func (p *Policy) limitSubtree(by *Token, l Limit) (*Policy, error) {
+	root, ok := strings.CutSuffix(l.Subtree, "/"+everything)
+	if !ok || topic.Validate(root) != nil {
+		return nil, fmt.Errorf("%w: quota for %.200q: want a subtree such as app/orders/**", ErrInvalid, l.Subtree)
+	}
+	if err := by.CheckAdmin(l.Subtree); err != nil {
+		return nil, err
+	}
+	if slices.Contains(by.Admin, l.Subtree) {
+		return nil, fmt.Errorf("%w: token %s can set quotas only below %s: ask the administrator of a larger subtree", ErrDenied, by.Name, l.Subtree)
+	}
+	subtrees := map[string]Limit{}
+	maps.Copy(subtrees, p.subtrees)
+	subtrees[root] = l
+	if l.Quota == (Quota{}) {
+		delete(subtrees, root)
+	}
+	if len(subtrees) > len(p.subtrees) && !p.roomForLimit(by) {
+		return nil, tooMany("quotas")
+	}
+	return newPolicy(p.tokens, subtrees), nil
+}
+
+func (p *Policy) roomForLimit(by *Token) bool {
+	team, used := p.Team(by), 0
+	for _, l := range p.subtrees {
+		if covers(team.Admin, l.Subtree) {
+			used++
+		}
+	}
+	return len(p.subtrees) < maxEntries && (team.Operator() || used < maxDelegated)
+}

@@ -1,0 +1,114 @@
+package access
+
+import (
+	"encoding/json"
+	"fmt"
+	"iter"
+	"slices"
+)
+
+// Policy holds the tokens and quotas of a cluster. The zero value has none. A Policy is immutable and safe for concurrent
+// use.
+type Policy struct {
+	tokens   []*Token         // oldest first, so parents come before their children
+	subtrees map[string]Limit // by the subtree's root: a/b for a/b/**
+
+	byID           map[ID]*Token
+	byName, byHash map[string]*Token
+}
+
+func newPolicy(tokens []*Token, subtrees map[string]Limit) *Policy {
+	p := &Policy{tokens, subtrees, map[ID]*Token{}, map[string]*Token{}, map[string]*Token{}}
+	for _, t := range tokens {
+		p.byID[t.ID], p.byName[t.Name], p.byHash[t.Hash] = t, t, t
+	}
+	delete(p.byHash, "")
+	return p
+}
+
+// IsZero reports whether the policy has no tokens and no quotas.
+func (p *Policy) IsZero() bool { return len(p.tokens)+len(p.subtrees) == 0 }
+
+// ByID returns a token, or nil. ID 0 is Root.
+func (p *Policy) ByID(id ID) *Token {
+	if id == Root.ID {
+		return Root
+	}
+	return p.byID[id]
+}
+
+// BySecret returns a token, or nil. It compares hashes, so its timing reveals nothing about the secrets.
+func (p *Policy) BySecret(secret string) *Token { return p.byHash[HashSecret(secret)] }
+
+// ByCertificate returns the token for a client certificate, or nil.
+func (p *Policy) ByCertificate(commonName string) *Token {
+	if t := p.byName[commonName]; t != nil && t.Hash == "" {
+		return t
+	}
+	return nil
+}
+
+// Tokens returns the tokens that a token may see, oldest first: itself and its descendants. An operator sees all.
+func (p *Policy) Tokens(by *Token) []*Token {
+	return slices.DeleteFunc(slices.Clone(p.tokens), func(t *Token) bool { return !p.manages(by, t) })
+}
+
+// Team returns the oldest ancestor of t that isn't an operator, or else t. Limits on administration apply to that token and
+// its descendants together, so creating more tokens doesn't raise them.
+func (p *Policy) Team(t *Token) *Token {
+	for up := range p.lineage(t.ID) {
+		if !up.Operator() {
+			t = up
+		}
+	}
+	return t
+}
+
+// lineage ranges over a token and its ancestors, except Root.
+func (p *Policy) lineage(id ID) iter.Seq[*Token] {
+	return func(yield func(*Token) bool) {
+		for t := p.byID[id]; t != nil && yield(t); t = p.byID[t.Parent] {
+		}
+	}
+}
+
+// descends reports whether t is the given ancestor or one of its descendants.
+func (p *Policy) descends(t, ancestor *Token) bool {
+	for up := range p.lineage(t.ID) {
+		if up.ID == ancestor.ID {
+			return true
+		}
+	}
+	return ancestor == Root
+}
+
+func (p *Policy) manages(by, t *Token) bool { return by.Operator() || p.descends(t, by) }
+
+// savedPolicy is a Policy in a snapshot.
+type savedPolicy struct {
+	Tokens   []*Token         `json:",omitempty"`
+	Subtrees map[string]Limit `json:",omitempty"`
+}
+
+// MarshalJSON implements json.Marshaler.
+func (p *Policy) MarshalJSON() ([]byte, error) {
+	return json.Marshal(savedPolicy{p.tokens, p.subtrees})
+}
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (p *Policy) UnmarshalJSON(b []byte) error {
+	var saved savedPolicy
+	if err := json.Unmarshal(b, &saved); err != nil {
+		return err
+	}
+	for i, t := range saved.Tokens {
+		if t == nil || t.Parent >= t.ID {
+			return fmt.Errorf("%w: token %d is empty or older than its parent", ErrInvalid, i)
+		}
+		if err := t.prepare(); err != nil {
+			return err
+		}
+	}
+	*p = *newPolicy(saved.Tokens, saved.Subtrees)
+	return nil
+}

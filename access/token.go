@@ -1,0 +1,144 @@
+// Package access defines who may do what: tokens, their rights per subtree, and quotas. A Policy holds all of them. It is
+// part of the replicated state, so this package uses neither clocks nor randomness.
+package access
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+
+	"chorale/topic"
+)
+
+// All errors of this package wrap one of these.
+var (
+	ErrInvalid  = errors.New("invalid")
+	ErrDenied   = errors.New("denied")
+	ErrNotFound = errors.New("not found")
+)
+
+// AuditTopic is the topic of the audit log. Only nodes can publish to it.
+const AuditTopic = "_audit"
+
+const everything = "**"
+
+// maxFilters limits the number of filters in the rights of a token.
+const maxFilters = 100
+
+// Rights lists the filters that a token may use. Rights only add up: there is no rule that denies.
+type Rights struct {
+	Publish, Subscribe []string
+	// Admin allows creating tokens and setting retention and quotas, as well as publishing and subscribing. The filter **
+	// also allows operating the cluster.
+	Admin []string
+}
+
+// ID identifies a token. It is the index of the Raft entry that created the token, so it is never reused.
+type ID uint64
+
+// Token is an identity with rights. The tokens of a Policy are immutable and safe for concurrent use.
+type Token struct {
+	ID     ID
+	Parent ID // the token that created this one
+	Name   string
+	// Hash is the result of HashSecret. If it is "", callers identify themselves with a client certificate whose common
+	// name is Name.
+	Hash    string
+	Expires int64 // ns since 1970 UTC; 0 means never
+	Rights
+	// Quota limits this token and all its descendants together.
+	Quota Quota
+
+	publish *topic.Filters // nil if the token may publish nowhere
+}
+
+// Root has all rights and is the ancestor of all tokens. Nodes act as Root.
+var Root = &Token{Rights: Rights{Admin: []string{everything}}}
+
+// HashSecret returns what the cluster stores instead of a secret. Secrets are long and random, so a fast hash is enough.
+func HashSecret(secret string) string {
+	sum := sha256.Sum256([]byte(secret))
+	return hex.EncodeToString(sum[:])
+}
+
+var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@-]{0,63}$`)
+
+// prepare checks a token, and brings its filters into canonical form.
+func (t *Token) prepare() (err error) {
+	if !validName.MatchString(t.Name) {
+		return fmt.Errorf("%w: token name %.70q: want 1 to 64 letters, digits and ._@-, the first a letter or digit", ErrInvalid, t.Name)
+	}
+	if n := len(t.Publish) + len(t.Subscribe) + len(t.Admin); n > maxFilters {
+		return fmt.Errorf("%w: a token with %d filters: at most %d are allowed", ErrInvalid, n, maxFilters)
+	}
+	for _, list := range []*[]string{&t.Publish, &t.Subscribe, &t.Admin} {
+		if len(*list) == 0 {
+			continue
+		}
+		parsed, err := topic.ParseFilters(*list...)
+		if err != nil {
+			return fmt.Errorf("%w: %w", ErrInvalid, err)
+		}
+		*list = parsed.Canonical()
+	}
+	if list := slices.Concat(t.Publish, t.Admin); len(list) > 0 {
+		t.publish, err = topic.ParseFilters(list...)
+	}
+	return err
+}
+
+// CheckPublish returns an error unless the token may publish to a topic.
+func (t *Token) CheckPublish(name string) error {
+	if t == Root || t.publish != nil && t.publish.Match(name) {
+		return nil
+	}
+	return t.deny("publish to", name, t.Publish)
+}
+
+// CheckSubscribe returns an error unless the token may read everything that the filters can match. A subscription is never
+// narrowed, because its client would miss messages without knowing it.
+func (t *Token) CheckSubscribe(filters ...string) error {
+	for _, f := range filters {
+		if !covers(t.Subscribe, f) && !covers(t.Admin, f) {
+			return t.deny("subscribe to", f, t.Subscribe)
+		}
+	}
+	return nil
+}
+
+// CheckAdmin returns an error unless the token administers everything that the filters can match.
+func (t *Token) CheckAdmin(filters ...string) error {
+	for _, f := range filters {
+		if !covers(t.Admin, f) {
+			return t.deny("administer", f, nil)
+		}
+	}
+	return nil
+}
+
+// Operator reports whether the token administers the whole cluster.
+func (t *Token) Operator() bool { return covers(t.Admin, everything) }
+
+// Readable returns the filters that the token may subscribe to.
+func (t *Token) Readable() []string { return slices.Concat(t.Subscribe, t.Admin) }
+
+// Concerns reports whether a filter matches any topic that the token has a right to. A token sees only the retention policies
+// and quotas that concern it.
+func (t *Token) Concerns(filter string) bool {
+	overlaps := func(own string) bool { return topic.Overlap(own, filter) }
+	return slices.ContainsFunc(t.Admin, overlaps) || slices.ContainsFunc(t.Subscribe, overlaps) || slices.ContainsFunc(t.Publish, overlaps)
+}
+
+func covers(rights []string, filter string) bool {
+	return slices.ContainsFunc(rights, func(own string) bool { return topic.Covers(own, filter) })
+}
+
+func (t *Token) deny(verb, filter string, rights []string) error {
+	if rights = slices.Concat(rights, t.Admin); len(rights) == 0 {
+		return fmt.Errorf("%w: token %s may not %s any topic: ask an administrator for another token", ErrDenied, t.Name, verb)
+	}
+	return fmt.Errorf("%w: token %s may not %s %.200q: it may only %s %q", ErrDenied, t.Name, verb, filter, verb, rights)
+}
