@@ -46,6 +46,7 @@ var commands = [...]command{
 	11: jsonCommand((*FSM).trim),
 	12: jsonCommand((*FSM).dropFiles),
 	13: jsonCommand((*FSM).changeSettings),
+	14: jsonCommand((*FSM).changeAccess),
 }
 
 // command holds the functions that decode and apply one kind of command.

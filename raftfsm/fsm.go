@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"chorale/access"
 	"chorale/message"
 	"chorale/raftfsm/members"
 	"chorale/retention"
@@ -64,8 +65,11 @@ type FSM struct {
 	trimPoints atomic.Pointer[retention.TrimPoints]
 	// settings mirrors state.genesis.Settings, so that publishers can read it without a lock.
 	settings atomic.Pointer[Settings]
+	// policy mirrors state.policy, so that calls can read it without a lock.
+	policy atomic.Pointer[policyVersion]
 
-	scratch scratch
+	topicCounts map[string]topicCount // a cache for topicsIn, by subtree
+	scratch     scratch
 }
 
 // state is everything in a snapshot except for topic names, the manifest and messages.
@@ -80,11 +84,14 @@ type state struct {
 	members   members.List
 	features  FeatureLevel
 	subtrees  Subtrees
+	policy    *access.Policy
 	stats     Pages[TopicStats]
 	producers *producers
 }
 
-func newState() state { return state{features: 1, producers: newProducers()} }
+func newState() state {
+	return state{features: 1, policy: new(access.Policy), producers: newProducers()}
+}
 
 // TopicStats holds the message count, total size and last seq of a topic.
 type TopicStats struct {
@@ -94,10 +101,12 @@ type TopicStats struct {
 
 // New returns an empty state machine.
 func New(o Options) *FSM {
-	return &FSM{
+	f := &FSM{
 		topics: o.Topics, tip: o.Tip, history: o.History, halt: o.Halt, mismatch: o.Mismatch, newest: cmp.Or(o.Features, NewestFeatures()),
-		state: newState(), jobChanged: make(chan struct{}), membersChanged: make(chan struct{}),
+		state: newState(), jobChanged: make(chan struct{}), membersChanged: make(chan struct{}), topicCounts: map[string]topicCount{},
 	}
+	f.setPolicy(f.state.policy)
+	return f
 }
 
 // Result is what Apply returns for an entry.

@@ -1,10 +1,12 @@
 package raftfsm
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"unsafe"
 
+	"chorale/access"
 	"chorale/message"
 	"chorale/topic"
 )
@@ -166,23 +168,24 @@ func (f *FSM) check(unit []byte, n int, names [][]byte, topics []topicRef) Outco
 	return Outcome{Kind: Stored, Seq: f.state.seq + 1}
 }
 
-// tooManyTopics reports whether the new topics of a unit would exceed the limit.
+// tooManyTopics reports whether the new topics of a unit would exceed the limit of the cluster or of a subtree. The audit
+// log is exempt, because raising a limit needs it.
 func (f *FSM) tooManyTopics(unit []byte, n int, names [][]byte, topics []topicRef) bool {
-	limit, now := f.state.genesis.Settings.TopicLimit, int64(f.state.stats.Len())
-	if limit == 0 || now+int64(len(names)) <= limit { // there is room even if all topics of the batch are new
+	room := cmp.Or(f.state.genesis.Settings.TopicLimit, MaxTopicLimit) - int64(f.state.stats.Len())
+	if int64(len(names)) <= room && !f.state.policy.HasSubtreeLimits() { // all topics of the batch may be new
 		return false
 	}
-	var created map[uint32]bool
+	var created map[string]bool
 	for range n {
-		if i := first(unit).Topic(); f.topicOf(i, names, topics).id == topic.Unknown {
+		if i := first(unit).Topic(); f.topicOf(i, names, topics).id == topic.Unknown && string(names[i]) != access.AuditTopic {
 			if created == nil {
-				created = make(map[uint32]bool)
+				created = make(map[string]bool)
 			}
-			created[i] = true
+			created[string(names[i])] = true
 		}
 		unit = skip(unit, 1)
 	}
-	return len(created) > 0 && now+int64(len(created)) > limit
+	return len(created) > 0 && (int64(len(created)) > room || f.overTopicQuota(created))
 }
 
 // topicOf returns element i of a batch's topic table. If the topic was unknown, topicOf looks it up again,

@@ -2,6 +2,7 @@ package raftfsm
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -83,6 +84,7 @@ func (s *restored) readState(r *frames.Reader, newest FeatureLevel) {
 	t.features, t.genesis, t.index, t.seq = v.Features, v.Genesis, v.Index, v.Seq
 	t.clock, t.ages = streamClock{v.Time, v.Uptime, v.SureTime}, retention.AgesOf(v.Ages)
 	t.retention, t.subtrees, t.members, t.job = v.Retention, v.Subtrees, v.Members, v.Job
+	t.policy = cmp.Or(v.Policy, t.policy)
 }
 
 // readSized reads a length and then that many bytes. The length may be wrong, so the buffer grows as the bytes
@@ -293,6 +295,7 @@ func (f *FSM) install(s *restored) error {
 	f.mu.Lock()
 	f.state = s.state
 	f.mu.Unlock()
+	f.setPolicy(s.state.policy)
 	f.trimPoints.Store(s.state.subtrees.TrimPoints)
 	if err := f.history.Restore(s.manifest, next); err != nil {
 		return err

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"chorale/access"
 	"chorale/raftfsm/frames"
 	"chorale/raftfsm/members"
 	"chorale/retention"
@@ -82,6 +83,7 @@ type savedState struct {
 	Subtrees               Subtrees
 	Members                members.List
 	Job                    ActiveJob
+	Policy                 *access.Policy `json:",omitzero"`
 }
 
 func (s *snapshot) writeState(w *frames.Writer) error {
@@ -89,7 +91,7 @@ func (s *snapshot) writeState(w *frames.Writer) error {
 	b, err := json.Marshal(savedState{
 		Features: t.features, Genesis: t.genesis, Index: t.index, Seq: t.seq,
 		Time: t.clock.time, Uptime: t.clock.uptime, SureTime: t.clock.sure, Ages: t.ages.Marks(),
-		Retention: t.retention, Subtrees: t.subtrees, Members: t.members, Job: t.job,
+		Retention: t.retention, Subtrees: t.subtrees, Members: t.members, Job: t.job, Policy: t.policy,
 	})
 	w.Begin(frames.State)
 	w.Uvarint(uint64(len(b)))
