@@ -41,7 +41,7 @@ const (
 	Outcome_NUMBER_GAP Outcome_Kind = 5
 	// The producer is new or forgotten and must start with number 1. Nothing was stored.
 	Outcome_PRODUCER_UNKNOWN Outcome_Kind = 6
-	// The unit needs a new topic, but the cluster has as many topics as its settings allow. Nothing was stored. A retry gets the same
+	// The unit needs a new topic, but the cluster or the subtree has reached its limit. Nothing was stored. A retry gets the same
 	// answer.
 	Outcome_TOO_MANY_TOPICS Outcome_Kind = 7
 )
@@ -103,10 +103,12 @@ const (
 	PublishError_UNSPECIFIED PublishError_Kind = 0
 	// The batch is invalid. Don't send it again.
 	PublishError_INVALID PublishError_Kind = 1
-	// There is no leader or the queue is full. Nothing was stored.
+	// There is no leader, the queue is full, or a quota is exceeded. Nothing was stored.
 	PublishError_UNAVAILABLE PublishError_Kind = 2
 	// The batch may have been stored. Retry with the same producer and numbers to find out.
 	PublishError_UNKNOWN PublishError_Kind = 3
+	// The caller may not publish to one of the topics. Nothing was stored.
+	PublishError_DENIED PublishError_Kind = 4
 )
 
 // Enum value maps for PublishError_Kind.
@@ -116,12 +118,14 @@ var (
 		1: "INVALID",
 		2: "UNAVAILABLE",
 		3: "UNKNOWN",
+		4: "DENIED",
 	}
 	PublishError_Kind_value = map[string]int32{
 		"UNSPECIFIED": 0,
 		"INVALID":     1,
 		"UNAVAILABLE": 2,
 		"UNKNOWN":     3,
+		"DENIED":      4,
 	}
 )
 
@@ -1470,7 +1474,7 @@ func (x *TopicName) GetName() string {
 
 type ListTopicsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty for all topics.
+	// Empty for all topics that the caller may subscribe to.
 	Filters       []string `protobuf:"bytes,1,rep,name=filters,proto3" json:"filters,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4620,16 +4624,18 @@ const file_chorale_proto_rawDesc = "" +
 	"\n" +
 	"NUMBER_GAP\x10\x05\x12\x14\n" +
 	"\x10PRODUCER_UNKNOWN\x10\x06\x12\x13\n" +
-	"\x0fTOO_MANY_TOPICS\x10\a\"\xc4\x01\n" +
+	"\x0fTOO_MANY_TOPICS\x10\a\"\xd0\x01\n" +
 	"\fPublishError\x121\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x1d.chorale.v1.PublishError.KindR\x04kind\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12#\n" +
-	"\rpayload_limit\x18\x03 \x01(\x04R\fpayloadLimit\"B\n" +
+	"\rpayload_limit\x18\x03 \x01(\x04R\fpayloadLimit\"N\n" +
 	"\x04Kind\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\v\n" +
 	"\aINVALID\x10\x01\x12\x0f\n" +
 	"\vUNAVAILABLE\x10\x02\x12\v\n" +
-	"\aUNKNOWN\x10\x03\"\x91\x02\n" +
+	"\aUNKNOWN\x10\x03\x12\n" +
+	"\n" +
+	"\x06DENIED\x10\x04\"\x91\x02\n" +
 	"\x10SubscribeRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x12\x1d\n" +

@@ -117,6 +117,7 @@ type undecided struct {
 	text    string
 	nothing bool // this attempt stored nothing
 	invalid bool // the batch breaks a rule of the node
+	denied  bool // that rule is about the rights of the client
 	limit   int  // the payload limit, if a payload exceeded it
 	// forgotten is true if the cluster doesn't know the producer. The field "next" is the unit number that the cluster
 	// expects. It is only set if the cluster found a gap in the numbers.
@@ -131,8 +132,9 @@ func (u *undecided) Error() string { return u.text }
 // the answer and sends the batch again: units that are already stored then count as duplicates.
 func (b *batch) decided(r *api.PublishResponse) error {
 	if e := r.GetError(); e != nil {
-		invalid := e.Kind == api.PublishError_INVALID
-		return &undecided{text: e.Message, nothing: invalid || e.Kind == api.PublishError_UNAVAILABLE, invalid: invalid, limit: int(e.PayloadLimit)}
+		denied := e.Kind == api.PublishError_DENIED
+		invalid := denied || e.Kind == api.PublishError_INVALID
+		return &undecided{text: e.Message, nothing: invalid || e.Kind == api.PublishError_UNAVAILABLE, invalid: invalid, denied: denied, limit: int(e.PayloadLimit)}
 	}
 	units := uint64(0)
 	for _, o := range r.Outcomes {

@@ -197,6 +197,11 @@ func (c *Client) Cluster(ctx context.Context, call func(context.Context, api.Clu
 	return c.ask(ctx, func(ctx context.Context, n *node) error { return call(ctx, api.NewClusterClient(n.conn)) })
 }
 
+// Access is like Cluster, for the service that manages tokens and quotas.
+func (c *Client) Access(ctx context.Context, call func(context.Context, api.AccessClient) error) error {
+	return c.ask(ctx, func(ctx context.Context, n *node) error { return call(ctx, api.NewAccessClient(n.conn)) })
+}
+
 // Topics ranges over the topics that match the filters, sorted by name. Without filters, it ranges over all
 // topics. It stops after yielding an error.
 func (c *Client) Topics(ctx context.Context, filters ...string) iter.Seq2[*api.TopicStats, error] {

@@ -39,9 +39,9 @@ var (
 	ErrOtherCluster = errors.New("another cluster")
 	// ErrRefused: the cluster refused the request. The text says why.
 	ErrRefused = errors.New("refused")
-	// ErrTooManyTopics is an ErrRefused: the topic of a message is new, and the cluster has as many topics as its
-	// topic-limit setting allows. Messages to existing topics are still stored.
-	ErrTooManyTopics = fmt.Errorf("%w: the topic is new, and the cluster has reached its topic limit: use an existing topic, or raise the limit with chorale settings set topic-limit", ErrRefused)
+	// ErrTooManyTopics is an ErrRefused: the topic of a message is new, and the cluster or the subtree has as many
+	// topics as it may have. Messages to existing topics are still stored.
+	ErrTooManyTopics = fmt.Errorf("%w: the topic is new, and the cluster or the subtree has reached its topic limit: use an existing topic, or raise the limit with chorale settings set topic-limit or chorale quota set", ErrRefused)
 	// ErrRulesChanged is an ErrRefused: the retention policies of subtrees have changed since the caller read them.
 	ErrRulesChanged = fmt.Errorf("%w: the retention policies have changed in the meantime", ErrRefused)
 	// ErrDenied: the credentials don't allow the call.
@@ -126,7 +126,7 @@ func (e *nodeError) full() error {
 }
 
 // kindWords matches the prefixes of a node's error text that only repeat the kind.
-var kindWords = regexp.MustCompile(`^((invalid|unavailable|outcome unknown): )+`)
+var kindWords = regexp.MustCompile(`^((invalid|denied|unavailable|outcome unknown): )+`)
 
 // failure classifies the error from a call to a node.
 func (n *node) failure(err error) *nodeError {
@@ -144,7 +144,7 @@ func (n *node) failure(err error) *nodeError {
 		e.text = strings.TrimSuffix(text, `"`)
 	}
 	switch st.Code() {
-	case codes.Unavailable, codes.Unknown:
+	case codes.Unavailable, codes.Unknown, codes.ResourceExhausted:
 	case codes.InvalidArgument:
 		e.kind, e.retry = ErrInvalid, false
 	case codes.OutOfRange:

@@ -279,8 +279,9 @@ type Result struct {
 func (r *Result) Done() <-chan struct{} { return r.done }
 
 // Wait returns the outcome, or the context's error if ctx ends first. In that case the publish continues, and you may call
-// Wait again. A failed publish returns *ConditionError, ErrInvalid, ErrTooManyTopics, ErrUncertain or ErrUnpublished. If the
-// publisher didn't accept the message, the error can also be ErrClosed or the error of Publish's context.
+// Wait again. A failed publish returns *ConditionError, ErrInvalid, ErrDenied, ErrTooManyTopics, ErrUncertain or
+// ErrUnpublished. If the publisher didn't accept the message, the error can also be ErrClosed or the error of
+// Publish's context.
 func (r *Result) Wait(ctx context.Context) (Ack, error) {
 	select {
 	case <-r.done:

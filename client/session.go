@@ -280,6 +280,9 @@ func (p *Publisher) refused(u *undecided) {
 	}
 	p.mu.Unlock()
 	number, err := b.first, error(invalid{u})
+	if u.denied {
+		err = &nodeError{kind: ErrDenied, text: u.text}
+	}
 	if u.limit > 0 { // prefer the error of checkUnit: it describes the message, not the whole batch
 		if _, why := checkUnit(b.entries()[0], u.limit); why != nil {
 			err = invalid{why}

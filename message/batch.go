@@ -69,9 +69,14 @@ func BatchBytes(b []byte) (n int, ok bool) {
 // ParseBatch decodes a batch from a client. It checks everything except the topic names. Errors wrap ErrCorrupt.
 func ParseBatch(b []byte) (Batch, error) { return parseBatch(b, true) }
 
-// ReadBatch decodes a batch that ParseBatch accepted before. It checks the checksum of the batch, but
-// not the bodies of the records.
+// ReadBatch is like ParseBatch, but faster. It checks the checksum of the batch, but not the bodies of the records.
 func ReadBatch(b []byte) (Batch, error) { return parseBatch(b, false) }
+
+// SetProducer replaces the producer of a valid batch, in place. Neither the old nor the new ID may be zero.
+func SetProducer(batch []byte, id ProducerID) {
+	copy(batch[16:32], id[:])
+	binary.LittleEndian.PutUint32(batch[4:], Sum(batch[8:]))
+}
 
 func parseBatch(b []byte, bodies bool) (Batch, error) {
 	if n, ok := BatchBytes(b); !ok || n != len(b) {

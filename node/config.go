@@ -53,6 +53,9 @@ type Config struct {
 	// being published. 0 means all processors but one.
 	MaxRecoveries int
 
+	// AllowAnonymous gives clients without credentials the rights of an operator, even if the node requires TLS.
+	AllowAnonymous bool
+
 	// ElectionTimeout is how long a follower waits for a silent leader before it starts an election.
 	ElectionTimeout time.Duration
 	// ShutdownTimeout limits how long the node waits for clients, disks and other nodes when it stops.

@@ -120,7 +120,7 @@ func (p *process) createServers() {
 		Replica: p.replica, Forward: p.peers.Forward, Log: p.log.Named("server"), Version: p.config.Version,
 		Self: p.self, Members: p.memberStatus, NotReady: p.notReady, Unreached: func() string { return p.leaderError.Load().(string) },
 		Drain: p.drain, GossipAddress: p.addresses.Gossip, Pprof: p.config.Pprof, MaxRecoveries: p.config.MaxRecoveries,
-		ElectionTimeout: p.config.ElectionTimeout,
+		ElectionTimeout: p.config.ElectionTimeout, AllowAnonymous: p.config.AllowAnonymous, Plaintext: true,
 	})
 	p.http = &http.Server{
 		Handler: p.server.HTTP(), ReadHeaderTimeout: readHeaderLimit, IdleTimeout: idleLimit,

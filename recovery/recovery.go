@@ -39,6 +39,7 @@ type Cursor struct {
 	oldest    uint64                // cached result of oldestWanted
 	oldestFor *retention.TrimPoints // the trim points from which c.oldest was computed
 	pos       uint64                // the last seq that was delivered or skipped
+	examined  int64                 // see BytesExamined
 	history   *segments.Reader      // nil while the cursor reads the tip
 	tip       *tip.Reader           // nil while the cursor reads files
 }
@@ -97,7 +98,9 @@ func (c *Cursor) readHistory(dst []byte, limit int) ([]byte, message.Progress, e
 		c.history = c.source.History.NewReader(c.sel, c.pos)
 	}
 	c.history.StopAt(c.source.Tip.First() - 1) // the tip is cheaper
+	before := c.history.BytesExamined()
 	dst, p, err := c.history.Read(dst, limit)
+	c.examined += c.history.BytesExamined() - before
 	c.pos = p.Scanned
 	return dst, p, err
 }
@@ -107,7 +110,9 @@ func (c *Cursor) readTip(dst []byte, limit int) ([]byte, message.Progress, error
 	if c.tip == nil {
 		c.tip = c.source.Tip.NewReader(c.sel, c.pos)
 	}
+	before := len(dst)
 	dst, p, err := c.tip.Read(dst, limit)
+	c.examined += int64(len(dst) - before)
 	c.pos = p.Scanned
 	if errors.Is(err, tip.ErrEvicted) {
 		c.tip, err = nil, nil
@@ -127,6 +132,10 @@ func (c *Cursor) Wait(ctx context.Context) error { return c.watcher.Wait(ctx, c.
 
 // Position returns the last seq that was delivered or skipped. Another cursor can resume there.
 func (c *Cursor) Position() uint64 { return c.pos }
+
+// BytesExamined returns how many bytes the cursor has read. In the history, this includes indexes and messages that didn't
+// match. In the tip, only matching messages count.
+func (c *Cursor) BytesExamined() int64 { return c.examined }
 
 // Close releases the resources of the cursor.
 func (c *Cursor) Close() {

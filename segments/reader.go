@@ -37,7 +37,7 @@ func (r *Reader) StopAt(seq uint64) { r.stop = seq }
 // BytesRead returns how many bytes this reader has read from files.
 func (r *Reader) BytesRead() int64 { return r.q.BytesRead }
 
-// BytesExamined returns how many bytes of indexes and records this reader has examined, from files or from the cache.
+// BytesExamined returns how many bytes of indexes and records this reader has examined, from files or from memory.
 func (r *Reader) BytesExamined() int64 { return r.q.BytesExamined }
 
 // scanBudget limits the bytes that one Read examines. So even if nothing matches, Read returns regularly, and the caller can
@@ -99,6 +99,7 @@ func (r *Reader) stepMemory(out *scan.Output, m *memtable, last uint64) int64 {
 		r.pos++
 		spent += int64(len(b))
 	}
+	r.q.BytesExamined += spent
 	return spent
 }
 

@@ -220,5 +220,8 @@ func (s *Subscription) Position() uint64 {
 	return s.cursor.Position()
 }
 
+// BytesExamined returns how much the subscription has read so far; see recovery.Cursor.BytesExamined.
+func (s *Subscription) BytesExamined() int64 { return s.cursor.BytesExamined() }
+
 // Close releases the subscription's files.
 func (s *Subscription) Close() { s.cursor.Close() }

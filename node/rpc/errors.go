@@ -8,8 +8,10 @@ import (
 	"strconv"
 	"strings"
 
+	"chorale/access"
 	"chorale/api"
 	"chorale/membership/voters"
+	"chorale/node/quota"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 	"chorale/segments"
@@ -64,7 +66,13 @@ func (s *Server) toStatus(err error) error {
 		return api.Error(codes.FailedPrecondition, refused.Reason, refused.Text, nil)
 	case errors.Is(err, raftfsm.ErrRulesChanged):
 		return api.Error(codes.FailedPrecondition, "RULES_CHANGED", err.Error(), nil)
-	case errors.Is(err, replica.ErrInvalid):
+	case errors.Is(err, access.ErrDenied):
+		return api.Error(codes.PermissionDenied, "DENIED", err.Error(), nil)
+	case errors.Is(err, access.ErrNotFound):
+		return api.Error(codes.NotFound, "NOT_FOUND", err.Error(), nil)
+	case errors.Is(err, quota.ErrExceeded):
+		return api.Error(codes.ResourceExhausted, "QUOTA_EXCEEDED", err.Error(), nil)
+	case errors.Is(err, replica.ErrInvalid), errors.Is(err, access.ErrInvalid):
 		return api.Error(codes.InvalidArgument, "INVALID", err.Error(), nil)
 	case errors.As(err, &beyond):
 		return api.Error(codes.OutOfRange, "BEYOND_END", err.Error(), map[string]string{"end": strconv.FormatUint(beyond.End, 10)})
@@ -97,7 +105,9 @@ func publishError(err error) *api.PublishError {
 	switch {
 	case errors.Is(err, replica.ErrInvalid):
 		out.Kind = api.PublishError_INVALID
-	case errors.Is(err, replica.ErrUnavailable):
+	case errors.Is(err, access.ErrDenied):
+		out.Kind = api.PublishError_DENIED
+	case errors.Is(err, replica.ErrUnavailable), errors.Is(err, quota.ErrExceeded):
 		out.Kind = api.PublishError_UNAVAILABLE
 	}
 	if payload, ok := errors.AsType[*replica.PayloadError](err); ok {

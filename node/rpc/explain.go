@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"cmp"
 	"time"
 
 	"chorale/api"
@@ -19,12 +20,17 @@ const (
 // Explain implements api.StreamServer.
 func (s *Server) Explain(q *api.SubscribeRequest, stream grpc.ServerStreamingServer[api.ExplainResponse]) error {
 	q.UntilTip = true
+	allowed, err := s.admitRead(stream.Context(), q.Filters)
+	if err != nil {
+		return err
+	}
+	defer allowed.release()
 	sub, err := s.subscribe(stream.Context(), q)
 	if err != nil {
 		return err
 	}
 	defer sub.Close()
-	x := explanation{server: s, stream: stream, next: &api.ExplainResponse{Opened: s.opened(sub)}, sent: time.Now()}
+	x := explanation{server: s, allowed: allowed, stream: stream, next: &api.ExplainResponse{Opened: s.opened(sub)}, sent: time.Now()}
 	if err := sub.Explain(x.add); err != nil {
 		return err
 	}
@@ -34,10 +40,11 @@ func (s *Server) Explain(q *api.SubscribeRequest, stream grpc.ServerStreamingSer
 
 // explanation collects parts into responses and adds them up.
 type explanation struct {
-	server *Server
-	stream grpc.ServerStreamingServer[api.ExplainResponse]
-	next   *api.ExplainResponse
-	sent   time.Time
+	server  *Server
+	allowed *allowance
+	stream  grpc.ServerStreamingServer[api.ExplainResponse]
+	next    *api.ExplainResponse
+	sent    time.Time
 
 	read, decoded, cached uint64
 	bytes, messages       segments.Amount
@@ -52,12 +59,16 @@ func (x *explanation) add(p recovery.Part) error {
 		Blocks: p.Blocks, TableBytes: p.IndexBytes, ReadBytes: p.Read(), CachedBytes: p.Cached,
 		DecodedBytes: p.Decoded, Bytes: amount(p.Bytes), Messages: amount(p.Messages),
 	})
-	if err := x.server.life.Err(); err != nil {
+	if err := cmp.Or(x.server.life.Err(), x.allowed.take(x.stream.Context(), int64(p.IndexBytes), x.flush)); err != nil {
 		return err
 	}
 	if len(x.next.Parts) < explainParts && time.Since(x.sent) < explainInterval {
 		return nil
 	}
+	return x.flush()
+}
+
+func (x *explanation) flush() error {
 	err := x.stream.Send(x.next)
 	x.next, x.sent = &api.ExplainResponse{}, time.Now()
 	return err

@@ -20,31 +20,45 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// interceptStream and interceptUnary run around every handler. They refuse calls for another node or cluster, forward
-// calls that only the leader can answer, turn errors into gRPC statuses, and recover panics.
-func (s *Server) interceptStream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) (err error) {
-	defer s.recoverPanic(info.FullMethod, &err)
-	if err := s.checkTarget(stream.Context()); err != nil {
-		return s.toStatus(err)
+// interceptStream and interceptUnary run around every handler. They check who calls, write the audit log, forward calls that
+// only the leader can answer, turn errors into gRPC statuses, and recover panics.
+func (s *Server) interceptStream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+	if methods[info.FullMethod].audience == everyone {
+		return handle(srv, stream)
 	}
-	return s.toStatus(handle(srv, stream))
+	return s.intercept(stream.Context(), info.FullMethod, nil, func(ctx context.Context) error {
+		return s.whileValid(ctx, stream, func(stream grpc.ServerStream) error { return handle(srv, stream) })
+	})
 }
 
 func (s *Server) interceptUnary(ctx context.Context, q any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (answer any, err error) {
-	defer s.recoverPanic(info.FullMethod, &err)
-	if err := s.checkTarget(ctx); err != nil {
-		return nil, s.toStatus(err)
+	if methods[info.FullMethod].audience == everyone {
+		return handle(ctx, q)
 	}
-	for deadline := time.Now().Add(electionRounds * s.ElectionTimeout); ; {
-		answer, err = handle(ctx, q)
-		if !errors.Is(err, replica.ErrNotLeader) || forwarded(ctx) {
-			return answer, s.toStatus(err)
+	err = s.intercept(ctx, info.FullMethod, q, func(ctx context.Context) (err error) {
+		for deadline := time.Now().Add(electionRounds * s.ElectionTimeout); ; {
+			answer, err = handle(ctx, q)
+			if !errors.Is(err, replica.ErrNotLeader) || forwarded(ctx) {
+				return err
+			}
+			answer, err = s.askLeader(ctx, info.FullMethod, q, answer)
+			if !missedLeader(err) || time.Now().After(deadline) || !wait.Sleep(ctx, electionPoll) {
+				return err
+			}
 		}
-		answer, err = s.askLeader(ctx, info.FullMethod, q, answer)
-		if !missedLeader(err) || time.Now().After(deadline) || !wait.Sleep(ctx, electionPoll) {
-			return answer, s.toStatus(err)
-		}
+	})
+	return answer, err
+}
+
+// intercept does what all kinds of calls have in common.
+func (s *Server) intercept(ctx context.Context, method string, request any, call func(context.Context) error) (err error) {
+	defer s.recoverPanic(method, &err)
+	if ctx, err = s.authorize(ctx, method); err == nil {
+		err = s.audited(ctx, method, request, call)
 	}
+	err = s.toStatus(err)
+	s.metrics.countRefusal(err)
+	return err
 }
 
 // A call for the leader is retried for electionRounds election timeouts, so that an ordinary election doesn't look like a
@@ -57,12 +71,6 @@ func missedLeader(err error) bool {
 	return strings.HasPrefix(text, noLeader) || strings.HasPrefix(text, replica.ErrNotLeader.Error())
 }
 
-// once lists the calls that a client must not repeat if the answer is lost.
-var once = map[string]bool{
-	api.Cluster_ChangeMember_FullMethodName:       true,
-	api.Cluster_TransferLeadership_FullMethodName: true,
-}
-
 // askLeader forwards a call to the leader. none is the typed nil that the handler returned; it determines the response type.
 func (s *Server) askLeader(ctx context.Context, method string, q, none any) (any, error) {
 	leader, local := s.Replica.Leader()
@@ -73,16 +81,11 @@ func (s *Server) askLeader(ctx context.Context, method string, q, none any) (any
 		return nil, s.unavailable(noLeader)
 	}
 	answer := none.(proto.Message).ProtoReflect().New().Interface()
-	err := s.Forward(ctx, leader, method, q, answer)
-	if once[method] {
+	err := s.forward(ctx, leader, method, q, answer)
+	if methods[method].once {
 		err = api.Once(err)
 	}
 	return answer, err
-}
-
-// forwarded reports whether another node has forwarded the call to this one.
-func forwarded(ctx context.Context) bool {
-	return len(metadata.ValueFromIncomingContext(ctx, api.ForwardedKey)) > 0
 }
 
 // checkTarget refuses a call that is intended for another cluster or node.
@@ -91,6 +94,9 @@ func (s *Server) checkTarget(ctx context.Context) error {
 		if err := s.sameCluster(id); err != nil {
 			return err
 		}
+	}
+	if !callerOf(ctx).node {
+		return nil
 	}
 	return s.Self.CheckCall(ctx)
 }

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"chorale/access"
 	"chorale/api"
 	"chorale/node/replica"
 )
@@ -165,7 +166,7 @@ func TestFullRead(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer sub.Close()
-	d := delivery{server: r.server, sub: sub, limit: 64 << 10}
+	d := delivery{allowed: &allowance{token: access.Root}, server: r.server, sub: sub, limit: 64 << 10}
 	for _, full := range []bool{true, false} {
 		frame, count, err := d.read(t.Context())
 		frame.Release()

@@ -128,7 +128,7 @@ func (s *Server) ListMembers(ctx context.Context, q *api.ListMembersRequest) (*a
 		ask, cancel := context.WithTimeout(ctx, leaderTimeout)
 		defer cancel()
 		out := new(api.ListMembersResponse)
-		err := s.Forward(ask, leader, api.Cluster_ListMembers_FullMethodName, q, out)
+		err := s.forward(ask, leader, api.Cluster_ListMembers_FullMethodName, q, out)
 		if err == nil {
 			return out, nil
 		}

@@ -25,6 +25,8 @@ type metrics struct {
 	subscriptions prometheus.Gauge
 	recoveryWait  prometheus.Histogram
 	panics        prometheus.Counter
+	anonymous     prometheus.Counter
+	refused       *prometheus.CounterVec
 }
 
 func newMetrics(o Options) *metrics {
@@ -40,7 +42,7 @@ func newMetrics(o Options) *metrics {
 		registry: prometheus.NewRegistry(),
 		batches: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Namespace: namespace, Name: "publish_batches_total",
-			Help: "Published batches that clients and other nodes sent to this node, by outcome: ok, invalid, unavailable or unknown.",
+			Help: "Published batches that clients and other nodes sent to this node, by outcome: ok, invalid, denied, unavailable or unknown.",
 		}, []string{"outcome"}),
 		batchBytes:    counter("publish_bytes_total", "Bytes of published batches that clients and other nodes sent to this node."),
 		ack:           seconds("publish_ack_seconds", "Time from the arrival of a batch at this node to its acknowledgement. Refused batches don't count."),
@@ -50,10 +52,15 @@ func newMetrics(o Options) *metrics {
 		subscriptions: prometheus.NewGauge(prometheus.GaugeOpts{Namespace: namespace, Name: "subscriptions", Help: "Open subscriptions."}),
 		recoveryWait: seconds("recovery_wait_seconds",
 			"Time that subscriptions wait before they read old messages. While messages are published, at most --max-recoveries of them read at the same time."),
+		anonymous: counter("anonymous_calls_total", "Calls that were accepted without a token or a client certificate."),
+		refused: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Namespace: namespace, Name: "access_refusals_total",
+			Help: "Calls and batches that this node refused, by reason: unauthenticated, denied or quota_exceeded.",
+		}, []string{"reason"}),
 		panics: counter("handler_panics_total", "Requests that failed because of a bug in this node. The log has details."),
 	}
 	m.registry.MustRegister(m.batches, m.batchBytes, m.ack, m.messages, m.recordBytes, m.sentFileBytes, m.subscriptions, m.recoveryWait, m.panics,
-		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
+		m.anonymous, m.refused, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 		statusCollector{o})
 	return m
 }
@@ -68,6 +75,14 @@ func (m *metrics) published(bytes int, took time.Duration, failure *api.PublishE
 	}
 	m.batches.WithLabelValues(outcome).Inc()
 	m.batchBytes.Add(float64(bytes))
+}
+
+// countRefusal counts a gRPC status if it is about credentials, rights or quotas.
+func (m *metrics) countRefusal(err error) {
+	switch reason := api.Reason(err); reason {
+	case "UNAUTHENTICATED", "DENIED", "QUOTA_EXCEEDED":
+		m.refused.WithLabelValues(strings.ToLower(reason)).Inc()
+	}
 }
 
 func (m *metrics) delivered(count, bytes int) {

@@ -39,6 +39,8 @@ func (s *Server) Publish(stream grpc.BidiStreamingServer[api.PublishRequest, api
 			case result, more = <-pending:
 			case <-s.life.Done():
 				return s.life.Err() // every batch received so far has been answered
+			case <-ctx.Done():
+				return ctx.Err()
 			}
 		}
 		if !more {
@@ -87,6 +89,11 @@ func (s *Server) receive(stream grpc.ServerStream, pending chan<- chan *api.Publ
 func (s *Server) submit(ctx context.Context, batch []byte, done func([]raftfsm.Outcome, error)) {
 	if forwarded(ctx) {
 		s.Replica.SubmitLocal(ctx, batch, done)
+		return
+	}
+	if err := s.admitBatch(ctx, batch); err != nil {
+		s.metrics.countRefusal(s.toStatus(err))
+		done(nil, err)
 		return
 	}
 	s.Replica.Submit(ctx, batch, done)

@@ -14,12 +14,14 @@ import (
 
 	"chorale/api"
 	"chorale/node/handshake"
+	"chorale/node/quota"
 	"chorale/node/replica"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"golang.org/x/sync/semaphore"
+	"golang.org/x/sync/singleflight"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/health"
 	"google.golang.org/grpc/health/grpc_health_v1"
@@ -51,6 +53,10 @@ type Options struct {
 	MaxRecoveries int
 	// ElectionTimeout is Raft's election timeout.
 	ElectionTimeout time.Duration
+	// AllowAnonymous gives callers without credentials the rights of an operator.
+	AllowAnonymous bool
+	// Plaintext says that the node accepts connections without TLS. Callers without credentials then count as nodes.
+	Plaintext bool
 }
 
 // Server implements the services of a node.
@@ -60,6 +66,8 @@ type Server struct {
 	grpc       *grpc.Server
 	health     *health.Server
 	recoveries *limiter
+	meter      quota.Meter
+	syncs      singleflight.Group // see syncPolicy
 	// life ends when the node stops. Streams then end, and their clients go to other nodes.
 	life context.Context
 	end  context.CancelFunc
@@ -68,6 +76,7 @@ type Server struct {
 	// stopping is true while the node drains or checks whether it can drain. The mutex serializes calls of Drain.
 	stopping atomic.Bool
 	draining sync.Mutex
+	api.UnimplementedAccessServer
 	api.UnimplementedStreamServer
 	api.UnimplementedPeerServer
 	api.UnimplementedClusterServer
@@ -80,6 +89,7 @@ func New(o Options) *Server {
 	s.recoveries = newLimiter(o.MaxRecoveries, o.Replica.LastTime, func(d time.Duration) { s.metrics.recoveryWait.Observe(d.Seconds()) })
 	s.grpc = grpc.NewServer(append(api.ServerOptions(),
 		grpc.ChainStreamInterceptor(s.interceptStream), grpc.ChainUnaryInterceptor(s.interceptUnary))...)
+	api.RegisterAccessServer(s.grpc, s)
 	api.RegisterStreamServer(s.grpc, s)
 	api.RegisterPeerServer(s.grpc, s)
 	api.RegisterClusterServer(s.grpc, s)

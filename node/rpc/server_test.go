@@ -46,6 +46,7 @@ type rig struct {
 	replica *replica.Replica
 	client  api.StreamClient
 	peer    api.PeerClient
+	access  api.AccessClient
 	health  grpc_health_v1.HealthClient
 	mu      sync.Mutex
 	members func() []*api.MemberStatus
@@ -110,8 +111,8 @@ func newRig(t *testing.T, bootstrap bool) *rig {
 	}
 	r.server = New(Options{
 		Replica: r.replica, Log: hclog.NewNullLogger(), Version: "test", NotReady: r.notReady, Unreached: func() string { return "" }, Pprof: true,
-		ElectionTimeout: replica.RaftConfig().ElectionTimeout,
-		Members:         func() []*api.MemberStatus { r.mu.Lock(); defer r.mu.Unlock(); return r.members() },
+		ElectionTimeout: replica.RaftConfig().ElectionTimeout, Plaintext: true,
+		Members: func() []*api.MemberStatus { r.mu.Lock(); defer r.mu.Unlock(); return r.members() },
 	})
 	r.listen()
 	if bootstrap {
@@ -141,6 +142,7 @@ func (r *rig) listen() {
 		r.t.Fatal(err)
 	}
 	r.t.Cleanup(func() { conn.Close(); r.server.GRPC().Stop(); <-served })
+	r.access = api.NewAccessClient(conn)
 	r.client, r.peer, r.health = api.NewStreamClient(conn), api.NewPeerClient(conn), grpc_health_v1.NewHealthClient(conn)
 }
 

@@ -3,8 +3,11 @@ package rpc
 import (
 	"context"
 	"fmt"
+	"maps"
 	"math"
+	"slices"
 
+	"chorale/access"
 	"chorale/api"
 	"chorale/message"
 	"chorale/node/replica"
@@ -50,16 +53,22 @@ func (s *Server) GetRetention(ctx context.Context, q *api.GetRetentionRequest) (
 		out.Policies = []*api.RetentionPolicy{{Filter: retention.WholeStream, MaxAge: k.Age, MaxBytes: uint64(k.Retention.Bytes)}}
 	}
 	out.RulesNumber = k.Subtrees.Rules.Number
+	by := callerOf(ctx).Token
 	for _, r := range k.Subtrees.Rules.List {
-		out.Rules = append(out.Rules, &api.RetentionPolicy{Filter: r.Filter, MaxAge: r.Age, MaxBytes: uint64(r.Bytes)})
+		if by.Concerns(r.Filter) {
+			out.Rules = append(out.Rules, &api.RetentionPolicy{Filter: r.Filter, MaxAge: r.Age, MaxBytes: uint64(r.Bytes)})
+		}
 	}
-	out.TrimPoints = trimPoints(k.Subtrees.TrimPoints.List())
+	out.TrimPoints = trimPoints(by, k.Subtrees.TrimPoints.List())
 	return out, nil
 }
 
-func trimPoints(list []retention.TrimPoint) (out []*api.TrimPoint) {
+// trimPoints converts the trim points that a token may see.
+func trimPoints(by *access.Token, list []retention.TrimPoint) (out []*api.TrimPoint) {
 	for _, t := range list {
-		out = append(out, &api.TrimPoint{Filter: t.Filter, Seq: t.Seq})
+		if by.Concerns(t.Filter) {
+			out = append(out, &api.TrimPoint{Filter: t.Filter, Seq: t.Seq})
+		}
 	}
 	return out
 }
@@ -74,6 +83,9 @@ func (s *Server) PreviewRetention(ctx context.Context, q *api.PreviewRetentionRe
 	}
 	rule, err := retentionRule(p)
 	if err != nil {
+		return nil, err
+	}
+	if err := callerOf(ctx).CheckAdmin(rule.Filter); err != nil {
 		return nil, err
 	}
 	d, err := s.Replica.Preview(ctx, rule)
@@ -93,10 +105,64 @@ func (s *Server) SetRules(ctx context.Context, q *api.SetRulesRequest) (*api.Set
 		}
 		c.Rules = append(c.Rules, rule)
 	}
+	if by := callerOf(ctx).Token; !by.Operator() {
+		current, err := s.Replica.Retention(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if c.Rules, err = delegatedRules(by, s.policy().Team(by), current.Subtrees, c); err != nil {
+			return nil, err
+		}
+	}
 	if err := s.Replica.SetRules(ctx, c); err != nil {
 		return nil, err
 	}
 	return &api.SetRulesResponse{Number: q.Known + 1}, nil
+}
+
+// maxDelegatedRules limits the filters with a rule or a trim point that one team can create, because all teams share the
+// cluster's limit.
+const maxDelegatedRules = 100
+
+// delegatedRules checks that a change only affects rules that the token administers. It returns the new rules, including those
+// that the token can't see.
+func delegatedRules(by, team *access.Token, current raftfsm.Subtrees, c raftfsm.SetRules) ([]retention.Rule, error) {
+	if c.Known != current.Rules.Number {
+		return nil, raftfsm.ErrRulesChanged
+	}
+	if err := retention.RulesAfter(c.Known, c.Rules).Check(); err != nil {
+		return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+	}
+	var hidden, changed []retention.Rule
+	used := map[string]bool{}
+	for _, t := range current.TrimPoints.List() {
+		used[t.Filter] = true
+	}
+	for _, r := range current.Rules.List {
+		used[r.Filter] = true
+		if !by.Concerns(r.Filter) {
+			hidden = append(hidden, r)
+		} else if !slices.Contains(c.Rules, r) {
+			changed = append(changed, r)
+		}
+	}
+	for _, r := range c.Rules {
+		if !by.Concerns(r.Filter) || !slices.Contains(current.Rules.List, r) {
+			changed = append(changed, r)
+		}
+	}
+	maps.DeleteFunc(used, func(filter string, _ bool) bool { return team.CheckAdmin(filter) != nil })
+	limit := max(len(used), maxDelegatedRules)
+	for _, r := range changed {
+		if err := by.CheckAdmin(r.Filter); err != nil {
+			return nil, err
+		}
+		used[r.Filter] = true
+	}
+	if len(used) > limit {
+		return nil, fmt.Errorf("%w: the administrator of a subtree can set retention for %d filters: ask an operator", access.ErrDenied, maxDelegatedRules)
+	}
+	return append(hidden, c.Rules...), nil
 }
 
 // SetRetention implements api.StreamServer.

@@ -14,6 +14,7 @@ import (
 	"chorale/node/replica"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 )
 
 const topicsPerPage = 1000
@@ -24,7 +25,23 @@ func (s *Server) ListTopics(q *api.ListTopicsRequest, stream grpc.ServerStreamin
 	if err := s.ready(); err != nil && !s.Replica.CaughtUp() {
 		return err
 	}
-	topics, err := s.Replica.Topics(q.Filters...)
+	ctx, filters := stream.Context(), q.Filters
+	if len(filters) == 0 {
+		if filters = callerOf(ctx).Readable(); len(filters) == 0 {
+			return nil
+		}
+	}
+	allowed, err := s.admitRead(ctx, filters)
+	if err != nil {
+		return err
+	}
+	defer allowed.release()
+	// The list looks at every topic of the cluster. Each counts as one byte.
+	keepAlive := func() error { return stream.Send(&api.ListTopicsResponse{}) }
+	if err := allowed.take(ctx, int64(s.Replica.Status().Topics), keepAlive); err != nil {
+		return err
+	}
+	topics, err := s.Replica.Topics(filters...)
 	if err != nil {
 		return err
 	}
@@ -34,6 +51,7 @@ func (s *Server) ListTopics(q *api.ListTopicsRequest, stream grpc.ServerStreamin
 			page.Topics = append(page.Topics, &api.TopicStats{Name: t.Name, Messages: t.Messages, Bytes: t.Bytes, LastSeq: t.LastSeq, TrimSeq: t.TrimPoint})
 		}
 		topics = topics[len(page.Topics):]
+		allowed.charge(int64(proto.Size(page)))
 		if err := stream.Send(page); err != nil {
 			return err
 		}
@@ -46,7 +64,7 @@ func (s *Server) GetProducer(ctx context.Context, q *api.GetProducerRequest) (*a
 	if len(q.ProducerId) != len(message.ProducerID{}) {
 		return nil, fmt.Errorf("%w: producer ID of %d bytes: want %d", replica.ErrInvalid, len(q.ProducerId), len(message.ProducerID{}))
 	}
-	last, err := s.Replica.Producer(ctx, message.ProducerID(q.ProducerId))
+	last, err := s.Replica.Producer(ctx, callerOf(ctx).producer(message.ProducerID(q.ProducerId)))
 	if err != nil {
 		return nil, err
 	}

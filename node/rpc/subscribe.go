@@ -34,6 +34,11 @@ func (s *Server) Subscribe(q *api.SubscribeRequest, stream grpc.ServerStreamingS
 	ctx, cancel := context.WithCancel(stream.Context())
 	defer cancel()
 	defer context.AfterFunc(s.life, cancel)()
+	allowed, err := s.admitRead(ctx, q.Filters)
+	if err != nil {
+		return err
+	}
+	defer allowed.release()
 	sub, err := s.subscribe(ctx, q)
 	if err != nil {
 		return err
@@ -41,7 +46,7 @@ func (s *Server) Subscribe(q *api.SubscribeRequest, stream grpc.ServerStreamingS
 	defer sub.Close()
 	s.metrics.subscriptions.Inc()
 	defer s.metrics.subscriptions.Dec()
-	d := delivery{server: s, sub: sub, stream: stream, limit: batchBytes(q.MaxBatchBytes), sentAt: time.Now(), sent: sub.After}
+	d := delivery{server: s, sub: sub, allowed: allowed, stream: stream, limit: batchBytes(q.MaxBatchBytes), sentAt: time.Now(), sent: sub.After}
 	if err := stream.SendMsg(&api.Frame{Opened: s.opened(sub), TipSeq: s.Replica.End()}); err != nil {
 		return err
 	}
@@ -91,10 +96,11 @@ func (s *Server) opened(sub *replica.Subscription) *api.Opened {
 
 // delivery sends the messages of a subscription to its client.
 type delivery struct {
-	server *Server
-	sub    *replica.Subscription
-	stream grpc.ServerStream
-	limit  int
+	server  *Server
+	sub     *replica.Subscription
+	allowed *allowance
+	stream  grpc.ServerStream
+	limit   int
 	// full is true if the last read filled more than half of the buffer and more messages are waiting.
 	full  bool
 	named topicSet
@@ -115,6 +121,13 @@ func (d *delivery) run(ctx context.Context) error {
 		if err := d.await(ctx); err != nil {
 			return err
 		}
+		prepaid, examined := int64(0), d.sub.BytesExamined()
+		if recovering { // pay in advance, so that the subscriptions of one token take turns
+			prepaid = int64(d.limit)
+		}
+		if err := d.allowed.take(ctx, prepaid, d.keepAlive); err != nil {
+			return err
+		}
 		release := func() {}
 		if recovering {
 			var err error
@@ -123,6 +136,7 @@ func (d *delivery) run(ctx context.Context) error {
 			}
 		}
 		frame, count, err := d.read(ctx)
+		d.allowed.charge(d.sub.BytesExamined() - examined - prepaid)
 		sendErr := d.deliver(frame, count, err != nil)
 		frame.Release()
 		release()
@@ -137,8 +151,7 @@ func (d *delivery) run(ctx context.Context) error {
 	}
 }
 
-// await waits for messages, and regularly sends the position while it waits. A node that loses contact with its cluster gets
-// no more messages. In that case, await returns an error that sends the client to another node.
+// await waits for messages, and regularly calls keepAlive.
 func (d *delivery) await(ctx context.Context) error {
 	for {
 		wait, cancel := context.WithTimeout(ctx, progressInterval)
@@ -147,13 +160,19 @@ func (d *delivery) await(ctx context.Context) error {
 		if err == nil || ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if err := d.server.ready(); err != nil {
-			return err
-		}
-		if err := d.sendProgress(); err != nil {
+		if err := d.keepAlive(); err != nil {
 			return err
 		}
 	}
+}
+
+// keepAlive sends the position. A node that loses contact with its cluster gets no more messages. In that case, keepAlive
+// returns an error that sends the client to another node.
+func (d *delivery) keepAlive() error {
+	if err := d.server.ready(); err != nil {
+		return err
+	}
+	return d.sendProgress()
 }
 
 // catchingUp reports whether a subscription is far from the end, or has a lot left to read (see delivery.full).
@@ -175,7 +194,7 @@ func (d *delivery) read(ctx context.Context) (*api.Frame, int, error) {
 	buffer := api.Buffers.Get(d.limit)
 	records, p, err := d.sub.Next(ctx, (*buffer)[:0], d.limit)
 	*buffer, d.full = records, len(records) > d.limit/2 && d.sub.Position() < d.end()
-	d.trimPoints = append(d.trimPoints, trimPoints(d.sub.TrimPoints())...)
+	d.trimPoints = append(d.trimPoints, trimPoints(d.allowed.token, d.sub.TrimPoints())...)
 	if topics, asOf := d.sub.Deleted(); asOf > 0 {
 		d.deleted, d.asOf = append(d.deleted, topics...), asOf
 	}

@@ -1,0 +1,233 @@
+package rpc
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"chorale/access"
+	"chorale/api"
+	"chorale/message"
+	"chorale/node/replica"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+)
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+// token creates a child of the token in ctx, and returns a context with the new token.
+func (r *rig) token(ctx context.Context, name string, rights *api.Rights) context.Context {
+	return r.with(must(r.access.CreateToken(ctx, &api.CreateTokenRequest{Name: name, Rights: rights})))
+}
+
+func (r *rig) with(s *api.TokenSecret) context.Context {
+	ctx, cancel := context.WithTimeout(r.t.Context(), timeout)
+	r.t.Cleanup(cancel)
+	return metadata.AppendToOutgoingContext(ctx, api.AuthorizationKey, "Bearer "+s.Secret)
+}
+
+func adminOf(filter string) *api.Rights { return &api.Rights{Admin: []string{filter}} }
+
+// outcomes publishes a batch, and returns the kind of its error or of its outcomes.
+func (r *rig) outcomes(ctx context.Context, batch []byte) string {
+	stream := must(r.client.Publish(ctx))
+	defer stream.CloseSend()
+	_ = stream.Send(&api.PublishRequest{Batch: batch}) // Recv returns the error
+	got := must(stream.Recv())
+	if got.Error != nil {
+		return got.Error.Kind.String()
+	}
+	var kinds []string
+	for _, o := range got.Outcomes {
+		kinds = append(kinds, o.Kind.String())
+	}
+	return strings.Join(kinds, " ")
+}
+
+// finalError reads a stream to its end.
+func finalError[T any](stream interface{ Recv() (T, error) }) error {
+	for {
+		if _, err := stream.Recv(); err != nil {
+			return err
+		}
+	}
+}
+
+func TestPublishRights(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	root := t.Context()
+	a, b, ops := r.token(root, "a", adminOf("a/**")), r.token(root, "b", adminOf("b/**")), r.token(root, "ops", adminOf("**"))
+	must(r.access.SetQuota(root, &api.Quota{Subtree: "a/few/**", Topics: 2}))
+	numbered := func(topic string) []byte {
+		var b message.Builder
+		b.Add(1, message.Entry{Topic: topic})
+		return b.Encode(nil, message.ProducerID{1})
+	}
+	asNode := func(ctx context.Context) context.Context {
+		return metadata.AppendToOutgoingContext(ctx, api.ForwardedKey, "1", onBehalfKey, "0")
+	}
+	for _, step := range []struct {
+		what  string
+		ctx   context.Context
+		batch []byte
+		want  string
+	}{
+		{"own topics", a, batch("x", "a", "a/b"), "STORED"},
+		{"one foreign topic", a, batch("x", "a/b", "ab"), "DENIED"},
+		{"posing as a node", asNode(a), batch("x", "b"), "DENIED"},
+		{"a forged audit record", asNode(ops), batch("x", "a", access.AuditTopic), "INVALID"},
+		{"garbage", a, []byte("garbage"), "INVALID"},
+		{"the producer of another team", b, numbered("b"), "STORED"},
+		{"that team's message", a, numbered("a"), "STORED"},
+		{"its retry", a, numbered("a"), "DUPLICATE"},
+		{"too many topics", ops, batch("x", "a/few", "a/few/1", "a/few/2", "a/few/1", "a/fewer"), "STORED TOO_MANY_TOPICS STORED"},
+	} {
+		if got := r.outcomes(step.ctx, step.batch); got != step.want {
+			t.Errorf("%s: got %s, want %s", step.what, got, step.want)
+		}
+	}
+	id := message.ProducerID{1}
+	for ctx, want := range map[context.Context]uint64{a: 1, ops: 0} {
+		if got := must(r.client.GetProducer(ctx, &api.GetProducerRequest{ProducerId: id[:]})); got.LastNumber != want {
+			t.Errorf("the producer's last number is %d, want %d", got.LastNumber, want)
+		}
+	}
+}
+
+// TestStreamsEndWithTheirToken checks idle streams, which no message wakes.
+func TestStreamsEndWithTheirToken(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	root := t.Context()
+	parent := r.token(root, "parent", adminOf("a/**"))
+	for _, c := range []struct {
+		name string
+		ttl  time.Duration
+		end  func()
+	}{
+		{"expired", time.Second, func() {}},
+		{"revoked", 0, func() { must(r.access.RevokeToken(root, &api.TokenName{Name: "revoked"})) }},
+		{"rotated", 0, func() { must(r.access.RotateToken(root, &api.TokenName{Name: "rotated"})) }},
+		{"orphan", 0, func() { must(r.access.RevokeToken(root, &api.TokenName{Name: "parent"})) }},
+	} {
+		ctx := r.with(must(r.access.CreateToken(parent, &api.CreateTokenRequest{Name: c.name, Rights: adminOf("a/**"), TtlNanos: int64(c.ttl)})))
+		publish, subscribe := must(r.client.Publish(ctx)), must(r.client.Subscribe(ctx, &api.SubscribeRequest{Filters: []string{"a/**"}}))
+		must(publish.Header())
+		must(subscribe.Header())
+		c.end()
+		_, late := r.client.GetStatus(ctx, &api.GetStatusRequest{})
+		for _, err := range []error{finalError(publish), finalError(subscribe)} {
+			if status.Code(err) != codes.Unauthenticated || c.ttl == 0 && status.Code(late) != codes.Unauthenticated {
+				t.Errorf("%s: a stream ended with %v, and a later call with %v", c.name, err, late)
+			}
+		}
+	}
+}
+
+// TestQuotas uses rates that are so low that a debt outlasts the test.
+func TestQuotas(t *testing.T) {
+	t.Parallel()
+	for name, q := range map[string]*api.Quota{
+		"token":   {Token: "team", MessagesPerSecond: 1},
+		"subtree": {Subtree: "a/**", BytesPerSecond: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := newRig(t, true)
+			root := t.Context()
+			noisy := r.token(r.token(root, "team", adminOf("a/**")), "noisy", adminOf("a/**"))
+			quiet := r.token(root, "quiet", adminOf("b/**"))
+			q.ReadBytesPerSecond, q.Subscriptions = 1, 1
+			must(r.access.SetQuota(root, q))
+
+			many := batch("x", slices.Repeat([]string{"a/x"}, 1000)...)
+			if got := r.outcomes(noisy, many) + " " + r.outcomes(noisy, many) + " " + r.outcomes(quiet, batch("x", "b")); got != "STORED UNAVAILABLE STORED" {
+				t.Errorf("publishing: %s", got)
+			}
+			request := &api.SubscribeRequest{Filters: []string{"a/x"}, UntilTip: true, MaxBatchBytes: minBatchBytes}
+			stream := must(r.client.Subscribe(noisy, request))
+			for i, want := range []bool{false, true, false} { // opened, messages, and a sign of life
+				if got := must(stream.Recv()); len(got.Records) > 0 != want {
+					t.Fatalf("response %d has %d bytes of messages", i, len(got.Records))
+				}
+			}
+			if err := finalError(must(r.client.Subscribe(noisy, request))); status.Code(err) != codes.ResourceExhausted {
+				t.Errorf("a second subscription: %v", err)
+			}
+			if err := finalError(must(r.client.Subscribe(root, &api.SubscribeRequest{Filters: []string{"**"}, UntilTip: true}))); err != io.EOF {
+				t.Errorf("a reader of everything: %v", err)
+			}
+			q.ReadBytesPerSecond = 0
+			must(r.access.SetQuota(root, q))
+			if open, next := finalError(stream), finalError(must(r.client.Subscribe(noisy, request))); open != io.EOF || next != io.EOF {
+				t.Errorf("without the limit on reads: %v, then %v", open, next)
+			}
+		})
+	}
+}
+
+// TestReadQuotaCountsUnsentBytes reads a few small messages that lie between many others.
+func TestReadQuotaCountsUnsentBytes(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	for range 40 { // more than the tip holds
+		r.publish(strings.Repeat("x", 1000), slices.Repeat([]string{"a/b/large"}, 64)...)
+		r.publish("x", "a/b/small")
+	}
+	sub := must(r.replica.Subscribe(t.Context(), replica.SubscribeRequest{Filters: []string{"a/b/small"}, UntilTip: true}))
+	defer sub.Close()
+	var sent []byte
+	for err := error(nil); err == nil; {
+		sent, _, err = sub.Next(t.Context(), sent, defaultBatchBytes)
+	}
+	if len(sent) == 0 || sub.BytesExamined() <= int64(len(sent)) {
+		t.Errorf("%d bytes were sent, and %d counted", len(sent), sub.BytesExamined())
+	}
+}
+
+func TestDelegatedRetention(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	root := t.Context()
+	team := r.token(root, "team", adminOf("a/b/**"))
+	set := func(ctx context.Context, filters ...string) codes.Code {
+		q := &api.SetRulesRequest{Known: must(r.client.GetRetention(ctx, &api.GetRetentionRequest{})).RulesNumber}
+		for _, f := range filters {
+			q.Rules = append(q.Rules, &api.RetentionPolicy{Filter: f, MaxBytes: 1 << 30})
+		}
+		_, err := r.client.SetRules(ctx, q)
+		return status.Code(err)
+	}
+	set(root, "a/**", "secret/**")
+	for filters, want := range map[string]codes.Code{
+		"a/** a/b/c":     codes.OK,
+		"a/b/c":          codes.PermissionDenied,
+		"a/** a/c":       codes.PermissionDenied,
+		"a/** secret/**": codes.PermissionDenied,
+	} {
+		if got := set(team, strings.Fields(filters)...); got != want {
+			t.Errorf("rules %s: got %v, want %v", filters, got, want)
+		}
+	}
+	for ctx, want := range map[context.Context]string{team: "[a/** a/b/c]", root: "[a/** a/b/c secret/**]"} {
+		var got []string
+		for _, rule := range must(r.client.GetRetention(ctx, &api.GetRetentionRequest{})).Rules {
+			got = append(got, rule.Filter)
+		}
+		if fmt.Sprint(got) != want {
+			t.Errorf("got rules %v, want %s", got, want)
+		}
+	}
+}

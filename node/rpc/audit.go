@@ -1,0 +1,120 @@
+package rpc
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"path"
+	"regexp"
+	"strings"
+	"time"
+
+	"chorale/access"
+	"chorale/api"
+	"chorale/internal/wait"
+	"chorale/node/replica"
+
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+)
+
+const (
+	// maxAuditedBytes limits an administrative request. The longest list of retention rules fits.
+	maxAuditedBytes = 2 << 20
+	// auditTimeout limits how long a node tries to store the result of a call.
+	auditTimeout = 5 * time.Second
+)
+
+// auditQuota keeps the administrator of a subtree from filling the disks with audit records.
+var auditQuota = access.Quota{Messages: 50, Bytes: 32 << 10}
+
+// secrets matches a secret that was given by mistake instead of a name.
+var secrets = regexp.MustCompile(secretPrefix + `[A-Z2-7]{26,}`)
+
+// auditRecord is the payload of a message in the audit log. Each call has two with the same ID: the request and the result.
+type auditRecord struct {
+	ID      string          `json:"id"`
+	Action  string          `json:"action"`
+	By      string          `json:"by"`
+	From    string          `json:"from"`
+	Node    string          `json:"node"`
+	Request json.RawMessage `json:"request,omitempty"`
+	Result  string          `json:"result,omitempty"`
+	Error   string          `json:"error,omitempty"`
+}
+
+// audits reports whether this node records a call. A cluster with neither TLS nor tokens keeps no audit log.
+func (s *Server) audits(ctx context.Context, method string) bool {
+	secured := !s.Plaintext || !s.policy().IsZero() || strings.HasPrefix(method, "/"+api.Access_ServiceDesc.ServiceName)
+	return methods[method].audit && secured && !forwarded(ctx)
+}
+
+// audited makes a call, and records it if it is administrative. The request is stored first, so no call takes effect without
+// a record.
+func (s *Server) audited(ctx context.Context, method string, request any, call func(context.Context) error) (err error) {
+	if !s.audits(ctx, method) {
+		return call(ctx)
+	}
+	c := callerOf(ctx)
+	r := auditRecord{ID: rand.Text(), Action: path.Base(method), By: c.who, Node: string(s.Replica.ID())}
+	if p, ok := peer.FromContext(ctx); ok {
+		r.From = p.Addr.String()
+	}
+	if r.Request, err = encodeRequest(request); err != nil {
+		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+	}
+	if !c.Operator() {
+		limit := access.Limit{Scope: access.Scope{Token: s.policy().Team(c.Token).Name + " (in the audit log)"}, Quota: auditQuota}
+		if err := s.meter.Take(ctx, quotaWait, publishCosts(nil, limit, 1, len(r.Request))); err != nil {
+			return err
+		}
+	}
+	if err := s.record(ctx, r); err != nil {
+		if leader, _ := s.Replica.Leader(); leader == "" {
+			return s.unavailable(noLeader)
+		}
+		return s.unavailable("nothing was changed, because the audit log can't be written: " + err.Error())
+	}
+
+	err = s.toStatus(call(ctx))
+	r.Request, r.Result, r.Error = nil, status.Code(err).String(), fmt.Sprintf("%.500s", status.Convert(err).Message())
+	late, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditTimeout)
+	defer cancel()
+	if failed := s.record(late, r); failed != nil {
+		s.Log.Warn("the audit log may lack the result of a call", "id", r.ID, "action", r.Action, "result", r.Result, "error", failed)
+	}
+	return err
+}
+
+func encodeRequest(request any) (json.RawMessage, error) {
+	m, ok := request.(proto.Message)
+	if !ok { // a stream
+		return json.RawMessage("{}"), nil
+	}
+	if n := proto.Size(m); n > maxAuditedBytes {
+		return nil, fmt.Errorf("a request of %d bytes: at most %d are allowed", n, maxAuditedBytes)
+	}
+	b, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(m)
+	if secrets.Match(b) {
+		return nil, errors.New("the request contains the secret of a token: use the token's name instead")
+	}
+	return b, err
+}
+
+// record appends to the audit log. It retries during an election, so a record can appear twice.
+func (s *Server) record(ctx context.Context, r auditRecord) error {
+	b, err := json.Marshal(r)
+	if err != nil {
+		return err
+	}
+	for deadline := time.Now().Add(electionRounds * s.ElectionTimeout); ; {
+		err := s.Replica.Audit(ctx, b)
+		if err == nil || s.life.Err() != nil || time.Now().After(deadline) || !wait.Sleep(ctx, electionPoll) {
+			return err
+		}
+	}
+}

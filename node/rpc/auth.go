@@ -1,0 +1,220 @@
+package rpc
+
+import (
+	"cmp"
+	"context"
+	"crypto/x509"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"chorale/access"
+	"chorale/api"
+	"chorale/internal/wait"
+
+	"github.com/hashicorp/raft"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+)
+
+// onBehalfKey is the metadata with which a node names the token whose call it forwards.
+const onBehalfKey = "chorale-on-behalf"
+
+// syncEvery limits how often unknown tokens make a node ask the leader.
+const syncEvery = 100 * time.Millisecond
+
+// caller is who makes a call.
+type caller struct {
+	*access.Token
+	who string // for the audit log
+	// node is true if the call comes from another node. While plain text is accepted, anyone can claim that.
+	node bool
+}
+
+const anonymous = "anonymous"
+
+type callerKey struct{}
+
+// callerOf returns the caller that the interceptors have admitted, or one without rights.
+func callerOf(ctx context.Context) caller {
+	if c, ok := ctx.Value(callerKey{}).(caller); ok {
+		return c
+	}
+	return caller{Token: &access.Token{ID: ^access.ID(0)}}
+}
+
+// forwarded reports whether another node has forwarded the call to this one.
+func forwarded(ctx context.Context) bool {
+	return callerOf(ctx).node && header(ctx, api.ForwardedKey) != ""
+}
+
+// header returns a metadata value of the call, or "".
+func header(ctx context.Context, key string) string {
+	return strings.Join(metadata.ValueFromIncomingContext(ctx, key), ",")
+}
+
+// forward calls the leader with the rights of the caller, rather than those of this node.
+func (s *Server) forward(ctx context.Context, leader raft.ServerID, method string, request, answer any) error {
+	if c := callerOf(ctx); c.Token != access.Root {
+		ctx = metadata.AppendToOutgoingContext(ctx, onBehalfKey, strconv.FormatUint(uint64(c.ID), 10))
+	}
+	return s.Forward(ctx, leader, method, request, answer)
+}
+
+func unauthenticated(format string, args ...any) error {
+	return api.Error(codes.Unauthenticated, "UNAUTHENTICATED", fmt.Sprintf(format, args...), nil)
+}
+
+// authenticate finds out who calls. A token takes precedence over a certificate.
+func (s *Server) authenticate(ctx context.Context) (caller, error) {
+	cert := clientCertificate(ctx)
+	nodeCert := cert != nil && slices.Contains(cert.DNSNames, api.NodeName)
+	if value := header(ctx, api.AuthorizationKey); value != "" {
+		scheme, secret, _ := strings.Cut(value, " ")
+		if !strings.EqualFold(scheme, "Bearer") {
+			return caller{}, unauthenticated(`the authorization header must be "Bearer" and a token`)
+		}
+		return s.lookUp(ctx, func(p *access.Policy) *access.Token { return p.BySecret(secret) },
+			"the token is unknown: it is mistyped, revoked, or from another cluster")
+	}
+	if id, err := strconv.ParseUint(header(ctx, onBehalfKey), 10, 64); err == nil && (nodeCert || s.Plaintext) {
+		c, err := s.lookUp(ctx, func(p *access.Policy) *access.Token { return p.ByID(access.ID(id)) }, "the token was revoked")
+		c.node = true
+		return c, err
+	}
+	switch {
+	case nodeCert:
+		return caller{access.Root, "node " + cert.Subject.CommonName, true}, nil
+	case cert != nil:
+		name := cert.Subject.CommonName
+		return s.lookUp(ctx, func(p *access.Policy) *access.Token { return p.ByCertificate(name) },
+			fmt.Sprintf("the certificate of %q has no rights: an administrator can grant them with chorale token create --certificate", name))
+	case s.Plaintext || s.AllowAnonymous:
+		s.metrics.anonymous.Inc()
+		return caller{access.Root, anonymous, s.Plaintext}, nil
+	}
+	return caller{}, unauthenticated("this cluster requires a token or a client certificate: see chorale token --help")
+}
+
+// clientCertificate returns the verified certificate of the connection, or nil.
+func clientCertificate(ctx context.Context) *x509.Certificate {
+	if p, ok := peer.FromContext(ctx); ok {
+		if info, ok := p.AuthInfo.(credentials.TLSInfo); ok && len(info.State.VerifiedChains) > 0 {
+			return info.State.VerifiedChains[0][0]
+		}
+	}
+	return nil
+}
+
+func (s *Server) policy() *access.Policy {
+	p, _ := s.Replica.Policy()
+	return p
+}
+
+// lookUp finds a caller's token. The last argument is the error text if there is none.
+func (s *Server) lookUp(ctx context.Context, find func(*access.Policy) *access.Token, unknown string) (caller, error) {
+	if !s.Replica.CaughtUp() { // the rest of the log may revoke the token
+		return caller{}, api.Error(codes.Unavailable, "UNAVAILABLE", "this node can't check tokens until it is ready: "+s.NotReady(), nil)
+	}
+	t := find(s.policy())
+	if t == nil { // it may be so new that this node hasn't heard of it
+		if s.syncPolicy(ctx) != nil {
+			return caller{}, api.Error(codes.Unavailable, "UNAVAILABLE", "this node doesn't know the token, and can't ask the leader", nil)
+		}
+		t = find(s.policy())
+	}
+	if t == nil {
+		return caller{}, unauthenticated("%s", unknown)
+	}
+	return caller{Token: t, who: "token " + t.Name}, checkExpiry(t)
+}
+
+// syncPolicy waits until this node knows all tokens that were created before the call. Replica.Sync is enough for that, because
+// an audit record follows each change. Concurrent callers share one request to the leader.
+func (s *Server) syncPolicy(ctx context.Context) error {
+	result := s.syncs.DoChan("", func() (any, error) {
+		wait.Sleep(s.life, syncEvery)
+		s.syncs.Forget("") // later callers need a later answer
+		return nil, s.Replica.Sync(s.life)
+	})
+	select {
+	case r := <-result:
+		return r.Err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func checkExpiry(t *access.Token) error {
+	if end := time.Unix(0, t.Expires); t.Expires != 0 && !time.Now().Before(end) {
+		return unauthenticated("token %s expired at %s: ask an administrator for a new one", t.Name, end.UTC().Format(time.RFC3339))
+	}
+	return nil
+}
+
+// checkValid returns an error if a token has expired, or was revoked or rotated.
+func checkValid(p *access.Policy, t *access.Token) error {
+	if now := p.ByID(t.ID); now == nil || now.Hash != t.Hash {
+		return unauthenticated("token %s was revoked, or its secret was replaced", t.Name)
+	}
+	return checkExpiry(t)
+}
+
+// awaitInvalid returns when the token is no longer valid, or ctx ends.
+func (s *Server) awaitInvalid(ctx context.Context, t *access.Token) {
+	for {
+		p, changed := s.Replica.Policy()
+		if ctx.Err() != nil || checkValid(p, t) != nil {
+			return
+		}
+		var expired <-chan time.Time
+		if t.Expires != 0 {
+			expired = time.After(time.Until(time.Unix(0, t.Expires)))
+		}
+		select {
+		case <-changed:
+		case <-expired:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// guardedStream is a stream that sends nothing after its token has become invalid.
+type guardedStream struct {
+	grpc.ServerStream
+	ctx   context.Context
+	check func() error
+}
+
+func (g guardedStream) Context() context.Context { return g.ctx }
+
+func (g guardedStream) SendMsg(m any) error {
+	if err := g.check(); err != nil {
+		return err
+	}
+	return g.ServerStream.SendMsg(m)
+}
+
+// whileValid runs a stream's handler, and stops it when the caller's token becomes invalid.
+func (s *Server) whileValid(ctx context.Context, stream grpc.ServerStream, handle func(grpc.ServerStream) error) error {
+	t := callerOf(ctx).Token
+	check := func() error { return checkValid(s.policy(), t) }
+	if t != access.Root {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithCancel(ctx)
+		defer cancel()
+		go func() {
+			defer cancel()
+			s.awaitInvalid(ctx, t)
+		}()
+	}
+	if err := handle(guardedStream{stream, ctx, check}); err != nil {
+		return cmp.Or(check(), err)
+	}
+	return nil
+}

@@ -1,0 +1,88 @@
+package rpc
+
+import (
+	"context"
+	"fmt"
+
+	"chorale/access"
+	"chorale/api"
+
+	health "google.golang.org/grpc/health/grpc_health_v1"
+	reflection "google.golang.org/grpc/reflection/grpc_reflection_v1"
+	oldreflection "google.golang.org/grpc/reflection/grpc_reflection_v1alpha"
+)
+
+// audience says who may call a method.
+type audience int
+
+const (
+	nodes     audience = iota
+	operators          // administrators of **
+	admins             // administrators of any subtree; the handler checks which
+	users              // all valid tokens; the handler checks the topics
+	everyone
+)
+
+// Pages of the HTTP listener that need credentials, but have no gRPC method.
+const metricsPage, profilePage = "/metrics", "/debug/pprof/"
+
+// methods describes each call. Only nodes may call a method that isn't listed.
+var methods = map[string]struct {
+	audience
+	audit bool // the call is recorded in the audit log
+	once  bool // a client must not repeat the call if the answer is lost
+}{
+	health.Health_Check_FullMethodName: {audience: everyone},
+	health.Health_List_FullMethodName:  {audience: everyone},
+	health.Health_Watch_FullMethodName: {audience: everyone},
+
+	reflection.ServerReflection_ServerReflectionInfo_FullMethodName:    {audience: users},
+	oldreflection.ServerReflection_ServerReflectionInfo_FullMethodName: {audience: users},
+
+	metricsPage: {audience: users},
+	profilePage: {audience: operators},
+
+	api.Stream_Publish_FullMethodName:          {audience: users},
+	api.Stream_Subscribe_FullMethodName:        {audience: users},
+	api.Stream_Explain_FullMethodName:          {audience: users},
+	api.Stream_ListTopics_FullMethodName:       {audience: users},
+	api.Stream_GetStatus_FullMethodName:        {audience: users},
+	api.Stream_GetProducer_FullMethodName:      {audience: users},
+	api.Stream_GetRetention_FullMethodName:     {audience: users},
+	api.Stream_PreviewRetention_FullMethodName: {audience: admins},
+	api.Stream_SetRules_FullMethodName:         {audience: admins, audit: true},
+	api.Stream_SetRetention_FullMethodName:     {audience: operators, audit: true},
+
+	api.Access_ListTokens_FullMethodName:  {audience: users},
+	api.Access_ListQuotas_FullMethodName:  {audience: users},
+	api.Access_CreateToken_FullMethodName: {audience: admins, audit: true, once: true},
+	api.Access_RotateToken_FullMethodName: {audience: admins, audit: true, once: true},
+	api.Access_RevokeToken_FullMethodName: {audience: admins, audit: true, once: true},
+	api.Access_SetQuota_FullMethodName:    {audience: admins, audit: true},
+
+	api.Cluster_ListMembers_FullMethodName:        {audience: users},
+	api.Cluster_VerifyFiles_FullMethodName:        {audience: operators},
+	api.Cluster_ChangeMember_FullMethodName:       {audience: operators, audit: true, once: true},
+	api.Cluster_TransferLeadership_FullMethodName: {audience: operators, audit: true, once: true},
+	api.Cluster_Drain_FullMethodName:              {audience: operators, audit: true},
+	api.Cluster_ReadState_FullMethodName:          {audience: operators, audit: true},
+	api.Cluster_ChangeSettings_FullMethodName:     {audience: operators, audit: true},
+
+	api.Peer_FetchFile_FullMethodName: {audience: operators}, // for backups
+}
+
+// authorize checks that the caller may call a method on this node. It returns a context for callerOf.
+func (s *Server) authorize(ctx context.Context, method string) (context.Context, error) {
+	c, err := s.authenticate(ctx)
+	if err != nil {
+		return nil, err
+	}
+	switch want := methods[method].audience; {
+	case want == nodes && !c.node:
+		return nil, fmt.Errorf("%w: only nodes may call %s", access.ErrDenied, method)
+	case want == operators && !c.Operator(), want == admins && len(c.Admin) == 0:
+		return nil, c.CheckAdmin("**")
+	}
+	ctx = context.WithValue(ctx, callerKey{}, c)
+	return ctx, s.checkTarget(ctx)
+}

@@ -1,0 +1,104 @@
+package rpc
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"math"
+	"time"
+
+	"chorale/access"
+	"chorale/api"
+	"chorale/node/replica"
+)
+
+// The calls in this file need the leader. Other nodes forward them.
+
+// secretPrefix lets people and secret scanners recognize a secret.
+const secretPrefix = "chorale_"
+
+// newSecret returns a secret with at least 128 random bits, and its hash.
+func newSecret() (secret, hash string) {
+	secret = secretPrefix + rand.Text()
+	return secret, access.HashSecret(secret)
+}
+
+func (s *Server) changeAccess(ctx context.Context, c access.Change) error {
+	c.By = callerOf(ctx).ID
+	return s.Replica.ChangeAccess(ctx, c)
+}
+
+// CreateToken implements api.AccessServer.
+func (s *Server) CreateToken(ctx context.Context, q *api.CreateTokenRequest) (*api.TokenSecret, error) {
+	r := q.GetRights()
+	t := access.Token{Name: q.Name, Rights: access.Rights{Publish: r.GetPublish(), Subscribe: r.GetSubscribe(), Admin: r.GetAdmin()}}
+	if q.TtlNanos < 0 {
+		return nil, fmt.Errorf("%w: the lifetime of a token can't be negative", replica.ErrInvalid)
+	}
+	if now := time.Now().UnixNano(); q.TtlNanos > 0 {
+		t.Expires = now + min(q.TtlNanos, math.MaxInt64-now)
+	}
+	out := new(api.TokenSecret)
+	if !q.Certificate {
+		out.Secret, t.Hash = newSecret()
+	}
+	if err := s.changeAccess(ctx, access.Change{Create: &t}); err != nil {
+		return nil, uncertain(err)
+	}
+	return out, nil
+}
+
+// RotateToken implements api.AccessServer.
+func (s *Server) RotateToken(ctx context.Context, q *api.TokenName) (*api.TokenSecret, error) {
+	secret, hash := newSecret()
+	if err := s.changeAccess(ctx, access.Change{Rotate: &access.Rotation{Name: q.Name, Hash: hash}}); err != nil {
+		return nil, uncertain(err)
+	}
+	return &api.TokenSecret{Secret: secret}, nil
+}
+
+// RevokeToken implements api.AccessServer.
+func (s *Server) RevokeToken(ctx context.Context, q *api.TokenName) (*api.RevokeTokenResponse, error) {
+	return &api.RevokeTokenResponse{}, uncertain(s.changeAccess(ctx, access.Change{Revoke: q.Name}))
+}
+
+// ListTokens implements api.AccessServer.
+func (s *Server) ListTokens(ctx context.Context, _ *api.ListTokensRequest) (*api.ListTokensResponse, error) {
+	if _, err := s.Replica.LeaderEnd(ctx); err != nil {
+		return nil, err
+	}
+	p, out := s.policy(), new(api.ListTokensResponse)
+	for _, t := range p.Tokens(callerOf(ctx).Token) {
+		out.Tokens = append(out.Tokens, &api.Token{
+			Name: t.Name, Parent: p.ByID(t.Parent).Name, ExpireTime: t.Expires, Certificate: t.Hash == "",
+			Rights: &api.Rights{Publish: t.Publish, Subscribe: t.Subscribe, Admin: t.Admin},
+		})
+	}
+	return out, nil
+}
+
+// SetQuota implements api.AccessServer.
+func (s *Server) SetQuota(ctx context.Context, q *api.Quota) (*api.SetQuotaResponse, error) {
+	return &api.SetQuotaResponse{}, s.changeAccess(ctx, access.Change{Limit: &access.Limit{
+		Scope: access.Scope{Token: q.Token, Subtree: q.Subtree},
+		Quota: access.Quota{
+			Messages: q.MessagesPerSecond, Bytes: q.BytesPerSecond, ReadBytes: q.ReadBytesPerSecond,
+			Subscriptions: q.Subscriptions, Topics: q.Topics,
+		},
+	}})
+}
+
+// ListQuotas implements api.AccessServer.
+func (s *Server) ListQuotas(ctx context.Context, _ *api.ListQuotasRequest) (*api.ListQuotasResponse, error) {
+	if _, err := s.Replica.LeaderEnd(ctx); err != nil {
+		return nil, err
+	}
+	out := new(api.ListQuotasResponse)
+	for _, l := range s.policy().Limits(callerOf(ctx).Token) {
+		out.Quotas = append(out.Quotas, &api.Quota{
+			Token: l.Token, Subtree: l.Subtree, MessagesPerSecond: l.Messages, BytesPerSecond: l.Bytes,
+			ReadBytesPerSecond: l.ReadBytes, Subscriptions: l.Subscriptions, Topics: l.Topics,
+		})
+	}
+	return out, nil
+}
