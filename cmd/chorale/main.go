@@ -97,6 +97,7 @@ func newRootCmd() *cobra.Command {
 		{"Messages:", []*cobra.Command{
 			newPublishCmd(), newSubscribeCmd(), newImportCmd(), newTopicsCmd(), newExplainCmd(), newRetentionCmd(),
 		}},
+		{"Security:", []*cobra.Command{newTokenCmd(), newQuotaCmd()}},
 		{"Inspection:", []*cobra.Command{newStatusCmd(), newVerifyCmd(), newInspectCmd(), newSplitCmd(), bench.NewCommand()}},
 	} {
 		root.AddGroup(&cobra.Group{ID: group.title, Title: group.title})

@@ -101,6 +101,7 @@ func newServeCmd() *cobra.Command {
 	f.Var(cli.DurationOrZero(&c.RemoveDead), "remove-dead-after", "permanently remove a node that is down this long; 0 is never")
 	f.Var(cli.PositiveDuration(&c.ElectionTimeout), "election-timeout", "replace a leader that is silent this long")
 	f.Var(cli.PositiveDuration(&c.ShutdownTimeout), "shutdown-timeout", "stop within this time, even if something hangs")
+	f.BoolVar(&c.AllowAnonymous, "allow-anonymous", false, "with TLS, give clients without a token all rights")
 	f.BoolVar(&c.Pprof, "pprof", false, "serve /debug/pprof on the HTTP address")
 	addNodeFlags(cmd, &c.TipBytes, &c.LogLevel, &c.LogJSON)
 	return cmd

@@ -1,0 +1,222 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"chorale/api"
+	"chorale/client"
+	"chorale/cmd/cli"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
+)
+
+const tokenLong = `Create and revoke tokens. A token gives rights to topics or subtrees:
+
+  publish    publish messages
+  subscribe  read messages and list topics
+  admin      both, and also create tokens and set retention and quotas there
+
+The admin right for ** also allows operating the cluster: members, settings and backups.
+
+A cluster with TLS refuses clients that have neither a token nor a client certificate. Create the
+first token with the certificate of a node, which has all rights. Pass a token to commands in
+CHORALE_TOKEN, or save it with "chorale context add".
+
+Every change is recorded in the audit log. To read it, run "chorale subscribe _audit".`
+
+const tokenExample = `  chorale token create ops --admin '**' \
+    --tls-ca certs/ca.crt --tls-cert certs/n1.crt --tls-key certs/n1.key
+  chorale token create shop --publish 'app/orders/**' --subscribe 'app/**' --ttl 90d
+  chorale token revoke shop`
+
+const createTokenLong = `Create a token and print its secret. The cluster stores only a hash, so it can't show the
+secret again. A token without rights can still read the status and the metrics.
+
+You can only grant filters that your own token administers. The new token is a child of yours:
+it shares your quota, and it stops working when your token expires or is revoked.`
+
+type tokenCmd struct {
+	adminCmd
+	rights      api.Rights
+	ttl         time.Duration
+	certificate bool
+}
+
+func newTokenCmd() *cobra.Command {
+	cmd := &cobra.Command{Use: "token", Short: "Give clients rights to topics", Long: tokenLong, Example: tokenExample}
+	var t tokenCmd
+	create := &cobra.Command{
+		Use: "create NAME", Short: "Create a token and print its secret", Long: createTokenLong, Args: cobra.ExactArgs(1),
+		Example: "  chorale token create shop --publish 'app/orders/**' --subscribe 'app/**'", ValidArgsFunction: cobra.NoFileCompletions,
+	}
+	f := create.Flags()
+	f.StringArrayVar(&t.rights.Publish, "publish", nil, "allow publishing to this `filter`; can be repeated")
+	f.StringArrayVar(&t.rights.Subscribe, "subscribe", nil, "allow subscribing to this `filter`; can be repeated")
+	f.StringArrayVar(&t.rights.Admin, "admin", nil, "allow administering this `filter`; can be repeated")
+	f.Var(cli.PositiveDuration(&t.ttl), "ttl", "make the token expire after this time")
+	f.BoolVar(&t.certificate, "certificate", false, "use the client certificate named NAME instead of a secret")
+	list := &cobra.Command{Use: "list", Short: "Show your token and the tokens that you manage", Args: cobra.NoArgs}
+	rotate := &cobra.Command{
+		Use: "rotate NAME", Short: "Replace the secret of a token", Args: cobra.ExactArgs(1), ValidArgsFunction: completeTokens(&t.Connection),
+		Long: "Replace the secret of a token and print the new one. The old secret stops working at once.\n" +
+			"The token keeps its rights, its quota, its producers and the tokens that it has created.",
+	}
+	revoke := &cobra.Command{
+		Use: "revoke NAME", Short: "Delete a token and the tokens that it has created", Args: cobra.ExactArgs(1),
+		ValidArgsFunction: completeTokens(&t.Connection),
+	}
+	cli.AddYes(rotate)
+	cli.AddYes(revoke)
+	cmd.AddCommand(t.command(create, t.create), t.command(list, t.list), t.command(rotate, t.rotate), t.command(revoke, t.revoke))
+	return cmd
+}
+
+func listTokens(ctx context.Context, c *client.Client) (tokens []*api.Token, err error) {
+	err = c.Access(ctx, func(ctx context.Context, a api.AccessClient) error {
+		r, err := a.ListTokens(ctx, &api.ListTokensRequest{})
+		tokens = r.GetTokens()
+		return err
+	})
+	return tokens, err
+}
+
+func completeTokens(n *cli.Connection) cobra.CompletionFunc {
+	return cli.FirstArg(cli.Complete(n, func(ctx context.Context, c *client.Client, _ string) (names []string, err error) {
+		tokens, err := listTokens(ctx, c)
+		for _, t := range tokens {
+			names = append(names, t.Name)
+		}
+		return names, err
+	}))
+}
+
+// family returns the names of a token and its descendants.
+func family(ctx context.Context, c *client.Client, name string) (names []string, err error) {
+	tokens, err := listTokens(ctx, c)
+	for _, t := range tokens { // parents come first
+		if t.Name == name || slices.Contains(names, t.Parent) {
+			names = append(names, t.Name)
+		}
+	}
+	if err == nil && len(names) == 0 { // don't print the name: it may be a misplaced secret
+		err = errors.New("token not found: chorale token list shows the names of the tokens that you manage")
+	}
+	return names, err
+}
+
+// changeToken makes a call that must not be repeated.
+func changeToken[Q, R any](ctx context.Context, c *client.Client, method func(api.AccessClient, context.Context, *Q, ...grpc.CallOption) (*R, error), q *Q) (r *R, err error) {
+	err = c.Access(ctx, func(ctx context.Context, a api.AccessClient) error {
+		r, err = method(a, ctx, q)
+		return api.Once(err)
+	})
+	if errors.Is(err, client.ErrUncertain) {
+		err = fmt.Errorf("%w\nCheck chorale token list. If you didn't get a token's secret, rotate the token", err)
+	}
+	return r, err
+}
+
+func (t *tokenCmd) create(cmd *cobra.Command, c *client.Client, args []string) error {
+	q := &api.CreateTokenRequest{Name: args[0], Rights: &t.rights, TtlNanos: int64(t.ttl), Certificate: t.certificate}
+	r, err := changeToken(cmd.Context(), c, api.AccessClient.CreateToken, q)
+	if err != nil {
+		return err
+	}
+	return t.printSecret(cmd, args[0], r.Secret)
+}
+
+func (t *tokenCmd) rotate(cmd *cobra.Command, c *client.Client, args []string) error {
+	if _, err := family(cmd.Context(), c, args[0]); err != nil {
+		return err
+	}
+	if err := cli.Confirm(cmd, fmt.Sprintf("Clients with the old secret will be disconnected. Rotate token %s?", args[0])); err != nil {
+		return err
+	}
+	r, err := changeToken(cmd.Context(), c, api.AccessClient.RotateToken, &api.TokenName{Name: args[0]})
+	if err != nil {
+		return err
+	}
+	return t.printSecret(cmd, args[0], r.Secret)
+}
+
+// printSecret prints only the secret to stdout, so that scripts can capture it.
+func (t *tokenCmd) printSecret(cmd *cobra.Command, name, secret string) (err error) {
+	switch {
+	case t.json:
+		err = cli.JSON(cmd.OutOrStdout(), map[string]string{"name": name, "secret": secret})
+	case secret == "":
+		_, err = fmt.Fprintf(cmd.OutOrStdout(), "Client certificates with the common name %s now have these rights.\n", name)
+	default:
+		fmt.Fprintf(cmd.ErrOrStderr(), "Save the secret of token %s: it can't be shown again. Clients read it from CHORALE_TOKEN.\n", name)
+		_, err = fmt.Fprintln(cmd.OutOrStdout(), secret)
+	}
+	return err
+}
+
+func (t *tokenCmd) revoke(cmd *cobra.Command, c *client.Client, args []string) error {
+	names, err := family(cmd.Context(), c, args[0])
+	if err != nil {
+		return err
+	}
+	what := fmt.Sprintf("%s (%s)", cli.Plural(len(names), "token"), strings.Join(names, ", "))
+	if err := cli.Confirm(cmd, "Revoke "+what+" and disconnect the clients?"); err != nil {
+		return err
+	}
+	if _, err := changeToken(cmd.Context(), c, api.AccessClient.RevokeToken, &api.TokenName{Name: args[0]}); err != nil {
+		return err
+	}
+	if t.json {
+		return cli.JSON(cmd.OutOrStdout(), map[string][]string{"revoked": names})
+	}
+	_, err = fmt.Fprintf(cmd.OutOrStdout(), "Revoked %s.\n", what)
+	return err
+}
+
+func (t *tokenCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error {
+	tokens, err := listTokens(cmd.Context(), c)
+	if err != nil {
+		return err
+	}
+	if t.json {
+		return cli.JSON(cmd.OutOrStdout(), cli.Object(&api.ListTokensResponse{Tokens: tokens}))
+	}
+	w := cli.Table(cmd.OutOrStdout())
+	if len(tokens) == 0 {
+		fmt.Fprintln(w, "There are no tokens. Create one with chorale token create.")
+	} else {
+		fmt.Fprintln(w, "NAME\tKIND\tCREATED BY\tEXPIRES\tRIGHTS")
+	}
+	for _, token := range tokens {
+		kind, expires := "secret", "never"
+		if token.Certificate {
+			kind = "certificate"
+		}
+		if end := unixNano(token.ExpireTime); end.After(time.Now()) {
+			expires = end.Format(time.DateTime)
+		} else if !end.IsZero() {
+			expires = "expired"
+		}
+		rights := strings.Join(rightsLines(token.Rights), "\n\t\t\t\t")
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", token.Name, kind, cmp.Or(token.Parent, "-"), expires, cmp.Or(rights, "-"))
+	}
+	return w.Flush()
+}
+
+func rightsLines(r *api.Rights) (lines []string) {
+	add := func(right string, filters []string) {
+		for _, f := range filters {
+			lines = append(lines, right+" "+f)
+		}
+	}
+	add("admin", r.GetAdmin())
+	add("publish", r.GetPublish())
+	add("subscribe", r.GetSubscribe())
+	return lines
+}
