@@ -22,23 +22,24 @@ var mayImport = map[string][]string{
 
 	"membership": {"topic", "message", "disk", "tip", "segments", "raftfsm"},
 	"api":        {},
+	"certs":      {"api"},
 	"raftfsm":    {"topic", "retention", "message", "disk", "tip", "segments"},
 	"recovery":   {"topic", "retention", "message", "disk", "tip", "segments"},
 	"compactor":  {"topic", "retention", "message", "disk", "segments"},
 
-	"node":   {"topic", "retention", "message", "disk", "tip", "segments", "membership", "api", "raftfsm", "recovery", "compactor"},
+	"node":   {"topic", "retention", "message", "disk", "tip", "segments", "membership", "api", "certs", "raftfsm", "recovery", "compactor"},
 	"client": {"api", "message", "topic", "retention"},
 	"backup": {"disk", "segments", "raftfsm"},
 
 	"bench": {"topic", "message", "tip", "client", "internal/tsv", "internal/procs"},
-	"cmd":   {"topic", "retention", "message", "disk", "segments", "compactor", "api", "node", "client", "backup", "bench", "internal/tsv"},
+	"cmd":   {"topic", "retention", "message", "disk", "segments", "compactor", "api", "certs", "node", "client", "backup", "bench", "internal/tsv"},
 
 	"jepsen":             {"client", "message", "topic", "internal/tsv", "internal/procs"},
 	everywhere:           {},
 	"internal/tidy":      {},
 	"internal/container": {},
 	"internal/tsv":       {"topic"},
-	"internal/procs":     {"client", "disk"},
+	"internal/procs":     {"api", "certs", "client", "disk"},
 	"internal/demo":      {"client", "message", "topic", "internal/tsv", "internal/procs"},
 }
 

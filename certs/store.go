@@ -1,0 +1,136 @@
+package certs
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"chorale/api"
+)
+
+// Set is one consistent version of a node's credentials. It never changes.
+type Set struct {
+	Certificate *tls.Certificate
+	CAs         *x509.CertPool
+	GossipKeys  [][]byte  // the first one encrypts
+	Expires     time.Time // when the certificate or one of its CAs expires
+}
+
+// IsNode reports whether c is a node's certificate. A wildcard name doesn't count. The caller must have verified c.
+func IsNode(c *x509.Certificate) bool { return slices.Contains(c.DNSNames, api.NodeName) }
+
+// Verify checks a certificate, followed by its intermediate CAs, at the given time. It returns until when the result holds.
+func (s *Set) Verify(chain []*x509.Certificate, usage x509.ExtKeyUsage, now time.Time) (until time.Time, err error) {
+	o := x509.VerifyOptions{Roots: s.CAs, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{usage}, CurrentTime: now}
+	for _, c := range chain[1:] {
+		o.Intermediates.AddCert(c)
+	}
+	paths, err := chain[0].Verify(o)
+	for _, path := range paths {
+		first := slices.MinFunc(path, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) })
+		if first.NotAfter.After(until) {
+			until = first.NotAfter
+		}
+	}
+	return until, err
+}
+
+// ExpiresSoon reports whether less than 30 days and less than a quarter of the certificate's lifetime remain.
+func (s *Set) ExpiresSoon(now time.Time) bool {
+	c := s.Certificate.Leaf
+	return s.Expires.Sub(now) < min(30*24*time.Hour, c.NotAfter.Sub(c.NotBefore)/4)
+}
+
+// Store holds the newest valid Set that a node's files have contained. It is safe for concurrent use.
+type Store struct {
+	files   Files
+	current atomic.Pointer[Set]
+
+	mu       sync.Mutex
+	loaded   contents // the source of current
+	seen     contents // the result of the last read
+	reported bool     // true if an error was returned for seen
+}
+
+type contents struct{ ca, cert, key, gossip string }
+
+// Open loads the credentials of a node. All four files are required.
+func Open(f Files) (*Store, error) {
+	s := &Store{files: f}
+	if err := s.Reload(); err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+// Current returns the set to use for a new connection.
+func (s *Store) Current() *Set { return s.current.Load() }
+
+// Reload reads the files again. After an error, Current stays the same.
+func (s *Store) Reload() error { return s.reload(true) }
+
+// Poll is like Reload, for periodic calls. It ignores files that have changed since the last call, because their writer may
+// not have finished. It returns an error only once for the same invalid files.
+func (s *Store) Poll() error { return s.reload(false) }
+
+func (s *Store) reload(force bool) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	c, err := s.files.readAll()
+	settled := c == s.seen
+	s.seen, s.reported = c, s.reported && settled && !force
+	if !settled && !force || c == s.loaded && s.Current() != nil {
+		return nil
+	}
+	var set *Set
+	if err == nil {
+		set, err = s.files.parse(c) // even if it failed before: the certificate may have become valid
+	}
+	switch {
+	case err == nil:
+		s.loaded = c
+		s.current.Store(set)
+		return nil
+	case s.reported:
+		return nil
+	}
+	s.reported = true
+	return err
+}
+
+func (f Files) readAll() (contents, error) {
+	ca, caErr := read("CA", f.CA)
+	cert, certErr := read("certificate", f.Cert)
+	key, keyErr := read("key", f.Key)
+	gossip, gossipErr := read("gossip key", f.GossipKeys)
+	return contents{ca, cert, key, gossip}, cmp.Or(caErr, certErr, keyErr, gossipErr)
+}
+
+func (f Files) parse(c contents) (*Set, error) {
+	cas, caErr := parseBundle(f.CA, c.ca)
+	pair, pairErr := f.parsePair(c.cert, c.key)
+	keys, keysErr := parseGossipKeys(f.GossipKeys, c.gossip)
+	if err := cmp.Or(caErr, pairErr, keysErr); err != nil {
+		return nil, err
+	}
+	if !IsNode(pair.Leaf) {
+		return nil, fmt.Errorf("certificate %s is not for a node, because it lacks the DNS name %s: create one with chorale cert node", f.Cert, api.NodeName)
+	}
+	chain, err := x509.ParseCertificates(bytes.Join(pair.Certificate, nil))
+	if err != nil {
+		return nil, fmt.Errorf("certificate %s: %w", f.Cert, err)
+	}
+	s := &Set{Certificate: pair, CAs: cas, GossipKeys: keys}
+	for _, usage := range []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth} {
+		if s.Expires, err = s.Verify(chain, usage, time.Now()); err != nil {
+			return nil, fmt.Errorf("certificate %s: %w: want a valid certificate for server and client authentication, signed by a CA in %s", f.Cert, err, f.CA)
+		}
+	}
+	return s, nil
+}
