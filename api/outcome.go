@@ -1,7 +1,7 @@
 package api
 
 import (
-	"strings"
+	"regexp"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
@@ -48,9 +48,13 @@ func Once(err error) error {
 	return Unknown(s.Message())
 }
 
+// unreached matches gRPC's errors for a connection that was never established. With TLS 1.3, a client learns that its
+// certificate was refused only when it reads the server's preface.
+var unreached = regexp.MustCompile(`while dialing|resolver|authentication handshake failed|error reading server preface|failed to write client preface`)
+
 // Unreached reports whether a call failed because there was no connection, so that no node has received it. gRPC has no
 // status code for that, so Unreached matches the error text.
 func Unreached(err error) bool {
 	s := status.Convert(err)
-	return s.Code() == codes.Unavailable && (strings.Contains(s.Message(), "while dialing") || strings.Contains(s.Message(), "resolver"))
+	return s.Code() == codes.Unavailable && unreached.MatchString(s.Message())
 }

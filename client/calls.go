@@ -37,7 +37,7 @@ func (c *Client) try(ctx context.Context, call func(context.Context, *node) erro
 			return err
 		}
 		if !told || e.answered {
-			last, told = e.full(), e.answered
+			last, told = e.full(), e.answered || e.kind == ErrTLS
 		}
 		if !e.retry {
 			break

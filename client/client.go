@@ -102,6 +102,9 @@ func (c *Client) failed(n *node, e *nodeError, w *waiter) error {
 	if reached := c.nodes.failed(n, e.answered); reached || c.connect < 0 || waited < c.connect {
 		return nil
 	}
+	if e.kind == ErrTLS {
+		return e.full()
+	}
 	return fmt.Errorf("%w: no node was reached at %s for %v: %s. Check that a node runs there. %s",
 		ErrUnavailable, strings.Join(c.Addresses(), ", "), waited.Round(time.Second), e.text, Ports)
 }

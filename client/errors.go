@@ -29,6 +29,8 @@ var (
 	ErrProducer = errors.New("producer state differs")
 	// ErrUnavailable: no node could do what was asked.
 	ErrUnavailable = errors.New("no node available")
+	// ErrTLS is an ErrUnavailable: the TLS settings or certificates of the client and a node don't match.
+	ErrTLS = fmt.Errorf("%w", ErrUnavailable)
 	// ErrOutOfRange: the start of a subscription is after the end of the stream.
 	ErrOutOfRange = errors.New("start beyond the end of the stream")
 	// ErrExpired: retention has deleted the oldest messages that the subscription asked for, before they
@@ -142,6 +144,9 @@ func (n *node) failure(err error) *nodeError {
 	// Strip gRPC's boilerplate from the dial error.
 	if _, text, ok := strings.Cut(e.text, "Error while dialing: "); ok {
 		e.text = strings.TrimSuffix(text, `"`)
+	}
+	if text := explainTLS(e.text); text != "" && e.unreached && !e.answered {
+		e.kind, e.text = ErrTLS, text
 	}
 	switch st.Code() {
 	case codes.Unavailable, codes.Unknown:

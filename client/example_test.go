@@ -2,17 +2,14 @@ package client_test
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"log"
 	"os"
 	"time"
 
+	"chorale/certs"
 	"chorale/client"
-
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
 )
 
 func Example() {
@@ -47,15 +44,11 @@ func Example() {
 
 // With TLS, and a certificate of its own for mutual TLS.
 func ExampleDial_tls() {
-	certificate, err := tls.LoadX509KeyPair("client.crt", "client.key")
+	config, err := certs.Files{CA: "ca.crt", Cert: "client.crt", Key: "client.key"}.ClientConfig()
 	if err != nil {
 		log.Fatal(err)
 	}
-	c, err := client.Dial([]string{"node1.example:7070"}, client.Options{
-		DialOptions: []grpc.DialOption{
-			grpc.WithTransportCredentials(credentials.NewTLS(&tls.Config{Certificates: []tls.Certificate{certificate}})),
-		},
-	})
+	c, err := client.Dial([]string{"node1.example:7070"}, client.Options{TLS: config})
 	if err != nil {
 		log.Fatal(err)
 	}
