@@ -10,6 +10,8 @@ x-node: &node
   stop_grace_period: 15s
 
 x-environment: &environment
+  # Plain text, for trying Chorale on one machine. README.md explains how to use TLS.
+  CHORALE_INSECURE: "true"
   CHORALE_BOOTSTRAP_EXPECT: "3"
   CHORALE_JOIN: chorale-a:7073,chorale-b:7073,chorale-c:7073
 

@@ -34,8 +34,12 @@ type Config struct {
 	ID        string
 	Bind      string // host:port; port 0 means any free port
 	Advertise string // host:port for the other nodes; "" means the bound address
-	Key       []byte // encrypts gossip: 16, 24 or 32 bytes, or nil for no encryption
 	Meta      Meta
+
+	// Keys are AES keys. The first one encrypts, and all decrypt. Without keys, gossip is plain text.
+	Keys [][]byte
+	// AcceptPlaintext and SendPlaintext let a running cluster turn on encryption in steps.
+	AcceptPlaintext, SendPlaintext bool
 
 	Seeds []string // host:port of nodes to contact
 	// Save is called with the gossip addresses of all known nodes whenever the addresses change. Pass them as Seeds
@@ -64,6 +68,7 @@ const (
 type Gossip struct {
 	config  Config
 	list    *memberlist.Memberlist
+	keyring *memberlist.Keyring // nil without encryption
 	address string
 
 	unresolved map[string]bool // addresses that Run has warned about
@@ -104,7 +109,6 @@ func Start(c Config) (*Gossip, error) {
 		}
 		m.AdvertiseAddr = c.outward(m.AdvertiseAddr, m.BindAddr)
 	}
-	m.SecretKey = c.Key
 	m.SuspicionMult = 6 // so that nodes on busy machines aren't declared dead
 	m.ProbeTimeout = time.Second
 	m.ProbeInterval = 2 * time.Second
@@ -113,6 +117,10 @@ func Start(c Config) (*Gossip, error) {
 	d := delegate{g}
 	m.Delegate, m.Events, m.Conflict = d, d, d
 	m.Logger = c.Log.StandardLogger(&hclog.StandardLoggerOptions{InferLevels: true})
+	if err := c.encrypt(m); err != nil {
+		return nil, fmt.Errorf("gossip: %w", err)
+	}
+	g.keyring = m.Keyring
 	if g.list, err = memberlist.Create(m); err != nil {
 		return nil, fmt.Errorf("gossip: %w", err)
 	}

@@ -3,7 +3,6 @@ package node
 import (
 	"cmp"
 	"context"
-	"encoding/base64"
 	"fmt"
 	"io"
 	"math"
@@ -15,10 +14,12 @@ import (
 	"strings"
 	"time"
 
+	"chorale/certs"
 	"chorale/compactor"
 	"chorale/message"
 	"chorale/node/datadir"
 	"chorale/node/replica"
+	"chorale/node/secure"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 
@@ -43,8 +44,13 @@ type Config struct {
 	NonVoter bool
 	// Join lists the gossip addresses of other nodes, as host:port.
 	Join []string
-	// GossipKey encrypts gossip. It is 16, 24 or 32 bytes, encoded in base64. "" turns encryption off.
-	GossipKey string
+
+	// TLS names the node's certificates and gossip keys. Set all files, or none for plain text.
+	TLS certs.Files
+	// TLSMode says which connections use TLS. "" means secure.Require if TLS is set.
+	TLSMode secure.Mode
+	// Insecure lets the node accept plain text on addresses other than loopback.
+	Insecure bool
 
 	replica.Tuning
 	// StoreBytes is the target size of a store (a compacted file). Compaction writes about one store per StoreBytes of input.
@@ -59,7 +65,7 @@ type Config struct {
 	ShutdownTimeout time.Duration
 
 	LogLevel string // trace, debug, info, warn, error
-	// A signal on Reload makes the node call Reread to get a new log level. All other settings need a restart.
+	// A signal on Reload makes the node read its TLS files, and call Reread to get a new log level. Other settings need a restart.
 	Reload  <-chan os.Signal
 	Reread  func() (logLevel string, err error)
 	LogJSON bool
@@ -161,7 +167,7 @@ func (c Config) Validate() error {
 	if !validName.MatchString(c.Advertise) && net.ParseIP(c.Advertise) == nil {
 		return &ConfigError{"advertise", c.Advertise, "want a host name or an IP address, without a port"}
 	}
-	for _, l := range []struct{ key, address string }{{"api-addr", c.API}, {"http-addr", c.HTTP}, {"raft-addr", c.Raft}, {"gossip-addr", c.Gossip}} {
+	for _, l := range c.listeners() {
 		if err := checkHostPort(l.key, l.address); err != nil {
 			return err
 		}
@@ -211,8 +217,7 @@ func (c Config) Validate() error {
 	if !slices.Contains(logLevels, c.LogLevel) {
 		return &ConfigError{"log-level", c.LogLevel, "want one of " + strings.Join(logLevels, ", ")}
 	}
-	_, err := c.gossipKey()
-	return err
+	return c.validateTLS()
 }
 
 // span formats a range of counts or sizes.
@@ -238,12 +243,9 @@ func (c Config) compaction() compactor.Settings {
 	return s
 }
 
-func (c Config) gossipKey() ([]byte, error) {
-	key, err := base64.StdEncoding.DecodeString(c.GossipKey)
-	if n := len(key); err != nil || n != 0 && n != 16 && n != 24 && n != 32 {
-		return nil, &ConfigError{"gossip-key", "(secret)", "want 16, 24 or 32 bytes in base64"}
-	}
-	return key, nil
+// listeners returns the listen addresses with the names of their flags.
+func (c Config) listeners() []struct{ key, address string } {
+	return []struct{ key, address string }{{"api-addr", c.API}, {"http-addr", c.HTTP}, {"raft-addr", c.Raft}, {"gossip-addr", c.Gossip}}
 }
 
 func checkHostPort(key, value string) error {

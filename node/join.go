@@ -161,7 +161,7 @@ func (p *process) joinTargets() (targets []membership.Member, wait string) {
 	return targets, wait
 }
 
-var errNoCluster = errors.New("no node of a cluster was found: check that --join names the gossip address of a running node, and that --gossip-key is the same")
+var errNoCluster = errors.New("no node of a cluster was found: check that --join names the gossip address of a running node, and that --gossip-key-file and --tls-mode match that node")
 
 // askJoin asks the cluster to admit this node, or to confirm that it is a member. It asks one node after
 // the other until one agrees or returns a final refusal.

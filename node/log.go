@@ -44,8 +44,9 @@ func (c Config) logger(filter *logFilter) hclog.Logger {
 	return l
 }
 
-// reload reads the log level again and applies it.
+// reload reads the log level and the TLS files again.
 func (p *process) reload() {
+	p.reloadTLS.Notify()
 	level, err := p.config.Reread()
 	if err == nil && !slices.Contains(logLevels, level) {
 		err = &ConfigError{"log-level", level, "want one of " + strings.Join(logLevels, ", ")}

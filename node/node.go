@@ -18,6 +18,7 @@ import (
 	"chorale/node/raftlog"
 	"chorale/node/replica"
 	"chorale/node/rpc"
+	"chorale/node/secure"
 	"chorale/raftfsm"
 
 	"github.com/KimMachineGun/automemlimit/memlimit"
@@ -44,7 +45,7 @@ func runNode(ctx context.Context, c Config, ready func(Addresses)) error {
 		return err
 	}
 	filter := newLogFilter()
-	p := &process{config: c, log: c.logger(filter), logFilter: filter, ready: ready, started: time.Now(), recheck: wait.NewSignal()}
+	p := &process{config: c, log: c.logger(filter), logFilter: filter, ready: ready, started: time.Now(), recheck: wait.NewSignal(), reloadTLS: wait.NewSignal()}
 	p.waiting.Store("starting")
 	p.leaderError.Store("")
 	p.stopStep.Store("the start of the node")
@@ -67,6 +68,7 @@ type process struct {
 
 	dir       *datadir.Dir
 	self      handshake.Node
+	tls       *secure.Transport
 	raftLog   *raftlog.Store
 	gossip    *membership.Gossip
 	directory directory
@@ -86,6 +88,8 @@ type process struct {
 	leaderError atomic.Value // string: why the API of the leader can't be called, or ""
 	// recheck makes confirmMembership ask the cluster again.
 	recheck wait.Signal
+	// reloadTLS makes watchTLS read the files at once.
+	reloadTLS wait.Signal
 
 	// ctx ends when the node begins to shut down. Call stop to cancel it.
 	ctx      context.Context
@@ -143,7 +147,7 @@ func (p *process) await(ended <-chan error) error {
 func (p *process) run() error {
 	rest, stopRest := context.WithCancel(context.Background())
 	defer stopRest()
-	p.log.Info("listening", "api", p.addresses.API, "http", p.addresses.HTTP, "raft", p.addresses.Raft, "gossip", p.addresses.Gossip)
+	p.log.Info("listening", "api", p.addresses.API, "http", p.addresses.HTTP, "raft", p.addresses.Raft, "gossip", p.addresses.Gossip, "tls", string(p.tls.Mode))
 	var g run.Group
 	add := func(f func() error) { g.Add(f, func(error) { p.stop() }) }
 	// The group returns the error of the first actor that exits. This actor exits as soon as the shutdown begins, which
@@ -164,14 +168,14 @@ func (p *process) run() error {
 		}
 		return failed
 	})
-	add(func() error { return p.server.GRPC().Serve(p.api) })
+	add(func() error { return p.server.GRPC().Serve(p.tls.Listen(p.api, secure.API)) })
 	add(func() error {
-		if err := p.http.Serve(p.web); !errors.Is(err, http.ErrServerClosed) {
+		if err := p.http.Serve(p.tls.Listen(p.web, secure.HTTP)); !errors.Is(err, http.ErrServerClosed) {
 			return err
 		}
 		return nil
 	})
-	for _, actor := range []func(context.Context) error{p.runLog, p.gossip.Run, p.watch, p.watchLeader, p.confirmMembership} {
+	for _, actor := range []func(context.Context) error{p.runLog, p.gossip.Run, p.watch, p.watchLeader, p.watchTLS, p.confirmMembership} {
 		add(func() error { return actor(rest) })
 	}
 	err := g.Run()

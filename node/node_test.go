@@ -24,7 +24,7 @@ import (
 
 // testLog collects the log of the nodes. It is printed if the test fails.
 type testLog struct {
-	t  *testing.T
+	t  testing.TB
 	mu sync.Mutex
 	b  bytes.Buffer
 }

@@ -35,7 +35,7 @@ func TestMain(m *testing.M) {
 const patience = time.Minute
 
 // single configures a single-node cluster on free ports.
-func single(t *testing.T, dir string) Config {
+func single(t testing.TB, dir string) Config {
 	c := DefaultConfig()
 	c.ID, c.Dir, c.BootstrapExpect, c.LogLevel = "solo", dir, 1, "debug"
 	free := "127.0.0.1:0"
@@ -47,7 +47,7 @@ func single(t *testing.T, dir string) Config {
 }
 
 // boot starts a node and waits until it is ready. The node stops with the test, or when stop is called.
-func boot(t *testing.T, c Config) (a Addresses, stop func() error) {
+func boot(t testing.TB, c Config) (a Addresses, stop func() error) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	ready, ended := make(chan Addresses, 1), make(chan error, 1)
@@ -455,7 +455,11 @@ func TestValidate(t *testing.T) {
 		`remove-dead-after = "1`: func(c *Config) { c.RemoveDead = time.Second },
 		`payload-limit = "0"`:    func(c *Config) { c.PayloadLimit = 0 },
 		`log-level = "loud"`:     func(c *Config) { c.LogLevel = "loud" },
-		`gossip-key = "(secret)`: func(c *Config) { c.GossipKey = "c2hvcnQ=" },
+		`tls-mode = "on"`:        func(c *Config) { c.TLSMode = "on" },
+		`tls-ca = ""`:            func(c *Config) { c.TLSMode = "require" },
+		`tls-ca = "system"`:      func(c *Config) { c.TLS.CA = "system" },
+		`gossip-key-file = ""`:   func(c *Config) { c.TLS.CA, c.TLS.Cert, c.TLS.Key = "a", "b", "c" },
+		`raft-addr = "a:1"`:      func(c *Config) { c.Raft = "a:1" },
 	} {
 		c := single(t, "somewhere")
 		set(&c)
@@ -466,7 +470,7 @@ func TestValidate(t *testing.T) {
 	}
 	c := single(t, "somewhere")
 	c.API, c.Advertise = "0.0.0.0:7070", "node.example.org"
-	c.GossipKey = "MDEyMzQ1Njc4OWFiY2RlZg=="
+	c.Insecure = true
 	if err := c.Validate(); err != nil {
 		t.Error(err)
 	}

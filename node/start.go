@@ -18,11 +18,13 @@ import (
 	"chorale/node/peers"
 	"chorale/node/replica"
 	"chorale/node/rpc"
+	"chorale/node/secure"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+	"google.golang.org/grpc"
 )
 
 const (
@@ -35,7 +37,7 @@ const (
 
 // open creates all parts of the node. When it returns, only the listeners and gossip are active.
 func (p *process) open() error {
-	if err := p.config.checkDir(); err != nil {
+	if err := cmp.Or(p.config.checkDir(), p.openTLS()); err != nil {
 		return err
 	}
 	var err error
@@ -78,7 +80,7 @@ func (p *process) open() error {
 	}
 	transport := handshake.NewTransport(layer, p.directory)
 	p.onClose(transport.Close)
-	p.peers = peers.New(p.directory)
+	p.peers = peers.New(p.directory, grpc.WithTransportCredentials(p.tls.Credentials()))
 	p.onClose(func() error { p.peers.Close(); return nil })
 	if err := p.openReplica(snapshots, transport); err != nil {
 		return err
@@ -120,7 +122,7 @@ func (p *process) createServers() {
 		Replica: p.replica, Forward: p.peers.Forward, Log: p.log.Named("server"), Version: p.config.Version,
 		Self: p.self, Members: p.memberStatus, NotReady: p.notReady, Unreached: func() string { return p.leaderError.Load().(string) },
 		Drain: p.drain, GossipAddress: p.addresses.Gossip, Pprof: p.config.Pprof, MaxRecoveries: p.config.MaxRecoveries,
-		ElectionTimeout: p.config.ElectionTimeout,
+		ElectionTimeout: p.config.ElectionTimeout, Credentials: p.tls.Credentials(),
 	})
 	p.http = &http.Server{
 		Handler: p.server.HTTP(), ReadHeaderTimeout: readHeaderLimit, IdleTimeout: idleLimit,
@@ -163,11 +165,9 @@ func (p *process) listen() (*handshake.Layer, error) {
 		HTTP: p.config.advertised(p.web.Addr()),
 		Raft: p.config.advertised(raftListener.Addr()),
 	}
-	return &handshake.Layer{Listener: raftListener, Advertise: p.addresses.Raft, Node: p.self, Connect: dialTCP, Log: p.log.Named("raft")}, nil
-}
-
-func dialTCP(ctx context.Context, address string) (net.Conn, error) {
-	return new(net.Dialer).DialContext(ctx, "tcp", address)
+	return &handshake.Layer{
+		Listener: p.tls.Listen(raftListener, secure.Raft), Advertise: p.addresses.Raft, Node: p.self, Connect: p.tls.DialRaft, Log: p.log.Named("raft"),
+	}, nil
 }
 
 // checkOriginal returns an error if another process is running as this node at the saved Raft address. This data directory
@@ -176,7 +176,7 @@ func dialTCP(ctx context.Context, address string) (net.Conn, error) {
 // Call checkOriginal before listening, so that the node doesn't call itself.
 func (p *process) checkOriginal() error {
 	id := p.dir.Identity()
-	if id.Node != p.config.ID || !p.self.RunsAt(p.ctx, id.RaftAddress) {
+	if id.Node != p.config.ID || !p.self.RunsAt(p.ctx, id.RaftAddress, p.tls.DialRaft) {
 		return nil
 	}
 	p.log.Error("this node is already running", "address", id.RaftAddress)
@@ -292,11 +292,7 @@ func (p *process) saveRun() error {
 	return cmp.Or(err, failed)
 }
 
-func (p *process) startGossip() error {
-	key, err := p.config.gossipKey()
-	if err != nil {
-		return err
-	}
+func (p *process) startGossip() (err error) {
 	c := p.config
 	host, _, _ := net.SplitHostPort(c.Gossip)
 	if err := cmp.Or(p.awaitName("gossip-addr", host), p.awaitName("advertise", c.Advertise)); err != nil {
@@ -307,7 +303,8 @@ func (p *process) startGossip() error {
 		advertise = c.advertised(handshake.NamedAddr(c.Gossip))
 	}
 	p.gossip, err = membership.Start(membership.Config{
-		ID: c.ID, Bind: c.Gossip, Advertise: advertise, Key: key, Meta: p.meta(),
+		ID: c.ID, Bind: c.Gossip, Advertise: advertise, Meta: p.meta(),
+		Keys: p.gossipKeys(), AcceptPlaintext: c.acceptsPlaintext(), SendPlaintext: c.tlsMode().SendsPlaintext(),
 		Seeds: slices.Concat(c.Join, p.knownPeers), Save: p.dir.SavePeers, Conflict: p.recheck.Notify, Log: p.log.Named("gossip"),
 	})
 	if err != nil {

@@ -36,10 +36,18 @@ level from the --config file.
 A node listens on four addresses: API (for clients), HTTP (/healthz, /readyz, /metrics), Raft
 and gossip (both for other nodes). By default, only this machine can reach them. --advertise is
 the host name or IP address by which others reach this node. It is required if the node listens
-on all interfaces.`
+on all interfaces.
+
+To listen on a network, a node needs TLS or --insecure. "chorale cert" creates the files for
+--tls-ca, --tls-cert, --tls-key and --gossip-key-file. The node reloads them when they change,
+and on SIGHUP. To move a running cluster to TLS, restart its nodes with each --tls-mode in turn:
+  allow     accept TLS and plain text, and call other nodes in plain text
+  prefer    accept TLS and plain text, and call other nodes with TLS
+  require   use only TLS`
 
 const serveExample = `  chorale serve --id n1 --data /var/lib/chorale --bootstrap-expect 3 \
     --api-addr :7070 --http-addr :7071 --raft-addr :7072 --gossip-addr :7073 \
+    --tls-ca ca.crt --tls-cert n1.crt --tls-key n1.key --gossip-key-file gossip.key \
     --advertise n1.example.org --join n2.example.org:7073,n3.example.org:7073`
 
 // heapShare is the part of a container's memory that the Go heap may take. The rest is for the page cache. With a
@@ -86,7 +94,7 @@ func newServeCmd() *cobra.Command {
 	f.Var(&cli.Addresses{List: &c.Join}, "join", "gossip addresses of other nodes")
 	f.IntVar(&c.BootstrapExpect, "bootstrap-expect", 0, "create a cluster from this `number` of empty nodes")
 	f.BoolVar(&c.NonVoter, "non-voter", false, "join as a read replica that never votes")
-	f.StringVar(&c.GossipKey, "gossip-key", "", "`key` that encrypts gossip: 16, 24 or 32 bytes in base64")
+	addTLSFlags(cmd, &c)
 	f.Var((*cli.Size)(&c.SegmentBytes), "segment-size", "size of data files, for a new cluster only")
 	f.Var((*cli.Size)(&c.SnapshotBytes), "snapshot-size", "take a snapshot after this much log")
 	f.Var(&payload, "payload-limit", "largest payload, for a new cluster only")
@@ -106,6 +114,17 @@ func newServeCmd() *cobra.Command {
 	return cmd
 }
 
+func addTLSFlags(cmd *cobra.Command, c *node.Config) {
+	f := cmd.Flags()
+	f.StringVar(&c.TLS.CA, "tls-ca", "", "`file` with the CAs of nodes and clients")
+	f.StringVar(&c.TLS.Cert, "tls-cert", "", "`file` with this node's certificate")
+	f.StringVar(&c.TLS.Key, "tls-key", "", "`file` with the private key of --tls-cert")
+	f.StringVar(&c.TLS.GossipKeys, "gossip-key-file", "", "`file` with gossip keys, one per line; the first encrypts")
+	f.StringVar((*string)(&c.TLSMode), "tls-mode", "", "`mode`: allow, prefer, or require (default with a certificate)")
+	f.BoolVar(&c.Insecure, "insecure", false, "accept plain text on addresses other than loopback")
+	cli.CompleteFlag(cmd, "tls-mode", "allow", "prefer", "require")
+}
+
 // queueLog replaces the command's stderr by a queue that never blocks the node, and returns it.
 func queueLog(cmd *cobra.Command, json bool) io.Writer {
 	q := newLogQueue(cmd.ErrOrStderr(), json)
@@ -120,7 +139,7 @@ func flushLog(cmd *cobra.Command) {
 	}
 }
 
-// handleSignals makes SIGHUP reload the log level. It also ignores SIGPIPE, so that the node survives if the reader
+// handleSignals makes SIGHUP reload the log level and the TLS files. It also ignores SIGPIPE, so that the node survives if the reader
 // of its log exits, for example when journald restarts.
 func handleSignals(c *node.Config) (restore func()) {
 	signal.Ignore(syscall.SIGPIPE)

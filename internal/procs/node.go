@@ -10,6 +10,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"chorale/certs"
 )
 
 // stopTimeout is how long a node may take to stop before it is killed.
@@ -25,8 +27,9 @@ type Node struct {
 	Binary  string
 	Flags   []string // extra flags for `chorale serve`
 
-	bootstrap int      // initial size of the cluster; 0 for a node that joins later
-	seeds     []string // gossip addresses
+	bootstrap int       // initial size of the cluster; 0 for a node that joins later
+	seeds     []string  // gossip addresses
+	certs     certs.Dir // "" for plain text
 	cmd       *exec.Cmd
 	exited    chan struct{} // closed when the process has exited
 }
@@ -48,7 +51,7 @@ func (n *Node) args() []string {
 	if len(n.seeds) > 0 {
 		out = append(out, "--join", strings.Join(n.seeds, ","))
 	}
-	return append(out, n.Flags...)
+	return slices.Concat(out, n.securityFlags(), n.Flags)
 }
 
 // Log returns everything that the node has logged so far.
@@ -67,6 +70,9 @@ func (n *Node) Running() bool { return n.cmd != nil }
 func (n *Node) PID() int { return n.cmd.Process.Pid }
 
 func (n *Node) Start() error {
+	if err := n.certify(); err != nil {
+		return err
+	}
 	log, err := os.OpenFile(n.LogFile, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"time"
 
+	"chorale/certs"
 	"chorale/client"
 	"chorale/internal/wait"
 )
@@ -50,6 +51,7 @@ func loopback(n int) ([]Host, error) {
 
 type Cluster struct {
 	Nodes []*Node
+	Certs certs.Dir // set by Secure
 
 	binary, dir string
 	flags       []string
@@ -96,7 +98,7 @@ func (c *Cluster) NewNode(name string) (*Node, error) {
 // NewNodeAt is like NewNode, but on host h.
 func (c *Cluster) NewNodeAt(name string, h Host) *Node {
 	data := filepath.Join(c.dir, name)
-	n := &Node{Name: name, Host: h, Dir: data, LogFile: data + ".log", Binary: c.binary, Flags: slices.Clone(c.flags)}
+	n := &Node{Name: name, Host: h, Dir: data, LogFile: data + ".log", Binary: c.binary, Flags: slices.Clone(c.flags), certs: c.Certs}
 	n.Join(c.Nodes...)
 	return n
 }
@@ -129,12 +131,19 @@ func (c *Cluster) Start(ctx context.Context) error {
 }
 
 // Dial returns a client that uses only the given nodes. It connects to a random node first.
-func Dial(nodes ...*Node) (*client.Client, error) {
+func Dial(nodes ...*Node) (_ *client.Client, err error) {
+	var o client.Options
+	if len(nodes) > 0 {
+		if o, err = nodes[0].ClientOptions(); err != nil {
+			return nil, err
+		}
+	}
+	o.Fixed, o.ConnectTimeout = true, -1
 	var addrs []string
 	for _, n := range nodes {
 		addrs = append(addrs, n.API)
 	}
-	return client.Dial(addrs, client.Options{Fixed: true, ConnectTimeout: -1})
+	return client.Dial(addrs, o)
 }
 
 // Leader waits for a node that reports being the leader.

@@ -250,7 +250,7 @@ func TestRunsAt(t *testing.T) {
 		starting, other := newLayer(t, "a", 1).Node, newLayer(t, c.id, c.cluster)
 		starting.Directory, other.Node.Directory, other.Node.Recheck = directory(20, 2), c.directory, func() {}
 		go serve(other)
-		if got := starting.RunsAt(t.Context(), other.Listener.Addr().String()); got != c.want {
+		if got := starting.RunsAt(t.Context(), other.Listener.Addr().String(), other.Connect); got != c.want {
 			t.Errorf("%s: got %v, want %v", c.what, got, c.want)
 		}
 	}

@@ -148,12 +148,14 @@ func greet(conn net.Conn, h Hello, deadline time.Time) (Known, error) {
 
 // RunsAt reports whether another process answers as this node at a Raft address. A process whose data directory is an
 // outdated copy of this node's doesn't count.
-func (n Node) RunsAt(ctx context.Context, hostPort string) bool {
+func (n Node) RunsAt(ctx context.Context, hostPort string, connect func(context.Context, string) (net.Conn, error)) bool {
 	d, deadline := n.Directory(), time.Now().Add(dialTimeout)
 	if len(d.Runs) == 0 {
 		return false
 	}
-	conn, err := (&net.Dialer{Deadline: deadline}).DialContext(ctx, "tcp", hostPort)
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	conn, err := connect(ctx, hostPort)
 	if err != nil {
 		return false
 	}

@@ -58,6 +58,11 @@ func newMetrics(o Options) *metrics {
 	return m
 }
 
+// AddGauge adds a metric whose value is computed when it is scraped.
+func (s *Server) AddGauge(name, help string, value func() float64) {
+	s.metrics.registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Namespace: namespace, Name: name, Help: help}, value))
+}
+
 // published records the result of a batch. A nil failure means that the batch was acknowledged.
 func (m *metrics) published(bytes int, took time.Duration, failure *api.PublishError) {
 	outcome := "ok"

@@ -21,6 +21,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/health"
 	"google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/reflection"
@@ -35,6 +36,8 @@ type Options struct {
 	Self    handshake.Node
 	Log     hclog.Logger
 	Version string
+	// Credentials tell the gRPC server which connections use TLS. Nil means none.
+	Credentials credentials.TransportCredentials
 	// Members returns the nodes of the cluster, as known from Raft's configuration and gossip.
 	Members func() []*api.MemberStatus
 	// Drain begins the shutdown of the node and returns at once.
@@ -78,7 +81,7 @@ func New(o Options) *Server {
 	s := &Server{Options: o, metrics: newMetrics(o), health: health.NewServer(), reading: semaphore.NewWeighted(1)}
 	s.life, s.end = context.WithCancel(context.Background())
 	s.recoveries = newLimiter(o.MaxRecoveries, o.Replica.LastTime, func(d time.Duration) { s.metrics.recoveryWait.Observe(d.Seconds()) })
-	s.grpc = grpc.NewServer(append(api.ServerOptions(),
+	s.grpc = grpc.NewServer(append(api.ServerOptions(), grpc.Creds(o.Credentials),
 		grpc.ChainStreamInterceptor(s.interceptStream), grpc.ChainUnaryInterceptor(s.interceptUnary))...)
 	api.RegisterStreamServer(s.grpc, s)
 	api.RegisterPeerServer(s.grpc, s)

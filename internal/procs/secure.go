@@ -1,0 +1,75 @@
+package procs
+
+import (
+	"errors"
+	"io/fs"
+	"net"
+	"path/filepath"
+	"time"
+
+	"chorale/api"
+	"chorale/certs"
+	"chorale/client"
+)
+
+const certsValidFor = 30 * 24 * time.Hour
+
+// Secure creates a CA in c.Certs, and makes all nodes require TLS from their next start. That includes nodes that are
+// created later. Dial then uses a node's certificate, which has all rights.
+func (c *Cluster) Secure() error {
+	c.Certs = certs.Dir(filepath.Join(c.dir, "certs"))
+	_, err := c.Certs.CreateCA(certsValidFor)
+	for _, n := range c.Nodes {
+		n.certs = c.Certs
+		err = errors.Join(err, n.certify())
+	}
+	return err
+}
+
+// certify creates the node's certificate, if it needs one and has none.
+func (n *Node) certify() error {
+	if n.certs == "" {
+		return nil
+	}
+	ca, err := n.certs.CA()
+	if err != nil {
+		return err
+	}
+	host, _, _ := net.SplitHostPort(n.API)
+	pair, err := ca.Node(n.Name, certsValidFor, host)
+	if err != nil {
+		return err
+	}
+	if err := n.certs.Save(n.Name, pair, false); !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return nil
+}
+
+// ClientFlags returns the flags with which a command uses the node's certificate, or nil if the node has none.
+func (n *Node) ClientFlags() []string {
+	if n.certs == "" {
+		return nil
+	}
+	f := n.certs.Files(n.Name)
+	return []string{"--tls-ca", f.CA, "--tls-cert", f.Cert, "--tls-key", f.Key}
+}
+
+// ClientOptions returns the options with which a client uses the node's certificate. They are zero if the node has none.
+func (n *Node) ClientOptions() (o client.Options, err error) {
+	if n.certs != "" {
+		o.TLS, err = n.certs.Files(n.Name).ClientConfig()
+	}
+	return o, err
+}
+
+// securityFlags returns the node's flags for TLS or plain text.
+func (n *Node) securityFlags() []string {
+	switch {
+	case n.certs != "":
+		return append(n.ClientFlags(), "--gossip-key-file", n.certs.Files(n.Name).GossipKeys)
+	case !api.Loopback(n.API):
+		return []string{"--insecure"}
+	}
+	return nil
+}

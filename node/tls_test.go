@@ -1,0 +1,255 @@
+package node
+
+import (
+	"bytes"
+	"crypto/aes"
+	"crypto/cipher"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/base64"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"chorale/certs"
+	"chorale/client"
+
+	"github.com/hashicorp/go-msgpack/v2/codec"
+)
+
+const testValidity = 24 * time.Hour
+
+// sure panics if the setup of a test fails.
+func sure[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+// tlsNode is a running single node that requires TLS.
+type tlsNode struct {
+	Addresses
+	ca    *certs.CA
+	files certs.Files
+	log   *testLog
+	stop  func() error
+}
+
+func bootTLS(t testing.TB, logLevel string) tlsNode {
+	d, c := certs.Dir(t.TempDir()), single(t, t.TempDir())
+	n := tlsNode{ca: sure(d.CreateCA(testValidity)), files: d.Files(c.ID), log: c.LogOutput.(*testLog)}
+	sure(0, d.Save(c.ID, sure(n.ca.Node(c.ID, testValidity)), false))
+	c.TLS, c.LogLevel = n.files, logLevel
+	n.Addresses, n.stop = boot(t, c)
+	return n
+}
+
+// showing returns a configuration that trusts the node and presents p, even if p is invalid.
+func (n tlsNode) showing(p certs.Pair, err error) *tls.Config {
+	c, pair := sure(certs.Files{CA: n.files.CA}.ClientConfig()), sure(tls.X509KeyPair(sure(p, err).Cert, p.Key))
+	c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
+	return c
+}
+
+// callAPI returns "served" if a call gets through the transport, and otherwise the error.
+func (n tlsNode) callAPI(t *testing.T, config *tls.Config) string {
+	c := sure(client.Dial([]string{n.API}, client.Options{TLS: config, Fixed: true}))
+	defer c.Close()
+	var err error
+	within(t, "the API answers or refuses", func() bool {
+		_, err = c.Status(t.Context(), "")
+		return err == nil || errors.Is(err, client.ErrDenied) || errors.Is(err, client.ErrTLS)
+	})
+	if errors.Is(err, client.ErrTLS) {
+		return err.Error()
+	}
+	return "served"
+}
+
+// callHTTP returns the response or the error.
+func (n tlsNode) callHTTP(config *tls.Config, path string) string {
+	scheme := "https://"
+	if config == nil {
+		scheme = "http://"
+	}
+	c := http.Client{Transport: &http.Transport{TLSClientConfig: config.Clone(), ForceAttemptHTTP2: true}}
+	defer c.CloseIdleConnections()
+	r, err := c.Get(scheme + n.HTTP + path)
+	if err != nil {
+		return err.Error()
+	}
+	defer r.Body.Close()
+	return fmt.Sprintf("%s %s %s", r.Proto, r.Status, sure(io.ReadAll(r.Body)))
+}
+
+// exchangeBytes sends data, inside TLS unless config is nil. It returns the whole answer, followed by the error.
+func exchangeBytes(address string, config *tls.Config, data []byte) string {
+	var conn net.Conn
+	var err error
+	if config == nil {
+		conn, err = net.Dial("tcp", address)
+	} else {
+		conn, err = tls.Dial("tcp", address, config)
+	}
+	if err != nil {
+		return err.Error()
+	}
+	defer conn.Close()
+	conn.SetDeadline(time.Now().Add(patience))
+	conn.Write(data)
+	conn.(interface{ CloseWrite() error }).CloseWrite()
+	answer, err := io.ReadAll(conn)
+	return fmt.Sprint(string(answer), err)
+}
+
+// TestTLSListeners is the table of who can connect to the API, HTTP and Raft.
+func TestTLSListeners(t *testing.T) {
+	t.Parallel()
+	n, other := bootTLS(t, "debug"), sure(certs.NewCA(testValidity))
+	own, anonymous := sure(n.files.ClientConfig()), sure(certs.Files{CA: n.files.CA}.ClientConfig())
+	edited := func(edit func(*tls.Config)) *tls.Config { c := own.Clone(); edit(c); return c }
+	const ok, hello = "200 OK", "but this is node solo" // the node has read the Hello
+	for _, row := range []struct {
+		name            string
+		config          *tls.Config
+		api, http, raft string
+	}{
+		{"node", own, "served", ok, hello},
+		{"client", n.showing(n.ca.Client("app", testValidity)), "served", ok, "bad certificate"},
+		{"client named like a node", n.showing(n.ca.Client("node.chorale", testValidity)), "served", ok, "bad certificate"},
+		{"no certificate", anonymous, "served", ok, "certificate required"},
+		{"expired", n.showing(n.ca.Node("n2", -time.Minute)), "client's certificate has expired", "expired certificate", "expired certificate"},
+		{"wrong CA", n.showing(other.Node("n2", testValidity)), "refused the client's certificate", "unknown certificate authority", "unknown certificate authority"},
+		{"plain text", nil, "require TLS", "use https://", "requires TLS"},
+		{"TLS 1.2", edited(func(c *tls.Config) { c.MaxVersion = tls.VersionTLS12 }), "served", ok, "protocol version"},
+		{"caller trusts another CA", edited(func(c *tls.Config) { c.RootCAs = x509.NewCertPool() }), "an unknown CA signed", "x509", "x509"},
+		{"caller wants another host", edited(func(c *tls.Config) { c.ServerName = "a.example" }), "not a.example): use an address", "x509", "x509"},
+		{"node has expired", edited(func(c *tls.Config) { c.Time = func() time.Time { return time.Now().AddDate(1, 0, 0) } }), "node's certificate has expired", "x509", "x509"},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			wants(t, n.callAPI(t, row.config), row.api)
+			wants(t, exchangeBytes(n.HTTP, row.config, []byte("GET /healthz HTTP/1.0\r\n\r\n")), row.http)
+			wants(t, exchangeBytes(n.Raft, row.config, []byte(`{"From":"a","To":"b"}`)), row.raft)
+		})
+	}
+	within(t, "the certificate is reported", func() bool { return n.log.says("loaded the TLS files") })
+	wants(t, n.callHTTP(own, "/metrics"), "HTTP/2.0 200", "chorale_tls_certificate_expiry_timestamp_seconds")
+
+	own.ClientSessionCache = tls.NewLRUClientSessionCache(1)
+	n.callHTTP(own, "/healthz")
+	if _, found := own.ClientSessionCache.Get("127.0.0.1"); found {
+		t.Error("the node offers to resume a session")
+	}
+	for _, address := range []string{n.API, n.HTTP, n.Raft} {
+		defer sure(net.Dial("tcp", address)).Close()
+	}
+	if err := n.stop(); err != nil {
+		t.Errorf("stop with silent connections: %v", err)
+	}
+}
+
+// announce tells the node by UDP and by TCP that a process is alive. It uses memberlist's wire format. The message is
+// plain text if key is "". Otherwise, forge may change it after encryption.
+func (n tlsNode) announce(name, key string, forge func(sealed []byte)) {
+	const alive, pushPull, encrypted, overhead = 4, 6, 10, 29
+	encode := func(kind byte, values ...map[string]any) []byte {
+		b := bytes.NewBuffer([]byte{kind})
+		for _, v := range values {
+			sure(0, codec.NewEncoder(b, &codec.MsgpackHandle{}).Encode(v))
+		}
+		return append(b.Bytes(), 0xff) // ignored, unless memberlist takes it for padding
+	}
+	state := func(field, name string) map[string]any {
+		return map[string]any{field: name, "Incarnation": 1, "Addr": []byte{127, 0, 0, 1}, "Port": 1, "Vsn": []byte{1, 5, 2, 0, 0, 0}}
+	}
+	seal := func(header, plain []byte) []byte {
+		if key == "" {
+			return plain
+		}
+		gcm := sure(cipher.NewGCMWithRandomNonce(sure(aes.NewCipher(sure(base64.StdEncoding.DecodeString(key))))))
+		sealed := gcm.Seal([]byte{1}, nil, plain, header)
+		forge(sealed)
+		return slices.Concat(header, sealed)
+	}
+	sendPacket(n.Gossip, seal(nil, encode(alive, state("Node", name+"-udp"))))
+	stream := encode(pushPull, map[string]any{"Nodes": 1}, state("Name", name+"-tcp"))
+	exchangeBytes(n.Gossip, nil, seal(binary.BigEndian.AppendUint32([]byte{encrypted}, uint32(len(stream)+overhead)), stream))
+}
+
+func sendPacket(address string, data []byte) {
+	conn := sure(net.Dial("udp", address))
+	defer conn.Close()
+	conn.Write(data)
+}
+
+// TestForgedGossip checks that only the holder of a current key can tell a node anything.
+func TestForgedGossip(t *testing.T) {
+	t.Parallel()
+	n := bootTLS(t, "debug")
+	key, next := strings.TrimSpace(string(sure(os.ReadFile(n.files.GossipKeys)))), certs.NewGossipKey()
+	intact := func([]byte) {}
+	heard := func(name, key string) {
+		within(t, "the node hears of "+name, func() bool {
+			n.announce(name, key, intact)
+			return n.log.says(name+"-udp") && n.log.says(name+"-tcp")
+		})
+	}
+	n.announce("forged-plain", "", intact)
+	n.announce("forged-wrong-key", next, intact)
+	n.announce("forged-tag", key, func(b []byte) { b[len(b)-1]++ })
+	n.announce("forged-version", key, func(b []byte) { b[0] = 0 })
+	heard("control", key)
+
+	sure(0, os.WriteFile(n.files.GossipKeys, []byte(next[:20]), 0o600))
+	within(t, "the node warns", func() bool { return n.log.says("keeps the previous ones") })
+	heard("after-bad-file", key)
+
+	sure(0, os.WriteFile(n.files.GossipKeys, []byte(next), 0o600))
+	within(t, "the node loads the key", func() bool { return n.log.loads() == 2 })
+	n.announce("forged-old-key", key, intact)
+	heard("rotated", next)
+	if n.log.says("forged-") || n.log.says(key) || n.log.says(next[:20]) {
+		t.Error("the log shows a forged message or a key")
+	}
+}
+
+// loads returns how often the node has applied its TLS files.
+func (l *testLog) loads() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return bytes.Count(l.b.Bytes(), []byte("loaded the TLS files"))
+}
+
+// FuzzListeners sends bytes to all four listeners, inside and outside TLS. The node must keep serving.
+func FuzzListeners(f *testing.F) {
+	for _, seed := range []string{
+		"", "\x16", "\x16\x03\x01\x00\x05\x01\xff\xff\xff\x00", "\x0a\xff\xff\xff\xff\x01", "\xf4\x01a\x00", "\x01" + strings.Repeat("\xff", 70),
+		"GET /%zz HTTP/1.1\r\nContent-Length: -1\r\n\r\n", `{"To":"solo","Cluster":"00"}` + "\x00\xdf\xff",
+		"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00\x00\x00\x02\x01\x05\x00\x00\x00\x01\xff\xff",
+	} {
+		f.Add([]byte(seed))
+	}
+	n := bootTLS(f, "info")
+	own := sure(n.files.ClientConfig())
+	h2 := own.Clone()
+	h2.NextProtos = []string{"h2"}
+	f.Fuzz(func(t *testing.T, data []byte) {
+		sendPacket(n.Gossip, data)
+		for _, address := range []string{n.API, n.HTTP, n.Raft, n.Gossip} {
+			exchangeBytes(address, nil, data)
+			exchangeBytes(address, own, data)
+		}
+		exchangeBytes(n.HTTP, h2, data)
+		wants(t, n.callAPI(t, own), "served")
+		wants(t, n.callHTTP(own, "/healthz"), "200 OK")
+	})
+}

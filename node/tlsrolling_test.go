@@ -1,0 +1,152 @@
+package node
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"chorale/certs"
+	"chorale/client"
+	"chorale/node/secure"
+
+	"golang.org/x/sync/errgroup"
+)
+
+// steadyLoad publishes numbered messages to a topic, and checks that its subscription delivers each once and in order.
+type steadyLoad struct {
+	t              *testing.T
+	sent, received atomic.Int64
+	ending         atomic.Bool
+	ctx            context.Context
+	group          *errgroup.Group
+}
+
+func startSteadyLoad(t *testing.T, topic string, addresses []string, config *tls.Config) *steadyLoad {
+	c := sure(client.Dial(addresses, client.Options{TLS: config, ConnectTimeout: -1}))
+	t.Cleanup(func() { c.Close() })
+	l := &steadyLoad{t: t}
+	l.group, l.ctx = errgroup.WithContext(t.Context())
+	p := sure(c.Publisher(client.PublisherOptions{}))
+	s := sure(c.Subscribe(l.ctx, client.SubscribeOptions{Filters: []string{topic}}))
+	l.group.Go(func() error {
+		for tick := time.Tick(50 * time.Millisecond); !l.ending.Load(); <-tick {
+			var results []*client.Result
+			for range 20 { // more than one TLS record
+				results = append(results, p.Publish(l.ctx, client.Message{Topic: topic, Payload: fmt.Appendf(nil, "%-1000d", l.sent.Add(1))}))
+			}
+			for _, r := range results {
+				if _, err := r.Wait(l.ctx); err != nil {
+					return err
+				}
+			}
+		}
+		p.Publish(l.ctx, client.Message{Topic: topic, Payload: []byte("end")})
+		return p.Close(l.ctx)
+	})
+	l.group.Go(func() error {
+		defer s.Close()
+		for {
+			m, err := s.Next(l.ctx)
+			if err != nil || string(m.Payload) == "end" {
+				return err
+			}
+			if want := l.received.Add(1); string(m.Payload) != fmt.Sprintf("%-1000d", want) {
+				return fmt.Errorf("received message %.10s, want %d", m.Payload, want)
+			}
+		}
+	})
+	return l
+}
+
+// flows waits until a new message has been published and received.
+func (l *steadyLoad) flows() {
+	l.t.Helper()
+	sent := l.sent.Load()
+	within(l.t, "messages flow", func() bool { return l.ctx.Err() != nil || l.received.Load() > sent })
+	if err := context.Cause(l.ctx); err != nil {
+		l.t.Fatal(err)
+	}
+}
+
+func (l *steadyLoad) end() {
+	l.t.Helper()
+	l.ending.Store(true)
+	if err := l.group.Wait(); err != nil || l.sent.Load() != l.received.Load() {
+		l.t.Fatalf("sent %d messages, received %d: %v", l.sent.Load(), l.received.Load(), err)
+	}
+}
+
+// TestRollingTLS follows docs/tls.md under load: it moves a cluster to TLS, and then changes the CA and the gossip key.
+func TestRollingTLS(t *testing.T) {
+	t.Parallel()
+	dirs, hangups := map[string]certs.Dir{}, map[string]chan os.Signal{}
+	oldCA, newCA := sure(certs.NewCA(testValidity)), sure(certs.NewCA(testValidity))
+	oldKey, newKey, both := certs.NewGossipKey(), certs.NewGossipKey(), slices.Concat(oldCA.Cert, newCA.Cert)
+	install := func(id string, trusted []byte, signer *certs.CA, keys ...string) {
+		f := dirs[id].Files(id)
+		sure(0, errors.Join(os.WriteFile(f.CA, trusted, 0o600), os.WriteFile(f.GossipKeys, []byte(strings.Join(keys, "\n")), 0o600),
+			dirs[id].Save(id, sure(signer.Node(id, testValidity)), true)))
+	}
+	for _, id := range append([]string{"app"}, firstNodes...) {
+		dirs[id], hangups[id] = certs.Dir(t.TempDir()), make(chan os.Signal, 1)
+		install(id, oldCA.Cert, oldCA, oldKey)
+	}
+	w, machines := newMachines(t)
+	addresses := []string{machines[0].api, machines[1].api, machines[2].api}
+	restart := func(mode secure.Mode, loads ...*steadyLoad) {
+		for _, id := range firstNodes {
+			w.stopped(id)
+			c := &w.nodes[id].config
+			c.TLS, c.TLSMode = dirs[id].Files(id), mode
+			c.Reload, c.Reread = hangups[id], func() (string, error) { return "debug", nil }
+			w.start(id)
+			w.awaitReady(id)
+			for _, l := range loads {
+				l.flows()
+			}
+		}
+	}
+	plain := startSteadyLoad(t, "plain", addresses, nil)
+	plain.flows()
+	restart(secure.Allow, plain)
+	install("app", both, oldCA)
+	app := sure(dirs["app"].Files("app").ClientConfig())
+	secured := startSteadyLoad(t, "tls", addresses, app)
+	restart(secure.Prefer, plain, secured)
+	plain.end()
+	restart(secure.Require, secured)
+
+	reload := func(trusted []byte, signer *certs.CA, keys ...string) {
+		for _, id := range firstNodes {
+			before := w.log(id).loads()
+			install(id, trusted, signer, keys...)
+			hangups[id] <- syscall.SIGHUP
+			w.until(id+" loads its files", func() bool { return w.log(id).loads() > before })
+			secured.flows()
+		}
+	}
+	reload(both, oldCA, oldKey, newKey)
+	reload(both, newCA, newKey, oldKey)
+	install("app", both, newCA)
+	reload(newCA.Cert, newCA, newKey)
+	// A restarted node needs gossip and Raft with the new credentials to become ready.
+	w.stopped("n1")
+	w.start("n1")
+	w.awaitReady("n1")
+	secured.flows()
+	secured.end()
+	for _, id := range firstNodes {
+		n := tlsNode{Addresses: w.nodes[id].at, files: dirs[id].Files(id)}
+		wants(t, n.callAPI(t, app), "served")
+		wants(t, n.callAPI(t, nil), "require TLS")
+		w.until(id+" refuses the old CA", func() bool { return n.callAPI(t, n.showing(oldCA.Node("old", testValidity))) != "served" })
+	}
+}
