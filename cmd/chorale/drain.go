@@ -47,7 +47,7 @@ func (m *membersCmd) drain(cmd *cobra.Command, c *client.Client, args []string) 
 	if n.ApiAddress == "" || n.Gossip != "alive" {
 		return fmt.Errorf("node %s isn't running (gossip: %s)", n.NodeId, n.Gossip)
 	}
-	node, err := client.Dial([]string{n.ApiAddress}, client.Options{Fixed: true})
+	node, err := m.DialOnly(n.ApiAddress)
 	if err != nil {
 		return err
 	}

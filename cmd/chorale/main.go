@@ -92,7 +92,7 @@ func newRootCmd() *cobra.Command {
 		commands []*cobra.Command
 	}{
 		{"Nodes:", []*cobra.Command{
-			newServeCmd(), newDevCmd(), newMembersCmd(), newDrainCmd(), newSettingsCmd(), newRecoverQuorumCmd(), newBackupCmd(), newRestoreCmd(),
+			newServeCmd(), newDevCmd(), newCertCmd(), newMembersCmd(), newDrainCmd(), newSettingsCmd(), newRecoverQuorumCmd(), newBackupCmd(), newRestoreCmd(),
 		}},
 		{"Messages:", []*cobra.Command{
 			newPublishCmd(), newSubscribeCmd(), newImportCmd(), newTopicsCmd(), newExplainCmd(), newRetentionCmd(),

@@ -97,7 +97,7 @@ func (s *statusCmd) ask(ctx context.Context, c *client.Client) ([]cli.NodeStatus
 		return nodes, s.Unreachable(nodes[0].Err)
 	}
 	if len(others) > 0 {
-		rest, err := client.Dial(others, client.Options{Fixed: true})
+		rest, err := s.DialOnly(others...)
 		if err != nil {
 			return nodes, err
 		}

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/client"
 	"chorale/cmd/cli"
 
 	"github.com/spf13/cobra"
@@ -63,7 +62,7 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 		nodes = nodes[:0]
 		for i, n := range members {
 			deep := v.deep && try == 0
-			nodes = append(nodes, filesOf(cmd.Context(), n, deep))
+			nodes = append(nodes, v.filesOf(cmd.Context(), n, deep))
 			if deep { // a later, shallow try must not hide a failure
 				members[i].Err = nodes[i].Err
 			}
@@ -101,12 +100,12 @@ type nodeFiles struct {
 }
 
 // filesOf asks a node for its files. If deep is set, the node reads them first.
-func filesOf(ctx context.Context, n cli.NodeStatus, deep bool) nodeFiles {
+func (v *verifyCmd) filesOf(ctx context.Context, n cli.NodeStatus, deep bool) nodeFiles {
 	out := nodeFiles{NodeStatus: n, id: n.Status.GetNodeId()}
 	if out.Err != nil {
 		return out
 	}
-	c, err := client.Dial([]string{n.Address}, client.Options{Fixed: true})
+	c, err := v.DialOnly(n.Address)
 	if err != nil {
 		out.Err = err
 		return out

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/certs"
 	"chorale/client"
 
 	"github.com/spf13/cobra"
@@ -23,21 +24,20 @@ const DefaultAddr = "127.0.0.1:7070"
 // Connection is embedded by commands that talk to a cluster.
 type Connection struct {
 	Addrs []string // API addresses
+	TLS   certs.Files
+	Token string
 }
 
-// AddFlags adds --addr.
+// AddFlags adds --addr and the flags for credentials.
 func (n *Connection) AddFlags(cmd *cobra.Command) {
 	n.Addrs = []string{DefaultAddr}
 	cmd.Flags().Var(&Addresses{List: &n.Addrs}, "addr", "API addresses of one or more nodes")
+	n.addCredentialFlags(cmd)
 }
 
 // Dial returns a client without contacting a node.
 func (n *Connection) Dial() (*client.Client, error) {
-	c, err := client.Dial(n.Addrs, client.Options{})
-	if err != nil {
-		return nil, &UsageError{err}
-	}
-	return c, nil
+	return n.dial(n.Addrs, client.Options{})
 }
 
 // connectTimeout is how long Connect collects answers from the nodes. If it gets none, it retries with a longer timeout.
@@ -87,6 +87,9 @@ func Call[Q, R any](ctx context.Context, c *client.Client, method func(api.Clust
 
 // Unreachable adds advice to err if it wraps client.ErrUnavailable.
 func (n *Connection) Unreachable(err error) error {
+	if errors.Is(err, client.ErrTLS) {
+		return fmt.Errorf("%w\nUse --tls-ca or %s for the CA, and --tls-cert and --tls-key for a client certificate", err, EnvName("tls-ca"))
+	}
 	if !errors.Is(err, client.ErrUnavailable) {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 	"io"
 	"maps"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -121,8 +122,11 @@ func flagNames(root *cobra.Command) []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
+// keyShape matches what could be the name of a flag. Tokens and keys are longer.
+var keyShape = regexp.MustCompile(`^[\w-]{1,24}\s*$`)
+
 // parseConfig reads lines "key = value". It skips empty lines and lines that start with #. A value
-// can be in double quotes.
+// can be in double quotes. Errors never quote a line or a value, because it may be a secret.
 func parseConfig(path string, r io.Reader, allowed []string) (map[string]setting, error) {
 	out := map[string]setting{}
 	in := bufio.NewScanner(r)
@@ -133,15 +137,15 @@ func parseConfig(path string, r io.Reader, allowed []string) (map[string]setting
 		}
 		place := fmt.Sprintf("%s:%d", path, n)
 		key, value, ok := strings.Cut(line, "=")
-		if !ok {
-			return nil, Usagef("%s: %.80q: want a line \"key = value\"", place, line)
+		if !ok || !keyShape.MatchString(key) {
+			return nil, Usagef("%s: want a line \"key = value\"", place)
 		}
 		key, value = strings.TrimSpace(key), strings.TrimSpace(value)
 		if len(value) >= 2 && value[0] == '"' && value[len(value)-1] == '"' {
 			value = value[1 : len(value)-1]
 		}
 		if !slices.Contains(allowed, key) {
-			return nil, Usagef("%s: unknown key %q with value %q%s", place, key, value, didYouMean(key, allowed, ""))
+			return nil, Usagef("%s: unknown key %q%s", place, key, didYouMean(key, allowed, ""))
 		}
 		if before, twice := out[key]; twice {
 			return nil, Usagef("%s: key %q is already set by %s", place, key, before.place)

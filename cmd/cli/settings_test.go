@@ -37,9 +37,10 @@ func TestParseConfig(t *testing.T) {
 		t.Errorf("got %v", got)
 	}
 	for in, want := range map[string]string{
-		"addr\n":                        `c.conf:1: "addr": want a line "key = value"`,
-		"\ntip-siz = 1GiB\n":            `c.conf:2: unknown key "tip-siz" with value "1GiB"; did you mean tip-size?`,
-		"colour = red\n":                `c.conf:1: unknown key "colour" with value "red"`,
+		"addr\n":                        `c.conf:1: want a line "key = value"`,
+		"\ntip-siz = 1GiB\n":            `c.conf:2: unknown key "tip-siz"; did you mean tip-size?`,
+		"token: secret==\n":             `c.conf:1: want a line "key = value"`,
+		"colour = red\n":                `c.conf:1: unknown key "colour"`,
 		"addr = a:1\n#\naddr = a:2\n":   `c.conf:3: key "addr" is already set by c.conf:1: addr`,
 		"addr = " + long(70_000) + "\n": `c.conf: bufio.Scanner: token too long`,
 	} {

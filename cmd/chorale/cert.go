@@ -1,0 +1,160 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"time"
+
+	"chorale/certs"
+	"chorale/cmd/cli"
+
+	"github.com/spf13/cobra"
+)
+
+const certLong = `Create a small certificate authority (CA), and certificates for nodes and clients. These
+commands only write files. They don't contact a cluster.
+
+Each node needs ca.crt, gossip.key, and its own certificate and key. Clients need ca.crt.
+Keep ca.key away from both: it can sign a certificate that has all rights.
+
+Nodes load changed files within seconds, without a restart. docs/tls.md explains how to use
+your own CA, change the CA, and move a running cluster to TLS.`
+
+const certExample = `  chorale cert ca
+  chorale cert node n1 --host n1.example.org
+  chorale cert client billing`
+
+const certNodeLong = `Create NAME.crt and NAME.key for a node. The certificate is valid for localhost, 127.0.0.1
+and ::1. Use --host to add the node's --advertise, and any other address that clients use.
+
+A node's certificate has all rights in the cluster. To renew it, repeat the command with
+--overwrite and copy both files to the node.`
+
+const gossipKeyLong = `Print a new key for the --gossip-key-file of "chorale serve". That file has one key per line.
+The first key encrypts, and all keys decrypt.
+
+To change the key of a running cluster, finish each step on all nodes before you continue:
+  1. Add the new key as the last line.
+  2. Move it to the first line.
+  3. Delete the old key.`
+
+const certYear = 365 * 24 * time.Hour
+
+// certCmd holds the flags of one subcommand of "chorale cert".
+type certCmd struct {
+	dir       certs.Dir
+	validFor  time.Duration
+	hosts     []string
+	overwrite bool
+	json      bool
+}
+
+func newCertCmd() *cobra.Command {
+	ca, node, client := &certCmd{validFor: 10 * certYear}, &certCmd{validFor: certYear}, &certCmd{validFor: certYear}
+	nodeCmd := node.leafCommand(&cobra.Command{
+		Use: "node NAME", Short: "Create a certificate for a node", Long: certNodeLong,
+		Example: "  chorale cert node n1 --host n1.example.org,10.0.0.1", RunE: node.node,
+	})
+	nodeCmd.Flags().StringSliceVar(&node.hosts, "host", nil, "host `names` or IP addresses by which clients reach the node")
+	cmd := &cobra.Command{Use: "cert", Short: "Create certificates and keys for TLS", Long: certLong, Example: certExample}
+	cmd.AddCommand(
+		ca.command(&cobra.Command{Use: "ca", Short: "Create a CA and a gossip key", Example: "  chorale cert ca", Args: cobra.NoArgs, RunE: ca.ca}),
+		nodeCmd,
+		client.leafCommand(&cobra.Command{
+			Use: "client NAME", Short: "Create a certificate that identifies a client as NAME",
+			Example: "  chorale cert client billing --valid-for 90d", RunE: client.client,
+		}),
+		&cobra.Command{
+			Use: "gossip-key", Short: "Print a new gossip key", Long: gossipKeyLong, Example: "  chorale cert gossip-key >> gossip.key", Args: cobra.NoArgs,
+			RunE: func(cmd *cobra.Command, _ []string) error {
+				_, err := fmt.Fprintln(cmd.OutOrStdout(), certs.NewGossipKey())
+				return err
+			},
+		})
+	return cmd
+}
+
+func (c *certCmd) command(cmd *cobra.Command) *cobra.Command {
+	f := cmd.Flags()
+	f.StringVar((*string)(&c.dir), "dir", "chorale-certs", "`directory` for the CA and its certificates")
+	f.Var(cli.PositiveDuration(&c.validFor), "valid-for", "time until the certificate expires")
+	f.BoolVar(&c.json, "json", false, "print a JSON object")
+	return cmd
+}
+
+func (c *certCmd) leafCommand(cmd *cobra.Command) *cobra.Command {
+	cmd.Args, cmd.ValidArgsFunction = cobra.ExactArgs(1), cobra.NoFileCompletions
+	cmd.Flags().BoolVar(&c.overwrite, "overwrite", false, "replace an existing certificate and key")
+	return c.command(cmd)
+}
+
+func (c *certCmd) ca(cmd *cobra.Command, _ []string) error {
+	ca, err := c.dir.CreateCA(c.validFor)
+	if errors.Is(err, fs.ErrExist) {
+		return fmt.Errorf("%w: use the existing CA, or choose another --dir", err)
+	} else if err != nil {
+		return err
+	}
+	f := c.dir.Files(certs.CAName)
+	return c.report(cmd, f, ca.Expires, fmt.Sprintf("Wrote %s. Keep both keys secret.\n\nNext, create a certificate for each node:\n\n"+
+		"  chorale cert node n1 --host n1.example.org --dir %s", f.GossipKeys, c.dir))
+}
+
+func (c *certCmd) node(cmd *cobra.Command, args []string) error {
+	for _, host := range c.hosts {
+		if err := certs.CheckHost(host); err != nil {
+			return cli.Usagef("--host: %w", err)
+		}
+	}
+	p, err := c.issue(args[0], func(ca *certs.CA) (certs.Pair, error) { return ca.Node(args[0], c.validFor, c.hosts...) })
+	if err != nil {
+		return err
+	}
+	f := c.dir.Files(args[0])
+	return c.report(cmd, f, p.Expires, fmt.Sprintf("\nNext, copy these four files to the node, and add the flags to chorale serve:\n\n"+
+		"  --tls-ca %s --gossip-key-file %s \\\n  --tls-cert %s --tls-key %s", f.CA, f.GossipKeys, f.Cert, f.Key))
+}
+
+func (c *certCmd) client(cmd *cobra.Command, args []string) error {
+	p, err := c.issue(args[0], func(ca *certs.CA) (certs.Pair, error) { return ca.Client(args[0], c.validFor) })
+	if err != nil {
+		return err
+	}
+	f := c.dir.Files(args[0])
+	f.GossipKeys = ""
+	return c.report(cmd, f, p.Expires, fmt.Sprintf("\nNext, copy these three files to the client, and add the flags to its commands:\n\n"+
+		"  --tls-ca %s \\\n  --tls-cert %s --tls-key %s", f.CA, f.Cert, f.Key))
+}
+
+// issue loads the CA, calls sign, and saves the result.
+func (c *certCmd) issue(name string, sign func(*certs.CA) (certs.Pair, error)) (p certs.Pair, err error) {
+	if err := certs.CheckName(name); err != nil {
+		return p, &cli.UsageError{Err: err}
+	}
+	ca, err := c.dir.CA()
+	if err != nil {
+		return p, fmt.Errorf("%w: create a CA with chorale cert ca, or name its directory with --dir", err)
+	}
+	if p, err = sign(ca); err != nil {
+		return p, err
+	}
+	if err = c.dir.Save(name, p, c.overwrite); errors.Is(err, fs.ErrExist) {
+		err = fmt.Errorf("%w: choose another name, or use --overwrite to renew the certificate", err)
+	}
+	return p, err
+}
+
+func (c *certCmd) report(cmd *cobra.Command, f certs.Files, expires time.Time, next string) error {
+	if c.json {
+		return cli.JSON(cmd.OutOrStdout(), struct {
+			CA         string    `json:"ca_file"`
+			Cert       string    `json:"cert_file"`
+			Key        string    `json:"key_file"`
+			GossipKeys string    `json:"gossip_key_file,omitempty"`
+			Expires    time.Time `json:"expires"`
+		}{f.CA, f.Cert, f.Key, f.GossipKeys, expires})
+	}
+	_, err := fmt.Fprintf(cmd.OutOrStdout(), "Wrote %s and %s, valid until %s.\n%s\n", f.Cert, f.Key, expires.Format(time.RFC3339), next)
+	return err
+}
