@@ -31,8 +31,8 @@ CHORALE_TOKEN, or save it with "chorale context add".
 
 Every change is recorded in the audit log. To read it, run "chorale subscribe _audit".`
 
-const tokenExample = `  chorale token create ops --admin '**' \
-    --tls-ca certs/ca.crt --tls-cert certs/n1.crt --tls-key certs/n1.key
+const tokenExample = `  chorale token create ops --admin '**' --tls-ca chorale-certs/ca.crt \
+    --tls-cert chorale-certs/n1.crt --tls-key chorale-certs/n1.key
   chorale token create shop --publish 'app/orders/**' --subscribe 'app/**' --ttl 90d
   chorale token revoke shop`
 

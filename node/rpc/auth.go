@@ -5,13 +5,13 @@ import (
 	"context"
 	"crypto/x509"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"chorale/access"
 	"chorale/api"
+	"chorale/certs"
 	"chorale/internal/wait"
 
 	"github.com/hashicorp/raft"
@@ -73,7 +73,7 @@ func unauthenticated(format string, args ...any) error {
 // authenticate finds out who calls. A token takes precedence over a certificate.
 func (s *Server) authenticate(ctx context.Context) (caller, error) {
 	cert := clientCertificate(ctx)
-	nodeCert := cert != nil && slices.Contains(cert.DNSNames, api.NodeName)
+	nodeCert := cert != nil && certs.IsNode(cert)
 	if value := header(ctx, api.AuthorizationKey); value != "" {
 		scheme, secret, _ := strings.Cut(value, " ")
 		if !strings.EqualFold(scheme, "Bearer") {
