@@ -9,6 +9,7 @@ import (
 	"io"
 	"iter"
 	"os/signal"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -19,6 +20,7 @@ import (
 	"chorale/topic"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/time/rate"
 )
 
 const publishLong = `Publish messages. The command prints the sequence number of each message when a
@@ -33,31 +35,38 @@ several lines, use an argument.
 
 The command stops at the first message that can't be stored, and says where to continue.
 
+--count N publishes one payload N times, and replaces {{Count}} in the topic and the payload
+with 1, 2, and so on. --interval spaces the messages out. It also works with stdin.
+
 --atomic stores either all messages or none. The messages get consecutive sequence numbers.
 
 --expect SEQ stores the message only if SEQ is the last sequence number of its topic. Use 0 if
 the topic must not exist yet. With --atomic, the condition applies to the first message.`
 
 const publishExample = `  chorale publish app/orders/created '{"id": 1}'
+  chorale publish app/ping 'ping {{Count}}' --count 10 --interval 1s
   tail -f access.log | chorale publish --topic web/access
   chorale publish --expect 0 --header type=genesis app/ledger 'first entry'
   printf 'a/debit\t10\nb/credit\t10\n' | chorale publish --atomic`
 
 type publishCmd struct {
 	cli.Connection
-	topic   string
-	header  []string
-	expect  uint64
-	atomic  bool
-	quiet   bool
-	json    bool
-	timeout time.Duration
+	topic    string
+	header   []string
+	expect   uint64
+	atomic   bool
+	quiet    bool
+	json     bool
+	count    int
+	interval time.Duration
+	timeout  time.Duration
 }
 
 func newPublishCmd() *cobra.Command {
 	p := publishCmd{timeout: 15 * time.Second}
 	cmd := &cobra.Command{
 		Use:     "publish [TOPIC PAYLOAD...]",
+		Aliases: []string{"pub"},
 		Short:   "Publish messages from the arguments or from stdin",
 		Long:    publishLong,
 		Example: publishExample,
@@ -72,7 +81,11 @@ func newPublishCmd() *cobra.Command {
 	f.BoolVarP(&p.quiet, "quiet", "q", false, "don't print sequence numbers")
 	f.BoolVar(&p.json, "json", false, "print a JSON object per message")
 	f.Var(cli.PositiveDuration(&p.timeout), "timeout", "give up if a message isn't acknowledged within this time")
+	f.IntVar(&p.count, "count", 0, "publish the payload this `number` of times")
+	f.Var(cli.DurationOrZero(&p.interval), "interval", "time between messages")
 	cmd.MarkFlagsMutuallyExclusive("quiet", "json")
+	cmd.MarkFlagsMutuallyExclusive("interval", "atomic")
+	cmd.MarkFlagsMutuallyExclusive("interval", "expect")
 	cmd.ValidArgsFunction = cli.FirstArg(cli.CompleteTopics(&p.Connection))
 	if err := cmd.RegisterFlagCompletionFunc("topic", cli.CompleteTopics(&p.Connection)); err != nil {
 		panic(err) // there is no such flag
@@ -113,6 +126,8 @@ func (p *publishCmd) run(cmd *cobra.Command, args []string) error {
 // check validates the arguments and flags before anything is sent. It returns the parsed headers.
 func (p *publishCmd) check(cmd *cobra.Command, args []string) (headers []client.Header, err error) {
 	switch {
+	case cmd.Flags().Changed("count") && (p.count < 1 || len(args) != 2):
+		return nil, cli.Usagef("--count needs a number above 0, a topic and one payload. Usage: chorale publish TOPIC PAYLOAD --count N")
 	case len(args) == 1 && p.topic == "":
 		return nil, cli.Usagef("no payload for topic %s: add it as an argument, or use --topic %s and write it to stdin", args[0], args[0])
 	case len(args) > 0 && p.topic != "":
@@ -139,11 +154,24 @@ func (p *publishCmd) check(cmd *cobra.Command, args []string) (headers []client.
 	return headers, nil
 }
 
+// total returns the number of messages that the arguments describe. It is negative if the messages come from stdin.
+func (p *publishCmd) total(args []string) int { return cmp.Or(p.count, len(args)-1) }
+
+// argument returns the topic and payload of message n, starting at 1.
+func (p *publishCmd) argument(n int, args []string) (name, payload string) {
+	if p.count == 0 {
+		return args[0], args[n]
+	}
+	number := func(s string) string { return strings.ReplaceAll(s, "{{Count}}", strconv.Itoa(n)) }
+	return number(args[0]), number(args[1])
+}
+
 // messages yields the messages from the arguments or from stdin. It stops after yielding an error.
 func (p *publishCmd) messages(ctx context.Context, in io.Reader, args []string, headers []client.Header) iter.Seq2[client.Message, error] {
 	return func(yield func(client.Message, error) bool) {
-		for i := 1; i < len(args); i++ {
-			if !yield(client.Message{Topic: args[0], Headers: headers, Payload: []byte(args[i])}, nil) {
+		for i := range p.total(args) {
+			name, payload := p.argument(i+1, args)
+			if !yield(client.Message{Topic: name, Headers: headers, Payload: []byte(payload)}, nil) {
 				return
 			}
 		}
@@ -177,13 +205,16 @@ func (p *publishCmd) publishEach(cmd *cobra.Command, pub *client.Publisher, args
 	// stored counts the stored messages, and last is the input position of the last one. Callbacks update both until Close.
 	stored, last := 0, 0
 	publish := func() error {
-		n := 0
+		n, pace := 0, rate.NewLimiter(rate.Every(p.interval), 1)
 		for m, err := range p.messages(ctx, cmd.InOrStdin(), args, headers) {
+			if err == nil && p.interval > 0 {
+				err = pace.Wait(ctx)
+			}
 			if err != nil {
 				return err
 			}
 			n++
-			number, place := n, placeOf(n, args)
+			number, place := n, p.placeOf(n, args)
 			err = pub.PublishFunc(ctx, m, func(a client.Ack, err error) {
 				if err != nil {
 					stop(fmt.Errorf("%s: %w", place, err))
@@ -205,29 +236,29 @@ func (p *publishCmd) publishEach(cmd *cobra.Command, pub *client.Publisher, args
 	if cause := context.Cause(ctx); cause != nil {
 		err = cause
 	}
-	if err == nil || len(args) == 2 {
+	if err == nil || p.total(args) == 1 {
 		return err
 	}
-	how := howToContinue(stored, last, args, errors.Is(err, client.ErrUncertain))
+	how := p.howToContinue(stored, last, args, errors.Is(err, client.ErrUncertain))
 	if cmd.Context().Err() != nil && !p.quiet {
 		fmt.Fprintf(cmd.ErrOrStderr(), "chorale: %s\n", how)
 	}
 	return fmt.Errorf("%w\n%s", err, how)
 }
 
-func placeOf(n int, args []string) string {
+func (p *publishCmd) placeOf(n int, args []string) string {
 	if len(args) > 0 {
-		return fmt.Sprintf("payload %d of %d", n, len(args)-1)
+		return fmt.Sprintf("payload %d of %d", n, p.total(args))
 	}
 	return fmt.Sprintf("line %d of stdin", n)
 }
 
 // howToContinue returns advice for a failed publish: which messages were stored, and where to resume.
-func howToContinue(stored, last int, args []string, uncertain bool) string {
-	next := placeOf(stored+1, args)
+func (p *publishCmd) howToContinue(stored, last int, args []string, uncertain bool) string {
+	next := p.placeOf(stored+1, args)
 	switch count := cli.Plural(stored, "message"); {
 	case last > stored:
-		return fmt.Sprintf("%s stored. Everything up to %s was already sent, and only the messages to new topics were refused", count, placeOf(last, args))
+		return fmt.Sprintf("%s stored. Everything up to %s was already sent, and only the messages to new topics were refused", count, p.placeOf(last, args))
 	case uncertain:
 		return fmt.Sprintf("%s stored. %s and later ones may be stored, too: check that before you publish them again", count, next)
 	case len(args) > 0:
@@ -257,7 +288,7 @@ func (p *publishCmd) publishUnit(cmd *cobra.Command, c *client.Client, pub *clie
 		unit = append(unit, m)
 		draft := message.Draft{Headers: m.Headers, Payload: m.Payload}
 		if err := draft.Validate(limit); err != nil {
-			return fmt.Errorf("%s: %w; nothing was stored", placeOf(len(unit), args), err)
+			return fmt.Errorf("%s: %w; nothing was stored", p.placeOf(len(unit), args), err)
 		}
 	}
 	if len(unit) > 1 && !p.atomic {

@@ -2,10 +2,13 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"iter"
+	"slices"
 	"strings"
 	"time"
 
@@ -29,6 +32,11 @@ const subscribeLong = `Print the messages that match the filters, in order, and 
   TIME    2026-01-31T09:00:00Z, or in local time 2026-01-31 09:00 or 2026-01-31
   -AGE    this long ago: -90s, -2h, -3d
 
+--resume FILE continues where the last run stopped, so --from only applies to the first run.
+The command saves its position in FILE every second and at exit, always after it has written the
+messages. After a crash or a broken pipe, the next run may repeat messages. A message in a pipe
+counts as delivered, so use --limit instead of head. FILE.lock keeps other subscribers out.
+
 While no node can serve the subscription, the command waits and says why on stderr. It also
 prints a warning if messages that you asked for have expired (see chorale retention).
 
@@ -39,7 +47,8 @@ Output formats:
   raw     only the payloads, each followed by a newline`
 
 const subscribeExample = `  chorale subscribe 'app/orders/**' --from -2h
-  chorale subscribe 'app/**' 'web/*/errors' --from first --until-tip --output json`
+  chorale subscribe 'app/**' 'web/*/errors' --from first --until-tip --output json
+  chorale subscribe 'app/**' --resume app.position --until-tip >> app.log`
 
 const fromUsage = "where to start: first, tip, SEQ, TIME or -AGE"
 
@@ -49,6 +58,8 @@ type subscribeCmd struct {
 	untilTip bool
 	limit    uint64
 	output   cli.Choice
+	json     bool
+	resume   resumeFile
 	timeout  time.Duration
 }
 
@@ -56,6 +67,7 @@ func newSubscribeCmd() *cobra.Command {
 	s := subscribeCmd{output: cli.Choice{Value: formatText, Allowed: []string{formatText, formatJSON, formatRaw}}, timeout: 15 * time.Second}
 	cmd := &cobra.Command{
 		Use:     "subscribe FILTER...",
+		Aliases: []string{"sub"},
 		Short:   "Print messages from any point in the past, then follow new ones",
 		Long:    subscribeLong,
 		Example: subscribeExample,
@@ -69,12 +81,28 @@ func newSubscribeCmd() *cobra.Command {
 	f.Uint64VarP(&s.limit, "limit", "n", 0, "stop after this `number` of messages; 0 means never")
 	f.VarP(&s.output, "output", "o", "output format")
 	f.Var(cli.PositiveDuration(&s.timeout), "timeout", "give up if the subscription doesn't start in time")
+	f.BoolVar(&s.json, "json", false, "same as --output json")
+	f.StringVar(&s.resume.path, "resume", "", "continue from the position in this `file`, and update it")
+	cmd.MarkFlagsMutuallyExclusive("json", "output")
 	cmd.ValidArgsFunction = cli.CompleteTopics(&s.Connection)
 	cli.CompleteFlag(cmd, "from", "first", "tip")
 	return cmd
 }
 
 func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []string) error {
+	if s.json {
+		s.output.Value = formatJSON
+	}
+	if s.resume.path != "" {
+		unlock, err := s.resume.lock()
+		if err != nil {
+			return err
+		}
+		defer unlock()
+		if err := s.resume.load(filters, &s.from.Start); err != nil {
+			return err
+		}
+	}
 	errs, bar := cmd.ErrOrStderr(), &cli.Progress{}
 	if s.untilTip && !cli.IsTerminal(cmd.OutOrStdout()) {
 		bar = cli.NewProgress(errs, 0, "seqs")
@@ -85,7 +113,7 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 		OnExpired: printExpired(errs),
 	})
 	if err != nil {
-		return err
+		return s.resume.advise(err)
 	}
 	defer sub.Close()
 	hint := time.AfterFunc(silence, func() { hintFilters(cmd.Context(), c, errs, filters) })
@@ -96,7 +124,7 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 	}
 	if errors.Is(err, context.Canceled) && cmd.Context().Err() != nil && !s.untilTip {
 		// Ctrl-C is the normal end of a live subscription.
-		if cli.IsTerminal(errs) {
+		if cli.IsTerminal(errs) && s.resume.path == "" {
 			fmt.Fprintf(errs, "\nto continue: --from %d\n", sub.Position().Seq+1)
 		}
 		return nil
@@ -138,27 +166,54 @@ const silence = 2 * time.Second
 func (s *subscribeCmd) print(cmd *cobra.Command, sub *client.Subscription, bar *cli.Progress, hint *time.Timer) (n uint64, err error) {
 	out := bufio.NewWriterSize(cmd.OutOrStdout(), 256<<10)
 	write, start := messagePrinter(s.output.Value), sub.Position().Seq
-	for {
-		b, err := sub.NextBatch(cmd.Context())
-		if err == io.EOF {
-			return n, nil
-		}
-		if err != nil {
-			return n, err
-		}
+	printBatch := func(messages iter.Seq[client.Delivery]) error {
 		hint.Stop()
-		for d := range b.All() {
+		for d := range messages {
 			if err := write(out, d); err != nil {
-				return n, err
+				return err
 			}
 			if n++; n == s.limit {
-				return n, out.Flush()
+				return io.EOF
 			}
 		}
-		bar.SetOf(int64(b.ScannedSeq()-start), int64(sub.TipSeq()-start))
-		b.Release()
+		bar.SetOf(int64(sub.Position().Seq-start), int64(sub.TipSeq()-start))
+		return out.Flush()
+	}
+	for {
+		// Flush also returns the errors of earlier writes, so the saved position never passes an unwritten message.
 		if err := out.Flush(); err != nil {
 			return n, err
 		}
+		if bad := s.resume.save(sub.Position(), cmd.OutOrStdout()); bad != nil || err == io.EOF {
+			return n, bad
+		}
+		if err = cmp.Or(err, cmd.Context().Err()); err != nil {
+			return n, err
+		}
+		err = s.readFor(cmd.Context(), saveEvery, sub, printBatch)
 	}
+}
+
+// readFor passes messages to handle until the period is over or an error occurs.
+func (s *subscribeCmd) readFor(ctx context.Context, period time.Duration, sub *client.Subscription, handle func(iter.Seq[client.Delivery]) error) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, period)
+	defer cancel()
+	for err == nil && ctx.Err() == nil {
+		if s.limit > 0 && s.resume.path != "" { // NextBatch could move the position past the limit
+			var d client.Delivery
+			if d, err = sub.Next(ctx); err == nil {
+				err = handle(slices.Values([]client.Delivery{d}))
+			}
+			continue
+		}
+		var b *client.Batch
+		if b, err = sub.NextBatch(ctx); err == nil {
+			err = handle(b.All())
+			b.Release()
+		}
+	}
+	if errors.Is(err, ctx.Err()) {
+		return nil
+	}
+	return err
 }

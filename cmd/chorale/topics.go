@@ -33,6 +33,7 @@ func newTopicsCmd() *cobra.Command {
 	t := topicsCmd{sort: cli.Choice{Value: "name", Allowed: []string{"name", "messages", "bytes"}}}
 	cmd := &cobra.Command{
 		Use:     "topics [FILTER...]",
+		Aliases: []string{"ls"},
 		Short:   "Show the tree of topics and their sizes",
 		Long:    topicsLong,
 		Example: "  chorale topics --depth 1 --sort bytes\n  chorale topics 'moby/docs/**' --depth 0",

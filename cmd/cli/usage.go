@@ -23,7 +23,7 @@ func Usagef(format string, args ...any) error {
 }
 
 // Prepare replaces cobra's argument and flag errors with clearer ones, in root and all its subcommands. It also adds
-// shell completion to every Choice flag.
+// shell completion to every Choice flag, and the alias ls to every list command.
 func Prepare(root *cobra.Command) {
 	root.SetFlagErrorFunc(flagError)
 	// For a command group such as "chorale members", print only the usage line that ends in "[command]".
@@ -38,6 +38,9 @@ func prepare(cmd *cobra.Command) {
 		cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() } // never called, but without it cobra ignores Args
 	case check != nil:
 		cmd.Args = func(cmd *cobra.Command, args []string) error { return argsError(cmd, args, check(cmd, args)) }
+	}
+	if cmd.Name() == "list" {
+		cmd.Aliases = []string{"ls"}
 	}
 	if cmd.Use == cmd.Name() {
 		cmd.ValidArgsFunction = cobra.NoFileCompletions

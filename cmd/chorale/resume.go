@@ -1,0 +1,99 @@
+package main
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"chorale/client"
+	"chorale/cmd/cli"
+	"chorale/disk"
+	"chorale/topic"
+
+	"github.com/gofrs/flock"
+)
+
+// saveEvery is how often subscribe updates the file of --resume.
+const saveEvery = time.Second
+
+// resumeFile keeps the position of a subscription between runs. If path is empty, it does nothing.
+type resumeFile struct {
+	path  string
+	saved string // the position in the file, if any
+}
+
+// lock keeps other commands from using the file. The lock is a separate file, because save replaces this one.
+func (r *resumeFile) lock() (unlock func() error, err error) {
+	if info, err := os.Lstat(r.path); err == nil && !info.Mode().IsRegular() {
+		return nil, cli.Usagef("--resume %s: want a regular file, or a new name", r.path)
+	}
+	l := flock.New(r.path + ".lock")
+	locked, err := l.TryLock()
+	if err != nil {
+		return nil, fmt.Errorf("--resume %s: %w. Choose a directory that you can write to", r.path, err)
+	}
+	if !locked {
+		return nil, fmt.Errorf("--resume %s: another process is using it. Give each subscriber its own file", r.path)
+	}
+	return l.Unlock, nil
+}
+
+// load sets start to the saved position. It changes nothing if the file is missing or empty.
+func (r *resumeFile) load(filters []string, start *client.Start) error {
+	text, err := os.ReadFile(r.path)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("--resume: %w", err)
+	}
+	if len(text) == 0 {
+		return nil
+	}
+	var p client.Position
+	if err := p.UnmarshalText(bytes.TrimSpace(text)); err != nil {
+		return cli.Usagef("--resume %s: %w. To start again, use a new file", r.path, err)
+	}
+	wanted, err := topic.ParseFilters(filters...)
+	if err != nil {
+		return err
+	}
+	if !slices.Equal(p.Filters, wanted.Canonical()) {
+		return cli.Usagef("--resume %s: the position belongs to the filters %s. To continue with other filters, use a new file and --from %d",
+			r.path, p.Filters, p.Seq+1)
+	}
+	*start, r.saved = client.Resume(p), p.String()
+	return nil
+}
+
+// advise adds advice to err if the cluster has refused the saved position.
+func (r *resumeFile) advise(err error) error {
+	if r.saved != "" && (errors.Is(err, client.ErrOtherCluster) || errors.Is(err, client.ErrOutOfRange)) {
+		return fmt.Errorf("--resume %s: %w\nCheck --context or --addr. If the cluster was restored or replaced, use a new file and --from", r.path, err)
+	}
+	return err
+}
+
+// save replaces the file atomically. All messages up to p must have been written to out. If out is a file, save syncs
+// it first, so that the position isn't ahead of the output after a power failure.
+func (r *resumeFile) save(p client.Position, out io.Writer) (err error) {
+	if r.path == "" || p.String() == r.saved {
+		return nil
+	}
+	if f, ok := out.(*os.File); ok {
+		if info, bad := f.Stat(); bad == nil && info.Mode().IsRegular() {
+			err = f.Sync()
+		}
+	}
+	if err == nil {
+		err = disk.WriteBytes(disk.OS(filepath.Dir(r.path)), ".", filepath.Base(r.path), []byte(p.String()+"\n"))
+	}
+	if err != nil {
+		return fmt.Errorf("can't save the position in %s: %w. The next run may repeat messages", r.path, err)
+	}
+	r.saved = p.String()
+	return nil
+}
