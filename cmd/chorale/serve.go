@@ -218,7 +218,8 @@ func printDev(out io.Writer, list []node.Addresses) {
 		apis = append(apis, a.API)
 	}
 	fmt.Fprintf(out, "\nThe cluster is ready. In another terminal:\n\n")
-	if apis[0] != cli.DefaultAddr {
+	// With a context, the commands below would go to another cluster.
+	if current, _ := cli.CurrentContext(); apis[0] != cli.DefaultAddr || current != cli.NoContext || os.Getenv(cli.EnvName("context")) != "" {
 		fmt.Fprintf(out, "  export %s=%s\n", cli.EnvName("addr"), strings.Join(apis, ","))
 	}
 	fmt.Fprintf(out, "  chorale publish app/hello 'first message'\n"+

@@ -28,6 +28,7 @@ type Connection struct {
 // AddFlags adds --addr.
 func (n *Connection) AddFlags(cmd *cobra.Command) {
 	n.Addrs = []string{DefaultAddr}
+	addContextFlag(cmd)
 	cmd.Flags().Var(&Addresses{List: &n.Addrs}, "addr", "API addresses of one or more nodes")
 }
 

@@ -88,6 +88,9 @@ func ask(cmd *cobra.Command, prompt string, confirms func(answer string) bool) e
 	if yes, err := cmd.Flags().GetBool("yes"); yes || err != nil {
 		return err
 	}
+	if name, _ := cmd.Flags().GetString("context"); name != "" && name != NoContext {
+		fmt.Fprintf(cmd.ErrOrStderr(), "You are using context %s (%s).\n", name, cmd.Flag("addr").Value)
+	}
 	fmt.Fprint(cmd.ErrOrStderr(), prompt)
 	answer, err := "", errors.New("no answer on stdin: nothing was changed; use --yes to skip the prompt")
 	for line, bad := range Lines(cmd.Context(), cmd.InOrStdin()) {

@@ -28,15 +28,46 @@ type setting struct {
 	place string // where the value came from, for error messages; such as "CHORALE_ADDR" or "chorale.conf:3: addr"
 }
 
+// source returns the setting for a flag, if it has one.
+type source func(flag string) (setting, bool)
+
+// sources is a list in order of precedence.
+type sources []source
+
+func (all sources) lookup(flag string) (setting, bool) {
+	for _, source := range all {
+		if s, ok := source(flag); ok {
+			return s, true
+		}
+	}
+	return setting{}, false
+}
+
 // Apply fills in the flags that the command line didn't set. It looks in the environment first, then in the config file.
+// Connection flags can also come from a context: see chooseContext.
 func Apply(cmd *cobra.Command) error {
 	file, err := configFile(cmd)
 	if err != nil {
 		return err
 	}
 	warnUnknown(cmd)
+	find, err := withContext(cmd, sources{fromEnv, fromFile(file)}, contextKeys())
+	if err != nil {
+		return err
+	}
+	return fill(cmd, find)
+}
+
+// SetBy returns the environment variable or the place in the config file that sets a flag, or "".
+func SetBy(cmd *cobra.Command, flag string) string {
+	file, _ := configFile(cmd) // Apply has reported any error
+	s, _ := sources{fromEnv, fromFile(file)}.lookup(flag)
+	return s.place
+}
+
+func fill(cmd *cobra.Command, find source) (err error) {
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
-		s, ok := lookup(file, f.Name)
+		s, ok := find(f.Name)
 		if err != nil || !ok || f.Changed || slices.Contains(commandLineOnly, f.Name) {
 			return
 		}
@@ -53,16 +84,22 @@ func Apply(cmd *cobra.Command) error {
 	return err
 }
 
-// lookup returns the value of a flag from the environment, or else from the file. Kubernetes and Docker set
+// fromEnv returns the value of a flag from the environment. Kubernetes and Docker set
 // CHORALE_PORT to something like tcp://10.0.0.9:7070 if a service is called chorale. Such a value isn't meant for
-// --port, so lookup ignores it.
-func lookup(file map[string]setting, flag string) (setting, bool) {
+// --port, so fromEnv ignores it.
+func fromEnv(flag string) (setting, bool) {
 	value := os.Getenv(EnvName(flag))
 	if value != "" && !(strings.HasSuffix(flag, "port") && strings.Contains(value, "://")) {
 		return setting{value, EnvName(flag)}, true
 	}
-	s, ok := file[flag]
-	return s, ok
+	return setting{}, false
+}
+
+func fromFile(file map[string]setting) source {
+	return func(flag string) (setting, bool) {
+		s, ok := file[flag]
+		return s, ok
+	}
 }
 
 // EnvName returns the environment variable of a flag, such as CHORALE_TIP_SIZE for tip-size.
@@ -95,12 +132,16 @@ func configFile(cmd *cobra.Command) (map[string]setting, error) {
 	if path == "" {
 		return nil, nil
 	}
+	return readConfig(path, flagNames(cmd.Root()))
+}
+
+func readConfig(path string, allowed []string) (map[string]setting, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, &UsageError{err}
 	}
 	defer f.Close()
-	return parseConfig(path, f, flagNames(cmd.Root()))
+	return parseConfig(path, f, allowed)
 }
 
 // flagNames lists the flags of all commands. The config file may set any of them, so a node and the clients on the

@@ -8,13 +8,13 @@ import (
 
 // TestServiceLinks checks that the CHORALE_PORT which Kubernetes and Docker set isn't used for --port.
 func TestServiceLinks(t *testing.T) {
-	fromEnv := func() string { s, _ := lookup(nil, "port"); return s.value }
+	port := func() string { s, _ := fromEnv("port"); return s.value }
 	t.Setenv("CHORALE_PORT", "tcp://10.0.0.9:7070")
-	if got := fromEnv(); got != "" {
+	if got := port(); got != "" {
 		t.Errorf("--port is %q", got)
 	}
 	t.Setenv("CHORALE_PORT", "7070")
-	if got := fromEnv(); got != "7070" {
+	if got := port(); got != "7070" {
 		t.Errorf("--port is %q", got)
 	}
 }
