@@ -237,9 +237,12 @@ func (b *backupCmd) restore(cmd *cobra.Command, args []string) error {
 	t := cli.Table(cmd.OutOrStdout())
 	describe(t, d)
 	fmt.Fprintf(t, "new cluster\t%x, with node %s in %s\n", cluster, b.id, b.data)
-	fmt.Fprintf(t, "\nStart it with:  chorale serve --id %s --data %s\n", b.id, b.data)
-	fmt.Fprintf(t, "Add others with:  chorale serve --id ID --data EMPTY --join HOST:PORT  (the gossip address of %s)\n", b.id)
-	return t.Flush()
+	if err := t.Flush(); err != nil {
+		return err
+	}
+	_, err = fmt.Fprintf(cmd.OutOrStdout(), "\nStart it with:  chorale serve --id %s --data %s\n"+
+		"Add others with:  chorale serve --id ID --data EMPTY --join HOST:PORT  (its gossip address)\n", b.id, b.data)
+	return err
 }
 
 // diskFull adds advice to a disk-full error.

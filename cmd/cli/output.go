@@ -7,7 +7,6 @@ import (
 	"os"
 	"strconv"
 	"strings"
-	"text/tabwriter"
 	"time"
 
 	"github.com/schollz/progressbar/v3"
@@ -49,9 +48,6 @@ func IsTerminal(stream any) bool {
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// Table returns a writer that aligns columns, which are separated by tabs.
-func Table(w io.Writer) *tabwriter.Writer { return tabwriter.NewWriter(w, 0, 0, 2, ' ', 0) }
-
 // JSON prints v as an indented object. Convert a protobuf message with Object before you pass it to JSON.
 func JSON(w io.Writer, v any) error {
 	e := json.NewEncoder(w)
@@ -61,7 +57,8 @@ func JSON(w io.Writer, v any) error {
 }
 
 // Object converts a protobuf message to a map for encoding/json. Unlike protojson, it keeps 64-bit integers as
-// numbers instead of strings. Fields such as last_time become RFC 3339 times.
+// numbers instead of strings. Fields such as last_time become RFC 3339 times. Durations such as left_nanos become
+// left_seconds.
 func Object(m proto.Message) map[string]any { return object(m.ProtoReflect()) }
 
 func object(m protoreflect.Message) map[string]any {
@@ -82,6 +79,8 @@ func object(m protoreflect.Message) map[string]any {
 			if ns := v.Int(); ns != 0 {
 				out[name] = time.Unix(0, ns).UTC()
 			}
+		case f.Kind() == protoreflect.Int64Kind && strings.HasSuffix(name, "_nanos"):
+			out[strings.TrimSuffix(name, "nanos")+"seconds"] = time.Duration(v.Int()).Seconds()
 		default:
 			out[name] = value(f, v)
 		}
