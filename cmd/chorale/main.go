@@ -74,7 +74,9 @@ Filters:  a/b  one topic    a/b/**  a subtree    a/*/c  any one level    **  eve
 
 You can also set flags with an environment variable (CHORALE_TIP_SIZE=1GiB) or a line in
 the --config file (tip-size = 1GiB). Flags override the environment, which overrides the
-file. --yes works only on the command line.
+file. --yes works only on the command line. For several clusters, see "chorale context".
+
+With --json, sizes are in bytes, durations are in seconds, and times are RFC 3339 in UTC.
 
 Exit codes: 0 success, 1 failure, 2 wrong usage. A node exits with 3 if it was removed from the
 cluster, or if another copy of its data directory is in use. Don't restart the node with that
@@ -105,23 +107,31 @@ func newRootCmd() *cobra.Command {
 			root.AddCommand(cmd)
 		}
 	}
-	root.AddCommand(newVersionCmd())
+	root.AddCommand(newContextCmd(), newManCmd(), newVersionCmd())
 	root.InitDefaultCompletionCmd()
 	cli.Prepare(root)
 	return root
 }
 
 func newVersionCmd() *cobra.Command {
-	return &cobra.Command{
+	var asJSON bool
+	cmd := &cobra.Command{
 		Use:   "version",
 		Short: "Print version and build information",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if asJSON {
+				return cli.JSON(cmd.OutOrStdout(), map[string]any{
+					"version": versionString(), "go": runtime.Version(), "os": runtime.GOOS, "arch": runtime.GOARCH, "feature_level": node.FeatureLevel(),
+				})
+			}
 			_, err := fmt.Fprintf(cmd.OutOrStdout(), "chorale %s (%s %s/%s), feature level %d\n",
 				versionString(), runtime.Version(), runtime.GOOS, runtime.GOARCH, node.FeatureLevel())
 			return err
 		},
 	}
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print a JSON object")
+	return cmd
 }
 
 // version is set by the linker: go build -ldflags '-X main.version=v1.2.3'.

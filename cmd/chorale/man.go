@@ -1,0 +1,60 @@
+package main
+
+import (
+	"os"
+	"regexp"
+	"strings"
+
+	"chorale/cmd/cli"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/cobra/doc"
+	"github.com/spf13/pflag"
+)
+
+func newManCmd() *cobra.Command {
+	return &cobra.Command{
+		Use:               "man DIR",
+		Short:             "Write a man page for each command",
+		Example:           "  chorale man ~/.local/share/man/man1\n  man chorale-subscribe",
+		Args:              cobra.ExactArgs(1),
+		ValidArgsFunction: cli.FirstArg(cobra.FixedCompletions(nil, cobra.ShellCompDirectiveFilterDirs)),
+		RunE: func(_ *cobra.Command, args []string) error {
+			if err := os.MkdirAll(args[0], 0o755); err != nil {
+				return err
+			}
+			root := newRootCmd()
+			toMarkdown(root)
+			return doc.GenManTree(root, &doc.GenManHeader{Source: "Chorale", Manual: "Chorale Manual"}, args[0])
+		},
+	}
+}
+
+var markup = regexp.MustCompile(`[\\*_<>\[\]]`)
+
+// toMarkdown rewrites the help of cmd and its subcommands as Markdown, which cobra/doc expects. Otherwise the pages
+// would lose the stars of filters and the alignment of tables.
+func toMarkdown(cmd *cobra.Command) {
+	escape := func(s string) string { return markup.ReplaceAllString(s, `\$0`) }
+	paragraphs := strings.Split(cmd.Long, "\n\n")
+	for i, p := range paragraphs {
+		if strings.Contains(p, "  ") || strings.Contains(p, "\t") {
+			paragraphs[i] = "```\n" + p + "\n```"
+		} else {
+			paragraphs[i] = escape(p)
+		}
+	}
+	cmd.Long, cmd.Short, cmd.DisableAutoGenTag = strings.Join(paragraphs, "\n\n"), escape(cmd.Short), true
+	cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
+		if c, ok := f.Value.(*cli.Choice); ok {
+			f.Usage += ": " + strings.Join(c.Allowed, ", ")
+		}
+		if host, _ := os.Hostname(); f.Name == "id" && f.DefValue == host { // the pages may be installed elsewhere
+			f.DefValue = "HOSTNAME"
+		}
+		f.Usage = escape(f.Usage)
+	})
+	for _, sub := range cmd.Commands() {
+		toMarkdown(sub)
+	}
+}
