@@ -27,10 +27,10 @@ type Report struct {
 	// Measured describes the interval that Latency covers, such as "from publish to delivery".
 	Measured string `json:"measured"`
 	// Latency is nil if nothing was measured.
-	Latency *Latency `json:"latency_ms,omitempty"`
+	Latency *Latency `json:"latency_seconds,omitempty"`
 }
 
-// Latency holds percentiles in milliseconds.
+// Latency holds percentiles in seconds.
 type Latency struct {
 	P50  float64 `json:"p50"`
 	P90  float64 `json:"p90"`
@@ -68,8 +68,8 @@ func newReport(tallies []*tally, took time.Duration, measured string) *Report {
 		MessagesPerSecond: float64(all.messages) / seconds, BytesPerSecond: float64(all.bytes) / seconds, Measured: measured,
 	}
 	if all.latency.TotalCount() > 0 {
-		at := func(percent float64) float64 { return float64(all.latency.ValueAtPercentile(percent)) / 1000 }
-		r.Latency = &Latency{P50: at(50), P90: at(90), P99: at(99), P999: at(99.9), Max: float64(all.latency.Max()) / 1000}
+		at := func(percent float64) float64 { return float64(all.latency.ValueAtPercentile(percent)) / 1e6 }
+		r.Latency = &Latency{P50: at(50), P90: at(90), P99: at(99), P999: at(99.9), Max: float64(all.latency.Max()) / 1e6}
 	}
 	return r
 }
@@ -79,12 +79,12 @@ func (r *Report) WriteTable(w io.Writer) error {
 	fmt.Fprintf(t, "messages\t%d\tin %.2f s, clients: %d\n", r.Messages, r.Seconds, r.Clients)
 	fmt.Fprintf(t, "rate\t%.0f/s\t%.1f MiB/s of payload\n", r.MessagesPerSecond, r.BytesPerSecond/(1<<20))
 	if l := r.Latency; l != nil {
-		fmt.Fprintf(t, "latency\t%.2f ms\tmedian %s\n", l.P50, r.Measured)
+		fmt.Fprintf(t, "latency\t%.2f ms\tmedian %s\n", l.P50*1000, r.Measured)
 		for _, row := range []struct {
-			name string
-			ms   float64
+			name    string
+			seconds float64
 		}{{"90 %", l.P90}, {"99 %", l.P99}, {"99.9 %", l.P999}, {"max", l.Max}} {
-			fmt.Fprintf(t, "\t%.2f ms\t%s\n", row.ms, row.name)
+			fmt.Fprintf(t, "\t%.2f ms\t%s\n", row.seconds*1000, row.name)
 		}
 	}
 	return t.Flush()

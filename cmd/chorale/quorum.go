@@ -51,7 +51,7 @@ func newRecoverQuorumCmd() *cobra.Command {
 		ValidArgsFunction: cobra.FixedCompletions(nil, cobra.ShellCompDirectiveFilterDirs),
 	}
 	cmd.Flags().BoolVar(&c.inspect, "inspect", false, "only show what each directory contains")
-	cmd.Flags().BoolVar(&c.json, "json", false, "with --inspect: print a JSON array")
+	cmd.Flags().BoolVar(&c.json, "json", false, "print a JSON object, or an array with --inspect")
 	cli.AddYes(cmd)
 	return cmd
 }
@@ -60,8 +60,6 @@ func (c *recoverQuorumCmd) run(cmd *cobra.Command, dirs []string) error {
 	switch {
 	case c.inspect:
 		return c.compare(cmd, dirs)
-	case c.json:
-		return cli.Usagef("--json needs --inspect")
 	case len(dirs) > 1:
 		return cli.Usagef("only one data directory can be recovered. Use --inspect to compare several")
 	}
@@ -104,6 +102,9 @@ func (c *recoverQuorumCmd) compare(cmd *cobra.Command, dirs []string) error {
 
 func (c *recoverQuorumCmd) recover(cmd *cobra.Command, s *datadir.Recovery) error {
 	out := cmd.OutOrStdout()
+	if c.json {
+		out = cmd.ErrOrStderr()
+	}
 	if err := printReport(out, s.Report); err != nil {
 		return err
 	}
@@ -126,6 +127,9 @@ Node %s is now the only voter of a new cluster, %x.
 2. Start this node as usual.
 3. Start the others with empty data directories and --join, without --bootstrap-expect.
 `, s.Node, cluster)
+	if err == nil && c.json {
+		return cli.JSON(cmd.OutOrStdout(), map[string]any{"node_id": s.Node, "cluster_id": fmt.Sprintf("%x", cluster), "last_seq": s.LastSeq})
+	}
 	return err
 }
 
@@ -138,8 +142,8 @@ func printReport(w io.Writer, r datadir.Report) error {
 	if r.LastSeq > 0 {
 		messages = cli.Count(r.OldestSeq) + " to " + cli.Count(r.LastSeq)
 	}
-	if r.LastTime > 0 {
-		newest = time.Unix(0, r.LastTime).UTC().Format(time.RFC3339)
+	if !r.LastTime.IsZero() {
+		newest = r.LastTime.Format(time.RFC3339)
 	}
 	if len(r.Missing) > 0 {
 		var names []string
@@ -196,8 +200,8 @@ func consequences(r datadir.Report) string {
 	if len(others) > 0 {
 		lines = append(lines,
 			fmt.Sprintf("- Node %s becomes the only voter. These nodes are removed: %s.", r.Node, strings.Join(others, ", ")),
-			"- If a majority of the old voters starts with its old data directories, it continues as the old cluster,",
-			"  and messages published there are lost. Empty or move these directories before you start this node.")
+			"- If a majority of the old voters starts with its old data, it continues as the old cluster.",
+			"  Messages published there are lost. Empty or move these directories before you start this node.")
 	}
 	lines = append(lines, fmt.Sprintf("- This node has messages up to %s. Acknowledged messages after that are lost.", cli.Count(r.LastSeq)))
 	if r.LastSeq > r.CommittedSeq {

@@ -210,7 +210,7 @@ func (r *retentionCmd) list(cmd *cobra.Command, c *client.Client, _ []string) er
 			OldestSeq  uint64         `json:"oldest_seq"`
 			OldestTime time.Time      `json:"oldest_time,omitzero"`
 			Bytes      uint64         `json:"bytes"`
-		}{policies(kept), kept.OldestSeq, unixNano(kept.OldestTime), kept.Bytes})
+		}{policies(kept), kept.OldestSeq, unixNano(kept.OldestTime).UTC(), kept.Bytes})
 	}
 	return printRetention(cmd.OutOrStdout(), kept)
 }
@@ -225,10 +225,11 @@ func unixNano(ns int64) time.Time {
 
 // policyStatus is a policy and what it has deleted. If neither limit is set, the policy has been removed.
 type policyStatus struct {
-	Filter        string `json:"filter"`
-	MaxAge        string `json:"max_age,omitempty"` // in the format of --age
-	MaxBytes      uint64 `json:"max_bytes,omitempty"`
-	DeletedBefore uint64 `json:"deleted_before"` // a seq; 0 or 1 means that nothing was deleted
+	Filter        string  `json:"filter"`
+	MaxAge        float64 `json:"max_age_seconds,omitempty"`
+	MaxBytes      uint64  `json:"max_bytes,omitempty"`
+	DeletedBefore uint64  `json:"deleted_before"` // a seq; 0 or 1 means that nothing was deleted
+	age           string  // MaxAge in the format of --age
 }
 
 // policies returns the status of all policies, starting with the policy of the whole stream.
@@ -241,7 +242,7 @@ func policies(kept *api.GetRetentionResponse) []policyStatus {
 	for i, p := range append(slices.Clone(kept.GetPolicies()), kept.GetRules()...) {
 		row := policyStatus{Filter: p.Filter, MaxBytes: p.MaxBytes, DeletedBefore: kept.OldestSeq}
 		if p.MaxAge > 0 {
-			row.MaxAge = cli.DurationString(time.Duration(p.MaxAge))
+			row.MaxAge, row.age = time.Duration(p.MaxAge).Seconds(), cli.DurationString(time.Duration(p.MaxAge))
 		}
 		if i >= len(kept.Policies) {
 			row.DeletedBefore = deleted.Of(p.Filter)
@@ -273,7 +274,7 @@ func printRetention(w io.Writer, kept *api.GetRetentionResponse) error {
 		if p.DeletedBefore > 1 {
 			deleted = "before seq " + cli.Count(p.DeletedBefore)
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\n", p.Filter, cmp.Or(p.MaxAge, "-"), bytes, deleted)
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\n", p.Filter, cmp.Or(p.age, "-"), bytes, deleted)
 	}
 	fmt.Fprintf(t, "\noldest message\t%s", cli.Count(kept.OldestSeq))
 	if kept.OldestTime > 0 {

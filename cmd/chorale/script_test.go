@@ -38,6 +38,7 @@ func TestMain(m *testing.M) {
 // API at $PORT. In addition to the usual commands, there are
 //
 //	exits CODE COMMAND...     run it, want this exit code
+//	conforms COMMAND...       run it without and with --json, and check the form of its output
 //	payload FILE BYTES        make a file
 //	lines FILE COUNT          make a file of numbered lines
 //	pack FILE                 make FILE.gz and FILE.zst
@@ -92,6 +93,8 @@ func TestScripts(t *testing.T) {
 			"risen":   risen,
 			"grows":   grows,
 			"disk":    smallDisk,
+
+			"conforms": conforms,
 		},
 	})
 }

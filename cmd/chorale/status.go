@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -23,6 +24,7 @@ const statusLong = `Show the state of the cluster and of each node. The command 
 all other members that it can reach. --json shows much more.
 
 --watch refreshes the status every second (see --every), and shows how fast messages arrive.
+With --json, it prints one object per line.
 
 --ready prints nothing and succeeds if every node in --addr is ready. Use it in scripts and
 health checks. Add --wait to give the nodes time to become ready.`
@@ -56,7 +58,8 @@ func newStatusCmd() *cobra.Command {
 	f.Var(cli.DurationOrZero(&s.wait), "wait", "with --ready: wait up to this long for the nodes")
 	f.BoolVarP(&s.watch, "watch", "w", false, "repeat until interrupted")
 	f.Var(cli.PositiveDuration(&s.every), "every", "with --watch: time between updates")
-	cmd.MarkFlagsMutuallyExclusive("watch", "ready", "json")
+	cmd.MarkFlagsMutuallyExclusive("ready", "watch")
+	cmd.MarkFlagsMutuallyExclusive("ready", "json")
 	return cmd
 }
 
@@ -75,6 +78,8 @@ func (s *statusCmd) run(cmd *cobra.Command, _ []string) error {
 	switch {
 	case s.ready:
 		return s.awaitReady(cmd.Context(), c)
+	case s.watch && s.json:
+		return s.repeatJSON(cmd, c)
 	case s.watch:
 		return s.repeat(cmd, c)
 	}
@@ -186,6 +191,18 @@ func (s *statusCmd) repeat(cmd *cobra.Command, c *client.Client) error {
 			return nil
 		}
 	}
+}
+
+// repeatJSON is like repeat, but prints one JSON object per line.
+func (s *statusCmd) repeatJSON(cmd *cobra.Command, c *client.Client) (err error) {
+	ctx := cmd.Context()
+	wait.Until(ctx, s.every, func() bool {
+		if nodes, _ := s.ask(ctx, c); ctx.Err() == nil { // the object includes the error of each node
+			err = json.NewEncoder(cmd.OutOrStdout()).Encode(statusObject(nodes))
+		}
+		return err != nil
+	})
+	return err
 }
 
 func statusObject(nodes []cli.NodeStatus) any {

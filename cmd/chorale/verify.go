@@ -131,7 +131,7 @@ func filesOf(ctx context.Context, n cli.NodeStatus, deep bool) nodeFiles {
 
 // difference is a file that isn't the same on all nodes.
 type difference struct {
-	Node    string `json:"node"`
+	Node    string `json:"node_id"`
 	File    string `json:"file"`
 	First   uint64 `json:"first_seq"`
 	Last    uint64 `json:"last_seq"`
@@ -183,7 +183,7 @@ func compareFiles(nodes []nodeFiles) (out []difference) {
 
 func (v *verifyCmd) printFiles(w io.Writer, nodes []nodeFiles, differences []difference) error {
 	type row struct {
-		Node        string `json:"node"`
+		Node        string `json:"node_id"`
 		Address     string `json:"address"`
 		Files       int    `json:"files"`
 		Bytes       uint64 `json:"bytes"`

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"chorale/node/raftlog"
 	"chorale/node/replica"
@@ -53,8 +54,8 @@ type Report struct {
 	// CommittedSeq is the last seq that is known to be committed. Later messages may never have been acknowledged.
 	CommittedSeq uint64 `json:"committed_seq"`
 	LastSeq      uint64 `json:"last_seq"`
-	// LastTime is the time of the newest message in Unix nanoseconds, or 0 if there are no messages.
-	LastTime int64 `json:"last_time"`
+	// LastTime is the time of the newest message, or zero if there are no messages.
+	LastTime time.Time `json:"last_time,omitzero"`
 	// Missing lists data files that are missing or damaged.
 	Missing []File `json:"missing_files"`
 	// Servers is Raft's newest configuration.
@@ -197,7 +198,10 @@ func (r *Recovery) applyLog() error {
 func (r *Recovery) fillReport() {
 	v, id := r.fsm.View(), r.dir.Identity()
 	r.Node, r.Unfinished = id.Node, id.Recovering
-	r.OldestSeq, r.LastSeq, r.LastTime = r.history.Oldest(), v.LastSeq, v.LastTime
+	r.OldestSeq, r.LastSeq = r.history.Oldest(), v.LastSeq
+	if v.LastTime != 0 {
+		r.LastTime = time.Unix(0, v.LastTime).UTC()
+	}
 	// All messages in the manifest are committed, because a leader only adds messages that it has applied.
 	r.CommittedSeq = max(r.CommittedSeq, r.history.Manifest().End())
 	if v.Genesis.Cluster != (raftfsm.ClusterID{}) {

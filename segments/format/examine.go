@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"fmt"
 	"io"
+	"time"
 
 	"chorale/message"
 )
@@ -16,8 +17,8 @@ type Report struct {
 	Hash      string        `json:"sha256"`
 	First     uint64        `json:"first_seq"`
 	Last      uint64        `json:"last_seq"`
-	FirstTime int64         `json:"first_time_ns"`
-	LastTime  int64         `json:"last_time_ns"`
+	FirstTime time.Time     `json:"first_time,omitzero"`
+	LastTime  time.Time     `json:"last_time,omitzero"`
 	Messages  uint64        `json:"messages"`
 	Footer    Footer        `json:"-"`
 	Blocks    int           `json:"blocks"`
@@ -50,7 +51,7 @@ func (r *Report) Err() error { return r.first }
 // each message's link to the previous message of its topic. Then it rebuilds the indexes from the messages and compares them
 // with the stored indexes. If the file is damaged, the report describes the readable parts.
 func Examine(r io.ReaderAt, size int64, path string) *Report {
-	x := &Report{Path: path, Bytes: size}
+	x := &Report{Path: path, Bytes: size, Topics: []TopicVolume{}, Findings: []string{}} // not null in JSON
 	sum := sha256.New()
 	_, err := io.Copy(sum, io.NewSectionReader(r, 0, size))
 	x.add(err)
@@ -61,7 +62,8 @@ func Examine(r io.ReaderAt, size int64, path string) *Report {
 		return x
 	}
 	h := f.Header
-	x.Footer, x.First, x.Last, x.FirstTime, x.LastTime = f.Footer, h.First, h.Last, h.FirstTime, h.LastTime
+	x.Footer, x.First, x.Last = f.Footer, h.First, h.Last
+	x.FirstTime, x.LastTime = time.Unix(0, h.FirstTime).UTC(), time.Unix(0, h.LastTime).UTC()
 	x.Topics, err = f.Topics(r)
 	x.add(err)
 	index, err := f.Index(r)

@@ -56,7 +56,7 @@ func (r *Report) print(w io.Writer, topics bool) error {
 	row("sha256", r.Hash)
 	if r.First > 0 {
 		row("seqs", fmt.Sprintf("%d to %d, %d messages", r.First, r.Last, r.Messages))
-		row("times", timeText(r.FirstTime)+" to "+timeText(r.LastTime))
+		row("times", r.FirstTime.Format(time.RFC3339Nano)+" to "+r.LastTime.Format(time.RFC3339Nano))
 		row("blocks", fmt.Sprintf("%d, %d bytes, %d bytes uncompressed", r.Blocks, r.Footer.Blocks, r.Records))
 		for i, s := range r.Footer.Sections {
 			row(Section(i), fmt.Sprintf("%d bytes at %d", s.Bytes, s.Off))
@@ -80,5 +80,3 @@ func (r *Report) print(w io.Writer, topics bool) error {
 	}
 	return tw.Flush()
 }
-
-func timeText(ns int64) string { return time.Unix(0, ns).UTC().Format(time.RFC3339Nano) }
