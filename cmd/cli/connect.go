@@ -31,6 +31,7 @@ type Connection struct {
 // AddFlags adds --addr and the flags for credentials.
 func (n *Connection) AddFlags(cmd *cobra.Command) {
 	n.Addrs = []string{DefaultAddr}
+	addContextFlag(cmd)
 	cmd.Flags().Var(&Addresses{List: &n.Addrs}, "addr", "API addresses of one or more nodes")
 	n.addCredentialFlags(cmd)
 }
