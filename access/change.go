@@ -19,7 +19,7 @@ const (
 
 // Change is the command that changes a policy. Besides By, exactly one field is set.
 type Change struct {
-	By ID // the token that makes the change
+	By Credential // of the token that makes the change
 	// Create adds a child of By. Apply sets its ID and Parent, and makes it expire no later than its parent.
 	Create *Token `json:",omitempty"`
 	// Revoke deletes the token with this name and its descendants.
@@ -33,12 +33,12 @@ type Change struct {
 type Rotation struct{ Name, Hash string }
 
 // Apply returns the policy after the change in the Raft entry with the given index. It checks the rights of c.By here, in log
-// order, so a token can change nothing after it was revoked.
+// order, so a token can change nothing after it was revoked or rotated.
 func (p *Policy) Apply(index uint64, c Change) (*Policy, error) {
-	by := p.ByID(c.By)
+	by := p.ByCredential(c.By)
 	switch {
 	case by == nil:
-		return nil, fmt.Errorf("%w: the token was revoked", ErrDenied)
+		return nil, fmt.Errorf("%w: the token was revoked, or its secret was replaced", ErrDenied)
 	case len(by.Admin) == 0:
 		return nil, by.CheckAdmin(everything)
 	case c.Create != nil:
@@ -63,7 +63,7 @@ func (p *Policy) create(by *Token, id ID, t Token) (*Policy, error) {
 	if p.byName[t.Name] != nil {
 		return nil, fmt.Errorf("%w: a token named %s already exists: choose another name, or rotate or revoke that token", ErrInvalid, t.Name)
 	}
-	if len(slices.Collect(p.lineage(by.ID))) >= maxDepth {
+	if p.Depth(by) >= maxDepth {
 		return nil, fmt.Errorf("%w: tokens can be nested %d deep: create this one with an ancestor of token %s", ErrInvalid, maxDepth, by.Name)
 	}
 	if len(p.tokens) >= maxEntries || !by.Operator() && len(p.Tokens(p.Team(by))) > maxDelegated {

@@ -37,6 +37,23 @@ func (p *Policy) ByID(id ID) *Token {
 	return p.byID[id]
 }
 
+// Credential identifies a token and its current secret, without revealing the secret. The zero value is Root.
+type Credential struct {
+	ID   ID
+	Hash string
+}
+
+// Credential returns what identifies t until it is rotated or revoked.
+func (t *Token) Credential() Credential { return Credential{t.ID, t.Hash} }
+
+// ByCredential returns a token, or nil.
+func (p *Policy) ByCredential(c Credential) *Token {
+	if t := p.ByID(c.ID); t != nil && t.Hash == c.Hash {
+		return t
+	}
+	return nil
+}
+
 // BySecret returns a token, or nil. It compares hashes, so its timing reveals nothing about the secrets.
 func (p *Policy) BySecret(secret string) *Token { return p.byHash[HashSecret(secret)] }
 
@@ -63,6 +80,9 @@ func (p *Policy) Team(t *Token) *Token {
 	}
 	return t
 }
+
+// Depth returns the number of a token's ancestors, including Root.
+func (p *Policy) Depth(t *Token) int { return len(slices.Collect(p.lineage(t.ID))) }
 
 // lineage ranges over a token and its ancestors, except Root.
 func (p *Policy) lineage(id ID) iter.Seq[*Token] {

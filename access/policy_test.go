@@ -11,14 +11,16 @@ import (
 	"pgregory.net/rapid"
 )
 
+var ops, team, app, other = Credential{1, HashSecret("ops")}, Credential{2, HashSecret("team")}, Credential{3, HashSecret("app")}, Credential{ID: 4}
+
 // delegated returns a policy with the tokens ops (1) > team (2) > app (3), and ops > other (4).
 func delegated(t *testing.T) *Policy {
 	p := new(Policy)
 	for i, c := range []Change{
 		{Create: &Token{Name: "ops", Hash: HashSecret("ops"), Rights: Rights{Admin: []string{"**"}}}},
-		{By: 1, Create: &Token{Name: "team", Hash: HashSecret("team"), Rights: Rights{Admin: []string{"a/b/**"}, Subscribe: []string{"news"}}}},
-		{By: 2, Create: &Token{Name: "app", Hash: HashSecret("app"), Rights: Rights{Publish: []string{"a/b/c"}}}},
-		{By: 1, Create: &Token{Name: "other", Rights: Rights{Admin: []string{"**"}}}},
+		{By: ops, Create: &Token{Name: "team", Hash: HashSecret("team"), Rights: Rights{Admin: []string{"a/b/**"}, Subscribe: []string{"news"}}}},
+		{By: team, Create: &Token{Name: "app", Hash: HashSecret("app"), Rights: Rights{Publish: []string{"a/b/c"}}}},
+		{By: ops, Create: &Token{Name: "other", Rights: Rights{Admin: []string{"**"}}}},
 	} {
 		var err error
 		if p, err = p.Apply(uint64(i+1), c); err != nil {
@@ -29,7 +31,6 @@ func delegated(t *testing.T) *Policy {
 }
 
 func TestDelegation(t *testing.T) {
-	const team, app, other = 2, 3, 4
 	grant := func(filter string) *Token { return &Token{Name: "new", Rights: Rights{Subscribe: []string{filter}}} }
 	limit := func(token, subtree string) *Limit { return &Limit{Scope{token, subtree}, Quota{Bytes: 1}} }
 	for name, c := range map[string]struct {
@@ -43,7 +44,8 @@ func TestDelegation(t *testing.T) {
 		"grant what it only reads":    {Change{By: team, Create: grant("news")}, ErrDenied},
 		"grant an invalid filter":     {Change{By: team, Create: grant("a/b/**/x")}, ErrInvalid},
 		"create without admin rights": {Change{By: app, Create: &Token{Name: "new"}}, ErrDenied},
-		"create after revocation":     {Change{By: 9, Create: &Token{Name: "new"}}, ErrDenied},
+		"create after revocation":     {Change{By: Credential{ID: 9}, Create: &Token{Name: "new"}}, ErrDenied},
+		"rotate with an old secret":   {Change{By: Credential{2, "old"}, Rotate: &Rotation{"team", "x"}}, ErrDenied},
 		"take a name":                 {Change{By: team, Create: &Token{Name: "ops"}}, ErrInvalid},
 		"revoke a child":              {Change{By: team, Revoke: "app"}, nil},
 		"revoke the parent":           {Change{By: team, Revoke: "ops"}, ErrNotFound},
@@ -90,7 +92,7 @@ func TestNoEscalation(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := new(Policy)
 		for index := uint64(1); index < 20; index++ {
-			c := Change{By: rapid.SampledFrom(append(p.Tokens(Root), Root)).Draw(t, "by").ID}
+			c := Change{By: rapid.SampledFrom(append(p.Tokens(Root), Root)).Draw(t, "by").Credential()}
 			if name := names.Draw(t, "name"); p.byName[name] != nil {
 				c.Revoke = name
 			} else {

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strings"
 
 	"chorale/topic"
 )
@@ -25,8 +26,8 @@ const AuditTopic = "_audit"
 
 const everything = "**"
 
-// maxFilters limits the number of filters in the rights of a token.
-const maxFilters = 100
+// These limit the rights of one token, so that the list of all tokens fits into one response.
+const maxFilters, maxFilterBytes = 100, 2048
 
 // Rights lists the filters that a token may use. Rights only add up: there is no rule that denies.
 type Rights struct {
@@ -71,8 +72,8 @@ func (t *Token) prepare() (err error) {
 	if !validName.MatchString(t.Name) {
 		return fmt.Errorf("%w: token name %.70q: want 1 to 64 letters, digits and ._@-, the first a letter or digit", ErrInvalid, t.Name)
 	}
-	if n := len(t.Publish) + len(t.Subscribe) + len(t.Admin); n > maxFilters {
-		return fmt.Errorf("%w: a token with %d filters: at most %d are allowed", ErrInvalid, n, maxFilters)
+	if all := slices.Concat(t.Publish, t.Subscribe, t.Admin); len(all) > maxFilters || len(strings.Join(all, "")) > maxFilterBytes {
+		return fmt.Errorf("%w: a token can have %d filters with %d bytes in total: use wider filters", ErrInvalid, maxFilters, maxFilterBytes)
 	}
 	for _, list := range []*[]string{&t.Publish, &t.Subscribe, &t.Admin} {
 		if len(*list) == 0 {
@@ -140,5 +141,5 @@ func (t *Token) deny(verb, filter string, rights []string) error {
 	if rights = slices.Concat(rights, t.Admin); len(rights) == 0 {
 		return fmt.Errorf("%w: token %s may not %s any topic: ask an administrator for another token", ErrDenied, t.Name, verb)
 	}
-	return fmt.Errorf("%w: token %s may not %s %.200q: it may only %s %q", ErrDenied, t.Name, verb, filter, verb, rights)
+	return fmt.Errorf("%w: token %s may not %s %.200q: it may only %s %.300s", ErrDenied, t.Name, verb, filter, verb, strings.Join(rights, ", "))
 }

@@ -4498,6 +4498,87 @@ func (x *GetEndResponse) GetSeq() uint64 {
 	return 0
 }
 
+type AuditRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// JSON; see docs/security.md.
+	Record        []byte `protobuf:"bytes,1,opt,name=record,proto3" json:"record,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuditRequest) Reset() {
+	*x = AuditRequest{}
+	mi := &file_chorale_proto_msgTypes[59]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuditRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuditRequest) ProtoMessage() {}
+
+func (x *AuditRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_proto_msgTypes[59]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuditRequest.ProtoReflect.Descriptor instead.
+func (*AuditRequest) Descriptor() ([]byte, []int) {
+	return file_chorale_proto_rawDescGZIP(), []int{59}
+}
+
+func (x *AuditRequest) GetRecord() []byte {
+	if x != nil {
+		return x.Record
+	}
+	return nil
+}
+
+type AuditResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuditResponse) Reset() {
+	*x = AuditResponse{}
+	mi := &file_chorale_proto_msgTypes[60]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuditResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuditResponse) ProtoMessage() {}
+
+func (x *AuditResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_proto_msgTypes[60]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuditResponse.ProtoReflect.Descriptor instead.
+func (*AuditResponse) Descriptor() ([]byte, []int) {
+	return file_chorale_proto_rawDescGZIP(), []int{60}
+}
+
 type ReadStateRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -4506,7 +4587,7 @@ type ReadStateRequest struct {
 
 func (x *ReadStateRequest) Reset() {
 	*x = ReadStateRequest{}
-	mi := &file_chorale_proto_msgTypes[59]
+	mi := &file_chorale_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4518,7 +4599,7 @@ func (x *ReadStateRequest) String() string {
 func (*ReadStateRequest) ProtoMessage() {}
 
 func (x *ReadStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[59]
+	mi := &file_chorale_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4531,7 +4612,7 @@ func (x *ReadStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadStateRequest.ProtoReflect.Descriptor instead.
 func (*ReadStateRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{59}
+	return file_chorale_proto_rawDescGZIP(), []int{61}
 }
 
 // The first response has the IDs and no data.
@@ -4547,7 +4628,7 @@ type ReadStateResponse struct {
 
 func (x *ReadStateResponse) Reset() {
 	*x = ReadStateResponse{}
-	mi := &file_chorale_proto_msgTypes[60]
+	mi := &file_chorale_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4559,7 +4640,7 @@ func (x *ReadStateResponse) String() string {
 func (*ReadStateResponse) ProtoMessage() {}
 
 func (x *ReadStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[60]
+	mi := &file_chorale_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4572,7 +4653,7 @@ func (x *ReadStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadStateResponse.ProtoReflect.Descriptor instead.
 func (*ReadStateResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{60}
+	return file_chorale_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ReadStateResponse) GetNodeId() string {
@@ -4979,7 +5060,10 @@ const file_chorale_proto_rawDesc = "" +
 	"\x06health\x18\x01 \x01(\fR\x06health\"\x0f\n" +
 	"\rGetEndRequest\"\"\n" +
 	"\x0eGetEndResponse\x12\x10\n" +
-	"\x03seq\x18\x01 \x01(\x04R\x03seq\"\x12\n" +
+	"\x03seq\x18\x01 \x01(\x04R\x03seq\"&\n" +
+	"\fAuditRequest\x12\x16\n" +
+	"\x06record\x18\x01 \x01(\fR\x06record\"\x0f\n" +
+	"\rAuditResponse\"\x12\n" +
 	"\x10ReadStateRequest\"_\n" +
 	"\x11ReadStateResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1d\n" +
@@ -5005,12 +5089,13 @@ const file_chorale_proto_rawDesc = "" +
 	"\x12TransferLeadership\x12%.chorale.v1.TransferLeadershipRequest\x1a&.chorale.v1.TransferLeadershipResponse\x12N\n" +
 	"\vVerifyFiles\x12\x1e.chorale.v1.VerifyFilesRequest\x1a\x1f.chorale.v1.VerifyFilesResponse\x12J\n" +
 	"\tReadState\x12\x1c.chorale.v1.ReadStateRequest\x1a\x1d.chorale.v1.ReadStateResponse0\x01\x12P\n" +
-	"\x0eChangeSettings\x12!.chorale.v1.ChangeSettingsRequest\x1a\x1b.chorale.v1.ClusterSettings2\x98\x02\n" +
+	"\x0eChangeSettings\x12!.chorale.v1.ChangeSettingsRequest\x1a\x1b.chorale.v1.ClusterSettings2\xd6\x02\n" +
 	"\x04Peer\x12J\n" +
 	"\tFetchFile\x12\x1c.chorale.v1.FetchFileRequest\x1a\x1d.chorale.v1.FetchFileResponse0\x01\x129\n" +
 	"\x04Join\x12\x17.chorale.v1.JoinRequest\x1a\x18.chorale.v1.JoinResponse\x12H\n" +
 	"\tGetHealth\x12\x1c.chorale.v1.GetHealthRequest\x1a\x1d.chorale.v1.GetHealthResponse\x12?\n" +
-	"\x06GetEnd\x12\x19.chorale.v1.GetEndRequest\x1a\x1a.chorale.v1.GetEndResponseB\rZ\vchorale/apib\x06proto3"
+	"\x06GetEnd\x12\x19.chorale.v1.GetEndRequest\x1a\x1a.chorale.v1.GetEndResponse\x12<\n" +
+	"\x05Audit\x12\x18.chorale.v1.AuditRequest\x1a\x19.chorale.v1.AuditResponseB\rZ\vchorale/apib\x06proto3"
 
 var (
 	file_chorale_proto_rawDescOnce sync.Once
@@ -5025,7 +5110,7 @@ func file_chorale_proto_rawDescGZIP() []byte {
 }
 
 var file_chorale_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_chorale_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
+var file_chorale_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
 var file_chorale_proto_goTypes = []any{
 	(Outcome_Kind)(0),                  // 0: chorale.v1.Outcome.Kind
 	(PublishError_Kind)(0),             // 1: chorale.v1.PublishError.Kind
@@ -5092,8 +5177,10 @@ var file_chorale_proto_goTypes = []any{
 	(*GetHealthResponse)(nil),          // 62: chorale.v1.GetHealthResponse
 	(*GetEndRequest)(nil),              // 63: chorale.v1.GetEndRequest
 	(*GetEndResponse)(nil),             // 64: chorale.v1.GetEndResponse
-	(*ReadStateRequest)(nil),           // 65: chorale.v1.ReadStateRequest
-	(*ReadStateResponse)(nil),          // 66: chorale.v1.ReadStateResponse
+	(*AuditRequest)(nil),               // 65: chorale.v1.AuditRequest
+	(*AuditResponse)(nil),              // 66: chorale.v1.AuditResponse
+	(*ReadStateRequest)(nil),           // 67: chorale.v1.ReadStateRequest
+	(*ReadStateResponse)(nil),          // 68: chorale.v1.ReadStateResponse
 }
 var file_chorale_proto_depIdxs = []int32{
 	8,  // 0: chorale.v1.PublishResponse.outcomes:type_name -> chorale.v1.Outcome
@@ -5151,35 +5238,37 @@ var file_chorale_proto_depIdxs = []int32{
 	55, // 52: chorale.v1.Cluster.Drain:input_type -> chorale.v1.DrainRequest
 	57, // 53: chorale.v1.Cluster.TransferLeadership:input_type -> chorale.v1.TransferLeadershipRequest
 	31, // 54: chorale.v1.Cluster.VerifyFiles:input_type -> chorale.v1.VerifyFilesRequest
-	65, // 55: chorale.v1.Cluster.ReadState:input_type -> chorale.v1.ReadStateRequest
+	67, // 55: chorale.v1.Cluster.ReadState:input_type -> chorale.v1.ReadStateRequest
 	27, // 56: chorale.v1.Cluster.ChangeSettings:input_type -> chorale.v1.ChangeSettingsRequest
 	39, // 57: chorale.v1.Peer.FetchFile:input_type -> chorale.v1.FetchFileRequest
 	59, // 58: chorale.v1.Peer.Join:input_type -> chorale.v1.JoinRequest
 	61, // 59: chorale.v1.Peer.GetHealth:input_type -> chorale.v1.GetHealthRequest
 	63, // 60: chorale.v1.Peer.GetEnd:input_type -> chorale.v1.GetEndRequest
-	7,  // 61: chorale.v1.Stream.Publish:output_type -> chorale.v1.PublishResponse
-	11, // 62: chorale.v1.Stream.Subscribe:output_type -> chorale.v1.SubscribeResponse
-	15, // 63: chorale.v1.Stream.Explain:output_type -> chorale.v1.ExplainResponse
-	21, // 64: chorale.v1.Stream.ListTopics:output_type -> chorale.v1.ListTopicsResponse
-	24, // 65: chorale.v1.Stream.GetStatus:output_type -> chorale.v1.GetStatusResponse
-	38, // 66: chorale.v1.Stream.GetProducer:output_type -> chorale.v1.GetProducerResponse
-	43, // 67: chorale.v1.Stream.GetRetention:output_type -> chorale.v1.GetRetentionResponse
-	45, // 68: chorale.v1.Stream.PreviewRetention:output_type -> chorale.v1.PreviewRetentionResponse
-	47, // 69: chorale.v1.Stream.SetRetention:output_type -> chorale.v1.SetRetentionResponse
-	49, // 70: chorale.v1.Stream.SetRules:output_type -> chorale.v1.SetRulesResponse
-	51, // 71: chorale.v1.Cluster.ListMembers:output_type -> chorale.v1.ListMembersResponse
-	54, // 72: chorale.v1.Cluster.ChangeMember:output_type -> chorale.v1.ChangeMemberResponse
-	56, // 73: chorale.v1.Cluster.Drain:output_type -> chorale.v1.DrainResponse
-	58, // 74: chorale.v1.Cluster.TransferLeadership:output_type -> chorale.v1.TransferLeadershipResponse
-	32, // 75: chorale.v1.Cluster.VerifyFiles:output_type -> chorale.v1.VerifyFilesResponse
-	66, // 76: chorale.v1.Cluster.ReadState:output_type -> chorale.v1.ReadStateResponse
-	26, // 77: chorale.v1.Cluster.ChangeSettings:output_type -> chorale.v1.ClusterSettings
-	40, // 78: chorale.v1.Peer.FetchFile:output_type -> chorale.v1.FetchFileResponse
-	60, // 79: chorale.v1.Peer.Join:output_type -> chorale.v1.JoinResponse
-	62, // 80: chorale.v1.Peer.GetHealth:output_type -> chorale.v1.GetHealthResponse
-	64, // 81: chorale.v1.Peer.GetEnd:output_type -> chorale.v1.GetEndResponse
-	61, // [61:82] is the sub-list for method output_type
-	40, // [40:61] is the sub-list for method input_type
+	65, // 61: chorale.v1.Peer.Audit:input_type -> chorale.v1.AuditRequest
+	7,  // 62: chorale.v1.Stream.Publish:output_type -> chorale.v1.PublishResponse
+	11, // 63: chorale.v1.Stream.Subscribe:output_type -> chorale.v1.SubscribeResponse
+	15, // 64: chorale.v1.Stream.Explain:output_type -> chorale.v1.ExplainResponse
+	21, // 65: chorale.v1.Stream.ListTopics:output_type -> chorale.v1.ListTopicsResponse
+	24, // 66: chorale.v1.Stream.GetStatus:output_type -> chorale.v1.GetStatusResponse
+	38, // 67: chorale.v1.Stream.GetProducer:output_type -> chorale.v1.GetProducerResponse
+	43, // 68: chorale.v1.Stream.GetRetention:output_type -> chorale.v1.GetRetentionResponse
+	45, // 69: chorale.v1.Stream.PreviewRetention:output_type -> chorale.v1.PreviewRetentionResponse
+	47, // 70: chorale.v1.Stream.SetRetention:output_type -> chorale.v1.SetRetentionResponse
+	49, // 71: chorale.v1.Stream.SetRules:output_type -> chorale.v1.SetRulesResponse
+	51, // 72: chorale.v1.Cluster.ListMembers:output_type -> chorale.v1.ListMembersResponse
+	54, // 73: chorale.v1.Cluster.ChangeMember:output_type -> chorale.v1.ChangeMemberResponse
+	56, // 74: chorale.v1.Cluster.Drain:output_type -> chorale.v1.DrainResponse
+	58, // 75: chorale.v1.Cluster.TransferLeadership:output_type -> chorale.v1.TransferLeadershipResponse
+	32, // 76: chorale.v1.Cluster.VerifyFiles:output_type -> chorale.v1.VerifyFilesResponse
+	68, // 77: chorale.v1.Cluster.ReadState:output_type -> chorale.v1.ReadStateResponse
+	26, // 78: chorale.v1.Cluster.ChangeSettings:output_type -> chorale.v1.ClusterSettings
+	40, // 79: chorale.v1.Peer.FetchFile:output_type -> chorale.v1.FetchFileResponse
+	60, // 80: chorale.v1.Peer.Join:output_type -> chorale.v1.JoinResponse
+	62, // 81: chorale.v1.Peer.GetHealth:output_type -> chorale.v1.GetHealthResponse
+	64, // 82: chorale.v1.Peer.GetEnd:output_type -> chorale.v1.GetEndResponse
+	66, // 83: chorale.v1.Peer.Audit:output_type -> chorale.v1.AuditResponse
+	62, // [62:84] is the sub-list for method output_type
+	40, // [40:62] is the sub-list for method input_type
 	40, // [40:40] is the sub-list for extension type_name
 	40, // [40:40] is the sub-list for extension extendee
 	0,  // [0:40] is the sub-list for field type_name
@@ -5201,7 +5290,7 @@ func file_chorale_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_proto_rawDesc), len(file_chorale_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   61,
+			NumMessages:   63,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -884,6 +884,7 @@ const (
 	Peer_Join_FullMethodName      = "/chorale.v1.Peer/Join"
 	Peer_GetHealth_FullMethodName = "/chorale.v1.Peer/GetHealth"
 	Peer_GetEnd_FullMethodName    = "/chorale.v1.Peer/GetEnd"
+	Peer_Audit_FullMethodName     = "/chorale.v1.Peer/Audit"
 )
 
 // PeerClient is the client API for Peer service.
@@ -902,6 +903,8 @@ type PeerClient interface {
 	// GetEnd returns the end of the stream. Only the leader answers, after confirming that it still leads. Other nodes return
 	// UNAVAILABLE.
 	GetEnd(ctx context.Context, in *GetEndRequest, opts ...grpc.CallOption) (*GetEndResponse, error)
+	// Audit appends a record to the audit log. Any node forwards the call to the leader.
+	Audit(ctx context.Context, in *AuditRequest, opts ...grpc.CallOption) (*AuditResponse, error)
 }
 
 type peerClient struct {
@@ -961,6 +964,16 @@ func (c *peerClient) GetEnd(ctx context.Context, in *GetEndRequest, opts ...grpc
 	return out, nil
 }
 
+func (c *peerClient) Audit(ctx context.Context, in *AuditRequest, opts ...grpc.CallOption) (*AuditResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AuditResponse)
+	err := c.cc.Invoke(ctx, Peer_Audit_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // PeerServer is the server API for Peer service.
 // All implementations must embed UnimplementedPeerServer
 // for forward compatibility.
@@ -977,6 +990,8 @@ type PeerServer interface {
 	// GetEnd returns the end of the stream. Only the leader answers, after confirming that it still leads. Other nodes return
 	// UNAVAILABLE.
 	GetEnd(context.Context, *GetEndRequest) (*GetEndResponse, error)
+	// Audit appends a record to the audit log. Any node forwards the call to the leader.
+	Audit(context.Context, *AuditRequest) (*AuditResponse, error)
 	mustEmbedUnimplementedPeerServer()
 }
 
@@ -998,6 +1013,9 @@ func (UnimplementedPeerServer) GetHealth(context.Context, *GetHealthRequest) (*G
 }
 func (UnimplementedPeerServer) GetEnd(context.Context, *GetEndRequest) (*GetEndResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetEnd not implemented")
+}
+func (UnimplementedPeerServer) Audit(context.Context, *AuditRequest) (*AuditResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Audit not implemented")
 }
 func (UnimplementedPeerServer) mustEmbedUnimplementedPeerServer() {}
 func (UnimplementedPeerServer) testEmbeddedByValue()              {}
@@ -1085,6 +1103,24 @@ func _Peer_GetEnd_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Peer_Audit_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AuditRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PeerServer).Audit(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Peer_Audit_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PeerServer).Audit(ctx, req.(*AuditRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Peer_ServiceDesc is the grpc.ServiceDesc for Peer service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1103,6 +1139,10 @@ var Peer_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetEnd",
 			Handler:    _Peer_GetEnd_Handler,
+		},
+		{
+			MethodName: "Audit",
+			Handler:    _Peer_Audit_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -36,7 +36,7 @@ type PublisherOptions struct {
 	// StopOnInvalid ends the publisher at the first invalid message, so that nothing published after it is stored. Otherwise
 	// only that message fails. Setting Producer implies StopOnInvalid, because a producer's numbers must not have gaps.
 	StopOnInvalid bool
-	// GiveUpAfter is how long a message may wait for its outcome before the publisher ends; 0 means 2 minutes.
+	// GiveUpAfter is how long the publisher waits without getting any outcome before it ends; 0 means 2 minutes.
 	// Messages that were already sent then fail with ErrUncertain. The others fail with ErrUnpublished.
 	GiveUpAfter time.Duration
 	// OnWait is called when the publisher waits for nodes, and when it continues. See Wait.
@@ -73,8 +73,9 @@ type Publisher struct {
 	invalid            error // the error of the invalid message that stopped the publisher
 	failure            error // the error that ended the publisher
 
-	stall  *time.Timer // fires if an answer is late
-	giveUp *time.Timer // fires if the oldest unit has waited too long
+	progress time.Time   // when a batch last got its outcome
+	stall    *time.Timer // fires if an answer is late
+	giveUp   *time.Timer // fires if the oldest unit has waited too long
 }
 
 // Publisher returns a new publisher. Close it when you are done.

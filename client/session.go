@@ -176,7 +176,7 @@ func (p *Publisher) receive(n *node, s publishStream) error {
 func (p *Publisher) retire(b *batch, resolve func()) {
 	p.mu.Lock()
 	p.queue = p.queue[1:]
-	p.sent = max(p.sent-1, 0)
+	p.sent, p.progress = max(p.sent-1, 0), time.Now()
 	p.rearm()
 	p.mu.Unlock()
 	b.frame.Release()
@@ -209,12 +209,16 @@ func (p *Publisher) rearm() {
 	}
 }
 
-// oldest returns the time at which the oldest undecided unit was accepted, or zero. The caller holds the lock.
+// oldest returns since when the oldest undecided unit has waited without any progress, or zero. The caller holds the lock.
 func (p *Publisher) oldest() time.Time {
+	since := p.open.since
 	if len(p.queue) > 0 {
-		return p.queue[0].since
+		since = p.queue[0].since
 	}
-	return p.open.since
+	if !since.IsZero() && p.progress.After(since) {
+		return p.progress
+	}
+	return since
 }
 
 // rewind makes the next session send all undecided batches again. It marks the batches in flight as uncertain. If the node

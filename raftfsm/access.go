@@ -2,7 +2,6 @@ package raftfsm
 
 import (
 	"chorale/access"
-	"chorale/topic"
 )
 
 // policyVersion is the current access policy. Its channel is closed when the policy is replaced.
@@ -16,8 +15,8 @@ func (f *FSM) changeAccess(index uint64, c access.Change) error {
 	if err != nil {
 		return err
 	}
-	if c.Limit != nil && c.Limit.Topics == 0 {
-		delete(f.topicCounts, c.Limit.Subtree)
+	if c.Limit != nil && c.Limit.Topics > 0 {
+		f.counted = topicCounts{}
 	}
 	f.setPolicy(next)
 	return nil
@@ -38,19 +37,25 @@ func (f *FSM) Policy() (*access.Policy, <-chan struct{}) {
 	return v.policy, v.replaced
 }
 
-// topicCount says how many topics with an ID below scanned are in a subtree.
-type topicCount struct{ scanned, found uint32 }
+// topicCounts caches the number of topics in each subtree that has a quota. It covers the topics with an ID below next. It must
+// be reset when a subtree gets a limit on topics.
+type topicCounts struct {
+	next      uint32
+	bySubtree map[string]uint64
+}
 
-// topicsIn counts the topics in a subtree. It only looks at the topics that are new since its last call.
+// topicsIn counts the topics in a subtree that has a quota.
 func (f *FSM) topicsIn(subtree string) uint64 {
-	c := f.topicCounts[subtree]
-	for ; c.scanned < f.state.stats.Len(); c.scanned++ {
-		if topic.Covers(subtree, f.topics.Name(c.scanned)) {
-			c.found++
+	c := &f.counted
+	if c.bySubtree == nil {
+		c.bySubtree = map[string]uint64{}
+	}
+	for ; c.next < f.state.stats.Len(); c.next++ {
+		for l := range f.state.policy.SubtreeLimits(f.topics.Name(c.next)) {
+			c.bySubtree[l.Subtree]++
 		}
 	}
-	f.topicCounts[subtree] = c
-	return uint64(c.found)
+	return c.bySubtree[subtree]
 }
 
 // overTopicQuota reports whether these new topics would exceed the quota of a subtree.

@@ -68,8 +68,8 @@ type FSM struct {
 	// policy mirrors state.policy, so that calls can read it without a lock.
 	policy atomic.Pointer[policyVersion]
 
-	topicCounts map[string]topicCount // a cache for topicsIn, by subtree
-	scratch     scratch
+	counted topicCounts
+	scratch scratch
 }
 
 // state is everything in a snapshot except for topic names, the manifest and messages.
@@ -103,7 +103,7 @@ type TopicStats struct {
 func New(o Options) *FSM {
 	f := &FSM{
 		topics: o.Topics, tip: o.Tip, history: o.History, halt: o.Halt, mismatch: o.Mismatch, newest: cmp.Or(o.Features, NewestFeatures()),
-		state: newState(), jobChanged: make(chan struct{}), membersChanged: make(chan struct{}), topicCounts: map[string]topicCount{},
+		state: newState(), jobChanged: make(chan struct{}), membersChanged: make(chan struct{}),
 	}
 	f.setPolicy(f.state.policy)
 	return f

@@ -295,6 +295,7 @@ func (f *FSM) install(s *restored) error {
 	f.mu.Lock()
 	f.state = s.state
 	f.mu.Unlock()
+	f.counted = topicCounts{}
 	f.setPolicy(s.state.policy)
 	f.trimPoints.Store(s.state.subtrees.TrimPoints)
 	if err := f.history.Restore(s.manifest, next); err != nil {

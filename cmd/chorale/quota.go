@@ -16,7 +16,7 @@ import (
 const quotaLong = `Limit what a token or a subtree can use, so that one team can't slow down the others.
 
 The quota of a token also covers all tokens that it has created. The quota of a subtree covers
-all messages published there, and all subscriptions with a filter inside the subtree. If several
+all messages published there, and subscriptions whose filters all lie inside it. If several
 quotas apply, a client must stay within all of them.
 
 Clients that exceed a rate are slowed down. Each node counts separately, so clients that use

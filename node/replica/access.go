@@ -2,7 +2,6 @@ package replica
 
 import (
 	"context"
-	"fmt"
 
 	"chorale/access"
 	"chorale/message"
@@ -35,15 +34,19 @@ func (r *Replica) Sync(ctx context.Context) error {
 	return r.awaitSeq(ctx, end)
 }
 
-var errAuditTopic = fmt.Errorf("%w: the topic %s is reserved for the audit log", ErrInvalid, access.AuditTopic)
-
-// Audit appends a record to the audit log. It works even if the cluster refuses other messages for lack of space, so that an
-// operator can make room.
+// Audit appends a record to the audit log. It bypasses the limits on other messages, so that an operator can act when the disks
+// or the queues are full. It returns ErrNotLeader if this node isn't the leader.
 func (r *Replica) Audit(ctx context.Context, record []byte) error {
+	if _, leads := r.leadership.now(); !leads {
+		return ErrNotLeader
+	}
 	var b message.Builder
 	b.Add(0, message.Entry{Topic: access.AuditTopic, Draft: message.Draft{Payload: record}})
 	result := make(chan error, 1)
-	r.route(ctx, b.Encode(nil, message.ProducerID{}), content{audit: true}, func(_ []raftfsm.Outcome, err error) { result <- err })
+	done := func(_ []raftfsm.Outcome, _ raftfsm.Result, err error) { result <- err }
+	if !r.committer.put(proposal{batch: b.Encode(nil, message.ProducerID{}), done: done}) {
+		return errShuttingDown
+	}
 	select {
 	case err := <-result:
 		return err

@@ -49,22 +49,13 @@ func (e *PayloadError) Error() string { return e.Text }
 // goroutine's batches are answered in order, except that a refusal can overtake earlier results. Errors wrap ErrInvalid,
 // ErrUnavailable or ErrUnknown.
 func (r *Replica) Submit(ctx context.Context, batch []byte, done func([]raftfsm.Outcome, error)) {
-	c, done := r.accept(ctx, batch, done)
+	largest, done := r.accept(ctx, batch, done)
 	if done == nil {
 		return
 	}
-	if c.audit {
-		done(nil, errAuditTopic)
-		return
-	}
-	r.route(ctx, batch, c, done)
-}
-
-// route proposes a batch, or forwards it to the leader.
-func (r *Replica) route(ctx context.Context, batch []byte, c content, done func([]raftfsm.Outcome, error)) {
 	switch leader, local := r.leadership.await(ctx, leaderWait); {
 	case local:
-		r.propose(ctx, batch, c, done)
+		r.propose(ctx, batch, largest, done)
 	case leader == "":
 		done(nil, errNoLeader)
 	default:
@@ -72,10 +63,9 @@ func (r *Replica) route(ctx context.Context, batch []byte, c content, done func(
 	}
 }
 
-// SubmitLocal is like Submit, but fails with ErrNotLeader instead of forwarding the batch. It accepts audit records,
-// so the batch must come from another node.
+// SubmitLocal is like Submit, but fails with ErrNotLeader instead of forwarding the batch.
 func (r *Replica) SubmitLocal(ctx context.Context, batch []byte, done func([]raftfsm.Outcome, error)) {
-	c, done := r.accept(ctx, batch, done)
+	largest, done := r.accept(ctx, batch, done)
 	if done == nil {
 		return
 	}
@@ -83,23 +73,23 @@ func (r *Replica) SubmitLocal(ctx context.Context, batch []byte, done func([]raf
 		done(nil, ErrNotLeader)
 		return
 	}
-	r.propose(ctx, batch, c, done)
+	r.propose(ctx, batch, largest, done)
 }
 
 // accept checks a batch and reserves room for it in the queue. It returns a callback that frees the room and then calls
 // "done". If it refuses the batch, it passes the error to "done" and returns a nil callback.
-func (r *Replica) accept(ctx context.Context, batch []byte, done func([]raftfsm.Outcome, error)) (content, func([]raftfsm.Outcome, error)) {
-	c, err := check(batch)
+func (r *Replica) accept(ctx context.Context, batch []byte, done func([]raftfsm.Outcome, error)) (payload, func([]raftfsm.Outcome, error)) {
+	largest, err := check(batch)
 	if err != nil {
 		done(nil, fmt.Errorf("%w: %w", ErrInvalid, err))
-		return c, nil
+		return largest, nil
 	}
 	bytes := min(int64(len(batch)), r.settings.QueueBytes)
 	if err := r.enqueue(ctx, bytes); err != nil {
 		done(nil, fmt.Errorf("%w: the queue of %d bytes is full: %w", ErrUnavailable, r.settings.QueueBytes, err))
-		return c, nil
+		return largest, nil
 	}
-	return c, func(outcomes []raftfsm.Outcome, err error) {
+	return largest, func(outcomes []raftfsm.Outcome, err error) {
 		r.queued.Release(bytes)
 		done(outcomes, err)
 	}
@@ -118,39 +108,48 @@ func (r *Replica) enqueue(ctx context.Context, bytes int64) error {
 // payload is the size of a payload and the index of its message in the batch.
 type payload struct{ index, bytes int }
 
-// content is what the leader needs to know about a batch.
-type content struct {
-	largest payload
-	audit   bool // the batch has a record of the audit log
-}
-
-// check applies the rules that don't depend on the state of the cluster.
-func check(batch []byte) (c content, err error) {
+// check applies the rules that don't depend on the state of the cluster. It returns the largest payload, which
+// the leader compares with the cluster's limit.
+func check(batch []byte) (largest payload, err error) {
 	b, err := message.ParseBatch(batch)
 	if err != nil {
-		return c, err
+		return largest, err
 	}
 	for _, name := range b.Topics {
 		if err := topic.Validate(string(name)); err != nil {
-			return c, err
+			return largest, err
 		}
-		c.audit = c.audit || string(name) == access.AuditTopic
+		if string(name) == access.AuditTopic {
+			return largest, fmt.Errorf("the topic %s is reserved for the audit log", name)
+		}
 	}
 	for i, rest := 0, b.Records; len(rest) > 0; i++ {
 		var r message.Record
 		if r, rest, err = message.Split(rest); err != nil {
-			return c, err
+			return largest, err
 		}
-		if n := len(r.Payload()); n > c.largest.bytes {
-			c.largest = payload{i, n}
+		if n := len(r.Payload()); n > largest.bytes {
+			largest = payload{i, n}
 		}
 	}
-	return c, nil
+	return largest, nil
 }
 
 // propose gives a batch to the committer if this leader has room for it.
-func (r *Replica) propose(ctx context.Context, batch []byte, c content, done func([]raftfsm.Outcome, error)) {
-	if err := r.awaitRoom(ctx, len(batch), c); err != nil {
+func (r *Replica) propose(ctx context.Context, batch []byte, largest payload, done func([]raftfsm.Outcome, error)) {
+	if limit := int(r.fsm.Settings().PayloadLimit); largest.bytes > limit {
+		done(nil, fmt.Errorf("%w: %w", ErrInvalid, newPayloadError(largest, limit)))
+		return
+	}
+	if err := r.checkDisks(len(batch)); err != nil {
+		done(nil, err)
+		return
+	}
+	if err := r.awaitCompaction(ctx); err != nil {
+		done(nil, err)
+		return
+	}
+	if err := r.awaitMemory(ctx); err != nil {
 		done(nil, err)
 		return
 	}
@@ -160,23 +159,6 @@ func (r *Replica) propose(ctx context.Context, batch []byte, c content, done fun
 	if !ok {
 		done(nil, errShuttingDown)
 	}
-}
-
-// awaitRoom waits until this leader can take a batch, or returns why it can't.
-func (r *Replica) awaitRoom(ctx context.Context, bytes int, c content) error {
-	if c.audit {
-		return nil
-	}
-	if limit := int(r.fsm.Settings().PayloadLimit); c.largest.bytes > limit {
-		return fmt.Errorf("%w: %w", ErrInvalid, newPayloadError(c.largest, limit))
-	}
-	if err := r.checkDisks(bytes); err != nil {
-		return err
-	}
-	if err := r.awaitCompaction(ctx); err != nil {
-		return err
-	}
-	return r.awaitMemory(ctx)
 }
 
 // awaitMemory waits while this leader has too many memtables.

@@ -6,22 +6,48 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 	"unsafe"
 
 	"chorale/access"
+	"chorale/api"
 	"chorale/message"
 	"chorale/node/quota"
 	"chorale/node/replica"
 	"chorale/topic"
+
+	"google.golang.org/protobuf/proto"
 )
 
-// This file applies rights and quotas to publishes and reads.
+// This file applies rights and quotas to publishes, reads and administrative calls.
 
 // quotaWait is how long a request waits for its quota before it is refused. Clients give up on a silent node after 10 s.
 const quotaWait = 5 * time.Second
+
+// adminQuota limits the calls of subtree administrators, and their size. Each call adds to the audit log or keeps the leader busy.
+var adminQuota = access.Quota{Messages: 20, Bytes: 8 << 10}
+
+// topicsPerCall is how many topics a call can look at for the price of one call.
+const topicsPerCall = 20_000
+
+// admitAdmin waits for adminQuota. A team has one quota for each depth of tokens, so a token can't keep its parent from
+// revoking it.
+func (s *Server) admitAdmin(ctx context.Context, method string, request any) error {
+	c, p, calls := callerOf(ctx), s.policy(), 1
+	if methods[method].audience != admins || c.Operator() || c.node {
+		return nil
+	}
+	if q, _ := request.(*api.Quota); q.GetTopics() > 0 { // every node will count the topics again
+		calls += int(s.Replica.Status().Topics / topicsPerCall)
+	}
+	team := access.Scope{Token: fmt.Sprintf("%s (administration at depth %d)", p.Team(c.Token).Name, p.Depth(c.Token))}
+	costs := publishCosts(nil, access.Limit{Scope: team, Quota: adminQuota}, calls, proto.Size(request.(proto.Message)))
+	if err := s.meter.Take(ctx, quotaWait, costs); !errors.Is(err, quota.ErrExceeded) {
+		return err
+	}
+	return fmt.Errorf("%w: your team makes too many administrative calls: try again later", quota.ErrExceeded)
+}
 
 // admitBatch checks that the caller may publish a batch, and waits for its quotas. It changes the batch's producer; see
 // caller.producer.
@@ -29,6 +55,9 @@ func (s *Server) admitBatch(ctx context.Context, batch []byte) error {
 	c, p := callerOf(ctx), s.policy()
 	if c.Token == access.Root && !p.HasSubtreeLimits() {
 		return nil
+	}
+	if why := s.NotReady(); why != "" { // this node may have missed a revocation
+		return fmt.Errorf("%w: this node is not ready: %s", replica.ErrUnavailable, why)
 	}
 	b, err := message.ReadBatch(batch)
 	if err != nil {
@@ -41,7 +70,7 @@ func (s *Server) admitBatch(ctx context.Context, batch []byte) error {
 	}
 	costs := subtreeCosts(p, b)
 	for _, l := range p.TokenLimits(c.ID) {
-		costs = publishCosts(costs, l, b.Count, len(b.Records))
+		costs = publishCosts(costs, l, b.Count, len(batch))
 	}
 	if err := s.meter.Take(ctx, quotaWait, costs); err != nil {
 		return err
@@ -55,13 +84,13 @@ func (s *Server) admitBatch(ctx context.Context, batch []byte) error {
 // borrow returns a string that shares its memory with b. The caller must not keep it.
 func borrow(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
 
-// producer returns the ID under which the cluster knows one of the caller's producers. Each token name has its own IDs.
+// producer returns the ID under which the cluster knows one of the caller's producers. Each token has its own IDs.
 // Otherwise a client could use up the numbers of another team's producer, whose messages would then be dropped as retries.
 func (c caller) producer(id message.ProducerID) message.ProducerID {
 	if c.Token == access.Root || id == (message.ProducerID{}) {
 		return id
 	}
-	sum := sha256.Sum256(append(id[:], c.Name...))
+	sum := sha256.Sum256(fmt.Append(id[:], c.ID))
 	return message.ProducerID(sum[:])
 }
 
@@ -86,7 +115,7 @@ func subtreeCosts(p *access.Policy, b message.Batch) (costs []quota.Cost) {
 	for i, v := range topics {
 		for l := range p.SubtreeLimits(topic.Head(borrow(b.Topics[i]), topic.MaxLevels)) {
 			sum := subtrees[l]
-			subtrees[l] = volume{sum.messages + v.messages, sum.bytes + v.bytes}
+			subtrees[l] = volume{sum.messages + v.messages, sum.bytes + v.bytes + len(b.Topics[i])}
 		}
 	}
 	for l, v := range subtrees {
@@ -116,21 +145,30 @@ func (s *Server) admitRead(ctx context.Context, filters []string) (*allowance, e
 	if err := a.token.CheckSubscribe(a.filters...); err != nil {
 		return nil, err
 	}
-	a.release, err = s.meter.Open(a.currentLimits())
-	return a, err
+	release, err := s.meter.Open(a.currentLimits())
+	if err != nil {
+		return nil, err
+	}
+	// After a revocation, the handler may stay blocked by a client that doesn't read. It must not keep its place.
+	stop := context.AfterFunc(ctx, release)
+	a.release = func() {
+		if stop() {
+			release()
+		}
+	}
+	return a, nil
 }
 
-// currentLimits returns the quotas of the token, and of each subtree that contains one of the filters. A wider filter is exempt
-// from a subtree's quota. Otherwise the administrator of any subtree could stall all readers of the whole stream.
+// currentLimits returns the quotas of the token, and of each subtree that contains all the filters. A read that reaches beyond
+// a subtree is exempt from its quota. Otherwise the subtree's administrator could stall the delivery of other topics.
 func (a *allowance) currentLimits() []access.Limit {
 	if p := a.server.policy(); p != a.policy {
-		subtrees := map[access.Limit]bool{}
-		for _, f := range a.filters {
-			for l := range p.SubtreeLimits(f) {
-				subtrees[l] = true
+		a.policy, a.limits = p, p.TokenLimits(a.token.ID)
+		for l := range p.SubtreeLimits(a.filters[0]) {
+			if !slices.ContainsFunc(a.filters, func(f string) bool { return !topic.Covers(l.Subtree, f) }) {
+				a.limits = append(a.limits, l)
 			}
 		}
-		a.policy, a.limits = p, slices.AppendSeq(p.TokenLimits(a.token.ID), maps.Keys(subtrees))
 	}
 	return a.limits
 }

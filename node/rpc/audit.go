@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -14,6 +15,7 @@ import (
 	"chorale/access"
 	"chorale/api"
 	"chorale/internal/wait"
+	"chorale/message"
 	"chorale/node/replica"
 
 	"google.golang.org/grpc/peer"
@@ -26,11 +28,8 @@ const (
 	// maxAuditedBytes limits an administrative request. The longest list of retention rules fits.
 	maxAuditedBytes = 2 << 20
 	// auditTimeout limits how long a node tries to store the result of a call.
-	auditTimeout = 5 * time.Second
+	auditTimeout = 3 * time.Second
 )
-
-// auditQuota keeps the administrator of a subtree from filling the disks with audit records.
-var auditQuota = access.Quota{Messages: 50, Bytes: 32 << 10}
 
 // secrets matches a secret that was given by mistake instead of a name.
 var secrets = regexp.MustCompile(secretPrefix + `[A-Z2-7]{26,}`)
@@ -67,20 +66,18 @@ func (s *Server) audited(ctx context.Context, method string, request any, call f
 	if r.Request, err = encodeRequest(request); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
-	if !c.Operator() {
-		limit := access.Limit{Scope: access.Scope{Token: s.policy().Team(c.Token).Name + " (in the audit log)"}, Quota: auditQuota}
-		if err := s.meter.Take(ctx, quotaWait, publishCosts(nil, limit, 1, len(r.Request))); err != nil {
-			return err
-		}
+	switch err := s.record(ctx, r); {
+	case err == nil:
+	case method == api.Cluster_Drain_FullMethodName: // a node that is cut off must be able to stop
+		s.Log.Warn("the audit log may lack a call", "action", r.Action, "by", r.By, "from", r.From, "error", err)
+	case missedLeader(err):
+		return err
+	default:
+		return s.unavailable("nothing was changed, because the audit log can't be written: " + status.Convert(err).Message())
 	}
-	if err := s.record(ctx, r); err != nil {
-		if leader, _ := s.Replica.Leader(); leader == "" {
-			return s.unavailable(noLeader)
-		}
-		return s.unavailable("nothing was changed, because the audit log can't be written: " + err.Error())
+	if err = checkValid(s.policy(), c.Token); err == nil {
+		err = s.toStatus(call(ctx))
 	}
-
-	err = s.toStatus(call(ctx))
 	r.Request, r.Result, r.Error = nil, status.Code(err).String(), fmt.Sprintf("%.500s", status.Convert(err).Message())
 	late, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditTimeout)
 	defer cancel()
@@ -107,14 +104,29 @@ func encodeRequest(request any) (json.RawMessage, error) {
 
 // record appends to the audit log. It retries during an election, so a record can appear twice.
 func (s *Server) record(ctx context.Context, r auditRecord) error {
-	b, err := json.Marshal(r)
-	if err != nil {
+	var b bytes.Buffer
+	e := json.NewEncoder(&b)
+	e.SetEscapeHTML(false)
+	if err := e.Encode(r); err != nil {
 		return err
 	}
+	q := &api.AuditRequest{Record: bytes.TrimSpace(b.Bytes())}
+	ctx = context.WithValue(ctx, callerKey{}, caller{Token: access.Root}) // the call may have revoked the caller's token
 	for deadline := time.Now().Add(electionRounds * s.ElectionTimeout); ; {
-		err := s.Replica.Audit(ctx, b)
+		none, err := s.Audit(ctx, q)
+		if errors.Is(err, replica.ErrNotLeader) {
+			_, err = s.askLeader(ctx, api.Peer_Audit_FullMethodName, q, none)
+		}
 		if err == nil || s.life.Err() != nil || time.Now().After(deadline) || !wait.Sleep(ctx, electionPoll) {
 			return err
 		}
 	}
+}
+
+// Audit implements api.PeerServer. It needs the leader.
+func (s *Server) Audit(ctx context.Context, q *api.AuditRequest) (*api.AuditResponse, error) {
+	if len(q.Record) > message.MaxPayloadBytes {
+		return nil, fmt.Errorf("%w: an audit record of %d bytes", replica.ErrInvalid, len(q.Record))
+	}
+	return &api.AuditResponse{}, s.Replica.Audit(ctx, q.Record)
 }

@@ -22,7 +22,7 @@ import (
 	"google.golang.org/grpc/peer"
 )
 
-// onBehalfKey is the metadata with which a node names the token whose call it forwards.
+// onBehalfKey is the metadata with which a node names the token whose call it forwards: its ID, a colon, and its hash.
 const onBehalfKey = "chorale-on-behalf"
 
 // syncEvery limits how often unknown tokens make a node ask the leader.
@@ -61,7 +61,7 @@ func header(ctx context.Context, key string) string {
 // forward calls the leader with the rights of the caller, rather than those of this node.
 func (s *Server) forward(ctx context.Context, leader raft.ServerID, method string, request, answer any) error {
 	if c := callerOf(ctx); c.Token != access.Root {
-		ctx = metadata.AppendToOutgoingContext(ctx, onBehalfKey, strconv.FormatUint(uint64(c.ID), 10))
+		ctx = metadata.AppendToOutgoingContext(ctx, onBehalfKey, fmt.Sprintf("%d:%s", c.ID, c.Hash))
 	}
 	return s.Forward(ctx, leader, method, request, answer)
 }
@@ -82,8 +82,11 @@ func (s *Server) authenticate(ctx context.Context) (caller, error) {
 		return s.lookUp(ctx, func(p *access.Policy) *access.Token { return p.BySecret(secret) },
 			"the token is unknown: it is mistyped, revoked, or from another cluster")
 	}
-	if id, err := strconv.ParseUint(header(ctx, onBehalfKey), 10, 64); err == nil && (nodeCert || s.Plaintext) {
-		c, err := s.lookUp(ctx, func(p *access.Policy) *access.Token { return p.ByID(access.ID(id)) }, "the token was revoked")
+	number, hash, _ := strings.Cut(header(ctx, onBehalfKey), ":")
+	if id, err := strconv.ParseUint(number, 10, 64); err == nil && (nodeCert || s.Plaintext) {
+		credential := access.Credential{ID: access.ID(id), Hash: hash}
+		c, err := s.lookUp(ctx, func(p *access.Policy) *access.Token { return p.ByCredential(credential) },
+			"the token was revoked, or its secret was replaced")
 		c.node = true
 		return c, err
 	}
@@ -159,7 +162,7 @@ func checkExpiry(t *access.Token) error {
 
 // checkValid returns an error if a token has expired, or was revoked or rotated.
 func checkValid(p *access.Policy, t *access.Token) error {
-	if now := p.ByID(t.ID); now == nil || now.Hash != t.Hash {
+	if p.ByCredential(t.Credential()) == nil {
 		return unauthenticated("token %s was revoked, or its secret was replaced", t.Name)
 	}
 	return checkExpiry(t)

@@ -59,7 +59,11 @@ func (x *explanation) add(p recovery.Part) error {
 		Blocks: p.Blocks, TableBytes: p.IndexBytes, ReadBytes: p.Read(), CachedBytes: p.Cached,
 		DecodedBytes: p.Decoded, Bytes: amount(p.Bytes), Messages: amount(p.Messages),
 	})
-	if err := cmp.Or(x.server.life.Err(), x.allowed.take(x.stream.Context(), int64(p.IndexBytes), x.flush)); err != nil {
+	cost := p.IndexBytes
+	if p.Files == 0 { // messages in memory are counted one by one
+		cost = p.Bytes.Estimate
+	}
+	if err := cmp.Or(x.server.life.Err(), x.allowed.take(x.stream.Context(), int64(cost), x.flush)); err != nil {
 		return err
 	}
 	if len(x.next.Parts) < explainParts && time.Since(x.sent) < explainInterval {

@@ -54,6 +54,9 @@ func (s *Server) interceptUnary(ctx context.Context, q any, info *grpc.UnaryServ
 func (s *Server) intercept(ctx context.Context, method string, request any, call func(context.Context) error) (err error) {
 	defer s.recoverPanic(method, &err)
 	if ctx, err = s.authorize(ctx, method); err == nil {
+		err = s.admitAdmin(ctx, method, request)
+	}
+	if err == nil {
 		err = s.audited(ctx, method, request, call)
 	}
 	err = s.toStatus(err)

@@ -24,7 +24,7 @@ func newSecret() (secret, hash string) {
 }
 
 func (s *Server) changeAccess(ctx context.Context, c access.Change) error {
-	c.By = callerOf(ctx).ID
+	c.By = callerOf(ctx).Credential()
 	return s.Replica.ChangeAccess(ctx, c)
 }
 
