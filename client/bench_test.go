@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"chorale/api"
-	"chorale/client/internal/verify"
+	"chorale/internal/verify"
 	"chorale/message"
 	"chorale/topic"
 

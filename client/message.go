@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/client/internal/verify"
+	"chorale/internal/verify"
 	"chorale/message"
 )
 

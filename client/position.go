@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"strings"
 
-	"chorale/client/internal/verify"
+	"chorale/internal/verify"
 	"chorale/topic"
 )
 

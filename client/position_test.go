@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"chorale/client/internal/verify"
+	"chorale/internal/verify"
 )
 
 func TestPositionTextIsGoldenAndReadsBack(t *testing.T) {

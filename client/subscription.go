@@ -14,7 +14,7 @@ import (
 	"unicode/utf8"
 
 	"chorale/api"
-	"chorale/client/internal/verify"
+	"chorale/internal/verify"
 	"chorale/message"
 	"chorale/topic"
 )

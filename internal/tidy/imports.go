@@ -26,8 +26,8 @@ var mayImport = map[string][]string{
 	"recovery":   {"topic", "retention", "message", "disk", "tip", "segments"},
 	"compactor":  {"topic", "retention", "message", "disk", "segments"},
 
-	"node":   {"topic", "retention", "message", "disk", "tip", "segments", "membership", "api", "raftfsm", "recovery", "compactor"},
-	"client": {"api", "message", "topic", "retention"},
+	"node":   {"topic", "retention", "message", "disk", "tip", "segments", "membership", "api", "raftfsm", "recovery", "compactor", "internal/verify"},
+	"client": {"api", "message", "topic", "retention", "internal/verify"},
 	"backup": {"disk", "segments", "raftfsm"},
 
 	"bench": {"topic", "message", "tip", "client", "internal/tsv", "internal/procs"},
@@ -36,6 +36,7 @@ var mayImport = map[string][]string{
 	"jepsen":             {"client", "message", "topic", "internal/tsv", "internal/procs"},
 	everywhere:           {},
 	"internal/tidy":      {},
+	"internal/verify":    {"api", "message", "topic", "retention"},
 	"internal/container": {},
 	"internal/tsv":       {"topic"},
 	"internal/procs":     {"client", "disk"},
