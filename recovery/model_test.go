@@ -369,3 +369,25 @@ func TestSparseReaderSwitchesEarly(t *testing.T) {
 		t.Errorf("read files up to seq %d, error %v; the tip starts at %d", p.Scanned, err, first)
 	}
 }
+
+// TestEndAt checks that a reader doesn't search the files after its end, but can still continue there.
+func TestEndAt(t *testing.T) {
+	const perFile = 10
+	w := newWorld(t, 16<<10, 1)
+	for range 30 {
+		w.publish(slices.Repeat([]string{"a/b"}, perFile), func() int { return 100 })
+		w.build()
+		w.install()
+	}
+	filters, err := topic.ParseFilters("a/b")
+	check(t, err)
+	c := recovery.NewCursor(w.source(), filters, 0)
+	defer c.Close()
+	c.EndAt(1)
+	if _, p, err := c.Next(t.Context(), nil, 1<<20); err != nil || p.Count == 0 || p.Scanned > perFile {
+		t.Errorf("first read: %+v, error %v", p, err)
+	}
+	if _, p, err := c.Next(t.Context(), nil, 1<<20); err != nil || p.Scanned <= perFile {
+		t.Errorf("second read: %+v, error %v", p, err)
+	}
+}

@@ -41,6 +41,7 @@ type Cursor struct {
 	pos       uint64                // the last seq that was delivered or skipped
 	history   *segments.Reader      // nil while the cursor reads the tip
 	tip       *tip.Reader           // nil while the cursor reads files
+	end       uint64                // see EndAt
 }
 
 // NewCursor returns a cursor that starts at seq after+1.
@@ -91,12 +92,25 @@ func (c *Cursor) read(dst []byte, limit int) ([]byte, message.Progress, error) {
 	return c.readTip(dst, limit)
 }
 
+// EndAt says that the caller needs nothing after seq, so that Next doesn't search later files just to fill its buffer. Next
+// may still return later messages.
+func (c *Cursor) EndAt(seq uint64) { c.end = seq }
+
+// historyEnd returns the seq at which the next read of the files stops.
+func (c *Cursor) historyEnd() uint64 {
+	end := c.source.Tip.First() - 1 // the tip is cheaper
+	if c.pos < c.end {
+		return min(end, c.end)
+	}
+	return end
+}
+
 func (c *Cursor) readHistory(dst []byte, limit int) ([]byte, message.Progress, error) {
 	c.tip = nil
 	if c.history == nil {
 		c.history = c.source.History.NewReader(c.sel, c.pos)
 	}
-	c.history.StopAt(c.source.Tip.First() - 1) // the tip is cheaper
+	c.history.StopAt(c.historyEnd())
 	dst, p, err := c.history.Read(dst, limit)
 	c.pos = p.Scanned
 	return dst, p, err

@@ -182,6 +182,7 @@ func (s *Subscription) Next(ctx context.Context, dst []byte, limit int) ([]byte,
 		return dst, message.Progress{Scanned: s.Position()}, io.EOF
 	}
 	start, before := len(dst), s.cursor.Position()
+	s.cursor.EndAt(s.Until)
 	dst, p, err := s.cursor.Next(ctx, dst, limit)
 	s.noteDeleted(before, p.Scanned)
 	if s.bounded && p.Scanned > s.Until {
