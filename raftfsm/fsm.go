@@ -210,6 +210,16 @@ func (f *FSM) AllTopicStats() (stats Pages[TopicStats], end uint64) {
 	return f.state.stats.Capture(), f.state.seq
 }
 
+// LastSeqOf returns the seq of a topic's last message, or 0 if the topic doesn't exist.
+func (f *FSM) LastSeqOf(name string) uint64 {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if id, ok := f.topics.Lookup(name); ok && id < f.state.stats.Len() { // a restore adds the names before the stats
+		return f.state.stats.At(id).LastSeq
+	}
+	return 0
+}
+
 // Producer returns the number of the last unit that was applied for a producer.
 func (f *FSM) Producer(id message.ProducerID) (last uint64, ok bool) {
 	f.mu.Lock()

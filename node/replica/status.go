@@ -198,6 +198,9 @@ func (r *Replica) State() (raft.FSMSnapshot, error) { return r.fsm.capture() }
 // TopicName returns the name of a topic. The ID must come from a subscription.
 func (r *Replica) TopicName(id uint32) string { return r.topics.Name(id) }
 
+// LastSeqOf returns the seq of a topic's last message on this node, or 0. The message may have expired.
+func (r *Replica) LastSeqOf(name string) uint64 { return r.fsm.LastSeqOf(name) }
+
 // Topic has the statistics of a topic.
 type Topic struct {
 	Name string

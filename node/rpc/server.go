@@ -69,6 +69,7 @@ type Server struct {
 	stopping atomic.Bool
 	draining sync.Mutex
 	api.UnimplementedStreamServer
+	api.UnimplementedMessagesServer
 	api.UnimplementedPeerServer
 	api.UnimplementedClusterServer
 }
@@ -81,6 +82,7 @@ func New(o Options) *Server {
 	s.grpc = grpc.NewServer(append(api.ServerOptions(),
 		grpc.ChainStreamInterceptor(s.interceptStream), grpc.ChainUnaryInterceptor(s.interceptUnary))...)
 	api.RegisterStreamServer(s.grpc, s)
+	api.RegisterMessagesServer(s.grpc, s)
 	api.RegisterPeerServer(s.grpc, s)
 	api.RegisterClusterServer(s.grpc, s)
 	grpc_health_v1.RegisterHealthServer(s.grpc, s.health)
@@ -119,7 +121,7 @@ func (s *Server) SetReady(ready bool) {
 	if ready {
 		state = grpc_health_v1.HealthCheckResponse_SERVING
 	}
-	for _, name := range []string{"", api.Stream_ServiceDesc.ServiceName, api.Peer_ServiceDesc.ServiceName, api.Cluster_ServiceDesc.ServiceName} {
+	for _, name := range []string{"", api.Stream_ServiceDesc.ServiceName, api.Messages_ServiceDesc.ServiceName, api.Peer_ServiceDesc.ServiceName, api.Cluster_ServiceDesc.ServiceName} {
 		s.health.SetServingStatus(name, state)
 	}
 }

@@ -1,0 +1,30 @@
+package api
+
+import (
+	"strconv"
+	"time"
+
+	"google.golang.org/grpc/codes"
+)
+
+// ReasonTooLarge means that a payload or a request exceeds a size limit. Its status code is codes.InvalidArgument.
+const ReasonTooLarge = "TOO_LARGE"
+
+// TooLarge returns an error with ReasonTooLarge. The limit is in bytes.
+func TooLarge(message string, limit int) error {
+	return Error(codes.InvalidArgument, ReasonTooLarge, message, map[string]string{"limit": strconv.Itoa(limit)})
+}
+
+// Subscription returns the request that selects the same messages in the Stream service.
+func (q *ReadRequest) Subscription() *SubscribeRequest {
+	out := &SubscribeRequest{Filters: q.Filters, UntilTip: q.UntilTip, UntilSeq: q.UntilSeq, ClusterId: q.ClusterId}
+	switch start := q.Start.(type) {
+	case *ReadRequest_AfterSeq:
+		out.Start = &SubscribeRequest_AfterSeq{AfterSeq: start.AfterSeq}
+	case *ReadRequest_FromTip:
+		out.Start = &SubscribeRequest_FromTip{FromTip: start.FromTip}
+	case *ReadRequest_FromTime: // unlike UnixNano, Sub doesn't overflow
+		out.Start = &SubscribeRequest_FromTime{FromTime: int64(start.FromTime.AsTime().Sub(time.Unix(0, 0)))}
+	}
+	return out
+}

@@ -1,0 +1,156 @@
+package rpc
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"regexp"
+	"strconv"
+	"time"
+
+	"chorale/api"
+	"chorale/message"
+	"chorale/node/replica"
+	"chorale/raftfsm"
+	"chorale/topic"
+
+	"google.golang.org/grpc/codes"
+)
+
+// Send implements api.MessagesServer.
+func (s *Server) Send(ctx context.Context, q *api.SendRequest) (*api.SendResponse, error) {
+	batch, err := encodeBatch(q)
+	if err != nil {
+		return nil, err
+	}
+	var response *api.PublishResponse
+	start, done := time.Now(), make(chan error, 1)
+	s.submit(ctx, batch, func(outcomes []raftfsm.Outcome, err error) {
+		response = publishResponse(0, outcomes, err)
+		s.metrics.published(len(batch), time.Since(start), response.Error)
+		done <- err
+	})
+	select {
+	case err = <-done:
+	case <-ctx.Done():
+		err = fmt.Errorf("%w: %w", replica.ErrUnknown, ctx.Err())
+	}
+	if payload, ok := errors.AsType[*replica.PayloadError](err); ok {
+		return nil, api.TooLarge(payload.Text, payload.Limit)
+	}
+	switch {
+	case errors.Is(err, replica.ErrUnknown):
+		return nil, api.Unknown(err.Error() + "; a retry is safe only with the same producer and number")
+	case err != nil:
+		return nil, s.toStatus(err) // a status keeps interceptUnary from forwarding the call in this node's name
+	}
+	return acknowledge(response.Outcomes)
+}
+
+// GetLastNumber implements api.MessagesServer.
+func (s *Server) GetLastNumber(ctx context.Context, q *api.GetLastNumberRequest) (out *api.GetProducerResponse, err error) {
+	id, err := namedProducer(q.Producer)
+	if err != nil {
+		return nil, err
+	}
+	err = s.Call(ctx, api.Stream_GetProducer_FullMethodName, &api.GetProducerRequest{ProducerId: id[:]}, func(answer any) error {
+		out = answer.(*api.GetProducerResponse)
+		return nil
+	})
+	return out, err
+}
+
+var producerName = regexp.MustCompile(`^[!-~]{1,255}$`)
+
+// namedProducer returns the ID of a producer: the first 16 bytes of the SHA-256 of its name.
+func namedProducer(name string) (message.ProducerID, error) {
+	if !producerName.MatchString(name) {
+		return message.ProducerID{}, fmt.Errorf("%w: producer %.80q: want 1 to 255 printable ASCII characters without spaces", replica.ErrInvalid, name)
+	}
+	sum := sha256.Sum256([]byte(name))
+	return message.ProducerID(sum[:]), nil
+}
+
+// encodeBatch checks a request and returns it as a batch.
+func encodeBatch(q *api.SendRequest) (_ []byte, err error) {
+	if n := len(q.Messages); n == 0 || n > message.MaxBatchMessages {
+		return nil, fmt.Errorf("%w: %d messages: 1 to %d are allowed", replica.ErrInvalid, n, message.MaxBatchMessages)
+	}
+	if (q.Producer == "") != (q.Number == 0) || q.Number+uint64(len(q.Messages)) < q.Number {
+		return nil, fmt.Errorf("%w: give both a producer and a number that counts from 1, or neither", replica.ErrInvalid)
+	}
+	var producer message.ProducerID
+	var step uint64 // without a producer, all numbers are 0
+	if q.Producer != "" {
+		if producer, err = namedProducer(q.Producer); err != nil {
+			return nil, err
+		}
+		step = 1
+	}
+	entries := make([]message.Entry, len(q.Messages))
+	for i, m := range q.Messages {
+		if entries[i], err = batchEntry(m); err != nil {
+			return nil, fmt.Errorf("%w: message %d: %w", replica.ErrInvalid, i, err)
+		}
+	}
+	var b message.Builder
+	if q.Atomic {
+		b.Add(q.Number, entries...)
+	} else {
+		for i, e := range entries {
+			b.Add(q.Number+step*uint64(i), e)
+		}
+	}
+	if b.Bytes() > message.MaxBatchBytes {
+		text := fmt.Sprintf("the messages have %s, but at most %s are allowed: send fewer at a time", message.Size(b.Bytes()), message.Size(message.MaxBatchBytes))
+		return nil, api.TooLarge(text, message.MaxBatchBytes)
+	}
+	return b.Encode(nil, producer), nil
+}
+
+func batchEntry(m *api.Message) (message.Entry, error) {
+	var both bool
+	either := func(text string, b []byte) []byte {
+		if text == "" {
+			return b
+		}
+		both = both || len(b) > 0
+		return []byte(text)
+	}
+	e := message.Entry{Topic: m.Topic, Expected: m.ExpectedLastSeq, Draft: message.Draft{Payload: either(m.Text, m.Payload)}}
+	for _, h := range m.Headers {
+		e.Draft.Headers = append(e.Draft.Headers, message.Header{Key: string(either(h.Key, h.BinaryKey)), Value: either(h.Text, h.Value)})
+	}
+	if both {
+		return e, errors.New("a payload, key or value is given both as text and as bytes: leave out one of them")
+	}
+	return e, errors.Join(topic.Validate(e.Topic), e.Draft.Validate(message.MaxPayloadBytes))
+}
+
+// acknowledge expands the outcomes of a batch from encodeBatch. Such a batch has either one unit, or one message per unit.
+func acknowledge(outcomes []*api.Outcome) (*api.SendResponse, error) {
+	out := &api.SendResponse{}
+	for _, o := range outcomes {
+		for i := range uint64(o.Units) {
+			ack := &api.Ack{Outcome: o.Kind}
+			switch o.Kind {
+			case api.Outcome_STORED, api.Outcome_DUPLICATE:
+				ack.Seq = o.Seq + i
+			case api.Outcome_CONDITION_FAILED:
+				ack.Index, ack.LastSeq = uint32(len(out.Acks))+o.Index, o.Seq
+			case api.Outcome_NUMBER_GAP:
+				return nil, wrongNumber(o.Kind, "the producer has skipped a number", o.Seq)
+			case api.Outcome_PRODUCER_UNKNOWN:
+				return nil, wrongNumber(o.Kind, "the producer is new, or the cluster has forgotten it", 1)
+			}
+			out.Acks = append(out.Acks, ack)
+		}
+	}
+	return out, nil
+}
+
+func wrongNumber(kind api.Outcome_Kind, why string, next uint64) error {
+	text := fmt.Sprintf("nothing was stored: %s; send number %d next", why, next)
+	return api.Error(codes.FailedPrecondition, kind.String(), text, map[string]string{"next_number": strconv.FormatUint(next, 10)})
+}
