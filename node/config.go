@@ -19,6 +19,7 @@ import (
 	"chorale/message"
 	"chorale/node/datadir"
 	"chorale/node/replica"
+	"chorale/node/web"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 
@@ -35,6 +36,8 @@ type Config struct {
 	API, HTTP, Raft, Gossip string
 	// Advertise is the host name or IP address by which others reach the node. "" means the listen address.
 	Advertise string
+	// HTTPOrigins lists the web sites whose pages may use the HTTP API, such as https://app.example.org.
+	HTTPOrigins []string
 
 	// BootstrapExpect is the number of empty nodes that bootstrap a cluster together. If it is 0, an empty node joins an
 	// existing cluster. On later starts, it must be 0 or the value with which the node bootstrapped.
@@ -150,6 +153,21 @@ func CheckID(id string) error {
 	return nil
 }
 
+// checkLists checks each entry of the settings that are lists.
+func (c Config) checkLists() error {
+	for _, j := range c.Join {
+		if err := checkHostPort("join", j); err != nil {
+			return err
+		}
+	}
+	for _, origin := range c.HTTPOrigins {
+		if err := web.CheckOrigin(origin); err != nil {
+			return &ConfigError{"http-origins", origin, err.Error()}
+		}
+	}
+	return nil
+}
+
 // Validate returns a *ConfigError for the first invalid setting.
 func (c Config) Validate() error {
 	if err := CheckID(c.ID); err != nil {
@@ -169,10 +187,8 @@ func (c Config) Validate() error {
 			return &ConfigError{"advertise", "", fmt.Sprintf("want the host name or IP address of this node, because %s = %q listens on all addresses", l.key, l.address)}
 		}
 	}
-	for _, j := range c.Join {
-		if err := checkHostPort("join", j); err != nil {
-			return err
-		}
+	if err := c.checkLists(); err != nil {
+		return err
 	}
 	for _, t := range []struct {
 		key        string

@@ -18,6 +18,7 @@ import (
 	"chorale/node/peers"
 	"chorale/node/replica"
 	"chorale/node/rpc"
+	"chorale/node/web"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 
@@ -122,8 +123,9 @@ func (p *process) createServers() {
 		Drain: p.drain, GossipAddress: p.addresses.Gossip, Pprof: p.config.Pprof, MaxRecoveries: p.config.MaxRecoveries,
 		ElectionTimeout: p.config.ElectionTimeout,
 	})
+	handler := &web.Handler{Backend: p.server, Next: p.server.HTTP(), Origins: p.config.HTTPOrigins, Address: p.addresses.HTTP}
 	p.http = &http.Server{
-		Handler: p.server.HTTP(), ReadHeaderTimeout: readHeaderLimit, IdleTimeout: idleLimit,
+		Handler: handler, ReadHeaderTimeout: readHeaderLimit, IdleTimeout: idleLimit,
 		ErrorLog: p.log.Named("http").StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
 	}
 }

@@ -33,7 +33,7 @@ case all of those addresses change. "chorale members" shows and changes the node
 SIGTERM or Ctrl-C stops the node gracefully. A second signal kills it. SIGHUP reloads the log
 level from the --config file.
 
-A node listens on four addresses: API (for clients), HTTP (/healthz, /readyz, /metrics), Raft
+A node listens on four addresses: API (for clients), HTTP (/v1, /healthz, /readyz, /metrics), Raft
 and gossip (both for other nodes). By default, only this machine can reach them. --advertise is
 the host name or IP address by which others reach this node. It is required if the node listens
 on all interfaces.`
@@ -79,7 +79,8 @@ func newServeCmd() *cobra.Command {
 	f.StringVar(&c.ID, "id", c.ID, "`name` of the node; it can't change later")
 	f.StringVar(&c.Dir, "data", "chorale-data", "data `directory`")
 	f.StringVar(&c.API, "api-addr", c.API, "`host:port` for clients")
-	f.StringVar(&c.HTTP, "http-addr", c.HTTP, "`host:port` for health and metrics")
+	f.StringVar(&c.HTTP, "http-addr", c.HTTP, "`host:port` for HTTP and metrics")
+	f.StringSliceVar(&c.HTTPOrigins, "http-origins", nil, "`origins` of web pages that may use the HTTP API")
 	f.StringVar(&c.Raft, "raft-addr", c.Raft, "`host:port` for Raft")
 	f.StringVar(&c.Gossip, "gossip-addr", c.Gossip, "`host:port` for gossip, TCP and UDP")
 	f.StringVar(&c.Advertise, "advertise", "", "`host` by which other nodes and clients reach this node")

@@ -1,0 +1,175 @@
+package web
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"chorale/api"
+	"chorale/message"
+)
+
+const (
+	producerHeader = "Chorale-Producer"
+	numberHeader   = "Chorale-Number"
+	// A short header needs far more memory than its JSON. These limits bound the memory for a batch.
+	maxHeadersJSON  = 1 << 20 // bytes per message
+	maxBatchHeaders = 1 << 18
+)
+
+func (x *exchange) publish() error {
+	m := &api.Message{Topic: x.name}
+	expect, err := x.number("expect", 0, unlimited)
+	if err != nil {
+		return err
+	}
+	if x.query.Has("expect") {
+		m.ExpectedLastSeq = &expect
+	}
+	for _, h := range x.query["header"] {
+		key, value, ok := strings.Cut(h, "=")
+		if !ok {
+			return invalid("a header parameter has no value: use header=KEY=VALUE")
+		}
+		m.Headers = append(m.Headers, &api.Header{BinaryKey: []byte(key), Value: []byte(value)})
+	}
+	if m.Payload, err = x.publisherBody(message.MaxPayloadBytes); err != nil {
+		return err
+	}
+	return x.send(&api.SendRequest{Messages: []*api.Message{m}, Atomic: true})
+}
+
+func (x *exchange) publishBatch() error {
+	atomic, err := strconv.ParseBool(x.query.Get("atomic"))
+	if err != nil && x.query.Has("atomic") {
+		return invalid("atomic = %.40q: want true or false", x.query.Get("atomic"))
+	}
+	body, err := x.publisherBody(api.MaxMessageBytes)
+	if err != nil {
+		return err
+	}
+	if !utf8.Valid(body) { // the decoder would replace the bytes silently
+		return invalid("the body isn't UTF-8: use payload_base64 for binary payloads")
+	}
+	q, headers := &api.SendRequest{Atomic: atomic}, 0
+	for d := strictDecoder(body); ; {
+		m, err := decodeMessage(d)
+		if err == io.EOF {
+			return x.send(q)
+		} else if err != nil {
+			return invalid(`message %d: %.200v; send lines such as {"topic":"a/b","payload":"text"}`, len(q.Messages), err)
+		}
+		q.Messages, headers = append(q.Messages, m), headers+len(m.Headers)
+		if len(q.Messages) > message.MaxBatchMessages || headers > maxBatchHeaders {
+			return invalid("the batch has more than %d messages or %d headers: send fewer at a time", message.MaxBatchMessages, maxBatchHeaders)
+		}
+	}
+}
+
+// line is a message in the body of a batch.
+type line struct {
+	Topic         string          `json:"topic"`
+	Headers       json.RawMessage `json:"headers"`
+	Payload       string          `json:"payload"`
+	PayloadBase64 []byte          `json:"payload_base64"`
+	Expect        *uint64         `json:"expect"`
+}
+
+func decodeMessage(d *json.Decoder) (*api.Message, error) {
+	in := line{Headers: []byte("[]")}
+	if err := d.Decode(&in); err != nil {
+		return nil, err
+	}
+	var headers []header
+	if len(in.Headers) > maxHeadersJSON || strictDecoder(in.Headers).Decode(&headers) != nil {
+		return nil, fmt.Errorf(`headers: want a list such as [{"key":"k","value":"v"}] of at most %s`, message.Size(message.MaxHeaderBytes))
+	}
+	m := &api.Message{Topic: in.Topic, Text: in.Payload, Payload: in.PayloadBase64, ExpectedLastSeq: in.Expect}
+	for _, h := range headers {
+		out := &api.Header{Key: h.Key, BinaryKey: h.KeyBase64, Value: h.ValueBase64}
+		if h.Value != nil {
+			out.Text = *h.Value
+		}
+		m.Headers = append(m.Headers, out)
+	}
+	return m, nil
+}
+
+// publisherBody authenticates the caller before it reads the body, so that strangers can't fill the node's memory.
+func (x *exchange) publisherBody(limit int) ([]byte, error) {
+	if err := x.Backend.Precheck(x.caller(), api.Messages_Send_FullMethodName, &api.SendRequest{}); err != nil {
+		return nil, err
+	}
+	return x.body(limit)
+}
+
+func (x *exchange) body(limit int) ([]byte, error) {
+	if x.r.Header.Get("Content-Encoding") != "" {
+		return nil, invalid("Content-Encoding isn't supported: send the body uncompressed")
+	}
+	if x.r.ContentLength <= int64(limit) {
+		b, err := io.ReadAll(http.MaxBytesReader(x.w, x.r.Body, int64(limit)))
+		if err == nil {
+			return b, nil
+		}
+		if _, large := errors.AsType[*http.MaxBytesError](err); !large {
+			return nil, invalid("read the body: %v", err)
+		}
+	}
+	return nil, api.TooLarge(fmt.Sprintf("the body is too large: at most %s are allowed", message.Size(limit)), limit)
+}
+
+// send publishes the messages. An atomic request has one outcome, which decides the status. Others get a line per message.
+func (x *exchange) send(q *api.SendRequest) (err error) {
+	q.Producer = x.r.Header.Get(producerHeader)
+	if text := x.r.Header.Get(numberHeader); text != "" {
+		if q.Number, err = parseNumber(numberHeader, text, 1, unlimited); err != nil {
+			return err
+		}
+	}
+	answer, err := unary[api.SendResponse](x, api.Messages_Send_FullMethodName, q)
+	if err != nil {
+		return err
+	}
+	if q.Atomic {
+		return x.replyJSON(outcome(answer.Acks[0]))
+	}
+	status, lines := http.StatusOK, []byte(nil)
+	for _, a := range answer.Acks {
+		one, v := outcome(a)
+		if one >= http.StatusBadRequest {
+			one = http.StatusMultiStatus
+		}
+		status, lines = max(status, one), appendJSON(lines, v)
+	}
+	return x.reply(status, ndjsonType, lines)
+}
+
+type ack struct {
+	Seq       uint64 `json:"seq"`
+	Duplicate bool   `json:"duplicate,omitempty"`
+	Forgotten bool   `json:"forgotten,omitempty"`
+}
+
+func outcome(a *api.Ack) (status int, body any) {
+	var p *problem
+	switch a.Outcome {
+	case api.Outcome_STORED:
+		return http.StatusCreated, ack{Seq: a.Seq}
+	case api.Outcome_DUPLICATE, api.Outcome_DUPLICATE_FORGOTTEN:
+		return http.StatusOK, ack{Seq: a.Seq, Duplicate: true, Forgotten: a.Outcome == api.Outcome_DUPLICATE_FORGOTTEN}
+	case api.Outcome_CONDITION_FAILED:
+		p = refuse(http.StatusPreconditionFailed, a.Outcome.String(), "the condition of message %d failed: its topic's last seq is %d", a.Index, a.LastSeq)
+		p.Index, p.LastSeq = &a.Index, &a.LastSeq
+	case api.Outcome_TOO_MANY_TOPICS:
+		p = refuse(http.StatusConflict, a.Outcome.String(), "the topic is new, and the topic limit is reached: use an existing topic, or ask an operator to raise the limit")
+	default:
+		p = refuse(http.StatusConflict, a.Outcome.String(), "the cluster refused the message")
+	}
+	return p.status, p
+}

@@ -1,0 +1,95 @@
+package web
+
+import (
+	"cmp"
+	"maps"
+	"net/http"
+	"slices"
+
+	"chorale/api"
+	"chorale/topic"
+
+	"google.golang.org/protobuf/proto"
+)
+
+// The number of entries in a page of topics.
+const defaultPage, maxPage = 1000, 10_000
+
+func (x *exchange) latest() error {
+	m, err := unary[api.Delivery](x, api.Messages_GetLatest_FullMethodName, &api.GetLatestRequest{Topic: x.name, Text: true})
+	if err != nil {
+		return err
+	}
+	return x.replyJSON(http.StatusOK, toDelivery("", m))
+}
+
+func (x *exchange) producer() error {
+	return x.replyObject(unary[api.GetProducerResponse](x, api.Messages_GetLastNumber_FullMethodName, &api.GetLastNumberRequest{Producer: x.name}))
+}
+
+func (x *exchange) status() error {
+	return x.replyObject(unary[api.GetStatusResponse](x, api.Stream_GetStatus_FullMethodName, &api.GetStatusRequest{}))
+}
+
+func (x *exchange) explain() error {
+	q, err := x.readRequest()
+	if err != nil {
+		return err
+	}
+	all := &api.ExplainResponse{}
+	return x.replyObject(all, stream(x, api.Stream_Explain_FullMethodName, q.Subscription(), func(r *api.ExplainResponse) bool {
+		proto.Merge(all, r)
+		return true
+	}))
+}
+
+func (x *exchange) replyObject(m proto.Message, err error) error {
+	if err != nil {
+		return err
+	}
+	return x.replyJSON(http.StatusOK, object(m))
+}
+
+// topicSum describes a topic, or all topics whose names begin with the same levels.
+type topicSum struct {
+	Name     string `json:"name"`
+	Topics   uint64 `json:"topics"`
+	Messages uint64 `json:"messages"`
+	Bytes    uint64 `json:"bytes"`
+	LastSeq  uint64 `json:"last_seq"`
+}
+
+type topicPage struct {
+	Topics []topicSum `json:"topics"`
+	Next   string     `json:"next,omitempty"`
+}
+
+func (x *exchange) topics() error {
+	depth, depthErr := x.number("depth", 1, topic.MaxLevels)
+	limit, limitErr := x.number("limit", 1, maxPage)
+	if err := cmp.Or(depthErr, limitErr); err != nil {
+		return err
+	}
+	size, after, sums := int(cmp.Or(limit, defaultPage)), x.query.Get("after"), map[string]topicSum{}
+	q := &api.ListTopicsRequest{Filters: x.query["filter"]}
+	err := stream(x, api.Stream_ListTopics_FullMethodName, q, func(r *api.ListTopicsResponse) bool {
+		for _, t := range r.Topics {
+			if name := topic.Head(t.Name, int(cmp.Or(depth, topic.MaxLevels))); name > after {
+				s := sums[name]
+				sums[name] = topicSum{name, s.Topics + 1, s.Messages + t.Messages, s.Bytes + t.Bytes, max(s.LastSeq, t.LastSeq)}
+			}
+		}
+		return depth > 0 || len(sums) <= size // only whole names arrive in order: a-b comes between a and a/b
+	})
+	if err != nil {
+		return err
+	}
+	page, names := topicPage{Topics: []topicSum{}}, slices.Sorted(maps.Keys(sums))
+	if len(names) > size {
+		names, page.Next = names[:size], names[size-1]
+	}
+	for _, name := range names {
+		page.Topics = append(page.Topics, sums[name])
+	}
+	return x.replyJSON(http.StatusOK, page)
+}

@@ -1,0 +1,214 @@
+package web
+
+import (
+	"cmp"
+	"fmt"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"chorale/api"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+)
+
+// endID is the ID of the last server-sent event. EventSource always reconnects. If it sends this ID, status 204 stops it.
+const endID = "end"
+
+func (x *exchange) subscribe() error {
+	q, err := x.readRequest()
+	if err != nil {
+		return err
+	}
+	f := &feed{x: x, sse: strings.Contains(x.r.Header.Get("Accept"), sseType), id: x.r.Header.Get("Last-Event-ID")}
+	if f.limit, err = x.number("limit", 1, unlimited); err != nil {
+		return err
+	}
+	if f.wait = parseDuration(x.query.Get("wait")); f.wait <= 0 && x.query.Has("wait") {
+		return invalid("wait = %.40q: want a duration such as 30s", x.query.Get("wait"))
+	}
+	if f.id == endID {
+		x.w.WriteHeader(http.StatusNoContent)
+		return nil
+	} else if f.id != "" {
+		after, err := parseNumber("Last-Event-ID", f.id, 0, unlimited)
+		if err != nil {
+			return err
+		}
+		q.Start = &api.ReadRequest_AfterSeq{AfterSeq: after}
+	}
+	f.future = q.GetFromTime().AsTime().After(time.Now())
+	return f.finish(stream(x, api.Messages_Read_FullMethodName, q, f.take))
+}
+
+// readRequest parses the parameters that select messages.
+func (x *exchange) readRequest() (q *api.ReadRequest, err error) {
+	q = &api.ReadRequest{Filters: x.query["filter"], ClusterId: x.query.Get("cluster"), UntilTip: x.query.Get("until") == "tip", Text: true}
+	if q.UntilSeq, err = x.number("until", 1, unlimited); err != nil && !q.UntilTip {
+		return nil, invalid("until = %.40q: want tip or a seq from 1", x.query.Get("until"))
+	}
+	switch {
+	case len(q.Filters) == 0:
+		return nil, invalid("missing filter: add a parameter such as filter=app/**")
+	case x.query.Has("after") && x.query.Has("from"):
+		return nil, invalid("both from and after are given: leave out one of them")
+	case x.query.Has("after"):
+		after, err := x.number("after", 0, unlimited)
+		q.Start = &api.ReadRequest_AfterSeq{AfterSeq: after}
+		return q, err
+	case x.query.Has("from"):
+		return q, setStart(q, x.query.Get("from"))
+	}
+	return q, nil
+}
+
+func setStart(q *api.ReadRequest, from string) error {
+	seq, seqErr := parseNumber("from", from, 1, unlimited)
+	at, timeErr := time.Parse(time.RFC3339, strings.Replace(from, " ", "+", 1)) // a query turns the + of a zone into a space
+	switch age := parseDuration(from); {
+	case from == "first":
+	case from == "tip":
+		q.Start = &api.ReadRequest_FromTip{FromTip: true}
+	case seqErr == nil:
+		q.Start = &api.ReadRequest_AfterSeq{AfterSeq: seq - 1}
+	case timeErr == nil:
+		q.Start = &api.ReadRequest_FromTime{FromTime: timestamppb.New(at)}
+	case age < 0:
+		q.Start = &api.ReadRequest_FromTime{FromTime: timestamppb.New(time.Now().Add(age))}
+	default:
+		return invalid("from = %.40q: want first, tip, a seq from 1, a time such as 2026-01-31T09:00:00Z, or an age such as -2h or -3d", from)
+	}
+	return nil
+}
+
+// parseDuration accepts Go's durations and whole days. It returns 0 for anything else.
+func parseDuration(text string) time.Duration {
+	if days, err := strconv.ParseInt(strings.TrimSuffix(text, "d"), 10, 16); err == nil && strings.HasSuffix(text, "d") {
+		return time.Duration(days) * 24 * time.Hour
+	}
+	d, _ := time.ParseDuration(text)
+	return d
+}
+
+// feed writes a subscription as NDJSON or as server-sent events.
+type feed struct {
+	x     *exchange
+	sse   bool
+	limit uint64        // end after this many messages, if not 0
+	wait  time.Duration // end after this long without a message, if not 0
+	// future is true if the start time is in the future. The feed then sends no ID before the first message, because a
+	// reconnect with an ID would lose the start time.
+	future bool
+
+	id      string // of the next server-sent event
+	seq     uint64 // where the client can resume
+	count   uint64
+	active  time.Time // when the feed opened or had its last message
+	tip     uint64    // the end of the stream at that time; f.wait never ends the feed before it
+	buffer  []byte
+	started bool
+	broken  bool // a write has failed
+}
+
+// progress is the body of the events "progress" and "end".
+type progress struct {
+	Event  string  `json:"event"`
+	Seq    uint64  `json:"seq"`
+	TipSeq *uint64 `json:"tip_seq,omitempty"`
+}
+
+// take writes a response, and reports whether the subscription continues.
+func (f *feed) take(r *api.ReadResponse) bool {
+	if r.Opened != nil {
+		f.advance(r.ScannedSeq)
+		f.addObject("opened", object(r.Opened))
+	}
+	for _, t := range r.Trimmed {
+		f.addObject("trimmed", object(t))
+	}
+	for _, e := range r.Expired {
+		f.addObject("expired", object(e))
+	}
+	for _, m := range r.Messages {
+		f.count++
+		f.advance(m.Seq)
+		f.add("message", toDelivery("message", m))
+		if f.count == f.limit {
+			return false
+		}
+	}
+	if len(f.buffer) == 0 || r.ScannedSeq > f.seq {
+		f.advance(r.ScannedSeq)
+		f.add("progress", progress{"progress", f.seq, &r.TipSeq})
+	}
+	f.flush()
+	if r.Opened != nil || len(r.Messages) > 0 {
+		f.active, f.tip = time.Now(), r.TipSeq
+		return !f.broken
+	}
+	return !f.broken && (f.wait == 0 || f.seq < f.tip || time.Since(f.active) < f.wait)
+}
+
+func (f *feed) advance(seq uint64) {
+	if f.seq = seq; f.count > 0 || !f.future {
+		f.id = strconv.FormatUint(seq, 10)
+	}
+}
+
+// finish writes the last event. It returns err if the status of the response should report it instead.
+func (f *feed) finish(err error) error {
+	if f.broken {
+		return nil
+	}
+	if err == nil {
+		f.id = endID
+		f.add("end", progress{Event: "end", Seq: f.seq})
+		f.flush()
+		return nil
+	}
+	// On any status but 200, EventSource gives up and hides the reason from the page.
+	p := toProblem(err)
+	if !f.started && (!f.sse || p.status == http.StatusUnauthorized || p.status == http.StatusForbidden) {
+		return err
+	}
+	if p.Event = "error"; !p.Retry {
+		f.id = endID
+	}
+	f.add(p.Event, p)
+	f.flush()
+	return nil
+}
+
+func (f *feed) addObject(event string, fields map[string]any) {
+	fields["event"] = event
+	f.add(event, fields)
+}
+
+func (f *feed) add(event string, body any) {
+	if !f.sse {
+		f.buffer = appendJSON(f.buffer, body)
+		return
+	}
+	if !f.started {
+		f.buffer = append(f.buffer, "retry: 1000\n"...)
+	}
+	f.buffer = fmt.Appendf(f.buffer, "event: %s\nid: %s\ndata: ", event, f.id)
+	f.buffer = append(appendJSON(f.buffer, body), '\n')
+}
+
+func (f *feed) flush() {
+	w, control := f.x.w, http.NewResponseController(f.x.w)
+	if !f.started {
+		f.started = true
+		w.Header().Set("X-Accel-Buffering", "no") // for nginx
+		w.Header().Set("Content-Type", ndjsonType)
+		if f.sse {
+			w.Header().Set("Content-Type", sseType)
+		}
+	}
+	f.x.limitWrite()
+	_, err := w.Write(f.buffer)
+	f.buffer, f.broken = nil, cmp.Or(err, control.Flush()) != nil
+	control.SetWriteDeadline(time.Time{}) // with HTTP/2, the deadline would also end a stream that isn't writing
+}

@@ -1,0 +1,228 @@
+// Package web serves the HTTP API under /v1. It translates each request into a call of the gRPC API, so both APIs have the same
+// rights and quotas. docs/http.md and openapi.json describe the API.
+package web
+
+import (
+	"context"
+	_ "embed"
+	"fmt"
+	"net"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"chorale/api"
+
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/protobuf/proto"
+)
+
+const (
+	readLimit  = time.Minute      // for the body of a request
+	writeLimit = time.Minute      // for a response, or one batch of a subscription
+	callLimit  = 30 * time.Second // for a unary call
+)
+
+//go:embed openapi.json
+var openAPI []byte
+
+// Backend runs gRPC calls in this process. See rpc.Server for the methods.
+type Backend interface {
+	Call(ctx context.Context, method string, q proto.Message, take func(any) error) error
+	Precheck(ctx context.Context, method string, q proto.Message) error
+}
+
+// Handler serves the HTTP API.
+type Handler struct {
+	Backend Backend
+	// Next serves all paths outside /v1.
+	Next http.Handler
+	// Origins lists the web sites whose pages may use the API. Each must pass CheckOrigin.
+	Origins []string
+	// Address is the advertised host:port of the listener.
+	Address string
+}
+
+// route is one operation of the API. Its path can end with a {name}, which matches the rest of a request's path.
+type route struct {
+	method, path string
+	parameters   []string
+	serve        func(*exchange) error
+}
+
+var routes = []route{
+	{"POST", "/v1/messages/{topic}", []string{"expect", "header"}, (*exchange).publish},
+	{"POST", "/v1/messages", []string{"atomic"}, (*exchange).publishBatch},
+	{"GET", "/v1/messages", []string{"filter", "from", "after", "until", "cluster", "limit", "wait"}, (*exchange).subscribe},
+	{"GET", "/v1/latest/{topic}", nil, (*exchange).latest},
+	{"GET", "/v1/producers/{name}", nil, (*exchange).producer},
+	{"GET", "/v1/topics", []string{"filter", "depth", "after", "limit"}, (*exchange).topics},
+	{"GET", "/v1/explain", []string{"filter", "from", "after", "until", "cluster"}, (*exchange).explain},
+	{"GET", "/v1/status", nil, (*exchange).status},
+	{"POST", "/v1/session", nil, (*exchange).signIn},
+	{"DELETE", "/v1/session", nil, (*exchange).signOut},
+	{"GET", "/v1/openapi.json", nil, func(x *exchange) error { return x.reply(http.StatusOK, jsonType, openAPI) }},
+}
+
+// exchange is a request and its response.
+type exchange struct {
+	*Handler
+	w     http.ResponseWriter
+	r     *http.Request
+	name  string // the part of the path that matches the route's {name}
+	query url.Values
+}
+
+// ServeHTTP implements http.Handler. It doesn't use http.ServeMux, which would redirect the topic a/../b to the topic b.
+func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if !strings.HasPrefix(r.URL.Path, "/v1/") && !strings.HasPrefix(path.Clean(r.URL.EscapedPath())+"/", "/v1/") {
+		h.Next.ServeHTTP(w, r)
+		return
+	}
+	if r.ContentLength != 0 { // without a body, the deadline would cancel the request's context
+		http.NewResponseController(w).SetReadDeadline(time.Now().Add(readLimit))
+	}
+	w.Header().Set("X-Content-Type-Options", "nosniff")
+	w.Header().Set("Cache-Control", "no-store")
+	x := &exchange{Handler: h, w: w, r: r}
+	defer x.limitWrite() // the server writes the end of the response after ServeHTTP returns
+	if err := x.dispatch(); err != nil {
+		x.fail(err)
+	}
+}
+
+func (x *exchange) dispatch() error {
+	if answered, err := x.guard(); answered || err != nil {
+		return err
+	}
+	var allowed []string
+	for _, r := range routes {
+		prefix, _, named := strings.Cut(r.path, "{")
+		rest, ok := strings.CutPrefix(x.r.URL.Path, prefix)
+		if !ok || !named && rest != "" {
+			continue
+		}
+		if r.method != x.r.Method {
+			allowed = append(allowed, r.method)
+			continue
+		}
+		x.name = rest
+		if err := x.parseQuery(r.parameters); err != nil {
+			return err
+		}
+		return r.serve(x)
+	}
+	if allowed == nil {
+		return refuse(http.StatusNotFound, "UNKNOWN_PATH", "unknown path: /v1/openapi.json lists all paths")
+	}
+	x.w.Header().Set("Allow", strings.Join(allowed, ", "))
+	return refuse(http.StatusMethodNotAllowed, "WRONG_METHOD", "wrong method for this path: use %s", strings.Join(allowed, " or "))
+}
+
+func (x *exchange) parseQuery(known []string) (err error) {
+	x.query, err = url.ParseQuery(x.r.URL.RawQuery)
+	if err != nil || len(x.query) == 0 && (x.r.URL.ForceQuery || x.r.URL.RawQuery != "") {
+		return invalid("the query is malformed: percent-encode the characters %%, ?, & and ; in topics and values")
+	}
+	for key, values := range x.query {
+		switch {
+		case len(known) == 0:
+			return invalid("unknown parameter %.16q: this path has no parameters", key)
+		case !slices.Contains(known, key):
+			return invalid("unknown parameter %.16q: use %s", key, strings.Join(known, ", "))
+		case len(values) > 1 && key != "filter" && key != "header":
+			return invalid("parameter %s is repeated: give it once", key)
+		}
+	}
+	return nil
+}
+
+// number returns a parameter that must be between low and high, or 0 if it's missing.
+func (x *exchange) number(key string, low, high uint64) (uint64, error) {
+	if !x.query.Has(key) {
+		return 0, nil
+	}
+	return parseNumber(key, x.query.Get(key), low, high)
+}
+
+// unlimited is the upper bound of a number that has no limit of its own.
+const unlimited = 1<<63 - 1
+
+func parseNumber(key, text string, low, high uint64) (uint64, error) {
+	n, err := strconv.ParseUint(text, 10, 64)
+	if err == nil && n >= low && n <= high {
+		return n, nil
+	}
+	want := fmt.Sprint("a number from ", low)
+	if high != unlimited {
+		want += fmt.Sprint(" to ", high)
+	}
+	return 0, invalid("%s = %.40q: want %s", key, text, want)
+}
+
+// caller returns a context with the caller's credentials. No other header becomes metadata, because nodes trust some of it.
+func (x *exchange) caller() context.Context {
+	authorization := x.r.Header.Values("Authorization")
+	if cookie, err := x.r.Cookie(cookieName); err == nil && len(authorization) == 0 {
+		authorization = []string{"Bearer " + cookie.Value}
+	}
+	return x.callerWith(authorization...)
+}
+
+func (x *exchange) callerWith(authorization ...string) context.Context {
+	address, _ := netip.ParseAddrPort(x.r.RemoteAddr)
+	p := &peer.Peer{Addr: net.TCPAddrFromAddrPort(address)}
+	if x.r.TLS != nil {
+		p.AuthInfo = credentials.TLSInfo{State: *x.r.TLS, CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}}
+	}
+	md := metadata.MD{}
+	md.Set(api.AuthorizationKey, authorization...)
+	return metadata.NewIncomingContext(peer.NewContext(x.r.Context(), p), md)
+}
+
+// unary calls a method that has one response.
+func unary[R any](x *exchange, method string, q proto.Message) (out *R, err error) {
+	ctx, cancel := context.WithTimeout(x.caller(), callLimit)
+	defer cancel()
+	err = x.Backend.Call(ctx, method, q, func(m any) error { out = m.(*R); return nil })
+	return out, err
+}
+
+// stream calls a method and passes each response to take, until take returns false.
+func stream[R any](x *exchange, method string, q proto.Message, take func(*R) bool) error {
+	more := true
+	err := x.Backend.Call(x.caller(), method, q, func(m any) error {
+		if more = take(m.(*R)); !more {
+			return context.Canceled
+		}
+		return nil
+	})
+	if !more {
+		return nil
+	}
+	return err
+}
+
+func (x *exchange) limitWrite() {
+	http.NewResponseController(x.w).SetWriteDeadline(time.Now().Add(writeLimit))
+}
+
+// reply sends a whole response. It always returns nil, because a failed write can't be reported to the client.
+func (x *exchange) reply(status int, contentType string, body []byte) error {
+	x.limitWrite()
+	x.w.Header().Set("Content-Type", contentType)
+	x.w.WriteHeader(status)
+	x.w.Write(body)
+	return nil
+}
+
+func (x *exchange) replyJSON(status int, v any) error {
+	return x.reply(status, jsonType, appendJSON(nil, v))
+}

@@ -1,0 +1,244 @@
+package web
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"testing"
+	"testing/iotest"
+	"time"
+
+	"chorale/api"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+)
+
+const sse = "Accept: " + sseType
+
+func TestOpenAPIHasAllRoutes(t *testing.T) {
+	var served, described []string
+	for _, r := range routes {
+		served = append(served, fmt.Sprintln(r.method, r.path, r.parameters))
+	}
+	for path, item := range at(spec(), "paths") {
+		for method, operation := range at(item) {
+			var names []any
+			parameters, _ := at(operation)["parameters"].([]any)
+			for _, p := range parameters {
+				if at(p)["in"] == "query" {
+					names = append(names, at(p)["name"])
+				}
+			}
+			described = append(described, fmt.Sprintln(strings.ToUpper(method), path, names))
+		}
+	}
+	slices.Sort(served)
+	slices.Sort(described)
+	if !slices.Equal(served, described) {
+		t.Errorf("served:\n%s\ndescribed:\n%s", served, described)
+	}
+}
+
+func TestPublish(t *testing.T) {
+	s := newSite(t, newNode(t), false)
+	s.want("GET /v1/latest/a", "404...NO_MESSAGE")
+	s.want("POST /v1/messages/a?expect=0&header=k=v=w&header=%ff=%fe x=1", `201...{"seq":1}`)
+	s.want("GET /v1/latest/a", `200..."headers":[{"key":"k","value":"v=w"},{"key_base64":"/w==","value_base64":"/g=="}],"payload":"x=1"}`)
+	s.want("POST /v1/messages/a?expect=0", `412..."last_seq":1`)
+
+	const full = `{"topic":"b","payload_base64":"/w==","headers":[{"key":"k","value":""}],"expect":0}`
+	validate(t, at(spec(), "components", "schemas", "Message"), full)
+	const batch, p, n = full + "\n" + `{"topic":"c"}{"topic":"a","expect":9}`, "Chorale-Producer: p", "Chorale-Number: "
+	s.want("POST /v1/messages?atomic=1 "+batch, `412..."index":2`)
+	s.want("POST /v1/messages "+batch, `409...PRODUCER_UNKNOWN..."next_number":1`, p, n+"2")
+	s.want("POST /v1/messages "+batch, `207...{"seq":2}...{"seq":3}..."index":2`, p, n+"1")
+	s.want("POST /v1/messages/c", `200...{"seq":3,"duplicate":true}`, p, n+"2")
+	s.want("POST /v1/messages/c", `409...NUMBER_GAP..."next_number":4`, p, n+"5")
+	s.want("POST /v1/messages/c", "400", p)
+	s.want(`POST /v1/messages?atomic=true {"topic":"c"}{"topic":"c"}`, `201...{"seq":4}`, p, n+"4")
+	s.want("GET /v1/producers/p", `200...{"last_number":4}`)
+	s.want("POST /v1/messages/c "+strings.Repeat("x", 1<<20+1), `413..."limit":1048576`)
+	for range 6 { // pushes the first messages out of the tip
+		s.want("POST /v1/messages/large "+strings.Repeat("x", 200<<10), "201")
+	}
+	s.want("GET /v1/latest/b", `200..."value":""}],"payload_base64":"/w=="}`)
+	s.want("GET /v1/latest/c", `200..."seq":5,"prev":4..."payload":""`)
+
+	for path, name := range map[string]string{"a/../b": "a/../b", "a/./b": "a/./b", "../../x": "../../x", "a%2F..": "a/..", "%2541%3F%20+": "%41? +"} {
+		s.want("POST /v1/messages/"+path, "201")
+		s.want("GET /v1/latest/"+path, `200..."topic":"`+name+`"`)
+	}
+	s.want("POST //v1/messages/a/../b", "404...UNKNOWN_PATH")
+	s.want("PUT /v1/messages", "405...Allow:[POST, GET]")
+	for _, request := range malformed {
+		s.want(request, `400..."code":"INVALID"`)
+	}
+}
+
+var malformed = []string{
+	"POST /v1/messages/a//b", "POST /v1/messages/a/", "POST /v1/messages/", "POST /v1/messages/a?", "POST /v1/messages/a?b",
+	"POST /v1/messages/%ff", "POST /v1/messages/a?expect=", "POST /v1/messages/a?expect=1&expect=2", "POST /v1/messages/a?header==v",
+	"POST /v1/messages", "POST /v1/messages null", `POST /v1/messages {"topic":"a"}{`, `POST /v1/messages {"topic":"a","data":""}`,
+	`POST /v1/messages {"topic":"a","payload":"x","payload_base64":"eA=="}`, "POST /v1/messages {\"topic\":\"\xff\"}",
+	`POST /v1/messages {"topic":"a","headers":{"k":"v"}}`, `POST /v1/messages?atomic {"topic":"a"}`,
+	"GET /v1/latest/**", "GET /v1/messages", "GET /v1/messages?filter=**/a", "GET /v1/messages?filter=a&from=0",
+	"GET /v1/messages?filter=a&from=1&after=1", "GET /v1/messages?filter=a&until=0", "GET /v1/messages?filter=a&wait=3",
+	"GET /v1/messages?filter=a&cluster=%ff", "GET /v1/topics?limit=10001", "GET /v1/topics?filter=%ff", "GET /v1/status?token=x",
+	"GET /v1/producers/", `POST /v1/session {"token":"a;b"}`,
+}
+
+func TestRead(t *testing.T) {
+	node := newNode(t)
+	s := newSite(t, node, true)
+	s.want(`POST /v1/messages {"topic":"a"}{"topic":"a-b"}{"topic":"a/b"}{"topic":"a"}{"topic":"c"}`, "201")
+	const get = "GET /v1/messages?filter=a/**&"
+	for query, count := range map[string]int{
+		"until=tip": 3, "until=3": 2, "limit=1": 1, "after=3&until=tip": 1, "from=3&until=tip": 2, "from=-3d&until=tip": 3, "filter=c&until=tip": 4,
+		"from=tip&wait=1ms": 0, "from=0001-01-01T00:00:00+01:00&until=tip": 3, "from=9999-01-01T00:00:00Z&until=tip": 0,
+	} {
+		if body := s.want(get+query, `200..."opened"..."end"`); strings.Count(body, `"message"`) != count {
+			t.Errorf("%s: want %d messages, got %s", query, count, body)
+		}
+	}
+	s.want(get+"after=9", `416..."last_seq":5`)
+	s.want(get+"cluster="+strings.Repeat("ab", 16), "409...OTHER_CLUSTER")
+	s.want(get+"from=1&until=tip", "200...opened\nid: 3\n...message\nid: 4\n...progress\nid: 5\n...end\nid: end\n", sse, "Last-Event-ID: 3")
+	s.want(get+"after=9", "200...error\nid: end\n...BEYOND_END", sse)
+	s.want(get, "204", sse, "Last-Event-ID: end")
+
+	s.want("GET /v1/topics?limit=2", `200..."a"..."a-b"..."next":"a-b"`)
+	s.want("GET /v1/topics?limit=2&after=a-b", `200...[{"name":"a/b"..."last_seq":5}]}`)
+	s.want("GET /v1/topics?limit=1&depth=1", `200...{"name":"a","topics":2,"messages":3..."next":"a"`)
+	s.want("GET /v1/topics?filter=none", `200...{"topics":[]}`)
+	s.want("GET /v1/explain?filter=a/**", `200..."source":"tip"..."total"`)
+	s.want("GET /v1/status", `200..."last_seq":5,"last_time":"2`)
+	s.want("GET /v1/openapi.json", "200")
+
+	live, future := s.open(get+"from=tip&limit=1"), s.open(get+"from=2200-01-01T00:00:00Z&until=6", sse)
+	s.want("POST /v1/messages/a", "201")
+	s.finish(live, `200..."seq":6,"prev":4`)
+	s.finish(future, "200...opened\nid: \n...progress\nid: \ndata: {\"event\":\"progress\",\"seq\":6")
+	live = s.open(get+"from=tip", sse)
+	node.End()
+	s.finish(live, "200...error\nid: 6\n...shutting down")
+}
+
+func TestExpired(t *testing.T) {
+	node := newNode(t)
+	s := newSite(t, node, false)
+	s.want(`POST /v1/messages {"topic":"a/x"}{"topic":"b"}{"topic":"a/y"}`, "201")
+	_, err := node.SetRules(t.Context(), &api.SetRulesRequest{Rules: []*api.RetentionPolicy{{Filter: "a/**", MaxAge: 1}}})
+	must(t, err)
+	until(t, "a/y expires", func() bool { return strings.Contains(s.want("GET /v1/latest/a/y", ""), "NO_MESSAGE") })
+	_, err = node.SetRules(t.Context(), &api.SetRulesRequest{Known: 1})
+	must(t, err)
+	s.want("POST /v1/messages/a/x", "201")
+	s.want("GET /v1/messages?filter=**&until=tip", `200..."trimmed"..."last":3,"topic":"a/y"..."last":1,"topic":"a/x"..."prev":1`)
+	// Only seq 4 reveals the gap in a/x. A reader that stops at seq 2 and resumes there must have been warned.
+	s.want("GET /v1/messages?filter=**&limit=1", "200...trimmed\nid: 0\n...\"filter\":\"a/**\",\"last\":3...id: 2\n", sse)
+	s.want("GET /v1/messages?filter=**&after=2&until=tip", `200...{"after":2,"event":"trimmed"..."topic":"a/y"`)
+}
+
+// gate is a Backend that fails all calls with the result of a function.
+type gate func(context.Context) error
+
+func (g gate) Call(ctx context.Context, _ string, _ proto.Message, _ func(any) error) error {
+	return g(ctx)
+}
+func (g gate) Precheck(ctx context.Context, _ string, _ proto.Message) error { return g(ctx) }
+
+func TestCredentials(t *testing.T) {
+	s := newSite(t, gate(func(ctx context.Context) error {
+		md, _ := metadata.FromIncomingContext(ctx)
+		p, _ := peer.FromContext(ctx)
+		if !p.AuthInfo.(credentials.TLSInfo).State.HandshakeComplete || !strings.HasPrefix(p.Addr.String(), "127.") {
+			t.Errorf("wrong peer: %v", p)
+		}
+		switch fmt.Sprint(map[string][]string(md)) {
+		case "map[authorization:[Bearer weak]]":
+			return status.Error(codes.PermissionDenied, "no")
+		case "map[authorization:[Bearer noisy]]":
+			return status.Error(codes.ResourceExhausted, "no")
+		}
+		return status.Error(codes.Unauthenticated, "no")
+	}), true)
+	for _, request := range []string{
+		"POST /v1/messages/a", "POST /v1/messages", "GET /v1/messages?filter=a", "GET /v1/latest/a", "GET /v1/producers/p",
+		"GET /v1/topics", "GET /v1/explain?filter=a", "GET /v1/status",
+	} {
+		s.want(request, "401...Www-Authenticate:[Bearer", sse)
+		s.want(request, "403...DENIED", "Cookie: chorale_token=weak", api.ForwardedKey+": 1")
+		s.want(request, "429...Retry-After", "Cookie: chorale_token=weak", "Authorization: Bearer noisy")
+	}
+	s.want("GET /v1/messages?filter=a", "200...retry: 1000\nevent: error\nid: 7\n", sse, "Last-Event-ID: 7", "Authorization: Bearer noisy")
+	s.want(`POST /v1/session {"token":"wrong"}`, "401", "Cookie: chorale_token=weak")
+	s.want(`POST /v1/session {"token":"weak"}`, "204...chorale_token=weak; Path=/v1; HttpOnly; Secure; SameSite=Strict")
+	s.want("POST /v1/session "+strings.Repeat("x", 5000), "413")
+	s.want("DELETE /v1/session", "204...Max-Age=0", "Host: any.example")
+}
+
+func TestBodyOfStrangerIsNotRead(t *testing.T) {
+	h := &Handler{Backend: gate(func(context.Context) error { return status.Error(codes.Unauthenticated, "no") })}
+	for _, path := range []string{"/v1/messages", "/v1/messages/a"} {
+		w := httptest.NewRecorder()
+		h.ServeHTTP(w, httptest.NewRequest("POST", path, iotest.ErrReader(errors.New("it was read"))))
+		if w.Code != http.StatusUnauthorized {
+			t.Errorf("%s: %d %s", path, w.Code, w.Body)
+		}
+	}
+}
+
+func TestOtherSites(t *testing.T) {
+	s := newSite(t, nil, false)
+	const evil, cross = "Origin: https://evil.example", "Sec-Fetch-Site: cross-site"
+	s.want("GET /v1/status", "403...FOREIGN_HOST", "Host: localhost.evil.example:7071")
+	for _, host := range []string{"localhost:1", "[::1]:1", "N1"} {
+		s.want("DELETE /v1/session", "204", "Host: "+host)
+	}
+	s.want("POST /v1/messages/a", "403...FOREIGN_ORIGIN", evil)
+	s.want("POST /v1/session", "403...FOREIGN_ORIGIN", cross)
+	s.want("OPTIONS /v1/messages", "403", evil)
+	s.want("GET /v1/openapi.json", "200 map[Cache-Control", evil) // no Access-Control headers
+	s.want("OPTIONS /v1/messages", "204...Authorization...Allow-Origin:["+friend, "Origin: "+friend)
+	s.want("DELETE /v1/session", "204...Allow-Credentials:[true]", "Origin: "+friend, cross)
+	for _, origin := range []string{friend, "", "*", "null", friend + "/", "https://*.example", "https://A.example", "a.example"} {
+		if err := CheckOrigin(origin); (err == nil) != (origin == friend) {
+			t.Errorf("origin %q: %v", origin, err)
+		}
+	}
+}
+
+// FuzzRequest checks that each request gets a response that openapi.json describes. That excludes redirects and status 500.
+func FuzzRequest(f *testing.F) {
+	for _, request := range append([]string{
+		"POST /v1/messages/a?expect=0&header=k=v x", `POST /v1/messages {"topic":"a","headers":[{"key":"k","value":"v"}]}`,
+		"GET /v1/messages?filter=**&from=-1h&until=tip", "GET /v1/explain?filter=a", "GET /v1/topics?depth=1", "GET /v1/latest/a",
+	}, malformed...) {
+		parts := append(strings.SplitN(request, " ", 3), "")
+		f.Add(parts[0], strings.TrimPrefix(parts[1], "/v1/"), sse+"\nChorale-Producer: p\nChorale-Number: 1", parts[2])
+	}
+	h := &Handler{Backend: newNode(f), Next: http.NotFoundHandler()}
+	f.Fuzz(func(t *testing.T, method, target, headers, body string) {
+		text := fmt.Sprintf("%s /v1/%s HTTP/1.1\nContent-Length: %d\n%s\n\n%s", strings.ToUpper(method), target, len(body), headers, body)
+		q, err := http.ReadRequest(bufio.NewReader(strings.NewReader(text)))
+		if err != nil {
+			return
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond) // ends subscriptions
+		defer cancel()
+		w := httptest.NewRecorder()
+		if h.ServeHTTP(w, q.WithContext(ctx)); w.Code != http.StatusGatewayTimeout {
+			conform(t, q, w.Result(), w.Body.String())
+		}
+	})
+}
