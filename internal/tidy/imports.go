@@ -30,6 +30,8 @@ var mayImport = map[string][]string{
 	"client": {"api", "message", "topic", "retention", "internal/verify"},
 	"backup": {"disk", "segments", "raftfsm"},
 
+	"clients": {},
+
 	"bench": {"topic", "message", "tip", "client", "internal/tsv", "internal/procs"},
 	"cmd":   {"topic", "retention", "message", "disk", "segments", "compactor", "api", "node", "client", "backup", "bench", "internal/tsv"},
 

@@ -1,0 +1,99 @@
+"""The exceptions of the package."""
+
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from ._types import Ack
+
+
+class Error(Exception):
+    """The base of all errors. If a node sent the error, `code` is the code from the HTTP API."""
+
+    code = ""
+
+
+class InvalidError(Error, ValueError):
+    """A name, filter, message or option is invalid. A retry gives the same error."""
+
+
+class DeniedError(Error):
+    """The credentials don't allow the call."""
+
+
+class UnavailableError(Error):
+    """No node could do what was asked in time. Nothing was stored."""
+
+
+class QuotaError(UnavailableError):
+    """A quota stayed used up for as long as the client retried."""
+
+
+class UncertainError(Error):
+    """Messages were sent, but no answer came. They may or may not be stored."""
+
+
+class ProducerError(Error):
+    """The cluster expects another number from this producer, or has forgotten the producer."""
+
+
+class OutOfRangeError(Error):
+    """The start of a subscription is after the end of the stream."""
+
+
+class OtherClusterError(Error):
+    """The position belongs to another cluster."""
+
+
+class ExpiredError(Error):
+    """Retention has deleted messages before they could be delivered. See `on_expired`."""
+
+
+class ViolationError(Error):
+    """A node skipped, repeated or reordered a message. The subscription's position stays valid."""
+
+
+class ClosedError(Error):
+    """The client or publisher can't be used any more."""
+
+
+class RefusedError(Error):
+    """The cluster refused the request. The text says why."""
+
+
+class ConditionError(RefusedError):
+    """The condition of message number `index` failed, because its topic ends at `last_seq`."""
+
+    index: int
+    last_seq: int
+
+
+class BatchError(RefusedError):
+    """Some messages of a batch were refused. `outcomes` has an Ack or an error for each message."""
+
+    outcomes: "list[Ack | Error]"
+
+
+_BY_CODE: dict[str, type[Error]] = {
+    "CONDITION_FAILED": ConditionError,
+    "NUMBER_GAP": ProducerError,
+    "PRODUCER_UNKNOWN": ProducerError,
+    "OTHER_CLUSTER": OtherClusterError,
+    "BEYOND_END": OutOfRangeError,
+}
+_BY_STATUS: dict[int, type[Error]] = {
+    400: InvalidError,
+    401: DeniedError,
+    403: DeniedError,
+    413: InvalidError,
+    429: QuotaError,
+}
+
+
+def from_json(status: int, body: dict[str, Any]) -> Error:
+    """Return the exception for an error of the HTTP API."""
+    other = UnavailableError if status >= 500 else RefusedError
+    error = _BY_CODE.get(body["code"], _BY_STATUS.get(status, other))(body["message"])
+    error.code = body["code"]
+    if isinstance(error, ConditionError):
+        error.index, error.last_seq = body["index"], body["last_seq"]
+    return error

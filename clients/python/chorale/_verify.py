@@ -1,0 +1,133 @@
+"""Checks the events of a subscription, and tracks its position across nodes."""
+
+import heapq
+import logging
+from collections.abc import Callable
+from typing import Any
+
+from ._errors import ExpiredError, InvalidError, ViolationError
+from ._types import Delivery, Expired, Position, Span, Start, decode_delivery, nanoseconds
+
+OnExpired = Callable[[Expired], object]
+
+
+class Verifier:
+    """Requires each message's predecessor to be delivered, deleted, or before the start."""
+
+    def __init__(
+        self, filters: tuple[str, ...], start: Start, until_tip: bool, on_expired: OnExpired | None
+    ) -> None:
+        self.start, self.until_tip, self.on_expired = start, until_tip, on_expired
+        self.cluster = start._position.cluster
+        self.filters = filters or start._position.filters
+        self.spans = list(start._position._spans)
+        self.not_before = start._position._not_before
+        self.opened = False
+        self.after = self.seq = self.until = 0
+        self.last: dict[str, int] = {}  # by topic: the last seq that was delivered or reported
+        self.gaps: list[tuple[int, str]] = []  # a heap of gaps that the position hasn't reached
+
+    @property
+    def position(self) -> Position:
+        spans = (s._replace(last=min(s.last, self.seq)) for s in self.spans if s.after < self.seq)
+        return Position(self.cluster, self.seq, self.filters, tuple(spans), self.not_before)
+
+    @property
+    def finished(self) -> bool:
+        return self.until_tip and self.opened and self.seq >= self.until
+
+    def query(self) -> list[tuple[str, str]]:
+        """Return the parameters that open or continue the subscription."""
+        query = [("filter", f) for f in self.filters] + [("cluster", self.cluster)]
+        query.append(("after", str(self.seq)) if self.opened else self.start._parameter)
+        if self.until_tip:
+            query.append(("until", str(self.until) if self.opened else "tip"))
+        return query
+
+    def accept(self, event: dict[str, Any]) -> Delivery | None:
+        """Check an event, and return its message if there is one to deliver."""
+        match event["event"]:
+            case "message":
+                return self._message(decode_delivery(event))
+            case "opened":
+                self._open(event)
+            case "trimmed":
+                self._trimmed(event["filter"], event["after"], event["last"], event["until"])
+            case "expired":
+                heapq.heappush(self.gaps, (event["last"], event["topic"]))
+            case "progress":
+                if event["seq"] < self.seq:
+                    raise ViolationError(f"the node went back from {self.seq} to {event['seq']}")
+                self._report_gaps(event["seq"])
+                self._move(event["seq"])
+            case "end" if not self.finished:
+                raise ViolationError(f"the node ended the subscription early, at seq {self.seq}")
+        return None
+
+    def _open(self, event: dict[str, Any]) -> None:
+        if self.opened:
+            if event["after_seq"] != self.seq:
+                raise ViolationError(f"the node resumed at {event['after_seq']}, not at {self.seq}")
+            # This node may still have messages that the previous one had already deleted.
+            self.spans, self.gaps = list(self.position._spans), []
+            return
+        self.cluster, self.filters = event["cluster_id"], tuple(event["filters"])
+        if self.start._position.filters not in ((), self.filters):
+            raise InvalidError(
+                f"the position belongs to the filters {self.start._position.filters}: "
+                "to continue with other filters, start with after_seq(position.seq)"
+            )
+        self.after = self.seq = event["after_seq"]
+        self.until, self.opened = event["until_seq"], True
+
+    def _trimmed(self, name: str, after: int, last: int, until: int) -> None:
+        new = Span(after, after, last, until, name)
+        # The message that would reveal a gap in an older span may now be deleted, too.
+        older = [s.begin for s in self.spans if s.covers(name) or new.covers(s.filter)]
+        self.spans = [s for s in self.spans if (s.filter, s.after, s.until) != (name, after, until)]
+        self.spans.append(new._replace(begin=min([after, *older])))
+        self.until = max(self.until, until)
+
+    def _message(self, m: Delivery) -> Delivery | None:
+        if m.seq <= self.seq:
+            raise ViolationError(f"seq {m.seq} arrived after everything up to {self.seq}")
+        self._report_gaps(m.seq)
+        if any(s.after < m.prev <= s.last and s.covers(m.topic) for s in self.spans):
+            self._report(m.topic, m.prev)  # after a resume, the node doesn't know about this gap
+        if self.not_before:  # the node skips messages before the start time
+            self.after = m.seq - 1
+        last = self.last.get(m.topic, 0)
+        if not last <= m.prev <= max(last, self.after):
+            raise ViolationError(
+                f"the message before seq {m.seq} in topic {m.topic} is seq {m.prev}, "
+                f"but the last one delivered was {last or 'none'}"
+            )
+        self.last[m.topic] = m.seq
+        self._move(m.seq)
+        if self.not_before and nanoseconds(m.time) < self.not_before // 1000 * 1000:
+            return None
+        self.not_before = 0
+        return m
+
+    def _move(self, seq: int) -> None:
+        self.seq = seq
+        self.spans = [s for s in self.spans if max(s.until, s.last) > seq]
+
+    def _report_gaps(self, seq: int) -> None:
+        while self.gaps and self.gaps[0][0] <= seq:
+            last, topic = heapq.heappop(self.gaps)
+            self._report(topic, last)
+
+    def _report(self, topic: str, last: int) -> None:
+        known = self.last.get(topic, 0)
+        if last <= known:
+            return
+        after = known or min([self.after] + [s.begin for s in self.spans if s.covers(topic)])
+        text = f"retention has deleted messages of {topic} after seq {after} up to {last}"
+        if self.on_expired is not None:
+            self.on_expired(Expired(topic, after, last))
+        elif all(any(s.covers(f) and s.last >= last for s in self.spans) for f in self.filters):
+            raise ExpiredError(text + ": pass on_expired to continue anyway")
+        else:
+            logging.getLogger("chorale").warning("%s", text)
+        self.last[topic] = last
