@@ -19,6 +19,7 @@ import (
 	"chorale/node/replica"
 	"chorale/node/rpc"
 	"chorale/node/secure"
+	"chorale/node/web"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 
@@ -125,8 +126,9 @@ func (p *process) createServers() {
 		ElectionTimeout: p.config.ElectionTimeout, Credentials: p.tls.Credentials(),
 		AllowAnonymous: p.config.AllowAnonymous, Plaintext: p.config.acceptsPlaintext(),
 	})
+	handler := &web.Handler{Backend: p.server, Next: p.server.HTTP(), Origins: p.config.HTTPOrigins, Address: p.addresses.HTTP}
 	p.http = &http.Server{
-		Handler: p.server.HTTP(), ReadHeaderTimeout: readHeaderLimit, IdleTimeout: idleLimit,
+		Handler: handler, ReadHeaderTimeout: readHeaderLimit, IdleTimeout: idleLimit,
 		ErrorLog: p.log.Named("http").StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
 	}
 }

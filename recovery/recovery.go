@@ -42,6 +42,7 @@ type Cursor struct {
 	examined  int64                 // see BytesExamined
 	history   *segments.Reader      // nil while the cursor reads the tip
 	tip       *tip.Reader           // nil while the cursor reads files
+	end       uint64                // see EndAt
 }
 
 // NewCursor returns a cursor that starts at seq after+1.
@@ -92,12 +93,25 @@ func (c *Cursor) read(dst []byte, limit int) ([]byte, message.Progress, error) {
 	return c.readTip(dst, limit)
 }
 
+// EndAt says that the caller needs nothing after seq, so that Next doesn't search later files just to fill its buffer. Next
+// may still return later messages.
+func (c *Cursor) EndAt(seq uint64) { c.end = seq }
+
+// historyEnd returns the seq at which the next read of the files stops.
+func (c *Cursor) historyEnd() uint64 {
+	end := c.source.Tip.First() - 1 // the tip is cheaper
+	if c.pos < c.end {
+		return min(end, c.end)
+	}
+	return end
+}
+
 func (c *Cursor) readHistory(dst []byte, limit int) ([]byte, message.Progress, error) {
 	c.tip = nil
 	if c.history == nil {
 		c.history = c.source.History.NewReader(c.sel, c.pos)
 	}
-	c.history.StopAt(c.source.Tip.First() - 1) // the tip is cheaper
+	c.history.StopAt(c.historyEnd())
 	before := c.history.BytesExamined()
 	dst, p, err := c.history.Read(dst, limit)
 	c.examined += c.history.BytesExamined() - before

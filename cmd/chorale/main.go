@@ -94,12 +94,12 @@ func newRootCmd() *cobra.Command {
 		commands []*cobra.Command
 	}{
 		{"Nodes:", []*cobra.Command{
-			newServeCmd(), newDevCmd(), newCertCmd(), newMembersCmd(), newDrainCmd(), newSettingsCmd(), newRecoverQuorumCmd(), newBackupCmd(), newRestoreCmd(),
+			newServeCmd(), newDevCmd(), newMembersCmd(), newDrainCmd(), newSettingsCmd(), newRecoverQuorumCmd(), newBackupCmd(), newRestoreCmd(),
 		}},
 		{"Messages:", []*cobra.Command{
 			newPublishCmd(), newSubscribeCmd(), newImportCmd(), newTopicsCmd(), newExplainCmd(), newRetentionCmd(),
 		}},
-		{"Security:", []*cobra.Command{newTokenCmd(), newQuotaCmd()}},
+		{"Security:", []*cobra.Command{newCertCmd(), newTokenCmd(), newQuotaCmd()}},
 		{"Inspection:", []*cobra.Command{newStatusCmd(), newVerifyCmd(), newInspectCmd(), newSplitCmd(), bench.NewCommand()}},
 	} {
 		root.AddGroup(&cobra.Group{ID: group.title, Title: group.title})

@@ -1,6 +1,8 @@
 package procs
 
 import (
+	"context"
+	"crypto/rand"
 	"errors"
 	"io/fs"
 	"net"
@@ -10,6 +12,7 @@ import (
 	"chorale/api"
 	"chorale/certs"
 	"chorale/client"
+	"chorale/internal/wait"
 )
 
 const certsValidFor = 30 * 24 * time.Hour
@@ -72,4 +75,22 @@ func (n *Node) securityFlags() []string {
 		return []string{"--insecure"}
 	}
 	return nil
+}
+
+// CreateToken creates a token that administers the filters, and returns its name and its secret. It retries during elections.
+func (c *Cluster) CreateToken(ctx context.Context, filters ...string) (name, secret string, err error) {
+	conn, err := Dial(c.Nodes...)
+	if err != nil {
+		return "", "", err
+	}
+	defer conn.Close()
+	err = wait.Retry(ctx, pollEvery, func() error {
+		return conn.Access(ctx, func(ctx context.Context, a api.AccessClient) error {
+			name = rand.Text() // an earlier attempt may have taken its name
+			r, err := a.CreateToken(ctx, &api.CreateTokenRequest{Name: name, Rights: &api.Rights{Admin: filters}})
+			secret = r.GetSecret()
+			return err
+		})
+	})
+	return name, secret, err
 }

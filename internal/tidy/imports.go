@@ -28,9 +28,11 @@ var mayImport = map[string][]string{
 	"recovery":   {"topic", "retention", "message", "disk", "tip", "segments"},
 	"compactor":  {"topic", "retention", "message", "disk", "segments"},
 
-	"node":   {"access", "topic", "retention", "message", "disk", "tip", "segments", "membership", "api", "certs", "raftfsm", "recovery", "compactor"},
-	"client": {"api", "message", "topic", "retention"},
+	"node":   {"access", "topic", "retention", "message", "disk", "tip", "segments", "membership", "api", "certs", "raftfsm", "recovery", "compactor", "internal/verify"},
+	"client": {"api", "message", "topic", "retention", "internal/verify"},
 	"backup": {"disk", "segments", "raftfsm"},
+
+	"clients": {},
 
 	"bench": {"topic", "message", "tip", "client", "internal/tsv", "internal/procs"},
 	"cmd":   {"topic", "retention", "message", "disk", "segments", "compactor", "api", "certs", "node", "client", "backup", "bench", "internal/tsv"},
@@ -38,6 +40,7 @@ var mayImport = map[string][]string{
 	"jepsen":             {"client", "message", "topic", "internal/tsv", "internal/procs"},
 	everywhere:           {},
 	"internal/tidy":      {},
+	"internal/verify":    {"api", "message", "topic", "retention"},
 	"internal/container": {},
 	"internal/tsv":       {"topic"},
 	"internal/procs":     {"api", "certs", "client", "disk"},

@@ -2,8 +2,10 @@ package rpc
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -14,9 +16,11 @@ import (
 	"chorale/message"
 	"chorale/node/replica"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 )
 
 func must[T any](v T, err error) T {
@@ -230,4 +234,40 @@ func TestDelegatedRetention(t *testing.T) {
 			t.Errorf("got rules %v, want %s", got, want)
 		}
 	}
+}
+
+// FuzzCalls sends any request to any method with a token for a/**. Nothing may panic, or reveal or change the other subtree.
+func FuzzCalls(f *testing.F) {
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(methods)), func(name string) bool { return !strings.HasPrefix(name, "/chorale") })
+	for i := range names {
+		for _, q := range []proto.Message{
+			&api.SubscribeRequest{Filters: []string{"*/**"}, UntilTip: true}, &api.PublishRequest{Batch: batch("x", "a", "b/x")},
+			&api.SendRequest{Messages: []*api.Message{{Topic: "b/x"}}}, &api.TokenName{Name: "b/x"}, &api.Quota{},
+		} {
+			f.Add(uint8(i), must(proto.Marshal(q)))
+		}
+	}
+	r, secret := newRig(f, true), "b/"+rand.Text()
+	r.publish(secret, "b/x", secret)
+	token := must(r.access.CreateToken(f.Context(), &api.CreateTokenRequest{Name: rand.Text(), Rights: adminOf("a/**")}))
+	f.Fuzz(func(t *testing.T, method uint8, request []byte) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second) // a subscription may never end
+		defer cancel()
+		ctx = metadata.AppendToOutgoingContext(ctx, api.AuthorizationKey, "Bearer "+token.Secret)
+		var raw api.GetStatusRequest // has no fields, so it keeps any bytes
+		raw.ProtoReflect().SetUnknown(request)
+		stream, err := r.conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, names[int(method)%len(names)])
+		if err == nil {
+			err = stream.SendMsg(&raw)
+		}
+		for err == nil {
+			err = stream.RecvMsg(&raw)
+			if got := fmt.Sprintf("%s %v", raw.ProtoReflect().GetUnknown(), err); strings.Contains(got, secret) || strings.Contains(got, "bug in this node") {
+				t.Fatalf("response %q", got)
+			}
+		}
+		if topics := must(r.replica.Topics("b/**")); len(topics) != 2 || topics[0].Messages+topics[1].Messages != 2 {
+			t.Fatalf("the other subtree has changed: %v", topics)
+		}
+	})
 }

@@ -3,13 +3,16 @@ package rpc
 import (
 	"context"
 	"fmt"
+	"net/http"
 
 	"chorale/access"
 	"chorale/api"
 
+	"google.golang.org/grpc/codes"
 	health "google.golang.org/grpc/health/grpc_health_v1"
 	reflection "google.golang.org/grpc/reflection/grpc_reflection_v1"
 	oldreflection "google.golang.org/grpc/reflection/grpc_reflection_v1alpha"
+	"google.golang.org/grpc/status"
 )
 
 // audience says who may call a method.
@@ -53,6 +56,11 @@ var methods = map[string]struct {
 	api.Stream_SetRules_FullMethodName:         {audience: admins, audit: true},
 	api.Stream_SetRetention_FullMethodName:     {audience: operators, audit: true},
 
+	api.Messages_Send_FullMethodName:          {audience: users},
+	api.Messages_Read_FullMethodName:          {audience: users},
+	api.Messages_GetLatest_FullMethodName:     {audience: users},
+	api.Messages_GetLastNumber_FullMethodName: {audience: users},
+
 	api.Access_ListTokens_FullMethodName:  {audience: users},
 	api.Access_ListQuotas_FullMethodName:  {audience: users},
 	api.Access_CreateToken_FullMethodName: {audience: admins, audit: true, once: true},
@@ -85,4 +93,21 @@ func (s *Server) authorize(ctx context.Context, method string) (context.Context,
 	}
 	ctx = context.WithValue(ctx, callerKey{}, c)
 	return ctx, s.checkTarget(ctx)
+}
+
+// guardPage serves a page only to its audience. The request's context must carry the caller's metadata and peer.
+func (s *Server) guardPage(name string, page http.Handler) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		switch refusal := status.Convert(s.Precheck(r.Context(), name, nil)); refusal.Code() {
+		case codes.OK:
+			page.ServeHTTP(w, r)
+		case codes.Unauthenticated:
+			w.Header().Set("WWW-Authenticate", "Bearer")
+			http.Error(w, refusal.Message(), http.StatusUnauthorized)
+		case codes.PermissionDenied:
+			http.Error(w, refusal.Message(), http.StatusForbidden)
+		default:
+			http.Error(w, refusal.Message(), http.StatusServiceUnavailable)
+		}
+	}
 }

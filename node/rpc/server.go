@@ -81,6 +81,7 @@ type Server struct {
 	draining sync.Mutex
 	api.UnimplementedAccessServer
 	api.UnimplementedStreamServer
+	api.UnimplementedMessagesServer
 	api.UnimplementedPeerServer
 	api.UnimplementedClusterServer
 }
@@ -94,6 +95,7 @@ func New(o Options) *Server {
 		grpc.ChainStreamInterceptor(s.interceptStream), grpc.ChainUnaryInterceptor(s.interceptUnary))...)
 	api.RegisterAccessServer(s.grpc, s)
 	api.RegisterStreamServer(s.grpc, s)
+	api.RegisterMessagesServer(s.grpc, s)
 	api.RegisterPeerServer(s.grpc, s)
 	api.RegisterClusterServer(s.grpc, s)
 	grpc_health_v1.RegisterHealthServer(s.grpc, s.health)
@@ -119,9 +121,9 @@ func (s *Server) HTTP() http.Handler {
 			fmt.Fprintln(w, "warning:", wrong)
 		}
 	})
-	mux.Handle("GET /metrics", promhttp.HandlerFor(s.metrics.registry, promhttp.HandlerOpts{}))
+	mux.Handle("GET "+metricsPage, s.guardPage(metricsPage, promhttp.HandlerFor(s.metrics.registry, promhttp.HandlerOpts{})))
 	if s.Pprof {
-		mux.Handle("GET /debug/pprof/", http.DefaultServeMux)
+		mux.Handle("GET "+profilePage, s.guardPage(profilePage, http.DefaultServeMux))
 	}
 	return mux
 }
@@ -132,7 +134,7 @@ func (s *Server) SetReady(ready bool) {
 	if ready {
 		state = grpc_health_v1.HealthCheckResponse_SERVING
 	}
-	for _, name := range []string{"", api.Stream_ServiceDesc.ServiceName, api.Peer_ServiceDesc.ServiceName, api.Cluster_ServiceDesc.ServiceName} {
+	for _, name := range []string{"", api.Stream_ServiceDesc.ServiceName, api.Messages_ServiceDesc.ServiceName, api.Peer_ServiceDesc.ServiceName, api.Cluster_ServiceDesc.ServiceName} {
 		s.health.SetServingStatus(name, state)
 	}
 }

@@ -41,7 +41,8 @@ const timeout = time.Minute
 // rig is a server with a replica in memory.
 type rig struct {
 	files   *disk.Mem
-	t       *testing.T
+	conn    *grpc.ClientConn
+	t       testing.TB
 	server  *Server
 	replica *replica.Replica
 	client  api.StreamClient
@@ -74,7 +75,7 @@ func (noPeers) LeaderEnd(context.Context, raft.ServerID) (uint64, error) {
 }
 
 // newRig starts a node, and forms a cluster of one if bootstrap is true.
-func newRig(t *testing.T, bootstrap bool) *rig {
+func newRig(t testing.TB, bootstrap bool) *rig {
 	t.Helper()
 	config := replica.RaftConfig()
 	config.HeartbeatTimeout, config.ElectionTimeout, config.LeaderLeaseTimeout = 50*time.Millisecond, 50*time.Millisecond, 50*time.Millisecond
@@ -142,7 +143,7 @@ func (r *rig) listen() {
 		r.t.Fatal(err)
 	}
 	r.t.Cleanup(func() { conn.Close(); r.server.GRPC().Stop(); <-served })
-	r.access = api.NewAccessClient(conn)
+	r.conn, r.access = conn, api.NewAccessClient(conn)
 	r.client, r.peer, r.health = api.NewStreamClient(conn), api.NewPeerClient(conn), grpc_health_v1.NewHealthClient(conn)
 }
 
@@ -183,7 +184,7 @@ type received struct {
 }
 
 // take adds a response and checks what must hold for every subscription.
-func (g *received) take(t *testing.T, r *api.SubscribeResponse, names map[uint32]string) {
+func (g *received) take(t testing.TB, r *api.SubscribeResponse, names map[uint32]string) {
 	t.Helper()
 	if (g.opened == nil) != (r.Opened != nil) {
 		t.Fatalf("opened is %v in response %d", r.Opened, g.progress+g.frames)

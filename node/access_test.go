@@ -1,0 +1,276 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+
+	"chorale/api"
+	"chorale/certs"
+	"chorale/message"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+	"google.golang.org/protobuf/types/dynamicpb"
+)
+
+// Each caller has a letter. The requests in the tables below are about the subtree a/**.
+//
+//	n  node certificate   o  admin **       a  admin a/**          b  admin b/**
+//	p  publish a/**       s  subscribe a/** c  the same, by certificate
+//
+// These have no valid credentials:
+//
+//	0  nothing   1  wrong token   2  revoked token   3  expired token   4  certificate without rights
+const (
+	anyToken  = "noabpsc"
+	strangers = "01234"
+)
+
+// grpcRights says who may make each call. Requests that would disturb the cluster are invalid on purpose.
+var grpcRights = map[string]struct {
+	allowed, request string
+	audited          bool
+}{
+	"Stream/Publish":             {allowed: "noap"}, // see callGRPC
+	"Stream/Subscribe":           {"noasc", `{"filters":["a/**"]}`, false},
+	"Stream/Explain":             {"noasc", `{"filters":["a/**"]}`, false},
+	"Stream/ListTopics":          {"noasc", `{"filters":["a/**"]}`, false},
+	"Stream/GetStatus":           {allowed: anyToken},
+	"Stream/GetProducer":         {allowed: anyToken},
+	"Stream/GetRetention":        {allowed: anyToken},
+	"Stream/PreviewRetention":    {"noa", `{"policy":{"filter":"a/x","max_bytes":1}}`, false},
+	"Stream/SetRules":            {"noa", `{"rules":[{"filter":"a/x","max_bytes":1e9}]}`, true},
+	"Stream/SetRetention":        {"no", "", true},
+	"Messages/Send":              {"noap", `{"messages":[{"topic":"a/x"}]}`, false},
+	"Messages/Read":              {"noasc", `{"filters":["a/**"]}`, false},
+	"Messages/GetLatest":         {"noasc", `{"topic":"a/x"}`, false},
+	"Messages/GetLastNumber":     {anyToken, `{"producer":"x"}`, false},
+	"Access/CreateToken":         {"noa", `{"name":"x","rights":{"publish":["a/x"]}}`, true},
+	"Access/RotateToken":         {"noab", `{"name":"nobody"}`, true},
+	"Access/RevokeToken":         {"noab", `{"name":"nobody"}`, true},
+	"Access/SetQuota":            {"noa", `{"subtree":"a/x/**"}`, true},
+	"Access/ListTokens":          {allowed: anyToken},
+	"Access/ListQuotas":          {allowed: anyToken},
+	"Cluster/ListMembers":        {allowed: anyToken},
+	"Cluster/VerifyFiles":        {allowed: "no"},
+	"Cluster/ChangeMember":       {"no", "", true},
+	"Cluster/Drain":              {"no", "", true},
+	"Cluster/TransferLeadership": {"no", `{"node_id":"nobody"}`, true},
+	"Cluster/ReadState":          {"no", "", true},
+	"Cluster/ChangeSettings":     {"no", "", true},
+	"Peer/FetchFile":             {allowed: "no"},
+	"Peer/Join":                  {allowed: "n"},
+	"Peer/GetHealth":             {allowed: "n"},
+	"Peer/GetEnd":                {allowed: "n"},
+	"Peer/Audit":                 {allowed: "n"},
+}
+
+// httpRights is the same for HTTP. Signing in takes its token from the body; package web tests it.
+var httpRights = map[string]string{
+	"GET /healthz":                           anyToken + strangers,
+	"GET /readyz":                            anyToken + strangers,
+	"GET /v1/openapi.json":                   anyToken + strangers,
+	"GET /metrics":                           anyToken,
+	"GET /debug/pprof/cmdline":               "no",
+	"GET /v1/status":                         anyToken,
+	"GET /v1/producers/x":                    anyToken,
+	"POST /v1/messages/a/x":                  "noap",
+	`POST /v1/messages {"topic":"a/x"}`:      "noap",
+	"GET /v1/messages?filter=a/**&until=tip": "noasc",
+	"GET /v1/latest/a/x":                     "noasc",
+	"GET /v1/topics?filter=a/**":             "noasc",
+	"GET /v1/explain?filter=a/**":            "noasc",
+}
+
+// visitor is a caller with its connections to one node.
+type visitor struct {
+	token string
+	conn  *grpc.ClientConn
+	web   *http.Client
+	url   string
+}
+
+func newVisitor(t *testing.T, at Addresses, config *tls.Config) visitor {
+	v := visitor{url: "https://" + at.HTTP, web: &http.Client{Transport: &http.Transport{TLSClientConfig: config.Clone()}}}
+	v.conn = sure(grpc.NewClient(at.API, grpc.WithNoProxy(), grpc.WithTransportCredentials(credentials.NewTLS(config))))
+	t.Cleanup(func() { v.conn.Close(); v.web.CloseIdleConnections() })
+	return v
+}
+
+func (v visitor) context(t *testing.T) context.Context {
+	if v.token == "" {
+		return t.Context()
+	}
+	return metadata.AppendToOutgoingContext(t.Context(), api.AuthorizationKey, "Bearer "+v.token)
+}
+
+// callGRPC returns the code and the text of the first response.
+func (v visitor) callGRPC(t *testing.T, m protoreflect.MethodDescriptor, request string) (codes.Code, string) {
+	ctx, cancel := context.WithTimeout(v.context(t), patience)
+	defer cancel()
+	var q, r proto.Message = dynamicpb.NewMessage(m.Input()), dynamicpb.NewMessage(m.Output())
+	sure(0, protojson.Unmarshal([]byte(cmp.Or(request, "{}")), q))
+	published := new(api.PublishResponse)
+	if m.Name() == "Publish" {
+		var b message.Builder
+		b.Add(0, message.Entry{Topic: "a/x"})
+		q, r = &api.PublishRequest{Batch: b.Encode(nil, message.ProducerID{})}, published
+	}
+	stream, err := v.conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, fmt.Sprintf("/%s/%s", m.Parent().FullName(), m.Name()))
+	if err == nil {
+		_ = stream.SendMsg(q) // RecvMsg returns the error
+		err = stream.RecvMsg(r)
+	}
+	switch e := published.Error; {
+	case e.GetKind() == api.PublishError_DENIED:
+		return codes.PermissionDenied, e.Message
+	case e != nil, status.Code(err) == codes.Aborted:
+		return codes.Unavailable, ""
+	}
+	return status.Code(err), fmt.Sprint(r, err)
+}
+
+func (v visitor) callHTTP(t *testing.T, request string) (codes.Code, string) {
+	parts := append(strings.Fields(request), "")
+	q := sure(http.NewRequestWithContext(t.Context(), parts[0], v.url+parts[1], strings.NewReader(parts[2])))
+	if v.token != "" {
+		q.Header.Set("Authorization", "Bearer "+v.token)
+	}
+	r := sure(v.web.Do(q))
+	defer r.Body.Close()
+	code := map[int]codes.Code{401: codes.Unauthenticated, 403: codes.PermissionDenied, 500: codes.Internal, 503: codes.Unavailable, 504: codes.Unavailable}
+	return code[r.StatusCode], string(sure(io.ReadAll(r.Body)))
+}
+
+// securedCluster starts three nodes, and returns all callers by their letter. They call a node that was a follower at first.
+func securedCluster(t *testing.T) (*testCluster, map[rune]visitor) {
+	d := certs.Dir(t.TempDir())
+	n := tlsNode{ca: sure(d.CreateCA(testValidity)), files: d.Files("node")}
+	sure(0, d.Save("node", sure(n.ca.Node("node", testValidity)), false))
+	w := newTestCluster(t, func(c *Config) { c.TLS, c.Pprof = n.files, true })
+	at := w.nodes["n1"].at
+	if w.log("n1").says("entering leader state") {
+		at = w.nodes["n2"].at
+	}
+	all := map[rune]visitor{
+		'n': newVisitor(t, at, sure(n.files.ClientConfig())),
+		'c': newVisitor(t, at, n.showing(n.ca.Client("c", testValidity))),
+		'0': newVisitor(t, at, sure(certs.Files{CA: n.files.CA}.ClientConfig())),
+		'4': newVisitor(t, at, n.showing(n.ca.Client("o", testValidity))), // named like a token with a secret
+	}
+	tokens, a, everything := api.NewAccessClient(all['n'].conn), []string{"a/**"}, &api.Rights{Admin: []string{"**"}}
+	for letter, q := range map[rune]*api.CreateTokenRequest{
+		'o': {Rights: everything}, '1': {Rights: everything}, '2': {Rights: everything}, '3': {Rights: everything, TtlNanos: 1},
+		'a': {Rights: &api.Rights{Admin: a}}, 'b': {Rights: &api.Rights{Admin: []string{"b/**"}}},
+		'p': {Rights: &api.Rights{Publish: a}}, 's': {Rights: &api.Rights{Subscribe: a}}, 'c': {Rights: &api.Rights{Subscribe: a}, Certificate: true},
+	} {
+		v := cmp.Or(all[letter], all['0'])
+		q.Name = string(letter)
+		w.until("a token is created", func() bool {
+			r, err := tokens.CreateToken(t.Context(), q)
+			if v.token = r.GetSecret(); err != nil {
+				all['n'].revoke(w, q.Name)
+			}
+			return err == nil
+		})
+		if letter == '1' {
+			v.token += "A"
+		}
+		all[letter] = v
+	}
+	all['n'].revoke(w, "2")
+	return w, all
+}
+
+func (v visitor) revoke(w *testCluster, name string) {
+	w.until("a token is revoked", func() bool {
+		_, err := api.NewAccessClient(v.conn).RevokeToken(w.t.Context(), &api.TokenName{Name: name})
+		return status.Code(err) == codes.NotFound
+	})
+}
+
+// eachMethod ranges over all methods of Chorale's services.
+func eachMethod(yield func(string, protoreflect.MethodDescriptor) bool) {
+	protoregistry.GlobalFiles.RangeFilesByPackage("chorale.v1", func(f protoreflect.FileDescriptor) bool {
+		for i := range f.Services().Len() {
+			s := f.Services().Get(i)
+			for j := range s.Methods().Len() {
+				if m := s.Methods().Get(j); !yield(string(s.Name()+"/"+m.Name()), m) {
+					return false
+				}
+			}
+		}
+		return true
+	})
+}
+
+// TestWhoMayDoWhat makes every call as every caller. TestTLSListeners and TestForgedGossip cover who can connect at all.
+func TestWhoMayDoWhat(t *testing.T) {
+	t.Parallel()
+	w, visitors := securedCluster(t)
+	var seen strings.Builder // all responses, including errors, metrics and the audit log
+	check := func(name, allowed string, call func(visitor) (codes.Code, string)) {
+		for _, letter := range strangers + "cspbaon" { // b must come before the rules have changed
+			var got codes.Code
+			var text string
+			w.until(name+" is answered", func() bool { got, text = call(visitors[letter]); return got != codes.Unavailable })
+			seen.WriteString(text)
+			ok := got == codes.PermissionDenied
+			if strings.ContainsRune(allowed, letter) {
+				ok = !ok && got != codes.Unauthenticated && got != codes.Internal && got != codes.Unimplemented
+			} else if strings.ContainsRune(strangers, letter) {
+				ok = got == codes.Unauthenticated
+			}
+			if !ok {
+				t.Errorf("%s by %c: %v, %.200s", name, letter, got, text)
+			}
+		}
+	}
+	for name, m := range eachMethod {
+		row := grpcRights[name] // a missing row allows nobody, so the node's call fails the test
+		check(name, row.allowed, func(v visitor) (codes.Code, string) { return v.callGRPC(t, m, row.request) })
+	}
+	for request, allowed := range httpRights {
+		check(request, allowed, func(v visitor) (codes.Code, string) { return v.callHTTP(t, request) })
+	}
+
+	var stream api.Stream_SubscribeClient
+	w.until("a subscription is open", func() bool {
+		stream = sure(api.NewStreamClient(visitors['s'].conn).Subscribe(visitors['s'].context(t), &api.SubscribeRequest{Filters: []string{"a/x"}}))
+		_, err := stream.Recv()
+		return err == nil
+	})
+	visitors['n'].revoke(w, "s")
+	w.until("the subscription ends", func() bool { _, err := stream.Recv(); return err != nil })
+
+	var audit string
+	w.until("the audit log is read", func() bool {
+		_, audit = visitors['o'].callHTTP(t, "GET /v1/messages?filter=_audit&until=tip")
+		return strings.Contains(audit, `"end"`)
+	})
+	for name, m := range eachMethod {
+		if got := strings.Contains(audit, fmt.Sprintf(`\"%s\",\"by\":\"token o\"`, m.Name())); got != grpcRights[name].audited {
+			t.Errorf("%s is in the audit log: %v", name, got)
+		}
+	}
+	for letter, v := range visitors {
+		logged := func(id string) bool { return w.log(id).says(v.token) }
+		if v.token != "" && (strings.Contains(seen.String()+audit, v.token) || slices.ContainsFunc(firstNodes, logged)) {
+			t.Errorf("the secret of %c has leaked", letter)
+		}
+	}
+}

@@ -1,0 +1,47 @@
+package raftfsm
+
+import (
+	"fmt"
+	"testing"
+
+	"chorale/access"
+	"chorale/message"
+)
+
+// TestAccessAfterRestore checks that a node with a snapshot has the same tokens as one that applied the log, and counts topics
+// in the same way.
+func TestAccessAfterRestore(t *testing.T) {
+	limit := func(subtree string, topics uint64) []byte {
+		return Encode(access.Change{Limit: &access.Limit{Scope: access.Scope{Subtree: subtree}, Quota: access.Quota{Topics: topics}}})
+	}
+	stores := func(f *fixture, topics ...string) bool {
+		var unit []message.Entry
+		for _, name := range topics {
+			unit = append(unit, message.Entry{Topic: name})
+		}
+		var b message.Builder
+		b.Add(0, unit...)
+		return f.apply(EncodePublish(Clock{}, [][]byte{b.Encode(nil, message.ProducerID{})})).Outcomes[0][0].Kind == Stored
+	}
+	f, restored := newFixture(t, 1<<20), newFixture(t, 1<<20)
+	for _, n := range []*fixture{f, restored} {
+		n.must(limit("b/**", 9))
+		stores(n, "a/1")
+		stores(n, "b/1")
+	}
+	f.must(limit("a/**", 2))
+	f.must(Encode(access.Change{Create: &access.Token{Name: "t", Hash: access.HashSecret("s"), Rights: access.Rights{Publish: []string{"a"}}}}))
+	_, changed := restored.fsm.Policy()
+	if err := restored.restore(f.snapshot()); err != nil {
+		t.Fatal(err)
+	}
+	<-changed
+	for i, n := range []*fixture{f, restored} {
+		if p, _ := n.fsm.Policy(); p.BySecret("s") == nil || p.BySecret("s").CheckPublish("a") != nil {
+			t.Errorf("node %d lacks the token", i)
+		}
+		if got := fmt.Sprint(stores(n, "a/2", "a/3"), stores(n, "a/2", "a/2"), stores(n, "a"), stores(n, "a/1")); got != "false true false true" {
+			t.Errorf("node %d stores %s", i, got)
+		}
+	}
+}
