@@ -74,6 +74,10 @@ life: ## publish 5,000 messages per second while nodes are added, removed and re
 soak: ## use all of package client for SOAK=2h while nodes are killed and paused (needs a C compiler)
 	$(GO) test -race -count=1 -timeout 0 -v -run 'TestSoak$$' ./jepsen/procs -soak $(SOAK)
 
+.PHONY: interop
+interop: ## resume on a secured cluster with openssl, curl, grpcurl and chromium (needs them)
+	$(GO) test -count=1 -v -run 'TestTools$$' ./clients -tools
+
 .PHONY: upgrade
 upgrade: ## upgrade a cluster from OLD=COMMIT to this tree under load
 	@test -n '$(OLD)' || { echo 'which version to upgrade from? make upgrade OLD=COMMIT'; exit 2; }

@@ -28,11 +28,11 @@ func must(t *testing.T, err error) {
 }
 
 // startCluster starts three secured nodes on which brief/** expires at once. It returns the environment that a client needs.
-func startCluster(ctx context.Context, t *testing.T) (*procs.Cluster, []string) {
+func startCluster(ctx context.Context, t *testing.T, flags ...string) (*procs.Cluster, []string) {
 	dir := t.TempDir()
 	binary := filepath.Join(dir, "chorale")
 	must(t, procs.Build(binary, ""))
-	cluster, err := procs.New(binary, dir, 3, "--election-timeout", "1s", "--tip-size", "16MiB")
+	cluster, err := procs.New(binary, dir, 3, append(flags, "--election-timeout", "1s", "--tip-size", "16MiB")...)
 	must(t, err)
 	t.Cleanup(func() {
 		if cluster.Stop(); t.Failed() {

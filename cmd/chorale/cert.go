@@ -65,13 +65,22 @@ func newCertCmd() *cobra.Command {
 			Use: "client NAME", Short: "Create a certificate that identifies a client as NAME",
 			Example: "  chorale cert client billing --valid-for 90d", RunE: client.client,
 		}),
-		&cobra.Command{
-			Use: "gossip-key", Short: "Print a new gossip key", Long: gossipKeyLong, Example: "  chorale cert gossip-key >> gossip.key", Args: cobra.NoArgs,
-			RunE: func(cmd *cobra.Command, _ []string) error {
-				_, err := fmt.Fprintln(cmd.OutOrStdout(), certs.NewGossipKey())
-				return err
-			},
-		})
+		newGossipKeyCmd())
+	return cmd
+}
+
+func newGossipKeyCmd() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "gossip-key", Short: "Print a new gossip key", Long: gossipKeyLong, Example: "  chorale cert gossip-key >> gossip.key", Args: cobra.NoArgs,
+	}
+	asJSON := cmd.Flags().Bool("json", false, "print a JSON object")
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		if *asJSON {
+			return cli.JSON(cmd.OutOrStdout(), map[string]string{"key": certs.NewGossipKey()})
+		}
+		_, err := fmt.Fprintln(cmd.OutOrStdout(), certs.NewGossipKey())
+		return err
+	}
 	return cmd
 }
 

@@ -1,0 +1,170 @@
+package load
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"chorale/api"
+	"chorale/client"
+	"chorale/internal/procs"
+	"chorale/internal/wait"
+)
+
+// The benchmarks in this file compare variants in alternating rounds on real three-node clusters. Use -benchtime 9x for nine
+// rounds. They report the median of each round's ratio.
+
+func sure[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+func startCluster(b *testing.B, secure bool) *procs.Cluster {
+	binary := filepath.Join(b.TempDir(), "chorale")
+	sure(0, procs.Build(binary, ""))
+	c := sure(procs.New(binary, b.TempDir(), 3, "--tip-size", "64MiB", "--election-timeout", "1s"))
+	b.Cleanup(c.Stop)
+	if secure {
+		sure(0, c.Secure())
+	}
+	sure(0, c.Start(b.Context()))
+	return c
+}
+
+// tenant uses one subtree through the leader.
+type tenant struct {
+	root string
+	dial func() (*client.Client, error)
+	conn *client.Client
+}
+
+// newTenant connects a tenant. Without a token, it uses a node's certificate and skips all checks.
+func newTenant(b *testing.B, c *procs.Cluster, root, token string) tenant {
+	leader := sure(c.Leader(b.Context()))
+	o := sure(leader.ClientOptions())
+	o.Token, o.Fixed = token, true
+	t := tenant{root: root, dial: func() (*client.Client, error) { return client.Dial([]string{leader.API}, o) }}
+	t.conn = sure(t.dial())
+	b.Cleanup(func() { t.conn.Close() })
+	return t
+}
+
+// fill publishes the history that the tenant recovers.
+func (t tenant) fill(b *testing.B) tenant {
+	sure(Publish(b.Context(), t.conn, PublishOptions{Publishers: 1, Messages: 1_000_000, Size: 128, Topics: 1000, Topic: t.root + "/old"}))
+	return t
+}
+
+func (t tenant) publish(ctx context.Context, o PublishOptions) (*Report, error) {
+	o.Publishers, o.Topics, o.Topic = 1, 1000, t.root+"/new"
+	return Publish(ctx, t.conn, o)
+}
+
+func (t tenant) recover(ctx context.Context, clients int) (*Report, error) {
+	return Recover(ctx, RecoverOptions{Clients: clients, Filters: []string{t.root + "/old/**"}, Dial: t.dial})
+}
+
+// settle waits until compaction no longer competes for the processors.
+func (t tenant) settle(b *testing.B) {
+	wait.Sleep(b.Context(), 300*time.Millisecond)
+	wait.Until(b.Context(), 100*time.Millisecond, func() bool { return sure(t.conn.Status(b.Context(), "")).History.Job == 0 })
+}
+
+// samples has one value per round for each metric.
+type samples map[string][]float64
+
+func (s samples) add(unit string, v float64) { s[unit] = append(s[unit], v) }
+
+func (s samples) report(b *testing.B) {
+	for unit, v := range s {
+		slices.Sort(v)
+		b.ReportMetric(v[len(v)/2], unit)
+		b.Logf("%s: quartiles %.3g to %.3g", unit, v[len(v)/4], v[len(v)*3/4])
+	}
+}
+
+// BenchmarkSecurity compares the throughput with plain text, with TLS, and with TLS and a token.
+func BenchmarkSecurity(b *testing.B) {
+	secured := startCluster(b, true)
+	_, secret, err := secured.CreateToken(b.Context(), "a/**")
+	token := newTenant(b, secured, "a", sure(secret, err))
+	variants := []tenant{newTenant(b, startCluster(b, false), "a", "").fill(b), newTenant(b, secured, "a", "").fill(b), token}
+	compare := func(name string, work func(tenant) (*Report, error)) {
+		b.Run(name, func(b *testing.B) {
+			s := samples{}
+			for round := 0; b.Loop(); round++ {
+				var rates [3]float64
+				for turn := range variants {
+					i := (round + turn) % len(variants)
+					rates[i] = sure(work(variants[i])).MessagesPerSecond
+					variants[i].settle(b)
+				}
+				s.add("plain-msg/s", rates[0])
+				s.add("tls/plain", rates[1]/rates[0])
+				s.add("token/tls", rates[2]/rates[1])
+			}
+			s.report(b)
+		})
+	}
+	compare("recover", func(t tenant) (*Report, error) { return t.recover(b.Context(), 2) })
+	for _, size := range []int{128, 1024} {
+		compare(fmt.Sprint("publish", size), func(t tenant) (*Report, error) {
+			return t.publish(b.Context(), PublishOptions{Size: size, For: 1500 * time.Millisecond})
+		})
+	}
+}
+
+// BenchmarkNoisyTenant measures a quiet tenant alone, and beside one that publishes and recovers as fast as it may.
+func BenchmarkNoisyTenant(b *testing.B) {
+	c, ctx := startCluster(b, true), b.Context()
+	_, secret, err := c.CreateToken(ctx, "quiet/**")
+	quiet := newTenant(b, c, "quiet", sure(secret, err)).fill(b)
+	name, secret, err := c.CreateToken(ctx, "noisy/**")
+	noisy := newTenant(b, c, "noisy", sure(secret, err)).fill(b)
+	operator := sure(procs.Dial(c.Nodes...))
+	defer operator.Close()
+	measure := func() (p99, recovery float64) {
+		return sure(quiet.publish(ctx, PublishOptions{Size: 128, Rate: 500, For: 3 * time.Second})).Latency.P99, sure(quiet.recover(ctx, 1)).Seconds
+	}
+	for _, q := range []*api.Quota{{MessagesPerSecond: 5000, ReadBytesPerSecond: 10 << 20}, {MessagesPerSecond: 20_000, ReadBytesPerSecond: 50 << 20}, {}} {
+		q.Token = name
+		sure(0, operator.Access(ctx, func(ctx context.Context, a api.AccessClient) error { _, err := a.SetQuota(ctx, q); return err }))
+		b.Run(fmt.Sprintf("quota=%dmsg,%dMiB", q.MessagesPerSecond, q.ReadBytesPerSecond>>20), func(b *testing.B) {
+			s := samples{}
+			for b.Loop() {
+				quiet.settle(b)
+				p99, recovery := measure()
+				stop := noisy.flood(b)
+				noisyP99, noisyRecovery := measure()
+				s.add("noisy-msg/s", stop())
+				s.add("alone-p99-ms", p99*1000)
+				s.add("p99/alone", noisyP99/p99)
+				s.add("recovery/alone", noisyRecovery/recovery)
+			}
+			s.report(b)
+		})
+	}
+}
+
+// flood publishes and runs eight recoveries without a pause. stop returns the rate at which it has published.
+func (t tenant) flood(b *testing.B) (stop func() float64) {
+	ctx, cancel := context.WithCancel(b.Context())
+	var running sync.WaitGroup
+	var rate float64
+	running.Go(func() { rate = sure(t.publish(ctx, PublishOptions{Size: 128, For: time.Hour})).MessagesPerSecond })
+	running.Go(func() {
+		for ctx.Err() == nil {
+			if _, err := t.recover(ctx, 8); err != nil && ctx.Err() == nil {
+				b.Error(err)
+			}
+		}
+	})
+	wait.Sleep(ctx, time.Second) // until it is at full speed
+	return func() float64 { cancel(); running.Wait(); return rate }
+}
