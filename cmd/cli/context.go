@@ -11,6 +11,7 @@ import (
 	"strings"
 	"syscall"
 
+	"chorale/certs"
 	"chorale/disk"
 
 	"github.com/spf13/cobra"
@@ -116,7 +117,7 @@ func (c Contexts) Save(name string, flags *pflag.FlagSet) (err error) {
 		if err != nil || !f.Changed || value == "" {
 			return
 		}
-		if slices.Contains(pathFlags, f.Name) && value != "system" {
+		if slices.Contains(pathFlags, f.Name) && value != certs.SystemRoots {
 			if value, err = filepath.Abs(value); err == nil {
 				_, err = os.Stat(value)
 			}

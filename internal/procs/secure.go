@@ -49,15 +49,6 @@ func (n *Node) certify() error {
 	return nil
 }
 
-// ClientFlags returns the flags with which a command uses the node's certificate, or nil if the node has none.
-func (n *Node) ClientFlags() []string {
-	if n.certs == "" {
-		return nil
-	}
-	f := n.certs.Files(n.Name)
-	return []string{"--tls-ca", f.CA, "--tls-cert", f.Cert, "--tls-key", f.Key}
-}
-
 // ClientOptions returns the options with which a client uses the node's certificate. They are zero if the node has none.
 func (n *Node) ClientOptions() (o client.Options, err error) {
 	if n.certs != "" {
@@ -70,7 +61,8 @@ func (n *Node) ClientOptions() (o client.Options, err error) {
 func (n *Node) securityFlags() []string {
 	switch {
 	case n.certs != "":
-		return append(n.ClientFlags(), "--gossip-key-file", n.certs.Files(n.Name).GossipKeys)
+		f := n.certs.Files(n.Name)
+		return []string{"--tls-ca", f.CA, "--tls-cert", f.Cert, "--tls-key", f.Key, "--gossip-key-file", f.GossipKeys}
 	case !api.Loopback(n.API):
 		return []string{"--insecure"}
 	}

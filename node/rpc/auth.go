@@ -36,8 +36,6 @@ type caller struct {
 	node bool
 }
 
-const anonymous = "anonymous"
-
 type callerKey struct{}
 
 // callerOf returns the caller that the interceptors have admitted, or one without rights.
@@ -99,7 +97,7 @@ func (s *Server) authenticate(ctx context.Context) (caller, error) {
 			fmt.Sprintf("the certificate of %q has no rights: an administrator can grant them with chorale token create --certificate", name))
 	case s.Plaintext || s.AllowAnonymous:
 		s.metrics.anonymous.Inc()
-		return caller{access.Root, anonymous, s.Plaintext}, nil
+		return caller{access.Root, "anonymous", s.Plaintext}, nil
 	}
 	return caller{}, unauthenticated("this cluster requires a token or a client certificate: see chorale token --help")
 }
