@@ -75,7 +75,7 @@ soak: ## use all of package client for SOAK=2h while nodes are killed and paused
 	$(GO) test -race -count=1 -timeout 0 -v -run 'TestSoak$$' ./jepsen/procs -soak $(SOAK)
 
 .PHONY: interop
-interop: ## resume on a secured cluster with openssl, curl, grpcurl and chromium (needs them)
+interop: ## test other clients on a secured cluster (needs openssl, curl, grpcurl, chromium)
 	$(GO) test -count=1 -v -run 'TestTools$$' ./clients -tools
 
 .PHONY: upgrade

@@ -64,7 +64,7 @@ func (p *Policy) create(by *Token, id ID, t Token) (*Policy, error) {
 		return nil, fmt.Errorf("%w: a token named %s already exists: choose another name, or rotate or revoke that token", ErrInvalid, t.Name)
 	}
 	if p.Depth(by) >= maxDepth {
-		return nil, fmt.Errorf("%w: tokens can be nested %d deep: create this one with an ancestor of token %s", ErrInvalid, maxDepth, by.Name)
+		return nil, fmt.Errorf("%w: tokens can be nested at most %d levels deep: create this one with an ancestor of token %s", ErrInvalid, maxDepth, by.Name)
 	}
 	if len(p.tokens) >= maxEntries || !by.Operator() && len(p.Tokens(p.Team(by))) > maxDelegated {
 		return nil, tooMany("tokens")
@@ -77,7 +77,7 @@ func (p *Policy) create(by *Token, id ID, t Token) (*Policy, error) {
 }
 
 func tooMany(what string) error {
-	return fmt.Errorf("%w: too many %s: a cluster can have %d, and the administrator of a subtree %d; remove unused ones",
+	return fmt.Errorf("%w: too many %s: the limit is %d per cluster and %d per team: remove unused ones",
 		ErrInvalid, what, maxEntries, maxDelegated)
 }
 

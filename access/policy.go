@@ -46,7 +46,7 @@ type Credential struct {
 // Credential returns what identifies t until it is rotated or revoked.
 func (t *Token) Credential() Credential { return Credential{t.ID, t.Hash} }
 
-// ByCredential returns a token, or nil.
+// ByCredential returns the token that c identifies, or nil if it was revoked or rotated.
 func (p *Policy) ByCredential(c Credential) *Token {
 	if t := p.ByID(c.ID); t != nil && t.Hash == c.Hash {
 		return t
@@ -54,7 +54,7 @@ func (p *Policy) ByCredential(c Credential) *Token {
 	return nil
 }
 
-// BySecret returns a token, or nil. It compares hashes, so its timing reveals nothing about the secrets.
+// BySecret returns the token with this secret, or nil. It compares hashes, so its timing reveals nothing about the secrets.
 func (p *Policy) BySecret(secret string) *Token { return p.byHash[HashSecret(secret)] }
 
 // ByCertificate returns the token for a client certificate, or nil.
@@ -70,8 +70,8 @@ func (p *Policy) Tokens(by *Token) []*Token {
 	return slices.DeleteFunc(slices.Clone(p.tokens), func(t *Token) bool { return !p.manages(by, t) })
 }
 
-// Team returns the oldest ancestor of t that isn't an operator, or else t. Limits on administration apply to that token and
-// its descendants together, so creating more tokens doesn't raise them.
+// Team returns the top token of t's team: its oldest ancestor that isn't an operator, or else t. A team is that token and its
+// descendants. They share the limits on administration, so creating more tokens doesn't raise these limits.
 func (p *Policy) Team(t *Token) *Token {
 	for up := range p.lineage(t.ID) {
 		if !up.Operator() {

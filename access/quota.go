@@ -49,7 +49,8 @@ func (p *Policy) TokenLimits(id ID) (out []Limit) {
 // HasSubtreeLimits reports whether any subtree has a quota.
 func (p *Policy) HasSubtreeLimits() bool { return len(p.subtrees) > 0 }
 
-// SubtreeLimits ranges over the quotas of all subtrees that contain a topic, or that contain everything a filter matches.
+// SubtreeLimits ranges over the quotas of all subtrees that contain name. If name is a filter, a subtree must contain
+// everything that it matches.
 func (p *Policy) SubtreeLimits(name string) iter.Seq[Limit] {
 	return func(yield func(Limit) bool) {
 		for end := len(name); end > 0; end = strings.LastIndexByte(name[:end], '/') {

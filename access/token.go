@@ -73,7 +73,7 @@ func (t *Token) prepare() (err error) {
 		return fmt.Errorf("%w: token name %.70q: want 1 to 64 letters, digits and ._@-, the first a letter or digit", ErrInvalid, t.Name)
 	}
 	if all := slices.Concat(t.Publish, t.Subscribe, t.Admin); len(all) > maxFilters || len(strings.Join(all, "")) > maxFilterBytes {
-		return fmt.Errorf("%w: a token can have %d filters with %d bytes in total: use wider filters", ErrInvalid, maxFilters, maxFilterBytes)
+		return fmt.Errorf("%w: a token can have at most %d filters with %d bytes in total: use wider filters", ErrInvalid, maxFilters, maxFilterBytes)
 	}
 	for _, list := range []*[]string{&t.Publish, &t.Subscribe, &t.Admin} {
 		if len(*list) == 0 {

@@ -11,7 +11,7 @@ const socketReadBytes = 64 << 10
 
 var socketBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
-// Socket is a buffered connection to put below TLS. Without it, crypto/tls makes about one system call per record of 16 KiB.
+// Socket is a buffered connection for TLS to run on. Without it, crypto/tls makes about one system call per record of 16 KiB.
 type Socket struct {
 	net.Conn
 	in *bufio.Reader

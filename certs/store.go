@@ -25,7 +25,7 @@ type Set struct {
 // IsNode reports whether c is a node's certificate. A wildcard name doesn't count. The caller must have verified c.
 func IsNode(c *x509.Certificate) bool { return slices.Contains(c.DNSNames, api.NodeName) }
 
-// Verify checks a certificate, followed by its intermediate CAs, at the given time. It returns until when the result holds.
+// Verify checks a certificate, followed by its intermediate CAs, at the given time. It returns when the chain expires.
 func (s *Set) Verify(chain []*x509.Certificate, usage x509.ExtKeyUsage, now time.Time) (until time.Time, err error) {
 	o := x509.VerifyOptions{Roots: s.CAs, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{usage}, CurrentTime: now}
 	for _, c := range chain[1:] {

@@ -117,7 +117,7 @@ type undecided struct {
 	text    string
 	nothing bool // this attempt stored nothing
 	invalid bool // the batch breaks a rule of the node
-	denied  bool // that rule is about the rights of the client
+	denied  bool // the client lacks a right; implies invalid
 	limit   int  // the payload limit, if a payload exceeded it
 	// forgotten is true if the cluster doesn't know the producer. The field "next" is the unit number that the cluster
 	// expects. It is only set if the cluster found a gap in the numbers.

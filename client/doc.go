@@ -6,6 +6,17 @@
 // Any node can serve any request. The client uses one node and fails over to another. It learns the addresses of all nodes
 // from the first one that answers. So one address is enough, as long as that node is running when the program starts.
 //
+// # TLS and tokens
+//
+// For a cluster with TLS, you need its CA and a secret from "chorale token create". Package chorale/certs loads the CA:
+//
+//	config, err := certs.Files{CA: "ca.crt"}.ClientConfig()
+//	c, err := client.Dial(addresses, client.Options{TLS: config, Token: os.Getenv("CHORALE_TOKEN")})
+//
+// To use a client certificate instead of a token, also set Cert and Key in certs.Files. Calls fail with ErrTLS if the TLS
+// settings don't match the node's, and with ErrDenied if the token is invalid or lacks a right. Publishers and
+// subscriptions that exceed a rate quota slow down.
+//
 // # Publishing
 //
 //	p, err := c.Publisher(client.PublisherOptions{})
@@ -24,6 +35,7 @@
 //
 // To continue after a crash, set Producer and FirstNumber in PublisherOptions. If the cluster already has a message, it
 // returns the original seq and doesn't store the message again. Client.LastNumber returns the last number that is stored.
+// Each token has its own producers, so continue with the same token.
 //
 // # Subscribing
 //

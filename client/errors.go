@@ -41,12 +41,12 @@ var (
 	ErrOtherCluster = errors.New("another cluster")
 	// ErrRefused: the cluster refused the request. The text says why.
 	ErrRefused = errors.New("refused")
-	// ErrTooManyTopics is an ErrRefused: the topic of a message is new, and the cluster or the subtree has as many
-	// topics as it may have. Messages to existing topics are still stored.
+	// ErrTooManyTopics is an ErrRefused: the topic of a message is new, and the cluster or the subtree has reached
+	// its topic limit. Messages to existing topics are still stored.
 	ErrTooManyTopics = fmt.Errorf("%w: the topic is new, and the cluster or the subtree has reached its topic limit: use an existing topic, or raise the limit with chorale settings set topic-limit or chorale quota set", ErrRefused)
 	// ErrRulesChanged is an ErrRefused: the retention policies of subtrees have changed since the caller read them.
 	ErrRulesChanged = fmt.Errorf("%w: the retention policies have changed in the meantime", ErrRefused)
-	// ErrDenied: the credentials don't allow the call.
+	// ErrDenied: the credentials are missing or invalid, or they don't allow the call.
 	ErrDenied = errors.New("denied")
 	// ErrClosed: the client, publisher or subscription is closed.
 	ErrClosed = errors.New("closed")

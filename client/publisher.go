@@ -36,7 +36,7 @@ type PublisherOptions struct {
 	// StopOnInvalid ends the publisher at the first invalid message, so that nothing published after it is stored. Otherwise
 	// only that message fails. Setting Producer implies StopOnInvalid, because a producer's numbers must not have gaps.
 	StopOnInvalid bool
-	// GiveUpAfter is how long the publisher waits without getting any outcome before it ends; 0 means 2 minutes.
+	// GiveUpAfter ends the publisher if messages are waiting and no outcome arrives for this long. 0 means 2 minutes.
 	// Messages that were already sent then fail with ErrUncertain. The others fail with ErrUnpublished.
 	GiveUpAfter time.Duration
 	// OnWait is called when the publisher waits for nodes, and when it continues. See Wait.

@@ -209,7 +209,8 @@ func (p *Publisher) rearm() {
 	}
 }
 
-// oldest returns since when the oldest undecided unit has waited without any progress, or zero. The caller holds the lock.
+// oldest returns when the oldest undecided unit was accepted, or when the last outcome arrived if that is later. It returns
+// zero if no unit is undecided. The caller holds the lock.
 func (p *Publisher) oldest() time.Time {
 	since := p.open.since
 	if len(p.queue) > 0 {

@@ -4,7 +4,7 @@ COPY chorale /chorale
 COPY --chown=65532:65532 data /data
 USER 65532:65532
 VOLUME /data
-# API, HTTP (health and metrics), Raft, and gossip over TCP and UDP
+# API, HTTP (/v1, health and metrics), Raft, and gossip over TCP and UDP
 EXPOSE 7070 7071 7072 7073 7073/udp
 # The node listens on all addresses, so it needs TLS or CHORALE_INSECURE=true: see README.md.
 # docker stop kills after 10 s, so a node must stop earlier.

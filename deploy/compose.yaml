@@ -1,5 +1,5 @@
 # Three nodes on one machine, with the image of `make image` or of CHORALE_IMAGE. On the host, the
-# APIs have the ports 7070, 7080 and 7090, and HTTP (health and metrics) has 7071, 7081 and 7091.
+# APIs have the ports 7070, 7080 and 7090, and HTTP has 7071, 7081 and 7091.
 # Variables like CHORALE_PORT_A and CHORALE_HTTP_PORT_A change them.
 version: "3.8"
 

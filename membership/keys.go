@@ -41,7 +41,7 @@ func (g *Gossip) SetKeys(keys [][]byte) (err error) {
 }
 
 const (
-	paddedVersion = 0 // of memberlist's encryption; nodes send version 1
+	paddedVersion = 0 // the version of memberlist's encryption that uses padding; nodes send version 1
 	// streamVersionAt is the offset of the version in a stream, after the type and the length. A packet begins with the version.
 	streamVersionAt = 5
 	bindTries       = 10 // if the port is 0: a free TCP port may be in use for UDP

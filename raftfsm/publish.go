@@ -169,10 +169,10 @@ func (f *FSM) check(unit []byte, n int, names [][]byte, topics []topicRef) Outco
 }
 
 // tooManyTopics reports whether the new topics of a unit would exceed the limit of the cluster or of a subtree. The audit
-// log is exempt, because raising a limit needs it.
+// log is exempt, because raising a limit writes an audit record first.
 func (f *FSM) tooManyTopics(unit []byte, n int, names [][]byte, topics []topicRef) bool {
 	room := cmp.Or(f.state.genesis.Settings.TopicLimit, MaxTopicLimit) - int64(f.state.stats.Len())
-	if int64(len(names)) <= room && !f.state.policy.HasSubtreeLimits() { // all topics of the batch may be new
+	if int64(len(names)) <= room && !f.state.policy.HasSubtreeLimits() { // there is room even if all topics are new
 		return false
 	}
 	var created map[string]bool

@@ -22,8 +22,8 @@ import (
 )
 
 const backupLong = `Copy the whole cluster into a directory: messages with their sequence numbers and times,
-topics, producers and retention policies. This works from any node, while messages are
-being published.
+topics, producers, retention policies, tokens and quotas. This works from any node, while
+messages are being published.
 
 If DIR has an earlier backup of the same cluster, only new files are copied. Files that are
 already in DIR are read and checked. Files that the new backup doesn't need are removed at the
@@ -38,8 +38,9 @@ The exit code is 1 if a file is missing or damaged. Run chorale backup again to 
 from the cluster.`
 
 const restoreLong = `Create a new cluster from a backup. The command fills the data directory of the new cluster's
-first node. Sequence numbers, times, topics, producers and retention policies stay the same. The
-cluster gets a new id, so that nodes and subscribers of the old cluster notice the change.
+first node. Sequence numbers, times, topics, producers, retention policies, tokens and quotas stay
+the same. The cluster gets a new id, so that nodes and subscribers of the old cluster notice
+the change.
 
 Then start that node with the same --id and --data, without --bootstrap-expect. Start the
 other nodes with --join and an empty data directory.
@@ -241,7 +242,7 @@ func (b *backupCmd) restore(cmd *cobra.Command, args []string) error {
 		return err
 	}
 	_, err = fmt.Fprintf(cmd.OutOrStdout(), "\nStart it with:  chorale serve --id %s --data %s\n"+
-		"Add others with:  chorale serve --id ID --data EMPTY --join HOST:PORT  (its gossip address)\n", b.id, b.data)
+		"Add others with:  chorale serve --id ID --data EMPTY --join HOST:GOSSIP_PORT\n", b.id, b.data)
 	return err
 }
 

@@ -16,7 +16,7 @@ const certLong = `Create a small certificate authority (CA), and certificates fo
 commands only write files. They don't contact a cluster.
 
 Each node needs ca.crt, gossip.key, and its own certificate and key. Clients need ca.crt.
-Keep ca.key away from both: it can sign a certificate that has all rights.
+Don't give ca.key to nodes or clients: it can sign a certificate that has all rights.
 
 Nodes load changed files within seconds, without a restart. docs/tls.md explains how to use
 your own CA, change the CA, and move a running cluster to TLS.`
@@ -30,6 +30,9 @@ and ::1. Use --host to add the node's --advertise, and any other address that cl
 
 A node's certificate has all rights in the cluster. To renew it, repeat the command with
 --overwrite and copy both files to the node.`
+
+const certClientLong = `Create NAME.crt and NAME.key for a client. The certificate has no rights until you grant them
+with "chorale token create NAME --certificate".`
 
 const gossipKeyLong = `Print a new key for the --gossip-key-file of "chorale serve". That file has one key per line.
 The first key encrypts, and all keys decrypt.
@@ -62,7 +65,7 @@ func newCertCmd() *cobra.Command {
 		ca.command(&cobra.Command{Use: "ca", Short: "Create a CA and a gossip key", Example: "  chorale cert ca", Args: cobra.NoArgs, RunE: ca.ca}),
 		nodeCmd,
 		client.leafCommand(&cobra.Command{
-			Use: "client NAME", Short: "Create a certificate that identifies a client as NAME",
+			Use: "client NAME", Short: "Create a certificate that identifies a client as NAME", Long: certClientLong,
 			Example: "  chorale cert client billing --valid-for 90d", RunE: client.client,
 		}),
 		newGossipKeyCmd())

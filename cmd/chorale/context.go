@@ -16,7 +16,7 @@ import (
 
 const contextLong = `Save the addresses and credentials of each cluster under a name, and switch between them.
 
-A command connects to the cluster that the first of these names:
+A command chooses its cluster from the first of these that is set:
 
   1. --context or --addr
   2. CHORALE_CONTEXT or CHORALE_ADDR
@@ -27,7 +27,7 @@ If that is an address, the command uses no context, so saved credentials never g
 cluster. If it is a context, the command ignores connection settings further down the list.
 To reach one node with the credentials of a context, use both --context and --addr.
 
-A context is a file in the format of --config, which only you can read. "chorale context show"
+A context is a file in the format of --config. Only you can read it. "chorale context show"
 prints its path. The commands "serve" and "dev" never use contexts.`
 
 const addContextLong = `Save connection flags under a name. The command doesn't contact the cluster, and doesn't change

@@ -22,7 +22,7 @@ quotas apply, a client must stay within all of them.
 Clients that exceed a rate are slowed down. Each node counts separately, so clients that use
 three nodes can reach three times the limit. Only --max-topics applies to the whole cluster.
 
-You can set quotas for the tokens that you have created, and below a subtree that you administer.`
+You can set quotas for the tokens that you have created, and for parts of your subtree.`
 
 type quotaCmd struct {
 	adminCmd
@@ -37,7 +37,7 @@ func newQuotaCmd() *cobra.Command {
 	list := &cobra.Command{Use: "list", Short: "Show the quotas", Args: cobra.NoArgs}
 	set := &cobra.Command{
 		Use: "set TOKEN|SUBTREE", Short: "Change limits of a token or a subtree", Example: example, Args: cobra.ExactArgs(1),
-		Long:              "Change limits of a token or a subtree. Its other limits stay. 0 removes a limit.",
+		Long:              "Change limits of a token or a subtree. Limits that you omit don't change. 0 removes a limit.",
 		ValidArgsFunction: completeTokens(&q.Connection),
 	}
 	f := set.Flags()
@@ -55,7 +55,7 @@ func newQuotaCmd() *cobra.Command {
 	return cmd
 }
 
-// emptyQuota returns a quota without limits for the name of a token or for a filter.
+// emptyQuota returns a quota without limits. The scope is a token's name or a filter.
 func emptyQuota(scope string) *api.Quota {
 	if strings.ContainsAny(scope, "/*") {
 		return &api.Quota{Subtree: scope}

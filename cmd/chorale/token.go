@@ -21,7 +21,7 @@ const tokenLong = `Create and revoke tokens. A token gives rights to topics or s
 
   publish    publish messages
   subscribe  read messages and list topics
-  admin      both, and also create tokens and set retention and quotas there
+  admin      publish, subscribe, create tokens, and set retention and quotas
 
 The admin right for ** also allows operating the cluster: members, settings and backups.
 
@@ -154,7 +154,7 @@ func (t *tokenCmd) printSecret(cmd *cobra.Command, name, secret string) (err err
 	case secret == "":
 		_, err = fmt.Fprintf(cmd.OutOrStdout(), "Client certificates with the common name %s now have these rights.\n", name)
 	default:
-		fmt.Fprintf(cmd.ErrOrStderr(), "Save the secret of token %s: it can't be shown again. Clients read it from CHORALE_TOKEN.\n", name)
+		fmt.Fprintf(cmd.ErrOrStderr(), "Save the secret of token %s: it can't be shown again. To use it, set CHORALE_TOKEN.\n", name)
 		_, err = fmt.Fprintln(cmd.OutOrStdout(), secret)
 	}
 	return err

@@ -14,7 +14,7 @@ func (n *Connection) addCredentialFlags(cmd *cobra.Command) {
 	f.StringVar(&n.TLS.CA, "tls-ca", "", "use TLS and trust the CAs in this `file`, or \"system\"")
 	f.StringVar(&n.TLS.Cert, "tls-cert", "", "`file` with the client's certificate")
 	f.StringVar(&n.TLS.Key, "tls-key", "", "`file` with the private key of --tls-cert")
-	f.StringVar(&n.Token, "token", "", "`secret` of a token; safer in "+EnvName("token"))
+	f.StringVar(&n.Token, "token", "", "`secret` of a token ("+EnvName("token")+" is safer)")
 }
 
 // DialOnly is like Dial, but the client uses exactly the given nodes.
@@ -38,7 +38,7 @@ func (n *Connection) dial(addresses []string, o client.Options) (c *client.Clien
 				return nil, Usagef("refusing to send the token to %s in plain text, because others could read it: set --tls-ca, or leave out the token", a)
 			}
 		}
-		// The client may learn more addresses from the cluster. These credentials refuse all but loopback.
+		// The client may learn more addresses from the cluster. These credentials connect only to loopback addresses.
 		o.DialOptions = append(o.DialOptions, grpc.WithTransportCredentials(local.NewCredentials()))
 	}
 	if err == nil {

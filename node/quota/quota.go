@@ -1,4 +1,4 @@
-// Package quota measures what tokens and subtrees use on one node, and makes callers wait who exceed a quota.
+// Package quota measures what tokens and subtrees use on one node, and slows down callers that exceed a quota.
 //
 // Each rate is a token bucket that can go into debt: a request of any size passes if there is no debt, and the next one waits
 // until the debt is paid. Package x/time/rate can't do this. It refuses requests that are larger than the bucket, and it
@@ -52,7 +52,7 @@ func (c Cost) perSecond() float64 {
 	return float64(c.ReadBytes)
 }
 
-// Meter keeps the accounts of a node. The zero value is ready to use. It is safe for concurrent use.
+// Meter tracks how much of each quota is in use on a node. The zero value is ready to use. It is safe for concurrent use.
 type Meter struct {
 	mu            sync.Mutex
 	buckets       map[key]bucket // a missing bucket is full
@@ -65,7 +65,7 @@ type key struct {
 	rate  Rate
 }
 
-// bucket records how much was missing from a full bucket at some time.
+// bucket records the usage of one rate at a point in time. The usage then falls by perSecond each second.
 type bucket struct {
 	used, perSecond float64
 	at              time.Time
@@ -97,7 +97,7 @@ func (m *Meter) Take(ctx context.Context, timeout time.Duration, costs []Cost) e
 	}
 }
 
-// try charges the costs, or returns one whose rate is in debt and the time until that debt is paid.
+// try charges the costs if no rate is in debt. Otherwise it returns a cost that must wait, and for how long.
 func (m *Meter) try(costs []Cost) (over *Cost, seconds float64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

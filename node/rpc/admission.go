@@ -25,14 +25,15 @@ import (
 // quotaWait is how long a request waits for its quota before it is refused. Clients give up on a silent node after 10 s.
 const quotaWait = 5 * time.Second
 
-// adminQuota limits the calls of subtree administrators, and their size. Each call adds to the audit log or keeps the leader busy.
+// adminQuota limits the rate and size of calls by subtree administrators. Each call adds to the audit log or
+// keeps the leader busy.
 var adminQuota = access.Quota{Messages: 20, Bytes: 8 << 10}
 
-// topicsPerCall is how many topics a call can look at for the price of one call.
+// topicsPerCall weights calls that scan all topics: this many topics count as one more call.
 const topicsPerCall = 20_000
 
-// admitAdmin waits for adminQuota. A team has one quota for each depth of tokens, so a token can't keep its parent from
-// revoking it.
+// admitAdmin waits for adminQuota. Each level of a team's token tree has its own quota. Otherwise a token could use up the
+// quota that its parent needs to revoke it.
 func (s *Server) admitAdmin(ctx context.Context, method string, request any) error {
 	c, p, calls := callerOf(ctx), s.policy(), 1
 	if methods[method].audience != admins || c.Operator() || c.node {
@@ -149,7 +150,7 @@ func (s *Server) admitRead(ctx context.Context, filters []string) (*allowance, e
 	if err != nil {
 		return nil, err
 	}
-	// After a revocation, the handler may stay blocked by a client that doesn't read. It must not keep its place.
+	// After a revocation, a client that doesn't read can still block the handler. So stop counting the read when ctx ends.
 	stop := context.AfterFunc(ctx, release)
 	a.release = func() {
 		if stop() {

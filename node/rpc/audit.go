@@ -34,7 +34,8 @@ const (
 // secrets matches a secret that was given by mistake instead of a name.
 var secrets = regexp.MustCompile(secretPrefix + `[A-Z2-7]{26,}`)
 
-// auditRecord is the payload of a message in the audit log. Each call has two with the same ID: the request and the result.
+// auditRecord is the payload of a message in the audit log. Each call has two records with the same ID:
+// the request and the result.
 type auditRecord struct {
 	ID      string          `json:"id"`
 	Action  string          `json:"action"`
@@ -93,7 +94,7 @@ func encodeRequest(request any) (json.RawMessage, error) {
 		return json.RawMessage("{}"), nil
 	}
 	if n := proto.Size(m); n > maxAuditedBytes {
-		return nil, fmt.Errorf("a request of %d bytes: at most %d are allowed", n, maxAuditedBytes)
+		return nil, fmt.Errorf("the request has %d bytes, but at most %d are allowed", n, maxAuditedBytes)
 	}
 	b, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(m)
 	if secrets.Match(b) {
@@ -126,7 +127,7 @@ func (s *Server) record(ctx context.Context, r auditRecord) error {
 // Audit implements api.PeerServer. It needs the leader.
 func (s *Server) Audit(ctx context.Context, q *api.AuditRequest) (*api.AuditResponse, error) {
 	if len(q.Record) > message.MaxPayloadBytes {
-		return nil, fmt.Errorf("%w: an audit record of %d bytes", replica.ErrInvalid, len(q.Record))
+		return nil, fmt.Errorf("%w: the audit record is too large: %d bytes", replica.ErrInvalid, len(q.Record))
 	}
 	return &api.AuditResponse{}, s.Replica.Audit(ctx, q.Record)
 }

@@ -22,13 +22,13 @@ import (
 	"google.golang.org/grpc/peer"
 )
 
-// onBehalfKey is the metadata with which a node names the token whose call it forwards: its ID, a colon, and its hash.
+// onBehalfKey is the metadata key that names the caller's token in a forwarded call. Its value is ID:HASH.
 const onBehalfKey = "chorale-on-behalf"
 
 // syncEvery limits how often unknown tokens make a node ask the leader.
 const syncEvery = 100 * time.Millisecond
 
-// caller is who makes a call.
+// caller is the client or node that makes a call.
 type caller struct {
 	*access.Token
 	who string // for the audit log
@@ -68,7 +68,7 @@ func unauthenticated(format string, args ...any) error {
 	return api.Error(codes.Unauthenticated, "UNAUTHENTICATED", fmt.Sprintf(format, args...), nil)
 }
 
-// authenticate finds out who calls. A token takes precedence over a certificate.
+// authenticate identifies the caller. A token takes precedence over a certificate.
 func (s *Server) authenticate(ctx context.Context) (caller, error) {
 	cert := clientCertificate(ctx)
 	nodeCert := cert != nil && certs.IsNode(cert)

@@ -20,7 +20,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// interceptStream and interceptUnary run around every handler. They check who calls, write the audit log, forward calls that
+// interceptStream and interceptUnary run around every handler. They check the caller, write the audit log, forward calls that
 // only the leader can answer, turn errors into gRPC statuses, and recover panics.
 func (s *Server) interceptStream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
 	if methods[info.FullMethod].audience == everyone {
@@ -50,7 +50,7 @@ func (s *Server) interceptUnary(ctx context.Context, q any, info *grpc.UnaryServ
 	return answer, err
 }
 
-// intercept does what all kinds of calls have in common.
+// intercept authorizes, audits and runs a unary or streaming call. It returns a gRPC status.
 func (s *Server) intercept(ctx context.Context, method string, request any, call func(context.Context) error) (err error) {
 	defer s.recoverPanic(method, &err)
 	if ctx, err = s.authorize(ctx, method); err == nil {

@@ -1,5 +1,5 @@
-// Package rpc implements the gRPC and HTTP services of a node. It turns requests into calls to the replica, and turns the
-// replica's results and errors into responses.
+// Package rpc implements the gRPC services, health checks and metrics of a node. It checks rights and quotas, turns requests
+// into calls to the replica, and turns its results and errors into responses.
 package rpc
 
 import (

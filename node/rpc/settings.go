@@ -120,7 +120,7 @@ func (s *Server) SetRules(ctx context.Context, q *api.SetRulesRequest) (*api.Set
 	return &api.SetRulesResponse{Number: q.Known + 1}, nil
 }
 
-// maxDelegatedRules limits the filters with a rule or a trim point that one team can create, because all teams share the
+// maxDelegatedRules limits how many of a team's filters can have a rule or a trim point. It keeps one team from using up the
 // cluster's limit.
 const maxDelegatedRules = 100
 
@@ -160,7 +160,7 @@ func delegatedRules(by, team *access.Token, current raftfsm.Subtrees, c raftfsm.
 		used[r.Filter] = true
 	}
 	if len(used) > limit {
-		return nil, fmt.Errorf("%w: the administrator of a subtree can set retention for %d filters: ask an operator", access.ErrDenied, maxDelegatedRules)
+		return nil, fmt.Errorf("%w: the administrator of a subtree can set retention for at most %d filters: ask an operator", access.ErrDenied, maxDelegatedRules)
 	}
 	return append(hidden, c.Rules...), nil
 }

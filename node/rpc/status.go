@@ -36,7 +36,7 @@ func (s *Server) ListTopics(q *api.ListTopicsRequest, stream grpc.ServerStreamin
 		return err
 	}
 	defer allowed.release()
-	// The list looks at every topic of the cluster. Each counts as one byte.
+	// Listing scans all topics of the cluster, so charge the read quota one byte per topic.
 	keepAlive := func() error { return stream.Send(&api.ListTopicsResponse{}) }
 	if err := allowed.take(ctx, int64(s.Replica.Status().Topics), keepAlive); err != nil {
 		return err

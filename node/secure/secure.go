@@ -1,4 +1,4 @@
-// Package secure puts TLS on the connections that a node accepts and opens. It closes connections whose certificates stop
+// Package secure adds TLS to the connections that a node accepts and opens. It closes connections whose certificates stop
 // being valid.
 package secure
 
@@ -42,7 +42,7 @@ type Transport struct {
 	Store *certs.Store // nil if Mode is Off
 	Log   hclog.Logger
 
-	open     sync.Map // the keys are the *watched whose peers have shown a certificate
+	open     sync.Map // a set of *watched: the connections whose peers presented a certificate
 	checking sync.Mutex
 }
 

@@ -17,7 +17,7 @@ import (
 const (
 	producerHeader = "Chorale-Producer"
 	numberHeader   = "Chorale-Number"
-	// A short header needs far more memory than its JSON. These limits bound the memory for a batch.
+	// A decoded header can need far more memory than its JSON. These limits bound the memory for a batch.
 	maxHeadersJSON  = 1 << 20 // bytes per message
 	maxBatchHeaders = 1 << 18
 )

@@ -100,7 +100,7 @@ class Client:
         self.headers: dict[str, str] = {}
         if token := _setting(options, "token"):
             if not _WORD.fullmatch(token.strip()):
-                raise errors.InvalidError("the token has a character that no token has")
+                raise errors.InvalidError("the token contains a space or another invalid character")
             self.headers["Authorization"] = "Bearer " + token.strip()
         self.reached = self.closed = False
         self.sockets: set[Socket] = set()
@@ -236,7 +236,7 @@ def _failure(r: Response) -> errors.Error:
 
 
 class Publisher:
-    """Numbers messages. It never gives a number that may be in use to other messages."""
+    """Assigns numbers to messages. It never reuses a number that the cluster may have stored."""
 
     def __init__(self, client: Client, producer: str | None, first_number: int) -> None:
         if producer is not None and not _WORD.fullmatch(producer):
@@ -245,7 +245,7 @@ class Publisher:
             raise errors.InvalidError("first_number must be 1, or higher if a producer is given")
         self.client, self.named = client, producer is not None
         self.producer, self.number = producer or uuid.uuid4().hex, first_number
-        self.in_doubt = False  # whether the cluster has seen self.number
+        self.in_doubt = False  # true if the cluster may have seen self.number
 
     async def send(self, messages: Iterable[Message], atomic: bool) -> list[Ack]:
         lines = [json.dumps(encode_message(m), ensure_ascii=False) for m in messages]

@@ -25,7 +25,7 @@ class UnavailableError(Error):
 
 
 class QuotaError(UnavailableError):
-    """A quota stayed used up for as long as the client retried."""
+    """A quota was still exceeded when the client stopped retrying."""
 
 
 class UncertainError(Error):
