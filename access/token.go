@@ -65,12 +65,12 @@ func HashSecret(secret string) string {
 	return hex.EncodeToString(sum[:])
 }
 
-var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@-]{0,63}$`)
+var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@-]{0,62}$`)
 
 // prepare checks a token, and brings its filters into canonical form.
 func (t *Token) prepare() (err error) {
 	if !validName.MatchString(t.Name) {
-		return fmt.Errorf("%w: token name %.70q: want 1 to 64 letters, digits and ._@-, the first a letter or digit", ErrInvalid, t.Name)
+		return fmt.Errorf("%w: token name %.70q: want 1 to 63 letters, digits and ._@-, the first a letter or digit", ErrInvalid, t.Name)
 	}
 	if all := slices.Concat(t.Publish, t.Subscribe, t.Admin); len(all) > maxFilters || len(strings.Join(all, "")) > maxFilterBytes {
 		return fmt.Errorf("%w: a token can have at most %d filters with %d bytes in total: use wider filters", ErrInvalid, maxFilters, maxFilterBytes)

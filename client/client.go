@@ -24,7 +24,7 @@ const Ports = "The API of a node has port 7070 by default; 7071 is HTTP, 7072 Ra
 type Options struct {
 	// TLS, if not nil, encrypts all connections. Set its RootCAs unless the system trusts the cluster's CA.
 	TLS *tls.Config
-	// Token is a secret from "chorale token create". Without TLS, anyone on the network can read it.
+	// Token is a secret from "chorale token create". It needs TLS, except on loopback.
 	Token string
 	// StallAfter is how long the client waits for an answer or a delivery before it tries another node. The default
 	// is 10 s. Even an idle subscription gets a response every api.ProgressInterval.

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/credentials/local"
 	"google.golang.org/grpc/metadata"
 )
 
@@ -82,6 +83,13 @@ func dialNodes(c *Client, addresses []string, o Options) (*nodes, error) {
 	}
 	if strings.ContainsFunc(o.Token, func(r rune) bool { return r <= ' ' || r > '~' }) {
 		return nil, errors.New("the token contains a space, a line break or another invalid character")
+	}
+	if o.Token != "" && o.TLS == nil {
+		if i := slices.IndexFunc(addresses, func(a string) bool { return !api.Loopback(a) }); i >= 0 {
+			return nil, fmt.Errorf("refusing to send the token to %s in plain text, because others could read it: use TLS, or leave out the token", addresses[i])
+		}
+		// The client may learn more addresses from the cluster. These credentials connect only to loopback addresses.
+		s.options = append(s.options, grpc.WithTransportCredentials(local.NewCredentials()))
 	}
 	if o.Token != "" {
 		s.options = append(s.options, api.WithCallContext(func(ctx context.Context, _ string) context.Context {

@@ -53,7 +53,7 @@ var messageSeq = regexp.MustCompile(`"seq":(\d+),"prev"|"seq": "(\d+)"`)
 
 // follow runs a tool again and again, and sends the seqs that it prints.
 func follow(ctx context.Context, t *testing.T, script string, env []string, seqs chan<- string) {
-	for after := "0"; wait.Sleep(ctx, 200*time.Millisecond); {
+	for after, tick := "0", time.Tick(200*time.Millisecond); wait.For(ctx, tick); {
 		cmd := exec.CommandContext(ctx, "sh", "-c", "exec 2>&1; "+script)
 		cmd.Env, cmd.SysProcAttr = slices.Concat(os.Environ(), env, []string{"AFTER=" + after}), &syscall.SysProcAttr{Setpgid: true}
 		cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }

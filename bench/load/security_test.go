@@ -72,7 +72,7 @@ func (t tenant) recover(ctx context.Context, clients int) (*Report, error) {
 
 // settle waits until compaction no longer competes for the processors.
 func (t tenant) settle(b *testing.B) {
-	wait.Sleep(b.Context(), 300*time.Millisecond)
+	<-time.After(300 * time.Millisecond) // for the last segment
 	wait.Until(b.Context(), 100*time.Millisecond, func() bool { return sure(t.conn.Status(b.Context(), "")).History.Job == 0 })
 }
 
@@ -165,6 +165,6 @@ func (t tenant) flood(b *testing.B) (stop func() float64) {
 			}
 		}
 	})
-	wait.Sleep(ctx, time.Second) // until it is at full speed
+	<-time.After(time.Second) // until it is at full speed
 	return func() float64 { cancel(); running.Wait(); return rate }
 }

@@ -58,7 +58,7 @@ func (x *explainCmd) run(cmd *cobra.Command, c *client.Client, filters []string)
 		all.Parts, all.Total = append(all.Parts, r.Parts...), r.Total
 	}
 	if x.json {
-		return cli.JSON(cmd.OutOrStdout(), cli.Object(&all))
+		return cli.JSON(cmd.OutOrStdout(), api.Object(&all))
 	}
 	return printExplanation(cmd.OutOrStdout(), &all)
 }

@@ -114,7 +114,7 @@ func (q *quotaCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error 
 		return err
 	}
 	if q.json {
-		return cli.JSON(cmd.OutOrStdout(), cli.Object(r))
+		return cli.JSON(cmd.OutOrStdout(), api.Object(r))
 	}
 	w := cli.Table(cmd.OutOrStdout())
 	if len(r.Quotas) == 0 {

@@ -96,7 +96,7 @@ func (s *settingsCmd) list(cmd *cobra.Command, c *client.Client, _ []string) err
 
 func (s *settingsCmd) print(cmd *cobra.Command, current *api.ClusterSettings) error {
 	if s.json {
-		return cli.JSON(cmd.OutOrStdout(), cli.Object(current))
+		return cli.JSON(cmd.OutOrStdout(), api.Object(current))
 	}
 	_, err := fmt.Fprintf(cmd.OutOrStdout(), "payload-limit  %s\nsegment-size   %s\ntopic-limit    %s\n", cli.Bytes(current.PayloadLimit), cli.Bytes(current.SegmentBytes), cli.Count(current.TopicLimit))
 	return err

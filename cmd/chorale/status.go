@@ -211,7 +211,7 @@ func statusObject(nodes []cli.NodeStatus) any {
 		if n.Err != nil {
 			list = append(list, map[string]any{"address": n.Address, "error": n.Err.Error()})
 		} else {
-			list = append(list, map[string]any{"address": n.Address, "status": cli.Object(n.Status)})
+			list = append(list, map[string]any{"address": n.Address, "status": api.Object(n.Status)})
 		}
 	}
 	return map[string]any{"time": time.Now().UTC(), "nodes": list}

@@ -185,7 +185,7 @@ func (t *tokenCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error 
 		return err
 	}
 	if t.json {
-		return cli.JSON(cmd.OutOrStdout(), cli.Object(&api.ListTokensResponse{Tokens: tokens}))
+		return cli.JSON(cmd.OutOrStdout(), api.Object(&api.ListTokensResponse{Tokens: tokens}))
 	}
 	w := cli.Table(cmd.OutOrStdout())
 	if len(tokens) == 0 {

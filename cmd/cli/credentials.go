@@ -1,12 +1,9 @@
 package cli
 
 import (
-	"chorale/api"
 	"chorale/client"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/local"
 )
 
 func (n *Connection) addCredentialFlags(cmd *cobra.Command) {
@@ -32,14 +29,6 @@ func (n *Connection) dial(addresses []string, o client.Options) (c *client.Clien
 		o.TLS, err = n.TLS.ClientConfig()
 	case n.TLS.Cert != "":
 		return nil, Usagef("--tls-cert needs --tls-ca: name the file with the cluster's CA, or \"system\"")
-	case n.Token != "":
-		for _, a := range addresses {
-			if !api.Loopback(a) {
-				return nil, Usagef("refusing to send the token to %s in plain text, because others could read it: set --tls-ca, or leave out the token", a)
-			}
-		}
-		// The client may learn more addresses from the cluster. These credentials connect only to loopback addresses.
-		o.DialOptions = append(o.DialOptions, grpc.WithTransportCredentials(local.NewCredentials()))
 	}
 	if err == nil {
 		c, err = client.Dial(addresses, o)

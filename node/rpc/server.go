@@ -134,7 +134,7 @@ func (s *Server) SetReady(ready bool) {
 	if ready {
 		state = grpc_health_v1.HealthCheckResponse_SERVING
 	}
-	for _, name := range []string{"", api.Stream_ServiceDesc.ServiceName, api.Messages_ServiceDesc.ServiceName, api.Peer_ServiceDesc.ServiceName, api.Cluster_ServiceDesc.ServiceName} {
+	for _, name := range []string{"", api.Stream_ServiceDesc.ServiceName, api.Messages_ServiceDesc.ServiceName, api.Peer_ServiceDesc.ServiceName, api.Cluster_ServiceDesc.ServiceName, api.Access_ServiceDesc.ServiceName} {
 		s.health.SetServingStatus(name, state)
 	}
 }

@@ -3,13 +3,9 @@ package web
 import (
 	"bytes"
 	"encoding/json"
-	"strings"
 	"time"
 
 	"chorale/api"
-
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
 const (
@@ -67,41 +63,4 @@ func toDelivery(event string, m *api.Delivery) *delivery {
 		d.Headers = append(d.Headers, header{h.Key, h.BinaryKey, unless(h.Value, &h.Text), h.Value})
 	}
 	return d
-}
-
-// object converts a protobuf message for encoding/json. Unlike protojson, it keeps 64-bit numbers as numbers. Fields named
-// *_time become times. It leaves out only unset times and messages.
-func object(message proto.Message) map[string]any {
-	m, out := message.ProtoReflect(), map[string]any{}
-	fields := m.Descriptor().Fields()
-	for i := range fields.Len() {
-		switch f := fields.Get(i); {
-		case f.IsList():
-			list := m.Get(f).List()
-			values := make([]any, list.Len())
-			for k := range values {
-				values[k] = value(f, list.Get(k))
-			}
-			out[f.TextName()] = values
-		case m.Has(f) || f.Message() == nil && !isTime(f):
-			out[f.TextName()] = value(f, m.Get(f))
-		}
-	}
-	return out
-}
-
-func value(f protoreflect.FieldDescriptor, v protoreflect.Value) any {
-	switch {
-	case f.Message() != nil:
-		return object(v.Message().Interface())
-	case f.Enum() != nil:
-		return strings.ToLower(string(f.Enum().Values().ByNumber(v.Enum()).Name()))
-	case isTime(f):
-		return time.Unix(0, v.Int()).UTC()
-	}
-	return v.Interface()
-}
-
-func isTime(f protoreflect.FieldDescriptor) bool {
-	return f.Kind() == protoreflect.Int64Kind && strings.HasSuffix(f.TextName(), "_time")
 }

@@ -47,7 +47,7 @@ func (x *exchange) replyObject(m proto.Message, err error) error {
 	if err != nil {
 		return err
 	}
-	return x.replyJSON(http.StatusOK, object(m))
+	return x.replyJSON(http.StatusOK, api.Object(m))
 }
 
 // topicSum describes a topic, or all topics whose names begin with the same levels.

@@ -122,13 +122,13 @@ type progress struct {
 func (f *feed) take(r *api.ReadResponse) bool {
 	if r.Opened != nil {
 		f.advance(r.ScannedSeq)
-		f.addObject("opened", object(r.Opened))
+		f.addObject("opened", api.Object(r.Opened))
 	}
 	for _, t := range r.Trimmed {
-		f.addObject("trimmed", object(t))
+		f.addObject("trimmed", api.Object(t))
 	}
 	for _, e := range r.Expired {
-		f.addObject("expired", object(e))
+		f.addObject("expired", api.Object(e))
 	}
 	for _, m := range r.Messages {
 		f.count++
