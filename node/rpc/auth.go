@@ -98,7 +98,6 @@ func (s *Server) authenticate(ctx context.Context) (caller, error) {
 		return s.lookUp(ctx, func(p *access.Policy) *access.Token { return p.ByCertificate(name) },
 			fmt.Sprintf("the certificate of %q has no rights: an administrator can grant them with chorale token create --certificate", name))
 	case s.Plaintext || s.AllowAnonymous:
-		s.metrics.anonymous.Inc()
 		return caller{access.Root, anonymous, s.Plaintext}, nil
 	}
 	return caller{}, unauthenticated("this cluster requires a token or a client certificate: see chorale token --help")

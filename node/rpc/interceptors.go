@@ -24,7 +24,7 @@ import (
 // only the leader can answer, turn errors into gRPC statuses, and recover panics.
 func (s *Server) interceptStream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
 	if methods[info.FullMethod].audience == everyone {
-		return handle(srv, stream)
+		return s.public.run(stream.Context(), func() error { return handle(srv, stream) })
 	}
 	return s.intercept(stream.Context(), info.FullMethod, nil, func(ctx context.Context) error {
 		return s.whileValid(ctx, stream, func(stream grpc.ServerStream) error { return handle(srv, stream) })

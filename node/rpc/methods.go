@@ -85,6 +85,9 @@ func (s *Server) authorize(ctx context.Context, method string) (context.Context,
 	if err != nil {
 		return nil, err
 	}
+	if c.who == anonymous {
+		s.metrics.anonymous.Inc()
+	}
 	switch want := methods[method].audience; {
 	case want == nodes && !c.node:
 		return nil, fmt.Errorf("%w: only nodes may call %s", access.ErrDenied, method)

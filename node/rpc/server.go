@@ -70,6 +70,7 @@ type Server struct {
 	health     *health.Server
 	recoveries *limiter
 	meter      quota.Meter
+	public     publicCalls
 	syncs      singleflight.Group // see syncPolicy
 	// life ends when the node stops. Streams then end, and their clients go to other nodes.
 	life context.Context
@@ -89,16 +90,18 @@ type Server struct {
 // New returns a server. The caller must connect Server.GRPC and Server.HTTP to listeners.
 func New(o Options) *Server {
 	s := &Server{Options: o, metrics: newMetrics(o), health: health.NewServer(), reading: semaphore.NewWeighted(1)}
+	s.public.open = map[string]int{}
 	s.life, s.end = context.WithCancel(context.Background())
 	s.recoveries = newLimiter(o.MaxRecoveries, o.Replica.LastTime, func(d time.Duration) { s.metrics.recoveryWait.Observe(d.Seconds()) })
 	s.grpc = grpc.NewServer(append(api.ServerOptions(), grpc.Creds(o.Credentials),
+		grpc.MaxHeaderListSize(maxMetadataBytes), grpc.ForceServerCodecV2(boundedCodec{api.Codec()}),
 		grpc.ChainStreamInterceptor(s.interceptStream), grpc.ChainUnaryInterceptor(s.interceptUnary))...)
-	api.RegisterAccessServer(s.grpc, s)
-	api.RegisterStreamServer(s.grpc, s)
-	api.RegisterMessagesServer(s.grpc, s)
-	api.RegisterPeerServer(s.grpc, s)
-	api.RegisterClusterServer(s.grpc, s)
-	grpc_health_v1.RegisterHealthServer(s.grpc, s.health)
+	api.RegisterAccessServer(gate{s}, s)
+	api.RegisterStreamServer(gate{s}, s)
+	api.RegisterMessagesServer(gate{s}, s)
+	api.RegisterPeerServer(gate{s}, s)
+	api.RegisterClusterServer(gate{s}, s)
+	grpc_health_v1.RegisterHealthServer(gate{s}, s.health)
 	reflection.Register(s.grpc)
 	s.SetReady(false)
 	return s
