@@ -12,6 +12,7 @@ import (
 	"chorale/api"
 
 	"github.com/hashicorp/go-hclog"
+	"golang.org/x/time/rate"
 )
 
 const (
@@ -21,6 +22,9 @@ const (
 	repeatEvery = time.Hour   // how often a persistent fault is logged
 	faultOver   = time.Minute // a fault is over if it hasn't occurred for this long
 	maxFaults   = 1000        // how many faults the filter remembers
+
+	// These limit the lines from memberlist. It quotes parts of invalid packets, so anyone can make each line different.
+	gossipBurst, gossipEvery = 100, 10 * time.Second
 )
 
 func (c Config) logger(filter *logFilter) hclog.Logger {
@@ -67,13 +71,14 @@ type logFilter struct {
 	mu     sync.Mutex
 	states map[string]string // state of each node, from gossip
 	faults map[string]fault
+	gossip *rate.Limiter
 }
 
 // fault records when a fault last occurred and when it was last logged.
 type fault struct{ last, logged time.Time }
 
 func newLogFilter() *logFilter {
-	return &logFilter{states: map[string]string{}, faults: map[string]fault{}}
+	return &logFilter{states: map[string]string{}, faults: map[string]fault{}, gossip: rate.NewLimiter(rate.Every(gossipEvery), gossipBurst)}
 }
 
 // reportNodes logs which nodes have stopped or come back. During startup, it skips nodes that it hasn't seen alive yet.
@@ -124,7 +129,8 @@ func (f *logFilter) excludes(msg string, args []any, now time.Time) bool {
 	if routine.MatchString(line) {
 		return true
 	}
-	if line == msg && !strings.HasPrefix(msg, "memberlist: ") {
+	gossip := strings.HasPrefix(msg, "memberlist: ")
+	if line == msg && !gossip {
 		return false // no error
 	}
 	if len(args) > 1 {
@@ -137,7 +143,7 @@ func (f *logFilter) excludes(msg string, args []any, now time.Time) bool {
 		clear(f.faults)
 	}
 	x := f.faults[line]
-	repeated := now.Sub(x.last) < faultOver && now.Sub(x.logged) < repeatEvery
+	repeated := now.Sub(x.last) < faultOver && now.Sub(x.logged) < repeatEvery || gossip && !f.gossip.AllowN(now, 1)
 	if x.last = now; !repeated {
 		x.logged = now
 	}

@@ -34,6 +34,7 @@ const (
 	lookupWait      = 10 * time.Second
 	readHeaderLimit = 10 * time.Second
 	idleLimit       = time.Minute // how long an HTTP connection may be idle between requests
+	maxHeaderBytes  = 64 << 10    // includes the URL; with HTTP/2, one byte can repeat a header of 4 KiB
 )
 
 // open creates all parts of the node. When it returns, only the listeners and gossip are active.
@@ -128,7 +129,8 @@ func (p *process) createServers() {
 	})
 	handler := &web.Handler{Backend: p.server, Next: p.server.HTTP(), Origins: p.config.HTTPOrigins, Address: p.addresses.HTTP}
 	p.http = &http.Server{
-		Handler: handler, ReadHeaderTimeout: readHeaderLimit, IdleTimeout: idleLimit,
+		Handler: handler, ReadHeaderTimeout: readHeaderLimit, IdleTimeout: idleLimit, MaxHeaderBytes: maxHeaderBytes,
+		HTTP2:    &http.HTTP2Config{WriteByteTimeout: idleLimit},
 		ErrorLog: p.log.Named("http").StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
 	}
 }

@@ -143,6 +143,9 @@ func TestTLSListeners(t *testing.T) {
 	}
 	within(t, "the certificate is reported", func() bool { return n.log.says("loaded the TLS files") })
 	wants(t, n.callHTTP(own, "/metrics"), "HTTP/2.0 200", "chorale_tls_certificate_expiry_timestamp_seconds")
+	if got := n.callHTTP(own, "/healthz?"+strings.Repeat("x", 2*maxHeaderBytes)); strings.Contains(got, ok) {
+		t.Error("the node accepts headers above its limit")
+	}
 
 	own.ClientSessionCache = tls.NewLRUClientSessionCache(1)
 	n.callHTTP(own, "/healthz")
@@ -219,6 +222,19 @@ func TestForgedGossip(t *testing.T) {
 	heard("rotated", next)
 	if n.log.says("forged-") || n.log.says(key) || n.log.says(next[:20]) {
 		t.Error("the log shows a forged message or a key")
+	}
+}
+
+func TestForgedGossipCannotFloodTheLog(t *testing.T) {
+	f, now := newLogFilter(), time.Now()
+	for i := range 2 * gossipBurst {
+		line := fmt.Sprintf(`memberlist: discarding packet with unacceptable label "%d"`, i)
+		if got := f.excludes(line, nil, now); got != (i >= gossipBurst) {
+			t.Fatalf("line %d is excluded: %v", i, got)
+		}
+	}
+	if f.excludes("write", []any{"error", io.EOF}, now) || f.excludes("memberlist: later", nil, now.Add(2*gossipEvery)) {
+		t.Error("the flood hides other lines")
 	}
 }
 

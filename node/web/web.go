@@ -83,16 +83,16 @@ type exchange struct {
 // ServeHTTP implements http.Handler. It doesn't use http.ServeMux, which would redirect the topic a/../b to the topic b.
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	x := &exchange{Handler: h, w: w, r: r}
+	if r.ContentLength != 0 { // without a body, the deadline would cancel the request's context
+		http.NewResponseController(w).SetReadDeadline(time.Now().Add(readLimit))
+	}
+	defer x.limitWrite() // the server writes the end of the response after ServeHTTP returns
 	if !strings.HasPrefix(r.URL.Path, "/v1/") && !strings.HasPrefix(path.Clean(r.URL.EscapedPath())+"/", "/v1/") {
 		h.Next.ServeHTTP(w, r.WithContext(x.caller()))
 		return
 	}
-	if r.ContentLength != 0 { // without a body, the deadline would cancel the request's context
-		http.NewResponseController(w).SetReadDeadline(time.Now().Add(readLimit))
-	}
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.Header().Set("Cache-Control", "no-store")
-	defer x.limitWrite() // the server writes the end of the response after ServeHTTP returns
 	if err := x.dispatch(); err != nil {
 		x.fail(err)
 	}
@@ -218,6 +218,7 @@ func (x *exchange) limitWrite() {
 func (x *exchange) reply(status int, contentType string, body []byte) error {
 	x.limitWrite()
 	x.w.Header().Set("Content-Type", contentType)
+	x.w.Header().Set("Content-Length", strconv.Itoa(len(body))) // otherwise an HTTP/1.0 proxy can't detect a truncated body
 	x.w.WriteHeader(status)
 	x.w.Write(body)
 	return nil

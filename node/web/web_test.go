@@ -124,7 +124,7 @@ func TestRead(t *testing.T) {
 	s.want("GET /v1/topics?filter=none", `200...{"topics":[]}`)
 	s.want("GET /v1/explain?filter=a/**", `200..."source":"tip"..."total"`)
 	s.want("GET /v1/status", `200..."last_seq":5,"last_time":"2`)
-	s.want("GET /v1/openapi.json", "200")
+	s.want("GET /v1/openapi.json", "200...Content-Length:[")
 
 	live, future := s.open(get+"from=tip&limit=1"), s.open(get+"from=2200-01-01T00:00:00Z&until=6", sse)
 	s.want("POST /v1/messages/a", "201")
@@ -196,6 +196,24 @@ func TestBodyOfStrangerIsNotRead(t *testing.T) {
 		h.ServeHTTP(w, httptest.NewRequest("POST", path, iotest.ErrReader(errors.New("it was read"))))
 		if w.Code != http.StatusUnauthorized {
 			t.Errorf("%s: %d %s", path, w.Code, w.Body)
+		}
+	}
+}
+
+// deadlines is a response that records its time limits.
+type deadlines struct {
+	http.ResponseWriter
+	read, write time.Time
+}
+
+func (d *deadlines) SetReadDeadline(t time.Time) error  { d.read = t; return nil }
+func (d *deadlines) SetWriteDeadline(t time.Time) error { d.write = t; return nil }
+
+func TestAllPathsHaveDeadlines(t *testing.T) {
+	for _, path := range []string{"/healthz", "/v1/openapi.json"} {
+		h, w := &Handler{Next: http.NotFoundHandler()}, &deadlines{ResponseWriter: httptest.NewRecorder()}
+		if h.ServeHTTP(w, httptest.NewRequest("GET", path, strings.NewReader("x"))); w.read.IsZero() || w.write.IsZero() {
+			t.Errorf("%s: read until %v, write until %v", path, w.read, w.write)
 		}
 	}
 }
