@@ -33,7 +33,7 @@ class Options(TypedDict, total=False):
     token: str | None
     """The secret of a token. The default is $CHORALE_TOKEN."""
     tls_ca: str | os.PathLike[str] | None
-    """The file of the CA that signed the nodes' certificates. The default is $CHORALE_TLS_CA."""
+    """The file of the cluster's CA, or "system". The default is $CHORALE_TLS_CA."""
     tls_cert: str | os.PathLike[str] | None
     """The file of the client's certificate. The default is $CHORALE_TLS_CERT."""
     tls_key: str | os.PathLike[str] | None
@@ -68,7 +68,7 @@ def _node(address: str, options: Options) -> Node:
     host, tls = url.hostname or "", None
     if url.scheme == "https":
         try:
-            tls = ssl.create_default_context(cafile=ca)
+            tls = ssl.create_default_context(cafile=None if ca == "system" else ca)
             if cert:
                 tls.load_cert_chain(cert, key)
         except OSError as e:
@@ -84,6 +84,7 @@ class Request:
     body: bytes | None = None
     headers: dict[str, str] = field(default_factory=dict)
     stream: bool = False  # return after the first line
+    lines: int = 1  # a successful response with fewer lines is truncated
     unanswered: int = 0  # how many attempts may have taken effect without an answer
 
 
@@ -174,6 +175,8 @@ class Client:
                 if r.status < 500 or r.status == 503 and error.code:  # a proxy's 503 proves nothing
                     request.unanswered -= 1
                 raise error
+            if len(r.lines) < request.lines:
+                raise ConnectionError("the response is incomplete")
         except BaseException:
             self.drop(r.socket)
             raise
@@ -252,6 +255,7 @@ class Publisher:
         if not lines and not atomic:
             return []
         request = Request(f"messages?atomic={atomic:d}", "\n".join(lines).encode())
+        request.lines = 1 if atomic else len(lines)
         outcomes = await self._outcomes(request)
         self.number, self.in_doubt = self.number + len(outcomes), False
         for outcome in outcomes:

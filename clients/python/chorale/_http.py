@@ -80,6 +80,8 @@ class Parser:
             *lines, self._line = self._line.split(b"\n")
             self.lines.extend(lines)
         if last and self._line:
+            if self.status < 300:  # a proxy can end a truncated response as if it were complete
+                raise ConnectionError("the response ended in the middle of a line")
             self.lines.append(self._line)
         self.done = last
 

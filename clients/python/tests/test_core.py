@@ -96,6 +96,11 @@ class SubscriptionTest(unittest.TestCase):
         self.assertCountEqual(script.sent("Host"), ["n1:1", "n2:1"])
         self.assertIn("cluster=c&after=1&until=9", script.requests[1])
 
+    def test_proxy_hides_a_broken_stream(self):
+        cut = stream(message(1, 0)) + b'2\r\n{"\r\n0\r\n\r\n'
+        script = Script(cut, answer(), stream(message(9, 1), after=1))
+        self.assertEqual([m.seq for m in script.client.subscribe("**", until_tip=True)], [1, 9])
+
     def test_revoked(self):
         script = Script(stream(dict(event="error", message="revoked")), error(401, "X"))
         self.assertRaises(chorale.DeniedError, next, script.client.subscribe("**"))
@@ -155,6 +160,13 @@ class PublisherTest(unittest.TestCase):
         self.assertRaises(chorale.UncertainError, p.publish, Message("a"))
         self.assertRaises(chorale.ClosedError, p.publish, Message("b"))
 
+    def test_proxy_hides_missing_acks(self):
+        script = Script(self.ACK, answer(dict(seq=7), dict(seq=8)), self.ACK)
+        p = script.client.publisher()
+        self.assertEqual(len(p.publish_many([Message("a"), Message("b")])), 2)
+        p.publish(Message("c"))
+        self.assertEqual(script.sent("Number"), list("113"))
+
     def test_forgotten_producer(self):
         script = Script(self.ACK, error(409, "PRODUCER_UNKNOWN"), self.ACK)
         p = script.client.publisher()
@@ -170,6 +182,9 @@ class ConnectionTest(unittest.TestCase):
             with self.assertRaises(chorale.InvalidError) as caught:
                 chorale.dial(address, **dict(PLAIN, token=token))
             self.assertNotIn("secret", str(caught.exception))
+
+    def test_system_roots(self):
+        self.assertTrue(chorale.dial("n1:1", **dict(PLAIN, tls_ca="system"))._core.node.tls)
 
     def test_truncated_response(self):
         parser = _http.Parser()
