@@ -78,6 +78,24 @@ func (ca *CA) Node(name string, validFor time.Duration, hosts ...string) (Pair, 
 	return sign(ca, validFor, c)
 }
 
+// Hosts returns the host names and IP addresses in a PEM certificate, except api.NodeName. It returns nil if the
+// certificate is malformed.
+func Hosts(cert []byte) []string {
+	block, _ := pem.Decode(cert)
+	if block == nil {
+		return nil
+	}
+	c, err := x509.ParseCertificate(block.Bytes)
+	if err != nil {
+		return nil
+	}
+	hosts := slices.DeleteFunc(c.DNSNames, func(name string) bool { return name == api.NodeName })
+	for _, ip := range c.IPAddresses {
+		hosts = append(hosts, ip.String())
+	}
+	return hosts
+}
+
 // CheckHost returns an error if a certificate can't name this host.
 func CheckHost(host string) error {
 	if net.ParseIP(host) == nil && !hostName.MatchString(host) {

@@ -31,6 +31,8 @@ var (
 	ErrUnavailable = errors.New("no node available")
 	// ErrTLS is an ErrUnavailable: the TLS settings or certificates of the client and a node don't match.
 	ErrTLS = fmt.Errorf("%w", ErrUnavailable)
+	// ErrNotReady is an ErrUnavailable: a node has answered that it can't serve the call now.
+	ErrNotReady = fmt.Errorf("%w", ErrUnavailable)
 	// ErrOutOfRange: the start of a subscription is after the end of the stream.
 	ErrOutOfRange = errors.New("start beyond the end of the stream")
 	// ErrExpired: retention has deleted the oldest messages that the subscription asked for, before they
@@ -150,6 +152,9 @@ func (n *node) failure(err error) *nodeError {
 	}
 	switch st.Code() {
 	case codes.Unavailable, codes.Unknown, codes.ResourceExhausted:
+		if reason != "" {
+			e.kind = ErrNotReady
+		}
 	case codes.InvalidArgument:
 		e.kind, e.retry = ErrInvalid, false
 	case codes.OutOfRange:

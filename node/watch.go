@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"chorale/access"
 	"chorale/api"
 	"chorale/disk"
 	"chorale/internal/wait"
@@ -49,6 +50,7 @@ func (p *process) watch(ctx context.Context) error {
 		if ready && !wasReady {
 			wasReady = true
 			p.log.Info("ready", "api", p.addresses.API, "http", p.addresses.HTTP, "raft", p.addresses.Raft, "gossip", p.addresses.Gossip, "cluster", hclog.Fmt("%x", p.cluster()))
+			p.warnOfAnonymous()
 			p.ready(p.addresses)
 			p.warnOfUnusedFlags()
 		}
@@ -153,6 +155,13 @@ func (p *process) notReady() string {
 		return fmt.Sprintf("it can't store new messages: %v", err)
 	}
 	return p.replica.NotReady()
+}
+
+// warnOfAnonymous warns if the cluster has tokens that protect nothing on this node.
+func (p *process) warnOfAnonymous() {
+	if policy, _ := p.replica.Policy(); len(policy.Tokens(access.Root)) > 0 && (p.config.AllowAnonymous || p.config.acceptsPlaintext()) {
+		p.log.Warn("the cluster has tokens, but this node gives all rights to clients without one: require TLS, and leave out --allow-anonymous")
+	}
 }
 
 // warnOfUnusedFlags warns about flags that only apply to a new cluster.

@@ -130,7 +130,7 @@ func (b *backupCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 func printTaken(w io.Writer, taken backup.Taken) error {
 	t := cli.Table(w)
 	describe(t, taken.Description)
-	fmt.Fprintf(t, "copied\t%s, %s", cli.Plural(taken.Copied, "file"), cli.Bytes(uint64(taken.CopiedBytes)))
+	fmt.Fprintf(t, "copied\t%s, %s, and the state", cli.Plural(taken.Copied, "file"), cli.Bytes(uint64(taken.CopiedBytes)))
 	if taken.Bad > 0 {
 		fmt.Fprintf(t, "; %d replaced a damaged one", taken.Bad)
 	}
@@ -149,7 +149,8 @@ func describe(w io.Writer, d backup.Description) {
 	}
 	fmt.Fprintf(w, "cluster\t%s, from node %s\n", d.Cluster, d.Node)
 	fmt.Fprintf(w, "messages\t%s\n", messages)
-	fmt.Fprintf(w, "contents\t%s, %s; %s, %s\n", cli.Plural(d.Files, "file"), cli.Bytes(uint64(d.Bytes)), cli.Plural(d.Topics, "topic"), cli.Plural(d.Producers, "producer"))
+	fmt.Fprintf(w, "contents\t%s, %s\n", cli.Plural(d.Topics, "topic"), cli.Plural(d.Producers, "producer"))
+	fmt.Fprintf(w, "size\t%s: the state with the newest messages, and %s with older ones\n", cli.Bytes(uint64(d.State.Bytes+d.Bytes)), cli.Plural(d.Files, "file"))
 }
 
 func (b *backupCmd) verify(cmd *cobra.Command, args []string) error {
@@ -242,7 +243,9 @@ func (b *backupCmd) restore(cmd *cobra.Command, args []string) error {
 		return err
 	}
 	_, err = fmt.Fprintf(cmd.OutOrStdout(), "\nStart it with:  chorale serve --id %s --data %s\n"+
-		"Add others with:  chorale serve --id ID --data EMPTY --join HOST:GOSSIP_PORT\n", b.id, b.data)
+		"Add others with:  chorale serve --id ID --data EMPTY --join HOST:GOSSIP_PORT\n"+
+		"For TLS, add --tls-ca, --tls-cert, --tls-key and --gossip-key-file to both.\n"+
+		"Without TLS, every client has all rights, even if the backup has tokens.\n", b.id, b.data)
 	return err
 }
 

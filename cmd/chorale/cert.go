@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"os"
+	"strings"
 	"time"
 
 	"chorale/certs"
@@ -29,7 +31,7 @@ const certNodeLong = `Create NAME.crt and NAME.key for a node. The certificate i
 and ::1. Use --host to add the node's --advertise, and any other address that clients use.
 
 A node's certificate has all rights in the cluster. To renew it, repeat the command with
---overwrite and copy both files to the node.`
+--overwrite and copy both files to the node. It keeps its hosts unless you use --host.`
 
 const certClientLong = `Create NAME.crt and NAME.key for a client. The certificate has no rights until you grant them
 with "chorale token create NAME --certificate".`
@@ -119,12 +121,20 @@ func (c *certCmd) node(cmd *cobra.Command, args []string) error {
 			return cli.Usagef("--host: %w", err)
 		}
 	}
+	f := c.dir.Files(args[0])
+	old, _ := os.ReadFile(f.Cert) // a new node has none
+	if !cmd.Flags().Changed("host") {
+		c.hosts = certs.Hosts(old)
+	}
 	p, err := c.issue(args[0], func(ca *certs.CA) (certs.Pair, error) { return ca.Node(args[0], c.validFor, c.hosts...) })
 	if err != nil {
 		return err
 	}
-	f := c.dir.Files(args[0])
-	return c.report(cmd, f, p.Expires, fmt.Sprintf("\nNext, copy these four files to the node, and add the flags to chorale serve:\n\n"+
+	hosts := "Hosts: " + strings.Join(certs.Hosts(p.Cert), ", ") + "\n"
+	if old != nil {
+		return c.report(cmd, f, p.Expires, hosts+"\nNext, copy both files to the node. It loads them without a restart.")
+	}
+	return c.report(cmd, f, p.Expires, hosts+fmt.Sprintf("\nNext, copy these four files to the node, and add the flags to chorale serve:\n\n"+
 		"  --tls-ca %s --gossip-key-file %s \\\n  --tls-cert %s --tls-key %s", f.CA, f.GossipKeys, f.Cert, f.Key))
 }
 
@@ -136,7 +146,8 @@ func (c *certCmd) client(cmd *cobra.Command, args []string) error {
 	f := c.dir.Files(args[0])
 	f.GossipKeys = ""
 	return c.report(cmd, f, p.Expires, fmt.Sprintf("\nNext, copy these three files to the client, and add the flags to its commands:\n\n"+
-		"  --tls-ca %s \\\n  --tls-cert %s --tls-key %s", f.CA, f.Cert, f.Key))
+		"  --tls-ca %s \\\n  --tls-cert %s --tls-key %s\n\nA new client has no rights. Grant some, for example:\n\n"+
+		"  chorale token create %s --certificate --subscribe 'app/**'", f.CA, f.Cert, f.Key, args[0]))
 }
 
 // issue loads the CA, calls sign, and saves the result.

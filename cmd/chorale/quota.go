@@ -24,6 +24,8 @@ three nodes can reach three times the limit. Only --max-topics applies to the wh
 
 You can set quotas for the tokens that you have created, and for parts of your subtree.`
 
+const perNode = "Rates and subscriptions are limited per node, topics per cluster."
+
 type quotaCmd struct {
 	adminCmd
 	messages, subscriptions, topics uint64
@@ -37,7 +39,7 @@ func newQuotaCmd() *cobra.Command {
 	list := &cobra.Command{Use: "list", Short: "Show the quotas", Args: cobra.NoArgs}
 	set := &cobra.Command{
 		Use: "set TOKEN|SUBTREE", Short: "Change limits of a token or a subtree", Example: example, Args: cobra.ExactArgs(1),
-		Long:              "Change limits of a token or a subtree. Limits that you omit don't change. 0 removes a limit.",
+		Long:              "Change limits of a token or a subtree. Limits that you omit don't change. 0 removes a limit.\n" + perNode,
 		ValidArgsFunction: completeTokens(&q.Connection),
 	}
 	f := set.Flags()
@@ -131,6 +133,9 @@ func (q *quotaCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error 
 	for _, o := range r.Quotas {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", o.Token+o.Subtree, limit(o.MessagesPerSecond, cli.Count), limit(o.BytesPerSecond, cli.Bytes),
 			limit(o.ReadBytesPerSecond, cli.Bytes), limit(o.Subscriptions, cli.Count), limit(o.Topics, cli.Count))
+	}
+	if len(r.Quotas) > 0 {
+		fmt.Fprintln(w, "\n"+perNode)
 	}
 	return w.Flush()
 }

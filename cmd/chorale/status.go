@@ -99,9 +99,9 @@ func (s *statusCmd) ask(ctx context.Context, c *client.Client) ([]cli.NodeStatus
 	nodes := cli.AskAll(ctx, c, statusTimeout)
 	others, answered := otherMembers(nodes)
 	if !answered {
-		return nodes, s.Unreachable(nodes[0].Err)
+		return nodes, s.Unreachable(nodes)
 	}
-	if len(others) > 0 {
+	for ; len(others) > 0; others, _ = otherMembers(nodes) { // the first nodes may not know all members
 		rest, err := s.DialOnly(others...)
 		if err != nil {
 			return nodes, err
@@ -220,13 +220,23 @@ func statusObject(nodes []cli.NodeStatus) any {
 // newest returns the status of the node with the highest last seq. At least one node must have answered.
 func newest(nodes []cli.NodeStatus) *api.GetStatusResponse {
 	answered := slices.DeleteFunc(slices.Clone(nodes), func(n cli.NodeStatus) bool { return n.Err != nil })
-	return slices.MaxFunc(answered, func(a, b cli.NodeStatus) int { return cmp.Compare(a.Status.LastSeq, b.Status.LastSeq) }).Status
+	return slices.MaxFunc(answered, func(a, b cli.NodeStatus) int {
+		return cmp.Or(cmp.Compare(a.Status.LastSeq, b.Status.LastSeq), cmp.Compare(a.Status.RaftAppliedIndex, b.Status.RaftAppliedIndex))
+	}).Status
 }
 
 // printStatus prints the state of the cluster, a row per node, and what needs attention.
 func printStatus(w io.Writer, nodes []cli.NodeStatus) error {
 	s := newest(nodes)
-	printCluster(w, s)
+	leader := s.LeaderId
+	for _, n := range nodes {
+		leader = cmp.Or(leader, n.Status.GetLeaderId())
+	}
+	printCluster(w, s, leader)
+	if leader == "" {
+		fmt.Fprintln(w, "\nNo leader is known. To elect one, a majority of the voters must run and reach each other.\n"+
+			"Until then, clients can't publish, and the nodes may have more messages than they show.")
+	}
 	t := cli.Table(w)
 	fmt.Fprintln(t, "\nNODE\tROLE\tHEALTH\tLAST SEQ\tBEHIND\tFILES\tDISK FREE\tAPI")
 	asked := map[string]bool{}
@@ -266,10 +276,14 @@ func stopped(s *api.GetStatusResponse, address string) bool {
 	})
 }
 
-func printCluster(w io.Writer, s *api.GetStatusResponse) {
+func printCluster(w io.Writer, s *api.GetStatusResponse, leader string) {
+	if s.ClusterId == "" { // the node hasn't applied its log yet
+		fmt.Fprintln(w, "The cluster's ID, stream and topics are unknown until a node has caught up with a leader.")
+		return
+	}
 	t := cli.Table(w)
-	fmt.Fprintf(t, "cluster\t%s\n", cmp.Or(s.ClusterId, "none yet"))
-	fmt.Fprintf(t, "leader\t%s\n", cmp.Or(s.LeaderId, "none"))
+	fmt.Fprintf(t, "cluster\t%s\n", s.ClusterId)
+	fmt.Fprintf(t, "leader\t%s\n", cmp.Or(leader, "none"))
 	stream := "empty"
 	if s.LastSeq > 0 {
 		stream = fmt.Sprintf("seq %s to %s, the last at %s", cli.Count(s.OldestSeq), cli.Count(s.LastSeq), time.Unix(0, s.LastTime).Format("2006-01-02 15:04:05 MST"))

@@ -4,9 +4,11 @@ import (
 	"bytes"
 	"errors"
 	"slices"
+	"strings"
 	"testing"
 
 	"chorale/api"
+	"chorale/client"
 	"chorale/cmd/cli"
 )
 
@@ -42,7 +44,7 @@ func TestPrintStatus(t *testing.T) {
 	var out bytes.Buffer
 	err := printStatus(&out, []cli.NodeStatus{
 		{Address: "a:1", Status: &api.GetStatusResponse{
-			NodeId: "a", State: "follower", LastSeq: 100, Members: members,
+			ClusterId: "c1", NodeId: "a", State: "follower", LastSeq: 100, Members: members,
 			Disk: &api.DiskStatus{FreeBytes: 1 << 30, TotalBytes: 4 << 30, Low: true, Shortage: "9 of 100 inodes free, 10 reserved"},
 		}},
 		{Address: "b:1", Status: &api.GetStatusResponse{
@@ -51,10 +53,13 @@ func TestPrintStatus(t *testing.T) {
 			Fetch:   &api.FetchStatus{ActiveFiles: 2, MissingBytes: 20 << 20, PartialBytes: 5 << 20, Rate: 5 << 20},
 		}},
 	})
-	const want = `cluster  none yet
+	const want = `cluster  c1
 leader   none
 stream   seq 0 to 100, the last at 1970-01-01 00:00:00 UTC
 topics   0
+
+No leader is known. To elect one, a majority of the voters must run and reach each other.
+Until then, clients can't publish, and the nodes may have more messages than they show.
 
 NODE  ROLE       HEALTH     LAST SEQ  BEHIND  FILES    DISK FREE  API
 a     follower   ready      100       0       0 B      1 GiB      a:1
@@ -70,5 +75,19 @@ b lacks 3 files, and copies them from other nodes: 15 MiB to go at 5 MiB/s
 `
 	if err != nil || out.String() != want {
 		t.Errorf("%v, got\n%swant\n%s", err, out.String(), want)
+	}
+	out.Reset()
+	err = printStatus(&out, []cli.NodeStatus{{Status: &api.GetStatusResponse{NodeId: "restarted"}}})
+	if err != nil || !strings.Contains(out.String(), "unknown until") || strings.Contains(out.String(), "empty") {
+		t.Errorf("%v, got\n%s", err, &out)
+	}
+}
+
+func TestAnswerBeatsNoAnswer(t *testing.T) {
+	for _, want := range []error{client.ErrDenied, client.ErrNotReady, client.ErrTLS} {
+		err := new(cli.Connection).Unreachable([]cli.NodeStatus{{Err: client.ErrUnavailable}, {Err: want}})
+		if !errors.Is(err, want) || strings.Contains(err.Error(), "Is a node running") {
+			t.Errorf("got %v, want %v", err, want)
+		}
 	}
 }

@@ -66,7 +66,8 @@ func newTokenCmd() *cobra.Command {
 	rotate := &cobra.Command{
 		Use: "rotate NAME", Short: "Replace the secret of a token", Args: cobra.ExactArgs(1), ValidArgsFunction: completeTokens(&t.Connection),
 		Long: "Replace the secret of a token and print the new one. The old secret stops working at once.\n" +
-			"The token keeps its rights, its quota, its producers and the tokens that it has created.",
+			"The token keeps its rights, its quota, its producers and the tokens that it has created.\n" +
+			"Contexts keep the old secret: save the new one with chorale context add --replace.",
 	}
 	revoke := &cobra.Command{
 		Use: "revoke NAME", Short: "Delete a token and the tokens that it has created", Args: cobra.ExactArgs(1),

@@ -3,12 +3,14 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
 	"time"
 
 	"chorale/api"
+	"chorale/client"
 	"chorale/cmd/cli"
 
 	"github.com/spf13/cobra"
@@ -53,6 +55,7 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 	if err != nil {
 		return err
 	}
+	members = withUnasked(members)
 	// A node can be a moment behind the others, especially after it has read all its files. So if there are
 	// differences, ask all nodes again, up to five times.
 	const tries = 5
@@ -63,6 +66,9 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 		for i, n := range members {
 			deep := v.deep && try == 0
 			nodes = append(nodes, v.filesOf(cmd.Context(), n, deep))
+			if errors.Is(nodes[i].Err, client.ErrDenied) {
+				return nodes[i].Err
+			}
 			if deep { // a later, shallow try must not hide a failure
 				members[i].Err = nodes[i].Err
 			}
@@ -84,11 +90,26 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 		return fmt.Errorf("%s. Nodes copy missing files from each other, and some can be a step ahead with compaction: run chorale verify again in a minute. If a file stays missing, see chorale status", cli.Plural(n, "difference"))
 	}
 	for _, n := range nodes {
-		if n.Err != nil {
-			return fmt.Errorf("the node at %s was not compared: start it, remove it with chorale members remove, or leave it out of --addr: %w", n.Address, n.Err)
+		if errors.Is(n.Err, client.ErrNotReady) || errors.Is(n.Err, client.ErrTLS) {
+			return fmt.Errorf("a node was not compared: %w", n.Err)
+		} else if n.Err != nil {
+			return fmt.Errorf("node %s was not compared: start it, remove it with chorale members remove, or leave it out of --addr: %w", cmp.Or(n.id, n.Address), n.Err)
 		}
 	}
 	return nil
+}
+
+// withUnasked adds an error for each member that couldn't be asked. After a restart, nodes don't know the address of a
+// member that is down.
+func withUnasked(nodes []cli.NodeStatus) []cli.NodeStatus {
+	for _, m := range newest(nodes).Members {
+		if !slices.ContainsFunc(nodes, func(n cli.NodeStatus) bool {
+			return n.Status.GetNodeId() == m.NodeId || n.Status == nil && n.Address == m.ApiAddress
+		}) {
+			nodes = append(nodes, cli.NodeStatus{Status: &api.GetStatusResponse{NodeId: m.NodeId}, Err: errors.New("its address is unknown")})
+		}
+	}
+	return nodes
 }
 
 // nodeFiles lists the data files of a node. Err is set if the request failed.

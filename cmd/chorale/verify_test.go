@@ -48,6 +48,14 @@ func TestCompareFiles(t *testing.T) {
 	}
 }
 
+func TestMemberWithoutAddress(t *testing.T) {
+	members := []*api.MemberStatus{{NodeId: "a"}, {NodeId: "b", ApiAddress: "b:1"}, {NodeId: "c"}, {NodeId: "d"}}
+	got := withUnasked([]cli.NodeStatus{{Address: "b:1", Err: errors.New("down")}, {Status: &api.GetStatusResponse{NodeId: "a", Members: members}}})
+	if len(got) != 4 || got[2].Status.NodeId != "c" || got[2].Err == nil {
+		t.Errorf("got %v, want errors for c and d", got)
+	}
+}
+
 // shakyNode answers shallow checks without a difference. A deep check finds a missing file, or fails with deepErr.
 type shakyNode struct {
 	api.UnimplementedStreamServer

@@ -53,8 +53,9 @@ func (n *Connection) Connect(ctx context.Context) (*client.Client, error) {
 	nodes := AskAll(ctx, c, connectTimeout)
 	err = OneCluster(nodes)
 	if err == nil && !slices.ContainsFunc(nodes, func(s NodeStatus) bool { return s.Err == nil }) {
-		_, err = c.Status(ctx, "") // try again with the client's longer timeout
-		err = n.Unreachable(err)
+		if _, err = c.Status(ctx, ""); err != nil { // try again with the client's longer timeout
+			err = n.Unreachable(append([]NodeStatus{{Err: err}}, nodes...))
+		}
 	}
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
@@ -86,12 +87,20 @@ func Call[Q, R any](ctx context.Context, c *client.Client, method func(api.Clust
 	return r, err
 }
 
-// Unreachable adds advice to err if it wraps client.ErrUnavailable.
-func (n *Connection) Unreachable(err error) error {
-	if errors.Is(err, client.ErrTLS) {
-		return fmt.Errorf("%w\nUse --tls-ca or %s for the CA, and --tls-cert and --tls-key for a client certificate", err, EnvName("tls-ca"))
+// Unreachable returns the most useful error of nodes that have all failed, with advice.
+func (n *Connection) Unreachable(nodes []NodeStatus) error {
+	err := nodes[0].Err
+	for _, kind := range []error{client.ErrDenied, client.ErrNotReady, client.ErrTLS} {
+		if i := slices.IndexFunc(nodes, func(s NodeStatus) bool { return errors.Is(s.Err, kind) }); i >= 0 {
+			err = nodes[i].Err
+			break
+		}
 	}
-	if !errors.Is(err, client.ErrUnavailable) {
+	if errors.Is(err, client.ErrTLS) {
+		return fmt.Errorf("%w\nUse --tls-ca or %s for the CA, and --tls-cert and --tls-key for a client certificate.\n"+
+			"If you have saved them in a context, add --context NAME: an address alone uses no context", err, EnvName("tls-ca"))
+	}
+	if !errors.Is(err, client.ErrUnavailable) || errors.Is(err, client.ErrNotReady) {
 		return err
 	}
 	return fmt.Errorf("%w\nIs a node running at %s? Use --addr or %s for other addresses.\n%s",

@@ -56,6 +56,10 @@ func Apply(cmd *cobra.Command) error {
 	if err != nil {
 		return err
 	}
+	// Nodes prefer a token to a certificate, so a saved token would override --tls-cert on the command line.
+	if cert, token := cmd.Flag("tls-cert"), cmd.Flag("token"); token != nil && cert != nil && cert.Value.String() != "" {
+		token.Changed = true // fill skips it
+	}
 	return fill(cmd, find)
 }
 

@@ -1,7 +1,6 @@
 package replica
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -85,9 +84,9 @@ func (r *Replica) NotReady() string {
 	case r.Cluster() == (raftfsm.ClusterID{}):
 		return "waiting for the cluster to be bootstrapped"
 	}
-	if _, leader := raftNode.LeaderWithID(); raftNode.State() != raft.Leader {
+	if raftNode.State() != raft.Leader {
 		if d := time.Since(raftNode.LastContact()); d > contactWait {
-			return fmt.Sprintf("no contact with a leader (last known: %s) for %v", cmp.Or(leader, "none"), d.Round(time.Second))
+			return fmt.Sprintf("no contact with a leader for %v: check that it can reach a majority of the voters", d.Round(time.Second))
 		}
 	}
 	return ""

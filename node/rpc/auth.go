@@ -78,7 +78,7 @@ func (s *Server) authenticate(ctx context.Context) (caller, error) {
 			return caller{}, unauthenticated(`the authorization header must be "Bearer" and a token`)
 		}
 		return s.lookUp(ctx, func(p *access.Policy) *access.Token { return p.BySecret(secret) },
-			"the token is unknown: it is mistyped, revoked, or from another cluster")
+			"the token is unknown: it is mistyped, revoked, rotated, or from another cluster. Use the token's current secret, not its name")
 	}
 	number, hash, _ := strings.Cut(header(ctx, onBehalfKey), ":")
 	if id, err := strconv.ParseUint(number, 10, 64); err == nil && (nodeCert || s.Plaintext) {
@@ -119,13 +119,14 @@ func (s *Server) policy() *access.Policy {
 
 // lookUp finds a caller's token. The last argument is the error text if there is none.
 func (s *Server) lookUp(ctx context.Context, find func(*access.Policy) *access.Token, unknown string) (caller, error) {
+	const useNodeCertificate = ". To inspect it, use a node's certificate (--tls-cert and --tls-key)"
 	if !s.Replica.CaughtUp() { // the rest of the log may revoke the token
-		return caller{}, api.Error(codes.Unavailable, "UNAVAILABLE", "this node can't check tokens until it is ready: "+s.NotReady(), nil)
+		return caller{}, api.Error(codes.Unavailable, "UNAVAILABLE", "this node can't check tokens until it is ready: "+s.NotReady()+useNodeCertificate, nil)
 	}
 	t := find(s.policy())
 	if t == nil { // it may be so new that this node hasn't heard of it
 		if s.syncPolicy(ctx) != nil {
-			return caller{}, api.Error(codes.Unavailable, "UNAVAILABLE", "this node doesn't know the token, and can't ask the leader", nil)
+			return caller{}, api.Error(codes.Unavailable, "UNAVAILABLE", "this node doesn't know the token, and can't ask the leader"+useNodeCertificate, nil)
 		}
 		t = find(s.policy())
 	}

@@ -24,6 +24,7 @@ log = logging.getLogger("chorale")
 
 _PIECE = 128 << 10  # a body is written in pieces, each with its own timeout
 _IDLE_SECONDS = 30  # nodes close idle connections after a minute
+_PORTS = ". The client needs a node's HTTP port: 7071 by default, not the gRPC port 7070"
 _WORD = re.compile("[!-~]+")  # safe in an HTTP header
 
 
@@ -31,7 +32,7 @@ class Options(TypedDict, total=False):
     """The keyword arguments of `dial`. Times are in seconds."""
 
     token: str | None
-    """The secret of a token. The default is $CHORALE_TOKEN."""
+    """The secret of a token. The default is $CHORALE_TOKEN, unless you pass tls_cert."""
     tls_ca: str | os.PathLike[str] | None
     """The file of the CA that signed the nodes' certificates. The default is $CHORALE_TLS_CA."""
     tls_cert: str | os.PathLike[str] | None
@@ -91,6 +92,8 @@ class Client:
     def __init__(self, network: Network, addresses: tuple[str, ...], options: Options) -> None:
         if unknown := options.keys() - Options.__annotations__.keys():
             raise TypeError(f"dial() got an unexpected keyword argument {min(unknown)!r}")
+        if options.get("tls_cert") and options.get("token") is None:
+            options = {**options, "token": ""}  # $CHORALE_TOKEN would override the certificate
         self.network = network
         self.nodes = [_node(a, options) for a in addresses or ("localhost:7071",)]
         self.node = random.choice(self.nodes)
@@ -141,7 +144,8 @@ class Client:
                 elif late:
                     raise
                 if late and failures.keys() == set(self.nodes):
-                    raise errors.UnavailableError("; ".join(failures.values())) from e
+                    hint = "" if self.reached else _PORTS
+                    raise errors.UnavailableError("; ".join(failures.values()) + hint) from e
             await self.network.sleep(pause * random.uniform(0.5, 1))
             pause = min(2 * pause, 1)
         raise errors.ClosedError("the client is closed")
@@ -232,6 +236,8 @@ def _failure(r: Response) -> errors.Error:
     try:
         return errors.from_json(r.status, json.loads(text))
     except (ValueError, KeyError, TypeError):  # from a proxy, for example
+        if "requires TLS" in text:
+            text = "this port requires TLS: set tls_ca or $CHORALE_TLS_CA, and don't use http://"
         return errors.from_json(r.status, {"code": "", "message": f"HTTP {r.status}: {text:.200}"})
 
 

@@ -74,6 +74,10 @@ class ClusterTest(unittest.TestCase):
         again = self.client.publisher(producer="p/1").publish(once)
         self.assertEqual(again, chorale.Ack(ack.seq, duplicate=True))
 
+    def test_plain_text(self):
+        with chorale.dial(*NODES, tls_ca="", connect_timeout=120) as c:
+            self.assertRaisesRegex(chorale.InvalidError, "tls_ca", c.status)
+
     def test_expired(self):
         ack, gaps = self.client.publisher().publish(Message("brief/a")), []
         start = chorale.after_seq(0)

@@ -180,7 +180,7 @@ class ConnectionTest(unittest.TestCase):
         with socket.create_server(("127.0.0.1", 0)) as server:
             address = "%s:%d" % server.getsockname()
             options = dict(PLAIN, stall_timeout=0.01, connect_timeout=0)
-            with self.assertRaisesRegex(chorale.UnavailableError, "timed out"):
+            with self.assertRaisesRegex(chorale.UnavailableError, "timed out.*7071"):
                 chorale.dial(address, **options).status()
             with self.assertRaisesRegex(chorale.UnavailableError, "timed out"):
                 asyncio.run(chorale.aio.dial(address, **options).status())
