@@ -51,6 +51,9 @@ func TestCursorsBesideWriter(t *testing.T) {
 			rng := rand.New(rand.NewPCG(2, uint64(i)))
 			s := w.subscribe(f, 0)
 			for s.pos < end {
+				nap, cancel := context.WithTimeout(ctx, time.Duration(rng.IntN(2))*time.Millisecond)
+				_ = s.Wait(nap)
+				cancel()
 				if err := w.next(ctx, s, 1+rng.IntN(5000)); err != nil {
 					t.Error(err)
 					break
@@ -104,6 +107,29 @@ func TestCursorWaitsAtTheEnd(t *testing.T) {
 	}
 	if s.Position() != 2 {
 		t.Fatalf("position %d, want 2", s.Position())
+	}
+}
+
+// TestSleeperReadsNothing checks that a cursor doesn't read what it slept through, even after the tip has evicted it. It must
+// still report the trim points.
+func TestSleeperReadsNothing(t *testing.T) {
+	w := newWorld(t, tip.MinBytes, 1<<20)
+	f, err := topic.ParseFilters("a/b/mine")
+	check(t, err)
+	s := w.subscribe(f, 0)
+	defer s.Close()
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	for range 100 {
+		if s.Wait(ended) == nil {
+			t.Fatal("woken by another topic")
+		}
+		w.publish([]string{"a/b/other"}, func() int { return 100 })
+	}
+	w.rise("a/b/other", 50)
+	check(t, w.next(t.Context(), s, 100))
+	if s.Position() != 100 || s.BytesExamined() != 0 || len(s.told) != 1 {
+		t.Errorf("position %d, %d bytes examined, trim points %v", s.Position(), s.BytesExamined(), s.told)
 	}
 }
 

@@ -252,6 +252,8 @@ func runModel(rt *rapid.T) {
 	payload := func() int { return rapid.IntRange(0, 300).Draw(rt, "payload") }
 	pick := func() int { return rapid.IntRange(0, len(subscribers)-1).Draw(rt, "who") }
 	ctx := context.Background()
+	ended, cancel := context.WithCancel(ctx)
+	cancel()
 	rt.Repeat(map[string]func(*rapid.T){
 		"publish": func(rt *rapid.T) { w.publish(rapid.SliceOfN(names, 1, 60).Draw(rt, "entry"), payload) },
 		"build":   func(*rapid.T) { w.build() },
@@ -271,6 +273,11 @@ func runModel(rt *rapid.T) {
 				if s.pos < w.history.End() {
 					w.readOrRepair(ctx, s, rapid.IntRange(1, 4000).Draw(rt, "limit"))
 				}
+			}
+		},
+		"sleep": func(*rapid.T) {
+			for _, s := range subscribers {
+				_ = s.Wait(ended) // the next read skips what didn't match
 			}
 		},
 		"snapshot while live": func(*rapid.T) { w.restore(w.history) },

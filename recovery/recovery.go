@@ -32,7 +32,8 @@ type Cursor struct {
 	source    Source
 	filters   *topic.Filters
 	sel       *topic.Selection
-	watcher   *tip.Watcher
+	watcher   *tip.Watcher // nil until the first Wait
+	slept     uint64       // no message in (pos, slept] matches
 	trimmer   trimmer
 	reported  map[string]uint64     // highest trim point ever added to c.unread, by filter
 	unread    []retention.TrimPoint // what NewTrimPoints will return next
@@ -48,7 +49,7 @@ type Cursor struct {
 // NewCursor returns a cursor that starts at seq after+1.
 func NewCursor(s Source, f *topic.Filters, after uint64) *Cursor {
 	sel := topic.NewSelection(s.Topics, f)
-	return &Cursor{source: s, filters: f, sel: sel, watcher: s.Tip.Watch(sel), trimmer: trimmer{topics: s.Topics}, pos: after}
+	return &Cursor{source: s, filters: f, sel: sel, trimmer: trimmer{topics: s.Topics}, pos: after}
 }
 
 // Next appends padded records to dst, up to the byte limit. It leaves out deleted messages; see NewTrimPoints. It may return
@@ -87,6 +88,13 @@ func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 
 // read reads from the files until the tip has the next message, and then from the tip.
 func (c *Cursor) read(dst []byte, limit int) ([]byte, message.Progress, error) {
+	if c.pos < c.slept { // skip here rather than in Wait, so that Next reports the trim points of this range
+		c.pos = c.slept
+		c.leaveHistory()
+		if c.tip != nil {
+			c.tip.Seek(c.pos)
+		}
+	}
 	if c.pos+1 < c.source.Tip.First() {
 		return c.readHistory(dst, limit)
 	}
@@ -141,8 +149,15 @@ func (c *Cursor) leaveHistory() {
 	}
 }
 
-// Wait blocks until Next may find a matching message, or until ctx ends.
-func (c *Cursor) Wait(ctx context.Context) error { return c.watcher.Wait(ctx, c.pos) }
+// Wait blocks until Next may find a matching message, or until ctx ends. In both cases, Next then skips the messages that
+// Wait has slept through, without reading them.
+func (c *Cursor) Wait(ctx context.Context) (err error) {
+	if c.watcher == nil {
+		c.watcher = c.source.Tip.Watch(c.source.Topics, c.filters)
+	}
+	c.slept, err = c.watcher.Wait(ctx, c.pos)
+	return err
+}
 
 // Position returns the last seq that was delivered or skipped. Another cursor can resume there.
 func (c *Cursor) Position() uint64 { return c.pos }
@@ -154,5 +169,7 @@ func (c *Cursor) BytesExamined() int64 { return c.examined }
 // Close releases the resources of the cursor.
 func (c *Cursor) Close() {
 	c.leaveHistory()
-	c.watcher.Close()
+	if c.watcher != nil {
+		c.watcher.Close()
+	}
 }

@@ -28,7 +28,6 @@ type generation struct {
 
 	// Accessed only by the writer:
 	nextSeq uint64
-	wokeAll uint64 // the value of ring.next when Publish last woke all watchers
 	// g.young holds the memory evicted since grace.next last succeeded. g.old holds the memory evicted before that.
 	young, old garbage
 }

@@ -93,7 +93,6 @@ type index struct {
 	// Accessed only by the writer:
 	batch   uint64   // number of the current batch; each Publish ends a batch
 	touched []*block // blocks with entries of this batch
-	changed []uint32 // the partitions of these blocks
 }
 
 func (x *index) init(s sizes) { x.batch, x.pool.sizes = 1, s }
@@ -122,7 +121,7 @@ func (x *index) add(r *ring, id, topic uint32) {
 	b.filled++
 	if b.batch != x.batch {
 		b.batch = x.batch
-		x.touched, x.changed = append(x.touched, b), append(x.changed, id)
+		x.touched = append(x.touched, b)
 	}
 }
 

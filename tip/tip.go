@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"sync/atomic"
 
-	"chorale/internal/wait"
 	"chorale/message"
 	"chorale/topic"
 )
@@ -37,31 +36,27 @@ func New(size int64) *Tip {
 	if size < MinBytes || size > MaxBytes {
 		panic(fmt.Sprintf("tip: capacity of %d bytes: %d to %d are allowed", size, MinBytes, int64(MaxBytes)))
 	}
-	t := &Tip{watchers: watchers{of: map[uint32][]wait.Signal{}}}
+	t := &Tip{}
 	t.current.Store(newGeneration(size))
 	return t
 }
 
 // Append adds a stamped record, which must have the next seq. Readers see the record after Publish.
-func (t *Tip) Append(partition uint32, r message.Record) { t.current.Load().append(partition, r) }
+func (t *Tip) Append(partition uint32, r message.Record) {
+	t.current.Load().append(partition, r)
+	t.watchers.appended = append(t.watchers.appended, r.Topic())
+}
 
-// Publish makes all appended messages visible and wakes the goroutines in Wait.
+// Publish makes all appended messages visible. It wakes the goroutines in Wait, and the watchers that the messages match.
 func (t *Tip) Publish() {
-	g := t.current.Load()
-	g.publish()
-	t.watchers.wake(g.index.changed...)
-	g.index.changed = g.index.changed[:0]
-	// Sleeping readers must move on before the ring evicts their positions, or they would have to read files.
-	if now := g.ring.next; int64(now-g.wokeAll)*int64(g.ring.chunkBytes) >= g.ring.capacity/4 {
-		g.wokeAll = now
-		t.watchers.wake(anyPartition)
-	}
+	t.current.Load().publish()
+	t.watchers.publish()
 }
 
 // Reset removes all messages. The next message appended must have the given seq.
 func (t *Tip) Reset(next uint64) {
 	t.current.Load().reset(next)
-	t.watchers.wake(anyPartition)
+	t.watchers.reset(next - 1)
 }
 
 // ReplaceWith replaces the contents of t with the contents of another tip. Don't use the other tip afterwards. If the tips

@@ -1,94 +1,210 @@
 package tip
 
 import (
+	"cmp"
+	"container/list"
 	"context"
-	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
 
 	"chorale/internal/wait"
 	"chorale/topic"
 )
 
-// maxWatched limits the number of partitions that a Watcher registers for. With more, every publish wakes it.
-const maxWatched = 256
+// watchedLevels is how many levels of a filter the writer compares. Each level with a "*" can double the work per message, so
+// without a limit, subscribers could stall the writer.
+const watchedLevels = 8
 
-// Watcher waits for messages in the partitions of a selection, and sleeps through other publishes. It is not safe for
-// concurrent use.
+// Watcher waits for messages that match a set of filters, and sleeps through all others. It is not safe for concurrent use.
 type Watcher struct {
-	tip        *Tip
-	sel        *topic.Selection
-	wake       wait.Signal
-	partitions []uint32 // registered in tip.watchers
+	all     *watchers
+	wake    wait.Signal
+	entries []entry
+
+	// All matching messages that the reader hasn't passed, up to all.head, are in [first, last]. If there are none, first
+	// may be 0. Each watcher has its own mutex, so that thousands of woken readers don't queue up in front of the writer.
+	mu          sync.Mutex
+	first, last uint64
 }
 
-// Watch returns a watcher, which the caller must close. The watcher can share sel with a reader in the same goroutine.
-func (t *Tip) Watch(sel *topic.Selection) *Watcher {
-	return &Watcher{tip: t, sel: sel, wake: wait.NewSignal()}
+// entry is a watcher's membership in a group.
+type entry struct {
+	node    *filterNode
+	group   *watchGroup
+	element *list.Element
 }
 
-// Wait blocks until a selected message may follow the given seq. If it returns nil, then Head() > after. It returns an error
-// if ctx ends first.
-func (w *Watcher) Wait(ctx context.Context, after uint64) error {
-	for w.tip.Head() <= after {
-		if w.sel.All() || len(w.sel.Partitions()) > maxWatched {
-			return w.tip.Wait(ctx, after)
-		}
-		// After registering, check the head again: a publish just before the registration sent no wake-up.
-		if now := w.sel.Partitions(); len(w.partitions) != len(now)+1 {
-			w.register(append(slices.Clone(now), anyPartition))
-		} else if !wait.For(ctx, w.wake) {
-			return ctx.Err()
-		}
+// Watch returns a watcher, which the caller must close. All watchers of a tip must use the same table.
+func (t *Tip) Watch(topics *topic.Table, f *topic.Filters) *Watcher {
+	all := &t.watchers
+	w := &Watcher{all: all, wake: wait.NewSignal()}
+	for _, filter := range f.Canonical() {
+		all.mu.Lock() // for one filter at a time, so that a long list doesn't delay the writer
+		all.topics = topics
+		w.join(all.root.add(filter))
+		all.mu.Unlock()
 	}
-	return nil
-}
-
-// Close unregisters the watcher.
-func (w *Watcher) Close() { w.register(nil) }
-
-// register replaces the partitions that wake w.
-func (w *Watcher) register(partitions []uint32) {
-	all := &w.tip.watchers
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	for _, p := range w.partitions {
-		if all.of[p] = slices.DeleteFunc(all.of[p], func(s wait.Signal) bool { return s == w.wake }); len(all.of[p]) == 0 {
-			delete(all.of, p)
-		}
-	}
-	for _, p := range partitions {
-		all.of[p] = append(all.of[p], w.wake)
-	}
-	w.partitions = partitions
+	w.join(&all.root, &all.everyone)
+	w.mark(1, all.head.Load()) // any earlier message may match
+	return w
 }
 
-// anyPartition is a key for which every watcher registers, so it wakes all of them.
-const anyPartition = ^uint32(0)
+func (w *Watcher) join(n *filterNode, g *watchGroup) {
+	w.entries = append(w.entries, entry{n, g, g.PushBack(w)})
+}
 
-// watchers lists the watchers of each partition.
+// Close unregisters the watcher. Don't call Wait afterwards.
+func (w *Watcher) Close() {
+	for _, e := range w.entries {
+		w.all.mu.Lock()
+		e.group.Remove(e.element)
+		e.node.prune()
+		w.all.mu.Unlock()
+	}
+	w.entries = nil
+}
+
+// Wait blocks until a matching message may follow the given seq. It returns an error if ctx ends first. In both cases, no
+// message in (after, skip] matches, so the caller doesn't have to read them. The seq must never decrease between calls.
+func (w *Watcher) Wait(ctx context.Context, after uint64) (skip uint64, err error) {
+	for {
+		skip, found := w.poll(after)
+		if found {
+			return skip, nil
+		}
+		if err != nil {
+			return skip, err
+		}
+		if !wait.For(ctx, w.wake) {
+			err = ctx.Err()
+		}
+	}
+}
+
+func (w *Watcher) poll(after uint64) (skip uint64, found bool) {
+	head := w.all.head.Load() // before the marks, because the writer stores it after them
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.last > after {
+		return max(after, w.first-1), true
+	}
+	w.first, w.last = 0, 0
+	return max(after, head), false
+}
+
+// mark notes that messages in [first, last] may match, and wakes the watcher. The range only grows, even if a Reset has
+// moved the head back.
+func (w *Watcher) mark(first, last uint64) {
+	w.mu.Lock()
+	w.first, w.last = min(cmp.Or(w.first, first), first), max(w.last, last)
+	w.mu.Unlock()
+	w.wake.Notify()
+}
+
+// watchers holds the filters of all watchers in one trie.
 type watchers struct {
-	mu    sync.Mutex
-	of    map[uint32][]wait.Signal
-	known uint32 // partitions with this id or a higher one haven't been published yet
+	head     atomic.Uint64 // watchers are marked for all messages up to this seq; written under mu
+	appended []uint32      // the topic of each message after head; only the writer uses it
+
+	mu       sync.Mutex
+	topics   *topic.Table
+	root     filterNode
+	everyone watchGroup
+	round    uint64 // counts the calls of publish and reset
 }
 
-// wake wakes the watchers of the partitions. A new partition wakes all watchers, because any of them might select it.
-func (all *watchers) wake(partitions ...uint32) {
+// publish wakes the watchers that the appended messages match. Readers must already see these messages.
+func (all *watchers) publish() {
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	notify := func(p uint32) {
-		for _, s := range all.of[p] {
-			s.Notify()
+	all.round++
+	first := all.head.Load() + 1
+	last := first + uint64(len(all.appended)) - 1
+	if all.everyone.Len() > 0 {
+		for i, id := range all.appended {
+			all.root.match(all.topics.Name(id), hit{all.round, first + uint64(i), last})
 		}
 	}
-	before := all.known
-	for _, p := range partitions {
-		notify(p)
-		if p != anyPartition {
-			all.known = max(all.known, p+1)
-		}
+	all.appended = all.appended[:0]
+	all.head.Store(last)
+}
+
+// reset wakes all watchers, because the topics of the messages up to the new head are unknown.
+func (all *watchers) reset(head uint64) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	all.round++
+	all.everyone.mark(hit{all.round, 1, head})
+	all.appended = all.appended[:0]
+	all.head.Store(head)
+}
+
+// hit is the range from a matching message to the end of its round.
+type hit struct{ round, first, last uint64 }
+
+// watchGroup lists the watchers that have the same filter. A list wakes them in a fixed order, which the simulation needs.
+type watchGroup struct {
+	list.List
+	marked uint64 // the last round with a hit
+}
+
+// mark passes the first hit of each round to the watchers. It covers the later ones.
+func (g *watchGroup) mark(h hit) {
+	if g.marked == h.round {
+		return
 	}
-	if all.known > before {
-		notify(anyPartition)
+	g.marked = h.round
+	for e := g.Front(); e != nil; e = e.Next() {
+		e.Value.(*Watcher).mark(h.first, h.last)
+	}
+}
+
+// filterNode is a node of the trie.
+type filterNode struct {
+	parent      *filterNode
+	level       string                 // the key in parent.children
+	children    map[string]*filterNode // "*" is a key like any other
+	here, below watchGroup             // filters that end here, without and with "**"
+}
+
+// add returns the node and the group of a filter, and creates the node if necessary.
+func (n *filterNode) add(filter string) (*filterNode, *watchGroup) {
+	for i, level := range strings.Split(filter, "/") {
+		if level == "**" || i == watchedLevels {
+			return n, &n.below
+		}
+		if n.children == nil {
+			n.children = map[string]*filterNode{}
+		}
+		if n.children[level] == nil {
+			n.children[level] = &filterNode{parent: n, level: level}
+		}
+		n = n.children[level]
+	}
+	return n, &n.here
+}
+
+// prune removes n and its ancestors as far as they are unused.
+func (n *filterNode) prune() {
+	for ; n.parent != nil && len(n.children)+n.here.Len()+n.below.Len() == 0; n = n.parent {
+		delete(n.parent.children, n.level)
+	}
+}
+
+// match marks the groups whose filter matches the rest of a topic's name.
+func (n *filterNode) match(rest string, h hit) {
+	n.below.mark(h)
+	if rest == "" {
+		n.here.mark(h)
+	} else if len(n.children) > 0 {
+		level, rest, _ := strings.Cut(rest, "/")
+		for _, key := range [...]string{level, "*"} {
+			if c := n.children[key]; c != nil {
+				c.match(rest, h)
+			}
+		}
 	}
 }
