@@ -638,9 +638,12 @@ type SubscribeRequest struct {
 	MaxBatchBytes uint32 `protobuf:"varint,7,opt,name=max_batch_bytes,json=maxBatchBytes,proto3" json:"max_batch_bytes,omitempty"`
 	// If not 0, end with this seq. Use this field to resume an until_tip subscription on another node: set it to the original
 	// subscription's end seq.
-	UntilSeq      uint64 `protobuf:"varint,8,opt,name=until_seq,json=untilSeq,proto3" json:"until_seq,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	UntilSeq uint64 `protobuf:"varint,8,opt,name=until_seq,json=untilSeq,proto3" json:"until_seq,omitempty"`
+	// After how many milliseconds without a response the client gives up on the node. If this is set, a node with more than 1,000
+	// subscriptions may send responses without records less often than every two seconds, but 5 s before this limit.
+	StallAfterMillis uint64 `protobuf:"varint,12,opt,name=stall_after_millis,json=stallAfterMillis,proto3" json:"stall_after_millis,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *SubscribeRequest) Reset() {
@@ -738,6 +741,13 @@ func (x *SubscribeRequest) GetMaxBatchBytes() uint32 {
 func (x *SubscribeRequest) GetUntilSeq() uint64 {
 	if x != nil {
 		return x.UntilSeq
+	}
+	return 0
+}
+
+func (x *SubscribeRequest) GetStallAfterMillis() uint64 {
+	if x != nil {
+		return x.StallAfterMillis
 	}
 	return 0
 }
@@ -4716,7 +4726,7 @@ const file_chorale_proto_rawDesc = "" +
 	"\vUNAVAILABLE\x10\x02\x12\v\n" +
 	"\aUNKNOWN\x10\x03\x12\n" +
 	"\n" +
-	"\x06DENIED\x10\x04\"\x91\x02\n" +
+	"\x06DENIED\x10\x04\"\xbf\x02\n" +
 	"\x10SubscribeRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x12\x1d\n" +
@@ -4726,7 +4736,8 @@ const file_chorale_proto_rawDesc = "" +
 	"\n" +
 	"cluster_id\x18\x06 \x01(\tR\tclusterId\x12&\n" +
 	"\x0fmax_batch_bytes\x18\a \x01(\rR\rmaxBatchBytes\x12\x1b\n" +
-	"\tuntil_seq\x18\b \x01(\x04R\buntilSeqB\a\n" +
+	"\tuntil_seq\x18\b \x01(\x04R\buntilSeq\x12,\n" +
+	"\x12stall_after_millis\x18\f \x01(\x04R\x10stallAfterMillisB\a\n" +
 	"\x05start\"\xd2\x02\n" +
 	"\x11SubscribeResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +

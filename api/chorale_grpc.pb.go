@@ -46,7 +46,7 @@ type StreamClient interface {
 	Publish(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[PublishRequest, PublishResponse], error)
 	// Subscribe delivers exactly the messages that the filters match, in order, from the start position on. It ends at the tip if
 	// until_tip is set. While there is nothing to deliver, the node sends a response without records every two seconds, so that a
-	// client can tell a quiet stream from a dead node.
+	// client can tell a quiet stream from a dead node. See also SubscribeRequest.stall_after_millis.
 	//
 	// Codes: INVALID_ARGUMENT for an invalid filter or start; OUT_OF_RANGE if the start is after the end of the stream (reason
 	// BEYOND_END in google.rpc.ErrorInfo); FAILED_PRECONDITION if cluster_id belongs to another cluster; UNAVAILABLE if this node
@@ -224,7 +224,7 @@ type StreamServer interface {
 	Publish(grpc.BidiStreamingServer[PublishRequest, PublishResponse]) error
 	// Subscribe delivers exactly the messages that the filters match, in order, from the start position on. It ends at the tip if
 	// until_tip is set. While there is nothing to deliver, the node sends a response without records every two seconds, so that a
-	// client can tell a quiet stream from a dead node.
+	// client can tell a quiet stream from a dead node. See also SubscribeRequest.stall_after_millis.
 	//
 	// Codes: INVALID_ARGUMENT for an invalid filter or start; OUT_OF_RANGE if the start is after the end of the stream (reason
 	// BEYOND_END in google.rpc.ErrorInfo); FAILED_PRECONDITION if cluster_id belongs to another cluster; UNAVAILABLE if this node

@@ -8,7 +8,8 @@ import (
 )
 
 // ProgressInterval is how often a node sends a response on every subscription, even if it has no records to send. A
-// client that receives nothing for several intervals considers the connection dead.
+// client that receives nothing for several intervals considers the connection dead. A client can allow longer pauses with
+// SubscribeRequest.StallAfterMillis.
 const ProgressInterval = 2 * time.Second
 
 // ClusterKey is the metadata key for the cluster ID that the caller expects. Nodes of other clusters refuse the call.

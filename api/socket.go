@@ -1,35 +1,60 @@
 package api
 
 import (
-	"bufio"
 	"net"
 	"slices"
 	"sync"
 )
 
-const socketReadBytes = 64 << 10
+// A Socket reads into a large pooled buffer only after a read of at least idleReadBytes. So idle connections need little memory.
+const socketReadBytes, idleReadBytes = 64 << 10, 512
 
 var socketBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
 // Socket is a buffered connection for TLS to run on. Without it, crypto/tls makes about one system call per record of 16 KiB.
+// Nodes also use it for plain text, in place of gRPC's read buffer.
 type Socket struct {
 	net.Conn
-	in *bufio.Reader
+	small  [idleReadBytes]byte
+	large  *[]byte // from Buffers, or nil
+	busy   bool    // the next read uses the large buffer
+	unread []byte
 
 	mu   sync.Mutex // TLS also writes while it reads, for example to answer a key update
 	held *[]byte    // records that wait for flush; nil if writes go directly to Conn
 }
 
 // NewSocket wraps a TCP connection.
-func NewSocket(conn net.Conn) *Socket {
-	return &Socket{Conn: conn, in: bufio.NewReaderSize(conn, socketReadBytes)}
+func NewSocket(conn net.Conn) *Socket { return &Socket{Conn: conn} }
+
+// Peek waits for the next bytes, and returns them without consuming them.
+func (s *Socket) Peek() ([]byte, error) {
+	if len(s.unread) > 0 {
+		return s.unread, nil
+	}
+	if s.large != nil {
+		Buffers.Put(s.large)
+	}
+	s.large, s.unread = nil, nil
+	buf := s.small[:]
+	if s.busy {
+		s.large = Buffers.Get(socketReadBytes)
+		buf = *s.large
+	}
+	n, err := s.Conn.Read(buf)
+	if s.unread, s.busy = buf[:n], n >= idleReadBytes; n > 0 {
+		err = nil // the next read fails again
+	}
+	return s.unread, err
 }
 
-// Peek returns the next n bytes without consuming them.
-func (s *Socket) Peek(n int) ([]byte, error) { return s.in.Peek(n) }
-
 // Read implements net.Conn.
-func (s *Socket) Read(b []byte) (int, error) { return s.in.Read(b) }
+func (s *Socket) Read(b []byte) (int, error) {
+	next, err := s.Peek()
+	n := copy(b, next)
+	s.unread = next[n:]
+	return n, err
+}
 
 // Write implements net.Conn.
 func (s *Socket) Write(b []byte) (int, error) {

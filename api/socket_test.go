@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/rand"
 	"errors"
+	"io"
 	"net"
 	"slices"
 	"testing"
@@ -39,5 +40,24 @@ func TestCoalesce(t *testing.T) {
 		if n, err := conn.Write(data); n != 0 || !errors.Is(err, net.ErrClosed) {
 			t.Errorf("a broken connection took %d bytes: %v", n, err)
 		}
+	}
+}
+
+// TestSocketRead checks that no bytes are lost between the two buffers, and that a quiet socket holds only the small one.
+func TestSocketRead(t *testing.T) {
+	near, far := net.Pipe()
+	var sent []byte
+	go func() {
+		defer far.Close()
+		for _, size := range []int{1, idleReadBytes, 3 * socketReadBytes, 7, idleReadBytes + 1, 9} {
+			b := make([]byte, size)
+			rand.Read(b)
+			far.Write(b)
+			sent = append(sent, b...)
+		}
+	}()
+	socket := NewSocket(near)
+	if got, err := io.ReadAll(socket); err != nil || !bytes.Equal(got, sent) || socket.large != nil {
+		t.Errorf("got %d of %d bytes, holds a large buffer: %v, error: %v", len(got), len(sent), socket.large != nil, err)
 	}
 }

@@ -27,7 +27,8 @@ type Options struct {
 	// Token is a secret from "chorale token create". It needs TLS, except on loopback.
 	Token string
 	// StallAfter is how long the client waits for an answer or a delivery before it tries another node. The default
-	// is 10 s. Even an idle subscription gets a response every api.ProgressInterval.
+	// is 10 s. Even an idle subscription gets a response every api.ProgressInterval, which advances its Position. A node
+	// with more than 1,000 subscriptions stretches this interval, at most to StallAfter minus 5 s.
 	StallAfter time.Duration
 	// ConnectTimeout is how long publishers and subscriptions try to reach a node for the first time. When it
 	// expires, they fail with ErrUnavailable, because the addresses are probably wrong. Once any node has answered,

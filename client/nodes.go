@@ -79,7 +79,7 @@ func dialNodes(c *Client, addresses []string, o Options) (*nodes, error) {
 	}))
 	s.options = append(s.options, api.WithCallContext(s.nameCluster)...)
 	if o.TLS != nil {
-		s.options = append(s.options, grpc.WithTransportCredentials(bufferedTLS{credentials.NewTLS(o.TLS)}))
+		s.options = append(s.options, grpc.WithTransportCredentials(bufferedTLS{credentials.NewTLS(o.TLS)}), grpc.WithReadBufferSize(0))
 	}
 	if strings.ContainsFunc(o.Token, func(r rune) bool { return r <= ' ' || r > '~' }) {
 		return nil, errors.New("the token contains a space, a line break or another invalid character")

@@ -113,6 +113,7 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 	if err != nil {
 		return nil, err
 	}
+	request.StallAfterMillis = uint64(c.stall.Milliseconds())
 	notBefore := cmp.Or(request.GetFromTime(), o.From.position.notBefore)
 	f := &feed{client: c, request: request, frames: make(chan feedResult, framesAhead), waits: newWaiter(o.OnWait), until: math.MaxUint64}
 	whole, cancel := context.WithCancel(c.ctx)

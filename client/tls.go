@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
-// bufferedTLS runs gRPC's TLS on an api.Socket.
+// bufferedTLS runs gRPC's TLS on an api.Socket, which replaces the read buffer of gRPC.
 type bufferedTLS struct {
 	credentials.TransportCredentials
 }

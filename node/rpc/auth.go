@@ -187,6 +187,40 @@ func (s *Server) awaitInvalid(ctx context.Context, t *access.Token) {
 	}
 }
 
+// tokenWatch is a goroutine in awaitInvalid, which all streams of a token share.
+type tokenWatch struct {
+	valid   context.Context
+	end     context.CancelFunc
+	streams int
+}
+
+// onInvalid calls f when the token is no longer valid. The caller must call stop once.
+func (s *Server) onInvalid(t *access.Token, f func()) (stop func()) {
+	s.watching.Lock()
+	defer s.watching.Unlock()
+	w := s.watches[t]
+	if w == nil {
+		w = &tokenWatch{}
+		w.valid, w.end = context.WithCancel(context.Background())
+		s.watches[t] = w
+		go func() {
+			defer w.end()
+			s.awaitInvalid(w.valid, t)
+		}()
+	}
+	w.streams++
+	unhook := context.AfterFunc(w.valid, f)
+	return func() {
+		unhook()
+		s.watching.Lock()
+		defer s.watching.Unlock()
+		if w.streams--; w.streams == 0 {
+			w.end()
+			delete(s.watches, t)
+		}
+	}
+}
+
 // guardedStream is a stream that sends nothing after its token has become invalid.
 type guardedStream struct {
 	grpc.ServerStream
@@ -211,10 +245,7 @@ func (s *Server) whileValid(ctx context.Context, stream grpc.ServerStream, handl
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithCancel(ctx)
 		defer cancel()
-		go func() {
-			defer cancel()
-			s.awaitInvalid(ctx, t)
-		}()
+		defer s.onInvalid(t, cancel)()
 	}
 	if err := handle(guardedStream{stream, ctx, check}); err != nil {
 		return cmp.Or(check(), err)

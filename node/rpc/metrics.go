@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"chorale/api"
@@ -22,7 +23,7 @@ type metrics struct {
 	messages      prometheus.Counter
 	recordBytes   prometheus.Counter
 	sentFileBytes prometheus.Counter
-	subscriptions prometheus.Gauge
+	subscriptions atomic.Int64
 	recoveryWait  prometheus.Histogram
 	panics        prometheus.Counter
 	anonymous     prometheus.Counter
@@ -49,7 +50,6 @@ func newMetrics(o Options) *metrics {
 		messages:      counter("delivered_messages_total", "Messages sent to subscribers."),
 		recordBytes:   counter("delivered_bytes_total", "Bytes of messages sent to subscribers."),
 		sentFileBytes: counter("fetch_sent_bytes_total", "Bytes of data files sent to other nodes."),
-		subscriptions: prometheus.NewGauge(prometheus.GaugeOpts{Namespace: namespace, Name: "subscriptions", Help: "Open subscriptions."}),
 		recoveryWait: seconds("recovery_wait_seconds",
 			"Time that subscriptions wait before they read old messages. While messages are published, at most --max-recoveries of them read at the same time."),
 		anonymous: counter("anonymous_calls_total", "Calls that were accepted without a token or a client certificate."),
@@ -59,7 +59,7 @@ func newMetrics(o Options) *metrics {
 		}, []string{"reason"}),
 		panics: counter("handler_panics_total", "Requests that failed because of a bug in this node. The log has details."),
 	}
-	m.registry.MustRegister(m.batches, m.batchBytes, m.ack, m.messages, m.recordBytes, m.sentFileBytes, m.subscriptions, m.recoveryWait, m.panics,
+	m.registry.MustRegister(m.batches, m.batchBytes, m.ack, m.messages, m.recordBytes, m.sentFileBytes, m.recoveryWait, m.panics,
 		m.anonymous, m.refused, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 		statusCollector{o})
 	return m

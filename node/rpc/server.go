@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"chorale/access"
 	"chorale/api"
 	"chorale/node/handshake"
 	"chorale/node/quota"
@@ -38,7 +39,7 @@ type Options struct {
 	Self    handshake.Node
 	Log     hclog.Logger
 	Version string
-	// Credentials tell the gRPC server which connections use TLS. Nil means none.
+	// Credentials tell the gRPC server which connections use TLS. Nil means none. They must return buffered connections.
 	Credentials credentials.TransportCredentials
 	// Members returns the nodes of the cluster, as known from Raft's configuration and gossip.
 	Members func() []*api.MemberStatus
@@ -72,6 +73,8 @@ type Server struct {
 	meter      quota.Meter
 	public     publicCalls
 	syncs      singleflight.Group // see syncPolicy
+	watching   sync.Mutex         // guards watches
+	watches    map[*access.Token]*tokenWatch
 	// life ends when the node stops. Streams then end, and their clients go to other nodes.
 	life context.Context
 	end  context.CancelFunc
@@ -91,9 +94,15 @@ type Server struct {
 func New(o Options) *Server {
 	s := &Server{Options: o, metrics: newMetrics(o), health: health.NewServer(), reading: semaphore.NewWeighted(1)}
 	s.public.open = map[string]int{}
+	s.watches = map[*access.Token]*tokenWatch{}
+	s.AddGauge("subscriptions", "Open subscriptions.", func() float64 { return float64(s.metrics.subscriptions.Load()) })
 	s.life, s.end = context.WithCancel(context.Background())
 	s.recoveries = newLimiter(o.MaxRecoveries, o.Replica.LastTime, func(d time.Duration) { s.metrics.recoveryWait.Observe(d.Seconds()) })
-	s.grpc = grpc.NewServer(append(api.ServerOptions(), grpc.Creds(o.Credentials),
+	options := api.ServerOptions()
+	if o.Credentials != nil { // gRPC's read buffer would take memory even while a connection is idle
+		options = append(options, grpc.ReadBufferSize(0))
+	}
+	s.grpc = grpc.NewServer(append(options, grpc.Creds(o.Credentials),
 		grpc.MaxHeaderListSize(maxMetadataBytes), grpc.ForceServerCodecV2(boundedCodec{api.Codec()}),
 		grpc.ChainStreamInterceptor(s.interceptStream), grpc.ChainUnaryInterceptor(s.interceptUnary))...)
 	api.RegisterAccessServer(gate{s}, s)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"time"
 
 	"chorale/api"
@@ -21,6 +22,11 @@ const (
 	maxBatchBytes     = 4 << 20
 	// progressInterval is how often an idle subscription sends its position. Clients allow twice this time.
 	progressInterval = api.ProgressInterval / 2
+	// stallMargin is how long before the client's limit a response is due. It covers the network, and the 3 s that a node
+	// needs to notice that it is cut off.
+	stallMargin = 5 * time.Second
+	// Positions are due at multiples of progressGrid, so that many subscriptions share a timer interrupt and a system call.
+	progressGrid = 100 * time.Millisecond
 	// A subscription counts as catching up, and is subject to the limiter, if it lags by more than liveLag messages.
 	liveLag = 4096
 	// maxNamesBytes limits the total size of the topic names in a response, counting nameHeadBytes of overhead per name.
@@ -44,13 +50,21 @@ func (s *Server) Subscribe(q *api.SubscribeRequest, stream grpc.ServerStreamingS
 		return err
 	}
 	defer sub.Close()
-	s.metrics.subscriptions.Inc()
-	defer s.metrics.subscriptions.Dec()
-	d := delivery{server: s, sub: sub, allowed: allowed, stream: stream, limit: batchBytes(q.MaxBatchBytes), sentAt: time.Now(), sent: sub.After}
+	s.metrics.subscriptions.Add(1)
+	defer s.metrics.subscriptions.Add(-1)
+	d := delivery{server: s, sub: sub, allowed: allowed, stream: stream, limit: batchBytes(q.MaxBatchBytes), stallMillis: q.StallAfterMillis}
+	d.noteSent(sub.After)
 	if err := stream.SendMsg(&api.Frame{Opened: s.opened(sub), TipSeq: s.Replica.End()}); err != nil {
 		return err
 	}
 	return d.run(ctx)
+}
+
+// idleInterval returns how long a subscription may stay silent. As far as its clients allow, a node sends only one position
+// per millisecond.
+func idleInterval(subscriptions int64, stallMillis uint64) time.Duration {
+	stall := time.Duration(min(stallMillis, math.MaxInt32)) * time.Millisecond
+	return max(progressInterval, min(time.Duration(subscriptions)*time.Millisecond, stall-stallMargin))
 }
 
 func batchBytes(requested uint32) int {
@@ -104,9 +118,10 @@ type delivery struct {
 	// full is true if the last read filled more than half of the buffer and more messages are waiting.
 	full  bool
 	named topicSet
-	// sent is the last position that was sent to the client. sentAt is when that happened.
-	sent   uint64
-	sentAt time.Time
+	// sent is the last position that was sent to the client. The client must get the next one at the time due.
+	sent        uint64
+	due         time.Time
+	stallMillis uint64 // from the request
 	// The next frame carries the following fields to the client.
 	trimPoints []*api.TrimPoint
 	deleted    []replica.Deleted
@@ -154,7 +169,7 @@ func (d *delivery) run(ctx context.Context) error {
 // await waits for messages, and regularly calls keepAlive.
 func (d *delivery) await(ctx context.Context) error {
 	for {
-		wait, cancel := context.WithTimeout(ctx, progressInterval)
+		wait, cancel := context.WithDeadline(ctx, d.due)
 		err := d.sub.Wait(wait)
 		cancel()
 		if err == nil || ctx.Err() != nil {
@@ -194,6 +209,11 @@ func (d *delivery) read(ctx context.Context) (*api.Frame, int, error) {
 	buffer := api.Buffers.Get(d.limit)
 	records, p, err := d.sub.Next(ctx, (*buffer)[:0], d.limit)
 	*buffer, d.full = records, len(records) > d.limit/2 && d.sub.Position() < d.end()
+	if len(records) < d.limit/16 { // thousands of small frames can wait for the network, so each must not hold a large buffer
+		defer api.Buffers.Put(buffer)
+		buffer = api.Buffers.Get(len(records))
+		copy(*buffer, records)
+	}
 	d.trimPoints = append(d.trimPoints, trimPoints(d.allowed.token, d.sub.TrimPoints())...)
 	if topics, asOf := d.sub.Deleted(); asOf > 0 {
 		d.deleted, d.asOf = append(d.deleted, topics...), asOf
@@ -205,8 +225,11 @@ func (d *delivery) read(ctx context.Context) (*api.Frame, int, error) {
 // deleted messages.
 func (d *delivery) deliver(frame *api.Frame, count int, last bool) error {
 	if count == 0 {
-		if time.Since(d.sentAt) < progressInterval && len(d.trimPoints)+len(d.deleted) == 0 && !(last && frame.ScannedSeq > d.sent) {
+		if time.Now().Before(d.due) && len(d.trimPoints)+len(d.deleted) == 0 && !(last && frame.ScannedSeq > d.sent) {
 			return nil
+		}
+		if !last && d.sub.Until == 0 && frame.ScannedSeq >= frame.TipSeq { // the node may have been cut off during the sleep
+			return d.keepAlive()
 		}
 		return d.sendProgress()
 	}
@@ -223,8 +246,13 @@ func (d *delivery) send(frame *api.Frame) error {
 	if err := d.addTopics(frame); err != nil {
 		return err
 	}
-	d.sentAt, d.sent = time.Now(), frame.ScannedSeq
+	d.noteSent(frame.ScannedSeq)
 	return d.sendFrame(frame)
+}
+
+func (d *delivery) noteSent(position uint64) {
+	due := time.Now().Add(idleInterval(d.server.metrics.subscriptions.Load(), d.stallMillis))
+	d.sent, d.due = position, due.Add(-time.Duration(due.UnixNano())%progressGrid) // Truncate would drop the monotonic clock
 }
 
 func (d *delivery) sendFrame(frame *api.Frame) error {

@@ -89,3 +89,16 @@ func TestBatchBytesLimits(t *testing.T) {
 		}
 	}
 }
+
+// TestIdleInterval checks that only a crowded node stretches the interval, and only as far as the client allows.
+func TestIdleInterval(t *testing.T) {
+	for _, c := range []struct {
+		subscriptions int64
+		stallMillis   uint64
+		seconds       float64
+	}{{10, 10_000, 1}, {3000, 10_000, 3}, {20_000, 10_000, 5}, {20_000, 0, 1}, {20_000, 1500, 1}, {20_000, 1<<64 - 1, 20}} {
+		if got := idleInterval(c.subscriptions, c.stallMillis); got.Seconds() != c.seconds {
+			t.Errorf("%+v: got %v", c, got)
+		}
+	}
+}

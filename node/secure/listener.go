@@ -133,7 +133,7 @@ func (l *listener) admit(w *watched) {
 // handshake returns neither a connection nor an error if the caller sends nothing, as a TCP health check does.
 func (l *listener) handshake(w *watched) (net.Conn, error) {
 	socket := api.NewSocket(w)
-	switch first, _ := socket.Peek(1); {
+	switch first, _ := socket.Peek(); {
 	case len(first) == 0:
 		return nil, nil
 	case first[0] == tlsHandshake:

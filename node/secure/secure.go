@@ -160,11 +160,18 @@ func (g grpcCredentials) ClientHandshake(ctx context.Context, _ string, raw net.
 	if err != nil {
 		return nil, nil, err
 	}
-	return g.ServerHandshake(conn)
+	return g.describe(conn)
 }
 
-// ServerHandshake only describes the connection, because its handshake is already complete.
+// ServerHandshake returns a connection that runs on an api.Socket. The TLS handshake is already complete.
 func (g grpcCredentials) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	if g.transport.Mode == Off { // otherwise the listener has added the socket
+		conn = api.NewSocket(conn)
+	}
+	return g.describe(conn)
+}
+
+func (g grpcCredentials) describe(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	if s, ok := conn.(*secured); ok {
 		return conn, credentials.TLSInfo{State: s.state, CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}}, nil
 	}
