@@ -25,10 +25,10 @@ func sure[T any](v T, err error) T {
 	return v
 }
 
-func startCluster(b *testing.B, secure bool) *procs.Cluster {
+func startCluster(b *testing.B, secure bool, flags ...string) *procs.Cluster {
 	binary := filepath.Join(b.TempDir(), "chorale")
 	sure(0, procs.Build(binary, ""))
-	c := sure(procs.New(binary, b.TempDir(), 3, "--tip-size", "64MiB", "--election-timeout", "1s"))
+	c := sure(procs.New(binary, b.TempDir(), 3, append([]string{"--tip-size", "64MiB", "--election-timeout", "1s"}, flags...)...))
 	b.Cleanup(c.Stop)
 	if secure {
 		sure(0, c.Secure())
@@ -57,17 +57,17 @@ func newTenant(b *testing.B, c *procs.Cluster, root, token string) tenant {
 
 // fill publishes the history that the tenant recovers.
 func (t tenant) fill(b *testing.B) tenant {
-	sure(Publish(b.Context(), t.conn, PublishOptions{Publishers: 1, Messages: 1_000_000, Size: 128, Topics: 1000, Topic: t.root + "/old"}))
+	sure(Publish(b.Context(), t.conn, PublishOptions{Publishers: 1, Messages: 1_000_000, Size: 128, Topics: 1000, Topic: t.root + "/old", Progress: func(int) {}}))
 	return t
 }
 
 func (t tenant) publish(ctx context.Context, o PublishOptions) (*Report, error) {
-	o.Publishers, o.Topics, o.Topic = 1, 1000, t.root+"/new"
+	o.Publishers, o.Topics, o.Topic, o.Progress = 1, 1000, t.root+"/new", func(int) {}
 	return Publish(ctx, t.conn, o)
 }
 
 func (t tenant) recover(ctx context.Context, clients int) (*Report, error) {
-	return Recover(ctx, RecoverOptions{Clients: clients, Filters: []string{t.root + "/old/**"}, Dial: t.dial})
+	return Recover(ctx, RecoverOptions{Clients: clients, Filters: []string{t.root + "/old/**"}, Dial: t.dial, Progress: func(int) {}})
 }
 
 // settle waits until compaction no longer competes for the processors.
