@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-// A Socket reads into a large pooled buffer only after a read of at least idleReadBytes. So idle connections need little memory.
+// A Socket reads into a large pooled buffer only after a read has filled its buffer. So idle connections need little memory.
 const socketReadBytes, idleReadBytes = 64 << 10, 512
 
 var socketBuffers = sync.Pool{New: func() any { return new([]byte) }}
@@ -42,7 +42,7 @@ func (s *Socket) Peek() ([]byte, error) {
 		buf = *s.large
 	}
 	n, err := s.Conn.Read(buf)
-	if s.unread, s.busy = buf[:n], n >= idleReadBytes; n > 0 {
+	if s.unread, s.busy = buf[:n], n == len(buf); n > 0 {
 		err = nil // the next read fails again
 	}
 	return s.unread, err

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"container/list"
 	"context"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -12,9 +13,41 @@ import (
 	"chorale/topic"
 )
 
-// watchedLevels is how many levels of a filter the writer compares. Each level with a "*" can double the work per message, so
-// without a limit, subscribers could stall the writer.
-const watchedLevels = 8
+// These limits keep subscribers from stalling the writer. A watcher that exceeds them watches wider filters instead, so it
+// wakes more often than necessary.
+const (
+	watchedLevels = 8    // per filter
+	watchedStars  = 2    // per filter; each "*" can double the work per message
+	watchedNodes  = 4096 // levels of all filters together
+)
+
+// widen returns distinct filters that match at least the same topics, and that are within the limits.
+func widen(filters []string) []string {
+	for depth := watchedLevels; ; depth-- {
+		wide := make([]string, len(filters))
+		for i, f := range filters {
+			wide[i] = shorten(f, depth)
+		}
+		slices.Sort(wide)
+		if wide = slices.Compact(wide); strings.Count(strings.Join(wide, "/"), "/") < watchedNodes {
+			return wide
+		}
+	}
+}
+
+// shorten replaces the end of a filter with "**" if it has too many levels or stars.
+func shorten(filter string, depth int) string {
+	levels, stars := strings.Split(filter, "/"), 0
+	for i, level := range levels {
+		if level == "*" {
+			stars++
+		}
+		if i == depth || stars > watchedStars {
+			return strings.Join(append(levels[:i], "**"), "/")
+		}
+	}
+	return filter
+}
 
 // Watcher waits for messages that match a set of filters, and sleeps through all others. It is not safe for concurrent use.
 type Watcher struct {
@@ -39,7 +72,7 @@ type entry struct {
 func (t *Tip) Watch(topics *topic.Table, f *topic.Filters) *Watcher {
 	all := &t.watchers
 	w := &Watcher{all: all, wake: wait.NewSignal()}
-	for _, filter := range f.Canonical() {
+	for _, filter := range widen(f.Canonical()) {
 		all.mu.Lock() // for one filter at a time, so that a long list doesn't delay the writer
 		all.topics = topics
 		w.join(all.root.add(filter))
@@ -172,8 +205,8 @@ type filterNode struct {
 
 // add returns the node and the group of a filter, and creates the node if necessary.
 func (n *filterNode) add(filter string) (*filterNode, *watchGroup) {
-	for i, level := range strings.Split(filter, "/") {
-		if level == "**" || i == watchedLevels {
+	for level := range strings.SplitSeq(filter, "/") {
+		if level == "**" {
 			return n, &n.below
 		}
 		if n.children == nil {

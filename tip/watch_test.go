@@ -178,3 +178,21 @@ func BenchmarkSleepers(b *testing.B) {
 		})
 	}
 }
+
+// TestWiden checks lists of filters that would be expensive for the writer.
+func TestWiden(t *testing.T) {
+	for pattern, want := range map[string]string{
+		"t/a/a/a/a/a/a/a/%d": "t/a/a/a/a/a/a/a/**",
+		"t/*/a/*/*/%d":       "t/*/a/*/**",
+		"t/%d/a/a":           "t/**",
+		"%d":                 "**",
+	} {
+		var filters []string
+		for i := range watchedNodes + 1 {
+			filters = append(filters, fmt.Sprintf(pattern, i))
+		}
+		if got := widen(filters); len(got) != 1 || got[0] != want {
+			t.Errorf("%s: got %d filters such as %s, want only %s", pattern, len(got), got[0], want)
+		}
+	}
+}
