@@ -166,9 +166,9 @@ func TestPublishGivesUp(t *testing.T) {
 	})
 }
 
-// TestPublishGivesUpOnTheOldest checks that each unit has its own deadline, even if the previous one was
+// TestPublishGivesUpWithoutProgress checks that each unit has its own deadline, even if the previous one was
 // answered late. Calls that wait for room fail when the publisher gives up.
-func TestPublishGivesUpOnTheOldest(t *testing.T) {
+func TestPublishGivesUpWithoutProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		batches := 0
@@ -191,7 +191,7 @@ func TestPublishGivesUpOnTheOldest(t *testing.T) {
 		if _, err := p.Publish(ctx, Message{Topic: "a"}).Wait(ctx); !errors.Is(err, ErrClosed) || !errors.Is(err, ErrUnavailable) {
 			t.Fatal(err)
 		}
-		if _, err := second.Wait(ctx); !errors.Is(err, ErrUncertain) || time.Since(begin) != 90*time.Second {
+		if _, err := second.Wait(ctx); !errors.Is(err, ErrUncertain) || time.Since(begin) != 110*time.Second { // a minute after the last outcome
 			t.Fatal(err, time.Since(begin))
 		}
 	})

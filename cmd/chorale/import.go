@@ -56,7 +56,7 @@ func newImportCmd() *cobra.Command {
 	f.Var(&p.cap, "cap", "pad payloads up to this size")
 	f.BoolVar(&p.skipBad, "skip-bad", false, "leave out malformed lines, and count them")
 	f.BoolVar(&p.json, "json", false, "print what was stored as a JSON object")
-	f.Var(cli.PositiveDuration(&p.timeout), "timeout", "give up if a message isn't acknowledged within this time")
+	f.Var(cli.PositiveDuration(&p.timeout), "timeout", "give up if no message is acknowledged for this long")
 	return cmd
 }
 
