@@ -628,6 +628,7 @@ type SubscribeRequest struct {
 	//	*SubscribeRequest_AfterSeq
 	//	*SubscribeRequest_FromTime
 	//	*SubscribeRequest_FromTip
+	//	*SubscribeRequest_FromLatest
 	Start isSubscribeRequest_Start `protobuf_oneof:"start"`
 	// End after the last message that the cluster acknowledged before the call. The actual end can be later: see
 	// Opened.until_seq.
@@ -638,7 +639,9 @@ type SubscribeRequest struct {
 	MaxBatchBytes uint32 `protobuf:"varint,7,opt,name=max_batch_bytes,json=maxBatchBytes,proto3" json:"max_batch_bytes,omitempty"`
 	// If not 0, end with this seq. Use this field to resume an until_tip subscription on another node: set it to the original
 	// subscription's end seq.
-	UntilSeq      uint64 `protobuf:"varint,8,opt,name=until_seq,json=untilSeq,proto3" json:"until_seq,omitempty"`
+	UntilSeq uint64 `protobuf:"varint,8,opt,name=until_seq,json=untilSeq,proto3" json:"until_seq,omitempty"`
+	// To resume a from_latest subscription that hasn't reached Opened.latest_seq, pass that seq here, and set after_seq.
+	LatestSeq     uint64 `protobuf:"varint,10,opt,name=latest_seq,json=latestSeq,proto3" json:"latest_seq,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -714,6 +717,15 @@ func (x *SubscribeRequest) GetFromTip() bool {
 	return false
 }
 
+func (x *SubscribeRequest) GetFromLatest() bool {
+	if x != nil {
+		if x, ok := x.Start.(*SubscribeRequest_FromLatest); ok {
+			return x.FromLatest
+		}
+	}
+	return false
+}
+
 func (x *SubscribeRequest) GetUntilTip() bool {
 	if x != nil {
 		return x.UntilTip
@@ -742,6 +754,13 @@ func (x *SubscribeRequest) GetUntilSeq() uint64 {
 	return 0
 }
 
+func (x *SubscribeRequest) GetLatestSeq() uint64 {
+	if x != nil {
+		return x.LatestSeq
+	}
+	return 0
+}
+
 type isSubscribeRequest_Start interface {
 	isSubscribeRequest_Start()
 }
@@ -763,11 +782,18 @@ type SubscribeRequest_FromTip struct {
 	FromTip bool `protobuf:"varint,4,opt,name=from_tip,json=fromTip,proto3,oneof"`
 }
 
+type SubscribeRequest_FromLatest struct {
+	// With the last message of each matching topic. See Opened.latest_seq.
+	FromLatest bool `protobuf:"varint,9,opt,name=from_latest,json=fromLatest,proto3,oneof"`
+}
+
 func (*SubscribeRequest_AfterSeq) isSubscribeRequest_Start() {}
 
 func (*SubscribeRequest_FromTime) isSubscribeRequest_Start() {}
 
 func (*SubscribeRequest_FromTip) isSubscribeRequest_Start() {}
+
+func (*SubscribeRequest_FromLatest) isSubscribeRequest_Start() {}
 
 // The first response has `opened` and no records.
 type SubscribeResponse struct {
@@ -998,7 +1024,10 @@ type Opened struct {
 	// a higher deleted_as_of, delivery ends at that seq instead.
 	UntilSeq uint64 `protobuf:"varint,5,opt,name=until_seq,json=untilSeq,proto3" json:"until_seq,omitempty"`
 	// The seq at which the matching topics' history starts. All matching messages before it are deleted.
-	OldestSeq     uint64 `protobuf:"varint,6,opt,name=oldest_seq,json=oldestSeq,proto3" json:"oldest_seq,omitempty"`
+	OldestSeq uint64 `protobuf:"varint,6,opt,name=oldest_seq,json=oldestSeq,proto3" json:"oldest_seq,omitempty"`
+	// Set if the request has from_latest or latest_seq. Of the messages up to this seq, the node delivers only the last one of
+	// each topic, unless it has expired. After this seq, it delivers all messages.
+	LatestSeq     *uint64 `protobuf:"varint,7,opt,name=latest_seq,json=latestSeq,proto3,oneof" json:"latest_seq,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1071,6 +1100,13 @@ func (x *Opened) GetUntilSeq() uint64 {
 func (x *Opened) GetOldestSeq() uint64 {
 	if x != nil {
 		return x.OldestSeq
+	}
+	return 0
+}
+
+func (x *Opened) GetLatestSeq() uint64 {
+	if x != nil && x.LatestSeq != nil {
+		return *x.LatestSeq
 	}
 	return 0
 }
@@ -4716,17 +4752,22 @@ const file_chorale_proto_rawDesc = "" +
 	"\vUNAVAILABLE\x10\x02\x12\v\n" +
 	"\aUNKNOWN\x10\x03\x12\n" +
 	"\n" +
-	"\x06DENIED\x10\x04\"\x91\x02\n" +
+	"\x06DENIED\x10\x04\"\xd3\x02\n" +
 	"\x10SubscribeRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x12\x1d\n" +
 	"\tfrom_time\x18\x03 \x01(\x03H\x00R\bfromTime\x12\x1b\n" +
-	"\bfrom_tip\x18\x04 \x01(\bH\x00R\afromTip\x12\x1b\n" +
+	"\bfrom_tip\x18\x04 \x01(\bH\x00R\afromTip\x12!\n" +
+	"\vfrom_latest\x18\t \x01(\bH\x00R\n" +
+	"fromLatest\x12\x1b\n" +
 	"\tuntil_tip\x18\x05 \x01(\bR\buntilTip\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x06 \x01(\tR\tclusterId\x12&\n" +
 	"\x0fmax_batch_bytes\x18\a \x01(\rR\rmaxBatchBytes\x12\x1b\n" +
-	"\tuntil_seq\x18\b \x01(\x04R\buntilSeqB\a\n" +
+	"\tuntil_seq\x18\b \x01(\x04R\buntilSeq\x12\x1d\n" +
+	"\n" +
+	"latest_seq\x18\n" +
+	" \x01(\x04R\tlatestSeqB\a\n" +
 	"\x05start\"\xd2\x02\n" +
 	"\x11SubscribeResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +
@@ -4744,7 +4785,7 @@ const file_chorale_proto_rawDesc = "" +
 	"\blast_seq\x18\x02 \x01(\x04R\alastSeq\"5\n" +
 	"\tTrimPoint\x12\x16\n" +
 	"\x06filter\x18\x01 \x01(\tR\x06filter\x12\x10\n" +
-	"\x03seq\x18\x02 \x01(\x04R\x03seq\"\xb3\x01\n" +
+	"\x03seq\x18\x02 \x01(\x04R\x03seq\"\xe6\x01\n" +
 	"\x06Opened\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x17\n" +
@@ -4753,7 +4794,10 @@ const file_chorale_proto_rawDesc = "" +
 	"\tafter_seq\x18\x04 \x01(\x04R\bafterSeq\x12\x1b\n" +
 	"\tuntil_seq\x18\x05 \x01(\x04R\buntilSeq\x12\x1d\n" +
 	"\n" +
-	"oldest_seq\x18\x06 \x01(\x04R\toldestSeq\"\x9c\x01\n" +
+	"oldest_seq\x18\x06 \x01(\x04R\toldestSeq\x12\"\n" +
+	"\n" +
+	"latest_seq\x18\a \x01(\x04H\x00R\tlatestSeq\x88\x01\x01B\r\n" +
+	"\v_latest_seq\"\x9c\x01\n" +
 	"\x0fExplainResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +
 	"\x05parts\x18\x02 \x03(\v2\x17.chorale.v1.ExplainPartR\x05parts\x12.\n" +
@@ -5283,7 +5327,9 @@ func file_chorale_proto_init() {
 		(*SubscribeRequest_AfterSeq)(nil),
 		(*SubscribeRequest_FromTime)(nil),
 		(*SubscribeRequest_FromTip)(nil),
+		(*SubscribeRequest_FromLatest)(nil),
 	}
+	file_chorale_proto_msgTypes[8].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -28,3 +28,6 @@ func (q *ReadRequest) Subscription() *SubscribeRequest {
 	}
 	return out
 }
+
+// WantsLatest reports whether the subscription begins with the last message of each topic.
+func (q *SubscribeRequest) WantsLatest() bool { return q.GetFromLatest() || q.LatestSeq > 0 }

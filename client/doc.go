@@ -55,6 +55,9 @@
 // ones, unless UntilTip is set. If the node fails, the subscription continues with the next message on another node. The
 // client verifies each message and checks that none is missing. If a check fails, the error is a *ViolationError.
 //
+// If you need the current state instead of the history, start from Latest. You get the last message of each matching topic,
+// and then all new ones. Client.Get returns the last message of one topic.
+//
 // To resume after a restart, save the subscription's Position as text. Later, unmarshal it and pass it to Resume. A
 // position works on any node, since nodes keep no subscriber state.
 //

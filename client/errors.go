@@ -36,6 +36,8 @@ var (
 	// ErrExpired: retention has deleted the oldest messages that the subscription asked for, before they
 	// could be delivered. See SubscribeOptions.OnExpired.
 	ErrExpired = errors.New("deleted before it was delivered")
+	// ErrNoMessage: the topic given to Get has no messages, or all of them have expired.
+	ErrNoMessage = errors.New("no message")
 	// ErrOtherCluster: the node belongs to the wrong cluster. Either the resume position names another cluster, or the
 	// client has already used another cluster.
 	ErrOtherCluster = errors.New("another cluster")
@@ -119,9 +121,9 @@ func (e *nodeError) Error() string {
 // Unwrap returns the kind.
 func (e *nodeError) Unwrap() error { return e.kind }
 
-// full prefixes the error's text with its kind. ErrInvalid and ErrOutOfRange need no prefix.
+// full prefixes the error's text with its kind. Some kinds need no prefix.
 func (e *nodeError) full() error {
-	if e.kind == ErrInvalid || e.kind == ErrOutOfRange {
+	if e.kind == ErrInvalid || e.kind == ErrOutOfRange || e.kind == ErrNoMessage {
 		return e
 	}
 	return fmt.Errorf("%w: %w", e.kind, e)
@@ -158,6 +160,8 @@ func (n *node) failure(err error) *nodeError {
 		switch e.kind, e.retry = ErrRefused, false; reason {
 		case "OTHER_CLUSTER":
 			e.kind, e.retry = ErrOtherCluster, n.learned // another node has taken over the address
+		case "NO_MESSAGE":
+			e.kind = ErrNoMessage
 		case "RULES_CHANGED":
 			e.kind = ErrRulesChanged
 		}

@@ -76,6 +76,9 @@ func (f *feed) run(s *source) {
 		}
 		_ = f.client.failed(s.node, s.node.failure(err), f.waits) // nil, because this node was reached
 		f.request.Start = &api.SubscribeRequest_AfterSeq{AfterSeq: f.scanned}
+		if f.request.LatestSeq = s.opened.GetLatestSeq(); f.scanned >= f.request.LatestSeq {
+			f.request.LatestSeq = 0
+		}
 		if f.until != math.MaxUint64 { // the next node must not choose a new end
 			f.request.UntilTip, f.request.UntilSeq = false, f.until
 		}
@@ -189,6 +192,10 @@ func (f *feed) check(n *node, o *api.Opened) error {
 		after = start.AfterSeq
 	}
 	switch {
+	case f.request.WantsLatest() && o.LatestSeq == nil:
+		return errors.New("its version can't deliver the latest values: upgrade it")
+	case !f.request.GetFromLatest() && o.GetLatestSeq() != f.request.LatestSeq:
+		reason = fmt.Sprintf("it delivers the latest values up to seq %d, want %d", o.GetLatestSeq(), f.request.LatestSeq)
 	case o.AfterSeq != after:
 		reason = fmt.Sprintf("it starts after seq %d, want %d", o.AfterSeq, after)
 	case !slices.Equal(o.Filters, f.request.Filters):

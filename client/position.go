@@ -20,6 +20,9 @@ type Position struct {
 	Seq     uint64
 	// Filters is sorted. A filter is left out if another filter already covers it.
 	Filters []string
+	// LatestSeq is the seq of the state that a subscription from Latest delivers first. It is 0 once Seq has reached it, and
+	// for other subscriptions.
+	LatestSeq uint64
 	// spans lists the ranges before Seq in which retention has deleted messages. After Resume, OnExpired may still have
 	// to report gaps in these ranges.
 	spans []verify.Span
@@ -40,6 +43,9 @@ func (p Position) String() string {
 	for _, s := range p.spans {
 		fields.Add("deleted", fmt.Sprintf("%d-%d-%d-%d %s", s.From, s.After, s.Last, s.Until, s.Filter))
 	}
+	if p.LatestSeq != 0 {
+		fields.Set("latest", strconv.FormatUint(p.LatestSeq, 10))
+	}
 	if p.notBefore != 0 {
 		fields.Set("time", strconv.FormatInt(p.notBefore, 10))
 	}
@@ -59,11 +65,12 @@ func (p *Position) UnmarshalText(b []byte) error {
 	fields, err := url.ParseQuery(query)
 	seq, seqErr := strconv.ParseUint(fields.Get("seq"), 10, 64)
 	notBefore, timeErr := strconv.ParseInt(cmp.Or(fields.Get("time"), "0"), 10, 64)
+	latest, latestErr := strconv.ParseUint(cmp.Or(fields.Get("latest"), "0"), 10, 64)
 	filters, filterErr := topic.ParseFilters(fields["filter"]...)
-	if err = errors.Join(err, seqErr, timeErr, filterErr); err == nil && fields.Get("cluster") == "" {
+	if err = errors.Join(err, seqErr, timeErr, latestErr, filterErr); err == nil && fields.Get("cluster") == "" {
 		err = errors.New("no cluster")
 	}
-	out := Position{Cluster: fields.Get("cluster"), Seq: seq, notBefore: notBefore}
+	out := Position{Cluster: fields.Get("cluster"), Seq: seq, LatestSeq: latest, notBefore: notBefore}
 	for _, text := range fields["deleted"] {
 		var s verify.Span
 		_, bad := fmt.Sscanf(text, "%d-%d-%d-%d", &s.From, &s.After, &s.Last, &s.Until)

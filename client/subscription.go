@@ -135,6 +135,8 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 		feed: f, cancel: cancel, expired: o.OnExpired, verifier: verify.New(filters, first.AfterSeq, f.until),
 		position: Position{Cluster: first.ClusterId, Seq: first.AfterSeq, Filters: request.Filters, spans: o.From.position.spans, notBefore: notBefore},
 	}
+	s.position.LatestSeq = first.GetLatestSeq()
+	s.verifier.OnlyLatest(first.GetLatestSeq())
 	s.verifier.Resume(o.From.position.spans)
 	if notBefore != 0 {
 		s.verifier.StartAt(notBefore)
@@ -174,7 +176,7 @@ func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, erro
 	}
 	return &api.SubscribeRequest{
 		Filters: filters.Canonical(), Start: o.From.request.GetStart(), UntilTip: o.UntilTip,
-		ClusterId: position.Cluster, MaxBatchBytes: uint32(o.BatchBytes),
+		ClusterId: position.Cluster, LatestSeq: position.LatestSeq, MaxBatchBytes: uint32(o.BatchBytes),
 	}, filters, nil
 }
 
@@ -316,6 +318,9 @@ func (s *Subscription) Position() Position {
 	defer s.mu.Unlock()
 	p := s.position
 	p.spans = verify.Before(p.spans, p.Seq)
+	if p.Seq >= p.LatestSeq {
+		p.LatestSeq = 0
+	}
 	return p
 }
 

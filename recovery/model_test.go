@@ -147,10 +147,11 @@ type subscriber struct {
 	filters *topic.Filters
 	pos     uint64
 	told    []retention.TrimPoint
+	latest  uint64 // see Cursor.OnlyLatest
 }
 
 func (w *world) subscribe(f *topic.Filters, after uint64) *subscriber {
-	return &subscriber{recovery.NewCursor(w.source(), f, after), f, after, nil}
+	return &subscriber{Cursor: recovery.NewCursor(w.source(), f, after), filters: f, pos: after}
 }
 
 // next reads once and compares with the model: what is delivered is exactly what
@@ -160,7 +161,7 @@ func (w *world) next(ctx context.Context, s *subscriber, limit int) error {
 	if p.Scanned < s.pos || p.Scanned > uint64(len(w.all)) || p.Scanned != s.Position() {
 		w.t.Fatalf("scanned %d, cursor at %d, it was at %d of %d", p.Scanned, s.Position(), s.pos, len(w.all))
 	}
-	if err == nil && p.Scanned == s.pos {
+	if err == nil && p.Scanned == s.pos && s.pos >= s.latest {
 		w.t.Fatalf("no news and no progress at %d", s.pos)
 	}
 	if p.Count > 1 && len(b) > limit {
@@ -169,7 +170,7 @@ func (w *world) next(ctx context.Context, s *subscriber, limit int) error {
 	count := 0
 	s.told = append(s.told, s.NewTrimPoints()...)
 	for _, want := range w.all[s.pos:p.Scanned] {
-		if !s.filters.Match(w.table.Name(want.Topic())) {
+		if !s.filters.Match(w.table.Name(want.Topic())) || w.replaced(want, s.latest) {
 			continue
 		}
 		if w.gone(w.risen, want) {
@@ -262,6 +263,13 @@ func runModel(rt *rapid.T) {
 			after := rapid.Uint64Range(0, w.history.End()).Draw(rt, "after")
 			subscribers = append(subscribers, w.subscribe(f, after))
 		},
+		"subscribe to the latest": func(rt *rapid.T) {
+			f, err := topic.ParseFilters(someFilters.Draw(rt, "filters")...)
+			check(rt, err)
+			since := rapid.Uint64Range(0, w.history.End()).Draw(rt, "messages since the first attempt")
+			subscribers = append(subscribers, w.subscribeLatest(f, 0, w.history.End()-since))
+		},
+		"compact": func(*rapid.T) { w.compact() },
 		"read": func(rt *rapid.T) {
 			if len(subscribers) == 0 {
 				return
@@ -278,7 +286,7 @@ func runModel(rt *rapid.T) {
 			w.restore(w.open())
 			for i, s := range subscribers { // a client comes back where it was
 				s.Close()
-				subscribers[i] = w.subscribe(s.filters, s.pos)
+				subscribers[i] = w.subscribeLatest(s.filters, s.pos, s.latest)
 			}
 		},
 		"explain": func(rt *rapid.T) {
@@ -342,10 +350,10 @@ func (w *world) damage(rt *rapid.T) {
 	}
 }
 
-// expire removes the oldest file by an edit.
+// expire removes the oldest range by an edit.
 func (w *world) expire() {
 	if files := w.history.Manifest().Files; len(files) > 3 {
-		refused, mismatch := w.history.Install(segments.Edit{Remove: []segments.Hash{files[0].Hash}})
+		refused, mismatch := w.history.Install(segments.Edit{Remove: hashes(upTo(files, files[0].Last))})
 		check(w.t, errors.Join(refused, mismatch))
 		w.rise("**", w.history.Oldest())
 	}

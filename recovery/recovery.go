@@ -43,6 +43,7 @@ type Cursor struct {
 	history   *segments.Reader      // nil while the cursor reads the tip
 	tip       *tip.Reader           // nil while the cursor reads files
 	end       uint64                // see EndAt
+	latest    *latest               // nil unless the cursor delivers values; see OnlyLatest
 }
 
 // NewCursor returns a cursor that starts at seq after+1.
@@ -59,6 +60,9 @@ func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 		before, start := c.pos, len(dst)
 		if c.skip() {
 			return dst, message.Progress{Scanned: c.pos}, nil
+		}
+		if l := c.latest; l != nil && (l.buckets == nil || l.ahead != nil) {
+			return dst, message.Progress{Scanned: c.pos}, c.findValues(ctx, dst[start:], limit)
 		}
 		dst, p, err := c.read(dst, limit)
 		if errors.Is(err, segments.ErrExpired) && c.oldestWanted() > c.pos+1 {
@@ -87,8 +91,11 @@ func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 
 // read reads from the files until the tip has the next message, and then from the tip.
 func (c *Cursor) read(dst []byte, limit int) ([]byte, message.Progress, error) {
+	if c.latest != nil {
+		return c.readLatest(dst, limit)
+	}
 	if c.pos+1 < c.source.Tip.First() {
-		return c.readHistory(dst, limit)
+		return c.readHistory(dst, limit, c.historyEnd())
 	}
 	return c.readTip(dst, limit)
 }
@@ -106,12 +113,12 @@ func (c *Cursor) historyEnd() uint64 {
 	return end
 }
 
-func (c *Cursor) readHistory(dst []byte, limit int) ([]byte, message.Progress, error) {
+func (c *Cursor) readHistory(dst []byte, limit int, stop uint64) ([]byte, message.Progress, error) {
 	c.tip = nil
 	if c.history == nil {
 		c.history = c.source.History.NewReader(c.sel, c.pos)
 	}
-	c.history.StopAt(c.historyEnd())
+	c.history.StopAt(stop)
 	before := c.history.BytesExamined()
 	dst, p, err := c.history.Read(dst, limit)
 	c.examined += c.history.BytesExamined() - before
@@ -142,7 +149,12 @@ func (c *Cursor) leaveHistory() {
 }
 
 // Wait blocks until Next may find a matching message, or until ctx ends.
-func (c *Cursor) Wait(ctx context.Context) error { return c.watcher.Wait(ctx, c.pos) }
+func (c *Cursor) Wait(ctx context.Context) error {
+	if c.latest != nil {
+		return nil
+	}
+	return c.watcher.Wait(ctx, c.pos)
+}
 
 // Position returns the last seq that was delivered or skipped. Another cursor can resume there.
 func (c *Cursor) Position() uint64 { return c.pos }
@@ -153,6 +165,6 @@ func (c *Cursor) BytesExamined() int64 { return c.examined }
 
 // Close releases the resources of the cursor.
 func (c *Cursor) Close() {
-	c.leaveHistory()
+	c.leaveLatest()
 	c.watcher.Close()
 }

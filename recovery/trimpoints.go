@@ -40,12 +40,16 @@ func (t *trimmer) trim(dst []byte, start, count int, after uint64) ([]byte, int)
 	if t.points.Highest() <= after+1 {
 		return dst, count
 	}
-	to := start
-	count = 0
+	return keepRecords(dst, start, t.keeps)
+}
+
+// keepRecords filters the padded records in dst[start:] in place, and counts those that remain.
+func keepRecords(dst []byte, start int, keep func(message.Record) bool) ([]byte, int) {
+	to, count := start, 0
 	for from := start; from < len(dst); {
 		size := message.Record(dst[from:]).Size()
 		stride := message.Stride(size)
-		if t.keeps(message.Record(dst[from : from+size])) {
+		if keep(message.Record(dst[from : from+size])) {
 			copy(dst[to:], dst[from:from+stride])
 			to += stride
 			count++
@@ -107,6 +111,7 @@ func (c *Cursor) skip() bool {
 	before := c.pos
 	c.leaveHistory()
 	c.tip, c.pos = nil, oldest-1
+	c.endValues()
 	c.trimmer.set(c.oldestFor)
 	c.reportTrimPoints(before)
 	return true

@@ -34,6 +34,18 @@ func (h *History) NewReader(sel *topic.Selection, after uint64) *Reader {
 // StopAt tells Read to stop at seq. Read may still return later messages that it has already loaded.
 func (r *Reader) StopAt(seq uint64) { r.stop = seq }
 
+// Only says that the caller needs one message per topic, whose seq is seqOf(id). The reader then skips the other messages
+// in files, but not those in memtables. Call Only before Read.
+func (r *Reader) Only(seqOf func(id uint32) uint64) { r.q.Only = seqOf }
+
+// Skip says that the caller needs nothing up to seq. It has no effect within the range of files that is being read.
+func (r *Reader) Skip(seq uint64) {
+	if seq > r.pos && (r.scan == nil || seq >= r.scan.Last()) {
+		r.closeScan()
+		r.pos, r.serial = seq, 0
+	}
+}
+
 // BytesRead returns how many bytes this reader has read from files.
 func (r *Reader) BytesRead() int64 { return r.q.BytesRead }
 

@@ -20,7 +20,7 @@ range's files have matching messages. READ is the amount of data read from these
 is the size of that data after decompression. DELIVER is the size of the matching messages.
 Numbers with a ~ are estimates.
 
---from works as in chorale subscribe.`
+--from works as in chorale subscribe, except for latest.`
 
 type explainCmd struct {
 	cli.Connection
@@ -39,7 +39,7 @@ func newExplainCmd() *cobra.Command {
 		RunE:    x.Connected(x.run),
 	}
 	x.AddFlags(cmd)
-	cmd.Flags().Var(&x.from, "from", fromUsage)
+	cmd.Flags().Var(&x.from, "from", "where to start: first, tip, SEQ, TIME or -AGE")
 	cmd.Flags().BoolVar(&x.json, "json", false, "print everything as a JSON object")
 	cmd.ValidArgsFunction = cli.CompleteTopics(&x.Connection)
 	cli.CompleteFlag(cmd, "from", "first", "tip")

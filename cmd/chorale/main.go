@@ -97,7 +97,7 @@ func newRootCmd() *cobra.Command {
 			newServeCmd(), newDevCmd(), newMembersCmd(), newDrainCmd(), newSettingsCmd(), newRecoverQuorumCmd(), newBackupCmd(), newRestoreCmd(),
 		}},
 		{"Messages:", []*cobra.Command{
-			newPublishCmd(), newSubscribeCmd(), newImportCmd(), newTopicsCmd(), newExplainCmd(), newRetentionCmd(),
+			newPublishCmd(), newSubscribeCmd(), newGetCmd(), newImportCmd(), newTopicsCmd(), newExplainCmd(), newRetentionCmd(),
 		}},
 		{"Security:", []*cobra.Command{newCertCmd(), newTokenCmd(), newQuotaCmd()}},
 		{"Inspection:", []*cobra.Command{newStatusCmd(), newVerifyCmd(), newInspectCmd(), newSplitCmd(), bench.NewCommand()}},

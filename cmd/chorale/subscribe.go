@@ -27,6 +27,7 @@ const subscribeLong = `Print the messages that match the filters, in order, and 
 --from says where to start:
 
   first   the oldest message that the cluster keeps (the default)
+  latest  the last message of each matching topic, and then all new ones
   tip     the next new message
   SEQ     this sequence number (at most the newest one plus 1)
   TIME    2026-01-31T09:00:00Z, or in local time 2026-01-31 09:00 or 2026-01-31
@@ -48,10 +49,9 @@ Output formats:
   raw     only the payloads, each followed by a newline`
 
 const subscribeExample = `  chorale subscribe 'app/orders/**' --from -2h
+  chorale subscribe 'app/prices/**' --from latest
   chorale subscribe 'app/**' 'web/*/errors' --from first --until-tip --output json
   chorale subscribe 'app/**' --resume app.position --until-tip >> app.log`
-
-const fromUsage = "where to start: first, tip, SEQ, TIME or -AGE"
 
 type subscribeCmd struct {
 	cli.Connection
@@ -77,7 +77,7 @@ func newSubscribeCmd() *cobra.Command {
 	}
 	s.AddFlags(cmd)
 	f := cmd.Flags()
-	f.Var(&s.from, "from", fromUsage)
+	f.Var(&s.from, "from", "start at first, latest, tip, SEQ, TIME or -AGE")
 	f.BoolVar(&s.untilTip, "until-tip", false, "stop at the current end of the stream")
 	f.Uint64VarP(&s.limit, "limit", "n", 0, "stop after this `number` of messages; 0 means never")
 	f.VarP(&s.output, "output", "o", "output format")
@@ -86,7 +86,7 @@ func newSubscribeCmd() *cobra.Command {
 	f.StringVar(&s.resume.path, "resume", "", "continue from the position in this `file`, and update it")
 	cmd.MarkFlagsMutuallyExclusive("json", "output")
 	cmd.ValidArgsFunction = cli.CompleteTopics(&s.Connection)
-	cli.CompleteFlag(cmd, "from", "first", "tip")
+	cli.CompleteFlag(cmd, "from", "first", "latest", "tip")
 	return cmd
 }
 
@@ -125,7 +125,7 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 	}
 	if errors.Is(err, context.Canceled) && cmd.Context().Err() != nil && !s.untilTip {
 		// Ctrl-C is the normal end of a live subscription.
-		if cli.IsTerminal(errs) && s.resume.path == "" {
+		if cli.IsTerminal(errs) && s.resume.path == "" && sub.Position().LatestSeq == 0 {
 			fmt.Fprintf(errs, "\nto continue: --from %d\n", sub.Position().Seq+1)
 		}
 		return nil

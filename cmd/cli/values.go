@@ -154,6 +154,9 @@ func parseStart(s string, now time.Time) (client.Start, error) {
 	if s == "first" {
 		return client.First(), nil
 	}
+	if s == "latest" {
+		return client.Latest(), nil
+	}
 	if s == "tip" {
 		return client.Tip(), nil
 	}
@@ -175,7 +178,7 @@ func parseStart(s string, now time.Time) (client.Start, error) {
 		}
 		return client.FromTime(t), nil
 	}
-	return client.Start{}, errors.New("want first, tip, a sequence number from 1, a time such as 2026-01-31T09:00:00Z or 2026-01-31, or an age such as -2h or -3d")
+	return client.Start{}, errors.New("want first, latest, tip, a sequence number from 1, a time such as 2026-01-31T09:00:00Z or 2026-01-31, or an age such as -2h or -3d")
 }
 
 // Choice is a flag with a fixed set of values.

@@ -20,7 +20,8 @@ import (
 // once and in order, or deleted according to a trim point.
 type Verifier struct {
 	filters    *topic.Filters
-	after      uint64 // where the subscription starts
+	start      uint64 // where the subscription starts
+	after      uint64 // all messages after this seq are delivered; it differs from start only after OnlyLatest
 	until      uint64 // where it ends
 	scanned    uint64
 	from       int64 // messages before this time are verified, but not delivered
@@ -32,12 +33,16 @@ type Verifier struct {
 // New returns the verifier of a subscription to the seqs in (after, until]. If the subscription has no end, pass
 // math.MaxUint64 for until. A frame with a higher DeletedAsOf moves the end to that seq.
 func New(filters *topic.Filters, after, until uint64) *Verifier {
-	return &Verifier{filters: filters, after: after, until: until, scanned: after, from: math.MinInt64}
+	return &Verifier{filters: filters, start: after, after: after, until: until, scanned: after, from: math.MinInt64}
 }
 
 // StartAt makes Accept skip messages until the first one at or after the given time. This is needed for a start time in
 // the future, because the node then sends all new messages.
 func (v *Verifier) StartAt(time int64) { v.from = time }
+
+// OnlyLatest makes Accept expect only the last message of each topic up to seq. If such a message has expired, that is no
+// gap. If it is missing or wasn't the last one, the topic's next message reveals that.
+func (v *Verifier) OnlyLatest(seq uint64) { v.after = max(v.after, seq) }
 
 // Scanned returns the seq up to which everything is verified.
 func (v *Verifier) Scanned() uint64 { return v.scanned }
@@ -101,7 +106,7 @@ func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding
 		return nil, 0, found(0, "scanned up to %d, but seq %d was delivered and the tip is at %d", f.ScannedSeq, last, f.TipSeq)
 	}
 	scanned := min(f.ScannedSeq, v.until)
-	v.gaps.advance(v.filters.Canonical(), v.scanned, scanned, cmp.Or(f.DeletedAsOf, scanned))
+	v.gaps.advance(v.filters.Canonical(), max(v.scanned, v.after), scanned, cmp.Or(f.DeletedAsOf, scanned))
 	v.scanned = scanned
 	return records, count, nil
 }
@@ -141,10 +146,14 @@ func (v *Verifier) message(r message.Record, last uint64) *Finding {
 	switch {
 	case prev > max(t.last, v.after) && prev < v.trimPoints.Of(t.name), first && v.gaps.inSpan(t.name, prev, seq):
 		v.reportGap(seq, t, prev)
+	case !first && seq <= v.after:
+		return found(seq, "seq %d was delivered as the latest message of topic %s, but seq %d is newer", t.last, t.name, seq)
 	case !first && prev != t.last:
 		return found(seq, "the message before seq %d in topic %s is seq %d, but the last one delivered was seq %d", seq, t.name, prev, t.last)
 	case first && prev > v.after:
 		return found(seq, "the message before seq %d in topic %s is seq %d, which was not delivered although the subscription starts after %d", seq, t.name, prev, v.after)
+	case first && prev > v.start && seq > v.after && prev >= v.trimPoints.Of(t.name):
+		return found(seq, "seq %d was the latest message of topic %s, but was not delivered", prev, t.name)
 	}
 	t.last = seq
 	return nil

@@ -290,3 +290,31 @@ func TestResumeWithinAFrame(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyLatest(t *testing.T) {
+	all, names := stream(6, 2, func(i int) int { return i % 2 })
+	for name, c := range map[string]struct {
+		after, trimPoint uint64
+		seqs             []int
+		bad              bool
+	}{
+		"complete":            {seqs: []int{3, 4, 5, 6}},
+		"resumed":             {after: 3, seqs: []int{4, 5, 6}},
+		"a value has expired": {trimPoint: 4, seqs: []int{4, 5, 6}},
+		"a value is missing":  {seqs: []int{4, 5}, bad: true},
+		"a value is outdated": {seqs: []int{1, 4, 5}, bad: true},
+		"two values":          {seqs: []int{1, 3}, bad: true},
+	} {
+		var records []message.Record
+		for _, seq := range c.seqs {
+			records = append(records, all[seq-1])
+		}
+		f := frame(6, 6, names, records...)
+		f.TrimPoints = []*api.TrimPoint{{Filter: "**", Seq: c.trimPoint}}
+		v := New(filters(t, "**"), c.after, math.MaxUint64)
+		v.OnlyLatest(4)
+		if _, _, bad := v.Accept(f); (bad != nil) != c.bad || len(v.Gaps())+len(v.Spans()) > 0 {
+			t.Errorf("%s: finding %v, spans %v", name, bad, v.Spans())
+		}
+	}
+}

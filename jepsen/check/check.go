@@ -122,7 +122,7 @@ func Reads(reads []history.Read, stream []history.Message, deleted ...history.Tr
 		if s.to = r.To; r.To > uint64(len(stream)) {
 			f.add("reader %d on %s read to %d, the stream ends at %d", r.Reader, r.Node, r.To, len(stream))
 		}
-		s.session(&f, r, model.Select(stream, r.Filters, r.After, r.To))
+		s.session(&f, r, append(values(r, stream, deleted), model.Select(stream, r.Filters, max(r.After, r.Latest), r.To)...))
 		for _, topic := range slices.Sorted(maps.Keys(s.missed)) {
 			for _, m := range s.missed[topic] {
 				if r.Ended || m.Seq < s.last[topic] || !Deleted(deleted, m) {
@@ -134,6 +134,19 @@ func Reads(reads []history.Read, stream []history.Message, deleted ...history.Tr
 		}
 	}
 	return f.list
+}
+
+// values returns what a session must deliver up to r.Latest: the last message of each topic. If that message is deleted, it
+// may be missing without a notice.
+func values(r history.Read, stream []history.Message, deleted []history.TrimPoint) []history.Message {
+	all, last := model.Select(stream, r.Filters, r.After, r.Latest), map[string]uint64{}
+	for _, m := range all {
+		last[m.Topic] = m.Seq
+	}
+	return slices.DeleteFunc(all, func(m history.Message) bool {
+		return m.Seq != last[m.Topic] || m.Seq > r.To ||
+			Deleted(deleted, m) && !slices.ContainsFunc(r.Messages, func(got history.Message) bool { return got.Seq == m.Seq })
+	})
 }
 
 // session compares what one session delivered with want, the messages that match its filters.

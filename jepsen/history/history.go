@@ -73,6 +73,8 @@ type Read struct {
 	To       uint64    `json:"to"` // the reader's position when the session ended
 	Messages []Message `json:"messages"`
 	Expired  []Expired `json:"expired,omitempty"`
+	// Latest, if not 0, is the seq up to which the reader wants only the last message of each topic.
+	Latest uint64 `json:"latest,omitempty"`
 	// Ended means that the reader came to the end of the stream.
 	Ended bool `json:"ended,omitempty"`
 }

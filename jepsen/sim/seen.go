@@ -13,7 +13,7 @@ import (
 var events = []string{
 	"a snapshot was sent", "a data file was fetched", "segments became stores", "a tip was filled from the history",
 	"a retry was a duplicate", "a condition failed", "a number was missing", "an outcome stayed unknown", "a batch was refused",
-	"a reader left the tip", "a reader passed 1000 messages",
+	"a reader left the tip", "a reader passed 1000 messages", "a reader resumed among outdated latest values",
 	"a node ended by itself", "a file was damaged", "all machines were down at once",
 	"a machine was replaced", "nodes exchanged their addresses", "a copied data directory was refused", "the leader of two voters left", "a machine was upgraded", "messages expired", "messages of a subtree expired", "a reader was told of deleted messages", "a merge left out deleted messages",
 	"a file without remaining messages was deleted", "a range was rewritten in place",

@@ -38,8 +38,9 @@ type subscriber struct {
 	client  *client.Client
 	filters []string
 	from    client.Start
-	time    int64 // start time in Unix ns; 0 unless the reader starts at a time
-	fromTip bool
+	time    int64  // start time in Unix ns; 0 unless the reader starts at a time
+	fromNow bool   // the next session starts at client.Tip or client.Latest
+	latest  uint64 // Position.LatestSeq at the start of the first session
 	slow    time.Duration
 	ended   bool // the last session came to the end of the stream
 	broken  bool // this reader has reported a finding
@@ -60,12 +61,15 @@ func (c *cluster) subscriber(id int, filters []string) *subscriber {
 func (s *subscriber) start() {
 	switch s.rng.IntN(6) {
 	case 0:
-		s.from, s.fromTip = client.Tip(), true
+		s.from, s.fromNow = client.Tip(), true
 	case 1:
 		s.time = s.c.begin.Add(time.Duration(s.rng.IntN(20)) * time.Second).UnixNano()
 		s.from = client.FromTime(time.Unix(0, s.time))
 	case 2:
 		s.from = client.AfterSeq(s.rng.Uint64N(s.c.acknowledged() + 1))
+	case 3:
+		time.Sleep(time.Duration(s.rng.Int64N(int64(s.c.plan.storm)))) // let the topics get a history
+		s.from, s.fromNow = client.Latest(), true
 	}
 }
 
@@ -111,6 +115,10 @@ func (c *cluster) probe(ctx context.Context, number int) {
 				start = min(uint64(near), end)
 			}
 			s := &subscriber{c: c, id: probes*(number+1) + i, rng: rng, client: cl, filters: pick(rng, filterSets...), from: client.AfterSeq(start)}
+			if i%8 == 7 {
+				s.from, s.fromNow = client.Latest(), true
+				s.session(ctx, 200*time.Millisecond, rng.IntN(2) == 0)
+			}
 			for range 1 + rng.IntN(3) {
 				s.session(ctx, 50*time.Millisecond, false)
 			}
@@ -137,8 +145,13 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 	}
 	defer sub.Close()
 	r.After = sub.Position().Seq
-	if s.fromTip && r.After < acknowledged {
-		s.found("wrong-now", "starts after %d, but %d was acknowledged before the call", r.After, acknowledged)
+	if s.fromNow {
+		s.latest = sub.Position().LatestSeq
+	}
+	r.Latest = s.latest
+	s.c.sawIf(r.After > 0 && r.After < r.Latest && r.Latest < acknowledged, "a reader resumed among outdated latest values")
+	if now := max(r.After, r.Latest); s.fromNow && now < acknowledged {
+		s.found("wrong-now", "starts after %d, but %d was acknowledged before the call", now, acknowledged)
 	}
 	kept, err := s.read(ctx, sub)
 	if s.ended = err == io.EOF; err != nil && !s.ended && ctx.Err() == nil {
@@ -157,7 +170,7 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 	if err := resume.UnmarshalText([]byte(sub.Position().String())); err != nil {
 		s.found("bad-position", "%v", err)
 	}
-	s.from, s.fromTip = client.Resume(resume), false
+	s.from, s.fromNow = client.Resume(resume), false
 	if len(kept) > 0 {
 		s.time = 0 // the start time only selects the first message
 	}

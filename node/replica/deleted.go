@@ -95,10 +95,16 @@ func (t *topicSnapshot) emptiedBy(p *retention.TrimPoints, names *topic.Table) [
 // the client about the deletion. But the subscription could end before that message. So noteDeleted extends the
 // subscription: it raises s.Until to the seq of the topicSnapshot. Every partly expired topic has a remaining message at or
 // before that seq. The subscription then keeps that snapshot, so s.Until rises only once.
+//
+// Up to s.Latest, no topics are recorded. But each new trim point raises s.Until again: if it has deleted a message that a
+// newer one has replaced, the client needs the newer one.
 func (s *Subscription) noteDeleted(after, to uint64) {
 	p := s.cursor.TrimPoints()
 	if !p.DeletesAfter(after, s.Filters) {
 		return
+	}
+	if after < s.Latest {
+		after, s.atEnd = s.Latest, nil
 	}
 	snapshot := s.atEnd
 	if snapshot == nil {
@@ -108,6 +114,9 @@ func (s *Subscription) noteDeleted(after, to uint64) {
 		s.Until, s.atEnd = snapshot.seq, snapshot
 	}
 	s.deletedAsOf = snapshot.seq
+	if to <= after {
+		return
+	}
 	emptied := snapshot.emptiedBy(p, s.replica.topics)
 	i, _ := slices.BinarySearchFunc(emptied, after+1, func(d Deleted, seq uint64) int { return cmp.Compare(d.Last, seq) })
 	for _, d := range emptied[i:] {

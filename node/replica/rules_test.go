@@ -240,3 +240,31 @@ func TestRetentionMovesTheEndOnce(t *testing.T) {
 		}
 	})
 }
+
+// TestLatestOutlivesRetention replaces and deletes values while they are read. The read must go on to the new values.
+func TestLatestOutlivesRetention(t *testing.T) {
+	inBubble(t, 1, compacting, func(c *cluster) {
+		n := c.leader()
+		n.mustPublish("kept", "1")
+		c.traffic(n, 2)
+		s, err := n.subscribe(SubscribeRequest{Filters: []string{"kept", "part0/**"}, FromLatest: true, UntilTip: true})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer s.Close()
+		c.rule(retention.Rule{Filter: "part0/**", Age: int64(time.Minute)})
+		pass(2 * time.Minute)
+		c.traffic(n, 1)
+		var records []byte
+		for err == nil {
+			records, _, err = s.Next(t.Context(), records, 100)
+		}
+		topics := map[uint32]bool{}
+		for r := range message.Records(records) {
+			topics[r.Topic()] = true
+		}
+		if deleted, asOf := s.Deleted(); err != io.EOF || len(topics) != 6 || len(deleted) > 0 || asOf != n.replica.End() {
+			t.Errorf("%v after %d of 6 topics; deleted as of seq %d: %v", err, len(topics), asOf, deleted)
+		}
+	})
+}

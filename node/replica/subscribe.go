@@ -36,6 +36,9 @@ type SubscribeRequest struct {
 	UntilTip   bool              // end with the last message that was acknowledged before the call
 	Until      uint64            // if not 0, end with this seq instead
 	Cluster    raftfsm.ClusterID // the cluster that assigned the seq in After; zero if unknown
+	// FromLatest starts with the last message of each topic. To resume, set After and Latest instead; see api.Opened.
+	FromLatest bool
+	Latest     uint64
 }
 
 // BeyondEndError reports a start position that is after the end of the stream.
@@ -48,8 +51,8 @@ func (e *BeyondEndError) Error() string {
 // Subscription reads the messages of one subscriber. Only one goroutine may use it.
 type Subscription struct {
 	// See api.Opened for the meaning of these fields. Until is 0 if the request has no end. The method Next can increase Until.
-	After, Until, Oldest uint64
-	Filters              []string
+	After, Until, Oldest, Latest uint64
+	Filters                      []string
 
 	replica *Replica
 	bounded bool // the subscription ends at Until
@@ -77,7 +80,7 @@ func (r *Replica) Subscribe(ctx context.Context, q SubscribeRequest) (*Subscript
 		return nil, fmt.Errorf("%w: it is from cluster %x, but this is cluster %x", ErrOtherCluster, q.Cluster, cluster)
 	}
 	var end uint64
-	if q.FromTip || q.UntilTip {
+	if q.FromTip || q.FromLatest || q.UntilTip {
 		if end, err = r.clusterEnd(ctx); err != nil {
 			return nil, err
 		}
@@ -87,12 +90,17 @@ func (r *Replica) Subscribe(ctx context.Context, q SubscribeRequest) (*Subscript
 	if err != nil {
 		return nil, err
 	}
-	s := &Subscription{After: after, Oldest: oldest, Filters: filters.Canonical(), replica: r, filters: filters}
+	latest, lastSeqs, err := r.latestOf(ctx, q, end)
+	if err != nil {
+		return nil, err
+	}
+	s := &Subscription{After: after, Oldest: oldest, Latest: latest, Filters: filters.Canonical(), replica: r, filters: filters}
 	if s.bounded = q.UntilTip || q.Until > 0; s.bounded {
-		s.Until = max(cmp.Or(q.Until, end), after)
+		s.Until = max(cmp.Or(q.Until, max(end, latest)), after)
 	}
 	s.source = recovery.Source{History: r.history, Tip: r.tip, Topics: r.topics, TrimPoints: r.trimPoints}
 	s.cursor = recovery.NewCursor(s.source, filters, after)
+	s.cursor.OnlyLatest(latest, lastSeqs)
 	return s, nil
 }
 

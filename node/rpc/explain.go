@@ -2,9 +2,11 @@ package rpc
 
 import (
 	"cmp"
+	"fmt"
 	"time"
 
 	"chorale/api"
+	"chorale/node/replica"
 	"chorale/recovery"
 	"chorale/segments"
 
@@ -19,6 +21,9 @@ const (
 
 // Explain implements api.StreamServer.
 func (s *Server) Explain(q *api.SubscribeRequest, stream grpc.ServerStreamingServer[api.ExplainResponse]) error {
+	if q.WantsLatest() {
+		return fmt.Errorf("%w: explain can't estimate a read of the latest values: choose another start", replica.ErrInvalid)
+	}
 	q.UntilTip = true
 	allowed, err := s.admitRead(stream.Context(), q.Filters)
 	if err != nil {

@@ -47,7 +47,11 @@ func (s *Server) Subscribe(q *api.SubscribeRequest, stream grpc.ServerStreamingS
 	s.metrics.subscriptions.Inc()
 	defer s.metrics.subscriptions.Dec()
 	d := delivery{server: s, sub: sub, allowed: allowed, stream: stream, limit: batchBytes(q.MaxBatchBytes), sentAt: time.Now(), sent: sub.After}
-	if err := stream.SendMsg(&api.Frame{Opened: s.opened(sub), TipSeq: s.Replica.End()}); err != nil {
+	opened := s.opened(sub)
+	if q.WantsLatest() {
+		opened.LatestSeq = &sub.Latest
+	}
+	if err := stream.SendMsg(&api.Frame{Opened: opened, TipSeq: s.Replica.End()}); err != nil {
 		return err
 	}
 	return d.run(ctx)
@@ -64,7 +68,7 @@ func (s *Server) subscribe(ctx context.Context, q *api.SubscribeRequest) (*repli
 	if err := s.ready(); err != nil {
 		return nil, err
 	}
-	r := replica.SubscribeRequest{Filters: q.Filters, UntilTip: q.UntilTip, Until: q.UntilSeq}
+	r := replica.SubscribeRequest{Filters: q.Filters, UntilTip: q.UntilTip, Until: q.UntilSeq, Latest: q.LatestSeq}
 	switch start := q.Start.(type) {
 	case *api.SubscribeRequest_AfterSeq:
 		r.After = start.AfterSeq
@@ -72,6 +76,8 @@ func (s *Server) subscribe(ctx context.Context, q *api.SubscribeRequest) (*repli
 		r.FromTime = max(start.FromTime, 1)
 	case *api.SubscribeRequest_FromTip:
 		r.FromTip = start.FromTip
+	case *api.SubscribeRequest_FromLatest:
+		r.FromLatest = start.FromLatest
 	default:
 		r.FromOldest = true
 	}

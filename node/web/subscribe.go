@@ -70,6 +70,8 @@ func setStart(q *api.ReadRequest, from string) error {
 	case from == "first":
 	case from == "tip":
 		q.Start = &api.ReadRequest_FromTip{FromTip: true}
+	case from == "latest":
+		return invalid("from = latest isn't available over HTTP: use /v1/latest/TOPIC, chorale subscribe --from latest, or the Go client")
 	case seqErr == nil:
 		q.Start = &api.ReadRequest_AfterSeq{AfterSeq: seq - 1}
 	case timeErr == nil:

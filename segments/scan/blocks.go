@@ -91,7 +91,7 @@ func (c *Scan) addWanted(records []byte, end uint64) error {
 		if r.Seq() < c.first || r.Seq() > end {
 			return fmt.Errorf("seq %d doesn't belong to the block", r.Seq())
 		}
-		if r.Seq() > c.end && c.q.sel.Match(r.Topic()) {
+		if r.Seq() > c.end && (c.q.Only == nil || c.q.Only(r.Topic()) == r.Seq()) && c.q.sel.Match(r.Topic()) {
 			c.w.add(uint32(r.Seq()-c.first), records[:len(records)-len(rest)])
 		}
 		records = rest

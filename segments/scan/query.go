@@ -9,8 +9,11 @@ import (
 type Query struct {
 	BytesRead     int64 // bytes read from files
 	BytesExamined int64 // bytes of indexes read from files, plus decoded bytes of blocks (including cached blocks)
-	sel           *topic.Selection
-	topics        *topic.Table
+	// Only, if not nil, returns the seq of the only wanted message of a topic.
+	Only func(id uint32) uint64
+
+	sel    *topic.Selection
+	topics *topic.Table
 
 	asked  int      // number of topics compared with the selection so far, summed over all files
 	wanted []uint32 // IDs of the wanted topics; built only when q.asked exceeds the size of the topic table
@@ -29,8 +32,15 @@ func (q *Query) Concerns(ancestor string) bool { return q.sel.Reaches(ancestor) 
 // If the query wants fewer than 1/searchShare of a file's topics, looking them up is faster than scanning all topics.
 const searchShare = 16
 
-// blocks returns the numbers of the file's blocks that may contain a wanted message, in ascending order.
-func (q *Query) blocks(x *format.Index) []uint32 {
+// blocks returns the numbers of the file's blocks that may contain a wanted message, in ascending order. The file
+// covers the seqs [first, last].
+func (q *Query) blocks(x *format.Index, first, last uint64) []uint32 {
+	if q.Only != nil {
+		return x.OfMessages(func(id uint32) (uint32, bool) {
+			seq := q.Only(id)
+			return uint32(seq - first), seq >= first && seq <= last
+		}, q.sel.Match)
+	}
 	if q.sel.All() {
 		all := make([]uint32, len(x.Blocks))
 		for i := range all {

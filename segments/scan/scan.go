@@ -88,7 +88,7 @@ func (c *Scan) add(f *files.File, start uint32) error {
 		return err
 	}
 	before := len(c.blocks)
-	for _, i := range c.q.blocks(p.index) {
+	for _, i := range c.q.blocks(p.index, c.first, c.last) {
 		b := &p.index.Blocks[i]
 		if b.Last >= start {
 			c.blocks = append(c.blocks, extent{b.First, b.Last, b.Bytes, uint32(len(c.parts) - 1), i})
@@ -173,6 +173,9 @@ func (c *Scan) Close() {
 // End returns the last seq of the window.
 func (c *Scan) End() uint64 { return c.end }
 
+// Last returns the last seq of the range.
+func (c *Scan) Last() uint64 { return c.last }
+
 // Done reports whether the window is the last one.
 func (c *Scan) Done() bool { return c.end >= c.last }
 
@@ -196,7 +199,7 @@ func (c *Scan) Load() (int64, error) {
 func (c *Scan) order(start, end uint32) error {
 	err := c.w.order(start, end)
 	complete := c.messages == c.last-c.first+1 // no message has expired
-	if n := uint64(end-start) + 1; err == nil && c.q.sel.All() && complete && uint64(len(c.w.refs)) != n {
+	if n := uint64(end-start) + 1; err == nil && c.q.sel.All() && c.q.Only == nil && complete && uint64(len(c.w.refs)) != n {
 		err = fmt.Errorf("%w: %d records for %d seqs", format.ErrCorrupt, len(c.w.refs), n)
 	}
 	if err != nil && len(c.parts) == 1 {

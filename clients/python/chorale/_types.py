@@ -124,6 +124,8 @@ class Position:
         if not text.startswith(_VERSION) or checksum != _crc32c(text):
             raise InvalidError("the resume position is incomplete or was changed")
         fields, spans = parse_qs(text.removeprefix(_VERSION)), []
+        if "latest" in fields:
+            raise InvalidError("the position is among the latest values: resume with the Go client")
         for span in fields.get("deleted", []):
             numbers, _, name = span.partition(" ")
             begin, after, last, until = map(int, numbers.split("-"))

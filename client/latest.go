@@ -1,0 +1,42 @@
+package client
+
+import (
+	"cmp"
+	"context"
+
+	"chorale/api"
+	"chorale/topic"
+)
+
+// Latest begins with the current state: the last message of each matching topic, in the order of the stream. All later
+// messages follow without a gap.
+//
+// The state is that of one seq, Position.LatestSeq, and includes everything that was acknowledged before the call to
+// Subscribe. Failover and Resume don't change what is delivered. If a topic's last message has expired, it is left out, and
+// OnExpired isn't called.
+//
+// To know when you have the whole state, set UntilTip, read until io.EOF, and then Resume from the Position.
+func Latest() Start {
+	return Start{request: &api.SubscribeRequest{Start: &api.SubscribeRequest_FromLatest{FromLatest: true}}}
+}
+
+// Get returns the last message of a topic. It sees everything that was acknowledged before the call. The errors are
+// ErrNoMessage, ErrInvalid, ErrDenied, ErrUnavailable, ErrClosed, or the context's error.
+func (c *Client) Get(ctx context.Context, name string) (Delivery, error) {
+	if err := topic.Validate(name); err != nil {
+		return Delivery{}, invalid{err}
+	}
+	var m *api.Delivery
+	err := c.ask(ctx, func(ctx context.Context, n *node) (err error) {
+		m, err = api.NewMessagesClient(n.conn).GetLatest(ctx, &api.GetLatestRequest{Topic: name})
+		return err
+	})
+	if err != nil {
+		return Delivery{}, err
+	}
+	d := Delivery{Seq: m.Seq, Prev: m.Prev, Time: m.Time.AsTime().Local(), Topic: m.Topic, Payload: m.Payload}
+	for _, h := range m.Headers {
+		d.Headers = append(d.Headers, Header{Key: cmp.Or(h.Key, string(h.BinaryKey)), Value: h.Value})
+	}
+	return d, nil
+}

@@ -1,0 +1,63 @@
+package rpc
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"chorale/api"
+	"chorale/client"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// brittleStream fails after its first frame with messages.
+type brittleStream struct {
+	grpc.ClientStream
+	used  bool
+	onCut func()
+}
+
+func (s *brittleStream) RecvMsg(m any) error {
+	if s.used {
+		s.onCut()
+		return status.Error(codes.Unavailable, "cut")
+	}
+	err := s.ClientStream.RecvMsg(m)
+	s.used = len(m.(*api.Frame).RecordBytes()) > 0
+	return err
+}
+
+// TestLatestAcrossReconnects changes all topics during each reconnect. The client must still get the original state.
+func TestLatestAcrossReconnects(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	change := func() { r.publish(strings.Repeat("x", minBatchBytes), "a/1", "a/2", "b", "a/3") }
+	secret := must(r.access.CreateToken(t.Context(), &api.CreateTokenRequest{Name: "a", Rights: &api.Rights{Subscribe: []string{"a/**"}}}))
+	change()
+	change()
+	end, ctx := r.replica.End(), r.with(secret)
+	cut := func(ctx context.Context, d *grpc.StreamDesc, c *grpc.ClientConn, method string, open grpc.Streamer, o ...grpc.CallOption) (grpc.ClientStream, error) {
+		s, err := open(ctx, d, c, method, o...)
+		return &brittleStream{ClientStream: s, onCut: change}, err
+	}
+	c := must(client.Dial([]string{r.conn.Target()}, client.Options{Fixed: true, ConnectTimeout: -1, DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(cut)}}))
+	defer c.Close()
+	s := must(c.Subscribe(ctx, client.SubscribeOptions{Filters: []string{"a/**"}, From: client.Latest(), UntilTip: true, BatchBytes: minBatchBytes}))
+	var got []string
+	for m, err := range s.Messages(ctx) {
+		got = append(got, fmt.Sprint(must(m, err).Topic, " ", end-m.Seq))
+	}
+	if want := []string{"a/1 3", "a/2 2", "a/3 0"}; !slices.Equal(got, want) || r.replica.End() == end {
+		t.Errorf("topics and distances from the end: got %q, want %q", got, want)
+	}
+
+	foreign := &api.SubscribeRequest{Filters: []string{"b"}, Start: &api.SubscribeRequest_FromLatest{FromLatest: true}}
+	if _, err := must(r.client.Subscribe(ctx, foreign)).Recv(); status.Code(err) != codes.PermissionDenied {
+		t.Errorf("without the right: got %v", err)
+	}
+}

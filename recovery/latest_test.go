@@ -1,0 +1,84 @@
+package recovery_test
+
+import (
+	"errors"
+	"maps"
+	"slices"
+	"testing"
+
+	"chorale/message"
+	"chorale/recovery"
+	"chorale/segments"
+	"chorale/segments/format"
+	"chorale/topic"
+)
+
+// subscribeLatest starts or resumes a read of the state at a seq. Like a node, it knows only the current last seqs.
+func (w *world) subscribeLatest(f *topic.Filters, after, latest uint64) *subscriber {
+	s, last := w.subscribe(f, after), maps.Clone(w.last)
+	s.latest = latest
+	s.OnlyLatest(latest, recovery.LastSeqs{Topics: w.table.Len(), Of: func(id uint32) uint64 { return last[id] }})
+	return s
+}
+
+// replaced reports whether r's topic has a newer message at or before seq.
+func (w *world) replaced(r message.Record, seq uint64) bool {
+	return r.Seq() < seq && slices.ContainsFunc(w.all[r.Seq():seq], func(x message.Record) bool { return x.Topic() == r.Topic() })
+}
+
+func upTo(files []segments.FileMeta, seq uint64) []segments.FileMeta {
+	return slices.DeleteFunc(slices.Clone(files), func(f segments.FileMeta) bool { return f.Last > seq })
+}
+
+func hashes(files []segments.FileMeta) (out []segments.Hash) {
+	for _, f := range files {
+		out = append(out, f.Hash)
+	}
+	return out
+}
+
+// compact merges the oldest ranges into two stores.
+func (w *world) compact() {
+	files := w.history.Manifest().Files
+	if len(files) < 3 {
+		return
+	}
+	inputs := upTo(files, files[2].Last)
+	stores, err := w.history.Merge(segments.MergeOptions{
+		Inputs: inputs, TrimPoint: w.trimPoints.Of, Pace: func(int64) error { return nil },
+		Split: func([]format.TopicVolume) (int, func(uint32) int) {
+			return 2, func(id uint32) int { return int(id % 2) }
+		},
+	})
+	if errors.Is(err, segments.ErrNotHere) || errors.Is(err, segments.ErrCorrupt) {
+		return
+	}
+	check(w.t, err)
+	check(w.t, errors.Join(w.history.Install(segments.Edit{Remove: hashes(inputs), Add: stores, Trims: true})))
+	for _, m := range stores {
+		w.copies[m.Hash], err = w.fsys.ReadFile("data/" + m.Name())
+		check(w.t, err)
+	}
+}
+
+// TestLatestSkipsHistory uses so many messages that a bucket has several seqs.
+func TestLatestSkipsHistory(t *testing.T) {
+	for place, ring := range map[string]int64{"files": 16 << 10, "tip": 4 << 20} {
+		w := newWorld(t, ring, 1)
+		for _, name := range []string{"a/1", "a/2", "a/3"} {
+			w.publish(append(slices.Repeat([]string{"busy"}, 6000), name), func() int { return 0 })
+			w.build()
+			w.install()
+		}
+		all, err := topic.ParseFilters("**")
+		check(t, err)
+		s := w.subscribeLatest(all, 0, w.history.End())
+		for s.pos < s.latest {
+			check(t, w.next(t.Context(), s, 1000))
+		}
+		if n := s.BytesExamined(); n == 0 || n > 5000 {
+			t.Errorf("%s: examined %d bytes for 4 messages", place, n)
+		}
+		s.Close()
+	}
+}
