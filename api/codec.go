@@ -70,11 +70,7 @@ func (f *Frame) marshal() (mem.BufferSlice, error) {
 			return nil, err
 		}
 	}
-	for _, t := range f.Topics {
-		if head, err = appendMessage(head, fieldTopics, t); err != nil {
-			return nil, err
-		}
-	}
+	head = appendTopics(head, f.Topics)
 	tail = appendUint64(tail, fieldScanned, f.ScannedSeq)
 	tail = appendUint64(tail, fieldTip, f.TipSeq)
 	for _, p := range f.TrimPoints {
@@ -188,9 +184,7 @@ func (f *Frame) setBytes(field protowire.Number, whole mem.Buffer, from, to int)
 		}
 		return proto.UnmarshalOptions{Merge: true}.Unmarshal(whole.ReadOnlyData()[from:to], f.Opened)
 	case fieldTopics:
-		t := new(TopicName)
-		f.Topics = append(f.Topics, t)
-		return proto.Unmarshal(whole.ReadOnlyData()[from:to], t)
+		return f.decodeTopic(whole.ReadOnlyData()[from:to])
 	case fieldTrimPoints:
 		p := new(TrimPoint)
 		f.TrimPoints = append(f.TrimPoints, p)

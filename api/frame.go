@@ -14,6 +14,18 @@ type Frame struct {
 	TipSeq      uint64
 	// Records is nil or a reference that the owner of the frame must release.
 	Records mem.Buffer
+
+	spare []TopicName // memory for AddTopic
+}
+
+// AddTopic appends to f.Topics. It allocates many entries at once, because a frame can have a name for each message.
+func (f *Frame) AddTopic(id uint32, name string) {
+	if len(f.spare) == 0 {
+		f.spare = make([]TopicName, min(len(f.Topics)+1, 128))
+	}
+	t := &f.spare[0]
+	t.Id, t.Name = id, name
+	f.Topics, f.spare = append(f.Topics, t), f.spare[1:]
 }
 
 // RecordBytes returns the records. They are valid until Release.

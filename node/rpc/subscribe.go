@@ -272,7 +272,7 @@ func (d *delivery) addName(frame *api.Frame, room *int, id uint32, extra int) er
 		frame.Topics, frame.Deleted, *room = nil, nil, maxNamesBytes-extra
 	}
 	if isNew {
-		frame.Topics = append(frame.Topics, &api.TopicName{Id: id, Name: name})
+		frame.AddTopic(id, name)
 	}
 	return nil
 }

@@ -1,0 +1,46 @@
+package api
+
+import (
+	"slices"
+	"unicode/utf8"
+
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+)
+
+// This file encodes TopicName by hand. With package proto, names take a third of the time of reading the latest values.
+const (
+	tagTopicID   = 1<<3 | byte(protowire.VarintType)
+	tagTopicName = 2<<3 | byte(protowire.BytesType)
+)
+
+func appendTopics(dst []byte, topics []*TopicName) []byte {
+	const usualBytes = 32
+	dst = slices.Grow(dst, len(topics)*usualBytes)
+	one := make([]byte, 0, 4*usualBytes)
+	for _, t := range topics {
+		if one = one[:0]; t.Id != 0 {
+			one = protowire.AppendVarint(append(one, tagTopicID), uint64(t.Id))
+		}
+		if t.Name != "" {
+			one = protowire.AppendString(append(one, tagTopicName), t.Name)
+		}
+		dst = protowire.AppendBytes(protowire.AppendTag(dst, fieldTopics, protowire.BytesType), one)
+	}
+	return dst
+}
+
+// decodeTopic adds a topic. It uses package proto unless b is exactly an ID followed by a name.
+func (f *Frame) decodeTopic(b []byte) error {
+	if len(b) > 0 && b[0] == tagTopicID {
+		if id, n := protowire.ConsumeVarint(b[1:]); n > 0 && 1+n < len(b) && b[1+n] == tagTopicName {
+			if name, size := protowire.ConsumeBytes(b[2+n:]); 2+n+size == len(b) && utf8.Valid(name) {
+				f.AddTopic(uint32(id), string(name))
+				return nil
+			}
+		}
+	}
+	t := new(TopicName)
+	f.Topics = append(f.Topics, t)
+	return proto.Unmarshal(b, t)
+}
