@@ -14,8 +14,11 @@ type LastSeqs struct {
 	Of     func(id uint32) uint64 // returns the last seq of a topic
 }
 
-// maxBuckets limits the length of latest.buckets.
-const maxBuckets = 16 << 10
+// maxBuckets limits the length of latest.buckets. Tests lower it.
+var maxBuckets uint64 = 16 << 10
+
+// typicalRecordBytes converts a number of seqs to a byte limit, because a tip reader can't stop at a seq.
+const typicalRecordBytes = 256
 
 // latest is the state of a cursor that delivers only values. A topic's value is its last message at or before latest.seq.
 type latest struct {
@@ -27,7 +30,7 @@ type latest struct {
 	start, width uint64
 
 	// If a topic has changed after seq, its first newer message points back to its value.
-	changed int               // how many matching topics have changed
+	changed int               // how many of these messages are still to be found
 	ahead   *Cursor           // finds these messages; nil when it is done
 	earlier map[uint32]uint64 // seqs of the values found so far, by topic
 }
@@ -53,6 +56,12 @@ func (l *latest) valueOf(id uint32) uint64 {
 
 func (l *latest) bucket(seq uint64) int { return int((seq - l.start - 1) / l.width) }
 
+// FindingValues reports whether the cursor is still searching for the seqs of the values. The search can read far ahead of
+// Position.
+func (c *Cursor) FindingValues() bool {
+	return c.latest != nil && (c.latest.buckets == nil || c.latest.ahead != nil)
+}
+
 // findValues does one step of the search for the seqs of the values. It uses buf as temporary memory.
 func (c *Cursor) findValues(ctx context.Context, buf []byte, limit int) error {
 	l := c.latest
@@ -65,13 +74,15 @@ func (c *Cursor) findValues(ctx context.Context, buf []byte, limit int) error {
 	c.examined += l.ahead.examined - before
 	for r := range message.Records(buf) {
 		if prev := r.Prev(); prev <= l.seq && r.Seq() <= l.ahead.end {
-			if l.earlier[r.Topic()] = prev; prev > l.start {
+			l.changed--
+			if prev > l.start {
+				l.earlier[r.Topic()] = prev
 				l.buckets[l.bucket(prev)] = true
 			}
 		}
 	}
 	// A topic stays unresolved if its first newer message has expired. But then its value has expired, too.
-	if len(l.earlier) == l.changed || l.ahead.pos >= l.ahead.end {
+	if l.changed == 0 || l.ahead.pos >= l.ahead.end {
 		l.ahead.Close()
 		l.ahead = nil
 	}
@@ -88,7 +99,7 @@ func (c *Cursor) markValues() {
 			l.changed, end = l.changed+1, max(end, seq)
 		case seq > l.start && seq <= l.seq:
 			marked := &l.buckets[l.bucket(seq)]
-			*marked = *marked || c.sel.Match(id) // matching all names would delay the first message
+			*marked = *marked || c.sel.Match(id) // Match is slow, so skip it if the bucket is already marked
 		}
 	}
 	if ids, ok := c.sel.Named(math.MaxInt); ok {
@@ -139,7 +150,7 @@ func (c *Cursor) readLatest(dst []byte, limit int) (_ []byte, p message.Progress
 		c.history.Skip(from)
 		dst, _, err = c.readHistory(dst, limit, min(to, first-1))
 	default:
-		dst, _, err = c.readTip(dst, limit)
+		dst, _, err = c.readTip(dst, int(min(uint64(limit), (to-from)*typicalRecordBytes)))
 	}
 	dst, p.Count = keepRecords(dst, start, func(r message.Record) bool { return r.Seq() == l.valueOf(r.Topic()) })
 	c.pos = min(c.pos, l.seq)

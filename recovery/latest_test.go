@@ -63,8 +63,11 @@ func (w *world) compact() {
 
 // TestLatestSkipsHistory uses so many messages that a bucket has several seqs.
 func TestLatestSkipsHistory(t *testing.T) {
-	for place, ring := range map[string]int64{"files": 16 << 10, "tip": 4 << 20} {
+	for place, ring := range map[string]int64{"files": 16 << 10, "memtable": 16 << 10, "tip": 4 << 20} {
 		w := newWorld(t, ring, 1)
+		if place == "memtable" {
+			w.history.SetTarget(4 << 20)
+		}
 		for _, name := range []string{"a/1", "a/2", "a/3"} {
 			w.publish(append(slices.Repeat([]string{"busy"}, 6000), name), func() int { return 0 })
 			w.build()
@@ -74,7 +77,7 @@ func TestLatestSkipsHistory(t *testing.T) {
 		check(t, err)
 		s := w.subscribeLatest(all, 0, w.history.End())
 		for s.pos < s.latest {
-			check(t, w.next(t.Context(), s, 1000))
+			check(t, w.next(t.Context(), s, 1<<20))
 		}
 		if n := s.BytesExamined(); n == 0 || n > 5000 {
 			t.Errorf("%s: examined %d bytes for 4 messages", place, n)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"time"
 
 	"chorale/disk"
 	"chorale/message"
@@ -148,6 +149,7 @@ type subscriber struct {
 	pos     uint64
 	told    []retention.TrimPoint
 	latest  uint64 // see Cursor.OnlyLatest
+	stalls  int    // successful reads that didn't advance pos
 }
 
 func (w *world) subscribe(f *topic.Filters, after uint64) *subscriber {
@@ -161,8 +163,11 @@ func (w *world) next(ctx context.Context, s *subscriber, limit int) error {
 	if p.Scanned < s.pos || p.Scanned > uint64(len(w.all)) || p.Scanned != s.Position() {
 		w.t.Fatalf("scanned %d, cursor at %d, it was at %d of %d", p.Scanned, s.Position(), s.pos, len(w.all))
 	}
-	if err == nil && p.Scanned == s.pos && s.pos >= s.latest {
-		w.t.Fatalf("no news and no progress at %d", s.pos)
+	if err == nil && p.Scanned == s.pos {
+		// The search for values takes one read to start, and at most one for each later message.
+		if s.stalls++; s.pos >= s.latest || s.stalls > 1+len(w.all[s.latest:]) {
+			w.t.Fatalf("no news and no progress at %d", s.pos)
+		}
 	}
 	if p.Count > 1 && len(b) > limit {
 		w.t.Fatalf("%d bytes in %d messages, the limit is %d", len(b), p.Count, limit)
@@ -244,7 +249,11 @@ var someFilters = rapid.SliceOfN(rapid.SampledFrom([]string{
 // TestCursorAgainstModel checks the main guarantee: a cursor delivers exactly the matching messages up to its
 // position, whatever else happens. Run more with -rapid.checks=100000.
 func TestCursorAgainstModel(t *testing.T) {
-	rapid.Check(t, func(rt *rapid.T) { runModel(rt) })
+	rapid.Check(t, func(rt *rapid.T) {
+		old := recovery.SetMaxBuckets(rapid.SampledFrom([]uint64{1, 7, 64, 16 << 10}).Draw(rt, "buckets"))
+		defer recovery.SetMaxBuckets(old)
+		runModel(rt)
+	})
 }
 
 func runModel(rt *rapid.T) {
@@ -326,6 +335,8 @@ func runModel(rt *rapid.T) {
 
 // readOrRepair reads once; a part that is not here is fetched.
 func (w *world) readOrRepair(ctx context.Context, s *subscriber, limit int) {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute) // ends a Next that is stuck
+	defer cancel()
 	err := w.next(ctx, s, limit)
 	switch {
 	case err == nil:

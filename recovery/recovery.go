@@ -62,7 +62,7 @@ func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 		if c.skip() {
 			return dst, message.Progress{Scanned: c.pos}, nil
 		}
-		if l := c.latest; l != nil && (l.buckets == nil || l.ahead != nil) {
+		if c.FindingValues() {
 			return dst, message.Progress{Scanned: c.pos}, c.findValues(ctx, dst[start:], limit)
 		}
 		dst, p, err := c.read(dst, limit)

@@ -38,7 +38,8 @@ func (r *Reader) StopAt(seq uint64) { r.stop = seq }
 // in files, but not those in memtables. Call Only before Read.
 func (r *Reader) Only(seqOf func(id uint32) uint64) { r.q.Only = seqOf }
 
-// Skip says that the caller needs nothing up to seq. It has no effect within the range of files that is being read.
+// Skip moves the reader forward, so that it continues after seq. It does nothing if the reader is scanning a range of files
+// that ends after seq.
 func (r *Reader) Skip(seq uint64) {
 	if seq > r.pos && (r.scan == nil || seq >= r.scan.Last()) {
 		r.closeScan()
@@ -100,6 +101,9 @@ func (r *Reader) step(out *scan.Output) (int64, error) {
 func (r *Reader) stepMemory(out *scan.Output, m *memtable, last uint64) int64 {
 	if r.serial != m.serial {
 		r.serial, r.at = m.serial, m.seek(r.pos+1)
+	}
+	if r.q.Only != nil { // other readers fill their batch, or they might never get ahead of the tip's evictions
+		last = min(last, r.stop)
 	}
 	spent := int64(0)
 	for r.pos < last && spent < scanBudget {
