@@ -204,7 +204,8 @@ func (f *feed) check(n *node, o *api.Opened) error {
 		f.request.ClusterId = o.ClusterId // the next node must belong to the same cluster
 		return nil
 	}
-	return &ViolationError{Node: n.address, Position: Position{Cluster: o.ClusterId, Seq: after, Filters: f.request.Filters}, Reason: reason}
+	position := Position{Cluster: o.ClusterId, Seq: after, LatestSeq: f.request.LatestSeq, Filters: f.request.Filters}
+	return &ViolationError{Node: n.address, Position: position, Reason: reason}
 }
 
 // explain adds the last error of a node to the error of a context that ended.

@@ -96,8 +96,8 @@ func (t *topicSnapshot) emptiedBy(p *retention.TrimPoints, names *topic.Table) [
 // subscription: it raises s.Until to the seq of the topicSnapshot. Every partly expired topic has a remaining message at or
 // before that seq. The subscription then keeps that snapshot, so s.Until rises only once.
 //
-// Up to s.Latest, no topics are recorded. But each new trim point raises s.Until again: if it has deleted a message that a
-// newer one has replaced, the client needs the newer one.
+// noteDeleted ignores topics whose last seq is at or before s.Latest. Until the subscription reaches s.Latest, each new trim
+// point can raise s.Until again. The trim point may have deleted an unread value, so the client needs that topic's newer message.
 func (s *Subscription) noteDeleted(after, to uint64) {
 	p := s.cursor.TrimPoints()
 	if !p.DeletesAfter(after, s.Filters) {

@@ -42,9 +42,15 @@ type SubscribeRequest struct {
 }
 
 // BeyondEndError reports a start position that is after the end of the stream.
-type BeyondEndError struct{ After, End uint64 }
+type BeyondEndError struct {
+	After, End uint64
+	latest     bool // After is the request's Latest, not its start
+}
 
 func (e *BeyondEndError) Error() string {
+	if e.latest {
+		return fmt.Sprintf("latest_seq %d is beyond the end of the stream: the newest message is %d, so start again with from_latest", e.After, e.End)
+	}
 	return fmt.Sprintf("message %d is beyond the end of the stream: the newest message is %d, so start at %d or earlier", e.After+1, e.End, e.End+1)
 }
 
@@ -90,7 +96,7 @@ func (r *Replica) Subscribe(ctx context.Context, q SubscribeRequest) (*Subscript
 	if err != nil {
 		return nil, err
 	}
-	latest, lastSeqs, err := r.latestOf(ctx, q, end)
+	latest, lastSeqs, err := r.latestOf(ctx, q, after, end)
 	if err != nil {
 		return nil, err
 	}
@@ -228,6 +234,9 @@ func (s *Subscription) Position() uint64 {
 	}
 	return s.cursor.Position()
 }
+
+// FindingValues reports whether Next may read far ahead of Position; see recovery.Cursor.FindingValues.
+func (s *Subscription) FindingValues() bool { return s.cursor.FindingValues() }
 
 // BytesExamined returns how much the subscription has read so far; see recovery.Cursor.BytesExamined.
 func (s *Subscription) BytesExamined() int64 { return s.cursor.BytesExamined() }

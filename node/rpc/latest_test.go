@@ -2,7 +2,9 @@ package rpc
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -40,12 +42,16 @@ func TestLatestAcrossReconnects(t *testing.T) {
 	secret := must(r.access.CreateToken(t.Context(), &api.CreateTokenRequest{Name: "a", Rights: &api.Rights{Subscribe: []string{"a/**"}}}))
 	change()
 	change()
-	end, ctx := r.replica.End(), r.with(secret)
+	end := r.replica.End()
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
+	defer cancel()
 	cut := func(ctx context.Context, d *grpc.StreamDesc, c *grpc.ClientConn, method string, open grpc.Streamer, o ...grpc.CallOption) (grpc.ClientStream, error) {
 		s, err := open(ctx, d, c, method, o...)
 		return &brittleStream{ClientStream: s, onCut: change}, err
 	}
-	c := must(client.Dial([]string{r.conn.Target()}, client.Options{Fixed: true, ConnectTimeout: -1, DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(cut)}}))
+	c := must(client.Dial([]string{r.conn.Target()}, client.Options{
+		Token: secret.Secret, Fixed: true, ConnectTimeout: -1, DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(cut)},
+	}))
 	defer c.Close()
 	s := must(c.Subscribe(ctx, client.SubscribeOptions{Filters: []string{"a/**"}, From: client.Latest(), UntilTip: true, BatchBytes: minBatchBytes}))
 	var got []string
@@ -56,8 +62,16 @@ func TestLatestAcrossReconnects(t *testing.T) {
 		t.Errorf("topics and distances from the end: got %q, want %q", got, want)
 	}
 
-	foreign := &api.SubscribeRequest{Filters: []string{"b"}, Start: &api.SubscribeRequest_FromLatest{FromLatest: true}}
-	if _, err := must(r.client.Subscribe(ctx, foreign)).Recv(); status.Code(err) != codes.PermissionDenied {
+	if _, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: []string{"b"}, From: client.Latest()}); !errors.Is(err, client.ErrDenied) {
 		t.Errorf("without the right: got %v", err)
+	}
+	for want, q := range map[string]*api.SubscribeRequest{
+		"InvalidArgument.*until_seq": {Start: &api.SubscribeRequest_FromLatest{FromLatest: true}, UntilSeq: 1},
+		"OutOfRange.*latest_seq":     {LatestSeq: 1 << 40},
+	} {
+		q.Filters = []string{"a/**"}
+		if _, err := must(r.client.Subscribe(r.with(secret), q)).Recv(); !regexp.MustCompile(want).MatchString(fmt.Sprint(err)) {
+			t.Errorf("got %v, want %s", err, want)
+		}
 	}
 }

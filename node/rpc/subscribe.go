@@ -64,8 +64,8 @@ func (s *Server) Subscribe(q *api.SubscribeRequest, stream grpc.ServerStreamingS
 	return d.run(ctx)
 }
 
-// idleInterval returns how long a subscription may stay silent. As far as its clients allow, a node sends only one position
-// per millisecond.
+// idleInterval returns how long a subscription may stay silent. The interval grows with the number of subscriptions, so
+// that the node sends about 1,000 positions per second in total. It stops growing at the client's limit minus stallMargin.
 func idleInterval(subscriptions int64, stallMillis uint64) time.Duration {
 	stall := time.Duration(min(stallMillis, math.MaxInt32)) * time.Millisecond
 	return max(progressInterval, min(time.Duration(subscriptions)*time.Millisecond, stall-stallMargin))
@@ -138,7 +138,7 @@ type delivery struct {
 func (d *delivery) run(ctx context.Context) error {
 	for {
 		// Decide this before waiting: a live subscription falls behind while it sleeps through messages of other topics.
-		recovering := catchingUp(d.sub.Position(), d.end(), d.full)
+		recovering := catchingUp(d.sub.Position(), d.end(), d.full) || d.sub.FindingValues()
 		if err := d.await(ctx); err != nil {
 			return err
 		}
