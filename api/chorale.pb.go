@@ -638,10 +638,10 @@ type SubscribeRequest struct {
 	// The largest size of the records in one response, in bytes. 0 lets the node choose.
 	MaxBatchBytes uint32 `protobuf:"varint,7,opt,name=max_batch_bytes,json=maxBatchBytes,proto3" json:"max_batch_bytes,omitempty"`
 	// If not 0, end with this seq. Use this field to resume an until_tip subscription on another node: set it to the original
-	// subscription's end seq.
+	// subscription's end seq. With from_latest or latest_seq, it must be at least Opened.latest_seq.
 	UntilSeq uint64 `protobuf:"varint,8,opt,name=until_seq,json=untilSeq,proto3" json:"until_seq,omitempty"`
-	// After how many milliseconds without a response the client gives up on the node. If this is set, a node with more than 1,000
-	// subscriptions may send responses without records less often than every two seconds, but 5 s before this limit.
+	// The client gives up on a node that is silent for this many milliseconds. If this is 0, the node responds at least every two
+	// seconds. Otherwise, a node with more than 1,000 subscriptions may stay silent longer, until 5 s before this limit.
 	StallAfterMillis uint64 `protobuf:"varint,11,opt,name=stall_after_millis,json=stallAfterMillis,proto3" json:"stall_after_millis,omitempty"`
 	// To resume a from_latest subscription that hasn't reached Opened.latest_seq, pass that seq here, and set after_seq.
 	LatestSeq     uint64 `protobuf:"varint,10,opt,name=latest_seq,json=latestSeq,proto3" json:"latest_seq,omitempty"`
@@ -1035,8 +1035,8 @@ type Opened struct {
 	UntilSeq uint64 `protobuf:"varint,5,opt,name=until_seq,json=untilSeq,proto3" json:"until_seq,omitempty"`
 	// The seq at which the matching topics' history starts. All matching messages before it are deleted.
 	OldestSeq uint64 `protobuf:"varint,6,opt,name=oldest_seq,json=oldestSeq,proto3" json:"oldest_seq,omitempty"`
-	// Set if the request has from_latest or latest_seq. Of the messages up to this seq, the node delivers only the last one of
-	// each topic, unless it has expired. After this seq, it delivers all messages.
+	// Set if the request has from_latest or latest_seq. Up to this seq, the node delivers only each topic's last message,
+	// unless that message has expired. After this seq, it delivers all messages.
 	LatestSeq     *uint64 `protobuf:"varint,7,opt,name=latest_seq,json=latestSeq,proto3,oneof" json:"latest_seq,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

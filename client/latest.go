@@ -12,10 +12,11 @@ import (
 // messages follow without a gap.
 //
 // The state is that of one seq, Position.LatestSeq, and includes everything that was acknowledged before the call to
-// Subscribe. Failover and Resume don't change what is delivered. If a topic's last message has expired, it is left out, and
+// Subscribe. Failover and Resume don't change these values. If a topic's last message has expired, it is left out, and
 // OnExpired isn't called.
 //
-// To know when you have the whole state, set UntilTip, read until io.EOF, and then Resume from the Position.
+// To know when you have the whole state, set UntilTip, read until io.EOF, and then Resume from the Position. If retention
+// deletes messages during the read, newer messages can follow the values before io.EOF.
 func Latest() Start {
 	return Start{request: &api.SubscribeRequest{Start: &api.SubscribeRequest_FromLatest{FromLatest: true}}}
 }

@@ -40,8 +40,8 @@ func New(filters *topic.Filters, after, until uint64) *Verifier {
 // the future, because the node then sends all new messages.
 func (v *Verifier) StartAt(time int64) { v.from = time }
 
-// OnlyLatest makes Accept expect only the last message of each topic up to seq. If such a message has expired, that is no
-// gap. If it is missing or wasn't the last one, the topic's next message reveals that.
+// OnlyLatest makes Accept expect only the last message of each topic up to seq. Accept doesn't report an expired one as
+// a gap. If the node omits a topic's last message or sends an older one, Accept detects this at the topic's next message.
 func (v *Verifier) OnlyLatest(seq uint64) { v.after = max(v.after, seq) }
 
 // Scanned returns the seq up to which everything is verified.

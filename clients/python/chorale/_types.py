@@ -125,7 +125,10 @@ class Position:
             raise InvalidError("the resume position is incomplete or was changed")
         fields, spans = parse_qs(text.removeprefix(_VERSION)), []
         if "latest" in fields:
-            raise InvalidError("the position is among the latest values: resume with the Go client")
+            raise InvalidError(
+                "can't resume: the position is from an unfinished read of the latest values, "
+                "which the Python client doesn't support. Use the Go client"
+            )
         for span in fields.get("deleted", []):
             numbers, _, name = span.partition(" ")
             begin, after, last, until = map(int, numbers.split("-"))
