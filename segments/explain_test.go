@@ -99,7 +99,7 @@ func (s *stream) readTo(t testing.TB, l *History, f *topic.Filters, after, until
 		check(t, err)
 		at = p.Scanned
 	}
-	return uint64(r.BytesExamined()), at
+	return uint64(r.q.BytesExamined), at
 }
 
 // world says which case a test is in.

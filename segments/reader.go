@@ -23,6 +23,8 @@ type Reader struct {
 	serial uint64
 	at     recordPos
 
+	fromMemory int64 // bytes examined in memtables
+
 	scan *scan.Scan // reads the range that contains seq pos+1; nil unless files are being read
 }
 
@@ -51,7 +53,7 @@ func (r *Reader) Skip(seq uint64) {
 func (r *Reader) BytesRead() int64 { return r.q.BytesRead }
 
 // BytesExamined returns how many bytes of indexes and records this reader has examined, from files or from memory.
-func (r *Reader) BytesExamined() int64 { return r.q.BytesExamined }
+func (r *Reader) BytesExamined() int64 { return r.q.BytesExamined + r.fromMemory }
 
 // scanBudget limits the bytes that one Read examines. So even if nothing matches, Read returns regularly, and the caller can
 // check its context and report progress.
@@ -115,7 +117,7 @@ func (r *Reader) stepMemory(out *scan.Output, m *memtable, last uint64) int64 {
 		r.pos++
 		spent += int64(len(b))
 	}
-	r.q.BytesExamined += spent
+	r.fromMemory += spent
 	return spent
 }
 

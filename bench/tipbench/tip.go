@@ -200,13 +200,14 @@ func (r *ring) recover(f *topic.Filters, method tip.Method, buf []byte) (deliver
 const legend = `CPU nanoseconds per delivered message, medians of %d rounds
   linear  scan the whole tip               index  what a node does
   cold    index with empty CPU caches      merge  always use the partition indexes
+  ratio   linear divided by index
 
 `
 
 func (r *Report) WriteTable(w io.Writer) error {
 	fmt.Fprintf(w, legend, r.Rounds)
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(t, "payload\tpartitions\treaders\twanted\tdelivered\tlinear\tindex\tlinear/index\tcold\tmerge\tallocs\t")
+	fmt.Fprintln(t, "payload\tpartitions\treaders\twanted\tdelivered\tlinear\tindex\tratio\tcold\tmerge\tallocs\t")
 	for _, s := range r.Scenarios {
 		fmt.Fprintf(t, "%d\t%d\t%d\t%g\t%d\t%.1f\t%.1f\t%.2f\t%.1f\t%.1f\t%.0f\t\n",
 			s.MessageBytes, s.Partitions, s.Readers, s.Selectivity, s.Delivered, s.LinearCPU, s.IndexCPU, s.Ratio, s.ColdCPU, s.MergeCPU, s.Allocs)

@@ -52,7 +52,7 @@ var (
 	soakActions = map[string]func(actor){
 		"publish": actor.publish, "restart a producer": actor.restartProducer, "conditions": actor.conditions,
 		"follow": actor.follow, "read from first": actor.readFirst, "read from seq": actor.readSeq,
-		"read from time": actor.readTime, "read from tip": actor.readTip, "read damage": actor.readDamage,
+		"read from time": actor.readTime, "read from tip": actor.readTip, "read latest": actor.readLatest, "read damage": actor.readDamage,
 		"close a subscription": actor.closeSubscription, "close a client": actor.closeClient,
 		"retention": actor.retain, "inspect": actor.inspect, "backup": actor.backup,
 	}
@@ -522,6 +522,28 @@ func (a actor) readTip() {
 	r.finish(after)
 }
 
+// readLatest wants the message that it has just published, or a newer one. Retention may have deleted both.
+func (a actor) readLatest() {
+	m := a.draw()
+	sent := m.build()
+	seq := a.stored(a.publisher.Publish(a.ctx, sent), m).Seq
+	check := func(d client.Delivery, err error) error {
+		if err == io.EOF || errors.Is(err, client.ErrNoMessage) {
+			a.want(strings.HasPrefix(sent.Topic, "brief") || a.policies().OldestSeq > seq, "%s has no value after seq %d", sent.Topic, seq)
+			return nil
+		}
+		a.want(err != nil || d.Topic == sent.Topic && d.Seq >= seq, "the latest of %s is %d, want at least %d", sent.Topic, d.Seq, seq)
+		return err
+	}
+	a.retry(func() error { return check(a.client.Get(a.ctx, sent.Topic)) })
+	sub, err := a.client.Subscribe(a.ctx, client.SubscribeOptions{
+		Filters: []string{sent.Topic}, From: client.Latest(), UntilTip: true, OnExpired: func(client.Expired) {},
+	})
+	a.ok(err)
+	defer sub.Close()
+	a.ok(check(sub.Next(a.ctx)))
+}
+
 // follow reads from the subscription that lasts for the whole test.
 func (a actor) follow() {
 	for seq := a.publishOne(); a.follower.sub.Position().Seq < seq; {
@@ -598,6 +620,12 @@ func (s *soak) policies() (r *api.GetRetentionResponse) {
 }
 
 func (a actor) inspect() {
+	a.retry(func() error {
+		return a.client.Access(a.ctx, func(ctx context.Context, node api.AccessClient) error {
+			_, err := node.ListTokens(ctx, &api.ListTokensRequest{})
+			return err
+		})
+	})
 	a.retry(func() error { _, err := a.client.Status(a.ctx, a.client.Addresses()[a.IntN(3)]); return err })
 	a.retry(func() error {
 		last := ""
