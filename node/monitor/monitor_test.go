@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -101,6 +102,12 @@ func TestSubscriptions(t *testing.T) {
 	}
 }
 
+// topicSlice implements Topics. A topic without a name doesn't exist.
+type topicSlice []replica.Topic
+
+func (s topicSlice) Len() uint32                        { return uint32(len(s)) }
+func (s topicSlice) At(id uint32) (replica.Topic, bool) { return s[id], s[id].Name != "" }
+
 // TestBrowse compares Browse with sums that are computed one name at a time.
 func TestBrowse(t *testing.T) {
 	name := func(least int) *rapid.Generator[string] {
@@ -112,7 +119,7 @@ func TestBrowse(t *testing.T) {
 		q := &api.BrowseTopicsRequest{
 			Prefix: name(0).Draw(t, "prefix"), Search: rapid.SampledFrom([]string{"", "", "b"}).Draw(t, "search"), Limit: rapid.Uint32Range(1, 4).Draw(t, "limit"),
 		}
-		var topics []replica.Topic
+		topics := topicSlice{{}}
 		sums, traffic := map[string]*api.Branch{}, Traffic{Window: 2 * time.Second, Topics: map[string]Volume{}}
 		for name, size := range sizes {
 			topics = append(topics, replica.Topic{Name: name, TopicStats: raftfsm.TopicStats{Messages: 1, Bytes: size, LastSeq: size}})
@@ -133,7 +140,7 @@ func TestBrowse(t *testing.T) {
 		want := slices.SortedFunc(maps.Values(sums), func(a, b *api.Branch) int {
 			return cmp.Or(cmp.Compare(b.Bytes, a.Bytes), strings.Compare(a.Name, b.Name))
 		})
-		got, err := Browse(q, slices.Values(topics), traffic)
+		got, err := browse(q, topics, traffic, rapid.IntRange(0, 4).Draw(t, "first pass"))
 		same := func(a, b *api.Branch) bool { return proto.Equal(a, b) }
 		if err != nil || int(got.EntryCount) != len(want) || !slices.EqualFunc(got.Entries, want[:min(len(want), int(q.Limit))], same) {
 			t.Fatalf("got %v, %v, want %v", got, err, want)
@@ -141,16 +148,34 @@ func TestBrowse(t *testing.T) {
 	})
 }
 
-// BenchmarkBrowse sums up a million topics, in a thousand subtrees and in a single level.
+// manyTopics formats the names of n topics from a group of 1,000 and a number.
+func manyTopics(n int, format string) topicSlice {
+	topics := make(topicSlice, n)
+	for i := range topics {
+		topics[i] = replica.Topic{Name: fmt.Sprintf(format, i%1000, i), TopicStats: raftfsm.TopicStats{Bytes: uint64(i % 9973)}}
+	}
+	return topics
+}
+
+func TestBrowseWideLevel(t *testing.T) {
+	const n = 100_000
+	topics := manyTopics(n, "%d-%d/state")
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	got, err := Browse(&api.BrowseTopicsRequest{Limit: 50}, topics, Traffic{Window: time.Minute})
+	runtime.ReadMemStats(&after)
+	if allocated := after.TotalAlloc - before.TotalAlloc; err != nil || got.EntryCount != n || allocated > 3<<20 {
+		t.Errorf("%d entries, %v, and %d bytes allocated; want %d entries and at most 3 MiB", got.GetEntryCount(), err, allocated, n)
+	}
+}
+
+// BenchmarkBrowse sums up a million topics, in a thousand subtrees and in a million.
 func BenchmarkBrowse(b *testing.B) {
-	for name, format := range map[string]string{"tree": "%d/%d", "flat": "%d-%d"} {
+	for name, format := range map[string]string{"tree": "%d/%d", "wide": "%d-%d/state"} {
 		b.Run(name, func(b *testing.B) {
-			topics := make([]replica.Topic, 1_000_000)
-			for i := range topics {
-				topics[i] = replica.Topic{Name: fmt.Sprintf(format, i%1000, i), TopicStats: raftfsm.TopicStats{Bytes: uint64(i % 9973)}}
-			}
+			topics := manyTopics(1_000_000, format)
 			for b.Loop() {
-				Browse(&api.BrowseTopicsRequest{Limit: 50}, slices.Values(topics), Traffic{Window: time.Minute})
+				Browse(&api.BrowseTopicsRequest{Limit: 50}, topics, Traffic{Window: time.Minute})
 			}
 		})
 	}

@@ -1,10 +1,13 @@
 package monitor
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"fmt"
+	"hash/maphash"
 	"iter"
+	"math"
 	"strings"
 	"time"
 
@@ -23,6 +26,7 @@ const (
 type Traffic struct {
 	Window time.Duration // in which the messages were published
 	Topics map[string]Volume
+	After  uint64 // only messages after this seq were counted
 }
 
 // Volume is a number of messages and their size.
@@ -36,7 +40,8 @@ func RecentTraffic(ctx context.Context, r *replica.Replica, now time.Time) (Traf
 	}
 	held := tip.Head - tip.First + 1
 	count := min(held, rateMessages, 1+rateBytes*held/uint64(tip.Bytes))
-	sub, err := r.Subscribe(ctx, replica.SubscribeRequest{Filters: []string{"**"}, After: tip.Head - count})
+	traffic.After = tip.Head - count
+	sub, err := r.Subscribe(ctx, replica.SubscribeRequest{Filters: []string{"**"}, After: traffic.After})
 	if err != nil {
 		return traffic, err
 	}
@@ -87,47 +92,117 @@ var orders = map[string]func(branch) uint64{
 
 func rankBranches(number func(branch) uint64, limit int) *ranking[branch] {
 	return &ranking[branch]{limit: limit, compare: func(a, b branch) int {
-		return cmp.Or(cmp.Compare(number(b), number(a)), strings.Compare(a.name, b.name))
+		if c := cmp.Compare(number(b), number(a)); c != 0 {
+			return c // without reading the names
+		}
+		return strings.Compare(a.name, b.name)
 	}}
 }
 
-// Browse answers a request from a list of topics in any order. It ignores topics outside q.Prefix. q.Limit must be at least 1.
-// The error wraps replica.ErrInvalid.
-func Browse(q *api.BrowseTopicsRequest, topics iter.Seq[replica.Topic], traffic Traffic) (*api.BrowseTopicsResponse, error) {
+// Topics is a list of topics that doesn't change, such as a replica.TopicList.
+type Topics interface {
+	Len() uint32
+	At(id uint32) (t replica.Topic, exists bool)
+}
+
+// Browse answers a request. It ignores topics outside q.Prefix. q.Limit must be at least 1. The error wraps replica.ErrInvalid.
+// Even if a level has millions of children, Browse needs only about two bytes of memory per topic.
+func Browse(q *api.BrowseTopicsRequest, topics Topics, traffic Traffic) (*api.BrowseTopicsResponse, error) {
+	return browse(q, topics, traffic, 4096)
+}
+
+// browse sums up this many children in its first pass over the topics. It spreads the other children over 255 further passes.
+func browse(q *api.BrowseTopicsRequest, topics Topics, traffic Traffic, firstPass int) (*api.BrowseTopicsResponse, error) {
 	order := orders[cmp.Or(q.Order, "bytes")]
 	if order == nil {
 		return nil, fmt.Errorf("%w: order %.40q: want bytes, messages, topics, rate, last_seq or name", replica.ErrInvalid, q.Order)
 	}
 	entries, fastest := rankBranches(order, int(q.Limit)), rankBranches(orders["rate"], fastestTopics)
-	total, children, search := branch{name: q.Prefix, subtree: true}, map[string]*branch{}, strings.ToLower(q.Search)
-	for t := range topics {
+	total, search := branch{name: q.Prefix, subtree: true}, strings.ToLower(q.Search)
+	children, seed := level{index: map[string]int{}}, maphash.MakeSeed()
+	var passOf []uint8 // by ID; 0 if the first pass has dealt with the topic
+	for id := range topics.Len() {
+		t, exists := topics.At(id)
 		child, inside := childOf(q.Prefix, t.Name)
-		if !inside || search != "" && !strings.Contains(strings.ToLower(t.Name), search) {
+		if !exists || !inside || search != "" && !strings.Contains(strings.ToLower(t.Name), search) {
 			continue
 		}
-		b := branch{name: t.Name, topics: 1, lastSeq: t.LastSeq, all: Volume{t.Messages, t.Bytes}, recent: traffic.Topics[t.Name]}
+		b := traffic.branchOf(t)
 		if total.add(b); b.recent.Messages > 0 {
 			fastest.add(b)
 		}
 		if search != "" {
 			entries.add(b)
-			continue
+		} else if !children.add(child, b, firstPass) {
+			if passOf == nil {
+				passOf = make([]uint8, topics.Len())
+			}
+			passOf[id] = uint8(1 + maphash.String(seed, child)%math.MaxUint8)
 		}
-		sum := children[child]
-		if sum == nil {
-			sum = &branch{name: child}
-			children[child] = sum
-		}
-		sum.add(b)
-		sum.subtree = sum.subtree || child != t.Name
 	}
-	for _, sum := range children {
-		entries.add(*sum)
+	count := children.flush(entries)
+	for pass := uint8(math.MaxUint8); pass > 0; pass-- {
+		for id := range indexesOf(pass, passOf) {
+			t, _ := topics.At(uint32(id))
+			child, _ := childOf(q.Prefix, t.Name)
+			children.add(child, traffic.branchOf(t), math.MaxInt)
+		}
+		count += children.flush(entries)
 	}
 	return &api.BrowseTopicsResponse{
 		Total: traffic.describe(total)[0], Entries: traffic.describe(entries.sorted()...), Fastest: traffic.describe(fastest.sorted()...),
-		EntryCount: cmp.Or(uint64(len(children)), total.topics), WindowNanos: int64(traffic.Window),
+		EntryCount: cmp.Or(uint64(count), total.topics), WindowNanos: int64(traffic.Window),
 	}, nil
+}
+
+// indexesOf ranges over the positions of a byte in a list.
+func indexesOf(b byte, list []byte) iter.Seq[int] {
+	return func(yield func(int) bool) {
+		for at := 0; ; at++ {
+			i := bytes.IndexByte(list[at:], b)
+			if at += i; i < 0 || !yield(at) {
+				return
+			}
+		}
+	}
+}
+
+// level sums up topics by child.
+type level struct {
+	sums  []branch
+	index map[string]int // into sums
+}
+
+// add adds a topic to its child. It returns false instead if that would make more than limit children.
+func (l *level) add(child string, topic branch, limit int) bool {
+	i, known := l.index[child]
+	if !known {
+		if i = len(l.sums); i == limit {
+			return false
+		}
+		l.index[child], l.sums = i, append(l.sums, branch{name: child})
+	}
+	l.sums[i].add(topic)
+	l.sums[i].subtree = l.sums[i].subtree || len(child) < len(topic.name)
+	return true
+}
+
+// flush moves the children to a ranking, and returns their number.
+func (l *level) flush(to *ranking[branch]) (n int) {
+	for _, sum := range l.sums {
+		to.add(sum)
+	}
+	clear(l.index)
+	n, l.sums = len(l.sums), l.sums[:0]
+	return n
+}
+
+func (t Traffic) branchOf(topic replica.Topic) branch {
+	b := branch{name: topic.Name, topics: 1, lastSeq: topic.LastSeq, all: Volume{topic.Messages, topic.Bytes}}
+	if topic.LastSeq > t.After { // saves most lookups
+		b.recent = t.Topics[topic.Name]
+	}
+	return b
 }
 
 // childOf shortens a name to one level below the prefix, and reports whether it is in the prefix's subtree.

@@ -3,7 +3,6 @@ package replica
 import (
 	"context"
 	"fmt"
-	"iter"
 	"slices"
 	"strings"
 	"time"
@@ -13,6 +12,7 @@ import (
 	"chorale/membership/voters"
 	"chorale/node/files"
 	"chorale/raftfsm"
+	"chorale/retention"
 	"chorale/segments"
 	"chorale/tip"
 	"chorale/topic"
@@ -210,30 +210,53 @@ func (r *Replica) Topics(filters ...string) ([]Topic, error) {
 	if len(filters) == 0 {
 		filters = []string{"**"}
 	}
-	topics, err := r.EachTopic(filters...)
+	list, err := r.TopicList(filters...)
 	if err != nil {
 		return nil, err
 	}
-	return slices.SortedFunc(topics, func(a, b Topic) int { return strings.Compare(a.Name, b.Name) }), nil
+	return slices.SortedFunc(list.All, func(a, b Topic) int { return strings.Compare(a.Name, b.Name) }), nil
 }
 
-// EachTopic ranges over the topics that match the filters, in no particular order.
-func (r *Replica) EachTopic(filters ...string) (iter.Seq[Topic], error) {
+// TopicList is a snapshot of some topics, indexed by ID. It is safe for concurrent use. Release it soon: until then, changed
+// statistics are in memory twice.
+type TopicList struct {
+	filters    *topic.Filters
+	names      *topic.View
+	stats      raftfsm.Pages[raftfsm.TopicStats]
+	trimPoints *retention.TrimPoints
+}
+
+// TopicList returns the topics that match the filters, without copying them.
+func (r *Replica) TopicList(filters ...string) (*TopicList, error) {
 	f, err := topic.ParseFilters(filters...)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
-	return func(yield func(Topic) bool) {
-		trimPoints := r.fsm.TrimPoints()
-		stats, _ := r.fsm.AllTopicStats()
-		topics := r.topics.View()
-		for id := range stats.Len() {
-			name := topics.Name(id)
-			if topics.First(id) <= stats.At(id).LastSeq && f.Match(name) && !yield(Topic{name, *stats.At(id), trimPoints.OfTopic(id, name)}) {
-				return
-			}
+	l := &TopicList{filters: f, trimPoints: r.fsm.TrimPoints()}
+	l.stats, _ = r.fsm.AllTopicStats()
+	l.names = r.topics.View()
+	return l, nil
+}
+
+// Len returns a number that is higher than all IDs.
+func (l *TopicList) Len() uint32 { return l.stats.Len() }
+
+// At returns the topic that has an ID below Len, and reports whether it is in the list.
+func (l *TopicList) At(id uint32) (Topic, bool) {
+	name, stats := l.names.Name(id), l.stats.At(id)
+	if l.names.First(id) > stats.LastSeq || !l.filters.Match(name) {
+		return Topic{}, false
+	}
+	return Topic{name, *stats, l.trimPoints.OfTopic(id, name)}, true
+}
+
+// All ranges over the topics, in no particular order.
+func (l *TopicList) All(yield func(Topic) bool) {
+	for id := range l.Len() {
+		if t, ok := l.At(id); ok && !yield(t) {
+			return
 		}
-	}, nil
+	}
 }
 
 // replayProgress describes how much of the log a starting node has applied.

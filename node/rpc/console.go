@@ -231,7 +231,7 @@ func (s *Server) BrowseTopics(ctx context.Context, q *api.BrowseTopicsRequest) (
 	if err != nil {
 		return nil, err
 	}
-	topics, err := s.Replica.EachTopic(filters...)
+	topics, err := s.Replica.TopicList(filters...)
 	if err != nil {
 		return nil, err
 	}
@@ -258,12 +258,12 @@ func (s *Server) GetLayout(ctx context.Context, _ *api.GetLayoutRequest) (*api.G
 
 // compareSplits returns a layout.Picture of all topics, as JSON.
 func (s *Server) compareSplits() ([]byte, error) {
-	topics, err := s.Replica.EachTopic("**")
+	topics, err := s.Replica.TopicList("**")
 	if err != nil {
 		return nil, err
 	}
-	var volumes []compactor.Volume
-	for t := range topics {
+	volumes := make([]compactor.Volume, 0, topics.Len())
+	for t := range topics.All {
 		volumes = append(volumes, compactor.Volume{Topic: t.Name, Bytes: t.Bytes, Messages: t.Messages})
 	}
 	tree := compactor.NewTree(volumes)
