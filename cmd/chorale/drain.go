@@ -12,6 +12,7 @@ import (
 	"chorale/api"
 	"chorale/client"
 	"chorale/cmd/cli"
+	"chorale/internal/wait"
 
 	"github.com/spf13/cobra"
 )
@@ -21,20 +22,29 @@ answers pending publishes, sends its subscribers to other nodes, and exits. It s
 member and resumes where it left off when you start it again. To take a node out of the
 cluster, use "chorale members remove".
 
-The cluster refuses to drain a node if the other voters can't form a majority. The command
-waits up to 30 seconds for the node to exit.`
+The cluster refuses to drain a node if the other voters can't form a majority. That can
+also happen for a moment after another node has restarted, so use --wait in scripts. The
+command then waits up to 30 seconds for the node to exit.`
 
 func newDrainCmd() *cobra.Command {
-	cmd := &cobra.Command{Use: "drain ID", Short: "Stop a node for maintenance", Long: drainLong, Example: "  chorale drain n2"}
-	var m membersCmd
+	cmd := &cobra.Command{
+		Use: "drain ID", Short: "Stop a node for maintenance", Long: drainLong, Example: "  chorale drain n2\n  chorale drain n2 --wait 1m",
+	}
+	var m drainCmd
+	cmd.Flags().Var(cli.DurationOrZero(&m.wait), "wait", "if the cluster refuses, keep trying for this long")
 	return m.nodeCommand(cmd, m.drain)
+}
+
+type drainCmd struct {
+	membersCmd
+	wait time.Duration
 }
 
 // endTimeout limits the wait for a drained node to exit. It is longer than the default --shutdown-timeout.
 const endTimeout = 30 * time.Second
 
 // drain finds the node's address in the list of members, sends the request directly to that node, and waits for it to exit.
-func (m *membersCmd) drain(cmd *cobra.Command, c *client.Client, args []string) error {
+func (m *drainCmd) drain(cmd *cobra.Command, c *client.Client, args []string) error {
 	list, err := listMembers(cmd.Context(), c)
 	if err != nil {
 		return err
@@ -52,7 +62,7 @@ func (m *membersCmd) drain(cmd *cobra.Command, c *client.Client, args []string) 
 		return err
 	}
 	defer node.Close()
-	drained, err := cli.Call(cmd.Context(), node, api.ClusterClient.Drain, &api.DrainRequest{NodeId: n.NodeId})
+	drained, err := m.ask(cmd, node, n.NodeId)
 	if err != nil {
 		return err
 	}
@@ -64,6 +74,25 @@ func (m *membersCmd) drain(cmd *cobra.Command, c *client.Client, args []string) 
 		return err
 	}
 	return m.report(cmd, n.NodeId, "has stopped. It is still a member")
+}
+
+// ask tells a node to drain. It repeats a refused request until --wait is over, but only once a second, because the audit log
+// records each one.
+func (m *drainCmd) ask(cmd *cobra.Command, node *client.Client, id string) (*api.DrainResponse, error) {
+	ctx, end := cmd.Context(), time.Now().Add(m.wait)
+	for first := true; ; first = false {
+		late := !time.Now().Before(end)
+		drained, err := cli.Call(ctx, node, api.ClusterClient.Drain, &api.DrainRequest{NodeId: id})
+		if late || !errors.Is(err, client.ErrRefused) {
+			return drained, err
+		}
+		if first {
+			fmt.Fprintf(cmd.ErrOrStderr(), "%v\nTrying again for up to %v.\n", err, m.wait)
+		}
+		if !wait.Sleep(ctx, min(time.Second, time.Until(end))) {
+			return nil, err
+		}
+	}
 }
 
 // hasEnded reports whether the node has closed its gossip port (its last step) and the other nodes have noticed.
