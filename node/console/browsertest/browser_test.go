@@ -27,7 +27,7 @@ import (
 // browser is a tab of Chromium. Its methods report to the test t.
 type browser struct {
 	*rod.Page
-	t    *testing.T
+	t    testing.TB
 	site string // the address of the console
 	axe  string // the source of axe-core
 
@@ -37,7 +37,7 @@ type browser struct {
 	mistakes []string // exceptions, violations of the content security policy, and requests to other hosts
 }
 
-func startBrowser(t *testing.T, site string) *browser {
+func startBrowser(t testing.TB, site string) *browser {
 	path, err := exec.LookPath("chromium")
 	must(t, err)
 	l := launcher.New().Bin(path).Leakless(false).NoSandbox(true).UserDataDir(t.TempDir()).Set("ignore-certificate-errors").
@@ -127,10 +127,18 @@ func (b *browser) open(page string, parameters ...string) {
 
 func (b *browser) until(what string, done func() bool) {
 	b.t.Helper()
+	defer b.logSlow(what, time.Now())
 	ctx, cancel := context.WithTimeout(b.t.Context(), *patience)
 	defer cancel()
-	if !wait.Until(ctx, 200*time.Millisecond, done) {
+	if !wait.Until(ctx, 50*time.Millisecond, done) {
 		b.t.Fatalf("%s never came. The page says:\n%.3000s", what, b.text("body"))
+	}
+}
+
+// logSlow shows where the time of a run goes.
+func (b *browser) logSlow(what string, start time.Time) {
+	if b.t.Helper(); time.Since(start) > 2*time.Second {
+		b.t.Logf("%.0f s for %s", time.Since(start).Seconds(), what)
 	}
 }
 
@@ -139,11 +147,15 @@ func (b *browser) text(selector string) string {
 	return strings.Join(strings.Fields(b.MustEval(`(s) => document.querySelector(s)?.innerText ?? ""`, selector).Str()), " ")
 }
 
-// see waits until an element has a text. "..." stands for anything.
+// has reports whether an element has a text. "..." stands for anything.
+func (b *browser) has(selector, text string) bool {
+	return regexp.MustCompile(strings.ReplaceAll(regexp.QuoteMeta(text), `\.\.\.`, ".*")).MatchString(b.text(selector))
+}
+
+// see waits until an element has a text.
 func (b *browser) see(selector, text string) {
 	b.t.Helper()
-	pattern := regexp.MustCompile(strings.ReplaceAll(regexp.QuoteMeta(text), `\.\.\.`, ".*"))
-	b.until(fmt.Sprintf("%q in %s", text, selector), func() bool { return pattern.MatchString(b.text(selector)) })
+	b.until(fmt.Sprintf("%q in %s", text, selector), func() bool { return b.has(selector, text) })
 }
 
 // control waits for an enabled control whose label begins with a text.
@@ -160,7 +172,32 @@ func (b *browser) control(label string) (e *rod.Element) {
 
 func (b *browser) click(label string) {
 	b.t.Helper()
-	b.control(label).MustClick()
+	// A refresh can replace or disable the control, and then rod would wait for it forever.
+	b.until("a click on "+label, func() bool {
+		e := b.control(label)
+		impatient := e.Timeout(5 * time.Second)
+		defer impatient.CancelTimeout()
+		if impatient.Hover() != nil || !e.MustEval(`() => this.matches(":hover:not(:disabled)")`).Bool() {
+			return false
+		}
+		must(b.t, b.Mouse.Click(proto.InputMouseButtonLeft, 1))
+		return true
+	})
+}
+
+// ask opens a dialog until it has a text. A dialog doesn't refresh, and a slow node can miss the call that fills it.
+func (b *browser) ask(label, text string) {
+	b.t.Helper()
+	b.until(fmt.Sprintf("%q in the dialog", text), func() bool {
+		b.click(label)
+		b.until("the consequences", func() bool { return b.MustHas("dialog :is(ul, .notice)") })
+		if b.has("dialog", text) {
+			return true
+		}
+		b.t.Logf("the dialog says: %s", b.text("dialog"))
+		b.click("Cancel")
+		return false
+	})
 }
 
 func (b *browser) fill(label, text string) {
@@ -190,18 +227,25 @@ func (b *browser) findings() (out []string) {
 	return out
 }
 
+// setView sets the width and the theme, and waits until the page fits.
+func (b *browser) setView(width int, theme string) {
+	b.t.Helper()
+	b.MustSetViewport(width, 900, 1, false)
+	must(b.t, proto.EmulationSetEmulatedMedia{Features: []*proto.EmulationMediaFeature{{Name: "prefers-color-scheme", Value: theme}}}.Call(b))
+	b.until("a page without a horizontal scrollbar", func() bool {
+		return b.MustEval(`() => document.documentElement.scrollWidth <= innerWidth`).Bool()
+	})
+}
+
 // audit checks the page on a desktop and a phone, in both themes: axe-core must find nothing, and nothing may stick out.
 func (b *browser) audit(name string) {
 	b.t.Helper()
+	defer b.logSlow("the audit of "+name, time.Now())
 	_, err := proto.RuntimeEvaluate{Expression: b.axe}.Call(b)
 	must(b.t, err)
 	for _, width := range []int{400, 1400} {
 		for _, theme := range []string{"dark", "light"} {
-			b.MustSetViewport(width, 900, 1, false)
-			must(b.t, proto.EmulationSetEmulatedMedia{Features: []*proto.EmulationMediaFeature{{Name: "prefers-color-scheme", Value: theme}}}.Call(b))
-			b.until("a page without a horizontal scrollbar", func() bool {
-				return b.MustEval(`() => document.documentElement.scrollWidth <= innerWidth`).Bool()
-			})
+			b.setView(width, theme)
 			view := fmt.Sprintf("%s-%d-%s", name, width, theme)
 			for _, finding := range b.findings() {
 				b.t.Errorf("%s: %s", view, finding)

@@ -19,6 +19,8 @@ import (
 var (
 	binary      = flag.String("chorale", "", "the chorale binary")
 	topicCount  = flag.Int("topics", 200_000, "how many topics of the sample stream to publish, at least 20,000")
+	stream      = flag.String("stream", "../../../testdata/forge.tsv.zst", "the sample stream, or a longer one that begins with it")
+	pictures    = flag.String("pictures", "", "save the pictures for the documents in this directory")
 	patience    = flag.Duration("patience", 5*time.Minute, "how long to wait for a page before failing")
 	screenshots = flag.String("screenshots", "", "save a picture of each page in this directory")
 )
@@ -26,7 +28,7 @@ var (
 // markup tries to run a script, and to break out of an attribute, a script and an address. It is valid as a topic's level.
 const markup = `"'><img src=x onerror=hacked=1><!--<script>hacked=1&amp;#?%zz`
 
-func must(t *testing.T, err error) {
+func must(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
@@ -41,10 +43,12 @@ type cluster struct {
 	npm       int // messages in npm-cli/**
 }
 
-func startCluster(t *testing.T) *cluster {
-	// Small files and snapshots give a small stream its stores, and make a new node copy files.
-	nodes, err := procs.New(*binary, t.TempDir(), 3, "--election-timeout", "2s",
-		"--tip-size", "4MiB", "--segment-size", "1MiB", "--store-size", "256KiB", "--snapshot-size", "8MiB")
+// startCluster starts three nodes with the given flags, and publishes the sample stream.
+func startCluster(t testing.TB, flags ...string) *cluster {
+	if *binary == "" {
+		t.Skip("run make console")
+	}
+	nodes, err := procs.New(*binary, t.TempDir(), 3, append(flags, "--election-timeout", "2s")...)
 	must(t, err)
 	t.Cleanup(func() {
 		if nodes.Stop(); t.Failed() {
@@ -60,23 +64,14 @@ func startCluster(t *testing.T) *cluster {
 	c.publisher, err = c.client.Publisher(client.PublisherOptions{})
 	must(t, err)
 	c.publishSample(t)
-	c.publish(t, markup+"/"+markup+"/</script>", strings.Repeat(markup, 10_000))
-	c.publish(t, markup+"/"+markup+"/json", fmt.Sprintf("{%q:[%[1]q]}", markup), client.Header{Key: markup, Value: []byte(markup)})
 	return c
 }
 
 // publishSample publishes the sample stream until it has topicCount topics. If it has too few, copies of its topics follow.
-func (c *cluster) publishSample(t *testing.T) {
-	f, err := os.Open("../../../testdata/forge.tsv.zst")
+func (c *cluster) publishSample(t testing.TB) {
+	f, err := os.Open(*stream)
 	must(t, err)
 	defer f.Close()
-	send := func(topic, payload string) {
-		must(t, c.publisher.PublishFunc(t.Context(), client.Message{Topic: topic, Payload: []byte(payload)}, func(_ client.Ack, err error) {
-			if err != nil {
-				t.Error(err)
-			}
-		}))
-	}
 	var names []string
 	seen := map[string]bool{}
 	for line, err := range tsv.Lines(f) {
@@ -86,24 +81,33 @@ func (c *cluster) publishSample(t *testing.T) {
 			}
 			seen[line.Topic], names = true, append(names, line.Topic)
 		}
-		if send(line.Topic, line.Short); strings.HasPrefix(line.Topic, "npm-cli/") {
+		if c.send(t, line.Topic, line.Short); strings.HasPrefix(line.Topic, "npm-cli/") {
 			c.npm++
 		}
 	}
 	for i := len(names); i < *topicCount; i++ {
-		send(strings.Replace(names[i%len(names)], "/", fmt.Sprintf("-%d/", 1+i/len(names)), 1), "a copy")
+		c.send(t, strings.Replace(names[i%len(names)], "/", fmt.Sprintf("-%d/", 1+i/len(names)), 1), "a copy")
 	}
 	must(t, c.publisher.Flush(t.Context()))
 }
 
-func (c *cluster) publish(t *testing.T, topic, payload string, headers ...client.Header) {
+// send publishes a message without waiting for its acknowledgement.
+func (c *cluster) send(t testing.TB, topic, payload string) {
+	must(t, c.publisher.PublishFunc(t.Context(), client.Message{Topic: topic, Payload: []byte(payload)}, func(_ client.Ack, err error) {
+		if err != nil {
+			t.Error(err)
+		}
+	}))
+}
+
+func (c *cluster) publish(t testing.TB, topic, payload string, headers ...client.Header) {
 	t.Helper()
 	_, err := c.publisher.Publish(t.Context(), client.Message{Topic: topic, Payload: []byte(payload), Headers: headers}).Wait(t.Context())
 	must(t, err)
 }
 
 // token creates a token and returns its secret.
-func (c *cluster) token(t *testing.T, name string, rights *api.Rights) (secret string) {
+func (c *cluster) token(t testing.TB, name string, rights *api.Rights) (secret string) {
 	must(t, c.client.Access(t.Context(), func(ctx context.Context, a api.AccessClient) error {
 		r, err := a.CreateToken(ctx, &api.CreateTokenRequest{Name: name, Rights: rights})
 		secret = r.GetSecret()
@@ -112,15 +116,26 @@ func (c *cluster) token(t *testing.T, name string, rights *api.Rights) (secret s
 	return secret
 }
 
-// subscribeAs opens a subscription with a token. Nothing reads from it.
-func (c *cluster) subscribeAs(t *testing.T, secret, filter string) {
-	o, err := c.Nodes[1].ClientOptions()
+// slowToken creates a token that may read everything, but only 1,000 bytes per second.
+func (c *cluster) slowToken(t testing.TB, name string) (secret string) {
+	secret = c.token(t, name, &api.Rights{Subscribe: []string{"**"}})
+	must(t, c.client.Access(t.Context(), func(ctx context.Context, a api.AccessClient) error {
+		_, err := a.SetQuota(ctx, &api.Quota{Token: name, ReadBytesPerSecond: 1000})
+		return err
+	}))
+	return secret
+}
+
+// subscribeAs opens a subscription with a token, until the test ends.
+func (c *cluster) subscribeAs(t testing.TB, n *procs.Node, secret string, filters ...string) *client.Subscription {
+	o, err := n.ClientOptions()
 	must(t, err)
 	o.Token, o.Fixed = secret, true
-	conn, err := client.Dial([]string{c.Nodes[1].API}, o)
+	conn, err := client.Dial([]string{n.API}, o)
 	must(t, err)
 	t.Cleanup(func() { conn.Close() })
-	s, err := conn.Subscribe(t.Context(), client.SubscribeOptions{Filters: []string{filter}})
+	s, err := conn.Subscribe(t.Context(), client.SubscribeOptions{Filters: filters})
 	must(t, err)
 	t.Cleanup(func() { s.Close() })
+	return s
 }

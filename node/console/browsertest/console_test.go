@@ -10,9 +10,11 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"syscall"
 	"testing"
 
 	"chorale/api"
+	"chorale/client"
 
 	"github.com/go-rod/rod/lib/input"
 )
@@ -25,10 +27,8 @@ type visit struct {
 }
 
 func TestConsole(t *testing.T) {
-	if *binary == "" {
-		t.Skip("run make console")
-	}
-	c := startCluster(t)
+	// Small files and snapshots give a small stream its stores, and make a new node copy files.
+	c := startCluster(t, "--tip-size", "4MiB", "--segment-size", "1MiB", "--store-size", "256KiB", "--snapshot-size", "8MiB")
 	v := visit{startBrowser(t, "https://"+c.Nodes[0].HTTP+"/"), c, c.token(t, "ops", &api.Rights{Admin: []string{"**"}})}
 	v.open("cluster")
 	v.see("h1", "Sign in")
@@ -47,11 +47,13 @@ func TestConsole(t *testing.T) {
 	v.step(t, "topics", v.topics)
 	v.step(t, "messages", v.messages)
 	v.step(t, "recovery", v.recovery)
+	v.publishMarkup(t) // before the node computes the layout, which it reuses
 	v.step(t, "layout", v.layout)
 	v.step(t, "split", v.split)
 	v.step(t, "markup", v.markup)
 	v.step(t, "forgery", v.forgery)
 	v.step(t, "retention", v.retention)
+	v.step(t, "backup", v.backup)
 	v.step(t, "team", v.team)
 	v.step(t, "causes", v.causes)
 	v.step(t, "members", v.members)
@@ -64,12 +66,10 @@ func (v visit) signIn(secret string) {
 
 // topics answers: which topic grows fastest?
 func (v visit) topics(t *testing.T) {
-	v.open("topics")
-	v.see(".tiles", "Topics")
-	t.Log(v.MustEval(`() => "first paint after " + performance.getEntriesByName("first-contentful-paint")[0]?.startTime +
-		" ms, topics after " + performance.getEntriesByType("resource").find((r) => r.name.includes("/v1/tree")).responseEnd + " ms"`))
 	v.until("the fastest topic", func() bool {
 		v.publish(t, "shop/video/frames", strings.Repeat("x", 100_000))
+		v.open("topics")
+		v.see(".tiles", "Topics")
 		return strings.HasPrefix(v.text(".ranking li"), "shop/video/frames")
 	})
 	v.audit("topics")
@@ -79,7 +79,7 @@ func (v visit) topics(t *testing.T) {
 	v.click("Name")
 	v.see("th[aria-sort=ascending]", "Name")
 	v.click("All topics")
-	v.see(".tiles", "Topics "+grouped(*topicCount+4)) // two with markup, shop/video/frames and _audit
+	v.see(".tiles", "Topics "+grouped(*topicCount+2)) // with shop/video/frames and _audit
 	v.fill("Search all", "VIDEO/FR")
 	v.press(input.Enter)
 	v.see("main", "Topics with “VIDEO/FR”...shop/video/frames")
@@ -128,17 +128,11 @@ func (v visit) messages(t *testing.T) {
 
 // recovery answers: which client is behind, and what would a filter cost?
 func (v visit) recovery(t *testing.T) {
-	reader := &api.Rights{Subscribe: []string{"**"}}
-	v.subscribeAs(t, v.token(t, "billing", reader), "shop/orders/**")
-	slow := v.token(t, "archive", reader)
-	must(t, v.client.Access(t.Context(), func(ctx context.Context, a api.AccessClient) error {
-		_, err := a.SetQuota(ctx, &api.Quota{Token: "archive", ReadBytesPerSecond: 1000})
-		return err
-	}))
-	v.subscribeAs(t, slow, "**")
+	v.subscribeAs(t, v.Nodes[1], v.token(t, "billing", &api.Rights{Subscribe: []string{"**"}}), "shop/orders/**")
+	v.subscribeAs(t, v.Nodes[1], v.slowToken(t, "archive"), "**")
 
 	v.open("cluster")
-	v.see(".problems", "1 subscription is behind token archive")
+	v.see(".problems", "1 subscription is behind The subscription of token archive")
 	v.audit("cluster")
 	v.click("1 subscription is behind")
 	v.see("tbody", "token archive...on n2...Behind Its read quota is used up...token billing...shop/orders/** Live")
@@ -154,6 +148,11 @@ func (v visit) recovery(t *testing.T) {
 
 func (v visit) layout(t *testing.T) {
 	v.open("layout")
+	if *topicCount > 100_000 {
+		v.see("main", "keeps one processor of n1 busy")
+		v.audit("layout-offer")
+		v.click("Compare the splits")
+	}
 	v.useSplits("layout")
 	v.see(".card + .card .u-legend", "n1...×n2...×n3...×")
 }
@@ -194,12 +193,18 @@ func (v visit) seeMarkup(selector string) {
 	}
 }
 
+func (v visit) publishMarkup(t *testing.T) {
+	v.publish(t, markup+"/"+markup+"/</script>", strings.Repeat(markup, 10_000))
+	v.publish(t, markup+"/"+markup+"/json", fmt.Sprintf("{%q:[%[1]q]}", markup), client.Header{Key: markup, Value: []byte(markup)})
+}
+
 func (v visit) markup(t *testing.T) {
 	subtree := markup + "/" + markup + "/**"
 	v.open("topics", "order", "name")
 	v.click(markup)
 	v.seeMarkup(".crumbs")
 	v.seeMarkup("tbody")
+	v.audit("markup")
 	v.click("Read them")
 	v.see(".messages", "/json")
 	v.click("#")
@@ -208,10 +213,12 @@ func (v visit) markup(t *testing.T) {
 	v.open("topics", "search", markup)
 	v.seeMarkup("tbody")
 
-	v.subscribeAs(t, v.operator, subtree)
+	v.subscribeAs(t, v.Nodes[1], v.slowToken(t, "slow"), subtree, "npm-cli/**", "ansible/**")
+	v.open("cluster")
+	v.seeMarkup(".problems")
 	v.open("recovery", "filter", subtree, "search", markup)
 	v.seeMarkup("tbody")
-	v.open("layout")
+	v.open("layout", "compare", "yes")
 	v.seeMarkup(".treemap")
 	v.open("operate")
 	v.fill("Filter", subtree)
@@ -294,6 +301,20 @@ func (v visit) retention(t *testing.T) {
 	v.see("dialog", "was removed")
 }
 
+// backup runs the command that the page shows.
+func (v visit) backup(t *testing.T) {
+	v.open("operate")
+	v.see("main", "The audit log shows no backup...chorale backup")
+	paths := strings.NewReplacer("/backup/chorale", t.TempDir(), "chorale-certs", string(v.Certs))
+	command := exec.Command(*binary, strings.Fields(paths.Replace(v.text("pre")))[1:]...)
+	command.Env = append(os.Environ(), "CHORALE_TOKEN="+v.operator)
+	if out, err := command.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %v: %s", command, err, out)
+	}
+	v.open("operate")
+	v.see("main", "The last backup started...ago, by token ops")
+}
+
 func (v visit) team(t *testing.T) {
 	v.open("topics")
 	v.click("Sign out")
@@ -342,6 +363,15 @@ func (v visit) causes(t *testing.T) {
 
 // members answers: which node lags and why, and how do I remove a node safely?
 func (v visit) members(t *testing.T) {
+	v.open("cluster")
+	v.see("tbody", "n3 ...Ready")
+	must(t, v.Nodes[2].Signal(syscall.SIGSTOP))
+	v.publish(t, "filler", "x")
+	v.see("main", "n3 ...paused...It last answered...up to ...message")
+	v.audit("cluster-paused")
+	must(t, v.Nodes[2].Signal(syscall.SIGCONT))
+	v.see("tbody", "n1 ...Ready...n2 ...Ready...n3 ...Ready")
+
 	for range 40 { // makes the leader cut its log, so that a new node must copy files
 		v.publish(t, "filler", strings.Repeat("x", 1<<19))
 	}
@@ -355,8 +385,7 @@ func (v visit) members(t *testing.T) {
 	v.audit("cluster-lagging")
 
 	v.click("Operate")
-	v.click("Remove: n4")
-	v.see("dialog", "n4 leaves the cluster for good...3 of 3 voters would run")
+	v.ask("Remove: n4", "n4 leaves the cluster for good...3 of 3 voters would run")
 	v.fill("Type n4", "n4")
 	v.click("Remove")
 	v.see("dialog", "n4 was removed")
@@ -371,15 +400,13 @@ func (v visit) members(t *testing.T) {
 	v.see("dialog", id+" is the leader")
 	v.click("Close")
 
-	v.click("Drain: n3")
-	v.see("dialog", "2 of 3 voters would run...One more failure would stop it")
+	v.ask("Drain: n3", "2 of 3 voters would run...One more failure would stop it")
 	v.click("Drain")
 	v.see("dialog", "n3 is stopping")
 	v.click("Close")
 	_, err = v.Nodes[2].AwaitExit(t.Context())
 	must(t, err)
-	v.click("Drain: n2")
-	v.see("dialog", "This isn't safe now: 1 of 3 voters would run")
+	v.ask("Drain: n2", "This isn't safe now: 1 of 3 voters would run")
 	v.click("Cancel")
 	v.click("Cluster")
 	v.see(".problems", "n3 was drained...One more failure stops the cluster")

@@ -7,9 +7,11 @@ replace chorale => ../../..
 require (
 	chorale v0.0.0-00010101000000-000000000000
 	github.com/go-rod/rod v0.116.2
+	github.com/prometheus/procfs v0.22.0
 )
 
 require (
+	github.com/HdrHistogram/hdrhistogram-go v1.4.0 // indirect
 	github.com/klauspost/compress v1.20.4 // indirect
 	github.com/ysmood/fetchup v0.2.3 // indirect
 	github.com/ysmood/goob v0.4.0 // indirect

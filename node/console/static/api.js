@@ -43,9 +43,9 @@ export const visible = () => new Promise(requestAnimationFrame);
 export const failure = (error) => notice("bad", error.message.replace(/^denied: /, "").replace(/^./, (c) => c.toUpperCase()));
 
 // refreshing returns an element that shows the result of render, and renders again every few seconds until the signal is
-// aborted. It waits longer if render is slow, which limits the load on the node. The event "refresh" ends the wait.
+// aborted. pause gets the seconds that render took, and returns the seconds to wait. The event "refresh" ends the wait.
 // After an error, the old content stays, dimmed.
-export function refreshing(signal, render, seconds = 3) {
+export function refreshing(signal, render, pause = () => 3) {
   const trouble = h("div"), content = h("div.stack", h("p.empty.loading", "Loading…"));
   const element = h("div.stack", trouble, content);
   (async () => {
@@ -61,7 +61,7 @@ export function refreshing(signal, render, seconds = 3) {
         content.querySelector(".loading")?.remove();
       }
       content.classList.toggle("stale", trouble.hasChildNodes());
-      await Promise.race([woken, sleep(Math.max(1000 * seconds, Math.min(10 * (performance.now() - start), 10_000 * seconds)))]);
+      await Promise.race([woken, sleep(1000 * pause((performance.now() - start) / 1000))]);
       removeEventListener("refresh", wake);
       await visible();
     }

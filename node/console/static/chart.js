@@ -11,9 +11,11 @@ const darkTheme = matchMedia("(prefers-color-scheme: dark)");
 const palette = ["#4c7cf3", "#d9730d", "#12a17c", "#c255c9", "#d6455d", "#8a8f1f", "#2a9bc4"];
 
 // watchCluster returns a function that loads the overview of the cluster, with the samples of the last hour. It asks only
-// for new samples, and remembers those of a node that stops answering.
+// for new samples, and remembers those of a node that stops answering. A node's field lastSeen has the time and the newest
+// seq of its last answer, if there was one.
 export function watchCluster(signal) {
   const known = new Map(); // the samples of each node, by time
+  const seen = new Map();
   let loaded = 0;
   return async () => {
     const now = Date.now() / 1000;
@@ -25,6 +27,8 @@ export function watchCluster(signal) {
       [...samples.keys()].slice(0, -hour / sampleSeconds).forEach((time) => samples.delete(time));
       known.set(id, samples);
       node.samples = [...samples.values()];
+      if (node.status) seen.set(id, { time: Date.now(), seq: node.status.last_seq });
+      node.lastSeen = seen.get(id);
     }
     return cluster;
   };
@@ -59,7 +63,7 @@ export function chart({ title, about, value, format, tick = format }, signal) {
       cursor: { y: false, drag: { x: false }, sync: { key: "page" } },
       scales: { x: { range: (_, first, last) => [Math.min(first, last - 60), last] }, y: { range: (_, __, most) => [0, most * 1.15 || 1] } },
       axes: [
-        { ...axis, size: 28, space: 90, grid: { show: false }, values: (_, ticks, __, ___, step) => ticks.map((t) => clock(t, step)) },
+        { ...axis, size: 28, gap: 10, space: 90, grid: { show: false }, values: (_, ticks, __, ___, step) => ticks.map((t) => clock(t, step)) },
         { ...axis, size: 58, space: 35, values: (_, ticks) => ticks.map((t) => tick(t)) },
       ],
       series: [

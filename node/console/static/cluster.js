@@ -4,7 +4,7 @@ import { get, refreshing } from "./api.js";
 import { chart, watchCluster } from "./chart.js";
 import { card, h, meter, notice, soft, table, tiles } from "./dom.js";
 import { ago, bytes, compact, count, digits, duration, plural, sum } from "./format.js";
-import { lag, majority, members, problems, role, stateBadge, voters } from "./health.js";
+import { lag, lagSince, majority, members, problems, role, stateBadge, voters } from "./health.js";
 
 const perSecond = { format: (n) => `${digits(n)}/s`, tick: compact };
 
@@ -38,12 +38,12 @@ function totals(cluster) {
   const newest = running.map((node) => node.samples.at(-1)).filter(Boolean);
   const median = (kind) => {
     const slowest = Math.max(0, ...newest.map((sample) => sample[kind]?.median_seconds ?? 0));
-    return slowest > 0 ? `median ${duration(slowest)}` : "idle";
+    return slowest > 0 ? `median latency ${duration(slowest)}` : "idle";
   };
   return tiles(
     ["Published", `${digits(samples.at(-1)?.publish_rate ?? 0)}/s`, median("ack")],
     ["Delivered", `${digits(sum(newest, (s) => s.delivery_rate))}/s`, `to ${plural(sum(newest, (s) => s.subscriptions), "subscription")}`],
-    ["Messages", count(status.last_seq), status.last_seq > 0 && `the last ${ago(status.last_time)}`],
+    ["Messages", count(status.last_seq), status.last_seq > 0 && `newest ${ago(status.last_time)}`],
     ["Topics", count(status.topics), `in ${plural(status.partitions, "partition")}`],
     ["On each disk", bytes(status.history.bytes), `in ${plural(status.history.segments + status.history.stores, "data file")}`],
   );
@@ -60,7 +60,7 @@ function nodeTable(cluster) {
     { title: "Node", cell: ({ member }) => [h("strong", member.node_id), " ", soft(member.node_id === cluster.node_id ? "this node" : member.http_address)] },
     { title: "State", cell: (node) => stateBadge(cluster, node) },
     { title: "Role", cell: role },
-    { title: "Lag", cell: known(lacking) },
+    { title: "Lag", cell: (node) => (node.status || !node.lastSeen ? known(lacking)(node) : `up to ${plural(lagSince(cluster, node), "message")}`) },
     { title: "Disk", cell: known(({ disk }) => gauge(1 - disk.free_bytes / (disk.total_bytes || 1), `${bytes(disk.free_bytes)} free`)) },
     { title: "Tip (in memory)", cell: known(({ tip }) => gauge(tip.bytes / tip.capacity_bytes, `${bytes(tip.bytes)} of ${bytes(tip.capacity_bytes)}`)) },
     { title: "Version", cell: (node) => node.status?.version || node.member.version || soft("unknown") },

@@ -86,8 +86,8 @@ export const tiles = (...figures) =>
   h("dl.tiles", figures.map(([label, value, remark]) => h("div", h("dt", label), h("dd.figure", value), remark && h("dd.soft", remark))));
 
 // table shows a row for each item. A column has a title, a function cell(item), and optionally a kind: "number" aligns it
-// right, and "minor" hides it on a phone. Its field head replaces the title in the header, and sorted is its aria-sort.
-// On a phone, each row becomes a block of labelled values, unless the table's kind is "compact".
+// right, "minor" hides it on a phone, and "actions" is for buttons. Its field head replaces the title in the header, and
+// sorted is its aria-sort. On a phone, each row becomes a block of labelled values, unless the table's kind is "compact".
 export function table(columns, items, kind = "stacked") {
   const head = (c) => h(`th.${c.kind ?? ""}`, { scope: "col", "aria-sort": c.sorted }, c.head ?? c.title);
   const row = (item) => h("tr", columns.map((c) => h(`td.${c.kind ?? ""}`, { "data-title": c.title }, c.cell(item))));

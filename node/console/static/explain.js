@@ -57,7 +57,7 @@ function group(kind, parts, share) {
     h("h3", title), soft(meaning),
     h("div.ranges", files > 0 ? runs.map(squares) : meter(messages / span(parts))),
     h("span", h("strong", count(messages)), ` of ${plural(span(parts), "message")}`),
-    files > 0 && soft(`${count(sum(parts, (p) => p.files_read))} of ${plural(files, "file")}, ${bytes(sum(parts, (p) => p.read_bytes))} with indexes`),
+    files > 0 && soft(`${count(sum(parts, (p) => p.files_read))} of ${plural(files, "file")} read, ${bytes(sum(parts, (p) => p.read_bytes))} from disk`),
     soft(`#${parts[0].first_seq} to #${parts.at(-1).last_seq}`));
 }
 

@@ -1,7 +1,7 @@
 // What the overview of the cluster means: which nodes count, and what is wrong.
 
 import { badge, link } from "./dom.js";
-import { bytes, count, duration, plural } from "./format.js";
+import { ago, bytes, count, duration, plural } from "./format.js";
 
 // members leaves out the nodes that were removed or haven't joined yet, except for the one that answered.
 export const members = (cluster) => cluster.nodes.filter((node) => node.member.role !== "none" || node.status);
@@ -14,8 +14,13 @@ export const majority = (voterCount) => Math.floor(voterCount / 2) + 1;
 // a node lags at all.
 export function lag(cluster, { member, status }) {
   if (member.caught_up || member.leader) return 0;
-  return Math.max(...cluster.nodes.map((node) => node.status?.last_seq ?? 0)) - status.last_seq;
+  return newestSeq(cluster) - status.last_seq;
 }
+
+// lagSince returns how many messages a silent node lacks, unless it has received some since its last answer.
+export const lagSince = (cluster, { lastSeen }) => Math.max(0, newestSeq(cluster) - lastSeen.seq);
+
+const newestSeq = (cluster) => Math.max(...cluster.nodes.map((node) => node.status?.last_seq ?? 0));
 
 export function role({ member }) {
   if (member.role === "voter") return member.leader ? "Leader" : "Voter";
@@ -42,14 +47,14 @@ export function problems(cluster, subscriptions) {
   if (subscriptions.behind > 0) {
     const [worst] = subscriptions.subscriptions;
     all.push(problem("warn", `${plural(subscriptions.behind, "subscription")} ${subscriptions.behind > 1 ? "are" : "is"} behind`,
-      `${worst.client} at ${worst.address} lags by ${plural(worst.lag, "message")} on ${worst.filters[0]}.`, link("recovery")));
+      `The subscription of ${worst.client} (${worst.address}) to ${worst.filters[0]} lags by ${plural(worst.lag, "message")}.`, link("recovery")));
   }
   return all.sort((a, b) => (b.tone === "bad") - (a.tone === "bad"));
 }
 
 function* nodeProblems(cluster, node) {
   const { member, status } = node, id = member.node_id;
-  if (!status) return yield absence(member);
+  if (!status) return yield absence(node);
   const { disk, scrub, history } = status;
   if (status.not_ready) yield problem("bad", `${id} isn't ready`, `It says: ${status.not_ready}.`);
   if (lag(cluster, node) > 0) yield problem("warn", `${id} lags by ${plural(lag(cluster, node), "message")}`, causeOfLag(cluster, status));
@@ -72,8 +77,9 @@ function* nodeProblems(cluster, node) {
   }
 }
 
-function absence({ node_id: id, gossip }) {
-  const next = "It falls behind until it is back. If it is lost for good, remove it.";
+function absence({ member: { node_id: id, gossip }, lastSeen }) {
+  const since = lastSeen ? `It last answered ${ago(lastSeen.time)}. ` : "";
+  const next = `${since}It falls behind until it is back. If it is lost for good, remove it.`;
   const [title, cause] = {
     drained: ["was drained", "An operator stopped it for maintenance."],
     left: ["was stopped", "Its process was told to end."],

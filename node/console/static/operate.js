@@ -1,17 +1,18 @@
 // The Operate page: members, retention and backups.
 
 import { get, post, refreshing } from "./api.js";
+import { backupCard } from "./backup.js";
 import { confirmChange } from "./confirm.js";
-import { card, h, notice, soft, table, update } from "./dom.js";
-import { bytes, plural } from "./format.js";
+import { card, h, notice, soft, table } from "./dom.js";
+import { plural } from "./format.js";
 import { majority, members, role, stateBadge, voters } from "./health.js";
 import { retentionCard } from "./retention.js";
 
 export function operatePage({ caller, signal }) {
-  const backup = h("div.stack");
+  const backup = backupCard(caller, signal);
   const render = async () => {
     const cluster = await get("cluster", {}, signal);
-    update(backup, backupAdvice(cluster));
+    backup.draw(cluster);
     return memberTable(cluster, caller);
   };
   return [
@@ -20,7 +21,7 @@ export function operatePage({ caller, signal }) {
       refreshing(signal, render),
       h("p.about", "To add a node, start it with an empty data directory and ", h("code", "--join"), ". It copies the data, and then it votes.")),
     retentionCard(caller, signal),
-    card("Backup", null, backup),
+    backup.element,
   ];
 }
 
@@ -34,7 +35,7 @@ function memberTable(cluster, caller) {
     { title: "Node", cell: ({ member }) => [h("strong", member.node_id), " ", soft(member.api_address)] },
     { title: "State", cell: (node) => stateBadge(cluster, node) },
     { title: "Role", cell: role },
-    { title: "Changes", kind: "whole", cell: buttons },
+    { title: "Changes", kind: "actions", cell: buttons },
   ], members(cluster));
 }
 
@@ -115,14 +116,4 @@ function tolerance(list, stopping) {
   if (running < needed) throw new Error(`this isn't safe now: ${state}. Start or add other nodes first.`);
   if (running === needed) return h("strong", `${state}. One more failure would stop it.`);
   return `${state}. It would survive ${plural(running - needed, "more failure")}.`;
-}
-
-function backupAdvice(cluster) {
-  const { member, status } = cluster.nodes.find((node) => node.member.node_id === cluster.node_id), { history } = status;
-  return [
-    h("p", `A first backup copies ${bytes(history.bytes)} in ${plural(history.segments + history.stores, "data file")}, and the newest messages,
-      tokens and policies. Later ones copy only new files. Publishing goes on meanwhile. Run this on the machine that will keep the backup:`),
-    h("pre.payload", { tabindex: 0 }, h("code", `chorale backup /backup/chorale --addr ${member.api_address}`)),
-    h("p.about", "Backups aren't encrypted. ", h("code", "chorale restore"), " creates a new cluster from one."),
-  ];
 }

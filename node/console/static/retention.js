@@ -14,10 +14,10 @@ export function retentionCard(caller, signal) {
       h("button", { "aria-label": `Remove the policy for ${filter}`, disabled: !isAdmin, onclick: () => askToRemove(filter) }, "Remove");
     return all.length === 0 ? empty("There is no policy, so all messages are kept.") : table([
       { title: "Filter", cell: (p) => h("span.topic", p.filter) },
-      { title: "Age", cell: (p) => limit(p.max_age / 1e9, duration) },
-      { title: "Size", cell: (p) => limit(p.max_bytes, bytes) },
-      { title: "Messages per topic", cell: (p) => limit(p.keep_last, count) },
-      { title: "Changes", cell: removal },
+      { title: "Age", kind: "number", cell: (p) => limit(p.max_age / 1e9, duration) },
+      { title: "Size", kind: "number", cell: (p) => limit(p.max_bytes, bytes) },
+      { title: "Messages per topic", kind: "number", cell: (p) => limit(p.keep_last, count) },
+      { title: "Changes", kind: "actions", cell: removal },
     ], all);
   };
   return card("Retention", "A message is deleted when it exceeds a limit of any policy. A new policy replaces the one with the same filter.",

@@ -7,6 +7,9 @@ import { mapBox, mapSize, treemap } from "./treemap.js";
 
 const mostEntries = 1000; // the limit of /v1/tree
 
+// Each refresh scans all topics. The pause keeps that below about 5 % of one processor.
+const pause = (took) => Math.min(Math.max(5, 20 * took), 60);
+
 export function topicsPage({ parameters, signal }) {
   const { prefix = "", search = "", order = "bytes", limit = 50 } = parameters;
   const here = (change) => link("topics", { ...parameters, ...change });
@@ -21,7 +24,7 @@ export function topicsPage({ parameters, signal }) {
       form((values) => (location.hash = here({ search: values.search.trim(), limit: null })),
         field(prefix ? "Search this subtree" : "Search all topics", textInput("search", search, "part of a name")),
         h("button", "Search"))),
-    refreshing(signal, render, 5),
+    refreshing(signal, render, pause),
   ];
 }
 
@@ -50,8 +53,8 @@ function totals({ total }) {
 function areaChart({ total, entries, entry_count }, prefix) {
   const others = { bytes: total.bytes - sum(entries, (entry) => entry.bytes) }, box = mapSize(1.6);
   const highestRate = Math.max(...entries.map((entry) => entry.byte_rate)) || 1;
-  const cell = (entry, { width, height }) => {
-    const size = width > 70 && height > 44 && h("span", bytes(entry.bytes));
+  const cell = (entry) => {
+    const size = h("span.size", bytes(entry.bytes));
     if (entry === others) return h("div.others", h("span.name", `${count(entry_count - entries.length)} more`), size);
     const title = `${entry.name}\n${bytes(entry.bytes)}, ${plural(entry.topics, "topic")}`;
     const style = { "--heat": Math.sqrt(entry.byte_rate / highestRate).toFixed(2) };

@@ -10,7 +10,6 @@ export function treemap(items, box, cell) {
     const element = cell(item, { width, height });
     const share = (part, whole) => `${(100 * part) / whole}%`;
     element.classList.add("cell");
-    element.classList.toggle("tiny", width < 48 || height < 22);
     Object.assign(element.style, {
       left: share(x, box.width), top: share(y, box.height), width: share(width, box.width), height: share(height, box.height),
     });

@@ -1,0 +1,60 @@
+package browsertest
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"chorale/api"
+	"chorale/client"
+	"chorale/internal/wait"
+)
+
+// TestPictures takes the pictures in docs, after a minute of ordinary traffic. Run it on an idle machine:
+//
+//	make console ARGS='-run Pictures -topics 88000 -pictures ../../../docs'
+func TestPictures(t *testing.T) {
+	if *pictures == "" {
+		t.Skip("needs -pictures")
+	}
+	c := startCluster(t, "--tip-size", "16MiB", "--segment-size", "1MiB", "--store-size", "256KiB")
+	c.Stop() // the charts forget the import
+	must(t, c.Start(t.Context()))
+	v := visit{startBrowser(t, "https://"+c.Nodes[0].HTTP+"/"), c, c.token(t, "ops", &api.Rights{Admin: []string{"**"}})}
+	for i, reader := range [][2]string{{"billing", "shop/orders/**"}, {"search", "shop/**"}, {"shipping", "shop/orders/paid"}} {
+		s := c.subscribeAs(t, c.Nodes[i], c.token(t, reader[0], &api.Rights{Subscribe: []string{"**"}}), reader[1])
+		go func() {
+			for range s.Messages(t.Context()) {
+			}
+		}()
+	}
+	go c.runShop(t.Context())
+	wait.Sleep(t.Context(), 70*time.Second)
+
+	v.open("cluster")
+	v.signIn(v.operator)
+	v.see(".problems", "All is well")
+	v.setView(1400, "light")
+	must(t, os.WriteFile(filepath.Join(*pictures, "console-cluster.png"), v.MustScreenshotFullPage(), 0o644))
+
+	c.subscribeAs(t, c.Nodes[1], c.slowToken(t, "archive"), "**")
+	v.open("recovery", "filter", "npm-cli/**")
+	v.see("main", "Tip...token archive...Behind")
+	v.setView(1400, "dark")
+	must(t, os.WriteFile(filepath.Join(*pictures, "console-recovery.png"), v.MustScreenshotFullPage(), 0o644))
+}
+
+// runShop publishes about 1,000 messages per second, in waves, until ctx ends.
+func (c *cluster) runShop(ctx context.Context) {
+	topics := []string{"shop/orders/created", "shop/views", "shop/orders/paid", "shop/views", "shop/stock"}
+	for n, start := 0, time.Now(); wait.Sleep(ctx, 10*time.Millisecond); {
+		for range int(10 + 4*math.Sin(time.Since(start).Seconds()/8)) {
+			n++
+			c.publisher.Publish(ctx, client.Message{Topic: topics[n%len(topics)], Payload: fmt.Appendf(nil, `{"id":%d}`, n)})
+		}
+	}
+}

@@ -1,0 +1,42 @@
+// The backups on the Operate page. The console doesn't take them; DESIGN.md says why.
+
+import { subscribe } from "./api.js";
+import { card, h, soft, update } from "./dom.js";
+import { ago, bytes, plural } from "./format.js";
+import { members } from "./health.js";
+
+const auditRecords = 1000; // how many of the newest records are searched for a backup
+
+// backupCard returns a card, and a function that fills it from an overview of the cluster.
+export function backupCard(caller, signal) {
+  const last = h("p"), advice = h("div.message");
+  if (caller.operator) {
+    lastBackup(signal).then((text) => update(last, text), (error) => update(last, soft(`The audit log can't be read: ${error.message}`)));
+  }
+  return { element: card("Backup", null, last, advice), draw: (cluster) => update(advice, instructions(cluster)) };
+}
+
+// lastBackup describes the newest backup in the audit log. A cluster without TLS and tokens has no such log.
+async function lastBackup(signal) {
+  let records = 0, found;
+  for await (const { event, payload, time } of subscribe({ filter: "_audit", last: auditRecords, until: "tip" }, signal)) {
+    if (event !== "message") continue;
+    records++;
+    const record = JSON.parse(payload);
+    if (record.action === "ReadState" && record.result === "OK") found = { ...record, time };
+  }
+  if (!found) return records > 0 && h("strong", `The audit log shows no ${records < auditRecords ? "" : "recent "}backup.`);
+  return [h("strong", `The last backup started ${ago(found.time)}`), `, by ${found.by} at ${found.from}. Only its exit code says whether it finished.`];
+}
+
+function instructions(cluster) {
+  const { history } = cluster.nodes.find((node) => node.member.node_id === cluster.node_id).status;
+  const addresses = members(cluster).map((node) => node.member.api_address).filter(Boolean).join(), secured = location.protocol === "https:";
+  return [
+    h("p", `A first backup copies ${bytes(history.bytes)} in ${plural(history.segments + history.stores, "data file")}, and the newest messages,
+      tokens and policies. Later ones copy only new files. Publishing goes on meanwhile. Run this on the machine that will keep the backup:`),
+    h("pre.payload", { tabindex: 0 }, h("code", `chorale backup /backup/chorale --addr ${addresses}`, secured && " --tls-ca chorale-certs/ca.crt")),
+    h("p.about", secured && ["Set ", h("code", "CHORALE_TOKEN"), " to a token that administers **. "],
+      "Backups aren't encrypted. ", h("code", "chorale restore"), " creates a new cluster from one."),
+  ];
+}
