@@ -1,5 +1,5 @@
 // Package monitor collects what the console shows about a node: the rates and latencies of the last hour, the progress of
-// subscriptions, and sums over the topic tree. It checks no rights; package rpc does.
+// subscriptions, sums over the topic tree, and its splits. It checks no rights; package rpc does.
 package monitor
 
 import (

@@ -11,8 +11,6 @@ import (
 
 	"chorale/access"
 	"chorale/api"
-	"chorale/compactor"
-	"chorale/compactor/layout"
 	"chorale/internal/wait"
 	"chorale/node/monitor"
 	"chorale/node/replica"
@@ -30,8 +28,8 @@ const (
 	defaultListed, maxListed = 100, 1000
 	// nodeTimeout limits how long a call waits for the other nodes.
 	nodeTimeout = 2 * time.Second
-	// layoutDetail is the argument of layout.Comparison.Picture.
-	layoutDetail = 2000
+	// layoutTopics limits the comparison of splits, which would take up to a minute for a million topics.
+	layoutTopics = 50_000
 	// A costly result is reused for reuseFactor times as long as it took to compute.
 	reuseFactor = 20
 )
@@ -256,22 +254,17 @@ func (s *Server) GetLayout(ctx context.Context, _ *api.GetLayoutRequest) (*api.G
 	}
 }
 
-// compareSplits returns a layout.Picture of all topics, as JSON.
+// compareSplits returns a monitor.Layout as JSON.
 func (s *Server) compareSplits() ([]byte, error) {
 	topics, err := s.Replica.TopicList("**")
 	if err != nil {
 		return nil, err
 	}
-	volumes := make([]compactor.Volume, 0, topics.Len())
-	for t := range topics.All {
-		volumes = append(volumes, compactor.Volume{Topic: t.Name, Bytes: t.Bytes, Messages: t.Messages})
-	}
-	tree := compactor.NewTree(volumes)
-	c, err := layout.CompareSplits(s.life, "the cluster", tree, compactor.Fixed3(tree).Stores, func(string) {})
+	l, err := monitor.CompareSplits(s.life, topics, layoutTopics)
 	if err != nil {
 		return nil, err
 	}
-	return json.Marshal(c.Picture(layoutDetail))
+	return json.Marshal(l)
 }
 
 // DrainMember implements api.ConsoleServer.

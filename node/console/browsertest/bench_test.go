@@ -19,13 +19,13 @@ import (
 const (
 	// devices is the number of children of the level that costs most to show. Each has a topic below it.
 	devices, devicesLevel = 1_000_000, "fleet/devices"
-	// window is how long each measurement publishes. It is also the time between two refreshes of the Topics page.
+	// window is how long each measurement publishes. It is also the shortest time between two refreshes of the Topics page.
 	window = 5 * time.Second
 )
 
 // BenchmarkConsole adds a million topics to the sample stream, and uses the leader's console. It needs Linux:
 //
-//	make console ARGS='-run - -bench Console -benchtime 7x'
+//	make console ARGS='-run - -bench Console -benchtime 6x'
 //
 // Chromium competes with the nodes for the processors, so the figures include its work.
 func BenchmarkConsole(b *testing.B) {
@@ -67,40 +67,45 @@ func (v visit) benchLoad(b *testing.B) {
 	s.report(b)
 }
 
-// benchPublish publishes with and without a browser that shows the level of the devices. A rate of 0 is full speed.
+// benchPublish publishes in turn without a console, with the top of the Topics page, and with the level of the devices. An
+// open page refreshes once in each window, even if it would pause for longer. A rate of 0 is full speed.
 func (v visit) benchPublish(b *testing.B, conn *client.Client, rate int) {
 	s := samples{}
 	v.t = b
 	for round := 0; b.Loop(); round++ {
-		var with, without result
-		for turn := range 2 {
-			if v.settle(b); turn == round%2 {
-				without = v.measure(b, conn, rate, window)
-				continue
+		var results [3]result
+		for turn := range results {
+			i := (round + turn) % len(results)
+			if v.settle(b); i > 0 {
+				v.open("topics", "prefix", []string{1: "", 2: devicesLevel}[i])
+				v.see(".tiles", "Topics")
+				v.MustEval(`() => { performance.clearResourceTimings(); setTimeout(() => dispatchEvent(new Event("refresh")), 500) }`)
 			}
-			v.open("topics", "prefix", devicesLevel)
-			v.see(".tiles", "Topics "+grouped(devices))
-			v.MustEval(`() => { performance.clearResourceTimings(); setTimeout(() => dispatchEvent(new Event("refresh")), 500) }`)
-			with = v.measure(b, conn, rate, window)
-			s.add("refreshes", v.MustEval(`() => performance.getEntriesByType("resource").length`).Num())
+			if results[i] = v.measure(b, conn, rate); i > 0 {
+				s.add("refreshes", v.MustEval(`() => performance.getEntriesByType("resource").length`).Num())
+			}
 		}
-		s.compare(with, without, rate)
+		s.compare(rate, results[0], map[string]result{"topics": results[1], "level": results[2]})
 	}
 	s.report(b)
 }
 
-// benchLayout publishes while the node computes the Layout page, and then for as long without it. It has one round, because
-// the node reuses its result.
+// benchLayout publishes while the Layout page opens. A node reuses its result for a while, so there is only one round.
 func (v visit) benchLayout(b *testing.B, conn *client.Client) {
-	v.t = b
-	v.settle(b)
-	v.open("layout", "compare", "yes")
-	with := v.measure(b, conn, 5000, window)
-	v.see("table", "Adaptive")
-	b.ReportMetric(v.MustEval(`() => performance.getEntriesByType("resource").findLast((r) => r.name.includes("v1/layout")).responseEnd`).Num(), "data-ms")
-	v.settle(b)
 	s := samples{}
-	s.compare(with, v.measure(b, conn, 5000, window), 5000)
+	for v.t = b; b.Loop(); {
+		if len(s) > 0 {
+			continue
+		}
+		v.settle(b)
+		closed := v.measure(b, conn, 5000)
+		v.open("operate")
+		v.see("tbody", "Ready")
+		v.MustEval(`() => { window.start = performance.now() + 500; setTimeout(() => location.hash = "layout", 500) }`)
+		s.compare(5000, closed, map[string]result{"layout": v.measure(b, conn, 5000)})
+		v.see("table", "Adaptive")
+		s.add("data-ms", v.MustEval(`() => performance.getEntriesByType("resource").findLast((r) => r.name.includes("v1/layout")).responseEnd - start`).Num())
+	}
 	s.report(b)
 }
 
@@ -119,10 +124,10 @@ type result struct {
 	cpu float64 // seconds, of all nodes
 }
 
-func (c *cluster) measure(b *testing.B, conn *client.Client, rate int, d time.Duration) result {
+func (c *cluster) measure(b *testing.B, conn *client.Client, rate int) result {
 	before := c.cpuSeconds(b)
 	r, err := load.Publish(b.Context(), conn, load.PublishOptions{
-		Publishers: 1, Rate: rate, For: d, Size: 128, Topics: 1000, Topic: load.DefaultTopic, Progress: func(int) {},
+		Publishers: 1, Rate: rate, For: window, Size: 128, Topics: 1000, Topic: load.DefaultTopic, Progress: func(int) {},
 	})
 	must(b, err)
 	return result{r, c.cpuSeconds(b) - before}
@@ -144,25 +149,29 @@ type samples map[string][]float64
 
 func (s samples) add(unit string, v float64) { s[unit] = append(s[unit], v) }
 
-func (s samples) compare(with, without result, rate int) {
-	add := func(unit string, with, without float64) {
-		s.add(unit+"-closed", without)
-		s.add(unit+"-open/closed", with/without)
+// compare adds the figures without a console, and their ratios for each open page.
+func (s samples) compare(rate int, closed result, open map[string]result) {
+	add := func(unit string, figure func(result) float64) {
+		s.add("closed-"+unit, figure(closed))
+		for page, r := range open {
+			s.add(page+"/closed-"+unit, figure(r)/figure(closed))
+		}
 	}
 	if rate == 0 {
-		add("msg/s", with.MessagesPerSecond, without.MessagesPerSecond)
+		add("msg/s", func(r result) float64 { return r.MessagesPerSecond })
 		return
 	}
-	add("p50-ms", 1000*with.Latency.P50, 1000*without.Latency.P50)
-	add("p99-ms", 1000*with.Latency.P99, 1000*without.Latency.P99)
-	add("cpu-s", with.cpu, without.cpu)
+	add("p50-ms", func(r result) float64 { return 1000 * r.Latency.P50 })
+	add("p99-ms", func(r result) float64 { return 1000 * r.Latency.P99 })
+	add("cpu-s", func(r result) float64 { return r.cpu })
 }
 
 // report reports the medians, and logs all values.
 func (s samples) report(b *testing.B) {
+	b.ReportMetric(0, "ns/op")
 	for unit, v := range s {
 		slices.Sort(v)
-		b.ReportMetric(v[len(v)/2], unit)
+		b.ReportMetric((v[(len(v)-1)/2]+v[len(v)/2])/2, unit)
 		b.Logf("%s: %.3g", unit, v)
 	}
 }

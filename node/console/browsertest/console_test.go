@@ -148,10 +148,8 @@ func (v visit) recovery(t *testing.T) {
 
 func (v visit) layout(t *testing.T) {
 	v.open("layout")
-	if *topicCount > 100_000 {
-		v.see("main", "keeps one processor of n1 busy")
-		v.audit("layout-offer")
-		v.click("Compare the splits")
+	if *topicCount > 50_000 {
+		v.see("main", "compares the 50,000 largest of")
 	}
 	v.useSplits("layout")
 	v.see(".card + .card .u-legend", "n1...×n2...×n3...×")
@@ -218,7 +216,7 @@ func (v visit) markup(t *testing.T) {
 	v.seeMarkup(".problems")
 	v.open("recovery", "filter", subtree, "search", markup)
 	v.seeMarkup("tbody")
-	v.open("layout", "compare", "yes")
+	v.open("layout")
 	v.seeMarkup(".treemap")
 	v.open("operate")
 	v.fill("Filter", subtree)
@@ -400,6 +398,8 @@ func (v visit) members(t *testing.T) {
 	v.see("dialog", id+" is the leader")
 	v.click("Close")
 
+	v.ask("Remove: n3", "2 of 2 voters would run...add the new node first")
+	v.click("Cancel")
 	v.ask("Drain: n3", "2 of 3 voters would run...One more failure would stop it")
 	v.click("Drain")
 	v.see("dialog", "n3 is stopping")

@@ -38,7 +38,7 @@ function totals(cluster) {
   const newest = running.map((node) => node.samples.at(-1)).filter(Boolean);
   const median = (kind) => {
     const slowest = Math.max(0, ...newest.map((sample) => sample[kind]?.median_seconds ?? 0));
-    return slowest > 0 ? `median latency ${duration(slowest)}` : "idle";
+    return slowest > 0 ? `median wait ${duration(slowest)}` : null;
   };
   return tiles(
     ["Published", `${digits(samples.at(-1)?.publish_rate ?? 0)}/s`, median("ack")],
@@ -60,7 +60,7 @@ function nodeTable(cluster) {
     { title: "Node", cell: ({ member }) => [h("strong", member.node_id), " ", soft(member.node_id === cluster.node_id ? "this node" : member.http_address)] },
     { title: "State", cell: (node) => stateBadge(cluster, node) },
     { title: "Role", cell: role },
-    { title: "Lag", cell: (node) => (node.status || !node.lastSeen ? known(lacking)(node) : `up to ${plural(lagSince(cluster, node), "message")}`) },
+    { title: "Lag", cell: (node) => (lagSince(cluster, node) > 0 ? `up to ${plural(lagSince(cluster, node), "message")}` : known(lacking)(node)) },
     { title: "Disk", cell: known(({ disk }) => gauge(1 - disk.free_bytes / (disk.total_bytes || 1), `${bytes(disk.free_bytes)} free`)) },
     { title: "Tip (in memory)", cell: known(({ tip }) => gauge(tip.bytes / tip.capacity_bytes, `${bytes(tip.bytes)} of ${bytes(tip.capacity_bytes)}`)) },
     { title: "Version", cell: (node) => node.status?.version || node.member.version || soft("unknown") },

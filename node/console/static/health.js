@@ -17,8 +17,8 @@ export function lag(cluster, { member, status }) {
   return newestSeq(cluster) - status.last_seq;
 }
 
-// lagSince returns how many messages a silent node lacks, unless it has received some since its last answer.
-export const lagSince = (cluster, { lastSeen }) => Math.max(0, newestSeq(cluster) - lastSeen.seq);
+// lagSince returns how many messages were published since a silent node last answered, or 0 if that is unknown.
+export const lagSince = (cluster, { status, lastSeen }) => (status || !lastSeen ? 0 : newestSeq(cluster) - lastSeen.seq);
 
 const newestSeq = (cluster) => Math.max(...cluster.nodes.map((node) => node.status?.last_seq ?? 0));
 
@@ -34,6 +34,8 @@ export function stateBadge(cluster, node) {
   if (status.disk.low) return badge("bad", "Disk full");
   return lag(cluster, node) > 0 ? badge("warn", "Lagging") : badge("good", "Ready");
 }
+
+const grpcNoise = /rpc error: .*Error while dialing: (.*)"$/;
 
 const problem = (tone, title, advice, href) => ({ tone, title, advice, href });
 
@@ -56,7 +58,7 @@ function* nodeProblems(cluster, node) {
   const { member, status } = node, id = member.node_id;
   if (!status) return yield absence(node);
   const { disk, scrub, history } = status;
-  if (status.not_ready) yield problem("bad", `${id} isn't ready`, `It says: ${status.not_ready}.`);
+  if (status.not_ready) yield problem("bad", `${id} isn't ready`, `It says: ${status.not_ready.replace(grpcNoise, "$1")}.`);
   if (lag(cluster, node) > 0) yield problem("warn", `${id} lags by ${plural(lag(cluster, node), "message")}`, causeOfLag(cluster, status));
   if (disk.low) {
     yield problem("bad", `The disk of ${id} is full`, `It accepts no new messages: ${disk.shortage}. Free some space, or lower a retention limit.`, link("operate"));

@@ -76,13 +76,14 @@ const changes = [
     name: () => "remove",
     permanent: true,
     applies: () => true,
-    async consequences(cluster, id) {
+    async consequences(cluster, id, node) {
       await post(`members/${id}`, { change: "remove", dry_run: true });
       const lacking = members(cluster).filter((other) => other.member.node_id !== id && other.status?.history.missing_files > 0);
       return [
         `${id} leaves the cluster for good, and stops if it runs. It can only return as a new node, with an empty data directory.`,
         ...departure(cluster, id),
         tolerance(otherVoters(cluster, id)),
+        node.status && votes(node) && otherVoters(cluster, id).length < 3 && "To replace it without that risk, add the new node first, and wait until it votes.",
         lacking.length > 0 && h("strong", `${lacking[0].member.node_id} still lacks files. Wait until it has them: ${id} may have the only copy.`),
         "Afterwards you can shut down its machine.",
       ];

@@ -7,8 +7,8 @@ import { mapBox, mapSize, treemap } from "./treemap.js";
 
 const mostEntries = 1000; // the limit of /v1/tree
 
-// Each refresh scans all topics. The pause keeps that below about 5 % of one processor.
-const pause = (took) => Math.min(Math.max(5, 20 * took), 60);
+// Each refresh scans all topics. The pause keeps that near 2 % of one processor.
+const pause = (took) => Math.min(Math.max(5, 50 * took), 60);
 
 export function topicsPage({ parameters, signal }) {
   const { prefix = "", search = "", order = "bytes", limit = 50 } = parameters;
