@@ -1,4 +1,4 @@
-// The backups on the Operate page. The console doesn't take them; DESIGN.md says why.
+// The backups on the Operate page. The console doesn't take them; docs/decisions/console.md says why.
 
 import { subscribe } from "./api.js";
 import { card, h, soft, update } from "./dom.js";
