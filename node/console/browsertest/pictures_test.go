@@ -33,10 +33,14 @@ func TestPictures(t *testing.T) {
 		}()
 	}
 	go c.runShop(t.Context())
-	wait.Sleep(t.Context(), 70*time.Second)
 
 	v.open("cluster")
 	v.signIn(v.operator)
+	v.see("#caller", "ops")
+	wait.Until(t.Context(), 5*time.Second, func() bool {
+		return v.MustEval(`async () => (await (await fetch("v1/cluster?seconds=100")).json()).nodes[0].samples.length > 12`).Bool()
+	})
+	v.open("cluster")
 	v.see(".problems", "All is well")
 	v.setView(1400, "light")
 	must(t, os.WriteFile(filepath.Join(*pictures, "console-cluster.png"), v.MustScreenshotFullPage(), 0o644))
@@ -51,7 +55,7 @@ func TestPictures(t *testing.T) {
 // runShop publishes about 1,000 messages per second, in waves, until ctx ends.
 func (c *cluster) runShop(ctx context.Context) {
 	topics := []string{"shop/orders/created", "shop/views", "shop/orders/paid", "shop/views", "shop/stock"}
-	for n, start := 0, time.Now(); wait.Sleep(ctx, 10*time.Millisecond); {
+	for n, start, tick := 0, time.Now(), time.Tick(10*time.Millisecond); wait.For(ctx, tick); {
 		for range int(10 + 4*math.Sin(time.Since(start).Seconds()/8)) {
 			n++
 			c.publisher.Publish(ctx, client.Message{Topic: topics[n%len(topics)], Payload: fmt.Appendf(nil, `{"id":%d}`, n)})
