@@ -38,7 +38,7 @@ type file struct {
 	size   int64  // where the next frame begins
 	// continued is true if the log has a file after this one.
 	continued bool
-	obsolete  bool // deleteBefore is deleting the file, so CheckFiles must not restore it
+	obsolete  bool // DeleteRange is deleting the file, so CheckFiles must not restore it
 }
 
 func fileName(number uint64) string { return fmt.Sprintf("%08d.wal", number) }

@@ -40,7 +40,9 @@ type Log struct {
 	limits    Limits
 	committed atomic.Uint64
 
-	writing disk.IOLock // guards the next six fields, and is held during each change
+	deleting disk.IOLock // held during DeleteRange; lock it before l.writing
+
+	writing disk.IOLock // guards the next six fields, and is held during each write
 	files   []*file
 	tail    *file // the file to append to, or nil if the next write must start a new file
 	failed  error // sticky error; all later writes return it
@@ -74,7 +76,7 @@ func (e *entry) memory() int64 {
 // Open opens the log in a directory and verifies all of it. It returns ErrDamaged if durable data is missing or
 // fails its checksum. An incomplete write at the end was never acknowledged, and is ignored.
 func Open(fsys disk.FS, dir string, limits Limits) (*Log, error) {
-	l := &Log{fsys: fsys, dir: dir, limits: limits, writing: disk.NewIOLock()}
+	l := &Log{fsys: fsys, dir: dir, limits: limits, deleting: disk.NewIOLock(), writing: disk.NewIOLock()}
 	if err := fsys.MkdirAll(dir); err != nil {
 		return nil, err
 	}
@@ -305,46 +307,74 @@ func (l *Log) forget(from, to uint64) {
 
 // DeleteRange implements raft.LogStore, but only deletes entries from the start of the log. Use StoreLogs to replace entries
 // at the end. Deleted entries can reappear after a crash, unless the call emptied the log.
+//
+// Deleting a large file can take 100 ms. StoreLogs doesn't wait for that.
 func (l *Log) DeleteRange(first, last uint64) error {
+	l.deleting.Lock()
+	defer l.deleting.Unlock()
+	needed, err := l.dropEntries(first, last)
+	if needed == nil {
+		return err
+	}
+	for f := l.markOldest(needed); f != nil; f = l.markOldest(needed) {
+		if err := l.deleteOldest(f); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// dropEntries removes entries from memory, and returns the oldest file that is still needed. It returns nil if it has changed
+// nothing.
+func (l *Log) dropEntries(first, last uint64) (needed *file, err error) {
 	l.writing.Lock()
 	defer l.writing.Unlock()
 	end := min(last+1, l.end()) // l.end() can't change while we hold l.writing
 	switch {
 	case l.failed != nil:
-		return l.failed
+		return nil, l.failed
 	case end <= l.first:
-		return nil
+		return nil, nil
 	case first > l.first:
-		return fmt.Errorf("delete entries %d to %d of the raft log: it starts at %d", first, last, l.first)
+		return nil, fmt.Errorf("delete entries %d to %d of the raft log: it starts at %d", first, last, l.first)
 	case end == l.end():
 		if err := l.begin(); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	l.mu.Lock()
+	defer l.mu.Unlock()
 	l.forget(l.first, end)
-	l.first, l.entries = end, l.entries[end-l.first:]
-	l.mu.Unlock()
-	if len(l.entries) == 0 {
-		return l.deleteBefore(l.tail)
+	if l.first, l.entries = end, l.entries[end-l.first:]; len(l.entries) == 0 {
+		return l.tail, nil
 	}
-	return l.deleteBefore(l.entries[0].file)
+	return l.entries[0].file, nil
 }
 
-// deleteBefore deletes the files before f.
-func (l *Log) deleteBefore(f *file) error {
-	for l.files[0] != f {
-		l.files[0].obsolete = true
-		if err := l.fsys.Remove(path.Join(l.dir, fileName(l.files[0].number))); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-		// Sync after each removal, so that a crash can't leave a gap in the file numbers.
-		if err := l.fsys.SyncDir(l.dir); err != nil {
-			return err
-		}
-		_ = l.files[0].Close() // it has been synced
-		l.files = l.files[1:]
+// markOldest marks the oldest file as obsolete and returns it. It returns nil if that file is the needed one.
+func (l *Log) markOldest(needed *file) *file {
+	l.writing.Lock()
+	defer l.writing.Unlock()
+	if l.files[0] == needed {
+		return nil
 	}
+	l.files[0].obsolete = true
+	return l.files[0]
+}
+
+// deleteOldest deletes the file that markOldest has returned.
+func (l *Log) deleteOldest(f *file) error {
+	if err := l.fsys.Remove(path.Join(l.dir, fileName(f.number))); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	// Sync after each removal, so that a crash can't leave a gap in the file numbers.
+	if err := l.fsys.SyncDir(l.dir); err != nil {
+		return err
+	}
+	_ = f.Close() // it has been synced
+	l.writing.Lock()
+	defer l.writing.Unlock()
+	l.files = l.files[1:]
 	return nil
 }
 
@@ -447,6 +477,8 @@ func (l *Log) GetCommitIndex() (uint64, error) { return l.committed.Load(), nil 
 
 // Close stores the commit index and closes the files.
 func (l *Log) Close() (err error) {
+	l.deleting.Lock()
+	defer l.deleting.Unlock()
 	l.writing.Lock()
 	defer l.writing.Unlock()
 	if l.tail != nil && l.failed == nil {

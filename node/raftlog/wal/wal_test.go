@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"chorale/disk"
@@ -593,6 +594,43 @@ func TestConcurrentUse(t *testing.T) {
 	readers.Wait()
 	if len(l.files) > 12 {
 		t.Errorf("%d files are left", len(l.files))
+	}
+}
+
+// TestSlowDeletion stores entries while the disk is busy deleting a file. If they had to wait, the test would deadlock.
+func TestSlowDeletion(t *testing.T) {
+	for _, last := range []uint64{8, 10} { // some entries, and all
+		synctest.Test(t, func(t *testing.T) {
+			fsys, m := written(t)
+			l := open(t, fsys)
+			if err := fsys.Fault("on remove * stall"); err != nil {
+				t.Fatal(err)
+			}
+			deletion, deleted := step{last: last}, make(chan error)
+			go func() { deleted <- deletion.do(l) }()
+			synctest.Wait()
+			m.began(deletion)
+			for i := uint64(11); i < 20; i++ { // enough to start new files
+				x := step{logs: entries(i, i, 1)}
+				if err := x.do(l); err != nil {
+					t.Fatal(err)
+				}
+				m.began(x)
+			}
+			fsys.ClearFaults()
+			if err := errors.Join(<-deleted, m.compare(l)); err != nil {
+				t.Fatal(err)
+			}
+			if _, err := fsys.ReadFile("raft/" + fileName(1)); !errors.Is(err, fs.ErrNotExist) {
+				t.Errorf("the oldest file wasn't deleted: %v", err)
+			}
+			fsys.Crash()
+			l = open(t, fsys.Mount())
+			m.restarted(l)
+			if err := m.compare(l); err != nil {
+				t.Fatal(err)
+			}
+		})
 	}
 }
 
