@@ -106,7 +106,7 @@ func WriteSynced(fsys FS, name string, write func(io.Writer) error) (err error) 
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	w := bufio.NewWriterSize(f, 64<<10)
+	w := bufio.NewWriterSize(InPieces(f, f.Sync), 64<<10)
 	if err := write(w); err != nil {
 		return err
 	}
@@ -114,6 +114,31 @@ func WriteSynced(fsys FS, name string, write func(io.Writer) error) (err error) 
 		return err
 	}
 	return f.Sync()
+}
+
+// PieceBytes is how much InPieces writes between two syncs.
+const PieceBytes = 2 << 20
+
+// InPieces returns a writer that calls sync whenever it has written PieceBytes to w. Use it for large files. A sync of the Raft
+// log waits behind all other writes to the device, so syncing a large file at once would stall publishers.
+func InPieces(w io.Writer, sync func() error) io.Writer { return &pieceWriter{w: w, sync: sync} }
+
+type pieceWriter struct {
+	w        io.Writer
+	sync     func() error
+	unsynced int
+}
+
+func (p *pieceWriter) Write(b []byte) (written int, err error) {
+	for written < len(b) && err == nil {
+		var n int
+		n, err = p.w.Write(b[written:min(len(b), written+PieceBytes-p.unsynced)])
+		written += n
+		if p.unsynced += n; p.unsynced == PieceBytes && err == nil {
+			p.unsynced, err = 0, p.sync()
+		}
+	}
+	return written, err
 }
 
 // Forget asks the operating system to drop the file from the page cache, so that the next reads come from the

@@ -33,7 +33,7 @@ func (k *keeper) keep(id string) {
 	defer k.mu.Unlock()
 	k.closeSnapshot()
 	dir := path.Join(snapshotsDir, id)
-	k.unopened = []string{path.Join(dir, "state.bin"), path.Join(dir, "meta.json")} // raft.FileSnapshotStore uses these names
+	k.unopened = []string{path.Join(dir, stateFile), path.Join(dir, metaFile)}
 	k.openSnapshot()
 }
 

@@ -5,8 +5,10 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
+	"path"
 	"path/filepath"
 
 	"chorale/disk"
@@ -17,9 +19,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-const (
-	snapshotsDir = "snapshots" // raft.FileSnapshotStore uses this name
-)
+// raft.FileSnapshotStore uses these names.
+const snapshotsDir, stateFile, metaFile = "snapshots", "state.bin", "meta.json"
 
 // limitsFor returns the log's limits for a disk of the given size (0 if unknown). A small disk gets small files, because the
 // log frees space only by deleting whole files. The leader serves followers from the cache, which holds about 0.2 s of
@@ -146,7 +147,11 @@ func (s *snapshots) Create(version raft.SnapshotVersion, index, term uint64, c r
 	if err != nil {
 		return nil, s.removeUnfinished(end, err)
 	}
-	return &sink{SnapshotSink: inner, store: s, end: end}, nil
+	to := &sink{SnapshotSink: inner, store: s, end: end, out: inner}
+	if s.dir != "" {
+		to.out = disk.InPieces(inner, to.syncState)
+	}
+	return to, nil
 }
 
 // removeUnfinished removes the temporary files of a snapshot if err isn't nil. Raft's store leaves them behind when the disk
@@ -156,8 +161,8 @@ func (s *snapshots) removeUnfinished(end position, err error) error {
 		return err
 	}
 	files, _ := fs.Glob(os.DirFS(s.dir), fmt.Sprintf("%d-%d-*%s", end.term, end.index, disk.TempSuffix))
-	for _, path := range files {
-		err = errors.Join(err, os.RemoveAll(filepath.Join(s.dir, path)))
+	for _, name := range files {
+		err = errors.Join(err, os.RemoveAll(filepath.Join(s.dir, name)))
 	}
 	return err
 }
@@ -191,6 +196,19 @@ type sink struct {
 	store *snapshots
 	end   position
 	done  bool
+	out   io.Writer // writes to SnapshotSink
+}
+
+// Write implements raft.SnapshotSink.
+func (s *sink) Write(b []byte) (int, error) { return s.out.Write(b) }
+
+// syncState syncs the unfinished snapshot. Raft's sink doesn't expose its file, so syncState opens it again.
+func (s *sink) syncState() error {
+	f, err := disk.OS(s.store.dir).Open(path.Join(s.ID()+disk.TempSuffix, stateFile))
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
 }
 
 // Close implements raft.SnapshotSink. An error marks the Store as failed, because Raft would only log it and continue.

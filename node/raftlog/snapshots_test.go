@@ -3,8 +3,10 @@ package raftlog
 import (
 	"errors"
 	"path/filepath"
+	"syscall"
 	"testing"
 
+	"chorale/disk"
 	"chorale/jepsen/faultfs"
 
 	"github.com/hashicorp/go-hclog"
@@ -14,7 +16,7 @@ import (
 // TestSnapshotSurvivesPowerCut uses a file system on which a name is durable only after its directory was synced.
 func TestSnapshotSurvivesPowerCut(t *testing.T) {
 	dir := t.TempDir()
-	disk, err := faultfs.Mount(dir)
+	mounted, err := faultfs.Mount(dir)
 	if err != nil {
 		t.Skip(err)
 	}
@@ -33,7 +35,7 @@ func TestSnapshotSurvivesPowerCut(t *testing.T) {
 		return sink.Close()
 	}
 	err = write()
-	if _, off := disk.PowerOff(faultfs.Drop, nil); err != nil || off != nil {
+	if _, off := mounted.PowerOff(faultfs.Drop, nil); err != nil || off != nil {
 		t.Fatal(err, off)
 	}
 	files, err := openSnapshots(dir, 1, hclog.NewNullLogger())
@@ -42,5 +44,33 @@ func TestSnapshotSurvivesPowerCut(t *testing.T) {
 	}
 	if list, err := files.List(); len(list) != 1 {
 		t.Errorf("got %d snapshots and the error %v, want 1", len(list), err)
+	}
+}
+
+// TestSnapshotIsSyncedInPieces makes syncs fail, to see after how many bytes they happen.
+func TestSnapshotIsSyncedInPieces(t *testing.T) {
+	dir := t.TempDir()
+	mounted, err := faultfs.Mount(dir)
+	if err != nil {
+		t.Skip(err)
+	}
+	defer mounted.PowerOff(faultfs.Drop, nil)
+	files, err := openSnapshots(dir, 1, hclog.NewNullLogger())
+	log, bad := Wrap(newLog(), dir)
+	if err != nil || bad != nil {
+		t.Fatal(err, bad)
+	}
+	defer log.Close()
+	store := &snapshots{files, log, filepath.Join(dir, snapshotsDir)}
+	sink, err := store.Create(raft.SnapshotVersionMax, 7, 1, raft.Configuration{}, 1, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer sink.Cancel()
+	mounted.Add(&faultfs.Rule{Ops: []faultfs.Op{faultfs.Sync}, Glob: stateFile, Errno: syscall.EIO, Once: true})
+	for i, want := range []error{nil, syscall.EIO} {
+		if _, err := sink.Write(make([]byte, disk.PieceBytes/2)); !errors.Is(err, want) {
+			t.Errorf("write %d returned %v, want %v", i, err, want)
+		}
 	}
 }
