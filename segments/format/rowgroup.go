@@ -32,18 +32,11 @@ const (
 // WriteSorted writes consecutive messages to a file, sorted by topic. The chunks hold padded records in stream order.
 func WriteSorted(to io.Writer, h Header, chunks [][]byte, name func(topic uint32) string) (Summary, error) {
 	w := NewWriter(to, h, name)
-	g := newRowGroup()
-	most := min(h.Last-h.First+1, RowGroupBytes/minStride)
-	g.records, g.of = make([][]byte, 0, most), make([]int32, 0, most)
-	for _, rest := range chunks {
-		for len(rest) > 0 {
-			n := message.Stride(message.Record(rest).Size())
-			if g.bytes > 0 && g.bytes+n > RowGroupBytes {
-				g.write(w)
-				g = newRowGroup()
-			}
-			g.add(rest[:n])
-			rest = rest[n:]
+	g := &rowGroup{records: make([]recordRef, 0, min(h.Last-h.First+1, RowGroupBytes/minStride))}
+	for _, chunk := range chunks {
+		for rest := g.add(chunk, RowGroupBytes); len(rest) > 0; rest = g.add(rest, RowGroupBytes) {
+			g.write(w)
+			g = &rowGroup{records: g.records[:0]}
 		}
 	}
 	g.write(w)
@@ -52,59 +45,75 @@ func WriteSorted(to io.Writer, h Header, chunks [][]byte, name func(topic uint32
 
 // rowGroup sorts records into blocks.
 type rowGroup struct {
-	records [][]byte // padded, in the order of the stream
+	chunks  [][]byte    // of padded records
+	records []recordRef // in the order of the stream
 	bytes   int
-	of      []int32          // topic of each record, as an index in topics
-	index   map[uint32]int32 // maps a topic id to its index in g.topics
-	topics  []groupTopic     // filled by g.count
+	// g.count fills these fields. A topic is identified by its number in the file; see topicTable.
+	of      []int32      // topic of each record
+	present []int32      // the topics that have records in this group
+	topics  []groupTopic // by number
 }
 
+// recordRef is where a record begins in rowGroup.chunks.
+type recordRef struct{ chunk, off uint32 }
+
 type groupTopic struct {
-	name            string
 	messages, bytes uint32
-	head            int32 // topics that share blocks form a set; this is the index of the set's first topic
+	head            int32 // topics that share blocks form a set; this is the set's first topic
 	next            int32 // where g.sort puts the set's next record; only used in the set's first topic
 }
 
-func newRowGroup() *rowGroup { return &rowGroup{index: make(map[uint32]int32)} }
-
-func (g *rowGroup) add(padded []byte) {
-	r := message.Record(padded)
-	i, known := g.index[r.Topic()]
-	if !known {
-		i = int32(len(g.index))
-		g.index[r.Topic()] = i
+// add adds padded records as long as the group stays within limit bytes, and returns the rest. An empty group takes at least one.
+func (g *rowGroup) add(chunk []byte, limit int) (rest []byte) {
+	off := 0
+	for off < len(chunk) {
+		n := message.Stride(message.Record(chunk[off:]).Size())
+		if g.bytes > 0 && g.bytes+n > limit {
+			break
+		}
+		g.records = append(g.records, recordRef{uint32(len(g.chunks)), uint32(off)})
+		g.bytes, off = g.bytes+n, off+n
 	}
-	g.records, g.of, g.bytes = append(g.records, padded), append(g.of, i), g.bytes+len(padded)
+	g.chunks = append(g.chunks, chunk)
+	return chunk[off:]
+}
+
+// record returns the k-th record, with its padding.
+func (g *rowGroup) record(k int) []byte {
+	b := g.chunks[g.records[k].chunk][g.records[k].off:]
+	return b[:message.Stride(message.Record(b).Size())]
 }
 
 // count adds up the records of each topic, for the group and for the file.
-func (g *rowGroup) count(w *Writer) {
-	g.topics = make([]groupTopic, len(g.index))
-	entries := make([]*topicEntry, 0, len(g.index))
-	for k, padded := range g.records {
-		r, i := message.Record(padded), g.of[k]
-		if int(i) == len(entries) {
-			entries = append(entries, w.topic(r.Topic()))
-		}
-		entries[i].volume.Add(r.Seq(), len(padded))
+func (g *rowGroup) count(file *topicTable) {
+	g.of = make([]int32, len(g.records))
+	for k := range g.records {
+		r := message.Record(g.record(k))
+		g.of[k] = file.number(r.Topic())
+		file.at(g.of[k]).volume.Add(r.Seq(), len(r))
+	}
+	g.topics, g.present = make([]groupTopic, file.len()), make([]int32, 0, min(file.len(), len(g.records)))
+	for k, i := range g.of {
 		t := &g.topics[i]
-		t.name, t.messages, t.bytes = entries[i].volume.Name, t.messages+1, t.bytes+uint32(len(padded))
+		if t.messages == 0 {
+			g.present = append(g.present, i)
+		}
+		t.messages, t.bytes = t.messages+1, t.bytes+uint32(len(g.record(k)))
 	}
 }
 
 // write writes the blocks of the group.
 func (g *rowGroup) write(w *Writer) {
-	g.count(w)
-	g.index = nil
-	heads := g.share()
+	g.count(&w.topics)
+	heads := g.share(&w.topics)
+	w.sorted = g.present
 	sorted := g.sort(heads)
 	from := int32(0)
 	var block []byte
 	for _, h := range heads {
 		to := g.topics[h].next
 		for _, i := range sorted[from:to] {
-			r := g.records[i]
+			r := g.record(int(i))
 			if len(block) > 0 && len(block)+len(r) > blockTarget {
 				w.Add(block)
 				block = block[:0]
@@ -116,17 +125,14 @@ func (g *rowGroup) write(w *Writer) {
 	}
 }
 
-// share divides the topics into sets that share blocks. It returns the first topic (the head) of each set, in tree order.
-func (g *rowGroup) share() (heads []int32) {
-	order := make([]int32, len(g.topics))
-	for i := range order {
-		order[i] = int32(i)
-	}
-	slices.SortFunc(order, func(a, b int32) int { return topic.Compare(g.topics[a].name, g.topics[b].name) })
+// share sorts g.present in tree order, and divides the topics into sets that share blocks. It returns the first topic (the
+// head) of each set.
+func (g *rowGroup) share(file *topicTable) (heads []int32) {
+	slices.SortFunc(g.present, func(a, b int32) int { return topic.Compare(file.at(a).volume.Name, file.at(b).volume.Name) })
 	var s sharing
-	for _, i := range order {
+	for _, i := range g.present {
 		t := &g.topics[i]
-		if !s.next(t.name, int(t.bytes)) {
+		if !s.next(file.at(i).volume.Name, int(t.bytes)) {
 			heads = append(heads, i)
 		}
 		t.head = heads[len(heads)-1]
@@ -171,8 +177,8 @@ func commonLevels(a, b string) (n int) {
 
 // sort returns the indexes of the records, grouped by the sets of topics that share blocks. Each set stays in stream order.
 func (g *rowGroup) sort(heads []int32) []int32 {
-	for _, t := range g.topics {
-		g.topics[t.head].next += int32(t.messages)
+	for _, i := range g.present {
+		g.topics[g.topics[i].head].next += int32(g.topics[i].messages)
 	}
 	end := int32(0)
 	for _, h := range heads {

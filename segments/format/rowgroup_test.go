@@ -3,6 +3,8 @@ package format
 import (
 	"bytes"
 	"fmt"
+	"io"
+	"runtime"
 	"slices"
 	"testing"
 
@@ -54,9 +56,9 @@ func (b block) topics() (ids []uint32) {
 
 // layOut writes a row group and returns its blocks.
 func layOut(t *rapid.T, names []string, records []message.Record) (out []block) {
-	g := newRowGroup()
+	g := new(rowGroup)
 	for _, r := range records {
-		g.add(message.AppendPadded(nil, r))
+		g.add(message.AppendPadded(nil, r), RowGroupBytes)
 	}
 	var file bytes.Buffer
 	w := NewWriter(&file, Header{First: 1, Last: uint64(len(records))}, func(id uint32) string { return names[id] })
@@ -121,6 +123,28 @@ func TestRowGroup(t *testing.T) {
 			t.Fatalf("%d records of %d", len(seen), len(records))
 		}
 	})
+}
+
+// TestMemoryPerTopic limits what writing a file allocates if each message has its own topic.
+func TestMemoryPerTopic(t *testing.T) {
+	const topics = 50_000
+	var names []string
+	var records []byte
+	for id := range uint32(topics) {
+		names = append(names, fmt.Sprintf("dev/g%d/d%d/state", id/1000, id))
+		records = message.AppendPadded(records, message.NewRecord(message.Draft{}, id, uint64(id)+1, 0, 0))
+	}
+	var before, after runtime.MemStats
+	for range 2 { // the first round also sets up the compressor
+		runtime.ReadMemStats(&before)
+		if _, err := WriteSorted(io.Discard, Header{First: 1, Last: topics}, [][]byte{records}, func(id uint32) string { return names[id] }); err != nil {
+			t.Fatal(err)
+		}
+		runtime.ReadMemStats(&after)
+	}
+	if n := (after.TotalAlloc - before.TotalAlloc) / topics; n > 200 {
+		t.Errorf("%d bytes are allocated per topic, want at most 200", n)
+	}
 }
 
 // TestApart: the fewer levels neighbours have in common, the sooner a block ends between

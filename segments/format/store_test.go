@@ -17,9 +17,9 @@ import (
 	"pgregory.net/rapid"
 )
 
-// fileOf generates messages from seq first on, and writes those whose topic take accepts. rowGroup is in
-// bytes. It returns the file and its records.
-func fileOf(t testing.TB, rowGroup int, first uint64, messages, payload int, take func(name string) bool) ([]byte, []message.Record) {
+// fileOf generates messages from seq first on, and writes those whose topic take accepts. groupBytes is the size of a
+// row group. It returns the file and its records.
+func fileOf(t testing.TB, groupBytes int, first uint64, messages, payload int, take func(name string) bool) ([]byte, []message.Record) {
 	t.Helper()
 	table := topic.NewTable()
 	rng := rand.New(rand.NewPCG(7, uint64(messages)))
@@ -37,13 +37,11 @@ func fileOf(t testing.TB, rowGroup int, first uint64, messages, payload int, tak
 	}
 	var out bytes.Buffer
 	w := NewWriter(&out, h, table.Name)
-	g := newRowGroup()
+	g := new(rowGroup)
 	for _, r := range in {
-		if g.bytes > 0 && g.bytes+message.Stride(len(r)) > rowGroup {
+		for padded := message.AppendPadded(nil, r); len(g.add(padded, groupBytes)) > 0; g = new(rowGroup) {
 			g.write(w)
-			g = newRowGroup()
 		}
-		g.add(message.AppendPadded(nil, r))
 	}
 	g.write(w)
 	if _, err := w.Finish(); err != nil {

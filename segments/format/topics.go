@@ -159,39 +159,56 @@ func decodeTopicIndex(b []byte, topics uint32, blocks int) (topicIndex, error) {
 	return x, nil
 }
 
-// blockList builds the entry of one topic in the topic index.
+// blockList builds the entry of one topic in the topic index. Most topics have a single run, which needs no allocation.
 type blockList struct {
-	runs     uint32
 	from, to uint32 // the newest run; to is 0 if there is none
-	at       uint32 // where the next run can begin
-	encoded  []byte
+	older    *encodedRuns
+}
+
+// encodedRuns is a sequence of runs in the form of the topic index.
+type encodedRuns struct {
+	count uint32
+	at    uint32 // where the next run can begin
+	bytes []byte
 }
 
 // add adds a block. Blocks must be added in ascending order.
 func (l *blockList) add(block uint32) {
 	switch {
 	case l.to == block+1:
-	case l.to == block && l.to > 0:
+	case l.to == 0:
+		l.from, l.to = block, block+1
+	case l.to == block:
 		l.to++
 	default:
-		l.endRun()
+		if l.older == nil {
+			l.older = new(encodedRuns)
+		}
+		*l.older = encodedRuns{l.older.count + 1, l.to + 1, l.appendNewest(l.older.bytes, l.older.at)}
 		l.from, l.to = block, block+1
 	}
 }
 
-func (l *blockList) endRun() {
-	if l.to == 0 {
-		return
-	}
-	gap := uint64(l.from-l.at) << 1
+// appendNewest encodes the newest run, relative to the given block number.
+func (l *blockList) appendNewest(b []byte, at uint32) []byte {
+	gap := uint64(l.from-at) << 1
 	if l.to-l.from == 1 {
-		l.encoded = binary.AppendUvarint(l.encoded, gap)
-	} else {
-		l.encoded = binary.AppendUvarint(l.encoded, gap|1)
-		l.encoded = binary.AppendUvarint(l.encoded, uint64(l.to-l.from-2))
+		return binary.AppendUvarint(b, gap)
 	}
-	l.runs++
-	l.at, l.to = l.to+1, 0
+	return binary.AppendUvarint(binary.AppendUvarint(b, gap|1), uint64(l.to-l.from-2))
+}
+
+// appendRuns encodes the number of runs, and the runs.
+func (l *blockList) appendRuns(b []byte) []byte {
+	if l.to == 0 {
+		return binary.AppendUvarint(b, 0)
+	}
+	var older encodedRuns
+	if l.older != nil {
+		older = *l.older
+	}
+	b = binary.AppendUvarint(b, uint64(older.count+1))
+	return l.appendNewest(append(b, older.bytes...), older.at)
 }
 
 // appendTopicIndex encodes the topic index. The topics must be sorted by id.
@@ -199,11 +216,7 @@ func appendTopicIndex(b []byte, topics []*topicEntry) []byte {
 	b = slices.Grow(b, len(topics)*2*indexedTopicBytes)
 	next := uint32(0)
 	for _, t := range topics {
-		l := &t.blocks
-		l.endRun()
-		b = binary.AppendUvarint(b, uint64(t.volume.ID-next))
-		b = binary.AppendUvarint(b, uint64(l.runs))
-		b = append(b, l.encoded...)
+		b = t.blocks.appendRuns(binary.AppendUvarint(b, uint64(t.volume.ID-next)))
 		next = t.volume.ID + 1
 	}
 	return b

@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"hash"
 	"io"
-	"maps"
 	"slices"
 	"strings"
 
@@ -20,12 +19,12 @@ type Writer struct {
 	n      int64
 	err    error // the first write error; nothing is written after it
 	header Header
-	name   func(topic uint32) string
 	index  []byte // the block index
 	blocks uint32
-	topics map[uint32]*topicEntry
+	topics topicTable
 	coder  blockEncoder
 	ids    []uint32 // buffer that w.describe reuses
+	sorted []int32  // the topics of the last row group, in tree order
 }
 
 // topicEntry is what the indexes say about a topic.
@@ -34,9 +33,37 @@ type topicEntry struct {
 	blocks blockList
 }
 
+// topicTable numbers the topics of a file in the order in which they appear. Each message may have its own topic, so the
+// entries are allocated in pages, which never move.
+type topicTable struct {
+	name    func(topic uint32) string
+	numbers map[uint32]int32 // by topic id
+	pages   []*[pageTopics]topicEntry
+}
+
+const pageTopics = 128
+
+func (t *topicTable) len() int { return len(t.numbers) }
+
+func (t *topicTable) at(number int32) *topicEntry {
+	return &t.pages[number/pageTopics][number%pageTopics]
+}
+
+// number returns the number of a topic, and adds the topic if it is new.
+func (t *topicTable) number(id uint32) int32 {
+	n, known := t.numbers[id]
+	if !known {
+		if n = int32(t.len()); n%pageTopics == 0 {
+			t.pages = append(t.pages, new([pageTopics]topicEntry))
+		}
+		t.numbers[id], t.at(n).volume = n, TopicVolume{ID: id, Name: t.name(id)}
+	}
+	return n
+}
+
 // NewWriter starts a file. The callback maps a topic id to its name.
 func NewWriter(to io.Writer, h Header, name func(topic uint32) string) *Writer {
-	w := &Writer{to: to, hash: sha256.New(), header: h, name: name, topics: make(map[uint32]*topicEntry)}
+	w := &Writer{to: to, hash: sha256.New(), header: h, topics: topicTable{name: name, numbers: make(map[uint32]int32)}}
 	w.write(h.Encode())
 	return w
 }
@@ -95,14 +122,7 @@ func (w *Writer) Count(v TopicVolume) {
 	t.Messages, t.Bytes, t.Last = t.Messages+v.Messages, t.Bytes+v.Bytes, v.Last
 }
 
-func (w *Writer) topic(id uint32) *topicEntry {
-	t := w.topics[id]
-	if t == nil {
-		t = &topicEntry{volume: TopicVolume{ID: id, Name: w.name(id)}}
-		w.topics[id] = t
-	}
-	return t
-}
+func (w *Writer) topic(id uint32) *topicEntry { return w.topics.at(w.topics.number(id)) }
 
 // Summary describes a finished file.
 type Summary struct {
@@ -114,10 +134,19 @@ type Summary struct {
 
 // Finish writes the sections and the footer. It returns the first error from the underlying io.Writer.
 func (w *Writer) Finish() (Summary, error) {
-	entries := slices.AppendSeq(make([]*topicEntry, 0, len(w.topics)), maps.Values(w.topics))
+	entries := make([]*topicEntry, w.topics.len())
+	for i := range entries {
+		entries[i] = w.topics.at(int32(i))
+	}
 	slices.SortFunc(entries, func(a, b *topicEntry) int { return cmp.Compare(a.volume.ID, b.volume.ID) })
 	topicIndex := appendTopicIndex(nil, entries)
-	slices.SortFunc(entries, func(a, b *topicEntry) int { return topic.Compare(a.volume.Name, b.volume.Name) })
+	if len(w.sorted) == len(entries) {
+		for i, number := range w.sorted {
+			entries[i] = w.topics.at(number)
+		}
+	} else {
+		slices.SortFunc(entries, func(a, b *topicEntry) int { return topic.Compare(a.volume.Name, b.volume.Name) })
+	}
 	s := Summary{Ancestor: ancestor(entries[0].volume.Name, entries[len(entries)-1].volume.Name)}
 	for _, t := range entries {
 		s.Messages += t.volume.Messages
