@@ -8,10 +8,12 @@ import (
 	"fmt"
 	"io/fs"
 	"math/rand/v2"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
+	"weak"
 
 	"chorale/disk"
 	"chorale/message"
@@ -111,6 +113,20 @@ func TestPendingIsAllThatIsNotInFiles(t *testing.T) {
 	if seq != uint64(len(s.all))+1 {
 		t.Fatalf("pending ends before %d, the stream at %d", seq, len(s.all))
 	}
+}
+
+func TestMemtableIsFreed(t *testing.T) {
+	s := newStream(t, disk.NewMem(1))
+	s.publish("a", 1)
+	sealed := weak.Make(s.log.open)
+	check(t, s.log.Cut())
+	s.publish("a", 1)
+	s.log.Publish()
+	s.build(t)
+	if runtime.GC(); sealed.Value() != nil {
+		t.Error("the memtable is still in memory, although its file is in the manifest")
+	}
+	runtime.KeepAlive(s)
 }
 
 // TestBackPressure checks that Cut writes files itself if Build doesn't run, so that memory stays bounded.

@@ -281,7 +281,7 @@ func (h *History) reconcile(v *view) (deviating []*file) {
 		if deviates {
 			deviating = append(deviating, m.file)
 		}
-		v.memtables = v.memtables[1:]
+		v.memtables = slices.Delete(v.memtables, 0, 1) // reslicing would keep it in memory
 	}
 	v.superseded = slices.DeleteFunc(v.superseded, func(x fileRange) bool {
 		done := v.complete(x.first, x.last)
