@@ -53,6 +53,35 @@ func TestMemory(t *testing.T) {
 	}
 }
 
+// TestRandomPartitions gives each message its own partition, as random topic names do. The indexes must stay small, and their
+// memory must be free once other messages have filled the ring.
+func TestRandomPartitions(t *testing.T) {
+	const ring = 2 << 20
+	r := message.NewRecord(message.Draft{}, 0, 1, 0, 1)
+	tip, seq, messages := New(ring), uint64(0), int64(ring/message.Stride(len(r)))
+	fill := func(partition func() uint32) (heap int64) {
+		for range messages + messages/8 {
+			seq++
+			r.Stamp(0, seq, 0, 1)
+			tip.Append(partition(), r)
+			tip.Publish()
+		}
+		var m runtime.MemStats
+		runtime.GC()
+		runtime.ReadMemStats(&m)
+		return int64(m.HeapAlloc)
+	}
+	usual := func() uint32 { return uint32(seq % 10) }
+	before := fill(usual)
+	if n := (fill(func() uint32 { return uint32(seq) }) - before) / messages; n > 200 {
+		t.Errorf("a partition with one message takes %d bytes, want at most 200", n)
+	}
+	if n := fill(usual) - before; n > ring/8 {
+		t.Errorf("%d bytes are still in use", n)
+	}
+	runtime.KeepAlive(tip)
+}
+
 // TestUnmap checks that the memory of a large ring is freed with the tip.
 func TestUnmap(t *testing.T) {
 	const ring = 1 << 30

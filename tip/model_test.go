@@ -35,6 +35,12 @@ func small(ringBytes int64) *Tip {
 	return tip
 }
 
+// withTiny adds index blocks of one entry to a small tip.
+func withTiny(tip *Tip) *Tip {
+	tip.current.Load().index.pool.sizes.tiny = 1
+	return tip
+}
+
 // model has all messages in a slice.
 type model struct {
 	t       *testing.T
@@ -341,7 +347,7 @@ func TestModel(t *testing.T) {
 	for n := range steps / perSeed {
 		m := &model{t: t, seed: *modelSeed + uint64(n), table: topic.NewTable(), first: 1, last: map[uint32]uint64{}}
 		m.rnd = rand.New(rand.NewPCG(m.seed, 0))
-		m.tip = small(int64(MinBytes + m.rnd.IntN(4*MinBytes)))
+		m.tip = withTiny(small(int64(MinBytes + m.rnd.IntN(4*MinBytes))))
 		for range perSeed {
 			m.step()
 		}

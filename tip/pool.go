@@ -5,18 +5,23 @@ import "sync/atomic"
 // blockEntries is the number of entries in the largest blocks. Smaller blocks are cut from slabs of this size.
 const blockEntries = 1024
 
-// sizes defines the three block sizes, in entries. A partition with few messages in the ring gets small blocks, so that
+// sizes defines the block sizes, in entries. A partition with few messages in the ring gets smaller blocks, so that
 // 100,000 quiet partitions don't take 8 KiB each.
+//
+// Tiny blocks aren't pooled. With random topic names, each message gets one, and the few that stayed in use afterwards would
+// keep their slabs in memory.
 type sizes struct {
-	small, medium, large int
-	crowded              int // number of messages at which a partition gets large blocks
+	tiny, small, medium, large int
+	crowded                    int // number of messages at which a partition gets large blocks
 }
 
-var defaultSizes = sizes{small: 64, medium: 512, large: blockEntries, crowded: 32 * blockEntries}
+var defaultSizes = sizes{tiny: 4, small: 64, medium: 512, large: blockEntries, crowded: 32 * blockEntries}
 
 // of returns the size of the next block for a partition with n messages in the ring.
 func (s sizes) of(n int) int {
 	switch {
+	case n < s.tiny:
+		return s.tiny
 	case n < s.medium:
 		return s.small
 	case n < s.crowded:
@@ -62,6 +67,12 @@ func (l *pool) list(size int) *freeList {
 
 // take returns a block with this number of entries.
 func (l *pool) take(size int) *block {
+	if used := l.used.Add(int64(size)); used > l.high.Load() {
+		l.high.Store(used)
+	}
+	if size == l.sizes.tiny {
+		return &block{entries: make([]uint64, size)}
+	}
 	f := l.list(size)
 	if f.n == 0 {
 		slab := make([]uint64, l.sizes.large)
@@ -73,9 +84,6 @@ func (l *pool) take(size int) *block {
 		l.idle.Add(int64(len(slab)))
 	}
 	l.idle.Add(-int64(size))
-	if used := l.used.Add(int64(size)); used > l.high.Load() {
-		l.high.Store(used)
-	}
 	return f.pop()
 }
 
@@ -84,11 +92,12 @@ func (l *pool) give(b *block) {
 	for b != nil {
 		next, size := b.link, len(b.entries)
 		// Blocks are allocated in groups, so one block in use would keep all others in memory through its neighbours' links.
-		b.prev, b.jump = nil, nil
+		b.prev, b.jump, b.link = nil, nil, nil
 		b.next.Store(nil)
-		l.list(size).push(b)
-		l.used.Add(-int64(size))
-		l.idle.Add(int64(size))
+		if l.used.Add(-int64(size)); size != l.sizes.tiny {
+			l.list(size).push(b)
+			l.idle.Add(int64(size))
+		}
 		b = next
 	}
 }

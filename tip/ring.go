@@ -23,6 +23,8 @@ const (
 	// spareChunks is the number of extra chunks that the writer can use while readers still see evicted chunks. Any further
 	// chunks come from the Go heap, which is slower because Go zeroes them.
 	spareChunks = 32
+	// minMappedBytes is the smallest ring that is kept outside the Go heap.
+	minMappedBytes = 16 * memory.HugePage
 )
 
 // chunk is a part of the ring. Records never span chunks: an oversized record gets a larger chunk of its own.
@@ -80,7 +82,7 @@ func (r *ring) init(capacity int64) {
 // reserve maps the memory of a large ring outside the Go heap. If the ring were on the heap, the garbage collector would let
 // garbage grow to the size of the ring. The caller must unmap the result.
 func (r *ring) reserve() (mapped []byte) {
-	if r.chunkBytes >= memory.HugePage {
+	if r.capacity >= minMappedBytes {
 		r.arena, mapped = memory.Map(int64(len(r.slots)+spareChunks) * int64(r.chunkBytes))
 	}
 	return mapped
