@@ -172,7 +172,7 @@ func checkTable(t *rapid.T, table *Table, names, partNames []string) {
 	}
 	for i, want := range partNames {
 		p := uint32(i)
-		found, ok := table.LookupPartition(want)
+		found, ok := table.View().partitions.lookup(want)
 		if table.PartitionName(p) != want || !ok || found != p {
 			t.Fatalf("partition %d is %q (looked up %d), want %q", p, table.PartitionName(p), found, want)
 		}

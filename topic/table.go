@@ -197,8 +197,3 @@ func (t *Table) Partitions() uint32 { return t.View().partitions.count.Load() }
 
 // PartitionName returns the name of a partition, or "" if the id is free.
 func (t *Table) PartitionName(p uint32) string { return t.View().partitions.name(p) }
-
-// LookupPartition returns the id of a partition.
-func (t *Table) LookupPartition(name string) (p uint32, ok bool) {
-	return t.View().partitions.lookup(name)
-}
