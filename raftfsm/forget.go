@@ -56,6 +56,8 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 	s.topics -= uint32(len(ids))
 	f.topics.Forget(ids, s.seq)
 	f.mu.Unlock()
+	trims := s.subtrees.TrimPoints
+	f.setSubtrees(Subtrees{s.subtrees.Rules, trims.WithPerTopic(trims.PerTopic().Without(ids))})
 	f.forgot()
 	return nil
 }

@@ -48,6 +48,20 @@ func TestForgetFreesQuota(t *testing.T) {
 	}
 }
 
+// TestForgetFreesTopicPoints also checks that the topic of the other rule keeps its point.
+func TestForgetFreesTopicPoints(t *testing.T) {
+	f := newFixture(t, 1<<20)
+	f.must(Encode(SetRules{Rules: []retention.Rule{{Filter: "a", Age: 1, KeepLast: 1}, {Filter: "b", KeepLast: 1}}}))
+	f.publishNames(0, "a", "b", "a", "b")
+	for id := range uint32(2) {
+		f.must(Encode(TrimTopics{Rules: 1, Rule: int(id), Points: []retention.TopicPoint{{ID: id, Seq: uint64(id) + 2}}}))
+	}
+	f.forgetAll(tick)
+	if p := f.fsm.TrimPoints().PerTopic(); p.Of(0) != 0 || p.Of(1) != 3 || p.Version() != 2 {
+		t.Errorf("got the points %d and %d in version %d, want 0 and 3 in version 2", p.Of(0), p.Of(1), p.Version())
+	}
+}
+
 // TestForgottenIsBounded forgets more topics than the state keeps by name.
 func TestForgottenIsBounded(t *testing.T) {
 	f := newFixture(t, 1<<20)

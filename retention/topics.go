@@ -15,8 +15,6 @@ type TopicPoint struct {
 
 // TopicPoints is an immutable set of trim points by topic ID. nil is the empty set.
 //
-// The point of a forgotten topic stays. It deletes nothing, because the next topic with that ID starts later.
-//
 // There can be millions of them, so clients only get their bounds: one TrimPoint per rule, which is at least as high as all
 // points that the rule has set. See docs/decisions/keep-last.md.
 type TopicPoints struct {
@@ -29,7 +27,7 @@ const pageLen = 256
 
 type page [pageLen]uint64
 
-// Version counts the changes of the set.
+// Version counts the calls of With that led to this set.
 func (t *TopicPoints) Version() uint64 {
 	if t == nil {
 		return 0
@@ -73,6 +71,30 @@ func (t *TopicPoints) With(filter string, risen []TopicPoint) *TopicPoints {
 		bound.Seq = max(bound.Seq, p.Seq)
 	}
 	next.bounds = t.Bounds().With(bound)
+	return next
+}
+
+// Without returns a set that lacks the points of forgotten topics. The IDs must be ascending. Other trim points have deleted all
+// messages of these topics, so readers see no difference, and the version stays the same.
+func (t *TopicPoints) Without(ids []uint32) *TopicPoints {
+	ids = slices.DeleteFunc(slices.Clone(ids), func(id uint32) bool { return t.Of(id) == 0 })
+	if len(ids) == 0 {
+		return t
+	}
+	next := &TopicPoints{version: t.version, bounds: t.bounds, pages: slices.Clone(t.pages)}
+	for len(ids) > 0 {
+		i := ids[0] / pageLen
+		p := *t.pages[i]
+		for ; len(ids) > 0 && ids[0]/pageLen == i; ids = ids[1:] {
+			p[ids[0]%pageLen] = 0
+		}
+		if next.pages[i] = nil; p != (page{}) {
+			next.pages[i] = &p
+		}
+	}
+	for n := len(next.pages); n > 0 && next.pages[n-1] == nil; n-- {
+		next.pages = next.pages[:n-1]
+	}
 	return next
 }
 

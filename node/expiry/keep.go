@@ -43,6 +43,7 @@ func (e *Expirer) RunKeepLast(ctx context.Context) {
 				counters[rule] = newCounter(e.Source, rule)
 			}
 			c := counters[rule]
+			c.dropForgotten(e.Topics.View())
 			if _, err := c.count(ctx, end, checks*countBudget); err != nil { // a file is missing and will be fetched
 				e.Log.Debug("can't tell yet what has expired", "filter", rule.Filter, "error", err)
 			}
@@ -74,6 +75,7 @@ type counter struct {
 	keep    int
 	before  uint64 // earlier messages count as replaced in any case
 
+	view            *topic.View              // as of the last call of dropForgotten
 	position        uint64                   // the last seq that was counted
 	newest          map[uint32][]keptMessage // by topic, oldest first
 	due             map[uint32]uint64        // by topic: the trim point that deletes the replaced messages
@@ -107,6 +109,20 @@ func (c *counter) count(ctx context.Context, end uint64, budget int64) (examined
 		c.position, err = min(cursor.Position(), end), cmp.Or(err, ctx.Err())
 	}
 	return cursor.BytesExamined(), err
+}
+
+// dropForgotten frees what the counter knows about forgotten topics.
+func (c *counter) dropForgotten(view *topic.View) {
+	if view == c.view {
+		return
+	}
+	kept := map[uint32][]keptMessage{} // a map never shrinks
+	for id, list := range c.newest {
+		if len(list) > 0 && list[0].seq >= view.First(id) {
+			kept[id] = list
+		}
+	}
+	c.view, c.newest = view, kept
 }
 
 func (c *counter) add(r message.Record) {

@@ -4,9 +4,12 @@ import (
 	"testing"
 	"time"
 
+	"chorale/message"
+	"chorale/recovery"
 	"chorale/retention"
 	"chorale/segments"
 	"chorale/segments/format"
+	"chorale/topic"
 )
 
 // TestChooserTakesTurns has more ranges than one call counts, and points that change before each call. Each range has lost
@@ -34,5 +37,20 @@ func TestChooserTakesTurns(t *testing.T) {
 		if !c.ranges[r.First].half {
 			t.Fatalf("the range from seq %d isn't due: %+v", r.First, c.ranges[r.First])
 		}
+	}
+}
+
+// TestCounterDropsForgotten has a topic that stays, one whose ID is used again, and one whose ID stays free.
+func TestCounterDropsForgotten(t *testing.T) {
+	table, c := topic.NewTable(), newCounter(recovery.Source{}, retention.Rule{Filter: "**", KeepLast: 1})
+	for i, name := range []string{"stays", "reused", "free"} {
+		seq := uint64(i + 1)
+		id, _ := table.InternAt([]byte(name), seq)
+		c.add(message.NewRecord(message.Draft{}, id, seq, 0, 0))
+	}
+	table.Forget([]uint32{1, 2}, 3)
+	table.InternAt([]byte("new"), 4)
+	if c.dropForgotten(table.View()); len(c.newest) != 1 || len(c.newest[0]) != 1 {
+		t.Errorf("the counter has %v, want only the message of topic 0", c.newest)
 	}
 }
