@@ -5,10 +5,11 @@ import (
 	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
+	"time"
 )
 
 // minGarbage is the smallest growth in bytes that triggers a collection of a large heap.
-const minGarbage = 64 << 20
+const minGarbage = 32 << 20
 
 // gcPercent returns the GOGC value for a heap. By default, Go lets the heap grow to twice the live data, because it assumes that
 // a collection takes time in proportion to that size. But the collector only scans memory with pointers, and most of a node's
@@ -17,19 +18,50 @@ func gcPercent(live, scanned uint64) int {
 	return int(min(100*max(minGarbage, 2*scanned, live/4)/max(live, 1), 100))
 }
 
-// limitGarbage applies gcPercent after each collection. GOGC in the environment takes precedence.
+// limitGarbage tunes the collector after each collection. GOGC in the environment takes precedence.
 func limitGarbage() {
 	if os.Getenv("GOGC") == "" {
-		adjustGC(100)
+		(&gcTuner{percent: 100}).adjust()
 	}
 }
 
-func adjustGC(current int) {
-	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/total:bytes"}}
-	metrics.Read(samples)
-	next := gcPercent(samples[0].Value.Uint64(), samples[1].Value.Uint64())
-	if next != current {
+// releaseEvery is how long a part of the heap must have been unnecessary before the node returns it to the operating system.
+const releaseEvery = 5 * time.Second
+
+// gcTuner applies gcPercent, and releases memory after the heap has shrunk. Go does that too, but slowly: it can take a
+// minute for 1 GB.
+type gcTuner struct {
+	percent int
+	since   time.Time
+	needed  uint64 // the highest heap goal since then
+}
+
+func (t *gcTuner) adjust() {
+	if next := gcPercent(readMetric("/gc/heap/live:bytes"), readMetric("/gc/scan/total:bytes")); next != t.percent {
+		t.percent = next
 		debug.SetGCPercent(next) // stops the world for a moment
 	}
-	runtime.AddCleanup(new(*int), adjustGC, next) // runs after the next collection
+	const heap = "/memory/classes/heap/"
+	held := readMetric(heap+"objects:bytes") + readMetric(heap+"free:bytes")
+	if t.hasSurplus(time.Now(), readMetric("/gc/heap/goal:bytes"), held) {
+		debug.FreeOSMemory()
+	}
+	runtime.AddCleanup(new(*int), (*gcTuner).adjust, t) // runs after the next collection
+}
+
+// hasSurplus reports whether the heap holds clearly more bytes than it has recently needed. The goal is the size at which the
+// next collection must end.
+func (t *gcTuner) hasSurplus(now time.Time, goal, held uint64) bool {
+	if t.needed = max(t.needed, goal, minGarbage); now.Sub(t.since) < releaseEvery {
+		return false
+	}
+	surplus := held > t.needed+t.needed/8
+	t.since, t.needed = now, goal
+	return surplus
+}
+
+func readMetric(name string) uint64 {
+	samples := []metrics.Sample{{Name: name}}
+	metrics.Read(samples)
+	return samples[0].Value.Uint64()
 }
