@@ -49,11 +49,19 @@ func BenchmarkManyTopics(b *testing.B) {
 		b.ReportMetric(longest().Seconds()*1000, "creating-gap-ms")
 		t.settle(b)
 
-		// Messages to a few topics now cause a snapshot of all topics.
+		// Messages to a few topics now cause a snapshot of all topics on each node. The nodes then delete old files.
 		longest = probe(b, newTenant(b, c, "b", ""))
-		for before := snapshots(c.Nodes[0]); snapshots(c.Nodes[0]) == before; {
-			sure(t.publish(ctx, PublishOptions{Size: 1024, Rate: 10_000, For: 2 * time.Second}))
+		publish := func() { sure(t.publish(ctx, PublishOptions{Size: 1024, Rate: 10_000, For: 2 * time.Second})) }
+		var before []string
+		for _, node := range c.Nodes {
+			before = append(before, snapshots(node))
 		}
+		for i, node := range c.Nodes {
+			for snapshots(node) == before[i] {
+				publish()
+			}
+		}
+		publish()
 		b.ReportMetric(longest().Seconds()*1000, "snapshot-gap-ms")
 		t.settle(b)
 
