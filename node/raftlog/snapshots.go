@@ -202,13 +202,16 @@ type sink struct {
 // Write implements raft.SnapshotSink.
 func (s *sink) Write(b []byte) (int, error) { return s.out.Write(b) }
 
-// syncState syncs the unfinished snapshot. Raft's sink doesn't expose its file, so syncState opens it again.
+// syncState syncs the unfinished snapshot, and drops it from the page cache, because it is rarely read. Raft's sink doesn't
+// expose its file, so syncState opens it again.
 func (s *sink) syncState() error {
 	f, err := disk.OS(s.store.dir).Open(path.Join(s.ID()+disk.TempSuffix, stateFile))
 	if err != nil {
 		return err
 	}
-	return errors.Join(f.Sync(), f.Close())
+	err = f.Sync()
+	disk.Forget(f)
+	return errors.Join(err, f.Close())
 }
 
 // Close implements raft.SnapshotSink. An error marks the Store as failed, because Raft would only log it and continue.

@@ -20,9 +20,9 @@ import (
 // keepBytes is the capacity of the largest buffer that is kept for reuse.
 const keepBytes = 4 << 20
 
-// After a frame of at least uncachedBytes, the file is dropped from the page cache. The log is rarely read, so its pages would
+// Whenever a file has grown by uncachedBytes, it is dropped from the page cache. The log is rarely read, so its pages would
 // only displace those of data files.
-const uncachedBytes = 64 << 10
+const uncachedBytes = 256 << 10
 
 // Limits holds the size limits of a log, in bytes.
 type Limits struct {
@@ -218,7 +218,7 @@ func (l *Log) write(records []*raft.Log) (f *file, at int64, err error) {
 	if err := f.Sync(); err != nil {
 		return nil, 0, err
 	}
-	if len(frame) >= uncachedBytes {
+	if f.size%uncachedBytes+int64(len(frame)) >= uncachedBytes {
 		disk.Forget(f.File)
 	}
 	at = f.size + sealBytes
