@@ -16,7 +16,7 @@ import (
 
 // TestPictures takes the pictures in docs, after a minute of ordinary traffic. Run it on an idle machine:
 //
-//	make console ARGS='-run Pictures -topics 88000 -pictures ../../../docs'
+//	make console ARGS='-run Pictures -pictures ../../../docs'
 func TestPictures(t *testing.T) {
 	if *pictures == "" {
 		t.Skip("needs -pictures")
