@@ -3,6 +3,8 @@ package load
 import (
 	"context"
 	"fmt"
+	"math"
+	"math/rand/v2"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -85,31 +87,19 @@ func (s samples) report(b *testing.B) {
 	for unit, v := range s {
 		slices.Sort(v)
 		b.ReportMetric(v[len(v)/2], unit)
-		b.Logf("%s: quartiles %.3g to %.3g", unit, v[len(v)/4], v[len(v)*3/4])
+		// The number of samples below the true median is binomial, with a standard deviation of √n/2.
+		low := max(0, int(float64(len(v))/2-math.Sqrt(float64(len(v)))))
+		b.Logf("%s: the median is between %.4g and %.4g, with about 95 %% confidence", unit, v[low], v[len(v)-1-low])
 	}
 }
 
-// BenchmarkSecurity compares the throughput with plain text, with TLS, and with TLS and a token.
-func BenchmarkSecurity(b *testing.B) {
-	secured := startCluster(b, true)
-	_, secret, err := secured.CreateToken(b.Context(), "a/**")
-	token := newTenant(b, secured, "a", sure(secret, err))
-	variants := []tenant{newTenant(b, startCluster(b, false), "a", "").fill(b), newTenant(b, secured, "a", "").fill(b), token}
+// BenchmarkTLS compares the throughput of a cluster with TLS and one with plain text.
+func BenchmarkTLS(b *testing.B) {
+	plain, secured := newTenant(b, startCluster(b, false), "a", "").fill(b), newTenant(b, startCluster(b, true), "a", "").fill(b)
 	compare := func(name string, work func(tenant) (*Report, error)) {
-		b.Run(name, func(b *testing.B) {
-			s := samples{}
-			for round := 0; b.Loop(); round++ {
-				var rates [3]float64
-				for turn := range variants {
-					i := (round + turn) % len(variants)
-					rates[i] = sure(work(variants[i])).MessagesPerSecond
-					variants[i].settle(b)
-				}
-				s.add("plain-msg/s", rates[0])
-				s.add("tls/plain", rates[1]/rates[0])
-				s.add("token/tls", rates[2]/rates[1])
-			}
-			s.report(b)
+		inTurn(b, name, plain, secured, func(t tenant) (*Report, error) {
+			defer t.settle(b)
+			return work(t)
 		})
 	}
 	compare("recover", func(t tenant) (*Report, error) { return t.recover(b.Context(), 2) })
@@ -118,6 +108,36 @@ func BenchmarkSecurity(b *testing.B) {
 			return t.publish(b.Context(), PublishOptions{Size: size, For: 1500 * time.Millisecond})
 		})
 	}
+}
+
+// BenchmarkAccessChecks compares the throughput with a token and with a node's certificate, which skips the checks. The
+// difference is small, so it takes hundreds of short rounds on one cluster: use -benchtime 500x.
+func BenchmarkAccessChecks(b *testing.B) {
+	c, ctx := startCluster(b, true), b.Context()
+	_, secret, err := c.CreateToken(ctx, "a/**")
+	unchecked, token := newTenant(b, c, "a", ""), newTenant(b, c, "a", sure(secret, err))
+	sure(Publish(ctx, token.conn, PublishOptions{Publishers: 1, Messages: 100_000, Size: 128, Topics: 1000, Topic: "a/old", Progress: func(int) {}}))
+	token.settle(b)
+	inTurn(b, "recover", unchecked, token, func(t tenant) (*Report, error) { return t.recover(ctx, 1) })
+	for _, o := range []PublishOptions{{Size: 128, Messages: 10_000}, {Size: 1024, Messages: 2500}} {
+		inTurn(b, fmt.Sprint("publish", o.Size), unchecked, token, func(t tenant) (*Report, error) { return t.publish(ctx, o) })
+	}
+}
+
+// inTurn runs a sub-benchmark that lets two tenants do the same work, in random order. It reports the ratio of their rates.
+func inTurn(b *testing.B, name string, base, other tenant, work func(tenant) (*Report, error)) {
+	b.Run(name, func(b *testing.B) {
+		s := samples{}
+		for b.Loop() {
+			var rates [2]float64
+			for _, i := range rand.Perm(2) {
+				rates[i] = sure(work([]tenant{base, other}[i])).MessagesPerSecond
+			}
+			s.add("base-msg/s", rates[0])
+			s.add("ratio", rates[1]/rates[0])
+		}
+		s.report(b)
+	})
 }
 
 // BenchmarkNoisyTenant measures a quiet tenant alone, and beside one that publishes and recovers as fast as it may.
