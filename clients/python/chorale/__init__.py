@@ -2,9 +2,17 @@
 
     with chorale.dial("n1:7071", "n2:7071", "n3:7071") as client:
         client.publisher().publish(chorale.Message("app/orders/created", b"order 1"))
-        for message in client.subscribe("app/**", until_tip=True):
-            print(message.seq, message.topic, message.payload)
+        with client.subscribe("app/**", until_tip=True) as subscription:
+            for message in subscription:
+                print(message.seq, message.topic, message.payload)
+            saved = str(subscription.position)
 
+Store the position. After a restart, continue from it on any node:
+
+        for message in client.subscribe(start=chorale.resume(saved)):
+            ...
+
+For a secured cluster, pass tls_ca="ca.crt" and token=secret to `dial`.
 For asyncio, import chorale.aio.
 """
 

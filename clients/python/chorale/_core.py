@@ -29,22 +29,25 @@ _WORD = re.compile("[!-~]+")  # safe in an HTTP header
 
 
 class Options(TypedDict, total=False):
-    """The keyword arguments of `dial`. Times are in seconds."""
+    """The keyword arguments of `dial`. Times are in seconds.
+
+    token: the secret of a token. The default is $CHORALE_TOKEN, unless you pass tls_cert.
+    tls_ca: the file of the cluster's CA, or "system". The default is $CHORALE_TLS_CA.
+    tls_cert: the file of the client's certificate. The default is $CHORALE_TLS_CERT.
+    tls_key: the file of the client's key. The default is $CHORALE_TLS_KEY.
+    connect_timeout: how long a call retries if no node has ever answered. The default is 5.
+    stall_timeout: how long a node may be silent before the next one is tried. The default is 10.
+    give_up_after: how long a call retries. The default is 120. A subscription that has been
+        opened retries forever.
+    """
 
     token: str | None
-    """The secret of a token. The default is $CHORALE_TOKEN, unless you pass tls_cert."""
     tls_ca: str | os.PathLike[str] | None
-    """The file of the cluster's CA, or "system". The default is $CHORALE_TLS_CA."""
     tls_cert: str | os.PathLike[str] | None
-    """The file of the client's certificate. The default is $CHORALE_TLS_CERT."""
     tls_key: str | os.PathLike[str] | None
-    """The file of the client's key. The default is $CHORALE_TLS_KEY."""
     connect_timeout: float
-    """How long a call retries if no node has ever answered. The default is 5."""
     stall_timeout: float
-    """How long a node may be silent before the client tries another one. The default is 10."""
     give_up_after: float
-    """How long a call retries. The default is 120. An open subscription retries forever."""
 
 
 def _setting(options: Options, name: str) -> Any:

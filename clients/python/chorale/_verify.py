@@ -22,6 +22,11 @@ class Verifier:
         on_expired: OnExpired | None,
         allow_stale: bool = False,
     ) -> None:
+        if not isinstance(start, Start):
+            raise InvalidError(
+                f"start is a {type(start).__name__}: pass chorale.resume(position), "
+                "chorale.after_seq(seq) or another Start"
+            )
         self.allow_stale, self.stale = allow_stale, False
         self.stale_end = False  # a node without a leader has chosen the end
         self.start, self.until_tip, self.on_expired = start, until_tip, on_expired

@@ -176,6 +176,9 @@ def dial(*addresses: str, **options: Unpack[_core.Options]) -> Client:
     """Return a client for the nodes with these HTTP addresses. It connects on the first call.
 
     An address is host:port or https://host:port. The default is localhost:7071. List several
-    nodes, because the client fails over only between these. See `Options` for the keywords.
+    nodes, because the client fails over only between these.
+
+    For a secured cluster, pass tls_ca and token, or set CHORALE_TLS_CA and CHORALE_TOKEN.
+    `Options` lists all keywords.
     """
     return Client(_core.Client(_Network(), addresses, options))

@@ -146,6 +146,12 @@ class SubscriptionTest(unittest.TestCase):
         self.assertEqual(next(script.client.subscribe("**", start=start)).seq, 4)
 
     @unittest.skipUnless("TEST_POSITION" in os.environ, "needs go test ./clients")
+    def test_start_of_the_wrong_type(self):
+        with chorale.dial("localhost:1", **PLAIN) as client:
+            for start in os.environ["TEST_POSITION"], 7:
+                with self.assertRaisesRegex(chorale.InvalidError, "chorale.resume"):
+                    client.subscribe("a", start=start)
+
     def test_position_of_the_go_client(self):
         text = os.environ["TEST_POSITION"]
         self.assertEqual(str(chorale.Position.parse(text)), text)
