@@ -27,7 +27,8 @@ The admin right for ** also allows operating the cluster: members, settings and 
 
 A cluster with TLS refuses clients that have neither a token nor a client certificate. Create the
 first token with the certificate of a node, which has all rights. Pass a token to commands in
-CHORALE_TOKEN, or save it with "chorale context add".
+CHORALE_TOKEN, or save it with "chorale context add". Over HTTP, send the header
+"Authorization: Bearer SECRET".
 
 Every change is recorded in the audit log. To read it, run "chorale subscribe _audit".`
 

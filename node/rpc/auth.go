@@ -103,7 +103,8 @@ func (s *Server) authenticate(ctx context.Context, method string) (caller, error
 	case s.Plaintext || s.AllowAnonymous:
 		return caller{access.Root, anonymous, s.Plaintext}, nil
 	}
-	return caller{}, unauthenticated("this cluster requires a token or a client certificate: see chorale token --help")
+	return caller{}, unauthenticated(`this cluster requires a token or a client certificate: set CHORALE_TOKEN, ` +
+		`or send the header "Authorization: Bearer SECRET". See chorale token --help`)
 }
 
 // clientCertificate returns the verified certificate of the connection, or nil.
