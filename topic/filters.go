@@ -10,6 +10,13 @@ import (
 // MaxFilters is the limit for the number of filters in a set.
 const MaxFilters = 10_000
 
+// maxStarPatterns limits in how many ways the filters of a set can place "*". A name can follow one path through the trie for
+// each pattern, so the limit bounds the work of ParseFilters and Match. It must not be below the number of filters in a token.
+const maxStarPatterns = 100
+
+// maxSetLevels limits the levels of all filters in a set together. A level of two bytes can take 600 bytes while it is parsed.
+const maxSetLevels = 100_000
+
 const (
 	star    = "*"  // matches any one level
 	subtree = "**" // only valid as the last level: a/b/** matches a/b and everything below it
@@ -31,6 +38,7 @@ type filter struct {
 	text   string
 	levels []string // without "**" at the end
 	below  bool     // the filter ends with "**"
+	stars  uint32   // bit i is set if level i is "*"
 }
 
 // ParseFilters returns a set of 1 to MaxFilters filters, which may overlap. Errors wrap ErrFilter.
@@ -43,13 +51,23 @@ func ParseFilters(list ...string) (*Filters, error) {
 	}
 	parsed := make([]filter, 0, len(list))
 	var trie node
+	patterns, levels := map[uint32]bool{}, 0
 	for _, text := range list {
 		f, err := parseFilter(text)
 		if err != nil {
 			return nil, err
 		}
+		if levels += len(f.levels); levels > maxSetLevels {
+			return nil, fmt.Errorf("%w set: its filters have more than %d levels in total; use fewer or shorter filters", ErrFilter, maxSetLevels)
+		}
 		parsed = append(parsed, f)
 		trie.add(f)
+		if f.stars != 0 {
+			patterns[f.stars] = true
+		}
+	}
+	if len(patterns) > maxStarPatterns {
+		return nil, fmt.Errorf("%w set: its filters have '*' in %d different combinations of levels; at most %d are allowed", ErrFilter, len(patterns), maxStarPatterns)
 	}
 	slices.SortFunc(parsed, func(a, b filter) int { return cmp.Compare(a.text, b.text) })
 	parsed = slices.CompactFunc(parsed, func(a, b filter) bool { return a.text == b.text })
@@ -88,11 +106,13 @@ func parseFilter(text string) (filter, error) {
 		return f, invalid(ErrFilter, text, why)
 	}
 	f.levels = strings.Split(rest, "/")
-	for _, level := range f.levels {
+	for i, level := range f.levels {
 		switch {
+		case level == star:
+			f.stars |= 1 << i
 		case level == subtree:
 			return f, invalid(ErrFilter, text, "'**' is only allowed at the end, as in a/b/**")
-		case level != star && strings.Contains(level, star):
+		case strings.Contains(level, star):
 			return f, invalid(ErrFilter, text, "'*' must be a whole level, as in a/*/c")
 		}
 	}
@@ -124,6 +144,11 @@ func (f *Filters) All() bool { return f.all }
 
 // Canonical returns the sorted filters, except those that a wider filter makes redundant. Don't modify the slice.
 func (f *Filters) Canonical() []string { return f.canonical }
+
+// Reaches reports whether the filters can match the given topic or any topic below it. The name "" stands for all topics.
+func (f *Filters) Reaches(name string) bool {
+	return name == "" || f.all || f.root.extent(name, false) != nothing
+}
 
 // extent returns how much of a partition the set can match.
 func (f *Filters) extent(partition string) extent {

@@ -173,6 +173,4 @@ func (s *Selection) PartitionCovered(p uint32) bool {
 }
 
 // Reaches reports whether the filters can match the given topic or any topic below it.
-func (s *Selection) Reaches(name string) bool {
-	return name == "" || s.filters.all || s.filters.root.extent(name, false) != nothing
-}
+func (s *Selection) Reaches(name string) bool { return s.filters.Reaches(name) }
