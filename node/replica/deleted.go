@@ -25,6 +25,9 @@ type Forgotten struct {
 	Last   uint64
 }
 
+// maxIntersections limits the work and the memory of noteForgotten. It applies to the number of filters times the number of points.
+const maxIntersections = 20_000
+
 // emptiedCache keeps what all subscriptions need to know about expired messages.
 type emptiedCache struct {
 	trimPoints atomic.Pointer[allTrimPoints]
@@ -152,22 +155,24 @@ func (s *Subscription) noteDeleted(after, to uint64) {
 }
 
 // noteForgotten records the forgotten topics, or their subtrees, that may have had matching messages after the given seq. It
-// records one again only if the subscription may have missed later messages there.
+// records one again only if the subscription may have missed later messages there. It narrows a subtree to the subscription's
+// filters, unless there are too many combinations.
 func (s *Subscription) noteForgotten(points *retention.TrimPoints, after uint64) {
 	if points == s.forgottenFor {
 		return
 	}
+	narrow := len(points.List())*len(s.Filters) <= maxIntersections
 	for _, p := range points.List() {
 		if p.Seq <= after+1 || p.Seq <= s.forgottenFor.Of(p.Filter) {
 			continue
 		}
-		if strings.HasSuffix(p.Filter, retention.WholeStream) {
+		if subtree := strings.HasSuffix(p.Filter, retention.WholeStream); subtree && narrow {
 			for _, f := range s.Filters {
 				if both := topic.Intersect(f, p.Filter); both != "" {
 					s.forgotten = append(s.forgotten, Forgotten{both, p.Seq - 1})
 				}
 			}
-		} else if s.filters.Match(p.Filter) {
+		} else if subtree && s.filters.Reaches(p.Name()) || !subtree && s.filters.Match(p.Filter) {
 			s.forgotten = append(s.forgotten, Forgotten{p.Filter, p.Seq - 1})
 		}
 	}

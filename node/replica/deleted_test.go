@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 
@@ -29,5 +30,21 @@ func TestNoteForgotten(t *testing.T) {
 		if got := s.Forgotten(); !slices.Equal(got, c.want) {
 			t.Errorf("after %s up to seq %d: got %v, want %v", c.filter, c.last, got, c.want)
 		}
+	}
+}
+
+// TestNoteForgottenIsBounded checks that a subscriber can't multiply the reports by the number of its filters.
+func TestNoteForgottenIsBounded(t *testing.T) {
+	var list []string
+	points := []retention.TrimPoint{{Filter: "other/team/**", Seq: 9}, {Filter: "a/deeper/than/filters/**", Seq: 9}}
+	for i := range 300 {
+		list = append(list, fmt.Sprint("a/*/", i))
+		points = append(points, retention.TrimPoint{Filter: fmt.Sprintf("a/%d/**", i), Seq: 9})
+	}
+	filters, _ := topic.ParseFilters(list...)
+	s := &Subscription{Filters: filters.Canonical(), filters: filters}
+	s.noteForgotten(retention.NewTrimPoints(points), 0)
+	if got := s.Forgotten(); len(got) != 300 || got[0] != (Forgotten{"a/0/**", 8}) {
+		t.Errorf("got %d reports, and the first is %v", len(got), got[0])
 	}
 }
