@@ -45,3 +45,20 @@ func TestAccessAfterRestore(t *testing.T) {
 		}
 	}
 }
+
+// TestRestoreInstallsPolicyFirst checks that a revoked token can't see the topics of a snapshot during a restore.
+func TestRestoreInstallsPolicyFirst(t *testing.T) {
+	f, restored := newFixture(t, 1<<20), newFixture(t, 1<<20)
+	for _, n := range []*fixture{f, restored} {
+		n.must(Encode(access.Change{Create: &access.Token{Name: "t", Hash: access.HashSecret("s")}}))
+	}
+	f.must(Encode(access.Change{Revoke: "t"}))
+	valid := true
+	restored.fsm.forgot = func() { // the topics have just changed
+		p, _ := restored.fsm.Policy()
+		valid = p.BySecret("s") != nil
+	}
+	if err := restored.restore(f.snapshot()); err != nil || valid {
+		t.Errorf("the token is valid: %v, %v", valid, err)
+	}
+}

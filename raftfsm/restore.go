@@ -246,7 +246,8 @@ func (f *FSM) install(s *restored) error {
 	if len(s.memtables) > 0 {
 		next = s.memtables[0].First
 	}
-	// Subscriptions keep reading during a restore, so the order matters. Install the last seq first, because trim points refer
+	f.setPolicy(s.state.policy) // first, so that a revoked token sees nothing of the snapshot
+	// Subscriptions keep reading during a restore, so the order matters. Install the last seq next, because trim points refer
 	// to it. Install the trim points before the topics and the files. Otherwise a reader could find that a message is missing
 	// and see no trim point that explains it.
 	f.mu.Lock()
@@ -262,7 +263,6 @@ func (f *FSM) install(s *restored) error {
 	}
 	f.forgot()
 	f.counted = nil
-	f.setPolicy(s.state.policy)
 	if err := f.history.Restore(s.manifest, next); err != nil {
 		return err
 	}
