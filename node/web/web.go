@@ -97,7 +97,9 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.NewResponseController(w).SetReadDeadline(time.Now().Add(readLimit))
 	}
 	defer x.limitWrite() // the server writes the end of the response after ServeHTTP returns
-	if !strings.HasPrefix(r.URL.Path, "/v1/") && !strings.HasPrefix(path.Clean(r.URL.EscapedPath())+"/", "/v1/") {
+	inAPI := strings.HasPrefix(r.URL.Path, "/v1/") || strings.HasPrefix(path.Clean(r.URL.EscapedPath())+"/", "/v1/")
+	probe := r.URL.Path == "/healthz" || r.URL.Path == "/readyz" // load balancers send any Host header
+	if !inAPI && (probe || !x.foreignHost()) {                   // dispatch refuses a foreign host
 		h.Next.ServeHTTP(w, r.WithContext(x.caller()))
 		return
 	}

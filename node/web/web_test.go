@@ -223,7 +223,12 @@ func TestAllPathsHaveDeadlines(t *testing.T) {
 func TestOtherSites(t *testing.T) {
 	s := newSite(t, nil, false)
 	const evil, cross = "Origin: https://evil.example", "Sec-Fetch-Site: cross-site"
-	s.want("GET /v1/status", "403...FOREIGN_HOST", "Host: localhost.evil.example:7071")
+	for _, path := range []string{"/v1/status", "/metrics", "/debug/pprof/cmdline"} {
+		s.want("GET "+path, "403...FOREIGN_HOST", "Host: localhost.evil.example:7071")
+	}
+	if r := s.open("GET /readyz", "Host: balancer.example"); r.Body.Close() != nil || r.StatusCode == http.StatusForbidden {
+		t.Errorf("a health check: %s", r.Status)
+	}
 	for _, host := range []string{"localhost:1", "[::1]:1", "N1"} {
 		s.want("DELETE /v1/session", "204", "Host: "+host)
 	}
