@@ -95,7 +95,7 @@ func (h *history) holds(there []bool) {
 	}
 	older, next := uint64(0), 0 // the newest that is older, and where the others begin
 	for time := int64(0); time <= h.all[len(h.all)-1].Time()+1; time += 7 {
-		after, err := h.log.SeekTime(time)
+		after, _, err := h.log.SeekTime(time)
 		h.check(err)
 		for ; next < len(there) && (!there[next] || h.all[next].Time() < time); next++ {
 			if there[next] {

@@ -407,7 +407,7 @@ func TestReaderOutlivesRemoval(t *testing.T) {
 		t.Fatalf("before the oldest: %v", err)
 	}
 	d.expect(t, 6, 1000, "**")
-	if after, err := d.log.SeekTime(0); err != nil || after != 6 || d.log.Oldest() != 7 {
+	if after, _, err := d.log.SeekTime(0); err != nil || after != 6 || d.log.Oldest() != 7 {
 		t.Fatalf("time 0 is after %d, oldest %d (%v)", after, d.log.Oldest(), err)
 	}
 }

@@ -138,7 +138,7 @@ func TestSeekTimeAgainstModel(t *testing.T) {
 				want = r.Seq()
 			}
 		}
-		if got, err := s.log.SeekTime(at); err != nil || got != want {
+		if got, _, err := s.log.SeekTime(at); err != nil || got != want {
 			t.Fatalf("time %d: after %d (%v), want %d", at, got, err, want)
 		}
 	}

@@ -57,7 +57,7 @@ func TestReadersDuringRestore(t *testing.T) {
 		r.Close()
 		check(t, err)
 		s.seqs(t, b, p.Count)
-		_, err = s.log.SeekTime(s.time)
+		_, _, err = s.log.SeekTime(s.time)
 		check(t, err)
 	}
 }

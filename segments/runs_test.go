@@ -130,7 +130,7 @@ func TestRunOverSegments(t *testing.T) {
 // expectSeek compares a seek with the model.
 func (s *stream) expectSeek(t testing.TB, at int64) {
 	t.Helper()
-	got, err := s.log.SeekTime(at)
+	got, _, err := s.log.SeekTime(at)
 	check(t, err)
 	want := uint64(len(s.all))
 	if i := slices.IndexFunc(s.all, func(r message.Record) bool { return r.Time() >= at }); i >= 0 {

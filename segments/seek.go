@@ -5,36 +5,38 @@ import (
 	"slices"
 
 	"chorale/segments/files"
+	"chorale/segments/scan"
 )
 
 // SeekTime returns the last seq whose time is before t, or Oldest()-1 if there is no such message. All later messages have
-// time t or later.
+// time t or later. SeekTime also returns how many bytes of files it has examined.
 //
 // Times ascend within a file or memtable. But if a clock was set back, time can jump backwards from one file or memtable to
 // the next. So the search starts with the newest messages.
-func (h *History) SeekTime(t int64) (after uint64, err error) {
+func (h *History) SeekTime(t int64) (after uint64, examined int64, err error) {
+	var q scan.Query
 	for {
 		end, v := h.visible()
 		if after, ok := v.seekMemtables(t, end); ok {
-			return after, nil
+			return after, q.BytesExamined, nil
 		}
 		m, i := v.manifest, len(v.files)
 		for i > 0 && (v.inMemory(m.Files[i-1]) || m.Files[i-1].FirstTime >= t) {
 			i--
 		}
 		if i == 0 {
-			return m.Oldest() - 1, nil
+			return m.Oldest() - 1, q.BytesExamined, nil
 		}
 		f := m.Files[i-1]
 		if f.LastTime < t {
-			return f.Last, nil
+			return f.Last, q.BytesExamined, nil
 		}
 		x, err := v.readable(f, t)
 		if err != nil {
-			return 0, err
+			return 0, q.BytesExamined, err
 		}
-		if after, err = h.scanner.SeekTime(x.first, x.last, x.files, t); !errors.Is(err, files.ErrDropped) {
-			return after, err
+		if after, err = h.scanner.SeekTime(&q, x.first, x.last, x.files, t); !errors.Is(err, files.ErrDropped) {
+			return after, q.BytesExamined, err
 		}
 	}
 }

@@ -77,7 +77,7 @@ func (p *play) command(t *testing.T, d *datadriven.TestData) string {
 	case "seek":
 		var at int
 		d.ScanArgs(t, "time", &at)
-		after, err := p.log.SeekTime(int64(at))
+		after, _, err := p.log.SeekTime(int64(at))
 		return answer(fmt.Sprintf("after seq %d\n", after), err)
 	case "state":
 		return p.state()

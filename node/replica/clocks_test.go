@@ -106,7 +106,7 @@ func TestLoneClock(t *testing.T) {
 		}
 		pass(11 * time.Minute) // the clock is sure now
 		n.publishTime()
-		if after, err := n.replica.history.SeekTime(time.Now().Add(-time.Second).UnixNano()); err != nil || after != 3 {
+		if after, _, err := n.replica.history.SeekTime(time.Now().Add(-time.Second).UnixNano()); err != nil || after != 3 {
 			t.Errorf("start of the last second: got seq %d, %v", after, err)
 		}
 		restart(-30 * 365 * day)

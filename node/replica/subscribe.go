@@ -39,9 +39,10 @@ type SubscribeRequest struct {
 	// FromLatest starts with the last message of each topic. To resume, set After and Latest instead; see api.Opened.
 	FromLatest bool
 	Latest     uint64
-	// Last, if not 0, starts with this many of the newest matching messages. Subscribe calls AdmitSearch before it searches for
-	// them, and afterwards reports how many bytes it has examined.
-	Last        uint64
+	// Last, if not 0, starts with this many of the newest matching messages.
+	Last uint64
+	// Subscribe calls AdmitSearch, if it isn't nil, before it searches for the start that Last or FromTime asks for. Afterwards,
+	// it reports how many bytes it has examined.
 	AdmitSearch func() (done func(examined int64), err error)
 	// AllowStale uses the end of this node's stream if the leader doesn't say where the stream ends.
 	AllowStale bool
@@ -103,6 +104,9 @@ func (r *Replica) Subscribe(ctx context.Context, q SubscribeRequest) (*Subscript
 	if q.TrimVersion > r.fsm.TrimPoints().PerTopic().Version() { // this node wouldn't report the gaps that the reader has entered
 		return nil, fmt.Errorf("%w: this node still has messages that the subscription has skipped as deleted", ErrUnavailable)
 	}
+	if q.AdmitSearch == nil {
+		q.AdmitSearch = func() (func(int64), error) { return func(int64) {}, nil }
+	}
 	var end uint64
 	var stale bool
 	if q.FromTip || q.FromLatest || q.UntilTip || q.Last > 0 {
@@ -143,7 +147,12 @@ func (r *Replica) startOf(ctx context.Context, q SubscribeRequest, filters *topi
 	case q.FromOldest:
 		return oldest - 1, nil
 	case q.FromTime > 0:
-		after, err := r.history.SeekTime(q.FromTime)
+		done, err := q.AdmitSearch()
+		if err != nil {
+			return 0, err
+		}
+		after, examined, err := r.history.SeekTime(q.FromTime)
+		done(examined)
 		if errors.Is(err, segments.ErrNotHere) {
 			return 0, fmt.Errorf("%w: %w", ErrUnavailable, r.files.Explain(err))
 		}

@@ -194,14 +194,16 @@ func (a *allowance) take(ctx context.Context, bytes int64, keepAlive func() erro
 	}
 }
 
+// searchBytes is what a search pays in advance, so that the searches of one token take turns.
+const searchBytes = defaultBatchBytes
+
 // search admits a read that sends nothing until it ends. It waits only briefly for the quota. Call done after the read.
 func (a *allowance) search(ctx context.Context) (done func(examined int64), err error) {
-	const prepaid = defaultBatchBytes // so that the searches of one token take turns
-	if err := a.server.meter.Take(ctx, quotaWait, a.costs(prepaid)); err != nil {
+	if err := a.server.meter.Take(ctx, quotaWait, a.costs(searchBytes)); err != nil {
 		return nil, err
 	}
 	release, err := a.server.recoveries.acquire(ctx)
-	return func(examined int64) { release(); a.charge(examined - prepaid) }, err
+	return func(examined int64) { release(); a.charge(examined - searchBytes) }, err
 }
 
 // charge charges the quotas without waiting.

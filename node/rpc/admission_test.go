@@ -14,6 +14,7 @@ import (
 	"chorale/access"
 	"chorale/api"
 	"chorale/message"
+	"chorale/node/quota"
 	"chorale/node/replica"
 	"chorale/node/traces"
 
@@ -218,6 +219,49 @@ func TestReadQuotaCountsUnsentBytes(t *testing.T) {
 	if len(sent) == 0 || sub.BytesExamined() <= int64(len(sent)) {
 		t.Errorf("%d bytes were sent, and %d counted", len(sent), sub.BytesExamined())
 	}
+}
+
+// TestReadQuotaComesFirst checks the reads that search before they send anything. Their work must wait for the quota, and
+// count. Otherwise a client could repeat them at any rate, and cancel each one afterwards.
+func TestReadQuotaComesFirst(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	for range 40 { // a file has several times
+		r.publish(strings.Repeat("x", 1000), slices.Repeat([]string{"a/x"}, 8)...)
+	}
+	last := r.replica.End()
+	r.until("there are files", func() bool { return len(r.replica.Files()) > 1 })
+	limited := func(name string) (context.Context, func() bool) {
+		ctx := r.token(t.Context(), name, adminOf("a/**"))
+		must(r.access.SetQuota(t.Context(), &api.Quota{Token: name, ReadBytesPerSecond: 1}))
+		limit := access.Limit{Scope: access.Scope{Token: name}, Quota: access.Quota{ReadBytes: 1}}
+		return ctx, func() bool {
+			return r.server.meter.Take(ctx, 0, []quota.Cost{{Limit: limit, Rate: quota.ReadBytes}}) != nil
+		}
+	}
+
+	ctx, _ := limited("explain")
+	q := &api.SubscribeRequest{Filters: []string{"a/x"}, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: last - 1}}
+	for i, want := range []int{1, 0} {
+		if got := must(must(r.client.Explain(ctx, q)).Recv()); len(got.Parts) != want {
+			t.Errorf("explanation %d begins with %d parts, want %d", i, len(got.Parts), want)
+		}
+	}
+
+	ctx, inDebt := limited("time")
+	q = &api.SubscribeRequest{Filters: []string{"a/none"}, Start: &api.SubscribeRequest_FromTime{FromTime: r.replica.Files()[0].LastTime}}
+	allowed := must(r.server.admitRead(must(r.server.authorize(incoming(ctx), api.Stream_Subscribe_FullMethodName)), q.Filters))
+	defer allowed.release()
+	must(r.server.subscribe(ctx, q, allowed)).Close()
+	if !inDebt() {
+		t.Error("the search for a time was free")
+	}
+}
+
+// incoming returns what a server gets for a client's context.
+func incoming(ctx context.Context) context.Context {
+	md, _ := metadata.FromOutgoingContext(ctx)
+	return metadata.NewIncomingContext(ctx, md)
 }
 
 func TestDelegatedRetention(t *testing.T) {

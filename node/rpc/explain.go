@@ -36,7 +36,12 @@ func (s *Server) Explain(q *api.SubscribeRequest, stream grpc.ServerStreamingSer
 		return err
 	}
 	defer sub.Close()
-	x := explanation{server: s, allowed: allowed, stream: stream, next: &api.ExplainResponse{Opened: s.opened(sub)}, sent: time.Now()}
+	x := explanation{server: s, allowed: allowed, stream: stream, until: sub.Until, next: &api.ExplainResponse{Opened: s.opened(sub)}, sent: time.Now()}
+	if sub.After < sub.Until {
+		if err := x.prepay(); err != nil {
+			return err
+		}
+	}
 	if err := sub.Explain(x.add); err != nil {
 		return err
 	}
@@ -49,6 +54,7 @@ type explanation struct {
 	server  *Server
 	allowed *allowance
 	stream  grpc.ServerStreamingServer[api.ExplainResponse]
+	until   uint64 // the last seq to explain
 	next    *api.ExplainResponse
 	sent    time.Time
 
@@ -69,13 +75,21 @@ func (x *explanation) add(p recovery.Part) error {
 	if p.Files == 0 { // messages in memory are counted one by one
 		cost = p.Bytes.Estimate
 	}
-	if err := cmp.Or(x.server.life.Err(), x.allowed.take(x.stream.Context(), int64(cost), x.flush)); err != nil {
-		return err
+	x.allowed.charge(int64(cost) - searchBytes)
+	if p.Last < x.until {
+		if err := x.prepay(); err != nil {
+			return err
+		}
 	}
 	if len(x.next.Parts) < explainParts && time.Since(x.sent) < explainInterval {
 		return nil
 	}
 	return x.flush()
+}
+
+// prepay waits for the read quota. It must come before the work for a part, because a client can cancel the wait.
+func (x *explanation) prepay() error {
+	return cmp.Or(x.server.life.Err(), x.allowed.take(x.stream.Context(), searchBytes, x.flush))
 }
 
 // level returns the level of the files that have a part, or 0 if it is in memory.

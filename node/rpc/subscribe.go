@@ -90,6 +90,7 @@ func (s *Server) subscribe(ctx context.Context, q *api.SubscribeRequest, allowed
 	}
 	r := replica.SubscribeRequest{
 		Filters: q.Filters, UntilTip: q.UntilTip, Until: q.UntilSeq, Latest: q.LatestSeq, AllowStale: q.AllowStale, TrimVersion: q.TrimVersion,
+		AdmitSearch: func() (func(int64), error) { return allowed.search(ctx) },
 	}
 	switch start := q.Start.(type) {
 	case *api.SubscribeRequest_AfterSeq:
@@ -102,7 +103,6 @@ func (s *Server) subscribe(ctx context.Context, q *api.SubscribeRequest, allowed
 		r.FromLatest = start.FromLatest
 	case *api.SubscribeRequest_FromLast:
 		r.Last, r.FromTip = start.FromLast, start.FromLast == 0
-		r.AdmitSearch = func() (func(int64), error) { return allowed.search(ctx) }
 	default:
 		r.FromOldest = true
 	}

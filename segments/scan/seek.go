@@ -10,9 +10,9 @@ import (
 )
 
 // SeekTime finds the first message whose time is t or later, and returns its seq minus 1. The range [first, last] must
-// contain such a message. SeekTime returns the same errors as Open and Load.
-func (s *Scanner) SeekTime(first, last uint64, list []*files.File, t int64) (uint64, error) {
-	c := &Scan{Scanner: s, q: new(Query), first: first, last: last, w: new(window)}
+// contain such a message. SeekTime returns the same errors as Open and Load. It uses only the counters of q.
+func (s *Scanner) SeekTime(q *Query, first, last uint64, list []*files.File, t int64) (uint64, error) {
+	c := &Scan{Scanner: s, q: q, first: first, last: last, w: new(window)}
 	defer c.Close()
 	for _, f := range list {
 		if _, err := c.hold(f); err != nil {
@@ -66,6 +66,7 @@ func (s *timeSeek) narrow(first uint64, part uint32, blocks []format.Block) (mix
 // read tightens the search bounds, using the records of a block.
 func (s *timeSeek) read(c *Scan, e extent) error {
 	p := &c.parts[e.part]
+	c.q.BytesExamined += int64(e.bytes)
 	records, _, err := c.records(&storedRun{scan: c, part: p}, []extent{e}, true)
 	for err == nil && len(records) > 0 {
 		var r message.Record
