@@ -301,8 +301,21 @@ func TestWhoMayDoWhat(t *testing.T) {
 		_, err := stream.Recv()
 		return err == nil
 	})
+	var feed *http.Response
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	w.until("a subscription over HTTP is open", func() bool {
+		q := sure(http.NewRequestWithContext(ctx, "GET", visitors['s'].url+"/v1/messages?filter=a/x", nil))
+		q.Header.Set("Authorization", "Bearer "+visitors['s'].token)
+		feed = sure(visitors['s'].web.Do(q))
+		t.Cleanup(func() { feed.Body.Close() })
+		return feed.StatusCode == http.StatusOK
+	})
 	visitors['n'].revoke(w, "s")
 	w.until("the subscription ends", func() bool { _, err := stream.Recv(); return err != nil })
+	if events, err := io.ReadAll(feed.Body); err != nil || !strings.Contains(string(events), `"event":"error"`) {
+		t.Errorf("the subscription over HTTP ended with %v: %s", err, events)
+	}
 
 	var audit string
 	w.until("the audit log is read", func() bool {
