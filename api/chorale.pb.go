@@ -375,7 +375,11 @@ type PublishRequest struct {
 	// Chosen by the client and returned in the response.
 	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	// One encoded batch.
-	Batch         []byte `protobuf:"bytes,2,opt,name=batch,proto3" json:"batch,omitempty"`
+	Batch []byte `protobuf:"bytes,2,opt,name=batch,proto3" json:"batch,omitempty"`
+	// A node that forwards a batch identifies the publisher's token here, so that the leader can check that it is still valid.
+	// Nodes ignore these fields in the requests of clients.
+	TokenId       uint64 `protobuf:"varint,3,opt,name=token_id,json=tokenId,proto3" json:"token_id,omitempty"`
+	TokenHash     []byte `protobuf:"bytes,4,opt,name=token_hash,json=tokenHash,proto3" json:"token_hash,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -420,6 +424,20 @@ func (x *PublishRequest) GetId() uint64 {
 func (x *PublishRequest) GetBatch() []byte {
 	if x != nil {
 		return x.Batch
+	}
+	return nil
+}
+
+func (x *PublishRequest) GetTokenId() uint64 {
+	if x != nil {
+		return x.TokenId
+	}
+	return 0
+}
+
+func (x *PublishRequest) GetTokenHash() []byte {
+	if x != nil {
+		return x.TokenHash
 	}
 	return nil
 }
@@ -4816,10 +4834,13 @@ var File_chorale_proto protoreflect.FileDescriptor
 const file_chorale_proto_rawDesc = "" +
 	"\n" +
 	"\rchorale.proto\x12\n" +
-	"chorale.v1\"6\n" +
+	"chorale.v1\"p\n" +
 	"\x0ePublishRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
-	"\x05batch\x18\x02 \x01(\fR\x05batch\"\x82\x01\n" +
+	"\x05batch\x18\x02 \x01(\fR\x05batch\x12\x19\n" +
+	"\btoken_id\x18\x03 \x01(\x04R\atokenId\x12\x1d\n" +
+	"\n" +
+	"token_hash\x18\x04 \x01(\fR\ttokenHash\"\x82\x01\n" +
 	"\x0fPublishResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12/\n" +
 	"\boutcomes\x18\x02 \x03(\v2\x13.chorale.v1.OutcomeR\boutcomes\x12.\n" +

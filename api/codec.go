@@ -59,8 +59,10 @@ const (
 	fieldAsOf       = 8
 	fieldStale      = 9
 
-	fieldID    = 1
-	fieldBatch = 2
+	fieldID        = 1
+	fieldBatch     = 2
+	fieldTokenID   = 3
+	fieldTokenHash = 4
 )
 
 func (f *Frame) marshal() (mem.BufferSlice, error) {
@@ -90,7 +92,11 @@ func (f *Frame) marshal() (mem.BufferSlice, error) {
 }
 
 func (f *BatchFrame) marshal() mem.BufferSlice {
-	return join(appendUint64(nil, fieldID, f.ID), fieldBatch, f.Batch, nil)
+	tail := appendUint64(nil, fieldTokenID, f.TokenID)
+	if f.TokenHash != "" {
+		tail = protowire.AppendString(protowire.AppendTag(tail, fieldTokenHash, protowire.BytesType), f.TokenHash)
+	}
+	return join(appendUint64(nil, fieldID, f.ID), fieldBatch, f.Batch, tail)
 }
 
 // join returns head, then b as a bytes field, then tail. It doesn't copy b. As in proto3, an empty field is omitted.
@@ -205,15 +211,21 @@ func (f *Frame) setBytes(field protowire.Number, whole mem.Buffer, from, to int)
 }
 
 func (f *BatchFrame) setUint64(field protowire.Number, v uint64) {
-	if field == fieldID {
+	switch field {
+	case fieldID:
 		f.ID = v
+	case fieldTokenID:
+		f.TokenID = v
 	}
 }
 
 func (f *BatchFrame) setBytes(field protowire.Number, whole mem.Buffer, from, to int) error {
-	if field == fieldBatch {
+	switch field {
+	case fieldBatch:
 		f.Release()
 		f.Batch = whole.Slice(from, to)
+	case fieldTokenHash:
+		f.TokenHash = string(whole.ReadOnlyData()[from:to])
 	}
 	return nil
 }

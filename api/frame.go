@@ -42,6 +42,10 @@ type BatchFrame struct {
 	// Batch is nil or a reference that the owner of the frame must release. To keep the batch for longer than the
 	// frame, copy the reference and set this field to nil.
 	Batch mem.Buffer
+
+	// Only nodes set these; see PublishRequest.
+	TokenID   uint64
+	TokenHash string
 }
 
 // BatchBytes returns the batch. It is valid until Release.

@@ -57,7 +57,8 @@ func (p *Peers) Submit(ctx context.Context, leader raft.ServerID, batch []byte, 
 		}
 	}
 	// gRPC needs a copy. The caller reuses the batch after done is called, but a failed stream may still be reading it.
-	frame := &api.BatchFrame{ID: id, Batch: mem.Copy(batch, api.Buffers)}
+	by := replica.PublisherOf(ctx)
+	frame := &api.BatchFrame{ID: id, Batch: mem.Copy(batch, api.Buffers), TokenID: uint64(by.ID), TokenHash: by.Hash}
 	defer frame.Release()
 	if err := s.SendMsg(frame); err != nil {
 		// The goroutine in s.receive will see the error and fail all pending batches, including this one.

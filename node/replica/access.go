@@ -2,6 +2,7 @@ package replica
 
 import (
 	"context"
+	"fmt"
 
 	"chorale/access"
 	"chorale/message"
@@ -10,6 +11,28 @@ import (
 
 // Policy returns the tokens and quotas as far as this node knows, and a channel that is closed when they change.
 func (r *Replica) Policy() (*access.Policy, <-chan struct{}) { return r.fsm.Policy() }
+
+type publisherKey struct{}
+
+// WithPublisher returns a context for Submit and SubmitLocal. The leader refuses the batch if the credential is no longer
+// valid. A follower can't decide that, because it may not have applied a revocation yet.
+func WithPublisher(ctx context.Context, c access.Credential) context.Context {
+	return context.WithValue(ctx, publisherKey{}, c)
+}
+
+// PublisherOf returns the argument of WithPublisher. The default is the credential of access.Root.
+func PublisherOf(ctx context.Context) access.Credential {
+	c, _ := ctx.Value(publisherKey{}).(access.Credential)
+	return c
+}
+
+// checkPublisher returns ErrUnavailable, so that the client tries another node. That node explains why it refuses the token.
+func (r *Replica) checkPublisher(ctx context.Context) error {
+	if p, _ := r.Policy(); p.ByCredential(PublisherOf(ctx)) == nil {
+		return fmt.Errorf("%w: the token was revoked, or its secret was replaced", ErrUnavailable)
+	}
+	return nil
+}
 
 // ChangeAccess changes a token or a quota. A refusal is an error of package access. ChangeAccess returns ErrNotLeader if this
 // node isn't the leader.

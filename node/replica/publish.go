@@ -153,6 +153,10 @@ func (r *Replica) propose(ctx context.Context, batch []byte, largest payload, do
 		done(nil, err)
 		return
 	}
+	if err := r.checkPublisher(ctx); err != nil {
+		done(nil, err)
+		return
+	}
 	ok := r.committer.put(proposal{batch: batch, done: func(outcomes []raftfsm.Outcome, _ raftfsm.Result, err error) {
 		done(outcomes, err)
 	}})

@@ -18,6 +18,7 @@ import (
 	"chorale/message"
 	"chorale/node/replica"
 
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protojson"
@@ -54,7 +55,7 @@ func (s *Server) audits(ctx context.Context, method string) bool {
 }
 
 // audited makes a call, and records it if it is administrative. The request is stored first, so no call takes effect without
-// a record.
+// a record. The leader checks the caller's token when it stores the request, because this node may have missed a revocation.
 func (s *Server) audited(ctx context.Context, method string, request any, call func(context.Context) error) (err error) {
 	if !s.audits(ctx, method) {
 		return call(ctx)
@@ -69,6 +70,8 @@ func (s *Server) audited(ctx context.Context, method string, request any, call f
 	}
 	switch err := s.record(ctx, r); {
 	case err == nil:
+	case status.Code(err) == codes.Unauthenticated:
+		return err
 	case method == api.Cluster_Drain_FullMethodName: // a node that is cut off must be able to stop
 		s.Log.Warn("the audit log may lack a call", "action", r.Action, "by", r.By, "from", r.From, "error", err)
 	case missedLeader(err):
@@ -82,6 +85,7 @@ func (s *Server) audited(ctx context.Context, method string, request any, call f
 	r.Request, r.Result, r.Error = nil, status.Code(err).String(), fmt.Sprintf("%.500s", status.Convert(err).Message())
 	late, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditTimeout)
 	defer cancel()
+	late = context.WithValue(late, callerKey{}, caller{Token: access.Root}) // the call may have revoked the caller's token
 	if failed := s.record(late, r); failed != nil {
 		s.Log.Warn("the audit log may lack the result of a call", "id", r.ID, "action", r.Action, "result", r.Result, "error", failed)
 	}
@@ -112,13 +116,12 @@ func (s *Server) record(ctx context.Context, r auditRecord) error {
 		return err
 	}
 	q := &api.AuditRequest{Record: bytes.TrimSpace(b.Bytes())}
-	ctx = context.WithValue(ctx, callerKey{}, caller{Token: access.Root}) // the call may have revoked the caller's token
 	for deadline := time.Now().Add(electionRounds * s.ElectionTimeout); ; {
 		none, err := s.Audit(ctx, q)
 		if errors.Is(err, replica.ErrNotLeader) {
 			_, err = s.askLeader(ctx, api.Peer_Audit_FullMethodName, q, none)
 		}
-		if err == nil || s.life.Err() != nil || time.Now().After(deadline) || !wait.Sleep(ctx, electionPoll) {
+		if err == nil || status.Code(err) == codes.Unauthenticated || s.life.Err() != nil || time.Now().After(deadline) || !wait.Sleep(ctx, electionPoll) {
 			return err
 		}
 	}

@@ -6,8 +6,10 @@ import (
 	"io"
 	"time"
 
+	"chorale/access"
 	"chorale/api"
 	"chorale/node/quota"
+	"chorale/node/replica"
 	"chorale/raftfsm"
 
 	"google.golang.org/grpc"
@@ -77,7 +79,8 @@ func (s *Server) receive(stream grpc.ServerStream, pending chan<- chan *api.Publ
 			return ctx.Err()
 		}
 		start, id, bytes := time.Now(), frame.ID, len(frame.BatchBytes())
-		s.submit(ctx, frame.BatchBytes(), func(outcomes []raftfsm.Outcome, err error) {
+		by := replica.WithPublisher(ctx, access.Credential{ID: access.ID(frame.TokenID), Hash: frame.TokenHash})
+		s.submit(by, frame.BatchBytes(), func(outcomes []raftfsm.Outcome, err error) {
 			frame.Release()
 			r := publishResponse(id, outcomes, err)
 			s.metrics.published(bytes, time.Since(start), r.Error)
@@ -86,7 +89,7 @@ func (s *Server) receive(stream grpc.ServerStream, pending chan<- chan *api.Publ
 	}
 }
 
-// submit publishes a batch for the caller. See replica.Replica.Submit.
+// submit publishes a batch for the caller. See replica.Replica.Submit. The publisher in ctx counts only if the caller is a node.
 func (s *Server) submit(ctx context.Context, batch []byte, done func([]raftfsm.Outcome, error)) {
 	if forwarded(ctx) {
 		s.Replica.SubmitLocal(ctx, batch, s.Traces.Publish("commit", batch, done))
@@ -101,7 +104,7 @@ func (s *Server) submit(ctx context.Context, batch []byte, done func([]raftfsm.O
 		done(nil, err)
 		return
 	}
-	s.Replica.Submit(ctx, batch, traced)
+	s.Replica.Submit(replica.WithPublisher(ctx, callerOf(ctx).Credential()), batch, traced)
 }
 
 func publishResponse(id uint64, outcomes []raftfsm.Outcome, err error) *api.PublishResponse {

@@ -19,8 +19,10 @@ import (
 	"chorale/disk"
 	"chorale/membership/voters"
 	"chorale/message"
+	"chorale/node/handshake"
 	"chorale/node/replica"
 	"chorale/raftfsm"
+	"chorale/raftfsm/members"
 	"chorale/segments"
 
 	"github.com/hashicorp/go-hclog"
@@ -77,21 +79,32 @@ func (noPeers) LeaderEnd(context.Context, raft.ServerID) (uint64, error) {
 // newRig starts a node, and forms a cluster of one if bootstrap is true.
 func newRig(t testing.TB, bootstrap bool) *rig {
 	t.Helper()
-	config := replica.RaftConfig()
-	config.HeartbeatTimeout, config.ElectionTimeout, config.LeaderLeaseTimeout = 50*time.Millisecond, 50*time.Millisecond, 50*time.Millisecond
 	_, transport := raft.NewInmemTransport("solo")
+	if !bootstrap {
+		return startRig(t, transport, noPeers{})
+	}
+	r := startRig(t, transport, noPeers{}, raft.Server{ID: "solo", Address: "solo"})
+	r.until("it is ready", func() bool { return r.replica.NotReady() == "" })
+	return r
+}
+
+// startRig starts a node whose ID is the address of its transport. If there are servers, it bootstraps a cluster with them.
+func startRig(t testing.TB, transport replica.Transport, others replica.Peers, servers ...raft.Server) *rig {
+	t.Helper()
+	id, config := raft.ServerID(transport.LocalAddr()), replica.RaftConfig()
+	config.HeartbeatTimeout, config.ElectionTimeout, config.LeaderLeaseTimeout = 50*time.Millisecond, 50*time.Millisecond, 50*time.Millisecond
 	store := raft.NewInmemStore()
 	r := &rig{t: t, files: disk.NewMem(1)}
 	var err error
-	r.replica, err = replica.Open(replica.Settings{ID: "solo", Tuning: replica.Tuning{TipBytes: 1 << 20, SegmentBytes: 64 << 10, SnapshotBytes: 1 << 30}, Raft: config}, replica.Environment{
+	r.replica, err = replica.Open(replica.Settings{ID: id, Tuning: replica.Tuning{TipBytes: 1 << 20, SegmentBytes: 64 << 10, SnapshotBytes: 1 << 30}, Raft: config}, replica.Environment{
 		Files: r.files, Logs: store, Stable: store, Snapshots: raft.NewInmemSnapshotStore(),
-		Transport: transport, Peers: noPeers{}, Log: hclog.NewNullLogger(),
+		Transport: transport, Peers: others, Log: hclog.NewNullLogger(),
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if bootstrap {
-		if err := r.replica.Bootstrap(raft.Configuration{Servers: []raft.Server{{ID: "solo", Address: "solo"}}}); err != nil {
+	if len(servers) > 0 {
+		if err := r.replica.Bootstrap(raft.Configuration{Servers: servers}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -113,12 +126,10 @@ func newRig(t testing.TB, bootstrap bool) *rig {
 	r.server = New(Options{
 		Replica: r.replica, Log: hclog.NewNullLogger(), Version: "test", NotReady: r.notReady, Unreached: func() string { return "" }, Pprof: true,
 		ElectionTimeout: replica.RaftConfig().ElectionTimeout, Plaintext: true,
+		Self:    handshake.Node{ID: id, Cluster: r.replica.Cluster, Directory: func() (none members.Directory) { return none }},
 		Members: func() []*api.MemberStatus { r.mu.Lock(); defer r.mu.Unlock(); return r.members() },
 	})
 	r.listen()
-	if bootstrap {
-		r.until("it is ready", func() bool { return r.replica.NotReady() == "" })
-	}
 	return r
 }
 

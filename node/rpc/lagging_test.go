@@ -1,0 +1,89 @@
+package rpc
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+
+	"chorale/api"
+	"chorale/node/handshake"
+	"chorale/node/peers"
+
+	"github.com/hashicorp/raft"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// throttled is a transport that can hold back entries. Heartbeats always pass.
+type throttled struct {
+	*raft.InmemTransport
+	held atomic.Bool
+}
+
+func (v *throttled) AppendEntries(id raft.ServerID, to raft.ServerAddress, q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) error {
+	if len(q.Entries) > 0 && v.held.Load() {
+		return errors.New("held back")
+	}
+	return v.InmemTransport.AppendEntries(id, to, q, a)
+}
+
+func (*throttled) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
+	return nil, raft.ErrPipelineReplicationNotSupported
+}
+
+// onlyLeader is a peers.Directory.
+type onlyLeader struct{ *rig }
+
+func (d onlyLeader) API(raft.ServerID) (string, bool) { return d.conn.Target(), true }
+func (onlyLeader) Others() []raft.ServerID            { return nil }
+func (d onlyLeader) Hello(to raft.ServerID) handshake.Hello {
+	return handshake.Hello{Cluster: d.replica.Cluster(), To: to}
+}
+
+// TestRevocationAtLaggingNode checks that a revoked token changes nothing at a node that is ready, but hasn't applied the
+// revocation yet.
+func TestRevocationAtLaggingNode(t *testing.T) {
+	t.Parallel()
+	_, a := raft.NewInmemTransport("a")
+	_, b := raft.NewInmemTransport("b")
+	a.Connect("b", b)
+	b.Connect("a", a)
+	link := &throttled{InmemTransport: a}
+	leader := startRig(t, link, noPeers{}, raft.Server{ID: "a", Address: "a"}, raft.Server{ID: "b", Address: "b", Suffrage: raft.Nonvoter})
+	toLeader := peers.New(onlyLeader{leader})
+	t.Cleanup(toLeader.Close)
+	follower := startRig(t, b, toLeader)
+	follower.server.Forward = toLeader.Forward
+	follower.until("it is ready", func() bool { return follower.replica.NotReady() == "" })
+
+	cluster := api.NewClusterClient(follower.conn)
+	kept, revoked, rotated := leader.token(t.Context(), "kept", adminOf("**")), leader.token(t.Context(), "revoked", adminOf("**")), leader.token(t.Context(), "rotated", adminOf("**"))
+	follower.until("it has the tokens", func() bool { return follower.replica.End() == leader.replica.End() })
+	link.held.Store(true)
+	must(leader.access.RevokeToken(t.Context(), &api.TokenName{Name: "revoked"}))
+	must(leader.access.RotateToken(t.Context(), &api.TokenName{Name: "rotated"}))
+
+	end := leader.replica.End()
+	for name, ctx := range map[string]context.Context{"revoked": revoked, "rotated": rotated} {
+		must(follower.client.GetStatus(ctx, &api.GetStatusRequest{})) // the node still accepts the token
+		if got := follower.outcomes(ctx, batch("x", "a")); got != "UNAVAILABLE" {
+			t.Errorf("%s: publishing: %s", name, got)
+		}
+		if _, err := cluster.Drain(ctx, &api.DrainRequest{NodeId: "nobody"}); status.Code(err) != codes.Unauthenticated {
+			t.Errorf("%s: draining: %v", name, err)
+		}
+		if err := finalError(must(cluster.ReadState(ctx, &api.ReadStateRequest{}))); status.Code(err) != codes.Unauthenticated {
+			t.Errorf("%s: a backup: %v", name, err)
+		}
+	}
+	if got := leader.replica.End(); got != end {
+		t.Errorf("the tokens have added %d messages", got-end)
+	}
+	if got := follower.outcomes(kept, batch("x", "a")); got != "STORED" {
+		t.Errorf("a valid token: %s", got)
+	}
+	if _, err := cluster.Drain(kept, &api.DrainRequest{NodeId: "nobody"}); status.Code(err) != codes.NotFound {
+		t.Errorf("a valid token: draining: %v", err)
+	}
+}
