@@ -15,7 +15,7 @@ const minGarbage = 32 << 20
 // a collection takes time in proportion to that size. But the collector only scans memory with pointers, and most of a node's
 // heap has none: messages, and the table of topics.
 func gcPercent(live, scanned uint64) int {
-	return int(min(100*max(minGarbage, 2*scanned, live/4)/max(live, 1), 100))
+	return int(min(100*max(minGarbage, 2*scanned, live/8)/max(live, 1), 100))
 }
 
 // limitGarbage tunes the collector after each collection. GOGC in the environment takes precedence.

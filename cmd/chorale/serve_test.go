@@ -28,7 +28,7 @@ func TestGCPercent(t *testing.T) {
 	for _, c := range []struct {
 		liveMiB, scannedMiB uint64
 		want                int
-	}{{0, 0, 100}, {30, 5, 100}, {100, 5, 32}, {1000, 5, 25}, {1000, 300, 60}, {400, 300, 100}} {
+	}{{0, 0, 100}, {30, 5, 100}, {100, 5, 32}, {1000, 5, 12}, {1000, 300, 60}, {400, 300, 100}} {
 		if got := gcPercent(c.liveMiB<<20, c.scannedMiB<<20); got != c.want {
 			t.Errorf("%+v: got %d", c, got)
 		}
