@@ -27,7 +27,7 @@ const (
 	baseCores       = 0.65 / 3  // at 500 messages per second
 	applyShare      = 20.0 / 85 // of storeCPU; one goroutine does this work
 	baseMemory      = 550 << 20 // including the default tip
-	topicBytes      = 101       // with names of 23 bytes
+	topicBytes      = 94        // with names of 23 bytes
 	subscriberBytes = 74 << 10  // with its own connection and TLS
 )
 
