@@ -7,7 +7,6 @@ import (
 	"cmp"
 	"fmt"
 	"math"
-	"slices"
 
 	"chorale/api"
 	"chorale/message"
@@ -167,57 +166,21 @@ func (v *Verifier) message(r message.Record, last uint64) *Finding {
 
 // announce adds the names of topic IDs. All nodes use the same IDs. If an ID has a new name, its old topic was forgotten.
 func (v *Verifier) announce(names []*api.TopicName) *Finding {
-	var copied map[uint32]bool // pages that no earlier result of Topics shares
+	// Find the new names first. In this short loop, the cache misses of several topics overlap.
+	var renamed []uint32
 	for _, a := range names {
 		if a.Name == "" {
 			return found(0, "topic id %d has an empty name", a.Id)
 		}
-		t := v.topics.make(a.Id)
-		if t.name == a.Name {
-			continue
+		if t := v.topics.get(a.Id); t != nil && t.name != "" && t.name != a.Name {
+			renamed = append(renamed, a.Id)
 		}
-		if p := a.Id / topicPageSize; t.name != "" && !copied[p] {
-			if copied == nil {
-				copied, v.topics.pages = map[uint32]bool{}, slices.Clone(v.topics.pages)
-			}
-			page := *v.topics.pages[p]
-			copied[p], v.topics.pages[p], t = true, &page, &page[a.Id%topicPageSize]
+	}
+	v.topics.unshare(renamed)
+	for _, a := range names {
+		if t := v.topics.make(a.Id); t.name != a.Name {
+			*t = topicState{name: a.Name, wanted: v.filters.Match(a.Name)}
 		}
-		*t = topicState{name: a.Name, wanted: v.filters.Match(a.Name)}
 	}
 	return nil
-}
-
-// Topics is a table indexed by topic ID. It is stored in pages that never move. Another goroutine may read names
-// from a copy while the original grows: a name is written before the copy is made, and a page is replaced if a name changes.
-type Topics struct{ pages []*[topicPageSize]topicState }
-
-const topicPageSize = 1024
-
-type topicState struct {
-	name   string
-	last   uint64 // seq of the topic's last message that was verified or reported as deleted
-	wanted bool
-}
-
-// Name returns the name of the topic of a verified message.
-func (t *Topics) Name(id uint32) string { return t.get(id).name }
-
-// get returns nil for an ID on a page that doesn't exist.
-func (t *Topics) get(id uint32) *topicState {
-	if p := int(id / topicPageSize); p < len(t.pages) && t.pages[p] != nil {
-		return &t.pages[p][id%topicPageSize]
-	}
-	return nil
-}
-
-func (t *Topics) make(id uint32) *topicState {
-	p := int(id / topicPageSize)
-	for len(t.pages) <= p {
-		t.pages = append(t.pages, nil)
-	}
-	if t.pages[p] == nil {
-		t.pages[p] = new([topicPageSize]topicState)
-	}
-	return &t.pages[p][id%topicPageSize]
 }

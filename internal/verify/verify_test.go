@@ -2,6 +2,7 @@ package verify
 
 import (
 	"fmt"
+	"maps"
 	"math"
 	"math/rand/v2"
 	"slices"
@@ -321,4 +322,31 @@ func TestOnlyLatest(t *testing.T) {
 			t.Errorf("%s: finding %v, spans %v", name, bad, v.Spans())
 		}
 	}
+}
+
+// TestTopicsAgainstMaps checks that every copy of the table keeps the names that it had.
+func TestTopicsAgainstMaps(t *testing.T) {
+	all := filters(t, "**")
+	rapid.Check(t, func(t *rapid.T) {
+		anyID := rapid.SampledFrom([]uint32{0, 1, pageTopics - 1, pageTopics, pageTopics*groupPages - 1, pageTopics * groupPages, 10_000_000})
+		v, model := New(all, 0, math.MaxUint64), map[uint32]string{}
+		var copies []Topics
+		var models []map[uint32]string
+		for range rapid.IntRange(1, 10).Draw(t, "frames") {
+			var names []*api.TopicName
+			for _, id := range rapid.SliceOfN(anyID, 0, 5).Draw(t, "ids") {
+				model[id] = rapid.SampledFrom([]string{"a", "b", "c"}).Draw(t, "name")
+				names = append(names, &api.TopicName{Id: id, Name: model[id]})
+			}
+			v.announce(names)
+			copies, models = append(copies, v.Topics()), append(models, maps.Clone(model))
+		}
+		for i, model := range models {
+			for id, want := range model {
+				if got := copies[i].Name(id); got != want {
+					t.Fatalf("after frame %d, ID %d has the name %q, want %q", i, id, got, want)
+				}
+			}
+		}
+	})
 }
