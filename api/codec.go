@@ -204,7 +204,7 @@ func (f *Frame) setBytes(field protowire.Number, whole mem.Buffer, from, to int)
 		f.Deleted = append(f.Deleted, d)
 		return proto.Unmarshal(whole.ReadOnlyData()[from:to], d)
 	case fieldRecords:
-		f.Release()
+		release(&f.Records)
 		f.Records = whole.Slice(from, to)
 	}
 	return nil

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 
 	"google.golang.org/grpc/mem"
@@ -238,4 +239,31 @@ func FuzzFrame(f *testing.F) {
 		}
 		batch.Release()
 	})
+}
+
+// TestNamesOutliveTheFrame checks that later frames, which reuse the memory of a released one, don't change its names.
+func TestNamesOutliveTheFrame(t *testing.T) {
+	var got, want []string
+	for round := range 20 {
+		var sent, received Frame
+		for i := range 100 * (round % 4) {
+			want = append(want, strings.Repeat(string(rune('a'+round)), 1+i))
+			sent.AddTopic(uint32(i), want[len(want)-1])
+		}
+		data, err := Codec().Marshal(&sent)
+		if err == nil {
+			sent.Release()
+			err = Codec().Unmarshal(data, &received)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, topic := range received.Topics {
+			got = append(got, topic.Name)
+		}
+		received.Release()
+	}
+	if !slices.Equal(got, want) {
+		t.Fatal("a name has changed")
+	}
 }

@@ -1,6 +1,10 @@
 package api
 
-import "google.golang.org/grpc/mem"
+import (
+	"sync"
+
+	"google.golang.org/grpc/mem"
+)
 
 // Frame is a SubscribeResponse whose records are in a pooled buffer. The zero value is an empty response. Use it from one goroutine.
 type Frame struct {
@@ -16,25 +20,50 @@ type Frame struct {
 	// Records is nil or a reference that the owner of the frame must release.
 	Records mem.Buffer
 
-	spare []TopicName // memory for AddTopic
+	memory *topicMemory // nil until AddTopic needs it
+	text   []byte       // memory for the names that are decoded
 }
 
-// AddTopic appends to f.Topics. It allocates many entries at once, because a frame can have a name for each message.
+// topicMemory is reusable memory for Frame.Topics. A frame can have a name for each message, and its entry is larger than many
+// messages.
+type topicMemory struct {
+	list    []*TopicName
+	entries []*TopicName // all that were allocated
+	used    int          // of the entries
+}
+
+var topicMemories = sync.Pool{New: func() any { return new(topicMemory) }}
+
+// AddTopic appends to f.Topics. The list is then valid until Release.
 func (f *Frame) AddTopic(id uint32, name string) {
-	if len(f.spare) == 0 {
-		f.spare = make([]TopicName, min(len(f.Topics)+1, 128))
+	if f.memory == nil {
+		f.memory = topicMemories.Get().(*topicMemory)
+		f.Topics = append(f.memory.list[:0], f.Topics...)
 	}
-	t := &f.spare[0]
+	m := f.memory
+	if m.used == len(m.entries) {
+		more := make([]TopicName, min(m.used+1, 128))
+		for i := range more {
+			m.entries = append(m.entries, &more[i])
+		}
+	}
+	t := m.entries[m.used]
 	t.Id, t.Name = id, name
-	f.Topics, f.spare = append(f.Topics, t), f.spare[1:]
+	f.Topics, m.used = append(f.Topics, t), m.used+1
 }
 
 // RecordBytes returns the records. They are valid until Release.
 func (f *Frame) RecordBytes() []byte { return bufferBytes(f.Records) }
 
-// Release frees the buffer. A sender calls it after SendMsg. A receiver calls it when it no longer needs the
-// records. Further calls do nothing.
-func (f *Frame) Release() { release(&f.Records) }
+// Release frees the records, and the topics if they were added or decoded. A sender calls it after SendMsg. A receiver calls it
+// when it no longer needs them. Further calls do nothing.
+func (f *Frame) Release() {
+	release(&f.Records)
+	if m := f.memory; m != nil {
+		m.list, m.used, f.Topics, f.memory = f.Topics, 0, nil, nil
+		topicMemories.Put(m)
+	}
+}
 
 // BatchFrame is a PublishRequest whose batch is in a pooled buffer. Use it from one goroutine.
 type BatchFrame struct {

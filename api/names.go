@@ -3,6 +3,7 @@ package api
 import (
 	"slices"
 	"unicode/utf8"
+	"unsafe"
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
@@ -35,7 +36,7 @@ func (f *Frame) decodeTopic(b []byte) error {
 	if len(b) > 0 && b[0] == tagTopicID {
 		if id, n := protowire.ConsumeVarint(b[1:]); n > 0 && 1+n < len(b) && b[1+n] == tagTopicName {
 			if name, size := protowire.ConsumeBytes(b[2+n:]); 2+n+size == len(b) && utf8.Valid(name) {
-				f.AddTopic(uint32(id), string(name))
+				f.AddTopic(uint32(id), f.copyName(name))
 				return nil
 			}
 		}
@@ -43,4 +44,16 @@ func (f *Frame) decodeTopic(b []byte) error {
 	t := new(TopicName)
 	f.Topics = append(f.Topics, t)
 	return proto.Unmarshal(b, t)
+}
+
+// maxTextBytes limits how much memory a single name can keep alive.
+const maxTextBytes = 1 << 10
+
+// copyName returns a name as a string. Several names share an allocation, because a subscription can keep millions of them.
+func (f *Frame) copyName(name []byte) string {
+	if len(name) > cap(f.text)-len(f.text) {
+		f.text = make([]byte, 0, max(len(name), min(2*cap(f.text), maxTextBytes)))
+	}
+	f.text = append(f.text, name...)
+	return unsafe.String(unsafe.SliceData(f.text[len(f.text)-len(name):]), len(name))
 }
