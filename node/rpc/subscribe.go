@@ -7,11 +7,13 @@ import (
 	"io"
 	"math"
 	"time"
+	"unsafe"
 
 	"chorale/api"
 	"chorale/message"
 	"chorale/node/monitor"
 	"chorale/node/replica"
+	"chorale/tip/memory"
 	"chorale/topic"
 
 	"google.golang.org/grpc"
@@ -254,7 +256,7 @@ func (d *delivery) read(ctx context.Context) (*api.Frame, int, error) {
 	buffer := api.Buffers.Get(d.limit)
 	records, p, err := d.sub.Next(ctx, (*buffer)[:0], d.limit)
 	*buffer, d.full = records, len(records) > d.limit/2 && d.sub.Position() < d.end()
-	if len(records) < d.limit/16 { // thousands of small frames can wait for the network, so each must not hold a large buffer
+	if len(records) < d.limit/4 { // thousands of small frames can wait for the network, so each must not hold a large buffer
 		defer api.Buffers.Put(buffer)
 		buffer = api.Buffers.Get(len(records))
 		copy(*buffer, records)
@@ -330,12 +332,23 @@ func (d *delivery) addTopics(frame *api.Frame) error {
 		frame.Deleted = append(frame.Deleted, &api.DeletedTopic{TopicId: t.Topic, LastSeq: t.Last})
 	}
 	d.deleted, d.forgotten = nil, nil
+	d.prefetchNames(frame.RecordBytes())
 	for r := range message.Records(frame.RecordBytes()) {
 		if err := d.addName(frame, &room, r.Topic(), 0); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// prefetchNames loads the names that the client doesn't know into the CPU cache. Among a million topics, each name costs two
+// cache misses. In this short loop, the misses of several names overlap.
+func (d *delivery) prefetchNames(records []byte) {
+	for r := range message.Records(records) {
+		if !d.named.has(r.Topic()) {
+			memory.Prefetch(unsafe.Pointer(unsafe.StringData(d.topics.Name(r.Topic()))))
+		}
+	}
 }
 
 // addName adds a topic's name to the frame, unless the client already knows the name. It also reserves "extra" bytes.
@@ -363,6 +376,11 @@ func (d *delivery) reserve(frame *api.Frame, room *int, bytes int) error {
 type topicSet struct{ pages []*[topicPageWords]uint64 }
 
 const topicPageWords = 512 // 32,768 IDs in 4 KiB
+
+func (s *topicSet) has(id uint32) bool {
+	page, bit := int(id/(64*topicPageWords)), id%(64*topicPageWords)
+	return page < len(s.pages) && s.pages[page] != nil && s.pages[page][bit/64]>>(bit%64)&1 != 0
+}
 
 // add inserts the ID and reports whether it is new.
 func (s *topicSet) add(id uint32) bool {
