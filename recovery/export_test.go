@@ -1,9 +1,10 @@
 package recovery
 
-// SetMaxBuckets lets a short stream have buckets of several seqs. It returns the previous limit.
-func SetMaxBuckets(n uint64) (old uint64) {
-	old, maxBuckets = maxBuckets, n
-	return old
+// SetBuckets lets a short stream have n buckets of several seqs. Call the result to undo that.
+func SetBuckets(n uint64) (undo func()) {
+	perValue, least := maxBucketsPerValue, minBuckets
+	maxBucketsPerValue, minBuckets = 0, n
+	return func() { maxBucketsPerValue, minBuckets = perValue, least }
 }
 
 // SetLastSlack lets FindLast give up a part of a short stream. It returns the previous value.

@@ -3,7 +3,6 @@ package recovery
 import (
 	"context"
 	"math"
-	"slices"
 
 	"chorale/message"
 )
@@ -14,20 +13,14 @@ type LastSeqs struct {
 	Of     func(id uint32) uint64 // returns the last seq of a topic
 }
 
-// maxBuckets limits the length of latest.buckets. Tests lower it.
-var maxBuckets uint64 = 16 << 10
-
 // typicalRecordBytes converts a number of seqs to a byte limit, because a tip reader can't stop at a seq.
 const typicalRecordBytes = 256
 
 // latest is the state of a cursor that delivers only values. A topic's value is its last message at or before latest.seq.
 type latest struct {
-	seq  uint64
-	last LastSeqs
-
-	// buckets[i] is true if a value has a seq in (start+i*width, start+(i+1)*width]. It is nil before the first read.
-	buckets      []bool
-	start, width uint64
+	start, seq uint64 // the cursor delivers the values in (start, seq]
+	last       LastSeqs
+	values     *valueSet // of the matching topics; nil before the first read
 
 	// If a topic has changed after seq, its first newer message points back to its value.
 	changed int               // how many of these messages are still to be found
@@ -39,33 +32,28 @@ type latest struct {
 // have been taken at seq or later. Call OnlyLatest before Next.
 func (c *Cursor) OnlyLatest(seq uint64, last LastSeqs) {
 	if c.pos < seq {
-		c.latest = &latest{seq: seq, last: last, start: c.pos, width: (seq-c.pos)/maxBuckets + 1, earlier: map[uint32]uint64{}}
+		c.latest = &latest{seq: seq, last: last, start: c.pos, earlier: map[uint32]uint64{}}
 	}
 }
 
-// valueOf returns the seq of a topic's value, or 0.
+// valueOf returns the seq of a topic's value, or 0. The ID must be below l.last.Topics.
 func (l *latest) valueOf(id uint32) uint64 {
-	if id >= l.last.Topics {
-		return 0
-	}
 	if seq := l.last.Of(id); seq <= l.seq {
 		return seq
 	}
 	return l.earlier[id]
 }
 
-func (l *latest) bucket(seq uint64) int { return int((seq - l.start - 1) / l.width) }
-
 // FindingValues reports whether the cursor is still searching for the seqs of the values. The search can read far ahead of
 // Position.
 func (c *Cursor) FindingValues() bool {
-	return c.latest != nil && (c.latest.buckets == nil || c.latest.ahead != nil)
+	return c.latest != nil && (c.latest.values == nil || c.latest.ahead != nil)
 }
 
 // findValues does one step of the search for the seqs of the values. It uses buf as temporary memory.
 func (c *Cursor) findValues(ctx context.Context, buf []byte, limit int) error {
 	l := c.latest
-	if l.buckets == nil {
+	if l.values == nil {
 		c.markValues()
 		return nil
 	}
@@ -75,9 +63,9 @@ func (c *Cursor) findValues(ctx context.Context, buf []byte, limit int) error {
 	for r := range message.Records(buf) {
 		if prev := r.Prev(); prev <= l.seq && r.Seq() <= l.ahead.end {
 			l.changed--
-			if prev > l.start {
+			if prev > l.start && r.Topic() < l.last.Topics {
 				l.earlier[r.Topic()] = prev
-				l.buckets[l.bucket(prev)] = true
+				l.values.add(r.Topic(), prev)
 			}
 		}
 	}
@@ -89,28 +77,29 @@ func (c *Cursor) findValues(ctx context.Context, buf []byte, limit int) error {
 	return err
 }
 
-// markValues fills the buckets from the last seqs, and opens latest.ahead if matching topics have changed.
+// markValues fills latest.values from the last seqs, and opens latest.ahead if matching topics have changed.
 func (c *Cursor) markValues() {
 	l, end := c.latest, uint64(0)
-	l.buckets = make([]bool, l.bucket(l.seq)+1)
 	mark := func(id uint32) {
-		switch seq := l.last.Of(id); {
-		case seq > l.seq && c.sel.Match(id):
+		if seq := l.last.Of(id); seq > l.seq {
 			l.changed, end = l.changed+1, max(end, seq)
-		case seq > l.start && seq <= l.seq:
-			marked := &l.buckets[l.bucket(seq)]
-			*marked = *marked || c.sel.Match(id) // Match is slow, so skip it if the bucket is already marked
+		} else {
+			l.values.add(id, seq)
 		}
 	}
 	if ids, ok := c.sel.Named(math.MaxInt); ok {
+		l.values = newValueSet(l.start, l.seq, len(ids), l.last.Topics, l.valueOf)
 		for _, id := range ids {
 			if id < l.last.Topics {
 				mark(id)
 			}
 		}
 	} else {
+		l.values = newValueSet(l.start, l.seq, c.estimateMatches(l.last.Topics), l.last.Topics, l.valueOf)
 		for id := range l.last.Topics {
-			mark(id)
+			if c.sel.Match(id) {
+				mark(id)
+			}
 		}
 		c.examined += int64(l.last.Topics) // so that read quotas limit this work
 	}
@@ -120,23 +109,21 @@ func (c *Cursor) markValues() {
 	}
 }
 
-// nextRun returns the next seqs after pos that may have values: (from, to]. If there are none, both are l.seq.
-func (l *latest) nextRun(pos uint64) (from, to uint64) {
-	find := func(pos uint64, marked bool) uint64 {
-		i := l.bucket(pos + 1)
-		if n := slices.Index(l.buckets[i:], marked); n >= 0 {
-			return max(pos, l.start+uint64(i+n)*l.width)
+// estimateMatches returns about how many topics with IDs below n match the filters.
+func (c *Cursor) estimateMatches(n uint32) (matches int) {
+	const step = 251 // a prime, because names often repeat a pattern
+	for i := range n / step {
+		if c.sel.Match(i * step) {
+			matches += step
 		}
-		return l.seq
 	}
-	from = find(pos, true)
-	return from, find(from, false)
+	return matches
 }
 
 // readLatest is like read, but skips everything except values.
 func (c *Cursor) readLatest(dst []byte, limit int) (_ []byte, p message.Progress, err error) {
 	l, start := c.latest, len(dst)
-	from, to := l.nextRun(c.pos)
+	from, to := l.values.nextRun(c.pos)
 	if from > c.pos {
 		c.pos, c.tip = from, nil
 	}
@@ -145,14 +132,14 @@ func (c *Cursor) readLatest(dst []byte, limit int) (_ []byte, p message.Progress
 	case from+1 < first:
 		if c.history == nil {
 			c.history = c.source.History.NewReader(c.sel, from)
-			c.history.Only(l.valueOf)
+			c.history.Only(l.values)
 		}
 		c.history.Skip(from)
 		dst, _, err = c.readHistory(dst, limit, min(to, first-1))
 	default:
 		dst, _, err = c.readTip(dst, int(min(uint64(limit), (to-from)*typicalRecordBytes)))
 	}
-	dst, p.Count = keepRecords(dst, start, func(r message.Record) bool { return r.Seq() == l.valueOf(r.Topic()) })
+	dst, p.Count = keepRecords(dst, start, func(r message.Record) bool { return l.values.Has(r.Topic(), r.Seq()) })
 	c.pos = min(c.pos, l.seq)
 	c.endValues()
 	p.Scanned = c.pos

@@ -250,8 +250,7 @@ var someFilters = rapid.SliceOfN(rapid.SampledFrom([]string{
 // position, whatever else happens. Run more with -rapid.checks=100000.
 func TestCursorAgainstModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		old := recovery.SetMaxBuckets(rapid.SampledFrom([]uint64{1, 7, 64, 16 << 10}).Draw(rt, "buckets"))
-		defer recovery.SetMaxBuckets(old)
+		defer recovery.SetBuckets(rapid.SampledFrom([]uint64{1, 7, 64, 16 << 10}).Draw(rt, "buckets"))()
 		defer recovery.SetLastSlack(recovery.SetLastSlack(rapid.Uint64Max(20).Draw(rt, "slack")))
 		runModel(rt)
 	})

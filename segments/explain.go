@@ -52,7 +52,7 @@ func (r *Reader) plan(trims TrimPoints, until uint64) (Plan, error) {
 	if next > end || v.manifest.Find(next) == len(v.files) {
 		return Plan{}, fmt.Errorf("%w: position %d, a snapshot of the state is being installed", ErrNotHere, next)
 	}
-	x, of, err := r.choose(v)
+	x, of, err := r.choose(v, r.pos+1)
 	if err != nil {
 		return Plan{}, err
 	}

@@ -25,7 +25,8 @@ type Reader struct {
 
 	fromMemory int64 // bytes examined in memtables
 
-	scan *scan.Scan // reads the range that contains seq pos+1; nil unless files are being read
+	scan  *scan.Scan  // reads the range that contains seq pos+1; nil unless files are being read
+	ahead *scan.Ahead // for the range after that, or nil; only used after Only
 }
 
 // NewReader returns a reader of the selected messages, starting at seq after+1. The caller must call Close.
@@ -36,9 +37,12 @@ func (h *History) NewReader(sel *topic.Selection, after uint64) *Reader {
 // StopAt tells Read to stop at seq. Read may still return later messages that it has already loaded.
 func (r *Reader) StopAt(seq uint64) { r.stop = seq }
 
-// Only says that the caller needs one message per topic, whose seq is seqOf(id). The reader then skips the other messages
-// in files, but not those in memtables. Call Only before Read.
-func (r *Reader) Only(seqOf func(id uint32) uint64) { r.q.Only = seqOf }
+// Wanted is a set with at most one message per topic.
+type Wanted = scan.Wanted
+
+// Only says that the caller needs only some of the selected messages. The reader then skips the other messages in files, but
+// not those in memtables. Call Only before Read.
+func (r *Reader) Only(w Wanted) { r.q.Only = w }
 
 // Skip moves the reader forward, so that it continues after seq. It does nothing if the reader is scanning a range of files
 // that ends after seq.
@@ -73,6 +77,9 @@ func (r *Reader) Read(dst []byte, limit int) ([]byte, message.Progress, error) {
 			break
 		}
 		spent += n
+		if r.q.Only != nil && out.Count > 0 && r.scan == nil { // the next range may take long, and add only a few messages
+			break
+		}
 	}
 	return out.Bytes, message.Progress{Count: out.Count, Scanned: r.pos}, err
 }
@@ -123,27 +130,35 @@ func (r *Reader) stepMemory(out *scan.Output, m *memtable, last uint64) int64 {
 
 // openRange starts a scan of the files that have the next message.
 func (r *Reader) openRange(v *view) (int64, error) {
-	x, _, err := r.choose(v)
-	if err != nil {
-		return 0, err
-	}
 	before := r.q.BytesRead
-	c, err := r.h.scanner.Open(r.q, x.first, x.last, r.pos, x.files)
-	switch {
-	case errors.Is(err, files.ErrDropped):
-		return 1, nil // the next step uses a newer view
-	case err != nil:
-		return 0, err
+	if r.ahead != nil {
+		r.scan, r.ahead = r.ahead.Take(r.q, r.pos), nil
 	}
-	r.scan = c
+	if r.scan == nil {
+		x, _, err := r.choose(v, r.pos+1)
+		if err == nil {
+			r.scan, err = r.h.scanner.Open(r.q, x.first, x.last, r.pos, x.files)
+		}
+		switch {
+		case errors.Is(err, files.ErrDropped):
+			return 1, nil // the next step uses a newer view
+		case err != nil:
+			return 0, err
+		}
+	}
+	if next := r.scan.Last() + 1; r.q.Only != nil && v.manifest.Find(next) < len(v.files) {
+		if x, _, err := r.choose(v, next); err == nil {
+			r.ahead = r.h.scanner.OpenAhead(r.q, x.first, x.last, x.files)
+		}
+	}
 	return r.q.BytesRead - before + 1, nil
 }
 
-// choose picks the files of the next range that may contain wanted messages. It also returns the total number of files in
+// choose picks the files of seq's range that may contain wanted messages. It also returns the total number of files in
 // the range. If a needed file is missing, it falls back to the old files from before the merge.
-func (r *Reader) choose(v *view) (chosen fileRange, all int, err error) {
-	i := v.manifest.Find(r.pos + 1)
-	list := v.filesAt(r.pos + 1)
+func (r *Reader) choose(v *view, seq uint64) (chosen fileRange, all int, err error) {
+	i := v.manifest.Find(seq)
+	list := v.filesAt(seq)
 	x := fileRange{v.manifest.Files[i].First, v.manifest.Files[i].Last, make([]*file, 0, len(list))}
 	for j, f := range list {
 		m := v.manifest.Files[i+j]
@@ -151,9 +166,9 @@ func (r *Reader) choose(v *view) (chosen fileRange, all int, err error) {
 			continue
 		}
 		if f == nil {
-			old, ok := v.supersededAt(r.pos + 1)
+			old, ok := v.supersededAt(seq)
 			if !ok {
-				return x, 0, &MissingError{Meta: m, Position: r.pos + 1}
+				return x, 0, &MissingError{Meta: m, Position: seq}
 			}
 			return old, len(old.files), nil
 		}
@@ -192,4 +207,8 @@ func (r *Reader) closeScan() {
 // Close releases files and memory.
 func (r *Reader) Close() {
 	r.closeScan()
+	if r.ahead != nil {
+		r.ahead.Discard()
+		r.ahead = nil
+	}
 }

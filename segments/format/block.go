@@ -80,7 +80,8 @@ func (e *blockEncoder) compress(bodies []byte) []byte {
 var errBlockSizes = errors.New("the sizes in the block don't add up")
 
 // decodeBlock returns the padded records of a block, given their total size. It reuses buf if buf is large enough.
-func decodeBlock(buf, b []byte, size int) ([]byte, error) {
+// See File.DecompressOnly for keep.
+func decodeBlock(buf, b []byte, size int, keep func(id uint32, seq uint64) bool) ([]byte, error) {
 	var n [2]uint64
 	b, ok := takeUvarints(b, n[:])
 	plain, stored := n[0], n[1]
@@ -96,39 +97,44 @@ func decodeBlock(buf, b []byte, size int) ([]byte, error) {
 			return nil, err
 		}
 	}
-	return records, joinRecords(records, heads, bodies)
+	return joinRecords(records, heads, bodies, keep)
 }
 
-// joinRecords combines each head with its body and writes the padded records to dst.
-func joinRecords(dst, heads, bodies []byte) error {
+// joinRecords combines each head with its body and writes the padded records to buf, which must have the size of all records.
+// It returns the part of buf that the kept records fill.
+func joinRecords(buf, heads, bodies []byte, keep func(id uint32, seq uint64) bool) ([]byte, error) {
 	le := binary.LittleEndian
 	var seq, time uint64
+	dst, left := buf, len(buf)
 	for len(heads) > 0 {
 		var f [5]uint64
 		rest, ok := takeUvarints(heads, f[:])
 		if !ok || len(rest) < sumsBytes || f[0] > uint64(len(bodies)) {
-			return errBlockSizes
+			return nil, errBlockSizes
 		}
 		size := message.HeadBytes + int(f[0])
 		stride := message.Stride(size)
-		if stride > len(dst) {
-			return errBlockSizes
+		if left -= stride; left < 0 {
+			return nil, errBlockSizes
 		}
 		seq, time = seq+f[2], time+f[4]
-		le.PutUint32(dst, uint32(size))
-		le.PutUint32(dst[4:], uint32(f[1]))
-		le.PutUint64(dst[8:], seq)
-		le.PutUint64(dst[16:], seq-f[3])
-		le.PutUint64(dst[24:], time)
-		le.PutUint64(dst[sumsAt:], le.Uint64(rest))
-		copy(dst[message.HeadBytes:size], bodies)
-		clear(dst[size:stride])
-		dst, heads, bodies = dst[stride:], rest[sumsBytes:], bodies[f[0]:]
+		if keep == nil || keep(uint32(f[1]), seq) {
+			le.PutUint32(dst, uint32(size))
+			le.PutUint32(dst[4:], uint32(f[1]))
+			le.PutUint64(dst[8:], seq)
+			le.PutUint64(dst[16:], seq-f[3])
+			le.PutUint64(dst[24:], time)
+			le.PutUint64(dst[sumsAt:], le.Uint64(rest))
+			copy(dst[message.HeadBytes:size], bodies)
+			clear(dst[size:stride])
+			dst = dst[stride:]
+		}
+		heads, bodies = rest[sumsBytes:], bodies[f[0]:]
 	}
-	if len(dst)+len(bodies) > 0 {
-		return errBlockSizes
+	if left+len(bodies) > 0 {
+		return nil, errBlockSizes
 	}
-	return nil
+	return buf[:len(buf)-len(dst)], nil
 }
 
 // Encoder and decoder are shared, because their buffers are large. Each can work on one block per processor at a time. They

@@ -13,14 +13,23 @@ import (
 // TestBlockRoundTrip checks that any records are decoded to the same bytes, compressed or not.
 func TestBlockRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		var records []byte
+		var records, kept []byte
+		keep := func(id uint32, seq uint64) bool { return (uint64(id)+seq)%2 == 0 }
 		for range rapid.IntRange(1, 20).Draw(t, "records") {
 			payload := bytes.Repeat(rapid.SliceOf(rapid.Byte()).Draw(t, "payload"), rapid.IntRange(1, 50).Draw(t, "repeats"))
 			records = message.AppendPadded(records, message.NewRecord(message.Draft{Payload: payload},
 				rapid.Uint32().Draw(t, "topic"), rapid.Uint64().Draw(t, "seq"), rapid.Uint64().Draw(t, "prev"), rapid.Int64().Draw(t, "time")))
 		}
+		for r := range message.Records(records) {
+			if keep(r.Topic(), r.Seq()) {
+				kept = message.AppendPadded(kept, r)
+			}
+		}
 		stored := new(blockEncoder).encode(records)
-		if got, err := decodeBlock(bytes.Repeat([]byte{0xdd}, 2000), stored, len(records)); err != nil || !bytes.Equal(got, records) {
+		if got, err := decodeBlock(nil, stored, len(records), keep); err != nil || !bytes.Equal(got, kept) {
+			t.Fatalf("kept %x, error %v; want %x", got, err, kept)
+		}
+		if got, err := decodeBlock(bytes.Repeat([]byte{0xdd}, 2000), stored, len(records), nil); err != nil || !bytes.Equal(got, records) {
 			t.Fatalf("got %x, error %v; want %x", got, err, records)
 		}
 		if len(stored) > 2*len(records) {
@@ -52,5 +61,24 @@ func FuzzBlock(f *testing.F) {
 		r := message.AppendPadded(nil, message.NewRecord(message.Draft{Payload: make([]byte, payload)}, 1, 2, 0, 3))
 		f.Add(new(blockEncoder).encode(bytes.Repeat(r, 2)), uint16(2*len(r)))
 	}
-	f.Fuzz(func(t *testing.T, b []byte, size uint16) { _, _ = decodeBlock(nil, b, int(size)) })
+	f.Fuzz(func(t *testing.T, b []byte, size uint16) {
+		_, all := decodeBlock(nil, b, int(size), nil)
+		if _, some := decodeBlock(nil, b, int(size), func(_ uint32, seq uint64) bool { return seq%2 == 0 }); (all == nil) != (some == nil) {
+			t.Fatalf("the error is %v for all records, but %v for some", all, some)
+		}
+	})
+}
+
+// TestShortEntry checks that the fast way to decode an entry of the topic index agrees with the general one.
+func TestShortEntry(t *testing.T) {
+	anyByte := rapid.OneOf(rapid.Byte(), rapid.SampledFrom([]byte{0, 1, 2, 4, 0x7e, 0x7f, 0x80, 0x82, 0xfe}))
+	rapid.Check(t, func(t *rapid.T) {
+		for b := rapid.SliceOfN(anyByte, 0, 100).Draw(t, "bytes"); len(b) > 0; b = b[1:] {
+			if gap, end, size := shortEntry(b); size > 0 {
+				if wantGap, wantEnd, wantSize := anyEntry(b); gap != wantGap || end != wantEnd || size != wantSize {
+					t.Fatalf("%x: got %d, %d, %d; want %d, %d, %d", b, gap, end, size, wantGap, wantEnd, wantSize)
+				}
+			}
+		}
+	})
 }

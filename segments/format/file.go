@@ -135,7 +135,12 @@ func (f *File) ReadBlocks(r io.ReaderAt, blocks []Block, buf []byte) error {
 
 // Decompress returns the records of a block. It reuses buf if buf is large enough.
 func (f *File) Decompress(buf []byte, b Block, stored []byte) ([]byte, error) {
-	records, err := decodeBlock(buf, stored, int(b.Bytes))
+	return f.DecompressOnly(buf, b, stored, nil)
+}
+
+// DecompressOnly is like Decompress, but leaves out the records for which keep returns false. A nil function keeps all records.
+func (f *File) DecompressOnly(buf []byte, b Block, stored []byte, keep func(id uint32, seq uint64) bool) ([]byte, error) {
+	records, err := decodeBlock(buf, stored, int(b.Bytes), keep)
 	if err != nil {
 		return nil, f.Damage(b.Off, err)
 	}

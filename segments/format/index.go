@@ -68,19 +68,17 @@ func (x *Index) OfList(ids []uint32) []uint32 {
 	return marked(marks)
 }
 
-// OfMessages is like OfTopics, but looks for one message per topic. seqOf returns its seq relative to Header.First, or false
-// if it isn't in this file.
-func (x *Index) OfMessages(seqOf func(id uint32) (uint32, bool), wanted func(id uint32) bool) []uint32 {
+// OfMessages is like OfTopics, but looks for single messages. The function "choose" gets the ids of the file's topics. It calls
+// want for each message, with the position of its topic in ids and its seq relative to Header.First.
+func (x *Index) OfMessages(choose func(ids []uint32, want func(i int, seq uint32))) []uint32 {
 	marks := make([]bool, len(x.Blocks))
-	for i, id := range x.topics.ids {
-		if seq, ok := seqOf(id); ok {
-			x.topics.each(i, func(from, to uint32) {
-				for b := from; b < to; b++ {
-					marks[b] = marks[b] || x.Blocks[b].First <= seq && seq <= x.Blocks[b].Last && wanted(id)
-				}
-			})
-		}
-	}
+	choose(x.topics.ids, func(i int, seq uint32) {
+		x.topics.each(i, func(from, to uint32) {
+			for b := from; b < to; b++ {
+				marks[b] = marks[b] || x.Blocks[b].First <= seq && seq <= x.Blocks[b].Last
+			}
+		})
+	})
 	return marked(marks)
 }
 

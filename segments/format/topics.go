@@ -131,6 +131,45 @@ func takeRun(b []byte, at uint32) (from, to uint32, rest []byte, ok bool) {
 	return uint32(start), uint32(start + length), b, true
 }
 
+// anyEntry decodes an entry of the topic index. It returns how many ids the entry skips, the end of its last run, and its size
+// in bytes. The size is 0 if the entry is malformed.
+func anyEntry(b []byte) (gap uint64, end uint32, size int) {
+	var f [2]uint64
+	rest, ok := takeUvarints(b, f[:])
+	for at := uint32(0); ok && f[1] > 0; f[1]-- {
+		_, end, rest, ok = takeRun(rest, at)
+		at = end + 1
+		ok = ok && at != 0
+	}
+	if !ok {
+		return 0, 0, 0
+	}
+	return f[0], end, len(b) - len(rest)
+}
+
+// shortEntry is a faster anyEntry for the topics that make an index large: those with small numbers and runs of single blocks.
+// The size is 0 for other entries.
+func shortEntry(b []byte) (gap uint64, end uint32, size int) {
+	if len(b) < 2 || b[0]|b[1] >= 0x80 || b[1] == 0 || len(b) < 2+2*int(b[1]) {
+		return 0, 0, 0
+	}
+	size = 2
+	for range b[1] {
+		run := uint32(b[size])
+		if size++; run >= 0x80 {
+			if b[size] == 0 || b[size] >= 0x80 {
+				return 0, 0, 0
+			}
+			run, size = run&0x7f|uint32(b[size])<<7, size+1
+		}
+		if run&1 == 1 {
+			return 0, 0, 0
+		}
+		end += run>>1 + 2
+	}
+	return uint64(b[0]), end - 1, size
+}
+
 func decodeTopicIndex(b []byte, topics uint32, blocks int) (topicIndex, error) {
 	if uint64(topics)*indexedTopicBytes > uint64(len(b)) || len(b) > math.MaxUint32 {
 		return topicIndex{}, fmt.Errorf("%w: index of %d topics in %d bytes", ErrCorrupt, topics, len(b))
@@ -138,20 +177,20 @@ func decodeTopicIndex(b []byte, topics uint32, blocks int) (topicIndex, error) {
 	x := topicIndex{encoded: b, ids: make([]uint32, 0, topics), ends: make([]uint32, 0, topics)}
 	next := uint64(0)
 	for i := range topics {
-		var f [2]uint64
-		var ok bool
-		if b, ok = takeUvarints(b, f[:]); !ok || f[0] > math.MaxUint32-next {
-			return topicIndex{}, fmt.Errorf("%w: entry %d of the topic index: topic +%d", ErrCorrupt, i, f[0])
+		gap, end, size := shortEntry(b)
+		if size == 0 {
+			gap, end, size = anyEntry(b)
 		}
-		for at := uint32(0); f[1] > 0; f[1]-- {
-			if _, at, b, ok = takeRun(b, at); !ok || int(at) > blocks {
-				return topicIndex{}, fmt.Errorf("%w: entry %d of the topic index has blocks up to %d of %d", ErrCorrupt, i, at, blocks)
-			}
-			at++
+		if size == 0 || next > math.MaxUint32 || gap > math.MaxUint32-next {
+			return topicIndex{}, fmt.Errorf("%w: entry %d of the topic index is malformed", ErrCorrupt, i)
 		}
-		x.ids = append(x.ids, uint32(next+f[0]))
+		if int(end) > blocks {
+			return topicIndex{}, fmt.Errorf("%w: entry %d of the topic index has blocks up to %d of %d", ErrCorrupt, i, end, blocks)
+		}
+		b = b[size:]
+		x.ids = append(x.ids, uint32(next+gap))
 		x.ends = append(x.ends, uint32(len(x.encoded)-len(b)))
-		next += f[0] + 1
+		next += gap + 1
 	}
 	if len(b) > 0 {
 		return topicIndex{}, fmt.Errorf("%w: %d bytes after the last entry of the topic index", ErrCorrupt, len(b))

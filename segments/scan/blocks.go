@@ -51,8 +51,8 @@ func (c *Scan) readRun(run []extent, end uint64, wait bool) error {
 	return nil
 }
 
-// records returns the decoded records of the block run[0]. ok is false if another reader is loading that block and wait is
-// false. The result is valid until the next call.
+// records returns the decoded records of the block run[0], except those that Query.Only excludes. ok is false if another
+// reader is loading that block and wait is false. The result is valid until the next call.
 func (c *Scan) records(stored *storedRun, run []extent, wait bool) (records []byte, ok bool, err error) {
 	p, block := stored.part, run[0].block
 	x := p.index.Blocks[block]
@@ -61,10 +61,14 @@ func (c *Scan) records(stored *storedRun, run []extent, wait bool) (records []by
 		if err != nil {
 			return nil, err
 		}
+		if c.q.Only != nil {
+			return p.file.DecompressOnly(buf, x, b, c.q.Only.Has)
+		}
 		return p.file.Decompress(buf, x, b)
 	}
-	// Don't cache a block that compressed poorly: decoding it again costs less than allocating memory for it.
-	if x.Stored > x.Bytes/4*3 {
+	// Don't cache a block that compressed poorly: decoding it again costs less than allocating memory for it. With Query.Only,
+	// the result is only a part of the block.
+	if x.Stored > x.Bytes/4*3 || c.q.Only != nil {
 		c.w.block, err = decode(c.w.block)
 		return c.w.block, true, c.reportDamage(p.file, err)
 	}
@@ -91,12 +95,17 @@ func (c *Scan) addWanted(records []byte, end uint64) error {
 		if r.Seq() < c.first || r.Seq() > end {
 			return fmt.Errorf("seq %d doesn't belong to the block", r.Seq())
 		}
-		if r.Seq() > c.end && (c.q.Only == nil || c.q.Only(r.Topic()) == r.Seq()) && c.q.sel.Match(r.Topic()) {
+		if r.Seq() > c.end && (c.q.Only != nil || c.q.sel.Match(r.Topic())) {
 			c.w.add(uint32(r.Seq()-c.first), records[:len(records)-len(rest)])
 		}
 		records = rest
 	}
 	return nil
+}
+
+// cached reports whether the scan can take a block from the cache.
+func (c *Scan) cached(p *part, block uint32) bool {
+	return c.q.Only == nil && c.Cache.blocks.has(key{p.file, block})
 }
 
 // storedRun reads adjacent blocks from a file and buffers their undecoded bytes.
@@ -113,7 +122,7 @@ func (s *storedRun) block(run []extent) ([]byte, error) {
 	i := run[0].block
 	if i < s.from || i >= s.to {
 		n, size := 1, int(blocks[i].Stored)
-		for n < len(run) && size+int(blocks[run[n].block].Stored) <= maxRun && !c.Cache.blocks.has(key{s.part.file, run[n].block}) {
+		for n < len(run) && size+int(blocks[run[n].block].Stored) <= maxRun && !c.cached(s.part, run[n].block) {
 			size += int(blocks[run[n].block].Stored)
 			n++
 		}

@@ -9,11 +9,19 @@ import (
 type Query struct {
 	BytesRead     int64 // bytes read from files
 	BytesExamined int64 // bytes of indexes read from files, plus decoded bytes of blocks (including cached blocks)
-	// Only, if not nil, returns the seq of the only wanted message of a topic.
-	Only func(id uint32) uint64
+	// Only, if not nil, limits the query to these messages. They must belong to selected topics.
+	Only Wanted
 
 	sel   *topic.Selection
 	asked int // number of topics compared with the selection so far, summed over all files
+}
+
+// Wanted is a set with at most one message per topic. It must be safe for concurrent use.
+type Wanted interface {
+	// Has reports whether the message with this topic and seq is in the set.
+	Has(id uint32, seq uint64) bool
+	// Within calls found(i, seq) if the set has a message of the topic ids[i], and its seq is in [first, last].
+	Within(ids []uint32, first, last uint64, found func(i int, seq uint64))
 }
 
 // NewQuery returns a query for the selected topics.
@@ -32,10 +40,9 @@ const searchShare = 16
 // covers the seqs [first, last].
 func (q *Query) blocks(x *format.Index, first, last uint64) []uint32 {
 	if q.Only != nil {
-		return x.OfMessages(func(id uint32) (uint32, bool) {
-			seq := q.Only(id)
-			return uint32(seq - first), seq >= first && seq <= last
-		}, q.sel.Match)
+		return x.OfMessages(func(ids []uint32, want func(i int, seq uint32)) {
+			q.Only.Within(ids, first, last, func(i int, seq uint64) { want(i, uint32(seq-first)) })
+		})
 	}
 	if q.sel.All() {
 		all := make([]uint32, len(x.Blocks))

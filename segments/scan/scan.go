@@ -56,6 +56,9 @@ const (
 // windows holds reusable buffers. Scans of similar size (by power of two) share a pool, so small scans don't get large buffers.
 var windows [32]sync.Pool
 
+// sparseWindows is for scans with Query.Only. The size of their blocks says little about the memory that they need.
+var sparseWindows sync.Pool
+
 // Open starts a scan of the given files, which belong to the range [first, last]. The scan begins after seq pos, and the
 // caller must close it. If Open returns files.ErrDropped, the caller must retry with the range's current files.
 func (s *Scanner) Open(q *Query, first, last, pos uint64, list []*files.File) (*Scan, error) {
@@ -74,7 +77,9 @@ func (s *Scanner) Open(q *Query, first, last, pos uint64, list []*files.File) (*
 	if total > int64(c.Window) { // otherwise one window has all blocks
 		slices.SortFunc(c.blocks, func(a, b extent) int { return cmp.Compare(a.first, b.first) })
 	}
-	c.pool = &windows[min(len(windows)-1, bits.Len64(uint64(total)))]
+	if c.pool = &windows[min(len(windows)-1, bits.Len64(uint64(total)))]; q.Only != nil {
+		c.pool = &sparseWindows
+	}
 	if c.w, _ = c.pool.Get().(*window); c.w == nil {
 		c.w = new(window)
 	}
@@ -184,7 +189,11 @@ func (c *Scan) Load() (int64, error) {
 	start := uint32(c.end + 1 - c.first)
 	chosen, size, end := c.choose(start)
 	c.q.BytesExamined += int64(size)
-	c.w.reset(size)
+	if c.q.Only == nil {
+		c.w.reset(size)
+	} else {
+		c.w.reset(0) // few of the records are wanted
+	}
 	if err := c.readBlocks(chosen, c.first+uint64(end)); err != nil {
 		return int64(size), err
 	}

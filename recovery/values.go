@@ -1,0 +1,126 @@
+package recovery
+
+import "math/bits"
+
+// maxBucketsPerValue and minBuckets determine the size of valueSet.buckets. Tests lower them.
+var maxBucketsPerValue, minBuckets uint64 = 32, 16 << 10
+
+const (
+	// zonePage is the number of topics in a page of valueSet.zones.
+	zonePage = 4096
+	// maxRuns limits how many runs a valueSet has. Each run costs a read and a response, so very short gaps aren't worth skipping.
+	maxRuns = 16 << 10
+)
+
+// valueSet says which messages in the seqs (start, end] are values. It implements segments.Wanted.
+//
+// A reader asks about many more messages than there are values. Looking up the topic of each would be a cache miss, so two
+// small summaries answer most questions.
+type valueSet struct {
+	start, end uint64
+	seqOf      func(id uint32) uint64 // returns the seq of a topic's value
+
+	// The seqs are divided into buckets of 1<<bucketShift. A bucket's bit is set if it has a value.
+	buckets     []uint64
+	bucketShift int
+	// The seqs are also divided into zones of 1<<zoneShift, numbered from 1 to at most 255. Each topic has the number of its
+	// value's zone, or 0. A page is nil if it has only zeros.
+	zones     []*[zonePage]uint8
+	zoneShift int
+
+	from, to uint64 // the last result of nextRun
+}
+
+// newValueSet returns an empty set for about n values, whose topic IDs are below "topics".
+func newValueSet(start, end uint64, n int, topics uint32, seqOf func(id uint32) uint64) *valueSet {
+	shiftFor := func(parts uint64) int { return bits.Len64((end - start - 1) / parts) }
+	s := &valueSet{start: start, end: end, seqOf: seqOf, zones: make([]*[zonePage]uint8, topics/zonePage+1), zoneShift: shiftFor(255)}
+	s.bucketShift = shiftFor(max(uint64(n)*maxBucketsPerValue, minBuckets))
+	s.buckets = make([]uint64, s.bucket(end)/64+1)
+	return s
+}
+
+func (s *valueSet) bucket(seq uint64) uint64 { return (seq - s.start - 1) >> s.bucketShift }
+
+func (s *valueSet) zone(seq uint64) uint8 { return uint8((seq-s.start-1)>>s.zoneShift) + 1 }
+
+// add adds a topic's value. It ignores a seq outside (start, end].
+func (s *valueSet) add(id uint32, seq uint64) {
+	if seq <= s.start || seq > s.end {
+		return
+	}
+	b, page := s.bucket(seq), &s.zones[id/zonePage]
+	s.buckets[b/64] |= 1 << (b % 64)
+	if *page == nil {
+		*page = new([zonePage]uint8)
+	}
+	(*page)[id%zonePage] = s.zone(seq)
+}
+
+// zoneOf returns the zone of a topic's value, or 0 if the topic has none.
+func (s *valueSet) zoneOf(id uint32) uint8 {
+	if p := int(id / zonePage); p < len(s.zones) && s.zones[p] != nil {
+		return s.zones[p][id%zonePage]
+	}
+	return 0
+}
+
+// Has reports whether the message with this topic and seq is a value.
+func (s *valueSet) Has(id uint32, seq uint64) bool {
+	if seq <= s.start || seq > s.end {
+		return false
+	}
+	b := s.bucket(seq)
+	return s.buckets[b/64]>>(b%64)&1 != 0 && (s.bucketShift == 0 || s.zoneOf(id) == s.zone(seq) && s.seqOf(id) == seq)
+}
+
+// Within calls found for each of the given topics whose value has a seq in [first, last].
+func (s *valueSet) Within(ids []uint32, first, last uint64, found func(i int, seq uint64)) {
+	if first, last = max(first, s.start+1), min(last, s.end); first > last {
+		return
+	}
+	lowest, more := s.zone(first), s.zone(last)-s.zone(first)
+	// Look up a batch of topics at a time, in a loop without branches. The CPU can then wait for several cache misses at once.
+	var near [256]int
+	var seqs [len(near)]uint64
+	for i := 0; i < len(ids); {
+		n := 0
+		for ; i < len(ids) && n < len(near); i++ {
+			if s.zoneOf(ids[i])-lowest <= more { // a lower zone wraps around
+				near[n], n = i, n+1
+			}
+		}
+		for k := range n {
+			seqs[k] = s.seqOf(ids[near[k]])
+		}
+		for k, seq := range seqs[:n] {
+			if first <= seq && seq <= last {
+				found(near[k], seq)
+			}
+		}
+	}
+}
+
+// nextRun returns the next seqs after pos that are worth reading: (from, to]. There is no value in (pos, from]. If no
+// values are left, both results are s.end. Don't add values after the first call.
+func (s *valueSet) nextRun(pos uint64) (from, to uint64) {
+	if pos < s.from || pos >= s.to {
+		gap := max(1<<s.bucketShift, (s.end-s.start)/maxRuns+1)
+		s.from = s.skip(pos)
+		s.to = s.from
+		for next := s.from; s.to < s.end && next-s.to < gap; next = s.skip(s.to) {
+			s.to = min(next+gap, s.end)
+		}
+	}
+	return max(pos, s.from), s.to
+}
+
+// skip returns the position after the empty buckets that follow pos.
+func (s *valueSet) skip(pos uint64) uint64 {
+	for b := s.bucket(pos + 1); b/64 < uint64(len(s.buckets)); b = b&^63 + 64 {
+		if word := s.buckets[b/64] >> (b % 64); word != 0 {
+			return max(pos, s.start+(b+uint64(bits.TrailingZeros64(word)))<<s.bucketShift)
+		}
+	}
+	return s.end
+}

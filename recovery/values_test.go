@@ -1,0 +1,56 @@
+package recovery
+
+import (
+	"slices"
+	"testing"
+
+	"pgregory.net/rapid"
+)
+
+// TestValueSet compares a set with a map. The streams are up to 2^50 seqs long.
+func TestValueSet(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		defer SetBuckets(rapid.SampledFrom([]uint64{1, 63, 64, 65, 16 << 10}).Draw(t, "buckets"))()
+		const topics = 3 * zonePage
+		start := rapid.Uint64Range(0, 1<<40).Draw(t, "start")
+		end := start + rapid.Uint64Range(1, 1<<50).Draw(t, "length")
+		anySeq := rapid.OneOf(rapid.Uint64Range(max(start, 1), end+1), rapid.Uint64Range(max(end, 100)-99, end+1))
+		seqs := rapid.SliceOfDistinct(anySeq, rapid.ID).Draw(t, "seqs")
+		ids := rapid.SliceOfNDistinct(rapid.Uint32Range(0, topics-1), len(seqs), len(seqs), rapid.ID).Draw(t, "ids")
+		model := map[uint32]uint64{}
+		s := newValueSet(start, end, len(seqs), topics, func(id uint32) uint64 { return model[id] })
+		for i, id := range ids {
+			model[id] = seqs[i]
+			s.add(id, seqs[i])
+		}
+		isValue := func(seq uint64) bool { return start < seq && seq <= end && slices.Contains(seqs, seq) }
+
+		first, last := anySeq.Draw(t, "first"), anySeq.Draw(t, "last")
+		var got, want []uint64
+		s.Within(append(ids, 10*topics), first, last, func(i int, seq uint64) { got = append(got, uint64(ids[i]), seq) })
+		for i, seq := range seqs {
+			if isValue(seq) && first <= seq && seq <= last {
+				want = append(want, uint64(ids[i]), seq)
+			}
+			if s.Has(ids[i], seq) != isValue(seq) {
+				t.Fatalf("Has is wrong for seq %d", seq)
+			}
+			for _, other := range []uint64{seq - 1, seq + 1} {
+				if !isValue(other) && (s.Has(ids[i], other) || s.Has(10*topics, other)) {
+					t.Fatalf("seq %d counts as a value", other)
+				}
+			}
+		}
+		if !slices.Equal(got, want) {
+			t.Fatalf("Within found the topics and seqs %d, want %d", got, want)
+		}
+		for pos := start; pos < end; {
+			from, to := s.nextRun(pos)
+			skipsValue := slices.ContainsFunc(seqs, func(seq uint64) bool { return pos < seq && seq <= from })
+			if from < pos || to > end || from >= to && from != end || skipsValue {
+				t.Fatalf("the run after %d is (%d, %d]", pos, from, to)
+			}
+			pos = max(from+(to-from+1)/2, to-min(to, 3)) // a reader can stop within a run
+		}
+	})
+}
