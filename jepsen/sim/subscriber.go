@@ -18,7 +18,8 @@ import (
 
 // dial returns a client that uses only the given addresses. Without addresses, it discovers the cluster from a random node.
 func (c *cluster) dial(rng *rand.Rand, addresses ...string) *client.Client {
-	o := client.Options{Fixed: len(addresses) > 0, ConnectTimeout: -1, DialOptions: []grpc.DialOption{grpc.WithContextDialer(c.clients.Dial)}}
+	o := client.Options{Fixed: len(addresses) > 0, ConnectTimeout: -1}
+	o.DialOptions = []grpc.DialOption{grpc.WithContextDialer(c.clients.Dial), grpc.WithChainStreamInterceptor(c.interruptValues)}
 	if !o.Fixed {
 		addresses = []string{wire.Address(rng.IntN(nodes)) + apiPort}
 	}
@@ -146,6 +147,7 @@ func (s *subscriber) readStale(ctx context.Context, p *process) {
 	}
 	s.session(ctx, 200*time.Millisecond, true)
 	s.c.sawIf(s.ended && !p.replica.CaughtUp(), "a node served a reader after a restart without a leader")
+	s.c.sawIf(s.ended && !p.replica.CaughtUp() && s.latest > 0, "a node served latest values after a restart")
 	s.client.Close()
 	s.client, s.stale = usual, false
 }
