@@ -3,6 +3,7 @@ package load
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -11,6 +12,7 @@ import (
 	"os/exec"
 	"regexp"
 	"strconv"
+	"sync"
 	"testing"
 	"time"
 
@@ -32,9 +34,10 @@ var (
 const idleSpan = 5 * time.Second
 
 // sleep opens n subscriptions on each node. Nothing matches them, although they share a partition with the messages of
-// tenant "a". The result closes them.
+// tenant "a". The result closes them. The benchmark fails if one of them ends earlier, or gets a message.
 func sleep(b *testing.B, nodes []*procs.Node, token string, n, perConnection int) (stop func()) {
 	var conns []*client.Client
+	var sleepers sync.WaitGroup
 	var g errgroup.Group
 	g.SetLimit(32)
 	for _, node := range nodes {
@@ -48,7 +51,11 @@ func sleep(b *testing.B, nodes []*procs.Node, token string, n, perConnection int
 			g.Go(func() error {
 				s, err := conn.Subscribe(b.Context(), client.SubscribeOptions{Filters: []string{fmt.Sprintf("a/new/idle%d/**", i)}, From: client.Tip()})
 				if err == nil {
-					go s.Next(b.Context())
+					sleepers.Go(func() {
+						if _, err := s.Next(b.Context()); !errors.Is(err, client.ErrClosed) {
+							b.Errorf("an idle subscription returned: %v", err)
+						}
+					})
 				}
 				return err
 			})
@@ -60,6 +67,7 @@ func sleep(b *testing.B, nodes []*procs.Node, token string, n, perConnection int
 		for _, conn := range conns {
 			conn.Close()
 		}
+		sleepers.Wait()
 	}
 }
 
@@ -72,8 +80,12 @@ func usage(nodes []*procs.Node) (cpu, resident float64) {
 	return cpu, resident
 }
 
-// BenchmarkIdleSubscribers compares publishing beside 10 and beside many idle subscribers per node. One more subscriber wants
-// 1 % of the messages.
+// ownCPU returns the CPU seconds of this process.
+func ownCPU() float64 { return sure(sure(procfs.Self()).Stat()).CPUTime() }
+
+// BenchmarkIdleSubscribers compares publishing beside 10 and beside many idle subscribers per node. It measures
+// acknowledgements and CPU time while nothing matches. Then it measures delivery to one more subscriber, which wants 10 % of the
+// messages.
 func BenchmarkIdleSubscribers(b *testing.B) {
 	c, ctx, s := startCluster(b, false), b.Context(), samples{}
 	t := newTenant(b, c, "a", "")
@@ -82,16 +94,12 @@ func BenchmarkIdleSubscribers(b *testing.B) {
 		defer sleep(b, c.Nodes, "", idle, *perConnection)()
 		out := map[string]float64{}
 		for _, rate := range []int{500, 5000} {
-			delivered := make(chan *Report)
-			go func() {
-				delivered <- sure(Subscribe(ctx, t.conn, SubscribeOptions{Subscribers: 1, Filters: []string{"a/new/00/**"}, For: idleSpan, Progress: func(int) {}}))
-			}()
 			before, _ := usage(c.Nodes)
 			r := sure(t.publish(ctx, PublishOptions{Size: 128, Rate: rate, For: idleSpan}))
 			after, _ := usage(c.Nodes)
 			out[fmt.Sprint(rate, "-cores")] = (after - before) / r.Seconds
 			out[fmt.Sprint(rate, "-ack-ms")] = r.Latency.P50 * 1000
-			out[fmt.Sprint(rate, "-delivery-ms")] = (<-delivered).Latency.P50 * 1000
+			out[fmt.Sprint(rate, "-delivery-ms")] = t.delivery(b, rate).P50 * 1000
 		}
 		return out
 	}
@@ -103,6 +111,19 @@ func BenchmarkIdleSubscribers(b *testing.B) {
 		}
 	}
 	s.report(b)
+}
+
+// delivery publishes at a rate, and returns how long a subscriber waits for the messages of every tenth subtree.
+func (t tenant) delivery(b *testing.B, rate int) *Latency {
+	const span = 2 * time.Second
+	o := SubscribeOptions{Subscribers: 1, For: span, Progress: func(int) {}}
+	for i := 0; i < subtrees; i += 10 {
+		o.Filters = append(o.Filters, fmt.Sprintf("%s/new/%02d/**", t.root, i))
+	}
+	delivered := make(chan *Report)
+	go func() { delivered <- sure(Subscribe(b.Context(), t.conn, o)) }()
+	sure(t.publish(b.Context(), PublishOptions{Size: 128, Rate: rate, For: span}))
+	return (<-delivered).Latency
 }
 
 // BenchmarkIdleMemory measures a node's memory per idle subscriber. With TLS, the subscribers use a token.
@@ -179,9 +200,12 @@ func BenchmarkCrowd(b *testing.B) {
 	sure(Publish(b.Context(), t.conn, PublishOptions{Publishers: 1, Messages: missed * *subscribers, Size: 128, Topics: *subscribers, Topic: "crowd", Progress: func(int) {}}))
 	for b.Loop() {
 		t.settle(b)
-		alone := publishApart(b, c)()
-		ctx, stop := b.Context(), publishApart(b, c)
+		stop := publishApart(b, c)
+		<-time.After(3 * time.Second)
+		ctx, alone := b.Context(), stop()
+		stop = publishApart(b, c)
 		before, _ := usage(c.Nodes)
+		clientsBefore := ownCPU()
 		begun, conns := time.Now(), make([]*client.Client, *subscribers)
 		var g errgroup.Group
 		for i := range conns {
@@ -197,11 +221,13 @@ func BenchmarkCrowd(b *testing.B) {
 		}
 		sure(0, g.Wait())
 		s.add("all-live-s", time.Since(begun).Seconds())
+		s.add("client-cpu-s", ownCPU()-clientsBefore)
 		after, _ := usage(c.Nodes)
 		beside := stop()
 		s.add("server-cpu-s", after-before)
 		s.add("ack-p50/alone", beside.P50/alone.P50)
 		s.add("ack-p99-ms", beside.P99*1000)
+		s.add("ack-p99/alone", beside.P99/alone.P99)
 		for _, conn := range conns {
 			conn.Close()
 		}

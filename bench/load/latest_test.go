@@ -37,6 +37,7 @@ func compareLatest(b *testing.B, binary string, topics int, pick func(i int) int
 	c := sure(client.Dial([]string{cluster.Nodes[0].API}, client.Options{}))
 	defer c.Close()
 	want := publishStates(b, c, topics, pick)
+	tenant{conn: c}.settle(b)
 
 	var first, latest, history time.Duration
 	got := make([]uint64, 0, topics)
@@ -46,8 +47,9 @@ func compareLatest(b *testing.B, binary string, topics int, pick func(i int) int
 		if first, latest = max(first, wait), latest+all; !slices.Equal(got, want) {
 			b.Fatalf("the %d values differ from the %d of the model", len(got), len(want))
 		}
-		_, all = timeRead(b, c, client.First(), func(client.Delivery) {})
-		history += all
+		_, whole := timeRead(b, c, client.First(), func(client.Delivery) {})
+		history += whole
+		b.Logf("the first value after %v, all after %v; the history after %v", wait, all, whole)
 	}
 	b.ReportMetric(first.Seconds()*1000, "worst-first-ms")
 	b.ReportMetric(latest.Seconds()*1000/float64(b.N), "latest-ms")
