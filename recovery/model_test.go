@@ -54,7 +54,7 @@ func newWorld(t rapid.TB, ring, target int64) *world {
 }
 
 func (w *world) open() *segments.History {
-	l, err := segments.Open(segments.Options{FS: w.fsys.Mount(), Dir: "data", Topics: w.table, MaxSealed: 3})
+	l, err := segments.Open(segments.Options{FS: w.fsys.Mount(), Dir: "data", Topics: w.table, MaxSealed: 3, Go: func(f func()) { go f() }})
 	check(w.t, err)
 	return l
 }

@@ -57,6 +57,9 @@ type Options struct {
 	FS     disk.FS
 	Dir    string
 	Topics *topic.Table
+	// Go, if not nil, runs a function in a new goroutine. Reader.Only uses it to open files before they are needed. Reader.Close
+	// waits for the function.
+	Go func(func())
 	// MaxSealed bounds memory: if more sealed memtables than this are waiting for Build, Cut writes files itself.
 	MaxSealed int
 	// Replayed is closed when the node has replayed its log after a restart. Until then, Build deletes no files. It also

@@ -18,6 +18,8 @@ type Reader struct {
 	pos  uint64 // the last seq that was returned or skipped
 	stop uint64 // see StopAt
 
+	early *scan.Early // see openTwoRanges; may be nil
+
 	// These fields locate the next message: r.serial identifies its memtable, and r.at is its position there. The reader
 	// holds no pointer to the memtable, because an idle reader would then prevent it from being freed.
 	serial uint64
@@ -25,8 +27,7 @@ type Reader struct {
 
 	fromMemory int64 // bytes examined in memtables
 
-	scan  *scan.Scan  // reads the range that contains seq pos+1; nil unless files are being read
-	ahead *scan.Ahead // for the range after that, or nil; only used after Only
+	scan *scan.Scan // reads the range that contains seq pos+1; nil unless files are being read
 }
 
 // NewReader returns a reader of the selected messages, starting at seq after+1. The caller must call Close.
@@ -104,6 +105,9 @@ func (r *Reader) step(out *scan.Output) (int64, error) {
 	if v.manifest.Find(next) == len(v.files) {
 		return 0, nil // a Restore is in progress
 	}
+	if r.q.Only != nil && r.h.o.Go != nil {
+		return r.openTwoRanges(v)
+	}
 	return r.openRange(v)
 }
 
@@ -130,31 +134,23 @@ func (r *Reader) stepMemory(out *scan.Output, m *memtable, last uint64) int64 {
 
 // openRange starts a scan of the files that have the next message.
 func (r *Reader) openRange(v *view) (int64, error) {
+	x, _, err := r.choose(v, r.pos+1)
+	if err != nil {
+		return 0, err
+	}
 	before := r.q.BytesRead
-	if r.ahead != nil {
-		r.scan, r.ahead = r.ahead.Take(r.q, r.pos), nil
+	c, err := r.h.scanner.Open(r.q, x.first, x.last, r.pos, x.files)
+	switch {
+	case errors.Is(err, files.ErrDropped):
+		return 1, nil // the next step uses a newer view
+	case err != nil:
+		return 0, err
 	}
-	if r.scan == nil {
-		x, _, err := r.choose(v, r.pos+1)
-		if err == nil {
-			r.scan, err = r.h.scanner.Open(r.q, x.first, x.last, r.pos, x.files)
-		}
-		switch {
-		case errors.Is(err, files.ErrDropped):
-			return 1, nil // the next step uses a newer view
-		case err != nil:
-			return 0, err
-		}
-	}
-	if next := r.scan.Last() + 1; r.q.Only != nil && v.manifest.Find(next) < len(v.files) {
-		if x, _, err := r.choose(v, next); err == nil {
-			r.ahead = r.h.scanner.OpenAhead(r.q, x.first, x.last, x.files)
-		}
-	}
+	r.scan = c
 	return r.q.BytesRead - before + 1, nil
 }
 
-// choose picks the files of seq's range that may contain wanted messages. It also returns the total number of files in
+// choose picks the files of the range at seq that may contain wanted messages. It also returns the total number of files in
 // the range. If a needed file is missing, it falls back to the old files from before the merge.
 func (r *Reader) choose(v *view, seq uint64) (chosen fileRange, all int, err error) {
 	i := v.manifest.Find(seq)
@@ -175,6 +171,27 @@ func (r *Reader) choose(v *view, seq uint64) (chosen fileRange, all int, err err
 		x.files = append(x.files, f)
 	}
 	return x, len(list), nil
+}
+
+// openTwoRanges is like openRange, but also starts to open the following range in the background. For a reader of single
+// messages, searching the indexes takes about half as long as reading the blocks.
+func (r *Reader) openTwoRanges(v *view) (spent int64, err error) {
+	if r.early != nil {
+		before := r.q.BytesRead
+		r.scan, r.early = r.early.Take(r.q, r.pos), nil
+		spent = r.q.BytesRead - before + 1
+	}
+	if r.scan == nil {
+		if spent, err = r.openRange(v); r.scan == nil {
+			return spent, err
+		}
+	}
+	if next := r.scan.Last() + 1; v.manifest.Find(next) < len(v.files) {
+		if x, _, err := r.choose(v, next); err == nil {
+			r.early = r.h.scanner.OpenEarly(r.h.o.Go, r.q, x.first, x.last, x.files)
+		}
+	}
+	return spent, nil
 }
 
 // stepFile appends the remaining messages of the scan's current window, or loads the next window.
@@ -207,8 +224,8 @@ func (r *Reader) closeScan() {
 // Close releases files and memory.
 func (r *Reader) Close() {
 	r.closeScan()
-	if r.ahead != nil {
-		r.ahead.Discard()
-		r.ahead = nil
+	if r.early != nil {
+		r.early.Discard()
+		r.early = nil
 	}
 }

@@ -159,6 +159,7 @@ func Open(s Settings, env Environment) (*Replica, error) {
 func (r *Replica) openFiles() (err error) {
 	s, watched := r.settings, r.watchdog.Files(r.env.Files)
 	r.history, err = segments.Open(segments.Options{
+		Go: func(f func()) { go f() },
 		FS: watched, Dir: Dir, Topics: r.topics, MaxSealed: maxSealed, Replayed: r.replayed.Done(),
 		Warn: func(err error) {
 			r.log.Error("a data file is missing or damaged: fetching it from another node", "error", err)
