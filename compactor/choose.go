@@ -123,6 +123,23 @@ func Backlog(ranges []Range, s Settings) (n int) {
 	return n
 }
 
+// Settled reports for each range whether compaction has finished with it. That is true of a large range. It is also true of an
+// older, small range that has too few neighbours to be merged.
+func Settled(ranges []Range, s Settings) []bool {
+	due := map[*Range]bool{}
+	for _, run := range runs(ranges, s.large) {
+		for i := range run {
+			due[&run[i]] = len(run) >= s.FanOut
+		}
+	}
+	settled, old := make([]bool, len(ranges)), false
+	for i := len(ranges) - 1; i >= 0; i-- {
+		old = old || s.large(ranges[i])
+		settled[i] = old && !due[&ranges[i]]
+	}
+	return settled
+}
+
 // runs returns the sequences of neighbouring ranges of one level that can be merged. It skips a range r if done(r) is true.
 func runs(ranges []Range, done func(Range) bool) (out [][]Range) {
 	start := 0

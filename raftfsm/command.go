@@ -49,6 +49,7 @@ var commands = [...]command{
 	14: jsonCommand((*FSM).changeAccess),
 	15: jsonCommand((*FSM).forget),
 	16: jsonCommand((*FSM).trimTopics),
+	17: jsonCommand((*FSM).editStore),
 }
 
 // command holds the functions that decode and apply one kind of command.

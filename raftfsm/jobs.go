@@ -102,3 +102,5 @@ func (f *FSM) changeFiles(e segments.Edit) error {
 	}
 	return refused
 }
+
+func (f *FSM) editStore(_ uint64, e segments.StoreEdit) error { return f.history.InstallStore(e) }

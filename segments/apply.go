@@ -86,6 +86,8 @@ func (h *History) Install(e Edit) (refused, mismatch error) {
 	if err != nil {
 		return err, nil
 	}
+	h.installing.Lock()
+	defer h.installing.Unlock()
 	here := h.find(e.Add)
 	var deviating []*file
 	h.mu.Lock()
@@ -107,7 +109,9 @@ func (h *History) Restore(m Manifest, next uint64) error {
 	if next == 0 || next > m.End()+1 {
 		return fmt.Errorf("%w: the manifest ends at %d, the next message is %d", ErrCorrupt, m.End(), next)
 	}
-	m = Manifest{Files: slices.Clone(m.Files)}
+	m.Files = slices.Clone(m.Files)
+	h.installing.Lock()
+	defer h.installing.Unlock()
 	here := h.find(m.Files)
 	h.open, h.next = nil, next
 	var deviating []*file

@@ -3,6 +3,7 @@ package segments
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"chorale/message"
 	"chorale/segments/files"
@@ -23,6 +24,7 @@ type (
 // errors as Reader.Read.
 func (h *History) Explain(sel *topic.Selection, trims TrimPoints, after, until uint64, take func(Plan) error) error {
 	r := h.NewReader(sel, after)
+	r.StopAt(until)
 	for until = min(until, h.End()); r.pos < until; {
 		p, err := r.plan(trims, until)
 		if errors.Is(err, files.ErrDropped) {
@@ -52,9 +54,12 @@ func (r *Reader) plan(trims TrimPoints, until uint64) (Plan, error) {
 	if next > end || v.manifest.Find(next) == len(v.files) {
 		return Plan{}, fmt.Errorf("%w: position %d, a snapshot of the state is being installed", ErrNotHere, next)
 	}
-	x, of, err := r.choose(v, r.pos+1)
+	x, of, err := r.choose(v, next)
 	if err != nil {
 		return Plan{}, err
+	}
+	if slices.ContainsFunc(x.files, isRemote) {
+		r.requestIndexes(v, true)
 	}
 	p, err := r.h.scanner.Explain(r.q, trims, x.first, x.last, r.pos, x.files)
 	p.Files = of

@@ -26,6 +26,7 @@ type (
 	Hash         = manifest.Hash
 	FileMeta     = manifest.FileMeta
 	Edit         = manifest.Edit
+	StoreEdit    = manifest.StoreEdit
 	Job          = manifest.Job
 	Manifest     = manifest.Manifest
 	Range        = manifest.Range
@@ -60,6 +61,8 @@ type Options struct {
 	// Go, if not nil, runs a function in a new goroutine. Reader.Only uses it to open files before they are needed. Reader.Close
 	// waits for the function.
 	Go func(func())
+	// Cold reads files from the object store. If it is nil, this node needs a copy of every file.
+	Cold Cold
 	// MaxSealed bounds memory: if more sealed memtables than this are waiting for Build, Cut writes files itself.
 	MaxSealed int
 	// Replayed is closed when the node has replayed its log after a restart. Until then, Build deletes no files. It also
@@ -70,7 +73,7 @@ type Options struct {
 }
 
 // History is the stream on one node. Only the goroutine that applies the log may call SetTarget, Append, Publish,
-// the Cut methods, Install, Pending and Restore. Only one goroutine may call Build. All other methods are safe
+// the Cut methods, Install, InstallStore, Pending and Restore. Only one goroutine may call Build. All other methods are safe
 // for concurrent use.
 type History struct {
 	o       Options
@@ -96,8 +99,10 @@ type History struct {
 	orphans     map[string]bool // names of unused data files; a later edit may add them to the manifest
 	quarantined map[string]bool // original names of files in quarantine
 
-	building disk.IOLock
-	wake     wait.Signal // wakes Build
+	// installing keeps Evict from deleting a file that Install or Restore has found and is about to use.
+	installing disk.IOLock
+	building   disk.IOLock
+	wake       wait.Signal // wakes Build
 }
 
 // cacheBytes is the size limit of the block cache. The index cache has its own limit of the same size.
@@ -111,6 +116,7 @@ func Open(o Options) (*History, error) {
 	h := &History{
 		o: o, dir: files.NewDirectory(o.FS), next: 1, changed: make(chan struct{}), importing: make(map[Hash]bool),
 		orphans: make(map[string]bool), quarantined: make(map[string]bool), building: disk.NewIOLock(), wake: wait.NewSignal(),
+		installing: disk.NewIOLock(),
 	}
 	h.scanner = scan.Scanner{Cache: scan.NewCache(cacheBytes), Window: scan.WindowBytes, OnDamage: h.markDamaged}
 	h.view.Store(&view{})
@@ -184,10 +190,11 @@ func (h *History) DurableEnd() uint64 {
 	return end
 }
 
-// Undurable returns how many files of the manifest are not on this node's disk.
+// Undurable returns how many files of the manifest are neither on this node's disk nor in its object store.
 func (h *History) Undurable() (n int) {
-	for _, f := range h.view.Load().files {
-		if f == nil {
+	v := h.view.Load()
+	for i := range v.files {
+		if v.source(i) == nil {
 			n++
 		}
 	}
@@ -213,6 +220,8 @@ func (h *History) Unwritten() (bytes int64) {
 type FileState struct {
 	FileMeta
 	Here     bool // on this node, or about to be written from a memtable
+	Cold     bool // not here, and not needed here, because the object store has it
+	Stored   bool // this node can read it from the object store
 	Readable bool // the messages can be read, from this file or from the files that it replaces
 }
 
@@ -222,7 +231,8 @@ func (h *History) Files() []FileState {
 	out := make([]FileState, len(v.files))
 	for i, m := range v.manifest.Files {
 		_, superseded := v.supersededAt(m.First)
-		out[i] = FileState{FileMeta: m, Here: !v.lacks(i), Readable: superseded || !v.lacks(i)}
+		stored := v.remote[m.Hash] != nil
+		out[i] = FileState{FileMeta: m, Here: !v.lacks(i) && !v.cold(i), Cold: v.cold(i), Stored: stored, Readable: superseded || stored || !v.lacks(i)}
 	}
 	return out
 }
@@ -267,6 +277,7 @@ type Stats struct {
 	Bytes        int64 // size of all files in the manifest
 	Missing      int   // manifest files that this node must fetch
 	MissingBytes int64
+	ColdBytes    int64 // of manifest files that this node leaves in the object store
 	Superseded   int   // replaced files that are still read because a replacement is missing
 	Orphans      int   // unused data files that aren't in the manifest
 	Memtables    int   // including the open one
@@ -291,6 +302,8 @@ func (h *History) Stats() Stats {
 		if v.lacks(i) {
 			s.Missing++
 			s.MissingBytes += m.Bytes
+		} else if v.cold(i) {
+			s.ColdBytes += m.Bytes
 		}
 	}
 	for _, m := range v.memtables {

@@ -101,10 +101,10 @@ func (h *History) Merge(o MergeOptions) ([]FileMeta, error) {
 func (m *merge) open(meta FileMeta) error {
 	v := m.h.view.Load()
 	i := v.manifest.Index(meta)
-	if i < 0 || v.files[i] == nil || v.files[i].Hold() != nil {
+	if i < 0 || v.source(i) == nil || v.source(i).Hold() != nil {
 		return &MissingError{Meta: meta, Position: meta.First}
 	}
-	in := &mergeInput{file: v.files[i]}
+	in := &mergeInput{file: v.source(i)}
 	m.inputs = append(m.inputs, in)
 	return m.read(in.file, func(r io.ReaderAt) (err error) {
 		if in.index, err = in.Index(r); err == nil {

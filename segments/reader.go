@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 
 	"chorale/message"
 	"chorale/segments/files"
@@ -27,7 +28,8 @@ type Reader struct {
 
 	fromMemory int64 // bytes examined in memtables
 
-	scan *scan.Scan // reads the range that contains seq pos+1; nil unless files are being read
+	scan  *scan.Scan // reads the range that contains seq pos+1; nil unless files are being read
+	ahead ahead
 }
 
 // NewReader returns a reader of the selected messages, starting at seq after+1. The caller must call Close.
@@ -138,7 +140,12 @@ func (r *Reader) openRange(v *view) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	before := r.q.BytesRead
+	before, cost := r.q.BytesRead, int64(1)
+	if slices.ContainsFunc(x.files, isRemote) {
+		r.requestIndexes(v, false)
+		r.requestBlocks()
+		cost = scanBudget / 16 // a remote range can take long, even if it has few bytes
+	}
 	c, err := r.h.scanner.Open(r.q, x.first, x.last, r.pos, x.files)
 	switch {
 	case errors.Is(err, files.ErrDropped):
@@ -147,7 +154,7 @@ func (r *Reader) openRange(v *view) (int64, error) {
 		return 0, err
 	}
 	r.scan = c
-	return r.q.BytesRead - before + 1, nil
+	return r.q.BytesRead - before + cost, nil
 }
 
 // choose picks the files of the range at seq that may contain wanted messages. It also returns the total number of files in
@@ -156,8 +163,8 @@ func (r *Reader) choose(v *view, seq uint64) (chosen fileRange, all int, err err
 	i := v.manifest.Find(seq)
 	list := v.filesAt(seq)
 	x := fileRange{v.manifest.Files[i].First, v.manifest.Files[i].Last, make([]*file, 0, len(list))}
-	for j, f := range list {
-		m := v.manifest.Files[i+j]
+	for j := range list {
+		m, f := v.manifest.Files[i+j], v.source(i+j)
 		if !r.q.Concerns(m.Ancestor) {
 			continue
 		}

@@ -116,7 +116,8 @@ func (h *History) endImport(hash Hash) {
 }
 
 // OpenFile opens a file of the manifest so that another node can download it. The file stays readable until it is closed,
-// even if an edit removes it. The error is ErrNotHere if the file is missing or isn't in the manifest.
+// even if an edit removes it. The error is ErrNotHere if the file is missing or isn't in the manifest. The bytes may come
+// from the object store, so the receiver must check the hash.
 func (h *History) OpenFile(hash Hash) (disk.File, FileMeta, error) {
 	f, handle, err := h.acquire(hash)
 	if err != nil {
@@ -133,7 +134,8 @@ type lentFile struct {
 func (x lentFile) Close() error { return x.f.Release() }
 
 func (h *History) acquire(hash Hash) (*file, disk.File, error) {
-	for _, f := range h.view.Load().files {
+	v := h.view.Load()
+	for _, f := range append(slices.Clip(v.files), v.remote[hash]) {
 		if f == nil || f.Meta.Hash != hash {
 			continue
 		}
@@ -176,7 +178,7 @@ func (h *History) DeleteUnneeded(first, last uint64) error {
 		a, b, _ := format.RangeOf(name)
 		if (a != first || b != last) && v.complete(a, b) {
 			// Never delete a file of the manifest: it may be the only copy.
-			if !slices.ContainsFunc(v.filesAt(a), func(f *file) bool { return f != nil && f.Meta.Name() == name }) {
+			if !slices.ContainsFunc(v.manifest.Files[v.manifest.Find(a):][:len(v.filesAt(a))], func(m FileMeta) bool { return m.Name() == name }) {
 				names = append(names, name)
 			}
 			delete(h.orphans, name)

@@ -61,7 +61,10 @@ func (v *view) seekMemtables(t int64, end uint64) (after uint64, ok bool) {
 // readable returns the files of the range that f belongs to. If one is missing, readable falls back to the ranges from
 // before the merge, and returns the first of those that ends at time t or later.
 func (v *view) readable(f FileMeta, t int64) (fileRange, error) {
-	list := v.filesAt(f.First)
+	list := slices.Clone(v.filesAt(f.First))
+	for j := range list {
+		list[j] = v.source(v.manifest.Find(f.First) + j)
+	}
 	missing := slices.Index(list, nil)
 	if missing < 0 {
 		return fileRange{f.First, f.Last, list}, nil

@@ -19,6 +19,8 @@ type view struct {
 	files      []*file     // by index in manifest.Files; nil if the file isn't on this node
 	superseded []fileRange // inputs of a merge; readers can use them until this node has all the outputs
 	memtables  []*memtable
+	remote     map[Hash]*file // the files that can be read from the object store, even if they are local too
+	localFrom  uint64         // see History.RaiseLocalFrom
 }
 
 // fileRange is a range whose files are all on this node.
@@ -54,13 +56,13 @@ func (v *view) inMemory(m FileMeta) bool {
 	return len(v.memtables) > 0 && v.memtables[0].first <= m.First
 }
 
-// lacks reports whether file i must be fetched from another node: it isn't here, and can't be written from a memtable.
+// lacks reports whether file i must be fetched from another node: it isn't here or cold, and can't be written from a memtable.
 func (v *view) lacks(i int) bool {
 	m := v.manifest.Files[i]
-	return v.files[i] == nil && (m.Level > 0 || !v.inMemory(m))
+	return v.files[i] == nil && (m.Level > 0 || !v.inMemory(m)) && !v.cold(i)
 }
 
-// complete reports whether this node has all files for the seqs [first, last]. It ignores expired ranges.
+// complete reports whether this node can read all files for the seqs [first, last]. It ignores expired ranges.
 func (v *view) complete(first, last uint64) bool {
 	if first = max(first, v.manifest.Oldest()); first > last {
 		return true
@@ -69,7 +71,7 @@ func (v *view) complete(first, last uint64) bool {
 		return false
 	}
 	for i := v.manifest.Find(first); i < len(v.files) && v.manifest.Files[i].First <= last; i++ {
-		if v.files[i] == nil {
+		if v.source(i) == nil {
 			return false
 		}
 	}
@@ -104,6 +106,7 @@ func (v *view) all() []*file {
 func (h *History) change(edit func(v *view)) {
 	old := h.view.Load()
 	v := &view{manifest: old.manifest, files: slices.Clone(old.files), superseded: slices.Clone(old.superseded), memtables: slices.Clone(old.memtables)}
+	v.remote, v.localFrom = old.remote, old.localFrom
 	edit(v)
 	h.view.Store(v)
 	close(h.changed)
@@ -152,8 +155,8 @@ func (h *History) quarantineAll(deviating []*file) error {
 // missing, so that package node/files fetches a good copy from another node. The order matters, because the good copy will
 // get the same name.
 func (h *History) markDamaged(f *file, cause error) {
-	if !f.MarkDamaged() {
-		return // another reader has already reported it
+	if f.Remote != nil || !f.MarkDamaged() {
+		return // there is no local file, or another reader has already reported it
 	}
 	h.warn(errors.Join(cause, h.quarantine(f.Path)))
 	h.mu.Lock()
@@ -224,6 +227,7 @@ func (h *History) replace(v *view, next Manifest, here map[Hash]*file) {
 		here[f.Meta.Hash] = f
 	}
 	v.manifest, v.files = next, make([]*file, len(next.Files))
+	h.openRemote(v)
 	for i, m := range next.Files {
 		f := here[m.Hash]
 		if f == nil {
@@ -283,6 +287,12 @@ func (h *History) reconcile(v *view) (deviating []*file) {
 		}
 		v.memtables = slices.Delete(v.memtables, 0, 1) // reslicing would keep it in memory
 	}
+	h.dropSuperseded(v)
+	return deviating
+}
+
+// dropSuperseded deletes the inputs of merges whose outputs can all be read. The caller holds h.mu.
+func (h *History) dropSuperseded(v *view) {
 	v.superseded = slices.DeleteFunc(v.superseded, func(x fileRange) bool {
 		done := v.complete(x.first, x.last)
 		if done {
@@ -290,7 +300,6 @@ func (h *History) reconcile(v *view) (deviating []*file) {
 		}
 		return done
 	})
-	return deviating
 }
 
 // reconcileMemtable handles a memtable whose range is in the manifest. It reports whether the memtable can be dropped, and

@@ -15,7 +15,7 @@ var (
 	withoutFiles = append([]string{"membership", "api"}, deterministic...)
 
 	// withGoroutines lists the directories that may start goroutines outside of tests.
-	withGoroutines = []string{"node", "membership", "client", "bench", "jepsen", "cmd", "internal/procs"}
+	withGoroutines = []string{"node", "membership", "objects", "client", "bench", "jepsen", "cmd", "internal/procs"}
 
 	// withDurableDirectories lists the packages that must use disk.OS(dir).MkdirAll, which syncs the parent directories.
 	withDurableDirectories = []string{"node", "backup"}

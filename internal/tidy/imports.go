@@ -26,17 +26,18 @@ var mayImport = map[string][]string{
 	"certs":      {"api"},
 	"raftfsm":    {"access", "topic", "retention", "message", "disk", "tip", "segments"},
 	"recovery":   {"topic", "retention", "message", "disk", "tip", "segments"},
+	"objects":    {"message", "disk", "segments"},
 	"compactor":  {"topic", "retention", "message", "disk", "segments"},
 
-	"node":   {"access", "topic", "retention", "message", "disk", "tip", "segments", "membership", "api", "certs", "raftfsm", "recovery", "compactor", "internal/verify"},
+	"node":   {"objects", "access", "topic", "retention", "message", "disk", "tip", "segments", "membership", "api", "certs", "raftfsm", "recovery", "compactor", "internal/verify"},
 	"client": {"api", "message", "topic", "retention", "internal/verify"},
-	"backup": {"disk", "segments", "raftfsm"},
+	"backup": {"objects", "disk", "segments", "raftfsm"},
 
 	"clients": {},
 	"deploy":  {},
 
 	"bench": {"topic", "message", "tip", "client", "internal/tsv", "internal/procs"},
-	"cmd":   {"topic", "retention", "message", "disk", "segments", "compactor", "api", "certs", "node", "client", "backup", "bench", "jepsen", "internal/tsv"},
+	"cmd":   {"objects", "topic", "retention", "message", "disk", "segments", "compactor", "api", "certs", "node", "client", "backup", "bench", "jepsen", "internal/tsv"},
 
 	"jepsen":             {"api", "client", "message", "topic", "internal/tsv", "internal/procs"},
 	everywhere:           {},

@@ -16,6 +16,8 @@ import (
 type File struct {
 	*format.File
 	Meta manifest.FileMeta
+	// Remote is nil unless the file is read from the object store. Such a file is never dropped.
+	Remote Remote
 
 	dir     *Directory
 	mu      disk.IOLock
@@ -24,6 +26,21 @@ type File struct {
 	holds   int // active Hold and Acquire calls
 	dropped bool
 	damaged bool // the file is corrupt or has disappeared
+}
+
+// Remote is the handle of a file in the object store. Its errors are of type *MissingError. Lists of parts must be in file order.
+type Remote interface {
+	disk.File
+	format.PartReader
+	// Prefetch starts to fetch parts into the cache.
+	Prefetch(parts []format.Part)
+	// Cost returns what it would take to fetch the parts that aren't cached.
+	Cost(parts []format.Part) (requests, bytes uint64)
+}
+
+// NewRemote returns a file that is read from the object store.
+func NewRemote(f *format.File, meta manifest.FileMeta, r Remote) *File {
+	return &File{File: f, Meta: meta, Remote: r, mu: disk.NewIOLock()}
 }
 
 var (
@@ -37,10 +54,14 @@ var (
 type MissingError struct {
 	Meta     manifest.FileMeta
 	Position uint64
+	Cause    error // why the object store didn't supply the file, or nil
 }
 
 // Error implements error.
 func (e *MissingError) Error() string {
+	if e.Cause != nil {
+		return fmt.Sprintf("messages %d to %d are in the object store, and %v", e.Meta.First, e.Meta.Last, e.Cause)
+	}
 	return fmt.Sprintf("%v: %s, for position %d", ErrNotHere, e.Meta.Name(), e.Position)
 }
 
@@ -86,7 +107,9 @@ func (f *File) Acquire() (disk.File, error) {
 	if err := f.hold(); err != nil {
 		return nil, err
 	}
-	if f.readers == 0 {
+	if f.Remote != nil {
+		f.handle = f.Remote
+	} else if f.readers == 0 {
 		h, err := f.dir.fs.Open(f.Path)
 		if err != nil {
 			return nil, errors.Join(err, f.unhold())

@@ -18,6 +18,19 @@ type File struct {
 	Footer Footer
 }
 
+// Part is the location and the checksum of a section or a block.
+type Part = SectionRef
+
+// Part returns the location and the checksum of the block.
+func (b Block) Part() Part { return Part{Off: b.Off, Bytes: int64(b.Stored), Sum: b.Sum} }
+
+// PartReader is an io.ReaderAt that must know the checksums of what it reads, because it caches the result. The methods of File
+// return its errors unchanged.
+type PartReader interface {
+	// ReadParts reads neighbouring parts into buf, and verifies their checksums.
+	ReadParts(parts []Part, buf []byte) error
+}
+
 // Open reads and checks header and footer.
 func Open(r io.ReaderAt, size int64, path string) (*File, error) {
 	f := &File{Path: path, Size: size}
@@ -77,11 +90,14 @@ func (f *File) checkSum(what string, got uint32, off int64, want uint32) error {
 // section reads a section, verifies its checksum, and decodes it.
 func (f *File) section(r io.ReaderAt, s Section, decode func(b []byte) error) error {
 	ref := f.Footer.Sections[s]
-	b, err := f.read(r, ref.Off, ref.Bytes)
-	if err != nil {
-		return err
+	b := make([]byte, ref.Bytes)
+	var err error
+	if parts, ok := r.(PartReader); ok {
+		err = parts.ReadParts([]Part{ref}, b)
+	} else if err = f.readInto(r, b, ref.Off); err == nil {
+		err = f.checkSum(s.String(), message.Sum(b), ref.Off, ref.Sum)
 	}
-	if err := f.checkSum(s.String(), message.Sum(b), ref.Off, ref.Sum); err != nil {
+	if err != nil {
 		return err
 	}
 	if err := decode(b); err != nil {
@@ -121,6 +137,13 @@ func (f *File) Topics(r io.ReaderAt) (list []TopicVolume, err error) {
 
 // ReadBlocks reads the stored bytes of neighbouring blocks into buf with one disk read, and verifies their checksums.
 func (f *File) ReadBlocks(r io.ReaderAt, blocks []Block, buf []byte) error {
+	if r, ok := r.(PartReader); ok {
+		parts := make([]Part, len(blocks))
+		for i, b := range blocks {
+			parts[i] = b.Part()
+		}
+		return r.ReadParts(parts, buf)
+	}
 	if err := f.readInto(r, buf, blocks[0].Off); err != nil {
 		return err
 	}

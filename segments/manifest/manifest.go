@@ -117,7 +117,10 @@ func (m Manifest) Fits(j Job) bool {
 }
 
 // Manifest is an immutable list of the live files, sorted by range, then by ancestor, then by hash.
-type Manifest struct{ Files []FileMeta }
+type Manifest struct {
+	Files []FileMeta
+	Store Store `json:",omitzero"`
+}
 
 // Range is a part of the stream with its files: either one flushed memtable, or the output of one compaction job.
 type Range struct {
@@ -239,6 +242,7 @@ func (m Manifest) Apply(e Edit) (Manifest, error) {
 	if err := m.keepsMessages(next, e.Trims); err != nil {
 		return m, err
 	}
+	next.Store = m.storeAfter(e)
 	return next, nil
 }
 
@@ -296,7 +300,7 @@ func (m Manifest) Check() error {
 		}
 		end = r.Last
 	}
-	return nil
+	return m.checkStore()
 }
 
 func (r Range) check() error {

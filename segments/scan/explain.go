@@ -37,6 +37,10 @@ type Plan struct {
 	Stored      uint64 // bytes of the blocks, as they are in the files
 	Cached      uint64 // how many bytes of indexes and blocks are in the cache now
 	Decoded     uint64 // bytes of the blocks after decompression
+	// Remote is how many of the asked files are read from the object store. Fetching the blocks that aren't cached takes
+	// Requests requests for Fetched bytes.
+	Remote            int
+	Requests, Fetched uint64
 	// Messages is the number of wanted messages, and Bytes is the size of their records.
 	Messages, Bytes Amount
 }
@@ -57,7 +61,14 @@ func (s *Scanner) Explain(q *Query, trims TrimPoints, first, last, pos uint64, l
 	for _, f := range list {
 		p.IndexBytes += uint64(f.IndexBytes())
 		p.cached(uint64(f.IndexBytes()), s.Cache.indexes.has(f))
+		if f.Remote != nil {
+			p.Remote++
+		}
 	}
+	c.eachRemote(c.blocks, func(r files.Remote, parts []format.Part) {
+		requests, bytes := r.Cost(parts)
+		p.Requests, p.Fetched = p.Requests+requests, p.Fetched+bytes
+	})
 	for _, e := range c.blocks {
 		x := &c.parts[e.part]
 		stored := uint64(x.index.Blocks[e.block].Stored)

@@ -187,6 +187,7 @@ func (c *Scan) Done() bool { return c.end >= c.last }
 // Load loads the next window and returns the decoded size of its blocks, in bytes.
 func (c *Scan) Load() (int64, error) {
 	start := uint32(c.end + 1 - c.first)
+	c.Prefetch()
 	chosen, size, end := c.choose(start)
 	c.q.BytesExamined += int64(size)
 	if c.q.Only == nil {
@@ -221,15 +222,20 @@ func (c *Scan) order(start, end uint32) error {
 	return nil
 }
 
-// choose removes the next window's blocks from c.blocks. It returns them in file order, with their decoded size and the
-// window's last seq. After the window reaches c.Window bytes, it keeps growing while the next block overlaps its seqs. Such
-// overlaps never extend past the end of a row group.
-func (c *Scan) choose(start uint32) (chosen []extent, size int, end uint32) {
-	n, reach := 0, start
-	for ; n < len(c.blocks) && (size < c.Window || c.blocks[n].first <= reach); n++ {
+// span returns the number and the decoded size of the blocks in a window of at least the given size. The window keeps growing
+// while the next block overlaps its seqs. Such overlaps never extend past the end of a row group.
+func (c *Scan) span(start uint32, least int) (n, size int) {
+	for reach := start; n < len(c.blocks) && (size < least || c.blocks[n].first <= reach); n++ {
 		size += int(c.blocks[n].bytes)
 		reach = max(reach, c.blocks[n].last)
 	}
+	return n, size
+}
+
+// choose removes the next window's blocks from c.blocks. It returns them in file order, with their decoded size and the
+// window's last seq.
+func (c *Scan) choose(start uint32) (chosen []extent, size int, end uint32) {
+	n, size := c.span(start, c.Window)
 	chosen, c.blocks = c.blocks[:n], c.blocks[n:]
 	end = uint32(c.last - c.first)
 	if len(c.blocks) > 0 {

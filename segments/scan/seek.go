@@ -15,6 +15,9 @@ func (s *Scanner) SeekTime(q *Query, first, last uint64, list []*files.File, t i
 	c := &Scan{Scanner: s, q: q, first: first, last: last, w: new(window)}
 	defer c.Close()
 	for _, f := range list {
+		s.PrefetchIndex(f)
+	}
+	for _, f := range list {
 		if _, err := c.hold(f); err != nil {
 			return 0, err
 		}

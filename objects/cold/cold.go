@@ -1,0 +1,377 @@
+// Package cold uploads data files to an object store, and reads them from there through a cache on the local disk. It
+// doesn't trust the store: an upload is read back, and each part of a file must have its checksum before it is used or cached.
+package cold
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"path"
+	"sync"
+	"time"
+
+	"chorale/disk"
+	"chorale/internal/wait"
+	"chorale/objects"
+	"chorale/segments/files"
+	"chorale/segments/format"
+	"chorale/segments/manifest"
+)
+
+const (
+	// A request may take baseTimeout, plus the time that its bytes need at minRate bytes per second.
+	baseTimeout = 8 * time.Second
+	minRate     = 512 << 10
+	listTimeout = 2 * time.Minute
+	// probeEvery is how often the client checks whether a failed store works again.
+	probeEvery = 500 * time.Millisecond
+	// copyBytes is how much of a file an upload reads at once. The source can be another object.
+	copyBytes = 4 << 20
+)
+
+var (
+	// ErrDamaged means that the store returned wrong bytes.
+	ErrDamaged = errors.New("the object is damaged")
+	// ErrBadSource means that a file was not uploaded because it doesn't have its hash.
+	ErrBadSource = errors.New("the file to upload is damaged")
+)
+
+// Client is one node's access to the object store. It is safe for concurrent use.
+type Client struct {
+	store objects.Store
+	cache *cache
+	slots chan struct{} // one element per running read
+	life  context.Context
+	stop  context.CancelFunc
+
+	mu      sync.Mutex
+	loading map[partKey]*load
+	down    *Failure           // set after a read has failed, until the store answers again
+	bad     map[string]Failure // lost or damaged objects, by key
+	stats   Stats
+}
+
+// Failure is a problem that has lasted since a certain time.
+type Failure struct {
+	Since time.Time
+	Err   error
+	off   int64 // of the damaged part, or 0 if the whole object is affected
+}
+
+func (f Failure) Error() string {
+	return fmt.Sprintf("since %s: %v", f.Since.UTC().Format(time.RFC3339), f.Err)
+}
+
+// Stats counts what a client has done since it was created.
+type Stats struct {
+	Gets, Others    int64 // requests that read an object, and all other requests
+	Errors          int64 // requests that failed or returned wrong bytes
+	Received, Sent  int64 // bytes
+	Needed, Fetched int64 // bytes of indexes and blocks that readers have used, and that came from the store for readers
+	CacheBytes      int64
+	Latency         time.Duration // moving average of the duration of a read
+	BadObjects      int           // objects that were lost or damaged when they were last needed
+	Problem         string        // why reads fail, or ""
+}
+
+// New returns a client whose cache keeps up to cacheBytes in the directory CacheDir. It deletes the previous cache. Call Close
+// to end all requests.
+func New(store objects.Store, fsys disk.FS, cacheBytes int64) (*Client, error) {
+	cache, err := openCache(fsys, cacheBytes)
+	if err != nil {
+		return nil, fmt.Errorf("open the cache of the object store: %w", err)
+	}
+	c := &Client{store: store, cache: cache, slots: make(chan struct{}, maxRequests), loading: map[partKey]*load{}, bad: map[string]Failure{}}
+	c.life, c.stop = context.WithCancel(context.Background())
+	return c, nil
+}
+
+// Close makes all reads fail, and closes the cache.
+func (c *Client) Close() {
+	c.stop()
+	c.cache.close()
+}
+
+// String returns the URL of the store.
+func (c *Client) String() string { return c.store.String() }
+
+// Stats returns the current counts.
+func (c *Client) Stats() Stats {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	s := c.stats
+	s.CacheBytes, s.BadObjects = c.cache.size(), len(c.bad)
+	var oldest time.Time
+	for key, f := range c.bad {
+		if s.Problem == "" || f.Since.Before(oldest) {
+			oldest, s.Problem = f.Since, fmt.Sprintf("can't read object %s %v", key, f)
+		}
+	}
+	if c.down != nil {
+		s.Problem = fmt.Sprintf("can't read from the object store %v", c.down)
+	}
+	return s
+}
+
+// Failing implements segments.Cold.
+func (c *Client) Failing() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.down != nil || len(c.bad) > 0
+}
+
+func (c *Client) count(update func(*Stats)) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	update(&c.stats)
+}
+
+// call makes a request. It returns after the timeout even if the request hangs, as it can on a network file system.
+func call[T any](ctx context.Context, c *Client, timeout time.Duration, request func(context.Context) (T, error)) (result T, err error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("the object store didn't answer within %v", timeout.Round(time.Second)))
+	defer cancel()
+	type answer struct {
+		result T
+		err    error
+	}
+	done := make(chan answer, 1)
+	go func() {
+		result, err := request(ctx)
+		done <- answer{result, err}
+	}()
+	select {
+	case a := <-done:
+		result, err = a.result, a.err
+	case <-ctx.Done():
+		err = context.Cause(ctx)
+	}
+	if err != nil {
+		c.count(func(s *Stats) { s.Errors++ })
+	}
+	return result, err
+}
+
+func timeoutFor(bytes int64) time.Duration {
+	return baseTimeout + time.Duration(bytes/minRate)*time.Second
+}
+
+// get copies n bytes of an object to w.
+func (c *Client) get(ctx context.Context, key string, off, n int64, w io.Writer) error {
+	c.count(func(s *Stats) { s.Gets++ })
+	body, err := c.store.Get(ctx, key, off, n)
+	if err != nil {
+		return err
+	}
+	defer body.Close()
+	got, err := io.CopyN(w, body, n)
+	c.count(func(s *Stats) { s.Received += got })
+	if err == io.EOF {
+		return fmt.Errorf("%w: it ends before byte %d", ErrDamaged, off+n)
+	}
+	return err
+}
+
+// IsBad reports whether an error concerns one object, not the whole store.
+func IsBad(err error) bool { return errors.Is(err, objects.ErrNotFound) || errors.Is(err, ErrDamaged) }
+
+// noteRead records the result of reading an object at an offset. If the read has failed, it returns an error that says since when.
+//
+// After a failure of the whole store, reads fail at once until the store answers again. Otherwise each reader would wait for its
+// own timeout, and so would compaction and retention.
+func (c *Client) noteRead(key string, off, n int64, err error) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	f, known := c.bad[key]
+	switch {
+	case err == nil:
+		if known && (f.off == 0 || off <= f.off && f.off < off+n) {
+			delete(c.bad, key)
+		}
+		return nil
+	case IsBad(err):
+		if !known {
+			f.Since = time.Now()
+		}
+		if f.Err, f.off = err, 0; errors.Is(err, ErrDamaged) {
+			f.off = off
+		}
+		c.bad[key] = f
+		return fmt.Errorf("its object %s can't be read %w", key, f)
+	case c.down == nil:
+		c.down = &Failure{Since: time.Now(), Err: err}
+		go c.probe()
+	}
+	return c.downError()
+}
+
+// downError returns nil if the store works. The caller holds c.mu.
+func (c *Client) downError() error {
+	if c.down == nil {
+		return nil
+	}
+	return fmt.Errorf("the object store can't be read %w", c.down)
+}
+
+// checkDown returns an error while the whole store fails.
+func (c *Client) checkDown() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.downError()
+}
+
+// probe asks for an object that doesn't exist, until the store says so.
+func (c *Client) probe() {
+	wait.Until(c.life, probeEvery, func() bool {
+		works, _ := call(c.life, c, baseTimeout, func(ctx context.Context) (bool, error) {
+			if err := c.get(ctx, "probe", 0, 1, io.Discard); err != nil && !IsBad(err) {
+				return false, err
+			}
+			return true, nil
+		})
+		if works {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			c.down = nil
+		}
+		return works
+	})
+}
+
+// Verify reads a whole object and compares it with the hash of its file. Use IsBad to tell whether the object is at fault.
+func (c *Client) Verify(ctx context.Context, key string, f manifest.FileMeta) error {
+	_, err := call(ctx, c, timeoutFor(f.Bytes), func(ctx context.Context) (any, error) {
+		sum := files.NewDigest()
+		if err := c.get(ctx, key, 0, f.Bytes, sum); err != nil {
+			return nil, err
+		}
+		if err := sum.Check(f); err != nil {
+			return nil, fmt.Errorf("%w: it has %w", ErrDamaged, err)
+		}
+		return nil, nil
+	})
+	if err != nil {
+		return fmt.Errorf("verify %s: %w", key, err)
+	}
+	return c.noteRead(key, 0, f.Bytes, nil)
+}
+
+// Upload writes a file to the store and verifies the object. A damaged source never replaces an existing object.
+func (c *Client) Upload(ctx context.Context, key string, f manifest.FileMeta, source io.ReaderAt) (manifest.Object, error) {
+	c.count(func(s *Stats) { s.Others++ })
+	footer, err := call(ctx, c, timeoutFor(f.Bytes), func(ctx context.Context) ([]byte, error) {
+		r := &checkedReader{r: bufio.NewReaderSize(io.NewSectionReader(source, 0, f.Bytes), int(min(f.Bytes, copyBytes))), file: f, sum: files.NewDigest()}
+		if err := c.store.Put(ctx, key, r, f.Bytes); err != nil {
+			return nil, r.explain(err)
+		}
+		footer := make([]byte, format.FooterBytes)
+		if n, err := source.ReadAt(footer, f.Bytes-format.FooterBytes); n < len(footer) {
+			return nil, err
+		}
+		return footer, nil
+	})
+	if err != nil {
+		return manifest.Object{}, fmt.Errorf("upload %s: %w", key, err)
+	}
+	c.count(func(s *Stats) { s.Sent += f.Bytes })
+	return manifest.Object{Key: key, Footer: footer}, c.Verify(ctx, key, f)
+}
+
+// checkedReader withholds the last bytes of a file if the file doesn't have its hash.
+type checkedReader struct {
+	r    io.Reader
+	file manifest.FileMeta
+	sum  *files.Digest
+	read int64
+
+	mu  sync.Mutex // an HTTP client may still be reading after its request has failed
+	err error
+}
+
+func (r *checkedReader) Read(b []byte) (int, error) {
+	n, err := r.r.Read(b)
+	_, _ = r.sum.Write(b[:n])
+	if r.read += int64(n); r.read == r.file.Bytes || err == io.EOF {
+		if bad := r.sum.Check(r.file); bad != nil {
+			err = bad
+		}
+	}
+	if err == nil || err == io.EOF {
+		return n, err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.err = fmt.Errorf("%w: %w", ErrBadSource, err)
+	return 0, r.err
+}
+
+// explain prefers the source's error to that of the request.
+func (r *checkedReader) explain(err error) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.err != nil {
+		return r.err
+	}
+	return err
+}
+
+// Delete deletes an object.
+func (c *Client) Delete(ctx context.Context, key string) error {
+	c.count(func(s *Stats) { s.Others++ })
+	_, err := call(ctx, c, baseTimeout, func(ctx context.Context) (any, error) { return nil, c.store.Delete(ctx, key) })
+	if err != nil {
+		return fmt.Errorf("delete %s: %w", key, err)
+	}
+	return nil
+}
+
+// List is like objects.Store.List.
+func (c *Client) List(ctx context.Context, dir string) (map[string]int64, error) {
+	sizes, err := call(ctx, c, listTimeout, func(ctx context.Context) (map[string]int64, error) { return c.store.List(ctx, dir) })
+	c.count(func(s *Stats) { s.Others += int64(1 + len(sizes)/1000) }) // S3 lists 1,000 objects per request
+	if err != nil {
+		return nil, fmt.Errorf("list the objects: %w", err)
+	}
+	return sizes, nil
+}
+
+// Suspects records the result of Lost, and returns all files whose objects were bad when they were last read or listed. It
+// forgets the objects that have left the manifest. A successful Verify clears an object.
+func (c *Client) Suspects(m manifest.Manifest, lost []manifest.FileMeta) (suspects []manifest.FileMeta) {
+	for _, f := range lost {
+		_ = c.noteRead(m.Store.Objects[f.Hash].Key, 0, 0, objects.ErrNotFound)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	bad := map[string]Failure{}
+	for _, f := range m.Files {
+		key := m.Store.Objects[f.Hash].Key
+		if failure, ok := c.bad[key]; ok {
+			bad[key], suspects = failure, append(suspects, f)
+		}
+	}
+	c.bad = bad
+	return suspects
+}
+
+// Lost returns the files whose objects are absent or have the wrong size. It calls list for each cluster that owns objects.
+func Lost(ctx context.Context, m manifest.Manifest, list func(ctx context.Context, dir string) (map[string]int64, error)) (lost []manifest.FileMeta, err error) {
+	dirs := map[string]map[string]int64{}
+	for _, f := range m.Files {
+		o, ok := m.Store.Objects[f.Hash]
+		if !ok {
+			continue
+		}
+		dir := path.Dir(o.Key)
+		if dirs[dir] == nil {
+			if dirs[dir], err = list(ctx, dir); err != nil {
+				return nil, err
+			}
+		}
+		if dirs[dir][o.Key] != f.Bytes {
+			lost = append(lost, f)
+		}
+	}
+	return lost, nil
+}

@@ -1,0 +1,174 @@
+package manifest
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"chorale/segments/format"
+)
+
+// ErrOutdated is returned for a StoreEdit that was prepared before the previous StoreEdit was applied.
+var ErrOutdated = errors.New("the list of objects has changed")
+
+// Store says which files have a verified copy in the object store. It is immutable.
+//
+// A key contains the Version at which its upload began, and an edit is only accepted at that version. So once Version has moved
+// on, a key that the manifest doesn't list can never be listed again. Any node can then delete that object, even a former
+// leader with an outdated manifest.
+type Store struct {
+	Version uint64          `json:",omitzero"` // number of StoreEdits so far
+	Objects map[Hash]Object `json:",omitempty"`
+	Retired []Retired       `json:",omitempty"`
+}
+
+// Object is the copy of a file in the object store.
+type Object struct {
+	Key string
+	// Footer is the encoded footer of the file. It saves each reader a request.
+	Footer []byte
+}
+
+// Retired is an object whose file has left the manifest. It is kept for a while, because readers and backups may need it.
+type Retired struct {
+	Key   string
+	Bytes int64
+	Since int64 `json:",omitzero"` // cluster uptime in ns; 0 until the next StoreEdit
+}
+
+// StoreEdit is a change to Manifest.Store.
+type StoreEdit struct {
+	Version uint64 // must be the current version
+	Uptime  int64  // of the cluster in ns; the delay of newly retired objects starts then
+	Add     []Upload
+	Deleted []string // keys of retired objects
+}
+
+// Upload is an object that was written, read back and found intact.
+type Upload struct {
+	File FileMeta
+	Object
+}
+
+var keyPattern = regexp.MustCompile(`^[0-9a-f]{32}/[0-9a-f-]+\.seg\.([0-9]+)(\.\w+\.tmp)?$`)
+
+// Key returns the key for an upload that begins now. The cluster is given as 32 hexadecimal digits.
+func (s Store) Key(cluster string, f FileMeta) string {
+	return fmt.Sprintf("%s/%s.%d", cluster, f.Name(), s.Version)
+}
+
+// Owns reports whether a cluster has created a key. A restored cluster starts with the objects of another cluster. It may read
+// them, but must not change or delete them.
+func Owns(cluster, key string) bool { return strings.HasPrefix(key, cluster+"/") }
+
+// Orphans returns those keys of a cluster that the manifest doesn't list and never will, sorted.
+func (s Store) Orphans(cluster string, keys map[string]int64) []string {
+	keys = maps.Clone(keys)
+	for _, o := range s.Objects {
+		delete(keys, o.Key)
+	}
+	for _, r := range s.Retired {
+		delete(keys, r.Key)
+	}
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(keys)), func(key string) bool {
+		version, ok := versionOf(key)
+		return !Owns(cluster, key) || !ok || version >= s.Version
+	})
+}
+
+func versionOf(key string) (uint64, bool) {
+	m := keyPattern.FindStringSubmatch(key)
+	if m == nil {
+		return 0, false
+	}
+	version, err := strconv.ParseUint(m[1], 10, 64)
+	return version, err == nil
+}
+
+// Open returns the header and footer of an object, or an error if the object doesn't belong to the file.
+func (o Object) Open(f FileMeta) (*format.File, error) {
+	footer, err := format.DecodeFooter(o.Footer, f.Bytes)
+	if err != nil || footer.Sum != f.Sum {
+		return nil, fmt.Errorf("object %q doesn't have the footer of file %s", o.Key, f.Name())
+	}
+	return &format.File{Path: o.Key, Size: f.Bytes, Header: f.Header(), Footer: footer}, nil
+}
+
+// ApplyStore returns the manifest that results from an edit, or an error if the edit is not allowed.
+func (m Manifest) ApplyStore(e StoreEdit) (Manifest, error) {
+	if e.Version != m.Store.Version {
+		return m, fmt.Errorf("%w: it has version %d, and the edit is for version %d", ErrOutdated, m.Store.Version, e.Version)
+	}
+	s := Store{Version: e.Version + 1, Objects: make(map[Hash]Object, len(m.Store.Objects)+len(e.Add))}
+	maps.Copy(s.Objects, m.Store.Objects)
+	s.Retired = slices.DeleteFunc(slices.Clone(m.Store.Retired), func(r Retired) bool { return slices.Contains(e.Deleted, r.Key) })
+	for _, u := range e.Add {
+		old, replaces := s.Objects[u.File.Hash]
+		if version, ok := versionOf(u.Key); !ok || version != e.Version || old.Key == u.Key {
+			return m, fmt.Errorf("key %q is not a new key of version %d", u.Key, e.Version)
+		}
+		if _, err := u.Open(u.File); err != nil {
+			return m, err
+		}
+		if m.Index(u.File) < 0 { // the file has left the manifest during the upload
+			s.Retired = append(s.Retired, Retired{Key: u.Key, Bytes: u.File.Bytes})
+			continue
+		}
+		if replaces {
+			s.Retired = append(s.Retired, Retired{Key: old.Key, Bytes: u.File.Bytes})
+		}
+		s.Objects[u.File.Hash] = u.Object
+	}
+	for i, r := range s.Retired {
+		if r.Since == 0 {
+			s.Retired[i].Since = max(e.Uptime, 1)
+		}
+	}
+	return Manifest{m.Files, s}, nil
+}
+
+// storeAfter retires the objects of the files that an edit removes. An object stays if the edit adds its file again.
+func (m Manifest) storeAfter(e Edit) Store {
+	s, shared := m.Store, true
+	if len(s.Objects) == 0 || len(e.Remove) == 0 {
+		return s
+	}
+	leaves := make(map[Hash]bool, len(e.Remove))
+	for _, h := range e.Remove {
+		leaves[h] = true
+	}
+	for _, f := range e.Add {
+		delete(leaves, f.Hash)
+	}
+	for _, f := range m.Files {
+		if o, ok := s.Objects[f.Hash]; ok && leaves[f.Hash] {
+			if shared {
+				s.Objects, s.Retired, shared = maps.Clone(s.Objects), slices.Clone(s.Retired), false
+			}
+			delete(s.Objects, f.Hash)
+			s.Retired = append(s.Retired, Retired{Key: o.Key, Bytes: f.Bytes})
+		}
+	}
+	return s
+}
+
+// checkStore returns an error unless each object belongs to a file.
+func (m Manifest) checkStore() error {
+	left := len(m.Store.Objects)
+	for _, f := range m.Files {
+		if o, ok := m.Store.Objects[f.Hash]; ok {
+			if _, err := o.Open(f); err != nil {
+				return err
+			}
+			left--
+		}
+	}
+	if left != 0 {
+		return fmt.Errorf("%d objects belong to no file", left)
+	}
+	return nil
+}

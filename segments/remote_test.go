@@ -1,0 +1,234 @@
+package segments
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"chorale/disk"
+	"chorale/message"
+	"chorale/objects"
+	"chorale/objects/cold"
+	"chorale/objects/faulty"
+	"chorale/segments/manifest"
+	"chorale/segments/scan"
+	"chorale/topic"
+)
+
+// distantStore takes 20 ms for each read, and counts the reads that overlap an earlier one.
+type distantStore struct {
+	faulty.Store
+	mu       sync.Mutex
+	requests int
+	bytes    int64
+	read     map[string][][2]int64
+	repeated int
+}
+
+const distance = 20 * time.Millisecond
+
+func (s *distantStore) Get(ctx context.Context, key string, off, n int64) (io.ReadCloser, error) {
+	s.mu.Lock()
+	if slices.ContainsFunc(s.read[key], func(r [2]int64) bool { return r[0] < off+n && off < r[1] }) {
+		s.repeated++
+	}
+	s.read[key] = append(s.read[key], [2]int64{off, off + n})
+	s.requests, s.bytes = s.requests+1, s.bytes+n
+	s.mu.Unlock()
+	time.Sleep(distance)
+	return s.Store.Get(ctx, key, off, n)
+}
+
+func (s *distantStore) reset() {
+	s.requests, s.bytes, s.repeated, s.read = 0, 0, 0, map[string][][2]int64{}
+}
+
+type coldStream struct {
+	*stream
+	store  *distantStore
+	disk   *disk.Mem
+	client *cold.Client
+}
+
+// inCold runs f with a history of some ranges that are only in the object store. Each has 4 topics.
+func inCold(t *testing.T, ranges int, cacheBytes int64, f func(*testing.T, coldStream)) {
+	synctest.Test(t, func(t *testing.T) {
+		s := coldStream{disk: disk.NewMem(1), store: &distantStore{Store: faulty.Store{Store: objects.Dir{FS: disk.NewMem(2)}}}}
+		s.store.reset()
+		client, err := cold.New(s.store, s.disk, cacheBytes)
+		check(t, err)
+		defer time.Sleep(time.Minute) // for requests in flight
+		defer client.Close()
+		s.stream = newStream(t, s.disk)
+		s.log.o.Cold, s.client = client, client
+		for range ranges {
+			for i := range 4 {
+				s.publish(fmt.Sprintf("t%d/x", i), 9000)
+			}
+			s.log.Publish()
+			check(t, s.log.Cut())
+			_, err := s.log.BuildOne()
+			check(t, err)
+			m := s.log.Proposals()[0]
+			check(t, errors.Join(s.log.Install(Edit{Add: []FileMeta{m}})))
+			s.evict(t, m)
+		}
+		s.store.reset()
+		f(t, s)
+	})
+}
+
+func (s coldStream) evict(t *testing.T, m FileMeta) {
+	source, _, err := s.log.OpenFile(m.Hash)
+	check(t, err)
+	store := s.log.Manifest().Store
+	o, err := s.client.Upload(t.Context(), store.Key(strings.Repeat("c", 32), m), m, source)
+	check(t, errors.Join(err, source.Close()))
+	s.log.RaiseLocalFrom(m.Last + 1)
+	if s.log.Evict(m, o.Key); s.log.Files()[s.log.Manifest().Index(m)].Cold || s.log.Undurable() > 0 {
+		t.Fatal("a file was evicted before the manifest had its object")
+	}
+	check(t, s.log.InstallStore(StoreEdit{Version: store.Version, Add: []manifest.Upload{{File: m, Object: o}}}))
+	s.log.Evict(m, o.Key)
+	_, err = s.log.BuildOne()
+	if left, _ := s.disk.List("data"); len(left) > 0 || err != nil {
+		t.Fatalf("%d files are left: %v", len(left), err)
+	}
+}
+
+func (s coldStream) selection(filter string) *topic.Selection {
+	f, err := topic.ParseFilters(filter)
+	if err != nil {
+		panic(err)
+	}
+	return topic.NewSelection(s.table, f)
+}
+
+// readTopic reads a topic, and returns an error unless it gets exactly the published messages.
+func (s coldStream) readTopic(i int) error {
+	r := s.log.NewReader(s.selection(fmt.Sprintf("t%d/**", i)), 0)
+	defer r.Close()
+	for p := (message.Progress{}); p.Scanned < s.log.End(); {
+		records, progress, err := r.Read(nil, 64<<10)
+		for got := range message.Records(records) {
+			if !slices.Equal(got, s.all[i]) {
+				return fmt.Errorf("message %d is wrong", i+1)
+			}
+			i += 4
+		}
+		if p = progress; err != nil {
+			return err
+		}
+	}
+	if i < len(s.all) {
+		return fmt.Errorf("message %d is missing", i+1)
+	}
+	return nil
+}
+
+// forgetMemory empties the caches of indexes and decoded blocks.
+func (s coldStream) forgetMemory() { s.log.scanner.Cache = scan.NewCache(cacheBytes) }
+
+// TestColdReadersShareRequests also checks that requests overlap, and that Explain predicts them. Time is virtual.
+func TestColdReadersShareRequests(t *testing.T) {
+	const ranges = 150
+	inCold(t, ranges, 1<<20, func(t *testing.T, s coldStream) {
+		var readers sync.WaitGroup
+		begin := time.Now()
+		for range 8 {
+			readers.Go(func() {
+				if err := s.readTopic(1); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		readers.Wait()
+		if took := time.Since(begin); s.store.requests != 3*ranges || s.store.repeated > 0 || took > 12*distance {
+			t.Errorf("%d requests, %d repeated, in %v", s.store.requests, s.store.repeated, took)
+		}
+		var requests, bytes uint64
+		check(t, s.log.Explain(s.selection("t2/**"), TrimPoints{}, 0, s.log.End(), func(p Plan) error {
+			requests, bytes = requests+p.Requests, bytes+p.Fetched
+			return nil
+		}))
+		s.store.reset()
+		s.forgetMemory()
+		check(t, errors.Join(s.readTopic(1), s.readTopic(2)))
+		if uint64(s.store.requests) != requests || uint64(s.store.bytes) != bytes || requests != ranges {
+			t.Errorf("%d requests for %d bytes, but Explain said %d and %d", s.store.requests, s.store.bytes, requests, bytes)
+		}
+	})
+}
+
+// TestWrongBytesAreNotCached reads wrong bytes from the store, and then from the cache.
+func TestWrongBytesAreNotCached(t *testing.T) {
+	inCold(t, 3, 1<<20, func(t *testing.T, s coldStream) {
+		for _, fault := range []faulty.Fault{faulty.Damaged, faulty.Empty} {
+			s.store.Set(fault)
+			if err := s.readTopic(0); !errors.Is(err, ErrNotHere) || errors.Is(err, ErrCorrupt) || s.client.Stats().CacheBytes > 0 {
+				t.Errorf("%s: got %v, and %d bytes are cached", fault, err, s.client.Stats().CacheBytes)
+			}
+		}
+		s.store.Set(faulty.None)
+		check(t, s.readTopic(0))
+		for bit := range s.client.Stats().CacheBytes {
+			check(t, s.disk.FlipBit("cache/1.slab", 8*bit))
+		}
+		s.forgetMemory()
+		check(t, s.readTopic(0))
+		check(t, s.disk.Fault("on write *.slab fail ENOSPC"))
+		check(t, s.readTopic(1))
+		if problem := s.client.Stats().Problem; problem != "" {
+			t.Error(problem)
+		}
+	})
+}
+
+// TestCacheKeepsWhatIsUsed reads one range again and again, while the others pass through a small cache.
+func TestCacheKeepsWhatIsUsed(t *testing.T) {
+	const ranges, limit = 120, 8 << 10
+	inCold(t, ranges, limit, func(t *testing.T, s coldStream) {
+		for i := range uint64(ranges) {
+			for _, after := range []uint64{0, 4 * i} {
+				s.forgetMemory()
+				r := s.log.NewReader(s.selection("**"), after)
+				r.StopAt(after + 4)
+				for p := (message.Progress{}); p.Scanned < after+4; {
+					var err error
+					_, p, err = r.Read(nil, 1<<20)
+					check(t, err)
+				}
+				r.Close()
+			}
+		}
+		var onDisk int64
+		slabs, _ := s.disk.List(cold.CacheDir)
+		for _, e := range slabs {
+			onDisk += e.Size()
+		}
+		if s.store.repeated > 0 || s.store.bytes < 2*limit || onDisk > limit+limit/8 {
+			t.Errorf("%d bytes fetched, %d repeated, %d on the disk", s.store.bytes, s.store.repeated, onDisk)
+		}
+	})
+}
+
+// TestDamagedFileIsNotUploaded checks that a damaged copy can't replace a good object.
+func TestDamagedFileIsNotUploaded(t *testing.T) {
+	inCold(t, 1, 1<<20, func(t *testing.T, s coldStream) {
+		m, client := s.log.Manifest().Files[0], s.client
+		key := s.log.Manifest().Store.Objects[m.Hash].Key
+		for _, size := range []int64{m.Bytes, m.Bytes - 1} {
+			if _, err := client.Upload(t.Context(), key, m, strings.NewReader(strings.Repeat("x", int(size)))); !errors.Is(err, cold.ErrBadSource) {
+				t.Errorf("got %v", err)
+			}
+		}
+		check(t, client.Verify(t.Context(), key, m))
+	})
+}
