@@ -218,6 +218,8 @@ const (
 	FileCheck_MISSING FileCheck_State = 1
 	// This call found it damaged.
 	FileCheck_BAD FileCheck_State = 2
+	// The node leaves it in the object store.
+	FileCheck_COLD FileCheck_State = 3
 )
 
 // Enum value maps for FileCheck_State.
@@ -226,11 +228,13 @@ var (
 		0: "HERE",
 		1: "MISSING",
 		2: "BAD",
+		3: "COLD",
 	}
 	FileCheck_State_value = map[string]int32{
 		"HERE":    0,
 		"MISSING": 1,
 		"BAD":     2,
+		"COLD":    3,
 	}
 )
 
@@ -258,7 +262,7 @@ func (x FileCheck_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use FileCheck_State.Descriptor instead.
 func (FileCheck_State) EnumDescriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{27, 0}
+	return file_chorale_proto_rawDescGZIP(), []int{31, 0}
 }
 
 type Member_Role int32
@@ -307,7 +311,7 @@ func (x Member_Role) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Member_Role.Descriptor instead.
 func (Member_Role) EnumDescriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{46, 0}
+	return file_chorale_proto_rawDescGZIP(), []int{50, 0}
 }
 
 type ChangeMemberRequest_Change int32
@@ -367,7 +371,7 @@ func (x ChangeMemberRequest_Change) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeMemberRequest_Change.Descriptor instead.
 func (ChangeMemberRequest_Change) EnumDescriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{47, 0}
+	return file_chorale_proto_rawDescGZIP(), []int{51, 0}
 }
 
 type PublishRequest struct {
@@ -1353,7 +1357,12 @@ type ExplainPart struct {
 	Bytes    *Amount `protobuf:"bytes,12,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	Messages *Amount `protobuf:"bytes,13,opt,name=messages,proto3" json:"messages,omitempty"`
 	// How often compaction has merged the files: 0 for a segment, and more for stores.
-	Level         uint32 `protobuf:"varint,14,opt,name=level,proto3" json:"level,omitempty"`
+	Level uint32 `protobuf:"varint,14,opt,name=level,proto3" json:"level,omitempty"`
+	// `cold_files` counts the asked files that are read from the object store. Fetching their blocks takes `cold_requests`
+	// requests for `cold_bytes` bytes. Blocks in the node's cache don't count, nor do indexes, which Explain itself fetches.
+	ColdFiles     uint32 `protobuf:"varint,15,opt,name=cold_files,json=coldFiles,proto3" json:"cold_files,omitempty"`
+	ColdRequests  uint64 `protobuf:"varint,16,opt,name=cold_requests,json=coldRequests,proto3" json:"cold_requests,omitempty"`
+	ColdBytes     uint64 `protobuf:"varint,17,opt,name=cold_bytes,json=coldBytes,proto3" json:"cold_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1486,14 +1495,39 @@ func (x *ExplainPart) GetLevel() uint32 {
 	return 0
 }
 
+func (x *ExplainPart) GetColdFiles() uint32 {
+	if x != nil {
+		return x.ColdFiles
+	}
+	return 0
+}
+
+func (x *ExplainPart) GetColdRequests() uint64 {
+	if x != nil {
+		return x.ColdRequests
+	}
+	return 0
+}
+
+func (x *ExplainPart) GetColdBytes() uint64 {
+	if x != nil {
+		return x.ColdBytes
+	}
+	return 0
+}
+
 // ExplainTotal is the sum of all parts.
 type ExplainTotal struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ReadBytes     uint64                 `protobuf:"varint,1,opt,name=read_bytes,json=readBytes,proto3" json:"read_bytes,omitempty"`
-	CachedBytes   uint64                 `protobuf:"varint,2,opt,name=cached_bytes,json=cachedBytes,proto3" json:"cached_bytes,omitempty"`
-	DecodedBytes  uint64                 `protobuf:"varint,3,opt,name=decoded_bytes,json=decodedBytes,proto3" json:"decoded_bytes,omitempty"`
-	Bytes         *Amount                `protobuf:"bytes,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	Messages      *Amount                `protobuf:"bytes,5,opt,name=messages,proto3" json:"messages,omitempty"`
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	ReadBytes    uint64                 `protobuf:"varint,1,opt,name=read_bytes,json=readBytes,proto3" json:"read_bytes,omitempty"`
+	CachedBytes  uint64                 `protobuf:"varint,2,opt,name=cached_bytes,json=cachedBytes,proto3" json:"cached_bytes,omitempty"`
+	DecodedBytes uint64                 `protobuf:"varint,3,opt,name=decoded_bytes,json=decodedBytes,proto3" json:"decoded_bytes,omitempty"`
+	Bytes        *Amount                `protobuf:"bytes,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Messages     *Amount                `protobuf:"bytes,5,opt,name=messages,proto3" json:"messages,omitempty"`
+	ColdRequests uint64                 `protobuf:"varint,6,opt,name=cold_requests,json=coldRequests,proto3" json:"cold_requests,omitempty"`
+	ColdBytes    uint64                 `protobuf:"varint,7,opt,name=cold_bytes,json=coldBytes,proto3" json:"cold_bytes,omitempty"`
+	// About how long the subscription would wait for the object store, judging by the node's recent requests.
+	ColdNanos     int64 `protobuf:"varint,8,opt,name=cold_nanos,json=coldNanos,proto3" json:"cold_nanos,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1561,6 +1595,27 @@ func (x *ExplainTotal) GetMessages() *Amount {
 		return x.Messages
 	}
 	return nil
+}
+
+func (x *ExplainTotal) GetColdRequests() uint64 {
+	if x != nil {
+		return x.ColdRequests
+	}
+	return 0
+}
+
+func (x *ExplainTotal) GetColdBytes() uint64 {
+	if x != nil {
+		return x.ColdBytes
+	}
+	return 0
+}
+
+func (x *ExplainTotal) GetColdNanos() int64 {
+	if x != nil {
+		return x.ColdNanos
+	}
+	return 0
 }
 
 type TopicName struct {
@@ -1848,8 +1903,10 @@ type GetStatusResponse struct {
 	// The difference between the node's clock and the cluster's time in ns. Positive if the clock is ahead.
 	ClockAheadNanos int64 `protobuf:"varint,23,opt,name=clock_ahead_nanos,json=clockAheadNanos,proto3" json:"clock_ahead_nanos,omitempty"`
 	// What is wrong with the node's clock. Empty if nothing is. The node serves anyway.
-	ClockWrong    string      `protobuf:"bytes,24,opt,name=clock_wrong,json=clockWrong,proto3" json:"clock_wrong,omitempty"`
-	Disk          *DiskStatus `protobuf:"bytes,25,opt,name=disk,proto3" json:"disk,omitempty"`
+	ClockWrong string      `protobuf:"bytes,24,opt,name=clock_wrong,json=clockWrong,proto3" json:"clock_wrong,omitempty"`
+	Disk       *DiskStatus `protobuf:"bytes,25,opt,name=disk,proto3" json:"disk,omitempty"`
+	// Unset if the node has no object store.
+	ObjectStore   *ObjectStoreStatus `protobuf:"bytes,26,opt,name=object_store,json=objectStore,proto3" json:"object_store,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2059,6 +2116,336 @@ func (x *GetStatusResponse) GetDisk() *DiskStatus {
 	return nil
 }
 
+func (x *GetStatusResponse) GetObjectStore() *ObjectStoreStatus {
+	if x != nil {
+		return x.ObjectStore
+	}
+	return nil
+}
+
+// The object store as one node sees it. Counters start with the node.
+type ObjectStoreStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Url   string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"`
+	// The data files that have an object, and their size.
+	Objects uint64 `protobuf:"varint,2,opt,name=objects,proto3" json:"objects,omitempty"`
+	Bytes   uint64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// Objects of deleted files, which are kept for --keep-old-objects.
+	RetiredBytes uint64 `protobuf:"varint,4,opt,name=retired_bytes,json=retiredBytes,proto3" json:"retired_bytes,omitempty"`
+	// The part of `bytes` that has yet to be copied from the cluster from which this one was restored.
+	BorrowedBytes uint64 `protobuf:"varint,5,opt,name=borrowed_bytes,json=borrowedBytes,proto3" json:"borrowed_bytes,omitempty"`
+	// The part of `bytes` that this node keeps no copy of.
+	ColdBytes  uint64 `protobuf:"varint,6,opt,name=cold_bytes,json=coldBytes,proto3" json:"cold_bytes,omitempty"`
+	CacheBytes uint64 `protobuf:"varint,7,opt,name=cache_bytes,json=cacheBytes,proto3" json:"cache_bytes,omitempty"`
+	// What readers have needed from cold files, and what the node has fetched for them. The rest came from the cache.
+	NeededBytes  uint64 `protobuf:"varint,8,opt,name=needed_bytes,json=neededBytes,proto3" json:"needed_bytes,omitempty"`
+	FetchedBytes uint64 `protobuf:"varint,9,opt,name=fetched_bytes,json=fetchedBytes,proto3" json:"fetched_bytes,omitempty"`
+	Requests     uint64 `protobuf:"varint,10,opt,name=requests,proto3" json:"requests,omitempty"`
+	Errors       uint64 `protobuf:"varint,11,opt,name=errors,proto3" json:"errors,omitempty"`
+	// What fails now, and since when.
+	Problems []string `protobuf:"bytes,12,rep,name=problems,proto3" json:"problems,omitempty"`
+	// Estimated US dollars per month at the prices of Amazon S3, for the cluster's objects and for this node's requests.
+	StorageUsd    float64 `protobuf:"fixed64,13,opt,name=storage_usd,json=storageUsd,proto3" json:"storage_usd,omitempty"`
+	RequestUsd    float64 `protobuf:"fixed64,14,opt,name=request_usd,json=requestUsd,proto3" json:"request_usd,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ObjectStoreStatus) Reset() {
+	*x = ObjectStoreStatus{}
+	mi := &file_chorale_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ObjectStoreStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ObjectStoreStatus) ProtoMessage() {}
+
+func (x *ObjectStoreStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ObjectStoreStatus.ProtoReflect.Descriptor instead.
+func (*ObjectStoreStatus) Descriptor() ([]byte, []int) {
+	return file_chorale_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *ObjectStoreStatus) GetUrl() string {
+	if x != nil {
+		return x.Url
+	}
+	return ""
+}
+
+func (x *ObjectStoreStatus) GetObjects() uint64 {
+	if x != nil {
+		return x.Objects
+	}
+	return 0
+}
+
+func (x *ObjectStoreStatus) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *ObjectStoreStatus) GetRetiredBytes() uint64 {
+	if x != nil {
+		return x.RetiredBytes
+	}
+	return 0
+}
+
+func (x *ObjectStoreStatus) GetBorrowedBytes() uint64 {
+	if x != nil {
+		return x.BorrowedBytes
+	}
+	return 0
+}
+
+func (x *ObjectStoreStatus) GetColdBytes() uint64 {
+	if x != nil {
+		return x.ColdBytes
+	}
+	return 0
+}
+
+func (x *ObjectStoreStatus) GetCacheBytes() uint64 {
+	if x != nil {
+		return x.CacheBytes
+	}
+	return 0
+}
+
+func (x *ObjectStoreStatus) GetNeededBytes() uint64 {
+	if x != nil {
+		return x.NeededBytes
+	}
+	return 0
+}
+
+func (x *ObjectStoreStatus) GetFetchedBytes() uint64 {
+	if x != nil {
+		return x.FetchedBytes
+	}
+	return 0
+}
+
+func (x *ObjectStoreStatus) GetRequests() uint64 {
+	if x != nil {
+		return x.Requests
+	}
+	return 0
+}
+
+func (x *ObjectStoreStatus) GetErrors() uint64 {
+	if x != nil {
+		return x.Errors
+	}
+	return 0
+}
+
+func (x *ObjectStoreStatus) GetProblems() []string {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
+}
+
+func (x *ObjectStoreStatus) GetStorageUsd() float64 {
+	if x != nil {
+		return x.StorageUsd
+	}
+	return 0
+}
+
+func (x *ObjectStoreStatus) GetRequestUsd() float64 {
+	if x != nil {
+		return x.RequestUsd
+	}
+	return 0
+}
+
+type CheckObjectsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	DeleteOrphans bool                   `protobuf:"varint,1,opt,name=delete_orphans,json=deleteOrphans,proto3" json:"delete_orphans,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckObjectsRequest) Reset() {
+	*x = CheckObjectsRequest{}
+	mi := &file_chorale_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckObjectsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckObjectsRequest) ProtoMessage() {}
+
+func (x *CheckObjectsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckObjectsRequest.ProtoReflect.Descriptor instead.
+func (*CheckObjectsRequest) Descriptor() ([]byte, []int) {
+	return file_chorale_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *CheckObjectsRequest) GetDeleteOrphans() bool {
+	if x != nil {
+		return x.DeleteOrphans
+	}
+	return false
+}
+
+type CheckObjectsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Store *ObjectStoreStatus     `protobuf:"bytes,1,opt,name=store,proto3" json:"store,omitempty"`
+	// Objects that the cluster needs, but the store doesn't have.
+	Lost []*StoredObject `protobuf:"bytes,2,rep,name=lost,proto3" json:"lost,omitempty"`
+	// Objects of this cluster that it will never use.
+	Orphans []*StoredObject `protobuf:"bytes,3,rep,name=orphans,proto3" json:"orphans,omitempty"`
+	// Top-level directories and objects that don't belong to this cluster.
+	Foreign       []*StoredObject `protobuf:"bytes,4,rep,name=foreign,proto3" json:"foreign,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckObjectsResponse) Reset() {
+	*x = CheckObjectsResponse{}
+	mi := &file_chorale_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckObjectsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckObjectsResponse) ProtoMessage() {}
+
+func (x *CheckObjectsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckObjectsResponse.ProtoReflect.Descriptor instead.
+func (*CheckObjectsResponse) Descriptor() ([]byte, []int) {
+	return file_chorale_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *CheckObjectsResponse) GetStore() *ObjectStoreStatus {
+	if x != nil {
+		return x.Store
+	}
+	return nil
+}
+
+func (x *CheckObjectsResponse) GetLost() []*StoredObject {
+	if x != nil {
+		return x.Lost
+	}
+	return nil
+}
+
+func (x *CheckObjectsResponse) GetOrphans() []*StoredObject {
+	if x != nil {
+		return x.Orphans
+	}
+	return nil
+}
+
+func (x *CheckObjectsResponse) GetForeign() []*StoredObject {
+	if x != nil {
+		return x.Foreign
+	}
+	return nil
+}
+
+type StoredObject struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Bytes         uint64                 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoredObject) Reset() {
+	*x = StoredObject{}
+	mi := &file_chorale_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoredObject) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoredObject) ProtoMessage() {}
+
+func (x *StoredObject) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoredObject.ProtoReflect.Descriptor instead.
+func (*StoredObject) Descriptor() ([]byte, []int) {
+	return file_chorale_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *StoredObject) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *StoredObject) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
 // The disk of the data directory, in bytes.
 type DiskStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2077,7 +2464,7 @@ type DiskStatus struct {
 
 func (x *DiskStatus) Reset() {
 	*x = DiskStatus{}
-	mi := &file_chorale_proto_msgTypes[19]
+	mi := &file_chorale_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2089,7 +2476,7 @@ func (x *DiskStatus) String() string {
 func (*DiskStatus) ProtoMessage() {}
 
 func (x *DiskStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[19]
+	mi := &file_chorale_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2102,7 +2489,7 @@ func (x *DiskStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskStatus.ProtoReflect.Descriptor instead.
 func (*DiskStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{19}
+	return file_chorale_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DiskStatus) GetFreeBytes() uint64 {
@@ -2155,7 +2542,7 @@ type ClusterSettings struct {
 
 func (x *ClusterSettings) Reset() {
 	*x = ClusterSettings{}
-	mi := &file_chorale_proto_msgTypes[20]
+	mi := &file_chorale_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2167,7 +2554,7 @@ func (x *ClusterSettings) String() string {
 func (*ClusterSettings) ProtoMessage() {}
 
 func (x *ClusterSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[20]
+	mi := &file_chorale_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2180,7 +2567,7 @@ func (x *ClusterSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterSettings.ProtoReflect.Descriptor instead.
 func (*ClusterSettings) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{20}
+	return file_chorale_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ClusterSettings) GetPayloadLimit() uint64 {
@@ -2216,7 +2603,7 @@ type ChangeSettingsRequest struct {
 
 func (x *ChangeSettingsRequest) Reset() {
 	*x = ChangeSettingsRequest{}
-	mi := &file_chorale_proto_msgTypes[21]
+	mi := &file_chorale_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2228,7 +2615,7 @@ func (x *ChangeSettingsRequest) String() string {
 func (*ChangeSettingsRequest) ProtoMessage() {}
 
 func (x *ChangeSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[21]
+	mi := &file_chorale_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2241,7 +2628,7 @@ func (x *ChangeSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSettingsRequest.ProtoReflect.Descriptor instead.
 func (*ChangeSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{21}
+	return file_chorale_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ChangeSettingsRequest) GetPayloadLimit() uint64 {
@@ -2279,7 +2666,7 @@ type FeatureLevel struct {
 
 func (x *FeatureLevel) Reset() {
 	*x = FeatureLevel{}
-	mi := &file_chorale_proto_msgTypes[22]
+	mi := &file_chorale_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2291,7 +2678,7 @@ func (x *FeatureLevel) String() string {
 func (*FeatureLevel) ProtoMessage() {}
 
 func (x *FeatureLevel) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[22]
+	mi := &file_chorale_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2304,7 +2691,7 @@ func (x *FeatureLevel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeatureLevel.ProtoReflect.Descriptor instead.
 func (*FeatureLevel) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{22}
+	return file_chorale_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *FeatureLevel) GetInUse() uint32 {
@@ -2354,7 +2741,7 @@ type FetchStatus struct {
 
 func (x *FetchStatus) Reset() {
 	*x = FetchStatus{}
-	mi := &file_chorale_proto_msgTypes[23]
+	mi := &file_chorale_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2366,7 +2753,7 @@ func (x *FetchStatus) String() string {
 func (*FetchStatus) ProtoMessage() {}
 
 func (x *FetchStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[23]
+	mi := &file_chorale_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2379,7 +2766,7 @@ func (x *FetchStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchStatus.ProtoReflect.Descriptor instead.
 func (*FetchStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{23}
+	return file_chorale_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *FetchStatus) GetActiveFiles() uint64 {
@@ -2481,7 +2868,7 @@ type ScrubStatus struct {
 
 func (x *ScrubStatus) Reset() {
 	*x = ScrubStatus{}
-	mi := &file_chorale_proto_msgTypes[24]
+	mi := &file_chorale_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2493,7 +2880,7 @@ func (x *ScrubStatus) String() string {
 func (*ScrubStatus) ProtoMessage() {}
 
 func (x *ScrubStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[24]
+	mi := &file_chorale_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2506,7 +2893,7 @@ func (x *ScrubStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubStatus.ProtoReflect.Descriptor instead.
 func (*ScrubStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{24}
+	return file_chorale_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ScrubStatus) GetEverySeconds() uint64 {
@@ -2584,7 +2971,7 @@ type VerifyFilesRequest struct {
 
 func (x *VerifyFilesRequest) Reset() {
 	*x = VerifyFilesRequest{}
-	mi := &file_chorale_proto_msgTypes[25]
+	mi := &file_chorale_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2596,7 +2983,7 @@ func (x *VerifyFilesRequest) String() string {
 func (*VerifyFilesRequest) ProtoMessage() {}
 
 func (x *VerifyFilesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[25]
+	mi := &file_chorale_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2609,7 +2996,7 @@ func (x *VerifyFilesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyFilesRequest.ProtoReflect.Descriptor instead.
 func (*VerifyFilesRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{25}
+	return file_chorale_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *VerifyFilesRequest) GetDeep() bool {
@@ -2649,7 +3036,7 @@ type VerifyFilesResponse struct {
 
 func (x *VerifyFilesResponse) Reset() {
 	*x = VerifyFilesResponse{}
-	mi := &file_chorale_proto_msgTypes[26]
+	mi := &file_chorale_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2661,7 +3048,7 @@ func (x *VerifyFilesResponse) String() string {
 func (*VerifyFilesResponse) ProtoMessage() {}
 
 func (x *VerifyFilesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[26]
+	mi := &file_chorale_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2674,7 +3061,7 @@ func (x *VerifyFilesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyFilesResponse.ProtoReflect.Descriptor instead.
 func (*VerifyFilesResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{26}
+	return file_chorale_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *VerifyFilesResponse) GetNodeId() string {
@@ -2735,7 +3122,7 @@ type FileCheck struct {
 
 func (x *FileCheck) Reset() {
 	*x = FileCheck{}
-	mi := &file_chorale_proto_msgTypes[27]
+	mi := &file_chorale_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2747,7 +3134,7 @@ func (x *FileCheck) String() string {
 func (*FileCheck) ProtoMessage() {}
 
 func (x *FileCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[27]
+	mi := &file_chorale_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2760,7 +3147,7 @@ func (x *FileCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileCheck.ProtoReflect.Descriptor instead.
 func (*FileCheck) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{27}
+	return file_chorale_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *FileCheck) GetHash() []byte {
@@ -2830,7 +3217,7 @@ type TipStatus struct {
 
 func (x *TipStatus) Reset() {
 	*x = TipStatus{}
-	mi := &file_chorale_proto_msgTypes[28]
+	mi := &file_chorale_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2842,7 +3229,7 @@ func (x *TipStatus) String() string {
 func (*TipStatus) ProtoMessage() {}
 
 func (x *TipStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[28]
+	mi := &file_chorale_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2855,7 +3242,7 @@ func (x *TipStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TipStatus.ProtoReflect.Descriptor instead.
 func (*TipStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{28}
+	return file_chorale_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *TipStatus) GetFirstSeq() uint64 {
@@ -2932,7 +3319,7 @@ type HistoryStatus struct {
 
 func (x *HistoryStatus) Reset() {
 	*x = HistoryStatus{}
-	mi := &file_chorale_proto_msgTypes[29]
+	mi := &file_chorale_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2944,7 +3331,7 @@ func (x *HistoryStatus) String() string {
 func (*HistoryStatus) ProtoMessage() {}
 
 func (x *HistoryStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[29]
+	mi := &file_chorale_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2957,7 +3344,7 @@ func (x *HistoryStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryStatus.ProtoReflect.Descriptor instead.
 func (*HistoryStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{29}
+	return file_chorale_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *HistoryStatus) GetSegments() uint64 {
@@ -3027,7 +3414,7 @@ type MemberStatus struct {
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_chorale_proto_msgTypes[30]
+	mi := &file_chorale_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3039,7 +3426,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[30]
+	mi := &file_chorale_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3052,7 +3439,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{30}
+	return file_chorale_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *MemberStatus) GetNodeId() string {
@@ -3120,7 +3507,7 @@ type GetProducerRequest struct {
 
 func (x *GetProducerRequest) Reset() {
 	*x = GetProducerRequest{}
-	mi := &file_chorale_proto_msgTypes[31]
+	mi := &file_chorale_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3132,7 +3519,7 @@ func (x *GetProducerRequest) String() string {
 func (*GetProducerRequest) ProtoMessage() {}
 
 func (x *GetProducerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[31]
+	mi := &file_chorale_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3145,7 +3532,7 @@ func (x *GetProducerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProducerRequest.ProtoReflect.Descriptor instead.
 func (*GetProducerRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{31}
+	return file_chorale_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GetProducerRequest) GetProducerId() []byte {
@@ -3165,7 +3552,7 @@ type GetProducerResponse struct {
 
 func (x *GetProducerResponse) Reset() {
 	*x = GetProducerResponse{}
-	mi := &file_chorale_proto_msgTypes[32]
+	mi := &file_chorale_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3177,7 +3564,7 @@ func (x *GetProducerResponse) String() string {
 func (*GetProducerResponse) ProtoMessage() {}
 
 func (x *GetProducerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[32]
+	mi := &file_chorale_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3190,7 +3577,7 @@ func (x *GetProducerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProducerResponse.ProtoReflect.Descriptor instead.
 func (*GetProducerResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{32}
+	return file_chorale_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *GetProducerResponse) GetLastNumber() uint64 {
@@ -3212,7 +3599,7 @@ type FetchFileRequest struct {
 
 func (x *FetchFileRequest) Reset() {
 	*x = FetchFileRequest{}
-	mi := &file_chorale_proto_msgTypes[33]
+	mi := &file_chorale_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3224,7 +3611,7 @@ func (x *FetchFileRequest) String() string {
 func (*FetchFileRequest) ProtoMessage() {}
 
 func (x *FetchFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[33]
+	mi := &file_chorale_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3237,7 +3624,7 @@ func (x *FetchFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchFileRequest.ProtoReflect.Descriptor instead.
 func (*FetchFileRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{33}
+	return file_chorale_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *FetchFileRequest) GetHash() []byte {
@@ -3272,7 +3659,7 @@ type FetchFileResponse struct {
 
 func (x *FetchFileResponse) Reset() {
 	*x = FetchFileResponse{}
-	mi := &file_chorale_proto_msgTypes[34]
+	mi := &file_chorale_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3284,7 +3671,7 @@ func (x *FetchFileResponse) String() string {
 func (*FetchFileResponse) ProtoMessage() {}
 
 func (x *FetchFileResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[34]
+	mi := &file_chorale_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3297,7 +3684,7 @@ func (x *FetchFileResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchFileResponse.ProtoReflect.Descriptor instead.
 func (*FetchFileResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{34}
+	return file_chorale_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *FetchFileResponse) GetData() []byte {
@@ -3333,7 +3720,7 @@ type RetentionPolicy struct {
 
 func (x *RetentionPolicy) Reset() {
 	*x = RetentionPolicy{}
-	mi := &file_chorale_proto_msgTypes[35]
+	mi := &file_chorale_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3345,7 +3732,7 @@ func (x *RetentionPolicy) String() string {
 func (*RetentionPolicy) ProtoMessage() {}
 
 func (x *RetentionPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[35]
+	mi := &file_chorale_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3358,7 +3745,7 @@ func (x *RetentionPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionPolicy.ProtoReflect.Descriptor instead.
 func (*RetentionPolicy) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{35}
+	return file_chorale_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RetentionPolicy) GetFilter() string {
@@ -3397,7 +3784,7 @@ type GetRetentionRequest struct {
 
 func (x *GetRetentionRequest) Reset() {
 	*x = GetRetentionRequest{}
-	mi := &file_chorale_proto_msgTypes[36]
+	mi := &file_chorale_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3409,7 +3796,7 @@ func (x *GetRetentionRequest) String() string {
 func (*GetRetentionRequest) ProtoMessage() {}
 
 func (x *GetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[36]
+	mi := &file_chorale_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3422,7 +3809,7 @@ func (x *GetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*GetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{36}
+	return file_chorale_proto_rawDescGZIP(), []int{40}
 }
 
 type GetRetentionResponse struct {
@@ -3445,7 +3832,7 @@ type GetRetentionResponse struct {
 
 func (x *GetRetentionResponse) Reset() {
 	*x = GetRetentionResponse{}
-	mi := &file_chorale_proto_msgTypes[37]
+	mi := &file_chorale_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3457,7 +3844,7 @@ func (x *GetRetentionResponse) String() string {
 func (*GetRetentionResponse) ProtoMessage() {}
 
 func (x *GetRetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[37]
+	mi := &file_chorale_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3470,7 +3857,7 @@ func (x *GetRetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRetentionResponse.ProtoReflect.Descriptor instead.
 func (*GetRetentionResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{37}
+	return file_chorale_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GetRetentionResponse) GetPolicies() []*RetentionPolicy {
@@ -3531,7 +3918,7 @@ type PreviewRetentionRequest struct {
 
 func (x *PreviewRetentionRequest) Reset() {
 	*x = PreviewRetentionRequest{}
-	mi := &file_chorale_proto_msgTypes[38]
+	mi := &file_chorale_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3543,7 +3930,7 @@ func (x *PreviewRetentionRequest) String() string {
 func (*PreviewRetentionRequest) ProtoMessage() {}
 
 func (x *PreviewRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[38]
+	mi := &file_chorale_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3556,7 +3943,7 @@ func (x *PreviewRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreviewRetentionRequest.ProtoReflect.Descriptor instead.
 func (*PreviewRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{38}
+	return file_chorale_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *PreviewRetentionRequest) GetPolicy() *RetentionPolicy {
@@ -3579,7 +3966,7 @@ type PreviewRetentionResponse struct {
 
 func (x *PreviewRetentionResponse) Reset() {
 	*x = PreviewRetentionResponse{}
-	mi := &file_chorale_proto_msgTypes[39]
+	mi := &file_chorale_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3591,7 +3978,7 @@ func (x *PreviewRetentionResponse) String() string {
 func (*PreviewRetentionResponse) ProtoMessage() {}
 
 func (x *PreviewRetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[39]
+	mi := &file_chorale_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3604,7 +3991,7 @@ func (x *PreviewRetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreviewRetentionResponse.ProtoReflect.Descriptor instead.
 func (*PreviewRetentionResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{39}
+	return file_chorale_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *PreviewRetentionResponse) GetBeforeSeq() uint64 {
@@ -3638,7 +4025,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_chorale_proto_msgTypes[40]
+	mi := &file_chorale_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3650,7 +4037,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[40]
+	mi := &file_chorale_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3663,7 +4050,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{40}
+	return file_chorale_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SetRetentionRequest) GetPolicies() []*RetentionPolicy {
@@ -3681,7 +4068,7 @@ type SetRetentionResponse struct {
 
 func (x *SetRetentionResponse) Reset() {
 	*x = SetRetentionResponse{}
-	mi := &file_chorale_proto_msgTypes[41]
+	mi := &file_chorale_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3693,7 +4080,7 @@ func (x *SetRetentionResponse) String() string {
 func (*SetRetentionResponse) ProtoMessage() {}
 
 func (x *SetRetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[41]
+	mi := &file_chorale_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3706,7 +4093,7 @@ func (x *SetRetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionResponse.ProtoReflect.Descriptor instead.
 func (*SetRetentionResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{41}
+	return file_chorale_proto_rawDescGZIP(), []int{45}
 }
 
 type SetRulesRequest struct {
@@ -3720,7 +4107,7 @@ type SetRulesRequest struct {
 
 func (x *SetRulesRequest) Reset() {
 	*x = SetRulesRequest{}
-	mi := &file_chorale_proto_msgTypes[42]
+	mi := &file_chorale_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3732,7 +4119,7 @@ func (x *SetRulesRequest) String() string {
 func (*SetRulesRequest) ProtoMessage() {}
 
 func (x *SetRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[42]
+	mi := &file_chorale_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3745,7 +4132,7 @@ func (x *SetRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRulesRequest.ProtoReflect.Descriptor instead.
 func (*SetRulesRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{42}
+	return file_chorale_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SetRulesRequest) GetKnown() uint64 {
@@ -3772,7 +4159,7 @@ type SetRulesResponse struct {
 
 func (x *SetRulesResponse) Reset() {
 	*x = SetRulesResponse{}
-	mi := &file_chorale_proto_msgTypes[43]
+	mi := &file_chorale_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3784,7 +4171,7 @@ func (x *SetRulesResponse) String() string {
 func (*SetRulesResponse) ProtoMessage() {}
 
 func (x *SetRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[43]
+	mi := &file_chorale_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3797,7 +4184,7 @@ func (x *SetRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRulesResponse.ProtoReflect.Descriptor instead.
 func (*SetRulesResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{43}
+	return file_chorale_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SetRulesResponse) GetNumber() uint64 {
@@ -3815,7 +4202,7 @@ type ListMembersRequest struct {
 
 func (x *ListMembersRequest) Reset() {
 	*x = ListMembersRequest{}
-	mi := &file_chorale_proto_msgTypes[44]
+	mi := &file_chorale_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3827,7 +4214,7 @@ func (x *ListMembersRequest) String() string {
 func (*ListMembersRequest) ProtoMessage() {}
 
 func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[44]
+	mi := &file_chorale_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3840,7 +4227,7 @@ func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersRequest.ProtoReflect.Descriptor instead.
 func (*ListMembersRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{44}
+	return file_chorale_proto_rawDescGZIP(), []int{48}
 }
 
 type ListMembersResponse struct {
@@ -3857,7 +4244,7 @@ type ListMembersResponse struct {
 
 func (x *ListMembersResponse) Reset() {
 	*x = ListMembersResponse{}
-	mi := &file_chorale_proto_msgTypes[45]
+	mi := &file_chorale_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3869,7 +4256,7 @@ func (x *ListMembersResponse) String() string {
 func (*ListMembersResponse) ProtoMessage() {}
 
 func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[45]
+	mi := &file_chorale_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3882,7 +4269,7 @@ func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersResponse.ProtoReflect.Descriptor instead.
 func (*ListMembersResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{45}
+	return file_chorale_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ListMembersResponse) GetMembers() []*Member {
@@ -3945,7 +4332,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_chorale_proto_msgTypes[46]
+	mi := &file_chorale_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3957,7 +4344,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[46]
+	mi := &file_chorale_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3970,7 +4357,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{46}
+	return file_chorale_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Member) GetNodeId() string {
@@ -4092,7 +4479,7 @@ type ChangeMemberRequest struct {
 
 func (x *ChangeMemberRequest) Reset() {
 	*x = ChangeMemberRequest{}
-	mi := &file_chorale_proto_msgTypes[47]
+	mi := &file_chorale_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4104,7 +4491,7 @@ func (x *ChangeMemberRequest) String() string {
 func (*ChangeMemberRequest) ProtoMessage() {}
 
 func (x *ChangeMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[47]
+	mi := &file_chorale_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4117,7 +4504,7 @@ func (x *ChangeMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMemberRequest.ProtoReflect.Descriptor instead.
 func (*ChangeMemberRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{47}
+	return file_chorale_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ChangeMemberRequest) GetChange() ChangeMemberRequest_Change {
@@ -4156,7 +4543,7 @@ type ChangeMemberResponse struct {
 
 func (x *ChangeMemberResponse) Reset() {
 	*x = ChangeMemberResponse{}
-	mi := &file_chorale_proto_msgTypes[48]
+	mi := &file_chorale_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4168,7 +4555,7 @@ func (x *ChangeMemberResponse) String() string {
 func (*ChangeMemberResponse) ProtoMessage() {}
 
 func (x *ChangeMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[48]
+	mi := &file_chorale_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4181,7 +4568,7 @@ func (x *ChangeMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMemberResponse.ProtoReflect.Descriptor instead.
 func (*ChangeMemberResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{48}
+	return file_chorale_proto_rawDescGZIP(), []int{52}
 }
 
 type DrainRequest struct {
@@ -4194,7 +4581,7 @@ type DrainRequest struct {
 
 func (x *DrainRequest) Reset() {
 	*x = DrainRequest{}
-	mi := &file_chorale_proto_msgTypes[49]
+	mi := &file_chorale_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4206,7 +4593,7 @@ func (x *DrainRequest) String() string {
 func (*DrainRequest) ProtoMessage() {}
 
 func (x *DrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[49]
+	mi := &file_chorale_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4219,7 +4606,7 @@ func (x *DrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainRequest.ProtoReflect.Descriptor instead.
 func (*DrainRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{49}
+	return file_chorale_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DrainRequest) GetNodeId() string {
@@ -4239,7 +4626,7 @@ type DrainResponse struct {
 
 func (x *DrainResponse) Reset() {
 	*x = DrainResponse{}
-	mi := &file_chorale_proto_msgTypes[50]
+	mi := &file_chorale_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4251,7 +4638,7 @@ func (x *DrainResponse) String() string {
 func (*DrainResponse) ProtoMessage() {}
 
 func (x *DrainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[50]
+	mi := &file_chorale_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4264,7 +4651,7 @@ func (x *DrainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainResponse.ProtoReflect.Descriptor instead.
 func (*DrainResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{50}
+	return file_chorale_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DrainResponse) GetGossipAddress() string {
@@ -4286,7 +4673,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_chorale_proto_msgTypes[51]
+	mi := &file_chorale_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4298,7 +4685,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[51]
+	mi := &file_chorale_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4311,7 +4698,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{51}
+	return file_chorale_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *TransferLeadershipRequest) GetNodeId() string {
@@ -4337,7 +4724,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_chorale_proto_msgTypes[52]
+	mi := &file_chorale_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4349,7 +4736,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[52]
+	mi := &file_chorale_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4362,7 +4749,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{52}
+	return file_chorale_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *TransferLeadershipResponse) GetLeaderId() string {
@@ -4384,7 +4771,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_chorale_proto_msgTypes[53]
+	mi := &file_chorale_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4396,7 +4783,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[53]
+	mi := &file_chorale_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4409,7 +4796,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{53}
+	return file_chorale_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *JoinRequest) GetClusterId() string {
@@ -4437,7 +4824,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_chorale_proto_msgTypes[54]
+	mi := &file_chorale_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4449,7 +4836,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[54]
+	mi := &file_chorale_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4462,7 +4849,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{54}
+	return file_chorale_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -4489,7 +4876,7 @@ type GetHealthRequest struct {
 
 func (x *GetHealthRequest) Reset() {
 	*x = GetHealthRequest{}
-	mi := &file_chorale_proto_msgTypes[55]
+	mi := &file_chorale_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4501,7 +4888,7 @@ func (x *GetHealthRequest) String() string {
 func (*GetHealthRequest) ProtoMessage() {}
 
 func (x *GetHealthRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[55]
+	mi := &file_chorale_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4514,7 +4901,7 @@ func (x *GetHealthRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHealthRequest.ProtoReflect.Descriptor instead.
 func (*GetHealthRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{55}
+	return file_chorale_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *GetHealthRequest) GetClock() []byte {
@@ -4534,7 +4921,7 @@ type GetHealthResponse struct {
 
 func (x *GetHealthResponse) Reset() {
 	*x = GetHealthResponse{}
-	mi := &file_chorale_proto_msgTypes[56]
+	mi := &file_chorale_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4546,7 +4933,7 @@ func (x *GetHealthResponse) String() string {
 func (*GetHealthResponse) ProtoMessage() {}
 
 func (x *GetHealthResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[56]
+	mi := &file_chorale_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4559,7 +4946,7 @@ func (x *GetHealthResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHealthResponse.ProtoReflect.Descriptor instead.
 func (*GetHealthResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{56}
+	return file_chorale_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *GetHealthResponse) GetHealth() []byte {
@@ -4577,7 +4964,7 @@ type GetEndRequest struct {
 
 func (x *GetEndRequest) Reset() {
 	*x = GetEndRequest{}
-	mi := &file_chorale_proto_msgTypes[57]
+	mi := &file_chorale_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4589,7 +4976,7 @@ func (x *GetEndRequest) String() string {
 func (*GetEndRequest) ProtoMessage() {}
 
 func (x *GetEndRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[57]
+	mi := &file_chorale_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4602,7 +4989,7 @@ func (x *GetEndRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEndRequest.ProtoReflect.Descriptor instead.
 func (*GetEndRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{57}
+	return file_chorale_proto_rawDescGZIP(), []int{61}
 }
 
 type GetEndResponse struct {
@@ -4615,7 +5002,7 @@ type GetEndResponse struct {
 
 func (x *GetEndResponse) Reset() {
 	*x = GetEndResponse{}
-	mi := &file_chorale_proto_msgTypes[58]
+	mi := &file_chorale_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4627,7 +5014,7 @@ func (x *GetEndResponse) String() string {
 func (*GetEndResponse) ProtoMessage() {}
 
 func (x *GetEndResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[58]
+	mi := &file_chorale_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4640,7 +5027,7 @@ func (x *GetEndResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEndResponse.ProtoReflect.Descriptor instead.
 func (*GetEndResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{58}
+	return file_chorale_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *GetEndResponse) GetSeq() uint64 {
@@ -4660,7 +5047,7 @@ type AuditRequest struct {
 
 func (x *AuditRequest) Reset() {
 	*x = AuditRequest{}
-	mi := &file_chorale_proto_msgTypes[59]
+	mi := &file_chorale_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4672,7 +5059,7 @@ func (x *AuditRequest) String() string {
 func (*AuditRequest) ProtoMessage() {}
 
 func (x *AuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[59]
+	mi := &file_chorale_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4685,7 +5072,7 @@ func (x *AuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRequest.ProtoReflect.Descriptor instead.
 func (*AuditRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{59}
+	return file_chorale_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *AuditRequest) GetRecord() []byte {
@@ -4703,7 +5090,7 @@ type AuditResponse struct {
 
 func (x *AuditResponse) Reset() {
 	*x = AuditResponse{}
-	mi := &file_chorale_proto_msgTypes[60]
+	mi := &file_chorale_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4715,7 +5102,7 @@ func (x *AuditResponse) String() string {
 func (*AuditResponse) ProtoMessage() {}
 
 func (x *AuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[60]
+	mi := &file_chorale_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4728,7 +5115,7 @@ func (x *AuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditResponse.ProtoReflect.Descriptor instead.
 func (*AuditResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{60}
+	return file_chorale_proto_rawDescGZIP(), []int{64}
 }
 
 type ReadStateRequest struct {
@@ -4739,7 +5126,7 @@ type ReadStateRequest struct {
 
 func (x *ReadStateRequest) Reset() {
 	*x = ReadStateRequest{}
-	mi := &file_chorale_proto_msgTypes[61]
+	mi := &file_chorale_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4751,7 +5138,7 @@ func (x *ReadStateRequest) String() string {
 func (*ReadStateRequest) ProtoMessage() {}
 
 func (x *ReadStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[61]
+	mi := &file_chorale_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4764,7 +5151,7 @@ func (x *ReadStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadStateRequest.ProtoReflect.Descriptor instead.
 func (*ReadStateRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{61}
+	return file_chorale_proto_rawDescGZIP(), []int{65}
 }
 
 // The first response has the IDs and no data.
@@ -4780,7 +5167,7 @@ type ReadStateResponse struct {
 
 func (x *ReadStateResponse) Reset() {
 	*x = ReadStateResponse{}
-	mi := &file_chorale_proto_msgTypes[62]
+	mi := &file_chorale_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4792,7 +5179,7 @@ func (x *ReadStateResponse) String() string {
 func (*ReadStateResponse) ProtoMessage() {}
 
 func (x *ReadStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[62]
+	mi := &file_chorale_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4805,7 +5192,7 @@ func (x *ReadStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadStateResponse.ProtoReflect.Descriptor instead.
 func (*ReadStateResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{62}
+	return file_chorale_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ReadStateResponse) GetNodeId() string {
@@ -4932,7 +5319,7 @@ const file_chorale_proto_rawDesc = "" +
 	"\x06Amount\x12\x1a\n" +
 	"\bestimate\x18\x01 \x01(\x04R\bestimate\x12\x10\n" +
 	"\x03low\x18\x02 \x01(\x04R\x03low\x12\x12\n" +
-	"\x04high\x18\x03 \x01(\x04R\x04high\"\x9e\x04\n" +
+	"\x04high\x18\x03 \x01(\x04R\x04high\"\x81\x05\n" +
 	"\vExplainPart\x126\n" +
 	"\x06source\x18\x01 \x01(\x0e2\x1e.chorale.v1.ExplainPart.SourceR\x06source\x12\x1b\n" +
 	"\tfirst_seq\x18\x02 \x01(\x04R\bfirstSeq\x12\x19\n" +
@@ -4952,20 +5339,30 @@ const file_chorale_proto_rawDesc = "" +
 	"\rdecoded_bytes\x18\v \x01(\x04R\fdecodedBytes\x12(\n" +
 	"\x05bytes\x18\f \x01(\v2\x12.chorale.v1.AmountR\x05bytes\x12.\n" +
 	"\bmessages\x18\r \x01(\v2\x12.chorale.v1.AmountR\bmessages\x12\x14\n" +
-	"\x05level\x18\x0e \x01(\rR\x05level\"9\n" +
+	"\x05level\x18\x0e \x01(\rR\x05level\x12\x1d\n" +
+	"\n" +
+	"cold_files\x18\x0f \x01(\rR\tcoldFiles\x12#\n" +
+	"\rcold_requests\x18\x10 \x01(\x04R\fcoldRequests\x12\x1d\n" +
+	"\n" +
+	"cold_bytes\x18\x11 \x01(\x04R\tcoldBytes\"9\n" +
 	"\x06Source\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\t\n" +
 	"\x05FILES\x10\x01\x12\n" +
 	"\n" +
 	"\x06MEMORY\x10\x02\x12\a\n" +
-	"\x03TIP\x10\x03\"\xcf\x01\n" +
+	"\x03TIP\x10\x03\"\xb2\x02\n" +
 	"\fExplainTotal\x12\x1d\n" +
 	"\n" +
 	"read_bytes\x18\x01 \x01(\x04R\treadBytes\x12!\n" +
 	"\fcached_bytes\x18\x02 \x01(\x04R\vcachedBytes\x12#\n" +
 	"\rdecoded_bytes\x18\x03 \x01(\x04R\fdecodedBytes\x12(\n" +
 	"\x05bytes\x18\x04 \x01(\v2\x12.chorale.v1.AmountR\x05bytes\x12.\n" +
-	"\bmessages\x18\x05 \x01(\v2\x12.chorale.v1.AmountR\bmessages\"/\n" +
+	"\bmessages\x18\x05 \x01(\v2\x12.chorale.v1.AmountR\bmessages\x12#\n" +
+	"\rcold_requests\x18\x06 \x01(\x04R\fcoldRequests\x12\x1d\n" +
+	"\n" +
+	"cold_bytes\x18\a \x01(\x04R\tcoldBytes\x12\x1d\n" +
+	"\n" +
+	"cold_nanos\x18\b \x01(\x03R\tcoldNanos\"/\n" +
 	"\tTopicName\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"-\n" +
@@ -4980,7 +5377,7 @@ const file_chorale_proto_rawDesc = "" +
 	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x19\n" +
 	"\blast_seq\x18\x04 \x01(\x04R\alastSeq\x12\x19\n" +
 	"\btrim_seq\x18\x05 \x01(\x04R\atrimSeq\"\x12\n" +
-	"\x10GetStatusRequest\"\xb6\a\n" +
+	"\x10GetStatusRequest\"\xf8\a\n" +
 	"\x11GetStatusResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1d\n" +
 	"\n" +
@@ -5012,7 +5409,38 @@ const file_chorale_proto_rawDesc = "" +
 	"\x11clock_ahead_nanos\x18\x17 \x01(\x03R\x0fclockAheadNanos\x12\x1f\n" +
 	"\vclock_wrong\x18\x18 \x01(\tR\n" +
 	"clockWrong\x12*\n" +
-	"\x04disk\x18\x19 \x01(\v2\x16.chorale.v1.DiskStatusR\x04disk\"\x9f\x01\n" +
+	"\x04disk\x18\x19 \x01(\v2\x16.chorale.v1.DiskStatusR\x04disk\x12@\n" +
+	"\fobject_store\x18\x1a \x01(\v2\x1d.chorale.v1.ObjectStoreStatusR\vobjectStore\"\xbb\x03\n" +
+	"\x11ObjectStoreStatus\x12\x10\n" +
+	"\x03url\x18\x01 \x01(\tR\x03url\x12\x18\n" +
+	"\aobjects\x18\x02 \x01(\x04R\aobjects\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12#\n" +
+	"\rretired_bytes\x18\x04 \x01(\x04R\fretiredBytes\x12%\n" +
+	"\x0eborrowed_bytes\x18\x05 \x01(\x04R\rborrowedBytes\x12\x1d\n" +
+	"\n" +
+	"cold_bytes\x18\x06 \x01(\x04R\tcoldBytes\x12\x1f\n" +
+	"\vcache_bytes\x18\a \x01(\x04R\n" +
+	"cacheBytes\x12!\n" +
+	"\fneeded_bytes\x18\b \x01(\x04R\vneededBytes\x12#\n" +
+	"\rfetched_bytes\x18\t \x01(\x04R\ffetchedBytes\x12\x1a\n" +
+	"\brequests\x18\n" +
+	" \x01(\x04R\brequests\x12\x16\n" +
+	"\x06errors\x18\v \x01(\x04R\x06errors\x12\x1a\n" +
+	"\bproblems\x18\f \x03(\tR\bproblems\x12\x1f\n" +
+	"\vstorage_usd\x18\r \x01(\x01R\n" +
+	"storageUsd\x12\x1f\n" +
+	"\vrequest_usd\x18\x0e \x01(\x01R\n" +
+	"requestUsd\"<\n" +
+	"\x13CheckObjectsRequest\x12%\n" +
+	"\x0edelete_orphans\x18\x01 \x01(\bR\rdeleteOrphans\"\xe1\x01\n" +
+	"\x14CheckObjectsResponse\x123\n" +
+	"\x05store\x18\x01 \x01(\v2\x1d.chorale.v1.ObjectStoreStatusR\x05store\x12,\n" +
+	"\x04lost\x18\x02 \x03(\v2\x18.chorale.v1.StoredObjectR\x04lost\x122\n" +
+	"\aorphans\x18\x03 \x03(\v2\x18.chorale.v1.StoredObjectR\aorphans\x122\n" +
+	"\aforeign\x18\x04 \x03(\v2\x18.chorale.v1.StoredObjectR\aforeign\"6\n" +
+	"\fStoredObject\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\"\x9f\x01\n" +
 	"\n" +
 	"DiskStatus\x12\x1d\n" +
 	"\n" +
@@ -5076,7 +5504,7 @@ const file_chorale_proto_rawDesc = "" +
 	"oldest_seq\x18\x03 \x01(\x04R\toldestSeq\x12\x17\n" +
 	"\aend_seq\x18\x04 \x01(\x04R\x06endSeq\x12+\n" +
 	"\x05files\x18\x05 \x03(\v2\x15.chorale.v1.FileCheckR\x05files\x12\x12\n" +
-	"\x04more\x18\x06 \x01(\bR\x04more\"\xef\x01\n" +
+	"\x04more\x18\x06 \x01(\bR\x04more\"\xf9\x01\n" +
 	"\tFileCheck\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\fR\x04hash\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1b\n" +
@@ -5084,11 +5512,12 @@ const file_chorale_proto_rawDesc = "" +
 	"\blast_seq\x18\x04 \x01(\x04R\alastSeq\x12\x14\n" +
 	"\x05bytes\x18\x05 \x01(\x04R\x05bytes\x121\n" +
 	"\x05state\x18\x06 \x01(\x0e2\x1b.chorale.v1.FileCheck.StateR\x05state\x12\x10\n" +
-	"\x03why\x18\a \x01(\tR\x03why\"'\n" +
+	"\x03why\x18\a \x01(\tR\x03why\"1\n" +
 	"\x05State\x12\b\n" +
 	"\x04HERE\x10\x00\x12\v\n" +
 	"\aMISSING\x10\x01\x12\a\n" +
-	"\x03BAD\x10\x02\"\x8f\x02\n" +
+	"\x03BAD\x10\x02\x12\b\n" +
+	"\x04COLD\x10\x03\"\x8f\x02\n" +
 	"\tTipStatus\x12\x1b\n" +
 	"\tfirst_seq\x18\x01 \x01(\x04R\bfirstSeq\x12\x19\n" +
 	"\blast_seq\x18\x02 \x01(\x04R\alastSeq\x12\x14\n" +
@@ -5254,7 +5683,7 @@ const file_chorale_proto_rawDesc = "" +
 	"\fGetRetention\x12\x1f.chorale.v1.GetRetentionRequest\x1a .chorale.v1.GetRetentionResponse\x12]\n" +
 	"\x10PreviewRetention\x12#.chorale.v1.PreviewRetentionRequest\x1a$.chorale.v1.PreviewRetentionResponse\x12Q\n" +
 	"\fSetRetention\x12\x1f.chorale.v1.SetRetentionRequest\x1a .chorale.v1.SetRetentionResponse\x12E\n" +
-	"\bSetRules\x12\x1b.chorale.v1.SetRulesRequest\x1a\x1c.chorale.v1.SetRulesResponse2\xbd\x04\n" +
+	"\bSetRules\x12\x1b.chorale.v1.SetRulesRequest\x1a\x1c.chorale.v1.SetRulesResponse2\x90\x05\n" +
 	"\aCluster\x12N\n" +
 	"\vListMembers\x12\x1e.chorale.v1.ListMembersRequest\x1a\x1f.chorale.v1.ListMembersResponse\x12Q\n" +
 	"\fChangeMember\x12\x1f.chorale.v1.ChangeMemberRequest\x1a .chorale.v1.ChangeMemberResponse\x12<\n" +
@@ -5262,7 +5691,8 @@ const file_chorale_proto_rawDesc = "" +
 	"\x12TransferLeadership\x12%.chorale.v1.TransferLeadershipRequest\x1a&.chorale.v1.TransferLeadershipResponse\x12N\n" +
 	"\vVerifyFiles\x12\x1e.chorale.v1.VerifyFilesRequest\x1a\x1f.chorale.v1.VerifyFilesResponse\x12J\n" +
 	"\tReadState\x12\x1c.chorale.v1.ReadStateRequest\x1a\x1d.chorale.v1.ReadStateResponse0\x01\x12P\n" +
-	"\x0eChangeSettings\x12!.chorale.v1.ChangeSettingsRequest\x1a\x1b.chorale.v1.ClusterSettings2\xd6\x02\n" +
+	"\x0eChangeSettings\x12!.chorale.v1.ChangeSettingsRequest\x1a\x1b.chorale.v1.ClusterSettings\x12Q\n" +
+	"\fCheckObjects\x12\x1f.chorale.v1.CheckObjectsRequest\x1a .chorale.v1.CheckObjectsResponse2\xd6\x02\n" +
 	"\x04Peer\x12J\n" +
 	"\tFetchFile\x12\x1c.chorale.v1.FetchFileRequest\x1a\x1d.chorale.v1.FetchFileResponse0\x01\x129\n" +
 	"\x04Join\x12\x17.chorale.v1.JoinRequest\x1a\x18.chorale.v1.JoinResponse\x12H\n" +
@@ -5283,7 +5713,7 @@ func file_chorale_proto_rawDescGZIP() []byte {
 }
 
 var file_chorale_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_chorale_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
+var file_chorale_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
 var file_chorale_proto_goTypes = []any{
 	(Outcome_Kind)(0),                  // 0: chorale.v1.Outcome.Kind
 	(PublishError_Kind)(0),             // 1: chorale.v1.PublishError.Kind
@@ -5310,50 +5740,54 @@ var file_chorale_proto_goTypes = []any{
 	(*TopicStats)(nil),                 // 22: chorale.v1.TopicStats
 	(*GetStatusRequest)(nil),           // 23: chorale.v1.GetStatusRequest
 	(*GetStatusResponse)(nil),          // 24: chorale.v1.GetStatusResponse
-	(*DiskStatus)(nil),                 // 25: chorale.v1.DiskStatus
-	(*ClusterSettings)(nil),            // 26: chorale.v1.ClusterSettings
-	(*ChangeSettingsRequest)(nil),      // 27: chorale.v1.ChangeSettingsRequest
-	(*FeatureLevel)(nil),               // 28: chorale.v1.FeatureLevel
-	(*FetchStatus)(nil),                // 29: chorale.v1.FetchStatus
-	(*ScrubStatus)(nil),                // 30: chorale.v1.ScrubStatus
-	(*VerifyFilesRequest)(nil),         // 31: chorale.v1.VerifyFilesRequest
-	(*VerifyFilesResponse)(nil),        // 32: chorale.v1.VerifyFilesResponse
-	(*FileCheck)(nil),                  // 33: chorale.v1.FileCheck
-	(*TipStatus)(nil),                  // 34: chorale.v1.TipStatus
-	(*HistoryStatus)(nil),              // 35: chorale.v1.HistoryStatus
-	(*MemberStatus)(nil),               // 36: chorale.v1.MemberStatus
-	(*GetProducerRequest)(nil),         // 37: chorale.v1.GetProducerRequest
-	(*GetProducerResponse)(nil),        // 38: chorale.v1.GetProducerResponse
-	(*FetchFileRequest)(nil),           // 39: chorale.v1.FetchFileRequest
-	(*FetchFileResponse)(nil),          // 40: chorale.v1.FetchFileResponse
-	(*RetentionPolicy)(nil),            // 41: chorale.v1.RetentionPolicy
-	(*GetRetentionRequest)(nil),        // 42: chorale.v1.GetRetentionRequest
-	(*GetRetentionResponse)(nil),       // 43: chorale.v1.GetRetentionResponse
-	(*PreviewRetentionRequest)(nil),    // 44: chorale.v1.PreviewRetentionRequest
-	(*PreviewRetentionResponse)(nil),   // 45: chorale.v1.PreviewRetentionResponse
-	(*SetRetentionRequest)(nil),        // 46: chorale.v1.SetRetentionRequest
-	(*SetRetentionResponse)(nil),       // 47: chorale.v1.SetRetentionResponse
-	(*SetRulesRequest)(nil),            // 48: chorale.v1.SetRulesRequest
-	(*SetRulesResponse)(nil),           // 49: chorale.v1.SetRulesResponse
-	(*ListMembersRequest)(nil),         // 50: chorale.v1.ListMembersRequest
-	(*ListMembersResponse)(nil),        // 51: chorale.v1.ListMembersResponse
-	(*Member)(nil),                     // 52: chorale.v1.Member
-	(*ChangeMemberRequest)(nil),        // 53: chorale.v1.ChangeMemberRequest
-	(*ChangeMemberResponse)(nil),       // 54: chorale.v1.ChangeMemberResponse
-	(*DrainRequest)(nil),               // 55: chorale.v1.DrainRequest
-	(*DrainResponse)(nil),              // 56: chorale.v1.DrainResponse
-	(*TransferLeadershipRequest)(nil),  // 57: chorale.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 58: chorale.v1.TransferLeadershipResponse
-	(*JoinRequest)(nil),                // 59: chorale.v1.JoinRequest
-	(*JoinResponse)(nil),               // 60: chorale.v1.JoinResponse
-	(*GetHealthRequest)(nil),           // 61: chorale.v1.GetHealthRequest
-	(*GetHealthResponse)(nil),          // 62: chorale.v1.GetHealthResponse
-	(*GetEndRequest)(nil),              // 63: chorale.v1.GetEndRequest
-	(*GetEndResponse)(nil),             // 64: chorale.v1.GetEndResponse
-	(*AuditRequest)(nil),               // 65: chorale.v1.AuditRequest
-	(*AuditResponse)(nil),              // 66: chorale.v1.AuditResponse
-	(*ReadStateRequest)(nil),           // 67: chorale.v1.ReadStateRequest
-	(*ReadStateResponse)(nil),          // 68: chorale.v1.ReadStateResponse
+	(*ObjectStoreStatus)(nil),          // 25: chorale.v1.ObjectStoreStatus
+	(*CheckObjectsRequest)(nil),        // 26: chorale.v1.CheckObjectsRequest
+	(*CheckObjectsResponse)(nil),       // 27: chorale.v1.CheckObjectsResponse
+	(*StoredObject)(nil),               // 28: chorale.v1.StoredObject
+	(*DiskStatus)(nil),                 // 29: chorale.v1.DiskStatus
+	(*ClusterSettings)(nil),            // 30: chorale.v1.ClusterSettings
+	(*ChangeSettingsRequest)(nil),      // 31: chorale.v1.ChangeSettingsRequest
+	(*FeatureLevel)(nil),               // 32: chorale.v1.FeatureLevel
+	(*FetchStatus)(nil),                // 33: chorale.v1.FetchStatus
+	(*ScrubStatus)(nil),                // 34: chorale.v1.ScrubStatus
+	(*VerifyFilesRequest)(nil),         // 35: chorale.v1.VerifyFilesRequest
+	(*VerifyFilesResponse)(nil),        // 36: chorale.v1.VerifyFilesResponse
+	(*FileCheck)(nil),                  // 37: chorale.v1.FileCheck
+	(*TipStatus)(nil),                  // 38: chorale.v1.TipStatus
+	(*HistoryStatus)(nil),              // 39: chorale.v1.HistoryStatus
+	(*MemberStatus)(nil),               // 40: chorale.v1.MemberStatus
+	(*GetProducerRequest)(nil),         // 41: chorale.v1.GetProducerRequest
+	(*GetProducerResponse)(nil),        // 42: chorale.v1.GetProducerResponse
+	(*FetchFileRequest)(nil),           // 43: chorale.v1.FetchFileRequest
+	(*FetchFileResponse)(nil),          // 44: chorale.v1.FetchFileResponse
+	(*RetentionPolicy)(nil),            // 45: chorale.v1.RetentionPolicy
+	(*GetRetentionRequest)(nil),        // 46: chorale.v1.GetRetentionRequest
+	(*GetRetentionResponse)(nil),       // 47: chorale.v1.GetRetentionResponse
+	(*PreviewRetentionRequest)(nil),    // 48: chorale.v1.PreviewRetentionRequest
+	(*PreviewRetentionResponse)(nil),   // 49: chorale.v1.PreviewRetentionResponse
+	(*SetRetentionRequest)(nil),        // 50: chorale.v1.SetRetentionRequest
+	(*SetRetentionResponse)(nil),       // 51: chorale.v1.SetRetentionResponse
+	(*SetRulesRequest)(nil),            // 52: chorale.v1.SetRulesRequest
+	(*SetRulesResponse)(nil),           // 53: chorale.v1.SetRulesResponse
+	(*ListMembersRequest)(nil),         // 54: chorale.v1.ListMembersRequest
+	(*ListMembersResponse)(nil),        // 55: chorale.v1.ListMembersResponse
+	(*Member)(nil),                     // 56: chorale.v1.Member
+	(*ChangeMemberRequest)(nil),        // 57: chorale.v1.ChangeMemberRequest
+	(*ChangeMemberResponse)(nil),       // 58: chorale.v1.ChangeMemberResponse
+	(*DrainRequest)(nil),               // 59: chorale.v1.DrainRequest
+	(*DrainResponse)(nil),              // 60: chorale.v1.DrainResponse
+	(*TransferLeadershipRequest)(nil),  // 61: chorale.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 62: chorale.v1.TransferLeadershipResponse
+	(*JoinRequest)(nil),                // 63: chorale.v1.JoinRequest
+	(*JoinResponse)(nil),               // 64: chorale.v1.JoinResponse
+	(*GetHealthRequest)(nil),           // 65: chorale.v1.GetHealthRequest
+	(*GetHealthResponse)(nil),          // 66: chorale.v1.GetHealthResponse
+	(*GetEndRequest)(nil),              // 67: chorale.v1.GetEndRequest
+	(*GetEndResponse)(nil),             // 68: chorale.v1.GetEndResponse
+	(*AuditRequest)(nil),               // 69: chorale.v1.AuditRequest
+	(*AuditResponse)(nil),              // 70: chorale.v1.AuditResponse
+	(*ReadStateRequest)(nil),           // 71: chorale.v1.ReadStateRequest
+	(*ReadStateResponse)(nil),          // 72: chorale.v1.ReadStateResponse
 }
 var file_chorale_proto_depIdxs = []int32{
 	8,  // 0: chorale.v1.PublishResponse.outcomes:type_name -> chorale.v1.Outcome
@@ -5373,78 +5807,85 @@ var file_chorale_proto_depIdxs = []int32{
 	16, // 14: chorale.v1.ExplainTotal.bytes:type_name -> chorale.v1.Amount
 	16, // 15: chorale.v1.ExplainTotal.messages:type_name -> chorale.v1.Amount
 	22, // 16: chorale.v1.ListTopicsResponse.topics:type_name -> chorale.v1.TopicStats
-	34, // 17: chorale.v1.GetStatusResponse.tip:type_name -> chorale.v1.TipStatus
-	35, // 18: chorale.v1.GetStatusResponse.history:type_name -> chorale.v1.HistoryStatus
-	36, // 19: chorale.v1.GetStatusResponse.members:type_name -> chorale.v1.MemberStatus
-	30, // 20: chorale.v1.GetStatusResponse.scrub:type_name -> chorale.v1.ScrubStatus
-	29, // 21: chorale.v1.GetStatusResponse.fetch:type_name -> chorale.v1.FetchStatus
-	28, // 22: chorale.v1.GetStatusResponse.feature_level:type_name -> chorale.v1.FeatureLevel
-	26, // 23: chorale.v1.GetStatusResponse.settings:type_name -> chorale.v1.ClusterSettings
-	25, // 24: chorale.v1.GetStatusResponse.disk:type_name -> chorale.v1.DiskStatus
-	33, // 25: chorale.v1.VerifyFilesResponse.files:type_name -> chorale.v1.FileCheck
-	3,  // 26: chorale.v1.FileCheck.state:type_name -> chorale.v1.FileCheck.State
-	41, // 27: chorale.v1.GetRetentionResponse.policies:type_name -> chorale.v1.RetentionPolicy
-	41, // 28: chorale.v1.GetRetentionResponse.rules:type_name -> chorale.v1.RetentionPolicy
-	13, // 29: chorale.v1.GetRetentionResponse.trim_points:type_name -> chorale.v1.TrimPoint
-	41, // 30: chorale.v1.PreviewRetentionRequest.policy:type_name -> chorale.v1.RetentionPolicy
-	16, // 31: chorale.v1.PreviewRetentionResponse.messages:type_name -> chorale.v1.Amount
-	16, // 32: chorale.v1.PreviewRetentionResponse.bytes:type_name -> chorale.v1.Amount
-	41, // 33: chorale.v1.SetRetentionRequest.policies:type_name -> chorale.v1.RetentionPolicy
-	41, // 34: chorale.v1.SetRulesRequest.rules:type_name -> chorale.v1.RetentionPolicy
-	52, // 35: chorale.v1.ListMembersResponse.members:type_name -> chorale.v1.Member
-	28, // 36: chorale.v1.ListMembersResponse.feature_level:type_name -> chorale.v1.FeatureLevel
-	4,  // 37: chorale.v1.Member.role:type_name -> chorale.v1.Member.Role
-	4,  // 38: chorale.v1.Member.desired_role:type_name -> chorale.v1.Member.Role
-	5,  // 39: chorale.v1.ChangeMemberRequest.change:type_name -> chorale.v1.ChangeMemberRequest.Change
-	6,  // 40: chorale.v1.Stream.Publish:input_type -> chorale.v1.PublishRequest
-	10, // 41: chorale.v1.Stream.Subscribe:input_type -> chorale.v1.SubscribeRequest
-	10, // 42: chorale.v1.Stream.Explain:input_type -> chorale.v1.SubscribeRequest
-	20, // 43: chorale.v1.Stream.ListTopics:input_type -> chorale.v1.ListTopicsRequest
-	23, // 44: chorale.v1.Stream.GetStatus:input_type -> chorale.v1.GetStatusRequest
-	37, // 45: chorale.v1.Stream.GetProducer:input_type -> chorale.v1.GetProducerRequest
-	42, // 46: chorale.v1.Stream.GetRetention:input_type -> chorale.v1.GetRetentionRequest
-	44, // 47: chorale.v1.Stream.PreviewRetention:input_type -> chorale.v1.PreviewRetentionRequest
-	46, // 48: chorale.v1.Stream.SetRetention:input_type -> chorale.v1.SetRetentionRequest
-	48, // 49: chorale.v1.Stream.SetRules:input_type -> chorale.v1.SetRulesRequest
-	50, // 50: chorale.v1.Cluster.ListMembers:input_type -> chorale.v1.ListMembersRequest
-	53, // 51: chorale.v1.Cluster.ChangeMember:input_type -> chorale.v1.ChangeMemberRequest
-	55, // 52: chorale.v1.Cluster.Drain:input_type -> chorale.v1.DrainRequest
-	57, // 53: chorale.v1.Cluster.TransferLeadership:input_type -> chorale.v1.TransferLeadershipRequest
-	31, // 54: chorale.v1.Cluster.VerifyFiles:input_type -> chorale.v1.VerifyFilesRequest
-	67, // 55: chorale.v1.Cluster.ReadState:input_type -> chorale.v1.ReadStateRequest
-	27, // 56: chorale.v1.Cluster.ChangeSettings:input_type -> chorale.v1.ChangeSettingsRequest
-	39, // 57: chorale.v1.Peer.FetchFile:input_type -> chorale.v1.FetchFileRequest
-	59, // 58: chorale.v1.Peer.Join:input_type -> chorale.v1.JoinRequest
-	61, // 59: chorale.v1.Peer.GetHealth:input_type -> chorale.v1.GetHealthRequest
-	63, // 60: chorale.v1.Peer.GetEnd:input_type -> chorale.v1.GetEndRequest
-	65, // 61: chorale.v1.Peer.Audit:input_type -> chorale.v1.AuditRequest
-	7,  // 62: chorale.v1.Stream.Publish:output_type -> chorale.v1.PublishResponse
-	11, // 63: chorale.v1.Stream.Subscribe:output_type -> chorale.v1.SubscribeResponse
-	15, // 64: chorale.v1.Stream.Explain:output_type -> chorale.v1.ExplainResponse
-	21, // 65: chorale.v1.Stream.ListTopics:output_type -> chorale.v1.ListTopicsResponse
-	24, // 66: chorale.v1.Stream.GetStatus:output_type -> chorale.v1.GetStatusResponse
-	38, // 67: chorale.v1.Stream.GetProducer:output_type -> chorale.v1.GetProducerResponse
-	43, // 68: chorale.v1.Stream.GetRetention:output_type -> chorale.v1.GetRetentionResponse
-	45, // 69: chorale.v1.Stream.PreviewRetention:output_type -> chorale.v1.PreviewRetentionResponse
-	47, // 70: chorale.v1.Stream.SetRetention:output_type -> chorale.v1.SetRetentionResponse
-	49, // 71: chorale.v1.Stream.SetRules:output_type -> chorale.v1.SetRulesResponse
-	51, // 72: chorale.v1.Cluster.ListMembers:output_type -> chorale.v1.ListMembersResponse
-	54, // 73: chorale.v1.Cluster.ChangeMember:output_type -> chorale.v1.ChangeMemberResponse
-	56, // 74: chorale.v1.Cluster.Drain:output_type -> chorale.v1.DrainResponse
-	58, // 75: chorale.v1.Cluster.TransferLeadership:output_type -> chorale.v1.TransferLeadershipResponse
-	32, // 76: chorale.v1.Cluster.VerifyFiles:output_type -> chorale.v1.VerifyFilesResponse
-	68, // 77: chorale.v1.Cluster.ReadState:output_type -> chorale.v1.ReadStateResponse
-	26, // 78: chorale.v1.Cluster.ChangeSettings:output_type -> chorale.v1.ClusterSettings
-	40, // 79: chorale.v1.Peer.FetchFile:output_type -> chorale.v1.FetchFileResponse
-	60, // 80: chorale.v1.Peer.Join:output_type -> chorale.v1.JoinResponse
-	62, // 81: chorale.v1.Peer.GetHealth:output_type -> chorale.v1.GetHealthResponse
-	64, // 82: chorale.v1.Peer.GetEnd:output_type -> chorale.v1.GetEndResponse
-	66, // 83: chorale.v1.Peer.Audit:output_type -> chorale.v1.AuditResponse
-	62, // [62:84] is the sub-list for method output_type
-	40, // [40:62] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	38, // 17: chorale.v1.GetStatusResponse.tip:type_name -> chorale.v1.TipStatus
+	39, // 18: chorale.v1.GetStatusResponse.history:type_name -> chorale.v1.HistoryStatus
+	40, // 19: chorale.v1.GetStatusResponse.members:type_name -> chorale.v1.MemberStatus
+	34, // 20: chorale.v1.GetStatusResponse.scrub:type_name -> chorale.v1.ScrubStatus
+	33, // 21: chorale.v1.GetStatusResponse.fetch:type_name -> chorale.v1.FetchStatus
+	32, // 22: chorale.v1.GetStatusResponse.feature_level:type_name -> chorale.v1.FeatureLevel
+	30, // 23: chorale.v1.GetStatusResponse.settings:type_name -> chorale.v1.ClusterSettings
+	29, // 24: chorale.v1.GetStatusResponse.disk:type_name -> chorale.v1.DiskStatus
+	25, // 25: chorale.v1.GetStatusResponse.object_store:type_name -> chorale.v1.ObjectStoreStatus
+	25, // 26: chorale.v1.CheckObjectsResponse.store:type_name -> chorale.v1.ObjectStoreStatus
+	28, // 27: chorale.v1.CheckObjectsResponse.lost:type_name -> chorale.v1.StoredObject
+	28, // 28: chorale.v1.CheckObjectsResponse.orphans:type_name -> chorale.v1.StoredObject
+	28, // 29: chorale.v1.CheckObjectsResponse.foreign:type_name -> chorale.v1.StoredObject
+	37, // 30: chorale.v1.VerifyFilesResponse.files:type_name -> chorale.v1.FileCheck
+	3,  // 31: chorale.v1.FileCheck.state:type_name -> chorale.v1.FileCheck.State
+	45, // 32: chorale.v1.GetRetentionResponse.policies:type_name -> chorale.v1.RetentionPolicy
+	45, // 33: chorale.v1.GetRetentionResponse.rules:type_name -> chorale.v1.RetentionPolicy
+	13, // 34: chorale.v1.GetRetentionResponse.trim_points:type_name -> chorale.v1.TrimPoint
+	45, // 35: chorale.v1.PreviewRetentionRequest.policy:type_name -> chorale.v1.RetentionPolicy
+	16, // 36: chorale.v1.PreviewRetentionResponse.messages:type_name -> chorale.v1.Amount
+	16, // 37: chorale.v1.PreviewRetentionResponse.bytes:type_name -> chorale.v1.Amount
+	45, // 38: chorale.v1.SetRetentionRequest.policies:type_name -> chorale.v1.RetentionPolicy
+	45, // 39: chorale.v1.SetRulesRequest.rules:type_name -> chorale.v1.RetentionPolicy
+	56, // 40: chorale.v1.ListMembersResponse.members:type_name -> chorale.v1.Member
+	32, // 41: chorale.v1.ListMembersResponse.feature_level:type_name -> chorale.v1.FeatureLevel
+	4,  // 42: chorale.v1.Member.role:type_name -> chorale.v1.Member.Role
+	4,  // 43: chorale.v1.Member.desired_role:type_name -> chorale.v1.Member.Role
+	5,  // 44: chorale.v1.ChangeMemberRequest.change:type_name -> chorale.v1.ChangeMemberRequest.Change
+	6,  // 45: chorale.v1.Stream.Publish:input_type -> chorale.v1.PublishRequest
+	10, // 46: chorale.v1.Stream.Subscribe:input_type -> chorale.v1.SubscribeRequest
+	10, // 47: chorale.v1.Stream.Explain:input_type -> chorale.v1.SubscribeRequest
+	20, // 48: chorale.v1.Stream.ListTopics:input_type -> chorale.v1.ListTopicsRequest
+	23, // 49: chorale.v1.Stream.GetStatus:input_type -> chorale.v1.GetStatusRequest
+	41, // 50: chorale.v1.Stream.GetProducer:input_type -> chorale.v1.GetProducerRequest
+	46, // 51: chorale.v1.Stream.GetRetention:input_type -> chorale.v1.GetRetentionRequest
+	48, // 52: chorale.v1.Stream.PreviewRetention:input_type -> chorale.v1.PreviewRetentionRequest
+	50, // 53: chorale.v1.Stream.SetRetention:input_type -> chorale.v1.SetRetentionRequest
+	52, // 54: chorale.v1.Stream.SetRules:input_type -> chorale.v1.SetRulesRequest
+	54, // 55: chorale.v1.Cluster.ListMembers:input_type -> chorale.v1.ListMembersRequest
+	57, // 56: chorale.v1.Cluster.ChangeMember:input_type -> chorale.v1.ChangeMemberRequest
+	59, // 57: chorale.v1.Cluster.Drain:input_type -> chorale.v1.DrainRequest
+	61, // 58: chorale.v1.Cluster.TransferLeadership:input_type -> chorale.v1.TransferLeadershipRequest
+	35, // 59: chorale.v1.Cluster.VerifyFiles:input_type -> chorale.v1.VerifyFilesRequest
+	71, // 60: chorale.v1.Cluster.ReadState:input_type -> chorale.v1.ReadStateRequest
+	31, // 61: chorale.v1.Cluster.ChangeSettings:input_type -> chorale.v1.ChangeSettingsRequest
+	26, // 62: chorale.v1.Cluster.CheckObjects:input_type -> chorale.v1.CheckObjectsRequest
+	43, // 63: chorale.v1.Peer.FetchFile:input_type -> chorale.v1.FetchFileRequest
+	63, // 64: chorale.v1.Peer.Join:input_type -> chorale.v1.JoinRequest
+	65, // 65: chorale.v1.Peer.GetHealth:input_type -> chorale.v1.GetHealthRequest
+	67, // 66: chorale.v1.Peer.GetEnd:input_type -> chorale.v1.GetEndRequest
+	69, // 67: chorale.v1.Peer.Audit:input_type -> chorale.v1.AuditRequest
+	7,  // 68: chorale.v1.Stream.Publish:output_type -> chorale.v1.PublishResponse
+	11, // 69: chorale.v1.Stream.Subscribe:output_type -> chorale.v1.SubscribeResponse
+	15, // 70: chorale.v1.Stream.Explain:output_type -> chorale.v1.ExplainResponse
+	21, // 71: chorale.v1.Stream.ListTopics:output_type -> chorale.v1.ListTopicsResponse
+	24, // 72: chorale.v1.Stream.GetStatus:output_type -> chorale.v1.GetStatusResponse
+	42, // 73: chorale.v1.Stream.GetProducer:output_type -> chorale.v1.GetProducerResponse
+	47, // 74: chorale.v1.Stream.GetRetention:output_type -> chorale.v1.GetRetentionResponse
+	49, // 75: chorale.v1.Stream.PreviewRetention:output_type -> chorale.v1.PreviewRetentionResponse
+	51, // 76: chorale.v1.Stream.SetRetention:output_type -> chorale.v1.SetRetentionResponse
+	53, // 77: chorale.v1.Stream.SetRules:output_type -> chorale.v1.SetRulesResponse
+	55, // 78: chorale.v1.Cluster.ListMembers:output_type -> chorale.v1.ListMembersResponse
+	58, // 79: chorale.v1.Cluster.ChangeMember:output_type -> chorale.v1.ChangeMemberResponse
+	60, // 80: chorale.v1.Cluster.Drain:output_type -> chorale.v1.DrainResponse
+	62, // 81: chorale.v1.Cluster.TransferLeadership:output_type -> chorale.v1.TransferLeadershipResponse
+	36, // 82: chorale.v1.Cluster.VerifyFiles:output_type -> chorale.v1.VerifyFilesResponse
+	72, // 83: chorale.v1.Cluster.ReadState:output_type -> chorale.v1.ReadStateResponse
+	30, // 84: chorale.v1.Cluster.ChangeSettings:output_type -> chorale.v1.ClusterSettings
+	27, // 85: chorale.v1.Cluster.CheckObjects:output_type -> chorale.v1.CheckObjectsResponse
+	44, // 86: chorale.v1.Peer.FetchFile:output_type -> chorale.v1.FetchFileResponse
+	64, // 87: chorale.v1.Peer.Join:output_type -> chorale.v1.JoinResponse
+	66, // 88: chorale.v1.Peer.GetHealth:output_type -> chorale.v1.GetHealthResponse
+	68, // 89: chorale.v1.Peer.GetEnd:output_type -> chorale.v1.GetEndResponse
+	70, // 90: chorale.v1.Peer.Audit:output_type -> chorale.v1.AuditResponse
+	68, // [68:91] is the sub-list for method output_type
+	45, // [45:68] is the sub-list for method input_type
+	45, // [45:45] is the sub-list for extension type_name
+	45, // [45:45] is the sub-list for extension extendee
+	0,  // [0:45] is the sub-list for field type_name
 }
 
 func init() { file_chorale_proto_init() }
@@ -5466,7 +5907,7 @@ func file_chorale_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_proto_rawDesc), len(file_chorale_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   63,
+			NumMessages:   67,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

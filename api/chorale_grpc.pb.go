@@ -525,6 +525,7 @@ const (
 	Cluster_VerifyFiles_FullMethodName        = "/chorale.v1.Cluster/VerifyFiles"
 	Cluster_ReadState_FullMethodName          = "/chorale.v1.Cluster/ReadState"
 	Cluster_ChangeSettings_FullMethodName     = "/chorale.v1.Cluster/ChangeSettings"
+	Cluster_CheckObjects_FullMethodName       = "/chorale.v1.Cluster/CheckObjects"
 )
 
 // ClusterClient is the client API for Cluster service.
@@ -552,6 +553,9 @@ type ClusterClient interface {
 	ReadState(ctx context.Context, in *ReadStateRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadStateResponse], error)
 	// ChangeSettings changes settings of the cluster and returns all of them.
 	ChangeSettings(ctx context.Context, in *ChangeSettingsRequest, opts ...grpc.CallOption) (*ClusterSettings, error)
+	// CheckObjects compares the object store with the called node's list of files, and can delete the objects that the cluster
+	// will never use.
+	CheckObjects(ctx context.Context, in *CheckObjectsRequest, opts ...grpc.CallOption) (*CheckObjectsResponse, error)
 }
 
 type clusterClient struct {
@@ -641,6 +645,16 @@ func (c *clusterClient) ChangeSettings(ctx context.Context, in *ChangeSettingsRe
 	return out, nil
 }
 
+func (c *clusterClient) CheckObjects(ctx context.Context, in *CheckObjectsRequest, opts ...grpc.CallOption) (*CheckObjectsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CheckObjectsResponse)
+	err := c.cc.Invoke(ctx, Cluster_CheckObjects_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ClusterServer is the server API for Cluster service.
 // All implementations must embed UnimplementedClusterServer
 // for forward compatibility.
@@ -666,6 +680,9 @@ type ClusterServer interface {
 	ReadState(*ReadStateRequest, grpc.ServerStreamingServer[ReadStateResponse]) error
 	// ChangeSettings changes settings of the cluster and returns all of them.
 	ChangeSettings(context.Context, *ChangeSettingsRequest) (*ClusterSettings, error)
+	// CheckObjects compares the object store with the called node's list of files, and can delete the objects that the cluster
+	// will never use.
+	CheckObjects(context.Context, *CheckObjectsRequest) (*CheckObjectsResponse, error)
 	mustEmbedUnimplementedClusterServer()
 }
 
@@ -696,6 +713,9 @@ func (UnimplementedClusterServer) ReadState(*ReadStateRequest, grpc.ServerStream
 }
 func (UnimplementedClusterServer) ChangeSettings(context.Context, *ChangeSettingsRequest) (*ClusterSettings, error) {
 	return nil, status.Error(codes.Unimplemented, "method ChangeSettings not implemented")
+}
+func (UnimplementedClusterServer) CheckObjects(context.Context, *CheckObjectsRequest) (*CheckObjectsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CheckObjects not implemented")
 }
 func (UnimplementedClusterServer) mustEmbedUnimplementedClusterServer() {}
 func (UnimplementedClusterServer) testEmbeddedByValue()                 {}
@@ -837,6 +857,24 @@ func _Cluster_ChangeSettings_Handler(srv interface{}, ctx context.Context, dec f
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Cluster_CheckObjects_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CheckObjectsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServer).CheckObjects(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Cluster_CheckObjects_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServer).CheckObjects(ctx, req.(*CheckObjectsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Cluster_ServiceDesc is the grpc.ServiceDesc for Cluster service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -867,6 +905,10 @@ var Cluster_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ChangeSettings",
 			Handler:    _Cluster_ChangeSettings_Handler,
+		},
+		{
+			MethodName: "CheckObjects",
+			Handler:    _Cluster_CheckObjects_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"chorale/disk"
+	"chorale/objects"
 	"chorale/raftfsm"
 	"chorale/segments"
 	"chorale/segments/files"
@@ -69,6 +70,11 @@ type Description struct {
 	Files int       `json:"files"`
 	Bytes int64     `json:"bytes"`
 	State StateFile `json:"state"`
+	// ObjectStore is the URL of the cluster's object store, if the backup leaves out the files that were there. StoredFiles and
+	// StoredBytes count these files, which Files and Bytes don't include.
+	ObjectStore string `json:"object_store,omitempty"`
+	StoredFiles int    `json:"stored_files,omitempty"`
+	StoredBytes int64  `json:"stored_bytes,omitempty"`
 	// When the backup was finished, from which node, and by which version of chorale.
 	Taken   time.Time `json:"taken_at"`
 	Node    string    `json:"taken_from"`
@@ -84,16 +90,20 @@ type StateFile struct {
 	SHA256 string `json:"sha256"`
 }
 
-func describe(s *raftfsm.Saved, file StateFile) Description {
+func describe(s *raftfsm.Saved, file StateFile, store string) Description {
 	d := Description{
 		Format: format, Cluster: hex.EncodeToString(s.Genesis.Cluster[:]), Seq: s.LastSeq, OldestSeq: s.Manifest.Oldest(),
-		Topics: s.Topics, Producers: s.Producers, Files: len(s.Manifest.Files), State: file,
+		Topics: s.Topics, Producers: s.Producers, State: file, ObjectStore: store,
 	}
 	if s.LastSeq > 0 {
 		d.Time = time.Unix(0, s.LastTime).UTC()
 	}
 	for _, f := range s.Manifest.Files {
-		d.Bytes += f.Bytes
+		if _, stored := s.Manifest.Store.Objects[f.Hash]; stored && store != "" {
+			d.StoredFiles, d.StoredBytes = d.StoredFiles+1, d.StoredBytes+f.Bytes
+		} else {
+			d.Files, d.Bytes = d.Files+1, d.Bytes+f.Bytes
+		}
 	}
 	return d
 }
@@ -247,7 +257,7 @@ func complete(fsys disk.FS) (Description, *raftfsm.Saved, error) {
 	} else if err != nil {
 		return *d, nil, err
 	}
-	own := describe(saved, file)
+	own := describe(saved, file, d.ObjectStore)
 	own.Taken, own.Node, own.Version = d.Taken, d.Node, d.Version
 	if !bytes.Equal(own.encode(), d.encode()) {
 		return *d, nil, fmt.Errorf("%w: %s is not the state that %s describes", ErrDamaged, d.State.Name, descriptionFile)
@@ -263,14 +273,23 @@ type BadFile struct {
 
 // Verify reads a whole backup, and returns the description and the data files that are missing or damaged. The error is
 // ErrDamaged only if the description or the state is damaged. It can also be ErrNone, ErrNewer, ctx.Err() or a disk error.
-func Verify(ctx context.Context, fsys disk.FS, report func(done, total int64)) (Description, []BadFile, error) {
+// If the backup has left files in an object store, Verify opens the store and reads them too.
+func Verify(ctx context.Context, fsys disk.FS, open OpenStore, report func(done, total int64)) (Description, []BadFile, error) {
 	d, saved, err := complete(fsys)
+	var store objects.Store
+	if err == nil && d.StoredFiles > 0 {
+		store, err = open(d.ObjectStore)
+	}
 	if err != nil {
 		return d, nil, err
 	}
 	var bad []BadFile
 	for f := range eachFile(saved.Manifest, report) {
-		err := check(ctx, fsys, dataDir, f)
+		if o, stored := saved.Manifest.Store.Objects[f.Hash]; stored && store != nil {
+			err = checkObject(ctx, store, o.Key, f)
+		} else {
+			err = check(ctx, fsys, dataDir, f)
+		}
 		switch {
 		case errors.Is(err, fs.ErrNotExist), errors.Is(err, ErrDamaged):
 			bad = append(bad, BadFile{f, err})

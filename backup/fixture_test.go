@@ -161,7 +161,7 @@ func sound(t *testing.T, fsys disk.FS) uint64 {
 }
 
 func verify(fsys disk.FS) (Description, []BadFile, error) {
-	return Verify(context.Background(), fsys, func(int64, int64) {})
+	return Verify(context.Background(), fsys, nil, func(int64, int64) {})
 }
 
 // target is a Target in memory: bootstrapped is the state with which a node would start.

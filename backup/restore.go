@@ -20,6 +20,8 @@ type Restore struct {
 	// the same cluster. The argument is the cluster ID from the backup.
 	Open  func(cluster string) (Target, error)
 	Space Space
+	// OpenStore is called if the backup has left files in an object store. They stay there, and the new cluster reads them.
+	OpenStore OpenStore
 	// Progress, if not nil, is called after each data file with the number of bytes copied or checked so far.
 	Progress func(done, total int64)
 }
@@ -38,6 +40,9 @@ type Target interface {
 // Run restores the backup. If it fails, no node can start with the data directory. Call Run again to continue the restore.
 func (r Restore) Run(ctx context.Context) (d Description, cluster raftfsm.ClusterID, err error) {
 	d, saved, err := complete(r.From)
+	if err == nil {
+		err = r.checkStore(ctx, d, saved)
+	}
 	if err != nil {
 		return d, cluster, err
 	}
@@ -46,11 +51,28 @@ func (r Restore) Run(ctx context.Context) (d Description, cluster raftfsm.Cluste
 		return d, cluster, err
 	}
 	defer func() { err = errors.Join(err, to.Close()) }()
-	if err := r.copyFiles(ctx, to, saved.Manifest); err != nil {
+	if err := r.copyFiles(ctx, to, d.own(saved.Manifest)); err != nil {
 		return d, cluster, err
 	}
 	cluster, err = to.Bootstrap(saved)
 	return d, cluster, err
+}
+
+// checkStore returns an error if the backup needs objects that the store doesn't have. If it needs none, checkStore removes all
+// objects from the state, because they may have been deleted long ago.
+func (r Restore) checkStore(ctx context.Context, d Description, saved *raftfsm.Saved) error {
+	if d.StoredFiles == 0 {
+		saved.Manifest = segments.Manifest{Files: saved.Manifest.Files}
+		return nil
+	}
+	store, err := r.OpenStore(d.ObjectStore)
+	if err != nil {
+		return err
+	}
+	if err := checkListed(ctx, store, saved.Manifest); err != nil {
+		return fmt.Errorf("no cluster was created: %w: if the objects have moved, name the new place with --object-store; otherwise use a newer backup", err)
+	}
+	return nil
 }
 
 // copyFiles copies the data files that the target lacks.

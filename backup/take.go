@@ -11,6 +11,7 @@ import (
 
 	"chorale/disk"
 	"chorale/internal/wait"
+	"chorale/objects"
 	"chorale/raftfsm"
 	"chorale/segments"
 )
@@ -34,9 +35,11 @@ type Source interface {
 
 // Take makes a backup.
 type Take struct {
-	Source  Source
-	To      disk.FS // root of the backup
-	Space   Space
+	Source Source
+	To     disk.FS // root of the backup
+	Space  Space
+	// Store, if not nil, is the cluster's object store. The backup then leaves out the files that are there.
+	Store   objects.Store
 	Version string // chorale's version, for the description
 	// Pause is how long Run waits before it reads the state again. The first retry doesn't wait. 0 means one second.
 	Pause time.Duration
@@ -101,8 +104,13 @@ func (x *takeRun) prepare() (err error) {
 func (x *takeRun) copy(ctx context.Context) (*raftfsm.Saved, error) {
 	for {
 		saved, err := x.readState(ctx)
+		if err == nil && x.Store != nil {
+			if err = checkListed(ctx, x.Store, saved.Manifest); err != nil {
+				err = fmt.Errorf("%w: name the cluster's object store, or leave out --leave-in to copy all files", err)
+			}
+		}
 		if err == nil {
-			err = x.copyFiles(ctx, saved.Manifest)
+			err = x.copyFiles(ctx, x.out.own(saved.Manifest))
 		}
 		again := errors.Is(err, errBehind) || errors.Is(err, fs.ErrNotExist)
 		if !again || x.out.States == maxStates {
@@ -173,7 +181,11 @@ func (x *takeRun) readState(ctx context.Context) (*raftfsm.Saved, error) {
 		return nil, fmt.Errorf("the cluster of node %s does not exist yet: there is nothing to back up", node)
 	}
 	file.Name = fmt.Sprintf("state-%020d-%s.snap", saved.LastSeq, file.SHA256[:16])
-	d := describe(saved, file)
+	var store string
+	if x.Store != nil {
+		store = x.Store.String()
+	}
+	d := describe(saved, file, store)
 	d.Node, d.Version = node, x.Version
 	x.out.Description = d
 	switch {
@@ -226,7 +238,7 @@ func (x *takeRun) finish(saved *raftfsm.Saved) (Taken, error) {
 	if err != nil {
 		return Taken{}, err
 	}
-	x.out.Removed, err = removeData(x.To, dataDir, saved.Manifest)
+	x.out.Removed, err = removeData(x.To, dataDir, d.own(saved.Manifest))
 	_, other := remove(x.To, ".", func(name string) bool {
 		switch name {
 		case unfinishedFile, newStateFile, descriptionFile + disk.TempSuffix, unfinishedFile + disk.TempSuffix:

@@ -18,10 +18,12 @@ import (
 	"chorale/compactor"
 	"chorale/message"
 	"chorale/node/datadir"
+	"chorale/node/files"
 	"chorale/node/replica"
 	"chorale/node/secure"
 	"chorale/node/traces"
 	"chorale/node/web"
+	"chorale/objects"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 
@@ -57,6 +59,8 @@ type Config struct {
 	Insecure bool
 
 	replica.Tuning
+	// ObjectStore, if not nil, receives old data files. All nodes must use the same store.
+	ObjectStore objects.Store
 	// StoreBytes is the target size of a store (a compacted file). Compaction writes about one store per StoreBytes of input.
 	StoreBytes int64
 	// MaxRecoveries limits how many subscriptions can catch up at the same time. The limit only applies while messages are
@@ -135,6 +139,7 @@ const (
 	maxStoreBytes    = 1 << 30
 	minSnapshotBytes = 1 << 20
 	maxSnapshotBytes = 1 << 40
+	minCacheBytes    = 64 << 20 // twice what a reader requests ahead
 	maxExpect        = 9
 	maxRecoveries    = 1 << 20
 	minScrubEvery    = time.Second
@@ -181,6 +186,13 @@ func (c Config) checkLists() error {
 	return nil
 }
 
+func (c Config) checkStore() error {
+	if c.ObjectStore == nil && c.LocalHistory != (files.LocalHistory{}) {
+		return &ConfigError{"object-store", "", "local-history needs an object store for the older files; to delete them instead, use chorale retention set"}
+	}
+	return nil
+}
+
 // Validate returns a *ConfigError for the first invalid setting.
 func (c Config) Validate() error {
 	if err := CheckID(c.ID); err != nil {
@@ -200,7 +212,7 @@ func (c Config) Validate() error {
 			return &ConfigError{"advertise", "", fmt.Sprintf("want the host name or IP address of this node, because %s = %q listens on all addresses", l.key, l.address)}
 		}
 	}
-	if err := c.checkLists(); err != nil {
+	if err := cmp.Or(c.checkLists(), c.checkStore()); err != nil {
 		return err
 	}
 	for _, t := range []struct {
@@ -231,6 +243,7 @@ func (c Config) Validate() error {
 		{"store-size", c.StoreBytes, minStoreBytes, maxStoreBytes},
 		{"scrub-rate", c.ScrubRate, 0, math.MaxInt64},
 		{"fetch-rate", c.FetchRate, 0, math.MaxInt64},
+		{"object-cache-size", c.ObjectCacheBytes, minCacheBytes, math.MaxInt64},
 		{"payload-limit", int64(c.PayloadLimit), 1, message.MaxPayloadBytes},
 	} {
 		if n.value < n.min || n.value > n.max {

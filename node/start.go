@@ -113,6 +113,7 @@ func (p *process) openReplica(snapshots raft.SnapshotStore, transport *raft.Netw
 		Snapshots:   snapshots,
 		Transport:   transport,
 		Peers:       p.peers,
+		Objects:     p.config.ObjectStore,
 		Space:       func() (disk.Space, error) { return datadir.Space(p.config.Dir, disk.SpaceOf) },
 		Log:         p.log,
 	})

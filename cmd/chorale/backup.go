@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -16,6 +17,7 @@ import (
 	"chorale/disk"
 	"chorale/node"
 	"chorale/node/datadir"
+	"chorale/objects"
 
 	"github.com/gofrs/flock"
 	"github.com/spf13/cobra"
@@ -29,6 +31,10 @@ If DIR has an earlier backup of the same cluster, only new files are copied. Fil
 already in DIR are read and checked. Files that the new backup doesn't need are removed at the
 end. If the command fails, the earlier backup is still there, and the next run continues where
 this one stopped.
+
+With --leave-in URL, the backup leaves out the files that the cluster's object store has. It then
+depends on that store. The cluster keeps the objects of deleted files for 7 days (see
+--keep-old-objects in "chorale serve"), so an older backup of this kind may be incomplete.
 
 To use a backup, see chorale restore.`
 
@@ -45,6 +51,9 @@ the change.
 Then start that node with the same --id and --data, without --bootstrap-expect. Start the
 other nodes with --join and an empty data directory.
 
+If the backup has left files in an object store, start all nodes with --object-store. They read
+these files from there, and the leader copies them to a directory of the new cluster.
+
 The data directory must be empty or not exist yet. Run the command as the user that will run the
 node. You can also run it as root if the directory already belongs to that user. If the restore
 is interrupted, run the command again to continue.`
@@ -52,6 +61,7 @@ is interrupted, run the command again to continue.`
 type backupCmd struct {
 	cli.Connection
 	json     bool
+	store    string // URL of the object store
 	id, data string // for restore
 }
 
@@ -72,6 +82,9 @@ func newBackupCmd() *cobra.Command {
 	cmd.AddCommand(verify)
 	b.addFlags(cmd)
 	v.addFlags(verify)
+	// This flag isn't called object-store, so that a node's configuration can't make a backup depend on the store.
+	cmd.Flags().StringVar(&b.store, "leave-in", "", "don't copy files that the object store at this `URL` has")
+	verify.Flags().StringVar(&v.store, "object-store", "", movedStore)
 	return cmd
 }
 
@@ -86,9 +99,18 @@ func newRestoreCmd() *cobra.Command {
 		RunE:    r.restore,
 	}
 	r.addFlags(cmd)
+	cmd.Flags().StringVar(&r.store, "object-store", "", movedStore)
 	cmd.Flags().StringVar(&r.id, "id", r.id, "`name` of the node; it can't change later")
 	cmd.Flags().StringVar(&r.data, "data", "chorale-data", "data `directory`, which must be new or empty")
 	return cmd
+}
+
+const movedStore = "`URL` of the object store, if it has changed since the backup"
+
+// openStore implements backup.OpenStore.
+func (b *backupCmd) openStore(recorded string) (objects.Store, error) {
+	b.store = cmp.Or(b.store, recorded)
+	return openStore(b.store)
 }
 
 func (b *backupCmd) addFlags(cmd *cobra.Command) {
@@ -99,6 +121,13 @@ func (b *backupCmd) addFlags(cmd *cobra.Command) {
 
 func (b *backupCmd) run(cmd *cobra.Command, c *client.Client, args []string) error {
 	dir := args[0]
+	var store objects.Store
+	if b.store != "" {
+		var err error
+		if store, err = openStore(b.store); err != nil {
+			return err
+		}
+	}
 	if err := backup.Fit(disk.OS(dir)); err != nil {
 		return fmt.Errorf("backup %s: %w", dir, err)
 	}
@@ -108,7 +137,7 @@ func (b *backupCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	}
 	defer unlock()
 	bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "B")
-	taken, err := backup.Take{To: disk.OS(dir), Source: c, Space: freeSpace(dir), Version: versionString(), Progress: bar.SetOf}.Run(cmd.Context())
+	taken, err := backup.Take{To: disk.OS(dir), Source: c, Store: store, Space: freeSpace(dir), Version: versionString(), Progress: bar.SetOf}.Run(cmd.Context())
 	bar.Close()
 	if err != nil {
 		return fmt.Errorf("backup %s: %w", dir, diskFull(err))
@@ -151,6 +180,9 @@ func describe(w io.Writer, d backup.Description) {
 	fmt.Fprintf(w, "messages\t%s\n", messages)
 	fmt.Fprintf(w, "contents\t%s, %s\n", cli.Plural(d.Topics, "topic"), cli.Plural(d.Producers, "producer"))
 	fmt.Fprintf(w, "size\t%s: the state with the newest messages, and %s with older ones\n", cli.Bytes(uint64(d.State.Bytes+d.Bytes)), cli.Plural(d.Files, "file"))
+	if d.StoredFiles > 0 {
+		fmt.Fprintf(w, "left out\t%s, %s, in %s\n", cli.Plural(d.StoredFiles, "file"), cli.Bytes(uint64(d.StoredBytes)), d.ObjectStore)
+	}
 }
 
 func (b *backupCmd) verify(cmd *cobra.Command, args []string) error {
@@ -160,7 +192,7 @@ func (b *backupCmd) verify(cmd *cobra.Command, args []string) error {
 	}
 	defer unlock()
 	bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "B")
-	d, bad, err := backup.Verify(cmd.Context(), disk.OS(args[0]), bar.SetOf)
+	d, bad, err := backup.Verify(cmd.Context(), disk.OS(args[0]), b.openStore, bar.SetOf)
 	bar.Close()
 	if err != nil {
 		return fmt.Errorf("backup %s: %w", args[0], err)
@@ -218,7 +250,7 @@ func (b *backupCmd) restore(cmd *cobra.Command, args []string) error {
 	defer unlock()
 	bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "B")
 	d, cluster, err := backup.Restore{
-		From: disk.OS(args[0]), Space: freeSpace(b.data), Progress: bar.SetOf,
+		From: disk.OS(args[0]), Space: freeSpace(b.data), Progress: bar.SetOf, OpenStore: b.openStore,
 		Open: func(cluster string) (backup.Target, error) { return datadir.BeginRestore(b.data, b.id, cluster) },
 	}.Run(cmd.Context())
 	bar.Close()
@@ -246,6 +278,9 @@ func (b *backupCmd) restore(cmd *cobra.Command, args []string) error {
 		"Add others with:  chorale serve --id ID --data EMPTY --join HOST:GOSSIP_PORT\n"+
 		"For TLS, add --tls-ca, --tls-cert, --tls-key and --gossip-key-file to both.\n"+
 		"Without TLS, every client has all rights, even if the backup has tokens.\n", b.id, b.data)
+	if err == nil && d.StoredFiles > 0 {
+		_, err = fmt.Fprintf(cmd.OutOrStdout(), "Old messages are in the object store, so add to both:  --object-store '%s'\n", b.store)
+	}
 	return err
 }
 

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"strings"
+	"time"
 
 	"chorale/api"
 	"chorale/client"
@@ -18,7 +19,7 @@ looks at the indexes of its files and at the messages in memory. It reads no mes
 Each line is a range of the stream, in files or in memory (the tip). FILES says how many of the
 range's files have matching messages. READ is the amount of data read from these files. DECODED
 is the size of that data after decompression. DELIVER is the size of the matching messages.
-Numbers with a ~ are estimates.
+Numbers with a ~ are estimates. A range is "cold" if its files are read from the object store.
 
 --from works as in chorale subscribe, except for latest.`
 
@@ -73,20 +74,32 @@ func printExplanation(w io.Writer, x *api.ExplainResponse) error {
 	for parts := x.Parts; len(parts) > 0; {
 		// Adjacent ranges without a matching message share a line.
 		n, p, files, read := 1, parts[0], uint64(parts[0].Files), parts[0].ReadBytes
-		for ; p.FilesRead == 0 && n < len(parts) && parts[n].FilesRead == 0 && parts[n].Source == p.Source && p.Files > 0; n++ {
+		for ; p.FilesRead == 0 && n < len(parts) && parts[n].FilesRead == 0 && place(parts[n]) == place(p) && p.Files > 0; n++ {
 			files, read = files+uint64(parts[n].Files), read+parts[n].ReadBytes
 		}
 		from := "\t\t"
 		if files > 0 {
 			from = fmt.Sprintf("%d of %d\t%s\t%s", p.FilesRead, files, cli.Bytes(read), cli.Bytes(p.DecodedBytes))
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", cli.Count(p.FirstSeq), cli.Count(parts[n-1].LastSeq), strings.ToLower(p.Source.String()), from,
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", cli.Count(p.FirstSeq), cli.Count(parts[n-1].LastSeq), place(p), from,
 			amount(p.Bytes, cli.Bytes), amount(p.Messages, cli.Count))
 		parts = parts[n:]
 	}
 	total := x.Total
 	fmt.Fprintf(t, "total\t\t\t\t%s\t%s\t%s\t%s\n", cli.Bytes(total.ReadBytes), cli.Bytes(total.DecodedBytes), amount(total.Bytes, cli.Bytes), amount(total.Messages, cli.Count))
+	if total.ColdRequests > 0 {
+		fmt.Fprintf(t, "\nThe node would fetch %s from the object store, in %s and about %v.\n",
+			cli.Bytes(total.ColdBytes), cli.Plural(total.ColdRequests, "request"), max(time.Duration(total.ColdNanos).Round(time.Millisecond), time.Millisecond))
+	}
 	return t.Flush()
+}
+
+// place says where the messages of a part are.
+func place(p *api.ExplainPart) string {
+	if p.ColdFiles > 0 {
+		return "cold"
+	}
+	return strings.ToLower(p.Source.String())
 }
 
 // amount formats a number, with a ~ if it's an estimate.

@@ -100,7 +100,7 @@ func newRootCmd() *cobra.Command {
 			newPublishCmd(), newSubscribeCmd(), newGetCmd(), newImportCmd(), newTopicsCmd(), newExplainCmd(), newRetentionCmd(),
 		}},
 		{"Security:", []*cobra.Command{newCertCmd(), newTokenCmd(), newQuotaCmd()}},
-		{"Inspection:", []*cobra.Command{newStatusCmd(), newVerifyCmd(), newInspectCmd(), newSplitCmd(), bench.NewCommand()}},
+		{"Inspection:", []*cobra.Command{newStatusCmd(), newVerifyCmd(), newObjectsCmd(), newInspectCmd(), newSplitCmd(), bench.NewCommand()}},
 	} {
 		root.AddGroup(&cobra.Group{ID: group.title, Title: group.title})
 		for _, cmd := range group.commands {

@@ -30,6 +30,11 @@ then becomes a voter. With --non-voter, it stays a read replica.
 After its first start, a node remembers the addresses of the other nodes. Keep --join anyway, in
 case all of those addresses change. "chorale members" shows and changes the nodes of a cluster.
 
+With --object-store, the leader copies old data files to a bucket or a shared directory. Give all
+nodes the same URL. With --local-history, a node then deletes its own copies of the older files,
+and reads them from the store. Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY for a bucket, and
+add ?endpoint=https://HOST to the URL for a service other than Amazon's or Google's.
+
 SIGTERM or Ctrl-C stops the node gracefully. A second signal kills it. SIGHUP reloads the log
 level from the --config file.
 
@@ -68,6 +73,7 @@ func newServeCmd() *cobra.Command {
 	c.Version = versionString()
 	c.ID, _ = os.Hostname()
 	payload := cli.Size(c.PayloadLimit)
+	var openStore func() error
 	cmd := &cobra.Command{
 		Use:     "serve",
 		Short:   "Run a node",
@@ -75,6 +81,9 @@ func newServeCmd() *cobra.Command {
 		Example: serveExample,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if err := openStore(); err != nil {
+				return err
+			}
 			c.PayloadLimit = int(payload)
 			limitMemory(memlimit.FromCgroup)
 			limitGarbage()
@@ -97,6 +106,7 @@ func newServeCmd() *cobra.Command {
 	f.IntVar(&c.BootstrapExpect, "bootstrap-expect", 0, "create a cluster from this `number` of empty nodes")
 	f.BoolVar(&c.NonVoter, "non-voter", false, "join as a read replica that never votes")
 	addTLSFlags(cmd, &c)
+	openStore = addStoreFlags(cmd, &c)
 	f.Var((*cli.Size)(&c.SegmentBytes), "segment-size", "size of data files, for a new cluster only")
 	f.Var((*cli.Size)(&c.SnapshotBytes), "snapshot-size", "take a snapshot after this much log")
 	f.Var(&payload, "payload-limit", "largest payload, for a new cluster only")

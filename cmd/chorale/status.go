@@ -232,7 +232,7 @@ func printStatus(w io.Writer, nodes []cli.NodeStatus) error {
 	for _, n := range nodes {
 		leader = cmp.Or(leader, n.Status.GetLeaderId())
 	}
-	printCluster(w, s, leader)
+	printCluster(w, nodes, leader)
 	if leader == "" {
 		fmt.Fprintln(w, "\nNo leader is known. To elect one, a majority of the voters must run and reach each other.\n"+
 			"Until then, clients can't publish, and the nodes may have more messages than they show.")
@@ -276,7 +276,8 @@ func stopped(s *api.GetStatusResponse, address string) bool {
 	})
 }
 
-func printCluster(w io.Writer, s *api.GetStatusResponse, leader string) {
+func printCluster(w io.Writer, nodes []cli.NodeStatus, leader string) {
+	s := newest(nodes)
 	if s.ClusterId == "" { // the node hasn't applied its log yet
 		fmt.Fprintln(w, "The cluster's ID, stream and topics are unknown until a node has caught up with a leader.")
 		return
@@ -299,6 +300,7 @@ func printCluster(w io.Writer, s *api.GetStatusResponse, leader string) {
 	if held := s.FeatureLevel.GetHeld(); held != "" {
 		fmt.Fprintf(t, "feature level\t%d: %s\n", s.FeatureLevel.InUse, held)
 	}
+	printStore(t, nodes)
 	t.Flush()
 }
 
@@ -316,7 +318,7 @@ func nodeRow(n cli.NodeStatus, newest *api.GetStatusResponse) string {
 	}
 	return strings.Join([]string{
 		s.NodeId, role, health, cli.Count(s.LastSeq), cli.Count(newest.LastSeq - s.LastSeq),
-		cli.Bytes(s.History.GetBytes()), free, n.Address,
+		cli.Bytes(s.History.GetBytes() - s.ObjectStore.GetColdBytes()), free, n.Address,
 	}, "\t")
 }
 
@@ -341,7 +343,7 @@ func problems(s *api.GetStatusResponse) (out []string) {
 	if c := s.GetScrub(); c.GetBadFiles() > 0 {
 		out = append(out, fmt.Sprintf("has found %s, the last at %s", cli.Plural(c.BadFiles, "damaged file"), time.Unix(0, c.LastBadTime).Format(time.DateTime)))
 	}
-	return out
+	return append(out, s.GetObjectStore().GetProblems()...)
 }
 
 func memberRole(m *api.MemberStatus) string {

@@ -131,6 +131,14 @@ groups:
           summary: "{{ $labels.instance }} has found wrong bytes in a data file."
           description: The node repairs the file. Check its disk and its memory, and run chorale verify --deep.
 
+      - alert: ChoraleObjectStoreFails
+        expr: chorale_object_store_failing == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} can't read or write objects."
+          description: Run chorale status. See "If the store fails" in docs/object-store.md.
+
       - alert: ChoraleClockWrong
         expr: chorale_clock_wrong == 1
         for: 10m

@@ -75,6 +75,8 @@ tests:
       - {series: 'chorale_scrub_damaged_files_total{job="ok"}', values: 1x10 0x10} # a restart
       - {series: 'chorale_handler_panics_total{job="ok"}', values: 0x20}
       - {series: 'chorale_clock_wrong{job="ok"}', values: 0x15 1x5}
+      - {series: 'chorale_object_store_failing{job="ok"}', values: 0x15 1x5}
+      - {series: 'chorale_object_store_failing{job="bad"}', values: 1x20}
       - {series: 'chorale_disk_low{job="ok"}', values: 0x20}
       - {series: 'chorale_tls_certificate_expiry_timestamp_seconds{job="ok"}', values: 1300000x20}
       - {series: 'chorale_raft_commit_index{job="bad",instance="a"}', values: 10+1x20}
@@ -94,6 +96,7 @@ tests:
           - {value: 1, labels: '{alertname="ChoraleNodeLags",job="bad"}'}
           - {value: 1, labels: '{alertname="ChoraleFilesMissing",job="bad"}'}
           - {value: 2, labels: '{alertname="ChoraleFilesDamaged",job="bad"}'}
+          - {value: 1, labels: '{alertname="ChoraleObjectStoreFails",job="bad"}'}
           - {value: 1, labels: '{alertname="ChoralePanics",job="bad"}'}
           - {value: 1, labels: '{alertname="ChoraleClockWrong",job="bad"}'}
           - {value: 1, labels: '{alertname="ChoraleDiskFull",job="bad"}'}

@@ -11,6 +11,7 @@ import (
 
 	"chorale/disk"
 	"chorale/node/replica"
+	"chorale/objects/cold"
 	"chorale/segments/files"
 	"chorale/segments/format"
 )
@@ -26,7 +27,7 @@ const (
 )
 
 var (
-	topNames      = regexp.MustCompile(`^((identity|peers|scrub|restoring)\.json(\.tmp)?|lock|raft|segments|downloads)$`)
+	topNames      = regexp.MustCompile(`^((identity|peers|scrub|restoring)\.json(\.tmp)?|lock|raft|segments|downloads|cache)$`)
 	raftNames     = regexp.MustCompile(`^([0-9]{8}\.wal(\.tmp)?|stable\.db(\.tmp)?|snapshots)$`)
 	snapshotNames = regexp.MustCompile(`^([0-9]+-[0-9]+-[0-9]+(\.tmp)?|permTest)$`)
 )
@@ -42,6 +43,7 @@ var directories = []struct {
 	{snapshotsDir, snapshotNames.MatchString},
 	{replica.Dir, format.IsOurs},
 	{files.DownloadsDir, func(name string) bool { _, ok := files.DownloadOf(name); return ok }},
+	{cold.CacheDir, cold.IsCacheFile},
 }
 
 // list returns the entries of all directories as relative paths. It separates Chorale's entries from foreign ones.

@@ -56,7 +56,7 @@ type Report struct {
 	LastSeq      uint64 `json:"last_seq"`
 	// LastTime is the time of the newest message, or zero if there are no messages.
 	LastTime time.Time `json:"last_time,omitzero"`
-	// Missing lists data files that are missing or damaged.
+	// Missing lists data files that are missing or damaged, unless the object store has them.
 	Missing []File `json:"missing_files"`
 	// Servers is Raft's newest configuration.
 	Servers []Server `json:"servers"`
@@ -209,7 +209,9 @@ func (r *Recovery) fillReport() {
 	}
 	r.Missing, r.Servers = []File{}, []Server{} // not null in JSON
 	for _, m := range r.history.Missing() {
-		r.Missing = append(r.Missing, File{m.Name(), m.Bytes})
+		if _, stored := r.history.Manifest().Store.Objects[m.Hash]; !stored {
+			r.Missing = append(r.Missing, File{m.Name(), m.Bytes})
+		}
 	}
 	for _, s := range r.servers {
 		r.Servers = append(r.Servers, Server{string(s.ID), s.Suffrage == raft.Voter})

@@ -16,6 +16,8 @@ const (
 	ChooseEvery = 10 * time.Second
 	// maxLists limits how many topic lists Chooser.update reads per call. The limit is only checked between ranges.
 	maxLists = 256
+	// maxListTime limits the same work in time, so that a slow object store doesn't hold up compaction.
+	maxListTime = time.Second
 )
 
 // Chooser picks the next compaction task: delete fully expired stores (compacted files), merge ranges, or rewrite a
@@ -73,7 +75,7 @@ func (c *Chooser) empty(ranges []segments.Range, first, last uint64) (out []segm
 // first, because it refreshes the counts that Next uses.
 func (c *Chooser) Next(s compactor.Settings) (segments.Job, bool) {
 	m, v := c.history.Manifest(), c.state.View()
-	ranges := compactor.Ranges(m, c.history.Missing()...)
+	ranges := compactor.Ranges(m, c.history.Unusable()...)
 	s = s.Within(v.Retention.Bytes, v.Retention.Age)
 	if job, due := compactor.Choose(ranges, s); due {
 		return job, true
@@ -90,7 +92,7 @@ func (c *Chooser) Next(s compactor.Settings) (segments.Job, bool) {
 
 // update recounts the ranges whose files or trim points have changed since the last call.
 func (c *Chooser) update(ranges []segments.Range, p *retention.TrimPoints) {
-	before, read := c.ranges, 0
+	before, read, begin := c.ranges, 0, time.Now()
 	turn := uint64(math.MaxUint64)
 	if now := time.Now(); !now.Before(c.turnDue) {
 		turn, c.turn, c.turnDue = c.turn, 0, now.Add(ChooseEvery)
@@ -99,6 +101,9 @@ func (c *Chooser) update(ranges []segments.Range, p *retention.TrimPoints) {
 	for _, r := range ranges {
 		if r.First >= p.Highest() {
 			break
+		}
+		if time.Since(begin) > maxListTime {
+			read = maxLists
 		}
 		now := version{len(r.Files), r.Files[0].Hash, trimPointsIn(r, p, nil)}
 		x, known := before[r.First]

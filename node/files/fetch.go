@@ -44,6 +44,34 @@ type Peers interface {
 	Fetch(ctx context.Context, from raft.ServerID, h segments.Hash, offset, length int64, w io.Writer) error
 }
 
+// storeID stands for the object store in a list of nodes. It is not a valid node ID.
+const storeID = "(object store)"
+
+// withStore adds the object store to the nodes that may have files.
+type withStore struct {
+	Peers
+	history *segments.History
+}
+
+func (p withStore) Others() []raft.ServerID { return append(p.Peers.Others(), storeID) }
+
+func (p withStore) Fetch(ctx context.Context, from raft.ServerID, h segments.Hash, offset, length int64, w io.Writer) error {
+	if from != storeID {
+		return p.Peers.Fetch(ctx, from, h, offset, length, w)
+	}
+	f, _, err := p.history.OpenFile(h)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	b := make([]byte, length)
+	if n, err := f.ReadAt(b, offset); n < len(b) {
+		return err
+	}
+	_, err = w.Write(b)
+	return err
+}
+
 // fetcher copies files from other nodes. It is safe for concurrent use.
 type fetcher struct {
 	peers     Peers

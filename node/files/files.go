@@ -1,5 +1,6 @@
 // Package files keeps the data files of a node complete and undamaged. Repair copies missing files from
-// other nodes. Scrub reads every file from time to time to find damage.
+// other nodes. Scrub reads every file from time to time to find damage. If there is an object store, Upload
+// copies old files to it, and Evict deletes their local copies.
 package files
 
 import (
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"chorale/disk"
+	"chorale/objects/cold"
 	"chorale/segments"
 	"chorale/segments/files"
 
@@ -42,6 +44,7 @@ type Options struct {
 	ScrubRate int64
 	// CaughtUp is closed when the node is ready. Scrub begins then.
 	CaughtUp <-chan struct{}
+	Store    StoreOptions
 }
 
 // Builds knows the files that this node is building itself.
@@ -55,6 +58,7 @@ type Builds interface {
 type Keeper struct {
 	o       Options
 	fetcher *fetcher
+	started time.Time
 
 	mu sync.Mutex
 	// missing holds the files that this node lacks and isn't building. Only Repair changes the map.
@@ -62,7 +66,8 @@ type Keeper struct {
 	// progress is when the last bytes of missing files arrived. It is zero if no file is missing.
 	progress  time.Time
 	fetchRate float64
-	scrub     ScrubStatus // the fields Every and Due are not set here
+	scrub     ScrubStatus             // the fields Every and Due are not set here
+	problems  map[string]cold.Failure // of the tasks that use the object store
 }
 
 type missingFile struct {
@@ -77,15 +82,18 @@ type missingFile struct {
 	searched            time.Time
 }
 
-// New returns a Keeper. The caller must run Repair, Scrub and Watch.
+// New returns a Keeper. The caller must run Repair, Scrub, Watch, Evict and Audit.
 func New(o Options) (*Keeper, error) {
 	downloads, err := files.OpenDownloads(o.Root, files.DownloadsDir)
 	if err != nil {
 		return nil, fmt.Errorf("open the unfinished downloads: %w", err)
 	}
+	if o.Store.Client != nil {
+		o.Peers = withStore{o.Peers, o.History}
+	}
 	return &Keeper{
 		o: o, fetcher: newFetcher(o.Peers, downloads, o.History.Import, o.FetchRate, o.Log.Named("fetch")),
-		missing: map[segments.Hash]*missingFile{},
+		missing: map[segments.Hash]*missingFile{}, problems: map[string]cold.Failure{}, started: time.Now(),
 	}, nil
 }
 
@@ -122,7 +130,7 @@ func (m *missingFile) String() string {
 // Explain returns other errors unchanged.
 func (k *Keeper) Explain(err error) error {
 	var missing *segments.MissingError
-	if !errors.As(err, &missing) {
+	if !errors.As(err, &missing) || missing.Cause != nil {
 		return err
 	}
 	k.mu.Lock()
@@ -143,7 +151,7 @@ type FetchStatus struct {
 	Missing      int   // files in the manifest that this node lacks
 	MissingBytes int64 // their size
 	PartialBytes int64 // the part of MissingBytes that is already downloaded
-	AllBytes     int64 // size of all files of the manifest
+	AllBytes     int64 // size of all files that this node needs
 	Limit        int64 // bytes per second, 0 for no limit
 	Rate         float64
 	Left         time.Duration // estimated time to finish, 0 if unknown
@@ -164,6 +172,9 @@ func mib(bytes int64) string { return fmt.Sprintf("%.1f MiB", float64(bytes)/(1<
 func (k *Keeper) FetchStatus() FetchStatus {
 	s := FetchStatus{Counts: k.fetcher.Counts(), Limit: k.o.FetchRate}
 	for _, f := range k.o.History.Files() {
+		if f.Cold {
+			continue
+		}
 		s.AllBytes += f.Bytes
 		if f.Here || k.o.Builds.Makes(f.FileMeta) {
 			continue
@@ -181,9 +192,12 @@ func (k *Keeper) FetchStatus() FetchStatus {
 	return s
 }
 
-// Progressing reports whether files are missing and downloads are still making progress.
+// Progressing reports whether files are missing and downloads are still making progress. It ignores files that can be read
+// from the object store.
 func (k *Keeper) Progressing() bool {
-	missing := k.FetchStatus().Missing > 0
+	missing := slices.ContainsFunc(k.o.History.Files(), func(f segments.FileState) bool {
+		return !f.Here && !f.Stored && !k.o.Builds.Makes(f.FileMeta)
+	})
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return missing && (k.progress.IsZero() || time.Since(k.progress) < progressTimeout)

@@ -61,6 +61,7 @@ func (k *Keeper) Repair(ctx context.Context) error {
 	var workers sync.WaitGroup
 	defer workers.Wait()
 	for ctx.Err() == nil {
+		k.followPolicy()
 		changed, builds := k.o.History.Changed(), k.o.Builds.Changed()
 		missing := slices.DeleteFunc(k.o.History.Missing(), k.o.Builds.Makes)
 		r.update(missing)
@@ -163,6 +164,9 @@ func (k *Keeper) restore(ctx context.Context, m segments.FileMeta, badCopies int
 	if search && ctx.Err() == nil && k.o.History.Reclaim(m) == nil {
 		k.o.Log.Info("found a missing file on this node's disk", "file", m.Name())
 		return nil
+	}
+	if _, stored := k.o.History.Manifest().Store.Objects[m.Hash]; stored && k.o.Store.Client == nil {
+		err = fmt.Errorf("%w; the file is in the object store, so start this node with --object-store", err)
 	}
 	return fmt.Errorf("no other node sent the file with messages %d to %d: %w", m.First, m.Last, err)
 }

@@ -19,7 +19,7 @@ const (
 // Backlog returns how many ranges of the stream wait for compaction.
 func (r *Replica) Backlog() int {
 	v := r.fsm.View()
-	ranges := compactor.Ranges(r.history.Manifest(), r.history.Missing()...)
+	ranges := compactor.Ranges(r.history.Manifest(), r.history.Unusable()...)
 	return compactor.Backlog(ranges, r.settings.Compaction.Within(v.Retention.Bytes, v.Retention.Age))
 }
 

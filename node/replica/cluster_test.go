@@ -16,6 +16,7 @@ import (
 	"chorale/disk"
 	"chorale/membership/voters"
 	"chorale/message"
+	"chorale/objects"
 	"chorale/raftfsm"
 	"chorale/segments"
 
@@ -42,6 +43,7 @@ type testNode struct {
 	files    *disk.Mem
 	store    *raft.InmemStore
 	snaps    *raft.InmemSnapshotStore
+	objects  objects.Store
 	commit   uint64 // see Environment.CommitIndex
 
 	transport *raft.InmemTransport
@@ -220,7 +222,7 @@ func (n *testNode) start() {
 	var err error
 	n.replica, err = Open(n.settings, Environment{
 		Files: n.files.Mount(), Logs: syncedLog{n.store, n}, Stable: n.store, Snapshots: n.snaps, CommitIndex: n.commit,
-		Transport: lossy{n.transport, n}, Peers: n, Space: n.space, Wall: func() time.Time { return time.Now().Add(time.Duration(n.ahead.Load())) },
+		Transport: lossy{n.transport, n}, Peers: n, Objects: n.objects, Space: n.space, Wall: func() time.Time { return time.Now().Add(time.Duration(n.ahead.Load())) },
 		Log: hclog.New(&hclog.LoggerOptions{Name: string(n.id), Level: hclog.Debug, Output: n.c}),
 	})
 	if err != nil {

@@ -127,6 +127,7 @@ func (r *Replica) beginTerm(ctx context.Context) (end func()) {
 		}
 		for _, duty := range []func(context.Context){
 			r.proposeSegments, r.directCompaction, r.expirer().Run, r.expirer().RunKeepLast, r.voters.Lead, r.watchDisks, r.watchBacklog,
+			r.uploadFiles,
 		} {
 			duties.Go(func() { duty(ctx) })
 		}

@@ -16,6 +16,8 @@ import (
 	"chorale/membership/voters"
 	"chorale/node/files"
 	"chorale/node/raftlog"
+	"chorale/objects"
+	"chorale/objects/cold"
 	"chorale/raftfsm"
 	"chorale/recovery"
 	"chorale/segments"
@@ -40,6 +42,8 @@ type Environment struct {
 	Transport   Transport
 	Peers       Peers
 	Log         hclog.Logger
+	// Objects is the object store, or nil.
+	Objects objects.Store
 	// Wall is the wall clock, time.Now if nil.
 	Wall func() time.Time
 	// Space returns the space on the disk that holds the files, log and snapshots. If Space is nil, the disk is never full.
@@ -82,6 +86,7 @@ type Replica struct {
 	backlog    atomic.Int64          // ranges that wait for compaction, while this node leads
 
 	files      *files.Keeper
+	cold       *cold.Client // nil without an object store
 	space      *disk.SpaceMonitor
 	builds     *builds
 	warmUp     *warmUp
@@ -158,9 +163,16 @@ func Open(s Settings, env Environment) (*Replica, error) {
 
 func (r *Replica) openFiles() (err error) {
 	s, watched := r.settings, r.watchdog.Files(r.env.Files)
+	var remote segments.Cold
+	if r.env.Objects != nil {
+		if r.cold, err = cold.New(r.env.Objects, watched, s.ObjectCacheBytes); err != nil {
+			return err
+		}
+		remote = r.cold
+	}
 	r.history, err = segments.Open(segments.Options{
 		Go: func(f func()) { go f() },
-		FS: watched, Dir: Dir, Topics: r.topics, MaxSealed: maxSealed, Replayed: r.replayed.Done(),
+		FS: watched, Dir: Dir, Topics: r.topics, Cold: remote, MaxSealed: maxSealed, Replayed: r.replayed.Done(),
 		Warn: func(err error) {
 			r.log.Error("a data file is missing or damaged: fetching it from another node", "error", err)
 		},
@@ -173,6 +185,7 @@ func (r *Replica) openFiles() (err error) {
 		History: r.history, Builds: r.builds, Peers: r.env.Peers, FetchRate: s.FetchRate,
 		Current: func() bool { raftNode := r.running(); return raftNode != nil && r.fsm.appliedAll(raftNode) },
 		Root:    watched, Dir: Dir, Log: r.log, ScrubEvery: s.ScrubEvery, ScrubRate: s.ScrubRate, CaughtUp: r.caughtUp.Done(),
+		Store: r.storeOptions(),
 	})
 	return err
 }

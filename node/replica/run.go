@@ -47,12 +47,19 @@ func (r *Replica) Run(ctx context.Context) error {
 	})
 	for _, task := range []func(context.Context) error{
 		r.watchdog.Run, r.lead, r.stepDown, r.voters.Watch, r.catchUp, r.replayAlone, r.snapshot, r.space.Run,
-		r.history.Build, r.compact, r.files.Repair, r.files.Scrub, r.files.Watch, r.warmUp.run,
+		r.history.Build, r.compact, r.files.Repair, r.files.Scrub, r.files.Watch, r.files.Evict, r.files.Audit, r.warmUp.run,
 	} {
 		tasks.Go(func() {
 			if err := throughShortages(r.life, r.log, task); err != nil {
 				r.stop(err)
 			}
+		})
+	}
+
+	if r.cold != nil {
+		tasks.Go(func() {
+			<-r.life.Done()
+			r.cold.Close()
 		})
 	}
 

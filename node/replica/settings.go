@@ -6,6 +6,7 @@ import (
 
 	"chorale/compactor"
 	"chorale/message"
+	"chorale/node/files"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 
@@ -34,6 +35,10 @@ type Tuning struct {
 	FetchRate int64
 	// RemoveDead is how long this node, as the leader, waits before it removes a silent member; 0 means forever.
 	RemoveDead time.Duration
+	// The remaining fields only matter with an object store; see files.StoreOptions.
+	LocalHistory       files.LocalHistory
+	ObjectCacheBytes   int64
+	DeleteObjectsAfter time.Duration
 }
 
 // DefaultTuning returns the values that apply if no flags are given.
@@ -47,6 +52,9 @@ func DefaultTuning() Tuning {
 		CompactRate:   64 << 20,
 		ScrubEvery:    7 * 24 * time.Hour,
 		FetchRate:     64 << 20,
+
+		ObjectCacheBytes:   1 << 30,
+		DeleteObjectsAfter: 7 * 24 * time.Hour,
 	}
 }
 
@@ -65,6 +73,8 @@ type Settings struct {
 	Steady time.Duration
 	// ForgetEvery is how often the leader looks for topics without messages. It forgets those that it finds twice.
 	ForgetEvery time.Duration
+	// ListObjectsEvery is how often the node looks for objects that the object store has lost.
+	ListObjectsEvery time.Duration
 	// Features is the highest feature level that this version knows.
 	Features raftfsm.FeatureLevel
 	Version  string // of the program, for operators
@@ -75,6 +85,7 @@ type Settings struct {
 const (
 	defaultQueueBytes  = 64 << 20
 	defaultForgetEvery = 30 * time.Second
+	defaultListEvery   = 10 * time.Minute
 )
 
 func (s Settings) withDefaults() Settings {
@@ -86,6 +97,9 @@ func (s Settings) withDefaults() Settings {
 	s.CompactRate = cmp.Or(s.CompactRate, d.CompactRate)
 	s.QueueBytes = cmp.Or(s.QueueBytes, defaultQueueBytes)
 	s.ForgetEvery = cmp.Or(s.ForgetEvery, defaultForgetEvery)
+	s.ObjectCacheBytes = cmp.Or(s.ObjectCacheBytes, d.ObjectCacheBytes)
+	s.DeleteObjectsAfter = cmp.Or(s.DeleteObjectsAfter, d.DeleteObjectsAfter)
+	s.ListObjectsEvery = cmp.Or(s.ListObjectsEvery, defaultListEvery)
 	s.Compaction = cmp.Or(s.Compaction, compactor.DefaultSettings())
 	s.Features = cmp.Or(s.Features, raftfsm.NewestFeatures())
 	if s.Raft == nil {

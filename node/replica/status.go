@@ -109,6 +109,7 @@ type Status struct {
 	Mismatches int64  // files built here that differed from the cluster's
 	Scrub      files.ScrubStatus
 	Fetch      files.FetchStatus
+	Store      files.StoreStatus
 	// NewestFeatures is the highest feature level that this version knows. FeaturesHeld says why that level isn't in use.
 	NewestFeatures raftfsm.FeatureLevel
 	FeaturesHeld   string
@@ -129,7 +130,7 @@ func (r *Replica) Status() Status {
 		Tip: r.tip.Stats(), WarmUp: r.warmUp.Status(), History: r.history.Stats(), Backlog: r.Backlog(),
 		Mismatches: r.mismatches.Load(), Scrub: r.files.ScrubStatus(), Fetch: r.files.FetchStatus(),
 		NewestFeatures: r.settings.Features, FeaturesHeld: r.voters.FeaturesHeld(),
-		Disk: r.space.Status(),
+		Disk: r.space.Status(), Store: r.files.StoreStatus(),
 	}
 	s.ClockAhead, s.ClockWrong = r.clock.Status()
 	job, _ := r.fsm.Job()

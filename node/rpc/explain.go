@@ -59,17 +59,20 @@ type explanation struct {
 	sent    time.Time
 
 	read, decoded, cached uint64
+	requests, fetched     uint64
 	bytes, messages       segments.Amount
 }
 
 func (x *explanation) add(p recovery.Part) error {
 	x.read, x.decoded, x.cached = x.read+p.Read(), x.decoded+p.Decoded, x.cached+p.Cached
+	x.requests, x.fetched = x.requests+p.Requests, x.fetched+p.Fetched
 	x.bytes, x.messages = x.bytes.Plus(p.Bytes), x.messages.Plus(p.Messages)
 	x.next.Parts = append(x.next.Parts, &api.ExplainPart{
 		Source: sourceOf(p), FirstSeq: p.First, LastSeq: p.Last,
 		Files: uint32(p.Files), FilesAsked: uint32(p.Asked), FilesRead: uint32(p.Touched),
 		Blocks: p.Blocks, TableBytes: p.IndexBytes, ReadBytes: p.Read(), CachedBytes: p.Cached,
 		DecodedBytes: p.Decoded, Bytes: amount(p.Bytes), Messages: amount(p.Messages), Level: x.level(p),
+		ColdFiles: uint32(p.Remote), ColdRequests: p.Requests, ColdBytes: p.Fetched,
 	})
 	cost := p.IndexBytes
 	if p.Files == 0 { // messages in memory are counted one by one
@@ -108,7 +111,10 @@ func (x *explanation) flush() error {
 }
 
 func (x *explanation) total() *api.ExplainTotal {
-	return &api.ExplainTotal{ReadBytes: x.read, CachedBytes: x.cached, DecodedBytes: x.decoded, Bytes: amount(x.bytes), Messages: amount(x.messages)}
+	return &api.ExplainTotal{
+		ReadBytes: x.read, CachedBytes: x.cached, DecodedBytes: x.decoded, Bytes: amount(x.bytes), Messages: amount(x.messages),
+		ColdRequests: x.requests, ColdBytes: x.fetched, ColdNanos: int64(x.server.Replica.EstimateRequests(x.requests)),
+	}
 }
 
 func sourceOf(p recovery.Part) api.ExplainPart_Source {

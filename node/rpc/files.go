@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"errors"
@@ -17,7 +18,8 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-const fileChunkBytes = 256 << 10
+// FetchFile sends fileChunkBytes at a time. It reads more at once, because each read can be a request to the object store.
+const fileChunkBytes, fileReadBytes = 256 << 10, 4 << 20
 
 // stateStall is how long ReadState waits for a stalled client. It must be below the one-minute timeout of queued clients.
 const stateStall = 30 * time.Second
@@ -43,8 +45,9 @@ func (s *Server) FetchFile(q *api.FetchFileRequest, stream grpc.ServerStreamingS
 		end = q.Offset + q.Length
 	}
 	chunk := make([]byte, min(fileChunkBytes, max(end-q.Offset, 1)))
+	r := bufio.NewReaderSize(io.NewSectionReader(file, int64(q.Offset), int64(end-q.Offset)), int(min(fileReadBytes, end-q.Offset)))
 	for offset := q.Offset; ; {
-		n, err := file.ReadAt(chunk[:min(uint64(len(chunk)), end-offset)], int64(offset))
+		n, err := r.Read(chunk)
 		offset += uint64(n)
 		if n > 0 || offset == 0 {
 			if err := stream.Send(&api.FetchFileResponse{Data: chunk[:n], Size: uint64(meta.Bytes)}); err != nil {
@@ -55,6 +58,8 @@ func (s *Server) FetchFile(q *api.FetchFileRequest, stream grpc.ServerStreamingS
 		switch {
 		case errors.Is(err, io.EOF), offset == end:
 			return nil
+		case errors.Is(err, segments.ErrNotHere):
+			return err
 		case err != nil:
 			return fmt.Errorf("%w: read at %d: %w", segments.ErrCorrupt, offset, err)
 		}
@@ -80,6 +85,10 @@ func (s *Server) VerifyFiles(ctx context.Context, q *api.VerifyFilesRequest) (*a
 		switch {
 		case c.Bad != nil:
 			f.State, f.Why = api.FileCheck_BAD, c.Bad.Error()
+		case c.Cold:
+			f.State = api.FileCheck_COLD
+		case !c.Here && c.Stored:
+			f.State, f.Why = api.FileCheck_MISSING, "missing; the node reads it from the object store"
 		case !c.Here && c.Readable:
 			f.State, f.Why = api.FileCheck_MISSING, "missing; the node still has the files that it replaces"
 		case !c.Here:

@@ -73,6 +73,7 @@ var methods = map[string]struct {
 
 	api.Cluster_ListMembers_FullMethodName:        {audience: users},
 	api.Cluster_VerifyFiles_FullMethodName:        {audience: operators},
+	api.Cluster_CheckObjects_FullMethodName:       {audience: operators, audit: true},
 	api.Cluster_ChangeMember_FullMethodName:       {audience: operators, audit: true, once: true},
 	api.Cluster_TransferLeadership_FullMethodName: {audience: operators, audit: true, once: true},
 	api.Cluster_Drain_FullMethodName:              {audience: operators, audit: true},

@@ -129,6 +129,7 @@ func (s *Server) GetStatus(context.Context, *api.GetStatusRequest) (*api.GetStat
 		ClockAheadNanos:  int64(st.ClockAhead),
 		ClockWrong:       st.ClockWrong,
 		Disk:             diskStatus(st.Disk),
+		ObjectStore:      storeStatus(st),
 	}, nil
 }
 

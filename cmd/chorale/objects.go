@@ -1,0 +1,176 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net/url"
+	"os"
+	"path/filepath"
+	"time"
+
+	"chorale/api"
+	"chorale/client"
+	"chorale/cmd/cli"
+	"chorale/disk"
+	"chorale/node"
+	"chorale/node/files"
+	"chorale/objects"
+	"chorale/objects/s3"
+
+	"github.com/spf13/cobra"
+)
+
+const objectsLong = `Compare the object store with the cluster's list of files. The command lists three things:
+
+  lost     objects that the cluster needs, but the store doesn't have
+  orphan   objects of this cluster that it will never use, such as interrupted uploads
+  foreign  directories and objects that don't belong to this cluster
+
+--delete-orphans deletes the orphans. This is safe at any time. The command never deletes anything
+else. The exit code is 1 if an object is lost.`
+
+type objectsCmd struct {
+	adminCmd
+	deleteOrphans bool
+}
+
+func newObjectsCmd() *cobra.Command {
+	var o objectsCmd
+	cmd := o.command(&cobra.Command{
+		Use: "objects", Short: "Find lost and unused objects in the object store", Long: objectsLong,
+		Example: "  chorale objects\n  chorale objects --delete-orphans", Args: cobra.NoArgs,
+	}, o.run)
+	cmd.Flags().BoolVar(&o.deleteOrphans, "delete-orphans", false, "delete the objects that this cluster will never use")
+	return cmd
+}
+
+func (o *objectsCmd) run(cmd *cobra.Command, c *client.Client, _ []string) error {
+	r, err := cli.Call(cmd.Context(), c, api.ClusterClient.CheckObjects, &api.CheckObjectsRequest{DeleteOrphans: o.deleteOrphans})
+	if err != nil {
+		return err
+	}
+	if o.json {
+		err = cli.JSON(cmd.OutOrStdout(), api.Object(r))
+	} else {
+		err = o.print(cmd.OutOrStdout(), r)
+	}
+	if err == nil && len(r.Lost) > 0 {
+		err = fmt.Errorf("the store has lost %s. Nodes that still have the files upload them again within 10 minutes. Otherwise, copy them back from a full backup or an older version of the bucket",
+			cli.Plural(len(r.Lost), "object"))
+	}
+	return err
+}
+
+func (o *objectsCmd) print(w io.Writer, r *api.CheckObjectsResponse) error {
+	t, orphan := cli.Table(w), "orphan"
+	if o.deleteOrphans {
+		orphan = "deleted"
+	}
+	fmt.Fprintf(t, "store\t%s\nin use\t%s\n", r.Store.Url, storedSummary(r.Store))
+	for _, kind := range []struct {
+		name string
+		list []*api.StoredObject
+	}{{"lost", r.Lost}, {orphan, r.Orphans}, {"foreign", r.Foreign}} {
+		for _, x := range kind.list {
+			fmt.Fprintf(t, "%s\t%s, %s\n", kind.name, x.Key, cli.Bytes(x.Bytes))
+		}
+	}
+	if len(r.Lost)+len(r.Orphans) == 0 {
+		fmt.Fprintln(t, "result\tno lost objects and no orphans")
+	}
+	return t.Flush()
+}
+
+func storedSummary(s *api.ObjectStoreStatus) string {
+	text := fmt.Sprintf("%s in %s", cli.Bytes(s.Bytes), cli.Plural(s.Objects, "object"))
+	if s.RetiredBytes > 0 {
+		text += fmt.Sprintf(", %s more to be deleted", cli.Bytes(s.RetiredBytes))
+	}
+	if s.BorrowedBytes > 0 {
+		text += fmt.Sprintf(", %s to be copied from the former cluster", cli.Bytes(s.BorrowedBytes))
+	}
+	return text
+}
+
+// printStore adds the object store to the table of chorale status, if a node has one.
+func printStore(t io.Writer, nodes []cli.NodeStatus) {
+	var store *api.ObjectStoreStatus
+	var needed, fetched, requests, failed uint64
+	var usd float64
+	for _, n := range nodes {
+		if s := n.Status.GetObjectStore(); s != nil {
+			store, usd = s, usd+s.RequestUsd
+			needed, fetched, requests, failed = needed+s.NeededBytes, fetched+s.FetchedBytes, requests+s.Requests, failed+s.Errors
+		}
+	}
+	if store == nil {
+		return
+	}
+	fmt.Fprintf(t, "object store\t%s\n\t%s\n\t%s, %s failed", store.Url, storedSummary(store), cli.Plural(requests, "request"), cli.Count(failed))
+	if needed > 0 {
+		fmt.Fprintf(t, ", %d %% of reads from the cache", 100*(needed-min(fetched, needed))/needed)
+	}
+	fmt.Fprintf(t, "\n\tabout $%.2f per month at the prices of Amazon S3\n", store.StorageUsd+usd)
+}
+
+// openStore opens the object store at a URL. Its errors don't repeat the URL, which may contain a secret by mistake.
+func openStore(address string) (objects.Store, error) {
+	u, err := url.Parse(address)
+	var store objects.Store
+	switch {
+	case err == nil && (u.Scheme == "s3" || u.Scheme == "gs"):
+		store, err = s3.Open(u)
+	case err == nil && *u == (url.URL{Scheme: "file", Path: u.Path, RawPath: u.RawPath}) && filepath.IsAbs(u.Path):
+		if info, failed := os.Stat(u.Path); failed != nil || !info.IsDir() {
+			err = fmt.Errorf("%s is not a directory: create it, or mount its file system", u.Path)
+		}
+		store = objects.Dir{FS: disk.OS(u.Path), URL: address}
+	default:
+		err = errors.New("want s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or file:///DIRECTORY")
+	}
+	if err != nil {
+		return nil, cli.Usagef("object store: %w", err)
+	}
+	return store, nil
+}
+
+// addStoreFlags adds the flags for the object store to chorale serve. Call the result after the flags are parsed.
+func addStoreFlags(cmd *cobra.Command, c *node.Config) (open func() error) {
+	f := cmd.Flags()
+	address := f.String("object-store", "", "copy old files to this `URL`: s3://, gs:// or file://")
+	f.Var((*localHistory)(&c.LocalHistory), "local-history", "keep this much on disk, such as 500GiB or 30d")
+	f.Var((*cli.Size)(&c.ObjectCacheBytes), "object-cache-size", "disk space for caching the object store")
+	f.Var(cli.PositiveDuration(&c.DeleteObjectsAfter), "keep-old-objects", "keep the object of a deleted file this long")
+	return func() (err error) {
+		if *address != "" {
+			c.ObjectStore, err = openStore(*address)
+		}
+		return err
+	}
+}
+
+// localHistory is the value of --local-history.
+type localHistory files.LocalHistory
+
+func (l *localHistory) Set(s string) error {
+	var size cli.Size
+	var age time.Duration
+	if s != "all" && (size.Set(s) != nil || size == 0) && cli.PositiveDuration(&age).Set(s) != nil {
+		return errors.New("want a size such as 500GiB, an age such as 30d, or all")
+	}
+	*l = localHistory{Bytes: int64(size), Age: age}
+	return nil
+}
+
+func (l *localHistory) String() string {
+	switch {
+	case l.Bytes > 0:
+		return cli.Bytes(uint64(l.Bytes))
+	case l.Age > 0:
+		return cli.DurationString(l.Age)
+	}
+	return "all"
+}
+
+func (l *localHistory) Type() string { return "limit" }

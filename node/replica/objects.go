@@ -1,0 +1,54 @@
+package replica
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"chorale/compactor"
+	"chorale/node/files"
+	"chorale/raftfsm"
+	"chorale/segments"
+)
+
+func (r *Replica) storeOptions() files.StoreOptions {
+	return files.StoreOptions{
+		Client: r.cold, Local: r.settings.LocalHistory, DeleteAfter: r.settings.DeleteObjectsAfter, ListEvery: r.settings.ListObjectsEvery,
+		Cluster: func() string { return fmt.Sprintf("%x", r.Cluster()) },
+		Clock:   func() (now, uptime int64) { c := r.clock.Now(); return c.Time, c.Uptime },
+	}
+}
+
+// uploadFiles runs on the leader; see files.Keeper.Upload.
+func (r *Replica) uploadFiles(ctx context.Context) {
+	r.files.Upload(ctx, files.Leader{Settled: r.settled, Commit: func(ctx context.Context, e segments.StoreEdit) error {
+		result, err := r.put(ctx, raftfsm.Encode(e))
+		return cmp.Or(err, result.Err)
+	}})
+}
+
+// settled returns the files that compaction has finished with.
+func (r *Replica) settled(m segments.Manifest) (out []segments.FileMeta) {
+	limits := r.fsm.View().Retention
+	settled := compactor.Settled(compactor.Ranges(m), r.settings.Compaction.Within(limits.Bytes, limits.Age))
+	for i, x := range m.Ranges() {
+		if settled[i] || !r.settings.Compact {
+			out = append(out, x.Files...)
+		}
+	}
+	return out
+}
+
+// Inventory compares the object store with the manifest; see files.Keeper.Inventory.
+func (r *Replica) Inventory(ctx context.Context, deleteOrphans bool) (files.Inventory, error) {
+	return r.files.Inventory(ctx, deleteOrphans)
+}
+
+// EstimateRequests returns about how long a reader waits for so many requests to the object store.
+func (r *Replica) EstimateRequests(n uint64) time.Duration {
+	if r.cold == nil {
+		return 0
+	}
+	return r.cold.Estimate(n)
+}

@@ -1,0 +1,254 @@
+package replica
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"chorale/disk"
+	"chorale/node/files"
+	"chorale/objects"
+	"chorale/objects/faulty"
+	"chorale/retention"
+	"chorale/segments"
+)
+
+func newBucket() *faulty.Store {
+	return &faulty.Store{Store: objects.Dir{FS: disk.NewMem(1), URL: "file:///bucket"}}
+}
+
+// tiering merges each two segments once, and keeps no settled file on the disk.
+func tiering(s *Settings) {
+	compacting(s)
+	s.TipBytes, s.CompactRate, s.Compaction.LargeBytes = 8<<10, 64<<20, 600
+	s.LocalHistory, s.DeleteObjectsAfter, s.ListObjectsEvery = files.LocalHistory{Bytes: 1}, time.Minute, 20*time.Second
+}
+
+// restartWith restarts a node with another object store and policy.
+func (n *testNode) restartWith(store objects.Store, local files.LocalHistory) {
+	n.c.t.Helper()
+	if err := n.stop(); err != nil {
+		n.c.t.Fatal(err)
+	}
+	n.objects, n.settings.LocalHistory = store, local
+	n.start()
+	n.c.until("the node is ready", func() bool { return n.replica.NotReady() == "" })
+}
+
+// useStore restarts one node after the other with a store, and publishes in between.
+func (c *cluster) useStore(store objects.Store) {
+	for _, n := range c.nodes {
+		c.traffic(c.leader(), 3)
+		n.restartWith(store, n.settings.LocalHistory)
+	}
+}
+
+// evicted waits until all settled files are in the store, and the nodes have only the other files.
+func (c *cluster) evicted(nodes ...*testNode) {
+	c.t.Helper()
+	for _, n := range nodes {
+		c.until(string(n.id)+" has evicted its old files", func() bool {
+			m := n.replica.history.Manifest()
+			job, _ := n.replica.fsm.Job()
+			stored := len(m.Store.Objects)
+			return job.Index == 0 && stored > 0 && stored == len(n.replica.settled(m)) && len(n.folder()) == len(m.Files)-stored
+		})
+	}
+}
+
+func keysOf(t *testing.T, s *faulty.Store) []string {
+	sizes, err := s.Store.List(context.Background(), ".")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return slices.Sorted(maps.Keys(sizes))
+}
+
+// tryRead is like read, but returns the messages before an error together with the error.
+func (n *testNode) tryRead() (seqs uint64, err error) {
+	s, err := n.replica.Subscribe(context.Background(), SubscribeRequest{Filters: []string{"**"}, UntilTip: true})
+	if err != nil {
+		return 0, err
+	}
+	defer s.Close()
+	for err == nil {
+		_, _, err = s.Next(context.Background(), nil, 4<<10)
+	}
+	if errors.Is(err, io.EOF) {
+		err = nil
+	}
+	return s.Position(), err
+}
+
+// TestToTheStoreAndBack gives a running cluster a store, and then takes it away again.
+func TestToTheStoreAndBack(t *testing.T) {
+	inBubble(t, 3, tiering, func(c *cluster) {
+		store := newBucket()
+		c.traffic(c.leader(), 4)
+		before := c.sameEverywhere()
+		c.useStore(store)
+		c.evicted(c.nodes...)
+		if got := c.sameEverywhere(); !slices.Equal(got[:len(before)], before) {
+			t.Error("the messages have changed")
+		}
+		if got, want := len(keysOf(t, store)), len(c.leader().replica.history.Manifest().Store.Objects); got != want {
+			t.Errorf("%d objects for %d files", got, want)
+		}
+		c.nodes[0].restartWith(nil, files.LocalHistory{}) // copies the files through the other nodes
+		for _, n := range c.nodes[1:] {
+			n.restartWith(store, files.LocalHistory{})
+			c.traffic(c.leader(), 1)
+		}
+		c.settled()
+		store.Set(faulty.Unreachable)
+		c.useStore(nil)
+		c.settled()
+		c.sameEverywhere()
+	})
+}
+
+// TestStoreFaults checks for each fault that no node deletes a file that the store can't supply, that nothing wrong is served, and
+// that the cluster catches up afterwards.
+func TestStoreFaults(t *testing.T) {
+	readable := []faulty.Fault{faulty.Slow, faulty.Full, faulty.Forgetful, faulty.Garbling}
+	for _, fault := range faulty.Faults {
+		t.Run(string(fault), func(t *testing.T) {
+			inBubble(t, 1, tiering, func(c *cluster) {
+				store, n := newBucket(), c.nodes[0]
+				c.traffic(n, 4)
+				c.useStore(store)
+				c.evicted(n)
+				want := c.sameEverywhere()
+				store.Set(fault)
+				n.restartWith(store, n.settings.LocalHistory) // empties the caches
+				stored := n.replica.Status().History.ColdBytes
+				c.traffic(c.leader(), 6)
+				pass(30 * time.Second)
+				if s := n.replica.Status(); fault != faulty.Slow && fault != faulty.Throttling && fault != faulty.Garbling { // these succeed in the end
+					if s.History.ColdBytes != stored || !strings.Contains(fmt.Sprint(s.Store.Problems), "since 2000-01-01T") || s.Backlog > 0 {
+						t.Errorf("%d bytes are cold, before %d; backlog %d; problems: %q", s.History.ColdBytes, stored, s.Backlog, s.Store.Problems)
+					}
+				}
+				if fault != faulty.Throttling && len(n.read(uint64(len(want)), "**")) != 120 {
+					t.Error("new messages are missing")
+				}
+				_, err := n.tryRead()
+				switch text := fmt.Sprint(err); {
+				case slices.Contains(readable, fault) && err != nil:
+					t.Error(err)
+				case slices.Contains(readable, fault), fault == faulty.Throttling && err == nil:
+				case !errors.Is(err, segments.ErrNotHere) || !strings.Contains(text, "are in the object store") || !strings.Contains(text, "since 2000-01-01T"):
+					t.Errorf("got %v", err)
+				}
+				store.Set(faulty.None)
+				pass(3 * time.Minute)
+				c.evicted(n)
+				if got := c.sameEverywhere(); !slices.Equal(got[:len(want)], want) {
+					t.Error("the messages have changed")
+				}
+				if problems := n.replica.Status().Store.Problems; len(problems) > 0 {
+					t.Error(problems)
+				}
+			})
+		})
+	}
+}
+
+// TestObjectsChangeAfterUpload loses and damages objects while the nodes still have the files.
+func TestObjectsChangeAfterUpload(t *testing.T) {
+	inBubble(t, 1, func(s *Settings) { tiering(s); s.LocalHistory = files.LocalHistory{Age: time.Hour} }, func(c *cluster) {
+		store, n := newBucket(), c.nodes[0]
+		c.traffic(n, 3)
+		c.useStore(store)
+		pass(time.Minute)
+		want, keys := c.sameEverywhere(), keysOf(t, store)
+		sizes, _ := store.List(context.Background(), ".")
+		if err := errors.Join(store.Delete(context.Background(), keys[0]), store.Put(context.Background(), keys[1], bytes.NewReader(make([]byte, sizes[keys[1]])), sizes[keys[1]])); err != nil {
+			t.Fatal(err)
+		}
+		pass(time.Minute)
+		if got := keysOf(t, store); !slices.Equal(got, keys) || n.replica.Status().History.ColdBytes > 0 {
+			t.Errorf("the store has %q, want %q; %d bytes are cold", got, keys, n.replica.Status().History.ColdBytes)
+		}
+		pass(time.Hour)
+		c.evicted(n)
+		n.restartWith(store, files.LocalHistory{}) // copies the files back from the store
+		c.settled()
+		if !slices.Equal(c.sameEverywhere(), want) {
+			t.Error("the messages have changed")
+		}
+	})
+}
+
+// TestWrongBucket gives one node a store in which it can neither find nor put the objects.
+func TestWrongBucket(t *testing.T) {
+	inBubble(t, 3, tiering, func(c *cluster) {
+		store, wrong := newBucket(), newBucket()
+		wrong.Set(faulty.Full)
+		c.useStore(store)
+		odd := c.follower()
+		odd.restartWith(wrong, odd.settings.LocalHistory)
+		before := odd.folder()
+		c.traffic(c.leader(), 6)
+		c.evicted(c.leader())
+		pass(time.Minute)
+		if s := odd.replica.Status(); len(odd.folder()) < len(before)+3 || len(s.Store.Problems) == 0 {
+			t.Errorf("it has %q, before %q; problems: %q", odd.folder(), before, s.Store.Problems)
+		}
+	})
+}
+
+// TestObjectsAreDeletedLate checks that retention deletes objects only after the delay, even if the leader changes. It also rewrites
+// cold ranges, and checks that only orphans of this cluster are cleaned up.
+func TestObjectsAreDeletedLate(t *testing.T) {
+	inBubble(t, 3, tiering, func(c *cluster) {
+		store := newBucket()
+		c.useStore(store)
+		c.evicted(c.nodes...)
+		before := keysOf(t, store)
+		own, name, _ := strings.Cut(before[0], "/")
+		name = name[:strings.LastIndex(name, ".")]
+		orphan := own + "/1-2-ff.seg.0"
+		others := []string{strings.Repeat("f", 32) + "/" + name + ".0", own + "/" + name + ".999999", own + "/notes"}
+		for _, key := range append(others, orphan) {
+			if err := store.Put(context.Background(), key, strings.NewReader("x"), 1); err != nil {
+				t.Fatal(err)
+			}
+		}
+		c.rule(retention.Rule{Filter: "part0/**", Age: int64(time.Second)}, retention.Rule{Filter: "part1/topic1", Age: int64(time.Second)})
+		c.until("objects are retired", func() bool { return c.leader().replica.Status().Store.RetiredBytes > 0 })
+		old := c.leader()
+		old.restartWith(store, old.settings.LocalHistory)
+		x, err := c.follower().replica.Inventory(context.Background(), true)
+		if err != nil || len(x.Lost) > 0 || x.Orphans[orphan] != 1 || len(x.Foreign) != 1 {
+			t.Errorf("got %+v, %v", x, err)
+		}
+		pass(45 * time.Second)
+		for _, key := range slices.Concat(before, others) {
+			if keys := keysOf(t, store); !slices.Contains(keys, key) || slices.Contains(keys, orphan) {
+				t.Fatalf("the store has %q, want %s and not %s", keys, key, orphan)
+			}
+		}
+		want := len(c.leader().read(0, "part1/topic3"))
+		pass(5 * time.Minute)
+		if _, err := c.leader().replica.Inventory(context.Background(), true); err != nil {
+			t.Fatal(err)
+		}
+		for _, o := range c.leader().replica.history.Manifest().Store.Objects {
+			others = append(others, o.Key)
+		}
+		if slices.Sort(others); !slices.Equal(keysOf(t, store), others) {
+			t.Errorf("the store has %q, want %q", keysOf(t, store), others)
+		}
+		if got := len(c.follower().read(0, "part1/topic3")); got != want || want != 18 {
+			t.Errorf("%d messages are left of %d", got, want)
+		}
+	})
+}
