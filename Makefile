@@ -121,6 +121,14 @@ bench: ## run the Go benchmarks; docs/benchmarks.md has the others
 compare: build ## run the same workload on Chorale and NATS JetStream; ARGS='-scenarios publish -rounds 1'
 	cd bench/compare && $(GO) run . -chorale $(CURDIR)/bin/chorale -report $(CURDIR)/bin/compare.html $(ARGS)
 
+# The S3 server is installed outside the module, so that Chorale doesn't depend on it.
+bin/versitygw:
+	GOBIN=$(CURDIR)/bin $(GO) install github.com/versity/versitygw/cmd/versitygw@v1.8.0
+
+.PHONY: objects
+objects: build bin/versitygw ## move 4 GiB to a real S3 server, and measure reads; ARGS='-history 102400 -local 5120'
+	$(GO) test -count=1 -timeout 3h -v ./bench/objectstore -chorale $(CURDIR)/bin/chorale -versitygw $(CURDIR)/bin/versitygw $(ARGS)
+
 # By default, Go spends up to a minute minimizing each new input, hence -fuzzminimizetime.
 .PHONY: fuzz
 fuzz: ## run every fuzz target for FUZZTIME=2m

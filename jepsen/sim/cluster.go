@@ -26,6 +26,8 @@ import (
 	"chorale/node/raftlog/wal"
 	"chorale/node/replica"
 	"chorale/node/rpc"
+	"chorale/objects"
+	"chorale/objects/faulty"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 
@@ -43,6 +45,7 @@ type cluster struct {
 	net      *wire.Network
 	clients  *wire.Host
 	machines []*machine
+	store    *faulty.Store // only used if plan.stored is set
 	rec      history.Recorder
 	ledger   *ledger.Ledger
 	begin    time.Time
@@ -119,6 +122,7 @@ func newCluster(o Options) *cluster {
 		ledger: ledger.New(nodes), log: log.New(io.Discard, "", 0), known: map[string]uint64{}, seen: map[string]bool{},
 	}
 	c.clients = c.net.Clients()
+	c.store = &faulty.Store{Store: objects.Dir{FS: disk.NewMem(o.Seed), URL: "file:///objects"}}
 	c.failFast = o.FailFast
 	if o.Log != nil {
 		c.log.SetOutput(o.Log)
@@ -255,9 +259,10 @@ func (m *machine) boot() (*process, error) {
 		settings.Run = m.began().Run()
 	}
 	settings.Features, settings.Cluster = m.version(), m.c.id
+	store := m.useStore(&settings)
 	p.replica, err = replica.Open(settings, replica.Environment{
 		Files: drive, Logs: log, Committed: log.Committed, CommitIndex: log.CommitIndex(), Stable: log, Snapshots: snapshots,
-		Transport: transport{p.transport, m.c}, Peers: fetcher{p.peers, m.c}, Log: logger,
+		Transport: transport{p.transport, m.c}, Peers: fetcher{p.peers, m.c}, Log: logger, Objects: store,
 		Wall: func() time.Time { return time.Now().Add(time.Duration(m.ahead.Load())) },
 	})
 	if err == nil && m.incarnation.Load() == 1 {

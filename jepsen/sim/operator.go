@@ -113,7 +113,7 @@ func (o *operator) replace(ctx context.Context, m *machine) {
 	m.crash(true)
 	m.disk.Wipe()
 	// Install the newest version, because the feature level may rise before the node is a member again.
-	m.features.Store(uint32(nextVersion))
+	m.features.Store(uint32(m.c.plan.latest))
 	m.bootNow()
 	m.held.Store(false)
 	<-m.starting

@@ -50,7 +50,9 @@ type plan struct {
 	ruled                     bool                 // the retention of subtrees changes now and then
 	forgetEvery               time.Duration        // see replica.Settings
 	earliest                  raftfsm.FeatureLevel // feature level of the version that the machines start with
+	latest                    raftfsm.FeatureLevel // feature level of the version that they can be upgraded to
 	clocks                    clocks
+	stored                    bool // old files move to an object store
 }
 
 // clocks says which machines can get a wrong clock during a run.
@@ -101,8 +103,9 @@ func newPlan(rng *rand.Rand) plan {
 		ruled:        rng.IntN(2) == 0,
 		clocks:       pick(rng, noClock, oneClock, anyClock),
 		earliest:     pick(rng, nextVersion, nextVersion, raftfsm.NewestFeatures()),
+		latest:       nextVersion,
 		forgetEvery:  pick(rng, time.Millisecond, time.Millisecond, 2*time.Second, time.Hour),
-	}
+	}.withStore(rng)
 }
 
 // settings returns a node's settings. The sizes are tiny, so that messages constantly move from memory to files. Raft keeps

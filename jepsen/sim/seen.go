@@ -22,6 +22,8 @@ var events = []string{
 	"a file without remaining messages was deleted", "a range was rewritten in place",
 	"a forgotten topic was used again", "a reader was told of forgotten topics",
 	"a program continued after a crash",
+	"a node read files that only the object store had", "a request to the object store failed", "an orphan was deleted from the object store",
+	"a backup was restored from the object store",
 	"the clock of a leader became wrong", "timestamps went backwards",
 }
 

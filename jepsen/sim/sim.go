@@ -61,6 +61,7 @@ func Run(o Options) Report {
 			c.findings = append(c.findings, findings...)
 		}
 	}
+	c.restoreFromStore(longest(streams))
 	c.compareFiles()
 	c.checkFeatures()
 	var applied, oldest uint64
@@ -71,6 +72,7 @@ func Run(o Options) Report {
 			applied, oldest = max(applied, s.Applied), max(oldest, s.History.Oldest)
 			views = append(views, s.View)
 			c.sawIf(s.History.Merged > 0, "segments became stores")
+			c.lookAtStore(s)
 			c.lookAtFiles(segments.Manifest{Files: p.replica.Files()})
 			c.sawIf(s.WarmUp.Done > 0, "a tip was filled from the history")
 		}
@@ -139,6 +141,7 @@ func (c *cluster) storm() {
 		clients.Go(func() { c.probe(ctx, i) })
 	}
 	harm.Go(func() { (&nemesis{c, c.rng("nemesis", 0)}).run(ctx) })
+	harm.Go(func() { c.harmStore(ctx) })
 	if c.plan.replaced {
 		c.operating.Go(func() { (&operator{c, c.rng("operator", 0)}).run(ctx) })
 	}
@@ -231,12 +234,12 @@ func (c *cluster) difference() string {
 			return err.Error()
 		}
 		for _, name := range slices.Sorted(maps.Keys(first)) {
-			if b, ok := other[name]; (!ok || !bytes.Equal(b, first[name])) && !c.isDamaged(name) {
+			if b, ok := other[name]; (!ok && !c.isStored(name) || ok && !bytes.Equal(b, first[name])) && !c.isDamaged(name) {
 				return fmt.Sprintf("file %s differs between %s (%d bytes) and %s (%d bytes)", name, c.machines[0].name, len(first[name]), m.name, len(b))
 			}
 		}
 		for _, name := range slices.Sorted(maps.Keys(other)) {
-			if _, ok := first[name]; !ok && !c.isDamaged(name) {
+			if _, ok := first[name]; !ok && !c.isDamaged(name) && !c.isStored(name) {
 				return fmt.Sprintf("%s is on %s and not on %s", name, m.name, c.machines[0].name)
 			}
 		}

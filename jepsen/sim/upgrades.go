@@ -16,8 +16,8 @@ func (m *machine) version() raftfsm.FeatureLevel {
 	version := raftfsm.FeatureLevel(m.features.Load())
 	if version == 0 {
 		version = m.c.plan.earliest
-	} else if version < nextVersion && m.c.rng("upgrade", m.starts*nodes+m.index).IntN(2) == 0 {
-		version = nextVersion
+	} else if version < m.c.plan.latest && m.c.rng("upgrade", m.starts*nodes+m.index).IntN(2) == 0 {
+		version = m.c.plan.latest
 		m.c.note("%s is upgraded", m.name)
 		m.c.saw("a machine was upgraded")
 	}
