@@ -293,9 +293,11 @@ func (r *run) outage(n *procs.Node) {
 	r.proxy.down.Store(true)
 	ctx, cancel := context.WithTimeout(r.Context(), 15*time.Second)
 	defer cancel()
-	out, _ := exec.CommandContext(ctx, *chorale, "explain", "app/s60/**", "--addr", n.API).CombinedOutput()
+	var failed error
+	for _, failed = range r.dial(n).Explain(ctx, client.SubscribeOptions{Filters: []string{"app/s60/**"}}) {
+	}
 	problems := r.status(n).ObjectStore.Problems
-	if r.Logf("during an outage: %s%q", out, problems); len(problems) == 0 {
+	if r.Logf("during an outage: %v; %q", failed, problems); len(problems) == 0 {
 		r.Error("the node reports no problem")
 	}
 	r.proxy.down.Store(false)
