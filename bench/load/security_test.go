@@ -2,6 +2,7 @@ package load
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"math"
 	"math/rand/v2"
@@ -146,7 +147,7 @@ func BenchmarkNoisyTenant(b *testing.B) {
 	_, secret, err := c.CreateToken(ctx, "quiet/**")
 	quiet := newTenant(b, c, "quiet", sure(secret, err)).fill(b)
 	name, secret, err := c.CreateToken(ctx, "noisy/**")
-	noisy := newTenant(b, c, "noisy", sure(secret, err)).fill(b)
+	newTenant(b, c, "noisy", sure(secret, err)).fill(b)
 	operator := sure(procs.Dial(c.Nodes...))
 	defer operator.Close()
 	measure := func() (p99, recovery float64) {
@@ -160,7 +161,7 @@ func BenchmarkNoisyTenant(b *testing.B) {
 			for b.Loop() {
 				quiet.settle(b)
 				p99, recovery := measure()
-				stop := noisy.flood(b)
+				stop := flood(b, c, secret)
 				noisyP99, noisyRecovery := measure()
 				s.add("noisy-msg/s", stop())
 				s.add("alone-p99-ms", p99*1000)
@@ -172,19 +173,30 @@ func BenchmarkNoisyTenant(b *testing.B) {
 	}
 }
 
-// flood publishes and runs eight recoveries without a pause. stop returns the rate at which it has published.
-func (t tenant) flood(b *testing.B) (stop func() float64) {
+// flood publishes and runs eight recoveries without a pause. stop returns the rate at which it has published. The clients are
+// separate processes. In this one, they would delay the quiet tenant's goroutines.
+func flood(b *testing.B, c *procs.Cluster, token string) (stop func() float64) {
 	ctx, cancel := context.WithCancel(b.Context())
+	leader := sure(c.Leader(ctx))
 	var running sync.WaitGroup
-	var rate float64
-	running.Go(func() { rate = sure(t.publish(ctx, PublishOptions{Size: 128, For: time.Hour})).MessagesPerSecond })
+	var published []byte
+	running.Go(func() {
+		published, _ = c.Command(ctx, leader, token, "bench", "publish", "--topic", "noisy/new", "--for", "1h", "--json").Output()
+	})
 	running.Go(func() {
 		for ctx.Err() == nil {
-			if _, err := t.recover(ctx, 8); err != nil && ctx.Err() == nil {
-				b.Error(err)
+			out, err := c.Command(ctx, leader, token, "bench", "recover", "noisy/old/**", "--clients", "8").CombinedOutput()
+			if err != nil && ctx.Err() == nil {
+				b.Errorf("%v: %s", err, out)
 			}
 		}
 	})
 	<-time.After(time.Second) // until it is at full speed
-	return func() float64 { cancel(); running.Wait(); return rate }
+	return func() float64 {
+		cancel()
+		running.Wait()
+		var r Report
+		sure(0, json.Unmarshal(published, &r))
+		return r.MessagesPerSecond
+	}
 }

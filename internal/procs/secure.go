@@ -6,6 +6,8 @@ import (
 	"errors"
 	"io/fs"
 	"net"
+	"os"
+	"os/exec"
 	"path/filepath"
 	"time"
 
@@ -67,6 +69,13 @@ func (n *Node) securityFlags() []string {
 		return []string{"--insecure"}
 	}
 	return nil
+}
+
+// Command returns a chorale command that connects to a node of a secured cluster with a token. It is interrupted when ctx ends.
+func (c *Cluster) Command(ctx context.Context, n *Node, token string, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, c.binary, append(args, "--addr", n.API, "--tls-ca", c.Certs.Files(n.Name).CA, "--token", token)...)
+	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
+	return cmd
 }
 
 // CreateToken creates a token that administers the filters, and returns its name and its secret. It retries during elections.
