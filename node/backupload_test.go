@@ -41,13 +41,15 @@ func TestBackupUnderLoad(t *testing.T) {
 	defer from.Close()
 
 	var publishing sync.WaitGroup
-	stop := make(chan struct{})
+	// Each backup lets the publisher send a limited number of batches. Otherwise, on a busy machine, each backup could have
+	// more to copy than the one before.
+	stop, allowed := make(chan struct{}), make(chan struct{}, 50)
 	publishing.Go(func() {
 		for i := 0; ; i++ {
 			select {
 			case <-stop:
 				return
-			default:
+			case <-allowed:
 			}
 			var b message.Builder
 			for j := range 40 {
@@ -58,6 +60,9 @@ func TestBackupUnderLoad(t *testing.T) {
 	})
 	dir := filepath.Join(t.TempDir(), "b")
 	take := func() backup.Taken {
+		for len(allowed) < cap(allowed) {
+			allowed <- struct{}{}
+		}
 		took, err := backup.Take{To: disk.OS(dir), Source: from}.Run(t.Context())
 		if err != nil {
 			t.Fatal(err)
