@@ -599,7 +599,9 @@ type SubscriptionStatus struct {
 	Messages uint64  `protobuf:"varint,10,opt,name=messages,proto3" json:"messages,omitempty"`
 	Rate     float64 `protobuf:"fixed64,11,opt,name=rate,proto3" json:"rate,omitempty"`
 	// When the lag will be 0 at the current pace. 0 if the lag isn't shrinking.
-	LeftNanos     int64 `protobuf:"varint,12,opt,name=left_nanos,json=leftNanos,proto3" json:"left_nanos,omitempty"`
+	LeftNanos int64 `protobuf:"varint,12,opt,name=left_nanos,json=leftNanos,proto3" json:"left_nanos,omitempty"`
+	// For how long the position hasn't moved, in steps of five seconds. 0 unless the subscription is behind.
+	StuckNanos    int64 `protobuf:"varint,13,opt,name=stuck_nanos,json=stuckNanos,proto3" json:"stuck_nanos,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -718,6 +720,13 @@ func (x *SubscriptionStatus) GetLeftNanos() int64 {
 	return 0
 }
 
+func (x *SubscriptionStatus) GetStuckNanos() int64 {
+	if x != nil {
+		return x.StuckNanos
+	}
+	return 0
+}
+
 type BrowseTopicsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The top of the subtree, such as a/b. Empty for the root.
@@ -798,7 +807,7 @@ type BrowseTopicsResponse struct {
 	EntryCount uint64    `protobuf:"varint,3,opt,name=entry_count,json=entryCount,proto3" json:"entry_count,omitempty"`
 	// The five topics, at any depth, with the highest byte_rate.
 	Fastest []*Branch `protobuf:"bytes,4,rep,name=fastest,proto3" json:"fastest,omitempty"`
-	// The rates are averages over this time: a minute, or less if the stream is busy.
+	// The rates are averages over this time: ten seconds, or less if the stream is busy.
 	WindowNanos   int64 `protobuf:"varint,5,opt,name=window_nanos,json=windowNanos,proto3" json:"window_nanos,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1092,7 +1101,7 @@ const file_console_proto_rawDesc = "" +
 	"\rsubscriptions\x18\x01 \x03(\v2\x1e.chorale.v1.SubscriptionStatusR\rsubscriptions\x12\x14\n" +
 	"\x05total\x18\x02 \x01(\x04R\x05total\x12\x16\n" +
 	"\x06behind\x18\x03 \x01(\x04R\x06behind\x12!\n" +
-	"\fsilent_nodes\x18\x04 \x03(\tR\vsilentNodes\"\xc6\x03\n" +
+	"\fsilent_nodes\x18\x04 \x03(\tR\vsilentNodes\"\xe7\x03\n" +
 	"\x12SubscriptionStatus\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x12\x18\n" +
@@ -1107,7 +1116,9 @@ const file_console_proto_rawDesc = "" +
 	" \x01(\x04R\bmessages\x12\x12\n" +
 	"\x04rate\x18\v \x01(\x01R\x04rate\x12\x1d\n" +
 	"\n" +
-	"left_nanos\x18\f \x01(\x03R\tleftNanos\"I\n" +
+	"left_nanos\x18\f \x01(\x03R\tleftNanos\x12\x1f\n" +
+	"\vstuck_nanos\x18\r \x01(\x03R\n" +
+	"stuckNanos\"I\n" +
 	"\bActivity\x12\b\n" +
 	"\x04IDLE\x10\x00\x12\r\n" +
 	"\tTHROTTLED\x10\x01\x12\n" +

@@ -30,6 +30,8 @@ type Health struct {
 	// Voters lists the voters in the newest configuration in the node's Raft log, sorted.
 	Voters  []raft.ServerID
 	Applied uint64
+	// LastSeq is the newest seq that the node has applied.
+	LastSeq uint64
 	// Ends is true if the node is shutting down.
 	Ends bool
 

@@ -102,6 +102,26 @@ func TestSubscriptions(t *testing.T) {
 	}
 }
 
+func TestStuckTime(t *testing.T) {
+	var all Subscriptions
+	s := &Subscription{Opened: epoch}
+	s.Begin(api.SubscriptionStatus_SENDING)
+	all.Add(s, 100_000)
+	for i, step := range []struct {
+		position uint64
+		want     time.Duration
+	}{{7, 0}, {7, Interval}, {7, 2 * Interval}, {8, 0}, {8, Interval}} {
+		s.Sent(0, step.position)
+		all.Measure(epoch.Add(time.Duration(i+1)*Interval), 100_000)
+		if got := time.Duration(s.status(100_000).StuckNanos); got != step.want {
+			t.Errorf("step %d: stuck for %v, want %v", i, got, step.want)
+		}
+	}
+	if s.Sent(1, 9); s.status(100_000).StuckNanos != 0 {
+		t.Error("it has moved since the last measurement, but is still stuck")
+	}
+}
+
 // topicSlice implements Topics. A topic without a name doesn't exist.
 type topicSlice []replica.Topic
 

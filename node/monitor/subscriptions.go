@@ -38,8 +38,8 @@ type Subscription struct {
 type pace struct {
 	time                    time.Time
 	position, end, messages uint64
-	rate, gain              float64 // messages sent per second, and by how much the lag shrinks per second
-	stuck                   bool
+	rate, gain              float64       // messages sent per second, and by how much the lag shrinks per second
+	stuck                   time.Duration // for how long the position has stayed before the end
 }
 
 // Begin records what the node does next for the subscription, and returns the previous activity.
@@ -63,7 +63,9 @@ func (s *Subscription) measure(now time.Time, streamEnd uint64) {
 	if seconds := now.Sub(old.time).Seconds(); seconds > 0 && !old.time.IsZero() {
 		p.rate = float64(p.messages-old.messages) / seconds
 		p.gain = (float64(p.position-old.position) - float64(p.end-old.end)) / seconds
-		p.stuck = p.position < old.end && p.position == old.position
+		if p.position < old.end && p.position == old.position {
+			p.stuck = old.stuck + now.Sub(old.time)
+		}
 	}
 	s.pace = p
 }
@@ -77,8 +79,12 @@ func (s *Subscription) status(streamEnd uint64) *api.SubscriptionStatus {
 	}
 	// The position of an idle subscription trails the stream, because messages of other topics don't wake it.
 	lag := max(s.end(streamEnd), out.Position) - out.Position
-	if out.Activity != api.SubscriptionStatus_IDLE && (lag > behindLag || s.pace.stuck && out.Position == s.pace.position) {
-		out.Lag = lag
+	var stuck time.Duration
+	if out.Position == s.pace.position {
+		stuck = s.pace.stuck
+	}
+	if out.Activity != api.SubscriptionStatus_IDLE && (lag > behindLag || stuck > 0) {
+		out.Lag, out.StuckNanos = lag, int64(stuck)
 	}
 	if s.pace.gain >= 1 {
 		out.LeftNanos = int64(min(float64(out.Lag)/s.pace.gain*1e9, 1<<62))

@@ -17,8 +17,9 @@ import (
 )
 
 const (
-	// Rates are measured on the newest messages, within all three limits.
-	rateWindow, rateMessages, rateBytes = time.Minute, 100_000, 16 << 20
+	// Rates are measured on the newest messages, within all three limits. The window is short, so that the rates agree with
+	// the newest sample of History soon after a burst.
+	rateWindow, rateMessages, rateBytes = 10 * time.Second, 100_000, 16 << 20
 	fastestTopics                       = 5
 )
 

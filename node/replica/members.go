@@ -64,7 +64,7 @@ func (r *Replica) Health() voters.Health {
 	h := voters.Health{
 		Incarnation: r.settings.Incarnation, Run: r.settings.Run, Undurable: r.history.Undurable(), Job: built.Job, JobSum: built.Sum(),
 		Features: r.settings.Features, Version: r.settings.Version, Wall: r.clock.Wall(), Disk: r.space.Status(),
-		Ends: r.life.Err() != nil,
+		Ends: r.life.Err() != nil, LastSeq: r.tip.Head(),
 	}
 	for _, f := range r.history.Proposals() {
 		h.Built = append(h.Built, f.Hash)

@@ -177,7 +177,12 @@ func (s *Server) memberList(leader raft.ServerID) map[string]*api.Member {
 // addReports adds what the members have reported to this node, the leader.
 func (s *Server) addReports(list map[string]*api.Member) {
 	for id, r := range s.Replica.Voters().Reports() {
-		if m := list[string(id)]; m != nil && r.Fresh(time.Now()) {
+		m := list[string(id)]
+		if m == nil || r.Heard.IsZero() {
+			continue
+		}
+		m.HeardTime, m.LastSeq = r.Heard.UnixNano(), r.LastSeq
+		if r.Fresh(time.Now()) {
 			m.Heard, m.LogLag, m.MissingFiles, m.MissingBytes = true, r.Lag, uint64(r.MissingFiles), uint64(r.MissingBytes)
 			m.CaughtUp = !r.CaughtUpSince.IsZero()
 			m.Version = r.Version
