@@ -56,6 +56,8 @@ func TestConsole(t *testing.T) {
 	v.step(t, "backup", v.backup)
 	v.step(t, "team", v.team)
 	v.step(t, "causes", v.causes)
+	v.step(t, "stalled", v.stalled)
+	v.step(t, "absence", v.absence)
 	v.step(t, "members", v.members)
 }
 
@@ -73,6 +75,9 @@ func (v visit) topics(t *testing.T) {
 		return strings.HasPrefix(v.text(".ranking li"), "shop/video/frames")
 	})
 	v.audit("topics")
+	v.open("topics", "prefix", "shop") // a burst soon stops counting as growth
+	v.see(".tiles", "Growth, last 10 s 0 B/s")
+	v.open("topics") // the ranking no longer has topics of the sample, so only one link begins with npm-cli/
 	v.tabTo("npm-cli/")
 	v.press(input.Enter)
 	v.see(".tiles", "Messages "+grouped(v.npm))
@@ -132,14 +137,14 @@ func (v visit) recovery(t *testing.T) {
 	v.subscribeAs(t, v.Nodes[1], v.slowToken(t, "archive"), "**")
 
 	v.open("cluster")
-	v.see(".problems", "1 subscription is behind The subscription of token archive")
+	v.see(".problems", "1 subscription is behind The subscription of token archive...counting those of all topics")
 	v.audit("cluster")
 	v.click("1 subscription is behind")
 	v.see("tbody", "token archive...on n2...Behind Its read quota is used up...token billing...shop/orders/** Live")
 	v.fill("Filter", "npm-cli/**")
 	v.press(input.Enter)
 	v.see(".tiles", "Messages "+grouped(v.npm))
-	v.see(".sources", "Tip")
+	v.see(".sources", "Recent messages")
 	v.audit("recovery")
 	v.fill("Filter", "a/**/b")
 	v.click("Explain")
@@ -151,6 +156,7 @@ func (v visit) layout(t *testing.T) {
 	if *topicCount > 50_000 {
 		v.see("main", "compares the 50,000 largest of")
 	}
+	v.see("main", "This is a model...Where is the waste?")
 	v.useSplits("layout")
 	v.see(".card + .card .u-legend", "n1...×n2...×n3...×")
 }
@@ -359,17 +365,54 @@ func (v visit) causes(t *testing.T) {
 	}
 }
 
+// stalled has a client that doesn't read.
+func (v visit) stalled(t *testing.T) {
+	for range 40 { // more than the client's buffers hold
+		v.publish(t, "unread", strings.Repeat("x", 1<<19))
+	}
+	v.subscribeAs(t, v.Nodes[0], v.operator, "unread")
+	v.open("recovery", "filter", "unread", "search", "unread")
+	v.see("tbody", "Behind The client has read nothing for ...0/s falling behind")
+}
+
+// follower returns the index of n2 or n3, whichever the table of nodes shows first as a ready follower.
+func (v visit) follower() (index int) {
+	row := regexp.MustCompile(`n([23]) \S+ \S+ Ready Voter`)
+	v.until("a follower", func() bool {
+		match := row.FindStringSubmatch(v.text("tbody"))
+		if match != nil {
+			index = int(match[1][0] - '1')
+		}
+		return match != nil
+	})
+	return index
+}
+
+// absence answers: is this node lost for good? The page is opened after the node has gone silent.
+func (v visit) absence(t *testing.T) {
+	v.open("cluster")
+	i := v.follower()
+	id := fmt.Sprint("n", i+1)
+	must(t, v.Nodes[i].Signal(syscall.SIGSTOP))
+	defer v.Nodes[i].Signal(syscall.SIGCONT)
+	v.publish(t, "filler", "x")
+	v.open("cluster")
+	v.see("main", id+" ...paused...It was last seen ... ago, at message #...demote it...up to ...message")
+	if v.has(".problems", "at message #0") {
+		t.Errorf("the position is missing: %s", v.text(".problems"))
+	}
+	v.audit("cluster-paused")
+	v.click("Operate")
+	v.ask("Remove: "+id, id+" is down. It was last seen...demote it instead")
+	if v.MustHas("dialog .warn") {
+		t.Errorf("a warning about the right node: %s", v.text("dialog"))
+	}
+}
+
 // members answers: which node lags and why, and how do I remove a node safely?
 func (v visit) members(t *testing.T) {
 	v.open("cluster")
-	v.see("tbody", "n3 ...Ready")
-	must(t, v.Nodes[2].Signal(syscall.SIGSTOP))
-	v.publish(t, "filler", "x")
-	v.see("main", "n3 ...paused...It last answered...up to ...message")
-	v.audit("cluster-paused")
-	must(t, v.Nodes[2].Signal(syscall.SIGCONT))
 	v.see("tbody", "n1 ...Ready...n2 ...Ready...n3 ...Ready")
-
 	for range 40 { // makes the leader cut its log, so that a new node must copy files
 		v.publish(t, "filler", strings.Repeat("x", 1<<19))
 	}
@@ -383,6 +426,12 @@ func (v visit) members(t *testing.T) {
 	v.audit("cluster-lagging")
 
 	v.click("Operate")
+	must(t, n4.Signal(syscall.SIGSTOP))
+	v.ask("Remove: n2", "n2 is healthy, and n4 is down")
+	must(t, n4.Signal(syscall.SIGCONT))
+	v.see("dialog .notice.warn", "n2 is healthy")
+	v.audit("wrong-node")
+	v.click("Cancel")
 	v.ask("Remove: n4", "n4 leaves the cluster for good...3 of 3 voters would run")
 	v.fill("Type n4", "n4")
 	v.click("Remove")
@@ -390,9 +439,7 @@ func (v visit) members(t *testing.T) {
 	v.click("Close")
 	v.until("the removal", func() bool { return !strings.Contains(v.text("tbody"), "n4") })
 
-	follower := regexp.MustCompile(`(n[23]) \S+ Ready Voter`)
-	v.until("a follower", func() bool { return follower.MatchString(v.text("tbody")) })
-	id := follower.FindStringSubmatch(v.text("tbody"))[1]
+	id := fmt.Sprint("n", v.follower()+1)
 	v.click("Make leader: " + id)
 	v.click("Make leader")
 	v.see("dialog", id+" is the leader")
@@ -412,7 +459,7 @@ func (v visit) members(t *testing.T) {
 	v.see(".problems", "n3 was drained...One more failure stops the cluster")
 
 	must(t, v.Nodes[1].Kill())
-	v.see(".problems", "The cluster has no leader")
+	v.see(".problems", "The cluster has no leader...n2 ...It was last seen") // only the page remembers that
 	v.audit("cluster-broken")
 	must(t, v.Nodes[0].Kill())
 	v.see("[role=alert]", "This node doesn't answer")

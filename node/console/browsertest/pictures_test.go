@@ -47,7 +47,7 @@ func TestPictures(t *testing.T) {
 
 	c.subscribeAs(t, c.Nodes[1], c.slowToken(t, "archive"), "**")
 	v.open("recovery", "filter", "npm-cli/**")
-	v.see("main", "Tip...token archive...Behind")
+	v.see("main", "Recent messages...token archive...Behind")
 	v.setView(1400, "dark")
 	must(t, os.WriteFile(filepath.Join(*pictures, "console-recovery.png"), v.MustScreenshotFullPage(), 0o644))
 }

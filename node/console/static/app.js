@@ -56,7 +56,7 @@ async function start() {
   }
   const signOut = () => remove("session").then(start, showSignIn);
   update(document.getElementById("caller"),
-    soft(caller.name || "All rights, no token"),
+    soft(caller.name || "Authentication off"),
     caller.name && !caller.certificate && h("button", { onclick: signOut }, "Sign out"));
   route();
 }

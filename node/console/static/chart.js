@@ -11,7 +11,7 @@ const darkTheme = matchMedia("(prefers-color-scheme: dark)");
 const palette = ["#4c7cf3", "#d9730d", "#12a17c", "#c255c9", "#d6455d", "#8a8f1f", "#2a9bc4"];
 
 // watchCluster returns a function that loads the overview of the cluster, with the samples of the last hour. It asks only
-// for new samples, and remembers those of a node that stops answering. A node's field lastSeen has the time and the newest
+// for new samples, and remembers those of a node that stops answering. A node's field lastAnswer has the time and the newest
 // seq of its last answer, if there was one.
 export function watchCluster(signal) {
   const known = new Map(); // the samples of each node, by time
@@ -28,7 +28,7 @@ export function watchCluster(signal) {
       known.set(id, samples);
       node.samples = [...samples.values()];
       if (node.status) seen.set(id, { time: Date.now(), seq: node.status.last_seq });
-      node.lastSeen = seen.get(id);
+      node.lastAnswer = seen.get(id);
     }
     return cluster;
   };

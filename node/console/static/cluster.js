@@ -44,8 +44,8 @@ function totals(cluster) {
     ["Published", `${digits(samples.at(-1)?.publish_rate ?? 0)}/s`, median("ack")],
     ["Delivered", `${digits(sum(newest, (s) => s.delivery_rate))}/s`, `to ${plural(sum(newest, (s) => s.subscriptions), "subscription")}`],
     ["Messages", count(status.last_seq), status.last_seq > 0 && `newest ${ago(status.last_time)}`],
-    ["Topics", count(status.topics), `in ${plural(status.partitions, "partition")}`],
-    ["On each disk", bytes(status.history.bytes), `in ${plural(status.history.segments + status.history.stores, "data file")}`],
+    ["Topics", count(status.topics)],
+    ["On each disk", bytes(status.history.bytes), `compressed, in ${plural(status.history.segments + status.history.stores, "data file")}`],
   );
 }
 
@@ -57,12 +57,12 @@ function nodeTable(cluster) {
     return [messages && plural(messages, "message"), files && plural(files, "file")].filter(Boolean).join(", ") || "none";
   };
   return card("Nodes", null, table([
-    { title: "Node", cell: ({ member }) => [h("strong", member.node_id), " ", soft(member.node_id === cluster.node_id ? "this node" : member.http_address)] },
+    { title: "Node", cell: ({ member }) => [h("strong", member.node_id), " ", soft(member.node_id === cluster.node_id ? "this node" : member.http_address && `HTTP ${member.http_address}`)] },
     { title: "State", cell: (node) => stateBadge(cluster, node) },
     { title: "Role", cell: role },
     { title: "Lag", cell: (node) => (lagSince(cluster, node) > 0 ? `up to ${plural(lagSince(cluster, node), "message")}` : known(lacking)(node)) },
     { title: "Disk", cell: known(({ disk }) => gauge(1 - disk.free_bytes / (disk.total_bytes || 1), `${bytes(disk.free_bytes)} free`)) },
-    { title: "Tip (in memory)", cell: known(({ tip }) => gauge(tip.bytes / tip.capacity_bytes, `${bytes(tip.bytes)} of ${bytes(tip.capacity_bytes)}`)) },
+    { title: "Recent messages in memory", cell: known(({ tip }) => gauge(tip.bytes / tip.capacity_bytes, `${bytes(tip.bytes)} of ${bytes(tip.capacity_bytes)}`)) },
     { title: "Version", cell: (node) => node.status?.version || node.member.version || soft("unknown") },
   ], members(cluster)));
 }

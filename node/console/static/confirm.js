@@ -5,10 +5,11 @@ import { field, h, notice, textInput, update } from "./dom.js";
 
 // confirmChange shows the consequences of a change, and makes it if the user agrees.
 //
-// consequences() resolves to a list of sentences, or rejects if the change would be refused. run() makes the change and
-// resolves to a report. If the change can't be undone, the user must type the text in the field typed.
+// consequences() resolves to a list of sentences, or rejects if the change would be refused. Notices in the list go above
+// the sentences. run() makes the change and resolves to a report. If the change can't be undone, the user must type the text
+// in the field typed.
 export async function confirmChange({ title, action, consequences, run, typed }) {
-  const body = h("div", h("p.soft", "Checking…")), trouble = h("div");
+  const body = h("div.stack", h("p.soft", "Checking…")), trouble = h("div");
   const proof = typed && textInput("proof", "", "");
   const yes = h(typed ? "button.danger" : "button.primary", { disabled: true }, action);
   const no = h("button", { type: "button", autofocus: true, onclick: () => dialog.close() }, "Cancel");
@@ -33,8 +34,9 @@ export async function confirmChange({ title, action, consequences, run, typed })
   document.querySelector("main").append(dialog);
   dialog.showModal();
   try {
-    const sentences = (await consequences()).filter(Boolean);
-    body.replaceChildren(h("ul", sentences.map((text) => h("li", text))), proof ? field(`Type ${typed} to confirm`, proof) : "");
+    const all = (await consequences()).filter(Boolean);
+    const { notices = [], sentences } = Object.groupBy(all, (item) => (item.matches?.(".notice") ? "notices" : "sentences"));
+    body.replaceChildren(...notices, h("ul", sentences.map((text) => h("li", text))), proof ? field(`Type ${typed} to confirm`, proof) : "");
     yes.disabled = Boolean(proof);
     if (proof) proof.oninput = () => (yes.disabled = proof.value !== typed);
   } catch (error) {

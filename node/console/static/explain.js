@@ -8,7 +8,7 @@ const kinds = {
   stores: ["Stores", "Compacted files, split by topic"],
   segments: ["Segments", "Newer files, with all topics"],
   memory: ["Memory", "Waiting to be written to a file"],
-  tip: ["Tip", "The newest messages, in memory"],
+  tip: ["Recent messages", "Kept in memory, in the tip of the stream"],
 };
 
 // A group shows at most this many ranges and squares per range. Beyond that, each stands for several.
@@ -30,7 +30,7 @@ function summary({ messages, bytes: delivered, read_bytes, cached_bytes }, parts
     ["Messages", about(messages, count), messages.low !== messages.high && `between ${count(messages.low)} and ${count(messages.high)}`],
     ["To the client", about(delivered, bytes)],
     ["From disk", bytes(read_bytes), read_bytes > 0 && `${percent(cached_bytes / read_bytes)} of it is cached`],
-    ["Files read", `${count(sum(parts, (p) => p.files_read))} of ${count(files)}`],
+    files > 0 ? ["Files read", `${count(sum(parts, (p) => p.files_read))} of ${count(files)}`] : ["Files read", "None", parts.length > 0 && "All from memory"],
   );
 }
 

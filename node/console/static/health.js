@@ -17,8 +17,17 @@ export function lag(cluster, { member, status }) {
   return newestSeq(cluster) - status.last_seq;
 }
 
+// lastSeen returns the time and the newest seq of a node's last answer. A new leader doesn't know them, but the page may.
+const lastSeen = ({ member, lastAnswer }) => (member.heard_time ? { time: member.heard_time, seq: member.last_seq } : lastAnswer);
+
+// sighting says when a silent node last answered.
+export function sighting(node) {
+  const seen = lastSeen(node);
+  return seen ? `It was last seen ${ago(seen.time)}, at message #${seen.seq}.` : "It hasn't been seen since the last election, or since it joined.";
+}
+
 // lagSince returns how many messages were published since a silent node last answered, or 0 if that is unknown.
-export const lagSince = (cluster, { status, lastSeen }) => (status || !lastSeen ? 0 : newestSeq(cluster) - lastSeen.seq);
+export const lagSince = (cluster, node) => (node.status || !lastSeen(node) ? 0 : newestSeq(cluster) - lastSeen(node).seq);
 
 const newestSeq = (cluster) => Math.max(...cluster.nodes.map((node) => node.status?.last_seq ?? 0));
 
@@ -49,7 +58,8 @@ export function problems(cluster, subscriptions) {
   if (subscriptions.behind > 0) {
     const [worst] = subscriptions.subscriptions;
     all.push(problem("warn", `${plural(subscriptions.behind, "subscription")} ${subscriptions.behind > 1 ? "are" : "is"} behind`,
-      `The subscription of ${worst.client} (${worst.address}) to ${worst.filters[0]} lags by ${plural(worst.lag, "message")}.`, link("recovery")));
+      `The subscription of ${worst.client} (${worst.address}) to ${worst.filters[0]} lags by ${plural(worst.lag, "message")}, ` +
+      "counting those of all topics.", link("recovery")));
   }
   return all.sort((a, b) => (b.tone === "bad") - (a.tone === "bad"));
 }
@@ -79,9 +89,10 @@ function* nodeProblems(cluster, node) {
   }
 }
 
-function absence({ member: { node_id: id, gossip }, lastSeen }) {
-  const since = lastSeen ? `It last answered ${ago(lastSeen.time)}. ` : "";
-  const next = `${since}It falls behind until it is back. If it is lost for good, remove it.`;
+function absence(node) {
+  const { node_id: id, gossip, desired_role } = node.member;
+  const unsure = desired_role === "voter" ? " If you aren't sure, demote it: you can undo that." : "";
+  const next = `${sighting(node)} If it is lost for good, remove it.${unsure}`;
   const [title, cause] = {
     drained: ["was drained", "An operator stopped it for maintenance."],
     left: ["was stopped", "Its process was told to end."],

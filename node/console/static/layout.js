@@ -37,10 +37,12 @@ const omission = ({ topics, root, all_topics, all_bytes }) => topics === all_top
 
 function comparison(signal) {
   const element = h("div.stack", h("div.card", empty("Comparing the splits…")));
-  const caveat = h("p.about", `This is a model: it splits all history at once, with as many stores as the three-level split needs.
-    Compaction splits each range of the stream on its own, and readers skip most unwanted blocks within a store. Recovery shows real costs.`);
+  const caveat = notice("plain", h("strong", "This is a model, not the files on your disks."),
+    ` It splits all history at once, and gives the adaptive split as many stores as the three-level split needs. Real compaction splits each
+    range of the stream on its own, and chooses the number of stores by size. Readers also skip most unwanted blocks within a store.
+    “Data files” below shows the real number of files, and Recovery shows real costs.`);
   const load = () => get("layout", {}, signal).then(
-    (picture) => element.replaceChildren(omission(picture), splitsView(picture), caveat),
+    (picture) => element.replaceChildren(caveat, omission(picture), splitsView(picture)),
     (error) => (error.code === "TIMEOUT" ? load() : element.replaceChildren(failure(error)))); // the node goes on computing
   load();
   return element;

@@ -5,7 +5,7 @@ import { backupCard } from "./backup.js";
 import { confirmChange } from "./confirm.js";
 import { card, h, notice, soft, table } from "./dom.js";
 import { plural } from "./format.js";
-import { majority, members, role, stateBadge, voters } from "./health.js";
+import { majority, members, role, sighting, stateBadge, voters } from "./health.js";
 import { retentionCard } from "./retention.js";
 
 export function operatePage({ caller, signal }) {
@@ -17,7 +17,7 @@ export function operatePage({ caller, signal }) {
   };
   return [
     !caller.operator && notice("plain", "You can look, but changing members and taking backups need a token that administers **."),
-    card("Members", "Drain a node for maintenance, and remove it if it won't return. Each change shows its consequences first.",
+    card("Members", "Drain a node for maintenance. Demote it if it may be away for long, and remove it if it won't return. Each change shows its consequences first.",
       refreshing(signal, render),
       h("p.about", "To add a node, start it with an empty data directory and ", h("code", "--join"), ". It copies the data, and then it votes.")),
     retentionCard(caller, signal),
@@ -32,7 +32,7 @@ function memberTable(cluster, caller) {
     return h(change.permanent ? "button.risky" : "button", attributes, label);
   }));
   return table([
-    { title: "Node", cell: ({ member }) => [h("strong", member.node_id), " ", soft(member.api_address)] },
+    { title: "Node", cell: ({ member }) => [h("strong", member.node_id), " ", soft(member.api_address && `API ${member.api_address}`)] },
     { title: "State", cell: (node) => stateBadge(cluster, node) },
     { title: "Role", cell: role },
     { title: "Changes", kind: "actions", cell: buttons },
@@ -67,7 +67,11 @@ const changes = [
     name: (node) => (votes(node) ? "demote" : "promote"),
     applies: () => true,
     consequences: (cluster, id, node) => votes(node)
-      ? [`${id} becomes a read replica. It keeps all messages and serves clients, but it doesn't vote.`, tolerance(otherVoters(cluster, id))]
+      ? [
+        wrongNode(cluster, node),
+        `${id} becomes a read replica. It keeps all messages and serves clients, but it doesn't vote. You can promote it again.`,
+        tolerance(otherVoters(cluster, id)),
+      ]
       : [`${id} votes as soon as it has caught up.`, tolerance([...otherVoters(cluster, id), node])],
     report: (id) => `The role of ${id} is changing.`,
   },
@@ -80,7 +84,10 @@ const changes = [
       await post(`members/${id}`, { change: "remove", dry_run: true });
       const lacking = members(cluster).filter((other) => other.member.node_id !== id && other.status?.history.missing_files > 0);
       return [
-        `${id} leaves the cluster for good, and stops if it runs. It can only return as a new node, with an empty data directory.`,
+        wrongNode(cluster, node),
+        !node.status && `${id} is down. ${sighting(node)}`,
+        `${id} leaves the cluster for good, and is shut down. It can only return as a new node, with an empty data directory.`,
+        !node.status && votes(node) && "If it may return, demote it instead. Then it doesn't count as a voter, and you can undo that.",
         ...departure(cluster, id),
         tolerance(otherVoters(cluster, id)),
         node.status && votes(node) && otherVoters(cluster, id).length < 3 && "To replace it without that risk, add the new node first, and wait until it votes.",
@@ -98,12 +105,23 @@ function ask(change, node) {
     title: `${change.label(node)}: ${id}`,
     action: change.label(node),
     typed: change.permanent && id,
-    consequences: async () => change.consequences(await get("cluster"), id, node),
+    async consequences() {
+      const cluster = await get("cluster"), current = cluster.nodes.find((other) => other.member.node_id === id);
+      return change.consequences(cluster, id, { ...node, status: current?.status }); // the table may be a few seconds old
+    },
     run: () => post(`members/${id}`, { change: change.name(node) }).then(() => change.report(id)),
   });
 }
 
 const otherVoters = (cluster, id) => voters(cluster).filter((node) => node.member.node_id !== id);
+
+// wrongNode warns if a node runs while others are down, because the user may have meant one of those.
+function wrongNode(cluster, { member, status }) {
+  const down = members(cluster).filter((node) => !node.status).map((node) => node.member.node_id);
+  if (!status || down.length === 0) return null;
+  const others = `${new Intl.ListFormat("en").format(down)} ${down.length > 1 ? "are" : "is"} down`;
+  return notice("warn", h("strong", `${member.node_id} is ${status.not_ready ? "running" : "healthy"}, and ${others}`), " Check that you have chosen the right node.");
+}
 
 const departure = (cluster, id) => [
   id === cluster.leader_id && "It is the leader, so another voter takes over first.",

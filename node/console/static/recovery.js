@@ -10,8 +10,11 @@ const reasons = {
   throttled: "Its read quota is used up.",
   queued: "It waits for other recoveries.",
   reading: "The node is reading for it.",
-  sending: "The client or its network is slow.",
+  sending: "The node waits for the client or its network.",
 };
+
+const reason = ({ activity, stuck_seconds }) =>
+  activity === "sending" && stuck_seconds > 0 ? `The client has read nothing for ${duration(stuck_seconds)}.` : reasons[activity];
 
 export function recoveryPage({ parameters, caller, signal }) {
   const { filter, from = "first", search = "" } = parameters;
@@ -39,15 +42,15 @@ function subscriptionTable({ subscriptions, total, behind, silent_nodes }, searc
   ];
   return [
     h("p.about", `${count(total)} open, ${behind ? count(behind) : "none"} behind. `,
-      subscriptions.length < total && `The first ${subscriptions.length} are shown. `, "The lag counts the messages of all topics."),
+      subscriptions.length < total && `The first ${subscriptions.length} are shown. `, "The lag also counts messages that the filters don't match."),
     table([
       { title: "Client", cell: (s) => [line(h("strong", s.client)), soft(`${s.address} on ${s.node_id}, opened ${ago(s.open_time)}`)] },
       { title: "Filters", cell: filters },
-      { title: "State", cell: (s) => (s.lag ? [line(badge("warn", "Behind")), soft(reasons[s.activity])] : badge("good", "Live")) },
+      { title: "State", cell: (s) => (s.lag ? [line(badge("warn", "Behind")), soft(reason(s))] : badge("good", "Live")) },
       { title: "Position", kind: "number", cell: (s) => `#${s.position}` },
-      { title: "Lag", kind: "number", cell: (s) => (s.lag ? h("strong", count(s.lag)) : "none") },
+      { title: "Lag (all topics)", kind: "number", cell: (s) => (s.lag ? h("strong", count(s.lag)) : "none") },
       { title: "Rate", kind: "number", cell: (s) => `${digits(s.rate)}/s` },
-      { title: "Time left", kind: "number", cell: (s) => (!s.lag ? soft("–") : s.left_seconds ? duration(s.left_seconds) : "not gaining") },
+      { title: "Time left", kind: "number", cell: (s) => (!s.lag ? soft("–") : s.left_seconds ? duration(s.left_seconds) : "falling behind") },
     ], subscriptions),
     silent,
   ];

@@ -5,10 +5,10 @@ import { bytes, count, digits, plural, sum } from "./format.js";
 import { mapBox, mapSize, treemap } from "./treemap.js";
 
 const splitNames = {
-  adaptive: ["Adaptive", "What Chorale does: large topics get their own store, and small related ones share one"],
+  adaptive: ["Adaptive", "Chorale's method: large topics get their own store, and small related ones share one"],
   fixed3: ["Three levels", "One store for each prefix such as a/b/c"],
   partition: ["Two levels", "One store for each prefix such as a/b"],
-  topic: ["One per topic", "No waste, but far too many files"],
+  topic: ["One per topic", "No waste, but the most stores"],
   lower_bound: ["Lower bound", "No split with as many stores as the adaptive one can waste less"],
 };
 
@@ -42,7 +42,9 @@ export function showSplitsPage(picture) {
 
 export function splitsView(picture) {
   if (picture.topics === 0) return card("No topics", null, empty("There is nothing to lay out yet."));
-  const view = h("div.stack"), state = { path: "", rival: "fixed3", readers: "topics" };
+  // If three levels give each topic its own store, the adaptive split does the same, and the two maps would show nothing.
+  const same = picture.algorithms.find((a) => a.name === "fixed3").stores === picture.topics;
+  const view = h("div.stack"), state = { path: "", rival: same ? "partition" : "fixed3", readers: "topics" };
   const change = (values) => {
     Object.assign(state, values);
     update(view, mapsCard(picture, state, change), costsCard(picture, state, change));
@@ -66,13 +68,14 @@ function mapsCard({ root, algorithms }, { path, rival }, change) {
   const figure = (name) => {
     const index = algorithms.findIndex((a) => a.name === name), [title] = splitNames[name], box = mapSize(2);
     return h("figure",
-      h("figcaption", h("strong", title), soft(`${plural(algorithms[index].stores, "store")}, amplification ${times(amplification(top, index))}`)),
+      h("figcaption", h("strong", title), soft(`${plural(algorithms[index].stores, "store")} in the model, amplification ${times(amplification(top, index))}`)),
       mapBox(box, `Waste of the split “${title}”`, wasteCells(top, index, box, zoom)));
   };
   const rivals = Object.fromEntries(["fixed3", "partition", "topic"].map((name) => [name, splitNames[name][0]]));
   return card("Where is the waste?",
     `Compaction puts topics into files called stores. If a reader had to read each store that has its topic, it would also read the other
-    topics in it. That is waste. The maps show ${plural(root.topics, "topic")} with ${bytes(root.bytes)}. Click a subtree to zoom in.`,
+    topics in it. That is waste. A split with fewer stores tends to waste more.
+    The maps show ${plural(root.topics, "topic")} with ${bytes(root.bytes)}. Click a subtree to zoom in.`,
     h("div.toolbar", crumbs(path, zoom), field("Compare with", select({ onchange: (event) => change({ rival: event.target.value }) }, rivals, rival))),
     h("div.pair", figure("adaptive"), figure(rival)),
     h("div.legend", "The area is the size. The colour is the amplification, or bytes read per byte wanted:",

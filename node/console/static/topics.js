@@ -40,13 +40,13 @@ const target = ({ name, subtree }) => (subtree ? link("topics", { prefix: name }
 
 const shortName = ({ name }, prefix) => (prefix && name !== prefix ? name.slice(prefix.length + 1) : name);
 
-function totals({ total }) {
+function totals({ total, window_seconds }) {
   const filter = filterOf(total);
   return tiles(
     ["Topics", count(total.topics)],
     ["Messages", count(total.messages), h("a", { href: link("messages", { filter }) }, "Read them")],
-    ["Size", bytes(total.bytes), h("a", { href: link("recovery", { filter }) }, "Cost of a recovery")],
-    ["Growth", `${bytes(total.byte_rate)}/s`, `${digits(total.message_rate)} messages/s`],
+    ["Size before compression", bytes(total.bytes), h("a", { href: link("recovery", { filter }) }, "Cost of a recovery")],
+    [`Growth, last ${duration(window_seconds)}`, `${bytes(total.byte_rate)}/s`, `${digits(total.message_rate)} messages/s`],
   );
 }
 
@@ -92,6 +92,7 @@ function entries(tree, { prefix, search, order, here }) {
   ], tree.entries, "compact");
   const shown = tree.entries.length;
   const more = shown < mostEntries ? h("a", { href: here({ limit: Math.min(4 * shown, mostEntries) }) }, "Show more") : "Search to find the others.";
-  return card(search ? `Topics with “${search}”` : "This level", "Sizes and counts include messages that retention has deleted.",
+  return card(search ? `Topics with “${search}”` : "This level",
+    `Sizes and counts include messages that retention has deleted. Growth is the average of the last ${duration(tree.window_seconds)}.`,
     list, shown < tree.entry_count && h("p.about", `${count(shown)} of ${count(tree.entry_count)}. `, more));
 }
