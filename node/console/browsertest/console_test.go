@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -409,13 +410,32 @@ func (v visit) absence(t *testing.T) {
 	}
 }
 
+// cutLogs makes all nodes delete the start of their logs, so that a new node must copy files.
+func (v visit) cutLogs(t *testing.T) {
+	const entries = 300 // more than a log keeps after a snapshot
+	for range entries {
+		v.publish(t, "filler", "x")
+	}
+	for range 40 {
+		v.publish(t, "filler", strings.Repeat("x", 1<<19))
+	}
+	for _, n := range v.Nodes[:3] {
+		v.until("a snapshot of "+n.Name, func() bool {
+			snapshots, _ := os.ReadDir(filepath.Join(n.Dir, "raft", "snapshots"))
+			return slices.ContainsFunc(snapshots, func(s os.DirEntry) bool {
+				var term, index int
+				fmt.Sscanf(s.Name(), "%d-%d", &term, &index)
+				return index > entries && !strings.HasSuffix(s.Name(), ".tmp")
+			})
+		})
+	}
+}
+
 // members answers: which node lags and why, and how do I remove a node safely?
 func (v visit) members(t *testing.T) {
 	v.open("cluster")
 	v.see("tbody", "n1 ...Ready...n2 ...Ready...n3 ...Ready")
-	for range 40 { // makes the leader cut its log, so that a new node must copy files
-		v.publish(t, "filler", strings.Repeat("x", 1<<19))
-	}
+	v.cutLogs(t)
 	n4, err := v.NewNode("n4")
 	must(t, err)
 	n4.Flags = append(n4.Flags, "--fetch-rate", "4KiB")
