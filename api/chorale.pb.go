@@ -218,7 +218,7 @@ const (
 	FileCheck_MISSING FileCheck_State = 1
 	// This call found it damaged.
 	FileCheck_BAD FileCheck_State = 2
-	// The node leaves it in the object store.
+	// The file is in the object store, and the node needs no copy.
 	FileCheck_COLD FileCheck_State = 3
 )
 
@@ -1358,8 +1358,8 @@ type ExplainPart struct {
 	Messages *Amount `protobuf:"bytes,13,opt,name=messages,proto3" json:"messages,omitempty"`
 	// How often compaction has merged the files: 0 for a segment, and more for stores.
 	Level uint32 `protobuf:"varint,14,opt,name=level,proto3" json:"level,omitempty"`
-	// `cold_files` counts the asked files that are read from the object store. Fetching their blocks takes `cold_requests`
-	// requests for `cold_bytes` bytes. Blocks in the node's cache don't count, nor do indexes, which Explain itself fetches.
+	// `cold_files` counts the files that are read from the object store. `cold_requests` and `cold_bytes` are the cost of
+	// fetching their blocks. They exclude cached blocks, and also the indexes, which Explain has already fetched.
 	ColdFiles     uint32 `protobuf:"varint,15,opt,name=cold_files,json=coldFiles,proto3" json:"cold_files,omitempty"`
 	ColdRequests  uint64 `protobuf:"varint,16,opt,name=cold_requests,json=coldRequests,proto3" json:"cold_requests,omitempty"`
 	ColdBytes     uint64 `protobuf:"varint,17,opt,name=cold_bytes,json=coldBytes,proto3" json:"cold_bytes,omitempty"`
@@ -2123,7 +2123,7 @@ func (x *GetStatusResponse) GetObjectStore() *ObjectStoreStatus {
 	return nil
 }
 
-// The object store as one node sees it. Counters start with the node.
+// The object store as one node sees it. Counters are reset when the node restarts.
 type ObjectStoreStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Url   string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"`
@@ -2132,7 +2132,7 @@ type ObjectStoreStatus struct {
 	Bytes   uint64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// Objects of deleted files, which are kept for --keep-old-objects.
 	RetiredBytes uint64 `protobuf:"varint,4,opt,name=retired_bytes,json=retiredBytes,proto3" json:"retired_bytes,omitempty"`
-	// The part of `bytes` that has yet to be copied from the cluster from which this one was restored.
+	// The part of `bytes` that the leader has yet to copy from the former cluster after a restore.
 	BorrowedBytes uint64 `protobuf:"varint,5,opt,name=borrowed_bytes,json=borrowedBytes,proto3" json:"borrowed_bytes,omitempty"`
 	// The part of `bytes` that this node keeps no copy of.
 	ColdBytes  uint64 `protobuf:"varint,6,opt,name=cold_bytes,json=coldBytes,proto3" json:"cold_bytes,omitempty"`

@@ -273,7 +273,7 @@ type BadFile struct {
 
 // Verify reads a whole backup, and returns the description and the data files that are missing or damaged. The error is
 // ErrDamaged only if the description or the state is damaged. It can also be ErrNone, ErrNewer, ctx.Err() or a disk error.
-// If the backup has left files in an object store, Verify opens the store and reads them too.
+// If the backup depends on files in an object store, Verify opens the store and reads them too.
 func Verify(ctx context.Context, fsys disk.FS, open OpenStore, report func(done, total int64)) (Description, []BadFile, error) {
 	d, saved, err := complete(fsys)
 	var store objects.Store

@@ -20,7 +20,7 @@ type Restore struct {
 	// the same cluster. The argument is the cluster ID from the backup.
 	Open  func(cluster string) (Target, error)
 	Space Space
-	// OpenStore is called if the backup has left files in an object store. They stay there, and the new cluster reads them.
+	// OpenStore is called if the backup depends on files in an object store. They stay there, and the new cluster reads them.
 	OpenStore OpenStore
 	// Progress, if not nil, is called after each data file with the number of bytes copied or checked so far.
 	Progress func(done, total int64)
@@ -58,8 +58,8 @@ func (r Restore) Run(ctx context.Context) (d Description, cluster raftfsm.Cluste
 	return d, cluster, err
 }
 
-// checkStore returns an error if the backup needs objects that the store doesn't have. If it needs none, checkStore removes all
-// objects from the state, because they may have been deleted long ago.
+// checkStore returns an error if the backup needs objects that the store doesn't have. For a full backup, it clears the
+// manifest's list of objects instead, because the old cluster may have deleted them long ago.
 func (r Restore) checkStore(ctx context.Context, d Description, saved *raftfsm.Saved) error {
 	if d.StoredFiles == 0 {
 		saved.Manifest = segments.Manifest{Files: saved.Manifest.Files}

@@ -106,7 +106,7 @@ func (x *takeRun) copy(ctx context.Context) (*raftfsm.Saved, error) {
 		saved, err := x.readState(ctx)
 		if err == nil && x.Store != nil {
 			if err = checkListed(ctx, x.Store, saved.Manifest); err != nil {
-				err = fmt.Errorf("%w: name the cluster's object store, or leave out --leave-in to copy all files", err)
+				err = fmt.Errorf("%w: give --leave-in the URL of the cluster's object store, or omit the flag to copy all files", err)
 			}
 		}
 		if err == nil {

@@ -139,7 +139,7 @@ const (
 	maxStoreBytes    = 1 << 30
 	minSnapshotBytes = 1 << 20
 	maxSnapshotBytes = 1 << 40
-	minCacheBytes    = 64 << 20 // twice what a reader requests ahead
+	minCacheBytes    = 64 << 20 // twice the read-ahead of one reader
 	maxExpect        = 9
 	maxRecoveries    = 1 << 20
 	minScrubEvery    = time.Second

@@ -1,4 +1,4 @@
-// Package objects is the interface to an object store, and a store in a directory. Package objects/s3 has the one for S3.
+// Package objects defines the interface to an object store, and implements it for a directory. Package objects/s3 does so for S3.
 package objects
 
 import (

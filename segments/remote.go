@@ -34,7 +34,7 @@ func (h *History) InstallStore(e StoreEdit) error {
 	return nil
 }
 
-// openRemote makes v.remote match the manifest. It keeps the Files that stay, because they are keys of the caches.
+// openRemote makes v.remote match the manifest. It reuses the Files of unchanged objects, because the caches use them as keys.
 func (h *History) openRemote(v *view) {
 	if h.o.Cold == nil {
 		return
@@ -64,7 +64,7 @@ func (v *view) cold(i int) bool {
 	return v.files[i] == nil && v.manifest.Files[i].Last < v.localFrom && v.source(i) != nil
 }
 
-// RaiseLocalFrom says that this node needs no copies of the files before seq, if the object store has them. It deletes nothing.
+// RaiseLocalFrom allows the files before seq to be cold: this node needs no copy of those in the object store. It deletes nothing.
 func (h *History) RaiseLocalFrom(seq uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -101,7 +101,7 @@ func (h *History) Evict(m FileMeta, key string) {
 	h.wake.Notify()
 }
 
-// Unusable lists the files that a compaction job can't read now.
+// Unusable lists the files that compaction must not use now: missing files, and all cold files while any object can't be read.
 func (h *History) Unusable() (out []FileMeta) {
 	v := h.view.Load()
 	failing := h.o.Cold != nil && h.o.Cold.Failing()
@@ -113,12 +113,12 @@ func (h *History) Unusable() (out []FileMeta) {
 	return out
 }
 
-// A reader requests the indexes of up to aheadIndexes remote files before it needs them. The blocks of a file can only be
-// requested when its index has arrived, so the reader does that for half as many files.
+// A reader requests the indexes of up to aheadIndexes remote files before it needs them. It requests the blocks of only half
+// as many files, because it needs a file's index first.
 const aheadIndexes = 128
 
-// ahead is the state of a reader's read-ahead. The indexes of all ranges in the list have been requested, and so have the
-// blocks of the first few.
+// ahead is the state of a reader's read-ahead. The reader has requested the indexes of all ranges in the list, and the
+// blocks of ranges[:requested].
 type ahead struct {
 	ranges    []aheadRange
 	requested int    // number of ranges whose blocks have been requested

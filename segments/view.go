@@ -56,7 +56,7 @@ func (v *view) inMemory(m FileMeta) bool {
 	return len(v.memtables) > 0 && v.memtables[0].first <= m.First
 }
 
-// lacks reports whether file i must be fetched from another node: it isn't here or cold, and can't be written from a memtable.
+// lacks reports whether file i must be fetched from another node: it is neither local nor cold, and no memtable has its messages.
 func (v *view) lacks(i int) bool {
 	m := v.manifest.Files[i]
 	return v.files[i] == nil && (m.Level > 0 || !v.inMemory(m)) && !v.cold(i)

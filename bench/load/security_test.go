@@ -174,7 +174,7 @@ func BenchmarkNoisyTenant(b *testing.B) {
 }
 
 // flood publishes and runs eight recoveries without a pause. stop returns the rate at which it has published. The clients are
-// separate processes. In this one, they would delay the quiet tenant's goroutines.
+// separate processes. In the test's process, they would delay the quiet tenant's goroutines.
 func flood(b *testing.B, c *procs.Cluster, token string) (stop func() float64) {
 	ctx, cancel := context.WithCancel(b.Context())
 	leader := sure(c.Leader(ctx))

@@ -9,8 +9,9 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const modelLong = `Estimate how much of a cluster a load uses, and how far each part of the load can grow while
-the others stay the same. The command measures nothing and needs no cluster.
+const modelLong = `Estimate how much of a cluster's capacity a workload needs. The command also shows how far each
+parameter of the workload can grow if the others stay the same. It measures nothing and needs no
+cluster.
 
 The estimates come from a linear model of measurements on one small machine. Some of its constants
 are assumptions: see docs/scaling.md. Use it for a first plan, and then run "chorale bench publish"

@@ -51,8 +51,8 @@ the change.
 Then start that node with the same --id and --data, without --bootstrap-expect. Start the
 other nodes with --join and an empty data directory.
 
-If the backup has left files in an object store, start all nodes with --object-store. They read
-these files from there, and the leader copies them to a directory of the new cluster.
+If the backup was taken with --leave-in, start all nodes with --object-store. They read the old
+files from the store. The leader copies these files to the new cluster's directory in that store.
 
 The data directory must be empty or not exist yet. Run the command as the user that will run the
 node. You can also run it as root if the directory already belongs to that user. If the restore
@@ -82,8 +82,8 @@ func newBackupCmd() *cobra.Command {
 	cmd.AddCommand(verify)
 	b.addFlags(cmd)
 	v.addFlags(verify)
-	// This flag isn't called object-store, so that a node's configuration can't make a backup depend on the store.
-	cmd.Flags().StringVar(&b.store, "leave-in", "", "don't copy files that the object store at this `URL` has")
+	// If this flag were called object-store, a node's config file or environment could set it by accident.
+	cmd.Flags().StringVar(&b.store, "leave-in", "", "skip files that are in the object store at this `URL`")
 	verify.Flags().StringVar(&v.store, "object-store", "", movedStore)
 	return cmd
 }
@@ -279,7 +279,7 @@ func (b *backupCmd) restore(cmd *cobra.Command, args []string) error {
 		"For TLS, add --tls-ca, --tls-cert, --tls-key and --gossip-key-file to both.\n"+
 		"Without TLS, every client has all rights, even if the backup has tokens.\n", b.id, b.data)
 	if err == nil && d.StoredFiles > 0 {
-		_, err = fmt.Fprintf(cmd.OutOrStdout(), "Old messages are in the object store, so add to both:  --object-store '%s'\n", b.store)
+		_, err = fmt.Fprintf(cmd.OutOrStdout(), "Old messages are in the object store, so add this to both commands:  --object-store '%s'\n", b.store)
 	}
 	return err
 }

@@ -28,10 +28,11 @@ const certExample = `  chorale cert ca
   chorale cert client billing`
 
 const certNodeLong = `Create NAME.crt and NAME.key for a node. The certificate is valid for localhost, 127.0.0.1
-and ::1. Use --host to add the node's --advertise, and any other address that clients use.
+and ::1. Use --host to add the node's --advertise address and any others that clients use.
 
 A node's certificate has all rights in the cluster. To renew it, repeat the command with
---overwrite and copy both files to the node. It keeps its hosts unless you use --host.`
+--overwrite and copy both files to the node. The new certificate is valid for the same hosts,
+unless you use --host.`
 
 const certClientLong = `Create NAME.crt and NAME.key for a client. The certificate has no rights until you grant them
 with "chorale token create NAME --certificate".`

@@ -23,8 +23,8 @@ A command chooses its cluster from the first of these that is set:
   3. context or addr in the --config file
   4. the current context (see chorale context use)
 
-If that is an address, the command uses no context, so saved credentials never go to another
-cluster. If it is a context, the command ignores connection settings further down the list.
+If that setting is an address, the command uses no context, so saved credentials never go to
+another cluster. If it is a context, the command ignores connection settings further down the list.
 To reach one node with the credentials of a context, use both --context and --addr.
 
 A context is a file in the format of --config. Only you can read it. "chorale context show"

@@ -23,8 +23,9 @@ member and resumes where it left off when you start it again. To take a node out
 cluster, use "chorale members remove".
 
 The cluster refuses to drain a node if the other voters can't form a majority. That can
-also happen for a moment after another node has restarted, so use --wait in scripts. The
-command then waits up to 30 seconds for the node to exit.`
+also happen for a moment after another node has restarted, so use --wait in scripts.
+
+Once the cluster has agreed, the command waits up to 30 seconds for the node to exit.`
 
 func newDrainCmd() *cobra.Command {
 	cmd := &cobra.Command{

@@ -21,7 +21,7 @@ range's files have matching messages. READ is the amount of data read from these
 is the size of that data after decompression. DELIVER is the size of the matching messages.
 Numbers with a ~ are estimates. A range is "cold" if its files are read from the object store.
 
---from works as in chorale subscribe, except for latest.`
+--from takes the same values as in chorale subscribe, but "latest" is not supported.`
 
 type explainCmd struct {
 	cli.Connection

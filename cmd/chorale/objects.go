@@ -141,7 +141,7 @@ func addStoreFlags(cmd *cobra.Command, c *node.Config) (open func() error) {
 	address := f.String("object-store", "", "copy old files to this `URL`: s3://, gs:// or file://")
 	f.Var((*localHistory)(&c.LocalHistory), "local-history", "keep this much on disk, such as 500GiB or 30d")
 	f.Var((*cli.Size)(&c.ObjectCacheBytes), "object-cache-size", "disk space for caching the object store")
-	f.Var(cli.PositiveDuration(&c.DeleteObjectsAfter), "keep-old-objects", "keep the object of a deleted file this long")
+	f.Var(cli.PositiveDuration(&c.DeleteObjectsAfter), "keep-old-objects", "keep deleted files in the object store this long")
 	return func() (err error) {
 		if *address != "" {
 			c.ObjectStore, err = openStore(*address)

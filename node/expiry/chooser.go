@@ -16,7 +16,7 @@ const (
 	ChooseEvery = 10 * time.Second
 	// maxLists limits how many topic lists Chooser.update reads per call. The limit is only checked between ranges.
 	maxLists = 256
-	// maxListTime limits the same work in time, so that a slow object store doesn't hold up compaction.
+	// maxListTime limits how long Chooser.update reads topic lists, so that a slow object store doesn't hold up compaction.
 	maxListTime = time.Second
 )
 

@@ -21,7 +21,7 @@ import (
 const (
 	// maxTransfers is how many files are uploaded or verified at the same time.
 	maxTransfers = 4
-	// After a failure, the pause of a task that uses the object store grows from minStorePause to maxStorePause.
+	// A task that uses the object store pauses after each failure. The pause grows from minStorePause to maxStorePause.
 	minStorePause, maxStorePause = time.Second, 15 * time.Second
 	// ageEvery is how often an idle node checks whether files or retired objects have become old enough.
 	ageEvery = 10 * time.Second
@@ -30,8 +30,8 @@ const (
 // LocalHistory says how much of the history a node keeps on its disk, if the object store has the rest. At most one field is set.
 // The zero value keeps everything.
 type LocalHistory struct {
-	Bytes int64         // of the newest files
-	Age   time.Duration // of the newest message of a file
+	Bytes int64         // keep the newest files, up to this total size
+	Age   time.Duration // keep a file until its newest message is this old
 }
 
 // from returns the first seq that stays on the disk. now is in Unix ns.
@@ -148,7 +148,7 @@ func (k *Keeper) ensure(ctx context.Context, f segments.FileMeta, key string) er
 	if _, err := k.upload(ctx, f, key); err != nil {
 		return fmt.Errorf("%w; %w", why, err)
 	}
-	k.o.Log.Warn("replaced an object with this node's copy: check that all nodes use the same object store, and that nothing else changes it", "cause", why)
+	k.o.Log.Warn("uploaded a file again because its object was lost or damaged: check that all nodes use the same object store, and that nothing else changes it", "cause", why)
 	return nil
 }
 
@@ -188,7 +188,7 @@ func (k *Keeper) Audit(ctx context.Context) error {
 	return nil
 }
 
-// lost returns a manifest, and those of its files whose objects are absent from the store.
+// lost returns the current manifest, and the files in it whose objects are missing or have the wrong size.
 func (k *Keeper) lost(ctx context.Context) (segments.Manifest, []segments.FileMeta, error) {
 	m := k.o.History.Manifest()
 	lost, err := cold.Lost(ctx, m, k.o.Store.Client.List)
@@ -242,7 +242,7 @@ type StoreStatus struct {
 	Objects             int
 	Bytes               int64 // of the objects in the manifest
 	RetiredBytes        int64 // of the objects that wait to be deleted
-	BorrowedBytes       int64 // the part of Bytes that still belongs to the cluster from which this one was restored
+	BorrowedBytes       int64 // the part of Bytes that the leader has yet to copy after a restore
 	Problems            []string
 	StorageUSD, CallUSD float64 // estimates per month, for the cluster's objects and for this node's requests
 }

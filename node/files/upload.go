@@ -19,7 +19,7 @@ import (
 const (
 	// One edit reports up to maxUploads new objects and maxDeletions deleted ones.
 	maxUploads, maxDeletions = 16, 256
-	// skipTime is how long other files come first after an upload has failed.
+	// skipTime is how long a file stays at the end of the queue after its upload has failed.
 	skipTime = time.Minute
 )
 
@@ -109,13 +109,13 @@ func (k *Keeper) upload(ctx context.Context, f segments.FileMeta, key string) (m
 	defer source.Close()
 	o, err := k.o.Store.Client.Upload(ctx, key, f, source)
 	if errors.Is(err, cold.ErrBadSource) {
-		_ = k.verify(ctx, f, disk.NewLimiter(0)) // err says the same
+		_ = k.verify(ctx, f, disk.NewLimiter(0)) // so that Repair replaces the file; err already reports the damage
 	}
 	return o, err
 }
 
-// deleteRetired deletes the retired objects whose delay has passed, and returns their keys. It also returns the keys of other
-// clusters, which it leaves in the store.
+// deleteRetired deletes the retired objects whose delay has passed, and returns their keys. If a retired object belongs to
+// another cluster, deleteRetired returns its key without deleting it, so that the manifest forgets it.
 func (k *Keeper) deleteRetired(ctx context.Context, s manifest.Store) (keys []string, err error) {
 	_, uptime := k.o.Store.Clock()
 	for _, r := range s.Retired {

@@ -18,7 +18,7 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// FetchFile sends fileChunkBytes at a time. It reads more at once, because each read can be a request to the object store.
+// FetchFile sends fileChunkBytes at a time. It reads fileReadBytes at a time, because each read can be a request to the object store.
 const fileChunkBytes, fileReadBytes = 256 << 10, 4 << 20
 
 // stateStall is how long ReadState waits for a stalled client. It must be below the one-minute timeout of queued clients.

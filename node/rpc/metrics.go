@@ -223,7 +223,7 @@ var statusMetrics = []statusMetric{
 	number("scrub_round_timestamp_seconds", "Unix time when this node began its current search for damaged data files; 0 if there is none.", func(s stats) int64 { return unixNano(s.Scrub.Round) / 1e9 }),
 
 	number("object_store_bytes", "Bytes of data files that the object store has, including deleted files whose objects are still kept.", func(s stats) int64 { return s.Store.Bytes + s.Store.RetiredBytes }),
-	number("object_store_cold_bytes", "Bytes of data files that this node leaves in the object store and has no copy of.", func(s stats) int64 { return s.History.ColdBytes }),
+	number("object_store_cold_bytes", "Bytes of data files that this node reads from the object store instead of keeping a copy.", func(s stats) int64 { return s.History.ColdBytes }),
 	number("object_store_cache_bytes", "Disk space that caches reads from the object store (--object-cache-size).", func(s stats) int64 { return s.Store.CacheBytes }),
 	number("object_store_needed_bytes_total", "Bytes that readers have needed from files in the object store, whether they were cached or not.", func(s stats) int64 { return s.Store.Needed }),
 	number("object_store_fetched_bytes_total", "Bytes that this node has fetched from the object store for readers, because they weren't cached.", func(s stats) int64 { return s.Store.Fetched }),

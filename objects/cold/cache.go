@@ -24,8 +24,8 @@ var slabName = regexp.MustCompile(`^[0-9]+\.slab$`)
 // IsCacheFile reports whether a name in CacheDir belongs to the cache.
 func IsCacheFile(name string) bool { return slabName.MatchString(name) }
 
-// cache keeps parts of files on the local disk. It appends them to a file (a slab), and deletes the oldest slab when it is full.
-// A part that is used while it is in the older half is appended again, so parts in regular use stay.
+// cache keeps parts of files on the local disk. It appends them to a file (a slab), and deletes the oldest slab to make room.
+// If a reader uses a part from one of the older slabs, the cache appends it again. So frequently used parts stay.
 //
 // The index is only in memory, and nothing is synced. A disk error is a cache miss. The cache is safe for concurrent use.
 type cache struct {
@@ -83,7 +83,7 @@ func (c *cache) has(key partKey) bool {
 	return c.places[key].slab != nil
 }
 
-// get reads a part into dst. If the part doesn't have its checksum, get forgets the part and returns false.
+// get reads a part into dst. If its checksum is wrong, get forgets the part and returns false.
 func (c *cache) get(key partKey, sum uint32, dst []byte) bool {
 	c.mu.Lock()
 	at, newest := c.places[key], c.newest

@@ -1,5 +1,5 @@
 // Package cold uploads data files to an object store, and reads them from there through a cache on the local disk. It
-// doesn't trust the store: an upload is read back, and each part of a file must have its checksum before it is used or cached.
+// doesn't trust the store: an upload is read back, and each part of a file is verified before it is used or cached.
 package cold
 
 import (
@@ -34,7 +34,7 @@ const (
 var (
 	// ErrDamaged means that the store returned wrong bytes.
 	ErrDamaged = errors.New("the object is damaged")
-	// ErrBadSource means that a file was not uploaded because it doesn't have its hash.
+	// ErrBadSource means that a file was not uploaded because its hash is wrong or it couldn't be read.
 	ErrBadSource = errors.New("the file to upload is damaged")
 )
 
@@ -57,7 +57,7 @@ type Client struct {
 type Failure struct {
 	Since time.Time
 	Err   error
-	off   int64 // of the damaged part, or 0 if the whole object is affected
+	off   int64 // where the read that found damage began, or 0 if the whole object is affected
 }
 
 func (f Failure) Error() string {
@@ -69,7 +69,7 @@ type Stats struct {
 	Gets, Others    int64 // requests that read an object, and all other requests
 	Errors          int64 // requests that failed or returned wrong bytes
 	Received, Sent  int64 // bytes
-	Needed, Fetched int64 // bytes of indexes and blocks that readers have used, and that came from the store for readers
+	Needed, Fetched int64 // bytes of indexes and blocks: what readers have asked for, and what was fetched for them
 	CacheBytes      int64
 	Latency         time.Duration // moving average of the duration of a read
 	BadObjects      int           // objects that were lost or damaged when they were last needed
@@ -176,7 +176,7 @@ func (c *Client) get(ctx context.Context, key string, off, n int64, w io.Writer)
 // IsBad reports whether an error concerns one object, not the whole store.
 func IsBad(err error) bool { return errors.Is(err, objects.ErrNotFound) || errors.Is(err, ErrDamaged) }
 
-// noteRead records the result of reading an object at an offset. If the read has failed, it returns an error that says since when.
+// noteRead records the result of reading an object at an offset. If the read has failed, its error says when the failures began.
 //
 // After a failure of the whole store, reads fail at once until the store answers again. Otherwise each reader would wait for its
 // own timeout, and so would compaction and retention.
@@ -198,7 +198,7 @@ func (c *Client) noteRead(key string, off, n int64, err error) error {
 			f.off = off
 		}
 		c.bad[key] = f
-		return fmt.Errorf("its object %s can't be read %w", key, f)
+		return fmt.Errorf("object %s has been unreadable %w", key, f)
 	case c.down == nil:
 		c.down = &Failure{Since: time.Now(), Err: err}
 		go c.probe()
@@ -211,7 +211,7 @@ func (c *Client) downError() error {
 	if c.down == nil {
 		return nil
 	}
-	return fmt.Errorf("the object store can't be read %w", c.down)
+	return fmt.Errorf("the store has been unreadable %w", c.down)
 }
 
 // checkDown returns an error while the whole store fails.
@@ -221,7 +221,7 @@ func (c *Client) checkDown() error {
 	return c.downError()
 }
 
-// probe asks for an object that doesn't exist, until the store says so.
+// probe requests an object that doesn't exist, until the store answers "not found". It then allows reads again.
 func (c *Client) probe() {
 	wait.Until(c.life, probeEvery, func() bool {
 		works, _ := call(c.life, c, baseTimeout, func(ctx context.Context) (bool, error) {
@@ -278,7 +278,7 @@ func (c *Client) Upload(ctx context.Context, key string, f manifest.FileMeta, so
 	return manifest.Object{Key: key, Footer: footer}, c.Verify(ctx, key, f)
 }
 
-// checkedReader withholds the last bytes of a file if the file doesn't have its hash.
+// checkedReader fails instead of returning the last bytes of a file if the file's hash is wrong.
 type checkedReader struct {
 	r    io.Reader
 	file manifest.FileMeta
@@ -336,8 +336,8 @@ func (c *Client) List(ctx context.Context, dir string) (map[string]int64, error)
 	return sizes, nil
 }
 
-// Suspects records the result of Lost, and returns all files whose objects were bad when they were last read or listed. It
-// forgets the objects that have left the manifest. A successful Verify clears an object.
+// Suspects marks the objects of the lost files as bad, and returns all files whose objects are marked. Reads mark objects too.
+// A successful read or Verify removes the mark. Suspects also forgets the objects that have left the manifest.
 func (c *Client) Suspects(m manifest.Manifest, lost []manifest.FileMeta) (suspects []manifest.FileMeta) {
 	for _, f := range lost {
 		_ = c.noteRead(m.Store.Objects[f.Hash].Key, 0, 0, objects.ErrNotFound)

@@ -24,7 +24,7 @@ const (
 	maxLoading = 64 << 10
 )
 
-// Open returns a file that reads from its object. It makes no request.
+// Open returns a file whose reads go to the object store. It makes no request.
 func (c *Client) Open(meta manifest.FileMeta, o manifest.Object) (*files.File, error) {
 	f, err := o.Open(meta)
 	if err != nil {
@@ -62,8 +62,8 @@ type load struct {
 	err   error
 }
 
-// plan returns the load of each part, or nil for a part in the cache. It also returns those loads that are new. The caller
-// holds c.mu.
+// plan groups parts into requests. of[i] is the load that fetches parts[i], or nil if that part is cached. fresh lists the loads
+// that haven't been started yet. The caller holds c.mu.
 func (o *object) plan(parts []format.Part) (of, fresh []*load) {
 	of = make([]*load, len(parts))
 	var l *load
@@ -109,7 +109,7 @@ func (o *object) run(l *load) {
 	close(l.done)
 }
 
-// fetch reads n bytes in one request, and verifies the given parts of them. The error is a *files.MissingError.
+// fetch reads n bytes in one request, and verifies the checksums of the given parts. The error is a *files.MissingError.
 func (o *object) fetch(off, n int64, parts []format.Part) ([]byte, error) {
 	c := o.c
 	c.slots <- struct{}{}

@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// maxSinglePut is the largest object that S3 accepts in one request. Uploads in parts can leave hidden, billed remains.
+	// maxSinglePut is the largest object that S3 accepts in one request. A failed multipart upload leaves hidden parts that cost money.
 	maxSinglePut = 5 << 30
 	attempts     = 4   // per request, if the service is throttling or fails
 	idleConns    = 128 // more than the requests that a node makes at a time

@@ -60,7 +60,7 @@ type MissingError struct {
 // Error implements error.
 func (e *MissingError) Error() string {
 	if e.Cause != nil {
-		return fmt.Sprintf("messages %d to %d are in the object store, and %v", e.Meta.First, e.Meta.Last, e.Cause)
+		return fmt.Sprintf("messages %d to %d are in the object store, but %v", e.Meta.First, e.Meta.Last, e.Cause)
 	}
 	return fmt.Sprintf("%v: %s, for position %d", ErrNotHere, e.Meta.Name(), e.Position)
 }

@@ -24,8 +24,8 @@ type Part = SectionRef
 // Part returns the location and the checksum of the block.
 func (b Block) Part() Part { return Part{Off: b.Off, Bytes: int64(b.Stored), Sum: b.Sum} }
 
-// PartReader is an io.ReaderAt that must know the checksums of what it reads, because it caches the result. The methods of File
-// return its errors unchanged.
+// PartReader is an optional interface of an io.ReaderAt that caches data, and so must verify it first. The methods of File
+// prefer it to ReadAt, and return its errors unchanged.
 type PartReader interface {
 	// ReadParts reads neighbouring parts into buf, and verifies their checksums.
 	ReadParts(parts []Part, buf []byte) error

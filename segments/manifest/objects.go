@@ -17,8 +17,8 @@ var ErrOutdated = errors.New("the list of objects has changed")
 
 // Store says which files have a verified copy in the object store. It is immutable.
 //
-// A key contains the Version at which its upload began, and an edit is only accepted at that version. So once Version has moved
-// on, a key that the manifest doesn't list can never be listed again. Any node can then delete that object, even a former
+// A key contains the Version at which its upload began. An edit is rejected if Version has changed since then. So if a key has an
+// old version and isn't in the manifest, no edit can ever add it. Any node can then delete that object, even a former
 // leader with an outdated manifest.
 type Store struct {
 	Version uint64          `json:",omitzero"` // number of StoreEdits so far
@@ -43,7 +43,7 @@ type Retired struct {
 // StoreEdit is a change to Manifest.Store.
 type StoreEdit struct {
 	Version uint64 // must be the current version
-	Uptime  int64  // of the cluster in ns; the delay of newly retired objects starts then
+	Uptime  int64  // cluster uptime in ns; becomes Retired.Since of the objects that have none yet
 	Add     []Upload
 	Deleted []string // keys of retired objects
 }
@@ -61,7 +61,7 @@ func (s Store) Key(cluster string, f FileMeta) string {
 	return fmt.Sprintf("%s/%s.%d", cluster, f.Name(), s.Version)
 }
 
-// Owns reports whether a cluster has created a key. A restored cluster starts with the objects of another cluster. It may read
+// Owns reports whether a key belongs to a cluster. A restored cluster starts with the objects of another cluster. It may read
 // them, but must not change or delete them.
 func Owns(cluster, key string) bool { return strings.HasPrefix(key, cluster+"/") }
 

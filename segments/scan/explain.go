@@ -37,8 +37,8 @@ type Plan struct {
 	Stored      uint64 // bytes of the blocks, as they are in the files
 	Cached      uint64 // how many bytes of indexes and blocks are in the cache now
 	Decoded     uint64 // bytes of the blocks after decompression
-	// Remote is how many of the asked files are read from the object store. Fetching the blocks that aren't cached takes
-	// Requests requests for Fetched bytes.
+	// Remote is how many of the files are read from the object store. Requests and Fetched (in bytes) are the cost of
+	// fetching the blocks that aren't cached.
 	Remote            int
 	Requests, Fetched uint64
 	// Messages is the number of wanted messages, and Bytes is the size of their records.
