@@ -29,6 +29,9 @@ const (
 	probeEvery = 500 * time.Millisecond
 	// copyBytes is how much of a file an upload reads at once. The source can be another object.
 	copyBytes = 4 << 20
+	// maxPending limits the requests that haven't returned, including those that have timed out. On a network file system that
+	// hangs, each of them blocks a thread.
+	maxPending = 4 * maxRequests
 )
 
 var (
@@ -40,11 +43,12 @@ var (
 
 // Client is one node's access to the object store. It is safe for concurrent use.
 type Client struct {
-	store objects.Store
-	cache *cache
-	slots chan struct{} // one element per running read
-	life  context.Context
-	stop  context.CancelFunc
+	store   objects.Store
+	cache   *cache
+	slots   chan struct{} // one element per running read
+	pending chan struct{} // one element per request that hasn't returned
+	life    context.Context
+	stop    context.CancelFunc
 
 	mu      sync.Mutex
 	loading map[partKey]*load
@@ -57,7 +61,7 @@ type Client struct {
 type Failure struct {
 	Since time.Time
 	Err   error
-	off   int64 // where the read that found damage began, or 0 if the whole object is affected
+	off   int64 // of the damaged part, or 0 if the whole object is affected
 }
 
 func (f Failure) Error() string {
@@ -83,7 +87,10 @@ func New(store objects.Store, fsys disk.FS, cacheBytes int64) (*Client, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open the cache of the object store: %w", err)
 	}
-	c := &Client{store: store, cache: cache, slots: make(chan struct{}, maxRequests), loading: map[partKey]*load{}, bad: map[string]Failure{}}
+	c := &Client{
+		store: store, cache: cache, slots: make(chan struct{}, maxRequests), pending: make(chan struct{}, maxPending),
+		loading: map[partKey]*load{}, bad: map[string]Failure{},
+	}
 	c.life, c.stop = context.WithCancel(context.Background())
 	return c, nil
 }
@@ -137,10 +144,15 @@ func call[T any](ctx context.Context, c *Client, timeout time.Duration, request 
 		err    error
 	}
 	done := make(chan answer, 1)
-	go func() {
-		result, err := request(ctx)
-		done <- answer{result, err}
-	}()
+	select {
+	case c.pending <- struct{}{}:
+		go func() {
+			result, err := request(ctx)
+			<-c.pending
+			done <- answer{result, err}
+		}()
+	case <-ctx.Done():
+	}
 	select {
 	case a := <-done:
 		result, err = a.result, a.err
@@ -194,8 +206,9 @@ func (c *Client) noteRead(key string, off, n int64, err error) error {
 		if !known {
 			f.Since = time.Now()
 		}
-		if f.Err, f.off = err, 0; errors.Is(err, ErrDamaged) {
-			f.off = off
+		f.Err, f.off = err, 0
+		if part, ok := errors.AsType[partError](err); ok {
+			f.off = part.Off
 		}
 		c.bad[key] = f
 		return fmt.Errorf("object %s has been unreadable %w", key, f)
@@ -302,7 +315,10 @@ func (r *checkedReader) Read(b []byte) (int, error) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.err = fmt.Errorf("%w: %w", ErrBadSource, err)
+	r.err = err
+	if _, remote := errors.AsType[*files.MissingError](err); !remote { // an object explains its own failure
+		r.err = fmt.Errorf("%w: %w", ErrBadSource, err)
+	}
 	return 0, r.err
 }
 

@@ -125,13 +125,15 @@ func (o *object) fetch(off, n int64, parts []format.Part) ([]byte, error) {
 		}
 		for _, p := range parts {
 			if got := message.Sum(b.Bytes()[p.Off-off:][:p.Bytes]); got != p.Sum {
-				return nil, fmt.Errorf("%w: checksum %08x at byte %d, want %08x", ErrDamaged, got, p.Off, p.Sum)
+				return nil, partError{p, got}
 			}
 		}
 		return b.Bytes(), nil
 	})
-	if err := c.noteRead(o.key, off, n, err); err != nil {
-		return nil, o.missing(err)
+	if err != nil || len(parts) > 0 { // bytes that weren't verified don't show that an object is sound
+		if err := c.noteRead(o.key, off, n, err); err != nil {
+			return nil, o.missing(err)
+		}
 	}
 	c.count(func(s *Stats) {
 		if took := time.Since(begin); s.Latency == 0 {
@@ -142,6 +144,18 @@ func (o *object) fetch(off, n int64, parts []format.Part) ([]byte, error) {
 	})
 	return data, nil
 }
+
+// partError is the ErrDamaged for a part with a wrong checksum.
+type partError struct {
+	format.Part
+	got uint32
+}
+
+func (e partError) Error() string {
+	return fmt.Sprintf("%v: checksum %08x at byte %d, want %08x", ErrDamaged, e.got, e.Off, e.Sum)
+}
+
+func (partError) Unwrap() error { return ErrDamaged }
 
 func (o *object) missing(cause error) error {
 	return &files.MissingError{Meta: o.meta, Position: o.meta.First, Cause: cause}
