@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"chorale/api"
@@ -156,7 +157,16 @@ type localHistory files.LocalHistory
 func (l *localHistory) Set(s string) error {
 	var size cli.Size
 	var age time.Duration
-	if s != "all" && (size.Set(s) != nil || size == 0) && cli.PositiveDuration(&age).Set(s) != nil {
+	var ok bool
+	switch {
+	case s == "all":
+		ok = true
+	case strings.HasSuffix(s, "B"): // a size needs its full unit, because "30" or "30m" is more likely an age
+		ok = size.Set(s) == nil && size > 0
+	default:
+		ok = cli.PositiveDuration(&age).Set(s) == nil
+	}
+	if !ok {
 		return errors.New("want a size such as 500GiB, an age such as 30d, or all")
 	}
 	*l = localHistory{Bytes: int64(size), Age: age}
