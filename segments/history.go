@@ -190,11 +190,11 @@ func (h *History) DurableEnd() uint64 {
 	return end
 }
 
-// Undurable returns how many files of the manifest are neither on this node's disk nor in its object store.
+// Undurable returns how many files of the manifest are neither on this node's disk nor cold.
 func (h *History) Undurable() (n int) {
 	v := h.view.Load()
 	for i := range v.files {
-		if v.source(i) == nil {
+		if !v.durable(i) {
 			n++
 		}
 	}

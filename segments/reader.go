@@ -158,7 +158,7 @@ func (r *Reader) openRange(v *view) (int64, error) {
 }
 
 // choose picks the files of the range at seq that may contain wanted messages. It also returns the total number of files in
-// the range. If a needed file is missing, it falls back to the old files from before the merge.
+// the range. If a needed file isn't on this node, it uses the old files from before the merge, or else the object store.
 func (r *Reader) choose(v *view, seq uint64) (chosen fileRange, all int, err error) {
 	i := v.manifest.Find(seq)
 	list := v.filesAt(seq)
@@ -168,12 +168,13 @@ func (r *Reader) choose(v *view, seq uint64) (chosen fileRange, all int, err err
 		if !r.q.Concerns(m.Ancestor) {
 			continue
 		}
-		if f == nil {
-			old, ok := v.supersededAt(seq)
-			if !ok {
-				return x, 0, &MissingError{Meta: m, Position: seq}
+		if list[j] == nil {
+			if old, ok := v.supersededAt(seq); ok {
+				return old, len(old.files), nil
 			}
-			return old, len(old.files), nil
+		}
+		if f == nil {
+			return x, 0, &MissingError{Meta: m, Position: seq}
 		}
 		x.files = append(x.files, f)
 	}
@@ -181,7 +182,8 @@ func (r *Reader) choose(v *view, seq uint64) (chosen fileRange, all int, err err
 }
 
 // openTwoRanges is like openRange, but also starts to open the following range in the background. For a reader of single
-// messages, searching the indexes takes about half as long as reading the blocks.
+// messages, searching the indexes takes about half as long as reading the blocks. Remote ranges are left to openRange,
+// which reads much further ahead.
 func (r *Reader) openTwoRanges(v *view) (spent int64, err error) {
 	if r.early != nil {
 		before := r.q.BytesRead
@@ -194,7 +196,7 @@ func (r *Reader) openTwoRanges(v *view) (spent int64, err error) {
 		}
 	}
 	if next := r.scan.Last() + 1; v.manifest.Find(next) < len(v.files) {
-		if x, _, err := r.choose(v, next); err == nil {
+		if x, _, err := r.choose(v, next); err == nil && !slices.ContainsFunc(x.files, isRemote) {
 			r.early = r.h.scanner.OpenEarly(r.h.o.Go, r.q, x.first, x.last, x.files)
 		}
 	}

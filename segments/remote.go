@@ -64,12 +64,17 @@ func (v *view) cold(i int) bool {
 	return v.files[i] == nil && v.manifest.Files[i].Last < v.localFrom && v.source(i) != nil
 }
 
-// RaiseLocalFrom allows the files before seq to be cold: this node needs no copy of those in the object store. It deletes nothing.
+// RaiseLocalFrom allows the files before seq to be cold: this node needs no copy of those in the object store. It deletes no
+// file of the manifest.
 func (h *History) RaiseLocalFrom(seq uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if seq > h.view.Load().localFrom {
-		h.change(func(v *view) { v.localFrom = seq })
+		h.change(func(v *view) {
+			v.localFrom = seq
+			h.dropSuperseded(v)
+		})
+		h.wake.Notify()
 	}
 }
 

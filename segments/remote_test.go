@@ -17,6 +17,7 @@ import (
 	"chorale/objects"
 	"chorale/objects/cold"
 	"chorale/objects/faulty"
+	"chorale/segments/format"
 	"chorale/segments/manifest"
 	"chorale/segments/scan"
 	"chorale/topic"
@@ -230,5 +231,89 @@ func TestDamagedFileIsNotUploaded(t *testing.T) {
 			}
 		}
 		check(t, client.Verify(t.Context(), key, m))
+	})
+}
+
+// oneTopic is the set of all messages of the first topic of a coldStream.
+type oneTopic struct{ topic uint32 }
+
+func (w oneTopic) Has(id uint32, _ uint64) bool { return id == w.topic }
+
+func (w oneTopic) Within(ids []uint32, first, _ uint64, found func(int, uint64)) {
+	if i := slices.Index(ids, w.topic); i >= 0 {
+		found(i, first)
+	}
+}
+
+// TestSingleMessagesFromTheStore checks that a reader with Only reads ahead like any other. Time is virtual.
+func TestSingleMessagesFromTheStore(t *testing.T) {
+	const ranges = 150
+	inCold(t, ranges, 1<<20, func(t *testing.T, s coldStream) {
+		s.log.o.Go = func(f func()) { go f() }
+		r, begin, n := s.log.NewReader(s.selection("**"), 0), time.Now(), 0
+		defer r.Close()
+		r.Only(oneTopic{message.Record(s.all[0]).Topic()})
+		for p := (message.Progress{}); p.Scanned < s.log.End(); {
+			records, progress, err := r.Read(nil, 64<<10)
+			check(t, err)
+			for got := range message.Records(records) {
+				if !slices.Equal(got, s.all[4*n]) {
+					t.Fatalf("message %d is wrong", 4*n+1)
+				}
+				n++
+			}
+			p = progress
+		}
+		if took := time.Since(begin); n != ranges || took > 12*distance {
+			t.Errorf("%d messages in %v", n, took)
+		}
+	})
+}
+
+// TestStoreDoesNotReplaceLocalHistory lets a node that keeps all files learn of a merge and of its upload, but not build the
+// result. The node must keep and use the inputs, and must not count as complete.
+func TestStoreDoesNotReplaceLocalHistory(t *testing.T) {
+	inCold(t, 0, 1<<20, func(t *testing.T, s coldStream) {
+		other := newStream(t, disk.NewMem(3))
+		for _, x := range []*stream{s.stream, other} {
+			for range 2 {
+				for i := range 4 {
+					x.publish(fmt.Sprintf("t%d/x", i), 100)
+				}
+				x.log.Publish()
+				check(t, x.log.Cut())
+				_, err := x.log.BuildOne()
+				check(t, errors.Join(err, errors.Join(x.log.Install(Edit{Add: x.log.Proposals()}))))
+			}
+		}
+		inputs := s.log.Manifest().Files
+		stores, err := other.log.Merge(MergeOptions{
+			Inputs: inputs, TrimPoint: func(uint32, string) uint64 { return 0 }, Pace: func(int64) error { return nil },
+			Split: func([]format.TopicVolume) (int, func(uint32) int) { return 1, func(uint32) int { return 0 } },
+		})
+		check(t, err)
+		m, edit := stores[0], s.log.Manifest().Replace(1, []Hash{inputs[0].Hash, inputs[1].Hash}, stores)
+		check(t, errors.Join(errors.Join(other.log.Install(edit)), errors.Join(s.log.Install(edit))))
+		source, _, err := other.log.OpenFile(m.Hash)
+		check(t, err)
+		o, err := s.client.Upload(t.Context(), manifest.Store{}.Key(strings.Repeat("c", 32), m), m, source)
+		check(t, errors.Join(err, source.Close(), s.log.InstallStore(StoreEdit{Add: []manifest.Upload{{File: m, Object: o}}})))
+		s.store.Set(faulty.Unreachable)
+		onDisk := func() int {
+			_, err := s.log.BuildOne()
+			check(t, errors.Join(err, s.log.DeleteUnneeded(0, 0)))
+			list, _ := s.disk.List("data")
+			return len(list)
+		}
+		if files, undurable := onDisk(), s.log.Undurable(); files != 2 || undurable != 1 {
+			t.Errorf("%d files are on the disk and %d are undurable, want 2 and 1", files, undurable)
+		}
+		if _, _, err := s.log.SeekTime(m.LastTime); err != nil {
+			t.Error(err)
+		}
+		check(t, s.readTopic(1))
+		if s.log.RaiseLocalFrom(m.Last + 1); onDisk() > 0 || s.log.Undurable() > 0 {
+			t.Error("the inputs stay although the range is cold")
+		}
 	})
 }

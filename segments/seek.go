@@ -59,24 +59,24 @@ func (v *view) seekMemtables(t int64, end uint64) (after uint64, ok bool) {
 }
 
 // readable returns the files of the range that f belongs to. If one is missing, readable falls back to the ranges from
-// before the merge, and returns the first of those that ends at time t or later.
+// before the merge, and returns the first of those that ends at time t or later. The object store comes last.
 func (v *view) readable(f FileMeta, t int64) (fileRange, error) {
 	list := slices.Clone(v.filesAt(f.First))
-	for j := range list {
-		list[j] = v.source(v.manifest.Find(f.First) + j)
-	}
-	missing := slices.Index(list, nil)
-	if missing < 0 {
-		return fileRange{f.First, f.Last, list}, nil
-	}
-	for seq := f.First; ; {
+	for seq := f.First; slices.Contains(list, nil); {
 		x, ok := v.supersededAt(seq)
 		if !ok {
-			return x, &MissingError{Meta: v.manifest.Files[v.manifest.Find(f.First)+missing], Position: f.First}
+			break
 		}
 		if x.files[0].Meta.LastTime >= t {
 			return x, nil
 		}
 		seq = x.last + 1
 	}
+	i := v.manifest.Find(f.First)
+	for j := range list {
+		if list[j] = v.source(i + j); list[j] == nil {
+			return fileRange{}, &MissingError{Meta: v.manifest.Files[i+j], Position: f.First}
+		}
+	}
+	return fileRange{f.First, f.Last, list}, nil
 }

@@ -62,7 +62,11 @@ func (v *view) lacks(i int) bool {
 	return v.files[i] == nil && (m.Level > 0 || !v.inMemory(m)) && !v.cold(i)
 }
 
-// complete reports whether this node can read all files for the seqs [first, last]. It ignores expired ranges.
+// durable reports whether file i is where it belongs: on this node's disk, or cold. An object alone isn't enough if the node
+// must keep a copy.
+func (v *view) durable(i int) bool { return v.files[i] != nil || v.cold(i) }
+
+// complete reports whether all files for the seqs [first, last] are durable. It ignores expired ranges.
 func (v *view) complete(first, last uint64) bool {
 	if first = max(first, v.manifest.Oldest()); first > last {
 		return true
@@ -71,7 +75,7 @@ func (v *view) complete(first, last uint64) bool {
 		return false
 	}
 	for i := v.manifest.Find(first); i < len(v.files) && v.manifest.Files[i].First <= last; i++ {
-		if v.source(i) == nil {
+		if !v.durable(i) {
 			return false
 		}
 	}
@@ -291,7 +295,7 @@ func (h *History) reconcile(v *view) (deviating []*file) {
 	return deviating
 }
 
-// dropSuperseded deletes the inputs of merges whose outputs can all be read. The caller holds h.mu.
+// dropSuperseded deletes the inputs of merges whose outputs are all durable. The caller holds h.mu.
 func (h *History) dropSuperseded(v *view) {
 	v.superseded = slices.DeleteFunc(v.superseded, func(x fileRange) bool {
 		done := v.complete(x.first, x.last)
