@@ -88,6 +88,9 @@ func (x *takeRun) prepare() (err error) {
 	if x.old, _, err = find(x.To); err != nil {
 		return err
 	}
+	if x.old != nil && x.old.ObjectStore == "" && x.Store != nil {
+		return errors.New("the directory holds a full backup, and --leave-in would delete its copies of the stored files: name another directory, or leave out --leave-in")
+	}
 	if x.old != nil {
 		x.out.Before = x.old.Seq
 	} else if err = x.To.MkdirAll("."); err == nil {
