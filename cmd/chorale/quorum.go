@@ -152,6 +152,10 @@ func printReport(w io.Writer, r datadir.Report) error {
 		}
 		missing = strings.Join(names, "\n\t")
 	}
+	var cold string
+	if r.Cold > 0 {
+		cold = cli.Plural(r.Cold, "file") + " only in the object store"
+	}
 	t := cli.Table(w)
 	for _, row := range [][2]string{
 		{"directory", r.Directory},
@@ -164,6 +168,7 @@ func printReport(w io.Writer, r datadir.Report) error {
 		{"messages", messages},
 		{"newest message", newest},
 		{"missing files", missing},
+		{"cold files", cold},
 		{"voters", strings.Join(serverIDs(r, true), ", ")},
 		{"non-voters", strings.Join(serverIDs(r, false), ", ")},
 	} {
@@ -209,6 +214,10 @@ func consequences(r datadir.Report) string {
 	}
 	if len(r.Missing) > 0 {
 		lines = append(lines, "- The messages in missing files can't be read until you copy these files into the data directory.")
+	}
+	if r.Cold > 0 {
+		lines = append(lines, "- This node needs --object-store to read its cold files. If that store no longer exists, copy",
+			"  the files that this node lacks from another survivor before you empty its directory.")
 	}
 	return strings.Join(append(lines, "- The cluster gets a new id. Nodes and positions of the old one are refused."), "\n")
 }

@@ -56,8 +56,10 @@ type Report struct {
 	LastSeq      uint64 `json:"last_seq"`
 	// LastTime is the time of the newest message, or zero if there are no messages.
 	LastTime time.Time `json:"last_time,omitzero"`
-	// Missing lists data files that are missing or damaged, unless the object store has them.
+	// Missing lists data files that are missing or damaged, unless the manifest lists their objects. Cold counts the others.
+	// Nothing checks that the object store still has them.
 	Missing []File `json:"missing_files"`
+	Cold    int    `json:"cold_files"`
 	// Servers is Raft's newest configuration.
 	Servers []Server `json:"servers"`
 	// Problem says why this node can't be recovered. It is "" if recovery is possible.
@@ -65,9 +67,9 @@ type Report struct {
 }
 
 // Compare sorts the best candidate for recovery first: highest last term, then highest last index, then fewest missing
-// files. If any of the nodes has an acknowledged message, the best node has it too.
+// files, then fewest cold files. If any of the nodes has an acknowledged message, the best node has it too.
 func Compare(a, b Report) int {
-	return cmp.Or(cmp.Compare(b.LastTerm, a.LastTerm), cmp.Compare(b.LastIndex, a.LastIndex), len(a.Missing)-len(b.Missing))
+	return cmp.Or(cmp.Compare(b.LastTerm, a.LastTerm), cmp.Compare(b.LastIndex, a.LastIndex), len(a.Missing)-len(b.Missing), a.Cold-b.Cold)
 }
 
 // Recovery makes a stopped node the only voter of a new cluster, after the old cluster has permanently lost its majority. It
@@ -209,7 +211,9 @@ func (r *Recovery) fillReport() {
 	}
 	r.Missing, r.Servers = []File{}, []Server{} // not null in JSON
 	for _, m := range r.history.Missing() {
-		if _, stored := r.history.Manifest().Store.Objects[m.Hash]; !stored {
+		if _, stored := r.history.Manifest().Store.Objects[m.Hash]; stored {
+			r.Cold++
+		} else {
 			r.Missing = append(r.Missing, File{m.Name(), m.Bytes})
 		}
 	}

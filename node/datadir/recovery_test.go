@@ -16,6 +16,8 @@ import (
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 	"chorale/segments"
+	"chorale/segments/format"
+	"chorale/segments/manifest"
 	"chorale/tip"
 	"chorale/topic"
 
@@ -314,5 +316,40 @@ func TestRecoverFromOlderSnapshot(t *testing.T) {
 	must(err, r.Close())
 	if left, _ := os.ReadDir(filepath.Join(path, snapshotsDir)); r.LastSeq != 3 || len(left) != 1 {
 		t.Errorf("%d messages and %d snapshots, want 3 and 1", r.LastSeq, len(left))
+	}
+}
+
+// TestColdFilesCount checks that a node with a copy of a file is preferred to one that relies on the object store. The manifest
+// still lists the objects after a cluster has gone back to local disks.
+func TestColdFilesCount(t *testing.T) {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	f := newStopped(t)
+	f.configure("a", "b", "c")
+	f.bootstrap()
+	f.publish(20)
+	list := f.build(8)
+	f.log(raft.LogCommand, raftfsm.Encode(segments.Edit{Add: list}))
+	path, o := "segments/"+list[0].Name(), manifest.Object{Key: manifest.Store{}.Key(fmt.Sprintf("%x", oldCluster), list[0])}
+	must(disk.ReadFile(f.files, path, func(r io.Reader) error {
+		b, err := io.ReadAll(r)
+		o.Footer = b[len(b)-format.FooterBytes:]
+		return err
+	}))
+	f.log(raft.LogCommand, raftfsm.Encode(segments.StoreEdit{Add: []manifest.Upload{{File: list[0], Object: o}}}))
+	first, err := f.open("a", 7)
+	must(err)
+	must(first.writeSnapshot(newCluster)) // now only the file has the messages
+	has, err := f.open("a", 7)
+	must(err)
+	must(f.files.Remove(path))
+	lacks, err := f.open("a", 7)
+	must(err)
+	if len(lacks.Missing) > 0 || Compare(has.Report, lacks.Report) >= 0 {
+		t.Errorf("with the file: %+v; without it: %+v", has.Report, lacks.Report)
 	}
 }
