@@ -252,3 +252,42 @@ func TestObjectsAreDeletedLate(t *testing.T) {
 		}
 	})
 }
+
+// TestLatestFromTheStore reads values that are spread over cold and local ranges. While the store hangs, the read must fail
+// instead of leaving out values.
+func TestLatestFromTheStore(t *testing.T) {
+	inBubble(t, 1, tiering, func(c *cluster) {
+		store, n := newBucket(), c.nodes[0]
+		for i := range 8 {
+			n.mustPublish(fmt.Sprintf("rare/%d", i), "old", "value")
+			c.traffic(n, 1)
+		}
+		latest := func() (records []byte, err error) {
+			s, err := n.replica.Subscribe(context.Background(), SubscribeRequest{Filters: []string{"**"}, FromLatest: true, UntilTip: true})
+			if err != nil {
+				return nil, err
+			}
+			defer s.Close()
+			for err == nil {
+				var more []byte
+				more, _, err = s.Next(context.Background(), nil, 4<<10)
+				records = append(records, more...)
+			}
+			return records, err
+		}
+		want, _ := latest()
+		n.restartWith(store, n.settings.LocalHistory)
+		c.evicted(n)
+		store.Set(faulty.Hanging)
+		n.restartWith(store, n.settings.LocalHistory) // empties the caches
+		if got, err := latest(); !errors.Is(err, segments.ErrNotHere) || !bytes.HasPrefix(want, got) {
+			t.Errorf("got %d bytes and %v", len(got), err)
+		}
+		store.Set(faulty.None)
+		pass(time.Minute)
+		got, err := latest()
+		if !errors.Is(err, io.EOF) || !bytes.Equal(got, want) || bytes.Count(got, []byte("value")) != 8 {
+			t.Errorf("got %q, %v, want %q", got, err, want)
+		}
+	})
+}
