@@ -70,6 +70,7 @@ var grpcRights = map[string]struct {
 	"Access/ListQuotas":          {allowed: anyToken},
 	"Cluster/ListMembers":        {allowed: anyToken},
 	"Cluster/VerifyFiles":        {allowed: "no"},
+	"Cluster/CheckObjects":       {"no", "", true},
 	"Cluster/ChangeMember":       {"no", "", true},
 	"Cluster/Drain":              {"no", "", true},
 	"Cluster/TransferLeadership": {"no", `{"node_id":"nobody"}`, true},
