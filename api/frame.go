@@ -24,8 +24,8 @@ type Frame struct {
 	text   []byte       // memory for the names that are decoded
 }
 
-// topicMemory is reusable memory for Frame.Topics. A frame can have a name for each message, and its entry is larger than many
-// messages.
+// topicMemory is reusable memory for Frame.Topics. Reuse matters because a frame can have one TopicName per message, and a
+// TopicName is often larger than the message.
 type topicMemory struct {
 	list    []*TopicName
 	entries []*TopicName // all that were allocated

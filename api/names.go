@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// This file encodes TopicName by hand. With package proto, names take a third of the time of reading the latest values.
+// This file encodes TopicName by hand. With package proto, a read of the latest values spends a third of its time on names.
 const (
 	tagTopicID   = 1<<3 | byte(protowire.VarintType)
 	tagTopicName = 2<<3 | byte(protowire.BytesType)

@@ -6,7 +6,8 @@ import (
 	"sync"
 )
 
-// A Socket reads into a large pooled buffer only after a read has filled its buffer. So idle connections need little memory.
+// A Socket starts with a small buffer, and switches to a large pooled one only after a read fills the small one. So idle
+// connections need little memory.
 const socketReadBytes, idleReadBytes = 64 << 10, 512
 
 var socketBuffers = sync.Pool{New: func() any { return new([]byte) }}

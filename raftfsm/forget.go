@@ -20,7 +20,8 @@ type Forget struct {
 	Topics []uint32 // IDs, ascending
 }
 
-// forget skips the topics that have a message, because they may have got one since the leader proposed the command.
+// forget removes the listed topics. It skips a topic that has an unexpired message, which may have arrived after the leader
+// proposed the command.
 func (f *FSM) forget(_ uint64, c Forget) error {
 	s, points := &f.state, f.AllTrimPoints()
 	var ids []uint32
@@ -36,7 +37,7 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 		}
 		if last := s.stats.At(id).LastSeq; last < points.Of(name) {
 			ids, newest = append(ids, id), max(newest, last)
-			ends = append(ends, retention.TrimPoint{Filter: strings.Clone(name), Seq: last + 1}) // a name keeps its page in memory
+			ends = append(ends, retention.TrimPoint{Filter: strings.Clone(name), Seq: last + 1}) // the original would keep a page in memory
 		}
 	}
 	if len(ids) == 0 {
@@ -62,9 +63,9 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 	return nil
 }
 
-// Forgotten says where in the stream forgotten topics had messages. For each such topic, one of the points matches its
-// name and is after its last message. A point names one topic, unless its subtree had too many of them. The points are raised
-// before the topics disappear, and cover only deleted messages. Forgotten takes no lock.
+// Forgotten says where in the stream forgotten topics had messages. Each forgotten topic has a trim point that matches its name
+// and lies after its last message. Usually a point covers one topic. If a subtree has too many forgotten topics, they share one
+// point. The points are raised before the topics disappear, and cover only deleted messages. Forgotten takes no lock.
 func (f *FSM) Forgotten() *retention.TrimPoints { return f.forgotten.Load() }
 
 // Oldest returns the trim point of the whole stream. It takes no lock.

@@ -229,7 +229,8 @@ func (f *FSM) View() View {
 }
 
 // AllTopicStats returns a copy of the stats of all topics, by ID, and the last seq that they include. A free ID has zero
-// stats. An ID belongs to a topic of a later topic.View only if that topic's first seq is at most the LastSeq of the stats.
+// stats. IDs are reused, so a later topic.View may have another topic under the same ID. The stats describe that topic only if
+// its first seq is at most their LastSeq.
 func (f *FSM) AllTopicStats() (stats Pages[TopicStats], end uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -24,7 +24,7 @@ type restored struct {
 }
 
 // Restore implements raft.FSM. A damaged snapshot changes nothing. A disk error or a snapshot of a newer version
-// stops the state machine. The snapshot must not lack a change of topics that this node has already applied.
+// stops the state machine. If this node has already created or forgotten a topic, the snapshot must include that change.
 func (f *FSM) Restore(r io.ReadCloser) error {
 	if f.halted != nil {
 		return f.halted

@@ -28,7 +28,8 @@ func (c *topicChanges) add(t topic.Topic) {
 	*b = append(le.AppendUint16(le.AppendUint64(le.AppendUint32(*b, t.ID), t.First), uint16(len(t.Name))), t.Name...)
 }
 
-// apply changes a table whose newest message has the given seq. It frees the memory of c, so call it only once.
+// apply makes the changes in a topic table. The argument seq is the node's last seq before the restore. apply frees the memory
+// of c, so call it only once.
 func (c *topicChanges) apply(table *topic.Table, seq uint64) error {
 	return table.Restore(c.forgotten, func(yield func(topic.Topic) bool) {
 		le := binary.LittleEndian
@@ -72,7 +73,7 @@ func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint
 		if r.Err != nil {
 			return
 		}
-		// A topic gets the lowest free ID, so it has a lower ID than there were messages.
+		// A new topic gets the lowest free ID, so its ID is always less than the seq of its first message.
 		if uint64(id) >= first || t.Messages == 0 || t.Messages > t.LastSeq-first+1 {
 			r.Fail("topic %d has %d messages from seq %d to %d", id, t.Messages, first, t.LastSeq)
 			return
@@ -92,7 +93,7 @@ func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint
 	s.forgetKnown(r, known, stats.Len(), known.Len())
 }
 
-// forgetKnown notes that the snapshot lacks the topics that this node has in the range of IDs [from, to).
+// forgetKnown marks this node's topics with IDs in [from, to) as forgotten, because the snapshot doesn't have them.
 func (s *restored) forgetKnown(r *frames.Reader, known *topic.View, from, to uint32) {
 	for id := from; id < min(to, known.Len()) && r.Err == nil; id++ {
 		switch name := known.Name(id); {

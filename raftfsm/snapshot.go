@@ -122,7 +122,8 @@ func (s *snapshot) writeTopics(w *frames.Writer) {
 	}
 }
 
-// writeTopic writes an element of a list that is sorted by ID. It says how many IDs the list has skipped since the last one.
+// writeTopic writes an element of a list that is sorted by ID. Instead of the ID, it writes how many IDs were skipped since the
+// previous element.
 func writeTopic(w *frames.Writer, skipped uint32, name string) {
 	w.Uvarint(uint64(skipped))
 	w.Uvarint(uint64(len(name)))

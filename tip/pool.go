@@ -8,8 +8,8 @@ const blockEntries = 1024
 // sizes defines the block sizes, in entries. A partition with few messages in the ring gets smaller blocks, so that
 // 100,000 quiet partitions don't take 8 KiB each.
 //
-// Tiny blocks aren't pooled. With random topic names, each message gets one, and the few that stayed in use afterwards would
-// keep their slabs in memory.
+// Tiny blocks aren't pooled. With random topic names, each message gets its own tiny block. If these blocks came from slabs, a
+// few long-lived blocks could keep many slabs in memory.
 type sizes struct {
 	tiny, small, medium, large int
 	crowded                    int // number of messages at which a partition gets large blocks
@@ -91,7 +91,8 @@ func (l *pool) take(size int) *block {
 func (l *pool) give(b *block) {
 	for b != nil {
 		next, size := b.link, len(b.entries)
-		// Blocks are allocated in groups, so one block in use would keep all others in memory through its neighbours' links.
+		// Clear the links. Blocks are allocated in groups, and a group stays in memory while any of its blocks is in use. Old
+		// links would keep other groups in memory too.
 		b.prev, b.jump, b.link = nil, nil, nil
 		b.next.Store(nil)
 		if l.used.Add(-int64(size)); size != l.sizes.tiny {

@@ -55,8 +55,8 @@ type Watcher struct {
 	wake    wait.Signal
 	entries []entry
 
-	// All matching messages that the reader hasn't passed, up to all.head, are in [first, last]. If there are none, first
-	// may be 0. Each watcher has its own mutex, so that thousands of woken readers don't queue up in front of the writer.
+	// The range [first, last] covers every unread matching message up to all.head. If there are none, first may be 0. Each
+	// watcher has its own mutex, so that thousands of woken readers don't queue up in front of the writer.
 	mu          sync.Mutex
 	first, last uint64
 }
@@ -100,8 +100,8 @@ func (w *Watcher) Close() {
 	w.entries = nil
 }
 
-// Wait blocks until a matching message may follow the given seq. It returns an error if ctx ends first. In both cases, no
-// message in (after, skip] matches, so the caller doesn't have to read them. The seq must never decrease between calls.
+// Wait blocks until there may be a matching message after the given seq. It returns an error if ctx ends first. In both cases,
+// no message in (after, skip] matches, so the caller doesn't have to read them. The seq must never decrease between calls.
 func (w *Watcher) Wait(ctx context.Context, after uint64) (skip uint64, err error) {
 	for {
 		skip, found := w.poll(after)
@@ -175,7 +175,8 @@ func (all *watchers) reset(head uint64) {
 	all.head.Store(head)
 }
 
-// hit is the range from a matching message to the end of its round.
+// hit is a range of seqs. It starts at a matching message, and ends at the last message of the same round (one call of publish
+// or reset).
 type hit struct{ round, first, last uint64 }
 
 // watchGroup lists the watchers that have the same filter. A list wakes them in a fixed order, which the simulation needs.
@@ -184,7 +185,8 @@ type watchGroup struct {
 	marked uint64 // the last round with a hit
 }
 
-// mark passes the first hit of each round to the watchers. It covers the later ones.
+// mark passes the first hit of each round to the watchers. Later hits of that round lie within the first hit's range, so mark
+// ignores them.
 func (g *watchGroup) mark(h hit) {
 	if g.marked == h.round {
 		return

@@ -33,8 +33,8 @@ end. If the command fails, the earlier backup is still there, and the next run c
 this one stopped.
 
 With --leave-in URL, the backup leaves out the files that the cluster's object store has. It then
-depends on that store. The cluster keeps the objects of deleted files for 7 days (see
---keep-old-objects in "chorale serve"), so an older backup of this kind may be incomplete.
+depends on that store. When the cluster deletes a file, the store keeps its copy for 7 more days
+(see --keep-old-objects in "chorale serve"). So after 7 days, such a backup may be incomplete.
 
 To use a backup, see chorale restore.`
 

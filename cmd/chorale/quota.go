@@ -22,7 +22,8 @@ quotas apply, a client must stay within all of them.
 Clients that exceed a rate are slowed down. Each node counts separately, so clients that use
 three nodes can reach three times the limit. Only --max-topics applies to the whole cluster.
 
-You can set quotas for tokens that you have created, and below the subtrees that you administer.`
+You can set the quota of a token that you have created. To set the quota of a subtree, you need
+the admin right for a larger subtree that contains it.`
 
 const perNode = "Rates and subscriptions are limited per node, topics per cluster."
 
@@ -45,7 +46,7 @@ func newQuotaCmd() *cobra.Command {
 	f := set.Flags()
 	f.Uint64Var(&q.messages, "publish-rate", 0, "`number` of messages published per second")
 	f.Var(&q.bytes, "publish-bytes", "bytes published per second")
-	f.Var(&q.readBytes, "read-bytes", "bytes that a node reads per second, whether sent or not")
+	f.Var(&q.readBytes, "read-bytes", "bytes read per second, including those filtered out")
 	f.Uint64Var(&q.subscriptions, "max-subscriptions", 0, "`number` of open subscriptions")
 	f.Uint64Var(&q.topics, "max-topics", 0, "`number` of topics in a subtree")
 	set.MarkFlagsOneRequired("publish-rate", "publish-bytes", "read-bytes", "max-subscriptions", "max-topics")

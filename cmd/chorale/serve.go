@@ -134,7 +134,7 @@ func addTLSFlags(cmd *cobra.Command, c *node.Config) {
 	f.StringVar(&c.TLS.Cert, "tls-cert", "", "`file` with this node's certificate")
 	f.StringVar(&c.TLS.Key, "tls-key", "", "`file` with the private key of --tls-cert")
 	f.StringVar(&c.TLS.GossipKeys, "gossip-key-file", "", "`file` with gossip keys, one per line; the first encrypts")
-	f.StringVar((*string)(&c.TLSMode), "tls-mode", "", "`mode`: allow, prefer, or require (default with a certificate)")
+	f.StringVar((*string)(&c.TLSMode), "tls-mode", "", "TLS `mode`: allow, prefer or require (default require)")
 	f.BoolVar(&c.Insecure, "insecure", false, "accept plain text on addresses other than loopback")
 	cli.CompleteFlag(cmd, "tls-mode", "allow", "prefer", "require")
 }

@@ -19,7 +19,7 @@ effect on all nodes at once and survives restarts.
   topic-limit    the maximum number of topics; 10000000 in a new cluster
 
 At the topic limit, messages to new topics are refused. Existing topics aren't affected.
-A topic no longer counts toward the limit about a minute after all its messages have expired.
+A topic counts toward the limit until about a minute after all its messages have expired.
 The flags --payload-limit and --segment-size of chorale serve only apply to a new cluster.`
 
 type settingsCmd struct{ adminCmd }

@@ -37,9 +37,9 @@ const subscribeLong = `Print the messages that match the filters, in order, and 
 
 --resume FILE continues where the last run stopped, so --from and --last only apply to the first
 run. The command saves its position in FILE every second and at exit, always after it has written
-the messages. After a crash or a broken pipe, the next run may repeat messages. A message in a pipe
-counts as delivered, so use --limit instead of "| head". Only one process can use FILE at a time:
-the command locks FILE.lock.
+the messages. After a crash or a broken pipe, the next run may repeat messages. A message counts as
+delivered once it is written to a pipe, even if nothing reads it. So use --limit instead of
+"| head". Only one process can use FILE at a time: the command locks FILE.lock.
 
 While no node can serve the subscription, the command waits and says why on stderr. It also
 prints a warning if messages that you asked for have expired (see chorale retention).

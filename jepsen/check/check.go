@@ -164,7 +164,8 @@ func Reads(reads []history.Read, stream []history.Message, deleted ...history.Tr
 	return f.list
 }
 
-// Fresh finds sessions that were given an outdated end of the stream, one before a message that was already acknowledged.
+// Fresh finds sessions that were given an outdated end of the stream. An end is outdated if a later message was acknowledged
+// before the call.
 func Fresh(reads []history.Read) []Finding {
 	f := findings{name: "stale-read"}
 	for _, r := range reads {
@@ -191,7 +192,7 @@ func values(r history.Read, stream []history.Message, deleted []history.TrimPoin
 	})
 }
 
-// newest checks where a session with r.Last starts. A deleted message may or may not count.
+// newest checks where a session with r.Last starts. The session may count deleted messages toward r.Last, or skip them.
 func newest(f *findings, r history.Read, stream []history.Message, deleted []history.TrimPoint) {
 	kept := func(after, to uint64) uint64 {
 		return uint64(len(slices.DeleteFunc(model.Select(stream, r.Filters, after, to), func(m history.Message) bool { return Deleted(deleted, m) })))

@@ -11,7 +11,8 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// registerOp is an operation on the last seq of a topic. It takes effect only if that seq is before, and changes it to after.
+// registerOp is an operation on the last seq of a topic. It takes effect only if that seq equals op.before, and changes it to
+// op.after.
 type registerOp struct {
 	before, after uint64
 	blind         bool // a publish without a condition accepts any lower seq

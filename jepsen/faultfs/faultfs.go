@@ -68,7 +68,8 @@ func Mount(dir string) (*Disk, error) {
 		return nil, err
 	}
 	// Package fs briefly opens a file of the mount without O_CLOEXEC. A child process that inherited it would keep the
-	// mount busy. The lock prevents that, but it also rules out the helper program fusermount.
+	// mount busy. Holding ForkLock keeps child processes from starting. As a result, Mount can't run the helper program
+	// fusermount.
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()
 	cache := time.Minute // all changes come through the kernel

@@ -86,7 +86,7 @@ func (t *timeline) vertical(at time.Duration, class, title string) {
 func (t *timeline) faults(events []*Event) {
 	const charWidth, maxLabels = 6.5, 60
 	t.Texts = append(t.Texts, text{0, t.Height + 13, "name", "faults"})
-	lanes := []float64{0} // where each is free
+	lanes := []float64{0} // for each lane, the x at which its free space begins
 	for _, e := range events {
 		lane := slices.IndexFunc(lanes, func(free float64) bool { return free <= t.x(e.Began) })
 		if lane < 0 {
@@ -161,7 +161,7 @@ func (t *timeline) publishes(r *Run) {
 	t.chart("latency in ms", "median, max", true, longest, median)
 }
 
-// lag draws by how many messages the slowest node that answers is behind the fastest.
+// lag draws how far the slowest node is behind the fastest, in messages. It ignores nodes that don't answer.
 func (t *timeline) lag(e judge.Evidence) {
 	lag, newest := t.newSeries("main", math.NaN()), uint64(0)
 	for _, s := range e.Samples {

@@ -86,9 +86,9 @@ func (c *emptiedCache) clear() {
 	c.snapshot = nil
 }
 
-// emptiedBy returns the topics whose messages are all before their trim point, sorted by Last. It includes the topics
-// whose gap ends at their own point in p.PerTopic, and leaves out those that are forgotten by now.
-// This takes a scan of all topics, so the result is cached.
+// emptiedBy returns the topics whose messages are all before their trim point, sorted by Last. It also returns partly deleted
+// topics if their highest trim point comes from a KeepLast rule (p.PerTopic). It leaves out forgotten topics. This takes a scan
+// of all topics, so the result is cached.
 func (t *topicSnapshot) emptiedBy(p *retention.TrimPoints, names *topic.View) []Deleted {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -155,7 +155,7 @@ func (s *Subscription) noteDeleted(after, to uint64) {
 }
 
 // noteForgotten records the forgotten topics, or their subtrees, that may have had matching messages after the given seq. It
-// records one again only if the subscription may have missed later messages there. It narrows a subtree to the subscription's
+// records a topic or subtree a second time only if its trim point has risen. It narrows a subtree to the subscription's
 // filters, unless there are too many combinations.
 func (s *Subscription) noteForgotten(points *retention.TrimPoints, after uint64) {
 	if points == s.forgottenFor {
@@ -187,8 +187,8 @@ func (s *Subscription) Forgotten() []Forgotten {
 	return list
 }
 
-// Topics returns the names for the topic IDs in the results of Next and Deleted. If it returns another view than before, IDs may
-// have changed their meaning.
+// Topics returns the names for the topic IDs in the results of Next and Deleted. If the view differs from the previous one, an
+// ID may now belong to a different topic.
 func (s *Subscription) Topics() *topic.View { return s.cursor.Selection().View() }
 
 // noteBounds records the bounds of p if they are new, and if p may have deleted a matching message after the given seq.

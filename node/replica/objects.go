@@ -45,7 +45,7 @@ func (r *Replica) Inventory(ctx context.Context, deleteOrphans bool) (files.Inve
 	return r.files.Inventory(ctx, deleteOrphans)
 }
 
-// EstimateRequests returns about how long a reader waits for so many requests to the object store.
+// EstimateRequests estimates how long a reader waits for n requests to the object store.
 func (r *Replica) EstimateRequests(n uint64) time.Duration {
 	if r.cold == nil {
 		return 0

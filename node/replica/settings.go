@@ -71,7 +71,8 @@ type Settings struct {
 	Run         members.Run
 	// Steady is how long a new node must stay caught up before it may vote.
 	Steady time.Duration
-	// ForgetEvery is how often the leader looks for topics without messages. It forgets those that it finds twice.
+	// ForgetEvery is how often the leader looks for topics without messages. It forgets a topic that is empty in two checks in
+	// a row.
 	ForgetEvery time.Duration
 	// ListObjectsEvery is how often the node looks for objects that the object store has lost.
 	ListObjectsEvery time.Duration

@@ -47,7 +47,8 @@ func (r *Replica) snapshot(ctx context.Context) error {
 			data := float64(bytes+1) / float64(bytes+1+entries*entryPadding) // the share of the log that isn't padding
 			due = min(due, int64(data*float64(space.Total/diskShare)))
 		}
-		// If publishing has stopped because the disk is full, the log must not keep what retention deletes.
+		// If publishing has stopped because the disk is full, take a snapshot and truncate the log. Otherwise the log would
+		// still hold the messages that retention deletes.
 		reclaim := space.Low && entries > 0 && quiet > 0
 		if !r.transport.snapshotRefused.Swap(false) && !reclaim && bytes < due && (bytes < due/quietShare || quiet < quietChecks) {
 			continue

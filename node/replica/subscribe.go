@@ -101,7 +101,7 @@ func (r *Replica) Subscribe(ctx context.Context, q SubscribeRequest) (*Subscript
 	if q.Cluster != (raftfsm.ClusterID{}) && q.Cluster != cluster {
 		return nil, fmt.Errorf("%w: it is from cluster %x, but this is cluster %x", ErrOtherCluster, q.Cluster, cluster)
 	}
-	if q.TrimVersion > r.fsm.TrimPoints().PerTopic().Version() { // this node wouldn't report the gaps that the reader has entered
+	if q.TrimVersion > r.fsm.TrimPoints().PerTopic().Version() { // this node hasn't applied deletions that the reader has seen
 		return nil, fmt.Errorf("%w: this node still has messages that the subscription has skipped as deleted", ErrUnavailable)
 	}
 	if q.AdmitSearch == nil {
