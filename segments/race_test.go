@@ -186,6 +186,8 @@ func (s *stream) follow(t *testing.T, f *topic.Filters, end uint64, rng *rand.Ra
 		case err != nil && !errors.Is(err, ErrNotHere) && !errors.Is(err, ErrCorrupt):
 			t.Error(err)
 			return
+		case err != nil && len(s.log.Missing()) == 0:
+			// The reader still had a damaged file open that has been replaced since, so no change may follow.
 		case !moved:
 			<-changed
 		}
