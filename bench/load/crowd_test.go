@@ -83,7 +83,7 @@ func usage(nodes []*procs.Node) (cpu, resident float64) {
 // ownCPU returns the CPU seconds of this process.
 func ownCPU() float64 { return sure(sure(procfs.Self()).Stat()).CPUTime() }
 
-// BenchmarkIdleSubscribers compares publishing beside 10 and beside many idle subscribers per node. It measures
+// BenchmarkIdleSubscribers compares publishing with 10 and with many idle subscribers per node. It measures
 // acknowledgements and CPU time while nothing matches. Then it measures delivery to one more subscriber, which wants 10 % of the
 // messages.
 func BenchmarkIdleSubscribers(b *testing.B) {

@@ -322,7 +322,7 @@ func (r *checkedReader) Read(b []byte) (int, error) {
 	return 0, r.err
 }
 
-// explain prefers the source's error to that of the request.
+// explain returns the source's error if reading has failed. Otherwise it returns err.
 func (r *checkedReader) explain(err error) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -33,7 +33,7 @@ func (c *Client) Open(meta manifest.FileMeta, o manifest.Object) (*files.File, e
 	return files.NewRemote(f, meta, &object{c, o.Key, meta}), nil
 }
 
-// Estimate returns about how long a reader waits for so many requests.
+// Estimate estimates how long a reader waits for the given number of requests.
 func (c *Client) Estimate(requests uint64) time.Duration {
 	return c.Stats().Latency * time.Duration((requests+maxRequests/2-1)/(maxRequests/2))
 }

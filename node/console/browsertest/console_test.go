@@ -389,7 +389,7 @@ func (v visit) follower() (index int) {
 	return index
 }
 
-// absence answers: is this node lost for good? The page is opened after the node has gone silent.
+// absence checks that the console shows when a node was last seen, even if the page is opened after the node has gone silent.
 func (v visit) absence(t *testing.T) {
 	v.open("cluster")
 	i := v.follower()
