@@ -4,14 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"slices"
 
 	"chorale/objects"
 	"chorale/objects/cold"
 	"chorale/segments"
-	"chorale/segments/files"
 )
 
 // OpenStore opens the object store with the URL that a backup has recorded.
@@ -28,34 +26,31 @@ func (d Description) own(m segments.Manifest) segments.Manifest {
 	})}
 }
 
-// checkListed returns an error unless the store has all objects of a manifest.
-func checkListed(ctx context.Context, store objects.Store, m segments.Manifest) error {
-	lost, err := cold.Lost(ctx, m, store.List)
+// checkListed returns an error unless the store has all objects of a manifest. If some are missing, the error ends with the advice.
+func checkListed(ctx context.Context, store objects.Store, m segments.Manifest, advice string) error {
+	client := cold.Uncached(store)
+	defer client.Close()
+	lost, err := cold.Lost(ctx, m, client.List)
 	switch {
 	case err != nil:
-		return fmt.Errorf("list the objects in %s: %w", store, err)
+		return fmt.Errorf("%s: %w: check the URL, the credentials and the store, and try again", store, err)
 	case len(lost) > 0:
-		return fmt.Errorf("%s lacks %d of the %d objects that the backup needs, such as %s with messages %d to %d",
-			store, len(lost), len(m.Store.Objects), m.Store.Objects[lost[0].Hash].Key, lost[0].First, lost[0].Last)
+		return fmt.Errorf("%s lacks %d of the %d objects that the backup needs, such as %s with messages %d to %d: %s",
+			store, len(lost), len(m.Store.Objects), m.Store.Objects[lost[0].Hash].Key, lost[0].First, lost[0].Last, advice)
 	}
 	return nil
 }
 
 // checkObject is like check, but reads the file from the object store.
 func checkObject(ctx context.Context, store objects.Store, key string, f segments.FileMeta) error {
-	body, err := store.Get(ctx, key, 0, f.Bytes)
-	if errors.Is(err, objects.ErrNotFound) {
+	client := cold.Uncached(store)
+	defer client.Close()
+	switch err := client.Verify(ctx, key, f); {
+	case errors.Is(err, objects.ErrNotFound):
 		return fs.ErrNotExist
-	} else if err != nil {
+	case errors.Is(err, cold.ErrDamaged):
+		return fmt.Errorf("%w: %w", ErrDamaged, err)
+	default:
 		return err
 	}
-	defer body.Close()
-	sum := files.NewDigest()
-	if _, err := io.Copy(sum, body); err != nil {
-		return err
-	}
-	if err := sum.Check(f); err != nil {
-		return fmt.Errorf("%w: object %s: %w", ErrDamaged, key, err)
-	}
-	return nil
 }

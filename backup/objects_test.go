@@ -2,12 +2,17 @@ package backup
 
 import (
 	"bytes"
+	"errors"
+	"fmt"
+	"io/fs"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"chorale/disk"
 	"chorale/objects"
 	"chorale/objects/cold"
+	"chorale/objects/faulty"
 	"chorale/raftfsm"
 	"chorale/segments"
 	"chorale/segments/manifest"
@@ -20,10 +25,7 @@ func (c *cluster) upload() objects.Store {
 	if err := c.ReadFile(c.t.Context(), m.Files[0].Hash, &b); err != nil {
 		c.t.Fatal(err)
 	}
-	client, err := cold.New(store, disk.NewMem(3), 1<<20)
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	client := cold.Uncached(store)
 	defer client.Close()
 	o, err := client.Upload(c.t.Context(), m.Store.Key(strings.Repeat("c", 32), m.Files[0]), m.Files[0], bytes.NewReader(b.Bytes()))
 	if err != nil {
@@ -52,4 +54,32 @@ func TestFullBackupStaysFull(t *testing.T) {
 	if took := c.mustTake(thin); took.Files != before.Files {
 		t.Errorf("%d files, want %d", took.Files, before.Files)
 	}
+}
+
+// TestStoreFaults checks that a hanging store ends each command, and that Verify blames an object only if it is bad.
+func TestStoreFaults(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, dir, ctx := newCluster(t, 1), disk.NewMem(4), t.Context()
+		c.publish(30)
+		store := &faulty.Store{Store: c.upload()}
+		take, open := Take{To: dir, Source: c, Store: store}, func(string) (objects.Store, error) { return store, nil }
+		if _, err := take.Run(ctx); err != nil {
+			t.Fatal(err)
+		}
+		for fault, want := range map[faulty.Fault]error{faulty.Empty: fs.ErrNotExist, faulty.Damaged: ErrDamaged} {
+			store.Set(fault)
+			if _, bad, err := Verify(ctx, dir, open, nil); len(bad) != 1 || !errors.Is(bad[0].Why, want) || err != nil {
+				t.Errorf("%s: got %v, %v", fault, bad, err)
+			}
+		}
+		store.Set(faulty.Hanging)
+		_, takeErr := take.Run(ctx)
+		_, _, verifyErr := Verify(ctx, dir, open, nil)
+		_, _, restoreErr := Restore{From: dir, OpenStore: open}.Run(ctx)
+		for _, err := range []error{takeErr, verifyErr, restoreErr} {
+			if !strings.Contains(fmt.Sprint(err), "the object store didn't answer") {
+				t.Errorf("got %v", err)
+			}
+		}
+	})
 }

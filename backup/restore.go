@@ -69,8 +69,8 @@ func (r Restore) checkStore(ctx context.Context, d Description, saved *raftfsm.S
 	if err != nil {
 		return err
 	}
-	if err := checkListed(ctx, store, saved.Manifest); err != nil {
-		return fmt.Errorf("no cluster was created: %w: if the objects have moved, name the new place with --object-store; otherwise use a newer backup", err)
+	if err := checkListed(ctx, store, saved.Manifest, "if the objects have moved, name the new place with --object-store; otherwise use a newer backup"); err != nil {
+		return fmt.Errorf("no cluster was created: %w", err)
 	}
 	return nil
 }

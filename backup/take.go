@@ -108,9 +108,7 @@ func (x *takeRun) copy(ctx context.Context) (*raftfsm.Saved, error) {
 	for {
 		saved, err := x.readState(ctx)
 		if err == nil && x.Store != nil {
-			if err = checkListed(ctx, x.Store, saved.Manifest); err != nil {
-				err = fmt.Errorf("%w: give --leave-in the URL of the cluster's object store, or omit the flag to copy all files", err)
-			}
+			err = checkListed(ctx, x.Store, saved.Manifest, "give --leave-in the URL of the cluster's object store, or omit the flag to copy all files")
 		}
 		if err == nil {
 			err = x.copyFiles(ctx, x.out.own(saved.Manifest))

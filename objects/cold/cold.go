@@ -87,12 +87,21 @@ func New(store objects.Store, fsys disk.FS, cacheBytes int64) (*Client, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open the cache of the object store: %w", err)
 	}
+	return newClient(store, cache), nil
+}
+
+// Uncached returns a client without a cache, for programs other than a node.
+func Uncached(store objects.Store) *Client {
+	return newClient(store, &cache{writing: disk.NewIOLock(), closed: true})
+}
+
+func newClient(store objects.Store, cache *cache) *Client {
 	c := &Client{
 		store: store, cache: cache, slots: make(chan struct{}, maxRequests), pending: make(chan struct{}, maxPending),
 		loading: map[partKey]*load{}, bad: map[string]Failure{},
 	}
 	c.life, c.stop = context.WithCancel(context.Background())
-	return c, nil
+	return c
 }
 
 // Close makes all reads fail, and closes the cache.
