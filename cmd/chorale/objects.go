@@ -28,8 +28,10 @@ const objectsLong = `Compare the object store with the cluster's list of files. 
   orphan   objects of this cluster that it will never use, such as interrupted uploads
   foreign  directories and objects that don't belong to this cluster
 
---delete-orphans deletes the orphans. This is safe at any time. The command never deletes anything
-else. The exit code is 1 if an object is lost.`
+--delete-orphans shows the orphans, asks for confirmation, and deletes them. This is safe at any
+time. Use --yes in scripts. The command never deletes anything else.
+
+The exit code is 1 if an object is lost.`
 
 type objectsCmd struct {
 	adminCmd
@@ -43,11 +45,15 @@ func newObjectsCmd() *cobra.Command {
 		Example: "  chorale objects\n  chorale objects --delete-orphans", Args: cobra.NoArgs,
 	}, o.run)
 	cmd.Flags().BoolVar(&o.deleteOrphans, "delete-orphans", false, "delete the objects that this cluster will never use")
+	cli.AddYes(cmd)
 	return cmd
 }
 
 func (o *objectsCmd) run(cmd *cobra.Command, c *client.Client, _ []string) error {
-	r, err := cli.Call(cmd.Context(), c, api.ClusterClient.CheckObjects, &api.CheckObjectsRequest{DeleteOrphans: o.deleteOrphans})
+	r, err := cli.Call(cmd.Context(), c, api.ClusterClient.CheckObjects, &api.CheckObjectsRequest{})
+	if err == nil && o.deleteOrphans && len(r.Orphans) > 0 {
+		r, err = deleteOrphans(cmd, c, r.Orphans)
+	}
 	if err != nil {
 		return err
 	}
@@ -61,6 +67,17 @@ func (o *objectsCmd) run(cmd *cobra.Command, c *client.Client, _ []string) error
 			cli.Plural(len(r.Lost), "object"))
 	}
 	return err
+}
+
+// deleteOrphans shows the known orphans, and asks before it deletes all orphans.
+func deleteOrphans(cmd *cobra.Command, c *client.Client, known []*api.StoredObject) (*api.CheckObjectsResponse, error) {
+	for _, x := range known {
+		fmt.Fprintf(cmd.ErrOrStderr(), "%s, %s\n", x.Key, cli.Bytes(x.Bytes))
+	}
+	if err := cli.Confirm(cmd, fmt.Sprintf("Delete %s?", cli.Plural(len(known), "orphan"))); err != nil {
+		return nil, err
+	}
+	return cli.Call(cmd.Context(), c, api.ClusterClient.CheckObjects, &api.CheckObjectsRequest{DeleteOrphans: true})
 }
 
 func (o *objectsCmd) print(w io.Writer, r *api.CheckObjectsResponse) error {
