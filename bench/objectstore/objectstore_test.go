@@ -2,22 +2,18 @@
 package objectstore
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"flag"
 	"fmt"
-	"io"
 	"io/fs"
-	"log"
 	"math/rand/v2"
 	"net"
-	"net/http"
-	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -30,6 +26,8 @@ import (
 	"chorale/disk"
 	"chorale/internal/procs"
 	"chorale/internal/wait"
+
+	"golang.org/x/sync/errgroup"
 )
 
 var (
@@ -39,7 +37,7 @@ var (
 	local   = flag.Int("local", 205, "MiB of history on each node")
 	latency = flag.Duration("latency", 20*time.Millisecond, "added to each request to the store")
 	letters = flag.Int("letters", 256, "how many different bytes a payload has; 16 compresses to a half")
-	rounds  = flag.Int("rounds", 3, "reads of each kind; the median counts")
+	rounds  = flag.Int("rounds", 5, "reads of each kind; the median counts")
 )
 
 const (
@@ -49,55 +47,15 @@ const (
 	secretKey    = "test-secret-key"
 )
 
-// proxy delays and counts the requests to the S3 server.
-type proxy struct {
-	next http.Handler
-	down atomic.Bool
-
-	mu     sync.Mutex
-	ranges map[string][][2]int64 // first and last byte of each read, by object
-}
-
-func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if p.down.Load() {
-		w.WriteHeader(http.StatusServiceUnavailable)
-		return
-	}
-	var x [2]int64
-	if n, _ := fmt.Sscanf(r.Header.Get("Range"), "bytes=%d-%d", &x[0], &x[1]); n == 2 {
-		p.mu.Lock()
-		p.ranges[r.URL.Path] = append(p.ranges[r.URL.Path], x)
-		p.mu.Unlock()
-	}
-	if wait.For(r.Context(), time.After(*latency)) {
-		p.next.ServeHTTP(w, r)
-	}
-}
-
-// take returns the reads since its last call, their bytes, and how many of them overlap an earlier one.
-func (p *proxy) take() (requests, bytes, repeated int64) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for _, list := range p.ranges {
-		slices.SortFunc(list, func(a, b [2]int64) int { return int(a[0] - b[0]) })
-		end := int64(-1)
-		for _, x := range list {
-			if requests, bytes = requests+1, bytes+x[1]-x[0]+1; x[0] <= end {
-				repeated++
-			}
-			end = max(end, x[1])
-		}
-	}
-	clear(p.ranges)
-	return requests, bytes, repeated
-}
-
 type run struct {
 	*testing.T
 	*procs.Cluster
 	proxy    *proxy
 	flags    []string // for the object store
-	messages uint64
+	dir      string   // of the nodes
+	local    int      // MiB on each node
+	messages uint64   // in the history
+	sent     atomic.Uint64
 }
 
 func (r *run) check(err error) {
@@ -118,28 +76,27 @@ func (r *run) until(what string, done func() bool) {
 }
 
 // startStore starts the S3 server and the proxy.
-func (r *run) startStore() {
+func (r *run) startStore(dir string) {
 	ports, err := procs.FreePorts(1)
 	r.check(err)
-	dir := r.TempDir()
 	r.check(os.Mkdir(filepath.Join(dir, "bucket"), 0o750))
 	cmd := exec.CommandContext(r.Context(), *server, "--quiet", "--keep-alive", "--access", accessKey, "--secret", secretKey, "--port", ports[0], "posix", dir)
-	cmd.Stderr = os.Stderr
+	// The server shares the cores with the nodes. By default, it allocates 1 MiB for each request, and needs more CPU time than they do.
+	cmd.Env, cmd.Stderr = append(os.Environ(), "VGW_POSIX_IO_BUFFER_SIZE=65536", "GOGC=400"), os.Stderr
 	r.check(cmd.Start())
 	r.Cleanup(func() { _ = cmd.Wait() })
 	r.until("the S3 server listens", func() bool {
 		c, err := net.Dial("tcp", ports[0])
 		return err == nil && c.Close() == nil
 	})
-	forward := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: ports[0]})
-	forward.Transport = &http.Transport{MaxIdleConnsPerHost: 256}
-	forward.ErrorLog = log.New(io.Discard, "", 0) // nodes cancel requests when they stop
-	r.proxy = &proxy{next: forward, ranges: map[string][][2]int64{}}
-	front := httptest.NewServer(r.proxy)
-	r.Cleanup(front.Close)
+	front, err := net.Listen("tcp", "127.0.0.1:0")
+	r.check(err)
+	r.Cleanup(func() { front.Close() })
+	r.proxy = &proxy{server: ports[0], ranges: map[string][][2]int64{}}
+	go r.proxy.serve(front)
 	r.Setenv("AWS_ACCESS_KEY_ID", accessKey)
 	r.Setenv("AWS_SECRET_ACCESS_KEY", secretKey)
-	r.flags = []string{"--object-store", "s3://bucket/history?region=us-east-1&endpoint=" + front.URL, "--local-history", fmt.Sprint(*local, "MiB")}
+	r.flags = []string{"--object-store", "s3://bucket/history?region=us-east-1&endpoint=http://" + front.Addr().String(), "--local-history", fmt.Sprint(r.local, "MiB")}
 }
 
 // restart restarts a node with more flags. That also empties its caches.
@@ -165,11 +122,14 @@ func (r *run) status(n *procs.Node) *api.GetStatusResponse {
 	return s
 }
 
-// publish publishes the history. Message i goes to subtree i%subtrees, and its payload starts with i.
-func (r *run) publish(c *client.Client, sent *atomic.Uint64) error {
+// inHistory reports whether message i belongs to the history.
+func (r *run) inHistory(i uint64) bool { return i < r.messages }
+
+// publish publishes the next messages while more returns true. Message i goes to subtree i%subtrees, and its payload starts with i.
+func (r *run) publish(c *client.Client, more func(i uint64) bool) error {
 	p, err := c.Publisher(client.PublisherOptions{})
 	random, payload := rand.NewChaCha8([32]byte{}), make([]byte, payloadBytes)
-	for i := uint64(0); i < r.messages && err == nil; i = sent.Add(1) {
+	for i := r.sent.Load(); err == nil && more(i); i = r.sent.Add(1) {
 		_, _ = random.Read(payload)
 		for j := 0; *letters < 256 && j < len(payload); j++ {
 			payload[j] %= byte(*letters)
@@ -178,7 +138,7 @@ func (r *run) publish(c *client.Client, sent *atomic.Uint64) error {
 		topic := fmt.Sprintf("app/s%02d/t%d", i%subtrees, i/subtrees%10)
 		err = p.PublishFunc(r.Context(), client.Message{Topic: topic, Payload: payload}, func(client.Ack, error) {})
 	}
-	if sent.Store(r.messages); err != nil {
+	if err != nil {
 		return err
 	}
 	return p.Close(r.Context())
@@ -199,6 +159,7 @@ func (r *run) read(c *client.Client, subtree int) (took time.Duration, bytes int
 	defer s.Close()
 	for m, err := range s.Messages(r.Context()) {
 		if err != nil || binary.BigEndian.Uint64(m.Payload) != next {
+			r.Errorf("%s: want message %d, got another one or an error: %v", filter, next, err)
 			break
 		}
 		next, bytes = next+step, bytes+int64(len(m.Payload))
@@ -230,7 +191,7 @@ func (r *run) settle(nodes ...*procs.Node) {
 	for _, n := range nodes {
 		r.until(n.Name+" has moved its old files", func() bool {
 			s := r.status(n)
-			return files(n, false) <= int64(*local)<<20 && s.History.Job == 0 && s.History.MissingFiles == 0
+			return files(n, false) <= int64(r.local)<<20 && s.History.Job == 0 && s.History.MissingFiles == 0
 		})
 	}
 	idle := 0
@@ -243,24 +204,36 @@ func (r *run) settle(nodes ...*procs.Node) {
 	})
 }
 
-func median(d []time.Duration) time.Duration {
+// summary returns the median and the range.
+func summary(d []time.Duration) string {
 	slices.Sort(d)
-	return d[len(d)/2].Round(time.Millisecond)
+	return fmt.Sprintf("%d ms (%d to %d)", d[len(d)/2].Milliseconds(), d[0].Milliseconds(), d[len(d)-1].Milliseconds())
 }
 
-// compare reads subtrees from a node that has all files and from one that has few.
+// restartIdle restarts a node, and gives it time to finish the work of its start.
+func (r *run) restartIdle(n *procs.Node) {
+	r.restart(n)
+	wait.Sleep(r.Context(), time.Second)
+	r.proxy.take()
+}
+
+// compare reads subtrees from a node that has all files and from one that has few. A node has just started before its first
+// read, so it has no index in memory and no connection to the store.
 func (r *run) compare(all, few *procs.Node) {
-	var fromDisk, fromPageCache, fromStore, fromCache []time.Duration
+	var fromDisk, fromPageCache, fromStore, withIndexes, fromCache []time.Duration
+	measure := func(times *[]time.Duration, n *procs.Node, subtree int) int64 {
+		took, bytes := r.read(r.dial(n), subtree)
+		*times = append(*times, took)
+		return bytes
+	}
 	for i := range *rounds {
 		for _, times := range []*[]time.Duration{&fromDisk, &fromPageCache} {
-			r.restart(all)
+			r.restartIdle(all)
 			files(all, times == &fromDisk)
-			took, _ := r.read(r.dial(all), i)
-			*times = append(*times, took)
+			measure(times, all, i)
 		}
-		r.restart(few)
-		r.proxy.take()
-		took, delivered := r.read(r.dial(few), i)
+		r.restartIdle(few)
+		delivered := measure(&fromStore, few, i)
 		requests, fetched, _ := r.proxy.take()
 		s := r.status(few)
 		cold := float64(delivered) * float64(s.ObjectStore.ColdBytes) / float64(s.History.Bytes)
@@ -268,13 +241,19 @@ func (r *run) compare(all, few *procs.Node) {
 		if float64(fetched) > 1.2*cold {
 			r.Error("want at most 1.2")
 		}
-		again, _ := r.read(r.dial(few), i)
-		fromStore, fromCache = append(fromStore, took), append(fromCache, again)
+		measure(&fromCache, few, i)
+		measure(&withIndexes, few, subtrees-1-i)
 	}
-	r.Logf("1 %% subtree: %v from the store, %v from the cache, %v from the local disk, %v from the page cache", median(fromStore), median(fromCache), median(fromDisk), median(fromPageCache))
+	r.Logf("from the local disk: %s", summary(fromDisk))
+	r.Logf("from the page cache: %s", summary(fromPageCache))
+	r.Logf("from the store: %s", summary(fromStore))
+	r.Logf("the same subtree again: %s", summary(fromCache))
+	r.Logf("then another subtree: %s", summary(withIndexes))
+}
 
-	r.restart(few)
-	r.proxy.take()
+// crowd checks that 32 clients share their requests.
+func (r *run) crowd(few *procs.Node) {
+	r.restartIdle(few)
 	var clients sync.WaitGroup
 	begin := time.Now()
 	for range 32 {
@@ -319,25 +298,71 @@ func (r *run) join() *procs.Node {
 	return n
 }
 
-func TestObjectStore(t *testing.T) {
+// checkNoCredentials takes a backup, and searches it and all files of the nodes for the credentials. It skips data files.
+func (r *run) checkNoCredentials() {
+	r.check(r.command("backup", filepath.Join(r.dir, "backup"), "--leave-in", r.flags[1]))
+	r.check(r.command("objects", "--json"))
+	r.check(r.command("status", "--json"))
+	r.Stop()
+	key, manifests := regexp.MustCompile(`[0-9a-f]{32}/[-0-9a-f]+\.seg\.[0-9]`), map[string]bool{}
+	r.check(filepath.WalkDir(r.dir, func(path string, e fs.DirEntry, err error) error {
+		if err != nil || !e.Type().IsRegular() || strings.HasSuffix(path, ".seg") {
+			return err
+		}
+		b, err := os.ReadFile(path)
+		if hasCredentials(b) {
+			r.Errorf("%s has credentials", path)
+		}
+		if top, _, _ := strings.Cut(path[len(r.dir)+1:], "/"); !manifests[top] && (top == "backup" || top == "n1") {
+			manifests[top] = key.Match(b)
+		}
+		return err
+	}))
+	if !manifests["backup"] || !manifests["n1"] {
+		r.Errorf("the search can't read the manifests: %v", manifests)
+	}
+}
+
+func hasCredentials(b []byte) bool {
+	return bytes.Contains(b, []byte(accessKey)) || bytes.Contains(b, []byte(secretKey))
+}
+
+// command runs a command of chorale against the first node.
+func (r *run) command(args ...string) error {
+	out, err := exec.CommandContext(r.Context(), *chorale, append(args, "--addr", r.Nodes[0].API)...).CombinedOutput()
+	if hasCredentials(out) {
+		r.Errorf("chorale %s prints credentials", args[0])
+	}
+	if err != nil {
+		return fmt.Errorf("chorale %s: %w: %s", args[0], err, out)
+	}
+	return nil
+}
+
+// start starts the S3 server and three nodes that don't use it yet. The sizes are in MiB.
+func start(t *testing.T, history, local int) *run {
 	if *server == "" {
 		t.Skip("run make objects")
 	}
-	r, dir := &run{T: t, messages: uint64(*history) << 20 / payloadBytes}, t.TempDir()
+	r := &run{T: t, dir: t.TempDir(), messages: uint64(history) << 20 / payloadBytes, local: local}
 	var err error
-	if r.Cluster, err = procs.New(*chorale, dir, 3, "--tip-size", "4MiB", "--snapshot-size", "64MiB"); err != nil {
+	if r.Cluster, err = procs.New(*chorale, r.dir, 3, "--tip-size", "4MiB", "--snapshot-size", "64MiB"); err != nil {
 		t.Fatal(err)
 	}
-	r.startStore()
-	defer r.Stop()
+	r.startStore(t.TempDir())
+	t.Cleanup(r.Stop)
 	r.check(r.Start(t.Context()))
+	return r
+}
+
+func TestObjectStore(t *testing.T) {
+	r := start(t, *history, *local)
 
 	// The cluster gets the flags under load. The last node keeps all files for now, for comparison.
-	var sent atomic.Uint64
 	published, publisher, begin := make(chan error, 1), r.dial(r.Nodes...), time.Now()
-	go func() { published <- r.publish(publisher, &sent) }()
+	go func() { published <- r.publish(publisher, r.inHistory) }()
 	for i, flags := range [][]string{r.flags, r.flags, r.flags[:2]} {
-		r.until("more is published", func() bool { return sent.Load() >= r.messages*uint64(i+1)/8 })
+		r.until("more is published", func() bool { return len(published) > 0 || r.sent.Load() >= r.messages*uint64(i+1)/8 })
 		r.restart(r.Nodes[i], flags...)
 	}
 	r.check(<-published)
@@ -345,6 +370,7 @@ func TestObjectStore(t *testing.T) {
 	r.settle(r.Nodes[:2]...)
 	t.Logf("the old files had moved after %v", time.Since(begin).Round(time.Second))
 	r.compare(r.Nodes[2], r.Nodes[0])
+	r.crowd(r.Nodes[0])
 	r.outage(r.Nodes[0])
 	r.restart(r.Nodes[2], r.flags...)
 	r.settle(r.Nodes...)
@@ -354,12 +380,57 @@ func TestObjectStore(t *testing.T) {
 		s := r.status(n)
 		t.Logf("%s has %d of %d MiB; the store has %d MiB in %d objects", n.Name, files(n, false)>>20, s.History.Bytes>>20, s.ObjectStore.Bytes>>20, s.ObjectStore.Objects)
 	}
-	r.check(filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
-		if strings.HasSuffix(path, ".log") || strings.HasSuffix(path, ".json") || strings.HasSuffix(path, "state.bin") {
-			if b, _ := os.ReadFile(path); strings.Contains(string(b), accessKey) || strings.Contains(string(b), secretKey) {
-				t.Errorf("%s has credentials", path)
-			}
+	r.checkNoCredentials()
+}
+
+// TestBackToLocalDisks follows the steps in docs/object-store.md, while one client publishes and another reads old messages.
+func TestBackToLocalDisks(t *testing.T) {
+	r := start(t, 512, 64)
+	without := slices.Clone(r.Nodes[0].Flags)
+	for _, n := range r.Nodes {
+		r.restart(n, r.flags...)
+	}
+	c := r.dial(r.Nodes...)
+	r.check(r.publish(c, r.inHistory))
+	r.settle(r.Nodes...)
+
+	var load errgroup.Group
+	var done atomic.Bool
+	stop := func() error { done.Store(true); return load.Wait() }
+	defer stop()
+	begin, reads := time.Now(), 0
+	load.Go(func() error {
+		return r.publish(c, func(i uint64) bool {
+			wait.Sleep(r.Context(), time.Until(begin.Add(time.Duration(i-r.messages) * time.Second / 5000)))
+			return !done.Load()
+		})
+	})
+	load.Go(func() error {
+		for ; !done.Load(); reads++ {
+			r.read(c, reads%subtrees)
 		}
-		return nil // running nodes delete files
-	}))
+		return nil
+	})
+	roll := func(flags []string) {
+		for _, n := range r.Nodes {
+			sent := r.sent.Load()
+			n.Flags = flags
+			r.restart(n)
+			r.until("more is published", func() bool { return r.sent.Load() > sent+10_000 })
+		}
+	}
+	roll(slices.Concat(without, r.flags[:2], []string{"--local-history", "all"}))
+	for _, n := range r.Nodes {
+		r.until(n.Name+" has all files", func() bool { return r.status(n).ObjectStore.ColdBytes == 0 })
+	}
+	r.until("verify finds no differences", func() bool { return r.command("verify") == nil })
+	roll(without)
+	r.proxy.down.Store(true)
+	r.check(stop())
+	t.Logf("back on local disks after %v, %d more messages and %d reads of a subtree", time.Since(begin).Round(time.Second), r.sent.Load()-r.messages, reads)
+	r.messages = r.sent.Load()
+	for _, n := range r.Nodes {
+		r.read(r.dial(n), -1)
+	}
+	r.until("verify --deep finds no differences", func() bool { return r.command("verify", "--deep") == nil })
 }
