@@ -146,6 +146,11 @@ func (r *run) publish(c *client.Client, more func(i uint64) bool) error {
 
 // read reads a subtree, or everything if it is negative, and checks that exactly the published messages arrive.
 func (r *run) read(c *client.Client, subtree int) (took time.Duration, bytes int64) {
+	return r.readBefore(c, subtree, r.messages)
+}
+
+// readBefore is like read, but stops before a message.
+func (r *run) readBefore(c *client.Client, subtree int, end uint64) (took time.Duration, bytes int64) {
 	filter, next, step := "**", uint64(0), uint64(1)
 	if subtree >= 0 {
 		filter, next, step = fmt.Sprintf("app/s%02d/**", subtree), uint64(subtree), subtrees
@@ -162,9 +167,11 @@ func (r *run) read(c *client.Client, subtree int) (took time.Duration, bytes int
 			r.Errorf("%s: want message %d, got another one or an error: %v", filter, next, err)
 			break
 		}
-		next, bytes = next+step, bytes+int64(len(m.Payload))
+		if next, bytes = next+step, bytes+int64(len(m.Payload)); next >= end {
+			break
+		}
 	}
-	if next < r.messages {
+	if next < end {
 		r.Errorf("%s: message %d is missing", filter, next)
 	}
 	return time.Since(begin), bytes
@@ -213,16 +220,18 @@ func summary(d []time.Duration) string {
 // restartIdle restarts a node, and gives it time to finish the work of its start.
 func (r *run) restartIdle(n *procs.Node) {
 	r.restart(n)
-	wait.Sleep(r.Context(), time.Second)
+	<-time.After(time.Second)
 	r.proxy.take()
 }
 
-// compare reads subtrees from a node that has all files and from one that has few. A node has just started before its first
-// read, so it has no index in memory and no connection to the store.
+// compare reads subtrees from a node that has all files and from one that has few. It reads only the messages that are cold
+// on the second node. A node has just started before its first read, so it has no index in memory and no connection to the store.
 func (r *run) compare(all, few *procs.Node) {
 	var fromDisk, fromPageCache, fromStore, withIndexes, fromCache []time.Duration
+	s := r.status(few)
+	end := uint64(float64(s.History.DurableSeq) * float64(s.ObjectStore.ColdBytes) / float64(s.History.Bytes))
 	measure := func(times *[]time.Duration, n *procs.Node, subtree int) int64 {
-		took, bytes := r.read(r.dial(n), subtree)
+		took, bytes := r.readBefore(r.dial(n), subtree, end)
 		*times = append(*times, took)
 		return bytes
 	}
@@ -235,10 +244,8 @@ func (r *run) compare(all, few *procs.Node) {
 		r.restartIdle(few)
 		delivered := measure(&fromStore, few, i)
 		requests, fetched, _ := r.proxy.take()
-		s := r.status(few)
-		cold := float64(delivered) * float64(s.ObjectStore.ColdBytes) / float64(s.History.Bytes)
-		r.Logf("1 %% subtree: %d requests, %d bytes fetched for about %.0f bytes of cold payloads: %.3f", requests, fetched, cold, float64(fetched)/cold)
-		if float64(fetched) > 1.2*cold {
+		ratio := float64(fetched) / float64(delivered)
+		if r.Logf("1 %% subtree: %d requests, %d bytes fetched for %d bytes of payloads: %.3f", requests, fetched, delivered, ratio); ratio > 1.2 {
 			r.Error("want at most 1.2")
 		}
 		measure(&fromCache, few, i)
@@ -401,7 +408,7 @@ func TestBackToLocalDisks(t *testing.T) {
 	begin, reads := time.Now(), 0
 	load.Go(func() error {
 		return r.publish(c, func(i uint64) bool {
-			wait.Sleep(r.Context(), time.Until(begin.Add(time.Duration(i-r.messages) * time.Second / 5000)))
+			<-time.After(time.Until(begin.Add(time.Duration(i-r.messages) * time.Second / 5000))) // 5,000 per second
 			return !done.Load()
 		})
 	})
