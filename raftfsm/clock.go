@@ -9,8 +9,8 @@ import (
 
 // Clock is a reading of the leader's clocks.
 type Clock struct {
-	// Time is the wall-clock time in ns since 1970 UTC. Messages are stamped with it. Nothing else
-	// depends on it, because it can be wrong.
+	// Time is the wall-clock time in ns since 1970 UTC. Messages are stamped with it. It is used for nothing else, because a
+	// wall clock can be wrong.
 	Time int64
 	// Uptime is how long the cluster has been running, in ns. It decides what expires. Each leader starts from the
 	// previous leader's uptime and advances it with a monotonic clock, so a wrong wall clock doesn't matter. Time
@@ -49,8 +49,9 @@ const maxLag = int64(time.Minute)
 // streamClock assigns the timestamps of messages. It follows the leader's clock, even backwards. Otherwise, one leader
 // whose clock is far ahead would spoil the timestamps of all later messages.
 //
-// The time can't go back further than the newest confirmed time, unless a majority confirms the new reading (Clock.Sure).
-// Without this rule, a leader whose clock starts in 1970 after a reboot would stamp messages with that date.
+// A clock reading is confirmed if a majority of the voters agrees with it (Clock.Sure). An unconfirmed reading can't set the
+// stream's time back to before the newest confirmed time. Without this rule, a leader whose clock starts in 1970 after a
+// reboot would stamp messages with that date.
 type streamClock struct {
 	time   int64 // timestamp of the newest message
 	uptime int64
@@ -90,7 +91,7 @@ func (f *FSM) advance(now Clock) error {
 	return nil
 }
 
-// age advances only the uptime, and forgets producers that were idle for too long.
+// age advances the uptime without changing the stream's time. It also forgets producers that have been idle for too long.
 func (f *FSM) age(uptime int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -50,7 +50,7 @@ func (l FeatureLevel) Check(newest FeatureLevel) error {
 	return nil
 }
 
-// ErrFeaturesRaised is returned if the cluster already has the requested feature level.
+// ErrFeaturesRaised is returned if the cluster already has the requested feature level or a higher one.
 var ErrFeaturesRaised = errors.New("the cluster already uses that feature level")
 
 // RaiseFeatures is the command that raises the feature level.

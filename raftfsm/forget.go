@@ -14,14 +14,14 @@ var ErrBadForget = errors.New("bad list of topics")
 // maxForgotten limits how many forgotten topics the state knows by name; see FSM.Forgotten.
 const maxForgotten = 2000
 
-// Forget is the command that removes topics whose messages have all expired. Their IDs become free, and their names can be
-// used again like new ones. docs/decisions/forgetting.md explains what readers see.
+// Forget is the command that removes topics whose messages have all expired. Their IDs become free. If one of the names is
+// used again, it counts as a new topic. docs/decisions/forgetting.md explains what readers see.
 type Forget struct {
 	Topics []uint32 // IDs, ascending
 }
 
-// forget removes the listed topics. It skips a topic that has an unexpired message, which may have arrived after the leader
-// proposed the command.
+// forget removes the listed topics. It skips any topic that still has an unexpired message. Such a message may have arrived
+// after the leader proposed the command.
 func (f *FSM) forget(_ uint64, c Forget) error {
 	s, points := &f.state, f.AllTrimPoints()
 	var ids []uint32
@@ -37,7 +37,7 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 		}
 		if last := s.stats.At(id).LastSeq; last < points.Of(name) {
 			ids, newest = append(ids, id), max(newest, last)
-			ends = append(ends, retention.TrimPoint{Filter: strings.Clone(name), Seq: last + 1}) // the original would keep a page in memory
+			ends = append(ends, retention.TrimPoint{Filter: strings.Clone(name), Seq: last + 1}) // name pins a page of the topic table
 		}
 	}
 	if len(ids) == 0 {
@@ -63,14 +63,16 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 	return nil
 }
 
-// Forgotten says where in the stream forgotten topics had messages. Each forgotten topic has a trim point that matches its name
-// and lies after its last message. Usually a point covers one topic. If a subtree has too many forgotten topics, they share one
-// point. The points are raised before the topics disappear, and cover only deleted messages. Forgotten takes no lock.
+// Forgotten returns trim points that record how far into the stream the forgotten topics had messages. For each forgotten
+// topic, there is a point whose filter matches the topic and whose seq is higher than the topic's last seq. Usually a point
+// covers one topic. If a subtree has too many forgotten topics, they share one point. The points are raised before the
+// topics are removed from the topic table. They never cover a message that isn't deleted. Forgotten takes no lock.
 func (f *FSM) Forgotten() *retention.TrimPoints { return f.forgotten.Load() }
 
 // Oldest returns the trim point of the whole stream. It takes no lock.
 func (f *FSM) Oldest() uint64 {
-	// A restore forgets topics before it replaces the manifest, and readers must know why these topics are missing.
+	// A restore forgets topics before it replaces the manifest. In between, only f.restoredOldest tells readers that the
+	// messages of these topics have expired.
 	return max(f.history.Oldest(), f.restoredOldest.Load())
 }
 

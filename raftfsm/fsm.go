@@ -57,7 +57,7 @@ type FSM struct {
 	forgot   func()
 	newest   FeatureLevel // the highest level that this build supports
 
-	// Only the goroutine that applies entries changes the following fields, and it holds mu to change them. Other
+	// The following fields have one writer: the goroutine that applies entries. It holds mu while it changes them. Other
 	// goroutines must hold mu to read them.
 	mu             sync.Mutex
 	halted         error // wraps ErrHalted; nil while running
@@ -72,7 +72,7 @@ type FSM struct {
 	restoredOldest atomic.Uint64
 	// settings mirrors state.genesis.Settings, so that publishers can read it without a lock.
 	settings atomic.Pointer[Settings]
-	// policy mirrors state.policy, so that calls can read it without a lock.
+	// policy mirrors state.policy, so that API calls can read it without a lock.
 	policy atomic.Pointer[policyVersion]
 
 	counted topicCounts
@@ -169,9 +169,10 @@ func (f *FSM) applied(index uint64) {
 	f.mu.Unlock()
 }
 
-// fail handles an entry that can't be applied. A malformed entry with a correct checksum is malformed on all nodes. Such an
-// entry is only refused, because stopping would take down the whole cluster permanently. A wrong checksum means that only
-// this node's copy is damaged, so the node stops. It also stops after a disk error or an entry of a newer version.
+// fail handles an entry that can't be applied. A malformed entry with a correct checksum is malformed on all nodes. The node
+// refuses such an entry and keeps running, because otherwise all nodes would stop at it, permanently. A wrong checksum means
+// that only this node's copy is damaged, so the node stops. The node also stops after a disk error, or if a newer version
+// wrote the entry.
 func (f *FSM) fail(l *raft.Log, err error) Result {
 	err = fmt.Errorf("entry %d: %w", l.Index, err)
 	if !errors.Is(err, ErrCorrupt) || CheckSeal(l) != nil {
@@ -228,9 +229,9 @@ func (f *FSM) View() View {
 	}
 }
 
-// AllTopicStats returns a copy of the stats of all topics, by ID, and the last seq that they include. A free ID has zero
-// stats. IDs are reused, so a later topic.View may have another topic under the same ID. The stats describe that topic only if
-// its first seq is at most their LastSeq.
+// AllTopicStats returns a copy of the stats of all topics, indexed by ID, and the stream's last seq at the time of the copy.
+// A free ID has zero stats. IDs are reused, so in a later topic.View an ID may belong to a different topic. The stats for an
+// ID describe the view's topic only if View.First(id) <= TopicStats.LastSeq.
 func (f *FSM) AllTopicStats() (stats Pages[TopicStats], end uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

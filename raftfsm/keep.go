@@ -8,15 +8,16 @@ import (
 	"chorale/topic"
 )
 
-// TrimTopics is the command that raises the trim points of topics, under a rule with KeepLast.
+// TrimTopics is the command that enforces a rule with KeepLast. It raises the trim points of individual topics.
 type TrimTopics struct {
 	Rules  uint64 // version (Rules.Number) of the rules that the trim points are for
 	Rule   int    // index into Rules.List
 	Points []retention.TopicPoint
 }
 
-// trimTopics skips the points that are outdated or outside the rule. The state doesn't have the seqs of older messages, so
-// trimTopics trusts the leader's count. But it never deletes the last message of a topic.
+// trimTopics raises the trim points. It skips a point that is outdated, or whose topic doesn't match the rule. The state
+// holds only the last seq of each topic, so trimTopics can't check that KeepLast messages remain, and trusts the leader. But
+// it never deletes the last message of a topic.
 func (f *FSM) trimTopics(_ uint64, c TrimTopics) error {
 	s := f.state.subtrees
 	if c.Rules != s.Rules.Number {

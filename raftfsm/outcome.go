@@ -2,7 +2,8 @@ package raftfsm
 
 import "fmt"
 
-// OutcomeKind says whether a unit (one message or an atomic group) was stored, or why not. Snapshots store these values.
+// OutcomeKind says whether a unit (one message or an atomic group) was stored, and if not, why. The values are stored in
+// snapshots, so they must not change.
 type OutcomeKind uint8
 
 // The kinds; api.Outcome explains each.

@@ -15,7 +15,8 @@ const (
 	// MaxRuns is reached.
 	OutcomeWindow = 1 << 16
 	// MaxRuns limits the total number of runs (see type run), not counting each producer's newest run. At the limit, the
-	// producer that has been idle the longest loses its oldest runs. Retrying a unit of a lost run returns DuplicateForgotten.
+	// producer that has been idle the longest loses its oldest runs. If the producer retries a unit whose run was dropped,
+	// the outcome is DuplicateForgotten.
 	MaxRuns = 1 << 21
 
 	maxRunUnits = 1 << 31

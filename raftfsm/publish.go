@@ -83,7 +83,8 @@ func (f *FSM) readBatches(batches [][]byte) error {
 	return nil
 }
 
-// find looks up a topic. The unsafe conversion is fine, because the table keeps no reference to the name.
+// find looks up a topic. The conversion to a string without a copy is safe, because the table keeps no reference to the
+// name.
 func (f *FSM) find(name []byte) topicRef {
 	id, ok := f.topics.Lookup(unsafe.String(unsafe.SliceData(name), len(name)))
 	if !ok {
@@ -168,8 +169,8 @@ func (f *FSM) check(unit []byte, n int, names [][]byte, topics []topicRef) Outco
 	return Outcome{Kind: Stored, Seq: f.state.seq + 1}
 }
 
-// tooManyTopics reports whether the new topics of a unit would exceed the limit of the cluster or of a subtree. The audit
-// log is exempt, because raising a limit writes an audit record first.
+// tooManyTopics reports whether the new topics of a unit would exceed the limit of the cluster or of a subtree. The topic of
+// the audit log is exempt. Raising a limit first writes an audit record, so that must be possible at the limit.
 func (f *FSM) tooManyTopics(unit []byte, n int, names [][]byte, topics []topicRef) bool {
 	room := cmp.Or(f.state.genesis.Settings.TopicLimit, MaxTopicLimit) - int64(f.state.topics)
 	if int64(len(names)) <= room && !f.state.policy.HasSubtreeLimits() { // there is room even if all topics are new

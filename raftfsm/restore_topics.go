@@ -45,7 +45,8 @@ func (c *topicChanges) apply(table *topic.Table, seq uint64) error {
 	}, seq)
 }
 
-// readTopic reads what writeTopic has written. The ID is at least next. The name is valid until buf changes.
+// readTopic reads what writeTopic has written. The argument "next" is the lowest ID that the topic can have. The name is
+// valid until buf changes.
 func readTopic(r *frames.Reader, next uint32, buf *[topic.MaxBytes]byte) (id uint32, name string) {
 	id = next + uint32(r.UpTo(uint64(topic.MaxTopics-next)))
 	b := buf[:r.UpTo(topic.MaxBytes)]
@@ -59,7 +60,8 @@ func readTopic(r *frames.Reader, next uint32, buf *[topic.MaxBytes]byte) (id uin
 	return id, name
 }
 
-// readTopics compares the topics of the snapshot with those that this node knows as of the given seq.
+// readTopics reads the snapshot's topics and records in s.topics how they differ from this node's topics. The last two
+// arguments are this node's topics and its last seq.
 func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint64) {
 	r.Begin(frames.Topics)
 	s.state.topics = uint32(r.UpTo(topic.MaxTopics))
@@ -106,7 +108,8 @@ func (s *restored) forgetKnown(r *frames.Reader, known *topic.View, from, to uin
 	}
 }
 
-// readForgotten sets t.Name to a function that knows only the forgotten topics of the memtable.
+// readForgotten reads the names of the forgotten topics that have messages in a memtable. It sets t.Name to a function that
+// returns these names, and "" for all other topics.
 func (s *restored) readForgotten(r *frames.Reader, t *segments.Memtable) {
 	names := map[uint32]string{}
 	t.Name = func(id uint32) string { return names[id] }

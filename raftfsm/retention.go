@@ -28,7 +28,7 @@ var (
 type Retention struct {
 	// Age is in ns of uptime. A range may be deleted when its newest message is older than Age.
 	Age int64
-	// Bytes limits the total file size. A range may be deleted when the newer ranges hold at least this many bytes.
+	// Bytes limits the total file size. A range may be deleted when all newer ranges together hold at least this many bytes.
 	Bytes int64
 }
 
@@ -91,7 +91,7 @@ func (f *FSM) expire(_ uint64, x Expire) error {
 }
 
 // Subtrees holds the retention rules and trim points of subtrees. A trim point is the first seq that retention keeps.
-// It stays in effect even if its rule is removed. Subtrees is immutable.
+// A trim point stays in effect even if its rule is removed. Subtrees is immutable.
 type Subtrees struct {
 	Rules      retention.Rules
 	TrimPoints *retention.TrimPoints
@@ -111,8 +111,8 @@ func (f *FSM) setRules(_ uint64, c SetRules) error {
 	return err
 }
 
-// replace returns s with the rules of c. Repeating the last change succeeds and changes nothing, because a
-// client may retry if the response was lost.
+// replace returns s with the rules of c. If c repeats the most recent change, replace succeeds and changes nothing. This
+// lets a client retry after a lost response.
 func (s Subtrees) replace(c SetRules) (Subtrees, error) {
 	rules := retention.RulesAfter(c.Known, c.Rules)
 	if rules.Number == s.Rules.Number && slices.Equal(rules.List, s.Rules.List) {
@@ -162,8 +162,8 @@ func (f *FSM) trim(_ uint64, t Trim) error {
 }
 
 // raise returns s with all trim points of t applied, or an error. older(age) must return the seq of the last
-// message that is older than age. The manifest doesn't show whether a subtree exceeds its size limit. So for a
-// size limit, raise only checks that the trim point is the start of a range, and trusts the leader for the rest.
+// message that is older than age. The manifest doesn't show whether a subtree exceeds its size limit. So for a size limit,
+// raise trusts the leader. It checks only that the trim point is the start of a range.
 func (s Subtrees) raise(t Trim, m segments.Manifest, older func(age int64) uint64) (Subtrees, error) {
 	if t.Rules != s.Rules.Number {
 		return s, fmt.Errorf("%w: they have number %d, and the trim points are for number %d", ErrRulesChanged, s.Rules.Number, t.Rules)
@@ -204,8 +204,8 @@ func (f *FSM) Subtrees() Subtrees {
 	return f.state.subtrees
 }
 
-// DropFiles is the command that removes files that contain only expired messages, according to the trim points. The
-// files must be listed in manifest order.
+// DropFiles is the command that removes files whose messages have all expired according to the trim points. The files must
+// be listed in manifest order.
 type DropFiles struct{ Files []segments.Hash }
 
 func (f *FSM) dropFiles(_ uint64, d DropFiles) error {
@@ -218,7 +218,8 @@ func (f *FSM) dropFiles(_ uint64, d DropFiles) error {
 
 // edit returns the manifest edit that removes the files, or an error. The manifest doesn't list the topics of a file, so
 // edit can't verify that all messages have expired. It trusts the leader, unless the manifest and the trim points prove the
-// leader wrong. Each range must keep at least one file. The inputs of the active job must stay, or the job would end.
+// leader wrong. Each range must keep at least one file. The inputs of the active compaction job can't be removed, because
+// that would end the job.
 func (d DropFiles) edit(m segments.Manifest, points *retention.TrimPoints, inputs []segments.Hash) (segments.Edit, error) {
 	e := segments.Edit{Remove: d.Files, Trims: true}
 	rest := d.Files

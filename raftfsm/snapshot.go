@@ -173,7 +173,8 @@ func (s *snapshot) writeMemtables(w *frames.Writer) {
 	}
 }
 
-// writeForgotten lists the forgotten topics of a memtable. A node needs their names to build the same file as the others.
+// writeForgotten writes the names of the forgotten topics that have messages in a memtable. The node that restores the
+// snapshot needs these names to build the same file as the other nodes.
 func (s *snapshot) writeForgotten(w *frames.Writer, t segments.Memtable) {
 	forgotten := map[uint32]bool{}
 	for _, records := range t.Chunks {

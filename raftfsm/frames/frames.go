@@ -12,8 +12,8 @@ import (
 )
 
 // A snapshot is a header followed by frames. A section consists of the payloads of consecutive frames with the
-// same section number. Each frame's checksum continues from the previous checksum, so the reader detects a frame
-// that was lost, repeated, moved or taken from another snapshot. The columns are offset, size and name:
+// same section number. The checksums are chained: each frame's CRC starts from the value of the previous one. So the reader
+// detects a frame that was lost, repeated, moved or taken from another snapshot. The columns are offset, size and name:
 //
 //	head   0  8  magic    "CHSNAP" and two zeros
 //	       8  4  version
@@ -250,7 +250,7 @@ func (r *Reader) Full(b []byte) {
 	}
 }
 
-// Uvarint reads a number. It only accepts the shortest form.
+// Uvarint reads a number. It refuses a varint that is longer than necessary.
 func (r *Reader) Uvarint() (v uint64) {
 	for shift := 0; shift < 64; shift += 7 {
 		if len(r.payload) == 0 {

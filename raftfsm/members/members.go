@@ -19,8 +19,8 @@ var (
 	// ErrOtherDirectory is returned if a node joins with a member's ID but with a different data directory. Either
 	// the node's disk was replaced, or two nodes have the same ID.
 	ErrOtherDirectory = errors.New("the id belongs to a member with another data directory")
-	// ErrOtherRun is returned if a node joins with an outdated copy of a member's data directory. A copy is
-	// outdated once the node has been started from another copy.
+	// ErrOtherRun is returned if a node joins with an outdated copy of a member's data directory. Once the node has been
+	// started from one copy of the directory, all other copies are outdated.
 	ErrOtherRun = errors.New("another copy of the data directory is the member")
 	// ErrMember is returned if an invited node is already a member.
 	ErrMember = errors.New("the node is already a member")
@@ -119,9 +119,9 @@ type Change struct {
 	ID string
 	// Incarnation is only set for Join.
 	Incarnation Incarnation
-	// Run is the random ID that the node picked at its latest start. The field After holds the run that the node registered
-	// before this one. Only a Join sets them. The Join is refused if the cluster has registered a run for this member, and
-	// that run is neither Run nor After.
+	// Run is the random ID that the node picked at its latest start. The field After holds the ID that the node registered
+	// at an earlier start. Both fields are only set for Join. If the cluster has a registered run for this member, that run
+	// must equal Run or After. Otherwise the Join is refused.
 	Run, After Run
 	// Voter is for Join, Invite and SetVoter.
 	Voter bool
@@ -184,7 +184,8 @@ func (m Member) apply(known bool, c Change) (Member, error) {
 //	member, directory unknown  refused               stays a member with this directory
 //	member, another directory  refused               refused
 //
-// A node with an empty directory can't use a member's ID: it may be that member after a disk loss, and could vote twice.
+// A node with an empty directory can't use a member's ID. It may be a member that has lost its disk, and with it the record
+// of its votes, so it could vote twice in one term.
 func (m Member) join(known bool, c Change) (Member, error) {
 	voter := c.Voter && (!m.Invited || m.Voter)
 	fresh := Member{ID: c.ID, Incarnation: c.Incarnation, Run: c.Run, Voter: voter}
@@ -263,7 +264,8 @@ func (l List) Alone(index uint64, id string, directory Incarnation, configured [
 // live reports whether a record counts towards MaxLive.
 func (m Member) live() bool { return !m.Removed || m.Invited }
 
-// forget drops the record of the member that was removed first. A full list always has one, since MaxLive < MaxRecords.
+// forget drops the record of the member that was removed first. Since MaxLive < MaxRecords, a full list always contains a
+// removed member.
 func (l List) forget() List {
 	oldest := -1
 	for i, m := range l {
