@@ -18,7 +18,7 @@ const (
 	maxRecordAhead = 1 << 10
 )
 
-// piece locates a chunk relative to the start of a window.
+// piece is a chunk together with its offset from the start of a window.
 type piece struct {
 	chunk *chunk
 	start uint32 // in 8-byte units; wraps around if the chunk begins before the window
@@ -64,7 +64,7 @@ func (r *Reader) deliver(out *output) (more bool) {
 	return out.room > 0 || out.count == 0
 }
 
-// prefetcher prefetches the records of a window. The records in window.units[:next] are done.
+// prefetcher prefetches the records of a window. It has already prefetched the records in window.units[:next].
 type prefetcher struct {
 	next int
 	in   piece

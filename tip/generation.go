@@ -128,7 +128,7 @@ func (g *generation) reset(next uint64) {
 		g.evict()
 	}
 	g.recycle()
-	// Skip a chunk number, so that no reader's old position can equal the position of the new head.
+	// Skip a chunk number, so that a position from before the reset can never equal the position of the new head.
 	g.ring.next++
 	g.ring.oldest++
 	g.firstPosition.Store(g.ring.position())

@@ -6,12 +6,12 @@ import (
 )
 
 // block is a part of a partition's index. The upper 32 bits of an entry are a topic id. The lower 32 bits are the position
-// of the message, relative to base. Readers may only access blocks between grace.enter and grace.leave.
+// of the message, relative to base. A reader must call grace.enter before it accesses a block, and grace.leave afterwards.
 type block struct {
 	entries []uint64 // of fixed length
 	base    uint64   // position of the first message
 	number  uint64   // serial number within the partition
-	filled  uint32   // entries in use; readers may only read it once the next block exists
+	filled  uint32   // entries in use; readers must not read this field until the next block exists
 	visible atomic.Uint32
 	next    atomic.Pointer[block]
 	// version is odd after the block is evicted, and becomes even when the block is reused. A reader compares versions to
@@ -84,7 +84,7 @@ func (p *partition) estimate(evicted bool) int {
 
 const pageLen = 256
 
-// indexPage holds the indexes of pageLen partitions. It exists only while one of them has blocks.
+// indexPage holds the indexes of pageLen partitions. The page exists only while at least one of these partitions has blocks.
 type indexPage struct {
 	partitions [pageLen]partition
 	active     int // number of partitions with blocks; only the writer uses it
@@ -111,7 +111,7 @@ func (x *index) page(id uint32) *indexPage {
 }
 
 // partition returns the index of a partition. It may return nil if the partition has no messages in the ring. The result
-// is only good until these messages are evicted.
+// becomes invalid once all messages of the partition have been evicted.
 func (x *index) partition(id uint32) *partition {
 	if page := x.page(id); page != nil {
 		return &page.partitions[id%pageLen]
@@ -204,8 +204,8 @@ func (x *index) publish() {
 	x.batch++
 }
 
-// evict handles the blocks of an evicted chunk. If a block's last message is in this chunk, the block moves from the index
-// to the list *out. Otherwise it moves to the list of the chunk that holds its last message.
+// evict goes through c.blocks, the list of index blocks of an evicted chunk. If a block's last message is in this chunk, the
+// block moves from the index to the list *out. Otherwise it moves to the list of the chunk that holds its last message.
 func (x *index) evict(r *ring, c *chunk, out **block) {
 	b := c.blocks
 	c.blocks = nil
@@ -222,7 +222,7 @@ func (x *index) evict(r *ring, c *chunk, out **block) {
 	}
 }
 
-// remove unlinks a block and all older blocks of its partition. It may be called for a chunk's blocks in any order.
+// remove unlinks a block and all older blocks of its partition. The caller may remove the blocks of a chunk in any order.
 func (x *index) remove(b *block) {
 	b.version.Add(1)
 	page := x.page(b.owner)

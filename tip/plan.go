@@ -24,8 +24,8 @@ const (
 )
 
 const (
-	// The target for a window is windowWanted selected messages, so that their positions fit into the CPU caches. With many
-	// partitions, the target rises to windowVisit messages per partition.
+	// A reader sizes each window to hold about windowWanted selected messages, so that their positions fit into the CPU
+	// caches. If many partitions are selected, it aims for windowVisit messages per partition instead, which is more.
 	windowWanted = 8192
 	windowVisit  = 8
 	windowGrowth = 8       // the length changes by at most this factor from one window to the next
@@ -50,7 +50,8 @@ type plan struct {
 	wanted  float64 // target number of selected messages per window
 }
 
-// saw updates the density estimate, given how many messages the reader has passed and how many of them it wanted.
+// saw updates the density estimate. The arguments are the number of messages that the reader has just moved past, and how
+// many of those were selected.
 func (p *plan) saw(messages, wanted int) {
 	density := float64(wanted) / float64(max(messages, 1))
 	if p.density != unknown {

@@ -87,12 +87,12 @@ func (l *pool) take(size int) *block {
 	return f.pop()
 }
 
-// give puts a list of blocks back into the pool. The blocks must no longer be visible to any reader.
+// give puts a linked list of blocks back into the pool. The blocks must no longer be visible to any reader.
 func (l *pool) give(b *block) {
 	for b != nil {
 		next, size := b.link, len(b.entries)
-		// Clear the links. Blocks are allocated in groups, and a group stays in memory while any of its blocks is in use. Old
-		// links would keep other groups in memory too.
+		// Clear the links. Blocks are allocated in groups, and a group stays in memory while any of its blocks is in use. If
+		// an unused block kept its links, they would keep other groups in memory too.
 		b.prev, b.jump, b.link = nil, nil, nil
 		b.next.Store(nil)
 		if l.used.Add(-int64(size)); size != l.sizes.tiny {

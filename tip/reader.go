@@ -23,7 +23,7 @@ type Reader struct {
 	named    []uint32 // ids of the selected topics, if there are only a few and no wildcards
 }
 
-// A reader that has caught up frees all its cursors (48 bytes each) if it has more than idleCursors.
+// If a reader has more than idleCursors cursors (48 bytes each), it frees them all when it has caught up.
 const idleCursors = 1024
 
 // Seek makes the reader continue at seq after+1.

@@ -20,8 +20,9 @@ const (
 	// markEvery is the number of records between marks (saved offsets). To find a seq, a reader walks forward from a mark.
 	markEvery = 16
 	minStride = (message.HeadBytes + 1 + message.Align - 1) &^ (message.Align - 1)
-	// spareChunks is the number of extra chunks that the writer can use while readers still see evicted chunks. Any further
-	// chunks come from the Go heap, which is slower because Go zeroes them.
+	// spareChunks is the number of extra chunks that are reserved for the writer. It needs them when it can't reuse evicted
+	// chunks yet, because readers may still be reading those. Any further chunks come from the Go heap, which is slower
+	// because Go zeroes them.
 	spareChunks = 32
 	// minMappedBytes is the smallest ring that is kept outside the Go heap.
 	minMappedBytes = 16 * memory.HugePage
@@ -32,8 +33,8 @@ type chunk struct {
 	number uint64
 	first  uint64 // seq of the first record
 	buf    []byte
-	// The end offset and the seq of the last record. The writer sets both when the chunk is finished. Readers only use them
-	// once the head has moved past the chunk.
+	// The end offset and the seq of the last record. The writer sets both when the chunk is finished. Readers don't use them
+	// until the head has moved past the chunk.
 	used   int
 	last   uint64
 	marks  []uint32 // marks[i] is where record first+i*markEvery begins, in units

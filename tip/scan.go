@@ -70,8 +70,9 @@ func (r *Reader) readAll(c *chunk, head, end uint64, out *output) (more bool) {
 	return to == stop
 }
 
-// cut returns the end offset and the seq of the last record that fits into c.buf[off:off+room]. The record at off has seq
-// before+1. The argument last is the newest visible seq in c. Call cut only if that newest record doesn't fit.
+// cut returns the end offset and the seq of the last record that fits into c.buf[off:off+room]. The argument "before" is the
+// seq that precedes the record at off. The argument "last" is the newest visible seq in c. Call cut only if the records from
+// off up to that seq don't all fit.
 func (c *chunk) cut(off int, before, last uint64, room int) (to int, seq uint64) {
 	limit := off + room
 	to, seq = off, before

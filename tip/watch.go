@@ -13,8 +13,8 @@ import (
 	"chorale/topic"
 )
 
-// These limits keep subscribers from stalling the writer. A watcher that exceeds them watches wider filters instead, so it
-// wakes more often than necessary.
+// These limits keep subscribers from stalling the writer. If a watcher's filters exceed the limits, they are replaced with
+// shorter filters that match more topics. The watcher then wakes more often than necessary.
 const (
 	watchedLevels = 8    // per filter
 	watchedStars  = 2    // per filter; each "*" can double the work per message
@@ -55,8 +55,9 @@ type Watcher struct {
 	wake    wait.Signal
 	entries []entry
 
-	// The range [first, last] covers every unread matching message up to all.head. If there are none, first may be 0. Each
-	// watcher has its own mutex, so that thousands of woken readers don't queue up in front of the writer.
+	// Every matching message up to all.head that the caller hasn't read yet has a seq in [first, last]. If there is no such
+	// message, first may be 0. Each watcher has its own mutex, so that thousands of woken readers don't queue up in front of
+	// the writer.
 	mu          sync.Mutex
 	first, last uint64
 }
@@ -100,8 +101,9 @@ func (w *Watcher) Close() {
 	w.entries = nil
 }
 
-// Wait blocks until there may be a matching message after the given seq. It returns an error if ctx ends first. In both cases,
-// no message in (after, skip] matches, so the caller doesn't have to read them. The seq must never decrease between calls.
+// Wait blocks until there may be a matching message after the given seq. It returns an error if ctx ends first. With or
+// without an error, no message in (after, skip] matches, so the caller can skip that range. The argument "after" must never
+// decrease between calls.
 func (w *Watcher) Wait(ctx context.Context, after uint64) (skip uint64, err error) {
 	for {
 		skip, found := w.poll(after)
@@ -118,7 +120,7 @@ func (w *Watcher) Wait(ctx context.Context, after uint64) (skip uint64, err erro
 }
 
 func (w *Watcher) poll(after uint64) (skip uint64, found bool) {
-	head := w.all.head.Load() // before the marks, because the writer stores it after them
+	head := w.all.head.Load() // load the head before the marks, because the writer stores the marks first
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.last > after {
@@ -128,8 +130,8 @@ func (w *Watcher) poll(after uint64) (skip uint64, found bool) {
 	return max(after, head), false
 }
 
-// mark notes that messages in [first, last] may match, and wakes the watcher. The range only grows, even if a Reset has
-// moved the head back.
+// mark notes that messages in [first, last] may match, and wakes the watcher. It never shrinks the watcher's marked range,
+// even if a Reset has moved the head back.
 func (w *Watcher) mark(first, last uint64) {
 	w.mu.Lock()
 	w.first, w.last = min(cmp.Or(w.first, first), first), max(w.last, last)
@@ -149,7 +151,7 @@ type watchers struct {
 	round    uint64 // counts the calls of publish and reset
 }
 
-// publish wakes the watchers that the appended messages match. Readers must already see these messages.
+// publish wakes the watchers that the appended messages match. The caller must first make these messages visible to readers.
 func (all *watchers) publish() {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -179,7 +181,8 @@ func (all *watchers) reset(head uint64) {
 // or reset).
 type hit struct{ round, first, last uint64 }
 
-// watchGroup lists the watchers that have the same filter. A list wakes them in a fixed order, which the simulation needs.
+// watchGroup lists the watchers that have the same filter. It is a list rather than a map, because the deterministic
+// simulation needs watchers to wake in a fixed order.
 type watchGroup struct {
 	list.List
 	marked uint64 // the last round with a hit
@@ -222,7 +225,7 @@ func (n *filterNode) add(filter string) (*filterNode, *watchGroup) {
 	return n, &n.here
 }
 
-// prune removes n and its ancestors as far as they are unused.
+// prune removes n if it is unused, and then each ancestor that has become unused.
 func (n *filterNode) prune() {
 	for ; n.parent != nil && len(n.children)+n.here.Len()+n.below.Len() == 0; n = n.parent {
 		delete(n.parent.children, n.level)

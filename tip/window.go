@@ -164,7 +164,8 @@ func (r *Reader) collect(c *cursor) {
 			b, i = c.partition.seek(w.lo) // the cursor is out of date, because the reader has scanned past it
 			continue
 		}
-		// r.named may lack a topic that was created after the window began, so a skipped block must end within the window.
+		// Skip a block only if it ends within the window. Later entries may belong to a selected topic that is too new to be
+		// in r.named.
 		if next != nil && next.base <= w.hi && !c.covered && r.skips(b) {
 			i = int(b.filled)
 			w.entries += bloomCost
@@ -184,7 +185,7 @@ func (r *Reader) collect(c *cursor) {
 	c.took = uint16(min(w.entries-entries, maxAheadEntries))
 }
 
-// set keeps the position for the next window, unless the block was evicted meanwhile.
+// set saves the block and the entry at which the next window starts. It saves nothing if the block has been evicted.
 func (c *cursor) set(b *block, i int) {
 	c.block = nil
 	if b == nil {
