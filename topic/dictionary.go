@@ -9,13 +9,13 @@ import (
 const pageLen = 256
 
 // dictionary maps ids to names, for one writer and any number of readers. Adding a name fills a free entry in place. To
-// remove names, the writer forks the dictionary, so the readers of the original keep them.
+// remove names, the writer makes a copy without them, called a fork. Readers of the original still see the removed names.
 type dictionary struct {
 	pages atomic.Pointer[[]atomic.Pointer[page]] // a page without names is nil
-	index *index                                 // shared with all forks; it only finds the names of the newest one
+	index *index                                 // shared by all forks; finds only the names in the newest fork
 	bound atomic.Uint32                          // all ids are below this value
 	count atomic.Uint32
-	// free is the lowest free id. It only grows, and each addition stores it last.
+	// free is the lowest free id. It never decreases. The method add updates it after all other fields.
 	free atomic.Uint32
 }
 
@@ -92,7 +92,8 @@ func (d *dictionary) lookup(name string) (id uint32, ok bool) {
 	return d.index.find(d.index.hash(name), func(id uint32) bool { return d.name(id) == name })
 }
 
-// add copies a new name to a free id. If later isn't nil, the id goes there instead of into the index.
+// add copies a new name to a free id. If the argument "later" isn't nil, add puts the id there instead of into the index,
+// and the caller must call index.insertAll.
 func (d *dictionary) add(id uint32, name string, first uint64, value uint32, later *bulk) {
 	if d.page(id) == nil {
 		if pages := d.pages.Load(); pages == nil || int(id/pageLen) >= len(*pages) {
@@ -131,8 +132,8 @@ func (d *dictionary) copyPages(from *dictionary, n int) {
 	d.pages.Store(&pages)
 }
 
-// fork makes d a copy of another dictionary without the given ids, which must be in use and ascending. The two share all
-// other pages. The writer must not use the original any more.
+// fork makes d a copy of another dictionary without the given ids, which must be in use and ascending. The copy and the
+// original share the pages that contain none of these ids. The writer must not use the original any more.
 func (d *dictionary) fork(from *dictionary, without []uint32) {
 	d.index = from.index
 	d.copyPages(from, 0)

@@ -10,11 +10,13 @@ import (
 // MaxFilters is the limit for the number of filters in a set.
 const MaxFilters = 10_000
 
-// maxStarPatterns limits in how many ways the filters of a set can place "*". A name can follow one path through the trie for
-// each pattern, so the limit bounds the work of ParseFilters and Match. It must not be below the number of filters in a token.
+// maxStarPatterns limits the number of different star patterns in a set. A filter's star pattern says which of its levels
+// are "*". Matching a name follows at most one path through the trie per pattern, so the limit bounds the work of
+// ParseFilters and Match. The limit must be at least the number of filters that an access token can have.
 const maxStarPatterns = 100
 
-// maxSetLevels limits the levels of all filters in a set together. A level of two bytes can take 600 bytes while it is parsed.
+// maxSetLevels limits the total number of levels in the filters of a set. During parsing, a level can take 600 bytes of
+// memory, even if its text is only two bytes long.
 const maxSetLevels = 100_000
 
 const (

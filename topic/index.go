@@ -17,8 +17,8 @@ type index struct {
 
 const shards = 256
 
-// shard is a part of an index. A reader may keep using the old slots while the writer replaces them. Such a reader only misses
-// the ids that are added meanwhile.
+// shard is a part of an index. A reader may keep using the old slots while the writer replaces them. Such a reader still
+// finds all ids, except those that are added in the meantime.
 type shard struct {
 	slots       atomic.Pointer[[]atomic.Uint32] // id+1, empty or tombstone; nil before the first id
 	count, used int                             // ids, and ids plus tombstones; only the writer uses these fields
@@ -42,7 +42,8 @@ func (x *index) shard(hash uint64) *shard { return &x.shards[uint8(hash)] }
 // home returns the slot at which the search for a hash starts.
 func home(hash uint64, slots int) int { return int(hash >> 32 * uint64(slots) >> 32) }
 
-// probe returns the first slot of a search for which stop is true. It must be true for an empty slot.
+// probe visits the slots in the search order for a hash, and returns the first slot for which stop returns true. The
+// callback must return true for an empty slot.
 func probe(slots []atomic.Uint32, hash uint64, stop func(v uint32) bool) *atomic.Uint32 {
 	for i := home(hash, len(slots)); ; i++ {
 		if i == len(slots) {
@@ -77,7 +78,7 @@ func (x *index) guess(hash uint64) uint32 {
 	return Unknown
 }
 
-// insert adds an id. Here and below, d must have the names of all ids in the index.
+// insert adds an id. In this method and the following ones, d must have the names of all ids in the index.
 func (x *index) insert(name string, id uint32, d *dictionary) {
 	hash := x.hash(name)
 	s := x.shard(hash)
@@ -102,8 +103,8 @@ func (x *index) remove(name string, id uint32, d *dictionary) {
 	}
 }
 
-// bulk collects ids for an index. If there are millions, inserting them shard by shard avoids most cache misses. An element
-// holds the upper half of the hash, and the id.
+// bulk collects ids that are inserted into an index later, all at once. If there are millions, inserting them shard by shard
+// avoids most cache misses. An element holds the upper half of the hash, and the id.
 type bulk [shards][]uint64
 
 func (b *bulk) add(hash uint64, id uint32) {

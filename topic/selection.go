@@ -144,7 +144,8 @@ type matches struct {
 }
 
 // unchecked returns the range of ids [from, to) that the next update must check, and the lowest free id. A new name always
-// gets that id, so all names that were added since the last update are between its old and its new value.
+// gets the lowest free id. So each name that was added since the last update has an id between the lowest free id then and
+// the lowest free id now.
 func (m *matches) unchecked(d *dictionary) (from, to, free uint32) {
 	if free = d.free.Load(); m.begun {
 		return m.free, free, free

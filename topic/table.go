@@ -11,16 +11,17 @@ import (
 
 // Table assigns ids to topics and to their partitions. A new topic gets the lowest free id, so the id of a forgotten topic is
 // used again. One goroutine may call Intern, InternAt, Forget and Restore. All other methods are lock-free and safe for
-// concurrent use. They describe the current View.
+// concurrent use. These other methods use the current View.
 type Table struct {
 	view atomic.Pointer[View]
 }
 
-// View is a table between two calls of Forget. It gains the topics that are added meanwhile, and never loses or renames one.
-// So a reader can cache what it has learned about an id for as long as it uses the same view.
+// View is the contents of a table between two calls of Forget. New topics appear in the current view, but a topic is never
+// removed from a view, and its id never gets another name. So a reader can cache what it has learned about an id for as long
+// as it uses the same view.
 //
-// A message with the seq s and the topic id i belongs to the topic Name(i) if First(i) <= s <= End(). If s < First(i), its
-// topic was forgotten. If s > End(), the reader needs a newer view.
+// A message with seq s and topic id i belongs to the topic Name(i) if First(i) <= s <= End(). If s < First(i), its topic was
+// forgotten. If s > End(), the reader needs a newer view.
 type View struct {
 	topics     dictionary // the value is the partition
 	partitions dictionary // the value is the number of topics; only the writer uses it
@@ -55,8 +56,8 @@ func (t *Table) View() *View { return t.view.Load() }
 // Intern is InternAt for a table that never forgets a topic.
 func (t *Table) Intern(name []byte) (id uint32, fresh bool) { return t.InternAt(name, 1) }
 
-// InternAt returns the id of a topic. If the topic is new, InternAt adds it, and seq must be that of its first message. The
-// name must be valid. InternAt copies it.
+// InternAt returns the id of a topic. If the topic is new, InternAt adds it and records seq as the seq of its first message.
+// The name must be valid, and is copied.
 func (t *Table) InternAt(name []byte, seq uint64) (id uint32, fresh bool) {
 	v := t.View()
 	if id, ok := v.Lookup(borrow(name)); ok {
@@ -72,7 +73,7 @@ func (t *Table) InternAt(name []byte, seq uint64) (id uint32, fresh bool) {
 // borrow converts a name without copying it.
 func borrow(name []byte) string { return unsafe.String(unsafe.SliceData(name), len(name)) }
 
-// add adds the partition first, so that a reader that finds the topic also finds its partition.
+// add adds a topic. It adds the topic's partition first, so that a reader that finds the topic also finds the partition.
 func (v *View) add(t Topic, later *bulk) {
 	p, ok := v.partitions.lookup(Partition(t.Name))
 	if !ok {
@@ -87,8 +88,9 @@ func (v *View) add(t Topic, later *bulk) {
 // ends at the given seq, which must be the seq of the newest message.
 func (t *Table) Forget(ids []uint32, seq uint64) { t.replace(t.View().without(ids), seq) }
 
-// Restore is like Forget, but also adds topics, whose ids must then be free. It copies their names. If a name exists
-// already, Restore returns an error, and the table can't be changed any more.
+// Restore removes topics as Forget does, and then adds other topics. The ids of the added topics must be free after the
+// removal. Restore copies their names. If a name exists already, Restore returns an error, and the table can't be changed
+// any more.
 func (t *Table) Restore(forget []uint32, add iter.Seq[Topic], seq uint64) error {
 	v := t.View().without(forget)
 	later := new(bulk)
@@ -122,11 +124,12 @@ func (v *View) without(ids []uint32) *View {
 	return next
 }
 
-// replace ends the old view last, so that a reader that sees the end also finds the new view.
+// replace installs a new view, and only then sets the End of the old view. So a reader that sees that the old view has ended
+// always finds the new one.
 func (t *Table) replace(next *View, seq uint64) { t.view.Swap(next).end.Store(seq) }
 
-// End returns the last seq for which the view is valid, or math.MaxUint64 while it is the current view. Load it after you
-// have read the messages.
+// End returns the last seq for which the view is valid, or math.MaxUint64 while it is the current view. To check that the
+// view is valid for some messages, read the messages first and call End afterwards.
 func (v *View) End() uint64 { return v.end.Load() }
 
 // Name returns the name of a topic, or "" if the id is free.
@@ -148,7 +151,8 @@ func (v *View) Partition(id uint32) uint32 {
 	return 0
 }
 
-// Lookup returns the id of a topic. It doesn't find a topic that a newer view has forgotten.
+// Lookup returns the id of a topic. In an old view, it doesn't find a topic that has been forgotten in the meantime,
+// although Name still returns that topic's name.
 func (v *View) Lookup(name string) (id uint32, ok bool) { return v.topics.lookup(name) }
 
 // Len returns a number that is higher than all ids.

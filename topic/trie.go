@@ -5,7 +5,7 @@ import "strings"
 // node is a node of a trie of filters. Each node leads to at least one filter.
 type node struct {
 	// If all filters that pass through this node continue with the same levels, such as "b/c", literal holds those levels.
-	// With it, a single string comparison rejects most topics. Only the compress method sets it.
+	// A single string comparison then rejects most topics. The field is empty until compress is called.
 	literal string
 	words   map[string]*node // by the next level
 	star    *node            // if the next level is "*"
