@@ -7,11 +7,12 @@ import (
 	"strings"
 )
 
-// Coarsen returns a smaller set in which no topic has a lower seq. If t has more than limit points, Coarsen replaces those of
-// the most crowded subtrees with one point for each subtree. The result depends only on the arguments.
+// Coarsen reduces the number of points in a set without lowering the trim point of any topic. If t has more than limit
+// points, Coarsen picks the subtrees with the most points, and merges the points of each such subtree into one. The result
+// depends only on the arguments.
 //
-// A new point never covers a message that the set "within" doesn't cover. So the result can exceed the limit by one point for
-// each point of that set.
+// A merged point covers only messages that the set "within" also covers. This can prevent merges, so the result can exceed
+// the limit by as many points as "within" has.
 func (t *TrimPoints) Coarsen(limit int, within *TrimPoints) *TrimPoints {
 	if len(t.List()) <= limit {
 		return t
@@ -19,10 +20,12 @@ func (t *TrimPoints) Coarsen(limit int, within *TrimPoints) *TrimPoints {
 	return NewTrimPoints(coarsen(t.list, "", limit, within))
 }
 
-// coarsen handles the points of one subtree. The prefix is the name of its root and a slash, or "" for the whole stream.
+// coarsen handles the points of one subtree. The prefix is the name of the subtree's root followed by a slash, or "" for the
+// whole stream.
 //
-// The children of the root get equal shares of the limit, and pass on what they don't need. So a crowded child never makes a
-// small one lose its points. Only a root with more children than the limit merges them.
+// The limit is divided equally among the children of the root. If a child needs less than its share, the rest goes to the
+// larger children. So a child with many points never forces a child with few points to merge them. Points of different
+// children are merged only if the root has more children than the limit.
 func coarsen(points []TrimPoint, prefix string, limit int, within *TrimPoints) (out []TrimPoint) {
 	if len(points) <= limit {
 		return points
@@ -53,7 +56,8 @@ func coarsen(points []TrimPoint, prefix string, limit int, within *TrimPoints) (
 	return out
 }
 
-// byChild groups points by their filter up to the first level after the prefix. A point of the root is alone in its group.
+// byChild groups the points of a subtree by child. The key is the prefix plus the next level of the point's filter. A point
+// for the subtree's root gets its own group.
 func byChild(points []TrimPoint, prefix string) map[string][]TrimPoint {
 	children := map[string][]TrimPoint{}
 	for _, p := range points {

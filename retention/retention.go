@@ -19,7 +19,8 @@ const (
 	MaxRules = 1000
 	// MaxTrimPoints is the maximum number of trim points, including those left over from removed rules.
 	MaxTrimPoints = 4096
-	// MaxKeepLast is the highest value of Rule.KeepLast. The leader has each kept message in memory, as 16 bytes.
+	// MaxKeepLast is the highest value of Rule.KeepLast. The leader needs 16 bytes of memory for each message that such a
+	// rule keeps.
 	MaxKeepLast = 10_000
 	// WholeStream is the filter that matches everything. Rules can't use it: the policy for the whole
 	// stream is separate and deletes whole files, oldest first.
@@ -31,8 +32,8 @@ type Rule struct {
 	Filter string // a/b/**, or a/b
 	// Age is in nanoseconds of uptime; see Ages. 0 means no limit.
 	Age int64
-	// Bytes is the minimum total size of matching records to keep. Once newer files hold this many matching bytes, the
-	// matching messages in older files can be deleted. 0 means no limit.
+	// Bytes limits the total size of the matching records, but at least this many bytes are kept. Once newer files hold this
+	// many matching bytes, the matching messages in older files can be deleted. 0 means no limit.
 	Bytes int64
 	// KeepLast is how many of its newest messages each matching topic keeps. 0 means no limit.
 	KeepLast int64 `json:",omitzero"`

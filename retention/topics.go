@@ -15,8 +15,8 @@ type TopicPoint struct {
 
 // TopicPoints is an immutable set of trim points by topic ID. nil is the empty set.
 //
-// There can be millions of them, so clients only get their bounds: one TrimPoint per rule, which is at least as high as all
-// points that the rule has set. See docs/decisions/keep-last.md.
+// There can be millions of these points, which is too many to send to clients. Clients get upper bounds instead: one
+// TrimPoint per rule, at least as high as every point that the rule has set. See docs/decisions/keep-last.md.
 type TopicPoints struct {
 	version uint64
 	bounds  *TrimPoints
@@ -35,7 +35,7 @@ func (t *TopicPoints) Version() uint64 {
 	return t.version
 }
 
-// Bounds returns upper bounds: no topic's point is above the bound of its name.
+// Bounds returns upper bounds for the points: the point of a topic is at most Bounds().Of(name).
 func (t *TopicPoints) Bounds() *TrimPoints {
 	if t == nil {
 		return nil
@@ -51,8 +51,8 @@ func (t *TopicPoints) Of(id uint32) uint64 {
 	return t.pages[id/pageLen][id%pageLen]
 }
 
-// With returns the next version of the set, which also has the given points. The filter must match their topics. With never
-// lowers a point.
+// With returns the next version of the set, which also has the given points. The filter must match the topics of these
+// points. An existing point is never lowered.
 func (t *TopicPoints) With(filter string, risen []TopicPoint) *TopicPoints {
 	next, own, bound := &TopicPoints{version: t.Version() + 1}, map[*page]bool{}, TrimPoint{Filter: filter}
 	if t != nil {
@@ -74,8 +74,9 @@ func (t *TopicPoints) With(filter string, risen []TopicPoint) *TopicPoints {
 	return next
 }
 
-// Without returns a set that lacks the points of forgotten topics. The IDs must be ascending. Other trim points have deleted all
-// messages of these topics, so readers see no difference, and the version stays the same.
+// Without returns a copy of the set without the points of the given topics, which are being forgotten. The IDs must be
+// ascending. All messages of these topics are already deleted by other trim points. So readers see no difference, and the
+// version stays the same.
 func (t *TopicPoints) Without(ids []uint32) *TopicPoints {
 	ids = slices.DeleteFunc(slices.Clone(ids), func(id uint32) bool { return t.Of(id) == 0 })
 	if len(ids) == 0 {
@@ -140,7 +141,7 @@ func (t *TopicPoints) UnmarshalJSON(b []byte) error {
 	return nil
 }
 
-// PerTopic returns the points of topics that rules with KeepLast have set.
+// PerTopic returns the trim points of individual topics. They are set by rules with KeepLast.
 func (t *TrimPoints) PerTopic() *TopicPoints {
 	if t == nil {
 		return nil

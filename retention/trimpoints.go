@@ -123,8 +123,8 @@ func (t *TrimPoints) Of(filter string) uint64 {
 	return max(t.topics[filter], t.above(filter))
 }
 
-// OfID returns the trim point for the messages that have a topic ID. Messages from before the ID's current topic belong
-// to forgotten topics, so they are deleted.
+// OfID returns the trim point for the messages with the given topic ID. IDs are reused, so the result is at least the first
+// seq of the topic that has the ID now. Earlier messages with this ID belong to forgotten topics and count as deleted.
 func (t *TrimPoints) OfID(topics *topic.View, id uint32) uint64 {
 	return max(topics.First(id), t.OfTopic(id, topics.Name(id)))
 }
@@ -176,8 +176,8 @@ func (t *TrimPoints) DeletesAfter(seq uint64, filters []string) bool {
 	})
 }
 
-// Oldest returns the lowest trim point of the filters, so all matching messages before that seq are deleted. It
-// returns 0 if one of the filters has no trim point.
+// Oldest returns the lowest trim point of the filters. All matching messages before that seq are deleted. It returns 0 if
+// one of the filters has no trim point.
 func (t *TrimPoints) Oldest(filters []string) uint64 {
 	if t == nil || len(filters) == 0 {
 		return 0
