@@ -22,14 +22,15 @@ type latest struct {
 	last       LastSeqs
 	values     *valueSet // of the matching topics; nil before the first read
 
-	// If a topic has changed after seq, its first newer message points back to its value.
+	// If a topic has messages after seq, the list of last seqs doesn't show its value. The first of those messages does: its
+	// Prev is the seq of the value.
 	changed int               // how many of these messages are still to be found
 	ahead   *Cursor           // finds these messages; nil when it is done
 	earlier map[uint32]uint64 // seqs of the values found so far, by topic
 }
 
-// OnlyLatest makes the cursor deliver only the last message of each topic up to seq, and then all messages. The list must
-// have been taken at seq or later. Call OnlyLatest before Next.
+// OnlyLatest makes the cursor deliver each topic's value (its last message at or before seq), and then all messages after
+// seq. The list of last seqs must have been taken when the stream had reached at least seq. Call OnlyLatest before Next.
 func (c *Cursor) OnlyLatest(seq uint64, last LastSeqs) {
 	if c.pos < seq {
 		c.latest = &latest{seq: seq, last: last, start: c.pos, earlier: map[uint32]uint64{}}
@@ -69,7 +70,8 @@ func (c *Cursor) findValues(ctx context.Context, buf []byte, limit int) error {
 			}
 		}
 	}
-	// A topic stays unresolved if its first newer message has expired. But then its value has expired, too.
+	// The search can't find a topic's value if the topic's first message after l.seq has expired. That does no harm, because
+	// the value is older and has expired too.
 	if l.changed == 0 || l.ahead.pos >= l.ahead.end {
 		l.ahead.Close()
 		l.ahead = nil
@@ -77,7 +79,8 @@ func (c *Cursor) findValues(ctx context.Context, buf []byte, limit int) error {
 	return err
 }
 
-// markValues fills latest.values from the last seqs, and opens latest.ahead if matching topics have changed.
+// markValues fills latest.values from the last seqs, and opens the cursor latest.ahead if any matching topic has messages
+// after latest.seq.
 func (c *Cursor) markValues() {
 	l, end := c.latest, uint64(0)
 	mark := func(id uint32) {
@@ -146,7 +149,8 @@ func (c *Cursor) readLatest(dst []byte, limit int) (_ []byte, p message.Progress
 	return dst, p, err
 }
 
-// leaveLatest makes the cursor an ordinary one, which needs new readers.
+// leaveLatest ends the delivery of values, so that the cursor delivers all matching messages from now on. It also discards
+// the readers, because they were set up for values.
 func (c *Cursor) leaveLatest() {
 	if c.latest != nil && c.latest.ahead != nil {
 		c.latest.ahead.Close()

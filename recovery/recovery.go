@@ -67,7 +67,7 @@ func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 			return dst, message.Progress{Scanned: c.pos}, c.findValues(ctx, dst[start:], limit)
 		}
 		dst, p, err := c.read(dst, limit)
-		if c.pos > c.sel.View().End() { // some IDs may have had a new meaning, so read again
+		if c.pos > c.sel.View().End() { // the view has ended and topic IDs may have been reused, so read again
 			c.pos = before
 			c.renewTopics()
 			continue
@@ -96,8 +96,8 @@ func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 	}
 }
 
-// followTopics switches to the current view of the topics if the cursor's view has ended. A read of the files goes on for as
-// long as the old view is valid, because a new reader would load the same blocks again.
+// followTopics switches to the current view of the topics if the cursor's view has ended. While the cursor reads files, it
+// keeps the old view until it reaches the view's End. Switching needs a new reader, which would load the same blocks again.
 func (c *Cursor) followTopics() {
 	if v := c.sel.View(); v != c.source.Topics.View() && (c.history == nil || c.pos >= v.End()) {
 		c.renewTopics()
@@ -186,8 +186,8 @@ func (c *Cursor) leaveHistory() {
 	}
 }
 
-// Wait blocks until Next may find a matching message, or until ctx ends. In both cases, Next then skips the messages that
-// Wait has slept through, without reading them.
+// Wait blocks until Next may find a matching message, or until ctx ends. Either way, the following call of Next skips the
+// non-matching messages that arrived during the wait, without reading them.
 func (c *Cursor) Wait(ctx context.Context) (err error) {
 	if c.latest != nil {
 		return nil

@@ -29,7 +29,7 @@ func (t *trimmer) of(id uint32) uint64 {
 	return point
 }
 
-// keeps reports whether retention keeps a message, which means that it is at or after its topic's trim point.
+// keeps reports whether retention keeps a message. That is the case if the message's seq is at least its topic's trim point.
 func (t *trimmer) keeps(r message.Record) bool {
 	return r.Seq() >= t.points.Highest() || r.Seq() >= t.of(r.Topic())
 }

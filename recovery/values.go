@@ -8,23 +8,25 @@ var maxBucketsPerValue, minBuckets uint64 = 32, 16 << 10
 const (
 	// zonePage is the number of topics in a page of valueSet.zones.
 	zonePage = 4096
-	// maxRuns limits how many runs a valueSet has. Each run costs a read and a response, so very short gaps aren't worth skipping.
+	// maxRuns limits how many runs nextRun returns in total. A run is a range of seqs that the cursor reads without
+	// skipping. Each run costs a read and a response, so very short gaps between values aren't worth skipping.
 	maxRuns = 16 << 10
 )
 
 // valueSet says which messages in the seqs (start, end] are values. It implements segments.Wanted.
 //
-// A reader asks about many more messages than there are values. Looking up the topic of each would be a cache miss, so two
-// small summaries answer most questions.
+// A reader asks about many more messages than there are values. Calling seqOf for each message would cause a cache miss each
+// time. So the set has two small summaries, buckets and zones, that rule out most messages without that call.
 type valueSet struct {
 	start, end uint64
 	seqOf      func(id uint32) uint64 // returns the seq of a topic's value
 
-	// The seqs are divided into buckets of 1<<bucketShift. A bucket's bit is set if it has a value.
+	// The seqs are divided into buckets of 1<<bucketShift. A bucket's bit is set if any seq in the bucket is the seq of a
+	// value.
 	buckets     []uint64
 	bucketShift int
-	// The seqs are also divided into zones of 1<<zoneShift, numbered from 1 to at most 255. Each topic has the number of its
-	// value's zone, or 0. A page is nil if it has only zeros.
+	// The seqs are also divided into zones of 1<<zoneShift, numbered from 1 to at most 255. For each topic, the pages hold
+	// the number of the zone that contains its value, or 0 if it has no value. A page is nil if it has only zeros.
 	zones     []*[zonePage]uint8
 	zoneShift int
 
