@@ -45,8 +45,8 @@ type Batch struct {
 // Number returns the producer number of a record in a batch. A producer numbers its atomic units, so retries can be detected.
 func (r Record) Number() uint64 { return r.Seq() }
 
-// Expected returns the publish condition of a record in a batch: seq must be the topic's last sequence number. If seq is 0,
-// the topic must not exist. ok is false if the record has no condition.
+// Expected returns the publish condition of a record in a batch. The message is stored only if the topic's last sequence
+// number equals seq. If seq is 0, the topic must not exist. ok is false if the record has no condition.
 func (r Record) Expected() (seq uint64, ok bool) {
 	if p := r.Prev(); p > 0 {
 		return p - 1, true

@@ -269,8 +269,8 @@ func checkBody(b []byte) error {
 	return nil
 }
 
-// lengthPrefixed reads a uvarint length n from b and returns the next n bytes. It only accepts the shortest form of
-// the length, so that each message has exactly one encoding.
+// lengthPrefixed reads a uvarint length n from b and returns the next n bytes. It refuses a uvarint that is longer than
+// necessary, so that each message has exactly one encoding.
 func lengthPrefixed(b []byte) (field, rest []byte, ok bool) {
 	n, w := binary.Uvarint(b)
 	if w != uvarintLen(n) || n > uint64(len(b)-w) {
