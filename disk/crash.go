@@ -48,8 +48,8 @@ func (m *Mem) move(n *inode, from, to location) {
 	m.pending = append(m.pending, &move{node: n, from: from, to: to, fromSynced: from.dir == nil, toSynced: to.dir == nil})
 }
 
-// syncNames records in each pending move that dir was synced. Then it makes the moves durable in order, and stops at
-// the first unsettled move. Later moves stay pending until that move is settled, or until the next crash.
+// syncNames marks dir as synced in each pending move that changed dir. Then it makes the moves durable in order, and stops
+// at the first unsettled move. Later moves stay pending until that move is settled, or until the next crash.
 func (m *Mem) syncNames(dir *inode) {
 	if dir.broken {
 		return

@@ -1,5 +1,6 @@
 // Package disk abstracts the file system. OS is the real one. Mem is an in-memory file system for tests that can simulate
-// power cuts and failing disks. It gives the guarantees of FS and no others, so code that relies on more fails in a test.
+// power cuts and failing disks. Mem gives the guarantees of FS and no others. So if code assumes stronger guarantees, it
+// fails in a test.
 package disk
 
 import (

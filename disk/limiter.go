@@ -20,7 +20,7 @@ func NewLimiter(perSecond int64) Limiter {
 	}
 	burst := int(max(perSecond/16, minBurst))
 	l := rate.NewLimiter(rate.Limit(perSecond), burst)
-	l.AllowN(time.Now(), burst) // start with no tokens, or many short-lived limiters would exceed the rate
+	l.AllowN(time.Now(), burst) // start with no tokens; otherwise a series of short-lived limiters would exceed the rate
 	return Limiter{l}
 }
 

@@ -30,8 +30,8 @@ type SpaceStatus struct {
 	// Space.Free is reduced by the size of the messages in memory that will soon be written to files.
 	Space
 	Reserve int64
-	// Low becomes true when the free bytes or the free inodes fall below their reserve. It becomes false again when
-	// both reach reserve + reserve/margin.
+	// Low becomes true when the free bytes or the free inodes fall below their reserve. It becomes false again when both
+	// have risen to at least reserve + reserve/margin.
 	Low bool
 }
 
@@ -102,8 +102,8 @@ func (m *SpaceMonitor) Admit(bytes int64) SpaceStatus {
 	return s
 }
 
-// Spare returns an error that wraps ENOSPC if less than half of the reserve is free. Work that can wait, such as
-// compaction, must not use that last half.
+// Spare returns an error that wraps ENOSPC if less than half of the reserve is free. Work that can be postponed, such as
+// compaction, calls Spare so that it leaves the last half of the reserve untouched.
 func (m *SpaceMonitor) Spare() error {
 	if s := m.Status(); s.Free < s.Reserve/2 || s.FreeFiles < s.reservedFiles()/2 {
 		return fmt.Errorf("%w: %v", syscall.ENOSPC, s)

@@ -18,7 +18,8 @@ func TooManyOpen(err error) bool {
 // IsShortage reports whether an error comes from a temporary lack of resources: a full disk, an exhausted quota, or
 // too many open files. The caller should wait and try again.
 //
-// After any other error the disk may have lost data. That includes a sync that fails because the disk is full.
+// After any other error, the disk may have lost data. A failed sync can lose data too, so it is never a shortage, even if
+// the cause is a full disk.
 func IsShortage(err error) bool {
 	if TooManyOpen(err) {
 		return true
