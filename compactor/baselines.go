@@ -42,9 +42,9 @@ func keyed(t *Tree, key func(string) string) Split {
 	return s
 }
 
-// LowerBound returns a lower bound on the waste of single-topic readers, for the given number of stores. It ignores
-// readers of subtrees, so it can find the optimal grouping for any price per store. Each such grouping gives a bound
-// (Lagrangian relaxation). LowerBound searches over the prices and returns the highest bound.
+// LowerBound returns a lower bound on the waste of single-topic readers, for the given number of stores. It ignores readers
+// of subtrees, which makes the problem simple enough to find the optimal grouping for any price per store. Each such
+// grouping gives a bound (Lagrangian relaxation). LowerBound searches over the prices and returns the highest bound.
 func LowerBound(t *Tree, stores int) float64 {
 	topics := make([]bundle, len(t.Topics))
 	next := make([]int32, len(t.Topics))

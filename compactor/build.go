@@ -72,8 +72,8 @@ func inputsOf(m segments.Manifest, job segments.Job) ([]segments.FileMeta, error
 	return inputs, nil
 }
 
-// assign divides the topics, which must be in tree order, among stores. budget is the maximum number of stores. storeOf only
-// accepts IDs from volumes.
+// assign divides the topics, which must be in tree order, among stores. budget is the maximum number of stores. The returned
+// function storeOf must be called only with the IDs of the given topics.
 func assign(volumes []format.TopicVolume, budget int) (stores int, storeOf func(id uint32) int) {
 	in := make([]Volume, len(volumes))
 	highest := uint32(0)

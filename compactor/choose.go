@@ -25,8 +25,8 @@ type Range struct {
 // maxMessages is the maximum number of messages in a file.
 const maxMessages = math.MaxUint32
 
-// large reports whether a range is too large to be worth merging: its bytes would be written again, and readers would gain
-// little. Choose only merges large ranges if there are too many ranges.
+// large reports whether a range is too large to be worth merging. A merge would write all its bytes again, and readers would
+// gain little. Choose doesn't merge large ranges unless there are too many ranges in total.
 func (s Settings) large(r Range) bool { return r.Bytes >= s.LargeBytes || s.full(r) }
 
 // full reports whether merging FanOut ranges like r would exceed maxMessages, RangeBytes or RangeSpan.
@@ -39,13 +39,13 @@ func (s Settings) full(r Range) bool {
 type Settings struct {
 	// FanOut is how many neighbouring ranges of a level are merged into one range of the next level; at least 2.
 	FanOut int
-	// A range of LargeBytes or more is only merged if there are more than MaxFiles/2 ranges.
+	// A range of LargeBytes or more is not merged unless there are more than MaxFiles/2 ranges.
 	LargeBytes int64
 	// A range gets one store per StoreBytes of data, but no more than MaxStores.
 	StoreBytes int64
 	MaxStores  int
-	// MaxFiles limits the total number of files. A job may create up to 1/FanOut of the remaining allowance, but always gets
-	// at least one store.
+	// MaxFiles limits the total number of files. If n more files are allowed once a job's inputs are removed, the job may
+	// create up to n/FanOut stores. It may always create at least one.
 	MaxFiles int
 	// MaxBacklog is how many ranges may wait to be merged before the leader refuses new messages.
 	MaxBacklog int
@@ -56,8 +56,8 @@ type Settings struct {
 // If retention is limited, the retained messages should be spread over at least keptRanges ranges.
 const keptRanges = 8
 
-// Within adapts the settings to a retention limit on size (in bytes) or age (in ns). 0 means no limit. Retention only
-// deletes whole ranges, so a range must be small compared with the limit.
+// Within adapts the settings to a retention limit on size (in bytes) or age (in ns). 0 means no limit. Retention can't
+// delete a part of a range, so a range must be small compared with the limit.
 func (s Settings) Within(bytes, age int64) Settings {
 	if bytes > 0 {
 		s.RangeBytes = max(bytes/keptRanges, 1)
@@ -90,8 +90,8 @@ func (s Settings) Validate() error {
 
 // Choose returns the next compaction job for the ranges of a manifest, or false if no job is due.
 //
-// It finds the longest sequence of neighbouring ranges of one level. In a tie, the newest sequence wins. The job merges the
-// oldest FanOut ranges of that sequence.
+// It finds the longest sequence of neighbouring ranges that have the same level. In a tie, the newest sequence wins. The job
+// merges the oldest FanOut ranges of that sequence.
 func Choose(ranges []Range, s Settings) (segments.Job, bool) {
 	done := s.large
 	if len(ranges) > s.MaxFiles/2 {
@@ -123,8 +123,8 @@ func Backlog(ranges []Range, s Settings) (n int) {
 	return n
 }
 
-// Settled reports for each range whether compaction has finished with it. That is true of a large range. It is also true of an
-// older, small range that has too few neighbours to be merged.
+// Settled reports for each range whether compaction has finished with it. That is true of a large range. It is also true of
+// a small range that comes before a large one and has too few neighbours to be merged.
 func Settled(ranges []Range, s Settings) []bool {
 	due := map[*Range]bool{}
 	for _, run := range runs(ranges, s.large) {
@@ -140,7 +140,8 @@ func Settled(ranges []Range, s Settings) []bool {
 	return settled
 }
 
-// runs returns the sequences of neighbouring ranges of one level that can be merged. It skips a range r if done(r) is true.
+// runs returns the sequences of ranges that can be merged. The ranges of a sequence are neighbours and have the same level.
+// It skips a range r if done(r) is true.
 func runs(ranges []Range, done func(Range) bool) (out [][]Range) {
 	start := 0
 	for i, r := range ranges {
@@ -174,10 +175,11 @@ func Outputs(m segments.Manifest, inputs []segments.Hash) (first, last uint64) {
 	return first, last
 }
 
-// Rewrite returns a job that rewrites only ranges[i], to free the space of deleted messages. The argument left estimates how
-// many bytes will remain. Rewrite returns false for a small range, which will be merged anyway.
+// Rewrite returns a job that rewrites only ranges[i], to free the space of deleted messages. The argument "left" is an
+// estimate of how many bytes will remain. Rewrite returns false for a small range, which will be merged anyway.
 //
-// If callers wait until half of the messages are deleted, each message is written once more on average.
+// Callers should wait until half of a range's messages are deleted. All rewrites together then write each message only once
+// more, on average.
 func Rewrite(ranges []Range, i int, left int64, s Settings) (segments.Job, bool) {
 	if !s.large(ranges[i]) || ranges[i].Missing {
 		return segments.Job{}, false

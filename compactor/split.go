@@ -9,15 +9,15 @@ import (
 
 // bundle is a store under construction: topics that will be in the same file.
 type bundle struct {
-	readers    float64 // one per topic, plus one each time the bundle or a part of it moved up the tree
+	readers    float64 // one per topic, plus one subtree reader each time the bundle or a part of it moved up the tree
 	bytes      float64
 	head, tail int32 // linked list of topics through grouping.next
 	sibling    int32 // next bundle that waits at the same node
 }
 
-// closeness lists the factors that Adaptive tries. Below the root, two bundles are only merged if that adds less waste
-// than factor × price (see grouping). A factor of 1 keeps the topics of a subtree together. A small factor leaves them
-// free to be grouped with topics of similar size from other subtrees.
+// closeness lists the factors that Adaptive tries. At every node except the root, two bundles are merged only if the merge
+// adds less waste than factor × price (see grouping). A factor of 1 keeps the topics of a subtree together. A small factor
+// leaves them free to be grouped with topics of similar size from other subtrees.
 var closeness = [...]float64{1, 0.1, 0.01}
 
 // The search for a price stops when budget - budget/precision <= stores <= budget.
@@ -161,8 +161,8 @@ func (g *grouping) gather(node int32) {
 	}
 }
 
-// rise passes the current node's bundles up to its parent. If even the cheapest merge would waste more than the price of a
-// store, a bundle is closed instead: it becomes a store as it is.
+// rise passes the current node's bundles up to its parent. A bundle is closed instead if even its cheapest possible merge
+// would waste more than the price of a store. A closed bundle becomes a store and gets no more topics.
 func (g *grouping) rise(parent int32, price float64) {
 	for _, b := range g.meet {
 		b.readers++
@@ -206,12 +206,12 @@ func (s Split) renumbered() Split {
 // leastWeight groups bundles at the lowest cost. A group costs the price of a store, plus the bytes that
 // its readers read and don't want.
 //
-// It sorts the bundles by bytes per reader, and only groups bundles that are consecutive in that order. If each bundle is a
-// single topic, this is optimal: swapping two out-of-order topics between groups never raises the cost. For larger bundles
-// it is a heuristic.
+// leastWeight sorts the bundles by bytes per reader. Each group consists of bundles that are consecutive in that order. If
+// each bundle is a single topic, this is optimal: swapping two out-of-order topics between groups never raises the cost. For
+// larger bundles it is a heuristic.
 //
-// The costs have the Monge property: a group that ends later never has an earlier best start. So a queue of candidate
-// starts is enough (Hirschberg and Larmore, "The least weight subsequence problem", 1987).
+// The costs have the Monge property: if the end of a group moves forward, the best start for that group never moves back. So
+// a queue of candidate starts is enough (Hirschberg and Larmore, "The least weight subsequence problem", 1987).
 type leastWeight struct {
 	readers, bytes, own, best []float64 // three prefix sums; best[j] is the lowest cost of the first j bundles
 	from                      []int32
@@ -220,8 +220,8 @@ type leastWeight struct {
 	price                     float64
 }
 
-// candidate is a possible start of a group. It is the best start for groups with end >= since, until the next candidate in
-// the queue takes over.
+// candidate is a possible start of a group. It is the best start for each group whose end is at least c.since and less than
+// the "since" of the next candidate in the queue.
 type candidate struct{ start, since int32 }
 
 // solve finds the cheapest grouping and returns one merged bundle per group. It overwrites the input slice, and joins the

@@ -5,7 +5,7 @@ import (
 	"chorale/topic"
 )
 
-// Picture is a comparison with the largest parts of its topic tree. The console draws its JSON form.
+// Picture holds a Comparison and the largest parts of the topic tree that it was made for. The console draws its JSON form.
 type Picture struct {
 	Comparison
 	Root Cell `json:"root"`
@@ -16,9 +16,10 @@ type Cell struct {
 	Name   string `json:"name"`
 	Topics int    `json:"topics"`
 	Bytes  uint64 `json:"bytes"`
-	// Waste is the waste of reading each topic of the cell once, for each of Comparison.Layouts but the lower bound.
+	// Waste has one element for each of Comparison.Layouts, except for the lower bound. The element is the number of
+	// unwanted bytes that are read if each topic of the cell is read once.
 	Waste []float64 `json:"waste"`
-	// Children leaves out the small cells, and the topic that has the cell's own name.
+	// Children doesn't include small cells. If a topic has the same name as this cell, that topic isn't a child either.
 	Children []Cell `json:"children,omitempty"`
 }
 
@@ -42,10 +43,11 @@ type painter struct {
 	topics     []compactor.Volume // in the order of the tree
 	splits     []compactor.Split
 	storeBytes [][]uint64 // by split and store
-	least      uint64     // a cell must have more bytes
+	least      uint64     // cells with at most this many bytes are left out
 }
 
-// cell describes topics[from:to], whose first depth levels are the name.
+// cell returns the cell for topics[from:to]. These topics all begin with the given name, and depth is the number of levels
+// in that name.
 func (p painter) cell(name string, depth, from, to int) Cell {
 	c := Cell{Name: name, Topics: to - from, Waste: make([]float64, len(p.splits))}
 	for i := from; i < to; {
