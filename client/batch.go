@@ -120,7 +120,7 @@ type undecided struct {
 	denied  bool // the client lacks a right; implies invalid
 	limit   int  // the payload limit, if a payload exceeded it
 	// forgotten is true if the cluster doesn't know the producer. The field "next" is the unit number that the cluster
-	// expects. It is only set if the cluster found a gap in the numbers.
+	// expects. That field is 0 unless the cluster found a gap in the numbers.
 	forgotten bool
 	next      uint64
 }

@@ -25,7 +25,7 @@ var errStalled = errors.New("no answer in time")
 // try makes a call on each node in turn until one succeeds.
 func (c *Client) try(ctx context.Context, call func(context.Context, *node) error) error {
 	var last error
-	told := false // true if "last" came from a node; a connection error must not replace it
+	told := false // true if a node sent the error in "last"; a later connection error must not replace that error
 	for tries := 0; tries < len(c.nodes.all()); tries++ {
 		n, err := c.nodes.next(ctx)
 		if err != nil {
@@ -83,8 +83,8 @@ func get[Q, R any](ctx context.Context, c *Client, method func(api.StreamClient,
 	return r, err
 }
 
-// receive passes each response of a stream to the callback "take" until that returns false. It returns errStalled if the
-// next response takes longer than the stall timeout.
+// receive passes each response of a stream to the callback "take", and stops when the callback returns false. receive
+// returns errStalled if the next response takes longer than the stall timeout.
 func receive[R any](ctx context.Context, stall time.Duration, open func(context.Context) (grpc.ServerStreamingClient[R], error), take func(*R) bool) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -159,8 +159,9 @@ func (c *Client) Status(ctx context.Context, address string) (out *api.GetStatus
 	return nil, fmt.Errorf("%w: %s is not an address of this client", ErrInvalid, address)
 }
 
-// LastNumber returns the last number that the cluster has stored for a producer; 0 if it doesn't know
-// the producer.
+// LastNumber returns the number of the last message or atomic group that the cluster has processed for a producer. That
+// message may have been refused, for example because its condition failed. The result is 0 if the cluster doesn't know the
+// producer.
 func (c *Client) LastNumber(ctx context.Context, producer ProducerID) (uint64, error) {
 	r, err := get(ctx, c, api.StreamClient.GetProducer, &api.GetProducerRequest{ProducerId: producer[:]})
 	return r.GetLastNumber(), err

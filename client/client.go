@@ -28,7 +28,8 @@ type Options struct {
 	Token string
 	// StallAfter is how long the client waits for an answer or a delivery before it tries another node. The default
 	// is 10 s. Even an idle subscription gets a response every api.ProgressInterval, which advances its Position. A node
-	// with more than 1,000 subscriptions stretches this interval, at most to StallAfter minus 5 s.
+	// with more than 1,000 subscriptions sends these responses less often, but never stretches the interval beyond
+	// StallAfter minus 5 s.
 	StallAfter time.Duration
 	// ConnectTimeout is how long publishers and subscriptions try to reach a node for the first time. When it
 	// expires, they fail with ErrUnavailable, because the addresses are probably wrong. Once any node has answered,
@@ -43,7 +44,8 @@ type Options struct {
 	DialOptions []grpc.DialOption
 }
 
-// Client connects to a cluster. It only ever uses the first cluster that it reaches. Safe for concurrent use.
+// Client connects to a cluster. Once it has reached a cluster, it refuses nodes of any other cluster. Safe for concurrent
+// use.
 type Client struct {
 	nodes   *nodes
 	stall   time.Duration // StallAfter

@@ -14,8 +14,8 @@
 //	c, err := client.Dial(addresses, client.Options{TLS: config, Token: os.Getenv("CHORALE_TOKEN")})
 //
 // To use a client certificate instead of a token, also set Cert and Key in certs.Files. Calls fail with ErrTLS if the TLS
-// settings don't match the node's, and with ErrDenied if the token is invalid or lacks a right. Publishers and
-// subscriptions that exceed a rate quota slow down.
+// settings don't match the node's, and with ErrDenied if the token is invalid or lacks a right. If a publisher or a
+// subscription exceeds a rate quota, it is slowed down.
 //
 // # Publishing
 //
@@ -34,8 +34,8 @@
 // last seq of its topic has that value. Otherwise, the error is a *ConditionError.
 //
 // To continue after a crash, set Producer and FirstNumber in PublisherOptions. If the cluster already has a message, it
-// returns the original seq and doesn't store the message again. Client.LastNumber returns the last number that is stored.
-// Each token has its own producers, so continue with the same token.
+// returns the original seq and doesn't store the message again. Client.LastNumber returns the number of the last message
+// that the cluster has processed. Producer IDs are separate for each token, so use the same token after the crash.
 //
 // # Subscribing
 //
@@ -56,15 +56,16 @@
 // client verifies each message and checks that none is missing. If a check fails, the error is a *ViolationError.
 //
 // If you need the current state instead of the history, start from Latest. You get the last message of each matching topic,
-// and then all new ones. Client.Get returns the last message of one topic. Last starts with the newest few messages. To read
-// while the cluster has no majority, set SubscribeOptions.AllowStale.
+// and then all new ones. Client.Get returns the last message of one topic. To begin with the newest n messages, start from
+// Last(n). To read while the cluster has no majority, set SubscribeOptions.AllowStale.
 //
 // To resume after a restart, save the subscription's Position as text. Later, unmarshal it and pass it to Resume. A
 // position works on any node, since nodes keep no subscriber state.
 //
 // If retention deletes messages before they are delivered, SubscribeOptions.OnExpired reports each gap
 // once, even if the program stops and resumes. Without OnExpired, the subscription may end with ErrExpired.
-// The cluster forgets a topic whose messages have all expired. Its gap may then be reported twice, or for a whole subtree.
+// There is one exception: the cluster forgets a topic whose messages have all expired. The gap in such a topic may be
+// reported twice, or as a gap in a whole subtree.
 //
 // Slow subscribers are never disconnected. Their memory use is bounded in both the client and the node. Use NextBatch to
 // read millions of messages per second.

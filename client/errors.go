@@ -31,7 +31,7 @@ var (
 	ErrUnavailable = errors.New("no node available")
 	// ErrTLS is an ErrUnavailable: the TLS settings or certificates of the client and a node don't match.
 	ErrTLS = fmt.Errorf("%w", ErrUnavailable)
-	// ErrNotReady is an ErrUnavailable: a node has answered that it can't serve the call now.
+	// ErrNotReady is an ErrUnavailable: a node was reached, but it can't serve the call at the moment.
 	ErrNotReady = fmt.Errorf("%w", ErrUnavailable)
 	// ErrOutOfRange: the start of a subscription is after the end of the stream.
 	ErrOutOfRange = errors.New("start beyond the end of the stream")

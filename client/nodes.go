@@ -54,7 +54,7 @@ type node struct {
 	dialed   time.Time // when the client began to connect
 }
 
-// nodes are the nodes that a client knows. Calls go to those that work, in turn.
+// nodes is the list of nodes that a client knows. The client sends calls to the working nodes in round-robin order.
 type nodes struct {
 	client  *Client
 	fixed   bool // use only the addresses that the program gave
@@ -112,8 +112,8 @@ var hostPort = regexp.MustCompile(`^[\w.-]+:\d+$`)
 func (s *nodes) add(n *node) (err error) {
 	target := n.address
 	if hostPort.MatchString(target) {
-		// Look the host up for each connection. gRPC's resolver would keep the old address of a node that has moved for 30 s,
-		// and would wait for a TXT record that few DNS servers have.
+		// Resolve the host name again for each connection. If a node moves, gRPC's resolver would keep its old address for
+		// 30 s. That resolver would also wait for a TXT record, which few DNS servers have.
 		target = "passthrough:///" + target
 	}
 	if n.conn, err = grpc.NewClient(target, s.options...); err == nil {
@@ -242,7 +242,7 @@ func (s *nodes) worked(n *node) {
 	}
 }
 
-// learn replaces the learned nodes by the members that a node knows.
+// learn asks a node for the members of the cluster, and replaces the previously learned nodes with these members.
 func (s *nodes) learn(from *node) {
 	ctx, cancel := context.WithTimeout(s.client.ctx, connectTimeout)
 	defer cancel()

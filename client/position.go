@@ -20,8 +20,8 @@ type Position struct {
 	Seq     uint64
 	// Filters is sorted. A filter is left out if another filter already covers it.
 	Filters []string
-	// LatestSeq is the seq of the state that a subscription from Latest delivers first. It is 0 once Seq has reached it, and
-	// for other subscriptions.
+	// LatestSeq is set for a subscription that starts from Latest. Such a subscription first delivers each topic's last
+	// message as of this seq. LatestSeq becomes 0 once Seq has reached that seq. For other subscriptions, it is always 0.
 	LatestSeq uint64
 	// spans lists the ranges before Seq in which retention has deleted messages. After Resume, OnExpired may still have
 	// to report gaps in these ranges.

@@ -30,8 +30,8 @@ type PublisherOptions struct {
 	// MaxMessages is how many messages may be awaiting an outcome before Publish blocks, from 1 to 16,384; 0
 	// means 16,384. Other values give ErrInvalid.
 	MaxMessages int
-	// MaxBytes is how many encoded bytes may be awaiting an outcome before Publish blocks; 0 means 32 MiB. A
-	// larger message or group is published alone.
+	// MaxBytes is how many encoded bytes may be awaiting an outcome before Publish blocks; 0 means 32 MiB. A message or
+	// group that is larger than this limit waits until all earlier ones have their outcome.
 	MaxBytes int64
 	// StopOnInvalid ends the publisher at the first invalid message, so that nothing published after it is stored. Otherwise
 	// only that message fails. Setting Producer implies StopOnInvalid, because a producer's numbers must not have gaps.

@@ -222,8 +222,8 @@ func (p *Publisher) oldest() time.Time {
 	return since
 }
 
-// rewind makes the next session send all undecided batches again. It marks the batches in flight as uncertain. If the node
-// answered that it stored nothing, the oldest batch keeps its previous state.
+// rewind makes the next session send all undecided batches again. It marks the batches in flight as uncertain, because they
+// may have been stored. It doesn't mark the oldest batch if the node has answered that it stored nothing of that batch.
 func (p *Publisher) rewind(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -271,8 +271,8 @@ func (p *Publisher) handle(n *node, err error) {
 // refused handles a batch that the node rejects as invalid, although it passed the client's checks. The
 // batch is halved until the refused unit is alone. That unit fails.
 //
-// Numbers must not have gaps, so later units need a new producer ID. Copies that were sent with the old ID may still
-// arrive. They are not stored, because the cluster refuses numbers after the gap.
+// Numbers must not have gaps, so later units need a new producer ID. Some of these units were already sent under the old ID,
+// and may still reach the cluster. They are not stored, because the cluster refuses numbers after the gap.
 func (p *Publisher) refused(u *undecided) {
 	p.mu.Lock()
 	b := p.queue[0]

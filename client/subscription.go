@@ -45,8 +45,8 @@ func AfterSeq(seq uint64) Start {
 	return Start{request: &api.SubscribeRequest{Start: &api.SubscribeRequest_AfterSeq{AfterSeq: seq}}}
 }
 
-// FromTime begins with the first message whose time is t or later. If there is none yet, the subscription
-// waits for it, also after Resume.
+// FromTime begins with the first message whose time is t or later. If there is no such message yet, the subscription waits
+// for one. If you stop before it arrives and then use Resume, the new subscription keeps waiting.
 func FromTime(t time.Time) Start {
 	nanos := t.UnixNano()
 	switch { // int64 nanoseconds cover the years 1677 to 2262
@@ -71,8 +71,8 @@ type SubscribeOptions struct {
 	// the cluster acknowledged before the call is delivered, whichever node answers. Only the leader knows where the stream
 	// ends, so Subscribe waits while there is no leader. Without UntilTip, the subscription keeps waiting for new messages.
 	//
-	// If retention has deleted unread messages in the subtrees of the filters, the end can move to a later seq. Only the newer
-	// messages reveal some gaps, and the subscription reports every gap before it ends.
+	// If retention has deleted unread messages in the subtrees of the filters, the subscription may end at a later seq. The
+	// reason is that it must report every gap before it ends, and some gaps can be detected only from newer messages.
 	UntilTip bool
 	// AllowStale lets a node that can't reach the leader deliver what it has, so that you can read while the cluster has no
 	// majority. The messages are correct and in order, but newer ones may be missing. UntilTip, Tip, Latest and Last then refer
@@ -90,12 +90,14 @@ type SubscribeOptions struct {
 	// again. One read can report several gaps. If you use Resume after a panic, the new subscription reports all gaps of
 	// that read again.
 	//
-	// The cluster forgets a topic about a minute after its last message has expired. From then on, its gap has
-	// Expired.Forgotten set, and Resume or a failover can repeat the report. After thousands of topics were forgotten, the
-	// report can be for a whole subtree, and can then be a false alarm.
+	// The cluster forgets a topic about a minute after its last message has expired. From then on, a report of that topic's
+	// gap has Expired.Forgotten set, and may be repeated after Resume or a failover. Once the cluster has forgotten
+	// thousands of topics, a report may name a whole subtree instead of a topic. Such a report can be a false alarm: your
+	// topics may have had no messages in that range.
 	//
-	// Without OnExpired, the result depends on how much retention has deleted. The subscription ends with ErrExpired if no
-	// matching topic has messages left up to the end of the gap. Otherwise it skips the gap.
+	// Without OnExpired, the result depends on how much retention has deleted. If retention has deleted everything up to the
+	// end of the gap, for all filters of the subscription, the subscription ends with ErrExpired. Otherwise it skips the gap
+	// silently.
 	OnExpired func(Expired)
 }
 
@@ -105,8 +107,8 @@ type SubscribeOptions struct {
 type Expired = verify.Expired
 
 // Subscription delivers exactly the messages that match its filters, in order, each once, whichever nodes
-// serve it. It verifies each message (see ViolationError). Only Position, TipSeq, Stale and Close may be called
-// concurrently.
+// serve it. It verifies each message (see ViolationError). Any goroutine may call Position, TipSeq, Stale and Close at any
+// time. The other methods are not safe for concurrent use.
 type Subscription struct {
 	feed     *feed
 	cancel   context.CancelFunc
@@ -114,7 +116,7 @@ type Subscription struct {
 	expired  func(Expired)
 	tip      atomic.Uint64
 	stale    atomic.Bool  // the last frame was stale
-	staleEnd bool         // a stale node has chosen the end
+	staleEnd bool         // the end for UntilTip came from a node without contact with the leader
 	current  *Batch       // the batch that Next reads from
 	gaps     []verify.Gap // not reported to the program yet
 	err      error        // why the subscription ended
@@ -333,8 +335,8 @@ func (s *Subscription) verify(in feedResult) *Batch {
 	return &Batch{frame: in.frame, records: records, count: count, topics: s.verifier.Topics(), scanned: s.verifier.Scanned()}
 }
 
-// Position returns where a new subscription can continue without a gap or a repeat: after the last
-// message that Next or NextBatch returned, or later if nothing more matched.
+// Position returns where a new subscription can continue without a gap or a repeat: after the last message that Next or
+// NextBatch returned. The position is further ahead if the messages after that one didn't match.
 func (s *Subscription) Position() Position {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -351,8 +353,8 @@ func (s *Subscription) Position() Position {
 func (s *Subscription) TipSeq() uint64 { return s.tip.Load() }
 
 // Stale reports whether the subscription may be behind the cluster, because its node has no contact with the leader. A node
-// takes about 3 s to notice that. With UntilTip, Stale also stays true if the leader didn't confirm the end. It is always false
-// without AllowStale.
+// takes about 3 s to notice that. With UntilTip, Stale is also true for the whole subscription if the node chose the end
+// without confirmation from the leader. Without AllowStale, Stale is always false.
 func (s *Subscription) Stale() bool { return s.staleEnd || s.stale.Load() }
 
 // Close ends the subscription. Next then returns ErrClosed, even if it was already waiting. Messages that were

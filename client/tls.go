@@ -29,7 +29,8 @@ func (b bufferedTLS) Clone() credentials.TransportCredentials {
 	return bufferedTLS{b.TransportCredentials.Clone()}
 }
 
-// tlsProblems translates failed handshakes. gRPC passes them on only as text. The first match wins.
+// tlsProblems maps the errors of failed handshakes to advice. It uses patterns, because gRPC reports these errors only as
+// text. The first match wins.
 var tlsProblems = []struct {
 	pattern *regexp.Regexp
 	text    string
