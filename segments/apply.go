@@ -44,8 +44,8 @@ func (h *History) CutIfFull() error {
 // itself. Any error is a disk error.
 func (h *History) Cut() error { return h.CutWith(h.o.Topics.View().Name) }
 
-// CutIfOpen seals the memtable that has the given seq. Call it before you forget a topic, with the topic's last seq. That way,
-// a topic id has only one meaning in each file. Any error is a disk error.
+// CutIfOpen seals the open memtable if it contains the given seq. Before you forget a topic, call CutIfOpen with the topic's
+// last seq. That way, a topic id has only one meaning in each file. Any error is a disk error.
 func (h *History) CutIfOpen(seq uint64) error {
 	if h.open == nil || seq < h.open.first {
 		return nil

@@ -58,15 +58,15 @@ type Options struct {
 	FS     disk.FS
 	Dir    string
 	Topics *topic.Table
-	// Go, if not nil, runs a function in a new goroutine. Reader.Only uses it to open files before they are needed. Reader.Close
-	// waits for the function.
+	// Go, if not nil, runs a function in a new goroutine. After Reader.Only, a reader uses this goroutine to open files
+	// before it needs them. Reader.Close waits until the function has returned.
 	Go func(func())
 	// Cold reads files from the object store. If it is nil, this node needs a copy of every file.
 	Cold Cold
 	// MaxSealed bounds memory: if more sealed memtables than this are waiting for Build, Cut writes files itself.
 	MaxSealed int
-	// Replayed is closed when the node has replayed its log after a restart. Until then, Build deletes no files. It also
-	// skips each memtable whose file seems to exist already. nil means that there is nothing to replay.
+	// Replayed is closed when the node has replayed its log after a restart. Until then, Build deletes no files. During that
+	// time, Build also skips each memtable whose file seems to exist already. nil means that there is nothing to replay.
 	Replayed <-chan struct{}
 	// Warn, if not nil, reports each file that is damaged or differs from the cluster's copy. Any goroutine may call it.
 	Warn func(error)
@@ -190,7 +190,8 @@ func (h *History) DurableEnd() uint64 {
 	return end
 }
 
-// Undurable returns how many files of the manifest are neither on this node's disk nor cold.
+// Undurable returns how many files of the manifest should be on this node's disk but aren't. Cold files, which the node may
+// leave in the object store, don't count.
 func (h *History) Undurable() (n int) {
 	v := h.view.Load()
 	for i := range v.files {

@@ -136,9 +136,10 @@ func (m *merge) divide() {
 	}
 }
 
-// trim removes each topic that loses all its messages from an input's list. This must come first, because the ID of a
-// forgotten topic can belong to another topic in a later input. The remaining IDs are unambiguous: the only message of a
-// forgotten topic that a merge can keep is the last one of the range, and nothing comes after that.
+// trim removes a topic from an input's topic list if the merge keeps none of the topic's messages in that input. This must
+// happen before the lists are combined, because a later input may use the ID of a forgotten topic for another topic. After
+// trim, each ID stands for one topic. A forgotten topic remains only if it has the last message of the range, and then no
+// later input can reuse its ID.
 func (m *merge) trim(in *mergeInput) {
 	in.fates = make(map[uint32]fate, len(in.list))
 	in.list = slices.DeleteFunc(in.list, func(v format.TopicVolume) bool {
@@ -311,8 +312,8 @@ func (h *History) addOutputs(files []*file, all bool) error {
 }
 
 // finder returns the find callback for writeFile, or nil if no store of this range can exist yet. The callback reports
-// whether a store exists already. If the store is an orphan, the callback also returns its file. If the store is in the
-// manifest, it returns nil and true.
+// whether a store exists already. If the store is an orphan, the callback returns its file and true. If the store is in the
+// manifest, the callback returns nil and true.
 func (h *History) finder(first, last uint64) func(FileMeta) (*file, bool) {
 	v := h.view.Load()
 	h.mu.Lock()

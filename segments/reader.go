@@ -43,8 +43,8 @@ func (r *Reader) StopAt(seq uint64) { r.stop = seq }
 // Wanted is a set with at most one message per topic.
 type Wanted = scan.Wanted
 
-// Only says that the caller needs only some of the selected messages. The reader then skips the other messages in files, but
-// not those in memtables. Call Only before Read.
+// Only narrows the selection to the messages in w. This applies only to files: from memtables, the reader still returns all
+// selected messages. Call Only before Read.
 func (r *Reader) Only(w Wanted) { r.q.Only = w }
 
 // Skip moves the reader forward, so that it continues after seq. It does nothing if the reader is scanning a range of files
@@ -80,7 +80,7 @@ func (r *Reader) Read(dst []byte, limit int) ([]byte, message.Progress, error) {
 			break
 		}
 		spent += n
-		if r.q.Only != nil && out.Count > 0 && r.scan == nil { // the next range may take long, and add only a few messages
+		if r.q.Only != nil && out.Count > 0 && r.scan == nil { // return now: reading the next range may be slow and yield only a few messages
 			break
 		}
 	}
@@ -117,7 +117,7 @@ func (r *Reader) stepMemory(out *scan.Output, m *memtable, last uint64) int64 {
 	if r.serial != m.serial {
 		r.serial, r.at = m.serial, m.seek(r.pos+1)
 	}
-	if r.q.Only != nil { // other readers fill their batch, or they might never get ahead of the tip's evictions
+	if r.q.Only != nil { // readers without Only ignore r.stop here: with short reads, they might never catch up with the tip
 		last = min(last, r.stop)
 	}
 	spent := int64(0)
@@ -181,9 +181,9 @@ func (r *Reader) choose(v *view, seq uint64) (chosen fileRange, all int, err err
 	return x, len(list), nil
 }
 
-// openTwoRanges is like openRange, but also starts to open the following range in the background. For a reader of single
-// messages, searching the indexes takes about half as long as reading the blocks. Remote ranges are left to openRange,
-// which reads much further ahead.
+// openTwoRanges is like openRange, but also starts to open the following range in the background. This pays off for a reader
+// that uses Only, because its search of the indexes takes about half as long as reading the blocks. Remote ranges are left
+// to openRange, which reads much further ahead.
 func (r *Reader) openTwoRanges(v *view) (spent int64, err error) {
 	if r.early != nil {
 		before := r.q.BytesRead

@@ -167,8 +167,8 @@ func (h *History) Topics(hash Hash) (list []format.TopicVolume, err error) {
 }
 
 // DeleteUnneeded deletes the outputs of cancelled compactions. It also deletes orphans and quarantined files whose range has
-// expired or is covered by other files. To protect the outputs of the active compaction, pass its range. Pass 0, 0 if none
-// is active. Call DeleteUnneeded after log replay and whenever a compaction ends.
+// expired or is covered by other files. The arguments are the first and last seq of the active compaction job, whose outputs
+// are not deleted. Pass 0, 0 if none is active. Call DeleteUnneeded after log replay and whenever a compaction ends.
 func (h *History) DeleteUnneeded(first, last uint64) error {
 	var names []string
 	var outputs []*file

@@ -59,7 +59,8 @@ func (v *view) seekMemtables(t int64, end uint64) (after uint64, ok bool) {
 }
 
 // readable returns the files of the range that f belongs to. If one is missing, readable falls back to the ranges from
-// before the merge, and returns the first of those that ends at time t or later. The object store comes last.
+// before the merge, and returns the first of those that ends at time t or later. If those ranges aren't available either, it
+// uses the object store.
 func (v *view) readable(f FileMeta, t int64) (fileRange, error) {
 	list := slices.Clone(v.filesAt(f.First))
 	for seq := f.First; slices.Contains(list, nil); {

@@ -23,7 +23,7 @@ type view struct {
 	localFrom  uint64         // see History.RaiseLocalFrom
 }
 
-// fileRange is a range whose files are all on this node.
+// fileRange is a range of seqs with files that this node can read, from its disk or from the object store.
 type fileRange struct {
 	first, last uint64
 	files       []*file
@@ -56,14 +56,15 @@ func (v *view) inMemory(m FileMeta) bool {
 	return len(v.memtables) > 0 && v.memtables[0].first <= m.First
 }
 
-// lacks reports whether file i must be fetched from another node: it is neither local nor cold, and no memtable has its messages.
+// lacks reports whether file i must be fetched from another node. That is the case if the file is neither local nor cold,
+// and this node can't write it from a memtable. A file that was made by a merge can never be written from a memtable.
 func (v *view) lacks(i int) bool {
 	m := v.manifest.Files[i]
 	return v.files[i] == nil && (m.Level > 0 || !v.inMemory(m)) && !v.cold(i)
 }
 
-// durable reports whether file i is where it belongs: on this node's disk, or cold. An object alone isn't enough if the node
-// must keep a copy.
+// durable reports whether file i is on this node's disk, or is cold (see view.cold). If the node must keep the file locally,
+// a copy in the object store isn't enough.
 func (v *view) durable(i int) bool { return v.files[i] != nil || v.cold(i) }
 
 // complete reports whether all files for the seqs [first, last] are durable. It ignores expired ranges.
@@ -156,8 +157,8 @@ func (h *History) quarantineAll(deviating []*file) error {
 }
 
 // markDamaged handles a file that has a bad checksum or has disappeared. It quarantines the file and then marks it as
-// missing, so that package node/files fetches a good copy from another node. The order matters, because the good copy will
-// get the same name.
+// missing, so that package node/files fetches a good copy from another node. In the opposite order, the good copy could
+// arrive first and be quarantined, because it has the same name.
 func (h *History) markDamaged(f *file, cause error) {
 	if f.Remote != nil || !f.MarkDamaged() {
 		return // there is no local file, or another reader has already reported it

@@ -26,8 +26,8 @@ func NewDirectory(fsys disk.FS) *Directory {
 	return &Directory{fs: fsys, removing: disk.NewIOLock(), owners: make(map[string]*File)}
 }
 
-// Claim takes a path away from its owner, so that the old File can't delete a new file there. Call it before a new file
-// gets this path.
+// Claim leaves a path without an owner, so that the File that owned it can't delete a new file at that path. Call Claim
+// before you move a new file to the path.
 func (d *Directory) Claim(path string) {
 	d.removing.Lock()
 	defer d.removing.Unlock()
@@ -69,8 +69,9 @@ func (d *Directory) remove(f *File) error {
 	return nil
 }
 
-// Adopt adds a file that was downloaded, or written before a restart. It only compares size, header and footer with meta.
-// Readers verify the rest. The error wraps fs.ErrNotExist, format.ErrCorrupt, ErrForeign or ErrNewer.
+// Adopt adds a file that was downloaded, or written before a restart. It compares only the size, the header and the footer
+// with meta. The rest is verified when it is read. The error wraps fs.ErrNotExist, format.ErrCorrupt, ErrForeign or
+// ErrNewer.
 func (d *Directory) Adopt(path string, meta manifest.FileMeta) (*File, error) {
 	h, err := d.fs.Open(path)
 	if err != nil {

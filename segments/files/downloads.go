@@ -92,8 +92,8 @@ func (d *Downloads) Stats() (files int, bytes int64) {
 	return len(d.known), bytes
 }
 
-// Unwanted lists the idle downloads to remove: those for which wanted returns false. It then adds the smallest of the other
-// idle downloads, until no more than atMost are left.
+// Unwanted lists the idle downloads to remove: those for which wanted returns false. If more than atMost idle downloads
+// would remain, it also lists the excess, starting with the smallest.
 func (d *Downloads) Unwanted(wanted func(name string) bool, atMost int) (names []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -28,7 +28,8 @@ type File struct {
 	damaged bool // the file is corrupt or has disappeared
 }
 
-// Remote is the handle of a file in the object store. Its errors are of type *MissingError. Lists of parts must be in file order.
+// Remote is the handle of a file in the object store. Its errors are of type *MissingError. The parts that are passed to its
+// methods must be sorted by offset.
 type Remote interface {
 	disk.File
 	format.PartReader

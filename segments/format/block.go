@@ -23,7 +23,7 @@ const (
 
 	// Bodies are stored compressed if that saves at least 1/minSaving of their size.
 	minSaving = 8
-	// maxSkipped is how many blocks in a row may be stored without trying to compress them.
+	// maxSkipped is how many blocks in a row the encoder may store without trying to compress them.
 	maxSkipped = 16
 	// decoderSlack is the spare capacity that zstd needs for its fastest loop.
 	decoderSlack = 16
@@ -80,7 +80,7 @@ func (e *blockEncoder) compress(bodies []byte) []byte {
 var errBlockSizes = errors.New("the sizes in the block don't add up")
 
 // decodeBlock returns the padded records of a block, given their total size. It reuses buf if buf is large enough.
-// See File.DecompressOnly for keep.
+// File.DecompressOnly explains the callback "keep".
 func decodeBlock(buf, b []byte, size int, keep func(id uint32, seq uint64) bool) ([]byte, error) {
 	var n [2]uint64
 	b, ok := takeUvarints(b, n[:])
@@ -91,7 +91,8 @@ func decodeBlock(buf, b []byte, size int, keep func(id uint32, seq uint64) bool)
 	records := slices.Grow(buf[:0], size+decoderSlack)[:size]
 	bodies, heads := b[:stored], b[stored:]
 	if stored != plain {
-		// Decompress into the end of the result. This is safe, because joinRecords only moves bodies towards the start.
+		// Decompress the bodies into the end of the result buffer. joinRecords then moves each body towards the start, so it
+		// never overwrites a body that it still needs.
 		var err error
 		if bodies, err = decoder.DecodeAll(bodies, records[size-int(plain):][:0]); err != nil {
 			return nil, err
@@ -138,8 +139,8 @@ func joinRecords(buf, heads, bodies []byte, keep func(id uint32, seq uint64) boo
 }
 
 // Encoder and decoder are shared, because their buffers are large. Each can work on one block per processor at a time. They
-// are created at program start, because otherwise their goroutines could belong to a testing/synctest bubble. The settings
-// of the encoder are part of the format: all replicas must write the same bytes.
+// are created at program start. If they were created on first use, their goroutines could end up in a testing/synctest
+// bubble. The settings of the encoder are part of the format: all replicas must write the same bytes.
 var (
 	decoder = newDecoder()
 	encoder = newEncoder()

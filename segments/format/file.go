@@ -24,8 +24,9 @@ type Part = SectionRef
 // Part returns the location and the checksum of the block.
 func (b Block) Part() Part { return Part{Off: b.Off, Bytes: int64(b.Stored), Sum: b.Sum} }
 
-// PartReader is an optional interface of an io.ReaderAt that caches data, and so must verify it first. The methods of File
-// prefer it to ReadAt, and return its errors unchanged.
+// PartReader is an optional interface for an io.ReaderAt that has a cache. Such a reader needs the checksums, so that it can
+// verify data before caching it. If a reader implements PartReader, the methods of File call ReadParts instead of ReadAt,
+// and return its errors unchanged.
 type PartReader interface {
 	// ReadParts reads neighbouring parts into buf, and verifies their checksums.
 	ReadParts(parts []Part, buf []byte) error

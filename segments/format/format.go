@@ -164,8 +164,8 @@ func DecodeFooter(b []byte, size int64) (Footer, error) {
 	return t, nil
 }
 
-// takeUvarints decodes len(out) numbers and returns the rest of b. It only accepts the shortest form of a number, so that a
-// section has one encoding.
+// takeUvarints decodes len(out) numbers and returns the rest of b. It refuses a uvarint that is longer than necessary, so
+// that a section has exactly one encoding.
 func takeUvarints(b []byte, out []uint64) ([]byte, bool) {
 	for i := range out {
 		v, n := binary.Uvarint(b)

@@ -68,8 +68,9 @@ func (x *Index) OfList(ids []uint32) []uint32 {
 	return marked(marks)
 }
 
-// OfMessages is like OfTopics, but looks for single messages. The function "choose" gets the ids of the file's topics. It calls
-// want for each message, with the position of its topic in ids and its seq relative to Header.First.
+// OfMessages is like OfTopics, but returns the blocks that may contain specific messages. It passes the ids of the file's
+// topics to the callback "choose". That callback must call want(i, seq) for each wanted message, where ids[i] is the
+// message's topic and seq is relative to Header.First.
 func (x *Index) OfMessages(choose func(ids []uint32, want func(i int, seq uint32))) []uint32 {
 	marks := make([]bool, len(x.Blocks))
 	choose(x.topics.ids, func(i int, seq uint32) {
@@ -108,7 +109,7 @@ func appendBlock(b []byte, h Header, x Block) []byte {
 }
 
 // decodeBlocks decodes the block index. The stored sizes must add up to blockBytes. The caller has already verified the
-// checksum, so the range checks here only keep readers from allocating too much memory.
+// checksum, so the only purpose of the range checks here is to keep readers from allocating too much memory.
 func decodeBlocks(b []byte, h Header, blockBytes int64) ([]Block, error) {
 	blocks := make([]Block, 0, len(b)/(2*minEntryBytes))
 	off, span := int64(HeaderBytes), h.Last-h.First

@@ -147,8 +147,8 @@ func anyEntry(b []byte) (gap uint64, end uint32, size int) {
 	return f[0], end, len(b) - len(rest)
 }
 
-// shortEntry is a faster anyEntry for the topics that make an index large: those with small numbers and runs of single blocks.
-// The size is 0 for other entries.
+// shortEntry is a fast path for anyEntry. It decodes entries whose numbers are all small and whose runs are all one block
+// long. Most entries of a large index are like that. For any other entry, it returns a size of 0.
 func shortEntry(b []byte) (gap uint64, end uint32, size int) {
 	if len(b) < 2 || b[0]|b[1] >= 0x80 || b[1] == 0 || len(b) < 2+2*int(b[1]) {
 		return 0, 0, 0

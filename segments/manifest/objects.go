@@ -17,9 +17,9 @@ var ErrOutdated = errors.New("the list of objects has changed")
 
 // Store says which files have a verified copy in the object store. It is immutable.
 //
-// A key contains the Version at which its upload began. An edit is rejected if Version has changed since then. So if a key has an
-// old version and isn't in the manifest, no edit can ever add it. Any node can then delete that object, even a former
-// leader with an outdated manifest.
+// The key of an object contains the Version at which its upload began. The edit that adds the object is rejected if Version
+// has changed since then. So if a key has an old version and isn't in the manifest, no edit can ever add it. Any node can
+// then delete that object, even a former leader with an outdated manifest.
 type Store struct {
 	Version uint64          `json:",omitzero"` // number of StoreEdits so far
 	Objects map[Hash]Object `json:",omitempty"`
@@ -29,7 +29,7 @@ type Store struct {
 // Object is the copy of a file in the object store.
 type Object struct {
 	Key string
-	// Footer is the encoded footer of the file. It saves each reader a request.
+	// Footer is the encoded footer of the file. With it, readers don't have to request the footer from the object store.
 	Footer []byte
 }
 
@@ -65,7 +65,8 @@ func (s Store) Key(cluster string, f FileMeta) string {
 // them, but must not change or delete them.
 func Owns(cluster, key string) bool { return strings.HasPrefix(key, cluster+"/") }
 
-// Orphans returns those keys of a cluster that the manifest doesn't list and never will, sorted.
+// Orphans finds the given keys that belong to the cluster but aren't in the manifest, and that no future edit can add. It
+// returns them in sorted order.
 func (s Store) Orphans(cluster string, keys map[string]int64) []string {
 	keys = maps.Clone(keys)
 	for _, o := range s.Objects {

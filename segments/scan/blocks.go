@@ -66,8 +66,8 @@ func (c *Scan) records(stored *storedRun, run []extent, wait bool) (records []by
 		}
 		return p.file.Decompress(buf, x, b)
 	}
-	// Don't cache a block that compressed poorly: decoding it again costs less than allocating memory for it. With Query.Only,
-	// the result is only a part of the block.
+	// Don't cache a block that compressed poorly: decoding it again costs less than allocating memory for it. Don't cache it
+	// if Query.Only is set either, because the result is then just a part of the block.
 	if x.Stored > x.Bytes/4*3 || c.q.Only != nil {
 		c.w.block, err = decode(c.w.block)
 		return c.w.block, true, c.reportDamage(p.file, err)

@@ -9,8 +9,9 @@ type Early struct {
 	opened      chan *Scan
 }
 
-// OpenEarly is like Open, but leaves the work to a function that it passes to start. The query must have Only, because a
-// selection is not safe for concurrent use.
+// OpenEarly is like Open, but opens the scan in the background. The callback "start" must run its argument in another
+// goroutine. Query.Only must be set: that goroutine can't use the query's topic.Selection, which is not safe for concurrent
+// use.
 func (s *Scanner) OpenEarly(start func(func()), q *Query, first, last uint64, list []*files.File) *Early {
 	e := &Early{first: first, last: last, q: Query{Only: q.Only}, opened: make(chan *Scan, 1)}
 	start(func() {

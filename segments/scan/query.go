@@ -51,7 +51,7 @@ func (q *Query) blocks(x *format.Index, first, last uint64) []uint32 {
 		}
 		return all
 	}
-	if q.asked > int(q.sel.View().Len()) { // by now, listing the wanted topics has become worthwhile
+	if q.asked > int(q.sel.View().Len()) { // the files so far have cost more checks than listing all wanted topics would
 		if wanted := q.sel.Topics(); len(wanted)*searchShare < x.Topics() {
 			return x.OfList(wanted)
 		}

@@ -222,8 +222,9 @@ func (c *Scan) order(start, end uint32) error {
 	return nil
 }
 
-// span returns the number and the decoded size of the blocks in a window of at least the given size. The window keeps growing
-// while the next block overlaps its seqs. Such overlaps never extend past the end of a row group.
+// span returns how many blocks the next window has, and their decoded size. It takes blocks until it has at least the given
+// number of bytes. Then it keeps taking blocks as long as the next block's seqs overlap those of the window. Such overlaps
+// never extend past the end of a row group.
 func (c *Scan) span(start uint32, least int) (n, size int) {
 	for reach := start; n < len(c.blocks) && (size < least || c.blocks[n].first <= reach); n++ {
 		size += int(c.blocks[n].bytes)

@@ -10,7 +10,8 @@ import (
 )
 
 // SeekTime finds the first message whose time is t or later, and returns its seq minus 1. The range [first, last] must
-// contain such a message. SeekTime returns the same errors as Open and Load. It uses only the counters of q.
+// contain such a message. SeekTime returns the same errors as Open and Load. It ignores the selection of q, and uses q just
+// to count the bytes read.
 func (s *Scanner) SeekTime(q *Query, first, last uint64, list []*files.File, t int64) (uint64, error) {
 	c := &Scan{Scanner: s, q: q, first: first, last: last, w: new(window)}
 	defer c.Close()
