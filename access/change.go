@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// maxEntries limits the number of tokens in a cluster, and separately the number of subtrees with a quota. The
-	// administrator of a subtree can use only maxDelegated of each, so that it can't lock out the others.
+	// maxEntries limits the number of tokens in a cluster, and separately the number of subtrees with a quota. maxDelegated is
+	// the same limit for one team (see Policy.Team), so that a single team can't use up the cluster's limit.
 	maxEntries, maxDelegated = 10_000, 1_000
 	// maxDepth limits the number of ancestors of a token, including Root.
 	maxDepth = 8
@@ -81,7 +81,8 @@ func tooMany(what string) error {
 		ErrInvalid, what, maxEntries, maxDelegated)
 }
 
-// managed returns a copy of a token that the caller manages. The error omits the name, which may be a misplaced secret.
+// managed returns a copy of a token that the caller manages. The error omits the name, because the caller may have passed a
+// secret as the name by mistake.
 func (p *Policy) managed(by *Token, name string) (Token, error) {
 	t := p.byName[name]
 	if t == nil || !p.manages(by, t) {
@@ -110,7 +111,7 @@ func (p *Policy) rotate(by *Token, r Rotation) (*Policy, error) {
 	switch {
 	case err != nil:
 		return nil, err
-	case !p.descends(&t, by): // otherwise an operator could take over a token that outlives its own
+	case !p.descends(&t, by): // otherwise an operator could take over a token that expires later than the operator's
 		return nil, fmt.Errorf("%w: only token %s and its ancestors can rotate it: revoke it instead", ErrDenied, t.Name)
 	case t.Hash == "":
 		return nil, fmt.Errorf("%w: token %s has no secret, because it belongs to a client certificate", ErrInvalid, t.Name)

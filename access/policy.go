@@ -65,13 +65,15 @@ func (p *Policy) ByCertificate(commonName string) *Token {
 	return nil
 }
 
-// Tokens returns the tokens that a token may see, oldest first: itself and its descendants. An operator sees all.
+// Tokens returns the tokens that the given token may see, oldest first. A token sees itself and its descendants, and an
+// operator sees all tokens.
 func (p *Policy) Tokens(by *Token) []*Token {
 	return slices.DeleteFunc(slices.Clone(p.tokens), func(t *Token) bool { return !p.manages(by, t) })
 }
 
-// Team returns the top token of t's team: its oldest ancestor that isn't an operator, or else t. A team is that token and its
-// descendants. They share the limits on administration, so creating more tokens doesn't raise these limits.
+// Team returns the top token of t's team. That is t's oldest ancestor that isn't an operator, or t itself if there is no such
+// ancestor. A team consists of the top token and its descendants. The limits on the number of tokens, quotas and retention
+// rules apply to a team as a whole, so creating more tokens doesn't get around them.
 func (p *Policy) Team(t *Token) *Token {
 	for up := range p.lineage(t.ID) {
 		if !up.Operator() {

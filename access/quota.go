@@ -7,7 +7,8 @@ import (
 	"strings"
 )
 
-// Quota limits a token or a subtree. 0 means no limit. Topics applies to the cluster, and the other limits to each node.
+// Quota limits a token or a subtree. 0 means no limit. The field Topics is a limit for the whole cluster. The other limits
+// apply to each node separately.
 type Quota struct {
 	Messages      uint64 // published per second
 	Bytes         uint64 // published per second
@@ -49,8 +50,8 @@ func (p *Policy) TokenLimits(id ID) (out []Limit) {
 // HasSubtreeLimits reports whether any subtree has a quota.
 func (p *Policy) HasSubtreeLimits() bool { return len(p.subtrees) > 0 }
 
-// SubtreeLimits ranges over the quotas of all subtrees that contain name. If name is a filter, a subtree must contain
-// everything that it matches.
+// SubtreeLimits ranges over the quotas of all subtrees that contain name. If name is a filter, a subtree counts only if it
+// contains every topic that the filter can match.
 func (p *Policy) SubtreeLimits(name string) iter.Seq[Limit] {
 	return func(yield func(Limit) bool) {
 		for end := len(name); end > 0; end = strings.LastIndexByte(name[:end], '/') {

@@ -99,8 +99,8 @@ func (t *Token) CheckPublish(name string) error {
 	return t.deny("publish to", name, t.Publish)
 }
 
-// CheckSubscribe returns an error unless the token may read everything that the filters can match. A subscription is never
-// narrowed, because its client would miss messages without knowing it.
+// CheckSubscribe returns an error unless the token may read everything that the filters can match. A subscription that asks for
+// too much is refused rather than narrowed to the allowed topics. Otherwise the client would miss messages without knowing it.
 func (t *Token) CheckSubscribe(filters ...string) error {
 	for _, f := range filters {
 		if !covers(t.Subscribe, f) && !covers(t.Admin, f) {

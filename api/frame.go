@@ -28,8 +28,8 @@ type Frame struct {
 // TopicName is often larger than the message.
 type topicMemory struct {
 	list    []*TopicName
-	entries []*TopicName // all that were allocated
-	used    int          // of the entries
+	entries []*TopicName // every TopicName allocated so far
+	used    int          // how many of the entries are in use
 }
 
 var topicMemories = sync.Pool{New: func() any { return new(topicMemory) }}
@@ -55,8 +55,8 @@ func (f *Frame) AddTopic(id uint32, name string) {
 // RecordBytes returns the records. They are valid until Release.
 func (f *Frame) RecordBytes() []byte { return bufferBytes(f.Records) }
 
-// Release frees the records, and the topics if they were added or decoded. A sender calls it after SendMsg. A receiver calls it
-// when it no longer needs them. Further calls do nothing.
+// Release frees the records. It also frees f.Topics if AddTopic or the codec has filled that list. A sender calls it after
+// SendMsg. A receiver calls it after it has finished reading the frame. Further calls do nothing.
 func (f *Frame) Release() {
 	release(&f.Records)
 	if m := f.memory; m != nil {

@@ -33,9 +33,9 @@ func Reason(err error) string {
 	return ""
 }
 
-// Once is for calls that are unsafe to retry. Pass it the error that such a call returned. The result says whether the call may
-// have taken effect. Errors sent by a node and failures to connect are returned unchanged. If the connection broke during
-// the call, the result has ReasonUnknown.
+// Once converts the error of a call that is unsafe to retry, so that the caller can tell whether the call may have taken
+// effect. Errors sent by a node and failures to connect are returned unchanged. If the connection broke during the call, the
+// result has ReasonUnknown.
 func Once(err error) error {
 	s := status.Convert(err)
 	switch s.Code() {
@@ -52,8 +52,8 @@ func Once(err error) error {
 // certificate was refused only when it reads the server's preface.
 var unreached = regexp.MustCompile(`while dialing|resolver|authentication handshake failed|error reading server preface|failed to write client preface`)
 
-// Unreached reports whether a call failed because there was no connection, so that no node has received it. gRPC has no
-// status code for that, so Unreached matches the error text.
+// Unreached reports whether a call failed because there was no connection. In that case no node has received the call. gRPC has
+// no status code for that, so Unreached matches the error text.
 func Unreached(err error) bool {
 	s := status.Convert(err)
 	return s.Code() == codes.Unavailable && unreached.MatchString(s.Message())

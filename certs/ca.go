@@ -35,7 +35,8 @@ type CA struct {
 	signer tls.Certificate
 }
 
-// NewCA returns a new CA. Its name is unique, so that programs can tell two CAs apart during a change.
+// NewCA returns a new CA. Its name is unique, so that programs can tell the old CA from the new one while the CA is being
+// replaced.
 func NewCA(validFor time.Duration) (*CA, error) {
 	p, err := sign(nil, validFor, &x509.Certificate{
 		Subject: pkix.Name{CommonName: "Chorale CA " + rand.Text()[:8]},

@@ -25,7 +25,8 @@ type Set struct {
 // IsNode reports whether c is a node's certificate. A wildcard name doesn't count. The caller must have verified c.
 func IsNode(c *x509.Certificate) bool { return slices.Contains(c.DNSNames, api.NodeName) }
 
-// Verify checks a certificate, followed by its intermediate CAs, at the given time. It returns when the chain expires.
+// Verify checks a certificate, followed by its intermediate CAs, at the given time. It returns the time at which the chain
+// expires.
 func (s *Set) Verify(chain []*x509.Certificate, usage x509.ExtKeyUsage, now time.Time) (until time.Time, err error) {
 	o := x509.VerifyOptions{Roots: s.CAs, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{usage}, CurrentTime: now}
 	for _, c := range chain[1:] {
@@ -41,7 +42,8 @@ func (s *Set) Verify(chain []*x509.Certificate, usage x509.ExtKeyUsage, now time
 	return until, err
 }
 
-// ExpiresSoon reports whether less than 30 days and less than a quarter of the certificate's lifetime remain.
+// ExpiresSoon reports whether the remaining time is both less than 30 days and less than a quarter of the certificate's
+// lifetime.
 func (s *Set) ExpiresSoon(now time.Time) bool {
 	c := s.Certificate.Leaf
 	return s.Expires.Sub(now) < min(30*24*time.Hour, c.NotAfter.Sub(c.NotBefore)/4)
@@ -55,7 +57,7 @@ type Store struct {
 	mu       sync.Mutex
 	loaded   contents // the source of current
 	seen     contents // the result of the last read
-	reported bool     // true if an error was returned for seen
+	reported bool     // true if an error was already returned for the contents in s.seen
 }
 
 type contents struct{ ca, cert, key, gossip string }
@@ -75,8 +77,8 @@ func (s *Store) Current() *Set { return s.current.Load() }
 // Reload reads the files again. After an error, Current stays the same.
 func (s *Store) Reload() error { return s.reload(true) }
 
-// Poll is like Reload, for periodic calls. It ignores files that have changed since the last call, because their writer may
-// not have finished. It returns an error only once for the same invalid files.
+// Poll is like Reload, for periodic calls. It loads changed files only after two calls in a row have read the same content,
+// because the writer may not have finished. It returns an error only once for the same invalid files.
 func (s *Store) Poll() error { return s.reload(false) }
 
 func (s *Store) reload(force bool) error {
@@ -90,7 +92,7 @@ func (s *Store) reload(force bool) error {
 	}
 	var set *Set
 	if err == nil {
-		set, err = s.files.parse(c) // even if it failed before: the certificate may have become valid
+		set, err = s.files.parse(c) // retry even unchanged files: the certificate may have become valid
 	}
 	switch {
 	case err == nil:

@@ -52,8 +52,8 @@ type Config struct {
 }
 
 const (
-	// An isolated node contacts its seeds once per round. Other nodes do so once per seedEvery, which reunites the cluster
-	// after a network partition.
+	// An isolated node contacts its seeds once per round. A node that isn't isolated contacts them once per seedEvery, which
+	// reunites the cluster after a network partition.
 	round     = time.Second
 	seedEvery = 30 * time.Second
 

@@ -27,8 +27,9 @@ func (g *Gossip) SetKeys(keys [][]byte) (err error) {
 	if slices.EqualFunc(keys, g.keyring.GetKeys(), bytes.Equal) {
 		return nil
 	}
-	// RemoveKey races with decryption unless it removes the last key. So move the new keys to the front first. A packet
-	// that is sent at this moment may use any of them, and gossip tolerates its loss.
+	// RemoveKey races with decryption unless the key is at the end of the keyring. So move the new keys to the front first. A
+	// packet that is sent meanwhile may be encrypted with any of the new keys. If the receiver lacks that key, the packet is
+	// lost, which gossip tolerates.
 	for _, key := range slices.Backward(keys) {
 		err = errors.Join(err, g.keyring.AddKey(key), g.keyring.UseKey(key))
 	}

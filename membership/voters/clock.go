@@ -17,7 +17,8 @@ import (
 const (
 	// Tolerance is how far apart two clocks may be and still count as the same.
 	Tolerance = 10 * time.Second
-	// steadyTime applies to a cluster with one voter. Its wall clock is trusted after running this long without a jump.
+	// steadyTime applies to a cluster with one voter. That voter's wall clock is trusted after it has run this long without a
+	// jump.
 	steadyTime = 10 * time.Minute
 	// maxUptime limits how much the cluster's uptime can grow between two clock comparisons. A longer gap means
 	// that the machine was suspended or that its monotonic clock jumped.

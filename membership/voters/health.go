@@ -149,7 +149,7 @@ func (r *Voters) record(id raft.ServerID, h Health) {
 	defer r.mu.Unlock()
 	old := r.reports[id]
 	if old.Incarnation != h.Incarnation {
-		old = Report{} // it describes another data directory
+		old = Report{} // the old report describes another data directory
 	}
 	n := Report{Health: h, Heard: now, Former: old.Former, Lag: commit - min(h.Applied, commit)}
 	if n.Lag <= lagAllowed && h.MissingFiles == 0 {

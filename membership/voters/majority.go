@@ -35,8 +35,9 @@ func (h Health) Made(job uint64, sum segments.Hash) int {
 	return 1
 }
 
-// WithMajority waits until a majority of the voters has new files, and passes their number n to the "then" callback. The
-// leader calls it before each manifest edit, so that the manifest only lists files that a majority has.
+// WithMajority waits until a majority of the voters has at least one of some new files. It then calls the "then" callback with
+// n, the number of files that a majority has. The leader calls WithMajority before it adds files to the manifest, so that the
+// manifest only lists files that a majority has.
 //
 // The "has" callback returns how many of the files one voter has, or a negative number if that voter can't build them. If
 // too many voters fail, n is negative too. No member joins or leaves while the "then" callback is running.

@@ -39,8 +39,8 @@ func (r *Voters) view() view {
 	}
 }
 
-// only returns a view in which no nodes but the given ones count as alive. Without it, a node that has just stopped
-// would count for up to aliveTime.
+// only returns a copy of the view in which a node counts as dead unless it is in the given set. Otherwise a node that has just
+// stopped would count as alive for up to aliveTime.
 func (v view) only(running map[raft.ServerID]bool) view {
 	v.reports = maps.Clone(v.reports)
 	for id, report := range v.reports {

@@ -178,7 +178,7 @@ func (r *Voters) reconcile(ctx context.Context, running map[raft.ServerID]bool) 
 	case stepDemote:
 		err = r.callRaft(ctx, func(now *raft.Raft) raft.Future { return now.DemoteVoter(id, 0, askTimeout) })
 	case stepPromote:
-		if h, err := r.ask(ctx, id); err != nil || h.Ends { // the last round of answers may have taken seconds
+		if h, err := r.ask(ctx, id); err != nil || h.Ends { // ask again: the last answer may be seconds old
 			return err
 		}
 		err = r.callRaft(ctx, func(now *raft.Raft) raft.Future { return now.AddVoter(id, s.server.Address, 0, askTimeout) })
@@ -191,8 +191,8 @@ func (r *Voters) reconcile(ctx context.Context, running map[raft.ServerID]bool) 
 	return nil
 }
 
-// removeDead removes the member that has been silent the longest, if Options.RemoveDead and the checks of Remove
-// allow it. It removes no further member until that member has left Raft's configuration.
+// removeDead removes the member that has been silent the longest, if Options.RemoveDead and the checks of Remove allow it. It
+// does nothing while a change of Raft's configuration is due, so it removes one member at a time.
 func (r *Voters) removeDead(ctx context.Context, begun time.Time) error {
 	if r.RemoveDead <= 0 {
 		return nil
