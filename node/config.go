@@ -64,7 +64,7 @@ type Config struct {
 	// StoreBytes is the target size of a store (a compacted file). Compaction writes about one store per StoreBytes of input.
 	StoreBytes int64
 	// MaxRecoveries limits how many subscriptions can catch up at the same time. The limit only applies while messages are
-	// being published. 0 means all processors but one.
+	// being published. 0 means the number of processors minus one.
 	MaxRecoveries int
 
 	// AllowAnonymous gives clients without credentials the rights of an operator, even if the node requires TLS.
@@ -267,7 +267,8 @@ func span(key string, min, max int64) string {
 	return fmt.Sprintf("%v to %v", message.Size(min), message.Size(max))
 }
 
-// raft returns Raft's configuration. A leader without a majority steps down shortly before the others replace it.
+// raft returns Raft's configuration. The leader's lease is a little shorter than the election timeout. So a leader that has
+// lost its majority steps down shortly before the other nodes replace it.
 func (c Config) raft() *raft.Config {
 	r := replica.RaftConfig()
 	r.LeaderLeaseTimeout += c.ElectionTimeout - r.ElectionTimeout

@@ -73,7 +73,7 @@ func RunDev(ctx context.Context, d Dev) error {
 		}
 	}
 	for _, c := range d.configs() {
-		// The nodes stop together, so each would warn about the others.
+		// The nodes stop together. Drop their warnings during the shutdown, or each node would report the others as lost.
 		c.hush = func() bool { return ctx.Err() != nil }
 		nodes.Go(func() error {
 			err := runNode(ctx, c, func(a Addresses) { change(func() { serving[a.ID] = a }) })

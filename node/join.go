@@ -27,8 +27,9 @@ const (
 	joinWait = 5 * time.Second
 	// confirmEvery is how often a node asks whether it is a member, until it gets an answer.
 	confirmEvery = 2 * time.Second
-	// seedWait is how long an empty node waits for gossip to find a seed (a node named in --join). After that, the node
-	// sends its join request to any node that it has found. Gossip finds nodes in any order, so a seed may not come first.
+	// seedWait is how long an empty node waits for gossip to find a seed (a node named in --join). After that, the node sends
+	// its join request to any node that it has found. The node waits because gossip may find other nodes before it finds a
+	// seed.
 	seedWait = 3 * time.Second
 )
 
@@ -133,8 +134,9 @@ func (p *process) join(ctx context.Context, d membership.Decision) (membership.D
 	return d, p.dir.Change(func(id *datadir.Identity) { id.Cluster, id.Joining = cluster, true })
 }
 
-// joinTargets returns the nodes that can admit this node, and the reason why an empty node must wait, if any. Gossip can
-// connect several clusters by mistake. In that case, joinTargets prefers a cluster that --join points to.
+// joinTargets returns the nodes that can admit this node. If an empty node must wait before it asks them, joinTargets also
+// returns the reason. Gossip can connect several clusters by mistake. In that case, joinTargets prefers a cluster that --join
+// points to.
 func (p *process) joinTargets() (targets []membership.Member, wait string) {
 	metSeed, seeded := false, map[raftfsm.ClusterID]bool{}
 	for _, m := range p.directory.others() {

@@ -23,7 +23,8 @@ const (
 	faultOver   = time.Minute // a fault is over if it hasn't occurred for this long
 	maxFaults   = 1000        // how many faults the filter remembers
 
-	// These limit the lines from memberlist. It quotes parts of invalid packets, so anyone can make each line different.
+	// These constants limit the rate of log lines from memberlist. Dropping repeated lines isn't enough: memberlist quotes
+	// parts of invalid packets, so an attacker can make each line different.
 	gossipBurst, gossipEvery = 100, 10 * time.Second
 )
 

@@ -152,8 +152,8 @@ func (p *process) run() error {
 	p.log.Info("listening", "api", p.addresses.API, "http", p.addresses.HTTP, "raft", p.addresses.Raft, "gossip", p.addresses.Gossip, "tls", string(p.tls.Mode))
 	var g run.Group
 	add := func(f func() error) { g.Add(f, func(error) { p.stop() }) }
-	// The group returns the error of the first actor that exits. This actor exits as soon as the shutdown begins, which
-	// hides errors that the shutdown causes in other actors.
+	// The group returns the error of the first actor that exits. This actor returns nil as soon as the shutdown begins. So the
+	// group ignores errors that the shutdown causes in other actors.
 	add(func() error { <-p.ctx.Done(); return nil })
 	var failed error
 	add(func() error {

@@ -157,7 +157,7 @@ func (p *process) notReady() string {
 	return p.replica.NotReady()
 }
 
-// warnOfAnonymous warns if the cluster has tokens that protect nothing on this node.
+// warnOfAnonymous warns if the cluster has tokens, but this node gives all rights to callers without a token.
 func (p *process) warnOfAnonymous() {
 	if policy, _ := p.replica.Policy(); len(policy.Tokens(access.Root)) > 0 && (p.config.AllowAnonymous || p.config.acceptsPlaintext()) {
 		p.log.Warn("the cluster has tokens, but this node gives all rights to clients without one: require TLS, and leave out --allow-anonymous")

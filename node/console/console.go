@@ -93,7 +93,7 @@ const splitsPage = `<!doctype html>
 </html>
 `
 
-// WriteSplits writes the comparison of the console's Layout page as an HTML file that needs no other file.
+// WriteSplits writes a self-contained HTML file that shows the same comparison of splits as the console's Layout page.
 func WriteSplits(w io.Writer, p layout.Picture) error {
 	data, err := json.Marshal(p) // escapes <, so a topic's name can't end the script
 	if err != nil {

@@ -56,8 +56,8 @@ type Report struct {
 	LastSeq      uint64 `json:"last_seq"`
 	// LastTime is the time of the newest message, or zero if there are no messages.
 	LastTime time.Time `json:"last_time,omitzero"`
-	// Missing lists data files that are missing or damaged, unless the manifest lists their objects. Cold counts the others.
-	// Nothing checks that the object store still has them.
+	// Missing lists the data files that are missing or damaged and have no copy in the object store. Cold counts those that do
+	// have such a copy according to the manifest. Recovery doesn't check that the copies still exist.
 	Missing []File `json:"missing_files"`
 	Cold    int    `json:"cold_files"`
 	// Servers is Raft's newest configuration.

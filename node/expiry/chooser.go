@@ -27,8 +27,8 @@ type Chooser struct {
 	history *segments.History
 	topics  func(segments.Hash) ([]format.TopicVolume, error) // the topic list of a file
 	ranges  map[uint64]remains                                // by first seq
-	// The trim points of single topics can change every second, so the chooser recounts only a few ranges at a time.
-	// At the time turnDue, it continues with the range at the seq turn.
+	// The trim points of single topics can change every second, so the chooser recounts only a few ranges at a time. turnDue is
+	// when the next recount is due, and turn is the seq of the range with which that recount begins.
 	turn    uint64
 	turnDue time.Time
 }
@@ -158,8 +158,9 @@ func (c *Chooser) count(r segments.Range, p *retention.TrimPoints) (x remains, e
 	return x, nil
 }
 
-// unreplaced estimates the part of a topic's volume from a seq on. Unlike other rules, one with KeepLast never deletes a topic's
-// newest volume as a whole, so its deleted part must count.
+// unreplaced estimates how many of a topic's messages and bytes in one file are at or after the given seq. For other rules, it
+// is enough to count the topics that have expired completely. But a KeepLast rule always keeps a topic's newest messages, so
+// without this estimate the file that holds them would never seem to shrink.
 func unreplaced(t format.TopicVolume, from uint64) format.TopicVolume {
 	if from > t.First {
 		n := max(uint64(float64(t.Messages)*float64(t.Last-from+1)/float64(t.Last-t.First+1)), 1)

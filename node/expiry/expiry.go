@@ -184,7 +184,8 @@ func (e *Expirer) byTopic(p *retention.TrimPoints, lowest uint64) segments.TrimP
 	}
 }
 
-// trimPointsIn builds a cache key from the trim points that affect a range. If f is not nil, only matching ones count.
+// trimPointsIn builds a cache key from the trim points that affect a range. If f is not nil, the key only includes the trim
+// points that match f.
 func trimPointsIn(r segments.Range, p *retention.TrimPoints, f *topic.Filters) string {
 	if p.Highest() <= r.First {
 		return ""
@@ -198,8 +199,8 @@ func trimPointsIn(r segments.Range, p *retention.TrimPoints, f *topic.Filters) s
 	return string(text)
 }
 
-// topicPointsIn is like trimPointsIn, but for the points of single topics. It returns their version, or 0 if they delete nothing
-// that matches the filter in or after the range.
+// topicPointsIn is like trimPointsIn, but for the trim points that KeepLast rules set for single topics. It returns the version
+// of these trim points. It returns 0 if they delete no matching message in the range or after it.
 func topicPointsIn(r segments.Range, p *retention.TrimPoints, filter string) uint64 {
 	if !p.PerTopic().Bounds().DeletesAfter(r.First-1, []string{filter}) {
 		return 0

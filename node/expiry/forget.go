@@ -9,18 +9,18 @@ import (
 	"chorale/retention"
 )
 
-// forgetAtOnce limits the topics of one command, so that applying it doesn't delay publishers.
+// forgetAtOnce limits the number of topics in one command, so that applying it doesn't delay publishers.
 const forgetAtOnce = 4096
 
 // forgetting is the state of Expirer.forgetTopics.
 type forgetting struct {
 	due  time.Time
-	next *retention.TrimPoints // as of the last round
-	done *retention.TrimPoints // the topics that these have emptied are forgotten
+	next *retention.TrimPoints // the trim points of the last round, which the next round uses
+	done *retention.TrimPoints // all topics that these trim points emptied have been forgotten
 }
 
-// forgetTopics removes the topics that already had no messages in the previous round. Because of this delay, a subscriber that
-// is only a little late still learns the names of the topics in which it has missed messages.
+// forgetTopics removes the topics that already had no messages in the previous round. The delay helps a subscriber that lags
+// only a little: it can still learn the names of the topics in which it has missed messages.
 func (e *Expirer) forgetTopics(ctx context.Context) {
 	f := &e.forgetting
 	if time.Now().Before(f.due) {

@@ -19,17 +19,17 @@ const (
 	// keepReplaced is how long a message stays after newer ones have replaced it. So a live subscriber gets every message, even
 	// across a failover.
 	keepReplaced = 2 * time.Second
-	// pointsAtOnce limits the topics of one command, so that applying it doesn't delay publishers.
+	// pointsAtOnce limits the number of topics in one command, so that applying it doesn't delay publishers.
 	pointsAtOnce = 4096
-	// countBytes is the size of one read of a counter. countBudget limits the bytes that it examines per checkEvery.
+	// A counter reads countBytes at a time, and examines at most countBudget bytes per checkEvery.
 	countBytes, countBudget = 64 << 10, 256 << 20
-	// topicsPerCheck slows down the checks in a large cluster: the pause grows by checkEvery for this many topics. After each
-	// change of the trim points, a node with subscribers scans all topics.
+	// The pause between two checks grows by checkEvery for every topicsPerCheck topics. Checks are expensive if there are many
+	// topics: whenever a check changes the trim points, each node that has subscribers scans all topics.
 	topicsPerCheck = 100_000
 )
 
-// RunKeepLast applies the rules with KeepLast until ctx ends. It first reads all messages of these rules, and then follows
-// the stream.
+// RunKeepLast applies the rules with KeepLast until ctx ends. It first reads all existing messages that these rules match, and
+// then follows the stream.
 func (e *Expirer) RunKeepLast(ctx context.Context) {
 	counters := map[retention.Rule]*counter{}
 	for checks := int64(1); wait.Sleep(ctx, time.Duration(checks)*checkEvery); checks = 1 + int64(e.Topics.Len()/topicsPerCheck) {
@@ -73,7 +73,7 @@ type counter struct {
 	source  recovery.Source
 	filters *topic.Filters
 	keep    int
-	before  uint64 // earlier messages count as replaced in any case
+	before  uint64 // messages before this seq count as replaced, regardless of KeepLast
 
 	view            *topic.View              // as of the last call of dropForgotten
 	position        uint64                   // the last seq that was counted
@@ -93,7 +93,8 @@ func newCounter(s recovery.Source, rule retention.Rule) *counter {
 	return &counter{source: s, filters: filters, keep: int(rule.KeepLast), newest: map[uint32][]keptMessage{}, due: map[uint32]uint64{}}
 }
 
-// count continues to count up to the seq end. It stops early after it has examined about budget bytes.
+// count reads and counts the messages after c.position, up to the seq given by end. It stops early after it has examined about
+// budget bytes.
 func (c *counter) count(ctx context.Context, end uint64, budget int64) (examined int64, err error) {
 	cursor := recovery.NewCursor(c.source, c.filters, c.position)
 	defer cursor.Close()

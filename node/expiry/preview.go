@@ -10,8 +10,8 @@ import (
 	"chorale/topic"
 )
 
-// Deletion describes what a policy deletes: the matching messages with seq < Before, or with KeepLast some of them.
-// Before is 0 if nothing is deleted.
+// Deletion describes what a policy deletes: the matching messages with seq < Before. A policy with KeepLast deletes only some
+// of these messages. Before is 0 if nothing is deleted.
 type Deletion struct {
 	Before          uint64
 	Messages, Bytes segments.Amount
@@ -61,8 +61,9 @@ func (e *Expirer) Preview(ctx context.Context, policy retention.Rule) (d Deletio
 // previewBudget limits the bytes that previewKeepLast examines, so that it answers before the client gives up.
 const previewBudget = 256 << 20
 
-// previewKeepLast reads the messages of a policy to count them. The other limits of the policy delete everything before the
-// given seq. If previewKeepLast can't read all messages, it assumes that the rest is deleted.
+// previewKeepLast counts the messages that a KeepLast policy deletes, by reading all messages that the policy matches. The
+// policy's age and size limits delete everything before the given seq. If previewKeepLast can't read all messages, it assumes
+// that the policy deletes the unread ones.
 func (e *Expirer) previewKeepLast(ctx context.Context, policy retention.Rule, before uint64) (d Deletion, err error) {
 	c, end := newCounter(e.Source, policy), e.History.End()
 	c.before = before

@@ -60,8 +60,8 @@ type StoreOptions struct {
 	Clock func() (now, uptime int64)
 }
 
-// followPolicy tells the history which files this node doesn't need. That boundary only moves forward while the node runs, so
-// files don't go back and forth.
+// followPolicy tells the history the first seq that this node keeps on its disk. That seq never decreases while the node runs,
+// so a file isn't evicted and fetched again repeatedly.
 func (k *Keeper) followPolicy() {
 	if s := k.o.Store; s.Client != nil {
 		now, _ := s.Clock()
@@ -69,7 +69,8 @@ func (k *Keeper) followPolicy() {
 	}
 }
 
-// repeat runs a step of a task until ctx ends. If the step has nothing more to do, repeat waits for a change of the history.
+// repeat calls step again and again until ctx ends. If step has nothing more to do, repeat waits until the history changes, but
+// no longer than ageEvery.
 func (k *Keeper) repeat(ctx context.Context, task string, step func() (more bool, err error)) {
 	defer k.noteProblem(task, nil)
 	for failures := 0; ; {
@@ -108,9 +109,9 @@ func (k *Keeper) noteProblem(task string, err error) (first bool) {
 	return !known
 }
 
-// Evict runs until ctx ends. It deletes the local copies of files that are older than StoreOptions.Local allows. The manifest must
-// list the object of such a file, and this node reads the whole object first. So a node that was given the wrong bucket loses
-// nothing.
+// Evict runs until ctx ends. It deletes the local copies of files that are older than StoreOptions.Local allows. It deletes a
+// file only if the manifest lists an object for it, and only after this node has read and verified the whole object. So a node
+// that was given the wrong bucket loses nothing.
 func (k *Keeper) Evict(ctx context.Context) error {
 	if k.o.Store.Client == nil || !wait.For(ctx, k.o.CaughtUp) {
 		return nil
@@ -152,8 +153,8 @@ func (k *Keeper) ensure(ctx context.Context, f segments.FileMeta, key string) er
 	return nil
 }
 
-// Audit runs until ctx ends, and regularly looks for lost objects. It replaces those whose files are on this node. It also
-// checks whether objects that readers have found bad are intact again.
+// Audit runs until ctx ends, and regularly looks for lost objects. If this node has the file of a lost object, Audit uploads
+// the file again. Audit also rechecks the objects that readers have reported as bad, because they may have been repaired.
 func (k *Keeper) Audit(ctx context.Context) error {
 	s := k.o.Store
 	if s.Client == nil || !wait.For(ctx, k.o.CaughtUp) {
@@ -176,7 +177,7 @@ func (k *Keeper) Audit(ctx context.Context) error {
 			if key := m.Store.Objects[f.Hash].Key; here[f.Hash] && manifest.Owns(s.Cluster(), key) {
 				err = k.ensure(ctx, f, key)
 			} else if err = s.Client.Verify(ctx, key, f); cold.IsBad(err) {
-				continue // the client keeps reporting it
+				continue // the object is still bad, and s.Client keeps reporting it
 			}
 			if err != nil {
 				return false, err

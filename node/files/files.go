@@ -30,8 +30,8 @@ type Options struct {
 	Peers   Peers
 	// FetchRate limits how many bytes per second are fetched from other nodes. 0 means no limit.
 	FetchRate int64
-	// Current reports whether this node has applied all entries that it knows to be committed. Before
-	// that, its manifest may name files that have been replaced.
+	// Current reports whether this node has applied all entries that it knows to be committed. Until then, the node's manifest
+	// may name files that have been replaced.
 	Current func() bool
 	// Root is the data directory. Dir is the subdirectory that holds the data files.
 	Root disk.FS

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// One edit reports up to maxUploads new objects and maxDeletions deleted ones.
+	// One manifest edit records up to maxUploads new objects and maxDeletions deleted ones.
 	maxUploads, maxDeletions = 16, 256
 	// skipTime is how long a file stays at the end of the queue after its upload has failed.
 	skipTime = time.Minute
@@ -53,7 +53,7 @@ func (k *Keeper) Upload(ctx context.Context, l Leader) {
 	})
 }
 
-// toUpload returns the next files to upload. They have no object yet, or one that belongs to another cluster.
+// toUpload returns the next files to upload. These files either have no object yet, or their object belongs to another cluster.
 func (k *Keeper) toUpload(m segments.Manifest, l Leader, failed map[segments.Hash]time.Time) []segments.FileMeta {
 	due, cluster := map[segments.Hash]bool{}, k.o.Store.Cluster()
 	for _, f := range l.Settled(m) {

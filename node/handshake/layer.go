@@ -146,8 +146,8 @@ func greet(conn net.Conn, h Hello, deadline time.Time) (Known, error) {
 	return a.Known, conn.SetDeadline(time.Time{})
 }
 
-// RunsAt reports whether another process answers as this node at a Raft address. A process whose data directory is an
-// outdated copy of this node's doesn't count.
+// RunsAt reports whether another process with this node's ID answers at a Raft address. It returns false if that process runs
+// on an outdated copy of this node's data directory.
 func (n Node) RunsAt(ctx context.Context, hostPort string, connect func(context.Context, string) (net.Conn, error)) bool {
 	d, deadline := n.Directory(), time.Now().Add(dialTimeout)
 	if len(d.Runs) == 0 {

@@ -1,5 +1,6 @@
 // Package monitor collects what the console shows about a node: the rates and latencies of the last hour, the progress of
-// subscriptions, sums over the topic tree, and its splits. It checks no rights; package rpc does.
+// subscriptions, totals for the subtrees of the topic tree, and a comparison of ways to split the topics over files. It checks
+// no rights; package rpc does.
 package monitor
 
 import (
@@ -83,7 +84,8 @@ func latency(before, after *dto.Histogram) *api.Latency {
 	return &api.Latency{MedianSeconds: quantile(0.5), P99Seconds: quantile(0.99)}
 }
 
-// writeAmplification counts one write for a segment, and one more for each merge.
+// writeAmplification returns how many times the stored bytes were written on average. A byte is written once to a segment, and
+// once more by each merge.
 func writeAmplification(files []segments.FileMeta) float64 {
 	var written, stored int64
 	for _, f := range files {

@@ -19,8 +19,8 @@ type Layout struct {
 	AllBytes  uint64 `json:"all_bytes"`
 }
 
-// CompareSplits compares the splits of the largest topics. limit is their number, and must be at least 1. It bounds the
-// time and the memory that the comparison takes.
+// CompareSplits compares several ways to split the largest topics over files. limit is the number of topics to include, and
+// must be at least 1. The limit bounds the time and the memory that the comparison takes.
 func CompareSplits(ctx context.Context, topics Topics, limit int) (l Layout, err error) {
 	largest := ranking[compactor.Volume]{limit: limit, compare: func(a, b compactor.Volume) int { return cmp.Compare(b.Bytes, a.Bytes) }}
 	for id := range topics.Len() {

@@ -2,7 +2,7 @@ package monitor
 
 import "slices"
 
-// ranking finds the first items in an order, and keeps at most twice the limit in memory.
+// ranking selects the top k items according to compare, where k is the field limit. It keeps at most 2k items in memory.
 type ranking[T any] struct {
 	limit   int // at least 1
 	compare func(a, b T) int

@@ -38,8 +38,8 @@ type Subscription struct {
 type pace struct {
 	time                    time.Time
 	position, end, messages uint64
-	rate, gain              float64       // messages sent per second, and by how much the lag shrinks per second
-	stuck                   time.Duration // for how long the position has stayed before the end
+	rate, gain              float64       // rate is messages sent per second; gain is how much the lag shrinks per second
+	stuck                   time.Duration // how long the position hasn't moved although there was more to read
 }
 
 // Begin records what the node does next for the subscription, and returns the previous activity.
@@ -126,15 +126,17 @@ func (all *Subscriptions) Measure(now time.Time, streamEnd uint64) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	for s := range all.open {
-		if now.Sub(s.pace.time) >= time.Second { // a shorter time says little about a new subscription
+		if now.Sub(s.pace.time) >= time.Second { // skip new subscriptions: a rate over less than a second is unreliable
 			s.measure(now, streamEnd)
 		}
 	}
 }
 
-// List returns the subscriptions of the visible tokens that contain the search text, in the order of ByLag.
+// List returns the subscriptions whose token is visible, and whose client, address or filters contain the search text. They are
+// sorted with ByLag.
 func (all *Subscriptions) List(visible func(access.ID) bool, search string, limit int, streamEnd uint64) *api.ListSubscriptionsResponse {
-	// A search can take long, because filters can have megabytes. It must not keep subscriptions from starting.
+	// Search without the lock, so that new subscriptions can start meanwhile. A search can be slow, because the filters of a
+	// subscription can be megabytes long.
 	all.mu.Lock()
 	open := slices.Collect(maps.Keys(all.open))
 	all.mu.Unlock()

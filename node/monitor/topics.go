@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// Rates are measured on the newest messages, within all three limits. The window is short, so that the rates agree with
-	// the newest sample of History soon after a burst.
+	// Rates are computed from the newest messages. These constants limit the age, the number and the total size of those
+	// messages. The window is short, so that the rates agree with the newest sample of History soon after a burst.
 	rateWindow, rateMessages, rateBytes = 10 * time.Second, 100_000, 16 << 20
 	fastestTopics                       = 5
 )
@@ -33,7 +33,8 @@ type Traffic struct {
 // Volume is a number of messages and their size.
 type Volume struct{ Messages, Bytes uint64 }
 
-// RecentTraffic counts the newest messages in the tip. So rates cost nothing until somebody asks for them.
+// RecentTraffic counts the newest messages in the tip, by topic. Counting on demand means that rates cost nothing until a
+// client asks for them.
 func RecentTraffic(ctx context.Context, r *replica.Replica, now time.Time) (Traffic, error) {
 	tip, traffic := r.Status().Tip, Traffic{Window: rateWindow, Topics: map[string]Volume{}}
 	if tip.Bytes == 0 {
@@ -61,7 +62,7 @@ func RecentTraffic(ctx context.Context, r *replica.Replica, now time.Time) (Traf
 			}
 		}
 	}
-	if count < tip.Head { // otherwise the stream was quiet before its first message
+	if count < tip.Head { // if the whole stream was counted, the full window applies
 		traffic.Window = min(max(oldest, time.Millisecond), rateWindow)
 	}
 	return traffic, nil
@@ -81,7 +82,8 @@ func (b *branch) add(other branch) {
 	b.recent = Volume{b.recent.Messages + other.recent.Messages, b.recent.Bytes + other.recent.Bytes}
 }
 
-// orders has the number by which each order sorts. Branches with equal numbers are sorted by name.
+// orders maps the name of each sort order to a function that returns the sort key of a branch. Branches with equal keys are
+// sorted by name.
 var orders = map[string]func(branch) uint64{
 	"bytes":    func(b branch) uint64 { return b.all.Bytes },
 	"messages": func(b branch) uint64 { return b.all.Messages },
@@ -112,7 +114,8 @@ func Browse(q *api.BrowseTopicsRequest, topics Topics, traffic Traffic) (*api.Br
 	return browse(q, topics, traffic, 4096)
 }
 
-// browse sums up this many children in its first pass over the topics. It spreads the other children over 255 further passes.
+// browse implements Browse. Its first pass over the topics computes the totals of up to firstPass children of the prefix. To
+// save memory, it spreads the remaining children over 255 further passes.
 func browse(q *api.BrowseTopicsRequest, topics Topics, traffic Traffic, firstPass int) (*api.BrowseTopicsResponse, error) {
 	order := orders[cmp.Or(q.Order, "bytes")]
 	if order == nil {
@@ -168,13 +171,14 @@ func indexesOf(b byte, list []byte) iter.Seq[int] {
 	}
 }
 
-// level sums up topics by child.
+// level holds the totals for one level of the topic tree: one branch for each child of the prefix.
 type level struct {
 	sums  []branch
 	index map[string]int // into sums
 }
 
-// add adds a topic to its child. It returns false instead if that would make more than limit children.
+// add adds a topic to the totals of the given child. If the child is new and the level already has limit children, add does
+// nothing and returns false.
 func (l *level) add(child string, topic branch, limit int) bool {
 	i, known := l.index[child]
 	if !known {

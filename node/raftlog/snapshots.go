@@ -30,7 +30,8 @@ func limitsFor(diskBytes int64) wal.Limits {
 	return wal.Limits{File: min(cmp.Or(diskBytes/32, file), file), Cache: 16 << 20}
 }
 
-// ErrOldSnapshot refuses a snapshot from the leader. The leader recognizes the error by its text.
+// ErrOldSnapshot is the error with which a node refuses a snapshot from the leader that is older than its own. The leader
+// recognizes the error by its text.
 var ErrOldSnapshot = errors.New("this node has a newer snapshot")
 
 // position is the index and term of an entry.
@@ -234,8 +235,9 @@ func (s *sink) Close() error {
 	return s.store.log.saved(s.end)
 }
 
-// finish makes the snapshot durable. Raft's store syncs the snapshot's files and its parent directory, but not the directory that
-// has their names. A power cut could leave it empty, after Raft has deleted older snapshots and entries.
+// finish makes the snapshot durable. Each snapshot has its own directory. Raft's store syncs the files in that directory and
+// the parent directory, but not the snapshot's directory itself. So a power cut could leave that directory empty, after Raft
+// has already deleted older snapshots and entries.
 func (s *sink) finish() error {
 	if s.store.dir != "" {
 		if err := syncDir(filepath.Join(s.store.dir, s.ID()+disk.TempSuffix)); err != nil {

@@ -135,7 +135,7 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 	return err
 }
 
-// Shortage returns why new entries can't be stored at the moment: the disk is full, or there are too many open files.
+// Shortage returns an error if new entries can't be stored at the moment, because the disk is full or too many files are open.
 func (s *Store) Shortage() error {
 	if err := s.shortage.Load(); err != nil {
 		return *err

@@ -20,13 +20,14 @@ func WithPublisher(ctx context.Context, c access.Credential) context.Context {
 	return context.WithValue(ctx, publisherKey{}, c)
 }
 
-// PublisherOf returns the argument of WithPublisher. The default is the credential of access.Root.
+// PublisherOf returns the credential that WithPublisher has stored in ctx. The default is the credential of access.Root.
 func PublisherOf(ctx context.Context) access.Credential {
 	c, _ := ctx.Value(publisherKey{}).(access.Credential)
 	return c
 }
 
-// checkPublisher returns ErrUnavailable, so that the client tries another node. That node explains why it refuses the token.
+// checkPublisher returns an error if the publisher's token was revoked or rotated. The error wraps ErrUnavailable, so that the
+// client tries another node. That node then refuses the token and tells the client why.
 func (r *Replica) checkPublisher(ctx context.Context) error {
 	if p, _ := r.Policy(); p.ByCredential(PublisherOf(ctx)) == nil {
 		return fmt.Errorf("%w: the token was revoked, or its secret was replaced", ErrUnavailable)

@@ -16,7 +16,7 @@ const (
 	backlogPause = 10 * time.Millisecond
 )
 
-// Backlog returns how many ranges of the stream wait for compaction.
+// Backlog returns how many ranges of the stream are waiting for compaction.
 func (r *Replica) Backlog() int {
 	v := r.fsm.View()
 	ranges := compactor.Ranges(r.history.Manifest(), r.history.Unusable()...)

@@ -19,13 +19,15 @@ type Deleted struct {
 	Last  uint64
 }
 
-// Forgotten stands for the forgotten topics that match a filter. None of them had a message after the seq Last.
+// Forgotten describes all forgotten topics that match a filter. The cluster forgets a topic, and frees its ID, after all of the
+// topic's messages have expired. None of these topics had a message with a seq higher than Last.
 type Forgotten struct {
 	Filter string
 	Last   uint64
 }
 
-// maxIntersections limits the work and the memory of noteForgotten. It applies to the number of filters times the number of points.
+// maxIntersections limits the work and the memory of noteForgotten. The limit applies to the number of filters multiplied by
+// the number of trim points.
 const maxIntersections = 20_000
 
 // emptiedCache keeps what all subscriptions need to know about expired messages.
@@ -118,8 +120,9 @@ func (t *topicSnapshot) emptiedBy(p *retention.TrimPoints, names *topic.View) []
 // subscription: it raises s.Until to the seq of the topicSnapshot. Every partly expired topic has a remaining message at or
 // before that seq. The subscription then keeps that snapshot, so s.Until rises only once.
 //
-// noteDeleted ignores topics whose last seq is at or before s.Latest. Until the subscription reaches s.Latest, each new trim
-// point can raise s.Until again. The trim point may have deleted an unread value, so the client needs that topic's newer message.
+// noteDeleted ignores topics whose last seq is at or before s.Latest. While the subscription is still before s.Latest, each new
+// trim point can raise s.Until again. The reason is that the trim point may have deleted a topic's latest value before the
+// client has read it. The client then needs the newer message that replaced that value.
 func (s *Subscription) noteDeleted(after, to uint64) {
 	p := s.cursor.TrimPoints()
 	if !p.DeletesAfter(after, s.Filters) {
@@ -179,8 +182,8 @@ func (s *Subscription) noteForgotten(points *retention.TrimPoints, after uint64)
 	s.forgottenFor = points
 }
 
-// Forgotten is like Deleted, but for topics that no longer have an ID. They are reported as soon as Next may have
-// skipped one of their messages.
+// Forgotten is like Deleted, but for topics that the cluster has forgotten, and that therefore no longer have an ID. They are
+// reported as soon as Next may have skipped one of their messages.
 func (s *Subscription) Forgotten() []Forgotten {
 	list := s.forgotten
 	s.forgotten = nil
@@ -191,7 +194,8 @@ func (s *Subscription) Forgotten() []Forgotten {
 // ID may now belong to a different topic.
 func (s *Subscription) Topics() *topic.View { return s.cursor.Selection().View() }
 
-// noteBounds records the bounds of p if they are new, and if p may have deleted a matching message after the given seq.
+// noteBounds saves p.Bounds() for the next call of s.Bounds. It does so only if p is a new version that may have deleted a
+// matching message after the given seq.
 func (s *Subscription) noteBounds(p *retention.TopicPoints, after uint64) {
 	if p.Version() > s.boundsVersion && p.Bounds().DeletesAfter(after, s.Filters) {
 		s.bounds = slices.DeleteFunc(slices.Clone(p.Bounds().List()), func(b retention.TrimPoint) bool { return b.Seq <= after+1 })
@@ -199,8 +203,9 @@ func (s *Subscription) noteBounds(p *retention.TopicPoints, after uint64) {
 	}
 }
 
-// Bounds is like TrimPoints, but only some messages before these points are deleted; see retention.TopicPoints. A subscription
-// that continues this one must pass the version as SubscribeRequest.TrimVersion.
+// Bounds is like TrimPoints, but for KeepLast rules. It returns one upper bound per rule, and only some of the messages before
+// a bound are deleted; see retention.TopicPoints. A subscription that continues this one must pass the version as
+// SubscribeRequest.TrimVersion.
 func (s *Subscription) Bounds() (bounds []retention.TrimPoint, version uint64) {
 	bounds, s.bounds = s.bounds, nil
 	return bounds, s.boundsVersion

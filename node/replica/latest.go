@@ -9,8 +9,9 @@ import (
 	"chorale/recovery"
 )
 
-// latestOf returns the seq up to which a subscription delivers only the last message of each topic, or 0. It also returns
-// the topics' last seqs, unless the subscription has passed that seq. The argument end is the result of clusterEnd.
+// latestOf prepares a subscription that begins with the last message of each topic. It returns the seq at which this first
+// phase ends, or 0 if the request has no such phase. Unless the subscription starts at or after that seq, latestOf also returns
+// the last seq of each topic. The argument end is the result of clusterEnd.
 func (r *Replica) latestOf(ctx context.Context, q SubscribeRequest, after, end uint64) (uint64, recovery.LastSeqs, error) {
 	if !q.FromLatest && after >= q.Latest {
 		return q.Latest, recovery.LastSeqs{}, nil

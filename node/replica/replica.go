@@ -35,7 +35,7 @@ type Environment struct {
 	Logs  raft.LogStore
 	// Committed, if not nil, is called with the index of each entry that is applied.
 	Committed func(index uint64)
-	// CommitIndex is the highest index that was passed to Committed before the node started, as far as it was saved.
+	// CommitIndex is the highest index that an earlier run of the node passed to Committed and saved on disk.
 	CommitIndex uint64
 	Stable      raft.StableStore
 	Snapshots   raft.SnapshotStore

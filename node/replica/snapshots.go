@@ -54,7 +54,7 @@ func (r *Replica) snapshot(ctx context.Context) error {
 			continue
 		}
 		if space.Total > 0 && space.Free < r.history.Stats().MemoryBytes {
-			continue // a snapshot has the messages of all memtables, and wouldn't fit
+			continue // a snapshot contains all memtables, so it wouldn't fit on the disk
 		}
 		keep := trailingEntries(bytes, entries, due/2)
 		if reclaim {

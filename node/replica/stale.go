@@ -23,8 +23,9 @@ func (r *Replica) ServesStale() bool {
 	return current && r.running() != nil && r.life.Err() == nil && v.Genesis.Cluster != raftfsm.ClusterID{} && !r.voters.Removed()
 }
 
-// endOf is like clusterEnd. But if the request allows it and the leader doesn't answer, endOf returns the end of this node's
-// stream and true.
+// endOf returns the end of the stream for a request. Without q.AllowStale, it is the same as clusterEnd. With q.AllowStale, it
+// tries to catch up with the leader, and returns the end of this node's stream. The result is stale if the node isn't ready or
+// couldn't catch up.
 func (r *Replica) endOf(ctx context.Context, q SubscribeRequest) (end uint64, stale bool, err error) {
 	if !q.AllowStale {
 		end, err = r.clusterEnd(ctx)

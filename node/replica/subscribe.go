@@ -41,12 +41,13 @@ type SubscribeRequest struct {
 	Latest     uint64
 	// Last, if not 0, starts with this many of the newest matching messages.
 	Last uint64
-	// Subscribe calls AdmitSearch, if it isn't nil, before it searches for the start that Last or FromTime asks for. Afterwards,
-	// it reports how many bytes it has examined.
+	// Subscribe calls AdmitSearch, if it isn't nil, before it searches for the start that Last or FromTime asks for. After the
+	// search, Subscribe calls done with the number of bytes that it has examined.
 	AdmitSearch func() (done func(examined int64), err error)
-	// AllowStale uses the end of this node's stream if the leader doesn't say where the stream ends.
+	// AllowStale lets the subscription use the end of this node's stream if the leader doesn't say where the stream ends.
 	AllowStale bool
-	// TrimVersion is the lowest version of retention.TopicPoints with which this node may serve the request.
+	// TrimVersion is the version of retention.TopicPoints that the subscriber has already seen. A node with an older version
+	// refuses the request.
 	TrimVersion uint64
 }
 

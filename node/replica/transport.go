@@ -45,12 +45,13 @@ type raftTransport struct {
 	mutedUntil atomic.Int64 // in ns since 1970
 	// progress increases whenever a lagging follower accepts entries or part of a snapshot.
 	progress atomic.Uint64
-	// snapshotRefused means that a follower has a newer snapshot than this node. It is stuck until this node takes a new one.
+	// snapshotRefused means that a follower has a newer snapshot than this node. That follower is stuck until this node takes a
+	// new snapshot.
 	snapshotRefused atomic.Bool
 	// committed is the newest entry that this node has committed as leader.
 	committed atomic.Pointer[position]
-	// newest is the latest write that this node made to its log while it was the leader. It may still be in progress. Writes
-	// of Raft's internal entries are not recorded here.
+	// newest is the latest write that this node made to its log while it was the leader. The write may still be in progress.
+	// Writes of Raft's internal entries are not recorded here.
 	newest atomic.Pointer[logWrite]
 
 	mu        sync.Mutex
@@ -143,7 +144,8 @@ func (l announcingLog) IsMonotonic() bool {
 
 // StoreLogs implements raft.LogStore.
 func (l announcingLog) StoreLogs(entries []*raft.Log) error {
-	// Entries that come from a leader already have their checksum in Extensions. So this node is a follower if it is set.
+	// Entries that come from a leader already have their checksum in Extensions. So if Extensions is set, this node is a
+	// follower.
 	if first := entries[0]; first.Type != raft.LogCommand || len(first.Extensions) > 0 {
 		return l.LogStore.StoreLogs(entries)
 	}

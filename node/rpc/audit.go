@@ -26,7 +26,7 @@ import (
 )
 
 const (
-	// maxAuditedBytes limits an administrative request. The longest list of retention rules fits.
+	// maxAuditedBytes limits the size of an administrative request. It is large enough for the longest list of retention rules.
 	maxAuditedBytes = 2 << 20
 	// auditTimeout limits how long a node tries to store the result of a call.
 	auditTimeout = 3 * time.Second
@@ -54,8 +54,9 @@ func (s *Server) audits(ctx context.Context, method string) bool {
 	return methods[method].audit && secured && !forwarded(ctx)
 }
 
-// audited makes a call, and records it if it is administrative. The request is stored first, so no call takes effect without
-// a record. The leader checks the caller's token when it stores the request, because this node may have missed a revocation.
+// audited makes a call, and records it if it is administrative. The request is stored first, so no call takes effect without a
+// record. The exception is Drain, which runs even if its record can't be stored. The leader checks the caller's token when it
+// stores the request, because this node may have missed a revocation.
 func (s *Server) audited(ctx context.Context, method string, request any, call func(context.Context) error) (err error) {
 	if !s.audits(ctx, method) {
 		return call(ctx)

@@ -25,7 +25,7 @@ import (
 // onBehalfKey is the metadata key that names the caller's token in a forwarded call. Its value is ID:HASH.
 const onBehalfKey = "chorale-on-behalf"
 
-// syncEvery limits how often unknown tokens make a node ask the leader.
+// syncEvery limits how often a node contacts the leader because a caller has sent an unknown token.
 const syncEvery = 100 * time.Millisecond
 
 // monitorWait limits how long a request for the status or the metrics waits for the newest tokens.
@@ -43,7 +43,7 @@ const anonymous = "anonymous"
 
 type callerKey struct{}
 
-// callerOf returns the caller that the interceptors have admitted, or one without rights.
+// callerOf returns the caller that the interceptors have admitted. If ctx has none, it returns a caller without rights.
 func callerOf(ctx context.Context) caller {
 	if c, ok := ctx.Value(callerKey{}).(caller); ok {
 		return c
@@ -122,14 +122,14 @@ func (s *Server) policy() *access.Policy {
 	return p
 }
 
-// lookUp finds a caller's token. The last argument is the error text if there is none.
+// lookUp finds a caller's token. The argument unknown is the error text to return if the token doesn't exist.
 func (s *Server) lookUp(ctx context.Context, method string, find func(*access.Policy) *access.Token, unknown string) (caller, error) {
 	const useNodeCertificate = ". To inspect it, use a node's certificate (--tls-cert and --tls-key)"
 	if !s.knowsTokens(ctx, method) {
 		return caller{}, api.Error(codes.Unavailable, "UNAVAILABLE", "this node can't check tokens until it is ready: "+s.NotReady()+useNodeCertificate, nil)
 	}
 	t := find(s.policy())
-	if t == nil { // it may be so new that this node hasn't heard of it
+	if t == nil { // the token may be so new that this node hasn't applied it yet
 		if s.syncPolicy(ctx) != nil {
 			return caller{}, api.Error(codes.Unavailable, "UNAVAILABLE", "this node doesn't know the token, and can't ask the leader"+useNodeCertificate, nil)
 		}
@@ -141,8 +141,8 @@ func (s *Server) lookUp(ctx context.Context, method string, find func(*access.Po
 	return caller{Token: t, who: "token " + t.Name}, checkExpiry(t)
 }
 
-// knowsTokens reports whether this node's tokens are recent enough for a method. While a node catches up, the rest of the log
-// may revoke a token.
+// knowsTokens reports whether this node's tokens are recent enough for a method. A node that is still catching up can't trust
+// its tokens, because an entry that it hasn't applied yet may revoke one of them.
 func (s *Server) knowsTokens(ctx context.Context, method string) bool {
 	switch m := methods[method]; {
 	case s.Replica.CaughtUp():
@@ -157,8 +157,9 @@ func (s *Server) knowsTokens(ctx context.Context, method string) bool {
 	return false
 }
 
-// syncPolicy waits until this node knows all tokens that were created before the call. Replica.Sync is enough for that, because
-// an audit record follows each change. Concurrent callers share one request to the leader.
+// syncPolicy waits until this node knows all tokens that were created before the call. Replica.Sync only waits for messages,
+// but that is enough: each change of a token is followed by a message in the audit log. Concurrent callers share one request to
+// the leader.
 func (s *Server) syncPolicy(ctx context.Context) error {
 	result := s.syncs.DoChan("", func() (any, error) {
 		wait.Sleep(s.life, syncEvery)

@@ -52,7 +52,8 @@ func (s *Server) others() string {
 // toStatus returns the gRPC status for an error. Clients retry calls that fail with Unavailable. If a call must not be
 // retried, convert its error with api.Once or api.Unknown first.
 func (s *Server) toStatus(err error) error {
-	// Return a gRPC status unchanged, unless a replica error wraps it. That status is from a peer and would mislead clients.
+	// Return a gRPC status unchanged, unless a replica error wraps it. A wrapped status comes from a call to another node, and
+	// would mislead the client.
 	if _, ok := status.FromError(err); ok && !errors.Is(err, replica.ErrUnavailable) && !errors.Is(err, replica.ErrUnknown) {
 		return err
 	}

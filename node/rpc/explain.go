@@ -90,12 +90,13 @@ func (x *explanation) add(p recovery.Part) error {
 	return x.flush()
 }
 
-// prepay waits for the read quota. It must come before the work for a part, because a client can cancel the wait.
+// prepay waits for the read quota and charges it in advance. Call it before doing the work for a part. Otherwise a client could
+// get the work for free by canceling the call during the wait.
 func (x *explanation) prepay() error {
 	return cmp.Or(x.server.life.Err(), x.allowed.take(x.stream.Context(), searchBytes, x.flush))
 }
 
-// level returns the level of the files that have a part, or 0 if it is in memory.
+// level returns the compaction level of the files that hold a part, or 0 if the part is in memory.
 func (x *explanation) level(p recovery.Part) uint32 {
 	files := x.server.Replica.Files()
 	if i := sort.Search(len(files), func(i int) bool { return files[i].Last >= p.Last }); i < len(files) && p.Files > 0 {

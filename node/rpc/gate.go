@@ -17,12 +17,13 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// This file keeps callers from using much more of the node's memory than they send.
+// The limits in this file keep a small request from using a large amount of the node's memory.
 
 const (
 	// maxMetadataBytes limits the headers of a call. With HTTP/2, one byte can repeat a header of 4 KiB.
 	maxMetadataBytes = 16 << 10
-	// maxListEntries limits all lists of a request together. An entry of two bytes needs over 100 bytes when it is decoded.
+	// maxListEntries limits the total number of entries in all repeated fields of a request. An entry of two bytes needs over
+	// 100 bytes when it is decoded.
 	maxListEntries = 1 << 19
 	// maxPublicCalls limits how many calls that need no credentials can be open on one connection.
 	maxPublicCalls = 16

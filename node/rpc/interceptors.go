@@ -64,8 +64,8 @@ func (s *Server) intercept(ctx context.Context, method string, request any, call
 	return err
 }
 
-// A call for the leader is retried for electionRounds election timeouts, so that an ordinary election doesn't look like a
-// lost majority.
+// A call that needs the leader is retried for electionRounds election timeouts, so that an ordinary election doesn't look like
+// a lost majority.
 const electionRounds, electionPoll = 6, 50 * time.Millisecond
 
 // missedLeader reports whether a call was refused because it reached no leader. Such a call had no effect.
@@ -74,7 +74,8 @@ func missedLeader(err error) bool {
 	return strings.HasPrefix(text, noLeader) || strings.HasPrefix(text, replica.ErrNotLeader.Error())
 }
 
-// askLeader forwards a call to the leader. none is the typed nil that the handler returned; it determines the response type.
+// askLeader forwards a call to the leader. The argument none is the typed nil that the handler returned. It determines the type
+// of the response.
 func (s *Server) askLeader(ctx context.Context, method string, q, none any) (any, error) {
 	leader, local := s.Replica.Leader()
 	if local { // this node has just become the leader

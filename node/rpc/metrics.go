@@ -79,7 +79,7 @@ func newMetrics(o Options) *metrics {
 			Namespace: namespace, Name: "build_info", Help: "Always 1. The labels have the ID of this node and its version.",
 			ConstLabels: prometheus.Labels{"node_id": string(o.Replica.ID()), "version": o.Version},
 		}, func() float64 { return 1 }))
-	// Prometheus doesn't see the first increase of a series that appears only with that increase.
+	// Create each series with the value 0. If a series first appeared with the value 1, Prometheus would miss that increase.
 	for _, outcome := range []string{"ok", "invalid", "denied", "unavailable", "unknown"} {
 		m.batches.WithLabelValues(outcome)
 	}
@@ -114,7 +114,7 @@ func (m *metrics) countRefusal(err error) {
 	}
 }
 
-// delivered records a response with at least one message. The subscription began at the time opened.
+// delivered records a response with at least one message. The argument opened is the time at which the subscription began.
 func (m *metrics) delivered(count int, records []byte, opened int64) {
 	m.messages.Add(float64(count))
 	m.recordBytes.Add(float64(len(records)))

@@ -89,7 +89,8 @@ func (s *Server) receive(stream grpc.ServerStream, pending chan<- chan *api.Publ
 	}
 }
 
-// submit publishes a batch for the caller. See replica.Replica.Submit. The publisher in ctx counts only if the caller is a node.
+// submit publishes a batch for the caller. See replica.Replica.Submit. The publisher's credential in ctx is used only if
+// another node has forwarded the batch. Otherwise submit uses the caller's own credential.
 func (s *Server) submit(ctx context.Context, batch []byte, done func([]raftfsm.Outcome, error)) {
 	if forwarded(ctx) {
 		s.Replica.SubmitLocal(ctx, batch, s.Traces.Publish("commit", batch, done))
@@ -98,7 +99,7 @@ func (s *Server) submit(ctx context.Context, batch []byte, done func([]raftfsm.O
 	traced := s.Traces.Publish("publish", batch, done)
 	if err := s.admitBatch(ctx, batch); err != nil {
 		s.metrics.countRefusal(s.toStatus(err))
-		if errors.Is(err, quota.ErrExceeded) { // only this refusal shows that the caller may publish to these topics
+		if errors.Is(err, quota.ErrExceeded) { // trace only this refusal: it implies that the caller may publish to these topics
 			done = traced
 		}
 		done(nil, err)

@@ -82,7 +82,8 @@ func decodeFrame(v *verify.Verifier, f *api.Frame, text bool, send func(*api.Rea
 	return send(out)
 }
 
-// decodeRecord returns a copy of a record. If text is set, it uses the text fields for UTF-8.
+// decodeRecord returns a copy of a record. If text is true, a payload or header value that is valid UTF-8 goes into the Text
+// field instead of the bytes field.
 func decodeRecord(r message.Record, name string, text bool) *api.Delivery {
 	split := func(b []byte, text bool) (string, []byte) {
 		if text && utf8.Valid(b) {

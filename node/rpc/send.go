@@ -128,7 +128,8 @@ func batchEntry(m *api.Message) (message.Entry, error) {
 	return e, errors.Join(topic.Validate(e.Topic), e.Draft.Validate(message.MaxPayloadBytes))
 }
 
-// acknowledge expands the outcomes of a batch from encodeBatch. Such a batch has either one unit, or one message per unit.
+// acknowledge turns the outcomes of a batch into one Ack per unit, which is a group of messages that is stored atomically. The
+// batch must come from encodeBatch, which puts either all messages into one unit, or each message into its own.
 func acknowledge(outcomes []*api.Outcome) (*api.SendResponse, error) {
 	out := &api.SendResponse{}
 	for _, o := range outcomes {

@@ -1,5 +1,5 @@
 // Package rpc implements the gRPC services, health checks and metrics of a node. It checks rights and quotas, turns requests
-// into calls to the replica, and turns its results and errors into responses.
+// into calls to the replica, and turns the replica's results and errors into responses.
 package rpc
 
 import (
@@ -36,7 +36,7 @@ type Options struct {
 	Replica *replica.Replica
 	// Forward makes a unary call to the leader, and decodes the response into answer.
 	Forward func(ctx context.Context, leader raft.ServerID, method string, request, answer any) error
-	// Self refuses calls that are intended for another node.
+	// Self identifies this node, so that the server can refuse calls that are intended for another node.
 	Self    handshake.Node
 	Log     hclog.Logger
 	Version string
@@ -54,7 +54,7 @@ type Options struct {
 	Unreached func() string
 	Pprof     bool
 	// MaxRecoveries limits how many subscriptions can catch up at the same time. The limit only applies while messages are
-	// being published. 0 means all processors but one.
+	// being published. 0 means the number of processors minus one.
 	MaxRecoveries int
 	// ElectionTimeout is Raft's election timeout.
 	ElectionTimeout time.Duration

@@ -65,7 +65,8 @@ func (s *Server) GetRetention(ctx context.Context, q *api.GetRetentionRequest) (
 	return out, nil
 }
 
-// trimPoints converts the trim points that a token may see. The version is 0 unless they are bounds; see api.TrimPoint.
+// trimPoints converts the trim points that a token may see. The version is 0, except for the upper bounds of KeepLast rules;
+// see api.TrimPoint.
 func trimPoints(by *access.Token, list []retention.TrimPoint, version uint64) (out []*api.TrimPoint) {
 	for _, t := range list {
 		if by.Concerns(t.Filter) {
@@ -97,7 +98,7 @@ func (s *Server) PreviewRetention(ctx context.Context, q *api.PreviewRetentionRe
 	return &api.PreviewRetentionResponse{BeforeSeq: d.Before, Messages: amount(d.Messages), Bytes: amount(d.Bytes)}, nil
 }
 
-// preview applies the quotas of a read if the preview has to read messages.
+// preview returns what a rule would delete. Previewing a KeepLast rule reads messages, so the caller's read quotas apply to it.
 func (s *Server) preview(ctx context.Context, rule retention.Rule) (expiry.Deletion, error) {
 	if rule.KeepLast == 0 {
 		return s.Replica.Preview(ctx, rule)

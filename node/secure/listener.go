@@ -130,7 +130,8 @@ func (l *listener) admit(w *watched) {
 	w.Close()
 }
 
-// handshake returns neither a connection nor an error if the caller sends nothing, as a TCP health check does.
+// handshake runs the TLS handshake, or accepts plain text if the mode allows that. It returns nil, nil if the caller sends
+// nothing, which is what a TCP health check does.
 func (l *listener) handshake(w *watched) (net.Conn, error) {
 	socket := api.NewSocket(w)
 	switch first, _ := socket.Peek(); {

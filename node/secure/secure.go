@@ -19,10 +19,11 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 )
 
-// Mode says which connections use TLS. Two nodes can work together if their modes are the same or adjacent.
+// Mode says which connections use TLS. Two nodes can work together if their modes are the same, or next to each other in the
+// list below.
 type Mode string
 
-// The modes, in the order in which a running cluster goes through them.
+// To turn on TLS without downtime, a cluster goes through these modes in order.
 const (
 	Off     Mode = "off"     // plain text only
 	Allow   Mode = "allow"   // accept both, call other nodes in plain text

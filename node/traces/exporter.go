@@ -65,7 +65,7 @@ func (e *Exporter) Dropped() int64 {
 	return e.dropped.Load()
 }
 
-// full reports whether the queue is full, and then counts a span as dropped. It saves the work of building that span.
+// full reports whether the queue is full. If so, it counts one span as dropped, and the caller can skip building that span.
 func (e *Exporter) full() bool {
 	full := len(e.queue) == maxQueued
 	if full {

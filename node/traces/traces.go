@@ -23,15 +23,16 @@ import (
 
 const (
 	header = "traceparent"
-	// maxAge is the age above which a delivery gets no span. Otherwise each recovery would add spans to all old traces.
+	// The delivery of a message that is older than maxAge gets no span. Otherwise each recovery would add spans to all old
+	// traces.
 	maxAge = 5 * time.Minute
 )
 
 // Done receives the result of a batch.
 type Done = func([]raftfsm.Outcome, error)
 
-// Publish starts a span with the given name for each traced message of a batch, which may be invalid. It returns a
-// function that ends the spans and calls done.
+// Publish starts a span with the given name for each traced message of a batch. The batch doesn't have to be valid. It returns
+// a function that ends the spans and calls done.
 func (e *Exporter) Publish(name string, batch []byte, done Done) Done {
 	if e == nil || !bytes.Contains(batch, []byte(header)) {
 		return done

@@ -54,7 +54,8 @@ func (x *exchange) guard() (answered bool, err error) {
 	return preflight, nil
 }
 
-// foreignHost detects DNS rebinding, in which a web site points its own name at 127.0.0.1. With TLS, the browser detects it.
+// foreignHost detects DNS rebinding, in which a web site points its own name at 127.0.0.1. With TLS, this check is unnecessary,
+// because the browser rejects the node's certificate for that name.
 func (x *exchange) foreignHost() bool {
 	local, ok := x.r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
 	if x.r.TLS != nil || !ok || !local.IP.IsLoopback() {

@@ -12,7 +12,7 @@ import (
 
 // This file has the operations that the console needs beyond publishing and reading.
 
-// maxListed is the largest limit of the Console service's lists.
+// maxListed is the largest number of entries that a client can request in a list of the Console service.
 const maxListed = 1000
 
 func (x *exchange) whoami() error {
@@ -129,7 +129,8 @@ func (x *exchange) deleteRetention() error {
 	return x.replacePolicy(filter)
 }
 
-// replacePolicy replaces the policy of a filter by one policy or none. The other policies stay.
+// replacePolicy replaces the policy of a filter, or deletes it if no replacement is given. The policies of other filters don't
+// change.
 func (x *exchange) replacePolicy(filter string, with ...*api.RetentionPolicy) error {
 	if filter == retention.WholeStream {
 		return x.done(unary[api.SetRetentionResponse](x, api.Stream_SetRetention_FullMethodName, &api.SetRetentionRequest{Policies: with}))

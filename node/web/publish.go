@@ -123,7 +123,8 @@ func (x *exchange) body(limit int) ([]byte, error) {
 	return nil, api.TooLarge(fmt.Sprintf("the body is too large: at most %s are allowed", message.Size(limit)), limit)
 }
 
-// send publishes the messages. An atomic request has one outcome, which decides the status. Others get a line per message.
+// send publishes the messages. An atomic request has one outcome, which determines the HTTP status. For any other request, the
+// response has one line per message.
 func (x *exchange) send(q *api.SendRequest) (err error) {
 	q.Producer = x.r.Header.Get(producerHeader)
 	if text := x.r.Header.Get(numberHeader); text != "" {

@@ -13,7 +13,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// endID is the ID of the last server-sent event. EventSource always reconnects. If it sends this ID, status 204 stops it.
+// endID is the ID of the last server-sent event. A browser's EventSource reconnects even after a subscription has ended
+// normally. If it reconnects with this ID, the node replies with status 204, which stops further attempts.
 const endID = "end"
 
 func (x *exchange) subscribe() error {
@@ -77,7 +78,7 @@ func (x *exchange) readRequest() (q *api.ReadRequest, err error) {
 
 func setStart(q *api.ReadRequest, from string) error {
 	seq, seqErr := parseNumber("from", from, 1, unlimited)
-	at, timeErr := time.Parse(time.RFC3339, strings.Replace(from, " ", "+", 1)) // a query turns the + of a zone into a space
+	at, timeErr := time.Parse(time.RFC3339, strings.Replace(from, " ", "+", 1)) // URL decoding turns the + of a time zone into a space
 	switch age := parseDuration(from); {
 	case from == "first":
 	case from == "tip":
@@ -119,7 +120,7 @@ type feed struct {
 	seq     uint64 // where the client can resume
 	count   uint64
 	active  time.Time // when the feed opened or had its last message
-	tip     uint64    // the end of the stream at that time; f.wait never ends the feed before it
+	tip     uint64    // the end of the stream at the time f.active; f.wait applies only after the feed reaches this seq
 	buffer  []byte
 	started bool
 	broken  bool // a write has failed
@@ -175,7 +176,8 @@ func (f *feed) advance(seq uint64) {
 	}
 }
 
-// finish writes the last event. It returns err if the status of the response should report it instead.
+// finish writes the last event. If an error must be reported as an HTTP status instead of an event, finish writes nothing and
+// returns that error.
 func (f *feed) finish(err error) error {
 	if f.broken {
 		return nil

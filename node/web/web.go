@@ -93,7 +93,7 @@ type exchange struct {
 // ServeHTTP implements http.Handler. It doesn't use http.ServeMux, which would redirect the topic a/../b to the topic b.
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	x := &exchange{Handler: h, w: w, r: r}
-	if r.ContentLength != 0 { // without a body, the deadline would cancel the request's context
+	if r.ContentLength != 0 { // on a request without a body, a read deadline would cancel the context
 		http.NewResponseController(w).SetReadDeadline(time.Now().Add(readLimit))
 	}
 	defer x.limitWrite() // the server writes the end of the response after ServeHTTP returns
@@ -164,7 +164,7 @@ func (x *exchange) number(key string, low, high uint64) (uint64, error) {
 	return parseNumber(key, x.query.Get(key), low, high)
 }
 
-// text returns a parameter as UTF-8, which protobuf needs to forward it.
+// text returns a parameter as UTF-8, because protobuf can't encode other strings if the call is forwarded.
 func (x *exchange) text(key string) string { return strings.ToValidUTF8(x.query.Get(key), "\uFFFD") }
 
 // flag returns a parameter that must be true or false. It is false if it's missing.
@@ -194,7 +194,8 @@ func parseNumber(key, text string, low, high uint64) (uint64, error) {
 	return 0, invalid("%s = %.40q: want %s", key, text, want)
 }
 
-// caller returns a context with the caller's credentials. No other header becomes metadata, because nodes trust some of it.
+// caller returns a context with the caller's credentials. No other HTTP header becomes gRPC metadata, because nodes trust
+// certain metadata keys.
 func (x *exchange) caller() context.Context {
 	authorization := x.r.Header.Values("Authorization")
 	if cookie, err := x.r.Cookie(cookieName); err == nil && len(authorization) == 0 {

@@ -37,14 +37,15 @@ export async function* subscribe(parameters, signal) {
 
 export const sleep = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));
 
-// visible waits until the tab is visible. Browsers draw no frames for a hidden tab, so it costs the cluster nothing.
+// visible waits until the tab is visible. It relies on browsers drawing no frames for a hidden tab. Pages call it before they
+// refresh, so a hidden tab puts no load on the cluster.
 export const visible = () => new Promise(requestAnimationFrame);
 
 export const failure = (error) => notice("bad", error.message.replace(/^denied: /, "").replace(/^./, (c) => c.toUpperCase()));
 
 // refreshing returns an element that shows the result of render, and renders again every few seconds until the signal is
-// aborted. pause gets the seconds that render took, and returns the seconds to wait. The event "refresh" ends the wait.
-// After an error, the old content stays, dimmed.
+// aborted. The function pause receives the number of seconds that render took, and returns the number of seconds to wait. The
+// event "refresh" ends the wait. After an error, the old content stays, dimmed.
 export function refreshing(signal, render, pause = () => 3) {
   const trouble = h("div"), content = h("div.stack", h("p.empty.loading", "Loading…"));
   const element = h("div.stack", trouble, content);

@@ -1,7 +1,7 @@
-// The entry point: it signs the user in, and shows the page that the address names.
+// The entry point: it signs the user in, and shows the page that the URL names.
 //
-// A page is a function that returns its elements. It gets the parameters of its address, the caller's token, and a signal
-// that is aborted when the user leaves it.
+// A page is a function that returns its elements. It receives the parameters from the URL, the caller's token, and a signal
+// that is aborted when the user leaves the page.
 
 import { failure, get, post, remove } from "./api.js";
 import { clusterPage } from "./cluster.js";
@@ -24,7 +24,8 @@ const pages = new Map([
 let caller = null;
 let visit = new AbortController();
 
-// show replaces the page. The focus stays on a control that the new page has too, and otherwise moves to the heading.
+// show replaces the page. If the new page also has the focused control, that control keeps the focus. Otherwise the focus moves
+// to the heading.
 function show(title, build) {
   visit.abort();
   visit = new AbortController();

@@ -10,9 +10,9 @@ const darkTheme = matchMedia("(prefers-color-scheme: dark)");
 // These colours have enough contrast in both themes.
 const palette = ["#4c7cf3", "#d9730d", "#12a17c", "#c255c9", "#d6455d", "#8a8f1f", "#2a9bc4"];
 
-// watchCluster returns a function that loads the overview of the cluster, with the samples of the last hour. It asks only
-// for new samples, and remembers those of a node that stops answering. A node's field lastAnswer has the time and the newest
-// seq of its last answer, if there was one.
+// watchCluster returns a function that loads the overview of the cluster, with the samples of the last hour. That function
+// requests only new samples, and keeps the old samples of a node that stops answering. A node's field lastAnswer has the time
+// and the newest seq of its last answer, if there was one.
 export function watchCluster(signal) {
   const known = new Map(); // the samples of each node, by time
   const seen = new Map();

@@ -5,9 +5,9 @@ import { field, h, notice, textInput, update } from "./dom.js";
 
 // confirmChange shows the consequences of a change, and makes it if the user agrees.
 //
-// consequences() resolves to a list of sentences, or rejects if the change would be refused. Notices in the list go above
-// the sentences. run() makes the change and resolves to a report. If the change can't be undone, the user must type the text
-// in the field typed.
+// consequences() resolves to a list of sentences, or rejects if the change would be refused. Notices in the list go above the
+// sentences. run() makes the change and resolves to a report. For a change that can't be undone, set the option "typed" to a
+// text that the user must type to confirm.
 export async function confirmChange({ title, action, consequences, run, typed }) {
   const body = h("div.stack", h("p.soft", "Checking…")), trouble = h("div");
   const proof = typed && textInput("proof", "", "");

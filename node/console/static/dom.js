@@ -51,7 +51,7 @@ export function query(parameters = {}) {
   return text && `?${text}`;
 }
 
-// link returns the address of a page of the console. All that a page shows is in its address.
+// link returns the URL of a page of the console. The URL's parameters determine everything that the page shows.
 export const link = (page, parameters) => `#${page}${query(parameters)}`;
 
 export const card = (title, about, ...children) => h("section.card", h("h2", title), about && h("p.about", about), children);
@@ -68,11 +68,11 @@ export const meter = (share) => h("span.meter", { style: { "--share": Math.min(s
 export const textInput = (name, value, placeholder) =>
   h("input", { id: name, name, value, placeholder, autocomplete: "off", autocapitalize: "off", spellcheck: "false" });
 
-// select takes the labels of its options by value.
+// select creates a drop-down list. The argument options maps each value to its label.
 export const select = (attributes, options, chosen) =>
   h("select", attributes, Object.entries(options).map(([value, label]) => h("option", { value, selected: value === chosen }, label)));
 
-// form calls submit with the values of its fields.
+// form creates a form. When the user submits it, the function submit receives the values of the fields.
 export function form(submit, ...children) {
   const onsubmit = (event) => {
     event.preventDefault();
@@ -86,15 +86,16 @@ export const tiles = (...figures) =>
   h("dl.tiles", figures.map(([label, value, remark]) => h("div", h("dt", label), h("dd.figure", value), remark && h("dd.soft", remark))));
 
 // table shows a row for each item. A column has a title, a function cell(item), and optionally a kind: "number" aligns it
-// right, "minor" hides it on a phone, and "actions" is for buttons. Its field head replaces the title in the header, and
-// sorted is its aria-sort. On a phone, each row becomes a block of labelled values, unless the table's kind is "compact".
+// right, "minor" hides it on a phone, and "actions" is for buttons. A column can also have the fields "head", which replaces
+// the title in the header, and "sorted", which sets aria-sort. On a phone, each row becomes a block of labelled values, unless
+// the table's kind is "compact".
 export function table(columns, items, kind = "stacked") {
   const head = (c) => h(`th.${c.kind ?? ""}`, { scope: "col", "aria-sort": c.sorted }, c.head ?? c.title);
   const row = (item) => h("tr", columns.map((c) => h(`td.${c.kind ?? ""}`, { "data-title": c.title }, c.cell(item))));
   return h(`table.${kind}`, h("thead", h("tr", columns.map(head))), h("tbody", items.map(row)));
 }
 
-// crumbs shows the way from the root of the topic tree to a name. target(prefix) returns the attributes of a step's link.
+// crumbs shows breadcrumbs from the root of the topic tree to a name. target(prefix) returns the attributes of a step's link.
 export function crumbs(name, target) {
   const levels = name ? name.split("/") : [];
   const step = (label, depth) => {

@@ -11,7 +11,8 @@ const kinds = {
   tip: ["Recent messages", "Kept in memory, in the tip of the stream"],
 };
 
-// A group shows at most this many ranges and squares per range. Beyond that, each stands for several.
+// A group shows at most mostRanges ranges, each with at most mostSquares squares. If there are more, neighbouring ranges are
+// combined, and one square stands for several files.
 const mostRanges = 12, mostSquares = 128;
 
 export function explanation(parameters, signal) {
@@ -46,7 +47,7 @@ function picture(parts) {
       key("read", "read"), key("asked", "only its index is read"), key("skipped", "skipped")));
 }
 
-// span counts the messages of all topics.
+// span returns the number of messages that the parts cover, including those that the filter doesn't match.
 const span = (parts) => parts.at(-1).last_seq - parts[0].first_seq + 1;
 
 // group draws the parts of one kind. Its width grows with its share of the stream.

@@ -3,21 +3,23 @@
 import { badge, link } from "./dom.js";
 import { ago, bytes, count, duration, plural } from "./format.js";
 
-// members leaves out the nodes that were removed or haven't joined yet, except for the one that answered.
+// members returns the nodes of the cluster. It leaves out a node that was removed or hasn't joined yet, unless that node has
+// reported its status.
 export const members = (cluster) => cluster.nodes.filter((node) => node.member.role !== "none" || node.status);
 
 export const voters = (cluster) => members(cluster).filter((node) => node.member.role === "voter");
 
 export const majority = (voterCount) => Math.floor(voterCount / 2) + 1;
 
-// lag returns how many messages a node lacks. The nodes answer at slightly different times, so the leader decides whether
-// a node lags at all.
+// lag returns how many messages a node lacks. The nodes answer at slightly different times, so their seqs can differ without
+// any real lag. The result is therefore 0 if the leader says that the node has caught up.
 export function lag(cluster, { member, status }) {
   if (member.caught_up || member.leader) return 0;
   return newestSeq(cluster) - status.last_seq;
 }
 
-// lastSeen returns the time and the newest seq of a node's last answer. A new leader doesn't know them, but the page may.
+// lastSeen returns the time and the newest seq of a node's last answer. A new leader doesn't know these values, so lastSeen
+// falls back on the last answer that this page has seen.
 const lastSeen = ({ member, lastAnswer }) => (member.heard_time ? { time: member.heard_time, seq: member.last_seq } : lastAnswer);
 
 // sighting says when a silent node last answered.

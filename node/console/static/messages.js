@@ -28,7 +28,8 @@ function latestValue(topic, signal) {
   return h("section.card", h("div.toolbar", h("h2", "Latest value"), h("button", { onclick: load }, "Reload")), content);
 }
 
-// row returns the entry of a list for an event, or nothing. A message builds its details when it is first opened.
+// row returns the list item for an event, or null if the event isn't shown. The details of a message are built when the user
+// first opens its item.
 function row(event, onopen) {
   if (event.event === "trimmed") return h("li.gap", `Retention has deleted ${event.version > 0 ? "some" : "the"} messages of ${event.filter} up to #${event.last}.`);
   if (event.event !== "message") return null;
@@ -88,7 +89,7 @@ function liveView(filter, signal) {
     show("plain", "Paused");
   }
 
-  // read follows the stream for liveLimit messages. If the view is still behind then, it skips to the tip.
+  // read shows the next liveLimit messages. If they arrive in less than a second, the next call skips to the tip.
   async function read(stop) {
     const second = sleep(1000), began = performance.now();
     for await (const event of subscribe({ filter, ...start, limit: liveLimit }, stop)) {

@@ -41,7 +41,8 @@ function memberTable(cluster, caller) {
 
 const votes = (node) => node.member.desired_role === "voter";
 
-// changes describes the buttons of a node. consequences gets a new overview, and throws if the cluster would refuse.
+// changes describes the buttons of a node. Each function "consequences" receives a fresh overview of the cluster, and throws if
+// the cluster would refuse the change.
 const changes = [
   {
     label: () => "Make leader",
@@ -115,7 +116,7 @@ function ask(change, node) {
 
 const otherVoters = (cluster, id) => voters(cluster).filter((node) => node.member.node_id !== id);
 
-// wrongNode warns if a node runs while others are down, because the user may have meant one of those.
+// wrongNode warns if the chosen node is running while other nodes are down. The user may have meant to choose one of those.
 function wrongNode(cluster, { member, status }) {
   const down = members(cluster).filter((node) => !node.status).map((node) => node.member.node_id);
   if (!status || down.length === 0) return null;
@@ -128,7 +129,8 @@ const departure = (cluster, id) => [
   id === cluster.node_id && "It serves this console. Continue in the console of another node.",
 ];
 
-// tolerance says how many failures a set of voters can survive, if one of them stops. It throws if they have no majority.
+// tolerance says how many more failures the listed voters can survive. The optional argument stopping is the ID of a voter that
+// is about to stop. tolerance throws if the running voters wouldn't be a majority.
 function tolerance(list, stopping) {
   const running = list.filter((node) => node.status && node.member.node_id !== stopping).length, needed = majority(list.length);
   const state = `${running} of ${plural(list.length, "voter")} would run, and the cluster needs ${needed}`;

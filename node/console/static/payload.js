@@ -3,7 +3,7 @@
 import { h, link, soft, update } from "./dom.js";
 import { bytes, count } from "./format.js";
 
-// A view shows at most this many characters or bytes. The download has all.
+// A view shows at most this many characters or bytes. The download contains the whole payload.
 const mostShown = 100_000;
 
 const decode = (text, base64) => (base64 ? Uint8Array.from(atob(base64), (c) => c.charCodeAt(0)) : new TextEncoder().encode(text ?? ""));

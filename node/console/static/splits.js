@@ -14,7 +14,8 @@ const splitNames = {
 
 const times = (ratio) => `${digits(ratio)}×`;
 
-// The four lenses are ways to judge a split. whose names the reader that the figure is about.
+// Each lens is one way to judge a split. "key" is the field that holds the figure. "whose" is the field that names the reader
+// to which the figure applies.
 const lenses = [
   {
     title: "Total waste", key: "sum_waste_bytes", format: bytes,
@@ -42,7 +43,8 @@ export function showSplitsPage(picture) {
 
 export function splitsView(picture) {
   if (picture.topics === 0) return card("No topics", null, empty("There is nothing to lay out yet."));
-  // If three levels give each topic its own store, the adaptive split does the same, and the two maps would show nothing.
+  // If splitting by the first three levels (fixed3) gives each topic its own store, the adaptive split does the same. The two
+  // maps would then be identical, so compare with the split by partition instead.
   const same = picture.algorithms.find((a) => a.name === "fixed3").stores === picture.topics;
   const view = h("div.stack"), state = { path: "", rival: same ? "partition" : "fixed3", readers: "topics" };
   const change = (values) => {
@@ -86,7 +88,7 @@ const amplification = (cell, index) => 1 + cell.waste[index] / (cell.bytes || 1)
 
 const wasteColour = (ratio) => ({ "--heat": Math.min(Math.log10(ratio) / 3, 1).toFixed(2) });
 
-// parts returns the children of a cell, and one more cell for all that they leave out.
+// parts returns the children of a cell, plus one cell for the topics that belong to none of these children.
 function parts({ children = [], topics, bytes: size, waste }) {
   const rest = {
     topics: topics - sum(children, (c) => c.topics),

@@ -5,7 +5,8 @@ import { timestamp } from "./format.js";
 
 const pastStarts = { first: "The beginning", "-5m": "5 minutes ago", "-1h": "An hour ago", "-1d": "A day ago", time: "A time…", seq: "A sequence number…" };
 
-// startForm opens the page again with the chosen filter and from. more has additional choices for from.
+// startForm returns a form that reopens the page with the filter and the start that the user chooses. The option "from" is the
+// current start, and "more" has additional choices for it.
 export function startForm({ page, action, filter, from, more = {} }) {
   const choices = { ...more, ...pastStarts };
   const isTime = /^\d{4}-/.test(from), isSeq = /^\d+$/.test(from), kind = isTime ? "time" : isSeq ? "seq" : from;

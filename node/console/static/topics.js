@@ -7,7 +7,7 @@ import { mapBox, mapSize, treemap } from "./treemap.js";
 
 const mostEntries = 1000; // the limit of /v1/tree
 
-// Each refresh scans all topics. The pause keeps that near 2 % of one processor.
+// Each refresh scans all topics. The pause grows with the time that a scan takes, so that scans use about 2 % of one processor.
 const pause = (took) => Math.min(Math.max(5, 50 * took), 60);
 
 export function topicsPage({ parameters, signal }) {
@@ -58,7 +58,7 @@ function areaChart({ total, entries, entry_count }, prefix) {
     if (entry === others) return h("div.others", h("span.name", `${count(entry_count - entries.length)} more`), size);
     const title = `${entry.name}\n${bytes(entry.bytes)}, ${plural(entry.topics, "topic")}`;
     const style = { "--heat": Math.sqrt(entry.byte_rate / highestRate).toFixed(2) };
-    // The table has the same links, so the keyboard skips these.
+    // The table has the same links, so keyboard navigation skips the links in the treemap.
     return h("a.growth", { href: target(entry), title, style, tabindex: -1 }, h("span.name", shortName(entry, prefix)), size);
   };
   return card("Sizes", "The area is the size, and a stronger blue is faster growth. Click to zoom in.",

@@ -20,8 +20,8 @@ import (
 // keepBytes is the capacity of the largest buffer that is kept for reuse.
 const keepBytes = 4 << 20
 
-// Whenever a file has grown by uncachedBytes, it is dropped from the page cache. The log is rarely read, so its pages would
-// only displace those of data files.
+// Whenever a file has grown by uncachedBytes, the log drops the file's pages from the page cache. The log is rarely read, so
+// its pages would only displace those of data files.
 const uncachedBytes = 256 << 10
 
 // Limits holds the size limits of a log, in bytes.
