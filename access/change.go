@@ -112,7 +112,7 @@ func (p *Policy) rotate(by *Token, r Rotation) (*Policy, error) {
 	case err != nil:
 		return nil, err
 	case !p.descends(&t, by): // otherwise an operator could take over a token that expires later than the operator's
-		return nil, fmt.Errorf("%w: only token %s and its ancestors can rotate it: revoke it instead", ErrDenied, t.Name)
+		return nil, fmt.Errorf("%w: token %s can be rotated only by itself or by one of its ancestors. You can revoke the token instead", ErrDenied, t.Name)
 	case t.Hash == "":
 		return nil, fmt.Errorf("%w: token %s has no secret, because it belongs to a client certificate", ErrInvalid, t.Name)
 	}

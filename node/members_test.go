@@ -213,7 +213,7 @@ func TestMembers(t *testing.T) {
 	}
 	old := w.nodes["n4"]
 	w.add("n4", nil)
-	wants(t, w.ends("n4"), "n4 is a member with another data directory", "chorale members remove n4")
+	wants(t, w.ends("n4"), "n4 is already a member, with a different data directory", "chorale members remove n4")
 	w.nodes["n4"] = old
 	w.start("n4")
 	w.awaitReady("n4")

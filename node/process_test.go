@@ -374,7 +374,7 @@ func TestLostDirectory(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	wants(t, refused.Error(), "this node will not start", "node n3 is a member with another data directory")
+	wants(t, refused.Error(), "this node will not start", "node n3 is already a member, with a different data directory")
 }
 
 // TestGarbage sends garbage to every port, and invalid requests. The node must keep working and return the right

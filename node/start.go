@@ -278,7 +278,7 @@ func (p *process) checkIdentity() error {
 	case hasData && c.BootstrapExpect > 0 && id.Expect != c.BootstrapExpect:
 		return expect("the cluster of the node in %s was bootstrapped with %d", c.Dir, id.Expect)
 	case !hasData && c.BootstrapExpect == 1 && len(c.Join) > 0:
-		return expect("a cluster of one node has no others to join: leave out join to create a new cluster, or bootstrap-expect to join an existing one")
+		return expect("a new cluster of one node has no other nodes to join. To create a new cluster, remove --join. To join an existing cluster, remove --bootstrap-expect")
 	case !hasData && c.BootstrapExpect == 0 && len(c.Join) == 0 && len(p.knownPeers) == 0:
 		return noPurpose
 	}

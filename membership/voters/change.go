@@ -192,7 +192,7 @@ func (r *Voters) explain(err error, id raft.ServerID) error {
 		return &Refusal{ReasonRemoved, (&RemovedError{id}).Error()}
 	case errors.Is(err, members.ErrOtherDirectory):
 		return &Refusal{ReasonOtherDirectory, fmt.Sprintf(
-			"node %s is a member with another data directory. If that is lost, remove the node (chorale members remove %s) and start it with an empty data directory. Otherwise, choose another --id", id, id)}
+			"node %s is already a member, with a different data directory. If that directory is lost, remove the node (chorale members remove %s) and then start it with an empty data directory. To add a new node instead, choose another --id", id, id)}
 	case errors.Is(err, members.ErrOtherRun):
 		return Superseded(id)
 	case errors.Is(err, members.ErrMember):

@@ -93,7 +93,7 @@ type Recovery struct {
 func OpenRecovery(path string) (_ *Recovery, err error) {
 	for _, name := range []string{identityFile, raftDir} {
 		if _, err := os.Stat(filepath.Join(path, name)); errors.Is(err, fs.ErrNotExist) {
-			return nil, fmt.Errorf("%s has no %s: name the data directory of a node that has run", path, name)
+			return nil, fmt.Errorf("%s has no %s: check that this is the data directory of a node, and that the node was started at least once", path, name)
 		} else if err != nil {
 			return nil, fmt.Errorf("data directory: %w", err)
 		}

@@ -103,7 +103,7 @@ func (r *Replica) Subscribe(ctx context.Context, q SubscribeRequest) (*Subscript
 		return nil, fmt.Errorf("%w: it is from cluster %x, but this is cluster %x", ErrOtherCluster, q.Cluster, cluster)
 	}
 	if q.TrimVersion > r.fsm.TrimPoints().PerTopic().Version() { // this node hasn't applied deletions that the reader has seen
-		return nil, fmt.Errorf("%w: this node still has messages that the subscription has skipped as deleted", ErrUnavailable)
+		return nil, fmt.Errorf("%w: this node is behind: it hasn't applied deletions that the subscription has already seen", ErrUnavailable)
 	}
 	if q.AdmitSearch == nil {
 		q.AdmitSearch = func() (func(int64), error) { return func(int64) {}, nil }

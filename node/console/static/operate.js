@@ -88,7 +88,7 @@ const changes = [
         wrongNode(cluster, node),
         !node.status && `${id} is down. ${sighting(node)}`,
         `${id} leaves the cluster for good, and is shut down. It can only return as a new node, with an empty data directory.`,
-        !node.status && votes(node) && "If it may return, demote it instead. Then it doesn't count as a voter, and you can undo that.",
+        !node.status && votes(node) && "If the node might come back, demote it instead. It then no longer counts as a voter, and you can promote it again later.",
         ...departure(cluster, id),
         tolerance(otherVoters(cluster, id)),
         node.status && votes(node) && otherVoters(cluster, id).length < 3 && "To replace it without that risk, add the new node first, and wait until it votes.",

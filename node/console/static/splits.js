@@ -9,7 +9,7 @@ const splitNames = {
   fixed3: ["Three levels", "One store for each prefix such as a/b/c"],
   partition: ["Two levels", "One store for each prefix such as a/b"],
   topic: ["One per topic", "No waste, but the most stores"],
-  lower_bound: ["Lower bound", "No split with as many stores as the adaptive one can waste less"],
+  lower_bound: ["Lower bound", "The least waste that is possible with as many stores as the adaptive split"],
 };
 
 const times = (ratio) => `${digits(ratio)}×`;
@@ -19,11 +19,11 @@ const times = (ratio) => `${digits(ratio)}×`;
 const lenses = [
   {
     title: "Total waste", key: "sum_waste_bytes", format: bytes,
-    meaning: "The waste of all readers together. It is the needless load on the disks.",
+    meaning: "The waste of all readers together. The disks read this much data that no reader wants.",
   },
   {
     title: "Most waste", key: "max_waste_bytes", whose: "max_waste_of", format: bytes,
-    meaning: "The waste of the unluckiest reader. It is the longest needless wait.",
+    meaning: "The largest waste of any single reader. This reader spends the most time on data that it doesn't want.",
   },
   {
     title: "Worst ratio", key: "worst_ratio", whose: "worst_ratio_of", format: times,
