@@ -5,8 +5,8 @@ package bench
 import "github.com/spf13/cobra"
 
 const benchLong = `The commands "publish", "subscribe" and "recover" test a running cluster. The commands "tip"
-and "merge" measure recovery from memory on this machine. The command "model" estimates what a
-cluster can carry.`
+and "merge" measure recovery from memory on this machine. The command "model" estimates how much
+load a cluster can handle.`
 
 // NewCommand returns `chorale bench`.
 func NewCommand() *cobra.Command {

@@ -50,7 +50,7 @@ func newPublishCmd() *cobra.Command {
 	p.AddFlags(cmd)
 	f := cmd.Flags()
 	f.IntVar(&p.Publishers, "publishers", p.Publishers, "number of publishers")
-	f.IntVar(&p.Messages, "messages", 0, "number of messages; 0 means use the --for duration")
+	f.IntVar(&p.Messages, "messages", 0, "number of messages; with 0, --for sets the duration")
 	f.Var(cli.PositiveDuration(&p.For), "for", "how long to publish")
 	f.IntVar(&p.Rate, "rate", 0, "total messages per second; 0 means no limit")
 	f.BoolVar(&p.Sync, "sync", false, "wait for each acknowledgement before the next message")

@@ -22,7 +22,7 @@ func newModelCmd() *cobra.Command {
 	l := scaling.Load{Payload: 256, History: 7 * 24 * time.Hour}
 	cmd := &cobra.Command{
 		Use:     "model",
-		Short:   "Estimate what a cluster can carry",
+		Short:   "Estimate how much load a cluster can handle",
 		Long:    modelLong,
 		Example: "  chorale bench model --rate 50000 --payload 1KiB --history 1d\n  chorale bench model --replicas 6 --fan-out 100",
 		Args:    cobra.NoArgs,

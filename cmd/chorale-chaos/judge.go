@@ -20,7 +20,7 @@ func newJudgeCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "judge RUN",
 		Short:   "Judge a recorded run again",
-		Long:    "Judge the evidence in the directory of a run again, and write its report again.\nThis starts no cluster.",
+		Long:    "Check the invariants again, using the evidence saved in a run's directory, and rewrite the report.\nThis starts no cluster.",
 		Example: "  chorale-chaos judge chaos-runs/latest",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -41,7 +41,7 @@ type summary struct {
 	Seed       uint64         `json:"seed"`
 	Seconds    float64        `json:"seconds"`
 	LongestGap float64        `json:"longest_gap_seconds"`
-	Faults     map[string]int `json:"faults"` // how often each had an effect
+	Faults     map[string]int `json:"faults"` // how often each fault had an effect
 	Invariants []verdict      `json:"invariants"`
 	Report     string         `json:"report"`
 	Command    string         `json:"command"`

@@ -40,7 +40,7 @@ func exitFor(o judge.Outcome) error {
 
 func main() { os.Exit(int(run(os.Args[1:], os.Stdout, os.Stderr))) }
 
-// run executes a command. The first interrupt ends the faults, and the second one kills the process.
+// run executes a command. The first interrupt stops the fault injection, and the second one kills the process.
 func run(args []string, out, errs io.Writer) exitCode {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -80,7 +80,8 @@ publish and subscribe while it kills nodes, cuts the network, simulates power cu
 files. Afterwards it compares what the clients saw with what each node has, gives a verdict for
 each invariant, and writes a report as one HTML page.
 
-It cuts the network only inside private namespaces, unless you give it hooks for your own cluster.
+Network faults stay inside private network namespaces. On your own cluster, the tool injects them
+only through hooks, which are shell commands that you provide.
 
 Exit codes: 0 all invariants hold, 1 one is broken, 2 wrong usage, 3 one couldn't be checked,
 4 the run couldn't be carried out.`
@@ -88,7 +89,7 @@ Exit codes: 0 all invariants hold, 1 one is broken, 2 wrong usage, 3 one couldn'
 const rootExample = `  chorale-chaos list                                     # faults, scenarios and invariants
   chorale-chaos run --binary bin/chorale                 # all faults at random, for two minutes
   chorale-chaos run --faults power,partition --seed 7
-  chorale-chaos shrink chaos-runs/latest                 # which faults does a failure need?`
+  chorale-chaos shrink chaos-runs/latest                 # find the faults that cause a failure`
 
 func newRootCmd() *cobra.Command {
 	root := &cobra.Command{

@@ -23,12 +23,14 @@ import (
 const runLong = `Run traffic and faults against a cluster, judge the result, and write a report.
 
 SCENARIO is a file, or the name of a built-in scenario. Flags override its settings. Without
-a scenario, the seed chooses the faults. Some overlap, and there are quiet periods between them.
-'chorale-chaos list' shows faults and scenarios. 'chorale-chaos help scenarios' shows the format.
+a scenario, the seed chooses the faults. Some faults overlap, and there are also quiet periods
+without faults. 'chorale-chaos list' shows faults and scenarios. 'chorale-chaos help scenarios'
+shows the format.
 
-Each run gets a directory in --out, and 'latest' links to the newest one. It has report.html,
-the scenario with all choices made, and the logs of the nodes. It also has their data, unless
-the run has passed. Ctrl-C ends the faults early, and the run is still judged.`
+Each run gets a directory in --out, and 'latest' links to the newest one. The directory contains
+report.html, the logs of the nodes, and the scenario with all random choices filled in. It also
+contains the nodes' data, unless the run has passed. Ctrl-C stops the faults early, but the
+invariants are still checked.`
 
 const runExample = `  chorale-chaos run --faults kill,partition --duration 30s
   chorale-chaos run blackout --binary ./chorale --count 10
@@ -54,8 +56,8 @@ func newRunCmd() *cobra.Command {
 	f.Uint64Var(&c.flags.Seed, "seed", 0, "`number` that decides all random choices (default: random)")
 	f.IntVar(&c.flags.Nodes, "nodes", c.flags.Nodes, "`number` of nodes")
 	f.IntVar(&c.flags.Rate, "rate", c.flags.Rate, "`messages` per second")
-	f.IntVar(&c.count, "count", 1, "`number` of runs with consecutive seeds, until one fails")
-	f.BoolVar(&c.dryRun, "dry-run", false, "only print the scenario with all choices made")
+	f.IntVar(&c.count, "count", 1, "`number` of runs with consecutive seeds; stops if one fails")
+	f.BoolVar(&c.dryRun, "dry-run", false, "only print the scenario, with random choices filled in")
 	c.addFlags(cmd)
 	return cmd
 }

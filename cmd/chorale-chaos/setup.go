@@ -23,8 +23,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// setup holds the flags that say where scenarios run. They never come from the environment or a context of chorale, so that
-// nobody breaks a cluster by accident.
+// setup holds the flags that say where scenarios run. Unlike chorale's flags, they are never read from the environment or a
+// saved context, so the tool can't break a cluster by accident.
 type setup struct {
 	chaos.Options
 	attach     []string
@@ -33,7 +33,7 @@ type setup struct {
 	json       bool
 }
 
-// repeated lists the flags that a report needs for the command that repeats its run.
+// Each report shows a command that repeats its run. The variable repeated lists the flags that are copied into that command.
 var repeated = []string{"binary", "other", "attach", "hooks", "tls-ca", "tls-cert", "tls-key", "settle"}
 
 func (s *setup) addFlags(cmd *cobra.Command) {

@@ -21,11 +21,12 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const shrinkLong = `Find out which faults a failure needs.
+const shrinkLong = `Find out which faults are needed to reproduce a failure.
 
-RUN is the directory of a run that has failed. The command runs its scenario again and again
-with fewer faults, and keeps each change after which the first broken invariant still breaks.
-It prints the smallest scenario, and keeps the runs that failed. Ctrl-C ends the search early.
+RUN is the directory of a run that has failed. The command takes the first invariant that broke in
+that run, and repeats the scenario with fewer and fewer faults. If the invariant still breaks
+without a fault, that fault stays out. The command prints the smallest scenario that still fails,
+and keeps the directories of the failed runs. Ctrl-C ends the search early.
 
 Use the same --binary as in the run. If the failure is rare, raise --tries.`
 
@@ -45,7 +46,7 @@ type shrunk struct {
 	Command   string `json:"command"`
 }
 
-// WriteTable prints a scenario file with the rest as comments.
+// WriteTable prints the scenario as a scenario file, and the other results as comments in that file.
 func (s shrunk) WriteTable(w io.Writer) error {
 	_, err := fmt.Fprintf(w, "# %d of %s break the invariant %s. The search took %s.\n# Report: %s\n# Repeat: %s\n%s",
 		s.After, cli.Plural(s.Before, "fault"), s.Invariant, cli.Plural(s.Runs, "run"), s.Report, s.Command, s.Scenario)
@@ -100,7 +101,7 @@ func (c *shrinkCmd) runE(cmd *cobra.Command, args []string) error {
 	return cmp.Or(err, cli.Report(cmd.OutOrStdout(), out, c.json)) // after an error, print the smallest scenario so far
 }
 
-// fails tries to break the invariant with a scenario, and notes the run in out if that succeeds.
+// fails runs a scenario up to c.tries times, and reports whether it broke the invariant. If so, it records the failed run in out.
 func (c *shrinkCmd) fails(cmd *cobra.Command, s scenario.Scenario, out *shrunk) (bool, error) {
 	var names []string
 	for _, e := range s.Events {

@@ -32,9 +32,10 @@ already in DIR are read and checked. Files that the new backup doesn't need are 
 end. If the command fails, the earlier backup is still there, and the next run continues where
 this one stopped.
 
-With --leave-in URL, the backup leaves out the files that the cluster's object store has. It then
-depends on that store. When the cluster deletes a file, the store keeps its copy for 7 more days
-(see --keep-old-objects in "chorale serve"). So after 7 days, such a backup may be incomplete.
+With --leave-in URL, the backup doesn't copy files that are already in the cluster's object store.
+You then need that store to restore the backup. When the cluster deletes a file, the store keeps
+its copy for 7 more days (see --keep-old-objects in "chorale serve"). So after 7 days, such a
+backup may be incomplete.
 
 To use a backup, see chorale restore.`
 
@@ -48,8 +49,8 @@ first node. Sequence numbers, times, topics, producers, retention policies, toke
 the same. The cluster gets a new id, so that nodes and subscribers of the old cluster notice
 the change.
 
-Then start that node with the same --id and --data, without --bootstrap-expect. Start the
-other nodes with --join and an empty data directory.
+After the restore, start the first node with the same --id and --data as in this command, and
+without --bootstrap-expect. Start the other nodes with --join and an empty data directory.
 
 If the backup was taken with --leave-in, start all nodes with --object-store. They read the old
 files from the store. The leader copies these files to the new cluster's directory in that store.

@@ -18,7 +18,8 @@ const certLong = `Create a small certificate authority (CA), and certificates fo
 commands only write files. They don't contact a cluster.
 
 Each node needs ca.crt, gossip.key, and its own certificate and key. Clients need ca.crt.
-Don't give ca.key to nodes or clients: it can sign a certificate that has all rights.
+Don't give ca.key to nodes or clients: anyone with that key can create a certificate that has all
+rights.
 
 Nodes load changed files within seconds, without a restart. docs/tls.md explains how to use
 your own CA, change the CA, and move a running cluster to TLS.`
@@ -28,7 +29,8 @@ const certExample = `  chorale cert ca
   chorale cert client billing`
 
 const certNodeLong = `Create NAME.crt and NAME.key for a node. The certificate is valid for localhost, 127.0.0.1
-and ::1. Use --host to add the node's --advertise address and any others that clients use.
+and ::1. Use --host to add the node's --advertise address and any other names or addresses that
+clients use.
 
 A node's certificate has all rights in the cluster. To renew it, repeat the command with
 --overwrite and copy both files to the node. The new certificate is valid for the same hosts,

@@ -23,9 +23,10 @@ A command chooses its cluster from the first of these that is set:
   3. context or addr in the --config file
   4. the current context (see chorale context use)
 
-If that setting is an address, the command uses no context, so saved credentials never go to
-another cluster. If it is a context, the command ignores connection settings further down the list.
-To reach one node with the credentials of a context, use both --context and --addr.
+If that setting is an address, the command uses no context, so saved credentials are never sent to
+another cluster. If the setting is a context, the command ignores connection settings from places
+further down the list. To reach one node with the credentials of a context, use both --context and
+--addr.
 
 A context is a file in the format of --config. Only you can read it. "chorale context show"
 prints its path. The commands "serve" and "dev" never use contexts.`
@@ -33,8 +34,9 @@ prints its path. The commands "serve" and "dev" never use contexts.`
 const addContextLong = `Save connection flags under a name. The command doesn't contact the cluster, and doesn't change
 the current context.
 
-It also saves connection settings from the environment and the --config file. Use that to keep
-secrets out of your shell's history. For a file, it saves the absolute path, not the contents.`
+The command also saves connection settings from the environment and the --config file. Pass
+secrets in one of these ways to keep them out of your shell's history. If a flag names a file,
+such as --tls-key, the command saves the file's absolute path, not its contents.`
 
 type contextCmd struct {
 	cli.Contexts

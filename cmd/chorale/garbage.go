@@ -11,9 +11,9 @@ import (
 // minGarbage is the smallest growth in bytes that triggers a collection of a large heap.
 const minGarbage = 32 << 20
 
-// gcPercent returns the GOGC value for a heap. By default, Go lets the heap grow to twice the live data, because it assumes that
-// a collection takes time in proportion to that size. But the collector only scans memory with pointers, and most of a node's
-// heap has none: messages, and the table of topics.
+// gcPercent returns the GOGC value for a heap. By default, Go lets the heap grow to twice the live data, because it assumes
+// that the cost of a collection is proportional to the live data. But the collector scans only memory that contains pointers.
+// Most of a node's heap consists of messages and the table of topics, which contain no pointers.
 func gcPercent(live, scanned uint64) int {
 	return int(min(100*max(minGarbage, 2*scanned, live/8)/max(live, 1), 100))
 }
@@ -25,15 +25,15 @@ func limitGarbage() {
 	}
 }
 
-// releaseEvery is how long a part of the heap must have been unnecessary before the node returns it to the operating system.
+// releaseEvery is how long heap memory must stay unneeded before the node returns it to the operating system.
 const releaseEvery = 5 * time.Second
 
-// gcTuner applies gcPercent, and releases memory after the heap has shrunk. Go does that too, but slowly: it can take a
-// minute for 1 GB.
+// gcTuner applies gcPercent, and releases memory after the heap has shrunk. The Go runtime also releases memory, but slowly: it
+// can take a minute for 1 GB.
 type gcTuner struct {
 	percent int
 	since   time.Time
-	needed  uint64 // the highest heap goal since then
+	needed  uint64 // the highest heap goal since t.since
 }
 
 func (t *gcTuner) adjust() {

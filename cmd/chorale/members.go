@@ -240,7 +240,7 @@ func (m *membersCmd) transfer(cmd *cobra.Command, c *client.Client, args []strin
 	if err != nil {
 		return maybeDone(err)
 	}
-	// The node was told to stand for election. Wait until it leads, so that the next command sees the new leader.
+	// The node was told to start an election. Wait until it leads, so that the next command sees the new leader.
 	err = poll(cmd.Context(), leadTimeout, func(ctx context.Context) bool {
 		list, err := listMembers(ctx, c)
 		return err == nil && list.LeaderId == leader

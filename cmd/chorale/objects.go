@@ -25,7 +25,7 @@ import (
 const objectsLong = `Compare the object store with the cluster's list of files. The command lists three things:
 
   lost     objects that the cluster needs, but the store doesn't have
-  orphan   objects of this cluster that it will never use, such as interrupted uploads
+  orphan   objects that this cluster wrote but will never use, such as interrupted uploads
   foreign  directories and objects that don't belong to this cluster
 
 --delete-orphans shows the orphans, asks for confirmation, and deletes them. This is safe at any
@@ -69,7 +69,8 @@ func (o *objectsCmd) run(cmd *cobra.Command, c *client.Client, _ []string) error
 	return err
 }
 
-// deleteOrphans shows the known orphans, and asks before it deletes all orphans.
+// deleteOrphans shows the orphans that were found, and asks for confirmation. The cluster then deletes all orphans, including
+// any that have appeared in the meantime.
 func deleteOrphans(cmd *cobra.Command, c *client.Client, known []*api.StoredObject) (*api.CheckObjectsResponse, error) {
 	for _, x := range known {
 		fmt.Fprintf(cmd.ErrOrStderr(), "%s, %s\n", x.Key, cli.Bytes(x.Bytes))

@@ -76,7 +76,7 @@ func newPublishCmd() *cobra.Command {
 	p.AddFlags(cmd)
 	f.StringVar(&p.topic, "topic", "", "publish the lines of stdin to this `topic`")
 	f.StringArrayVar(&p.header, "header", nil, "add the header `key=value` to each message; can be repeated")
-	f.Uint64Var(&p.expect, "expect", 0, "store the message only if this `seq` is the last of its topic")
+	f.Uint64Var(&p.expect, "expect", 0, "store the message only if its topic ends at this `seq`")
 	f.BoolVar(&p.atomic, "atomic", false, "store all messages together or none")
 	f.BoolVarP(&p.quiet, "quiet", "q", false, "don't print sequence numbers")
 	f.BoolVar(&p.json, "json", false, "print a JSON object per message")

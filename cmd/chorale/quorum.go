@@ -18,11 +18,11 @@ const recoverQuorumLong = `Continue with one node when a majority of the voters 
 only voter of a new cluster. If a majority can still come back, restart those nodes instead, and
 nothing is lost.
 
-First stop all surviving nodes. Compare their data directories with --inspect, which changes no
-data and prints the best directory first. If the directories are on different machines,
-inspect each one and compare the "last entry" lines. Choose the node with the highest term. If
-the terms are equal, choose the highest index. If the chosen node lacks files, copy them from
-the segments directory of another survivor.
+First stop all surviving nodes. Then compare their data directories with --inspect. It changes no
+data, and the first directory that it prints is the best choice. If the directories are on
+different machines, inspect each one and compare the "last entry" lines. Choose the node with the
+highest term. If the terms are equal, choose the highest index. If the chosen node lacks files,
+copy them from the segments directory of another survivor.
 
 Messages that the chosen node doesn't have are lost. The cluster gets a new id, so subscribers
 can't resume from old positions.

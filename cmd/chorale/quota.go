@@ -15,9 +15,9 @@ import (
 
 const quotaLong = `Limit what a token or a subtree can use, so that one team can't slow down the others.
 
-The quota of a token also covers all tokens that it has created. The quota of a subtree covers
-all messages published there, and subscriptions whose filters all lie inside it. If several
-quotas apply, a client must stay within all of them.
+The quota of a token also covers all tokens that were created with that token. The quota of a
+subtree covers all messages published there, and subscriptions whose filters all lie inside it. If
+several quotas apply, a client must stay within all of them.
 
 Clients that exceed a rate are slowed down. Each node counts separately, so clients that use
 three nodes can reach three times the limit. Only --max-topics applies to the whole cluster.
@@ -25,7 +25,7 @@ three nodes can reach three times the limit. Only --max-topics applies to the wh
 You can set the quota of a token that you have created. To set the quota of a subtree, you need
 the admin right for a larger subtree that contains it.`
 
-const perNode = "Rates and subscriptions are limited per node, topics per cluster."
+const perNode = "Limits on rates and subscriptions apply to each node. --max-topics applies to the whole cluster."
 
 type quotaCmd struct {
 	adminCmd

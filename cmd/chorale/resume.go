@@ -28,7 +28,7 @@ type resumeFile struct {
 	saved string // the position in the file, if any
 }
 
-// lock keeps other commands from using the file. The lock is a separate file, because save replaces this one.
+// lock keeps other commands from using the file. It locks a separate file, because save replaces the position file.
 func (r *resumeFile) lock() (unlock func() error, err error) {
 	if info, err := os.Lstat(r.path); err == nil && !info.Mode().IsRegular() {
 		return nil, cli.Usagef("--resume %s: want a regular file, or a new name", r.path)

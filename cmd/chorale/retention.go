@@ -35,12 +35,13 @@ A policy for ** deletes whole files, oldest first. It never keeps less than you 
 for, but it can keep more: a file stays until all of its messages have expired. The
 newest file always stays.
 
-A policy for a subtree or topic deletes individual messages. Deletion can be late by up to
-1/32 of --age: one day for --age 32d. Subscribers don't get deleted messages, but the disk
-space is only freed when files are merged.
+A policy for a subtree or topic deletes individual messages. It can delete them up to 1/32 of
+--age late, for example one day late with --age 32d. Subscribers don't get deleted messages, but
+the disk space is only freed when files are merged.
 
 Use --keep-last for topics that hold a state, such as a price. Each topic then keeps only its newest
-messages. An older message stays for a few more seconds, so live subscribers still get it.
+messages. When a newer message replaces an older one, the older one stays for a few more seconds,
+so that live subscribers still get it.
 
 A message ages only while the cluster runs. Changing the system clock doesn't change a message's
 age. After a day of downtime, messages expire a day later.

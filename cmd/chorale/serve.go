@@ -32,8 +32,10 @@ case all of those addresses change. "chorale members" shows and changes the node
 
 With --object-store, the leader copies old data files to a bucket or a shared directory. Give all
 nodes the same URL. With --local-history, a node then deletes its own copies of the older files,
-and reads them from the store. Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY for a bucket, and
-add ?endpoint=https://HOST to the URL for a service other than Amazon's or Google's.
+and reads them from the store. To use a bucket, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+If the bucket isn't hosted by Amazon or Google, add ?endpoint=https://HOST to the URL.
+
+--max-recoveries protects publishers, so it only applies while messages are being published.
 
 SIGTERM or Ctrl-C stops the node gracefully. A second signal kills it. SIGHUP reloads the log
 level from the --config file.
@@ -108,7 +110,7 @@ func newServeCmd() *cobra.Command {
 	addTLSFlags(cmd, &c)
 	openStore = addStoreFlags(cmd, &c)
 	f.Var((*cli.Size)(&c.SegmentBytes), "segment-size", "size of data files, for a new cluster only")
-	f.Var((*cli.Size)(&c.SnapshotBytes), "snapshot-size", "take a snapshot after this much log")
+	f.Var((*cli.Size)(&c.SnapshotBytes), "snapshot-size", "take a snapshot after this much Raft log")
 	f.Var(&payload, "payload-limit", "largest payload, for a new cluster only")
 	f.Var((*cli.Size)(&c.DiskReserve), "disk-reserve", "free space to keep; 0 means 10 % of the disk, up to 1 GiB")
 	f.BoolVar(&c.Compact, "compact", c.Compact, "schedule compaction if this node leads")
@@ -121,7 +123,7 @@ func newServeCmd() *cobra.Command {
 	f.Var(cli.DurationOrZero(&c.RemoveDead), "remove-dead-after", "permanently remove a node that is down this long; 0 is never")
 	f.Var(cli.PositiveDuration(&c.ElectionTimeout), "election-timeout", "replace a leader that is silent this long")
 	f.Var(cli.PositiveDuration(&c.ShutdownTimeout), "shutdown-timeout", "stop within this time, even if something hangs")
-	f.BoolVar(&c.AllowAnonymous, "allow-anonymous", false, "with TLS, give clients without a token all rights")
+	f.BoolVar(&c.AllowAnonymous, "allow-anonymous", false, "with TLS, give all rights to clients that have no token")
 	f.StringVar(&c.OTLPEndpoint, "otlp-endpoint", "", "send traces to the OTLP/HTTP receiver at this `URL`")
 	f.BoolVar(&c.Pprof, "pprof", false, "serve /debug/pprof on the HTTP address")
 	addNodeFlags(cmd, &c.TipBytes, &c.LogLevel, &c.LogJSON)
@@ -208,8 +210,8 @@ Raft, and the network on loopback.
 
 The first node has its API at port 7070, the second at 7080, and so on. HTTP, Raft and
 gossip use the next three ports. Ctrl-C stops all nodes. Run the command again with the
-same --dir to continue. You can then raise --nodes to add nodes, or lower it as long as
-a majority still runs.`
+same --dir to continue. You can then raise --nodes to add nodes. You can also lower --nodes, as
+long as a majority of the cluster's nodes still runs.`
 
 func newDevCmd() *cobra.Command {
 	d := node.Dev{TipBytes: 64 << 20, Version: versionString()}
@@ -251,7 +253,7 @@ func printDev(out io.Writer, list []node.Addresses) {
 		apis = append(apis, a.API)
 	}
 	fmt.Fprintf(out, "\nThe cluster is ready. Its console is at http://%s/. In another terminal:\n\n", list[0].HTTP)
-	// With a context, the commands below would go to another cluster.
+	// If the user has a current context, the commands printed below would go to that context's cluster.
 	if current, _ := cli.CurrentContext(); apis[0] != cli.DefaultAddr || current != cli.NoContext || os.Getenv(cli.EnvName("context")) != "" {
 		fmt.Fprintf(out, "  export %s=%s\n", cli.EnvName("addr"), strings.Join(apis, ","))
 	}

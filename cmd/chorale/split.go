@@ -27,8 +27,8 @@ a running cluster.
   partition    one store per topic partition
   topic        one store per topic
   adaptive     what Chorale does: a large topic gets its own store, and small related topics share
-               one. --stores limits the number of stores. By default, it allows as many stores
-               as fixed3 creates.
+               one. --stores limits the number of stores. By default, the limit is the number
+               of stores that fixed3 creates.
   lower_bound  the best result that any split could reach within --stores
 
 Reading one topic or subtree also reads the other topics in its stores. That extra data is waste.`

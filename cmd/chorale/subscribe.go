@@ -36,10 +36,11 @@ const subscribeLong = `Print the messages that match the filters, in order, and 
 --last N starts with the newest N matching messages instead, like tail.
 
 --resume FILE continues where the last run stopped, so --from and --last only apply to the first
-run. The command saves its position in FILE every second and at exit, always after it has written
-the messages. After a crash or a broken pipe, the next run may repeat messages. A message counts as
-delivered once it is written to a pipe, even if nothing reads it. So use --limit instead of
-"| head". Only one process can use FILE at a time: the command locks FILE.lock.
+run. The command saves its position in FILE every second and at exit. It always writes the
+messages first and saves the position afterwards. After a crash or a broken pipe, the next run may
+repeat messages. A message counts as delivered once it is written to a pipe, even if nothing reads
+it. So use --limit instead of "| head". Only one process can use FILE at a time: the command locks
+FILE.lock.
 
 While no node can serve the subscription, the command waits and says why on stderr. It also
 prints a warning if messages that you asked for have expired (see chorale retention).

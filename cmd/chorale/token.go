@@ -26,9 +26,9 @@ const tokenLong = `Create and revoke tokens. A token gives rights to topics or s
 The admin right for ** also allows operating the cluster: members, settings and backups.
 
 A cluster with TLS refuses clients that have neither a token nor a client certificate. Create the
-first token with the certificate of a node, which has all rights. Pass a token to commands in
-CHORALE_TOKEN, or save it with "chorale context add". Over HTTP, send the header
-"Authorization: Bearer SECRET".
+first token with the certificate of a node, which has all rights. To use a token with chorale
+commands, set CHORALE_TOKEN to its secret, or save the secret with "chorale context add". Over
+HTTP, send the header "Authorization: Bearer SECRET".
 
 Every change is recorded in the audit log. To read it, run "chorale subscribe _audit".`
 
@@ -40,8 +40,9 @@ const tokenExample = `  chorale token create ops --admin '**' --tls-ca chorale-c
 const createTokenLong = `Create a token and print its secret. The cluster stores only a hash, so it can't show the
 secret again. A token without rights can still read the status and the metrics.
 
-You can only grant filters that your own token administers. The new token is a child of yours:
-it shares your quota, and it stops working when your token expires or is revoked.`
+You can grant rights only for filters on which your own token has the admin right. The new token
+is a child of yours: it shares your quota, and it stops working when your token expires or is
+revoked.`
 
 type tokenCmd struct {
 	adminCmd
@@ -113,7 +114,7 @@ func family(ctx context.Context, c *client.Client, name string) (names []string,
 	return names, err
 }
 
-// changeToken makes a call that must not be repeated.
+// changeToken makes an API call that isn't safe to retry.
 func changeToken[Q, R any](ctx context.Context, c *client.Client, method func(api.AccessClient, context.Context, *Q, ...grpc.CallOption) (*R, error), q *Q) (r *R, err error) {
 	err = c.Access(ctx, func(ctx context.Context, a api.AccessClient) error {
 		r, err = method(a, ctx, q)

@@ -69,7 +69,7 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 			if errors.Is(nodes[i].Err, client.ErrDenied) {
 				return nodes[i].Err
 			}
-			if deep { // a later, shallow try must not hide a failure
+			if deep { // keep the error, so that a later try without --deep doesn't hide it
 				members[i].Err = nodes[i].Err
 			}
 		}

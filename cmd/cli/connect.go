@@ -48,7 +48,7 @@ func (n *Connection) Dial() (*client.Client, error) {
 	return n.dial(n.Addrs, client.Options{})
 }
 
-// connectTimeout is how long Connect collects answers from the nodes. If it gets none, it retries with a longer timeout.
+// connectTimeout is how long Connect collects answers from the nodes. If no node answers, Connect retries with a longer timeout.
 const connectTimeout = time.Second
 
 // Connect returns a client after it has checked that a node answers and that all nodes belong to one cluster.
@@ -96,7 +96,7 @@ func Call[Q, R any](ctx context.Context, c *client.Client, method func(api.Clust
 	return r, err
 }
 
-// Unreachable returns the most useful error of nodes that have all failed, with advice.
+// Unreachable is called after all nodes have failed to answer. It picks the most useful of their errors and adds advice.
 func (n *Connection) Unreachable(nodes []NodeStatus) error {
 	err := nodes[0].Err
 	for _, kind := range []error{client.ErrDenied, client.ErrNotReady, client.ErrTLS} {

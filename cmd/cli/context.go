@@ -205,7 +205,8 @@ func addContextFlag(cmd *cobra.Command) {
 }
 
 // chooseContext returns the context for a command, and the sources that can override its settings. The first
-// source that names a context or an address decides. So one cluster never gets the credentials saved for another.
+// source that names a context or an address decides. This way, credentials that were saved for one cluster are never sent to
+// another.
 func chooseContext(cmd *cobra.Command, all sources) (name string, above sources, err error) {
 	switch f := cmd.Flags(); {
 	case f.Changed("context"):
