@@ -17,7 +17,7 @@ import (
 
 const retryEvery = 100 * time.Millisecond
 
-// Eventually repeats try until it succeeds. If ctx ends first, the error wraps that of ctx, and says why try failed.
+// Eventually repeats try until it succeeds. If ctx ends first, the returned error wraps ctx.Err() and says why try failed.
 func Eventually(ctx context.Context, try func() error) error {
 	var last error
 	if wait.Retry(ctx, retryEvery, func() error {
@@ -38,7 +38,8 @@ func (t timeout) Error() string { return "gave up waiting: " + t.last.Error() }
 
 func (t timeout) Unwrap() error { return t.cause }
 
-// Files returns the files in a node's manifest and their state. If deep is set, the node reads them. The client must use one node.
+// Files returns the files in a node's manifest and their state. If deep is set, the node reads the files to check them. The
+// client must be connected to that node only.
 func Files(ctx context.Context, c *client.Client, deep bool) (out []*api.FileCheck, err error) {
 	q := &api.VerifyFilesRequest{Deep: deep}
 	for more := true; more && err == nil; {
@@ -65,9 +66,10 @@ func listMembers(ctx context.Context, c *client.Client) (list *api.ListMembersRe
 	return list, err
 }
 
-// LocalMembers returns the members that a node itself knows, sorted, as "NAME ROLE DESIRED-ROLE". The client must use one node.
+// LocalMembers returns the members that a node itself knows, sorted, as "NAME ROLE DESIRED-ROLE". The client must be connected
+// to that node only.
 func LocalMembers(ctx context.Context, c *client.Client) (members []string, err error) {
-	// A node answers a forwarded call without asking the leader.
+	// Mark the call as forwarded, so that the node answers it without asking the leader.
 	list, err := listMembers(metadata.AppendToOutgoingContext(ctx, api.ForwardedKey, "1"), c)
 	for _, m := range list.GetMembers() {
 		if m.Role != api.Member_NONE || m.DesiredRole != api.Member_NONE {
@@ -78,8 +80,9 @@ func LocalMembers(ctx context.Context, c *client.Client) (members []string, err 
 	return members, err
 }
 
-// Change changes a member. Like an operator, it tries again while the cluster can't make the change. After an uncertain result, a
-// refusal can mean that the change has succeeded, so Change then checks whether the member should have the role.
+// Change makes a membership change. Like an operator, it tries again while the cluster can't make the change. If the outcome of
+// an attempt is unknown, a retry may be refused because that attempt has succeeded. In that case, Change succeeds if the
+// member's desired role is already the given role.
 func Change(ctx context.Context, c *client.Client, node string, change api.ChangeMemberRequest_Change, role api.Member_Role) error {
 	uncertain := false
 	return Eventually(ctx, func() error {
@@ -96,7 +99,7 @@ func Change(ctx context.Context, c *client.Client, node string, change api.Chang
 	})
 }
 
-// AwaitRole waits until the leader says that a node has a role, and should have it.
+// AwaitRole waits until the leader says that both the current role and the desired role of a node are the given role.
 func AwaitRole(ctx context.Context, c *client.Client, node string, role api.Member_Role) error {
 	return Eventually(ctx, func() error {
 		m, err := member(ctx, c, node)

@@ -68,8 +68,8 @@ func between(rng *rand.Rand, low, high time.Duration) time.Duration {
 
 func pick[T any](rng *rand.Rand, list []T) T { return list[rng.IntN(len(list))] }
 
-// draw fills a duration with rounds of one to three overlapping faults, and quiet periods between them. The faults take turns
-// to begin a round.
+// draw fills a duration with rounds of one to three overlapping faults, and quiet periods between them. Each fault in the list
+// begins one round before any fault begins a second one.
 func draw(list []*faults.Fault, duration time.Duration, rng *rand.Rand) (out []scenario.Event) {
 	var order []int
 	for at := 2 * time.Second; len(list) > 0 && at < duration; at += between(rng, time.Second, 3*time.Second) {
@@ -93,7 +93,7 @@ func draw(list []*faults.Fault, duration time.Duration, rng *rand.Rand) (out []s
 	return out
 }
 
-// complete checks an event, and draws its missing target, duration and options.
+// complete checks an event, and chooses its target, duration and options at random if they are missing.
 func complete(e scenario.Event, nodes int, c testbed.Config, rng *rand.Rand) (scenario.Event, error) {
 	f, err := available(e.Fault, c)
 	switch {

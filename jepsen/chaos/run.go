@@ -1,7 +1,7 @@
 //go:build linux
 
-// Package chaos runs a scenario: it starts a cluster and traffic, injects the faults, waits for the cluster to recover, and has
-// the result judged.
+// Package chaos runs a scenario: it starts a cluster and traffic, injects the faults, waits for the cluster to recover, and
+// passes the evidence to package judge.
 package chaos
 
 import (
@@ -53,7 +53,7 @@ type run struct {
 
 	mu      sync.Mutex
 	out     *report.Run
-	trouble error // of the tool or the machine, not of the cluster
+	trouble error // a failure of the tool or the machine, not of the cluster
 }
 
 // Run runs a scenario that Plan has returned, with data directories and logs in dir. If ctx ends, Run undoes the faults and still
@@ -102,7 +102,7 @@ func (r *run) progress(format string, args ...any) {
 	r.Progress(r.rec.Now(), fmt.Sprintf(format, args...))
 }
 
-// describe notes where the run takes place.
+// describe records the environment of the run, for the report.
 func (r *run) describe(ctx context.Context) {
 	status, _ := r.cluster.Client.Status(ctx, "")
 	kernel, _ := os.ReadFile("/proc/sys/kernel/osrelease")
@@ -118,7 +118,8 @@ func (r *run) describe(ctx context.Context) {
 	r.out.Environment = where
 }
 
-// await gives the cluster time to do something, and records it if that isn't enough. It returns whether f succeeded.
+// await calls f, which waits for the cluster to do something, with a timeout of r.Settle plus extra. If f times out, await
+// records a stall. It returns whether f succeeded.
 func (r *run) await(ctx context.Context, extra time.Duration, what string, f func(context.Context) error) bool {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), r.Settle+extra)
 	defer cancel()
@@ -140,7 +141,7 @@ func (r *run) await(ctx context.Context, extra time.Duration, what string, f fun
 	return false
 }
 
-// overload returns a remark if the machine is so busy that this may explain a timeout.
+// overload returns a remark if the load on the machine is high enough to explain a timeout.
 func overload() string {
 	var load float64
 	b, _ := os.ReadFile("/proc/loadavg")

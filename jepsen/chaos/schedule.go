@@ -19,7 +19,8 @@ import (
 	"chorale/jepsen/scenario"
 )
 
-// schedule injects the events at their times, and returns when all have ended. An event that runs alone delays the later ones.
+// schedule injects the events at their times, and returns when all have ended. If an event must run alone (see Fault.Alone),
+// later events wait until it has ended.
 func (r *run) schedule(ctx context.Context) {
 	var active sync.WaitGroup
 	defer active.Wait()
@@ -43,9 +44,9 @@ func (r *run) schedule(ctx context.Context) {
 	wait.Sleep(ctx, time.Until(start.Add(r.scenario.Duration)))
 }
 
-// inject injects one event, and returns when it has ended. If stop ends, the event ends early.
+// inject injects one event, and returns when it has ended. If the context "stop" is canceled, the event ends early.
 func (r *run) inject(stop context.Context, f *faults.Fault, e scenario.Event) {
-	// The choices depend only on the event itself, so they stay the same when Shrink removes others.
+	// The random choices depend only on the seed and this event, so they stay the same when Shrink removes other events.
 	rng := rand.New(rand.NewPCG(r.scenario.Seed, uint64(crc32.ChecksumIEEE([]byte(e.String())))))
 	nodes, err := victims(stop, r.cluster, e.Target, rng)
 	done := &report.Event{Fault: e.Fault, Line: e.Describe(e.Target), Victims: namesOf(nodes), Began: r.rec.Now()}

@@ -14,7 +14,7 @@ import (
 	"chorale/jepsen/testbed"
 )
 
-// leaderWait is how long an event waits for a leader. After that, a random node stands in for it.
+// leaderWait is how long an event waits for a leader. After that, the event uses a random node instead of the leader.
 const leaderWait = 2 * time.Second
 
 var roles = []string{"leader", "follower", "one", "minority", "majority", "all"}
@@ -38,7 +38,7 @@ func namesOf(nodes []*testbed.Node) (out []string) {
 	return out
 }
 
-// victims returns the nodes that a target means now.
+// victims returns the nodes that a target such as "leader" currently refers to.
 func victims(ctx context.Context, c *testbed.Cluster, target string, rng *rand.Rand) ([]*testbed.Node, error) {
 	nodes := slices.Clone(c.Nodes)
 	rng.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })

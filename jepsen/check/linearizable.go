@@ -15,7 +15,7 @@ import (
 // op.after.
 type registerOp struct {
 	before, after uint64
-	blind         bool // a publish without a condition accepts any lower seq
+	blind         bool // an unconditional publish: the last seq may be anything below op.after
 }
 
 var register = porcupine.Model{

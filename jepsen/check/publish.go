@@ -212,7 +212,7 @@ func (p *Placed) refusal(f *findings, a history.Attempt, w window) {
 		return
 	}
 	next, seqs := uint64(math.MaxUint64), p.topics[m.Topic]
-	since := a.Seq // the seq at which a.Seq became the topic's last seq
+	since := a.Seq // from this position in the stream on, the topic's last seq was a.Seq
 	for _, seq := range seqs {
 		if at := p.forgotten[seq]; a.Seq == 0 && at < w.before {
 			since = max(since, at)

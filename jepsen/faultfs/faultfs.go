@@ -1,8 +1,9 @@
-// Package faultfs is a FUSE file system that can lose power, fail, fill up and hang under a real process.
+// Package faultfs is a FUSE file system that can lose power, fail, fill up and hang while a real process uses it.
 //
 // Mount reads a directory into memory and serves it at the same path. PowerOff unmounts it, and writes back what has survived. Like
-// disk.Mem, it promises no more than POSIX: a file's contents are durable after its fsync, and a name after the fsync of its
-// directory. Unlike disk.Mem, it can overwrite parts of files and rename directories, which bbolt and Raft's snapshots need.
+// disk.Mem, it promises no more than POSIX: a file's contents are durable after an fsync of the file. Its name is durable after
+// an fsync of its directory. Unlike disk.Mem, it can overwrite parts of files and rename directories, which bbolt and Raft's
+// snapshots need.
 //
 // The process that serves a mount must not use it, or it can deadlock.
 package faultfs
@@ -27,7 +28,7 @@ import (
 // Op is a kind of call that a rule can affect.
 type Op string
 
-// The calls. Sync includes the fsync of a directory. Grow is any call that needs more space.
+// The kinds of call. Sync includes the fsync of a directory. Grow is any call that needs more space.
 const (
 	Read   Op = "read"
 	Write  Op = "write"
@@ -41,7 +42,7 @@ const (
 // Rule makes calls fail or hang. It must not be changed or reused after Add.
 type Rule struct {
 	Ops   []Op          // empty for all
-	Glob  string        // for the last element of the file's name, as in path.Match; empty for all
+	Glob  string        // path.Match pattern for the file's base name; empty matches all files
 	Errno syscall.Errno // what the calls return; 0 makes them hang until the rule is removed
 	Once  bool          // affect only the first call
 
@@ -101,8 +102,8 @@ func (d *Disk) PowerOff(loss Loss, rng *rand.Rand) (unsynced int, err error) {
 	return unsynced, nil
 }
 
-// Add activates a rule. The channel is closed when the rule first affects a call. The function removes the rule, and returns
-// how many calls it has affected.
+// Add activates a rule. The returned channel is closed when the rule first affects a call. The returned function removes the
+// rule, and returns how many calls the rule has affected.
 func (d *Disk) Add(r *Rule) (hit <-chan struct{}, remove func() int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -150,7 +151,7 @@ func (d *Disk) admit(ctx context.Context, name string, ops ...Op) syscall.Errno 
 	}
 }
 
-// load reads a file or a directory. All of it is durable.
+// load reads a file or a directory into memory, and treats everything that it reads as durable.
 func (t *tree) load(name string) (*inode, error) {
 	entries, err := os.ReadDir(name)
 	if errors.Is(err, syscall.ENOTDIR) {

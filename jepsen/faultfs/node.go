@@ -86,7 +86,7 @@ func (n *node) Setattr(ctx context.Context, _ fs.FileHandle, in *fuse.SetAttrIn,
 	return errno
 }
 
-// Statfs reports a disk of 64 GiB. It is empty, or full while a rule makes Grow fail.
+// Statfs reports a disk of 64 GiB. The disk is reported as full while a rule makes Grow fail, and as empty otherwise.
 func (n *node) Statfs(_ context.Context, out *fuse.StatfsOut) syscall.Errno {
 	defer n.lock()()
 	const block, blocks = 4096, 16 << 20
@@ -97,7 +97,8 @@ func (n *node) Statfs(_ context.Context, out *fuse.StatfsOut) syscall.Errno {
 	return 0
 }
 
-// openFlags bypasses the page cache, which would hide reads from the rules. bbolt maps its file into memory, so it needs the cache.
+// openFlags returns flags that bypass the page cache, because rules can't affect reads that the cache serves. The exception is
+// bbolt's file: bbolt maps it into memory, which needs the cache.
 func openFlags(name string) uint32 {
 	if path.Ext(name) == ".db" {
 		return fuse.FOPEN_NOFLUSH
@@ -140,7 +141,7 @@ func (n *node) change(ctx context.Context, c change) syscall.Errno {
 	return errno
 }
 
-// Fsync fails like Linux: the changes stay visible, but no later fsync writes them.
+// Fsync makes changes durable. If it fails, it behaves as on Linux: the changes stay visible, but no later fsync writes them.
 func (n *node) Fsync(ctx context.Context, _ fs.FileHandle, _ uint32) syscall.Errno {
 	defer n.lock()()
 	errno := n.disk.admit(ctx, n.name(), Sync)

@@ -48,7 +48,7 @@ func (t *tree) newInode(dir bool) *inode {
 
 func (n *inode) isDir() bool { return n.names != nil }
 
-// change is a write. Without data, it sets the file's size to off.
+// change is a write at offset c.off. If c.data is empty, the change instead sets the file's size to c.off.
 type change struct {
 	off  int
 	data []byte
@@ -98,7 +98,7 @@ func (t *tree) move(m move) {
 	t.moves = append(t.moves, m)
 }
 
-// sync makes the contents of a file durable, or the entries of a directory.
+// sync makes a file's contents or a directory's entries durable.
 func (t *tree) sync(n *inode) {
 	for _, c := range n.changes {
 		n.synced = c.apply(n.synced)

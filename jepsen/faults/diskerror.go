@@ -34,7 +34,7 @@ func init() {
 	})
 }
 
-// withRule holds while a rule applies to the disks of the victims.
+// withRule applies a rule to the disks of the victims for the duration of the fault.
 func (e *Event) withRule(r faultfs.Rule) error {
 	var removers []func() int
 	for _, n := range e.Nodes {

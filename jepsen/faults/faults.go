@@ -25,24 +25,24 @@ type Fault struct {
 	Summary string // one line
 	Details string // what the cluster must do, and what may surprise the user
 	Needs   testbed.Need
-	// Targets are the roles from which a missing target is drawn. A fault without them has no target.
+	// Targets lists the roles to choose from at random if the scenario names no target. If it is empty, the fault takes no target.
 	Targets []string
 	Options []Option
-	// Longest limits a duration that is drawn. The default is 4 s.
+	// Longest is the maximum duration if the duration is chosen at random. The default is 4 s.
 	Longest time.Duration
 	// Alone means that a correct cluster may fail if this fault overlaps with others, for example because it destroys synced
-	// data. So it starts when all nodes are ready, and later faults wait until it has ended.
+	// data. Such a fault starts only when all nodes are ready, and later faults wait until it has ended.
 	Alone bool
-	// Inject injects the fault, calls Event.Hold, and undoes the fault, even after an error. If the error wraps that of ctx, the
-	// cluster didn't do something in time, which is a finding. Any other error except ErrNoEffect ends the run.
+	// Inject injects the fault, calls Event.Hold, and undoes the fault, even after an error. If the returned error wraps
+	// ctx.Err(), the cluster didn't do something in time, which is a finding. Any other error except ErrNoEffect ends the run.
 	Inject func(ctx context.Context, e *Event) error
 }
 
 // Option is a parameter of a fault.
 type Option struct {
 	Name, Help string
-	Values     []string // a missing value is drawn from these
-	// Check, if not nil, accepts other values, too.
+	Values     []string // if the scenario has no value, one of these is chosen at random
+	// Check validates a value that isn't in Values. If Check is nil, no other values are allowed.
 	Check func(value string) error
 }
 
@@ -62,13 +62,15 @@ type Event struct {
 	Notef func(format string, args ...any)
 }
 
-// during calls do for all victims at the same time, holds, and then calls undo for them.
+// The method "during" calls the function "do" for all victims at the same time. It then waits for the duration of the fault,
+// and calls undo for each victim.
 func (e *Event) during(do, undo func(*testbed.Node) error) error {
 	err := testbed.Each(e.Nodes, do)
 	return e.holdThen(func() error { return testbed.Each(e.Nodes, undo) }, err)
 }
 
-// holdThen holds, unless injecting the fault has failed with err. Then it calls undo.
+// holdThen waits for the duration of the fault and then calls undo. If err is not nil, injecting the fault has failed, so
+// holdThen calls undo without waiting.
 func (e *Event) holdThen(undo func() error, err error) error {
 	if err == nil {
 		err = e.Hold()
@@ -76,10 +78,10 @@ func (e *Event) holdThen(undo func() error, err error) error {
 	return errors.Join(err, undo())
 }
 
-// anyNodes are the targets of a fault that the cluster must survive on any number of nodes.
+// anyNodes lists the targets for faults that the cluster must survive no matter how many nodes they hit.
 var anyNodes = []string{"leader", "leader", "follower", "minority", "majority", "all"}
 
-// oneNode are the targets of a fault that the cluster must survive on one node.
+// oneNode lists the targets for faults that the cluster must survive only if they hit a single node.
 var oneNode = []string{"leader", "follower"}
 
 var registry = map[string]*Fault{}
@@ -94,7 +96,7 @@ func All() []*Fault {
 	return slices.SortedFunc(maps.Values(registry), func(a, b *Fault) int { return cmp.Compare(a.Name, b.Name) })
 }
 
-// Named returns the fault with a name.
+// Named returns the fault with the given name.
 func Named(name string) (*Fault, error) {
 	if f := registry[name]; f != nil {
 		return f, nil
@@ -112,7 +114,7 @@ func durationBetween(low, high time.Duration) func(string) error {
 	}
 }
 
-// duration returns an option that durationBetween has checked.
+// duration returns the value of an option as a duration. The value must have passed durationBetween.
 func (e *Event) duration(option string) time.Duration {
 	d, _ := time.ParseDuration(e.Options[option])
 	return d

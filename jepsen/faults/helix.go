@@ -14,7 +14,7 @@ func init() {
 	register(Fault{
 		Name:    "helix",
 		Summary: "flip a bit in one copy of every data file, across all nodes",
-		Details: "No node has an intact history, but each file has intact copies. All nodes are killed first. They must repair each other.",
+		Details: "Each file is damaged on one node, and stays intact on the others. All nodes are killed first. They must repair each other.",
 		Needs:   testbed.Files,
 		Alone:   true,
 		Inject: func(ctx context.Context, e *Event) error {

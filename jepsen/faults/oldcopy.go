@@ -14,7 +14,7 @@ func init() {
 	register(Fault{
 		Name:    "old-copy",
 		Summary: "restore an older copy of the data directory",
-		Details: "The directory is copied during a restart, and the node runs for the given time. Then the copy replaces the directory." + repairDetails,
+		Details: "The directory is copied during a restart, and the node then runs for the duration of the fault. Afterwards, the copy replaces the directory." + repairDetails,
 		Needs:   testbed.Files,
 		Targets: oneNode,
 		Alone:   true,

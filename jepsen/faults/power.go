@@ -26,7 +26,7 @@ func init() {
 	register(Fault{
 		Name:    "power",
 		Summary: "cut the power, so that unsynced writes are lost",
-		Details: "The power fails just before a target node makes the chosen system call on a matching file, or after 3 s. " +
+		Details: "The power fails just before a target node makes the chosen system call on a matching file. If no such call comes within 3 s, the power fails anyway. " +
 			"Unsynced changes of files and directories are then lost:\n" +
 			"  drop     all of them\n" +
 			"  tear     from a random sector on\n" +

@@ -13,11 +13,11 @@ func init() {
 	register(Fault{
 		Name:    "upgrade",
 		Summary: "restart nodes with the --other binary, and then go back",
-		Details: "The nodes change one after the other, and the versions must work together. " +
+		Details: "The nodes switch to the other binary one at a time, and the two versions must work together. " +
 			"If the target is all, the nodes don't go back, because the cluster may have started to use new features.",
 		Needs:   testbed.Versions,
 		Targets: []string{"leader", "follower", "majority"},
-		Alone:   true, // two upgrades together could cover all nodes
+		Alone:   true, // two overlapping upgrades could upgrade all nodes, which can't be undone
 		Inject: func(ctx context.Context, e *Event) error {
 			roll := func(other bool) (err error) {
 				for i := 0; i < len(e.Nodes) && err == nil; i++ {

@@ -12,7 +12,7 @@ func init() {
 	register(Fault{
 		Name:    "wipe",
 		Summary: "empty the data directory, and start the node with its old ID",
-		Details: "The empty node must not vote as the member that it was." + repairDetails,
+		Details: "The node has lost its log and its votes, so it must not vote under its old ID." + repairDetails,
 		Needs:   testbed.Files,
 		Targets: oneNode,
 		Alone:   true,

@@ -101,7 +101,7 @@ type Read struct {
 	Now  uint64 `json:"now,omitempty"`
 	// Ended means that the reader came to the end of the stream.
 	Ended bool `json:"ended,omitempty"`
-	// Acknowledged is the highest seq that a publisher was told before the session began.
+	// Acknowledged is the highest seq that was acknowledged to any publisher before the session began.
 	Acknowledged uint64 `json:"acknowledged,omitempty"`
 	// FromNow means that the session asked to start at the end of the stream, or at the latest values.
 	FromNow bool `json:"fromNow,omitempty"`
@@ -124,7 +124,7 @@ type TrimPoint struct {
 	Seq    uint64 `json:"seq"`
 }
 
-// Note says what happened at a time since the start of a run.
+// Note describes something that happened. Its time counts from the start of the run.
 type Note struct {
 	At   time.Duration `json:"at"`
 	Text string        `json:"text"`

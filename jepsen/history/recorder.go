@@ -42,7 +42,7 @@ func (r *Recorder) Answer(attempt int, a Attempt) {
 	*e = a
 }
 
-// Get notes that a request for the last message of a topic begins. Call answer if the request succeeds.
+// Get records the start of a request for the last message of a topic. Call the returned function if the request succeeds.
 func (r *Recorder) Get(topic string) (answer func(seq uint64)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

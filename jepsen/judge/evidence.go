@@ -9,13 +9,14 @@ import (
 // Evidence is everything that was observed in a run. It says nothing about the faults.
 type Evidence struct {
 	History *history.History `json:"history"`
-	// Attached means that the cluster existed before. It can have other messages, and nobody watched its processes.
+	// Attached means that the cluster existed before the run. It can have messages of other clients, and the tool didn't watch its
+	// processes.
 	Attached bool           `json:"attached"`
 	Nodes    []Node         `json:"nodes"`
 	Samples  []Sample       `json:"samples"`
 	Exits    []Exit         `json:"exits"`
-	Errors   []history.Note `json:"errors"` // that clients returned
-	// Waits is how often the run waited for the cluster to do something. Stalls are the waits that were in vain.
+	Errors   []history.Note `json:"errors"` // errors that the client library returned
+	// Waits is how often the run waited for the cluster to do something. Stalls lists the waits that timed out.
 	Waits  int            `json:"waits"`
 	Stalls []history.Note `json:"stalls"`
 }
@@ -34,7 +35,7 @@ type Node struct {
 type Sample struct {
 	At      time.Duration `json:"at"`
 	Node    string        `json:"node"`
-	State   string        `json:"state"` // in Raft; empty if the node didn't answer
+	State   string        `json:"state"` // Raft state; empty if the node didn't answer
 	Ready   bool          `json:"ready"`
 	Term    uint64        `json:"term"`
 	LastSeq uint64        `json:"lastSeq"`
@@ -42,6 +43,6 @@ type Sample struct {
 
 // Exit says that the process of a node ended by itself.
 type Exit struct {
-	history.Note      // the node's name and its last words
+	history.Note      // the node's name and the log line that says why it exited
 	Excused      bool `json:"excused"` // a fault allowed the node to stop, and it didn't panic
 }

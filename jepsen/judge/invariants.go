@@ -24,7 +24,7 @@ var Invariants = []Invariant{
 	{"producers", "Retries store nothing twice, and keep the order.", "publishes", []string{"duplicate", "nonmonotonic-producer", "changed-answer"}, producers},
 	{"conditions", "Conditional publishes and gets are linearizable.", "operations", []string{"wrong-condition"}, conditions},
 	{"reads", "Subscribers get exactly their messages, also after resuming.", "deliveries", []string{"wrong-read"}, reads},
-	{"fresh", "The end of the stream includes all acknowledged messages.", "reads to the end", []string{"stale-read"}, fresh},
+	{"fresh", "A read to the end includes all acknowledged messages.", "reads to the end", []string{"stale-read"}, fresh},
 	{"replicas", "All nodes deliver the same bytes.", "nodes", nil, replicas},
 	{"files", "In the end, all nodes have intact data files.", "files", nil, files},
 	{"members", "Each term has one leader. All nodes know the same members.", "terms", nil, members},
@@ -42,7 +42,7 @@ func count[T any](list []T, is func(T) bool) (n int) {
 	return n
 }
 
-// durable also says how much was lost and when, because that points at the fault.
+// The check "durable" also reports how much was lost and when, because that helps to identify the fault that caused the loss.
 func durable(t *trial, v *Verdict) {
 	var lost []time.Duration
 	seen := map[int]bool{}
@@ -122,7 +122,8 @@ func files(t *trial, v *Verdict) {
 	}
 }
 
-// members believes a leader only after two samples in a row, because a node's state and term aren't read atomically.
+// The check "members" counts a node as the leader of a term only if two consecutive samples say so, because a node's state and
+// term aren't read atomically.
 func members(t *trial, v *Verdict) {
 	leaders, previous := map[uint64]string{}, map[string]Sample{}
 	for _, s := range t.Samples {

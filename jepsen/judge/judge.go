@@ -28,7 +28,7 @@ type Invariant struct {
 	Promise string `json:"promise"`
 	Unit    string `json:"unit"` // what the check counts
 
-	anomalies []string // the names of the findings of package check that break it
+	anomalies []string // findings of package check with these names break the invariant
 	// judge counts what was checked, and adds findings that package check doesn't have.
 	judge func(*trial, *Verdict)
 }
@@ -70,7 +70,7 @@ type Judgment struct {
 	Digests  []Digest  `json:"digests"`
 }
 
-// With returns the names of the invariants that have an outcome.
+// With returns the names of the invariants that have the given outcome.
 func (j Judgment) With(o Outcome) (names []string) {
 	for _, v := range j.Verdicts {
 		if v.Outcome == o {
@@ -80,7 +80,7 @@ func (j Judgment) With(o Outcome) (names []string) {
 	return names
 }
 
-// trial is the evidence, and what several invariants derive from it.
+// trial holds the evidence, plus derived data that the checks of several invariants share.
 type trial struct {
 	Evidence
 	digests []Digest
@@ -158,7 +158,8 @@ func (t *trial) replay() []check.Finding {
 	if !t.Attached {
 		return check.All(t.History, stream)
 	}
-	// Positions of readers also advance over the messages of other clients, beyond the last message of the run.
+	// A reader's position also advances over the messages of other clients, so it can be after the last message of the run. Cap
+	// the positions at that message.
 	h, end := *t.History, uint64(0)
 	if len(stream) > 0 {
 		end = stream[len(stream)-1].Seq

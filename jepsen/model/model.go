@@ -77,7 +77,7 @@ type State struct {
 // Topics returns the number of topics.
 func (s *State) Topics() int { return len(s.last) }
 
-// Forget removes the topic with the given ID, if there is one and its last message is deleted.
+// Forget removes the topic with the given ID, if that topic exists and its last message is deleted.
 func (s *State) Forget(id uint32, deleted func(history.Message) bool) {
 	if int(id) >= len(s.ids) || s.ids[id] == "" || !deleted(s.Stream[s.last[s.ids[id]]-1]) {
 		return

@@ -14,7 +14,7 @@ import (
 
 const (
 	prefix = 24
-	// maxNetworks is how many network numbers there are. After that, they are used again.
+	// maxNetworks is the number of distinct network numbers. When all have been used, the numbers are reused.
 	maxNetworks = 250
 	// maxAddresses limits the addresses in a network. The old addresses of hosts that have moved count too.
 	maxAddresses = 250

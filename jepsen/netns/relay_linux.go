@@ -16,7 +16,7 @@ const TapDevice = "/dev/net/tun"
 
 // Quality describes a bad link. The zero value is a good one.
 type Quality struct {
-	Delay time.Duration // each packet takes between 90 % and 110 % of it, so packets can overtake each other
+	Delay time.Duration // varies by up to 10 % per packet, so packets can overtake each other
 	Loss  float64       // the share of packets that are lost, from 0 to 1
 }
 
@@ -26,7 +26,8 @@ type mac [6]byte
 func detour(from, to *Host) mac { return mac{0x02, 0xfe, 0, 0, from.hardware[5], to.hardware[5]} }
 
 // relay delays and drops packets, because not every kernel has netem. It is a TAP device on the bridge. Only the packets of bad
-// links pass through it: their sender's neighbour table has a detour address, and the bridge floods unknown addresses.
+// links pass through the relay. For such a link, the sender's neighbour table has a detour address. The bridge doesn't know
+// that address, so it sends the packets to all its ports, including the relay.
 type relay struct {
 	tap *os.File
 
@@ -73,7 +74,7 @@ func (r *relay) link(via mac) (link, bool) {
 	return l, ok
 }
 
-// has reports whether a link is bad. A nil relay has no such links.
+// has reports whether the link with the given detour address passes through the relay. It returns false if r is nil.
 func (r *relay) has(via mac) bool {
 	if r == nil {
 		return false

@@ -28,7 +28,7 @@ const (
 
 // Run is the result of a run. All times count from its start.
 type Run struct {
-	Scenario    string         `json:"scenario"` // with all choices made
+	Scenario    string         `json:"scenario"` // with all random choices filled in
 	Seed        uint64         `json:"seed"`
 	Command     string         `json:"command"` // repeats the run
 	Started     time.Time      `json:"started"`

@@ -82,7 +82,7 @@ func (t *timeline) vertical(at time.Duration, class, title string) {
 	t.Lines = append(t.Lines, line{fmt.Sprintf("%v,0 %[1]v,%v", t.x(at), t.Height-gap), class, title})
 }
 
-// faults puts each fault into the first lane that has room for it. Short runs also have room for the labels.
+// faults puts each fault into the first lane that has room for it. If the run has few faults, it also draws a label for each.
 func (t *timeline) faults(events []*Event) {
 	const charWidth, maxLabels = 6.5, 60
 	t.Texts = append(t.Texts, text{0, t.Height + 13, "name", "faults"})
@@ -118,7 +118,8 @@ func stateOf(s judge.Sample) string {
 	return "follower"
 }
 
-// nodes draws a lane for each node. A sample describes the time since the previous one, because a silent node answers late.
+// nodes draws a lane for each node. A sample describes the time since the previous one, because the sample of an unresponsive
+// node is recorded only after a timeout.
 func (t *timeline) nodes(e judge.Evidence) {
 	for _, n := range e.Nodes {
 		t.Texts = append(t.Texts, text{0, t.Height + 13, "name", n.Name})

@@ -30,8 +30,8 @@ const Syntax = `A scenario file has one setting or fault per line. All settings 
 
 A fault's line is: at TIME FAULT [TARGET] [for=DURATION] [progress=yes] [OPTION=VALUE]...
 The target is leader, follower, one, minority, majority, all, or names such as n1,n3.
-The seed chooses what you leave out. With progress=yes, the cluster must acknowledge a new
-publish during the fault, and the fault lasts until it does.`
+Anything that you leave out is chosen at random, based on the seed. With progress=yes, the
+cluster must acknowledge a new publish during the fault, and the fault lasts until then.`
 
 // Scenario describes a run.
 type Scenario struct {
@@ -45,7 +45,7 @@ type Scenario struct {
 	Events   []Event  // sorted by At
 }
 
-// Event is one fault. Any event can be left out, because each includes its own end.
+// Event is one fault. Any event can be left out, because each event both injects its fault and undoes it.
 type Event struct {
 	At, For  time.Duration // For is 0 if it isn't chosen yet
 	Fault    string

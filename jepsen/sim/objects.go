@@ -14,7 +14,8 @@ import (
 	"chorale/raftfsm"
 )
 
-// withStore gives a third of the plans an object store. Their ranges are small, so that many files move there.
+// withStore gives a third of the plans an object store. In these plans, compaction produces small files, so that many files
+// move to the store.
 func (p plan) withStore(rng *rand.Rand) plan {
 	if p.stored = rng.IntN(3) == 0; p.stored {
 		p.compaction.LargeBytes = pick(rng, int64(1<<10), 4<<10)
@@ -25,8 +26,8 @@ func (p plan) withStore(rng *rand.Rand) plan {
 	return p
 }
 
-// useStore configures the object store for one start of a machine. Each start draws a new policy. One machine sometimes starts
-// without the store, as during a rolling restart that adds or removes the flag.
+// useStore configures the object store for one start of a machine. Each start gets a new random policy. One machine sometimes
+// starts without the store, as during a rolling restart that adds or removes the flag.
 func (m *machine) useStore(s *replica.Settings) objects.Store {
 	rng := m.c.rng("store of "+m.name, m.starts)
 	if !m.c.plan.stored || m.index == 0 && rng.IntN(4) == 0 {

@@ -24,7 +24,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// restoreFromStore takes a backup that leaves files in the object store, and starts a new cluster of one node from it.
+// restoreFromStore takes a backup that doesn't copy the files in the object store, and starts a new cluster of one node from it.
 // The new cluster must deliver the stream, and the old one must lose no object.
 func (c *cluster) restoreFromStore(stream []history.Message) {
 	if !c.plan.stored || c.plan.latest == nextVersion {
@@ -54,7 +54,7 @@ func (c *cluster) restoreFromStore(stream []history.Message) {
 		return err
 	})
 	if err == nil {
-		c.store.Set(faulty.Unreachable) // or the old cluster might delete an object before the new one has copied it
+		c.store.Set(faulty.Unreachable) // otherwise the old cluster might delete an object before the new one has copied it
 		err = to.run(stream)
 		c.store.Set(faulty.None)
 	}
@@ -148,8 +148,8 @@ func (r *restored) run(stream []history.Message) error {
 	return errors.Join(err, <-ended)
 }
 
-// checkRestored checks that the node stores a message despite the fault. It then ends the fault. The node must deliver the
-// stream and the new message, both before and after it has copied the objects of the old cluster.
+// checkRestored checks that the node stores a message although the object store has a fault. It then ends the fault. The node
+// must deliver the stream and the new message, both before and after it has copied the objects of the old cluster.
 func checkRestored(ctx context.Context, node *replica.Replica, store *faulty.Store, stream []history.Message) error {
 	if !wait.Until(ctx, operatorPause, func() bool { return node.NotReady() == "" }) {
 		return fmt.Errorf("the new cluster isn't ready: %s", node.NotReady())
@@ -168,7 +168,7 @@ func checkRestored(ctx context.Context, node *replica.Replica, store *faulty.Sto
 	if !wait.Until(ctx, operatorPause, func() bool { return node.Status().Store.BorrowedBytes == 0 }) {
 		return fmt.Errorf("the new cluster hasn't copied its objects: %q", node.Status().Store.Problems)
 	}
-	time.Sleep(3 * time.Second) // let the node delete what it considers its retired objects
+	time.Sleep(3 * time.Second) // give the node time to delete objects that it considers unused
 	if _, err := node.Inventory(ctx, true); err != nil {
 		return err
 	}

@@ -81,7 +81,8 @@ func (c *cluster) lookAtFiles(m segments.Manifest) {
 	}
 }
 
-// lookAtValues records under which conditions a session has read latest values.
+// lookAtValues records events for a session that started with the last message of each topic, such as that a message was in a
+// merged file.
 func (c *cluster) lookAtValues(r history.Read) {
 	if len(r.Messages) == 0 || r.Messages[0].Seq > r.Latest {
 		return

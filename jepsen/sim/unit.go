@@ -34,7 +34,7 @@ func topic(rng *rand.Rand) string {
 	switch rng.IntN(40) {
 	case 0:
 		return fmt.Sprintf("app/rare/t%d", rng.IntN(200))
-	case 1, 2: // partitions of their own, which come and go with retention
+	case 1, 2: // rarely used partitions, which retention can empty completely
 		return fmt.Sprintf("%s/p%d", pick(rng, "app", "sys", "x"), rng.IntN(20))
 	}
 	return topics[min(rng.IntN(len(topics)), rng.IntN(len(topics)))]
@@ -69,7 +69,7 @@ func (c *cluster) expectation(rng *rand.Rand, topic string) uint64 {
 	switch rng.IntN(10) {
 	case 0:
 		return uint64(rng.IntN(50))
-	case 1: // true if the topic is new or forgotten
+	case 1: // expecting 0 succeeds if the topic is new or forgotten
 		return 0
 	}
 	c.mu.Lock()

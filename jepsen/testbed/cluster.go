@@ -24,11 +24,12 @@ import (
 const (
 	sampleEvery   = 100 * time.Millisecond
 	sampleTimeout = time.Second
-	// attachTries gives a slow node time to answer. A refused connection still fails at once.
+	// attachTries is how often a node of an attached cluster is asked for its status, so that a slow node has time to answer. A
+	// refused connection still fails at once.
 	attachTries = 6
 )
 
-// smallFiles are flags with which even a short run overflows the tip, merges files and takes snapshots.
+// smallFiles lists flags that set small sizes, so that even a short run overflows the tip, merges files and takes snapshots.
 var smallFiles = []string{"--segment-size", "128KiB", "--store-size", "128KiB", "--tip-size", "1MiB", "--snapshot-size", "1MiB"}
 
 // slowVotes gives elections more time. On a busy machine, storing a vote through FUSE can take longer than the default timeout.
@@ -107,7 +108,7 @@ func (c *Cluster) attach(ctx context.Context) error {
 	return nil
 }
 
-// ownGroup keeps Ctrl-C away from a child process, so that the run can still be judged.
+// ownGroup puts a child process into its own process group. Ctrl-C then doesn't reach the child, so the run can still be judged.
 func ownGroup() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
 
 func (c *Cluster) launch() error {
@@ -228,7 +229,7 @@ func (c *Cluster) sample(ctx context.Context, n *Node) {
 	})
 }
 
-// Leader returns the node that says that it leads in the highest term, or nil.
+// Leader returns the node that reports being the leader, or nil. If several nodes do, it returns the one with the highest term.
 func (c *Cluster) Leader() (leader *Node) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -59,7 +59,7 @@ const (
 	Versions      // Node.UseOther
 )
 
-// Lacks says why the cluster can't meet a need. It returns nil if it can.
+// Lacks returns an error that says why the cluster can't meet a need, or nil if the cluster can meet it.
 func (c Config) Lacks(need Need) error {
 	switch {
 	case need == Nothing:

@@ -14,7 +14,7 @@ import (
 )
 
 // HooksSyntax explains the format of a hooks file to users.
-const HooksSyntax = `A hooks file has one shell command per line. Faults whose hooks are missing can't run.
+const HooksSyntax = `A hooks file has one shell command per line. A fault can run only if its hooks are defined.
 
   kill    ssh $HOST systemctl kill --signal KILL chorale
   stop    ssh $HOST systemctl stop chorale
@@ -25,7 +25,8 @@ const HooksSyntax = `A hooks file has one shell command per line. Faults whose h
   mend    ssh $HOST iptables -D INPUT -s $FROM_HOST -j DROP
 
 $NODE is the ID of the node, and $HOST and $PORT are its API address. "cut" must drop the
-packets that the node receives from $FROM_NODE at $FROM_HOST. Each command has a minute.`
+packets that the node receives from $FROM_NODE at $FROM_HOST. Each command must finish within
+a minute.`
 
 const hookTimeout = time.Minute
 
@@ -62,7 +63,7 @@ func (h Hooks) lack(need Need) error {
 	return nil
 }
 
-// run runs a hook for a node. The hooks of the network also get the node that sends the packets.
+// run runs a hook for a node. The hooks "cut" and "mend" also get the node that sends the packets.
 func (h Hooks) run(name string, n, from *Node) error {
 	ctx, cancel := context.WithTimeout(context.Background(), hookTimeout)
 	defer cancel()

@@ -10,7 +10,7 @@ import (
 	"chorale/jepsen/netns"
 )
 
-// Link is the way of packets from one node to another. A nil node means the clients.
+// Link is one direction of the network path between two nodes. A nil node means the clients.
 type Link struct{ From, To *Node }
 
 // Links returns the links from each node of one group to each other node of another group.
@@ -111,7 +111,8 @@ func (c *Cluster) Cut(links []Link) (mend func() error, err error) {
 	return mend, n.do(func() error { return change(1, "cut", (*netns.Network).Cut) })
 }
 
-// Delay makes the links slow and lossy. If faults overlap, the later one decides. Call undo, even after an error.
+// Delay makes the links slow and lossy. If two faults overlap on a link, the later one sets its quality. Call undo, even after
+// an error.
 func (c *Cluster) Delay(links []Link, q netns.Quality) (undo func() error, err error) {
 	n := &c.network
 	change := func(by int, q netns.Quality) error {

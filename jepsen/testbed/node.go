@@ -151,7 +151,8 @@ func (n *Node) pause(by int, hook string, s syscall.Signal) error {
 	return nil
 }
 
-// Excuse allows the node to exit, though not to panic. That applies to each process that runs until end is called.
+// Excuse allows the node to exit, though not to panic. This applies to the current process, and to each process that starts
+// before the returned function is called.
 func (n *Node) Excuse() (end func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -164,7 +165,7 @@ func (n *Node) Excuse() (end func()) {
 	}
 }
 
-// Disk adds a rule to the node's disk; see faultfs.Disk.Add. A reboot ends the rule. It has no effect if the machine is off.
+// Disk adds a rule to the node's disk; see faultfs.Disk.Add. A reboot removes the rule. Disk has no effect if the machine is off.
 func (n *Node) Disk(r faultfs.Rule) (hit <-chan struct{}, remove func() int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -224,7 +225,7 @@ func (n *Node) supervise(ctx context.Context) {
 	})
 }
 
-// reap records it if the process has exited by itself.
+// reap checks whether the process has exited by itself, and records such an exit.
 func (n *Node) reap() {
 	if !n.proc.Running() {
 		return
@@ -240,7 +241,7 @@ func (n *Node) reap() {
 
 var panicLine = regexp.MustCompile(`(?m)^(panic: |fatal error: |unexpected fault).*`)
 
-// lastWords returns the line in which the last process says why it ended.
+// lastWords returns the log line that says why the node's most recent process exited.
 func (n *Node) lastWords() (text string, panicked bool) {
 	log := n.Log()
 	log = strings.TrimSpace(log[min(n.logged, int64(len(log))):])

@@ -41,7 +41,7 @@ func (n *Node) Repair(ctx context.Context) (replaced bool, err error) {
 	if !replaced {
 		return false, err
 	}
-	// Keep the node down. With an empty data directory, it would join again as soon as it is removed.
+	// Kill the node before removing it. Otherwise, if its data directory is empty, it would join again as soon as it is removed.
 	return true, n.replace(ctx, false, func() error { return errors.Join(n.Kill(), n.remove(ctx)) })
 }
 
@@ -61,8 +61,8 @@ func (n *Node) intact(ctx context.Context) error {
 	return err
 }
 
-// Replace removes the node from the cluster, and waits until it exits. It then calls meanwhile, empties the data directory, and lets
-// the node join again. With promote, the node joins without a vote and is promoted later.
+// Replace removes the node from the cluster, and waits until it exits. It then calls the function "meanwhile", empties the data
+// directory, and lets the node join again. With promote, the node joins without a vote and is promoted later.
 func (n *Node) Replace(ctx context.Context, promote bool, meanwhile func() error) error {
 	return n.replace(ctx, promote, func() error { return n.removeRunning(ctx, meanwhile) })
 }
@@ -107,7 +107,9 @@ func (n *Node) remove(ctx context.Context) error {
 	return admin.AwaitRole(ctx, c, n.Name, api.Member_NONE)
 }
 
-// removeRunning leaves the node down, unless it fails. Until then, the node is restarted with its old data, which it must refuse.
+// removeRunning removes a running node from the cluster, waits until it exits, and calls the function "meanwhile". During that
+// call, the node keeps being restarted with its old data, and must refuse to run. If removeRunning succeeds, the node is down
+// afterwards.
 func (n *Node) removeRunning(ctx context.Context, meanwhile func() error) error {
 	defer n.Excuse()()
 	before := n.exitCount()
@@ -132,7 +134,8 @@ func (n *Node) removeRunning(ctx context.Context, meanwhile func() error) error 
 // Empty deletes everything in a directory.
 func Empty(dir string) error { return errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o750)) }
 
-// Inspect reads all messages from each node, lets it verify its files, and asks it for the members. The readers get the IDs from 1 on.
+// Inspect reads all messages from each node, makes the node verify its files, and asks it for the list of members. The readers'
+// IDs start at 1.
 func (c *Cluster) Inspect(ctx context.Context, rec *traffic.Record) []judge.Node {
 	out := make([]judge.Node, len(c.Nodes))
 	var all sync.WaitGroup

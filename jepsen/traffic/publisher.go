@@ -29,7 +29,7 @@ type Publisher struct {
 	rec            *Record
 	nodes          []*procs.Node
 	rng            *rand.Rand
-	drawn          int    // messages
+	drawn          int    // number of messages created so far
 	number         uint64 // of the last unit
 	recent         []unit // what a restart sends again
 	crash          wait.Signal
@@ -49,8 +49,8 @@ type unit struct {
 	messages []client.Message
 }
 
-// NewPublisher returns a publisher with at most maxPending unacknowledged messages; 0 means the client's default. Each
-// publisher of a record needs its own id.
+// NewPublisher returns a publisher with at most maxPending unacknowledged messages; 0 means the client's default. Publishers
+// that share a Record must have different IDs.
 func (r *Record) NewPublisher(id, maxPending int, nodes ...*procs.Node) (*Publisher, error) {
 	p := &Publisher{id: id, maxPending: maxPending, rec: r, nodes: nodes, rng: rand.New(rand.NewPCG(uint64(id), 1)), crash: wait.NewSignal()}
 	return p, p.connect(1)
@@ -86,8 +86,8 @@ func (p *Publisher) Draw() client.Message {
 	return m
 }
 
-// Publish sends messages as one atomic unit. The channel receives the answer after it was recorded. If ctx ends while the
-// publisher is full, the unit isn't sent, and the publisher must not send further units.
+// Publish sends messages as one atomic unit. The channel receives the answer after it was recorded. If ctx ends while Publish
+// is blocked by the limit on unacknowledged messages, the unit isn't sent, and the publisher must not send further units.
 func (p *Publisher) Publish(ctx context.Context, messages ...client.Message) <-chan history.Attempt {
 	p.number++
 	u := history.Unit{Client: p.id, Number: p.number}
@@ -139,7 +139,8 @@ func answer(a client.Ack, err error) history.Attempt {
 	return history.Attempt{Result: history.Stored, Seq: a.Seq}
 }
 
-// run publishes messages at a rate until ctx ends. If it had to wait, it catches up. Every tenth unit has several messages.
+// run publishes messages at a rate until ctx ends. If it falls behind, it publishes faster until it has caught up. Every tenth
+// unit has several messages.
 func (p *Publisher) run(ctx context.Context, perSecond float64) error {
 	begin, first := time.Now(), p.drawn
 	for tick := time.Tick(max(2*time.Millisecond, time.Duration(float64(time.Second)/perSecond))); wait.For(ctx, tick); {

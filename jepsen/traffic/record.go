@@ -34,8 +34,8 @@ type Record struct {
 	start  time.Time
 
 	mu     sync.Mutex
-	oldest uint64            // the first seq that a publisher was told
-	newest uint64            // the newest seq that a publisher was told
+	oldest uint64            // the first seq that was acknowledged to a publisher
+	newest uint64            // the newest seq that was acknowledged to a publisher
 	bodies map[uint64][]byte // of the messages that readers got, by seq
 	errs   []history.Note
 }
@@ -43,8 +43,8 @@ type Record struct {
 // OwnRoot is the root for a cluster that has no other clients.
 const OwnRoot = "app"
 
-// NewRecord returns an empty record for clients that publish to the subtree root. With OwnRoot, some of them read the whole stream.
-// With any other root, they read only that subtree, so the cluster can have other messages.
+// NewRecord returns an empty record for clients that publish to the subtree root. If root is OwnRoot, some of the clients read
+// the whole stream. With any other root, they read only that subtree, so the cluster can have other messages.
 func NewRecord(root string, dialer Dialer) *Record {
 	return &Record{root: root, dialer: dialer, start: time.Now(), bodies: map[uint64][]byte{}}
 }
@@ -52,7 +52,8 @@ func NewRecord(root string, dialer Dialer) *Record {
 // Now returns the time since the record was created.
 func (r *Record) Now() time.Duration { return time.Since(r.start) }
 
-// Fail records an error that a client returned to its caller. Clients must hide faults, so each one is a finding.
+// Fail records an error that a client returned to its caller. The client library must hide faults from its callers, so each
+// such error is a finding.
 func (r *Record) Fail(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -66,7 +67,7 @@ func (r *Record) Errors() []history.Note {
 	return slices.Clone(r.errs)
 }
 
-// Acknowledge records that a publisher was told a seq.
+// Acknowledge records that a seq was acknowledged to a publisher.
 func (r *Record) Acknowledge(seq uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -80,14 +81,14 @@ func (r *Record) position(rng *rand.Rand) uint64 {
 	return r.newest - rng.Uint64N(r.newest-r.oldest+1)
 }
 
-// Acknowledged returns the newest seq that a publisher was told.
+// Acknowledged returns the newest seq that was acknowledged to a publisher.
 func (r *Record) Acknowledged() uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.newest
 }
 
-// share returns an equal body that another reader got, if there is one, to save memory.
+// share saves memory: if another reader has received the same body at this seq, it returns that reader's copy.
 func (r *Record) share(seq uint64, body []byte) []byte {
 	r.mu.Lock()
 	defer r.mu.Unlock()

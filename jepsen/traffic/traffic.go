@@ -21,7 +21,7 @@ const (
 	Publishers = 4
 	// contenders is the number of clients that compete with conditional publishes, and registers is the number of their topics.
 	contenders, registers = 3, 2
-	// firstID is the lowest ID of all other clients. Lower IDs are free for the caller.
+	// firstID is the lowest ID of all other clients. The caller may use lower IDs for its own clients.
 	firstID = 1000
 	// maxRecovered is how many messages one recovery reads at most.
 	maxRecovered = 5_000
@@ -97,7 +97,7 @@ func (t *Traffic) newID() int { return int(t.ids.Add(1)) }
 
 func (t *Traffic) rand(id int) *rand.Rand { return rand.New(rand.NewPCG(t.seed, uint64(id))) }
 
-// filters puts filters below the root.
+// filters prefixes each filter with the root of the record's subtree.
 func (t *Traffic) filters(below ...string) (out []string) {
 	for _, f := range below {
 		out = append(out, t.rec.root+"/"+f)
@@ -105,7 +105,7 @@ func (t *Traffic) filters(below ...string) (out []string) {
 	return out
 }
 
-// Learn tells new sessions about another node.
+// Learn adds a node to the list that new sessions connect to.
 func (t *Traffic) Learn(n *procs.Node) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -156,7 +156,8 @@ func (t *Traffic) recover(ctx context.Context, rng *rand.Rand) {
 	}
 }
 
-// contend uses topics as registers until ctx ends. It gets their last message, or publishes if the last seq is the one it knows.
+// contend uses topics as registers until ctx ends. In each step, it either gets the last message of a topic or makes a
+// conditional publish. The condition is that the topic still ends at the last seq that this client has seen.
 func (p *Publisher) contend(ctx context.Context) error {
 	known := map[string]uint64{}
 	for think(ctx, p.rng) {

@@ -51,8 +51,8 @@ func (c *Clocks) messages(e raft.Log, sure bool, s *model.State, first int) {
 	}
 }
 
-// Compare returns the findings. Pass true if a majority of the clocks was always correct. Only then is a wrong message
-// timestamp a finding.
+// Compare returns the findings. Pass true if a majority of the clocks was always correct. A wrong message timestamp is a
+// finding only in that case.
 func (c *Clocks) Compare(right bool) (out []check.Finding) {
 	if c.hasty != "" {
 		out = append(out, check.Finding{Check: "hasty-uptime", Text: c.hasty})

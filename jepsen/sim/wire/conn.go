@@ -15,7 +15,7 @@ type conn struct {
 	host     *Host
 	peer     *conn
 	address  addr
-	accepted bool // the other end has opened the connection
+	accepted bool // this is the end that accepted the connection
 
 	mu       sync.Mutex
 	changed  sync.Cond
