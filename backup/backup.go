@@ -70,8 +70,8 @@ type Description struct {
 	Files int       `json:"files"`
 	Bytes int64     `json:"bytes"`
 	State StateFile `json:"state"`
-	// ObjectStore is the URL of the cluster's object store, if the backup leaves out the files that were there. StoredFiles and
-	// StoredBytes count these files, which Files and Bytes don't include.
+	// ObjectStore is the URL of the cluster's object store, if the backup leaves out the files that were in that store.
+	// StoredFiles and StoredBytes count these files, which Files and Bytes don't include.
 	ObjectStore string `json:"object_store,omitempty"`
 	StoredFiles int    `json:"stored_files,omitempty"`
 	StoredBytes int64  `json:"stored_bytes,omitempty"`

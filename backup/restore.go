@@ -20,7 +20,8 @@ type Restore struct {
 	// the same cluster. The argument is the cluster ID from the backup.
 	Open  func(cluster string) (Target, error)
 	Space Space
-	// OpenStore is called if the backup depends on files in an object store. They stay there, and the new cluster reads them.
+	// OpenStore is called if the backup depends on files in an object store. These files aren't copied: the new cluster reads them
+	// from the store.
 	OpenStore OpenStore
 	// Progress, if not nil, is called after each data file with the number of bytes copied or checked so far.
 	Progress func(done, total int64)

@@ -38,7 +38,7 @@ type Take struct {
 	Source Source
 	To     disk.FS // root of the backup
 	Space  Space
-	// Store, if not nil, is the cluster's object store. The backup then leaves out the files that are there.
+	// Store, if not nil, is the cluster's object store. The backup then leaves out the files that are in the store.
 	Store   objects.Store
 	Version string // chorale's version, for the description
 	// Pause is how long Run waits before it reads the state again. The first retry doesn't wait. 0 means one second.

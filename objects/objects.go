@@ -17,11 +17,11 @@ import (
 var ErrNotFound = errors.New("the object doesn't exist")
 
 // Store holds objects. A key is a relative path with slashes. Errors never contain credentials. A Store is safe for
-// concurrent use. Its methods may outlast their context if the operating system blocks them.
+// concurrent use. If a method is blocked in the operating system, it may return long after its context has ended.
 type Store interface {
 	// Put creates or replaces an object, atomically and durably. It stores nothing if r fails before it has returned size bytes.
 	Put(ctx context.Context, key string, r io.Reader, size int64) error
-	// Get returns n > 0 bytes of an object, starting at off. The result is shorter if the object is.
+	// Get returns n > 0 bytes of an object, starting at off. It returns fewer bytes if the object ends earlier.
 	Get(ctx context.Context, key string, off, n int64) (io.ReadCloser, error)
 	// List returns the size of each object in a directory and its subdirectories, by key. "." is the whole store.
 	List(ctx context.Context, dir string) (map[string]int64, error)

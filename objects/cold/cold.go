@@ -61,7 +61,7 @@ type Client struct {
 type Failure struct {
 	Since time.Time
 	Err   error
-	off   int64 // of the damaged part, or 0 if the whole object is affected
+	off   int64 // offset of the damaged part, or 0 if the whole object is affected
 }
 
 func (f Failure) Error() string {
@@ -197,10 +197,11 @@ func (c *Client) get(ctx context.Context, key string, off, n int64, w io.Writer)
 // IsBad reports whether an error concerns one object, not the whole store.
 func IsBad(err error) bool { return errors.Is(err, objects.ErrNotFound) || errors.Is(err, ErrDamaged) }
 
-// noteRead records the result of reading an object at an offset. If the read has failed, its error says when the failures began.
+// noteRead records the result of reading an object at an offset. If the read has failed, noteRead returns an error that says
+// when the failures began.
 //
-// After a failure of the whole store, reads fail at once until the store answers again. Otherwise each reader would wait for its
-// own timeout, and so would compaction and retention.
+// After a failure of the whole store, reads fail immediately until the store answers again. Otherwise each reader would wait
+// for its own timeout, and so would compaction and retention.
 func (c *Client) noteRead(key string, off, n int64, err error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -261,7 +262,8 @@ func (c *Client) probe() {
 	})
 }
 
-// Verify reads a whole object and compares it with the hash of its file. Use IsBad to tell whether the object is at fault.
+// Verify reads a whole object and compares it with the hash of its file. Use IsBad to tell a lost or damaged object from a
+// failure of the store.
 func (c *Client) Verify(ctx context.Context, key string, f manifest.FileMeta) error {
 	_, err := call(ctx, c, timeoutFor(f.Bytes), func(ctx context.Context) (any, error) {
 		sum := files.NewDigest()
@@ -300,7 +302,7 @@ func (c *Client) Upload(ctx context.Context, key string, f manifest.FileMeta, so
 	return manifest.Object{Key: key, Footer: footer}, c.Verify(ctx, key, f)
 }
 
-// checkedReader fails instead of returning the last bytes of a file if the file's hash is wrong.
+// checkedReader hashes a file while it is being read. If the hash is wrong, it returns an error instead of the file's last bytes.
 type checkedReader struct {
 	r    io.Reader
 	file manifest.FileMeta
@@ -325,7 +327,7 @@ func (r *checkedReader) Read(b []byte) (int, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.err = err
-	if _, remote := errors.AsType[*files.MissingError](err); !remote { // an object explains its own failure
+	if _, remote := errors.AsType[*files.MissingError](err); !remote { // if the source is another object, its error already says what is wrong
 		r.err = fmt.Errorf("%w: %w", ErrBadSource, err)
 	}
 	return 0, r.err
@@ -361,8 +363,9 @@ func (c *Client) List(ctx context.Context, dir string) (map[string]int64, error)
 	return sizes, nil
 }
 
-// Suspects marks the objects of the lost files as bad, and returns all files whose objects are marked. Reads mark objects too.
-// A successful read or Verify removes the mark. Suspects also forgets the objects that have left the manifest.
+// Suspects marks the objects of the files in "lost" as bad, and returns all files whose objects are marked. A read that finds
+// an object lost or damaged also marks it. A successful read of the affected bytes, or a successful Verify, removes the mark.
+// Suspects also drops the marks of objects that are no longer in the manifest.
 func (c *Client) Suspects(m manifest.Manifest, lost []manifest.FileMeta) (suspects []manifest.FileMeta) {
 	for _, f := range lost {
 		_ = c.noteRead(m.Store.Objects[f.Hash].Key, 0, 0, objects.ErrNotFound)
@@ -380,7 +383,8 @@ func (c *Client) Suspects(m manifest.Manifest, lost []manifest.FileMeta) (suspec
 	return suspects
 }
 
-// Lost returns the files whose objects are absent or have the wrong size. It calls list for each cluster that owns objects.
+// Lost returns the files whose objects are absent or have the wrong size. Each cluster has its own directory in the store, and
+// Lost calls list once for each directory that m refers to.
 func Lost(ctx context.Context, m manifest.Manifest, list func(ctx context.Context, dir string) (map[string]int64, error)) (lost []manifest.FileMeta, err error) {
 	dirs := map[string]map[string]int64{}
 	for _, f := range m.Files {

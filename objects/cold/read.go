@@ -45,7 +45,8 @@ type object struct {
 	meta manifest.FileMeta
 }
 
-// partKey identifies an index or a block. Half of the file's hash is enough, since each part is verified.
+// partKey identifies an index or a block. It holds only half of the file's hash. That is enough, because each part is also
+// verified by its checksum.
 type partKey struct {
 	file [16]byte
 	off  int64
@@ -80,7 +81,8 @@ func (o *object) plan(parts []format.Part) (of, fresh []*load) {
 	return of, fresh
 }
 
-// start begins to fetch the parts that are neither cached nor on their way. It returns the load of each part, as plan does.
+// start begins to fetch the parts that are neither cached nor already being fetched. It returns the load of each part, as plan
+// does.
 func (o *object) start(parts []format.Part) []*load {
 	o.c.mu.Lock()
 	defer o.c.mu.Unlock()
@@ -130,7 +132,7 @@ func (o *object) fetch(off, n int64, parts []format.Part) ([]byte, error) {
 		}
 		return b.Bytes(), nil
 	})
-	if err != nil || len(parts) > 0 { // bytes that weren't verified don't show that an object is sound
+	if err != nil || len(parts) > 0 { // a read without checksums doesn't prove that the object is intact
 		if err := c.noteRead(o.key, off, n, err); err != nil {
 			return nil, o.missing(err)
 		}
@@ -204,7 +206,8 @@ func (o *object) Cost(parts []format.Part) (requests, bytes uint64) {
 	return uint64(len(fresh)), bytes
 }
 
-// ReadAt bypasses the cache and verifies nothing. It is for copying a whole file, whose receiver checks the hash.
+// ReadAt bypasses the cache and verifies nothing. Use it only to copy a whole file. The receiver of the copy must check the
+// file's hash.
 func (o *object) ReadAt(b []byte, off int64) (n int, err error) {
 	if want := min(int64(len(b)), o.meta.Bytes-off); want > 0 {
 		data, err := o.fetch(off, want, nil)

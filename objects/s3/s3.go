@@ -20,7 +20,8 @@ import (
 )
 
 const (
-	// maxSinglePut is the largest object that S3 accepts in one request. A failed multipart upload leaves hidden parts that cost money.
+	// maxSinglePut is the largest object that S3 accepts in one request. Multipart uploads are avoided up to this size, because a
+	// failed one leaves hidden parts that cost money.
 	maxSinglePut = 5 << 30
 	attempts     = 4   // per request, if the service is throttling or fails
 	idleConns    = 128 // more than the requests that a node makes at a time
@@ -98,7 +99,7 @@ func (s *store) List(ctx context.Context, dir string) (map[string]int64, error) 
 		}
 		sizes[strings.TrimPrefix(object.Key, s.prefix)] = object.Size
 	}
-	return sizes, ctx.Err() // the iterator ends silently with its context
+	return sizes, ctx.Err() // the iterator stops without an error when ctx ends
 }
 
 func (s *store) Delete(ctx context.Context, key string) error {
