@@ -57,7 +57,7 @@ services:
     ports: ["127.0.0.1:${PROMETHEUS_PORT:-9090}:9090"]
     volumes:
       - ./monitoring:/monitoring:ro
-      # Not the whole directory: the key of the nodes has all rights.
+      # Don't mount the whole directory: it contains the nodes' key, which has all rights.
       - ./chorale-certs/ca.crt:/certs/ca.crt:ro
       - ./chorale-certs/prometheus.crt:/certs/prometheus.crt:ro
       - ./chorale-certs/prometheus.key:/certs/prometheus.key:ro

@@ -16,7 +16,8 @@ import (
 	"time"
 )
 
-// scenarioTimeout limits one scenario on one system, in addition to the duration of its six or fewer loads.
+// scenarioTimeout limits one scenario on one system. A scenario has at most six load phases, and their duration is added to
+// this limit.
 const scenarioTimeout = 10 * time.Minute
 
 func main() {
@@ -58,7 +59,7 @@ func compare(scenarios, systems []string, rounds int, binary, page string, r run
 		for round := range rounds {
 			for _, name := range systems {
 				if name == "js-batch" && scenario != "publish" {
-					continue // it differs from js only in how it publishes
+					continue // js-batch differs from js only in how it publishes
 				}
 				log.Printf("%s, round %d of %d: %s", scenario, round+1, rounds, name)
 				r.system, r.add = all[name], func(what string, value float64) { results.add(name, what, value) }

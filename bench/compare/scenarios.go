@@ -15,7 +15,7 @@ import (
 // run is one measurement of one system.
 type run struct {
 	system
-	only  string // loads of publish and live run only if their label contains this
+	only  string // the scenarios publish and live skip each load whose label doesn't contain this
 	label string // prefix of the result names
 	add   func(name string, value float64)
 	busy  time.Duration // how long a load lasts

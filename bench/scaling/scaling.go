@@ -1,5 +1,5 @@
-// Package scaling estimates what a cluster can carry. The model is linear, and docs/scaling.md says where each of its constants
-// comes from.
+// Package scaling estimates how much load a cluster can handle. The model is linear, and docs/scaling.md says where each of its
+// constants comes from.
 package scaling
 
 import (
@@ -34,7 +34,7 @@ const (
 // These constants are not measured.
 const (
 	deliveryCPU = 20e-6          // per live message and subscriber, if messages come one at a time
-	sendShare   = 3.0 / 85 * 1.5 // of storeCPU, for each follower of the leader; receiving was measured to take this much
+	sendShare   = 3.0 / 85 * 1.5 // share of storeCPU per follower; assumes that sending costs as much as receiving
 )
 
 // bySize is a cost per message that was measured with payloads of 128 bytes and 1 KiB.
@@ -75,7 +75,7 @@ type Use struct {
 	Share    float64 `json:"share"`
 }
 
-// Limit is how far one part of the load can grow while the others stay the same. By names the resource that runs out.
+// Limit is how far one part of the load can grow while the others stay the same. The field By names the resource that runs out.
 type Limit struct {
 	Of  string  `json:"of"`
 	Max float64 `json:"max"`
@@ -85,7 +85,8 @@ type Limit struct {
 // demand is a load as numbers that the model can vary.
 type demand struct{ rate, payload, fanOut, subscribers, topics, days float64 }
 
-// uses is the model. It describes the leader, which does everything that other nodes do.
+// The method "uses" is the model itself: it returns how much of each resource the leader needs. The leader is the busiest node,
+// because it also does all the work that other nodes do.
 func (c Cluster) uses(d demand) []Use {
 	nodes := float64(c.Voters + c.Replicas)
 	store, deliveries := d.rate*storeCPU.at(d.payload), d.rate*d.fanOut/nodes

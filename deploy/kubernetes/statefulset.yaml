@@ -103,7 +103,7 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           volumeMounts:
             - {name: data, mountPath: /data}
-            # Without subPath, a renewed certificate reaches the running node.
+            # Don't use subPath here: the running node would never see a renewed certificate.
             - {name: certs, mountPath: /certs, readOnly: true}
       volumes:
         - name: certs

@@ -89,7 +89,7 @@ groups:
           description: /readyz and chorale status give the reason.
 
       - alert: ChoraleNodeLags
-        # The node lacks entries that the cluster had committed two minutes ago. That doesn't depend on the rate of messages.
+        # The node lacks entries that the cluster had committed two minutes ago. This check works at any message rate.
         expr: chorale_raft_applied_index < on (job) group_left max by (job) (chorale_raft_commit_index offset 2m)
         for: 10m
         labels: {severity: warning}

@@ -1,4 +1,5 @@
-// Package doctest lets scripts of package testscript run the commands in the documents, so that the documents stay true.
+// Package doctest runs the commands in the documentation, so that the documentation stays true. It adds these commands to the
+// scripts of package testscript:
 //
 //	follow PAGE [HEADING...]   run the code blocks of a Markdown page, or only those under these headings
 //	checkout FILE...           copy files from the repository
@@ -94,7 +95,7 @@ func checkout(ts *testscript.TestScript, _ bool, files []string) {
 // block is a fenced code block.
 type block struct{ heading, language, file, text string }
 
-// under reports whether the block's heading begins with one of these. Without any, it returns true.
+// under reports whether the block's heading begins with one of the given headings. If none are given, it returns true.
 func (b block) under(headings ...string) bool {
 	return len(headings) == 0 || slices.ContainsFunc(headings, func(h string) bool { return strings.HasPrefix(b.heading, h) })
 }
@@ -142,7 +143,7 @@ func follow(ts *testscript.TestScript, neg bool, args []string) {
 // timeout ends commands that hang, so that the test shows their output.
 const timeout = 10 * time.Minute
 
-// bash runs commands. It kills what they leave running when the script ends.
+// bash runs commands. When the script ends, any processes that they left running are killed.
 func bash(ts *testscript.TestScript, commands string) {
 	dir, err := os.MkdirTemp(ts.Getenv("TMPDIR"), "follow")
 	ts.Check(err)

@@ -36,8 +36,9 @@ type Gap struct {
 // From is the seq at which a reported gap begins. It normally equals After. If an earlier span is still open, the new
 // span inherits its From. This is because the message that would reveal the earlier gap may now be deleted too.
 //
-// If Version isn't 0, only some messages of the span are deleted, because their topics keep only their last messages. The
-// node then reports each gap where it ends. The next node must have at least this version to do the same; see api.TrimPoint.
+// If Version isn't 0, only some messages of the span are deleted, because their topics keep only their last messages. The node
+// then reports each gap when the subscription reaches the end of that gap. After a failover, the new node can do that only if
+// its trim points have at least this version; see api.TrimPoint.
 type Span struct {
 	Filter                   string
 	From, After, Last, Until uint64
@@ -48,8 +49,8 @@ type Span struct {
 type gaps struct {
 	spans      []Span                // open at the current position; copy-on-write
 	trimPoints *retention.TrimPoints // sent by the current node
-	bounds     *retention.TrimPoints // the same for trim points with a version
-	version    uint64                // the highest so far
+	bounds     *retention.TrimPoints // like trimPoints, but for topics that keep only their last messages
+	version    uint64                // the highest trim point version received so far
 	emptied    []*api.DeletedTopic
 	found      []Gap
 }
@@ -100,8 +101,9 @@ func (v *Verifier) reportGap(at uint64, t *topicState, last uint64) {
 	v.gaps.found = append(v.gaps.found, Gap{at, Expired{Topic: t.name, After: after, Last: last}})
 }
 
-// reportForgotten records a gap for the forgotten topics that match a filter. The gap begins at the current position, or
-// with an open span: the message that would have revealed a gap in that span may belong to a forgotten topic.
+// reportForgotten records a gap for the forgotten topics that match a filter. The gap normally begins at the current position.
+// If an open span overlaps the filter, the gap begins at that span's From instead. This is because the message that would have
+// revealed a gap in the span may belong to a forgotten topic.
 func (v *Verifier) reportForgotten(filter string, last uint64) {
 	at := max(v.scanned, v.after)
 	after := at

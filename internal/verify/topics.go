@@ -52,7 +52,8 @@ func (t *Topics) make(id uint32) *topicState {
 	return &t.groups[g][p][i]
 }
 
-// unshare replaces the pages of existing IDs, so that their names can change without affecting earlier copies of t.
+// unshare copies the pages that hold the given IDs, so that their names can change without affecting earlier copies of t. The
+// IDs must exist.
 func (t *Topics) unshare(ids []uint32) {
 	if len(ids) == 0 {
 		return

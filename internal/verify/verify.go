@@ -27,7 +27,7 @@ type Verifier struct {
 	from       int64 // messages before this time are verified, but not delivered
 	topics     Topics
 	trimPoints *retention.TrimPoints // from all nodes so far
-	bounds     *retention.TrimPoints // the same for trim points with a version
+	bounds     *retention.TrimPoints // like trimPoints, but for topics that keep only their last messages
 	gaps       gaps
 }
 
@@ -41,8 +41,9 @@ func New(filters *topic.Filters, after, until uint64) *Verifier {
 // the future, because the node then sends all new messages.
 func (v *Verifier) StartAt(time int64) { v.from = time }
 
-// OnlyLatest makes Accept expect only the last message of each topic up to seq. Accept doesn't report an expired one as
-// a gap. If the node omits a topic's last message or sends an older one, Accept detects this at the topic's next message.
+// OnlyLatest makes Accept expect only the last message of each topic up to seq. If such a message has expired, Accept doesn't
+// report a gap. If the node omits a topic's last message or sends an older one, Accept detects this at the topic's next
+// message.
 func (v *Verifier) OnlyLatest(seq uint64) { v.after = max(v.after, seq) }
 
 // Scanned returns the seq up to which everything is verified.

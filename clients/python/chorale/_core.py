@@ -203,7 +203,8 @@ class Client:
         if len(body) <= _PIECE:
             await r.socket.write(f"{head}\r\n".encode() + body, r.timeout)
             return
-        # Ask first. A node that refuses a large body resets the connection, which hides the reason.
+        # Ask the node before sending a large body. If it refused the body halfway, it would reset
+        # the connection, and we would never see the reason.
         await r.socket.write(f"{head}Expect: 100-continue\r\n\r\n".encode(), r.timeout)
         while not r.status:
             await r.receive()
@@ -293,7 +294,7 @@ class Publisher:
                 return [e]
             if request.unanswered:
                 raise errors.UncertainError(f"the messages may or may not be stored: {e}") from e
-            if e.code == "PRODUCER_UNKNOWN" and not self.named:  # it was idle for too long
+            if e.code == "PRODUCER_UNKNOWN" and not self.named:  # producer was idle for too long
                 return await self._outcomes(request)
             self.in_doubt = False
             raise
@@ -337,7 +338,7 @@ class Subscription:
         while not (self.closed or self.client.closed or self.verifier.finished):
             if not (response := self.response):
                 try:
-                    await self.open(patience=0)  # come back soon, to notice a close
+                    await self.open(patience=0)  # return soon, so that we notice close()
                 except (errors.UnavailableError, errors.ClosedError):
                     await self.client.network.sleep(random.uniform(0.2, 1))
             elif (event := await self._event(response)) and (message := self._accept(event)):
@@ -352,7 +353,7 @@ class Subscription:
                     raise ConnectionError("the stream has ended")
                 await r.receive()
             event: dict[str, Any] = json.loads(r.lines.popleft())
-            if event["event"] == "error":  # if the error is final, the next node refuses to open
+            if event["event"] == "error":  # fail over; a final error recurs on the next node
                 raise ConnectionError(event["message"])
             return event
         except OSError as e:

@@ -34,7 +34,7 @@ class Message:
 
 @dataclass(frozen=True, slots=True)
 class Ack:
-    """A message or an atomic group is stored on a majority of the nodes, beginning at `seq`.
+    """Confirms that a majority of the nodes has stored a message or atomic group, from `seq` on.
 
     `duplicate` means that an earlier attempt has stored it. `forgotten` means that the cluster
     no longer knows the outcome of that attempt. `seq` is then 0.
@@ -115,7 +115,7 @@ class Position:
     seq: int
     filters: tuple[str, ...]
     _spans: tuple[Span, ...] = field(default=(), repr=False)
-    _not_before: int = field(default=0, repr=False)  # from from_time, in ns, until a message comes
+    _not_before: int = field(default=0, repr=False)  # from_time in ns; 0 after the first message
 
     def __str__(self) -> str:
         fields = {
