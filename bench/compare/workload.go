@@ -19,7 +19,7 @@ type workload struct {
 	subtree, topic *rand.Zipf
 	names          []string
 	noise          []byte // random bytes that payloads are copied from, so that payloads don't compress
-	offsets        *rand.Rand
+	at             int    // where the next payload begins in w.noise
 }
 
 func newWorkload(seed uint64) *workload {
@@ -28,14 +28,13 @@ func newWorkload(seed uint64) *workload {
 		subtree: rand.NewZipf(r, skew, 1, subtrees-1),
 		topic:   rand.NewZipf(r, skew, 1, topicsPerSubtree-1),
 		noise:   make([]byte, noiseBytes),
-		offsets: rand.New(rand.NewPCG(seed, 1)),
 	}
 	for s := range subtrees {
 		for t := range topicsPerSubtree {
 			w.names = append(w.names, fmt.Sprintf("app/%02d/%02d", s, t))
 		}
 	}
-	rand.NewChaCha8([32]byte{}).Read(w.noise)
+	rand.NewChaCha8([32]byte{byte(seed)}).Read(w.noise)
 	return w
 }
 
@@ -46,7 +45,10 @@ func (w *workload) next() string {
 
 // fill fills a payload of at least 8 bytes and stamps it with the time.
 func (w *workload) fill(payload []byte, now time.Time) {
-	copy(payload, w.noise[w.offsets.IntN(noiseBytes-len(payload)):])
+	if w.at+len(payload) > len(w.noise) {
+		w.at = 0
+	}
+	w.at += copy(payload, w.noise[w.at:]) // at random offsets, cache misses would take 5 % of the machine
 	binary.LittleEndian.PutUint64(payload, uint64(now.UnixNano()))
 }
 
