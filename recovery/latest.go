@@ -135,6 +135,7 @@ func (c *Cursor) readLatest(dst []byte, limit int) (_ []byte, p message.Progress
 	case from+1 < first:
 		if c.history == nil {
 			c.history = c.source.History.NewReader(c.sel, from)
+			c.history.YieldWith(c.yield)
 			c.history.Only(l.values)
 		}
 		c.history.Skip(from)

@@ -120,12 +120,31 @@ func (h *History) build(m *memtable) (*file, error) {
 		}
 	}
 	f, _, err := h.writeFile(fmt.Sprintf("%020d-%020d.seg", m.first, m.last()), 0, find, func(to io.Writer) (format.Summary, error) {
-		return format.WriteSorted(to, format.Header{First: m.first, Last: m.last(), FirstTime: m.firstTime, LastTime: m.lastTime}, m.records(), m.name)
+		header := format.Header{First: m.first, Last: m.last(), FirstTime: m.firstTime, LastTime: m.lastTime}
+		return format.WriteSorted(to, header, m.records(), m.name, h.pace(m))
 	})
 	if err != nil {
 		return nil, err
 	}
 	return f, h.o.FS.SyncDir(h.o.Dir)
+}
+
+// buildRest is how many times longer than it works the writer of a memtable may rest.
+const buildRest = 6
+
+// pace spreads out the writing of a memtable while messages arrive slowly. Otherwise all nodes would be busy with the same
+// memtable at the same time, and no majority could acknowledge messages quickly. The pauses end when the next memtable is about a
+// quarter full, so they don't limit the throughput.
+func (h *History) pace(m *memtable) (yield func()) {
+	if h.o.Pace == nil {
+		return func() {}
+	}
+	return h.o.Pace(func() int {
+		if end := h.End(); end > m.last() && end-m.last() < m.count/4 {
+			return buildRest
+		}
+		return 0
+	})
 }
 
 // writeFile creates a data file under a temporary name that starts with temp, and then renames it. The write callback

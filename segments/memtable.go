@@ -51,12 +51,7 @@ func (m *memtable) append(r message.Record) {
 	n := message.Stride(len(r))
 	chunks := *m.chunks.Load()
 	if len(chunks) == 0 || m.used+n > len(chunks[len(chunks)-1].bytes) {
-		chunks = slices.Concat(chunks, []chunk{{first: r.Seq(), bytes: make([]byte, max(n, min(firstChunkBytes<<min(len(chunks), 6), lastChunkBytes)))}})
-		if n := len(chunks); n > 1 {
-			chunks[n-2].used = m.used
-		}
-		m.used = 0
-		m.chunks.Store(&chunks)
+		chunks = m.grow(r.Seq(), n)
 	}
 	copy(chunks[len(chunks)-1].bytes[m.used:], r)
 	if m.count == 0 {
@@ -66,6 +61,19 @@ func (m *memtable) append(r message.Record) {
 	m.used += n
 	m.bytes += int64(n)
 	m.count++
+}
+
+// grow adds a chunk of at least n bytes, and returns all chunks.
+func (m *memtable) grow(first uint64, n int) []chunk {
+	old := *m.chunks.Load()
+	size := max(n, min(firstChunkBytes<<min(len(old), 6), lastChunkBytes))
+	chunks := slices.Concat(old, []chunk{{first: first, bytes: make([]byte, size)}})
+	if len(old) > 0 {
+		chunks[len(old)-1].used = m.used
+	}
+	m.used = 0
+	m.chunks.Store(&chunks)
+	return chunks
 }
 
 // last returns the seq of the last message. While the memtable is open, only the appending goroutine may call it.

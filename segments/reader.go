@@ -47,6 +47,9 @@ type Wanted = scan.Wanted
 // selected messages. Call Only before Read.
 func (r *Reader) Only(w Wanted) { r.q.Only = w }
 
+// YieldWith sets a function that Read calls between short steps while it reads files. One Read can take tens of milliseconds.
+func (r *Reader) YieldWith(yield func()) { r.q.Yield = yield }
+
 // Skip moves the reader forward, so that it continues after seq. It does nothing if the reader is scanning a range of files
 // that ends after seq.
 func (r *Reader) Skip(seq uint64) {

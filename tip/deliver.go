@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"unsafe"
 
-	"chorale/tip/memory"
+	"chorale/internal/memory"
 )
 
 const (

@@ -6,8 +6,8 @@ import (
 	"runtime"
 	"sync/atomic"
 
+	"chorale/internal/memory"
 	"chorale/message"
-	"chorale/tip/memory"
 )
 
 // generation is a ring with its partition indexes. ReplaceWith switches the tip to another generation.

@@ -3,7 +3,7 @@ package tip
 import (
 	"unsafe"
 
-	"chorale/tip/memory"
+	"chorale/internal/memory"
 	"chorale/tip/radix"
 )
 

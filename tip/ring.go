@@ -6,8 +6,8 @@ import (
 	"math/bits"
 	"sync/atomic"
 
+	"chorale/internal/memory"
 	"chorale/message"
-	"chorale/tip/memory"
 )
 
 // A position is the address of a record, in units of 8 bytes. Positions are never reused. The upper bits of a position are

@@ -5,8 +5,8 @@ import (
 	"sort"
 	"unsafe"
 
+	"chorale/internal/memory"
 	"chorale/message"
-	"chorale/tip/memory"
 )
 
 // scanAhead is how many bytes ahead a scan prefetches.

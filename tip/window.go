@@ -5,7 +5,7 @@ import (
 	"sync"
 	"unsafe"
 
-	"chorale/tip/memory"
+	"chorale/internal/memory"
 	"chorale/tip/radix"
 )
 

@@ -18,8 +18,8 @@ var mayImport = map[string][]string{
 	"message":   {},
 	"disk":      {},
 
-	"tip":      {"topic", "message"},
-	"segments": {"topic", "message", "disk"},
+	"tip":      {"topic", "message", "internal/memory"},
+	"segments": {"topic", "message", "disk", "internal/memory"},
 
 	"membership": {"topic", "message", "disk", "tip", "segments", "raftfsm"},
 	"api":        {},
@@ -29,7 +29,7 @@ var mayImport = map[string][]string{
 	"objects":    {"message", "disk", "segments"},
 	"compactor":  {"topic", "retention", "message", "disk", "segments"},
 
-	"node":   {"objects", "access", "topic", "retention", "message", "disk", "tip", "segments", "membership", "api", "certs", "raftfsm", "recovery", "compactor", "internal/verify"},
+	"node":   {"objects", "access", "topic", "retention", "message", "disk", "tip", "segments", "membership", "api", "certs", "raftfsm", "recovery", "compactor", "internal/memory", "internal/pace", "internal/verify"},
 	"client": {"api", "message", "topic", "retention", "internal/verify"},
 	"backup": {"objects", "disk", "segments", "raftfsm"},
 
@@ -41,6 +41,8 @@ var mayImport = map[string][]string{
 
 	"jepsen":             {"api", "client", "message", "topic", "internal/tsv", "internal/procs"},
 	everywhere:           {},
+	"internal/memory":    {},
+	"internal/pace":      {},
 	"internal/tidy":      {},
 	"internal/verify":    {"api", "message", "topic", "retention"},
 	"internal/container": {},

@@ -34,8 +34,8 @@ type Traffic struct {
 type Volume struct{ Messages, Bytes uint64 }
 
 // RecentTraffic counts the newest messages in the tip, by topic. Counting on demand means that rates cost nothing until a
-// client asks for them.
-func RecentTraffic(ctx context.Context, r *replica.Replica, now time.Time) (Traffic, error) {
+// client asks for them. RecentTraffic calls yield between short steps of its work.
+func RecentTraffic(ctx context.Context, r *replica.Replica, now time.Time, yield func()) (Traffic, error) {
 	tip, traffic := r.Status().Tip, Traffic{Window: rateWindow, Topics: map[string]Volume{}}
 	if tip.Bytes == 0 {
 		return traffic, nil
@@ -49,7 +49,7 @@ func RecentTraffic(ctx context.Context, r *replica.Replica, now time.Time) (Traf
 	}
 	defer sub.Close()
 	records, oldest := make([]byte, 0, 256<<10), time.Duration(0)
-	for sub.Position() < tip.Head {
+	for ; sub.Position() < tip.Head; yield() {
 		if records, _, err = sub.Next(ctx, records[:0], cap(records)); err != nil {
 			return traffic, err
 		}

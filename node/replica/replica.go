@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"chorale/disk"
+	"chorale/internal/pace"
 	"chorale/membership/voters"
 	"chorale/node/files"
 	"chorale/node/raftlog"
@@ -171,7 +172,7 @@ func (r *Replica) openFiles() (err error) {
 		remote = r.cold
 	}
 	r.history, err = segments.Open(segments.Options{
-		Go: func(f func()) { go f() },
+		Go: func(f func()) { go f() }, Pace: pace.New,
 		FS: watched, Dir: Dir, Topics: r.topics, Cold: remote, MaxSealed: maxSealed, Replayed: r.replayed.Done(),
 		Warn: func(err error) {
 			r.log.Error("a data file is missing or damaged: fetching it from another node", "error", err)

@@ -270,6 +270,9 @@ func (s *Subscription) Position() uint64 {
 	return s.cursor.Position()
 }
 
+// YieldWith sets a function that Next calls during long reads; see recovery.Cursor.YieldWith.
+func (s *Subscription) YieldWith(yield func()) { s.cursor.YieldWith(yield) }
+
 // FindingValues reports whether Next may read far ahead of Position; see recovery.Cursor.FindingValues.
 func (s *Subscription) FindingValues() bool { return s.cursor.FindingValues() }
 

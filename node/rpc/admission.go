@@ -194,6 +194,29 @@ func (a *allowance) take(ctx context.Context, bytes int64, keepAlive func() erro
 	}
 }
 
+// maxSpacing limits the result of spacing, so that even a recovery with a tiny quota sends its position regularly.
+const maxSpacing = 10 * time.Millisecond
+
+// spacing returns how long a recovery pauses after a response of the given size. It then sends at most twice as fast as its
+// quota, which is in bytes per second. The quota alone would allow bursts: a recovery pays for a whole row group when it loads
+// it, and could then send the row group at full speed.
+func spacing(bytes int, quota uint64) time.Duration {
+	if quota == 0 {
+		return 0
+	}
+	return min(time.Duration(float64(time.Second)*float64(bytes)/float64(quota)/2), maxSpacing)
+}
+
+// readRate returns the lowest quota for bytes read per second, or 0 if there is none.
+func (a *allowance) readRate() (lowest uint64) {
+	for _, l := range a.currentLimits() {
+		if l.ReadBytes > 0 && (lowest == 0 || l.ReadBytes < lowest) {
+			lowest = l.ReadBytes
+		}
+	}
+	return lowest
+}
+
 // searchBytes is what a search pays in advance, so that the searches of one token take turns.
 const searchBytes = defaultBatchBytes
 
@@ -202,8 +225,8 @@ func (a *allowance) search(ctx context.Context) (done func(examined int64), err 
 	if err := a.server.meter.Take(ctx, quotaWait, a.costs(searchBytes)); err != nil {
 		return nil, err
 	}
-	release, err := a.server.recoveries.acquire(ctx)
-	return func(examined int64) { release(); a.charge(examined - searchBytes) }, err
+	slot, err := a.server.recoveries.acquire(ctx, false)
+	return func(examined int64) { slot.release(); a.charge(examined - searchBytes) }, err
 }
 
 // charge charges the quotas without waiting.

@@ -11,6 +11,7 @@ import (
 
 	"chorale/access"
 	"chorale/api"
+	"chorale/internal/pace"
 	"chorale/internal/wait"
 	"chorale/node/monitor"
 	"chorale/node/replica"
@@ -225,7 +226,8 @@ func (s *Server) BrowseTopics(ctx context.Context, q *api.BrowseTopicsRequest) (
 		return nil, err
 	}
 	// The count goes on if the caller gives up. Otherwise callers could keep the node from ever having a result to reuse.
-	traffic, err := s.console.traffic.get(func() (monitor.Traffic, error) { return monitor.RecentTraffic(s.life, s.Replica, time.Now()) })
+	yield := pace.New(s.consoleRest)
+	traffic, err := s.console.traffic.get(func() (monitor.Traffic, error) { return monitor.RecentTraffic(s.life, s.Replica, time.Now(), yield) })
 	if err != nil {
 		return nil, err
 	}
@@ -233,7 +235,30 @@ func (s *Server) BrowseTopics(ctx context.Context, q *api.BrowseTopicsRequest) (
 	if err != nil {
 		return nil, err
 	}
-	return monitor.Browse(q, topics, traffic)
+	return monitor.Browse(q, &pacedTopics{Topics: topics, yield: yield}, traffic)
+}
+
+// consoleRest makes scans of all topics take three times as long while messages are being published; see package pace.
+func (s *Server) consoleRest() int {
+	if s.recoveries.publishing() {
+		return 2
+	}
+	return 0
+}
+
+// pacedTopics yields after every 256th topic.
+type pacedTopics struct {
+	monitor.Topics
+	yield func()
+	calls uint8
+}
+
+// At implements monitor.Topics.
+func (p *pacedTopics) At(id uint32) (replica.Topic, bool) {
+	if p.calls++; p.calls == 0 {
+		p.yield()
+	}
+	return p.Topics.At(id)
 }
 
 // GetLayout implements api.ConsoleServer. The computation goes on if the caller gives up, so a later call gets its result.

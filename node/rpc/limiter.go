@@ -7,11 +7,13 @@ import (
 	"sync/atomic"
 	"time"
 
+	"chorale/internal/pace"
+
 	"golang.org/x/sync/semaphore"
 )
 
 const (
-	// maxHold is how long one read can keep its slot. Without this limit, a stalled client would block the others.
+	// maxHold is how long a read can keep its slot without making progress. Without this limit, a stalled client would block the others.
 	maxHold = 20 * time.Millisecond
 	// maxWait is how long a recovery waits for a slot. After that, it reads without a slot, because its client expects a
 	// response every api.ProgressInterval.
@@ -23,8 +25,8 @@ const (
 // limiter limits how many recoveries (subscriptions that are catching up) read and send at the same time. This keeps them
 // from taking the processors away from publishers. Slots are granted in the order of arrival.
 //
-// While recoveries are queued, a slot stays unused after each read for as long as the read took. gRPC and the kernel are
-// still sending the response during that time.
+// While recoveries are queued, a slot is used only half of the time. It stays unused after each read for as long as the read
+// took, because gRPC and the kernel are still sending the response. A long read also rests after each burst; see package pace.
 type limiter struct {
 	slots   *semaphore.Weighted
 	waiting atomic.Int64 // number of recoveries that wait for a slot
@@ -42,30 +44,68 @@ func newLimiter(n int, lastPublish func() time.Time, waited func(time.Duration))
 	return &limiter{slots: semaphore.NewWeighted(int64(n)), lastPublish: lastPublish, waited: waited}
 }
 
-// acquire waits for a slot, and fails only if ctx ends. The caller must call release after sending its response.
-func (l *limiter) acquire(ctx context.Context) (release func(), err error) {
-	if time.Since(l.lastPublish()) > publishPause {
-		return func() {}, ctx.Err()
+// publishing reports whether a message has been published lately.
+func (l *limiter) publishing() bool { return time.Since(l.lastPublish()) <= publishPause }
+
+// slot is the permission for one read. A nil slot means that the read isn't limited.
+type slot struct {
+	limiter   *limiter
+	free      func()
+	late      *time.Timer // calls free
+	pace      func()
+	unhurried bool
+	resumed   time.Time // when the slot was granted, or the read last yielded
+}
+
+// acquire waits for a slot, and fails only if ctx ends. The caller must release the slot after sending its response. An unhurried
+// read rests even if no recoveries are queued.
+func (l *limiter) acquire(ctx context.Context, unhurried bool) (*slot, error) {
+	if !l.publishing() {
+		return nil, ctx.Err()
 	}
 	start := time.Now()
 	wait, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
 	l.waiting.Add(1)
-	err = l.slots.Acquire(wait, 1)
+	err := l.slots.Acquire(wait, 1)
 	l.waiting.Add(-1)
 	l.waited(time.Since(start))
 	if err != nil {
-		return func() {}, ctx.Err()
+		return nil, ctx.Err()
 	}
-	free := sync.OnceFunc(func() { l.slots.Release(1) })
-	late := time.AfterFunc(maxHold, free)
-	granted := time.Now()
-	return func() {
-		if held := time.Since(granted); l.waiting.Load() > 0 {
-			late.Reset(min(held, maxHold-held))
-			return
-		}
-		late.Stop()
-		free()
-	}, nil
+	s := &slot{limiter: l, unhurried: unhurried, free: sync.OnceFunc(func() { l.slots.Release(1) }), resumed: time.Now()}
+	s.late = time.AfterFunc(maxHold, s.free)
+	s.pace = pace.New(func() int {
+		s.late.Reset(maxHold) // the read is making progress
+		return s.rest()
+	})
+	return s, nil
+}
+
+// rest returns how long the slot stays unused after some work, as a multiple of the time that the work took.
+func (s *slot) rest() int {
+	if s.unhurried || s.limiter.waiting.Load() > 0 {
+		return 1
+	}
+	return 0
+}
+
+// yield is called between the steps of a long read.
+func (s *slot) yield() {
+	if s != nil {
+		s.pace()
+		s.resumed = time.Now()
+	}
+}
+
+func (s *slot) release() {
+	if s == nil {
+		return
+	}
+	if held := time.Since(s.resumed); s.rest() > 0 {
+		s.late.Reset(min(held, maxHold-held))
+		return
+	}
+	s.late.Stop()
+	s.free()
 }

@@ -28,7 +28,7 @@ func TestLimiterIsFair(t *testing.T) {
 		running, most := 0, 0
 		for i := range 20 {
 			all.Go(func() {
-				release, err := l.acquire(t.Context())
+				slot, err := l.acquire(t.Context(), false)
 				if err != nil {
 					t.Error(err)
 				}
@@ -41,7 +41,7 @@ func TestLimiterIsFair(t *testing.T) {
 				mu.Lock()
 				running--
 				mu.Unlock()
-				release()
+				slot.release()
 			})
 			time.Sleep(time.Microsecond) // so that they come and leave one by one
 		}
@@ -56,13 +56,13 @@ func TestLimiterIsFair(t *testing.T) {
 func TestLimiterCancellation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter(1, time.Now, ignoreWait)
-		release, _ := l.acquire(t.Context())
+		slot, _ := l.acquire(t.Context(), false)
 		ctx, cancel := context.WithTimeout(t.Context(), maxHold/2)
 		defer cancel()
-		if _, err := l.acquire(ctx); !errors.Is(err, context.DeadlineExceeded) {
+		if _, err := l.acquire(ctx, false); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("acquire returned %v", err)
 		}
-		release()
+		slot.release()
 		if !l.slots.TryAcquire(1) {
 			t.Error("the slot is not free again")
 		}
@@ -75,16 +75,16 @@ func TestLimiterStuckClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var waits []time.Duration
 		l := newLimiter(1, time.Now, func(d time.Duration) { waits = append(waits, d) })
-		stuck, _ := l.acquire(t.Context())
-		if _, err := l.acquire(t.Context()); err != nil {
+		stuck, _ := l.acquire(t.Context(), false)
+		if _, err := l.acquire(t.Context(), false); err != nil {
 			t.Error(err)
 		}
-		stuck()
+		stuck.release()
 		time.Sleep(2 * maxHold)
 		if !l.slots.TryAcquire(1) {
 			t.Error("the slot is not free again")
 		}
-		if _, err := l.acquire(t.Context()); err != nil {
+		if _, err := l.acquire(t.Context(), false); err != nil {
 			t.Error(err)
 		}
 		if want := []time.Duration{0, maxHold, maxWait}; !slices.Equal(waits, want) {
@@ -100,7 +100,7 @@ func TestNoLimitWithoutPublishers(t *testing.T) {
 		l := newLimiter(1, func() time.Time { return last }, func(d time.Duration) { t.Errorf("a recovery has waited for %v", d) })
 		time.Sleep(publishPause + 1)
 		for range 10 {
-			if _, err := l.acquire(t.Context()); err != nil {
+			if _, err := l.acquire(t.Context(), false); err != nil {
 				t.Error(err)
 			}
 		}
@@ -185,9 +185,9 @@ func TestLimiterRests(t *testing.T) {
 			for range clients {
 				all.Go(func() {
 					for range 6 / clients {
-						release, _ := l.acquire(t.Context())
+						slot, _ := l.acquire(t.Context(), false)
 						time.Sleep(time.Millisecond)
-						release()
+						slot.release()
 					}
 				})
 			}
@@ -195,6 +195,36 @@ func TestLimiterRests(t *testing.T) {
 			if got := time.Since(start); got != want {
 				t.Errorf("%d clients: six reads of 1 ms took %v of virtual time, want %v", clients, got, want)
 			}
+		})
+	}
+}
+
+// TestLongRead checks that a read which makes progress keeps its slot for longer than maxHold. It rests between its steps if
+// it is unhurried, or if another recovery is queued.
+func TestLongRead(t *testing.T) {
+	const steps = 50
+	for _, c := range []struct {
+		unhurried, queued bool
+		want              time.Duration
+	}{
+		{false, false, steps * time.Millisecond},
+		{true, false, 2 * steps * time.Millisecond},
+		{false, true, 2 * steps * time.Millisecond},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			l, start := newLimiter(1, time.Now, ignoreWait), time.Now()
+			slot, _ := l.acquire(t.Context(), c.unhurried)
+			if c.queued {
+				go l.acquire(t.Context(), false)
+			}
+			for range steps {
+				time.Sleep(time.Millisecond)
+				slot.yield()
+			}
+			if got := time.Since(start); got != c.want || l.slots.TryAcquire(1) {
+				t.Errorf("%+v: the read took %v of virtual time, or has lost its slot", c, got)
+			}
+			slot.release()
 		})
 	}
 }

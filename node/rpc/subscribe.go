@@ -10,10 +10,11 @@ import (
 	"unsafe"
 
 	"chorale/api"
+	"chorale/internal/memory"
+	"chorale/internal/wait"
 	"chorale/message"
 	"chorale/node/monitor"
 	"chorale/node/replica"
-	"chorale/tip/memory"
 	"chorale/topic"
 
 	"google.golang.org/grpc"
@@ -58,6 +59,7 @@ func (s *Server) Subscribe(q *api.SubscribeRequest, stream grpc.ServerStreamingS
 	defer s.metrics.subscriptions.Add(-1)
 	d := delivery{server: s, sub: sub, allowed: allowed, stream: stream, limit: batchBytes(q.MaxBatchBytes), stallMillis: q.StallAfterMillis}
 	d.allowStale = q.AllowStale
+	sub.YieldWith(func() { d.slot.yield() })
 	defer d.setRecovering(false)
 	d.progress = s.watchProgress(ctx, sub)
 	defer s.console.subscriptions.Remove(d.progress)
@@ -136,6 +138,7 @@ type delivery struct {
 	limit   int
 	// recovering is true while the metrics count the subscription as catching up.
 	recovering bool
+	slot       *slot // of the current read
 	progress   *monitor.Subscription
 	// full is true if the last read filled more than half of the buffer and more messages are waiting.
 	full bool
@@ -172,11 +175,10 @@ func (d *delivery) run(ctx context.Context) error {
 		if err := d.allowed.take(ctx, prepaid, d.keepAlive); err != nil {
 			return err
 		}
-		release := func() {}
 		if recovering {
 			d.progress.Begin(api.SubscriptionStatus_QUEUED)
 			var err error
-			if release, err = d.server.recoveries.acquire(ctx); err != nil {
+			if d.slot, err = d.server.recoveries.acquire(ctx, d.allowed.readRate() > 0); err != nil {
 				return err
 			}
 		}
@@ -184,10 +186,12 @@ func (d *delivery) run(ctx context.Context) error {
 		frame, count, err := d.read(ctx)
 		d.allowed.charge(d.sub.BytesExamined() - examined - prepaid)
 		d.progress.Begin(api.SubscriptionStatus_SENDING)
+		pause := spacing(len(frame.RecordBytes()), d.allowed.readRate())
 		sendErr := d.deliver(frame, count, err != nil)
 		d.progress.Sent(count, frame.ScannedSeq)
 		frame.Release()
-		release()
+		d.slot.release()
+		d.slot = nil
 		switch {
 		case sendErr != nil:
 			return sendErr
@@ -195,6 +199,8 @@ func (d *delivery) run(ctx context.Context) error {
 			return nil
 		case err != nil:
 			return err
+		case recovering && pause > 0:
+			wait.Sleep(ctx, pause)
 		}
 	}
 }
@@ -209,8 +215,8 @@ func (d *delivery) setRecovering(now bool) {
 // await waits for messages, and regularly calls keepAlive.
 func (d *delivery) await(ctx context.Context) error {
 	for {
-		wait, cancel := context.WithDeadline(ctx, d.due)
-		err := d.sub.Wait(wait)
+		untilDue, cancel := context.WithDeadline(ctx, d.due)
+		err := d.sub.Wait(untilDue)
 		cancel()
 		if err == nil || ctx.Err() != nil {
 			return ctx.Err()

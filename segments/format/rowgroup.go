@@ -3,7 +3,9 @@ package format
 import (
 	"io"
 	"slices"
+	"unsafe"
 
+	"chorale/internal/memory"
 	"chorale/message"
 	"chorale/topic"
 )
@@ -27,35 +29,50 @@ const (
 	// longer: the threshold doubles for each leading level shared with the previous topic, up to maxCommon levels.
 	unrelatedBytes = 2 << 10
 	maxCommon      = 5
+
+	// A memtable is larger than the CPU cache, and a topic's records are scattered over it. So the writer prefetches up to
+	// prefetchBytes of a record while it is prefetchAhead records before it.
+	prefetchAhead = 12
+	prefetchBytes = 512
 )
 
 // WriteSorted writes consecutive messages to a file, sorted by topic. The chunks hold padded records in stream order.
-func WriteSorted(to io.Writer, h Header, chunks [][]byte, name func(topic uint32) string) (Summary, error) {
+// WriteSorted calls yield between short steps of its work.
+func WriteSorted(to io.Writer, h Header, chunks [][]byte, name func(topic uint32) string, yield func()) (Summary, error) {
 	w := NewWriter(to, h, name)
-	g := &rowGroup{records: make([]recordRef, 0, min(h.Last-h.First+1, RowGroupBytes/minStride))}
+	g := newRowGroup(w, yield)
+	g.records = make([]recordRef, 0, min(h.Last-h.First+1, RowGroupBytes/minStride))
 	for _, chunk := range chunks {
 		for rest := g.add(chunk, RowGroupBytes); len(rest) > 0; rest = g.add(rest, RowGroupBytes) {
 			g.write(w)
-			g = &rowGroup{records: g.records[:0]}
+			g = newRowGroup(w, yield)
 		}
 	}
 	g.write(w)
 	return w.Finish()
 }
 
-// rowGroup sorts records into blocks.
+// rowGroup sorts records into blocks. It identifies a topic by its number in the file; see topicTable.
 type rowGroup struct {
+	file    *topicTable
+	yield   func()
 	chunks  [][]byte    // of padded records
 	records []recordRef // in the order of the stream
 	bytes   int
-	// g.count fills these fields. A topic is identified by its number in the file; see topicTable.
-	of      []int32      // topic of each record
+	steps   uint8 // see step
+	// g.count fills these fields.
 	present []int32      // the topics that have records in this group
 	topics  []groupTopic // by number
 }
 
-// recordRef is where a record begins in rowGroup.chunks.
-type recordRef struct{ chunk, off uint32 }
+func newRowGroup(w *Writer, yield func()) *rowGroup { return &rowGroup{file: &w.topics, yield: yield} }
+
+// recordRef describes a record in rowGroup.chunks.
+type recordRef struct {
+	chunk, off uint32
+	size       uint32 // including the padding
+	topic      int32
+}
 
 type groupTopic struct {
 	messages, bytes uint32
@@ -63,72 +80,84 @@ type groupTopic struct {
 	next            int32 // where g.sort puts the set's next record; only used in the set's first topic
 }
 
-// add adds padded records as long as the group stays within limit bytes, and returns the rest. An empty group takes at least one.
+// add adds padded records as long as the group stays within limit bytes, and returns the rest. An empty group takes at
+// least one record. The records also count toward the totals of their topics in the file.
 func (g *rowGroup) add(chunk []byte, limit int) (rest []byte) {
-	off := 0
-	for off < len(chunk) {
-		n := message.Stride(message.Record(chunk[off:]).Size())
+	for rest = chunk; len(rest) > 0; {
+		r := message.Record(rest)
+		n := message.Stride(r.Size())
 		if g.bytes > 0 && g.bytes+n > limit {
 			break
 		}
-		g.records = append(g.records, recordRef{uint32(len(g.chunks)), uint32(off)})
-		g.bytes, off = g.bytes+n, off+n
+		g.step()
+		memory.PrefetchBytes(address(rest)+uintptr(prefetchAhead*n), 1) // the head of a later record, if the sizes are similar
+		i := g.file.number(r.Topic())
+		g.file.at(i).volume.Add(r.Seq(), n)
+		g.records = append(g.records, recordRef{uint32(len(g.chunks)), uint32(len(chunk) - len(rest)), uint32(n), i})
+		g.bytes, rest = g.bytes+n, rest[n:]
 	}
 	g.chunks = append(g.chunks, chunk)
-	return chunk[off:]
+	return rest
 }
 
-// record returns the k-th record, with its padding.
-func (g *rowGroup) record(k int) []byte {
-	b := g.chunks[g.records[k].chunk][g.records[k].off:]
-	return b[:message.Stride(message.Record(b).Size())]
-}
-
-// count adds up the records of each topic, for the group and for the file.
-func (g *rowGroup) count(file *topicTable) {
-	g.of = make([]int32, len(g.records))
-	for k := range g.records {
-		r := message.Record(g.record(k))
-		g.of[k] = file.number(r.Topic())
-		file.at(g.of[k]).volume.Add(r.Seq(), len(r))
+// step counts a tiny piece of work, and yields after every 256th.
+func (g *rowGroup) step() {
+	if g.steps++; g.steps == 0 {
+		g.yield()
 	}
-	g.topics, g.present = make([]groupTopic, file.len()), make([]int32, 0, min(file.len(), len(g.records)))
-	for k, i := range g.of {
-		t := &g.topics[i]
+}
+
+// record returns a record with its padding.
+func (g *rowGroup) record(r recordRef) []byte { return g.chunks[r.chunk][r.off:][:r.size] }
+
+func address(b []byte) uintptr { return uintptr(unsafe.Pointer(unsafe.SliceData(b))) }
+
+// count adds up the group's records for each topic.
+func (g *rowGroup) count() {
+	g.topics, g.present = make([]groupTopic, g.file.len()), make([]int32, 0, min(g.file.len(), len(g.records)))
+	for _, r := range g.records {
+		t := &g.topics[r.topic]
 		if t.messages == 0 {
-			g.present = append(g.present, i)
+			g.present = append(g.present, r.topic)
 		}
-		t.messages, t.bytes = t.messages+1, t.bytes+uint32(len(g.record(k)))
+		t.messages, t.bytes = t.messages+1, t.bytes+r.size
 	}
 }
 
 // write writes the blocks of the group.
 func (g *rowGroup) write(w *Writer) {
-	g.count(&w.topics)
-	heads := g.share(&w.topics)
+	g.count()
+	heads := g.share()
 	w.sorted = g.present
 	sorted := g.sort(heads)
-	from := int32(0)
 	var block []byte
+	k := 0
 	for _, h := range heads {
-		to := g.topics[h].next
-		for _, i := range sorted[from:to] {
-			r := g.record(int(i))
+		for ; k < int(g.topics[h].next); k++ {
+			later := g.record(sorted[min(k+prefetchAhead, len(sorted)-1)])
+			memory.PrefetchBytes(address(later), min(len(later), prefetchBytes))
+			r := g.record(sorted[k])
 			if len(block) > 0 && len(block)+len(r) > blockTarget {
 				w.Add(block)
+				g.yield()
 				block = block[:0]
 			}
 			block = append(block, r...)
 		}
 		w.Add(block)
-		block, from = block[:0], to
+		g.yield()
+		block = block[:0]
 	}
 }
 
 // share sorts g.present in tree order, and divides the topics into sets that share blocks. It returns the first topic (the
 // head) of each set.
-func (g *rowGroup) share(file *topicTable) (heads []int32) {
-	slices.SortFunc(g.present, func(a, b int32) int { return topic.Compare(file.at(a).volume.Name, file.at(b).volume.Name) })
+func (g *rowGroup) share() (heads []int32) {
+	file := g.file
+	slices.SortFunc(g.present, func(a, b int32) int {
+		g.step()
+		return topic.Compare(file.at(a).volume.Name, file.at(b).volume.Name)
+	})
 	var s sharing
 	for _, i := range g.present {
 		t := &g.topics[i]
@@ -175,8 +204,8 @@ func commonLevels(a, b string) (n int) {
 	return n
 }
 
-// sort returns the indexes of the records, grouped by the sets of topics that share blocks. Each set stays in stream order.
-func (g *rowGroup) sort(heads []int32) []int32 {
+// sort returns the records, grouped by the sets of topics that share blocks. Each set stays in stream order.
+func (g *rowGroup) sort(heads []int32) []recordRef {
 	for _, i := range g.present {
 		g.topics[g.topics[i].head].next += int32(g.topics[i].messages)
 	}
@@ -184,10 +213,10 @@ func (g *rowGroup) sort(heads []int32) []int32 {
 	for _, h := range heads {
 		g.topics[h].next, end = end, end+g.topics[h].next
 	}
-	sorted := make([]int32, end)
-	for i := range g.records {
-		h := &g.topics[g.topics[g.of[i]].head]
-		sorted[h.next] = int32(i)
+	sorted := make([]recordRef, end)
+	for _, r := range g.records {
+		h := &g.topics[g.topics[r.topic].head]
+		sorted[h.next] = r
 		h.next++
 	}
 	return sorted

@@ -56,12 +56,12 @@ func (b block) topics() (ids []uint32) {
 
 // layOut writes a row group and returns its blocks.
 func layOut(t *rapid.T, names []string, records []message.Record) (out []block) {
-	g := new(rowGroup)
+	var file bytes.Buffer
+	w := NewWriter(&file, Header{First: 1, Last: uint64(len(records))}, func(id uint32) string { return names[id] })
+	g := newRowGroup(w, func() {})
 	for _, r := range records {
 		g.add(message.AppendPadded(nil, r), RowGroupBytes)
 	}
-	var file bytes.Buffer
-	w := NewWriter(&file, Header{First: 1, Last: uint64(len(records))}, func(id uint32) string { return names[id] })
 	g.write(w)
 	if _, err := w.Finish(); err != nil {
 		t.Fatal(err)
@@ -137,7 +137,7 @@ func TestMemoryPerTopic(t *testing.T) {
 	var before, after runtime.MemStats
 	for range 2 { // the first round also sets up the compressor
 		runtime.ReadMemStats(&before)
-		if _, err := WriteSorted(io.Discard, Header{First: 1, Last: topics}, [][]byte{records}, func(id uint32) string { return names[id] }); err != nil {
+		if _, err := WriteSorted(io.Discard, Header{First: 1, Last: topics}, [][]byte{records}, func(id uint32) string { return names[id] }, func() {}); err != nil {
 			t.Fatal(err)
 		}
 		runtime.ReadMemStats(&after)

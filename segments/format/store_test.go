@@ -37,9 +37,9 @@ func fileOf(t testing.TB, groupBytes int, first uint64, messages, payload int, t
 	}
 	var out bytes.Buffer
 	w := NewWriter(&out, h, table.Name)
-	g := new(rowGroup)
+	g := newRowGroup(w, func() {})
 	for _, r := range in {
-		for padded := message.AppendPadded(nil, r); len(g.add(padded, groupBytes)) > 0; g = new(rowGroup) {
+		for padded := message.AppendPadded(nil, r); len(g.add(padded, groupBytes)) > 0; g = newRowGroup(w, func() {}) {
 			g.write(w)
 		}
 	}

@@ -38,6 +38,7 @@ func (c *Scan) readRun(run []extent, end uint64, wait bool) error {
 	p := &c.parts[run[0].part]
 	stored := storedRun{scan: c, part: p}
 	for i, e := range run {
+		c.q.yield()
 		records, ok, err := c.records(&stored, run[i:], wait)
 		if err != nil {
 			return err

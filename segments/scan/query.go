@@ -11,6 +11,8 @@ type Query struct {
 	BytesExamined int64 // bytes of indexes read from files, plus decoded bytes of blocks (including cached blocks)
 	// Only, if not nil, limits the query to these messages. They must belong to selected topics.
 	Only Wanted
+	// Yield, if not nil, is called before each file or block is read.
+	Yield func()
 
 	sel   *topic.Selection
 	asked int // number of topics compared with the selection so far, summed over all files
@@ -26,6 +28,12 @@ type Wanted interface {
 
 // NewQuery returns a query for the selected topics.
 func NewQuery(sel *topic.Selection) *Query { return &Query{sel: sel} }
+
+func (q *Query) yield() {
+	if q.Yield != nil {
+		q.Yield()
+	}
+}
 
 // Wants reports whether a topic is wanted.
 func (q *Query) Wants(id uint32) bool { return q.sel.Match(id) }

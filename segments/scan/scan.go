@@ -64,6 +64,7 @@ var sparseWindows sync.Pool
 func (s *Scanner) Open(q *Query, first, last, pos uint64, list []*files.File) (*Scan, error) {
 	c := &Scan{Scanner: s, q: q, first: first, last: last, end: pos}
 	for _, f := range list {
+		q.yield()
 		c.messages += f.Meta.Messages
 		if err := c.add(f, uint32(pos+1-first)); err != nil {
 			c.Close()
