@@ -15,6 +15,9 @@ import (
 const (
 	// maxHold is how long a read can keep its slot without making progress. Without this limit, a stalled client would block the others.
 	maxHold = 20 * time.Millisecond
+	// maxRenewal is how long progress extends that time. A read that takes longer is probably waiting for a slow disk or the object
+	// store, and the processors are free for other reads.
+	maxRenewal = 100 * time.Millisecond
 	// maxWait is how long a recovery waits for a slot. After that, it reads without a slot, because its client expects a
 	// response every api.ProgressInterval.
 	maxWait = time.Second
@@ -73,10 +76,13 @@ func (l *limiter) acquire(ctx context.Context, unhurried bool) (*slot, error) {
 	if err != nil {
 		return nil, ctx.Err()
 	}
-	s := &slot{limiter: l, unhurried: unhurried, free: sync.OnceFunc(func() { l.slots.Release(1) }), resumed: time.Now()}
+	granted := time.Now()
+	s := &slot{limiter: l, unhurried: unhurried, free: sync.OnceFunc(func() { l.slots.Release(1) }), resumed: granted}
 	s.late = time.AfterFunc(maxHold, s.free)
 	s.pace = pace.New(func() int {
-		s.late.Reset(maxHold) // the read is making progress
+		if time.Since(granted) < maxRenewal {
+			s.late.Reset(maxHold)
+		}
 		return s.rest()
 	})
 	return s, nil

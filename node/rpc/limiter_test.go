@@ -199,6 +199,20 @@ func TestLimiterRests(t *testing.T) {
 	}
 }
 
+// TestSlowReadLosesItsSlot checks that a read which waits for a slow disk lets the next recovery start.
+func TestSlowReadLosesItsSlot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLimiter(1, time.Now, ignoreWait)
+		slot, _ := l.acquire(t.Context(), false)
+		for start := time.Now(); time.Since(start) <= maxRenewal+maxHold; slot.yield() {
+			time.Sleep(maxHold / 2)
+		}
+		if !l.slots.TryAcquire(1) {
+			t.Error("the slot is not free again")
+		}
+	})
+}
+
 // TestLongRead checks that a read which makes progress keeps its slot for longer than maxHold. It rests between its steps if
 // it is unhurried, or if another recovery is queued.
 func TestLongRead(t *testing.T) {
