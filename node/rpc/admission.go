@@ -225,7 +225,7 @@ func (a *allowance) search(ctx context.Context) (done func(examined int64), err 
 	if err := a.server.meter.Take(ctx, quotaWait, a.costs(searchBytes)); err != nil {
 		return nil, err
 	}
-	slot, err := a.server.recoveries.acquire(ctx, false)
+	slot, err := a.server.recoveries.acquire(ctx, a.token.ID, false)
 	return func(examined int64) { slot.release(); a.charge(examined - searchBytes) }, err
 }
 

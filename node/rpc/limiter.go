@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"chorale/access"
 	"chorale/internal/pace"
 
 	"golang.org/x/sync/semaphore"
@@ -26,16 +27,27 @@ const (
 )
 
 // limiter limits how many recoveries (subscriptions that are catching up) read and send at the same time. This keeps them
-// from taking the processors away from publishers. Slots are granted in the order of arrival.
+// from taking the processors away from publishers. Tokens take turns, however many recoveries each of them has. The
+// recoveries of one token get their slots in the order of arrival.
 //
 // While recoveries are queued, a slot is used only half of the time. It stays unused after each read for as long as the read
 // took, because gRPC and the kernel are still sending the response. A long read also rests after each burst; see package pace.
 type limiter struct {
+	size    int64
 	slots   *semaphore.Weighted
 	waiting atomic.Int64 // number of recoveries that wait for a slot
 	// lastPublish returns the time of the newest message.
 	lastPublish func() time.Time
 	waited      func(time.Duration)
+
+	mu    sync.Mutex
+	lanes map[access.ID]*lane
+}
+
+// lane is the queue of one token. Its places limit how many of the token's recoveries can have a slot or be next in line for one.
+type lane struct {
+	places *semaphore.Weighted
+	users  int // the lane is deleted when it has none
 }
 
 // newLimiter returns a limiter with n slots; 0 means all processors but one. The callback "waited" receives the time
@@ -44,7 +56,7 @@ func newLimiter(n int, lastPublish func() time.Time, waited func(time.Duration))
 	if n == 0 {
 		n = max(runtime.GOMAXPROCS(0)-1, 1)
 	}
-	return &limiter{slots: semaphore.NewWeighted(int64(n)), lastPublish: lastPublish, waited: waited}
+	return &limiter{size: int64(n), slots: semaphore.NewWeighted(int64(n)), lanes: map[access.ID]*lane{}, lastPublish: lastPublish, waited: waited}
 }
 
 // publishing reports whether a message has been published lately.
@@ -62,7 +74,7 @@ type slot struct {
 
 // acquire waits for a slot, and fails only if ctx ends. The caller must release the slot after sending its response. An unhurried
 // read rests even if no recoveries are queued.
-func (l *limiter) acquire(ctx context.Context, unhurried bool) (*slot, error) {
+func (l *limiter) acquire(ctx context.Context, token access.ID, unhurried bool) (*slot, error) {
 	if !l.publishing() {
 		return nil, ctx.Err()
 	}
@@ -70,14 +82,14 @@ func (l *limiter) acquire(ctx context.Context, unhurried bool) (*slot, error) {
 	wait, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
 	l.waiting.Add(1)
-	err := l.slots.Acquire(wait, 1)
+	free, err := l.queue(wait, token)
 	l.waiting.Add(-1)
 	l.waited(time.Since(start))
 	if err != nil {
 		return nil, ctx.Err()
 	}
 	granted := time.Now()
-	s := &slot{limiter: l, unhurried: unhurried, free: sync.OnceFunc(func() { l.slots.Release(1) }), resumed: granted}
+	s := &slot{limiter: l, unhurried: unhurried, free: sync.OnceFunc(free), resumed: granted}
 	s.late = time.AfterFunc(maxHold, s.free)
 	s.pace = pace.New(func() int {
 		if time.Since(granted) < maxRenewal {
@@ -86,6 +98,38 @@ func (l *limiter) acquire(ctx context.Context, unhurried bool) (*slot, error) {
 		return s.rest()
 	})
 	return s, nil
+}
+
+// queue waits in the token's lane, and then for a slot.
+func (l *limiter) queue(ctx context.Context, token access.ID) (free func(), err error) {
+	own := l.countUser(token, 1)
+	if err = own.places.Acquire(ctx, 1); err == nil {
+		if err = l.slots.Acquire(ctx, 1); err == nil {
+			return func() {
+				l.slots.Release(1)
+				own.places.Release(1)
+				l.countUser(token, -1)
+			}, nil
+		}
+		own.places.Release(1)
+	}
+	l.countUser(token, -1)
+	return nil, err
+}
+
+// countUser adds 1 or -1 to the users of a token's lane, and returns the lane.
+func (l *limiter) countUser(token access.ID, n int) *lane {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	own := l.lanes[token]
+	if own == nil {
+		own = &lane{places: semaphore.NewWeighted(l.size)}
+		l.lanes[token] = own
+	}
+	if own.users += n; own.users == 0 {
+		delete(l.lanes, token)
+	}
+	return own
 }
 
 // rest returns how long the slot stays unused after some work, as a multiple of the time that the work took.

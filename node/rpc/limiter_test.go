@@ -28,7 +28,7 @@ func TestLimiterIsFair(t *testing.T) {
 		running, most := 0, 0
 		for i := range 20 {
 			all.Go(func() {
-				slot, err := l.acquire(t.Context(), false)
+				slot, err := l.acquire(t.Context(), 0, false)
 				if err != nil {
 					t.Error(err)
 				}
@@ -56,10 +56,10 @@ func TestLimiterIsFair(t *testing.T) {
 func TestLimiterCancellation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter(1, time.Now, ignoreWait)
-		slot, _ := l.acquire(t.Context(), false)
+		slot, _ := l.acquire(t.Context(), 0, false)
 		ctx, cancel := context.WithTimeout(t.Context(), maxHold/2)
 		defer cancel()
-		if _, err := l.acquire(ctx, false); !errors.Is(err, context.DeadlineExceeded) {
+		if _, err := l.acquire(ctx, 0, false); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("acquire returned %v", err)
 		}
 		slot.release()
@@ -75,8 +75,8 @@ func TestLimiterStuckClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var waits []time.Duration
 		l := newLimiter(1, time.Now, func(d time.Duration) { waits = append(waits, d) })
-		stuck, _ := l.acquire(t.Context(), false)
-		if _, err := l.acquire(t.Context(), false); err != nil {
+		stuck, _ := l.acquire(t.Context(), 0, false)
+		if _, err := l.acquire(t.Context(), 0, false); err != nil {
 			t.Error(err)
 		}
 		stuck.release()
@@ -84,7 +84,7 @@ func TestLimiterStuckClient(t *testing.T) {
 		if !l.slots.TryAcquire(1) {
 			t.Error("the slot is not free again")
 		}
-		if _, err := l.acquire(t.Context(), false); err != nil {
+		if _, err := l.acquire(t.Context(), 0, false); err != nil {
 			t.Error(err)
 		}
 		if want := []time.Duration{0, maxHold, maxWait}; !slices.Equal(waits, want) {
@@ -100,7 +100,7 @@ func TestNoLimitWithoutPublishers(t *testing.T) {
 		l := newLimiter(1, func() time.Time { return last }, func(d time.Duration) { t.Errorf("a recovery has waited for %v", d) })
 		time.Sleep(publishPause + 1)
 		for range 10 {
-			if _, err := l.acquire(t.Context(), false); err != nil {
+			if _, err := l.acquire(t.Context(), 0, false); err != nil {
 				t.Error(err)
 			}
 		}
@@ -185,7 +185,7 @@ func TestLimiterRests(t *testing.T) {
 			for range clients {
 				all.Go(func() {
 					for range 6 / clients {
-						slot, _ := l.acquire(t.Context(), false)
+						slot, _ := l.acquire(t.Context(), 0, false)
 						time.Sleep(time.Millisecond)
 						slot.release()
 					}
@@ -203,7 +203,7 @@ func TestLimiterRests(t *testing.T) {
 func TestSlowReadLosesItsSlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter(1, time.Now, ignoreWait)
-		slot, _ := l.acquire(t.Context(), false)
+		slot, _ := l.acquire(t.Context(), 0, false)
 		for start := time.Now(); time.Since(start) <= maxRenewal+maxHold; slot.yield() {
 			time.Sleep(maxHold / 2)
 		}
@@ -227,9 +227,9 @@ func TestLongRead(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			l, start := newLimiter(1, time.Now, ignoreWait), time.Now()
-			slot, _ := l.acquire(t.Context(), c.unhurried)
+			slot, _ := l.acquire(t.Context(), 0, c.unhurried)
 			if c.queued {
-				go l.acquire(t.Context(), false)
+				go l.acquire(t.Context(), 0, false)
 			}
 			for range steps {
 				time.Sleep(time.Millisecond)
@@ -241,4 +241,29 @@ func TestLongRead(t *testing.T) {
 			slot.release()
 		})
 	}
+}
+
+// TestTokensTakeTurns queues four recoveries of one token, and then one of another token.
+func TestTokensTakeTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, granted := newLimiter(1, time.Now, ignoreWait), make(chan access.ID, 5)
+		for _, token := range []access.ID{1, 1, 1, 1, 2} {
+			go func() {
+				slot, _ := l.acquire(t.Context(), token, false)
+				granted <- token
+				time.Sleep(time.Millisecond)
+				slot.release()
+			}()
+			synctest.Wait()
+		}
+		for i, want := range []access.ID{1, 2, 1, 1, 1} {
+			if got := <-granted; got != want {
+				t.Errorf("slot %d went to token %d, want %d", i, got, want)
+			}
+		}
+		time.Sleep(maxHold)
+		if synctest.Wait(); len(l.lanes) > 0 {
+			t.Errorf("%d lanes are left", len(l.lanes))
+		}
+	})
 }
