@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// encrypt applies the settings for encryption to m. It may bind the port.
+// encrypt applies the settings for encryption to m. If it installs a guard, that also binds the gossip port.
 func (c Config) encrypt(m *memberlist.Config) (err error) {
 	if len(c.Keys) == 0 {
 		return nil
@@ -45,7 +45,7 @@ const (
 	paddedVersion = 0 // the version of memberlist's encryption that uses padding; nodes send version 1
 	// streamVersionAt is the offset of the version in a stream, after the type and the length. A packet begins with the version.
 	streamVersionAt = 5
-	bindTries       = 10 // if the port is 0: a free TCP port may be in use for UDP
+	bindTries       = 10 // attempts to find a port if the port is 0, because a free TCP port may be in use for UDP
 )
 
 // guard is a transport that drops messages with paddedVersion. memberlist doesn't authenticate the version, and panics on

@@ -165,7 +165,7 @@ func Reads(reads []history.Read, stream []history.Message, deleted ...history.Tr
 }
 
 // Fresh finds sessions that were given an outdated end of the stream. An end is outdated if a later message was acknowledged
-// before the call.
+// before the session began.
 func Fresh(reads []history.Read) []Finding {
 	f := findings{name: "stale-read"}
 	for _, r := range reads {
@@ -192,7 +192,8 @@ func values(r history.Read, stream []history.Message, deleted []history.TrimPoin
 	})
 }
 
-// newest checks where a session with r.Last starts. The session may count deleted messages toward r.Last, or skip them.
+// newest checks the start of a session that asked for the newest messages. r.Last is how many it asked for. Deleted messages
+// may or may not count toward that number.
 func newest(f *findings, r history.Read, stream []history.Message, deleted []history.TrimPoint) {
 	kept := func(after, to uint64) uint64 {
 		return uint64(len(slices.DeleteFunc(model.Select(stream, r.Filters, after, to), func(m history.Message) bool { return Deleted(deleted, m) })))

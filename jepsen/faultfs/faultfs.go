@@ -124,8 +124,8 @@ func (r *Rule) matches(name string, ops []Op) bool {
 		(len(r.Ops) == 0 || slices.ContainsFunc(ops, func(op Op) bool { return slices.Contains(r.Ops, op) }))
 }
 
-// admit applies the rules to a call. The caller holds d.mu, which admit releases while the call hangs. A signal ends the hang, because
-// the kernel can't end a process that waits for the file system.
+// admit applies the rules to a call. The caller holds d.mu, which admit releases while the call hangs. A signal ends the hang.
+// Otherwise the kernel couldn't kill a process that waits for the file system.
 func (d *Disk) admit(ctx context.Context, name string, ops ...Op) syscall.Errno {
 	for {
 		i := slices.IndexFunc(d.rules, func(r *Rule) bool { return r.matches(name, ops) })

@@ -25,13 +25,14 @@ type Fault struct {
 	Summary string // one line
 	Details string // what the cluster must do, and what may surprise the user
 	Needs   testbed.Need
-	// Targets lists the roles to choose from at random if the scenario names no target. If it is empty, the fault takes no target.
+	// Targets lists the roles to choose from at random if the scenario names no target. A fault without Targets takes
+	// no target.
 	Targets []string
 	Options []Option
 	// Longest is the maximum duration if the duration is chosen at random. The default is 4 s.
 	Longest time.Duration
-	// Alone means that a correct cluster may fail if this fault overlaps with others, for example because it destroys synced
-	// data. Such a fault starts only when all nodes are ready, and later faults wait until it has ended.
+	// Alone means that a correct cluster may fail if this fault overlaps with others, for example because the fault destroys
+	// synced data. Such a fault starts only when all nodes are ready, and later faults wait until it has ended.
 	Alone bool
 	// Inject injects the fault, calls Event.Hold, and undoes the fault, even after an error. If the returned error wraps
 	// ctx.Err(), the cluster didn't do something in time, which is a finding. Any other error except ErrNoEffect ends the run.

@@ -39,7 +39,8 @@ const (
 	Unknown         Result = "unknown"          // this attempt may have stored the unit
 )
 
-// Attempt is one attempt to store a unit. Return is 0 until there is an answer.
+// Attempt is one attempt to store a unit. Invoke and Return are the logical times of the send and the answer. Return is 0 until
+// there is an answer.
 type Attempt struct {
 	Unit   int    `json:"unit"` // index into History.Units
 	Node   string `json:"node"`
@@ -96,7 +97,8 @@ type Read struct {
 	Expired  []Expired `json:"expired,omitempty"`
 	// Latest, if not 0, is the seq up to which the reader wants only the last message of each topic.
 	Latest uint64 `json:"latest,omitempty"`
-	// Last, if not 0, is how many of the newest messages the reader asked for. It counts back from seq Now or a later one.
+	// Last, if not 0, is how many of the newest messages the reader asked for. The count goes back from the end of the stream.
+	// Now is a lower bound for the seq of that end.
 	Last uint64 `json:"last,omitempty"`
 	Now  uint64 `json:"now,omitempty"`
 	// Ended means that the reader came to the end of the stream.

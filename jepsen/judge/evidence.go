@@ -9,8 +9,8 @@ import (
 // Evidence is everything that was observed in a run. It says nothing about the faults.
 type Evidence struct {
 	History *history.History `json:"history"`
-	// Attached means that the cluster existed before the run. It can have messages of other clients, and the tool didn't watch its
-	// processes.
+	// Attached means that the cluster existed before the run. Such a cluster can have messages of other clients, and the tool
+	// doesn't watch its processes.
 	Attached bool           `json:"attached"`
 	Nodes    []Node         `json:"nodes"`
 	Samples  []Sample       `json:"samples"`

@@ -105,7 +105,7 @@ func (s *State) Advance(now int64) { s.clock.Uptime = max(s.clock.Uptime, now) }
 func (s *State) Age(seq uint64) int64 { return s.clock.Uptime - s.stored[seq-1] }
 
 // tick updates the stream's time from a leader's clock. The time goes back only if the clock is more than a minute behind.
-// Exception: if that clock is also behind s.sure and no majority confirms it, the time advances with the uptime instead.
+// Exception: if that clock is also behind s.sure and no majority confirms it, tick ignores it and adds the elapsed uptime.
 func (s *State) tick(now Clock) {
 	before := s.clock
 	s.Advance(now.Uptime)

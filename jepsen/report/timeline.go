@@ -118,8 +118,8 @@ func stateOf(s judge.Sample) string {
 	return "follower"
 }
 
-// nodes draws a lane for each node. A sample describes the time since the previous one, because the sample of an unresponsive
-// node is recorded only after a timeout.
+// nodes draws a lane for each node. It draws a sample's state for the interval before the sample, not after it. The reason is
+// that a node's silence is recorded only when the request times out.
 func (t *timeline) nodes(e judge.Evidence) {
 	for _, n := range e.Nodes {
 		t.Texts = append(t.Texts, text{0, t.Height + 13, "name", n.Name})

@@ -376,7 +376,7 @@ func (m *machine) take() *process {
 // process returns the running process, or nil.
 func (m *machine) process() *process { return m.live.Load() }
 
-// crash ends the process immediately. The argument says whether to simulate a power loss. Otherwise it simulates kill -9, which
+// crash ends the process immediately. If power is true, it simulates a power loss. Otherwise it simulates kill -9, which
 // keeps unsynced writes. Leftover goroutines can't reach the disk or the network, and end by themselves.
 func (m *machine) crash(power bool) {
 	p := m.take()

@@ -118,7 +118,7 @@ func (o *operator) replace(ctx context.Context, m *machine) {
 	m.held.Store(false)
 	<-m.starting
 	// Wait until the node is a voter again before removing the next node. Otherwise a single voter could remain and commit
-	// entries alone. Package ledger expects each committed entry to be on two disks.
+	// entries alone.
 	o.c.insist("return of "+m.name, func(_ context.Context, e *replica.Replica) error {
 		if !slices.Contains(e.Servers(), raft.Server{ID: serverID(m.name), Address: raft.ServerAddress(m.name), Suffrage: raft.Voter}) {
 			return errNotYet
@@ -129,7 +129,7 @@ func (o *operator) replace(ctx context.Context, m *machine) {
 }
 
 // replaceLeaderOfTwo makes one node a non-voter, which leaves two voters. It then removes the leader from the cluster and
-// replaces its disk. Meanwhile, the network drops that node's responses for a while. The old leader must keep answering
+// replaces its disk. Meanwhile, the network drops the old leader's responses for a while. That node must keep answering
 // vote requests, or the other voter can't win an election. This runs without other faults, because a random restart could
 // hide a stuck election.
 func (c *cluster) replaceLeaderOfTwo() {

@@ -24,8 +24,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// restoreFromStore takes a backup that doesn't copy the files in the object store, and starts a new cluster of one node from it.
-// The new cluster must deliver the stream, and the old one must lose no object.
+// restoreFromStore takes a backup and restores it to a new cluster of one node. The backup only refers to the files that are in
+// the object store, without copying them. The new cluster must deliver the stream, and the old cluster must lose no object.
 func (c *cluster) restoreFromStore(stream []history.Message) {
 	if !c.plan.stored || c.plan.latest == nextVersion {
 		return
@@ -126,7 +126,7 @@ type alone struct{ peers.Directory }
 
 func (alone) Others() []raft.ServerID { return nil }
 
-// run starts the node while the store has a fault, and stops it after the checks.
+// run starts the node while the object store has a fault. It calls checkRestored and then stops the node.
 func (r *restored) run(stream []history.Message) error {
 	store, s := &faulty.Store{Store: r.c.store.Store}, r.c.plan.settings(restoredID)
 	store.Set(pick(r.c.rng("restore", 0), faulty.Faults...))

@@ -81,8 +81,8 @@ func (c *cluster) lookAtFiles(m segments.Manifest) {
 	}
 }
 
-// lookAtValues records events for a session that started with the last message of each topic, such as that a message was in a
-// merged file.
+// lookAtValues records events for a session that started with the last message of each topic. For example, it records
+// that such a message was in a merged file.
 func (c *cluster) lookAtValues(r history.Read) {
 	if len(r.Messages) == 0 || r.Messages[0].Seq > r.Latest {
 		return

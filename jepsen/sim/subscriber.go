@@ -171,7 +171,7 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 	defer sub.Close()
 	if sub.Stale() {
 		s.c.saw("a read was stale")
-		acknowledged = 0 // only a read that isn't marked as stale must see everything
+		acknowledged = 0 // a stale read may miss acknowledged messages
 	}
 	r.After = sub.Position().Seq
 	if s.last > 0 {

@@ -25,8 +25,8 @@ func (m *machine) version() raftfsm.FeatureLevel {
 	return version
 }
 
-// checkFeatures waits until the cluster uses the highest feature level that all machines support. If the cluster ever picks
-// a higher level, a node that doesn't support it stops, which is already reported as a finding.
+// checkFeatures waits until the cluster uses the highest feature level that all machines support. A level that is too high
+// needs no check here: it would make a node exit, and that exit is already a finding.
 func (c *cluster) checkFeatures() {
 	want := nextVersion
 	for _, m := range c.machines {

@@ -24,7 +24,7 @@ import (
 const (
 	sampleEvery   = 100 * time.Millisecond
 	sampleTimeout = time.Second
-	// attachTries is how often a node of an attached cluster is asked for its status, so that a slow node has time to answer. A
+	// attachTries is how many times Cluster.attach asks a node for its status, so that a slow node has time to answer. A
 	// refused connection still fails at once.
 	attachTries = 6
 )

@@ -79,7 +79,7 @@ func (n *Node) down(how string) error {
 	return nil
 }
 
-// PowerOff kills the node, and lets its disk lose unsynced changes. It returns how many of those there were.
+// PowerOff kills the node, and lets its disk lose unsynced changes. It returns how many changes were unsynced.
 func (n *Node) PowerOff(loss faultfs.Loss, rng *rand.Rand) (unsynced int, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -192,7 +192,7 @@ func (p *Publisher) Wait() { p.pending.Wait() }
 // Close waits for all answers until ctx ends, and closes the connections.
 func (p *Publisher) Close(ctx context.Context) error {
 	defer p.abort()
-	if _ = p.p.Flush(ctx); ctx.Err() != nil { // send records all other errors
+	if _ = p.p.Flush(ctx); ctx.Err() != nil { // Publisher.send has recorded any other error
 		return fmt.Errorf("publisher %d still waits for answers: %w", p.id, ctx.Err())
 	}
 	p.pending.Wait()

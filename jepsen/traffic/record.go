@@ -88,7 +88,7 @@ func (r *Record) Acknowledged() uint64 {
 	return r.newest
 }
 
-// share saves memory: if another reader has received the same body at this seq, it returns that reader's copy.
+// share saves memory: if another reader has received the same body at this seq, share returns that reader's copy.
 func (r *Record) share(seq uint64, body []byte) []byte {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -178,7 +178,7 @@ func (p *Publisher) contend(ctx context.Context) error {
 		select {
 		case a := <-p.Publish(ctx, m):
 			if a.Result == history.Unknown || a.Result == history.Failed {
-				return nil // the error is recorded, and it has ended the publisher
+				return nil // the publisher can't continue, and Publisher.send has recorded the error
 			}
 			known[m.Topic] = a.Seq
 		case <-ctx.Done():

@@ -57,7 +57,7 @@ func Shift(pid int, offset time.Duration) error {
 	return err
 }
 
-// clockEntry returns the offset of clock_gettime in the vDSO, which is the same in all processes.
+// clockEntry returns the offset of clock_gettime in the vDSO. The offset is the same in all processes.
 var clockEntry = sync.OnceValues(func() (int64, error) {
 	mem, start, end, err := openVDSO("self", os.O_RDONLY)
 	if err != nil {

@@ -17,7 +17,7 @@ type JoinRequest struct {
 	Incarnation members.Incarnation
 	// Runs has an ID for each recent run (process start) on this data directory, the current run last. See members.Directory.
 	Runs []members.Run
-	// LogEnd is the index of the last entry in the node's log when it started.
+	// LogEnd is the index of the last entry that the node's log had when the node started.
 	LogEnd  uint64
 	Voter   bool
 	HasData bool
@@ -29,9 +29,9 @@ type JoinRequest struct {
 func (q JoinRequest) run() members.Run { return members.Directory{Runs: q.Runs}.Run() }
 
 // Join makes a node a member, and adds it to Raft's configuration as a non-voter. A future voter is promoted after it has
-// caught up. Join also registers the node's run ID in the member list, and returns the log index of that change. The index is 0
-// if the list has a different run ID. Only the leader can accept a request, but any node can refuse a request from a removed
-// member.
+// caught up. Join also registers the node's run ID in the member list, and returns the log index of that change. It returns 0
+// if the list has a different run ID afterwards. Only the leader can accept a request, but any node can refuse a request from a
+// removed member.
 func (r *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, err error) {
 	list, _ := r.Members()
 	if m, _ := list.Find(string(q.ID)); m.Removed && m.Incarnation == q.Incarnation {

@@ -66,9 +66,9 @@ func (r *Voters) awaitNotNeeded(ctx context.Context, id raft.ServerID) error {
 	return wait.Retry(ctx, retryEvery, func() error { return needed(id, r.everyHealth(ctx)) })
 }
 
-// needed returns an error if the cluster still needs the vote of node id. It returns nil once another node leads, id is not
-// among that leader's voters, and a majority reports the same leader and voters. needed relies only on what the nodes
-// report, because messages from a leaving node can be lost.
+// needed returns an error if the cluster still needs the vote of node id. It returns nil if three conditions hold: another
+// node leads, id is not among that leader's voters, and a majority of those voters reports the same leader and voters. The
+// function relies only on what the nodes report, because messages from a leaving node can be lost.
 func needed(id raft.ServerID, nodes map[raft.ServerID]Health) error {
 	err := errors.New("no other node leads")
 	for leader, l := range nodes {

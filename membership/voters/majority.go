@@ -23,7 +23,7 @@ func (h Health) Has(files []segments.FileMeta) int {
 	return lacks
 }
 
-// Made returns 1 if the node has finished the compaction job with the given checksum. It returns -1 if the job
+// Made returns 1 if the node has finished the compaction job and got the given checksum. It returns -1 if the job
 // failed on the node or produced a different checksum, and 0 if the node hasn't finished the job.
 func (h Health) Made(job uint64, sum segments.Hash) int {
 	switch {
@@ -35,9 +35,8 @@ func (h Health) Made(job uint64, sum segments.Hash) int {
 	return 1
 }
 
-// WithMajority waits until a majority of the voters has at least one of some new files. It then calls the "then" callback with
-// n, the number of files that a majority has. The leader calls WithMajority before it adds files to the manifest, so that the
-// manifest only lists files that a majority has.
+// WithMajority lets the leader add new files to the manifest only when a majority of the voters has them. It waits until a
+// majority has at least one of the files. It then calls the "then" callback with n, the number of files that a majority has.
 //
 // The "has" callback returns how many of the files one voter has, or a negative number if that voter can't build them. If
 // too many voters fail, n is negative too. No member joins or leaves while the "then" callback is running.

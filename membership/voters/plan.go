@@ -39,8 +39,8 @@ func (r *Voters) view() view {
 	}
 }
 
-// only returns a copy of the view in which a node counts as dead unless it is in the given set. Otherwise a node that has just
-// stopped would count as alive for up to aliveTime.
+// The method "only" returns a copy of the view in which all nodes outside the given set count as dead. In the original view, a
+// node that has just stopped still counts as alive for up to aliveTime.
 func (v view) only(running map[raft.ServerID]bool) view {
 	v.reports = maps.Clone(v.reports)
 	for id, report := range v.reports {
@@ -146,7 +146,7 @@ func (v view) others(id raft.ServerID) (n int) {
 }
 
 // mayLose returns an error if the cluster still needs the vote of a node. A majority of the remaining voters
-// must be alive and know the current configuration. They must also have all files, because the leaving node may
+// must be alive and know the current configuration. That majority must also have all files, because the leaving node may
 // hold the last copy of a file.
 func (v view) mayLose(id raft.ServerID) error {
 	if s, ok := v.find(id); !ok || !v.stays(s) {
@@ -184,7 +184,7 @@ func (v view) mayLose(id raft.ServerID) error {
 	if n -= len(behind); n < majority {
 		return refuse(ReasonBehind, n, "know the current voters", fmt.Sprintf("wait until %v have caught up with the log (see chorale members list)", behind))
 	}
-	// Missing files only matter if the leaving node is alive. A dead node can't send its files anyway.
+	// Missing files matter only if the leaving node is alive. A dead node can't send its files anyway.
 	alive := id == v.self || v.reports[id].Fresh(v.now)
 	if n -= len(incomplete); alive && n < majority {
 		return refuse(ReasonFiles, n, "have all data files", fmt.Sprintf(

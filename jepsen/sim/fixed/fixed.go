@@ -32,7 +32,8 @@ var ErrRuntime = errors.New("this version of the Go runtime cannot be fixed")
 // seedVariable is the environment variable that the patched runtime reads.
 const seedVariable = "CHORALE_SIM_SEED"
 
-// Edit replaces Old, which must occur exactly once in File, with New. If Old is empty, it appends New, and File need not exist.
+// Edit replaces Old, which must occur exactly once in File, with New. If Old is empty, the edit appends New to File, which
+// need not exist.
 type Edit struct {
 	File     string // absolute
 	Old, New string

@@ -21,7 +21,7 @@ type Clocks struct {
 	Wrong string
 
 	hasty string        // describes the first entry in which the uptime advanced faster than the true time
-	least time.Duration // minimum of uptime minus true time so far
+	least time.Duration // the lowest value of (uptime - true time) so far
 	any   bool
 	last  int64
 }
