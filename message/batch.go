@@ -46,7 +46,7 @@ type Batch struct {
 func (r Record) Number() uint64 { return r.Seq() }
 
 // Expected returns the publish condition of a record in a batch. The message is stored only if the topic's last sequence
-// number equals seq. If seq is 0, the topic must not exist. ok is false if the record has no condition.
+// number equals the returned seq. If seq is 0, the topic must not exist. ok is false if the record has no condition.
 func (r Record) Expected() (seq uint64, ok bool) {
 	if p := r.Prev(); p > 0 {
 		return p - 1, true

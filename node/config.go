@@ -44,7 +44,7 @@ type Config struct {
 	HTTPOrigins []string
 
 	// BootstrapExpect is the number of empty nodes that bootstrap a cluster together. If it is 0, an empty node joins an
-	// existing cluster. On later starts, it must be 0 or the value with which the node bootstrapped.
+	// existing cluster. On later starts, BootstrapExpect must be 0 or the value with which the node bootstrapped.
 	BootstrapExpect int
 	// NonVoter makes the node join its cluster as a read replica. An operator can promote it later.
 	NonVoter bool

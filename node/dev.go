@@ -129,8 +129,9 @@ func (d Dev) configs() []Config {
 	return out
 }
 
-// expect returns the BootstrapExpect of each node. If the cluster already exists, its initial members keep their value. The
-// other nodes get 0, so they join. Read errors are ignored here, because each node reports them when it starts.
+// expect returns the BootstrapExpect of each node. If the cluster already exists, its initial members keep the value with
+// which they bootstrapped it. The other nodes get 0, so they join. Read errors are ignored here, because each node reports
+// them when it starts.
 func (d Dev) expect() []int {
 	ids := make([]datadir.Identity, maxExpect)
 	existing := 0 // bootstrap-expect of the existing cluster, if there is one

@@ -48,8 +48,8 @@ func (d directory) find(id raft.ServerID) (membership.Member, bool) {
 	return m, ok && d.ours(m)
 }
 
-// current picks one record for a node that gossip has seen at two addresses. It prefers the second record if m isn't alive,
-// or if the second record's run ID matches the member list. Otherwise it returns m.
+// current picks one record for a node that gossip has seen at two addresses. It returns the record from Gossip.Moved if m
+// isn't alive, or if that record's run ID matches the member list. Otherwise it returns m.
 func (d directory) current(m membership.Member) membership.Member {
 	record, _ := d.members().Find(m.ID)
 	if moved, ok := d.gossip.Moved(m.ID); ok && d.ours(moved) && (m.State != "alive" || moved.Run == uint64(record.Run)) {

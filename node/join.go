@@ -34,7 +34,7 @@ const (
 )
 
 // form blocks until the node may run Raft: the node has data, is bootstrapping a cluster, or was admitted to a cluster. An
-// empty node must not run Raft earlier. If its ID has voted before, it could vote twice in the same term.
+// empty node must not run Raft earlier. If a node with the same ID has voted before, this one could vote again in the same term.
 func (p *process) form(ctx context.Context) error {
 	for last := ""; ; {
 		changed := p.gossip.Changed()
@@ -204,7 +204,7 @@ func (p *process) askJoin(ctx context.Context) (cluster raftfsm.ClusterID, err e
 	return cluster, err
 }
 
-// saveRegistration records that the member list has this node's current run ID, as of the given log index.
+// saveRegistration saves the log index at which the member list is known to contain this node's current run ID.
 func (p *process) saveRegistration(index uint64) error {
 	return p.dir.Change(func(id *datadir.Identity) { id.Directory, id.RaftAddress = id.Register(index), p.addresses.Raft })
 }
@@ -218,7 +218,8 @@ func (p *process) confirmMembership(ctx context.Context) error {
 	for confirmed := false; ; {
 		var news <-chan struct{}
 		changed := p.gossip.Changed()
-		// A bootstrapping node must not ask until it has data. The cluster would mistake its directory for a new one.
+		// A bootstrapping node must not ask until it has data. Otherwise the cluster would mistake the node's directory for a
+		// new one.
 		mayAsk := p.hasData.Load() || p.dir.Identity().Joining
 		if mayAsk && p.waiting.Load().(string) == "" && (!confirmed || p.replica.NotReady() != "") {
 			_, err := p.askJoin(ctx)

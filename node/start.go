@@ -182,8 +182,9 @@ func (p *process) listen() (*handshake.Layer, error) {
 	}, nil
 }
 
-// checkOriginal returns an error if another process is running as this node at the saved Raft address. This data directory
-// is then a copy. A leader would refuse the copy too, but during an election the copy could vote, or even win.
+// checkOriginal returns an error if another process is running as this node at the saved Raft address. This data directory is
+// then a copy. A leader would also refuse the copy, but that isn't enough: during an election, the copy could vote or even
+// win.
 //
 // Call checkOriginal before listening, so that the node doesn't call itself.
 func (p *process) checkOriginal() error {

@@ -69,7 +69,7 @@ func (p *process) watch(ctx context.Context) error {
 	}
 }
 
-// update saves what the replica has learned about the cluster in the identity file, and refreshes the gossip metadata.
+// update brings the identity file up to date with what the replica knows about the cluster, and refreshes the gossip metadata.
 func (p *process) update() error {
 	if cluster := p.replica.Cluster(); cluster != (raftfsm.ClusterID{}) {
 		if known := p.cluster(); known != (raftfsm.ClusterID{}) && known != cluster {
@@ -181,9 +181,10 @@ func (p *process) warnOfUnusedFlags() {
 	}
 }
 
-// checkForeignNodes logs each node of another cluster once. It returns an error if this node is starting, knows no other
-// voter, and finds a foreign node at a --join address. In that case, either --join or the data directory is wrong. A node
-// that knows other voters keeps running: after all nodes restart, it may just have found the foreign nodes first.
+// checkForeignNodes logs one warning for each foreign node, which is a node of another cluster. It returns an error if this
+// node is starting, knows no other voter, and finds a foreign node at a --join address. In that case, either --join or the
+// data directory is wrong. A node that knows other voters keeps running: after all nodes restart, it may just have found the
+// foreign nodes first.
 func (p *process) checkForeignNodes(seen map[string]bool, starting bool) error {
 	servers := p.replica.Servers()
 	if starting && p.hasData.Load() && servers == nil {

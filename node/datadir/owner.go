@@ -22,8 +22,8 @@ func owner(dir string) (uid, gid int, err error) {
 	return os.Geteuid(), os.Getegid(), nil
 }
 
-// CheckOwner returns an error if the process runs as root but another user owns the directory. That user couldn't read the
-// files that root creates, so a later start as that user would treat them as lost.
+// CheckOwner returns an error if the process runs as root but another user owns the directory. That user would be unable to
+// read the files that root creates. If the node later ran as that user, it would treat those files as lost.
 func CheckOwner(dir string) error {
 	uid, _, err := owner(dir)
 	if errors.Is(err, fs.ErrNotExist) || err == nil && (os.Geteuid() != 0 || uid == 0) {

@@ -56,8 +56,8 @@ type Report struct {
 	LastSeq      uint64 `json:"last_seq"`
 	// LastTime is the time of the newest message, or zero if there are no messages.
 	LastTime time.Time `json:"last_time,omitzero"`
-	// Missing lists the data files that are missing or damaged and have no copy in the object store. Cold counts those that do
-	// have such a copy according to the manifest. Recovery doesn't check that the copies still exist.
+	// Missing lists the data files that are missing or damaged and have no copy in the object store. Cold counts the missing
+	// or damaged files for which the manifest lists such a copy. Recovery doesn't check that the copies still exist.
 	Missing []File `json:"missing_files"`
 	Cold    int    `json:"cold_files"`
 	// Servers is Raft's newest configuration.
@@ -67,7 +67,7 @@ type Report struct {
 }
 
 // Compare sorts the best candidate for recovery first: highest last term, then highest last index, then fewest missing
-// files, then fewest cold files. If any of the nodes has an acknowledged message, the best node has it too.
+// files, then fewest cold files. The best node has every acknowledged message that any of the compared nodes has.
 func Compare(a, b Report) int {
 	return cmp.Or(cmp.Compare(b.LastTerm, a.LastTerm), cmp.Compare(b.LastIndex, a.LastIndex), len(a.Missing)-len(b.Missing), a.Cold-b.Cold)
 }
@@ -108,7 +108,7 @@ func OpenRecovery(path string) (_ *Recovery, err error) {
 		}
 	}()
 	// The newest snapshot may be damaged, so we need the older ones too. Pass MaxInt as the number of snapshots to keep,
-	// because Raft also uses that number to limit the result of List.
+	// because Raft's List returns no more than that number.
 	if r.store, r.snapshots, err = r.dir.OpenLog(math.MaxInt, hclog.NewNullLogger()); err != nil {
 		return nil, err
 	}

@@ -14,7 +14,8 @@ import (
 const (
 	// ChooseEvery is how often a leader must poll its Chooser. Trim points can advance even if no file changes.
 	ChooseEvery = 10 * time.Second
-	// maxLists limits how many topic lists Chooser.update reads per call. The limit is only checked between ranges.
+	// maxLists limits how many topic lists Chooser.update reads per call. update checks the limit only between ranges, so it
+	// can read a few more.
 	maxLists = 256
 	// maxListTime limits how long Chooser.update reads topic lists, so that a slow object store doesn't hold up compaction.
 	maxListTime = time.Second
@@ -27,8 +28,8 @@ type Chooser struct {
 	history *segments.History
 	topics  func(segments.Hash) ([]format.TopicVolume, error) // the topic list of a file
 	ranges  map[uint64]remains                                // by first seq
-	// The trim points of single topics can change every second, so the chooser recounts only a few ranges at a time. turnDue is
-	// when the next recount is due, and turn is the seq of the range with which that recount begins.
+	// The trim points of single topics can change every second, so the chooser recounts only a few ranges at a time. The next
+	// recount is due at turnDue, and begins with the range whose first seq is c.turn.
 	turn    uint64
 	turnDue time.Time
 }
@@ -71,8 +72,8 @@ func (c *Chooser) empty(ranges []segments.Range, first, last uint64) (out []segm
 	return out
 }
 
-// Next returns the next job, which merges ranges or rewrites the oldest range that is at least half expired. Call Empty
-// first, because it refreshes the counts that Next uses.
+// Next returns the next job. The job either merges ranges, or rewrites the oldest range that is at least half expired. Call
+// Empty first, because it refreshes the counts that Next uses.
 func (c *Chooser) Next(s compactor.Settings) (segments.Job, bool) {
 	m, v := c.history.Manifest(), c.state.View()
 	ranges := compactor.Ranges(m, c.history.Unusable()...)
@@ -127,7 +128,8 @@ func (c *Chooser) update(ranges []segments.Range, p *retention.TrimPoints) {
 	}
 }
 
-// count measures the unexpired part of a range. The range's last message always counts, because compaction keeps it.
+// count measures the unexpired part of a range. It includes the range's last message even if that message has expired,
+// because compaction keeps it.
 func (c *Chooser) count(r segments.Range, p *retention.TrimPoints) (x remains, err error) {
 	var all, left format.TopicVolume
 	var size int64
@@ -158,9 +160,9 @@ func (c *Chooser) count(r segments.Range, p *retention.TrimPoints) (x remains, e
 	return x, nil
 }
 
-// unreplaced estimates how many of a topic's messages and bytes in one file are at or after the given seq. For other rules, it
-// is enough to count the topics that have expired completely. But a KeepLast rule always keeps a topic's newest messages, so
-// without this estimate the file that holds them would never seem to shrink.
+// unreplaced estimates how many of a topic's messages and bytes in one file are at or after the given seq. Only KeepLast
+// rules need this estimate, because they never let a topic expire completely. If the chooser counted only whole topics, as it
+// does for other rules, the file with a topic's newest messages would never seem to shrink.
 func unreplaced(t format.TopicVolume, from uint64) format.TopicVolume {
 	if from > t.First {
 		n := max(uint64(float64(t.Messages)*float64(t.Last-from+1)/float64(t.Last-t.First+1)), 1)

@@ -29,7 +29,7 @@ type Options struct {
 	State   *raftfsm.FSM
 	History *segments.History
 	Topics  *topic.Table
-	// Source is where rules with KeepLast read their messages.
+	// Source provides the messages that RunKeepLast and Preview count for KeepLast rules.
 	Source recovery.Source
 	// Command commits a command and returns its result.
 	Command func(context.Context, []byte) (raftfsm.Result, error)

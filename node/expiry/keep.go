@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// keepReplaced is how long a message stays after newer ones have replaced it. So a live subscriber gets every message, even
-	// across a failover.
+	// keepReplaced is how long a message stays after newer ones have replaced it. The delay lets a live subscriber get every
+	// message, even across a failover.
 	keepReplaced = 2 * time.Second
 	// pointsAtOnce limits the number of topics in one command, so that applying it doesn't delay publishers.
 	pointsAtOnce = 4096
@@ -52,7 +52,7 @@ func (e *Expirer) RunKeepLast(ctx context.Context) {
 	}
 }
 
-// trimTopics proposes the due trim points. It empties the map, unless a proposal fails.
+// trimTopics proposes the trim points in the map "due". It then empties the map, unless a proposal has failed.
 func (e *Expirer) trimTopics(ctx context.Context, command raftfsm.TrimTopics, due map[uint32]uint64) {
 	points := e.State.AllTrimPoints()
 	maps.DeleteFunc(due, func(id uint32, seq uint64) bool { return seq <= points.OfID(e.Topics.View(), id) })
@@ -112,7 +112,7 @@ func (c *counter) count(ctx context.Context, end uint64, budget int64) (examined
 	return cursor.BytesExamined(), err
 }
 
-// dropForgotten frees what the counter knows about forgotten topics.
+// dropForgotten frees the counter's state for topics that the cluster has forgotten.
 func (c *counter) dropForgotten(view *topic.View) {
 	if view == c.view {
 		return

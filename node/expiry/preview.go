@@ -62,8 +62,8 @@ func (e *Expirer) Preview(ctx context.Context, policy retention.Rule) (d Deletio
 const previewBudget = 256 << 20
 
 // previewKeepLast counts the messages that a KeepLast policy deletes, by reading all messages that the policy matches. The
-// policy's age and size limits delete everything before the given seq. If previewKeepLast can't read all messages, it assumes
-// that the policy deletes the unread ones.
+// argument "before" is the trim point that the policy's age and size limits produce. If previewKeepLast can't read all
+// messages, it assumes that the policy deletes the unread ones.
 func (e *Expirer) previewKeepLast(ctx context.Context, policy retention.Rule, before uint64) (d Deletion, err error) {
 	c, end := newCounter(e.Source, policy), e.History.End()
 	c.before = before
@@ -86,7 +86,8 @@ func (e *Expirer) previewKeepLast(ctx context.Context, policy retention.Rule, be
 	return d, err
 }
 
-// atMost estimates a deletion without reading files. It counts all messages before a seq, and the size of their files.
+// atMost estimates a deletion without reading files. It counts all messages before the given seq, and adds up the sizes of
+// their files.
 func atMost(m segments.Manifest, before uint64) Deletion {
 	messages, bytes := before-max(m.Oldest(), 1), uint64(0)
 	for _, f := range m.Files {

@@ -27,7 +27,7 @@ const (
 	ageEvery = 10 * time.Second
 )
 
-// LocalHistory says how much of the history a node keeps on its disk, if the object store has the rest. At most one field is set.
+// LocalHistory says how much of the history a node keeps on its disk. The object store holds the rest. At most one field is set.
 // The zero value keeps everything.
 type LocalHistory struct {
 	Bytes int64         // keep the newest files, up to this total size
@@ -60,8 +60,8 @@ type StoreOptions struct {
 	Clock func() (now, uptime int64)
 }
 
-// followPolicy tells the history the first seq that this node keeps on its disk. That seq never decreases while the node runs,
-// so a file isn't evicted and fetched again repeatedly.
+// followPolicy computes the first seq that this node keeps on its disk, and passes it to the History. That seq never
+// decreases while the node runs, so a file isn't evicted and fetched again repeatedly.
 func (k *Keeper) followPolicy() {
 	if s := k.o.Store; s.Client != nil {
 		now, _ := s.Clock()
@@ -202,8 +202,8 @@ var ErrNoStore = errors.New("this node has no object store: start it with --obje
 
 // Inventory compares the object store with the manifest. Each map has sizes in bytes, by key.
 type Inventory struct {
-	// Lost objects are in the manifest, but not in the store. Orphans are this cluster's objects that the manifest doesn't list and
-	// never will, such as the remains of interrupted uploads.
+	// Lost objects are in the manifest, but not in the store. Orphans are objects of this cluster that aren't in the manifest
+	// and never will be, such as the remains of interrupted uploads.
 	Lost, Orphans map[string]int64
 	// Foreign has the total size of each directory of the store that doesn't belong to this cluster.
 	Foreign map[string]int64

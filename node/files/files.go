@@ -47,7 +47,7 @@ type Options struct {
 	Store    StoreOptions
 }
 
-// Builds knows the files that this node is building itself.
+// Builds tells a Keeper which files this node is building itself.
 type Builds interface {
 	Makes(segments.FileMeta) bool
 	// Changed returns a channel that is closed when the result of Makes may have changed.

@@ -29,7 +29,7 @@ const (
 	searchEvery = 30 * time.Second
 	// reportEvery is how often Repair logs its progress. It also logs at most one failure per interval.
 	reportEvery = 10 * time.Second
-	// Repair waits up to currentTimeout until the manifest is current.
+	// Before it begins, Repair polls Options.Current every currentCheck, for at most currentTimeout.
 	currentCheck, currentTimeout = 50 * time.Millisecond, 15 * time.Second
 )
 

@@ -97,8 +97,8 @@ func (k *Keeper) Scrub(ctx context.Context) error {
 	return nil
 }
 
-// Watch runs until ctx ends and finds files that another program has deleted or truncated. The scrub can take a week to
-// notice, and the other nodes may have lost their copies by then.
+// Watch runs until ctx ends and finds files that another program has deleted or truncated. The scrub would find them too, but
+// it can take a week, and the other nodes may have lost their copies by then.
 func (k *Keeper) Watch(ctx context.Context) error {
 	for wait.Sleep(ctx, listEvery) {
 		var last Check

@@ -17,11 +17,11 @@ import (
 )
 
 const (
-	// rpcTimeout must be longer than a node needs to restore a snapshot that it has just received.
+	// rpcTimeout must exceed the time that a node takes to restore a snapshot that it has just received.
 	// Otherwise, the leader sends the snapshot again and again.
 	rpcTimeout      = 30 * time.Second
 	connectionsKept = 3
-	// dialTimeout is short so that a node that comes back is noticed soon.
+	// dialTimeout is short, so that Raft reconnects soon after a node comes back.
 	dialTimeout = 2 * time.Second
 	// helloTimeout is how long the called node waits for a Hello.
 	helloTimeout = 10 * time.Second
@@ -146,8 +146,8 @@ func greet(conn net.Conn, h Hello, deadline time.Time) (Known, error) {
 	return a.Known, conn.SetDeadline(time.Time{})
 }
 
-// RunsAt reports whether another process with this node's ID answers at a Raft address. It returns false if that process runs
-// on an outdated copy of this node's data directory.
+// RunsAt reports whether another process with this node's ID answers at a Raft address. A process that runs on an outdated
+// copy of this node's data directory doesn't count.
 func (n Node) RunsAt(ctx context.Context, hostPort string, connect func(context.Context, string) (net.Conn, error)) bool {
 	d, deadline := n.Directory(), time.Now().Add(dialTimeout)
 	if len(d.Runs) == 0 {

@@ -8,7 +8,7 @@ import (
 	"chorale/compactor/layout"
 )
 
-// layoutDetail is the argument of layout.Comparison.Picture.
+// The picture shows only the cells that have more than 1/layoutDetail of all bytes.
 const layoutDetail = 2000
 
 // Layout is a comparison of splits for the largest topics. The console draws its JSON form.

@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// A subscription is behind if it isn't idle, and either lags by more than behindLag messages or hasn't moved between two
-	// calls of Measure.
+	// A subscription is behind if it lags by more than behindLag messages, or hasn't moved between two calls of Measure. An
+	// idle subscription is never behind.
 	behindLag     = 4096
 	listedFilters = 10
 )
@@ -132,8 +132,8 @@ func (all *Subscriptions) Measure(now time.Time, streamEnd uint64) {
 	}
 }
 
-// List returns the subscriptions whose token is visible, and whose client, address or filters contain the search text. They are
-// sorted with ByLag.
+// List returns the subscriptions for which visible(Token) is true, and whose client, address or filters contain the search
+// text. They are sorted with ByLag.
 func (all *Subscriptions) List(visible func(access.ID) bool, search string, limit int, streamEnd uint64) *api.ListSubscriptionsResponse {
 	// Search without the lock, so that new subscriptions can start meanwhile. A search can be slow, because the filters of a
 	// subscription can be megabytes long.

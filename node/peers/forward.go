@@ -56,7 +56,8 @@ func (p *Peers) Submit(ctx context.Context, leader raft.ServerID, batch []byte, 
 			return
 		}
 	}
-	// gRPC needs a copy. The caller reuses the batch after done is called, but a failed stream may still be reading it.
+	// Give gRPC a copy of the batch. Otherwise a failed stream could still be reading the batch when the caller reuses it,
+	// after done is called.
 	by := replica.PublisherOf(ctx)
 	frame := &api.BatchFrame{ID: id, Batch: mem.Copy(batch, api.Buffers), TokenID: uint64(by.ID), TokenHash: by.Hash}
 	defer frame.Release()

@@ -75,7 +75,7 @@ func (b bucket) usedAt(now time.Time) float64 {
 	return max(b.used-now.Sub(b.at).Seconds()*b.perSecond, 0)
 }
 
-// Take waits until no rate is in debt, and then charges the costs. If that takes longer than the timeout, it charges nothing
+// Take waits until no rate is in debt, and then charges the costs. If the wait exceeds the timeout, Take charges nothing
 // and returns an error that wraps ErrExceeded.
 func (m *Meter) Take(ctx context.Context, timeout time.Duration, costs []Cost) error {
 	if len(costs) == 0 {
@@ -97,7 +97,8 @@ func (m *Meter) Take(ctx context.Context, timeout time.Duration, costs []Cost) e
 	}
 }
 
-// try charges the costs if no rate is in debt. Otherwise it returns a cost that must wait, and for how long.
+// try charges the costs if no rate is in debt. Otherwise it returns a cost whose rate is in debt, and the time until that
+// debt is paid.
 func (m *Meter) try(costs []Cost) (over *Cost, seconds float64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

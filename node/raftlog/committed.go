@@ -18,7 +18,8 @@ func (s *Store) Committed(index uint64) {
 	_ = s.inner.StageCommitIndex(index) // the next write reports an error
 }
 
-// CommitIndex returns the highest index that was passed to Committed. After a crash, it can be up to two seconds old.
+// CommitIndex returns the highest index that was passed to Committed. After a crash, it can return the index from up to two
+// seconds before the crash.
 func (s *Store) CommitIndex() uint64 {
 	index, _ := s.inner.GetCommitIndex() // it only reads memory
 	return index

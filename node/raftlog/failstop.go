@@ -55,7 +55,7 @@ func (s *Store) keepFiles(ctx context.Context) {
 }
 
 // avoidPanic ends the calling goroutine, so that Raft's main loop exits cleanly and the node can log why it stops. Call it
-// before returning an error that would make Raft panic. It does nothing unless Run can report the failure.
+// before returning an error that would make Raft panic. It takes effect only if Run is active, or has returned a failure.
 func (s *Store) avoidPanic() {
 	if s.watched.Load() {
 		runtime.Goexit()

@@ -30,7 +30,7 @@ func limitsFor(diskBytes int64) wal.Limits {
 	return wal.Limits{File: min(cmp.Or(diskBytes/32, file), file), Cache: 16 << 20}
 }
 
-// ErrOldSnapshot is the error with which a node refuses a snapshot from the leader that is older than its own. The leader
+// ErrOldSnapshot means that a node has refused the leader's snapshot, because the node has a newer one. The leader
 // recognizes the error by its text.
 var ErrOldSnapshot = errors.New("this node has a newer snapshot")
 
@@ -105,7 +105,7 @@ func OpenDir(dir string, retain int, logger hclog.Logger) (_ *Store, _ raft.Snap
 func syncDir(dir string) error { return disk.OS(dir).SyncDir(".") }
 
 // openSnapshots opens Raft's snapshot store and syncs its directories. A killed process may have left a snapshot that is
-// readable but not durable. The snapshot must be durable before Raft deletes the entries that it covers.
+// readable but not durable. Raft must not delete the entries that a snapshot covers until the snapshot is durable.
 func openSnapshots(dir string, retain int, log hclog.Logger) (raft.SnapshotStore, error) {
 	store, err := raft.NewFileSnapshotStoreWithLogger(dir, retain, log)
 	if err != nil {
@@ -215,9 +215,9 @@ func (s *sink) syncState() error {
 	return errors.Join(err, f.Close())
 }
 
-// Close implements raft.SnapshotSink. An error marks the Store as failed, because Raft would only log it and continue.
-// That is unsafe: after a failed sync, later syncs of the directory may succeed without making anything durable. A full
-// disk is an exception: Raft tries again later.
+// Close implements raft.SnapshotSink. An error marks the Store as failed. Otherwise Raft would only log the error and
+// continue, which is unsafe: after a failed sync, later syncs of the directory may succeed without making anything durable. A
+// full disk doesn't count as a failure, and Raft tries again later.
 func (s *sink) Close() error {
 	if s.done {
 		return s.SnapshotSink.Close()
@@ -235,9 +235,9 @@ func (s *sink) Close() error {
 	return s.store.log.saved(s.end)
 }
 
-// finish makes the snapshot durable. Each snapshot has its own directory. Raft's store syncs the files in that directory and
-// the parent directory, but not the snapshot's directory itself. So a power cut could leave that directory empty, after Raft
-// has already deleted older snapshots and entries.
+// finish makes the snapshot durable. Each snapshot has its own directory. Raft's store syncs that directory's files and its
+// parent, but not the directory itself. Without the sync here, a power cut could leave the directory empty, after Raft has
+// already deleted older snapshots and entries.
 func (s *sink) finish() error {
 	if s.store.dir != "" {
 		if err := syncDir(filepath.Join(s.store.dir, s.ID()+disk.TempSuffix)); err != nil {

@@ -155,9 +155,9 @@ func (s *Store) checkGap(index uint64) error {
 // DeleteRange implements raft.LogStore. It deletes only from the start of the log, and only up to the newest snapshot.
 //
 // In two cases, DeleteRange deliberately deletes less than Raft asks for:
-//   - Raft deletes conflicting entries before it stores new ones. DeleteRange keeps them, and StoreLogs
+//   - Raft deletes conflicting entries before it stores new ones. DeleteRange leaves the conflicting ones, and StoreLogs
 //     replaces them. So the old entries survive if the new ones can't be written.
-//   - Raft deletes the whole log after it installs a snapshot, but it still needs the later entries. DeleteRange
+//   - Raft deletes the whole log after it installs a snapshot, but it still needs the entries after the snapshot. DeleteRange
 //     keeps those entries.
 func (s *Store) DeleteRange(first, last uint64) error {
 	start, err := s.FirstIndex()

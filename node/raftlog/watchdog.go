@@ -24,7 +24,8 @@ type Watchdog struct {
 
 type operation struct {
 	what string
-	// taken grows by checkEvery at each check. It ignores the clock, so a pause of the process or machine doesn't count.
+	// taken grows by checkEvery at each check. The watchdog counts checks instead of reading the clock, so a pause of the
+	// process or machine adds nothing.
 	taken time.Duration
 }
 

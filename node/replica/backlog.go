@@ -11,8 +11,8 @@ import (
 
 const (
 	backlogCheck = 500 * time.Millisecond
-	// backlogPause is how long a batch waits if the backlog is three quarters of the limit. The wait grows steeply near the
-	// limit, so publishers slow down to the pace of compaction.
+	// backlogPause is how long a batch waits if the backlog is three quarters of Compaction.MaxBacklog. The wait grows
+	// steeply near the limit, so publishers slow down to the pace of compaction.
 	backlogPause = 10 * time.Millisecond
 )
 

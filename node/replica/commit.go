@@ -21,16 +21,16 @@ const (
 	// Batches that arrive meanwhile share the next entry and its fsync. This needs no timer and adds no delay at low load.
 	inFlight = 2
 	// hashicorp/raft 1.8.0 can lose track of a leadership transfer, and then refuses entries forever. A transfer counts as
-	// stuck after transferWait. This time is counted from the first entry that Raft refuses. The count restarts if two
-	// refusals are more than transferGap apart.
+	// stuck if Raft has been refusing entries for transferWait. That time starts over if two refusals are more than
+	// transferGap apart.
 	transferWait = 10 * time.Second
 	transferGap  = 2 * time.Second
 )
 
-// ErrTransferStuck stops a replica whose Raft refuses entries forever. Restarting the node fixes it.
+// ErrTransferStuck means that the replica has stopped because Raft kept refusing entries. Restarting the node fixes the problem.
 var ErrTransferStuck = errors.New("a leadership transfer is stuck: restart the node")
 
-// proposal is a batch of messages or a command. If both fields are nil, it is a barrier.
+// proposal is a batch of messages or a command. If p.batch and p.command are both nil, it is a barrier.
 type proposal struct {
 	batch   []byte
 	command []byte
@@ -214,8 +214,8 @@ func (c *committer) await(f flight) (result raftfsm.Result, err error) {
 	return result, nil
 }
 
-// classify wraps a Raft error in ErrUnavailable if the entry can never be committed. Otherwise it uses ErrUnknown.
-// That includes entries that the leader failed to store, because its followers may have them.
+// classify wraps a Raft error in ErrUnavailable if the entry can never be committed. Otherwise it uses ErrUnknown. Even an
+// entry that the leader failed to store gets ErrUnknown, because the followers may have it.
 func classify(err error) error {
 	for _, refused := range []error{raft.ErrNotLeader, raft.ErrLeadershipTransferInProgress, raft.ErrEnqueueTimeout} {
 		if errors.Is(err, refused) {

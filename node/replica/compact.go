@@ -23,8 +23,8 @@ import (
 // cancelWait is how long a leader waits after canceling a job. Without a pause, it would propose the same job at once.
 const cancelWait = 10 * time.Second
 
-// repairWait is how long a job waits for a missing input file. If the file is still missing, the job fails, so that it
-// doesn't block the compaction of other ranges.
+// repairWait is how long a job waits for a missing input file. After that, the job fails, so that compaction can continue
+// with other ranges.
 const repairWait = time.Minute
 
 // builds is the record of this node's running compaction job and its latest result. It is safe for concurrent use.

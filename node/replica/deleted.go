@@ -26,8 +26,9 @@ type Forgotten struct {
 	Last   uint64
 }
 
-// maxIntersections limits the work and the memory of noteForgotten. The limit applies to the number of filters multiplied by
-// the number of trim points.
+// maxIntersections limits the work and the memory of noteForgotten, which narrows subtrees only if
+//
+//	filters * trim points <= maxIntersections
 const maxIntersections = 20_000
 
 // emptiedCache keeps what all subscriptions need to know about expired messages.
@@ -89,8 +90,8 @@ func (c *emptiedCache) clear() {
 }
 
 // emptiedBy returns the topics whose messages are all before their trim point, sorted by Last. It also returns partly deleted
-// topics if their highest trim point comes from a KeepLast rule (p.PerTopic). It leaves out forgotten topics. This takes a scan
-// of all topics, so the result is cached.
+// topics if their highest trim point comes from a KeepLast rule (p.PerTopic). It leaves out forgotten topics. emptiedBy must
+// scan all topics, so it caches the result.
 func (t *topicSnapshot) emptiedBy(p *retention.TrimPoints, names *topic.View) []Deleted {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -113,9 +114,9 @@ func (t *topicSnapshot) emptiedBy(p *retention.TrimPoints, names *topic.View) []
 	return t.emptied
 }
 
-// noteDeleted records the matching topics that have no messages left and whose last seq is in (after, to].
+// noteDeleted records the matching topics from emptiedBy whose last deleted seq is in (after, to].
 //
-// A topic that still has messages isn't recorded. Its oldest remaining message points back to a deleted one, which tells
+// A topic that has only partly expired isn't recorded. Its oldest remaining message points back to a deleted one, which tells
 // the client about the deletion. But the subscription could end before that message. So noteDeleted extends the
 // subscription: it raises s.Until to the seq of the topicSnapshot. Every partly expired topic has a remaining message at or
 // before that seq. The subscription then keeps that snapshot, so s.Until rises only once.
@@ -182,16 +183,16 @@ func (s *Subscription) noteForgotten(points *retention.TrimPoints, after uint64)
 	s.forgottenFor = points
 }
 
-// Forgotten is like Deleted, but for topics that the cluster has forgotten, and that therefore no longer have an ID. They are
-// reported as soon as Next may have skipped one of their messages.
+// Forgotten is like Deleted, but for topics that the cluster has forgotten, and that therefore no longer have an ID. It
+// reports these topics as soon as it is possible that Next has skipped one of their messages.
 func (s *Subscription) Forgotten() []Forgotten {
 	list := s.forgotten
 	s.forgotten = nil
 	return list
 }
 
-// Topics returns the names for the topic IDs in the results of Next and Deleted. If the view differs from the previous one, an
-// ID may now belong to a different topic.
+// Topics returns the names for the topic IDs in the results of Next and Deleted. If Topics returns a different View than last
+// time, an ID may now belong to a different topic.
 func (s *Subscription) Topics() *topic.View { return s.cursor.Selection().View() }
 
 // noteBounds saves p.Bounds() for the next call of s.Bounds. It does so only if p is a new version that may have deleted a
@@ -204,16 +205,16 @@ func (s *Subscription) noteBounds(p *retention.TopicPoints, after uint64) {
 }
 
 // Bounds is like TrimPoints, but for KeepLast rules. It returns one upper bound per rule, and only some of the messages before
-// a bound are deleted; see retention.TopicPoints. A subscription that continues this one must pass the version as
+// a bound are deleted; see retention.TopicPoints. To resume this subscription, pass the returned version as
 // SubscribeRequest.TrimVersion.
 func (s *Subscription) Bounds() (bounds []retention.TrimPoint, version uint64) {
 	bounds, s.bounds = s.bounds, nil
 	return bounds, s.boundsVersion
 }
 
-// Deleted returns the matching topics whose messages have all expired, and clears that list. A topic is reported after Next
-// has passed the seq of the topic's last message. The list describes the topics as they were at seq asOf. That seq is 0
-// if no trim point affects the scanned range.
+// Deleted returns the matching topics whose messages have all expired, or were partly replaced under a KeepLast rule. It then
+// clears that list. A topic is reported after Next has passed the seq of the topic's last deleted message. The list describes
+// the topics as they were at seq asOf. That seq is 0 if no trim point affects the scanned range.
 func (s *Subscription) Deleted() (topics []Deleted, asOf uint64) {
 	topics, asOf = s.deleted, s.deletedAsOf
 	s.deleted, s.deletedAsOf = nil, 0

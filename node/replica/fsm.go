@@ -53,8 +53,9 @@ func (m *stateMachine) Apply(l *raft.Log) any {
 	return m.FSM.Apply(l)
 }
 
-// applyEarly applies a committed entry before Raft does. The argument previous is the index of the command before l. applyEarly
-// returns false if the state doesn't include that command, which happens if a leader has sent an older snapshot.
+// applyEarly applies a committed entry before Raft does. The argument "previous" is the index of the command that precedes
+// the entry. applyEarly returns false if the state doesn't include that command, which happens if a leader has sent an older
+// snapshot.
 func (m *stateMachine) applyEarly(l *raft.Log, previous uint64) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

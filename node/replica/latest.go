@@ -10,8 +10,8 @@ import (
 )
 
 // latestOf prepares a subscription that begins with the last message of each topic. It returns the seq at which this first
-// phase ends, or 0 if the request has no such phase. Unless the subscription starts at or after that seq, latestOf also returns
-// the last seq of each topic. The argument end is the result of clusterEnd.
+// phase ends, or 0 if the request has no such phase. If the phase isn't over yet, latestOf also returns the last seq of each
+// topic. The argument end is the result of clusterEnd.
 func (r *Replica) latestOf(ctx context.Context, q SubscribeRequest, after, end uint64) (uint64, recovery.LastSeqs, error) {
 	if !q.FromLatest && after >= q.Latest {
 		return q.Latest, recovery.LastSeqs{}, nil

@@ -47,9 +47,9 @@ func (r *Replica) FeatureLevel() raftfsm.FeatureLevel { return r.fsm.View().Feat
 // Subtrees returns the retention rules of subtrees and their trim points, as far as this node knows.
 func (r *Replica) Subtrees() raftfsm.Subtrees { return r.fsm.Subtrees() }
 
-// ReportHealth returns this node's health. The argument holds the sender's time. This node adopts that time if the sender
-// is the leader. It ignores the time of other senders. Retention measures the age of messages with Clock.Uptime. A former
-// leader's value can be far ahead, so adopting it would make messages expire too early.
+// ReportHealth returns this node's health. The argument holds the sender's clock, which this node adopts only if the sender
+// is the current leader. A former leader's Clock.Uptime can be far ahead. Adopting it would make messages expire too early,
+// because retention measures their age in uptime.
 func (r *Replica) ReportHealth(sent voters.SentClock) voters.Health {
 	h := r.Health()
 	if h.Leader != "" && sent.Sender == h.Leader {

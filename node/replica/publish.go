@@ -45,9 +45,9 @@ func (e *PayloadError) Error() string { return e.Text }
 // Submit publishes an encoded batch. A follower forwards the batch to the leader. Submit blocks while the queue is full. If
 // no leader is known, it also blocks for up to leaderWait.
 //
-// The callback "done" is called exactly once and must not block. The caller must not change the batch before that call. One
-// goroutine's batches are answered in order, except that a refusal can overtake earlier results. Errors wrap ErrInvalid,
-// ErrUnavailable or ErrUnknown.
+// The callback "done" is called exactly once and must not block. The caller must not change the batch until the callback
+// runs. One goroutine's batches are answered in order, except that a refusal can overtake earlier results. Errors wrap
+// ErrInvalid, ErrUnavailable or ErrUnknown.
 func (r *Replica) Submit(ctx context.Context, batch []byte, done func([]raftfsm.Outcome, error)) {
 	largest, done := r.accept(ctx, batch, done)
 	if done == nil {

@@ -36,7 +36,7 @@ type Environment struct {
 	Logs  raft.LogStore
 	// Committed, if not nil, is called with the index of each entry that is applied.
 	Committed func(index uint64)
-	// CommitIndex is the highest index that an earlier run of the node passed to Committed and saved on disk.
+	// CommitIndex is the commit index that an earlier run of the node saved on disk; see Committed.
 	CommitIndex uint64
 	Stable      raft.StableStore
 	Snapshots   raft.SnapshotStore
@@ -96,7 +96,7 @@ type Replica struct {
 
 	// previousEnd is the last index of the log at startup. Earlier runs applied no entry after this index.
 	previousEnd uint64
-	// These contexts serve as one-time signals. The first is canceled when the log is applied up to previousEnd. The second
+	// These contexts serve as one-time signals. r.replayed is canceled when the log is applied up to previousEnd. r.caughtUp
 	// is canceled when the replica can serve clients.
 	replayed, caughtUp       context.Context
 	setReplayed, setCaughtUp context.CancelFunc

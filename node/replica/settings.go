@@ -33,7 +33,7 @@ type Tuning struct {
 	ScrubRate  int64
 	// FetchRate limits how many bytes per second are fetched from other nodes; 0 means no limit.
 	FetchRate int64
-	// RemoveDead is how long this node, as the leader, waits before it removes a silent member; 0 means forever.
+	// RemoveDead is how long this node, as the leader, waits before it removes a silent member; 0 means that it removes none.
 	RemoveDead time.Duration
 	// The remaining fields only matter with an object store; see files.StoreOptions.
 	LocalHistory       files.LocalHistory

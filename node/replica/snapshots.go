@@ -94,8 +94,8 @@ type snapshotGate struct {
 	making, receiving bool
 }
 
-// make captures the state, unless a snapshot is being received. The gate then refuses incoming snapshots until Raft has
-// truncated its log.
+// make captures the state, unless a snapshot is being received. After a capture, the gate refuses incoming snapshots until
+// Raft has truncated its log.
 func (g *snapshotGate) make(capture func() (raft.FSMSnapshot, error)) (raft.FSMSnapshot, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -135,8 +135,8 @@ type madeSnapshot struct {
 	gate *snapshotGate
 }
 
-// Persist implements raft.FSMSnapshot. It marks the sink as holding a local snapshot. When Raft creates a sink, it doesn't
-// say whether the snapshot is local or received.
+// Persist implements raft.FSMSnapshot. It marks the sink as holding a local snapshot. Create can't do that, because Raft
+// doesn't tell it whether the snapshot is local or received.
 func (s *madeSnapshot) Persist(to raft.SnapshotSink) error {
 	if sink, ok := to.(*guardedSink); ok {
 		sink.made = true

@@ -15,8 +15,8 @@ import (
 // replayAfter is how long a node that has just started waits for a leader before it replays its log alone.
 const replayAfter = time.Second
 
-// ServesStale reports whether this node can serve readers that accept outdated results. It must have applied everything that
-// it knew to be committed when it started. It needs no leader.
+// ServesStale reports whether this node can serve readers that accept outdated results. The node needs no leader for that,
+// but it must have applied everything that it knew to be committed when it started.
 func (r *Replica) ServesStale() bool {
 	v, known := r.fsm.View(), r.env.CommitIndex
 	current := r.CaughtUp() || known > 0 && v.Index >= known
@@ -35,8 +35,8 @@ func (r *Replica) endOf(ctx context.Context, q SubscribeRequest) (end uint64, st
 	return r.End(), stale, nil
 }
 
-// replayAlone applies the entries that were committed before this node started, unless a leader confirms them soon. After a
-// restart, Raft only restores the newest snapshot, and then waits for a leader.
+// replayAlone applies the entries that were committed before this node started, unless a leader confirms them soon. Raft
+// itself wouldn't apply them: after a restart, it restores the newest snapshot and then waits for a leader.
 func (r *Replica) replayAlone(ctx context.Context) error {
 	if !wait.Sleep(ctx, replayAfter) {
 		return nil

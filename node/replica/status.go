@@ -22,8 +22,9 @@ import (
 
 const (
 	catchUpCheck = 50 * time.Millisecond
-	// While a follower is catching up, its commit index also lags the leader's. So reaching the commit index isn't enough. The
-	// follower also waits until it has a message younger than freshAge, or until its log is idle for quietTime.
+	// While a follower is catching up, its commit index lags the leader's. So it isn't enough that the follower has applied
+	// all entries up to its own commit index. It also waits until it has a message younger than freshAge, or until its log is
+	// idle for quietTime.
 	freshAge  = 2 * time.Second
 	quietTime = 300 * time.Millisecond
 	// contactWait is how long a follower stays ready without contact with a leader.
@@ -242,7 +243,7 @@ func (r *Replica) TopicList(filters ...string) (*TopicList, error) {
 // Len returns a number that is higher than all IDs.
 func (l *TopicList) Len() uint32 { return l.stats.Len() }
 
-// At returns the topic that has an ID below Len, and reports whether it is in the list.
+// At returns the topic with the given ID, and reports whether that topic is in the list. The ID must be below Len.
 func (l *TopicList) At(id uint32) (Topic, bool) {
 	name, stats := l.names.Name(id), l.stats.At(id)
 	if l.names.First(id) > stats.LastSeq || !l.filters.Match(name) {

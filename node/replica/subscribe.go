@@ -46,8 +46,8 @@ type SubscribeRequest struct {
 	AdmitSearch func() (done func(examined int64), err error)
 	// AllowStale lets the subscription use the end of this node's stream if the leader doesn't say where the stream ends.
 	AllowStale bool
-	// TrimVersion is the version of retention.TopicPoints that the subscriber has already seen. A node with an older version
-	// refuses the request.
+	// TrimVersion is the version of retention.TopicPoints that the subscriber has already seen. A node that hasn't applied
+	// that version yet refuses the request.
 	TrimVersion uint64
 }
 
@@ -69,7 +69,7 @@ type Subscription struct {
 	// See api.Opened for the meaning of these fields. Until is 0 if the request has no end. The method Next can increase Until.
 	After, Until, Oldest, Latest uint64
 	Filters                      []string
-	// Stale is true if the subscription's start or end depends on the end of the stream, and the leader didn't confirm it.
+	// Stale is true if the subscription needed to know where the stream ends, and the leader didn't confirm that position.
 	Stale bool
 
 	replica *Replica
@@ -212,9 +212,9 @@ func (r *Replica) LeaderEnd(ctx context.Context) (uint64, error) {
 	return r.End(), nil
 }
 
-// Wait blocks until Next has something to return. It lets a subscriber wait without holding a buffer. Wait may keep
-// blocking when only non-matching messages arrive. So when ctx ends, Wait checks whether any non-matching messages have
-// arrived. If there are any, it returns nil so that Next can skip them. Otherwise it returns ctx.Err().
+// Wait blocks until Next has something to return. It lets a subscriber wait without holding a buffer. Messages that don't
+// match may not wake it. If such messages have arrived by the time ctx ends, Wait returns nil, so that Next can skip them. If
+// none have arrived, it returns ctx.Err().
 func (s *Subscription) Wait(ctx context.Context) error {
 	if s.ended() || !s.bounded && s.cursor.Wait(ctx) == nil {
 		return nil

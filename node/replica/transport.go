@@ -19,10 +19,10 @@ import (
 )
 
 const (
-	// stepDownAfter is how long a leader may have pending entries without committing any. It equals the timeout of calls to
-	// followers, so waiting longer wouldn't help.
+	// stepDownAfter is how long a leader with pending entries can go without a commit before it steps down. It equals the
+	// timeout of calls to followers, so waiting longer wouldn't help.
 	stepDownAfter = 30 * time.Second
-	// muteElections is how long a leader stays muted when it steps down, in election timeouts. This gives the other nodes
+	// muteElections is the number of election timeouts for which a leader stays muted when it steps down. This gives the other nodes
 	// time to elect a leader, even after a split vote.
 	muteElections = 10
 )
@@ -173,8 +173,8 @@ const maxUnread = 64
 
 // pipeline wraps a raft.AppendPipeline, and sends entries and the commit index sooner than Raft would. See sendAhead.
 //
-// The wrapper also buffers answers. When a follower refuses entries, Raft stops reading answers, but it may already be
-// sending more entries. Without the buffer, that send would block forever, and the follower would get no more entries.
+// The wrapper also buffers answers. When a follower refuses entries, Raft stops reading answers, although another send may
+// already be under way. Without the buffer, that send would block forever, and the follower would get no more entries.
 type pipeline struct {
 	raft.AppendPipeline
 	answers   chan raft.AppendFuture

@@ -65,7 +65,7 @@ func (f *file) sum(at int64, record []byte) uint32 {
 }
 
 // markContinued appends a marker to show that another file follows, so that Open notices if the next file is missing. It
-// skips the marker if that would fill a block: the extra bytes could make a partly written frame look complete.
+// writes nothing if the marker would reach the end of a block, because a partly written frame could then look complete.
 func (f *file) markContinued() {
 	if at, err := f.Size(); err == nil && at%blockBytes+sealBytes < blockBytes {
 		_, _ = f.Write(binary.LittleEndian.AppendUint64(nil, ^f.seal(at))) // the log also works without the marker

@@ -21,7 +21,7 @@ import (
 const keepBytes = 4 << 20
 
 // Whenever a file has grown by uncachedBytes, the log drops the file's pages from the page cache. The log is rarely read, so
-// its pages would only displace those of data files.
+// keeping these pages would only push data files out of the cache.
 const uncachedBytes = 256 << 10
 
 // Limits holds the size limits of a log, in bytes.
