@@ -1,4 +1,5 @@
-// Package objects defines the interface to an object store, and implements it for a directory. Package objects/s3 does so for S3.
+// Package objects defines the interface to an object store, and implements it for a directory. Package objects/s3 implements it
+// for S3.
 package objects
 
 import (

@@ -10,7 +10,7 @@ import (
 )
 
 // When the leader creates an entry, it puts a checksum (the seal) into raft.Log.Extensions. Raft stores and
-// replicates that field with the entry. The columns are offset, size and name:
+// replicates that field with the entry. The seal has this layout (offset, size, name):
 //
 //	0  4  magic  "CHL1"
 //	4  4  sum    CRC-32C of index, term (8 bytes each, little-endian), type (1),

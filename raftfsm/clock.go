@@ -42,8 +42,8 @@ func readClock(b []byte) (Clock, error) {
 	return c, nil
 }
 
-// maxLag is how far the leader's clock may lag behind the newest message before the stream's time is set back. If the lag is
-// smaller, the stream's time stands still until the clock catches up. This hides small differences between leaders.
+// If the leader's clock is behind the newest message by at most maxLag, the stream's time stands still until the clock catches
+// up. Only a larger lag can set the stream's time back. The tolerance hides small differences between the clocks of leaders.
 const maxLag = int64(time.Minute)
 
 // streamClock assigns the timestamps of messages. It follows the leader's clock, even backwards. Otherwise, one leader

@@ -42,7 +42,7 @@ func (e *FeatureError) Error() string {
 // Unwrap returns ErrNewer.
 func (e *FeatureError) Unwrap() error { return ErrNewer }
 
-// Check returns a *FeatureError if l is higher than the newest level that a build supports.
+// Check returns a *FeatureError if l > newest. Pass the highest level that the build supports.
 func (l FeatureLevel) Check(newest FeatureLevel) error {
 	if l > newest {
 		return &FeatureError{l, newest}

@@ -11,7 +11,7 @@ import (
 // ErrBadForget is returned if the IDs of a Forget aren't ascending.
 var ErrBadForget = errors.New("bad list of topics")
 
-// maxForgotten limits how many forgotten topics the state knows by name; see FSM.Forgotten.
+// maxForgotten limits how many trim points the state keeps for forgotten topics; see FSM.Forgotten.
 const maxForgotten = 2000
 
 // Forget is the command that removes topics whose messages have all expired. Their IDs become free. If one of the names is
@@ -37,7 +37,7 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 		}
 		if last := s.stats.At(id).LastSeq; last < points.Of(name) {
 			ids, newest = append(ids, id), max(newest, last)
-			ends = append(ends, retention.TrimPoint{Filter: strings.Clone(name), Seq: last + 1}) // name pins a page of the topic table
+			ends = append(ends, retention.TrimPoint{Filter: strings.Clone(name), Seq: last + 1}) // without the clone, name would pin a page of the topic table
 		}
 	}
 	if len(ids) == 0 {
@@ -63,10 +63,10 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 	return nil
 }
 
-// Forgotten returns trim points that record how far into the stream the forgotten topics had messages. For each forgotten
+// Forgotten returns trim points that record where the messages of forgotten topics ended. For each forgotten
 // topic, there is a point whose filter matches the topic and whose seq is higher than the topic's last seq. Usually a point
 // covers one topic. If a subtree has too many forgotten topics, they share one point. The points are raised before the
-// topics are removed from the topic table. They never cover a message that isn't deleted. Forgotten takes no lock.
+// topics are removed from the topic table. They cover only deleted messages. Forgotten takes no lock.
 func (f *FSM) Forgotten() *retention.TrimPoints { return f.forgotten.Load() }
 
 // Oldest returns the trim point of the whole stream. It takes no lock.

@@ -170,9 +170,8 @@ func (f *FSM) applied(index uint64) {
 }
 
 // fail handles an entry that can't be applied. A malformed entry with a correct checksum is malformed on all nodes. The node
-// refuses such an entry and keeps running, because otherwise all nodes would stop at it, permanently. A wrong checksum means
-// that only this node's copy is damaged, so the node stops. The node also stops after a disk error, or if a newer version
-// wrote the entry.
+// refuses such an entry and keeps running. Otherwise no node could ever get past it. A wrong checksum means that only this
+// node's copy is damaged, so the node stops. The node also stops after a disk error, or if a newer version wrote the entry.
 func (f *FSM) fail(l *raft.Log, err error) Result {
 	err = fmt.Errorf("entry %d: %w", l.Index, err)
 	if !errors.Is(err, ErrCorrupt) || CheckSeal(l) != nil {
@@ -230,8 +229,8 @@ func (f *FSM) View() View {
 }
 
 // AllTopicStats returns a copy of the stats of all topics, indexed by ID, and the stream's last seq at the time of the copy.
-// A free ID has zero stats. IDs are reused, so in a later topic.View an ID may belong to a different topic. The stats for an
-// ID describe the view's topic only if View.First(id) <= TopicStats.LastSeq.
+// A free ID has zero stats. IDs are reused, so in a later topic.View an ID may belong to a different topic. It is still the
+// same topic only if View.First(id) <= TopicStats.LastSeq.
 func (f *FSM) AllTopicStats() (stats Pages[TopicStats], end uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -29,9 +29,9 @@ func (f *FSM) Members() (members.List, <-chan struct{}) {
 	return f.state.members, f.membersChanged
 }
 
-// StartNewCluster makes this node the only member of a new cluster with the same data. Pass the nodes in Raft's
-// configuration as the last argument. The change isn't in the log, so the caller must take a snapshot before the
-// next entry is applied. If the node can't be a member, StartNewCluster returns an error and changes nothing.
+// StartNewCluster makes this node the only member of a new cluster with the same data. The argument "configured" lists the IDs
+// of the nodes in Raft's configuration. The change isn't in the log, so the caller must take a snapshot before the next entry
+// is applied. If the node can't be a member, StartNewCluster returns an error and changes nothing.
 func (f *FSM) StartNewCluster(cluster ClusterID, id string, directory members.Incarnation, configured []string) error {
 	switch {
 	case f.halted != nil:

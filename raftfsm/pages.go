@@ -7,7 +7,7 @@ const pageItems = 256
 // copied before it changes, so other goroutines can safely read the result of Capture. The zero value is empty.
 type Pages[T any] struct {
 	pages []page[T]
-	zero  T // stands for the items of a page that has no memory
+	zero  T // what At returns for the items of a page that isn't allocated
 	count uint32
 	epoch uint64 // incremented by Capture; a page with an older epoch is shared and must not change
 }

@@ -15,8 +15,8 @@ const (
 	// MaxRuns is reached.
 	OutcomeWindow = 1 << 16
 	// MaxRuns limits the total number of runs (see type run), not counting each producer's newest run. At the limit, the
-	// producer that has been idle the longest loses its oldest runs. If the producer retries a unit whose run was dropped,
-	// the outcome is DuplicateForgotten.
+	// producer that has been idle the longest loses its oldest runs. If it then retries a unit whose run was dropped, the
+	// outcome is DuplicateForgotten.
 	MaxRuns = 1 << 21
 
 	maxRunUnits = 1 << 31
@@ -58,7 +58,7 @@ type producer struct {
 	id           message.ProducerID
 	last         uint64 // number of the last unit
 	seen         int64  // the cluster's uptime when the producer was last active
-	older, newer uint32 // slots of the neighbours in the list, or the constant none
+	older, newer uint32 // slots of the neighbours in the list by activity (see producers), or the constant "none"
 	newest       run
 	runs         []run
 }
@@ -71,7 +71,7 @@ type producers struct {
 	index          map[message.ProducerID]uint32
 	free           []uint32
 	oldest, latest uint32 // ends of the list
-	withRuns       uint32 // where push starts looking for runs to forget; earlier producers have none
+	withRuns       uint32 // slot at which push starts looking for runs to forget; p.runs is empty for all older producers
 	runs           int    // sum of len(p.runs) over all producers
 	maxProducers   int    // limits are fields so that tests can make them small
 	maxRuns        int

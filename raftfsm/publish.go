@@ -170,7 +170,8 @@ func (f *FSM) check(unit []byte, n int, names [][]byte, topics []topicRef) Outco
 }
 
 // tooManyTopics reports whether the new topics of a unit would exceed the limit of the cluster or of a subtree. The topic of
-// the audit log is exempt. Raising a limit first writes an audit record, so that must be possible at the limit.
+// the audit log is exempt. Otherwise a cluster at its limit might be unable to raise the limit, because that change needs an
+// audit record.
 func (f *FSM) tooManyTopics(unit []byte, n int, names [][]byte, topics []topicRef) bool {
 	room := cmp.Or(f.state.genesis.Settings.TopicLimit, MaxTopicLimit) - int64(f.state.topics)
 	if int64(len(names)) <= room && !f.state.policy.HasSubtreeLimits() { // there is room even if all topics are new

@@ -24,8 +24,8 @@ type restored struct {
 }
 
 // Restore implements raft.FSM. A damaged snapshot changes nothing. A disk error or a snapshot of a newer version
-// stops the state machine. A restore can't undo changes to the topic table: the snapshot must reflect every topic that this
-// node has already created or forgotten.
+// stops the state machine. A restore can't undo changes to the topic table. So if this node has created or forgotten a topic,
+// the snapshot must include that change.
 func (f *FSM) Restore(r io.ReadCloser) error {
 	if f.halted != nil {
 		return f.halted
@@ -247,7 +247,7 @@ func (f *FSM) install(s *restored) error {
 	if len(s.memtables) > 0 {
 		next = s.memtables[0].First
 	}
-	f.setPolicy(s.state.policy) // first, so that a revoked token sees nothing of the snapshot
+	f.setPolicy(s.state.policy) // do this first, so that a revoked token sees nothing of the snapshot
 	// Subscriptions keep reading during a restore, so the order matters. After the policy, install the stream's last seq,
 	// because the trim points refer to that seq. Install the trim points before the topics and the files. Otherwise a reader
 	// could find that a message is missing and see no trim point that explains it.

@@ -60,8 +60,8 @@ func readTopic(r *frames.Reader, next uint32, buf *[topic.MaxBytes]byte) (id uin
 	return id, name
 }
 
-// readTopics reads the snapshot's topics and records in s.topics how they differ from this node's topics. The last two
-// arguments are this node's topics and its last seq.
+// readTopics reads the snapshot's topics and records in s.topics how they differ from this node's topics. The argument "known"
+// holds this node's topics, and knownSeq is its last seq.
 func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint64) {
 	r.Begin(frames.Topics)
 	s.state.topics = uint32(r.UpTo(topic.MaxTopics))

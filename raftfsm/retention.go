@@ -42,7 +42,7 @@ func (f *FSM) setRetention(_ uint64, r Retention) error {
 	return nil
 }
 
-// Oldest returns the first seq that must be kept, which is the start of a range. The second argument is the seq
+// Oldest returns the first seq that must be kept, which is the start of a range. The argument "older" is the seq
 // of the last message that is older than r.Age. The newest range is always kept.
 func (r Retention) Oldest(m segments.Manifest, older uint64) uint64 {
 	ranges := m.Ranges()
@@ -99,7 +99,7 @@ type Subtrees struct {
 
 // SetRules is the command that replaces all retention rules for subtrees.
 type SetRules struct {
-	Known uint64 // version (Rules.Number) of the rules that it replaces
+	Known uint64 // version (Rules.Number) of the rules that the command replaces
 	Rules []retention.Rule
 }
 

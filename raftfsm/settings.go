@@ -21,7 +21,7 @@ type Settings struct {
 	// PayloadLimit is the largest payload of a message in bytes.
 	PayloadLimit int64
 	// TopicLimit is the maximum number of topics. Each one takes memory on every node until it is forgotten; see Forget.
-	// 0 means no limit, and only tests use it.
+	// The value 0 means no limit, and is only for tests.
 	TopicLimit int64
 }
 

@@ -29,7 +29,7 @@ const quotaWait = 5 * time.Second
 // keeps the leader busy.
 var adminQuota = access.Quota{Messages: 20, Bytes: 8 << 10}
 
-// topicsPerCall weights calls that scan all topics: this many topics count as one more call.
+// A call that scans all topics uses more of adminQuota: it counts as one extra call for every topicsPerCall topics.
 const topicsPerCall = 20_000
 
 // admitAdmin waits for adminQuota. Each level of a team's token tree has its own quota. Otherwise a token could use up the
@@ -86,7 +86,8 @@ func (s *Server) admitBatch(ctx context.Context, batch []byte) error {
 func borrow(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
 
 // producer returns the ID under which the cluster knows one of the caller's producers. Each token has its own IDs.
-// Otherwise a client could use up the numbers of another team's producer, whose messages would then be dropped as retries.
+// Otherwise a client could publish with the producer ID and numbers of another team. That team's messages would then be dropped
+// as retries.
 func (c caller) producer(id message.ProducerID) message.ProducerID {
 	if c.Token == access.Root || id == (message.ProducerID{}) {
 		return id
@@ -130,7 +131,7 @@ type allowance struct {
 	server  *Server
 	token   *access.Token
 	filters []string
-	policy  *access.Policy // from which limits was computed
+	policy  *access.Policy // the policy from which a.limits was computed
 	limits  []access.Limit
 	release func()
 }
@@ -161,7 +162,8 @@ func (s *Server) admitRead(ctx context.Context, filters []string) (*allowance, e
 }
 
 // currentLimits returns the quotas of the token, and of each subtree that contains all the filters. A read that reaches beyond
-// a subtree is exempt from its quota. Otherwise the subtree's administrator could stall the delivery of other topics.
+// a subtree is exempt from that subtree's quota. Otherwise the subtree's administrator could stall the delivery of other
+// topics.
 func (a *allowance) currentLimits() []access.Limit {
 	if p := a.server.policy(); p != a.policy {
 		a.policy, a.limits = p, p.TokenLimits(a.token.ID)
@@ -197,9 +199,9 @@ func (a *allowance) take(ctx context.Context, bytes int64, keepAlive func() erro
 // maxSpacing limits the result of spacing, so that even a recovery with a tiny quota sends its position regularly.
 const maxSpacing = 10 * time.Millisecond
 
-// spacing returns how long a recovery pauses after a response of the given size. It then sends at most twice as fast as its
+// spacing returns how long a recovery pauses after a response of the given size. The pauses limit the recovery to twice its
 // quota, which is in bytes per second. The quota alone would allow bursts: a recovery pays for a whole row group when it loads
-// it, and could then send the row group at full speed.
+// the group, and could then send all of it at full speed.
 func spacing(bytes int, quota uint64) time.Duration {
 	if quota == 0 {
 		return 0
@@ -220,7 +222,8 @@ func (a *allowance) readRate() (lowest uint64) {
 // searchBytes is what a search pays in advance, so that the searches of one token take turns.
 const searchBytes = defaultBatchBytes
 
-// search admits a read that sends nothing until it ends. It waits only briefly for the quota. Call done after the read.
+// search admits a read that sends no response before it has finished. It waits only briefly for the quota. Call done after the
+// read.
 func (a *allowance) search(ctx context.Context) (done func(examined int64), err error) {
 	if err := a.server.meter.Take(ctx, quotaWait, a.costs(searchBytes)); err != nil {
 		return nil, err

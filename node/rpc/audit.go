@@ -32,7 +32,7 @@ const (
 	auditTimeout = 3 * time.Second
 )
 
-// secrets matches a secret that was given by mistake instead of a name.
+// secrets matches the secret of a token. A caller may send one by mistake instead of the token's name.
 var secrets = regexp.MustCompile(secretPrefix + `[A-Z2-7]{26,}`)
 
 // auditRecord is the payload of a message in the audit log. Each call has two records with the same ID:
@@ -55,8 +55,8 @@ func (s *Server) audits(ctx context.Context, method string) bool {
 }
 
 // audited makes a call, and records it if it is administrative. The request is stored first, so no call takes effect without a
-// record. The exception is Drain, which runs even if its record can't be stored. The leader checks the caller's token when it
-// stores the request, because this node may have missed a revocation.
+// record. The exception is Drain, which runs even if its record can't be stored. This node may have missed a revocation, so the
+// leader checks the caller's token again before storing the request.
 func (s *Server) audited(ctx context.Context, method string, request any, call func(context.Context) error) (err error) {
 	if !s.audits(ctx, method) {
 		return call(ctx)

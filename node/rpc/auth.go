@@ -25,7 +25,7 @@ import (
 // onBehalfKey is the metadata key that names the caller's token in a forwarded call. Its value is ID:HASH.
 const onBehalfKey = "chorale-on-behalf"
 
-// syncEvery limits how often a node contacts the leader because a caller has sent an unknown token.
+// syncEvery limits how often a node asks the leader for new tokens. The node asks when a caller sends an unknown token.
 const syncEvery = 100 * time.Millisecond
 
 // monitorWait limits how long a request for the status or the metrics waits for the newest tokens.
@@ -35,7 +35,8 @@ const monitorWait = time.Second
 type caller struct {
 	*access.Token
 	who string // for the audit log
-	// node is true if the call comes from another node. While plain text is accepted, anyone can claim that.
+	// node is true if the call comes from another node. If this node accepts connections without TLS, any caller can claim to
+	// be a node.
 	node bool
 }
 
@@ -122,7 +123,7 @@ func (s *Server) policy() *access.Policy {
 	return p
 }
 
-// lookUp finds a caller's token. The argument unknown is the error text to return if the token doesn't exist.
+// lookUp finds a caller's token. The argument "unknown" is the error text to return if the token doesn't exist.
 func (s *Server) lookUp(ctx context.Context, method string, find func(*access.Policy) *access.Token, unknown string) (caller, error) {
 	const useNodeCertificate = ". To inspect it, use a node's certificate (--tls-cert and --tls-key)"
 	if !s.knowsTokens(ctx, method) {
@@ -208,7 +209,7 @@ func (s *Server) awaitInvalid(ctx context.Context, t *access.Token) {
 	}
 }
 
-// tokenWatch is a goroutine in awaitInvalid, which all streams of a token share.
+// tokenWatch represents a goroutine that runs awaitInvalid. All streams of a token share one tokenWatch.
 type tokenWatch struct {
 	valid   context.Context
 	end     context.CancelFunc

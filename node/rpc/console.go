@@ -29,7 +29,7 @@ const (
 	defaultListed, maxListed = 100, 1000
 	// nodeTimeout limits how long a call waits for the other nodes.
 	nodeTimeout = 2 * time.Second
-	// layoutTopics limits the comparison of splits, which would take up to a minute for a million topics.
+	// layoutTopics limits how many topics compareSplits includes. A million topics would take up to a minute.
 	layoutTopics = 50_000
 	// A costly result is reused for reuseFactor times as long as it took to compute.
 	reuseFactor = 20
@@ -39,14 +39,15 @@ const (
 type consoleState struct {
 	history       monitor.History
 	subscriptions monitor.Subscriptions
-	// browsing allows one scan of the topics at a time, so that consoles use at most one processor for it.
+	// browsing allows one scan of the topics at a time, so that these scans use at most one processor.
 	browsing *semaphore.Weighted
 	traffic  costly[monitor.Traffic] // guarded by browsing
 	layouts  singleflight.Group
 	layout   costly[[]byte] // guarded by layouts
 }
 
-// costly is a result that all callers share, because no quota limits the work for it. It isn't safe for concurrent use.
+// costly caches a result that is expensive to compute. All callers share it, because no quota limits that work. It isn't safe
+// for concurrent use.
 type costly[T any] struct {
 	value   T
 	expires time.Time
@@ -129,7 +130,8 @@ func (s *Server) GetOverview(ctx context.Context, q *api.GetOverviewRequest) (*a
 	var list *api.ListMembersResponse
 	listing.Go(func() { list, _ = s.ListMembers(ctx, &api.ListMembersRequest{}) })
 	nodes := map[string]*api.NodeOverview{own.NodeId: self}
-	// A node that is catching up can't check tokens, but then its status matters most. Every token may see it, so ask as a node.
+	// Ask with this node's own credentials. A node that is catching up can't check tokens, yet that is when its status matters
+	// most. This is safe, because every token may see a node's status.
 	asNode := context.WithValue(ctx, callerKey{}, caller{Token: access.Root})
 	q = &api.GetOverviewRequest{Seconds: q.Seconds}
 	askOthers(asNode, s, api.Console_GetOverview_FullMethodName, q, func(id string, answer *api.Overview, err error) {
@@ -225,7 +227,8 @@ func (s *Server) BrowseTopics(ctx context.Context, q *api.BrowseTopicsRequest) (
 	if err := checkValid(s.policy(), by); err != nil { // the call may have waited for a long time
 		return nil, err
 	}
-	// The count goes on if the caller gives up. Otherwise callers could keep the node from ever having a result to reuse.
+	// Finish counting the traffic even if the caller gives up. Otherwise callers that cancel early could keep the node from
+	// ever having a result to reuse.
 	yield := pace.New(s.consoleRest)
 	traffic, err := s.console.traffic.get(func() (monitor.Traffic, error) { return monitor.RecentTraffic(s.life, s.Replica, time.Now(), yield) })
 	if err != nil {
@@ -261,7 +264,8 @@ func (p *pacedTopics) At(id uint32) (replica.Topic, bool) {
 	return p.Topics.At(id)
 }
 
-// GetLayout implements api.ConsoleServer. The computation goes on if the caller gives up, so a later call gets its result.
+// GetLayout implements api.ConsoleServer. The computation continues even if the caller gives up, so a later call can use the
+// result.
 func (s *Server) GetLayout(ctx context.Context, _ *api.GetLayoutRequest) (*api.GetLayoutResponse, error) {
 	if err := s.ready(); err != nil && !s.Replica.CaughtUp() {
 		return nil, err

@@ -21,7 +21,8 @@ import (
 // FetchFile sends fileChunkBytes at a time. It reads fileReadBytes at a time, because each read can be a request to the object store.
 const fileChunkBytes, fileReadBytes = 256 << 10, 4 << 20
 
-// stateStall is how long ReadState waits for a stalled client. It must be below the one-minute timeout of queued clients.
+// stateStall is how long ReadState waits for a stalled client. Other clients may be queued for their turn, so the wait must be
+// shorter than their timeout of one minute.
 const stateStall = 30 * time.Second
 
 // FetchFile implements api.PeerServer.

@@ -20,12 +20,12 @@ import (
 // The limits in this file keep a small request from using a large amount of the node's memory.
 
 const (
-	// maxMetadataBytes limits the headers of a call. With HTTP/2, one byte can repeat a header of 4 KiB.
+	// maxMetadataBytes limits the headers of a call. HTTP/2 compresses them, so one byte can expand to a 4 KiB header.
 	maxMetadataBytes = 16 << 10
 	// maxListEntries limits the total number of entries in all repeated fields of a request. An entry of two bytes needs over
 	// 100 bytes when it is decoded.
 	maxListEntries = 1 << 19
-	// maxPublicCalls limits how many calls that need no credentials can be open on one connection.
+	// maxPublicCalls limits the number of open public calls per connection. A public call is one that needs no credentials.
 	maxPublicCalls = 16
 )
 
@@ -54,7 +54,8 @@ func (g gate) RegisterService(service *grpc.ServiceDesc, impl any) {
 	g.grpc.RegisterService(&gated, impl)
 }
 
-// publicCalls applies maxPublicCalls. gRPC's own limit would also count subscriptions, of which a client can have thousands.
+// publicCalls applies maxPublicCalls. gRPC's own limit on streams is unsuitable: it would also count subscriptions, and a
+// client can have thousands of those.
 type publicCalls struct {
 	mu   sync.Mutex
 	open map[string]int // by the caller's host:port

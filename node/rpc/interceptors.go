@@ -74,8 +74,8 @@ func missedLeader(err error) bool {
 	return strings.HasPrefix(text, noLeader) || strings.HasPrefix(text, replica.ErrNotLeader.Error())
 }
 
-// askLeader forwards a call to the leader. The argument none is the typed nil that the handler returned. It determines the type
-// of the response.
+// askLeader forwards a call to the leader. The argument "none" is the typed nil that the handler returned. It determines the
+// type of the response.
 func (s *Server) askLeader(ctx context.Context, method string, q, none any) (any, error) {
 	leader, local := s.Replica.Leader()
 	if local { // this node has just become the leader

@@ -21,7 +21,7 @@ type audience int
 const (
 	nodes     audience = iota
 	operators          // administrators of **
-	admins             // administrators of any subtree; the handler checks which
+	admins             // administrators of at least one subtree; the handler checks which subtree
 	users              // all valid tokens; the handler checks the topics
 	everyone
 )
@@ -35,7 +35,7 @@ var methods = map[string]struct {
 	audit bool // the call is recorded in the audit log
 	once  bool // a client must not repeat the call if the answer is lost
 	stale bool // the request can allow a stale read; the handler checks that the node is ready for it
-	// monitor is true if the call only describes this node. Operators need it most while the node isn't ready.
+	// monitor is true if the call only describes this node. Operators need such calls most while the node isn't ready.
 	monitor bool
 }{
 	health.Health_Check_FullMethodName: {audience: everyone},

@@ -114,7 +114,7 @@ func (m *metrics) countRefusal(err error) {
 	}
 }
 
-// delivered records a response with at least one message. The argument opened is the time at which the subscription began.
+// delivered records a response with at least one message. The argument "opened" is the time at which the subscription began.
 func (m *metrics) delivered(count int, records []byte, opened int64) {
 	m.messages.Add(float64(count))
 	m.recordBytes.Add(float64(len(records)))
@@ -177,7 +177,7 @@ type stats struct {
 }
 
 var statusMetrics = []statusMetric{
-	flag("ready", "1 if this node serves clients, reaches the leader, and has all data files. /readyz says why it doesn't.", func(s stats) bool { return s.ready }),
+	flag("ready", "1 if this node serves clients, reaches the leader, and has all data files. If it is 0, /readyz says why.", func(s stats) bool { return s.ready }),
 	number("voters", "Nodes that vote in the cluster. A majority of them must run.", func(s stats) int { return s.voters }),
 	number("voters_alive", "Voters that this node believes to be running, including itself.", func(s stats) int { return s.votersAlive }),
 	flag("upgrade_pending", "1 if this node's version has features that the cluster doesn't use yet, because some members run an older version.", func(s stats) bool { return s.View.Features < s.NewestFeatures }),

@@ -20,8 +20,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// Each message and each gap in a ReadResponse carries the name of its topic. These limits keep even the longest names from
-// filling the 4 MiB that gRPC clients accept by default.
+// Each message and each gap in a ReadResponse carries the name of its topic. Even with the longest names, these limits keep a
+// response below the 4 MiB that gRPC clients accept by default.
 const (
 	readBatchBytes  = 64 << 10
 	gapsPerResponse = 1000
@@ -114,7 +114,7 @@ func (s *Server) GetLatest(ctx context.Context, q *api.GetLatestRequest) (*api.D
 	}
 	stale := false
 	if err := s.eachFrame(ctx, empty, func(f *api.Frame) error { stale = stale || f.Stale; return nil }); err != nil {
-		return nil, s.toStatus(err) // a status keeps interceptUnary from forwarding the call, which would bypass quotas
+		return nil, s.toStatus(err) // as a plain error, this could make interceptUnary forward the call and bypass quotas
 	}
 	for expired := uint64(0); ; {
 		last := s.Replica.LastSeqOf(q.Topic)

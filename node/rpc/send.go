@@ -43,7 +43,7 @@ func (s *Server) Send(ctx context.Context, q *api.SendRequest) (*api.SendRespons
 	case errors.Is(err, replica.ErrUnknown):
 		return nil, api.Unknown(err.Error() + "; a retry is safe only with the same producer and number")
 	case err != nil:
-		return nil, s.toStatus(err) // a status keeps interceptUnary from forwarding the call, which would bypass quotas
+		return nil, s.toStatus(err) // as a plain error, this could make interceptUnary forward the call and bypass quotas
 	}
 	return acknowledge(response.Outcomes)
 }

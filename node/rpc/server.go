@@ -40,7 +40,8 @@ type Options struct {
 	Self    handshake.Node
 	Log     hclog.Logger
 	Version string
-	// Credentials tell the gRPC server which connections use TLS. Nil means none. They must return buffered connections.
+	// Credentials tell the gRPC server which connections use TLS. They must return buffered connections. If the field is nil,
+	// no connection uses TLS.
 	Credentials credentials.TransportCredentials
 	// Members returns the nodes of the cluster, as known from Raft's configuration and gossip.
 	Members func() []*api.MemberStatus
@@ -86,7 +87,7 @@ type Server struct {
 	reading *semaphore.Weighted
 	// previewing allows only one preview of KeepLast at a time, because each can take hundreds of MiB on the leader.
 	previewing *semaphore.Weighted
-	// stopping is true while the node drains or checks whether it can drain. The mutex serializes calls of Drain.
+	// stopping is true while the node drains or checks whether it can drain. The mutex "draining" serializes calls of Drain.
 	stopping atomic.Bool
 	draining sync.Mutex
 	api.UnimplementedAccessServer

@@ -25,10 +25,11 @@ const (
 	defaultBatchBytes = 256 << 10
 	minBatchBytes     = 4 << 10
 	maxBatchBytes     = 4 << 20
-	// progressInterval is how often an idle subscription sends its position. Clients allow twice this time.
+	// progressInterval is how often an idle subscription sends its position. It is half of the longest pause that the API
+	// allows.
 	progressInterval = api.ProgressInterval / 2
-	// stallMargin is how long before the client's limit a response is due. It covers the network, and the 3 s that a node
-	// needs to notice that it is cut off.
+	// An idle subscription sends its position at least stallMargin before the client would give up. The margin covers network
+	// delays, and the 3 s that a node needs to notice that it is cut off.
 	stallMargin = 5 * time.Second
 	// Positions are due at multiples of progressGrid, so that many subscriptions share a timer interrupt and a system call.
 	progressGrid = 100 * time.Millisecond
@@ -142,10 +143,10 @@ type delivery struct {
 	progress   *monitor.Subscription
 	// full is true if the last read filled more than half of the buffer and more messages are waiting.
 	full bool
-	// The client knows the names of the IDs in d.named, as they are in the view d.topics.
+	// named holds the IDs of the topics whose names were sent to the client. The IDs refer to the view d.topics.
 	named  topicSet
 	topics *topic.View
-	// sent is the last position that was sent to the client. The client must get the next one at the time due.
+	// sent is the last position that was sent to the client. d.due is when the next one must be sent.
 	sent        uint64
 	due         time.Time
 	stallMillis uint64 // from the request
@@ -228,8 +229,8 @@ func (d *delivery) await(ctx context.Context) error {
 }
 
 // keepAlive sends the position. A node that loses contact with its cluster gets no more messages. In that case, keepAlive
-// returns an error that sends the client to another node. A client that allows stale reads stays, unless it waits for an end
-// that this node doesn't have.
+// returns an error that sends the client to another node. A client that allows stale reads can stay, unless its subscription
+// ends at a seq that this node hasn't reached.
 func (d *delivery) keepAlive() error {
 	if err := d.server.readable(d.allowStale && d.sub.Until <= d.server.Replica.End()); err != nil {
 		return err
@@ -262,7 +263,7 @@ func (d *delivery) read(ctx context.Context) (*api.Frame, int, error) {
 	buffer := api.Buffers.Get(d.limit)
 	records, p, err := d.sub.Next(ctx, (*buffer)[:0], d.limit)
 	*buffer, d.full = records, len(records) > d.limit/2 && d.sub.Position() < d.end()
-	if len(records) < d.limit/4 { // thousands of small frames can wait for the network, so each must not hold a large buffer
+	if len(records) < d.limit/4 { // move to a small buffer, because thousands of frames can be waiting for the network
 		defer api.Buffers.Put(buffer)
 		buffer = api.Buffers.Get(len(records))
 		copy(*buffer, records)
@@ -284,7 +285,7 @@ func (d *delivery) deliver(frame *api.Frame, count int, last bool) error {
 		if time.Now().Before(d.due) && len(d.trimPoints)+len(d.deleted)+len(d.forgotten) == 0 && !(last && frame.ScannedSeq > d.sent) {
 			return nil
 		}
-		if !last && d.sub.Until == 0 && frame.ScannedSeq >= frame.TipSeq { // the node may have been cut off during the sleep
+		if !last && d.sub.Until == 0 && frame.ScannedSeq >= frame.TipSeq { // the node may have been cut off while the subscription waited
 			return d.keepAlive()
 		}
 		return d.sendProgress()
@@ -347,8 +348,8 @@ func (d *delivery) addTopics(frame *api.Frame) error {
 	return nil
 }
 
-// prefetchNames loads the names that the client doesn't know into the CPU cache. Among a million topics, each name costs two
-// cache misses. In this short loop, the misses of several names overlap.
+// prefetchNames warms the CPU cache with the topic names that the client doesn't know yet. Among a million topics, each name
+// costs two cache misses. In this short loop, the misses of several names overlap.
 func (d *delivery) prefetchNames(records []byte) {
 	for r := range message.Records(records) {
 		if !d.named.has(r.Topic()) {

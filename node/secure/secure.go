@@ -127,7 +127,7 @@ func (t *Transport) DialRaft(ctx context.Context, address string) (net.Conn, err
 	return t.call(ctx, raw, Raft)
 }
 
-// call secures an outgoing connection if the mode says so. It closes raw if that fails.
+// call adds TLS to an outgoing connection if the mode requires it. If the handshake fails, call closes raw.
 func (t *Transport) call(ctx context.Context, raw net.Conn, s Service) (net.Conn, error) {
 	if t.Mode.SendsPlaintext() {
 		return raw, nil

@@ -112,7 +112,8 @@ func (e *Exporter) Run(ctx context.Context) error {
 }
 
 func (e *Exporter) send(ctx context.Context, spans []*tracepb.Span) error {
-	// TracesData has the same encoding as ExportTraceServiceRequest, whose package imports a gRPC gateway.
+	// Use TracesData instead of ExportTraceServiceRequest, whose package would pull in a gRPC gateway. Both have the same
+	// encoding.
 	body, err := proto.Marshal(&tracepb.TracesData{ResourceSpans: []*tracepb.ResourceSpans{{
 		Resource: e.resource, ScopeSpans: []*tracepb.ScopeSpans{{Scope: &commonpb.InstrumentationScope{Name: "chorale"}, Spans: spans}},
 	}}})

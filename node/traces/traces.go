@@ -31,8 +31,8 @@ const (
 // Done receives the result of a batch.
 type Done = func([]raftfsm.Outcome, error)
 
-// Publish starts a span with the given name for each traced message of a batch. The batch doesn't have to be valid. It returns
-// a function that ends the spans and calls done.
+// Publish starts a span with the given name for each traced message of a batch. The batch doesn't have to be valid. Publish
+// returns a function that ends the spans and calls done.
 func (e *Exporter) Publish(name string, batch []byte, done Done) Done {
 	if e == nil || !bytes.Contains(batch, []byte(header)) {
 		return done
@@ -40,7 +40,7 @@ func (e *Exporter) Publish(name string, batch []byte, done Done) Done {
 	start := time.Now()
 	messages := tracedMessages(batch)
 	return func(outcomes []raftfsm.Outcome, err error) {
-		rest, first := outcomes, uint32(0) // rest[0] begins at unit number first
+		rest, first := outcomes, uint32(0) // first is the number of the first unit that rest[0] covers
 		for _, m := range messages {
 			if e.full() {
 				continue

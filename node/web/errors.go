@@ -38,7 +38,7 @@ func invalid(format string, args ...any) error {
 	return refuse(http.StatusBadRequest, "INVALID", format, args...)
 }
 
-// problems translates gRPC codes. If the error has a reason, the reason replaces Code.
+// problems maps gRPC codes to HTTP errors. If a gRPC error carries a reason, toProblem uses that as the Code.
 var problems = map[codes.Code]problem{
 	codes.InvalidArgument:    {status: http.StatusBadRequest, Code: "INVALID"},
 	codes.Unauthenticated:    {status: http.StatusUnauthorized, Code: "UNAUTHENTICATED"},

@@ -83,7 +83,7 @@ func (x *exchange) topics() error {
 				sums[name] = topicSum{name, s.Topics + 1, s.Messages + t.Messages, s.Bytes + t.Bytes, max(s.LastSeq, t.LastSeq)}
 			}
 		}
-		return depth > 0 || len(sums) <= size // with a depth, read all topics: a group isn't contiguous, as a-b sorts between a and a/b
+		return depth > 0 || len(sums) <= size // with a depth, read all topics, because groups interleave: "a" < "a-b" < "a/b"
 	})
 	if err != nil {
 		return err

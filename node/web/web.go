@@ -164,7 +164,8 @@ func (x *exchange) number(key string, low, high uint64) (uint64, error) {
 	return parseNumber(key, x.query.Get(key), low, high)
 }
 
-// text returns a parameter as UTF-8, because protobuf can't encode other strings if the call is forwarded.
+// text returns a parameter as valid UTF-8. The call may be forwarded to another node, and protobuf can't encode invalid
+// strings.
 func (x *exchange) text(key string) string { return strings.ToValidUTF8(x.query.Get(key), "\uFFFD") }
 
 // flag returns a parameter that must be true or false. It is false if it's missing.

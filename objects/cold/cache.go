@@ -25,7 +25,8 @@ var slabName = regexp.MustCompile(`^[0-9]+\.slab$`)
 func IsCacheFile(name string) bool { return slabName.MatchString(name) }
 
 // cache keeps parts of files on the local disk. It appends them to a file (a slab), and deletes the oldest slab to make room.
-// If a reader uses a part from one of the older slabs, the cache appends it again. This keeps frequently used parts in the cache.
+// If a reader uses a part from one of the older slabs, the cache appends that part again. This keeps frequently used parts in
+// the cache.
 //
 // The index is only in memory, and nothing is synced. A disk error is a cache miss. The cache is safe for concurrent use.
 type cache struct {
@@ -101,7 +102,7 @@ func (c *cache) get(key partKey, sum uint32, dst []byte) bool {
 	return true
 }
 
-// put adds verified parts. The argument data holds the bytes of these parts and nothing else.
+// put adds verified parts. The argument "data" holds the bytes of these parts and nothing else.
 func (c *cache) put(keyOf func(format.Part) partKey, parts []format.Part, data []byte) {
 	c.writing.Lock()
 	defer c.writing.Unlock()

@@ -200,8 +200,8 @@ func IsBad(err error) bool { return errors.Is(err, objects.ErrNotFound) || error
 // noteRead records the result of reading an object at an offset. If the read has failed, noteRead returns an error that says
 // when the failures began.
 //
-// After a failure of the whole store, reads fail immediately until the store answers again. Otherwise each reader would wait
-// for its own timeout, and so would compaction and retention.
+// After a failure of the whole store, reads fail immediately until the store answers again. Otherwise every read would block
+// until it timed out, including the reads of compaction and retention.
 func (c *Client) noteRead(key string, off, n int64, err error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -244,7 +244,7 @@ func (c *Client) checkDown() error {
 	return c.downError()
 }
 
-// probe requests an object that doesn't exist, until the store answers "not found". It then allows reads again.
+// probe keeps requesting a nonexistent object until the store answers "not found". It then allows reads again.
 func (c *Client) probe() {
 	wait.Until(c.life, probeEvery, func() bool {
 		works, _ := call(c.life, c, baseTimeout, func(ctx context.Context) (bool, error) {
@@ -363,9 +363,9 @@ func (c *Client) List(ctx context.Context, dir string) (map[string]int64, error)
 	return sizes, nil
 }
 
-// Suspects marks the objects of the files in "lost" as bad, and returns all files whose objects are marked. A read that finds
-// an object lost or damaged also marks it. A successful read of the affected bytes, or a successful Verify, removes the mark.
-// Suspects also drops the marks of objects that are no longer in the manifest.
+// Suspects returns the files of m whose objects are marked as bad. A read marks an object when it finds the object lost or
+// damaged. A successful read of the affected bytes, or a successful Verify, removes the mark. Suspects first marks the objects
+// of the files in "lost", and drops the marks of objects that are no longer in the manifest.
 func (c *Client) Suspects(m manifest.Manifest, lost []manifest.FileMeta) (suspects []manifest.FileMeta) {
 	for _, f := range lost {
 		_ = c.noteRead(m.Store.Objects[f.Hash].Key, 0, 0, objects.ErrNotFound)

@@ -20,7 +20,7 @@ const (
 	maxRequests = 64
 	// maxRun limits the bytes of neighbouring parts that one request reads.
 	maxRun = 1 << 20
-	// maxLoading is the number of parts in flight at which read-ahead pauses.
+	// Read-ahead pauses while maxLoading or more parts are being fetched.
 	maxLoading = 64 << 10
 )
 
@@ -63,8 +63,8 @@ type load struct {
 	err   error
 }
 
-// plan groups parts into requests. of[i] is the load that fetches parts[i], or nil if that part is cached. fresh lists the loads
-// that haven't been started yet. The caller holds c.mu.
+// plan groups parts into requests. In the results, of[i] is the load that fetches parts[i], or nil if that part is cached, and
+// "fresh" lists the loads that haven't been started yet. The caller holds c.mu.
 func (o *object) plan(parts []format.Part) (of, fresh []*load) {
 	of = make([]*load, len(parts))
 	var l *load

@@ -20,11 +20,11 @@ import (
 )
 
 const (
-	// maxSinglePut is the largest object that S3 accepts in one request. Multipart uploads are avoided up to this size, because a
-	// failed one leaves hidden parts that cost money.
+	// maxSinglePut is the largest object that S3 accepts in one request. Put uses a multipart upload only for larger objects,
+	// because a failed multipart upload leaves hidden parts that cost money.
 	maxSinglePut = 5 << 30
 	attempts     = 4   // per request, if the service is throttling or fails
-	idleConns    = 128 // more than the requests that a node makes at a time
+	idleConns    = 128 // more than the number of concurrent requests that a node makes
 )
 
 var endpoints = map[string]string{"s3": "https://s3.amazonaws.com", "gs": "https://storage.googleapis.com"}
