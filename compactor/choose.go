@@ -44,8 +44,8 @@ type Settings struct {
 	// A range gets one store per StoreBytes of data, but no more than MaxStores.
 	StoreBytes int64
 	MaxStores  int
-	// MaxFiles limits the total number of files. If n more files are allowed once a job's inputs are removed, the job may
-	// create up to n/FanOut stores. It may always create at least one.
+	// MaxFiles limits the total number of files. A job may create up to (MaxFiles - other files)/FanOut stores, where the
+	// other files are those that aren't its inputs. It may always create one store.
 	MaxFiles int
 	// MaxBacklog is how many ranges may wait to be merged before the leader refuses new messages.
 	MaxBacklog int
@@ -176,7 +176,8 @@ func Outputs(m segments.Manifest, inputs []segments.Hash) (first, last uint64) {
 }
 
 // Rewrite returns a job that rewrites only ranges[i], to free the space of deleted messages. The argument "left" is an
-// estimate of how many bytes will remain. Rewrite returns false for a small range, which will be merged anyway.
+// estimate of how many bytes will remain. Rewrite returns false if a file of the range is missing. It also returns false
+// for a small range, because rewriting that would free little space.
 //
 // Callers should wait until half of a range's messages are deleted. All rewrites together then write each message only once
 // more, on average.

@@ -9,7 +9,9 @@ import (
 
 // bundle is a store under construction: topics that will be in the same file.
 type bundle struct {
-	readers    float64 // one per topic, plus one subtree reader each time the bundle or a part of it moved up the tree
+	// readers estimates how many readers need the bundle. A single topic starts with 1. Each step up the tree adds 1, for
+	// the reader of a subtree. A merged bundle has the sum of its parts.
+	readers    float64
 	bytes      float64
 	head, tail int32 // linked list of topics through grouping.next
 	sibling    int32 // next bundle that waits at the same node
@@ -68,7 +70,7 @@ func newGrouping(t *Tree) *grouping {
 }
 
 // search finds the lowest price per store that keeps the number of stores within the budget. It returns the split and the
-// price. The last argument is the first price to try.
+// price. The argument "near" is the first price to try.
 //
 // The search doubles its step until it has one price that is too low and one that is high enough. Then it interpolates on a
 // log-log scale, because the number of stores is roughly a power of the price. Every third step is a bisection, in case the
@@ -213,15 +215,19 @@ func (s Split) renumbered() Split {
 // The costs have the Monge property: if the end of a group moves forward, the best start for that group never moves back. So
 // a queue of candidate starts is enough (Hirschberg and Larmore, "The least weight subsequence problem", 1987).
 type leastWeight struct {
-	readers, bytes, own, best []float64 // three prefix sums; best[j] is the lowest cost of the first j bundles
-	from                      []int32
-	queue                     []candidate
-	out                       []bundle
-	price                     float64
+	// Element j of these slices describes the first j bundles.
+	readers, bytes []float64 // the sums of their readers and of their bytes
+	own            []float64 // the sum of readers × bytes of each bundle: what would be read if none were merged
+	best           []float64 // the lowest cost of grouping them
+	from           []int32   // where the last group starts in that cheapest grouping
+
+	queue []candidate
+	out   []bundle
+	price float64
 }
 
-// candidate is a possible start of a group. It is the best start for each group whose end is at least c.since and less than
-// the "since" of the next candidate in the queue.
+// candidate is a possible start of a group. queue[i].start is the best start for a group whose end is in
+// [queue[i].since, queue[i+1].since).
 type candidate struct{ start, since int32 }
 
 // solve finds the cheapest grouping and returns one merged bundle per group. It overwrites the input slice, and joins the

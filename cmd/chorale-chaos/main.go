@@ -64,8 +64,8 @@ func run(args []string, out, errs io.Writer) exitCode {
 	return exitTrouble
 }
 
-// enter runs the command again in private network and mount namespaces, if the machine allows that. In the outer process, it
-// returns the inner one's exit code. Tests replace it.
+// enter runs the command again in private network and mount namespaces, if the machine allows that. In the original process,
+// enter returns the exit code of the new process. It is a variable so that tests can replace it.
 var enter = func() error {
 	if code, ran := netns.Enter(); ran {
 		return exitCode(code)
@@ -76,15 +76,19 @@ var enter = func() error {
 const rootLong = `chorale-chaos breaks a Chorale cluster on purpose, and checks that its guarantees hold.
 
 It starts real nodes from a binary that you give it, or attaches to your own cluster. Clients
-publish and subscribe while it kills nodes, cuts the network, simulates power cuts and damages
+publish and subscribe while the tool kills nodes, cuts the network, simulates power cuts and damages
 files. Afterwards it compares what the clients saw with what each node has, gives a verdict for
 each invariant, and writes a report as one HTML page.
 
 Network faults stay inside private network namespaces. On your own cluster, the tool injects them
 only through hooks, which are shell commands that you provide.
 
-Exit codes: 0 all invariants hold, 1 one is broken, 2 wrong usage, 3 one couldn't be checked,
-4 the run couldn't be carried out.`
+Exit codes:
+  0  all invariants hold
+  1  an invariant is broken
+  2  wrong usage
+  3  an invariant couldn't be checked
+  4  the run couldn't be carried out`
 
 const rootExample = `  chorale-chaos list                                     # faults, scenarios and invariants
   chorale-chaos run --binary bin/chorale                 # all faults at random, for two minutes

@@ -24,9 +24,9 @@ import (
 const shrinkLong = `Find out which faults are needed to reproduce a failure.
 
 RUN is the directory of a run that has failed. The command takes the first invariant that broke in
-that run, and repeats the scenario with fewer and fewer faults. If the invariant still breaks
-without a fault, that fault stays out. The command prints the smallest scenario that still fails,
-and keeps the directories of the failed runs. Ctrl-C ends the search early.
+that run, and repeats the scenario with fewer and fewer faults. If the invariant still breaks after
+a fault is removed, that fault isn't put back. The command prints the smallest scenario that still
+fails, and keeps the directories of the failed runs. Ctrl-C ends the search early.
 
 Use the same --binary as in the run. If the failure is rare, raise --tries.`
 

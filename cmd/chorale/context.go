@@ -23,10 +23,10 @@ A command chooses its cluster from the first of these that is set:
   3. context or addr in the --config file
   4. the current context (see chorale context use)
 
-If that setting is an address, the command uses no context, so saved credentials are never sent to
-another cluster. If the setting is a context, the command ignores connection settings from places
-further down the list. To reach one node with the credentials of a context, use both --context and
---addr.
+If it finds an address first, the command uses no context, so saved credentials are never sent to
+another cluster. If it finds a context first, it ignores addresses and credentials from places
+further down the list. For example, with --context it ignores CHORALE_TOKEN. To reach one node with
+the credentials of a context, use both --context and --addr.
 
 A context is a file in the format of --config. Only you can read it. "chorale context show"
 prints its path. The commands "serve" and "dev" never use contexts.`

@@ -35,9 +35,9 @@ A policy for ** deletes whole files, oldest first. It never keeps less than you 
 for, but it can keep more: a file stays until all of its messages have expired. The
 newest file always stays.
 
-A policy for a subtree or topic deletes individual messages. It can delete them up to 1/32 of
---age late, for example one day late with --age 32d. Subscribers don't get deleted messages, but
-the disk space is only freed when files are merged.
+A policy for a subtree or topic deletes individual messages. A message can outlive --age by up to
+1/32 of that time, for example by one day with --age 32d. Subscribers don't get deleted messages,
+but the disk space is only freed when files are merged.
 
 Use --keep-last for topics that hold a state, such as a price. Each topic then keeps only its newest
 messages. When a newer message replaces an older one, the older one stays for a few more seconds,

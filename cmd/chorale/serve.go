@@ -35,7 +35,8 @@ nodes the same URL. With --local-history, a node then deletes its own copies of 
 and reads them from the store. To use a bucket, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
 If the bucket isn't hosted by Amazon or Google, add ?endpoint=https://HOST to the URL.
 
---max-recoveries protects publishers, so it only applies while messages are being published.
+--max-recoveries limits how many clients catch up at the same time, to leave processor time for
+publishers. While nothing is being published, there is no limit.
 
 SIGTERM or Ctrl-C stops the node gracefully. A second signal kills it. SIGHUP reloads the log
 level from the --config file.

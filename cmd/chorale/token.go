@@ -63,7 +63,7 @@ func newTokenCmd() *cobra.Command {
 	f.StringArrayVar(&t.rights.Subscribe, "subscribe", nil, "allow subscribing to this `filter`; can be repeated")
 	f.StringArrayVar(&t.rights.Admin, "admin", nil, "allow administering this `filter`; can be repeated")
 	f.Var(cli.PositiveDuration(&t.ttl), "ttl", "make the token expire after this time")
-	f.BoolVar(&t.certificate, "certificate", false, "use the client certificate named NAME instead of a secret")
+	f.BoolVar(&t.certificate, "certificate", false, "create no secret; give the rights to client certificates named NAME")
 	list := &cobra.Command{Use: "list", Short: "Show your token and the tokens that you manage", Args: cobra.NoArgs}
 	rotate := &cobra.Command{
 		Use: "rotate NAME", Short: "Replace the secret of a token", Args: cobra.ExactArgs(1), ValidArgsFunction: completeTokens(&t.Connection),

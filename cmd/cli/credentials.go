@@ -8,7 +8,7 @@ import (
 
 func (n *Connection) addCredentialFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.StringVar(&n.TLS.CA, "tls-ca", "", "use TLS and trust the CAs in this `file`, or \"system\"")
+	f.StringVar(&n.TLS.CA, "tls-ca", "", "use TLS with this CA `file`, or \"system\" for the OS's CAs")
 	f.StringVar(&n.TLS.Cert, "tls-cert", "", "`file` with the client's certificate")
 	f.StringVar(&n.TLS.Key, "tls-key", "", "`file` with the private key of --tls-cert")
 	f.StringVar(&n.Token, "token", "", "`secret` of a token ("+EnvName("token")+" is safer)")

@@ -56,7 +56,8 @@ func Apply(cmd *cobra.Command) error {
 	if err != nil {
 		return err
 	}
-	// Nodes prefer a token to a certificate, so a saved token would override --tls-cert on the command line.
+	// If --tls-cert is on the command line, use a token only if it is on the command line too. Otherwise a saved token
+	// would override the certificate, because nodes prefer tokens.
 	if cert, token := cmd.Flag("tls-cert"), cmd.Flag("token"); token != nil && cert != nil && cert.Value.String() != "" {
 		token.Changed = true // fill skips it
 	}
@@ -167,7 +168,7 @@ func flagNames(root *cobra.Command) []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
-// keyShape matches what could be the name of a flag. Tokens and keys are longer.
+// keyShape matches what could be the name of a flag. Secrets are too long to match, so errors don't quote them.
 var keyShape = regexp.MustCompile(`^[\w-]{1,24}\s*$`)
 
 // parseConfig reads lines "key = value". It skips empty lines and lines that start with #. A value

@@ -81,7 +81,7 @@ func run(ctx context.Context, binary, data string) (err error) {
 	}
 	step(restarted, "%s has caught up", killed.Name)
 
-	fmt.Printf("\nRecovery, each time from another node, compared with the input message by message:\n\n")
+	fmt.Printf("\nThree recoveries, each from a different node. Every message is compared with what was published:\n\n")
 	others := slices.DeleteFunc(slices.Clone(c.Nodes), func(n *procs.Node) bool { return n == killed })
 	for i, filter := range []string{"packer/website/**", "moby/**", "**"} {
 		from := append(others, killed)[i]

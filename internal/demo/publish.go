@@ -71,7 +71,7 @@ func publishAll(ctx context.Context, c *procs.Cluster, stream []tsv.Line) (kille
 		return nil, err
 	}
 	step(begun, "%s acknowledged, each on the disks of at least two nodes: %s messages/s", count(total), count(int(float64(total)/time.Since(begun).Seconds())))
-	fmt.Printf("%6.2f s  was the longest wait for an acknowledgement\n", a.longest.Seconds())
+	fmt.Printf("          the longest wait between two acknowledgements was %.2f s\n", a.longest.Seconds())
 	return killed, nil
 }
 

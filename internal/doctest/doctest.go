@@ -3,7 +3,7 @@
 //
 //	follow PAGE [HEADING...]   run the code blocks of a Markdown page, or only those under these headings
 //	checkout FILE...           copy files from the repository
-//	replace OLD NEW            from now on, change this text in what follow and checkout read
+//	replace OLD NEW            make later "follow" and "checkout" commands replace OLD with NEW
 //	within TIME REGEXP COMMAND...
 //	                           run a command until its output matches
 //
@@ -44,7 +44,7 @@ func Commands() map[string]func(*testscript.TestScript, bool, []string) {
 	return map[string]func(*testscript.TestScript, bool, []string){"follow": follow, "checkout": checkout, "replace": replace, "within": within}
 }
 
-// Setup prepares a script. The directory root has the repository. $PORT, $PORT2 and $PORT3 are the API ports of three nodes,
+// Setup prepares a script. root is the path of the repository. $PORT, $PORT2 and $PORT3 are the API ports of three nodes,
 // spaced as for "chorale dev". $PORT_HTTP, $PORT2_RAFT, $PORT3_GOSSIP and so on are their other ports.
 func Setup(e *testscript.Env, root string) error {
 	addresses, err := procs.FreePorts(24)
@@ -66,7 +66,7 @@ func Setup(e *testscript.Env, root string) error {
 	return err
 }
 
-// replacements is the key of the arguments for strings.NewReplacer.
+// replacements is a key in Env.Values. Its value holds the pairs of old and new text, for strings.NewReplacer.
 type replacements struct{}
 
 func replace(ts *testscript.TestScript, _ bool, args []string) {

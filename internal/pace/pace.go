@@ -1,6 +1,6 @@
 // Package pace splits long computations into short bursts, so that they don't delay publishers.
 //
-// A publish passes through a dozen goroutines on several nodes. Each of them can wait for milliseconds if the processors are
+// A publish passes through a dozen goroutines on several nodes. Each goroutine can wait for milliseconds if the processors are
 // busy: Go has no priorities, and it hardly polls the network while it has other work.
 package pace
 
@@ -17,8 +17,8 @@ const (
 )
 
 // New returns a function that a computation calls between its steps, from one goroutine. A step should take less than 0.5 ms.
-// After each burst of work, the function sleeps for rest() times as long as the burst took. If that is 0, it only lets other
-// goroutines run.
+// After each burst of work, the function sleeps for rest() times as long as the burst took. If rest returns 0, the function
+// only lets other goroutines run.
 func New(rest func() int) (yield func()) {
 	resumed := time.Now()
 	return func() {

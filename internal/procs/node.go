@@ -75,7 +75,7 @@ func (n *Node) Running() bool { return n.cmd != nil }
 // PID returns the process ID of a running node.
 func (n *Node) PID() int { return n.cmd.Process.Pid }
 
-// Exited returns a channel that is closed when the process that was started last has exited.
+// Exited returns a channel that is closed when the node's most recent process has exited.
 func (n *Node) Exited() <-chan struct{} { return n.exited }
 
 func (n *Node) Start() error {

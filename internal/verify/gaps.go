@@ -51,8 +51,8 @@ type gaps struct {
 	trimPoints *retention.TrimPoints // sent by the current node
 	bounds     *retention.TrimPoints // like trimPoints, but for topics that keep only their last messages
 	version    uint64                // the highest trim point version received so far
-	emptied    []*api.DeletedTopic
-	found      []Gap
+	emptied    []*api.DeletedTopic   // held back by reportEmptied
+	found      []Gap                 // not yet returned by Verifier.Gaps
 }
 
 // Resume restores the open spans from a saved position.

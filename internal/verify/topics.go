@@ -5,8 +5,8 @@ import "slices"
 // Topics is a table indexed by topic ID. It is a tree of three levels, so that a subscription to a few topics needs little
 // memory, whatever their IDs are.
 //
-// Another goroutine may read names from a copy while the original grows. This is safe because a name is written before the
-// copy is made, and a page is replaced if a name changes.
+// Another goroutine may read names from a copy while the original grows. This is safe because those names were written
+// before the copy was made. To change a name, the original first clones the page (the leaf of the tree) that holds it.
 type Topics struct{ groups []*topicGroup }
 
 type (

@@ -32,7 +32,7 @@ type Verifier struct {
 }
 
 // New returns the verifier of a subscription to the seqs in (after, until]. If the subscription has no end, pass
-// math.MaxUint64 for until. A frame with a higher DeletedAsOf moves the end to that seq.
+// math.MaxUint64 for until. If a frame's DeletedAsOf is greater than until, the subscription ends there instead.
 func New(filters *topic.Filters, after, until uint64) *Verifier {
 	return &Verifier{filters: filters, start: after, after: after, until: until, scanned: after, from: math.MinInt64}
 }

@@ -68,8 +68,8 @@ func between(rng *rand.Rand, low, high time.Duration) time.Duration {
 
 func pick[T any](rng *rand.Rand, list []T) T { return list[rng.IntN(len(list))] }
 
-// draw fills a duration with rounds of one to three overlapping faults, and quiet periods between them. Each fault in the list
-// begins one round before any fault begins a second one.
+// draw fills a duration with rounds of one to three overlapping faults, and quiet periods between them. The faults in the list
+// take turns at being the first fault of a round, in random order.
 func draw(list []*faults.Fault, duration time.Duration, rng *rand.Rand) (out []scenario.Event) {
 	var order []int
 	for at := 2 * time.Second; len(list) > 0 && at < duration; at += between(rng, time.Second, 3*time.Second) {

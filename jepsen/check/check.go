@@ -114,7 +114,7 @@ func equal(a, b history.Message) bool {
 
 // reader is the state that carries over from one session of a reader to the next.
 type reader struct {
-	to     uint64
+	to     uint64                       // the position at which the previous session ended
 	missed map[string][]history.Message // by topic: neither delivered nor reported as deleted
 	last   map[string]uint64            // by topic: the seq of the last delivered message
 	warned []history.Expired            // notices about forgotten topics

@@ -5,7 +5,7 @@
 // an fsync of its directory. Unlike disk.Mem, it can overwrite parts of files and rename directories, which bbolt and Raft's
 // snapshots need.
 //
-// The process that serves a mount must not use it, or it can deadlock.
+// The process that serves a mount must not access the mount's files, because that can deadlock.
 package faultfs
 
 import (
