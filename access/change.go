@@ -32,7 +32,7 @@ type Change struct {
 // Rotation gives a token a new secret.
 type Rotation struct{ Name, Hash string }
 
-// Apply returns the policy after the change in the Raft entry with the given index. It checks the rights of c.By here, in log
+// Apply returns the policy after the change in the Raft entry with the given index. The rights of c.By are checked in log
 // order, so a token can change nothing after it was revoked or rotated.
 func (p *Policy) Apply(index uint64, c Change) (*Policy, error) {
 	by := p.ByCredential(c.By)
@@ -81,8 +81,8 @@ func tooMany(what string) error {
 		ErrInvalid, what, maxEntries, maxDelegated)
 }
 
-// managed returns a copy of a token that the caller manages. The error omits the name, because the caller may have passed a
-// secret as the name by mistake.
+// managed returns a copy of the named token, if the token "by" manages it. The error omits the name, because the user may have
+// passed a secret as the name by mistake.
 func (p *Policy) managed(by *Token, name string) (Token, error) {
 	t := p.byName[name]
 	if t == nil || !p.manages(by, t) {

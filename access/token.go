@@ -26,7 +26,8 @@ const AuditTopic = "_audit"
 
 const everything = "**"
 
-// These limit the rights of one token, so that the list of all tokens fits into one response.
+// These constants limit the number and total size of one token's filters, so that the list of all tokens fits into one
+// response.
 const maxFilters, maxFilterBytes = 100, 2048
 
 // Rights lists the filters that a token may use. Rights only add up: there is no rule that denies.

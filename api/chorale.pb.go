@@ -664,9 +664,10 @@ type SubscribeRequest struct {
 	// subscription's end seq. With from_latest or latest_seq, it must be at least Opened.latest_seq.
 	UntilSeq uint64 `protobuf:"varint,8,opt,name=until_seq,json=untilSeq,proto3" json:"until_seq,omitempty"`
 	// The client gives up on a node that is silent for this many milliseconds. If this is 0, the node responds at least every two
-	// seconds. Otherwise, a node with more than 1,000 subscriptions may stay silent longer, until 5 s before this limit.
+	// seconds. Otherwise, a node with more than 1,000 subscriptions may pause longer, for up to this limit minus 5 s.
 	StallAfterMillis uint64 `protobuf:"varint,11,opt,name=stall_after_millis,json=stallAfterMillis,proto3" json:"stall_after_millis,omitempty"`
-	// To resume a from_latest subscription that hasn't reached Opened.latest_seq, pass that seq here, and set after_seq.
+	// To resume a from_latest subscription that hasn't reached Opened.latest_seq, copy that value here. Set after_seq to the
+	// resume position.
 	LatestSeq uint64 `protobuf:"varint,10,opt,name=latest_seq,json=latestSeq,proto3" json:"latest_seq,omitempty"`
 	// Let a node that can't reach the leader deliver what it has. Its own newest message then counts as the end of the stream.
 	// See SubscribeResponse.stale.
@@ -887,8 +888,8 @@ type SubscribeResponse struct {
 	Deleted []*DeletedTopic `protobuf:"bytes,7,rep,name=deleted,proto3" json:"deleted,omitempty"`
 	// The stream's last seq at the time the node computed `deleted`. 0 if nothing was deleted.
 	DeletedAsOf uint64 `protobuf:"varint,8,opt,name=deleted_as_of,json=deletedAsOf,proto3" json:"deleted_as_of,omitempty"`
-	// The node has no contact with the leader, so it may lack newer messages. In the first response, this also applies to the
-	// start and the end in `opened`. It is only set if the request has allow_stale.
+	// The node has no contact with the leader, so it may lack newer messages. In the first response, the start and the end in
+	// `opened` may then be out of date, too. This field is only set if the request has allow_stale.
 	Stale         bool `protobuf:"varint,9,opt,name=stale,proto3" json:"stale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -992,8 +993,8 @@ type DeletedTopic struct {
 	TopicId uint32                 `protobuf:"varint,1,opt,name=topic_id,json=topicId,proto3" json:"topic_id,omitempty"`
 	// The topic's last deleted message.
 	LastSeq uint64 `protobuf:"varint,2,opt,name=last_seq,json=lastSeq,proto3" json:"last_seq,omitempty"`
-	// If set, this entry has no topic_id. It stands for all forgotten topics that match this filter: they may have had messages
-	// between the previous scanned_seq and last_seq, which can be ahead of this response.
+	// If set, this entry has no topic_id. It stands for all forgotten topics that match this filter. They may have had messages
+	// with seqs in (scanned_seq of the previous response, last_seq]. That range can extend beyond this response.
 	Forgotten     string `protobuf:"bytes,3,opt,name=forgotten,proto3" json:"forgotten,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1056,8 +1057,8 @@ type TrimPoint struct {
 	// a/b/**, one topic, or ** for the whole stream.
 	Filter string `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
 	Seq    uint64 `protobuf:"varint,2,opt,name=seq,proto3" json:"seq,omitempty"`
-	// If not 0, only some of these messages are deleted, by a policy with keep_last. A DeletedTopic reports each gap. The version
-	// counts such deletions in the cluster.
+	// If not 0, a policy with keep_last has deleted only some of the messages before seq. A DeletedTopic reports each gap. The
+	// version counts such deletions in the cluster.
 	Version       uint64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2142,7 +2143,7 @@ type ObjectStoreStatus struct {
 	FetchedBytes uint64 `protobuf:"varint,9,opt,name=fetched_bytes,json=fetchedBytes,proto3" json:"fetched_bytes,omitempty"`
 	Requests     uint64 `protobuf:"varint,10,opt,name=requests,proto3" json:"requests,omitempty"`
 	Errors       uint64 `protobuf:"varint,11,opt,name=errors,proto3" json:"errors,omitempty"`
-	// What fails now, and since when.
+	// The current failures, each with the time when it began.
 	Problems []string `protobuf:"bytes,12,rep,name=problems,proto3" json:"problems,omitempty"`
 	// Estimated US dollars per month at the prices of Amazon S3, for the cluster's objects and for this node's requests.
 	StorageUsd    float64 `protobuf:"fixed64,13,opt,name=storage_usd,json=storageUsd,proto3" json:"storage_usd,omitempty"`
@@ -2854,7 +2855,7 @@ type ScrubStatus struct {
 	// The bytes and files that have passed the check since the node started.
 	Bytes      uint64 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	SoundFiles uint64 `protobuf:"varint,3,opt,name=sound_files,json=soundFiles,proto3" json:"sound_files,omitempty"`
-	// The number of files that were ever found damaged or missing, and the last of them.
+	// The number of files that were ever found damaged or missing. The next three fields describe the most recent one.
 	BadFiles      uint64 `protobuf:"varint,4,opt,name=bad_files,json=badFiles,proto3" json:"bad_files,omitempty"`
 	LastBadFile   string `protobuf:"bytes,5,opt,name=last_bad_file,json=lastBadFile,proto3" json:"last_bad_file,omitempty"`
 	LastBadTime   int64  `protobuf:"varint,6,opt,name=last_bad_time,json=lastBadTime,proto3" json:"last_bad_time,omitempty"`
@@ -3955,7 +3956,8 @@ func (x *PreviewRetentionRequest) GetPolicy() *RetentionPolicy {
 
 type PreviewRetentionResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Matching messages before this seq would be deleted, or with keep_last some of them. 0 if none would.
+	// The policy would delete the matching messages before this seq. With keep_last, it would delete only some of them. 0 if it
+	// would delete nothing.
 	BeforeSeq uint64  `protobuf:"varint,1,opt,name=before_seq,json=beforeSeq,proto3" json:"before_seq,omitempty"`
 	Messages  *Amount `protobuf:"bytes,2,opt,name=messages,proto3" json:"messages,omitempty"`
 	// Encoded records, including headers.
@@ -4233,7 +4235,7 @@ func (*ListMembersRequest) Descriptor() ([]byte, []int) {
 type ListMembersResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Members []*Member              `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
-	// Empty if there is none. The lag is unknown then.
+	// Empty if there is no leader. The members' lag is then unknown.
 	LeaderId string `protobuf:"bytes,2,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
 	// The node that answered. This is the leader, unless the called node knows no leader.
 	NodeId        string        `protobuf:"bytes,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`

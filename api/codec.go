@@ -31,7 +31,7 @@ func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 	}
 }
 
-// Unmarshal implements encoding.CodecV2. It releases the previous buffer of a frame.
+// Unmarshal implements encoding.CodecV2. If v is a frame that still holds a buffer, Unmarshal releases that buffer first.
 func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	switch m := v.(type) {
 	case *Frame:
@@ -130,7 +130,7 @@ func appendUint64(dst []byte, field protowire.Number, v uint64) []byte {
 // fields is implemented by frames. Unknown fields and fields of an unexpected type are ignored, as in generated code.
 type fields interface {
 	setUint64(field protowire.Number, v uint64)
-	// setBytes receives the position of the field in the buffer of the message.
+	// setBytes sets a field to whole[from:to]. The buffer "whole" holds the entire encoded message.
 	setBytes(field protowire.Number, whole mem.Buffer, from, to int) error
 	Release()
 }

@@ -121,7 +121,7 @@ func (*GetCallerRequest) Descriptor() ([]byte, []int) {
 
 type GetOverviewRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Return only the samples of this many last seconds. A node keeps one hour.
+	// Return only samples that are at most this many seconds old. A node keeps one hour of samples.
 	Seconds       uint32 `protobuf:"varint,1,opt,name=seconds,proto3" json:"seconds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -305,7 +305,7 @@ type Sample struct {
 	// Messages that the node applied, whichever node they were published to.
 	PublishRate  float64 `protobuf:"fixed64,2,opt,name=publish_rate,json=publishRate,proto3" json:"publish_rate,omitempty"`
 	DeliveryRate float64 `protobuf:"fixed64,3,opt,name=delivery_rate,json=deliveryRate,proto3" json:"delivery_rate,omitempty"`
-	// From the arrival of a batch to its acknowledgement. Unset if there was none.
+	// From the arrival of a batch to its acknowledgement. Unset if no batch was acknowledged.
 	Ack *Latency `protobuf:"bytes,4,opt,name=ack,proto3" json:"ack,omitempty"`
 	// From the timestamp of a message until the node sends it. Messages that are older than their subscription don't count.
 	Delivery      *Latency `protobuf:"bytes,5,opt,name=delivery,proto3" json:"delivery,omitempty"`
@@ -598,7 +598,7 @@ type SubscriptionStatus struct {
 	// Messages sent in total, and per second.
 	Messages uint64  `protobuf:"varint,10,opt,name=messages,proto3" json:"messages,omitempty"`
 	Rate     float64 `protobuf:"fixed64,11,opt,name=rate,proto3" json:"rate,omitempty"`
-	// When the lag will be 0 at the current pace. 0 if the lag isn't shrinking.
+	// The time left until the subscription has caught up, at the current pace. 0 if the lag isn't shrinking.
 	LeftNanos int64 `protobuf:"varint,12,opt,name=left_nanos,json=leftNanos,proto3" json:"left_nanos,omitempty"`
 	// For how long the position hasn't moved, in steps of five seconds. 0 unless the subscription is behind.
 	StuckNanos    int64 `protobuf:"varint,13,opt,name=stuck_nanos,json=stuckNanos,proto3" json:"stuck_nanos,omitempty"`
@@ -731,9 +731,9 @@ type BrowseTopicsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The top of the subtree, such as a/b. Empty for the root.
 	Prefix string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	// If set, list the subtree's topics whose names contain this text, in any case. Otherwise list the next level.
+	// If set, list the subtree's topics whose names contain this text, ignoring case. Otherwise list the next level.
 	Search string `protobuf:"bytes,2,opt,name=search,proto3" json:"search,omitempty"`
-	// bytes (the default), messages, topics, rate, last_seq or name. Numbers descend.
+	// bytes (the default), messages, topics, rate, last_seq or name. Numbers are sorted in descending order.
 	Order string `protobuf:"bytes,3,opt,name=order,proto3" json:"order,omitempty"`
 	// 1 to 1,000. 0 means 100.
 	Limit         uint32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`

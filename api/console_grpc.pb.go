@@ -39,8 +39,8 @@ type ConsoleClient interface {
 	GetCaller(ctx context.Context, in *GetCallerRequest, opts ...grpc.CallOption) (*Token, error)
 	// GetOverview returns the status and the recent samples of each member.
 	GetOverview(ctx context.Context, in *GetOverviewRequest, opts ...grpc.CallOption) (*Overview, error)
-	// ListSubscriptions returns the open subscriptions of all nodes, those that are furthest behind first. It lists only those
-	// of the caller's token and its descendants. The administrator of ** sees all.
+	// ListSubscriptions returns the open subscriptions of all nodes, starting with the one that is furthest behind. It lists only
+	// the subscriptions of the caller's token and its descendants. The administrator of ** sees all.
 	ListSubscriptions(ctx context.Context, in *ListSubscriptionsRequest, opts ...grpc.CallOption) (*ListSubscriptionsResponse, error)
 	// BrowseTopics returns one level of the topic tree, or the result of a search. It counts only topics that the caller may
 	// subscribe to.
@@ -129,8 +129,8 @@ type ConsoleServer interface {
 	GetCaller(context.Context, *GetCallerRequest) (*Token, error)
 	// GetOverview returns the status and the recent samples of each member.
 	GetOverview(context.Context, *GetOverviewRequest) (*Overview, error)
-	// ListSubscriptions returns the open subscriptions of all nodes, those that are furthest behind first. It lists only those
-	// of the caller's token and its descendants. The administrator of ** sees all.
+	// ListSubscriptions returns the open subscriptions of all nodes, starting with the one that is furthest behind. It lists only
+	// the subscriptions of the caller's token and its descendants. The administrator of ** sees all.
 	ListSubscriptions(context.Context, *ListSubscriptionsRequest) (*ListSubscriptionsResponse, error)
 	// BrowseTopics returns one level of the topic tree, or the result of a search. It counts only topics that the caller may
 	// subscribe to.

@@ -32,7 +32,8 @@ type Message struct {
 	Payload []byte                 `protobuf:"bytes,3,opt,name=payload,proto3" json:"payload,omitempty"`
 	// The payload as text. Set either this field or `payload`.
 	Text string `protobuf:"bytes,4,opt,name=text,proto3" json:"text,omitempty"`
-	// Store the message only if this is the last seq of its topic. 0 means that the topic must not exist, or is forgotten.
+	// Store the message only if this is the last seq of its topic. 0 means that the topic must not exist. A forgotten topic
+	// counts as not existing.
 	ExpectedLastSeq *uint64 `protobuf:"varint,5,opt,name=expected_last_seq,json=expectedLastSeq,proto3,oneof" json:"expected_last_seq,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -755,9 +756,9 @@ type Trimmed struct {
 	Filter string `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
 	After  uint64 `protobuf:"varint,2,opt,name=after,proto3" json:"after,omitempty"`
 	Last   uint64 `protobuf:"varint,3,opt,name=last,proto3" json:"last,omitempty"`
-	// When this call reaches this seq, it has sent an Expired for each topic that lost messages in the range.
+	// By the time scanned_seq reaches this seq, the node has sent an Expired for each topic that lost messages in the range.
 	Until uint64 `protobuf:"varint,4,opt,name=until,proto3" json:"until,omitempty"`
-	// If not 0, only some messages in the range are deleted, by a policy with keep_last. See ReadRequest.trim_version.
+	// If not 0, a policy with keep_last has deleted only some messages in the range. See ReadRequest.trim_version.
 	Version       uint64 `protobuf:"varint,5,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -835,8 +836,8 @@ type Expired struct {
 	Topic string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
 	After uint64                 `protobuf:"varint,2,opt,name=after,proto3" json:"after,omitempty"`
 	Last  uint64                 `protobuf:"varint,3,opt,name=last,proto3" json:"last,omitempty"`
-	// If set, `topic` is a filter. The cluster has forgotten topics, so it can only say that messages that match this filter may
-	// have been deleted between `after` and `last`.
+	// If set, `topic` is a filter. The cluster has forgotten which topics were affected. Any message that matches the filter may
+	// have been deleted if its seq is between `after` and `last`.
 	Forgotten     bool `protobuf:"varint,4,opt,name=forgotten,proto3" json:"forgotten,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -14,7 +14,7 @@ const ReasonUnknown = "UNKNOWN_OUTCOME"
 // Unknown returns an error with ReasonUnknown.
 func Unknown(message string) error { return Error(codes.Aborted, ReasonUnknown, message, nil) }
 
-// Error returns a gRPC status with an ErrorInfo. Its metadata has the values that the message mentions.
+// Error returns a gRPC status with an ErrorInfo. The metadata holds the values that appear in the message, such as a limit.
 func Error(code codes.Code, reason, message string, metadata map[string]string) error {
 	st := status.New(code, message)
 	if detailed, err := st.WithDetails(&errdetails.ErrorInfo{Reason: reason, Domain: "chorale", Metadata: metadata}); err == nil {

@@ -44,7 +44,7 @@ func (s *Socket) Peek() ([]byte, error) {
 	}
 	n, err := s.Conn.Read(buf)
 	if s.unread, s.busy = buf[:n], n == len(buf); n > 0 {
-		err = nil // the next read fails again
+		err = nil // return the data first; the next read repeats the error
 	}
 	return s.unread, err
 }
@@ -86,8 +86,8 @@ func (s *Socket) flush() error {
 
 // Coalesce wraps the TLS connection that runs on s, so that each Write sends its records together. The handshake must be complete.
 //
-// Closing the result sends no TLS alert, because that blocks for seconds if the peer doesn't read. gRPC and Raft detect a
-// truncated message by themselves.
+// Closing the result sends no TLS alert, because sending one would block for seconds if the peer doesn't read. gRPC and Raft
+// detect a truncated message by themselves.
 func (s *Socket) Coalesce(secured net.Conn) net.Conn { return &coalesced{Conn: secured, socket: s} }
 
 type coalesced struct {

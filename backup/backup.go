@@ -59,7 +59,7 @@ var (
 type Description struct {
 	Format  int    `json:"format"`
 	Cluster string `json:"cluster_id"` // 32 hexadecimal digits
-	// Seq and Time belong to the newest message. Time is zero if there are no messages.
+	// Seq and Time are the seq and the timestamp of the newest message. Time is zero if there are no messages.
 	Seq  uint64    `json:"seq"`
 	Time time.Time `json:"time"`
 	// OldestSeq is the seq of the oldest message that retention has not deleted.
@@ -189,8 +189,8 @@ func list(fsys disk.FS, dir string) ([]fs.FileInfo, error) {
 	return entries, err
 }
 
-// find returns the description of the backup in a directory. d is nil if the directory is empty or its first backup is
-// unfinished. In the second case, begun is true. find returns ErrNotEmpty if the directory has other files and no backup.
+// find returns the description of the backup in a directory. If the directory is empty, d is nil. If its first backup is
+// unfinished, d is nil and begun is true. find returns ErrNotEmpty if the directory has other files and no backup.
 func find(fsys disk.FS) (d *Description, begun bool, err error) {
 	d, err = readDescription(fsys)
 	if errors.Is(err, ErrDamaged) {

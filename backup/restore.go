@@ -38,7 +38,8 @@ type Target interface {
 	Close() error
 }
 
-// Run restores the backup. If it fails, no node can start with the data directory. Call Run again to continue the restore.
+// Run restores the backup. If it fails, call Run again to continue. No node can start with the data directory until the restore
+// is complete.
 func (r Restore) Run(ctx context.Context) (d Description, cluster raftfsm.ClusterID, err error) {
 	d, saved, err := complete(r.From)
 	if err == nil {
@@ -59,8 +60,8 @@ func (r Restore) Run(ctx context.Context) (d Description, cluster raftfsm.Cluste
 	return d, cluster, err
 }
 
-// checkStore returns an error if the backup needs objects that the store doesn't have. For a full backup, it clears the
-// manifest's list of objects instead, because the old cluster may have deleted them long ago.
+// checkStore returns an error if the backup needs objects that the store doesn't have. A full backup needs none, so checkStore
+// clears its manifest's list of objects. The old cluster may have deleted those objects long ago.
 func (r Restore) checkStore(ctx context.Context, d Description, saved *raftfsm.Saved) error {
 	if d.StoredFiles == 0 {
 		saved.Manifest = segments.Manifest{Files: saved.Manifest.Files}

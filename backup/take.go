@@ -52,8 +52,8 @@ type Taken struct {
 	Description
 	// Before is the last seq of the previous backup, or 0 if this is the first backup.
 	Before uint64
-	// These fields count the data files that were copied from the cluster, kept from the previous backup, or
-	// removed because they are no longer needed. Bad counts the copies that replaced a damaged file.
+	// Copied counts the data files that were copied from the cluster, and Bad counts the copies that replaced a damaged file. Kept
+	// counts the files that were reused from the previous backup. Removed counts those that are no longer needed.
 	Copied, Bad, Kept, Removed int
 	CopiedBytes                int64
 	// States is how many times the replicated state was read.

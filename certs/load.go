@@ -41,7 +41,8 @@ func (f Files) ClientConfig() (*tls.Config, error) {
 	if f.Cert == "" && f.Key == "" {
 		return c, nil
 	}
-	// With c.Certificates, Go would silently leave out a certificate whose CA the node doesn't know.
+	// Use a callback rather than c.Certificates. If we set that field, Go would silently send no certificate to a node that
+	// doesn't know the certificate's CA.
 	c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 		cert, certErr := read("certificate", f.Cert)
 		key, keyErr := read("key", f.Key)

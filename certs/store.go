@@ -18,15 +18,15 @@ import (
 type Set struct {
 	Certificate *tls.Certificate
 	CAs         *x509.CertPool
-	GossipKeys  [][]byte  // the first one encrypts
+	GossipKeys  [][]byte  // the first key encrypts, and all keys decrypt
 	Expires     time.Time // when the certificate or one of its CAs expires
 }
 
 // IsNode reports whether c is a node's certificate. A wildcard name doesn't count. The caller must have verified c.
 func IsNode(c *x509.Certificate) bool { return slices.Contains(c.DNSNames, api.NodeName) }
 
-// Verify checks a certificate, followed by its intermediate CAs, at the given time. It returns the time at which the chain
-// expires.
+// Verify checks that the certificate chain[0] is valid at the given time. The rest of chain holds its intermediate CAs. Verify
+// returns the time at which the chain expires.
 func (s *Set) Verify(chain []*x509.Certificate, usage x509.ExtKeyUsage, now time.Time) (until time.Time, err error) {
 	o := x509.VerifyOptions{Roots: s.CAs, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{usage}, CurrentTime: now}
 	for _, c := range chain[1:] {
@@ -42,8 +42,7 @@ func (s *Set) Verify(chain []*x509.Certificate, usage x509.ExtKeyUsage, now time
 	return until, err
 }
 
-// ExpiresSoon reports whether the remaining time is both less than 30 days and less than a quarter of the certificate's
-// lifetime.
+// ExpiresSoon reports whether the time until s.Expires is less than min(30 days, a quarter of the certificate's lifetime).
 func (s *Set) ExpiresSoon(now time.Time) bool {
 	c := s.Certificate.Leaf
 	return s.Expires.Sub(now) < min(30*24*time.Hour, c.NotAfter.Sub(c.NotBefore)/4)

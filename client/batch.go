@@ -119,8 +119,8 @@ type undecided struct {
 	invalid bool // the batch breaks a rule of the node
 	denied  bool // the client lacks a right; implies invalid
 	limit   int  // the payload limit, if a payload exceeded it
-	// forgotten is true if the cluster doesn't know the producer. The field "next" is the unit number that the cluster
-	// expects. That field is 0 unless the cluster found a gap in the numbers.
+	// forgotten is true if the cluster doesn't know the producer. If the cluster found a gap in the unit numbers, the field "next"
+	// is the number that it expects. Otherwise that field is 0.
 	forgotten bool
 	next      uint64
 }
@@ -128,8 +128,8 @@ type undecided struct {
 // Error returns what the node said.
 func (u *undecided) Error() string { return u.text }
 
-// decided returns nil if the answer has a final outcome for every unit of the batch. Otherwise the publisher ignores
-// the answer and sends the batch again: units that are already stored then count as duplicates.
+// decided returns nil if the answer has a final outcome for every unit of the batch. Otherwise it returns an *undecided, and
+// the publisher ignores the answer. When the batch is sent again, units that are already stored count as duplicates.
 func (b *batch) decided(r *api.PublishResponse) error {
 	if e := r.GetError(); e != nil {
 		denied := e.Kind == api.PublishError_DENIED

@@ -192,8 +192,8 @@ func (c *Client) SetRules(ctx context.Context, known uint64, rules ...*api.Reten
 	return err
 }
 
-// Cluster calls the cluster service on each node in turn until one answers. A call that changes something must wrap
-// its error with api.Once, so that the change isn't made twice. Such a call can fail with ErrUncertain.
+// Cluster calls the cluster service on each node in turn until one answers. If the callback changes something, it must wrap its
+// error with api.Once, so that the change isn't made twice. Cluster can then fail with ErrUncertain.
 func (c *Client) Cluster(ctx context.Context, call func(context.Context, api.ClusterClient) error) error {
 	return c.ask(ctx, func(ctx context.Context, n *node) error { return call(ctx, api.NewClusterClient(n.conn)) })
 }

@@ -3,8 +3,9 @@
 //	c, err := client.Dial([]string{"node1:7070", "node2:7070", "node3:7070"}, client.Options{})
 //	defer c.Close()
 //
-// Any node can serve any request. The client uses one node and fails over to another. It learns the addresses of all nodes
-// from the first one that answers. So one address is enough, as long as that node is running when the program starts.
+// Any node can serve any request. Each publisher or subscription uses one node at a time, and fails over to another. The client
+// learns the addresses of all nodes from the first one that answers. So one address is enough, as long as that node is running
+// when the program starts.
 //
 // # TLS and tokens
 //
@@ -33,9 +34,10 @@
 // several messages together or not at all. If you set Message.ExpectedLastSeq, the message is stored only if the
 // last seq of its topic has that value. Otherwise, the error is a *ConditionError.
 //
-// To continue after a crash, set Producer and FirstNumber in PublisherOptions. If the cluster already has a message, it
-// returns the original seq and doesn't store the message again. Client.LastNumber returns the number of the last message
-// that the cluster has processed. Producer IDs are separate for each token, so use the same token after the crash.
+// To continue after a crash, set Producer and FirstNumber in PublisherOptions. If you publish a message that the cluster
+// already has, the cluster returns the original seq and doesn't store the message again. Client.LastNumber returns the number
+// of the last message that the cluster has processed. Producer IDs are separate for each token, so use the same token after the
+// crash.
 //
 // # Subscribing
 //

@@ -22,7 +22,8 @@ var (
 	// stored. A membership change that gets no answer also returns this error.
 	ErrUncertain = errors.New("outcome unknown")
 	// ErrUnpublished: the publisher ended before it could store the message. If PublisherOptions.Producer is set, an
-	// earlier publisher may have stored the message under the same number. Otherwise it is certainly not stored.
+	// earlier publisher may have stored the message under the same number. If Producer isn't set, the message is certainly not
+	// stored.
 	ErrUnpublished = errors.New("not published")
 	// ErrProducer: the cluster expects a different number from this producer, or has forgotten the producer after a
 	// long idle time.
@@ -164,7 +165,7 @@ func (n *node) failure(err error) *nodeError {
 	case codes.FailedPrecondition, codes.NotFound:
 		switch e.kind, e.retry = ErrRefused, false; reason {
 		case "OTHER_CLUSTER":
-			e.kind, e.retry = ErrOtherCluster, n.learned // another node has taken over the address
+			e.kind, e.retry = ErrOtherCluster, n.learned // retry if the address was learned: another cluster may have reused it
 		case "NO_MESSAGE":
 			e.kind = ErrNoMessage
 		case "RULES_CHANGED":

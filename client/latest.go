@@ -16,7 +16,7 @@ import (
 // expired, the topic is left out, and OnExpired isn't called.
 //
 // To know when you have the whole state, set UntilTip, read until io.EOF, and then Resume from the Position. If retention
-// deletes messages during the read, you may also get messages that are newer than the snapshot before you get io.EOF.
+// deletes messages during the read, io.EOF may come later, after some messages that are newer than the snapshot.
 func Latest() Start {
 	return Start{request: &api.SubscribeRequest{Start: &api.SubscribeRequest_FromLatest{FromLatest: true}}}
 }

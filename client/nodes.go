@@ -216,8 +216,8 @@ func (s *nodes) connect(n *node) time.Time {
 	return n.dialed
 }
 
-// failed starts a node's backoff and connects to the other nodes, so that they are ready for a failover. Pass true
-// if the node itself sent the error. The result says whether any node has ever answered.
+// failed starts a node's backoff and connects to the other nodes, so that they are ready for a failover. Set "answered" if the
+// node itself sent the error. The result says whether any node has ever answered.
 func (s *nodes) failed(n *node, answered bool) (reached bool) {
 	s.mu.Lock()
 	s.reached = s.reached || answered

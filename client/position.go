@@ -21,7 +21,7 @@ type Position struct {
 	// Filters is sorted. A filter is left out if another filter already covers it.
 	Filters []string
 	// LatestSeq is set for a subscription that starts from Latest. Such a subscription first delivers each topic's last
-	// message as of this seq. LatestSeq becomes 0 once Seq has reached that seq. For other subscriptions, it is always 0.
+	// message as of this seq. When Seq reaches LatestSeq, LatestSeq is reset to 0. For other subscriptions, it is always 0.
 	LatestSeq uint64
 	// spans lists the ranges before Seq in which retention has deleted messages. After Resume, OnExpired may still have
 	// to report gaps in these ranges.

@@ -27,8 +27,8 @@ type PublisherOptions struct {
 	Producer ProducerID
 	// FirstNumber is the number of the first message or atomic group; 0 means 1. A number above 1 requires Producer.
 	FirstNumber uint64
-	// MaxMessages is how many messages may be awaiting an outcome before Publish blocks, from 1 to 16,384; 0
-	// means 16,384. Other values give ErrInvalid.
+	// MaxMessages is how many messages may be awaiting an outcome before Publish blocks. 0 means 16,384, which is also the
+	// maximum. A negative or larger value gives ErrInvalid.
 	MaxMessages int
 	// MaxBytes is how many encoded bytes may be awaiting an outcome before Publish blocks; 0 means 32 MiB. A message or
 	// group that is larger than this limit waits until all earlier ones have their outcome.
@@ -67,7 +67,7 @@ type Publisher struct {
 	builder message.Builder
 
 	producer           ProducerID
-	accepted, resolved uint64        // units
+	accepted, resolved uint64        // how many units were accepted, and how many have an outcome
 	moved              chan struct{} // closed and replaced when resolved grows
 	closed             bool
 	invalid            error // the error of the invalid message that stopped the publisher

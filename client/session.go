@@ -209,8 +209,8 @@ func (p *Publisher) rearm() {
 	}
 }
 
-// oldest returns when the oldest undecided unit was accepted, or when the last outcome arrived if that is later. It returns
-// zero if no unit is undecided. The caller holds the lock.
+// oldest returns the later of two times: when the oldest undecided unit was accepted, and when the last outcome arrived. It
+// returns zero if no unit is undecided. The caller holds the lock.
 func (p *Publisher) oldest() time.Time {
 	since := p.open.since
 	if len(p.queue) > 0 {
@@ -223,7 +223,7 @@ func (p *Publisher) oldest() time.Time {
 }
 
 // rewind makes the next session send all undecided batches again. It marks the batches in flight as uncertain, because they
-// may have been stored. It doesn't mark the oldest batch if the node has answered that it stored nothing of that batch.
+// may have been stored. The exception is the oldest batch, if the node has answered that nothing in it was stored.
 func (p *Publisher) rewind(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -95,9 +95,8 @@ type SubscribeOptions struct {
 	// thousands of topics, a report may name a whole subtree instead of a topic. Such a report can be a false alarm: your
 	// topics may have had no messages in that range.
 	//
-	// Without OnExpired, the result depends on how much retention has deleted. If retention has deleted everything up to the
-	// end of the gap, for all filters of the subscription, the subscription ends with ErrExpired. Otherwise it skips the gap
-	// silently.
+	// Without OnExpired, the result depends on how much was deleted. If every filter's remaining history starts after the gap, the
+	// subscription ends with ErrExpired. Otherwise it skips the gap silently.
 	OnExpired func(Expired)
 }
 
@@ -336,7 +335,7 @@ func (s *Subscription) verify(in feedResult) *Batch {
 }
 
 // Position returns where a new subscription can continue without a gap or a repeat: after the last message that Next or
-// NextBatch returned. The position is further ahead if the messages after that one didn't match.
+// NextBatch returned. The position also moves past any following messages that don't match the filters.
 func (s *Subscription) Position() Position {
 	s.mu.Lock()
 	defer s.mu.Unlock()

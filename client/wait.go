@@ -73,7 +73,7 @@ func (w *waiter) fail(e *nodeError) time.Duration {
 	if w.since.IsZero() {
 		w.since = now
 	}
-	// Don't replace a recent error that a node has sent with a connection error, which is less useful.
+	// A connection error must not replace a recent error from a node, because the node's error is more useful.
 	if w.err == nil || !e.unreached || w.err.unreached || now.Sub(w.erred) >= waitRepeat {
 		w.err, w.erred = e, now
 	}

@@ -16,8 +16,7 @@ import (
 	"time"
 )
 
-// scenarioTimeout limits one scenario on one system. A scenario has at most six load phases, and their duration is added to
-// this limit.
+// scenarioTimeout limits one scenario on one system. The time for its load phases (at most six) is added to this limit.
 const scenarioTimeout = 10 * time.Minute
 
 func main() {
@@ -27,7 +26,7 @@ func main() {
 	rounds := flag.Int("rounds", 3, "number of rounds; the report shows the medians")
 	busy := flag.Duration("for", 5*time.Second, "duration of each load")
 	total := flag.Int("messages", 3_000_000, "messages to recover")
-	only := flag.String("only", "", "of publish and live, run only the loads whose name contains this")
+	only := flag.String("only", "", "in the scenarios publish and live, run only the loads whose name contains this")
 	binary := flag.String("chorale", "../../bin/chorale", "the binary to compare")
 	report := flag.String("report", "compare.html", "write a page with the results to this file")
 	flag.Parse()

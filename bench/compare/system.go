@@ -28,7 +28,7 @@ type system interface {
 type publisher interface {
 	// Publish sends a message. It blocks while too many messages are in flight. acknowledged may be nil.
 	Publish(topic string, payload []byte, acknowledged func()) error
-	// Close waits for all acknowledgements. It returns the first error.
+	// Close waits for all acknowledgements. It returns an error if any message failed.
 	Close() error
 }
 

@@ -48,7 +48,7 @@ func (w *workload) fill(payload []byte, now time.Time) {
 	if w.at+len(payload) > len(w.noise) {
 		w.at = 0
 	}
-	w.at += copy(payload, w.noise[w.at:]) // at random offsets, cache misses would take 5 % of the machine
+	w.at += copy(payload, w.noise[w.at:]) // copy in order: with random offsets, cache misses would cost 5 % of the CPU
 	binary.LittleEndian.PutUint64(payload, uint64(now.UnixNano()))
 }
 

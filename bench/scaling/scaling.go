@@ -16,16 +16,17 @@ import (
 
 // These constants follow from docs/benchmarks.md. CPU times are in seconds.
 var (
-	// Three nodes and a publisher used two cores. The publisher took 15 % of them.
+	// storeCPU is a node's CPU time per message. In the benchmark, three nodes shared two cores with a publisher, which took 15 %
+	// of the CPU time.
 	storeCPU = bySize{2 * 0.85 / 3 / 257_000, 2 * 0.85 / 3 / 74_000}
-	// These are the bytes that a message adds to the writes of a node, and to its files.
+	// writtenBytes is how much a node writes to disk per message. fileBytes is how much of that stays in its data files.
 	writtenBytes = bySize{2.5 * 128, 2.2 * 1024}
 	fileBytes    = bySize{1.16 * 128, 1.05 * 1024}
 )
 
 const (
 	baseCores       = 0.65 / 3  // at 500 messages per second
-	applyShare      = 20.0 / 85 // of storeCPU; one goroutine does this work
+	applyShare      = 20.0 / 85 // share of storeCPU for applying the log, which one goroutine does
 	baseMemory      = 550 << 20 // including the default tip
 	topicBytes      = 94        // with names of 23 bytes
 	subscriberBytes = 74 << 10  // with its own connection and TLS

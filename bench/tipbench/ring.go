@@ -127,7 +127,7 @@ func (r *ring) filters(share float64, reader int) (*topic.Filters, error) {
 		sizes[r.table.Partition(uint32(id))] += n
 	}
 	partition := func(p int) string { return r.table.PartitionName(uint32(p)) + "/**" }
-	if share >= 1 { // use one filter per top-level subtree, because "**" would take a shortcut in the tip
+	if share >= 1 { // use one filter per top-level subtree, because the tip has a shortcut for "**"
 		var names []string
 		for p := range sizes {
 			first, _, _ := strings.Cut(partition(p), "/")

@@ -78,7 +78,7 @@ func (m *drainCmd) drain(cmd *cobra.Command, c *client.Client, args []string) er
 }
 
 // ask tells a node to drain. It repeats a refused request until --wait is over, but only once a second, because the audit log
-// records each one.
+// records each request.
 func (m *drainCmd) ask(cmd *cobra.Command, node *client.Client, id string) (*api.DrainResponse, error) {
 	ctx, end := cmd.Context(), time.Now().Add(m.wait)
 	for first := true; ; first = false {

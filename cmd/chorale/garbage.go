@@ -13,7 +13,8 @@ const minGarbage = 32 << 20
 
 // gcPercent returns the GOGC value for a heap. By default, Go lets the heap grow to twice the live data, because it assumes
 // that the cost of a collection is proportional to the live data. But the collector scans only memory that contains pointers.
-// Most of a node's heap consists of messages and the table of topics, which contain no pointers.
+// Most of a node's heap consists of messages and the table of topics, which contain no pointers. So a node can afford to
+// collect more often.
 func gcPercent(live, scanned uint64) int {
 	return int(min(100*max(minGarbage, 2*scanned, live/8)/max(live, 1), 100))
 }

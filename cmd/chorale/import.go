@@ -139,8 +139,8 @@ func survey(ctx context.Context, f *os.File) (id client.ProducerID, lines int64,
 }
 
 // topicBudget returns a function that reports whether a topic fits within the topic limit. The function counts each
-// new topic that it accepts. The import must check the limit before it sends a line. If the cluster refused the line,
-// it would still record the line's number, and the next run would skip that line.
+// new topic that it accepts. The import must check the limit before it sends a line. Otherwise the cluster would refuse the
+// line but still record its number, and the next run would skip that line.
 func topicBudget(ctx context.Context, c *client.Client, lines uint64) (func(string) bool, error) {
 	status, err := c.Status(ctx, "")
 	limit := status.GetSettings().GetTopicLimit()

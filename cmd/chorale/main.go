@@ -24,7 +24,7 @@ const (
 	exitOK        = 0
 	exitFailure   = 1
 	exitUsage     = 2
-	exitNotMember = 3 // deploy/chorale.service doesn't restart the node
+	exitNotMember = 3 // after this exit code, deploy/chorale.service doesn't restart the node
 )
 
 func main() {
@@ -146,7 +146,7 @@ func versionString() string {
 	return version
 }
 
-// adminCmd holds --addr and --json for a group of commands. They can share it, because only one of them runs.
+// adminCmd holds --addr and --json for a group of commands. The commands can share one adminCmd, because only one of them runs.
 type adminCmd struct {
 	cli.Connection
 	json bool

@@ -85,7 +85,7 @@ func newMembersCmd() *cobra.Command {
 	return cmd
 }
 
-// nodeCommand is like command, but by default cmd takes a node ID as its argument.
+// nodeCommand is like adminCmd.command, but by default cmd takes a node ID as its argument.
 func (m *membersCmd) nodeCommand(cmd *cobra.Command, run cli.ClientFunc) *cobra.Command {
 	if cmd.Args == nil {
 		cmd.Args = cobra.ExactArgs(1)

@@ -16,8 +16,8 @@ import (
 const quotaLong = `Limit what a token or a subtree can use, so that one team can't slow down the others.
 
 The quota of a token also covers all tokens that were created with that token. The quota of a
-subtree covers all messages published there, and subscriptions whose filters all lie inside it. If
-several quotas apply, a client must stay within all of them.
+subtree covers the messages published there. It also covers a subscription if all its filters lie
+inside the subtree. If several quotas apply, a client must stay within all of them.
 
 Clients that exceed a rate are slowed down. Each node counts separately, so clients that use
 three nodes can reach three times the limit. Only --max-topics applies to the whole cluster.

@@ -34,7 +34,7 @@ a running cluster.
 
 Reading one topic or subtree also reads the other topics in its stores. That extra data is waste.`
 
-// pageDetail is the argument of layout.Comparison.Picture for --html.
+// pageDetail limits the detail of the --html page: it draws only cells with more than 1/pageDetail of all bytes.
 const pageDetail = 20_000
 
 type splitCmd struct {

@@ -112,7 +112,8 @@ func (s *statusCmd) ask(ctx context.Context, c *client.Client) ([]cli.NodeStatus
 	return nodes, cli.OneCluster(nodes)
 }
 
-// otherMembers returns the addresses of the members that haven't been asked for their status yet.
+// otherMembers returns the addresses of the members that haven't been asked for their status yet. It also reports whether any
+// node has answered.
 func otherMembers(nodes []cli.NodeStatus) (addresses []string, answered bool) {
 	known := map[string]bool{"": true}
 	var members []*api.MemberStatus

@@ -99,8 +99,8 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 	return nil
 }
 
-// withUnasked adds an error for each member that couldn't be asked. After a restart, nodes don't know the address of a
-// member that is down.
+// withUnasked appends an entry with an error for each member that couldn't be asked. This happens after a restart, when nodes
+// don't know the address of a member that is down.
 func withUnasked(nodes []cli.NodeStatus) []cli.NodeStatus {
 	for _, m := range newest(nodes).Members {
 		if !slices.ContainsFunc(nodes, func(n cli.NodeStatus) bool {
