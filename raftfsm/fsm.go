@@ -229,8 +229,8 @@ func (f *FSM) View() View {
 }
 
 // AllTopicStats returns a copy of the stats of all topics, indexed by ID, and the stream's last seq at the time of the copy.
-// A free ID has zero stats. IDs are reused, so in a later topic.View an ID may belong to a different topic. It is still the
-// same topic only if View.First(id) <= TopicStats.LastSeq.
+// A free ID has zero stats. IDs are reused, so in a later topic.View an ID may belong to a different topic. For such a
+// topic.View v, the stats of an ID belong to the topic v.Name(id) only if v.First(id) <= TopicStats.LastSeq.
 func (f *FSM) AllTopicStats() (stats Pages[TopicStats], end uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -24,7 +24,7 @@ type latest struct {
 
 	// If a topic has messages after seq, the list of last seqs doesn't show its value. The first of those messages does: its
 	// Prev is the seq of the value.
-	changed int               // how many of these messages are still to be found
+	changed int               // how many of these first messages are still to be found
 	ahead   *Cursor           // finds these messages; nil when it is done
 	earlier map[uint32]uint64 // seqs of the values found so far, by topic
 }

@@ -98,7 +98,8 @@ func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 }
 
 // followTopics switches to the current view of the topics if the cursor's view has ended. While the cursor reads files, it
-// keeps the old view until it reaches the view's End. Switching needs a new reader, which would load the same blocks again.
+// keeps the old view until it reaches the view's End. Switching earlier would need a new reader, which would load the same
+// blocks again.
 func (c *Cursor) followTopics() {
 	if v := c.sel.View(); v != c.source.Topics.View() && (c.history == nil || c.pos >= v.End()) {
 		c.renewTopics()
@@ -112,8 +113,8 @@ func (c *Cursor) renewTopics() {
 	c.trimmer.topics, c.trimmer.ids = c.sel.View(), map[uint32]uint64{}
 }
 
-// Selection returns the cursor's filters, applied to a view of the topics that is valid up to Position. The view has the names
-// for the records that the last call of Next has returned.
+// Selection returns the cursor's filters, applied to a view of the topics that is valid up to Position. Use the view to look
+// up the topic names of the records that Next returned last.
 func (c *Cursor) Selection() *topic.Selection {
 	if c.pos > c.sel.View().End() { // only after c.skip, which returns no records
 		c.renewTopics()

@@ -21,12 +21,11 @@ type valueSet struct {
 	start, end uint64
 	seqOf      func(id uint32) uint64 // returns the seq of a topic's value
 
-	// The seqs are divided into buckets of 1<<bucketShift. A bucket's bit is set if any seq in the bucket is the seq of a
-	// value.
+	// The stream is divided into buckets of 1<<bucketShift seqs. A bucket's bit is set if the bucket contains a value.
 	buckets     []uint64
 	bucketShift int
-	// The seqs are also divided into zones of 1<<zoneShift, numbered from 1 to at most 255. For each topic, the pages hold
-	// the number of the zone that contains its value, or 0 if it has no value. A page is nil if it has only zeros.
+	// The stream is also divided into zones of 1<<zoneShift seqs, numbered from 1 to at most 255. For each topic, the pages
+	// hold the number of the zone that contains its value, or 0 if it has no value. A page is nil if it has only zeros.
 	zones     []*[zonePage]uint8
 	zoneShift int
 

@@ -24,8 +24,8 @@ func (t *TrimPoints) Coarsen(limit int, within *TrimPoints) *TrimPoints {
 // whole stream.
 //
 // The limit is divided equally among the children of the root. If a child needs less than its share, the rest goes to the
-// larger children. So a child with many points never forces a child with few points to merge them. Points of different
-// children are merged only if the root has more children than the limit.
+// larger children. So a child with few points keeps them all, no matter how many points the other children have. Points of
+// different children are merged only if the root has more children than the limit.
 func coarsen(points []TrimPoint, prefix string, limit int, within *TrimPoints) (out []TrimPoint) {
 	if len(points) <= limit {
 		return points

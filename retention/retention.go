@@ -32,8 +32,8 @@ type Rule struct {
 	Filter string // a/b/**, or a/b
 	// Age is in nanoseconds of uptime; see Ages. 0 means no limit.
 	Age int64
-	// Bytes limits the total size of the matching records, but at least this many bytes are kept. Once newer files hold this
-	// many matching bytes, the matching messages in older files can be deleted. 0 means no limit.
+	// Bytes is how many bytes of matching records to keep. This limit never leaves fewer, but may leave more. Once newer
+	// files hold this many matching bytes, the matching messages in older files can be deleted. 0 means no limit.
 	Bytes int64
 	// KeepLast is how many of its newest messages each matching topic keeps. 0 means no limit.
 	KeepLast int64 `json:",omitzero"`

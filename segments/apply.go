@@ -75,9 +75,9 @@ func (h *History) CutWith(name func(topic uint32) string) error {
 	return nil
 }
 
-// Install applies a committed edit. The first error says why the edit is invalid. All nodes refuse the same edits. The
-// second error means that the edit was applied, but that this node had built a file with different contents. Install
-// quarantines that file, and the node must fetch the correct file from another node.
+// Install applies a committed edit. If the edit is invalid, the result "refused" says why. All nodes refuse the same edits.
+// The result "mismatch" means that the edit was applied, but that this node had built a file with different contents.
+// Install quarantines that file, and the node must fetch the correct file from another node.
 func (h *History) Install(e Edit) (refused, mismatch error) {
 	next, err := h.Manifest().Apply(e)
 	if err == nil && next.End() >= h.next {

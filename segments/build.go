@@ -91,8 +91,8 @@ func (h *History) replaying() bool {
 	}
 }
 
-// deleteRemoved deletes files that edits have removed. While the log is replayed it does nothing: a later edit
-// can add the same file again, and if all nodes are replaying, there may be no other copy.
+// deleteRemoved deletes files that edits have removed. It does nothing during log replay, because a later edit can add the
+// same file again. If all nodes are replaying, there may be no other copy of that file.
 func (h *History) deleteRemoved() error {
 	if h.replaying() {
 		return nil
@@ -129,7 +129,7 @@ func (h *History) build(m *memtable) (*file, error) {
 	return f, h.o.FS.SyncDir(h.o.Dir)
 }
 
-// buildRest is how many times longer than it works the writer of a memtable may rest.
+// buildRest is the ratio of rest time to work time when the writing of a memtable is spread out. See History.pace.
 const buildRest = 6
 
 // pace spreads out the writing of a memtable while messages arrive slowly. Otherwise all nodes would be busy with the same
@@ -150,8 +150,8 @@ func (h *History) pace(m *memtable) (yield func()) {
 // writeFile creates a data file under a temporary name that starts with temp, and then renames it. The write callback
 // produces the contents. The file is durable after the next SyncDir.
 //
-// Pass a find callback if the file may exist already. writeFile then first hashes the contents without storing them. If the
-// callback finds a file with this hash, writeFile returns that file and writes nothing.
+// Pass a find callback if the file may exist already. writeFile then first hashes the contents without storing them. If find
+// returns a file with this hash, writeFile returns that file and writes nothing.
 func (h *History) writeFile(temp string, level uint8, find func(FileMeta) (*file, bool), write func(io.Writer) (format.Summary, error)) (*file, FileMeta, error) {
 	if find != nil {
 		s, err := write(io.Discard)

@@ -21,7 +21,7 @@ type memtable struct {
 	bytes               int64 // of padded records
 	used                int   // bytes used in the last chunk
 	firstTime, lastTime int64
-	name                func(topic uint32) string // set when it is sealed; still knows topics that are forgotten later
+	name                func(topic uint32) string // names a topic, even after it is forgotten; set when the memtable is sealed
 
 	// Guarded by History.mu.
 	sealed bool

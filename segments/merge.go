@@ -54,7 +54,7 @@ type mergeInput struct {
 type fate struct {
 	store int32  // destination, or -1 if all messages are deleted
 	whole bool   // no message is deleted
-	trim  uint64 // the trim point, unless whole is set
+	trim  uint64 // the trim point, or 0 if whole is true
 }
 
 // mergePart is what a store gets from one input.

@@ -43,8 +43,8 @@ func (r *Reader) StopAt(seq uint64) { r.stop = seq }
 // Wanted is a set with at most one message per topic.
 type Wanted = scan.Wanted
 
-// Only narrows the selection to the messages in w. This applies only to files: from memtables, the reader still returns all
-// selected messages. Call Only before Read.
+// Only narrows the selection to the messages in w. It has no effect on memtables, from which the reader still returns all
+// selected messages. Call this method before Read.
 func (r *Reader) Only(w Wanted) { r.q.Only = w }
 
 // YieldWith sets a function that Read calls between short steps while it reads files. One Read can take tens of milliseconds.
@@ -120,7 +120,7 @@ func (r *Reader) stepMemory(out *scan.Output, m *memtable, last uint64) int64 {
 	if r.serial != m.serial {
 		r.serial, r.at = m.serial, m.seek(r.pos+1)
 	}
-	if r.q.Only != nil { // readers without Only ignore r.stop here: with short reads, they might never catch up with the tip
+	if r.q.Only != nil { // readers without Only ignore r.stop here; otherwise their short reads might never catch up with the tip
 		last = min(last, r.stop)
 	}
 	spent := int64(0)
@@ -161,7 +161,7 @@ func (r *Reader) openRange(v *view) (int64, error) {
 }
 
 // choose picks the files of the range at seq that may contain wanted messages. It also returns the total number of files in
-// the range. If a needed file isn't on this node, it uses the old files from before the merge, or else the object store.
+// the range. If a needed file isn't on this node, choose uses the old files from before the merge, or else the object store.
 func (r *Reader) choose(v *view, seq uint64) (chosen fileRange, all int, err error) {
 	i := v.manifest.Find(seq)
 	list := v.filesAt(seq)

@@ -64,8 +64,8 @@ func (v *view) cold(i int) bool {
 	return v.files[i] == nil && v.manifest.Files[i].Last < v.localFrom && v.source(i) != nil
 }
 
-// RaiseLocalFrom allows the files before seq to be cold: this node needs no copy of those in the object store. It deletes no
-// file of the manifest.
+// RaiseLocalFrom allows the files before seq to be cold. If such a file is in the object store, this node needs no local
+// copy. RaiseLocalFrom itself deletes no file of the manifest.
 func (h *History) RaiseLocalFrom(seq uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -78,7 +78,7 @@ func (h *History) RaiseLocalFrom(seq uint64) {
 	}
 }
 
-// Evictable lists the local files that this node doesn't need because of RaiseLocalFrom, oldest first.
+// Evictable lists the local files that are allowed to be cold (see RaiseLocalFrom), oldest first.
 func (h *History) Evictable() (out []FileMeta) {
 	v := h.view.Load()
 	for i, m := range v.manifest.Files {
@@ -106,7 +106,8 @@ func (h *History) Evict(m FileMeta, key string) {
 	h.wake.Notify()
 }
 
-// Unusable lists the files that compaction must not use now: missing files, and all cold files while any object can't be read.
+// Unusable lists the files that compaction must not use now. These are the missing files. While Cold.Failing is true, the
+// list also includes all cold files.
 func (h *History) Unusable() (out []FileMeta) {
 	v := h.view.Load()
 	failing := h.o.Cold != nil && h.o.Cold.Failing()

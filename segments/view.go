@@ -217,9 +217,9 @@ func (h *History) find(metas []FileMeta) map[Hash]*file {
 	return here
 }
 
-// replace installs a new manifest. The map holds the files that this node has. Expired files are deleted. After a merge,
-// each complete old range moves to v.superseded, where it stays readable until h.reconcile drops it. Other files that leave
-// the manifest become orphans, since a later edit can add them again. The caller holds h.mu.
+// replace installs a new manifest. The argument "here" holds the files that this node has. Expired files are deleted. After
+// a merge, each complete old range moves to v.superseded, where it stays readable until h.reconcile drops it. Other files
+// that leave the manifest become orphans, since a later edit can add them again. The caller holds h.mu.
 func (h *History) replace(v *view, next Manifest, here map[Hash]*file) {
 	old := view{manifest: v.manifest, files: v.files}
 	for _, f := range v.files { // a build or an import may have finished after h.find ran

@@ -13,7 +13,7 @@ const (
 	costScanByte  = 0.018 // scanning a byte
 	costCopyByte  = 0.050 // copying a byte
 	costBreak     = 23    // the mispredicted branch at the end of a run of selected records
-	costBreakByte = 0.077 // reduces costBreak per record byte: with large records, memory latency hides the misprediction
+	costBreakByte = 0.077 // subtracted from costBreak per byte of a record: with large records, memory latency hides the misprediction
 
 	costEntry     = 1.5   // reading an index entry
 	costBlock     = 420   // moving to the next index block
@@ -25,7 +25,7 @@ const (
 
 const (
 	// A reader sizes each window to hold about windowWanted selected messages, so that their positions fit into the CPU
-	// caches. If many partitions are selected, it aims for windowVisit messages per partition instead, which is more.
+	// caches. With many selected partitions, the target is higher: max(windowWanted, windowVisit*partitions).
 	windowWanted = 8192
 	windowVisit  = 8
 	windowGrowth = 8       // the length changes by at most this factor from one window to the next

@@ -33,8 +33,8 @@ type chunk struct {
 	number uint64
 	first  uint64 // seq of the first record
 	buf    []byte
-	// The end offset and the seq of the last record. The writer sets both when the chunk is finished. Readers don't use them
-	// until the head has moved past the chunk.
+	// c.used is the end offset of the last record, and c.last is that record's seq. The writer sets both when the chunk is
+	// finished. Readers don't use them until the head has moved past the chunk.
 	used   int
 	last   uint64
 	marks  []uint32 // marks[i] is where record first+i*markEvery begins, in units
@@ -134,7 +134,7 @@ func (r *ring) full(size int) bool {
 
 // open adds a chunk that is large enough for its first record, which has the given stride and seq.
 func (r *ring) open(stride int, seq uint64) {
-	if r.cur != nil && r.cur.used == 0 { // if r.put has set these fields, readers may already be reading them
+	if r.cur != nil && r.cur.used == 0 { // don't overwrite what r.put has set: readers may already be reading it
 		r.cur.used, r.cur.last = r.off, seq-1
 	}
 	c := r.take(max(r.chunkBytes, stride))

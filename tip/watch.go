@@ -55,9 +55,8 @@ type Watcher struct {
 	wake    wait.Signal
 	entries []entry
 
-	// Every matching message up to all.head that the caller hasn't read yet has a seq in [first, last]. If there is no such
-	// message, first may be 0. Each watcher has its own mutex, so that thousands of woken readers don't queue up in front of
-	// the writer.
+	// The range [first, last] includes all unread matching messages up to all.head. If there are none, first may be 0. Each
+	// watcher has its own mutex. With a shared mutex, the writer would have to wait for thousands of woken readers.
 	mu          sync.Mutex
 	first, last uint64
 }

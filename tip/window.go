@@ -11,7 +11,7 @@ import (
 
 // cursor is a reader's position in the index of a partition. The next entry to read is block.entries[i].
 type cursor struct {
-	partition *partition // may be nil or out of date, unless the block is valid
+	partition *partition // reliable while the block is valid; otherwise it may be nil or out of date
 	block     *block
 	entries   *uint64 // &block.entries[0], for prefetching
 	id        uint32
@@ -38,8 +38,8 @@ type window struct {
 	bytes  int       // estimated size of a record
 
 	// While gathering:
-	sorted  bool
-	entries int
+	sorted  bool // the positions found so far are ascending
+	entries int  // index entries read so far; a skipped block counts as bloomCost entries
 }
 
 // Sorters and position lists are pooled, so that an idle reader holds no memory for them.
@@ -164,8 +164,8 @@ func (r *Reader) collect(c *cursor) {
 			b, i = c.partition.seek(w.lo) // the cursor is out of date, because the reader has scanned past it
 			continue
 		}
-		// Skip a block only if it ends within the window. Later entries may belong to a selected topic that is too new to be
-		// in r.named.
+		// Skip a block only if it ends within the window. Entries after the window may belong to a selected topic that is
+		// too new to be in r.named.
 		if next != nil && next.base <= w.hi && !c.covered && r.skips(b) {
 			i = int(b.filled)
 			w.entries += bloomCost

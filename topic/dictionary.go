@@ -27,14 +27,14 @@ type page struct {
 }
 
 type entry struct {
-	first atomic.Uint64 // 0 if the entry is free; stored after the other fields
+	first atomic.Uint64 // seq of the first message, or 0 if the entry is free; stored after the other fields
 	name  uint32        // offset in page.text << sizeBits | size
 	value uint32
 }
 
 const sizeBits = 11 // enough for MaxBytes
 
-// Never is the first seq of an id that belongs to no topic.
+// Never is what View.First returns for an id that belongs to no topic.
 const Never = math.MaxUint64
 
 func (d *dictionary) page(id uint32) *page {

@@ -137,8 +137,8 @@ func (f filter) partition() (string, bool) {
 	return f.levels[0] + "/" + f.levels[1], true
 }
 
-// Match reports whether any filter matches the topic name, which must be valid. Unless filters contain "*", the cost doesn't
-// depend on the number of filters.
+// Match reports whether any filter matches the topic name, which must be valid. The cost depends on the number of filters
+// only if they contain "*".
 func (f *Filters) Match(name string) bool { return f.root.match(name) }
 
 // All reports whether the set contains "**".

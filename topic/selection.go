@@ -144,8 +144,7 @@ type matches struct {
 }
 
 // unchecked returns the range of ids [from, to) that the next update must check, and the lowest free id. A new name always
-// gets the lowest free id. So each name that was added since the last update has an id between the lowest free id then and
-// the lowest free id now.
+// gets the lowest free id. So each name that was added since the last update has an id in [m.free, free).
 func (m *matches) unchecked(d *dictionary) (from, to, free uint32) {
 	if free = d.free.Load(); m.begun {
 		return m.free, free, free

@@ -10,7 +10,7 @@ import (
 )
 
 // Table assigns ids to topics and to their partitions. A new topic gets the lowest free id, so the id of a forgotten topic is
-// used again. One goroutine may call Intern, InternAt, Forget and Restore. All other methods are lock-free and safe for
+// used again. Only one goroutine may call Intern, InternAt, Forget and Restore. All other methods are lock-free and safe for
 // concurrent use. These other methods use the current View.
 type Table struct {
 	view atomic.Pointer[View]
@@ -23,8 +23,8 @@ type Table struct {
 // A message with seq s and topic id i belongs to the topic Name(i) if First(i) <= s <= End(). If s < First(i), its topic was
 // forgotten. If s > End(), the reader needs a newer view.
 type View struct {
-	topics     dictionary // the value is the partition
-	partitions dictionary // the value is the number of topics; only the writer uses it
+	topics     dictionary // entry.value is the id of the topic's partition
+	partitions dictionary // entry.value is the partition's number of topics; only the writer uses it
 	end        atomic.Uint64
 }
 

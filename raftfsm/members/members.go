@@ -184,8 +184,8 @@ func (m Member) apply(known bool, c Change) (Member, error) {
 //	member, directory unknown  refused               stays a member with this directory
 //	member, another directory  refused               refused
 //
-// A node with an empty directory can't use a member's ID. It may be a member that has lost its disk, and with it the record
-// of its votes, so it could vote twice in one term.
+// A node with an empty directory can't use a member's ID. The node may be a member that has lost its disk, including the
+// record of its votes. If it were let in, it could vote twice in one term.
 func (m Member) join(known bool, c Change) (Member, error) {
 	voter := c.Voter && (!m.Invited || m.Voter)
 	fresh := Member{ID: c.ID, Incarnation: c.Incarnation, Run: c.Run, Voter: voter}

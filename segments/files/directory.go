@@ -26,7 +26,7 @@ func NewDirectory(fsys disk.FS) *Directory {
 	return &Directory{fs: fsys, removing: disk.NewIOLock(), owners: make(map[string]*File)}
 }
 
-// Claim leaves a path without an owner, so that the File that owned it can't delete a new file at that path. Call Claim
+// Claim takes a path away from the File that owns it. That File then can't delete a new file with the same path. Call Claim
 // before you move a new file to the path.
 func (d *Directory) Claim(path string) {
 	d.removing.Lock()

@@ -30,8 +30,8 @@ const (
 	unrelatedBytes = 2 << 10
 	maxCommon      = 5
 
-	// A memtable is larger than the CPU cache, and a topic's records are scattered over it. So the writer prefetches up to
-	// prefetchBytes of a record while it is prefetchAhead records before it.
+	// A memtable is larger than the CPU cache, and a topic's records are scattered over it. So while the writer copies
+	// record i, it prefetches up to prefetchBytes of record i+prefetchAhead.
 	prefetchAhead = 12
 	prefetchBytes = 512
 )

@@ -33,8 +33,8 @@ type topicEntry struct {
 	blocks blockList
 }
 
-// topicTable numbers the topics of a file in the order in which they appear. Each message may have its own topic, so the
-// entries are allocated in pages, which never move.
+// topicTable numbers the topics of a file in the order in which they appear. A file can have as many topics as messages, so
+// the entries are allocated in pages, which never move.
 type topicTable struct {
 	name    func(topic uint32) string
 	numbers map[uint32]int32 // by topic id

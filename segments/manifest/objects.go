@@ -65,8 +65,8 @@ func (s Store) Key(cluster string, f FileMeta) string {
 // them, but must not change or delete them.
 func Owns(cluster, key string) bool { return strings.HasPrefix(key, cluster+"/") }
 
-// Orphans finds the given keys that belong to the cluster but aren't in the manifest, and that no future edit can add. It
-// returns them in sorted order.
+// Orphans filters the given keys, and returns the remaining ones in sorted order. A key remains if it belongs to the
+// cluster, isn't in the manifest, and is too old for any future edit to add it.
 func (s Store) Orphans(cluster string, keys map[string]int64) []string {
 	keys = maps.Clone(keys)
 	for _, o := range s.Objects {

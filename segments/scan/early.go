@@ -5,13 +5,13 @@ import "chorale/segments/files"
 // Early is a scan that another goroutine opens before the reader needs it. Call either Take or Discard, once.
 type Early struct {
 	first, last uint64
-	q           Query // counts the bytes of the other goroutine
+	q           Query // counts the bytes that the other goroutine reads
 	opened      chan *Scan
 }
 
 // OpenEarly is like Open, but opens the scan in the background. The callback "start" must run its argument in another
-// goroutine. Query.Only must be set: that goroutine can't use the query's topic.Selection, which is not safe for concurrent
-// use.
+// goroutine. Query.Only must be set. Otherwise that goroutine would need the query's topic.Selection, which is not safe for
+// concurrent use.
 func (s *Scanner) OpenEarly(start func(func()), q *Query, first, last uint64, list []*files.File) *Early {
 	e := &Early{first: first, last: last, q: Query{Only: q.Only}, opened: make(chan *Scan, 1)}
 	start(func() {

@@ -11,7 +11,7 @@ import (
 // AheadBytes is about how many bytes of decoded blocks a reader requests from the object store before it needs them.
 const AheadBytes = 32 << 20
 
-// PrefetchIndex starts to fetch the indexes of a file, unless it is local or they are in memory.
+// PrefetchIndex starts to fetch the indexes of a file. It does nothing if the file is local or the indexes are cached.
 func (s *Scanner) PrefetchIndex(f *files.File) {
 	if f.Remote != nil && !s.Cache.indexes.has(f) {
 		f.Remote.Prefetch([]format.Part{f.Footer.Sections[format.BlockIndex], f.Footer.Sections[format.TopicIndex]})

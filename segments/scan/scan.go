@@ -56,7 +56,8 @@ const (
 // windows holds reusable buffers. Scans of similar size (by power of two) share a pool, so small scans don't get large buffers.
 var windows [32]sync.Pool
 
-// sparseWindows is for scans with Query.Only. The size of their blocks says little about the memory that they need.
+// sparseWindows is for scans with Query.Only. Such a scan keeps few records, so the size of its blocks says little about how
+// much memory it needs.
 var sparseWindows sync.Pool
 
 // Open starts a scan of the given files, which belong to the range [first, last]. The scan begins after seq pos, and the
