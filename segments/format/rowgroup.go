@@ -45,7 +45,7 @@ func WriteSorted(to io.Writer, h Header, chunks [][]byte, name func(topic uint32
 	for _, chunk := range chunks {
 		for rest := g.add(chunk, RowGroupBytes); len(rest) > 0; rest = g.add(rest, RowGroupBytes) {
 			g.write(w)
-			g = newRowGroup(w, yield)
+			g = &rowGroup{file: g.file, yield: yield, records: g.records[:0]}
 		}
 	}
 	g.write(w)
