@@ -105,7 +105,7 @@ func BenchmarkBuild(b *testing.B) {
 			m := s.log.view.Load().memtables[0]
 			b.SetBytes(m.bytes)
 			for b.Loop() {
-				_, err := s.log.build(m)
+				_, err := s.log.build(b.Context(), m)
 				check(b, err)
 			}
 		})

@@ -18,7 +18,7 @@ import (
 func (h *History) Build(ctx context.Context) error {
 	replayed := h.o.Replayed
 	for ctx.Err() == nil {
-		more, err := h.BuildOne()
+		more, err := h.buildOne(ctx)
 		if err != nil {
 			return err
 		}
@@ -37,7 +37,10 @@ func (h *History) Build(ctx context.Context) error {
 
 // BuildOne writes the oldest sealed memtable that has no file yet. It returns false if there is no such memtable. Any error
 // is a disk error.
-func (h *History) BuildOne() (bool, error) {
+func (h *History) BuildOne() (bool, error) { return h.buildOne(context.Background()) }
+
+// buildOne implements BuildOne. If ctx ends, it finishes the file without resting.
+func (h *History) buildOne(ctx context.Context) (bool, error) {
 	h.building.Lock()
 	defer h.building.Unlock()
 	if err := h.deleteRemoved(); err != nil {
@@ -48,7 +51,7 @@ func (h *History) BuildOne() (bool, error) {
 		return false, nil
 	}
 	m := due[0]
-	f, err := h.build(m)
+	f, err := h.build(ctx, m)
 	if err != nil {
 		return false, err
 	}
@@ -108,7 +111,7 @@ func (h *History) deleteRemoved() error {
 	return errors.Join(errs...)
 }
 
-func (h *History) build(m *memtable) (*file, error) {
+func (h *History) build(ctx context.Context, m *memtable) (*file, error) {
 	h.mu.Lock()
 	known := h.hasOrphan(m.first, m.last())
 	h.mu.Unlock()
@@ -121,7 +124,7 @@ func (h *History) build(m *memtable) (*file, error) {
 	}
 	f, _, err := h.writeFile(fmt.Sprintf("%020d-%020d.seg", m.first, m.last()), 0, find, func(to io.Writer) (format.Summary, error) {
 		header := format.Header{First: m.first, Last: m.last(), FirstTime: m.firstTime, LastTime: m.lastTime}
-		return format.WriteSorted(to, header, m.records(), m.name, h.pace(m))
+		return format.WriteSorted(to, header, m.records(), m.name, h.pace(ctx, m))
 	})
 	if err != nil {
 		return nil, err
@@ -133,14 +136,16 @@ func (h *History) build(m *memtable) (*file, error) {
 const buildRest = 6
 
 // pace spreads out the writing of a memtable while messages arrive slowly. Otherwise all nodes would be busy with the same
-// memtable at the same time, and no majority could acknowledge messages quickly. The pauses end when the next memtable is about a
-// quarter full, so they don't limit the throughput.
-func (h *History) pace(m *memtable) (yield func()) {
+// memtable at the same time, and no majority could acknowledge messages quickly. The rests end when the next memtable has a
+// quarter as many messages, so they don't limit the throughput. They also end if another memtable is waiting. Otherwise Cut
+// could block on a resting writer, and no more messages would arrive to end the rests.
+func (h *History) pace(ctx context.Context, m *memtable) (yield func()) {
 	if h.o.Pace == nil {
 		return func() {}
 	}
 	return h.o.Pace(func() int {
-		if end := h.End(); end > m.last() && end-m.last() < m.count/4 {
+		end := h.End()
+		if end > m.last() && end-m.last() < m.count/4 && len(h.due()) == 1 && ctx.Err() == nil {
 			return buildRest
 		}
 		return 0

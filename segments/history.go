@@ -61,7 +61,7 @@ type Options struct {
 	// Go, if not nil, runs a function in a new goroutine. After Reader.Only, a reader uses this goroutine to open files
 	// before it needs them. Reader.Close waits until the function has returned.
 	Go func(func())
-	// Pace is pace.New, or nil to write memtables without pauses.
+	// Pace is pace.New, or nil to write memtables without rests.
 	Pace func(rest func() int) (yield func())
 	// Cold reads files from the object store. If it is nil, this node needs a copy of every file.
 	Cold Cold

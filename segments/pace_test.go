@@ -1,6 +1,7 @@
 package segments
 
 import (
+	"context"
 	"testing"
 
 	"chorale/disk"
@@ -37,6 +38,33 @@ func TestBuildRests(t *testing.T) {
 		if s.build(t); steps < 15 {
 			t.Errorf("1 MB was written in %d steps, want at least one per block", steps)
 		}
+	}
+}
+
+// TestBuildHurries checks that the writer doesn't rest if Cut may soon wait for it, or if the node is stopping.
+func TestBuildHurries(t *testing.T) {
+	message := func() (string, int) { return "a", 10 }
+	for _, event := range []string{"cut", "stop"} {
+		s := newStream(t, disk.NewMem(1))
+		ctx, stop := context.WithCancel(t.Context())
+		s.log.o.MaxSealed = 2
+		s.entry(100, message)
+		check(t, s.log.Cut())
+		s.entry(1, message)
+		s.log.o.Pace = func(rest func() int) func() {
+			defer stop()
+			before := rest()
+			if event == "cut" {
+				check(t, s.log.Cut())
+			} else {
+				stop()
+			}
+			if after := rest(); before != buildRest || after != 0 {
+				t.Errorf("the rest is %d before the %s and %d after it, want %d and 0", before, event, after, buildRest)
+			}
+			return func() {}
+		}
+		check(t, s.log.Build(ctx))
 	}
 }
 
