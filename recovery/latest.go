@@ -109,6 +109,7 @@ func (c *Cursor) markValues() {
 	if l.changed > 0 {
 		l.ahead = NewCursor(c.source, c.filters, l.seq)
 		l.ahead.EndAt(end)
+		l.ahead.YieldWith(c.yield)
 	}
 }
 

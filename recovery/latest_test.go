@@ -85,3 +85,22 @@ func TestLatestSkipsHistory(t *testing.T) {
 		s.Close()
 	}
 }
+
+// TestSearchForValuesYields resumes at an old state, so that the search for the values must read files.
+func TestSearchForValuesYields(t *testing.T) {
+	w := newWorld(t, 16<<10, 1)
+	for range 2 {
+		w.publish(slices.Repeat([]string{"a"}, 2000), func() int { return 0 })
+		w.build()
+		w.install()
+	}
+	s, yields := w.subscribeLatest(w.parsed("**"), 0, 1), 0
+	defer s.Close()
+	s.YieldWith(func() { yields++ })
+	for s.FindingValues() {
+		check(t, w.next(t.Context(), s, 1<<20))
+	}
+	if yields == 0 {
+		t.Error("the search didn't yield")
+	}
+}
