@@ -199,9 +199,9 @@ func (a *allowance) take(ctx context.Context, bytes int64, keepAlive func() erro
 // maxSpacing limits the result of spacing, so that even a recovery with a tiny quota sends its position regularly.
 const maxSpacing = 10 * time.Millisecond
 
-// spacing returns how long a recovery pauses after a response of the given size. The pauses limit the recovery to twice its
-// quota, which is in bytes per second. The quota alone would allow bursts: a recovery pays for a whole row group when it loads
-// the group, and could then send all of it at full speed.
+// spacing returns how long a recovery pauses after a response of the given size. The pause is half the time that the response
+// takes at the quota (in bytes per second), up to maxSpacing. The quota alone would allow bursts: a recovery pays for a whole
+// row group when it loads it, and could then send the row group at full speed.
 func spacing(bytes int, quota uint64) time.Duration {
 	if quota == 0 {
 		return 0
@@ -219,6 +219,9 @@ func (a *allowance) readRate() (lowest uint64) {
 	return lowest
 }
 
+// team returns the ID of the token's team. The limiter queues by team, because a team can create more tokens.
+func (a *allowance) team() access.ID { return a.server.policy().Team(a.token).ID }
+
 // searchBytes is what a search pays in advance, so that the searches of one token take turns.
 const searchBytes = defaultBatchBytes
 
@@ -228,7 +231,7 @@ func (a *allowance) search(ctx context.Context) (done func(examined int64), err 
 	if err := a.server.meter.Take(ctx, quotaWait, a.costs(searchBytes)); err != nil {
 		return nil, err
 	}
-	slot, err := a.server.recoveries.acquire(ctx, a.token.ID, false)
+	slot, err := a.server.recoveries.acquire(ctx, a.team(), false)
 	return func(examined int64) { slot.release(); a.charge(examined - searchBytes) }, err
 }
 

@@ -27,8 +27,8 @@ const (
 )
 
 // limiter limits how many recoveries (subscriptions that are catching up) read and send at the same time. This keeps them
-// from taking the processors away from publishers. Tokens take turns, however many recoveries each of them has. The
-// recoveries of one token get their slots in the order of arrival.
+// from taking the processors away from publishers. Teams take turns, however many recoveries each of them has. The
+// recoveries of one team get their slots in the order of arrival.
 //
 // While recoveries are queued, a slot is used only half of the time. It stays unused after each read for as long as the read
 // took, because gRPC and the kernel are still sending the response. A long read also rests after each burst; see package pace.
@@ -44,7 +44,7 @@ type limiter struct {
 	lanes map[access.ID]*lane
 }
 
-// lane is the queue of one token. Its places limit how many of the token's recoveries can have a slot or be next in line for one.
+// lane is the queue of one team. Its places limit how many of the team's recoveries can have a slot or be next in line for one.
 type lane struct {
 	places *semaphore.Weighted
 	users  int // the lane is deleted when it has none
@@ -74,7 +74,7 @@ type slot struct {
 
 // acquire waits for a slot, and fails only if ctx ends. The caller must release the slot after sending its response. An unhurried
 // read rests even if no recoveries are queued.
-func (l *limiter) acquire(ctx context.Context, token access.ID, unhurried bool) (*slot, error) {
+func (l *limiter) acquire(ctx context.Context, team access.ID, unhurried bool) (*slot, error) {
 	if !l.publishing() {
 		return nil, ctx.Err()
 	}
@@ -82,7 +82,7 @@ func (l *limiter) acquire(ctx context.Context, token access.ID, unhurried bool) 
 	wait, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
 	l.waiting.Add(1)
-	free, err := l.queue(wait, token)
+	free, err := l.queue(wait, team)
 	l.waiting.Add(-1)
 	l.waited(time.Since(start))
 	if err != nil {
@@ -100,34 +100,34 @@ func (l *limiter) acquire(ctx context.Context, token access.ID, unhurried bool) 
 	return s, nil
 }
 
-// queue waits in the token's lane, and then for a slot.
-func (l *limiter) queue(ctx context.Context, token access.ID) (free func(), err error) {
-	own := l.countUser(token, 1)
+// queue waits in the team's lane, and then for a slot.
+func (l *limiter) queue(ctx context.Context, team access.ID) (free func(), err error) {
+	own := l.countUser(team, 1)
 	if err = own.places.Acquire(ctx, 1); err == nil {
 		if err = l.slots.Acquire(ctx, 1); err == nil {
 			return func() {
 				l.slots.Release(1)
 				own.places.Release(1)
-				l.countUser(token, -1)
+				l.countUser(team, -1)
 			}, nil
 		}
 		own.places.Release(1)
 	}
-	l.countUser(token, -1)
+	l.countUser(team, -1)
 	return nil, err
 }
 
-// countUser adds 1 or -1 to the users of a token's lane, and returns the lane.
-func (l *limiter) countUser(token access.ID, n int) *lane {
+// countUser adds 1 or -1 to the users of a team's lane, and returns the lane.
+func (l *limiter) countUser(team access.ID, n int) *lane {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	own := l.lanes[token]
+	own := l.lanes[team]
 	if own == nil {
 		own = &lane{places: semaphore.NewWeighted(l.size)}
-		l.lanes[token] = own
+		l.lanes[team] = own
 	}
 	if own.users += n; own.users == 0 {
-		delete(l.lanes, token)
+		delete(l.lanes, team)
 	}
 	return own
 }

@@ -3,6 +3,7 @@ package rpc
 import (
 	"context"
 	"errors"
+	"io"
 	"slices"
 	"strings"
 	"sync"
@@ -243,14 +244,14 @@ func TestLongRead(t *testing.T) {
 	}
 }
 
-// TestTokensTakeTurns queues four recoveries of one token, and then one of another token.
-func TestTokensTakeTurns(t *testing.T) {
+// TestTeamsTakeTurns queues four recoveries of one team, and then one of another team.
+func TestTeamsTakeTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, granted := newLimiter(1, time.Now, ignoreWait), make(chan access.ID, 5)
-		for _, token := range []access.ID{1, 1, 1, 1, 2} {
+		for _, team := range []access.ID{1, 1, 1, 1, 2} {
 			go func() {
-				slot, _ := l.acquire(t.Context(), token, false)
-				granted <- token
+				slot, _ := l.acquire(t.Context(), team, false)
+				granted <- team
 				time.Sleep(time.Millisecond)
 				slot.release()
 			}()
@@ -258,7 +259,7 @@ func TestTokensTakeTurns(t *testing.T) {
 		}
 		for i, want := range []access.ID{1, 2, 1, 1, 1} {
 			if got := <-granted; got != want {
-				t.Errorf("slot %d went to token %d, want %d", i, got, want)
+				t.Errorf("slot %d went to team %d, want %d", i, got, want)
 			}
 		}
 		time.Sleep(maxHold)
@@ -266,4 +267,34 @@ func TestTokensTakeTurns(t *testing.T) {
 			t.Errorf("%d lanes are left", len(l.lanes))
 		}
 	})
+}
+
+// TestTeamHasOneLane checks that a team doesn't get more turns by creating tokens.
+func TestTeamHasOneLane(t *testing.T) {
+	r := newRig(t, true)
+	for range 4 {
+		r.publish(strings.Repeat("x", minBatchBytes), "a")
+	}
+	team := r.token(t.Context(), "team", adminOf("a/**"))
+	var l *limiter
+	used := map[access.ID]bool{} // guarded by l.mu
+	l = newLimiter(1, time.Now, func(time.Duration) {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		for id := range l.lanes {
+			used[id] = true
+		}
+	})
+	r.server.recoveries = l
+	q := &api.SubscribeRequest{Filters: []string{"a"}, UntilTip: true, MaxBatchBytes: minBatchBytes, Start: &api.SubscribeRequest_FromTime{FromTime: 1}}
+	for _, ctx := range []context.Context{team, r.token(team, "child", adminOf("a/**"))} {
+		if err := finalError(must(r.client.Subscribe(ctx, q))); !errors.Is(err, io.EOF) {
+			t.Fatal(err)
+		}
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(used) != 1 {
+		t.Errorf("a token and its child have used %d lanes, want 1", len(used))
+	}
 }

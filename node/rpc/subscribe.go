@@ -179,7 +179,7 @@ func (d *delivery) run(ctx context.Context) error {
 		if recovering {
 			d.progress.Begin(api.SubscriptionStatus_QUEUED)
 			var err error
-			if d.slot, err = d.server.recoveries.acquire(ctx, d.allowed.token.ID, d.allowed.readRate() > 0); err != nil {
+			if d.slot, err = d.server.recoveries.acquire(ctx, d.allowed.team(), d.allowed.readRate() > 0); err != nil {
 				return err
 			}
 		}
