@@ -142,8 +142,8 @@ func TestMemoryPerTopic(t *testing.T) {
 		}
 		runtime.ReadMemStats(&after)
 	}
-	if n := (after.TotalAlloc - before.TotalAlloc) / topics; n > 200 {
-		t.Errorf("%d bytes are allocated per topic, want at most 200", n)
+	if n := (after.TotalAlloc - before.TotalAlloc) / topics; n > 220 { // 214 with the race detector
+		t.Errorf("%d bytes are allocated per topic, want at most 220", n)
 	}
 }
 
