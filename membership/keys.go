@@ -10,7 +10,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// encrypt applies the settings for encryption to m. If it installs a guard, that also binds the gossip port.
+// encrypt applies the settings for encryption to m. If only encrypted gossip is accepted, encrypt also installs the guard
+// transport, which binds the gossip port.
 func (c Config) encrypt(m *memberlist.Config) (err error) {
 	if len(c.Keys) == 0 {
 		return nil
@@ -27,7 +28,8 @@ func (g *Gossip) SetKeys(keys [][]byte) (err error) {
 	if slices.EqualFunc(keys, g.keyring.GetKeys(), bytes.Equal) {
 		return nil
 	}
-	// RemoveKey races with decryption unless the key is at the end of the keyring. So move the new keys to the front first. A
+	// RemoveKey races with decryption unless it removes the last key of the keyring. So put the new keys at the front, which
+	// leaves the old keys at the end. A
 	// packet that is sent meanwhile may be encrypted with any of the new keys. If the receiver lacks that key, the packet is
 	// lost, which gossip tolerates.
 	for _, key := range slices.Backward(keys) {

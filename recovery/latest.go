@@ -22,8 +22,8 @@ type latest struct {
 	last       LastSeqs
 	values     *valueSet // of the matching topics; nil before the first read
 
-	// If a topic has messages after seq, the list of last seqs doesn't show its value. The first of those messages does: its
-	// Prev is the seq of the value.
+	// If a topic has messages after l.seq, l.last has the seq of a newer message, not of the topic's value. The cursor then
+	// finds the topic's first message after l.seq, whose Prev is the seq of the value.
 	changed int               // how many of these first messages are still to be found
 	ahead   *Cursor           // finds these messages; nil when it is done
 	earlier map[uint32]uint64 // seqs of the values found so far, by topic

@@ -116,7 +116,8 @@ func (s *valueSet) nextRun(pos uint64) (from, to uint64) {
 	return max(pos, s.from), s.to
 }
 
-// skip returns the position after the empty buckets that follow pos.
+// skip advances pos over empty buckets. It returns the last seq that it skipped, pos if it skipped none, or s.end if no value
+// is left.
 func (s *valueSet) skip(pos uint64) uint64 {
 	for b := s.bucket(pos + 1); b/64 < uint64(len(s.buckets)); b = b&^63 + 64 {
 		if word := s.buckets[b/64] >> (b % 64); word != 0 {

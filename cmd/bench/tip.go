@@ -34,7 +34,7 @@ func newTipCmd() *cobra.Command {
 	}
 	f := cmd.Flags()
 	f.Var(&size, "ring", "size of the tip")
-	f.IntSliceVar(&o.MessageBytes, "message-bytes", []int{128}, "payload size; with --data, the maximum")
+	f.IntSliceVar(&o.MessageBytes, "message-bytes", []int{128}, "payload size; with --data, pad payloads up to this size")
 	f.IntSliceVar(&o.Partitions, "partitions", []int{1000}, "number of topic partitions")
 	f.IntVar(&o.Topics, "topics", 1, "topics per partition")
 	f.IntSliceVar(&o.Readers, "readers", []int{1}, "number of readers, each with its own filters")

@@ -34,9 +34,10 @@ prints its path. The commands "serve" and "dev" never use contexts.`
 const addContextLong = `Save connection flags under a name. The command doesn't contact the cluster, and doesn't change
 the current context.
 
-The command also saves connection settings from the environment and the --config file. Pass
-secrets in one of these ways to keep them out of your shell's history. If a flag names a file,
-such as --tls-key, the command saves the file's absolute path, not its contents.`
+The command also saves connection settings from the environment and the --config file. To keep
+a secret out of your shell's history, put it in the environment (CHORALE_TOKEN) or in that file.
+If a flag names a file, such as --tls-key, the command saves the file's absolute path, not its
+contents.`
 
 type contextCmd struct {
 	cli.Contexts

@@ -158,7 +158,7 @@ func openStore(address string) (objects.Store, error) {
 func addStoreFlags(cmd *cobra.Command, c *node.Config) (open func() error) {
 	f := cmd.Flags()
 	address := f.String("object-store", "", "copy old files to this `URL`: s3://, gs:// or file://")
-	f.Var((*localHistory)(&c.LocalHistory), "local-history", "keep this much on disk, such as 500GiB or 30d")
+	f.Var((*localHistory)(&c.LocalHistory), "local-history", "size or age of the history to keep on disk: 500GiB, 30d")
 	f.Var((*cli.Size)(&c.ObjectCacheBytes), "object-cache-size", "disk space for caching the object store")
 	f.Var(cli.PositiveDuration(&c.DeleteObjectsAfter), "keep-old-objects", "keep deleted files in the object store this long")
 	return func() (err error) {

@@ -30,8 +30,8 @@ can't resume from old positions.
 All other nodes are removed from the cluster. Empty their data directories or move them away
 before you start the chosen node. Do this even for nodes that seem lost. Otherwise, these nodes
 could form a majority, continue as the old cluster, and accept messages that the new cluster
-never gets. To add them to the new cluster, start them with empty directories and --join,
-without --bootstrap-expect.
+never gets. To add the removed nodes to the new cluster, start them with empty directories and
+--join, without --bootstrap-expect.
 
 The command shows what will happen and asks you to confirm by typing the node's id.`
 

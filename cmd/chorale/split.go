@@ -29,8 +29,9 @@ a running cluster.
   adaptive     what Chorale does: a large topic gets its own store, and small related topics share
                one. --stores limits the number of stores. By default, the limit is the number
                of stores that fixed3 creates.
-  lower_bound  no split within --stores can waste less for readers of single topics. Even the best
-               split may waste more. There is no such bound for readers of subtrees.
+  lower_bound  not a split, but a limit: with at most --stores stores, readers of single topics
+               waste at least this much. The limit may be unreachable.
+               There is no such bound for readers of subtrees.
 
 Reading one topic or subtree also reads the other topics in its stores. That extra data is waste.`
 

@@ -17,7 +17,7 @@ const (
 )
 
 // New returns a function that a computation calls between its steps, from one goroutine. A step should take less than 0.5 ms.
-// After each burst of work, the function sleeps for rest() times as long as the burst took. If rest returns 0, the function
+// After each burst of work, the function sleeps for the burst's duration multiplied by rest(). If rest returns 0, the function
 // only lets other goroutines run.
 func New(rest func() int) (yield func()) {
 	resumed := time.Now()

@@ -14,8 +14,8 @@ import (
 type Expired struct {
 	Topic       string
 	After, Last uint64
-	// Forgotten means that Topic is a filter. The cluster has forgotten topics, so it can only say that messages that match
-	// this filter may have been deleted in the seqs (After, Last].
+	// Forgotten means that Topic is a filter. The cluster no longer knows the names of the affected topics. It only knows that
+	// matching messages in (After, Last] may have been deleted.
 	Forgotten bool
 }
 
@@ -129,8 +129,9 @@ func (s Span) covers(topic string) bool {
 	return topic == s.Filter || ok && strings.HasPrefix(topic+"/", subtree)
 }
 
-// reportEmptied reports gaps in topics whose messages are all deleted, or that keep only their last messages. The node can
-// list such a topic early, so its gap is held back until a frame reaches the end of the gap.
+// reportEmptied reports gaps in topics whose messages are all deleted, or that keep only their last messages. A frame can
+// list such a topic before the scan has reached the topic's last deleted seq. reportEmptied then keeps the entry until a
+// later frame reaches that seq.
 func (v *Verifier) reportEmptied(f *api.Frame) *Finding {
 	later := []*api.DeletedTopic(nil)
 	for _, d := range append(v.gaps.emptied, f.Deleted...) {
@@ -180,7 +181,7 @@ func (g *gaps) advance(filters []string, after, to, asOf uint64) {
 // addSpan appends a span, or extends an earlier span to cover it.
 func addSpan(spans []Span, next Span) []Span {
 	for i, s := range spans {
-		sameGap := s.Version == 0 && next.Version == 0 && s.Last == next.After && s.Until == next.Until // the last frame ended in it
+		sameGap := s.Version == 0 && next.Version == 0 && s.Last == next.After && s.Until == next.Until // the previous frame ended inside the deleted range
 		if s.Filter == next.Filter && (sameGap || s.Version > 0 && next.Version > 0) {
 			spans[i].Last, spans[i].Until, spans[i].Version = next.Last, max(s.Until, next.Until), max(s.Version, next.Version)
 			return spans

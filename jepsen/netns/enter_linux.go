@@ -41,7 +41,7 @@ func Enter() (code int, ran bool) {
 	return 0, false
 }
 
-// runChild runs cmd and passes SIGTERM on to it. A terminal sends Ctrl-C to both processes.
+// runChild runs cmd and passes SIGTERM on to it. It doesn't pass on SIGINT, because a terminal sends Ctrl-C to the child too.
 func runChild(cmd *exec.Cmd) error {
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)

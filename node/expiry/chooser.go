@@ -161,8 +161,9 @@ func (c *Chooser) count(r segments.Range, p *retention.TrimPoints) (x remains, e
 }
 
 // unreplaced estimates how many of a topic's messages and bytes in one file are at or after the given seq. Only KeepLast
-// rules need this estimate, because they never let a topic expire completely. If the chooser counted only whole topics, as it
-// does for other rules, the file with a topic's newest messages would never seem to shrink.
+// rules need this estimate, because they never let a topic expire completely. For other rules, the chooser counts a topic's
+// messages in a file as expired only when all of them are. With KeepLast, that never happens in the file with the topic's
+// newest messages, so that file would never be rewritten.
 func unreplaced(t format.TopicVolume, from uint64) format.TopicVolume {
 	if from > t.First {
 		n := max(uint64(float64(t.Messages)*float64(t.Last-from+1)/float64(t.Last-t.First+1)), 1)

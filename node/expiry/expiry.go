@@ -43,8 +43,8 @@ type Options struct {
 // Expirer deletes expired messages while its node leads. Only one goroutine may use it.
 type Expirer struct {
 	Options
-	// sizes caches the size of each subtree in each range during a check. The next check moves this cache to e.previous
-	// and reuses the sizes that are still valid.
+	// sizes caches the size of each subtree in each range during a check. e.previous holds the sizes from the check before, so
+	// that they can be reused.
 	sizes, previous map[subtreeRange]int64
 	forgetting      forgetting
 }

@@ -16,7 +16,7 @@ const forgetAtOnce = 4096
 type forgetting struct {
 	due  time.Time
 	next *retention.TrimPoints // the trim points of the last round, which the next round uses
-	done *retention.TrimPoints // all topics that these trim points emptied have been forgotten
+	done *retention.TrimPoints // the trim points of the last completed round; no topic is left to forget for them
 }
 
 // forgetTopics runs once per ForgetEvery, and removes the topics that were already empty in the previous round. The delay

@@ -117,7 +117,7 @@ func (c *counter) dropForgotten(view *topic.View) {
 	if view == c.view {
 		return
 	}
-	kept := map[uint32][]keptMessage{} // a map never shrinks
+	kept := map[uint32][]keptMessage{} // build a new map, because deleting entries wouldn't free the old map's memory
 	for id, list := range c.newest {
 		if len(list) > 0 && list[0].seq >= view.First(id) {
 			kept[id] = list

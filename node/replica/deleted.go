@@ -89,8 +89,9 @@ func (c *emptiedCache) clear() {
 	c.snapshot = nil
 }
 
-// emptiedBy returns the topics whose messages are all before their trim point, sorted by Last. It also returns partly deleted
-// topics if their highest trim point comes from a KeepLast rule (p.PerTopic). It leaves out forgotten topics. emptiedBy must
+// emptiedBy returns the topics whose messages are all before their trim point, sorted by Last. It also returns a partly
+// deleted topic if a KeepLast rule (p.PerTopic) has trimmed it further than any other rule. It leaves out forgotten topics.
+// emptiedBy must
 // scan all topics, so it caches the result.
 func (t *topicSnapshot) emptiedBy(p *retention.TrimPoints, names *topic.View) []Deleted {
 	t.mu.Lock()
@@ -121,8 +122,9 @@ func (t *topicSnapshot) emptiedBy(p *retention.TrimPoints, names *topic.View) []
 // subscription: it raises s.Until to the seq of the topicSnapshot. Every partly expired topic has a remaining message at or
 // before that seq. The subscription then keeps that snapshot, so s.Until rises only once.
 //
-// noteDeleted ignores topics whose last seq is at or before s.Latest. While the subscription is still before s.Latest, each new
-// trim point can raise s.Until again. The reason is that the trim point may have deleted a topic's latest value before the
+// noteDeleted ignores topics whose last seq is at or before s.Latest. There is one exception to raising s.Until only once:
+// until the subscription reaches s.Latest, each new trim point can raise it. The reason is that the trim point may have
+// deleted a topic's latest value before the
 // client has read it. The client then needs the newer message that replaced that value.
 func (s *Subscription) noteDeleted(after, to uint64) {
 	p := s.cursor.TrimPoints()
@@ -184,7 +186,7 @@ func (s *Subscription) noteForgotten(points *retention.TrimPoints, after uint64)
 }
 
 // Forgotten is like Deleted, but for topics that the cluster has forgotten, and that therefore no longer have an ID. It
-// reports these topics as soon as it is possible that Next has skipped one of their messages.
+// reports such a topic once Next may have skipped one of the topic's messages.
 func (s *Subscription) Forgotten() []Forgotten {
 	list := s.forgotten
 	s.forgotten = nil

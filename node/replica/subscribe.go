@@ -41,7 +41,7 @@ type SubscribeRequest struct {
 	Latest     uint64
 	// Last, if not 0, starts with this many of the newest matching messages.
 	Last uint64
-	// Subscribe calls AdmitSearch, if it isn't nil, before it searches for the start that Last or FromTime asks for. After the
+	// With Last or FromTime, Subscribe must search for the start position. It first calls AdmitSearch, if that is set. After the
 	// search, Subscribe calls done with the number of bytes that it has examined.
 	AdmitSearch func() (done func(examined int64), err error)
 	// AllowStale lets the subscription use the end of this node's stream if the leader doesn't say where the stream ends.
@@ -54,7 +54,7 @@ type SubscribeRequest struct {
 // BeyondEndError reports a start position that is after the end of the stream.
 type BeyondEndError struct {
 	After, End uint64
-	latest     bool // After is the request's Latest, not its start
+	latest     bool // if true, the field After holds SubscribeRequest.Latest instead of the start position
 }
 
 func (e *BeyondEndError) Error() string {

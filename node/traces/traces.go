@@ -40,7 +40,7 @@ func (e *Exporter) Publish(name string, batch []byte, done Done) Done {
 	start := time.Now()
 	messages := tracedMessages(batch)
 	return func(outcomes []raftfsm.Outcome, err error) {
-		rest, first := outcomes, uint32(0) // first is the number of the first unit that rest[0] covers
+		rest, first := outcomes, uint32(0) // rest[0] is the outcome of the units from index first onwards
 		for _, m := range messages {
 			if e.full() {
 				continue
@@ -153,7 +153,8 @@ func (p parent) child(name string, kind tracepb.Span_SpanKind, start time.Time, 
 	}
 }
 
-// text returns an attribute. Invalid UTF-8 would make the encoding of all spans in a request fail.
+// text returns a string attribute. It replaces invalid UTF-8, because one invalid string would prevent the whole request from
+// being encoded.
 func text(key, value string) *commonpb.KeyValue {
 	return &commonpb.KeyValue{Key: key, Value: &commonpb.AnyValue{Value: &commonpb.AnyValue_StringValue{StringValue: strings.ToValidUTF8(value, "?")}}}
 }
