@@ -40,6 +40,7 @@ backup may be incomplete.
 To use a backup, see chorale restore.`
 
 const verifyBackupLong = `Read all files of a backup and compare them with their checksums. No node is needed.
+Files that the backup has left in an object store are read from that store.
 
 The exit code is 1 if a file is missing or damaged. Run chorale backup again to copy that file
 from the cluster.`

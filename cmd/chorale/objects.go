@@ -31,6 +31,7 @@ const objectsLong = `Compare the object store with the cluster's list of files. 
 --delete-orphans shows the orphans, asks for confirmation, and deletes them. This is safe at any
 time. Use --yes in scripts. The command never deletes anything else.
 
+Only the first node in --addr is asked, so you can check that a particular node reaches the store.
 The exit code is 1 if an object is lost.`
 
 type objectsCmd struct {
@@ -49,7 +50,12 @@ func newObjectsCmd() *cobra.Command {
 	return cmd
 }
 
-func (o *objectsCmd) run(cmd *cobra.Command, c *client.Client, _ []string) error {
+func (o *objectsCmd) run(cmd *cobra.Command, all *client.Client, _ []string) error {
+	c, err := o.DialOnly(all.Addresses()[0]) // an answer from another node would hide that this one can't use its store
+	if err != nil {
+		return err
+	}
+	defer c.Close()
 	r, err := cli.Call(cmd.Context(), c, api.ClusterClient.CheckObjects, &api.CheckObjectsRequest{})
 	if err == nil && o.deleteOrphans && len(r.Orphans) > 0 {
 		r, err = deleteOrphans(cmd, c, r.Orphans)
@@ -117,8 +123,11 @@ func printStore(t io.Writer, nodes []cli.NodeStatus) {
 	var store *api.ObjectStoreStatus
 	var needed, fetched, requests, failed uint64
 	var usd float64
+	var urls []string
+	same := true
 	for _, n := range nodes {
 		if s := n.Status.GetObjectStore(); s != nil {
+			urls, same = append(urls, n.Status.NodeId+": "+s.Url), same && (store == nil || store.Url == s.Url)
 			store, usd = s, usd+s.RequestUsd
 			needed, fetched, requests, failed = needed+s.NeededBytes, fetched+s.FetchedBytes, requests+s.Requests, failed+s.Errors
 		}
@@ -126,7 +135,11 @@ func printStore(t io.Writer, nodes []cli.NodeStatus) {
 	if store == nil {
 		return
 	}
-	fmt.Fprintf(t, "object store\t%s\n\t%s\n\t%s, %s failed", store.Url, storedSummary(store), cli.Plural(requests, "request"), cli.Count(failed))
+	where := store.Url
+	if !same {
+		where = "warning: the nodes have different URLs, but must use the same store\n\t" + strings.Join(urls, "\n\t")
+	}
+	fmt.Fprintf(t, "object store\t%s\n\t%s\n\t%s, %s failed", where, storedSummary(store), cli.Plural(requests, "request"), cli.Count(failed))
 	if needed > 0 {
 		fmt.Fprintf(t, ", %d %% of reads from the cache", 100*(needed-min(fetched, needed))/needed)
 	}
@@ -158,7 +171,7 @@ func openStore(address string) (objects.Store, error) {
 func addStoreFlags(cmd *cobra.Command, c *node.Config) (open func() error) {
 	f := cmd.Flags()
 	address := f.String("object-store", "", "copy old files to this `URL`: s3://, gs:// or file://")
-	f.Var((*localHistory)(&c.LocalHistory), "local-history", "size or age of the history to keep on disk: 500GiB, 30d")
+	f.Var((*localHistory)(&c.LocalHistory), "local-history", "size or age of local history: 500GiB, 30d")
 	f.Var((*cli.Size)(&c.ObjectCacheBytes), "object-cache-size", "disk space for caching the object store")
 	f.Var(cli.PositiveDuration(&c.DeleteObjectsAfter), "keep-old-objects", "keep deleted files in the object store this long")
 	return func() (err error) {

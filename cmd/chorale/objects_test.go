@@ -1,8 +1,12 @@
 package main
 
 import (
+	"strings"
 	"testing"
 	"time"
+
+	"chorale/api"
+	"chorale/cmd/cli"
 )
 
 func TestLocalHistoryNeedsAUnit(t *testing.T) {
@@ -15,6 +19,19 @@ func TestLocalHistoryNeedsAUnit(t *testing.T) {
 	for _, s := range []string{"30", "0", "0B", "", "5G", "-1d"} {
 		if err := new(localHistory).Set(s); err == nil {
 			t.Errorf("%q was accepted", s)
+		}
+	}
+}
+
+func TestStatusWarnsOfDifferentStores(t *testing.T) {
+	node := func(id, url string) cli.NodeStatus {
+		return cli.NodeStatus{Status: &api.GetStatusResponse{NodeId: id, ObjectStore: &api.ObjectStoreStatus{Url: url}}}
+	}
+	for second, want := range map[string]string{"s3://x": "object store\ts3://x\n", "s3://y": "same store\n\ta: s3://x\n\tb: s3://y\n\tc: s3://x\n"} {
+		var out strings.Builder
+		printStore(&out, []cli.NodeStatus{node("a", "s3://x"), node("b", second), {}, node("c", "s3://x")})
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("got %q, want it to contain %q", &out, want)
 		}
 	}
 }

@@ -22,7 +22,10 @@ The exit code is 1 if a node differs or does not answer.
 By default the command compares the hashes that the nodes have stored. With --deep, every node
 first reads all its files, at 64 MiB per second, and repairs damaged ones. Each node also checks
 its own files regularly (see --scrub-every in "chorale serve"). The newest messages, which
-aren't in a file yet, are not compared.`
+aren't in a file yet, are not compared.
+
+Files that a node has only in the object store count as sound, even with --deep. To read them,
+take a backup with --leave-in and run "chorale backup verify".`
 
 type verifyCmd struct {
 	statusCmd
