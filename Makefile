@@ -16,10 +16,8 @@ IMAGE   ?= chorale:dev
 CC_NAME := $(firstword $(shell $(GO) env CC))
 RACE    := $(if $(shell command -v $(CC_NAME) 2>/dev/null),-race)
 
-# These targets link without debug information, so the compiler need not produce any. Tests that build programs inherit the flags.
-# The go command already compiles packages in parallel, so each compiler gets one thread and collects garbage less often. That
-# saves a tenth of the time. -toolexec keeps these settings away from the tests.
-build test: export GOFLAGS := $(shell $(GO) env GOFLAGS) -gcflags=all=-dwarf=false '-toolexec=env GOGC=400 GOMAXPROCS=1'
+# These targets link without debug information, so the compiler need not produce any. Tests that build programs inherit the flag.
+build test: export GOFLAGS := $(shell $(GO) env GOFLAGS) -gcflags=all=-dwarf=false
 
 .DEFAULT_GOAL := help
 
