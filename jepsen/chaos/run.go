@@ -49,7 +49,7 @@ type run struct {
 	rec      *traffic.Record
 	cluster  *testbed.Cluster
 	traffic  *traffic.Traffic
-	abort    context.CancelFunc // ends the faults early
+	abort    context.CancelFunc // ends the faults and the backups
 
 	mu      sync.Mutex
 	out     *report.Run
@@ -77,12 +77,20 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 		return nil, fmt.Errorf("start the cluster: %w", err)
 	}
 	r.describe(starting)
-	r.traffic, err = r.rec.Start(traffic.Options{Seed: s.Seed, Rate: float64(s.Rate), Payload: s.Payload, Recoverers: recoverers}, r.cluster.Procs()...)
+	r.traffic, err = r.rec.Start(traffic.Options{
+		Seed: s.Seed, Rate: float64(s.Rate), Payload: s.Payload, Recoverers: recoverers, Retention: o.Attach == nil,
+	}, r.cluster.Procs()...)
 	if err != nil {
 		return nil, err
 	}
 	r.progress("%s are ready; publishing to %s", strings.Join(namesOf(r.cluster.Nodes), ", "), r.out.Topics)
+	var backups sync.WaitGroup
+	if o.Attach == nil {
+		backups.Go(func() { r.cluster.KeepBackup(ctx) })
+	}
 	r.schedule(ctx)
+	r.abort()
+	backups.Wait()
 	r.finish(context.WithoutCancel(ctx))
 	if r.trouble != nil {
 		return nil, r.trouble
@@ -166,6 +174,9 @@ func (r *run) finish(ctx context.Context) {
 	defer cancel()
 	e := &r.out.Evidence
 	e.Nodes = r.cluster.Inspect(ctx, r.rec)
+	if r.Attach == nil {
+		e.Restored, e.Backups = r.cluster.RestoreBackup(ctx)
+	}
 	e.Samples, e.Exits = r.cluster.Observations()
 	e.History, e.Errors, e.Attached = r.rec.History(), r.rec.Errors(), r.Attach != nil
 	r.out.Length = r.rec.Now()

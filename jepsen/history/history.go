@@ -126,6 +126,14 @@ type TrimPoint struct {
 	Seq    uint64 `json:"seq"`
 }
 
+// Policy is a retention policy that an operator has asked for. It may have been in force at any time before Until.
+type Policy struct {
+	Filter   string        `json:"filter"`
+	Age      time.Duration `json:"age,omitempty"`
+	KeepLast int           `json:"keepLast,omitempty"`
+	Until    time.Duration `json:"until"` // real time since the start of the run
+}
+
 // Note describes something that happened. Its time counts from the start of the run.
 type Note struct {
 	At   time.Duration `json:"at"`
@@ -144,5 +152,6 @@ type History struct {
 	Attempts []Attempt `json:"attempts"`
 	Reads    []Read    `json:"reads"`
 	Gets     []Get     `json:"gets,omitempty"`
+	Policies []Policy  `json:"policies,omitempty"`
 	Faults   []Fault   `json:"faults"`
 }

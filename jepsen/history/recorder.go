@@ -1,6 +1,10 @@
 package history
 
-import "sync"
+import (
+	"math"
+	"sync"
+	"time"
+)
 
 // Recorder records a history. Safe for concurrent use.
 type Recorder struct {
@@ -59,6 +63,24 @@ func (r *Recorder) Read(s Read) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.h.Reads = append(r.h.Reads, s)
+}
+
+// Policies records a request to replace all retention policies. Call the returned function when the cluster has confirmed it.
+func (r *Recorder) Policies(policies []Policy) (confirm func(at time.Duration)) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	earlier := len(r.h.Policies)
+	for _, p := range policies {
+		p.Until = math.MaxInt64
+		r.h.Policies = append(r.h.Policies, p)
+	}
+	return func(at time.Duration) {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		for i, p := range r.h.Policies[:earlier] {
+			r.h.Policies[i].Until = min(p.Until, at)
+		}
+	}
 }
 
 func (r *Recorder) Fault(time int64, text string) {

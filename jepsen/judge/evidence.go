@@ -10,7 +10,7 @@ import (
 type Evidence struct {
 	History *history.History `json:"history"`
 	// Attached means that the cluster existed before the run. Such a cluster can have messages of other clients, and the tool
-	// doesn't watch its processes.
+	// doesn't watch its processes, set its retention or back it up.
 	Attached bool           `json:"attached"`
 	Nodes    []Node         `json:"nodes"`
 	Samples  []Sample       `json:"samples"`
@@ -19,6 +19,23 @@ type Evidence struct {
 	// Waits is how often the run waited for the cluster to do something. Stalls lists the waits that timed out.
 	Waits  int            `json:"waits"`
 	Stalls []history.Note `json:"stalls"`
+	// Backups lists the verifications of the backup, oldest first. Restored is what the backup contained in the end.
+	Backups  []Backup `json:"backups"`
+	Restored Restored `json:"restored"`
+}
+
+// Backup is the result of verifying the backup.
+type Backup struct {
+	At     time.Duration `json:"at"`
+	Seq    uint64        `json:"seq"`              // of its newest message
+	Damage string        `json:"damage,omitempty"` // why the verification failed
+}
+
+// Restored is what a new cluster delivers after it was created from the last backup.
+type Restored struct {
+	Messages  []history.Message `json:"messages"`
+	Error     string            `json:"error,omitempty"`     // why the new cluster doesn't work
+	Unchecked string            `json:"unchecked,omitempty"` // why the other fields are unknown
 }
 
 // Node is the state of a node after all faults have ended.

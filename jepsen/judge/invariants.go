@@ -13,11 +13,12 @@ import (
 // searchLimit is how long the search for a linearization of one topic may take.
 const searchLimit = time.Minute
 
-const crashes = "crashes"
+// ownOnly lists the invariants that aren't checked on an attached cluster.
+var ownOnly = []string{"retention", "backups", "crashes"}
 
 // Invariants lists what Judge checks.
 var Invariants = []Invariant{
-	{"durable", "Every acknowledged message is in the stream.", "acknowledged publishes", []string{"lost"}, durable},
+	{"durable", "Every acknowledged message is in the stream until it expires.", "acknowledged publishes", []string{"lost"}, durable},
 	{"genuine", "Every message was published, and wasn't refused.", "messages", []string{"unexpected", "resurrected"}, messages},
 	{"order", "Messages keep their acknowledged seq and follow real time.", "messages", []string{"misplaced", "broken-chain", "back-in-time"}, messages},
 	{"atomic", "An atomic publish is stored as a whole or not at all.", "atomic publishes", []string{"torn-unit"}, atomic},
@@ -25,11 +26,13 @@ var Invariants = []Invariant{
 	{"conditions", "Conditional publishes and gets are linearizable.", "operations", []string{"wrong-condition"}, conditions},
 	{"reads", "Subscribers get exactly their messages, also after resuming.", "deliveries", []string{"wrong-read"}, reads},
 	{"fresh", "A read to the end includes all acknowledged messages.", "reads to the end", []string{"stale-read"}, fresh},
+	{"retention", "Retention deletes only what a policy allows.", "deleted messages", []string{"expired-early"}, retention},
+	{"backups", "Backups stay intact, and the last one restores the stream.", "verifications", nil, backups},
 	{"replicas", "All nodes deliver the same bytes.", "nodes", nil, replicas},
 	{"files", "In the end, all nodes have intact data files.", "files", nil, files},
 	{"members", "Each term has one leader. All nodes know the same members.", "terms", nil, members},
 	{"recovery", "The cluster works again after faults.", "waits", nil, recovery},
-	{crashes, "No node panics, or exits without a reason.", "nodes", nil, exits},
+	{"crashes", "No node panics, or exits without a reason.", "nodes", nil, exits},
 	{"clients", "The client library hides the faults from its callers.", "calls", nil, clients},
 }
 
@@ -85,6 +88,34 @@ func reads(t *trial, v *Verdict) {
 
 func fresh(t *trial, v *Verdict) {
 	v.Checked = count(t.History.Reads, func(r history.Read) bool { return r.Ended || r.FromNow })
+}
+
+func retention(t *trial, v *Verdict) { v.Checked = t.expiry.Deleted }
+
+func backups(t *trial, v *Verdict) {
+	v.Checked = len(t.Backups)
+	var newest uint64
+	for _, b := range t.Backups {
+		switch {
+		case b.Damage != "":
+			v.add(b.At, "%s", b.Damage)
+		case b.Seq < newest:
+			v.add(b.At, "the backup ends at seq %d, but it ended at %d before", b.Seq, newest)
+		}
+		newest = max(newest, b.Seq)
+	}
+	switch r := t.Restored; {
+	case r.Unchecked != "":
+		v.Doubt = "the backup wasn't restored in time: " + r.Unchecked
+	case r.Error != "":
+		v.add(0, "the restored cluster doesn't work: %s", r.Error)
+	case t.final == nil:
+		v.Doubt = noStream
+	case len(t.Backups) > 0:
+		for _, f := range check.Same(t.final.Node, t.final.stream, "the restored cluster", r.Messages) {
+			v.add(0, "%v", f)
+		}
+	}
 }
 
 func replicas(t *trial, v *Verdict) {

@@ -61,6 +61,7 @@ type Digest struct {
 	SHA256   string `json:"sha256"`
 
 	stream []history.Message
+	end    uint64 // the reader's last position
 }
 
 // Judgment is the result of a run.
@@ -85,8 +86,11 @@ type trial struct {
 	Evidence
 	digests []Digest
 	final   *Digest       // the longest complete stream, or nil
+	expiry  *check.Expiry // nil without final
 	placed  *check.Placed // nil without final
 }
+
+const noStream = "no node delivered the whole stream after the run"
 
 // Judge checks all invariants.
 func Judge(e Evidence) Judgment {
@@ -95,12 +99,15 @@ func Judge(e Evidence) Judgment {
 	out := Judgment{Outcome: Passed, Digests: t.digests}
 	for _, inv := range Invariants {
 		v := Verdict{Invariant: inv, Outcome: Passed}
-		if e.Attached && inv.Name == crashes {
+		if e.Attached && slices.Contains(ownOnly, inv.Name) {
 			continue
 		}
-		if len(inv.anomalies) > 0 && t.final == nil {
-			v.Doubt = "no node delivered the whole stream after the run"
-		} else {
+		switch {
+		case len(inv.anomalies) > 0 && t.final == nil:
+			v.Doubt = noStream
+		case len(inv.anomalies) > 0 && t.expiry.Incomplete:
+			v.Doubt = "retention has deleted a message whose seq no client knows"
+		default:
 			inv.judge(t, &v)
 		}
 		for _, f := range found {
@@ -130,7 +137,7 @@ func digests(e Evidence) (out []Digest) {
 		d := Digest{Node: n.Name}
 		for _, r := range e.History.Reads {
 			if r.Final && r.Node == n.Name {
-				d.stream, d.Complete = append(d.stream, r.Messages...), r.Ended
+				d.stream, d.Complete, d.end = append(d.stream, r.Messages...), r.Ended, r.To
 			}
 		}
 		h := sha256.New()
@@ -153,10 +160,13 @@ func (t *trial) replay() []check.Finding {
 	if t.final == nil {
 		return nil
 	}
-	stream := t.final.stream
+	if t.expiry = check.Undelete(t.History, t.final.stream, t.final.end); t.expiry.Incomplete {
+		return nil
+	}
+	stream := t.expiry.Stream
 	t.placed, _ = check.Place(t.History, stream)
 	if !t.Attached {
-		return check.All(t.History, stream)
+		return append(check.All(t.History, stream, t.expiry.Points...), check.Kept(t.expiry)...)
 	}
 	// A reader's position also advances over the messages of other clients, so it can be after the last message of the run. Cap
 	// the positions at that message.

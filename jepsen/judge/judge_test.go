@@ -4,18 +4,24 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"chorale/jepsen/history"
 )
 
-// sound returns evidence with which every invariant passes. Reads 0 and 1 are final, and read 2 is a subscriber's.
+// sound returns evidence with which every invariant passes. Reads 0 and 1 are final, and read 2 is a subscriber's. Retention has
+// deleted seq 4, which no reader has received.
 func sound() Evidence {
 	draft := func(topic, body string) history.Draft { return history.Draft{Topic: topic, Body: []byte(body)} }
 	stream := []history.Message{
 		{Seq: 1, Topic: "a", Body: []byte("1")}, {Seq: 2, Topic: "b", Body: []byte("2")}, {Seq: 3, Topic: "c", Body: []byte("3")},
+		{Seq: 5, Prev: 4, Topic: "old/x", Body: []byte("5")},
 	}
 	read := func(id int, node string, final bool) history.Read {
-		return history.Read{Reader: id, Node: node, Filters: []string{"**"}, To: 3, Messages: slices.Clone(stream), Ended: true, Final: final}
+		return history.Read{
+			Reader: id, Node: node, Filters: []string{"**"}, To: 5, Messages: slices.Clone(stream), Ended: true, Final: final,
+			Expired: []history.Expired{{Topic: "old/x", Last: 4}},
+		}
 	}
 	leads := Sample{Node: "n1", State: "leader", Term: 2}
 	return Evidence{
@@ -24,70 +30,124 @@ func sound() Evidence {
 				{Client: 1, Number: 1, Messages: []history.Draft{draft("a", "1"), draft("b", "2")}},
 				{Client: 2, Number: 1, Messages: []history.Draft{draft("c", "3")}},
 				{Client: 3, Number: 1, Messages: []history.Draft{draft("d", "unanswered")}},
+				{Client: 4, Number: 1, Messages: []history.Draft{draft("old/x", "4")}},
+				{Client: 4, Number: 2, Messages: []history.Draft{draft("old/x", "5")}},
 			},
 			Attempts: []history.Attempt{
 				{Unit: 0, Invoke: 1, Return: 2, Result: history.Stored, Seq: 1},
 				{Unit: 1, Invoke: 3, Return: 4, Result: history.Stored, Seq: 3},
 				{Unit: 2, Invoke: 5, Result: history.Unknown},
+				{Unit: 3, Invoke: 10, Return: 11, Result: history.Stored, Seq: 4, Sent: time.Second},
+				{Unit: 4, Invoke: 12, Return: 13, Result: history.Stored, Seq: 5, Sent: 2 * time.Second},
 			},
-			Gets:  []history.Get{{Topic: "c", Invoke: 6, Return: 7, Seq: 3}},
-			Reads: []history.Read{read(1, "n1", true), read(2, "n2", true), read(3, "n1", false)},
+			Gets:     []history.Get{{Topic: "c", Invoke: 6, Return: 7, Seq: 3}},
+			Reads:    []history.Read{read(1, "n1", true), read(2, "n2", true), read(3, "n1", false)},
+			Policies: []history.Policy{{Filter: "old/**", Age: 2 * time.Second, Until: 3 * time.Second}},
 		},
-		Nodes:   []Node{{Name: "n1", Members: []string{"n1", "n2"}, Files: 1}, {Name: "n2", Members: []string{"n1", "n2"}, Files: 1}},
-		Samples: []Sample{leads, leads},
-		Exits:   []Exit{{Excused: true}},
-		Waits:   1,
+		Nodes:    []Node{{Name: "n1", Members: []string{"n1", "n2"}, Files: 1}, {Name: "n2", Members: []string{"n1", "n2"}, Files: 1}},
+		Samples:  []Sample{leads, leads},
+		Exits:    []Exit{{Excused: true}},
+		Waits:    1,
+		Backups:  []Backup{{Seq: 3}, {Seq: 5}},
+		Restored: Restored{Messages: stream},
 	}
+}
+
+type H = history.History
+
+// anomalies lists changes to sound evidence, and the invariants that must then fail or be unknown.
+var anomalies = []struct {
+	what, failed, unknown string
+	change                func(*Evidence, *H)
+}{
+	{"nothing", "", "", func(*Evidence, *H) {}},
+	{"an acknowledged message is missing", "durable", "", func(_ *Evidence, h *H) {
+		h.Attempts[2] = history.Attempt{Unit: 2, Invoke: 5, Return: 8, Result: history.Stored, Seq: 6}
+	}},
+	{"a failed publish is stored", "genuine", "", func(_ *Evidence, h *H) { h.Attempts[1].Result = history.Failed }},
+	{"a message has another seq", "order", "", func(_ *Evidence, h *H) { h.Attempts[0].Seq = 2 }},
+	{"a part of a unit is missing", "atomic", "", func(_ *Evidence, h *H) {
+		h.Units[0].Messages = append(h.Units[0].Messages, history.Draft{Topic: "e"})
+	}},
+	{"a retry is stored again", "producers", "", func(_ *Evidence, h *H) { h.Attempts = append(h.Attempts, h.Attempts[0]) }},
+	{"a condition is false", "conditions", "", func(_ *Evidence, h *H) { h.Units[1].Messages[0].Expected = new(uint64(1)) }},
+	{"a get is stale", "conditions", "", func(_ *Evidence, h *H) { h.Gets[0].Seq = 0 }},
+	{"a subscriber misses a message", "reads", "", func(_ *Evidence, h *H) { h.Reads[2].Messages = h.Reads[2].Messages[1:] }},
+	{"a read ends early", "fresh", "", func(_ *Evidence, h *H) {
+		h.Reads[2].Messages, h.Reads[2].To, h.Reads[2].Acknowledged = h.Reads[2].Messages[:2], 2, 3
+		h.Reads[2].Expired = nil
+	}},
+	{"a node has other bytes", "reads replicas", "", func(_ *Evidence, h *H) { h.Reads[1].Messages[1].Body = nil }},
+	{"a node has fewer messages", "replicas", "", func(_ *Evidence, h *H) {
+		h.Reads[0].Messages, h.Reads[0].To, h.Reads[0].Expired = h.Reads[0].Messages[:2], 2, nil
+	}},
+	{"a file is damaged", "files", "", func(e *Evidence, _ *H) { e.Nodes[1].Damaged = []string{"x"} }},
+	{"the members differ", "members", "", func(e *Evidence, _ *H) { e.Nodes[1].Members = nil }},
+	{"a term has two leaders", "members", "", func(e *Evidence, _ *H) {
+		other := Sample{Node: "n2", State: "leader", Term: 2}
+		e.Samples = append(e.Samples, other, other)
+	}},
+	{"the cluster is stuck", "recovery", "", func(e *Evidence, _ *H) { e.Stalls = []history.Note{{}} }},
+	{"a node exits", "crashes", "", func(e *Evidence, _ *H) { e.Exits[0].Excused = false }},
+	{"a client fails", "clients", "", func(e *Evidence, _ *H) { e.Errors = []history.Note{{}} }},
+
+	{"a final read is incomplete", "", "replicas", func(_ *Evidence, h *H) { h.Reads[1].Ended = false }},
+	{"all final reads are incomplete", "", "durable genuine order atomic producers conditions reads fresh retention backups replicas", func(_ *Evidence, h *H) {
+		h.Reads[0].Ended, h.Reads[1].Ended = false, false
+	}},
+	{"a node doesn't answer", "", "files members", func(e *Evidence, _ *H) { e.Nodes[1].Unchecked = "down" }},
+	{"there are no gets or conditions", "", "conditions", func(_ *Evidence, h *H) { h.Gets = nil }},
+	{"seq 5 belongs to another client", "order", "", foreign},
+	{"seq 5 belongs to another client of an attached cluster", "", "", func(e *Evidence, h *H) {
+		foreign(e, h)
+		e.Attached, h.Reads[2].To = true, 9
+	}},
+
+	{"a message expires too early", "retention", "", func(_ *Evidence, h *H) { h.Policies[0].Until-- }},
+	{"a retry doesn't make a message younger", "", "", func(_ *Evidence, h *H) {
+		h.Attempts = append(h.Attempts, history.Attempt{Unit: 3, Invoke: 14, Return: 15, Result: history.Duplicate, Seq: 4, Sent: time.Hour})
+	}},
+	{"a replaced message is deleted", "", "", keepLast(1, 2*time.Second)},
+	{"one of the last messages is deleted", "retention", "", keepLast(2, 2*time.Second)},
+	{"a message is deleted, but was replaced only after the policy", "retention", "", keepLast(1, time.Second)},
+	{"only another subtree has a short policy", "retention", "", func(_ *Evidence, h *H) {
+		h.Policies = []history.Policy{{Filter: "old/**", Age: time.Hour}, {Filter: "new/**", Age: 1, Until: time.Hour}}
+	}},
+	{"a message without a policy is deleted", "durable order producers reads retention", "", func(_ *Evidence, h *H) { h.Policies[0].Filter = "new/**" }},
+	{"a message is deleted before an older one", "retention", "", func(e *Evidence, h *H) {
+		h.Policies[0].Until, e.Restored.Messages[3] = time.Hour, history.Message{Seq: 4, Topic: "old/x", Body: []byte("4")}
+		for i := range h.Reads {
+			h.Reads[i].Messages[3], h.Reads[i].Expired[0] = e.Restored.Messages[3], history.Expired{Topic: "old/x", After: 4, Last: 5}
+		}
+	}},
+	{"a message that may expire has lost its seq to another", "durable order producers reads retention", "", func(_ *Evidence, h *H) { h.Attempts[3].Seq = 3 }},
+	{"a subscriber isn't told of a deletion", "reads", "", func(_ *Evidence, h *H) { h.Reads[2].Expired = nil }},
+	{"a subscriber is told that a kept message is deleted", "retention", "", func(_ *Evidence, h *H) {
+		h.Reads[2].Messages, h.Reads[2].Expired[0].Last = h.Reads[2].Messages[:3], 5
+	}},
+	{"a subscriber got a message before it was deleted", "", "", early("4")},
+	{"a subscriber got other bytes for a deleted message", "durable genuine producers", "", early("x")},
+	{"an expired topic is forgotten", "", "", forget},
+	{"a topic that keeps its last message is forgotten", "order reads", "", func(e *Evidence, h *H) {
+		keepLast(1, time.Hour)(e, h)
+		forget(e, h)
+	}},
+	{"no client knows the seq of a deleted message", "", "durable genuine order atomic producers conditions reads fresh retention", func(_ *Evidence, h *H) {
+		h.Attempts[3].Result, h.Attempts[3].Seq = history.Forgotten, 0
+	}},
+
+	{"a backup is damaged", "backups", "", func(e *Evidence, _ *H) { e.Backups[0].Damage = "x" }},
+	{"a backup goes back", "backups", "", func(e *Evidence, _ *H) { e.Backups[1].Seq = 2 }},
+	{"a restored cluster doesn't start", "backups", "", func(e *Evidence, _ *H) { e.Restored.Error = "x" }},
+	{"a restored cluster lacks a message", "backups", "", func(e *Evidence, _ *H) { e.Restored.Messages = e.Restored.Messages[:3] }},
+	{"a restored cluster has other bytes", "backups", "", func(e *Evidence, _ *H) { e.Restored.Messages[0].Body = nil }},
+	{"a backup isn't restored", "", "backups", func(e *Evidence, _ *H) { e.Restored = Restored{Unchecked: "x"} }},
 }
 
 // TestJudge plants an anomaly for each invariant, and takes evidence away.
 func TestJudge(t *testing.T) {
-	type H = history.History
 	broken := map[string]bool{}
-	for _, c := range []struct {
-		what, failed, unknown string
-		change                func(*Evidence, *H)
-	}{
-		{"nothing", "", "", func(*Evidence, *H) {}},
-		{"an acknowledged message is missing", "durable", "", func(_ *Evidence, h *H) {
-			h.Attempts[2] = history.Attempt{Unit: 2, Invoke: 5, Return: 8, Result: history.Stored, Seq: 4}
-		}},
-		{"a failed publish is stored", "genuine", "", func(_ *Evidence, h *H) { h.Attempts[1].Result = history.Failed }},
-		{"a message has another seq", "order", "", func(_ *Evidence, h *H) { h.Attempts[0].Seq = 2 }},
-		{"a part of a unit is missing", "atomic", "", func(_ *Evidence, h *H) {
-			h.Units[0].Messages = append(h.Units[0].Messages, history.Draft{Topic: "e"})
-		}},
-		{"a retry is stored again", "producers", "", func(_ *Evidence, h *H) { h.Attempts = append(h.Attempts, h.Attempts[0]) }},
-		{"a condition is false", "conditions", "", func(_ *Evidence, h *H) { h.Units[1].Messages[0].Expected = new(uint64(1)) }},
-		{"a get is stale", "conditions", "", func(_ *Evidence, h *H) { h.Gets[0].Seq = 0 }},
-		{"a subscriber misses a message", "reads", "", func(_ *Evidence, h *H) { h.Reads[2].Messages = h.Reads[2].Messages[1:] }},
-		{"a read ends early", "fresh", "", func(_ *Evidence, h *H) {
-			h.Reads[2].Messages, h.Reads[2].To, h.Reads[2].Acknowledged = h.Reads[2].Messages[:2], 2, 3
-		}},
-		{"a node has other bytes", "reads replicas", "", func(_ *Evidence, h *H) { h.Reads[1].Messages[1].Body = nil }},
-		{"a node has fewer messages", "replicas", "", func(_ *Evidence, h *H) { h.Reads[0].Messages, h.Reads[0].To = h.Reads[0].Messages[:2], 2 }},
-		{"a file is damaged", "files", "", func(e *Evidence, _ *H) { e.Nodes[1].Damaged = []string{"x"} }},
-		{"the members differ", "members", "", func(e *Evidence, _ *H) { e.Nodes[1].Members = nil }},
-		{"a term has two leaders", "members", "", func(e *Evidence, _ *H) {
-			other := Sample{Node: "n2", State: "leader", Term: 2}
-			e.Samples = append(e.Samples, other, other)
-		}},
-		{"the cluster is stuck", "recovery", "", func(e *Evidence, _ *H) { e.Stalls = []history.Note{{}} }},
-		{"a node exits", "crashes", "", func(e *Evidence, _ *H) { e.Exits[0].Excused = false }},
-		{"a client fails", "clients", "", func(e *Evidence, _ *H) { e.Errors = []history.Note{{}} }},
-
-		{"a final read is incomplete", "", "replicas", func(_ *Evidence, h *H) { h.Reads[1].Ended = false }},
-		{"all final reads are incomplete", "", "durable genuine order atomic producers conditions reads fresh replicas", func(_ *Evidence, h *H) {
-			h.Reads[0].Ended, h.Reads[1].Ended = false, false
-		}},
-		{"a node doesn't answer", "", "files members", func(e *Evidence, _ *H) { e.Nodes[1].Unchecked = "down" }},
-		{"there are no gets or conditions", "", "conditions", func(_ *Evidence, h *H) { h.Gets = nil }},
-		{"seq 3 belongs to another client", "order", "", foreign},
-		{"seq 3 belongs to another client of an attached cluster", "", "", func(e *Evidence, h *H) {
-			foreign(e, h)
-			e.Attached, h.Reads[2].To = true, 9
-		}},
-	} {
+	for _, c := range anomalies {
 		e := sound()
 		c.change(&e, e.History)
 		j, want := Judge(e), Passed
@@ -107,10 +167,31 @@ func TestJudge(t *testing.T) {
 	}
 }
 
-// foreign moves the last message from seq 3 to seq 4.
-func foreign(_ *Evidence, h *history.History) {
-	h.Attempts[1].Seq, h.Gets[0].Seq = 4, 4
+// keepLast replaces the policy.
+func keepLast(n int, until time.Duration) func(*Evidence, *H) {
+	return func(_ *Evidence, h *H) { h.Policies[0] = history.Policy{Filter: "old/**", KeepLast: n, Until: until} }
+}
+
+// early lets the subscriber receive seq 4 with the given body.
+func early(body string) func(*Evidence, *H) {
+	return func(_ *Evidence, h *H) {
+		r := &h.Reads[2]
+		r.Messages, r.Expired = slices.Insert(r.Messages, 3, history.Message{Seq: 4, Topic: "old/x", Body: []byte(body)}), nil
+	}
+}
+
+// forget makes seq 5 the first message of its topic.
+func forget(e *Evidence, h *H) {
+	e.Restored.Messages[3].Prev = 0
 	for i := range h.Reads {
-		h.Reads[i].Messages[2].Seq, h.Reads[i].To = 4, 4
+		h.Reads[i].Messages[3].Prev, h.Reads[i].Expired[0].Forgotten = 0, true
+	}
+}
+
+// foreign moves the last message from seq 5 to seq 6.
+func foreign(e *Evidence, h *H) {
+	h.Attempts[4].Seq, e.Restored.Messages[3].Seq = 6, 6
+	for i := range h.Reads {
+		h.Reads[i].Messages[3].Seq, h.Reads[i].To = 6, 6
 	}
 }

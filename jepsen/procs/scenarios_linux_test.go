@@ -70,7 +70,7 @@ func runScenario(t *testing.T, text string, config testbed.Config) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	checkVerdicts(t, r.Judgment, "durable", "genuine", "order", "producers", "reads", "replicas", "recovery", "clients")
+	checkVerdicts(t, r.Judgment, "durable", "genuine", "order", "producers", "reads", "backups", "replicas", "recovery", "clients")
 	if len(r.Events) != len(s.Events) {
 		t.Errorf("got %d faults, want %d", len(r.Events), len(s.Events))
 	}

@@ -43,6 +43,8 @@ type Cluster struct {
 	config    Config
 	options   Options
 	network   network
+	procs     *procs.Cluster // nil if the cluster is attached
+	backups   []judge.Backup
 	replacing sync.Mutex
 	watching  sync.WaitGroup
 	unwatch   context.CancelFunc
@@ -117,24 +119,23 @@ func (c *Cluster) launch() error {
 	if err != nil {
 		return err
 	}
-	var nodes *procs.Cluster
 	flags := smallFiles
 	if o.FUSE {
 		flags = slices.Concat(flags, slowVotes)
 	}
 	if flags = slices.Concat(flags, o.Flags); hosts == nil {
-		nodes, err = procs.New(c.config.Binary, o.Dir, o.Nodes, flags...)
+		c.procs, err = procs.New(c.config.Binary, o.Dir, o.Nodes, flags...)
 	} else {
 		var at []procs.Host
 		for _, h := range hosts {
 			at = append(at, procs.HostAt(h.Addr().String(), nil))
 		}
-		nodes, err = procs.NewAt(c.config.Binary, o.Dir, at, flags...)
+		c.procs, err = procs.NewAt(c.config.Binary, o.Dir, at, flags...)
 	}
 	if err != nil {
 		return err
 	}
-	for i, p := range nodes.Nodes {
+	for i, p := range c.procs.Nodes {
 		n := &Node{Name: p.Name, cluster: c, proc: p}
 		if hosts != nil {
 			n.host = hosts[i]
@@ -146,6 +147,21 @@ func (c *Cluster) launch() error {
 		}
 	}
 	return nil
+}
+
+// spare prepares a node that isn't part of the cluster, and has other addresses. Only one such node can run at a time.
+func (c *Cluster) spare(name string) (n *Node, err error) {
+	n = &Node{Name: name, cluster: c, downs: 1}
+	if n.host, err = c.network.spareHost(); n.host != nil {
+		n.proc = c.procs.NewNodeAt(name, procs.HostAt(n.host.Addr().String(), nil))
+	} else if err == nil {
+		n.proc, err = c.procs.NewNode(name)
+	}
+	if err != nil {
+		return nil, err
+	}
+	n.proc.Launch = func(cmd *exec.Cmd) error { return launch(n.host, cmd) }
+	return n, nil
 }
 
 func launch(h *netns.Host, cmd *exec.Cmd) error {

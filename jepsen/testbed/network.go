@@ -32,6 +32,7 @@ func Between(a, b []*Node) []Link { return append(Links(a, b), Links(b, a)...) }
 type network struct {
 	mu           sync.Mutex
 	net          *netns.Network // nil without namespaces
+	spare        *netns.Host
 	cuts, delays map[Link]int
 }
 
@@ -70,6 +71,18 @@ func (n *network) open(nodes int) (hosts []*netns.Host, err error) {
 		return nil
 	})
 	return hosts, err
+}
+
+// spareHost returns a host on which no member runs, or nil if the machine has no namespaces.
+func (n *network) spareHost() (h *netns.Host, err error) {
+	err = n.do(func() error {
+		if n.net != nil && n.spare == nil {
+			n.spare = n.net.Host()
+		}
+		h = n.spare
+		return nil
+	})
+	return h, err
 }
 
 func (n *network) close() error {

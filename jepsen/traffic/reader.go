@@ -52,7 +52,10 @@ func (r *Record) Session(ctx context.Context, s *Reader, untilTip bool, nodes ..
 		Reader: s.ID, Node: names, Filters: s.Filters, FromTime: s.fromTime, FromNow: s.fromNow, Final: s.Final, Acknowledged: r.Acknowledged(),
 	}
 	out.Last, out.Now = s.last, out.Acknowledged
-	sub, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: s.Filters, From: s.from, UntilTip: untilTip})
+	sub, err := c.Subscribe(ctx, client.SubscribeOptions{
+		Filters: s.Filters, From: s.from, UntilTip: untilTip,
+		OnExpired: func(e client.Expired) { out.Expired = append(out.Expired, history.Expired(e)) },
+	})
 	if err == nil {
 		defer sub.Close()
 		if s.fromNow {

@@ -1,5 +1,5 @@
 // Package traffic has clients that use a cluster of real processes and record a history: publishers with single, atomic and
-// conditional publishes, and readers that follow the stream or recover from all kinds of positions.
+// conditional publishes, readers that follow the stream or recover from all kinds of positions, and an operator that sets retention.
 package traffic
 
 import (

@@ -35,12 +35,14 @@ type Options struct {
 	Rate       float64 // messages per second, of all publishers together
 	Payload    int     // see Publisher
 	Recoverers int     // how many clients recover at the same time
+	Retention  bool    // an operator keeps replacing the retention policies of all subtrees
 }
 
 // Traffic is a set of running clients. Its methods are safe for concurrent use.
 type Traffic struct {
 	rec        *Record
 	seed       uint64
+	retention  bool
 	ids        atomic.Int64
 	publishers []*Publisher
 	// Publishers stop first, so that readers can still receive their last messages.
@@ -53,7 +55,7 @@ type Traffic struct {
 
 // Start starts clients that use the given nodes. Call Stop to end them.
 func (r *Record) Start(o Options, nodes ...*procs.Node) (*Traffic, error) {
-	t := &Traffic{rec: r, seed: o.Seed, nodes: slices.Clone(nodes)}
+	t := &Traffic{rec: r, seed: o.Seed, retention: o.Retention, nodes: slices.Clone(nodes)}
 	t.ids.Store(firstID)
 	for i := range Publishers + contenders {
 		p, err := r.NewPublisher(i+1, 0, t.known()...)
@@ -89,6 +91,10 @@ func (r *Record) Start(o Options, nodes ...*procs.Node) (*Traffic, error) {
 	for range o.Recoverers {
 		rng := t.rand(t.newID())
 		t.reading.Go(func() { t.recover(reading, rng) })
+	}
+	if o.Retention {
+		rng := t.rand(t.newID())
+		t.sending.Go(func() { t.retain(sending, rng) })
 	}
 	return t, nil
 }
@@ -204,7 +210,7 @@ func (t *Traffic) Probe(ctx context.Context) error {
 	return p.Close(ctx)
 }
 
-// Stop stops all clients. It returns an error if ctx ends before all publishes have an answer.
+// Stop stops all clients, and removes their retention policies. It returns an error if ctx ends before all publishes have an answer.
 func (t *Traffic) Stop(ctx context.Context) (err error) {
 	t.stopSending()
 	t.sending.Wait()
@@ -212,6 +218,9 @@ func (t *Traffic) Stop(ctx context.Context) (err error) {
 		if e := p.Close(ctx); err == nil {
 			err = e
 		}
+	}
+	if err == nil && t.retention {
+		err = t.endRetention(ctx)
 	}
 	t.stopReading()
 	t.reading.Wait()

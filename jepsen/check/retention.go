@@ -1,0 +1,148 @@
+package check
+
+import (
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"chorale/jepsen/history"
+	"chorale/jepsen/model"
+)
+
+// Expiry says what retention has deleted from a final stream.
+type Expiry struct {
+	Stream  []history.Message   // the final stream, with the deleted messages put back
+	Points  []history.TrimPoint // one for each topic with deleted messages
+	Deleted int
+	// Incomplete means that a deleted message can't be put back, because no client has learned its seq.
+	Incomplete bool
+
+	h       *history.History
+	deleted map[uint64]bool // by seq
+}
+
+// Undelete puts deleted messages back into a final stream that was read up to the seq "end". The other checkers can then work as
+// if nothing had expired. A message counts as deleted if a client knows its seq, no other message has that seq, and a policy
+// matches its topic. Use Kept to check that the policy allowed the deletion.
+func Undelete(h *history.History, stream []history.Message, end uint64) *Expiry {
+	x := &Expiry{Stream: stream, h: h, deleted: map[uint64]bool{}}
+	if len(h.Policies) == 0 {
+		return x
+	}
+	var filters []string
+	for _, p := range h.Policies {
+		filters = append(filters, p.Filter)
+	}
+	filters = slices.Compact(slices.Sorted(slices.Values(filters)))
+	all := map[uint64]history.Message{}
+	for _, m := range stream {
+		all[m.Seq] = m
+	}
+	add := func(m history.Message) bool {
+		if _, taken := all[m.Seq]; taken || m.Seq > end || !model.Match(filters, m.Topic) {
+			return false
+		}
+		all[m.Seq], x.deleted[m.Seq] = m, true
+		return true
+	}
+	for _, r := range h.Reads {
+		for _, m := range r.Messages {
+			add(m)
+		}
+	}
+	unread, settled := map[uint64]bool{}, map[int]bool{}
+	for _, a := range h.Attempts {
+		stored := a.Result == history.Stored || a.Result == history.Duplicate
+		settled[a.Unit] = settled[a.Unit] || stored || a.Result == history.Refused
+		for i, d := range h.Units[a.Unit].Messages {
+			if seq := a.Seq + uint64(i); stored && add(history.Message{Seq: seq, Topic: d.Topic, Body: d.Body}) {
+				unread[seq] = true
+			}
+		}
+	}
+	x.link(all, unread)
+	if uint64(len(all)) < end {
+		p, _ := Place(h, x.Stream)
+		for u, unit := range h.Units {
+			for i, d := range unit.Messages {
+				x.Incomplete = x.Incomplete || !settled[u] && p.seqs[u][i] == 0 && model.Match(filters, d.Topic)
+			}
+		}
+	}
+	return x
+}
+
+// link builds the stream and the trim points. A message that no reader has received gets the time of its predecessor.
+func (x *Expiry) link(all map[uint64]history.Message, unread map[uint64]bool) {
+	x.Stream, x.Deleted = nil, len(x.deleted)
+	last, points, now := map[string]uint64{}, map[string]uint64{}, int64(0)
+	for _, seq := range slices.Sorted(maps.Keys(all)) {
+		m := all[seq]
+		if unread[seq] {
+			m.Prev, m.Time = last[m.Topic], now
+		}
+		if x.deleted[seq] {
+			points[m.Topic] = seq + 1
+		}
+		x.Stream, last[m.Topic], now = append(x.Stream, m), seq, m.Time
+	}
+	for _, topic := range slices.Sorted(maps.Keys(points)) {
+		x.Points = append(x.Points, history.TrimPoint{Filter: topic, Seq: points[topic]})
+	}
+	// The cluster may forget a topic whose messages have all expired by age. Clients can't see when that happens, except that the
+	// topic's next message has no predecessor.
+	restarts := map[string]bool{}
+	for i, m := range slices.Backward(x.Stream) {
+		if x.deleted[m.Seq] && slices.ContainsFunc(x.h.Policies, func(p history.Policy) bool { return p.Age > 0 && matches(p, m) }) {
+			if x.Stream[i].Forgotten = math.MaxUint64; restarts[m.Topic] {
+				x.Stream[i].Forgotten = m.Seq
+			}
+		}
+		restarts[m.Topic] = m.Prev == 0
+	}
+}
+
+func matches(p history.Policy, m history.Message) bool {
+	return model.Match([]string{p.Filter}, m.Topic)
+}
+
+// Kept finds deleted messages that every policy had to keep, and readers that were told of a deletion that didn't happen.
+func Kept(x *Expiry) []Finding {
+	f := findings{name: "expired-early"}
+	sent := map[string]time.Duration{} // by body; no message is stored before it is first sent
+	for _, a := range slices.Backward(x.h.Attempts) {
+		for _, d := range x.h.Units[a.Unit].Messages {
+			sent[string(d.Body)] = a.Sent
+		}
+	}
+	topics := map[string][]history.Message{}
+	for _, m := range x.Stream {
+		topics[m.Topic] = append(topics[m.Topic], m)
+	}
+	for _, point := range x.Points {
+		list := topics[point.Filter]
+		for i, m := range list {
+			allows := func(p history.Policy) bool {
+				old := p.Age > 0 && sent[string(m.Body)] <= p.Until-p.Age
+				replaced := p.KeepLast > 0 && i+p.KeepLast < len(list) && sent[string(list[i+p.KeepLast].Body)] <= p.Until
+				return (old || replaced) && matches(p, m)
+			}
+			switch {
+			case !x.deleted[m.Seq]:
+			case i > 0 && !x.deleted[list[i-1].Seq]:
+				f.add("%v is deleted, but the older message %d of its topic isn't", m, list[i-1].Seq)
+			case !slices.ContainsFunc(x.h.Policies, allows):
+				f.add("%v is deleted, but no policy allowed that", m)
+			}
+		}
+	}
+	for _, r := range x.h.Reads {
+		for _, e := range r.Expired {
+			if !e.Forgotten && !x.deleted[e.Last] {
+				f.add("reader %d on %s was told that message %d of %s is deleted, but it isn't", r.Reader, r.Node, e.Last, e.Topic)
+			}
+		}
+	}
+	return f.list
+}

@@ -1,0 +1,64 @@
+package traffic
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/wait"
+	"chorale/jepsen/admin"
+	"chorale/jepsen/history"
+)
+
+// policyTime is the average time for which retention policies stay the same.
+const policyTime = 3 * time.Second
+
+// retain changes the retention of two subtrees until ctx ends. All other messages must stay.
+func (t *Traffic) retain(ctx context.Context, rng *rand.Rand) {
+	filters := t.filters("p3/**", "p4/**")
+	policies := []history.Policy{{Filter: filters[0], Age: time.Second}, {Filter: filters[1], KeepLast: 1}}
+	for t.setPolicies(ctx, policies) == nil && wait.Sleep(ctx, policyTime/2+time.Duration(rng.Int64N(int64(policyTime)))) {
+		policies = nil
+		if seconds := rng.IntN(4); seconds > 0 {
+			policies = append(policies, history.Policy{Filter: filters[0], Age: time.Duration(seconds) * time.Second})
+		}
+		if n := rng.IntN(4); n > 0 {
+			policies = append(policies, history.Policy{Filter: filters[1], KeepLast: n})
+		}
+	}
+}
+
+// setPolicies replaces the policies of all subtrees, and tries again until ctx ends. Each request names the version that it
+// replaces, so a delayed request has no effect after a later one has succeeded.
+func (t *Traffic) setPolicies(ctx context.Context, policies []history.Policy) error {
+	c, _, err := t.rec.dial(t.known())
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	var rules []*api.RetentionPolicy
+	for _, p := range policies {
+		rules = append(rules, &api.RetentionPolicy{Filter: p.Filter, MaxAge: int64(p.Age), KeepLast: uint64(p.KeepLast)})
+	}
+	confirm := t.rec.Policies(policies)
+	return admin.Eventually(ctx, func() error {
+		now, err := c.Retention(ctx)
+		if err == nil {
+			err = c.SetRules(ctx, now.RulesNumber, rules...)
+		}
+		if err == nil {
+			confirm(t.rec.Now())
+		}
+		return err
+	})
+}
+
+// endRetention removes all policies, so that nothing expires while the nodes are compared. A node that delivers the probe has
+// also applied the last deletion.
+func (t *Traffic) endRetention(ctx context.Context) error {
+	if err := t.setPolicies(ctx, nil); err != nil {
+		return err
+	}
+	return t.Probe(ctx)
+}
