@@ -9,6 +9,7 @@ FUZZTIME ?= 2m
 HISTORIES ?= 10000
 ROUNDS    ?= 20
 SOAK      ?= 2h
+RUNS      ?= 10
 
 IMAGE   ?= chorale:dev
 
@@ -61,10 +62,19 @@ demo: build ## start three nodes, import a stream, kill the leader, recover, com
 sim: ## run HISTORIES=10000 simulated clusters; each finding prints the command that reproduces it
 	$(GO) test -count=1 -timeout 0 -run 'TestSim$$' ./jepsen/sim -histories $(HISTORIES)
 
+.PHONY: bin/chorale-chaos
+bin/chorale-chaos: build
+	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '-s -w' -o $@ ./cmd/chorale-chaos
+
 .PHONY: chaos
-chaos: build ## build bin/chorale-chaos and inject random faults for two minutes (Linux); ARGS='--faults power'
-	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '-s -w' -o bin/chorale-chaos ./cmd/chorale-chaos
+chaos: bin/chorale-chaos ## build bin/chorale-chaos and inject random faults for two minutes (Linux); ARGS='--faults power'
 	bin/chorale-chaos run --out bin/chaos-runs $(ARGS)
+
+# The upgrade goes to a build of this tree that claims a higher feature level. Exit code 5 means only known limitations.
+.PHONY: table
+table: bin/chorale-chaos ## run each fault alone RUNS=10 times, and print the verdicts (Linux); ARGS='--jobs 8'
+	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '-s -w -X main.version=next -X chorale/raftfsm.featureLevel=255' -o bin/chorale-next ./cmd/chorale
+	bin/chorale-chaos table --out bin/chaos-runs --other bin/chorale-next --runs $(RUNS) $(ARGS) || test $$? = 5
 
 .PHONY: planted
 planted: ## plant bugs in a real binary, and check that chorale-chaos finds them (Linux)

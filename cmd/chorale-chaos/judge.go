@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
+	"slices"
 
 	"chorale/cmd/cli"
 	"chorale/jepsen/judge"
@@ -50,12 +51,13 @@ type summary struct {
 }
 
 type verdict struct {
-	Name     string        `json:"name"`
-	Outcome  judge.Outcome `json:"outcome"`
-	Checked  int           `json:"checked"`
-	Unit     string        `json:"unit"`
-	Findings []string      `json:"findings,omitempty"`
-	Doubt    string        `json:"doubt,omitempty"`
+	Name        string        `json:"name"`
+	Outcome     judge.Outcome `json:"outcome"`
+	Checked     int           `json:"checked"`
+	Unit        string        `json:"unit"`
+	Findings    []string      `json:"findings,omitempty"`
+	Limitations []string      `json:"limitations,omitempty"`
+	Doubt       string        `json:"doubt,omitempty"`
 }
 
 func summarize(r *report.Run, dir string) summary {
@@ -67,6 +69,9 @@ func summarize(r *report.Run, dir string) summary {
 		out := verdict{Name: v.Name, Outcome: v.Outcome, Checked: v.Checked, Unit: v.Unit, Doubt: v.Doubt}
 		for _, f := range v.Findings {
 			out.Findings = append(out.Findings, f.Text)
+		}
+		for _, l := range v.Limitations {
+			out.Limitations = append(out.Limitations, l.Text)
 		}
 		s.Invariants = append(s.Invariants, out)
 	}
@@ -81,7 +86,7 @@ func (s summary) WriteTable(w io.Writer) error {
 		fmt.Fprintf(t, "%s\t%s\t%s %s\n", v.Name, v.Outcome, cli.Count(uint64(v.Checked)), v.Unit)
 	}
 	for _, v := range s.Invariants {
-		if why := cmp.Or(append(v.Findings, v.Doubt)...); why != "" {
+		if why := cmp.Or(slices.Concat(v.Findings, []string{v.Doubt}, v.Limitations)...); why != "" {
 			fmt.Fprintf(t, "\n%s: %s\n", v.Name, why)
 		}
 	}

@@ -88,6 +88,7 @@ type fault struct {
 	Name        string   `json:"name"`
 	Summary     string   `json:"summary"`
 	Details     string   `json:"details"`
+	Limitation  string   `json:"limitation,omitempty"`
 	Alone       bool     `json:"alone"`
 	Options     []option `json:"options"`
 	Unavailable string   `json:"unavailable,omitempty"`
@@ -101,7 +102,7 @@ type option struct {
 }
 
 func describe(f *faults.Fault) fault {
-	out := fault{Name: f.Name, Summary: f.Summary, Details: f.Details, Alone: f.Alone, Options: []option{}}
+	out := fault{Name: f.Name, Summary: f.Summary, Details: f.Details, Limitation: f.Limitation, Alone: f.Alone, Options: []option{}}
 	if err := (testbed.Config{}).Lacks(f.Needs); err != nil {
 		out.Unavailable = strings.ReplaceAll(err.Error(), "\n", "; ")
 	}
@@ -121,6 +122,9 @@ func describe(f *faults.Fault) fault {
 func (f fault) WriteTable(w io.Writer) error {
 	t := cli.Table(w)
 	fmt.Fprintf(t, "%s: %s\n\n%s\n", f.Name, f.Summary, strings.ReplaceAll(f.Details, ". ", ".\n"))
+	if f.Limitation != "" {
+		fmt.Fprintf(t, "\nKnown limitation, so it runs only if you name it:\n%s\n\n", strings.ReplaceAll(f.Limitation, ". ", ".\n"))
+	}
 	if f.Alone {
 		fmt.Fprintln(t, "It runs alone: it waits until all nodes are ready, and later faults wait for its end.")
 	}

@@ -31,11 +31,12 @@ const (
 	exitUsage   exitCode = 2
 	exitUnknown exitCode = 3
 	exitTrouble exitCode = 4
+	exitLimited exitCode = 5
 )
 
 // exitFor returns the error for the outcome of a run.
 func exitFor(o judge.Outcome) error {
-	return map[judge.Outcome]error{judge.Failed: exitFailed, judge.Unknown: exitUnknown}[o]
+	return map[judge.Outcome]error{judge.Failed: exitFailed, judge.Unknown: exitUnknown, judge.Limited: exitLimited}[o]
 }
 
 func main() { os.Exit(int(run(os.Args[1:], os.Stdout, os.Stderr))) }
@@ -88,7 +89,8 @@ Exit codes:
   1  an invariant is broken
   2  wrong usage
   3  an invariant couldn't be checked
-  4  the run couldn't be carried out`
+  4  the run couldn't be carried out
+  5  only known limitations break an invariant`
 
 const rootExample = `  chorale-chaos list                                     # faults, scenarios and invariants
   chorale-chaos run --binary bin/chorale                 # all faults at random, for two minutes
@@ -100,7 +102,7 @@ func newRootCmd() *cobra.Command {
 		Use: "chorale-chaos", Short: "Inject faults into a Chorale cluster", Long: rootLong, Example: rootExample,
 		SilenceErrors: true, SilenceUsage: true,
 	}
-	root.AddCommand(newRunCmd(), newListCmd(), newShrinkCmd(), newJudgeCmd(),
+	root.AddCommand(newRunCmd(), newTableCmd(), newListCmd(), newShrinkCmd(), newJudgeCmd(),
 		&cobra.Command{Use: "scenarios", Short: "The format of scenario files", Long: scenario.Syntax},
 		&cobra.Command{Use: "attach", Short: "How to test an existing cluster", Long: attachLong + "\n\n" + testbed.HooksSyntax},
 	)

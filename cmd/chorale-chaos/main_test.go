@@ -3,6 +3,7 @@
 package main
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -11,6 +12,9 @@ import (
 	"chorale/cmd/cli"
 	"chorale/jepsen/chaos"
 	"chorale/jepsen/faults"
+	"chorale/jepsen/history"
+	"chorale/jepsen/judge"
+	"chorale/jepsen/report"
 	"chorale/jepsen/scenario"
 )
 
@@ -39,7 +43,7 @@ func plan(args ...string) (string, exitCode) {
 }
 
 func TestHelpFits(t *testing.T) {
-	commands := []string{"--help", "run --help", "list --help", "shrink --help", "judge --help", "help scenarios", "help attach", "list"}
+	commands := []string{"--help", "run --help", "table --help", "list --help", "shrink --help", "judge --help", "help scenarios", "help attach", "list"}
 	for _, f := range faults.All() {
 		commands = append(commands, "list "+f.Name)
 	}
@@ -84,8 +88,8 @@ func TestPlan(t *testing.T) {
 			t.Errorf("want %s and overlapping faults, got%s", name, first)
 		}
 	}
-	for _, b := range chaos.Builtins() {
-		if out, code := plan(b.Name); code != 0 && !strings.Contains(out, chaos.ErrUnavailable.Error()) {
+	for _, b := range append(chaos.Builtins(), chaos.Rows()...) {
+		if out, code := plan(file(t, b.Text)); code != 0 && !strings.Contains(out, chaos.ErrUnavailable.Error()) {
 			t.Errorf("%s: %s", b.Name, out)
 		}
 	}
@@ -121,9 +125,41 @@ func TestUsage(t *testing.T) {
 		"run --attach a:1 --faults power": "only on a cluster that chorale-chaos starts",
 		"run --attach a:1 --hooks HOOKS":  "line 1: unknown hook",
 		"judge /no/such":                  "isn't the directory of a run",
+		"table nothing":                   "has no row",
+		"table --attach a:1":              "starts its own clusters",
 		"list nothing":                    "neither a fault nor",
 	} {
 		out, code := call(strings.Fields(strings.Replace(args, "HOOKS", file(t, "reboot now"), 1))...)
 		check(out, code, want)
+	}
+}
+
+// TestTable checks that a run passes only if its fault had an effect, and that nothing hides a failure.
+func TestTable(t *testing.T) {
+	s := scenario.Scenario{Events: []scenario.Event{{Fault: "flip"}}}
+	tab := newTable([]chaos.Builtin{{Name: "flip"}})
+	add := func(durable judge.Outcome, events ...*report.Event) {
+		r := &report.Run{Events: events, Evidence: judge.Evidence{History: &history.History{Gets: make([]history.Get, 2)}}}
+		for _, inv := range judge.Invariants {
+			r.Judgment.Verdicts = append(r.Judgment.Verdicts, judge.Verdict{Invariant: inv, Outcome: judge.Passed, Checked: 500})
+		}
+		r.Judgment.Outcome, r.Judgment.Verdicts[0].Outcome = durable, durable
+		tab.add(0, rowRun{run: r, doubt: struck(s, r)})
+	}
+	hit, miss := &report.Event{Fault: "flip"}, &report.Event{Fault: "flip", NoEffect: true}
+	add(judge.Passed, hit, miss)
+	add(judge.Limited, hit)
+	add(judge.Passed, miss)
+	add(judge.Passed)
+	add(judge.Failed, miss)
+	tab.add(0, rowRun{doubt: errors.New("no cluster")})
+	var out strings.Builder
+	if err := tab.WriteTable(&out); err != nil || tab.Outcome != judge.Failed || len(tab.Remarks) != 4 {
+		t.Errorf("got %v, %s and the remarks %q", err, tab.Outcome, tab.Remarks)
+	}
+	for _, want := range []string{"| `flip` | 2 | 2,500 | 1/3/1/1 | 2/4/0 |", "6 runs, 10 operations, 2 faults", "flip had no effect", "no cluster"} {
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("got\n%s\nwant %q", &out, want)
+		}
 	}
 }

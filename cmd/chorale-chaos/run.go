@@ -29,8 +29,8 @@ shows the format.
 
 Each run gets a directory in --out, and 'latest' links to the newest one. The directory contains
 report.html, the logs of the nodes, and the scenario with all random choices filled in. It also
-contains the nodes' data, unless the run has passed. Ctrl-C stops the faults early, but the
-invariants are still checked.`
+contains the nodes' data, if an invariant has failed or is unknown. Ctrl-C stops the faults early,
+but the invariants are still checked.`
 
 const runExample = `  chorale-chaos run --faults kill,partition --duration 30s
   chorale-chaos run blackout --binary ./chorale --count 10
@@ -51,7 +51,7 @@ func newRunCmd() *cobra.Command {
 		Args: cobra.MaximumNArgs(1), RunE: c.runE,
 	}
 	f := cmd.Flags()
-	f.StringSliceVar(&c.flags.Random, "faults", nil, "`names` of the faults to choose from (default: all that can run)")
+	f.StringSliceVar(&c.flags.Random, "faults", nil, "`names` of the faults to choose from (default: all that should pass)")
 	f.Var(cli.PositiveDuration(&c.flags.Duration), "duration", "how long to inject random faults")
 	f.Uint64Var(&c.flags.Seed, "seed", 0, "`number` that decides all random choices (default: random)")
 	f.IntVar(&c.flags.Nodes, "nodes", c.flags.Nodes, "`number` of nodes")
@@ -123,7 +123,7 @@ func (c *runCmd) runE(cmd *cobra.Command, args []string) error {
 	if err := c.prepare(cmd); err != nil {
 		return err
 	}
-	var worst error
+	worst := judge.Passed
 	for i := 0; i < c.count && cmd.Context().Err() == nil; i, s.Seed = i+1, s.Seed+1 {
 		plan, err := chaos.Plan(s, c.Config)
 		switch {
@@ -145,7 +145,7 @@ func (c *runCmd) runE(cmd *cobra.Command, args []string) error {
 		if err != nil || r.Judgment.Outcome == judge.Failed {
 			return cmp.Or[error](err, exitFailed)
 		}
-		worst = cmp.Or(worst, exitFor(r.Judgment.Outcome))
+		worst = judge.Worse(worst, r.Judgment.Outcome)
 	}
-	return worst
+	return exitFor(worst)
 }

@@ -16,6 +16,7 @@ import (
 	"chorale/client"
 	"chorale/cmd/cli"
 	"chorale/jepsen/chaos"
+	"chorale/jepsen/judge"
 	"chorale/jepsen/report"
 	"chorale/jepsen/scenario"
 	"chorale/jepsen/testbed"
@@ -125,7 +126,8 @@ func (s *setup) confirm(cmd *cobra.Command) error {
 	return cli.Confirm(cmd, fmt.Sprintf("Publish test messages to the cluster at %s, and break it?", strings.Join(s.attach, ", ")))
 }
 
-// run runs a planned scenario in a new directory, and saves the result there. The data directories remain unless the run passes.
+// run runs a planned scenario in a new directory, and saves the result there. The data directories remain if an invariant has failed or
+// is unknown.
 func (s *setup) run(cmd *cobra.Command, plan scenario.Scenario) (r *report.Run, dir string, err error) {
 	if err := os.MkdirAll(s.out, 0o755); err != nil {
 		return nil, "", err
@@ -137,7 +139,7 @@ func (s *setup) run(cmd *cobra.Command, plan scenario.Scenario) (r *report.Run, 
 		return nil, dir, fmt.Errorf("%w\nThe logs are in %s", err, dir)
 	}
 	r.Command = s.command(cmd, filepath.Join(dir, report.ScenarioFile))
-	if exitFor(r.Judgment.Outcome) == nil {
+	if o := r.Judgment.Outcome; o == judge.Passed || o == judge.Limited {
 		err = chaos.RemoveData(dir)
 	}
 	s.link(dir)

@@ -28,7 +28,9 @@ func Plan(s scenario.Scenario, c testbed.Config) (scenario.Scenario, error) {
 	var random []*faults.Fault
 	for _, name := range s.Random {
 		if name == "all" {
-			random = append(random, slices.DeleteFunc(faults.All(), func(f *faults.Fault) bool { return c.Lacks(f.Needs) != nil })...)
+			random = append(random, slices.DeleteFunc(faults.All(), func(f *faults.Fault) bool {
+				return f.Limitation != "" || c.Lacks(f.Needs) != nil
+			})...)
 			continue
 		}
 		f, err := available(name, c)

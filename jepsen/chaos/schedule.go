@@ -15,6 +15,7 @@ import (
 	"chorale/internal/wait"
 	"chorale/jepsen/faults"
 	"chorale/jepsen/history"
+	"chorale/jepsen/judge"
 	"chorale/jepsen/report"
 	"chorale/jepsen/scenario"
 )
@@ -59,6 +60,15 @@ func (r *run) inject(stop context.Context, f *faults.Fault, e scenario.Event) {
 		done.Notes = append(done.Notes, history.Note{At: r.rec.Now(), Text: fmt.Sprintf(format, args...)})
 		r.progress("  "+format, args...)
 	}
+	observer := func(known bool) func(invariant, format string, args ...any) {
+		return func(invariant, format string, args ...any) {
+			notef(format, args...)
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			note := history.Note{At: r.rec.Now(), Text: fmt.Sprintf(format, args...)}
+			r.out.Evidence.Breaches = append(r.out.Evidence.Breaches, judge.Breach{Note: note, Invariant: invariant, Known: known})
+		}
+	}
 	line := e.Describe(strings.Join(done.Victims, ","))
 	r.progress("%s", line)
 	r.await(stop, e.For*time.Duration(max(len(nodes), 1)), line, func(ctx context.Context) error {
@@ -67,6 +77,7 @@ func (r *run) inject(stop context.Context, f *faults.Fault, e scenario.Event) {
 		}
 		err := f.Inject(ctx, &faults.Event{
 			Cluster: r.cluster, Traffic: r.traffic, Nodes: nodes, Options: e.Options, Rand: rng, Notef: notef,
+			Foundf: observer(false), Limitedf: observer(true),
 			Hold: func() error {
 				if wait.Sleep(stop, e.For) && e.Progress {
 					return r.traffic.Probe(ctx)

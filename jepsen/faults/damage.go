@@ -51,17 +51,22 @@ func (e *Event) damage(ctx context.Context, edit func(n *testbed.Node, dir strin
 	}
 	return e.holdThen(func() error {
 		return testbed.Each(e.Nodes, func(n *testbed.Node) error {
-			replaced, err := n.Repair(ctx)
-			switch {
-			case err != nil:
-			case replaced:
-				e.Notef("%s refused to run, and was replaced", n.Name)
-			default:
-				e.Notef("%s runs with intact data files", n.Name)
-			}
+			_, err := e.repair(ctx, n)
 			return err
 		})
 	}, err)
+}
+
+// repair calls Node.Repair, and tells the user what happened.
+func (e *Event) repair(ctx context.Context, n *testbed.Node) (replaced bool, err error) {
+	switch replaced, err = n.Repair(ctx); {
+	case err != nil:
+	case replaced:
+		e.Notef("%s refused to run, and was replaced", n.Name)
+	default:
+		e.Notef("%s runs with intact data files", n.Name)
+	}
+	return replaced, err
 }
 
 // damageFile is like damage, but edit changes the contents of a random file. The event's "file" option says which kind of file.

@@ -6,6 +6,7 @@ import (
 	"context"
 	"syscall"
 
+	"chorale/internal/wait"
 	"chorale/jepsen/faultfs"
 	"chorale/jepsen/testbed"
 )
@@ -23,25 +24,32 @@ func init() {
 			{Name: "times", Help: "how often", Values: []string{"once", "always"}},
 			{Name: fileOption.Name, Help: fileOption.Help, Values: []string{"*"}, Check: fileOption.Check},
 		},
-		Inject: func(_ context.Context, e *Event) error {
+		Inject: func(ctx context.Context, e *Event) error {
 			for _, n := range e.Nodes {
 				defer n.Excuse()()
 			}
-			return e.withRule(faultfs.Rule{
+			return e.withRule(ctx, faultfs.Rule{
 				Ops: []faultfs.Op{faultfs.Op(e.Options["call"])}, Glob: e.Options["file"], Errno: syscall.EIO, Once: e.Options["times"] == "once",
 			})
 		},
 	})
 }
 
-// withRule applies a rule to the disks of the victims for the duration of the fault.
-func (e *Event) withRule(r faultfs.Rule) error {
+// withRule applies a rule to the disks of the victims for the duration of the fault. If the rule hasn't affected a call on each
+// disk by then, it stays a little longer.
+func (e *Event) withRule(ctx context.Context, r faultfs.Rule) error {
+	var hits []<-chan struct{}
 	var removers []func() int
 	for _, n := range e.Nodes {
-		_, remove := n.Disk(r)
-		removers = append(removers, remove)
+		hit, remove := n.Disk(r)
+		hits, removers = append(hits, hit), append(removers, remove)
 	}
 	err, calls := e.Hold(), 0
+	ctx, cancel := context.WithTimeout(ctx, callWait)
+	defer cancel()
+	for _, hit := range hits {
+		wait.For(ctx, hit)
+	}
 	for _, remove := range removers {
 		calls += remove()
 	}

@@ -17,8 +17,8 @@ func init() {
 		Details: "Files can't grow, and deleting files doesn't help. The node must keep running, and continue when there is space again.",
 		Needs:   testbed.Disks,
 		Targets: anyNodes,
-		Inject: func(_ context.Context, e *Event) error {
-			return e.withRule(faultfs.Rule{Ops: []faultfs.Op{faultfs.Grow}, Errno: syscall.ENOSPC})
+		Inject: func(ctx context.Context, e *Event) error {
+			return e.withRule(ctx, faultfs.Rule{Ops: []faultfs.Op{faultfs.Grow}, Errno: syscall.ENOSPC})
 		},
 	})
 }

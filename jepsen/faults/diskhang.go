@@ -18,11 +18,11 @@ func init() {
 		Needs:   testbed.Disks,
 		Targets: oneNode,
 		Longest: 15 * time.Second,
-		Inject: func(_ context.Context, e *Event) error {
+		Inject: func(ctx context.Context, e *Event) error {
 			for _, n := range e.Nodes {
 				defer n.Excuse()()
 			}
-			return e.withRule(faultfs.Rule{})
+			return e.withRule(ctx, faultfs.Rule{})
 		},
 	})
 }

@@ -1,7 +1,7 @@
 //go:build linux
 
 // Package faults has the faults of chorale-chaos, one in each file. To add a fault, copy pause.go. A fault knows nothing about
-// scenarios, checks or reports.
+// scenarios or reports.
 package faults
 
 import (
@@ -24,7 +24,9 @@ type Fault struct {
 	Name    string
 	Summary string // one line
 	Details string // what the cluster must do, and what may surprise the user
-	Needs   testbed.Need
+	// Limitation says which guarantee Chorale is known to break under this fault. "random all" leaves such a fault out.
+	Limitation string
+	Needs      testbed.Need
 	// Targets lists the roles to choose from at random if the scenario names no target. A fault without Targets takes
 	// no target.
 	Targets []string
@@ -61,6 +63,9 @@ type Event struct {
 	Hold func() error
 	// Notef tells the user what the fault did. It is safe for concurrent use.
 	Notef func(format string, args ...any)
+	// Foundf reports a broken invariant that only the fault can see. Limitedf does the same for the fault's Limitation. Both are
+	// safe for concurrent use.
+	Foundf, Limitedf func(invariant, format string, args ...any)
 }
 
 // The method "during" calls the function "do" for all victims at the same time. It then waits for the duration of the fault,

@@ -6,6 +6,7 @@ import (
 	"context"
 	"math/rand/v2"
 	"path"
+	"sync/atomic"
 	"time"
 
 	"chorale/internal/wait"
@@ -49,7 +50,8 @@ func power(ctx context.Context, e *Event) error {
 	for _, n := range e.Nodes {
 		seeds[n] = e.Rand.Uint64()
 	}
-	return e.during(func(n *testbed.Node) error {
+	var changes atomic.Int64
+	err := e.during(func(n *testbed.Node) error {
 		hit, remove := n.Disk(faultfs.Rule{Ops: []faultfs.Op{faultfs.Op(e.Options["before"])}, Glob: e.Options["file"]})
 		defer remove()
 		if wait.For(waiting, hit) {
@@ -58,6 +60,11 @@ func power(ctx context.Context, e *Event) error {
 		}
 		unsynced, err := n.PowerOff(faultfs.Loss(e.Options["lose"]), rand.New(rand.NewPCG(seeds[n], 0)))
 		e.Notef("%s is off; unsynced changes: %d", n.Name, unsynced)
+		changes.Add(int64(unsynced))
 		return err
 	}, (*testbed.Node).Start)
+	if err == nil && changes.Load() == 0 { // it was only a kill
+		return ErrNoEffect
+	}
+	return err
 }

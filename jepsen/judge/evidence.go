@@ -22,6 +22,14 @@ type Evidence struct {
 	// Backups lists the verifications of the backup, oldest first. Restored is what the backup contained in the end.
 	Backups  []Backup `json:"backups"`
 	Restored Restored `json:"restored"`
+	Breaches []Breach `json:"breaches"`
+}
+
+// Breach says that an invariant was broken in a way that the history doesn't show.
+type Breach struct {
+	history.Note
+	Invariant string `json:"invariant"`
+	Known     bool   `json:"known"` // it is a known limitation
 }
 
 // Backup is the result of verifying the backup.

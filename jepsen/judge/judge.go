@@ -20,7 +20,17 @@ const (
 	Passed  Outcome = "passed"
 	Failed  Outcome = "failed"
 	Unknown Outcome = "unknown"
+	// Limited means that the invariant was broken, but only in a way that is documented as a known limitation.
+	Limited Outcome = "limitation"
 )
+
+// WorstFirst lists all outcomes.
+var WorstFirst = []Outcome{Failed, Unknown, Limited, Passed}
+
+// Worse returns the worse of two outcomes.
+func Worse(a, b Outcome) Outcome {
+	return WorstFirst[min(slices.Index(WorstFirst, a), slices.Index(WorstFirst, b))]
+}
 
 // Invariant is something that must hold whatever the faults are.
 type Invariant struct {
@@ -36,10 +46,11 @@ type Invariant struct {
 // Verdict is the result for one invariant.
 type Verdict struct {
 	Invariant
-	Outcome  Outcome        `json:"outcome"`
-	Checked  int            `json:"checked"`
-	Findings []history.Note `json:"findings,omitempty"` // At is 0 if it isn't known
-	Doubt    string         `json:"doubt,omitempty"`    // why the invariant couldn't be checked completely
+	Outcome     Outcome        `json:"outcome"`
+	Checked     int            `json:"checked"`
+	Findings    []history.Note `json:"findings,omitempty"` // At is 0 if it isn't known
+	Limitations []history.Note `json:"limitations,omitempty"`
+	Doubt       string         `json:"doubt,omitempty"` // why the invariant couldn't be checked completely
 }
 
 // maxFindings limits the findings of one verdict.
@@ -115,18 +126,25 @@ func Judge(e Evidence) Judgment {
 				v.add(0, "%v", f)
 			}
 		}
+		for _, b := range e.Breaches {
+			if b.Invariant == inv.Name && b.Known {
+				v.Limitations = append(v.Limitations, b.Note)
+			} else if b.Invariant == inv.Name {
+				v.add(b.At, "%s", b.Text)
+			}
+		}
 		if v.Checked == 0 && v.Doubt == "" {
 			v.Doubt = "the run had no " + inv.Unit
 		}
 		switch {
 		case len(v.Findings) > 0:
-			v.Outcome, out.Outcome = Failed, Failed
+			v.Outcome = Failed
 		case v.Doubt != "":
-			if v.Outcome = Unknown; out.Outcome == Passed {
-				out.Outcome = Unknown
-			}
+			v.Outcome = Unknown
+		case len(v.Limitations) > 0:
+			v.Outcome = Limited
 		}
-		out.Verdicts = append(out.Verdicts, v)
+		out.Verdicts, out.Outcome = append(out.Verdicts, v), Worse(out.Outcome, v.Outcome)
 	}
 	return out
 }

@@ -120,6 +120,8 @@ func (r *Run) Headline() string {
 		return "Failed: " + strings.Join(j.With(judge.Failed), ", ")
 	case judge.Unknown:
 		return "Unknown: nothing failed, but these couldn't be checked: " + strings.Join(j.With(judge.Unknown), ", ")
+	case judge.Limited:
+		return "Not passed: known limitations break " + strings.Join(j.With(judge.Limited), ", ")
 	}
 	return fmt.Sprintf("Passed: all %d invariants hold", len(r.Judgment.Verdicts))
 }
@@ -180,9 +182,9 @@ var page = template.Must(template.New("page").Funcs(template.FuncMap{
 
 // WritePage writes the HTML page.
 func (r *Run) WritePage(w io.Writer) error {
-	verdicts, worstFirst := slices.Clone(r.Judgment.Verdicts), []judge.Outcome{judge.Failed, judge.Unknown, judge.Passed}
+	verdicts := slices.Clone(r.Judgment.Verdicts)
 	slices.SortStableFunc(verdicts, func(a, b judge.Verdict) int {
-		return slices.Index(worstFirst, a.Outcome) - slices.Index(worstFirst, b.Outcome)
+		return slices.Index(judge.WorstFirst, a.Outcome) - slices.Index(judge.WorstFirst, b.Outcome)
 	})
 	exits := slices.CompactFunc(slices.Clone(r.Evidence.Exits), func(a, b judge.Exit) bool { return a.Text == b.Text && a.Excused == b.Excused })
 	return page.Execute(w, struct {

@@ -24,6 +24,7 @@ const Syntax = `A scenario file has one setting or fault per line. All settings 
   duration  30s                  the run lasts at least this long
   flags     --tip-size 4MiB      more flags for "chorale serve"
   random    kill pause           add these faults at random; "all" means all that can run
+                                 and have no known limitation
 
   at 2s partition leader for=5s shape=apart progress=yes
   at 6s power all for=1s lose=drop

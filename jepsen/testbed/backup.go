@@ -25,9 +25,8 @@ const backupPause = 2 * time.Second
 
 func (c *Cluster) backupDir() string { return filepath.Join(c.options.Dir, "backup") }
 
-// binary returns the version that an operator would use.
-func (c *Cluster) binary() string {
-	n := c.Nodes[0]
+// binary returns the file that the node runs, which an upgrade changes.
+func (n *Node) binary() string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.proc.Binary
@@ -35,7 +34,7 @@ func (c *Cluster) binary() string {
 
 // command runs chorale without the user's variables and contexts, and returns its output.
 func (c *Cluster) command(ctx context.Context, args ...string) ([]byte, error) {
-	cmd := exec.CommandContext(ctx, c.binary(), args...)
+	cmd := exec.CommandContext(ctx, c.Nodes[0].binary(), args...)
 	var errs strings.Builder
 	cmd.Stderr, cmd.SysProcAttr = &errs, ownGroup()
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "CHORALE_") })
@@ -100,7 +99,7 @@ func (c *Cluster) restore(ctx context.Context, out *judge.Restored) error {
 		return err
 	}
 	p := n.proc
-	p.Binary = c.binary()
+	p.Binary = c.Nodes[0].binary()
 	p.Rejoin()
 	if _, err := c.command(ctx, "restore", c.backupDir(), "--id", p.Name, "--data", p.Dir); err != nil {
 		return err

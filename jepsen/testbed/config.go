@@ -51,10 +51,10 @@ const (
 	Stops         // Node.Stop and Node.Start
 	Pauses        // Node.Pause
 	Cuts          // Cluster.Cut between nodes
-	Hosts         // Cluster.Cut between nodes and clients
+	Hosts         // Cluster.Cut between nodes and clients, Cluster.Hide, and all that Files allows
 	Delays        // Cluster.Delay
 	Disks         // Node.Disk and Node.PowerOff
-	Files         // Node.Edit, Node.Repair and Node.Replace
+	Files         // Node.Edit, Node.Repair, Node.Clone and Node.Replace
 	Clocks        // Node.ShiftClock
 	Versions      // Node.UseOther
 )

@@ -18,22 +18,16 @@ import (
 	"chorale/jepsen/traffic"
 )
 
-func (n *Node) exitCount() int {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.exits
-}
-
 // Repair starts a node whose files were damaged while it was down. The node must repair its files, or refuse to run. In the
 // second case, Repair replaces the node as an operator would, and returns true.
 func (n *Node) Repair(ctx context.Context) (replaced bool, err error) {
 	defer n.Excuse()()
-	before := n.exitCount()
+	before := n.Exits()
 	if err := n.Start(); err != nil {
 		return false, err
 	}
 	err = admin.Eventually(ctx, func() error {
-		if replaced = n.exitCount() > before; replaced {
+		if replaced = n.Exits() > before; replaced {
 			return nil
 		}
 		return n.intact(ctx)
@@ -112,12 +106,12 @@ func (n *Node) remove(ctx context.Context) error {
 // afterwards.
 func (n *Node) removeRunning(ctx context.Context, meanwhile func() error) error {
 	defer n.Excuse()()
-	before := n.exitCount()
+	before := n.Exits()
 	if err := n.remove(ctx); err != nil {
 		return err
 	}
 	err := admin.Eventually(ctx, func() error {
-		if n.exitCount() == before {
+		if n.Exits() == before {
 			return errors.New("the removed node still runs")
 		}
 		return nil

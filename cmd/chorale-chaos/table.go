@@ -1,0 +1,239 @@
+//go:build linux
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"chorale/cmd/cli"
+	"chorale/jepsen/chaos"
+	"chorale/jepsen/judge"
+	"chorale/jepsen/report"
+	"chorale/jepsen/scenario"
+
+	"github.com/spf13/cobra"
+)
+
+const tableLong = `Run each fault alone with several seeds, and print a Markdown table of faults and invariants.
+
+The last rows combine faults. To run only some rows, name them. Each cell counts the runs in which
+the invariant passed, was unknown, and failed. A fourth number counts known limitations.
+
+A run counts as unknown if its fault had no effect, if it couldn't be carried out, or if --limit
+or Ctrl-C cut it short. Runs that haven't passed are listed after the table. To repeat one, use
+the command in its report.`
+
+type tableCmd struct {
+	setup
+	runs, jobs int
+	seed       uint64
+	limit      time.Duration
+}
+
+func newTableCmd() *cobra.Command {
+	c := &tableCmd{limit: time.Hour}
+	cmd := &cobra.Command{
+		Use: "table [ROW...]", Short: "Run each fault alone, and count the verdicts", Long: tableLong,
+		Example: "  chorale-chaos table --runs 10\n  chorale-chaos table power blackout --runs 50", RunE: c.runE,
+	}
+	f := cmd.Flags()
+	f.IntVar(&c.runs, "runs", 1, "`number` of runs of each row")
+	f.IntVar(&c.jobs, "jobs", 3, "`number` of clusters that run at the same time")
+	f.Uint64Var(&c.seed, "seed", 1, "`number` of the first seed of each row")
+	f.Var(cli.PositiveDuration(&c.limit), "limit", "stop all faults, and start no more runs, after this time")
+	c.addFlags(cmd)
+	return cmd
+}
+
+func (c *tableCmd) runE(cmd *cobra.Command, args []string) error {
+	if c.runs < 1 || c.jobs < 1 {
+		return cli.Usagef("--runs is %d and --jobs is %d: want at least 1", c.runs, c.jobs)
+	}
+	rows := chaos.Rows()
+	for _, name := range args {
+		if !slices.ContainsFunc(rows, func(b chaos.Builtin) bool { return b.Name == name }) {
+			return cli.Usagef("the table has no row %q: 'chorale-chaos list' shows the faults", name)
+		}
+	}
+	rows = slices.DeleteFunc(rows, func(b chaos.Builtin) bool { return len(args) > 0 && !slices.Contains(args, b.Name) })
+	if err := refuse(cmd, "doesn't work with table, which starts its own clusters", "attach"); err != nil {
+		return err
+	}
+	if err := c.prepare(cmd); err != nil {
+		return err
+	}
+	c.Progress = func(time.Duration, string) {}
+	ctx, cancel := context.WithTimeout(cmd.Context(), c.limit)
+	defer cancel()
+	cmd.SetContext(ctx)
+	t, start := newTable(rows), time.Now()
+	var mu sync.Mutex
+	var all sync.WaitGroup
+	slots := make(chan struct{}, c.jobs)
+	for i := range c.runs * len(rows) { // one seed after the other, so that the time limit affects all rows alike
+		slots <- struct{}{}
+		all.Go(func() {
+			defer func() { <-slots }()
+			result := c.runRow(cmd, rows[i%len(rows)], c.seed+uint64(i/len(rows)))
+			mu.Lock()
+			defer mu.Unlock()
+			line := t.add(i%len(rows), result)
+			fmt.Fprintf(cmd.ErrOrStderr(), "Run %d of %d: %s\n", t.Runs, c.runs*len(rows), line)
+		})
+	}
+	all.Wait()
+	t.Seconds = time.Since(start).Seconds()
+	return cmp.Or(cli.Report(cmd.OutOrStdout(), t, c.json), exitFor(t.Outcome))
+}
+
+// rowRun is the result of one run of a row.
+type rowRun struct {
+	seed  uint64
+	run   *report.Run // nil if it couldn't be carried out
+	dir   string
+	doubt error // why the run can't pass
+}
+
+func (c *tableCmd) runRow(cmd *cobra.Command, row chaos.Builtin, seed uint64) rowRun {
+	errLate := errors.New("the table was ended early")
+	s, err := scenario.Parse(row.Text)
+	if s.Seed = seed; err == nil {
+		s, err = chaos.Plan(s, c.Config)
+	}
+	if err == nil && cmd.Context().Err() != nil {
+		err = errLate
+	}
+	if err != nil {
+		return rowRun{seed: seed, doubt: err}
+	}
+	r, dir, err := c.run(cmd, s)
+	switch {
+	case err != nil:
+	case cmd.Context().Err() != nil:
+		err = errLate
+	default:
+		err = struck(s, r)
+	}
+	return rowRun{seed, r, dir, err}
+}
+
+// struck returns an error unless each fault of the scenario had an effect at least once.
+func struck(s scenario.Scenario, r *report.Run) error {
+	injected := r.Injected()
+	for _, e := range s.Events {
+		if injected[e.Fault] == 0 {
+			return fmt.Errorf("%s had no effect", e.Describe(e.Target))
+		}
+	}
+	return nil
+}
+
+// table counts the verdicts of many runs.
+type table struct {
+	Outcome    judge.Outcome `json:"outcome"`
+	Rows       []row         `json:"rows"`
+	Runs       int           `json:"runs"`
+	Operations int           `json:"operations"` // publishes, gets and subscriptions
+	RunSeconds float64       `json:"run_seconds"`
+	Seconds    float64       `json:"seconds"` // less than RunSeconds if runs overlap
+	Remarks    []string      `json:"remarks"` // about the runs that haven't passed
+}
+
+type row struct {
+	Name         string                           `json:"name"`
+	Injected     int                              `json:"injected"`
+	Acknowledged int                              `json:"acknowledged"`
+	Verdicts     map[string]map[judge.Outcome]int `json:"verdicts"` // by invariant
+}
+
+func newTable(rows []chaos.Builtin) *table {
+	t := &table{Outcome: judge.Passed, Remarks: []string{}}
+	for _, b := range rows {
+		r := row{Name: b.Name, Verdicts: map[string]map[judge.Outcome]int{}}
+		for _, inv := range judge.Invariants {
+			r.Verdicts[inv.Name] = map[judge.Outcome]int{}
+		}
+		t.Rows = append(t.Rows, r)
+	}
+	return t
+}
+
+// add counts a run of the row with the given index, and returns a line about it.
+func (t *table) add(index int, x rowRun) string {
+	r, outcomes, worst, about := &t.Rows[index], map[string]judge.Outcome{}, judge.Passed, []string{}
+	if x.doubt != nil {
+		about = append(about, "Unknown: "+strings.ReplaceAll(x.doubt.Error(), "\n", "; "))
+	}
+	if x.run != nil {
+		for _, v := range x.run.Judgment.Verdicts {
+			if outcomes[v.Name] = v.Outcome; v.Name == "durable" {
+				r.Acknowledged += v.Checked
+			}
+		}
+		for _, n := range x.run.Injected() {
+			r.Injected += n
+		}
+		h := x.run.Evidence.History
+		t.Operations += len(h.Attempts) + len(h.Gets) + len(h.Reads)
+		t.RunSeconds += x.run.Length.Seconds()
+		if x.doubt == nil || x.run.Judgment.Outcome != judge.Passed {
+			about = append(about, x.run.Headline())
+		}
+		about = append(about, fmt.Sprintf("It took %.0f s: %s", x.run.Length.Seconds(), x.dir))
+	}
+	for name, counts := range r.Verdicts {
+		o := outcomes[name]
+		if x.doubt != nil && o != judge.Failed {
+			o = judge.Unknown
+		}
+		counts[o]++
+		worst = judge.Worse(worst, o)
+	}
+	line := fmt.Sprintf("%s, seed %d. %s", r.Name, x.seed, strings.Join(about, ". "))
+	if t.Runs, t.Outcome = t.Runs+1, judge.Worse(t.Outcome, worst); worst == judge.Failed || worst == judge.Unknown {
+		t.Remarks = append(t.Remarks, line)
+	}
+	return line
+}
+
+// WriteTable prints the table in Markdown, then the totals and the remarks.
+func (t *table) WriteTable(w io.Writer) error {
+	var b strings.Builder
+	line := func(cells []string) { fmt.Fprintf(&b, "| %s |\n", strings.Join(cells, " | ")) }
+	header := []string{"fault", "injected", "acknowledged"}
+	for _, inv := range judge.Invariants {
+		header = append(header, inv.Name)
+	}
+	line(header)
+	line(slices.Repeat([]string{"---"}, len(header)))
+	injected := 0
+	for _, r := range t.Rows {
+		cells := []string{"`" + r.Name + "`", cli.Count(uint64(r.Injected)), cli.Count(uint64(r.Acknowledged))}
+		for _, inv := range judge.Invariants {
+			n := r.Verdicts[inv.Name]
+			cell := fmt.Sprintf("%d/%d/%d", n[judge.Passed], n[judge.Unknown], n[judge.Failed])
+			if n[judge.Limited] > 0 {
+				cell += fmt.Sprint("/", n[judge.Limited])
+			}
+			cells = append(cells, cell)
+		}
+		line(cells)
+		injected += r.Injected
+	}
+	fmt.Fprintf(&b, "\nEach cell counts the runs that passed / were unknown / failed. A fourth number counts known limitations.\n"+
+		"In total: %s, %s, %s and %.1f minutes of run time. The table took %.1f minutes.\n",
+		cli.Plural(t.Runs, "run"), cli.Plural(t.Operations, "operation"), cli.Plural(injected, "fault"), t.RunSeconds/60, t.Seconds/60)
+	if len(t.Remarks) > 0 {
+		fmt.Fprintf(&b, "\n- %s\n", strings.Join(t.Remarks, "\n- "))
+	}
+	_, err := io.WriteString(w, b.String())
+	return err
+}

@@ -1,0 +1,135 @@
+//go:build linux
+
+package faults
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"chorale/client"
+	"chorale/jepsen/admin"
+	"chorale/jepsen/testbed"
+	"chorale/jepsen/traffic"
+)
+
+const (
+	// futureTopic gets the messages that a rollback loses, and futureMessages is their number.
+	futureTopic    = "future"
+	futureMessages = 50
+)
+
+func init() {
+	register(Fault{
+		Name:    "rollback",
+		Summary: "restore older copies of all data directories",
+		Details: "All nodes are killed and copied. They then serve only one client, which publishes and reads. " +
+			"Afterwards, the copies replace the directories. That client must get an error if it resumes beyond the end of the stream. " +
+			"The other clients only see an outage, so all invariants must hold for them.",
+		Limitation: "Messages that are newer than the copies are lost. Once the stream has grown again, a subscriber that had read them resumes without an error.",
+		Needs:      testbed.Hosts,
+		Alone:      true,
+		Inject:     rollback,
+	})
+}
+
+func rollback(ctx context.Context, e *Event) error {
+	// restart kills all nodes, calls edit, and starts them again.
+	restart := func(edit func() error) error {
+		nodes := e.Cluster.Nodes
+		return errors.Join(testbed.Each(nodes, (*testbed.Node).Kill), edit(), testbed.Each(nodes, (*testbed.Node).Start))
+	}
+	editAll := func(edit func(dir string) error) error {
+		return testbed.Each(e.Cluster.Nodes, func(n *testbed.Node) error { return n.Edit(edit) })
+	}
+	var addresses []string
+	var unhide func() error
+	var position client.Position
+	err := restart(func() (err error) {
+		addresses, unhide, err = e.Cluster.Hide()
+		return errors.Join(err, editAll(saveCopy))
+	})
+	if err == nil {
+		position, err = writeFuture(ctx, addresses)
+	}
+	if err = e.holdThen(func() error { return restart(func() error { return editAll(restoreCopy) }) }, err); err == nil {
+		err = e.checkPast(ctx, addresses, position)
+	}
+	if err = errors.Join(err, restart(unhide)); err != nil {
+		return err
+	}
+	return admin.Eventually(ctx, func() error {
+		err := resume(ctx, e.Cluster.Client, position)
+		if err == nil {
+			e.Limitedf("reads", "a subscriber resumed without an error after seq %d, which now belongs to another message", position.Seq)
+		}
+		if errors.Is(err, client.ErrOutOfRange) {
+			return errors.Join(err, e.Traffic.Probe(ctx)) // let the stream grow
+		}
+		return err
+	})
+}
+
+// writeFuture publishes the messages that will be lost, and returns the position of a subscriber that has read them.
+func writeFuture(ctx context.Context, addresses []string) (client.Position, error) {
+	c, err := traffic.DialPlain(addresses...)
+	if err != nil {
+		return client.Position{}, err
+	}
+	defer c.Close()
+	p, err := c.Publisher(client.PublisherOptions{})
+	if err != nil {
+		return client.Position{}, err
+	}
+	for range futureMessages {
+		p.PublishAtomic(ctx, client.Message{Topic: futureTopic})
+	}
+	if err := p.Flush(ctx); err != nil {
+		return client.Position{}, err
+	}
+	sub, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: []string{futureTopic}})
+	if err != nil {
+		return client.Position{}, err
+	}
+	defer sub.Close()
+	for i := 0; i < futureMessages && err == nil; i++ {
+		_, err = sub.Next(ctx)
+	}
+	return sub.Position(), err
+}
+
+// checkPast looks at the cluster after the rollback, before the stream grows again.
+func (e *Event) checkPast(ctx context.Context, addresses []string, position client.Position) error {
+	c, err := traffic.DialPlain(addresses...)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	sub, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: position.Filters, From: client.Tip()})
+	if err != nil {
+		return err
+	}
+	defer sub.Close()
+	end := sub.Position().Seq
+	if end >= position.Seq { // many publishes had no answer when the nodes were copied
+		return fmt.Errorf("%w: the stream is as long as before", ErrNoEffect)
+	}
+	e.Limitedf("durable", "%d acknowledged messages are lost: the stream went back from seq %d to %d", futureMessages, position.Seq, end)
+	switch err := resume(ctx, c, position); {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case errors.Is(err, client.ErrOutOfRange):
+		e.Notef("a subscriber can't resume after seq %d", position.Seq)
+	default:
+		e.Foundf("reads", "a subscriber resumed after seq %d in a stream that ends at %d: got the error %v, want %q", position.Seq, end, err, client.ErrOutOfRange)
+	}
+	return nil
+}
+
+func resume(ctx context.Context, c *client.Client, position client.Position) error {
+	sub, err := c.Subscribe(ctx, client.SubscribeOptions{From: client.Resume(position)})
+	if err == nil {
+		sub.Close()
+	}
+	return err
+}

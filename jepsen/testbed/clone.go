@@ -1,0 +1,85 @@
+//go:build linux
+
+package testbed
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"slices"
+
+	"chorale/jepsen/admin"
+)
+
+// Clone copies the node's data directory to another host, and returns a node with the same ID that runs from the copy. The clone
+// is down until you call Start. It may exit, and isn't restarted. The original must be paused or down. Call Discard when you
+// are done, before you make another clone.
+func (n *Node) Clone(ctx context.Context) (*Node, error) {
+	c := n.cluster
+	clone, err := c.spare("clone-of-" + n.Name)
+	if err != nil {
+		return nil, err
+	}
+	clone.proc.Name, clone.proc.Binary, clone.excuses = n.Name, n.binary(), 1
+	// This process must not read its own FUSE mounts. A copy can fail because the original finishes a call after SIGSTOP.
+	err = admin.Eventually(ctx, func() error {
+		if err := os.RemoveAll(clone.proc.Dir); err != nil {
+			return err
+		}
+		if out, err := exec.CommandContext(ctx, "cp", "-R", n.proc.Dir, clone.proc.Dir).CombinedOutput(); err != nil {
+			return fmt.Errorf("copy the data directory: %w: %s", err, out)
+		}
+		return nil
+	})
+	if err == nil {
+		clone.client, err = c.config.Dialer()(clone.proc.API)
+	}
+	return clone, err
+}
+
+// Discard ends a clone.
+func (n *Node) Discard() error { return n.close() }
+
+// Exits returns how often the node has exited by itself.
+func (n *Node) Exits() int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.reap()
+	return n.exits
+}
+
+// IsReady reports whether the node says that it is ready.
+func (n *Node) IsReady(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
+	defer cancel()
+	return n.ready(ctx) == nil
+}
+
+// sidePort is a port that no node uses by default.
+const sidePort = "7080"
+
+// Hide moves the API of all nodes to another port, which the traffic doesn't know. It returns the new addresses. The nodes must
+// be down when you call Hide or the returned function, which moves the API back.
+func (c *Cluster) Hide() (addresses []string, undo func() error, err error) {
+	flags := map[*Node][]string{}
+	for _, n := range c.Nodes {
+		err = errors.Join(err, n.Edit(func(string) error {
+			host, _, err := net.SplitHostPort(n.proc.API)
+			address := net.JoinHostPort(host, sidePort)
+			addresses, flags[n] = append(addresses, address), n.proc.Flags
+			n.proc.Flags = slices.Concat(n.proc.Flags, []string{"--api-addr", address})
+			return err
+		}))
+	}
+	return addresses, func() error {
+		return Each(c.Nodes, func(n *Node) error {
+			return n.Edit(func(string) error {
+				n.proc.Flags = flags[n]
+				return nil
+			})
+		})
+	}, err
+}
