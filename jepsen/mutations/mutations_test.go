@@ -70,6 +70,9 @@ func TestBugsAreFound(t *testing.T) {
 				if err == nil {
 					continue
 				}
+				if strings.HasPrefix(err.Error(), "not finished") { // fixed.Run has ended the history, so nothing was found
+					t.Fatalf("seed %d: %v\n%s", seed, err, out)
+				}
 				t.Logf("found by seed %d: %s", seed, firstFinding(out))
 				if out, err := run(seed, "none"); err != nil {
 					t.Errorf("seed %d also fails without the bug: %v\n%s", seed, err, out)
