@@ -163,3 +163,24 @@ func TestTable(t *testing.T) {
 		}
 	}
 }
+
+// TestSymptoms checks that shrink recognizes a failure that breaks other invariants in each run.
+func TestSymptoms(t *testing.T) {
+	failed := func(names string) (j judge.Judgment) {
+		for name := range strings.FieldsSeq(names) {
+			j.Verdicts = append(j.Verdicts, judge.Verdict{Invariant: judge.Invariant{Name: name}, Outcome: judge.Failed})
+		}
+		return j
+	}
+	for _, c := range []struct{ first, later, want string }{
+		{"order crashes", "durable crashes", "crashes"},
+		{"order crashes", "files", ""},
+		{"order recovery", "recovery", ""},
+		{"recovery", "files recovery", "recovery"},
+	} {
+		s := shrinkCmd{symptoms: symptoms(failed(c.first))}
+		if got := strings.Join(s.again(failed(c.later)), " "); got != c.want {
+			t.Errorf("%q after %q: got %q, want %q", c.later, c.first, got, c.want)
+		}
+	}
+}

@@ -23,33 +23,34 @@ import (
 
 const shrinkLong = `Find out which faults are needed to reproduce a failure.
 
-RUN is the directory of a run that has failed. The command takes the first invariant that broke in
-that run, and repeats the scenario with fewer and fewer faults. If the invariant still breaks after
-a fault is removed, that fault isn't put back. The command prints the smallest scenario that still
-fails, and keeps the directories of the failed runs. Ctrl-C ends the search early.
+RUN is the directory of a run that has failed. The command repeats the scenario with fewer and fewer
+faults. A removed fault isn't put back if any invariant that broke in RUN still breaks. The command
+prints the smallest scenario that still fails, and keeps the directories of the failed runs.
+Ctrl-C ends the search early.
 
 Use the same --binary as in the run. If the failure is rare, raise --tries.`
 
 type shrinkCmd struct {
 	setup
-	tries int
+	tries    int
+	symptoms []string
 }
 
 // shrunk is the result of shrinking.
 type shrunk struct {
-	Invariant string `json:"invariant"`
-	Runs      int    `json:"runs"`
-	Before    int    `json:"faults_before"`
-	After     int    `json:"faults_after"`
-	Scenario  string `json:"scenario"`
-	Report    string `json:"report"`
-	Command   string `json:"command"`
+	Invariants []string `json:"invariants"` // broken by the smallest scenario
+	Runs       int      `json:"runs"`
+	Before     int      `json:"faults_before"`
+	After      int      `json:"faults_after"`
+	Scenario   string   `json:"scenario"`
+	Report     string   `json:"report"`
+	Command    string   `json:"command"`
 }
 
 // WriteTable prints the scenario as a scenario file, and the other results as comments in that file.
 func (s shrunk) WriteTable(w io.Writer) error {
-	_, err := fmt.Fprintf(w, "# %d of %s break the invariant %s. The search took %s.\n# Report: %s\n# Repeat: %s\n%s",
-		s.After, cli.Plural(s.Before, "fault"), s.Invariant, cli.Plural(s.Runs, "run"), s.Report, s.Command, s.Scenario)
+	_, err := fmt.Fprintf(w, "# %d of %s can break %s. The search took %s.\n# Report: %s\n# Repeat: %s\n%s",
+		s.After, cli.Plural(s.Before, "fault"), strings.Join(s.Invariants, ", "), cli.Plural(s.Runs, "run"), s.Report, s.Command, s.Scenario)
 	return err
 }
 
@@ -89,8 +90,9 @@ func (c *shrinkCmd) runE(cmd *cobra.Command, args []string) error {
 	if err := c.confirm(cmd); err != nil {
 		return err
 	}
+	c.symptoms = symptoms(first.Judgment)
 	out := shrunk{
-		Invariant: first.Judgment.With(judge.Failed)[0], Before: len(s.Events), Report: filepath.Join(dir, report.PageFile), Command: first.Command,
+		Invariants: c.symptoms, Before: len(s.Events), Report: filepath.Join(dir, report.PageFile), Command: first.Command,
 	}
 	c.Progress = func(time.Duration, string) {}
 	s, err = scenario.Shrink(s, func(s scenario.Scenario) (bool, error) { return c.fails(cmd, s, &out) })
@@ -101,7 +103,22 @@ func (c *shrinkCmd) runE(cmd *cobra.Command, args []string) error {
 	return cmp.Or(err, cli.Report(cmd.OutOrStdout(), out, c.json)) // after an error, print the smallest scenario so far
 }
 
-// fails runs a scenario up to c.tries times, and reports whether it broke the invariant. If so, it records the failed run in out.
+// symptoms returns the invariants by which a failure is recognized. One bug breaks several, and not the same ones in each run. A
+// slow machine can break "recovery" too, so that counts only if nothing else is broken.
+func symptoms(j judge.Judgment) []string {
+	broken := j.With(judge.Failed)
+	if len(broken) == 1 {
+		return broken
+	}
+	return slices.DeleteFunc(broken, func(name string) bool { return name == "recovery" })
+}
+
+// again returns the symptoms that a run has shown again.
+func (c *shrinkCmd) again(j judge.Judgment) []string {
+	return slices.DeleteFunc(j.With(judge.Failed), func(name string) bool { return !slices.Contains(c.symptoms, name) })
+}
+
+// fails runs a scenario up to c.tries times, and reports whether it showed a symptom. If so, it records the failed run in out.
 func (c *shrinkCmd) fails(cmd *cobra.Command, s scenario.Scenario, out *shrunk) (bool, error) {
 	var names []string
 	for _, e := range s.Events {
@@ -109,20 +126,18 @@ func (c *shrinkCmd) fails(cmd *cobra.Command, s scenario.Scenario, out *shrunk) 
 	}
 	for range c.tries {
 		out.Runs++
-		fmt.Fprintf(cmd.ErrOrStderr(), "Run %d with %s: ", out.Runs, cmp.Or(strings.Join(names, ", "), "no faults"))
+		fmt.Fprintf(cmd.ErrOrStderr(), "Run %d with %s. ", out.Runs, cmp.Or(strings.Join(names, ", "), "no faults"))
 		r, dir, err := c.run(cmd, s)
 		if err = cmp.Or(err, cmd.Context().Err()); err != nil {
-			fmt.Fprintln(cmd.ErrOrStderr(), "not finished")
+			fmt.Fprintln(cmd.ErrOrStderr(), "Not finished")
 			return false, err
 		}
-		if slices.Contains(r.Judgment.With(judge.Failed), out.Invariant) {
-			fmt.Fprintln(cmd.ErrOrStderr(), out.Invariant, "breaks")
-			out.Report, out.Command = filepath.Join(dir, report.PageFile), r.Command
+		fmt.Fprintln(cmd.ErrOrStderr(), r.Headline())
+		if broken := c.again(r.Judgment); len(broken) > 0 {
+			out.Invariants, out.Report, out.Command = broken, filepath.Join(dir, report.PageFile), r.Command
 			return true, nil
 		}
-		fmt.Fprintln(cmd.ErrOrStderr(), out.Invariant, "doesn't break")
-		if r.Judgment.Outcome != judge.Failed {
-			c.link(filepath.Dir(out.Report))
+		if c.link(filepath.Dir(out.Report)); r.Judgment.Outcome != judge.Failed {
 			if err := os.RemoveAll(dir); err != nil {
 				return false, err
 			}

@@ -46,7 +46,7 @@ func newTableCmd() *cobra.Command {
 	}
 	f := cmd.Flags()
 	f.IntVar(&c.runs, "runs", 1, "`number` of runs of each row")
-	f.IntVar(&c.jobs, "jobs", 3, "`number` of clusters that run at the same time")
+	f.IntVar(&c.jobs, "jobs", 4, "`number` of clusters that run at the same time")
 	f.Uint64Var(&c.seed, "seed", 1, "`number` of the first seed of each row")
 	f.Var(cli.PositiveDuration(&c.limit), "limit", "stop all faults, and start no more runs, after this time")
 	c.addFlags(cmd)

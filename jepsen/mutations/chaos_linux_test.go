@@ -56,6 +56,7 @@ func TestChaos(t *testing.T) {
 			t.Fatalf("%v\n%s", err, out)
 		}
 	}
+	t.Run("shrink", func(t *testing.T) { testShrink(t, dir) })
 	tried := map[string]bool{} // scenarios that ran without a bug
 	for _, c := range chaosBugs {
 		t.Run(c.bug, func(t *testing.T) {
@@ -76,6 +77,29 @@ func TestChaos(t *testing.T) {
 				t.Errorf("without the bug: got the findings %q", found)
 			}
 		})
+	}
+}
+
+// testShrink hides the fault that shows a bug among harmless ones. chorale-chaos shrink must remove all the others.
+func testShrink(t *testing.T, dir string) {
+	const (
+		bug    = "ack-before-commit"
+		needed = "partition leader for=2s shape=apart\n"
+		text   = "rate 50\nat 500ms client for=100ms\nat 1s pause follower for=100ms\nat 3s " + needed + "at 6s client for=100ms"
+	)
+	file, out := filepath.Join(dir, "shrink.chaos"), filepath.Join(dir, bug)
+	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if found := runChaos(t, dir, bug, file, "--count", "3"); len(found) == 0 {
+		t.Fatal("the scenario doesn't find the bug")
+	}
+	cmd := exec.CommandContext(t.Context(), filepath.Join(dir, "chorale-chaos"), "shrink", filepath.Join(out, "latest"), "--out", out, "--tries", "3")
+	var progress strings.Builder
+	cmd.Env, cmd.Stderr = append(os.Environ(), "PLANTED_BUG="+bug), &progress
+	small, err := cmd.Output()
+	if t.Logf("%s%s", &progress, small); err != nil || !bytes.HasPrefix(small, []byte("# 1 of 4 faults")) || !bytes.HasSuffix(small, []byte(needed)) {
+		t.Errorf("got the error %v, want a scenario with only the partition", err)
 	}
 }
 
