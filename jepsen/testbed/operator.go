@@ -11,6 +11,7 @@ import (
 	"sync"
 
 	"chorale/api"
+	"chorale/client"
 	"chorale/internal/procs"
 	"chorale/internal/wait"
 	"chorale/jepsen/admin"
@@ -153,9 +154,28 @@ func (c *Cluster) Inspect(ctx context.Context, rec *traffic.Record) []judge.Node
 	return out
 }
 
+// catchUp waits until a ready node has applied the whole stream. Before that, it may deliver messages that the others have deleted.
+func (n *Node) catchUp(ctx context.Context) error {
+	if err := n.ready(ctx); err != nil {
+		return err
+	}
+	sub, err := n.client.Subscribe(ctx, client.SubscribeOptions{Filters: []string{"**"}, From: client.Tip()})
+	if err != nil {
+		return err
+	}
+	sub.Close()
+	return admin.Eventually(ctx, func() error {
+		s, err := n.client.Status(ctx, n.proc.API)
+		if end := sub.Position().Seq; err == nil && s.LastSeq < end {
+			err = fmt.Errorf("it is at seq %d of %d", s.LastSeq, end)
+		}
+		return err
+	})
+}
+
 func (n *Node) inspect(ctx context.Context, rec *traffic.Record, reader int) judge.Node {
 	out := judge.Node{Name: n.Name}
-	if err := n.ready(ctx); err != nil {
+	if err := n.catchUp(ctx); err != nil {
 		out.Unchecked = err.Error()
 		return out
 	}
