@@ -12,20 +12,21 @@ import (
 
 // Match reports whether any filter matches the topic. "*" matches one level. "a/**" matches "a" and all topics below "a".
 func Match(filters []string, topic string) bool {
-	levels := strings.Split(topic, "/")
-	return slices.ContainsFunc(filters, func(f string) bool { return matchLevels(strings.Split(f, "/"), levels) })
+	return slices.ContainsFunc(filters, func(f string) bool { return match(f, topic) })
 }
 
-func matchLevels(filter, topic []string) bool {
+func match(filter, topic string) bool {
+	want, filterRest, filterGoesOn := strings.Cut(filter, "/")
+	level, topicRest, topicGoesOn := strings.Cut(topic, "/")
 	switch {
-	case len(filter) == 1 && filter[0] == "**":
+	case filter == "**":
 		return true
-	case len(filter) == 0 || len(topic) == 0:
-		return len(filter) == len(topic)
-	case filter[0] != "*" && filter[0] != topic[0]:
+	case want != "*" && want != level:
 		return false
+	case filterGoesOn && topicGoesOn:
+		return match(filterRest, topicRest)
 	}
-	return matchLevels(filter[1:], topic[1:])
+	return filterGoesOn == topicGoesOn || filterRest == "**"
 }
 
 // Select returns the messages in (after, to] that a subscription must deliver.

@@ -6,6 +6,7 @@ import (
 	"io"
 	"math"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"chorale/client"
@@ -193,6 +194,7 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 	if s.ended && r.To < acknowledged {
 		s.found("wrong-now", "ends at %d, but %d was acknowledged before the call", r.To, acknowledged)
 	}
+	r.Messages = slices.Grow(r.Messages, len(kept))
 	for _, d := range kept { // copy the messages only now, to detect buffers that were reused too early
 		r.Messages = append(r.Messages, history.Message{Seq: d.Seq, Prev: d.Prev, Time: d.Time.UnixNano(), Topic: d.Topic,
 			Body: message.NewRecord(message.Draft{Headers: d.Headers, Payload: d.Payload}, 0, 1, 0, 0).Body()})

@@ -58,8 +58,13 @@ var fixes = []Edit{
 	{"alg.go", "hashkey[i] = uintptr(bootstrapRand())", "hashkey[i] = uintptr(i) + 1"},
 	{"alg.go", "key[i] = bootstrapRand()", "key[i] = uint64(i) + 1"},
 	{"malloc.go", "randomizeHeapBase = goexperiment.RandomizedHeapBase64 &&", "randomizeHeapBase = false && goexperiment.RandomizedHeapBase64 &&"},
-	// Huge pages are only for speed: on a virtual machine, page faults can take a third of a simulation's run time.
+	// The next four edits are for speed. They use huge pages and keep free memory, because page faults can take a third of a
+	// simulation's run time on a virtual machine. They also start goroutines with stacks that rarely need to grow, and let
+	// the runtime's monitor thread sleep longer.
 	{"mem_linux.go", "if debug.disablethp != 0 {\n\t\tsysNoHugePageOS(v, n)", "if true {\n\t\tsysHugePageOS(v, n)"},
+	{"mgcscavenge.go", "if lastHeapGoal == 0 {", "if true {"},
+	{"stack.go", "var startingStackSize uint32 = fixedStack", "var startingStackSize uint32 = 8 << 10"},
+	{"proc.go", "usleep(delay)", "usleep(100 * 1000)"},
 	{"proc.go", "if pp.schedtick%61 == 0 &&", "if false &&"},
 	{"proc.go", "func retake(now int64) uint32 {\n", "func retake(now int64) uint32 {\n\treturn 0\n"},
 	{"rand.go", "func rand() uint64 {\n", `func rand() uint64 {
@@ -207,7 +212,7 @@ func Run(ctx context.Context, binary string, seed uint64, limit time.Duration, a
 	c := exec.CommandContext(ctx, binary, args...)
 	// A collection that Collect starts must end before other goroutines continue, hence gcstoptheworld=2.
 	c.Env = append(os.Environ(), fmt.Sprintf("%s=%d", seedVariable, seed),
-		"GOMAXPROCS=1", "GOGC=off", memory, "GODEBUG=asyncpreemptoff=1,gcstoptheworld=2")
+		"GOMAXPROCS=1", "GOGC=off", memory, "GODEBUG=asyncpreemptoff=1,gcstoptheworld=2,adaptivestackstart=0,gcshrinkstackoff=1,memprofilerate=0")
 	c.Cancel = func() error { return c.Process.Signal(syscall.SIGQUIT) }
 	c.WaitDelay = 10 * time.Second
 	out, err := c.CombinedOutput()

@@ -1,6 +1,7 @@
 package power
 
 import (
+	"bufio"
 	"bytes"
 	"encoding/json"
 	"errors"
@@ -22,13 +23,9 @@ const (
 	keptSnapshots  = 2
 )
 
-// Snapshots is a raft.SnapshotStore. Each snapshot is a JSON file, and the names sort by age.
+// Snapshots is a raft.SnapshotStore. Each snapshot is a file with a line of JSON metadata, followed by the state. The names
+// sort by age.
 type Snapshots struct{ fsys disk.FS }
-
-type snapshot struct {
-	Meta  raft.SnapshotMeta
-	State []byte
-}
 
 // OpenSnapshots opens the store and syncs what an earlier process left in it.
 func OpenSnapshots(fsys disk.FS) (*Snapshots, error) {
@@ -58,7 +55,7 @@ func (s *Snapshots) List() ([]*raft.SnapshotMeta, error) {
 		if !ok {
 			continue
 		}
-		meta, _, err := s.Open(id)
+		meta, err := s.read(id, func(*raft.SnapshotMeta, io.Reader) error { return nil })
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
 			continue // deleted meanwhile
@@ -72,12 +69,36 @@ func (s *Snapshots) List() ([]*raft.SnapshotMeta, error) {
 
 // Open implements raft.SnapshotStore.
 func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
-	var c snapshot
-	err := disk.ReadFile(s.fsys, path.Join(snapshotDir, id+snapshotSuffix), func(r io.Reader) error { return json.NewDecoder(r).Decode(&c) })
+	var state []byte
+	meta, err := s.read(id, func(meta *raft.SnapshotMeta, r io.Reader) error {
+		state = make([]byte, meta.Size)
+		_, err := io.ReadFull(r, state)
+		return err
+	})
 	if err != nil {
-		return nil, nil, fmt.Errorf("snapshot %s: %w", id, err)
+		return nil, nil, err
 	}
-	return &c.Meta, io.NopCloser(bytes.NewReader(c.State)), nil
+	return meta, io.NopCloser(bytes.NewReader(state)), nil
+}
+
+// read returns the metadata of a snapshot, and calls rest to read the state.
+func (s *Snapshots) read(id string, rest func(*raft.SnapshotMeta, io.Reader) error) (*raft.SnapshotMeta, error) {
+	meta := new(raft.SnapshotMeta)
+	err := disk.ReadFile(s.fsys, path.Join(snapshotDir, id+snapshotSuffix), func(file io.Reader) error {
+		r := bufio.NewReaderSize(file, 512)
+		line, err := r.ReadBytes('\n')
+		if err != nil {
+			return err
+		}
+		if err := json.Unmarshal(line, meta); err != nil {
+			return err
+		}
+		return rest(meta, r)
+	})
+	if err != nil {
+		return nil, fmt.Errorf("snapshot %s: %w", id, err)
+	}
+	return meta, nil
 }
 
 // sink is an unfinished snapshot.
@@ -105,7 +126,11 @@ func (k *sink) Close() error {
 	k.ended = true
 	k.meta.Size = int64(k.Len())
 	err := disk.WriteFile(k.store.fsys, snapshotDir, k.meta.ID+snapshotSuffix, func(w io.Writer) error {
-		return json.NewEncoder(w).Encode(snapshot{k.meta, k.Bytes()})
+		if err := json.NewEncoder(w).Encode(k.meta); err != nil {
+			return err
+		}
+		_, err := w.Write(k.Bytes())
+		return err
 	})
 	if err != nil {
 		return err

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"google.golang.org/grpc/mem"
 )
 
 // conn is one end of a connection. It implements net.Conn. Writes never block: a run sends too little data to need flow control.
@@ -19,9 +21,10 @@ type conn struct {
 
 	mu       sync.Mutex
 	changed  sync.Cond
-	incoming []packet // on their way to this end
-	data     bytes.Buffer
-	err      error // Read returns this error once the buffered data is used up
+	incoming []packet     // on their way to this end
+	data     bytes.Buffer // the bytes that have arrived, followed by those of the incoming packets
+	arrived  int          // how many bytes of data can be read
+	err      error        // Read returns this error once the bytes that have arrived are used up
 	deadline time.Time
 	alarm    *time.Timer // wakes Read at the deadline
 }
@@ -29,7 +32,7 @@ type conn struct {
 // packet carries either data or the error that ends the connection.
 type packet struct {
 	at   time.Time
-	data []byte
+	size int
 	end  error
 }
 
@@ -47,13 +50,13 @@ func (c *conn) Write(b []byte) (int, error) {
 	if err != nil && err != io.EOF {
 		return 0, err
 	}
-	c.peer.send(packet{data: bytes.Clone(b)})
+	c.peer.send(b, nil)
 	return len(b), nil
 }
 
 // send queues a packet from the peer. The packet arrives at c after the link's latency.
-func (c *conn) send(p packet) {
-	p.at = time.Now().Add(c.host.net.latency(c.peer.host.node, c.host.node))
+func (c *conn) send(data []byte, end error) {
+	p := packet{at: time.Now().Add(c.host.net.latency(c.peer.host.node, c.host.node)), size: len(data), end: end}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if n := len(c.incoming); n == 0 {
@@ -62,6 +65,7 @@ func (c *conn) send(p packet) {
 		p.at = last
 	}
 	c.incoming = append(c.incoming, p)
+	c.data.Write(data)
 }
 
 // arrive delivers the packets that are due.
@@ -74,6 +78,7 @@ func (c *conn) arrive() {
 	defer c.mu.Unlock()
 	if how == refused || c.err == net.ErrClosed && c.host.life.Err() == nil {
 		c.incoming = nil
+		c.data.Truncate(c.arrived)
 		return
 	}
 	if how == lost {
@@ -83,7 +88,7 @@ func (c *conn) arrive() {
 	for len(c.incoming) > 0 && !c.incoming[0].at.After(time.Now()) {
 		p := c.incoming[0]
 		c.incoming = c.incoming[1:]
-		c.data.Write(p.data)
+		c.arrived += p.size
 		if c.err == nil {
 			c.err = p.end
 		}
@@ -98,19 +103,46 @@ func (c *conn) arrive() {
 func (c *conn) Read(b []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if err := c.await(); err != nil {
+		return 0, err
+	}
+	return c.take(b), nil
+}
+
+// ReadOnReady is like Read, but takes a buffer from the pool after data has arrived. gRPC reads from TCP connections in this way.
+// Without this method, it would allocate a large buffer for each connection.
+func (c *conn) ReadOnReady(size int, pool mem.BufferPool) (*[]byte, int, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if err := c.await(); err != nil {
+		return nil, 0, err
+	}
+	b := pool.Get(size)
+	return b, c.take(*b), nil
+}
+
+// await waits until there is data to read. The caller must hold c.mu.
+func (c *conn) await() error {
 	for {
 		switch {
 		case c.err == net.ErrClosed:
-			return 0, c.err
+			return c.err
 		case !c.deadline.IsZero() && !time.Now().Before(c.deadline):
-			return 0, os.ErrDeadlineExceeded
-		case c.data.Len() > 0:
-			return c.data.Read(b)
+			return os.ErrDeadlineExceeded
+		case c.arrived > 0:
+			return nil
 		case c.err != nil:
-			return 0, c.err
+			return c.err
 		}
 		c.changed.Wait()
 	}
+}
+
+// take moves data that has arrived to b. The caller must hold c.mu.
+func (c *conn) take(b []byte) int {
+	n := copy(b, c.data.Next(min(len(b), c.arrived)))
+	c.arrived -= n
+	return n
 }
 
 // fail makes this end of the connection return err, unless this end is already closed.
@@ -137,7 +169,7 @@ func (c *conn) close(tell bool) {
 	c.mu.Unlock()
 	c.fail(net.ErrClosed)
 	if first && tell {
-		c.peer.send(packet{end: io.EOF})
+		c.peer.send(nil, io.EOF)
 	}
 }
 
