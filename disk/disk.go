@@ -12,6 +12,7 @@ import (
 	"math"
 	"path"
 	"strings"
+	"sync"
 )
 
 // FS is a directory tree. Names are relative to its root, as in fs.ValidPath. Errors include the file name and
@@ -100,6 +101,9 @@ func WriteBytes(fsys FS, dir, name string, b []byte) error {
 	})
 }
 
+// writers has the buffers of WriteSynced. Many files are much smaller than a buffer.
+var writers = sync.Pool{New: func() any { return bufio.NewWriterSize(nil, 64<<10) }}
+
 // WriteSynced creates a file and syncs its contents. It doesn't sync the directory, so a crash can still lose the file.
 func WriteSynced(fsys FS, name string, write func(io.Writer) error) (err error) {
 	f, err := fsys.Create(name)
@@ -107,7 +111,12 @@ func WriteSynced(fsys FS, name string, write func(io.Writer) error) (err error) 
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	w := bufio.NewWriterSize(InPieces(f, f.Sync), 64<<10)
+	w := writers.Get().(*bufio.Writer)
+	defer func() {
+		w.Reset(nil)
+		writers.Put(w)
+	}()
+	w.Reset(InPieces(f, f.Sync))
 	if err := write(w); err != nil {
 		return err
 	}

@@ -71,7 +71,7 @@ type Writer struct {
 
 // NewWriter writes the snapshot's header to w and returns a Writer for the sections.
 func NewWriter(w io.Writer) *Writer {
-	fw := &Writer{w: w, buf: make([]byte, 0, HeadBytes+MaxBytes)}
+	fw := &Writer{w: w}
 	fw.buf = append(fw.buf, magic...)
 	fw.buf = binary.LittleEndian.AppendUint32(fw.buf, version)
 	fw.sum = message.Sum(fw.buf)
@@ -118,10 +118,10 @@ func (w *Writer) seal() {
 // Bytes appends b to the current section.
 func (w *Writer) Bytes(b []byte) {
 	for len(b) > 0 && w.err == nil {
-		n := min(len(b), cap(w.buf)-len(w.buf))
+		n := min(len(b), HeadBytes+MaxBytes-len(w.buf))
 		w.buf = append(w.buf, b[:n]...)
 		b = b[n:]
-		if len(w.buf) == cap(w.buf) {
+		if len(w.buf) == HeadBytes+MaxBytes {
 			w.seal()
 		}
 	}
