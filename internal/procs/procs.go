@@ -16,6 +16,8 @@ import (
 	"chorale/certs"
 	"chorale/client"
 	"chorale/internal/wait"
+
+	"github.com/gofrs/flock"
 )
 
 const (
@@ -171,6 +173,12 @@ func (c *Cluster) Leader(ctx context.Context) (*Node, error) {
 
 // Build compiles chorale and passes ldflags to the linker. It uses the same flags as `make build`, to share the build cache.
 func Build(binary, ldflags string) error {
+	// Concurrent go commands would each compile the same packages. So tests take turns, and the later ones use the cache.
+	lock := flock.New(filepath.Join(os.TempDir(), fmt.Sprintf("chorale-build-%d.lock", os.Getuid())))
+	if err := lock.Lock(); err != nil {
+		return fmt.Errorf("build chorale: %w", err)
+	}
+	defer lock.Unlock()
 	build := exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w "+ldflags, "-o", binary, "chorale/cmd/chorale")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {
