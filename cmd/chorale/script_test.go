@@ -20,6 +20,7 @@ import (
 
 	"chorale/client"
 	"chorale/internal/doctest"
+	"chorale/internal/procs"
 
 	"github.com/klauspost/compress/zstd"
 	"github.com/rogpeppe/go-internal/testscript"
@@ -51,7 +52,11 @@ func TestMain(m *testing.M) {
 //	disk DIRECTORY SIZE       mount a tmpfs of this size there; only under the condition
 //	                          [mounts], which holds if the machine lets tests mount disks
 //	cut PATTERN BYTES         cut bytes off the end of the first file of this name
+//
+// Under the race detector, a command takes several times as long to start. So nodes run in the test binary, and other commands
+// run in a plain one. To use one binary for everything, a script puts $TEST_BINARY or $PLAIN_BINARY first in its PATH.
 func TestScripts(t *testing.T) {
+	test, plain, mixed := binaries(t)
 	commands := doctest.Commands()
 	maps.Copy(commands, map[string]func(*testscript.TestScript, bool, []string){
 		"exits":   exits,
@@ -77,6 +82,9 @@ func TestScripts(t *testing.T) {
 			// Otherwise each command of a script sleeps a second before it ends, if the race
 			// detector is in it.
 			e.Setenv("GORACE", "atexit_sleep_ms=10 "+os.Getenv("GORACE"))
+			e.Setenv("TEST_BINARY", test)
+			e.Setenv("PLAIN_BINARY", plain)
+			e.Setenv("PATH", mixed+":"+e.Getenv("PATH"))
 			e.Setenv("CHORALE_ADDR", "127.0.0.1:"+e.Getenv("PORT"))
 			return nil
 		},
@@ -92,6 +100,23 @@ func TestScripts(t *testing.T) {
 		},
 		Cmds: commands,
 	})
+}
+
+// chooser is a script that runs a command in one of two binaries.
+const chooser = `#!/bin/sh
+case $1 in serve | dev) exec "$TEST_BINARY/chorale" "$@" ;; esac
+exec "$PLAIN_BINARY/chorale" "$@"
+`
+
+// binaries returns three directories with a command named chorale: the test binary, a plain binary, and chooser.
+func binaries(t *testing.T) (test, plain, mixed string) {
+	self, err := exec.LookPath("chorale")
+	plain, mixed = t.TempDir(), t.TempDir()
+	err = errors.Join(err, os.WriteFile(filepath.Join(mixed, "chorale"), []byte(chooser), 0o700), procs.Build(filepath.Join(plain, "chorale"), ""))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return filepath.Dir(self), plain, mixed
 }
 
 func exits(ts *testscript.TestScript, neg bool, args []string) {
