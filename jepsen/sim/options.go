@@ -1,5 +1,5 @@
 // Package sim runs a cluster of three nodes in one process, with publishers, subscribers and faults. Disks and network are
-// simulated, and time is virtual (testing/synctest), so a run of many seconds takes about a second of CPU time. One seed
+// simulated, and time is virtual (testing/synctest), so a run of many seconds takes under a second of CPU time. One seed
 // determines everything that happens. The checkers in jepsen/check then verify what the clients saw.
 package sim
 
