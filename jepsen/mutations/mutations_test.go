@@ -17,6 +17,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -56,11 +57,13 @@ func TestPatches(t *testing.T) {
 func TestBugsAreFound(t *testing.T) {
 	all := patches(t, ".")
 	sim, wal := build(t, "jepsen/sim", all), build(t, path.Dir(formatFile), all)
+	var passed sync.Map // the seeds that have passed without a bug; many bugs are found by the same seed
 	for name, edits := range all {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
+			simulated := edits[0].File != absolute(t, formatFile)
 			run := func(seed uint64, bug string) (string, error) {
-				if edits[0].File == absolute(t, formatFile) {
+				if !simulated {
 					return fixed.Run(t.Context(), wal, seed, 5*time.Minute, "-test.run", formatTest, bug)
 				}
 				return fixed.Run(t.Context(), sim, seed, 5*time.Minute, "-test.run", "TestHistory$", "-test.v", "-first", "-history", fmt.Sprint(seed), bug)
@@ -74,8 +77,13 @@ func TestBugsAreFound(t *testing.T) {
 					t.Fatalf("seed %d: %v\n%s", seed, err, out)
 				}
 				t.Logf("found by seed %d: %s", seed, firstFinding(out))
+				if _, ok := passed.Load(seed); ok && simulated {
+					return
+				}
 				if out, err := run(seed, "none"); err != nil {
 					t.Errorf("seed %d also fails without the bug: %v\n%s", seed, err, out)
+				} else if simulated {
+					passed.Store(seed, true)
 				}
 				return
 			}
