@@ -5,6 +5,7 @@ GO      ?= go
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null)
 LDFLAGS := -s -w $(if $(VERSION),-X main.version=$(VERSION))
 FUZZTIME ?= 2m
+CHECKS   ?= 1000
 # Sizes of the long fault-injection runs. make test runs short versions of them.
 HISTORIES ?= 10000
 ROUNDS    ?= 20
@@ -138,6 +139,10 @@ bin/versitygw:
 .PHONY: objects
 objects: build bin/versitygw ## move 4 GiB to a real S3 server, and measure reads; ARGS='-history 102400 -local 5120'
 	$(GO) test -count=1 -timeout 3h -v ./bench/objectstore -chorale $(CURDIR)/bin/chorale -versitygw $(CURDIR)/bin/versitygw $(ARGS)
+
+.PHONY: props
+props: ## run the packages that have property tests, with CHECKS=1000 cases for each property
+	$(GO) test -count=1 -timeout 0 $$(git grep -l '"pgregory.net/rapid"' '*_test.go' | sed 's|\(.*\)/.*|./\1|' | sort -u) -rapid.checks $(CHECKS)
 
 # By default, Go spends up to a minute minimizing each new input, hence -fuzzminimizetime.
 .PHONY: fuzz
