@@ -175,7 +175,7 @@ func (r *run) finish(ctx context.Context) {
 	e := &r.out.Evidence
 	e.Nodes = r.cluster.Inspect(ctx, r.rec)
 	if r.Attach == nil {
-		e.Restored, e.Backups = r.cluster.RestoreBackup(ctx)
+		e.Restored, e.Backups = r.cluster.RestoreBackup(ctx, e.Nodes)
 	}
 	e.Samples, e.Exits = r.cluster.Observations()
 	e.History, e.Errors, e.Attached = r.rec.History(), r.rec.Errors(), r.Attach != nil

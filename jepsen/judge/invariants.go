@@ -106,7 +106,7 @@ func backups(t *trial, v *Verdict) {
 	}
 	switch r := t.Restored; {
 	case r.Unchecked != "":
-		v.Doubt = "the backup wasn't restored in time: " + r.Unchecked
+		v.Doubt = "the backup wasn't restored: " + r.Unchecked
 	case r.Error != "":
 		v.add(0, "the restored cluster doesn't work: %s", r.Error)
 	case t.final == nil:

@@ -79,8 +79,13 @@ func (c *Cluster) KeepBackup(ctx context.Context) {
 }
 
 // RestoreBackup updates the backup for the last time, starts a new cluster of one node from it, and reads all messages. It also
-// returns all verifications of the backup. Call it after KeepBackup and Inspect have returned, so that all nodes are up to date.
-func (c *Cluster) RestoreBackup(ctx context.Context) (out judge.Restored, _ []judge.Backup) {
+// returns all verifications of the backup. Call it after KeepBackup has returned, with the result of Inspect.
+func (c *Cluster) RestoreBackup(ctx context.Context, nodes []judge.Node) (out judge.Restored, _ []judge.Backup) {
+	for _, n := range nodes {
+		if n.Unchecked != "" { // the backup might come from this node, which may be behind
+			return judge.Restored{Unchecked: n.Name + " couldn't be inspected"}, c.backups
+		}
+	}
 	if err := admin.Eventually(ctx, func() error { return c.backUp(ctx) }); err != nil {
 		return judge.Restored{Unchecked: err.Error()}, c.backups
 	}
