@@ -18,7 +18,6 @@ const (
 	// But an entry must arrive within Raft's RPC timeout, and it delays all later entries.
 	entryBytes = 512 << 10
 	// inFlight limits the number of pending entries: one is being stored while the previous one commits.
-	// Batches that arrive meanwhile share the next entry and its fsync. This needs no timer and adds no delay at low load.
 	inFlight = 2
 	// hashicorp/raft 1.8.0 can lose track of a leadership transfer, and then refuses entries forever. A transfer counts as
 	// stuck if Raft has been refusing entries for transferWait. That time starts over if two refusals are more than
@@ -46,10 +45,11 @@ type committer struct {
 	// committed is called after an entry was committed.
 	committed func(position)
 
-	mu     sync.Mutex
-	queue  []proposal
-	closed bool
-	wake   wait.Signal // signals a change of c.queue or c.closed
+	mu      sync.Mutex
+	queue   []proposal
+	pending int // entries without a result
+	closed  bool
+	wake    wait.Signal // signals a change of the three fields above
 
 	flying chan flight
 	// The context "stopped" ends when Raft has shut down. Raft never answers entries that it hasn't applied by then.
@@ -101,6 +101,9 @@ func (c *committer) close() {
 }
 
 // take waits for proposals and returns those for the next entry. If the committer is closed, it returns the whole queue.
+//
+// While an entry is pending, the next one waits until it is full, so that more batches share its sync. This is Nagle's
+// algorithm (RFC 896). It needs no timer, and adds no delay at low load.
 func (c *committer) take() (ps []proposal, closed bool) {
 	for {
 		c.mu.Lock()
@@ -108,8 +111,9 @@ func (c *committer) take() (ps []proposal, closed bool) {
 		if !c.closed {
 			n = entryLen(c.queue)
 		}
-		if n > 0 || c.closed {
+		if full := n < len(c.queue); full || n > 0 && c.pending == 0 || c.closed {
 			ps, closed = c.queue[:n:n], c.closed
+			c.pending++
 			if c.queue = c.queue[n:]; len(c.queue) == 0 {
 				c.queue = nil // the array would keep old batches in memory
 			}
@@ -168,6 +172,7 @@ func (c *committer) apply(ps []proposal) raft.Future {
 func (c *committer) collect() {
 	for f := range c.flying {
 		result, err := c.await(f)
+		c.finish()
 		c.checkTransfer(err)
 		batches := 0
 		for _, p := range f.proposals {
@@ -183,6 +188,15 @@ func (c *committer) collect() {
 				batches++
 			}
 		}
+	}
+}
+
+// finish notes that an entry is no longer pending.
+func (c *committer) finish() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.pending--; len(c.queue) > 0 {
+		c.wake.Notify()
 	}
 }
 

@@ -60,3 +60,40 @@ func TestEntries(t *testing.T) {
 		}
 	}
 }
+
+// TestNextEntry checks when the committer starts an entry while another one is pending.
+func TestNextEntry(t *testing.T) {
+	small, half := proposal{batch: []byte("b")}, proposal{batch: make([]byte, entryBytes/2)}
+	for _, c := range []struct {
+		what  string
+		queue []proposal
+		waits bool
+		want  int
+	}{
+		{"small batches", []proposal{small, small, small}, true, 3},
+		{"a full entry", []proposal{half, half, small}, false, 2},
+		{"a batch before a command", []proposal{small, {command: []byte("c")}}, false, 1},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			k := newCommitter(nil, nil, nil)
+			k.put(small)
+			k.take()
+			taken := make(chan int, 1)
+			go func() {
+				ps, _ := k.take()
+				taken <- len(ps)
+			}()
+			for _, p := range c.queue {
+				k.put(p)
+				synctest.Wait()
+			}
+			if waits := len(taken) == 0; waits != c.waits {
+				t.Errorf("%s: waits for the pending entry: %v, want %v", c.what, waits, c.waits)
+			}
+			k.finish()
+			if got := <-taken; got != c.want {
+				t.Errorf("%s: the entry has %d proposals, want %d", c.what, got, c.want)
+			}
+		})
+	}
+}

@@ -279,11 +279,12 @@ func (p *pipeline) send(q *raft.AppendEntriesRequest, a *raft.AppendEntriesRespo
 	return future, nil
 }
 
-// sendAhead sends one of two things to a follower that is up to date:
-//   - the entries that the leader is storing. Raft would send them after the sync.
+// sendAhead sends two things to a follower that is up to date:
 //   - the commit index, once it reaches the follower's newest entry. Raft would send it with the next entry, or after
-//     CommitTimeout.
+//     CommitTimeout. It gets its own request, because a follower syncs the entries of a request before it reads the index.
+//   - the entries that the leader is storing. Raft would send them after the sync.
 //
+// If a request fails, Raft's next request fails too, so sendAhead ignores errors.
 // The pipeline may be left over from an earlier term, so sendAhead ignores entries and commits of other terms.
 func (p *pipeline) sendAhead() {
 	p.sending.Lock()
@@ -292,12 +293,12 @@ func (p *pipeline) sendAhead() {
 	if c := p.transport.committed.Load(); c != nil && c.term == q.Term {
 		q.LeaderCommitIndex = max(q.LeaderCommitIndex, c.index)
 	}
+	if q.LeaderCommitIndex > p.last.LeaderCommitIndex && q.LeaderCommitIndex == q.PrevLogEntry && q.PrevLogTerm == q.Term {
+		p.send(new(q), new(raft.AppendEntriesResponse))
+	}
 	if w := p.transport.newest.Load(); w != nil && w.entries[0].Term == q.Term && w.entries[0].Index == q.PrevLogEntry+1 {
 		q.Entries = w.entries
-	}
-	newlyCommitted := q.LeaderCommitIndex > p.last.LeaderCommitIndex && q.LeaderCommitIndex == q.PrevLogEntry && q.PrevLogTerm == q.Term
-	if len(q.Entries) > 0 || newlyCommitted {
-		p.send(&q, new(raft.AppendEntriesResponse)) // if this fails, Raft's next request fails too
+		p.send(&q, new(raft.AppendEntriesResponse))
 	}
 }
 

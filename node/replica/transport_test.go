@@ -118,6 +118,24 @@ func tcpPipeline(t *testing.T, answer raft.AppendEntriesResponse) (*raftTranspor
 	return voice, p
 }
 
+// TestCommitBeforeEntries checks that a follower needn't sync the next entry to learn of a commit.
+func TestCommitBeforeEntries(t *testing.T) {
+	transport, p := tcpPipeline(t, raft.AppendEntriesResponse{Term: 1, Success: true})
+	if _, err := p.AppendEntries(&raft.AppendEntriesRequest{Term: 1, PrevLogEntry: 1, PrevLogTerm: 1}, new(raft.AppendEntriesResponse)); err != nil {
+		t.Fatal(err)
+	}
+	<-p.Consumer()
+	next := &logWrite{[]*raft.Log{{Term: 1, Index: 2}}, make(chan struct{})}
+	close(next.stored)
+	transport.newest.Store(next)
+	transport.commit(position{index: 1, term: 1})
+	for entries := range 2 {
+		if q := (<-p.Consumer()).Request(); q.LeaderCommitIndex != 1 || len(q.Entries) != entries {
+			t.Fatalf("a request has commit index %d and %d entries, want 1 and %d", q.LeaderCommitIndex, len(q.Entries), entries)
+		}
+	}
+}
+
 // fullLog is a log whose writes fail after they have called stall.
 type fullLog struct {
 	raft.LogStore
