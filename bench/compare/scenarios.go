@@ -59,9 +59,16 @@ func (r *run) recordLatencies(l *latencies) {
 	r.record("p99, ms", l.percentile(99))
 }
 
+// warmUpBytes is how much a new cluster receives before its throughput is measured. That fills Chorale's tip. Using a page of
+// memory for the first time is slow, and happens only once.
+const warmUpBytes = 300 << 20
+
 // publish measures how fast messages become durable.
 func (r *run) publish(ctx context.Context) error {
 	if err := r.oneAtATime(ctx, "one at a time"); err != nil {
+		return err
+	}
+	if _, err := r.send(ctx, r.seed, 16<<10, func(sent int) bool { return sent < warmUpBytes/(16<<10) }); err != nil {
 		return err
 	}
 	for _, size := range []int{128, 1024} {

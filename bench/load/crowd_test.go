@@ -2,6 +2,7 @@ package load
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"flag"
@@ -194,7 +195,25 @@ const missed = 100
 
 // BenchmarkCrowd starts many clients at once, each with its own connection and topic. It measures when the last one has
 // recovered its messages, and how that slows down a publisher.
+//
+// The Go clients need as much processor time as the nodes, so they can't all arrive at once. The bare ones behave more like
+// clients on other machines.
 func BenchmarkCrowd(b *testing.B) {
+	b.Run("go", func(b *testing.B) { crowd(b, recoverInGo) })
+	b.Run("bare", func(b *testing.B) { crowd(b, recoverBare) })
+}
+
+// recoverInGo subscribes on a new connection, and returns when the missed messages have arrived.
+func recoverInGo(address, filter string) io.Closer {
+	ctx, conn := context.Background(), sure(client.Dial([]string{address}, client.Options{Fixed: true}))
+	s := sure(conn.Subscribe(ctx, client.SubscribeOptions{Filters: []string{filter}, From: client.AfterSeq(0)}))
+	for range missed {
+		sure(s.Next(ctx))
+	}
+	return conn
+}
+
+func crowd(b *testing.B, recover func(address, filter string) io.Closer) {
 	c, s := startCluster(b, false, "--tip-size", "256MiB"), samples{}
 	t := newTenant(b, c, "a", "")
 	sure(Publish(b.Context(), t.conn, PublishOptions{Publishers: 1, Messages: missed * *subscribers, Size: 128, Topics: *subscribers, Topic: "crowd", Progress: func(int) {}}))
@@ -202,24 +221,16 @@ func BenchmarkCrowd(b *testing.B) {
 		t.settle(b)
 		stop := publishApart(b, c)
 		<-time.After(3 * time.Second)
-		ctx, alone := b.Context(), stop()
+		alone := stop()
 		stop = publishApart(b, c)
 		before, _ := usage(c.Nodes)
 		clientsBefore := ownCPU()
-		begun, conns := time.Now(), make([]*client.Client, *subscribers)
-		var g errgroup.Group
+		begun, conns := time.Now(), make([]io.Closer, *subscribers)
+		var clients sync.WaitGroup
 		for i := range conns {
-			conn := sure(client.Dial([]string{c.Nodes[i%len(c.Nodes)].API}, client.Options{Fixed: true, ConnectTimeout: -1}))
-			conns[i] = conn
-			g.Go(func() error {
-				sub, err := conn.Subscribe(ctx, client.SubscribeOptions{Filters: []string{fmt.Sprintf("crowd/%02d/%06d", i%subtrees, i)}, From: client.AfterSeq(0)})
-				for n := 0; n < missed && err == nil; n++ {
-					_, err = sub.Next(ctx)
-				}
-				return err
-			})
+			clients.Go(func() { conns[i] = recover(c.Nodes[i%len(c.Nodes)].API, fmt.Sprintf("crowd/%02d/%06d", i%subtrees, i)) })
 		}
-		sure(0, g.Wait())
+		clients.Wait()
 		s.add("all-live-s", time.Since(begun).Seconds())
 		s.add("client-cpu-s", ownCPU()-clientsBefore)
 		after, _ := usage(c.Nodes)

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
-	"path/filepath"
 	"slices"
 	"testing"
 	"time"
@@ -23,8 +22,7 @@ var topicCount = flag.Int("topics", 20_000, "the number of topics; BenchmarkLate
 //	go test ./bench/load -run '^$' -bench Latest -benchtime 3x -timeout 0 -topics 1000000
 func BenchmarkLatest(b *testing.B) {
 	n, rng := *topicCount, rand.New(rand.NewPCG(1, 1))
-	binary := filepath.Join(b.TempDir(), "chorale")
-	sure(0, procs.Build(binary, ""))
+	binary := program(b)
 	b.Run("in turn", func(b *testing.B) { compareLatest(b, binary, n, func(i int) int { return i % n }) })
 	b.Run("at random", func(b *testing.B) { compareLatest(b, binary, n, func(int) int { return rng.IntN(n) }) })
 }

@@ -3,6 +3,7 @@ package load
 import (
 	"context"
 	"encoding/json"
+	"flag"
 	"fmt"
 	"math"
 	"math/rand/v2"
@@ -28,10 +29,19 @@ func sure[T any](v T, err error) T {
 	return v
 }
 
+var built = flag.String("chorale", "", "the binary to measure, instead of one built from this checkout")
+
+func program(b *testing.B) string {
+	if *built != "" {
+		return *built
+	}
+	path := filepath.Join(b.TempDir(), "chorale")
+	sure(0, procs.Build(path, ""))
+	return path
+}
+
 func startCluster(b *testing.B, secure bool, flags ...string) *procs.Cluster {
-	binary := filepath.Join(b.TempDir(), "chorale")
-	sure(0, procs.Build(binary, ""))
-	c := sure(procs.New(binary, b.TempDir(), 3, append([]string{"--tip-size", "64MiB", "--election-timeout", "1s"}, flags...)...))
+	c := sure(procs.New(program(b), b.TempDir(), 3, append([]string{"--tip-size", "64MiB", "--election-timeout", "1s"}, flags...)...))
 	b.Cleanup(c.Stop)
 	if secure {
 		sure(0, c.Secure())
@@ -112,7 +122,8 @@ func BenchmarkTLS(b *testing.B) {
 }
 
 // BenchmarkAccessChecks compares the throughput with a token and with a node's certificate, which skips the checks. The
-// difference is small, so it takes hundreds of short rounds on one cluster: use -benchtime 500x.
+// difference is small, so it takes thousands of short rounds on one cluster: use -benchtime 5000x. A round publishes about one
+// full batch. Most rounds therefore don't overlap the writing of a data file, and the checks get a larger share than under load.
 func BenchmarkAccessChecks(b *testing.B) {
 	c, ctx := startCluster(b, true), b.Context()
 	_, secret, err := c.CreateToken(ctx, "a/**")
@@ -120,7 +131,7 @@ func BenchmarkAccessChecks(b *testing.B) {
 	sure(Publish(ctx, token.conn, PublishOptions{Publishers: 1, Messages: 100_000, Size: 128, Topics: 1000, Topic: "a/old", Progress: func(int) {}}))
 	token.settle(b)
 	inTurn(b, "recover", unchecked, token, func(t tenant) (*Report, error) { return t.recover(ctx, 1) })
-	for _, o := range []PublishOptions{{Size: 128, Messages: 10_000}, {Size: 1024, Messages: 2500}} {
+	for _, o := range []PublishOptions{{Size: 128, Messages: 1000}, {Size: 1024, Messages: 200}} {
 		inTurn(b, fmt.Sprint("publish", o.Size), unchecked, token, func(t tenant) (*Report, error) { return t.publish(ctx, o) })
 	}
 }
