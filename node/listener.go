@@ -37,6 +37,7 @@ type limitListener struct {
 	limit int
 	log   hclog.Logger
 	warn  rate.Sometimes
+	gate  func() // if not nil, Accept calls it for each connection
 }
 
 func listen(address string, limit int, log hclog.Logger) (*limitListener, error) {
@@ -55,6 +56,9 @@ func (l *limitListener) Accept() (net.Conn, error) {
 		}
 		if err != nil {
 			return nil, err
+		}
+		if l.gate != nil {
+			l.gate()
 		}
 		if conn, ok := l.Add(conn, l.limit); ok {
 			return conn, nil

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"chorale/disk"
+	"chorale/internal/pace"
 	"chorale/internal/wait"
 	"chorale/membership"
 	"chorale/membership/voters"
@@ -167,6 +168,7 @@ func (p *process) listen() (*handshake.Layer, error) {
 	if p.web, err = bind("http-addr", p.config.HTTP, descriptors/8); err != nil {
 		return nil, err
 	}
+	p.api.gate, p.web.gate = pace.NewGate(), pace.NewGate() // thousands of clients may connect at once
 	raftListener, err := bind("raft-addr", p.config.Raft, descriptors/8)
 	if err != nil {
 		return nil, err
