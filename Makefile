@@ -42,10 +42,11 @@ test: ## run all tests, with the race detector if a C compiler is installed
 	GORACE="atexit_sleep_ms=10 clear_shadow_mmap_threshold=67108864 $$GORACE" $(GO) test $(RACE) -vet=off -count=1 -p 3 -timeout 20m ./...
 
 .PHONY: lint
-lint: ## run gofmt, go vet, staticcheck and govulncheck
+lint: ## run gofmt, go vet, staticcheck and govulncheck; check the other modules' dependencies
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); \
 	  if [ -n "$$unformatted" ]; then echo "gofmt would change:"; echo "$$unformatted"; exit 1; fi
 	$(GO) vet ./...
+	@for mod in $$(git ls-files '*/go.mod'); do $(GO) list -C $$(dirname $$mod) -deps -test ./... >/dev/null || exit 1; done
 	$(GO) tool staticcheck ./...
 	@echo '$(GO) tool govulncheck ./...'; \
 	  out=$$($(GO) tool govulncheck ./... 2>&1); code=$$?; \
