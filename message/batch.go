@@ -66,6 +66,9 @@ func BatchBytes(b []byte) (n int, ok bool) {
 	return n, n >= BatchHeadBytes && n <= len(b)
 }
 
+// BatchCount returns the number of messages in a valid batch.
+func BatchCount(b []byte) int { return int(binary.LittleEndian.Uint32(b[12:])) }
+
 // ParseBatch decodes a batch from a client. It checks everything except the topic names. Errors wrap ErrCorrupt.
 func ParseBatch(b []byte) (Batch, error) { return parseBatch(b, true) }
 
@@ -91,7 +94,7 @@ func parseBatch(b []byte, bodies bool) (Batch, error) {
 	if got, want := Sum(b[8:]), binary.LittleEndian.Uint32(b[4:]); got != want {
 		return Batch{}, fmt.Errorf("%w: batch checksum %08x, want %08x", ErrCorrupt, got, want)
 	}
-	out := Batch{Count: int(binary.LittleEndian.Uint32(b[12:])), Producer: ProducerID(b[16:32])}
+	out := Batch{Count: BatchCount(b), Producer: ProducerID(b[16:32])}
 	topics, table := int(binary.LittleEndian.Uint32(b[32:])), int(binary.LittleEndian.Uint32(b[36:]))
 	if out.Count == 0 || out.Count > MaxBatchMessages {
 		return Batch{}, fmt.Errorf("%w: batch of %d messages: 1 to %d are allowed", ErrCorrupt, out.Count, MaxBatchMessages)

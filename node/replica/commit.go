@@ -31,8 +31,9 @@ var ErrTransferStuck = errors.New("a leadership transfer is stuck: restart the n
 
 // proposal is a batch of messages or a command. If p.batch and p.command are both nil, it is a barrier.
 type proposal struct {
-	batch   []byte
-	command []byte
+	batch    []byte
+	messages int // in the batch
+	command  []byte
 	// done is called once. A barrier or a command has no outcomes.
 	done func(outcomes []raftfsm.Outcome, result raftfsm.Result, err error)
 }
@@ -47,9 +48,10 @@ type committer struct {
 
 	mu      sync.Mutex
 	queue   []proposal
-	pending int // entries without a result
+	pending int  // entries without a result
+	crowded bool // the newest entry has several messages
 	closed  bool
-	wake    wait.Signal // signals a change of the three fields above
+	wake    wait.Signal // signals a change of the fields above
 
 	flying chan flight
 	// The context "stopped" ends when Raft has shut down. Raft never answers entries that it hasn't applied by then.
@@ -103,7 +105,7 @@ func (c *committer) close() {
 // take waits for proposals and returns those for the next entry. If the committer is closed, it returns the whole queue.
 //
 // While an entry is pending, the next one waits until it is full, so that more batches share its sync. This is Nagle's
-// algorithm (RFC 896). It needs no timer, and adds no delay at low load.
+// algorithm (RFC 896), which needs no timer. If the pending entry has only one message, the load is too low for that to pay off.
 func (c *committer) take() (ps []proposal, closed bool) {
 	for {
 		c.mu.Lock()
@@ -111,9 +113,9 @@ func (c *committer) take() (ps []proposal, closed bool) {
 		if !c.closed {
 			n = entryLen(c.queue)
 		}
-		if full := n < len(c.queue); full || n > 0 && c.pending == 0 || c.closed {
+		if full := n < len(c.queue); full || n > 0 && (c.pending == 0 || !c.crowded) || c.closed {
 			ps, closed = c.queue[:n:n], c.closed
-			c.pending++
+			c.pending, c.crowded = c.pending+1, messageCount(ps) > 1
 			if c.queue = c.queue[n:]; len(c.queue) == 0 {
 				c.queue = nil // the array would keep old batches in memory
 			}
@@ -123,6 +125,13 @@ func (c *committer) take() (ps []proposal, closed bool) {
 		c.mu.Unlock()
 		<-c.wake
 	}
+}
+
+func messageCount(ps []proposal) (n int) {
+	for _, p := range ps {
+		n += p.messages
+	}
+	return n
 }
 
 // entryLen returns how many proposals go into the next entry. A command gets an entry of its own. Batches share an entry of

@@ -65,18 +65,20 @@ func TestEntries(t *testing.T) {
 func TestNextEntry(t *testing.T) {
 	small, half := proposal{batch: []byte("b")}, proposal{batch: make([]byte, entryBytes/2)}
 	for _, c := range []struct {
-		what  string
-		queue []proposal
-		waits bool
-		want  int
+		what    string
+		pending int // messages
+		queue   []proposal
+		waits   bool
+		want    int
 	}{
-		{"small batches", []proposal{small, small, small}, true, 3},
-		{"a full entry", []proposal{half, half, small}, false, 2},
-		{"a batch before a command", []proposal{small, {command: []byte("c")}}, false, 1},
+		{"low load", 1, []proposal{small}, false, 1},
+		{"small batches", 2, []proposal{small, small, small}, true, 3},
+		{"a full entry", 2, []proposal{half, half, small}, false, 2},
+		{"a batch before a command", 2, []proposal{small, {command: []byte("c")}}, false, 1},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			k := newCommitter(nil, nil, nil)
-			k.put(small)
+			k.put(proposal{batch: small.batch, messages: c.pending})
 			k.take()
 			taken := make(chan int, 1)
 			go func() {
