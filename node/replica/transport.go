@@ -281,7 +281,7 @@ func (p *pipeline) send(q *raft.AppendEntriesRequest, a *raft.AppendEntriesRespo
 
 // sendAhead sends two things to a follower that is up to date:
 //   - the commit index, once it reaches the follower's newest entry. Raft would send it with the next entry, or after
-//     CommitTimeout. It gets its own request, because a follower syncs the entries of a request before it reads the index.
+//     CommitTimeout. The index gets its own request, because a follower would first sync any entries that came with it.
 //   - the entries that the leader is storing. Raft would send them after the sync.
 //
 // If a request fails, Raft's next request fails too, so sendAhead ignores errors.
@@ -289,6 +289,9 @@ func (p *pipeline) send(q *raft.AppendEntriesRequest, a *raft.AppendEntriesRespo
 func (p *pipeline) sendAhead() {
 	p.sending.Lock()
 	defer p.sending.Unlock()
+	if len(p.answers) >= maxUnread/2 {
+		return // Raft may have stopped reading answers. Leave room for its last requests.
+	}
 	q := p.last
 	if c := p.transport.committed.Load(); c != nil && c.term == q.Term {
 		q.LeaderCommitIndex = max(q.LeaderCommitIndex, c.index)

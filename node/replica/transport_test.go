@@ -53,6 +53,34 @@ func TestUnreadAnswers(t *testing.T) {
 	}
 }
 
+// TestSendAheadLeavesRoom commits many entries after Raft has stopped reading answers. Raft's next request must not block.
+func TestSendAheadLeavesRoom(t *testing.T) {
+	transport, p := tcpPipeline(t, raft.AppendEntriesResponse{Term: 1})
+	send := func(after uint64) error {
+		_, err := p.AppendEntries(&raft.AppendEntriesRequest{Term: 1, PrevLogEntry: after, PrevLogTerm: 1}, new(raft.AppendEntriesResponse))
+		return err
+	}
+	sent, stored := make(chan error, 1), make(chan struct{})
+	close(stored)
+	go func() {
+		err := send(1)
+		for index := uint64(1); index < maxUnread; index++ {
+			transport.committed.Store(&position{index: index, term: 1})
+			transport.newest.Store(&logWrite{[]*raft.Log{{Term: 1, Index: index + 1}}, stored})
+			p.(*pipeline).sendAhead()
+		}
+		sent <- errors.Join(err, send(maxUnread))
+	}()
+	select {
+	case err := <-sent:
+		if err != nil {
+			t.Error(err)
+		}
+	case <-time.After(20 * time.Second):
+		t.Fatal("sending entries hangs")
+	}
+}
+
 // TestFollowersSyncWithLeader stalls the leader's sync. The followers must get the entry meanwhile, and the publisher must
 // wait. If the sync then fails, the publisher must not be told that nothing was stored.
 func TestFollowersSyncWithLeader(t *testing.T) {
@@ -118,7 +146,7 @@ func tcpPipeline(t *testing.T, answer raft.AppendEntriesResponse) (*raftTranspor
 	return voice, p
 }
 
-// TestCommitBeforeEntries checks that a follower needn't sync the next entry to learn of a commit.
+// TestCommitBeforeEntries checks that a follower learns of a commit before it has to sync the next entry.
 func TestCommitBeforeEntries(t *testing.T) {
 	transport, p := tcpPipeline(t, raft.AppendEntriesResponse{Term: 1, Success: true})
 	if _, err := p.AppendEntries(&raft.AppendEntriesRequest{Term: 1, PrevLogEntry: 1, PrevLogTerm: 1}, new(raft.AppendEntriesResponse)); err != nil {
