@@ -16,27 +16,34 @@ func init() {
 	register(Fault{
 		Name:    "clone",
 		Summary: "run a copy of the data directory next to the original",
-		Details: "The clone starts on another host, with the same ID. It must exit, and the original must keep running.",
+		Details: "The clone starts on another host, with the same ID. It must exit because it is a copy, and the original must keep running.",
 		Needs:   testbed.Files,
 		Targets: oneNode,
 		Options: []Option{copiedOption},
 		Alone:   true,
 		Inject: func(ctx context.Context, e *Event) error {
 			return e.withClones(ctx, func(_, clone *testbed.Node) error {
-				return e.holdThen(func() error {
-					return admin.Eventually(ctx, func() error {
-						if clone.Exits() == 0 {
-							return errors.New("the clone still runs")
-						}
-						return nil
-					})
-				}, clone.Start())
+				return e.holdThen(func() error { return awaitRefusal(ctx, clone) }, clone.Start())
 			})
 		},
 	})
 }
 
-// withClones clones one victim after the other, and calls run with a clone that hasn't started yet.
+// awaitRefusal waits until a clone has exited. It returns ErrNoEffect if the clone has exited for an unrelated reason.
+func awaitRefusal(ctx context.Context, clone *testbed.Node) error {
+	err := admin.Eventually(ctx, func() error {
+		if clone.Exits() == 0 {
+			return errors.New("the clone still runs")
+		}
+		return nil
+	})
+	if err == nil && !clone.RefusedAsCopy() {
+		return ErrNoEffect
+	}
+	return err
+}
+
+// withClones clones each victim in turn, and calls run before the clone has started.
 func (e *Event) withClones(ctx context.Context, run func(original, clone *testbed.Node) error) error {
 	for _, n := range e.Nodes {
 		halt, resume := n.Pause, n.Resume

@@ -41,6 +41,8 @@ func (e *Event) stray(ctx context.Context, n, clone *testbed.Node) error {
 	}
 	if accepted {
 		e.Limitedf("members", "the cluster accepted a clone of %s while the original was running", n.Name)
+	} else if err == nil {
+		err = awaitRefusal(ctx, clone)
 	}
 	if err := e.holdThen(mend, err); err != nil {
 		return err

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"chorale/jepsen/chaos"
+	"chorale/jepsen/report"
 	"chorale/jepsen/scenario"
 	"chorale/jepsen/testbed"
 	"chorale/jepsen/traffic"
@@ -53,7 +54,23 @@ func TestAttach(t *testing.T) {
 	c.must(other.Traffic.Stop(ctx))
 }
 
-func runScenario(t *testing.T, text string, config testbed.Config) {
+// TestClone starts two clones. The first one fails for an unrelated reason, which must not count as a refusal.
+func TestClone(t *testing.T) {
+	t.Parallel()
+	binary := filepath.Join(t.TempDir(), "chorale")
+	script := fmt.Sprintf("#!/bin/sh\ncase $* in *clone-of-*) mkdir \"$0.failed\" && exit 1 ;; esac\nexec '%s' \"$@\"\n", chorale)
+	if err := os.WriteFile(binary, []byte(script), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	r := runScenario(t, "rate 50\nat 500ms clone follower for=100ms\nat 700ms clone follower for=100ms", testbed.Config{Binary: binary})
+	for i, e := range r.Events {
+		if e.NoEffect != (i == 0) {
+			t.Errorf("clone %d: NoEffect is %v; exits: %v", i+1, e.NoEffect, r.Evidence.Exits)
+		}
+	}
+}
+
+func runScenario(t *testing.T, text string, config testbed.Config) *report.Run {
 	t.Helper()
 	s, err := scenario.Parse(text)
 	if s.Seed = *seed; err == nil {
@@ -77,4 +94,5 @@ func runScenario(t *testing.T, text string, config testbed.Config) {
 	for i := 0; i < len(r.Logs) && t.Failed(); i++ {
 		t.Logf("warnings of %s:\n%s", r.Logs[i].Node, strings.Join(r.Logs[i].Lines, "\n"))
 	}
+	return r
 }

@@ -10,13 +10,14 @@ import (
 	"os"
 	"os/exec"
 	"slices"
+	"strings"
 
 	"chorale/jepsen/admin"
 )
 
 // Clone copies the node's data directory to another host, and returns a node with the same ID that runs from the copy. The clone
-// is down until you call Start. It may exit, and isn't restarted. The original must be paused or down. Call Discard when you
-// are done, before you make another clone.
+// is down until you call Start. It may exit, and isn't restarted. The original must be paused or down. Call Discard before you
+// make another clone.
 func (n *Node) Clone(ctx context.Context) (*Node, error) {
 	c := n.cluster
 	clone, err := c.spare("clone-of-" + n.Name)
@@ -24,7 +25,8 @@ func (n *Node) Clone(ctx context.Context) (*Node, error) {
 		return nil, err
 	}
 	clone.proc.Name, clone.proc.Binary, clone.excuses = n.Name, n.binary(), 1
-	// This process must not read its own FUSE mounts. A copy can fail because the original finishes a call after SIGSTOP.
+	// Use cp, because this process must not read its own FUSE mounts. Retry, because the original can still finish a system call
+	// after SIGSTOP.
 	err = admin.Eventually(ctx, func() error {
 		if err := os.RemoveAll(clone.proc.Dir); err != nil {
 			return err
@@ -49,6 +51,13 @@ func (n *Node) Exits() int {
 	defer n.mu.Unlock()
 	n.reap()
 	return n.exits
+}
+
+// RefusedAsCopy reports whether the node's latest process has logged that it must not run, because it is a copy.
+func (n *Node) RefusedAsCopy() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return strings.Contains(n.latestLog(), "must not run with this data directory")
 }
 
 // IsReady reports whether the node says that it is ready.

@@ -241,10 +241,15 @@ func (n *Node) reap() {
 
 var panicLine = regexp.MustCompile(`(?m)^(panic: |fatal error: |unexpected fault).*`)
 
+// latestLog returns what the node's most recent process has logged.
+func (n *Node) latestLog() string {
+	log := n.Log()
+	return strings.TrimSpace(log[min(n.logged, int64(len(log))):])
+}
+
 // lastWords returns the log line that says why the node's most recent process exited.
 func (n *Node) lastWords() (text string, panicked bool) {
-	log := n.Log()
-	log = strings.TrimSpace(log[min(n.logged, int64(len(log))):])
+	log := n.latestLog()
 	if line := panicLine.FindString(log); line != "" {
 		return line, true
 	}
