@@ -101,7 +101,7 @@ func WriteBytes(fsys FS, dir, name string, b []byte) error {
 	})
 }
 
-// writers has the buffers of WriteSynced. Many files are much smaller than a buffer.
+// writers lets WriteSynced reuse its buffers, because many files are much smaller than a buffer.
 var writers = sync.Pool{New: func() any { return bufio.NewWriterSize(nil, 64<<10) }}
 
 // WriteSynced creates a file and syncs its contents. It doesn't sync the directory, so a crash can still lose the file.

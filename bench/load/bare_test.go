@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// recoverBare is like recoverInGo, but speaks HTTP/2 itself. It takes a third of the processor time.
+// recoverBare is like recoverInGo, but uses HTTP/2 without gRPC. It takes a third of the processor time.
 func recoverBare(address, filter string) io.Closer {
 	conn := sure(net.Dial("tcp", address))
 	w := bufio.NewWriterSize(conn, 512)

@@ -196,8 +196,8 @@ const missed = 100
 // BenchmarkCrowd starts many clients at once, each with its own connection and topic. It measures when the last one has
 // recovered its messages, and how that slows down a publisher.
 //
-// The Go clients need as much processor time as the nodes, so they can't all arrive at once. The bare ones behave more like
-// clients on other machines.
+// The Go clients need as much processor time as the nodes, so they can't all arrive at once. The bare clients are cheaper,
+// so they behave more like clients on other machines.
 func BenchmarkCrowd(b *testing.B) {
 	b.Run("go", func(b *testing.B) { crowd(b, recoverInGo) })
 	b.Run("bare", func(b *testing.B) { crowd(b, recoverBare) })
@@ -213,7 +213,7 @@ func recoverInGo(address, filter string) io.Closer {
 	return conn
 }
 
-func crowd(b *testing.B, recover func(address, filter string) io.Closer) {
+func crowd(b *testing.B, catchUp func(address, filter string) io.Closer) {
 	c, s := startCluster(b, false, "--tip-size", "256MiB"), samples{}
 	t := newTenant(b, c, "a", "")
 	sure(Publish(b.Context(), t.conn, PublishOptions{Publishers: 1, Messages: missed * *subscribers, Size: 128, Topics: *subscribers, Topic: "crowd", Progress: func(int) {}}))
@@ -228,7 +228,7 @@ func crowd(b *testing.B, recover func(address, filter string) io.Closer) {
 		begun, conns := time.Now(), make([]io.Closer, *subscribers)
 		var clients sync.WaitGroup
 		for i := range conns {
-			clients.Go(func() { conns[i] = recover(c.Nodes[i%len(c.Nodes)].API, fmt.Sprintf("crowd/%02d/%06d", i%subtrees, i)) })
+			clients.Go(func() { conns[i] = catchUp(c.Nodes[i%len(c.Nodes)].API, fmt.Sprintf("crowd/%02d/%06d", i%subtrees, i)) })
 		}
 		clients.Wait()
 		s.add("all-live-s", time.Since(begun).Seconds())

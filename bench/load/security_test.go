@@ -123,7 +123,7 @@ func BenchmarkTLS(b *testing.B) {
 
 // BenchmarkAccessChecks compares the throughput with a token and with a node's certificate, which skips the checks. The
 // difference is small, so it takes thousands of short rounds on one cluster: use -benchtime 5000x. A round publishes about one
-// full batch. Most rounds therefore don't overlap the writing of a data file, and the checks get a larger share than under load.
+// full batch. So most rounds run while no data file is being written, and the checks weigh more than under a steady load.
 func BenchmarkAccessChecks(b *testing.B) {
 	c, ctx := startCluster(b, true), b.Context()
 	_, secret, err := c.CreateToken(ctx, "a/**")

@@ -90,7 +90,7 @@ Exit codes:
   2  wrong usage
   3  an invariant couldn't be checked
   4  the run couldn't be carried out
-  5  only known limitations break an invariant`
+  5  an invariant is broken, but only by a known limitation`
 
 const rootExample = `  chorale-chaos list                                     # faults, scenarios and invariants
   chorale-chaos run --binary bin/chorale                 # all faults at random, for two minutes

@@ -29,7 +29,7 @@ shows the format.
 
 Each run gets a directory in --out, and 'latest' links to the newest one. The directory contains
 report.html, the logs of the nodes, and the scenario with all random choices filled in. It also
-contains the nodes' data, if an invariant has failed or is unknown. Ctrl-C stops the faults early,
+contains the nodes' data if an invariant has failed or is unknown. Ctrl-C stops the faults early,
 but the invariants are still checked.`
 
 const runExample = `  chorale-chaos run --faults kill,partition --duration 30s
@@ -51,7 +51,7 @@ func newRunCmd() *cobra.Command {
 		Args: cobra.MaximumNArgs(1), RunE: c.runE,
 	}
 	f := cmd.Flags()
-	f.StringSliceVar(&c.flags.Random, "faults", nil, "`names` of the faults to choose from (default: all that should pass)")
+	f.StringSliceVar(&c.flags.Random, "faults", nil, "`names` of the random faults (default: all without known limitations)")
 	f.Var(cli.PositiveDuration(&c.flags.Duration), "duration", "how long to inject random faults")
 	f.Uint64Var(&c.flags.Seed, "seed", 0, "`number` that decides all random choices (default: random)")
 	f.IntVar(&c.flags.Nodes, "nodes", c.flags.Nodes, "`number` of nodes")

@@ -24,9 +24,8 @@ import (
 const shrinkLong = `Find out which faults are needed to reproduce a failure.
 
 RUN is the directory of a run that has failed. The command repeats the scenario with fewer and fewer
-faults. A removed fault isn't put back if any invariant that broke in RUN still breaks. The command
-prints the smallest scenario that still fails, and keeps the directories of the failed runs.
-Ctrl-C ends the search early.
+faults. A scenario still fails if it breaks any invariant that RUN broke. The command prints the
+smallest such scenario, and keeps the directories of the failed runs. Ctrl-C ends the search early.
 
 Use the same --binary as in the run. If the failure is rare, raise --tries.`
 
@@ -103,8 +102,8 @@ func (c *shrinkCmd) runE(cmd *cobra.Command, args []string) error {
 	return cmp.Or(err, cli.Report(cmd.OutOrStdout(), out, c.json)) // after an error, print the smallest scenario so far
 }
 
-// symptoms returns the invariants by which a failure is recognized. One bug breaks several, and not the same ones in each run. A
-// slow machine can break "recovery" too, so that counts only if nothing else is broken.
+// symptoms returns the broken invariants that identify a failure. One bug can break different invariants in each run. A slow
+// machine can also break "recovery", so that invariant counts only if no other is broken.
 func symptoms(j judge.Judgment) []string {
 	broken := j.With(judge.Failed)
 	if len(broken) == 1 {

@@ -28,7 +28,7 @@ The last rows combine faults. To run only some rows, name them. Each cell counts
 the invariant passed, was unknown, and failed. A fourth number counts known limitations.
 
 A run counts as unknown if its fault had no effect, if it couldn't be carried out, or if --limit
-or Ctrl-C cut it short. Runs that haven't passed are listed after the table. To repeat one, use
+or Ctrl-C cut it short. Failed and unknown runs are listed after the table. To repeat one, use
 the command in its report.`
 
 type tableCmd struct {
@@ -47,7 +47,7 @@ func newTableCmd() *cobra.Command {
 	f := cmd.Flags()
 	f.IntVar(&c.runs, "runs", 1, "`number` of runs of each row")
 	f.IntVar(&c.jobs, "jobs", 4, "`number` of clusters that run at the same time")
-	f.Uint64Var(&c.seed, "seed", 1, "`number` of the first seed of each row")
+	f.Uint64Var(&c.seed, "seed", 1, "`number` to use as the first seed of each row")
 	f.Var(cli.PositiveDuration(&c.limit), "limit", "stop all faults, and start no more runs, after this time")
 	c.addFlags(cmd)
 	return cmd
@@ -78,7 +78,7 @@ func (c *tableCmd) runE(cmd *cobra.Command, args []string) error {
 	var mu sync.Mutex
 	var all sync.WaitGroup
 	slots := make(chan struct{}, c.jobs)
-	for i := range c.runs * len(rows) { // one seed after the other, so that the time limit affects all rows alike
+	for i := range c.runs * len(rows) { // run all rows with one seed first, so that --limit affects them equally
 		slots <- struct{}{}
 		all.Go(func() {
 			defer func() { <-slots }()
@@ -103,7 +103,7 @@ type rowRun struct {
 }
 
 func (c *tableCmd) runRow(cmd *cobra.Command, row chaos.Builtin, seed uint64) rowRun {
-	errLate := errors.New("the table was ended early")
+	errLate := errors.New("stopped early by --limit or Ctrl-C")
 	s, err := scenario.Parse(row.Text)
 	if s.Seed = seed; err == nil {
 		s, err = chaos.Plan(s, c.Config)
@@ -144,7 +144,7 @@ type table struct {
 	Operations int           `json:"operations"` // publishes, gets and subscriptions
 	RunSeconds float64       `json:"run_seconds"`
 	Seconds    float64       `json:"seconds"` // less than RunSeconds if runs overlap
-	Remarks    []string      `json:"remarks"` // about the runs that haven't passed
+	Remarks    []string      `json:"remarks"` // about the failed and unknown runs
 }
 
 type row struct {

@@ -102,7 +102,7 @@ func TestScripts(t *testing.T) {
 	})
 }
 
-// chooser is a script that runs a command in one of two binaries.
+// chooser is a script that runs nodes in the test binary, and other commands in the plain one.
 const chooser = `#!/bin/sh
 case $1 in serve | dev) exec "$TEST_BINARY/chorale" "$@" ;; esac
 exec "$PLAIN_BINARY/chorale" "$@"

@@ -9,10 +9,10 @@ import (
 )
 
 const (
-	// A gate checks the processors after each gateStep, and lets a caller pass after at most gateSteps checks.
+	// A gate holds back one connection for at most gateSteps pauses of gateStep.
 	gateStep, gateSteps = time.Millisecond, 5
-	// A gate waits for at most gateBudget in a row, and earns that time back at gateShare seconds per second. Without this
-	// limit, clients of a node that is always busy would give up before their turn, and would queue up again forever.
+	// All pauses come out of gateBudget, which refills at gateShare seconds per second. Without a budget, a node that is always
+	// busy would accept connections so slowly that its clients would keep timing out.
 	gateBudget, gateShare = 5 * time.Second, 0.1
 )
 
@@ -31,7 +31,7 @@ func newGate(busy func() bool) (wait func()) {
 	}
 }
 
-// busy reports whether there is a waiting goroutine for each processor.
+// busy reports whether at least one goroutine per processor is waiting to run.
 func busy() bool {
 	queued := []metrics.Sample{{Name: "/sched/goroutines/runnable:goroutines"}}
 	metrics.Read(queued)

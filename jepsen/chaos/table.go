@@ -12,7 +12,7 @@ import (
 // rowSettings make a short run overflow the tip, merge files and take a snapshot.
 const rowSettings = "rate 100\npayload 3000\nduration 5s\n"
 
-// rowEvents has the rows that need other events than "at 2s FAULT for=500ms". Whatever they leave out depends on the seed.
+// rowEvents replaces the default event "at 2s FAULT for=500ms" for some faults. The seed chooses missing targets and options.
 // Faults that damage a file come late, so that a snapshot exists.
 var rowEvents = map[string]string{
 	"bad-block":  "at 5s bad-block for=100ms",

@@ -107,7 +107,8 @@ func matches(p history.Policy, m history.Message) bool {
 	return model.Match([]string{p.Filter}, m.Topic)
 }
 
-// Kept finds deleted messages that every policy had to keep, and readers that were told of a deletion that didn't happen.
+// Kept finds deletions that no policy allowed, and readers that were told of a deletion that didn't happen. The history doesn't
+// show when a message was deleted. So Kept accepts a deletion that came too early, if a policy would have allowed it later.
 func Kept(x *Expiry) []Finding {
 	f := findings{name: "expired-early"}
 	sent := map[string]time.Duration{} // by body; no message is stored before it is first sent

@@ -35,8 +35,8 @@ func init() {
 	})
 }
 
-// withRule applies a rule to the disks of the victims for the duration of the fault. If the rule hasn't affected a call on each
-// disk by then, it stays a little longer.
+// withRule applies a rule to the disks of the victims for the duration of the fault. It then waits up to callWait until the
+// rule has affected a call on each disk.
 func (e *Event) withRule(ctx context.Context, r faultfs.Rule) error {
 	var hits []<-chan struct{}
 	var removers []func() int

@@ -16,7 +16,7 @@ import (
 // stepWait is how long kill-at waits for its step.
 const stepWait = 20 * time.Second
 
-// steps has the call to the disk with which each step of the work on data files begins.
+// steps maps each step to the system call that begins it.
 var steps = map[string]struct {
 	op   faultfs.Op
 	glob string
@@ -30,10 +30,10 @@ func init() {
 	register(Fault{
 		Name:    "kill-at",
 		Summary: "kill -9 at a step of building, merging or deleting a data file",
-		Details: "All target nodes are killed when the first one comes to the step. The fault has no effect if none does within 20 s.",
+		Details: "All target nodes are killed when the first one reaches the step. The fault has no effect if none does within 20 s.",
 		Needs:   testbed.Disks,
 		Targets: []string{"leader", "follower", "all"},
-		Options: []Option{{Name: "step", Help: "the step", Values: slices.Sorted(maps.Keys(steps))}},
+		Options: []Option{{Name: "step", Help: "the step at which to kill", Values: slices.Sorted(maps.Keys(steps))}},
 		Inject: func(ctx context.Context, e *Event) error {
 			deadline, _ := ctx.Deadline()
 			waiting, cancel := context.WithTimeout(ctx, min(stepWait, time.Until(deadline)/2))
@@ -45,7 +45,7 @@ func init() {
 				defer remove()
 				select {
 				case <-hit:
-					e.Notef("%s comes to the step", n.Name)
+					e.Notef("%s reaches the step", n.Name)
 					reached.Store(true)
 					cancel()
 				case <-waiting.Done():

@@ -15,7 +15,7 @@ import (
 func init() {
 	register(Fault{
 		Name:    "old-file",
-		Summary: "give the files of one kind their older contents",
+		Summary: "restore older copies of one kind of file",
 		Details: "The files are copied during a restart, and the node then runs for the duration of the fault. " +
 			"Afterwards, the disk loses all later writes to these files." + repairDetails,
 		Limitation: "A node doesn't notice an old vote, and may not notice that the end of its log is lost.",

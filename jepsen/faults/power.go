@@ -63,7 +63,7 @@ func power(ctx context.Context, e *Event) error {
 		changes.Add(int64(unsynced))
 		return err
 	}, (*testbed.Node).Start)
-	if err == nil && changes.Load() == 0 { // it was only a kill
+	if err == nil && changes.Load() == 0 { // nothing was unsynced, so this was only a kill
 		return ErrNoEffect
 	}
 	return err

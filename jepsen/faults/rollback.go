@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// futureTopic gets the messages that a rollback loses, and futureMessages is their number.
+	// A rollback loses futureMessages messages on futureTopic.
 	futureTopic    = "future"
 	futureMessages = 50
 )
@@ -26,7 +26,7 @@ func init() {
 		Details: "All nodes are killed and copied. They then serve only one client, which publishes and reads. " +
 			"Afterwards, the copies replace the directories. That client must get an error if it resumes beyond the end of the stream. " +
 			"The other clients only see an outage, so all invariants must hold for them.",
-		Limitation: "Messages that are newer than the copies are lost. Once the stream has grown again, a subscriber that had read them resumes without an error.",
+		Limitation: "Messages that are newer than the copies are lost. Once the stream has grown again, a subscriber that had read the lost messages resumes without an error.",
 		Needs:      testbed.Hosts,
 		Alone:      true,
 		Inject:     rollback,
@@ -98,7 +98,7 @@ func writeFuture(ctx context.Context, addresses []string) (client.Position, erro
 	return sub.Position(), err
 }
 
-// checkPast looks at the cluster after the rollback, before the stream grows again.
+// checkPast checks that a subscriber can't resume at a lost position. Call it before the stream grows again.
 func (e *Event) checkPast(ctx context.Context, addresses []string, position client.Position) error {
 	c, err := traffic.DialPlain(addresses...)
 	if err != nil {

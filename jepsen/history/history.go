@@ -50,7 +50,7 @@ type Attempt struct {
 	Seq    uint64 `json:"seq,omitempty"`
 	Index  uint32 `json:"index,omitempty"`
 	Error  string `json:"error,omitempty"`
-	// Sent and Answered are real times since the start of the run. Reports show them, and checkers ignore them.
+	// Sent and Answered are real times since the start of the run. Reports show them. Only check.Kept relies on Sent.
 	Sent     time.Duration `json:"sent,omitempty"`
 	Answered time.Duration `json:"answered,omitempty"`
 }
@@ -75,7 +75,7 @@ type Message struct {
 	Time  int64  `json:"time"` // ns since 1970 UTC
 	Topic string `json:"topic"`
 	Body  []byte `json:"body"`
-	// Forgotten is the last seq of the stream at the time the message's topic was forgotten, or 0. Only the model knows it.
+	// Forgotten is the last seq of the stream at the time the message's topic was forgotten, or 0. Clients never see it.
 	Forgotten uint64 `json:"forgotten,omitempty"`
 }
 

@@ -19,7 +19,7 @@ type Evidence struct {
 	// Waits is how often the run waited for the cluster to do something. Stalls lists the waits that timed out.
 	Waits  int            `json:"waits"`
 	Stalls []history.Note `json:"stalls"`
-	// Backups lists the verifications of the backup, oldest first. Restored is what the backup contained in the end.
+	// Backups lists the verifications of the backup, oldest first. Restored has the contents of the last backup.
 	Backups  []Backup `json:"backups"`
 	Restored Restored `json:"restored"`
 	Breaches []Breach `json:"breaches"`

@@ -25,7 +25,7 @@ const backupPause = 2 * time.Second
 
 func (c *Cluster) backupDir() string { return filepath.Join(c.options.Dir, "backup") }
 
-// binary returns the file that the node runs, which an upgrade changes.
+// binary returns the path of the node's current binary. An upgrade changes it.
 func (n *Node) binary() string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -71,7 +71,7 @@ func (c *Cluster) backUp(ctx context.Context) error {
 	return failed
 }
 
-// KeepBackup updates and verifies a backup again and again, until ctx ends.
+// KeepBackup regularly updates and verifies a backup, until ctx ends.
 func (c *Cluster) KeepBackup(ctx context.Context) {
 	for pause := backupPause / 2; wait.Sleep(ctx, pause); pause = backupPause {
 		_ = c.backUp(ctx) // it may fail during a fault

@@ -51,7 +51,7 @@ const (
 	Stops         // Node.Stop and Node.Start
 	Pauses        // Node.Pause
 	Cuts          // Cluster.Cut between nodes
-	Hosts         // Cluster.Cut between nodes and clients, Cluster.Hide, and all that Files allows
+	Hosts         // Cluster.Cut between nodes and clients, and Cluster.Hide; implies Files
 	Delays        // Cluster.Delay
 	Disks         // Node.Disk and Node.PowerOff
 	Files         // Node.Edit, Node.Repair, Node.Clone and Node.Replace

@@ -51,7 +51,7 @@ type committer struct {
 	pending int  // entries without a result
 	crowded bool // the newest entry has several messages
 	closed  bool
-	wake    wait.Signal // signals a change of the fields above
+	wake    wait.Signal // signals that c.take may be able to continue
 
 	flying chan flight
 	// The context "stopped" ends when Raft has shut down. Raft never answers entries that it hasn't applied by then.
@@ -105,7 +105,7 @@ func (c *committer) close() {
 // take waits for proposals and returns those for the next entry. If the committer is closed, it returns the whole queue.
 //
 // While an entry is pending, the next one waits until it is full, so that more batches share its sync. This is Nagle's
-// algorithm (RFC 896), which needs no timer. If the pending entry has only one message, the load is too low for that to pay off.
+// algorithm (RFC 896), which needs no timer. If the pending entry has at most one message, the load is low and nothing waits.
 func (c *committer) take() (ps []proposal, closed bool) {
 	for {
 		c.mu.Lock()

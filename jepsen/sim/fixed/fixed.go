@@ -58,9 +58,9 @@ var fixes = []Edit{
 	{"alg.go", "hashkey[i] = uintptr(bootstrapRand())", "hashkey[i] = uintptr(i) + 1"},
 	{"alg.go", "key[i] = bootstrapRand()", "key[i] = uint64(i) + 1"},
 	{"malloc.go", "randomizeHeapBase = goexperiment.RandomizedHeapBase64 &&", "randomizeHeapBase = false && goexperiment.RandomizedHeapBase64 &&"},
-	// The next four edits are for speed. They use huge pages and keep free memory, because page faults can take a third of a
-	// simulation's run time on a virtual machine. They also start goroutines with stacks that rarely need to grow, and let
-	// the runtime's monitor thread sleep longer.
+	// The next four edits are for speed. Two use huge pages and keep free memory, because page faults can take a third of a
+	// simulation's run time on a virtual machine. The third gives goroutines larger stacks. The fourth lets the runtime's monitor
+	// thread sleep longer.
 	{"mem_linux.go", "if debug.disablethp != 0 {\n\t\tsysNoHugePageOS(v, n)", "if true {\n\t\tsysHugePageOS(v, n)"},
 	{"mgcscavenge.go", "if lastHeapGoal == 0 {", "if true {"},
 	{"stack.go", "var startingStackSize uint32 = fixedStack", "var startingStackSize uint32 = 8 << 10"},
