@@ -27,6 +27,9 @@ const cancelWait = 10 * time.Second
 // with other ranges.
 const repairWait = time.Minute
 
+// repairRetry is how often a waiting job tries again. Nothing tells the job when the object store is back.
+const repairRetry = 10 * time.Second
+
 // builds is the record of this node's running compaction job and its latest result. It is safe for concurrent use.
 type builds struct {
 	mu          sync.Mutex
@@ -148,6 +151,7 @@ func (r *Replica) build(ctx context.Context, job raftfsm.ActiveJob, over <-chan 
 		}
 		select {
 		case <-repaired:
+		case <-time.After(repairRetry):
 		case <-late:
 			r.builds.setResult(buildResult{Job: job.Index, Failed: segments.ErrNotHere})
 			return nil

@@ -16,6 +16,7 @@ import (
 	"chorale/node/files"
 	"chorale/objects"
 	"chorale/objects/faulty"
+	"chorale/raftfsm"
 	"chorale/retention"
 	"chorale/segments"
 )
@@ -112,6 +113,37 @@ func TestToTheStoreAndBack(t *testing.T) {
 		c.settled()
 		c.sameEverywhere()
 	})
+}
+
+// TestJobWaitsForTheStore checks that a job continues soon after its input is readable again, although nothing else changes.
+func TestJobWaitsForTheStore(t *testing.T) {
+	for _, fault := range []faulty.Fault{faulty.Unreachable, faulty.Damaged, faulty.Empty} {
+		t.Run(string(fault), func(t *testing.T) {
+			inBubble(t, 1, tiering, func(c *cluster) {
+				store, n := newBucket(), c.nodes[0]
+				c.traffic(n, 4)
+				c.useStore(store)
+				c.evicted(n)
+				n.restartWith(store, n.settings.LocalHistory) // empties the caches
+				pass(time.Second)
+				store.Set(fault)
+				job := segments.Job{Stores: 1}
+				for _, f := range n.replica.history.Manifest().Ranges()[0].Files {
+					job.Inputs = append(job.Inputs, f.Hash)
+				}
+				if result, err := n.replica.put(context.Background(), raftfsm.Encode(job)); err != nil || result.Err != nil {
+					t.Fatal(err, result.Err)
+				}
+				pass(5 * time.Second)
+				waiting, _ := n.replica.fsm.Job()
+				store.Set(faulty.None)
+				pass(repairWait / 2)
+				if got, _ := n.replica.builds.newest(); waiting.Index == 0 || got.Job < waiting.Index || got.Failed != nil {
+					t.Errorf("job %d was waiting; the last result is %+v", waiting.Index, got)
+				}
+			})
+		})
+	}
 }
 
 // TestStoreFaults checks for each fault that no node deletes a file that the store can't supply, that nothing wrong is served, and
