@@ -70,8 +70,8 @@ func (c *cluster) restoreFromStore(stream []history.Message) {
 }
 
 // ReadState implements backup.Source. It doesn't use the API, which would add an audit record to the stream.
-func (p *process) ReadState(_ context.Context, w io.Writer) (string, error) {
-	state, err := p.replica.State()
+func (p *process) ReadState(ctx context.Context, w io.Writer) (string, error) {
+	state, err := p.replica.State(ctx)
 	if err != nil {
 		return "", err
 	}

@@ -194,8 +194,18 @@ func (r *Replica) OpenFile(h segments.Hash) (disk.File, segments.FileMeta, error
 	return r.history.OpenFile(h)
 }
 
-// State returns a snapshot of the replicated state. Release it soon: until then, changed data is in memory twice.
-func (r *Replica) State() (raft.FSMSnapshot, error) { return r.fsm.capture() }
+// State returns a snapshot of the replicated state, with every message that was acknowledged before the call. If this node
+// can't catch up in time, the error wraps ErrUnavailable. Release the snapshot soon: until then, changed data is in memory twice.
+func (r *Replica) State(ctx context.Context) (raft.FSMSnapshot, error) {
+	end, err := r.clusterEnd(ctx)
+	if err == nil {
+		err = r.awaitSeq(ctx, end)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return r.fsm.capture()
+}
 
 // LastSeqOf returns the seq of a topic's last message on this node, or 0. The message may have expired.
 func (r *Replica) LastSeqOf(name string) uint64 { return r.fsm.LastSeqOf(name) }

@@ -1,6 +1,11 @@
 package replica
 
-import "testing"
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+)
 
 // TestReplayProgress: a node that has applied the whole log doesn't claim to be at 100 %.
 func TestReplayProgress(t *testing.T) {
@@ -12,4 +17,23 @@ func TestReplayProgress(t *testing.T) {
 			t.Errorf("applied %d of 6: %q, want %q", applied, got, want)
 		}
 	}
+}
+
+// TestStateOfLaggingNode checks that a backup doesn't lack messages that were acknowledged before it began.
+func TestStateOfLaggingNode(t *testing.T) {
+	inBubble(t, 3, nil, func(c *cluster) {
+		c.pass(time.Minute)
+		slow, sync := c.follower(), make(chan error)
+		slow.nextSync.Store(&sync)
+		c.leader().mustPublish("a", "acknowledged")
+		if _, err := slow.replica.State(context.Background()); !errors.Is(err, ErrUnavailable) {
+			t.Errorf("while the node lacks the message: got %v, want %v", err, ErrUnavailable)
+		}
+		sync <- nil
+		state, err := slow.replica.State(context.Background())
+		if err != nil || slow.replica.End() != c.leader().replica.End() {
+			t.Fatalf("got %v at seq %d, want the state at seq %d", err, slow.replica.End(), c.leader().replica.End())
+		}
+		state.Release()
+	})
 }

@@ -113,14 +113,14 @@ func (s *Server) ReadState(_ *api.ReadStateRequest, stream grpc.ServerStreamingS
 		return err
 	}
 	defer s.reading.Release(1)
-	if err := stream.Send(&api.ReadStateResponse{NodeId: string(s.Replica.ID()), ClusterId: s.cluster()}); err != nil {
-		return err
-	}
-	state, err := s.Replica.State()
+	state, err := s.Replica.State(ctx)
 	if err != nil {
 		return s.unavailable(err.Error())
 	}
 	defer state.Release()
+	if err := stream.Send(&api.ReadStateResponse{NodeId: string(s.Replica.ID()), ClusterId: s.cluster()}); err != nil {
+		return err
+	}
 	return state.Persist(&stateSink{stream: stream})
 }
 
