@@ -27,8 +27,9 @@ const cancelWait = 10 * time.Second
 // with other ranges.
 const repairWait = time.Minute
 
-// repairRetry is how often a waiting job tries again. Nothing tells the job when the object store is back.
-const repairRetry = 10 * time.Second
+// repairRetry is how often a waiting job tries again. The job can't wait for a change of the history instead: the return of the
+// object store is no such change, but a failed attempt can be one.
+const repairRetry = 2 * time.Second
 
 // builds is the record of this node's running compaction job and its latest result. It is safe for concurrent use.
 type builds struct {
@@ -142,7 +143,6 @@ func (r *Replica) build(ctx context.Context, job raftfsm.ActiveJob, over <-chan 
 	}()
 	var late <-chan time.Time
 	for {
-		repaired := r.history.Changed()
 		if done, err := r.tryBuild(ctx, job, over); done || err != nil {
 			return err
 		}
@@ -150,7 +150,6 @@ func (r *Replica) build(ctx context.Context, job raftfsm.ActiveJob, over <-chan 
 			late = time.After(repairWait)
 		}
 		select {
-		case <-repaired:
 		case <-time.After(repairRetry):
 		case <-late:
 			r.builds.setResult(buildResult{Job: job.Index, Failed: segments.ErrNotHere})
