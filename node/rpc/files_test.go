@@ -30,13 +30,14 @@ func (s stuckStream) Send(r *api.ReadStateResponse) error {
 
 func TestReadStateStuckClient(t *testing.T) {
 	r := newRig(t, true)
+	state := must(r.replica.State(t.Context())) // the replica runs in real time, so it can't be called in the bubble
+	defer state.Release()
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
-		s := &Server{Options: r.server.Options, life: t.Context(), reading: r.server.reading}
-		err := s.toStatus(s.ReadState(nil, stuckStream{ctx: ctx}))
-		if status.Code(err) != codes.Unavailable || ctx.Err() != nil || !s.reading.TryAcquire(1) {
-			t.Errorf("got %v, want Unavailable and a free slot", err)
+		err := r.server.toStatus(state.Persist(&stateSink{stream: stuckStream{ctx: ctx}}))
+		if status.Code(err) != codes.Unavailable || ctx.Err() != nil {
+			t.Errorf("got %v, want Unavailable", err)
 		}
 	})
 }
