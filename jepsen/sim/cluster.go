@@ -100,6 +100,7 @@ type machine struct {
 type process struct {
 	m       *machine
 	drive   *power.Drive
+	log     *raftlog.Store
 	replica *replica.Replica
 	opened  atomic.Pointer[replica.Replica] // the same replica, for goroutines that start before it is open
 
@@ -250,7 +251,7 @@ func (m *machine) boot() (*process, error) {
 	if err := log.Reconcile(snapshots); err != nil {
 		return nil, err
 	}
-	p := &process{m: m, drive: drive, down: make(chan struct{}), ended: make(chan struct{})}
+	p := &process{m: m, drive: drive, log: log, down: make(chan struct{}), ended: make(chan struct{})}
 	logger := hclog.New(&hclog.LoggerOptions{Level: cmp.Or(m.c.level, hclog.Off), Output: logWriter{m.c, m.name}, DisableTime: true})
 	p.connect(logger)
 	settings := m.c.plan.settings(m.name)
@@ -383,8 +384,9 @@ func (m *machine) crash(power bool) {
 	if p == nil {
 		return
 	}
+	reboot := power || p.log.Err() != nil // a node that was about to exit after a failed sync needs a reboot; see machine.ended
 	p.drive.Off()
-	if power {
+	if reboot {
 		m.disk.Crash()
 	}
 	p.host.Close(power)
