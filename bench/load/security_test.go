@@ -122,7 +122,7 @@ func BenchmarkTLS(b *testing.B) {
 }
 
 // BenchmarkAccessChecks compares the throughput with a token and with a node's certificate, which skips the checks. The
-// difference is small, so it takes thousands of short rounds on one cluster: use -benchtime 5000x. A round publishes about one
+// difference is small, so it takes thousands of short rounds on one cluster: use -benchtime 2000x. A round publishes about one
 // full batch. So most rounds run while no data file is being written, and the checks weigh more than under a steady load.
 func BenchmarkAccessChecks(b *testing.B) {
 	c, ctx := startCluster(b, true), b.Context()

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"chorale/internal/wait"
+	"chorale/message"
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/raft"
@@ -31,9 +32,8 @@ var ErrTransferStuck = errors.New("a leadership transfer is stuck: restart the n
 
 // proposal is a batch of messages or a command. If p.batch and p.command are both nil, it is a barrier.
 type proposal struct {
-	batch    []byte
-	messages int // in the batch
-	command  []byte
+	batch   []byte
+	command []byte
 	// done is called once. A barrier or a command has no outcomes.
 	done func(outcomes []raftfsm.Outcome, result raftfsm.Result, err error)
 }
@@ -129,7 +129,9 @@ func (c *committer) take() (ps []proposal, closed bool) {
 
 func messageCount(ps []proposal) (n int) {
 	for _, p := range ps {
-		n += p.messages
+		if p.batch != nil {
+			n += message.BatchCount(p.batch)
+		}
 	}
 	return n
 }

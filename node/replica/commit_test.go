@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"chorale/message"
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/raft"
@@ -63,7 +64,14 @@ func TestEntries(t *testing.T) {
 
 // TestNextEntry checks when the committer starts an entry while another one is pending.
 func TestNextEntry(t *testing.T) {
-	small, half := proposal{batch: []byte("b")}, proposal{batch: make([]byte, entryBytes/2)}
+	withMessages := func(n int) proposal {
+		var b message.Builder
+		for range n {
+			b.Add(0, message.Entry{Topic: "a"})
+		}
+		return proposal{batch: b.Encode(nil, message.ProducerID{})}
+	}
+	small, half := withMessages(1), proposal{batch: make([]byte, entryBytes/2)}
 	for _, c := range []struct {
 		what    string
 		pending int // messages
@@ -78,7 +86,7 @@ func TestNextEntry(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			k := newCommitter(nil, nil, nil)
-			k.put(proposal{batch: small.batch, messages: c.pending})
+			k.put(withMessages(c.pending))
 			k.take()
 			taken := make(chan int, 1)
 			go func() {

@@ -27,8 +27,7 @@ const cancelWait = 10 * time.Second
 // with other ranges.
 const repairWait = time.Minute
 
-// repairRetry is how often a waiting job tries again. The job can't wait for a change of the history instead: the return of the
-// object store is no such change, but a failed attempt can be one.
+// repairRetry is how often a waiting job tries again. The job polls, because nothing tells it when the object store is back.
 const repairRetry = 2 * time.Second
 
 // builds is the record of this node's running compaction job and its latest result. It is safe for concurrent use.

@@ -91,8 +91,7 @@ func (c *emptiedCache) clear() {
 
 // emptiedBy returns the topics whose messages are all before their trim point, sorted by Last. It also returns a partly
 // deleted topic if a KeepLast rule (p.PerTopic) has trimmed it further than any other rule. It leaves out forgotten topics.
-// emptiedBy must
-// scan all topics, so it caches the result.
+// emptiedBy must scan all topics, so it caches the result.
 func (t *topicSnapshot) emptiedBy(p *retention.TrimPoints, names *topic.View) []Deleted {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -124,8 +123,8 @@ func (t *topicSnapshot) emptiedBy(p *retention.TrimPoints, names *topic.View) []
 //
 // noteDeleted ignores topics whose last seq is at or before s.Latest. There is one exception to raising s.Until only once:
 // until the subscription reaches s.Latest, each new trim point can raise it. The reason is that the trim point may have
-// deleted a topic's latest value before the
-// client has read it. The client then needs the newer message that replaced that value.
+// deleted a topic's latest value before the client has read it.
+// The client then needs the newer message that replaced that value.
 func (s *Subscription) noteDeleted(after, to uint64) {
 	p := s.cursor.TrimPoints()
 	if !p.DeletesAfter(after, s.Filters) {

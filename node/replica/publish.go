@@ -157,7 +157,7 @@ func (r *Replica) propose(ctx context.Context, batch []byte, largest payload, do
 		done(nil, err)
 		return
 	}
-	ok := r.committer.put(proposal{batch: batch, messages: message.BatchCount(batch), done: func(outcomes []raftfsm.Outcome, _ raftfsm.Result, err error) {
+	ok := r.committer.put(proposal{batch: batch, done: func(outcomes []raftfsm.Outcome, _ raftfsm.Result, err error) {
 		done(outcomes, err)
 	}})
 	if !ok {

@@ -36,8 +36,8 @@ func (r *Replica) endOf(ctx context.Context, q SubscribeRequest) (end uint64, st
 }
 
 // replayAlone waits for replayAfter. If no leader has sent the commit index by then, it applies the entries that this node
-// knew to be committed when it started. Raft
-// itself wouldn't apply them: after a restart, it restores the newest snapshot and then waits for a leader.
+// knew to be committed when it started. Raft itself wouldn't apply them: after a restart,
+// it restores the newest snapshot and then waits for a leader.
 func (r *Replica) replayAlone(ctx context.Context) error {
 	if !wait.Sleep(ctx, replayAfter) {
 		return nil
