@@ -73,7 +73,7 @@ func TestAnswers(t *testing.T) {
 		if got := strings.Join(lines, ", "); !strings.Contains(got, test.want) || got == "" {
 			t.Errorf("%s: %s", name, got)
 		}
-		if u := new(undecided); errors.As(err, &u) && u.nothing != test.nothing {
+		if err != nil && err.nothing != test.nothing {
 			t.Errorf("%s: stores nothing: %v", name, !test.nothing)
 		}
 	}

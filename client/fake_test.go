@@ -264,6 +264,7 @@ const (
 	confused                 // stored, answered under another id
 	short                    // stored, answered with an outcome too few
 	overtaken                // stored, answered behind the next batch's answer
+	reordered                // stored after the next batch, but answered before it
 	verdicts
 )
 
@@ -320,6 +321,11 @@ func (n *fakeNode) Publish(s grpc.BidiStreamingServer[api.PublishRequest, api.Pu
 			return status.Error(codes.Unavailable, "cut")
 		case busy:
 			r.Error = &api.PublishError{Kind: api.PublishError_UNAVAILABLE, Message: "busy"}
+		case reordered:
+			if err := n.reorder(s, r, batch); err != nil {
+				return err
+			}
+			continue
 		default:
 			r.Outcomes, r.Error = n.cluster.apply(batch)
 		}
@@ -347,6 +353,19 @@ func (n *fakeNode) Publish(s grpc.BidiStreamingServer[api.PublishRequest, api.Pu
 		}
 		held = nil
 	}
+}
+
+// reorder applies the next batch of a stream before the given one, as a change of leader can. It answers both in order.
+func (n *fakeNode) reorder(s grpc.BidiStreamingServer[api.PublishRequest, api.PublishResponse], r *api.PublishResponse, batch []byte) error {
+	var next api.BatchFrame
+	if err := s.RecvMsg(&next); err != nil {
+		return err
+	}
+	defer next.Release()
+	second := &api.PublishResponse{Id: next.ID}
+	second.Outcomes, second.Error = n.cluster.apply(slices.Clone(next.BatchBytes()))
+	r.Outcomes, r.Error = n.cluster.apply(batch)
+	return errors.Join(s.Send(r), s.Send(second))
 }
 
 // judge asks the hook, one batch of the cluster at a time.

@@ -163,8 +163,11 @@ func (p *Publisher) receive(n *node, s publishStream) error {
 		}
 		b := p.queue[0]
 		p.mu.Unlock()
-		if err := b.decided(r); err != nil {
-			return err
+		if u := b.decided(r); u != nil {
+			if expected > 1 { // the batch may have overtaken an earlier one, so only another attempt can show that a number is missing
+				u.forgotten, u.next = false, 0
+			}
+			return u
 		}
 		p.waits.serve(n.address)
 		p.client.nodes.worked(n)
