@@ -19,19 +19,14 @@ func init() {
 		Targets: oneNode,
 		Alone:   true,
 		Inject: func(ctx context.Context, e *Event) error {
-			if err := e.copyAndRun(ctx); err != nil {
+			err := testbed.Each(e.Nodes, func(n *testbed.Node) error { return errors.Join(n.Kill(), n.Edit(saveCopy), n.Start()) })
+			if err := e.holdThen(func() error { return e.Cluster.AwaitReady(ctx) }, err); err != nil {
 				return err
 			}
 			e.Hold = func() error { return nil }
 			return e.damage(ctx, func(_ *testbed.Node, dir string) error { return restoreCopy(dir) })
 		},
 	})
-}
-
-// copyAndRun copies the data directories of the victims during a restart, and lets the nodes run for the duration of the fault.
-func (e *Event) copyAndRun(ctx context.Context) error {
-	err := testbed.Each(e.Nodes, func(n *testbed.Node) error { return errors.Join(n.Kill(), n.Edit(saveCopy), n.Start()) })
-	return e.holdThen(func() error { return e.Cluster.AwaitReady(ctx) }, err)
 }
 
 // copySuffix turns the name of a data directory into the name of its copy.

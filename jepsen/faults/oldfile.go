@@ -16,49 +16,55 @@ func init() {
 	register(Fault{
 		Name:    "old-file",
 		Summary: "restore older copies of one kind of file",
-		Details: "The files are copied during a restart, and the node then runs for the duration of the fault. " +
-			"Afterwards, the disk loses all later writes to these files." + repairDetails,
-		Limitation: "A node doesn't notice an old vote, and may not notice that the end of its log is lost.",
-		Needs:      testbed.Files,
-		Targets:    []string{"leader"}, // the restart of a follower changes no vote
-		Options:    []Option{{Name: kindOption.Name, Help: kindOption.Help, Values: []string{"log", "vote", "identity"}}},
-		Alone:      true,
+		Details: "The files are copied, and the node then runs for the duration of the fault. " +
+			"Afterwards, the disk loses all later writes to these files." + repairDetails +
+			" A node can't always notice that the end of its log is lost. The other nodes must then have those messages.",
+		Needs:   testbed.Files,
+		Targets: []string{"leader"}, // the restart of a follower changes no vote
+		Options: []Option{{Name: kindOption.Name, Help: kindOption.Help, Values: []string{"log", "vote", "identity"}}},
+		Alone:   true,
 		Inject: func(ctx context.Context, e *Event) error {
-			if err := e.copyAndRun(ctx); err != nil {
-				return err
-			}
-			kind := e.Options[kindOption.Name]
-			return testbed.Each(e.Nodes, func(n *testbed.Node) error {
-				if err := errors.Join(n.Kill(), n.Edit(func(dir string) error { return restoreFiles(dir, kind) })); err != nil {
-					return errors.Join(err, n.Start())
-				}
-				replaced, err := e.repair(ctx, n)
-				switch {
-				case replaced || err != nil:
-				case kind == "vote":
-					e.Limitedf("members", "%s runs with an old vote, so it could vote twice in a term", n.Name)
-				case kind == "log":
-					e.Limitedf("durable", "%s runs although its log has lost entries that it had acknowledged", n.Name)
-				}
-				return err
-			})
+			return testbed.Each(e.Nodes, func(n *testbed.Node) error { return e.loseWrites(ctx, n, e.Options[kindOption.Name]) })
 		},
 	})
 }
 
-// restoreFiles overwrites the files of a kind with their versions from saveCopy, and deletes the copy.
-func restoreFiles(dir, kind string) error {
+func (e *Event) loseWrites(ctx context.Context, n *testbed.Node, kind string) error {
+	old, err := os.MkdirTemp("", "chorale-chaos-copy")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(old)
+	err = errors.Join(n.Pause(), n.CopyTo(ctx, old), n.Resume())
+	if kind != "log" { // the other files change at a restart
+		err = errors.Join(err, n.Kill(), n.Start())
+	}
+	if err := e.holdThen(func() error { return e.Cluster.AwaitReady(ctx) }, err); err != nil {
+		return err
+	}
+	if err := errors.Join(n.Kill(), n.Edit(func(dir string) error { return restoreFiles(dir, old, kind) })); err != nil {
+		return errors.Join(err, n.Start())
+	}
+	replaced, err := e.repair(ctx, n)
+	if kind == "vote" && !replaced && err == nil {
+		e.Foundf("members", "%s runs with an old vote, so it could vote twice in a term", n.Name)
+	}
+	return err
+}
+
+// restoreFiles overwrites the files of a kind with their versions from the directory old.
+func restoreFiles(dir, old, kind string) error {
 	names, err := filesOf(dir, kind)
 	changed := false
 	for _, name := range names {
-		if old, missing := os.ReadFile(filepath.Join(dir+copySuffix, name)); missing == nil {
+		if before, missing := os.ReadFile(filepath.Join(old, name)); missing == nil {
 			err = errors.Join(err, rewrite(filepath.Join(dir, name), func(b []byte) []byte {
-				changed = changed || !bytes.Equal(b, old)
-				return old
+				changed = changed || !bytes.Equal(b, before)
+				return before
 			}))
 		}
 	}
-	if err = errors.Join(err, os.RemoveAll(dir+copySuffix)); err == nil && !changed {
+	if err == nil && !changed {
 		return ErrNoEffect
 	}
 	return err

@@ -25,21 +25,25 @@ func (n *Node) Clone(ctx context.Context) (*Node, error) {
 		return nil, err
 	}
 	clone.proc.Name, clone.proc.Binary, clone.excuses = n.Name, n.binary(), 1
-	// Use cp, because this process must not read its own FUSE mounts. Retry, because the original can still finish a system call
+	if err = n.CopyTo(ctx, clone.proc.Dir); err == nil {
+		clone.client, err = c.config.Dialer()(clone.proc.API)
+	}
+	return clone, err
+}
+
+// CopyTo replaces dir with a copy of the node's data directory. The node must be paused or down.
+func (n *Node) CopyTo(ctx context.Context, dir string) error {
+	// Use cp, because this process must not read its own FUSE mounts. Retry, because the node can still finish a system call
 	// after SIGSTOP.
-	err = admin.Eventually(ctx, func() error {
-		if err := os.RemoveAll(clone.proc.Dir); err != nil {
+	return admin.Eventually(ctx, func() error {
+		if err := os.RemoveAll(dir); err != nil {
 			return err
 		}
-		if out, err := exec.CommandContext(ctx, "cp", "-R", n.proc.Dir, clone.proc.Dir).CombinedOutput(); err != nil {
+		if out, err := exec.CommandContext(ctx, "cp", "-R", n.proc.Dir, dir).CombinedOutput(); err != nil {
 			return fmt.Errorf("copy the data directory: %w: %s", err, out)
 		}
 		return nil
 	})
-	if err == nil {
-		clone.client, err = c.config.Dialer()(clone.proc.API)
-	}
-	return clone, err
 }
 
 // Discard ends a clone.

@@ -20,9 +20,10 @@ func (s *Store) Reconcile(snapshots raft.SnapshotStore) error {
 	if err != nil {
 		return err
 	}
-	// Raft stores its term before any entry or snapshot.
-	if _, err := s.Get(termKey); err != nil && (first > 0 || len(usable) > 0) {
-		return fmt.Errorf("%w: %s: Raft's term and vote are missing, but there are entries or snapshots", errDiscontinuous, s.name)
+	if first > 0 || len(usable) > 0 {
+		if err := s.checkTerm(last); err != nil {
+			return err
+		}
 	}
 	if committed, _ := s.inner.GetCommitIndex(); last == 0 && committed > 0 && (len(usable) == 0 || usable[0].Index < committed) {
 		return fmt.Errorf("%w: %s: it is empty, but had entry %d, which is in no snapshot", errDiscontinuous, s.name, committed)
@@ -42,6 +43,23 @@ func (s *Store) Reconcile(snapshots raft.SnapshotStore) error {
 		return err
 	}
 	return s.deleteReplaced(end, first, last)
+}
+
+// checkTerm checks that the stored term and vote are not lost or outdated. A node that forgets a vote could vote twice. Raft
+// stores a term before any entry or snapshot of that term.
+func (s *Store) checkTerm(last uint64) error {
+	term, err := s.GetUint64(termKey)
+	if err != nil {
+		return fmt.Errorf("%w: %s: Raft's term and vote are missing, but there are entries or snapshots", errDiscontinuous, s.name)
+	}
+	var l raft.Log
+	if err := s.read(last, &l); err != nil && !errors.Is(err, raft.ErrLogNotFound) {
+		return err
+	}
+	if l.Term > term {
+		return fmt.Errorf("%w: %s: Raft's term and vote are outdated: the term is %d, but entry %d has term %d", errDiscontinuous, s.name, term, last, l.Term)
+	}
+	return nil
 }
 
 func (s *Store) bounds() (first, last uint64, err error) {

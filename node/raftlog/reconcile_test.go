@@ -14,6 +14,7 @@ import (
 //
 //	log FIRST-LAST TERM [FIRST-LAST TERM ...]   the entries in the log
 //	lost                                        the log and Raft's term are missing
+//	term TERM                                   Raft's term; the command log sets it to 9
 //	snapshots INDEX/TERM ...                    the snapshots, oldest first
 //	known INDEX/TERM                            the newest snapshot that this node ever had
 //	start                                       calls Reconcile and prints what Raft would see
@@ -25,9 +26,7 @@ func TestReconcile(t *testing.T) {
 			switch d.Cmd {
 			case "log":
 				inner, list = newLog(), nil
-				if err := inner.SetUint64(termKey, 1); err != nil {
-					t.Fatal(err)
-				}
+				setTerm(t, inner, 9)
 				for i := 0; i+1 < len(d.CmdArgs); i += 2 {
 					var first, last, term uint64
 					fmt.Sscanf(d.CmdArgs[i].String(), "%d-%d", &first, &last)
@@ -40,6 +39,10 @@ func TestReconcile(t *testing.T) {
 				}
 			case "lost":
 				inner = newLog()
+			case "term":
+				var term uint64
+				fmt.Sscan(d.CmdArgs[0].String(), &term)
+				setTerm(t, inner, term)
 			case "snapshots":
 				for _, a := range d.CmdArgs {
 					var m raft.SnapshotMeta
@@ -60,6 +63,12 @@ func TestReconcile(t *testing.T) {
 			return ""
 		})
 	})
+}
+
+func setTerm(t *testing.T, inner *memory, term uint64) {
+	if err := inner.SetUint64(termKey, term); err != nil {
+		t.Fatal(err)
+	}
 }
 
 func start(t *testing.T, inner *memory, list []*raft.SnapshotMeta) string {
