@@ -8,6 +8,7 @@ FUZZTIME ?= 2m
 CHECKS   ?= 1000
 # Sizes of the long fault-injection runs. make test runs short versions of them.
 HISTORIES ?= 10000
+FROM      ?= 1
 ROUNDS    ?= 20
 SOAK      ?= 2h
 RUNS      ?= 10
@@ -61,8 +62,8 @@ demo: build ## start three nodes, import a stream, kill the leader, recover, com
 	@$(GO) build -o bin/demo ./internal/demo && exec bin/demo
 
 .PHONY: sim
-sim: ## run HISTORIES=10000 simulated clusters; each finding prints the command that reproduces it
-	$(GO) test -count=1 -timeout 0 -run 'TestSim$$' ./jepsen/sim -histories $(HISTORIES)
+sim: ## simulate HISTORIES=10000 clusters, from seed FROM=1; each finding prints how to repeat it
+	$(GO) test -count=1 -timeout 0 -v -run 'TestSim$$' ./jepsen/sim -histories $(HISTORIES) -from $(FROM)
 
 .PHONY: bin/chorale-chaos
 bin/chorale-chaos: build

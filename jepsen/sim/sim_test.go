@@ -20,6 +20,7 @@ import (
 	"chorale/api"
 	"chorale/jepsen/sim/fixed"
 
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/mem"
 )
 
@@ -74,53 +75,78 @@ func TestSim(t *testing.T) {
 		}
 		return
 	}
-	var all seen
-	t.Run("seed", func(t *testing.T) {
-		for i := range uint64(*histories) {
-			s := *from + i
-			t.Run(fmt.Sprint(s), func(t *testing.T) {
-				t.Parallel()
-				all.note(child(t, binary, s))
-			})
-		}
-	})
+	all := runAll(t, binary)
+	t.Log(all)
 	for _, e := range events {
-		if *histories >= 100 && !strings.Contains(all.text, e) {
+		if *histories >= 100 && all.events[e] == 0 {
 			t.Errorf("this never happened: %s", e)
 		}
 	}
 }
 
-// seen collects the events of all histories.
-type seen struct {
-	mu   sync.Mutex
-	text string
-}
-
-func (s *seen) note(out string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for line := range strings.Lines(out) {
-		if _, list, ok := strings.Cut(line, seenPrefix); ok {
-			s.text += list
+// runAll runs the histories on all processors, and reports its progress once a minute.
+func runAll(t *testing.T, binary string) *totals {
+	all, progress := &totals{events: map[string]int{}}, time.Tick(time.Minute)
+	var running errgroup.Group
+	running.SetLimit(runtime.GOMAXPROCS(0))
+	for i := range uint64(*histories) {
+		running.Go(func() error {
+			out, err := execute(t.Context(), binary, *from+i)
+			if all.add(out); err != nil {
+				t.Errorf("%v; to repeat it: go test ./jepsen/sim -run 'TestSim$' -count=1 -v -seed %d\n%s", err, *from+i, out)
+			}
+			return nil
+		})
+		select {
+		case <-progress:
+			t.Log(all)
+		default:
 		}
 	}
+	_ = running.Wait()
+	return all
+}
+
+// Each history prints its counts and its events in these formats.
+const (
+	countsFormat = "seed %d: %d s, %d units, %d attempts, %d reads, %d faults, %d messages"
+	seenPrefix   = "seen: "
+)
+
+// totals adds up the output of histories. It is safe for concurrent use.
+type totals struct {
+	mu                                           sync.Mutex
+	histories, attempts, reads, faults, messages int
+	events                                       map[string]int // how many histories had each event
+}
+
+func (all *totals) add(out string) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	all.histories++
+	for line := range strings.Lines(out) {
+		_, text, _ := strings.Cut(strings.TrimSpace(line), ": ") // after the name of the file
+		var unused, attempts, reads, faults, messages int
+		if _, err := fmt.Sscanf(text, countsFormat, &unused, &unused, &unused, &attempts, &reads, &faults, &messages); err == nil {
+			all.attempts, all.reads, all.faults, all.messages = all.attempts+attempts, all.reads+reads, all.faults+faults, all.messages+messages
+		} else if list, ok := strings.CutPrefix(text, seenPrefix); ok {
+			for e := range strings.SplitSeq(list, "; ") {
+				all.events[e]++
+			}
+		}
+	}
+}
+
+func (all *totals) String() string {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	return fmt.Sprintf("%d histories: %d attempts to publish, %d reads, %d faults, %d stored messages", all.histories, all.attempts, all.reads, all.faults, all.messages)
 }
 
 // execute runs one history in its own process.
 func execute(ctx context.Context, binary string, seed uint64, more ...string) (string, error) {
 	args := append([]string{"-test.run", "TestHistory$", "-test.v", "-history", fmt.Sprint(seed)}, more...)
 	return fixed.Run(ctx, binary, seed, realTime, args...)
-}
-
-func child(t *testing.T, binary string, seed uint64) (out string) {
-	out, err := execute(context.Background(), binary, seed)
-	if err != nil {
-		t.Errorf("%v; to repeat it: go test ./jepsen/sim -run 'TestSim$' -count=1 -v -seed %d\n%s", err, seed, out)
-	} else {
-		t.Log(out)
-	}
-	return out
 }
 
 // repeats runs a seed twice and checks that the histories are identical.
@@ -167,8 +193,8 @@ func judge(t *testing.T, o Options) {
 		}
 		t.Logf("digest %016x", digest.Sum64())
 	}
-	t.Logf("seed %d: %v, %d units, %d attempts, %d faults, %d messages", o.Seed, r.Virtual.Round(time.Millisecond),
-		len(r.History.Units), len(r.History.Attempts), len(r.History.Faults), len(r.Stream))
+	h := r.History
+	t.Logf(countsFormat, o.Seed, r.Virtual/time.Second, len(h.Units), len(h.Attempts), len(h.Reads), len(h.Faults), len(r.Stream))
 	t.Logf("%s%s", seenPrefix, r.Seen)
 	for _, f := range r.Findings {
 		t.Error(f)
@@ -198,6 +224,3 @@ func leftByRaft(bubble func()) (left bool) {
 	bubble()
 	return false
 }
-
-// seenPrefix starts the line with the events of a history.
-const seenPrefix = "seen: "
