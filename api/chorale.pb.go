@@ -674,7 +674,10 @@ type SubscribeRequest struct {
 	AllowStale bool `protobuf:"varint,13,opt,name=allow_stale,json=allowStale,proto3" json:"allow_stale,omitempty"`
 	// When you resume, pass the highest TrimPoint.version that you have received. A node with a lower version returns UNAVAILABLE,
 	// because it wouldn't report all gaps.
-	TrimVersion   uint64 `protobuf:"varint,14,opt,name=trim_version,json=trimVersion,proto3" json:"trim_version,omitempty"`
+	TrimVersion uint64 `protobuf:"varint,14,opt,name=trim_version,json=trimVersion,proto3" json:"trim_version,omitempty"`
+	// When you resume, pass the last SubscribeResponse.epoch that you have received. The node then refuses the request if the
+	// cluster has lost messages before the resume position, and has given their seqs to other messages.
+	Epoch         uint64 `protobuf:"varint,15,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -824,6 +827,13 @@ func (x *SubscribeRequest) GetTrimVersion() uint64 {
 	return 0
 }
 
+func (x *SubscribeRequest) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
 type isSubscribeRequest_Start interface {
 	isSubscribeRequest_Start()
 }
@@ -890,7 +900,9 @@ type SubscribeResponse struct {
 	DeletedAsOf uint64 `protobuf:"varint,8,opt,name=deleted_as_of,json=deletedAsOf,proto3" json:"deleted_as_of,omitempty"`
 	// The node has no contact with the leader, so it may lack newer messages. In the first response, the start and the end in
 	// `opened` may then be out of date, too. This field is only set if the request has allow_stale.
-	Stale         bool `protobuf:"varint,9,opt,name=stale,proto3" json:"stale,omitempty"`
+	Stale bool `protobuf:"varint,9,opt,name=stale,proto3" json:"stale,omitempty"`
+	// Identifies the part of the stream that contains the resume position. It changes with the leader. See SubscribeRequest.epoch.
+	Epoch         uint64 `protobuf:"varint,10,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -986,6 +998,13 @@ func (x *SubscribeResponse) GetStale() bool {
 		return x.Stale
 	}
 	return false
+}
+
+func (x *SubscribeResponse) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
 }
 
 type DeletedTopic struct {
@@ -5278,7 +5297,7 @@ const file_chorale_proto_rawDesc = "" +
 	"\vUNAVAILABLE\x10\x02\x12\v\n" +
 	"\aUNKNOWN\x10\x03\x12\n" +
 	"\n" +
-	"\x06DENIED\x10\x04\"\xe4\x03\n" +
+	"\x06DENIED\x10\x04\"\xfa\x03\n" +
 	"\x10SubscribeRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x12\x1d\n" +
@@ -5298,8 +5317,9 @@ const file_chorale_proto_rawDesc = "" +
 	" \x01(\x04R\tlatestSeq\x12\x1f\n" +
 	"\vallow_stale\x18\r \x01(\bR\n" +
 	"allowStale\x12!\n" +
-	"\ftrim_version\x18\x0e \x01(\x04R\vtrimVersionB\a\n" +
-	"\x05start\"\xe8\x02\n" +
+	"\ftrim_version\x18\x0e \x01(\x04R\vtrimVersion\x12\x14\n" +
+	"\x05epoch\x18\x0f \x01(\x04R\x05epochB\a\n" +
+	"\x05start\"\xfe\x02\n" +
 	"\x11SubscribeResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +
 	"\x06topics\x18\x02 \x03(\v2\x15.chorale.v1.TopicNameR\x06topics\x12\x18\n" +
@@ -5311,7 +5331,9 @@ const file_chorale_proto_rawDesc = "" +
 	"trimPoints\x122\n" +
 	"\adeleted\x18\a \x03(\v2\x18.chorale.v1.DeletedTopicR\adeleted\x12\"\n" +
 	"\rdeleted_as_of\x18\b \x01(\x04R\vdeletedAsOf\x12\x14\n" +
-	"\x05stale\x18\t \x01(\bR\x05stale\"b\n" +
+	"\x05stale\x18\t \x01(\bR\x05stale\x12\x14\n" +
+	"\x05epoch\x18\n" +
+	" \x01(\x04R\x05epoch\"b\n" +
 	"\fDeletedTopic\x12\x19\n" +
 	"\btopic_id\x18\x01 \x01(\rR\atopicId\x12\x19\n" +
 	"\blast_seq\x18\x02 \x01(\x04R\alastSeq\x12\x1c\n" +

@@ -58,6 +58,7 @@ const (
 	fieldDeleted    = 7
 	fieldAsOf       = 8
 	fieldStale      = 9
+	fieldEpoch      = 10
 
 	fieldID        = 1
 	fieldBatch     = 2
@@ -88,6 +89,7 @@ func (f *Frame) marshal() (mem.BufferSlice, error) {
 	}
 	tail = appendUint64(tail, fieldAsOf, f.DeletedAsOf)
 	tail = appendUint64(tail, fieldStale, protowire.EncodeBool(f.Stale))
+	tail = appendUint64(tail, fieldEpoch, f.Epoch)
 	return join(head, fieldRecords, f.Records, tail), nil
 }
 
@@ -182,6 +184,8 @@ func (f *Frame) setUint64(field protowire.Number, v uint64) {
 		f.DeletedAsOf = v
 	case fieldStale:
 		f.Stale = protowire.DecodeBool(v)
+	case fieldEpoch:
+		f.Epoch = v
 	}
 }
 

@@ -17,6 +17,7 @@ type Frame struct {
 	ScannedSeq  uint64
 	TipSeq      uint64
 	Stale       bool
+	Epoch       uint64
 	// Records is nil or a reference that the owner of the frame must release.
 	Records mem.Buffer
 

@@ -18,7 +18,8 @@ func TooLarge(message string, limit int) error {
 // Subscription returns the request that selects the same messages in the Stream service.
 func (q *ReadRequest) Subscription() *SubscribeRequest {
 	out := &SubscribeRequest{
-		Filters: q.Filters, UntilTip: q.UntilTip, UntilSeq: q.UntilSeq, ClusterId: q.ClusterId, AllowStale: q.AllowStale, TrimVersion: q.TrimVersion,
+		Filters: q.Filters, UntilTip: q.UntilTip, UntilSeq: q.UntilSeq, ClusterId: q.ClusterId, AllowStale: q.AllowStale,
+		TrimVersion: q.TrimVersion, Epoch: q.Epoch,
 	}
 	switch start := q.Start.(type) {
 	case *ReadRequest_AfterSeq:

@@ -389,7 +389,9 @@ type ReadRequest struct {
 	// Let a node that can't reach the leader deliver what it has. See SubscribeRequest.allow_stale.
 	AllowStale bool `protobuf:"varint,10,opt,name=allow_stale,json=allowStale,proto3" json:"allow_stale,omitempty"`
 	// When you resume, pass the highest Trimmed.version that you have received.
-	TrimVersion   uint64 `protobuf:"varint,11,opt,name=trim_version,json=trimVersion,proto3" json:"trim_version,omitempty"`
+	TrimVersion uint64 `protobuf:"varint,11,opt,name=trim_version,json=trimVersion,proto3" json:"trim_version,omitempty"`
+	// When you resume, pass the last ReadResponse.epoch that you have received. See SubscribeRequest.epoch.
+	Epoch         uint64 `protobuf:"varint,12,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -516,6 +518,13 @@ func (x *ReadRequest) GetTrimVersion() uint64 {
 	return 0
 }
 
+func (x *ReadRequest) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
 type isReadRequest_Start interface {
 	isReadRequest_Start()
 }
@@ -560,7 +569,9 @@ type ReadResponse struct {
 	// The newest seq that the node knows.
 	TipSeq uint64 `protobuf:"varint,6,opt,name=tip_seq,json=tipSeq,proto3" json:"tip_seq,omitempty"`
 	// The node may lack newer messages. See SubscribeResponse.stale.
-	Stale         bool `protobuf:"varint,7,opt,name=stale,proto3" json:"stale,omitempty"`
+	Stale bool `protobuf:"varint,7,opt,name=stale,proto3" json:"stale,omitempty"`
+	// See SubscribeResponse.epoch. Save it with the seq at which you resume.
+	Epoch         uint64 `protobuf:"varint,8,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -642,6 +653,13 @@ func (x *ReadResponse) GetStale() bool {
 		return x.Stale
 	}
 	return false
+}
+
+func (x *ReadResponse) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
 }
 
 // Delivery is a stored message.
@@ -1037,7 +1055,7 @@ const file_messages_proto_rawDesc = "" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x18.chorale.v1.Outcome.KindR\aoutcome\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12\x14\n" +
 	"\x05index\x18\x03 \x01(\rR\x05index\x12\x19\n" +
-	"\blast_seq\x18\x04 \x01(\x04R\alastSeq\"\xf7\x02\n" +
+	"\blast_seq\x18\x04 \x01(\x04R\alastSeq\"\x8d\x03\n" +
 	"\vReadRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x129\n" +
@@ -1052,8 +1070,9 @@ const file_messages_proto_rawDesc = "" +
 	"\vallow_stale\x18\n" +
 	" \x01(\bR\n" +
 	"allowStale\x12!\n" +
-	"\ftrim_version\x18\v \x01(\x04R\vtrimVersionB\a\n" +
-	"\x05start\"\x9a\x02\n" +
+	"\ftrim_version\x18\v \x01(\x04R\vtrimVersion\x12\x14\n" +
+	"\x05epoch\x18\f \x01(\x04R\x05epochB\a\n" +
+	"\x05start\"\xb0\x02\n" +
 	"\fReadResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +
 	"\atrimmed\x18\x02 \x03(\v2\x13.chorale.v1.TrimmedR\atrimmed\x12-\n" +
@@ -1062,7 +1081,8 @@ const file_messages_proto_rawDesc = "" +
 	"\vscanned_seq\x18\x05 \x01(\x04R\n" +
 	"scannedSeq\x12\x17\n" +
 	"\atip_seq\x18\x06 \x01(\x04R\x06tipSeq\x12\x14\n" +
-	"\x05stale\x18\a \x01(\bR\x05stale\"\xe8\x01\n" +
+	"\x05stale\x18\a \x01(\bR\x05stale\x12\x14\n" +
+	"\x05epoch\x18\b \x01(\x04R\x05epoch\"\xe8\x01\n" +
 	"\bDelivery\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x12\n" +
 	"\x04prev\x18\x02 \x01(\x04R\x04prev\x12.\n" +

@@ -34,8 +34,9 @@ var (
 	ErrTLS = fmt.Errorf("%w", ErrUnavailable)
 	// ErrNotReady is an ErrUnavailable: a node was reached, but it can't serve the call at the moment.
 	ErrNotReady = fmt.Errorf("%w", ErrUnavailable)
-	// ErrOutOfRange: the start of a subscription is after the end of the stream.
-	ErrOutOfRange = errors.New("start beyond the end of the stream")
+	// ErrOutOfRange: the start of a subscription is after the end of the stream, or the cluster has lost messages before the
+	// resume position.
+	ErrOutOfRange = errors.New("the start is not in the stream")
 	// ErrExpired: retention has deleted the oldest messages that the subscription asked for, before they
 	// could be delivered. See SubscribeOptions.OnExpired.
 	ErrExpired = errors.New("deleted before it was delivered")

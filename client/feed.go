@@ -105,6 +105,7 @@ func (f *feed) relay(s *source) error {
 		f.waits.serve(s.node.address)
 		f.client.nodes.worked(s.node)
 		f.scanned, f.until = max(f.scanned, out.frame.ScannedSeq), max(f.until, out.frame.DeletedAsOf)
+		f.request.Epoch = out.frame.Epoch
 		for _, p := range out.frame.TrimPoints {
 			f.trimVersion = max(f.trimVersion, p.Version)
 		}
@@ -182,7 +183,10 @@ func (f *feed) try(ctx context.Context, n *node) (_ *source, err error) {
 	if s.opened, s.stale = first.Opened, first.Stale; s.opened == nil {
 		return nil, errors.New("the first response does not open the subscription")
 	}
-	return s, f.check(n, s.opened)
+	if err = f.check(n, s.opened); err == nil {
+		f.request.Epoch = first.Epoch
+	}
+	return s, err
 }
 
 // check verifies that the cluster, start and filters in a node's first response match the request.
@@ -210,7 +214,7 @@ func (f *feed) check(n *node, o *api.Opened) error {
 		f.request.ClusterId = o.ClusterId // the next node must belong to the same cluster
 		return nil
 	}
-	position := Position{Cluster: o.ClusterId, Seq: after, LatestSeq: f.request.LatestSeq, Filters: f.request.Filters}
+	position := Position{Cluster: o.ClusterId, Seq: after, LatestSeq: f.request.LatestSeq, Filters: f.request.Filters, epoch: f.request.Epoch}
 	return &ViolationError{Node: n.address, Position: position, Reason: reason}
 }
 

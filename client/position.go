@@ -28,6 +28,8 @@ type Position struct {
 	spans []verify.Span
 	// notBefore is the time given to FromTime, in Unix nanoseconds. It is 0 once a message has been delivered.
 	notBefore int64
+	// epoch lets a node notice that the cluster has lost the messages before Seq. See api.SubscribeRequest.Epoch.
+	epoch uint64
 }
 
 // trimVersion returns the value of api.SubscribeRequest.TrimVersion.
@@ -55,6 +57,9 @@ func (p Position) String() string {
 		}
 		fields.Add("deleted", numbers+" "+s.Filter)
 	}
+	if p.epoch != 0 {
+		fields.Set("epoch", strconv.FormatUint(p.epoch, 10))
+	}
 	if p.LatestSeq != 0 {
 		fields.Set("latest", strconv.FormatUint(p.LatestSeq, 10))
 	}
@@ -78,11 +83,12 @@ func (p *Position) UnmarshalText(b []byte) error {
 	seq, seqErr := strconv.ParseUint(fields.Get("seq"), 10, 64)
 	notBefore, timeErr := strconv.ParseInt(cmp.Or(fields.Get("time"), "0"), 10, 64)
 	latest, latestErr := strconv.ParseUint(cmp.Or(fields.Get("latest"), "0"), 10, 64)
+	epoch, epochErr := strconv.ParseUint(cmp.Or(fields.Get("epoch"), "0"), 10, 64)
 	filters, filterErr := topic.ParseFilters(fields["filter"]...)
-	if err = errors.Join(err, seqErr, timeErr, latestErr, filterErr); err == nil && fields.Get("cluster") == "" {
+	if err = errors.Join(err, seqErr, timeErr, latestErr, epochErr, filterErr); err == nil && fields.Get("cluster") == "" {
 		err = errors.New("no cluster")
 	}
-	out := Position{Cluster: fields.Get("cluster"), Seq: seq, LatestSeq: latest, notBefore: notBefore}
+	out := Position{Cluster: fields.Get("cluster"), Seq: seq, LatestSeq: latest, notBefore: notBefore, epoch: epoch}
 	for _, text := range fields["deleted"] {
 		numbers, filter, _ := strings.Cut(text, " ") // the filter may contain spaces
 		s := verify.Span{Filter: filter}

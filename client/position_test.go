@@ -11,8 +11,8 @@ import (
 )
 
 func TestPositionTextIsGoldenAndReadsBack(t *testing.T) {
-	p := Position{Cluster: "0123abcd", Seq: 18_446_744_073_709_551_615, Filters: []string{"a/*/c", "app/ö & ü/**"}}
-	const want = "chorale1:cluster=0123abcd&filter=a%2F%2A%2Fc&filter=app%2F%C3%B6+%26+%C3%BC%2F%2A%2A&seq=18446744073709551615&sum=e0eab81d"
+	p := Position{Cluster: "0123abcd", Seq: 18_446_744_073_709_551_615, epoch: 12, Filters: []string{"a/*/c", "app/ö & ü/**"}}
+	const want = "chorale1:cluster=0123abcd&epoch=12&filter=a%2F%2A%2Fc&filter=app%2F%C3%B6+%26+%C3%BC%2F%2A%2A&seq=18446744073709551615&sum=22d0670f"
 	if got := p.String(); got != want {
 		t.Fatalf("%s\nwant %s", got, want)
 	}

@@ -58,8 +58,9 @@ func FromTime(t time.Time) Start {
 	return Start{request: &api.SubscribeRequest{Start: &api.SubscribeRequest_FromTime{FromTime: nanos}}}
 }
 
-// Resume begins after a position. If the position is from another cluster, Subscribe returns ErrOtherCluster. The
-// subscription uses the filters of the position, so SubscribeOptions.Filters must be empty or list the same filters.
+// Resume begins after a position. If the position is from another cluster, Subscribe returns ErrOtherCluster. If the
+// cluster has lost messages before the position, for example because all its disks were restored, Subscribe returns ErrOutOfRange.
+// The subscription uses the filters of the position, so SubscribeOptions.Filters must be empty or list the same filters.
 func Resume(p Position) Start { return Start{request: AfterSeq(p.Seq).request, position: p} }
 
 // SubscribeOptions say what a subscription delivers.
@@ -157,7 +158,7 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 	}
 	s.stale.Store(source.stale)
 	s.staleEnd = source.stale && o.UntilTip
-	s.position.LatestSeq = first.GetLatestSeq()
+	s.position.LatestSeq, s.position.epoch = first.GetLatestSeq(), f.request.Epoch
 	s.verifier.OnlyLatest(first.GetLatestSeq())
 	s.verifier.Resume(o.From.position.spans)
 	if notBefore != 0 {
@@ -199,6 +200,7 @@ func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, erro
 	return &api.SubscribeRequest{
 		Filters: filters.Canonical(), Start: o.From.request.GetStart(), UntilTip: o.UntilTip, AllowStale: o.AllowStale,
 		ClusterId: position.Cluster, LatestSeq: position.LatestSeq, MaxBatchBytes: uint32(o.BatchBytes), TrimVersion: position.trimVersion(),
+		Epoch: position.epoch,
 	}, filters, nil
 }
 
@@ -324,7 +326,7 @@ func (s *Subscription) verify(in feedResult) *Batch {
 	}
 	s.gaps = append(s.gaps, s.verifier.Gaps()...)
 	s.mu.Lock()
-	s.position.spans = s.verifier.Spans()
+	s.position.spans, s.position.epoch = s.verifier.Spans(), in.frame.Epoch
 	s.mu.Unlock()
 	s.tip.Store(max(s.tip.Load(), in.frame.TipSeq))
 	s.stale.Store(in.frame.Stale)

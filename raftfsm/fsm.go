@@ -68,6 +68,8 @@ type FSM struct {
 	trimPoints atomic.Pointer[retention.TrimPoints]
 	// forgotten mirrors state.forgotten in the same way.
 	forgotten atomic.Pointer[retention.TrimPoints]
+	// epochs mirrors state.epochs in the same way.
+	epochs atomic.Pointer[Epochs]
 	// restoredOldest is the oldest seq of the last restored snapshot; see Oldest.
 	restoredOldest atomic.Uint64
 	// settings mirrors state.genesis.Settings, so that publishers can read it without a lock.
@@ -85,6 +87,7 @@ type state struct {
 	index     uint64 // of the last applied entry
 	seq       uint64 // of the last message
 	clock     streamClock
+	epochs    Epochs
 	ages      retention.Ages
 	job       ActiveJob
 	retention Retention
@@ -148,7 +151,7 @@ func (f *FSM) Apply(l *raft.Log) any {
 	case !isGenesis && f.state.genesis == (Genesis{}):
 		r.Err = ErrNoGenesis
 	case e.kind == kindPublish:
-		r, failed = f.applyPublish(e)
+		r, failed = f.applyPublish(l.Term, e)
 	default:
 		if r.Err = commands[e.kind].apply(f, l.Index, e.Command); errors.Is(r.Err, ErrNewer) {
 			failed = r.Err

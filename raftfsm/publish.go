@@ -27,7 +27,7 @@ type topicRef struct {
 
 // applyPublish applies all batches of an entry. If the entry is damaged, it changes nothing and returns an
 // ErrCorrupt. Other errors come from the disk.
-func (f *FSM) applyPublish(e *Entry) (Result, error) {
+func (f *FSM) applyPublish(term uint64, e *Entry) (Result, error) {
 	if err := f.readBatches(e.Batches); err != nil {
 		return Result{}, err
 	}
@@ -36,6 +36,7 @@ func (f *FSM) applyPublish(e *Entry) (Result, error) {
 	}
 	r := Result{Outcomes: make([][]Outcome, 0, len(e.Batches))}
 	f.mu.Lock()
+	f.noteTerm(term, e.Clock)
 	out := outcomeList{list: make([]Outcome, 0, len(e.Batches))}
 	topics := f.scratch.topics
 	for i := range f.scratch.batches {

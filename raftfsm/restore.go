@@ -80,7 +80,7 @@ func (s *restored) readState(r *frames.Reader, newest FeatureLevel) {
 	t.features, t.genesis, t.index, t.seq = v.Features, v.Genesis, v.Index, v.Seq
 	t.clock, t.ages = streamClock{v.Time, v.Uptime, v.SureTime}, retention.AgesOf(v.Ages)
 	t.retention, t.subtrees, t.members, t.job = v.Retention, v.Subtrees, v.Members, v.Job
-	t.forgotten = retention.NewTrimPoints(v.Forgotten)
+	t.forgotten, t.epochs = retention.NewTrimPoints(v.Forgotten), v.Epochs
 	t.policy = cmp.Or(v.Policy, t.policy)
 }
 
@@ -248,12 +248,13 @@ func (f *FSM) install(s *restored) error {
 		next = s.memtables[0].First
 	}
 	f.setPolicy(s.state.policy) // do this first, so that a revoked token sees nothing of the snapshot
-	// Subscriptions keep reading during a restore, so the order matters. After the policy, install the stream's last seq,
-	// because the trim points refer to that seq. Install the trim points before the topics and the files. Otherwise a reader
-	// could find that a message is missing and see no trim point that explains it.
+	// Subscriptions keep reading during a restore, so the order matters. After the policy, install the stream's last seq
+	// and its epochs, because the trim points refer to them. Install the trim points before the topics and the files. Otherwise
+	// a reader could find that a message is missing and see no trim point that explains it.
 	f.mu.Lock()
 	before := f.state.seq
 	f.state = s.state
+	f.setEpochs(s.state.epochs)
 	f.trimPoints.Store(s.state.subtrees.TrimPoints)
 	f.restoredOldest.Store(s.manifest.Oldest())
 	f.forgotten.Store(s.state.forgotten)

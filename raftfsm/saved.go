@@ -32,10 +32,10 @@ func ReadSaved(r io.Reader) (*Saved, error) {
 	return &Saved{f.View(), s.manifest, s, names}, nil
 }
 
-// ForNewCluster returns a snapshot with the same data for a new cluster, which has no members yet.
+// ForNewCluster returns a snapshot with the same data for a new cluster, which has no members and no epochs yet.
 func (s *Saved) ForNewCluster(cluster ClusterID) raft.FSMSnapshot {
 	state := s.state.state
-	state.genesis.Cluster, state.members = cluster, nil
+	state.genesis.Cluster, state.members, state.epochs = cluster, nil, nil
 	return &snapshot{
 		state: state, names: s.names.View(), oldest: state.producers.oldest, producers: len(state.producers.index),
 		manifest: s.Manifest, memtables: s.state.memtables,

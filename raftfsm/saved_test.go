@@ -19,6 +19,7 @@ func TestForNewCluster(t *testing.T) {
 	f.must(Encode(members.Change{Op: members.Join, ID: "n1", Incarnation: 7, Voter: true}))
 	full, want := f.snapshot(), f.fsm.View()
 	f.fsm.setMembers(nil)
+	f.fsm.setEpochs(nil)
 	bare := f.snapshot()
 
 	saved, err := ReadSaved(bytes.NewReader(full))
@@ -36,7 +37,7 @@ func TestForNewCluster(t *testing.T) {
 		return to.Bytes()
 	}
 	if !bytes.Equal(refound(testCluster), bare) {
-		t.Error("under the same id the state differs from one without members")
+		t.Error("under the same id the state differs from one without members and epochs")
 	}
 	other := ClusterID{9}
 	copied := newFixture(t, 0)

@@ -88,6 +88,7 @@ type savedState struct {
 	Job                    ActiveJob
 	Policy                 *access.Policy        `json:",omitzero"`
 	Forgotten              []retention.TrimPoint `json:",omitzero"`
+	Epochs                 Epochs                `json:",omitzero"`
 }
 
 func (s *snapshot) writeState(w *frames.Writer) error {
@@ -96,7 +97,7 @@ func (s *snapshot) writeState(w *frames.Writer) error {
 		Features: t.features, Genesis: t.genesis, Index: t.index, Seq: t.seq,
 		Time: t.clock.time, Uptime: t.clock.uptime, SureTime: t.clock.sure, Ages: t.ages.Marks(),
 		Retention: t.retention, Subtrees: t.subtrees, Members: t.members, Job: t.job, Policy: t.policy,
-		Forgotten: t.forgotten.List(),
+		Forgotten: t.forgotten.List(), Epochs: t.epochs,
 	})
 	w.Begin(frames.State)
 	w.Uvarint(uint64(len(b)))

@@ -24,9 +24,9 @@ func init() {
 		Name:    "rollback",
 		Summary: "restore older copies of all data directories",
 		Details: "All nodes are killed and copied. They then serve only one client, which publishes and reads. " +
-			"Afterwards, the copies replace the directories. That client must get an error if it resumes beyond the end of the stream. " +
+			"Afterwards, the copies replace the directories. That client must get an error when it resumes, even after the stream has grown past its position. " +
 			"The other clients only see an outage, so all invariants must hold for them.",
-		Limitation: "Messages that are newer than the copies are lost. Once the stream has grown again, a subscriber that had read the lost messages resumes without an error.",
+		Limitation: "Messages that are newer than the copies are lost.",
 		Needs:      testbed.Hosts,
 		Alone:      true,
 		Inject:     rollback,
@@ -58,16 +58,17 @@ func rollback(ctx context.Context, e *Event) error {
 	if err = errors.Join(err, restart(unhide)); err != nil {
 		return err
 	}
-	return admin.Eventually(ctx, func() error {
-		err := resume(ctx, e.Cluster.Client, position)
-		if err == nil {
-			e.Limitedf("reads", "a subscriber resumed without an error after seq %d, which now belongs to another message", position.Seq)
-		}
-		if errors.Is(err, client.ErrOutOfRange) {
-			return errors.Join(err, e.Traffic.Probe(ctx)) // let the stream grow
+	err = admin.Eventually(ctx, func() error {
+		end, err := endOf(ctx, e.Cluster.Client)
+		if err == nil && end < position.Seq {
+			return errors.Join(errors.New("the stream hasn't reached the lost position"), e.Traffic.Probe(ctx)) // let it grow
 		}
 		return err
 	})
+	if err != nil {
+		return err
+	}
+	return e.checkRefused(ctx, e.Cluster.Client, position, "now belongs to another message")
 }
 
 // writeFuture publishes the messages that will be lost, and returns the position of a subscriber that has read them.
@@ -105,31 +106,38 @@ func (e *Event) checkPast(ctx context.Context, addresses []string, position clie
 		return err
 	}
 	defer c.Close()
-	sub, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: position.Filters, From: client.Tip()})
+	end, err := endOf(ctx, c)
 	if err != nil {
 		return err
 	}
-	defer sub.Close()
-	end := sub.Position().Seq
 	if end >= position.Seq { // many publishes had no answer when the nodes were copied
 		return fmt.Errorf("%w: the stream is as long as before", ErrNoEffect)
 	}
 	e.Limitedf("durable", "%d acknowledged messages are lost: the stream went back from seq %d to %d", futureMessages, position.Seq, end)
-	switch err := resume(ctx, c, position); {
-	case ctx.Err() != nil:
-		return ctx.Err()
-	case errors.Is(err, client.ErrOutOfRange):
-		e.Notef("a subscriber can't resume after seq %d", position.Seq)
-	default:
-		e.Foundf("reads", "a subscriber resumed after seq %d in a stream that ends at %d: got the error %v, want %q", position.Seq, end, err, client.ErrOutOfRange)
-	}
-	return nil
+	return e.checkRefused(ctx, c, position, "is beyond the end of the stream")
 }
 
-func resume(ctx context.Context, c *client.Client, position client.Position) error {
-	sub, err := c.Subscribe(ctx, client.SubscribeOptions{From: client.Resume(position)})
-	if err == nil {
-		sub.Close()
+// endOf returns the last seq of the stream.
+func endOf(ctx context.Context, c *client.Client) (uint64, error) {
+	sub, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: []string{futureTopic}, From: client.Tip()})
+	if err != nil {
+		return 0, err
 	}
-	return err
+	defer sub.Close()
+	return sub.Position().Seq, nil
+}
+
+// checkRefused checks that a subscriber can't resume at a position. The text says what is wrong with the position's seq.
+func (e *Event) checkRefused(ctx context.Context, c *client.Client, position client.Position, text string) error {
+	sub, err := c.Subscribe(ctx, client.SubscribeOptions{From: client.Resume(position)})
+	switch {
+	case err == nil:
+		sub.Close()
+		e.Foundf("reads", "a subscriber resumed without an error after seq %d, which %s", position.Seq, text)
+	case errors.Is(err, client.ErrOutOfRange):
+		e.Notef("a subscriber can't resume after seq %d, which %s", position.Seq, text)
+	default:
+		return err
+	}
+	return nil
 }

@@ -70,6 +70,15 @@ func TestClone(t *testing.T) {
 	}
 }
 
+// TestRollback restores old copies of all nodes. A subscriber that had read the lost messages must not resume.
+func TestRollback(t *testing.T) {
+	t.Parallel()
+	r := runScenario(t, "rate 50\nat 500ms rollback for=100ms", testbed.Config{Binary: chorale})
+	if r.Events[0].NoEffect {
+		t.Skip("the rollback lost no messages")
+	}
+}
+
 func runScenario(t *testing.T, text string, config testbed.Config) *report.Run {
 	t.Helper()
 	s, err := scenario.Parse(text)

@@ -36,6 +36,7 @@ type SubscribeRequest struct {
 	UntilTip   bool              // end with the last message that was acknowledged before the call
 	Until      uint64            // if not 0, end with this seq instead
 	Cluster    raftfsm.ClusterID // the cluster that assigned the seq in After; zero if unknown
+	Epoch      uint64            // the last result of Subscription.Epoch that the subscriber has seen; 0 if unknown
 	// FromLatest starts with the last message of each topic. To resume, set After and Latest instead; see api.Opened.
 	FromLatest bool
 	Latest     uint64
@@ -50,6 +51,9 @@ type SubscribeRequest struct {
 	// that version yet refuses the request.
 	TrimVersion uint64
 }
+
+// ErrPositionLost means that a subscriber has read messages that the cluster no longer has.
+var ErrPositionLost = errors.New("the cluster has lost messages before this position, and has given their seqs to other messages")
 
 // BeyondEndError reports a start position that is after the end of the stream.
 type BeyondEndError struct {
@@ -88,8 +92,8 @@ type Subscription struct {
 	forgottenFor *retention.TrimPoints // the points that noteForgotten has handled
 }
 
-// Subscribe starts a subscription on this node. Errors wrap ErrInvalid, ErrUnavailable or ErrOtherCluster, or are a
-// *BeyondEndError. A start before the oldest message is not an error: TrimPoints and Deleted say what is missing.
+// Subscribe starts a subscription on this node. Errors wrap ErrInvalid, ErrUnavailable, ErrOtherCluster or ErrPositionLost, or
+// are a *BeyondEndError. A start before the oldest message is not an error: TrimPoints and Deleted say what is missing.
 func (r *Replica) Subscribe(ctx context.Context, q SubscribeRequest) (*Subscription, error) {
 	filters, err := topic.ParseFilters(q.Filters...)
 	if err != nil {
@@ -122,6 +126,9 @@ func (r *Replica) Subscribe(ctx context.Context, q SubscribeRequest) (*Subscript
 	}
 	latest, lastSeqs, err := r.latestOf(ctx, q, after, end)
 	if err != nil {
+		return nil, err
+	}
+	if err := r.checkEpoch(ctx, q.Epoch, max(q.After, q.Latest)); err != nil {
 		return nil, err
 	}
 	s := &Subscription{After: after, Oldest: oldest, Latest: latest, Filters: filters.Canonical(), Stale: stale, replica: r, filters: filters}
@@ -184,6 +191,18 @@ func (r *Replica) awaitSeq(ctx context.Context, seq uint64) error {
 		return fmt.Errorf("%w: message %d has not arrived on this node, which has messages up to %d", ErrUnavailable, seq, r.End())
 	}
 	return nil
+}
+
+// checkEpoch checks that a subscriber who resumes at seq has read this stream, and not one that was lost. This node may not
+// have reached the subscriber's epoch yet, so it catches up with the leader before it refuses.
+func (r *Replica) checkEpoch(ctx context.Context, epoch, seq uint64) error {
+	if r.fsm.Epochs().Confirm(epoch, seq) {
+		return nil
+	}
+	if err := r.Sync(ctx); err != nil || r.fsm.Epochs().Confirm(epoch, seq) {
+		return err
+	}
+	return fmt.Errorf("%w: discard what you have read, and start again from the first message", ErrPositionLost)
 }
 
 // clusterEnd asks the leader for the end of the stream, which includes every message acknowledged before the call.
@@ -268,6 +287,11 @@ func (s *Subscription) Position() uint64 {
 		return min(s.cursor.Position(), s.Until)
 	}
 	return s.cursor.Position()
+}
+
+// Epoch returns the ID of the epoch that a subscriber must name to resume at a position. See raftfsm.Epoch.
+func (s *Subscription) Epoch(position uint64) uint64 {
+	return s.replica.fsm.Epochs().Of(max(position, s.Latest))
 }
 
 // YieldWith sets a function that Next calls during long reads; see recovery.Cursor.YieldWith.

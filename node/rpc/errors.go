@@ -77,6 +77,8 @@ func (s *Server) toStatus(err error) error {
 		return api.Error(codes.InvalidArgument, "INVALID", err.Error(), nil)
 	case errors.As(err, &beyond):
 		return api.Error(codes.OutOfRange, "BEYOND_END", err.Error(), map[string]string{"end": strconv.FormatUint(beyond.End, 10)})
+	case errors.Is(err, replica.ErrPositionLost):
+		return api.Error(codes.OutOfRange, "POSITION_LOST", err.Error(), nil)
 	case errors.Is(err, replica.ErrOtherCluster):
 		return api.Error(codes.FailedPrecondition, "OTHER_CLUSTER", err.Error(), nil)
 	case errors.Is(err, segments.ErrCorrupt):

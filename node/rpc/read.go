@@ -42,7 +42,7 @@ func (s *Server) Read(q *api.ReadRequest, stream grpc.ServerStreamingServer[api.
 		}
 		v = verify.New(filters, f.Opened.AfterSeq, math.MaxUint64) // Subscribe decides where the stream ends
 		v.StartAt(request.GetFromTime())
-		return stream.Send(&api.ReadResponse{Opened: f.Opened, ScannedSeq: v.Scanned(), TipSeq: f.TipSeq, Stale: f.Stale})
+		return stream.Send(&api.ReadResponse{Opened: f.Opened, ScannedSeq: v.Scanned(), TipSeq: f.TipSeq, Stale: f.Stale, Epoch: f.Epoch})
 	})
 }
 
@@ -59,7 +59,7 @@ func decodeFrame(v *verify.Verifier, f *api.Frame, text bool, send func(*api.Rea
 	if bad != nil {
 		return api.Error(codes.DataLoss, "DAMAGED", "this node read wrong data: "+bad.Reason+"; resume on another node", nil)
 	}
-	out := &api.ReadResponse{ScannedSeq: before, TipSeq: f.TipSeq, Stale: f.Stale}
+	out := &api.ReadResponse{ScannedSeq: before, TipSeq: f.TipSeq, Stale: f.Stale, Epoch: f.Epoch}
 	for _, span := range v.Spans() {
 		if span.Last > before {
 			out.Trimmed = append(out.Trimmed, &api.Trimmed{Filter: span.Filter, After: span.After, Last: span.Last, Until: span.Until, Version: span.Version})
@@ -70,7 +70,7 @@ func decodeFrame(v *verify.Verifier, f *api.Frame, text bool, send func(*api.Rea
 			if err := send(out); err != nil {
 				return err
 			}
-			out = &api.ReadResponse{ScannedSeq: before, TipSeq: f.TipSeq, Stale: f.Stale}
+			out = &api.ReadResponse{ScannedSeq: before, TipSeq: f.TipSeq, Stale: f.Stale, Epoch: f.Epoch}
 		}
 		out.Expired = append(out.Expired, &api.Expired{Topic: gap.Topic, After: gap.After, Last: gap.Last, Forgotten: gap.Forgotten})
 	}

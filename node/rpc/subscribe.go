@@ -69,7 +69,8 @@ func (s *Server) Subscribe(q *api.SubscribeRequest, stream grpc.ServerStreamingS
 	if q.WantsLatest() {
 		opened.LatestSeq = &sub.Latest
 	}
-	if err := stream.SendMsg(&api.Frame{Opened: opened, TipSeq: s.Replica.End(), Stale: sub.Stale || d.stale()}); err != nil {
+	first := &api.Frame{Opened: opened, TipSeq: s.Replica.End(), Stale: sub.Stale || d.stale(), Epoch: sub.Epoch(sub.After)}
+	if err := stream.SendMsg(first); err != nil {
 		return err
 	}
 	return d.run(ctx)
@@ -95,7 +96,7 @@ func (s *Server) subscribe(ctx context.Context, q *api.SubscribeRequest, allowed
 	}
 	r := replica.SubscribeRequest{
 		Filters: q.Filters, UntilTip: q.UntilTip, Until: q.UntilSeq, Latest: q.LatestSeq, AllowStale: q.AllowStale, TrimVersion: q.TrimVersion,
-		AdmitSearch: func() (func(int64), error) { return allowed.search(ctx) },
+		Epoch: q.Epoch, AdmitSearch: func() (func(int64), error) { return allowed.search(ctx) },
 	}
 	switch start := q.Start.(type) {
 	case *api.SubscribeRequest_AfterSeq:
@@ -315,7 +316,7 @@ func (d *delivery) noteSent(position uint64) {
 
 func (d *delivery) sendFrame(frame *api.Frame) error {
 	frame.TrimPoints, frame.DeletedAsOf, d.trimPoints = d.trimPoints, d.asOf, nil
-	frame.Stale = d.stale()
+	frame.Stale, frame.Epoch = d.stale(), d.sub.Epoch(frame.ScannedSeq)
 	return d.stream.SendMsg(frame)
 }
 

@@ -55,6 +55,9 @@ func (x *exchange) readRequest() (q *api.ReadRequest, err error) {
 	if q.TrimVersion, err = x.number("trim_version", 0, unlimited); err != nil {
 		return nil, err
 	}
+	if q.Epoch, err = x.number("epoch", 0, unlimited); err != nil {
+		return nil, err
+	}
 	switch {
 	case len(q.Filters) == 0:
 		return nil, invalid("missing filter: add a parameter such as filter=app/**")
@@ -118,6 +121,7 @@ type feed struct {
 
 	id      string // of the next server-sent event
 	seq     uint64 // where the client can resume
+	epoch   uint64 // the last one that the client was told
 	count   uint64
 	active  time.Time // when the feed opened or had its last message
 	tip     uint64    // the end of the stream at the time f.active; f.wait applies only after the feed reaches this seq
@@ -142,8 +146,12 @@ func (f *feed) take(r *api.ReadResponse) bool {
 		if r.Stale {
 			opened["stale"] = true
 		}
+		opened["epoch"] = r.Epoch
 		f.addObject("opened", opened)
+	} else if r.Epoch != f.epoch {
+		f.addObject("epoch", map[string]any{"epoch": r.Epoch})
 	}
+	f.epoch = r.Epoch
 	for _, t := range r.Trimmed {
 		f.addObject("trimmed", api.Object(t))
 	}

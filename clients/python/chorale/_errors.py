@@ -37,7 +37,7 @@ class ProducerError(Error):
 
 
 class OutOfRangeError(Error):
-    """The start of a subscription is after the end of the stream."""
+    """The start of a subscription is after the end of the stream, or in a part that was lost."""
 
 
 class OtherClusterError(Error):
@@ -79,6 +79,7 @@ _BY_CODE: dict[str, type[Error]] = {
     "PRODUCER_UNKNOWN": ProducerError,
     "OTHER_CLUSTER": OtherClusterError,
     "BEYOND_END": OutOfRangeError,
+    "POSITION_LOST": OutOfRangeError,
 }
 _BY_STATUS: dict[int, type[Error]] = {
     400: InvalidError,

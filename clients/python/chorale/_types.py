@@ -116,11 +116,13 @@ class Position:
     filters: tuple[str, ...]
     _spans: tuple[Span, ...] = field(default=(), repr=False)
     _not_before: int = field(default=0, repr=False)  # from_time in ns; 0 after the first message
+    _epoch: int = field(default=0, repr=False)  # lets a node notice that messages were lost
 
     def __str__(self) -> str:
         fields = {
             "cluster": [self.cluster],
             "deleted": [str(span) for span in self._spans],
+            "epoch": [str(self._epoch)] if self._epoch else [],
             "filter": list(self.filters),
             "seq": [str(self.seq)],
             "time": [str(self._not_before)] if self._not_before else [],
@@ -144,8 +146,9 @@ class Position:
             numbers, _, name = span.partition(" ")
             begin, after, last, until, *version = map(int, numbers.split("-"))
             spans.append(Span(begin, after, last, until, name, *version))
-        seq, time = int(fields["seq"][0]), int(fields.get("time", ["0"])[0])
-        return Position(fields["cluster"][0], seq, tuple(fields["filter"]), tuple(spans), time)
+        seq, time, epoch = (int(fields.get(key, ["0"])[0]) for key in ("seq", "time", "epoch"))
+        filters = tuple(fields["filter"])
+        return Position(fields["cluster"][0], seq, filters, tuple(spans), time, epoch)
 
 
 _VERSION = "chorale1:"

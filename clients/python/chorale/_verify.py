@@ -33,7 +33,7 @@ class Verifier:
         self.cluster = start._position.cluster
         self.filters = filters or start._position.filters
         self.spans = list(start._position._spans)
-        self.not_before = start._position._not_before
+        self.not_before, self.epoch = start._position._not_before, start._position._epoch
         self.opened = False
         self.after = self.seq = self.until = 0
         self.last: dict[str, int] = {}  # by topic: the last seq that was delivered or reported
@@ -42,7 +42,9 @@ class Verifier:
     @property
     def position(self) -> Position:
         spans = (s._replace(last=min(s.last, self.seq)) for s in self.spans if s.after < self.seq)
-        return Position(self.cluster, self.seq, self.filters, tuple(spans), self.not_before)
+        return Position(
+            self.cluster, self.seq, self.filters, tuple(spans), self.not_before, self.epoch
+        )
 
     @property
     def finished(self) -> bool:
@@ -56,6 +58,8 @@ class Verifier:
             query.append(("until", str(self.until) if self.opened else "tip"))
         if version := max((s.version for s in self.spans), default=0):
             query.append(("trim_version", str(version)))
+        if self.epoch:
+            query.append(("epoch", str(self.epoch)))
         if self.allow_stale:
             query.append(("stale", "true"))
         return query
@@ -64,6 +68,7 @@ class Verifier:
         """Check an event, and return its message if there is one to deliver."""
         if event["event"] in ("opened", "progress"):
             self.stale = self.stale_end or event.get("stale", False)
+        self.epoch = event.get("epoch", self.epoch)
         match event["event"]:
             case "message":
                 return self._message(decode_delivery(event))

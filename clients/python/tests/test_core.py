@@ -126,6 +126,14 @@ class SubscriptionTest(unittest.TestCase):
         next(script.client.subscribe(start=chorale.resume(str(s.position)), on_expired=self.fail))
         self.assertIn("trim_version=7", script.requests[1])
 
+    def test_position_keeps_the_epoch(self):
+        script = Script(stream(dict(event="epoch", epoch=77), message(3, 0)), error(416, "POSITION_LOST"))
+        s = script.client.subscribe("**")
+        next(s)
+        with self.assertRaises(chorale.OutOfRangeError):
+            script.client.subscribe(start=chorale.resume(str(s.position)))
+        self.assertIn("epoch=77", script.requests[1])
+
     def test_next_node_still_has_the_message(self):
         script = Script(stream(TRIMMED, EXPIRED), stream(message(3, 0), message(9, 3)))
         s = script.client.subscribe("**", until_tip=True, on_expired=self.fail)

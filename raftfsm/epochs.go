@@ -1,0 +1,89 @@
+package raftfsm
+
+import (
+	"slices"
+	"sort"
+)
+
+// An Epoch is a part of the stream that was written in one Raft term. If all nodes go back to older copies of their data, the
+// cluster uses seqs again, but in a new epoch. So a subscriber that remembers its epoch can tell. See
+// docs/decisions/epochs.md.
+type Epoch struct {
+	// ID is the leader's wall-clock time when the epoch began, in µs since 1970. It is never 0. The term can't serve as the
+	// ID, because terms are used again, too.
+	ID    uint64
+	Term  uint64
+	First uint64 // the seq of the first message
+}
+
+// Epochs lists the newest epochs of a stream, oldest first. A list is never modified.
+type Epochs []Epoch
+
+// maxEpochs limits the length of Epochs.
+const maxEpochs = 1000
+
+// with returns the list after a publish entry of the term e.Term. It adds e if that term has no epoch yet.
+func (all Epochs) with(e Epoch) (_ Epochs, added bool) {
+	n := len(all)
+	if n > 0 && all.term() == e.Term {
+		return all, false
+	}
+	if n > 0 && all[n-1].First == e.First { // the last epoch has no messages
+		n--
+	}
+	return append(slices.Clone(all[max(0, n+1-maxEpochs):n]), e), true
+}
+
+// Of returns the ID of the epoch that contains a seq. It returns 0 if the seq is before the oldest epoch in the list.
+func (all Epochs) Of(seq uint64) uint64 {
+	if i := all.after(seq); i > 0 {
+		return all[i-1].ID
+	}
+	return 0
+}
+
+// Confirm reports whether a subscriber's messages up to seq are the ones in this stream. The subscriber has read them from a
+// stream that had the epoch with this ID, at seq or later. Confirm also returns true if it can't tell, because the ID is 0 or
+// seq is before the oldest epoch in the list.
+func (all Epochs) Confirm(id, seq uint64) bool {
+	i := all.after(seq)
+	return id == 0 || i == 0 || slices.ContainsFunc(all[i-1:], func(e Epoch) bool { return e.ID == id })
+}
+
+// term returns the term of the newest epoch, or 0.
+func (all Epochs) term() uint64 {
+	if len(all) == 0 {
+		return 0
+	}
+	return all[len(all)-1].Term
+}
+
+// after returns the index of the first epoch that begins after seq.
+func (all Epochs) after(seq uint64) int {
+	return sort.Search(len(all), func(i int) bool { return all[i].First > seq })
+}
+
+// Epochs returns the epochs of the stream. They cover every message that readers can see.
+func (f *FSM) Epochs() Epochs {
+	if all := f.epochs.Load(); all != nil {
+		return *all
+	}
+	return nil
+}
+
+// noteTerm begins an epoch if this is the first publish entry of its term. The caller must hold f.mu.
+func (f *FSM) noteTerm(term uint64, now Clock) {
+	e := Epoch{ID: uint64(max(now.Time/1000, 1)), Term: term, First: f.state.seq + 1}
+	if all, added := f.state.epochs.with(e); added {
+		f.setEpochs(all)
+	}
+}
+
+// setEpochs changes the state's list. An older snapshot can set the state back, but readers keep their positions, so they also
+// keep the newer list.
+func (f *FSM) setEpochs(all Epochs) {
+	f.state.epochs = all
+	if all.term() >= f.Epochs().term() {
+		f.epochs.Store(&all)
+	}
+}
