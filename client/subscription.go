@@ -326,7 +326,8 @@ func (s *Subscription) verify(in feedResult) *Batch {
 	}
 	s.gaps = append(s.gaps, s.verifier.Gaps()...)
 	s.mu.Lock()
-	s.position.spans, s.position.epoch = s.verifier.Spans(), in.frame.Epoch
+	s.position.spans = s.verifier.Spans()
+	s.position.epoch = in.frame.Epoch
 	s.mu.Unlock()
 	s.tip.Store(max(s.tip.Load(), in.frame.TipSeq))
 	s.stale.Store(in.frame.Stale)

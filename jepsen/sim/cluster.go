@@ -90,6 +90,8 @@ type machine struct {
 	// excused is true after an injected disk fault, which allows the node to exit with an error. The flag is never cleared,
 	// because the node may notice the damage much later.
 	excused atomic.Bool
+	// garbled is true while log entries are damaged on their way to this machine.
+	garbled atomic.Bool
 	live    atomic.Pointer[process] // nil while down
 
 	mu        sync.Mutex
@@ -262,7 +264,7 @@ func (m *machine) boot() (*process, error) {
 	settings.Features, settings.Cluster = m.version(), m.c.id
 	store := m.useStore(&settings)
 	p.replica, err = replica.Open(settings, replica.Environment{
-		Files: drive, Logs: log, Committed: log.Committed, CommitIndex: log.CommitIndex(), Stable: log, Snapshots: snapshots,
+		Files: drive, Logs: garblingLog{log, m}, Committed: log.Committed, CommitIndex: log.CommitIndex(), Stable: log, Snapshots: snapshots,
 		Transport: transport{p.transport, m.c}, Peers: fetcher{p.peers, m.c}, Log: logger, Objects: store,
 		Wall: func() time.Time { return time.Now().Add(time.Duration(m.ahead.Load())) },
 	})

@@ -3,11 +3,15 @@ package sim
 import (
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"path"
 	"slices"
 	"time"
 
+	"chorale/node/raftlog"
 	"chorale/node/replica"
+
+	"github.com/hashicorp/raft"
 )
 
 // failDisk makes one of the next calls to a machine's disk fail. As on a real disk, a failed sync may lose the unsynced
@@ -81,4 +85,30 @@ func (c *cluster) markDamaged(name string) bool {
 func (c *cluster) isDamaged(name string) bool {
 	_, marked := c.damaged.Load(name)
 	return marked
+}
+
+// garbleEntries damages some of the log entries that a node receives, until the next calm period.
+func (n *nemesis) garbleEntries() {
+	m := n.c.machines[n.rng.IntN(nodes)]
+	n.c.note("garble entries on their way to %s", m.name)
+	m.garbled.Store(true)
+}
+
+// garblingLog flips bits in entries that already have their checksum, before the node stores them. A faulty network card
+// or faulty memory can do that.
+type garblingLog struct {
+	*raftlog.Store
+	m *machine
+}
+
+// StoreLogs implements raft.LogStore.
+func (l garblingLog) StoreLogs(entries []*raft.Log) error {
+	i := rand.IntN(len(entries))
+	if e := *entries[i]; l.m.garbled.Load() && len(e.Extensions) > 0 && len(e.Data) > 0 && rand.IntN(4) == 0 {
+		e.Data, entries = slices.Clone(e.Data), slices.Clone(entries)
+		e.Data[rand.IntN(len(e.Data))] ^= 1 << rand.IntN(8)
+		entries[i] = &e
+		l.m.c.saw("an entry was damaged on its way")
+	}
+	return l.Store.StoreLogs(entries)
 }

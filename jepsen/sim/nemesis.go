@@ -37,6 +37,7 @@ func (c *cluster) calm() {
 	c.net.Heal()
 	for _, m := range c.machines {
 		m.disk.ClearFaults()
+		m.garbled.Store(false)
 	}
 }
 
@@ -63,6 +64,7 @@ func (n *nemesis) strike() {
 		{1, n.failDisk},
 		{1, n.hangDisk},
 		{2, n.damageFile},
+		{1, n.garbleEntries},
 		{5, n.setClock},
 	}
 	total := 0

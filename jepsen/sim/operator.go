@@ -5,16 +5,21 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"slices"
 	"time"
 
+	"chorale/api"
 	"chorale/internal/wait"
 	"chorale/membership/voters"
 	"chorale/message"
 	"chorale/node/replica"
+	"chorale/raftfsm/members"
 
 	"github.com/hashicorp/raft"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 const (
@@ -79,6 +84,9 @@ func has(e *replica.Replica, name string) bool {
 func (o *operator) replace(ctx context.Context, m *machine) {
 	m.leaving.Store(true)
 	defer m.leaving.Store(false)
+	replacing, replaced := context.WithCancel(context.Background())
+	defer replaced()
+	go m.readWhileRemoved(replacing)
 	remove := func(ctx context.Context, e *replica.Replica) error { return e.Voters().Remove(ctx, serverID(m.name)) }
 	for err := o.c.lead(remove); err != nil; err = o.c.lead(remove) {
 		if refused, ok := errors.AsType[*voters.Refusal](err); ok && refused.Reason == voters.ReasonRemoved {
@@ -126,6 +134,26 @@ func (o *operator) replace(ctx context.Context, m *machine) {
 		return nil
 	})
 	o.c.saw("a machine was replaced")
+}
+
+// readWhileRemoved checks that a node serves no reader once it has applied its own removal. It returns when ctx ends.
+func (m *machine) readWhileRemoved(ctx context.Context) {
+	incarnation := members.Incarnation(m.incarnation.Load())
+	for wait.Sleep(ctx, 20*time.Millisecond) && members.Incarnation(m.incarnation.Load()) == incarnation {
+		p := m.process()
+		if p == nil {
+			continue
+		}
+		if self, _ := p.replica.Members().Find(m.name); !self.Removed || self.Incarnation != incarnation {
+			continue
+		}
+		q := &api.SubscribeRequest{Filters: []string{"**"}, AllowStale: rand.IntN(2) == 0}
+		err := p.server.Call(ctx, api.Stream_Subscribe_FullMethodName, q, func(any) error {
+			m.c.found("removed", "%s serves a reader although it knows that it was removed", m.name)
+			return io.EOF
+		})
+		m.c.sawIf(status.Code(err) == codes.Unavailable, "a removed node refused a reader")
+	}
 }
 
 // replaceLeaderOfTwo makes one node a non-voter, which leaves two voters. It then removes the leader from the cluster and

@@ -82,7 +82,7 @@ func (c *Cluster) KeepBackup(ctx context.Context) {
 // returns all verifications of the backup. Call it after KeepBackup has returned, with the result of Inspect.
 func (c *Cluster) RestoreBackup(ctx context.Context, nodes []judge.Node) (out judge.Restored, _ []judge.Backup) {
 	for _, n := range nodes {
-		if n.Unchecked != "" { // the backup might come from this node, which may be behind
+		if n.Unchecked != "" { // the cluster hasn't recovered, so a failed backup would prove nothing
 			return judge.Restored{Unchecked: n.Name + " couldn't be inspected"}, c.backups
 		}
 	}
