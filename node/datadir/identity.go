@@ -39,6 +39,8 @@ type Identity struct {
 	Features raftfsm.FeatureLevel `json:"feature_level,omitempty"`
 }
 
+const replaceNode = "remove the node (chorale members remove), and start it with an empty data directory and --join"
+
 // ReadIdentity returns the identity of a data directory. It takes no lock, so the directory may be in use.
 func ReadIdentity(path string) (id Identity, err error) {
 	b, err := os.ReadFile(filepath.Join(path, identityFile))
@@ -46,10 +48,10 @@ func ReadIdentity(path string) (id Identity, err error) {
 		return id, err
 	}
 	if err := json.Unmarshal(b, &id); err != nil {
-		return id, fmt.Errorf("%s is damaged: %w", identityFile, err)
+		return id, fmt.Errorf("%s is damaged: %w; %s", identityFile, err, replaceNode)
 	}
 	if id.Node == "" {
-		return id, fmt.Errorf("%s is damaged: it has no node_id", identityFile)
+		return id, fmt.Errorf("%s is damaged: it has no node_id; %s", identityFile, replaceNode)
 	}
 	return id, id.Features.Check(raftfsm.NewestFeatures())
 }
