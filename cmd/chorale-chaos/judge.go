@@ -8,6 +8,7 @@ import (
 	"io"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"chorale/cmd/cli"
 	"chorale/jepsen/judge"
@@ -48,6 +49,7 @@ type summary struct {
 	Command    string         `json:"command"`
 
 	headline string
+	reasons  []string // see explain
 }
 
 type verdict struct {
@@ -63,7 +65,7 @@ type verdict struct {
 func summarize(r *report.Run, dir string) summary {
 	s := summary{
 		Outcome: r.Judgment.Outcome, Seed: r.Seed, Seconds: r.Length.Seconds(), LongestGap: r.LongestGap().Seconds(), Faults: r.Injected(),
-		Report: filepath.Join(dir, report.PageFile), Command: r.Command, headline: r.Headline(),
+		Report: filepath.Join(dir, report.PageFile), Command: r.Command, headline: r.Headline(), reasons: explain(r.Judgment),
 	}
 	for _, v := range r.Judgment.Verdicts {
 		out := verdict{Name: v.Name, Outcome: v.Outcome, Checked: v.Checked, Unit: v.Unit, Doubt: v.Doubt}
@@ -78,6 +80,24 @@ func summarize(r *report.Run, dir string) summary {
 	return s
 }
 
+// explain says why invariants didn't pass, the worst first. Invariants with the same reason share a line.
+func explain(j judge.Judgment) (lines []string) {
+	names := map[string][]string{}
+	for _, v := range j.WorstFirst() {
+		why := v.Doubt
+		if notes := slices.Concat(v.Findings, v.Limitations); len(v.Findings) > 0 || why == "" && len(notes) > 0 {
+			why = notes[0].Text
+		}
+		if names[why] = append(names[why], v.Name); why != "" && len(names[why]) == 1 {
+			lines = append(lines, why)
+		}
+	}
+	for i, why := range lines {
+		lines[i] = strings.Join(names[why], ", ") + ": " + why
+	}
+	return lines
+}
+
 // WriteTable prints the verdicts, and the first finding of each.
 func (s summary) WriteTable(w io.Writer) error {
 	t := cli.Table(w)
@@ -85,10 +105,8 @@ func (s summary) WriteTable(w io.Writer) error {
 	for _, v := range s.Invariants {
 		fmt.Fprintf(t, "%s\t%s\t%s %s\n", v.Name, v.Outcome, cli.Count(uint64(v.Checked)), v.Unit)
 	}
-	for _, v := range s.Invariants {
-		if why := cmp.Or(slices.Concat(v.Findings, []string{v.Doubt}, v.Limitations)...); why != "" {
-			fmt.Fprintf(t, "\n%s: %s\n", v.Name, why)
-		}
+	for _, reason := range s.reasons {
+		fmt.Fprintf(t, "\n%s\n", reason)
 	}
 	if err := t.Flush(); err != nil {
 		return err

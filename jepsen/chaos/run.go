@@ -17,6 +17,7 @@ import (
 	"sync"
 	"time"
 
+	"chorale/internal/wait"
 	"chorale/jepsen/faults"
 	"chorale/jepsen/history"
 	"chorale/jepsen/judge"
@@ -31,6 +32,9 @@ const (
 	recoverers = 2
 	// startTimeout is the least time that a new cluster gets to become ready.
 	startTimeout = 2 * time.Minute
+	// If a node exits crashLoop times for the same reason, the run ends early. Each remaining wait then takes at most brokenWait.
+	crashLoop  = 3
+	brokenWait = 10 * time.Second
 )
 
 // Options say where and how to run scenarios.
@@ -50,10 +54,13 @@ type run struct {
 	cluster  *testbed.Cluster
 	traffic  *traffic.Traffic
 	abort    context.CancelFunc // ends the faults and the backups
+	broken   context.Context    // ends when a node is in a crash loop
+	giveUp   context.CancelFunc // ends r.broken
 
 	mu      sync.Mutex
 	out     *report.Run
-	trouble error // a failure of the tool or the machine, not of the cluster
+	crashes map[string]int // by text
+	trouble error          // a failure of the tool or the machine, not of the cluster
 }
 
 // Run runs a scenario that Plan has returned, with data directories and logs in dir. If ctx ends, Run undoes the faults and still
@@ -65,13 +72,16 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 	if o.Attach != nil {
 		root = "chaos-" + strings.ToLower(rand.Text()[:8])
 	}
-	r := &run{Options: o, scenario: s, rec: traffic.NewRecord(root, o.Dialer())}
-	r.out = &report.Run{Scenario: s.String(), Seed: s.Seed, Started: time.Now().UTC(), Topics: root + "/**"}
+	r := &run{Options: o, scenario: s, rec: traffic.NewRecord(root, o.Dialer()), crashes: map[string]int{}}
+	r.out = &report.Run{Scenario: s.String(), Seed: s.Seed, Started: time.Now().UTC(), Topics: root + "/**", Planned: len(s.Events)}
 	ctx, r.abort = context.WithCancel(ctx)
 	defer r.abort()
+	r.broken, r.giveUp = context.WithCancel(context.Background())
 	starting, cancel := context.WithTimeout(ctx, max(o.Settle, startTimeout))
 	defer cancel()
-	r.cluster, err = testbed.Open(starting, o.Config, testbed.Options{Dir: dir, Nodes: s.Nodes, Flags: s.Flags, FUSE: needsFUSE(s), Now: r.rec.Now})
+	r.cluster, err = testbed.Open(starting, o.Config, testbed.Options{
+		Dir: dir, Nodes: s.Nodes, Flags: s.Flags, FUSE: needsFUSE(s), Now: r.rec.Now, Crashed: r.crashed,
+	})
 	defer func() { err = errors.Join(err, r.cluster.Close()) }()
 	if err != nil {
 		return nil, fmt.Errorf("start the cluster: %w", err)
@@ -126,10 +136,35 @@ func (r *run) describe(ctx context.Context) {
 	r.out.Environment = where
 }
 
-// await calls f, which waits for the cluster to do something, with a timeout of r.Settle plus extra. If f times out, await
-// records a stall. It returns whether f succeeded.
-func (r *run) await(ctx context.Context, extra time.Duration, what string, f func(context.Context) error) bool {
+// crashed tells the user that a node has exited, and ends the run early if that keeps happening.
+func (r *run) crashed(text string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	switch r.crashes[text]++; r.crashes[text] {
+	case 1:
+		r.progress("%s", text)
+	case crashLoop:
+		r.progress("a node keeps exiting, so the run ends early")
+		r.abort()
+		r.giveUp()
+	}
+}
+
+// limit returns a context for a wait. It ends after r.Settle plus extra, or sooner if a node is in a crash loop.
+func (r *run) limit(ctx context.Context, extra time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), r.Settle+extra)
+	go func() {
+		if wait.For(ctx, r.broken.Done()) && wait.Sleep(ctx, brokenWait) {
+			cancel()
+		}
+	}()
+	return ctx, cancel
+}
+
+// await calls f, which waits for the cluster to do something, with the time limit from r.limit. If f times out, await records a
+// stall. It returns whether f succeeded.
+func (r *run) await(ctx context.Context, extra time.Duration, what string, f func(context.Context) error) bool {
+	ctx, cancel := r.limit(ctx, extra)
 	defer cancel()
 	err := f(ctx)
 	r.mu.Lock()
@@ -138,6 +173,8 @@ func (r *run) await(ctx context.Context, extra time.Duration, what string, f fun
 	switch {
 	case err == nil:
 		return true
+	case r.broken.Err() != nil && ctx.Err() != nil:
+		r.out.Evidence.Stalls = append(r.out.Evidence.Stalls, history.Note{At: r.rec.Now(), Text: what + ": not done, because a node keeps exiting"})
 	case errors.Is(err, context.DeadlineExceeded):
 		text := fmt.Sprintf("%s: not done within %v%s: %s", what, r.Settle, overload(), strings.ReplaceAll(err.Error(), "\n", "; "))
 		r.out.Evidence.Stalls = append(r.out.Evidence.Stalls, history.Note{At: r.rec.Now(), Text: text})
@@ -170,7 +207,7 @@ func (r *run) finish(ctx context.Context) {
 	})
 	r.await(ctx, 0, "answer all publishes", r.traffic.Stop)
 	r.progress("reading everything from each node")
-	ctx, cancel := context.WithTimeout(ctx, r.Settle)
+	ctx, cancel := r.limit(ctx, 0)
 	defer cancel()
 	e := &r.out.Evidence
 	e.Nodes = r.cluster.Inspect(ctx, r.rec)

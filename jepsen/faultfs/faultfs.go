@@ -88,18 +88,14 @@ func Mount(dir string) (*Disk, error) {
 }
 
 // PowerOff unmounts the file system, and writes what survives to the directory. No process may have a file open.
-// It returns the number of unsynced changes: writes, truncations, and changes of names.
-func (d *Disk) PowerOff(loss Loss, rng *rand.Rand) (unsynced int, err error) {
+func (d *Disk) PowerOff(loss Loss, rng *rand.Rand) (unsynced Unsynced, err error) {
 	if err := d.server.Unmount(); err != nil {
-		return 0, fmt.Errorf("unmount %s: %w", d.dir, err)
+		return unsynced, fmt.Errorf("unmount %s: %w", d.dir, err)
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	unsynced = d.tree.crash(loss, rng)
-	if err := errors.Join(os.RemoveAll(d.dir), save(d.tree.root, d.dir)); err != nil {
-		return 0, err
-	}
-	return unsynced, nil
+	return unsynced, errors.Join(os.RemoveAll(d.dir), save(d.tree.root, d.dir))
 }
 
 // Add activates a rule. The returned channel is closed when the rule first affects a call. The returned function removes the

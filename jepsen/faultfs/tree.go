@@ -1,6 +1,7 @@
 package faultfs
 
 import (
+	"cmp"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -145,13 +146,23 @@ func (l Loss) survivors(n int, rng *rand.Rand) func(i int) bool {
 	return func(int) bool { return l == Keep }
 }
 
-// crash makes the surviving changes durable, and returns how many changes were unsynced. Only the durable state is valid afterwards.
-func (t *tree) crash(loss Loss, rng *rand.Rand) (unsynced int) {
-	unsynced = len(t.moves)
+// Unsynced has the base names of the files that had unsynced changes when the power failed.
+type Unsynced struct {
+	Contents []string // files that were written or truncated, and whose names have survived
+	Names    []string // files that were created, renamed or removed
+}
+
+// crash makes the surviving changes durable. Only the durable state is valid afterwards.
+func (t *tree) crash(loss Loss, rng *rand.Rand) (unsynced Unsynced) {
+	for _, m := range t.moves {
+		unsynced.Names = append(unsynced.Names, cmp.Or(m.to.name, m.from.name))
+	}
 	t.settle(loss.survivors(len(t.moves), rng))
-	var walk func(*inode)
-	walk = func(n *inode) {
-		unsynced += len(n.changes)
+	var walk func(string, *inode)
+	walk = func(name string, n *inode) {
+		if len(n.changes) > 0 {
+			unsynced.Contents = append(unsynced.Contents, name)
+		}
 		var sectors []change
 		for _, c := range n.changes {
 			sectors = append(sectors, c.sectors()...)
@@ -163,9 +174,9 @@ func (t *tree) crash(loss Loss, rng *rand.Rand) (unsynced int) {
 			}
 		}
 		for _, name := range slices.Sorted(maps.Keys(n.durable)) {
-			walk(n.durable[name])
+			walk(name, n.durable[name])
 		}
 	}
-	walk(t.root)
+	walk(".", t.root)
 	return unsynced
 }

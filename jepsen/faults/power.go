@@ -3,9 +3,14 @@
 package faults
 
 import (
+	"cmp"
 	"context"
+	"fmt"
+	"maps"
 	"math/rand/v2"
 	"path"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -50,21 +55,42 @@ func power(ctx context.Context, e *Event) error {
 	for _, n := range e.Nodes {
 		seeds[n] = e.Rand.Uint64()
 	}
-	var changes atomic.Int64
+	var lost atomic.Bool
 	err := e.during(func(n *testbed.Node) error {
 		hit, remove := n.Disk(faultfs.Rule{Ops: []faultfs.Op{faultfs.Op(e.Options["before"])}, Glob: e.Options["file"]})
 		defer remove()
 		if wait.For(waiting, hit) {
 			e.Notef("%s makes the call", n.Name)
 			cut()
+		} else if waiting.Err() == context.DeadlineExceeded {
+			e.Notef("%s made no %s call on %s within %v", n.Name, e.Options["before"], e.Options["file"], callWait)
 		}
 		unsynced, err := n.PowerOff(faultfs.Loss(e.Options["lose"]), rand.New(rand.NewPCG(seeds[n], 0)))
-		e.Notef("%s is off; unsynced changes: %d", n.Name, unsynced)
-		changes.Add(int64(unsynced))
+		e.Notef("%s is off; unsynced contents: %s; unsynced names: %s", n.Name, summarize(unsynced.Contents), summarize(unsynced.Names))
+		if len(unsynced.Contents)+len(unsynced.Names) > 0 {
+			lost.Store(true)
+		}
 		return err
 	}, (*testbed.Node).Start)
-	if err == nil && changes.Load() == 0 { // nothing was unsynced, so this was only a kill
+	if err == nil && !lost.Load() { // nothing was unsynced, so this was only a kill
 		return ErrNoEffect
 	}
 	return err
+}
+
+// summarize lists file names. It counts numbered files by their extension, as in "identity.json, 36 *.seg".
+func summarize(names []string) string {
+	var out []string
+	numbered := map[string]int{}
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+		if name[0] >= '0' && name[0] <= '9' {
+			numbered[path.Ext(name)]++
+		} else {
+			out = append(out, name)
+		}
+	}
+	for _, ext := range slices.Sorted(maps.Keys(numbered)) {
+		out = append(out, fmt.Sprintf("%d *%s", numbered[ext], ext))
+	}
+	return cmp.Or(strings.Join(out, ", "), "none")
 }

@@ -3,8 +3,10 @@
 package judge
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -90,6 +92,20 @@ func (j Judgment) With(o Outcome) (names []string) {
 		}
 	}
 	return names
+}
+
+// WorstFirst returns the verdicts by outcome. Among the failed ones, the earliest finding comes first, because it often explains
+// the others.
+func (j Judgment) WorstFirst() []Verdict {
+	first := func(v Verdict) time.Duration {
+		if len(v.Findings) == 0 || v.Findings[0].At == 0 {
+			return math.MaxInt64
+		}
+		return v.Findings[0].At
+	}
+	return slices.SortedStableFunc(slices.Values(j.Verdicts), func(a, b Verdict) int {
+		return cmp.Or(slices.Index(WorstFirst, a.Outcome)-slices.Index(WorstFirst, b.Outcome), cmp.Compare(first(a), first(b)))
+	})
 }
 
 // trial holds the evidence, plus derived data that the checks of several invariants share.

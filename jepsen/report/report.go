@@ -35,6 +35,7 @@ type Run struct {
 	Length      time.Duration  `json:"length"`
 	Topics      string         `json:"topics"` // a filter for everything that the run published
 	Environment []string       `json:"environment"`
+	Planned     int            `json:"planned"` // how many faults the scenario has
 	Events      []*Event       `json:"events"`
 	Logs        []Log          `json:"logs"`
 	Evidence    judge.Evidence `json:"evidence"`
@@ -153,11 +154,16 @@ func (r *Run) LongestGap() (longest time.Duration) {
 	return longest
 }
 
-// Around describes the faults that were active at a time, or had ended shortly before.
-func (r *Run) Around(at time.Duration) (out []string) {
+// Around describes the faults that were active at the time of a finding, or had ended shortly before. If the finding is about
+// a node, the faults of that node come first.
+func (r *Run) Around(finding history.Note) (out []string) {
 	const shortly = 10 * time.Second
-	for _, e := range r.Events {
-		switch {
+	node, _, _ := strings.Cut(finding.Text, " ")
+	hit := func(e *Event) bool { return slices.Contains(e.Victims, node) }
+	others := slices.DeleteFunc(slices.Clone(r.Events), hit)
+	own := slices.DeleteFunc(slices.Clone(r.Events), func(e *Event) bool { return !hit(e) })
+	for _, e := range append(own, others...) {
+		switch at := finding.At; {
 		case at < e.Began:
 		case at <= e.Ended:
 			out = append(out, "during "+e.label())
@@ -182,10 +188,10 @@ var page = template.Must(template.New("page").Funcs(template.FuncMap{
 
 // WritePage writes the HTML page.
 func (r *Run) WritePage(w io.Writer) error {
-	verdicts := slices.Clone(r.Judgment.Verdicts)
-	slices.SortStableFunc(verdicts, func(a, b judge.Verdict) int {
-		return slices.Index(judge.WorstFirst, a.Outcome) - slices.Index(judge.WorstFirst, b.Outcome)
-	})
+	units := map[int]bool{}
+	for _, a := range r.acknowledged() {
+		units[a.Unit] = true
+	}
 	exits := slices.CompactFunc(slices.Clone(r.Evidence.Exits), func(a, b judge.Exit) bool { return a.Text == b.Text && a.Excused == b.Excused })
 	return page.Execute(w, struct {
 		*Run
@@ -193,5 +199,5 @@ func (r *Run) WritePage(w io.Writer) error {
 		Verdicts     []judge.Verdict
 		Acknowledged int
 		Timeline     *timeline
-	}{r, exits[:min(len(exits), maxLogLines)], verdicts, len(r.acknowledged()), newTimeline(r)})
+	}{r, exits[:min(len(exits), maxLogLines)], r.Judgment.WorstFirst(), len(units), newTimeline(r)})
 }

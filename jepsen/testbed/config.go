@@ -104,4 +104,6 @@ type Options struct {
 	Flags []string // for chorale serve
 	FUSE  bool     // put the data directories on faultfs
 	Now   func() time.Duration
+	// Crashed is called when a node exits although no fault allows it. It must not call methods of a Node.
+	Crashed func(text string)
 }

@@ -79,17 +79,17 @@ func (n *Node) down(how string) error {
 	return nil
 }
 
-// PowerOff kills the node, and lets its disk lose unsynced changes. It returns how many changes were unsynced.
-func (n *Node) PowerOff(loss faultfs.Loss, rng *rand.Rand) (unsynced int, err error) {
+// PowerOff kills the node, and lets its disk lose unsynced changes.
+func (n *Node) PowerOff(loss faultfs.Loss, rng *rand.Rand) (unsynced faultfs.Unsynced, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if err := n.down("kill"); err != nil {
-		return 0, err
+		return unsynced, err
 	}
 	return n.unmount(loss, rng)
 }
 
-func (n *Node) unmount(loss faultfs.Loss, rng *rand.Rand) (unsynced int, err error) {
+func (n *Node) unmount(loss faultfs.Loss, rng *rand.Rand) (unsynced faultfs.Unsynced, err error) {
 	if n.disk != nil {
 		unsynced, err = n.disk.PowerOff(loss, rng)
 		n.disk = nil
@@ -259,9 +259,13 @@ func (n *Node) lastWords() (text string, panicked bool) {
 func (n *Node) recordExit(text string, excused bool) {
 	n.exits, n.exitedAt = n.exits+1, time.Now()
 	c := n.cluster
+	exit := judge.Exit{Note: history.Note{At: c.options.Now(), Text: fmt.Sprintf("%s exited: %s", n.Name, text)}, Excused: excused}
 	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.exits = append(c.exits, judge.Exit{Note: history.Note{At: c.options.Now(), Text: fmt.Sprintf("%s exited: %s", n.Name, text)}, Excused: excused})
+	c.exits = append(c.exits, exit)
+	c.mu.Unlock()
+	if !excused {
+		c.options.Crashed(exit.Text)
+	}
 }
 
 func (n *Node) close() (err error) {
