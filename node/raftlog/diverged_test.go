@@ -245,32 +245,6 @@ func TestRepeatedSnapshotKeepsTheLog(t *testing.T) {
 	}
 }
 
-// TestSnapshotKeepsLaterConfiguration sends a snapshot to a follower whose log changes the configuration after the snapshot's
-// end. The follower must keep that configuration, unless the snapshot shows that its log has diverged.
-func TestSnapshotKeepsLaterConfiguration(t *testing.T) {
-	later := raft.Configuration{Servers: []raft.Server{{ID: "leader", Address: "leader"}}}
-	for term, wantServers := range map[uint64]int{1: 1, 2: 0} {
-		for _, end := range []uint64{8, 9, 10} {
-			synctest.Test(t, func(t *testing.T) {
-				s := wrap(t, nopCloser{newLog()})
-				f := newFollower(t, s, s, s.Snapshots(raft.NewInmemSnapshotStore()))
-				defer f.stop()
-				f.install(1, 8)
-				f.append(1, 1, 9, 10, 8)
-				change := &raft.Log{Index: 11, Term: 1, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(later)}
-				q := raft.AppendEntriesRequest{RPCHeader: header(), Term: 1, PrevLogEntry: 10, PrevLogTerm: 1, Entries: []*raft.Log{change}}
-				if err := f.leader.AppendEntries("follower", "follower", &q, new(raft.AppendEntriesResponse)); err != nil {
-					t.Fatal(err)
-				}
-				f.install(term, end)
-				if got := f.raft.GetConfiguration().Configuration().Servers; len(got) != wantServers {
-					t.Errorf("after a snapshot that ends at %d with term %d, the servers are %v", end, term, got)
-				}
-			})
-		}
-	}
-}
-
 // TestRaftAloneRefusesAfterSnapshot shows the defect of Raft itself. It fails when Raft is fixed.
 func TestRaftAloneRefusesAfterSnapshot(t *testing.T) {
 	for _, monotonic := range []bool{false, true} {

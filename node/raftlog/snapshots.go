@@ -144,9 +144,6 @@ func (s *snapshots) Create(version raft.SnapshotVersion, index, term uint64, c r
 		return nil, fmt.Errorf("%w: it ends at index %d, the refused one at %d", ErrOldSnapshot, m.index, index)
 	}
 	end := position{index, term}
-	if err := s.log.checkConfigurationAfter(end); err != nil {
-		return nil, err
-	}
 	inner, err := s.SnapshotStore.Create(version, index, term, c, at, t)
 	if err != nil {
 		return nil, s.removeUnfinished(end, err)
@@ -156,29 +153,6 @@ func (s *snapshots) Create(version raft.SnapshotVersion, index, term uint64, c r
 		to.out = disk.InPieces(inner, to.syncState)
 	}
 	return to, nil
-}
-
-// checkConfigurationAfter returns an error if the log continues a snapshot and then changes Raft's configuration. If Raft
-// installed that snapshot, it would go back to the snapshot's configuration for good, because it ignores entries that it
-// already has. The node doesn't need the snapshot, and the leader finds that out before its next attempt.
-func (s *Store) checkConfigurationAfter(end position) error {
-	last, err := s.LastIndex()
-	if err != nil || last <= end.index {
-		return err
-	}
-	var l raft.Log
-	if err := s.GetLog(end.index, &l); err != nil || l.Term != end.term {
-		return s.Err() // the leader will replace the later entries
-	}
-	for index := end.index + 1; index <= last; index++ {
-		if err := s.read(index, &l); err != nil {
-			return err
-		}
-		if l.Type == raft.LogConfiguration {
-			return fmt.Errorf("the snapshot ends at index %d, but entry %d has changed the configuration since", end.index, index)
-		}
-	}
-	return nil
 }
 
 // removeUnfinished removes the temporary files of a snapshot if err isn't nil. Raft's store leaves them behind when the disk

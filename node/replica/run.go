@@ -101,7 +101,7 @@ func (r *Replica) start() (*raft.Raft, error) {
 		defer close(started)
 		var err error
 		logs := announcingLog{r.env.Logs, r.transport}
-		raftNode, err = raft.NewRaft(r.raftConfig(), r.fsm, logs, r.env.Stable, r.fsm.gate.guard(r.env.Snapshots), r.transport)
+		raftNode, err = raft.NewRaft(r.raftConfig(), r.fsm, logs, r.env.Stable, r.fsm.gate.guard(r.env.Snapshots, r.env.Logs), r.transport)
 		started <- err
 	}()
 	err, ok := <-started

@@ -83,7 +83,11 @@ func trailingEntries(bytes, entries, keep int64) uint64 {
 	return uint64(min(max(keep/average, minTrailing), maxTrailing))
 }
 
-var errSnapshotBusy = errors.New("this node is taking or receiving another snapshot")
+var (
+	errSnapshotBusy = errors.New("this node is taking or receiving another snapshot")
+	// The leader recognizes errSnapshotNeedless by its text, and continues as if the snapshot had been installed.
+	errSnapshotNeedless = errors.New("this node already has the snapshot's entries, and a newer configuration")
+)
 
 // snapshotGate keeps a node from taking and receiving snapshots at the same time. Raft retries the refused operation.
 //
@@ -128,7 +132,9 @@ func (g *snapshotGate) finish(what *bool) {
 }
 
 // guard wraps a snapshot store so that incoming snapshots must pass the gate.
-func (g *snapshotGate) guard(s raft.SnapshotStore) raft.SnapshotStore { return &guardedStore{s, g} }
+func (g *snapshotGate) guard(s raft.SnapshotStore, logs raft.LogStore) raft.SnapshotStore {
+	return &guardedStore{s, g, logs}
+}
 
 type madeSnapshot struct {
 	raft.FSMSnapshot
@@ -153,11 +159,16 @@ func (s *madeSnapshot) Release() {
 type guardedStore struct {
 	raft.SnapshotStore
 	gate *snapshotGate
+	logs raft.LogStore
 }
 
 // Create implements raft.SnapshotStore.
 func (s *guardedStore) Create(version raft.SnapshotVersion, index, term uint64, c raft.Configuration, at uint64, t raft.Transport) (raft.SnapshotSink, error) {
 	receives := s.gate.receive()
+	if receives && undoesConfiguration(s.logs, index, term) {
+		s.gate.received()
+		return nil, errSnapshotNeedless
+	}
 	inner, err := s.SnapshotStore.Create(version, index, term, c, at, t)
 	if err != nil {
 		if receives {
@@ -166,6 +177,22 @@ func (s *guardedStore) Create(version raft.SnapshotVersion, index, term uint64, 
 		return nil, err
 	}
 	return &guardedSink{SnapshotSink: inner, gate: s.gate, receives: receives}, nil
+}
+
+// undoesConfiguration reports whether the log has the last entry of a snapshot, and a later entry that changes the configuration.
+// If Raft installed that snapshot, it would go back to the snapshot's configuration permanently, because it ignores entries that
+// it already has. A read error stops the node, so it needs no handling here.
+func undoesConfiguration(logs raft.LogStore, index, term uint64) bool {
+	var l raft.Log
+	if logs.GetLog(index, &l) != nil || l.Term != term {
+		return false
+	}
+	for index++; logs.GetLog(index, &l) == nil; index++ {
+		if l.Type == raft.LogConfiguration {
+			return true
+		}
+	}
+	return false
 }
 
 // Open implements raft.SnapshotStore. Normally Restore releases the gate. If Open fails, Raft never calls Restore, so Open

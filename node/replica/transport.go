@@ -99,18 +99,15 @@ func (t *raftTransport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, 
 	return t.Transport.RequestPreVote(id, to, q, a)
 }
 
-// InstallSnapshot implements raft.Transport. It first asks whether the follower already has the last entry that the snapshot
-// covers, for example because the answer to an earlier snapshot was lost. Such a follower needs no snapshot, and may refuse it.
+// InstallSnapshot implements raft.Transport.
 func (t *raftTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, q *raft.InstallSnapshotRequest, a *raft.InstallSnapshotResponse, data io.Reader) error {
-	probe := raft.AppendEntriesRequest{RPCHeader: q.RPCHeader, Term: q.Term, PrevLogEntry: q.LastLogIndex, PrevLogTerm: q.LastLogTerm}
-	var answer raft.AppendEntriesResponse
-	if err := t.Transport.AppendEntries(id, to, &probe, &answer); err != nil || answer.Success {
-		a.Term, a.Success = answer.Term, answer.Success
-		return err
-	}
 	err := t.Transport.InstallSnapshot(id, to, q, a, countingReader{data, &t.progress})
-	if err != nil && strings.Contains(err.Error(), raftlog.ErrOldSnapshot.Error()) {
+	switch {
+	case err == nil:
+	case strings.Contains(err.Error(), raftlog.ErrOldSnapshot.Error()):
 		t.snapshotRefused.Store(true)
+	case strings.Contains(err.Error(), errSnapshotNeedless.Error()):
+		a.Success, err = true, nil
 	}
 	return err
 }
