@@ -21,7 +21,7 @@ func (s *Store) Reconcile(snapshots raft.SnapshotStore) error {
 		return err
 	}
 	if first > 0 || len(usable) > 0 {
-		if err := s.checkTerm(last); err != nil {
+		if err := s.checkTerm(last, usable); err != nil {
 			return err
 		}
 	}
@@ -45,9 +45,9 @@ func (s *Store) Reconcile(snapshots raft.SnapshotStore) error {
 	return s.deleteReplaced(end, first, last)
 }
 
-// checkTerm checks that the stored term and vote are not lost or outdated. A node that forgets a vote could vote twice. Raft
-// stores a term before any entry or snapshot of that term.
-func (s *Store) checkTerm(last uint64) error {
+// checkTerm checks that the stored term exists, and isn't lower than that of the last entry or the newest snapshot. Raft stores
+// a term before any entry or snapshot of that term. So otherwise the node may have forgotten a vote, and could vote twice.
+func (s *Store) checkTerm(last uint64, snapshots []*raft.SnapshotMeta) error {
 	term, err := s.GetUint64(termKey)
 	if err != nil {
 		return fmt.Errorf("%w: %s: Raft's term and vote are missing, but there are entries or snapshots", errDiscontinuous, s.name)
@@ -56,8 +56,12 @@ func (s *Store) checkTerm(last uint64) error {
 	if err := s.read(last, &l); err != nil && !errors.Is(err, raft.ErrLogNotFound) {
 		return err
 	}
-	if l.Term > term {
-		return fmt.Errorf("%w: %s: Raft's term and vote are outdated: the term is %d, but entry %d has term %d", errDiscontinuous, s.name, term, last, l.Term)
+	newest := l.Term
+	if len(snapshots) > 0 {
+		newest = max(newest, snapshots[0].Term)
+	}
+	if newest > term {
+		return fmt.Errorf("%w: %s: %s is older than the log: it has term %d, but the log has reached term %d", errDiscontinuous, s.name, stableFile, term, newest)
 	}
 	return nil
 }

@@ -20,7 +20,7 @@ var (
 	// ErrStartAgain marks a failure that can be repaired by restarting the node.
 	ErrStartAgain = errors.New("restart the node to repair its raft log")
 
-	errDiscontinuous = errors.New("the raft log has a gap")
+	errDiscontinuous = errors.New("the raft log is incomplete")
 )
 
 // Inner is the storage that a Store guards: a wal.Log, plus a store for Raft's term and vote. Its StoreLogs must replace all
