@@ -106,9 +106,6 @@ func (r *Replica) Subscribe(ctx context.Context, q SubscribeRequest) (*Subscript
 	if q.Cluster != (raftfsm.ClusterID{}) && q.Cluster != cluster {
 		return nil, fmt.Errorf("%w: it is from cluster %x, but this is cluster %x", ErrOtherCluster, q.Cluster, cluster)
 	}
-	if q.TrimVersion > r.fsm.TrimPoints().PerTopic().Version() { // this node hasn't applied deletions that the reader has seen
-		return nil, fmt.Errorf("%w: this node is behind: it hasn't applied deletions that the subscription has already seen", ErrUnavailable)
-	}
 	if q.AdmitSearch == nil {
 		q.AdmitSearch = func() (func(int64), error) { return func(int64) {}, nil }
 	}
@@ -130,6 +127,9 @@ func (r *Replica) Subscribe(ctx context.Context, q SubscribeRequest) (*Subscript
 	}
 	if err := r.checkEpoch(ctx, q.Epoch, max(q.After, q.Latest)); err != nil {
 		return nil, err
+	}
+	if q.TrimVersion > r.fsm.TrimPoints().PerTopic().Version() { // this node hasn't applied deletions that the reader has seen
+		return nil, fmt.Errorf("%w: this node is behind: it hasn't applied deletions that the subscription has already seen", ErrUnavailable)
 	}
 	s := &Subscription{After: after, Oldest: oldest, Latest: latest, Filters: filters.Canonical(), Stale: stale, replica: r, filters: filters}
 	if s.bounded = q.UntilTip || q.Until > 0; s.bounded {
@@ -193,16 +193,19 @@ func (r *Replica) awaitSeq(ctx context.Context, seq uint64) error {
 	return nil
 }
 
-// checkEpoch checks that a subscriber who resumes at seq has read this stream, and not one that was lost. This node may not
+// checkEpoch returns ErrPositionLost if the cluster has lost messages up to seq that the subscriber has read. This node may not
 // have reached the subscriber's epoch yet, so it catches up with the leader before it refuses.
 func (r *Replica) checkEpoch(ctx context.Context, epoch, seq uint64) error {
 	if r.fsm.Epochs().Confirm(epoch, seq) {
 		return nil
 	}
-	if err := r.Sync(ctx); err != nil || r.fsm.Epochs().Confirm(epoch, seq) {
+	if err := r.Sync(ctx); err != nil {
 		return err
 	}
-	return fmt.Errorf("%w: discard what you have read, and start again from the first message", ErrPositionLost)
+	if !r.fsm.Epochs().Confirm(epoch, seq) {
+		return fmt.Errorf("%w: discard what you have read, and start again from the first message", ErrPositionLost)
+	}
+	return nil
 }
 
 // clusterEnd asks the leader for the end of the stream, which includes every message acknowledged before the call.

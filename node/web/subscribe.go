@@ -37,6 +37,9 @@ func (x *exchange) subscribe() error {
 		if err != nil {
 			return err
 		}
+		if after != q.GetAfterSeq() { // the epoch in the URL belongs to the position in the URL
+			q.Epoch = 0
+		}
 		q.Start = &api.ReadRequest_AfterSeq{AfterSeq: after}
 	}
 	f.future = q.GetFromTime().AsTime().After(time.Now())

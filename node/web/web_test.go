@@ -116,6 +116,7 @@ func TestRead(t *testing.T) {
 	}
 	s.want(get+"after=9", `416..."last_seq":5`)
 	s.want(get+"after=3&epoch=1", "416...POSITION_LOST")
+	s.want(get+"after=0&epoch=1&until=tip", "200...message\nid: 4\n", sse, "Last-Event-ID: 3")
 	s.want(get+"cluster="+strings.Repeat("ab", 16), "409...OTHER_CLUSTER")
 	s.want(get+"from=1&until=tip", "200...opened\nid: 3\n...message\nid: 4\n...progress\nid: 5\n...end\nid: end\n", sse, "Last-Event-ID: 3")
 	s.want(get+"after=9", "200...error\nid: end\n...BEYOND_END", sse)
