@@ -901,7 +901,7 @@ type SubscribeResponse struct {
 	// The node has no contact with the leader, so it may lack newer messages. In the first response, the start and the end in
 	// `opened` may then be out of date, too. This field is only set if the request has allow_stale.
 	Stale bool `protobuf:"varint,9,opt,name=stale,proto3" json:"stale,omitempty"`
-	// Identifies the part of the stream that contains the resume position. It changes with the leader. See SubscribeRequest.epoch.
+	// Identifies the part of the stream that contains the resume position. It can change after an election. See SubscribeRequest.epoch.
 	Epoch         uint64 `protobuf:"varint,10,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

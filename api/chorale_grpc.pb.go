@@ -49,8 +49,8 @@ type StreamClient interface {
 	// client can tell a quiet stream from a dead node. See also SubscribeRequest.stall_after_millis.
 	//
 	// Codes: INVALID_ARGUMENT for an invalid filter or start; OUT_OF_RANGE if the start is after the end of the stream (reason
-	// BEYOND_END in google.rpc.ErrorInfo), or in a part that the cluster has lost (reason POSITION_LOST); FAILED_PRECONDITION if
-	// cluster_id belongs to another cluster; UNAVAILABLE if this node can't serve now; DATA_LOSS if its files are damaged.
+	// BEYOND_END in google.rpc.ErrorInfo), or if the cluster has lost messages before it (reason POSITION_LOST); FAILED_PRECONDITION
+	// if cluster_id belongs to another cluster; UNAVAILABLE if this node can't serve now; DATA_LOSS if its files are damaged.
 	Subscribe(ctx context.Context, in *SubscribeRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[SubscribeResponse], error)
 	// Explain estimates what a subscription would read and deliver on this node, without reading messages from files. The
 	// responses list ranges of messages in seq order, and the last response has the total. The error codes are the same as
@@ -227,8 +227,8 @@ type StreamServer interface {
 	// client can tell a quiet stream from a dead node. See also SubscribeRequest.stall_after_millis.
 	//
 	// Codes: INVALID_ARGUMENT for an invalid filter or start; OUT_OF_RANGE if the start is after the end of the stream (reason
-	// BEYOND_END in google.rpc.ErrorInfo), or in a part that the cluster has lost (reason POSITION_LOST); FAILED_PRECONDITION if
-	// cluster_id belongs to another cluster; UNAVAILABLE if this node can't serve now; DATA_LOSS if its files are damaged.
+	// BEYOND_END in google.rpc.ErrorInfo), or if the cluster has lost messages before it (reason POSITION_LOST); FAILED_PRECONDITION
+	// if cluster_id belongs to another cluster; UNAVAILABLE if this node can't serve now; DATA_LOSS if its files are damaged.
 	Subscribe(*SubscribeRequest, grpc.ServerStreamingServer[SubscribeResponse]) error
 	// Explain estimates what a subscription would read and deliver on this node, without reading messages from files. The
 	// responses list ranges of messages in seq order, and the last response has the total. The error codes are the same as

@@ -128,7 +128,7 @@ type undecided struct {
 // Error returns what the node said.
 func (u *undecided) Error() string { return u.text }
 
-// decided returns nil if the answer has a final outcome for every unit of the batch. Otherwise it says why not, and
+// decided returns nil if the answer has a final outcome for every unit of the batch. Otherwise it returns the reason, and
 // the publisher ignores the answer. When the batch is sent again, units that are already stored count as duplicates.
 func (b *batch) decided(r *api.PublishResponse) *undecided {
 	if e := r.GetError(); e != nil {

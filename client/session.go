@@ -164,7 +164,9 @@ func (p *Publisher) receive(n *node, s publishStream) error {
 		b := p.queue[0]
 		p.mu.Unlock()
 		if u := b.decided(r); u != nil {
-			if expected > 1 { // the batch may have overtaken an earlier one, so only another attempt can show that a number is missing
+			// After a change of leader, this batch may have reached the log before an earlier one. So trust a missing number or
+			// an unknown producer only in the first answer of a stream.
+			if expected > 1 {
 				u.forgotten, u.next = false, 0
 			}
 			return u

@@ -9,8 +9,8 @@ import (
 
 // Clock is a reading of the leader's clocks.
 type Clock struct {
-	// Time is the wall-clock time in ns since 1970 UTC. Messages are stamped with it. It is used for nothing else, because a
-	// wall clock can be wrong.
+	// Time is the wall-clock time in ns since 1970 UTC. Messages are stamped with it. It also names epochs, but decides
+	// nothing, because a wall clock can be wrong.
 	Time int64
 	// Uptime is how long the cluster has been running, in ns. It decides what expires. Each leader starts from the
 	// previous leader's uptime and advances it with a monotonic clock, so a wrong wall clock doesn't matter. Time

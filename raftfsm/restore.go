@@ -248,13 +248,13 @@ func (f *FSM) install(s *restored) error {
 		next = s.memtables[0].First
 	}
 	f.setPolicy(s.state.policy) // do this first, so that a revoked token sees nothing of the snapshot
-	// Subscriptions keep reading during a restore, so the order matters. After the policy, install the stream's last seq
-	// and its epochs, because the trim points refer to them. Install the trim points before the topics and the files. Otherwise
-	// a reader could find that a message is missing and see no trim point that explains it.
+	// Subscriptions keep reading during a restore, so the order matters. After the policy, install the stream's last seq,
+	// because the trim points refer to that seq. Install the trim points before the topics and the files. Otherwise a reader
+	// could find that a message is missing and see no trim point that explains it.
 	f.mu.Lock()
 	before := f.state.seq
 	f.state = s.state
-	f.setEpochs(s.state.epochs)
+	f.setEpochs(s.state.epochs) // before a reader can advance to a trim point or a message
 	f.trimPoints.Store(s.state.subtrees.TrimPoints)
 	f.restoredOldest.Store(s.manifest.Oldest())
 	f.forgotten.Store(s.state.forgotten)

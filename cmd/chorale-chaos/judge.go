@@ -7,10 +7,10 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"chorale/cmd/cli"
+	"chorale/jepsen/history"
 	"chorale/jepsen/judge"
 	"chorale/jepsen/report"
 
@@ -82,18 +82,18 @@ func summarize(r *report.Run, dir string) summary {
 
 // explain says why invariants didn't pass, the worst first. Invariants with the same reason share a line.
 func explain(j judge.Judgment) (lines []string) {
+	first := func(notes []history.Note) string { return cmp.Or(notes...).Text }
+	var reasons []string
 	names := map[string][]string{}
-	for _, v := range j.WorstFirst() {
-		why := v.Doubt
-		if notes := slices.Concat(v.Findings, v.Limitations); len(v.Findings) > 0 || why == "" && len(notes) > 0 {
-			why = notes[0].Text
+	for _, v := range j.Sorted() {
+		why := cmp.Or(first(v.Findings), v.Doubt, first(v.Limitations))
+		if why != "" && names[why] == nil {
+			reasons = append(reasons, why)
 		}
-		if names[why] = append(names[why], v.Name); why != "" && len(names[why]) == 1 {
-			lines = append(lines, why)
-		}
+		names[why] = append(names[why], v.Name)
 	}
-	for i, why := range lines {
-		lines[i] = strings.Join(names[why], ", ") + ": " + why
+	for _, why := range reasons {
+		lines = append(lines, strings.Join(names[why], ", ")+": "+why)
 	}
 	return lines
 }

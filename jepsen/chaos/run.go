@@ -17,7 +17,6 @@ import (
 	"sync"
 	"time"
 
-	"chorale/internal/wait"
 	"chorale/jepsen/faults"
 	"chorale/jepsen/history"
 	"chorale/jepsen/judge"
@@ -153,11 +152,7 @@ func (r *run) crashed(text string) {
 // limit returns a context for a wait. It ends after r.Settle plus extra, or sooner if a node is in a crash loop.
 func (r *run) limit(ctx context.Context, extra time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), r.Settle+extra)
-	go func() {
-		if wait.For(ctx, r.broken.Done()) && wait.Sleep(ctx, brokenWait) {
-			cancel()
-		}
-	}()
+	context.AfterFunc(r.broken, func() { time.AfterFunc(brokenWait, cancel) })
 	return ctx, cancel
 }
 

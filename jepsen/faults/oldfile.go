@@ -18,7 +18,7 @@ func init() {
 		Summary: "restore older copies of one kind of file",
 		Details: "The files are copied, and the node then runs for the duration of the fault. " +
 			"Afterwards, the disk loses all later writes to these files." + repairDetails +
-			" A node can't always notice that the end of its log is lost. The other nodes must then have those messages.",
+			" Exception: a node may not notice that the end of its log is lost. The other nodes must still have those messages.",
 		Needs:   testbed.Files,
 		Targets: []string{"leader"}, // the restart of a follower changes no vote
 		Options: []Option{{Name: kindOption.Name, Help: kindOption.Help, Values: []string{"log", "vote", "identity"}}},
@@ -36,7 +36,7 @@ func (e *Event) loseWrites(ctx context.Context, n *testbed.Node, kind string) er
 	}
 	defer os.RemoveAll(old)
 	err = errors.Join(n.Pause(), n.CopyTo(ctx, old), n.Resume())
-	if kind != "log" { // the other files change at a restart
+	if kind != "log" { // the vote and the identity change only at a restart
 		err = errors.Join(err, n.Kill(), n.Start())
 	}
 	if err := e.holdThen(func() error { return e.Cluster.AwaitReady(ctx) }, err); err != nil {

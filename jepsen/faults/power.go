@@ -55,7 +55,7 @@ func power(ctx context.Context, e *Event) error {
 	for _, n := range e.Nodes {
 		seeds[n] = e.Rand.Uint64()
 	}
-	var lost atomic.Bool
+	var hadUnsynced atomic.Bool
 	err := e.during(func(n *testbed.Node) error {
 		hit, remove := n.Disk(faultfs.Rule{Ops: []faultfs.Op{faultfs.Op(e.Options["before"])}, Glob: e.Options["file"]})
 		defer remove()
@@ -68,11 +68,11 @@ func power(ctx context.Context, e *Event) error {
 		unsynced, err := n.PowerOff(faultfs.Loss(e.Options["lose"]), rand.New(rand.NewPCG(seeds[n], 0)))
 		e.Notef("%s is off; unsynced contents: %s; unsynced names: %s", n.Name, summarize(unsynced.Contents), summarize(unsynced.Names))
 		if len(unsynced.Contents)+len(unsynced.Names) > 0 {
-			lost.Store(true)
+			hadUnsynced.Store(true)
 		}
 		return err
 	}, (*testbed.Node).Start)
-	if err == nil && !lost.Load() { // nothing was unsynced, so this was only a kill
+	if err == nil && !hadUnsynced.Load() { // nothing was unsynced, so this was only a kill
 		return ErrNoEffect
 	}
 	return err

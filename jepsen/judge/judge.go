@@ -94,9 +94,9 @@ func (j Judgment) With(o Outcome) (names []string) {
 	return names
 }
 
-// WorstFirst returns the verdicts by outcome. Among the failed ones, the earliest finding comes first, because it often explains
+// Sorted returns the verdicts, worst outcome first. Among the failed ones, the earliest finding comes first, because it often explains
 // the others.
-func (j Judgment) WorstFirst() []Verdict {
+func (j Judgment) Sorted() []Verdict {
 	first := func(v Verdict) time.Duration {
 		if len(v.Findings) == 0 || v.Findings[0].At == 0 {
 			return math.MaxInt64

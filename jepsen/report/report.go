@@ -156,22 +156,25 @@ func (r *Run) LongestGap() (longest time.Duration) {
 
 // Around describes the faults that were active at the time of a finding, or had ended shortly before. If the finding is about
 // a node, the faults of that node come first.
-func (r *Run) Around(finding history.Note) (out []string) {
+func (r *Run) Around(finding history.Note) []string {
 	const shortly = 10 * time.Second
 	node, _, _ := strings.Cut(finding.Text, " ")
-	hit := func(e *Event) bool { return slices.Contains(e.Victims, node) }
-	others := slices.DeleteFunc(slices.Clone(r.Events), hit)
-	own := slices.DeleteFunc(slices.Clone(r.Events), func(e *Event) bool { return !hit(e) })
-	for _, e := range append(own, others...) {
-		switch at := finding.At; {
-		case at < e.Began:
-		case at <= e.Ended:
-			out = append(out, "during "+e.label())
-		case at < e.Ended+shortly:
-			out = append(out, "after "+e.label())
+	var own, others []string
+	for _, e := range r.Events {
+		if finding.At < e.Began || finding.At >= e.Ended+shortly {
+			continue
+		}
+		text := "after " + e.label()
+		if finding.At <= e.Ended {
+			text = "during " + e.label()
+		}
+		if slices.Contains(e.Victims, node) {
+			own = append(own, text)
+		} else {
+			others = append(others, text)
 		}
 	}
-	return out
+	return append(own, others...)
 }
 
 func (e *Event) label() string {
@@ -199,5 +202,5 @@ func (r *Run) WritePage(w io.Writer) error {
 		Verdicts     []judge.Verdict
 		Acknowledged int
 		Timeline     *timeline
-	}{r, exits[:min(len(exits), maxLogLines)], r.Judgment.WorstFirst(), len(units), newTimeline(r)})
+	}{r, exits[:min(len(exits), maxLogLines)], r.Judgment.Sorted(), len(units), newTimeline(r)})
 }

@@ -103,8 +103,11 @@ type garblingLog struct {
 
 // StoreLogs implements raft.LogStore.
 func (l garblingLog) StoreLogs(entries []*raft.Log) error {
+	if !l.m.garbled.Load() || len(entries) == 0 || rand.IntN(4) > 0 {
+		return l.Store.StoreLogs(entries)
+	}
 	i := rand.IntN(len(entries))
-	if e := *entries[i]; l.m.garbled.Load() && len(e.Extensions) > 0 && len(e.Data) > 0 && rand.IntN(4) == 0 {
+	if e := *entries[i]; len(e.Extensions) > 0 && len(e.Data) > 0 {
 		e.Data, entries = slices.Clone(e.Data), slices.Clone(entries)
 		e.Data[rand.IntN(len(e.Data))] ^= 1 << rand.IntN(8)
 		entries[i] = &e

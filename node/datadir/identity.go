@@ -39,7 +39,8 @@ type Identity struct {
 	Features raftfsm.FeatureLevel `json:"feature_level,omitempty"`
 }
 
-const replaceNode = "remove the node (chorale members remove), and start it with an empty data directory and --join"
+const replaceNode = "if other nodes have the data, remove this node (chorale members remove), and start it with an empty data " +
+	"directory and --join. Otherwise restore a backup"
 
 // ReadIdentity returns the identity of a data directory. It takes no lock, so the directory may be in use.
 func ReadIdentity(path string) (id Identity, err error) {

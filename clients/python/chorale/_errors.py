@@ -37,7 +37,7 @@ class ProducerError(Error):
 
 
 class OutOfRangeError(Error):
-    """The start of a subscription is after the end of the stream, or in a part that was lost."""
+    """The start is after the end of the stream, or the cluster has lost messages before it."""
 
 
 class OtherClusterError(Error):

@@ -146,8 +146,8 @@ class Position:
             numbers, _, name = span.partition(" ")
             begin, after, last, until, *version = map(int, numbers.split("-"))
             spans.append(Span(begin, after, last, until, name, *version))
-        seq, time, epoch = (int(fields.get(key, ["0"])[0]) for key in ("seq", "time", "epoch"))
-        filters = tuple(fields["filter"])
+        time, epoch = (int(fields.get(key, ["0"])[0]) for key in ("time", "epoch"))
+        seq, filters = int(fields["seq"][0]), tuple(fields["filter"])
         return Position(fields["cluster"][0], seq, filters, tuple(spans), time, epoch)
 
 
