@@ -6,9 +6,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"math/rand/v2"
 	"os"
+	"path"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -44,7 +47,8 @@ type Node struct {
 	excused                bool          // the current process may exit
 	exits                  int
 	exitedAt               time.Time
-	logged                 int64 // the size of the log when the current process started
+	logged                 int64    // the size of the log when the current process started
+	edited                 []string // the data files that the directory had after a call of Edit
 }
 
 // Kill sends SIGKILL.
@@ -182,7 +186,19 @@ func (n *Node) Edit(edit func(dir string) error) error {
 	if _, err := n.unmount(faultfs.Keep, nil); err != nil {
 		return err
 	}
-	return edit(n.proc.Dir)
+	err := edit(n.proc.Dir)
+	files, _ := fs.Glob(os.DirFS(n.proc.Dir), "*/*.seg") // the pattern is valid
+	for _, name := range files {
+		n.edited = append(n.edited, path.Base(name))
+	}
+	return err
+}
+
+// wasEdited reports whether a fault may have damaged a data file.
+func (n *Node) wasEdited(file string) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return slices.Contains(n.edited, file)
 }
 
 // UseOther chooses the binary for the next start.

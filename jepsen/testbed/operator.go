@@ -154,9 +154,10 @@ func (c *Cluster) Inspect(ctx context.Context, rec *traffic.Record) []judge.Node
 	return out
 }
 
-// catchUp waits until a ready node has applied the whole stream. Before that, it may deliver messages that the others have deleted.
+// catchUp waits until a node is ready and has applied the whole stream. Before that, it may deliver messages that the others
+// have deleted.
 func (n *Node) catchUp(ctx context.Context) error {
-	if err := n.ready(ctx); err != nil {
+	if err := admin.Eventually(ctx, func() error { return n.ready(ctx) }); err != nil {
 		return err
 	}
 	sub, err := n.client.Subscribe(ctx, client.SubscribeOptions{Filters: []string{"**"}, From: client.Tip()})
@@ -188,10 +189,12 @@ func (n *Node) inspect(ctx context.Context, rec *traffic.Record, reader int) jud
 		}
 		files, err := admin.Files(ctx, n.client, true)
 		for _, f := range files {
-			switch f.State {
-			case api.FileCheck_BAD:
+			switch {
+			case f.State == api.FileCheck_BAD && n.wasEdited(f.Name): // it may have joined the manifest after the fault's own check
+				err = fmt.Errorf("%s isn't repaired", f.Name)
+			case f.State == api.FileCheck_BAD:
 				out.Damaged = append(out.Damaged, fmt.Sprintf("%s is damaged: %s", f.Name, f.Why))
-			case api.FileCheck_MISSING: // the node may still be building or copying it
+			case f.State == api.FileCheck_MISSING: // the node may still be building or copying it
 				err = fmt.Errorf("%s is missing", f.Name)
 			}
 		}
