@@ -45,8 +45,11 @@ func (p *process) open() error {
 	if err := cmp.Or(p.config.checkDir(), p.openTLS()); err != nil {
 		return err
 	}
-	var err error
-	if p.dir, err = datadir.Open(p.config.Dir, p.config.ID); err != nil {
+	err := p.withSpace(func() (err error) {
+		p.dir, err = datadir.Open(p.config.Dir, p.config.ID)
+		return err
+	})
+	if err != nil {
 		return err
 	}
 	p.onClose(p.dir.Close)
@@ -235,12 +238,15 @@ func (p *process) retry(f func() error, warn func(error)) error {
 }
 
 // openRaftLog opens the Raft log and the snapshots, and finds out whether they have data.
-func (p *process) openRaftLog() (raft.SnapshotStore, error) {
-	log, snapshots, err := p.dir.OpenLog(snapshotsKept, p.log.Named("raftlog"))
+func (p *process) openRaftLog() (snapshots raft.SnapshotStore, err error) {
+	err = p.withSpace(func() (err error) {
+		p.raftLog, snapshots, err = p.dir.OpenLog(snapshotsKept, p.log.Named("raftlog"))
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}
-	p.raftLog = log
+	log := p.raftLog
 	p.onClose(log.Close)
 	hasData, err := raft.HasExistingState(log, log, snapshots)
 	if err != nil {
@@ -292,12 +298,18 @@ func (p *process) checkIdentity() error {
 // saveRun waits for space. Without the saved ID, the directory would look like an old copy at the next start.
 func (p *process) saveRun() error {
 	run := members.Run(datadir.Random())
-	var failed error
-	err := p.retry(func() error {
-		failed = p.dir.Change(func(id *datadir.Identity) {
+	return p.withSpace(func() error {
+		return p.dir.Change(func(id *datadir.Identity) {
 			id.Node, id.Directory, id.RaftAddress = p.config.ID, id.Started(run), cmp.Or(id.RaftAddress, p.addresses.Raft)
 		})
-		if disk.IsShortage(failed) {
+	})
+}
+
+// withSpace runs a step of the start, and repeats it for as long as it fails because the disk is full.
+func (p *process) withSpace(step func() error) error {
+	var failed error
+	err := p.retry(func() error {
+		if failed = step(); disk.IsShortage(failed) {
 			return failed
 		}
 		return nil

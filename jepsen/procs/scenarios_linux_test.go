@@ -70,6 +70,12 @@ func TestClone(t *testing.T) {
 	}
 }
 
+// TestStartOnFullDisk restarts all nodes while they can't create or extend any file. They must wait for space, and not exit.
+func TestStartOnFullDisk(t *testing.T) {
+	t.Parallel()
+	runScenario(t, "rate 50\nat 500ms disk-full all for=2s\nat 700ms kill all for=100ms", testbed.Config{Binary: chorale})
+}
+
 // TestRollback restores old copies of all nodes. A subscriber that had read the lost messages must not resume.
 func TestRollback(t *testing.T) {
 	t.Parallel()

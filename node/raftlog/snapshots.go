@@ -10,6 +10,8 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"strings"
+	"syscall"
 
 	"chorale/disk"
 	"chorale/node/raftlog/wal"
@@ -109,6 +111,11 @@ func syncDir(dir string) error { return disk.OS(dir).SyncDir(".") }
 func openSnapshots(dir string, retain int, log hclog.Logger) (raft.SnapshotStore, error) {
 	store, err := raft.NewFileSnapshotStoreWithLogger(dir, retain, log)
 	if err != nil {
+		for _, errno := range []error{syscall.ENOSPC, syscall.EDQUOT} { // Raft keeps only the text of the cause
+			if strings.HasSuffix(err.Error(), errno.Error()) {
+				return nil, &fs.PathError{Op: "create a file in", Path: filepath.Join(dir, snapshotsDir), Err: errno}
+			}
+		}
 		return nil, err
 	}
 	list, err := store.List()
