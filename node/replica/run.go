@@ -100,8 +100,8 @@ func (r *Replica) start() (*raft.Raft, error) {
 	go func() {
 		defer close(started)
 		var err error
-		logs := announcingLog{r.env.Logs, r.transport}
-		raftNode, err = raft.NewRaft(r.raftConfig(), r.fsm, logs, r.env.Stable, r.fsm.gate.guard(r.env.Snapshots, r.env.Logs), r.transport)
+		logs, snapshots := announcingLog{r.env.Logs, r.transport}, r.fsm.gate.guard(r.env.Snapshots, r.env.Logs)
+		raftNode, err = raft.NewRaft(r.raftConfig(), r.fsm, logs, r.env.Stable, snapshots, newInbox(r.transport, r.running))
 		started <- err
 	}()
 	err, ok := <-started

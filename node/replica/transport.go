@@ -54,12 +54,14 @@ type raftTransport struct {
 	// Writes of Raft's internal entries are not recorded here.
 	newest atomic.Pointer[logWrite]
 
+	closed chan struct{} // closed by Close
+
 	mu        sync.Mutex
 	pipelines map[*pipeline]struct{} // the open pipelines; nil after Close
 }
 
 func newRaftTransport(t Transport) *raftTransport {
-	return &raftTransport{Transport: t, pipelines: make(map[*pipeline]struct{})}
+	return &raftTransport{Transport: t, closed: make(chan struct{}), pipelines: make(map[*pipeline]struct{})}
 }
 
 func (t *raftTransport) mute(d time.Duration) { t.mutedUntil.Store(time.Now().Add(d).UnixNano()) }
@@ -322,6 +324,9 @@ func (p *pipeline) Close() error {
 func (t *raftTransport) Close() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	if t.pipelines != nil {
+		close(t.closed)
+	}
 	t.closePipelines()
 	t.pipelines = nil
 	return t.Transport.Close()
