@@ -17,8 +17,7 @@ func init() {
 		Name:    "old-file",
 		Summary: "restore older copies of one kind of file",
 		Details: "The files are copied, and the node then runs for the duration of the fault. " +
-			"Afterwards, the disk loses all later writes to these files." + repairDetails +
-			" Exception: a node may not notice that the end of its log is lost. The other nodes must still have those messages.",
+			"Afterwards, the disk loses all later writes to these files." + repairDetails,
 		Needs:   testbed.Files,
 		Targets: []string{"leader"}, // the restart of a follower changes no vote
 		Options: []Option{{Name: kindOption.Name, Help: kindOption.Help, Values: []string{"log", "vote", "identity"}}},

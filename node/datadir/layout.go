@@ -28,7 +28,7 @@ const (
 
 var (
 	topNames      = regexp.MustCompile(`^((identity|peers|scrub|restoring)\.json(\.tmp)?|lock|raft|segments|downloads|cache)$`)
-	raftNames     = regexp.MustCompile(`^([0-9]{8}\.wal(\.tmp)?|stable\.db(\.tmp)?|snapshots)$`)
+	raftNames     = regexp.MustCompile(`^([0-9]{8}\.wal(\.tmp)?|stable\.db(\.tmp)?|end|snapshots)$`)
 	snapshotNames = regexp.MustCompile(`^([0-9]+-[0-9]+-[0-9]+(\.tmp)?|permTest)$`)
 )
 

@@ -18,6 +18,7 @@ import (
 	"chorale/node/raftlog/wal"
 	"chorale/raftfsm"
 
+	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
 )
@@ -32,9 +33,21 @@ const (
 type diskLog struct {
 	*wal.Log
 	*stable
+	end *os.File // see endFile
 }
 
-func (l diskLog) Close() error { return errors.Join(l.Log.Close(), l.db.Close(), l.file.Close()) }
+// StoreLogs implements raft.LogStore.
+func (l diskLog) StoreLogs(logs []*raft.Log) error {
+	err := l.Log.StoreLogs(logs)
+	if err == nil {
+		noteEnd(l.end, l.End())
+	}
+	return err
+}
+
+func (l diskLog) Close() error {
+	return errors.Join(l.Log.Close(), l.end.Close(), l.db.Close(), l.file.Close())
+}
 
 // openDiskLog opens the log and the stable store in dir, or creates them.
 func openDiskLog(dir string) (l diskLog, err error) {
@@ -48,11 +61,14 @@ func openDiskLog(dir string) (l diskLog, err error) {
 	if l.Log, err = wal.Open(disk.OS(dir), ".", limitsFor(space.Total)); err != nil {
 		return l, err
 	}
+	if l.end, err = openEnd(dir, l.End()); err != nil {
+		return l, errors.Join(err, l.Log.Close())
+	}
 	if l.stable, err = openStable(filepath.Join(dir, stableFile)); err == nil {
 		err = syncDir(dir) // bbolt doesn't sync the directory of a new file
 	}
 	if err != nil {
-		err = errors.Join(err, l.Log.Close())
+		err = errors.Join(err, l.Log.Close(), l.end.Close())
 	}
 	return l, err
 }

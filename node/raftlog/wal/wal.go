@@ -282,6 +282,25 @@ func (l *Log) StoreLogs(logs []*raft.Log) error {
 	return nil
 }
 
+// End is the position after the last frame. It never decreases, because the log only appends.
+type End struct {
+	File uint64 // the number of the newest file
+	Size int64  // the bytes of its frames
+}
+
+func (e End) String() string { return fmt.Sprintf("byte %d of %s", e.Size, fileName(e.File)) }
+
+// End returns how far the log is durable. After Close, it returns the zero value.
+func (l *Log) End() End {
+	l.writing.Lock()
+	defer l.writing.Unlock()
+	if len(l.files) == 0 {
+		return End{}
+	}
+	f := l.files[len(l.files)-1]
+	return End{f.number, f.size}
+}
+
 // end returns the index after the last entry.
 func (l *Log) end() uint64 { return l.first + uint64(len(l.entries)) }
 
