@@ -128,9 +128,11 @@ func TestRemovalWaitsForFiles(t *testing.T) {
 				others = append(others, n)
 			}
 		}
-		// Both lose the same file, and the leader, which has it, does not give it.
+		// Both lose the same file. No node gives it away, or the first one could fetch it before the second one has lost it.
 		lost := leader.replica.Files()[0]
-		leader.stingy.Store(true)
+		for _, n := range c.nodes {
+			n.stingy.Store(true)
+		}
 		for _, n := range others {
 			if err := n.files.Mount().Remove(Dir + "/" + lost.Name()); err != nil {
 				t.Fatal(err)
