@@ -59,6 +59,24 @@ func TestVerify(t *testing.T) {
 	}
 }
 
+// TestDamageDuringAnEdit finds damage while a new manifest is being installed. The file must stay missing, or it would never be
+// repaired.
+func TestDamageDuringAnEdit(t *testing.T) {
+	for _, d := range []*damaged{newDamaged(t), newDamagedRun(t)} {
+		d.reset(t)
+		other, bad := d.files[0], d.files[1]
+		check(t, errors.Join(d.fsys.Lose("data/"+other.Name()), d.fsys.Truncate("data/"+bad.Name(), 1)))
+		_ = d.log.Verify(other, anyPace)
+		// The history warns about this file while it looks for the files of the new manifest.
+		check(t, d.fsys.PutFile("data/"+other.Name(), []byte("junk")))
+		d.log.o.Warn = func(error) { _ = d.log.Verify(bad, anyPace) }
+		check(t, d.log.Restore(d.log.Manifest(), d.log.Manifest().End()+1))
+		if m := d.log.Missing(); len(m) != 2 {
+			t.Errorf("missing %v, want %s and %s", m, other.Name(), bad.Name())
+		}
+	}
+}
+
 // healed: all files are here as they were, and nothing else is.
 func (d *damaged) healed(t *testing.T) {
 	t.Helper()

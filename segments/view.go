@@ -190,15 +190,16 @@ func (h *History) remove(v *view, files []*file) {
 	}
 }
 
-// find looks for the given files on this node and returns them by hash, together with the files already in use. It leaves
-// out newly built files that aren't in the manifest yet, because h.reconcile adds those.
+// find looks for the given files on this node and returns them by hash. It leaves out newly built files that aren't in the
+// manifest yet, because h.reconcile adds those. It also leaves out the files that are already in use: a reader can find one of
+// them damaged before the caller takes the lock, and that file must not come back.
 func (h *History) find(metas []FileMeta) map[Hash]*file {
-	here := make(map[Hash]*file)
+	here, used := make(map[Hash]*file), make(map[Hash]bool)
 	built := make(map[FileMeta]bool)
 	h.mu.Lock()
 	v := h.view.Load()
 	for _, f := range v.all() {
-		here[f.Meta.Hash] = f
+		used[f.Meta.Hash] = true
 	}
 	for _, f := range h.outputs {
 		built[f.Meta] = true
@@ -210,22 +211,19 @@ func (h *History) find(metas []FileMeta) map[Hash]*file {
 	}
 	h.mu.Unlock()
 	for _, m := range metas {
-		if here[m.Hash] == nil && !built[m] {
+		if here[m.Hash] == nil && !used[m.Hash] && !built[m] {
 			here[m.Hash] = h.adopt(m)
 		}
 	}
 	return here
 }
 
-// replace installs a new manifest. The argument "here" holds the files that this node has. Expired files are deleted. After
+// replace installs a new manifest. The argument "here" holds the result of h.find. Expired files are deleted. After
 // a merge, each complete old range moves to v.superseded, where it stays readable until h.reconcile drops it. Other files
 // that leave the manifest become orphans, since a later edit can add them again. The caller holds h.mu.
 func (h *History) replace(v *view, next Manifest, here map[Hash]*file) {
 	old := view{manifest: v.manifest, files: v.files}
-	for _, f := range v.files { // a build or an import may have finished after h.find ran
-		if f == nil {
-			continue
-		}
+	for _, f := range slices.Backward(v.all()) { // the manifest's files come last, so they replace superseded copies
 		if found := here[f.Meta.Hash]; found != nil && found != f {
 			f.Own() // another File has the same path
 		}
