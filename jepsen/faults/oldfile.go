@@ -16,7 +16,7 @@ func init() {
 	register(Fault{
 		Name:    "old-file",
 		Summary: "restore older copies of one kind of file",
-		Details: "The files are copied, and the node then runs for the duration of the fault. " +
+		Details: "The files are copied, and the node then runs for the duration of the fault, and until it has stored a new message. " +
 			"Afterwards, the disk loses all later writes to these files." + repairDetails,
 		Needs:   testbed.Files,
 		Targets: []string{"leader"}, // the restart of a follower changes no vote
@@ -38,7 +38,8 @@ func (e *Event) loseWrites(ctx context.Context, n *testbed.Node, kind string) er
 	if kind != "log" { // the vote and the identity change only at a restart
 		err = errors.Join(err, n.Kill(), n.Start())
 	}
-	if err := e.holdThen(func() error { return e.Cluster.AwaitReady(ctx) }, err); err != nil {
+	// Let the node store a message of the new term. Until then, it can't notice an old vote, which is a known limitation.
+	if err := e.holdThen(func() error { return errors.Join(e.Traffic.Probe(ctx), n.CatchUp(ctx)) }, err); err != nil {
 		return err
 	}
 	if err := errors.Join(n.Kill(), n.Edit(func(dir string) error { return restoreFiles(dir, old, kind) })); err != nil {

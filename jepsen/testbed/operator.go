@@ -154,9 +154,9 @@ func (c *Cluster) Inspect(ctx context.Context, rec *traffic.Record) []judge.Node
 	return out
 }
 
-// catchUp waits until a node is ready and has applied the whole stream. Before that, it may deliver messages that the others
+// CatchUp waits until a node is ready and has applied the whole stream. Before that, it may deliver messages that the others
 // have deleted.
-func (n *Node) catchUp(ctx context.Context) error {
+func (n *Node) CatchUp(ctx context.Context) error {
 	if err := admin.Eventually(ctx, func() error { return n.ready(ctx) }); err != nil {
 		return err
 	}
@@ -176,7 +176,7 @@ func (n *Node) catchUp(ctx context.Context) error {
 
 func (n *Node) inspect(ctx context.Context, rec *traffic.Record, reader int) judge.Node {
 	out := judge.Node{Name: n.Name}
-	if err := n.catchUp(ctx); err != nil {
+	if err := n.CatchUp(ctx); err != nil {
 		out.Unchecked = err.Error()
 		return out
 	}
