@@ -258,7 +258,15 @@ func (c *Client) ReadState(ctx context.Context, w io.Writer) (id string, err err
 func (c *Client) ReadFile(ctx context.Context, hash [32]byte, w io.Writer) error {
 	var offset, size uint64
 	var failed error // of w
-	missing, failing := false, false
+	var lacking []*node
+	failing := false
+	// A node that lacks the file isn't failing. If its backoff kept growing, a backup would wait a second for each file that
+	// compaction has replaced.
+	defer func() {
+		for _, n := range lacking {
+			c.nodes.worked(n)
+		}
+	}()
 	err := c.try(ctx, func(ctx context.Context, n *node) error {
 		err := receive(ctx, c.stall, func(ctx context.Context) (grpc.ServerStreamingClient[api.FetchFileResponse], error) {
 			return api.NewPeerClient(n.conn).FetchFile(ctx, &api.FetchFileRequest{Hash: hash[:], Offset: offset})
@@ -270,7 +278,7 @@ func (c *Client) ReadFile(ctx context.Context, hash [32]byte, w io.Writer) error
 		})
 		switch {
 		case status.Code(err) == codes.NotFound:
-			missing = true
+			lacking = append(lacking, n)
 			return errors.New("it doesn't have the file")
 		case err == nil && failed == nil && offset < size:
 			err = io.ErrUnexpectedEOF
@@ -281,7 +289,7 @@ func (c *Client) ReadFile(ctx context.Context, hash [32]byte, w io.Writer) error
 	switch {
 	case failed != nil:
 		return failed
-	case missing && !failing && errors.Is(err, ErrUnavailable):
+	case len(lacking) > 0 && !failing && errors.Is(err, ErrUnavailable):
 		return fmt.Errorf("no node has the file: %w", fs.ErrNotExist)
 	}
 	return err

@@ -130,8 +130,14 @@ func TestReadFile(t *testing.T) {
 		t.Error("always the same node was asked")
 	}
 	var w bytes.Buffer
-	if err := serve(t, without, &store{}).ReadFile(t.Context(), [32]byte{1}, &w); !errors.Is(err, fs.ErrNotExist) {
+	lacking := serve(t, without, &store{})
+	if err := lacking.ReadFile(t.Context(), [32]byte{1}, &w); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("gone: %v", err)
+	}
+	for _, n := range lacking.nodes.all() {
+		if n.failures > 0 {
+			t.Errorf("%s has a backoff, although it only lacks a file", n.address)
+		}
 	}
 	if err := serve(t, without, breaks).ReadFile(t.Context(), [32]byte{1}, &w); errors.Is(err, fs.ErrNotExist) || !errors.Is(err, ErrUnavailable) {
 		t.Errorf("one breaks off: %v", err)
