@@ -26,11 +26,12 @@ var errStalled = errors.New("no answer in time")
 func (c *Client) try(ctx context.Context, call func(context.Context, *node) error) error {
 	var last error
 	told := false // true if a node sent the error in "last"; a later connection error must not replace that error
-	for tries := 0; tries < len(c.nodes.all()); tries++ {
-		n, err := c.nodes.next(ctx)
+	for tried := []*node{}; len(tried) < len(c.nodes.all()); {
+		n, err := c.nodes.next(ctx, tried...)
 		if err != nil {
 			return err
 		}
+		tried = append(tried, n)
 		err = c.tryOne(ctx, n, call)
 		e, ok := errors.AsType[*nodeError](err)
 		if !ok {

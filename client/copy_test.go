@@ -8,6 +8,7 @@ import (
 	"net"
 	"strings"
 	"testing"
+	"time"
 
 	"chorale/api"
 
@@ -138,6 +139,11 @@ func TestReadFile(t *testing.T) {
 		if n.failures > 0 {
 			t.Errorf("%s has a backoff, although it only lacks a file", n.address)
 		}
+	}
+	resting := serve(t, without, &store{}, whole)
+	resting.nodes.all()[2].rest = time.Now().Add(300 * time.Millisecond)
+	if err := resting.ReadFile(t.Context(), [32]byte{1}, &w); err != nil {
+		t.Errorf("the only node with the file has a long backoff: %v", err)
 	}
 	if err := serve(t, without, breaks).ReadFile(t.Context(), [32]byte{1}, &w); errors.Is(err, fs.ErrNotExist) || !errors.Is(err, ErrUnavailable) {
 		t.Errorf("one breaks off: %v", err)

@@ -156,10 +156,11 @@ func (s *nodes) all() []*node {
 	return s.list
 }
 
-// next returns the node to try now. If all nodes are in backoff, it waits for the earliest backoff to end.
-func (s *nodes) next(ctx context.Context) (*node, error) {
+// next returns the node to try now. If all nodes are in backoff, it waits for the earliest backoff to end. It returns one
+// of the nodes in "tried" only if there is no other.
+func (s *nodes) next(ctx context.Context, tried ...*node) (*node, error) {
 	for slow := 1; ; slow++ {
-		n, rest := s.pick()
+		n, rest := s.pick(tried)
 		if !wait.Sleep(ctx, time.Until(rest)) {
 			return nil, ctx.Err()
 		}
@@ -172,12 +173,16 @@ func (s *nodes) next(ctx context.Context) (*node, error) {
 
 // pick returns the node whose backoff ends first, and when it ends. A working node has no backoff. Learned nodes
 // start with a backoff, so they are tried only when the other nodes fail.
-func (s *nodes) pick() (best *node, rest time.Time) {
+func (s *nodes) pick(tried []*node) (best *node, rest time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.turn++
-	for i := range s.list {
-		n := s.list[(s.turn+i)%len(s.list)]
+	list := s.list
+	if others := slices.DeleteFunc(slices.Clone(list), func(n *node) bool { return slices.Contains(tried, n) }); len(others) > 0 {
+		list = others
+	}
+	for i := range list {
+		n := list[(s.turn+i)%len(list)]
 		if best == nil || n.rest.Before(best.rest) {
 			best = n
 		}
