@@ -1,20 +1,29 @@
 package replica
 
-import "github.com/hashicorp/raft"
+import (
+	"sync/atomic"
+
+	"chorale/disk"
+
+	"github.com/hashicorp/raft"
+)
 
 // inbox is the receiving side of Raft's transport. It keeps heartbeats from changing the term outside of Raft's main loop.
 //
 // hashicorp/raft 1.8.0 handles heartbeats in the transport's goroutines, so that they don't wait for the disk. If such a
 // heartbeat changes the term while the main loop does, the lower term can win. The node would then accept entries from a former
-// leader, and overwrite entries that it has acknowledged. So only heartbeats that change nothing take that shortcut.
+// leader, and overwrite entries that it has acknowledged. So only heartbeats of the current term take that shortcut, and the term
+// can't rise meanwhile.
 type inbox struct {
 	*raftTransport
+	terms   *termGuard
 	running func() *raft.Raft // returns nil until Raft has started
 	calls   chan raft.RPC     // for the main loop
 }
 
-func newInbox(t *raftTransport, running func() *raft.Raft) inbox {
-	return inbox{t, running, make(chan raft.RPC)}
+// newInbox returns an inbox. Raft must use its field "terms" as the stable store.
+func newInbox(t *raftTransport, stable raft.StableStore, running func() *raft.Raft) inbox {
+	return inbox{t, &termGuard{StableStore: stable, lock: disk.NewIOLock()}, running, make(chan raft.RPC)}
 }
 
 // Consumer implements raft.Transport.
@@ -25,9 +34,8 @@ func (in inbox) Consumer() <-chan raft.RPC { return in.calls }
 func (in inbox) SetHeartbeatHandler(shortcut func(raft.RPC)) {
 	in.Transport.SetHeartbeatHandler(func(call raft.RPC) {
 		r, term := in.running(), call.Command.(*raft.AppendEntriesRequest).Term
-		if r != nil && r.State() == raft.Follower && r.CurrentTerm() == term {
-			shortcut(call)
-		} else {
+		follows := r != nil && r.State() == raft.Follower && r.CurrentTerm() == term
+		if !follows || !in.terms.during(term, func() { shortcut(call) }) {
 			in.pass(call)
 		}
 	})
@@ -49,4 +57,35 @@ func (in inbox) pass(call raft.RPC) {
 	case in.calls <- call:
 	case <-in.closed:
 	}
+}
+
+// termGuard is a stable store that can delay a new term. Raft stores a term before it uses it.
+//
+// Checking the term before the shortcut isn't enough. If the node becomes a candidate right after the check, the shortcut
+// stores the heartbeat's term again, and could overwrite a higher one.
+type termGuard struct {
+	raft.StableStore
+	lock   disk.IOLock
+	newest atomic.Uint64 // the highest term that Raft has begun to store; changes only under the lock
+}
+
+// SetUint64 implements raft.StableStore.
+func (g *termGuard) SetUint64(key []byte, value uint64) error {
+	if string(key) == "CurrentTerm" && value > g.newest.Load() {
+		g.lock.Lock()
+		g.newest.Store(value)
+		g.lock.Unlock()
+	}
+	return g.StableStore.SetUint64(key, value)
+}
+
+// during calls f, and delays higher terms until f returns. It returns false without calling f if term isn't the newest.
+func (g *termGuard) during(term uint64, f func()) bool {
+	g.lock.Lock()
+	defer g.lock.Unlock()
+	if term != g.newest.Load() {
+		return false
+	}
+	f()
+	return true
 }

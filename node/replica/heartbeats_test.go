@@ -30,31 +30,62 @@ func (s slowTerms) SetUint64(key []byte, term uint64) error {
 	return s.InmemStore.SetUint64(key, term)
 }
 
-// TestTermNeverFalls sends the heartbeats of two leaders at the same time.
-func TestTermNeverFalls(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		config, logs := raft.DefaultConfig(), raft.NewInmemStore()
-		config.LocalID, config.LogOutput = "follower", io.Discard
-		_, inner := raft.NewInmemTransport("follower")
-		network, stable := &shortcutTransport{InmemTransport: inner}, slowTerms{logs, make(chan uint64, 10)}
-		var follower *raft.Raft
-		in := newInbox(newRaftTransport(network), func() *raft.Raft { return follower })
-		follower, err := raft.NewRaft(config, noState{}, logs, stable, raft.NewInmemSnapshotStore(), in)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer func() { follower.Shutdown().Error() }()
-		answers := make(chan raft.RPCResponse, 2)
-		for _, term := range []uint64{2, 3} {
-			header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("leader"), Addr: []byte("leader")}
-			go network.handle(raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: header, Term: term}, RespChan: answers})
-			synctest.Wait()
-		}
-		<-answers
-		<-answers
-		terms := []uint64{<-stable.stored, <-stable.stored, <-stable.stored}
-		if !slices.IsSorted(terms) || follower.CurrentTerm() != 3 {
-			t.Errorf("stored the terms %v, and ended in term %d", terms, follower.CurrentTerm())
-		}
+// lateInbox delays each heartbeat after the inbox has chosen the shortcut, as a pause of the process does.
+type lateInbox struct {
+	inbox
+	delay time.Duration
+}
+
+func (in lateInbox) SetHeartbeatHandler(shortcut func(raft.RPC)) {
+	in.inbox.SetHeartbeatHandler(func(call raft.RPC) {
+		time.Sleep(in.delay)
+		shortcut(call)
 	})
+}
+
+// TestTermNeverFalls sends a heartbeat of term 3 while a heartbeat of a lower term is being handled.
+func TestTermNeverFalls(t *testing.T) {
+	for name, c := range map[string]struct {
+		term  uint64 // of the first heartbeat; the node is in term 1
+		delay time.Duration
+	}{
+		"both terms are new":                     {2, 0},
+		"the node becomes a candidate meanwhile": {1, time.Minute},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { raceHeartbeats(t, c.term, c.delay) })
+		})
+	}
+}
+
+func raceHeartbeats(t *testing.T, first uint64, delay time.Duration) {
+	config, logs, snapshots := raft.DefaultConfig(), raft.NewInmemStore(), raft.NewInmemSnapshotStore()
+	config.LocalID, config.LogOutput = "follower", io.Discard
+	_, inner := raft.NewInmemTransport("follower")
+	servers := []raft.Server{{ID: "follower", Address: "follower"}, {ID: "leader", Address: "leader"}}
+	if err := raft.BootstrapCluster(config, logs, logs, snapshots, inner, raft.Configuration{Servers: servers}); err != nil {
+		t.Fatal(err)
+	}
+	network, stable := &shortcutTransport{InmemTransport: inner}, slowTerms{logs, make(chan uint64, 10)}
+	var follower *raft.Raft
+	in := newInbox(newRaftTransport(network), stable, func() *raft.Raft { return follower })
+	follower, err := raft.NewRaft(config, noState{}, logs, in.terms, snapshots, lateInbox{in, delay})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { follower.Shutdown().Error() }()
+	answers := make(chan raft.RPCResponse, 2)
+	send := func(term uint64) {
+		header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("leader"), Addr: []byte("leader")}
+		go network.handle(raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: header, Term: term}, RespChan: answers})
+	}
+	send(first)
+	time.Sleep(delay + time.Millisecond)
+	send(3)
+	<-answers
+	<-answers
+	terms := []uint64{<-stable.stored, <-stable.stored, <-stable.stored}
+	if !slices.IsSorted(terms) || follower.CurrentTerm() != 3 {
+		t.Errorf("stored the terms %v, and ended in term %d", terms, follower.CurrentTerm())
+	}
 }

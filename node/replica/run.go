@@ -101,7 +101,8 @@ func (r *Replica) start() (*raft.Raft, error) {
 		defer close(started)
 		var err error
 		logs, snapshots := announcingLog{r.env.Logs, r.transport}, r.fsm.gate.guard(r.env.Snapshots, r.env.Logs)
-		raftNode, err = raft.NewRaft(r.raftConfig(), r.fsm, logs, r.env.Stable, snapshots, newInbox(r.transport, r.running))
+		in := newInbox(r.transport, r.env.Stable, r.running)
+		raftNode, err = raft.NewRaft(r.raftConfig(), r.fsm, logs, in.terms, snapshots, in)
 		started <- err
 	}()
 	err, ok := <-started
