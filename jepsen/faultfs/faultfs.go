@@ -44,8 +44,10 @@ type Rule struct {
 	Ops   []Op          // empty for all
 	Glob  string        // path.Match pattern for the file's base name; empty matches all files
 	Errno syscall.Errno // what the calls return; 0 makes them hang until the rule is removed
+	Skip  int           // how many matching calls pass before the rule takes effect
 	Once  bool          // affect only the first call
 
+	skipped int
 	hits    int
 	hit     chan struct{}
 	removed chan struct{}
@@ -129,6 +131,10 @@ func (d *Disk) admit(ctx context.Context, name string, ops ...Op) syscall.Errno 
 			return 0
 		}
 		r := d.rules[i]
+		if r.skipped < r.Skip {
+			r.skipped++
+			return 0
+		}
 		if r.hits++; r.hits == 1 {
 			close(r.hit)
 		}

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"path"
 	"slices"
+	"strings"
 	"syscall"
 
 	"github.com/hanwen/go-fuse/v2/fs"
@@ -100,7 +101,7 @@ func (n *node) Statfs(_ context.Context, out *fuse.StatfsOut) syscall.Errno {
 // openFlags returns flags that bypass the page cache, because rules can't affect reads that the cache serves. The exception is
 // bbolt's file: bbolt maps it into memory, which needs the cache.
 func openFlags(name string) uint32 {
-	if path.Ext(name) == ".db" {
+	if path.Ext(strings.TrimSuffix(name, ".tmp")) == ".db" {
 		return fuse.FOPEN_NOFLUSH
 	}
 	return fuse.FOPEN_NOFLUSH | fuse.FOPEN_DIRECT_IO
