@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io/fs"
 	"os"
+	"regexp"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -77,5 +78,23 @@ func (p *patient) SyncDir(dir string) error {
 
 func (p *patient) MkdirAll(dir string) error {
 	_, err := retry(p, func() (struct{}, error) { return struct{}{}, p.FS.MkdirAll(dir) })
+	return err
+}
+
+// failedGrowth matches the text of an fs.PathError at the end of a longer text.
+var failedGrowth = regexp.MustCompile(`: (write|truncate) ([^:]+): ([a-z ]+)$`)
+
+// ParseFull restores the cause of an error that a library has turned into text, as bbolt and hashicorp/raft do. If the text
+// says that a file couldn't grow on a full disk, IsShortage recognizes the result. Other errors are returned unchanged.
+func ParseFull(err error) error {
+	if err == nil {
+		return nil
+	}
+	m := failedGrowth.FindStringSubmatch(err.Error())
+	for _, full := range []error{syscall.ENOSPC, syscall.EDQUOT} {
+		if m != nil && m[3] == full.Error() {
+			return &fs.PathError{Op: m[1], Path: m[2], Err: full}
+		}
+	}
 	return err
 }

@@ -46,3 +46,17 @@ func TestPatient(t *testing.T) {
 		t.Errorf("a failed disk: %v", err)
 	}
 }
+
+func TestParseFull(t *testing.T) {
+	for text, want := range map[string]bool{
+		"file resize error: truncate /my data/stable.db: no space left on device":          true,
+		"failed to append to log: write /data/00000001.wal: " + syscall.EDQUOT.Error():     true,
+		"failed to append to log: write /data/00000001.wal: input/output error":            false,
+		"failed to append to log: sync /data/00000001.wal: no space left on device":        false,
+		"failed to append to log: write 00000001.wal: sync /data: no space left on device": false,
+	} {
+		if err := ParseFull(errors.New(text)); IsShortage(err) != want || !want && err.Error() != text {
+			t.Errorf("%s: got %v, want a shortage: %v", text, err, want)
+		}
+	}
+}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/disk"
 	"chorale/internal/wait"
 	"chorale/membership"
 	"chorale/membership/voters"
@@ -71,7 +72,7 @@ func (p *process) form(ctx context.Context) error {
 
 // saveCluster saves the ID of a cluster that this node bootstraps with others.
 func (p *process) saveCluster(cluster raftfsm.ClusterID) error {
-	return p.dir.Change(func(id *datadir.Identity) {
+	return p.saveIdentity(func(id *datadir.Identity) {
 		id.Expect, id.Bootstrapping, id.Cluster = p.config.BootstrapExpect, true, cluster
 	})
 }
@@ -89,7 +90,13 @@ func (p *process) bootstrap(voters []string) error {
 		// Raft looks up the real address with directory.ServerAddr. This placeholder only has to be unique.
 		c.Servers = append(c.Servers, raft.Server{ID: raft.ServerID(id), Address: raft.ServerAddress(id)})
 	}
-	if err := p.replica.Bootstrap(c); err != nil {
+	err := p.withSpace(func() error {
+		if err := p.raftLog.UndoBootstrap(); err != nil {
+			return err
+		}
+		return disk.ParseFull(p.replica.Bootstrap(c))
+	})
+	if err != nil {
 		return fmt.Errorf("bootstrap the cluster: %w", err)
 	}
 	p.hasData.Store(true)
@@ -131,7 +138,7 @@ func (p *process) join(ctx context.Context, d membership.Decision) (membership.D
 		return membership.Decision{Action: membership.Wait, Why: fmt.Sprintf("the data directory is empty: asking to join the cluster: %v", err)}, nil
 	}
 	p.log.Info("joined the cluster", "cluster", hclog.Fmt("%x", cluster))
-	return d, p.dir.Change(func(id *datadir.Identity) { id.Cluster, id.Joining = cluster, true })
+	return d, p.saveIdentity(func(id *datadir.Identity) { id.Cluster, id.Joining = cluster, true })
 }
 
 // joinTargets returns the nodes that can admit this node. If an empty node must wait before it asks them, joinTargets also

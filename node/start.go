@@ -90,7 +90,7 @@ func (p *process) open() error {
 	p.onClose(transport.Close)
 	p.peers = peers.New(p.directory, grpc.WithTransportCredentials(p.tls.Credentials()))
 	p.onClose(func() error { p.peers.Close(); return nil })
-	if err := p.openReplica(snapshots, transport); err != nil {
+	if err := p.withSpace(func() error { return p.openReplica(snapshots, transport) }); err != nil {
 		return err
 	}
 	p.createServers()
@@ -248,6 +248,9 @@ func (p *process) openRaftLog() (snapshots raft.SnapshotStore, err error) {
 	}
 	log := p.raftLog
 	p.onClose(log.Close)
+	if err := p.withSpace(log.UndoBootstrap); err != nil {
+		return nil, err
+	}
 	hasData, err := raft.HasExistingState(log, log, snapshots)
 	if err != nil {
 		return nil, fmt.Errorf("read the Raft log: %w", err)
@@ -298,11 +301,14 @@ func (p *process) checkIdentity() error {
 // saveRun waits for space. Without the saved ID, the directory would look like an old copy at the next start.
 func (p *process) saveRun() error {
 	run := members.Run(datadir.Random())
-	return p.withSpace(func() error {
-		return p.dir.Change(func(id *datadir.Identity) {
-			id.Node, id.Directory, id.RaftAddress = p.config.ID, id.Started(run), cmp.Or(id.RaftAddress, p.addresses.Raft)
-		})
+	return p.saveIdentity(func(id *datadir.Identity) {
+		id.Node, id.Directory, id.RaftAddress = p.config.ID, id.Started(run), cmp.Or(id.RaftAddress, p.addresses.Raft)
 	})
+}
+
+// saveIdentity changes the identity while the node starts. If the disk is full, it waits for space.
+func (p *process) saveIdentity(change func(*datadir.Identity)) error {
+	return p.withSpace(func() error { return p.dir.Change(change) })
 }
 
 // withSpace runs a step of the start, and repeats it for as long as it fails because the disk is full.

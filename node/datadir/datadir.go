@@ -16,6 +16,7 @@ import (
 
 	"chorale/disk"
 	"chorale/node/raftlog"
+	"chorale/node/replica"
 
 	"github.com/gofrs/flock"
 	"github.com/hashicorp/go-hclog"
@@ -89,11 +90,12 @@ func (d *Dir) Close() error { return d.lock.Unlock() }
 func (d *Dir) Foreign() []string { return d.foreign }
 
 // removeUnfinished removes the temporary files and unfinished snapshots that a killed process has left. Raft would keep such
-// snapshots forever. Other subdirectories are cleaned up by the packages that own them.
+// snapshots forever, and unfinished data files can take the space that the node needs to start. Other subdirectories are
+// cleaned up by the packages that own them.
 func (d *Dir) removeUnfinished(ours []string) error {
 	for _, name := range ours {
 		dir := path.Dir(name)
-		if path.Ext(name) != disk.TempSuffix || dir != "." && dir != snapshotsDir {
+		if path.Ext(name) != disk.TempSuffix || dir != "." && dir != snapshotsDir && dir != replica.Dir {
 			continue
 		}
 		if err := os.RemoveAll(filepath.Join(d.path, name)); err != nil {
@@ -136,7 +138,7 @@ func (d *Dir) writeJSON(name string, v any) error {
 	}
 	err = disk.WriteBytes(d.Files, ".", name, append(b, '\n'))
 	if err != nil {
-		return fmt.Errorf("data directory %s: write %s: %w", d.path, name, err)
+		return fmt.Errorf("data directory %s: %w", d.path, err)
 	}
 	return nil
 }

@@ -45,6 +45,17 @@ func (s *Store) Reconcile(snapshots raft.SnapshotStore) error {
 	return s.deleteReplaced(end, first, last)
 }
 
+// UndoBootstrap removes what an interrupted raft.BootstrapCluster has left, so that it can be called again. That function
+// stores term 1 before the first entry. A node can't reach this state in any other way, because the first election is for term 2.
+func (s *Store) UndoBootstrap() error {
+	term, _ := s.GetUint64(termKey) // 0 if it is missing; the next call reports a failure
+	last, err := s.LastIndex()
+	if err != nil || term != 1 || last > 0 || s.newest.Load() != nil {
+		return err
+	}
+	return s.SetUint64(termKey, 0)
+}
+
 // checkTerm checks that the stored term exists, and isn't lower than that of the last entry or the newest snapshot. Raft stores
 // a term before any entry or snapshot of that term. So otherwise the node may have forgotten a vote, and could vote twice.
 func (s *Store) checkTerm(last uint64, snapshots []*raft.SnapshotMeta) error {

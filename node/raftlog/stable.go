@@ -64,8 +64,14 @@ func openDiskLog(dir string) (l diskLog, err error) {
 	if l.end, err = openEnd(dir, l.End()); err != nil {
 		return l, errors.Join(err, l.Log.Close())
 	}
-	if l.stable, err = openStable(filepath.Join(dir, stableFile)); err == nil {
-		err = syncDir(dir) // bbolt doesn't sync the directory of a new file
+	if len(stables) == 0 {
+		err = createStable(dir)
+	}
+	if err == nil {
+		err = syncDir(dir) // also if the file exists: a killed process may have created it
+	}
+	if err == nil {
+		l.stable, err = openStable(filepath.Join(dir, stableFile))
 	}
 	if err != nil {
 		err = errors.Join(err, l.Log.Close(), l.end.Close())
@@ -81,6 +87,23 @@ type stable struct {
 	mu     sync.Mutex
 	db     *raftboltdb.BoltStore
 	closed bool // the last call to reopen failed, so the next call must retry
+}
+
+// createStable creates an empty database under a temporary name, and renames it. bbolt can never open a file whose creation was
+// interrupted.
+func createStable(dir string) error {
+	path := filepath.Join(dir, stableFile)
+	s := &stable{path: path + disk.TempSuffix}
+	if err := os.RemoveAll(s.path); err != nil {
+		return err
+	}
+	if err := s.open(); err != nil {
+		return err
+	}
+	if err := s.db.Close(); err != nil {
+		return err
+	}
+	return os.Rename(s.path, path)
 }
 
 func openStable(path string) (s *stable, err error) {
@@ -109,11 +132,14 @@ func (s *stable) open() error {
 		if err != nil {
 			return err
 		}
+		if err := db.Sync(); err != nil { // a killed process may have left pages that can be read, but aren't durable
+			return errors.Join(err, db.Close())
+		}
 		s.db = db
-		return db.Sync() // a process that was killed may have left pages that can be read, but aren't durable
+		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("open %s: %w", s.path, err)
+		return fmt.Errorf("open %s: %w", s.path, disk.ParseFull(err))
 	}
 	return nil
 }
@@ -124,12 +150,12 @@ func (s *stable) Set(key, value []byte) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	sealed := binary.LittleEndian.AppendUint32(slices.Clone(value), sumOf(key, value))
-	return recoverPanic(func() error {
+	return disk.ParseFull(recoverPanic(func() error {
 		if err := s.db.Set(key, sealed); err != nil {
 			return err
 		}
 		return s.db.Set(key, sealed)
-	})
+	}))
 }
 
 func (s *stable) Get(key []byte) (value []byte, err error) {
