@@ -28,6 +28,7 @@ const Syntax = `A scenario file has one setting or fault per line. All settings 
 
   at 2s partition leader for=5s shape=apart progress=yes
   at 6s power all for=1s lose=drop
+  repeat 10 every 15s            run the faults above 10 times in all
 
 A fault's line is: at TIME FAULT [TARGET] [for=DURATION] [progress=yes] [OPTION=VALUE]...
 The target is leader, follower, one, minority, majority, all, or names such as n1,n3.
@@ -111,13 +112,47 @@ func (s *Scenario) parseLine(key string, words []string) (err error) {
 		var e Event
 		err = e.parse(words)
 		s.Events = append(s.Events, e)
+	case "repeat":
+		return s.repeat(words)
 	default:
-		return fmt.Errorf("unknown word %q: want seed, nodes, rate, payload, duration, flags, random or at", key)
+		return fmt.Errorf("unknown word %q: want seed, nodes, rate, payload, duration, flags, random, at or repeat", key)
 	}
 	if errors.As(err, new(*strconv.NumError)) {
 		return fmt.Errorf("%s %q: want a whole number", key, value)
 	}
 	return err
+}
+
+// maxEvents limits how many events a repeat line can produce.
+const maxEvents = 10_000
+
+// repeat handles the line "repeat COUNT every TIME". It adds later copies of the events that were read so far.
+func (s *Scenario) repeat(words []string) error {
+	if len(words) != 3 || words[1] != "every" {
+		return errors.New("bad repeat line: want one such as \"repeat 10 every 15s\"")
+	}
+	round := s.Events
+	if len(round) == 0 {
+		return errors.New("nothing to repeat: put this line after the faults")
+	}
+	count, err := strconv.Atoi(words[0])
+	if most := max(maxEvents/len(round), 1); err != nil || count < 1 || count > most {
+		return fmt.Errorf("repeat %q: want a whole number from 1 to %d", words[0], most)
+	}
+	every, err := parseDuration(words[2])
+	if err != nil {
+		return err
+	}
+	for range count - 1 {
+		round = slices.Clone(round)
+		for i := range round {
+			if round[i].At += every; round[i].At < 0 {
+				return fmt.Errorf("bad time %q: it is too long", words[2])
+			}
+		}
+		s.Events = append(s.Events, round...)
+	}
+	return nil
 }
 
 func parseDuration(text string) (time.Duration, error) {

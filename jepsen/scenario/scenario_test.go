@@ -26,6 +26,11 @@ func TestParse(t *testing.T) {
 		"at 2s kill for=0s":      "for is 0",
 		"at 2s kill n1 n2":       `bad option "n2"`,
 		"at 2s kill progress=no": "want progress=yes",
+
+		"repeat 2 every 1s":                   "nothing to repeat",
+		"at 2s kill\nrepeat 2":                "bad repeat line",
+		"at 2s kill\nrepeat 0 every 1s":       "from 1 to 10000",
+		"at 2s kill\nrepeat 9 every 2000000h": "too long",
 	} {
 		if _, err := Parse(text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, want %q", text, err, want)
@@ -33,9 +38,17 @@ func TestParse(t *testing.T) {
 	}
 }
 
+func TestRepeat(t *testing.T) {
+	s, err := Parse("at 1s kill\nat 7s pause\nrepeat 3 every 5s\nat 2s client")
+	want := "[at 1s kill at 2s client at 6s kill at 7s pause at 11s kill at 12s pause at 17s pause]"
+	if got := fmt.Sprint(s.Events); err != nil || got != want {
+		t.Errorf("got %s, %v; want %s", got, err, want)
+	}
+}
+
 // FuzzParse checks that String writes what Parse has read.
 func FuzzParse(f *testing.F) {
-	f.Add("seed 7\nflags --a 1\nat 1m client\nat 2.5s power n1,n2 lose=drop progress=yes for=1s\nrandom kill")
+	f.Add("seed 7\nflags --a 1\nat 1m client\nat 2.5s power n1,n2 lose=drop progress=yes for=1s\nrandom kill\nrepeat 2 every 1s")
 	f.Fuzz(func(t *testing.T, text string) {
 		s, err := Parse(text)
 		if err != nil {
