@@ -24,14 +24,18 @@ var errStalled = errors.New("no answer in time")
 
 // try makes a call on each node in turn until one succeeds.
 func (c *Client) try(ctx context.Context, call func(context.Context, *node) error) error {
+	return c.tryExcept(ctx, new([]*node), call)
+}
+
+// tryExcept is like try, but doesn't return to the nodes that the call adds to *skip.
+func (c *Client) tryExcept(ctx context.Context, skip *[]*node, call func(context.Context, *node) error) error {
 	var last error
 	told := false // true if a node sent the error in "last"; a later connection error must not replace that error
-	for tried := []*node{}; len(tried) < len(c.nodes.all()); {
-		n, err := c.nodes.next(ctx, tried...)
+	for tries := 0; tries < len(c.nodes.all()); tries++ {
+		n, err := c.nodes.next(ctx, *skip...)
 		if err != nil {
 			return err
 		}
-		tried = append(tried, n)
 		err = c.tryOne(ctx, n, call)
 		e, ok := errors.AsType[*nodeError](err)
 		if !ok {
@@ -268,7 +272,7 @@ func (c *Client) ReadFile(ctx context.Context, hash [32]byte, w io.Writer) error
 			c.nodes.worked(n)
 		}
 	}()
-	err := c.try(ctx, func(ctx context.Context, n *node) error {
+	err := c.tryExcept(ctx, &lacking, func(ctx context.Context, n *node) error {
 		err := receive(ctx, c.stall, func(ctx context.Context) (grpc.ServerStreamingClient[api.FetchFileResponse], error) {
 			return api.NewPeerClient(n.conn).FetchFile(ctx, &api.FetchFileRequest{Hash: hash[:], Offset: offset})
 		}, func(r *api.FetchFileResponse) bool {

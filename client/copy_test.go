@@ -141,7 +141,7 @@ func TestReadFile(t *testing.T) {
 		}
 	}
 	resting := serve(t, without, &store{}, whole)
-	resting.nodes.all()[2].rest = time.Now().Add(300 * time.Millisecond)
+	resting.nodes.all()[2].rest = time.Now().Add(time.Hour)
 	if err := resting.ReadFile(t.Context(), [32]byte{1}, &w); err != nil {
 		t.Errorf("the only node with the file has a long backoff: %v", err)
 	}

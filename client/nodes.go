@@ -156,12 +156,12 @@ func (s *nodes) all() []*node {
 	return s.list
 }
 
-// next returns the node to try now. If all nodes are in backoff, it waits for the earliest backoff to end. It returns one
-// of the nodes in "tried" only if there is no other.
-func (s *nodes) next(ctx context.Context, tried ...*node) (*node, error) {
+// next returns the node to try now. If all nodes are in backoff, it waits for the earliest backoff to end. If the caller
+// names nodes to skip, next returns another node without waiting, if there is one.
+func (s *nodes) next(ctx context.Context, skip ...*node) (*node, error) {
 	for slow := 1; ; slow++ {
-		n, rest := s.pick(tried)
-		if !wait.Sleep(ctx, time.Until(rest)) {
+		n, rest := s.pick(skip)
+		if len(skip) == 0 && !wait.Sleep(ctx, time.Until(rest)) {
 			return nil, ctx.Err()
 		}
 		if s.settles(ctx, n) || slow >= len(s.all()) {
@@ -173,13 +173,13 @@ func (s *nodes) next(ctx context.Context, tried ...*node) (*node, error) {
 
 // pick returns the node whose backoff ends first, and when it ends. A working node has no backoff. Learned nodes
 // start with a backoff, so they are tried only when the other nodes fail.
-func (s *nodes) pick(tried []*node) (best *node, rest time.Time) {
+func (s *nodes) pick(skip []*node) (best *node, rest time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.turn++
-	list := s.list
-	if others := slices.DeleteFunc(slices.Clone(list), func(n *node) bool { return slices.Contains(tried, n) }); len(others) > 0 {
-		list = others
+	list := slices.DeleteFunc(slices.Clone(s.list), func(n *node) bool { return slices.Contains(skip, n) })
+	if len(list) == 0 {
+		list = s.list
 	}
 	for i := range list {
 		n := list[(s.turn+i)%len(list)]
