@@ -46,9 +46,9 @@ func (s *Store) Reconcile(snapshots raft.SnapshotStore) error {
 }
 
 // UndoBootstrap removes what an interrupted raft.BootstrapCluster has left, so that it can be called again. That function
-// stores term 1 before the first entry. A node can't reach this state in any other way, because the first election is for term 2.
+// stores term 1 before the first entry. Nothing else leaves term 1 without an entry or a snapshot: the first election is for term 2.
 func (s *Store) UndoBootstrap() error {
-	term, _ := s.GetUint64(termKey) // 0 if it is missing; the next call reports a failure
+	term, _ := s.GetUint64(termKey) // 0 if it is missing; LastIndex reports any failure
 	last, err := s.LastIndex()
 	if err != nil || term != 1 || last > 0 || s.newest.Load() != nil {
 		return err

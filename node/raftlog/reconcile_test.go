@@ -126,3 +126,30 @@ func TestStoreReplacesTail(t *testing.T) {
 		t.Errorf("the log ends at %d, want 2", last)
 	}
 }
+
+func TestUndoBootstrap(t *testing.T) {
+	for name, c := range map[string]struct {
+		term, want uint64
+		more       func(*usedDir)
+	}{
+		"interrupted":    {1, 0, func(*usedDir) {}},
+		"has only voted": {2, 2, func(*usedDir) {}},
+		"bootstrapped":   {1, 1, func(d *usedDir) { d.add(1) }},
+		"restored": {1, 1, func(d *usedDir) {
+			sink, err := d.snapshots.Create(raft.SnapshotVersionMax, 1, 1, raft.Configuration{}, 1, nil)
+			d.must(err)
+			d.must(sink.Close())
+		}},
+	} {
+		d := &usedDir{t: t, path: t.TempDir()}
+		d.must(d.open())
+		d.must(d.SetUint64(termKey, c.term))
+		c.more(d)
+		d.must(d.Close(), d.open())
+		d.must(d.UndoBootstrap())
+		if got, err := d.GetUint64(termKey); err != nil || got != c.want {
+			t.Errorf("%s: got term %d, %v; want %d", name, got, err, c.want)
+		}
+		d.must(d.Close())
+	}
+}

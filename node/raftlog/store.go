@@ -2,6 +2,7 @@
 package raftlog
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -170,6 +171,9 @@ func (s *Store) DeleteRange(first, last uint64) error {
 
 // Set implements raft.StableStore.
 func (s *Store) Set(key, value []byte) error {
+	if bytes.Equal(key, candidateKey) {
+		return s.setCandidate(value)
+	}
 	return s.set(func() error { return s.inner.Set(key, value) })
 }
 
@@ -184,7 +188,11 @@ func (s *Store) SetUint64(key []byte, value uint64) error {
 
 // Get implements raft.StableStore. Raft recognizes a missing key by the text of the inner store's error.
 func (s *Store) Get(key []byte) ([]byte, error) {
-	return get(s, "get", func() ([]byte, error) { return s.inner.Get(key) })
+	value, err := get(s, "get", func() ([]byte, error) { return s.inner.Get(key) })
+	if err == nil && bytes.Equal(key, candidateKey) {
+		return s.candidateOf(value)
+	}
+	return value, err
 }
 
 // GetUint64 implements raft.StableStore.

@@ -12,8 +12,8 @@ import (
 //
 // hashicorp/raft 1.8.0 handles heartbeats in the transport's goroutines, so that they don't wait for the disk. If such a
 // heartbeat changes the term while the main loop does, the lower term can win. The node would then accept entries from a former
-// leader, and overwrite entries that it has acknowledged. So only heartbeats of the current term take that shortcut, and the term
-// can't rise meanwhile.
+// leader, and overwrite entries that it has acknowledged. So only heartbeats of the current term take that shortcut. A new
+// term waits until the shortcut returns.
 type inbox struct {
 	*raftTransport
 	terms   *termGuard
