@@ -1,8 +1,11 @@
 package node
 
 import (
+	"errors"
+	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -161,6 +164,32 @@ func TestRecoveryInterrupted(t *testing.T) {
 	recoverNode(t, c.Dir)
 	a, _ := boot(t, c)
 	publish(t, dial(t, a.API), "a", "x")
+}
+
+// TestRecoveryAfterClockWentBack repeats an interrupted recovery whose snapshot seems to come from the future.
+func TestRecoveryAfterClockWentBack(t *testing.T) {
+	t.Parallel()
+	c := single(t, t.TempDir())
+	_, stop := boot(t, c)
+	if err := stop(); err != nil {
+		t.Fatal(err)
+	}
+	interrupted := func(i *datadir.Identity) { i.Recovering = true }
+	edit(t, c.Dir, interrupted)
+	recoverNode(t, c.Dir)
+	edit(t, c.Dir, interrupted)
+	postdate := exec.Command("sh", "-ec", `old=$(ls); new=${old%-*}-9999999999999; sed "s/$old/$new/" $old/meta.json >meta; mv meta $old/meta.json; mv $old $new`)
+	postdate.Dir = filepath.Join(c.Dir, "raft", "snapshots")
+	if err := postdate.Run(); err != nil {
+		t.Fatal(err)
+	}
+	r, err := datadir.OpenRecovery(c.Dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = r.Run()
+	wants(t, fmt.Sprint(errors.Join(err, r.Close())), "set the clock")
+	wants(t, refused(t, c), "run chorale recover-quorum again")
 }
 
 // TestRecoverWrongDirectory checks that directories without a node are refused and not changed.

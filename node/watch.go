@@ -103,13 +103,14 @@ func (p *process) saveFeatures(level raftfsm.FeatureLevel) error {
 
 // bootstrapped reports whether all voters have data.
 func (p *process) bootstrapped() bool {
-	for _, s := range p.replica.Servers() {
+	servers := p.replica.Servers() // empty while Raft starts
+	for _, s := range servers {
 		m, ok := p.directory.find(s.ID)
 		if s.Suffrage == raft.Voter && s.ID != raft.ServerID(p.config.ID) && (!ok || !m.HasData) {
 			return false
 		}
 	}
-	return p.replica.Cluster() != raftfsm.ClusterID{}
+	return len(servers) > 0 && p.replica.Cluster() != raftfsm.ClusterID{}
 }
 
 // cluster returns the zero ID until the node knows its cluster.

@@ -312,6 +312,10 @@ func (r *Recovery) writeSnapshot(cluster raftfsm.ClusterID) error {
 	if err := snapshot.Persist(sink); err != nil {
 		return err
 	}
+	// Of two snapshots that end at the same entry, Raft keeps the one with the later time in its name.
+	if list, err := r.snapshots.List(); err != nil || len(list) == 0 || list[0].ID != sink.ID() {
+		return cmp.Or(err, errors.New("an earlier snapshot has a time in the future: set the clock, and run this command again"))
+	}
 	first, err := r.log.FirstIndex()
 	if err != nil {
 		return fmt.Errorf("delete the Raft log: %w", err)

@@ -1,6 +1,8 @@
 package datadir
 
 import (
+	"errors"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"testing"
@@ -8,22 +10,22 @@ import (
 	"chorale/node/replica"
 )
 
-// TestOpenFreesSpace checks that unfinished data files are gone before the node has to write anything.
+// TestOpenFreesSpace checks that unfinished data files are deleted before the node has to write anything.
 func TestOpenFreesSpace(t *testing.T) {
 	path := t.TempDir()
-	unfinished := filepath.Join(replica.Dir, "00000000000000000001-00000000000000000009.seg.tmp")
-	for _, first := range []bool{true, false} {
-		d, err := Open(path, "n1")
-		if err == nil && first {
-			if err = d.Files.MkdirAll(replica.Dir); err == nil {
-				err = os.WriteFile(filepath.Join(path, unfinished), nil, 0o600)
-			}
-		}
-		if err != nil || d.Close() != nil {
-			t.Fatal(err)
-		}
+	unfinished := filepath.Join(path, replica.Dir, "00000000000000000001-00000000000000000009.seg.tmp")
+	d, err := Open(path, "n1")
+	if err != nil {
+		t.Fatal(err)
 	}
-	if _, err := os.Stat(filepath.Join(path, unfinished)); !os.IsNotExist(err) {
+	if err := errors.Join(d.Files.MkdirAll(replica.Dir), os.WriteFile(unfinished, nil, 0o600), d.Close()); err != nil {
+		t.Fatal(err)
+	}
+	if d, err = Open(path, "n1"); err != nil {
+		t.Fatal(err)
+	}
+	defer d.Close()
+	if _, err := os.Stat(unfinished); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("%s is still there: %v", unfinished, err)
 	}
 }
