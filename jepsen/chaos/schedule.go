@@ -21,9 +21,9 @@ import (
 )
 
 // schedule injects the events at their times, and returns when all have ended. If an event must run alone (see Fault.Alone),
-// later events wait until it has ended.
+// later events wait until it has ended. If an event has to wait (see Fault.Serial), later events are delayed as well.
 func (r *run) schedule(ctx context.Context) {
-	var active sync.WaitGroup
+	var active, serial sync.WaitGroup
 	defer active.Wait()
 	start := time.Now()
 	base := start
@@ -31,6 +31,14 @@ func (r *run) schedule(ctx context.Context) {
 		f, _ := faults.Named(e.Fault) // Plan has checked the name
 		if !wait.Sleep(ctx, time.Until(base.Add(e.At))) {
 			return
+		}
+		if f.Serial {
+			serial.Wait()
+			if base = time.Now().Add(-e.At); ctx.Err() == nil {
+				serial.Add(1)
+				active.Go(func() { defer serial.Done(); r.inject(ctx, f, e) })
+			}
+			continue
 		}
 		if !f.Alone {
 			active.Go(func() { r.inject(ctx, f, e) })

@@ -36,6 +36,8 @@ type Fault struct {
 	// Alone means that a correct cluster may fail if this fault overlaps with others, for example because the fault destroys
 	// synced data. Such a fault starts only when all nodes are ready, and later faults wait until it has ended.
 	Alone bool
+	// Serial means that the fault doesn't start while a serial fault is active. The rest of the scenario waits, too.
+	Serial bool
 	// Inject injects the fault, calls Event.Hold, and undoes the fault, even after an error. If the returned error wraps
 	// ctx.Err(), the cluster didn't do something in time, which is a finding. Any other error except ErrNoEffect ends the run.
 	Inject func(ctx context.Context, e *Event) error
