@@ -300,3 +300,23 @@ func wrap(t *testing.T, inner Inner) *Store {
 	}
 	return s
 }
+
+// TestDivergedEntriesStayDeleted restarts a follower after it has installed one snapshot and taken another. The file with the
+// diverged entries is still needed, but they must not return: the node could send them to others as a leader.
+func TestDivergedEntriesStayDeleted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := &usedDir{t: t, path: t.TempDir()}
+		d.must(d.open())
+		f := newFollower(t, d.Store, d.Store, d.snapshots)
+		diverge(f, 12)
+		f.append(2, 2, 11, 14, 13)
+		synctest.Wait()
+		d.must(f.raft.Snapshot().Error())
+		f.stop()
+		d.must(d.Close(), d.open())
+		defer d.Close()
+		if first, _ := d.FirstIndex(); first <= 10 {
+			t.Errorf("the log holds%s", (&follower{log: d.Store}).entries())
+		}
+	})
+}

@@ -9,9 +9,18 @@ import (
 
 var termKey = []byte("CurrentTerm") // Raft uses this name
 
+// divergedKey is the stable store's key for the newest index at which the log has differed from a snapshot. Entries up to that
+// index may never have been committed. Deleting them isn't enough, because deleted entries can reappear at the next start.
+var divergedKey = []byte("chorale-diverged")
+
 // Reconcile checks that there is no gap between the newest snapshot and the log, and deletes entries that the snapshot has
 // replaced. Call it before Raft starts, and pass the store that s.Snapshots returns.
 func (s *Store) Reconcile(snapshots raft.SnapshotStore) error {
+	if diverged, err := s.GetUint64(divergedKey); err == nil { // List reports any failure
+		if err := s.DeleteRange(0, diverged); err != nil {
+			return err
+		}
+	}
 	usable, err := snapshots.List()
 	if err != nil {
 		return fmt.Errorf("list the snapshots: %w", err)
@@ -100,12 +109,20 @@ func (s *Store) deleteReplaced(end position, first, last uint64) error {
 	if first == 0 || first > end.index {
 		return nil
 	}
-	var l raft.Log
-	switch err := s.read(end.index, &l); {
-	case err == nil && l.Term == end.term:
-		return nil
-	case err != nil && !errors.Is(err, raft.ErrLogNotFound):
+	if diverged, err := s.noteDiverged(end); err != nil || !diverged && last >= end.index {
 		return err
 	}
 	return s.DeleteRange(first, min(last, end.index))
+}
+
+// noteDiverged reports whether the log has an entry at the end of a snapshot, but with another term. If so, it sets divergedKey.
+func (s *Store) noteDiverged(end position) (bool, error) {
+	var l raft.Log
+	switch err := s.read(end.index, &l); {
+	case errors.Is(err, raft.ErrLogNotFound):
+		return false, nil
+	case err != nil || l.Term == end.term:
+		return false, err
+	}
+	return true, s.set(func() error { return s.inner.SetUint64(divergedKey, end.index) })
 }

@@ -266,16 +266,12 @@ func (s *Store) saved(end position) error {
 	if err := s.setNewest(end); err != nil {
 		return err
 	}
+	if diverged, err := s.noteDiverged(end); err != nil || !diverged {
+		return err
+	}
 	last, err := s.LastIndex()
 	if err != nil || last != end.index {
 		return err
 	}
-	var l raft.Log
-	if err := s.read(last, &l); err != nil {
-		return err
-	}
-	if l.Term != end.term {
-		return s.fail("install a snapshot", fmt.Errorf("%w: its last entry %d has term %d, but term %d in the snapshot", ErrStartAgain, last, l.Term, end.term))
-	}
-	return nil
+	return s.fail("install a snapshot", fmt.Errorf("%w: its last entry %d doesn't have the snapshot's term %d", ErrStartAgain, last, end.term))
 }

@@ -110,6 +110,33 @@ func (s *Store) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{l
 // StoreLogs implements raft.LogStore. On the leader, it adds a checksum to each new entry. On a follower, it verifies the
 // checksums. If an entry is damaged, StoreLogs returns an error and the leader resends the entry.
 func (s *Store) StoreLogs(logs []*raft.Log) error {
+	own := len(logs) > 0 && len(logs[0].Extensions) == 0
+	err := s.storeLogs(logs)
+	if err != nil && len(logs) > 0 && s.changesConfiguration(logs[0], own) {
+		return s.fail("store", fmt.Errorf("%w: a change of the voters wasn't stored: %v", ErrStartAgain, err))
+	}
+	return err
+}
+
+// changesConfiguration reports whether Raft changes its configuration for a write that begins with the given entry. Raft does that
+// even if the write fails, and would then count votes and acknowledgments of the wrong nodes.
+//
+// A leader adopts its own new configuration, except for the first, which bootstraps the cluster. A follower drops a configuration
+// that the write would replace.
+func (s *Store) changesConfiguration(first *raft.Log, own bool) bool {
+	if own && first.Type == raft.LogConfiguration && first.Index > 1 {
+		return true
+	}
+	var l raft.Log
+	for index := first.Index; s.read(index, &l) == nil; index++ {
+		if l.Type == raft.LogConfiguration {
+			return true
+		}
+	}
+	return false
+}
+
+func (s *Store) storeLogs(logs []*raft.Log) error {
 	for _, l := range logs {
 		if len(l.Extensions) == 0 {
 			raftfsm.Seal(l)
