@@ -94,25 +94,30 @@ func (b *builds) Changed() <-chan struct{} {
 	return changed
 }
 
-// compact runs each compaction job that becomes active, and deletes leftover files of earlier jobs.
+// compact runs each compaction job that becomes active, and deletes leftover files of earlier jobs. It repeats a failed job
+// for as long as the job is active: if another voter is down, the leader waits for this node.
 func (r *Replica) compact(ctx context.Context) error {
 	select {
 	case <-r.caughtUp.Done():
 	case <-ctx.Done():
 	}
-	for ctx.Err() == nil {
+	var retry <-chan time.Time
+	for again := false; ctx.Err() == nil; {
 		changed := r.history.Changed()
 		job, over := r.fsm.Job()
 		if err := r.history.DeleteUnneeded(compactor.Outputs(r.history.Manifest(), job.Inputs)); err != nil {
 			return fmt.Errorf("delete files of earlier compaction jobs: %w", err)
 		}
-		if done, _ := r.builds.newest(); job.Index != 0 && job.Index != done.Job {
+		if done, _ := r.builds.newest(); job.Index != 0 && (job.Index != done.Job || again && done.Failed != nil) {
 			if err := r.build(ctx, job, over); err != nil {
 				return fmt.Errorf("compaction job %d: %w", job.Index, err)
 			}
+			again, retry = false, time.After(cancelWait)
 			continue
 		}
 		select {
+		case <-retry:
+			again = true
 		case <-over:
 		case <-changed:
 		case <-ctx.Done():
@@ -271,7 +276,12 @@ func (r *Replica) proposeJob(ctx context.Context, chooser *expiry.Chooser) error
 func (r *Replica) finishJob(ctx context.Context, job raftfsm.ActiveJob, built buildResult) error {
 	cause := built.Failed
 	if cause == nil {
-		has := func(h voters.Health) int { return h.Made(job.Index, built.Sum()) }
+		has := func(h voters.Health) int {
+			if now, _ := r.fsm.Job(); now.Index != job.Index {
+				return 1 // retention has ended the job, so stop waiting; the edit fails with ErrJobOver
+			}
+			return h.Made(job.Index, built.Sum())
+		}
 		err := r.voters.WithMajority(ctx, has, func(n int) error {
 			if n < 0 {
 				cause = errMinority

@@ -296,3 +296,40 @@ func TestBacklog(t *testing.T) {
 		n.mustPublish("a", "again")
 	})
 }
+
+// TestJobExpires deletes the inputs of a job that only the leader has finished. The leader must go on with other jobs.
+func TestJobExpires(t *testing.T) {
+	inBubble(t, 3, slowly, func(c *cluster) {
+		leader := c.leader()
+		c.traffic(leader, 2)
+		job := c.activeJob()
+		leader.replica.builds.setResult(buildResult{Job: job})
+		c.retain(raftfsm.Retention{Age: 1})
+		c.until("the job is over", func() bool { now, _ := leader.replica.fsm.Job(); return now.Index != job })
+		c.retain(raftfsm.Retention{})
+		for _, n := range c.nodes {
+			if done, _ := n.replica.builds.newest(); n != leader && done.Job == job {
+				t.Fatalf("%s has finished the job, so the test proves nothing", n.id)
+			}
+		}
+		c.traffic(leader, 2)
+		c.settled()
+	})
+}
+
+// TestJobFailsOnce lets a job fail on one follower while the other is down. That follower must try again.
+func TestJobFailsOnce(t *testing.T) {
+	inBubble(t, 3, slowly, func(c *cluster) {
+		if err := c.follower().stop(); err != nil {
+			t.Fatal(err)
+		}
+		leader, follower := c.leader(), c.follower()
+		c.traffic(leader, 2)
+		job := c.activeJob()
+		if err := follower.files.Fault(`on sync "*.tmp" times 1 fail ENOSPC`); err != nil {
+			t.Fatal(err)
+		}
+		c.until("the job fails", func() bool { done, _ := follower.replica.builds.newest(); return done.Job == job && done.Failed != nil })
+		c.settled()
+	})
+}
