@@ -23,7 +23,7 @@ type inbox struct {
 
 // newInbox returns an inbox. Raft must use its field "terms" as the stable store.
 func newInbox(t *raftTransport, stable raft.StableStore, running func() *raft.Raft) inbox {
-	return inbox{t, &termGuard{StableStore: stable, lock: disk.NewIOLock()}, running, make(chan raft.RPC)}
+	return inbox{t, &termGuard{StableStore: stable, lock: disk.NewIOLock(), newest: &t.term}, running, make(chan raft.RPC)}
 }
 
 // Consumer implements raft.Transport.
@@ -51,8 +51,15 @@ func (in inbox) SetHeartbeatHandler(shortcut func(raft.RPC)) {
 	}()
 }
 
-// pass gives a call to the main loop.
+// pass gives a call to the main loop. It limits the commit index to the entries that the call verifies, as the Raft paper demands.
+// hashicorp/raft 1.8.0 would also commit later entries in this node's log, which can come from a former leader.
 func (in inbox) pass(call raft.RPC) {
+	if q, ok := call.Command.(*raft.AppendEntriesRequest); ok {
+		if verified := q.PrevLogEntry + uint64(len(q.Entries)); q.LeaderCommitIndex > verified {
+			limited := *q
+			limited.LeaderCommitIndex, call.Command = verified, &limited
+		}
+	}
 	select {
 	case in.calls <- call:
 	case <-in.closed:
@@ -66,7 +73,7 @@ func (in inbox) pass(call raft.RPC) {
 type termGuard struct {
 	raft.StableStore
 	lock   disk.IOLock
-	newest atomic.Uint64 // the highest term that Raft has begun to store; changes only under the lock
+	newest *atomic.Uint64 // the highest term that Raft has begun to store; changes only under the lock
 }
 
 // SetUint64 implements raft.StableStore.

@@ -89,3 +89,32 @@ func raceHeartbeats(t *testing.T, first uint64, delay time.Duration) {
 		t.Errorf("stored the terms %v, and ended in term %d", terms, follower.CurrentTerm())
 	}
 }
+
+// TestCommitOnlyVerified sends a follower entries that it has, with a commit index beyond them. The follower's next entry
+// is from a former leader, and must not be committed.
+func TestCommitOnlyVerified(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		config, logs := raft.DefaultConfig(), raft.NewInmemStore()
+		config.LocalID, config.LogOutput = "follower", io.Discard
+		_, own := raft.NewInmemTransport("follower")
+		_, leader := raft.NewInmemTransport("leader")
+		leader.Connect("follower", own)
+		in := newInbox(newRaftTransport(own), logs, func() *raft.Raft { return nil })
+		follower, err := raft.NewRaft(config, noState{}, logs, in.terms, raft.NewInmemSnapshotStore(), in)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer func() { follower.Shutdown().Error() }()
+		header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("leader"), Addr: []byte("leader")}
+		entries := []*raft.Log{{Index: 1, Term: 1, Type: raft.LogNoop}, {Index: 2, Term: 1, Type: raft.LogNoop}}
+		for _, q := range []raft.AppendEntriesRequest{{Term: 1, Entries: entries}, {Term: 2, Entries: entries[:1], LeaderCommitIndex: 2}} {
+			q.RPCHeader = header
+			if err := leader.AppendEntries("follower", "follower", &q, new(raft.AppendEntriesResponse)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := follower.CommitIndex(); got != 1 {
+			t.Errorf("the commit index is %d, want 1", got)
+		}
+	})
+}

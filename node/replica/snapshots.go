@@ -68,8 +68,8 @@ func (r *Replica) snapshot(ctx context.Context) error {
 		}
 		if err := raftNode.Snapshot().Error(); err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) && ctx.Err() == nil {
 			r.log.Warn("a snapshot failed and will be retried", "error", err)
-			r.fsm.bytes.Add(bytes)
-			r.fsm.entries.Add(entries)
+			r.fsm.bytes.Store(max(r.fsm.bytes.Load(), bytes)) // the attempt may have reset the counters
+			r.fsm.entries.Store(max(r.fsm.entries.Load(), entries))
 			wait.Sleep(ctx, snapshotRetry)
 		}
 	}

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -27,7 +28,11 @@ const (
 	muteElections = 10
 )
 
-var errMute = errors.New("this node is staying silent so that another one can become the leader")
+var (
+	errMute      = errors.New("this node is staying silent so that another one can become the leader")
+	errOldTerm   = errors.New("this node is no longer the leader")
+	errNotStored = errors.New("the follower couldn't store the entries: see its log")
+)
 
 // Transport is the Raft transport that a replica needs.
 type Transport interface {
@@ -43,6 +48,8 @@ type Transport interface {
 type raftTransport struct {
 	Transport
 	mutedUntil atomic.Int64 // in ns since 1970
+	// term is the highest term that Raft has begun to store; see termGuard.
+	term atomic.Uint64
 	// progress increases whenever a lagging follower accepts entries or part of a snapshot.
 	progress atomic.Uint64
 	// snapshotRefused means that a follower has a newer snapshot than this node. That follower is stuck until this node takes a
@@ -73,16 +80,30 @@ func (t *raftTransport) muted() error {
 	return nil
 }
 
-// AppendEntries implements raft.Transport.
+// outdated returns an error if this node has left the given term. Raft can still send a request for that term after a pause, with
+// entries or a snapshot that came from a later leader.
+func (t *raftTransport) outdated(term uint64) error {
+	if term < t.term.Load() {
+		return errOldTerm
+	}
+	return nil
+}
+
+// AppendEntries implements raft.Transport. If the logs match but the follower can't store the entries, it returns an error.
+// Raft would treat that refusal as a mismatch, and go back one entry each time, until the follower no longer has the entries.
 func (t *raftTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) error {
-	if err := t.muted(); err != nil {
+	if err := cmp.Or(t.muted(), t.outdated(q.Term)); err != nil {
 		return err
 	}
-	err := t.Transport.AppendEntries(id, to, q, a)
-	if err == nil && a.Success && len(q.Entries) > 0 {
+	switch err := t.Transport.AppendEntries(id, to, q, a); {
+	case err != nil:
+		return err
+	case !a.Success && !a.NoRetryBackoff && a.Term <= q.Term:
+		return errNotStored
+	case a.Success && len(q.Entries) > 0:
 		t.progress.Add(1)
 	}
-	return err
+	return nil
 }
 
 // RequestVote implements raft.Transport.
@@ -103,6 +124,9 @@ func (t *raftTransport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, 
 
 // InstallSnapshot implements raft.Transport.
 func (t *raftTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, q *raft.InstallSnapshotRequest, a *raft.InstallSnapshotResponse, data io.Reader) error {
+	if err := t.outdated(q.Term); err != nil {
+		return err
+	}
 	err := t.Transport.InstallSnapshot(id, to, q, a, countingReader{data, &t.progress})
 	switch {
 	case err == nil:
@@ -271,7 +295,7 @@ func (p *pipeline) AppendEntries(q *raft.AppendEntriesRequest, a *raft.AppendEnt
 }
 
 func (p *pipeline) send(q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
-	if err := p.transport.muted(); err != nil {
+	if err := cmp.Or(p.transport.muted(), p.transport.outdated(q.Term)); err != nil {
 		return nil, err
 	}
 	future, err := p.AppendPipeline.AppendEntries(q, a)

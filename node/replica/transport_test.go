@@ -212,11 +212,59 @@ func TestRefusedSnapshotIsRenewed(t *testing.T) {
 				q := <-follower.Consumer()
 				q.Respond(nil, errors.New("failed to create snapshot: "+refusal.Error())) // only the text crosses the network
 			}()
-			_ = leader.replica.transport.InstallSnapshot("follower", address, new(raft.InstallSnapshotRequest), new(raft.InstallSnapshotResponse), nil)
+			_ = leader.replica.transport.InstallSnapshot("follower", address, &raft.InstallSnapshotRequest{Term: c.leader().replica.running().CurrentTerm()}, new(raft.InstallSnapshotResponse), nil)
 			c.pass(3 * snapshotCheck)
 			if list, _ := leader.snaps.List(); len(list) != want {
 				t.Errorf("after %q: got %d snapshots, want %d", refusal, len(list), want)
 			}
 		})
+	}
+}
+
+// answering is a transport whose follower always gives the same answer.
+type answering struct {
+	Transport
+	answer raft.AppendEntriesResponse
+}
+
+func (t answering) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, _ *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) error {
+	*a = t.answer
+	return nil
+}
+
+// TestRefusals checks which refusals Raft gets to see. It answers each of them by sending older entries.
+func TestRefusals(t *testing.T) {
+	for name, c := range map[string]struct {
+		answer raft.AppendEntriesResponse
+		want   error
+	}{
+		"stored":           {raft.AppendEntriesResponse{Term: 1, Success: true}, nil},
+		"the logs differ":  {raft.AppendEntriesResponse{Term: 1, NoRetryBackoff: true}, nil},
+		"newer term":       {raft.AppendEntriesResponse{Term: 2}, nil},
+		"the disk is full": {raft.AppendEntriesResponse{Term: 1}, errNotStored},
+	} {
+		q := raft.AppendEntriesRequest{Term: 1}
+		if err := newRaftTransport(answering{answer: c.answer}).AppendEntries("b", "b", &q, new(raft.AppendEntriesResponse)); err != c.want {
+			t.Errorf("%s: got %v, want %v", name, err, c.want)
+		}
+	}
+}
+
+// TestFormerLeaderIsSilent checks that nothing is sent for a term once the node has stored a newer one.
+func TestFormerLeaderIsSilent(t *testing.T) {
+	transport, p := tcpPipeline(t, raft.AppendEntriesResponse{Term: 1, Success: true})
+	defer transport.Close()
+	if err := newInbox(transport, raft.NewInmemStore(), nil).terms.SetUint64([]byte("CurrentTerm"), 2); err != nil {
+		t.Fatal(err)
+	}
+	_, piped := p.AppendEntries(&raft.AppendEntriesRequest{Term: 1}, new(raft.AppendEntriesResponse))
+	for name, err := range map[string]error{
+		"pipeline": piped,
+		"entries":  transport.AppendEntries("b", "b", &raft.AppendEntriesRequest{Term: 1}, new(raft.AppendEntriesResponse)),
+		"snapshot": transport.InstallSnapshot("b", "b", &raft.InstallSnapshotRequest{Term: 1}, new(raft.InstallSnapshotResponse), nil),
+	} {
+		if err != errOldTerm {
+			t.Errorf("%s: got %v", name, err)
+		}
 	}
 }
