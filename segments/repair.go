@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
+	"syscall"
 
 	"chorale/disk"
 	"chorale/segments/files"
@@ -23,7 +24,7 @@ func (h *History) Verify(meta FileMeta, pace func(bytes int64) error) error {
 	f := all[i]
 	defer func() { _ = f.Unhold() }() // failing to delete a dropped file is not a sign of damage
 	opened, err := files.Verify(h.o.FS, f.Path, f.Meta, pace)
-	if err == nil || !opened && !errors.Is(err, fs.ErrNotExist) {
+	if err == nil || !opened && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.EIO) {
 		return err
 	}
 	err = fmt.Errorf("%s: %w: %w", f.Path, ErrCorrupt, err)

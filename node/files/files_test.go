@@ -481,3 +481,18 @@ func total(files []segments.FileState) (bytes int64) {
 	}
 	return bytes
 }
+
+// TestScrubPassesUnopenable checks that a file that can't be opened doesn't keep the scrub from the other files.
+func TestScrubPassesUnopenable(t *testing.T) {
+	for errno, bad := range map[string]bool{"EIO": true, "EACCES": false} {
+		inBubble(t, func(t *testing.T, w *fixture) {
+			w.must(w.fsys.Fault("on open " + w.files[0].Name() + " fail " + errno))
+			k := w.keeper(period, 0)
+			defer run(k)()
+			time.Sleep(period - time.Second)
+			if s := k.ScrubStatus(); s.Sound != int64(len(w.files)-1) || (s.Bad > 0) != bad {
+				t.Errorf("%s: %+v", errno, s)
+			}
+		})
+	}
+}

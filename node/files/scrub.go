@@ -81,12 +81,16 @@ func (k *Keeper) Scrub(ctx context.Context) error {
 		}
 		next := left[0].FileMeta
 		err := k.verify(ctx, next, disk.NewLimiter(k.scrubRate(files)))
-		if err != nil && !errors.Is(err, segments.ErrCorrupt) && !errors.Is(err, segments.ErrNotHere) {
-			if ctx.Err() == nil {
-				k.o.Log.Warn("a file could not be verified", "file", next.Name(), "error", err, "retry in", scrubRetry)
-				wait.Sleep(ctx, min(scrubRetry, k.o.ScrubEvery/10))
-			}
+		switch {
+		case err == nil || errors.Is(err, segments.ErrCorrupt) || errors.Is(err, segments.ErrNotHere):
+		case ctx.Err() != nil:
+			return nil
+		case disk.IsShortage(err):
+			k.o.Log.Warn("a file could not be verified", "file", next.Name(), "error", err, "retry in", scrubRetry)
+			wait.Sleep(ctx, min(scrubRetry, k.o.ScrubEvery/10))
 			continue
+		default:
+			k.o.Log.Error("a file could not be verified: check its permissions", "file", next.Name(), "error", err)
 		}
 		k.changeScrub(func(s *ScrubStatus) { s.LastSeq, s.LastHash = next.First, next.Hash })
 		if time.Since(saved) >= saveEvery {
