@@ -27,6 +27,20 @@ func (n *nemesis) failDisk() {
 	}
 }
 
+// fillDisks makes writes fail on one or more machines for a while. Sometimes only the Raft log is affected, and sometimes only a
+// few of its writes, so that the failure hits entries of all kinds.
+func (n *nemesis) fillDisks() {
+	fault := pick(n.rng, `on write "*" fail ENOSPC`, `on write "*.wal" fail ENOSPC`, fmt.Sprintf(`on write "*.wal" after %d times 2 fail ENOSPC`, n.rng.IntN(20)))
+	for _, i := range pick(n.rng, []int{n.c.leader(n.rng)}, []int{n.rng.IntN(nodes)}, []int{0, 1, 2}) {
+		m := n.c.machines[i]
+		n.c.note("%s: %s", m.name, fault)
+		m.excused.Store(true)
+		if err := m.disk.Fault(fault); err != nil {
+			panic(err)
+		}
+	}
+}
+
 // hangDisk makes a disk hang for longer than the watchdog of the Raft log allows.
 func (n *nemesis) hangDisk() {
 	m := n.c.machines[n.rng.IntN(nodes)]

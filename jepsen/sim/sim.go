@@ -23,6 +23,7 @@ import (
 const (
 	settleWithin  = 45 * time.Second
 	publishWithin = 45 * time.Second
+	compactWithin = 90 * time.Second // a job waits up to a minute for a missing input
 )
 
 // Report is the result of one run.
@@ -63,6 +64,7 @@ func Run(o Options) Report {
 	}
 	c.restoreFromStore(longest(streams))
 	c.compareFiles()
+	c.checkCompaction()
 	c.checkFeatures()
 	var applied, oldest uint64
 	var views []raftfsm.View
@@ -219,6 +221,22 @@ func (c *cluster) compareFiles() {
 		}
 	}
 	c.found("diverged", "the data files still differ %v after all faults ended: %s", settleWithin, difference)
+}
+
+// checkCompaction checks that compaction isn't stuck: if a job is active or due, another job must follow or the backlog must
+// disappear. It doesn't wait for all jobs, because that would take too long.
+func (c *cluster) checkCompaction() {
+	p := c.machines[0].process()
+	if p == nil || !c.plan.compact {
+		return
+	}
+	first := p.replica.Status().Job
+	for deadline := time.Now().Add(compactWithin); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
+		if s := p.replica.Status(); s.Job != first || s.Job == 0 && s.Backlog == 0 {
+			return
+		}
+	}
+	c.found("stuck", "compaction made no progress within %v: job %d, backlog %d", compactWithin, first, p.replica.Backlog())
 }
 
 // difference describes a difference between the data files of the nodes, or returns "". It ignores files that were

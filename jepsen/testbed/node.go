@@ -241,7 +241,7 @@ func (n *Node) supervise(ctx context.Context) {
 	})
 }
 
-// reap checks whether the process has exited by itself, and records such an exit.
+// reap checks whether the process has exited by itself, and records such an exit. A node may exit to ask for a restart.
 func (n *Node) reap() {
 	if !n.proc.Running() {
 		return
@@ -250,7 +250,8 @@ func (n *Node) reap() {
 	case <-n.proc.Exited():
 		_ = n.proc.Kill() // only waits
 		text, panicked := n.lastWords()
-		n.recordExit(text, n.excused && !panicked)
+		asked := strings.Contains(n.latestLog(), "restart the node to repair its raft log")
+		n.recordExit(text, (n.excused || asked) && !panicked)
 	default:
 	}
 }
