@@ -263,7 +263,7 @@ func (c *Client) ReadState(ctx context.Context, w io.Writer) (id string, err err
 func (c *Client) ReadFile(ctx context.Context, hash [32]byte, w io.Writer) error {
 	var offset, size uint64
 	var failed error // of w
-	var lacking []*node
+	var asked, lacking []*node
 	failing := false
 	// A node that lacks the file isn't failing. If its backoff kept growing, a backup would wait a second for each file that
 	// compaction has replaced.
@@ -272,7 +272,8 @@ func (c *Client) ReadFile(ctx context.Context, hash [32]byte, w io.Writer) error
 			c.nodes.worked(n)
 		}
 	}()
-	err := c.tryExcept(ctx, &lacking, func(ctx context.Context, n *node) error {
+	err := c.tryExcept(ctx, &asked, func(ctx context.Context, n *node) error {
+		asked = append(asked, n)
 		err := receive(ctx, c.stall, func(ctx context.Context) (grpc.ServerStreamingClient[api.FetchFileResponse], error) {
 			return api.NewPeerClient(n.conn).FetchFile(ctx, &api.FetchFileRequest{Hash: hash[:], Offset: offset})
 		}, func(r *api.FetchFileResponse) bool {
