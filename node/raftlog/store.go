@@ -113,7 +113,7 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 	own := len(logs) > 0 && len(logs[0].Extensions) == 0
 	err := s.storeLogs(logs)
 	if err != nil && len(logs) > 0 && s.changesConfiguration(logs[0], own) {
-		return s.fail("store", fmt.Errorf("%w: a change of the voters wasn't stored: %v", ErrStartAgain, err))
+		return s.fail("store", fmt.Errorf("a change of Raft's configuration wasn't stored: %v: %w", err, ErrStartAgain))
 	}
 	return err
 }

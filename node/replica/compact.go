@@ -20,7 +20,8 @@ import (
 	"chorale/segments"
 )
 
-// cancelWait is how long a leader waits after canceling a job. Without a pause, it would propose the same job at once.
+// cancelWait is how long a leader waits after canceling a job. Without a pause, it would propose the same job at once. A
+// node waits as long before it repeats a job that has failed.
 const cancelWait = 10 * time.Second
 
 // repairWait is how long a job waits for a missing input file. After that, the job fails, so that compaction can continue
@@ -276,13 +277,11 @@ func (r *Replica) proposeJob(ctx context.Context, chooser *expiry.Chooser) error
 func (r *Replica) finishJob(ctx context.Context, job raftfsm.ActiveJob, built buildResult) error {
 	cause := built.Failed
 	if cause == nil {
-		has := func(h voters.Health) int {
-			if now, _ := r.fsm.Job(); now.Index != job.Index {
-				return 1 // retention has ended the job, so stop waiting; the edit fails with ErrJobOver
-			}
-			return h.Made(job.Index, built.Sum())
-		}
-		err := r.voters.WithMajority(ctx, has, func(n int) error {
+		// The majority may never come, for example if retention ends the job. So return from time to time.
+		waiting, cancel := context.WithTimeout(ctx, expiry.ChooseEvery)
+		defer cancel()
+		has := func(h voters.Health) int { return h.Made(job.Index, built.Sum()) }
+		err := r.voters.WithMajority(waiting, has, func(n int) error {
 			if n < 0 {
 				cause = errMinority
 				return nil

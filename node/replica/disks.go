@@ -74,10 +74,19 @@ func (r *Replica) watchDisks(ctx context.Context) {
 		r.full.Store(nil)
 		if r.space.Status().Low && time.Since(tried) > handOverWait {
 			tried = time.Now()
-			r.log.Warn("handing over leadership because the disk is nearly full", "to", able[0])
-			if _, err := r.voters.Transfer(ctx, able[0]); err != nil && ctx.Err() == nil {
-				r.log.Warn("handing over leadership failed", "to", able[0], "error", err)
-			}
+			r.handOver(ctx, able)
 		}
+	}
+}
+
+// handOver offers the leadership to one node after the other. A node with free space may still be unable to lead.
+func (r *Replica) handOver(ctx context.Context, nodes []raft.ServerID) {
+	for _, id := range nodes {
+		r.log.Warn("handing over leadership because the disk is nearly full", "to", id)
+		_, err := r.voters.Transfer(ctx, id)
+		if err == nil || ctx.Err() != nil {
+			return
+		}
+		r.log.Warn("handing over leadership failed", "to", id, "error", err)
 	}
 }

@@ -3,6 +3,7 @@ package replica
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -90,4 +91,18 @@ func TestSmallEntriesOnSmallDisk(t *testing.T) {
 			return len(list) > 0
 		})
 	})
+}
+
+// TestFullLeaderTriesAll checks that a leader with a full disk finds a successor, whichever follower has a wrong clock.
+func TestFullLeaderTriesAll(t *testing.T) {
+	for wrong := range 2 {
+		inBubble(t, 3, nil, func(c *cluster) {
+			full := c.leader()
+			followers := slices.DeleteFunc(slices.Clone(c.nodes), func(n *testNode) bool { return n == full })
+			followers[wrong].ahead.Store(int64(time.Hour))
+			pass(5 * time.Second)
+			full.full(true)
+			c.until("the other follower leads", func() bool { return c.leader() == followers[1-wrong] })
+		})
+	}
 }

@@ -99,7 +99,10 @@ func (t *raftTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, q
 	case err != nil:
 		return err
 	case !a.Success && !a.NoRetryBackoff && a.Term <= q.Term:
-		return errNotStored
+		// Tell the follower what is committed anyway. An entry that it already has may free its disk.
+		empty := *q
+		empty.Entries = nil
+		return errors.Join(errNotStored, t.Transport.AppendEntries(id, to, &empty, new(raft.AppendEntriesResponse)))
 	case a.Success && len(q.Entries) > 0:
 		t.progress.Add(1)
 	}

@@ -225,10 +225,11 @@ func TestRefusedSnapshotIsRenewed(t *testing.T) {
 type answering struct {
 	Transport
 	answer raft.AppendEntriesResponse
+	last   *raft.AppendEntriesRequest
 }
 
-func (t answering) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, _ *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) error {
-	*a = t.answer
+func (t *answering) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) error {
+	t.last, *a = q, t.answer
 	return nil
 }
 
@@ -243,9 +244,12 @@ func TestRefusals(t *testing.T) {
 		"newer term":       {raft.AppendEntriesResponse{Term: 2}, nil},
 		"the disk is full": {raft.AppendEntriesResponse{Term: 1}, errNotStored},
 	} {
-		q := raft.AppendEntriesRequest{Term: 1}
-		if err := newRaftTransport(answering{answer: c.answer}).AppendEntries("b", "b", &q, new(raft.AppendEntriesResponse)); err != c.want {
+		q, follower := raft.AppendEntriesRequest{Term: 1, LeaderCommitIndex: 7, Entries: []*raft.Log{{}}}, &answering{answer: c.answer}
+		if err := newRaftTransport(follower).AppendEntries("b", "b", &q, new(raft.AppendEntriesResponse)); !errors.Is(err, c.want) {
 			t.Errorf("%s: got %v, want %v", name, err, c.want)
+		}
+		if last := follower.last; c.want != nil && (len(last.Entries) > 0 || last.LeaderCommitIndex != 7) {
+			t.Errorf("%s: the last request is %+v, want one with only the commit index", name, last)
 		}
 	}
 }
