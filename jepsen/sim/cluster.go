@@ -398,6 +398,9 @@ func (m *machine) crash(power bool) {
 	}
 }
 
+// shutdownTimeout is the default of --shutdown-timeout. After that time, a real process exits even if it is waiting for its disk.
+const shutdownTimeout = 10 * time.Second
+
 // stop shuts the process down gracefully. During the shutdown, an operator may remove the node or replace its disk.
 func (m *machine) stop() {
 	incarnation, p := m.incarnation.Load(), m.take()
@@ -405,7 +408,9 @@ func (m *machine) stop() {
 		return
 	}
 	p.kill()
+	cutOff := time.AfterFunc(shutdownTimeout, p.drive.Off)
 	<-p.ended
+	cutOff.Stop()
 	if p.err != nil && !m.wasRemoved(p.err) && !m.excused.Load() && m.incarnation.Load() == incarnation {
 		m.c.found("bad-stop", "%s was stopped gracefully and says: %v", m.name, p.err)
 	}
