@@ -1,6 +1,7 @@
 package expiry
 
 import (
+	"crypto/sha256"
 	"math"
 	"time"
 
@@ -45,9 +46,17 @@ type remains struct {
 
 // version identifies the files and trim points of a range. If it changes, the range must be counted again.
 type version struct {
-	files      int
-	first      segments.Hash
-	trimPoints string // within the range
+	files      segments.Hash // see filesOf
+	trimPoints string        // within the range
+}
+
+// filesOf combines the hashes of all files of a range. A rewrite can leave any of them unchanged.
+func filesOf(r segments.Range) segments.Hash {
+	var all []byte
+	for _, f := range r.Files {
+		all = append(all, f.Hash[:]...)
+	}
+	return sha256.Sum256(all)
 }
 
 // NewChooser returns a Chooser for one term of a leader.
@@ -82,7 +91,7 @@ func (c *Chooser) Next(s compactor.Settings) (segments.Job, bool) {
 		return job, true
 	}
 	for i, r := range m.Ranges() {
-		if x := c.ranges[r.First]; x.half && x.files == len(r.Files) && x.first == r.Files[0].Hash {
+		if x := c.ranges[r.First]; x.half && x.files == filesOf(r) {
 			if job, due := compactor.Rewrite(ranges, i, x.bytes, s); due {
 				return job, true
 			}
@@ -106,7 +115,7 @@ func (c *Chooser) update(ranges []segments.Range, p *retention.TrimPoints) {
 		if time.Since(begin) > maxListTime {
 			read = maxLists
 		}
-		now := version{len(r.Files), r.Files[0].Hash, trimPointsIn(r, p, nil)}
+		now := version{filesOf(r), trimPointsIn(r, p, nil)}
 		x, known := before[r.First]
 		topicPoints := topicPointsIn(r, p, retention.WholeStream)
 		itsTurn := x.topicPoints != topicPoints && r.First >= turn

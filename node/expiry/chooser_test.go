@@ -207,3 +207,27 @@ func TestFewTopicListsAtOnce(t *testing.T) {
 		t.Errorf("the first range: got half %v, %d bytes; want true and 10, since its last message stays", x.half, x.bytes)
 	}
 }
+
+// TestRewriteKeepsAStore rewrites a range of two stores, one of which stays the same. The range must be counted again. Otherwise
+// it would be rewritten forever.
+func TestRewriteKeepsAStore(t *testing.T) {
+	kept, expired, rewritten := segments.Hash{1}, segments.Hash{2}, segments.Hash{3}
+	left := format.TopicVolume{ID: 2, Name: "e/g", First: 10, Last: 10, Messages: 1}
+	w := &world{looked: map[segments.Hash]int{}, tables: map[segments.Hash][]format.TopicVolume{
+		kept:      {{Name: "a", First: 1, Last: 1, Messages: 1}},
+		expired:   {{ID: 1, Name: "e/f", First: 2, Last: 9, Messages: 8}, left},
+		rewritten: {left},
+	}}
+	points := retention.NewTrimPoints([]retention.TrimPoint{{Filter: "e/f", Seq: 11}})
+	for i := range 2 {
+		c := &Chooser{topics: w.volumes}
+		for _, other := range []segments.Hash{expired, rewritten} {
+			files := []segments.FileMeta{{Hash: other}, {Hash: other}}
+			files[i].Hash = kept
+			c.update([]segments.Range{{First: 1, Last: 10, Files: files}}, points)
+			if got := c.ranges[1].half; got != (other == expired) {
+				t.Errorf("store %d stays, next to %x: half is %v", i, other[0], got)
+			}
+		}
+	}
+}
