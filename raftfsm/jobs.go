@@ -91,13 +91,14 @@ func (f *FSM) applyEdit(_ uint64, e segments.Edit) error {
 	return f.changeFiles(e)
 }
 
-// changeFiles applies an edit to the manifest. If the edit removes an input of the active job, the job ends.
+// changeFiles applies an edit to the manifest. The active job ends if the edit completes it, or removes one of its inputs.
+// A job's outputs can be the same files as its inputs.
 func (f *FSM) changeFiles(e segments.Edit) error {
 	refused, mismatch := f.history.Install(e)
 	if mismatch != nil && f.mismatch != nil {
 		f.mismatch(mismatch)
 	}
-	if j := f.state.job; j.Index != 0 && !f.history.Manifest().Fits(j.Job) {
+	if j := f.state.job; j.Index != 0 && (e.Job == j.Index && refused == nil || !f.history.Manifest().Fits(j.Job)) {
 		f.setJob(ActiveJob{})
 	}
 	return refused

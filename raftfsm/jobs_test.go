@@ -3,6 +3,7 @@ package raftfsm
 import (
 	"testing"
 
+	"chorale/message"
 	"chorale/segments"
 )
 
@@ -32,5 +33,24 @@ func TestJobFits(t *testing.T) {
 		if got := m.Fits(segments.Job{Inputs: c.inputs}); got != c.want {
 			t.Errorf("%v: %v", c.inputs, got)
 		}
+	}
+}
+
+// A job ends with its edit, even if its outputs are the same files as its inputs.
+func TestJobWithoutChange(t *testing.T) {
+	f := newFixture(t, 1_000)
+	var b message.Builder
+	for range 5 {
+		b.Add(0, message.Entry{Topic: "a", Draft: message.Draft{Payload: make([]byte, 500)}})
+	}
+	f.must(EncodePublish(at(1), [][]byte{b.Encode(nil, message.ProducerID{})}))
+	f.build()
+	file := f.history.Manifest().Files[0]
+	inputs := []segments.Hash{file.Hash}
+	f.must(Encode(segments.Job{Inputs: inputs, Stores: 1}))
+	job, _ := f.fsm.Job()
+	f.must(Encode(segments.Edit{Job: job.Index, Remove: inputs, Add: []segments.FileMeta{file}}))
+	if job, _ := f.fsm.Job(); job.Index != 0 {
+		t.Errorf("job %d is still active", job.Index)
 	}
 }
