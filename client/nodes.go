@@ -156,8 +156,8 @@ func (s *nodes) all() []*node {
 	return s.list
 }
 
-// next returns the node to try now. If all nodes are in backoff, it waits for the earliest backoff to end. If the caller
-// names nodes to skip, next returns another node without waiting, if there is one.
+// next returns the node to try now. If all nodes are in backoff, it waits for the earliest backoff to end. If skip isn't empty,
+// next doesn't wait. It then returns a skipped node only if there is no other.
 func (s *nodes) next(ctx context.Context, skip ...*node) (*node, error) {
 	for slow := 1; ; slow++ {
 		n, rest := s.pick(skip)

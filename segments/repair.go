@@ -12,9 +12,10 @@ import (
 	"chorale/segments/format"
 )
 
-// Verify reads a whole file and checks its hash. If the file is damaged or has disappeared, Verify calls markDamaged and the
-// error wraps ErrCorrupt. The error is ErrNotHere if the file was already known to be missing, or isn't in the manifest.
-// Before each read, Verify passes the number of bytes to the pace callback, and stops if the callback fails.
+// Verify reads a whole file and checks its hash. If the file is damaged, has disappeared or causes an I/O error,
+// Verify calls markDamaged and the error wraps ErrCorrupt. The error is ErrNotHere if the file was already known to be
+// missing, or isn't in the manifest. Before each read, Verify passes the number of bytes to the pace callback, and stops if
+// the callback fails.
 func (h *History) Verify(meta FileMeta, pace func(bytes int64) error) error {
 	all := h.view.Load().all()
 	i := slices.IndexFunc(all, func(f *file) bool { return f.Meta.Hash == meta.Hash })

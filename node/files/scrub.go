@@ -20,7 +20,7 @@ import (
 const (
 	// minScrubRate is in bytes per second.
 	minScrubRate = 1 << 20
-	// scrubRetry is the pause after a read error that doesn't indicate damage.
+	// scrubRetry is the pause after a shortage, such as too many open files.
 	scrubRetry = 10 * time.Minute
 	// saveEvery is how often the state is saved. A crash loses at most this much work.
 	saveEvery = 30 * time.Second

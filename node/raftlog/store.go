@@ -121,8 +121,8 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 // changesConfiguration reports whether Raft changes its configuration for a write that begins with the given entry. Raft does that
 // even if the write fails, and would then count votes and acknowledgments of the wrong nodes.
 //
-// A leader adopts its own new configuration, except for the first, which bootstraps the cluster. A follower drops a configuration
-// that the write would replace.
+// There are two cases. A leader starts to use the configuration that it writes, unless that is entry 1 (the bootstrap). A
+// follower stops using a configuration if the write would replace its entry.
 func (s *Store) changesConfiguration(first *raft.Log, own bool) bool {
 	if own && first.Type == raft.LogConfiguration && first.Index > 1 {
 		return true

@@ -90,7 +90,8 @@ func (t *raftTransport) outdated(term uint64) error {
 }
 
 // AppendEntries implements raft.Transport. If the logs match but the follower can't store the entries, it returns an error.
-// Raft would treat that refusal as a mismatch, and go back one entry each time, until the follower no longer has the entries.
+// Raft would treat each such refusal as a mismatch, and go back one entry. In the end, it would reach entries that the
+// follower has already deleted.
 func (t *raftTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) error {
 	if err := cmp.Or(t.muted(), t.outdated(q.Term)); err != nil {
 		return err
