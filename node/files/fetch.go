@@ -130,7 +130,7 @@ func (f *fetcher) discard(name string) error {
 // next call, unless ctx was canceled with errReplaced. badCopies is the number of damaged copies received so far. It rotates
 // the list of nodes, so that the next copy comes from a different node.
 func (f *fetcher) fetch(ctx context.Context, m segments.FileMeta, badCopies int) error {
-	nodes, err := f.nodes(int(m.Hash[0]) + badCopies)
+	nodes, err := f.nodes(int(m.Hash[0])+badCopies, badCopies > 0)
 	if begun, _ := f.downloads.Begun(m); err != nil && begun < m.Bytes {
 		return err
 	}
@@ -165,8 +165,9 @@ func (f *fetcher) fetch(ctx context.Context, m segments.FileMeta, badCopies int)
 }
 
 // nodes returns the nodes in the order in which to ask them for a file. The parameter "start" rotates the list to spread the
-// load. Nodes that failed recently come last. If no node is available, the error says why.
-func (f *fetcher) nodes(start int) (nodes []raft.ServerID, err error) {
+// load. Nodes that failed recently come last, unless inTurn is set: after a damaged copy, such a node may have the only sound
+// one. If no node is available, the error says why.
+func (f *fetcher) nodes(start int, inTurn bool) (nodes []raft.ServerID, err error) {
 	others := f.peers.Others() // without the lock, because Others may lock too
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -176,12 +177,12 @@ func (f *fetcher) nodes(start int) (nodes []raft.ServerID, err error) {
 		id := others[(start+i)%len(others)]
 		n, failed := f.failed[id]
 		switch since := time.Since(n.last); {
-		case !failed || since > suspectTime:
-			nodes = append(nodes, id)
-		case since >= backoff(n.times, minNodePause, maxNodePause):
+		case failed && since < backoff(n.times, minNodePause, maxNodePause):
+			err = n.err
+		case failed && since <= suspectTime && !inTurn:
 			suspects = append(suspects, id)
 		default:
-			err = n.err
+			nodes = append(nodes, id)
 		}
 	}
 	if nodes = append(nodes, suspects...); len(nodes) > 0 {

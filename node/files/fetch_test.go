@@ -427,3 +427,23 @@ func TestNoPeer(t *testing.T) {
 		}
 	})
 }
+
+// TestSuspectHasSoundCopy checks that a node gets its turn after a damaged copy, even if it has failed a few seconds before.
+func TestSuspectHasSoundCopy(t *testing.T) {
+	for seed := range uint64(4) {
+		synctest.Test(t, func(t *testing.T) {
+			w := newFetchTest(t, seed, 1000)
+			w.add("damaged").flips = func() bool { return true }
+			w.add("sound")
+			f := w.restart()
+			f.fail("sound", errSlow)
+			time.Sleep(maxNodePause)
+			for badCopies := range 3 {
+				if f.fetch(t.Context(), w.files[0], badCopies) == nil {
+					return
+				}
+			}
+			t.Errorf("seed %d: three attempts gave damaged copies", seed)
+		})
+	}
+}
