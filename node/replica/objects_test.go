@@ -219,7 +219,7 @@ func TestObjectsChangeAfterUpload(t *testing.T) {
 	})
 }
 
-// TestWrongBucket gives one node a store in which it can neither find nor put the objects.
+// TestWrongBucket gives one node a store in which it can neither find nor put the objects. The node must keep its files.
 func TestWrongBucket(t *testing.T) {
 	inBubble(t, 3, tiering, func(c *cluster) {
 		store, wrong := newBucket(), newBucket()
@@ -227,12 +227,16 @@ func TestWrongBucket(t *testing.T) {
 		c.useStore(store)
 		odd := c.follower()
 		odd.restartWith(wrong, odd.settings.LocalHistory)
-		before := odd.folder()
 		c.traffic(c.leader(), 6)
 		c.evicted(c.leader())
 		pass(time.Minute)
-		if s := odd.replica.Status(); len(odd.folder()) < len(before)+3 || len(s.Store.Problems) == 0 {
-			t.Errorf("it has %q, before %q; problems: %q", odd.folder(), before, s.Store.Problems)
+		m, here := odd.replica.history.Manifest(), odd.folder()
+		keeps := slices.ContainsFunc(m.Files, func(f segments.FileMeta) bool {
+			_, stored := m.Store.Objects[f.Hash]
+			return stored && slices.Contains(here, f.Name())
+		})
+		if problems := odd.replica.Status().Store.Problems; !keeps || len(problems) == 0 {
+			t.Errorf("keeps files that the others have evicted: %v; files: %q; problems: %q", keeps, here, problems)
 		}
 	})
 }
