@@ -320,3 +320,25 @@ func TestDivergedEntriesStayDeleted(t *testing.T) {
 		}
 	})
 }
+
+// TestRestartDropsDivergedTail restarts a follower just after it has installed a snapshot. Its own entries after the snapshot
+// can't be committed, so recover-quorum must not find them.
+func TestRestartDropsDivergedTail(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := &usedDir{t: t, path: t.TempDir()}
+		d.must(d.open())
+		f := newFollower(t, d.Store, d.Store, d.snapshots)
+		diverge(f, 40)
+		f.stop()
+		d.must(d.Close(), d.open(), d.Close(), d.open())
+		defer d.Close()
+		f = newFollower(t, d.Store, d.Store, d.snapshots)
+		defer f.stop()
+		if got := f.entries(); got != "" {
+			t.Errorf("the log holds%s", got)
+		}
+		if !f.append(2, 2, 11, 13, 12) {
+			t.Errorf("entries after the snapshot were refused; the log holds%s", f.entries())
+		}
+	})
+}

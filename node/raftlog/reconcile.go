@@ -104,8 +104,18 @@ func (s *Store) continues(index, first, last uint64) bool {
 }
 
 // deleteReplaced deletes the entries that the snapshot covers, unless the log agrees with the snapshot. They agree if the
-// log has an entry with the snapshot's index and term.
+// log has an entry with the snapshot's index and term. If the log ends in an earlier term than the snapshot, its entries after the
+// snapshot can never be committed, so they are deleted too.
 func (s *Store) deleteReplaced(end position, first, last uint64) error {
+	if last > end.index {
+		var l raft.Log
+		if err := s.read(last, &l); err != nil {
+			return err
+		}
+		if l.Term < end.term {
+			return s.call("delete", func() error { return s.inner.DeleteRange(first, last) })
+		}
+	}
 	if first == 0 || first > end.index {
 		return nil
 	}
