@@ -69,7 +69,7 @@ func raceHeartbeats(t *testing.T, first uint64, delay time.Duration) {
 	network, stable := &shortcutTransport{InmemTransport: inner}, slowTerms{logs, make(chan uint64, 10)}
 	var follower *raft.Raft
 	in := newInbox(newRaftTransport(network), stable, func() *raft.Raft { return follower })
-	follower, err := raft.NewRaft(config, noState{}, logs, in.terms, snapshots, lateInbox{in, delay})
+	follower, err := raft.NewRaft(config, new(noState), logs, in.terms, snapshots, lateInbox{in, delay})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -100,7 +100,7 @@ func TestCommitOnlyVerified(t *testing.T) {
 		_, leader := raft.NewInmemTransport("leader")
 		leader.Connect("follower", own)
 		in := newInbox(newRaftTransport(own), logs, func() *raft.Raft { return nil })
-		follower, err := raft.NewRaft(config, noState{}, logs, in.terms, raft.NewInmemSnapshotStore(), in)
+		follower, err := raft.NewRaft(config, new(noState), logs, in.terms, raft.NewInmemSnapshotStore(), in)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -86,7 +86,7 @@ func trailingEntries(bytes, entries, keep int64) uint64 {
 var (
 	errSnapshotBusy = errors.New("this node is taking or receiving another snapshot")
 	// The leader recognizes errSnapshotNeedless by its text, and continues as if the snapshot had been installed.
-	errSnapshotNeedless = errors.New("this node already has the snapshot's entries, and a newer configuration")
+	errSnapshotNeedless = errors.New("this node already has the snapshot's entries, and later ones")
 )
 
 // snapshotGate keeps a node from taking and receiving snapshots at the same time. Raft retries the refused operation.
@@ -165,7 +165,7 @@ type guardedStore struct {
 // Create implements raft.SnapshotStore.
 func (s *guardedStore) Create(version raft.SnapshotVersion, index, term uint64, c raft.Configuration, at uint64, t raft.Transport) (raft.SnapshotSink, error) {
 	receives := s.gate.receive()
-	if receives && undoesConfiguration(s.logs, index, term) {
+	if receives && continuesAfter(s.logs, index, term) {
 		s.gate.received()
 		return nil, errSnapshotNeedless
 	}
@@ -179,20 +179,12 @@ func (s *guardedStore) Create(version raft.SnapshotVersion, index, term uint64, 
 	return &guardedSink{SnapshotSink: inner, gate: s.gate, receives: receives}, nil
 }
 
-// undoesConfiguration reports whether the log has the last entry of a snapshot, and a later entry that changes the configuration.
-// If Raft installed that snapshot, it would go back to the snapshot's configuration permanently, because it ignores entries that
-// it already has. A read error stops the node, so it needs no handling here.
-func undoesConfiguration(logs raft.LogStore, index, term uint64) bool {
+// continuesAfter reports whether the log has the last entry of a snapshot, and a later entry. Installing that snapshot would undo the
+// later entries. Raft would apply them again only after the next commit, and it would forget their configuration permanently. A read
+// error stops the node, so it needs no handling here.
+func continuesAfter(logs raft.LogStore, index, term uint64) bool {
 	var l raft.Log
-	if logs.GetLog(index, &l) != nil || l.Term != term {
-		return false
-	}
-	for index++; logs.GetLog(index, &l) == nil; index++ {
-		if l.Type == raft.LogConfiguration {
-			return true
-		}
-	}
-	return false
+	return logs.GetLog(index, &l) == nil && l.Term == term && logs.GetLog(index+1, &l) == nil
 }
 
 // Open implements raft.SnapshotStore. Normally Restore releases the gate. If Open fails, Raft never calls Restore, so Open
