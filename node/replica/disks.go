@@ -42,6 +42,7 @@ func (r *Replica) checkDisks(bytes int) error {
 func (r *Replica) watchDisks(ctx context.Context) {
 	defer r.full.Store(nil)
 	var tried time.Time
+	var attempts int
 	for wait.Sleep(ctx, diskCheck) {
 		var low []string
 		var able []raft.ServerID
@@ -73,20 +74,16 @@ func (r *Replica) watchDisks(ctx context.Context) {
 		}
 		r.full.Store(nil)
 		if r.space.Status().Low && time.Since(tried) > handOverWait {
-			tried = time.Now()
-			r.handOver(ctx, able)
+			r.handOver(ctx, able[attempts%len(able)]) // the nodes take turns, because one with free space may still be unable to lead
+			tried, attempts = time.Now(), attempts+1
 		}
 	}
 }
 
-// handOver offers the leadership to one node after the other. A node with free space may still be unable to lead.
-func (r *Replica) handOver(ctx context.Context, nodes []raft.ServerID) {
-	for _, id := range nodes {
-		r.log.Warn("handing over leadership because the disk is nearly full", "to", id)
-		_, err := r.voters.Transfer(ctx, id)
-		if err == nil || ctx.Err() != nil {
-			return
-		}
-		r.log.Warn("handing over leadership failed", "to", id, "error", err)
+// handOver offers the leadership to a node. Raft refuses all entries meanwhile, so the caller must pause between attempts.
+func (r *Replica) handOver(ctx context.Context, to raft.ServerID) {
+	r.log.Warn("handing over leadership because the disk is nearly full", "to", to)
+	if _, err := r.voters.Transfer(ctx, to); err != nil && ctx.Err() == nil {
+		r.log.Warn("handing over leadership failed", "to", to, "error", err)
 	}
 }
