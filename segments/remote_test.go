@@ -270,22 +270,77 @@ func TestSingleMessagesFromTheStore(t *testing.T) {
 	})
 }
 
+// withPeer returns another node. Both nodes get the same two local segments.
+func (s coldStream) withPeer(t *testing.T) *stream {
+	other := newStream(t, disk.NewMem(3))
+	for _, x := range []*stream{s.stream, other} {
+		for range 2 {
+			for i := range 4 {
+				x.publish(fmt.Sprintf("t%d/x", i), 100)
+			}
+			x.log.Publish()
+			check(t, x.log.Cut())
+			_, err := x.log.BuildOne()
+			check(t, errors.Join(err, errors.Join(x.log.Install(Edit{Add: x.log.Proposals()}))))
+		}
+	}
+	return other
+}
+
+// upload copies a file of the given node to the store, adds the object to the manifest of s, and returns the object's key.
+func (s coldStream) upload(t *testing.T, from *stream, m FileMeta) string {
+	source, _, err := from.log.OpenFile(m.Hash)
+	check(t, err)
+	o, err := s.client.Upload(t.Context(), manifest.Store{}.Key(strings.Repeat("c", 32), m), m, source)
+	check(t, errors.Join(err, source.Close(), s.log.InstallStore(StoreEdit{Add: []manifest.Upload{{File: m, Object: o}}})))
+	return o.Key
+}
+
+// TestSupersededRangeStaysWhole lets a node learn of a rewrite that changes one of two stores, but not build the result. The node
+// must not evict the other store, because its readers still need the old range.
+func TestSupersededRangeStaysWhole(t *testing.T) {
+	inCold(t, 0, 1<<20, func(t *testing.T, s coldStream) {
+		other := s.withPeer(t)
+		merge := func(trim uint64, builders ...*stream) {
+			m := s.log.Manifest()
+			var stores []FileMeta
+			for _, x := range builders {
+				var err error
+				stores, err = x.log.Merge(MergeOptions{
+					Inputs: m.Files, Pace: func(int64) error { return nil },
+					TrimPoint: func(_ uint32, name string) uint64 { return map[string]uint64{"t1/x": trim}[name] },
+					Split: func([]format.TopicVolume) (int, func(uint32) int) {
+						return 2, func(id uint32) int { return int(id % 2) }
+					},
+				})
+				check(t, err)
+			}
+			edit := m.Replace(1, []Hash{m.Files[0].Hash, m.Files[1].Hash}, stores)
+			check(t, errors.Join(errors.Join(other.log.Install(edit)), errors.Join(s.log.Install(edit))))
+		}
+		merge(0, s.stream, other)
+		merge(4, other)
+		files := s.log.Files()
+		unchanged := files[slices.IndexFunc(files, func(f FileState) bool { return f.Here })].FileMeta
+		key := s.upload(t, other, unchanged)
+		s.log.RaiseLocalFrom(unchanged.Last + 1)
+		if got := s.log.Evictable(); len(got) > 0 {
+			t.Errorf("%v is evictable", got)
+		}
+		s.log.Evict(unchanged, key)
+		_, err := s.log.BuildOne()
+		if left, _ := s.disk.List("data"); len(left) != 2 || err != nil {
+			t.Fatalf("%d files are left: %v", len(left), err)
+		}
+		check(t, s.readTopic(0))
+	})
+}
+
 // TestStoreDoesNotReplaceLocalHistory lets a node that keeps all files learn of a merge and of its upload, but not build the
 // result. The node must keep and use the inputs, and must not count as complete.
 func TestStoreDoesNotReplaceLocalHistory(t *testing.T) {
 	inCold(t, 0, 1<<20, func(t *testing.T, s coldStream) {
-		other := newStream(t, disk.NewMem(3))
-		for _, x := range []*stream{s.stream, other} {
-			for range 2 {
-				for i := range 4 {
-					x.publish(fmt.Sprintf("t%d/x", i), 100)
-				}
-				x.log.Publish()
-				check(t, x.log.Cut())
-				_, err := x.log.BuildOne()
-				check(t, errors.Join(err, errors.Join(x.log.Install(Edit{Add: x.log.Proposals()}))))
-			}
-		}
+		other := s.withPeer(t)
 		inputs := s.log.Manifest().Files
 		stores, err := other.log.Merge(MergeOptions{
 			Inputs: inputs, TrimPoint: func(uint32, string) uint64 { return 0 }, Pace: func(int64) error { return nil },
@@ -294,10 +349,7 @@ func TestStoreDoesNotReplaceLocalHistory(t *testing.T) {
 		check(t, err)
 		m, edit := stores[0], s.log.Manifest().Replace(1, []Hash{inputs[0].Hash, inputs[1].Hash}, stores)
 		check(t, errors.Join(errors.Join(other.log.Install(edit)), errors.Join(s.log.Install(edit))))
-		source, _, err := other.log.OpenFile(m.Hash)
-		check(t, err)
-		o, err := s.client.Upload(t.Context(), manifest.Store{}.Key(strings.Repeat("c", 32), m), m, source)
-		check(t, errors.Join(err, source.Close(), s.log.InstallStore(StoreEdit{Add: []manifest.Upload{{File: m, Object: o}}})))
+		s.upload(t, other, m)
 		s.store.Set(faulty.Unreachable)
 		onDisk := func() int {
 			_, err := s.log.BuildOne()
