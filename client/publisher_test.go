@@ -397,6 +397,27 @@ func TestStopOnInvalid(t *testing.T) {
 	}
 }
 
+// TestFailureComesFirst checks that a publisher has ended before it reports the message that ends it. Otherwise Close could
+// return nil.
+func TestFailureComesFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for _, options := range []PublisherOptions{{StopOnInvalid: true}, {Producer: ProducerID{1}}} {
+			c := newCluster(t, 1)
+			c.payloadLimit = 10
+			p := publisher(t, c.dial(t, Options{}), options)
+			var failure error
+			err := p.PublishFunc(ctx, Message{Topic: "a", Payload: make([]byte, 11)}, func(Ack, error) {
+				p.mu.Lock()
+				defer p.mu.Unlock()
+				failure = p.failure
+			})
+			if closed := p.Close(ctx); err != nil || closed == nil || failure != closed {
+				t.Errorf("%+v: Publish: %v; Close: %v; during the callback: %v", options, err, closed, failure)
+			}
+		}
+	})
+}
+
 func TestAGivenProducerContinues(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)

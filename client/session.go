@@ -302,16 +302,16 @@ func (p *Publisher) refused(u *undecided) {
 		p.fail(fmt.Errorf("%w: a node refused number %d, which was sent before: %w", ErrProducer, number, err))
 		return
 	}
-	p.stopAt(err)
-	p.retire(b, func() { b.fail(err) })
-	if !p.given() {
-		p.renew()
-	}
+	// Fail before the unit is resolved. Otherwise Flush could return in between, without the error.
 	switch {
 	case p.given():
 		p.fail(fmt.Errorf("%w: number %d was refused, and later ones cannot be stored without it: %w", ErrProducer, number, err))
 	case p.stops():
 		p.fail(fmt.Errorf("%w: the publisher stopped at an earlier message: %w", ErrClosed, err))
+	}
+	p.retire(b, func() { b.fail(err) })
+	if !p.given() {
+		p.renew()
 	}
 }
 
