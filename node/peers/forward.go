@@ -45,22 +45,20 @@ func (p *Peers) Submit(ctx context.Context, leader raft.ServerID, batch []byte, 
 		return
 	}
 	defer n.sending.Release(1)
-	s := n.stream
-	id, ok := s.add(done)
-	if !ok {
+	// Copy the batch first. Once it is registered, a failing stream can call done at any time, and the caller then reuses the batch.
+	by := replica.PublisherOf(ctx)
+	frame := &api.BatchFrame{Batch: mem.Copy(batch, api.Buffers), TokenID: uint64(by.ID), TokenHash: by.Hash}
+	defer frame.Release()
+	s, ok := n.stream, false
+	if frame.ID, ok = s.add(done); !ok {
 		if s, err = p.openStream(n); err == nil {
-			id, ok = s.add(done)
+			frame.ID, ok = s.add(done)
 		}
 		if !ok {
 			done(nil, fmt.Errorf("%w: the connection to node %s failed: %w", replica.ErrUnavailable, leader, cmp.Or(err, io.EOF)))
 			return
 		}
 	}
-	// Give gRPC a copy of the batch. Otherwise a failed stream could still be reading the batch when the caller reuses it,
-	// after done is called.
-	by := replica.PublisherOf(ctx)
-	frame := &api.BatchFrame{ID: id, Batch: mem.Copy(batch, api.Buffers), TokenID: uint64(by.ID), TokenHash: by.Hash}
-	defer frame.Release()
 	if err := s.SendMsg(frame); err != nil {
 		// The goroutine in s.receive will see the error and fail all pending batches, including this one.
 		s.cancel()
