@@ -21,6 +21,9 @@ func (s *Store) Reconcile(snapshots raft.SnapshotStore) error {
 			return err
 		}
 	}
+	if err := s.deleteOutdated(); err != nil { // finish an interrupted deletion, or List would find a gap
+		return err
+	}
 	usable, err := snapshots.List()
 	if err != nil {
 		return fmt.Errorf("list the snapshots: %w", err)
@@ -51,7 +54,25 @@ func (s *Store) Reconcile(snapshots raft.SnapshotStore) error {
 	if err := s.setNewest(end); err != nil {
 		return err
 	}
-	return s.deleteReplaced(end, first, last)
+	if err := s.deleteReplaced(end, first, last); err != nil {
+		return err
+	}
+	return s.deleteOutdated()
+}
+
+// deleteOutdated deletes the whole log if it continues after the newest snapshot, but in an earlier term. Such entries can never be
+// committed.
+func (s *Store) deleteOutdated() error {
+	first, last, err := s.bounds()
+	m := s.newest.Load()
+	if err != nil || m == nil || last <= m.index {
+		return err
+	}
+	var l raft.Log
+	if err := s.read(last, &l); err != nil || l.Term >= m.term {
+		return err
+	}
+	return s.call("delete", func() error { return s.inner.DeleteRange(first, last) })
 }
 
 // UndoBootstrap removes what an interrupted raft.BootstrapCluster has left, so that it can be called again. That function
@@ -104,18 +125,8 @@ func (s *Store) continues(index, first, last uint64) bool {
 }
 
 // deleteReplaced deletes the entries that the snapshot covers, unless the log agrees with the snapshot. They agree if the
-// log has an entry with the snapshot's index and term. If the log ends in an earlier term than the snapshot, its entries after the
-// snapshot can never be committed, so they are deleted too.
+// log has an entry with the snapshot's index and term.
 func (s *Store) deleteReplaced(end position, first, last uint64) error {
-	if last > end.index {
-		var l raft.Log
-		if err := s.read(last, &l); err != nil {
-			return err
-		}
-		if l.Term < end.term {
-			return s.call("delete", func() error { return s.inner.DeleteRange(first, last) })
-		}
-	}
 	if first == 0 || first > end.index {
 		return nil
 	}
