@@ -127,12 +127,15 @@ func (w *warmUp) copy(ctx context.Context, from *recovery.Cursor, to *tip.Tip, b
 	buf, _, err := from.Next(ctx, buf[:0], warmUpRead)
 	for r := range message.Records(buf) {
 		if r.Seq() != next {
-			return buf, fmt.Errorf("message %d was deleted in the meantime", next)
+			break
 		}
 		to.Append(w.source.Topics.Partition(r.Topic()), r)
 		next++
 	}
 	to.Publish()
+	if err == nil && next <= from.Position() {
+		err = fmt.Errorf("message %d was deleted in the meantime", next)
+	}
 	return buf, err
 }
 

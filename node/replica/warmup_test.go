@@ -15,6 +15,7 @@ import (
 	"chorale/message"
 	"chorale/recovery"
 	"chorale/segments"
+	"chorale/segments/format"
 	"chorale/tip"
 	"chorale/topic"
 
@@ -256,4 +257,37 @@ func TestNoWarmUp(t *testing.T) {
 			t.Errorf("a full tip: got a warm-up from %d, %v", from, err)
 		}
 	})
+}
+
+// TestWarmUpMeetsGap deletes the second of three messages during a warm-up. The warm-up must give up, even if the third message
+// doesn't fit into the same read.
+func TestWarmUpMeetsGap(t *testing.T) {
+	for _, size := range []int{1, warmUpRead} {
+		w := newWorld(t, 1, 1<<20)
+		h := w.source.History
+		for i, name := range []string{"a", "deleted", "b"} {
+			id, _ := w.source.Topics.Intern([]byte(name))
+			h.Append(message.NewRecord(message.Draft{Payload: make([]byte, i/2*size)}, id, uint64(i+1), 0, 1))
+		}
+		h.Publish()
+		w.segment()
+		w.source.Tip.Reset(4)
+		m := h.Manifest()
+		stores, err := h.Merge(segments.MergeOptions{
+			Inputs: m.Files, Pace: func(int64) error { return nil },
+			TrimPoint: func(_ uint32, name string) uint64 { return map[string]uint64{"deleted": 4}[name] },
+			Split:     func([]format.TopicVolume) (int, func(uint32) int) { return 1, func(uint32) int { return 0 } },
+		})
+		if err = errors.Join(err, errors.Join(h.Install(m.Replace(1, []segments.Hash{m.Files[0].Hash}, stores)))); err != nil {
+			t.Fatal(err)
+		}
+		cursor := recovery.NewCursor(w.source, everything(), 0)
+		defer cursor.Close()
+		for next := tip.New(4 * warmUpRead); err == nil && cursor.Position() < 3; {
+			_, err = w.warmUp().copy(t.Context(), cursor, next, nil)
+		}
+		if err == nil {
+			t.Errorf("size %d: the warm-up has copied a gap", size)
+		}
+	}
 }
