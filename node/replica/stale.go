@@ -43,7 +43,9 @@ func (r *Replica) replayAlone(ctx context.Context) error {
 		return nil
 	}
 	raftNode, known, previous := r.running(), r.env.CommitIndex, r.fsm.View().Index
-	for index := previous + 1; index <= known && raftNode.CommitIndex() < known && ctx.Err() == nil; index++ {
+	// A snapshot can end with entries that aren't commands, so the log may start later than previous+1.
+	first, _ := r.env.Logs.FirstIndex() // GetLog reports any failure
+	for index := max(previous+1, first); index <= known && raftNode.CommitIndex() < known && ctx.Err() == nil; index++ {
 		var entry raft.Log
 		if err := r.env.Logs.GetLog(index, &entry); err != nil { // a snapshot has replaced the entry, or the log has failed
 			r.log.Debug("stopped replaying the log without a leader", "index", index, "error", err)

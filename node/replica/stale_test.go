@@ -59,3 +59,26 @@ func TestStaleAfterRestart(t *testing.T) {
 		}
 	})
 }
+
+// TestStaleAfterBarriers restarts a node whose snapshot ends with barriers, and whose log starts after them.
+func TestStaleAfterBarriers(t *testing.T) {
+	inBubble(t, 2, nil, func(c *cluster) {
+		n := c.leader()
+		for range 3 {
+			if _, err := n.replica.LeaderEnd(context.Background()); err != nil {
+				t.Fatal(err)
+			}
+		}
+		end := n.replica.running().LastIndex()
+		if err := errors.Join(n.replica.running().Snapshot().Error(), n.store.DeleteRange(1, end-1)); err != nil {
+			t.Fatal(err)
+		}
+		n.mustPublish("a", "1")
+		n.commit = n.replica.fsm.View().Index
+		for _, m := range c.nodes {
+			m.stop()
+		}
+		n.start()
+		c.until("the node serves", n.replica.ServesStale)
+	})
+}
