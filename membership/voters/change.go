@@ -134,12 +134,21 @@ func (r *Voters) Transfer(ctx context.Context, id raft.ServerID) (raft.ServerID,
 	return to, err
 }
 
-// begin is like lock, but returns an error if this node doesn't lead.
+// begin is like lock, but returns an error if this node doesn't lead. It also waits for an abandoned change, so that the caller's
+// checks see that change.
 func (r *Voters) begin(ctx context.Context) (unlock func(), err error) {
 	if err := r.Serves(); err != nil {
 		return nil, err
 	}
-	return r.lock(ctx)
+	if unlock, err = r.lock(ctx); err != nil || !r.unsettled {
+		return unlock, err
+	}
+	if _, err := r.Command(ctx, nil); err != nil {
+		unlock()
+		return nil, err
+	}
+	r.unsettled = false
+	return unlock, nil
 }
 
 // change commits a change to the member list if the check callback returns nil.
@@ -176,10 +185,11 @@ func (r *Voters) checkNow(ctx context.Context, check func(view) error) error {
 	}
 }
 
-// commit adds a change to the Raft log.
+// commit adds a change to the Raft log. The caller holds the lock.
 func (r *Voters) commit(ctx context.Context, c members.Change) error {
 	result, err := r.Command(ctx, raftfsm.Encode(c))
 	if err != nil {
+		r.unsettled = true
 		return err
 	}
 	return r.explain(result.Err, raft.ServerID(c.ID))

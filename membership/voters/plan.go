@@ -93,19 +93,20 @@ func (v view) next() (step, bool) {
 }
 
 // due reports whether a server must be removed, demoted or promoted, and why. A member may vote when it has all data
-// files and has been caught up with the log for v.steady.
+// files, has applied its own record, and has been caught up with the log for v.steady.
 func (v view) due(kind stepKind, s raft.Server) (why string, due bool) {
 	m, known := v.list.Find(string(s.ID))
 	votes := s.Suffrage == raft.Voter
 	switch kind {
 	case stepRemove:
-		return "the member list says that it was removed", m.Removed && v.others(s.ID) > 0
+		return "the member list says that it was removed", m.Removed && v.worksWithout(s)
 	case stepDemote:
-		return "the member list says that it should not vote", known && !m.Voter && votes && v.others(s.ID) > 0
+		return "the member list says that it should not vote", known && !m.Voter && votes && v.worksWithout(s)
 	}
 	r := v.reports[s.ID]
 	steady := v.now.Sub(r.CaughtUpSince)
-	ready := r.Fresh(v.now) && !r.CaughtUpSince.IsZero() && steady >= v.steady && r.Undurable == 0 && r.Incarnation == m.Incarnation
+	ready := r.Fresh(v.now) && !r.CaughtUpSince.IsZero() && steady >= v.steady && r.Undurable == 0 &&
+		r.Incarnation == m.Incarnation && r.Applied >= m.Changed
 	return fmt.Sprintf("it has been caught up for %v", steady.Round(time.Millisecond)), m.Voter && !m.Removed && !votes && ready
 }
 
@@ -145,11 +146,24 @@ func (v view) others(id raft.ServerID) (n int) {
 	return n
 }
 
-// mayLose returns an error if the cluster still needs the vote of a node. A majority of the remaining voters
+// worksWithout reports whether Raft could still commit without a server's vote. If several voters must leave, the dead ones
+// therefore leave first.
+func (v view) worksWithout(gone raft.Server) bool {
+	alive := 0
+	for _, s := range v.servers {
+		if s.Suffrage == raft.Voter && s.ID != gone.ID && (s.ID == v.self || v.reports[s.ID].Fresh(v.now)) {
+			alive++
+		}
+	}
+	return gone.Suffrage != raft.Voter || alive > v.others(gone.ID)/2
+}
+
+// mayLose returns an error if the cluster still needs a node. A majority of the remaining voters
 // must be alive and know the current configuration. That majority must also have all files, because the leaving node may
-// hold the last copy of a file.
+// hold the last copy of a file, even if it doesn't vote.
 func (v view) mayLose(id raft.ServerID) error {
-	if s, ok := v.find(id); !ok || !v.stays(s) {
+	m, _ := v.list.Find(string(id))
+	if _, ok := v.find(id); !ok || m.Removed {
 		return nil
 	}
 	var dead, behind, incomplete []raft.ServerID

@@ -43,7 +43,7 @@ type Node interface {
 	// Members returns the replicated list, and a channel that is closed when it changes.
 	Members() (members.List, <-chan struct{})
 	View() raftfsm.View
-	// Command commits an entry and returns its result.
+	// Command commits an entry after all earlier ones, and returns its result. A nil entry is a barrier.
 	Command(ctx context.Context, entry []byte) (raftfsm.Result, error)
 	// Serves returns an error if this node isn't the leader or doesn't take commands yet.
 	Serves() error
@@ -76,7 +76,9 @@ type Voters struct {
 	// changing is a lock that makes checking and applying a membership change atomic. It is a channel so that a context can
 	// cancel the wait.
 	changing chan struct{}
-	calls    sync.WaitGroup // calls to Raft that have not returned
+	// unsettled is true if a change may still be committed, although its caller has given up. The lock r.changing guards it.
+	unsettled bool
+	calls     sync.WaitGroup // calls to Raft that have not returned
 
 	mu      sync.Mutex
 	ended   bool // Raft must not be called any more

@@ -30,6 +30,7 @@ var noon = time.Date(2030, 1, 1, 12, 0, 0, 0, time.UTC)
 //	... lag=ENTRIES               committed entries that it has not applied
 //	... undurable=FILES           files of the manifest that aren't on its disk
 //	... voters=ID                 the voters in its log; the greatest ID stands for the newest configuration
+//	... new                       it has not applied its own record yet
 //	... other                     its data directory isn't the one in the list
 //	... features=LEVEL            highest level that its version supports, 1 by default
 func parse(t *testing.T, input string) view {
@@ -37,7 +38,7 @@ func parse(t *testing.T, input string) view {
 	for i, line := range strings.Split(strings.TrimSpace(input), "\n") {
 		words := strings.Fields(line)
 		s := raft.Server{ID: raft.ServerID(words[0]), Suffrage: raft.Voter}
-		n := Report{Health: Health{Incarnation: 1, Version: "of " + words[0], Features: 1}}
+		n := Report{Health: Health{Incarnation: 1, Applied: 1, Version: "of " + words[0], Features: 1}}
 		if i == 0 {
 			v.self = s.ID
 		}
@@ -62,6 +63,8 @@ func parse(t *testing.T, input string) view {
 				}
 			case "undurable":
 				n.Undurable = seconds
+			case "new":
+				n.Applied = 0
 			case "other":
 				n.Incarnation = 2
 			case "features":
@@ -140,7 +143,7 @@ func TestConverges(t *testing.T) {
 				removed := rapid.Bool().Draw(t, "removed")
 				v.list = append(v.list, members.Member{ID: id, Incarnation: 1, Changed: 1, Removed: removed, Voter: !removed && rapid.Bool().Draw(t, "voter")})
 			}
-			v.reports[raft.ServerID(id)] = Report{Health: Health{Incarnation: 1}, Heard: noon, CaughtUpSince: noon.Add(-time.Minute)}
+			v.reports[raft.ServerID(id)] = Report{Health: Health{Incarnation: 1, Applied: 1}, Heard: noon, CaughtUpSince: noon.Add(-time.Minute)}
 		}
 		for steps := 0; ; steps++ {
 			s, due := v.next()
@@ -166,6 +169,31 @@ func TestConverges(t *testing.T) {
 			wrong := known && (m.Removed || m.Voter != (s.Suffrage == raft.Voter))
 			if wrong && stay > 0 {
 				t.Fatalf("%s still has the wrong role: %+v", s.ID, v)
+			}
+		}
+	})
+}
+
+// TestStepsKeepAMajority: if a majority of the voters is alive, no step changes that, whichever nodes must leave.
+func TestStepsKeepAMajority(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		v := view{self: "n0", now: noon, reports: map[raft.ServerID]Report{}}
+		for i := range rapid.IntRange(2, 5).Draw(t, "nodes") {
+			id, role := fmt.Sprintf("n%d", i), rapid.SampledFrom([]string{"voter", "demoted", "removed"}).Draw(t, "role")
+			v.servers = append(v.servers, raft.Server{ID: raft.ServerID(id)})
+			v.list = append(v.list, members.Member{ID: id, Voter: role == "voter", Removed: role == "removed"})
+			if i == 0 || rapid.Bool().Draw(t, "alive") {
+				v.reports[raft.ServerID(id)] = Report{Heard: noon, CaughtUpSince: noon}
+			}
+		}
+		works := func() bool {
+			voters := Of(raft.Configuration{Servers: v.servers})
+			dead := slices.DeleteFunc(slices.Clone(voters), func(id raft.ServerID) bool { return v.reports[id].Fresh(noon) })
+			return 2*len(dead) < len(voters)
+		}
+		for s, due := v.next(); due && works(); s, due = v.next() {
+			if v = v.after(t, s); !works() {
+				t.Fatalf("no majority is alive after %+v: %+v", s, v)
 			}
 		}
 	})

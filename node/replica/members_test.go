@@ -31,6 +31,7 @@ func (c *cluster) add(id string, folder members.Incarnation) *testNode {
 	c.logMu.Lock()
 	c.nodes = append(c.nodes, n)
 	c.logMu.Unlock()
+	n.full(false)
 	n.start()
 	return n
 }
@@ -169,6 +170,24 @@ func TestWipedVoter(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.untilIs(n.id, "Voter")
+	})
+}
+
+// TestAbandonedRemoval gives up on a removal while a disk is slow. The next removal must take it into account.
+func TestAbandonedRemoval(t *testing.T) {
+	inBubble(t, 2, withIncarnations, func(c *cluster) {
+		c.introduceAll()
+		leader, follower := c.leader(), c.follower()
+		pass(2 * time.Second)
+		sync := make(chan error, 1)
+		follower.nextSync.Store(&sync)
+		ctx, cancel := context.WithTimeout(context.Background(), 50*time.Millisecond)
+		defer cancel()
+		if err := leader.replica.Voters().Remove(ctx, follower.id); !errors.Is(err, context.DeadlineExceeded) {
+			t.Fatal(err)
+		}
+		time.AfterFunc(50*time.Millisecond, func() { sync <- nil })
+		refusal(t, leader.replica.Voters().Remove(context.Background(), leader.id), voters.ReasonLastVoter)
 	})
 }
 
