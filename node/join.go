@@ -138,7 +138,7 @@ func (p *process) join(ctx context.Context, d membership.Decision) (membership.D
 		return membership.Decision{Action: membership.Wait, Why: fmt.Sprintf("the data directory is empty: asking to join the cluster: %v", err)}, nil
 	}
 	p.log.Info("joined the cluster", "cluster", hclog.Fmt("%x", cluster))
-	return d, p.saveIdentity(func(id *datadir.Identity) { id.Cluster, id.Joining = cluster, true })
+	return d, p.saveIdentity(func(id *datadir.Identity) { id.Cluster, id.Joining, id.Admitted = cluster, true, id.Registered })
 }
 
 // joinTargets returns the nodes that can admit this node. If an empty node must wait before it asks them, joinTargets also

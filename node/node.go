@@ -163,6 +163,7 @@ func (p *process) run() error {
 		defer context.AfterFunc(p.ctx, func() { p.stopStep.Store("open publishes, the leadership transfer, and Raft") })()
 		if failed = p.form(p.ctx); failed == nil {
 			p.waiting.Store("")
+			p.replica.SetAdmission(p.dir.Identity().Admitted)
 			failed = p.replica.Run(p.ctx)
 		}
 		if errors.Is(failed, context.Canceled) {

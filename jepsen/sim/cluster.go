@@ -82,8 +82,9 @@ type machine struct {
 	copied bool
 	// incarnation counts the disks that the machine has had. If it is above 1, the node joins an existing cluster.
 	incarnation atomic.Int64
-	// joined is the newest incarnation that the cluster has admitted.
-	joined atomic.Int64
+	// joined is the newest incarnation that the cluster has admitted, and admitted is the index of that entry.
+	joined   atomic.Int64
+	admitted atomic.Uint64
 	// leaving is true while an operator removes the node, which is then allowed to exit. The held flag is true while the
 	// operator replaces the disk. Only the operator may boot the machine during that time.
 	leaving, held atomic.Bool
@@ -311,6 +312,7 @@ func (p *process) run(log *raftlog.Store) error {
 	if !p.introduce() {
 		return nil
 	}
+	p.replica.SetAdmission(p.m.admitted.Load())
 	err := p.replica.Run(p.life)
 	if cause := log.Err(); cause != nil {
 		return cause

@@ -95,6 +95,7 @@ func (c *cluster) copyDirectory() {
 	twin := &machine{c: c, index: m.index, name: m.name, disk: disk.NewMem(c.seed), starting: make(chan struct{}, 1), copied: true, starts: m.starts + 1}
 	twin.incarnation.Store(m.incarnation.Load())
 	twin.joined.Store(m.joined.Load())
+	twin.admitted.Store(m.admitted.Load())
 	twin.features.Store(m.features.Load())
 	twin.remembers = m.directory()
 	if err := copyOf(twin.disk, m.disk, "."); err != nil {

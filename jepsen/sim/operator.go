@@ -221,6 +221,7 @@ func (p *process) introduce() bool {
 	if !register() {
 		return false
 	}
+	p.m.admitted.Store(p.m.directory().Registered)
 	p.m.joined.Store(incarnation)
 	return true
 }

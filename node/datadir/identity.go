@@ -31,6 +31,8 @@ type Identity struct {
 	Bootstrapping bool `json:"bootstrapping,omitempty"`
 	// Joining is true after the cluster has admitted the node, until the node has data.
 	Joining bool `json:"joining,omitempty"`
+	// Admitted is the index of the Raft entry that admitted the node, or 0 for an initial member.
+	Admitted uint64 `json:"admitted,omitempty"`
 	// Recovering is true while Recovery.Run changes the directory. It stays true if the recovery is interrupted.
 	Recovering bool `json:"recovering,omitempty"`
 	// Former is the cluster that the node belonged to before Recovery.Run.

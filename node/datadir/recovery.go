@@ -288,7 +288,7 @@ func (r *Recovery) Run() (cluster raftfsm.ClusterID, err error) {
 	}
 	return cluster, r.dir.Change(func(id *Identity) {
 		id.Former, id.Cluster, id.Recovering, id.Joining, id.Bootstrapping = id.Cluster, cluster, false, false, false
-		id.Runs, id.Registered = nil, 0 // the node has never started in the new cluster
+		id.Runs, id.Registered, id.Admitted = nil, 0, 0 // the node has never started in the new cluster
 	})
 }
 

@@ -45,6 +45,7 @@ type testNode struct {
 	snaps    *raft.InmemSnapshotStore
 	objects  objects.Store
 	commit   uint64 // see Environment.CommitIndex
+	admitted uint64 // see Replica.SetAdmission
 
 	transport *raft.InmemTransport
 	replica   *Replica
@@ -228,6 +229,7 @@ func (n *testNode) start() {
 	if err != nil {
 		n.c.t.Fatal(err)
 	}
+	n.replica.SetAdmission(n.admitted)
 	n.connect()
 	ctx, cancel := context.WithCancel(context.Background())
 	n.cancel, n.ended = cancel, make(chan error, 1)

@@ -106,3 +106,21 @@ func TestFullLeaderTriesAll(t *testing.T) {
 		})
 	}
 }
+
+// TestBarriersOnFullDisk checks that a node truncates its log before the barriers of readers use up its reserve.
+func TestBarriersOnFullDisk(t *testing.T) {
+	inBubble(t, 1, nil, func(c *cluster) {
+		n := c.leader()
+		n.full(true)
+		for range n.free.Load() / entryPadding {
+			pass(100 * time.Millisecond)
+			if _, err := n.replica.LeaderEnd(context.Background()); err != nil {
+				t.Fatal(err)
+			}
+		}
+		first, _ := n.store.FirstIndex()
+		if last, _ := n.store.LastIndex(); int64(last-first)*entryPadding > n.free.Load()*2/3 {
+			t.Errorf("the log has the entries %d to %d", first, last)
+		}
+	})
+}

@@ -19,11 +19,13 @@ type inbox struct {
 	terms   *termGuard
 	running func() *raft.Raft // returns nil until Raft has started
 	calls   chan raft.RPC     // for the main loop
+	// admitted is the index that Replica.SetAdmission got.
+	admitted uint64
 }
 
 // newInbox returns an inbox. Raft must use its field "terms" as the stable store.
 func newInbox(t *raftTransport, stable raft.StableStore, running func() *raft.Raft) inbox {
-	return inbox{t, &termGuard{StableStore: stable, lock: disk.NewIOLock(), newest: &t.term}, running, make(chan raft.RPC)}
+	return inbox{t, &termGuard{StableStore: stable, lock: disk.NewIOLock(), newest: &t.term}, running, make(chan raft.RPC), 0}
 }
 
 // Consumer implements raft.Transport.
@@ -54,6 +56,10 @@ func (in inbox) SetHeartbeatHandler(shortcut func(raft.RPC)) {
 // pass gives a call to the main loop. It limits the commit index to the entries that the call verifies, as the Raft paper demands.
 // hashicorp/raft 1.8.0 would also commit later entries in this node's log, which can come from a former leader.
 func (in inbox) pass(call raft.RPC) {
+	if in.refuses(call) {
+		call.Respond(nil, errNewcomer)
+		return
+	}
 	if q, ok := call.Command.(*raft.AppendEntriesRequest); ok {
 		if verified := q.PrevLogEntry + uint64(len(q.Entries)); q.LeaderCommitIndex > verified {
 			limited := *q

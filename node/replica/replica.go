@@ -94,6 +94,9 @@ type Replica struct {
 	emptied    emptiedCache
 	mismatches atomic.Int64
 
+	admitted      uint64     // see SetAdmission
+	reconfiguring sync.Mutex // held by reconfigure
+
 	// previousEnd is the last index of the log at startup. Earlier runs applied no entry after this index.
 	previousEnd uint64
 	// These contexts serve as one-time signals. r.replayed is canceled when the log is applied up to previousEnd. r.caughtUp
@@ -219,5 +222,21 @@ func (r *Replica) raftConfig() *raft.Config {
 	c.LocalID = r.settings.ID
 	c.Logger = r.log.Named("raft")
 	c.ShutdownOnRemove = false // voters.Watch stops a removed node, and says why
+	// Keep a new node from starting elections; see SetAdmission. If the log fails, Raft reports that.
+	if last, _ := r.env.Logs.LastIndex(); last < r.admitted {
+		c.HeartbeatTimeout, c.ElectionTimeout = never, never
+	}
 	return &c
+}
+
+// reconfigure changes the settings of the running Raft.
+func (r *Replica) reconfigure(change func(*raft.ReloadableConfig)) error {
+	r.reconfiguring.Lock()
+	defer r.reconfiguring.Unlock()
+	c := r.running().ReloadableConfig()
+	change(&c)
+	if err := r.running().ReloadConfig(c); err != nil {
+		return fmt.Errorf("change Raft's settings: %w", err)
+	}
+	return nil
 }

@@ -46,7 +46,7 @@ func (r *Replica) Run(ctx context.Context) error {
 		r.committer.collect()
 	})
 	for _, task := range []func(context.Context) error{
-		r.watchdog.Run, r.lead, r.stepDown, r.voters.Watch, r.catchUp, r.replayAlone, r.snapshot, r.space.Run,
+		r.watchdog.Run, r.lead, r.stepDown, r.voters.Watch, r.catchUp, r.replayAlone, r.snapshot, r.space.Run, r.awaitAdmission,
 		r.history.Build, r.compact, r.files.Repair, r.files.Scrub, r.files.Watch, r.files.Evict, r.files.Audit, r.warmUp.run,
 	} {
 		tasks.Go(func() {
@@ -102,6 +102,7 @@ func (r *Replica) start() (*raft.Raft, error) {
 		var err error
 		logs, snapshots := announcingLog{r.env.Logs, r.transport}, r.fsm.gate.guard(r.env.Snapshots, r.env.Logs)
 		in := newInbox(r.transport, r.env.Stable, r.running)
+		in.admitted = r.admitted
 		raftNode, err = raft.NewRaft(r.raftConfig(), r.fsm, logs, in.terms, snapshots, in)
 		started <- err
 	}()

@@ -3,7 +3,6 @@ package replica
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"sync"
 	"time"
@@ -36,7 +35,7 @@ const (
 // and their size ranges from about 100 bytes to many megabytes.
 func (r *Replica) snapshot(ctx context.Context) error {
 	raftNode := r.running()
-	last, quiet := int64(0), 0
+	last, quiet, covered := int64(0), 0, raftNode.AppliedIndex()
 	for wait.Sleep(ctx, snapshotCheck) {
 		bytes, entries := r.fsm.bytes.Load(), r.fsm.entries.Load()
 		if quiet++; entries != last {
@@ -48,8 +47,9 @@ func (r *Replica) snapshot(ctx context.Context) error {
 			due = min(due, int64(data*float64(space.Total/diskShare)))
 		}
 		// If publishing has stopped because the disk is full, take a snapshot and truncate the log. Otherwise the log would
-		// still hold the messages that retention deletes.
-		reclaim := space.Low && entries > 0 && quiet > 0
+		// still hold the messages that retention deletes. Readers also keep adding barriers, which the state machine doesn't count.
+		applied := raftNode.AppliedIndex()
+		reclaim := space.Low && (entries > 0 && quiet > 0 || int64(applied-covered)*entryPadding > space.Free/2)
 		if !r.transport.snapshotRefused.Swap(false) && !reclaim && bytes < due && (bytes < due/quietShare || quiet < quietChecks) {
 			continue
 		}
@@ -60,12 +60,10 @@ func (r *Replica) snapshot(ctx context.Context) error {
 		if reclaim {
 			keep = 1
 		}
-		if c := raftNode.ReloadableConfig(); keep != c.TrailingLogs {
-			c.TrailingLogs = keep
-			if err := raftNode.ReloadConfig(c); err != nil {
-				return fmt.Errorf("change Raft's configuration: %w", err)
-			}
+		if err := r.reconfigure(func(c *raft.ReloadableConfig) { c.TrailingLogs = keep }); err != nil {
+			return err
 		}
+		covered = applied
 		if err := raftNode.Snapshot().Error(); err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) && ctx.Err() == nil {
 			r.log.Warn("a snapshot failed and will be retried", "error", err)
 			r.fsm.bytes.Store(max(r.fsm.bytes.Load(), bytes)) // the attempt may have reset the counters
@@ -85,7 +83,7 @@ func trailingEntries(bytes, entries, keep int64) uint64 {
 
 var (
 	errSnapshotBusy = errors.New("this node is taking or receiving another snapshot")
-	// The leader recognizes errSnapshotNeedless by its text, and continues as if the snapshot had been installed.
+	// The leader recognizes errSnapshotNeedless by its text, so don't change it. It continues as if the snapshot had been installed.
 	errSnapshotNeedless = errors.New("this node already has the snapshot's entries, and later ones")
 )
 

@@ -1,0 +1,53 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"chorale/internal/wait"
+
+	"github.com/hashicorp/raft"
+)
+
+const (
+	admissionCheck = 50 * time.Millisecond
+	// never is the election timeout of a node that must not start elections.
+	never = 10 * 365 * 24 * time.Hour
+)
+
+var errNewcomer = errors.New("this node is new, and doesn't have the entry that admitted it yet")
+
+// SetAdmission sets the index of the entry that admitted this node with an empty data directory. Call it before Run, at every
+// start of such a node.
+//
+// Old configurations may list an earlier node with the same ID as a voter. This node sees them while it copies the log, and a node
+// that has been cut off may still use one. Together they could form a second majority. So until its log has that entry, this node
+// doesn't start elections, vote, or take entries from a leader that hasn't committed that entry.
+func (r *Replica) SetAdmission(index uint64) { r.admitted = index }
+
+// awaitAdmission allows elections once the log has the entry that admitted this node.
+func (r *Replica) awaitAdmission(ctx context.Context) error {
+	for r.running().LastIndex() < r.admitted {
+		if !wait.Sleep(ctx, admissionCheck) {
+			return nil
+		}
+	}
+	return r.reconfigure(func(c *raft.ReloadableConfig) {
+		c.HeartbeatTimeout, c.ElectionTimeout = r.settings.Raft.HeartbeatTimeout, r.settings.Raft.ElectionTimeout
+	})
+}
+
+// refuses reports whether a call must not reach Raft, because the log doesn't have the entry that admitted this node yet.
+func (in inbox) refuses(call raft.RPC) bool {
+	switch q := call.Command.(type) {
+	case *raft.AppendEntriesRequest:
+		if len(q.Entries) == 0 || q.LeaderCommitIndex >= in.admitted {
+			return false
+		}
+	case *raft.InstallSnapshotRequest:
+		return false // its entries are committed
+	}
+	r := in.running()
+	return in.admitted > 0 && (r == nil || r.LastIndex() < in.admitted)
+}
