@@ -78,6 +78,14 @@ func (c *streamClock) advance(now Clock) (fell bool) {
 	return fell
 }
 
+// revert takes back a reading that no message was stamped with. Otherwise a wrong clock could set the stream's time back unseen, and
+// the next message could be slightly older than its predecessor.
+func (c *streamClock) revert(before streamClock, unused Clock) {
+	if c.time == unused.Time {
+		c.time, c.sure = before.time, before.sure
+	}
+}
+
 // advance applies a reading of the leader's clock. If this sets the stream's time back, advance starts a new
 // segment, because timestamps must not decrease within a file. Any error is a disk error.
 func (f *FSM) advance(now Clock) error {

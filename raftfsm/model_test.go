@@ -70,11 +70,15 @@ func (b modelBatch) encode() []byte {
 
 // publish returns one outcome per unit of each batch.
 func (m *model) publish(now Clock, batches []modelBatch) [][]Outcome {
+	before := *m
 	m.tick(now)
 	m.producers = slices.DeleteFunc(m.producers, func(p *modelProducer) bool { return p.seen < m.clock.Uptime-m.retention })
 	var out [][]Outcome
 	for _, b := range batches {
 		out = append(out, m.batch(b))
+	}
+	if len(m.messages) == len(before.messages) && m.clock.Time == now.Time {
+		m.clock.Time, m.sure = before.clock.Time, before.sure
 	}
 	return out
 }

@@ -31,6 +31,7 @@ func (f *FSM) applyPublish(term uint64, e *Entry) (Result, error) {
 	if err := f.readBatches(e.Batches); err != nil {
 		return Result{}, err
 	}
+	clock, seq := f.state.clock, f.state.seq
 	if err := f.advance(e.Clock); err != nil {
 		return Result{}, err
 	}
@@ -45,6 +46,9 @@ func (f *FSM) applyPublish(term uint64, e *Entry) (Result, error) {
 		f.applyBatch(b, topics[:len(b.Topics)], &out)
 		r.Outcomes = append(r.Outcomes, out.batch())
 		topics = topics[len(b.Topics):]
+	}
+	if f.state.seq == seq {
+		f.state.clock.revert(clock, e.Clock)
 	}
 	f.state.ages.Add(f.state.seq, f.state.clock.uptime)
 	f.mu.Unlock()

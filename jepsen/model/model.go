@@ -126,7 +126,17 @@ func (s *State) Step(now Clock, u history.Unit) Outcome {
 	if s.last == nil {
 		s.last, s.producers = map[string]uint64{}, map[int]map[uint64]Outcome{}
 	}
+	time, sure := s.clock.Time, s.sure
 	s.tick(now)
+	o := s.decide(u)
+	if o.Result != history.Stored && s.clock.Time == now.Time { // only a stored message adopts the leader's time
+		s.clock.Time, s.sure = time, sure
+	}
+	return o
+}
+
+// decide stores a unit, unless its producer's number forbids that.
+func (s *State) decide(u history.Unit) Outcome {
 	if u.Number == 0 {
 		return s.store(u)
 	}
