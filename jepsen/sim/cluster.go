@@ -413,6 +413,9 @@ func (m *machine) stop() {
 	cutOff := time.AfterFunc(shutdownTimeout, p.drive.Off)
 	<-p.ended
 	cutOff.Stop()
+	if p.log.Err() != nil && m.incarnation.Load() == incarnation {
+		m.disk.Crash() // see machine.ended
+	}
 	if p.err != nil && !m.wasRemoved(p.err) && !m.excused.Load() && m.incarnation.Load() == incarnation {
 		m.c.found("bad-stop", "%s was stopped gracefully and says: %v", m.name, p.err)
 	}

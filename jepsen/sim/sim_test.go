@@ -201,9 +201,11 @@ func judge(t *testing.T, o Options) {
 	}
 }
 
-// raftLeaves has the functions that hashicorp/raft v1.8.0 can leave running forever: a transfer of leadership and its callers, and the
-// reader of a pipeline's answers if the log fails while an entry is sent. The process of a real node ends soon after that.
-var raftLeaves = regexp.MustCompile(`raft\.\(\*Raft\)\.(leadershipTransfer|leaderLoop\.func|pipelineDecode)|replica\.\(\*Replica\)\.stopRaft|voters\.\(\*Voters\)\.(End|callRaft)`)
+// raftLeaves has the functions that hashicorp/raft v1.8.0 can leave running forever: a transfer of leadership and its callers, the
+// reader of a pipeline's answers if the log fails while an entry is sent, and the wait for an entry that was proposed during the
+// shutdown. The process of a real node ends soon after that.
+var raftLeaves = regexp.MustCompile(`raft\.\(\*Raft\)\.(leadershipTransfer|leaderLoop\.func|pipelineDecode)|` +
+	`replica\.\(\*Replica\)\.stopRaft|replica\.\(\*committer\)\.await\.func|voters\.\(\*Voters\)\.(End|callRaft)`)
 
 // leftByRaft runs a bubble. It returns true if only raftLeaves are left at the end. Other leftover goroutines cause a panic.
 func leftByRaft(bubble func()) (left bool) {
