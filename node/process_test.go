@@ -304,7 +304,8 @@ func TestRefusedFirstStart(t *testing.T) {
 	wants(t, refused(t, c), `belongs to node "solo"`)
 }
 
-// TestLogLost checks that a node that has lost its Raft log never bootstraps a second cluster.
+// TestLogLost checks that a node that has lost its Raft log never bootstraps a second cluster. It must also stop if it is still
+// waiting for other initial members to get data.
 func TestLogLost(t *testing.T) {
 	t.Parallel()
 	c := single(t, t.TempDir())
@@ -318,6 +319,13 @@ func TestLogLost(t *testing.T) {
 	for range 2 {
 		wants(t, refused(t, c), c.Dir, "Raft log is lost", "chorale members remove "+c.ID)
 	}
+	id, err := datadir.ReadIdentity(c.Dir)
+	id.Bootstrapping, id.Registered = true, 5
+	text, _ := json.Marshal(id)
+	if err = errors.Join(err, os.WriteFile(filepath.Join(c.Dir, "identity.json"), text, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	wants(t, refused(t, c), "Raft log is lost")
 }
 
 // TestLostDirectory checks that a node with an empty data directory can't return under the ID of a member.

@@ -276,6 +276,7 @@ func (p *process) checkIdentity() error {
 	expect := func(allowed string, args ...any) error {
 		return &ConfigError{"bootstrap-expect", fmt.Sprint(c.BootstrapExpect), fmt.Sprintf(allowed, args...)}
 	}
+	waitsForData := id.Joining || id.Bootstrapping && id.Registered == 0 // an initial member registers once it has data
 	switch {
 	case id.Recovering:
 		return fmt.Errorf("data directory %s: an earlier recovery was interrupted: run chorale recover-quorum again", c.Dir)
@@ -283,7 +284,7 @@ func (p *process) checkIdentity() error {
 		return &ConfigError{"non-voter", "true", "a node that bootstraps a cluster must vote: leave out bootstrap-expect to join one as a read replica"}
 	case id.Node != c.ID && (hasData || id.Bootstrapping):
 		return &ConfigError{"id", c.ID, fmt.Sprintf("the data directory %s belongs to node %q", c.Dir, id.Node)}
-	case id.Cluster != (raftfsm.ClusterID{}) && !id.Joining && !id.Bootstrapping && !hasData:
+	case id.Cluster != (raftfsm.ClusterID{}) && !waitsForData && !hasData:
 		return fmt.Errorf("data directory %s belongs to cluster %x, but its Raft log is lost: remove the node (chorale members remove %s), empty the directory, and start the node with --join; if the cluster is lost, restore a backup", c.Dir, id.Cluster, c.ID)
 	case hasData && c.BootstrapExpect > 0 && id.Expect == 0:
 		return expect("the node in %s joined an existing cluster: leave out bootstrap-expect", c.Dir)
