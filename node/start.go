@@ -138,7 +138,10 @@ func (p *process) createServers() {
 		ElectionTimeout: p.config.ElectionTimeout, Credentials: p.tls.Credentials(),
 		AllowAnonymous: p.config.AllowAnonymous, Plaintext: p.config.acceptsPlaintext(), Traces: p.traces,
 	})
-	handler := &web.Handler{Backend: p.server, Next: console.Handler(p.server.HTTP()), Origins: p.config.HTTPOrigins, Address: p.addresses.HTTP}
+	handler := &web.Handler{
+		Backend: p.server, Next: console.Handler(p.server.HTTP()), Origins: p.config.HTTPOrigins, Address: p.addresses.HTTP,
+		Now: p.replica.Now,
+	}
 	p.http = &http.Server{
 		Handler: handler, ReadHeaderTimeout: readHeaderLimit, IdleTimeout: idleLimit, MaxHeaderBytes: maxHeaderBytes,
 		HTTP2:    &http.HTTP2Config{WriteByteTimeout: idleLimit},

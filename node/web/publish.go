@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"regexp"
 	"strings"
 	"unicode/utf8"
 
@@ -54,6 +55,9 @@ func (x *exchange) publishBatch() error {
 	}
 	if !utf8.Valid(body) { // the decoder would replace the bytes silently
 		return invalid("the body isn't UTF-8: use payload_base64 for binary payloads")
+	}
+	if half := loneSurrogate(body); half != nil { // these, too
+		return invalid("the body has %s, which is only half of a character: use payload_base64 for binary payloads", half)
 	}
 	q, headers := &api.SendRequest{Atomic: atomic}, 0
 	for d := strictDecoder(body); ; {
@@ -172,4 +176,21 @@ func outcome(a *api.Ack) (status int, body any) {
 		p = refuse(http.StatusConflict, a.Outcome.String(), "the cluster refused the message")
 	}
 	return p.status, p
+}
+
+// escapes matches an escaped backslash, a pair of UTF-16 surrogates, or a single surrogate.
+var escapes = regexp.MustCompile(`\\\\|\\u[dD][89abAB]..\\u[dD][c-fC-F]..|(\\u[dD][89a-fA-F]..)`)
+
+// loneSurrogate returns the first escape in JSON text that is half of a surrogate pair, or nil.
+func loneSurrogate(text []byte) []byte {
+	for {
+		at := escapes.FindSubmatchIndex(text)
+		switch {
+		case at == nil:
+			return nil
+		case at[2] >= 0:
+			return text[at[2]:at[3]]
+		}
+		text = text[at[1]:]
+	}
 }

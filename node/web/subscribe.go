@@ -42,7 +42,7 @@ func (x *exchange) subscribe() error {
 		}
 		q.Start = &api.ReadRequest_AfterSeq{AfterSeq: after}
 	}
-	f.future = q.GetFromTime().AsTime().After(time.Now())
+	f.future = q.GetFromTime().AsTime().After(x.Now())
 	return f.finish(stream(x, api.Messages_Read_FullMethodName, q, f.take))
 }
 
@@ -77,12 +77,12 @@ func (x *exchange) readRequest() (q *api.ReadRequest, err error) {
 		q.Start = &api.ReadRequest_AfterSeq{AfterSeq: after}
 		return q, err
 	case x.query.Has("from"):
-		return q, setStart(q, x.query.Get("from"))
+		return q, setStart(q, x.query.Get("from"), x.Now())
 	}
 	return q, nil
 }
 
-func setStart(q *api.ReadRequest, from string) error {
+func setStart(q *api.ReadRequest, from string, now time.Time) error {
 	seq, seqErr := parseNumber("from", from, 1, unlimited)
 	at, timeErr := time.Parse(time.RFC3339, strings.Replace(from, " ", "+", 1)) // URL decoding turns the + of a time zone into a space
 	switch age := parseDuration(from); {
@@ -96,7 +96,7 @@ func setStart(q *api.ReadRequest, from string) error {
 	case timeErr == nil:
 		q.Start = &api.ReadRequest_FromTime{FromTime: timestamppb.New(at)}
 	case age < 0:
-		q.Start = &api.ReadRequest_FromTime{FromTime: timestamppb.New(time.Now().Add(age))}
+		q.Start = &api.ReadRequest_FromTime{FromTime: timestamppb.New(now.Add(age))}
 	default:
 		return invalid("from = %.40q: want first, tip, a seq from 1, a time such as 2026-01-31T09:00:00Z, or an age such as -2h or -3d", from)
 	}

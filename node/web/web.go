@@ -48,6 +48,8 @@ type Handler struct {
 	Origins []string
 	// Address is the advertised host:port of the listener.
 	Address string
+	// Now returns the cluster's time, with which messages are stamped.
+	Now func() time.Time
 }
 
 // route is one operation of the API. Its path can end with a {name}, which matches the rest of a request's path.

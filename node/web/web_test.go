@@ -100,6 +100,29 @@ var malformed = []string{
 	"GET /v1/producers/", `POST /v1/session {"token":"a;b"}`,
 }
 
+// TestAgeUsesClusterTime reads from a node whose own clock is three hours behind the cluster's.
+func TestAgeUsesClusterTime(t *testing.T) {
+	s := newSite(t, newNode(t), true)
+	s.Config.Handler.(*Handler).Now = func() time.Time { return time.Now().Add(3 * time.Hour) }
+	s.want(`POST /v1/messages {"topic":"a"}`, "201")
+	for age, count := range map[string]int{"-2h": 0, "-4h": 1} {
+		if body := s.want("GET /v1/messages?filter=a&until=tip&from="+age, "200"); strings.Count(body, `"message"`) != count {
+			t.Errorf("%s: want %d messages, got %s", age, count, body)
+		}
+	}
+}
+
+// TestSurrogates checks that no escape in a batch is silently replaced.
+func TestSurrogates(t *testing.T) {
+	s := newSite(t, newNode(t), true)
+	for payload, want := range map[string]string{
+		`\ud83d\ude00`: "201", `\\ud83d`: "201", `\ud7ff\ufffd`: "201",
+		`x\ud83d`: "400", `\uDE00`: "400", `\ud83d\ud83d\ude00`: "400", `\\\ud83d`: "400",
+	} {
+		s.want(`POST /v1/messages {"topic":"a","payload":"`+payload+`"}`, want)
+	}
+}
+
 func TestRead(t *testing.T) {
 	node := newNode(t)
 	s := newSite(t, node, true)
@@ -256,7 +279,7 @@ func FuzzRequest(f *testing.F) {
 		parts := append(strings.SplitN(request, " ", 3), "")
 		f.Add(parts[0], strings.TrimPrefix(parts[1], "/v1/"), sse+"\nChorale-Producer: p\nChorale-Number: 1", parts[2])
 	}
-	h := &Handler{Backend: newNode(f), Next: http.NotFoundHandler()}
+	h := &Handler{Backend: newNode(f), Next: http.NotFoundHandler(), Now: time.Now}
 	f.Fuzz(func(t *testing.T, method, target, headers, body string) {
 		text := fmt.Sprintf("%s /v1/%s HTTP/1.1\nContent-Length: %d\n%s\n\n%s", strings.ToUpper(method), target, len(body), headers, body)
 		q, err := http.ReadRequest(bufio.NewReader(strings.NewReader(text)))
