@@ -85,9 +85,11 @@ func (v view) mayRemove(id raft.ServerID) error {
 
 // SetVoter promotes or demotes a member. For a demotion, it waits until the other nodes no longer need the member's vote.
 func (r *Voters) SetVoter(ctx context.Context, id raft.ServerID, voter bool) error {
-	check := func(v view) error { return v.mayRemove(id) }
-	if voter {
-		check = func(v view) error { return v.known(id) }
+	check := func(v view) error {
+		if s, _ := v.find(id); voter || !v.stays(s) { // no vote is lost
+			return v.known(id)
+		}
+		return v.mayRemove(id)
 	}
 	err := r.change(ctx, members.Change{Op: members.SetVoter, ID: string(id), Voter: voter}, check)
 	if err != nil || voter {

@@ -146,8 +146,8 @@ func (v view) others(id raft.ServerID) (n int) {
 	return n
 }
 
-// worksWithout reports whether Raft could still commit without a server's vote. If several voters must leave, the dead ones
-// therefore leave first.
+// worksWithout reports whether Raft could still commit without a server's vote. If several voters must leave, a live one
+// may have to wait until a dead one is gone.
 func (v view) worksWithout(gone raft.Server) bool {
 	alive := 0
 	for _, s := range v.servers {
@@ -187,7 +187,7 @@ func (v view) mayLose(id raft.ServerID) error {
 	}
 	majority := voters/2 + 1
 	refuse := func(reason string, n int, would, advice string) error {
-		return &Refusal{reason, fmt.Sprintf("without node %s, only %d of %d voters would %s, but %d are needed: %s", id, n, voters, would, majority, advice)}
+		return &Refusal{reason, fmt.Sprintf("without node %s, only %d of %d voters would %s, but the cluster needs %d: %s", id, n, voters, would, majority, advice)}
 	}
 	n := voters - len(dead)
 	if n < majority {
