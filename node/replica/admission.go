@@ -22,8 +22,8 @@ var errNewcomer = errors.New("this node is new, and doesn't have the entry that 
 // start of such a node.
 //
 // Old configurations may list an earlier node with the same ID as a voter. This node sees them while it copies the log, and a node
-// that has been cut off may still use one. Together they could form a second majority. So until its log has that entry, this node
-// doesn't start elections, vote, or take entries from a leader that hasn't committed that entry.
+// that has been cut off may still use such a configuration. The two nodes could form a second majority. So until its log reaches the
+// index, this node doesn't start elections or vote. It takes log entries only from a leader that has committed the index.
 func (r *Replica) SetAdmission(index uint64) { r.admitted = index }
 
 // awaitAdmission allows elections once the log has the entry that admitted this node.

@@ -83,7 +83,8 @@ func trailingEntries(bytes, entries, keep int64) uint64 {
 
 var (
 	errSnapshotBusy = errors.New("this node is taking or receiving another snapshot")
-	// The leader recognizes errSnapshotNeedless by its text, so don't change it. It continues as if the snapshot had been installed.
+	// The leader recognizes errSnapshotNeedless by its text, which must not change. The leader then continues as if the snapshot
+	// had been installed.
 	errSnapshotNeedless = errors.New("this node already has the snapshot's entries, and later ones")
 )
 
