@@ -11,6 +11,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"time"
 
 	"chorale/disk"
 
@@ -44,7 +45,8 @@ func (s *Snapshots) Create(v raft.SnapshotVersion, index, term uint64, c raft.Co
 }
 
 // List implements raft.SnapshotStore.
-func (s *Snapshots) List() ([]*raft.SnapshotMeta, error) {
+func (s *Snapshots) List() (_ []*raft.SnapshotMeta, err error) {
+	defer pauseAfter(&err)
 	infos, err := s.fsys.List(snapshotDir)
 	if err != nil {
 		return nil, err
@@ -68,7 +70,8 @@ func (s *Snapshots) List() ([]*raft.SnapshotMeta, error) {
 }
 
 // Open implements raft.SnapshotStore.
-func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+func (s *Snapshots) Open(id string) (_ *raft.SnapshotMeta, _ io.ReadCloser, err error) {
+	defer pauseAfter(&err)
 	var state []byte
 	meta, err := s.read(id, func(meta *raft.SnapshotMeta, r io.Reader) error {
 		state = make([]byte, meta.Size)
@@ -79,6 +82,14 @@ func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 		return nil, nil, err
 	}
 	return meta, io.NopCloser(bytes.NewReader(state)), nil
+}
+
+// pauseAfter lets virtual time pass after a failure. During a transfer of leadership, Raft retries at once until its timeout, which
+// would otherwise never come.
+func pauseAfter(err *error) {
+	if *err != nil {
+		time.Sleep(time.Millisecond)
+	}
 }
 
 // read returns the metadata of a snapshot, and calls rest to read the state.
