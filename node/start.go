@@ -279,7 +279,7 @@ func (p *process) checkIdentity() error {
 	expect := func(allowed string, args ...any) error {
 		return &ConfigError{"bootstrap-expect", fmt.Sprint(c.BootstrapExpect), fmt.Sprintf(allowed, args...)}
 	}
-	waitsForData := id.Joining || id.Bootstrapping && id.Registered == 0 // an initial member registers once it has data
+	waitsForData := id.Joining || id.Bootstrapping && id.Registered == 0 // an initial member that has registered has had data
 	switch {
 	case id.Recovering:
 		return fmt.Errorf("data directory %s: an earlier recovery was interrupted: run chorale recover-quorum again", c.Dir)

@@ -78,8 +78,8 @@ func (c *streamClock) advance(now Clock) (fell bool) {
 	return fell
 }
 
-// revert takes back a reading that no message was stamped with. Otherwise a wrong clock could set the stream's time back unseen, and
-// the next message could be slightly older than its predecessor.
+// revert restores the stream's time if it came from an entry that stored no message. Otherwise a wrong clock could set the time
+// back without stamping a message, and the next message could be slightly older than its predecessor.
 func (c *streamClock) revert(before streamClock, unused Clock) {
 	if c.time == unused.Time {
 		c.time, c.sure = before.time, before.sure

@@ -74,6 +74,16 @@ func (c *Clock) Now() raftfsm.Clock {
 	return c.read()
 }
 
+// Time returns the cluster's time, or that of the wall clock if this node hasn't learned the cluster's time yet.
+func (c *Clock) Time() time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.known {
+		return c.wall()
+	}
+	return time.Unix(0, c.read().Time)
+}
+
 func (c *Clock) read() raftfsm.Clock {
 	passed := time.Since(c.at)
 	now := c.now

@@ -147,7 +147,7 @@ func (v view) others(id raft.ServerID) (n int) {
 }
 
 // worksWithout reports whether Raft could still commit without a server's vote. If several voters must leave, a live one
-// may have to wait until a dead one is gone.
+// may have to wait until a dead one has left.
 func (v view) worksWithout(gone raft.Server) bool {
 	alive := 0
 	for _, s := range v.servers {

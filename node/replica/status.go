@@ -157,8 +157,8 @@ func (r *Replica) Cluster() raftfsm.ClusterID { return r.fsm.View().Genesis.Clus
 // End returns the newest seq that this node has applied.
 func (r *Replica) End() uint64 { return r.fsm.View().LastSeq }
 
-// Now returns the cluster's time, which is right even if this node's clock is wrong.
-func (r *Replica) Now() time.Time { return time.Unix(0, r.clock.Now().Time) }
+// Now returns the cluster's time. Until a leader has sent that, it returns the time of this node's clock.
+func (r *Replica) Now() time.Time { return r.clock.Time() }
 
 // LastTime returns the time of the newest message that this node has applied.
 func (r *Replica) LastTime() time.Time { return time.Unix(0, r.fsm.View().LastTime) }

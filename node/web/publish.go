@@ -1,13 +1,15 @@
 package web
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
-	"regexp"
+	"strconv"
 	"strings"
+	"unicode/utf16"
 	"unicode/utf8"
 
 	"chorale/api"
@@ -56,7 +58,7 @@ func (x *exchange) publishBatch() error {
 	if !utf8.Valid(body) { // the decoder would replace the bytes silently
 		return invalid("the body isn't UTF-8: use payload_base64 for binary payloads")
 	}
-	if half := loneSurrogate(body); half != nil { // these, too
+	if half := loneSurrogate(body); half != nil { // it would also replace such an escape
 		return invalid("the body has %s, which is only half of a character: use payload_base64 for binary payloads", half)
 	}
 	q, headers := &api.SendRequest{Atomic: atomic}, 0
@@ -178,19 +180,32 @@ func outcome(a *api.Ack) (status int, body any) {
 	return p.status, p
 }
 
-// escapes matches an escaped backslash, a pair of UTF-16 surrogates, or a single surrogate.
-var escapes = regexp.MustCompile(`\\\\|\\u[dD][89abAB]..\\u[dD][c-fC-F]..|(\\u[dD][89a-fA-F]..)`)
-
-// loneSurrogate returns the first escape in JSON text that is half of a surrogate pair, or nil.
+// loneSurrogate returns the first escape in JSON text that is half of a UTF-16 surrogate pair, or nil.
 func loneSurrogate(text []byte) []byte {
 	for {
-		at := escapes.FindSubmatchIndex(text)
-		switch {
-		case at == nil:
+		at := bytes.IndexByte(text, '\\')
+		if at < 0 {
 			return nil
-		case at[2] >= 0:
-			return text[at[2]:at[3]]
 		}
-		text = text[at[1]:]
+		text = text[at:]
+		switch first := codeUnit(text); {
+		case !utf16.IsSurrogate(first):
+			text = text[min(2, len(text)):] // the second byte may be a backslash, too
+		case utf16.DecodeRune(first, codeUnit(text[escapeBytes:])) == utf8.RuneError:
+			return text[:escapeBytes]
+		default:
+			text = text[2*escapeBytes:]
+		}
 	}
+}
+
+const escapeBytes = len(`\u0000`)
+
+// codeUnit returns the value of the \u escape at the start of text, or 0 if there is none.
+func codeUnit(text []byte) rune {
+	if len(text) < escapeBytes || !bytes.HasPrefix(text, []byte(`\u`)) {
+		return 0
+	}
+	n, _ := strconv.ParseUint(string(text[2:escapeBytes]), 16, 16) // the decoder reports bad digits
+	return rune(n)
 }

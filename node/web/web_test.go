@@ -117,7 +117,7 @@ func TestSurrogates(t *testing.T) {
 	s := newSite(t, newNode(t), true)
 	for payload, want := range map[string]string{
 		`\ud83d\ude00`: "201", `\\ud83d`: "201", `\ud7ff\ufffd`: "201",
-		`x\ud83d`: "400", `\uDE00`: "400", `\ud83d\ud83d\ude00`: "400", `\\\ud83d`: "400",
+		`x\ud83d`: "400", `\uDE00`: "400", `\ud83d\ud83d\ude00`: "400", `\\\ud83d`: "400", `\ud83d\n`: "400", `\ud8`: "400",
 	} {
 		s.want(`POST /v1/messages {"topic":"a","payload":"`+payload+`"}`, want)
 	}
