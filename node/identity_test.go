@@ -15,6 +15,7 @@ import (
 	"chorale/node/raftlog"
 
 	"github.com/google/uuid"
+	"github.com/hashicorp/go-hclog"
 )
 
 // machine has fixed addresses.
@@ -236,6 +237,18 @@ func (w *testCluster) term(id string) uint64 {
 	return r.Term
 }
 
+// setTerm changes the term of a stopped node.
+func (w *testCluster) setTerm(id string, term uint64) {
+	w.t.Helper()
+	log, _, err := raftlog.OpenDir(filepath.Join(w.nodes[id].config.Dir, "raft"), 2, hclog.NewNullLogger())
+	if err == nil {
+		err = errors.Join(log.SetUint64([]byte("CurrentTerm"), term), log.Close())
+	}
+	if err != nil {
+		w.t.Fatal(err)
+	}
+}
+
 // TestOldCopyRestored replaces a data directory by an old copy. With it, a majority lacks some acknowledged
 // messages. When the node that has them returns, neither history may be overwritten: the nodes that would have
 // to do so end with an error.
@@ -255,12 +268,7 @@ func TestOldCopyRestored(t *testing.T) {
 	}
 	w.stopped("n2", "n1")
 	w.nodes["n2"].config.Dir = old
-	for begun := false; !begun || w.term("n2") <= w.term("n1"); begun = true { // so that no term has two leaders
-		w.start("n2")
-		w.start("n3")
-		w.awaitReady("n2")
-		w.stopped("n2", "n3")
-	}
+	w.setTerm("n2", w.term("n1")+1) // so that no term has two leaders
 	w.start("n2")
 	w.start("n3")
 	w.awaitReady("n2")
