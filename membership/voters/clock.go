@@ -74,7 +74,7 @@ func (c *Clock) Now() raftfsm.Clock {
 	return c.read()
 }
 
-// Time returns the cluster's time, or that of the wall clock if this node hasn't learned the cluster's time yet.
+// Time returns the cluster's time. Until this node has learned it, Time reads the wall clock.
 func (c *Clock) Time() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()

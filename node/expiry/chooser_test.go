@@ -208,7 +208,7 @@ func TestFewTopicListsAtOnce(t *testing.T) {
 	}
 }
 
-// TestRewriteKeepsAStore rewrites a range of two stores, one of which stays the same. The range must be counted again. Otherwise
+// TestRewriteKeepsAStore rewrites a range of two stores, but changes only one. The range must be counted again. Otherwise
 // it would be rewritten forever.
 func TestRewriteKeepsAStore(t *testing.T) {
 	kept, expired, rewritten := segments.Hash{1}, segments.Hash{2}, segments.Hash{3}

@@ -100,7 +100,7 @@ var malformed = []string{
 	"GET /v1/producers/", `POST /v1/session {"token":"a;b"}`,
 }
 
-// TestAgeUsesClusterTime reads from a node whose own clock is three hours behind the cluster's.
+// TestAgeUsesClusterTime reads from a node whose clock is three hours slow.
 func TestAgeUsesClusterTime(t *testing.T) {
 	s := newSite(t, newNode(t), true)
 	s.Config.Handler.(*Handler).Now = func() time.Time { return time.Now().Add(3 * time.Hour) }
