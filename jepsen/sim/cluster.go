@@ -2,7 +2,6 @@ package sim
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +9,7 @@ import (
 	"log"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -50,8 +50,8 @@ type cluster struct {
 	ledger   *ledger.Ledger
 	begin    time.Time
 	log      *log.Logger
-	level    hclog.Level // log level of the nodes; 0 turns their logs off
-	applied  uint64      // highest applied index on any node, as of the last call to sameTrimPoints
+	verbose  bool   // the nodes write to the log, too
+	applied  uint64 // highest applied index on any node, as of the last call to sameTrimPoints
 
 	booting   sync.WaitGroup // goroutines that end a fault after a delay, for example by rebooting a machine
 	operating sync.WaitGroup // goroutines that replace machines or change the retention
@@ -91,6 +91,8 @@ type machine struct {
 	// excused is true after an injected disk fault, which allows the node to exit with an error. The flag is never cleared,
 	// because the node may notice the damage much later.
 	excused atomic.Bool
+	// damaged is true if one of the machine's data files was damaged.
+	damaged atomic.Bool
 	// garbled is true while log entries are damaged on their way to this machine.
 	garbled atomic.Bool
 	live    atomic.Pointer[process] // nil while down
@@ -118,6 +120,8 @@ type process struct {
 	down  chan struct{} // closed when clients lose their connection to the node
 	ended chan struct{} // closed when the process has exited and err is set
 	err   error
+
+	refused atomic.Bool // the leader has said that the data directory is a copy
 }
 
 func newCluster(o Options) *cluster {
@@ -130,7 +134,7 @@ func newCluster(o Options) *cluster {
 	c.failFast = o.FailFast
 	if o.Log != nil {
 		c.log.SetOutput(o.Log)
-		c.level = hclog.Debug
+		c.verbose = true
 	}
 	for i := range nodes {
 		m := &machine{
@@ -179,10 +183,17 @@ func (c *cluster) after(pause time.Duration, end func()) {
 	})
 }
 
+// fault logs a fault. The history gets only the faults that begin during the storm, because later ones may end at once.
+func (c *cluster) fault(format string, args ...any) {
+	if time.Since(c.begin) < c.plan.storm {
+		c.rec.Fault(time.Now().UnixNano(), fmt.Sprintf(format, args...))
+	}
+	c.note(format, args...)
+}
+
+// note adds a line to the log.
 func (c *cluster) note(format string, args ...any) {
-	text := fmt.Sprintf(format, args...)
-	c.rec.Fault(time.Now().UnixNano(), text)
-	fmt.Fprintln(logWriter{c, "nemesis"}, text)
+	fmt.Fprintf(logWriter{c, "nemesis"}, format, args...)
 }
 
 // logWriter writes log lines with their virtual time.
@@ -194,6 +205,24 @@ type logWriter struct {
 func (w logWriter) Write(line []byte) (int, error) {
 	w.c.log.Printf("%12v %s %s", time.Since(w.c.begin), w.name, bytes.TrimSpace(line))
 	return len(line), nil
+}
+
+// logger returns the logger of a node. It turns a file that differs from the cluster's into a finding. Only the log shows such a
+// file, because the node replaces it.
+func (c *cluster) logger(node string) hclog.Logger {
+	o := &hclog.LoggerOptions{Level: hclog.Error, Output: logWriter{c, node}, DisableTime: true}
+	if c.verbose {
+		o.Level = hclog.Debug
+	}
+	o.Exclude = func(_ hclog.Level, _ string, args ...any) bool {
+		for _, arg := range args {
+			if err, ok := arg.(error); ok && strings.Contains(err.Error(), check.DifferentFile) {
+				c.found("diverged", "%s: %v", node, err)
+			}
+		}
+		return !c.verbose
+	}
+	return hclog.New(o)
 }
 
 // start boots a machine, unless it is already running or an operator is replacing its disk. If its disk was never replaced,
@@ -255,7 +284,7 @@ func (m *machine) boot() (*process, error) {
 		return nil, err
 	}
 	p := &process{m: m, drive: drive, log: log, down: make(chan struct{}), ended: make(chan struct{})}
-	logger := hclog.New(&hclog.LoggerOptions{Level: cmp.Or(m.c.level, hclog.Off), Output: logWriter{m.c, m.name}, DisableTime: true})
+	logger := m.c.logger(m.name)
 	p.connect(logger)
 	settings := m.c.plan.settings(m.name)
 	settings.Incarnation, settings.Steady = members.Incarnation(m.incarnation.Load()), steady

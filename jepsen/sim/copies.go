@@ -44,6 +44,7 @@ func (p *process) join(ctx context.Context, e *replica.Replica, hasData bool) er
 	registered, err := e.Voters().Join(ctx, q)
 	if refused, ok := errors.AsType[*voters.Refusal](err); ok && refused.Reason == voters.ReasonCopy {
 		p.m.c.note("%s: %v", p.m.name, err)
+		p.refused.Store(true)
 		p.kill()
 	}
 	if err == nil && registered > 0 {
@@ -119,6 +120,9 @@ func (c *cluster) copyDirectory() {
 	}
 	select {
 	case <-p.ended:
+		if !p.refused.Load() {
+			c.found("copy", "a copy of %s exited before the leader refused it: %v", m.name, p.err)
+		}
 		c.saw("a copied data directory was refused")
 	case <-time.After(settleWithin):
 		c.found("copy", "%s and a copy of its data directory run side by side", m.name)

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"chorale/node/files"
 	"chorale/node/raftlog"
 	"chorale/node/replica"
 
@@ -20,7 +21,7 @@ func (n *nemesis) failDisk() {
 	m := n.c.machines[n.rng.IntN(nodes)]
 	fault := fmt.Sprintf(`on %s "*" after %d times 1 fail %s`,
 		pick(n.rng, "sync", "sync", "write", "create", "rename", "syncdir"), n.rng.IntN(10), pick(n.rng, "EIO", "ENOSPC"))
-	n.c.note("%s: %s", m.name, fault)
+	n.c.fault("%s: %s", m.name, fault)
 	m.excused.Store(true)
 	if err := m.disk.Fault(fault); err != nil {
 		panic(err)
@@ -33,7 +34,7 @@ func (n *nemesis) fillDisks() {
 	fault := pick(n.rng, `on write "*" fail ENOSPC`, `on write "*.wal" fail ENOSPC`, fmt.Sprintf(`on write "*.wal" after %d times 2 fail ENOSPC`, n.rng.IntN(20)))
 	for _, i := range pick(n.rng, []int{n.c.leader(n.rng)}, []int{n.rng.IntN(nodes)}, []int{0, 1, 2}) {
 		m := n.c.machines[i]
-		n.c.note("%s: %s", m.name, fault)
+		n.c.fault("%s: %s", m.name, fault)
 		m.excused.Store(true)
 		if err := m.disk.Fault(fault); err != nil {
 			panic(err)
@@ -75,6 +76,7 @@ func (n *nemesis) damageFile() {
 		}
 		name, size := path.Join(replica.Dir, file), int64(len(files[file]))
 		m.excused.Store(true)
+		m.damaged.Store(true)
 		var what string
 		switch n.rng.IntN(3) {
 		case 0:
@@ -84,7 +86,7 @@ func (n *nemesis) damageFile() {
 		default:
 			what, err = "flip a bit of", m.disk.FlipBit(name, n.rng.Int64N(8*size))
 		}
-		n.c.note("%s: %s %s: %v", m.name, what, file, err)
+		n.c.fault("%s: %s %s: %v", m.name, what, file, err)
 		n.c.saw("a file was damaged")
 		return
 	}
@@ -96,15 +98,28 @@ func (c *cluster) markDamaged(name string) bool {
 	return !marked
 }
 
-func (c *cluster) isDamaged(name string) bool {
-	_, marked := c.damaged.Load(name)
-	return marked
+// revealDamage makes each node that may have a damaged file read all its files, as "chorale verify --deep" does. A node notices
+// damage only when it reads the damaged part.
+func (c *cluster) revealDamage() {
+	for _, m := range c.machines {
+		p := m.process()
+		var last files.Check
+		for more := p != nil && m.damaged.Load(); more; {
+			var page []files.Check
+			var err error
+			if page, more, err = p.replica.Checks(p.life, last.First, last.Hash[:], true); err != nil {
+				c.found("verify", "%s can't verify its files: %v", m.name, err)
+			} else if more {
+				last = page[len(page)-1]
+			}
+		}
+	}
 }
 
 // garbleEntries damages some of the log entries that a node receives, until the next calm period.
 func (n *nemesis) garbleEntries() {
 	m := n.c.machines[n.rng.IntN(nodes)]
-	n.c.note("garble entries on their way to %s", m.name)
+	n.c.fault("garble entries on their way to %s", m.name)
 	m.garbled.Store(true)
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"time"
 
 	"chorale/internal/wait"
@@ -82,7 +83,7 @@ func (n *nemesis) strike() {
 }
 
 func (n *nemesis) isolate(i int) {
-	n.c.note("isolate %s", n.c.machines[i].name)
+	n.c.fault("isolate %s", n.c.machines[i].name)
 	for j := range nodes {
 		if j != i {
 			n.c.net.Cut(i, j)
@@ -94,7 +95,7 @@ func (n *nemesis) isolate(i int) {
 // halfIsolateLeader drops either all outgoing or all incoming traffic between the leader and the other nodes.
 func (n *nemesis) halfIsolateLeader() {
 	i, deaf := n.c.leader(n.rng), n.rng.IntN(2) == 0
-	n.c.note("half isolate %s, deaf: %v", n.c.machines[i].name, deaf)
+	n.c.fault("half isolate %s, deaf: %v", n.c.machines[i].name, deaf)
 	for j := range nodes {
 		switch {
 		case j == i:
@@ -112,13 +113,17 @@ func (n *nemesis) someLinks(oneIn int, what string, fault func(from, to int)) {
 	for i, m := range n.c.machines {
 		names[i] = m.name
 	}
+	var links []string
 	for i := range names {
 		for j := range names {
 			if i != j && n.rng.IntN(oneIn) == 0 {
-				n.c.note("%s %s to %s", what, names[i], names[j])
+				links = append(links, names[i]+" to "+names[j])
 				fault(i, j)
 			}
 		}
+	}
+	if len(links) > 0 {
+		n.c.fault("%s %s", what, strings.Join(links, ", "))
 	}
 }
 
@@ -133,7 +138,7 @@ func (c *cluster) crashFor(m *machine, power bool, pause time.Duration) {
 	if m.process() == nil {
 		return
 	}
-	c.note("crash %s for %v, power cut: %v", m.name, pause, power)
+	c.fault("crash %s for %v, power cut: %v", m.name, pause, power)
 	m.crash(power)
 	c.after(pause, m.start)
 }
@@ -162,7 +167,7 @@ func (n *nemesis) setClock() {
 	}
 	for _, i := range machines {
 		m := n.c.machines[i]
-		n.c.note("set the clock of %s %v ahead", m.name, ahead)
+		n.c.fault("set the clock of %s %v ahead", m.name, ahead)
 		m.ahead.Store(int64(ahead))
 		n.c.sawIf(i == leader && ahead.Abs() > time.Minute, "the clock of a leader became wrong")
 	}
@@ -171,7 +176,7 @@ func (n *nemesis) setClock() {
 // restart restarts a node gracefully.
 func (n *nemesis) restart() {
 	m := n.c.machines[n.rng.IntN(nodes)]
-	n.c.note("restart %s", m.name)
+	n.c.fault("restart %s", m.name)
 	if m.process() != nil {
 		m.stop()
 		m.start()
@@ -182,7 +187,7 @@ func (n *nemesis) restart() {
 func (n *nemesis) exchange() {
 	i := n.rng.IntN(nodes)
 	k := (i + 1 + n.rng.IntN(nodes-1)) % nodes
-	n.c.note("%s and %s exchange their addresses", n.c.machines[i].name, n.c.machines[k].name)
+	n.c.fault("%s and %s exchange their addresses", n.c.machines[i].name, n.c.machines[k].name)
 	pair := []*machine{n.c.machines[min(i, k)], n.c.machines[max(i, k)]}
 	for _, m := range pair {
 		m.starting <- struct{}{}
@@ -205,7 +210,7 @@ func (n *nemesis) stallDisk() {
 }
 
 func (n *nemesis) stall(m *machine, pause time.Duration) {
-	n.c.note("stall the disk of %s for %v", m.name, pause)
+	n.c.fault("stall the disk of %s for %v", m.name, pause)
 	if err := m.disk.Fault(`on sync "*" stall`); err != nil {
 		panic(fmt.Sprintf("the stall was refused: %v", err))
 	}

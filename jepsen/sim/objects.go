@@ -49,7 +49,7 @@ func (c *cluster) harmStore(ctx context.Context) {
 			c.sawIf(len(x.Orphans) > 0, "an orphan was deleted from the object store")
 		}
 		fault := pick(rng, faulty.Faults...)
-		c.note("the object store is %s", fault)
+		c.fault("the object store is %s", fault)
 		c.store.Set(fault)
 		pause()
 		c.note("the object store works again")

@@ -115,7 +115,7 @@ func (o *operator) replace(ctx context.Context, m *machine) {
 		return
 	}
 	m.held.Store(true)
-	o.c.note("%s is removed and gets an empty disk", m.name)
+	o.c.fault("%s is removed and gets an empty disk", m.name)
 	m.starting <- struct{}{}
 	m.incarnation.Add(1)
 	m.crash(true)

@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,7 +19,6 @@ import (
 	"chorale/objects/faulty"
 	"chorale/raftfsm"
 
-	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 )
 
@@ -135,7 +133,7 @@ func (r *restored) run(stream []history.Message) error {
 	defer others.Close()
 	node, err := replica.Open(s, replica.Environment{
 		Files: r.fs, Logs: r.log, Stable: r.log, Snapshots: r.snapshots, Transport: r.transport, Peers: others, Objects: store,
-		Log: hclog.New(&hclog.LoggerOptions{Level: cmp.Or(r.c.level, hclog.Off), Output: logWriter{r.c, restoredID}, DisableTime: true}),
+		Log: r.c.logger(restoredID),
 	})
 	if err != nil {
 		return err

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -214,6 +215,7 @@ func (c *cluster) readAll(reader int) [][]history.Message {
 
 // compareFiles waits until the data files of all nodes are identical.
 func (c *cluster) compareFiles() {
+	c.revealDamage()
 	var difference string
 	for deadline := time.Now().Add(settleWithin); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
 		if difference = c.difference(); difference == "" {
@@ -223,7 +225,7 @@ func (c *cluster) compareFiles() {
 	c.found("diverged", "the data files still differ %v after all faults ended: %s", settleWithin, difference)
 }
 
-// checkCompaction checks that compaction isn't stuck: if a job is active or due, another job must follow or the backlog must
+// checkCompaction checks that compaction isn't stuck: if a job is active or due, one job must end or the backlog must
 // disappear. It doesn't wait for all jobs, because that would take too long.
 func (c *cluster) checkCompaction() {
 	p := c.machines[0].process()
@@ -232,15 +234,15 @@ func (c *cluster) checkCompaction() {
 	}
 	first := p.replica.Status().Job
 	for deadline := time.Now().Add(compactWithin); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
-		if s := p.replica.Status(); s.Job != first || s.Job == 0 && s.Backlog == 0 {
+		s := p.replica.Status()
+		if first = cmp.Or(first, s.Job); s.Job != first || s.Job == 0 && s.Backlog == 0 {
 			return
 		}
 	}
 	c.found("stuck", "compaction made no progress within %v: job %d, backlog %d", compactWithin, first, p.replica.Backlog())
 }
 
-// difference describes a difference between the data files of the nodes, or returns "". It ignores files that were
-// damaged on purpose: damage is noticed only when a file is read.
+// difference describes a difference between the data files of the nodes, or returns "".
 func (c *cluster) difference() string {
 	first, err := c.machines[0].files()
 	if err != nil {
@@ -252,12 +254,12 @@ func (c *cluster) difference() string {
 			return err.Error()
 		}
 		for _, name := range slices.Sorted(maps.Keys(first)) {
-			if b, ok := other[name]; (!ok && !c.isStored(name) || ok && !bytes.Equal(b, first[name])) && !c.isDamaged(name) {
+			if b, ok := other[name]; !ok && !c.isStored(name) || ok && !bytes.Equal(b, first[name]) {
 				return fmt.Sprintf("file %s differs between %s (%d bytes) and %s (%d bytes)", name, c.machines[0].name, len(first[name]), m.name, len(b))
 			}
 		}
 		for _, name := range slices.Sorted(maps.Keys(other)) {
-			if _, ok := first[name]; !ok && !c.isDamaged(name) && !c.isStored(name) {
+			if _, ok := first[name]; !ok && !c.isStored(name) {
 				return fmt.Sprintf("%s is on %s and not on %s", name, m.name, c.machines[0].name)
 			}
 		}

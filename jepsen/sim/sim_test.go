@@ -8,9 +8,11 @@ import (
 	"flag"
 	"fmt"
 	"hash/fnv"
+	"maps"
 	"os"
 	"regexp"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -77,6 +79,9 @@ func TestSim(t *testing.T) {
 	}
 	all := runAll(t, binary)
 	t.Log(all)
+	for _, e := range slices.Sorted(maps.Keys(all.events)) {
+		t.Logf("in %d histories, %s", all.events[e], e)
+	}
 	for _, e := range events {
 		if *histories >= 100 && all.events[e] == 0 {
 			t.Errorf("this never happened: %s", e)
