@@ -249,6 +249,37 @@ func (w *testCluster) setTerm(id string, term uint64) {
 	}
 }
 
+// TestAdmissionSurvivesRestart checks that a new node saves the index of its admission, and obeys it after a restart.
+func TestAdmissionSurvivesRestart(t *testing.T) {
+	t.Parallel()
+	free := freeAddresses(t, 4)
+	first := machine{free[0], free[1], free[2], free[3]}
+	w := emptyCluster(t)
+	w.seeds = []string{first.gossip}
+	w.add("n1", func(c *Config) {
+		c.BootstrapExpect, c.Join = 1, nil
+		first.runs(c)
+	})
+	w.awaitReady("n1")
+	w.add("n2", func(c *Config) { c.NonVoter = true })
+	w.awaitReady("n2")
+	w.stopped("n2", "n1")
+	edit(t, w.nodes["n2"].config.Dir, func(id *datadir.Identity) {
+		if id.Admitted == 0 {
+			t.Error("the new node has saved no admission")
+		}
+	})
+
+	// The only voter would elect itself at once. It must not do so while its log lacks the admission.
+	edit(t, w.nodes["n1"].config.Dir, func(id *datadir.Identity) { id.Admitted = 1000 })
+	w.start("n1")
+	w.refuses("n1")
+	w.stopped("n1")
+	edit(t, w.nodes["n1"].config.Dir, func(id *datadir.Identity) { id.Admitted = 1 })
+	w.start("n1")
+	w.awaitReady("n1")
+}
+
 // TestOldCopyRestored replaces a data directory by an old copy. With it, a majority lacks some acknowledged
 // messages. When the node that has them returns, neither history may be overwritten: the nodes that would have
 // to do so end with an error.

@@ -165,3 +165,20 @@ func TestStaleAnswers(t *testing.T) {
 		}
 	})
 }
+
+// TestTime: a node follows its wall clock, even through a jump, until a leader sends the cluster's time.
+func TestTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var m computer
+		c := m.clock(new(strings.Builder))
+		m.ahead = year
+		if got := c.Time(); !got.Equal(m.wall()) {
+			t.Errorf("without a leader: got %v, want %v", got, m.wall())
+		}
+		c.Follow(raftfsm.Clock{Time: time.Now().UnixNano()})
+		time.Sleep(time.Second)
+		if got := c.Time(); !got.Equal(time.Now()) {
+			t.Errorf("with a leader: got %v, want %v", got, time.Now())
+		}
+	})
+}

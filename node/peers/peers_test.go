@@ -192,6 +192,24 @@ func TestForwardFails(t *testing.T) {
 	}
 }
 
+// TestForwardReleasesBatch overwrites each batch as soon as it has failed, as a publisher may. The race detector reports it if
+// Submit still reads the batch.
+func TestForwardReleasesBatch(t *testing.T) {
+	p, _ := serve(t, &fakeNode{publish: func(grpc.BidiStreamingServer[api.PublishRequest, api.PublishResponse]) error {
+		return status.Error(codes.Unavailable, "stopped")
+	}})
+	batch, failed := make([]byte, 1<<20), make(chan error, 1)
+	for range 100 {
+		p.Submit(context.Background(), "a", batch, func(_ []raftfsm.Outcome, err error) {
+			batch[0]++
+			failed <- err
+		})
+		if <-failed == nil {
+			t.Fatal("a stopped node has stored a batch")
+		}
+	}
+}
+
 // TestForwardWrongResult receives a result for another batch. That ends the stream.
 func TestForwardWrongResult(t *testing.T) {
 	p, _ := serve(t, &fakeNode{publish: func(s grpc.BidiStreamingServer[api.PublishRequest, api.PublishResponse]) error {

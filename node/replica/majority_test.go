@@ -105,11 +105,7 @@ func TestPublishersWaitForFiles(t *testing.T) {
 
 // TestRemovalWaitsForFiles checks that a node that may have the last copy of a file is not removed.
 func TestRemovalWaitsForFiles(t *testing.T) {
-	small := func(s *Settings) {
-		withIncarnations(s)
-		s.TipBytes = 8 << 10 // so that the first file cannot be made again from memory
-	}
-	inBubble(t, 3, small, func(c *cluster) {
+	inBubble(t, 3, withSmallTip, func(c *cluster) {
 		c.introduceAll()
 		leader := c.leader()
 		c.traffic(leader, 20)

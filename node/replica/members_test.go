@@ -21,6 +21,12 @@ func withIncarnations(s *Settings) {
 	fmt.Sscanf(string(s.ID), "n%d", &s.Incarnation)
 }
 
+// withSmallTip is like withIncarnations. It also keeps nodes from building an old file again from memory.
+func withSmallTip(s *Settings) {
+	withIncarnations(s)
+	s.TipBytes = 8 << 10
+}
+
 // add starts a node with an empty disk that isn't a member yet.
 func (c *cluster) add(id string, folder members.Incarnation) *testNode {
 	n := &testNode{
@@ -170,6 +176,33 @@ func TestWipedVoter(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.untilIs(n.id, "Voter")
+	})
+}
+
+// TestDemoteNonVoter checks that the demotion of a non-voter succeeds even if the node has the last copy of a file.
+func TestDemoteNonVoter(t *testing.T) {
+	inBubble(t, 1, withSmallTip, func(c *cluster) {
+		c.introduceAll()
+		leader, n2 := c.leader(), c.add("n2", 2)
+		q := n2.request()
+		q.Voter = false
+		if err := c.join(q); err != nil {
+			t.Fatal(err)
+		}
+		c.traffic(leader, 20)
+		pass(time.Minute) // until both nodes have all files
+		n2.stingy.Store(true)
+		lost := leader.replica.Files()[0]
+		if err := leader.files.Mount().Remove(Dir + "/" + lost.Name()); err != nil {
+			t.Fatal(err)
+		}
+		if leader.replica.history.Verify(lost, func(int64) error { return nil }) == nil {
+			t.Fatal("the leader doesn't miss the file")
+		}
+		refusal(t, leader.replica.Voters().Remove(context.Background(), n2.id), voters.ReasonFiles)
+		if err := leader.replica.Voters().SetVoter(context.Background(), n2.id, false); err != nil {
+			t.Error(err)
+		}
 	})
 }
 
