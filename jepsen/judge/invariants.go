@@ -29,7 +29,7 @@ var Invariants = []Invariant{
 	{"retention", "Retention deletes only what a policy allows.", "deleted messages", []string{"expired-early"}, retention},
 	{"backups", "Backups stay intact, and the last one restores the stream.", "verifications", nil, backups},
 	{"replicas", "All nodes deliver the same bytes.", "nodes", nil, replicas},
-	{"files", "In the end, all nodes have intact data files.", "files", nil, files},
+	{"files", "All nodes build the same data files, and have them in the end.", "files", nil, files},
 	{"members", "Each term has one leader. All nodes know the same members.", "terms", nil, members},
 	{"recovery", "The cluster works again after faults.", "waits", nil, recovery},
 	{"crashes", "No node panics, or exits without a reason.", "nodes", nil, exits},

@@ -33,6 +33,7 @@ var chaosBugs = []struct{ bug, scenario, invariant string }{
 	{"ack-before-commit", "rate 50\nat 3s partition leader for=5s shape=apart", "durable"},
 	{"tip-hand-off", noFaults, "clients"},
 	{"segment-hand-off", noFaults, "clients"},
+	{"files-differ", noFaults, "files"},
 }
 
 // TestChaos plants bugs in a real binary. chorale-chaos must find each, and the same scenario must pass without the bug.

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 
 	"chorale/api"
@@ -15,6 +16,7 @@ import (
 	"chorale/internal/procs"
 	"chorale/internal/wait"
 	"chorale/jepsen/admin"
+	"chorale/jepsen/check"
 	"chorale/jepsen/judge"
 	"chorale/jepsen/traffic"
 )
@@ -203,6 +205,11 @@ func (n *Node) inspect(ctx context.Context, rec *traffic.Record, reader int) jud
 	})
 	if err != nil {
 		out.Unchecked = err.Error()
+	}
+	for line := range strings.Lines(n.Log()) {
+		if strings.Contains(line, check.DifferentFile) {
+			out.Damaged = append(out.Damaged, strings.TrimSpace(line))
+		}
 	}
 	return out
 }
