@@ -46,7 +46,7 @@ func TestBuildLeavesOut(t *testing.T) {
 			var built [2][]segments.FileMeta
 			for i, h := range []*history{one, two} {
 				p := h.plan(from, n, stores)
-				files, err := Build(context.Background(), h.log, p, floors, func(context.Context, int64) error { return nil })
+				files, err := Build(context.Background(), h.log, 0, p, floors, func(context.Context, int64) error { return nil })
 				h.check(err)
 				h.install(h.log.Manifest().Replace(1, p.Inputs, files))
 				built[i] = files

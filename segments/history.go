@@ -97,7 +97,7 @@ type History struct {
 	changed     chan struct{} // closed and replaced when the view changes
 	importing   map[Hash]bool
 	removed     []*file         // files that edits have removed; BuildOne deletes them
-	outputs     []*file         // files from Merge that aren't in the manifest yet
+	outputs     []output        // files from Merge that aren't in the manifest yet
 	orphans     map[string]bool // names of unused data files; a later edit may add them to the manifest
 	quarantined map[string]bool // original names of files in quarantine
 

@@ -15,6 +15,7 @@ import (
 
 // MergeOptions describes a merge, which turns neighbouring ranges into one sorted run: files (stores) split by topic.
 type MergeOptions struct {
+	Job    uint64     // index of the compaction job; Install compares the stores with the edit that completes this job
 	Inputs []FileMeta // all files of the ranges, in the order of the manifest
 	// Split assigns the topics to stores. It receives the topics that still have messages, in tree order (see
 	// topic.Compare). It returns a function that maps a topic to its store, 0 to stores-1.
@@ -94,7 +95,7 @@ func (h *History) Merge(o MergeOptions) ([]FileMeta, error) {
 	if err == nil {
 		err = h.o.FS.SyncDir(h.o.Dir)
 	}
-	return metas, errors.Join(err, h.addOutputs(files, err == nil))
+	return metas, errors.Join(err, h.addOutputs(o.Job, files, err == nil))
 }
 
 // open protects an input file from deletion, and reads its indexes and its topic list.
@@ -282,20 +283,25 @@ func (m *merge) writeBlock(w *format.Writer, p mergePart, b mergeBlock, stored [
 	return err
 }
 
+// output is a store that Merge has written for a job. It can outlast the job: a slow node may finish a store that the cluster has
+// already deleted.
+type output struct {
+	*file
+	job uint64
+}
+
 // addOutputs registers the files that Merge has written. If the merge was incomplete (all is false), the files that aren't
 // in the manifest become orphans.
-func (h *History) addOutputs(files []*file, all bool) error {
+func (h *History) addOutputs(job uint64, files []*file, all bool) error {
 	var deviating []*file
 	h.mu.Lock()
 	if all {
 		for _, f := range files {
 			f.Own() // during the merge, Install may have created a second File for this path
 			delete(h.orphans, f.Meta.Name())
+			h.outputs = append(h.outputs, output{f, job})
 		}
-		h.change(func(v *view) {
-			h.outputs = append(h.outputs, files...)
-			deviating = h.reconcile(v)
-		})
+		h.change(func(v *view) { deviating = h.reconcile(v) })
 	} else {
 		for _, f := range files {
 			deviating = append(deviating, h.addFile(f)...)

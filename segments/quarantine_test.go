@@ -4,6 +4,7 @@ import (
 	"errors"
 	"testing"
 
+	"chorale/disk"
 	"chorale/segments/format"
 )
 
@@ -54,5 +55,33 @@ func TestQuarantinedFilesGo(t *testing.T) {
 	d.restart(t)
 	if entries, _ := d.fsys.List("data"); len(entries) != len(d.files) {
 		t.Errorf("left behind: %v", entries)
+	}
+}
+
+// TestOutputsOfOtherJobs commits stores for a range for which the node has built different ones. That is a mismatch only if both
+// belong to the same job. An earlier job may have been canceled, or the cluster may have deleted some of its stores.
+func TestOutputsOfOtherJobs(t *testing.T) {
+	for job, want := range map[uint64]bool{7: true, 8: false} {
+		s := segmented(t, disk.NewMem(1).Mount(), 2, 30, 50, 1)
+		merge := func(job uint64, stores uint32) []FileMeta {
+			files, err := s.log.Merge(MergeOptions{
+				Job: job, Inputs: s.log.Manifest().Files, Pace: anyPace, TrimPoint: func(uint32, string) uint64 { return 0 },
+				Split: func([]format.TopicVolume) (int, func(uint32) int) {
+					return int(stores), func(id uint32) int { return int(id % stores) }
+				},
+			})
+			check(t, err)
+			return files
+		}
+		merge(7, 3)
+		refused, mismatch := s.log.Install(Edit{Job: job, Remove: hashes(s.log.Manifest().Ranges()), Add: merge(job, 1)})
+		if check(t, refused); (mismatch != nil) != want {
+			t.Errorf("the stores of job 7, and the edit of job %d: got mismatch %v", job, mismatch)
+		}
+		check(t, s.log.DeleteUnneeded(0, 0))
+		_, err := s.log.BuildOne() // deletes the inputs
+		if left, _ := s.log.o.FS.List("data"); err != nil || !want && len(left) != 1 {
+			t.Errorf("job %d: got files %v, error %v", job, left, err)
+		}
 	}
 }

@@ -192,10 +192,10 @@ func (h *History) DeleteUnneeded(first, last uint64) error {
 			delete(h.quarantined, name)
 		}
 	}
-	h.outputs = slices.DeleteFunc(h.outputs, func(f *file) bool {
+	h.outputs = slices.DeleteFunc(h.outputs, func(f output) bool {
 		drop := f.Meta.First != first || f.Meta.Last != last
 		if drop {
-			outputs = append(outputs, f)
+			outputs = append(outputs, f.file)
 		}
 		return drop
 	})

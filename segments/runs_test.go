@@ -33,7 +33,7 @@ func (s *stream) buildRun(l *History, ranges []Range, stores int, storeOf func(i
 		return nil
 	}
 	add, err := l.Merge(MergeOptions{
-		Inputs: inputs, Pace: pace,
+		Job: edit.Job, Inputs: inputs, Pace: pace,
 		Split:     func([]format.TopicVolume) (int, func(uint32) int) { return stores, storeOf },
 		TrimPoint: func(_ uint32, name string) uint64 { return s.trims[s.id(name)] },
 	})

@@ -264,13 +264,13 @@ func (h *History) replace(v *view, next Manifest, here map[Hash]*file) {
 // reconcile starts to use locally built files once the manifest lists them. It drops memtables and superseded ranges that
 // are no longer needed. It returns the locally built files that differ from the manifest. The caller holds h.mu.
 func (h *History) reconcile(v *view) (deviating []*file) {
-	h.outputs = slices.DeleteFunc(h.outputs, func(f *file) bool {
+	h.outputs = slices.DeleteFunc(h.outputs, func(f output) bool {
 		i := v.manifest.Index(f.Meta)
 		switch {
 		case i < 0:
 			return false
 		case v.files[i] == nil:
-			v.files[i] = f
+			v.files[i] = f.file
 		default:
 			v.files[i].Own() // another File has the same path
 		}
@@ -330,16 +330,15 @@ func (h *History) reconcileMemtable(v *view, m *memtable) (done, deviates bool) 
 	return true, true
 }
 
-// deviatingOutputs compares this node's compaction outputs with the edit's stores for the same range. It returns the
-// outputs that differ. Call it after h.reconcile, which takes the matching stores out of h.outputs. The caller holds
-// h.mu.
+// deviatingOutputs compares an edit's stores with those that this node has built for the same job. It returns the outputs
+// that differ. Call it after h.reconcile, which takes the matching stores out of h.outputs. The caller holds h.mu.
 func (h *History) deviatingOutputs(e Edit) (out []*file) {
-	h.outputs = slices.DeleteFunc(h.outputs, func(f *file) bool {
-		other := slices.ContainsFunc(e.Add, func(m FileMeta) bool {
+	h.outputs = slices.DeleteFunc(h.outputs, func(f output) bool {
+		other := f.job == e.Job && slices.ContainsFunc(e.Add, func(m FileMeta) bool {
 			return m.Level > 0 && m.First == f.Meta.First && m.Last == f.Meta.Last
 		})
 		if other {
-			out = append(out, f)
+			out = append(out, f.file)
 		}
 		return other
 	})

@@ -188,7 +188,7 @@ func (r *Replica) tryBuild(ctx context.Context, job raftfsm.ActiveJob, over <-ch
 		}
 		return limiter.Wait(ctx, bytes)
 	}
-	stores, err := compactor.Build(ctx, r.history, job.Job, job.TrimPoints, limit)
+	stores, err := compactor.Build(ctx, r.history, job.Index, job.Job, job.TrimPoints, limit)
 	switch {
 	case ctx.Err() != nil:
 	case err == nil:
