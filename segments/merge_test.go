@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"chorale/disk"
@@ -151,5 +152,43 @@ func TestEditDuringMerge(t *testing.T) {
 		if slices.Sort(want); !slices.Equal(got, want) {
 			t.Errorf("edited at read %d: the files are %s, want %s", at, got, want)
 		}
+	}
+}
+
+// TestLateOutputIsSuperseded: a rewrite leaves one store unchanged. A slow node finishes it when a later job has already replaced
+// that store. The node must keep the file, because its readers use the old range until the newest stores arrive.
+func TestLateOutputIsSuperseded(t *testing.T) {
+	fastDisk, slowDisk := disk.NewMem(1), disk.NewMem(2)
+	fast, slow := segmented(t, fastDisk.Mount(), 2, 90, 300, 1), segmented(t, slowDisk.Mount(), 2, 90, 300, 1)
+	storeOf := func(id uint32) int { return int(id % 2) }
+	for _, s := range []*stream{fast, slow} {
+		s.compact(t, 0, 2, 2, storeOf)
+		s.trims = map[uint32]uint64{1: 1000}
+	}
+	old := slow.log.Manifest()
+	rewrite := fast.compact(t, 0, 1, 2, storeOf)
+	if !slices.ContainsFunc(rewrite.Add, func(m FileMeta) bool { return old.Index(m) >= 0 }) {
+		t.Fatal("the rewrite has changed both stores")
+	}
+	later := fast.compact(t, 0, 1, 1, func(uint32) int { return 0 })
+	slow.pace = sync.OnceFunc(func() {
+		slow.commit(t, rewrite)
+		slow.commit(t, later)
+	})
+	_, err := slow.buildRun(slow.log, old.Ranges(), 2, storeOf)
+	check(t, errors.Join(err, slow.log.DeleteUnneeded(0, 0)))
+	for _, m := range old.Files {
+		if _, err := slowDisk.ReadFile("data/" + m.Name()); err != nil {
+			t.Error(err)
+		}
+	}
+
+	// The old range goes away when the newest store has arrived.
+	data, err := fastDisk.ReadFile("data/" + later.Add[0].Name())
+	check(t, errors.Join(err, importFile(slow.log, later.Add[0], data)))
+	slow.upToDate()
+	_, err = slow.log.BuildOne()
+	if left, _ := slow.log.o.FS.List("data"); len(left) != 1 || err != nil {
+		t.Errorf("got files %v, error %v", left, err)
 	}
 }

@@ -82,19 +82,22 @@ func (h *History) RaiseLocalFrom(seq uint64) {
 func (h *History) Evictable() (out []FileMeta) {
 	v := h.view.Load()
 	for i, m := range v.manifest.Files {
-		if v.files[i] != nil && m.Last < v.localFrom && v.remote[m.Hash] != nil && !v.inSuperseded(m.Hash) {
+		if v.files[i] != nil && m.Last < v.localFrom && v.remote[m.Hash] != nil && v.supersededFile(m.Hash) == nil {
 			out = append(out, m)
 		}
 	}
 	return out
 }
 
-// inSuperseded reports whether a superseded range has a file with this hash. A merge can leave a store unchanged, so that it belongs to both
-// the old and the new range. It must stay on the disk until the old range is dropped.
-func (v *view) inSuperseded(h Hash) bool {
-	return slices.ContainsFunc(v.superseded, func(x fileRange) bool {
-		return slices.ContainsFunc(x.files, func(f *file) bool { return f.Meta.Hash == h })
-	})
+// supersededFile returns the file with this hash in a superseded range, or nil. A merge can leave a store unchanged, so that it belongs to
+// both the old and the new range. It must stay on the disk until the old range is dropped.
+func (v *view) supersededFile(h Hash) *file {
+	for _, x := range v.superseded {
+		if i := slices.IndexFunc(x.files, func(f *file) bool { return f.Meta.Hash == h }); i >= 0 {
+			return x.files[i]
+		}
+	}
+	return nil
 }
 
 // Evict deletes the local copy of a file once its readers have finished. The caller must have verified the object with the
@@ -105,7 +108,7 @@ func (h *History) Evict(m FileMeta, key string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.change(func(v *view) {
-		if i, r := v.manifest.Index(m), v.remote[m.Hash]; i >= 0 && r != nil && r.Path == key && !v.inSuperseded(m.Hash) {
+		if i, r := v.manifest.Index(m), v.remote[m.Hash]; i >= 0 && r != nil && r.Path == key && v.supersededFile(m.Hash) == nil {
 			f := v.files[i]
 			v.files[i] = nil
 			h.remove(v, []*file{f})

@@ -193,11 +193,14 @@ func (h *History) DeleteUnneeded(first, last uint64) error {
 		}
 	}
 	h.outputs = slices.DeleteFunc(h.outputs, func(f output) bool {
-		drop := f.Meta.First != first || f.Meta.Last != last
-		if drop {
-			outputs = append(outputs, f.file)
+		if f.Meta.First == first && f.Meta.Last == last {
+			return false
 		}
-		return drop
+		if used := v.supersededFile(f.Meta.Hash); used != nil {
+			used.Own() // it has the same path, and readers still need it
+		}
+		outputs = append(outputs, f.file)
+		return true
 	})
 	h.mu.Unlock()
 	var errs []error
