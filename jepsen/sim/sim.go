@@ -2,7 +2,6 @@ package sim
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -215,9 +214,13 @@ func (c *cluster) readAll(reader int) [][]history.Message {
 
 // compareFiles waits until the data files of all nodes are identical.
 func (c *cluster) compareFiles() {
-	c.revealDamage()
 	var difference string
+	var revealed time.Time
 	for deadline := time.Now().Add(settleWithin); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
+		if time.Since(revealed) > 5*time.Second { // a damaged file may join the manifest later
+			c.revealDamage()
+			revealed = time.Now()
+		}
 		if difference = c.difference(); difference == "" {
 			return
 		}
@@ -225,42 +228,42 @@ func (c *cluster) compareFiles() {
 	c.found("diverged", "the data files still differ %v after all faults ended: %s", settleWithin, difference)
 }
 
-// checkCompaction checks that compaction isn't stuck: if a job is active or due, one job must end or the backlog must
+// checkCompaction checks that compaction isn't stuck: if a job is active or due, a file must be replaced or the backlog must
 // disappear. It doesn't wait for all jobs, because that would take too long.
 func (c *cluster) checkCompaction() {
 	p := c.machines[0].process()
 	if p == nil || !c.plan.compact {
 		return
 	}
-	first := p.replica.Status().Job
+	var s replica.Status
+	before := p.replica.Files()
 	for deadline := time.Now().Add(compactWithin); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
-		s := p.replica.Status()
-		if first = cmp.Or(first, s.Job); s.Job != first || s.Job == 0 && s.Backlog == 0 {
+		now := segments.Manifest{Files: p.replica.Files()}
+		replaced := slices.ContainsFunc(before, func(f segments.FileMeta) bool { return now.Index(f) < 0 })
+		if s = p.replica.Status(); replaced || s.Job == 0 && s.Backlog == 0 {
 			return
 		}
 	}
-	c.found("stuck", "compaction made no progress within %v: job %d, backlog %d", compactWithin, first, p.replica.Backlog())
+	c.found("stuck", "compaction made no progress within %v: job %d, backlog %d", compactWithin, s.Job, s.Backlog)
 }
 
-// difference describes a difference between the data files of the nodes, or returns "".
+// difference describes a difference between the data files of the nodes, or returns "". It compares each node with the next one.
 func (c *cluster) difference() string {
-	first, err := c.machines[0].files()
-	if err != nil {
-		return err.Error()
-	}
-	for _, m := range c.machines[1:] {
-		other, err := m.files()
-		if err != nil {
+	var all [nodes]map[string][]byte
+	for i, m := range c.machines {
+		var err error
+		if all[i], err = m.files(); err != nil {
 			return err.Error()
 		}
-		for _, name := range slices.Sorted(maps.Keys(first)) {
-			if b, ok := other[name]; !ok && !c.isStored(name) || ok && !bytes.Equal(b, first[name]) {
-				return fmt.Sprintf("file %s differs between %s (%d bytes) and %s (%d bytes)", name, c.machines[0].name, len(first[name]), m.name, len(b))
-			}
-		}
-		for _, name := range slices.Sorted(maps.Keys(other)) {
-			if _, ok := first[name]; !ok && !c.isStored(name) {
-				return fmt.Sprintf("%s is on %s and not on %s", name, m.name, c.machines[0].name)
+	}
+	for i, m := range c.machines {
+		next := c.machines[(i+1)%nodes]
+		for _, name := range slices.Sorted(maps.Keys(all[i])) {
+			switch other, ok := all[next.index][name]; {
+			case !ok && !c.isStored(name):
+				return fmt.Sprintf("%s is on %s and not on %s", name, m.name, next.name)
+			case ok && !bytes.Equal(all[i][name], other):
+				return fmt.Sprintf("%s differs between %s (%d bytes) and %s (%d bytes)", name, m.name, len(all[i][name]), next.name, len(other))
 			}
 		}
 	}
