@@ -58,6 +58,7 @@ type testNode struct {
 	free      atomic.Int64               // bytes on its disk
 	voteless  atomic.Bool                // answers to its vote requests are lost
 	nextSync  atomic.Pointer[chan error] // if set, the next write to the log waits for its result here
+	slowSync  atomic.Int64               // extra time for each write to the log, in ns
 	narrow    atomic.Bool                // its large entries are lost
 }
 
@@ -142,7 +143,7 @@ const syncTime = 300 * time.Microsecond
 
 // StoreLogs implements raft.LogStore.
 func (s syncedLog) StoreLogs(logs []*raft.Log) error {
-	time.Sleep(syncTime)
+	time.Sleep(syncTime + time.Duration(s.node.slowSync.Load()))
 	if sync := s.node.nextSync.Swap(nil); sync != nil {
 		if err := <-*sync; err != nil {
 			return err

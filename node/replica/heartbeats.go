@@ -21,11 +21,14 @@ type inbox struct {
 	calls   chan raft.RPC     // for the main loop
 	// admitted is the index that Replica.SetAdmission got.
 	admitted uint64
+	// lagged is set whenever a call shows that the leader has committed later entries.
+	lagged *atomic.Bool
 }
 
 // newInbox returns an inbox. Raft must use its field "terms" as the stable store.
 func newInbox(t *raftTransport, stable raft.StableStore, running func() *raft.Raft) inbox {
-	return inbox{t, &termGuard{StableStore: stable, lock: disk.NewIOLock(), newest: &t.term}, running, make(chan raft.RPC), 0}
+	terms := &termGuard{StableStore: stable, lock: disk.NewIOLock(), newest: &t.term}
+	return inbox{raftTransport: t, terms: terms, running: running, calls: make(chan raft.RPC), lagged: new(atomic.Bool)}
 }
 
 // Consumer implements raft.Transport.
@@ -62,6 +65,7 @@ func (in inbox) pass(call raft.RPC) {
 	}
 	if q, ok := call.Command.(*raft.AppendEntriesRequest); ok {
 		if verified := q.PrevLogEntry + uint64(len(q.Entries)); q.LeaderCommitIndex > verified {
+			in.lagged.Store(true)
 			limited := *q
 			limited.LeaderCommitIndex, call.Command = verified, &limited
 		}

@@ -93,6 +93,7 @@ type Replica struct {
 	warmUp     *warmUp
 	emptied    emptiedCache
 	mismatches atomic.Int64
+	lagged     atomic.Bool // the leader has committed entries that it hadn't sent yet; catchUp clears the flag
 
 	admitted      uint64     // see SetAdmission
 	reconfiguring sync.Mutex // held by reconfigure

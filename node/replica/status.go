@@ -23,8 +23,8 @@ import (
 const (
 	catchUpCheck = 50 * time.Millisecond
 	// While a follower is catching up, its commit index lags the leader's. So it isn't enough that the follower has applied
-	// all entries up to its own commit index. It also waits until it has a message younger than freshAge, or until its log is
-	// idle for quietTime.
+	// all entries up to its own commit index. It also waits until it has a message younger than freshAge, or until quietTime
+	// has passed without a new message or a sign of lag. Other entries, such as compaction jobs or retries, may never pause.
 	freshAge  = 2 * time.Second
 	quietTime = 300 * time.Millisecond
 	// contactWait is how long a follower stays ready without contact with a leader.
@@ -38,8 +38,8 @@ func (r *Replica) catchUp(ctx context.Context) error {
 	var since time.Time
 	for wait.Sleep(ctx, catchUpCheck) && r.caughtUp.Err() == nil {
 		v := r.fsm.View()
-		if v.Index != last || since.IsZero() {
-			last, since = v.Index, time.Now()
+		if r.lagged.Swap(false) || v.LastSeq != last || since.IsZero() {
+			last, since = v.LastSeq, time.Now()
 		}
 		if r.fsm.replayed(raftNode, r.previousEnd) {
 			r.setReplayed()

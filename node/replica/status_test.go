@@ -5,6 +5,8 @@ import (
 	"errors"
 	"testing"
 	"time"
+
+	"chorale/message"
 )
 
 // TestReplayProgress: a node that has applied the whole log doesn't claim to be at 100 %.
@@ -35,5 +37,39 @@ func TestStateOfLaggingNode(t *testing.T) {
 			t.Fatalf("got %v at seq %d, want the state at seq %d", err, slow.replica.End(), c.leader().replica.End())
 		}
 		state.Release()
+	})
+}
+
+// TestReadyWithoutNewMessages restarts a slow follower while the log grows by entries that store no message. The follower must
+// become ready, but not before it has the entries that it missed.
+func TestReadyWithoutNewMessages(t *testing.T) {
+	smallCalls := func(s *Settings) {
+		s.Raft = RaftConfig()
+		s.Raft.MaxAppendEntries = 4
+	}
+	inBubble(t, 3, smallCalls, func(c *cluster) {
+		leader, follower := c.leader(), c.follower()
+		repeat := func() {
+			if _, err := leader.publish(batchOf(message.ProducerID{1}, 1, "a", "x")); err != nil {
+				t.Fatal(err)
+			}
+		}
+		repeat()
+		pass(2 * freshAge)
+		follower.stop()
+		for range 100 {
+			repeat()
+		}
+		missed := leader.replica.Status().Applied
+		follower.slowSync.Store(int64(quietTime / 6))
+		follower.start()
+		c.until("the follower is ready", func() bool {
+			repeat()
+			pass(quietTime / 6)
+			return follower.replica.CaughtUp()
+		})
+		if got := follower.replica.Status().Applied; got < missed {
+			t.Errorf("it is ready at index %d, but the log had %d entries at its start", got, missed)
+		}
 	})
 }
