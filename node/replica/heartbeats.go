@@ -21,14 +21,14 @@ type inbox struct {
 	calls   chan raft.RPC     // for the main loop
 	// admitted is the index that Replica.SetAdmission got.
 	admitted uint64
-	// lagged is set whenever a call shows that the leader has committed later entries.
-	lagged *atomic.Bool
+	// leaderCommit is the last commit index that a leader has sent. It can be far beyond the end of this node's log.
+	leaderCommit *atomic.Uint64
 }
 
 // newInbox returns an inbox. Raft must use its field "terms" as the stable store.
 func newInbox(t *raftTransport, stable raft.StableStore, running func() *raft.Raft) inbox {
 	terms := &termGuard{StableStore: stable, lock: disk.NewIOLock(), newest: &t.term}
-	return inbox{raftTransport: t, terms: terms, running: running, calls: make(chan raft.RPC), lagged: new(atomic.Bool)}
+	return inbox{raftTransport: t, terms: terms, running: running, calls: make(chan raft.RPC), leaderCommit: new(atomic.Uint64)}
 }
 
 // Consumer implements raft.Transport.
@@ -63,9 +63,9 @@ func (in inbox) pass(call raft.RPC) {
 		call.Respond(nil, errNewcomer)
 		return
 	}
-	if q, ok := call.Command.(*raft.AppendEntriesRequest); ok {
+	if q, ok := call.Command.(*raft.AppendEntriesRequest); ok && q.LeaderCommitIndex > 0 { // heartbeats have no commit index
+		in.leaderCommit.Store(q.LeaderCommitIndex)
 		if verified := q.PrevLogEntry + uint64(len(q.Entries)); q.LeaderCommitIndex > verified {
-			in.lagged.Store(true)
 			limited := *q
 			limited.LeaderCommitIndex, call.Command = verified, &limited
 		}

@@ -93,10 +93,10 @@ type Replica struct {
 	warmUp     *warmUp
 	emptied    emptiedCache
 	mismatches atomic.Int64
-	lagged     atomic.Bool // the leader has committed entries that it hadn't sent yet; catchUp clears the flag
 
-	admitted      uint64     // see SetAdmission
-	reconfiguring sync.Mutex // held by reconfigure
+	admitted      uint64        // see SetAdmission
+	leaderCommit  atomic.Uint64 // see inbox.leaderCommit
+	reconfiguring sync.Mutex    // held by reconfigure
 
 	// previousEnd is the last index of the log at startup. Earlier runs applied no entry after this index.
 	previousEnd uint64

@@ -22,11 +22,8 @@ import (
 
 const (
 	catchUpCheck = 50 * time.Millisecond
-	// While a follower is catching up, its commit index lags the leader's. So it isn't enough that the follower has applied
-	// all entries up to its own commit index. It also waits until it has a message younger than freshAge, or until quietTime
-	// has passed without a new message or a sign of lag. Other entries, such as compaction jobs or retries, may never pause.
-	freshAge  = 2 * time.Second
-	quietTime = 300 * time.Millisecond
+	// catchUpLag is how far a starting node may be behind the leader when it becomes ready.
+	catchUpLag = 2 * time.Second
 	// contactWait is how long a follower stays ready without contact with a leader.
 	contactWait = 3 * time.Second
 )
@@ -34,23 +31,20 @@ const (
 // catchUp waits until this node has applied the log and has all files. Then the node is ready for clients.
 func (r *Replica) catchUp(ctx context.Context) error {
 	raftNode := r.running()
-	var last uint64
+	var goal uint64 // the leader's commit index at the time "since"
 	var since time.Time
 	for wait.Sleep(ctx, catchUpCheck) && r.caughtUp.Err() == nil {
-		v := r.fsm.View()
-		if r.lagged.Swap(false) || v.LastSeq != last || since.IsZero() {
-			last, since = v.LastSeq, time.Now()
-		}
 		if r.fsm.replayed(raftNode, r.previousEnd) {
 			r.setReplayed()
 		}
+		commit := raftNode.CommitIndex() // it covers only the entries that have arrived
 		if _, leader := raftNode.LeaderWithID(); leader == "" || !r.fsm.appliedAll(raftNode) || r.replayed.Err() == nil {
 			continue
 		}
-		if r.files.Progressing() {
-			continue
+		if time.Since(since) > catchUpLag {
+			goal, since = r.leaderCommit.Load(), time.Now()
 		}
-		if time.Duration(r.clock.Now().Time-v.LastTime).Abs() < freshAge || time.Since(since) >= quietTime {
+		if commit >= goal && !r.files.Progressing() {
 			r.setCaughtUp()
 		}
 	}
@@ -82,7 +76,7 @@ func (r *Replica) NotReady() string {
 		if s := r.files.FetchStatus(); s.Missing > 0 {
 			return "fetching files: " + s.String()
 		}
-		return replayProgress(raftNode.AppliedIndex(), raftNode.CommitIndex())
+		return replayProgress(raftNode.AppliedIndex(), max(raftNode.CommitIndex(), r.leaderCommit.Load()))
 	case r.Cluster() == (raftfsm.ClusterID{}):
 		return "waiting for the cluster to be bootstrapped"
 	}

@@ -40,36 +40,48 @@ func TestStateOfLaggingNode(t *testing.T) {
 	})
 }
 
-// TestReadyWithoutNewMessages restarts a slow follower while the log grows by entries that store no message. The follower must
-// become ready, but not before it has the entries that it missed.
-func TestReadyWithoutNewMessages(t *testing.T) {
+// TestReadyUnderLoad restarts a slow follower while the log keeps growing. Whatever the entries contain, the follower must become
+// ready, but not before it has the entries that it missed.
+func TestReadyUnderLoad(t *testing.T) {
 	smallCalls := func(s *Settings) {
 		s.Raft = RaftConfig()
-		s.Raft.MaxAppendEntries = 4
+		s.Raft.MaxAppendEntries = 16
 	}
-	inBubble(t, 3, smallCalls, func(c *cluster) {
-		leader, follower := c.leader(), c.follower()
-		repeat := func() {
-			if _, err := leader.publish(batchOf(message.ProducerID{1}, 1, "a", "x")); err != nil {
-				t.Fatal(err)
-			}
-		}
-		repeat()
-		pass(2 * freshAge)
-		follower.stop()
-		for range 100 {
-			repeat()
-		}
-		missed := leader.replica.Status().Applied
-		follower.slowSync.Store(int64(quietTime / 6))
-		follower.start()
-		c.until("the follower is ready", func() bool {
-			repeat()
-			pass(quietTime / 6)
-			return follower.replica.CaughtUp()
+	for name, x := range map[string]struct {
+		producer message.ProducerID // if set, all entries are retries, which store no message
+		step     time.Duration      // of all clocks
+	}{
+		"new messages": {}, "retries": {producer: message.ProducerID{1}}, "timestamps that stand still": {step: -55 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, 3, smallCalls, func(c *cluster) {
+				leader, follower := c.leader(), c.follower()
+				publish := func() {
+					if _, err := leader.publish(batchOf(x.producer, 1, "a", "x")); err != nil {
+						t.Fatal(err)
+					}
+				}
+				publish()
+				for _, n := range c.nodes {
+					n.ahead.Store(int64(x.step))
+				}
+				pass(2 * catchUpLag)
+				follower.stop()
+				for range 100 {
+					publish()
+				}
+				missed := leader.replica.Status().Applied
+				follower.slowSync.Store(int64(400 * time.Millisecond))
+				follower.start()
+				for deadline := time.Now().Add(30 * time.Second); !follower.replica.CaughtUp(); pass(100 * time.Millisecond) {
+					if publish(); time.Now().After(deadline) {
+						t.Fatalf("the follower isn't ready: %s", follower.replica.NotReady())
+					}
+				}
+				if got := follower.replica.Status().Applied; got < missed {
+					t.Errorf("it is ready at index %d, but the log had %d entries at its start", got, missed)
+				}
+			})
 		})
-		if got := follower.replica.Status().Applied; got < missed {
-			t.Errorf("it is ready at index %d, but the log had %d entries at its start", got, missed)
-		}
-	})
+	}
 }
