@@ -40,19 +40,18 @@ func Ranges(m segments.Manifest, missing ...segments.FileMeta) []Range {
 
 // Build writes and syncs the files of a job, and returns their descriptions for the manifest edit. The files depend only on
 // the job, the trim points and the messages, so all nodes build the same files. Build leaves out deleted messages. It always
-// keeps the last message of the range, so that each range has at least one file. The index identifies the job; see
-// segments.MergeOptions.Job.
+// keeps the last message of the range, so that each range has at least one file. jobIndex is the job's log index.
 //
 // After an interruption, call Build again: it doesn't rewrite finished files. Only one build per history may run at a time.
 // segments.ErrNotHere and segments.ErrCorrupt mean that an input must be repaired first. Other possible errors are
 // ErrImpossible, disk errors, and errors from ctx or the pace callback.
-func Build(ctx context.Context, history *segments.History, index uint64, job segments.Job, points *retention.TrimPoints, pace Pace) ([]segments.FileMeta, error) {
+func Build(ctx context.Context, history *segments.History, jobIndex uint64, job segments.Job, points *retention.TrimPoints, pace Pace) ([]segments.FileMeta, error) {
 	inputs, err := inputsOf(history.Manifest(), job)
 	if err != nil {
 		return nil, err
 	}
 	return history.Merge(segments.MergeOptions{
-		Job: index, Inputs: inputs, TrimPoint: points.OfTopic,
+		Job: jobIndex, Inputs: inputs, TrimPoint: points.OfTopic,
 		Split: func(topics []format.TopicVolume) (int, func(uint32) int) { return assign(topics, int(job.Stores)) },
 		Pace:  func(bytes int64) error { return pace(ctx, bytes) },
 	})

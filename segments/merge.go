@@ -15,7 +15,7 @@ import (
 
 // MergeOptions describes a merge, which turns neighbouring ranges into one sorted run: files (stores) split by topic.
 type MergeOptions struct {
-	Job    uint64     // index of the compaction job; Install compares the stores with the edit that completes this job
+	Job    uint64     // log index of the compaction job; Install compares the stores only with that job's edit
 	Inputs []FileMeta // all files of the ranges, in the order of the manifest
 	// Split assigns the topics to stores. It receives the topics that still have messages, in tree order (see
 	// topic.Compare). It returns a function that maps a topic to its store, 0 to stores-1.

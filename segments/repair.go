@@ -197,7 +197,7 @@ func (h *History) DeleteUnneeded(first, last uint64) error {
 			return false
 		}
 		if used := v.supersededFile(f.Meta.Hash); used != nil {
-			used.Own() // it has the same path, and readers still need it
+			used.Own() // both have the same path, so this keeps Drop from deleting the file that readers use
 		}
 		outputs = append(outputs, f.file)
 		return true

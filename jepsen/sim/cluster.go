@@ -183,7 +183,7 @@ func (c *cluster) after(pause time.Duration, end func()) {
 	})
 }
 
-// fault logs a fault. The history gets only the faults that begin during the storm, because later ones may end at once.
+// fault logs a fault. During the storm, it also records the fault in the history. Later faults may end at once, so they don't count.
 func (c *cluster) fault(format string, args ...any) {
 	if time.Since(c.begin) < c.plan.storm {
 		c.rec.Fault(time.Now().UnixNano(), fmt.Sprintf(format, args...))
@@ -207,8 +207,8 @@ func (w logWriter) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// logger returns the logger of a node. It turns a file that differs from the cluster's into a finding. Only the log shows such a
-// file, because the node replaces it.
+// logger returns the logger of a node. It reports a finding if the node logs that it built a file differently. Nothing else
+// would show that, because the node replaces the file.
 func (c *cluster) logger(node string) hclog.Logger {
 	o := &hclog.LoggerOptions{Level: hclog.Error, Output: logWriter{c, node}, DisableTime: true}
 	if c.verbose {
