@@ -21,7 +21,7 @@ type inbox struct {
 	calls   chan raft.RPC     // for the main loop
 	// admitted is the index that Replica.SetAdmission got.
 	admitted uint64
-	// leaderCommit is the last commit index that a leader has sent. It can be far beyond the end of this node's log.
+	// leaderCommit is the highest commit index that a leader has sent. It can be far beyond the end of this node's log.
 	leaderCommit *atomic.Uint64
 }
 
@@ -64,7 +64,7 @@ func (in inbox) pass(call raft.RPC) {
 		return
 	}
 	if q, ok := call.Command.(*raft.AppendEntriesRequest); ok && q.LeaderCommitIndex > 0 { // heartbeats have no commit index
-		in.leaderCommit.Store(q.LeaderCommitIndex)
+		in.leaderCommit.Store(max(in.leaderCommit.Load(), q.LeaderCommitIndex)) // only one goroutine gets here
 		if verified := q.PrevLogEntry + uint64(len(q.Entries)); q.LeaderCommitIndex > verified {
 			limited := *q
 			limited.LeaderCommitIndex, call.Command = verified, &limited

@@ -118,3 +118,16 @@ func TestCommitOnlyVerified(t *testing.T) {
 		}
 	})
 }
+
+// TestLeaderCommitNeverFalls checks that neither a heartbeat nor a former leader lowers the index that a starting node must reach.
+func TestLeaderCommitNeverFalls(t *testing.T) {
+	_, network := raft.NewInmemTransport("follower")
+	in := newInbox(newRaftTransport(network), raft.NewInmemStore(), func() *raft.Raft { return nil })
+	in.calls = make(chan raft.RPC, 3)
+	for _, q := range []*raft.AppendEntriesRequest{{Term: 2, LeaderCommitIndex: 900}, {Term: 2}, {Term: 1, LeaderCommitIndex: 100}} {
+		in.pass(raft.RPC{Command: q})
+		if got := in.leaderCommit.Load(); got != 900 {
+			t.Errorf("after term %d with commit index %d: got %d, want 900", q.Term, q.LeaderCommitIndex, got)
+		}
+	}
+}

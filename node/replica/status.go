@@ -22,7 +22,7 @@ import (
 
 const (
 	catchUpCheck = 50 * time.Millisecond
-	// catchUpLag is how far a starting node may be behind the leader when it becomes ready.
+	// A starting node must reach the leader's commit index. That index keeps rising, so the node gets catchUpLag to reach each value.
 	catchUpLag = 2 * time.Second
 	// contactWait is how long a follower stays ready without contact with a leader.
 	contactWait = 3 * time.Second
