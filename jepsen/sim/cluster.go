@@ -207,8 +207,8 @@ func (w logWriter) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// logger returns the logger of a node. It reports a finding if the node logs that it built a file differently. Nothing else
-// would show that, because the node replaces the file.
+// logger returns the logger of a node. It reports a finding if the node logs that it built a file differently. The final
+// comparison can't see that, because the node replaces the file.
 func (c *cluster) logger(node string) hclog.Logger {
 	o := &hclog.LoggerOptions{Level: hclog.Error, Output: logWriter{c, node}, DisableTime: true}
 	if c.verbose {

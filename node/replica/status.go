@@ -22,7 +22,7 @@ import (
 
 const (
 	catchUpCheck = 50 * time.Millisecond
-	// A starting node must reach the leader's commit index. That index keeps rising, so the node gets catchUpLag to reach each value.
+	// catchUpLag is how often a starting node raises its goal to the leader's newest commit index.
 	catchUpLag = 2 * time.Second
 	// contactWait is how long a follower stays ready without contact with a leader.
 	contactWait = 3 * time.Second

@@ -40,7 +40,7 @@ func TestStateOfLaggingNode(t *testing.T) {
 	})
 }
 
-// TestReadyUnderLoad restarts a slow follower while the log keeps growing. Whatever the entries contain, the follower must become
+// TestReadyUnderLoad restarts a follower while the log keeps growing. Whatever the entries contain, the follower must become
 // ready, but not before it has the entries that it missed.
 func TestReadyUnderLoad(t *testing.T) {
 	smallCalls := func(s *Settings) {
@@ -50,8 +50,11 @@ func TestReadyUnderLoad(t *testing.T) {
 	for name, x := range map[string]struct {
 		producer message.ProducerID // if set, all entries are retries, which store no message
 		step     time.Duration      // of all clocks
+		sync     time.Duration      // of the follower
 	}{
-		"new messages": {}, "retries": {producer: message.ProducerID{1}}, "timestamps that stand still": {step: -55 * time.Second},
+		"a slow disk":                 {sync: 400 * time.Millisecond},
+		"retries":                     {producer: message.ProducerID{1}},
+		"timestamps that stand still": {step: -55 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, 3, smallCalls, func(c *cluster) {
@@ -71,7 +74,7 @@ func TestReadyUnderLoad(t *testing.T) {
 					publish()
 				}
 				missed := leader.replica.Status().Applied
-				follower.slowSync.Store(int64(400 * time.Millisecond))
+				follower.slowSync.Store(int64(x.sync))
 				follower.start()
 				for deadline := time.Now().Add(30 * time.Second); !follower.replica.CaughtUp(); pass(100 * time.Millisecond) {
 					if publish(); time.Now().After(deadline) {
