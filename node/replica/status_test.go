@@ -61,7 +61,7 @@ func TestReadyUnderLoad(t *testing.T) {
 				leader, follower := c.leader(), c.follower()
 				publish := func() {
 					if _, err := leader.publish(batchOf(x.producer, 1, "a", "x")); err != nil {
-						t.Fatal(err)
+						c.t.Fatal(err)
 					}
 				}
 				publish()
@@ -78,11 +78,11 @@ func TestReadyUnderLoad(t *testing.T) {
 				follower.start()
 				for deadline := time.Now().Add(30 * time.Second); !follower.replica.CaughtUp(); pass(100 * time.Millisecond) {
 					if publish(); time.Now().After(deadline) {
-						t.Fatalf("the follower isn't ready: %s", follower.replica.NotReady())
+						c.t.Fatalf("the follower isn't ready: %s", follower.replica.NotReady())
 					}
 				}
 				if got := follower.replica.Status().Applied; got < missed {
-					t.Errorf("it is ready at index %d, but the log had %d entries at its start", got, missed)
+					c.t.Errorf("it is ready at index %d, but the log had %d entries at its start", got, missed)
 				}
 			})
 		})
