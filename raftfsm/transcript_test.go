@@ -27,14 +27,14 @@ import (
 //	                         "batch [producer=p number=n]" starts a further batch
 //	flip bit=N               publish with a bit of the entry flipped
 //	build                    builds files and commits their edits
-//	edit remove=oldest       an edit by hand
+//	edit                     removes the oldest file
 //	plan [first=N last=N] [stores=N] [without=I]
 //	                         to compact the files from seq first to seq last, the
 //	                         I-th left out
 //	store plan=INDEX [first=N last=N] [short] [trims]
-//	                         the edit of a plan: one store for these files, with a
-//	                         message too few if short, which it says with trims; or
-//	                         a store for each line of the input: ANCESTOR MESSAGES
+//	                         replaces the files with one store, or with one store per
+//	                         input line (ANCESTOR MESSAGES). short leaves out one
+//	                         message. trims declares that the edit deletes messages.
 //	drop                     each line is a file: the first seq of its range, and which
 //	                         file of the range it is, from 0
 //	abandon plan=INDEX
@@ -47,7 +47,7 @@ import (
 //	member OP ID [folder=N] [voter] [data]
 //	features N               raises the feature level
 //	version features=N       further machines read feature levels up to N
-//	entry BYTES              raw bytes in hexadecimal; or KIND JSON
+//	entry BYTES              applies raw bytes, given in hexadecimal
 //	new                      begins again with nothing
 //	topics, producers, stream, pending, view, active, kept
 //	snapshot NAME [OTHER]    keeps a snapshot, and says whether it is like OTHER
@@ -348,12 +348,12 @@ func (tr *transcript) show(t *testing.T, what string) string {
 		}
 	case "kept":
 		s := tr.fsm.Subtrees()
-		fmt.Fprintf(&b, "rules of number %d\n", s.Rules.Number)
+		fmt.Fprintf(&b, "rule set %d\n", s.Rules.Number)
 		for _, r := range s.Rules.List {
 			fmt.Fprintf(&b, "%s age %d bytes %d\n", r.Filter, r.Age/tick, r.Bytes)
 		}
 		for _, f := range s.TrimPoints.List() {
-			fmt.Fprintf(&b, "of %s everything before %d has gone\n", f.Filter, f.Seq)
+			fmt.Fprintf(&b, "%s: deleted before seq %d\n", f.Filter, f.Seq)
 		}
 	case "active":
 		p, _ := tr.fsm.Job()
@@ -362,7 +362,7 @@ func (tr *transcript) show(t *testing.T, what string) string {
 		}
 		fmt.Fprintf(&b, "plan %d: %d files, at most %d stores\n", p.Index, len(p.Inputs), p.Stores)
 		for _, f := range p.TrimPoints.List() {
-			fmt.Fprintf(&b, "without what is before %d of %s\n", f.Seq, f.Filter)
+			fmt.Fprintf(&b, "drops messages before seq %d from %s\n", f.Seq, f.Filter)
 		}
 	default:
 		t.Fatalf("unknown command %q", what)

@@ -101,7 +101,7 @@ func TestDeletedMessages(t *testing.T) {
 	}
 }
 
-// TestAnomalies changes one thing in a good history. The checkers must find this anomaly and no other.
+// TestAnomalies adds one anomaly to a good history. Exactly the listed checks must report it.
 func TestAnomalies(t *testing.T) {
 	for _, c := range []struct {
 		what   string
