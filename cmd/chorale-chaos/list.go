@@ -123,7 +123,7 @@ func (f fault) WriteTable(w io.Writer) error {
 	t := cli.Table(w)
 	fmt.Fprintf(t, "%s: %s\n\n%s\n", f.Name, f.Summary, strings.ReplaceAll(f.Details, ". ", ".\n"))
 	if f.Limitation != "" {
-		fmt.Fprintf(t, "\nIt runs only if you name it, because it shows a known limitation:\n%s\n\n", strings.ReplaceAll(f.Limitation, ". ", ".\n"))
+		fmt.Fprintf(t, "\nRandom runs skip it unless you name it, because it shows a known limitation:\n%s\n\n", strings.ReplaceAll(f.Limitation, ". ", ".\n"))
 	}
 	if f.Alone {
 		fmt.Fprintln(t, "It runs alone: it waits until all nodes are ready, and later faults wait for its end.")

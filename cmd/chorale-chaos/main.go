@@ -93,7 +93,7 @@ Exit codes:
   5  an invariant is broken, but only by a known limitation`
 
 const rootExample = `  chorale-chaos list                                     # faults, scenarios and invariants
-  chorale-chaos run --binary bin/chorale                 # all faults at random, for two minutes
+  chorale-chaos run --binary bin/chorale                 # random faults for two minutes
   chorale-chaos run --faults power,partition --seed 7
   chorale-chaos shrink chaos-runs/latest                 # find the faults that cause a failure`
 

@@ -4,8 +4,10 @@ package main
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -83,15 +85,40 @@ func TestPlan(t *testing.T) {
 			}
 		}
 	}
+	if overlaps == 0 {
+		t.Errorf("no faults overlap:%s", first)
+	}
 	for name := range strings.SplitSeq(names, ",") {
-		if overlaps == 0 || !strings.Contains(first, " "+name+" ") {
-			t.Errorf("want %s and overlapping faults, got%s", name, first)
+		if !strings.Contains(first, " "+name+" ") {
+			t.Errorf("%s is missing:%s", name, first)
 		}
 	}
-	for _, b := range append(chaos.Builtins(), chaos.Rows()...) {
-		if out, code := plan(file(t, b.Text)); code != 0 && !strings.Contains(out, chaos.ErrUnavailable.Error()) {
-			t.Errorf("%s: %s", b.Name, out)
+	valid := func(name, text string) {
+		if out, code := plan(file(t, text)); code != 0 && !strings.Contains(out, chaos.ErrUnavailable.Error()) {
+			t.Errorf("%s: %s", name, out)
 		}
+	}
+	for _, b := range chaos.Builtins() {
+		valid(b.Name, b.Text)
+	}
+	for _, v := range chaos.Variants() {
+		valid(v.String(), v.Text)
+	}
+}
+
+// TestVariants checks that a row has each combination of its values once.
+func TestVariants(t *testing.T) {
+	var got []string
+	for _, v := range chaos.Variants() {
+		if v.Row == "clock" {
+			got = append(got, fmt.Sprintf("%v: %s", v, v.Text[strings.Index(v.Text, "by="):]))
+		}
+	}
+	want := []string{
+		"clock 1h no: by=1h strobe=no", "clock 1h yes: by=1h strobe=yes", "clock -1h no: by=-1h strobe=no", "clock -1h yes: by=-1h strobe=yes",
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
@@ -137,14 +164,15 @@ func TestUsage(t *testing.T) {
 // TestTable checks that a run passes only if its fault had an effect, and that nothing hides a failure.
 func TestTable(t *testing.T) {
 	s := scenario.Scenario{Events: []scenario.Event{{Fault: "flip"}}}
-	tab := newTable([]chaos.Builtin{{Name: "flip"}})
+	log, vote := chaos.Variant{Row: "flip", Choices: []string{"log"}}, chaos.Variant{Row: "flip", Choices: []string{"vote"}}
+	tab := newTable([]chaos.Variant{log, vote})
 	add := func(durable judge.Outcome, events ...*report.Event) {
 		r := &report.Run{Events: events, Evidence: judge.Evidence{History: &history.History{Gets: make([]history.Get, 2)}}}
 		for _, inv := range judge.Invariants {
 			r.Judgment.Verdicts = append(r.Judgment.Verdicts, judge.Verdict{Invariant: inv, Outcome: judge.Passed, Checked: 500})
 		}
 		r.Judgment.Outcome, r.Judgment.Verdicts[0].Outcome = durable, durable
-		tab.add(0, rowRun{run: r, doubt: struck(s, r)})
+		tab.add(log, rowRun{run: r, doubt: struck(s, r)})
 	}
 	hit, miss := &report.Event{Fault: "flip"}, &report.Event{Fault: "flip", NoEffect: true}
 	add(judge.Passed, hit, miss)
@@ -152,12 +180,12 @@ func TestTable(t *testing.T) {
 	add(judge.Passed, miss)
 	add(judge.Passed)
 	add(judge.Failed, miss)
-	tab.add(0, rowRun{doubt: errors.New("no cluster")})
+	tab.add(vote, rowRun{doubt: errors.New("no cluster")})
 	var out strings.Builder
 	if err := tab.WriteTable(&out); err != nil || tab.Outcome != judge.Failed || len(tab.Remarks) != 4 {
 		t.Errorf("got %v, %s and the remarks %q", err, tab.Outcome, tab.Remarks)
 	}
-	for _, want := range []string{"| `flip` | 2 | 2,500 | 1/3/1/1 | 2/4/0 |", "6 runs, 10 operations, 2 faults", "flip had no effect", "no cluster"} {
+	for _, want := range []string{"| `flip` | 2 | 2 | 2,500 | 1/3/1/1 | 2/4/0 |", "6 runs, 10 operations, 2 faults", "flip had no effect", "flip vote, seed 0. Unknown: no cluster"} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("got\n%s\nwant %q", &out, want)
 		}

@@ -22,10 +22,10 @@ import (
 
 const runLong = `Run traffic and faults against a cluster, judge the result, and write a report.
 
-SCENARIO is a file, or the name of a built-in scenario. Flags override its settings. Without
-a scenario, the seed chooses the faults. Some faults overlap, and there are also quiet periods
-without faults. 'chorale-chaos list' shows faults and scenarios. 'chorale-chaos help scenarios'
-shows the format.
+SCENARIO is a file, or the name of a built-in scenario. Flags override its settings. Its seed
+is 1 unless it sets one. Without a scenario, the seed is random, and chooses the faults. Some faults
+overlap, and there are also quiet periods without faults. 'chorale-chaos list' shows faults and
+scenarios. 'chorale-chaos help scenarios' shows the format.
 
 Each run gets a directory in --out, and 'latest' links to the newest one. The directory contains
 report.html, the logs of the nodes, and the scenario with all random choices filled in. It also
@@ -53,7 +53,7 @@ func newRunCmd() *cobra.Command {
 	f := cmd.Flags()
 	f.StringSliceVar(&c.flags.Random, "faults", nil, "`names` of the random faults (default: all without known limitations)")
 	f.Var(cli.PositiveDuration(&c.flags.Duration), "duration", "how long to inject random faults")
-	f.Uint64Var(&c.flags.Seed, "seed", 0, "`number` that decides all random choices (default: random)")
+	f.Uint64Var(&c.flags.Seed, "seed", 0, "`number` that decides all random choices")
 	f.IntVar(&c.flags.Nodes, "nodes", c.flags.Nodes, "`number` of nodes")
 	f.IntVar(&c.flags.Rate, "rate", c.flags.Rate, "`messages` per second")
 	f.IntVar(&c.count, "count", 1, "`number` of runs with consecutive seeds; stops if one fails")
@@ -117,8 +117,10 @@ func (c *runCmd) runE(cmd *cobra.Command, args []string) error {
 	if c.count < 1 {
 		return cli.Usagef("--count is %d: want at least 1", c.count)
 	}
-	if err := refuse(cmd, "has no effect with --dry-run", "json", "count"); err != nil && c.dryRun {
-		return err
+	if c.dryRun {
+		if err := refuse(cmd, "has no effect with --dry-run", "json", "count"); err != nil {
+			return err
+		}
 	}
 	if err := c.prepare(cmd); err != nil {
 		return err

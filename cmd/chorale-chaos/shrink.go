@@ -24,8 +24,9 @@ import (
 const shrinkLong = `Find out which faults are needed to reproduce a failure.
 
 RUN is the directory of a run that has failed. The command repeats the scenario with fewer and fewer
-faults. A scenario still fails if it breaks any invariant that RUN broke. The command prints the
-smallest such scenario, and keeps the directories of the failed runs. Ctrl-C ends the search early.
+faults. A scenario still fails if it breaks any invariant that RUN broke. The invariant 'recovery'
+counts only if RUN broke no other. The command prints the smallest such scenario, and keeps the
+directories of the failed runs. Ctrl-C ends the search early.
 
 Use the same --binary as in the run. If the failure is rare, raise --tries.`
 

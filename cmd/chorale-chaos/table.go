@@ -24,6 +24,7 @@ import (
 
 const tableLong = `Run each fault alone with several seeds, and print a Markdown table of faults and invariants.
 
+Some rows have variants, such as one for each kind of file, and each variant runs with all seeds.
 The last rows combine faults. To run only some rows, name them. Each cell counts the runs in which
 the invariant passed, was unknown, and failed. A fourth number counts known limitations.
 
@@ -39,17 +40,20 @@ type tableCmd struct {
 }
 
 func newTableCmd() *cobra.Command {
-	c := &tableCmd{limit: time.Hour}
+	c := &tableCmd{limit: 2 * time.Hour}
 	cmd := &cobra.Command{
 		Use: "table [ROW...]", Short: "Run each fault alone, and count the verdicts", Long: tableLong,
 		Example: "  chorale-chaos table --runs 10\n  chorale-chaos table power blackout --runs 50", RunE: c.runE,
 	}
 	f := cmd.Flags()
-	f.IntVar(&c.runs, "runs", 1, "`number` of runs of each row")
+	f.IntVar(&c.runs, "runs", 1, "`number` of runs of each variant")
 	f.IntVar(&c.jobs, "jobs", 4, "`number` of clusters that run at the same time")
-	f.Uint64Var(&c.seed, "seed", 1, "`number` to use as the first seed of each row")
+	f.Uint64Var(&c.seed, "seed", 1, "`number` to use as the first seed of each variant")
 	f.Var(cli.PositiveDuration(&c.limit), "limit", "stop all faults, and start no more runs, after this time")
 	c.addFlags(cmd)
+	for _, name := range []string{"attach", "hooks", "tls-ca", "tls-cert", "tls-key"} { // the table starts its own clusters
+		f.Lookup(name).Hidden = true
+	}
 	return cmd
 }
 
@@ -57,13 +61,13 @@ func (c *tableCmd) runE(cmd *cobra.Command, args []string) error {
 	if c.runs < 1 || c.jobs < 1 {
 		return cli.Usagef("--runs is %d and --jobs is %d: want at least 1", c.runs, c.jobs)
 	}
-	rows := chaos.Rows()
+	variants := chaos.Variants()
 	for _, name := range args {
-		if !slices.ContainsFunc(rows, func(b chaos.Builtin) bool { return b.Name == name }) {
+		if !slices.ContainsFunc(variants, func(v chaos.Variant) bool { return v.Row == name }) {
 			return cli.Usagef("the table has no row %q: 'chorale-chaos list' shows the faults", name)
 		}
 	}
-	rows = slices.DeleteFunc(rows, func(b chaos.Builtin) bool { return len(args) > 0 && !slices.Contains(args, b.Name) })
+	variants = slices.DeleteFunc(variants, func(v chaos.Variant) bool { return len(args) > 0 && !slices.Contains(args, v.Row) })
 	if err := refuse(cmd, "doesn't work with table, which starts its own clusters", "attach"); err != nil {
 		return err
 	}
@@ -74,19 +78,20 @@ func (c *tableCmd) runE(cmd *cobra.Command, args []string) error {
 	ctx, cancel := context.WithTimeout(cmd.Context(), c.limit)
 	defer cancel()
 	cmd.SetContext(ctx)
-	t, start := newTable(rows), time.Now()
+	t, start := newTable(variants), time.Now()
 	var mu sync.Mutex
 	var all sync.WaitGroup
 	slots := make(chan struct{}, c.jobs)
-	for i := range c.runs * len(rows) { // run all rows with one seed first, so that --limit affects them equally
+	for i := range c.runs * len(variants) { // run all variants with one seed first, so that --limit affects them equally
 		slots <- struct{}{}
 		all.Go(func() {
 			defer func() { <-slots }()
-			result := c.runRow(cmd, rows[i%len(rows)], c.seed+uint64(i/len(rows)))
+			v := variants[i%len(variants)]
+			result := c.runVariant(cmd, v, c.seed+uint64(i/len(variants)))
 			mu.Lock()
 			defer mu.Unlock()
-			line := t.add(i%len(rows), result)
-			fmt.Fprintf(cmd.ErrOrStderr(), "Run %d of %d: %s\n", t.Runs, c.runs*len(rows), line)
+			line := t.add(v, result)
+			fmt.Fprintf(cmd.ErrOrStderr(), "Run %d of %d: %s\n", t.Runs, c.runs*len(variants), line)
 		})
 	}
 	all.Wait()
@@ -102,10 +107,11 @@ type rowRun struct {
 	doubt error // why the run can't pass
 }
 
-func (c *tableCmd) runRow(cmd *cobra.Command, row chaos.Builtin, seed uint64) rowRun {
+func (c *tableCmd) runVariant(cmd *cobra.Command, v chaos.Variant, seed uint64) rowRun {
 	errLate := errors.New("stopped early by --limit or Ctrl-C")
-	s, err := scenario.Parse(row.Text)
-	if s.Seed = seed; err == nil {
+	s, err := scenario.Parse(v.Text)
+	if err == nil {
+		s.Seed = seed
 		s, err = chaos.Plan(s, c.Config)
 	}
 	if err == nil && cmd.Context().Err() != nil {
@@ -139,7 +145,7 @@ func struck(s scenario.Scenario, r *report.Run) error {
 // table counts the verdicts of many runs.
 type table struct {
 	Outcome    judge.Outcome `json:"outcome"`
-	Rows       []row         `json:"rows"`
+	Rows       []*row        `json:"rows"`
 	Runs       int           `json:"runs"`
 	Operations int           `json:"operations"` // publishes, gets and subscriptions
 	RunSeconds float64       `json:"run_seconds"`
@@ -149,32 +155,43 @@ type table struct {
 
 type row struct {
 	Name         string                           `json:"name"`
+	Variants     int                              `json:"variants"`
 	Injected     int                              `json:"injected"`
 	Acknowledged int                              `json:"acknowledged"`
 	Verdicts     map[string]map[judge.Outcome]int `json:"verdicts"` // by invariant
 }
 
-func newTable(rows []chaos.Builtin) *table {
+func newTable(variants []chaos.Variant) *table {
 	t := &table{Outcome: judge.Passed, Remarks: []string{}}
-	for _, b := range rows {
-		r := row{Name: b.Name, Verdicts: map[string]map[judge.Outcome]int{}}
-		for _, inv := range judge.Invariants {
-			r.Verdicts[inv.Name] = map[judge.Outcome]int{}
-		}
-		t.Rows = append(t.Rows, r)
+	for _, v := range variants {
+		t.row(v.Row).Variants++
 	}
 	return t
 }
 
-// add counts a run of the row with the given index, and returns a line about it.
-func (t *table) add(index int, x rowRun) string {
-	r, outcomes, worst, about := &t.Rows[index], map[string]judge.Outcome{}, judge.Passed, []string{}
+// row returns the row with the given name, and adds it if necessary.
+func (t *table) row(name string) *row {
+	if i := slices.IndexFunc(t.Rows, func(r *row) bool { return r.Name == name }); i >= 0 {
+		return t.Rows[i]
+	}
+	r := &row{Name: name, Verdicts: map[string]map[judge.Outcome]int{}}
+	for _, inv := range judge.Invariants {
+		r.Verdicts[inv.Name] = map[judge.Outcome]int{}
+	}
+	t.Rows = append(t.Rows, r)
+	return r
+}
+
+// add counts a run of a variant, and returns a line about it.
+func (t *table) add(variant chaos.Variant, x rowRun) string {
+	r, outcomes, worst, about := t.row(variant.Row), map[string]judge.Outcome{}, judge.Passed, []string{}
 	if x.doubt != nil {
 		about = append(about, "Unknown: "+strings.ReplaceAll(x.doubt.Error(), "\n", "; "))
 	}
 	if x.run != nil {
 		for _, v := range x.run.Judgment.Verdicts {
-			if outcomes[v.Name] = v.Outcome; v.Name == "durable" {
+			outcomes[v.Name] = v.Outcome
+			if v.Name == "durable" {
 				r.Acknowledged += v.Checked
 			}
 		}
@@ -197,8 +214,10 @@ func (t *table) add(index int, x rowRun) string {
 		counts[o]++
 		worst = judge.Worse(worst, o)
 	}
-	line := fmt.Sprintf("%s, seed %d. %s", r.Name, x.seed, strings.Join(about, ". "))
-	if t.Runs, t.Outcome = t.Runs+1, judge.Worse(t.Outcome, worst); worst == judge.Failed || worst == judge.Unknown {
+	line := fmt.Sprintf("%s, seed %d. %s", variant, x.seed, strings.Join(about, ". "))
+	t.Runs++
+	t.Outcome = judge.Worse(t.Outcome, worst)
+	if worst == judge.Failed || worst == judge.Unknown {
 		t.Remarks = append(t.Remarks, line)
 	}
 	return line
@@ -208,7 +227,7 @@ func (t *table) add(index int, x rowRun) string {
 func (t *table) WriteTable(w io.Writer) error {
 	var b strings.Builder
 	line := func(cells []string) { fmt.Fprintf(&b, "| %s |\n", strings.Join(cells, " | ")) }
-	header := []string{"fault", "injected", "acknowledged"}
+	header := []string{"fault", "variants", "injected", "acknowledged"}
 	for _, inv := range judge.Invariants {
 		header = append(header, inv.Name)
 	}
@@ -216,7 +235,7 @@ func (t *table) WriteTable(w io.Writer) error {
 	line(slices.Repeat([]string{"---"}, len(header)))
 	injected := 0
 	for _, r := range t.Rows {
-		cells := []string{"`" + r.Name + "`", cli.Count(uint64(r.Injected)), cli.Count(uint64(r.Acknowledged))}
+		cells := []string{"`" + r.Name + "`", fmt.Sprint(r.Variants), cli.Count(uint64(r.Injected)), cli.Count(uint64(r.Acknowledged))}
 		for _, inv := range judge.Invariants {
 			n := r.Verdicts[inv.Name]
 			cell := fmt.Sprintf("%d/%d/%d", n[judge.Passed], n[judge.Unknown], n[judge.Failed])

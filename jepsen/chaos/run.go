@@ -198,7 +198,10 @@ func (r *run) finish(ctx context.Context) {
 		if err := r.cluster.AwaitReady(ctx); err != nil {
 			return err
 		}
-		return r.traffic.Probe(ctx)
+		if err := r.traffic.Probe(ctx); err != nil {
+			return err
+		}
+		return r.traffic.AwaitFollower(ctx)
 	})
 	r.await(ctx, 0, "answer all publishes", r.traffic.Stop)
 	r.progress("reading everything from each node")

@@ -5,6 +5,7 @@ package chaos
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"chorale/jepsen/faults"
 )
@@ -12,39 +13,69 @@ import (
 // rowSettings make a short run overflow the tip, merge files and take a snapshot.
 const rowSettings = "rate 100\npayload 3000\nduration 5s\n"
 
-// rowEvents replaces the default event "at 2s FAULT for=500ms" for some faults. The seed chooses missing targets and options.
-// Faults that damage a file come late, so that a snapshot exists.
+const everyFile = "file={data,log,vote,snapshot,snapshot-meta,identity}"
+
+// rowEvents replaces the default event "at 2s FAULT for=500ms" for some faults. A row has one variant for each combination of
+// the values in braces. The seed chooses missing targets and options. Faults that damage a file come late, so that a snapshot
+// exists.
 var rowEvents = map[string]string{
-	"bad-block":  "at 5s bad-block for=100ms",
-	"client":     "at 1s client for=200ms\nat 2s client for=200ms\nat 3s client for=200ms",
-	"clock":      "at 2s clock for=2s",
-	"disk-error": "at 3s disk-error for=1s",
+	"bad-block":  "at 5s bad-block for=100ms " + everyFile,
+	"client":     "at 1s client for=200ms\nrepeat 3 every 1s",
+	"clock":      "at 2s clock one for=2s by={1h,-1h} strobe={no,yes}",
+	"disk-error": "at 3s disk-error for=1s times=once call={sync,read,write,create,rename}",
 	"disk-full":  "at 2s disk-full for=2s",
-	"disk-hang":  "at 2s disk-hang for=2s progress=yes",
-	"flip":       "at 5s flip for=100ms",
+	"disk-hang":  "at 2s disk-hang {leader,follower} for=2s progress=yes",
+	"flip":       "at 5s flip for=100ms " + everyFile,
 	"helix":      "at 5s helix for=100ms",
-	"kill":       "at 1s kill for=200ms\nat 2.5s kill for=200ms\nat 4s kill all for=200ms",
-	"kill-at":    "at 1s kill-at for=200ms",
-	"partition":  "at 2s partition for=2s",
-	"pause":      "at 2s pause for=2s",
+	"kill":       "at 1s kill {one,all} for=200ms\nrepeat 10 every 2s",
+	"kill-at":    "at 1s kill-at for=200ms step={write-segment,rename-segment,write-merged,rename-merged,delete}",
+	"old-file":   "at 2s old-file for=500ms file={log,vote,identity}",
+	"partition":  "nodes 5\nat 2s partition {leader,minority} for=2s shape={apart,bridge,mute,deaf}",
+	"pause":      "at 2s pause {leader,minority,majority} for=2s",
 	"power":      "at 3s power one for=200ms before=sync file=*.wal",
 	"slow":       "at 2s slow for=2s delay=200ms loss=5%",
-	"truncate":   "at 5s truncate for=100ms",
+	"stall":      "payload 30000\nat 1s stall for=5s progress=yes",
+	"truncate":   "at 5s truncate for=100ms " + everyFile + " lose={end,part,all,file}",
 	"unplug":     "at 2s unplug for=2s",
+	"upgrade":    "at 2s upgrade {majority,all} for=500ms",
+	"wipe":       "at 2s wipe for=500ms id={old,new}",
 }
 
 // combined lists the built-in scenarios that are rows of the table.
 var combined = []string{"blackout", "churn", "part-kill", "pause-kill"}
 
-// Rows returns the rows of the table of faults and invariants: a short scenario for each fault, and then some combinations.
-func Rows() (out []Builtin) {
+// Variant is one of the scenarios of a row in the table of faults and invariants.
+type Variant struct {
+	Row     string
+	Choices []string // the values that distinguish it from the other variants of its row
+	Text    string   // the scenario
+}
+
+// String returns a name such as "truncate log end".
+func (v Variant) String() string { return strings.Join(append([]string{v.Row}, v.Choices...), " ") }
+
+// Variants returns the scenarios of the table, row by row. Each fault has a row, and the last rows combine faults.
+func Variants() (out []Variant) {
 	for _, f := range faults.All() {
-		out = append(out, Builtin{f.Name, f.Summary, rowSettings + cmp.Or(rowEvents[f.Name], "at 2s "+f.Name+" for=500ms")})
+		out = append(out, expand(Variant{Row: f.Name, Text: rowSettings + cmp.Or(rowEvents[f.Name], "at 2s "+f.Name+" for=500ms")})...)
 	}
 	for _, b := range Builtins() {
 		if slices.Contains(combined, b.Name) {
-			out = append(out, b)
+			out = append(out, Variant{Row: b.Name, Text: b.Text})
 		}
+	}
+	return out
+}
+
+// expand returns a variant for each combination of the values in braces.
+func expand(v Variant) (out []Variant) {
+	before, rest, found := strings.Cut(v.Text, "{")
+	if !found {
+		return []Variant{v}
+	}
+	values, after, _ := strings.Cut(rest, "}")
+	for value := range strings.SplitSeq(values, ",") {
+		out = append(out, expand(Variant{v.Row, append(slices.Clone(v.Choices), value), before + value + after})...)
 	}
 	return out
 }

@@ -15,10 +15,11 @@ import (
 
 // kinds has patterns for the names of each kind of file in a data directory.
 var kinds = map[string][]string{
-	"data": {"*.seg"}, "log": {"*.wal"}, "vote": {"stable.db"}, "snapshot": {"state.bin", "meta.json"}, "identity": {"identity.json"},
+	"data": {"*.seg"}, "log": {"*.wal"}, "vote": {"stable.db"}, "identity": {"identity.json"},
+	"snapshot": {"state.bin"}, "snapshot-meta": {"meta.json"},
 }
 
-var kindOption = Option{Name: "file", Help: "the kind of file", Values: []string{"data", "data", "log", "vote", "snapshot", "identity"}}
+var kindOption = Option{Name: "file", Help: "the kind of file", Values: []string{"data", "data", "log", "vote", "snapshot", "snapshot-meta", "identity"}}
 
 // repairDetails is appended to the Details of each fault that calls Event.damage.
 const repairDetails = " The node is killed first. It must then repair the damage or refuse to run. " +

@@ -86,6 +86,15 @@ func (e *Event) holdThen(undo func() error, err error) error {
 	return errors.Join(err, undo())
 }
 
+// rands returns a source of random numbers for each node, so that goroutines don't share one.
+func (e *Event) rands(nodes []*testbed.Node) map[*testbed.Node]*rand.Rand {
+	out := map[*testbed.Node]*rand.Rand{}
+	for _, n := range nodes {
+		out[n] = rand.New(rand.NewPCG(e.Rand.Uint64(), 0))
+	}
+	return out
+}
+
 // anyNodes lists the targets for faults that the cluster must survive no matter how many nodes they hit.
 var anyNodes = []string{"leader", "leader", "follower", "minority", "majority", "all"}
 

@@ -7,7 +7,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"path"
 	"slices"
 	"strings"
@@ -51,10 +50,7 @@ func init() {
 func power(ctx context.Context, e *Event) error {
 	waiting, cut := context.WithTimeout(ctx, callWait)
 	defer cut()
-	seeds := map[*testbed.Node]uint64{}
-	for _, n := range e.Nodes {
-		seeds[n] = e.Rand.Uint64()
-	}
+	rands := e.rands(e.Nodes)
 	var hadUnsynced atomic.Bool
 	err := e.during(func(n *testbed.Node) error {
 		hit, remove := n.Disk(faultfs.Rule{Ops: []faultfs.Op{faultfs.Op(e.Options["before"])}, Glob: e.Options["file"]})
@@ -65,7 +61,7 @@ func power(ctx context.Context, e *Event) error {
 		} else if waiting.Err() == context.DeadlineExceeded {
 			e.Notef("%s made no %s call on %s within %v", n.Name, e.Options["before"], e.Options["file"], callWait)
 		}
-		unsynced, err := n.PowerOff(faultfs.Loss(e.Options["lose"]), rand.New(rand.NewPCG(seeds[n], 0)))
+		unsynced, err := n.PowerOff(faultfs.Loss(e.Options["lose"]), rands[n])
 		e.Notef("%s is off; unsynced contents: %s; unsynced names: %s", n.Name, summarize(unsynced.Contents), summarize(unsynced.Names))
 		if len(unsynced.Contents)+len(unsynced.Names) > 0 {
 			hadUnsynced.Store(true)

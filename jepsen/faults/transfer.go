@@ -23,7 +23,7 @@ func init() {
 					return nil
 				}
 				return e.Cluster.Client.Cluster(ctx, func(ctx context.Context, c api.ClusterClient) error {
-					_, err := c.TransferLeadership(ctx, &api.TransferLeadershipRequest{NodeId: e.Nodes[0].Name})
+					_, err := c.TransferLeadership(ctx, &api.TransferLeadershipRequest{NodeId: e.Nodes[0].ID()})
 					return err
 				})
 			})

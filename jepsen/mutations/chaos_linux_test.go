@@ -31,6 +31,7 @@ var chaosBugs = []struct{ bug, scenario, invariant string }{
 	{"unsynced-files", powerCut, "crashes"},
 	{"unsynced-votes", powerCut, "crashes"},
 	{"ack-before-commit", "rate 50\nat 3s partition leader for=5s shape=apart", "durable"},
+	{"damage-taken-for-torn-write", "rate 50\nat 3s helix-log for=100ms", "durable"},
 	{"tip-hand-off", noFaults, "clients"},
 	{"segment-hand-off", noFaults, "clients"},
 	{"files-differ", noFaults, "files"},

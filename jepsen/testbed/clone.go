@@ -10,7 +10,6 @@ import (
 	"os"
 	"os/exec"
 	"slices"
-	"strings"
 
 	"chorale/jepsen/admin"
 )
@@ -24,7 +23,7 @@ func (n *Node) Clone(ctx context.Context) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	clone.proc.Name, clone.proc.Binary, clone.excuses = n.Name, n.binary(), 1
+	clone.proc.Name, clone.proc.Binary, clone.excuses = n.ID(), n.binary(), 1
 	if err = n.CopyTo(ctx, clone.proc.Dir); err == nil {
 		clone.client, err = c.config.Dialer()(clone.proc.API)
 	}
@@ -58,11 +57,7 @@ func (n *Node) Exits() int {
 }
 
 // RefusedAsCopy reports whether the node's latest process has logged that it must not run, because it is a copy.
-func (n *Node) RefusedAsCopy() bool {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return strings.Contains(n.latestLog(), "must not run with this data directory")
-}
+func (n *Node) RefusedAsCopy() bool { return n.HasLogged("must not run with this data directory") }
 
 // IsReady reports whether the node says that it is ready.
 func (n *Node) IsReady(ctx context.Context) bool {

@@ -54,7 +54,7 @@ const (
 	Hosts         // Cluster.Cut between nodes and clients, and Cluster.Hide; implies Files
 	Delays        // Cluster.Delay
 	Disks         // Node.Disk and Node.PowerOff
-	Files         // Node.Edit, Node.Repair, Node.Clone and Node.Replace
+	Files         // Node.Edit, Node.Repair, Node.Clone, Node.Drain and Node.Replace
 	Clocks        // Node.ShiftClock
 	Versions      // Node.UseOther
 )

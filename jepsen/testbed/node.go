@@ -3,6 +3,7 @@
 package testbed
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,7 +34,7 @@ const restartAfter = time.Second
 // Node is a node of the cluster. It is safe for concurrent use, so faults can overlap: each call of Kill, Stop or PowerOff needs
 // its own call of Start, and the node runs again after the last one. Pause and Resume pair up in the same way.
 type Node struct {
-	Name string
+	Name string // the machine's name, and the node's first ID
 
 	cluster *Cluster
 	client  *client.Client
@@ -42,6 +43,7 @@ type Node struct {
 
 	mu                     sync.Mutex
 	proc                   *procs.Node
+	newID                  string        // see ChangeID
 	disk                   *faultfs.Disk // nil while it isn't mounted
 	downs, pauses, excuses int           // active faults
 	excused                bool          // the current process may exit
@@ -49,6 +51,13 @@ type Node struct {
 	exitedAt               time.Time
 	logged                 int64    // the size of the log when the current process started
 	edited                 []string // the data files that the directory had after a call of Edit
+}
+
+// ID returns the ID under which the cluster knows the node.
+func (n *Node) ID() string {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return cmp.Or(n.newID, n.Name)
 }
 
 // Kill sends SIGKILL.
@@ -169,6 +178,14 @@ func (n *Node) Excuse() (end func()) {
 	}
 }
 
+// endExcuse undoes the effect of Excuse on the current process. Call it after the function that Excuse has returned.
+func (n *Node) endExcuse() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.reap()
+	n.excused = n.excuses > 0
+}
+
 // Disk adds a rule to the node's disk; see faultfs.Disk.Add. A reboot removes the rule. Disk has no effect if the machine is off.
 func (n *Node) Disk(r faultfs.Rule) (hit <-chan struct{}, remove func() int) {
 	n.mu.Lock()
@@ -225,6 +242,13 @@ func (n *Node) ShiftClock(offset time.Duration) error {
 func (n *Node) Log() string {
 	b, _ := n.proc.Log()
 	return string(b)
+}
+
+// HasLogged reports whether the node's most recent process has logged the text.
+func (n *Node) HasLogged(text string) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return strings.Contains(n.latestLog()+"\n", text)
 }
 
 // supervise restarts the node when it exits, as systemd would.

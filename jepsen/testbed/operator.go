@@ -3,6 +3,7 @@
 package testbed
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,21 +26,28 @@ import (
 // second case, Repair replaces the node as an operator would, and returns true.
 func (n *Node) Repair(ctx context.Context) (replaced bool, err error) {
 	defer n.Excuse()()
+	if refused, err := n.TryStart(ctx); !refused {
+		return false, err
+	}
+	// Kill the node before removing it. Otherwise, if its data directory is empty, it would join again as soon as it is removed.
+	return true, n.replace(ctx, false, func() error { return errors.Join(n.Kill(), n.cluster.remove(ctx, n.ID())) })
+}
+
+// TryStart starts a node that may refuse to run. It waits until the node has exited, or is ready and has intact data files. A node
+// that has exited keeps being restarted, so call Kill next.
+func (n *Node) TryStart(ctx context.Context) (refused bool, err error) {
+	defer n.Excuse()()
 	before := n.Exits()
 	if err := n.Start(); err != nil {
 		return false, err
 	}
 	err = admin.Eventually(ctx, func() error {
-		if replaced = n.Exits() > before; replaced {
+		if refused = n.Exits() > before; refused {
 			return nil
 		}
 		return n.intact(ctx)
 	})
-	if !replaced {
-		return false, err
-	}
-	// Kill the node before removing it. Otherwise, if its data directory is empty, it would join again as soon as it is removed.
-	return true, n.replace(ctx, false, func() error { return errors.Join(n.Kill(), n.remove(ctx)) })
+	return refused, err
 }
 
 // AwaitIntact waits until the node is ready, and has read all its data files without finding damage.
@@ -74,20 +82,19 @@ func (n *Node) replace(ctx context.Context, promote bool, remove func() error) e
 	}
 	var err error
 	if promote {
-		err = admin.Change(ctx, c.Client, n.Name, api.ChangeMemberRequest_ADD_NON_VOTER, api.Member_NON_VOTER)
+		err = admin.Change(ctx, c.Client, n.ID(), api.ChangeMemberRequest_ADD_NON_VOTER, api.Member_NON_VOTER)
 	}
 	err = errors.Join(err, n.Edit(func(dir string) error {
-		n.proc.Rejoin(slices.DeleteFunc(c.Procs(), func(p *procs.Node) bool { return p == n.proc })...)
 		n.proc.Flags = append(n.proc.Flags, fmt.Sprint("--non-voter=", promote))
-		return Empty(dir)
+		return n.forget(dir)
 	}), n.Start())
 	if promote && err == nil {
-		if err = admin.AwaitRole(ctx, c.Client, n.Name, api.Member_NON_VOTER); err == nil {
-			err = admin.Change(ctx, c.Client, n.Name, api.ChangeMemberRequest_PROMOTE, api.Member_VOTER)
+		if err = admin.AwaitRole(ctx, c.Client, n.ID(), api.Member_NON_VOTER); err == nil {
+			err = admin.Change(ctx, c.Client, n.ID(), api.ChangeMemberRequest_PROMOTE, api.Member_VOTER)
 		}
 	}
 	if err == nil {
-		err = admin.AwaitRole(ctx, c.Client, n.Name, api.Member_VOTER)
+		err = admin.AwaitRole(ctx, c.Client, n.ID(), api.Member_VOTER)
 	}
 	if err != nil {
 		return fmt.Errorf("add %s: %w", n.Name, err)
@@ -95,13 +102,61 @@ func (n *Node) replace(ctx context.Context, promote bool, remove func() error) e
 	return nil
 }
 
-// remove removes the node from the list of members.
-func (n *Node) remove(ctx context.Context) error {
-	c := n.cluster.Client
-	if err := admin.Change(ctx, c, n.Name, api.ChangeMemberRequest_REMOVE, api.Member_NONE); err != nil {
+// forget empties the data directory, and makes the node join the cluster at its next start. Pass it to Edit.
+func (n *Node) forget(dir string) error {
+	n.proc.Rejoin(slices.DeleteFunc(n.cluster.Procs(), func(p *procs.Node) bool { return p == n.proc })...)
+	return Empty(dir)
+}
+
+// ChangeID kills the node, and starts it with an empty data directory and a new ID. It then calls the function "meanwhile",
+// removes the old ID from the cluster, and waits until the node is a voter. The node may exit until then.
+func (n *Node) ChangeID(ctx context.Context, meanwhile func() error) error {
+	c, old := n.cluster, n.ID()
+	c.replacing.Lock()
+	defer c.replacing.Unlock()
+	defer n.endExcuse()
+	defer n.Excuse()()
+	err := errors.Join(n.Kill(), n.Edit(func(dir string) error {
+		n.newID = fmt.Sprintf("%s-%d", n.Name, c.options.Now().Milliseconds())
+		n.proc.Flags = append(n.proc.Flags, "--non-voter=false", "--id", n.newID)
+		return n.forget(dir)
+	}), n.Start())
+	if err == nil {
+		err = meanwhile()
+	}
+	if err == nil {
+		err = c.remove(ctx, old)
+	}
+	if err != nil {
 		return err
 	}
-	return admin.AwaitRole(ctx, c, n.Name, api.Member_NONE)
+	return admin.AwaitRole(ctx, c.Client, n.ID(), api.Member_VOTER)
+}
+
+// Drain asks the node to drain until the cluster agrees, and waits until it exits. Call Start afterwards, even after an error.
+func (n *Node) Drain(ctx context.Context) error {
+	defer n.endExcuse()
+	defer n.Excuse()()
+	before := n.Exits()
+	err := admin.Eventually(ctx, func() error {
+		if n.Exits() > before {
+			return nil
+		}
+		err := n.client.Cluster(ctx, func(ctx context.Context, c api.ClusterClient) error {
+			_, err := c.Drain(ctx, &api.DrainRequest{NodeId: n.ID()})
+			return api.Once(err)
+		})
+		return cmp.Or(err, errors.New("the drained node still runs"))
+	})
+	return errors.Join(err, n.Kill())
+}
+
+// remove removes an ID from the list of members.
+func (c *Cluster) remove(ctx context.Context, id string) error {
+	if err := admin.Change(ctx, c.Client, id, api.ChangeMemberRequest_REMOVE, api.Member_NONE); err != nil {
+		return err
+	}
+	return admin.AwaitRole(ctx, c.Client, id, api.Member_NONE)
 }
 
 // removeRunning removes a running node from the cluster, waits until it exits, and calls the function "meanwhile". During that
@@ -110,7 +165,7 @@ func (n *Node) remove(ctx context.Context) error {
 func (n *Node) removeRunning(ctx context.Context, meanwhile func() error) error {
 	defer n.Excuse()()
 	before := n.Exits()
-	if err := n.remove(ctx); err != nil {
+	if err := n.cluster.remove(ctx, n.ID()); err != nil {
 		return err
 	}
 	err := admin.Eventually(ctx, func() error {

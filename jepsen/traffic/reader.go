@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"sync/atomic"
 	"time"
 
 	"chorale/client"
@@ -13,6 +14,9 @@ import (
 	"chorale/jepsen/history"
 )
 
+// stallCheck is how often a stalled reader checks whether it may continue.
+const stallCheck = 10 * time.Millisecond
+
 // Reader reads in sessions. Each session uses a new client, and resumes where the last one ended. Use it from one goroutine.
 type Reader struct {
 	ID      int // unique in a record
@@ -20,6 +24,9 @@ type Reader struct {
 	Final   bool          // see history.Read
 	Limit   int           // the maximum number of messages in a session; 0 means no limit
 	Delay   time.Duration // after each message
+
+	// reached is the seq of the last message that the reader got. Any goroutine may read it.
+	reached atomic.Uint64
 
 	from     client.Start
 	fromTime int64 // in Unix ns, until the first message
@@ -78,10 +85,16 @@ func (r *Record) Session(ctx context.Context, s *Reader, untilTip bool, nodes ..
 
 func (r *Record) receive(ctx context.Context, s *Reader, sub *client.Subscription) (out []history.Message, err error) {
 	for s.Limit == 0 || len(out) < s.Limit {
+		if r.stalls.Load() > 0 {
+			r.stalled.Add(1)
+			wait.Until(ctx, stallCheck, func() bool { return r.stalls.Load() == 0 })
+			r.stalled.Add(-1)
+		}
 		d, err := sub.Next(ctx)
 		if err != nil {
 			return out, err
 		}
+		s.reached.Store(d.Seq)
 		body := r.share(d.Seq, Body(d.Headers, d.Payload))
 		out = append(out, history.Message{Seq: d.Seq, Prev: d.Prev, Time: d.Time.UnixNano(), Topic: d.Topic, Body: body})
 		if s.Delay > 0 && !wait.Sleep(ctx, s.Delay) {

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"chorale/client"
@@ -32,6 +33,8 @@ type Record struct {
 	root   string
 	dialer Dialer
 	start  time.Time
+	// Readers wait while stalls is above 0. The field stalled counts the waiting readers.
+	stalls, stalled atomic.Int64
 
 	mu     sync.Mutex
 	oldest uint64            // the first seq that was acknowledged to a publisher

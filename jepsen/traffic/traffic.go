@@ -1,9 +1,11 @@
 package traffic
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -45,6 +47,7 @@ type Traffic struct {
 	retention  bool
 	ids        atomic.Int64
 	publishers []*Publisher
+	follower   *Reader // it reads everything
 	// Publishers stop first, so that readers can still receive their last messages.
 	sending, reading         sync.WaitGroup
 	stopSending, stopReading context.CancelFunc
@@ -81,8 +84,9 @@ func (r *Record) Start(o Options, nodes ...*procs.Node) (*Traffic, error) {
 	for _, p := range t.publishers[Publishers:] {
 		run(&t.sending, func() error { return p.contend(sending) })
 	}
+	t.follower = &Reader{ID: t.newID(), Filters: r.everything()}
 	for _, s := range []*Reader{
-		{ID: t.newID(), Filters: r.everything()},
+		t.follower,
 		{ID: t.newID(), Filters: t.filters("shared/**", "p1/*"), Limit: 100}, // it moves from node to node
 		{ID: t.newID(), Filters: t.filters("p2/**"), Delay: 50 * time.Millisecond},
 	} {
@@ -128,7 +132,19 @@ func (t *Traffic) follow(ctx context.Context, s *Reader) (err error) {
 	for err == nil && ctx.Err() == nil {
 		_, err = t.rec.Session(ctx, s, false, t.known()...)
 	}
+	s.reached.Store(math.MaxUint64) // don't let AwaitFollower wait for a reader that has ended
 	return err
+}
+
+// AwaitFollower waits until the subscriber that follows the whole stream has caught up with the messages acknowledged so far.
+// It keeps publishing, because retention may have deleted the last of them.
+func (t *Traffic) AwaitFollower(ctx context.Context) error {
+	for goal := t.rec.Acknowledged(); t.follower.reached.Load() < goal; {
+		if err := t.Probe(ctx); err != nil || !wait.Sleep(ctx, thinkTime) {
+			return fmt.Errorf("a live subscriber is at seq %d of %d: %w", t.follower.reached.Load(), goal, cmp.Or(err, ctx.Err()))
+		}
+	}
+	return nil
 }
 
 func think(ctx context.Context, rng *rand.Rand) bool {
@@ -197,6 +213,16 @@ func (p *Publisher) contend(ctx context.Context) error {
 func (t *Traffic) Crash() {
 	for _, p := range t.publishers[:Publishers] {
 		p.crash.Notify()
+	}
+}
+
+// Stall makes all subscribers stop reading until the returned function is called. That function returns how many have stopped.
+// Stalls may overlap.
+func (t *Traffic) Stall() (resume func() int) {
+	t.rec.stalls.Add(1)
+	return func() int {
+		defer t.rec.stalls.Add(-1)
+		return int(t.rec.stalled.Load())
 	}
 }
 

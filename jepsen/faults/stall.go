@@ -1,0 +1,28 @@
+//go:build linux
+
+package faults
+
+import (
+	"context"
+	"time"
+)
+
+func init() {
+	register(Fault{
+		Name:    "stall",
+		Summary: "make all subscribers stop reading",
+		Details: "Their connections stay open, and they must miss nothing when they continue. " +
+			"A node has to wait for a subscriber only after 8 MiB, so raise the rate or the payload.",
+		Longest: 8 * time.Second,
+		Inject: func(_ context.Context, e *Event) error {
+			resume := e.Traffic.Stall()
+			err := e.Hold()
+			stalled := resume()
+			if err == nil && stalled == 0 {
+				return ErrNoEffect
+			}
+			e.Notef("subscribers stalled: %d", stalled)
+			return err
+		},
+	})
+}
