@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math"
 	"os"
 	"path"
 	"path/filepath"
@@ -109,7 +110,7 @@ func syncDir(dir string) error { return disk.OS(dir).SyncDir(".") }
 // openSnapshots opens Raft's snapshot store and syncs its directories. A killed process may have left a snapshot that is
 // readable but not durable. Raft must not delete the entries that a snapshot covers until the snapshot is durable.
 func openSnapshots(dir string, retain int, log hclog.Logger) (raft.SnapshotStore, error) {
-	store, err := raft.NewFileSnapshotStoreWithLogger(dir, retain, log)
+	store, err := raft.NewFileSnapshotStoreWithLogger(dir, math.MaxInt, log) // summedStore deletes old snapshots
 	if err != nil {
 		for _, errno := range []error{syscall.ENOSPC, syscall.EDQUOT} { // Raft keeps only the text of the cause
 			if strings.HasSuffix(err.Error(), errno.Error()) {
@@ -127,7 +128,7 @@ func openSnapshots(dir string, retain int, log hclog.Logger) (raft.SnapshotStore
 			return nil, err
 		}
 	}
-	return store, errors.Join(syncDir(filepath.Join(dir, snapshotsDir)), syncDir(dir))
+	return summedStore{store, filepath.Join(dir, snapshotsDir), retain, log}, errors.Join(syncDir(filepath.Join(dir, snapshotsDir)), syncDir(dir))
 }
 
 // Snapshots wraps a snapshot store for Raft. The wrapper tells the log about each new snapshot, and hides snapshots that are
