@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/node/datadir"
 )
 
 // TestDevExpect checks which nodes bootstrap a cluster and which ones join, given their identities.
@@ -41,8 +43,12 @@ func TestDevExpect(t *testing.T) {
 			if identity == "" {
 				continue
 			}
+			text := []byte(identity)
+			if id := new(datadir.Identity); json.Unmarshal(text, id) == nil {
+				text = id.Encode()
+			}
 			data := filepath.Join(dir, fmt.Sprintf("n%d", i+1))
-			if err := errors.Join(os.Mkdir(data, 0o755), os.WriteFile(filepath.Join(data, "identity.json"), []byte(identity), 0o644)); err != nil {
+			if err := errors.Join(os.Mkdir(data, 0o755), os.WriteFile(filepath.Join(data, "identity.json"), text, 0o644)); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -250,10 +250,7 @@ func edit(t *testing.T, dir string, how func(*datadir.Identity)) {
 		t.Fatal(err)
 	}
 	how(&i)
-	if b, err = json.Marshal(i); err == nil {
-		err = os.WriteFile(path, b, 0o600)
-	}
-	if err != nil {
+	if err := os.WriteFile(path, i.Encode(), 0o600); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -319,12 +316,7 @@ func TestLogLost(t *testing.T) {
 	for range 2 {
 		wants(t, refused(t, c), c.Dir, "Raft log is lost", "chorale members remove "+c.ID)
 	}
-	id, err := datadir.ReadIdentity(c.Dir)
-	id.Bootstrapping, id.Registered = true, 5
-	text, _ := json.Marshal(id)
-	if err = errors.Join(err, os.WriteFile(filepath.Join(c.Dir, "identity.json"), text, 0o600)); err != nil {
-		t.Fatal(err)
-	}
+	edit(t, c.Dir, func(id *datadir.Identity) { id.Bootstrapping, id.Registered = true, 5 })
 	wants(t, refused(t, c), "Raft log is lost")
 }
 

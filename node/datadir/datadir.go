@@ -136,8 +136,11 @@ func (d *Dir) writeJSON(name string, v any) error {
 	if err != nil {
 		return err
 	}
-	err = disk.WriteBytes(d.Files, ".", name, append(b, '\n'))
-	if err != nil {
+	return d.write(name, append(b, '\n'))
+}
+
+func (d *Dir) write(name string, b []byte) error {
+	if err := disk.WriteBytes(d.Files, ".", name, b); err != nil {
 		return fmt.Errorf("data directory %s: %w", d.path, err)
 	}
 	return nil

@@ -1,11 +1,13 @@
 package datadir
 
 import (
+	"bytes"
 	"crypto/rand"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io/fs"
 	"os"
 	"path"
@@ -56,7 +58,26 @@ func ReadIdentity(path string) (id Identity, err error) {
 	if id.Node == "" {
 		return id, fmt.Errorf("%s is damaged: it has no node_id; %s", identityFile, replaceNode)
 	}
-	return id, id.Features.Check(raftfsm.NewestFeatures())
+	if err := id.Features.Check(raftfsm.NewestFeatures()); err != nil {
+		return id, err
+	}
+	if fields, _, _ := bytes.Cut(b, []byte(sumField)); !bytes.Equal(withSum(fields), b) {
+		return id, fmt.Errorf("%s is damaged or was edited: its checksum is wrong; %s", identityFile, replaceNode)
+	}
+	return id, nil
+}
+
+// Encode returns the contents of identity.json.
+func (id Identity) Encode() []byte {
+	b, _ := json.MarshalIndent(id, "", "  ") // all fields can be encoded
+	return withSum(bytes.TrimSuffix(b, []byte("\n}")))
+}
+
+const sumField = ",\n  \"sum\": "
+
+// withSum completes a JSON object with a last field, which is the checksum of all text before it.
+func withSum(fields []byte) []byte {
+	return fmt.Appendf(nil, "%s%s\"%08x\"\n}\n", fields, sumField, crc32.Checksum(fields, crc32.MakeTable(crc32.Castagnoli)))
 }
 
 // load reads the identity, or creates one for the node if the directory has none of Chorale's data.
@@ -108,7 +129,7 @@ func (d *Dir) Change(edit func(*Identity)) error {
 	if reflect.DeepEqual(next, d.identity) && !d.identityDeleted() {
 		return nil
 	}
-	if err := d.writeJSON(identityFile, next); err != nil {
+	if err := d.write(identityFile, next.Encode()); err != nil {
 		return err
 	}
 	d.identity = next

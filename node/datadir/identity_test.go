@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"bytes"
 	"errors"
 	"os"
 	"path/filepath"
@@ -26,5 +27,36 @@ func TestDeletedIdentity(t *testing.T) {
 	}
 	if id, err := ReadIdentity(dir); err != nil || id.Incarnation != d.Identity().Incarnation {
 		t.Errorf("got %+v, %v, want %+v", id, err, d.Identity())
+	}
+}
+
+// TestDamagedIdentity flips each bit of the file, and cuts it off at each byte.
+func TestDamagedIdentity(t *testing.T) {
+	dir := t.TempDir()
+	d, err := Open(dir, "a")
+	if err != nil {
+		t.Fatal(err)
+	}
+	err = d.Change(func(id *Identity) { id.Registered, id.Recovering, id.Cluster[0] = 17, true, 1 })
+	file := filepath.Join(dir, identityFile)
+	intact, unread := os.ReadFile(file)
+	if _, refused := ReadIdentity(dir); errors.Join(err, unread, refused, d.Close()) != nil {
+		t.Fatal(err, unread, refused)
+	}
+	check := func(damaged []byte) {
+		if err := os.WriteFile(file, damaged, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := ReadIdentity(dir); err == nil {
+			t.Fatalf("this identity was accepted: %s", damaged)
+		}
+	}
+	for i := range intact {
+		for bit := range 8 {
+			damaged := bytes.Clone(intact)
+			damaged[i] ^= 1 << bit
+			check(damaged)
+		}
+		check(intact[:i])
 	}
 }
