@@ -58,13 +58,10 @@ func ReadIdentity(path string) (id Identity, err error) {
 	if id.Node == "" {
 		return id, fmt.Errorf("%s is damaged: it has no node_id; %s", identityFile, replaceNode)
 	}
-	if err := id.Features.Check(raftfsm.NewestFeatures()); err != nil {
-		return id, err
-	}
 	if fields, _, _ := bytes.Cut(b, []byte(sumField)); !bytes.Equal(withSum(fields), b) {
 		return id, fmt.Errorf("%s is damaged or was edited: its checksum is wrong; %s", identityFile, replaceNode)
 	}
-	return id, nil
+	return id, id.Features.Check(raftfsm.NewestFeatures())
 }
 
 // Encode returns the contents of identity.json.

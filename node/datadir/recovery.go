@@ -107,9 +107,8 @@ func OpenRecovery(path string) (_ *Recovery, err error) {
 			err = errors.Join(err, r.Close())
 		}
 	}()
-	// The newest snapshot may be damaged, so we need the older ones too. Pass MaxInt as the number of snapshots to keep,
-	// because Raft's List returns no more than that number.
-	if r.store, r.snapshots, err = r.dir.OpenLog(math.MaxInt, hclog.NewNullLogger()); err != nil {
+	// Keep only the snapshot that Run writes. The old cluster's snapshots must not remain.
+	if r.store, r.snapshots, err = r.dir.OpenLog(1, hclog.NewNullLogger()); err != nil {
 		return nil, err
 	}
 	r.log = r.store
@@ -270,15 +269,6 @@ func (r *Recovery) Run() (cluster raftfsm.ClusterID, err error) {
 	if err := r.Check(); err != nil {
 		return cluster, err
 	}
-	// Reopen the log to keep only one snapshot. The old cluster's snapshots must not remain.
-	if err := r.store.Close(); err != nil {
-		r.store = nil
-		return cluster, err
-	}
-	if r.store, r.snapshots, err = r.dir.OpenLog(1, hclog.NewNullLogger()); err != nil {
-		return cluster, err
-	}
-	r.log = r.store
 	if err := r.dir.Change(func(id *Identity) { id.Recovering = true }); err != nil {
 		return cluster, err
 	}
@@ -312,7 +302,7 @@ func (r *Recovery) writeSnapshot(cluster raftfsm.ClusterID) error {
 	if err := snapshot.Persist(sink); err != nil {
 		return err
 	}
-	// Of two snapshots that end at the same entry, Raft keeps the one with the later time in its name.
+	// Of two snapshots that end at the same entry, Raft uses the one with the later time in its name.
 	if list, err := r.snapshots.List(); err != nil || len(list) == 0 || list[0].ID != sink.ID() {
 		return cmp.Or(err, errors.New("an earlier snapshot has a time in the future: set the clock, and run this command again"))
 	}

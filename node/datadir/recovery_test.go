@@ -308,7 +308,10 @@ func TestRecoverFromOlderSnapshot(t *testing.T) {
 	f.publish(1)
 	var l raft.Log
 	must(f.logs.GetLog(f.next-1, &l), store.StoreLog(&l), store.SetUint64([]byte("CurrentTerm"), 3), store.Close(), d.Close())
-	must(os.Truncate(filepath.Join(path, snapshotsDir, sink.ID(), "state.bin"), 1))
+	state, err := os.OpenFile(filepath.Join(path, snapshotsDir, sink.ID(), "state.bin"), os.O_WRONLY, 0)
+	must(err)
+	_, err = state.WriteString("damage")
+	must(err, state.Close())
 
 	r, err := OpenRecovery(path)
 	must(err)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -25,7 +26,7 @@ import (
 type summedStore struct {
 	*raft.FileSnapshotStore
 	dir    string // has one directory per snapshot
-	retain int    // how many snapshots to keep
+	retain int    // how many snapshots to keep; at least 1
 	logger hclog.Logger
 }
 
@@ -62,7 +63,7 @@ func (s summedStore) List() (intact []*raft.SnapshotMeta, err error) {
 			intact = append(intact, m)
 		case disk.IsShortage(err):
 			return nil, err
-		default:
+		case !errors.Is(err, fs.ErrNotExist): // it may just have been deleted
 			s.logger.Warn("skipping a snapshot", "error", err)
 		}
 	}
@@ -104,23 +105,35 @@ func (s summedStore) verify(id string, m *raft.SnapshotMeta) error {
 	return err
 }
 
-// deleteOld deletes all snapshots but the newest. It looks only at the names of their directories.
-func (s summedStore) deleteOld() error {
-	const format = "%d-%d-%d" // term, index and time
+// nameFormat is how Raft names the directory of a snapshot: by term, index and time.
+const nameFormat = "%d-%d-%d"
+
+// parseName returns the numbers in the name of a finished snapshot, or nil for any other name.
+func parseName(name string) []uint64 {
+	var term, index, ms uint64
+	if _, err := fmt.Sscanf(name, nameFormat, &term, &index, &ms); err != nil || name != fmt.Sprintf(nameFormat, term, index, ms) {
+		return nil
+	}
+	return []uint64{term, index, ms}
+}
+
+// deleteOld deletes the snapshots before a new one, except for the s.retain-1 newest. It looks only at the names of their
+// directories. Later names don't count, because those snapshots could be damaged.
+func (s summedStore) deleteOld(id string) error {
 	entries, err := os.ReadDir(s.dir)
 	if err != nil {
 		return err
 	}
-	var all [][]uint64
+	compare := func(a, b string) int { return slices.Compare(parseName(a), parseName(b)) }
+	var older []string
 	for _, e := range entries {
-		var term, index, ms uint64
-		if _, err := fmt.Sscanf(e.Name(), format, &term, &index, &ms); err == nil && e.Name() == fmt.Sprintf(format, term, index, ms) {
-			all = append(all, []uint64{term, index, ms})
+		if parseName(e.Name()) != nil && compare(e.Name(), id) < 0 {
+			older = append(older, e.Name())
 		}
 	}
-	slices.SortFunc(all, slices.Compare)
-	for _, old := range all[:max(len(all)-s.retain, 0)] {
-		err = errors.Join(err, os.RemoveAll(filepath.Join(s.dir, fmt.Sprintf(format, old[0], old[1], old[2]))))
+	slices.SortFunc(older, compare)
+	for _, name := range older[:max(len(older)-(s.retain-1), 0)] {
+		err = errors.Join(err, os.RemoveAll(filepath.Join(s.dir, name)))
 	}
 	return err
 }
@@ -145,7 +158,7 @@ func (s *summedSink) Close() error {
 	if err := s.SnapshotSink.Close(); err != nil {
 		return err
 	}
-	return s.store.deleteOld()
+	return s.store.deleteOld(s.ID())
 }
 
 // Cancel implements raft.SnapshotSink.

@@ -77,6 +77,10 @@ func TestOldSnapshots(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+		stray := filepath.Join(dir, snapshotsDir, "9-9-9") // it looks newer than all snapshots, but must not replace any
+		if err := os.Mkdir(stray, 0o700); err != nil {
+			t.Fatal(err)
+		}
 		var names []string
 		for _, index := range []uint64{8, 9, 10, 11} {
 			sink, err := store.Create(raft.SnapshotVersionMax, index, 1, raft.Configuration{}, 1, nil)
@@ -94,7 +98,7 @@ func TestOldSnapshots(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			want := slices.Sorted(slices.Values(names[max(len(names)-2, 0):]))
+			want := append(slices.Sorted(slices.Values(names[max(len(names)-2, 0):])), stray)
 			if got, _ := filepath.Glob(filepath.Join(dir, snapshotsDir, "*")); !slices.Equal(got, want) {
 				t.Fatalf("with %s for %s: got %q, want %q", damage[1], damage[0], got, want)
 			}
