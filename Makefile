@@ -75,7 +75,7 @@ chaos: bin/chorale-chaos ## build bin/chorale-chaos and inject random faults for
 
 # The upgrade goes to a build of this tree that claims a higher feature level. Exit code 5 means only known limitations.
 .PHONY: table
-table: bin/chorale-chaos ## run each fault alone RUNS=10 times, and print the verdicts (Linux); ARGS='--jobs 8'
+table: bin/chorale-chaos ## run each variant of each fault RUNS=10 times, and print the verdicts (Linux); ARGS='flip kill'
 	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '-s -w -X main.version=next -X chorale/raftfsm.featureLevel=255' -o bin/chorale-next ./cmd/chorale
 	bin/chorale-chaos table --out bin/chaos-runs --other bin/chorale-next --runs $(RUNS) $(ARGS) || test $$? = 5
 
