@@ -52,7 +52,7 @@ type Node struct {
 	Members []string `json:"members"` // as the node knows them
 	Files   int      `json:"files"`   // how many data files it has verified
 	Damaged []string `json:"damaged"` // describes each file that is damaged, or that the node built differently from the cluster
-	// Unchecked says why the other fields are unknown. It is empty if they are known.
+	// Unchecked says why the other fields are incomplete. It is empty if they are complete.
 	Unchecked string `json:"unchecked,omitempty"`
 }
 

@@ -147,6 +147,8 @@ func (t *trial) inspected(v *Verdict) (out []Node) {
 func files(t *trial, v *Verdict) {
 	for _, n := range t.inspected(v) {
 		v.Checked += n.Files
+	}
+	for _, n := range t.Nodes { // damage may be the reason why a node couldn't be inspected
 		for _, text := range n.Damaged {
 			v.add(0, "%s: %s", n.Name, text)
 		}

@@ -96,6 +96,9 @@ var anomalies = []struct {
 		h.Reads[0].Ended, h.Reads[1].Ended = false, false
 	}},
 	{"a node doesn't answer", "", "files members", func(e *Evidence, _ *H) { e.Nodes[1].Unchecked = "down" }},
+	{"a node with a damaged file doesn't answer", "files", "members", func(e *Evidence, _ *H) {
+		e.Nodes[1].Unchecked, e.Nodes[1].Damaged = "down", []string{"x"}
+	}},
 	{"there are no gets or conditions", "", "conditions", func(_ *Evidence, h *H) { h.Gets = nil }},
 	{"seq 5 belongs to another client", "order", "", foreign},
 	{"seq 5 belongs to another client of an attached cluster", "", "", func(e *Evidence, h *H) {

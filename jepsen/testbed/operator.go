@@ -192,7 +192,10 @@ func (c *Cluster) Inspect(ctx context.Context, rec *traffic.Record) []judge.Node
 	out := make([]judge.Node, len(c.Nodes))
 	var all sync.WaitGroup
 	for i, n := range c.Nodes {
-		all.Go(func() { out[i] = n.inspect(ctx, rec, i+1) })
+		all.Go(func() {
+			out[i] = n.inspect(ctx, rec, i+1)
+			out[i].Damaged = append(out[i].Damaged, n.differentFiles()...)
+		})
 	}
 	all.Wait()
 	// A change of members may still be spreading. If the nodes never agree, the judge sees their last answers.
@@ -261,9 +264,14 @@ func (n *Node) inspect(ctx context.Context, rec *traffic.Record, reader int) jud
 	if err != nil {
 		out.Unchecked = err.Error()
 	}
+	return out
+}
+
+// differentFiles returns the lines in which the node has logged that it built a file differently from the cluster.
+func (n *Node) differentFiles() (out []string) {
 	for line := range strings.Lines(n.Log()) {
 		if strings.Contains(line, check.DifferentFile) {
-			out.Damaged = append(out.Damaged, strings.TrimSpace(line))
+			out = append(out, strings.TrimSpace(line))
 		}
 	}
 	return out
