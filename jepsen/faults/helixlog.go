@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"math/rand/v2"
 	"os"
@@ -37,12 +38,15 @@ func (e *Event) damageLog(ctx context.Context, n *testbed.Node, rng *rand.Rand) 
 		if file, intact, err = largestLog(dir); err != nil {
 			return err
 		}
-		// Avoid the padding, and the end of the file, where a crash can leave an incomplete write.
-		at := max(len(bytes.TrimRight(intact[:rng.IntN(len(intact)/2+1)], "\x00"))-1, 0)
+		at, ok := checkedByte(intact, rng)
+		if !ok {
+			return ErrNoEffect
+		}
 		damaged := bytes.Clone(intact)
 		damaged[at] ^= 1 << rng.IntN(8)
 		e.Notef("%s: flipped a bit in byte %d of %s", n.Name, at, filepath.Base(file))
-		return os.WriteFile(file, damaged, 0o600)
+		// The node must find the damage in the log itself. The file "end" isn't synced, so it may not be there to help.
+		return errors.Join(os.WriteFile(file, damaged, 0o600), os.RemoveAll(filepath.Join(dir, "raft", "end")))
 	})
 	if err != nil {
 		return errors.Join(err, n.Start())
@@ -57,6 +61,24 @@ func (e *Event) damageLog(ctx context.Context, n *testbed.Node, rng *rand.Rand) 
 	}
 	e.Notef("%s refused to run", n.Name)
 	return errors.Join(n.Kill(), e.Hold(), n.Edit(func(string) error { return os.WriteFile(file, intact, 0o600) }), n.Start())
+}
+
+// checkedByte chooses a byte in a file of the Raft log whose damage a node must notice. It skips the padding and the seals, which
+// have no checksum. It also skips the last frame, because damage there looks like an incomplete write.
+func checkedByte(log []byte, rng *rand.Rand) (at int, ok bool) {
+	const block, seal = 4096, 8 // see package wal
+	last := 0
+	for i := block; i+seal <= len(log); i += block {
+		if binary.LittleEndian.Uint64(log[i:]) == binary.LittleEndian.Uint64(log)+uint64(i) {
+			last = i
+		}
+	}
+	for last > 0 {
+		if at = rng.IntN(last); at%block >= seal && log[at] != 0 {
+			return at, true
+		}
+	}
+	return 0, false
 }
 
 // largestLog returns the path and the contents of the largest file of a Raft log.
