@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -66,7 +67,13 @@ func TestChaos(t *testing.T) {
 			if err := os.WriteFile(file, []byte(c.scenario+"\nflags --election-timeout 1s"), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			if found := runChaos(t, dir, c.bug, file, "--count", "3"); found[c.invariant] == "" {
+			// A run may miss the bug, or break only another invariant. For example, if the leader builds a different file,
+			// the cluster just stalls.
+			var found map[string]string
+			for seed := 1; seed <= 5 && found[c.invariant] == ""; seed++ {
+				found = runChaos(t, dir, c.bug, file, "--seed", strconv.Itoa(seed))
+			}
+			if found[c.invariant] == "" {
 				t.Errorf("got the findings %q, want one of %s", found, c.invariant)
 			} else {
 				t.Logf("%s: %s", c.invariant, found[c.invariant])
