@@ -1,10 +1,6 @@
 package compactor
 
-import (
-	"math"
-
-	"chorale/topic"
-)
+import "chorale/topic"
 
 // These simpler splits are baselines to compare Adaptive with, in `chorale split` and in tests.
 
@@ -40,34 +36,4 @@ func keyed(t *Tree, key func(string) string) Split {
 	}
 	s.Stores = len(numbers)
 	return s
-}
-
-// LowerBound returns a lower bound on the waste of single-topic readers, for the given number of stores. It ignores readers
-// of subtrees, which makes the problem simple enough to find the optimal grouping for any price per store. Each such
-// grouping gives a bound (Lagrangian relaxation). LowerBound searches over the prices and returns the highest bound.
-func LowerBound(t *Tree, stores int) float64 {
-	topics := make([]bundle, len(t.Topics))
-	next := make([]int32, len(t.Topics))
-	var p leastWeight
-	best := 0.0
-	lo, hi := 0.0, math.Log(math.MaxFloat64)/4
-	for range 64 {
-		logPrice := lo + (hi-lo)/2
-		price := math.Exp(logPrice)
-		for i, v := range t.Topics {
-			topics[i] = bundle{readers: 1, bytes: float64(v.Bytes), head: int32(i), tail: int32(i)}
-		}
-		groups := p.solve(topics, price, next)
-		waste := 0.0
-		for _, g := range groups {
-			waste += float64((g.readers - 1) * g.bytes)
-		}
-		best = max(best, waste+float64(price*float64(len(groups)-stores)))
-		if len(groups) > stores {
-			lo = logPrice
-		} else {
-			hi = logPrice
-		}
-	}
-	return best
 }

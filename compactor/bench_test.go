@@ -20,7 +20,6 @@ func BenchmarkBuild(b *testing.B) {
 	for i := range words {
 		words[i] = fmt.Sprintf("%x ", rng.Uint32()>>rng.IntN(20))
 	}
-	var inputs []segments.Hash
 	var total int64
 	seq := uint64(0)
 	for range 8 {
@@ -43,12 +42,11 @@ func BenchmarkBuild(b *testing.B) {
 		h.check(err)
 		m := h.log.Proposals()
 		h.install(segments.Edit{Add: m})
-		inputs = append(inputs, m[0].Hash)
 		total += m[0].Bytes
 	}
 	b.SetBytes(total)
 	for b.Loop() {
-		files, err := Build(context.Background(), h.log, 0, segments.Job{Inputs: inputs, Stores: 8}, nil, func(context.Context, int64) error { return nil })
+		files, err := Build(context.Background(), h.log, 0, h.plan(0, 8, 8), nil, fullSpeed)
 		h.check(err)
 		var bytes int64
 		for _, f := range files {

@@ -8,7 +8,6 @@ import (
 
 	"chorale/retention"
 	"chorale/segments"
-	"chorale/segments/format"
 )
 
 // ErrImpossible marks a job that no node can build. It must be cancelled.
@@ -24,18 +23,71 @@ func Ranges(m segments.Manifest, missing ...segments.FileMeta) []Range {
 		incomplete[f.First] = true
 	}
 	var out []Range
-	var end int64
 	for _, r := range m.Ranges() {
 		f := r.Files[0]
-		x := Range{Level: int(f.Level), Messages: r.Last - r.First + 1, Span: f.LastTime - f.FirstTime, Falls: f.FirstTime < end}
-		x.Missing, end = incomplete[r.First], f.LastTime
+		x := Range{
+			Level: int(f.Level), Messages: r.Last - r.First + 1, FirstTime: f.FirstTime, LastTime: f.LastTime,
+			Missing: incomplete[r.First], Files: r.Files,
+		}
 		for _, f := range r.Files {
-			x.Bytes += f.Bytes
-			x.Files = append(x.Files, f.Hash)
+			_, uploaded := m.Store.Objects[f.Hash]
+			x.Bytes, x.Uploaded = x.Bytes+f.Bytes, x.Uploaded || uploaded
 		}
 		out = append(out, x)
 	}
 	return out
+}
+
+// Plan returns the job for a task. It reads the topic indexes of the inputs, and splits the topics that have unexpired
+// messages. It keeps the subtrees of retention rules apart, so that their stores can be dropped when they have expired.
+//
+// The rewrite of a sorted run keeps the split, so that the stores without expired messages stay as they are.
+//
+// The error is that of ctx or of History.Volumes.
+func Plan(ctx context.Context, history *segments.History, ranges []Range, t Task, r Retention) (segments.Job, error) {
+	var job segments.Job
+	var inputs []segments.FileMeta
+	for _, x := range ranges[t.From:t.To] {
+		for _, f := range x.Files {
+			inputs, job.Inputs = append(inputs, f), append(job.Inputs, f.Hash)
+		}
+	}
+	if t.To-t.From == 1 && inputs[0].Level > 0 {
+		for _, f := range inputs[1:] {
+			job.Cuts = append(job.Cuts, f.FirstTopic)
+		}
+		return job, nil
+	}
+	var apart []string
+	for _, rule := range r.Rules {
+		apart = append(apart, rule.Filter)
+	}
+	s, n := NewSplitter(t.Stores, apart), 0
+	for v, err := range history.Volumes(inputs) {
+		if n++; n%4096 == 0 && err == nil {
+			err = ctx.Err()
+		}
+		if err != nil {
+			return segments.Job{}, err
+		}
+		if v.Last >= r.TrimPoints.OfTopic(v.ID, v.Name) {
+			s.Add(v.Name, v.Bytes)
+		}
+	}
+	job.Cuts = s.Cuts()
+	return job, nil
+}
+
+// Retention is what Plan needs to know about the retention of subtrees. The zero value means that there is none.
+type Retention struct {
+	Rules      []retention.Rule
+	TrimPoints *retention.TrimPoints
+}
+
+// Work says how fast a node builds a job.
+type Work struct {
+	Pace     Pace
+	Parallel int // see segments.MergeOptions
 }
 
 // Build writes and syncs the files of a job, and returns their descriptions for the manifest edit. The files depend only on
@@ -45,22 +97,21 @@ func Ranges(m segments.Manifest, missing ...segments.FileMeta) []Range {
 // After an interruption, call Build again: it doesn't rewrite finished files. Only one build per history may run at a time.
 // segments.ErrNotHere and segments.ErrCorrupt mean that an input must be repaired first. Other possible errors are
 // ErrImpossible, disk errors, and errors from ctx or the pace callback.
-func Build(ctx context.Context, history *segments.History, jobIndex uint64, job segments.Job, points *retention.TrimPoints, pace Pace) ([]segments.FileMeta, error) {
+func Build(ctx context.Context, history *segments.History, jobIndex uint64, job segments.Job, points *retention.TrimPoints, w Work) ([]segments.FileMeta, error) {
 	inputs, err := inputsOf(history.Manifest(), job)
 	if err != nil {
 		return nil, err
 	}
 	return history.Merge(segments.MergeOptions{
-		Job: jobIndex, Inputs: inputs, TrimPoint: points.OfTopic,
-		Split: func(topics []format.TopicVolume) (int, func(uint32) int) { return assign(topics, int(job.Stores)) },
-		Pace:  func(bytes int64) error { return pace(ctx, bytes) },
+		Job: jobIndex, Inputs: inputs, Cuts: job.Cuts, TrimPoint: points.OfTopic, Parallel: w.Parallel,
+		Pace: func(bytes int64) error { return w.Pace(ctx, bytes) },
 	})
 }
 
 // inputsOf finds the inputs of a job in the manifest.
 func inputsOf(m segments.Manifest, job segments.Job) ([]segments.FileMeta, error) {
-	if !m.Fits(job) || job.Stores == 0 {
-		return nil, fmt.Errorf("%w: %d inputs and %d stores; the manifest has other files", ErrImpossible, len(job.Inputs), job.Stores)
+	if !m.Fits(job) {
+		return nil, fmt.Errorf("%w: %d inputs and %d stores; the manifest has other files", ErrImpossible, len(job.Inputs), job.Stores())
 	}
 	start := slices.IndexFunc(m.Files, func(f segments.FileMeta) bool { return f.Hash == job.Inputs[0] })
 	inputs := m.Files[start:][:len(job.Inputs)]
@@ -70,21 +121,4 @@ func inputsOf(m segments.Manifest, job segments.Job) ([]segments.FileMeta, error
 		}
 	}
 	return inputs, nil
-}
-
-// assign divides the topics, which must be in tree order, among stores. budget is the maximum number of stores. The returned
-// function storeOf must be called only with the IDs of the given topics.
-func assign(volumes []format.TopicVolume, budget int) (stores int, storeOf func(id uint32) int) {
-	in := make([]Volume, len(volumes))
-	highest := uint32(0)
-	for i, v := range volumes {
-		in[i] = Volume{Topic: v.Name, Bytes: v.Bytes, Messages: v.Messages}
-		highest = max(highest, v.ID)
-	}
-	split := Adaptive(NewTree(in), budget)
-	stores, of := split.Stores, make([]int32, highest+1)
-	for i, v := range volumes {
-		of[v.ID] = split.StoreOf[i]
-	}
-	return stores, func(id uint32) int { return int(of[id]) }
 }

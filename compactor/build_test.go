@@ -11,8 +11,8 @@ import (
 
 	"chorale/disk"
 	"chorale/message"
+	"chorale/retention"
 	"chorale/segments"
-	"chorale/segments/format"
 	"chorale/topic"
 
 	"pgregory.net/rapid"
@@ -53,7 +53,7 @@ func (h *history) open() {
 	h.t.Helper()
 	var err error
 	h.log, err = segments.Open(segments.Options{
-		FS: h.disk.Mount(), Dir: "data", Topics: h.topics, MaxSealed: 2,
+		FS: h.disk.Mount(), Dir: "data", Topics: h.topics, MaxSealed: 2, Go: func(f func()) { go f() },
 		Warn: func(err error) { h.warned = append(h.warned, err) },
 	})
 	h.check(err)
@@ -158,13 +158,14 @@ func (h *history) same() {
 }
 
 // plan returns a job for the ranges [from, from+n) of the manifest.
-func (h *history) plan(from, n int, stores uint32) segments.Job {
-	p := segments.Job{Stores: stores}
-	for _, r := range Ranges(h.log.Manifest())[from : from+n] {
-		p.Inputs = append(p.Inputs, r.Files...)
-	}
-	return p
+func (h *history) plan(from, n, stores int) segments.Job {
+	h.t.Helper()
+	job, err := Plan(context.Background(), h.log, Ranges(h.log.Manifest()), Task{from, from + n, stores}, Retention{})
+	h.check(err)
+	return job
 }
+
+var fullSpeed = Work{Pace: func(context.Context, int64) error { return nil }}
 
 var errInterrupted = errors.New("interrupted")
 
@@ -172,12 +173,12 @@ var errInterrupted = errors.New("interrupted")
 func (h *history) build(p segments.Job, interruptions ...int64) []segments.FileMeta {
 	h.t.Helper()
 	for i, left := range interruptions {
-		_, err := Build(context.Background(), h.log, 0, p, nil, func(_ context.Context, bytes int64) error {
+		_, err := Build(context.Background(), h.log, 0, p, nil, Work{Pace: func(_ context.Context, bytes int64) error {
 			if left -= bytes; left < 0 {
 				return errInterrupted
 			}
 			return nil
-		})
+		}})
 		if err != nil && !errors.Is(err, errInterrupted) {
 			h.t.Fatal(err)
 		}
@@ -185,7 +186,7 @@ func (h *history) build(p segments.Job, interruptions ...int64) []segments.FileM
 			h.restart()
 		}
 	}
-	files, err := Build(context.Background(), h.log, 0, p, nil, func(context.Context, int64) error { return nil })
+	files, err := Build(context.Background(), h.log, 0, p, nil, Work{Pace: fullSpeed.Pace, Parallel: 1 + len(interruptions)})
 	h.check(err)
 	return files
 }
@@ -205,7 +206,7 @@ func (h *history) folder() map[string]string {
 }
 
 // TestBuildIsDeterministic checks that a job writes the same bytes on every node, however often it is
-// interrupted, and preserves the messages.
+// interrupted and however many stores are written at a time, and preserves the messages.
 func TestBuildIsDeterministic(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
@@ -222,14 +223,14 @@ func TestBuildIsDeterministic(t *testing.T) {
 			ranges := len(one.log.Manifest().Ranges())
 			from := rapid.IntRange(0, ranges-1).Draw(t, "from")
 			n := rapid.IntRange(1, ranges-from).Draw(t, "ranges")
-			p := one.plan(from, n, rapid.Uint32Range(1, 12).Draw(t, "stores"))
+			p := one.plan(from, n, rapid.IntRange(1, 12).Draw(t, "stores"))
 			breaks := rapid.SliceOfN(rapid.Int64Range(0, 60_000), 0, 3).Draw(t, "interruptions")
 			added := one.build(p)
 			if other := two.build(p, breaks...); !slices.Equal(added, other) {
 				t.Fatalf("the plan gives %v here, %v there", added, other)
 			}
-			if len(added) > int(p.Stores) {
-				t.Fatalf("%d stores, at most %d were planned", len(added), p.Stores)
+			if len(added) > p.Stores() {
+				t.Fatalf("%d stores, at most %d were planned", len(added), p.Stores())
 			}
 			one.same()
 			for _, h := range []*history{one, two} {
@@ -255,44 +256,31 @@ func TestBuildIsDeterministic(t *testing.T) {
 	})
 }
 
-// The topics share stores as the split says.
-func TestBuildSplits(t *testing.T) {
+// TestExpiredSubtree checks that the subtree of a retention rule gets stores of its own. When it has expired, a rewrite must
+// not read the blocks of the other stores.
+func TestExpiredSubtree(t *testing.T) {
 	h := newHistory(t, 1)
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 3 {
 		h.segment(rng, 200)
 	}
-	p := h.plan(0, 3, 5)
-	var all []format.TopicVolume
-	for id := range h.topics.Len() {
-		v := format.TopicVolume{ID: id, Name: h.topics.Name(id)}
-		for _, r := range h.all {
-			if r.Topic() == id {
-				v.Add(r.Seq(), message.Stride(len(r)))
-			}
-		}
-		all = append(all, v)
+	r := Retention{Rules: []retention.Rule{{Filter: "p1/**", Age: 1}}}
+	job, err := Plan(t.Context(), h.log, Ranges(h.log.Manifest()), Task{0, 3, 1}, r)
+	h.check(err)
+	h.install(segments.Edit{Remove: job.Inputs, Add: h.build(job)})
+	before := h.log.Manifest().Files
+	if len(before) != 3 || topic.Ancestor(before[1].FirstTopic, before[1].LastTopic) != "p1" {
+		t.Fatalf("got the stores %+v", before)
 	}
-	slices.SortFunc(all, func(a, b format.TopicVolume) int { return topic.Compare(a.Name, b.Name) })
-	stores, storeOf := assign(all, 5)
-	h.install(segments.Edit{Remove: p.Inputs, Add: h.build(p)})
-	files := h.log.Manifest().Files
-	if stores != 5 || len(files) != stores {
-		t.Fatalf("%d stores of the split, %d files", stores, len(files))
-	}
-	topics := 0
-	for _, f := range files {
-		volumes, err := h.log.Topics(f.Hash)
-		h.check(err)
-		topics += len(volumes)
-		for _, v := range volumes {
-			if storeOf(v.ID) != storeOf(volumes[0].ID) {
-				t.Errorf("%s lies with %s", v.Name, volumes[0].Name)
-			}
-		}
-	}
-	if topics != len(all) {
-		t.Errorf("%d topics in stores, %d before", topics, len(all))
+	read := int64(0)
+	points := retention.NewTrimPoints([]retention.TrimPoint{{Filter: "p1/**", Seq: 500}})
+	after, err := Build(t.Context(), h.log, 0, h.plan(0, 1, 1), points, Work{Pace: func(_ context.Context, bytes int64) error {
+		read += bytes
+		return nil
+	}})
+	h.check(err)
+	if len(after) != 3 || after[0] != before[0] || after[2] != before[2] || after[1].Bytes > before[1].Bytes/2 || read > before[1].Bytes {
+		t.Errorf("%d bytes were read to make %+v", read, after)
 	}
 }
 
@@ -305,13 +293,14 @@ func TestBuildImpossible(t *testing.T) {
 	}
 	whole := h.plan(0, 3, 2)
 	for name, p := range map[string]segments.Job{
-		"no inputs":      {Stores: 1},
-		"no stores":      {Inputs: whole.Inputs},
-		"unknown":        {Inputs: []segments.Hash{{1}}, Stores: 1},
-		"not in a row":   {Inputs: []segments.Hash{whole.Inputs[0], whole.Inputs[2]}, Stores: 1},
-		"beyond the end": {Inputs: append(whole.Inputs[2:3:3], segments.Hash{1}), Stores: 1},
+		"no inputs":      {},
+		"unsorted cuts":  {Inputs: whole.Inputs, Cuts: []string{"a-b", "a/b"}},
+		"invalid cut":    {Inputs: whole.Inputs, Cuts: []string{""}},
+		"unknown":        {Inputs: []segments.Hash{{1}}},
+		"not in a row":   {Inputs: []segments.Hash{whole.Inputs[0], whole.Inputs[2]}},
+		"beyond the end": {Inputs: append(whole.Inputs[2:3:3], segments.Hash{1})},
 	} {
-		if _, err := Build(context.Background(), h.log, 0, p, nil, nil); !errors.Is(err, ErrImpossible) {
+		if _, err := Build(context.Background(), h.log, 0, p, nil, fullSpeed); !errors.Is(err, ErrImpossible) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -321,14 +310,15 @@ func TestBuildImpossible(t *testing.T) {
 func TestLevels(t *testing.T) {
 	h := newHistory(t, 1)
 	rng := rand.New(rand.NewPCG(1, 1))
-	s := Settings{FanOut: 2, LargeBytes: 1 << 40, StoreBytes: 1 << 10, MaxStores: 3, MaxFiles: 100}
+	s := Settings{FanOut: 2, RangeBytes: 1 << 40, StoreBytes: 1 << 10, MaxStores: 3}
 	for range 16 {
 		h.segment(rng, 30)
 		for {
-			p, due := Choose(Ranges(h.log.Manifest()), s)
+			task, due := Choose(Ranges(h.log.Manifest()), s)
 			if !due {
 				break
 			}
+			p := h.plan(task.From, task.To-task.From, task.Stores)
 			h.install(segments.Edit{Remove: p.Inputs, Add: h.build(p)})
 		}
 	}

@@ -5,72 +5,41 @@ import (
 	"math"
 
 	"chorale/segments"
+	"chorale/segments/format"
 )
 
 // Range is a set of files that cover the same seqs: either one segment, or the stores of a sorted run.
 type Range struct {
-	// Level is how many times the messages were merged; 0 for a segment.
-	Level    int
-	Messages uint64
-	Bytes    int64 // of its files
-	Span     int64 // ns from its first message to its last
-	// Falls is true if time jumps backwards between the previous range and this range, because a clock was set back. The two
-	// ranges are never merged, since times must ascend within a file.
-	Falls bool
+	// Level is the tier of the range: 0 for a segment, and one more than that of its inputs for the result of a merge.
+	Level               int
+	Messages            uint64
+	Bytes               int64 // of its files
+	FirstTime, LastTime int64 // of its messages, in ns
 	// Missing is true if the leader lacks one of the files. That file may be lost forever, so no job uses the range.
 	Missing bool
-	Files   []segments.Hash
-}
-
-// maxMessages is the maximum number of messages in a file.
-const maxMessages = math.MaxUint32
-
-// large reports whether a range is too large to be worth merging. A merge would write all its bytes again, and readers would
-// gain little. Choose doesn't merge large ranges unless there are too many ranges in total.
-func (s Settings) large(r Range) bool { return r.Bytes >= s.LargeBytes || s.full(r) }
-
-// full reports whether merging FanOut ranges like r would exceed maxMessages, RangeBytes or RangeSpan.
-func (s Settings) full(r Range) bool {
-	fanOut := int64(s.FanOut)
-	return r.Messages > maxMessages/uint64(fanOut) || s.RangeBytes > 0 && r.Bytes > s.RangeBytes/fanOut || s.RangeSpan > 0 && r.Span > s.RangeSpan/fanOut
+	// Uploaded is true if the object store has one of the files. A merge would undo that upload.
+	Uploaded bool
+	Files    []segments.FileMeta
 }
 
 // Settings of Choose and Rewrite. They may change at any time, since they only affect the next job.
 type Settings struct {
-	// FanOut is how many neighbouring ranges of a level are merged into one range of the next level; at least 2.
+	// FanOut is how many neighbouring ranges of a tier are merged into one range of the next tier; at least 2.
 	FanOut int
-	// A range of LargeBytes or more is not merged unless there are more than MaxFiles/2 ranges.
-	LargeBytes int64
 	// A range gets one store per StoreBytes of data, but no more than MaxStores.
 	StoreBytes int64
 	MaxStores  int
-	// MaxFiles limits the total number of files. A job may create up to (MaxFiles - other files)/FanOut stores, where the
-	// other files are those that aren't its inputs. It may always create one store.
-	MaxFiles int
 	// MaxBacklog is how many ranges may wait to be merged before the leader refuses new messages.
 	MaxBacklog int
-	// RangeBytes and RangeSpan are approximate limits for the size and the time span of a range. 0 means no limit.
+	// RangeBytes limits the size of the result of a merge, and RangeSpan the time that it covers, in ns. A RangeSpan of 0 means
+	// no limit.
 	RangeBytes, RangeSpan int64
 }
 
-// If retention is limited, the retained messages should be spread over at least keptRanges ranges.
-const keptRanges = 8
-
-// Within adapts the settings to a retention limit on size (in bytes) or age (in ns). 0 means no limit. Retention can't
-// delete a part of a range, so a range must be small compared with the limit.
-func (s Settings) Within(bytes, age int64) Settings {
-	if bytes > 0 {
-		s.RangeBytes = max(bytes/keptRanges, 1)
-	}
-	if age > 0 {
-		s.RangeSpan = max(age/keptRanges, 1)
-	}
-	return s
-}
-
-// DefaultSettings returns the settings of a new node.
+// DefaultSettings returns the settings of a new node. With segments of 16 MiB, there are two tiers of sorted runs: 512 MiB
+// in 16 stores, and 16 GiB in 32.
 func DefaultSettings() Settings {
-	return Settings{FanOut: 8, LargeBytes: 8 << 20, StoreBytes: 4 << 20, MaxStores: 128, MaxFiles: 16 << 10, MaxBacklog: 1024}
+	return Settings{FanOut: 32, StoreBytes: 32 << 20, MaxStores: 32, MaxBacklog: 1024, RangeBytes: 16 << 30}
 }
 
 // Validate returns an error if a setting is out of range.
@@ -78,84 +47,148 @@ func (s Settings) Validate() error {
 	switch {
 	case s.FanOut < 2:
 		return fmt.Errorf("fan-out of %d: at least 2 is needed", s.FanOut)
-	case s.LargeBytes <= 0 || s.StoreBytes <= 0 || s.MaxFiles <= 0:
-		return fmt.Errorf("large ranges of %d bytes, stores of %d bytes, %d files: at least 1 of each is needed", s.LargeBytes, s.StoreBytes, s.MaxFiles)
+	case s.RangeBytes <= 0 || s.StoreBytes <= 0:
+		return fmt.Errorf("ranges of %d bytes, stores of %d bytes: at least 1 of each is needed", s.RangeBytes, s.StoreBytes)
 	case s.MaxBacklog < s.FanOut:
 		return fmt.Errorf("backlog of %d ranges: a job needs %d", s.MaxBacklog, s.FanOut)
-	case s.MaxStores <= 0 || s.MaxStores > segments.MaxStores:
-		return fmt.Errorf("%d stores per range: must be 1 to %d", s.MaxStores, segments.MaxStores)
+	case s.MaxStores <= 0 || s.MaxStores > segments.MaxStores-2*MaxApart:
+		return fmt.Errorf("%d stores per range: must be 1 to %d", s.MaxStores, segments.MaxStores-2*MaxApart)
 	}
 	return nil
 }
 
-// Choose returns the next compaction job for the ranges of a manifest, or false if no job is due.
-//
-// It finds the longest sequence of neighbouring ranges that have the same level. In a tie, the newest sequence wins. The job
-// merges the oldest FanOut ranges of that sequence.
-func Choose(ranges []Range, s Settings) (segments.Job, bool) {
-	done := s.large
-	if len(ranges) > s.MaxFiles/2 {
-		done = s.full
+// Within lowers the limits of a range to a share of a size (in bytes) and of an age (in ns): at least that many ranges then
+// fit into each. A size or an age of 0 means no limit.
+func (s Settings) Within(bytes, age, share int64) Settings {
+	if bytes > 0 {
+		s.RangeBytes = min(s.RangeBytes, max(bytes/share, 1))
 	}
-	var due []Range
-	for _, run := range runs(ranges, done) {
-		if len(run) >= max(len(due), s.FanOut) {
-			due = run
-		}
+	if span := max(age/share, 1); age > 0 && (s.RangeSpan == 0 || span < s.RangeSpan) {
+		s.RangeSpan = span
 	}
-	if due == nil {
-		return segments.Job{}, false
-	}
-	var bytes int64
-	for _, r := range due[:s.FanOut] {
-		bytes += r.Bytes
-	}
-	return s.job(ranges, due[:s.FanOut], bytes), true
+	return s
 }
 
-// Backlog returns how many ranges wait to be merged.
-func Backlog(ranges []Range, s Settings) (n int) {
-	for _, run := range runs(ranges, s.large) {
-		if len(run) >= s.FanOut {
-			n += len(run)
-		}
-	}
-	return n
+// fits reports whether a range of this size is within 1/share of the limits.
+func (s Settings) fits(r Range, share int64) bool {
+	return r.Messages <= format.MaxMessages/uint64(share) && r.Bytes <= s.RangeBytes/share &&
+		(s.RangeSpan == 0 || r.LastTime-r.FirstTime <= s.RangeSpan/share)
 }
 
-// Settled reports for each range whether compaction has finished with it. That is true of a large range. It is also true of
-// a small range that comes before a large one and has too few neighbours to be merged.
+// leastGrowth is how many times larger a merge must be able to make a range. Less isn't worth writing all its bytes again.
+const leastGrowth = 4
+
+// top reports whether a range is in the top tier, which is never merged again.
+func (s Settings) top(r Range) bool {
+	return r.Uploaded || !s.fits(r, int64(min(s.FanOut, leastGrowth)))
+}
+
+// Task is what a compaction job does: it replaces ranges[From:To] with one sorted run of about Stores stores.
+type Task struct{ From, To, Stores int }
+
+// Choose returns the next task for the ranges of a manifest, or false if none is due. The oldest ranges go first. They are in
+// the highest tier, so if compaction falls behind, all of its debt ends up as segments, where Backlog counts it in full.
+func Choose(ranges []Range, s Settings) (Task, bool) {
+	if tasks := s.due(ranges); len(tasks) > 0 {
+		return tasks[0], true
+	}
+	return Task{}, false
+}
+
+// Backlog returns how many ranges wait to be merged, and their size.
+func Backlog(ranges []Range, s Settings) (n int, bytes int64) {
+	for _, t := range s.due(ranges) {
+		for _, r := range ranges[t.From:t.To] {
+			n, bytes = n+1, bytes+r.Bytes
+		}
+	}
+	return n, bytes
+}
+
+// Settled reports for each range whether compaction has finished with it. That is true of a range of the top tier. It is also
+// true of a range that later ones can never join, unless it is about to be merged.
 func Settled(ranges []Range, s Settings) []bool {
-	due := map[*Range]bool{}
-	for _, run := range runs(ranges, s.large) {
-		for i := range run {
-			due[&run[i]] = len(run) >= s.FanOut
-		}
-	}
-	settled, old := make([]bool, len(ranges)), false
+	settled, closed := make([]bool, len(ranges)), false
 	for i := len(ranges) - 1; i >= 0; i-- {
-		old = old || s.large(ranges[i])
-		settled[i] = old && !due[&ranges[i]]
+		closed = closed || s.top(ranges[i]) || i+1 < len(ranges) && !s.joins(ranges[i], ranges[i+1])
+		settled[i] = closed
+	}
+	for _, t := range s.due(ranges) {
+		clear(settled[t.From:t.To])
 	}
 	return settled
 }
 
-// runs returns the sequences of ranges that can be merged. The ranges of a sequence are neighbours and have the same level.
-// It skips a range r if done(r) is true.
-func runs(ranges []Range, done func(Range) bool) (out [][]Range) {
-	start := 0
-	for i, r := range ranges {
-		if done(r) || r.Missing {
-			start = i + 1
-			continue
-		}
-		if i == start || ranges[i-1].Level != r.Level || r.Falls {
-			start = i
-			out = append(out, nil)
-		}
-		out[len(out)-1] = ranges[start : i+1]
+// joins reports whether a range may be merged with the one after it. They never are if time jumps backwards between them,
+// because a clock was set back: times must ascend within a file.
+func (s Settings) joins(r, next Range) bool {
+	return r.LastTime <= next.FirstTime && s.fits(r.plus(next), 1)
+}
+
+// plus returns the size of the result of merging r with the range after it.
+func (r Range) plus(next Range) Range {
+	return Range{
+		Messages: r.Messages + next.Messages, Bytes: r.Bytes + next.Bytes, FirstTime: r.FirstTime, LastTime: next.LastTime,
 	}
-	return out
+}
+
+// due returns the merges that are due, oldest first. A merge is due when FanOut neighbours are in the same tier, or when
+// fewer of them have reached the limits of a range.
+func (s Settings) due(ranges []Range) (tasks []Task) {
+	tiers := s.tiers(ranges)
+	for from := 0; from < len(ranges); {
+		to, sum, full := from+1, ranges[from], false
+		for ; tiers[from] != noTier && to < len(ranges) && tiers[to] == tiers[from]; to++ {
+			if ranges[to].FirstTime < sum.LastTime {
+				break
+			}
+			if full = to-from == s.FanOut || !s.fits(sum.plus(ranges[to]), 1); full {
+				break
+			}
+			sum = sum.plus(ranges[to])
+		}
+		if to-from == s.FanOut || full && to-from > 1 {
+			tasks = append(tasks, Task{from, to, s.stores(sum.Bytes)})
+		}
+		from = to
+	}
+	return tasks
+}
+
+// noTier marks a range that can't be merged.
+const noTier = math.MinInt
+
+// tiers returns the tier with which each range is merged, or noTier. That is the range's own tier, unless a later range is in
+// a higher one. Such a range would otherwise be left behind for ever, for example if retention has rewritten its neighbour.
+func (s Settings) tiers(ranges []Range) []int {
+	tiers, later := make([]int, len(ranges)), noTier
+	for i := len(ranges) - 1; i >= 0; i-- {
+		if later = max(later, ranges[i].Level); s.top(ranges[i]) || ranges[i].Missing {
+			later = noTier
+		}
+		tiers[i] = later
+	}
+	return tiers
+}
+
+// stores returns the number of stores for a range of the given size.
+func (s Settings) stores(bytes int64) int {
+	return int(max(min((bytes+s.StoreBytes/2)/s.StoreBytes, int64(s.MaxStores)), 1))
+}
+
+// A rewrite must free at least 1/leastFreed of the size of a store.
+const leastFreed = 32
+
+// Rewrite returns a task that rewrites only ranges[i], to free the space of deleted messages. It writes only the stores that
+// have such messages. "affected" is the size of these stores, and "left" is an estimate of how much of it will remain.
+//
+// Rewrite returns false if a file of the range is missing, or if the task would free little space. It also waits until half
+// of the affected bytes are deleted. All rewrites together then write each byte only once more, on average.
+func Rewrite(ranges []Range, i int, affected, left int64, s Settings) (Task, bool) {
+	if ranges[i].Missing || left > affected/2 || affected-left < max(s.StoreBytes/leastFreed, 1) {
+		return Task{}, false
+	}
+	return Task{i, i + 1, s.stores(left)}, true
 }
 
 // Outputs returns the range of seqs that a job with these inputs covers. If the first or last input isn't in the manifest,
@@ -173,31 +206,4 @@ func Outputs(m segments.Manifest, inputs []segments.Hash) (first, last uint64) {
 		}
 	}
 	return first, last
-}
-
-// Rewrite returns a job that rewrites only ranges[i], to free the space of deleted messages. The argument "left" is an
-// estimate of how many bytes will remain. Rewrite returns false if a file of the range is missing. It also returns false
-// for a small range, because rewriting that would free little space.
-//
-// Callers should wait until half of a range's messages are deleted. All rewrites together then write each message only once
-// more, on average.
-func Rewrite(ranges []Range, i int, left int64, s Settings) (segments.Job, bool) {
-	if !s.large(ranges[i]) || ranges[i].Missing {
-		return segments.Job{}, false
-	}
-	return s.job(ranges, ranges[i:i+1], left), true
-}
-
-// job returns a compaction job, given all ranges of the manifest, the ranges to merge, and the expected output size.
-func (s Settings) job(all, due []Range, bytes int64) segments.Job {
-	j := segments.Job{}
-	for _, r := range due {
-		j.Inputs = append(j.Inputs, r.Files...)
-	}
-	left := s.MaxFiles + len(j.Inputs)
-	for _, r := range all {
-		left -= len(r.Files)
-	}
-	j.Stores = uint32(max(min(bytes/s.StoreBytes, int64(s.MaxStores), int64(left/s.FanOut)), 1))
-	return j
 }

@@ -1,7 +1,6 @@
 package compactor
 
 import (
-	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -17,189 +16,133 @@ import (
 
 // TestPlans runs testdata/choose:
 //
-//	choose fan-out=N [large-bytes=N store-bytes=N max-stores=N max-files=N keep-bytes=N keep-time=N]
-//	    what is due for the ranges of the input, oldest first: their levels, or
-//	    level:bytes, level:bytes:files, level:bytes:files:messages,
-//	    level:bytes:files:messages:span; time falls before one with a "<"
+//	choose fan-out=N [range-bytes=N store-bytes=N max-stores=N keep-bytes=N keep-time=N]
+//	    what is due for the ranges of the input, oldest first: their tiers, or
+//	    tier:bytes, tier:bytes:messages, tier:bytes:messages:span. Time falls before
+//	    one with a "<", one with a "?" is missing, and one with a "^" is uploaded.
 func TestPlans(t *testing.T) {
 	datadriven.RunTest(t, "testdata/choose", func(t *testing.T, d *datadriven.TestData) string {
 		s := DefaultSettings()
-		s.LargeBytes = 1 << 30
 		d.MaybeScanArgs(t, "fan-out", &s.FanOut)
-		d.MaybeScanArgs(t, "large-bytes", &s.LargeBytes)
+		d.MaybeScanArgs(t, "range-bytes", &s.RangeBytes)
 		d.MaybeScanArgs(t, "store-bytes", &s.StoreBytes)
 		d.MaybeScanArgs(t, "max-stores", &s.MaxStores)
-		d.MaybeScanArgs(t, "max-files", &s.MaxFiles)
 		var bytes, age int64
 		d.MaybeScanArgs(t, "keep-bytes", &bytes)
 		d.MaybeScanArgs(t, "keep-time", &age)
-		return chosen(t, d.Input, s.Within(bytes, age))
+		return chosen(parseRanges(t, d.Input), s.Within(bytes, age, 8))
 	})
 }
 
-func chosen(t *testing.T, input string, s Settings) string {
-	ranges := parseRanges(t, input)
-	p, ok := Choose(ranges, s)
-	if !ok {
-		return "nothing\n"
+func chosen(ranges []Range, s Settings) string {
+	text := "nothing"
+	if task, ok := Choose(ranges, s); ok {
+		backlog, _ := Backlog(ranges, s)
+		text = fmt.Sprintf("ranges %d to %d in %d stores; backlog %d", task.From+1, task.To, task.Stores, backlog)
 	}
-	first := binary.BigEndian.Uint64(p.Inputs[0][:])
-	last := binary.BigEndian.Uint64(p.Inputs[len(p.Inputs)-1][:])
-	return fmt.Sprintf("ranges %d to %d: %d files, at most %d stores\n", first, last, len(p.Inputs), p.Stores)
+	var settled []int
+	for i, ok := range Settled(ranges, s) {
+		if ok {
+			settled = append(settled, i+1)
+		}
+	}
+	if settled != nil {
+		text += fmt.Sprint("; settled ", settled)
+	}
+	return text + "\n"
 }
 
 func parseRanges(t *testing.T, input string) (ranges []Range) {
-	for i, word := range strings.Fields(input) {
-		word, falls := strings.CutPrefix(word, "<")
-		numbers := []int64{0, 64 << 20, 1, 1000, 0}
-		for j, f := range strings.Split(word, ":") {
+	now := int64(1000)
+	for _, word := range strings.Fields(input) {
+		numbers := []int64{0, 64 << 20, 1000, 0}
+		for j, f := range strings.Split(strings.TrimLeft(word, "<?^"), ":") {
 			n, err := strconv.ParseInt(f, 10, 64)
 			if err != nil {
 				t.Fatalf("%q: %v", word, err)
 			}
 			numbers[j] = n
 		}
-		r := Range{Level: int(numbers[0]), Bytes: numbers[1], Messages: uint64(numbers[3]), Span: numbers[4], Falls: falls}
-		for range numbers[2] {
-			r.Files = append(r.Files, number(i+1))
+		if word[0] == '<' {
+			now--
 		}
-		ranges = append(ranges, r)
+		ranges = append(ranges, Range{
+			Level: int(numbers[0]), Bytes: numbers[1], Messages: uint64(numbers[2]), FirstTime: now, LastTime: now + numbers[3],
+			Missing: word[0] == '?', Uploaded: word[0] == '^',
+		})
+		now += numbers[3]
 	}
 	return ranges
 }
 
-// number returns a fake hash that identifies range i.
-func number(i int) (h segments.Hash) {
-	binary.BigEndian.PutUint64(h[:], uint64(i))
-	return h
-}
-
-// compacted models a stream and its compaction by sizes only.
+// compacted models a stream and its compaction by sizes only. Compaction keeps up with the stream.
 type compacted struct {
 	Settings
-	segment int64   // bytes of the file of a memtable
-	speed   float64 // bytes compacted for each byte of the stream
-	rng     *rand.Rand
-
-	ranges  []Range
-	made    int // files so far
-	stream  int64
-	written int64
-	over    bool    // there were once too many ranges
-	busy    float64 // what is left of the active job
-	job     segments.Job
+	ranges          []Range
+	stream, written int64
 }
 
-func (m *compacted) file() segments.Hash {
-	m.made++
-	return number(m.made)
-}
-
-// cut adds a file: a full memtable, with what the last entry had beyond that.
-func (m *compacted) cut() {
-	bytes := m.segment + m.rng.Int64N(m.segment/16+1)
-	m.ranges = append(m.ranges, Range{Bytes: bytes, Files: []segments.Hash{m.file()}})
-	m.stream += bytes
-	m.written += bytes
-	m.over = m.over || len(m.ranges) > m.MaxFiles/2
-	m.compact(float64(bytes) * m.speed)
-}
-
-// compact lets so many bytes be compacted.
-func (m *compacted) compact(bytes float64) {
-	for {
-		if m.job.Stores == 0 {
-			p, ok := Choose(m.ranges, m.Settings)
-			if !ok {
-				return
-			}
-			first, end := m.inputs(p)
-			m.job, m.busy = p, 0
-			for _, r := range m.ranges[first:end] {
-				m.busy += float64(r.Bytes)
-			}
+// add adds a segment, and does the merges that are then due.
+func (m *compacted) add(bytes int64, messages uint64) {
+	m.ranges = append(m.ranges, Range{Bytes: bytes, Messages: messages, Files: make([]segments.FileMeta, 1)})
+	m.stream, m.written = m.stream+bytes, m.written+bytes
+	for task, due := Choose(m.ranges, m.Settings); due; task, due = Choose(m.ranges, m.Settings) {
+		var run Range
+		level := 0
+		for _, r := range m.ranges[task.From:task.To] {
+			run, level = run.plus(r), max(level, r.Level+1)
 		}
-		if m.busy > bytes {
-			m.busy -= bytes
-			return
-		}
-		bytes -= m.busy
-		m.install()
+		run.Level, run.Files = level, make([]segments.FileMeta, task.Stores)
+		m.ranges, m.written = slices.Replace(m.ranges, task.From, task.To, run), m.written+run.Bytes
 	}
 }
 
-// inputs are the ranges [first, end) of a job.
-func (m *compacted) inputs(p segments.Job) (first, end int) {
-	for m.ranges[first].Files[0] != p.Inputs[0] {
-		first++
+// TestTenBillion checks the shape of ten billion messages of 128 bytes with the default settings.
+func TestTenBillion(t *testing.T) {
+	const messages, bytes = 95_325, 14 << 20 // of a segment
+	m := &compacted{Settings: DefaultSettings()}
+	for range 10_000_000_000 / messages {
+		m.add(bytes, messages)
 	}
-	for n := 0; n < len(p.Inputs); end++ {
-		if end >= first {
-			n += len(m.ranges[end].Files)
-		}
-	}
-	return first, end
-}
-
-func (m *compacted) install() {
-	first, end := m.inputs(m.job)
-	r := Range{Level: m.ranges[first].Level + 1}
-	for _, in := range m.ranges[first:end] {
-		r.Bytes += in.Bytes
-	}
-	for range m.job.Stores {
-		r.Files = append(r.Files, m.file())
-	}
-	m.written += r.Bytes
-	m.ranges = slices.Replace(m.ranges, first, end, r)
-	m.job = segments.Job{}
-}
-
-// TestBounds checks that the number of files stays small if compaction keeps up. Large ranges must not be
-// rewritten unless there are too many of them.
-func TestBounds(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		m := &compacted{
-			Settings: Settings{
-				FanOut:     rapid.IntRange(2, 8).Draw(t, "fan-out"),
-				LargeBytes: rapid.Int64Range(1<<10, 256<<20).Draw(t, "large bytes"),
-				StoreBytes: rapid.Int64Range(1<<10, 1<<20).Draw(t, "store bytes"),
-				MaxStores:  rapid.IntRange(1, 300).Draw(t, "max stores"),
-				MaxFiles:   rapid.IntRange(1, 5000).Draw(t, "max files"),
-			},
-			segment: rapid.Int64Range(1<<10, 8<<20).Draw(t, "segment bytes"), rng: rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0)),
-		}
-		// The largest job of small ranges takes less time than FanOut memtables need to fill. If large ranges are merged too, each byte is
-		// written up to 12 times, and compaction must still keep up.
-		m.speed = max(float64(m.FanOut), float64(m.LargeBytes)/float64(m.segment)) * rapid.Float64Range(16, 50).Draw(t, "speed")
-		for range rapid.IntRange(1, 3000).Draw(t, "segments") {
-			m.cut()
-			m.check(t)
-		}
-	})
-}
-
-func (m *compacted) check(t *rapid.T) {
-	files, written := 0, int64(0)
+	files := 0
 	for _, r := range m.ranges {
 		files += len(r.Files)
-		written += r.Bytes * int64(r.Level+1)
-		if !m.over && r.Level > 0 && r.Bytes >= 2*int64(m.FanOut)*m.LargeBytes {
-			t.Fatalf("a range of %d bytes was merged from large ones", r.Bytes)
+	}
+	if len(m.ranges) > 170 || files > 5000 || m.written > 3*m.stream {
+		t.Errorf("%d ranges, %d files, and each byte was written %.2f times", len(m.ranges), files, float64(m.written)/float64(m.stream))
+	}
+}
+
+// TestBounds checks that every stream ends up in large ranges, however its segments compress. A settled range must never be
+// merged again.
+func TestBounds(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		m := &compacted{Settings: Settings{
+			FanOut: rapid.IntRange(2, 32).Draw(t, "fan-out"), RangeBytes: rapid.Int64Range(1<<20, 1<<30).Draw(t, "range bytes"),
+			StoreBytes: 1 << 20, MaxStores: 4,
+		}}
+		segment := rapid.Int64Range(1<<10, 1<<17).Draw(t, "segment bytes")
+		rng := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))
+		var settled []Range
+		for range rapid.IntRange(1, 1500).Draw(t, "segments") {
+			m.add(segment+rng.Int64N(segment), 1)
+			if !slices.EqualFunc(settled, m.ranges[:min(len(settled), len(m.ranges))], func(a, b Range) bool { return a.Bytes == b.Bytes }) {
+				t.Fatalf("a settled range was merged: %v became %v", settled, m.ranges)
+			}
+			n := slices.Index(append(Settled(m.ranges, m.Settings), false), false)
+			settled = slices.Clone(m.ranges[:n])
+			small := map[int]int{} // by tier
+			for _, r := range m.ranges {
+				if r.Bytes > m.RangeBytes {
+					t.Fatalf("a range has %d bytes", r.Bytes)
+				}
+				if !m.top(r) {
+					small[r.Level]++
+				}
+				if small[r.Level] >= m.FanOut {
+					t.Fatalf("%d small ranges are in tier %d: %v", small[r.Level], r.Level, m.ranges)
+				}
+			}
 		}
-	}
-	for _, run := range runs(m.ranges, m.large) {
-		if len(run) > 3*m.FanOut && !m.over {
-			t.Fatalf("%d small neighbours of level %d, fan-out %d", len(run), run[0].Level, m.FanOut)
-		}
-	}
-	if files > m.MaxFiles+len(m.ranges) {
-		t.Fatalf("%d files of %d ranges, budget %d", files, len(m.ranges), m.MaxFiles)
-	}
-	if most := m.MaxFiles/2 + 6*m.FanOut*12; len(m.ranges) > most {
-		t.Fatalf("%d ranges, at most %d", len(m.ranges), most)
-	}
-	if written != m.written {
-		t.Fatalf("%d bytes were written, the levels say %d", m.written, written)
-	}
+	})
 }

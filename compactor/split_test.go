@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"chorale/topic"
+
 	"github.com/cockroachdb/datadriven"
 	"pgregory.net/rapid"
 )
@@ -88,32 +90,78 @@ func drawVolumes(t *rapid.T) []Volume {
 	return volumes
 }
 
-// TestSplitProperties: every topic has one store, the budget holds, the order of
-// the input does not matter, and no split undercuts the lower bound.
+// TestSplitProperties checks that stores are intervals within the budget, and that no cut divides a small subtree: one that
+// has no more bytes than a store that several topics share.
 func TestSplitProperties(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		volumes := drawVolumes(t)
-		tree := NewTree(volumes)
-		budget := rapid.IntRange(1, len(volumes)+2).Draw(t, "budget")
+		tree := NewTree(drawVolumes(t))
+		budget := rapid.IntRange(1, len(tree.Topics)+2).Draw(t, "budget")
 		s := Adaptive(tree, budget)
-		if s.Stores < 1 || s.Stores > budget {
-			t.Fatalf("%d stores, budget %d", s.Stores, budget)
+		if s.Stores < 1 || s.Stores > budget || !slices.IsSorted(s.StoreOf) {
+			t.Fatalf("%d stores, budget %d: %v", s.Stores, budget, s.StoreOf)
 		}
+		var shared, total uint64
 		for store, topics := range s.members() {
-			if len(topics) == 0 {
+			if total += s.Bytes(tree)[store]; len(topics) > 1 {
+				shared = max(shared, s.Bytes(tree)[store])
+			} else if len(topics) == 0 {
 				t.Fatalf("store %d is empty", store)
 			}
 		}
-		shuffled := rapid.Permutation(volumes).Draw(t, "shuffled")
-		again := Adaptive(NewTree(shuffled), budget)
-		if !slices.Equal(s.StoreOf, again.StoreOf) {
-			t.Fatalf("another order of input, another split: %v, %v", s, again)
+		if shared <= total/uint64(min(budget, len(tree.Topics))*precision) {
+			return // the topics were joined because they are too quiet to matter
 		}
-		topics, _ := ReadCosts(tree, s)
-		if bound := LowerBound(tree, s.Stores); topics.SumWaste < bound*(1-1e-9)-1 {
-			t.Fatalf("waste %.0f is below the lower bound %.0f", topics.SumWaste, bound)
+		for i, v := range tree.Topics[1:] {
+			root, bytes := topic.Ancestor(tree.Topics[i].Topic, v.Topic), uint64(0)
+			for _, x := range tree.Topics {
+				if root == "" || strings.HasPrefix(x.Topic+"/", root+"/") {
+					bytes += x.Bytes
+				}
+			}
+			if s.StoreOf[i] != s.StoreOf[i+1] && bytes <= shared {
+				t.Fatalf("the cut at %s divides %q of %d bytes, but a store has %d", v.Topic, root, bytes, shared)
+			}
 		}
 	})
+}
+
+// TestApart checks that no store has topics from both inside and outside a subtree that is to be kept apart.
+func TestApart(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		topics := NewTree(drawVolumes(t)).Topics
+		apart := rapid.SliceOfN(rapid.SampledFrom([]string{"a", "a/**", "a/b/**", "a-/**", "b/c", "ü/**", "z/**"}), 0, 4).Draw(t, "apart")
+		budget := rapid.IntRange(1, 5).Draw(t, "budget")
+		s := NewSplitter(budget, apart)
+		for _, v := range topics {
+			s.Add(v.Topic, v.Bytes)
+		}
+		cuts := s.Cuts()
+		if len(cuts) >= budget+2*len(apart) {
+			t.Fatalf("too many cuts: %q", cuts)
+		}
+		for _, filter := range apart {
+			for i, v := range topics[1:] {
+				if topic.Covers(filter, topics[i].Topic) != topic.Covers(filter, v.Topic) && !slices.Contains(cuts, v.Topic) {
+					t.Fatalf("%s needs a cut at %s: %q", filter, v.Topic, cuts)
+				}
+			}
+		}
+	})
+}
+
+// TestManyTopics checks that a Splitter keeps few of its topics, and still finds even stores that end with subtrees.
+func TestManyTopics(t *testing.T) {
+	s := NewSplitter(16, nil)
+	for i := range 160_000 {
+		s.Add(fmt.Sprintf("p%02d/t%04d", i/5000, i%5000), 100)
+	}
+	var want []string
+	for p := 2; p < 32; p += 2 {
+		want = append(want, fmt.Sprintf("p%02d/t0000", p))
+	}
+	if got := s.Cuts(); !slices.Equal(got, want) || len(s.groups) > 10_000 {
+		t.Errorf("%d groups give the cuts %q", len(s.groups), got)
+	}
 }
 
 // TestLens compares ReadCosts with a brute-force calculation.
@@ -156,69 +204,6 @@ func TestLens(t *testing.T) {
 }
 
 func near(a, b float64) bool { return math.Abs(a-b) <= 1e-6*math.Max(math.Abs(a), math.Abs(b))+1 }
-
-// TestPartition compares leastWeight with a brute-force search. The result must be optimal for single topics.
-// For bundles, it must be the best grouping of consecutive ones.
-func TestPartition(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		n := rapid.IntRange(2, 8).Draw(t, "bundles")
-		most := rapid.SampledFrom([]int{1, 20}).Draw(t, "most readers")
-		in := make([]bundle, n)
-		own := 0.0
-		for i := range in {
-			in[i] = bundle{
-				readers: float64(rapid.IntRange(1, most).Draw(t, "readers")),
-				bytes:   float64(rapid.IntRange(1, 1000).Draw(t, "bytes")),
-				head:    int32(i), tail: int32(i),
-			}
-			own += in[i].readers * in[i].bytes
-		}
-		price := float64(rapid.IntRange(1, 20000).Draw(t, "price"))
-		sorted := slices.Clone(in)
-		slices.SortFunc(sorted, byBytesPerReader)
-		want := bestOfAll(sorted, price, most > 1) - own
-		got := -own
-		var p leastWeight
-		for _, b := range p.solve(in, price, make([]int32, n)) {
-			got += price + b.readers*b.bytes
-		}
-		if !near(got, want) {
-			t.Fatalf("cost %.0f, the best partition costs %.0f", got, want)
-		}
-	})
-}
-
-// bestOfAll tries every set partition, or every one whose groups are consecutive.
-func bestOfAll(in []bundle, price float64, consecutive bool) float64 {
-	best := math.Inf(1)
-	var groups []bundle
-	var try func(i int)
-	try = func(i int) {
-		if i == len(in) {
-			cost := 0.0
-			for _, g := range groups {
-				cost += price + g.readers*g.bytes
-			}
-			best = min(best, cost)
-			return
-		}
-		for g := range groups {
-			if consecutive && g != len(groups)-1 {
-				continue
-			}
-			old := groups[g]
-			groups[g].readers += in[i].readers
-			groups[g].bytes += in[i].bytes
-			try(i + 1)
-			groups[g] = old
-		}
-		groups = append(groups, in[i])
-		try(i + 1)
-		groups = groups[:len(groups)-1]
-	}
-	try(0)
-	return best
-}
 
 // BenchmarkAdaptive splits made-up trees as skewed as real ones.
 func BenchmarkAdaptive(b *testing.B) {

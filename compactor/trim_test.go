@@ -41,12 +41,12 @@ func TestBuildLeavesOut(t *testing.T) {
 			ranges := one.log.Manifest().Ranges()
 			from := rapid.IntRange(0, len(ranges)-1).Draw(rt, "from")
 			n := rapid.IntRange(1, len(ranges)-from).Draw(rt, "ranges")
-			stores := rapid.Uint32Range(1, 9).Draw(rt, "stores")
+			stores := rapid.IntRange(1, 9).Draw(rt, "stores")
 			first, last := ranges[from].First, ranges[from+n-1].Last
 			var built [2][]segments.FileMeta
 			for i, h := range []*history{one, two} {
 				p := h.plan(from, n, stores)
-				files, err := Build(context.Background(), h.log, 0, p, floors, func(context.Context, int64) error { return nil })
+				files, err := Build(context.Background(), h.log, 0, p, floors, fullSpeed)
 				h.check(err)
 				h.install(h.log.Manifest().Replace(1, p.Inputs, files))
 				built[i] = files

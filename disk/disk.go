@@ -159,6 +159,14 @@ func Forget(f File) {
 	}
 }
 
+// ReadAhead asks the operating system to start reading n bytes at an offset into the page cache. It doesn't wait for them.
+// It does nothing on systems other than Linux.
+func ReadAhead(f File, off, n int64) {
+	if x, ok := f.(interface{ readAhead(off, n int64) }); ok {
+		x.readAhead(off, n)
+	}
+}
+
 func validate(op string, names ...string) error {
 	for _, name := range names {
 		if !fs.ValidPath(name) {

@@ -2,12 +2,14 @@ package raftfsm
 
 import (
 	"errors"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
 
 	"chorale/retention"
 	"chorale/segments"
+	"chorale/topic"
 
 	"pgregory.net/rapid"
 )
@@ -34,6 +36,7 @@ func (s heldStore) left(floors []retention.TrimPoint) bool {
 	return false
 }
 
+// dropTopics is in tree order.
 var dropTopics = []string{"a", "a/b", "a/b/c", "a/bc", "d/e", "d/f"}
 
 // drawFiles makes ranges of up to 4 stores, or of a segment.
@@ -43,13 +46,11 @@ func drawFiles(t *rapid.T) (m segments.Manifest, stores []heldStore) {
 	for range rapid.IntRange(1, 3).Draw(t, "ranges") {
 		last := first + rapid.Uint64Range(0, 11).Draw(t, "length")
 		made := make([]heldStore, rapid.IntRange(1, 4).Draw(t, "stores"))
-		of := map[string]int{}
+		of := rapid.SliceOfN(rapid.IntRange(0, len(made)-1), len(dropTopics), len(dropTopics)).Draw(t, "store of")
+		slices.Sort(of)
 		for seq := first; seq <= last; seq++ {
-			name := rapid.SampledFrom(dropTopics).Draw(t, "topic")
-			if _, known := of[name]; !known {
-				of[name] = rapid.IntRange(0, len(made)-1).Draw(t, "store")
-			}
-			s := &made[of[name]]
+			i := rapid.IntRange(0, len(dropTopics)-1).Draw(t, "topic")
+			name, s := dropTopics[i], &made[of[i]]
 			if s.held == nil {
 				s.held = map[string][]uint64{}
 			}
@@ -63,9 +64,12 @@ func drawFiles(t *rapid.T) (m segments.Manifest, stores []heldStore) {
 			}
 			hash++
 			s.First, s.Last, s.FirstTime, s.LastTime, s.Bytes = first, last, int64(first), int64(last), 1000
-			s.Hash, s.Level, s.Topics, s.Ancestor = segments.Hash{hash}, 1, uint32(len(s.held)), ancestor(s.held)
+			s.Hash, s.Level, s.Topics = segments.Hash{hash}, 1, uint32(len(s.held))
+			names := slices.SortedFunc(maps.Keys(s.held), topic.Compare)
+			s.FirstTopic, s.LastTopic = names[0], names[len(names)-1]
 			if segment {
-				s.Level, s.Topics, s.Ancestor, s.Messages, s.held = 0, 1, "a", last-first+1, map[string][]uint64{"a": {last}}
+				s.Level, s.Topics, s.Messages, s.held = 0, 1, last-first+1, map[string][]uint64{"a": {last}}
+				s.FirstTopic, s.LastTopic = "a", "a"
 			}
 			m.Files, stores = append(m.Files, s.FileMeta), append(stores, s)
 			if segment {
@@ -74,35 +78,7 @@ func drawFiles(t *rapid.T) (m segments.Manifest, stores []heldStore) {
 		}
 		first = last + 1
 	}
-	order := func(a, b segments.FileMeta) int {
-		return slices.IndexFunc(m.Files, func(f segments.FileMeta) bool { return f.Hash == a.Hash }) - slices.IndexFunc(m.Files, func(f segments.FileMeta) bool { return f.Hash == b.Hash })
-	}
-	sortFiles(m.Files)
-	slices.SortFunc(stores, func(a, b heldStore) int { return order(a.FileMeta, b.FileMeta) })
 	return m, stores
-}
-
-// sortFiles is the order of a manifest.
-func sortFiles(files []segments.FileMeta) {
-	slices.SortFunc(files, func(a, b segments.FileMeta) int {
-		if a.First != b.First {
-			return int(a.First) - int(b.First)
-		}
-		return strings.Compare(a.Ancestor+string(a.Hash[:]), b.Ancestor+string(b.Hash[:]))
-	})
-}
-
-func ancestor(held map[string][]uint64) string {
-	var names []string
-	for name := range held {
-		names = append(names, name)
-	}
-	for a := names[0]; a != ""; a = a[:max(0, strings.LastIndexByte(a, '/'))] {
-		if !slices.ContainsFunc(names, func(name string) bool { return !strings.HasPrefix(name+"/", a+"/") }) {
-			return a
-		}
-	}
-	return ""
 }
 
 // TestDrops checks that a fully expired file can be dropped, unless its range has no other file or a job
@@ -155,9 +131,9 @@ func TestDrops(t *testing.T) {
 // TestUnknownFiles checks that unknown, repeated and unsorted files are refused.
 func TestUnknownFiles(t *testing.T) {
 	m := segments.Manifest{Files: []segments.FileMeta{
-		{First: 1, Last: 3, Messages: 1, Hash: segments.Hash{1}, Ancestor: "a"},
-		{First: 1, Last: 3, Messages: 1, Hash: segments.Hash{2}, Ancestor: "b"},
-		{First: 1, Last: 3, Messages: 1, Hash: segments.Hash{3}, Ancestor: "c"},
+		{First: 1, Last: 3, Messages: 1, Hash: segments.Hash{1}, FirstTopic: "a", LastTopic: "a"},
+		{First: 1, Last: 3, Messages: 1, Hash: segments.Hash{2}, FirstTopic: "b", LastTopic: "b"},
+		{First: 1, Last: 3, Messages: 1, Hash: segments.Hash{3}, FirstTopic: "c", LastTopic: "c"},
 	}}
 	floors := retention.NewTrimPoints([]retention.TrimPoint{{Filter: "a", Seq: 4}, {Filter: "b", Seq: 4}})
 	for _, c := range []struct {

@@ -13,8 +13,9 @@ import (
 var (
 	// ErrJobActive is returned if another job is active.
 	ErrJobActive = errors.New("another compaction job is active")
-	// ErrJobInputs is returned if a job's inputs are not exactly the files of adjacent ranges in the manifest.
-	ErrJobInputs = errors.New("the job's inputs are not whole neighbouring ranges of the manifest")
+	// ErrJobInputs is returned if a job's inputs are not exactly the files of adjacent ranges in the manifest, or
+	// its cuts are not topics in tree order.
+	ErrJobInputs = errors.New("the job's inputs are not whole neighbouring ranges of the manifest, or its cuts are invalid")
 	// ErrJobEdit is returned for a manifest edit that doesn't match its compaction job.
 	ErrJobEdit = errors.New("the edit differs from its compaction job")
 	// ErrJobOver is returned if a manifest edit or a CancelJob refers to a job that isn't active.
@@ -39,7 +40,7 @@ func (f *FSM) startJob(index uint64, j segments.Job) error {
 	switch {
 	case f.state.job.Index != 0:
 		return fmt.Errorf("%w: the job from entry %d", ErrJobActive, f.state.job.Index)
-	case !f.history.Manifest().Fits(j) || j.Stores == 0 || j.Stores > segments.MaxStores:
+	case !f.history.Manifest().Fits(j):
 		return ErrJobInputs
 	}
 	f.setJob(ActiveJob{Index: index, Job: j, TrimPoints: f.state.subtrees.TrimPoints})
@@ -78,8 +79,8 @@ func (j ActiveJob) checkEdit(e segments.Edit) error {
 		return nil
 	case e.Job != j.Index:
 		return fmt.Errorf("%w: %d", ErrJobOver, e.Job)
-	case !slices.Equal(e.Remove, j.Inputs) || len(e.Add) > int(j.Stores):
-		return fmt.Errorf("%w: it replaces %d files with %d, but the job replaces %d with at most %d", ErrJobEdit, len(e.Remove), len(e.Add), len(j.Inputs), j.Stores)
+	case !slices.Equal(e.Remove, j.Inputs) || len(e.Add) > j.Stores():
+		return fmt.Errorf("%w: it replaces %d files with %d, but the job replaces %d with at most %d", ErrJobEdit, len(e.Remove), len(e.Add), len(j.Inputs), j.Stores())
 	}
 	return nil
 }

@@ -47,7 +47,7 @@ func TestJobWithoutChange(t *testing.T) {
 	f.build()
 	file := f.history.Manifest().Files[0]
 	inputs := []segments.Hash{file.Hash}
-	f.must(Encode(segments.Job{Inputs: inputs, Stores: 1}))
+	f.must(Encode(segments.Job{Inputs: inputs}))
 	job, _ := f.fsm.Job()
 	f.must(Encode(segments.Edit{Job: job.Index, Remove: inputs, Add: []segments.FileMeta{file}}))
 	if job, _ := f.fsm.Job(); job.Index != 0 {

@@ -35,7 +35,7 @@ func TestTrimTopics(t *testing.T) {
 	}
 
 	first := trim(1, 0, 0, 2)
-	f.must(Encode(segments.Job{Inputs: []segments.Hash{f.history.Manifest().Files[0].Hash}, Stores: 1}))
+	f.must(Encode(segments.Job{Inputs: []segments.Hash{f.history.Manifest().Files[0].Hash}}))
 	second := trim(1, 0, 0, 4)
 	snapshot := f.snapshot()
 	f.open()

@@ -7,6 +7,7 @@ import (
 
 	"chorale/retention"
 	"chorale/segments"
+	"chorale/topic"
 )
 
 // Errors of commands about retention.
@@ -230,7 +231,7 @@ func (d DropFiles) edit(m segments.Manifest, points *retention.TrimPoints, input
 				continue
 			}
 			rest = rest[1:]
-			if below := points.Reach(f.Ancestor); below < f.First+f.Messages {
+			if below := points.Reach(topic.Ancestor(f.FirstTopic, f.LastTopic)); below < f.First+f.Messages {
 				return e, fmt.Errorf("%w: %s has %d messages from %d on, and the highest trim point of its topics is %d", ErrBadDrop, f.Name(), f.Messages, f.First, below)
 			}
 			if slices.Contains(inputs, f.Hash) {

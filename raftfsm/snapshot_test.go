@@ -275,7 +275,7 @@ func everything(f *fixture) [][]byte {
 		Encode(members.Change{Op: members.Join, ID: "n1", Incarnation: 7, Voter: true}),
 		Encode(members.Change{Op: members.Remove, ID: "n2"}),
 		Encode(someRules), Encode(someTrims),
-		Encode(segments.Job{Inputs: []segments.Hash{f.history.Manifest().Files[0].Hash}, Stores: 2}),
+		Encode(segments.Job{Inputs: []segments.Hash{f.history.Manifest().Files[0].Hash}, Cuts: []string{"b"}}),
 	}
 }
 
@@ -394,7 +394,7 @@ func FuzzDecodeEntry(f *testing.F) {
 	f.Add(randomEntries(1, 1)[0])
 	f.Add([]byte{3, 1, 0, 0, 0, 0, 0, 0})
 	for _, c := range []any{
-		Genesis{Cluster: testCluster, Settings: Settings{SegmentBytes: 1, PayloadLimit: 1 << 20}}, segments.Job{Inputs: []segments.Hash{{1}, {2}}, Stores: 3}, CancelJob{7},
+		Genesis{Cluster: testCluster, Settings: Settings{SegmentBytes: 1, PayloadLimit: 1 << 20}}, segments.Job{Inputs: []segments.Hash{{1}, {2}}, Cuts: []string{"b", "c/d"}}, CancelJob{7},
 		Retention{Age: 1, Bytes: 2}, Expire{Uptime: 5, Oldest: 9}, members.Change{Op: members.Join, ID: "n1", Incarnation: 7, Voter: true},
 		RaiseFeatures{2}, someRules, someTrims, DropFiles{[]segments.Hash{{3}}}, Settings{PayloadLimit: 5}, segments.Edit{Remove: []segments.Hash{{4}}},
 	} {

@@ -227,10 +227,10 @@ func (tr *transcript) members() string {
 // plan names the files from seq first to seq last, or one that does not exist.
 func (tr *transcript) plan(t *testing.T, d *datadriven.TestData) segments.Job {
 	var first, last uint64
-	p := segments.Job{Stores: 2}
+	p := segments.Job{Cuts: []string{"b"}}
 	d.MaybeScanArgs(t, "first", &first)
 	d.MaybeScanArgs(t, "last", &last)
-	d.MaybeScanArgs(t, "stores", &p.Stores)
+	d.MaybeScanArgs(t, "cuts", &p.Cuts)
 	for _, f := range tr.history.Manifest().Files {
 		if f.First >= first && f.Last <= last {
 			p.Inputs = append(p.Inputs, f.Hash)
@@ -251,7 +251,7 @@ func (tr *transcript) plan(t *testing.T, d *datadriven.TestData) segments.Job {
 func (tr *transcript) store(t *testing.T, d *datadriven.TestData) segments.Edit {
 	e := segments.Edit{Remove: tr.plan(t, d).Inputs}
 	d.ScanArgs(t, "plan", &e.Job)
-	m := segments.FileMeta{Bytes: 1000, Hash: segments.Hash{5}, Level: 1, Topics: 1, Ancestor: "a"}
+	m := segments.FileMeta{Bytes: 1000, Hash: segments.Hash{5}, Level: 1, Topics: 1, FirstTopic: "a", LastTopic: "a"}
 	for _, f := range tr.history.Manifest().Files {
 		if !slices.Contains(e.Remove, f.Hash) {
 			continue
@@ -270,7 +270,8 @@ func (tr *transcript) store(t *testing.T, d *datadriven.TestData) segments.Edit 
 		e.Add = []segments.FileMeta{m}
 	}
 	for line := range strings.Lines(d.Input) {
-		fmt.Sscan(line, &m.Ancestor, &m.Messages)
+		fmt.Sscan(line, &m.FirstTopic, &m.Messages)
+		m.LastTopic = m.FirstTopic
 		m.Hash[0]++
 		e.Add = append(e.Add, m)
 	}
@@ -360,7 +361,7 @@ func (tr *transcript) show(t *testing.T, what string) string {
 		if p.Index == 0 {
 			return "no plan\n"
 		}
-		fmt.Fprintf(&b, "plan %d: %d files, at most %d stores\n", p.Index, len(p.Inputs), p.Stores)
+		fmt.Fprintf(&b, "plan %d: %d files, at most %d stores\n", p.Index, len(p.Inputs), p.Stores())
 		for _, f := range p.TrimPoints.List() {
 			fmt.Fprintf(&b, "drops messages before seq %d from %s\n", f.Seq, f.Filter)
 		}
@@ -387,7 +388,7 @@ func (tr *transcript) files() string {
 	for _, f := range tr.history.Manifest().Files {
 		fmt.Fprintf(&b, "file %d to %d", f.First, f.Last)
 		if f.Level > 0 {
-			fmt.Fprintf(&b, ": a store of %d messages below %s", f.Messages, f.Ancestor)
+			fmt.Fprintf(&b, ": a store of %d messages below %s", f.Messages, f.FirstTopic)
 		}
 		b.WriteByte('\n')
 	}

@@ -9,7 +9,6 @@ import (
 	"chorale/message"
 	"chorale/recovery"
 	"chorale/segments"
-	"chorale/segments/format"
 	"chorale/topic"
 )
 
@@ -46,9 +45,7 @@ func (w *world) compact() {
 	inputs := upTo(files, files[2].Last)
 	stores, err := w.history.Merge(segments.MergeOptions{
 		Inputs: inputs, TrimPoint: w.trimPoints.OfTopic, Pace: func(int64) error { return nil },
-		Split: func([]format.TopicVolume) (int, func(uint32) int) {
-			return 2, func(id uint32) int { return int(id % 2) }
-		},
+		Cuts: []string{"a/b1"},
 	})
 	if errors.Is(err, segments.ErrNotHere) || errors.Is(err, segments.ErrCorrupt) {
 		return

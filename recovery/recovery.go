@@ -58,6 +58,9 @@ func NewCursor(s Source, f *topic.Filters, after uint64) *Cursor {
 // without messages after it has scanned many that don't match. Once the cursor has caught up, Next waits until a message
 // arrives or ctx ends. dst and Progress are valid even if there is an error.
 func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, message.Progress, error) {
+	if err := c.AwaitMemory(ctx); err != nil {
+		return dst, message.Progress{Scanned: c.pos}, err
+	}
 	for {
 		c.followTopics()
 		before, start := c.pos, len(dst)
@@ -83,7 +86,7 @@ func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 		c.trimmer.set(c.source.trimPoints())
 		dst, p.Count = c.trimmer.trim(dst, start, p.Count, before)
 		c.reportTrimPoints(before)
-		if err != nil || c.pos > before {
+		if err != nil || c.pos > before || c.history != nil && c.history.Waiting() {
 			return dst, p, err
 		}
 		// There was nothing to read, usually because the cursor has caught up. If instead the next message was just evicted from
@@ -95,6 +98,18 @@ func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 			return dst, p, err
 		}
 	}
+}
+
+// AwaitMemory blocks while other cursors have all the memory for reading files. Next returns early when that happens, and
+// waits at its next call. Call AwaitMemory first to wait with another deadline. The error is that of ctx.
+func (c *Cursor) AwaitMemory(ctx context.Context) error {
+	switch {
+	case c.latest != nil && c.latest.ahead != nil:
+		return c.latest.ahead.AwaitMemory(ctx)
+	case c.history != nil:
+		return c.history.Wait(ctx)
+	}
+	return nil
 }
 
 // followTopics switches to the current view of the topics if the cursor's view has ended. While the cursor reads files, it

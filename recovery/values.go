@@ -75,31 +75,22 @@ func (s *valueSet) Has(id uint32, seq uint64) bool {
 	return s.buckets[b/64]>>(b%64)&1 != 0 && (s.bucketShift == 0 || s.zoneOf(id) == s.zone(seq) && s.seqOf(id) == seq)
 }
 
-// Within calls found for each of the given topics whose value has a seq in [first, last].
-func (s *valueSet) Within(ids []uint32, first, last uint64, found func(i int, seq uint64)) {
+// Within returns the seq of a topic's value, if that is in [first, last].
+func (s *valueSet) Within(id uint32, first, last uint64) (seq uint64, ok bool) {
 	if first, last = max(first, s.start+1), min(last, s.end); first > last {
-		return
+		return 0, false
 	}
-	lowest, more := s.zone(first), s.zone(last)-s.zone(first)
-	// Look up a batch of topics at a time, in a loop without branches. The CPU can then wait for several cache misses at once.
-	var near [256]int
-	var seqs [len(near)]uint64
-	for i := 0; i < len(ids); {
-		n := 0
-		for ; i < len(ids) && n < len(near); i++ {
-			if s.zoneOf(ids[i])-lowest <= more { // a lower zone wraps around
-				near[n], n = i, n+1
-			}
-		}
-		for k := range n {
-			seqs[k] = s.seqOf(ids[near[k]])
-		}
-		for k, seq := range seqs[:n] {
-			if first <= seq && seq <= last {
-				found(near[k], seq)
-			}
-		}
+	if zone := s.zoneOf(id); zone < s.zone(first) || zone > s.zone(last) {
+		return 0, false
 	}
+	seq = s.seqOf(id)
+	return seq, first <= seq && seq <= last
+}
+
+// Overlaps reports whether a value may have a seq in [first, last].
+func (s *valueSet) Overlaps(first, last uint64) bool {
+	first, last = max(first, s.start+1), min(last, s.end)
+	return first <= last && s.skip(first-1) < last
 }
 
 // nextRun returns the next seqs after pos that are worth reading: (from, to]. There is no value in (pos, from]. If no

@@ -27,7 +27,14 @@ func TestValueSet(t *testing.T) {
 
 		first, last := anySeq.Draw(t, "first"), anySeq.Draw(t, "last")
 		var got, want []uint64
-		s.Within(append(ids, 10*topics), first, last, func(i int, seq uint64) { got = append(got, uint64(ids[i]), seq) })
+		for _, id := range append(ids, 10*topics) {
+			if seq, ok := s.Within(id, first, last); ok {
+				got = append(got, uint64(id), seq)
+			}
+		}
+		if len(got) > 0 && !s.Overlaps(first, last) {
+			t.Fatalf("Overlaps misses the topics and seqs %d", got)
+		}
 		for i, seq := range seqs {
 			if isValue(seq) && first <= seq && seq <= last {
 				want = append(want, uint64(ids[i]), seq)

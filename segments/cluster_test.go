@@ -156,14 +156,13 @@ func (c *cluster) compactSome(t *testing.T) {
 	}
 	from := c.rng.IntN(len(ranges))
 	ranges = ranges[from:min(len(ranges), from+1+c.rng.IntN(4))]
-	stores, salt := 1+c.rng.IntN(6), c.rng.Uint32()
-	storeOf := func(id uint32) int { return int((id*7919 ^ salt) % uint32(stores)) }
+	cuts := anyCuts(c.rng, 6)
 	var edit Edit
 	for _, n := range c.nodes {
 		if edit.Add != nil && c.rng.IntN(3) == 0 {
 			continue
 		}
-		e, err := c.buildRun(n.log, ranges, stores, storeOf)
+		e, err := c.buildRun(n.log, ranges, cuts)
 		if errors.Is(err, ErrNotHere) || errors.Is(err, ErrCorrupt) {
 			continue // it will fetch them
 		}
@@ -194,7 +193,7 @@ func (c *cluster) dropSome(t *testing.T) {
 			return
 		}
 		m := files[c.rng.IntN(len(files))]
-		if topics, err := c.some().log.Topics(m.Hash); err == nil && m.Level > 0 && !hasLast(m, topics) {
+		if topics, err := volumes(c.some().log, m); err == nil && m.Level > 0 && !hasLast(m, topics) {
 			c.apply(t, c.drop(m, topics))
 			return
 		}

@@ -43,7 +43,7 @@ func fillDamaged(t testing.TB, fill byte) *damaged {
 // newDamagedRun has a sorted run for the second file.
 func newDamagedRun(t testing.TB) *damaged {
 	d := newDamaged(t)
-	d.compact(t, 1, 2, 2, func(id uint32) int { return int(id % 2) })
+	d.compact(t, 1, 2, d.cuts(2))
 	_, err := d.log.BuildOne()
 	check(t, err)
 	return d.keep(t)

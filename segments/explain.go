@@ -3,7 +3,6 @@ package segments
 import (
 	"errors"
 	"fmt"
-	"slices"
 
 	"chorale/message"
 	"chorale/segments/files"
@@ -19,12 +18,10 @@ type (
 )
 
 // Explain estimates the cost and the result of reading the selected topics in the seqs (after, until]. It passes one Plan per
-// range to the callback, and reads no messages from files. Messages before the trim point of their topic don't count. The
-// last plan may extend past the interval, to the end of its range. Explain returns the callback's error, or the same
-// errors as Reader.Read.
+// range to the callback, and reads no messages from files. Messages before the trim point of their topic don't count.
+// Explain returns the callback's error, or the same errors as Reader.Read.
 func (h *History) Explain(sel *topic.Selection, trims TrimPoints, after, until uint64, take func(Plan) error) error {
 	r := h.NewReader(sel, after)
-	r.StopAt(until)
 	for until = min(until, h.End()); r.pos < until; {
 		p, err := r.plan(trims, until)
 		if errors.Is(err, files.ErrDropped) {
@@ -58,10 +55,7 @@ func (r *Reader) plan(trims TrimPoints, until uint64) (Plan, error) {
 	if err != nil {
 		return Plan{}, err
 	}
-	if slices.ContainsFunc(x.files, isRemote) {
-		r.requestIndexes(v, true)
-	}
-	p, err := r.h.scanner.Explain(r.q, trims, x.first, x.last, r.pos, x.files)
+	p, err := r.h.scanner.Explain(r.q, trims, x, r.pos, until)
 	p.Files = of
 	return p, err
 }

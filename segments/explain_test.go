@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"sync"
 	"testing"
 
@@ -71,8 +70,7 @@ func mixed(t testing.TB, fsys disk.FS, seed uint64) *stream {
 	rng := rand.New(rand.NewPCG(seed, 5))
 	for range 1 + rng.IntN(2) {
 		from := rng.IntN(5)
-		stores, salt := 1+rng.IntN(9), rng.Uint32()
-		s.compact(t, from, from+1+rng.IntN(2), stores, func(id uint32) int { return int((id ^ salt) % uint32(stores)) })
+		s.compact(t, from, from+1+rng.IntN(2), anyCuts(rng, 9))
 	}
 	s.log.SetTarget(0)
 	s.log = s.cold(t, fsys)
@@ -200,28 +198,21 @@ func (c *cluster) explain(t *testing.T, n *member) {
 	}
 }
 
-// TestExplainReadsTables: an explanation reads indexes and topic tables, but no messages.
+// TestExplainReadsTables: an explanation reads indexes, but no messages.
 func TestExplainReadsTables(t *testing.T) {
 	fsys := &watched{FS: disk.NewMem(1).Mount()}
 	s := mixed(t, fsys, 1)
-	tables := make(map[string][]format.SectionRef)
+	indexes, reads := make(map[string]int64), 0
 	for _, f := range s.log.view.Load().files {
-		tables[f.Path] = f.Footer.Sections[:]
+		indexes[f.Path] = f.Footer.Sections[0].Off
 	}
-	topics := 0
 	fsys.told = func(name string, off int64) {
-		switch i := slices.IndexFunc(tables[name], func(r format.SectionRef) bool { return r.Off == off }); format.Section(i) {
-		case format.BlockIndex, format.TopicIndex:
-		case format.TopicList:
-			topics++
-		default:
-			t.Errorf("%s is read at byte %d, its tables are %+v", name, off, tables[name])
+		if reads++; off < indexes[name] {
+			t.Errorf("%s is read at byte %d, its indexes begin at %d", name, off, indexes[name])
 		}
 	}
-	f := filters(t, "a/*/c2")
-	s.explain(t, f, 0, s.log.End())
-	if topics == 0 {
-		t.Error("no topic table was read")
+	if s.explain(t, filters(t, "a/*/c2"), 0, s.log.End()); reads == 0 {
+		t.Error("no index was read")
 	}
 }
 

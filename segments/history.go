@@ -6,11 +6,13 @@
 package segments
 
 import (
+	"cmp"
 	"errors"
 	"path"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"chorale/disk"
 	"chorale/internal/wait"
@@ -58,9 +60,16 @@ type Options struct {
 	FS     disk.FS
 	Dir    string
 	Topics *topic.Table
-	// Go, if not nil, runs a function in a new goroutine. After Reader.Only, a reader uses this goroutine to open files
-	// before it needs them. Reader.Close waits until the function has returned.
+	// Go, if not nil, runs a function in a new goroutine. Readers use it to open files before they need them, and to decode
+	// blocks in parallel. Reader.Close waits until these functions have returned.
 	Go func(func())
+	// Processors, if not nil, returns how many processors readers may use now to decode blocks in parallel. It needs Go.
+	Processors func() int
+	// WindowBytes limits the memory for the messages that all readers together have loaded from files; 0 means
+	// DefaultWindowBytes.
+	WindowBytes int64
+	// AfterFunc is time.AfterFunc. If it is nil, a reader keeps its memory and its files even if it has stalled.
+	AfterFunc func(time.Duration, func()) *time.Timer
 	// Pace is pace.New, or nil to write memtables without rests.
 	Pace func(rest func() int) (yield func())
 	// Cold reads files from the object store. If it is nil, this node needs a copy of every file.
@@ -110,6 +119,9 @@ type History struct {
 // cacheBytes is the size limit of the block cache. The index cache has its own limit of the same size.
 const cacheBytes = 64 << 20
 
+// DefaultWindowBytes is the default of Options.WindowBytes. It is enough for a dozen readers of all topics at a time.
+const DefaultWindowBytes = 256 << 20
+
 // Open opens the directory of data files and deletes unfinished files. The manifest is empty until Restore or Install.
 func Open(o Options) (*History, error) {
 	if o.Warn == nil {
@@ -120,7 +132,10 @@ func Open(o Options) (*History, error) {
 		orphans: make(map[string]bool), quarantined: make(map[string]bool), building: disk.NewIOLock(), wake: wait.NewSignal(),
 		installing: disk.NewIOLock(),
 	}
-	h.scanner = scan.Scanner{Cache: scan.NewCache(cacheBytes), Window: scan.WindowBytes, OnDamage: h.markDamaged}
+	h.scanner = scan.Scanner{
+		Cache: scan.NewCache(cacheBytes), Budget: scan.NewBudget(cmp.Or(o.WindowBytes, DefaultWindowBytes)),
+		Window: scan.WindowBytes, Go: o.Go, Processors: o.Processors, OnDamage: h.markDamaged,
+	}
 	h.view.Store(&view{})
 	if err := o.FS.MkdirAll(o.Dir); err != nil {
 		return nil, err
@@ -286,12 +301,15 @@ type Stats struct {
 	Memtables    int   // including the open one
 	MemoryBytes  int64 // of memtables
 	CacheBytes   int64 // of the cache that readers share
+	WindowBytes  int64 // of the messages that readers have loaded; see Options.WindowBytes
+	Waiting      int   // readers that wait for such memory
 	Oldest, End  uint64
 	DurableEnd   uint64
 }
 
 func (h *History) Stats() Stats {
 	s := Stats{End: h.End(), DurableEnd: h.DurableEnd(), CacheBytes: h.scanner.Cache.Bytes()}
+	s.WindowBytes, s.Waiting = h.scanner.Budget.Stats()
 	v := h.view.Load()
 	s.Oldest, s.Files, s.Memtables = v.manifest.Oldest(), len(v.files), len(v.memtables)
 	for _, x := range v.superseded {

@@ -53,7 +53,7 @@ func TestThousandsOfStores(t *testing.T) {
 	}
 	s.build(t)
 	h.most = 0
-	if e := s.compact(t, 0, 4, 2000, func(id uint32) int { return int(id) }); len(e.Add) != 2000 || h.most != 2 || h.open != 0 {
+	if e := s.compact(t, 0, 4, s.cuts(2000)); len(e.Add) != 2000 || h.most != 2 || h.open != 0 {
 		t.Fatalf("%d stores, at most %d files open, in the end %d", len(e.Add), h.most, h.open)
 	}
 }
@@ -79,7 +79,7 @@ func TestMergeCopiesBlocks(t *testing.T) {
 		return n
 	}
 	before := blocks()
-	s.compact(t, 0, 3, 1, func(uint32) int { return 0 })
+	s.compact(t, 0, 3, s.cuts(1))
 	if after := blocks(); after != before {
 		t.Fatalf("%d bytes of blocks became %d", before, after)
 	}
@@ -93,7 +93,7 @@ func TestDamagedInput(t *testing.T) {
 		s := segmented(t, m.Mount(), 3, 900, 300, 1)
 		ranges := s.log.Manifest().Ranges()
 		check(t, m.Fault("on read "+ranges[1].Files[0].Name()+" "+fault))
-		_, err := s.buildRun(s.log, ranges, 3, func(id uint32) int { return int(id % 3) })
+		_, err := s.buildRun(s.log, ranges, s.cuts(3))
 		if !errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), ranges[1].Files[0].Name()) || len(s.log.Missing()) != 1 {
 			t.Fatalf("%s: %v, %d files are missing", fault, err, len(s.log.Missing()))
 		}
@@ -104,7 +104,6 @@ func TestPaceEndsAMerge(t *testing.T) {
 	s := segmented(t, disk.NewMem(1).Mount(), 2, 90, 300, 1)
 	_, err := s.log.Merge(MergeOptions{
 		Inputs: s.log.Manifest().Files, TrimPoint: func(uint32, string) uint64 { return 0 }, Pace: func(int64) error { return io.ErrClosedPipe },
-		Split: oneStore,
 	})
 	if !errors.Is(err, io.ErrClosedPipe) {
 		t.Fatal(err)
@@ -121,8 +120,7 @@ func TestEditDuringMerge(t *testing.T) {
 	for at := 1; ; at++ {
 		fsys := disk.NewMem(1)
 		fast, slow := segmented(t, disk.NewMem(2).Mount(), 3, 900, 300, 1), segmented(t, fsys.Mount(), 3, 900, 300, 1)
-		storeOf := func(id uint32) int { return int(id % 3) }
-		edit, err := fast.buildRun(fast.log, fast.log.Manifest().Ranges(), 3, storeOf)
+		edit, err := fast.buildRun(fast.log, fast.log.Manifest().Ranges(), fast.cuts(3))
 		check(t, err)
 		reads := 0
 		slow.pace = func() {
@@ -131,7 +129,7 @@ func TestEditDuringMerge(t *testing.T) {
 				slow.commit(t, Edit{Remove: []Hash{edit.Add[at%3].Hash}, Trims: true})
 			}
 		}
-		_, err = slow.buildRun(slow.log, slow.log.Manifest().Ranges(), 3, storeOf)
+		_, err = slow.buildRun(slow.log, slow.log.Manifest().Ranges(), fast.cuts(3))
 		check(t, err)
 		if reads < at {
 			break // the merge has ended before
@@ -160,22 +158,21 @@ func TestEditDuringMerge(t *testing.T) {
 func TestLateOutputIsSuperseded(t *testing.T) {
 	fastDisk, slowDisk := disk.NewMem(1), disk.NewMem(2)
 	fast, slow := segmented(t, fastDisk.Mount(), 2, 90, 300, 1), segmented(t, slowDisk.Mount(), 2, 90, 300, 1)
-	storeOf := func(id uint32) int { return int(id % 2) }
 	for _, s := range []*stream{fast, slow} {
-		s.compact(t, 0, 2, 2, storeOf)
+		s.compact(t, 0, 2, fast.cuts(2))
 		s.trims = map[uint32]uint64{1: 1000}
 	}
 	old := slow.log.Manifest()
-	rewrite := fast.compact(t, 0, 1, 2, storeOf)
+	rewrite := fast.compact(t, 0, 1, fast.cuts(2))
 	if !slices.ContainsFunc(rewrite.Add, func(m FileMeta) bool { return old.Index(m) >= 0 }) {
 		t.Fatal("the rewrite has changed both stores")
 	}
-	later := fast.compact(t, 0, 1, 1, func(uint32) int { return 0 })
+	later := fast.compact(t, 0, 1, fast.cuts(1))
 	slow.pace = sync.OnceFunc(func() {
 		slow.commit(t, rewrite)
 		slow.commit(t, later)
 	})
-	_, err := slow.buildRun(slow.log, old.Ranges(), 2, storeOf)
+	_, err := slow.buildRun(slow.log, old.Ranges(), fast.cuts(2))
 	check(t, errors.Join(err, slow.log.DeleteUnneeded(0, 0)))
 	for _, m := range old.Files {
 		if _, err := slowDisk.ReadFile("data/" + m.Name()); err != nil {

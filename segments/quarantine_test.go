@@ -45,7 +45,7 @@ func TestQuarantinedFilesGo(t *testing.T) {
 	if !aside(second) {
 		t.Error("the second is wanted")
 	}
-	d.compact(t, 0, 2, 2, func(id uint32) int { return int(id % 2) })
+	d.compact(t, 0, 2, d.cuts(2))
 	if aside(second) {
 		t.Error("the second was merged, and the result is here")
 	}
@@ -63,12 +63,10 @@ func TestQuarantinedFilesGo(t *testing.T) {
 func TestOutputsOfOtherJobs(t *testing.T) {
 	for job, want := range map[uint64]bool{7: true, 8: false} {
 		s := segmented(t, disk.NewMem(1).Mount(), 2, 30, 50, 1)
-		merge := func(job uint64, stores uint32) []FileMeta {
+		merge := func(job uint64, stores int) []FileMeta {
 			files, err := s.log.Merge(MergeOptions{
 				Job: job, Inputs: s.log.Manifest().Files, Pace: anyPace, TrimPoint: func(uint32, string) uint64 { return 0 },
-				Split: func([]format.TopicVolume) (int, func(uint32) int) {
-					return int(stores), func(id uint32) int { return int(id % stores) }
-				},
+				Cuts: s.cuts(stores),
 			})
 			check(t, err)
 			return files

@@ -94,7 +94,7 @@ func (s *stream) compactUntil(ctx context.Context, t *testing.T, m *disk.Mem, co
 		err := ErrNotHere
 		if len(ranges) > 4 {
 			from := rng.IntN(len(ranges) - 3)
-			e, err = s.buildRun(s.log, ranges[from:from+3], 4, func(id uint32) int { return int(id) % 4 })
+			e, err = s.buildRun(s.log, ranges[from:from+3], []string{"a/b1", "a-2", "x1"})
 		}
 		switch {
 		case errors.Is(err, ErrNotHere), errors.Is(err, ErrCorrupt), errors.Is(err, ErrExpired):

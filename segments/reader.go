@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"sync"
 
 	"chorale/message"
 	"chorale/segments/files"
@@ -19,8 +20,6 @@ type Reader struct {
 	pos  uint64 // the last seq that was returned or skipped
 	stop uint64 // see StopAt
 
-	early *scan.Early // see openTwoRanges; may be nil
-
 	// These fields locate the next message: r.serial identifies its memtable, and r.at is its position there. The reader
 	// holds no pointer to the memtable, because an idle reader would then prevent it from being freed.
 	serial uint64
@@ -28,8 +27,11 @@ type Reader struct {
 
 	fromMemory int64 // bytes examined in memtables
 
+	// mu guards the remaining fields. It is held during Read. Reader.checkStall is the only other user.
+	mu    sync.Mutex
 	scan  *scan.Scan // reads the range that contains seq pos+1; nil unless files are being read
 	ahead ahead
+	stall stall
 }
 
 // NewReader returns a reader of the selected messages, starting at seq after+1. The caller must call Close.
@@ -50,12 +52,15 @@ func (r *Reader) Only(w Wanted) { r.q.Only = w }
 // YieldWith sets a function that Read calls between short steps while it reads files. One Read can take tens of milliseconds.
 func (r *Reader) YieldWith(yield func()) { r.q.Yield = yield }
 
-// Skip moves the reader forward, so that it continues after seq. It does nothing if the reader is scanning a range of files
-// that ends after seq.
+// Skip moves the reader forward, so that it continues after seq.
 func (r *Reader) Skip(seq uint64) {
-	if seq > r.pos && (r.scan == nil || seq >= r.scan.Last()) {
-		r.closeScan()
-		r.pos, r.serial = seq, 0
+	if seq <= r.pos {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.pos, r.serial = seq, 0; r.scan != nil {
+		r.scan.Skip(seq)
 	}
 }
 
@@ -70,11 +75,18 @@ func (r *Reader) BytesExamined() int64 { return r.q.BytesExamined + r.fromMemory
 const scanBudget = 16 << 20
 
 // Read appends the wanted messages to dst as padded records. Only the first record may exceed the byte limit. Read may
-// append nothing even if there is more to read. The reader is at the end if Progress.Scanned equals History.End.
+// append nothing even if there is more to read. The reader is at the end if Progress.Scanned equals History.End. If
+// Waiting is true afterwards, call Wait before the next Read.
 //
 // Errors are ErrExpired, ErrNotHere, ErrCorrupt and disk errors. dst and Progress are valid even after an error. After
 // ErrCorrupt, the damaged file counts as missing, so Read can return ErrNotHere until the node has a good copy.
 func (r *Reader) Read(dst []byte, limit int) ([]byte, message.Progress, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	defer r.watchStall()
+	if r.q.Only == nil { // a reader with Only stops often, but skips no wanted block
+		r.q.Until = r.stop
+	}
 	out := scan.Output{Bytes: dst, Limit: len(dst) + limit}
 	var err error
 	for spent := int64(0); err == nil && spent < scanBudget && !out.Full && r.pos < r.stop; {
@@ -110,9 +122,6 @@ func (r *Reader) step(out *scan.Output) (int64, error) {
 	if v.manifest.Find(next) == len(v.files) {
 		return 0, nil // a Restore is in progress
 	}
-	if r.q.Only != nil && r.h.o.Go != nil {
-		return r.openTwoRanges(v)
-	}
 	return r.openRange(v)
 }
 
@@ -139,71 +148,62 @@ func (r *Reader) stepMemory(out *scan.Output, m *memtable, last uint64) int64 {
 
 // openRange starts a scan of the files that have the next message.
 func (r *Reader) openRange(v *view) (int64, error) {
+	before := r.q.BytesExamined
+	early := r.takeEarly()
 	x, _, err := r.choose(v, r.pos+1)
-	if err != nil {
-		return 0, err
+	if early != nil {
+		r.readAhead(v, early.Last)
+		r.scan = early.Take(r.q)
 	}
-	before, cost := r.q.BytesRead, int64(1)
-	if slices.ContainsFunc(x.files, isRemote) {
-		r.requestIndexes(v, false)
-		r.requestBlocks()
-		cost = scanBudget / 16 // a remote range can take long, even if it has few bytes
+	if r.scan == nil && err == nil {
+		if len(x.Files) == 0 {
+			r.pos, r.serial = x.Last, 0
+			return 1, nil
+		}
+		r.readAhead(v, x.Last)
+		r.scan, err = r.h.scanner.Open(r.q, x, r.pos, scan.AheadBytes)
 	}
-	c, err := r.h.scanner.Open(r.q, x.first, x.last, r.pos, x.files)
 	switch {
+	case r.scan != nil:
 	case errors.Is(err, files.ErrDropped):
 		return 1, nil // the next step uses a newer view
-	case err != nil:
+	default:
 		return 0, err
 	}
-	r.scan = c
-	return r.q.BytesRead - before + cost, nil
+	r.scan.Skip(r.pos)
+	r.ahead.adapt(r.scan.Ahead())
+	cost := int64(1)
+	if x.Remote() {
+		cost = scanBudget / 16 // a remote range can take long, even if it has few bytes
+	}
+	return r.q.BytesExamined - before + cost, nil
 }
 
 // choose picks the files of the range at seq that may contain wanted messages. It also returns the total number of files in
 // the range. If a needed file isn't on this node, choose uses the old files from before the merge, or else the object store.
-func (r *Reader) choose(v *view, seq uint64) (chosen fileRange, all int, err error) {
+func (r *Reader) choose(v *view, seq uint64) (chosen scan.Range, all int, err error) {
 	i := v.manifest.Find(seq)
 	list := v.filesAt(seq)
-	x := fileRange{v.manifest.Files[i].First, v.manifest.Files[i].Last, make([]*file, 0, len(list))}
+	x := scan.Range{First: v.manifest.Files[i].First, Last: v.manifest.Files[i].Last}
 	for j := range list {
-		m, f := v.manifest.Files[i+j], v.source(i+j)
-		if !r.q.Concerns(m.Ancestor) {
+		m := &v.manifest.Files[i+j]
+		if !r.q.Concerns(m) {
 			continue
 		}
 		if list[j] == nil {
 			if old, ok := v.supersededAt(seq); ok {
-				return old, len(old.files), nil
+				unwanted := func(f *file) bool { return !r.q.Concerns(&f.Meta) }
+				x = scan.Range{First: old.first, Last: old.last, Files: slices.DeleteFunc(slices.Clone(old.files), unwanted)}
+				return x, len(old.files), nil
 			}
 		}
+		f := v.source(i + j)
 		if f == nil {
-			return x, 0, &MissingError{Meta: m, Position: seq}
+			return x, 0, &MissingError{Meta: *m, Position: seq}
 		}
-		x.files = append(x.files, f)
+		x.Files = append(x.Files, f)
 	}
 	return x, len(list), nil
-}
-
-// openTwoRanges is like openRange, but also starts to open the following range in the background. This pays off for a reader
-// that uses Only, because its search of the indexes takes about half as long as reading the blocks. Remote ranges are left
-// to openRange, which reads much further ahead.
-func (r *Reader) openTwoRanges(v *view) (spent int64, err error) {
-	if r.early != nil {
-		before := r.q.BytesRead
-		r.scan, r.early = r.early.Take(r.q, r.pos), nil
-		spent = r.q.BytesRead - before + 1
-	}
-	if r.scan == nil {
-		if spent, err = r.openRange(v); r.scan == nil {
-			return spent, err
-		}
-	}
-	if next := r.scan.Last() + 1; v.manifest.Find(next) < len(v.files) {
-		if x, _, err := r.choose(v, next); err == nil && !slices.ContainsFunc(x.files, isRemote) {
-			r.early = r.h.scanner.OpenEarly(r.h.o.Go, r.q, x.first, x.last, x.files)
-		}
-	}
-	return spent, nil
 }
 
 // stepFile appends the remaining messages of the scan's current window, or loads the next window.
@@ -211,7 +211,7 @@ func (r *Reader) stepFile(out *scan.Output) (int64, error) {
 	c := r.scan
 	if r.pos < c.End() {
 		before := len(out.Bytes)
-		r.pos = c.Emit(out)
+		r.pos = c.Emit(out, r.pos)
 		return int64(len(out.Bytes)-before) + 1, nil
 	}
 	if c.Done() {
@@ -222,6 +222,9 @@ func (r *Reader) stepFile(out *scan.Output) (int64, error) {
 	if err != nil {
 		r.closeScan()
 		return 0, err
+	}
+	if r.stall.held = 0; c.Waiting() != nil {
+		return 0, nil
 	}
 	return n + 1, nil
 }
@@ -235,9 +238,24 @@ func (r *Reader) closeScan() {
 
 // Close releases files and memory.
 func (r *Reader) Close() {
-	r.closeScan()
-	if r.early != nil {
-		r.early.Discard()
-		r.early = nil
+	r.mu.Lock()
+	r.stall.stop()
+	release := r.detach()
+	r.mu.Unlock()
+	release()
+}
+
+// detach takes the scans away from the reader, and returns a function that closes them. The next Read opens them again.
+// The caller holds r.mu.
+func (r *Reader) detach() (release func()) {
+	c, early := r.scan, r.ahead.ranges
+	r.scan, r.ahead = nil, ahead{}
+	return func() {
+		if c != nil {
+			c.Close()
+		}
+		for _, e := range early {
+			e.Discard()
+		}
 	}
 }

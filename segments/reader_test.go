@@ -62,8 +62,8 @@ func TestHundredThousandPartitions(t *testing.T) {
 	if got, want := s.seqs(t, b, p.Count), s.want(filters(t, "p77/**"), 0); !slices.Equal(got, want) || len(want) == 0 {
 		t.Fatalf("%v, want %v", got, want)
 	}
-	if blocks := r.BytesRead() - s.log.view.Load().files[0].IndexBytes(); blocks > 1000 {
-		t.Fatalf("%d bytes of blocks read for %d delivered", blocks, len(b))
+	if r.BytesRead() > 24<<10 {
+		t.Fatalf("%d bytes read for %d delivered", r.BytesRead(), len(b))
 	}
 	s.expect(t, 0, 1<<22, "**")
 }
@@ -79,7 +79,7 @@ func TestOneBlockForOneMessage(t *testing.T) {
 	defer r.Close()
 	b, p, err := r.Read(nil, 1<<20)
 	check(t, err)
-	if p.Count != 10 || r.BytesRead()-s.log.view.Load().files[0].IndexBytes() > 64<<10 {
+	if p.Count != 10 || r.BytesRead() > 64<<10 {
 		t.Fatalf("%d messages in %d bytes, %d bytes read", p.Count, len(b), r.BytesRead())
 	}
 }

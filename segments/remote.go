@@ -4,9 +4,7 @@ import (
 	"slices"
 
 	"chorale/segments/files"
-	"chorale/segments/format"
 	"chorale/segments/manifest"
-	"chorale/segments/scan"
 )
 
 // Cold is a node's access to the object store; see package objects/cold.
@@ -129,71 +127,3 @@ func (h *History) Unusable() (out []FileMeta) {
 	}
 	return out
 }
-
-// A reader requests the indexes of up to aheadIndexes remote files before it needs them. It requests the blocks of only half
-// as many files, because it needs a file's index first.
-const aheadIndexes = 128
-
-// ahead is the state of a reader's read-ahead. The reader has requested the indexes of all ranges in the list, and the
-// blocks of ranges[:requested].
-type ahead struct {
-	ranges    []aheadRange
-	requested int    // number of ranges whose blocks have been requested
-	end       uint64 // last seq of the ranges that have been considered
-}
-
-type aheadRange struct {
-	fileRange
-	bytes int64 // decoded size of the wanted blocks
-}
-
-// requestIndexes requests the indexes of the next remote files that may have wanted messages, and optionally their topic lists.
-func (r *Reader) requestIndexes(v *view, lists bool) {
-	a, n := &r.ahead, 0
-	for len(a.ranges) > 0 && a.ranges[0].last <= r.pos {
-		a.ranges, a.requested = a.ranges[1:], max(a.requested-1, 0)
-	}
-	for _, x := range a.ranges {
-		n += len(x.files)
-	}
-	for a.end = max(a.end, r.pos); n < aheadIndexes && a.end < min(r.stop, v.manifest.End()); {
-		x, _, err := r.choose(v, a.end+1)
-		if err != nil {
-			return
-		}
-		a.end = x.last
-		if x.files = slices.DeleteFunc(slices.Clone(x.files), func(f *file) bool { return !isRemote(f) }); len(x.files) == 0 {
-			continue
-		}
-		for _, f := range x.files {
-			if r.h.scanner.PrefetchIndex(f); lists {
-				f.Remote.Prefetch([]format.Part{f.Footer.Sections[format.TopicList]})
-			}
-		}
-		a.ranges, n = append(a.ranges, aheadRange{fileRange: x}), n+len(x.files)
-	}
-}
-
-// requestBlocks requests the wanted blocks of the next ranges. It waits for their indexes. It ignores errors, because the reader
-// gets them when it reaches the range.
-func (r *Reader) requestBlocks() {
-	a, n, bytes := &r.ahead, 0, int64(0)
-	for i := range a.ranges {
-		x := &a.ranges[i]
-		if i >= a.requested {
-			if n >= aheadIndexes/2 || bytes >= scan.AheadBytes {
-				return
-			}
-			a.requested++
-			c, err := r.h.scanner.Open(r.q, x.first, x.last, max(r.pos, x.first-1), x.files)
-			if err != nil {
-				return
-			}
-			x.bytes = c.Prefetch()
-			c.Close()
-		}
-		n, bytes = n+len(x.files), bytes+x.bytes
-	}
-}
-
-func isRemote(f *file) bool { return f.Remote != nil }

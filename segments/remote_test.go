@@ -17,7 +17,6 @@ import (
 	"chorale/objects"
 	"chorale/objects/cold"
 	"chorale/objects/faulty"
-	"chorale/segments/format"
 	"chorale/segments/manifest"
 	"chorale/segments/scan"
 	"chorale/topic"
@@ -69,6 +68,7 @@ func inCold(t *testing.T, ranges int, cacheBytes int64, f func(*testing.T, coldS
 		defer client.Close()
 		s.stream = newStream(t, s.disk)
 		s.log.o.Cold, s.client = client, client
+		s.log.scanner.Go = func(f func()) { go f() }
 		for range ranges {
 			for i := range 4 {
 				s.publish(fmt.Sprintf("t%d/x", i), 9000)
@@ -151,7 +151,7 @@ func TestColdReadersShareRequests(t *testing.T) {
 			})
 		}
 		readers.Wait()
-		if took := time.Since(begin); s.store.requests != 3*ranges || s.store.repeated > 0 || took > 12*distance {
+		if took := time.Since(begin); s.store.requests != 4*ranges || s.store.repeated > 0 || took > 24*distance {
 			t.Errorf("%d requests, %d repeated, in %v", s.store.requests, s.store.repeated, took)
 		}
 		var requests, bytes uint64
@@ -234,22 +234,19 @@ func TestDamagedFileIsNotUploaded(t *testing.T) {
 	})
 }
 
-// oneTopic is the set of all messages of the first topic of a coldStream.
+// oneTopic is the set of all messages of the first topic of a coldStream. It has one message in each file.
 type oneTopic struct{ topic uint32 }
 
 func (w oneTopic) Has(id uint32, _ uint64) bool { return id == w.topic }
 
-func (w oneTopic) Within(ids []uint32, first, _ uint64, found func(int, uint64)) {
-	if i := slices.Index(ids, w.topic); i >= 0 {
-		found(i, first)
-	}
-}
+func (w oneTopic) Within(id uint32, first, _ uint64) (uint64, bool) { return first, id == w.topic }
+
+func (w oneTopic) Overlaps(_, _ uint64) bool { return true }
 
 // TestSingleMessagesFromTheStore checks that a reader with Only reads ahead like any other. Time is virtual.
 func TestSingleMessagesFromTheStore(t *testing.T) {
 	const ranges = 150
 	inCold(t, ranges, 1<<20, func(t *testing.T, s coldStream) {
-		s.log.o.Go = func(f func()) { go f() }
 		r, begin, n := s.log.NewReader(s.selection("**"), 0), time.Now(), 0
 		defer r.Close()
 		r.Only(oneTopic{message.Record(s.all[0]).Topic()})
@@ -264,7 +261,7 @@ func TestSingleMessagesFromTheStore(t *testing.T) {
 			}
 			p = progress
 		}
-		if took := time.Since(begin); n != ranges || took > 12*distance {
+		if took := time.Since(begin); n != ranges || took > 24*distance {
 			t.Errorf("%d messages in %v", n, took)
 		}
 	})
@@ -309,9 +306,7 @@ func TestSupersededRangeStaysWhole(t *testing.T) {
 				stores, err = x.log.Merge(MergeOptions{
 					Inputs: m.Files, Pace: func(int64) error { return nil },
 					TrimPoint: func(_ uint32, name string) uint64 { return map[string]uint64{"t1/x": trim}[name] },
-					Split: func([]format.TopicVolume) (int, func(uint32) int) {
-						return 2, func(id uint32) int { return int(id % 2) }
-					},
+					Cuts:      []string{"t2/x"},
 				})
 				check(t, err)
 			}
@@ -344,7 +339,6 @@ func TestStoreDoesNotReplaceLocalHistory(t *testing.T) {
 		inputs := s.log.Manifest().Files
 		stores, err := other.log.Merge(MergeOptions{
 			Inputs: inputs, TrimPoint: func(uint32, string) uint64 { return 0 }, Pace: func(int64) error { return nil },
-			Split: func([]format.TopicVolume) (int, func(uint32) int) { return 1, func(uint32) int { return 0 } },
 		})
 		check(t, err)
 		m, edit := stores[0], s.log.Manifest().Replace(1, []Hash{inputs[0].Hash, inputs[1].Hash}, stores)

@@ -154,20 +154,6 @@ func (h *History) acquire(hash Hash) (*file, disk.File, error) {
 	return nil, nil, fmt.Errorf("%w: no file with hash %s", ErrNotHere, hash)
 }
 
-// Topics returns the topic list of a file of the manifest. The error is ErrNotHere, ErrCorrupt, or a disk error.
-func (h *History) Topics(hash Hash) (list []format.TopicVolume, err error) {
-	f, handle, err := h.acquire(hash)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = f.Release() }() // failing to delete a dropped file doesn't affect the result
-	list, err = f.Topics(handle)
-	if errors.Is(err, ErrCorrupt) {
-		h.markDamaged(f, err)
-	}
-	return list, err
-}
-
 // DeleteUnneeded deletes the outputs of cancelled compactions. It also deletes orphans and quarantined files whose range has
 // expired or is covered by other files. The arguments are the first and last seq of the active compaction job, whose outputs
 // are not deleted. Pass 0, 0 if none is active. Call DeleteUnneeded after log replay and whenever a compaction ends.

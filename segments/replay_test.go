@@ -130,7 +130,7 @@ func TestReplayKeepsWhatIsNamedAgain(t *testing.T) {
 	s := segmented(t, fsys.Mount(), 3, 90, 100, 1)
 	snapshot := s.log.Manifest()
 	into := func(stores int) Edit {
-		return s.compact(t, 0, len(s.log.Manifest().Ranges()), stores, func(id uint32) int { return int(id) % stores })
+		return s.compact(t, 0, len(s.log.Manifest().Ranges()), s.cuts(stores))
 	}
 	edits := []Edit{into(2), into(3), into(2)}
 	fsys.Crash() // before anything was removed

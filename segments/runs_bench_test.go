@@ -51,9 +51,7 @@ func benchRun(b *testing.B, cacheBytes int64) *stream {
 	s.log.Publish()
 	check(b, s.log.Cut())
 	s.build(b)
-	s.compact(b, 0, len(s.log.Manifest().Ranges()), layerStores, func(id uint32) int {
-		return int(s.table.Partition(id)) * layerStores / layerPartitions
-	})
+	s.compact(b, 0, len(s.log.Manifest().Ranges()), s.cuts(layerStores))
 	_, err := s.log.BuildOne()
 	check(b, err)
 	return s
@@ -121,18 +119,19 @@ func benchBare(b *testing.B, s *stream) {
 		for _, f := range s.log.view.Load().files {
 			h, err := f.Acquire()
 			check(b, err)
-			x, err := f.Index(h)
+			d, err := f.Directory(h)
 			check(b, err)
-			for blocks := x.Blocks; len(blocks) > 0; {
-				n, size := 0, 0
-				for n < len(blocks) && size+int(blocks[n].Stored) <= cap(buf) {
-					size += int(blocks[n].Stored)
-					n++
-				}
-				check(b, f.ReadBlocks(h, blocks[:n], buf[:size]))
+			blocks, err := f.Blocks(h, d)
+			check(b, err)
+			parts := make([]format.Part, len(blocks))
+			for i, x := range blocks {
+				parts[i] = x.Part()
+			}
+			for len(parts) > 0 {
+				n, size := format.Neighbours(parts)
+				check(b, f.ReadParts(h, parts[:n], buf[:size]))
 				raw += bareDecompress(b, f.File, blocks[:n], buf[:size])
-				stored += int64(size)
-				blocks = blocks[n:]
+				stored, blocks, parts = stored+size, blocks[n:], parts[n:]
 			}
 			messages += f.Meta.Messages
 			check(b, f.Release())
@@ -166,7 +165,7 @@ func BenchmarkMerge(b *testing.B) {
 			s.build(b)
 			b.SetBytes(s.log.Stats().Bytes)
 			for b.Loop() {
-				_, err := s.buildRun(s.log, s.log.Manifest().Ranges(), stores, func(id uint32) int { return int(id) % stores })
+				_, err := s.buildRun(s.log, s.log.Manifest().Ranges(), s.cuts(stores))
 				check(b, err)
 				check(b, s.log.DeleteUnneeded(0, 0))
 			}

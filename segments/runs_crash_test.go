@@ -120,7 +120,7 @@ func (n *planNode) next() error {
 		return n.compactRanges(ranges[1:])
 	case done == planEntries+2:
 		for _, m := range ranges[1].Files {
-			topics, err := n.log.Topics(m.Hash)
+			topics, err := volumes(n.log, m)
 			if err != nil {
 				return err
 			}
@@ -133,7 +133,7 @@ func (n *planNode) next() error {
 }
 
 func (n *planNode) compactRanges(ranges []Range) error {
-	e, err := n.buildRun(n.log, ranges, 3, func(id uint32) int { return int(id+uint32(len(ranges))) % 3 })
+	e, err := n.buildRun(n.log, ranges, []string{fmt.Sprintf("a/b%d", len(ranges)), "x1"})
 	if err != nil {
 		return err
 	}
@@ -199,7 +199,7 @@ func TestStoresOfAFormerLifeAreNotWrittenAgain(t *testing.T) {
 	}
 	ranges := n.log.Manifest().Ranges()
 	build := func() Edit {
-		e, err := n.buildRun(n.log, ranges[1:4], 3, func(id uint32) int { return int(id) % 3 })
+		e, err := n.buildRun(n.log, ranges[1:4], []string{"a/b1", "x1"})
 		check(t, err)
 		return e
 	}

@@ -15,7 +15,7 @@ import (
 
 // buildRun merges neighbouring ranges like a compaction job, and returns the edit that installs the stores.
 // It drops deleted messages, except for the last one of the range.
-func (s *stream) buildRun(l *History, ranges []Range, stores int, storeOf func(id uint32) int) (Edit, error) {
+func (s *stream) buildRun(l *History, ranges []Range, cuts []string) (Edit, error) {
 	edit := Edit{Job: 7}
 	for _, x := range ranges {
 		for _, m := range x.Files {
@@ -34,7 +34,7 @@ func (s *stream) buildRun(l *History, ranges []Range, stores int, storeOf func(i
 	}
 	add, err := l.Merge(MergeOptions{
 		Job: edit.Job, Inputs: inputs, Pace: pace,
-		Split:     func([]format.TopicVolume) (int, func(uint32) int) { return stores, storeOf },
+		Cuts:      cuts,
 		TrimPoint: func(_ uint32, name string) uint64 { return s.trims[s.id(name)] },
 	})
 	return l.Manifest().Replace(edit.Job, edit.Remove, add), err
@@ -45,24 +45,44 @@ func (s *stream) id(name string) uint32 {
 	return id
 }
 
-// volumes adds up the topic lists of files.
-func volumes(l *History, files []Hash) ([]format.TopicVolume, error) {
-	var lists [][]format.TopicVolume
-	for _, h := range files {
-		list, err := l.Topics(h)
+// cuts divides the topics so far among the given number of stores, about evenly.
+func (s *stream) cuts(stores int) (cuts []string) {
+	names := make([]string, s.table.Len())
+	for id := range names {
+		names[id] = s.table.Name(uint32(id))
+	}
+	slices.SortFunc(names, topic.Compare)
+	for i := 1; i < stores; i++ {
+		cuts = append(cuts, names[i*len(names)/stores])
+	}
+	return slices.Compact(cuts)
+}
+
+// anyCuts returns fewer cuts than the given number of stores, at random. Some are at topics that don't exist.
+func anyCuts(rng *rand.Rand, stores int) (cuts []string) {
+	for range rng.IntN(stores) {
+		name, _ := picker(rng, 0)()
+		cuts = append(cuts, name+[...]string{"", "", "/x", "0"}[rng.IntN(4)])
+	}
+	slices.SortFunc(cuts, topic.Compare)
+	return slices.Compact(cuts)
+}
+
+// volumes collects the result of History.Volumes.
+func volumes(l *History, files ...FileMeta) (list []format.TopicVolume, _ error) {
+	for v, err := range l.Volumes(files) {
 		if err != nil {
 			return nil, err
 		}
-		lists = append(lists, list)
+		list = append(list, v)
 	}
-	sums, _ := sumVolumes(lists)
-	return sums, nil
+	return list, nil
 }
 
 // compact replaces ranges from..to of the manifest by a sorted run.
-func (s *stream) compact(t testing.TB, from, to, stores int, storeOf func(id uint32) int) Edit {
+func (s *stream) compact(t testing.TB, from, to int, cuts []string) Edit {
 	t.Helper()
-	edit, err := s.buildRun(s.log, s.log.Manifest().Ranges()[from:to], stores, storeOf)
+	edit, err := s.buildRun(s.log, s.log.Manifest().Ranges()[from:to], cuts)
 	check(t, err)
 	for _, m := range edit.Add {
 		check(t, format.Inspect(s.log.o.FS, "data/"+m.Name(), io.Discard, false, false))
@@ -101,16 +121,9 @@ func TestRunOverSegments(t *testing.T) {
 		s.log.scanner.Window = 1 << (8 + seed*2)
 		rng := rand.New(rand.NewPCG(seed, 2))
 		before := s.log.Manifest()
-		whole, err := volumes(s.log, []Hash{before.Files[1].Hash, before.Files[2].Hash, before.Files[3].Hash})
+		whole, err := volumes(s.log, before.Files[1:4]...)
 		check(t, err)
-		stores := 1 + rng.IntN(9)
-		salt := rng.Uint32()
-		edit := s.compact(t, 1, 4, stores, func(id uint32) int { return int((id ^ salt) % uint32(stores)) })
-		sums := make([]Hash, len(edit.Add))
-		for i, m := range edit.Add {
-			sums[i] = m.Hash
-		}
-		after, err := volumes(s.log, sums)
+		after, err := volumes(s.log, s.compact(t, 1, 4, anyCuts(rng, 9)).Add...)
 		check(t, err)
 		if !slices.Equal(whole, after) {
 			t.Fatalf("volumes %v, before %v", after, whole)
@@ -146,7 +159,7 @@ func (s *stream) expectSeek(t testing.TB, at int64) {
 func TestRestoreGoesBack(t *testing.T) {
 	s := segmented(t, disk.NewMem(1).Mount(), 4, 30, 50, 1)
 	before := s.log.Manifest()
-	edit := s.compact(t, 1, 3, 3, func(id uint32) int { return int(id % 3) })
+	edit := s.compact(t, 1, 3, s.cuts(3))
 	sweep := func() {
 		_, err := s.log.BuildOne()
 		check(t, err)
@@ -172,14 +185,7 @@ func TestRestoreGoesBack(t *testing.T) {
 func TestOnlyWhatIsWantedIsRead(t *testing.T) {
 	m := disk.NewMem(1)
 	s := segmented(t, m.Mount(), 3, 400, 900, 1)
-	tops := map[string]int{}
-	s.compact(t, 0, 3, 100, func(id uint32) int {
-		top, _, _ := strings.Cut(s.table.Name(id), "/")
-		if _, ok := tops[top]; !ok {
-			tops[top] = len(tops)
-		}
-		return tops[top]
-	})
+	s.compact(t, 0, 3, []string{"a-0", "x0", "x1", "x2", "x3"})
 	read := func(list ...string) (delivered, read int64) {
 		r := s.log.NewReader(topic.NewSelection(s.table, filters(t, list...)), 0)
 		defer r.Close()
@@ -192,7 +198,7 @@ func TestOnlyWhatIsWantedIsRead(t *testing.T) {
 		return delivered, r.BytesRead()
 	}
 	for _, f := range s.log.Manifest().Files {
-		if !strings.HasPrefix(f.Ancestor, "x1") {
+		if !strings.HasPrefix(f.FirstTopic, "x1") {
 			check(t, m.Fault("on open "+f.Name()+" fail EMFILE"))
 		}
 	}
@@ -208,8 +214,4 @@ func TestOnlyWhatIsWantedIsRead(t *testing.T) {
 	if _, rest := read("a/**"); first == 0 || rest >= 3*first && rest > 300_000 {
 		t.Fatalf("%d bytes read for a topic, %d more for its tree", first, rest)
 	}
-}
-
-func oneStore([]format.TopicVolume) (int, func(uint32) int) {
-	return 1, func(uint32) int { return 0 }
 }

@@ -35,7 +35,7 @@ func (h *History) SeekTime(t int64) (after uint64, examined int64, err error) {
 		if err != nil {
 			return 0, q.BytesExamined, err
 		}
-		if after, err = h.scanner.SeekTime(&q, x.first, x.last, x.files, t); !errors.Is(err, files.ErrDropped) {
+		if after, err = h.scanner.SeekTime(&q, scan.Range{First: x.first, Last: x.last, Files: x.files}, t); !errors.Is(err, files.ErrDropped) {
 			return after, q.BytesExamined, err
 		}
 	}

@@ -35,7 +35,7 @@ func TestReadersTogether(t *testing.T) {
 	for seed := range uint64(2) {
 		fsys := disk.NewMem(seed)
 		s := segmented(t, fsys.Mount(), 6, 300, 200, seed)
-		s.compact(t, 0, 6, 3, func(id uint32) int { return int(id) % 3 })
+		s.compact(t, 0, 6, s.cuts(3))
 		m := s.log.Manifest()
 		bad := m.Files[seed]
 		sound := readFile(t, s.log, bad.Hash)

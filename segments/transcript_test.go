@@ -221,23 +221,25 @@ func (p *play) compactOf(t *testing.T, d *datadriven.TestData) string {
 	d.MaybeScanArgs(t, "from", &from)
 	d.ScanArgs(t, "to", &to)
 	d.MaybeScanArgs(t, "levels", &levels)
-	names := map[string]int{}
 	ranges := p.log.Manifest().Ranges()[from-1 : to]
-	topics, err := volumes(p.log, hashes(ranges))
-	for _, v := range topics {
-		key := strings.Join(strings.SplitN(v.Name, "/", levels+1)[:min(levels, 1+strings.Count(v.Name, "/"))], "/")
-		if _, ok := names[key]; !ok {
-			names[key] = len(names)
-		}
-		names[v.Name] = names[key]
+	var inputs []FileMeta
+	for _, x := range ranges {
+		inputs = append(inputs, x.Files...)
 	}
+	topics, err := volumes(p.log, inputs...)
 	if err != nil {
 		return answer("", err)
 	}
-	edit, err := p.buildRun(p.log, ranges, len(names), func(id uint32) int { return names[p.table.Name(id)] })
+	var cuts []string
+	for i, v := range topics[1:] {
+		if topic.Head(v.Name, levels) != topic.Head(topics[i].Name, levels) {
+			cuts = append(cuts, v.Name)
+		}
+	}
+	edit, err := p.buildRun(p.log, ranges, cuts)
 	var out strings.Builder
 	for _, m := range edit.Add {
-		fmt.Fprintf(&out, "%d to %d, level %d: %d messages of %d topics below %q\n", m.First, m.Last, m.Level, m.Messages, m.Topics, m.Ancestor)
+		fmt.Fprintf(&out, "%d to %d, level %d: %d messages of %d topics below %q\n", m.First, m.Last, m.Level, m.Messages, m.Topics, topic.Ancestor(m.FirstTopic, m.LastTopic))
 		b, err := p.fsys.ReadFile("data/" + m.Name())
 		check(t, err)
 		p.copies[m.Hash] = b
@@ -275,7 +277,7 @@ func (p *play) state() string {
 		}
 		what := "file "
 		if m.Level > 0 {
-			what, where = "store", fmt.Sprintf("below %q: %s", m.Ancestor, where)
+			what, where = "store", fmt.Sprintf("below %q: %s", topic.Ancestor(m.FirstTopic, m.LastTopic), where)
 		}
 		fmt.Fprintf(&out, "%s   %d to %d: %s\n", what, m.First, m.Last, where)
 	}

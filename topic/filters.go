@@ -29,6 +29,7 @@ type Filters struct {
 	root      node
 	all       bool
 	canonical []string
+	spans     []Span // see spansOf
 	// partitions lists the partitions that appear by name in the filters. If a filter has a wildcard in its first two
 	// levels, other partitions can match too. The field "anywhere" is then true.
 	partitions []string
@@ -85,7 +86,7 @@ func ParseFilters(list ...string) (*Filters, error) {
 		out.partitions = append(out.partitions, p)
 		out.anywhere = out.anywhere || !ok
 	}
-	out.all = out.root.below
+	out.all, out.spans = out.root.below, spansOf(out.canonical)
 	out.root.compress()
 	slices.Sort(out.partitions)
 	out.partitions = slices.Compact(out.partitions)

@@ -295,14 +295,14 @@ func TestReaches(t *testing.T) {
 		s := NewSelection(table, f)
 		for _, n := range allNames {
 			levels := rapid.IntRange(1, 4).Draw(t, "levels")
-			if naiveAny(list, n) && !s.Reaches(Head(n, levels)) {
+			if naiveAny(list, n) && !s.Filters().Reaches(Head(n, levels)) {
 				t.Fatalf("%q matches %q, but does not reach %q", list, n, Head(n, levels))
 			}
 		}
 	})
 	f, _ := ParseFilters("a/b/**", "c/*/d")
 	for node, want := range map[string]bool{"": true, "a": true, "a/b": true, "a/b/c": true, "a/c": false, "c": true, "c/x": true, "c/x/e": false, "d": false} {
-		if got := NewSelection(table, f).Reaches(node); got != want {
+		if got := f.Reaches(node); got != want {
 			t.Errorf("%s is reached: %v, want %v", node, got, want)
 		}
 	}

@@ -172,5 +172,5 @@ func (s *Selection) PartitionCovered(p uint32) bool {
 	return s.filters.all || s.filters.extent(s.view.partitions.name(p)) == everything
 }
 
-// Reaches reports whether the filters can match the given topic or any topic below it.
-func (s *Selection) Reaches(name string) bool { return s.filters.Reaches(name) }
+// Filters returns the filters of the selection. Unlike the selection, they are safe for concurrent use.
+func (s *Selection) Filters() *Filters { return s.filters }

@@ -29,11 +29,10 @@ a running cluster.
   adaptive     what Chorale does: a large topic gets its own store, and small related topics share
                one. --stores limits the number of stores. By default, the limit is the number
                of stores that fixed3 creates.
-  lower_bound  not a split, but a limit: with at most --stores stores, readers of single topics
-               waste at least this much. The limit may be unreachable.
-               There is no such bound for readers of subtrees.
 
-Reading one topic or subtree also reads the other topics in its stores. That extra data is waste.`
+In this model, reading one topic or subtree also reads the other topics in its stores. That extra
+data is waste. A real reader wastes far less, because it skips most blocks of a store. Use
+"chorale explain" to see what it reads.`
 
 // pageDetail limits the detail of the --html page: it draws only cells with more than 1/pageDetail of all bytes.
 const pageDetail = 20_000

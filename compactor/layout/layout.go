@@ -12,11 +12,10 @@ import (
 
 // The splits that are compared, in the order in which they are shown.
 const (
-	Fixed3     = "fixed3"
-	Partition  = "partition"
-	Topic      = "topic"
-	Adaptive   = "adaptive"
-	LowerBound = "lower_bound"
+	Fixed3    = "fixed3"
+	Partition = "partition"
+	Topic     = "topic"
+	Adaptive  = "adaptive"
 )
 
 // Comparison holds the results for one stream. Programs read its JSON form.
@@ -27,7 +26,7 @@ type Comparison struct {
 	tree    *compactor.Tree
 }
 
-// Layout holds the costs of one split. The entry for the lower bound only sets Name, Stores and SumWaste.
+// Layout holds the costs of one split.
 type Layout struct {
 	Name   string `json:"name"`
 	Stores int    `json:"stores"`
@@ -57,17 +56,6 @@ func ParseBudget(s string, t *compactor.Tree) (int, error) {
 // Compare runs every split algorithm on the tree. budget limits the number of stores in the adaptive split. Before each
 // algorithm runs, Compare passes its name to the step callback.
 func Compare(ctx context.Context, stream string, t *compactor.Tree, budget int, step func(string)) (Comparison, error) {
-	c, err := CompareSplits(ctx, stream, t, budget, step)
-	if err != nil {
-		return c, err
-	}
-	step(LowerBound)
-	c.Layouts = append(c.Layouts, Layout{Name: LowerBound, Stores: min(budget, len(t.Topics)), SumWaste: compactor.LowerBound(t, budget)})
-	return c, nil
-}
-
-// CompareSplits is Compare without the lower bound, which takes most of the time.
-func CompareSplits(ctx context.Context, stream string, t *compactor.Tree, budget int, step func(string)) (Comparison, error) {
 	c := Comparison{Stream: stream, Topics: len(t.Topics), tree: t}
 	for _, a := range []struct {
 		name  string

@@ -48,7 +48,7 @@ func TestJSON(t *testing.T) {
 			}
 		}
 	}
-	if got := strings.Join(names, " "); got != "fixed3 partition topic adaptive lower_bound" || out.Stream != "sample" {
+	if got := strings.Join(names, " "); got != "fixed3 partition topic adaptive" || out.Stream != "sample" {
 		t.Errorf("stream %q, algorithms %q", out.Stream, got)
 	}
 	subtrees := out.Algorithms[0]["subtrees"].(map[string]any)

@@ -16,7 +16,7 @@ type Cell struct {
 	Name   string `json:"name"`
 	Topics int    `json:"topics"`
 	Bytes  uint64 `json:"bytes"`
-	// Waste has one element for each of Comparison.Layouts, except for the lower bound. The element is the number of
+	// Waste has one element for each of Comparison.Layouts. The element is the number of
 	// unwanted bytes that are read if each topic of the cell is read once.
 	Waste []float64 `json:"waste"`
 	// Children doesn't include small cells. If a topic has the same name as this cell, that topic isn't a child either.

@@ -16,7 +16,7 @@ func (c Comparison) WriteTable(w io.Writer) error {
 		total += v.Bytes
 	}
 	fmt.Fprintf(w, "%s: %d topics, %s\n", c.Stream, c.Topics, formatBytes(float64(total)))
-	for i, section := range []struct {
+	for _, section := range []struct {
 		title string
 		cost  func(Layout) *compactor.ReadCost
 	}{
@@ -28,18 +28,14 @@ func (c Comparison) WriteTable(w io.Writer) error {
 		fmt.Fprintln(t, "algorithm\tstores\tsum of waste\tmost waste\tworst ratio\tmedian\tp99\tamplification")
 		for _, l := range c.Layouts {
 			x := section.cost(l)
-			if x != nil {
-				fmt.Fprintf(t, "%s\t%d\t%s\t%s\t%s\t%s\t%s\t%s\n", l.Name, l.Stores, formatBytes(x.SumWaste), formatBytes(x.MaxWaste),
-					format(x.WorstRatio), format(x.MedianRatio), format(x.P99Ratio), format(x.Amplification))
-			} else if i == 0 { // there is no lower bound for subtrees
-				fmt.Fprintf(t, "%s\t%d\t%s\n", l.Name, l.Stores, formatBytes(l.SumWaste))
-			}
+			fmt.Fprintf(t, "%s\t%d\t%s\t%s\t%s\t%s\t%s\t%s\n", l.Name, l.Stores, formatBytes(x.SumWaste), formatBytes(x.MaxWaste),
+				format(x.WorstRatio), format(x.MedianRatio), format(x.P99Ratio), format(x.Amplification))
 		}
 		if err := t.Flush(); err != nil {
 			return err
 		}
 		for _, l := range c.Layouts {
-			if x := section.cost(l); x != nil && x.MaxWaste > 0 {
+			if x := section.cost(l); x.MaxWaste > 0 {
 				fmt.Fprintf(w, "%s: most waste %s\n%s: worst ratio %s\n", l.Name, x.MaxWasteOf, l.Name, x.WorstRatioOf)
 			}
 		}

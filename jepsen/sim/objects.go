@@ -18,7 +18,7 @@ import (
 // move to the store.
 func (p plan) withStore(rng *rand.Rand) plan {
 	if p.stored = rng.IntN(3) == 0; p.stored {
-		p.compaction.LargeBytes = pick(rng, int64(1<<10), 4<<10)
+		p.compaction.RangeBytes = pick(rng, int64(3<<10), 12<<10)
 		if rng.IntN(3) > 0 { // package backup refuses the state of a future version
 			p.earliest, p.latest = raftfsm.NewestFeatures(), raftfsm.NewestFeatures()
 		}

@@ -1,8 +1,11 @@
 package expiry
 
 import (
+	"context"
 	"crypto/sha256"
+	"iter"
 	"math"
+	"slices"
 	"time"
 
 	"chorale/compactor"
@@ -10,15 +13,16 @@ import (
 	"chorale/retention"
 	"chorale/segments"
 	"chorale/segments/format"
+	"chorale/topic"
 )
 
 const (
 	// ChooseEvery is how often a leader must poll its Chooser. Trim points can advance even if no file changes.
 	ChooseEvery = 10 * time.Second
-	// maxLists limits how many topic lists Chooser.update reads per call. update checks the limit only between ranges, so it
+	// maxLists limits how many topic indexes Chooser.update reads per call. update checks the limit only between ranges, so it
 	// can read a few more.
 	maxLists = 256
-	// maxListTime limits how long Chooser.update reads topic lists, so that a slow object store doesn't hold up compaction.
+	// maxListTime limits how long Chooser.update reads topic indexes, so that a slow object store doesn't hold up compaction.
 	maxListTime = time.Second
 )
 
@@ -27,8 +31,8 @@ const (
 type Chooser struct {
 	state   *raftfsm.FSM
 	history *segments.History
-	topics  func(segments.Hash) ([]format.TopicVolume, error) // the topic list of a file
-	ranges  map[uint64]remains                                // by first seq
+	topics  func([]segments.FileMeta) iter.Seq2[format.TopicVolume, error] // History.Volumes
+	ranges  map[uint64]remains                                             // by first seq
 	// The trim points of single topics can change every second, so the chooser recounts only a few ranges at a time. The next
 	// recount is due at turnDue, and begins with the range whose first seq is c.turn.
 	turn    uint64
@@ -40,8 +44,9 @@ type remains struct {
 	version
 	topicPoints uint64          // see topicPointsIn
 	empty       []segments.Hash // stores whose messages have all expired
-	bytes       int64           // estimated size of the range after a rewrite
-	half        bool            // a rewrite saves at least half of the messages and bytes
+	// A rewrite would replace the other stores that have expired messages. These are their size, and an estimate of how much
+	// of it would be left.
+	affected, left int64
 }
 
 // version identifies the files and trim points of a range. If it changes, the range must be counted again.
@@ -51,9 +56,9 @@ type version struct {
 }
 
 // filesOf combines the hashes of all files of a range. A rewrite can leave any of them unchanged.
-func filesOf(r segments.Range) segments.Hash {
+func filesOf(files []segments.FileMeta) segments.Hash {
 	var all []byte
-	for _, f := range r.Files {
+	for _, f := range files {
 		all = append(all, f.Hash[:]...)
 	}
 	return sha256.Sum256(all)
@@ -61,7 +66,7 @@ func filesOf(r segments.Range) segments.Hash {
 
 // NewChooser returns a Chooser for one term of a leader.
 func NewChooser(state *raftfsm.FSM, h *segments.History) *Chooser {
-	return &Chooser{state: state, history: h, topics: h.Topics}
+	return &Chooser{state: state, history: h, topics: h.Volumes}
 }
 
 // Empty returns the stores whose messages have all expired. It omits the inputs of the active job.
@@ -81,23 +86,23 @@ func (c *Chooser) empty(ranges []segments.Range, first, last uint64) (out []segm
 	return out
 }
 
-// Next returns the next job. The job either merges ranges, or rewrites the oldest range that is at least half expired. Call
-// Empty first, because it refreshes the counts that Next uses.
-func (c *Chooser) Next(s compactor.Settings) (segments.Job, bool) {
-	m, v := c.history.Manifest(), c.state.View()
-	ranges := compactor.Ranges(m, c.history.Unusable()...)
-	s = s.Within(v.Retention.Bytes, v.Retention.Age)
-	if job, due := compactor.Choose(ranges, s); due {
-		return job, true
-	}
-	for i, r := range m.Ranges() {
-		if x := c.ranges[r.First]; x.half && x.files == filesOf(r) {
-			if job, due := compactor.Rewrite(ranges, i, x.bytes, s); due {
-				return job, true
-			}
+// Next returns the next job. The job either merges ranges, or rewrites the oldest range whose stores are at least half expired.
+// Call Empty first, because it refreshes the counts that Next uses. The errors are those of compactor.Plan.
+func (c *Chooser) Next(ctx context.Context, s compactor.Settings) (job segments.Job, due bool, err error) {
+	ranges := compactor.Ranges(c.history.Manifest(), c.history.Unusable()...)
+	task, due := compactor.Choose(ranges, s)
+	for i := 0; i < len(ranges) && !due; i++ {
+		if x, ok := c.ranges[ranges[i].Files[0].First]; ok && x.files == filesOf(ranges[i].Files) {
+			task, due = compactor.Rewrite(ranges, i, x.affected, x.left, s)
 		}
 	}
-	return segments.Job{}, false
+	if !due {
+		return job, false, nil
+	}
+	subtrees := c.state.Subtrees()
+	r := compactor.Retention{Rules: subtrees.Rules.List, TrimPoints: subtrees.TrimPoints}
+	job, err = compactor.Plan(ctx, c.history, ranges, task, r)
+	return job, err == nil, err
 }
 
 // update recounts the ranges whose files or trim points have changed since the last call.
@@ -115,7 +120,7 @@ func (c *Chooser) update(ranges []segments.Range, p *retention.TrimPoints) {
 		if time.Since(begin) > maxListTime {
 			read = maxLists
 		}
-		now := version{filesOf(r), trimPointsIn(r, p, nil)}
+		now := version{filesOf(r.Files), trimPointsIn(r, p, nil)}
 		x, known := before[r.First]
 		topicPoints := topicPointsIn(r, p, retention.WholeStream)
 		itsTurn := x.topicPoints != topicPoints && r.First >= turn
@@ -140,33 +145,40 @@ func (c *Chooser) update(ranges []segments.Range, p *retention.TrimPoints) {
 // count measures the unexpired part of a range. It includes the range's last message even if that message has expired,
 // because compaction keeps it.
 func (c *Chooser) count(r segments.Range, p *retention.TrimPoints) (x remains, err error) {
-	var all, left format.TopicVolume
-	var size int64
 	for _, f := range r.Files {
-		topics, err := c.topics(f.Hash)
-		if err != nil {
-			return x, err
+		if !trimsSome(f, p) {
+			continue
 		}
-		empty := true
-		for _, t := range topics {
-			all.Messages, all.Bytes = all.Messages+t.Messages, all.Bytes+t.Bytes
-			expired := p.OfTopic(t.ID, t.Name) > t.Last
-			if !expired {
-				t = unreplaced(t, p.PerTopic().Of(t.ID))
-				left.Messages, left.Bytes = left.Messages+t.Messages, left.Bytes+t.Bytes
-			} else if t.Last == r.Last {
-				left.Messages, left.Bytes = left.Messages+1, left.Bytes+t.Bytes/t.Messages
+		var all, left uint64
+		empty, affected := true, false
+		for t, err := range c.topics([]segments.FileMeta{f}) {
+			if err != nil {
+				return x, err
 			}
-			empty = empty && expired && t.Last != r.Last
+			trim := p.OfTopic(t.ID, t.Name)
+			if all += t.Bytes; trim <= t.Last {
+				left += unreplaced(t, p.PerTopic().Of(t.ID)).Bytes
+			} else if t.Last == r.Last {
+				left += t.Bytes / t.Messages
+			}
+			empty, affected = empty && trim > t.Last && t.Last != r.Last, affected || trim > t.First
 		}
 		if empty {
 			x.empty = append(x.empty, f.Hash)
+		} else if affected {
+			x.affected, x.left = x.affected+f.Bytes, x.left+int64(float64(f.Bytes)*float64(left)/float64(max(all, 1)))
 		}
-		size += f.Bytes
 	}
-	x.bytes = int64(float64(size) * float64(left.Bytes) / float64(max(all.Bytes, 1)))
-	x.half = left.Messages <= all.Messages/2 && left.Bytes <= all.Bytes/2
 	return x, nil
+}
+
+// trimsSome reports whether a trim point may have deleted a message of a file. If not, its topics need not be read.
+func trimsSome(f segments.FileMeta, p *retention.TrimPoints) bool {
+	overlaps := func(t retention.TrimPoint) bool {
+		s := topic.SpanOf(t.Filter)
+		return t.Seq > f.First && topic.Compare(s.From, f.LastTopic) <= 0 && topic.Compare(f.FirstTopic, s.To) < 0
+	}
+	return slices.ContainsFunc(p.List(), overlaps) || slices.ContainsFunc(p.PerTopic().Bounds().List(), overlaps)
 }
 
 // unreplaced estimates how many of a topic's messages and bytes in one file are at or after the given seq. Only KeepLast

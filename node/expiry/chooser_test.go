@@ -2,12 +2,15 @@ package expiry
 
 import (
 	"errors"
+	"iter"
 	"slices"
 	"testing"
 
+	"chorale/compactor"
 	"chorale/retention"
 	"chorale/segments"
 	"chorale/segments/format"
+	"chorale/topic"
 
 	"pgregory.net/rapid"
 )
@@ -22,12 +25,36 @@ type world struct {
 	broken bool // topic lists can't be read
 }
 
-func (w *world) volumes(h segments.Hash) ([]format.TopicVolume, error) {
-	if w.broken {
-		return nil, errors.New("the file is missing")
+func (w *world) volumes(files []segments.FileMeta) iter.Seq2[format.TopicVolume, error] {
+	return func(yield func(format.TopicVolume, error) bool) {
+		if w.broken {
+			yield(format.TopicVolume{}, errors.New("the file is missing"))
+			return
+		}
+		w.looked[files[0].Hash]++
+		for _, v := range w.tables[files[0].Hash] {
+			if !yield(v, nil) {
+				return
+			}
+		}
 	}
-	w.looked[h]++
-	return w.tables[h], nil
+}
+
+// describe sets the size and the first and last topic of a file from its topic list. Each byte of a record takes one byte.
+func (w *world) describe(f segments.FileMeta) segments.FileMeta {
+	var names []string
+	f.Bytes = 0
+	for _, v := range w.tables[f.Hash] {
+		names, f.Bytes = append(names, v.Name), f.Bytes+int64(v.Bytes)
+	}
+	f.FirstTopic, f.LastTopic = slices.MinFunc(names, topic.Compare), slices.MaxFunc(names, topic.Compare)
+	return f
+}
+
+// due reports whether compactor.Rewrite would rewrite a range, however small it is.
+func due(x remains) bool {
+	_, ok := compactor.Rewrite(make([]compactor.Range, 1), 0, x.affected, x.left, compactor.Settings{StoreBytes: 1})
+	return ok
 }
 
 // drawWorld spreads messages over ranges of stores.
@@ -77,68 +104,48 @@ func (w *world) drop(files []segments.Hash) {
 	w.m = segments.Manifest{Files: slices.DeleteFunc(slices.Clone(w.m.Files), func(f segments.FileMeta) bool { return slices.Contains(files, f.Hash) })}
 }
 
-// rewrite replaces a range by one store, as a compaction job does, and returns how many messages that writes.
-func (w *world) rewrite(first uint64, p *retention.TrimPoints, n int) (written uint64) {
-	var files []segments.FileMeta
-	var made segments.FileMeta
-	var table []format.TopicVolume
-	for _, f := range w.m.Files {
-		if f.First != first {
-			files = append(files, f)
+// rewrite removes the expired topics from the stores of a range, as a compaction job does. It returns how many bytes that
+// writes, and how many it frees. Stores without messages must have been dropped.
+func (w *world) rewrite(first uint64, p *retention.TrimPoints, n int) (written, freed int64) {
+	w.m.Files = slices.Clone(w.m.Files)
+	for i, f := range w.m.Files {
+		if f.First != first || !slices.ContainsFunc(w.tables[f.Hash], func(v format.TopicVolume) bool { return v.First < p.Of(v.Name) }) {
 			continue
 		}
-		made = f
+		var table []format.TopicVolume
 		for _, v := range w.tables[f.Hash] {
 			switch {
 			case p.Of(v.Name) <= v.Last: // a trim point within a topic's messages may free some, or none
 				table = append(table, v)
 			case v.Last == f.Last:
-				table = append(table, format.TopicVolume{ID: v.ID, Name: v.Name, First: v.Last, Last: v.Last, Messages: 1, Bytes: v.Bytes / v.Messages})
+				v.First, v.Messages, v.Bytes = v.Last, 1, v.Bytes/v.Messages
+				table = append(table, v)
 			}
 		}
+		made := f
+		made.Hash[2] = byte(n + 1)
+		w.tables[made.Hash] = table
+		w.m.Files[i] = w.describe(made)
+		written, freed = written+w.m.Files[i].Bytes, freed+f.Bytes-w.m.Files[i].Bytes
 	}
-	made.Hash = segments.Hash{byte(first), byte(n), 1}
-	for _, v := range table {
-		written += v.Messages
-	}
-	made.Messages = written
-	w.tables[made.Hash] = table
-	files = append(files, made)
-	slices.SortFunc(files, func(a, b segments.FileMeta) int { return int(a.First) - int(b.First) })
-	w.m = segments.Manifest{Files: files}
-	return written
-}
-
-// half reports whether at most half of a range is left, topic by topic.
-func (w *world) half(r segments.Range, p *retention.TrimPoints) bool {
-	all, stays := uint64(0), uint64(0)
-	for _, f := range r.Files {
-		for _, v := range w.tables[f.Hash] {
-			all += v.Messages
-			if p.Of(v.Name) <= v.Last {
-				stays += v.Messages
-			} else if v.Last == r.Last {
-				stays++
-			}
-		}
-	}
-	return 2*stays <= all
+	return written, freed
 }
 
 var filters = []string{"a", "a/**", "a/b", "a/b/**", "e/**", "e/f", "q"}
 
-// TestChooser checks that exactly the files without messages are found, and the ranges that have lost at least half of their messages.
-// However trim points rise, rewriting these ranges must write each message at most once on average.
+// TestChooser checks that exactly the files without messages are found, and the ranges whose rewrite frees at least as
+// much as it writes. However trim points rise, rewriting these ranges then writes each byte at most once on average.
 func TestChooser(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := drawWorld(t)
-		total, written := uint64(0), uint64(0)
-		for _, table := range w.tables { // all messages have the same size
+		for _, table := range w.tables {
 			for i := range table {
 				table[i].Messages = 1 + (table[i].Last-table[i].First)/2
-				table[i].Bytes = 40 * table[i].Messages
-				total += table[i].Messages
+				table[i].Bytes = 64 << (3 * table[i].ID % 7) * table[i].Messages // a few messages can have most of the bytes
 			}
+		}
+		for i, f := range w.m.Files {
+			w.m.Files[i] = w.describe(f)
 		}
 		c := Chooser{topics: w.volumes}
 		var p *retention.TrimPoints
@@ -160,15 +167,17 @@ func TestChooser(t *testing.T) {
 					t.Fatalf("file %v is to be deleted, but the active job reads it", f)
 				}
 			}
-			if rapid.Bool().Draw(t, "drop") {
-				w.drop(c.empty(ranges, 0, 0))
-				c.update(w.m.Ranges(), p)
-			}
+			w.drop(c.empty(ranges, 0, 0))
+			c.update(w.m.Ranges(), p)
 			for i, r := range w.m.Ranges() {
-				if got, want := c.ranges[r.First].half, r.First < p.Highest() && w.half(r, p); got != want {
-					t.Fatalf("range %d: got half %v, want %v with %v", i, got, want, p.List())
-				} else if want {
-					written += w.rewrite(r.First, p, step)
+				before := w.m
+				written, freed := w.rewrite(r.First, p, step)
+				got, want := due(c.ranges[r.First]), freed > 0 && written <= freed
+				if got != want {
+					t.Fatalf("range %d: due is %v, but a rewrite writes %d bytes and frees %d with %v", i, got, written, freed, p.List())
+				}
+				if !want {
+					w.m = before
 				}
 			}
 			c.update(w.m.Ranges(), p)
@@ -176,9 +185,6 @@ func TestChooser(t *testing.T) {
 			if c.update(w.m.Ranges(), p); len(w.looked) > 0 {
 				t.Fatalf("%d topic lists were read again without a change", len(w.looked))
 			}
-		}
-		if written > total {
-			t.Fatalf("rewrites wrote %d messages, want at most %d", written, total)
 		}
 	})
 }
@@ -188,7 +194,7 @@ func TestFewTopicListsAtOnce(t *testing.T) {
 	w := &world{tables: map[segments.Hash][]format.TopicVolume{}, looked: map[segments.Hash]int{}}
 	for i := range uint64(2*maxLists + 1) {
 		h := segments.Hash{byte(i), byte(i >> 8)}
-		w.m.Files = append(w.m.Files, segments.FileMeta{First: i*10 + 1, Last: i*10 + 10, Messages: 10, Bytes: 100, Hash: h})
+		w.m.Files = append(w.m.Files, segments.FileMeta{First: i*10 + 1, Last: i*10 + 10, Messages: 10, Bytes: 100, Hash: h, FirstTopic: "a", LastTopic: "a"})
 		w.tables[h] = []format.TopicVolume{{ID: 0, Name: "a", First: i*10 + 1, Last: i*10 + 10, Messages: 10, Bytes: 400}}
 	}
 	c := Chooser{topics: w.volumes}
@@ -203,8 +209,8 @@ func TestFewTopicListsAtOnce(t *testing.T) {
 			t.Errorf("the topic list of %v was read %d times, want once", h, n)
 		}
 	}
-	if x := c.ranges[1]; !x.half || x.bytes != 10 {
-		t.Errorf("the first range: got half %v, %d bytes; want true and 10, since its last message stays", x.half, x.bytes)
+	if x := c.ranges[1]; x.affected != 100 || x.left != 10 {
+		t.Errorf("the first range: %d of %d bytes are left; want 10 of 100, since its last message stays", x.left, x.affected)
 	}
 }
 
@@ -212,10 +218,10 @@ func TestFewTopicListsAtOnce(t *testing.T) {
 // it would be rewritten forever.
 func TestRewriteKeepsAStore(t *testing.T) {
 	kept, expired, rewritten := segments.Hash{1}, segments.Hash{2}, segments.Hash{3}
-	left := format.TopicVolume{ID: 2, Name: "e/g", First: 10, Last: 10, Messages: 1}
+	left := format.TopicVolume{ID: 2, Name: "e/g", First: 10, Last: 10, Messages: 1, Bytes: 48}
 	w := &world{looked: map[segments.Hash]int{}, tables: map[segments.Hash][]format.TopicVolume{
-		kept:      {{Name: "a", First: 1, Last: 1, Messages: 1}},
-		expired:   {{ID: 1, Name: "e/f", First: 2, Last: 9, Messages: 8}, left},
+		kept:      {{Name: "a", First: 1, Last: 1, Messages: 1, Bytes: 48}},
+		expired:   {{ID: 1, Name: "e/f", First: 2, Last: 9, Messages: 8, Bytes: 384}, left},
 		rewritten: {left},
 	}}
 	points := retention.NewTrimPoints([]retention.TrimPoint{{Filter: "e/f", Seq: 11}})
@@ -224,9 +230,10 @@ func TestRewriteKeepsAStore(t *testing.T) {
 		for _, other := range []segments.Hash{expired, rewritten} {
 			files := []segments.FileMeta{{Hash: other}, {Hash: other}}
 			files[i].Hash = kept
+			files[0], files[1] = w.describe(files[0]), w.describe(files[1])
 			c.update([]segments.Range{{First: 1, Last: 10, Files: files}}, points)
-			if got := c.ranges[1].half; got != (other == expired) {
-				t.Errorf("store %d stays, next to %x: half is %v", i, other[0], got)
+			if got := due(c.ranges[1]); got != (other == expired) {
+				t.Errorf("store %d stays, next to %x: due is %v", i, other[0], got)
 			}
 		}
 	}

@@ -4,7 +4,6 @@ package expiry
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -89,7 +88,7 @@ func (e *Expirer) trimSubtrees(ctx context.Context, now int64) {
 	e.previous, e.sizes = e.sizes, map[subtreeRange]int64{}
 	for i, rule := range s.Rules.List {
 		seq, err := e.trimPoint(ctx, rule, s.TrimPoints, now)
-		if err != nil { // a file is missing, or a merge has just ended
+		if err != nil { // a file is missing
 			e.Log.Debug("can't tell yet what has expired", "filter", rule.Filter, "error", err)
 			continue
 		}
@@ -157,10 +156,7 @@ func (e *Expirer) trimPointByBytes(ctx context.Context, rule retention.Rule, p *
 	return 0, nil
 }
 
-var errMerged = errors.New("the range has been merged with later ones")
-
-// size returns a lower bound on the unexpired bytes of a subtree in a range. After a merge, it returns errMerged instead of counting
-// the later ranges again.
+// size returns a lower bound on the unexpired bytes of a subtree in a range.
 func (e *Expirer) size(filter string, r segments.Range, p *retention.TrimPoints) (int64, error) {
 	f, err := topic.ParseFilters(filter)
 	if err != nil {
@@ -170,9 +166,6 @@ func (e *Expirer) size(filter string, r segments.Range, p *retention.TrimPoints)
 	n, known := e.previous[key]
 	if !known {
 		err = e.History.Explain(topic.NewSelection(e.Topics, f), e.byTopic(p, 0), r.First-1, r.Last, func(p segments.Plan) error {
-			if p.Last > r.Last {
-				return errMerged
-			}
 			n += int64(p.Bytes.Low)
 			return nil
 		})

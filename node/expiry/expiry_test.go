@@ -8,7 +8,6 @@ import (
 	"chorale/message"
 	"chorale/retention"
 	"chorale/segments"
-	"chorale/segments/format"
 	"chorale/topic"
 )
 
@@ -41,7 +40,6 @@ func TestSizeAfterMerge(t *testing.T) {
 	check(err)
 	stores, err := h.Merge(segments.MergeOptions{
 		Inputs: m.Files, TrimPoint: func(uint32, string) uint64 { return 0 }, Pace: func(int64) error { return nil },
-		Split: func([]format.TopicVolume) (int, func(uint32) int) { return 1, func(uint32) int { return 0 } },
 	})
 	check(err)
 	check(h.Install(m.Replace(1, []segments.Hash{m.Files[0].Hash, m.Files[1].Hash}, stores)))

@@ -23,6 +23,7 @@ func TestChooserTakesTurns(t *testing.T) {
 		last := first + size - 1
 		w.m.Files = append(w.m.Files, segments.FileMeta{First: first, Last: last, Hash: h, Messages: size})
 		w.tables[h] = []format.TopicVolume{{ID: id, Name: "a", Messages: size, Bytes: 40 * size, First: first, Last: last}}
+		w.m.Files[id] = w.describe(w.m.Files[id])
 		risen = append(risen, retention.TopicPoint{ID: id, Seq: last})
 	}
 	c := Chooser{topics: w.volumes}
@@ -34,7 +35,7 @@ func TestChooserTakesTurns(t *testing.T) {
 		}
 	}
 	for _, r := range w.m.Ranges() {
-		if !c.ranges[r.First].half {
+		if !due(c.ranges[r.First]) {
 			t.Fatalf("the range from seq %d isn't due: %+v", r.First, c.ranges[r.First])
 		}
 	}

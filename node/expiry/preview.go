@@ -38,21 +38,14 @@ func (e *Expirer) Preview(ctx context.Context, policy retention.Rule) (d Deletio
 	if err != nil {
 		return Deletion{}, err
 	}
-	// d.Before may lie inside a range, but e.count only counts whole ranges. So count twice, without and with the policy,
-	// and take the difference.
-	sel := topic.NewSelection(e.Topics, f)
-	all, err := e.count(ctx, sel, e.byTopic(p, 0), d.Before)
+	all, err := e.count(ctx, topic.NewSelection(e.Topics, f), e.byTopic(p, 0), d.Before)
 	if errors.Is(err, segments.ErrNotHere) || errors.Is(err, segments.ErrCorrupt) {
 		return atMost(m, d.Before), nil // don't fail: the operator may need this policy to get rid of a lost file
 	}
 	if err != nil {
 		return Deletion{}, err
 	}
-	left, err := e.count(ctx, sel, e.byTopic(p, d.Before), d.Before)
-	if err != nil {
-		return Deletion{}, err
-	}
-	if d.Messages, d.Bytes = minus(all.Messages, left.Messages), minus(all.Bytes, left.Bytes); d.Messages.High == 0 {
+	if d.Messages, d.Bytes = all.Messages, all.Bytes; d.Messages.High == 0 {
 		return Deletion{}, nil
 	}
 	return d, nil
@@ -98,16 +91,11 @@ func atMost(m segments.Manifest, before uint64) Deletion {
 	return Deletion{Before: before, Messages: segments.Amount{Estimate: messages, High: messages}, Bytes: segments.Amount{Estimate: bytes, High: bytes}}
 }
 
-// count estimates the number and size of the selected, unexpired messages in all ranges with First < before.
+// count estimates the number and size of the selected, unexpired messages before a seq.
 func (e *Expirer) count(ctx context.Context, sel *topic.Selection, p segments.TrimPoints, before uint64) (left Deletion, err error) {
 	err = e.History.Explain(sel, p, e.History.Oldest()-1, before-1, func(p segments.Plan) error {
 		left.Messages, left.Bytes = left.Messages.Plus(p.Messages), left.Bytes.Plus(p.Bytes)
 		return ctx.Err()
 	})
 	return left, err
-}
-
-func minus(a, b segments.Amount) segments.Amount {
-	sub := func(a, b uint64) uint64 { return a - min(a, b) }
-	return segments.Amount{Estimate: sub(a.Estimate, b.Estimate), Low: sub(a.Low, b.High), High: sub(a.High, b.Low)}
 }

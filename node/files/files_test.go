@@ -16,7 +16,6 @@ import (
 	"chorale/disk"
 	"chorale/message"
 	"chorale/segments"
-	"chorale/segments/format"
 	"chorale/topic"
 
 	"github.com/hashicorp/go-hclog"
@@ -126,9 +125,7 @@ func (w *fixture) compact(of []segments.FileMeta) {
 	var err error
 	e.Add, err = w.log.Merge(segments.MergeOptions{
 		Inputs: of, TrimPoint: func(uint32, string) uint64 { return 0 }, Pace: func(int64) error { return nil },
-		Split: func([]format.TopicVolume) (int, func(uint32) int) {
-			return 2, func(id uint32) int { return int(id % 2) }
-		},
+		Cuts: []string{"a/b/t2"},
 	})
 	w.must(err)
 	w.install(e)

@@ -30,7 +30,7 @@ func CompareSplits(ctx context.Context, topics Topics, limit int) (l Layout, err
 		}
 	}
 	tree := compactor.NewTree(largest.sorted())
-	c, err := layout.CompareSplits(ctx, "the cluster", tree, compactor.Fixed3(tree).Stores, func(string) {})
+	c, err := layout.Compare(ctx, "the cluster", tree, compactor.Fixed3(tree).Stores, func(string) {})
 	if err == nil {
 		l.Picture = c.Picture(layoutDetail)
 	}

@@ -16,18 +16,38 @@ const (
 	backlogPause = 10 * time.Millisecond
 )
 
-// Backlog returns how many ranges of the stream are waiting for compaction.
-func (r *Replica) Backlog() int {
-	v := r.fsm.View()
-	ranges := compactor.Ranges(r.history.Manifest(), r.history.Unusable()...)
-	return compactor.Backlog(ranges, r.settings.Compaction.Within(v.Retention.Bytes, v.Retention.Age))
+// Ranges must be small compared with these limits. Each constant says how many ranges must fit into its limit.
+const (
+	// Retention can't delete a part of a range.
+	rangesPerRetention = 8
+	// A range moves to the object store only when compaction has finished with it.
+	rangesPerLocalHistory = 2
+	// A merge keeps its inputs until all of its stores are written.
+	rangesPerFreeSpace = 2
+)
+
+// compaction returns the settings of compaction, adapted to the limits of retention and of this node's disk.
+func (r *Replica) compaction() compactor.Settings {
+	limits, local := r.fsm.View().Retention, r.settings.LocalHistory
+	s := r.settings.Compaction.Within(limits.Bytes, limits.Age, rangesPerRetention)
+	s = s.Within(local.Bytes, int64(local.Age), rangesPerLocalHistory)
+	if space := r.space.Status(); space.Total > 0 {
+		s = s.Within(max(space.Free-space.Reserve, 1), 0, rangesPerFreeSpace)
+	}
+	return s
+}
+
+// Backlog returns the debt of compaction: how many ranges of the stream are waiting to be merged, and their size in bytes.
+func (r *Replica) Backlog() (ranges int, bytes int64) {
+	return compactor.Backlog(compactor.Ranges(r.history.Manifest(), r.history.Unusable()...), r.compaction())
 }
 
 // watchBacklog runs on the leader. It keeps r.backlog up to date for awaitCompaction.
 func (r *Replica) watchBacklog(ctx context.Context) {
 	defer r.backlog.Store(0)
 	for r.settings.Compact && wait.Sleep(ctx, backlogCheck) {
-		r.backlog.Store(int64(r.Backlog()))
+		ranges, _ := r.Backlog()
+		r.backlog.Store(int64(ranges))
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
 	"sync"
 	"syscall"
@@ -30,6 +31,9 @@ const repairWait = time.Minute
 
 // repairRetry is how often a waiting job tries again. The job polls, because nothing tells it when the object store is back.
 const repairRetry = 2 * time.Second
+
+// A job writes one store at a time for every processorsPerStore processors. The others are left to publishers and readers.
+const processorsPerStore = 4
 
 // builds is the record of this node's running compaction job and its latest result. It is safe for concurrent use.
 type builds struct {
@@ -181,14 +185,20 @@ func (r *Replica) hasStores(first, last uint64) bool {
 // more than two jobs. It returns false if an input must be repaired first. An error means that the disk failed.
 func (r *Replica) tryBuild(ctx context.Context, job raftfsm.ActiveJob, over <-chan struct{}) (done bool, err error) {
 	begin, limiter := time.Now(), disk.NewLimiter(r.settings.CompactRate)
-	behind := r.Backlog() > 2*r.settings.Compaction.FanOut
-	limit := func(ctx context.Context, bytes int64) error {
-		if err := cmp.Or(r.space.Spare(), ctx.Err()); err != nil || behind {
+	work := compactor.Work{Parallel: max(runtime.GOMAXPROCS(0)/processorsPerStore, 1)}
+	end, fanOut := r.history.Manifest().End(), r.settings.Compaction.FanOut
+	waiting, _ := r.Backlog()
+	behind := func() bool { // segments keep arriving during a long job
+		m := r.history.Manifest()
+		return waiting+len(m.Files)-m.Find(end+1) > 2*fanOut
+	}
+	work.Pace = func(ctx context.Context, bytes int64) error {
+		if err := cmp.Or(r.space.Spare(), ctx.Err()); err != nil || behind() {
 			return err
 		}
 		return limiter.Wait(ctx, bytes)
 	}
-	stores, err := compactor.Build(ctx, r.history, job.Index, job.Job, job.TrimPoints, limit)
+	stores, err := compactor.Build(ctx, r.history, job.Index, job.Job, job.TrimPoints, work)
 	switch {
 	case ctx.Err() != nil:
 	case err == nil:
@@ -261,8 +271,14 @@ func (r *Replica) dropFiles(ctx context.Context, files []segments.Hash) bool {
 }
 
 func (r *Replica) proposeJob(ctx context.Context, chooser *expiry.Chooser) error {
-	job, due := chooser.Next(r.settings.Compaction)
-	if !due || r.space.Spare() != nil {
+	if r.space.Spare() != nil {
+		return errNothingToDo
+	}
+	job, due, err := chooser.Next(ctx, r.compaction())
+	if err != nil {
+		r.log.Debug("a compaction job can't be planned yet", "error", err)
+	}
+	if !due {
 		return errNothingToDo
 	}
 	result, err := r.put(ctx, raftfsm.Encode(job))

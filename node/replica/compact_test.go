@@ -12,6 +12,7 @@ import (
 
 	"chorale/compactor"
 	"chorale/disk"
+	"chorale/node/expiry"
 	"chorale/raftfsm"
 )
 
@@ -23,7 +24,7 @@ const largeRange = 4000
 func compacting(s *Settings) {
 	s.SegmentBytes = 2 << 10
 	s.Compact, s.CompactRate = true, 64<<10
-	s.Compaction = compactor.Settings{FanOut: 2, LargeBytes: largeRange, StoreBytes: 200, MaxStores: 3, MaxFiles: 100, MaxBacklog: 100}
+	s.Compaction = compactor.Settings{FanOut: 2, RangeBytes: 2 * largeRange, StoreBytes: 200, MaxStores: 3, MaxBacklog: 100}
 }
 
 // traffic publishes to a few topics until a node has about this many new segments.
@@ -62,8 +63,7 @@ func (c *cluster) unsettled() string {
 			continue
 		}
 		m := n.replica.history.Manifest()
-		r := n.replica.fsm.View().Retention
-		_, due := compactor.Choose(compactor.Ranges(m), n.replica.settings.Compaction.Within(r.Bytes, r.Age))
+		_, due := compactor.Choose(compactor.Ranges(m), n.replica.compaction())
 		job, _ := n.replica.fsm.Job()
 		if missing := len(n.replica.history.Missing()); due || job.Index != 0 || missing > 0 {
 			return fmt.Sprintf("%s: due %v, job %d, %d missing", n.id, due, job.Index, missing)
@@ -238,7 +238,10 @@ func TestCompactionOff(t *testing.T) {
 		if got := n.levels(); got[0] < 4 {
 			t.Errorf("got %v ranges by level", got)
 		}
-		p, _ := compactor.Choose(compactor.Ranges(n.replica.history.Manifest()), n.settings.Compaction)
+		p, _, err := expiry.NewChooser(n.replica.fsm.FSM, n.replica.history).Next(t.Context(), n.settings.Compaction)
+		if err != nil {
+			t.Fatal(err)
+		}
 		if _, err := n.replica.put(context.Background(), raftfsm.Encode(p)); err != nil {
 			t.Fatal(err)
 		}
@@ -286,7 +289,7 @@ func TestBacklog(t *testing.T) {
 			pass(10 * time.Millisecond)
 		}
 		if !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "compaction has fallen behind") {
-			t.Fatalf("got %v with %d ranges waiting", err, n.replica.Backlog())
+			t.Fatalf("got %v with %d ranges waiting", err, n.replica.Status().Backlog)
 		}
 		if st := n.replica.Status(); st.Backlog < 8 {
 			t.Errorf("the status says that %d ranges wait, want 8", st.Backlog)

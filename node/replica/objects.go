@@ -30,8 +30,7 @@ func (r *Replica) uploadFiles(ctx context.Context) {
 
 // settled returns the files that compaction has finished with.
 func (r *Replica) settled(m segments.Manifest) (out []segments.FileMeta) {
-	limits := r.fsm.View().Retention
-	settled := compactor.Settled(compactor.Ranges(m), r.settings.Compaction.Within(limits.Bytes, limits.Age))
+	settled := compactor.Settled(compactor.Ranges(m), r.compaction())
 	for i, x := range m.Ranges() {
 		if settled[i] || !r.settings.Compact {
 			out = append(out, x.Files...)

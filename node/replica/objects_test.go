@@ -127,7 +127,7 @@ func TestJobWaitsForTheStore(t *testing.T) {
 				n.restartWith(store, n.settings.LocalHistory) // empties the caches
 				pass(time.Second)
 				store.Set(fault)
-				job := segments.Job{Stores: 1}
+				var job segments.Job
 				for _, f := range n.replica.history.Manifest().Ranges()[0].Files {
 					job.Inputs = append(job.Inputs, f.Hash)
 				}

@@ -8,6 +8,7 @@ package replica
 import (
 	"context"
 	"fmt"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -176,8 +177,9 @@ func (r *Replica) openFiles() (err error) {
 		remote = r.cold
 	}
 	r.history, err = segments.Open(segments.Options{
-		Go: func(f func()) { go f() }, Pace: pace.New,
-		FS: watched, Dir: Dir, Topics: r.topics, Cold: remote, MaxSealed: maxSealed, Replayed: r.replayed.Done(),
+		Go: func(f func()) { go f() }, Pace: pace.New, AfterFunc: time.AfterFunc, Processors: r.idleProcessors,
+		WindowBytes: max(segments.DefaultWindowBytes, windowBytesPerProcessor*int64(runtime.GOMAXPROCS(0))),
+		FS:          watched, Dir: Dir, Topics: r.topics, Cold: remote, MaxSealed: maxSealed, Replayed: r.replayed.Done(),
 		Warn: func(err error) {
 			r.log.Error("a data file is missing or damaged: fetching it from another node", "error", err)
 		},

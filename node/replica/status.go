@@ -90,21 +90,22 @@ func (r *Replica) NotReady() string {
 
 // Status describes a replica for operators and metrics.
 type Status struct {
-	ID         raft.ServerID
-	State      string // leader, follower, candidate, starting or stopped
-	Leader     raft.ServerID
-	View       raftfsm.View
-	Topics     uint32
-	Partitions uint32 // topic partitions
-	Tip        tip.Stats
-	WarmUp     WarmUpStatus
-	History    segments.Stats
-	Job        uint64 // index of the active compaction job, or 0
-	Backlog    int    // ranges that wait for compaction
-	Mismatches int64  // files built here that differed from the cluster's
-	Scrub      files.ScrubStatus
-	Fetch      files.FetchStatus
-	Store      files.StoreStatus
+	ID           raft.ServerID
+	State        string // leader, follower, candidate, starting or stopped
+	Leader       raft.ServerID
+	View         raftfsm.View
+	Topics       uint32
+	Partitions   uint32 // topic partitions
+	Tip          tip.Stats
+	WarmUp       WarmUpStatus
+	History      segments.Stats
+	Job          uint64 // index of the active compaction job, or 0
+	Backlog      int    // ranges that wait for compaction
+	BacklogBytes int64  // their size
+	Mismatches   int64  // files built here that differed from the cluster's
+	Scrub        files.ScrubStatus
+	Fetch        files.FetchStatus
+	Store        files.StoreStatus
 	// NewestFeatures is the highest feature level that this version knows. FeaturesHeld says why that level isn't in use.
 	NewestFeatures raftfsm.FeatureLevel
 	FeaturesHeld   string
@@ -122,12 +123,13 @@ func (r *Replica) Status() Status {
 	s := Status{
 		ID: r.settings.ID, State: "starting", View: r.fsm.View(),
 		Topics: r.topics.Count(), Partitions: r.topics.Partitions(),
-		Tip: r.tip.Stats(), WarmUp: r.warmUp.Status(), History: r.history.Stats(), Backlog: r.Backlog(),
+		Tip: r.tip.Stats(), WarmUp: r.warmUp.Status(), History: r.history.Stats(),
 		Mismatches: r.mismatches.Load(), Scrub: r.files.ScrubStatus(), Fetch: r.files.FetchStatus(),
 		NewestFeatures: r.settings.Features, FeaturesHeld: r.voters.FeaturesHeld(),
 		Disk: r.space.Status(), Store: r.files.StoreStatus(),
 	}
 	s.ClockAhead, s.ClockWrong = r.clock.Status()
+	s.Backlog, s.BacklogBytes = r.Backlog()
 	job, _ := r.fsm.Job()
 	s.Job = job.Index
 	if raftNode := r.running(); raftNode != nil {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"runtime"
 	"time"
 
 	"chorale/message"
@@ -22,6 +23,10 @@ const (
 	arrivalWait = 2 * time.Second
 	// endWait limits how long a subscription waits for the leader to say where the stream ends.
 	endWait = 2 * time.Second
+	// windowBytesPerProcessor scales segments.Options.WindowBytes, so that readers of all topics can keep each processor busy.
+	windowBytesPerProcessor = 64 << 20
+	// publishPause is how long after the last message the processors count as idle.
+	publishPause = time.Second
 )
 
 // SubscribeRequest says which messages a subscriber wants.
@@ -145,6 +150,15 @@ func (r *Replica) source() recovery.Source {
 	return recovery.Source{History: r.history, Tip: r.tip, Topics: r.topics, TrimPoints: r.trimPoints}
 }
 
+// idleProcessors returns how many processors subscriptions may use to decode blocks in parallel. While messages are being
+// published, that is half of them.
+func (r *Replica) idleProcessors() int {
+	if time.Since(time.Unix(0, r.fsm.View().LastTime)) <= publishPause {
+		return runtime.GOMAXPROCS(0) / 2
+	}
+	return runtime.GOMAXPROCS(0)
+}
+
 // startOf returns the seq after which the subscription starts.
 func (r *Replica) startOf(ctx context.Context, q SubscribeRequest, filters *topic.Filters, oldest, end uint64) (uint64, error) {
 	switch {
@@ -238,7 +252,13 @@ func (r *Replica) LeaderEnd(ctx context.Context) (uint64, error) {
 // match may not wake it. If such messages have arrived by the time ctx ends, Wait returns nil, so that Next can skip them. If
 // none have arrived, it returns ctx.Err().
 func (s *Subscription) Wait(ctx context.Context) error {
-	if s.ended() || !s.bounded && s.cursor.Wait(ctx) == nil {
+	if s.ended() {
+		return nil
+	}
+	if err := s.cursor.AwaitMemory(ctx); err != nil {
+		return err
+	}
+	if !s.bounded && s.cursor.Wait(ctx) == nil {
 		return nil
 	}
 	return s.source.Tip.Wait(ctx, s.cursor.Position())

@@ -15,7 +15,6 @@ import (
 	"chorale/message"
 	"chorale/recovery"
 	"chorale/segments"
-	"chorale/segments/format"
 	"chorale/tip"
 	"chorale/topic"
 
@@ -276,7 +275,6 @@ func TestWarmUpMeetsGap(t *testing.T) {
 		stores, err := h.Merge(segments.MergeOptions{
 			Inputs: m.Files, Pace: func(int64) error { return nil },
 			TrimPoint: func(_ uint32, name string) uint64 { return map[string]uint64{"deleted": 4}[name] },
-			Split:     func([]format.TopicVolume) (int, func(uint32) int) { return 1, func(uint32) int { return 0 } },
 		})
 		if err = errors.Join(err, errors.Join(h.Install(m.Replace(1, []segments.Hash{m.Files[0].Hash}, stores)))); err != nil {
 			t.Fatal(err)

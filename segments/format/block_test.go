@@ -68,17 +68,3 @@ func FuzzBlock(f *testing.F) {
 		}
 	})
 }
-
-// TestShortEntry checks that the fast way to decode an entry of the topic index agrees with the general one.
-func TestShortEntry(t *testing.T) {
-	anyByte := rapid.OneOf(rapid.Byte(), rapid.SampledFrom([]byte{0, 1, 2, 4, 0x7e, 0x7f, 0x80, 0x82, 0xfe}))
-	rapid.Check(t, func(t *rapid.T) {
-		for b := rapid.SliceOfN(anyByte, 0, 100).Draw(t, "bytes"); len(b) > 0; b = b[1:] {
-			if gap, end, size := shortEntry(b); size > 0 {
-				if wantGap, wantEnd, wantSize := anyEntry(b); gap != wantGap || end != wantEnd || size != wantSize {
-					t.Fatalf("%x: got %d, %d, %d; want %d, %d, %d", b, gap, end, size, wantGap, wantEnd, wantSize)
-				}
-			}
-		}
-	})
-}

@@ -64,19 +64,24 @@ func Examine(r io.ReaderAt, size int64, path string) *Report {
 	h := f.Header
 	x.Footer, x.First, x.Last = f.Footer, h.First, h.Last
 	x.FirstTime, x.LastTime = time.Unix(0, h.FirstTime).UTC(), time.Unix(0, h.LastTime).UTC()
-	x.Topics, err = f.Topics(r)
-	x.add(err)
-	index, err := f.Index(r)
+	d, err := f.Directory(r)
 	if err != nil {
 		x.add(err)
 		return x
 	}
-	x.Blocks = len(index.Blocks)
+	topics, err := f.Topics(nil, r, d, 0, len(d.TopicPages))
+	x.add(err)
 	e := examiner{file: f, report: x, topics: make(map[uint32]*TopicVolume)}
-	for _, v := range x.Topics {
-		e.topics[v.ID] = &TopicVolume{Name: v.Name, ID: v.ID}
+	for _, t := range topics {
+		x.Topics = append(x.Topics, t.TopicVolume)
+		e.topics[t.ID] = &TopicVolume{Name: t.Name, ID: t.ID}
 	}
-	e.blocks(r, index.Blocks)
+	blocks, err := f.Blocks(r, d)
+	if x.Blocks = d.Blocks; err != nil {
+		x.add(err)
+		return x
+	}
+	e.blocks(r, blocks)
 	return x
 }
 
@@ -89,10 +94,9 @@ type examiner struct {
 
 // blocks checks all blocks. To check the indexes, it rebuilds the file from the blocks and compares the hashes.
 func (e *examiner) blocks(r io.ReaderAt, blocks []Block) {
-	w := NewWriter(io.Discard, e.file.Header, func(id uint32) string { return e.topics[id].Name })
+	w := NewWriter(io.Discard, e.file.Header)
 	for _, b := range blocks {
-		stored := make([]byte, b.Stored)
-		err := e.file.ReadBlocks(r, []Block{b}, stored)
+		stored, err := e.file.ReadPart(r, b.Part())
 		var records []byte
 		if err == nil {
 			records, err = e.file.Decompress(nil, b, stored)

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	"chorale/message"
 )
@@ -18,7 +19,7 @@ type File struct {
 	Footer Footer
 }
 
-// Part is the location and the checksum of a section or a block.
+// Part is the location and the checksum of a section, a page or a block.
 type Part = SectionRef
 
 // Part returns the location and the checksum of the block.
@@ -81,83 +82,130 @@ func (f *File) readInto(r io.ReaderAt, b []byte, off int64) error {
 	return nil
 }
 
-func (f *File) checkSum(what string, got uint32, off int64, want uint32) error {
-	if got != want {
-		return f.Damage(off, fmt.Errorf("%s checksum %08x, want %08x", what, got, want))
-	}
-	return nil
-}
-
-// section reads a section, verifies its checksum, and decodes it.
-func (f *File) section(r io.ReaderAt, s Section, decode func(b []byte) error) error {
-	ref := f.Footer.Sections[s]
-	b := make([]byte, ref.Bytes)
-	var err error
-	if parts, ok := r.(PartReader); ok {
-		err = parts.ReadParts([]Part{ref}, b)
-	} else if err = f.readInto(r, b, ref.Off); err == nil {
-		err = f.checkSum(s.String(), message.Sum(b), ref.Off, ref.Sum)
-	}
-	if err != nil {
-		return err
-	}
-	if err := decode(b); err != nil {
-		return f.Damage(ref.Off, err)
-	}
-	return nil
-}
-
-// Index reads the indexes that say which blocks a reader needs.
-func (f *File) Index(r io.ReaderAt) (*Index, error) {
-	x := new(Index)
-	if err := f.section(r, BlockIndex, func(b []byte) (err error) {
-		x.Blocks, err = decodeBlocks(b, f.Header, f.Footer.Blocks)
-		return err
-	}); err != nil {
-		return nil, err
-	}
-	return x, f.section(r, TopicIndex, func(b []byte) (err error) {
-		x.topics, err = decodeTopicIndex(b, f.Footer.Topics, len(x.Blocks))
-		return err
-	})
-}
-
-// IndexBytes returns how many bytes Index reads.
-func (f *File) IndexBytes() int64 {
-	return f.Footer.Sections[BlockIndex].Bytes + f.Footer.Sections[TopicIndex].Bytes
-}
-
-// Topics reads the topic list, which is in tree order.
-func (f *File) Topics(r io.ReaderAt) (list []TopicVolume, err error) {
-	err = f.section(r, TopicList, func(b []byte) (err error) {
-		list, err = decodeTopicList(b, f.Header, f.Footer.Topics)
-		return err
-	})
-	return list, err
-}
-
-// ReadBlocks reads the stored bytes of neighbouring blocks into buf with one disk read, and verifies their checksums.
-func (f *File) ReadBlocks(r io.ReaderAt, blocks []Block, buf []byte) error {
+// ReadParts reads neighbouring parts into buf with one read, and verifies their checksums. buf must have their total size.
+func (f *File) ReadParts(r io.ReaderAt, parts []Part, buf []byte) error {
 	if r, ok := r.(PartReader); ok {
-		parts := make([]Part, len(blocks))
-		for i, b := range blocks {
-			parts[i] = b.Part()
-		}
 		return r.ReadParts(parts, buf)
 	}
-	if err := f.readInto(r, buf, blocks[0].Off); err != nil {
+	if err := f.readInto(r, buf, parts[0].Off); err != nil {
 		return err
 	}
-	for _, b := range blocks {
-		if err := f.checkSum("block", message.Sum(buf[:b.Stored]), b.Off, b.Sum); err != nil {
-			return err
+	for _, p := range parts {
+		if got := message.Sum(buf[:p.Bytes]); got != p.Sum {
+			return f.Damage(p.Off, fmt.Errorf("%s checksum %08x, want %08x", f.partAt(p.Off), got, p.Sum))
 		}
-		buf = buf[b.Stored:]
+		buf = buf[p.Bytes:]
 	}
 	return nil
 }
 
-// Decompress returns the records of a block. It reuses buf if buf is large enough.
+// partAt names the part of the file at an offset, for errors.
+func (f *File) partAt(off int64) string {
+	for i, s := range slices.Backward(f.Footer.Sections[:]) {
+		if off >= s.Off {
+			return Section(i).String()
+		}
+	}
+	return "block"
+}
+
+// ReadPart reads and verifies one part.
+func (f *File) ReadPart(r io.ReaderAt, p Part) ([]byte, error) {
+	b := make([]byte, p.Bytes)
+	return b, f.ReadParts(r, []Part{p}, b)
+}
+
+// MaxRead limits how many bytes of neighbouring parts are read at once. A larger part is read on its own.
+const MaxRead = 1 << 20
+
+// Neighbours returns how many of the parts, at least one, can be read together with the first, and their total size.
+func Neighbours(parts []Part) (n int, bytes int64) {
+	n, bytes = 1, parts[0].Bytes
+	for n < len(parts) && parts[n].Off == parts[0].Off+bytes && bytes+parts[n].Bytes <= MaxRead {
+		n, bytes = n+1, bytes+parts[n].Bytes
+	}
+	return n, bytes
+}
+
+// EachPart reads parts that are sorted by offset, with as few reads as it can. It passes the bytes of parts[i] to the
+// callback, and stops at the first error. The bytes stay valid, since each read has its own buffer.
+func (f *File) EachPart(r io.ReaderAt, parts []Part, use func(i int, b []byte) error) error {
+	for i := 0; i < len(parts); {
+		n, bytes := Neighbours(parts[i:])
+		buf := make([]byte, bytes)
+		if err := f.ReadParts(r, parts[i:i+n], buf); err != nil {
+			return err
+		}
+		for end := i + n; i < end; i++ {
+			if err := use(i, buf[:parts[i].Bytes]); err != nil {
+				return err
+			}
+			buf = buf[parts[i].Bytes:]
+		}
+	}
+	return nil
+}
+
+// Directory reads the directory of the indexes.
+func (f *File) Directory(r io.ReaderAt) (*Directory, error) {
+	ref := f.Footer.Sections[PageDirectory]
+	b, err := f.ReadPart(r, ref)
+	if err != nil {
+		return nil, err
+	}
+	d, err := decodeDirectory(b, f.Header, f.Footer)
+	if err != nil {
+		return nil, f.Damage(ref.Off, err)
+	}
+	return d, nil
+}
+
+// DecodeBlocks appends the entries of page i of the block index to dst, given the bytes of the page.
+func (f *File) DecodeBlocks(dst []Block, d *Directory, i int, page []byte) ([]Block, error) {
+	dst, err := decodeBlocks(dst, page, f.Header, d.BlockPages[i], min(PageBlocks, d.Blocks-i*PageBlocks))
+	if err != nil {
+		return nil, f.Damage(d.BlockPages[i].Off, err)
+	}
+	return dst, nil
+}
+
+// DecodeTopics appends the entries of page i of the topic index to dst, given the bytes of the page. The entries refer
+// to these bytes.
+func (f *File) DecodeTopics(dst []Topic, d *Directory, i int, page []byte) ([]Topic, error) {
+	dst, err := decodeTopics(dst, page, f.Header, d.Blocks)
+	if err != nil {
+		return nil, f.Damage(d.TopicPages[i].Off, err)
+	}
+	return dst, nil
+}
+
+// Blocks reads the whole block index.
+func (f *File) Blocks(r io.ReaderAt, d *Directory) (blocks []Block, err error) {
+	parts := make([]Part, len(d.BlockPages))
+	for i, p := range d.BlockPages {
+		parts[i] = p.Part
+	}
+	err = f.EachPart(r, parts, func(i int, page []byte) (err error) {
+		blocks, err = f.DecodeBlocks(blocks, d, i, page)
+		return err
+	})
+	return blocks, err
+}
+
+// Topics appends the entries of the pages [from, to) of the topic index to dst.
+func (f *File) Topics(dst []Topic, r io.ReaderAt, d *Directory, from, to int) ([]Topic, error) {
+	parts := make([]Part, to-from)
+	for i := range parts {
+		parts[i] = d.TopicPages[from+i].Part
+	}
+	err := f.EachPart(r, parts, func(i int, page []byte) (err error) {
+		dst, err = f.DecodeTopics(dst, d, from+i, page)
+		return err
+	})
+	return dst, err
+}
+
+// Decompress returns the records of a block. It uses buf if buf has a capacity of b.BufferBytes().
 func (f *File) Decompress(buf []byte, b Block, stored []byte) ([]byte, error) {
 	return f.DecompressOnly(buf, b, stored, nil)
 }

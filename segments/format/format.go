@@ -1,8 +1,10 @@
 // Package format reads and writes data files. docs/formats.md describes the exact layout.
 //
-// A file has a header, blocks of messages, three sections that say what is in the blocks, and a footer. The manifest has
-// the checksum of the footer. The footer has the checksums of the header and the sections, and the block index has those
-// of the blocks. So every byte that is read can be verified.
+// A file has a header, blocks of messages, two indexes, a directory and a footer. The indexes consist of pages, and the
+// directory says which page has which topics or blocks. So a reader searches the indexes instead of reading them.
+//
+// The manifest has the checksum of the footer. The footer has those of the header and the directory, the directory has
+// those of the pages, and the block index has those of the blocks. So every byte that is read can be verified.
 //
 // The same messages or inputs always give the same bytes, so replicas write identical files.
 package format
@@ -28,7 +30,7 @@ var (
 )
 
 const (
-	version = 1
+	version = 2
 	// HeaderBytes and FooterBytes are the sizes of header and footer.
 	HeaderBytes = 64
 	FooterBytes = 64
@@ -76,9 +78,12 @@ func DecodeHeader(b []byte) (Header, error) {
 	if v := le.Uint32(b[8:]); v > version {
 		return Header{}, fmt.Errorf("%w: version %d, this program reads up to %d", ErrNewer, v, version)
 	}
+	if v := le.Uint32(b[8:]); v < version {
+		return Header{}, fmt.Errorf("%w: it has version %d, which no release has written", ErrForeign, v)
+	}
 	h := Header{First: le.Uint64(b[16:]), Last: le.Uint64(b[24:]), FirstTime: int64(le.Uint64(b[32:])), LastTime: int64(le.Uint64(b[40:]))}
 	if !bytes.Equal(b, h.Encode()) {
-		return Header{}, fmt.Errorf("%w: version 0, or reserved bytes of the header are not zero", ErrCorrupt)
+		return Header{}, fmt.Errorf("%w: reserved bytes of the header are not zero", ErrCorrupt)
 	}
 	if h.First == 0 || h.Last < h.First || h.Last-h.First >= MaxMessages || h.LastTime < h.FirstTime {
 		return Header{}, fmt.Errorf("%w: header %+v", ErrCorrupt, h)
@@ -91,15 +96,15 @@ type Section int
 
 // The sections, in the order of the file.
 const (
-	BlockIndex Section = iota // where the blocks are and what is in them
-	TopicList                 // the topics, with their message counts and sizes
-	TopicIndex                // which blocks have which topic
+	BlockIndex    Section = iota // where the blocks are and what is in them
+	TopicIndex                   // the topics, with their sizes and their blocks
+	PageDirectory                // where the pages of both indexes are and what is in them
 	sectionCount
 )
 
 // String returns the name of a section for errors and reports.
 func (s Section) String() string {
-	return [sectionCount]string{"block index", "topic list", "topic index"}[s]
+	return [sectionCount]string{"block index", "topic index", "directory"}[s]
 }
 
 // Footer is the end of a file.
@@ -168,6 +173,10 @@ func DecodeFooter(b []byte, size int64) (Footer, error) {
 // that a section has exactly one encoding.
 func takeUvarints(b []byte, out []uint64) ([]byte, bool) {
 	for i := range out {
+		if len(b) > 0 && b[0] < 0x80 {
+			out[i], b = uint64(b[0]), b[1:]
+			continue
+		}
 		v, n := binary.Uvarint(b)
 		if n <= 0 || n > 1 && b[n-1] == 0 {
 			return b, false
@@ -175,4 +184,11 @@ func takeUvarints(b []byte, out []uint64) ([]byte, bool) {
 		out[i], b = v, b[n:]
 	}
 	return b, true
+}
+
+func appendUvarints(b []byte, values ...uint64) []byte {
+	for _, v := range values {
+		b = binary.AppendUvarint(b, v)
+	}
+	return b
 }

@@ -108,13 +108,3 @@ func TestTreeOrderKeepsSubtreesTogether(t *testing.T) {
 		}
 	}
 }
-
-func TestAncestor(t *testing.T) {
-	for _, x := range [][3]string{
-		{"a/b/c", "a/b/c", "a/b/c"}, {"a/b", "a/b/d/e", "a/b"}, {"a/b", "a/bc", "a"}, {"a/b", "ab/b", ""}, {"x/y/a", "x/y/z", "x/y"}, {"a", "b", ""},
-	} {
-		if got := ancestor(x[0], x[1]); got != x[2] {
-			t.Errorf("%s and %s: %q, want %q", x[0], x[1], got, x[2])
-		}
-	}
-}

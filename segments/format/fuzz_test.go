@@ -2,6 +2,7 @@ package format
 
 import (
 	"bytes"
+	"slices"
 	"testing"
 
 	"chorale/message"
@@ -46,16 +47,35 @@ func FuzzFooter(f *testing.F) {
 	})
 }
 
-// FuzzTopicList checks that a topic list with a valid checksum is decoded or refused without a panic.
-func FuzzTopicList(f *testing.F) {
+// FuzzTopicPage checks that a page of the topic index with a valid checksum is decoded or refused without a panic, and that
+// its entries name only blocks that exist.
+func FuzzTopicPage(f *testing.F) {
 	for _, n := range []int{1, 20, 300} {
-		whole := small(f, 1, n)
-		file, _ := openFile(f, whole)
-		ref := file.Footer.Sections[TopicList]
-		f.Add(whole[ref.Off:ref.Off+ref.Bytes], file.Footer.Topics)
+		whole, _ := fileOf(f, 1<<10, 1, n, 100, everyTopic)
+		_, x := openFile(f, whole)
+		f.Add(whole[x.TopicPages[0].Off:][:x.TopicPages[0].Bytes], uint16(len(x.blocks)))
 	}
-	f.Fuzz(func(t *testing.T, b []byte, topics uint32) {
-		_, _ = decodeTopicList(b, Header{First: 1, Last: 9}, topics)
+	f.Fuzz(func(t *testing.T, b []byte, blocks uint16) {
+		topics, _ := decodeTopics(nil, b, Header{First: 1, Last: 9}, int(blocks))
+		for _, x := range topics {
+			if list := slices.Collect(x.Blocks()); len(list) == 0 || slices.Max(list) >= uint32(blocks) {
+				t.Fatalf("%q has the blocks %d of %d", x.Name, list, blocks)
+			}
+		}
+	})
+}
+
+// FuzzDirectory checks that a directory and a page of the block index are decoded or refused without a panic.
+func FuzzDirectory(f *testing.F) {
+	whole, _ := fileOf(f, 1<<10, 1, 500, 100, everyTopic)
+	file, x := openFile(f, whole)
+	part := func(p Part) []byte { return whole[p.Off:][:p.Bytes] }
+	f.Add(part(file.Footer.Sections[PageDirectory]), part(x.BlockPages[0].Part))
+	f.Fuzz(func(t *testing.T, directory, page []byte) {
+		if d, err := decodeDirectory(directory, file.Header, file.Footer); err == nil {
+			_, _ = file.DecodeBlocks(nil, d, 0, page)
+			d.PageOf("a/b")
+		}
 	})
 }
 

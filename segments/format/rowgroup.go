@@ -39,13 +39,13 @@ const (
 // WriteSorted writes consecutive messages to a file, sorted by topic. The chunks hold padded records in stream order.
 // WriteSorted calls yield between short steps of its work.
 func WriteSorted(to io.Writer, h Header, chunks [][]byte, name func(topic uint32) string, yield func()) (Summary, error) {
-	w := NewWriter(to, h, name)
-	g := newRowGroup(w, yield)
+	w := NewWriter(to, h)
+	g := newRowGroup(w, name, yield)
 	g.records = make([]recordRef, 0, min(h.Last-h.First+1, RowGroupBytes/minStride))
 	for _, chunk := range chunks {
 		for rest := g.add(chunk, RowGroupBytes); len(rest) > 0; rest = g.add(rest, RowGroupBytes) {
 			g.write(w)
-			g = &rowGroup{file: g.file, yield: yield, records: g.records[:0]}
+			g = &rowGroup{file: g.file, name: name, yield: yield, records: g.records[:0]}
 		}
 	}
 	g.write(w)
@@ -55,6 +55,7 @@ func WriteSorted(to io.Writer, h Header, chunks [][]byte, name func(topic uint32
 // rowGroup sorts records into blocks. It identifies a topic by its number in the file; see topicTable.
 type rowGroup struct {
 	file    *topicTable
+	name    func(topic uint32) string
 	yield   func()
 	chunks  [][]byte    // of padded records
 	records []recordRef // in the order of the stream
@@ -65,7 +66,9 @@ type rowGroup struct {
 	topics  []groupTopic // by number
 }
 
-func newRowGroup(w *Writer, yield func()) *rowGroup { return &rowGroup{file: &w.topics, yield: yield} }
+func newRowGroup(w *Writer, name func(topic uint32) string, yield func()) *rowGroup {
+	return &rowGroup{file: &w.topics, name: name, yield: yield}
+}
 
 // recordRef describes a record in rowGroup.chunks.
 type recordRef struct {
@@ -92,7 +95,11 @@ func (g *rowGroup) add(chunk []byte, limit int) (rest []byte) {
 		g.step()
 		memory.PrefetchBytes(address(rest)+uintptr(prefetchAhead*n), 1) // the head of a later record, if the sizes are similar
 		i := g.file.number(r.Topic())
-		g.file.at(i).volume.Add(r.Seq(), n)
+		v := &g.file.at(i).volume
+		if v.Messages == 0 {
+			v.Name = g.name(v.ID)
+		}
+		v.Add(r.Seq(), n)
 		g.records = append(g.records, recordRef{uint32(len(g.chunks)), uint32(len(chunk) - len(rest)), uint32(n), i})
 		g.bytes, rest = g.bytes+n, rest[n:]
 	}
@@ -180,28 +187,13 @@ type sharing struct {
 // Unrelated topics start a new block sooner, so that the reader of a subtree loads few unwanted messages.
 func (s *sharing) next(name string, bytes int) bool {
 	shares := s.bytes > 0 && s.last < separateBytes && bytes < separateBytes && s.bytes+bytes <= blockTarget &&
-		s.bytes < unrelatedBytes<<min(commonLevels(s.name, name), maxCommon)
+		s.bytes < unrelatedBytes<<min(topic.CommonLevels(s.name, name), maxCommon)
 	if !shares {
 		s.bytes = 0
 	}
 	s.name, s.last = name, bytes
 	s.bytes += bytes
 	return shares
-}
-
-// commonLevels returns how many leading levels two names have in common.
-func commonLevels(a, b string) (n int) {
-	i := 0
-	for i < min(len(a), len(b)) && a[i] == b[i] {
-		if a[i] == '/' {
-			n++
-		}
-		i++
-	}
-	if i == len(a) && i < len(b) && b[i] == '/' {
-		n++
-	}
-	return n
 }
 
 // sort returns the records, grouped by the sets of topics that share blocks. Each set stays in stream order.

@@ -57,8 +57,8 @@ func (b block) topics() (ids []uint32) {
 // layOut writes a row group and returns its blocks.
 func layOut(t *rapid.T, names []string, records []message.Record) (out []block) {
 	var file bytes.Buffer
-	w := NewWriter(&file, Header{First: 1, Last: uint64(len(records))}, func(id uint32) string { return names[id] })
-	g := newRowGroup(w, func() {})
+	w := NewWriter(&file, Header{First: 1, Last: uint64(len(records))})
+	g := newRowGroup(w, func(id uint32) string { return names[id] }, func() {})
 	for _, r := range records {
 		g.add(message.AppendPadded(nil, r), RowGroupBytes)
 	}
@@ -67,7 +67,7 @@ func layOut(t *rapid.T, names []string, records []message.Record) (out []block) 
 		t.Fatal(err)
 	}
 	f, x := openFile(t, file.Bytes())
-	for _, e := range x.Blocks {
+	for _, e := range x.blocks {
 		rest, err := f.Decompress(nil, e, file.Bytes()[e.Off:][:e.Stored])
 		if err != nil {
 			t.Fatal(err)

@@ -36,10 +36,10 @@ func fileOf(t testing.TB, groupBytes int, first uint64, messages, payload int, t
 		now += int64(rng.IntN(3)) * 500
 	}
 	var out bytes.Buffer
-	w := NewWriter(&out, h, table.Name)
-	g := newRowGroup(w, func() {})
+	w := NewWriter(&out, h)
+	g := newRowGroup(w, table.Name, func() {})
 	for _, r := range in {
-		for padded := message.AppendPadded(nil, r); len(g.add(padded, groupBytes)) > 0; g = newRowGroup(w, func() {}) {
+		for padded := message.AppendPadded(nil, r); len(g.add(padded, groupBytes)) > 0; g = newRowGroup(w, table.Name, func() {}) {
 			g.write(w)
 		}
 	}
@@ -52,15 +52,29 @@ func fileOf(t testing.TB, groupBytes int, first uint64, messages, payload int, t
 
 func everyTopic(string) bool  { return true }
 func belowA(name string) bool { return strings.HasPrefix(name, "a/") }
-func openFile(t interface{ Fatal(...any) }, b []byte) (*File, *Index) {
-	f, err := Open(bytes.NewReader(b), int64(len(b)), "x")
-	if err != nil {
-		t.Fatal(err)
+
+// indexes holds all indexes of a file.
+type indexes struct {
+	*Directory
+	blocks []Block
+	topics []Topic
+}
+
+func openFile(t interface{ Fatal(...any) }, b []byte) (f *File, x indexes) {
+	must := func(err error) {
+		if err != nil {
+			t.Fatal(err)
+		}
 	}
-	x, err := f.Index(bytes.NewReader(b))
-	if err != nil {
-		t.Fatal(err)
-	}
+	r := bytes.NewReader(b)
+	f, err := Open(r, int64(len(b)), "x")
+	must(err)
+	x.Directory, err = f.Directory(r)
+	must(err)
+	x.blocks, err = f.Blocks(r, x.Directory)
+	must(err)
+	x.topics, err = f.Topics(nil, r, x.Directory, 0, len(x.TopicPages))
+	must(err)
 	return f, x
 }
 
@@ -81,7 +95,7 @@ func TestStoreDump(t *testing.T) {
 			dump(&out, Section(i).String(), b[ref.Off:ref.Off+ref.Bytes], int(ref.Off))
 		}
 		dump(&out, "footer", b[len(b)-FooterBytes:], len(b)-FooterBytes)
-		for i, e := range x.Blocks {
+		for i, e := range x.blocks {
 			records, err := f.Decompress(nil, e, b[e.Off:e.Off+int64(e.Stored)])
 			if err != nil {
 				t.Fatal(err)
@@ -110,7 +124,7 @@ func holdsItsRecords(t *testing.T, b []byte, want []message.Record) {
 	f, x := openFile(t, b)
 	var got []message.Record
 	holds := map[uint32][]uint32{}
-	for i, e := range x.Blocks {
+	for i, e := range x.blocks {
 		records, err := f.Decompress(nil, e, b[e.Off:e.Off+int64(e.Stored)])
 		if err != nil {
 			t.Fatal(err)
@@ -133,58 +147,78 @@ func holdsItsRecords(t *testing.T, b []byte, want []message.Record) {
 	if !slices.EqualFunc(got, want, func(a, b message.Record) bool { return bytes.Equal(a, b) }) {
 		t.Fatalf("%d records come out, %d went in", len(got), len(want))
 	}
-	for id, blocks := range holds {
-		if list := x.OfTopics(func(w uint32) bool { return w == id }); !slices.Equal(list, blocks) {
-			t.Fatalf("topic %d is in blocks %v, listed are %v", id, blocks, list)
+	for _, e := range x.topics {
+		if list := slices.Collect(e.Blocks()); !slices.Equal(list, holds[e.ID]) {
+			t.Fatalf("topic %d is in blocks %v, listed are %v", e.ID, holds[e.ID], list)
 		}
 	}
-	if len(x.OfTopics(func(uint32) bool { return false })) > 0 || len(x.OfTopics(func(uint32) bool { return true })) != len(x.Blocks) {
-		t.Fatal("none or all")
+	if len(x.topics) != len(holds) {
+		t.Fatalf("%d of %d topics are listed", len(x.topics), len(holds))
 	}
 	if r := Examine(bytes.NewReader(b), int64(len(b)), "x"); r.Err() != nil {
 		t.Fatal(r.Findings)
 	}
 }
 
-// TestTopicIndexModel checks that block lists survive a round trip and have a unique encoding.
-func TestTopicIndexModel(t *testing.T) {
-	rapid.Check(t, func(rt *rapid.T) {
-		blocks := rapid.IntRange(1, 300).Draw(rt, "blocks")
-		var all []*topicEntry
-		want := map[uint32][]uint32{}
-		for id := range uint32(rapid.IntRange(1, 8).Draw(rt, "topics")) {
-			id = id*id*rapid.Uint32Range(1, 1000).Draw(rt, "id") + id
-			if want[id] != nil {
-				continue
-			}
-			e := &topicEntry{volume: TopicVolume{ID: id}}
-			l := &e.blocks
-			share := rapid.IntRange(1, 20).Draw(rt, "share")
-			for b := range uint32(blocks) {
-				if len(all) == 0 || rapid.IntRange(0, share).Draw(rt, "in") == 0 {
-					l.add(b)
-					l.add(b)
-					want[id] = append(want[id], b)
-				}
-			}
-			if want[id] != nil {
-				all = append(all, e)
+// TestBlockList checks that the blocks of a topic survive a round trip.
+func TestBlockList(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		want := rapid.SliceOfNDistinct(rapid.Uint32Range(0, 300), 1, -1, rapid.ID).Draw(t, "blocks")
+		slices.Sort(want)
+		var l blockList
+		for _, b := range want {
+			if !l.add(b) || l.add(b) {
+				t.Fatalf("block %d is new exactly once", b)
 			}
 		}
-		slices.SortFunc(all, func(a, b *topicEntry) int { return cmp.Compare(a.volume.ID, b.volume.ID) })
-		b := appendTopicIndex(nil, all)
-		x := &Index{Blocks: make([]Block, blocks)}
-		var err error
-		if x.topics, err = decodeTopicIndex(b, uint32(len(all)), blocks); err != nil {
-			rt.Fatal(err)
+		x := Topic{runs: l.appendRuns(nil)}
+		last := int(want[len(want)-1])
+		if got := slices.Collect(x.Blocks()); !slices.Equal(got, want) || !validRuns(x.runs, last+1) || validRuns(x.runs, last) {
+			t.Fatalf("got %v, want %v", got, want)
 		}
-		if !bytes.Equal(b, appendTopicIndex(nil, all)) {
-			rt.Fatal("encoded again it differs")
+	})
+}
+
+// TestSearch checks that a search finds every page with a matching topic, and at most two more for each filter without '*'.
+func TestSearch(t *testing.T) {
+	var names []string
+	var records []byte
+	for id := range uint32(20_000) {
+		names = append(names, fmt.Sprintf("a%d/b%d/c%d", id%7, id%11, id))
+		records = message.AppendPadded(records, message.NewRecord(message.Draft{}, id, uint64(id)+1, 0, 0))
+	}
+	var file bytes.Buffer
+	h := Header{First: 1, Last: uint64(len(names))}
+	if _, err := WriteSorted(&file, h, [][]byte{records}, func(id uint32) string { return names[id] }, func() {}); err != nil {
+		t.Fatal(err)
+	}
+	_, x := openFile(t, file.Bytes())
+	filter := rapid.Custom(func(t *rapid.T) string {
+		name := rapid.SampledFrom(x.topics).Draw(t, "topic").Name
+		page := rapid.SampledFrom(x.TopicPages).Draw(t, "page").FirstTopic
+		return rapid.SampledFrom([]string{
+			name, page, x.LastTopic, name + "x", topic.Head(name, 2) + "/**", topic.Head(name, 1) + "/**", "z", "a", "*/b3/**",
+		}).Draw(t, "filter")
+	})
+	rapid.Check(t, func(t *rapid.T) {
+		list := rapid.SliceOfN(filter, 1, 4).Draw(t, "filters")
+		f, err := topic.ParseFilters(list...)
+		if err != nil {
+			t.Fatal(err)
 		}
-		for id, list := range want {
-			if got := x.OfTopics(func(w uint32) bool { return w == id }); !slices.Equal(got, list) {
-				rt.Fatalf("topic %d: %v, want %v", id, got, list)
+		got, needed := x.Search(f), map[int]bool{}
+		for _, e := range x.topics {
+			if f.Match(e.Name) {
+				needed[x.PageOf(e.Name)] = true
 			}
+		}
+		for page := range needed {
+			if !slices.Contains(got, page) {
+				t.Fatalf("page %d is missing from %v", page, got)
+			}
+		}
+		if len(got) > len(needed)+2*len(list) && !slices.Contains(list, "*/b3/**") {
+			t.Fatalf("%d pages were found, and %d are needed", len(got), len(needed))
 		}
 	})
 }
@@ -231,23 +265,20 @@ func TestEveryFlippedBitOfAStore(t *testing.T) {
 func TestStoreTablesThatLie(t *testing.T) {
 	for _, rowGroup := range []int{500, 3000} {
 		b, _ := fileOf(t, rowGroup, 1, 120, 60, belowA)
-		f, _ := openFile(t, b)
-		for _, which := range []Section{BlockIndex, TopicList, TopicIndex} {
-			ref := f.Footer.Sections[which]
-			found := 0
+		f, x := openFile(t, b)
+		for _, which := range []Section{BlockIndex, TopicIndex, PageDirectory} {
+			ref, found := f.Footer.Sections[which], 0
 			for i := range ref.Bytes {
 				bad := bytes.Clone(b)
 				bad[ref.Off+i] ^= 1
-				tr := f.Footer
-				tr.Sections[which].Sum = message.Sum(bad[ref.Off : ref.Off+ref.Bytes])
-				copy(bad[len(bad)-FooterBytes:], tr.Encode())
-				if Examine(bytes.NewReader(bad), int64(len(bad)), "name").Err() == nil {
-					if which == TopicList {
-						continue // another name, which only the table knows
-					}
+				if which != PageDirectory {
+					resumPages(bad, f, x.Directory)
+				}
+				if Examine(bytes.NewReader(resumAll(bad)), int64(len(bad)), "name").Err() != nil {
+					found++
+				} else if which != TopicIndex { // it can have another name, which only the index knows
 					t.Fatalf("row groups of %d: %s, byte %d", rowGroup, which, i)
 				}
-				found++
 			}
 			if found == 0 {
 				t.Fatal(which)
@@ -256,29 +287,15 @@ func TestStoreTablesThatLie(t *testing.T) {
 	}
 }
 
-// FuzzStoreIndex: past their checksums, the indexes of a store are decoded or refused without a panic.
-func FuzzStoreIndex(f *testing.F) {
-	for _, n := range []int{3, 30, 3000} {
-		for _, size := range rowGroups {
-			b, _ := fileOf(f, size, 1, n, 100, everyTopic)
-			file, x := openFile(f, b)
-			blocks, topics := file.Footer.Sections[BlockIndex], file.Footer.Sections[TopicIndex]
-			f.Add(b[blocks.Off:blocks.Off+blocks.Bytes], b[topics.Off:topics.Off+topics.Bytes], uint64(n), file.Footer.Topics, len(x.Blocks), file.Footer.Blocks)
-		}
+// resumPages makes the checksums in the directory of a file right.
+func resumPages(b []byte, f *File, d *Directory) {
+	for i, p := range d.BlockPages {
+		d.BlockPages[i].Sum = message.Sum(b[p.Off:][:p.Bytes])
 	}
-	f.Fuzz(func(t *testing.T, blocks, topics []byte, messages uint64, count uint32, n int, bytesOfBlocks int64) {
-		if messages == 0 || messages > MaxMessages || n < 0 || n > 1<<16 {
-			return
-		}
-		h := Header{First: 1, Last: messages, FirstTime: 1, LastTime: 2}
-		_, _ = decodeBlocks(blocks, h, bytesOfBlocks)
-		if l, err := decodeTopicIndex(topics, count, n); err == nil {
-			x := Index{Blocks: make([]Block, n), topics: l}
-			if got := x.OfTopics(func(uint32) bool { return true }); len(got) > n {
-				t.Fatal(got)
-			}
-		}
-	})
+	for i, p := range d.TopicPages {
+		d.TopicPages[i].Sum = message.Sum(b[p.Off:][:p.Bytes])
+	}
+	copy(b[f.Footer.Sections[PageDirectory].Off:], d.encode(f.Header))
 }
 
 // FuzzStore: a store of any bytes is reported, never a panic; also past its checksums.

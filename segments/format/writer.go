@@ -1,8 +1,8 @@
 package format
 
 import (
-	"cmp"
 	"crypto/sha256"
+	"errors"
 	"hash"
 	"io"
 	"slices"
@@ -19,8 +19,8 @@ type Writer struct {
 	n      int64
 	err    error // the first write error; nothing is written after it
 	header Header
-	index  []byte // the block index
-	blocks uint32
+	index  []byte    // the block index
+	dir    Directory // the offsets of its pages are set by Finish
 	topics topicTable
 	coder  blockEncoder
 	ids    []uint32 // buffer that w.describe reuses
@@ -36,7 +36,6 @@ type topicEntry struct {
 // topicTable numbers the topics of a file in the order in which they appear. A file can have as many topics as messages, so
 // the entries are allocated in pages, which never move.
 type topicTable struct {
-	name    func(topic uint32) string
 	numbers map[uint32]int32 // by topic id
 	pages   []*[pageTopics]topicEntry
 }
@@ -49,21 +48,21 @@ func (t *topicTable) at(number int32) *topicEntry {
 	return &t.pages[number/pageTopics][number%pageTopics]
 }
 
-// number returns the number of a topic, and adds the topic if it is new.
+// number returns the number of a topic. If the topic is new, number adds it without a name.
 func (t *topicTable) number(id uint32) int32 {
 	n, known := t.numbers[id]
 	if !known {
 		if n = int32(t.len()); n%pageTopics == 0 {
 			t.pages = append(t.pages, new([pageTopics]topicEntry))
 		}
-		t.numbers[id], t.at(n).volume = n, TopicVolume{ID: id, Name: t.name(id)}
+		t.numbers[id], t.at(n).volume.ID = n, id
 	}
 	return n
 }
 
-// NewWriter starts a file. The callback maps a topic id to its name.
-func NewWriter(to io.Writer, h Header, name func(topic uint32) string) *Writer {
-	w := &Writer{to: to, hash: sha256.New(), header: h, topics: topicTable{name: name, numbers: make(map[uint32]int32)}}
+// NewWriter starts a file.
+func NewWriter(to io.Writer, h Header) *Writer {
+	w := &Writer{to: to, hash: sha256.New(), header: h, topics: topicTable{numbers: make(map[uint32]int32)}}
 	w.write(h.Encode())
 	return w
 }
@@ -77,7 +76,7 @@ func (w *Writer) write(b []byte) {
 	w.n += int64(len(b))
 }
 
-// Add writes a block of padded records, which must be sorted by seq. Call Count as well, to add them to the topic list.
+// Add writes a block of padded records, which must be sorted by seq. Call Count as well, to add them to the topic index.
 func (w *Writer) Add(records []byte) {
 	x, topics := w.describe(records)
 	stored := w.coder.encode(records)
@@ -105,19 +104,23 @@ func (w *Writer) describe(records []byte) (x Block, topics []uint32) {
 // Copy writes a block that is already encoded. The seqs in x must be relative to the start of the new file. The last
 // argument lists the topics in the block, and may contain duplicates.
 func (w *Writer) Copy(x Block, stored []byte, topics []uint32) {
-	w.index = appendBlock(w.index, w.header, x)
+	x.Off, x.Topics = w.n, 0
 	for _, id := range topics {
-		w.topic(id).blocks.add(w.blocks)
+		if w.topic(id).blocks.add(uint32(w.dir.Blocks)) {
+			x.Topics++
+		}
 	}
-	w.blocks++
+	before := len(w.index)
+	w.index = appendBlock(w.index, w.header, x)
+	w.dir.addBlock(x, len(w.index)-before)
 	w.write(stored)
 }
 
-// Count adds v to its topic's totals in the topic list. The calls for one topic must be in the order of their seqs.
+// Count adds v to its topic's totals in the topic index. The calls for one topic must be in the order of their seqs.
 func (w *Writer) Count(v TopicVolume) {
 	t := &w.topic(v.ID).volume
 	if t.Messages == 0 {
-		t.First = v.First
+		t.Name, t.First = strings.Clone(v.Name), v.First
 	}
 	t.Messages, t.Bytes, t.Last = t.Messages+v.Messages, t.Bytes+v.Bytes, v.Last
 }
@@ -129,30 +132,34 @@ type Summary struct {
 	Hash     [sha256.Size]byte
 	File     *File // without a path
 	Messages uint64
-	Ancestor string // the deepest common ancestor of the file's topics; "" is the root
+	// FirstTopic and LastTopic are the first and the last topic in tree order.
+	FirstTopic, LastTopic string
 }
 
-// Finish writes the sections and the footer. It returns the first error from the underlying io.Writer.
+// ErrEmpty is returned by Finish for a file without messages.
+var ErrEmpty = errors.New("a data file needs at least one message")
+
+// Finish writes the indexes, the directory and the footer. It returns ErrEmpty, or the first error from the underlying
+// io.Writer.
 func (w *Writer) Finish() (Summary, error) {
-	entries := make([]*topicEntry, w.topics.len())
-	for i := range entries {
-		entries[i] = w.topics.at(int32(i))
+	entries := w.sortedTopics()
+	if len(entries) == 0 {
+		return Summary{}, ErrEmpty
 	}
-	slices.SortFunc(entries, func(a, b *topicEntry) int { return cmp.Compare(a.volume.ID, b.volume.ID) })
-	topicIndex := appendTopicIndex(nil, entries)
-	if len(w.sorted) == len(entries) {
-		for i, number := range w.sorted {
-			entries[i] = w.topics.at(number)
-		}
-	} else {
-		slices.SortFunc(entries, func(a, b *topicEntry) int { return topic.Compare(a.volume.Name, b.volume.Name) })
+	s := Summary{
+		FirstTopic: strings.Clone(entries[0].volume.Name), LastTopic: strings.Clone(entries[len(entries)-1].volume.Name),
 	}
-	s := Summary{Ancestor: ancestor(entries[0].volume.Name, entries[len(entries)-1].volume.Name)}
 	for _, t := range entries {
 		s.Messages += t.volume.Messages
 	}
+	rest := w.index
+	for i := range w.dir.BlockPages {
+		p := &w.dir.BlockPages[i]
+		p.Sum, rest = message.Sum(rest[:p.Bytes]), rest[p.Bytes:]
+	}
+	topicIndex := w.topicIndex(entries)
 	t := Footer{Blocks: w.n - HeaderBytes, HeaderSum: message.Sum(w.header.Encode()[:60]), Topics: uint32(len(entries))}
-	for i, b := range [sectionCount][]byte{w.index, appendTopicList(nil, w.header.First, entries), topicIndex} {
+	for i, b := range [sectionCount][]byte{w.index, topicIndex, w.dir.encode(w.header)} {
 		t.Sections[i] = SectionRef{Off: w.n, Bytes: int64(len(b)), Sum: message.Sum(b)}
 		w.write(b)
 	}
@@ -162,10 +169,36 @@ func (w *Writer) Finish() (Summary, error) {
 	return s, w.err
 }
 
-// ancestor returns the deepest common ancestor of two topics. Its subtree includes all topics between them in tree order.
-func ancestor(a, b string) string {
-	for a != "" && a != b && !strings.HasPrefix(b, a+"/") {
-		a = a[:max(0, strings.LastIndexByte(a, '/'))]
+// sortedTopics returns the topics in tree order.
+func (w *Writer) sortedTopics() []*topicEntry {
+	entries := make([]*topicEntry, w.topics.len())
+	if len(w.sorted) == len(entries) {
+		for i, number := range w.sorted {
+			entries[i] = w.topics.at(number)
+		}
+		return entries
 	}
-	return a
+	for i := range entries {
+		entries[i] = w.topics.at(int32(i))
+	}
+	slices.SortFunc(entries, func(a, b *topicEntry) int { return topic.Compare(a.volume.Name, b.volume.Name) })
+	return entries
+}
+
+// topicIndex encodes the topic index, and adds its pages to w.dir.
+func (w *Writer) topicIndex(entries []*topicEntry) []byte {
+	const typicalEntryBytes = 28
+	b := make([]byte, 0, len(entries)*typicalEntryBytes)
+	var runs []byte
+	for len(entries) > 0 {
+		start, first, before := len(b), entries[0].volume.Name, ""
+		for ; len(entries) > 0 && len(b)-start < topicPageBytes; entries = entries[1:] {
+			runs = entries[0].blocks.appendRuns(runs[:0])
+			b = appendTopic(b, w.header, before, entries[0].volume, runs)
+			before = entries[0].volume.Name
+		}
+		page := TopicPage{Part{Bytes: int64(len(b) - start), Sum: message.Sum(b[start:])}, first}
+		w.dir.TopicPages, w.dir.LastTopic = append(w.dir.TopicPages, page), before
+	}
+	return b
 }

@@ -3,7 +3,6 @@
 package manifest
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/hex"
 	"fmt"
@@ -46,8 +45,9 @@ type FileMeta struct {
 	Level uint8
 	// Topics is the number of topics.
 	Topics uint32
-	// Ancestor is the deepest common ancestor of the file's topics in the topic tree, or "" for the root.
-	Ancestor string
+	// FirstTopic and LastTopic are the file's first and last topic in tree order. No other file of the range has a topic
+	// between them.
+	FirstTopic, LastTopic string
 }
 
 // Name returns the name of the file, which sorts by range.
@@ -58,7 +58,8 @@ func Describe(s format.Summary, level uint8) FileMeta {
 	h := s.File.Header
 	return FileMeta{
 		First: h.First, Last: h.Last, FirstTime: h.FirstTime, LastTime: h.LastTime, Messages: s.Messages, Bytes: s.File.Size,
-		Hash: s.Hash, Sum: s.File.Footer.Sum, Level: level, Topics: s.File.Footer.Topics, Ancestor: s.Ancestor,
+		Hash: s.Hash, Sum: s.File.Footer.Sum, Level: level, Topics: s.File.Footer.Topics,
+		FirstTopic: s.FirstTopic, LastTopic: s.LastTopic,
 	}
 }
 
@@ -72,7 +73,8 @@ func (m FileMeta) check() error {
 	n := m.Last - m.First + 1
 	if m.First == 0 || m.Last < m.First || n > format.MaxMessages || m.LastTime < m.FirstTime ||
 		m.Bytes < format.HeaderBytes+format.FooterBytes || m.Messages > n || m.Messages < n && m.Level == 0 ||
-		m.Topics == 0 || uint64(m.Topics) > m.Messages || len(m.Ancestor) > topic.MaxBytes {
+		m.Topics == 0 || uint64(m.Topics) > m.Messages || m.FirstTopic == "" || topic.Compare(m.FirstTopic, m.LastTopic) > 0 ||
+		max(len(m.FirstTopic), len(m.LastTopic)) > topic.MaxBytes {
 		return fmt.Errorf("impossible file: %+v", m)
 	}
 	return nil
@@ -92,16 +94,31 @@ type Edit struct {
 type Job struct {
 	// Inputs are the files to replace: all files of one or more neighbouring ranges, in the order of the manifest.
 	Inputs []Hash
-	// Stores is the largest number of new files, 1 to MaxStores.
-	Stores uint32
+	// Cuts divide the topics among the new files: each is the topic with which a store begins. They are in tree order,
+	// and there are fewer than MaxStores. The first store needs no cut, and a store without messages is left out.
+	Cuts []string `json:",omitempty"`
+}
+
+// Stores returns the largest number of files that the job makes.
+func (j Job) Stores() int { return len(j.Cuts) + 1 }
+
+// validCuts reports whether the cuts are as their documentation says.
+func (j Job) validCuts() bool {
+	for i, cut := range j.Cuts {
+		if topic.Validate(cut) != nil || i > 0 && topic.Compare(j.Cuts[i-1], cut) >= 0 {
+			return false
+		}
+	}
+	return j.Stores() <= MaxStores
 }
 
 // MaxStores is the largest number of files that a job can make.
 const MaxStores = 1 << 16
 
-// Fits reports whether the job's inputs are exactly the files of one or more neighbouring ranges in the manifest.
+// Fits reports whether the job's inputs are exactly the files of one or more neighbouring ranges in the manifest,
+// and its cuts are valid.
 func (m Manifest) Fits(j Job) bool {
-	if len(j.Inputs) == 0 {
+	if len(j.Inputs) == 0 || !j.validCuts() {
 		return false
 	}
 	start := slices.IndexFunc(m.Files, func(f FileMeta) bool { return f.Hash == j.Inputs[0] })
@@ -116,7 +133,7 @@ func (m Manifest) Fits(j Job) bool {
 	return border(start) && border(end)
 }
 
-// Manifest is an immutable list of the live files, sorted by range, then by ancestor, then by hash.
+// Manifest is an immutable list of the live files, sorted by range, and then by their topics in tree order.
 type Manifest struct {
 	Files []FileMeta
 	Store Store `json:",omitzero"`
@@ -197,7 +214,7 @@ func (m Manifest) Index(f FileMeta) int {
 func Sort(files []FileMeta) { slices.SortFunc(files, compareFiles) }
 
 func compareFiles(a, b FileMeta) int {
-	return cmp.Or(cmp.Compare(a.First, b.First), cmp.Compare(a.Ancestor, b.Ancestor), bytes.Compare(a.Hash[:], b.Hash[:]))
+	return cmp.Or(cmp.Compare(a.First, b.First), topic.Compare(a.FirstTopic, b.FirstTopic))
 }
 
 // Replace returns the edit that completes a compaction job by replacing its input files with its output files.
@@ -309,7 +326,7 @@ func (r Range) check() error {
 		if err := f.check(); err != nil {
 			return err
 		}
-		if i > 0 && (f.Level == 0 || compareFiles(r.Files[i-1], f) >= 0) ||
+		if i > 0 && (f.Level == 0 || topic.Compare(r.Files[i-1].LastTopic, f.FirstTopic) >= 0) ||
 			f.Last != first.Last || f.FirstTime != first.FirstTime || f.LastTime != first.LastTime || f.Level != first.Level {
 			return fmt.Errorf("file %s doesn't belong to the range %d to %d of level %d, times %d to %d", f.Name(), first.First, first.Last, first.Level, first.FirstTime, first.LastTime)
 		}

@@ -14,6 +14,7 @@ func meta(first, last uint64) FileMeta {
 	return FileMeta{
 		First: first, Last: last, FirstTime: int64(first), LastTime: int64(last),
 		Messages: last - first + 1, Bytes: 1000, Hash: Hash{byte(first), byte(last)}, Sum: uint32(last), Topics: 1,
+		FirstTopic: "a", LastTopic: "a",
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 // messages equally.
 func store(first, last uint64, n, of byte) FileMeta {
 	m := meta(first, last)
-	m.Level, m.Ancestor = 1, string('a'+rune(n))
+	m.Level, m.FirstTopic, m.LastTopic = 1, string('a'+rune(n)), string('a'+rune(n))
 	m.Messages = (last - first + 1) / uint64(of)
 	if n == 0 {
 		m.Messages += (last - first + 1) % uint64(of)

@@ -1,94 +1,102 @@
 package scan
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
+	"sync"
+	"sync/atomic"
 
 	"chorale/message"
+	"chorale/segments/format"
 )
 
-// readBlocks adds the wanted records of the blocks to the window. end is the window's last seq. If another reader is
-// loading a block, readBlocks leaves it for a second pass. So readers of one range load different blocks in parallel.
+// slot is a block of a window, with its place in the window's buffer.
+type slot struct {
+	extent
+	at      int    // offset in window.buf
+	records []byte // nil until the block is decoded; empty if Query.Only wants none of its records
+}
+
+// readBlocks decodes blocks into the window, and lists their wanted records. end is the window's last seq.
 func (c *Scan) readBlocks(blocks []extent, end uint64) error {
-	c.later = c.later[:0]
-	if err := c.readRuns(blocks, end, false); err != nil {
+	slices.SortFunc(blocks, inFileOrder)
+	slots, at := make([]slot, len(blocks)), 0
+	for i, e := range blocks {
+		if err := c.openHandle(e.part); err != nil {
+			return err
+		}
+		slots[i], at = slot{extent: e, at: at}, at+e.BufferBytes()
+	}
+	if err := c.decodeAll(slots); err != nil {
 		return err
 	}
-	return c.readRuns(c.later, end, true)
+	for _, s := range slots {
+		c.q.yield()
+		if err := c.addWanted(s, end); err != nil {
+			return c.reportDamage(s.part.file, s.part.file.Damage(s.Off, err))
+		}
+	}
+	return nil
 }
 
-// readRuns splits the blocks into runs and reads each run. A run is a series of blocks that are adjacent in one file.
-func (c *Scan) readRuns(blocks []extent, end uint64, wait bool) error {
-	for len(blocks) > 0 {
+// shareBytes is about how many bytes of decoded blocks a goroutine takes at a time from a window.
+const shareBytes = 1 << 20
+
+// decodeAll decodes all slots. It uses more goroutines if the window is large and processors are idle.
+//
+// The first pass leaves out the blocks that other readers are loading into the cache. So readers of one range load different
+// blocks in parallel.
+func (c *Scan) decodeAll(slots []slot) error {
+	var shares [][]slot
+	for rest := slots; len(rest) > 0; {
 		n := 1
-		for n < len(blocks) && blocks[n].part == blocks[0].part && blocks[n].block == blocks[n-1].block+1 {
+		for n < len(rest) && rest[n].at-rest[0].at < shareBytes {
 			n++
 		}
-		if err := c.readRun(blocks[:n], end, wait); err != nil {
-			return err
-		}
-		blocks = blocks[n:]
+		shares, rest = append(shares, rest[:n]), rest[n:]
 	}
-	return nil
+	decoders := make([]decoder, c.takeProcessors(len(shares)))
+	defer c.decoding.Add(-int32(len(decoders)))
+	var next atomic.Int32
+	var others sync.WaitGroup
+	for i := len(decoders) - 1; i >= 0; i-- {
+		d := &decoders[i]
+		d.scan = c
+		work := func() {
+			for k := int(next.Add(1)) - 1; k < len(shares) && d.err == nil; k = int(next.Add(1)) - 1 {
+				d.decode(shares[k], false)
+			}
+		}
+		if i == 0 {
+			d.yield = c.q.Yield
+			work()
+			continue
+		}
+		others.Add(1)
+		c.Go(func() {
+			defer others.Done()
+			work()
+		})
+	}
+	others.Wait()
+	var err error
+	for i := range decoders {
+		err = cmp.Or(err, decoders[i].err)
+	}
+	if err == nil {
+		decoders[0].decode(slots, true)
+		err = decoders[0].err
+	}
+	for i := range decoders {
+		c.q.BytesRead += decoders[i].read
+	}
+	return err
 }
 
-// readRun adds the wanted records of a run to the window. If wait is false, it skips blocks that another reader is loading,
-// and adds those blocks to c.later.
-func (c *Scan) readRun(run []extent, end uint64, wait bool) error {
-	p := &c.parts[run[0].part]
-	stored := storedRun{scan: c, part: p}
-	for i, e := range run {
-		c.q.yield()
-		records, ok, err := c.records(&stored, run[i:], wait)
-		if err != nil {
-			return err
-		}
-		if !ok {
-			c.later = append(c.later, e)
-		} else if err := c.addWanted(records, end); err != nil {
-			return c.reportDamage(p.file, p.file.Damage(p.index.Blocks[e.block].Off, err))
-		}
-	}
-	return nil
-}
-
-// records returns the decoded records of the block run[0], except those that Query.Only excludes. ok is false if another
-// reader is loading that block and wait is false. The result is valid until the next call.
-func (c *Scan) records(stored *storedRun, run []extent, wait bool) (records []byte, ok bool, err error) {
-	p, block := stored.part, run[0].block
-	x := p.index.Blocks[block]
-	decode := func(buf []byte) ([]byte, error) {
-		b, err := stored.block(run)
-		if err != nil {
-			return nil, err
-		}
-		if c.q.Only != nil {
-			return p.file.DecompressOnly(buf, x, b, c.q.Only.Has)
-		}
-		return p.file.Decompress(buf, x, b)
-	}
-	// Don't cache a block that compressed poorly: decoding it again costs less than allocating memory for it. Don't cache it
-	// if Query.Only is set either, because the result is then just a part of the block.
-	if x.Stored > x.Bytes/4*3 || c.q.Only != nil {
-		c.w.block, err = decode(c.w.block)
-		return c.w.block, true, c.reportDamage(p.file, err)
-	}
-	load := func() ([]byte, int64, error) {
-		records, err := decode(nil)
-		return records, int64(cap(records)), err
-	}
-	ok = true
-	if wait {
-		records, err = c.Cache.blocks.get(key{p.file, block}, load)
-	} else {
-		records, ok, err = c.Cache.blocks.try(key{p.file, block}, load)
-	}
-	return records, ok, c.reportDamage(p.file, err)
-}
-
-// addWanted adds the wanted records of a block to the window, except those that the reader has already passed.
-func (c *Scan) addWanted(records []byte, end uint64) error {
-	for len(records) > 0 {
+// addWanted lists the wanted records of a block in the window, except those that the reader has already passed.
+func (c *Scan) addWanted(s slot, end uint64) error {
+	for records := s.records; len(records) > 0; {
 		r, rest, err := message.Split(records)
 		if err != nil {
 			return err
@@ -97,46 +105,100 @@ func (c *Scan) addWanted(records []byte, end uint64) error {
 			return fmt.Errorf("seq %d doesn't belong to the block", r.Seq())
 		}
 		if r.Seq() > c.end && (c.q.Only != nil || c.q.sel.Match(r.Topic())) {
-			c.w.add(uint32(r.Seq()-c.first), records[:len(records)-len(rest)])
+			c.w.add(uint32(r.Seq()-c.first), s.at+len(s.records)-len(records))
 		}
 		records = rest
 	}
 	return nil
 }
 
+// cacheable reports whether a block is worth caching. One that compressed poorly isn't: decoding it again costs less than
+// allocating memory for it. Nor is any block if Query.Only is set, because the scan then decodes just a part of it.
+func (c *Scan) cacheable(e extent) bool { return e.Stored <= e.Bytes/4*3 && c.q.Only == nil }
+
 // cached reports whether the scan can take a block from the cache.
-func (c *Scan) cached(p *part, block uint32) bool {
-	return c.q.Only == nil && c.Cache.blocks.has(key{p.file, block})
+func (c *Scan) cached(e extent) bool {
+	return c.cacheable(e) && c.Cache.blocks.has(key{e.part.file, e.Off})
 }
 
-// storedRun reads adjacent blocks from a file and buffers their undecoded bytes.
-type storedRun struct {
-	scan     *Scan
-	part     *part
-	from, to uint32 // the blocks [from, to) are in scan.w.stored
+// storedBuffers holds buffers for the stored bytes of neighbouring blocks.
+var storedBuffers = sync.Pool{New: func() any { return new([]byte) }}
+
+// decoder reads and decodes blocks in one goroutine. It doesn't change its scan.
+type decoder struct {
+	scan  *Scan
+	yield func() // may be nil
+	read  int64  // bytes
+	err   error
+
+	stored *[]byte // the bytes of part.file from offset off on
+	part   *part
+	off    int64
 }
 
-// block returns the stored bytes of run[0]. If they aren't buffered yet, it reads them together with the following blocks of
-// the run. The read stops at the first cached block, or at maxRun bytes.
-func (s *storedRun) block(run []extent) ([]byte, error) {
-	blocks, c := s.part.index.Blocks, s.scan
-	i := run[0].block
-	if i < s.from || i >= s.to {
-		n, size := 1, int(blocks[i].Stored)
-		for n < len(run) && size+int(blocks[run[n].block].Stored) <= maxRun && !c.cached(s.part, run[n].block) {
-			size += int(blocks[run[n].block].Stored)
-			n++
+// decode decodes those of the slots that aren't decoded yet. If wait is false, it skips blocks that another reader is
+// loading.
+func (d *decoder) decode(slots []slot, wait bool) {
+	d.stored, d.part = storedBuffers.Get().(*[]byte), nil
+	defer storedBuffers.Put(d.stored)
+	for i := 0; i < len(slots) && d.err == nil; i++ {
+		if s := &slots[i]; s.records == nil {
+			if d.yield != nil {
+				d.yield()
+			}
+			var err error
+			s.records, err = d.records(slots[i:], d.scan.w.buf[s.at:s.at:s.at+s.BufferBytes()], wait)
+			d.err = d.scan.reportDamage(s.part.file, err)
 		}
-		if err := c.openHandle(s.part); err != nil {
+	}
+}
+
+// records decodes the block slots[0] into buf, except for the records that Query.Only excludes. It returns nil if another
+// reader is loading the block and wait is false.
+func (d *decoder) records(slots []slot, buf []byte, wait bool) ([]byte, error) {
+	c, e := d.scan, slots[0].extent
+	decode := func(buf []byte) ([]byte, error) {
+		b, err := d.block(slots)
+		if err != nil {
 			return nil, err
 		}
-		c.w.stored = slices.Grow(c.w.stored[:0], size)[:size]
-		s.from, s.to = i, i+uint32(n)
-		c.q.BytesRead += int64(size)
-		if err := s.part.file.ReadBlocks(s.part.handle, blocks[s.from:s.to], c.w.stored); err != nil {
+		if c.q.Only != nil {
+			return e.part.file.DecompressOnly(buf, *e.Block, b, c.q.Only.Has)
+		}
+		return e.part.file.Decompress(buf, *e.Block, b)
+	}
+	if !c.cacheable(e) {
+		return decode(buf)
+	}
+	entry := c.Cache.blocks.find(key{e.part.file, e.Off}, func() ([]byte, int64, error) {
+		records, err := decode(nil)
+		return records, int64(cap(records)), err
+	})
+	if !wait && !entry.ready() {
+		return nil, nil
+	}
+	records, err := entry.wait()
+	return append(buf, records...), err
+}
+
+// block returns the stored bytes of slots[0]. If they aren't buffered yet, it reads them together with the neighbouring
+// blocks that follow. The read stops at the first block that is decoded or cached.
+func (d *decoder) block(slots []slot) ([]byte, error) {
+	e := slots[0].extent
+	if e.part != d.part || e.Off < d.off || e.Off >= d.off+int64(len(*d.stored)) {
+		parts, size := []format.Part{e.Part()}, int64(e.Stored)
+		for _, s := range slots[1:] {
+			if s.part != e.part || s.Off != e.Off+size || size+int64(s.Stored) > format.MaxRead ||
+				s.records != nil || d.scan.cached(s.extent) {
+				break
+			}
+			parts, size = append(parts, s.Part()), size+int64(s.Stored)
+		}
+		*d.stored = slices.Grow((*d.stored)[:0], int(size))[:size]
+		d.part, d.off, d.read = e.part, e.Off, d.read+size
+		if err := e.part.file.ReadParts(e.part.handle, parts, *d.stored); err != nil {
 			return nil, err
 		}
 	}
-	at := blocks[i].Off - blocks[s.from].Off
-	return c.w.stored[at : at+int64(blocks[i].Stored)], nil
+	return (*d.stored)[e.Off-d.off:][:e.Stored], nil
 }

@@ -5,16 +5,31 @@ import (
 	"sync"
 )
 
-// cache is an LRU cache for values that are expensive to load and that many readers need. Concurrent requests for the same
-// value share a single load. The cache is safe for concurrent use.
+// cache holds values that are expensive to load and that many readers need. Concurrent requests for the same value share a
+// single load. The cache is safe for concurrent use.
+//
+// It is a segmented LRU cache (Karedla, Love and Wherry, "Caching strategies to improve disk system performance", 1994). A
+// new value is on probation, and becomes protected when it is used again. Values on probation are evicted first, so a scan
+// that uses each value once can't flush the others.
 type cache[K comparable, V any] struct {
 	limit int64
 
-	mu      sync.Mutex
-	used    int64
-	entries map[K]*entry[K, V]
-	order   list.List // holds each *entry that has finished loading, most recently used first
+	mu                   sync.Mutex
+	entries              map[K]*entry[K, V]
+	probation, protected segment // hold each *entry that has finished loading
 }
+
+// segment is a list of entries, most recently used first.
+type segment struct {
+	list.List
+	bytes int64
+}
+
+// At least 1/probationShare of the cache is left to values on probation.
+const probationShare = 4
+
+// entryBytes is about how much memory an entry takes besides its value.
+const entryBytes = 320
 
 type entry[K comparable, V any] struct {
 	key    K
@@ -22,7 +37,32 @@ type entry[K comparable, V any] struct {
 	bytes  int64
 	err    error
 	loaded chan struct{} // closed when value or err is set
+	in     *segment      // nil while the value is being loaded
 	at     *list.Element
+}
+
+// ready reports whether wait would return at once.
+func (e *entry[K, V]) ready() bool { return isClosed(e.loaded) }
+
+// wait returns the result of loading the value.
+func (e *entry[K, V]) wait() (V, error) {
+	<-e.loaded
+	return e.value, e.err
+}
+
+// moveTo makes e the most recently used entry of a segment. If the segment is nil, e is in none.
+func (e *entry[K, V]) moveTo(s *segment) {
+	if e.in != nil && e.in == s {
+		s.MoveToFront(e.at)
+		return
+	}
+	if e.in != nil {
+		e.in.Remove(e.at)
+		e.in.bytes -= e.bytes
+	}
+	if e.in = s; s != nil {
+		e.at, s.bytes = s.PushFront(e), s.bytes+e.bytes
+	}
 }
 
 func newCache[K comparable, V any](limit int64) *cache[K, V] {
@@ -32,28 +72,15 @@ func newCache[K comparable, V any](limit int64) *cache[K, V] {
 // get returns the value for a key. On a miss, one caller runs the load function, which returns the value and its size. Other
 // callers wait. If loading fails, they all get the error, and the next call tries again.
 func (c *cache[K, V]) get(key K, load func() (V, int64, error)) (V, error) {
-	e := c.find(key, load)
-	<-e.loaded
-	return e.value, e.err
-}
-
-// try is like get, but returns false at once if another caller is loading the value.
-func (c *cache[K, V]) try(key K, load func() (V, int64, error)) (value V, ok bool, err error) {
-	e := c.find(key, load)
-	select {
-	case <-e.loaded:
-		return e.value, true, e.err
-	default:
-		return value, false, nil
-	}
+	return c.find(key, load).wait()
 }
 
 // find returns the entry for a key, and loads the value on a miss. It doesn't wait if another caller is loading the value.
 func (c *cache[K, V]) find(key K, load func() (V, int64, error)) *entry[K, V] {
 	c.mu.Lock()
 	if e := c.entries[key]; e != nil {
-		if e.at != nil {
-			c.order.MoveToFront(e.at)
+		if e.in != nil {
+			c.protect(e)
 		}
 		c.mu.Unlock()
 		return e
@@ -63,22 +90,30 @@ func (c *cache[K, V]) find(key K, load func() (V, int64, error)) *entry[K, V] {
 	c.mu.Unlock()
 
 	e.value, e.bytes, e.err = load()
+	e.bytes += entryBytes
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if e.err != nil {
 		delete(c.entries, key)
 	} else {
-		e.at = c.order.PushFront(e)
-		c.used += e.bytes
+		e.moveTo(&c.probation)
 	}
-	for c.used > c.limit {
-		old := c.order.Remove(c.order.Back()).(*entry[K, V])
+	for c.probation.bytes+c.protected.bytes > c.limit {
+		old := c.probation.Back().Value.(*entry[K, V])
+		old.moveTo(nil)
 		delete(c.entries, old.key)
-		c.used -= old.bytes
 	}
 	close(e.loaded)
 	return e
+}
+
+// protect notes that an entry was used again. The caller holds c.mu.
+func (c *cache[K, V]) protect(e *entry[K, V]) {
+	e.moveTo(&c.protected)
+	for c.protected.bytes > c.limit-c.limit/probationShare {
+		c.protected.Back().Value.(*entry[K, V]).moveTo(&c.probation)
+	}
 }
 
 // has reports whether a value is in the cache or being loaded.
@@ -88,9 +123,9 @@ func (c *cache[K, V]) has(key K) bool {
 	return c.entries[key] != nil
 }
 
-// Bytes returns the size of all values.
+// Bytes returns the size of all entries.
 func (c *cache[K, V]) Bytes() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.used
+	return c.probation.bytes + c.protected.bytes
 }

@@ -9,47 +9,42 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestCacheModel checks that the cache returns the right values, respects its limit, and keeps the most
-// recently used.
+// TestCacheModel checks that the cache returns the right values, respects its limit, and has the value that was used last.
 func TestCacheModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		const limit = 100
+		const limit = 8 * entryBytes
 		c := newCache[int, int](limit)
-		var recent []int // keys, the newest last
-		size := func(key int) int64 { return int64(key%7) * 9 }
 		for range rapid.IntRange(1, 60).Draw(rt, "steps") {
 			key := rapid.IntRange(0, 20).Draw(rt, "key")
-			had := c.has(key)
-			made := false
-			v, err := c.get(key, func() (int, int64, error) { made = true; return key * 3, size(key), nil })
-			if err != nil || v != key*3 || made == had {
-				rt.Fatalf("%d is %d, %v; had it %v, made it %v", key, v, err, had, made)
-			}
-			for i, k := range recent {
-				if k == key {
-					recent = append(recent[:i], recent[i+1:]...)
-					break
-				}
-			}
-			recent = append(recent, key)
-			sum := int64(0)
-			for i := len(recent) - 1; i >= 0; i-- {
-				if sum += size(recent[i]); sum > limit {
-					break
-				}
-				if !c.has(recent[i]) {
-					rt.Fatalf("%d is not here, %v are newer", recent[i], recent[i+1:])
-				}
-			}
-			if c.Bytes() > limit {
-				rt.Fatalf("%d bytes", c.Bytes())
+			had, made := c.has(key), false
+			v, err := c.get(key, func() (int, int64, error) { made = true; return key * 3, int64(key%7) * 40, nil })
+			if err != nil || v != key*3 || made == had || !c.has(key) || c.Bytes() > limit {
+				rt.Fatalf("%d is %d, %v; had it %v, made it %v; %d bytes", key, v, err, had, made, c.Bytes())
 			}
 		}
 	})
 }
 
+// TestScanDoesNotFlush reads many values once. Those that were used twice before must stay.
+func TestScanDoesNotFlush(t *testing.T) {
+	c := newCache[int, int](100 * entryBytes)
+	use := func(from, to int) {
+		for key := from; key < to; key++ {
+			_, _ = c.get(key, func() (int, int64, error) { return 0, 0, nil })
+		}
+	}
+	use(0, 50)
+	use(0, 50)
+	use(50, 10_000)
+	for key := range 50 {
+		if !c.has(key) {
+			t.Fatalf("value %d was evicted", key)
+		}
+	}
+}
+
 func TestLoadedOnceForAll(t *testing.T) {
-	c := newCache[string, int](10)
+	c := newCache[string, int](entryBytes + 10)
 	var calls atomic.Int32
 	release := make(chan struct{})
 	var all sync.WaitGroup
@@ -68,37 +63,26 @@ func TestLoadedOnceForAll(t *testing.T) {
 	}
 }
 
-// TestTry checks that try loads a missing value, but doesn't wait if another caller is loading it.
-func TestTry(t *testing.T) {
-	c := newCache[string, int](10)
+// TestFind checks that find doesn't wait if another caller is loading the value.
+func TestFind(t *testing.T) {
+	c := newCache[string, int](entryBytes + 10)
 	begun, release := make(chan struct{}), make(chan struct{})
 	var other sync.WaitGroup
-	other.Go(func() {
-		if v, err := c.get("k", func() (int, int64, error) { close(begun); <-release; return 7, 1, nil }); v != 7 || err != nil {
-			t.Errorf("%d, %v", v, err)
-		}
-	})
+	defer other.Wait()
+	other.Go(func() { _, _ = c.get("k", func() (int, int64, error) { close(begun); <-release; return 7, 1, nil }) })
 	<-begun
-	never := func() (int, int64, error) { t.Error("made twice"); return 0, 0, nil }
-	if v, here, err := c.try("k", never); v != 0 || here || err != nil {
-		t.Errorf("while it is made: %d, %v, %v", v, here, err)
+	e := c.find("k", func() (int, int64, error) { t.Error("made twice"); return 0, 0, nil })
+	if e.ready() {
+		t.Error("the value is ready while it is being loaded")
 	}
 	close(release)
-	other.Wait()
-	if v, here, err := c.try("k", never); v != 7 || !here || err != nil {
-		t.Errorf("when it is here: %d, %v, %v", v, here, err)
-	}
-	if v, here, err := c.try("l", func() (int, int64, error) { return 8, 1, nil }); v != 8 || !here || err != nil {
-		t.Errorf("what nobody makes: %d, %v, %v", v, here, err)
-	}
-	bad := errors.New("bad")
-	if _, here, err := c.try("m", func() (int, int64, error) { return 0, 0, bad }); !here || !errors.Is(err, bad) || c.has("m") {
-		t.Errorf("an error: %v, %v", here, err)
+	if v, err := e.wait(); v != 7 || err != nil || !e.ready() {
+		t.Errorf("got %d, %v", v, err)
 	}
 }
 
 func TestErrorsAreNotKept(t *testing.T) {
-	c := newCache[string, int](10)
+	c := newCache[string, int](entryBytes + 10)
 	bad := errors.New("bad")
 	if _, err := c.get("k", func() (int, int64, error) { return 0, 5, bad }); !errors.Is(err, bad) || c.has("k") || c.Bytes() != 0 {
 		t.Fatal(err)
@@ -106,7 +90,7 @@ func TestErrorsAreNotKept(t *testing.T) {
 	if v, err := c.get("k", func() (int, int64, error) { return 1, 5, nil }); v != 1 || err != nil {
 		t.Fatal(v, err)
 	}
-	if v, err := c.get("huge", func() (int, int64, error) { return 2, 50, nil }); v != 2 || err != nil || c.Bytes() > 10 {
+	if v, err := c.get("huge", func() (int, int64, error) { return 2, 50, nil }); v != 2 || err != nil || c.Bytes() > entryBytes+10 {
 		t.Fatal("a value that is too large was not given out, or was kept")
 	}
 }

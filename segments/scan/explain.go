@@ -1,7 +1,8 @@
 package scan
 
 import (
-	"chorale/segments/files"
+	"slices"
+
 	"chorale/segments/format"
 )
 
@@ -33,7 +34,7 @@ type Plan struct {
 	Asked       int // number of files that may contain a wanted topic
 	Touched     int // number of files from which blocks would be read
 	Blocks      uint64
-	IndexBytes  uint64 // bytes of the indexes
+	IndexBytes  uint64 // bytes of the directories and pages
 	Stored      uint64 // bytes of the blocks, as they are in the files
 	Cached      uint64 // how many bytes of indexes and blocks are in the cache now
 	Decoded     uint64 // bytes of the blocks after decompression
@@ -48,82 +49,87 @@ type Plan struct {
 // Read returns how many bytes are read from files.
 func (p Plan) Read() uint64 { return p.IndexBytes + p.Stored }
 
-// Explain returns the plan for reading the range [first, last], starting after seq pos. Pass the files of the range that may
-// contain wanted messages. Explain reads indexes and topic lists, but no blocks. It returns the same errors as Open.
-func (s *Scanner) Explain(q *Query, trims TrimPoints, first, last, pos uint64, list []*files.File) (Plan, error) {
-	p := Plan{First: pos + 1, Last: last}
-	c, err := s.Open(q, first, last, pos, list)
+// Explain returns the plan for reading the seqs (pos, until] of a range. It reads indexes, but no blocks. It returns the
+// same errors as Open.
+func (s *Scanner) Explain(q *Query, trims TrimPoints, r Range, pos, until uint64) (Plan, error) {
+	p := Plan{First: pos + 1, Last: min(until, r.Last), Asked: len(r.Files)}
+	q.indexBytes, q.cachedIndexBytes = 0, 0
+	c, err := s.Open(q, r, pos, 0)
 	if err != nil {
 		return p, err
 	}
 	defer c.Close()
-	p.Asked, p.Touched = len(list), len(c.parts)
-	for _, f := range list {
-		p.IndexBytes += uint64(f.IndexBytes())
-		p.cached(uint64(f.IndexBytes()), s.Cache.indexes.has(f))
-		if f.Remote != nil {
+	totals := make([]blockTotals, len(c.parts))
+	for len(c.pages) > 0 && c.first+uint64(c.pages[0].first) <= p.Last {
+		if err := c.readPages(0); err != nil {
+			return p, err
+		}
+		p.addBlocks(c, totals)
+	}
+	p.IndexBytes, p.Cached = uint64(q.indexBytes), p.Cached+uint64(q.cachedIndexBytes)
+	for i, x := range c.parts {
+		if x.file.Remote != nil {
 			p.Remote++
 		}
-	}
-	c.eachRemote(c.blocks, func(r files.Remote, parts []format.Part) {
-		requests, bytes := r.Cost(parts)
-		p.Requests, p.Fetched = p.Requests+requests, p.Fetched+bytes
-	})
-	for _, e := range c.blocks {
-		x := &c.parts[e.part]
-		stored := uint64(x.index.Blocks[e.block].Stored)
-		p.Stored += stored
-		p.cached(stored, s.Cache.blocks.has(key{x.file, e.block}))
-		p.Decoded += uint64(e.bytes)
-		p.Blocks++
-	}
-	if q.sel.All() && pos+1 == first && trims.Highest <= first {
-		p.Messages, p.Bytes = Exactly(c.messages), Exactly(p.Decoded)
-		return p, nil
-	}
-	for i := range c.parts {
-		if err := p.count(c, &c.parts[i], trims); err != nil {
+		if totals[i].messages.High == 0 {
+			continue
+		}
+		p.Touched++
+		if x.wanted == nil && trims.Highest <= p.First { // every message of these blocks counts
+			p.Messages, p.Bytes = p.Messages.Plus(totals[i].messages), p.Bytes.Plus(totals[i].bytes)
+		} else if err := p.addTopics(c, x, trims); err != nil {
 			return p, err
 		}
 	}
 	return p, nil
 }
 
-func (p *Plan) cached(bytes uint64, here bool) {
-	if here {
-		p.Cached += bytes
+// blockTotals counts the messages in the wanted blocks of one file.
+type blockTotals struct{ messages, bytes Amount }
+
+// addBlocks moves c.blocks to the plan. totals has an element for each part.
+func (p *Plan) addBlocks(c *Scan, totals []blockTotals) {
+	blocks := slices.DeleteFunc(c.blocks, func(e extent) bool { return c.first+uint64(e.First) > p.Last })
+	for _, e := range blocks {
+		p.Blocks, p.Stored, p.Decoded = p.Blocks+1, p.Stored+uint64(e.Stored), p.Decoded+uint64(e.Bytes)
+		if c.cached(e) {
+			p.Cached += uint64(e.Stored)
+		}
+		t, first, last := &totals[e.part.number], c.first+uint64(e.First), c.first+uint64(e.Last)
+		t.messages = t.messages.Plus(portion(uint64(e.Count), first, last, p.First, p.Last))
+		t.bytes = t.bytes.Plus(portion(uint64(e.Bytes), first, last, p.First, p.Last))
 	}
+	c.eachFile(blocks, func(x *part, parts []format.Part) {
+		if x.file.Remote != nil {
+			requests, bytes := x.file.Remote.Cost(parts)
+			p.Requests, p.Fetched = p.Requests+requests, p.Fetched+bytes
+		}
+	})
+	c.blocks = c.blocks[:0]
 }
 
-// count adds a file's wanted messages and their bytes to the plan. The numbers come from the file's topic list.
-func (p *Plan) count(c *Scan, x *part, trims TrimPoints) error {
-	if err := c.openHandle(x); err != nil {
-		return err
-	}
-	defer c.closeHandle(x)
-	topics, err := x.file.Topics(x.handle)
-	if err != nil {
-		return c.reportDamage(x.file, err)
-	}
-	for _, t := range topics {
+// addTopics adds a file's wanted messages and their bytes to the plan. The numbers come from the file's topic index.
+func (p *Plan) addTopics(c *Scan, x *part, trims TrimPoints) error {
+	return c.eachTopic(x, func(t *format.Topic) error {
 		from := p.First
 		if trims.Highest > from {
 			from = max(from, trims.Of(t.ID))
 		}
-		if c.q.sel.Match(t.ID) && t.Last >= from {
-			p.Messages = p.Messages.Plus(portion(t.Messages, t, from))
-			p.Bytes = p.Bytes.Plus(portion(t.Bytes, t, from))
-		}
-	}
-	return nil
+		p.Messages = p.Messages.Plus(portion(t.Messages, t.First, t.Last, from, p.Last))
+		p.Bytes = p.Bytes.Plus(portion(t.Bytes, t.First, t.Last, from, p.Last))
+		return nil
+	})
 }
 
-// portion estimates how many of a topic's n messages (or bytes) are at or after the given seq. It assumes that they are
-// spread evenly between t.First and t.Last.
-func portion(n uint64, t format.TopicVolume, from uint64) Amount {
-	if from <= t.First {
+// portion estimates how many of n messages (or bytes) have seqs in [from, to]. It assumes that they are spread evenly over
+// the seqs [first, last].
+func portion(n, first, last, from, to uint64) Amount {
+	switch from, to = max(from, first), min(to, last); {
+	case from > to:
+		return Amount{}
+	case from == first && to == last:
 		return Exactly(n)
 	}
-	share := float64(t.Last-from+1) / float64(t.Last-t.First+1)
+	share := float64(to-from+1) / float64(last-first+1)
 	return Amount{0, uint64(float64(n) * share), n}
 }

@@ -5,9 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"math/bits"
 	"slices"
-	"sync"
 
 	"chorale/disk"
 	"chorale/message"
@@ -15,124 +13,106 @@ import (
 	"chorale/segments/format"
 )
 
+// Range is an interval of seqs with those of its files that may have wanted messages.
+type Range struct {
+	First, Last uint64
+	Files       []*files.File
+}
+
 // Scan reads the wanted messages of one range in seq order. Files are sorted by topic, so the scan works on one window of
 // consecutive seqs at a time. It loads the window's wanted blocks and sorts their messages. No block spans two windows.
+//
+// A range can have millions of blocks. So the scan keeps only a bit for each, and reads the block index as it advances.
 type Scan struct {
 	*Scanner
 	q           *Query
 	first, last uint64 // first and last seq of the range
 	messages    uint64 // number of messages in the files, wanted or not
-	parts       []part
-	blocks      []extent // blocks still to be loaded; sorted by first seq if they exceed one window
-	later       []extent // blocks of this window that other readers are loading
-	end         uint64   // last seq of the window
-	handles     int      // how many parts have an open file
-	w           *window
-	pool        *sync.Pool // Close returns w to this pool
+	parts       []*part
+	pages       []pageRef // pages of the block index with wanted blocks, still to be read; sorted by first seq
+	blocks      []extent  // wanted blocks from the other pages, still to be loaded; sorted by first seq
+	end         uint64    // last seq of the window
+	ahead       int       // see Ahead
+	lease       *lease    // of the memory for the window, or nil
+	w           *window   // nil between windows
 }
 
-// part is a file with wanted messages. The scan calls Hold on the file, so that it stays on disk.
+// part is a file that may have wanted messages. The scan calls Hold on the file, so that it stays on disk.
 type part struct {
 	file   *files.File
-	handle disk.File // nil while it isn't needed
-	index  *format.Index
+	number int       // index in Scan.parts
+	handle disk.File // nil while it isn't needed, and always between calls of the scan's exported methods
+	dir    *format.Directory
+	wanted blockSet
 }
 
-// extent describes a wanted block. Its seqs are relative to the first seq of the range.
+// pageRef names a page of a block index. Its seq is relative to the first seq of the range.
+type pageRef struct {
+	first uint32
+	part  *part
+	page  int
+}
+
+// extent is a wanted block.
 type extent struct {
-	first, last uint32
-	bytes       uint32 // size of the decoded records
-	part        uint32 // index in parts
-	block       uint32 // index in the part's Blocks
+	*format.Block
+	part      *part
+	requested bool // by prefetchBlocks
 }
 
-const (
-	// maxHandles is how many files a scan leaves open between windows.
-	maxHandles = 64
-	// maxRun limits the size in bytes of a single read of adjacent blocks.
-	maxRun = 1 << 20
-)
+// blocksAhead is about how many wanted blocks a scan looks up in the block index at a time.
+const blocksAhead = 1024
 
-// windows holds reusable buffers. Scans of similar size (by power of two) share a pool, so small scans don't get large buffers.
-var windows [32]sync.Pool
-
-// sparseWindows is for scans with Query.Only. Such a scan keeps few records, so the size of its blocks says little about how
-// much memory it needs.
-var sparseWindows sync.Pool
-
-// Open starts a scan of the given files, which belong to the range [first, last]. The scan begins after seq pos, and the
-// caller must close it. If Open returns files.ErrDropped, the caller must retry with the range's current files.
-func (s *Scanner) Open(q *Query, first, last, pos uint64, list []*files.File) (*Scan, error) {
-	c := &Scan{Scanner: s, q: q, first: first, last: last, end: pos}
-	for _, f := range list {
-		q.yield()
-		c.messages += f.Meta.Messages
-		if err := c.add(f, uint32(pos+1-first)); err != nil {
-			c.Close()
-			return nil, err
-		}
+// Open starts a scan that begins after seq pos, and requests its first blocks, up to "ahead" decoded bytes. The caller must
+// close the scan. If Open returns files.ErrDropped, the caller must retry with the range's current files.
+func (s *Scanner) Open(q *Query, r Range, pos uint64, ahead int) (*Scan, error) {
+	c, err := s.hold(q, r, pos)
+	if err != nil {
+		return nil, err
 	}
-	total := int64(0)
-	for _, e := range c.blocks {
-		total += int64(e.bytes)
+	defer c.closeHandles()
+	if err = c.searchAll(); err == nil && ahead > 0 {
+		c.ahead, err = c.prefetchBlocks(ahead)
 	}
-	if total > int64(c.Window) { // otherwise one window has all blocks
-		slices.SortFunc(c.blocks, func(a, b extent) int { return cmp.Compare(a.first, b.first) })
-	}
-	if c.pool = &windows[min(len(windows)-1, bits.Len64(uint64(total)))]; q.Only != nil {
-		c.pool = &sparseWindows
-	}
-	if c.w, _ = c.pool.Get().(*window); c.w == nil {
-		c.w = new(window)
+	if err != nil {
+		c.Close()
+		return nil, err
 	}
 	return c, nil
 }
 
-// add adds a file's wanted blocks to the scan. It skips blocks that end before seq c.first+start.
-func (c *Scan) add(f *files.File, start uint32) error {
-	p, err := c.hold(f)
-	if err != nil {
-		return err
-	}
-	before := len(c.blocks)
-	for _, i := range c.q.blocks(p.index, c.first, c.last) {
-		b := &p.index.Blocks[i]
-		if b.Last >= start {
-			c.blocks = append(c.blocks, extent{b.First, b.Last, b.Bytes, uint32(len(c.parts) - 1), i})
+// hold returns a scan that protects its files from deletion and has their directories.
+func (s *Scanner) hold(q *Query, r Range, pos uint64) (*Scan, error) {
+	c := &Scan{Scanner: s, q: q, first: r.First, last: r.Last, end: pos}
+	for i, f := range r.Files {
+		if err := f.Hold(); err != nil {
+			c.Close()
+			return nil, err
 		}
+		c.parts, c.messages = append(c.parts, &part{file: f, number: i}), c.messages+f.Meta.Messages
 	}
-	if len(c.blocks) == before {
-		c.closeHandle(p)
-		c.parts = c.parts[:len(c.parts)-1]
-		_ = f.Unhold() // the reader doesn't care if a dropped file can't be deleted
-	}
-	return nil
-}
-
-// hold protects a file from deletion, appends it to c.parts and loads its index.
-func (c *Scan) hold(f *files.File) (*part, error) {
-	if err := f.Hold(); err != nil {
+	if err := c.readDirectories(); err != nil {
+		c.Close()
 		return nil, err
 	}
-	c.parts = append(c.parts, part{file: f})
-	p := &c.parts[len(c.parts)-1]
-	index, err := c.Cache.indexes.get(f, func() (*format.Index, int64, error) {
-		if err := c.openHandle(p); err != nil {
-			return nil, 0, err
+	return c, nil
+}
+
+// searchAll fills c.pages.
+func (c *Scan) searchAll() error {
+	for _, p := range c.parts[min(1, len(c.parts)):] { // so that the files aren't awaited one after the other
+		if !c.q.covers(&p.file.Meta) {
+			pages := p.dir.Search(c.q.filters)
+			c.prefetchTopics(p, pages[:min(len(pages), pagesAhead)])
 		}
-		x, err := f.Index(p.handle)
-		if err != nil {
-			return nil, 0, err
-		}
-		c.q.BytesRead += f.IndexBytes()
-		c.q.BytesExamined += f.IndexBytes()
-		return x, x.MemoryBytes(), nil
-	})
-	if c.handles > maxHandles {
-		c.closeHandles()
 	}
-	p.index = index
-	return p, c.reportDamage(f, err)
+	for _, p := range c.parts {
+		if err := c.search(p); err != nil {
+			return err
+		}
+	}
+	slices.SortStableFunc(c.pages, func(a, b pageRef) int { return cmp.Compare(a.first, b.first) })
+	return nil
 }
 
 func (c *Scan) openHandle(p *part) error {
@@ -146,22 +126,16 @@ func (c *Scan) openHandle(p *part) error {
 	}
 	if err == nil {
 		p.handle = h
-		c.handles++
 	}
 	return err
 }
 
-func (c *Scan) closeHandle(p *part) {
-	if p.handle != nil {
-		_ = p.file.Release()
-		p.handle = nil
-		c.handles--
-	}
-}
-
 func (c *Scan) closeHandles() {
-	for i := range c.parts {
-		c.closeHandle(&c.parts[i])
+	for _, p := range c.parts {
+		if p.handle != nil {
+			_ = p.file.Release()
+			p.handle = nil
+		}
 	}
 }
 
@@ -169,39 +143,56 @@ func (c *Scan) closeHandles() {
 func (c *Scan) Close() {
 	c.closeHandles()
 	for _, p := range c.parts {
-		_ = p.file.Unhold()
+		_ = p.file.Unhold() // the reader doesn't care if a dropped file can't be deleted
 	}
-	if c.pool != nil {
-		c.pool.Put(c.w)
-	}
-	c.w = nil
+	c.dropWindow()
 }
 
 // End returns the last seq of the window.
 func (c *Scan) End() uint64 { return c.end }
 
-// Last returns the last seq of the range.
-func (c *Scan) Last() uint64 { return c.last }
-
 // Done reports whether the window is the last one.
 func (c *Scan) Done() bool { return c.end >= c.last }
 
-// Load loads the next window and returns the decoded size of its blocks, in bytes.
-func (c *Scan) Load() (int64, error) {
-	start := uint32(c.end + 1 - c.first)
-	c.Prefetch()
-	chosen, size, end := c.choose(start)
-	c.q.BytesExamined += int64(size)
-	if c.q.Only == nil {
-		c.w.reset(size)
-	} else {
-		c.w.reset(0) // few of the records are wanted
+// Ahead returns the decoded size of the blocks that Open has requested.
+func (c *Scan) Ahead() int { return c.ahead }
+
+// start returns the seq at which the next window begins, relative to the start of the range.
+func (c *Scan) start() uint32 { return uint32(c.end + 1 - c.first) }
+
+// Skip makes the next window begin after seq, unless it would begin later.
+func (c *Scan) Skip(seq uint64) {
+	if seq > c.end {
+		c.dropWindow()
+		c.end = min(seq, c.last)
 	}
+}
+
+// Load loads the next window and returns the decoded size of its blocks, in bytes. If the scan must wait for memory, Load
+// loads nothing; see Waiting.
+func (c *Scan) Load() (int64, error) {
+	defer c.closeHandles()
+	if c.w != nil {
+		c.dropWindow()
+	}
+	n, size, err := c.next(c.Window)
+	if err != nil || !c.takeWindow(c.blocks[:n]) {
+		return 0, err
+	}
+	if _, err := c.prefetchBlocks(AheadBytes); err != nil {
+		return 0, err
+	}
+	start, end := c.start(), uint32(c.last-c.first)
+	chosen := slices.DeleteFunc(slices.Clone(c.blocks[:n]), func(e extent) bool { return e.Last < start })
+	if c.blocks = slices.Delete(c.blocks, 0, n); len(c.blocks) > 0 {
+		end = c.blocks[0].First - 1
+	}
+	if len(c.pages) > 0 {
+		end = min(end, c.pages[0].first-1)
+	}
+	c.q.BytesExamined += int64(size)
 	if err := c.readBlocks(chosen, c.first+uint64(end)); err != nil {
 		return int64(size), err
-	}
-	if c.handles > maxHandles {
-		c.closeHandles()
 	}
 	c.end = c.first + uint64(end)
 	return int64(size), c.order(start, end)
@@ -224,41 +215,88 @@ func (c *Scan) order(start, end uint32) error {
 	return nil
 }
 
-// span returns how many blocks the next window has, and their decoded size. It takes blocks until it has at least the given
-// number of bytes. Then it keeps taking blocks as long as the next block's seqs overlap those of the window. Such overlaps
-// never extend past the end of a row group.
-func (c *Scan) span(start uint32, least int) (n, size int) {
-	for reach := start; n < len(c.blocks) && (size < least || c.blocks[n].first <= reach); n++ {
-		size += int(c.blocks[n].bytes)
-		reach = max(reach, c.blocks[n].last)
+// next returns how many of c.blocks make up a window of at least the given decoded size, and the size that they have. It
+// reads as much of the block index as that takes.
+//
+// It takes blocks until it has the size or has passed Query.Until. Then it keeps taking blocks as long as the next block's
+// seqs overlap those of the window. Such overlaps never extend past the end of a row group.
+func (c *Scan) next(least int) (n, size int, err error) {
+	start := c.start()
+	reach := start
+	takes := func(first uint32) bool {
+		return first <= reach || size < least && c.first+uint64(first) <= c.q.Until
 	}
-	return n, size
+	for {
+		switch {
+		case len(c.pages) > 0 && (n == len(c.blocks) || c.pages[0].first <= c.blocks[n].First):
+			if !takes(c.pages[0].first) {
+				return n, size, nil
+			}
+			if err := c.readPages(n); err != nil {
+				return 0, 0, err
+			}
+		case n < len(c.blocks) && takes(c.blocks[n].First):
+			if b := c.blocks[n]; b.Last >= start {
+				size, reach = size+int(b.Bytes), max(reach, b.Last)
+			}
+			n++
+		default:
+			return n, size, nil
+		}
+	}
 }
 
-// choose removes the next window's blocks from c.blocks. It returns them in file order, with their decoded size and the
-// window's last seq.
-func (c *Scan) choose(start uint32) (chosen []extent, size int, end uint32) {
-	n, size := c.span(start, c.Window)
-	chosen, c.blocks = c.blocks[:n], c.blocks[n:]
-	end = uint32(c.last - c.first)
-	if len(c.blocks) > 0 {
-		end = c.blocks[0].first - 1
+// readPages moves the wanted blocks of the next pages to c.blocks. They must all belong after the first "sorted" blocks.
+func (c *Scan) readPages(sorted int) error {
+	n := 0
+	for blocks := 0; n < min(len(c.pages), pagesAhead) && blocks < blocksAhead; n++ {
+		blocks += c.pages[n].part.wanted.inPage(c.pages[n].page)
 	}
-	slices.SortFunc(chosen, func(a, b extent) int {
-		return cmp.Or(cmp.Compare(a.part, b.part), cmp.Compare(a.block, b.block))
+	batch := slices.DeleteFunc(slices.Clone(c.pages[:n]), func(r pageRef) bool {
+		return r.part.dir.BlockPages[r.page].Last < c.start()
 	})
-	return chosen, size, end
+	c.pages = c.pages[n:]
+	c.prefetchPages(batch)
+	for _, r := range batch {
+		blocks, err := c.blockPage(r.part, r.page)
+		if err != nil {
+			return err
+		}
+		for i := range blocks {
+			if r.part.wanted.has(uint32(r.page*format.PageBlocks+i)) && blocks[i].Last >= c.start() {
+				c.blocks = append(c.blocks, extent{Block: &blocks[i], part: r.part})
+			}
+		}
+	}
+	slices.SortFunc(c.blocks[sorted:], func(a, b extent) int { return cmp.Compare(a.First, b.First) })
+	return nil
 }
 
-// Emit appends the window's records to the output until the output is full. It returns the seq after which reading resumes.
-func (c *Scan) Emit(out *Output) uint64 {
+// prefetchPages requests pages of block indexes. It sorts the slice by file and offset.
+func (c *Scan) prefetchPages(pages []pageRef) {
+	slices.SortFunc(pages, func(a, b pageRef) int {
+		return cmp.Or(cmp.Compare(a.part.number, b.part.number), cmp.Compare(a.page, b.page))
+	})
+	var parts []format.Part
+	for i, r := range pages {
+		if parts = append(parts, r.part.dir.BlockPages[r.page].Part); i+1 == len(pages) || pages[i+1].part != r.part {
+			c.prefetchIndex(r.part, parts)
+			parts = nil
+		}
+	}
+}
+
+// Emit appends the window's records after seq pos to the output, until the output is full. It returns the seq after which
+// reading resumes.
+func (c *Scan) Emit(out *Output, pos uint64) uint64 {
 	w := c.w
 	for _, ref := range w.refs[w.next:] {
-		b := w.buf[int(uint32(ref))*message.Align:]
-		if !out.Add(b[:message.Stride(message.Record(b).Size())]) {
-			return c.first + ref>>32 - 1
+		b, seq := w.buf[int(uint32(ref))*message.Align:], c.first+ref>>32
+		if seq > pos && !out.Add(b[:message.Stride(message.Record(b).Size())]) {
+			return seq - 1
 		}
 		w.next++
 	}
+	c.dropWindow()
 	return c.end
 }

@@ -3,6 +3,7 @@ package scan
 
 import (
 	"errors"
+	"sync/atomic"
 
 	"chorale/segments/files"
 	"chorale/segments/format"
@@ -11,9 +12,27 @@ import (
 // Scanner holds the cache and the settings that all scans of a history share.
 type Scanner struct {
 	Cache  *Cache
+	Budget *Budget
 	Window int // bytes to load at a time; more if blocks overlap
+	// Go, if not nil, runs a function in a new goroutine.
+	Go func(func())
+	// Processors, if not nil, returns how many processors all scans together may use now. It needs Go.
+	Processors func() int
 	// OnDamage is called with a file that is damaged or absent.
 	OnDamage func(f *files.File, cause error)
+
+	decoding atomic.Int32 // how many goroutines are decoding blocks
+}
+
+// takeProcessors returns how many goroutines a scan may use for decoding: at least one, and at most as many as it wants.
+// The caller must subtract them from s.decoding afterwards.
+func (s *Scanner) takeProcessors(wanted int) int {
+	n := 1
+	if wanted > 1 && s.Processors != nil {
+		n = max(min(wanted, s.Processors()-int(s.decoding.Load())), 1)
+	}
+	s.decoding.Add(int32(n))
+	return n
 }
 
 // WindowBytes is the usual size of a window. A window should fit into the CPU cache, because Emit accesses it out of order.
@@ -22,22 +41,22 @@ const WindowBytes = 4 << 20
 // Cache keeps indexes and decoded blocks for all readers. Indexes and blocks have separate limits, so a reader of many
 // blocks doesn't evict the indexes, which every reader needs. A Cache is safe for concurrent use.
 type Cache struct {
-	indexes *cache[*files.File, *format.Index]
+	indexes *cache[key, any] // directories and pages
 	blocks  *cache[key, []byte]
 }
 
 // NewCache returns an empty cache. The limit is in bytes, and applies separately to indexes and to blocks.
 func NewCache(limit int64) *Cache {
-	return &Cache{newCache[*files.File, *format.Index](limit), newCache[key, []byte](limit)}
+	return &Cache{newCache[key, any](limit), newCache[key, []byte](limit)}
 }
 
 // Bytes returns how much memory the cache uses.
 func (c *Cache) Bytes() int64 { return c.indexes.Bytes() + c.blocks.Bytes() }
 
-// key identifies a block in the cache.
+// key identifies a directory, a page or a block in the cache.
 type key struct {
-	file  *files.File
-	block uint32
+	file *files.File
+	off  int64
 }
 
 // reportDamage calls OnDamage if err says that the file is damaged. It returns err.

@@ -2,34 +2,60 @@ package scan
 
 import (
 	"fmt"
+	"math/bits"
 	"slices"
+	"sync"
 
 	"chorale/message"
 	"chorale/segments/format"
 )
 
-// window holds the records that a scan has loaded, and its reusable buffers.
+// window holds the blocks that a scan has loaded, and the order of their wanted records.
 type window struct {
-	buf    []byte
-	refs   []uint64 // wanted records, ascending: seq << 32 | offset in buf / message.Align
-	next   int      // index in refs of the next record to emit
-	slots  []uint32 // buffer for orderBySlots
-	stored []byte   // buffer for stored blocks
-	block  []byte   // buffer for the records of a block that isn't cached
+	buf   []byte
+	refs  []uint64 // wanted records, ascending: seq << 32 | offset in buf / message.Align
+	next  int      // index in refs of the next record to emit
+	slots []uint32 // buffer for orderBySlots
 }
 
-// reset empties the window and makes room for size bytes.
-func (w *window) reset(size int) {
-	if cap(w.buf) < size {
-		w.buf = make([]byte, size+size/8) // the next window is often slightly larger
+// windows holds unused windows by size class, so that small scans don't get large buffers.
+var windows [8 * 64]sync.Pool
+
+// sizeClass returns the index in windows for a buffer of at least the given size, and the size of such buffers. There are
+// four classes for each power of two.
+func sizeClass(size int) (class, bytes int) {
+	shift := max(bits.Len(uint(size))-3, 12)
+	steps := max((size-1)>>shift, 0) + 1
+	bytes = steps << shift
+	shift = max(bits.Len(uint(bytes))-3, 12) // rounding up may have reached the next power of two
+	return 8*shift + bytes>>shift, bytes
+}
+
+// windowCost returns at most how much memory a window takes: its buffer, and 12 bytes for each of the smallest records.
+func windowCost(size int) int64 {
+	_, bytes := sizeClass(size)
+	return int64(bytes + size/4)
+}
+
+// newWindow returns an empty window whose buffer has at least the given size.
+func newWindow(size int) *window {
+	class, bytes := sizeClass(size)
+	w, ok := windows[class].Get().(*window)
+	if !ok {
+		return &window{buf: make([]byte, bytes)}
 	}
-	w.buf, w.refs, w.next = w.buf[:0], w.refs[:0], 0
+	w.refs, w.next = w.refs[:0], 0
+	return w
 }
 
-// add adds a padded record. seq is relative to the start of the range.
-func (w *window) add(seq uint32, padded []byte) {
-	w.refs = append(w.refs, uint64(seq)<<32|uint64(len(w.buf)/message.Align))
-	w.buf = append(w.buf, padded...)
+func (w *window) free() {
+	class, _ := sizeClass(len(w.buf))
+	windows[class].Put(w)
+}
+
+// add adds the padded record at an offset in w.buf. seq is relative to the start of the range.
+func (w *window) add(seq uint32, at int) {
+	w.refs = append(w.refs, uint64(seq)<<32|uint64(at/message.Align))
 }
 
 // denseShare selects the sort algorithm. If at least 1/denseShare of a window's seqs are wanted, filling an array with one

@@ -9,7 +9,6 @@ const splitNames = {
   fixed3: ["Three levels", "One store for each prefix such as a/b/c"],
   partition: ["Two levels", "One store for each prefix such as a/b"],
   topic: ["One per topic", "No waste, but the most stores"],
-  lower_bound: ["Lower bound", "The least waste that is possible with as many stores as the adaptive split"],
 };
 
 const times = (ratio) => `${digits(ratio)}×`;

@@ -1,0 +1,52 @@
+package segments
+
+import "chorale/segments/scan"
+
+// To open a range, a reader needs a directory, then pages of the topic index, then pages of the block index, and only then
+// its first blocks. A reader of a quiet topic would spend its time waiting for these reads, so it opens the next ranges in
+// the background. These are the limits on how many.
+const localRangesAhead, remoteRangesAhead = 8, 64
+
+// ahead is the state of a reader's read-ahead.
+type ahead struct {
+	ranges []*scan.Early // ascending
+	end    uint64        // last seq of the ranges that have been considered
+	depth  int           // how many ranges to open early, or 0 before the reader has opened one
+}
+
+// adapt sets the depth, given the decoded size of the blocks that the newest scan has requested. The depth doubles with each
+// range, as long as that many ranges of this size fit into scan.AheadBytes.
+func (a *ahead) adapt(bytes int) {
+	a.depth = max(min(max(2*a.depth, 4), scan.AheadBytes/max(bytes, 1), remoteRangesAhead), 1)
+}
+
+// takeEarly returns the early scan that has the next message, or nil. It discards those that the reader has passed.
+func (r *Reader) takeEarly() *scan.Early {
+	for a := &r.ahead; len(a.ranges) > 0 && a.ranges[0].After <= r.pos; {
+		e := a.ranges[0]
+		if a.ranges = a.ranges[1:]; e.Last > r.pos {
+			return e
+		}
+		e.Discard()
+	}
+	return nil
+}
+
+// readAhead starts to open the ranges after a seq. It ignores errors, because the reader gets them when it reaches the range.
+func (r *Reader) readAhead(v *view, after uint64) {
+	a := &r.ahead
+	depth := max(a.depth, 1)
+	for a.end = max(a.end, after); r.h.scanner.Go != nil && len(a.ranges) < depth && a.end < r.q.Until; {
+		if v.manifest.Find(a.end+1) == len(v.files) {
+			return
+		}
+		x, _, err := r.choose(v, a.end+1)
+		if err != nil || len(a.ranges) >= localRangesAhead && !x.Remote() {
+			return
+		}
+		if len(x.Files) > 0 {
+			a.ranges = append(a.ranges, r.h.scanner.OpenEarly(r.q, x, a.end, scan.AheadBytes/depth))
+		}
+		a.end = x.Last
+	}
+}

@@ -1,0 +1,121 @@
+package scan
+
+import (
+	"cmp"
+	"slices"
+
+	"chorale/disk"
+	"chorale/segments/files"
+	"chorale/segments/format"
+)
+
+// AheadBytes is about how many bytes of decoded blocks a reader requests from the disk or the object store before it
+// needs them.
+const AheadBytes = 32 << 20
+
+// prefetch starts to load parts of a file, sorted by offset, into the page cache or the cache of the object store. It
+// ignores errors, because the scan gets them when it reads the parts.
+func (c *Scan) prefetch(p *part, parts []format.Part) {
+	if p.file.Remote != nil && len(parts) > 0 {
+		p.file.Remote.Prefetch(parts)
+		return
+	}
+	for len(parts) > 0 && c.openHandle(p) == nil {
+		n, bytes := format.Neighbours(parts)
+		disk.ReadAhead(p.handle, parts[0].Off, bytes)
+		parts = parts[n:]
+	}
+}
+
+// prefetchIndex is like prefetch, but leaves out the pages that are in memory.
+func (c *Scan) prefetchIndex(p *part, pages []format.Part) {
+	cached := func(at format.Part) bool { return c.Cache.indexes.has(key{p.file, at.Off}) }
+	c.prefetch(p, slices.DeleteFunc(pages, cached))
+}
+
+func (c *Scan) prefetchTopics(p *part, pages []int) {
+	parts := make([]format.Part, len(pages))
+	for i, page := range pages {
+		parts[i] = p.dir.TopicPages[page].Part
+	}
+	c.prefetchIndex(p, parts)
+}
+
+// prefetchBlocks requests the wanted blocks of the next windows, up to about the given decoded size. It returns the
+// decoded size of these blocks.
+func (c *Scan) prefetchBlocks(bytes int) (int, error) {
+	n, size, err := c.next(bytes)
+	if err != nil {
+		return 0, err
+	}
+	var fresh []extent
+	for i := range c.blocks[:n] {
+		if e := &c.blocks[i]; !e.requested {
+			e.requested, fresh = true, append(fresh, *e)
+		}
+	}
+	c.eachFile(fresh, c.prefetch)
+	return size, nil
+}
+
+// eachFile passes the blocks of each file to the callback, sorted by offset. It leaves out the blocks that are in memory
+// or that the scan has passed. It reorders the slice.
+func (c *Scan) eachFile(blocks []extent, use func(*part, []format.Part)) {
+	slices.SortFunc(blocks, inFileOrder)
+	var parts []format.Part
+	for i, e := range blocks {
+		if e.Last >= c.start() && !c.cached(e) {
+			parts = append(parts, e.Part())
+		}
+		if len(parts) > 0 && (i+1 == len(blocks) || blocks[i+1].part != e.part) {
+			use(e.part, parts)
+			parts = nil
+		}
+	}
+}
+
+func inFileOrder(a, b extent) int {
+	return cmp.Or(cmp.Compare(a.part.number, b.part.number), cmp.Compare(a.Off, b.Off))
+}
+
+// Early is a scan that another goroutine opens before the reader needs it. Call either Take or Discard, once.
+type Early struct {
+	After, Last uint64 // the scan covers the seqs (After, Last]
+
+	q      Query // counts the bytes that the other goroutine reads
+	opened chan *Scan
+}
+
+// OpenEarly is like Open, but works in the background. Scanner.Go must be set.
+func (s *Scanner) OpenEarly(q *Query, r Range, pos uint64, ahead int) *Early {
+	// The copy of the query has no topic.Selection, which is not safe for concurrent use. Only Load needs it.
+	e := &Early{After: pos, Last: r.Last, q: Query{Only: q.Only, Until: q.Until, filters: q.filters}}
+	e.opened = make(chan *Scan, 1)
+	s.Go(func() {
+		c, _ := s.Open(&e.q, r, pos, ahead) // if the reader needs this range, it tries again and gets the error
+		e.opened <- c
+	})
+	return e
+}
+
+// Take waits for the scan and returns it, or nil if opening has failed.
+func (e *Early) Take(q *Query) *Scan {
+	c := <-e.opened
+	q.BytesRead, q.BytesExamined = q.BytesRead+e.q.BytesRead, q.BytesExamined+e.q.BytesExamined
+	if c != nil {
+		c.q = q
+	}
+	return c
+}
+
+// Discard waits for the scan and closes it.
+func (e *Early) Discard() {
+	if c := <-e.opened; c != nil {
+		c.Close()
+	}
+}
+
+// Remote reports whether some files of the range are read from the object store.
+func (r Range) Remote() bool {
+	return slices.ContainsFunc(r.Files, func(f *files.File) bool { return f.Remote != nil })
+}

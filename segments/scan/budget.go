@@ -1,0 +1,128 @@
+package scan
+
+import (
+	"container/list"
+	"sync"
+)
+
+// smallWindow is the size up to which a window doesn't count against the budget. It is about the size of the response that
+// each reader has in memory anyway. So readers of quiet topics never wait for those of busy ones.
+const smallWindow = 256 << 10
+
+// Budget limits the memory of the windows of all scans. Scans get their memory in the order in which they asked for it. A
+// window that exceeds the whole budget is granted when no other is in use. A Budget is safe for concurrent use.
+//
+// It is a semaphore whose callers keep their place in the queue while they do something else, such as telling a client that
+// its subscription is alive.
+type Budget struct {
+	limit int64
+
+	mu    sync.Mutex
+	used  int64
+	queue list.List // of *lease
+}
+
+// lease is a request for memory.
+type lease struct {
+	bytes   int64
+	granted chan struct{} // closed when the memory may be used
+	place   *list.Element // in Budget.queue; nil once the lease is granted
+}
+
+// NewBudget returns a budget of the given number of bytes.
+func NewBudget(limit int64) *Budget { return &Budget{limit: limit} }
+
+// request returns a lease, which may have to wait. The caller must release it, granted or not.
+func (b *Budget) request(bytes int64) *lease {
+	l := &lease{bytes: bytes, granted: make(chan struct{})}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	l.place = b.queue.PushBack(l)
+	b.grant()
+	return l
+}
+
+func (b *Budget) release(l *lease) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if l.place != nil {
+		b.queue.Remove(l.place)
+	} else {
+		b.used -= l.bytes
+	}
+	b.grant()
+}
+
+// grant grants the oldest requests while they fit. The caller holds b.mu.
+func (b *Budget) grant() {
+	for b.queue.Len() > 0 {
+		l := b.queue.Front().Value.(*lease)
+		if b.used > 0 && b.used+l.bytes > b.limit {
+			return
+		}
+		b.queue.Remove(l.place)
+		b.used, l.place = b.used+l.bytes, nil
+		close(l.granted)
+	}
+}
+
+// Stats returns how many bytes are in use, and how many scans are waiting for memory.
+func (b *Budget) Stats() (used int64, waiting int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.used, b.queue.Len()
+}
+
+// takeWindow sets c.w to an empty window with room for the blocks. It returns false if the scan must wait for the memory.
+func (c *Scan) takeWindow(blocks []extent) bool {
+	size := 0
+	for _, e := range blocks {
+		if e.Last >= c.start() {
+			size += e.BufferBytes()
+		}
+	}
+	if cost := windowCost(size); size > smallWindow && (c.lease == nil || c.lease.bytes < cost) {
+		c.dropWindow()
+		c.lease = c.Budget.request(cost)
+	}
+	if c.Waiting() != nil {
+		return false
+	}
+	c.w = newWindow(size)
+	return true
+}
+
+// dropWindow gives the window and its memory back, or withdraws the request for that memory.
+func (c *Scan) dropWindow() {
+	if c.w != nil {
+		c.w.free()
+		c.w = nil
+	}
+	if c.lease != nil {
+		c.Budget.release(c.lease)
+		c.lease = nil
+	}
+}
+
+// Waiting returns nil unless the scan waits for memory. The channel is closed when Load can continue.
+func (c *Scan) Waiting() <-chan struct{} {
+	if c.lease == nil || isClosed(c.lease.granted) {
+		return nil
+	}
+	return c.lease.granted
+}
+
+// HoldsUp reports whether the scan has memory from the budget while other scans are waiting for some.
+func (c *Scan) HoldsUp() bool {
+	_, waiting := c.Budget.Stats()
+	return waiting > 0 && c.lease != nil && c.Waiting() == nil
+}
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}

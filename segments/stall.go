@@ -1,0 +1,98 @@
+package segments
+
+import (
+	"context"
+	"time"
+)
+
+// A reader keeps its window and its files between two calls of Read. A slow client must not keep them from others, so the
+// reader gives them back if it stalls, and loads them again when it is next used.
+const (
+	// stallCheck is how often a reader that has open scans is checked. The other limits are counted in these checks.
+	stallCheck = 100 * time.Millisecond
+	// If other readers wait for memory, a reader may be unused for one check, and may keep a window for turnChecks.
+	turnChecks = 20
+	// Otherwise it may be unused for idleChecks.
+	idleChecks = 50
+)
+
+// stall is what Reader.checkStall remembers.
+type stall struct {
+	timer   *time.Timer // nil until the reader has opened a scan
+	armed   bool
+	waiting bool // the owner is in Reader.Wait
+	idle    int  // checks since the reader was last used
+	held    int  // checks since its window was loaded
+}
+
+func (s *stall) stop() {
+	if s.armed = false; s.timer != nil {
+		s.timer.Stop()
+	}
+}
+
+// watchStall notes that the reader was just used. The caller holds r.mu.
+func (r *Reader) watchStall() {
+	s := &r.stall
+	if s.idle = 0; s.armed || r.h.o.AfterFunc == nil || r.scan == nil && len(r.ahead.ranges) == 0 {
+		return
+	}
+	s.armed, s.timer = true, r.h.o.AfterFunc(stallCheck, r.checkStall)
+}
+
+// checkStall runs in the goroutine of the timer.
+func (r *Reader) checkStall() {
+	if !r.mu.TryLock() { // the reader is in use
+		r.h.o.AfterFunc(stallCheck, r.checkStall)
+		return
+	}
+	release := func() {}
+	s := &r.stall
+	if s.idle, s.held = s.idle+1, s.held+1; s.waiting {
+		s.idle, s.held = 0, 0
+	}
+	holdsUp := r.scan != nil && r.scan.HoldsUp()
+	switch {
+	case !s.armed:
+	case s.idle > idleChecks, holdsUp && (s.idle > 1 || s.held > turnChecks):
+		s.armed, release = false, r.detach()
+	default:
+		s.timer = r.h.o.AfterFunc(stallCheck, r.checkStall)
+	}
+	r.mu.Unlock()
+	release()
+}
+
+// Waiting reports whether the reader can't continue until other readers have given memory back; see Options.WindowBytes.
+func (r *Reader) Waiting() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.scan != nil && r.scan.Waiting() != nil
+}
+
+// Wait blocks while Waiting is true. If ctx ends first, Wait returns its error, and the reader keeps its place in the queue.
+func (r *Reader) Wait(ctx context.Context) error {
+	granted := r.setWaiting(true)
+	if granted == nil {
+		return nil
+	}
+	defer r.setWaiting(false)
+	select {
+	case <-granted:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// setWaiting tells checkStall whether the owner is in Wait. It returns the channel to wait for, or nil.
+func (r *Reader) setWaiting(on bool) (granted <-chan struct{}) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.scan != nil {
+		granted = r.scan.Waiting()
+	}
+	r.stall.waiting = on && granted != nil
+	r.watchStall()
+	return granted
+}
