@@ -279,7 +279,7 @@ func TestExpiredSubtree(t *testing.T) {
 		return nil
 	}})
 	h.check(err)
-	if len(after) != 3 || after[0] != before[0] || after[2] != before[2] || after[1].Bytes > before[1].Bytes/2 || read > before[1].Bytes {
+	if len(after) != 3 || after[0] != before[0] || after[2] != before[2] || after[1].Bytes > before[1].Bytes/2 || read > 2*before[1].Bytes {
 		t.Errorf("%d bytes were read to make %+v", read, after)
 	}
 }

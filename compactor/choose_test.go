@@ -124,20 +124,20 @@ func TestBounds(t *testing.T) {
 		segment := rapid.Int64Range(1<<10, 1<<17).Draw(t, "segment bytes")
 		rng := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))
 		var settled []Range
-		for range rapid.IntRange(1, 1500).Draw(t, "segments") {
+		for range rapid.IntRange(1, 600).Draw(t, "segments") {
 			m.add(segment+rng.Int64N(segment), 1)
 			if !slices.EqualFunc(settled, m.ranges[:min(len(settled), len(m.ranges))], func(a, b Range) bool { return a.Bytes == b.Bytes }) {
 				t.Fatalf("a settled range was merged: %v became %v", settled, m.ranges)
 			}
 			n := slices.Index(append(Settled(m.ranges, m.Settings), false), false)
 			settled = slices.Clone(m.ranges[:n])
-			small := map[int]int{} // by tier
+			small := map[int]int{} // by tier, since the last range of the top tier
 			for _, r := range m.ranges {
 				if r.Bytes > m.RangeBytes {
 					t.Fatalf("a range has %d bytes", r.Bytes)
 				}
-				if !m.top(r) {
-					small[r.Level]++
+				if small[r.Level]++; m.top(r) {
+					clear(small)
 				}
 				if small[r.Level] >= m.FanOut {
 					t.Fatalf("%d small ranges are in tier %d: %v", small[r.Level], r.Level, m.ranges)

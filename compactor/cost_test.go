@@ -1,8 +1,10 @@
 package compactor
 
 import (
+	"fmt"
 	"iter"
 	"maps"
+	"math/rand/v2"
 	"os"
 	"slices"
 	"testing"
@@ -22,6 +24,7 @@ func TestRecoveryCost(t *testing.T) {
 	next, stop := iter.Pull2(tsv.Lines(f))
 	defer stop()
 	settings := DefaultSettings()
+	settings.FanOut = 8
 	total, sums := 0, map[string]int{}
 	for range settings.FanOut {
 		for range 2500 {
@@ -37,12 +40,13 @@ func TestRecoveryCost(t *testing.T) {
 		}
 		h.cut()
 	}
-	p, due := Choose(Ranges(h.log.Manifest()), settings)
+	task, due := Choose(Ranges(h.log.Manifest()), settings)
 	if !due {
 		t.Fatal("nothing to compact")
 	}
+	p := h.plan(task.From, task.To-task.From, task.Stores)
 	h.install(segments.Edit{Remove: p.Inputs, Add: h.build(p)})
-	const indexes = 64 << 10 // of the file, which every reader needs
+	const indexes = 32 << 10 // the directory and a few pages
 	subtrees := 0
 	for _, name := range slices.Sorted(maps.Keys(sums)) {
 		if size := sums[name]; size > total/150 && size < total/75 && subtrees < 3 {
@@ -55,6 +59,45 @@ func TestRecoveryCost(t *testing.T) {
 	}
 	if subtrees == 0 {
 		t.Error("no subtree holds about 1 %")
+	}
+}
+
+// TestQuietTopic counts what a quiet topic costs at two lengths of history, with empty caches. The longer history has 16 times
+// as many messages, but must not cost more.
+func TestQuietTopic(t *testing.T) {
+	t.Parallel()
+	h := newHistory(t, 1)
+	settings := Settings{FanOut: 4, StoreBytes: 32 << 10, MaxStores: 8, RangeBytes: 1 << 30}
+	rng := rand.New(rand.NewPCG(1, 1))
+	measure := func(segmentsSoFar int) (opened int, read, history int64) {
+		for len(h.all) < segmentsSoFar*1000 {
+			for i := range 1000 {
+				name := fmt.Sprintf("p%d/q%d/t%d", rng.IntN(10), rng.IntN(10), rng.IntN(100))
+				if len(h.all) < 1000 && i%100 == 0 {
+					name = "p5/quiet"
+				}
+				h.append(name, nil, 0)
+			}
+			h.cut()
+			for task, due := Choose(Ranges(h.log.Manifest()), settings); due; task, due = Choose(Ranges(h.log.Manifest()), settings) {
+				job := h.plan(task.From, task.To-task.From, task.Stores)
+				h.install(segments.Edit{Remove: job.Inputs, Add: h.build(job)})
+			}
+		}
+		h.restart()
+		read = h.bytesRead("p5/quiet")
+		filters, err := topic.ParseFilters("p5/quiet")
+		h.check(err)
+		h.check(h.log.Explain(topic.NewSelection(h.topics, filters), segments.TrimPoints{}, 0, h.log.End(), func(p segments.Plan) error {
+			opened += p.Asked
+			return nil
+		}))
+		return opened, read, h.log.Stats().Bytes
+	}
+	for _, length := range []int{4, 64} {
+		if opened, read, history := measure(length); opened != 1 || read > 16<<10 {
+			t.Errorf("%d segments: %d files were opened, and %d of %d bytes were read", length, opened, read, history)
+		}
 	}
 }
 

@@ -17,7 +17,9 @@ type Part struct {
 }
 
 // Explain estimates what a cursor would read and deliver for the seqs (after, until]. It reads no messages from files. It
-// passes each part of the stream to the callback, in order, and stops at the newest message.
+// passes each part of the stream to the callback, in order, and stops at the newest message. The last range of files is
+// counted in full, although a real cursor switches to the tip as soon as it can. The count for a part of a range would only be
+// an estimate.
 func (s Source) Explain(f *topic.Filters, after, until uint64, take func(Part) error) error {
 	sel := topic.NewSelection(s.Topics, f)
 	t := trimmer{topics: sel.View()}
@@ -26,8 +28,11 @@ func (s Source) Explain(f *topic.Filters, after, until uint64, take func(Part) e
 	until = min(until, s.Tip.Head())
 	for at := after; at < until; {
 		if first := s.Tip.First(); at+1 < first {
-			before := at
-			err := s.History.Explain(sel, trimPoints, at, min(until, first-1), func(p segments.Plan) error {
+			before, last := at, first-1
+			if m := s.History.Manifest(); m.Find(last) < len(m.Files) {
+				last = m.Files[m.Find(last)].Last
+			}
+			err := s.History.Explain(sel, trimPoints, at, min(until, last), func(p segments.Plan) error {
 				at = p.Last
 				return take(Part{Plan: p})
 			})

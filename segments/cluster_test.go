@@ -1,6 +1,7 @@
 package segments
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -456,6 +457,9 @@ func (c *cluster) scrub(t *testing.T, n *member) {
 	for tries := 0; ; tries++ {
 		c.repair(t, n, 1000)
 		_, err := n.read(t, filters(t, "**"), n.log.Oldest()-1, 1<<20)
+		for _, m := range n.log.Manifest().Files { // a reader of everything doesn't need the topic indexes
+			err = cmp.Or(err, n.log.Verify(m, anyPace))
+		}
 		if err == nil {
 			return
 		}

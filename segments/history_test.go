@@ -239,7 +239,7 @@ func TestRestoreRefuses(t *testing.T) {
 func TestFileOfANewerVersion(t *testing.T) {
 	d := newDamaged(t)
 	b := bytes.Clone(d.copies[d.files[1].Name()])
-	b[8] = 2
+	b[8]++
 	binary.LittleEndian.PutUint32(b[60:], message.Sum(b[:60]))
 	name := "data/" + d.files[1].Name()
 	d.reset(t)

@@ -35,8 +35,11 @@ type merge struct {
 	o      MergeOptions
 	header format.Header
 	level  uint8
-	inputs []*file // in the order of the manifest
-	find   func(FileMeta) (*file, bool)
+	inputs []*file                      // in the order of the manifest
+	find   func(FileMeta) (*file, bool) // see History.finder
+	// fresh is set when a store didn't exist yet. Stores are written in order, so looking for the later ones would only cost
+	// time: their inputs would be read twice.
+	fresh atomic.Bool
 }
 
 // store is a part of the topic tree, and what a merge has made of it.
@@ -131,7 +134,7 @@ func (m *merge) write(s *store, number int) error {
 		return err
 	}
 	temp := fmt.Sprintf("%020d-%020d.%d", m.header.First, m.header.Last, number)
-	f, meta, err := m.h.writeFile(temp, m.level, m.find, func(to io.Writer) (format.Summary, error) {
+	f, meta, err := m.h.writeFile(temp, m.level, m.findUntilFresh(), func(to io.Writer) (format.Summary, error) {
 		w := format.NewWriter(to, m.header)
 		for _, in := range inputs {
 			c := copier{merge: m, in: in, to: w}
@@ -146,6 +149,20 @@ func (m *merge) write(s *store, number int) error {
 	}
 	s.file, s.meta = f, meta
 	return err
+}
+
+// findUntilFresh returns the find callback for the next store, or nil.
+func (m *merge) findUntilFresh() func(FileMeta) (*file, bool) {
+	if m.find == nil || m.fresh.Load() {
+		return nil
+	}
+	return func(meta FileMeta) (*file, bool) {
+		f, found := m.find(meta)
+		if !found {
+			m.fresh.Store(true)
+		}
+		return f, found
+	}
 }
 
 // unchanged reports whether a store would be the same file as its only input. That happens in the rewrite of a run, for the

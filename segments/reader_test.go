@@ -42,6 +42,52 @@ func TestWindowsAgainstModel(t *testing.T) {
 	})
 }
 
+// TestPagesAgainstModel reads a run whose indexes have many pages, with starts, stops and skips anywhere.
+func TestPagesAgainstModel(t *testing.T) {
+	t.Parallel()
+	s := newStream(t, disk.NewMem(1).Mount())
+	rng := rand.New(rand.NewPCG(1, 1))
+	for range 40 {
+		s.entry(300, func() (string, int) {
+			return fmt.Sprintf("p%d/q%d/t%d", rng.IntN(200), rng.IntN(3), rng.IntN(9)), 2000 * rng.IntN(2)
+		})
+		check(t, s.log.Cut())
+	}
+	s.build(t)
+	s.compact(t, 0, 36, s.cuts(3))
+	s.log.scanner.Go = func(f func()) { go f() }
+	rapid.Check(t, func(rt *rapid.T) {
+		s.log.scanner.Window = rapid.SampledFrom([]int{1, 1 << 20}).Draw(rt, "window")
+		f := filters(t, rapid.SampledFrom([]string{"**", "p1/**", "p77/q1/t3", "*/q2/**", "*/*/t0", "p3/*"}).Draw(rt, "filter"))
+		at := rapid.Uint64Range(0, s.log.End()).Draw(rt, "after")
+		r := s.log.NewReader(topic.NewSelection(s.table, f), at)
+		defer r.Close()
+		for range 5 {
+			stop := min(at+rapid.Uint64Range(0, 700).Draw(rt, "length"), s.log.End())
+			var got, want []uint64
+			from := at
+			for r.StopAt(stop); at < stop; {
+				b, p, err := r.Read(nil, 50_000)
+				check(t, err)
+				got, at = append(got, s.seqs(t, b, p.Count)...), p.Scanned
+			}
+			for _, m := range s.all[from:at] {
+				if f.Match(s.table.Name(m.Topic())) {
+					want = append(want, m.Seq())
+				}
+			}
+			if !slices.Equal(got, want) {
+				rt.Fatalf("in (%d, %d]: got %v, want %v", from, at, head(got), head(want))
+			}
+			at = min(at+rapid.Uint64Range(0, 3000).Draw(rt, "skip"), s.log.End())
+			r.Skip(at)
+		}
+	})
+	for at := int64(999); at <= s.time; at++ {
+		s.expectSeek(t, at)
+	}
+}
+
 // TestHundredThousandPartitions: one sequential write, and one partition is read
 // without the others.
 func TestHundredThousandPartitions(t *testing.T) {

@@ -199,7 +199,7 @@ func TestStoresOfAFormerLifeAreNotWrittenAgain(t *testing.T) {
 	}
 	ranges := n.log.Manifest().Ranges()
 	build := func() Edit {
-		e, err := n.buildRun(n.log, ranges[1:4], []string{"a/b1", "x1"})
+		e, err := n.buildRun(n.log, ranges[1:4], n.cuts(3))
 		check(t, err)
 		return e
 	}

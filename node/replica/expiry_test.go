@@ -20,7 +20,7 @@ func dropping(s *Settings) {
 func TestEmptyStoresAreDropped(t *testing.T) {
 	alone := func(s *Settings) {
 		dropping(s)
-		s.Compaction.LargeBytes = 1 << 30 // so no two neighbours have the same level, and none is merged when it shrinks
+		s.Compaction.RangeBytes = 1 << 30 // so no two neighbours have the same level, and none is merged when it shrinks
 	}
 	inBubble(t, 3, alone, func(c *cluster) {
 		leader := c.leader()
@@ -109,15 +109,8 @@ func TestExpiredRangesAreRewritten(t *testing.T) {
 		if len(rewritten.Ranges()) != len(before.Ranges()) {
 			t.Errorf("%d ranges became %d", len(before.Ranges()), len(rewritten.Ranges()))
 		}
-		large := c.leader().replica.settings.Compaction.LargeBytes
-		if before.Files[0].Bytes < large {
-			t.Fatalf("no large range: got %v", before.Files)
-		}
 		for i, f := range rewritten.Files {
-			switch was := before.Files[i]; {
-			case was.Bytes < large && f != was:
-				t.Errorf("%s of %d bytes was rewritten", was.Name(), was.Bytes)
-			case was.Bytes >= large && (f.Messages > was.Messages/2+1 || f.Bytes >= was.Bytes):
+			if was := before.Files[i]; f.Messages > was.Messages/2+1 || f.Bytes >= was.Bytes {
 				t.Errorf("%d messages, %d bytes of level %d became %d, %d of level %d", was.Messages, was.Bytes, was.Level, f.Messages, f.Bytes, f.Level)
 			}
 		}

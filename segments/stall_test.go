@@ -1,0 +1,143 @@
+package segments
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"chorale/disk"
+	"chorale/segments/scan"
+	"chorale/topic"
+)
+
+// windowsInBudget is how many readers of all topics fit into the budget of a crowded history.
+const windowsInBudget = 2
+
+// crowded returns a history of three row groups of about 2 MiB, with a budget that is small for them. Time is virtual.
+func crowded(t *testing.T, f func(*testing.T, *stream)) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newStream(t, disk.NewMem(1).Mount())
+		for n := 0; n < 3*500; {
+			s.entry(500, func() (string, int) { n++; return fmt.Sprintf("t%d/x", n%100), 4000 })
+			check(t, s.log.Cut())
+		}
+		s.build(t)
+		s.compact(t, 0, 3, s.cuts(3))
+		h := s.log
+		h.o.AfterFunc, h.scanner.Window, h.scanner.Budget = time.AfterFunc, 1, scan.NewBudget(windowsInBudget*3<<20)
+		h.scanner.Go, h.scanner.Processors = func(f func()) { go f() }, func() int { return 4 }
+		f(t, s)
+	})
+}
+
+// slowReader reads a stream in steps, and remembers what it got.
+type slowReader struct {
+	*Reader
+	s    *stream
+	seqs []uint64
+	at   uint64
+}
+
+func (s *stream) slowReader(t *testing.T, filter string) *slowReader {
+	r := &slowReader{Reader: s.log.NewReader(topic.NewSelection(s.table, filters(t, filter)), 0), s: s}
+	t.Cleanup(r.Close)
+	return r
+}
+
+// step reads about ten messages, and waits for memory if it must.
+func (r *slowReader) step(t *testing.T) {
+	for before := r.at; r.at == before; {
+		b, p, err := r.Read(nil, 40<<10)
+		if err = errors.Join(err, r.Wait(t.Context())); err != nil {
+			t.Error(err)
+			return
+		}
+		r.seqs, r.at = append(r.seqs, r.s.seqs(t, b, p.Count)...), p.Scanned
+		if used := r.h.Stats().WindowBytes; used > windowsInBudget*3<<20 {
+			t.Errorf("the windows have %d bytes", used)
+		}
+	}
+}
+
+// finish reads the rest with a pause after each step, and compares all that was read with the model.
+func (r *slowReader) finish(t *testing.T, filter string, pause time.Duration) {
+	for r.at < r.h.End() && !t.Failed() {
+		r.step(t)
+		time.Sleep(pause)
+	}
+	if want := r.s.want(filters(t, filter), 0); !slices.Equal(r.seqs, want) {
+		t.Errorf("got %d messages, want %d", len(r.seqs), len(want))
+	}
+}
+
+// TestStalledReaders lets many readers stall. They must stay within the budget, hold nothing in the end, and lose nothing when
+// they continue.
+func TestStalledReaders(t *testing.T) {
+	crowded(t, func(t *testing.T, s *stream) {
+		var readers []*slowReader
+		for range 4 * windowsInBudget {
+			readers = append(readers, s.slowReader(t, "**"))
+			readers[len(readers)-1].step(t)
+		}
+		s.compact(t, 0, 1, nil)
+		time.Sleep(2 * idleChecks * stallCheck)
+		_, err := s.log.BuildOne() // deletes the inputs
+		check(t, err)
+		if left, _ := s.log.o.FS.List("data"); len(left) != 1 || s.log.Stats().WindowBytes > 0 {
+			t.Errorf("%d files and %d bytes of windows are left", len(left), s.log.Stats().WindowBytes)
+		}
+		for _, r := range readers {
+			r.finish(t, "**", 0)
+		}
+	})
+}
+
+// TestTakingTurns has more readers than fit into the budget. Each is too fast to count as stalled, and too slow to finish a
+// window in its turn. All must get turns, and a reader of one topic must not need one.
+func TestTakingTurns(t *testing.T) {
+	crowded(t, func(t *testing.T, s *stream) {
+		var all sync.WaitGroup
+		begin := time.Now()
+		for range 2 * windowsInBudget {
+			r := s.slowReader(t, "**")
+			all.Go(func() {
+				if r.step(t); time.Since(begin) > (turnChecks+2)*stallCheck {
+					t.Errorf("a reader has waited for %v", time.Since(begin))
+				}
+				r.finish(t, "**", stallCheck*9/10)
+			})
+		}
+		synctest.Wait()
+		if s.slowReader(t, "t7/x").finish(t, "t7/x", 0); time.Since(begin) > 0 || s.log.Stats().Waiting != windowsInBudget {
+			t.Errorf("a reader of one topic took %v while %d readers waited", time.Since(begin), s.log.Stats().Waiting)
+		}
+		all.Wait()
+	})
+}
+
+// TestWaitKeepsThePlace checks that a reader that interrupts its wait stays ahead of later readers.
+func TestWaitKeepsThePlace(t *testing.T) {
+	crowded(t, func(t *testing.T, s *stream) {
+		var readers []*slowReader
+		for range windowsInBudget + 2 {
+			r := s.slowReader(t, "**")
+			_, _, err := r.Read(nil, 1)
+			check(t, err)
+			readers = append(readers, r)
+		}
+		first, second := readers[windowsInBudget], readers[windowsInBudget+1]
+		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+		defer cancel()
+		if err := first.Wait(ctx); !errors.Is(err, context.DeadlineExceeded) {
+			t.Fatalf("got %v", err)
+		}
+		if readers[0].Close(); first.Waiting() || !second.Waiting() {
+			t.Errorf("the first is waiting: %v, the second: %v", first.Waiting(), second.Waiting())
+		}
+	})
+}
