@@ -457,8 +457,8 @@ func (c *cluster) scrub(t *testing.T, n *member) {
 	for tries := 0; ; tries++ {
 		c.repair(t, n, 1000)
 		_, err := n.read(t, filters(t, "**"), n.log.Oldest()-1, 1<<20)
-		for _, m := range n.log.Manifest().Files { // a reader of everything doesn't need the topic indexes
-			err = cmp.Or(err, n.log.Verify(m, anyPace))
+		for _, f := range n.log.view.Load().all() { // a reader of everything doesn't need the topic indexes
+			err = cmp.Or(err, n.log.Verify(f.Meta, anyPace))
 		}
 		if err == nil {
 			return

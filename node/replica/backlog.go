@@ -30,6 +30,9 @@ const (
 func (r *Replica) compaction() compactor.Settings {
 	limits, local := r.fsm.View().Retention, r.settings.LocalHistory
 	s := r.settings.Compaction.Within(limits.Bytes, limits.Age, rangesPerRetention)
+	if local.Bytes > 0 { // always allow the first merge, so that the object store gets sorted runs
+		local.Bytes = max(local.Bytes, rangesPerLocalHistory*int64(s.FanOut)*r.fsm.Settings().SegmentBytes)
+	}
 	s = s.Within(local.Bytes, int64(local.Age), rangesPerLocalHistory)
 	if space := r.space.Status(); space.Total > 0 {
 		s = s.Within(max(space.Free-space.Reserve, 1), 0, rangesPerFreeSpace)

@@ -16,7 +16,7 @@ func dropping(s *Settings) {
 }
 
 // TestEmptyStoresAreDropped checks that all nodes delete stores without messages, without merging their range.
-// Open readers keep the files on disk and hear of the trim point.
+// Stalled readers don't keep the files on disk, and hear of the trim point.
 func TestEmptyStoresAreDropped(t *testing.T) {
 	alone := func(s *Settings) {
 		dropping(s)
@@ -26,7 +26,7 @@ func TestEmptyStoresAreDropped(t *testing.T) {
 		leader := c.leader()
 		c.traffic(leader, 17)
 		others, _ := c.leftEverywhere("part1/**")
-		before, ranges := leader.folder(), len(leader.replica.history.Manifest().Ranges())
+		ranges := len(leader.replica.history.Manifest().Ranges())
 		given := make(map[*testNode]int64) // to a node that was behind, maybe
 		for _, n := range c.nodes {
 			given[n] = n.fetched.Load()
@@ -55,8 +55,8 @@ func TestEmptyStoresAreDropped(t *testing.T) {
 				t.Errorf("%s was merged", f.Name())
 			}
 		}
-		if waiting := len(leader.folder()); waiting == len(now.Files) || waiting > len(before) {
-			t.Errorf("got %d files on disk and %d in the manifest, want more on disk while two readers need them", waiting, len(now.Files))
+		if onDisk := len(leader.folder()); onDisk != len(now.Files) {
+			t.Errorf("got %d files on disk and %d in the manifest: stalled readers must not keep files", onDisk, len(now.Files))
 		}
 		oldest := leader.replica.fsm.TrimPoints().Of("part0/**")
 		if _, p, err := narrow.Next(context.Background(), nil, 100); err != nil || p.Scanned != oldest-1 {

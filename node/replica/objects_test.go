@@ -28,7 +28,7 @@ func newBucket() *faulty.Store {
 // tiering merges each two segments once, and keeps no settled file on the disk.
 func tiering(s *Settings) {
 	compacting(s)
-	s.TipBytes, s.CompactRate, s.Compaction.RangeBytes = 8<<10, 64<<20, 1200
+	s.TipBytes, s.CompactRate, s.Compaction.RangeBytes = 8<<10, 64<<20, 1600
 	s.LocalHistory, s.DeleteObjectsAfter, s.ListObjectsEvery = files.LocalHistory{Bytes: 1}, time.Minute, 20*time.Second
 }
 
