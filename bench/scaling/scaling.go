@@ -20,7 +20,7 @@ var (
 	// of the CPU time.
 	storeCPU = bySize{2 * 0.85 / 3 / 257_000, 2 * 0.85 / 3 / 74_000}
 	// writtenBytes is how much a node writes to disk per message. fileBytes is how much of that stays in its data files.
-	writtenBytes = bySize{2.5 * 128, 2.2 * 1024}
+	writtenBytes = bySize{4.8 * 128, 4.3 * 1024}
 	fileBytes    = bySize{1.16 * 128, 1.05 * 1024}
 )
 

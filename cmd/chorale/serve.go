@@ -116,7 +116,7 @@ func newServeCmd() *cobra.Command {
 	f.Var((*cli.Size)(&c.DiskReserve), "disk-reserve", "free space to keep; 0 means 10 % of the disk, up to 1 GiB")
 	f.BoolVar(&c.Compact, "compact", c.Compact, "schedule compaction if this node leads")
 	f.Var((*cli.Size)(&c.CompactRate), "compact-rate", "limit compaction to this many bytes/s")
-	f.Var((*cli.Size)(&c.StoreBytes), "store-size", "size of compacted files")
+	f.Var((*cli.Size)(&c.StoreBytes), "store-size", "target size of compacted files")
 	f.Var(cli.DurationOrZero(&c.ScrubEvery), "scrub-every", "read and check each file this often; 0 means never")
 	f.Var((*cli.Size)(&c.ScrubRate), "scrub-rate", "bytes/s for checking files; 0 derives it from --scrub-every")
 	f.Var((*cli.Size)(&c.FetchRate), "fetch-rate", "bytes/s for copying data files; 0 is unlimited")
