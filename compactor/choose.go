@@ -78,8 +78,8 @@ func (s Settings) fits(r Range, share int64) bool {
 // leastGrowth is how many times larger a merge must be able to make a range. Less isn't worth writing all its bytes again.
 const leastGrowth = 4
 
-// top reports whether a range is in the top tier, which is never merged again.
-func (s Settings) top(r Range) bool {
+// Top reports whether a range is in the top tier, which is never merged again.
+func (s Settings) Top(r Range) bool {
 	return r.Uploaded || !s.fits(r, int64(min(s.FanOut, leastGrowth)))
 }
 
@@ -110,7 +110,7 @@ func Backlog(ranges []Range, s Settings) (n int, bytes int64) {
 func Settled(ranges []Range, s Settings) []bool {
 	settled, closed := make([]bool, len(ranges)), false
 	for i := len(ranges) - 1; i >= 0; i-- {
-		closed = closed || s.top(ranges[i]) || i+1 < len(ranges) && !s.joins(ranges[i], ranges[i+1])
+		closed = closed || s.Top(ranges[i]) || i+1 < len(ranges) && !s.joins(ranges[i], ranges[i+1])
 		settled[i] = closed
 	}
 	for _, t := range s.due(ranges) {
@@ -163,7 +163,7 @@ const noTier = math.MinInt
 func (s Settings) tiers(ranges []Range) []int {
 	tiers, later := make([]int, len(ranges)), noTier
 	for i := len(ranges) - 1; i >= 0; i-- {
-		if later = max(later, ranges[i].Level); s.top(ranges[i]) || ranges[i].Missing {
+		if later = max(later, ranges[i].Level); s.Top(ranges[i]) || ranges[i].Missing {
 			later = noTier
 		}
 		tiers[i] = later

@@ -136,7 +136,7 @@ func TestBounds(t *testing.T) {
 				if r.Bytes > m.RangeBytes {
 					t.Fatalf("a range has %d bytes", r.Bytes)
 				}
-				if small[r.Level]++; m.top(r) {
+				if small[r.Level]++; m.Top(r) {
 					clear(small)
 				}
 				if small[r.Level] >= m.FanOut {

@@ -63,6 +63,9 @@ type Config struct {
 	ObjectStore objects.Store
 	// StoreBytes is the target size of a store (a compacted file). Compaction writes about one store per StoreBytes of input.
 	StoreBytes int64
+	// RunBytes limits the size of a sorted run. FanOut is how many segments or runs are merged at a time.
+	RunBytes int64
+	FanOut   int
 	// MaxRecoveries limits how many subscriptions can catch up at the same time. The limit only applies while messages are
 	// being published. 0 means the number of processors minus one.
 	MaxRecoveries int
@@ -105,6 +108,8 @@ func DefaultConfig() Config {
 		Gossip:     "127.0.0.1:7073",
 		Tuning:     replica.DefaultTuning(),
 		StoreBytes: compactor.DefaultSettings().StoreBytes,
+		RunBytes:   compactor.DefaultSettings().RangeBytes,
+		FanOut:     compactor.DefaultSettings().FanOut,
 		LogLevel:   "info",
 
 		ElectionTimeout: replica.RaftConfig().ElectionTimeout,
@@ -131,22 +136,25 @@ var (
 )
 
 const (
-	minTipBytes      = 1 << 20
-	maxTipBytes      = 1 << 40
-	minSegmentBytes  = raftfsm.MinSegmentBytes
-	minCompactRate   = 64 << 10
-	minStoreBytes    = 16 << 10
-	maxStoreBytes    = 1 << 30
-	minSnapshotBytes = 1 << 20
-	maxSnapshotBytes = 1 << 40
-	minCacheBytes    = 64 << 20 // twice the read-ahead of one reader
-	maxExpect        = 9
-	maxRecoveries    = 1 << 20
-	minScrubEvery    = time.Second
-	minRemoveDead    = 10 * time.Second
-	minShutdown      = time.Second
-	minElection      = 200 * time.Millisecond
-	maxElection      = 2 * time.Second
+	minTipBytes          = 1 << 20
+	maxTipBytes          = 1 << 40
+	minSegmentBytes      = raftfsm.MinSegmentBytes
+	minCompactRate       = 64 << 10
+	minStoreBytes        = 16 << 10
+	maxStoreBytes        = 1 << 30
+	minRunBytes          = 1 << 20
+	maxRunBytes          = 1 << 40
+	minFanOut, maxFanOut = 2, 128
+	minSnapshotBytes     = 1 << 20
+	maxSnapshotBytes     = 1 << 40
+	minCacheBytes        = 64 << 20 // twice the read-ahead of one reader
+	maxExpect            = 9
+	maxRecoveries        = 1 << 20
+	minScrubEvery        = time.Second
+	minRemoveDead        = 10 * time.Second
+	minShutdown          = time.Second
+	minElection          = 200 * time.Millisecond
+	maxElection          = 2 * time.Second
 )
 
 // noPurpose is the error for an empty node that is configured neither to join nor to bootstrap a cluster.
@@ -241,6 +249,8 @@ func (c Config) Validate() error {
 		{"snapshot-size", c.SnapshotBytes, minSnapshotBytes, maxSnapshotBytes},
 		{"compact-rate", c.CompactRate, minCompactRate, math.MaxInt64},
 		{"store-size", c.StoreBytes, minStoreBytes, maxStoreBytes},
+		{"run-size", c.RunBytes, minRunBytes, maxRunBytes},
+		{"fan-out", int64(c.FanOut), minFanOut, maxFanOut},
 		{"scrub-rate", c.ScrubRate, 0, math.MaxInt64},
 		{"fetch-rate", c.FetchRate, 0, math.MaxInt64},
 		{"object-cache-size", c.ObjectCacheBytes, minCacheBytes, math.MaxInt64},
@@ -261,7 +271,7 @@ func (c Config) Validate() error {
 
 // span formats a range of counts or sizes.
 func span(key string, min, max int64) string {
-	if key == "bootstrap-expect" || key == "max-recoveries" {
+	if key == "bootstrap-expect" || key == "max-recoveries" || key == "fan-out" {
 		return fmt.Sprintf("%d to %d", min, max)
 	}
 	return fmt.Sprintf("%v to %v", message.Size(min), message.Size(max))
@@ -279,7 +289,7 @@ func (c Config) raft() *raft.Config {
 // compaction returns the settings for compaction jobs that this node plans when it leads.
 func (c Config) compaction() compactor.Settings {
 	s := compactor.DefaultSettings()
-	s.StoreBytes = c.StoreBytes
+	s.StoreBytes, s.RangeBytes, s.FanOut = c.StoreBytes, c.RunBytes, c.FanOut
 	return s
 }
 

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"chorale/compactor"
 	"chorale/jepsen/history"
 	"chorale/jepsen/sim/ledger"
 	"chorale/segments"
@@ -19,6 +20,7 @@ var events = []string{
 	"a topic kept only its last messages", "a read was stale", "a node served a reader after a restart without a leader",
 	"a node ended by itself", "a file was damaged", "an entry was damaged on its way", "a removed node refused a reader", "all machines were down at once",
 	"a machine was replaced", "nodes exchanged their addresses", "a copied data directory was refused", "the leader of two voters left", "a machine was upgraded", "messages expired", "messages of a subtree expired", "a reader was told of deleted messages", "a merge left out deleted messages",
+	"sorted runs were merged", "a sorted run reached the top tier",
 	"a file without remaining messages was deleted", "a range was rewritten in place",
 	"a forgotten topic was used again", "a reader was told of forgotten topics",
 	"a program continued after a crash",
@@ -74,10 +76,14 @@ func (c *cluster) lookAtLog(t ledger.Truth) {
 	}
 }
 
-// lookAtFiles records an event if the manifest shows that a compaction dropped deleted messages.
+// lookAtFiles records what the manifest shows about compaction.
 func (c *cluster) lookAtFiles(m segments.Manifest) {
 	for _, r := range m.Ranges() {
 		c.sawIf(!r.Full(), "a merge left out deleted messages")
+	}
+	for _, r := range compactor.Ranges(m) {
+		c.sawIf(r.Level > 1, "sorted runs were merged")
+		c.sawIf(r.Level > 0 && c.plan.compaction.Top(r), "a sorted run reached the top tier")
 	}
 }
 
