@@ -92,7 +92,7 @@ func (h *History) Install(e Edit) (refused, mismatch error) {
 	var deviating []*file
 	h.mu.Lock()
 	h.change(func(v *view) {
-		h.replace(v, next, here)
+		h.replace(v, next, e.Add, here)
 		deviating = append(h.reconcile(v), h.deviatingOutputs(e)...)
 	})
 	h.mu.Unlock()
@@ -127,7 +127,7 @@ func (h *History) Restore(m Manifest, next uint64) error {
 			}
 		}
 		v.memtables = nil
-		h.replace(v, m, here)
+		h.replace(v, m, m.Files, here)
 		deviating = h.reconcile(v)
 	})
 	h.mu.Unlock()

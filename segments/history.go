@@ -62,6 +62,7 @@ type Options struct {
 	Topics *topic.Table
 	// Go, if not nil, runs a function in a new goroutine. Readers use it to open files before they need them, and to decode
 	// blocks in parallel. Reader.Close waits until these functions have returned.
+	// Restore uses Go to open many files at once.
 	Go func(func())
 	// Processors, if not nil, returns how many processors readers may use now to decode blocks in parallel. It needs Go.
 	Processors func() int
@@ -249,7 +250,7 @@ func (h *History) Files() []FileState {
 	out := make([]FileState, len(v.files))
 	for i, m := range v.manifest.Files {
 		_, superseded := v.supersededAt(m.First)
-		stored := v.remote[m.Hash] != nil
+		stored := v.remote[i] != nil
 		out[i] = FileState{FileMeta: m, Here: !v.lacks(i) && !v.cold(i), Cold: v.cold(i), Stored: stored, Readable: superseded || stored || !v.lacks(i)}
 	}
 	return out

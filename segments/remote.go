@@ -23,8 +23,13 @@ func (h *History) InstallStore(e StoreEdit) error {
 	}
 	h.mu.Lock()
 	h.change(func(v *view) {
-		v.manifest = next
-		h.openRemote(v)
+		old := *v
+		v.manifest, v.remote = next, slices.Clone(v.remote)
+		for _, u := range e.Add {
+			if i := next.Index(u.File); i >= 0 {
+				v.remote[i] = h.openRemote(next, u.File, &old)
+			}
+		}
 		h.dropSuperseded(v)
 	})
 	h.mu.Unlock()
@@ -32,21 +37,18 @@ func (h *History) InstallStore(e StoreEdit) error {
 	return nil
 }
 
-// openRemote makes v.remote match the manifest. It reuses the Files of unchanged objects, because the caches use them as keys.
-func (h *History) openRemote(v *view) {
-	if h.o.Cold == nil {
-		return
+// openRemote returns a file that reads the object of m, or nil. If the object is unchanged, it returns the File from
+// the old view, because the caches use Files as keys.
+func (h *History) openRemote(next Manifest, m FileMeta, old *view) *file {
+	o, ok := next.Store.Objects[m.Hash]
+	if !ok || h.o.Cold == nil {
+		return nil
 	}
-	old := v.remote
-	v.remote = make(map[Hash]*file, len(v.manifest.Store.Objects))
-	for _, m := range v.manifest.Files {
-		o, ok := v.manifest.Store.Objects[m.Hash]
-		if f := old[m.Hash]; ok && f != nil && f.Meta == m && f.Path == o.Key {
-			v.remote[m.Hash] = f
-		} else if ok {
-			v.remote[m.Hash], _ = h.o.Cold.Open(m, o) // the manifest has checked the object
-		}
+	if i := old.manifest.Index(m); i >= 0 && old.remote[i] != nil && old.remote[i].Path == o.Key {
+		return old.remote[i]
 	}
+	f, _ := h.o.Cold.Open(m, o) // the manifest has checked the object
+	return f
 }
 
 // source returns file i from the local disk or else from the object store, or nil.
@@ -54,7 +56,7 @@ func (v *view) source(i int) *file {
 	if v.files[i] != nil {
 		return v.files[i]
 	}
-	return v.remote[v.manifest.Files[i].Hash]
+	return v.remote[i]
 }
 
 // cold reports whether file i is only in the object store, and may stay there.
@@ -80,7 +82,7 @@ func (h *History) RaiseLocalFrom(seq uint64) {
 func (h *History) Evictable() (out []FileMeta) {
 	v := h.view.Load()
 	for i, m := range v.manifest.Files {
-		if v.files[i] != nil && m.Last < v.localFrom && v.remote[m.Hash] != nil && v.supersededFile(m.Hash) == nil {
+		if v.files[i] != nil && m.Last < v.localFrom && v.remote[i] != nil && v.supersededFile(m.Hash) == nil {
 			out = append(out, m)
 		}
 	}
@@ -106,7 +108,8 @@ func (h *History) Evict(m FileMeta, key string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.change(func(v *view) {
-		if i, r := v.manifest.Index(m), v.remote[m.Hash]; i >= 0 && r != nil && r.Path == key && v.supersededFile(m.Hash) == nil {
+		i := v.manifest.Index(m)
+		if i >= 0 && v.remote[i] != nil && v.remote[i].Path == key && v.supersededFile(m.Hash) == nil {
 			f := v.files[i]
 			v.files[i] = nil
 			h.remove(v, []*file{f})

@@ -17,12 +17,10 @@ import (
 // missing, or isn't in the manifest. Before each read, Verify passes the number of bytes to the pace callback, and stops if
 // the callback fails.
 func (h *History) Verify(meta FileMeta, pace func(bytes int64) error) error {
-	all := h.view.Load().all()
-	i := slices.IndexFunc(all, func(f *file) bool { return f.Meta.Hash == meta.Hash })
-	if i < 0 || all[i].Hold() != nil {
+	f := h.view.Load().local(meta)
+	if f == nil || f.Hold() != nil {
 		return fmt.Errorf("%w: %s", ErrNotHere, meta.Name())
 	}
-	f := all[i]
 	defer func() { _ = f.Unhold() }() // failing to delete a dropped file is not a sign of damage
 	opened, err := files.Verify(h.o.FS, f.Path, f.Meta, pace)
 	if err == nil || !opened && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.EIO) {
@@ -137,8 +135,12 @@ func (x lentFile) Close() error { return x.f.Release() }
 
 func (h *History) acquire(hash Hash) (*file, disk.File, error) {
 	v := h.view.Load()
-	for _, f := range append(slices.Clip(v.files), v.remote[hash]) {
-		if f == nil || f.Meta.Hash != hash {
+	var copies []*file
+	if i := slices.IndexFunc(v.manifest.Files, func(m FileMeta) bool { return m.Hash == hash }); i >= 0 {
+		copies = []*file{v.files[i], v.remote[i]}
+	}
+	for _, f := range copies {
+		if f == nil {
 			continue
 		}
 		handle, err := f.Acquire()

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"path"
 	"slices"
+	"sync"
 
 	"chorale/segments/format"
 )
@@ -19,8 +20,8 @@ type view struct {
 	files      []*file     // by index in manifest.Files; nil if the file isn't on this node
 	superseded []fileRange // inputs of a merge; readers can use them until this node has all the outputs
 	memtables  []*memtable
-	remote     map[Hash]*file // the files that can be read from the object store, even if they are local too
-	localFrom  uint64         // see History.RaiseLocalFrom
+	remote     []*file // like files, but read from the object store; views share this slice
+	localFrom  uint64  // see History.RaiseLocalFrom
 }
 
 // fileRange is a range of seqs with files that this node can read, from its disk or from the object store.
@@ -98,13 +99,15 @@ func (v *view) uses(f *file) bool {
 	return i >= 0 && v.files[i] == f
 }
 
-// all returns the files of the manifest and of superseded ranges.
-func (v *view) all() []*file {
-	out := slices.Clone(v.files)
-	for _, x := range v.superseded {
-		out = append(out, x.files...)
+// local returns the local file with the contents that m describes, or nil. It prefers the manifest's file to a
+// superseded one. The file's level can differ from m.Level.
+func (v *view) local(m FileMeta) *file {
+	for _, f := range v.filesAt(m.First) {
+		if f != nil && f.Meta.Hash == m.Hash {
+			return f
+		}
 	}
-	return slices.DeleteFunc(out, func(f *file) bool { return f == nil })
+	return v.supersededFile(m.Hash)
 }
 
 // change replaces the view by an edited copy. The caller holds h.mu.
@@ -194,13 +197,9 @@ func (h *History) remove(v *view, files []*file) {
 // manifest yet, because h.reconcile adds those. It also leaves out the files that are already in use: a reader can find one of
 // them damaged before the caller takes the lock, and that file must not come back.
 func (h *History) find(metas []FileMeta) map[Hash]*file {
-	here, used := make(map[Hash]*file), make(map[Hash]bool)
 	built := make(map[FileMeta]bool)
 	h.mu.Lock()
 	v := h.view.Load()
-	for _, f := range v.all() {
-		used[f.Meta.Hash] = true
-	}
 	for _, f := range h.outputs {
 		built[f.Meta] = true
 	}
@@ -210,52 +209,121 @@ func (h *History) find(metas []FileMeta) map[Hash]*file {
 		}
 	}
 	h.mu.Unlock()
-	for _, m := range metas {
-		if here[m.Hash] == nil && !used[m.Hash] && !built[m] {
-			here[m.Hash] = h.adopt(m)
+	metas = slices.DeleteFunc(slices.Clone(metas), func(m FileMeta) bool { return built[m] || v.local(m) != nil })
+	here := make(map[Hash]*file)
+	for _, f := range h.adoptAll(metas) {
+		if f != nil {
+			here[f.Meta.Hash] = f
 		}
 	}
 	return here
 }
 
-// replace installs a new manifest. The argument "here" holds the result of h.find. Expired files are deleted. After
-// a merge, each complete old range moves to v.superseded, where it stays readable until h.reconcile drops it. Other files
-// that leave the manifest become orphans, since a later edit can add them again. The caller holds h.mu.
-func (h *History) replace(v *view, next Manifest, here map[Hash]*file) {
-	old := view{manifest: v.manifest, files: v.files}
-	for _, f := range slices.Backward(v.all()) { // the manifest's files come last, so they replace superseded copies
-		if found := here[f.Meta.Hash]; found != nil && found != f {
-			f.Own() // another File has the same path
-		}
-		here[f.Meta.Hash] = f
+// Each goroutine of adoptAll opens at least minOpens files, and at most maxOpeners of them run.
+const minOpens, maxOpeners = 32, 32
+
+// adoptAll calls h.adopt for each file. If there are many, as at the start of a node, it opens several at the same
+// time, because each takes a few reads that mostly wait for the disk.
+func (h *History) adoptAll(metas []FileMeta) []*file {
+	out := make([]*file, len(metas))
+	openers := 1
+	if h.o.Go != nil {
+		openers = max(1, min(len(metas)/minOpens, maxOpeners))
 	}
-	v.manifest, v.files = next, make([]*file, len(next.Files))
-	h.openRemote(v)
-	for i, m := range next.Files {
-		f := here[m.Hash]
-		if f == nil {
-			continue
+	open := func(first int) {
+		for i := first; i < len(metas); i += openers {
+			out[i] = h.adopt(metas[i])
 		}
-		if f.Meta != m { // a compaction to a higher level can produce the same store again
-			f = h.dir.New(f.File, m)
-		}
-		v.files[i] = f
-		delete(h.orphans, m.Name())
 	}
+	var others sync.WaitGroup
+	for first := 1; first < openers; first++ {
+		others.Add(1)
+		h.o.Go(func() {
+			defer others.Done()
+			open(first)
+		})
+	}
+	open(0)
+	others.Wait()
+	return out
+}
+
+// replace installs a new manifest. The list "added" must have all files that are new or have a new object, and "here"
+// holds the result of h.find for them. The caller holds h.mu.
+func (h *History) replace(v *view, next Manifest, added []FileMeta, here map[Hash]*file) {
+	old := *v
+	for hash, found := range here {
+		if used := old.local(found.Meta); used != nil {
+			used.Own() // another File has the same path
+			here[hash] = used
+		}
+	}
+	v.manifest, v.files, v.remote = next, make([]*file, len(next.Files)), make([]*file, len(next.Files))
+	changed := v.keepRanges(&old)
+	for _, x := range changed {
+		for _, m := range old.manifest.Files[old.manifest.Find(x.first):][:len(x.files)] {
+			h.place(v, &old, m, nil)
+		}
+	}
+	for _, m := range added {
+		h.place(v, &old, m, here[m.Hash])
+	}
+	for _, x := range changed {
+		h.release(v, x)
+	}
+}
+
+// keepRanges takes over the files of those ranges of an old view that are unchanged. It returns the other old ranges.
+func (v *view) keepRanges(old *view) (changed []fileRange) {
 	for i, n := 0, 0; i < len(old.files); i += n {
 		n = old.manifest.RangeLen(i)
-		m, files := old.manifest.Files[i], old.files[i:i+n]
-		switch {
-		case !slices.ContainsFunc(files, func(f *file) bool { return f == nil || !v.uses(f) }): // the range stays
-		case m.Last < next.Oldest():
-			h.remove(v, files)
-		case m.Last <= next.End() && !slices.Contains(files, nil):
-			v.superseded = append(v.superseded, fileRange{m.First, m.Last, files})
-		default:
-			for _, f := range files {
-				if f != nil && !v.uses(f) {
-					h.orphans[f.Meta.Name()] = true
-				}
+		metas := old.manifest.Files[i : i+n]
+		j := v.manifest.Find(metas[0].First)
+		if j+n <= len(v.files) && slices.Equal(metas, v.manifest.Files[j:j+n]) {
+			copy(v.files[j:], old.files[i:i+n])
+			copy(v.remote[j:], old.remote[i:i+n])
+		} else {
+			changed = append(changed, fileRange{metas[0].First, metas[0].Last, old.files[i : i+n]})
+		}
+	}
+	return changed
+}
+
+// place sets the local and the remote file for m, if m is in the manifest. The local file is f, or else the one from
+// the old view. The caller holds h.mu.
+func (h *History) place(v, old *view, m FileMeta, f *file) {
+	i := v.manifest.Index(m)
+	if i < 0 {
+		return
+	}
+	v.remote[i] = h.openRemote(v.manifest, m, old)
+	if f == nil {
+		f = old.local(m)
+	}
+	if f == nil {
+		return
+	}
+	if f.Meta != m { // a compaction to a higher level can produce the same store again
+		f = h.dir.New(f.File, m)
+	}
+	v.files[i] = f
+	delete(h.orphans, m.Name())
+}
+
+// release handles an old range that a new manifest has changed. Expired files are deleted. After a merge, a complete
+// range moves to v.superseded, where it stays readable until h.reconcile drops it. Other files that have left the
+// manifest become orphans, since a later edit can add them again. The caller holds h.mu.
+func (h *History) release(v *view, x fileRange) {
+	switch {
+	case !slices.ContainsFunc(x.files, func(f *file) bool { return f == nil || !v.uses(f) }): // it has only gained files
+	case x.last < v.manifest.Oldest():
+		h.remove(v, x.files)
+	case x.last <= v.manifest.End() && !slices.Contains(x.files, nil):
+		v.superseded = append(v.superseded, x)
+	default:
+		for _, f := range x.files {
+			if f != nil && !v.uses(f) {
+				h.orphans[f.Meta.Name()] = true
 			}
 		}
 	}

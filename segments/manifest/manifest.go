@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"encoding/hex"
 	"fmt"
+	"math"
 	"slices"
 	"sort"
 
@@ -220,10 +221,8 @@ func compareFiles(a, b FileMeta) int {
 // Replace returns the edit that completes a compaction job by replacing its input files with its output files.
 func (m Manifest) Replace(job uint64, remove []Hash, add []FileMeta) Edit {
 	var before, after uint64
-	for _, f := range m.Files {
-		if slices.Contains(remove, f.Hash) {
-			before += f.Messages
-		}
+	for _, i := range m.locate(remove) {
+		before += m.Files[i].Messages
 	}
 	for _, f := range add {
 		after += f.Messages
@@ -231,36 +230,110 @@ func (m Manifest) Replace(job uint64, remove []Hash, add []FileMeta) Edit {
 	return Edit{Job: job, Remove: remove, Add: add, Trims: after < before}
 }
 
-// Apply returns the manifest that results from an edit, or an error if the edit is not allowed.
+// Apply returns the manifest that results from an edit, or an error if the edit is not allowed. The manifest must pass
+// Check. Apply then only has to check the ranges that the edit changes, and their neighbours.
 func (m Manifest) Apply(e Edit) (Manifest, error) {
-	next := Manifest{Files: make([]FileMeta, 0, len(m.Files)+len(e.Add))}
-	remove := make(map[Hash]bool, len(e.Remove))
-	for _, h := range e.Remove {
-		remove[h] = true
+	removed := m.locate(e.Remove)
+	if lacks := len(e.Remove) - len(removed); lacks > 0 {
+		return m, fmt.Errorf("the edit removes %d files, of which the manifest doesn't have %d", len(e.Remove), lacks)
 	}
-	for _, f := range m.Files {
-		if remove[f.Hash] {
-			delete(remove, f.Hash)
-		} else {
-			next.Files = append(next.Files, f)
+	next := Manifest{Files: make([]FileMeta, 0, len(m.Files)-len(removed)+len(e.Add))}
+	from := 0
+	for _, i := range removed {
+		next.Files, from = append(next.Files, m.Files[from:i]...), i+1
+	}
+	next.Files = insert(append(next.Files, m.Files[from:]...), e.Add)
+	spans := m.spans(removed, e.Add)
+	for _, s := range spans {
+		if err := next.within(s).Check(); err != nil {
+			return m, err
 		}
-	}
-	if kept := len(next.Files); len(remove) > 0 || kept != len(m.Files)-len(e.Remove) {
-		return m, fmt.Errorf("the edit removes %d files, of which the manifest doesn't have %d", len(e.Remove), len(e.Remove)-len(m.Files)+kept)
-	}
-	next.Files = append(next.Files, e.Add...)
-	Sort(next.Files)
-	if err := next.Check(); err != nil {
-		return m, err
 	}
 	if err := m.keepsBorders(next); err != nil {
 		return m, err
 	}
-	if err := m.keepsMessages(next, e.Trims); err != nil {
-		return m, err
+	for _, s := range spans {
+		if err := m.within(s).keepsMessages(next.within(s), e.Trims); err != nil {
+			return m, err
+		}
 	}
-	next.Store = m.storeAfter(e)
+	next.Store = m.storeAfter(removed, e.Add)
 	return next, nil
+}
+
+// locate returns the indexes of the files with these hashes, in ascending order. It skips unknown and repeated hashes.
+func (m Manifest) locate(hashes []Hash) []int {
+	wanted := make(map[Hash]bool, len(hashes))
+	var firstBytes [256]bool // saves most lookups in the map
+	for _, h := range hashes {
+		wanted[h], firstBytes[h[0]] = true, true
+	}
+	found := make([]int, 0, len(hashes))
+	for i := 0; i < len(m.Files) && len(wanted) > 0; i++ {
+		if h := &m.Files[i].Hash; firstBytes[h[0]] && wanted[*h] {
+			delete(wanted, *h)
+			found = append(found, i)
+		}
+	}
+	return found
+}
+
+// insert adds files to a sorted list, and keeps it sorted. It moves each file of the list at most once.
+func insert(list, add []FileMeta) []FileMeta {
+	add = slices.SortedFunc(slices.Values(add), compareFiles)
+	end := len(list) // list[:end] hasn't moved
+	list = append(list, add...)
+	for n, f := range slices.Backward(add) {
+		i, _ := slices.BinarySearchFunc(list[:end], f, compareFiles)
+		copy(list[i+n+1:], list[i:end])
+		list[i+n], end = f, i
+	}
+	return list
+}
+
+// span selects the ranges whose first seq is in [from, to].
+type span struct{ from, to uint64 }
+
+// spans returns the parts of the manifest that an edit can make invalid, oldest first. They don't overlap. Each has
+// ranges that lose or gain files, and an unchanged range on both sides, unless the manifest ends there.
+func (m Manifest) spans(removed []int, add []FileMeta) (out []span) {
+	changed := make([]uint64, 0, len(removed)+len(add))
+	for _, i := range removed {
+		changed = append(changed, m.Files[i].First)
+	}
+	for _, f := range add {
+		changed = append(changed, f.First)
+	}
+	slices.Sort(changed)
+	for _, first := range slices.Compact(changed) {
+		s := span{0, math.MaxUint64}
+		start, end := m.bounds(span{first, first})
+		if start > 0 {
+			s.from = m.Files[start-1].First
+		}
+		if end < len(m.Files) {
+			s.to = m.Files[end].First
+		}
+		if n := len(out); n > 0 && s.from <= out[n-1].to {
+			out[n-1].to = s.to
+		} else {
+			out = append(out, s)
+		}
+	}
+	return out
+}
+
+// bounds returns the indexes of a span's first file, and of the file after its last.
+func (m Manifest) bounds(s span) (start, end int) {
+	start = sort.Search(len(m.Files), func(i int) bool { return m.Files[i].First >= s.from })
+	end = sort.Search(len(m.Files), func(i int) bool { return m.Files[i].First > s.to })
+	return start, end
+}
+
+// within returns a manifest with only the files of a span.
+func (m Manifest) within(s span) Manifest {
+	start, end := m.bounds(s)
+	return Manifest{Files: m.Files[start:end]}
 }
 
 // keepsBorders checks the boundaries of a new manifest. Oldest and End must not decrease. The new manifest must not start in

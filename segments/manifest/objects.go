@@ -63,7 +63,10 @@ func (s Store) Key(cluster string, f FileMeta) string {
 
 // Owns reports whether a key belongs to a cluster. A restored cluster starts with the objects of another cluster. It may read
 // them, but must not change or delete them.
-func Owns(cluster, key string) bool { return strings.HasPrefix(key, cluster+"/") }
+func Owns(cluster, key string) bool {
+	rest, ok := strings.CutPrefix(key, cluster)
+	return ok && strings.HasPrefix(rest, "/")
+}
 
 // Orphans filters the given keys, and returns the remaining ones in sorted order. A key remains if it belongs to the
 // cluster, isn't in the manifest, and is too old for any future edit to add it.
@@ -104,9 +107,15 @@ func (m Manifest) ApplyStore(e StoreEdit) (Manifest, error) {
 	if e.Version != m.Store.Version {
 		return m, fmt.Errorf("%w: it has version %d, and the edit is for version %d", ErrOutdated, m.Store.Version, e.Version)
 	}
-	s := Store{Version: e.Version + 1, Objects: make(map[Hash]Object, len(m.Store.Objects)+len(e.Add))}
-	maps.Copy(s.Objects, m.Store.Objects)
-	s.Retired = slices.DeleteFunc(slices.Clone(m.Store.Retired), func(r Retired) bool { return slices.Contains(e.Deleted, r.Key) })
+	s := Store{Version: e.Version + 1, Objects: maps.Clone(m.Store.Objects)}
+	if s.Objects == nil {
+		s.Objects = make(map[Hash]Object)
+	}
+	deleted := make(map[string]bool, len(e.Deleted))
+	for _, key := range e.Deleted {
+		deleted[key] = true
+	}
+	s.Retired = slices.DeleteFunc(slices.Clone(m.Store.Retired), func(r Retired) bool { return deleted[r.Key] })
 	for _, u := range e.Add {
 		old, replaces := s.Objects[u.File.Hash]
 		if version, ok := versionOf(u.Key); !ok || version != e.Version || old.Key == u.Key {
@@ -132,27 +141,27 @@ func (m Manifest) ApplyStore(e StoreEdit) (Manifest, error) {
 	return Manifest{m.Files, s}, nil
 }
 
-// storeAfter retires the objects of the files that an edit removes. An object stays if the edit adds its file again.
-func (m Manifest) storeAfter(e Edit) Store {
-	s, shared := m.Store, true
-	if len(s.Objects) == 0 || len(e.Remove) == 0 {
-		return s
+// storeAfter retires the objects of the files that an edit removes, given their indexes. An object stays if the edit
+// adds its file again.
+func (m Manifest) storeAfter(removed []int, add []FileMeta) Store {
+	s := m.Store
+	returns := make(map[Hash]bool, len(add))
+	for _, f := range add {
+		returns[f.Hash] = true
 	}
-	leaves := make(map[Hash]bool, len(e.Remove))
-	for _, h := range e.Remove {
-		leaves[h] = true
-	}
-	for _, f := range e.Add {
-		delete(leaves, f.Hash)
-	}
-	for _, f := range m.Files {
-		if o, ok := s.Objects[f.Hash]; ok && leaves[f.Hash] {
-			if shared {
-				s.Objects, s.Retired, shared = maps.Clone(s.Objects), slices.Clone(s.Retired), false
+	var retired []Retired
+	for _, i := range removed {
+		f := m.Files[i]
+		if o, ok := s.Objects[f.Hash]; ok && !returns[f.Hash] {
+			if len(retired) == 0 {
+				s.Objects = maps.Clone(s.Objects)
 			}
 			delete(s.Objects, f.Hash)
-			s.Retired = append(s.Retired, Retired{Key: o.Key, Bytes: f.Bytes})
+			retired = append(retired, Retired{Key: o.Key, Bytes: f.Bytes})
 		}
+	}
+	if len(retired) > 0 {
+		s.Retired = slices.Concat(s.Retired, retired)
 	}
 	return s
 }
