@@ -1,6 +1,7 @@
 package segments
 
 import (
+	"context"
 	"fmt"
 	"slices"
 
@@ -64,8 +65,8 @@ func (h *History) CutWith(name func(topic uint32) string) error {
 	h.mu.Unlock()
 	h.open = nil
 	h.wake.Notify()
-	for len(h.due()) > h.o.MaxSealed {
-		switch _, err := h.BuildOne(); {
+	for allowed := h.o.MaxSealed + h.o.Builders - 1; h.countDue() > allowed; {
+		switch _, err := h.buildOne(context.Background(), allowed); {
 		case disk.IsShortage(err):
 			return nil // Build tries again; until then the messages stay in memory
 		case err != nil:

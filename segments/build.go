@@ -11,14 +11,28 @@ import (
 	"chorale/disk"
 	"chorale/segments/format"
 	"chorale/segments/manifest"
+
+	"golang.org/x/sync/errgroup"
 )
 
 // Build is the background loop that writes sealed memtables to files and deletes the files that edits have removed. It
 // returns nil when ctx ends. Any error is a disk error.
+//
+// Build writes up to Options.Builders memtables at the same time, so a newer file can be finished before an older one.
+// Proposals holds it back until then.
 func (h *History) Build(ctx context.Context) error {
+	g, ctx := errgroup.WithContext(ctx)
+	for range h.o.Builders {
+		g.Go(func() error { return h.runBuilder(ctx) })
+	}
+	return g.Wait()
+}
+
+// runBuilder writes one memtable after the other, until ctx ends or a write fails.
+func (h *History) runBuilder(ctx context.Context) error {
 	replayed := h.o.Replayed
 	for ctx.Err() == nil {
-		more, err := h.buildOne(ctx)
+		more, err := h.buildOne(ctx, 0)
 		if err != nil {
 			return err
 		}
@@ -35,22 +49,23 @@ func (h *History) Build(ctx context.Context) error {
 	return nil
 }
 
-// BuildOne writes the oldest sealed memtable that has no file yet. It returns false if there is no such memtable. Any error
-// is a disk error.
-func (h *History) BuildOne() (bool, error) { return h.buildOne(context.Background()) }
+// BuildOne writes the oldest sealed memtable that has no file yet and isn't being written. It returns false if there is
+// no such memtable. Any error is a disk error.
+func (h *History) BuildOne() (bool, error) { return h.buildOne(context.Background(), 0) }
 
-// buildOne implements BuildOne. If ctx ends, it finishes the file without resting.
-func (h *History) buildOne(ctx context.Context) (bool, error) {
-	h.building.Lock()
-	defer h.building.Unlock()
+// buildOne implements BuildOne. It waits until fewer than Options.Builders memtables are being written. It then writes
+// one only if more than "allowed" are due. If ctx ends, it finishes the file without resting.
+func (h *History) buildOne(ctx context.Context, allowed int) (bool, error) {
+	h.builders <- struct{}{}
+	defer func() { <-h.builders }()
 	if err := h.deleteRemoved(); err != nil {
 		return false, err
 	}
-	due := h.due()
-	if len(due) == 0 {
+	m := h.beginBuild(allowed)
+	if m == nil {
 		return false, nil
 	}
-	m := due[0]
+	defer h.endBuild(m)
 	f, err := h.build(ctx, m)
 	if err != nil {
 		return false, err
@@ -71,11 +86,42 @@ func (h *History) buildOne(ctx context.Context) (bool, error) {
 	return true, nil
 }
 
-// due lists the memtables that must be written now. During log replay, it skips a memtable if an orphan has the same range.
-// That orphan is probably the memtable's file, and a later edit in the log will add it to the manifest.
-func (h *History) due() (out []*memtable) {
+// beginBuild picks the memtable for buildOne and marks it as being written. It returns nil if there is none.
+func (h *History) beginBuild(allowed int) *memtable {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	due := h.due()
+	if len(due) <= allowed {
+		return nil
+	}
+	free := slices.DeleteFunc(due, func(m *memtable) bool { return h.writing[m.first] })
+	if len(free) == 0 {
+		return nil
+	}
+	if len(free) > 1 && h.o.Builders > 1 {
+		h.wake.Notify() // each signal wakes only one builder
+	}
+	h.writing[free[0].first] = true
+	return free[0]
+}
+
+func (h *History) endBuild(m *memtable) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	delete(h.writing, m.first)
+}
+
+// countDue returns how many memtables are due, including those that are being written.
+func (h *History) countDue() int {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return len(h.due())
+}
+
+// due lists the memtables that must be written now. During log replay, it skips a memtable if an orphan has the same range.
+// That orphan is probably the memtable's file, and a later edit in the log will add it to the manifest.
+// The caller holds h.mu.
+func (h *History) due() (out []*memtable) {
 	v := h.view.Load()
 	for _, m := range v.memtables {
 		if m.sealed && m.file == nil && (!h.replaying() || m.last() <= v.manifest.End() || !h.hasOrphan(m.first, m.last())) {
@@ -145,7 +191,7 @@ func (h *History) pace(ctx context.Context, m *memtable) (yield func()) {
 	}
 	return h.o.Pace(func() int {
 		end := h.End()
-		if end > m.last() && end-m.last() < m.count/4 && len(h.due()) == 1 && ctx.Err() == nil {
+		if end > m.last() && end-m.last() < m.count/4 && h.countDue() == 1 && ctx.Err() == nil {
 			return buildRest
 		}
 		return 0

@@ -76,7 +76,10 @@ type Options struct {
 	// Cold reads files from the object store. If it is nil, this node needs a copy of every file.
 	Cold Cold
 	// MaxSealed bounds memory: if more sealed memtables than this are waiting for Build, Cut writes files itself.
+	// Each builder after the first raises the limit by one.
 	MaxSealed int
+	// Builders is how many memtables may be written at the same time. 0 means 1.
+	Builders int
 	// Replayed is closed when the node has replayed its log after a restart. Until then, Build deletes no files. During that
 	// time, Build also skips each memtable whose file seems to exist already. nil means that there is nothing to replay.
 	Replayed <-chan struct{}
@@ -106,6 +109,7 @@ type History struct {
 	mu          sync.Mutex
 	changed     chan struct{} // closed and replaced when the view changes
 	importing   map[Hash]bool
+	writing     map[uint64]bool // first seqs of the memtables that are being written, even if Restore has dropped them
 	removed     []*file         // files that edits have removed; BuildOne deletes them
 	outputs     []output        // files from Merge that aren't in the manifest yet
 	orphans     map[string]bool // names of unused data files; a later edit may add them to the manifest
@@ -113,8 +117,8 @@ type History struct {
 
 	// installing keeps Evict from deleting a file that Install or Restore has found and is about to use.
 	installing disk.IOLock
-	building   disk.IOLock
-	wake       wait.Signal // wakes Build
+	builders   chan struct{} // one element per running buildOne
+	wake       wait.Signal   // wakes Build
 }
 
 // cacheBytes is the size limit of the block cache. The index cache has its own limit of the same size.
@@ -128,10 +132,11 @@ func Open(o Options) (*History, error) {
 	if o.Warn == nil {
 		o.Warn = func(error) {}
 	}
+	o.Builders = max(o.Builders, 1)
 	h := &History{
 		o: o, dir: files.NewDirectory(o.FS), next: 1, changed: make(chan struct{}), importing: make(map[Hash]bool),
-		orphans: make(map[string]bool), quarantined: make(map[string]bool), building: disk.NewIOLock(), wake: wait.NewSignal(),
-		installing: disk.NewIOLock(),
+		orphans: make(map[string]bool), quarantined: make(map[string]bool), wake: wait.NewSignal(),
+		installing: disk.NewIOLock(), builders: make(chan struct{}, o.Builders), writing: make(map[uint64]bool),
 	}
 	h.scanner = scan.Scanner{
 		Cache: scan.NewCache(cacheBytes), Budget: scan.NewBudget(cmp.Or(o.WindowBytes, DefaultWindowBytes)),

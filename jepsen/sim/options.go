@@ -122,6 +122,7 @@ func (p plan) settings(name string) replica.Settings {
 			TipBytes: p.tipBytes, SegmentBytes: p.segmentBytes, Compact: p.compact, CompactRate: p.compactRate,
 			ScrubEvery: 7 * 24 * time.Hour, FetchRate: 64 << 20,
 		},
-		ID: serverID(name), QueueBytes: 1 << 20, Raft: c, Compaction: p.compaction, ForgetEvery: p.forgetEvery,
+		Builders: 1 + int(name[len(name)-1])%3, // differs between nodes, and must not depend on the machine's cores
+		ID:       serverID(name), QueueBytes: 1 << 20, Raft: c, Compaction: p.compaction, ForgetEvery: p.forgetEvery,
 	}
 }

@@ -120,6 +120,9 @@ const (
 	// maxSealed is how many memtables may wait to be written to segments. Each takes about SegmentBytes of memory, and adds
 	// the same amount to a snapshot.
 	maxSealed = 2
+	// maxBuilders limits the default of Settings.Builders. Each builder after the first lets one more memtable wait.
+	// Four write about as fast as one goroutine can apply the log, and their memtables fit into maxMemtables.
+	maxBuilders = 4
 	// maxMemtables is how many memtables the leader may have before publishers must wait. A memtable stays in memory until a
 	// majority has written it to a segment file, so a slow node can make memtables pile up.
 	maxMemtables = 8
@@ -180,6 +183,7 @@ func (r *Replica) openFiles() (err error) {
 		Go: func(f func()) { go f() }, Pace: pace.New, AfterFunc: time.AfterFunc, Processors: r.idleProcessors,
 		WindowBytes: max(segments.DefaultWindowBytes, windowBytesPerProcessor*int64(runtime.GOMAXPROCS(0))),
 		FS:          watched, Dir: Dir, Topics: r.topics, Cold: remote, MaxSealed: maxSealed, Replayed: r.replayed.Done(),
+		Builders: s.Builders,
 		Warn: func(err error) {
 			r.log.Error("a data file is missing or damaged: fetching it from another node", "error", err)
 		},

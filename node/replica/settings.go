@@ -2,6 +2,7 @@ package replica
 
 import (
 	"cmp"
+	"runtime"
 	"time"
 
 	"chorale/compactor"
@@ -66,6 +67,8 @@ type Settings struct {
 	Cluster    func() raftfsm.ClusterID
 	QueueBytes int64 // limits the total size of submitted batches that have no result yet
 	Compaction compactor.Settings
+	// Builders is how many memtables may be written at the same time. The default is one per two cores, up to four.
+	Builders int
 	// Incarnation and Run identify the data directory and this start of the node; see members.Directory.
 	Incarnation members.Incarnation
 	Run         members.Run
@@ -97,6 +100,7 @@ func (s Settings) withDefaults() Settings {
 	s.SnapshotBytes = cmp.Or(s.SnapshotBytes, d.SnapshotBytes)
 	s.CompactRate = cmp.Or(s.CompactRate, d.CompactRate)
 	s.QueueBytes = cmp.Or(s.QueueBytes, defaultQueueBytes)
+	s.Builders = cmp.Or(s.Builders, min(max(runtime.GOMAXPROCS(0)/2, 1), maxBuilders))
 	s.ForgetEvery = cmp.Or(s.ForgetEvery, defaultForgetEvery)
 	s.ObjectCacheBytes = cmp.Or(s.ObjectCacheBytes, d.ObjectCacheBytes)
 	s.DeleteObjectsAfter = cmp.Or(s.DeleteObjectsAfter, d.DeleteObjectsAfter)
