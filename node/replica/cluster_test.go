@@ -47,19 +47,21 @@ type testNode struct {
 	commit   uint64 // see Environment.CommitIndex
 	admitted uint64 // see Replica.SetAdmission
 
-	transport *raft.InmemTransport
-	replica   *Replica
-	cancel    context.CancelFunc
-	ended     chan error
-	fetched   atomic.Int64               // files that other nodes copied from this one
-	reachable atomic.Pointer[Replica]    // nil while no other node reaches it
-	stingy    atomic.Bool                // other nodes can't copy its files
-	ahead     atomic.Int64               // of its wall clock, in ns
-	free      atomic.Int64               // bytes on its disk
-	voteless  atomic.Bool                // answers to its vote requests are lost
-	nextSync  atomic.Pointer[chan error] // if set, the next write to the log waits for its result here
-	slowSync  atomic.Int64               // extra time for each write to the log, in ns
-	narrow    atomic.Bool                // its large entries are lost
+	transport   *raft.InmemTransport
+	replica     *Replica
+	cancel      context.CancelFunc
+	ended       chan error
+	fetched     atomic.Int64               // files that other nodes copied from this one
+	reachable   atomic.Pointer[Replica]    // nil while no other node reaches it
+	stingy      atomic.Bool                // other nodes can't copy its files
+	ahead       atomic.Int64               // of its wall clock, in ns
+	free        atomic.Int64               // bytes on its disk
+	voteless    atomic.Bool                // answers to its vote requests are lost
+	nextSync    atomic.Pointer[chan error] // if set, the next write to the log waits for its result here
+	slowSync    atomic.Int64               // extra time for each write to the log, in ns
+	narrow      atomic.Bool                // its large entries are lost
+	slowInstall atomic.Int64               // extra time for each snapshot that it sends, in ns
+	installs    atomic.Int64               // snapshots that it has sent
 }
 
 // lossy is a transport that loses answers to vote requests while the node is voteless, and large entries while it
@@ -74,6 +76,18 @@ func (v lossy) RequestVote(id raft.ServerID, to raft.ServerAddress, q *raft.Requ
 	err := v.InmemTransport.RequestVote(id, to, q, a)
 	if v.node.voteless.Load() {
 		return io.EOF
+	}
+	return err
+}
+
+// InstallSnapshot implements raft.Transport.
+func (v lossy) InstallSnapshot(
+	id raft.ServerID, to raft.ServerAddress, q *raft.InstallSnapshotRequest, a *raft.InstallSnapshotResponse, data io.Reader,
+) error {
+	err := v.InmemTransport.InstallSnapshot(id, to, q, a, data)
+	if err == nil {
+		v.node.installs.Add(1)
+		time.Sleep(time.Duration(v.node.slowInstall.Load()))
 	}
 	return err
 }

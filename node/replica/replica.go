@@ -81,6 +81,7 @@ type Replica struct {
 
 	watchdog   *raftlog.Watchdog
 	transport  *raftTransport
+	logs       *holdingLog
 	committer  *committer
 	leadership *leadership
 	queued     *semaphore.Weighted   // bytes of submitted batches that have no result yet
@@ -153,6 +154,7 @@ func Open(s Settings, env Environment) (*Replica, error) {
 	r.replayed, r.setReplayed = context.WithCancel(context.Background())
 	r.caughtUp, r.setCaughtUp = context.WithCancel(context.Background())
 	r.life, r.stop = context.WithCancelCause(context.Background())
+	r.logs = r.newHoldingLog()
 	r.committer = newCommitter(r.clock.Now, r.Fail, r.transport.commit)
 	if err := r.openFiles(); err != nil {
 		return nil, err

@@ -100,7 +100,7 @@ func (r *Replica) start() (*raft.Raft, error) {
 	go func() {
 		defer close(started)
 		var err error
-		logs, snapshots := announcingLog{r.env.Logs, r.transport}, r.fsm.gate.guard(r.env.Snapshots, r.env.Logs)
+		logs, snapshots := announcingLog{r.logs, r.transport}, r.fsm.gate.guard(r.env.Snapshots, r.env.Logs)
 		in := newInbox(r.transport, r.env.Stable, r.running)
 		in.admitted, in.leaderCommit = r.admitted, &r.leaderCommit
 		raftNode, err = raft.NewRaft(r.raftConfig(), r.fsm, logs, in.terms, snapshots, in)

@@ -23,6 +23,7 @@ type Tuning struct {
 	// DiskReserve is the free space below which a node takes no new messages; 0 means a tenth of the disk, up to 1 GiB.
 	DiskReserve int64
 	// SnapshotBytes is how much log is written between snapshots. After a snapshot, the log keeps half this amount.
+	// A leader keeps more while a follower is catching up; see holdingLog.
 	SnapshotBytes int64
 	// Compact lets this node propose compaction jobs when it leads. All nodes run the jobs, regardless of this setting.
 	Compact bool

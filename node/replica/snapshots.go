@@ -37,6 +37,9 @@ func (r *Replica) snapshot(ctx context.Context) error {
 	raftNode := r.running()
 	last, quiet, covered := int64(0), 0, raftNode.AppliedIndex()
 	for wait.Sleep(ctx, snapshotCheck) {
+		if err := r.logs.release(); err != nil {
+			r.log.Warn("truncating the log failed; the next snapshot tries again", "error", err)
+		}
 		bytes, entries := r.fsm.bytes.Load(), r.fsm.entries.Load()
 		if quiet++; entries != last {
 			last, quiet = entries, 0

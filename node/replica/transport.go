@@ -61,6 +61,9 @@ type raftTransport struct {
 	// Writes of Raft's internal entries are not recorded here.
 	newest atomic.Pointer[logWrite]
 
+	// places says how far the followers have come; see holdingLog.
+	places places
+
 	closed chan struct{} // closed by Close
 
 	mu        sync.Mutex
@@ -96,7 +99,9 @@ func (t *raftTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, q
 	if err := cmp.Or(t.muted(), t.outdated(q.Term)); err != nil {
 		return err
 	}
-	switch err := t.Transport.AppendEntries(id, to, q, a); {
+	err := t.Transport.AppendEntries(id, to, q, a)
+	t.places.answered(id, q, err == nil && a.Success)
+	switch {
 	case err != nil:
 		return err
 	case !a.Success && !a.NoRetryBackoff && a.Term <= q.Term:
@@ -131,7 +136,12 @@ func (t *raftTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress,
 	if err := t.outdated(q.Term); err != nil {
 		return err
 	}
-	err := t.Transport.InstallSnapshot(id, to, q, a, countingReader{data, &t.progress})
+	// The follower gets its place at the first read. A follower that is down never gets that far.
+	begin := sync.OnceFunc(func() { t.places.set(id, q.LastLogIndex, q.Term, true) })
+	err := t.Transport.InstallSnapshot(id, to, q, a, watchedReader{data, func() {
+		begin()
+		t.progress.Add(1)
+	}})
 	switch {
 	case err == nil:
 	case strings.Contains(err.Error(), raftlog.ErrOldSnapshot.Error()):
@@ -139,17 +149,23 @@ func (t *raftTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress,
 	case strings.Contains(err.Error(), errSnapshotNeedless.Error()):
 		a.Success, err = true, nil
 	}
+	if err == nil && a.Success {
+		t.places.set(id, q.LastLogIndex, q.Term, false)
+	} else {
+		t.places.drop(id)
+	}
 	return err
 }
 
-type countingReader struct {
+// watchedReader calls a function before each read.
+type watchedReader struct {
 	io.Reader
-	reads *atomic.Uint64
+	reading func()
 }
 
 // Read implements io.Reader.
-func (r countingReader) Read(b []byte) (int, error) {
-	r.reads.Add(1)
+func (r watchedReader) Read(b []byte) (int, error) {
+	r.reading()
 	return r.Reader.Read(b)
 }
 
@@ -211,6 +227,7 @@ const maxUnread = 64
 // already be under way. Without the buffer, that send would block forever, and the follower would get no more entries.
 type pipeline struct {
 	raft.AppendPipeline
+	follower  raft.ServerID
 	answers   chan raft.AppendFuture
 	transport *raftTransport
 	closed    context.Context
@@ -237,7 +254,8 @@ func (t *raftTransport) AppendEntriesPipeline(id raft.ServerID, to raft.ServerAd
 		return nil, raft.ErrTransportShutdown
 	}
 	p := &pipeline{
-		AppendPipeline: inner, answers: make(chan raft.AppendFuture, maxUnread), transport: t, wake: wait.NewSignal(), sending: disk.NewIOLock(),
+		AppendPipeline: inner, follower: id, answers: make(chan raft.AppendFuture, maxUnread), transport: t,
+		wake: wait.NewSignal(), sending: disk.NewIOLock(),
 	}
 	p.closed, p.close = context.WithCancel(context.Background())
 	t.pipelines[p] = struct{}{}
@@ -257,6 +275,7 @@ func (p *pipeline) receive() {
 	for {
 		select {
 		case a := <-p.AppendPipeline.Consumer():
+			p.transport.places.answered(p.follower, a.Request(), a.Response().Success)
 			// Delay the answer until the leader's own write is done. hashicorp/raft assumes that the leader stores each entry before
 			// a follower acknowledges it.
 			w, sent := p.transport.newest.Load(), a.Request().Entries
