@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"runtime"
 	"strings"
 	"sync/atomic"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"chorale/disk"
+	"chorale/message"
 	"chorale/objects"
 	"chorale/objects/cold"
 	"chorale/segments/format"
@@ -158,4 +160,25 @@ func TestRestoreOpensFilesTogether(t *testing.T) {
 		}
 		s.expect(t, 0, 1<<20, "**")
 	})
+}
+
+// TestVerifyLetsGoOfExpiredFile: a slow scrub must not keep a file on the disk.
+func TestVerifyLetsGoOfExpiredFile(t *testing.T) {
+	s, rng := newStream(t, disk.NewMem(1)), rand.NewChaCha8([32]byte{})
+	for seq, size := range []int{900 << 10, 10} {
+		payload := make([]byte, size)
+		_, _ = rng.Read(payload)
+		id, _ := s.table.Intern([]byte("a"))
+		s.log.Append(message.NewRecord(message.Draft{Payload: payload}, id, uint64(seq+1), uint64(seq), 1))
+		check(t, s.log.Cut())
+	}
+	s.build(t)
+	m, reads := s.log.Manifest().Files[0], 0
+	err := s.log.Verify(m, func(int64) error {
+		reads++
+		return errors.Join(s.log.Install(Edit{Remove: []Hash{m.Hash}}))
+	})
+	if !errors.Is(err, ErrNotHere) || reads != 1 {
+		t.Errorf("got %v after %d reads", err, reads)
+	}
 }

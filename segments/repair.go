@@ -15,14 +15,20 @@ import (
 // Verify reads a whole file and checks its hash. If the file is damaged, has disappeared or causes an I/O error,
 // Verify calls markDamaged and the error wraps ErrCorrupt. The error is ErrNotHere if the file was already known to be
 // missing, or isn't in the manifest. Before each read, Verify passes the number of bytes to the pace callback, and stops if
-// the callback fails.
+// the callback fails. It also stops with ErrNotHere when the node no longer uses the file, because a slow scrub would
+// keep a large file on the disk for hours.
 func (h *History) Verify(meta FileMeta, pace func(bytes int64) error) error {
 	f := h.view.Load().local(meta)
 	if f == nil || f.Hold() != nil {
 		return fmt.Errorf("%w: %s", ErrNotHere, meta.Name())
 	}
 	defer func() { _ = f.Unhold() }() // failing to delete a dropped file is not a sign of damage
-	opened, err := files.Verify(h.o.FS, f.Path, f.Meta, pace)
+	opened, err := files.Verify(h.o.FS, f.Path, f.Meta, func(bytes int64) error {
+		if h.view.Load().local(meta) == nil {
+			return fmt.Errorf("%w: %s", ErrNotHere, meta.Name())
+		}
+		return pace(bytes)
+	})
 	if err == nil || !opened && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.EIO) {
 		return err
 	}

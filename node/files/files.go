@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"chorale/disk"
+	"chorale/internal/wait"
 	"chorale/objects/cold"
 	"chorale/segments"
 	"chorale/segments/files"
@@ -56,9 +57,10 @@ type Builds interface {
 
 // Keeper repairs and verifies the data files of one node. It is safe for concurrent use.
 type Keeper struct {
-	o       Options
-	fetcher *fetcher
-	started time.Time
+	o        Options
+	fetcher  *fetcher
+	started  time.Time
+	requests wait.Signal // a reader needs a missing file
 
 	mu sync.Mutex
 	// missing holds the files that this node lacks and isn't building. Only Repair changes the map.
@@ -71,6 +73,7 @@ type Keeper struct {
 }
 
 type missingFile struct {
+	name      string
 	since     time.Time
 	requested time.Time // when a reader first needed the file, or zero
 	err       error     // why the last attempt to get the file failed
@@ -80,6 +83,8 @@ type missingFile struct {
 	failures, badCopies int
 	retry               time.Time
 	searched            time.Time
+	begun               bool   // it has an unfinished download
+	listed              uint64 // the last repair.pass in which the file was missing
 }
 
 // New returns a Keeper. The caller must run Repair, Scrub, Watch, Evict and Audit.
@@ -94,6 +99,7 @@ func New(o Options) (*Keeper, error) {
 	return &Keeper{
 		o: o, fetcher: newFetcher(o.Peers, downloads, o.History.Import, o.FetchRate, o.Log.Named("fetch")),
 		missing: map[segments.Hash]*missingFile{}, problems: map[string]cold.Failure{}, started: time.Now(),
+		requests: wait.NewSignal(),
 	}, nil
 }
 
@@ -141,6 +147,7 @@ func (k *Keeper) Explain(err error) error {
 	}
 	if m.requested.IsZero() {
 		m.requested = time.Now()
+		k.requests.Notify()
 	}
 	return fmt.Errorf("%w; missing %v", err, m)
 }

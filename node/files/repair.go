@@ -17,7 +17,8 @@ import (
 
 const (
 	// maxFetches is how many files are fetched at the same time.
-	maxFetches = 4
+	// Files that readers wait for may use maxUrgent further fetches, because a running fetch can take minutes.
+	maxFetches, maxUrgent = 4, 4
 	// maxDownloads is how many unfinished downloads are kept.
 	maxDownloads = 16
 	// The pause before a file is retried grows from minPause to maxPause. If the download was complete but damaged, the
@@ -37,6 +38,7 @@ const (
 type repair struct {
 	k       *Keeper
 	running int
+	pass    uint64 // counts the calls of update
 	results chan result
 	warn    rate.Sometimes
 
@@ -57,7 +59,7 @@ func (k *Keeper) Repair(ctx context.Context) error {
 			return nil
 		}
 	}
-	r := &repair{k: k, results: make(chan result, maxFetches), warn: rate.Sometimes{Interval: reportEvery}}
+	r := &repair{k: k, results: make(chan result, maxFetches+maxUrgent), warn: rate.Sometimes{Interval: reportEvery}}
 	var workers sync.WaitGroup
 	defer workers.Wait()
 	for ctx.Err() == nil {
@@ -85,6 +87,7 @@ func (k *Keeper) Repair(ctx context.Context) error {
 		case <-ctx.Done():
 		case <-changed:
 		case <-builds:
+		case <-k.requests:
 		case done := <-r.results:
 			r.finish(ctx, done)
 		case <-t.C:
@@ -97,23 +100,28 @@ func (k *Keeper) Repair(ctx context.Context) error {
 // update replaces the list of missing files. It cancels fetches of files that are no longer missing, and
 // deletes downloads that aren't needed.
 func (r *repair) update(missing []segments.FileMeta) {
-	wanted, names := make(map[segments.Hash]bool, len(missing)), make(map[string]bool, len(missing))
+	r.pass++
+	begun, names := r.k.fetcher.downloads.Names(), map[string]bool{}
 	r.k.mu.Lock()
 	for _, m := range missing {
-		wanted[m.Hash], names[m.Name()] = true, true
-		if r.k.missing[m.Hash] == nil {
-			r.k.missing[m.Hash] = &missingFile{since: time.Now()}
+		a := r.k.missing[m.Hash]
+		if a == nil {
+			a = &missingFile{name: m.Name(), since: time.Now()}
+			r.k.missing[m.Hash] = a
+		}
+		if a.listed, a.begun = r.pass, begun[a.name]; a.begun {
+			names[a.name] = true
 		}
 	}
-	maps.DeleteFunc(r.k.missing, func(h segments.Hash, m *missingFile) bool {
-		if !wanted[h] && m.cancel != nil {
+	maps.DeleteFunc(r.k.missing, func(_ segments.Hash, m *missingFile) bool {
+		if m.listed != r.pass && m.cancel != nil {
 			m.cancel(errReplaced)
 		}
-		return !wanted[h] && m.cancel == nil
+		return m.listed != r.pass && m.cancel == nil
 	})
 	r.k.mu.Unlock()
 	current := r.k.o.Current()
-	needed := func(name string) bool { return names[name] || !current }
+	needed := func(name string) bool { return names[name] || !begun[name] || !current } // it may have begun just now
 	for _, name := range r.k.fetcher.downloads.Unwanted(needed, maxDownloads) {
 		if err := r.k.fetcher.discard(name); err != nil {
 			r.k.o.Log.Warn("an unfinished download could not be deleted", "file", name, "error", err)
@@ -123,35 +131,38 @@ func (r *repair) update(missing []segments.FileMeta) {
 
 // next returns the file to fetch next, or false if there is none now.
 func (r *repair) next(missing []segments.FileMeta) (best segments.FileMeta, ok bool) {
-	if r.running == maxFetches {
-		return best, false
-	}
 	r.k.mu.Lock()
 	defer r.k.mu.Unlock()
+	var first *missingFile
+	now := time.Now()
 	for _, m := range missing {
-		if a := r.k.missing[m.Hash]; a.cancel == nil && !time.Now().Before(a.retry) && (!ok || r.before(m, best)) {
-			best, ok = m, true
+		a := r.k.missing[m.Hash]
+		if r.hasRoom(a) && !now.Before(a.retry) && (first == nil || a.before(first, m.First > best.First)) {
+			best, first = m, a
 		}
 	}
-	return best, ok
+	return best, first != nil
 }
 
-// before reports whether file a has priority over file b. Files that readers are waiting for come first, and unfinished
+// hasRoom reports whether a fetch of the file could begin, apart from the pause after a failure. The caller holds
+// Keeper.mu.
+func (r *repair) hasRoom(a *missingFile) bool {
+	return a.cancel == nil && (r.running < maxFetches || !a.requested.IsZero() && r.running < maxFetches+maxUrgent)
+}
+
+// before reports whether file m has priority over file b. Files that readers are waiting for come first, and unfinished
 // downloads come second. Otherwise the newer file wins, because a node that was briefly down lacks only the newest files.
 // The caller holds Keeper.mu.
-func (r *repair) before(a, b segments.FileMeta) bool {
-	requestedA, requestedB := r.k.missing[a.Hash].requested, r.k.missing[b.Hash].requested
-	_, begunA := r.k.fetcher.downloads.Begun(a)
-	_, begunB := r.k.fetcher.downloads.Begun(b)
+func (m *missingFile) before(b *missingFile, newer bool) bool {
 	switch {
-	case requestedA.IsZero() != requestedB.IsZero():
-		return requestedB.IsZero()
-	case !requestedA.Equal(requestedB):
-		return requestedA.Before(requestedB)
-	case begunA != begunB:
-		return begunA
+	case m.requested.IsZero() != b.requested.IsZero():
+		return b.requested.IsZero()
+	case !m.requested.Equal(b.requested):
+		return m.requested.Before(b.requested)
+	case m.begun != b.begun:
+		return m.begun
 	}
-	return a.First > b.First
+	return newer
 }
 
 // restore fetches a file from another node. If that fails and search is true, it looks for the file on the local disk.
@@ -195,9 +206,11 @@ func (r *repair) finish(ctx context.Context, done result) {
 
 // wait returns the time until the next attempt or report is due.
 func (r *repair) wait() time.Duration {
+	r.k.mu.Lock()
+	defer r.k.mu.Unlock()
 	wait := time.Hour
 	for _, a := range r.k.missing {
-		if wait = min(wait, reportEvery); a.cancel == nil && r.running < maxFetches {
+		if wait = min(wait, reportEvery); r.hasRoom(a) {
 			wait = min(wait, max(time.Until(a.retry), 0))
 		}
 	}

@@ -203,3 +203,41 @@ func TestProgressing(t *testing.T) {
 		check(false, "with all files")
 	})
 }
+
+// manyMissing describes n files that don't exist.
+func manyMissing(n int) (out []segments.FileMeta) {
+	for i := range uint64(n) {
+		out = append(out, segments.FileMeta{First: i + 1, Last: i + 1, Hash: segments.Hash{byte(i), byte(i >> 8)}})
+	}
+	return out
+}
+
+// TestChoosingAFileIsCheap checks that Repair doesn't build anything per missing file, each time it starts a fetch.
+func TestChoosingAFileIsCheap(t *testing.T) {
+	x, missing := &repair{k: newFixture(t).keeper(0, 0)}, manyMissing(5000)
+	n := testing.AllocsPerRun(3, func() {
+		x.update(missing)
+		x.next(missing)
+		x.wait()
+	})
+	if n > 20 {
+		t.Errorf("%v allocations", n)
+	}
+}
+
+// TestReadersDontWaitForOtherFetches: while all fetches are busy, Repair only starts files that a reader needs.
+func TestReadersDontWaitForOtherFetches(t *testing.T) {
+	x, missing := &repair{k: newFixture(t).keeper(0, 0), running: maxFetches}, manyMissing(10)
+	x.update(missing)
+	if m, ok := x.next(missing); ok {
+		t.Errorf("%s is fetched", m.Name())
+	}
+	_ = x.k.Explain(&segments.MissingError{Meta: missing[3]})
+	if m, _ := x.next(missing); m != missing[3] || len(x.k.requests) == 0 {
+		t.Errorf("the next file is %s, and Repair got %d signals", m.Name(), len(x.k.requests))
+	}
+	x.running += maxUrgent
+	if m, ok := x.next(missing); ok {
+		t.Errorf("%s is fetched beyond the limit", m.Name())
+	}
+}

@@ -19,6 +19,9 @@ import (
 const (
 	// One manifest edit records up to maxUploads new objects and maxDeletions deleted ones.
 	maxUploads, maxDeletions = 16, 256
+	// The uploads of one edit end with the file that reaches batchBytes. Until the edit is committed, no node can delete
+	// its copies of these files, and a new leader would upload them again.
+	batchBytes = 2 << 30
 	// skipTime is how long a file stays at the end of the queue after its upload has failed.
 	skipTime = time.Minute
 )
@@ -71,8 +74,16 @@ func (k *Keeper) toUpload(m segments.Manifest, l Leader, failed map[segments.Has
 			fresh = append(fresh, f.FileMeta)
 		}
 	}
-	all := slices.Concat(fresh, borrowed, again)
-	return all[:min(len(all), maxUploads)]
+	return firstBatch(slices.Concat(fresh, borrowed, again))
+}
+
+// firstBatch returns as many of the first files as one edit records.
+func firstBatch(files []segments.FileMeta) []segments.FileMeta {
+	n := 0
+	for bytes := int64(0); n < min(len(files), maxUploads) && bytes < batchBytes; n++ {
+		bytes += files[n].Bytes
+	}
+	return files[:n]
 }
 
 // uploadAll uploads files, and returns the uploads that succeeded. It starts no further upload after a failure.

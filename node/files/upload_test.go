@@ -2,6 +2,7 @@ package files
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"time"
 
@@ -34,4 +35,12 @@ func TestUploadRepairsItsSource(t *testing.T) {
 			t.Error(err)
 		}
 	})
+}
+
+func TestBatchesOfUploads(t *testing.T) {
+	for size, want := range map[int64]int{1 << 20: maxUploads, 512 << 20: 4, 16 << 30: 1} {
+		if got := len(firstBatch(slices.Repeat([]segments.FileMeta{{Bytes: size}}, 100))); got != want {
+			t.Errorf("a batch has %d files of %d bytes, want %d", got, size, want)
+		}
+	}
 }

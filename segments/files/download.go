@@ -16,15 +16,34 @@ type Download struct {
 	Resumed int64 // bytes reused from an earlier attempt
 	Dropped int64 // bytes of an earlier attempt that had to be discarded
 
-	d   *Downloads
-	f   disk.File // nil after close
-	sum *Digest
+	d      *Downloads
+	f      disk.File // nil after close
+	w      io.Writer // writes to f, and syncs it in pieces
+	sum    *Digest
+	unsure bool // a sync has failed, so the disk may have lost bytes that were written
 }
 
-// reopen opens a partial download for appending, and hashes the bytes that it already contains.
-func (p *Download) reopen() (err error) {
-	if p.f, err = p.d.fs.Append(p.d.path(p.Meta.Name())); err != nil {
+// use makes the download append to f. A single sync at the end of a large file would stall the Raft log, and take so
+// long that the node would consider its disk broken.
+func (p *Download) use(f disk.File) {
+	p.f, p.w = f, disk.InPieces(f, func() error {
+		err := f.Sync()
+		p.unsure = p.unsure || err != nil
 		return err
+	})
+}
+
+// reopen opens a partial download for appending, and hashes the bytes that it already contains. It needn't read them
+// if it has the digest from the previous attempt, which can be nil.
+func (p *Download) reopen(previous *Digest) error {
+	f, err := p.d.fs.Append(p.d.path(p.Meta.Name()))
+	if err != nil {
+		return err
+	}
+	p.use(f)
+	if size, err := f.Size(); err == nil && previous != nil && size == previous.bytes {
+		p.sum = previous
+		return nil
 	}
 	buf := make([]byte, readBytes)
 	for {
@@ -49,16 +68,23 @@ func (p *Download) Write(b []byte) (int, error) {
 	if p.sum.bytes+int64(len(b)) > p.Meta.Bytes {
 		return 0, fmt.Errorf("%w: %s has %d bytes, but the other node sent more", ErrBadCopy, p.Meta.Name(), p.Meta.Bytes)
 	}
-	n, err := p.f.Write(b)
+	n, err := p.w.Write(b)
 	_, _ = p.sum.Write(b[:n])
-	p.d.set(p.Meta.Name(), download{p.sum.bytes, true})
+	p.d.set(p.Meta.Name(), download{bytes: p.sum.bytes, busy: true})
 	return n, err
 }
 
-// Keep pauses the download and keeps its bytes, so that Resume can continue it.
+// Keep pauses the download and keeps its bytes, so that Resume can continue it. After a failed sync, it deletes them.
 func (p *Download) Keep() error {
+	if p.unsure {
+		return p.Drop()
+	}
 	err := p.close()
-	p.d.set(p.Meta.Name(), download{p.sum.bytes, false})
+	kept := download{bytes: p.sum.bytes}
+	if err == nil {
+		kept.sum = p.sum
+	}
+	p.d.set(p.Meta.Name(), kept)
 	return err
 }
 

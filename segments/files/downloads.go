@@ -49,6 +49,7 @@ type Downloads struct {
 type download struct {
 	bytes int64
 	busy  bool
+	sum   *Digest // of the bytes; nil while busy, and after a restart
 }
 
 // OpenDownloads reads the directory, and creates it if necessary. It ignores files that aren't downloads.
@@ -80,6 +81,17 @@ func (d *Downloads) Begun(m manifest.FileMeta) (bytes int64, ok bool) {
 		return 0, false
 	}
 	return min(x.bytes, m.Bytes), true
+}
+
+// Names returns the names of the files whose download has begun.
+func (d *Downloads) Names() map[string]bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	names := make(map[string]bool, len(d.known))
+	for name := range d.known {
+		names[name] = true
+	}
+	return names
 }
 
 // Stats returns the number of unfinished downloads and their bytes.
@@ -148,7 +160,7 @@ func (d *Downloads) set(name string, x download) {
 	*d.known[name] = x
 }
 
-// Resume starts or continues the download of a file. To continue, it first reads and hashes the bytes that were already
+// Resume starts or continues the download of a file. After a restart, it first reads and hashes the bytes that were
 // downloaded. If they can't be read, the download starts from the beginning.
 func (d *Downloads) Resume(m manifest.FileMeta) (*Download, error) {
 	name := m.Name()
@@ -165,15 +177,15 @@ func (d *Downloads) Resume(m manifest.FileMeta) (*Download, error) {
 	d.known[name] = &download{bytes: before.bytes, busy: true}
 	d.mu.Unlock()
 	p := &Download{Meta: m, d: d, sum: NewDigest()}
-	if x != nil && before.bytes <= m.Bytes && p.reopen() == nil {
+	if x != nil && before.bytes <= m.Bytes && p.reopen(before.sum) == nil {
 		p.Resumed = p.sum.bytes
-		d.set(name, download{p.sum.bytes, true})
+		d.set(name, download{bytes: p.sum.bytes, busy: true})
 		return p, nil
 	}
 	_ = p.close() // its error doesn't matter, since the file is overwritten
 	p.sum, p.Dropped = NewDigest(), before.bytes
-	var err error
-	if p.f, err = d.fs.Create(d.path(name)); err != nil {
+	f, err := d.fs.Create(d.path(name))
+	if err != nil {
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		if delete(d.known, name); x != nil {
@@ -181,6 +193,7 @@ func (d *Downloads) Resume(m manifest.FileMeta) (*Download, error) {
 		}
 		return nil, err
 	}
+	p.use(f)
 	d.set(name, download{busy: true})
 	return p, nil
 }

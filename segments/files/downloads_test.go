@@ -297,3 +297,77 @@ func TestUnwanted(t *testing.T) {
 		t.Errorf("%d files, %d bytes", n, bytes)
 	}
 }
+
+// countingDisk counts what happens to its files. Their syncs fail with syncErr.
+type countingDisk struct {
+	disk.FS
+	read, unsynced, mostUnsynced int
+	syncErr                      error
+}
+
+type countedFile struct {
+	disk.File
+	d *countingDisk
+}
+
+func (d *countingDisk) Create(name string) (disk.File, error) {
+	f, err := d.FS.Create(name)
+	return countedFile{f, d}, err
+}
+
+func (d *countingDisk) Append(name string) (disk.File, error) {
+	f, err := d.FS.Append(name)
+	return countedFile{f, d}, err
+}
+
+func (f countedFile) ReadAt(b []byte, off int64) (int, error) {
+	n, err := f.File.ReadAt(b, off)
+	f.d.read += n
+	return n, err
+}
+
+func (f countedFile) Write(b []byte) (int, error) {
+	f.d.unsynced += len(b)
+	f.d.mostUnsynced = max(f.d.mostUnsynced, f.d.unsynced)
+	return f.File.Write(b)
+}
+
+func (f countedFile) Sync() error {
+	f.d.unsynced = 0
+	return errors.Join(f.d.syncErr, f.File.Sync())
+}
+
+// TestLargeDownload checks that a download is synced in pieces, and that a retry doesn't read it again.
+func TestLargeDownload(t *testing.T) {
+	d := &countingDisk{FS: disk.NewMem(1)}
+	b, m := content(1, 6*disk.PieceBytes)
+	s := open(t, d)
+	for part := range slices.Chunk(b, len(b)/2) {
+		p, err := s.Resume(m)
+		check(t, err)
+		_, err = p.Write(part)
+		check(t, errors.Join(err, p.Keep()))
+	}
+	p, err := s.Resume(m)
+	check(t, err)
+	check(t, p.Finish())
+	if d.read > 0 || d.mostUnsynced > disk.PieceBytes {
+		t.Errorf("%d bytes were read, and up to %d were not synced", d.read, d.mostUnsynced)
+	}
+}
+
+// TestFailedSyncDropsDownload: a later sync would succeed, although the disk may have lost the bytes.
+func TestFailedSyncDropsDownload(t *testing.T) {
+	d := &countingDisk{FS: disk.NewMem(1), syncErr: errors.New("broken")}
+	b, m := content(1, 2*disk.PieceBytes)
+	s := open(t, d)
+	p, err := s.Resume(m)
+	check(t, err)
+	if _, err := p.Write(b); !errors.Is(err, d.syncErr) {
+		t.Errorf("the write returned %v", err)
+	}
+	check(t, p.Keep())
+	if n, begun := open(t, d).Begun(m); begun {
+		t.Errorf("%d bytes were kept", n)
+	}
+}
