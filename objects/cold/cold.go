@@ -4,6 +4,7 @@ package cold
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,6 +25,9 @@ const (
 	// A request may take baseTimeout, plus the time that its bytes need at minRate bytes per second.
 	baseTimeout = 8 * time.Second
 	minRate     = 512 << 10
+	// A transfer of a whole file gets a new timeout for each stepBytes. Otherwise it would take hours to notice that the
+	// transfer of a large file hangs. A step is larger than a part of a multipart upload.
+	stepBytes   = 32 << 20
 	listTimeout = 2 * time.Minute
 	// probeEvery is how often the client checks whether a failed store works again.
 	probeEvery = 500 * time.Millisecond
@@ -146,8 +150,19 @@ func (c *Client) count(update func(*Stats)) {
 
 // call makes a request. It returns after the timeout even if the request hangs, as it can on a network file system.
 func call[T any](ctx context.Context, c *Client, timeout time.Duration, request func(context.Context) (T, error)) (result T, err error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("the object store didn't answer within %v", timeout.Round(time.Second)))
-	defer cancel()
+	return callInSteps(ctx, c, timeout, func(ctx context.Context, _ func()) (T, error) { return request(ctx) })
+}
+
+// callInSteps is like call, but the timeout begins again whenever the request calls extend.
+func callInSteps[T any](
+	ctx context.Context, c *Client, timeout time.Duration, request func(ctx context.Context, extend func()) (T, error),
+) (result T, err error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	late := time.AfterFunc(timeout, func() {
+		cancel(fmt.Errorf("the object store didn't answer within %v", timeout.Round(time.Second)))
+	})
+	defer late.Stop()
 	type answer struct {
 		result T
 		err    error
@@ -156,7 +171,7 @@ func call[T any](ctx context.Context, c *Client, timeout time.Duration, request 
 	select {
 	case c.pending <- struct{}{}:
 		go func() {
-			result, err := request(ctx)
+			result, err := request(ctx, func() { late.Reset(timeout) })
 			<-c.pending
 			done <- answer{result, err}
 		}()
@@ -164,7 +179,9 @@ func call[T any](ctx context.Context, c *Client, timeout time.Duration, request 
 	}
 	select {
 	case a := <-done:
-		result, err = a.result, a.err
+		if result, err = a.result, a.err; errors.Is(err, context.Canceled) {
+			err = cmp.Or(context.Cause(ctx), err) // the cause says whether it was a timeout
+		}
 	case <-ctx.Done():
 		err = context.Cause(ctx)
 	}
@@ -176,6 +193,26 @@ func call[T any](ctx context.Context, c *Client, timeout time.Duration, request 
 
 func timeoutFor(bytes int64) time.Duration {
 	return baseTimeout + time.Duration(bytes/minRate)*time.Second
+}
+
+// steps is a writer that only counts the bytes of a transfer, and extends its timeout after each stepBytes. It fails
+// when ctx ends, because a Store may ignore its context.
+type steps struct {
+	ctx    context.Context
+	extend func()
+	bytes  int64
+}
+
+// Write implements io.Writer.
+func (s *steps) Write(b []byte) (int, error) {
+	if s.ctx.Err() != nil {
+		return 0, context.Cause(s.ctx)
+	}
+	if s.bytes += int64(len(b)); s.bytes >= stepBytes {
+		s.bytes = 0
+		s.extend()
+	}
+	return len(b), nil
 }
 
 // get copies n bytes of an object to w.
@@ -265,9 +302,16 @@ func (c *Client) probe() {
 // Verify reads a whole object and compares it with the hash of its file. Use IsBad to tell a lost or damaged object from a
 // failure of the store.
 func (c *Client) Verify(ctx context.Context, key string, f manifest.FileMeta) error {
-	_, err := call(ctx, c, timeoutFor(f.Bytes), func(ctx context.Context) (any, error) {
+	return c.Copy(ctx, key, f, io.Discard)
+}
+
+// Copy is like Verify, but also writes the bytes to w before they are verified. After a timeout or the end of ctx, one
+// more Write can happen after Copy has returned.
+func (c *Client) Copy(ctx context.Context, key string, f manifest.FileMeta, w io.Writer) error {
+	timeout := timeoutFor(min(f.Bytes, stepBytes))
+	_, err := callInSteps(ctx, c, timeout, func(ctx context.Context, extend func()) (any, error) {
 		sum := files.NewDigest()
-		if err := c.get(ctx, key, 0, f.Bytes, sum); err != nil {
+		if err := c.get(ctx, key, 0, f.Bytes, io.MultiWriter(&steps{ctx: ctx, extend: extend}, sum, w)); err != nil {
 			return nil, err
 		}
 		if err := sum.Check(f); err != nil {
@@ -284,9 +328,10 @@ func (c *Client) Verify(ctx context.Context, key string, f manifest.FileMeta) er
 // Upload writes a file to the store and verifies the object. A damaged source never replaces an existing object.
 func (c *Client) Upload(ctx context.Context, key string, f manifest.FileMeta, source io.ReaderAt) (manifest.Object, error) {
 	c.count(func(s *Stats) { s.Others++ })
-	footer, err := call(ctx, c, timeoutFor(f.Bytes), func(ctx context.Context) ([]byte, error) {
+	timeout := timeoutFor(min(f.Bytes, stepBytes))
+	footer, err := callInSteps(ctx, c, timeout, func(ctx context.Context, extend func()) ([]byte, error) {
 		r := &checkedReader{r: bufio.NewReaderSize(io.NewSectionReader(source, 0, f.Bytes), int(min(f.Bytes, copyBytes))), file: f, sum: files.NewDigest()}
-		if err := c.store.Put(ctx, key, r, f.Bytes); err != nil {
+		if err := c.store.Put(ctx, key, io.TeeReader(r, &steps{ctx: ctx, extend: extend}), f.Bytes); err != nil {
 			return nil, r.explain(err)
 		}
 		footer := make([]byte, format.FooterBytes)

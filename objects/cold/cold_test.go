@@ -2,6 +2,7 @@ package cold
 
 import (
 	"context"
+	"crypto/sha256"
 	"io"
 	"strings"
 	"sync/atomic"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"chorale/disk"
+	"chorale/internal/wait"
 	"chorale/message"
 	"chorale/objects"
 	"chorale/segments/format"
@@ -68,4 +70,58 @@ func TestDamageIsReportedUntilItIsRepaired(t *testing.T) {
 	if err := o.ReadParts(parts, make([]byte, 4)); err != nil || o.c.Failing() {
 		t.Errorf("after the repair: error %v, failing %t", err, o.c.Failing())
 	}
+}
+
+// trickle is a store with one object of zeros. It moves a MiB per second, and hangs after hangAt bytes.
+type trickle struct {
+	objects.Store
+	hangAt int64
+}
+
+type zeros struct{}
+
+func (zeros) ReadAt(b []byte, _ int64) (int, error) { clear(b); return len(b), nil }
+
+func (s trickle) copy(ctx context.Context, w io.Writer, r io.Reader, n int64) error {
+	for done := int64(0); done < n; done += 1 << 20 {
+		if done == s.hangAt {
+			<-ctx.Done()
+			return ctx.Err()
+		}
+		if _, err := io.CopyN(w, r, 1<<20); err != nil {
+			return err
+		}
+		wait.Sleep(ctx, time.Second)
+	}
+	return nil
+}
+
+func (s trickle) Put(ctx context.Context, _ string, r io.Reader, size int64) error {
+	return s.copy(ctx, io.Discard, r, size)
+}
+
+func (s trickle) Get(ctx context.Context, _ string, _, n int64) (io.ReadCloser, error) {
+	r, w := io.Pipe()
+	go func() { w.CloseWithError(s.copy(ctx, w, io.NewSectionReader(zeros{}, 0, n), n)) }()
+	return r, nil
+}
+
+// TestLargeTransfers checks that a transfer may take long, but not hang for long. The clock is that of the bubble.
+func TestLargeTransfers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := manifest.FileMeta{Bytes: 3 * stepBytes, Hash: sha256.Sum256(make([]byte, 3*stepBytes))}
+		if _, err := Uncached(trickle{hangAt: -1}).Upload(t.Context(), "key", f, zeros{}); err != nil {
+			t.Errorf("a slow upload: %v", err)
+		}
+		f.Bytes = 16 << 30
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+		defer cancel()
+		c := Uncached(trickle{hangAt: stepBytes + 1<<20})
+		_, err := c.Upload(ctx, "key", f, zeros{})
+		for _, err := range []error{err, c.Verify(ctx, "key", f)} {
+			if err == nil || !strings.Contains(err.Error(), "didn't answer") {
+				t.Errorf("a transfer that hangs: %v", err)
+			}
+		}
+	})
 }

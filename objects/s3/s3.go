@@ -2,6 +2,7 @@
 package s3
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -11,6 +12,7 @@ import (
 	"net/url"
 	"path"
 	"strings"
+	"time"
 
 	"chorale/objects"
 
@@ -23,8 +25,11 @@ const (
 	// maxSinglePut is the largest object that S3 accepts in one request. Put uses a multipart upload only for larger objects,
 	// because a failed multipart upload leaves hidden parts that cost money.
 	maxSinglePut = 5 << 30
-	attempts     = 4   // per request, if the service is throttling or fails
-	idleConns    = 128 // more than the number of concurrent requests that a node makes
+	// A multipart upload keeps one part in memory. Parts are larger only if maxParts of them wouldn't be enough.
+	partBytes, maxParts = 16 << 20, 10000
+	abortTimeout        = 10 * time.Second
+	attempts            = 4   // per request, if the service is throttling or fails
+	idleConns           = 128 // more than the number of concurrent requests that a node makes
 )
 
 var endpoints = map[string]string{"s3": "https://s3.amazonaws.com", "gs": "https://storage.googleapis.com"}
@@ -32,6 +37,7 @@ var endpoints = map[string]string{"s3": "https://s3.amazonaws.com", "gs": "https
 type store struct {
 	client              minio.Core
 	url, bucket, prefix string // the prefix is "" or ends with a slash
+	maxSinglePut        int64  // smaller in tests
 }
 
 // Open returns the store at s3://BUCKET/PREFIX or gs://BUCKET/PREFIX. The parameters "endpoint" and "region" are optional.
@@ -65,17 +71,52 @@ func Open(u *url.URL) (objects.Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &store{*client, u.String(), u.Host, strings.TrimLeft(path.Clean("/"+u.Path)+"/", "/")}, nil
+	return &store{*client, u.String(), u.Host, strings.TrimLeft(path.Clean("/"+u.Path)+"/", "/"), maxSinglePut}, nil
 }
 
 func (s *store) String() string { return s.url }
 
 func (s *store) Put(ctx context.Context, key string, r io.Reader, size int64) error {
+	if size > s.maxSinglePut {
+		return describe(s.putParts(ctx, s.prefix+key, r, size))
+	}
 	// The payload isn't signed, because callers read the object back and compare its hash.
 	_, err := s.client.Client.PutObject(ctx, s.bucket, s.prefix+key, r, size, minio.PutObjectOptions{
-		DisableMultipart: size <= maxSinglePut, DisableContentSha256: true,
+		DisableMultipart: true, DisableContentSha256: true,
 	})
 	return describe(err)
+}
+
+// putParts makes a multipart upload. If it fails, it deletes the parts, even if ctx has ended. PutObject would leave
+// them behind in that case, which includes each change of the leader.
+func (s *store) putParts(ctx context.Context, key string, r io.Reader, size int64) (err error) {
+	id, err := s.client.NewMultipartUpload(ctx, s.bucket, key, minio.PutObjectOptions{})
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if err != nil {
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortTimeout)
+			defer cancel()
+			_ = s.client.AbortMultipartUpload(ctx, s.bucket, key, id) // the upload's error says more
+		}
+	}()
+	var parts []minio.CompletePart
+	buf := make([]byte, max(partBytes, size/maxParts+1))
+	for left := size; left > 0; left -= int64(len(buf)) {
+		buf = buf[:min(left, int64(len(buf)))]
+		if _, err := io.ReadFull(r, buf); err != nil {
+			return err
+		}
+		part, err := s.client.PutObjectPart(ctx, s.bucket, key, id, len(parts)+1, bytes.NewReader(buf), int64(len(buf)),
+			minio.PutObjectPartOptions{DisableContentSha256: true})
+		if err != nil {
+			return err
+		}
+		parts = append(parts, minio.CompletePart{PartNumber: len(parts) + 1, ETag: part.ETag})
+	}
+	_, err = s.client.CompleteMultipartUpload(ctx, s.bucket, key, id, parts, minio.PutObjectOptions{})
+	return err
 }
 
 func (s *store) Get(ctx context.Context, key string, off, n int64) (io.ReadCloser, error) {

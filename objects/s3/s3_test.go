@@ -1,6 +1,7 @@
 package s3
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -142,5 +143,42 @@ func TestErrorsHaveNoCredentials(t *testing.T) {
 		if _, err := open(fmt.Sprintf(address, secretKey)); err == nil || strings.Contains(err.Error(), secretKey) {
 			t.Errorf("%s: got %v", address, err)
 		}
+	}
+}
+
+// cancelling is a reader that ends a context.
+type cancelling func()
+
+func (cancel cancelling) Read([]byte) (int, error) {
+	cancel()
+	return 0, context.Canceled
+}
+
+// TestMultipart checks that a part is retried, and that an upload that is cancelled leaves no parts.
+func TestMultipart(t *testing.T) {
+	var puts atomic.Int32
+	s := serve(t, func(w http.ResponseWriter, r *http.Request) bool {
+		throttle := r.Method == http.MethodPut && puts.Add(1) == 2
+		if throttle {
+			_, _ = io.Copy(io.Discard, r.Body)
+			http.Error(w, "<Error><Code>SlowDown</Code></Error>", http.StatusServiceUnavailable)
+		}
+		return throttle
+	})("bucket").(*store)
+	s.maxSinglePut = 1
+	data := strings.Repeat("0123456", partBytes/7+100)
+	size := int64(len(data))
+	check(t, s.Put(t.Context(), "a/1", strings.NewReader(data), size))
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	if s.Put(ctx, "a/1", io.MultiReader(strings.NewReader(data[1:]), cancelling(cancel)), size) == nil {
+		t.Error("an incomplete object was accepted")
+	}
+	if got, err := get(t, s, "a/1", 0, size+1); got != data || puts.Load() != 4 {
+		t.Errorf("got %d of %d bytes after %d parts: %v", len(got), size, puts.Load(), err)
+	}
+	left, err := s.client.ListMultipartUploads(t.Context(), "bucket", "", "", "", "", 10)
+	if err != nil || len(left.Uploads) > 0 {
+		t.Errorf("%d uploads are left: %v", len(left.Uploads), err)
 	}
 }
