@@ -11,7 +11,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"iter"
 	"math"
 	"path"
 	"regexp"
@@ -284,11 +283,11 @@ func Verify(ctx context.Context, fsys disk.FS, open OpenStore, report func(done,
 		return d, nil, err
 	}
 	var bad []BadFile
-	for f := range eachFile(saved.Manifest, report) {
+	for f, p := range eachFile(ctx, saved.Manifest, report) {
 		if o, stored := saved.Manifest.Store.Objects[f.Hash]; stored && store != nil {
-			err = checkObject(ctx, store, o.Key, f)
+			err = checkObject(ctx, store, o.Key, f, p)
 		} else {
-			err = check(ctx, fsys, dataDir, f)
+			err = check(fsys, dataDir, f, p)
 		}
 		switch {
 		case errors.Is(err, fs.ErrNotExist), errors.Is(err, ErrDamaged):
@@ -301,8 +300,8 @@ func Verify(ctx context.Context, fsys disk.FS, open OpenStore, report func(done,
 }
 
 // check verifies a data file. It returns fs.ErrNotExist if the file is missing, and ErrDamaged if it is damaged.
-func check(ctx context.Context, fsys disk.FS, dir string, f segments.FileMeta) error {
-	opened, err := files.Verify(fsys, path.Join(dir, f.Name()), f, func(int64) error { return ctx.Err() })
+func check(fsys disk.FS, dir string, f segments.FileMeta, p *progress) error {
+	opened, err := files.Verify(fsys, path.Join(dir, f.Name()), f, p.add)
 	if err != nil && opened {
 		return fmt.Errorf("%w: %s: %w", ErrDamaged, f.Name(), err)
 	}
@@ -313,10 +312,11 @@ func check(ctx context.Context, fsys disk.FS, dir string, f segments.FileMeta) e
 var errBadCopy = errors.New("the copy differs from the original")
 
 // receive copies a data file into dir and checks it against f. The callback supplies the contents of the file.
-func receive(fsys disk.FS, dir string, f segments.FileMeta, read func(io.Writer) error) error {
+func receive(fsys disk.FS, dir string, f segments.FileMeta, p *progress, read func(io.Writer) error) error {
+	p.restart()
 	return disk.WriteFile(fsys, dir, f.Name(), func(w io.Writer) error {
 		sum := files.NewDigest()
-		if err := read(io.MultiWriter(w, sum)); err != nil {
+		if err := read(io.MultiWriter(p, w, sum)); err != nil {
 			return err
 		}
 		if err := sum.Check(f); err != nil {
@@ -328,9 +328,12 @@ func receive(fsys disk.FS, dir string, f segments.FileMeta, read func(io.Writer)
 
 // removeData removes the data files in dir that m doesn't list.
 func removeData(fsys disk.FS, dir string, m segments.Manifest) (removed int, err error) {
+	named := make(map[string]bool, len(m.Files))
+	for _, f := range m.Files {
+		named[f.Name()] = true
+	}
 	return remove(fsys, dir, func(name string) bool {
-		named := slices.ContainsFunc(m.Files, func(f segments.FileMeta) bool { return f.Name() == name })
-		return !named && dataName.MatchString(strings.TrimSuffix(name, disk.TempSuffix))
+		return !named[name] && dataName.MatchString(strings.TrimSuffix(name, disk.TempSuffix))
 	})
 }
 
@@ -363,22 +366,4 @@ func (s Space) check(want int64) error {
 		err = fmt.Errorf("not enough space: %d bytes are needed and %d are free. Nothing was written: free some space, or use a directory on another disk", want, free)
 	}
 	return err
-}
-
-// eachFile iterates over the files of a manifest. If report is not nil, it receives the progress in bytes after each file.
-func eachFile(m segments.Manifest, report func(done, total int64)) iter.Seq[segments.FileMeta] {
-	return func(yield func(segments.FileMeta) bool) {
-		var done, total int64
-		for _, f := range m.Files {
-			total += f.Bytes
-		}
-		for _, f := range m.Files {
-			if !yield(f) {
-				return
-			}
-			if done += f.Bytes; report != nil {
-				report(done, total)
-			}
-		}
-	}
 }

@@ -43,10 +43,10 @@ func checkListed(ctx context.Context, store objects.Store, m segments.Manifest, 
 }
 
 // checkObject is like check, but reads the file from the object store.
-func checkObject(ctx context.Context, store objects.Store, key string, f segments.FileMeta) error {
+func checkObject(ctx context.Context, store objects.Store, key string, f segments.FileMeta, p *progress) error {
 	client := cold.Uncached(store)
 	defer client.Close()
-	switch err := client.Verify(ctx, key, f); {
+	switch err := client.Copy(ctx, key, f, p); {
 	case errors.Is(err, objects.ErrNotFound):
 		return fs.ErrNotExist
 	case errors.Is(err, cold.ErrDamaged):

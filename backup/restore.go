@@ -23,7 +23,7 @@ type Restore struct {
 	// OpenStore is called if the backup depends on files in an object store. These files aren't copied: the new cluster reads them
 	// from the store.
 	OpenStore OpenStore
-	// Progress, if not nil, is called after each data file with the number of bytes copied or checked so far.
+	// Progress, if not nil, is called every few MiB with the number of bytes copied or checked so far.
 	Progress func(done, total int64)
 }
 
@@ -80,8 +80,8 @@ func (r Restore) checkStore(ctx context.Context, d Description, saved *raftfsm.S
 // copyFiles copies the data files that the target lacks.
 func (r Restore) copyFiles(ctx context.Context, to Target, m segments.Manifest) error {
 	sound, want := make(map[string]bool), int64(0)
-	for _, f := range m.Files {
-		if check(ctx, to.Files(), to.Dir(), f) == nil {
+	for f, p := range eachFile(ctx, m, nil) {
+		if check(to.Files(), to.Dir(), f, p) == nil {
 			sound[f.Name()] = true
 		} else {
 			want += f.Bytes
@@ -93,14 +93,14 @@ func (r Restore) copyFiles(ctx context.Context, to Target, m segments.Manifest) 
 	if _, err := removeData(to.Files(), to.Dir(), m); err != nil { // left over from an earlier restore
 		return err
 	}
-	for f := range eachFile(m, r.Progress) {
+	for f, p := range eachFile(ctx, m, r.Progress) {
 		if sound[f.Name()] {
 			continue
 		}
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		err := r.copyFile(to, f)
+		err := r.copyFile(to, f, p)
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, errBadCopy) {
 			return fmt.Errorf("%w, and no cluster was created: messages %d to %d: %w: chorale backup verify lists all bad files; "+
 				"if the cluster still runs, chorale backup replaces them; then restore again", ErrDamaged, f.First, f.Last, err)
@@ -111,9 +111,9 @@ func (r Restore) copyFiles(ctx context.Context, to Target, m segments.Manifest) 
 	return nil
 }
 
-func (r Restore) copyFile(to Target, f segments.FileMeta) error {
+func (r Restore) copyFile(to Target, f segments.FileMeta, p *progress) error {
 	return disk.ReadFile(r.From, path.Join(dataDir, f.Name()), func(from io.Reader) error {
-		return receive(to.Files(), to.Dir(), f, func(w io.Writer) error {
+		return receive(to.Files(), to.Dir(), f, p, func(w io.Writer) error {
 			_, err := io.Copy(w, from)
 			return err
 		})

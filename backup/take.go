@@ -43,7 +43,7 @@ type Take struct {
 	Version string // chorale's version, for the description
 	// Pause is how long Run waits before it reads the state again. The first retry doesn't wait. 0 means one second.
 	Pause time.Duration
-	// Progress, if not nil, is called after each data file with the number of bytes copied or checked so far.
+	// Progress, if not nil, is called every few MiB with the number of bytes copied or checked so far.
 	Progress func(done, total int64)
 }
 
@@ -125,11 +125,11 @@ func (x *takeRun) copyFiles(ctx context.Context, m segments.Manifest) error {
 		return err
 	}
 	var missing error
-	for f := range eachFile(m, x.Progress) {
+	for f, p := range eachFile(ctx, m, x.Progress) {
 		if x.done[f.Name()] {
 			continue
 		}
-		err := x.checkOrCopy(ctx, f)
+		err := x.checkOrCopy(ctx, f, p)
 		if errors.Is(err, fs.ErrNotExist) {
 			missing = fmt.Errorf("messages %d to %d: %s: %w: run chorale backup again, and name all nodes with --addr", f.First, f.Last, f.Name(), err)
 			continue
@@ -201,8 +201,8 @@ func (x *takeRun) readState(ctx context.Context) (*raftfsm.Saved, error) {
 }
 
 // checkOrCopy copies a data file from the cluster, unless the backup already has an intact copy.
-func (x *takeRun) checkOrCopy(ctx context.Context, f segments.FileMeta) error {
-	err := check(ctx, x.To, dataDir, f)
+func (x *takeRun) checkOrCopy(ctx context.Context, f segments.FileMeta, p *progress) error {
+	err := check(x.To, dataDir, f, p)
 	if err == nil {
 		x.out.Kept++
 		return nil
@@ -211,7 +211,7 @@ func (x *takeRun) checkOrCopy(ctx context.Context, f segments.FileMeta) error {
 	if !bad && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	err = receive(x.To, dataDir, f, func(w io.Writer) error { return x.Source.ReadFile(ctx, f.Hash, w) })
+	err = receive(x.To, dataDir, f, p, func(w io.Writer) error { return x.Source.ReadFile(ctx, f.Hash, w) })
 	if errors.Is(err, errBadCopy) {
 		return fmt.Errorf("%w: %w", errDamaged, err)
 	} else if err != nil {
