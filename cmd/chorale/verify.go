@@ -125,11 +125,40 @@ type nodeFiles struct {
 
 // filesOf asks a node for its files. If deep is set, the node reads them first.
 func (v *verifyCmd) filesOf(ctx context.Context, n cli.NodeStatus, deep bool) nodeFiles {
+	listed := v.listFiles(ctx, n, false, pageTimeout(nil))
+	if !deep || listed.Err != nil {
+		return listed
+	}
+	read := v.listFiles(ctx, n, true, pageTimeout(listed.files))
+	for _, f := range listed.files { // the node reports damage only once, and may have repaired it by now
+		if f.State != api.FileCheck_BAD {
+			continue
+		}
+		if i := slices.IndexFunc(read.files, func(g *api.FileCheck) bool { return g.Name == f.Name }); i >= 0 {
+			read.files[i] = f
+		}
+	}
+	return read
+}
+
+// pageTimeout returns how long a node may take to answer if it must read one of the files first. A node reads 64 MiB
+// per second, but a busy disk can be slower.
+func pageTimeout(files []*api.FileCheck) time.Duration {
+	const base, slowRate = 10 * time.Second, 8 << 20
+	var largest uint64
+	for _, f := range files {
+		largest = max(largest, f.Bytes)
+	}
+	return base + time.Duration(largest/slowRate)*time.Second
+}
+
+// listFiles implements filesOf. The timeout applies to each page of the list.
+func (v *verifyCmd) listFiles(ctx context.Context, n cli.NodeStatus, deep bool, timeout time.Duration) nodeFiles {
 	out := nodeFiles{NodeStatus: n, id: n.Status.GetNodeId()}
 	if out.Err != nil {
 		return out
 	}
-	c, err := v.DialOnly(n.Address)
+	c, err := v.DialPatiently(n.Address, timeout)
 	if err != nil {
 		out.Err = err
 		return out

@@ -99,3 +99,11 @@ func TestFailedDeepCheck(t *testing.T) {
 		t.Errorf("no error:\n%s", &out)
 	}
 }
+
+// TestDeepCheckWaitsForLargeFiles: a node needs 256 s to read 16 GiB, and answers only then.
+func TestDeepCheckWaitsForLargeFiles(t *testing.T) {
+	small, large := pageTimeout(nil), pageTimeout([]*api.FileCheck{{Bytes: 1}, {Bytes: 16 << 30}, {Bytes: 1}})
+	if small.Seconds() != 10 || large.Seconds() < 2*256 {
+		t.Errorf("the timeout is %v without files, and %v with a large one", small, large)
+	}
+}

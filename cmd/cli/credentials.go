@@ -1,6 +1,8 @@
 package cli
 
 import (
+	"time"
+
 	"chorale/client"
 
 	"github.com/spf13/cobra"
@@ -17,6 +19,11 @@ func (n *Connection) addCredentialFlags(cmd *cobra.Command) {
 // DialOnly is like Dial, but the client uses exactly the given nodes.
 func (n *Connection) DialOnly(addresses ...string) (*client.Client, error) {
 	return n.dial(addresses, client.Options{Fixed: true})
+}
+
+// DialPatiently is like DialOnly, for calls whose answers can take up to "wait".
+func (n *Connection) DialPatiently(address string, wait time.Duration) (*client.Client, error) {
+	return n.dial([]string{address}, client.Options{Fixed: true, StallAfter: wait})
 }
 
 // dial adds the credentials to o, and returns a client.
