@@ -40,7 +40,8 @@ func tempOf(seq int) string { return fmt.Sprintf("data/%020d-%020d.seg.tmp", seq
 func (d *gatedDisk) expect(seqs ...int) {
 	d.t.Helper()
 	synctest.Wait()
-	if len(d.waiting) != len(seqs) || slices.ContainsFunc(seqs, func(n int) bool { return d.waiting[tempOf(n)] == nil }) {
+	idle := func(seq int) bool { return d.waiting[tempOf(seq)] == nil }
+	if len(d.waiting) != len(seqs) || slices.ContainsFunc(seqs, idle) {
 		d.t.Fatalf("%v are being written, want the memtables %v", d.waiting, seqs)
 	}
 }

@@ -23,8 +23,8 @@ import (
 // A long history has ranges of rangeSeqs seqs, and rangeStores files in each.
 const rangeSeqs, rangeStores = 38 * 32, 38
 
-// storesOf describes the stores of a run that replaces n ranges from range i on, and their objects. They have no files.
-func storesOf(i, n, stores int, version uint64) (out []manifest.Upload) {
+// uploadsOf describes the stores of a run that replaces n ranges from range i on, and their objects.
+func uploadsOf(i, n, stores int, version uint64) (out []manifest.Upload) {
 	footer := format.Footer{Blocks: 1000 - format.HeaderBytes - format.FooterBytes, Topics: 1}
 	for i := range footer.Sections {
 		footer.Sections[i].Bytes = 1
@@ -34,6 +34,7 @@ func storesOf(i, n, stores int, version uint64) (out []manifest.Upload) {
 	for store := range stores {
 		m := meta(uint64(i*rangeSeqs+1), uint64((i+n)*rangeSeqs))
 		m.Level, m.Messages, m.Sum = 1, m.Messages/uint64(stores), footer.Sum
+		m.FirstTopic, m.LastTopic = fmt.Sprintf("app/orders/%03d/a", store), fmt.Sprintf("app/orders/%03d/z", store)
 		m.Hash = sha256.Sum256(fmt.Append(nil, i, n, store))
 		key := manifest.Store{Version: version}.Key(strings.Repeat("c", 32), m)
 		out = append(out, manifest.Upload{File: m, Object: manifest.Object{Key: key, Footer: encoded}})
@@ -45,7 +46,7 @@ func storesOf(i, n, stores int, version uint64) (out []manifest.Upload) {
 func longHistory(t testing.TB, ranges int) *History {
 	m := Manifest{Store: manifest.Store{Objects: map[Hash]manifest.Object{}}}
 	for i := range ranges {
-		for _, u := range storesOf(i, 1, rangeStores, 0) {
+		for _, u := range uploadsOf(i, 1, rangeStores, 0) {
 			m.Files, m.Store.Objects[u.File.Hash] = append(m.Files, u.File), u.Object
 			m.Store.Retired = append(m.Store.Retired, manifest.Retired{Key: u.Key + "0", Bytes: 1, Since: 1})
 		}
@@ -84,13 +85,13 @@ func editsOf(t testing.TB, h *History) map[string]func() {
 			h.removed = nil
 		}
 	}
-	upload := StoreEdit{Version: 1, Add: storesOf(3, 1, rangeStores, 1)[:16]}
+	upload := StoreEdit{Version: 1, Add: uploadsOf(3, 1, rangeStores, 1)[:16]}
 	for _, r := range v.manifest.Store.Retired[:256] {
 		upload.Deleted = append(upload.Deleted, r.Key)
 	}
 	return map[string]func(){
-		"append": install(nil, storesOf(ranges, 1, 1, 0)),
-		"merge":  install(files[len(files)-14*rangeStores:], storesOf(ranges-14, 14, 32, 0)),
+		"append": install(nil, uploadsOf(ranges, 1, 1, 0)),
+		"merge":  install(files[len(files)-14*rangeStores:], uploadsOf(ranges-14, 14, 32, 0)),
 		"expire": install(files[:rangeStores], nil),
 		"drop":   install([]FileMeta{files[0], files[len(files)-1]}, nil),
 		"upload": func() {

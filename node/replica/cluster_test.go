@@ -82,7 +82,8 @@ func (v lossy) RequestVote(id raft.ServerID, to raft.ServerAddress, q *raft.Requ
 
 // InstallSnapshot implements raft.Transport.
 func (v lossy) InstallSnapshot(
-	id raft.ServerID, to raft.ServerAddress, q *raft.InstallSnapshotRequest, a *raft.InstallSnapshotResponse, data io.Reader,
+	id raft.ServerID, to raft.ServerAddress, q *raft.InstallSnapshotRequest, a *raft.InstallSnapshotResponse,
+	data io.Reader,
 ) error {
 	err := v.InmemTransport.InstallSnapshot(id, to, q, a, data)
 	if err == nil {

@@ -54,6 +54,8 @@ func (d *editor) run(first, last, messages uint64) (out []FileMeta) {
 		d.files++
 		f := meta(first, last)
 		f.Level, f.Messages, f.Hash = 1, messages/stores, Hash{byte(d.number(0, 3)), byte(d.files), byte(d.files >> 8)}
+		f.FirstTopic = fmt.Sprint("t", 9-2*stores-uint64(d.number(0, 1)))
+		f.LastTopic = f.FirstTopic
 		out, messages = append(out, f), messages-f.Messages
 	}
 	return out

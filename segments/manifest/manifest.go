@@ -215,7 +215,10 @@ func (m Manifest) Index(f FileMeta) int {
 func Sort(files []FileMeta) { slices.SortFunc(files, compareFiles) }
 
 func compareFiles(a, b FileMeta) int {
-	return cmp.Or(cmp.Compare(a.First, b.First), topic.Compare(a.FirstTopic, b.FirstTopic))
+	if a.First != b.First {
+		return cmp.Compare(a.First, b.First)
+	}
+	return topic.Compare(a.FirstTopic, b.FirstTopic)
 }
 
 // Replace returns the edit that completes a compaction job by replacing its input files with its output files.
