@@ -261,6 +261,10 @@ func (h *History) replace(v *view, next Manifest, added []FileMeta, here map[Has
 	v.manifest, v.files, v.remote = next, make([]*file, len(next.Files)), make([]*file, len(next.Files))
 	changed := v.keepRanges(&old)
 	for _, x := range changed {
+		i := next.Find(x.first)
+		if i == len(next.Files) || next.Files[i].First != x.first || next.Files[i].Last != x.last {
+			continue // the range has expired or was merged, so none of its files stays
+		}
 		for _, m := range old.manifest.Files[old.manifest.Find(x.first):][:len(x.files)] {
 			h.place(v, &old, m, nil)
 		}
