@@ -244,3 +244,12 @@ func meta(first, last uint64) FileMeta {
 		FirstTopic: "a", LastTopic: "a",
 	}
 }
+
+// all returns the files of the manifest and of superseded ranges.
+func (v *view) all() []*file {
+	out := slices.Clone(v.files)
+	for _, x := range v.superseded {
+		out = append(out, x.files...)
+	}
+	return slices.DeleteFunc(out, func(f *file) bool { return f == nil })
+}
