@@ -16,7 +16,8 @@ type dictionary struct {
 	bound atomic.Uint32                          // all ids are below this value
 	count atomic.Uint32
 	// free is the lowest free id. It never decreases. The method add updates it after all other fields.
-	free atomic.Uint32
+	free  atomic.Uint32
+	order order
 }
 
 // page holds pageLen entries and their names. Entries have no pointers, so the garbage collector skips them.
@@ -109,6 +110,7 @@ func (d *dictionary) add(id uint32, name string, first uint64, value uint32, lat
 	} else {
 		d.index.insert(name, id, d)
 	}
+	d.order.add(id)
 	free := d.free.Load()
 	for d.entry(free) != nil {
 		if d.page(free).count == pageLen {
@@ -136,6 +138,7 @@ func (d *dictionary) copyPages(from *dictionary, n int) {
 // original share the pages that contain none of these ids. The writer must not use the original any more.
 func (d *dictionary) fork(from *dictionary, without []uint32) {
 	d.index = from.index
+	d.order.fork(&from.order, without)
 	d.copyPages(from, 0)
 	d.bound.Store(from.bound.Load())
 	d.count.Store(from.count.Load() - uint32(len(without)))

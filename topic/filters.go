@@ -28,6 +28,7 @@ const (
 type Filters struct {
 	root      node
 	all       bool
+	wildcards bool // a filter has "*" or "**"
 	canonical []string
 	spans     []Span // see spansOf
 	// partitions lists the partitions that appear by name in the filters. If a filter has a wildcard in its first two
@@ -82,6 +83,7 @@ func ParseFilters(list ...string) (*Filters, error) {
 		}
 		out.root.add(f)
 		out.canonical = append(out.canonical, f.text)
+		out.wildcards = out.wildcards || f.below || f.stars != 0
 		p, ok := f.partition()
 		out.partitions = append(out.partitions, p)
 		out.anywhere = out.anywhere || !ok

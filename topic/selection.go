@@ -11,10 +11,14 @@ type Selection struct {
 	view    *View
 	filters *Filters
 	results []*results // pages, indexed by id/resultsPerPage; a page is nil until it is needed
+	checked int        // how many names Match has checked
+	// All matching topics with lower ids than this are marked in results, so Match needn't check the others.
+	complete uint32
 
 	topics     matches
 	partitions matches  // those that may have matching topics
 	missing    []string // partitions that appear in the filters but don't exist yet
+	searched   bool     // Unchecked has tried to find the partitions
 
 	named []uint32 // see Named
 }
@@ -41,6 +45,48 @@ func (s *Selection) Match(id uint32) bool {
 	if s.filters.all {
 		return true
 	}
+	if page := int(id / resultsPerPage); page < len(s.results) && s.results[page] != nil {
+		if result := s.results[page][id%resultsPerPage/4] >> (id % 4 * 2) & 3; result != 0 {
+			return result == matching
+		}
+	}
+	return id >= s.complete && s.check(id)
+}
+
+// firstSearch is how many names Match checks before it first tries to find all matching topics.
+const firstSearch = 256
+
+// check matches the name of a topic, and caches the result. Each time the number of checks has doubled, it spends as much
+// work on a search for all matching topics. So the checks cost no more than a few times the selected subtrees.
+func (s *Selection) check(id uint32) bool {
+	name := s.view.Name(id)
+	if name == "" {
+		return false // not cached, because a new topic can get this id
+	}
+	if s.checked++; s.checked >= firstSearch && s.checked&(s.checked-1) == 0 {
+		s.markAll(min(s.checked, s.view.topics.searchLimit()))
+	}
+	if s.filters.Match(name) {
+		s.mark(id, matching)
+		return true
+	}
+	s.mark(id, other)
+	return false
+}
+
+// markAll marks all matching topics, unless finding them takes more than limit lookups.
+func (s *Selection) markAll(limit int) {
+	d := &s.view.topics
+	free := d.free.Load() // no new topic will get a lower id
+	if ids, ok := d.find(s.filters, MaxLevels, limit, func(id uint32) bool { return s.filters.Match(d.name(id)) }); ok {
+		for _, id := range ids {
+			s.mark(id, matching)
+		}
+		s.complete = free
+	}
+}
+
+func (s *Selection) mark(id uint32, result byte) {
 	page := int(id / resultsPerPage)
 	if page >= len(s.results) {
 		s.results = append(s.results, make([]*results, page+1-len(s.results))...)
@@ -48,20 +94,7 @@ func (s *Selection) Match(id uint32) bool {
 	if s.results[page] == nil {
 		s.results[page] = new(results)
 	}
-	at, shift := &s.results[page][id%resultsPerPage/4], id%4*2
-	result := *at >> shift & 3
-	if result == 0 {
-		name := s.view.Name(id)
-		if name == "" {
-			return false // not cached, because a new topic can get this id
-		}
-		result = other
-		if s.filters.Match(name) {
-			result = matching
-		}
-		*at |= result << shift
-	}
-	return result == matching
+	s.results[page][id%resultsPerPage/4] |= result << (id % 4 * 2)
 }
 
 // All reports whether every topic matches.
@@ -98,7 +131,8 @@ func (s *Selection) Named(limit int) (ids []uint32, ok bool) {
 func (s *Selection) Partitions() []uint32 {
 	d, m := &s.view.partitions, &s.partitions
 	if s.filters.anywhere {
-		m.update(d, func(p uint32) bool { return s.filters.extent(d.name(p)) != nothing })
+		m.begin(d, s.filters, partitionLevels, d.searchLimit(), s.reachesPartition)
+		m.update(d, s.reachesPartition)
 	} else if free := d.free.Load(); free != m.free || !m.begun {
 		m.free, m.begun = free, true
 		s.findMissing()
@@ -106,12 +140,24 @@ func (s *Selection) Partitions() []uint32 {
 	return m.ids
 }
 
-// Unchecked returns about how many names the next call of Partitions must check.
+func (s *Selection) reachesPartition(p uint32) bool {
+	return s.filters.extent(s.view.partitions.name(p)) != nothing
+}
+
+// quickSearch is how many names Unchecked may look up.
+const quickSearch = 1024
+
+// Unchecked returns at most how many names the next call of Partitions must check.
 func (s *Selection) Unchecked() int {
 	if !s.filters.anywhere {
 		return 0
 	}
-	from, to, _ := s.partitions.unchecked(&s.view.partitions)
+	d := &s.view.partitions
+	if !s.searched {
+		s.searched = true
+		s.partitions.begin(d, s.filters, partitionLevels, min(quickSearch, d.searchLimit()), s.reachesPartition)
+	}
+	from, to, _ := s.partitions.unchecked(d)
 	return int(to - from)
 }
 
@@ -129,9 +175,10 @@ func (s *Selection) findMissing() {
 	slices.Sort(s.partitions.ids)
 }
 
-// Topics returns the ids of all matching topics, in ascending order. The first call checks every topic. The slice is valid
-// until the next call.
+// Topics returns the ids of all matching topics, in ascending order. The first call costs as much as View.Matching. The
+// slice is valid until the next call.
 func (s *Selection) Topics() []uint32 {
+	s.topics.begin(&s.view.topics, s.filters, MaxLevels, s.view.topics.searchLimit(), s.Match)
 	s.topics.update(&s.view.topics, s.Match)
 	return s.topics.ids
 }
@@ -150,6 +197,14 @@ func (m *matches) unchecked(d *dictionary) (from, to, free uint32) {
 		return m.free, free, free
 	}
 	return 0, d.bound.Load(), free
+}
+
+// begin saves the first update a scan of all names, if dictionary.find succeeds with these arguments.
+func (m *matches) begin(d *dictionary, f *Filters, levels, limit int, match func(id uint32) bool) {
+	if !m.begun {
+		m.free = d.free.Load()
+		m.ids, m.begun = d.find(f, levels, limit, match)
+	}
 }
 
 func (m *matches) update(d *dictionary, match func(id uint32) bool) {

@@ -5,15 +5,19 @@ import (
 	"iter"
 	"math"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"unsafe"
 )
 
 // Table assigns ids to topics and to their partitions. A new topic gets the lowest free id, so the id of a forgotten topic is
-// used again. Only one goroutine may call Intern, InternAt, Forget and Restore. All other methods are lock-free and safe for
-// concurrent use. These other methods use the current View.
+// used again. Only one goroutine may call Intern, InternAt, Forget and Restore. All other methods are safe for concurrent
+// use, and never wait for more than a few instructions of the writer. These other methods use the current View.
 type Table struct {
-	view atomic.Pointer[View]
+	view     atomic.Pointer[View]
+	added    uint64        // counts new topics; only the writer uses it
+	unsorted chan struct{} // wakes KeepSorted
+	sorting  sync.Mutex    // held during Sort
 }
 
 // View is the contents of a table between two calls of Forget. New topics appear in the current view, but a topic is never
@@ -37,7 +41,7 @@ type Topic struct {
 
 // NewTable returns an empty table.
 func NewTable() *Table {
-	t, v := new(Table), new(View)
+	t, v := &Table{unsorted: make(chan struct{}, 1)}, new(View)
 	v.topics.index, v.partitions.index = newIndex(), newIndex()
 	v.end.Store(math.MaxUint64)
 	t.view.Store(v)
@@ -67,6 +71,9 @@ func (t *Table) InternAt(name []byte, seq uint64) (id uint32, fresh bool) {
 		panic(fmt.Sprintf("topic: the table is full with %d topics", id))
 	}
 	v.add(Topic{id, borrow(name), seq}, nil)
+	if t.added++; t.added%sortAfter == 0 {
+		t.wakeSorter()
+	}
 	return id, true
 }
 
@@ -126,7 +133,10 @@ func (v *View) without(ids []uint32) *View {
 
 // replace installs a new view, and only then sets the End of the old view. So a reader that sees that the old view has ended
 // always finds the new one.
-func (t *Table) replace(next *View, seq uint64) { t.view.Swap(next).end.Store(seq) }
+func (t *Table) replace(next *View, seq uint64) {
+	t.view.Swap(next).end.Store(seq)
+	t.wakeSorter() // the new view may have new topics, and it doesn't benefit from a Sort that is running
+}
 
 // End returns the last seq for which the view is valid, or math.MaxUint64 while it is the current view. To check that the
 // view is valid for some messages, read the messages first and call End afterwards.

@@ -38,8 +38,10 @@ func Validate(name string) error {
 	return nil
 }
 
+const partitionLevels = 2
+
 // Partition returns the first two levels of a valid name.
-func Partition(name string) string { return Head(name, 2) }
+func Partition(name string) string { return Head(name, partitionLevels) }
 
 // Head shortens a valid name to at most the given number of levels.
 func Head(name string, levels int) string {
