@@ -26,11 +26,21 @@ func (s Source) Explain(f *topic.Filters, after, until uint64, take func(Part) e
 	t.set(s.trimPoints())
 	trimPoints := segments.TrimPoints{Of: t.of, Highest: t.points.Highest()}
 	until = min(until, s.Tip.Head())
+	gaps, _ := s.findGaps(f, after, min(until, s.Tip.First()-1))
 	for at := after; at < until; {
 		if first := s.Tip.First(); at+1 < first {
-			before, last := at, first-1
-			if m := s.History.Manifest(); m.Find(last) < len(m.Files) {
-				last = m.Files[m.Find(last)].Last
+			from, to := gaps.next(at)
+			m := s.History.Manifest()
+			if p, ok := skippedRange(m, at, from); ok {
+				at = p.Last
+				if err := take(p); err != nil {
+					return err
+				}
+				continue
+			}
+			before, last := at, min(first-1, to)
+			if i := m.Find(last); i < len(m.Files) {
+				last = m.Files[i].Last
 			}
 			err := s.History.Explain(sel, trimPoints, at, min(until, last), func(p segments.Plan) error {
 				at = p.Last
@@ -57,6 +67,19 @@ func (s Source) Explain(f *topic.Filters, after, until uint64, take func(Part) e
 		}
 	}
 	return nil
+}
+
+// skippedRange describes the range of files that has the seq after+1, if the rest of that range is in the gap (after, last].
+func skippedRange(m segments.Manifest, after, last uint64) (p Part, ok bool) {
+	files := m.Files[m.Find(after+1):]
+	if len(files) == 0 || files[0].First > after+1 || files[0].Last > last {
+		return Part{}, false
+	}
+	p.First, p.Last = after+1, files[0].Last
+	for p.Files < len(files) && files[p.Files].Last == p.Last {
+		p.Files++
+	}
+	return p, true
 }
 
 // tipReadBytes is the size of one read in explainTip.

@@ -12,3 +12,9 @@ func SetLastSlack(n uint64) (old uint64) {
 	old, lastSlack = lastSlack, n
 	return old
 }
+
+// SetMinGap lets cursors skip the gaps of a short stream. It returns the previous value.
+func SetMinGap(n uint64) (old uint64) {
+	old, minGap = minGap, n
+	return old
+}

@@ -26,7 +26,14 @@ func (s Source) FindLast(ctx context.Context, f *topic.Filters, n, end uint64) (
 	after = end
 	// The messages that are still to be found are in (low, high].
 	low, high := max(s.trimPoints().Oldest(f.Canonical()), 1)-1, end
-	for width, narrowing := n, false; n > 0 && low < high; width *= 2 {
+	var topics int
+	search.gaps, topics = s.findGaps(f, low, high)
+	search.examined = int64(topics)
+	low, _ = search.gaps.next(low)
+	for width, narrowing := n, false; n > 0; width *= 2 {
+		if high = search.gaps.previous(high); high <= low {
+			break
+		}
 		if narrowing {
 			width = (high - low + 1) / 2
 		}
@@ -52,6 +59,7 @@ func (s Source) FindLast(ctx context.Context, f *topic.Filters, n, end uint64) (
 type lastSearch struct {
 	source   Source
 	filters  *topic.Filters
+	gaps     gaps
 	records  []byte
 	examined int64
 }
@@ -61,6 +69,7 @@ func (s *lastSearch) read(ctx context.Context, after, to, limit uint64) (seqs []
 	c := NewCursor(s.source, s.filters, after)
 	defer c.Close()
 	c.EndAt(to)
+	c.gaps = s.gaps
 	for err == nil && c.pos < to && uint64(len(seqs)) <= limit {
 		if err = ctx.Err(); err != nil {
 			break

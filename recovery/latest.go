@@ -2,7 +2,6 @@ package recovery
 
 import (
 	"context"
-	"math"
 
 	"chorale/message"
 )
@@ -90,7 +89,8 @@ func (c *Cursor) markValues() {
 			l.values.add(id, seq)
 		}
 	}
-	if ids, ok := c.sel.Named(math.MaxInt); ok {
+	if ids, ok := c.sel.View().FindFew(c.filters); ok {
+		c.examined += int64(len(ids))
 		l.values = newValueSet(l.start, l.seq, len(ids), l.last.Topics, l.valueOf)
 		for _, id := range ids {
 			if id < l.last.Topics {

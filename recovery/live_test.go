@@ -1,6 +1,7 @@
 package recovery_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,7 +24,7 @@ func (w *world) draft(n int, rng *rand.Rand) {
 		id, _ := w.table.Intern([]byte(name))
 		seq := uint64(i + 1)
 		w.all = append(w.all, message.NewRecord(message.Draft{Payload: make([]byte, rng.IntN(120))}, id, seq, w.last[id], int64(i/10)))
-		w.last[id] = seq
+		w.first[id], w.last[id] = cmp.Or(w.first[id], seq), seq
 	}
 }
 

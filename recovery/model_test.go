@@ -2,6 +2,7 @@ package recovery_test
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,12 +33,12 @@ type world struct {
 	ring    int64
 	target  int64
 
-	all        []message.Record // the model: seq i+1 at i
-	last       map[uint32]uint64
-	time       int64
-	copies     map[segments.Hash][]byte // what a peer would send
-	risen      []retention.TrimPoint    // trimPoints, as they came
-	trimPoints *retention.TrimPoints
+	all         []message.Record // the model: seq i+1 at i
+	first, last map[uint32]uint64
+	time        int64
+	copies      map[segments.Hash][]byte // what a peer would send
+	risen       []retention.TrimPoint    // trimPoints, as they came
+	trimPoints  *retention.TrimPoints
 	// filters are those of trimPoints, parsed.
 	filters map[string]*topic.Filters
 }
@@ -45,7 +46,7 @@ type world struct {
 func newWorld(t rapid.TB, ring, target int64) *world {
 	w := &world{
 		t: t, fsys: disk.NewMem(1), table: topic.NewTable(), tip: tip.New(ring), ring: ring, target: target,
-		last: make(map[uint32]uint64), copies: make(map[segments.Hash][]byte),
+		first: make(map[uint32]uint64), last: make(map[uint32]uint64), copies: make(map[segments.Hash][]byte),
 		filters: make(map[string]*topic.Filters),
 	}
 	w.history = w.open()
@@ -60,7 +61,10 @@ func (w *world) open() *segments.History {
 }
 
 func (w *world) source() recovery.Source {
-	return recovery.Source{History: w.history, Tip: w.tip, Topics: w.table, TrimPoints: func() *retention.TrimPoints { return w.trimPoints }}
+	return recovery.Source{
+		History: w.history, Tip: w.tip, Topics: w.table, Lifetimes: w.lifetimes,
+		TrimPoints: func() *retention.TrimPoints { return w.trimPoints },
+	}
 }
 
 // publish applies one entry: segment first, tip last.
@@ -70,7 +74,7 @@ func (w *world) publish(names []string, payload func() int) {
 		id, _ := w.table.Intern([]byte(name))
 		seq := uint64(len(w.all) + 1)
 		r := message.NewRecord(message.Draft{Payload: make([]byte, payload())}, id, seq, w.last[id], w.time)
-		w.last[id] = seq
+		w.first[id], w.last[id] = cmp.Or(w.first[id], seq), seq
 		w.all = append(w.all, r)
 		w.append(r)
 	}
@@ -252,6 +256,7 @@ func TestCursorAgainstModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		defer recovery.SetBuckets(rapid.SampledFrom([]uint64{1, 7, 64, 16 << 10}).Draw(rt, "buckets"))()
 		defer recovery.SetLastSlack(recovery.SetLastSlack(rapid.Uint64Max(20).Draw(rt, "slack")))
+		defer recovery.SetMinGap(recovery.SetMinGap(rapid.Uint64Range(1, 50).Draw(rt, "gap")))
 		runModel(rt)
 	})
 }
@@ -281,6 +286,7 @@ func runModel(rt *rapid.T) {
 			subscribers = append(subscribers, w.subscribeLatest(f, 0, w.history.End()-since))
 		},
 		"find the last": func(rt *rapid.T) { w.findLast(rt) },
+		"sort topics":   func(*rapid.T) { w.table.Sort(ctx) },
 		"compact":       func(*rapid.T) { w.compact() },
 		"read": func(rt *rapid.T) {
 			if len(subscribers) == 0 {
@@ -387,9 +393,9 @@ func TestSparseReaderSwitchesEarly(t *testing.T) {
 		w.build()
 		w.install()
 	}
-	filters, err := topic.ParseFilters("other")
-	check(t, err)
-	c := recovery.NewCursor(w.source(), filters, 0)
+	source := w.source()
+	source.Lifetimes = nil // as for a large subtree
+	c := recovery.NewCursor(source, w.parsed("other"), 0)
 	defer c.Close()
 	_, p, err := c.Next(t.Context(), nil, 1<<20)
 	if first := w.tip.First(); err != nil || p.Scanned >= first+perFile {

@@ -23,6 +23,10 @@ type Source struct {
 	// TrimPoints returns the trim points. They must be at least as new as the messages in History and Tip.
 	// If TrimPoints is nil, cursors deliver everything.
 	TrimPoints func() *retention.TrimPoints
+	// Lifetimes returns the lifetimes of the topics that f matches, in any order. Together they must cover all matching
+	// messages up to the seq "end", except those that TrimPoints deletes. ok is false if finding the topics would take more
+	// than limit lookups; see topic.View.Find. If Lifetimes is nil, cursors skip no gaps.
+	Lifetimes func(f *topic.Filters, limit int) (topics []Lifetime, end uint64, ok bool)
 }
 
 // Cursor delivers the messages that match a set of filters, in order. It is not safe for concurrent use.
@@ -34,6 +38,7 @@ type Cursor struct {
 	sel       *topic.Selection
 	watcher   *tip.Watcher // nil until the first Wait
 	slept     uint64       // no message in (pos, slept] matches
+	gaps      gaps
 	trimmer   trimmer
 	reported  map[string]uint64     // highest trim point ever added to c.unread, by filter
 	unread    []retention.TrimPoint // what NewTrimPoints will return next
@@ -149,8 +154,12 @@ func (c *Cursor) read(dst []byte, limit int) ([]byte, message.Progress, error) {
 			c.tip.Seek(c.pos)
 		}
 	}
+	if c.skipGap() {
+		return dst, message.Progress{Scanned: c.pos}, nil
+	}
 	if c.pos+1 < c.source.Tip.First() {
-		return c.readHistory(dst, limit, c.historyEnd())
+		_, beforeGap := c.gaps.next(c.pos)
+		return c.readHistory(dst, limit, min(c.historyEnd(), beforeGap))
 	}
 	return c.readTip(dst, limit)
 }
