@@ -146,3 +146,35 @@ func readKept(t *testing.T, f *fixture, filters []string, count int) {
 		t.Errorf("%v: got %d of %d kept messages", filters, next, count)
 	}
 }
+
+// TestFindTopicsBesideForget reuses IDs during searches. The topic kept/N has only the message with seq 2N+2.
+func TestFindTopicsBesideForget(t *testing.T) {
+	const rounds = 300
+	f := newFixture(t, 1<<20)
+	f.must(Encode(SetRules{Rules: []retention.Rule{{Filter: "brief/**", Age: 1}}}))
+	filters, _ := topic.ParseFilters("kept/**", "brief/**")
+	var reader sync.WaitGroup
+	reader.Go(func() {
+		for end := uint64(0); end < 2*rounds; {
+			found, _ := f.fsm.FindTopics(filters, 10*rounds)
+			kept := uint64(0)
+			for i, id := range found.IDs {
+				if found.Last[i] != found.View.First(id) {
+					t.Errorf("%s has the last seq %d", found.View.Name(id), found.Last[i])
+				}
+				if found.Last[i]%2 == 0 && found.Last[i] <= found.End {
+					kept++
+				}
+			}
+			if end = found.End; kept != end/2 {
+				t.Errorf("found %d kept topics up to seq %d", kept, end)
+			}
+		}
+	})
+	for i := range int64(rounds) {
+		f.publishNames(2*i*tick, fmt.Sprintf("brief/%d", i))
+		f.forgetAll((2*i + 1) * tick)
+		f.publishNames((2*i+1)*tick, fmt.Sprintf("kept/%d", i))
+	}
+	reader.Wait()
+}

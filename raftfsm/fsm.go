@@ -240,6 +240,43 @@ func (f *FSM) AllTopicStats() (stats Pages[TopicStats], end uint64) {
 	return f.state.stats.Capture(), f.state.seq
 }
 
+// FoundTopics is the result of FSM.FindTopics.
+type FoundTopics struct {
+	View *topic.View
+	IDs  []uint32 // ascending
+	Last []uint64 // the last seq of each topic, taken when the stream had reached at least End
+	End  uint64   // the list has all matching topics that began up to this seq, except forgotten ones
+}
+
+// FindTopics returns the topics that match the filters. Unlike AllTopicStats, its cost doesn't grow with the other topics.
+// ok is false if the search needs more than limit lookups (see topic.View.Find), or if topics were forgotten meanwhile.
+// Entries wait while FindTopics copies the last seqs, so keep the limit at a few thousand.
+func (f *FSM) FindTopics(filters *topic.Filters, limit int) (t FoundTopics, ok bool) {
+	f.mu.Lock()
+	t.View, t.End = f.topics.View(), f.state.seq
+	count := f.state.topics
+	f.mu.Unlock()
+	if t.IDs, ok = t.View.Find(filters, limit); !ok {
+		return FoundTopics{}, false
+	}
+	t.Last = make([]uint64, len(t.IDs))
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.topics.View() != t.View { // the stats may belong to other topics
+		return FoundTopics{}, false
+	}
+	if f.state.topics == count { // the search hasn't missed a new topic
+		t.End = f.state.seq
+	}
+	for i, id := range t.IDs {
+		if id >= f.state.stats.Len() { // a restore has failed, and is about to halt the state machine
+			return FoundTopics{}, false
+		}
+		t.Last[i] = f.state.stats.At(id).LastSeq
+	}
+	return t, true
+}
+
 // LastSeqOf returns the seq of a topic's last message, or 0 if the topic doesn't exist.
 func (f *FSM) LastSeqOf(name string) uint64 {
 	f.mu.Lock()

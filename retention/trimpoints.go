@@ -145,6 +145,19 @@ func (t *TrimPoints) List() []TrimPoint {
 	return t.list
 }
 
+// Filters returns filters that match at least the topics that have a trim point, including those in PerTopic.
+func (t *TrimPoints) Filters() *topic.Filters {
+	var list []string
+	for _, p := range slices.Concat(t.List(), t.PerTopic().Bounds().List()) {
+		list = append(list, p.Filter)
+	}
+	f, err := topic.ParseFilters(list...)
+	if err != nil { // there are none, or too many for one set
+		f, _ = topic.ParseFilters(WholeStream)
+	}
+	return f
+}
+
 // Highest returns the highest seq.
 func (t *TrimPoints) Highest() uint64 {
 	if t == nil {

@@ -45,7 +45,10 @@ func (e *Expirer) forgetTopics(ctx context.Context) {
 // emptied returns the IDs of the topics whose messages are all before their trim point.
 func (e *Expirer) emptied(p *retention.TrimPoints) (ids []uint32) {
 	stats, _ := e.State.AllTopicStats()
-	for id := range stats.Len() {
+	for id := range e.Topics.View().Matching(p.Filters()) {
+		if id >= stats.Len() {
+			break
+		}
 		if last := stats.At(id).LastSeq; last > 0 && last < p.Highest() && last < p.Of(e.Topics.Name(id)) {
 			ids = append(ids, id)
 		}

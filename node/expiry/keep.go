@@ -24,7 +24,7 @@ const (
 	// A counter reads countBytes at a time, and examines at most countBudget bytes per checkEvery.
 	countBytes, countBudget = 64 << 10, 256 << 20
 	// The pause between two checks grows by checkEvery for every topicsPerCheck topics. Checks are expensive if there are many
-	// topics: whenever a check changes the trim points, each node that has subscribers scans all topics.
+	// topics: whenever a check changes the trim points, each node that has subscribers may scan all topics.
 	topicsPerCheck = 100_000
 )
 

@@ -105,7 +105,7 @@ func rankBranches(number func(branch) uint64, limit int) *ranking[branch] {
 // Topics is a list of topics that doesn't change, such as a replica.TopicList.
 type Topics interface {
 	Len() uint32
-	At(id uint32) (t replica.Topic, exists bool)
+	At(position uint32) (t replica.Topic, exists bool)
 }
 
 // Browse answers a request. It ignores topics outside q.Prefix. q.Limit must be at least 1. The error wraps replica.ErrInvalid.
@@ -124,7 +124,7 @@ func browse(q *api.BrowseTopicsRequest, topics Topics, traffic Traffic, firstPas
 	entries, fastest := rankBranches(order, int(q.Limit)), rankBranches(orders["rate"], fastestTopics)
 	total, search := branch{name: q.Prefix, subtree: true}, strings.ToLower(q.Search)
 	children, seed := level{index: map[string]int{}}, maphash.MakeSeed()
-	var passOf []uint8 // by ID; 0 if the first pass has dealt with the topic
+	var passOf []uint8 // by position; 0 if the first pass has dealt with the topic
 	for id := range topics.Len() {
 		t, exists := topics.At(id)
 		child, inside := childOf(q.Prefix, t.Name)

@@ -2,6 +2,7 @@ package replica
 
 import (
 	"cmp"
+	"iter"
 	"slices"
 	"strings"
 	"sync"
@@ -91,27 +92,59 @@ func (c *emptiedCache) clear() {
 
 // emptiedBy returns the topics whose messages are all before their trim point, sorted by Last. It also returns a partly
 // deleted topic if a KeepLast rule (p.PerTopic) has trimmed it further than any other rule. It leaves out forgotten topics.
-// emptiedBy must scan all topics, so it caches the result.
+// emptiedBy must check all topics that have a trim point, so it caches the result.
 func (t *topicSnapshot) emptiedBy(p *retention.TrimPoints, names *topic.View) []Deleted {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.emptiedFor == p {
-		return t.emptied
+	if t.emptiedFor != p {
+		t.emptied, t.emptiedFor = t.emptiedAmong(names.Matching(p.Filters()), p, names), p
 	}
-	t.emptied, t.emptiedFor = nil, p
-	for id := range t.stats.Len() {
+	return t.emptied
+}
+
+// emptiedAmong is like emptiedBy, but checks only the given topics, whose IDs must be ascending.
+func (t *topicSnapshot) emptiedAmong(ids iter.Seq[uint32], p *retention.TrimPoints, names *topic.View) (list []Deleted) {
+	for id := range ids {
+		if id >= t.stats.Len() {
+			break
+		}
 		last, own := t.stats.At(id).LastSeq, p.PerTopic().Of(id)
 		if last >= p.Highest() && own == 0 || last < names.First(id) {
 			continue
 		}
 		if shared := max(p.Of(names.Name(id)), names.First(id)); last < max(shared, own) {
-			t.emptied = append(t.emptied, Deleted{id, last})
+			list = append(list, Deleted{id, last})
 		} else if own > shared {
-			t.emptied = append(t.emptied, Deleted{id, own - 1})
+			list = append(list, Deleted{id, own - 1})
 		}
 	}
-	slices.SortFunc(t.emptied, func(a, b Deleted) int { return cmp.Compare(a.Last, b.Last) })
-	return t.emptied
+	slices.SortFunc(list, func(a, b Deleted) int { return cmp.Compare(a.Last, b.Last) })
+	return list
+}
+
+// ownEmptied caches the result of emptiedAmong for the topics of one subscription.
+type ownEmptied struct {
+	seq     uint64 // of the topicSnapshot
+	points  *retention.TrimPoints
+	list    []Deleted
+	tooMany bool // the subscription has too many topics for a list of its own
+}
+
+// emptiedBy returns at least the matching topics of t.emptiedBy. A subscription to a few topics checks only these. The
+// others share one list.
+func (s *Subscription) emptiedBy(t *topicSnapshot, p *retention.TrimPoints) []Deleted {
+	own, names := &s.emptied, s.replica.topics.View()
+	if s.filters.All() {
+		return t.emptiedBy(p, names)
+	}
+	if own.seq != t.seq || own.points != p {
+		ids, ok := names.Find(s.filters, fewTopics)
+		*own = ownEmptied{seq: t.seq, points: p, list: t.emptiedAmong(slices.Values(ids), p, names), tooMany: !ok}
+	}
+	if own.tooMany {
+		return t.emptiedBy(p, names)
+	}
+	return own.list
 }
 
 // noteDeleted records the matching topics from emptiedBy whose last deleted seq is in (after, to].
@@ -145,7 +178,7 @@ func (s *Subscription) noteDeleted(after, to uint64) {
 	if to <= after {
 		return
 	}
-	emptied := snapshot.emptiedBy(p, s.replica.topics.View())
+	emptied := s.emptiedBy(snapshot, p)
 	sel := s.cursor.Selection()
 	i, _ := slices.BinarySearchFunc(emptied, after+1, func(d Deleted, seq uint64) int { return cmp.Compare(d.Last, seq) })
 	for _, d := range emptied[i:] {

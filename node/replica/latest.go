@@ -5,14 +5,21 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"chorale/recovery"
+	"chorale/topic"
 )
+
+// fewTopics is how many topic names a subscription looks up to avoid work that grows with all topics.
+const fewTopics = 4096
 
 // latestOf prepares a subscription that begins with the last message of each topic. It returns the seq at which this first
 // phase ends, or 0 if the request has no such phase. If the phase isn't over yet, latestOf also returns the last seq of each
 // topic. The argument end is the result of clusterEnd.
-func (r *Replica) latestOf(ctx context.Context, q SubscribeRequest, after, end uint64) (uint64, recovery.LastSeqs, error) {
+func (r *Replica) latestOf(
+	ctx context.Context, q SubscribeRequest, filters *topic.Filters, after, end uint64,
+) (uint64, recovery.LastSeqs, error) {
 	if !q.FromLatest && after >= q.Latest {
 		return q.Latest, recovery.LastSeqs{}, nil
 	}
@@ -25,10 +32,26 @@ func (r *Replica) latestOf(ctx context.Context, q SubscribeRequest, after, end u
 	}
 	// Cache the snapshot for noteDeleted first. A snapshot taken later could have a higher seq, which would extend the read.
 	r.topicsAt(r.trimPoints())
-	stats, seq := r.fsm.AllTopicStats()
+	last, seq := r.lastSeqs(filters)
 	seq = cmp.Or(q.Latest, seq)
 	if q.Until > 0 && q.Until < seq {
 		return 0, recovery.LastSeqs{}, fmt.Errorf("%w: until_seq %d is too low: the latest values end at seq %d, so use until_tip", ErrInvalid, q.Until, seq)
 	}
-	return seq, recovery.LastSeqs{Topics: stats.Len(), Of: func(id uint32) uint64 { return stats.At(id).LastSeq }}, nil
+	return seq, last, nil
+}
+
+// lastSeqs returns the last seqs of at least the matching topics, taken when the stream had reached at least the seq "end".
+// It avoids a snapshot of all topics if it can, because the state machine must then copy each page that it changes.
+func (r *Replica) lastSeqs(filters *topic.Filters) (_ recovery.LastSeqs, end uint64) {
+	if found, ok := r.fsm.FindTopics(filters, fewTopics); ok {
+		ids, last := found.IDs, found.Last // without the view, which would keep forgotten names in memory
+		return recovery.LastSeqs{Topics: found.View.Len(), Of: func(id uint32) uint64 {
+			if i, ok := slices.BinarySearch(ids, id); ok {
+				return last[i]
+			}
+			return 0
+		}}, found.End
+	}
+	stats, end := r.fsm.AllTopicStats()
+	return recovery.LastSeqs{Topics: stats.Len(), Of: func(id uint32) uint64 { return stats.At(id).LastSeq }}, end
 }

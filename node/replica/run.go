@@ -48,6 +48,7 @@ func (r *Replica) Run(ctx context.Context) error {
 	for _, task := range []func(context.Context) error{
 		r.watchdog.Run, r.lead, r.stepDown, r.voters.Watch, r.catchUp, r.replayAlone, r.snapshot, r.space.Run, r.awaitAdmission,
 		r.history.Build, r.compact, r.files.Repair, r.files.Scrub, r.files.Watch, r.files.Evict, r.files.Audit, r.warmUp.run,
+		r.topics.KeepSorted,
 	} {
 		tasks.Go(func() {
 			if err := throughShortages(r.life, r.log, task); err != nil {

@@ -228,11 +228,24 @@ func (r *Replica) Topics(filters ...string) ([]Topic, error) {
 	return slices.SortedFunc(list.All, func(a, b Topic) int { return strings.Compare(a.Name, b.Name) }), nil
 }
 
-// TopicList is a snapshot of some topics, indexed by ID. It is safe for concurrent use. Release it soon: until then, changed
-// statistics are in memory twice.
+// ListingCost returns at most how many topics Topics or TopicList must check for these filters.
+func (r *Replica) ListingCost(filters ...string) int64 {
+	all := int64(r.topics.Count())
+	if f, err := topic.ParseFilters(filters...); err == nil {
+		if _, ok := r.topics.View().Find(f, fewTopics); ok {
+			return min(fewTopics, all)
+		}
+	}
+	return all
+}
+
+// TopicList is a snapshot of some topics. It is safe for concurrent use. Release it soon: until then, changed statistics are
+// in memory twice.
 type TopicList struct {
 	filters    *topic.Filters
 	names      *topic.View
+	found      bool     // if false, the list has a position for each ID
+	ids        []uint32 // the ID at each position, if found is true
 	stats      raftfsm.Pages[raftfsm.TopicStats]
 	trimPoints *retention.TrimPoints
 }
@@ -246,14 +259,26 @@ func (r *Replica) TopicList(filters ...string) (*TopicList, error) {
 	l := &TopicList{filters: f, trimPoints: r.fsm.TrimPoints()}
 	l.stats, _ = r.fsm.AllTopicStats()
 	l.names = r.topics.View()
+	l.ids, l.found = l.names.FindFew(f)
 	return l, nil
 }
 
-// Len returns a number that is higher than all IDs.
-func (l *TopicList) Len() uint32 { return l.stats.Len() }
+// Len returns the number of positions in the list. Some of them may be empty.
+func (l *TopicList) Len() uint32 {
+	if l.found {
+		return uint32(len(l.ids))
+	}
+	return l.stats.Len()
+}
 
-// At returns the topic with the given ID, and reports whether that topic is in the list. The ID must be below Len.
-func (l *TopicList) At(id uint32) (Topic, bool) {
+// At returns the topic at a position, or false if the position is empty. The position must be below Len.
+func (l *TopicList) At(position uint32) (Topic, bool) {
+	id := position
+	if l.found {
+		if id = l.ids[position]; id >= l.stats.Len() { // the topic is newer than the snapshot
+			return Topic{}, false
+		}
+	}
 	name, stats := l.names.Name(id), l.stats.At(id)
 	if l.names.First(id) > stats.LastSeq || !l.filters.Match(name) {
 		return Topic{}, false
@@ -263,8 +288,8 @@ func (l *TopicList) At(id uint32) (Topic, bool) {
 
 // All ranges over the topics, in no particular order.
 func (l *TopicList) All(yield func(Topic) bool) {
-	for id := range l.Len() {
-		if t, ok := l.At(id); ok && !yield(t) {
+	for i := range l.Len() {
+		if t, ok := l.At(i); ok && !yield(t) {
 			return
 		}
 	}

@@ -87,6 +87,7 @@ type Subscription struct {
 	source  recovery.Source
 	cursor  *recovery.Cursor
 	atEnd   *topicSnapshot // the topics at seq Until, or nil; see noteDeleted
+	emptied ownEmptied
 	// The next call of Bounds returns these two fields.
 	bounds        []retention.TrimPoint
 	boundsVersion uint64
@@ -126,7 +127,7 @@ func (r *Replica) Subscribe(ctx context.Context, q SubscribeRequest) (*Subscript
 	if err != nil {
 		return nil, err
 	}
-	latest, lastSeqs, err := r.latestOf(ctx, q, after, end)
+	latest, lastSeqs, err := r.latestOf(ctx, q, filters, after, end)
 	if err != nil {
 		return nil, err
 	}
@@ -147,7 +148,19 @@ func (r *Replica) Subscribe(ctx context.Context, q SubscribeRequest) (*Subscript
 }
 
 func (r *Replica) source() recovery.Source {
-	return recovery.Source{History: r.history, Tip: r.tip, Topics: r.topics, TrimPoints: r.trimPoints}
+	return recovery.Source{
+		History: r.history, Tip: r.tip, Topics: r.topics, TrimPoints: r.trimPoints, Lifetimes: r.lifetimes,
+	}
+}
+
+// lifetimes implements recovery.Source.Lifetimes.
+func (r *Replica) lifetimes(f *topic.Filters, limit int) (topics []recovery.Lifetime, end uint64, ok bool) {
+	found, ok := r.fsm.FindTopics(f, limit)
+	topics = make([]recovery.Lifetime, len(found.IDs))
+	for i, id := range found.IDs {
+		topics[i] = recovery.Lifetime{First: found.View.First(id), Last: found.Last[i]}
+	}
+	return topics, found.End, ok
 }
 
 // idleProcessors returns how many processors subscriptions may use to decode blocks in parallel. While messages are being

@@ -217,7 +217,7 @@ func (s *Server) BrowseTopics(ctx context.Context, q *api.BrowseTopicsRequest) (
 		return nil, err
 	}
 	defer allowed.release()
-	if err := allowed.take(ctx, int64(s.Replica.Status().Topics), ctx.Err); err != nil { // as in ListTopics
+	if err := allowed.take(ctx, s.Replica.ListingCost(filters...), ctx.Err); err != nil { // as in ListTopics
 		return nil, err
 	}
 	if err := s.console.browsing.Acquire(ctx, 1); err != nil {

@@ -36,9 +36,9 @@ func (s *Server) ListTopics(q *api.ListTopicsRequest, stream grpc.ServerStreamin
 		return err
 	}
 	defer allowed.release()
-	// Listing scans all topics of the cluster, so charge the read quota one byte per topic.
+	// Charge the read quota one byte for each topic that the listing may have to check.
 	keepAlive := func() error { return stream.Send(&api.ListTopicsResponse{}) }
-	if err := allowed.take(ctx, int64(s.Replica.Status().Topics), keepAlive); err != nil {
+	if err := allowed.take(ctx, s.Replica.ListingCost(filters...), keepAlive); err != nil {
 		return err
 	}
 	topics, err := s.Replica.Topics(filters...)
