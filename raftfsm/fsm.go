@@ -248,9 +248,9 @@ type FoundTopics struct {
 	End  uint64   // the list has all matching topics that began up to this seq, except forgotten ones
 }
 
-// FindTopics returns the topics that match the filters. Unlike AllTopicStats, its cost doesn't grow with the other topics.
-// ok is false if the search needs more than limit lookups (see topic.View.Find), or if topics were forgotten meanwhile.
-// Entries wait while FindTopics copies the last seqs, so keep the limit at a few thousand.
+// FindTopics returns the topics that match the filters. Unlike AllTopicStats, its cost doesn't grow with the other
+// topics. ok is false if the search needs more than limit lookups (see topic.View.Find), or if topics were forgotten
+// meanwhile. Entries wait while FindTopics copies the last seqs, so keep the limit at a few thousand.
 func (f *FSM) FindTopics(filters *topic.Filters, limit int) (t FoundTopics, ok bool) {
 	f.mu.Lock()
 	t.View, t.End = f.topics.View(), f.state.seq

@@ -69,7 +69,8 @@ func (s Source) Explain(f *topic.Filters, after, until uint64, take func(Part) e
 	return nil
 }
 
-// skippedRange describes the range of files that has the seq after+1, if the rest of that range is in the gap (after, last].
+// skippedRange describes the range of files that has the seq after+1, if the rest of that range is in the gap (after,
+// last].
 func skippedRange(m segments.Manifest, after, last uint64) (p Part, ok bool) {
 	files := m.Files[m.Find(after+1):]
 	if len(files) == 0 || files[0].First > after+1 || files[0].Last > last {

@@ -12,12 +12,12 @@ import (
 // Lifetime holds the seqs of a topic's first and last message.
 type Lifetime struct{ First, Last uint64 }
 
-// The search for gaps looks up at most minLookups topic names, plus one for each seq that it could save, and never more than
-// maxLookups. That takes a millisecond or two. Larger subtrees are rarely silent.
+// The search for gaps looks up at most minLookups topic names, plus one for each seq that it could save, and never more
+// than maxLookups. That takes a millisecond or two. Larger subtrees are rarely silent.
 const minLookups, maxLookups = 256, 8192
 
-// A cursor needs a new reader after each gap, so a short gap between two messages isn't worth skipping. Such a gap must have
-// minGap seqs, and 1/maxGaps of the stream. Tests lower minGap.
+// A cursor needs a new reader after each gap, so a short gap between two messages isn't worth skipping. Such a gap must
+// have minGap seqs, and 1/maxGaps of the stream. Tests lower minGap.
 const maxGaps = 64
 
 var minGap uint64 = 100_000

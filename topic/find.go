@@ -14,11 +14,12 @@ const (
 	probesPerSearch = 8
 )
 
-// Find returns the ids of the topics that f matches, in ascending order. Its cost grows with the subtrees that the filters
-// name, and with the number of children at each "*". It gives up, and returns false, if it would have to look up more than
-// about limit names. The caller may change the slice.
+// Find returns the ids of the topics that f matches, in ascending order. Its cost grows with the subtrees that the
+// filters name, and with the number of children at each "*". It gives up, and returns false, if it would have to look
+// up more than about limit names. The caller may change the slice.
 //
-// The result includes all topics that were added before the call. Like Lookup, Find may miss forgotten topics in an old view.
+// The result includes all topics that were added before the call. Like Lookup, Find may miss forgotten topics in an old
+// view.
 func (v *View) Find(f *Filters, limit int) (ids []uint32, ok bool) {
 	if f.wildcards {
 		return v.topics.find(f, MaxLevels, limit, func(id uint32) bool { return f.Match(v.Name(id)) })
@@ -44,7 +45,8 @@ func (v *View) FindFew(f *Filters) (ids []uint32, ok bool) {
 	return v.Find(f, v.topics.searchLimit())
 }
 
-// Matching ranges over the ids of the topics that f matches, in ascending order. It checks all topics if FindFew gives up.
+// Matching ranges over the ids of the topics that f matches, in ascending order. It checks all topics if FindFew gives
+// up.
 func (v *View) Matching(f *Filters) iter.Seq[uint32] {
 	if ids, ok := v.FindFew(f); ok {
 		return slices.Values(ids)
@@ -61,8 +63,8 @@ func (v *View) Matching(f *Filters) iter.Seq[uint32] {
 // searchLimit returns the number of lookups that take as long as a scan of all names.
 func (d *dictionary) searchLimit() int { return int(d.count.Load() / scanSpeedup) }
 
-// find returns the ids for which match is true, in ascending order, or false if that takes more than limit lookups. It only
-// tries names that agree with a filter in their first levels. The argument "levels" says in how many.
+// find returns the ids for which match is true, in ascending order, or false if that takes more than limit lookups. It
+// only tries names that agree with a filter in their first levels. The argument "levels" says in how many.
 func (d *dictionary) find(f *Filters, levels, limit int, match func(id uint32) bool) (ids []uint32, ok bool) {
 	sorted, tail := d.order.load()
 	s := search{names: d, left: limit - len(tail)/scanSpeedup}
@@ -89,8 +91,8 @@ type search struct {
 	candidates [][]uint32
 }
 
-// walk adds the candidates of a node. The ids are those of one subtree, and the node applies to their names from the byte
-// offset "at" on. The argument "levels" says how many more levels to compare.
+// walk adds the candidates of a node. The ids are those of one subtree, and the node applies to their names from the
+// byte offset "at" on. The argument "levels" says how many more levels to compare.
 func (s *search) walk(n *node, ids []uint32, at, levels int) {
 	if len(ids) > 0 && n.literal != "" && levels > 0 {
 		path := Head(n.literal, levels)

@@ -9,7 +9,6 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"pgregory.net/rapid"
 )
@@ -94,8 +93,8 @@ func TestFindCostsTheSubtree(t *testing.T) {
 		table.Intern([]byte("other/x"))
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
-		go table.KeepSorted(ctx)
-		time.Sleep(time.Second)
+		go table.KeepSorted(ctx, func() {})
+		synctest.Wait()
 		for filter, want := range map[string]int{"none/**": 0, "app/77/**": 100, "*/77/*/5": 1, "app/7/orders/7": 1} {
 			if ids, ok := table.View().Find(mustParse(t, filter), 500); !ok || len(ids) != want {
 				t.Errorf("%s: found %d topics, %v; want %d", filter, len(ids), ok, want)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"slices"
 	"sync"
-	"time"
 )
 
 const (
@@ -12,8 +11,6 @@ const (
 	sortAfter = 256
 	// sortAtOnce limits the names in one step of sorting, so that they fit into the CPU caches.
 	sortAtOnce = 32 << 10
-	// sortPause lets new topics pile up between two calls of Sort, which saves merges.
-	sortPause = 100 * time.Millisecond
 )
 
 // order lists the ids of a dictionary in tree order. Each id is either in one of the sorted lists, or in the tail. The
@@ -76,19 +73,16 @@ func listWithout(list []uint32, removed []uint64) []uint32 {
 	return kept
 }
 
-// KeepSorted calls Sort whenever there are enough new topics. It returns nil when ctx ends.
-func (t *Table) KeepSorted(ctx context.Context) error {
+// KeepSorted calls Sort whenever there are enough new topics, until ctx ends. It calls pause after each Sort. A pause
+// lets new topics pile up, which saves merges.
+func (t *Table) KeepSorted(ctx context.Context, pause func()) {
 	for {
 		select {
 		case <-t.unsorted:
+			t.Sort(ctx)
+			pause()
 		case <-ctx.Done():
-			return nil
-		}
-		t.Sort(ctx)
-		select {
-		case <-time.After(sortPause):
-		case <-ctx.Done():
-			return nil
+			return
 		}
 	}
 }
@@ -101,8 +95,8 @@ func (t *Table) wakeSorter() {
 	}
 }
 
-// Sort puts the topics that exist now into tree order, unless ctx ends or the view changes first. It only affects the cost
-// of searches: they check each unsorted name. Sort blocks neither the writer nor readers.
+// Sort puts the topics that exist now into tree order, unless ctx ends or the view changes first. It only affects the
+// cost of searches: they check each unsorted name. Sort blocks neither the writer nor readers.
 func (t *Table) Sort(ctx context.Context) {
 	t.sorting.Lock()
 	defer t.sorting.Unlock()
@@ -112,8 +106,8 @@ func (t *Table) Sort(ctx context.Context) {
 	v.partitions.sort(wanted)
 }
 
-// sort empties the tail, and then merges lists of similar length. It stops if wanted returns false. Searches benefit from
-// each step at once.
+// sort empties the tail, and then merges lists of similar length. It stops if wanted returns false. Searches benefit
+// from each step at once.
 func (d *dictionary) sort(wanted func() bool) {
 	o := &d.order
 	sorted, tail := o.load()

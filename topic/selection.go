@@ -56,8 +56,8 @@ func (s *Selection) Match(id uint32) bool {
 // firstSearch is how many names Match checks before it first tries to find all matching topics.
 const firstSearch = 256
 
-// check matches the name of a topic, and caches the result. Each time the number of checks has doubled, it spends as much
-// work on a search for all matching topics. So the checks cost no more than a few times the selected subtrees.
+// check matches the name of a topic, and caches the result. Each time the number of checks has doubled, it spends as
+// much work on a search for all matching topics. So the checks cost no more than a few times the selected subtrees.
 func (s *Selection) check(id uint32) bool {
 	name := s.view.Name(id)
 	if name == "" {

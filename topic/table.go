@@ -11,8 +11,9 @@ import (
 )
 
 // Table assigns ids to topics and to their partitions. A new topic gets the lowest free id, so the id of a forgotten topic is
-// used again. Only one goroutine may call Intern, InternAt, Forget and Restore. All other methods are safe for concurrent
-// use, and never wait for more than a few instructions of the writer. These other methods use the current View.
+// used again. Only one goroutine may call Intern, InternAt, Forget and Restore. All other methods are safe for
+// concurrent use, and never wait for more than a few instructions of the writer. These other methods use the current
+// View.
 type Table struct {
 	view     atomic.Pointer[View]
 	added    uint64        // counts new topics; only the writer uses it

@@ -103,7 +103,8 @@ func (t *topicSnapshot) emptiedBy(p *retention.TrimPoints, names *topic.View) []
 }
 
 // emptiedAmong is like emptiedBy, but checks only the given topics, whose IDs must be ascending.
-func (t *topicSnapshot) emptiedAmong(ids iter.Seq[uint32], p *retention.TrimPoints, names *topic.View) (list []Deleted) {
+func (t *topicSnapshot) emptiedAmong(ids iter.Seq[uint32], p *retention.TrimPoints, names *topic.View) []Deleted {
+	var list []Deleted
 	for id := range ids {
 		if id >= t.stats.Len() {
 			break

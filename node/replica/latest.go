@@ -40,8 +40,9 @@ func (r *Replica) latestOf(
 	return seq, last, nil
 }
 
-// lastSeqs returns the last seqs of at least the matching topics, taken when the stream had reached at least the seq "end".
-// It avoids a snapshot of all topics if it can, because the state machine must then copy each page that it changes.
+// lastSeqs returns the last seqs of at least the matching topics, taken when the stream had reached at least the seq
+// "end". It avoids a snapshot of all topics if it can, because the state machine must then copy each page that it
+// changes.
 func (r *Replica) lastSeqs(filters *topic.Filters) (_ recovery.LastSeqs, end uint64) {
 	if found, ok := r.fsm.FindTopics(filters, fewTopics); ok {
 		ids, last := found.IDs, found.Last // without the view, which would keep forgotten names in memory

@@ -48,7 +48,7 @@ func (r *Replica) Run(ctx context.Context) error {
 	for _, task := range []func(context.Context) error{
 		r.watchdog.Run, r.lead, r.stepDown, r.voters.Watch, r.catchUp, r.replayAlone, r.snapshot, r.space.Run, r.awaitAdmission,
 		r.history.Build, r.compact, r.files.Repair, r.files.Scrub, r.files.Watch, r.files.Evict, r.files.Audit, r.warmUp.run,
-		r.topics.KeepSorted,
+		r.sortTopics,
 	} {
 		tasks.Go(func() {
 			if err := throughShortages(r.life, r.log, task); err != nil {
@@ -80,6 +80,15 @@ func (r *Replica) Run(ctx context.Context) error {
 		r.committer.raftStopped()
 		return errors.Join(err, errHung)
 	}
+}
+
+// sortPause is the shortest time between two sorts of new topics.
+const sortPause = 100 * time.Millisecond
+
+// sortTopics keeps the topic table in tree order until ctx ends.
+func (r *Replica) sortTopics(ctx context.Context) error {
+	r.topics.KeepSorted(ctx, func() { wait.Sleep(ctx, sortPause) })
+	return nil
 }
 
 // failure returns the error that stopped the replica, or nil if it is running or was asked to stop.

@@ -239,8 +239,8 @@ func (r *Replica) ListingCost(filters ...string) int64 {
 	return all
 }
 
-// TopicList is a snapshot of some topics. It is safe for concurrent use. Release it soon: until then, changed statistics are
-// in memory twice.
+// TopicList is a snapshot of some topics. It is safe for concurrent use. Release it soon: until then, changed
+// statistics are in memory twice.
 type TopicList struct {
 	filters    *topic.Filters
 	names      *topic.View
