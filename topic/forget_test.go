@@ -108,8 +108,9 @@ func checkMatches(t *testing.T, s *Selection, model []Topic) {
 			topics, partitions[s.view.Partition(one.ID)] = append(topics, one.ID), true
 		}
 	}
-	if want := slices.Sorted(maps.Keys(partitions)); !slices.Equal(s.Topics(), topics) || !slices.Equal(s.Partitions(), want) {
-		t.Fatalf("%v: topics %v in %v, want %v in %v", s.filters.Canonical(), s.Topics(), s.Partitions(), topics, want)
+	got := slices.Collect(s.view.Matching(s.filters))
+	if want := slices.Sorted(maps.Keys(partitions)); !slices.Equal(got, topics) || !slices.Equal(s.Partitions(), want) {
+		t.Fatalf("%v: topics %v in %v, want %v in %v", s.filters.Canonical(), got, s.Partitions(), topics, want)
 	}
 }
 

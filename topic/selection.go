@@ -15,7 +15,6 @@ type Selection struct {
 	// All matching topics with lower ids than this are marked in results, so Match needn't check the others.
 	complete uint32
 
-	topics     matches
 	partitions matches  // those that may have matching topics
 	missing    []string // partitions that appear in the filters but don't exist yet
 	searched   bool     // Unchecked has tried to find the partitions
@@ -173,14 +172,6 @@ func (s *Selection) findMissing() {
 	}
 	s.missing = missing
 	slices.Sort(s.partitions.ids)
-}
-
-// Topics returns the ids of all matching topics, in ascending order. The first call costs as much as View.Matching. The
-// slice is valid until the next call.
-func (s *Selection) Topics() []uint32 {
-	s.topics.begin(&s.view.topics, s.filters, MaxLevels, s.view.topics.searchLimit(), s.Match)
-	s.topics.update(&s.view.topics, s.Match)
-	return s.topics.ids
 }
 
 // matches lists the ids of a dictionary that meet a condition.
