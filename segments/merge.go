@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"sync"
 	"sync/atomic"
 
+	"chorale/internal/wait"
 	"chorale/segments/format"
 	"chorale/topic"
 )
@@ -102,23 +102,13 @@ func storesOf(cuts []string) []store {
 // writeAll writes the stores. It starts no further store after a failure.
 func (m *merge) writeAll(stores []store) {
 	var next atomic.Int64
-	work := func() {
+	wait.All(m.h.o.Go, min(m.o.Parallel, len(stores)), func(int) {
 		for i := int(next.Add(1)) - 1; i < len(stores); i = int(next.Add(1)) - 1 {
 			if stores[i].err = m.write(&stores[i], i); stores[i].err != nil {
 				next.Store(int64(len(stores)))
 			}
 		}
-	}
-	var others sync.WaitGroup
-	for range min(m.o.Parallel, len(stores)) - 1 {
-		others.Add(1)
-		m.h.o.Go(func() {
-			defer others.Done()
-			work()
-		})
-	}
-	work()
-	others.Wait()
+	})
 }
 
 // write writes the store with the given number, unless it has no messages or exists already.

@@ -6,8 +6,8 @@ import (
 	"io/fs"
 	"path"
 	"slices"
-	"sync"
 
+	"chorale/internal/wait"
 	"chorale/segments/format"
 )
 
@@ -235,16 +235,7 @@ func (h *History) adoptAll(metas []FileMeta) []*file {
 			out[i] = h.adopt(metas[i])
 		}
 	}
-	var others sync.WaitGroup
-	for first := 1; first < openers; first++ {
-		others.Add(1)
-		h.o.Go(func() {
-			defer others.Done()
-			open(first)
-		})
-	}
-	open(0)
-	others.Wait()
+	wait.All(h.o.Go, openers, open)
 	return out
 }
 

@@ -3,6 +3,7 @@ package wait
 
 import (
 	"context"
+	"sync"
 	"time"
 )
 
@@ -36,6 +37,21 @@ func Retry(ctx context.Context, every time.Duration, try func() error) (err erro
 		return err == nil
 	})
 	return err
+}
+
+// All calls work(0) to work(n-1) at the same time, and waits for them. It calls work(0) itself, even if n is 0. The callback
+// "start" must run each other call in a new goroutine.
+func All(start func(func()), n int, work func(i int)) {
+	var others sync.WaitGroup
+	for i := 1; i < n; i++ {
+		others.Add(1)
+		start(func() {
+			defer others.Done()
+			work(i)
+		})
+	}
+	work(0)
+	others.Wait()
 }
 
 // Signal wakes the goroutine that receives from it. It holds at most one pending wake-up.

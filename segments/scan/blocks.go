@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"chorale/internal/wait"
 	"chorale/message"
 	"chorale/segments/format"
 )
@@ -59,27 +60,14 @@ func (c *Scan) decodeAll(slots []slot) error {
 	decoders := make([]decoder, c.takeProcessors(len(shares)))
 	defer c.decoding.Add(-int32(len(decoders)))
 	var next atomic.Int32
-	var others sync.WaitGroup
-	for i := len(decoders) - 1; i >= 0; i-- {
+	decoders[0].yield = c.q.Yield
+	wait.All(c.Go, len(decoders), func(i int) {
 		d := &decoders[i]
 		d.scan = c
-		work := func() {
-			for k := int(next.Add(1)) - 1; k < len(shares) && d.err == nil; k = int(next.Add(1)) - 1 {
-				d.decode(shares[k], false)
-			}
+		for k := int(next.Add(1)) - 1; k < len(shares) && d.err == nil; k = int(next.Add(1)) - 1 {
+			d.decode(shares[k], false)
 		}
-		if i == 0 {
-			d.yield = c.q.Yield
-			work()
-			continue
-		}
-		others.Add(1)
-		c.Go(func() {
-			defer others.Done()
-			work()
-		})
-	}
-	others.Wait()
+	})
 	var err error
 	for i := range decoders {
 		err = cmp.Or(err, decoders[i].err)
@@ -136,9 +124,9 @@ type decoder struct {
 	off    int64
 }
 
-// decode decodes those of the slots that aren't decoded yet. If wait is false, it skips blocks that another reader is
+// decode decodes those of the slots that aren't decoded yet. If patient is false, it skips blocks that another reader is
 // loading.
-func (d *decoder) decode(slots []slot, wait bool) {
+func (d *decoder) decode(slots []slot, patient bool) {
 	d.stored, d.part = storedBuffers.Get().(*[]byte), nil
 	defer storedBuffers.Put(d.stored)
 	for i := 0; i < len(slots) && d.err == nil; i++ {
@@ -147,15 +135,15 @@ func (d *decoder) decode(slots []slot, wait bool) {
 				d.yield()
 			}
 			var err error
-			s.records, err = d.records(slots[i:], d.scan.w.buf[s.at:s.at:s.at+s.BufferBytes()], wait)
+			s.records, err = d.records(slots[i:], d.scan.w.buf[s.at:s.at:s.at+s.BufferBytes()], patient)
 			d.err = d.scan.reportDamage(s.part.file, err)
 		}
 	}
 }
 
 // records decodes the block slots[0] into buf, except for the records that Query.Only excludes. It returns nil if another
-// reader is loading the block and wait is false.
-func (d *decoder) records(slots []slot, buf []byte, wait bool) ([]byte, error) {
+// reader is loading the block and patient is false.
+func (d *decoder) records(slots []slot, buf []byte, patient bool) ([]byte, error) {
 	c, e := d.scan, slots[0].extent
 	decode := func(buf []byte) ([]byte, error) {
 		b, err := d.block(slots)
@@ -174,7 +162,7 @@ func (d *decoder) records(slots []slot, buf []byte, wait bool) ([]byte, error) {
 		records, err := decode(nil)
 		return records, int64(cap(records)), err
 	})
-	if !wait && !entry.ready() {
+	if !patient && !entry.ready() {
 		return nil, nil
 	}
 	records, err := entry.wait()
