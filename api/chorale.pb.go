@@ -677,7 +677,10 @@ type SubscribeRequest struct {
 	TrimVersion uint64 `protobuf:"varint,14,opt,name=trim_version,json=trimVersion,proto3" json:"trim_version,omitempty"`
 	// When you resume, pass the last SubscribeResponse.epoch that you have received. The node then refuses the request if the
 	// cluster has lost messages before the resume position, and has given their seqs to other messages.
-	Epoch         uint64 `protobuf:"varint,15,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Epoch uint64 `protobuf:"varint,15,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// Compress the responses with gRPC's gzip encoding, which the client must list in grpc-accept-encoding. Don't compress
+	// the request: nodes refuse that. Explain doesn't use this field.
+	Compress      bool `protobuf:"varint,16,opt,name=compress,proto3" json:"compress,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -832,6 +835,13 @@ func (x *SubscribeRequest) GetEpoch() uint64 {
 		return x.Epoch
 	}
 	return 0
+}
+
+func (x *SubscribeRequest) GetCompress() bool {
+	if x != nil {
+		return x.Compress
+	}
+	return false
 }
 
 type isSubscribeRequest_Start interface {
@@ -5297,7 +5307,7 @@ const file_chorale_proto_rawDesc = "" +
 	"\vUNAVAILABLE\x10\x02\x12\v\n" +
 	"\aUNKNOWN\x10\x03\x12\n" +
 	"\n" +
-	"\x06DENIED\x10\x04\"\xfa\x03\n" +
+	"\x06DENIED\x10\x04\"\x96\x04\n" +
 	"\x10SubscribeRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x12\x1d\n" +
@@ -5318,7 +5328,8 @@ const file_chorale_proto_rawDesc = "" +
 	"\vallow_stale\x18\r \x01(\bR\n" +
 	"allowStale\x12!\n" +
 	"\ftrim_version\x18\x0e \x01(\x04R\vtrimVersion\x12\x14\n" +
-	"\x05epoch\x18\x0f \x01(\x04R\x05epochB\a\n" +
+	"\x05epoch\x18\x0f \x01(\x04R\x05epoch\x12\x1a\n" +
+	"\bcompress\x18\x10 \x01(\bR\bcompressB\a\n" +
 	"\x05start\"\xfe\x02\n" +
 	"\x11SubscribeResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +

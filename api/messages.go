@@ -19,7 +19,7 @@ func TooLarge(message string, limit int) error {
 func (q *ReadRequest) Subscription() *SubscribeRequest {
 	out := &SubscribeRequest{
 		Filters: q.Filters, UntilTip: q.UntilTip, UntilSeq: q.UntilSeq, ClusterId: q.ClusterId, AllowStale: q.AllowStale,
-		TrimVersion: q.TrimVersion, Epoch: q.Epoch,
+		TrimVersion: q.TrimVersion, Epoch: q.Epoch, Compress: q.Compress,
 	}
 	switch start := q.Start.(type) {
 	case *ReadRequest_AfterSeq:

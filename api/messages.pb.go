@@ -391,7 +391,9 @@ type ReadRequest struct {
 	// When you resume, pass the highest Trimmed.version that you have received.
 	TrimVersion uint64 `protobuf:"varint,11,opt,name=trim_version,json=trimVersion,proto3" json:"trim_version,omitempty"`
 	// When you resume, pass the last ReadResponse.epoch that you have received. See SubscribeRequest.epoch.
-	Epoch         uint64 `protobuf:"varint,12,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Epoch uint64 `protobuf:"varint,12,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// Compress the responses with gzip. See SubscribeRequest.compress.
+	Compress      bool `protobuf:"varint,13,opt,name=compress,proto3" json:"compress,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -523,6 +525,13 @@ func (x *ReadRequest) GetEpoch() uint64 {
 		return x.Epoch
 	}
 	return 0
+}
+
+func (x *ReadRequest) GetCompress() bool {
+	if x != nil {
+		return x.Compress
+	}
+	return false
 }
 
 type isReadRequest_Start interface {
@@ -1055,7 +1064,7 @@ const file_messages_proto_rawDesc = "" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x18.chorale.v1.Outcome.KindR\aoutcome\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12\x14\n" +
 	"\x05index\x18\x03 \x01(\rR\x05index\x12\x19\n" +
-	"\blast_seq\x18\x04 \x01(\x04R\alastSeq\"\x8d\x03\n" +
+	"\blast_seq\x18\x04 \x01(\x04R\alastSeq\"\xa9\x03\n" +
 	"\vReadRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x129\n" +
@@ -1071,7 +1080,8 @@ const file_messages_proto_rawDesc = "" +
 	" \x01(\bR\n" +
 	"allowStale\x12!\n" +
 	"\ftrim_version\x18\v \x01(\x04R\vtrimVersion\x12\x14\n" +
-	"\x05epoch\x18\f \x01(\x04R\x05epochB\a\n" +
+	"\x05epoch\x18\f \x01(\x04R\x05epoch\x12\x1a\n" +
+	"\bcompress\x18\r \x01(\bR\bcompressB\a\n" +
 	"\x05start\"\xb0\x02\n" +
 	"\fReadResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +

@@ -13,6 +13,7 @@ import (
 	"chorale/api"
 
 	"google.golang.org/grpc"
+	_ "google.golang.org/grpc/encoding/gzip" // for SubscribeOptions.Compress
 )
 
 // framesAhead is how many frames are buffered for the subscriber, in addition to gRPC's flow-control window.

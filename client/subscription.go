@@ -83,6 +83,9 @@ type SubscribeOptions struct {
 	// BatchBytes is how many bytes of messages a node sends at a time. A larger message is sent alone. 0 means
 	// 256 KiB. The node uses at least 4 KiB and at most 4 MiB. A value below 0 or above 32 MiB gives ErrInvalid.
 	BatchBytes int
+	// Compress makes nodes compress each batch with gzip. Use it for recoveries over slow links. It costs processor time
+	// on both sides, so it slows down a recovery over a fast link.
+	Compress bool
 	// OnWait is called when the subscription waits for nodes, and when it continues. See Wait.
 	OnWait func(Wait)
 	// OnExpired is called when retention has deleted messages before they could be delivered: once for each gap in a
@@ -200,7 +203,7 @@ func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, erro
 	return &api.SubscribeRequest{
 		Filters: filters.Canonical(), Start: o.From.request.GetStart(), UntilTip: o.UntilTip, AllowStale: o.AllowStale,
 		ClusterId: position.Cluster, LatestSeq: position.LatestSeq, MaxBatchBytes: uint32(o.BatchBytes), TrimVersion: position.trimVersion(),
-		Epoch: position.epoch,
+		Epoch: position.epoch, Compress: o.Compress,
 	}, filters, nil
 }
 

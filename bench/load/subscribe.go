@@ -97,6 +97,8 @@ type RecoverOptions struct {
 	Filters []string // each client uses one of them
 	From    client.Start
 	Dial    func() (*client.Client, error)
+	// Compress sets client.SubscribeOptions.Compress.
+	Compress bool
 	// Progress is called with the number of messages that arrived since the last call.
 	Progress func(messages int)
 }
@@ -132,7 +134,9 @@ func Recover(ctx context.Context, o RecoverOptions) (*Report, error) {
 }
 
 func recoverOne(ctx context.Context, c *client.Client, t *tally, filter string, o RecoverOptions) error {
-	s, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: []string{filter}, From: o.From, UntilTip: true})
+	s, err := c.Subscribe(ctx, client.SubscribeOptions{
+		Filters: []string{filter}, From: o.From, UntilTip: true, Compress: o.Compress,
+	})
 	if err != nil {
 		return err
 	}

@@ -121,8 +121,9 @@ the whole stream.`
 
 type recoverCmd struct {
 	cli.Connection
-	clients int
-	from    cli.From
+	clients  int
+	from     cli.From
+	compress bool
 }
 
 func newRecoverCmd() *cobra.Command {
@@ -139,6 +140,7 @@ func newRecoverCmd() *cobra.Command {
 	f := cmd.Flags()
 	f.IntVar(&r.clients, "clients", 32, "number of clients")
 	f.Var(&r.from, "from", "where to start: first, SEQ, TIME or -AGE")
+	f.BoolVar(&r.compress, "compress", false, "ask the nodes to compress the messages")
 	return cmd
 }
 
@@ -151,7 +153,7 @@ func (r *recoverCmd) run(cmd *cobra.Command, _ *client.Client, filters []string)
 	}
 	bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "messages")
 	result, err := load.Recover(cmd.Context(), load.RecoverOptions{
-		Clients: r.clients, Filters: filters, From: r.from.Start, Dial: r.Dial, Progress: bar.Add,
+		Clients: r.clients, Filters: filters, From: r.from.Start, Compress: r.compress, Dial: r.Dial, Progress: bar.Add,
 	})
 	return finish(cmd, bar, result, err)
 }

@@ -48,6 +48,9 @@ prints a warning if messages that you asked for have expired (see chorale retent
 With --stale, a node that can't reach the leader delivers what it has, so you can read while the
 cluster has no majority. Newer messages may then be missing, and the command says so on stderr.
 
+With --compress, the node compresses the messages on their way. Use it to recover over a slow
+link. On a fast link, it takes more time than it saves.
+
 Output formats:
 
   text    seq, time, topic and payload, separated by tabs; binary or multi-line payloads are quoted
@@ -65,6 +68,7 @@ type subscribeCmd struct {
 	from     cli.From
 	last     uint64
 	untilTip bool
+	compress bool
 	limit    uint64
 	output   cli.Choice
 	json     bool
@@ -89,6 +93,7 @@ func newSubscribeCmd() *cobra.Command {
 	f.Uint64Var(&s.last, "last", 0, "start with the newest `N` matching messages")
 	s.AddStaleFlag(cmd)
 	f.BoolVar(&s.untilTip, "until-tip", false, "stop at the current end of the stream")
+	f.BoolVar(&s.compress, "compress", false, "ask the node to compress the messages, for slow links")
 	f.Uint64VarP(&s.limit, "limit", "n", 0, "stop after this `number` of messages; 0 means never")
 	f.VarP(&s.output, "output", "o", "output format")
 	f.Var(cli.PositiveDuration(&s.timeout), "timeout", "give up if the subscription doesn't start in time")
@@ -123,7 +128,7 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 		bar = cli.NewProgress(errs, 0, "seqs")
 	}
 	sub, err := s.open(cmd.Context(), c, client.SubscribeOptions{
-		Filters: filters, From: s.from.Start, UntilTip: s.untilTip, AllowStale: s.Stale,
+		Filters: filters, From: s.from.Start, UntilTip: s.untilTip, AllowStale: s.Stale, Compress: s.compress,
 		OnWait:    func(w client.Wait) { bar.Close(); cli.Waiting(errs)(w) },
 		OnExpired: printExpired(errs),
 	})

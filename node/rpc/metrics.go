@@ -79,6 +79,7 @@ func newMetrics(o Options) *metrics {
 			Namespace: namespace, Name: "build_info", Help: "Always 1. The labels have the ID of this node and its version.",
 			ConstLabels: prometheus.Labels{"node_id": string(o.Replica.ID()), "version": o.Version},
 		}, func() float64 { return 1 }))
+	registerCompression(m.registry)
 	// Create each series with the value 0. If a series first appeared with the value 1, Prometheus would miss that increase.
 	for _, outcome := range []string{"ok", "invalid", "denied", "unavailable", "unknown"} {
 		m.batches.WithLabelValues(outcome)

@@ -14,6 +14,7 @@ import (
 
 	"chorale/access"
 	"chorale/api"
+	"chorale/node/compression"
 	"chorale/node/handshake"
 	"chorale/node/quota"
 	"chorale/node/replica"
@@ -111,7 +112,7 @@ func New(o Options) *Server {
 	if o.Credentials != nil { // gRPC's read buffer would take memory even while a connection is idle
 		options = append(options, grpc.ReadBufferSize(0))
 	}
-	s.grpc = grpc.NewServer(append(options, grpc.Creds(o.Credentials),
+	s.grpc = grpc.NewServer(append(options, grpc.Creds(o.Credentials), compression.RefuseRequests(),
 		grpc.MaxHeaderListSize(maxMetadataBytes), grpc.ForceServerCodecV2(boundedCodec{api.Codec()}),
 		grpc.ChainStreamInterceptor(s.interceptStream), grpc.ChainUnaryInterceptor(s.interceptUnary))...)
 	api.RegisterAccessServer(gate{s}, s)

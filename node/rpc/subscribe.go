@@ -51,6 +51,11 @@ func (s *Server) Subscribe(q *api.SubscribeRequest, stream grpc.ServerStreamingS
 		return err
 	}
 	defer allowed.release()
+	if q.Compress {
+		if err := compressResponses(ctx); err != nil {
+			return err
+		}
+	}
 	sub, err := s.subscribe(ctx, q, allowed)
 	if err != nil {
 		return err

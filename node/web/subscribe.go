@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/node/compression"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
@@ -29,6 +30,9 @@ func (x *exchange) subscribe() error {
 	if f.wait = parseDuration(x.query.Get("wait")); f.wait <= 0 && x.query.Has("wait") {
 		return invalid("wait = %.40q: want a duration such as 30s", x.query.Get("wait"))
 	}
+	if f.gzip, err = x.compressor(); err != nil {
+		return err
+	}
 	if f.id == endID {
 		x.w.WriteHeader(http.StatusNoContent)
 		return nil
@@ -44,6 +48,32 @@ func (x *exchange) subscribe() error {
 	}
 	f.future = q.GetFromTime().AsTime().After(x.Now())
 	return f.finish(stream(x, api.Messages_Read_FullMethodName, q, f.take))
+}
+
+// compressor returns nil unless the client asks for compression. Accept-Encoding alone isn't enough, because browsers and
+// many libraries always send it, even on links where compression would only slow them down.
+func (x *exchange) compressor() (*compression.Stream, error) {
+	if wanted, err := x.flag("compress"); !wanted {
+		return nil, err
+	}
+	if !acceptsGzip(x.r.Header.Values("Accept-Encoding")) {
+		return nil, invalid("compress is set, but Accept-Encoding lacks gzip: add the header, or use curl --compressed")
+	}
+	return new(compression.Stream), nil
+}
+
+// acceptsGzip interprets the values of Accept-Encoding, such as "br, gzip;q=0.5". A weight of 0 refuses an encoding.
+func acceptsGzip(values []string) bool {
+	accepted := map[string]bool{}
+	for entry := range strings.SplitSeq(strings.ToLower(strings.Join(values, ",")), ",") {
+		name, parameter, _ := strings.Cut(entry, ";")
+		weight, err := strconv.ParseFloat(strings.TrimPrefix(strings.TrimSpace(parameter), "q="), 64)
+		accepted[strings.TrimSpace(name)] = err != nil || weight > 0
+	}
+	if ok, listed := accepted[compression.Name]; listed {
+		return ok
+	}
+	return accepted["*"]
 }
 
 // readRequest parses the parameters that select messages.
@@ -121,6 +151,8 @@ type feed struct {
 	// future is true if the start time is in the future. The feed then sends no ID before the first message, because a
 	// reconnect with an ID would lose the start time.
 	future bool
+	// gzip is nil unless the response is compressed.
+	gzip *compression.Stream
 
 	id      string // of the next server-sent event
 	seq     uint64 // where the client can resume
@@ -173,7 +205,7 @@ func (f *feed) take(r *api.ReadResponse) bool {
 		f.advance(r.ScannedSeq)
 		f.add("progress", progress{"progress", f.seq, &r.TipSeq, r.Stale})
 	}
-	f.flush()
+	f.flush(false)
 	if r.Opened != nil || len(r.Messages) > 0 {
 		f.active, f.tip = time.Now(), r.TipSeq
 		return !f.broken
@@ -196,7 +228,7 @@ func (f *feed) finish(err error) error {
 	if err == nil {
 		f.id = endID
 		f.add("end", progress{Event: "end", Seq: f.seq})
-		f.flush()
+		f.flush(true)
 		return nil
 	}
 	// On any status but 200, EventSource gives up and hides the reason from the page.
@@ -208,7 +240,7 @@ func (f *feed) finish(err error) error {
 		f.id = endID
 	}
 	f.add(p.Event, p)
-	f.flush()
+	f.flush(true)
 	return nil
 }
 
@@ -229,7 +261,8 @@ func (f *feed) add(event string, body any) {
 	f.buffer = append(appendJSON(f.buffer, body), '\n')
 }
 
-func (f *feed) flush() {
+// flush sends the events that were added. If last is true, they are the end of the response.
+func (f *feed) flush(last bool) {
 	w, control := f.x.w, http.NewResponseController(f.x.w)
 	if !f.started {
 		f.started = true
@@ -237,6 +270,16 @@ func (f *feed) flush() {
 		w.Header().Set("Content-Type", ndjsonType)
 		if f.sse {
 			w.Header().Set("Content-Type", sseType)
+		}
+		if f.gzip != nil {
+			w.Header().Set("Content-Encoding", compression.Name)
+			w.Header().Add("Vary", "Accept-Encoding")
+		}
+	}
+	if f.gzip != nil {
+		f.buffer = f.gzip.Append(nil, f.buffer)
+		if last {
+			f.buffer = f.gzip.End(f.buffer)
 		}
 	}
 	f.x.limitWrite()

@@ -62,7 +62,7 @@ type route struct {
 var routes = []route{
 	{"POST", "/v1/messages/{topic}", []string{"expect", "header"}, (*exchange).publish},
 	{"POST", "/v1/messages", []string{"atomic"}, (*exchange).publishBatch},
-	{"GET", "/v1/messages", []string{"filter", "from", "after", "last", "until", "cluster", "stale", "trim_version", "epoch", "limit", "wait"}, (*exchange).subscribe},
+	{"GET", "/v1/messages", []string{"filter", "from", "after", "last", "until", "cluster", "stale", "trim_version", "epoch", "limit", "wait", "compress"}, (*exchange).subscribe},
 	{"GET", "/v1/latest/{topic}", []string{"stale"}, (*exchange).latest},
 	{"GET", "/v1/producers/{name}", nil, (*exchange).producer},
 	{"GET", "/v1/topics", []string{"filter", "depth", "after", "limit"}, (*exchange).topics},

@@ -307,8 +307,8 @@ class Publisher:
 
 
 class Subscription:
-    def __init__(self, client: Client, verifier: Verifier) -> None:
-        self.client, self.verifier = client, verifier
+    def __init__(self, client: Client, verifier: Verifier, compress: bool) -> None:
+        self.client, self.verifier, self.compress = client, verifier, compress
         self.response: Response | None = None
         self.closed = False
 
@@ -323,6 +323,9 @@ class Subscription:
 
     async def open(self, patience: float = math.inf) -> None:
         request = Request("messages?" + urlencode(self.verifier.query()), stream=True)
+        if self.compress:
+            request.target += "&compress=true"
+            request.headers["Accept-Encoding"] = "gzip"
         self.response = response = await self.client.call(request, patience)
         self._accept(json.loads(response.lines.popleft()))
 

@@ -3,6 +3,7 @@
 import re
 import ssl
 import time
+import zlib
 from collections import deque
 from typing import NamedTuple, Protocol
 
@@ -37,6 +38,7 @@ class Parser:
         self.lines: deque[bytearray] = deque()
         self.done = self.reusable = self._chunked = False
         self._length: int | None = None
+        self._gzip: "zlib._Decompress | None" = None
         self._raw, self._line = bytearray(), bytearray()
 
     def feed(self, data: bytes) -> None:
@@ -60,6 +62,8 @@ class Parser:
             raise ConnectionError("the response isn't HTTP: use the node's HTTP address")
         self.status = int(status[1])
         self._chunked = bool(re.search(r"\ntransfer-encoding:.*chunked", head))
+        if re.search(r"\ncontent-encoding:\s*gzip", head):
+            self._gzip = zlib.decompressobj(wbits=16 + zlib.MAX_WBITS)  # 16 selects gzip
         length = re.search(r"\ncontent-length:\s*(\d+)", head)
         self._length = int(length[1]) if length else None
         self.reusable = bool(self._chunked or length) and not re.search("\nconnection:.*close", head)
@@ -74,7 +78,12 @@ class Parser:
             self._body(self._raw[start:end], end == start)
             del self._raw[: end + 2]
 
-    def _body(self, data: bytearray, last: bool) -> None:
+    def _body(self, data: bytes | bytearray, last: bool) -> None:
+        if self._gzip:
+            try:
+                data = self._gzip.decompress(data)
+            except zlib.error as e:
+                raise ConnectionError(f"the compressed response is damaged: {e}") from e
         self._line += data
         if b"\n" in data:
             *lines, self._line = self._line.split(b"\n")

@@ -137,6 +137,7 @@ class Client:
         until_tip: bool = False,
         on_expired: OnExpired | None = None,
         allow_stale: bool = False,
+        compress: bool = False,
     ) -> Subscription:
         """Subscribe to filters such as a/b, a/b/** or a/*/c, and wait until a node has accepted.
 
@@ -148,9 +149,11 @@ class Client:
 
         `allow_stale` lets a node that can't reach the leader deliver what it has. See
         `Subscription.stale`.
+
+        `compress` makes nodes compress the messages with gzip. Use it on slow links.
         """
         verifier = Verifier(filters, start, until_tip, on_expired, allow_stale)
-        core = _core.Subscription(self._core, verifier)
+        core = _core.Subscription(self._core, verifier, compress)
         _run(core.open())
         return Subscription(core)
 

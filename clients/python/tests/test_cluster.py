@@ -51,6 +51,9 @@ class ClusterTest(unittest.TestCase):
         self.assertEqual(len(self.client.status()["members"]), 3)
         s = self.client.subscribe(topic, start=chorale.from_time(m.time), until_tip=True)
         self.assertEqual(list(s)[-1], m)
+        compressed = self.client.subscribe(topic, until_tip=True, compress=True)
+        self.assertTrue(compressed._core.response._gzip)
+        self.assertEqual(list(compressed), list(self.client.subscribe(topic, until_tip=True)))
         tail = self.client.subscribe(topic, start=chorale.last(1), until_tip=True, allow_stale=True)
         self.assertEqual(list(tail), [m])
         ack = p.publish(Message(topic))
@@ -127,7 +130,7 @@ class ClusterTest(unittest.TestCase):
                     if m.payload == b"end":
                         return
 
-            async with dial(chorale.aio, leader) as c, await c.subscribe("aio/**") as s:
+            async with dial(chorale.aio, leader) as c, await c.subscribe("aio/**", compress=True) as s:
                 with suppress(TimeoutError):  # a canceled wait does no harm
                     await asyncio.wait_for(anext(s), 0.01)
                 p, sent, got = c.publisher(), [], []

@@ -1,6 +1,7 @@
 """Tests with scripted nodes. Run them with: python3 -m unittest"""
 
 import asyncio
+import gzip
 import json
 import os
 import re
@@ -218,6 +219,14 @@ class ConnectionTest(unittest.TestCase):
         parser = _http.Parser()
         parser.feed(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{}\n")
         self.assertRaises(ConnectionError, parser.feed, b"")
+
+    def test_compressed_response(self):
+        head, body = b"HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\n\r\n", gzip.compress(b"1\n22\n")
+        parser = _http.Parser()
+        for byte in head + body:
+            parser.feed(bytes([byte]))
+        self.assertEqual(list(parser.lines), [b"1", b"22"])
+        self.assertRaises(ConnectionError, _http.Parser().feed, head + body[:-8] + bytes(8))
 
     def test_silent_node(self):
         with socket.create_server(("127.0.0.1", 0)) as server:
