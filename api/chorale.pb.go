@@ -262,7 +262,7 @@ func (x FileCheck_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use FileCheck_State.Descriptor instead.
 func (FileCheck_State) EnumDescriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{31, 0}
+	return file_chorale_proto_rawDescGZIP(), []int{32, 0}
 }
 
 type Member_Role int32
@@ -311,7 +311,7 @@ func (x Member_Role) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Member_Role.Descriptor instead.
 func (Member_Role) EnumDescriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{50, 0}
+	return file_chorale_proto_rawDescGZIP(), []int{51, 0}
 }
 
 type ChangeMemberRequest_Change int32
@@ -371,7 +371,7 @@ func (x ChangeMemberRequest_Change) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeMemberRequest_Change.Descriptor instead.
 func (ChangeMemberRequest_Change) EnumDescriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{51, 0}
+	return file_chorale_proto_rawDescGZIP(), []int{52, 0}
 }
 
 type PublishRequest struct {
@@ -678,8 +678,8 @@ type SubscribeRequest struct {
 	// When you resume, pass the last SubscribeResponse.epoch that you have received. The node then refuses the request if the
 	// cluster has lost messages before the resume position, and has given their seqs to other messages.
 	Epoch uint64 `protobuf:"varint,15,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Compress the responses with gRPC's gzip encoding, which the client must list in grpc-accept-encoding. Don't compress
-	// the request: nodes refuse that. Explain doesn't use this field.
+	// Compress the responses with gRPC's gzip encoding, which the client must list in grpc-accept-encoding. Don't
+	// compress the request: nodes refuse that. Explain doesn't use this field.
 	Compress      bool `protobuf:"varint,16,opt,name=compress,proto3" json:"compress,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1390,9 +1390,11 @@ type ExplainPart struct {
 	Level uint32 `protobuf:"varint,14,opt,name=level,proto3" json:"level,omitempty"`
 	// `cold_files` counts the files that are read from the object store. `cold_requests` and `cold_bytes` are the cost of
 	// fetching their blocks. They exclude cached blocks, and also the indexes, which Explain has already fetched.
-	ColdFiles     uint32 `protobuf:"varint,15,opt,name=cold_files,json=coldFiles,proto3" json:"cold_files,omitempty"`
-	ColdRequests  uint64 `protobuf:"varint,16,opt,name=cold_requests,json=coldRequests,proto3" json:"cold_requests,omitempty"`
-	ColdBytes     uint64 `protobuf:"varint,17,opt,name=cold_bytes,json=coldBytes,proto3" json:"cold_bytes,omitempty"`
+	ColdFiles    uint32 `protobuf:"varint,15,opt,name=cold_files,json=coldFiles,proto3" json:"cold_files,omitempty"`
+	ColdRequests uint64 `protobuf:"varint,16,opt,name=cold_requests,json=coldRequests,proto3" json:"cold_requests,omitempty"`
+	ColdBytes    uint64 `protobuf:"varint,17,opt,name=cold_bytes,json=coldBytes,proto3" json:"cold_bytes,omitempty"`
+	// The files whose part of the topic tree overlaps the filters. A reader skips all others without opening them.
+	Stores        []*Store `protobuf:"bytes,18,rep,name=stores,proto3" json:"stores,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1546,6 +1548,92 @@ func (x *ExplainPart) GetColdBytes() uint64 {
 	return 0
 }
 
+func (x *ExplainPart) GetStores() []*Store {
+	if x != nil {
+		return x.Stores
+	}
+	return nil
+}
+
+// Store is a data file. It has all topics of its run from first_topic to last_topic, in the order of the tree.
+type Store struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A name is empty if the caller may not subscribe to that topic.
+	FirstTopic string `protobuf:"bytes,1,opt,name=first_topic,json=firstTopic,proto3" json:"first_topic,omitempty"`
+	LastTopic  string `protobuf:"bytes,2,opt,name=last_topic,json=lastTopic,proto3" json:"last_topic,omitempty"`
+	Topics     uint64 `protobuf:"varint,3,opt,name=topics,proto3" json:"topics,omitempty"`
+	Messages   uint64 `protobuf:"varint,4,opt,name=messages,proto3" json:"messages,omitempty"`
+	// The size of the file.
+	Bytes         uint64 `protobuf:"varint,5,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Store) Reset() {
+	*x = Store{}
+	mi := &file_chorale_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Store) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Store) ProtoMessage() {}
+
+func (x *Store) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Store.ProtoReflect.Descriptor instead.
+func (*Store) Descriptor() ([]byte, []int) {
+	return file_chorale_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *Store) GetFirstTopic() string {
+	if x != nil {
+		return x.FirstTopic
+	}
+	return ""
+}
+
+func (x *Store) GetLastTopic() string {
+	if x != nil {
+		return x.LastTopic
+	}
+	return ""
+}
+
+func (x *Store) GetTopics() uint64 {
+	if x != nil {
+		return x.Topics
+	}
+	return 0
+}
+
+func (x *Store) GetMessages() uint64 {
+	if x != nil {
+		return x.Messages
+	}
+	return 0
+}
+
+func (x *Store) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
 // ExplainTotal is the sum of all parts.
 type ExplainTotal struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
@@ -1564,7 +1652,7 @@ type ExplainTotal struct {
 
 func (x *ExplainTotal) Reset() {
 	*x = ExplainTotal{}
-	mi := &file_chorale_proto_msgTypes[12]
+	mi := &file_chorale_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1576,7 +1664,7 @@ func (x *ExplainTotal) String() string {
 func (*ExplainTotal) ProtoMessage() {}
 
 func (x *ExplainTotal) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[12]
+	mi := &file_chorale_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1589,7 +1677,7 @@ func (x *ExplainTotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainTotal.ProtoReflect.Descriptor instead.
 func (*ExplainTotal) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{12}
+	return file_chorale_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ExplainTotal) GetReadBytes() uint64 {
@@ -1658,7 +1746,7 @@ type TopicName struct {
 
 func (x *TopicName) Reset() {
 	*x = TopicName{}
-	mi := &file_chorale_proto_msgTypes[13]
+	mi := &file_chorale_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1670,7 +1758,7 @@ func (x *TopicName) String() string {
 func (*TopicName) ProtoMessage() {}
 
 func (x *TopicName) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[13]
+	mi := &file_chorale_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1683,7 +1771,7 @@ func (x *TopicName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicName.ProtoReflect.Descriptor instead.
 func (*TopicName) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{13}
+	return file_chorale_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TopicName) GetId() uint32 {
@@ -1710,7 +1798,7 @@ type ListTopicsRequest struct {
 
 func (x *ListTopicsRequest) Reset() {
 	*x = ListTopicsRequest{}
-	mi := &file_chorale_proto_msgTypes[14]
+	mi := &file_chorale_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1722,7 +1810,7 @@ func (x *ListTopicsRequest) String() string {
 func (*ListTopicsRequest) ProtoMessage() {}
 
 func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[14]
+	mi := &file_chorale_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1735,7 +1823,7 @@ func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsRequest.ProtoReflect.Descriptor instead.
 func (*ListTopicsRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{14}
+	return file_chorale_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListTopicsRequest) GetFilters() []string {
@@ -1754,7 +1842,7 @@ type ListTopicsResponse struct {
 
 func (x *ListTopicsResponse) Reset() {
 	*x = ListTopicsResponse{}
-	mi := &file_chorale_proto_msgTypes[15]
+	mi := &file_chorale_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1766,7 +1854,7 @@ func (x *ListTopicsResponse) String() string {
 func (*ListTopicsResponse) ProtoMessage() {}
 
 func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[15]
+	mi := &file_chorale_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1779,7 +1867,7 @@ func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsResponse.ProtoReflect.Descriptor instead.
 func (*ListTopicsResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{15}
+	return file_chorale_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListTopicsResponse) GetTopics() []*TopicStats {
@@ -1804,7 +1892,7 @@ type TopicStats struct {
 
 func (x *TopicStats) Reset() {
 	*x = TopicStats{}
-	mi := &file_chorale_proto_msgTypes[16]
+	mi := &file_chorale_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1816,7 +1904,7 @@ func (x *TopicStats) String() string {
 func (*TopicStats) ProtoMessage() {}
 
 func (x *TopicStats) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[16]
+	mi := &file_chorale_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1829,7 +1917,7 @@ func (x *TopicStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicStats.ProtoReflect.Descriptor instead.
 func (*TopicStats) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{16}
+	return file_chorale_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *TopicStats) GetName() string {
@@ -1875,7 +1963,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_chorale_proto_msgTypes[17]
+	mi := &file_chorale_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1887,7 +1975,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[17]
+	mi := &file_chorale_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1900,7 +1988,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{17}
+	return file_chorale_proto_rawDescGZIP(), []int{18}
 }
 
 type GetStatusResponse struct {
@@ -1943,7 +2031,7 @@ type GetStatusResponse struct {
 
 func (x *GetStatusResponse) Reset() {
 	*x = GetStatusResponse{}
-	mi := &file_chorale_proto_msgTypes[18]
+	mi := &file_chorale_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1955,7 +2043,7 @@ func (x *GetStatusResponse) String() string {
 func (*GetStatusResponse) ProtoMessage() {}
 
 func (x *GetStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[18]
+	mi := &file_chorale_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1968,7 +2056,7 @@ func (x *GetStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetStatusResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{18}
+	return file_chorale_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *GetStatusResponse) GetNodeId() string {
@@ -2183,7 +2271,7 @@ type ObjectStoreStatus struct {
 
 func (x *ObjectStoreStatus) Reset() {
 	*x = ObjectStoreStatus{}
-	mi := &file_chorale_proto_msgTypes[19]
+	mi := &file_chorale_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2195,7 +2283,7 @@ func (x *ObjectStoreStatus) String() string {
 func (*ObjectStoreStatus) ProtoMessage() {}
 
 func (x *ObjectStoreStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[19]
+	mi := &file_chorale_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2208,7 +2296,7 @@ func (x *ObjectStoreStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObjectStoreStatus.ProtoReflect.Descriptor instead.
 func (*ObjectStoreStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{19}
+	return file_chorale_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ObjectStoreStatus) GetUrl() string {
@@ -2318,7 +2406,7 @@ type CheckObjectsRequest struct {
 
 func (x *CheckObjectsRequest) Reset() {
 	*x = CheckObjectsRequest{}
-	mi := &file_chorale_proto_msgTypes[20]
+	mi := &file_chorale_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2330,7 +2418,7 @@ func (x *CheckObjectsRequest) String() string {
 func (*CheckObjectsRequest) ProtoMessage() {}
 
 func (x *CheckObjectsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[20]
+	mi := &file_chorale_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2343,7 +2431,7 @@ func (x *CheckObjectsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckObjectsRequest.ProtoReflect.Descriptor instead.
 func (*CheckObjectsRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{20}
+	return file_chorale_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *CheckObjectsRequest) GetDeleteOrphans() bool {
@@ -2368,7 +2456,7 @@ type CheckObjectsResponse struct {
 
 func (x *CheckObjectsResponse) Reset() {
 	*x = CheckObjectsResponse{}
-	mi := &file_chorale_proto_msgTypes[21]
+	mi := &file_chorale_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2380,7 +2468,7 @@ func (x *CheckObjectsResponse) String() string {
 func (*CheckObjectsResponse) ProtoMessage() {}
 
 func (x *CheckObjectsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[21]
+	mi := &file_chorale_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2393,7 +2481,7 @@ func (x *CheckObjectsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckObjectsResponse.ProtoReflect.Descriptor instead.
 func (*CheckObjectsResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{21}
+	return file_chorale_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *CheckObjectsResponse) GetStore() *ObjectStoreStatus {
@@ -2434,7 +2522,7 @@ type StoredObject struct {
 
 func (x *StoredObject) Reset() {
 	*x = StoredObject{}
-	mi := &file_chorale_proto_msgTypes[22]
+	mi := &file_chorale_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2446,7 +2534,7 @@ func (x *StoredObject) String() string {
 func (*StoredObject) ProtoMessage() {}
 
 func (x *StoredObject) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[22]
+	mi := &file_chorale_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2459,7 +2547,7 @@ func (x *StoredObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredObject.ProtoReflect.Descriptor instead.
 func (*StoredObject) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{22}
+	return file_chorale_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *StoredObject) GetKey() string {
@@ -2494,7 +2582,7 @@ type DiskStatus struct {
 
 func (x *DiskStatus) Reset() {
 	*x = DiskStatus{}
-	mi := &file_chorale_proto_msgTypes[23]
+	mi := &file_chorale_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2506,7 +2594,7 @@ func (x *DiskStatus) String() string {
 func (*DiskStatus) ProtoMessage() {}
 
 func (x *DiskStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[23]
+	mi := &file_chorale_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2519,7 +2607,7 @@ func (x *DiskStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskStatus.ProtoReflect.Descriptor instead.
 func (*DiskStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{23}
+	return file_chorale_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DiskStatus) GetFreeBytes() uint64 {
@@ -2572,7 +2660,7 @@ type ClusterSettings struct {
 
 func (x *ClusterSettings) Reset() {
 	*x = ClusterSettings{}
-	mi := &file_chorale_proto_msgTypes[24]
+	mi := &file_chorale_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2584,7 +2672,7 @@ func (x *ClusterSettings) String() string {
 func (*ClusterSettings) ProtoMessage() {}
 
 func (x *ClusterSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[24]
+	mi := &file_chorale_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2597,7 +2685,7 @@ func (x *ClusterSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterSettings.ProtoReflect.Descriptor instead.
 func (*ClusterSettings) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{24}
+	return file_chorale_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ClusterSettings) GetPayloadLimit() uint64 {
@@ -2633,7 +2721,7 @@ type ChangeSettingsRequest struct {
 
 func (x *ChangeSettingsRequest) Reset() {
 	*x = ChangeSettingsRequest{}
-	mi := &file_chorale_proto_msgTypes[25]
+	mi := &file_chorale_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2645,7 +2733,7 @@ func (x *ChangeSettingsRequest) String() string {
 func (*ChangeSettingsRequest) ProtoMessage() {}
 
 func (x *ChangeSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[25]
+	mi := &file_chorale_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2658,7 +2746,7 @@ func (x *ChangeSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSettingsRequest.ProtoReflect.Descriptor instead.
 func (*ChangeSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{25}
+	return file_chorale_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ChangeSettingsRequest) GetPayloadLimit() uint64 {
@@ -2696,7 +2784,7 @@ type FeatureLevel struct {
 
 func (x *FeatureLevel) Reset() {
 	*x = FeatureLevel{}
-	mi := &file_chorale_proto_msgTypes[26]
+	mi := &file_chorale_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2708,7 +2796,7 @@ func (x *FeatureLevel) String() string {
 func (*FeatureLevel) ProtoMessage() {}
 
 func (x *FeatureLevel) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[26]
+	mi := &file_chorale_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2721,7 +2809,7 @@ func (x *FeatureLevel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeatureLevel.ProtoReflect.Descriptor instead.
 func (*FeatureLevel) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{26}
+	return file_chorale_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *FeatureLevel) GetInUse() uint32 {
@@ -2771,7 +2859,7 @@ type FetchStatus struct {
 
 func (x *FetchStatus) Reset() {
 	*x = FetchStatus{}
-	mi := &file_chorale_proto_msgTypes[27]
+	mi := &file_chorale_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2783,7 +2871,7 @@ func (x *FetchStatus) String() string {
 func (*FetchStatus) ProtoMessage() {}
 
 func (x *FetchStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[27]
+	mi := &file_chorale_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2796,7 +2884,7 @@ func (x *FetchStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchStatus.ProtoReflect.Descriptor instead.
 func (*FetchStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{27}
+	return file_chorale_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *FetchStatus) GetActiveFiles() uint64 {
@@ -2898,7 +2986,7 @@ type ScrubStatus struct {
 
 func (x *ScrubStatus) Reset() {
 	*x = ScrubStatus{}
-	mi := &file_chorale_proto_msgTypes[28]
+	mi := &file_chorale_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2910,7 +2998,7 @@ func (x *ScrubStatus) String() string {
 func (*ScrubStatus) ProtoMessage() {}
 
 func (x *ScrubStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[28]
+	mi := &file_chorale_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2923,7 +3011,7 @@ func (x *ScrubStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubStatus.ProtoReflect.Descriptor instead.
 func (*ScrubStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{28}
+	return file_chorale_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ScrubStatus) GetEverySeconds() uint64 {
@@ -3001,7 +3089,7 @@ type VerifyFilesRequest struct {
 
 func (x *VerifyFilesRequest) Reset() {
 	*x = VerifyFilesRequest{}
-	mi := &file_chorale_proto_msgTypes[29]
+	mi := &file_chorale_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3013,7 +3101,7 @@ func (x *VerifyFilesRequest) String() string {
 func (*VerifyFilesRequest) ProtoMessage() {}
 
 func (x *VerifyFilesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[29]
+	mi := &file_chorale_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3026,7 +3114,7 @@ func (x *VerifyFilesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyFilesRequest.ProtoReflect.Descriptor instead.
 func (*VerifyFilesRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{29}
+	return file_chorale_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *VerifyFilesRequest) GetDeep() bool {
@@ -3066,7 +3154,7 @@ type VerifyFilesResponse struct {
 
 func (x *VerifyFilesResponse) Reset() {
 	*x = VerifyFilesResponse{}
-	mi := &file_chorale_proto_msgTypes[30]
+	mi := &file_chorale_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3078,7 +3166,7 @@ func (x *VerifyFilesResponse) String() string {
 func (*VerifyFilesResponse) ProtoMessage() {}
 
 func (x *VerifyFilesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[30]
+	mi := &file_chorale_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3091,7 +3179,7 @@ func (x *VerifyFilesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyFilesResponse.ProtoReflect.Descriptor instead.
 func (*VerifyFilesResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{30}
+	return file_chorale_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *VerifyFilesResponse) GetNodeId() string {
@@ -3152,7 +3240,7 @@ type FileCheck struct {
 
 func (x *FileCheck) Reset() {
 	*x = FileCheck{}
-	mi := &file_chorale_proto_msgTypes[31]
+	mi := &file_chorale_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3164,7 +3252,7 @@ func (x *FileCheck) String() string {
 func (*FileCheck) ProtoMessage() {}
 
 func (x *FileCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[31]
+	mi := &file_chorale_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3177,7 +3265,7 @@ func (x *FileCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileCheck.ProtoReflect.Descriptor instead.
 func (*FileCheck) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{31}
+	return file_chorale_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *FileCheck) GetHash() []byte {
@@ -3247,7 +3335,7 @@ type TipStatus struct {
 
 func (x *TipStatus) Reset() {
 	*x = TipStatus{}
-	mi := &file_chorale_proto_msgTypes[32]
+	mi := &file_chorale_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3259,7 +3347,7 @@ func (x *TipStatus) String() string {
 func (*TipStatus) ProtoMessage() {}
 
 func (x *TipStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[32]
+	mi := &file_chorale_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3272,7 +3360,7 @@ func (x *TipStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TipStatus.ProtoReflect.Descriptor instead.
 func (*TipStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{32}
+	return file_chorale_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *TipStatus) GetFirstSeq() uint64 {
@@ -3349,7 +3437,7 @@ type HistoryStatus struct {
 
 func (x *HistoryStatus) Reset() {
 	*x = HistoryStatus{}
-	mi := &file_chorale_proto_msgTypes[33]
+	mi := &file_chorale_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3361,7 +3449,7 @@ func (x *HistoryStatus) String() string {
 func (*HistoryStatus) ProtoMessage() {}
 
 func (x *HistoryStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[33]
+	mi := &file_chorale_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3374,7 +3462,7 @@ func (x *HistoryStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryStatus.ProtoReflect.Descriptor instead.
 func (*HistoryStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{33}
+	return file_chorale_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *HistoryStatus) GetSegments() uint64 {
@@ -3444,7 +3532,7 @@ type MemberStatus struct {
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_chorale_proto_msgTypes[34]
+	mi := &file_chorale_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3456,7 +3544,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[34]
+	mi := &file_chorale_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3469,7 +3557,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{34}
+	return file_chorale_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *MemberStatus) GetNodeId() string {
@@ -3537,7 +3625,7 @@ type GetProducerRequest struct {
 
 func (x *GetProducerRequest) Reset() {
 	*x = GetProducerRequest{}
-	mi := &file_chorale_proto_msgTypes[35]
+	mi := &file_chorale_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3549,7 +3637,7 @@ func (x *GetProducerRequest) String() string {
 func (*GetProducerRequest) ProtoMessage() {}
 
 func (x *GetProducerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[35]
+	mi := &file_chorale_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3562,7 +3650,7 @@ func (x *GetProducerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProducerRequest.ProtoReflect.Descriptor instead.
 func (*GetProducerRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{35}
+	return file_chorale_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *GetProducerRequest) GetProducerId() []byte {
@@ -3582,7 +3670,7 @@ type GetProducerResponse struct {
 
 func (x *GetProducerResponse) Reset() {
 	*x = GetProducerResponse{}
-	mi := &file_chorale_proto_msgTypes[36]
+	mi := &file_chorale_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3594,7 +3682,7 @@ func (x *GetProducerResponse) String() string {
 func (*GetProducerResponse) ProtoMessage() {}
 
 func (x *GetProducerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[36]
+	mi := &file_chorale_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3607,7 +3695,7 @@ func (x *GetProducerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProducerResponse.ProtoReflect.Descriptor instead.
 func (*GetProducerResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{36}
+	return file_chorale_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *GetProducerResponse) GetLastNumber() uint64 {
@@ -3629,7 +3717,7 @@ type FetchFileRequest struct {
 
 func (x *FetchFileRequest) Reset() {
 	*x = FetchFileRequest{}
-	mi := &file_chorale_proto_msgTypes[37]
+	mi := &file_chorale_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3641,7 +3729,7 @@ func (x *FetchFileRequest) String() string {
 func (*FetchFileRequest) ProtoMessage() {}
 
 func (x *FetchFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[37]
+	mi := &file_chorale_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3654,7 +3742,7 @@ func (x *FetchFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchFileRequest.ProtoReflect.Descriptor instead.
 func (*FetchFileRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{37}
+	return file_chorale_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *FetchFileRequest) GetHash() []byte {
@@ -3689,7 +3777,7 @@ type FetchFileResponse struct {
 
 func (x *FetchFileResponse) Reset() {
 	*x = FetchFileResponse{}
-	mi := &file_chorale_proto_msgTypes[38]
+	mi := &file_chorale_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3701,7 +3789,7 @@ func (x *FetchFileResponse) String() string {
 func (*FetchFileResponse) ProtoMessage() {}
 
 func (x *FetchFileResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[38]
+	mi := &file_chorale_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3714,7 +3802,7 @@ func (x *FetchFileResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchFileResponse.ProtoReflect.Descriptor instead.
 func (*FetchFileResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{38}
+	return file_chorale_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *FetchFileResponse) GetData() []byte {
@@ -3750,7 +3838,7 @@ type RetentionPolicy struct {
 
 func (x *RetentionPolicy) Reset() {
 	*x = RetentionPolicy{}
-	mi := &file_chorale_proto_msgTypes[39]
+	mi := &file_chorale_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3762,7 +3850,7 @@ func (x *RetentionPolicy) String() string {
 func (*RetentionPolicy) ProtoMessage() {}
 
 func (x *RetentionPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[39]
+	mi := &file_chorale_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3775,7 +3863,7 @@ func (x *RetentionPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionPolicy.ProtoReflect.Descriptor instead.
 func (*RetentionPolicy) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{39}
+	return file_chorale_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RetentionPolicy) GetFilter() string {
@@ -3814,7 +3902,7 @@ type GetRetentionRequest struct {
 
 func (x *GetRetentionRequest) Reset() {
 	*x = GetRetentionRequest{}
-	mi := &file_chorale_proto_msgTypes[40]
+	mi := &file_chorale_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3826,7 +3914,7 @@ func (x *GetRetentionRequest) String() string {
 func (*GetRetentionRequest) ProtoMessage() {}
 
 func (x *GetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[40]
+	mi := &file_chorale_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3839,7 +3927,7 @@ func (x *GetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*GetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{40}
+	return file_chorale_proto_rawDescGZIP(), []int{41}
 }
 
 type GetRetentionResponse struct {
@@ -3862,7 +3950,7 @@ type GetRetentionResponse struct {
 
 func (x *GetRetentionResponse) Reset() {
 	*x = GetRetentionResponse{}
-	mi := &file_chorale_proto_msgTypes[41]
+	mi := &file_chorale_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3874,7 +3962,7 @@ func (x *GetRetentionResponse) String() string {
 func (*GetRetentionResponse) ProtoMessage() {}
 
 func (x *GetRetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[41]
+	mi := &file_chorale_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3887,7 +3975,7 @@ func (x *GetRetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRetentionResponse.ProtoReflect.Descriptor instead.
 func (*GetRetentionResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{41}
+	return file_chorale_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *GetRetentionResponse) GetPolicies() []*RetentionPolicy {
@@ -3948,7 +4036,7 @@ type PreviewRetentionRequest struct {
 
 func (x *PreviewRetentionRequest) Reset() {
 	*x = PreviewRetentionRequest{}
-	mi := &file_chorale_proto_msgTypes[42]
+	mi := &file_chorale_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3960,7 +4048,7 @@ func (x *PreviewRetentionRequest) String() string {
 func (*PreviewRetentionRequest) ProtoMessage() {}
 
 func (x *PreviewRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[42]
+	mi := &file_chorale_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3973,7 +4061,7 @@ func (x *PreviewRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreviewRetentionRequest.ProtoReflect.Descriptor instead.
 func (*PreviewRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{42}
+	return file_chorale_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *PreviewRetentionRequest) GetPolicy() *RetentionPolicy {
@@ -3997,7 +4085,7 @@ type PreviewRetentionResponse struct {
 
 func (x *PreviewRetentionResponse) Reset() {
 	*x = PreviewRetentionResponse{}
-	mi := &file_chorale_proto_msgTypes[43]
+	mi := &file_chorale_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4009,7 +4097,7 @@ func (x *PreviewRetentionResponse) String() string {
 func (*PreviewRetentionResponse) ProtoMessage() {}
 
 func (x *PreviewRetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[43]
+	mi := &file_chorale_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4022,7 +4110,7 @@ func (x *PreviewRetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreviewRetentionResponse.ProtoReflect.Descriptor instead.
 func (*PreviewRetentionResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{43}
+	return file_chorale_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PreviewRetentionResponse) GetBeforeSeq() uint64 {
@@ -4056,7 +4144,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_chorale_proto_msgTypes[44]
+	mi := &file_chorale_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4068,7 +4156,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[44]
+	mi := &file_chorale_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4081,7 +4169,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{44}
+	return file_chorale_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SetRetentionRequest) GetPolicies() []*RetentionPolicy {
@@ -4099,7 +4187,7 @@ type SetRetentionResponse struct {
 
 func (x *SetRetentionResponse) Reset() {
 	*x = SetRetentionResponse{}
-	mi := &file_chorale_proto_msgTypes[45]
+	mi := &file_chorale_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4111,7 +4199,7 @@ func (x *SetRetentionResponse) String() string {
 func (*SetRetentionResponse) ProtoMessage() {}
 
 func (x *SetRetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[45]
+	mi := &file_chorale_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4124,7 +4212,7 @@ func (x *SetRetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionResponse.ProtoReflect.Descriptor instead.
 func (*SetRetentionResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{45}
+	return file_chorale_proto_rawDescGZIP(), []int{46}
 }
 
 type SetRulesRequest struct {
@@ -4138,7 +4226,7 @@ type SetRulesRequest struct {
 
 func (x *SetRulesRequest) Reset() {
 	*x = SetRulesRequest{}
-	mi := &file_chorale_proto_msgTypes[46]
+	mi := &file_chorale_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4150,7 +4238,7 @@ func (x *SetRulesRequest) String() string {
 func (*SetRulesRequest) ProtoMessage() {}
 
 func (x *SetRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[46]
+	mi := &file_chorale_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4163,7 +4251,7 @@ func (x *SetRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRulesRequest.ProtoReflect.Descriptor instead.
 func (*SetRulesRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{46}
+	return file_chorale_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SetRulesRequest) GetKnown() uint64 {
@@ -4190,7 +4278,7 @@ type SetRulesResponse struct {
 
 func (x *SetRulesResponse) Reset() {
 	*x = SetRulesResponse{}
-	mi := &file_chorale_proto_msgTypes[47]
+	mi := &file_chorale_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4202,7 +4290,7 @@ func (x *SetRulesResponse) String() string {
 func (*SetRulesResponse) ProtoMessage() {}
 
 func (x *SetRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[47]
+	mi := &file_chorale_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4215,7 +4303,7 @@ func (x *SetRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRulesResponse.ProtoReflect.Descriptor instead.
 func (*SetRulesResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{47}
+	return file_chorale_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SetRulesResponse) GetNumber() uint64 {
@@ -4233,7 +4321,7 @@ type ListMembersRequest struct {
 
 func (x *ListMembersRequest) Reset() {
 	*x = ListMembersRequest{}
-	mi := &file_chorale_proto_msgTypes[48]
+	mi := &file_chorale_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4245,7 +4333,7 @@ func (x *ListMembersRequest) String() string {
 func (*ListMembersRequest) ProtoMessage() {}
 
 func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[48]
+	mi := &file_chorale_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4258,7 +4346,7 @@ func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersRequest.ProtoReflect.Descriptor instead.
 func (*ListMembersRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{48}
+	return file_chorale_proto_rawDescGZIP(), []int{49}
 }
 
 type ListMembersResponse struct {
@@ -4275,7 +4363,7 @@ type ListMembersResponse struct {
 
 func (x *ListMembersResponse) Reset() {
 	*x = ListMembersResponse{}
-	mi := &file_chorale_proto_msgTypes[49]
+	mi := &file_chorale_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4287,7 +4375,7 @@ func (x *ListMembersResponse) String() string {
 func (*ListMembersResponse) ProtoMessage() {}
 
 func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[49]
+	mi := &file_chorale_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4300,7 +4388,7 @@ func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersResponse.ProtoReflect.Descriptor instead.
 func (*ListMembersResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{49}
+	return file_chorale_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ListMembersResponse) GetMembers() []*Member {
@@ -4367,7 +4455,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_chorale_proto_msgTypes[50]
+	mi := &file_chorale_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4379,7 +4467,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[50]
+	mi := &file_chorale_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4392,7 +4480,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{50}
+	return file_chorale_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Member) GetNodeId() string {
@@ -4528,7 +4616,7 @@ type ChangeMemberRequest struct {
 
 func (x *ChangeMemberRequest) Reset() {
 	*x = ChangeMemberRequest{}
-	mi := &file_chorale_proto_msgTypes[51]
+	mi := &file_chorale_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4540,7 +4628,7 @@ func (x *ChangeMemberRequest) String() string {
 func (*ChangeMemberRequest) ProtoMessage() {}
 
 func (x *ChangeMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[51]
+	mi := &file_chorale_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4553,7 +4641,7 @@ func (x *ChangeMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMemberRequest.ProtoReflect.Descriptor instead.
 func (*ChangeMemberRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{51}
+	return file_chorale_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ChangeMemberRequest) GetChange() ChangeMemberRequest_Change {
@@ -4592,7 +4680,7 @@ type ChangeMemberResponse struct {
 
 func (x *ChangeMemberResponse) Reset() {
 	*x = ChangeMemberResponse{}
-	mi := &file_chorale_proto_msgTypes[52]
+	mi := &file_chorale_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4604,7 +4692,7 @@ func (x *ChangeMemberResponse) String() string {
 func (*ChangeMemberResponse) ProtoMessage() {}
 
 func (x *ChangeMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[52]
+	mi := &file_chorale_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4617,7 +4705,7 @@ func (x *ChangeMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMemberResponse.ProtoReflect.Descriptor instead.
 func (*ChangeMemberResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{52}
+	return file_chorale_proto_rawDescGZIP(), []int{53}
 }
 
 type DrainRequest struct {
@@ -4630,7 +4718,7 @@ type DrainRequest struct {
 
 func (x *DrainRequest) Reset() {
 	*x = DrainRequest{}
-	mi := &file_chorale_proto_msgTypes[53]
+	mi := &file_chorale_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4642,7 +4730,7 @@ func (x *DrainRequest) String() string {
 func (*DrainRequest) ProtoMessage() {}
 
 func (x *DrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[53]
+	mi := &file_chorale_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4655,7 +4743,7 @@ func (x *DrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainRequest.ProtoReflect.Descriptor instead.
 func (*DrainRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{53}
+	return file_chorale_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DrainRequest) GetNodeId() string {
@@ -4675,7 +4763,7 @@ type DrainResponse struct {
 
 func (x *DrainResponse) Reset() {
 	*x = DrainResponse{}
-	mi := &file_chorale_proto_msgTypes[54]
+	mi := &file_chorale_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4687,7 +4775,7 @@ func (x *DrainResponse) String() string {
 func (*DrainResponse) ProtoMessage() {}
 
 func (x *DrainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[54]
+	mi := &file_chorale_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4700,7 +4788,7 @@ func (x *DrainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainResponse.ProtoReflect.Descriptor instead.
 func (*DrainResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{54}
+	return file_chorale_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DrainResponse) GetGossipAddress() string {
@@ -4722,7 +4810,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_chorale_proto_msgTypes[55]
+	mi := &file_chorale_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4734,7 +4822,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[55]
+	mi := &file_chorale_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4747,7 +4835,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{55}
+	return file_chorale_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *TransferLeadershipRequest) GetNodeId() string {
@@ -4773,7 +4861,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_chorale_proto_msgTypes[56]
+	mi := &file_chorale_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4785,7 +4873,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[56]
+	mi := &file_chorale_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4798,7 +4886,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{56}
+	return file_chorale_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *TransferLeadershipResponse) GetLeaderId() string {
@@ -4820,7 +4908,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_chorale_proto_msgTypes[57]
+	mi := &file_chorale_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4832,7 +4920,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[57]
+	mi := &file_chorale_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4845,7 +4933,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{57}
+	return file_chorale_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *JoinRequest) GetClusterId() string {
@@ -4873,7 +4961,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_chorale_proto_msgTypes[58]
+	mi := &file_chorale_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4885,7 +4973,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[58]
+	mi := &file_chorale_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4898,7 +4986,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{58}
+	return file_chorale_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -4925,7 +5013,7 @@ type GetHealthRequest struct {
 
 func (x *GetHealthRequest) Reset() {
 	*x = GetHealthRequest{}
-	mi := &file_chorale_proto_msgTypes[59]
+	mi := &file_chorale_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4937,7 +5025,7 @@ func (x *GetHealthRequest) String() string {
 func (*GetHealthRequest) ProtoMessage() {}
 
 func (x *GetHealthRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[59]
+	mi := &file_chorale_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4950,7 +5038,7 @@ func (x *GetHealthRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHealthRequest.ProtoReflect.Descriptor instead.
 func (*GetHealthRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{59}
+	return file_chorale_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *GetHealthRequest) GetClock() []byte {
@@ -4970,7 +5058,7 @@ type GetHealthResponse struct {
 
 func (x *GetHealthResponse) Reset() {
 	*x = GetHealthResponse{}
-	mi := &file_chorale_proto_msgTypes[60]
+	mi := &file_chorale_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4982,7 +5070,7 @@ func (x *GetHealthResponse) String() string {
 func (*GetHealthResponse) ProtoMessage() {}
 
 func (x *GetHealthResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[60]
+	mi := &file_chorale_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4995,7 +5083,7 @@ func (x *GetHealthResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHealthResponse.ProtoReflect.Descriptor instead.
 func (*GetHealthResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{60}
+	return file_chorale_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *GetHealthResponse) GetHealth() []byte {
@@ -5013,7 +5101,7 @@ type GetEndRequest struct {
 
 func (x *GetEndRequest) Reset() {
 	*x = GetEndRequest{}
-	mi := &file_chorale_proto_msgTypes[61]
+	mi := &file_chorale_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5025,7 +5113,7 @@ func (x *GetEndRequest) String() string {
 func (*GetEndRequest) ProtoMessage() {}
 
 func (x *GetEndRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[61]
+	mi := &file_chorale_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5038,7 +5126,7 @@ func (x *GetEndRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEndRequest.ProtoReflect.Descriptor instead.
 func (*GetEndRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{61}
+	return file_chorale_proto_rawDescGZIP(), []int{62}
 }
 
 type GetEndResponse struct {
@@ -5051,7 +5139,7 @@ type GetEndResponse struct {
 
 func (x *GetEndResponse) Reset() {
 	*x = GetEndResponse{}
-	mi := &file_chorale_proto_msgTypes[62]
+	mi := &file_chorale_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5063,7 +5151,7 @@ func (x *GetEndResponse) String() string {
 func (*GetEndResponse) ProtoMessage() {}
 
 func (x *GetEndResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[62]
+	mi := &file_chorale_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5076,7 +5164,7 @@ func (x *GetEndResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEndResponse.ProtoReflect.Descriptor instead.
 func (*GetEndResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{62}
+	return file_chorale_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *GetEndResponse) GetSeq() uint64 {
@@ -5096,7 +5184,7 @@ type AuditRequest struct {
 
 func (x *AuditRequest) Reset() {
 	*x = AuditRequest{}
-	mi := &file_chorale_proto_msgTypes[63]
+	mi := &file_chorale_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5108,7 +5196,7 @@ func (x *AuditRequest) String() string {
 func (*AuditRequest) ProtoMessage() {}
 
 func (x *AuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[63]
+	mi := &file_chorale_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5121,7 +5209,7 @@ func (x *AuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRequest.ProtoReflect.Descriptor instead.
 func (*AuditRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{63}
+	return file_chorale_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *AuditRequest) GetRecord() []byte {
@@ -5139,7 +5227,7 @@ type AuditResponse struct {
 
 func (x *AuditResponse) Reset() {
 	*x = AuditResponse{}
-	mi := &file_chorale_proto_msgTypes[64]
+	mi := &file_chorale_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5151,7 +5239,7 @@ func (x *AuditResponse) String() string {
 func (*AuditResponse) ProtoMessage() {}
 
 func (x *AuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[64]
+	mi := &file_chorale_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5164,7 +5252,7 @@ func (x *AuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditResponse.ProtoReflect.Descriptor instead.
 func (*AuditResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{64}
+	return file_chorale_proto_rawDescGZIP(), []int{65}
 }
 
 type ReadStateRequest struct {
@@ -5175,7 +5263,7 @@ type ReadStateRequest struct {
 
 func (x *ReadStateRequest) Reset() {
 	*x = ReadStateRequest{}
-	mi := &file_chorale_proto_msgTypes[65]
+	mi := &file_chorale_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5187,7 +5275,7 @@ func (x *ReadStateRequest) String() string {
 func (*ReadStateRequest) ProtoMessage() {}
 
 func (x *ReadStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[65]
+	mi := &file_chorale_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5200,7 +5288,7 @@ func (x *ReadStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadStateRequest.ProtoReflect.Descriptor instead.
 func (*ReadStateRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{65}
+	return file_chorale_proto_rawDescGZIP(), []int{66}
 }
 
 // The first response has the IDs and no data.
@@ -5216,7 +5304,7 @@ type ReadStateResponse struct {
 
 func (x *ReadStateResponse) Reset() {
 	*x = ReadStateResponse{}
-	mi := &file_chorale_proto_msgTypes[66]
+	mi := &file_chorale_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5228,7 +5316,7 @@ func (x *ReadStateResponse) String() string {
 func (*ReadStateResponse) ProtoMessage() {}
 
 func (x *ReadStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[66]
+	mi := &file_chorale_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5241,7 +5329,7 @@ func (x *ReadStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadStateResponse.ProtoReflect.Descriptor instead.
 func (*ReadStateResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{66}
+	return file_chorale_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ReadStateResponse) GetNodeId() string {
@@ -5372,7 +5460,7 @@ const file_chorale_proto_rawDesc = "" +
 	"\x06Amount\x12\x1a\n" +
 	"\bestimate\x18\x01 \x01(\x04R\bestimate\x12\x10\n" +
 	"\x03low\x18\x02 \x01(\x04R\x03low\x12\x12\n" +
-	"\x04high\x18\x03 \x01(\x04R\x04high\"\x81\x05\n" +
+	"\x04high\x18\x03 \x01(\x04R\x04high\"\xac\x05\n" +
 	"\vExplainPart\x126\n" +
 	"\x06source\x18\x01 \x01(\x0e2\x1e.chorale.v1.ExplainPart.SourceR\x06source\x12\x1b\n" +
 	"\tfirst_seq\x18\x02 \x01(\x04R\bfirstSeq\x12\x19\n" +
@@ -5397,13 +5485,22 @@ const file_chorale_proto_rawDesc = "" +
 	"cold_files\x18\x0f \x01(\rR\tcoldFiles\x12#\n" +
 	"\rcold_requests\x18\x10 \x01(\x04R\fcoldRequests\x12\x1d\n" +
 	"\n" +
-	"cold_bytes\x18\x11 \x01(\x04R\tcoldBytes\"9\n" +
+	"cold_bytes\x18\x11 \x01(\x04R\tcoldBytes\x12)\n" +
+	"\x06stores\x18\x12 \x03(\v2\x11.chorale.v1.StoreR\x06stores\"9\n" +
 	"\x06Source\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\t\n" +
 	"\x05FILES\x10\x01\x12\n" +
 	"\n" +
 	"\x06MEMORY\x10\x02\x12\a\n" +
-	"\x03TIP\x10\x03\"\xb2\x02\n" +
+	"\x03TIP\x10\x03\"\x91\x01\n" +
+	"\x05Store\x12\x1f\n" +
+	"\vfirst_topic\x18\x01 \x01(\tR\n" +
+	"firstTopic\x12\x1d\n" +
+	"\n" +
+	"last_topic\x18\x02 \x01(\tR\tlastTopic\x12\x16\n" +
+	"\x06topics\x18\x03 \x01(\x04R\x06topics\x12\x1a\n" +
+	"\bmessages\x18\x04 \x01(\x04R\bmessages\x12\x14\n" +
+	"\x05bytes\x18\x05 \x01(\x04R\x05bytes\"\xb2\x02\n" +
 	"\fExplainTotal\x12\x1d\n" +
 	"\n" +
 	"read_bytes\x18\x01 \x01(\x04R\treadBytes\x12!\n" +
@@ -5769,7 +5866,7 @@ func file_chorale_proto_rawDescGZIP() []byte {
 }
 
 var file_chorale_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_chorale_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
+var file_chorale_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
 var file_chorale_proto_goTypes = []any{
 	(Outcome_Kind)(0),                  // 0: chorale.v1.Outcome.Kind
 	(PublishError_Kind)(0),             // 1: chorale.v1.PublishError.Kind
@@ -5789,61 +5886,62 @@ var file_chorale_proto_goTypes = []any{
 	(*ExplainResponse)(nil),            // 15: chorale.v1.ExplainResponse
 	(*Amount)(nil),                     // 16: chorale.v1.Amount
 	(*ExplainPart)(nil),                // 17: chorale.v1.ExplainPart
-	(*ExplainTotal)(nil),               // 18: chorale.v1.ExplainTotal
-	(*TopicName)(nil),                  // 19: chorale.v1.TopicName
-	(*ListTopicsRequest)(nil),          // 20: chorale.v1.ListTopicsRequest
-	(*ListTopicsResponse)(nil),         // 21: chorale.v1.ListTopicsResponse
-	(*TopicStats)(nil),                 // 22: chorale.v1.TopicStats
-	(*GetStatusRequest)(nil),           // 23: chorale.v1.GetStatusRequest
-	(*GetStatusResponse)(nil),          // 24: chorale.v1.GetStatusResponse
-	(*ObjectStoreStatus)(nil),          // 25: chorale.v1.ObjectStoreStatus
-	(*CheckObjectsRequest)(nil),        // 26: chorale.v1.CheckObjectsRequest
-	(*CheckObjectsResponse)(nil),       // 27: chorale.v1.CheckObjectsResponse
-	(*StoredObject)(nil),               // 28: chorale.v1.StoredObject
-	(*DiskStatus)(nil),                 // 29: chorale.v1.DiskStatus
-	(*ClusterSettings)(nil),            // 30: chorale.v1.ClusterSettings
-	(*ChangeSettingsRequest)(nil),      // 31: chorale.v1.ChangeSettingsRequest
-	(*FeatureLevel)(nil),               // 32: chorale.v1.FeatureLevel
-	(*FetchStatus)(nil),                // 33: chorale.v1.FetchStatus
-	(*ScrubStatus)(nil),                // 34: chorale.v1.ScrubStatus
-	(*VerifyFilesRequest)(nil),         // 35: chorale.v1.VerifyFilesRequest
-	(*VerifyFilesResponse)(nil),        // 36: chorale.v1.VerifyFilesResponse
-	(*FileCheck)(nil),                  // 37: chorale.v1.FileCheck
-	(*TipStatus)(nil),                  // 38: chorale.v1.TipStatus
-	(*HistoryStatus)(nil),              // 39: chorale.v1.HistoryStatus
-	(*MemberStatus)(nil),               // 40: chorale.v1.MemberStatus
-	(*GetProducerRequest)(nil),         // 41: chorale.v1.GetProducerRequest
-	(*GetProducerResponse)(nil),        // 42: chorale.v1.GetProducerResponse
-	(*FetchFileRequest)(nil),           // 43: chorale.v1.FetchFileRequest
-	(*FetchFileResponse)(nil),          // 44: chorale.v1.FetchFileResponse
-	(*RetentionPolicy)(nil),            // 45: chorale.v1.RetentionPolicy
-	(*GetRetentionRequest)(nil),        // 46: chorale.v1.GetRetentionRequest
-	(*GetRetentionResponse)(nil),       // 47: chorale.v1.GetRetentionResponse
-	(*PreviewRetentionRequest)(nil),    // 48: chorale.v1.PreviewRetentionRequest
-	(*PreviewRetentionResponse)(nil),   // 49: chorale.v1.PreviewRetentionResponse
-	(*SetRetentionRequest)(nil),        // 50: chorale.v1.SetRetentionRequest
-	(*SetRetentionResponse)(nil),       // 51: chorale.v1.SetRetentionResponse
-	(*SetRulesRequest)(nil),            // 52: chorale.v1.SetRulesRequest
-	(*SetRulesResponse)(nil),           // 53: chorale.v1.SetRulesResponse
-	(*ListMembersRequest)(nil),         // 54: chorale.v1.ListMembersRequest
-	(*ListMembersResponse)(nil),        // 55: chorale.v1.ListMembersResponse
-	(*Member)(nil),                     // 56: chorale.v1.Member
-	(*ChangeMemberRequest)(nil),        // 57: chorale.v1.ChangeMemberRequest
-	(*ChangeMemberResponse)(nil),       // 58: chorale.v1.ChangeMemberResponse
-	(*DrainRequest)(nil),               // 59: chorale.v1.DrainRequest
-	(*DrainResponse)(nil),              // 60: chorale.v1.DrainResponse
-	(*TransferLeadershipRequest)(nil),  // 61: chorale.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 62: chorale.v1.TransferLeadershipResponse
-	(*JoinRequest)(nil),                // 63: chorale.v1.JoinRequest
-	(*JoinResponse)(nil),               // 64: chorale.v1.JoinResponse
-	(*GetHealthRequest)(nil),           // 65: chorale.v1.GetHealthRequest
-	(*GetHealthResponse)(nil),          // 66: chorale.v1.GetHealthResponse
-	(*GetEndRequest)(nil),              // 67: chorale.v1.GetEndRequest
-	(*GetEndResponse)(nil),             // 68: chorale.v1.GetEndResponse
-	(*AuditRequest)(nil),               // 69: chorale.v1.AuditRequest
-	(*AuditResponse)(nil),              // 70: chorale.v1.AuditResponse
-	(*ReadStateRequest)(nil),           // 71: chorale.v1.ReadStateRequest
-	(*ReadStateResponse)(nil),          // 72: chorale.v1.ReadStateResponse
+	(*Store)(nil),                      // 18: chorale.v1.Store
+	(*ExplainTotal)(nil),               // 19: chorale.v1.ExplainTotal
+	(*TopicName)(nil),                  // 20: chorale.v1.TopicName
+	(*ListTopicsRequest)(nil),          // 21: chorale.v1.ListTopicsRequest
+	(*ListTopicsResponse)(nil),         // 22: chorale.v1.ListTopicsResponse
+	(*TopicStats)(nil),                 // 23: chorale.v1.TopicStats
+	(*GetStatusRequest)(nil),           // 24: chorale.v1.GetStatusRequest
+	(*GetStatusResponse)(nil),          // 25: chorale.v1.GetStatusResponse
+	(*ObjectStoreStatus)(nil),          // 26: chorale.v1.ObjectStoreStatus
+	(*CheckObjectsRequest)(nil),        // 27: chorale.v1.CheckObjectsRequest
+	(*CheckObjectsResponse)(nil),       // 28: chorale.v1.CheckObjectsResponse
+	(*StoredObject)(nil),               // 29: chorale.v1.StoredObject
+	(*DiskStatus)(nil),                 // 30: chorale.v1.DiskStatus
+	(*ClusterSettings)(nil),            // 31: chorale.v1.ClusterSettings
+	(*ChangeSettingsRequest)(nil),      // 32: chorale.v1.ChangeSettingsRequest
+	(*FeatureLevel)(nil),               // 33: chorale.v1.FeatureLevel
+	(*FetchStatus)(nil),                // 34: chorale.v1.FetchStatus
+	(*ScrubStatus)(nil),                // 35: chorale.v1.ScrubStatus
+	(*VerifyFilesRequest)(nil),         // 36: chorale.v1.VerifyFilesRequest
+	(*VerifyFilesResponse)(nil),        // 37: chorale.v1.VerifyFilesResponse
+	(*FileCheck)(nil),                  // 38: chorale.v1.FileCheck
+	(*TipStatus)(nil),                  // 39: chorale.v1.TipStatus
+	(*HistoryStatus)(nil),              // 40: chorale.v1.HistoryStatus
+	(*MemberStatus)(nil),               // 41: chorale.v1.MemberStatus
+	(*GetProducerRequest)(nil),         // 42: chorale.v1.GetProducerRequest
+	(*GetProducerResponse)(nil),        // 43: chorale.v1.GetProducerResponse
+	(*FetchFileRequest)(nil),           // 44: chorale.v1.FetchFileRequest
+	(*FetchFileResponse)(nil),          // 45: chorale.v1.FetchFileResponse
+	(*RetentionPolicy)(nil),            // 46: chorale.v1.RetentionPolicy
+	(*GetRetentionRequest)(nil),        // 47: chorale.v1.GetRetentionRequest
+	(*GetRetentionResponse)(nil),       // 48: chorale.v1.GetRetentionResponse
+	(*PreviewRetentionRequest)(nil),    // 49: chorale.v1.PreviewRetentionRequest
+	(*PreviewRetentionResponse)(nil),   // 50: chorale.v1.PreviewRetentionResponse
+	(*SetRetentionRequest)(nil),        // 51: chorale.v1.SetRetentionRequest
+	(*SetRetentionResponse)(nil),       // 52: chorale.v1.SetRetentionResponse
+	(*SetRulesRequest)(nil),            // 53: chorale.v1.SetRulesRequest
+	(*SetRulesResponse)(nil),           // 54: chorale.v1.SetRulesResponse
+	(*ListMembersRequest)(nil),         // 55: chorale.v1.ListMembersRequest
+	(*ListMembersResponse)(nil),        // 56: chorale.v1.ListMembersResponse
+	(*Member)(nil),                     // 57: chorale.v1.Member
+	(*ChangeMemberRequest)(nil),        // 58: chorale.v1.ChangeMemberRequest
+	(*ChangeMemberResponse)(nil),       // 59: chorale.v1.ChangeMemberResponse
+	(*DrainRequest)(nil),               // 60: chorale.v1.DrainRequest
+	(*DrainResponse)(nil),              // 61: chorale.v1.DrainResponse
+	(*TransferLeadershipRequest)(nil),  // 62: chorale.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 63: chorale.v1.TransferLeadershipResponse
+	(*JoinRequest)(nil),                // 64: chorale.v1.JoinRequest
+	(*JoinResponse)(nil),               // 65: chorale.v1.JoinResponse
+	(*GetHealthRequest)(nil),           // 66: chorale.v1.GetHealthRequest
+	(*GetHealthResponse)(nil),          // 67: chorale.v1.GetHealthResponse
+	(*GetEndRequest)(nil),              // 68: chorale.v1.GetEndRequest
+	(*GetEndResponse)(nil),             // 69: chorale.v1.GetEndResponse
+	(*AuditRequest)(nil),               // 70: chorale.v1.AuditRequest
+	(*AuditResponse)(nil),              // 71: chorale.v1.AuditResponse
+	(*ReadStateRequest)(nil),           // 72: chorale.v1.ReadStateRequest
+	(*ReadStateResponse)(nil),          // 73: chorale.v1.ReadStateResponse
 }
 var file_chorale_proto_depIdxs = []int32{
 	8,  // 0: chorale.v1.PublishResponse.outcomes:type_name -> chorale.v1.Outcome
@@ -5851,97 +5949,98 @@ var file_chorale_proto_depIdxs = []int32{
 	0,  // 2: chorale.v1.Outcome.kind:type_name -> chorale.v1.Outcome.Kind
 	1,  // 3: chorale.v1.PublishError.kind:type_name -> chorale.v1.PublishError.Kind
 	14, // 4: chorale.v1.SubscribeResponse.opened:type_name -> chorale.v1.Opened
-	19, // 5: chorale.v1.SubscribeResponse.topics:type_name -> chorale.v1.TopicName
+	20, // 5: chorale.v1.SubscribeResponse.topics:type_name -> chorale.v1.TopicName
 	13, // 6: chorale.v1.SubscribeResponse.trim_points:type_name -> chorale.v1.TrimPoint
 	12, // 7: chorale.v1.SubscribeResponse.deleted:type_name -> chorale.v1.DeletedTopic
 	14, // 8: chorale.v1.ExplainResponse.opened:type_name -> chorale.v1.Opened
 	17, // 9: chorale.v1.ExplainResponse.parts:type_name -> chorale.v1.ExplainPart
-	18, // 10: chorale.v1.ExplainResponse.total:type_name -> chorale.v1.ExplainTotal
+	19, // 10: chorale.v1.ExplainResponse.total:type_name -> chorale.v1.ExplainTotal
 	2,  // 11: chorale.v1.ExplainPart.source:type_name -> chorale.v1.ExplainPart.Source
 	16, // 12: chorale.v1.ExplainPart.bytes:type_name -> chorale.v1.Amount
 	16, // 13: chorale.v1.ExplainPart.messages:type_name -> chorale.v1.Amount
-	16, // 14: chorale.v1.ExplainTotal.bytes:type_name -> chorale.v1.Amount
-	16, // 15: chorale.v1.ExplainTotal.messages:type_name -> chorale.v1.Amount
-	22, // 16: chorale.v1.ListTopicsResponse.topics:type_name -> chorale.v1.TopicStats
-	38, // 17: chorale.v1.GetStatusResponse.tip:type_name -> chorale.v1.TipStatus
-	39, // 18: chorale.v1.GetStatusResponse.history:type_name -> chorale.v1.HistoryStatus
-	40, // 19: chorale.v1.GetStatusResponse.members:type_name -> chorale.v1.MemberStatus
-	34, // 20: chorale.v1.GetStatusResponse.scrub:type_name -> chorale.v1.ScrubStatus
-	33, // 21: chorale.v1.GetStatusResponse.fetch:type_name -> chorale.v1.FetchStatus
-	32, // 22: chorale.v1.GetStatusResponse.feature_level:type_name -> chorale.v1.FeatureLevel
-	30, // 23: chorale.v1.GetStatusResponse.settings:type_name -> chorale.v1.ClusterSettings
-	29, // 24: chorale.v1.GetStatusResponse.disk:type_name -> chorale.v1.DiskStatus
-	25, // 25: chorale.v1.GetStatusResponse.object_store:type_name -> chorale.v1.ObjectStoreStatus
-	25, // 26: chorale.v1.CheckObjectsResponse.store:type_name -> chorale.v1.ObjectStoreStatus
-	28, // 27: chorale.v1.CheckObjectsResponse.lost:type_name -> chorale.v1.StoredObject
-	28, // 28: chorale.v1.CheckObjectsResponse.orphans:type_name -> chorale.v1.StoredObject
-	28, // 29: chorale.v1.CheckObjectsResponse.foreign:type_name -> chorale.v1.StoredObject
-	37, // 30: chorale.v1.VerifyFilesResponse.files:type_name -> chorale.v1.FileCheck
-	3,  // 31: chorale.v1.FileCheck.state:type_name -> chorale.v1.FileCheck.State
-	45, // 32: chorale.v1.GetRetentionResponse.policies:type_name -> chorale.v1.RetentionPolicy
-	45, // 33: chorale.v1.GetRetentionResponse.rules:type_name -> chorale.v1.RetentionPolicy
-	13, // 34: chorale.v1.GetRetentionResponse.trim_points:type_name -> chorale.v1.TrimPoint
-	45, // 35: chorale.v1.PreviewRetentionRequest.policy:type_name -> chorale.v1.RetentionPolicy
-	16, // 36: chorale.v1.PreviewRetentionResponse.messages:type_name -> chorale.v1.Amount
-	16, // 37: chorale.v1.PreviewRetentionResponse.bytes:type_name -> chorale.v1.Amount
-	45, // 38: chorale.v1.SetRetentionRequest.policies:type_name -> chorale.v1.RetentionPolicy
-	45, // 39: chorale.v1.SetRulesRequest.rules:type_name -> chorale.v1.RetentionPolicy
-	56, // 40: chorale.v1.ListMembersResponse.members:type_name -> chorale.v1.Member
-	32, // 41: chorale.v1.ListMembersResponse.feature_level:type_name -> chorale.v1.FeatureLevel
-	4,  // 42: chorale.v1.Member.role:type_name -> chorale.v1.Member.Role
-	4,  // 43: chorale.v1.Member.desired_role:type_name -> chorale.v1.Member.Role
-	5,  // 44: chorale.v1.ChangeMemberRequest.change:type_name -> chorale.v1.ChangeMemberRequest.Change
-	6,  // 45: chorale.v1.Stream.Publish:input_type -> chorale.v1.PublishRequest
-	10, // 46: chorale.v1.Stream.Subscribe:input_type -> chorale.v1.SubscribeRequest
-	10, // 47: chorale.v1.Stream.Explain:input_type -> chorale.v1.SubscribeRequest
-	20, // 48: chorale.v1.Stream.ListTopics:input_type -> chorale.v1.ListTopicsRequest
-	23, // 49: chorale.v1.Stream.GetStatus:input_type -> chorale.v1.GetStatusRequest
-	41, // 50: chorale.v1.Stream.GetProducer:input_type -> chorale.v1.GetProducerRequest
-	46, // 51: chorale.v1.Stream.GetRetention:input_type -> chorale.v1.GetRetentionRequest
-	48, // 52: chorale.v1.Stream.PreviewRetention:input_type -> chorale.v1.PreviewRetentionRequest
-	50, // 53: chorale.v1.Stream.SetRetention:input_type -> chorale.v1.SetRetentionRequest
-	52, // 54: chorale.v1.Stream.SetRules:input_type -> chorale.v1.SetRulesRequest
-	54, // 55: chorale.v1.Cluster.ListMembers:input_type -> chorale.v1.ListMembersRequest
-	57, // 56: chorale.v1.Cluster.ChangeMember:input_type -> chorale.v1.ChangeMemberRequest
-	59, // 57: chorale.v1.Cluster.Drain:input_type -> chorale.v1.DrainRequest
-	61, // 58: chorale.v1.Cluster.TransferLeadership:input_type -> chorale.v1.TransferLeadershipRequest
-	35, // 59: chorale.v1.Cluster.VerifyFiles:input_type -> chorale.v1.VerifyFilesRequest
-	71, // 60: chorale.v1.Cluster.ReadState:input_type -> chorale.v1.ReadStateRequest
-	31, // 61: chorale.v1.Cluster.ChangeSettings:input_type -> chorale.v1.ChangeSettingsRequest
-	26, // 62: chorale.v1.Cluster.CheckObjects:input_type -> chorale.v1.CheckObjectsRequest
-	43, // 63: chorale.v1.Peer.FetchFile:input_type -> chorale.v1.FetchFileRequest
-	63, // 64: chorale.v1.Peer.Join:input_type -> chorale.v1.JoinRequest
-	65, // 65: chorale.v1.Peer.GetHealth:input_type -> chorale.v1.GetHealthRequest
-	67, // 66: chorale.v1.Peer.GetEnd:input_type -> chorale.v1.GetEndRequest
-	69, // 67: chorale.v1.Peer.Audit:input_type -> chorale.v1.AuditRequest
-	7,  // 68: chorale.v1.Stream.Publish:output_type -> chorale.v1.PublishResponse
-	11, // 69: chorale.v1.Stream.Subscribe:output_type -> chorale.v1.SubscribeResponse
-	15, // 70: chorale.v1.Stream.Explain:output_type -> chorale.v1.ExplainResponse
-	21, // 71: chorale.v1.Stream.ListTopics:output_type -> chorale.v1.ListTopicsResponse
-	24, // 72: chorale.v1.Stream.GetStatus:output_type -> chorale.v1.GetStatusResponse
-	42, // 73: chorale.v1.Stream.GetProducer:output_type -> chorale.v1.GetProducerResponse
-	47, // 74: chorale.v1.Stream.GetRetention:output_type -> chorale.v1.GetRetentionResponse
-	49, // 75: chorale.v1.Stream.PreviewRetention:output_type -> chorale.v1.PreviewRetentionResponse
-	51, // 76: chorale.v1.Stream.SetRetention:output_type -> chorale.v1.SetRetentionResponse
-	53, // 77: chorale.v1.Stream.SetRules:output_type -> chorale.v1.SetRulesResponse
-	55, // 78: chorale.v1.Cluster.ListMembers:output_type -> chorale.v1.ListMembersResponse
-	58, // 79: chorale.v1.Cluster.ChangeMember:output_type -> chorale.v1.ChangeMemberResponse
-	60, // 80: chorale.v1.Cluster.Drain:output_type -> chorale.v1.DrainResponse
-	62, // 81: chorale.v1.Cluster.TransferLeadership:output_type -> chorale.v1.TransferLeadershipResponse
-	36, // 82: chorale.v1.Cluster.VerifyFiles:output_type -> chorale.v1.VerifyFilesResponse
-	72, // 83: chorale.v1.Cluster.ReadState:output_type -> chorale.v1.ReadStateResponse
-	30, // 84: chorale.v1.Cluster.ChangeSettings:output_type -> chorale.v1.ClusterSettings
-	27, // 85: chorale.v1.Cluster.CheckObjects:output_type -> chorale.v1.CheckObjectsResponse
-	44, // 86: chorale.v1.Peer.FetchFile:output_type -> chorale.v1.FetchFileResponse
-	64, // 87: chorale.v1.Peer.Join:output_type -> chorale.v1.JoinResponse
-	66, // 88: chorale.v1.Peer.GetHealth:output_type -> chorale.v1.GetHealthResponse
-	68, // 89: chorale.v1.Peer.GetEnd:output_type -> chorale.v1.GetEndResponse
-	70, // 90: chorale.v1.Peer.Audit:output_type -> chorale.v1.AuditResponse
-	68, // [68:91] is the sub-list for method output_type
-	45, // [45:68] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	18, // 14: chorale.v1.ExplainPart.stores:type_name -> chorale.v1.Store
+	16, // 15: chorale.v1.ExplainTotal.bytes:type_name -> chorale.v1.Amount
+	16, // 16: chorale.v1.ExplainTotal.messages:type_name -> chorale.v1.Amount
+	23, // 17: chorale.v1.ListTopicsResponse.topics:type_name -> chorale.v1.TopicStats
+	39, // 18: chorale.v1.GetStatusResponse.tip:type_name -> chorale.v1.TipStatus
+	40, // 19: chorale.v1.GetStatusResponse.history:type_name -> chorale.v1.HistoryStatus
+	41, // 20: chorale.v1.GetStatusResponse.members:type_name -> chorale.v1.MemberStatus
+	35, // 21: chorale.v1.GetStatusResponse.scrub:type_name -> chorale.v1.ScrubStatus
+	34, // 22: chorale.v1.GetStatusResponse.fetch:type_name -> chorale.v1.FetchStatus
+	33, // 23: chorale.v1.GetStatusResponse.feature_level:type_name -> chorale.v1.FeatureLevel
+	31, // 24: chorale.v1.GetStatusResponse.settings:type_name -> chorale.v1.ClusterSettings
+	30, // 25: chorale.v1.GetStatusResponse.disk:type_name -> chorale.v1.DiskStatus
+	26, // 26: chorale.v1.GetStatusResponse.object_store:type_name -> chorale.v1.ObjectStoreStatus
+	26, // 27: chorale.v1.CheckObjectsResponse.store:type_name -> chorale.v1.ObjectStoreStatus
+	29, // 28: chorale.v1.CheckObjectsResponse.lost:type_name -> chorale.v1.StoredObject
+	29, // 29: chorale.v1.CheckObjectsResponse.orphans:type_name -> chorale.v1.StoredObject
+	29, // 30: chorale.v1.CheckObjectsResponse.foreign:type_name -> chorale.v1.StoredObject
+	38, // 31: chorale.v1.VerifyFilesResponse.files:type_name -> chorale.v1.FileCheck
+	3,  // 32: chorale.v1.FileCheck.state:type_name -> chorale.v1.FileCheck.State
+	46, // 33: chorale.v1.GetRetentionResponse.policies:type_name -> chorale.v1.RetentionPolicy
+	46, // 34: chorale.v1.GetRetentionResponse.rules:type_name -> chorale.v1.RetentionPolicy
+	13, // 35: chorale.v1.GetRetentionResponse.trim_points:type_name -> chorale.v1.TrimPoint
+	46, // 36: chorale.v1.PreviewRetentionRequest.policy:type_name -> chorale.v1.RetentionPolicy
+	16, // 37: chorale.v1.PreviewRetentionResponse.messages:type_name -> chorale.v1.Amount
+	16, // 38: chorale.v1.PreviewRetentionResponse.bytes:type_name -> chorale.v1.Amount
+	46, // 39: chorale.v1.SetRetentionRequest.policies:type_name -> chorale.v1.RetentionPolicy
+	46, // 40: chorale.v1.SetRulesRequest.rules:type_name -> chorale.v1.RetentionPolicy
+	57, // 41: chorale.v1.ListMembersResponse.members:type_name -> chorale.v1.Member
+	33, // 42: chorale.v1.ListMembersResponse.feature_level:type_name -> chorale.v1.FeatureLevel
+	4,  // 43: chorale.v1.Member.role:type_name -> chorale.v1.Member.Role
+	4,  // 44: chorale.v1.Member.desired_role:type_name -> chorale.v1.Member.Role
+	5,  // 45: chorale.v1.ChangeMemberRequest.change:type_name -> chorale.v1.ChangeMemberRequest.Change
+	6,  // 46: chorale.v1.Stream.Publish:input_type -> chorale.v1.PublishRequest
+	10, // 47: chorale.v1.Stream.Subscribe:input_type -> chorale.v1.SubscribeRequest
+	10, // 48: chorale.v1.Stream.Explain:input_type -> chorale.v1.SubscribeRequest
+	21, // 49: chorale.v1.Stream.ListTopics:input_type -> chorale.v1.ListTopicsRequest
+	24, // 50: chorale.v1.Stream.GetStatus:input_type -> chorale.v1.GetStatusRequest
+	42, // 51: chorale.v1.Stream.GetProducer:input_type -> chorale.v1.GetProducerRequest
+	47, // 52: chorale.v1.Stream.GetRetention:input_type -> chorale.v1.GetRetentionRequest
+	49, // 53: chorale.v1.Stream.PreviewRetention:input_type -> chorale.v1.PreviewRetentionRequest
+	51, // 54: chorale.v1.Stream.SetRetention:input_type -> chorale.v1.SetRetentionRequest
+	53, // 55: chorale.v1.Stream.SetRules:input_type -> chorale.v1.SetRulesRequest
+	55, // 56: chorale.v1.Cluster.ListMembers:input_type -> chorale.v1.ListMembersRequest
+	58, // 57: chorale.v1.Cluster.ChangeMember:input_type -> chorale.v1.ChangeMemberRequest
+	60, // 58: chorale.v1.Cluster.Drain:input_type -> chorale.v1.DrainRequest
+	62, // 59: chorale.v1.Cluster.TransferLeadership:input_type -> chorale.v1.TransferLeadershipRequest
+	36, // 60: chorale.v1.Cluster.VerifyFiles:input_type -> chorale.v1.VerifyFilesRequest
+	72, // 61: chorale.v1.Cluster.ReadState:input_type -> chorale.v1.ReadStateRequest
+	32, // 62: chorale.v1.Cluster.ChangeSettings:input_type -> chorale.v1.ChangeSettingsRequest
+	27, // 63: chorale.v1.Cluster.CheckObjects:input_type -> chorale.v1.CheckObjectsRequest
+	44, // 64: chorale.v1.Peer.FetchFile:input_type -> chorale.v1.FetchFileRequest
+	64, // 65: chorale.v1.Peer.Join:input_type -> chorale.v1.JoinRequest
+	66, // 66: chorale.v1.Peer.GetHealth:input_type -> chorale.v1.GetHealthRequest
+	68, // 67: chorale.v1.Peer.GetEnd:input_type -> chorale.v1.GetEndRequest
+	70, // 68: chorale.v1.Peer.Audit:input_type -> chorale.v1.AuditRequest
+	7,  // 69: chorale.v1.Stream.Publish:output_type -> chorale.v1.PublishResponse
+	11, // 70: chorale.v1.Stream.Subscribe:output_type -> chorale.v1.SubscribeResponse
+	15, // 71: chorale.v1.Stream.Explain:output_type -> chorale.v1.ExplainResponse
+	22, // 72: chorale.v1.Stream.ListTopics:output_type -> chorale.v1.ListTopicsResponse
+	25, // 73: chorale.v1.Stream.GetStatus:output_type -> chorale.v1.GetStatusResponse
+	43, // 74: chorale.v1.Stream.GetProducer:output_type -> chorale.v1.GetProducerResponse
+	48, // 75: chorale.v1.Stream.GetRetention:output_type -> chorale.v1.GetRetentionResponse
+	50, // 76: chorale.v1.Stream.PreviewRetention:output_type -> chorale.v1.PreviewRetentionResponse
+	52, // 77: chorale.v1.Stream.SetRetention:output_type -> chorale.v1.SetRetentionResponse
+	54, // 78: chorale.v1.Stream.SetRules:output_type -> chorale.v1.SetRulesResponse
+	56, // 79: chorale.v1.Cluster.ListMembers:output_type -> chorale.v1.ListMembersResponse
+	59, // 80: chorale.v1.Cluster.ChangeMember:output_type -> chorale.v1.ChangeMemberResponse
+	61, // 81: chorale.v1.Cluster.Drain:output_type -> chorale.v1.DrainResponse
+	63, // 82: chorale.v1.Cluster.TransferLeadership:output_type -> chorale.v1.TransferLeadershipResponse
+	37, // 83: chorale.v1.Cluster.VerifyFiles:output_type -> chorale.v1.VerifyFilesResponse
+	73, // 84: chorale.v1.Cluster.ReadState:output_type -> chorale.v1.ReadStateResponse
+	31, // 85: chorale.v1.Cluster.ChangeSettings:output_type -> chorale.v1.ClusterSettings
+	28, // 86: chorale.v1.Cluster.CheckObjects:output_type -> chorale.v1.CheckObjectsResponse
+	45, // 87: chorale.v1.Peer.FetchFile:output_type -> chorale.v1.FetchFileResponse
+	65, // 88: chorale.v1.Peer.Join:output_type -> chorale.v1.JoinResponse
+	67, // 89: chorale.v1.Peer.GetHealth:output_type -> chorale.v1.GetHealthResponse
+	69, // 90: chorale.v1.Peer.GetEnd:output_type -> chorale.v1.GetEndResponse
+	71, // 91: chorale.v1.Peer.Audit:output_type -> chorale.v1.AuditResponse
+	69, // [69:92] is the sub-list for method output_type
+	46, // [46:69] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_chorale_proto_init() }
@@ -5963,7 +6062,7 @@ func file_chorale_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_proto_rawDesc), len(file_chorale_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   67,
+			NumMessages:   68,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

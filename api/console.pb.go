@@ -83,6 +83,61 @@ func (SubscriptionStatus_Activity) EnumDescriptor() ([]byte, []int) {
 	return file_console_proto_rawDescGZIP(), []int{8, 0}
 }
 
+type StoreFile_Place int32
+
+const (
+	// The node must still build it, or fetch it from another node.
+	StoreFile_MISSING StoreFile_Place = 0
+	// Only on the node's disk.
+	StoreFile_LOCAL StoreFile_Place = 1
+	// Only in the object store.
+	StoreFile_COLD StoreFile_Place = 2
+	StoreFile_BOTH StoreFile_Place = 3
+)
+
+// Enum value maps for StoreFile_Place.
+var (
+	StoreFile_Place_name = map[int32]string{
+		0: "MISSING",
+		1: "LOCAL",
+		2: "COLD",
+		3: "BOTH",
+	}
+	StoreFile_Place_value = map[string]int32{
+		"MISSING": 0,
+		"LOCAL":   1,
+		"COLD":    2,
+		"BOTH":    3,
+	}
+)
+
+func (x StoreFile_Place) Enum() *StoreFile_Place {
+	p := new(StoreFile_Place)
+	*p = x
+	return p
+}
+
+func (x StoreFile_Place) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (StoreFile_Place) Descriptor() protoreflect.EnumDescriptor {
+	return file_console_proto_enumTypes[1].Descriptor()
+}
+
+func (StoreFile_Place) Type() protoreflect.EnumType {
+	return &file_console_proto_enumTypes[1]
+}
+
+func (x StoreFile_Place) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use StoreFile_Place.Descriptor instead.
+func (StoreFile_Place) EnumDescriptor() ([]byte, []int) {
+	return file_console_proto_rawDescGZIP(), []int{17, 0}
+}
+
 type GetCallerRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -983,7 +1038,9 @@ func (x *Branch) GetByteRate() float64 {
 }
 
 type GetLayoutRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Chooses the run that has this seq. If none has it, the node chooses the newest run of the highest tier.
+	Seq           uint64 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1018,28 +1075,45 @@ func (*GetLayoutRequest) Descriptor() ([]byte, []int) {
 	return file_console_proto_rawDescGZIP(), []int{12}
 }
 
-type GetLayoutResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// See the schema Layout in /v1/openapi.json.
-	Json          []byte `protobuf:"bytes,1,opt,name=json,proto3" json:"json,omitempty"`
+func (x *GetLayoutRequest) GetSeq() uint64 {
+	if x != nil {
+		return x.Seq
+	}
+	return 0
+}
+
+type Layout struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	NodeId string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// Includes the compaction debt.
+	History *HistoryStatus `protobuf:"bytes,2,opt,name=history,proto3" json:"history,omitempty"`
+	// Highest first.
+	Tiers []*Tier `protobuf:"bytes,3,rep,name=tiers,proto3" json:"tiers,omitempty"`
+	// The chosen run. Not set if there are no files.
+	Run *SortedRun `protobuf:"bytes,4,opt,name=run,proto3" json:"run,omitempty"`
+	// Up to 32 runs of the same tier, around the chosen run and including it. Oldest first.
+	Runs []*SortedRun `protobuf:"bytes,5,rep,name=runs,proto3" json:"runs,omitempty"`
+	// The files of the chosen run.
+	Stores        []*StoreFile `protobuf:"bytes,6,rep,name=stores,proto3" json:"stores,omitempty"`
+	Waste         *Waste       `protobuf:"bytes,7,opt,name=waste,proto3" json:"waste,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *GetLayoutResponse) Reset() {
-	*x = GetLayoutResponse{}
+func (x *Layout) Reset() {
+	*x = Layout{}
 	mi := &file_console_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *GetLayoutResponse) String() string {
+func (x *Layout) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*GetLayoutResponse) ProtoMessage() {}
+func (*Layout) ProtoMessage() {}
 
-func (x *GetLayoutResponse) ProtoReflect() protoreflect.Message {
+func (x *Layout) ProtoReflect() protoreflect.Message {
 	mi := &file_console_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1051,16 +1125,626 @@ func (x *GetLayoutResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use GetLayoutResponse.ProtoReflect.Descriptor instead.
-func (*GetLayoutResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use Layout.ProtoReflect.Descriptor instead.
+func (*Layout) Descriptor() ([]byte, []int) {
 	return file_console_proto_rawDescGZIP(), []int{13}
 }
 
-func (x *GetLayoutResponse) GetJson() []byte {
+func (x *Layout) GetNodeId() string {
 	if x != nil {
-		return x.Json
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *Layout) GetHistory() *HistoryStatus {
+	if x != nil {
+		return x.History
 	}
 	return nil
+}
+
+func (x *Layout) GetTiers() []*Tier {
+	if x != nil {
+		return x.Tiers
+	}
+	return nil
+}
+
+func (x *Layout) GetRun() *SortedRun {
+	if x != nil {
+		return x.Run
+	}
+	return nil
+}
+
+func (x *Layout) GetRuns() []*SortedRun {
+	if x != nil {
+		return x.Runs
+	}
+	return nil
+}
+
+func (x *Layout) GetStores() []*StoreFile {
+	if x != nil {
+		return x.Stores
+	}
+	return nil
+}
+
+func (x *Layout) GetWaste() *Waste {
+	if x != nil {
+		return x.Waste
+	}
+	return nil
+}
+
+// Tier is the sum of the runs of one size class.
+type Tier struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// How often compaction has merged the messages: 0 for segments.
+	Tier uint32 `protobuf:"varint,1,opt,name=tier,proto3" json:"tier,omitempty"`
+	Runs uint64 `protobuf:"varint,2,opt,name=runs,proto3" json:"runs,omitempty"`
+	// The end of the tier's newest run.
+	LastSeq       uint64     `protobuf:"varint,3,opt,name=last_seq,json=lastSeq,proto3" json:"last_seq,omitempty"`
+	Size          *FilesSize `protobuf:"bytes,4,opt,name=size,proto3" json:"size,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Tier) Reset() {
+	*x = Tier{}
+	mi := &file_console_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Tier) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Tier) ProtoMessage() {}
+
+func (x *Tier) ProtoReflect() protoreflect.Message {
+	mi := &file_console_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Tier.ProtoReflect.Descriptor instead.
+func (*Tier) Descriptor() ([]byte, []int) {
+	return file_console_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *Tier) GetTier() uint32 {
+	if x != nil {
+		return x.Tier
+	}
+	return 0
+}
+
+func (x *Tier) GetRuns() uint64 {
+	if x != nil {
+		return x.Runs
+	}
+	return 0
+}
+
+func (x *Tier) GetLastSeq() uint64 {
+	if x != nil {
+		return x.LastSeq
+	}
+	return 0
+}
+
+func (x *Tier) GetSize() *FilesSize {
+	if x != nil {
+		return x.Size
+	}
+	return nil
+}
+
+// SortedRun is a segment, or the stores that one merge has written.
+type SortedRun struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Tier     uint32                 `protobuf:"varint,1,opt,name=tier,proto3" json:"tier,omitempty"`
+	FirstSeq uint64                 `protobuf:"varint,2,opt,name=first_seq,json=firstSeq,proto3" json:"first_seq,omitempty"`
+	LastSeq  uint64                 `protobuf:"varint,3,opt,name=last_seq,json=lastSeq,proto3" json:"last_seq,omitempty"`
+	// In ns since 1970 UTC.
+	FirstTime     int64      `protobuf:"varint,4,opt,name=first_time,json=firstTime,proto3" json:"first_time,omitempty"`
+	LastTime      int64      `protobuf:"varint,5,opt,name=last_time,json=lastTime,proto3" json:"last_time,omitempty"`
+	Size          *FilesSize `protobuf:"bytes,6,opt,name=size,proto3" json:"size,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SortedRun) Reset() {
+	*x = SortedRun{}
+	mi := &file_console_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SortedRun) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SortedRun) ProtoMessage() {}
+
+func (x *SortedRun) ProtoReflect() protoreflect.Message {
+	mi := &file_console_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SortedRun.ProtoReflect.Descriptor instead.
+func (*SortedRun) Descriptor() ([]byte, []int) {
+	return file_console_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *SortedRun) GetTier() uint32 {
+	if x != nil {
+		return x.Tier
+	}
+	return 0
+}
+
+func (x *SortedRun) GetFirstSeq() uint64 {
+	if x != nil {
+		return x.FirstSeq
+	}
+	return 0
+}
+
+func (x *SortedRun) GetLastSeq() uint64 {
+	if x != nil {
+		return x.LastSeq
+	}
+	return 0
+}
+
+func (x *SortedRun) GetFirstTime() int64 {
+	if x != nil {
+		return x.FirstTime
+	}
+	return 0
+}
+
+func (x *SortedRun) GetLastTime() int64 {
+	if x != nil {
+		return x.LastTime
+	}
+	return 0
+}
+
+func (x *SortedRun) GetSize() *FilesSize {
+	if x != nil {
+		return x.Size
+	}
+	return nil
+}
+
+type FilesSize struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Files    uint64                 `protobuf:"varint,1,opt,name=files,proto3" json:"files,omitempty"`
+	Messages uint64                 `protobuf:"varint,2,opt,name=messages,proto3" json:"messages,omitempty"`
+	Bytes    uint64                 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// How many of the bytes are on the node's disk, and in the object store. A file can be in both places.
+	LocalBytes    uint64 `protobuf:"varint,4,opt,name=local_bytes,json=localBytes,proto3" json:"local_bytes,omitempty"`
+	ObjectBytes   uint64 `protobuf:"varint,5,opt,name=object_bytes,json=objectBytes,proto3" json:"object_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FilesSize) Reset() {
+	*x = FilesSize{}
+	mi := &file_console_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FilesSize) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FilesSize) ProtoMessage() {}
+
+func (x *FilesSize) ProtoReflect() protoreflect.Message {
+	mi := &file_console_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FilesSize.ProtoReflect.Descriptor instead.
+func (*FilesSize) Descriptor() ([]byte, []int) {
+	return file_console_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *FilesSize) GetFiles() uint64 {
+	if x != nil {
+		return x.Files
+	}
+	return 0
+}
+
+func (x *FilesSize) GetMessages() uint64 {
+	if x != nil {
+		return x.Messages
+	}
+	return 0
+}
+
+func (x *FilesSize) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *FilesSize) GetLocalBytes() uint64 {
+	if x != nil {
+		return x.LocalBytes
+	}
+	return 0
+}
+
+func (x *FilesSize) GetObjectBytes() uint64 {
+	if x != nil {
+		return x.ObjectBytes
+	}
+	return 0
+}
+
+// StoreFile is a store, and where the node finds it.
+type StoreFile struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Store         *Store                 `protobuf:"bytes,1,opt,name=store,proto3" json:"store,omitempty"`
+	Place         StoreFile_Place        `protobuf:"varint,2,opt,name=place,proto3,enum=chorale.v1.StoreFile_Place" json:"place,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoreFile) Reset() {
+	*x = StoreFile{}
+	mi := &file_console_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreFile) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreFile) ProtoMessage() {}
+
+func (x *StoreFile) ProtoReflect() protoreflect.Message {
+	mi := &file_console_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreFile.ProtoReflect.Descriptor instead.
+func (*StoreFile) Descriptor() ([]byte, []int) {
+	return file_console_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *StoreFile) GetStore() *Store {
+	if x != nil {
+		return x.Store
+	}
+	return nil
+}
+
+func (x *StoreFile) GetPlace() StoreFile_Place {
+	if x != nil {
+		return x.Place
+	}
+	return StoreFile_MISSING
+}
+
+// Waste says what readers would read from the files, according to their indexes.
+type Waste struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	MeasureTime int64                  `protobuf:"varint,1,opt,name=measure_time,json=measureTime,proto3" json:"measure_time,omitempty"`
+	// Each reader reads the seqs after after_seq, up to last_seq. These are the newest files that are all on the node's
+	// disk.
+	AfterSeq uint64 `protobuf:"varint,2,opt,name=after_seq,json=afterSeq,proto3" json:"after_seq,omitempty"`
+	LastSeq  uint64 `protobuf:"varint,3,opt,name=last_seq,json=lastSeq,proto3" json:"last_seq,omitempty"`
+	// Readers of one topic each. All topics are equally likely.
+	Topics *WasteSample `protobuf:"bytes,4,opt,name=topics,proto3" json:"topics,omitempty"`
+	// Readers of one subtree each: a random ancestor of a random topic.
+	Subtrees      *WasteSample `protobuf:"bytes,5,opt,name=subtrees,proto3" json:"subtrees,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Waste) Reset() {
+	*x = Waste{}
+	mi := &file_console_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Waste) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Waste) ProtoMessage() {}
+
+func (x *Waste) ProtoReflect() protoreflect.Message {
+	mi := &file_console_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Waste.ProtoReflect.Descriptor instead.
+func (*Waste) Descriptor() ([]byte, []int) {
+	return file_console_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *Waste) GetMeasureTime() int64 {
+	if x != nil {
+		return x.MeasureTime
+	}
+	return 0
+}
+
+func (x *Waste) GetAfterSeq() uint64 {
+	if x != nil {
+		return x.AfterSeq
+	}
+	return 0
+}
+
+func (x *Waste) GetLastSeq() uint64 {
+	if x != nil {
+		return x.LastSeq
+	}
+	return 0
+}
+
+func (x *Waste) GetTopics() *WasteSample {
+	if x != nil {
+		return x.Topics
+	}
+	return nil
+}
+
+func (x *Waste) GetSubtrees() *WasteSample {
+	if x != nil {
+		return x.Subtrees
+	}
+	return nil
+}
+
+type WasteSample struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The size of the sample: at most 100.
+	Readers uint32 `protobuf:"varint,1,opt,name=readers,proto3" json:"readers,omitempty"`
+	// How many more readers were left out, because measuring each would take more than 32 MiB of indexes.
+	Omitted uint32 `protobuf:"varint,2,opt,name=omitted,proto3" json:"omitted,omitempty"`
+	// The sum of all readers, without a filter.
+	Total *ReaderCost `protobuf:"bytes,3,opt,name=total,proto3" json:"total,omitempty"`
+	// The readers with the median waste, the most waste and the highest ratio. Not set if the sample is empty.
+	Median        *ReaderCost `protobuf:"bytes,4,opt,name=median,proto3" json:"median,omitempty"`
+	MostWaste     *ReaderCost `protobuf:"bytes,5,opt,name=most_waste,json=mostWaste,proto3" json:"most_waste,omitempty"`
+	WorstRatio    *ReaderCost `protobuf:"bytes,6,opt,name=worst_ratio,json=worstRatio,proto3" json:"worst_ratio,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WasteSample) Reset() {
+	*x = WasteSample{}
+	mi := &file_console_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WasteSample) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WasteSample) ProtoMessage() {}
+
+func (x *WasteSample) ProtoReflect() protoreflect.Message {
+	mi := &file_console_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WasteSample.ProtoReflect.Descriptor instead.
+func (*WasteSample) Descriptor() ([]byte, []int) {
+	return file_console_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *WasteSample) GetReaders() uint32 {
+	if x != nil {
+		return x.Readers
+	}
+	return 0
+}
+
+func (x *WasteSample) GetOmitted() uint32 {
+	if x != nil {
+		return x.Omitted
+	}
+	return 0
+}
+
+func (x *WasteSample) GetTotal() *ReaderCost {
+	if x != nil {
+		return x.Total
+	}
+	return nil
+}
+
+func (x *WasteSample) GetMedian() *ReaderCost {
+	if x != nil {
+		return x.Median
+	}
+	return nil
+}
+
+func (x *WasteSample) GetMostWaste() *ReaderCost {
+	if x != nil {
+		return x.MostWaste
+	}
+	return nil
+}
+
+func (x *WasteSample) GetWorstRatio() *ReaderCost {
+	if x != nil {
+		return x.WorstRatio
+	}
+	return nil
+}
+
+type ReaderCost struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Filter string                 `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
+	// All files, and those that the reader opens.
+	Files      uint64 `protobuf:"varint,2,opt,name=files,proto3" json:"files,omitempty"`
+	FilesAsked uint64 `protobuf:"varint,3,opt,name=files_asked,json=filesAsked,proto3" json:"files_asked,omitempty"`
+	// What the reader reads from the files, if nothing is cached.
+	IndexBytes uint64 `protobuf:"varint,4,opt,name=index_bytes,json=indexBytes,proto3" json:"index_bytes,omitempty"`
+	BlockBytes uint64 `protobuf:"varint,5,opt,name=block_bytes,json=blockBytes,proto3" json:"block_bytes,omitempty"`
+	// The records in these blocks: all of them, those that match the filter, and the others.
+	DecodedBytes uint64 `protobuf:"varint,6,opt,name=decoded_bytes,json=decodedBytes,proto3" json:"decoded_bytes,omitempty"`
+	WantedBytes  uint64 `protobuf:"varint,7,opt,name=wanted_bytes,json=wantedBytes,proto3" json:"wanted_bytes,omitempty"`
+	WasteBytes   uint64 `protobuf:"varint,8,opt,name=waste_bytes,json=wasteBytes,proto3" json:"waste_bytes,omitempty"`
+	// decoded_bytes divided by wanted_bytes.
+	Ratio         float64 `protobuf:"fixed64,9,opt,name=ratio,proto3" json:"ratio,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReaderCost) Reset() {
+	*x = ReaderCost{}
+	mi := &file_console_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReaderCost) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReaderCost) ProtoMessage() {}
+
+func (x *ReaderCost) ProtoReflect() protoreflect.Message {
+	mi := &file_console_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReaderCost.ProtoReflect.Descriptor instead.
+func (*ReaderCost) Descriptor() ([]byte, []int) {
+	return file_console_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *ReaderCost) GetFilter() string {
+	if x != nil {
+		return x.Filter
+	}
+	return ""
+}
+
+func (x *ReaderCost) GetFiles() uint64 {
+	if x != nil {
+		return x.Files
+	}
+	return 0
+}
+
+func (x *ReaderCost) GetFilesAsked() uint64 {
+	if x != nil {
+		return x.FilesAsked
+	}
+	return 0
+}
+
+func (x *ReaderCost) GetIndexBytes() uint64 {
+	if x != nil {
+		return x.IndexBytes
+	}
+	return 0
+}
+
+func (x *ReaderCost) GetBlockBytes() uint64 {
+	if x != nil {
+		return x.BlockBytes
+	}
+	return 0
+}
+
+func (x *ReaderCost) GetDecodedBytes() uint64 {
+	if x != nil {
+		return x.DecodedBytes
+	}
+	return 0
+}
+
+func (x *ReaderCost) GetWantedBytes() uint64 {
+	if x != nil {
+		return x.WantedBytes
+	}
+	return 0
+}
+
+func (x *ReaderCost) GetWasteBytes() uint64 {
+	if x != nil {
+		return x.WasteBytes
+	}
+	return 0
+}
+
+func (x *ReaderCost) GetRatio() float64 {
+	if x != nil {
+		return x.Ratio
+	}
+	return 0
 }
 
 var File_console_proto protoreflect.FileDescriptor
@@ -1146,16 +1830,81 @@ const file_console_proto_rawDesc = "" +
 	"\x05bytes\x18\x05 \x01(\x04R\x05bytes\x12\x19\n" +
 	"\blast_seq\x18\x06 \x01(\x04R\alastSeq\x12!\n" +
 	"\fmessage_rate\x18\a \x01(\x01R\vmessageRate\x12\x1b\n" +
-	"\tbyte_rate\x18\b \x01(\x01R\bbyteRate\"\x12\n" +
-	"\x10GetLayoutRequest\"'\n" +
-	"\x11GetLayoutResponse\x12\x12\n" +
-	"\x04json\x18\x01 \x01(\fR\x04json2\xcf\x03\n" +
+	"\tbyte_rate\x18\b \x01(\x01R\bbyteRate\"$\n" +
+	"\x10GetLayoutRequest\x12\x10\n" +
+	"\x03seq\x18\x01 \x01(\x04R\x03seq\"\xaa\x02\n" +
+	"\x06Layout\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x123\n" +
+	"\ahistory\x18\x02 \x01(\v2\x19.chorale.v1.HistoryStatusR\ahistory\x12&\n" +
+	"\x05tiers\x18\x03 \x03(\v2\x10.chorale.v1.TierR\x05tiers\x12'\n" +
+	"\x03run\x18\x04 \x01(\v2\x15.chorale.v1.SortedRunR\x03run\x12)\n" +
+	"\x04runs\x18\x05 \x03(\v2\x15.chorale.v1.SortedRunR\x04runs\x12-\n" +
+	"\x06stores\x18\x06 \x03(\v2\x15.chorale.v1.StoreFileR\x06stores\x12'\n" +
+	"\x05waste\x18\a \x01(\v2\x11.chorale.v1.WasteR\x05waste\"t\n" +
+	"\x04Tier\x12\x12\n" +
+	"\x04tier\x18\x01 \x01(\rR\x04tier\x12\x12\n" +
+	"\x04runs\x18\x02 \x01(\x04R\x04runs\x12\x19\n" +
+	"\blast_seq\x18\x03 \x01(\x04R\alastSeq\x12)\n" +
+	"\x04size\x18\x04 \x01(\v2\x15.chorale.v1.FilesSizeR\x04size\"\xbe\x01\n" +
+	"\tSortedRun\x12\x12\n" +
+	"\x04tier\x18\x01 \x01(\rR\x04tier\x12\x1b\n" +
+	"\tfirst_seq\x18\x02 \x01(\x04R\bfirstSeq\x12\x19\n" +
+	"\blast_seq\x18\x03 \x01(\x04R\alastSeq\x12\x1d\n" +
+	"\n" +
+	"first_time\x18\x04 \x01(\x03R\tfirstTime\x12\x1b\n" +
+	"\tlast_time\x18\x05 \x01(\x03R\blastTime\x12)\n" +
+	"\x04size\x18\x06 \x01(\v2\x15.chorale.v1.FilesSizeR\x04size\"\x97\x01\n" +
+	"\tFilesSize\x12\x14\n" +
+	"\x05files\x18\x01 \x01(\x04R\x05files\x12\x1a\n" +
+	"\bmessages\x18\x02 \x01(\x04R\bmessages\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x1f\n" +
+	"\vlocal_bytes\x18\x04 \x01(\x04R\n" +
+	"localBytes\x12!\n" +
+	"\fobject_bytes\x18\x05 \x01(\x04R\vobjectBytes\"\x9c\x01\n" +
+	"\tStoreFile\x12'\n" +
+	"\x05store\x18\x01 \x01(\v2\x11.chorale.v1.StoreR\x05store\x121\n" +
+	"\x05place\x18\x02 \x01(\x0e2\x1b.chorale.v1.StoreFile.PlaceR\x05place\"3\n" +
+	"\x05Place\x12\v\n" +
+	"\aMISSING\x10\x00\x12\t\n" +
+	"\x05LOCAL\x10\x01\x12\b\n" +
+	"\x04COLD\x10\x02\x12\b\n" +
+	"\x04BOTH\x10\x03\"\xc8\x01\n" +
+	"\x05Waste\x12!\n" +
+	"\fmeasure_time\x18\x01 \x01(\x03R\vmeasureTime\x12\x1b\n" +
+	"\tafter_seq\x18\x02 \x01(\x04R\bafterSeq\x12\x19\n" +
+	"\blast_seq\x18\x03 \x01(\x04R\alastSeq\x12/\n" +
+	"\x06topics\x18\x04 \x01(\v2\x17.chorale.v1.WasteSampleR\x06topics\x123\n" +
+	"\bsubtrees\x18\x05 \x01(\v2\x17.chorale.v1.WasteSampleR\bsubtrees\"\x8f\x02\n" +
+	"\vWasteSample\x12\x18\n" +
+	"\areaders\x18\x01 \x01(\rR\areaders\x12\x18\n" +
+	"\aomitted\x18\x02 \x01(\rR\aomitted\x12,\n" +
+	"\x05total\x18\x03 \x01(\v2\x16.chorale.v1.ReaderCostR\x05total\x12.\n" +
+	"\x06median\x18\x04 \x01(\v2\x16.chorale.v1.ReaderCostR\x06median\x125\n" +
+	"\n" +
+	"most_waste\x18\x05 \x01(\v2\x16.chorale.v1.ReaderCostR\tmostWaste\x127\n" +
+	"\vworst_ratio\x18\x06 \x01(\v2\x16.chorale.v1.ReaderCostR\n" +
+	"worstRatio\"\x9c\x02\n" +
+	"\n" +
+	"ReaderCost\x12\x16\n" +
+	"\x06filter\x18\x01 \x01(\tR\x06filter\x12\x14\n" +
+	"\x05files\x18\x02 \x01(\x04R\x05files\x12\x1f\n" +
+	"\vfiles_asked\x18\x03 \x01(\x04R\n" +
+	"filesAsked\x12\x1f\n" +
+	"\vindex_bytes\x18\x04 \x01(\x04R\n" +
+	"indexBytes\x12\x1f\n" +
+	"\vblock_bytes\x18\x05 \x01(\x04R\n" +
+	"blockBytes\x12#\n" +
+	"\rdecoded_bytes\x18\x06 \x01(\x04R\fdecodedBytes\x12!\n" +
+	"\fwanted_bytes\x18\a \x01(\x04R\vwantedBytes\x12\x1f\n" +
+	"\vwaste_bytes\x18\b \x01(\x04R\n" +
+	"wasteBytes\x12\x14\n" +
+	"\x05ratio\x18\t \x01(\x01R\x05ratio2\xc4\x03\n" +
 	"\aConsole\x12<\n" +
 	"\tGetCaller\x12\x1c.chorale.v1.GetCallerRequest\x1a\x11.chorale.v1.Token\x12C\n" +
 	"\vGetOverview\x12\x1e.chorale.v1.GetOverviewRequest\x1a\x14.chorale.v1.Overview\x12`\n" +
 	"\x11ListSubscriptions\x12$.chorale.v1.ListSubscriptionsRequest\x1a%.chorale.v1.ListSubscriptionsResponse\x12Q\n" +
-	"\fBrowseTopics\x12\x1f.chorale.v1.BrowseTopicsRequest\x1a .chorale.v1.BrowseTopicsResponse\x12H\n" +
-	"\tGetLayout\x12\x1c.chorale.v1.GetLayoutRequest\x1a\x1d.chorale.v1.GetLayoutResponse\x12B\n" +
+	"\fBrowseTopics\x12\x1f.chorale.v1.BrowseTopicsRequest\x1a .chorale.v1.BrowseTopicsResponse\x12=\n" +
+	"\tGetLayout\x12\x1c.chorale.v1.GetLayoutRequest\x1a\x12.chorale.v1.Layout\x12B\n" +
 	"\vDrainMember\x12\x18.chorale.v1.DrainRequest\x1a\x19.chorale.v1.DrainResponseB\rZ\vchorale/apib\x06proto3"
 
 var (
@@ -1170,59 +1919,85 @@ func file_console_proto_rawDescGZIP() []byte {
 	return file_console_proto_rawDescData
 }
 
-var file_console_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_console_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_console_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_console_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_console_proto_goTypes = []any{
 	(SubscriptionStatus_Activity)(0),  // 0: chorale.v1.SubscriptionStatus.Activity
-	(*GetCallerRequest)(nil),          // 1: chorale.v1.GetCallerRequest
-	(*GetOverviewRequest)(nil),        // 2: chorale.v1.GetOverviewRequest
-	(*Overview)(nil),                  // 3: chorale.v1.Overview
-	(*NodeOverview)(nil),              // 4: chorale.v1.NodeOverview
-	(*Sample)(nil),                    // 5: chorale.v1.Sample
-	(*Latency)(nil),                   // 6: chorale.v1.Latency
-	(*ListSubscriptionsRequest)(nil),  // 7: chorale.v1.ListSubscriptionsRequest
-	(*ListSubscriptionsResponse)(nil), // 8: chorale.v1.ListSubscriptionsResponse
-	(*SubscriptionStatus)(nil),        // 9: chorale.v1.SubscriptionStatus
-	(*BrowseTopicsRequest)(nil),       // 10: chorale.v1.BrowseTopicsRequest
-	(*BrowseTopicsResponse)(nil),      // 11: chorale.v1.BrowseTopicsResponse
-	(*Branch)(nil),                    // 12: chorale.v1.Branch
-	(*GetLayoutRequest)(nil),          // 13: chorale.v1.GetLayoutRequest
-	(*GetLayoutResponse)(nil),         // 14: chorale.v1.GetLayoutResponse
-	(*Member)(nil),                    // 15: chorale.v1.Member
-	(*GetStatusResponse)(nil),         // 16: chorale.v1.GetStatusResponse
-	(*DrainRequest)(nil),              // 17: chorale.v1.DrainRequest
-	(*Token)(nil),                     // 18: chorale.v1.Token
-	(*DrainResponse)(nil),             // 19: chorale.v1.DrainResponse
+	(StoreFile_Place)(0),              // 1: chorale.v1.StoreFile.Place
+	(*GetCallerRequest)(nil),          // 2: chorale.v1.GetCallerRequest
+	(*GetOverviewRequest)(nil),        // 3: chorale.v1.GetOverviewRequest
+	(*Overview)(nil),                  // 4: chorale.v1.Overview
+	(*NodeOverview)(nil),              // 5: chorale.v1.NodeOverview
+	(*Sample)(nil),                    // 6: chorale.v1.Sample
+	(*Latency)(nil),                   // 7: chorale.v1.Latency
+	(*ListSubscriptionsRequest)(nil),  // 8: chorale.v1.ListSubscriptionsRequest
+	(*ListSubscriptionsResponse)(nil), // 9: chorale.v1.ListSubscriptionsResponse
+	(*SubscriptionStatus)(nil),        // 10: chorale.v1.SubscriptionStatus
+	(*BrowseTopicsRequest)(nil),       // 11: chorale.v1.BrowseTopicsRequest
+	(*BrowseTopicsResponse)(nil),      // 12: chorale.v1.BrowseTopicsResponse
+	(*Branch)(nil),                    // 13: chorale.v1.Branch
+	(*GetLayoutRequest)(nil),          // 14: chorale.v1.GetLayoutRequest
+	(*Layout)(nil),                    // 15: chorale.v1.Layout
+	(*Tier)(nil),                      // 16: chorale.v1.Tier
+	(*SortedRun)(nil),                 // 17: chorale.v1.SortedRun
+	(*FilesSize)(nil),                 // 18: chorale.v1.FilesSize
+	(*StoreFile)(nil),                 // 19: chorale.v1.StoreFile
+	(*Waste)(nil),                     // 20: chorale.v1.Waste
+	(*WasteSample)(nil),               // 21: chorale.v1.WasteSample
+	(*ReaderCost)(nil),                // 22: chorale.v1.ReaderCost
+	(*Member)(nil),                    // 23: chorale.v1.Member
+	(*GetStatusResponse)(nil),         // 24: chorale.v1.GetStatusResponse
+	(*HistoryStatus)(nil),             // 25: chorale.v1.HistoryStatus
+	(*Store)(nil),                     // 26: chorale.v1.Store
+	(*DrainRequest)(nil),              // 27: chorale.v1.DrainRequest
+	(*Token)(nil),                     // 28: chorale.v1.Token
+	(*DrainResponse)(nil),             // 29: chorale.v1.DrainResponse
 }
 var file_console_proto_depIdxs = []int32{
-	4,  // 0: chorale.v1.Overview.nodes:type_name -> chorale.v1.NodeOverview
-	15, // 1: chorale.v1.NodeOverview.member:type_name -> chorale.v1.Member
-	16, // 2: chorale.v1.NodeOverview.status:type_name -> chorale.v1.GetStatusResponse
-	5,  // 3: chorale.v1.NodeOverview.samples:type_name -> chorale.v1.Sample
-	6,  // 4: chorale.v1.Sample.ack:type_name -> chorale.v1.Latency
-	6,  // 5: chorale.v1.Sample.delivery:type_name -> chorale.v1.Latency
-	9,  // 6: chorale.v1.ListSubscriptionsResponse.subscriptions:type_name -> chorale.v1.SubscriptionStatus
+	5,  // 0: chorale.v1.Overview.nodes:type_name -> chorale.v1.NodeOverview
+	23, // 1: chorale.v1.NodeOverview.member:type_name -> chorale.v1.Member
+	24, // 2: chorale.v1.NodeOverview.status:type_name -> chorale.v1.GetStatusResponse
+	6,  // 3: chorale.v1.NodeOverview.samples:type_name -> chorale.v1.Sample
+	7,  // 4: chorale.v1.Sample.ack:type_name -> chorale.v1.Latency
+	7,  // 5: chorale.v1.Sample.delivery:type_name -> chorale.v1.Latency
+	10, // 6: chorale.v1.ListSubscriptionsResponse.subscriptions:type_name -> chorale.v1.SubscriptionStatus
 	0,  // 7: chorale.v1.SubscriptionStatus.activity:type_name -> chorale.v1.SubscriptionStatus.Activity
-	12, // 8: chorale.v1.BrowseTopicsResponse.total:type_name -> chorale.v1.Branch
-	12, // 9: chorale.v1.BrowseTopicsResponse.entries:type_name -> chorale.v1.Branch
-	12, // 10: chorale.v1.BrowseTopicsResponse.fastest:type_name -> chorale.v1.Branch
-	1,  // 11: chorale.v1.Console.GetCaller:input_type -> chorale.v1.GetCallerRequest
-	2,  // 12: chorale.v1.Console.GetOverview:input_type -> chorale.v1.GetOverviewRequest
-	7,  // 13: chorale.v1.Console.ListSubscriptions:input_type -> chorale.v1.ListSubscriptionsRequest
-	10, // 14: chorale.v1.Console.BrowseTopics:input_type -> chorale.v1.BrowseTopicsRequest
-	13, // 15: chorale.v1.Console.GetLayout:input_type -> chorale.v1.GetLayoutRequest
-	17, // 16: chorale.v1.Console.DrainMember:input_type -> chorale.v1.DrainRequest
-	18, // 17: chorale.v1.Console.GetCaller:output_type -> chorale.v1.Token
-	3,  // 18: chorale.v1.Console.GetOverview:output_type -> chorale.v1.Overview
-	8,  // 19: chorale.v1.Console.ListSubscriptions:output_type -> chorale.v1.ListSubscriptionsResponse
-	11, // 20: chorale.v1.Console.BrowseTopics:output_type -> chorale.v1.BrowseTopicsResponse
-	14, // 21: chorale.v1.Console.GetLayout:output_type -> chorale.v1.GetLayoutResponse
-	19, // 22: chorale.v1.Console.DrainMember:output_type -> chorale.v1.DrainResponse
-	17, // [17:23] is the sub-list for method output_type
-	11, // [11:17] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	13, // 8: chorale.v1.BrowseTopicsResponse.total:type_name -> chorale.v1.Branch
+	13, // 9: chorale.v1.BrowseTopicsResponse.entries:type_name -> chorale.v1.Branch
+	13, // 10: chorale.v1.BrowseTopicsResponse.fastest:type_name -> chorale.v1.Branch
+	25, // 11: chorale.v1.Layout.history:type_name -> chorale.v1.HistoryStatus
+	16, // 12: chorale.v1.Layout.tiers:type_name -> chorale.v1.Tier
+	17, // 13: chorale.v1.Layout.run:type_name -> chorale.v1.SortedRun
+	17, // 14: chorale.v1.Layout.runs:type_name -> chorale.v1.SortedRun
+	19, // 15: chorale.v1.Layout.stores:type_name -> chorale.v1.StoreFile
+	20, // 16: chorale.v1.Layout.waste:type_name -> chorale.v1.Waste
+	18, // 17: chorale.v1.Tier.size:type_name -> chorale.v1.FilesSize
+	18, // 18: chorale.v1.SortedRun.size:type_name -> chorale.v1.FilesSize
+	26, // 19: chorale.v1.StoreFile.store:type_name -> chorale.v1.Store
+	1,  // 20: chorale.v1.StoreFile.place:type_name -> chorale.v1.StoreFile.Place
+	21, // 21: chorale.v1.Waste.topics:type_name -> chorale.v1.WasteSample
+	21, // 22: chorale.v1.Waste.subtrees:type_name -> chorale.v1.WasteSample
+	22, // 23: chorale.v1.WasteSample.total:type_name -> chorale.v1.ReaderCost
+	22, // 24: chorale.v1.WasteSample.median:type_name -> chorale.v1.ReaderCost
+	22, // 25: chorale.v1.WasteSample.most_waste:type_name -> chorale.v1.ReaderCost
+	22, // 26: chorale.v1.WasteSample.worst_ratio:type_name -> chorale.v1.ReaderCost
+	2,  // 27: chorale.v1.Console.GetCaller:input_type -> chorale.v1.GetCallerRequest
+	3,  // 28: chorale.v1.Console.GetOverview:input_type -> chorale.v1.GetOverviewRequest
+	8,  // 29: chorale.v1.Console.ListSubscriptions:input_type -> chorale.v1.ListSubscriptionsRequest
+	11, // 30: chorale.v1.Console.BrowseTopics:input_type -> chorale.v1.BrowseTopicsRequest
+	14, // 31: chorale.v1.Console.GetLayout:input_type -> chorale.v1.GetLayoutRequest
+	27, // 32: chorale.v1.Console.DrainMember:input_type -> chorale.v1.DrainRequest
+	28, // 33: chorale.v1.Console.GetCaller:output_type -> chorale.v1.Token
+	4,  // 34: chorale.v1.Console.GetOverview:output_type -> chorale.v1.Overview
+	9,  // 35: chorale.v1.Console.ListSubscriptions:output_type -> chorale.v1.ListSubscriptionsResponse
+	12, // 36: chorale.v1.Console.BrowseTopics:output_type -> chorale.v1.BrowseTopicsResponse
+	15, // 37: chorale.v1.Console.GetLayout:output_type -> chorale.v1.Layout
+	29, // 38: chorale.v1.Console.DrainMember:output_type -> chorale.v1.DrainResponse
+	33, // [33:39] is the sub-list for method output_type
+	27, // [27:33] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_console_proto_init() }
@@ -1237,8 +2012,8 @@ func file_console_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_console_proto_rawDesc), len(file_console_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   14,
+			NumEnums:      2,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

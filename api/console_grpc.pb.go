@@ -45,8 +45,10 @@ type ConsoleClient interface {
 	// BrowseTopics returns one level of the topic tree, or the result of a search. It counts only topics that the caller may
 	// subscribe to.
 	BrowseTopics(ctx context.Context, in *BrowseTopicsRequest, opts ...grpc.CallOption) (*BrowseTopicsResponse, error)
-	// GetLayout compares ways to split the topics over stores. It can take seconds, and the node reuses the result for a while.
-	GetLayout(ctx context.Context, in *GetLayoutRequest, opts ...grpc.CallOption) (*GetLayoutResponse, error)
+	// GetLayout describes the data files of the called node, and what a sample of readers would read from them. It can
+	// take seconds, and the node reuses the sample for a while. The files hold the topics of all teams, so it is for
+	// operators only.
+	GetLayout(ctx context.Context, in *GetLayoutRequest, opts ...grpc.CallOption) (*Layout, error)
 	// DrainMember passes Cluster.Drain on to the named node.
 	DrainMember(ctx context.Context, in *DrainRequest, opts ...grpc.CallOption) (*DrainResponse, error)
 }
@@ -99,9 +101,9 @@ func (c *consoleClient) BrowseTopics(ctx context.Context, in *BrowseTopicsReques
 	return out, nil
 }
 
-func (c *consoleClient) GetLayout(ctx context.Context, in *GetLayoutRequest, opts ...grpc.CallOption) (*GetLayoutResponse, error) {
+func (c *consoleClient) GetLayout(ctx context.Context, in *GetLayoutRequest, opts ...grpc.CallOption) (*Layout, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(GetLayoutResponse)
+	out := new(Layout)
 	err := c.cc.Invoke(ctx, Console_GetLayout_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -135,8 +137,10 @@ type ConsoleServer interface {
 	// BrowseTopics returns one level of the topic tree, or the result of a search. It counts only topics that the caller may
 	// subscribe to.
 	BrowseTopics(context.Context, *BrowseTopicsRequest) (*BrowseTopicsResponse, error)
-	// GetLayout compares ways to split the topics over stores. It can take seconds, and the node reuses the result for a while.
-	GetLayout(context.Context, *GetLayoutRequest) (*GetLayoutResponse, error)
+	// GetLayout describes the data files of the called node, and what a sample of readers would read from them. It can
+	// take seconds, and the node reuses the sample for a while. The files hold the topics of all teams, so it is for
+	// operators only.
+	GetLayout(context.Context, *GetLayoutRequest) (*Layout, error)
 	// DrainMember passes Cluster.Drain on to the named node.
 	DrainMember(context.Context, *DrainRequest) (*DrainResponse, error)
 	mustEmbedUnimplementedConsoleServer()
@@ -161,7 +165,7 @@ func (UnimplementedConsoleServer) ListSubscriptions(context.Context, *ListSubscr
 func (UnimplementedConsoleServer) BrowseTopics(context.Context, *BrowseTopicsRequest) (*BrowseTopicsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method BrowseTopics not implemented")
 }
-func (UnimplementedConsoleServer) GetLayout(context.Context, *GetLayoutRequest) (*GetLayoutResponse, error) {
+func (UnimplementedConsoleServer) GetLayout(context.Context, *GetLayoutRequest) (*Layout, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetLayout not implemented")
 }
 func (UnimplementedConsoleServer) DrainMember(context.Context, *DrainRequest) (*DrainResponse, error) {

@@ -208,6 +208,11 @@ func (c *Client) Access(ctx context.Context, call func(context.Context, api.Acce
 	return c.ask(ctx, func(ctx context.Context, n *node) error { return call(ctx, api.NewAccessClient(n.conn)) })
 }
 
+// Console is like Cluster, for the service behind the web console.
+func (c *Client) Console(ctx context.Context, call func(context.Context, api.ConsoleClient) error) error {
+	return c.ask(ctx, func(ctx context.Context, n *node) error { return call(ctx, api.NewConsoleClient(n.conn)) })
+}
+
 // Topics ranges over the topics that match the filters, sorted by name. Without filters, it ranges over all
 // topics. It stops after yielding an error.
 func (c *Client) Topics(ctx context.Context, filters ...string) iter.Seq2[*api.TopicStats, error] {

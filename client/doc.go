@@ -61,8 +61,8 @@
 // and then all new ones. Client.Get returns the last message of one topic. To begin with the newest n messages, start from
 // Last(n). To read while the cluster has no majority, set SubscribeOptions.AllowStale.
 //
-// To recover over a slow link, set SubscribeOptions.Compress. For this option, the package registers gRPC's standard gzip
-// compressor. The registration is global, so the gRPC servers in your program then accept gzip, too.
+// To recover over a slow link, set SubscribeOptions.Compress. For this option, the package registers gRPC's standard
+// gzip compressor. The registration is global, so the gRPC servers in your program then accept gzip, too.
 //
 // To resume after a restart, save the subscription's Position as text. Later, unmarshal it and pass it to Resume. A
 // position works on any node, since nodes keep no subscriber state.

@@ -83,8 +83,8 @@ type SubscribeOptions struct {
 	// BatchBytes is how many bytes of messages a node sends at a time. A larger message is sent alone. 0 means
 	// 256 KiB. The node uses at least 4 KiB and at most 4 MiB. A value below 0 or above 32 MiB gives ErrInvalid.
 	BatchBytes int
-	// Compress makes nodes compress each batch with gzip. Use it for recoveries over slow links. It costs processor time
-	// on both sides, so it slows down a recovery over a fast link.
+	// Compress makes nodes compress each batch with gzip. Use it for recoveries over slow links. It costs processor
+	// time on both sides, so it slows down a recovery over a fast link.
 	Compress bool
 	// OnWait is called when the subscription waits for nodes, and when it continues. See Wait.
 	OnWait func(Wait)

@@ -20,7 +20,8 @@ func TestExplanation(t *testing.T) {
 		Opened: &api.Opened{NodeId: "n1", Filters: []string{"a/**", "b"}, AfterSeq: 99},
 		Parts: []*api.ExplainPart{
 			{
-				Source: api.ExplainPart_FILES, FirstSeq: 100, LastSeq: 2000, Files: 12, FilesAsked: 4, FilesRead: 3, Blocks: 7, TableBytes: 1 << 10,
+				Source: api.ExplainPart_FILES, FirstSeq: 100, LastSeq: 2000, Level: 1,
+				Files: 12, FilesAsked: 4, FilesRead: 3, Blocks: 7, TableBytes: 1 << 10,
 				ReadBytes: 4 << 10, DecodedBytes: 64 << 10, Bytes: &api.Amount{Estimate: 50 << 10, Low: 48 << 10, High: 60 << 10},
 				Messages: &api.Amount{Estimate: 1200, Low: 1100, High: 1300},
 			},
@@ -33,12 +34,14 @@ func TestExplanation(t *testing.T) {
 			Messages: &api.Amount{Estimate: 1202, Low: 1102, High: 1302},
 		},
 	}
-	const want = `FROM SEQ  TO SEQ  IN      FILES    READ     DECODED  DELIVER    MESSAGES
-100       2,000   files   3 of 12  4 KiB    64 KiB   ~50 KiB    ~1,200
-2,001     3,000   files   0 of 2   200 B    0 B      0 B        0
-3,001     3,002   memory                             0 B        0
-3,003     3,010   tip                                96 B       2
-total                              4.2 KiB  64 KiB   ~50.1 KiB  ~1,202
+	const want = `FROM SEQ  TO SEQ  IN      TIER  SKIPPED  FILES    READ     DECODED  DELIVER    MESSAGES
+100       2,000   files   1     8        3 of 12  4 KiB    64 KiB   ~50 KiB    ~1,200
+2,001     3,000   files   0     0        0 of 2   200 B    0 B      0 B        0
+3,001     3,002   memory                                            0 B        0
+3,003     3,010   tip                                               96 B       2
+total                                             4.2 KiB  64 KiB   ~50.1 KiB  ~1,202
+
+The node would skip 8 of 14 files. It would decode 1.28 bytes per byte wanted, and waste 14 KiB.
 `
 	var b strings.Builder
 	if err := printExplanation(&b, x); err != nil || b.String() != want {

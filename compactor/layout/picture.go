@@ -5,7 +5,8 @@ import (
 	"chorale/topic"
 )
 
-// Picture holds a Comparison and the largest parts of the topic tree that it was made for. The console draws its JSON form.
+// Picture holds a Comparison and the largest parts of the topic tree that it was made for. The page of
+// `chorale split --html` draws its JSON form.
 type Picture struct {
 	Comparison
 	Root Cell `json:"root"`

@@ -1,6 +1,6 @@
-// Package compression compresses what a subscription delivers, with gzip. It borrows an encoder for one batch at a time,
-// and never while it waits for a client. So the memory of the encoders depends on the number of processors, not on the
-// number of subscriptions.
+// Package compression compresses what a subscription delivers, with gzip. It borrows an encoder for one batch at a
+// time, and never while it waits for a client. So the memory of the encoders depends on the number of processors, not
+// on the number of subscriptions.
 //
 // Importing the package registers it as gRPC's gzip compressor. A gRPC server must then use RefuseRequests.
 package compression

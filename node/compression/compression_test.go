@@ -40,7 +40,8 @@ func TestStream(t *testing.T) {
 		for _, i := range rapid.SliceOfN(rapid.IntRange(0, 1), 0, 8).Draw(t, "order") {
 			batch := drawBatch(t)
 			got := make([]byte, len(batch))
-			if _, err := io.ReadFull(send(i, streams[i].Append(nil, batch)), got); err != nil || !bytes.Equal(got, batch) {
+			_, err := io.ReadFull(send(i, streams[i].Append(nil, batch)), got)
+			if err != nil || !bytes.Equal(got, batch) {
 				t.Fatalf("a batch of %d bytes differs: %v", len(batch), err)
 			}
 		}

@@ -14,8 +14,8 @@ import (
 
 func init() { encoding.RegisterCompressor(compressor{encoding.GetCompressor(Name)}) }
 
-// compressor replaces the compressing half of gRPC's standard compressor, which is slower and has no limit on the number
-// of encoders. Clients in the same program still need the other half.
+// compressor replaces the compressing half of gRPC's standard compressor, which is slower and has no limit on the
+// number of encoders. Clients in the same program still need the other half.
 type compressor struct{ encoding.Compressor }
 
 // Compress returns a writer for one message.

@@ -93,7 +93,7 @@ const splitsPage = `<!doctype html>
 </html>
 `
 
-// WriteSplits writes a self-contained HTML file that shows the same comparison of splits as the console's Layout page.
+// WriteSplits writes a self-contained HTML file that shows a comparison of splits, in the style of the console.
 func WriteSplits(w io.Writer, p layout.Picture) error {
 	data, err := json.Marshal(p) // escapes <, so a topic's name can't end the script
 	if err != nil {

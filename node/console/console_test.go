@@ -49,7 +49,8 @@ func TestFiles(t *testing.T) {
 	}
 	files, _ := fs.ReadDir(static, "static")
 	for _, f := range files {
-		if f.Name() != "index.html" && !slices.Contains(paths, "/console/"+f.Name()) {
+		used := slices.Contains(paths, "/console/"+f.Name()) || slices.Contains(splitModules, f.Name())
+		if f.Name() != "index.html" && !used {
 			t.Errorf("%s is unused", f.Name())
 		}
 	}

@@ -2,37 +2,96 @@ package monitor
 
 import (
 	"cmp"
-	"context"
+	"slices"
 
-	"chorale/compactor"
-	"chorale/compactor/layout"
+	"chorale/api"
+	"chorale/segments"
 )
 
-// The picture shows only the cells that have more than 1/layoutDetail of all bytes.
-const layoutDetail = 2000
+// listedRuns limits the runs in a layout.
+const listedRuns = 32
 
-// Layout is a comparison of splits for the largest topics. The console draws its JSON form.
-type Layout struct {
-	layout.Picture
-	// AllTopics and AllBytes include the topics that the picture leaves out.
-	AllTopics int    `json:"all_topics"`
-	AllBytes  uint64 `json:"all_bytes"`
-}
-
-// CompareSplits compares several ways to split the largest topics over files. limit is the number of topics to include, and
-// must be at least 1. The limit bounds the time and the memory that the comparison takes.
-func CompareSplits(ctx context.Context, topics Topics, limit int) (l Layout, err error) {
-	largest := ranking[compactor.Volume]{limit: limit, compare: func(a, b compactor.Volume) int { return cmp.Compare(b.Bytes, a.Bytes) }}
-	for id := range topics.Len() {
-		if t, exists := topics.At(id); exists {
-			largest.add(compactor.Volume{Topic: t.Name, Bytes: t.Bytes, Messages: t.Messages})
-			l.AllTopics, l.AllBytes = l.AllTopics+1, l.AllBytes+t.Bytes
+// Layout describes the files of a manifest: all tiers, the runs around one run, and the stores of that run. The run is
+// the one that has the seq. If no run has it, Layout chooses the newest run of the highest tier.
+func Layout(files []segments.FileState, seq uint64) *api.Layout {
+	out, runs := new(api.Layout), sortedRuns(files)
+	if len(runs) == 0 {
+		return out
+	}
+	out.Tiers = tiers(runs)
+	has := func(r *api.SortedRun) bool { return r.FirstSeq <= seq && seq <= r.LastSeq }
+	if !slices.ContainsFunc(runs, has) {
+		seq = out.Tiers[0].LastSeq
+	}
+	out.Run = runs[slices.IndexFunc(runs, has)]
+	runs = slices.DeleteFunc(runs, func(r *api.SortedRun) bool { return r.Tier != out.Run.Tier })
+	from := max(min(slices.Index(runs, out.Run)-listedRuns/2, len(runs)-listedRuns), 0)
+	out.Runs = runs[from:min(from+listedRuns, len(runs))]
+	for _, f := range files {
+		if f.First == out.Run.FirstSeq {
+			out.Stores = append(out.Stores, &api.StoreFile{Store: Store(f.FileMeta), Place: place(f)})
 		}
 	}
-	tree := compactor.NewTree(largest.sorted())
-	c, err := layout.Compare(ctx, "the cluster", tree, compactor.Fixed3(tree).Stores, func(string) {})
-	if err == nil {
-		l.Picture = c.Picture(layoutDetail)
+	return out
+}
+
+// Store describes a data file.
+func Store(f segments.FileMeta) *api.Store {
+	return &api.Store{
+		FirstTopic: f.FirstTopic, LastTopic: f.LastTopic,
+		Topics: uint64(f.Topics), Messages: f.Messages, Bytes: uint64(f.Bytes),
 	}
-	return l, err
+}
+
+func place(f segments.FileState) api.StoreFile_Place {
+	switch {
+	case f.Here && f.Stored:
+		return api.StoreFile_BOTH
+	case f.Here:
+		return api.StoreFile_LOCAL
+	case f.Stored:
+		return api.StoreFile_COLD
+	}
+	return api.StoreFile_MISSING
+}
+
+// sortedRuns sums up the files of each range, oldest first.
+func sortedRuns(files []segments.FileState) (runs []*api.SortedRun) {
+	for i, f := range files {
+		if i == 0 || f.First != files[i-1].First {
+			runs = append(runs, &api.SortedRun{
+				Tier: uint32(f.Level), FirstSeq: f.First, LastSeq: f.Last, FirstTime: f.FirstTime, LastTime: f.LastTime,
+				Size: new(api.FilesSize),
+			})
+		}
+		addFile(runs[len(runs)-1].Size, f)
+	}
+	return runs
+}
+
+func addFile(size *api.FilesSize, f segments.FileState) {
+	size.Files, size.Messages, size.Bytes = size.Files+1, size.Messages+f.Messages, size.Bytes+uint64(f.Bytes)
+	if f.Here {
+		size.LocalBytes += uint64(f.Bytes)
+	}
+	if f.Stored {
+		size.ObjectBytes += uint64(f.Bytes)
+	}
+}
+
+// tiers sums up the runs of each tier, highest first.
+func tiers(runs []*api.SortedRun) (out []*api.Tier) {
+	for _, r := range runs {
+		i := slices.IndexFunc(out, func(t *api.Tier) bool { return t.Tier == r.Tier })
+		if i < 0 {
+			i, out = len(out), append(out, &api.Tier{Tier: r.Tier, Size: new(api.FilesSize)})
+		}
+		t, size := out[i], out[i].Size
+		t.Runs, t.LastSeq = t.Runs+1, r.LastSeq
+		size.Files, size.Messages = size.Files+r.Size.Files, size.Messages+r.Size.Messages
+		size.Bytes, size.LocalBytes = size.Bytes+r.Size.Bytes, size.LocalBytes+r.Size.LocalBytes
+		size.ObjectBytes += r.Size.ObjectBytes
+	}
+	slices.SortFunc(out, func(a, b *api.Tier) int { return cmp.Compare(b.Tier, a.Tier) })
+	return out
 }

@@ -189,14 +189,6 @@ func TestBrowseWideLevel(t *testing.T) {
 	}
 }
 
-func TestCompareSplits(t *testing.T) {
-	topics := append(manyTopics(100, "%d/a/b/%d"), replica.Topic{}) // with 0 to 99 bytes
-	l, err := CompareSplits(t.Context(), topics, 3)
-	if err != nil || l.Topics != 3 || l.Root.Bytes != 97+98+99 || l.AllTopics != 100 || l.AllBytes != 4950 {
-		t.Errorf("got %+v, %v; want the 3 largest of 100 topics", l, err)
-	}
-}
-
 // BenchmarkBrowse sums up a million topics, in a thousand subtrees and in a million.
 func BenchmarkBrowse(b *testing.B) {
 	for name, format := range map[string]string{"tree": "%d/%d", "wide": "%d-%d/state"} {

@@ -3,7 +3,6 @@ package rpc
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"slices"
 	"sync"
@@ -29,8 +28,6 @@ const (
 	defaultListed, maxListed = 100, 1000
 	// nodeTimeout limits how long a call waits for the other nodes.
 	nodeTimeout = 2 * time.Second
-	// layoutTopics limits how many topics compareSplits includes. A million topics would take up to a minute.
-	layoutTopics = 50_000
 	// A costly result is reused for reuseFactor times as long as it took to compute.
 	reuseFactor = 20
 )
@@ -43,7 +40,7 @@ type consoleState struct {
 	browsing *semaphore.Weighted
 	traffic  costly[monitor.Traffic] // guarded by browsing
 	layouts  singleflight.Group
-	layout   costly[[]byte] // guarded by layouts
+	waste    costly[*api.Waste] // guarded by layouts
 }
 
 // costly caches a result that is expensive to compute. All callers share it, because no quota limits that work. It isn't safe
@@ -264,36 +261,36 @@ func (p *pacedTopics) At(id uint32) (replica.Topic, bool) {
 	return p.Topics.At(id)
 }
 
-// GetLayout implements api.ConsoleServer. The computation continues even if the caller gives up, so a later call can use the
-// result.
-func (s *Server) GetLayout(ctx context.Context, _ *api.GetLayoutRequest) (*api.GetLayoutResponse, error) {
+// GetLayout implements api.ConsoleServer. The measurement continues even if the caller gives up, so a later call can
+// use the result.
+func (s *Server) GetLayout(ctx context.Context, q *api.GetLayoutRequest) (*api.Layout, error) {
 	if err := s.ready(); err != nil && !s.Replica.CaughtUp() {
 		return nil, err
 	}
 	result := s.console.layouts.DoChan("", func() (_ any, err error) {
 		defer s.recoverPanic(api.Console_GetLayout_FullMethodName, &err)
-		return s.console.layout.get(s.compareSplits)
+		return s.console.waste.get(s.measureWaste)
 	})
 	select {
 	case r := <-result:
-		text, _ := r.Val.([]byte)
-		return &api.GetLayoutResponse{Json: text}, r.Err
+		if r.Err != nil {
+			return nil, r.Err
+		}
+		own, _ := s.GetStatus(ctx, nil)
+		l := monitor.Layout(s.Replica.FileStates(), q.Seq)
+		l.NodeId, l.History, l.Waste = own.NodeId, own.History, r.Val.(*api.Waste)
+		return l, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 }
 
-// compareSplits returns a monitor.Layout as JSON.
-func (s *Server) compareSplits() ([]byte, error) {
+func (s *Server) measureWaste() (*api.Waste, error) {
 	topics, err := s.Replica.TopicList("**")
 	if err != nil {
 		return nil, err
 	}
-	l, err := monitor.CompareSplits(s.life, topics, layoutTopics)
-	if err != nil {
-		return nil, err
-	}
-	return json.Marshal(l)
+	return monitor.MeasureWaste(s.life, s.Replica, topics, pace.New(s.consoleRest))
 }
 
 // DrainMember implements api.ConsoleServer.

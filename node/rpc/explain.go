@@ -7,16 +7,18 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/node/monitor"
 	"chorale/node/replica"
 	"chorale/recovery"
 	"chorale/segments"
+	"chorale/topic"
 
 	"google.golang.org/grpc"
 )
 
-// Explain sends a response when it has collected explainParts parts, or when explainInterval has passed.
+// Explain sends a response when it has collected explainEntries parts and stores, or when explainInterval has passed.
 const (
-	explainParts    = 256
+	explainEntries  = 256
 	explainInterval = time.Second
 )
 
@@ -37,6 +39,9 @@ func (s *Server) Explain(q *api.SubscribeRequest, stream grpc.ServerStreamingSer
 	}
 	defer sub.Close()
 	x := explanation{server: s, allowed: allowed, stream: stream, until: sub.Until, next: &api.ExplainResponse{Opened: s.opened(sub)}, sent: time.Now()}
+	if x.filters, err = topic.ParseFilters(sub.Filters...); err != nil {
+		return err
+	}
 	if sub.After < sub.Until {
 		if err := x.prepay(); err != nil {
 			return err
@@ -55,7 +60,9 @@ type explanation struct {
 	allowed *allowance
 	stream  grpc.ServerStreamingServer[api.ExplainResponse]
 	until   uint64 // the last seq to explain
+	filters *topic.Filters
 	next    *api.ExplainResponse
+	entries int // parts and stores in x.next
 	sent    time.Time
 
 	read, decoded, cached uint64
@@ -67,12 +74,14 @@ func (x *explanation) add(p recovery.Part) error {
 	x.read, x.decoded, x.cached = x.read+p.Read(), x.decoded+p.Decoded, x.cached+p.Cached
 	x.requests, x.fetched = x.requests+p.Requests, x.fetched+p.Fetched
 	x.bytes, x.messages = x.bytes.Plus(p.Bytes), x.messages.Plus(p.Messages)
+	level, stores := x.run(p)
+	x.entries += 1 + len(stores)
 	x.next.Parts = append(x.next.Parts, &api.ExplainPart{
 		Source: sourceOf(p), FirstSeq: p.First, LastSeq: p.Last,
 		Files: uint32(p.Files), FilesAsked: uint32(p.Asked), FilesRead: uint32(p.Touched),
 		Blocks: p.Blocks, TableBytes: p.IndexBytes, ReadBytes: p.Read(), CachedBytes: p.Cached,
-		DecodedBytes: p.Decoded, Bytes: amount(p.Bytes), Messages: amount(p.Messages), Level: x.level(p),
-		ColdFiles: uint32(p.Remote), ColdRequests: p.Requests, ColdBytes: p.Fetched,
+		DecodedBytes: p.Decoded, Bytes: amount(p.Bytes), Messages: amount(p.Messages), Level: level,
+		ColdFiles: uint32(p.Remote), ColdRequests: p.Requests, ColdBytes: p.Fetched, Stores: stores,
 	})
 	cost := p.IndexBytes
 	if p.Files == 0 { // messages in memory are counted one by one
@@ -84,7 +93,7 @@ func (x *explanation) add(p recovery.Part) error {
 			return err
 		}
 	}
-	if len(x.next.Parts) < explainParts && time.Since(x.sent) < explainInterval {
+	if x.entries < explainEntries && time.Since(x.sent) < explainInterval {
 		return nil
 	}
 	return x.flush()
@@ -96,18 +105,36 @@ func (x *explanation) prepay() error {
 	return cmp.Or(x.server.life.Err(), x.allowed.take(x.stream.Context(), searchBytes, x.flush))
 }
 
-// level returns the compaction level of the files that hold a part, or 0 if the part is in memory.
-func (x *explanation) level(p recovery.Part) uint32 {
+// run returns the compaction level of the files that hold a part, and those of them that the filters overlap. It
+// returns nothing if the part is in memory.
+func (x *explanation) run(p recovery.Part) (level uint32, stores []*api.Store) {
 	files := x.server.Replica.Files()
-	if i := sort.Search(len(files), func(i int) bool { return files[i].Last >= p.Last }); i < len(files) && p.Files > 0 {
-		return uint32(files[i].Level)
+	files = files[sort.Search(len(files), func(i int) bool { return files[i].Last >= p.Last }):]
+	for _, f := range files {
+		if p.Files == 0 || f.First > p.Last {
+			break
+		}
+		if level = uint32(f.Level); p.Asked > 0 && x.filters.Overlaps(f.FirstTopic, f.LastTopic) {
+			store := monitor.Store(f)
+			store.FirstTopic, store.LastTopic = x.visible(store.FirstTopic), x.visible(store.LastTopic)
+			stores = append(stores, store)
+		}
 	}
-	return 0
+	return level, stores
+}
+
+// visible returns the name of a topic, or "" if the caller may not see it. A store can begin or end with another team's
+// topic.
+func (x *explanation) visible(name string) string {
+	if x.allowed.token.CheckSubscribe(name) != nil {
+		return ""
+	}
+	return name
 }
 
 func (x *explanation) flush() error {
 	err := x.stream.Send(x.next)
-	x.next, x.sent = &api.ExplainResponse{}, time.Now()
+	x.next, x.entries, x.sent = &api.ExplainResponse{}, 0, time.Now()
 	return err
 }
 

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -108,5 +109,33 @@ func TestExplainRefused(t *testing.T) {
 	}
 	if _, _, _, err := newRig(t, false).explain(&api.SubscribeRequest{Filters: []string{"a"}}); status.Code(err) != codes.Unavailable {
 		t.Errorf("not ready: %v", err)
+	}
+}
+
+// TestExplainHidesForeignTopics reads files that begin and end with the topics of other teams.
+func TestExplainHidesForeignTopics(t *testing.T) {
+	r := newRig(t, true)
+	team := r.token(t.Context(), "team", &api.Rights{Subscribe: []string{"m/**", "z/**"}})
+	for range 60 { // 1.4 MiB; the tip has 1 MiB
+		r.publish(strings.Repeat("x", 8000), "a/secret", "m/1", "z/own")
+	}
+	r.until("there are files", func() bool { return len(r.replica.Files()) > 10 })
+	for ctx, want := range map[context.Context]string{t.Context(): "a/secret to z/own", team: " to z/own"} {
+		seen := map[string]bool{}
+		stream := must(r.client.Explain(ctx, &api.SubscribeRequest{Filters: []string{"m/**"}}))
+		for m, err := stream.Recv(); err == nil; m, err = stream.Recv() {
+			for _, p := range m.Parts {
+				for _, s := range p.Stores {
+					seen[s.FirstTopic+" to "+s.LastTopic] = true
+				}
+			}
+			text := m.String()
+			if ctx == team && (strings.Contains(text, "secret") || strings.Contains(text, "_audit")) {
+				t.Errorf("the team sees %s", text)
+			}
+		}
+		if !seen[want] {
+			t.Errorf("got %v, want %q", seen, want)
+		}
 	}
 }

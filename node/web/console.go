@@ -46,11 +46,11 @@ func (x *exchange) tree() error {
 }
 
 func (x *exchange) layout() error {
-	r, err := unary[api.GetLayoutResponse](x, api.Console_GetLayout_FullMethodName, &api.GetLayoutRequest{})
+	seq, err := x.number("seq", 1, unlimited)
 	if err != nil {
 		return err
 	}
-	return x.reply(http.StatusOK, jsonType, r.Json)
+	return x.replyObject(unary[api.Layout](x, api.Console_GetLayout_FullMethodName, &api.GetLayoutRequest{Seq: seq}))
 }
 
 func (x *exchange) changeMember() error {

@@ -1,11 +1,14 @@
 package web
 
-import "testing"
+import (
+	"strings"
+	"testing"
+)
 
 func TestConsole(t *testing.T) {
 	s := newSite(t, newNode(t), false)
 	s.want("GET /v1/tree", `200..."entries":[]`)
-	s.want("GET /v1/layout", `200..."topics":0`)
+	s.want("GET /v1/layout", `200..."stores":[],"tiers":[]..."readers":0`)
 	s.want(`POST /v1/messages {"topic":"a/x"}{"topic":"a/y/z"}{"topic":"a/y/z"}{"topic":"b"}`, "201")
 	s.want("GET /v1/session", `200..."certificate":false,"name":""..."admin":["**"]`)
 	s.want("GET /v1/cluster?seconds=60", `200..."leader_id":"solo"..."role":"voter"..."last_seq":4`)
@@ -40,4 +43,17 @@ func TestConsole(t *testing.T) {
 	} {
 		s.want(request, "400...INVALID")
 	}
+}
+
+// TestLayout checks the responses that describe files against openapi.json.
+func TestLayout(t *testing.T) {
+	s := newSite(t, newNode(t), false)
+	for range 12 {
+		s.want("POST /v1/messages/a/large "+strings.Repeat("x", 200<<10), "201")
+	}
+	until(t, "the sample has a reader", func() bool {
+		return strings.Contains(s.want("GET /v1/layout", "200"), `"readers":1`)
+	})
+	s.want("GET /v1/layout?seq=1", `200..."run":{"first_seq":1,..."place":"local"..."a/large"..."filter":"a/**"`)
+	s.want("GET /v1/explain?filter=a/**", `200..."stores":[{..."last_topic":"a/large"`)
 }

@@ -50,8 +50,8 @@ func (x *exchange) subscribe() error {
 	return f.finish(stream(x, api.Messages_Read_FullMethodName, q, f.take))
 }
 
-// compressor returns nil unless the client asks for compression. Accept-Encoding alone isn't enough, because browsers and
-// many libraries always send it, even on links where compression would only slow them down.
+// compressor returns nil unless the client asks for compression. Accept-Encoding alone isn't enough, because browsers
+// and many libraries always send it, even on links where compression would only slow them down.
 func (x *exchange) compressor() (*compression.Stream, error) {
 	if wanted, err := x.flag("compress"); !wanted {
 		return nil, err

@@ -62,7 +62,10 @@ type route struct {
 var routes = []route{
 	{"POST", "/v1/messages/{topic}", []string{"expect", "header"}, (*exchange).publish},
 	{"POST", "/v1/messages", []string{"atomic"}, (*exchange).publishBatch},
-	{"GET", "/v1/messages", []string{"filter", "from", "after", "last", "until", "cluster", "stale", "trim_version", "epoch", "limit", "wait", "compress"}, (*exchange).subscribe},
+	{"GET", "/v1/messages", []string{
+		"filter", "from", "after", "last", "until", "cluster", "stale", "trim_version", "epoch", "limit", "wait",
+		"compress",
+	}, (*exchange).subscribe},
 	{"GET", "/v1/latest/{topic}", []string{"stale"}, (*exchange).latest},
 	{"GET", "/v1/producers/{name}", nil, (*exchange).producer},
 	{"GET", "/v1/topics", []string{"filter", "depth", "after", "limit"}, (*exchange).topics},
@@ -71,7 +74,7 @@ var routes = []route{
 	{"GET", "/v1/cluster", []string{"seconds"}, (*exchange).overview},
 	{"GET", "/v1/subscriptions", []string{"search", "limit"}, (*exchange).subscriptions},
 	{"GET", "/v1/tree", []string{"prefix", "search", "order", "limit"}, (*exchange).tree},
-	{"GET", "/v1/layout", nil, (*exchange).layout},
+	{"GET", "/v1/layout", []string{"seq"}, (*exchange).layout},
 	{"POST", "/v1/members/{id}", []string{"change", "dry_run"}, (*exchange).changeMember},
 	{"GET", "/v1/retention", nil, (*exchange).retention},
 	{"GET", "/v1/retention/preview", []string{"filter", "age", "bytes", "keep_last"}, (*exchange).previewRetention},

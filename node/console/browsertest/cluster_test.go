@@ -84,6 +84,9 @@ func (c *cluster) publishSample(t testing.TB) {
 		if c.send(t, line.Topic, line.Short); strings.HasPrefix(line.Topic, "npm-cli/") {
 			c.npm++
 		}
+		if line.Number%500 == 0 { // a segment ends between batches, and a sorted run needs many segments
+			must(t, c.publisher.Flush(t.Context()))
+		}
 	}
 	for i := len(names); i < *topicCount; i++ {
 		c.send(t, strings.Replace(names[i%len(names)], "/", fmt.Sprintf("-%d/", 1+i/len(names)), 1), "a copy")
@@ -100,10 +103,13 @@ func (c *cluster) send(t testing.TB, topic, payload string) {
 	}))
 }
 
-func (c *cluster) publish(t testing.TB, topic, payload string, headers ...client.Header) {
+// publish stores a message and returns its seq.
+func (c *cluster) publish(t testing.TB, topic, payload string, headers ...client.Header) uint64 {
 	t.Helper()
-	_, err := c.publisher.Publish(t.Context(), client.Message{Topic: topic, Payload: []byte(payload), Headers: headers}).Wait(t.Context())
+	m := client.Message{Topic: topic, Payload: []byte(payload), Headers: headers}
+	ack, err := c.publisher.Publish(t.Context(), m).Wait(t.Context())
 	must(t, err)
+	return ack.Seq
 }
 
 // token creates a token and returns its secret.

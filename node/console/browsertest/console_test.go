@@ -29,7 +29,8 @@ type visit struct {
 
 func TestConsole(t *testing.T) {
 	// Small files and snapshots give a small stream its stores, and make a new node copy files.
-	c := startCluster(t, "--tip-size", "4MiB", "--segment-size", "1MiB", "--store-size", "256KiB", "--snapshot-size", "8MiB")
+	c := startCluster(t, "--tip-size", "4MiB", "--segment-size", "64KiB", "--store-size", "128KiB",
+		"--snapshot-size", "8MiB")
 	v := visit{startBrowser(t, "https://"+c.Nodes[0].HTTP+"/"), c, c.token(t, "ops", &api.Rights{Admin: []string{"**"}})}
 	v.open("cluster")
 	v.see("h1", "Sign in")
@@ -48,7 +49,7 @@ func TestConsole(t *testing.T) {
 	v.step(t, "topics", v.topics)
 	v.step(t, "messages", v.messages)
 	v.step(t, "recovery", v.recovery)
-	v.publishMarkup(t) // before the node computes the layout, which it reuses
+	v.publishMarkup(t)
 	v.step(t, "layout", v.layout)
 	v.step(t, "split", v.split)
 	v.step(t, "markup", v.markup)
@@ -154,17 +155,22 @@ func (v visit) recovery(t *testing.T) {
 
 func (v visit) layout(t *testing.T) {
 	v.open("layout")
-	if *topicCount > 50_000 {
-		v.see("main", "compares the 50,000 largest of")
-	}
-	v.see("main", "This is a model...Where is the waste?")
-	v.useSplits("layout")
+	v.see(".tiles", "Data files...In subtree stores...Compaction debt")
+	v.see("main", "Sorted runs...Tier 1...The stores of the run #...Disk")
+	v.see("main", "What readers read: a sample...random topics")
+	v.see("main", "Median waste...Sum of waste...Most waste...Worst ratio...random subtrees")
+	v.audit("layout")
+	v.open("layout", "seq", "1")
+	v.see("main", "The stores of the run #1 to")
+	v.tabTo("Segments")
+	v.press(input.Enter)
+	v.see("main", "The segment #")
 	v.see(".card + .card .u-legend", "n1...×n2...×n3...×")
 }
 
-func (v visit) useSplits(name string) {
+func (v visit) useSplits() {
 	v.see("table", "Adaptive...Three levels...One per topic...0 B")
-	v.audit(name)
+	v.audit("split")
 	v.tabTo("npm-cli\n")
 	v.press(input.Enter)
 	v.see(".crumbs", "All topics npm-cli")
@@ -185,7 +191,7 @@ func (v visit) split(t *testing.T) {
 		t.Fatalf("%v: %s", err, out)
 	}
 	v.MustNavigate("file://" + page).MustWaitLoad()
-	v.useSplits("split")
+	v.useSplits()
 	v.seeMarkup(".treemap")
 }
 
@@ -223,8 +229,11 @@ func (v visit) markup(t *testing.T) {
 	v.seeMarkup(".problems")
 	v.open("recovery", "filter", subtree, "search", markup)
 	v.seeMarkup("tbody")
-	v.open("layout")
-	v.seeMarkup(".treemap")
+	// The markup sorts before all other topics, so it is the first topic of its file. The padding fills the segment.
+	seq := v.publish(t, markup+"/padding", "x")
+	v.publish(t, "padding", strings.Repeat("x", 256<<10))
+	v.open("layout", "seq", fmt.Sprint(seq))
+	v.seeMarkup("main")
 	v.open("operate")
 	v.fill("Filter", subtree)
 	v.fill("Keep for", "9d")

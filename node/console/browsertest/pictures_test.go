@@ -21,7 +21,7 @@ func TestPictures(t *testing.T) {
 	if *pictures == "" {
 		t.Skip("needs -pictures")
 	}
-	c := startCluster(t, "--tip-size", "16MiB", "--segment-size", "1MiB", "--store-size", "256KiB")
+	c := startCluster(t, "--tip-size", "16MiB", "--segment-size", "256KiB", "--store-size", "512KiB")
 	c.Stop() // the charts forget the import
 	must(t, c.Start(t.Context()))
 	v := visit{startBrowser(t, "https://"+c.Nodes[0].HTTP+"/"), c, c.token(t, "ops", &api.Rights{Admin: []string{"**"}})}
@@ -44,6 +44,10 @@ func TestPictures(t *testing.T) {
 	v.see(".problems", "All is well")
 	v.setView(1400, "light")
 	must(t, os.WriteFile(filepath.Join(*pictures, "console-cluster.png"), v.MustScreenshotFullPage(), 0o644))
+
+	v.open("layout")
+	v.see("main", "Tier 1...Worst ratio")
+	must(t, os.WriteFile(filepath.Join(*pictures, "console-layout.png"), v.MustScreenshotFullPage(), 0o644))
 
 	c.subscribeAs(t, c.Nodes[1], c.slowToken(t, "archive"), "**")
 	v.open("recovery", "filter", "npm-cli/**")

@@ -1,4 +1,4 @@
-// The comparison of splits, for the Layout page and for the page of "chorale split --html". Its data is a layout.Picture.
+// The comparison of splits, for the page of "chorale split --html". Its data is a layout.Picture.
 
 import { card, crumbs, empty, field, h, select, soft, table, update } from "./dom.js";
 import { bytes, count, digits, plural, sum } from "./format.js";
@@ -40,7 +40,7 @@ export function showSplitsPage(picture) {
   document.querySelector("main").append(h("div.stack", h("h1", document.title), splitsView(picture)));
 }
 
-export function splitsView(picture) {
+function splitsView(picture) {
   if (picture.topics === 0) return card("No topics", null, empty("There is nothing to lay out yet."));
   // If splitting by the first three levels (fixed3) gives each topic its own store, the adaptive split does the same. The two
   // maps would then be identical, so compare with the split by partition instead.

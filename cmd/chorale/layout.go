@@ -1,0 +1,106 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"chorale/api"
+	"chorale/client"
+	"chorale/cmd/cli"
+
+	"github.com/spf13/cobra"
+)
+
+// showLayout runs "chorale explain --layout".
+func (x *explainCmd) showLayout(cmd *cobra.Command, c *client.Client) error {
+	var l *api.Layout
+	err := c.Console(cmd.Context(), func(ctx context.Context, n api.ConsoleClient) (err error) {
+		l, err = n.GetLayout(ctx, &api.GetLayoutRequest{Seq: x.runSeq})
+		return err
+	})
+	switch {
+	case err != nil:
+		return err
+	case x.runSeq != 0 && (x.runSeq < l.Run.GetFirstSeq() || x.runSeq > l.Run.GetLastSeq()):
+		return fmt.Errorf("no file has seq %d: leave out --run to see the files", x.runSeq)
+	case x.json:
+		return cli.JSON(cmd.OutOrStdout(), api.Object(l))
+	}
+	return printLayout(cmd.OutOrStdout(), l)
+}
+
+func printLayout(w io.Writer, l *api.Layout) error {
+	if l.Run == nil {
+		_, err := fmt.Fprintf(w, "Node %s has no data files yet.\n", l.NodeId)
+		return err
+	}
+	t := cli.Table(w)
+	fmt.Fprintf(t, "The files of node %s. Ranges that wait for compaction: %s.\n",
+		l.NodeId, cli.Count(l.History.Backlog))
+	fmt.Fprintln(t, "\nTIER\tRUNS\tMESSAGES\t"+sizeColumns)
+	for _, tier := range l.Tiers {
+		fmt.Fprintf(t, "%d\t%s\t%s\t%s\n",
+			tier.Tier, cli.Count(tier.Runs), cli.Count(tier.Size.Messages), sizeCells(tier.Size))
+	}
+	fmt.Fprintf(t, "\n%s of tier %d:\n", cli.Plural(uint64(len(l.Runs)), "run"), l.Run.Tier)
+	fmt.Fprintln(t, "FROM SEQ\tTO SEQ\tFROM TIME\tSPAN\t"+sizeColumns)
+	for _, r := range l.Runs {
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\n", cli.Count(r.FirstSeq), cli.Count(r.LastSeq),
+			time.Unix(0, r.FirstTime).Format(time.DateTime), time.Duration(r.LastTime-r.FirstTime).Round(time.Second),
+			sizeCells(r.Size))
+	}
+	fmt.Fprintf(t, "\nThe files of the run from seq %s to %s:\n", cli.Count(l.Run.FirstSeq), cli.Count(l.Run.LastSeq))
+	fmt.Fprintln(t, "PLACE\t"+storeColumns)
+	for _, s := range l.Stores {
+		fmt.Fprintf(t, "%s\t%s\n", strings.ToLower(s.Place.String()), storeCells(s.Store))
+	}
+	printWaste(t, l.Waste, "topic", l.Waste.Topics)
+	printWaste(t, l.Waste, "subtree", l.Waste.Subtrees)
+	return t.Flush()
+}
+
+const (
+	sizeColumns  = "FILES\tSIZE\tLOCAL\tUPLOADED"
+	storeColumns = "SIZE\tMESSAGES\tTOPICS\tFIRST TO LAST TOPIC"
+)
+
+func sizeCells(s *api.FilesSize) string {
+	return fmt.Sprintf("%s\t%s\t%s\t%s",
+		cli.Count(s.Files), cli.Bytes(s.Bytes), cli.Bytes(s.LocalBytes), cli.Bytes(s.ObjectBytes))
+}
+
+func storeCells(s *api.Store) string {
+	const hidden = "(hidden)"
+	topics := cmp.Or(s.FirstTopic, hidden)
+	if s.Topics != 1 {
+		topics += " to " + cmp.Or(s.LastTopic, hidden)
+	}
+	return fmt.Sprintf("%s\t%s\t%s\t%s", cli.Bytes(s.Bytes), cli.Count(s.Messages), cli.Count(s.Topics), topics)
+}
+
+// printWaste writes the rows of a table. kind says what the readers of the sample read.
+func printWaste(t io.Writer, w *api.Waste, kind string, s *api.WasteSample) {
+	if s.Omitted > 0 {
+		fmt.Fprintf(t, "\nToo costly to measure: %s.\n", cli.Plural(uint64(s.Omitted), kind))
+	}
+	if s.Readers == 0 {
+		fmt.Fprintf(t, "\nNo %s was measured. The sample covers only the newest files on the node's disk.\n", kind)
+		return
+	}
+	fmt.Fprintf(t, "\nA random sample of %s, each read once from seq %s to %s:\n",
+		cli.Plural(uint64(s.Readers), kind), cli.Count(w.AfterSeq+1), cli.Count(w.LastSeq))
+	fmt.Fprintln(t, "MEASURE\tWASTE\tWANTED\tRATIO\tREAD\tFILES OPENED\tFILTER")
+	row := func(measure string, c *api.ReaderCost) {
+		fmt.Fprintf(t, "%s\t%s\t%s\t%.2f\t%s\t%s of %s\t%s\n",
+			measure, cli.Bytes(c.WasteBytes), cli.Bytes(c.WantedBytes), c.Ratio,
+			cli.Bytes(c.IndexBytes+c.BlockBytes), cli.Count(c.FilesAsked), cli.Count(c.Files), c.Filter)
+	}
+	row("median waste", s.Median)
+	row("sum of waste", s.Total)
+	row("most waste", s.MostWaste)
+	row("worst ratio", s.WorstRatio)
+}
