@@ -58,7 +58,7 @@ lint: ## run gofmt, go vet, staticcheck and govulncheck; check the other modules
 	  esac
 
 .PHONY: demo
-demo: build ## start three nodes, import a stream, kill the leader, recover, compare
+demo: build ## start three nodes, import a stream, kill the leader, compact, recover, compare
 	@$(GO) build -o bin/demo ./internal/demo && exec bin/demo
 
 .PHONY: sim

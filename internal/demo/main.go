@@ -1,5 +1,6 @@
 // Command demo shows Chorale with real processes: it publishes a sample stream to three nodes, kills the
-// leader in the middle, and compares what each node delivers with what was sent. It fails on any difference.
+// leader in the middle, shows the result of compaction, and compares what each node delivers with what was sent. It
+// fails on any difference.
 package main
 
 import (
@@ -46,7 +47,7 @@ func run(ctx context.Context, binary, data string) (err error) {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	c, err := procs.New(binary, dir, 3)
+	c, err := procs.New(binary, dir, 3, smallFiles...)
 	if err != nil {
 		return err
 	}
@@ -80,6 +81,9 @@ func run(ctx context.Context, binary, data string) (err error) {
 		}
 	}
 	step(restarted, "%s has caught up", killed.Name)
+	if err := showCompaction(ctx, c); err != nil {
+		return err
+	}
 
 	fmt.Printf("\nThree recoveries, each from a different node. Every message is compared with what was published:\n\n")
 	others := slices.DeleteFunc(slices.Clone(c.Nodes), func(n *procs.Node) bool { return n == killed })

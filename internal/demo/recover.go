@@ -44,6 +44,11 @@ func recoverFrom(ctx context.Context, n *procs.Node, stream []tsv.Line, filter s
 		return err
 	}
 	step(begun, "%-17s  from %s  %7s messages, no difference", filter, n.Name, count(len(want)))
+	reads, err := describeReads(ctx, c, filter)
+	if err != nil {
+		return err
+	}
+	fmt.Printf("          %s\n", reads)
 	return nil
 }
 

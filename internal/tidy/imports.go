@@ -49,7 +49,7 @@ var mayImport = map[string][]string{
 	"internal/doctest":   {"internal/procs"},
 	"internal/tsv":       {"topic"},
 	"internal/procs":     {"api", "certs", "client", "disk"},
-	"internal/demo":      {"client", "message", "topic", "internal/tsv", "internal/procs"},
+	"internal/demo":      {"api", "client", "message", "topic", "internal/tsv", "internal/procs"},
 }
 
 // everywhere is the package that all directories may import.
