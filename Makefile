@@ -134,6 +134,11 @@ bench: ## run the Go benchmarks; docs/benchmarks.md has the others
 compare: build ## run the same workload on Chorale and NATS JetStream; ARGS='-scenarios publish -rounds 1'
 	cd bench/compare && $(GO) run . -chorale $(CURDIR)/bin/chorale -report $(CURDIR)/bin/compare.html $(ARGS)
 
+.PHONY: history
+history: build ## measure recoveries while the history of a node grows (Linux); ARGS='-steps 10M,100M -stream FILE'
+	$(GO) build -o bin/history ./bench/history
+	bin/history -json bin/history.json -plot bin/history.svg $(ARGS)
+
 # The S3 server is installed outside the module, so that Chorale doesn't depend on it.
 bin/versitygw:
 	GOBIN=$(CURDIR)/bin $(GO) install github.com/versity/versitygw/cmd/versitygw@v1.8.0
