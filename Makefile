@@ -139,6 +139,11 @@ history: build ## measure recoveries while the history of a node grows (Linux); 
 	$(GO) build -o bin/history ./bench/history
 	bin/history -json bin/history.json -plot bin/history.svg $(ARGS)
 
+.PHONY: splits
+splits: ## merge one history with three splits, and compare what readers pay; ARGS='-stream FILE -length 5laps'
+	$(GO) build -o bin/splits ./bench/splits
+	bin/splits -json bin/splits.json $(ARGS)
+
 # The S3 server is installed outside the module, so that Chorale doesn't depend on it.
 bin/versitygw:
 	GOBIN=$(CURDIR)/bin $(GO) install github.com/versity/versitygw/cmd/versitygw@v1.8.0

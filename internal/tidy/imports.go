@@ -36,7 +36,7 @@ var mayImport = map[string][]string{
 	"clients": {},
 	"deploy":  {},
 
-	"bench": {"topic", "message", "disk", "tip", "api", "client", "internal/tsv", "internal/procs"},
+	"bench": {"topic", "message", "disk", "tip", "segments", "objects", "compactor", "api", "client", "internal/tsv", "internal/procs"},
 	"cmd":   {"objects", "topic", "retention", "message", "disk", "segments", "compactor", "api", "certs", "node", "client", "backup", "bench", "jepsen", "internal/tsv"},
 
 	"jepsen":             {"api", "client", "message", "topic", "internal/tsv", "internal/procs"},
