@@ -140,9 +140,9 @@ history: build ## measure recoveries while the history of a node grows (Linux); 
 	bin/history -json bin/history.json -plot bin/history.svg $(ARGS)
 
 .PHONY: splits
-splits: ## merge one history with three splits, and compare what readers pay; ARGS='-stream FILE -length 5laps'
+splits: ## merge one history with three splits, and compare what readers pay; ARGS='-stream FILE -length 3laps'
 	$(GO) build -o bin/splits ./bench/splits
-	bin/splits -json bin/splits.json $(ARGS)
+	bin/splits -stream testdata/forge.tsv.zst -json bin/splits.json $(ARGS)
 
 # The S3 server is installed outside the module, so that Chorale doesn't depend on it.
 bin/versitygw:

@@ -23,7 +23,8 @@ func TestHistory(t *testing.T) {
 	history := func(args ...string) error {
 		common := []string{"-chorale", binary, "-work", filepath.Join(dir, "work"), "-json", file, "-plot", svg,
 			"-topics", "2000", "-clients", "5", "-keep-free", "0", "-all"}
-		serve := []string{"--", "--segment-size", "64KiB", "--tip-size", "1MiB", "--election-timeout", "200ms"}
+		serve := []string{"--", "--segment-size", "64KiB", "--tip-size", "1MiB", "--store-size", "64KiB",
+			"--election-timeout", "200ms"}
 		return run(t.Context(), slices.Concat(common, args, serve), &out)
 	}
 	if err := history("-steps", "30k", "-stalled", "3", "-stall-for", "0s"); err != nil {

@@ -11,6 +11,8 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"chorale/bench/laps"
@@ -158,10 +160,16 @@ func (b *bench) merge(ctx context.Context, s split, dir string) (m segments.Mani
 		}
 		log.Printf("%s: merging messages %d to %d into %d stores", s.name, inputs[0].First, inputs[len(inputs)-1].Last,
 			len(cuts)+1)
+		var read atomic.Int64
+		pace := progress{last: time.Now()}
 		// Unlike compactor.Build, Merge accepts more than segments.MaxStores stores. Three levels can need that many.
 		stores, err := h.Merge(segments.MergeOptions{
 			Job: inputs[0].First, Inputs: inputs, Cuts: cuts, Parallel: 2 * runtime.GOMAXPROCS(0),
-			TrimPoint: func(uint32, string) uint64 { return 0 }, Pace: func(int64) error { return ctx.Err() },
+			TrimPoint: func(uint32, string) uint64 { return 0 },
+			Pace: func(bytes int64) error {
+				pace.logf("%s: the merge has read %d MB", s.name, read.Add(bytes)/1e6)
+				return ctx.Err()
+			},
 		})
 		if err != nil {
 			return m, err
@@ -202,10 +210,15 @@ func (b *bench) measure(ctx context.Context, s split, classes []class) (result, 
 	return r, nil
 }
 
-// progress logs at most one line in 10 seconds.
-type progress struct{ last time.Time }
+// progress logs at most one line in 10 seconds. It is safe for concurrent use.
+type progress struct {
+	mu   sync.Mutex
+	last time.Time
+}
 
 func (p *progress) logf(format string, args ...any) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	if time.Since(p.last) > 10*time.Second {
 		log.Printf(format, args...)
 		p.last = time.Now()

@@ -35,7 +35,7 @@ type options struct {
 func parse(args []string) (o options, err error) {
 	f := flag.NewFlagSet("splits", flag.ExitOnError)
 	o.Source.Flags(f)
-	f.StringVar(&o.length, "length", "3laps", "`length` of the history, in messages (10M) or laps (20laps)")
+	f.StringVar(&o.length, "length", "14M", "`length` of the history, in messages (10M) or laps (20laps)")
 	f.Int64Var(&o.segmentKiB, "segment-size", 16<<10, "size of a memtable in `KiB`")
 	f.IntVar(&o.fanOut, "fan-out", defaults.FanOut, "segments per sorted run")
 	f.Int64Var(&o.storeKiB, "store-size", defaults.StoreBytes>>10, "size of an adaptive store in `KiB`")
