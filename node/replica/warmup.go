@@ -95,6 +95,7 @@ func (w *warmUp) fill(ctx context.Context) error {
 	next.Reset(first)
 	cursor := recovery.NewCursor(w.source, everything(), first-1)
 	defer cursor.Close()
+	w.change(func(s *WarmUpStatus) { s.From, s.At = first, first }) // the first read can take long
 	defer w.change(func(s *WarmUpStatus) { s.From, s.At = 0, 0 })
 	var buf []byte
 	for cursor.Position() < live.Head() {
