@@ -66,7 +66,8 @@ func (b *bench) publish(ctx context.Context, after, until uint64) (seq, bytes ui
 		now := acked.Load()
 		rate := float64(now-last) / time.Since(at).Seconds()
 		last, at = now, time.Now()
-		return fmt.Sprintf("published %s of %s messages, %s per second", commas(now), commas(until), commas(uint64(rate)))
+		return fmt.Sprintf("published %s of %s messages, %s per second",
+			commas(now), commas(until), commas(uint64(rate)))
 	})()
 	var m client.Message
 	unchecked := spaceEvery

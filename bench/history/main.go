@@ -158,7 +158,7 @@ func (b *bench) prepare() (lengths []uint64, err error) {
 	case err != nil:
 		return nil, err
 	case b.results.Stream != stream:
-		return nil, fmt.Errorf("%s has another stream (%s): use the same -stream, -topics and -random, or another -work",
+		return nil, fmt.Errorf("%s has another stream (%s): use the same flags for it, or another -work",
 			b.work, b.results.Stream)
 	}
 	fmt.Fprintln(b.out, stream)

@@ -102,7 +102,7 @@ func (l BySize) Near(share float64, n int) BySize {
 	return l[i:min(i+n, len(l))]
 }
 
-// Disjoint returns up to n parts that have no topic in common. Part number k has about 10 % ÷ k^1.5 of the messages. So
+// Disjoint returns up to n parts that have no topic in common. Part k has about 10 % ÷ k^1.5 of the messages. So
 // 1,000 parts range from 10 % to 0.0003 %, and together they have about a quarter of the messages.
 func (l BySize) Disjoint(n int) (out BySize) {
 	take := func(p Sized) {

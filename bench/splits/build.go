@@ -81,7 +81,9 @@ type bench struct {
 }
 
 func newBench(o options, dir string, s *laps.Stream, length uint64) *bench {
-	return &bench{options: o, dir: dir, stream: s, length: length, published: s.History(length), table: topic.NewTable()}
+	return &bench{
+		options: o, dir: dir, stream: s, length: length, published: s.History(length), table: topic.NewTable(),
+	}
 }
 
 // open opens a history as a node does. remote may be nil.

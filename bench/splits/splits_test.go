@@ -32,7 +32,7 @@ func TestSplits(t *testing.T) {
 	for _, r := range results {
 		single, all := r.Classes[0].Readers[0], r.Classes[len(r.Classes)-1].Readers[0]
 		if single.Files != int64(r.Runs) || all.Files != int64(r.Files) || single.Fetched >= all.Fetched {
-			t.Errorf("%s has %d runs and %d files, but the costs are %+v and %+v", r.Split, r.Runs, r.Files, single, all)
+			t.Errorf("%s: %d runs, %d files, costs %+v and %+v", r.Split, r.Runs, r.Files, single, all)
 		}
 	}
 }
