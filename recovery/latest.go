@@ -109,7 +109,7 @@ func (c *Cursor) markValues() {
 	if l.changed > 0 {
 		l.ahead = NewCursor(c.source, c.filters, l.seq)
 		l.ahead.EndAt(end)
-		l.ahead.YieldWith(c.yield)
+		l.ahead.SetOwner(c.owner)
 	}
 }
 
@@ -136,7 +136,7 @@ func (c *Cursor) readLatest(dst []byte, limit int) (_ []byte, p message.Progress
 	case from+1 < first:
 		if c.history == nil {
 			c.history = c.source.History.NewReader(c.sel, from)
-			c.history.YieldWith(c.yield)
+			c.history.SetOwner(c.owner)
 			c.history.Only(l.values)
 		}
 		c.history.Skip(from)

@@ -93,7 +93,7 @@ func TestSearchForValuesYields(t *testing.T) {
 	}
 	s, yields := w.subscribeLatest(w.parsed("**"), 0, 1), 0
 	defer s.Close()
-	s.YieldWith(func() { yields++ })
+	s.SetOwner(segments.Owner{Yield: func() { yields++ }})
 	for s.FindingValues() {
 		check(t, w.next(t.Context(), s, 1<<20))
 	}

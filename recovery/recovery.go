@@ -49,8 +49,8 @@ type Cursor struct {
 	history   *segments.Reader      // nil while the cursor reads the tip
 	tip       *tip.Reader           // nil while the cursor reads files
 	end       uint64                // see EndAt
-	yield     func()                // see YieldWith
-	latest    *latest               // nil unless the cursor delivers values; see OnlyLatest
+	owner     segments.Owner
+	latest    *latest // nil unless the cursor delivers values; see OnlyLatest
 }
 
 // NewCursor returns a cursor that starts at seq after+1.
@@ -164,8 +164,8 @@ func (c *Cursor) read(dst []byte, limit int) ([]byte, message.Progress, error) {
 	return c.readTip(dst, limit)
 }
 
-// YieldWith sets a function that Next calls between short steps while it reads files. Call it before the first Next.
-func (c *Cursor) YieldWith(yield func()) { c.yield = yield }
+// SetOwner sets the owner of the cursor's readers of files. Call it before the first Next.
+func (c *Cursor) SetOwner(o segments.Owner) { c.owner = o }
 
 // EndAt says that the caller needs nothing after seq, so that Next doesn't search later files just to fill its buffer. Next
 // may still return later messages.
@@ -184,7 +184,7 @@ func (c *Cursor) readHistory(dst []byte, limit int, stop uint64) ([]byte, messag
 	c.tip = nil
 	if c.history == nil {
 		c.history = c.source.History.NewReader(c.sel, c.pos)
-		c.history.YieldWith(c.yield)
+		c.history.SetOwner(c.owner)
 	}
 	c.history.StopAt(stop)
 	before := c.history.BytesExamined()

@@ -14,7 +14,7 @@ type ahead struct {
 	depth  int           // how many ranges to open early, or 0 before the reader has opened one
 }
 
-// adapt sets the depth, given the decoded size of the blocks that the newest scan has requested. The depth doubles with each
+// adapt sets the depth, given how many bytes of indexes and blocks the newest scan has read or requested. The depth doubles with each
 // range, as long as that many ranges of this size fit into scan.AheadBytes.
 func (a *ahead) adapt(bytes int) {
 	a.depth = max(min(max(2*a.depth, 4), scan.AheadBytes/max(bytes, 1), remoteRangesAhead), 1)

@@ -13,8 +13,9 @@ import (
 // has other topics, or may have expired messages.
 type copier struct {
 	*merge
-	in *file
-	to *format.Writer
+	in      *file
+	to      *format.Writer
+	hashing bool // the store is only being hashed; see History.writeFile
 
 	topics  []keptTopic
 	byBlock [][]uint32 // for each block of the input: its kept topics, as indexes in c.topics
@@ -87,7 +88,11 @@ func (c *copier) copyBlocks(r io.ReaderAt, blocks []format.Block) error {
 	var buf []byte
 	for len(parts) > 0 {
 		n, size := format.Neighbours(parts)
-		if err := c.o.Pace(size); err != nil {
+		paced := size
+		if c.hashing {
+			paced = 0
+		}
+		if err := c.o.Pace(paced); err != nil {
 			return err
 		}
 		buf = slices.Grow(buf[:0], int(size))[:size]

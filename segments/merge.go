@@ -21,7 +21,8 @@ type MergeOptions struct {
 	// TrimPoint returns the seq before which a topic's messages have expired. The merge leaves out these messages. It
 	// always keeps the last message of the range, so that each range has at least one file.
 	TrimPoint func(id uint32, name string) uint64
-	// Pace is called with the size of each read, and can abort the merge by returning an error.
+	// Pace is called with the size of each read, and can abort the merge by returning an error. The size is 0 while the merge
+	// only looks for a store that it has written before, so that a restart doesn't take as long as the work that it saves.
 	Pace func(bytes int64) error
 	// Parallel is how many stores are written at a time. A value above 1 needs Options.Go, and callbacks that are safe for
 	// concurrent use.
@@ -127,7 +128,7 @@ func (m *merge) write(s *store, number int) error {
 	f, meta, err := m.h.writeFile(temp, m.level, m.findUntilFresh(), func(to io.Writer) (format.Summary, error) {
 		w := format.NewWriter(to, m.header)
 		for _, in := range inputs {
-			c := copier{merge: m, in: in, to: w}
+			c := copier{merge: m, in: in, to: w, hashing: to == io.Discard}
 			if err := m.h.readFile(in, func(r io.ReaderAt) error { return c.copy(r, s.Span) }); err != nil {
 				return format.Summary{}, err
 			}

@@ -25,7 +25,8 @@ type Reader struct {
 	serial uint64
 	at     recordPos
 
-	fromMemory int64 // bytes examined in memtables
+	fromMemory int64  // bytes examined in memtables
+	loaded     uint64 // last seq of the newest window
 
 	// mu guards the remaining fields. It is held during Read. Reader.checkStall is the only other user.
 	mu    sync.Mutex
@@ -49,8 +50,19 @@ type Wanted = scan.Wanted
 // selected messages. Call this method before Read.
 func (r *Reader) Only(w Wanted) { r.q.Only = w }
 
-// YieldWith sets a function that Read calls between short steps while it reads files. One Read can take tens of milliseconds.
-func (r *Reader) YieldWith(yield func()) { r.q.Yield = yield }
+// Owner tells a reader how it shares the node with other readers. The zero value is valid.
+type Owner struct {
+	// Team identifies the readers that share one place in the queue for memory.
+	Team uint64
+	// Yield, if not nil, is called between short steps while Read reads files. One Read can take tens of milliseconds.
+	Yield func()
+	// Queued, if not nil, reports whether the owner is waiting for its turn to call Read. The reader then doesn't count as
+	// stalled. Any goroutine may call this function.
+	Queued func() bool
+}
+
+// SetOwner sets the owner. Call it before Read.
+func (r *Reader) SetOwner(o Owner) { r.q.Team, r.q.Yield, r.stall.queued = o.Team, o.Yield, o.Queued }
 
 // Skip moves the reader forward, so that it continues after seq.
 func (r *Reader) Skip(seq uint64) {
@@ -67,7 +79,8 @@ func (r *Reader) Skip(seq uint64) {
 // BytesRead returns how many bytes this reader has read from files.
 func (r *Reader) BytesRead() int64 { return r.q.BytesRead }
 
-// BytesExamined returns how many bytes of indexes and records this reader has examined, from files or from memory.
+// BytesExamined returns how many bytes of indexes and records this reader has examined, from files or from memory. A
+// window that the reader had to give back counts only once.
 func (r *Reader) BytesExamined() int64 { return r.q.BytesExamined + r.fromMemory }
 
 // scanBudget limits the bytes that one Read examines. So even if nothing matches, Read returns regularly, and the caller can
@@ -171,7 +184,7 @@ func (r *Reader) openRange(v *view) (int64, error) {
 		return 0, err
 	}
 	r.scan.Skip(r.pos)
-	r.ahead.adapt(r.scan.Ahead())
+	r.ahead.adapt(r.scan.Ahead() + int(r.q.BytesExamined-before))
 	cost := int64(1)
 	if x.Remote() {
 		cost = scanBudget / 16 // a remote range can take long, even if it has few bytes
@@ -218,14 +231,19 @@ func (r *Reader) stepFile(out *scan.Output) (int64, error) {
 		r.closeScan()
 		return 1, nil
 	}
+	before := r.q.BytesExamined
 	n, err := c.Load()
 	if err != nil {
 		r.closeScan()
 		return 0, err
 	}
-	if r.stall.held = 0; c.Waiting() != nil {
+	if c.Waiting() != nil {
 		return 0, nil
 	}
+	if r.stall.held, r.stall.again = 0, r.pos < r.loaded; r.stall.again && c.End() <= r.loaded {
+		r.q.BytesExamined = before
+	}
+	r.loaded = c.End()
 	return n + 1, nil
 }
 

@@ -10,7 +10,9 @@ import (
 const (
 	// stallCheck is how often a reader that has open scans is checked. The other limits are counted in these checks.
 	stallCheck = 100 * time.Millisecond
-	// If other readers wait for memory, a reader may be unused for one check, and may keep a window for turnChecks.
+	// If other readers wait for memory, a reader may keep a window for turnChecks. It loses the window sooner if it is unused
+	// for a whole check, unless it has come back for that window before. So loading windows again costs at most the size of
+	// the budget per turn.
 	turnChecks = 20
 	// Otherwise it may be unused for idleChecks.
 	idleChecks = 50
@@ -20,9 +22,11 @@ const (
 type stall struct {
 	timer   *time.Timer // nil until the reader has opened a scan
 	armed   bool
-	waiting bool // the owner is in Reader.Wait
-	idle    int  // checks since the reader was last used
-	held    int  // checks since its window was loaded
+	waiting bool        // the owner is in Reader.Wait
+	queued  func() bool // see Owner
+	again   bool        // the window is being used for the second time or more
+	idle    int         // checks since the reader was last used
+	held    int         // checks since its window was loaded
 }
 
 func (s *stall) stop() {
@@ -48,13 +52,16 @@ func (r *Reader) checkStall() {
 	}
 	release := func() {}
 	s := &r.stall
-	if s.idle, s.held = s.idle+1, s.held+1; s.waiting {
+	switch {
+	case s.waiting:
 		s.idle, s.held = 0, 0
+	case s.queued == nil || !s.queued():
+		s.idle, s.held = s.idle+1, s.held+1
 	}
 	holdsUp := r.scan != nil && r.scan.HoldsUp()
 	switch {
 	case !s.armed:
-	case s.idle > idleChecks, holdsUp && (s.idle > 1 || s.held > turnChecks):
+	case s.idle > idleChecks, holdsUp && (s.held > turnChecks || s.idle > 1 && r.scan.Loaded() && !s.again):
 		s.armed, release = false, r.detach()
 	default:
 		s.timer = r.h.o.AfterFunc(stallCheck, r.checkStall)
@@ -92,7 +99,9 @@ func (r *Reader) setWaiting(on bool) (granted <-chan struct{}) {
 	if r.scan != nil {
 		granted = r.scan.Waiting()
 	}
-	r.stall.waiting = on && granted != nil
+	if r.stall.waiting = on && granted != nil; !on {
+		r.stall.held = 0
+	}
 	r.watchStall()
 	return granted
 }

@@ -141,3 +141,56 @@ func TestWaitKeepsThePlace(t *testing.T) {
 		}
 	})
 }
+
+// TestSlowOwners has more readers than fit into the budget. Their owners wait before each Read: in a queue of the node, or for
+// a client that is slow but alive. All must finish, and must be charged for each window once.
+func TestSlowOwners(t *testing.T) {
+	for _, queued := range []bool{true, false} {
+		crowded(t, func(t *testing.T, s *stream) {
+			alone, stepsAlone := s.slowReader(t, "**"), 0
+			alone.SetOwner(Owner{Yield: func() { stepsAlone++ }})
+			s.log.scanner.Processors = nil // so that each block is a step
+			alone.finish(t, "**", 0)
+			var all sync.WaitGroup
+			for range 4 * windowsInBudget {
+				r, steps := s.slowReader(t, "**"), 0
+				r.SetOwner(Owner{Queued: func() bool { return queued }, Yield: func() { steps++ }})
+				all.Go(func() {
+					for r.at < r.h.End() && r.Wait(t.Context()) == nil {
+						time.Sleep(3 * stallCheck)
+						b, p, err := r.Read(nil, 256<<10)
+						if err != nil {
+							t.Error(err)
+							return
+						}
+						r.seqs, r.at = append(r.seqs, s.seqs(t, b, p.Count)...), p.Scanned
+					}
+					if r.finish(t, "**", 0); r.BytesExamined() > alone.BytesExamined()*11/10 {
+						t.Errorf("a reader has examined %d bytes, and alone %d", r.BytesExamined(), alone.BytesExamined())
+					}
+					if steps > map[bool]int{true: 1, false: 3}[queued]*stepsAlone {
+						t.Errorf("queued %v: a reader took %d steps, and alone %d", queued, steps, stepsAlone)
+					}
+				})
+			}
+			all.Wait()
+		})
+	}
+}
+
+// TestTeamsTakeTurns checks that a team with many readers doesn't make another team wait for all of them.
+func TestTeamsTakeTurns(t *testing.T) {
+	crowded(t, func(t *testing.T, s *stream) {
+		var readers []*slowReader
+		for i := range 10 {
+			r := s.slowReader(t, "**")
+			r.SetOwner(Owner{Team: uint64(i / 9)})
+			_, _, err := r.Read(nil, 1)
+			check(t, err)
+			readers = append(readers, r)
+		}
+		if readers[0].Close(); readers[9].Waiting() {
+			t.Error("the only reader of a team waits for eight readers of another")
+		}
+	})
+}

@@ -41,10 +41,10 @@ func TestLimitsAreTight(t *testing.T) {
 }
 
 // TestMeasuredCluster checks that the model predicts what docs/benchmarks.md has measured: at 74,000 messages of 1 KiB per second,
-// three nodes write about 500 MB/s.
+// three nodes write about 500 MB/s without merges. That is 2.2 bytes per byte, and each of the two merges adds 1.05.
 func TestMeasuredCluster(t *testing.T) {
 	c := someCluster
-	c.DiskRate = 500_000_000 / 3
+	c.DiskRate = 500_000_000 / 3 * 43 / 22
 	r, err := Estimate(c, Load{Rate: 1, Payload: 1024})
 	if got := r.Limits[0]; err != nil || math.Abs(got.Max/74_000-1) > 0.05 || got.By != "disk writes" {
 		t.Errorf("got %+v, error %v", got, err)

@@ -91,9 +91,14 @@ func (c *Chooser) empty(ranges []segments.Range, first, last uint64) (out []segm
 func (c *Chooser) Next(ctx context.Context, s compactor.Settings) (job segments.Job, due bool, err error) {
 	ranges := compactor.Ranges(c.history.Manifest(), c.history.Unusable()...)
 	task, due := compactor.Choose(ranges, s)
-	for i := 0; i < len(ranges) && !due; i++ {
-		if x, ok := c.ranges[ranges[i].Files[0].First]; ok && x.files == filesOf(ranges[i].Files) {
-			task, due = compactor.Rewrite(ranges, i, x.affected, x.left, s)
+	for i, r := range ranges {
+		x, known := c.ranges[r.Files[0].First]
+		if !known || due && !s.Top(r) || x.files != filesOf(r.Files) { // a merge would free the space of a lower tier too
+			continue
+		}
+		if rewrite, ok := compactor.Rewrite(ranges, i, x.affected, x.left, s); ok {
+			task, due = rewrite, true
+			break
 		}
 	}
 	if !due {

@@ -45,6 +45,21 @@ func (l LocalHistory) from(m segments.Manifest, now int64) uint64 {
 	return 0
 }
 
+// Size returns how many bytes of the history stay on the disk, or 0 if nothing has to leave it yet. now is in Unix ns.
+func (l LocalHistory) Size(m segments.Manifest, now int64) (bytes int64) {
+	if l.Age == 0 {
+		return l.Bytes
+	}
+	from := l.from(m, now)
+	if from == 0 {
+		return 0
+	}
+	for _, f := range m.Files[m.Find(from):] {
+		bytes += f.Bytes
+	}
+	return max(bytes, 1)
+}
+
 // StoreOptions are the options for the object store.
 type StoreOptions struct {
 	// Client is nil if the node has no object store. The other fields then have no effect.

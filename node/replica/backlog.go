@@ -7,6 +7,7 @@ import (
 
 	"chorale/compactor"
 	"chorale/internal/wait"
+	"chorale/segments"
 )
 
 const (
@@ -26,18 +27,46 @@ const (
 	rangesPerFreeSpace = 2
 )
 
-// compaction returns the settings of compaction, adapted to the limits of retention and of this node's disk.
+// compaction returns the settings of compaction, adapted to the limits of retention and of the disks.
 func (r *Replica) compaction() compactor.Settings {
-	limits, local := r.fsm.View().Retention, r.settings.LocalHistory
+	m, limits := r.history.Manifest(), r.fsm.View().Retention
 	s := r.settings.Compaction.Within(limits.Bytes, limits.Age, rangesPerRetention)
-	if local.Bytes > 0 { // always allow the first merge, so that the object store gets sorted runs
-		local.Bytes = max(local.Bytes, rangesPerLocalHistory*int64(s.FanOut)*r.fsm.Settings().SegmentBytes)
+	// Local history and failed jobs never prevent the first merge. Otherwise the history would stay in many small files.
+	firstMerge := int64(s.FanOut) * r.fsm.Settings().SegmentBytes
+	if local := r.settings.LocalHistory.Size(m, time.Now().UnixNano()); local > 0 {
+		s = s.Within(max(local/rangesPerLocalHistory, firstMerge), 0, 1)
 	}
-	s = s.Within(local.Bytes, int64(local.Age), rangesPerLocalHistory)
+	if failed := r.failedJob.Load(); failed != nil && time.Since(failed.at) < failedJobMemory {
+		s = s.Within(max(failed.bytes/2, firstMerge), 0, 1)
+	}
 	if space := r.space.Status(); space.Total > 0 {
-		s = s.Within(max(space.Free-space.Reserve, 1), 0, rangesPerFreeSpace)
+		// The space that the active job has taken will be free again. If it didn't count, the job's own inputs could look too
+		// large for a merge, and would be uploaded.
+		job, _ := r.fsm.Job()
+		s = s.Within(max(space.Free-space.Reserve+inputBytes(m, job.Job), 1), 0, rangesPerFreeSpace)
 	}
 	return s
+}
+
+// failedJob describes the last job that the leader had to cancel. The other nodes may have too little space for a job of that
+// size. So for failedJobMemory, the leader proposes only smaller ones. Otherwise that job would keep all others from running.
+type failedJob struct {
+	bytes int64
+	at    time.Time
+}
+
+const failedJobMemory = time.Hour
+
+// inputBytes returns the size of the inputs of a job.
+func inputBytes(m segments.Manifest, job segments.Job) (bytes int64) {
+	first, last := compactor.Outputs(m, job.Inputs)
+	for _, f := range m.Files[m.Find(first):] {
+		if f.Last > last {
+			break
+		}
+		bytes += f.Bytes
+	}
+	return bytes
 }
 
 // Backlog returns the debt of compaction: how many ranges of the stream are waiting to be merged, and their size in bytes.

@@ -310,6 +310,7 @@ func (r *Replica) finishJob(ctx context.Context, job raftfsm.ActiveJob, built bu
 			return err
 		}
 	}
+	r.failedJob.Store(&failedJob{inputBytes(r.history.Manifest(), job.Job), time.Now()})
 	r.log.Error("canceling a compaction job", "job", job.Index, "cause", cause)
 	if _, err := r.put(ctx, raftfsm.Encode(raftfsm.CancelJob{Index: job.Index})); err != nil {
 		return err

@@ -31,8 +31,10 @@ func (r *Replica) uploadFiles(ctx context.Context) {
 // settled returns the files that compaction has finished with.
 func (r *Replica) settled(m segments.Manifest) (out []segments.FileMeta) {
 	settled := compactor.Settled(compactor.Ranges(m), r.compaction())
+	job, _ := r.fsm.Job()
+	first, last := compactor.Outputs(m, job.Inputs)
 	for i, x := range m.Ranges() {
-		if settled[i] || !r.settings.Compact {
+		if settled[i] && (x.First < first || x.Last > last) || !r.settings.Compact {
 			out = append(out, x.Files...)
 		}
 	}

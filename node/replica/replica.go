@@ -87,6 +87,7 @@ type Replica struct {
 	queued     *semaphore.Weighted   // bytes of submitted batches that have no result yet
 	full       atomic.Pointer[error] // why this leader refuses batches; see watchDisks
 	backlog    atomic.Int64          // ranges that wait for compaction, while this node leads
+	failedJob  atomic.Pointer[failedJob]
 
 	files      *files.Keeper
 	cold       *cold.Client // nil without an object store

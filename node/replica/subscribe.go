@@ -330,8 +330,8 @@ func (s *Subscription) Epoch(position uint64) uint64 {
 	return s.replica.fsm.Epochs().Of(max(position, s.Latest))
 }
 
-// YieldWith sets a function that Next calls during long reads; see recovery.Cursor.YieldWith.
-func (s *Subscription) YieldWith(yield func()) { s.cursor.YieldWith(yield) }
+// SetOwner says how the subscription shares the node with others; see segments.Owner.
+func (s *Subscription) SetOwner(o segments.Owner) { s.cursor.SetOwner(o) }
 
 // FindingValues reports whether Next may read far ahead of Position; see recovery.Cursor.FindingValues.
 func (s *Subscription) FindingValues() bool { return s.cursor.FindingValues() }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"sync/atomic"
 	"time"
 	"unsafe"
 
@@ -15,6 +16,7 @@ import (
 	"chorale/message"
 	"chorale/node/monitor"
 	"chorale/node/replica"
+	"chorale/segments"
 	"chorale/topic"
 
 	"google.golang.org/grpc"
@@ -65,7 +67,7 @@ func (s *Server) Subscribe(q *api.SubscribeRequest, stream grpc.ServerStreamingS
 	defer s.metrics.subscriptions.Add(-1)
 	d := delivery{server: s, sub: sub, allowed: allowed, stream: stream, limit: batchBytes(q.MaxBatchBytes), stallMillis: q.StallAfterMillis}
 	d.allowStale = q.AllowStale
-	sub.YieldWith(func() { d.slot.yield() })
+	sub.SetOwner(segments.Owner{Team: uint64(allowed.team()), Yield: func() { d.slot.yield() }, Queued: d.queued.Load})
 	defer d.setRecovering(false)
 	d.progress = s.watchProgress(ctx, sub)
 	defer s.console.subscriptions.Remove(d.progress)
@@ -145,7 +147,8 @@ type delivery struct {
 	limit   int
 	// recovering is true while the metrics count the subscription as catching up.
 	recovering bool
-	slot       *slot // of the current read
+	slot       *slot       // of the current read
+	queued     atomic.Bool // the subscription is waiting for a slot
 	progress   *monitor.Subscription
 	// full is true if the last read filled more than half of the buffer and more messages are waiting.
 	full bool
@@ -185,7 +188,9 @@ func (d *delivery) run(ctx context.Context) error {
 		if recovering {
 			d.progress.Begin(api.SubscriptionStatus_QUEUED)
 			var err error
-			if d.slot, err = d.server.recoveries.acquire(ctx, d.allowed.team(), d.allowed.readRate() > 0); err != nil {
+			d.queued.Store(true)
+			d.slot, err = d.server.recoveries.acquire(ctx, d.allowed.team(), d.allowed.readRate() > 0)
+			if d.queued.Store(false); err != nil {
 				return err
 			}
 		}

@@ -2,7 +2,9 @@ package scan
 
 import (
 	"cmp"
+	"errors"
 	"slices"
+	"sync/atomic"
 
 	"chorale/disk"
 	"chorale/segments/files"
@@ -90,7 +92,7 @@ type Early struct {
 func (s *Scanner) OpenEarly(q *Query, r Range, pos uint64, ahead int) *Early {
 	// The copy of the query has no topic.Selection, which is not safe for concurrent use. Only Load needs it.
 	e := &Early{After: pos, Last: r.Last, q: Query{Only: q.Only, Until: q.Until, filters: q.filters}}
-	e.opened = make(chan *Scan, 1)
+	e.opened, e.q.discarded = make(chan *Scan, 1), new(atomic.Bool)
 	s.Go(func() {
 		c, _ := s.Open(&e.q, r, pos, ahead) // if the reader needs this range, it tries again and gets the error
 		e.opened <- c
@@ -108,8 +110,12 @@ func (e *Early) Take(q *Query) *Scan {
 	return c
 }
 
-// Discard waits for the scan and closes it.
+// errDiscarded ends the opening of a scan that nobody wants.
+var errDiscarded = errors.New("the scan was discarded")
+
+// Discard stops the opening of the scan after its current read, and closes the scan.
 func (e *Early) Discard() {
+	e.q.discarded.Store(true)
 	if c := <-e.opened; c != nil {
 		c.Close()
 	}

@@ -1,6 +1,7 @@
 package scan
 
 import (
+	"cmp"
 	"container/list"
 	"sync"
 )
@@ -9,35 +10,49 @@ import (
 // each reader has in memory anyway. So readers of quiet topics never wait for those of busy ones.
 const smallWindow = 256 << 10
 
-// Budget limits the memory of the windows of all scans. Scans get their memory in the order in which they asked for it. A
-// window that exceeds the whole budget is granted when no other is in use. A Budget is safe for concurrent use.
+// Budget limits the memory of the windows of all scans. A window that exceeds the whole budget is granted when no other is
+// in use. If scans must wait, the team that uses the least memory goes first, however many scans it has. The scans of one team
+// get their memory in the order in which they asked for it. A Budget is safe for concurrent use.
 //
 // It is a semaphore whose callers keep their place in the queue while they do something else, such as telling a client that
 // its subscription is alive.
 type Budget struct {
 	limit int64
 
-	mu    sync.Mutex
+	mu       sync.Mutex
+	used     int64
+	waiting  int
+	requests uint64           // so far
+	teams    map[uint64]*team // those that have leases
+}
+
+type team struct {
+	id    uint64
 	used  int64
 	queue list.List // of *lease
 }
 
 // lease is a request for memory.
 type lease struct {
+	team    *team
+	number  uint64 // in the order of arrival
 	bytes   int64
 	granted chan struct{} // closed when the memory may be used
-	place   *list.Element // in Budget.queue; nil once the lease is granted
+	place   *list.Element // in team.queue; nil once the lease is granted
 }
 
 // NewBudget returns a budget of the given number of bytes.
-func NewBudget(limit int64) *Budget { return &Budget{limit: limit} }
+func NewBudget(limit int64) *Budget { return &Budget{limit: limit, teams: map[uint64]*team{}} }
 
 // request returns a lease, which may have to wait. The caller must release it, granted or not.
-func (b *Budget) request(bytes int64) *lease {
-	l := &lease{bytes: bytes, granted: make(chan struct{})}
+func (b *Budget) request(teamID uint64, bytes int64) *lease {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	l.place = b.queue.PushBack(l)
+	if b.teams[teamID] == nil {
+		b.teams[teamID] = &team{id: teamID}
+	}
+	l := &lease{team: b.teams[teamID], number: b.requests, bytes: bytes, granted: make(chan struct{})}
+	l.place, b.requests, b.waiting = l.team.queue.PushBack(l), b.requests+1, b.waiting+1
 	b.grant()
 	return l
 }
@@ -46,31 +61,50 @@ func (b *Budget) release(l *lease) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if l.place != nil {
-		b.queue.Remove(l.place)
+		l.team.queue.Remove(l.place)
+		b.waiting--
 	} else {
-		b.used -= l.bytes
+		b.used, l.team.used = b.used-l.bytes, l.team.used-l.bytes
+	}
+	if l.team.used == 0 && l.team.queue.Len() == 0 {
+		delete(b.teams, l.team.id)
 	}
 	b.grant()
 }
 
-// grant grants the oldest requests while they fit. The caller holds b.mu.
+// grant grants the next requests while they fit. The caller holds b.mu.
 func (b *Budget) grant() {
-	for b.queue.Len() > 0 {
-		l := b.queue.Front().Value.(*lease)
+	for b.waiting > 0 {
+		l := b.next()
 		if b.used > 0 && b.used+l.bytes > b.limit {
 			return
 		}
-		b.queue.Remove(l.place)
-		b.used, l.place = b.used+l.bytes, nil
+		l.team.queue.Remove(l.place)
+		b.used, l.team.used, l.place = b.used+l.bytes, l.team.used+l.bytes, nil
+		b.waiting--
 		close(l.granted)
 	}
+}
+
+// next returns the request whose turn it is.
+func (b *Budget) next() (l *lease) {
+	for _, t := range b.teams {
+		if t.queue.Len() == 0 {
+			continue
+		}
+		first := t.queue.Front().Value.(*lease)
+		if l == nil || cmp.Or(cmp.Compare(t.used, l.team.used), cmp.Compare(first.number, l.number)) < 0 {
+			l = first
+		}
+	}
+	return l
 }
 
 // Stats returns how many bytes are in use, and how many scans are waiting for memory.
 func (b *Budget) Stats() (used int64, waiting int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.used, b.queue.Len()
+	return b.used, b.waiting
 }
 
 // takeWindow sets c.w to an empty window with room for the blocks. It returns false if the scan must wait for the memory.
@@ -83,7 +117,7 @@ func (c *Scan) takeWindow(blocks []extent) bool {
 	}
 	if cost := windowCost(size); size > smallWindow && (c.lease == nil || c.lease.bytes < cost) {
 		c.dropWindow()
-		c.lease = c.Budget.request(cost)
+		c.lease = c.Budget.request(c.q.Team, cost)
 	}
 	if c.Waiting() != nil {
 		return false
@@ -111,6 +145,9 @@ func (c *Scan) Waiting() <-chan struct{} {
 	}
 	return c.lease.granted
 }
+
+// Loaded reports whether the scan has a window whose records haven't all been emitted.
+func (c *Scan) Loaded() bool { return c.w != nil }
 
 // HoldsUp reports whether the scan has memory from the budget while other scans are waiting for some.
 func (c *Scan) HoldsUp() bool {

@@ -21,12 +21,12 @@ func (s blockSet) add(block uint32) { s[block/64] |= 1 << (block % 64) }
 
 func (s blockSet) has(block uint32) bool { return s == nil || s[block/64]>>(block%64)&1 != 0 }
 
-// inPage returns at most how many blocks of a page of the block index are in the set.
-func (s blockSet) inPage(page int) (n int) {
-	if s == nil {
-		return format.PageBlocks
+// wantedIn returns how many wanted blocks a page of the block index has.
+func (p *part) wantedIn(page int) (n int) {
+	if p.wanted == nil {
+		return min(format.PageBlocks, p.dir.Blocks-page*format.PageBlocks)
 	}
-	for _, word := range s[page*pageWords:][:pageWords] {
+	for _, word := range p.wanted[page*pageWords:][:pageWords] {
 		n += bits.OnesCount64(word)
 	}
 	return n
@@ -35,7 +35,10 @@ func (s blockSet) inPage(page int) (n int) {
 // index returns a part of a file's indexes from the cache. On a miss, the callback must read the part, and return its
 // decoded form and the memory that this takes.
 func index[T any](c *Scan, p *part, at format.Part, load func() (T, int64, error)) (T, error) {
-	c.q.yield()
+	if c.q.yield(); c.q.discarded != nil && c.q.discarded.Load() {
+		var none T
+		return none, errDiscarded
+	}
 	cached := true
 	v, err := c.Cache.indexes.get(key{p.file, at.Off}, func() (any, int64, error) {
 		cached = false
@@ -129,7 +132,7 @@ func (c *Scan) search(p *part) error {
 		}
 	}
 	for i, page := range p.dir.BlockPages {
-		if page.Last >= c.start() && p.wanted.inPage(i) > 0 {
+		if page.Last >= c.start() && p.wantedIn(i) > 0 {
 			c.pages = append(c.pages, pageRef{page.First, p, i})
 		}
 	}

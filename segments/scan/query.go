@@ -2,6 +2,7 @@ package scan
 
 import (
 	"math"
+	"sync/atomic"
 
 	"chorale/segments/manifest"
 	"chorale/topic"
@@ -18,9 +19,12 @@ type Query struct {
 	Until uint64
 	// Yield, if not nil, is called before each page or block is read.
 	Yield func()
+	// Team identifies the scans that share one place in the queue for memory; see Budget.
+	Team uint64
 
-	sel     *topic.Selection
-	filters *topic.Filters
+	sel       *topic.Selection
+	filters   *topic.Filters
+	discarded *atomic.Bool // nil unless the query belongs to an Early
 
 	indexBytes, cachedIndexBytes int64 // for Explain
 }

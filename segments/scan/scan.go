@@ -248,9 +248,9 @@ func (c *Scan) next(least int) (n, size int, err error) {
 
 // readPages moves the wanted blocks of the next pages to c.blocks. They must all belong after the first "sorted" blocks.
 func (c *Scan) readPages(sorted int) error {
-	n := 0
-	for blocks := 0; n < min(len(c.pages), pagesAhead) && blocks < blocksAhead; n++ {
-		blocks += c.pages[n].part.wanted.inPage(c.pages[n].page)
+	n, reach := 0, c.pages[0].part.dir.BlockPages[c.pages[0].page].Last // the pages up to that seq are needed soon in any case
+	for blocks := 0; n < min(len(c.pages), pagesAhead) && (blocks < blocksAhead || c.pages[n].first <= reach); n++ {
+		blocks += c.pages[n].part.wantedIn(c.pages[n].page)
 	}
 	batch := slices.DeleteFunc(slices.Clone(c.pages[:n]), func(r pageRef) bool {
 		return r.part.dir.BlockPages[r.page].Last < c.start()
@@ -262,10 +262,16 @@ func (c *Scan) readPages(sorted int) error {
 		if err != nil {
 			return err
 		}
+		sparse := r.part.wantedIn(r.page) < len(blocks)/4
 		for i := range blocks {
-			if r.part.wanted.has(uint32(r.page*format.PageBlocks+i)) && blocks[i].Last >= c.start() {
-				c.blocks = append(c.blocks, extent{Block: &blocks[i], part: r.part})
+			b := &blocks[i]
+			if !r.part.wanted.has(uint32(r.page*format.PageBlocks+i)) || b.Last < c.start() {
+				continue
 			}
+			if sparse { // don't keep the whole page in memory
+				b = new(*b)
+			}
+			c.blocks = append(c.blocks, extent{Block: b, part: r.part})
 		}
 	}
 	slices.SortFunc(c.blocks[sorted:], func(a, b extent) int { return cmp.Compare(a.First, b.First) })
