@@ -1387,7 +1387,7 @@ type ExplainPart struct {
 	Bytes    *Amount `protobuf:"bytes,12,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	Messages *Amount `protobuf:"bytes,13,opt,name=messages,proto3" json:"messages,omitempty"`
 	// How often compaction has merged the files: 0 for a segment, and more for stores.
-	Level uint32 `protobuf:"varint,14,opt,name=level,proto3" json:"level,omitempty"`
+	Tier uint32 `protobuf:"varint,14,opt,name=tier,proto3" json:"tier,omitempty"`
 	// `cold_files` counts the files that are read from the object store. `cold_requests` and `cold_bytes` are the cost of
 	// fetching their blocks. They exclude cached blocks, and also the indexes, which Explain has already fetched.
 	ColdFiles    uint32 `protobuf:"varint,15,opt,name=cold_files,json=coldFiles,proto3" json:"cold_files,omitempty"`
@@ -1520,9 +1520,9 @@ func (x *ExplainPart) GetMessages() *Amount {
 	return nil
 }
 
-func (x *ExplainPart) GetLevel() uint32 {
+func (x *ExplainPart) GetTier() uint32 {
 	if x != nil {
-		return x.Level
+		return x.Tier
 	}
 	return 0
 }
@@ -5460,7 +5460,7 @@ const file_chorale_proto_rawDesc = "" +
 	"\x06Amount\x12\x1a\n" +
 	"\bestimate\x18\x01 \x01(\x04R\bestimate\x12\x10\n" +
 	"\x03low\x18\x02 \x01(\x04R\x03low\x12\x12\n" +
-	"\x04high\x18\x03 \x01(\x04R\x04high\"\xac\x05\n" +
+	"\x04high\x18\x03 \x01(\x04R\x04high\"\xaa\x05\n" +
 	"\vExplainPart\x126\n" +
 	"\x06source\x18\x01 \x01(\x0e2\x1e.chorale.v1.ExplainPart.SourceR\x06source\x12\x1b\n" +
 	"\tfirst_seq\x18\x02 \x01(\x04R\bfirstSeq\x12\x19\n" +
@@ -5479,8 +5479,8 @@ const file_chorale_proto_rawDesc = "" +
 	" \x01(\x04R\vcachedBytes\x12#\n" +
 	"\rdecoded_bytes\x18\v \x01(\x04R\fdecodedBytes\x12(\n" +
 	"\x05bytes\x18\f \x01(\v2\x12.chorale.v1.AmountR\x05bytes\x12.\n" +
-	"\bmessages\x18\r \x01(\v2\x12.chorale.v1.AmountR\bmessages\x12\x14\n" +
-	"\x05level\x18\x0e \x01(\rR\x05level\x12\x1d\n" +
+	"\bmessages\x18\r \x01(\v2\x12.chorale.v1.AmountR\bmessages\x12\x12\n" +
+	"\x04tier\x18\x0e \x01(\rR\x04tier\x12\x1d\n" +
 	"\n" +
 	"cold_files\x18\x0f \x01(\rR\tcoldFiles\x12#\n" +
 	"\rcold_requests\x18\x10 \x01(\x04R\fcoldRequests\x12\x1d\n" +

@@ -26,7 +26,7 @@ func Ranges(m segments.Manifest, missing ...segments.FileMeta) []Range {
 	for _, r := range m.Ranges() {
 		f := r.Files[0]
 		x := Range{
-			Level: int(f.Level), Messages: r.Last - r.First + 1, FirstTime: f.FirstTime, LastTime: f.LastTime,
+			Tier: int(f.Tier), Messages: r.Last - r.First + 1, FirstTime: f.FirstTime, LastTime: f.LastTime,
 			Missing: incomplete[r.First], Files: r.Files,
 		}
 		for _, f := range r.Files {
@@ -52,7 +52,7 @@ func Plan(ctx context.Context, history *segments.History, ranges []Range, t Task
 			inputs, job.Inputs = append(inputs, f), append(job.Inputs, f.Hash)
 		}
 	}
-	if t.To-t.From == 1 && inputs[0].Level > 0 {
+	if t.To-t.From == 1 && inputs[0].Tier > 0 {
 		for _, f := range inputs[1:] {
 			job.Cuts = append(job.Cuts, f.FirstTopic)
 		}

@@ -306,8 +306,8 @@ func TestBuildImpossible(t *testing.T) {
 	}
 }
 
-// TestLevels checks that merging 16 files in pairs gives one range of level 4.
-func TestLevels(t *testing.T) {
+// TestTiers checks that merging 16 files in pairs gives one range of tier 4.
+func TestTiers(t *testing.T) {
 	h := newHistory(t, 1)
 	rng := rand.New(rand.NewPCG(1, 1))
 	s := Settings{FanOut: 2, RangeBytes: 1 << 40, StoreBytes: 1 << 10, MaxStores: 3}
@@ -323,8 +323,8 @@ func TestLevels(t *testing.T) {
 		}
 	}
 	for i, r := range Ranges(h.log.Manifest()) {
-		if r.Level != 4 || r.Messages != 480 {
-			t.Errorf("range %d: level %d, %d messages", i, r.Level, r.Messages)
+		if r.Tier != 4 || r.Messages != 480 {
+			t.Errorf("range %d: tier %d, %d messages", i, r.Tier, r.Messages)
 		}
 	}
 	h.same()

@@ -10,8 +10,8 @@ import (
 
 // Range is a set of files that cover the same seqs: either one segment, or the stores of a sorted run.
 type Range struct {
-	// Level is the tier of the range: 0 for a segment, and one more than that of its inputs for the result of a merge.
-	Level               int
+	// Tier is 0 for a segment, and one more than that of its inputs for the result of a merge.
+	Tier                int
 	Messages            uint64
 	Bytes               int64 // of its files
 	FirstTime, LastTime int64 // of its messages, in ns
@@ -163,7 +163,7 @@ const noTier = math.MinInt
 func (s Settings) tiers(ranges []Range) []int {
 	tiers, later := make([]int, len(ranges)), noTier
 	for i := len(ranges) - 1; i >= 0; i-- {
-		if later = max(later, ranges[i].Level); s.Top(ranges[i]) || ranges[i].Missing {
+		if later = max(later, ranges[i].Tier); s.Top(ranges[i]) || ranges[i].Missing {
 			later = noTier
 		}
 		tiers[i] = later

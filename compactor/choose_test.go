@@ -67,7 +67,7 @@ func parseRanges(t *testing.T, input string) (ranges []Range) {
 			now--
 		}
 		ranges = append(ranges, Range{
-			Level: int(numbers[0]), Bytes: numbers[1], Messages: uint64(numbers[2]), FirstTime: now, LastTime: now + numbers[3],
+			Tier: int(numbers[0]), Bytes: numbers[1], Messages: uint64(numbers[2]), FirstTime: now, LastTime: now + numbers[3],
 			Missing: word[0] == '?', Uploaded: word[0] == '^',
 		})
 		now += numbers[3]
@@ -88,11 +88,11 @@ func (m *compacted) add(bytes int64, messages uint64) {
 	m.stream, m.written = m.stream+bytes, m.written+bytes
 	for task, due := Choose(m.ranges, m.Settings); due; task, due = Choose(m.ranges, m.Settings) {
 		var run Range
-		level := 0
+		tier := 0
 		for _, r := range m.ranges[task.From:task.To] {
-			run, level = run.plus(r), max(level, r.Level+1)
+			run, tier = run.plus(r), max(tier, r.Tier+1)
 		}
-		run.Level, run.Files = level, make([]segments.FileMeta, task.Stores)
+		run.Tier, run.Files = tier, make([]segments.FileMeta, task.Stores)
 		m.ranges, m.written = slices.Replace(m.ranges, task.From, task.To, run), m.written+run.Bytes
 	}
 }
@@ -136,11 +136,11 @@ func TestBounds(t *testing.T) {
 				if r.Bytes > m.RangeBytes {
 					t.Fatalf("a range has %d bytes", r.Bytes)
 				}
-				if small[r.Level]++; m.Top(r) {
+				if small[r.Tier]++; m.Top(r) {
 					clear(small)
 				}
-				if small[r.Level] >= m.FanOut {
-					t.Fatalf("%d small ranges are in tier %d: %v", small[r.Level], r.Level, m.ranges)
+				if small[r.Tier] >= m.FanOut {
+					t.Fatalf("%d small ranges are in tier %d: %v", small[r.Tier], r.Tier, m.ranges)
 				}
 			}
 		}

@@ -64,11 +64,11 @@ func drawFiles(t *rapid.T) (m segments.Manifest, stores []heldStore) {
 			}
 			hash++
 			s.First, s.Last, s.FirstTime, s.LastTime, s.Bytes = first, last, int64(first), int64(last), 1000
-			s.Hash, s.Level, s.Topics = segments.Hash{hash}, 1, uint32(len(s.held))
+			s.Hash, s.Tier, s.Topics = segments.Hash{hash}, 1, uint32(len(s.held))
 			names := slices.SortedFunc(maps.Keys(s.held), topic.Compare)
 			s.FirstTopic, s.LastTopic = names[0], names[len(names)-1]
 			if segment {
-				s.Level, s.Topics, s.Messages, s.held = 0, 1, last-first+1, map[string][]uint64{"a": {last}}
+				s.Tier, s.Topics, s.Messages, s.held = 0, 1, last-first+1, map[string][]uint64{"a": {last}}
 				s.FirstTopic, s.LastTopic = "a", "a"
 			}
 			m.Files, stores = append(m.Files, s.FileMeta), append(stores, s)

@@ -251,7 +251,7 @@ func (tr *transcript) plan(t *testing.T, d *datadriven.TestData) segments.Job {
 func (tr *transcript) store(t *testing.T, d *datadriven.TestData) segments.Edit {
 	e := segments.Edit{Remove: tr.plan(t, d).Inputs}
 	d.ScanArgs(t, "plan", &e.Job)
-	m := segments.FileMeta{Bytes: 1000, Hash: segments.Hash{5}, Level: 1, Topics: 1, FirstTopic: "a", LastTopic: "a"}
+	m := segments.FileMeta{Bytes: 1000, Hash: segments.Hash{5}, Tier: 1, Topics: 1, FirstTopic: "a", LastTopic: "a"}
 	for _, f := range tr.history.Manifest().Files {
 		if !slices.Contains(e.Remove, f.Hash) {
 			continue
@@ -387,7 +387,7 @@ func (tr *transcript) files() string {
 	var b strings.Builder
 	for _, f := range tr.history.Manifest().Files {
 		fmt.Fprintf(&b, "file %d to %d", f.First, f.Last)
-		if f.Level > 0 {
+		if f.Tier > 0 {
 			fmt.Fprintf(&b, ": a store of %d messages below %s", f.Messages, f.FirstTopic)
 		}
 		b.WriteByte('\n')

@@ -203,13 +203,13 @@ func (h *History) pace(ctx context.Context, m *memtable) (yield func()) {
 //
 // Pass a find callback if the file may exist already. writeFile then first hashes the contents without storing them. If find
 // returns a file with this hash, writeFile returns that file and writes nothing.
-func (h *History) writeFile(temp string, level uint8, find func(FileMeta) (*file, bool), write func(io.Writer) (format.Summary, error)) (*file, FileMeta, error) {
+func (h *History) writeFile(temp string, tier uint8, find func(FileMeta) (*file, bool), write func(io.Writer) (format.Summary, error)) (*file, FileMeta, error) {
 	if find != nil {
 		s, err := write(io.Discard)
 		if err != nil {
 			return nil, FileMeta{}, err
 		}
-		meta := manifest.Describe(s, level)
+		meta := manifest.Describe(s, tier)
 		if f, ok := find(meta); ok {
 			return f, meta, nil
 		}
@@ -224,7 +224,7 @@ func (h *History) writeFile(temp string, level uint8, find func(FileMeta) (*file
 		_ = h.o.FS.Remove(temp) // if this fails, Open deletes the file at the next start
 		return nil, FileMeta{}, err
 	}
-	meta, f := manifest.Describe(s, level), s.File
+	meta, f := manifest.Describe(s, tier), s.File
 	f.Path = h.path(meta.Name())
 	h.dir.Claim(f.Path)
 	if err := h.o.FS.Rename(temp, f.Path); err != nil {

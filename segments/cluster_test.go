@@ -194,7 +194,7 @@ func (c *cluster) dropSome(t *testing.T) {
 			return
 		}
 		m := files[c.rng.IntN(len(files))]
-		if topics, err := volumes(c.some().log, m); err == nil && m.Level > 0 && !hasLast(m, topics) {
+		if topics, err := volumes(c.some().log, m); err == nil && m.Tier > 0 && !hasLast(m, topics) {
 			c.apply(t, c.drop(m, topics))
 			return
 		}

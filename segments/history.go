@@ -323,7 +323,7 @@ func (h *History) Stats() Stats {
 	}
 	for i, m := range v.manifest.Files {
 		s.Bytes += m.Bytes
-		if m.Level > 0 {
+		if m.Tier > 0 {
 			s.Merged++
 		}
 		if v.lacks(i) {

@@ -35,7 +35,7 @@ type merge struct {
 	h      *History
 	o      MergeOptions
 	header format.Header
-	level  uint8
+	tier   uint8
 	inputs []*file                      // in the order of the manifest
 	find   func(FileMeta) (*file, bool) // see History.finder
 	// fresh is set when a store didn't exist yet. Stores are written in order, so looking for the later ones would only cost
@@ -60,10 +60,10 @@ func (h *History) Merge(o MergeOptions) ([]FileMeta, error) {
 	m := &merge{h: h, o: o, find: h.finder(first.First, last.Last)}
 	m.header = format.Header{First: first.First, Last: last.Last, FirstTime: first.FirstTime, LastTime: last.LastTime}
 	for _, f := range o.Inputs {
-		m.level = max(m.level, f.Level)
+		m.tier = max(m.tier, f.Tier)
 	}
-	if first.First != last.First || m.level == 0 {
-		m.level++
+	if first.First != last.First || m.tier == 0 {
+		m.tier++
 	}
 	var err error
 	if m.inputs, err = h.holdAll(o.Inputs); err != nil {
@@ -125,7 +125,7 @@ func (m *merge) write(s *store, number int) error {
 		return err
 	}
 	temp := fmt.Sprintf("%020d-%020d.%d", m.header.First, m.header.Last, number)
-	f, meta, err := m.h.writeFile(temp, m.level, m.findUntilFresh(), func(to io.Writer) (format.Summary, error) {
+	f, meta, err := m.h.writeFile(temp, m.tier, m.findUntilFresh(), func(to io.Writer) (format.Summary, error) {
 		w := format.NewWriter(to, m.header)
 		for _, in := range inputs {
 			c := copier{merge: m, in: in, to: w, hashing: to == io.Discard}
@@ -160,7 +160,7 @@ func (m *merge) findUntilFresh() func(FileMeta) (*file, bool) {
 // stores from which nothing has expired. Their blocks need not be read.
 func (m *merge) unchanged(s topic.Span, inputs []*file) (bool, error) {
 	in := inputs[0].Meta
-	if len(inputs) > 1 || in.Header() != m.header || in.Level != m.level ||
+	if len(inputs) > 1 || in.Header() != m.header || in.Tier != m.tier ||
 		topic.Compare(in.FirstTopic, s.From) < 0 || topic.Compare(in.LastTopic, s.To) >= 0 {
 		return false, nil
 	}

@@ -239,7 +239,7 @@ func (p *play) compactOf(t *testing.T, d *datadriven.TestData) string {
 	edit, err := p.buildRun(p.log, ranges, cuts)
 	var out strings.Builder
 	for _, m := range edit.Add {
-		fmt.Fprintf(&out, "%d to %d, level %d: %d messages of %d topics below %q\n", m.First, m.Last, m.Level, m.Messages, m.Topics, topic.Ancestor(m.FirstTopic, m.LastTopic))
+		fmt.Fprintf(&out, "%d to %d, tier %d: %d messages of %d topics below %q\n", m.First, m.Last, m.Tier, m.Messages, m.Topics, topic.Ancestor(m.FirstTopic, m.LastTopic))
 		b, err := p.fsys.ReadFile("data/" + m.Name())
 		check(t, err)
 		p.copies[m.Hash] = b
@@ -276,7 +276,7 @@ func (p *play) state() string {
 			where = "not here"
 		}
 		what := "file "
-		if m.Level > 0 {
+		if m.Tier > 0 {
 			what, where = "store", fmt.Sprintf("below %q: %s", topic.Ancestor(m.FirstTopic, m.LastTopic), where)
 		}
 		fmt.Fprintf(&out, "%s   %d to %d: %s\n", what, m.First, m.Last, where)

@@ -61,7 +61,7 @@ func (v *view) inMemory(m FileMeta) bool {
 // and this node can't write it from a memtable. A file that was made by a merge can never be written from a memtable.
 func (v *view) lacks(i int) bool {
 	m := v.manifest.Files[i]
-	return v.files[i] == nil && (m.Level > 0 || !v.inMemory(m)) && !v.cold(i)
+	return v.files[i] == nil && (m.Tier > 0 || !v.inMemory(m)) && !v.cold(i)
 }
 
 // durable reports whether file i is on this node's disk, or is cold (see view.cold). If the node must keep the file locally,
@@ -100,7 +100,7 @@ func (v *view) uses(f *file) bool {
 }
 
 // local returns the local file with the contents that m describes, or nil. It prefers the manifest's file to a
-// superseded one. The file's level can differ from m.Level.
+// superseded one. The file's tier can differ from m.Tier.
 func (v *view) local(m FileMeta) *file {
 	for _, f := range v.filesAt(m.First) {
 		if f != nil && f.Meta.Hash == m.Hash {
@@ -298,7 +298,7 @@ func (h *History) place(v, old *view, m FileMeta, f *file) {
 	if f == nil {
 		return
 	}
-	if f.Meta != m { // a compaction to a higher level can produce the same store again
+	if f.Meta != m { // a compaction to a higher tier can produce the same store again
 		f = h.dir.New(f.File, m)
 	}
 	v.files[i] = f
@@ -375,13 +375,13 @@ func (h *History) reconcileMemtable(v *view, m *memtable) (done, deviates bool) 
 	switch {
 	case i == len(v.files): // expired
 		return true, false
-	case v.manifest.Files[i].Level > 0 && v.complete(m.first, m.last()):
+	case v.manifest.Files[i].Tier > 0 && v.complete(m.first, m.last()):
 		h.remove(v, []*file{m.file})
 		return true, false
-	case v.manifest.Files[i].Level > 0 && m.file != nil:
+	case v.manifest.Files[i].Tier > 0 && m.file != nil:
 		v.superseded = append(v.superseded, fileRange{m.first, m.last(), []*file{m.file}})
 		return true, false
-	case v.manifest.Files[i].Level > 0:
+	case v.manifest.Files[i].Tier > 0:
 		return false, false // keep the memtable until its file is written or all stores of the range are here
 	case m.file == nil:
 		return v.files[i] != nil, false
@@ -398,7 +398,7 @@ func (h *History) reconcileMemtable(v *view, m *memtable) (done, deviates bool) 
 func (h *History) deviatingOutputs(e Edit) (out []*file) {
 	h.outputs = slices.DeleteFunc(h.outputs, func(f output) bool {
 		other := f.job == e.Job && slices.ContainsFunc(e.Add, func(m FileMeta) bool {
-			return m.Level > 0 && m.First == f.Meta.First && m.Last == f.Meta.Last
+			return m.Tier > 0 && m.First == f.Meta.First && m.Last == f.Meta.Last
 		})
 		if other {
 			out = append(out, f.file)

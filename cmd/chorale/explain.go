@@ -132,7 +132,7 @@ func printExplanation(w io.Writer, x *api.ExplainResponse) error {
 		from := "\t\t\t\t"
 		if files > 0 {
 			from = fmt.Sprintf("%d\t%d\t%d of %d\t%s\t%s",
-				p.Level, skipped, p.FilesRead, files, cli.Bytes(read), cli.Bytes(p.DecodedBytes))
+				p.Tier, skipped, p.FilesRead, files, cli.Bytes(read), cli.Bytes(p.DecodedBytes))
 			allFiles, allSkipped = allFiles+files, allSkipped+skipped
 			decoded, wanted = decoded+p.DecodedBytes, wanted+p.Bytes.GetEstimate()
 		}
@@ -161,7 +161,7 @@ func printExplanation(w io.Writer, x *api.ExplainResponse) error {
 // sharedLine returns how many parts the next line covers. Adjacent segments without a matching message share a line.
 func sharedLine(parts []*api.ExplainPart) (n int) {
 	for _, p := range parts {
-		if p.Files == 0 || p.Level > 0 || p.FilesRead > 0 || place(p) != place(parts[0]) {
+		if p.Files == 0 || p.Tier > 0 || p.FilesRead > 0 || place(p) != place(parts[0]) {
 			break
 		}
 		n++

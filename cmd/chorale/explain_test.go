@@ -20,7 +20,7 @@ func TestExplanation(t *testing.T) {
 		Opened: &api.Opened{NodeId: "n1", Filters: []string{"a/**", "b"}, AfterSeq: 99},
 		Parts: []*api.ExplainPart{
 			{
-				Source: api.ExplainPart_FILES, FirstSeq: 100, LastSeq: 2000, Level: 1,
+				Source: api.ExplainPart_FILES, FirstSeq: 100, LastSeq: 2000, Tier: 1,
 				Files: 12, FilesAsked: 4, FilesRead: 3, Blocks: 7, TableBytes: 1 << 10,
 				ReadBytes: 4 << 10, DecodedBytes: 64 << 10, Bytes: &api.Amount{Estimate: 50 << 10, Low: 48 << 10, High: 60 << 10},
 				Messages: &api.Amount{Estimate: 1200, Low: 1100, High: 1300},

@@ -77,7 +77,7 @@ func describeReads(ctx context.Context, c *client.Client, filter string) (string
 			return "", err
 		}
 		for _, p := range r.Parts {
-			if p.Level > 0 {
+			if p.Tier > 0 {
 				stores, skipped = stores+p.Files, skipped+p.Files-p.FilesAsked
 			}
 		}

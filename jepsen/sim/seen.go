@@ -82,8 +82,8 @@ func (c *cluster) lookAtFiles(m segments.Manifest) {
 		c.sawIf(!r.Full(), "a merge left out deleted messages")
 	}
 	for _, r := range compactor.Ranges(m) {
-		c.sawIf(r.Level > 1, "sorted runs were merged")
-		c.sawIf(r.Level > 0 && c.plan.compaction.Top(r), "a sorted run reached the top tier")
+		c.sawIf(r.Tier > 1, "sorted runs were merged")
+		c.sawIf(r.Tier > 0 && c.plan.compaction.Top(r), "a sorted run reached the top tier")
 	}
 }
 
@@ -96,7 +96,7 @@ func (c *cluster) lookAtValues(r history.Read) {
 	seq := r.Messages[0].Seq
 	for _, m := range c.machines {
 		if p := m.process(); p != nil {
-			merged := slices.ContainsFunc(p.replica.Files(), func(f segments.FileMeta) bool { return f.Level > 0 && f.First <= seq && seq <= f.Last })
+			merged := slices.ContainsFunc(p.replica.Files(), func(f segments.FileMeta) bool { return f.Tier > 0 && f.First <= seq && seq <= f.Last })
 			c.sawIf(merged && seq < p.replica.TipFirst(), "a latest value was in a merged file")
 			c.sawIf(p.replica.Subtrees().TrimPoints.DeletesAfter(r.After, r.Filters), "a latest value was read under retention")
 		}

@@ -89,7 +89,7 @@ func latency(before, after *dto.Histogram) *api.Latency {
 func writeAmplification(files []segments.FileMeta) float64 {
 	var written, stored int64
 	for _, f := range files {
-		written, stored = written+f.Bytes*(int64(f.Level)+1), stored+f.Bytes
+		written, stored = written+f.Bytes*(int64(f.Tier)+1), stored+f.Bytes
 	}
 	return float64(written) / float64(max(stored, 1))
 }

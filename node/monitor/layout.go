@@ -60,7 +60,7 @@ func sortedRuns(files []segments.FileState) (runs []*api.SortedRun) {
 	for i, f := range files {
 		if i == 0 || f.First != files[i-1].First {
 			runs = append(runs, &api.SortedRun{
-				Tier: uint32(f.Level), FirstSeq: f.First, LastSeq: f.Last, FirstTime: f.FirstTime, LastTime: f.LastTime,
+				Tier: uint32(f.Tier), FirstSeq: f.First, LastSeq: f.Last, FirstTime: f.FirstTime, LastTime: f.LastTime,
 				Size: new(api.FilesSize),
 			})
 		}

@@ -15,9 +15,9 @@ import (
 // drawFiles returns the files of up to 100 runs with ten seqs each.
 func drawFiles(t *rapid.T) (files []segments.FileState) {
 	for run := range uint64(rapid.IntRange(1, 100).Draw(t, "runs")) {
-		level := rapid.Uint8Range(0, 2).Draw(t, "tier")
-		for range 1 + level {
-			meta := segments.FileMeta{First: 10*run + 1, Last: 10*run + 10, Level: level, Bytes: 100}
+		tier := rapid.Uint8Range(0, 2).Draw(t, "tier")
+		for range 1 + tier {
+			meta := segments.FileMeta{First: 10*run + 1, Last: 10*run + 10, Tier: tier, Bytes: 100}
 			files = append(files, segments.FileState{FileMeta: meta, Here: rapid.Bool().Draw(t, "here"), Stored: true})
 		}
 	}
@@ -36,7 +36,7 @@ func TestLayout(t *testing.T) {
 		for _, tier := range l.Tiers {
 			var count, local uint64
 			for _, f := range files {
-				if uint32(f.Level) == tier.Tier {
+				if uint32(f.Tier) == tier.Tier {
 					if count++; f.Here {
 						local += 100
 					}

@@ -36,7 +36,7 @@ func TestHistory(t *testing.T) {
 		ack.Write(&m)
 		h.Add(Reading{
 			Time: epoch.Add(time.Duration(step) * Interval), LastSeq: uint64(100 * step), Delivered: uint64(10 * step), Ack: m.Histogram,
-			Files: []segments.FileMeta{{Bytes: 300, Level: 2}, {Bytes: 100}},
+			Files: []segments.FileMeta{{Bytes: 300, Tier: 2}, {Bytes: 100}},
 		})
 	}
 	add(1, 0.1, 0.1, 0.1)

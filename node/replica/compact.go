@@ -175,7 +175,7 @@ func (r *Replica) build(ctx context.Context, job raftfsm.ActiveJob, over <-chan 
 func (r *Replica) hasStores(first, last uint64) bool {
 	for _, x := range r.history.Manifest().Ranges() {
 		if x.First == first && x.Last == last {
-			return x.Files[0].Level > 0
+			return x.Files[0].Tier > 0
 		}
 	}
 	return false

@@ -35,10 +35,10 @@ func (c *cluster) traffic(n *testNode, segments int) {
 	}
 }
 
-// levels returns how many ranges of each level a node's manifest has.
-func (n *testNode) levels() (out [8]int) {
+// tiers returns how many ranges of each tier a node's manifest has.
+func (n *testNode) tiers() (out [8]int) {
 	for _, r := range compactor.Ranges(n.replica.history.Manifest()) {
-		out[r.Level]++
+		out[r.Tier]++
 	}
 	return out
 }
@@ -100,14 +100,14 @@ func (n *testNode) folder() (names []string) {
 	return names
 }
 
-// TestCompaction checks that all nodes turn segments into the same stores of each level, without copying them.
+// TestCompaction checks that all nodes turn segments into the same stores of each tier, without copying them.
 func TestCompaction(t *testing.T) {
 	inBubble(t, 3, compacting, func(c *cluster) {
 		leader := c.leader()
 		c.traffic(leader, 17)
 		c.settled()
-		if got := leader.levels(); got[0] > 1 || got[1] > 1 || got[2] > 1 || got[3]+got[4] == 0 {
-			t.Errorf("got %v ranges by level", got)
+		if got := leader.tiers(); got[0] > 1 || got[1] > 1 || got[2] > 1 || got[3]+got[4] == 0 {
+			t.Errorf("got %v ranges by tier", got)
 		}
 		c.sameEverywhere()
 		for _, n := range c.nodes {
@@ -150,8 +150,8 @@ func TestJobOutlivesLeader(t *testing.T) {
 			t.Errorf("got job %d, want %d", got, job)
 		}
 		c.settled()
-		if got := leader.levels(); got[1] == 0 {
-			t.Errorf("got %v ranges by level", got)
+		if got := leader.tiers(); got[1] == 0 {
+			t.Errorf("got %v ranges by tier", got)
 		}
 		old.start()
 		c.settled()
@@ -177,8 +177,8 @@ func TestJobOutlivesAll(t *testing.T) {
 			t.Errorf("got job %d, want %d", got, job)
 		}
 		c.settled()
-		if got := c.leader().levels(); got[1] == 0 {
-			t.Errorf("got %v ranges by level", got)
+		if got := c.leader().tiers(); got[1] == 0 {
+			t.Errorf("got %v ranges by tier", got)
 		}
 		c.sameEverywhere()
 	})
@@ -196,8 +196,8 @@ func TestJobCanceled(t *testing.T) {
 			return p.Index == 0
 		})
 		pass(cancelWait / 2)
-		if p, _ := leader.replica.fsm.Job(); p.Index != 0 || leader.levels()[1] > 0 {
-			t.Errorf("got job %d too early, %v ranges by level", p.Index, leader.levels())
+		if p, _ := leader.replica.fsm.Job(); p.Index != 0 || leader.tiers()[1] > 0 {
+			t.Errorf("got job %d too early, %v ranges by tier", p.Index, leader.tiers())
 		}
 		pass(cancelWait)
 		c.settled()
@@ -235,8 +235,8 @@ func TestCompactionOff(t *testing.T) {
 		n.start()
 		c.traffic(c.leader(), 4)
 		pass(10 * time.Second)
-		if got := n.levels(); got[0] < 4 {
-			t.Errorf("got %v ranges by level", got)
+		if got := n.tiers(); got[0] < 4 {
+			t.Errorf("got %v ranges by tier", got)
 		}
 		p, _, err := expiry.NewChooser(n.replica.fsm.FSM, n.replica.history).Next(t.Context(), n.settings.Compaction)
 		if err != nil {
@@ -245,7 +245,7 @@ func TestCompactionOff(t *testing.T) {
 		if _, err := n.replica.put(context.Background(), raftfsm.Encode(p)); err != nil {
 			t.Fatal(err)
 		}
-		c.until("it is built", func() bool { return n.levels()[1] == 1 })
+		c.until("it is built", func() bool { return n.tiers()[1] == 1 })
 		c.sameEverywhere()
 	})
 }

@@ -20,7 +20,7 @@ func dropping(s *Settings) {
 func TestEmptyStoresAreDropped(t *testing.T) {
 	alone := func(s *Settings) {
 		dropping(s)
-		s.Compaction.RangeBytes = 1 << 30 // so no two neighbours have the same level, and none is merged when it shrinks
+		s.Compaction.RangeBytes = 1 << 30 // so no two neighbours have the same tier, and none is merged when it shrinks
 	}
 	inBubble(t, 3, alone, func(c *cluster) {
 		leader := c.leader()
@@ -89,7 +89,7 @@ func TestEmptyStoresAreDropped(t *testing.T) {
 	})
 }
 
-// TestExpiredRangesAreRewritten checks that all nodes rewrite a range of the top level when half of it has
+// TestExpiredRangesAreRewritten checks that all nodes rewrite a range of the top tier when half of it has
 // expired, and only then.
 func TestExpiredRangesAreRewritten(t *testing.T) {
 	alone := func(s *Settings) {
@@ -111,7 +111,7 @@ func TestExpiredRangesAreRewritten(t *testing.T) {
 		}
 		for i, f := range rewritten.Files {
 			if was := before.Files[i]; f.Messages > was.Messages/2+1 || f.Bytes >= was.Bytes {
-				t.Errorf("%d messages, %d bytes of level %d became %d, %d of level %d", was.Messages, was.Bytes, was.Level, f.Messages, f.Bytes, f.Level)
+				t.Errorf("%d messages, %d bytes of tier %d became %d, %d of tier %d", was.Messages, was.Bytes, was.Tier, f.Messages, f.Bytes, f.Tier)
 			}
 		}
 		pass(10 * time.Minute)

@@ -42,9 +42,9 @@ func TestEditsWaitForAMajority(t *testing.T) {
 		c.until("the segments are in the manifest", func() bool { return len(leader.replica.history.Proposals()) == 0 })
 
 		// The same with a job: its layer is named when two have built it.
-		c.until("they are compacted", func() bool { return leader.levels()[1] > 0 })
+		c.until("they are compacted", func() bool { return leader.tiers()[1] > 0 })
 		other.mute()
-		before := leader.levels()[1]
+		before := leader.tiers()[1]
 		c.until("another job runs", func() bool {
 			c.traffic(leader, 1)
 			if job, _ := leader.replica.fsm.Job(); job.Index != 0 {
@@ -55,9 +55,9 @@ func TestEditsWaitForAMajority(t *testing.T) {
 			other.mute()
 			return false
 		})
-		before = max(before, leader.levels()[1])
+		before = max(before, leader.tiers()[1])
 		pass(time.Minute)
-		if now := leader.levels()[1]; now != before {
+		if now := leader.tiers()[1]; now != before {
 			t.Fatalf("got %d ranges at level 1, want %d as before the other nodes fell silent", now, before)
 		}
 		for _, n := range c.nodes {

@@ -71,7 +71,7 @@ func (n *testNode) kinds() []segments.FileMeta {
 	n.c.t.Helper()
 	var files, stores []segments.FileMeta
 	for _, f := range n.replica.Files() {
-		if f.Level > 0 {
+		if f.Tier > 0 {
 			stores = append(stores, f)
 		} else {
 			files = append(files, f)
@@ -253,7 +253,7 @@ func TestLostEverywhere(t *testing.T) {
 		}
 		c.traffic(n, 8)
 		pass(2 * time.Minute)
-		if got := n.levels()[0]; got > 2 {
+		if got := n.tiers()[0]; got > 2 {
 			t.Errorf("%d ranges were never merged", got)
 		}
 		d, err := n.replica.Preview(c.t.Context(), retention.Rule{Filter: "**", Bytes: 1})

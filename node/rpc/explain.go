@@ -74,13 +74,13 @@ func (x *explanation) add(p recovery.Part) error {
 	x.read, x.decoded, x.cached = x.read+p.Read(), x.decoded+p.Decoded, x.cached+p.Cached
 	x.requests, x.fetched = x.requests+p.Requests, x.fetched+p.Fetched
 	x.bytes, x.messages = x.bytes.Plus(p.Bytes), x.messages.Plus(p.Messages)
-	level, stores := x.run(p)
+	tier, stores := x.run(p)
 	x.entries += 1 + len(stores)
 	x.next.Parts = append(x.next.Parts, &api.ExplainPart{
 		Source: sourceOf(p), FirstSeq: p.First, LastSeq: p.Last,
 		Files: uint32(p.Files), FilesAsked: uint32(p.Asked), FilesRead: uint32(p.Touched),
 		Blocks: p.Blocks, TableBytes: p.IndexBytes, ReadBytes: p.Read(), CachedBytes: p.Cached,
-		DecodedBytes: p.Decoded, Bytes: amount(p.Bytes), Messages: amount(p.Messages), Level: level,
+		DecodedBytes: p.Decoded, Bytes: amount(p.Bytes), Messages: amount(p.Messages), Tier: tier,
 		ColdFiles: uint32(p.Remote), ColdRequests: p.Requests, ColdBytes: p.Fetched, Stores: stores,
 	})
 	cost := p.IndexBytes
@@ -105,22 +105,22 @@ func (x *explanation) prepay() error {
 	return cmp.Or(x.server.life.Err(), x.allowed.take(x.stream.Context(), searchBytes, x.flush))
 }
 
-// run returns the compaction level of the files that hold a part, and those of them that the filters overlap. It
+// run returns the tier of the files that hold a part, and those of them that the filters overlap. It
 // returns nothing if the part is in memory.
-func (x *explanation) run(p recovery.Part) (level uint32, stores []*api.Store) {
+func (x *explanation) run(p recovery.Part) (tier uint32, stores []*api.Store) {
 	files := x.server.Replica.Files()
 	files = files[sort.Search(len(files), func(i int) bool { return files[i].Last >= p.Last }):]
 	for _, f := range files {
 		if p.Files == 0 || f.First > p.Last {
 			break
 		}
-		if level = uint32(f.Level); p.Asked > 0 && x.filters.Overlaps(f.FirstTopic, f.LastTopic) {
+		if tier = uint32(f.Tier); p.Asked > 0 && x.filters.Overlaps(f.FirstTopic, f.LastTopic) {
 			store := monitor.Store(f)
 			store.FirstTopic, store.LastTopic = x.visible(store.FirstTopic), x.visible(store.LastTopic)
 			stores = append(stores, store)
 		}
 	}
-	return level, stores
+	return tier, stores
 }
 
 // visible returns the name of a topic, or "" if the caller may not see it. A store can begin or end with another team's

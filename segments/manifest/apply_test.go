@@ -53,7 +53,7 @@ func (d *editor) run(first, last, messages uint64) (out []FileMeta) {
 	for stores := min(uint64(d.number(1, 3)), messages); stores > 0; stores-- {
 		d.files++
 		f := meta(first, last)
-		f.Level, f.Messages, f.Hash = 1, messages/stores, Hash{byte(d.number(0, 3)), byte(d.files), byte(d.files >> 8)}
+		f.Tier, f.Messages, f.Hash = 1, messages/stores, Hash{byte(d.number(0, 3)), byte(d.files), byte(d.files >> 8)}
 		f.FirstTopic = fmt.Sprint("t", 9-2*stores-uint64(d.number(0, 1)))
 		f.LastTopic = f.FirstTopic
 		out, messages = append(out, f), messages-f.Messages

@@ -42,8 +42,8 @@ type FileMeta struct {
 	Hash                Hash
 	Sum                 uint32 // checksum of the footer, to recognize a file without hashing it
 
-	// Level counts how many times the messages were merged: 0 for a file that was written from a memtable.
-	Level uint8
+	// Tier counts how many times the messages were merged: 0 for a file that was written from a memtable.
+	Tier uint8
 	// Topics is the number of topics.
 	Topics uint32
 	// FirstTopic and LastTopic are the file's first and last topic in tree order. No other file of the range has a topic
@@ -55,11 +55,11 @@ type FileMeta struct {
 func (m FileMeta) Name() string { return format.FileName(m.First, m.Last, m.Hash.String()) }
 
 // Describe returns the description of a file that was just written.
-func Describe(s format.Summary, level uint8) FileMeta {
+func Describe(s format.Summary, tier uint8) FileMeta {
 	h := s.File.Header
 	return FileMeta{
 		First: h.First, Last: h.Last, FirstTime: h.FirstTime, LastTime: h.LastTime, Messages: s.Messages, Bytes: s.File.Size,
-		Hash: s.Hash, Sum: s.File.Footer.Sum, Level: level, Topics: s.File.Footer.Topics,
+		Hash: s.Hash, Sum: s.File.Footer.Sum, Tier: tier, Topics: s.File.Footer.Topics,
 		FirstTopic: s.FirstTopic, LastTopic: s.LastTopic,
 	}
 }
@@ -73,7 +73,7 @@ func (m FileMeta) Header() format.Header {
 func (m FileMeta) check() error {
 	n := m.Last - m.First + 1
 	if m.First == 0 || m.Last < m.First || n > format.MaxMessages || m.LastTime < m.FirstTime ||
-		m.Bytes < format.HeaderBytes+format.FooterBytes || m.Messages > n || m.Messages < n && m.Level == 0 ||
+		m.Bytes < format.HeaderBytes+format.FooterBytes || m.Messages > n || m.Messages < n && m.Tier == 0 ||
 		m.Topics == 0 || uint64(m.Topics) > m.Messages || m.FirstTopic == "" || topic.Compare(m.FirstTopic, m.LastTopic) > 0 ||
 		max(len(m.FirstTopic), len(m.LastTopic)) > topic.MaxBytes {
 		return fmt.Errorf("impossible file: %+v", m)
@@ -402,9 +402,9 @@ func (r Range) check() error {
 		if err := f.check(); err != nil {
 			return err
 		}
-		if i > 0 && (f.Level == 0 || topic.Compare(r.Files[i-1].LastTopic, f.FirstTopic) >= 0) ||
-			f.Last != first.Last || f.FirstTime != first.FirstTime || f.LastTime != first.LastTime || f.Level != first.Level {
-			return fmt.Errorf("file %s doesn't belong to the range %d to %d of level %d, times %d to %d", f.Name(), first.First, first.Last, first.Level, first.FirstTime, first.LastTime)
+		if i > 0 && (f.Tier == 0 || topic.Compare(r.Files[i-1].LastTopic, f.FirstTopic) >= 0) ||
+			f.Last != first.Last || f.FirstTime != first.FirstTime || f.LastTime != first.LastTime || f.Tier != first.Tier {
+			return fmt.Errorf("file %s doesn't belong to the range %d to %d of tier %d, times %d to %d", f.Name(), first.First, first.Last, first.Tier, first.FirstTime, first.LastTime)
 		}
 	}
 	if n := first.Last - first.First + 1; r.Messages() > n {

@@ -16,14 +16,14 @@ import (
 
 var cluster = strings.Repeat("c", 32)
 
-// variantOf returns a file of level 1 with the messages 1 to 9, and its footer. Each variant has its own hash.
+// variantOf returns a file of tier 1 with the messages 1 to 9, and its footer. Each variant has its own hash.
 func variantOf(variant int) (FileMeta, []byte) {
 	footer := format.Footer{Blocks: 1000 - format.HeaderBytes - format.FooterBytes - 3, Topics: uint32(variant + 1)}
 	for i := range footer.Sections {
 		footer.Sections[i].Bytes = 1
 	}
 	f, encoded := meta(1, 9), footer.Encode()
-	f.Level, f.Sum, f.Hash[2] = 1, footer.Sum, byte(variant)
+	f.Tier, f.Sum, f.Hash[2] = 1, footer.Sum, byte(variant)
 	return f, encoded
 }
 

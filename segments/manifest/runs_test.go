@@ -12,7 +12,7 @@ import (
 // messages equally.
 func store(first, last uint64, n, of byte) FileMeta {
 	m := meta(first, last)
-	m.Level, m.FirstTopic, m.LastTopic = 1, string('a'+rune(n)), string('a'+rune(n))
+	m.Tier, m.FirstTopic, m.LastTopic = 1, string('a'+rune(n)), string('a'+rune(n))
 	m.Messages = (last - first + 1) / uint64(of)
 	if n == 0 {
 		m.Messages += (last - first + 1) % uint64(of)
@@ -83,7 +83,7 @@ func TestRunsThatAreRefused(t *testing.T) {
 		{"stores of two ranges", Edit{Remove: []Hash{meta(10, 12).Hash}, Add: []FileMeta{store(10, 11, 0, 1), store(10, 12, 1, 2)}}, "doesn't belong"},
 		{"longer than what it replaces", Edit{Remove: []Hash{meta(10, 12).Hash}, Add: runOf(10, 14, 2)}, "across the end"},
 		{"shorter at the start", Edit{Remove: hashes(runOf(4, 9, 2)), Add: runOf(6, 9, 2)}, "not the start of a range"},
-		{"two levels", Edit{Remove: []Hash{meta(10, 12).Hash}, Add: []FileMeta{store(10, 12, 0, 2), change(store(10, 12, 1, 2), func(f *FileMeta) { f.Level = 2 })}}, "doesn't belong"},
+		{"two tiers", Edit{Remove: []Hash{meta(10, 12).Hash}, Add: []FileMeta{store(10, 12, 0, 2), change(store(10, 12, 1, 2), func(f *FileMeta) { f.Tier = 2 })}}, "doesn't belong"},
 		{"another time", Edit{Remove: []Hash{meta(10, 12).Hash}, Add: []FileMeta{store(10, 12, 0, 2), change(store(10, 12, 1, 2), func(f *FileMeta) { f.LastTime++ })}}, "doesn't belong"},
 		{"no topic", Edit{Remove: []Hash{meta(10, 12).Hash}, Add: []FileMeta{change(store(10, 12, 0, 1), func(f *FileMeta) { f.Topics = 0 })}}, "Topics:0"},
 		{"more topics than messages", Edit{Remove: []Hash{meta(10, 12).Hash}, Add: []FileMeta{change(store(10, 12, 0, 1), func(f *FileMeta) { f.Topics = 4 })}}, "Topics:4"},

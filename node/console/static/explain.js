@@ -35,7 +35,7 @@ function summary({ messages, bytes: delivered, read_bytes, cached_bytes }, parts
   );
 }
 
-const kindOf = (part) => (part.source !== "files" ? part.source : part.level > 0 ? "stores" : "segments");
+const kindOf = (part) => (part.source !== "files" ? part.source : part.tier > 0 ? "stores" : "segments");
 
 function picture(parts) {
   if (parts.length === 0) return empty("There are no messages after this start.");
