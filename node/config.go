@@ -250,7 +250,7 @@ func (c Config) Validate() error {
 		{"compact-rate", c.CompactRate, minCompactRate, math.MaxInt64},
 		{"store-size", c.StoreBytes, minStoreBytes, maxStoreBytes},
 		{"run-size", c.RunBytes, minRunBytes, maxRunBytes},
-		{"fan-out", int64(c.FanOut), minFanOut, maxFanOut},
+		{"compact-fan-out", int64(c.FanOut), minFanOut, maxFanOut},
 		{"scrub-rate", c.ScrubRate, 0, math.MaxInt64},
 		{"fetch-rate", c.FetchRate, 0, math.MaxInt64},
 		{"object-cache-size", c.ObjectCacheBytes, minCacheBytes, math.MaxInt64},
@@ -271,7 +271,7 @@ func (c Config) Validate() error {
 
 // span formats a range of counts or sizes.
 func span(key string, min, max int64) string {
-	if key == "bootstrap-expect" || key == "max-recoveries" || key == "fan-out" {
+	if key == "bootstrap-expect" || key == "max-recoveries" || key == "compact-fan-out" {
 		return fmt.Sprintf("%d to %d", min, max)
 	}
 	return fmt.Sprintf("%v to %v", message.Size(min), message.Size(max))

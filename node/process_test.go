@@ -451,7 +451,7 @@ func TestValidate(t *testing.T) {
 		`compact-rate = "1"`:     func(c *Config) { c.CompactRate = 1 },
 		`store-size = "1"`:       func(c *Config) { c.StoreBytes = 1 },
 		`run-size = "1"`:         func(c *Config) { c.RunBytes = 1 },
-		`fan-out = "1"`:          func(c *Config) { c.FanOut = 1 },
+		`compact-fan-out = "1"`:  func(c *Config) { c.FanOut = 1 },
 		`fetch-rate = "-1"`:      func(c *Config) { c.FetchRate = -1 },
 		`scrub-every = "1ms"`:    func(c *Config) { c.ScrubEvery = time.Millisecond },
 		`remove-dead-after = "1`: func(c *Config) { c.RemoveDead = time.Second },

@@ -61,9 +61,11 @@ func (c *Cursor) findValues(ctx context.Context, buf []byte, limit int) error {
 	buf, _, err := l.ahead.Next(ctx, buf, limit)
 	c.examined += l.ahead.examined - before
 	for r := range message.Records(buf) {
-		if prev := r.Prev(); prev <= l.seq && r.Seq() <= l.ahead.end {
+		// A topic that was created while the list of last seqs was taken can be missing from it. l.changed doesn't count it.
+		counted := r.Topic() < l.last.Topics && l.last.Of(r.Topic()) > l.seq
+		if prev := r.Prev(); counted && prev <= l.seq && r.Seq() <= l.ahead.end {
 			l.changed--
-			if prev > l.start && r.Topic() < l.last.Topics {
+			if prev > l.start {
 				l.earlier[r.Topic()] = prev
 				l.values.add(r.Topic(), prev)
 			}
@@ -109,7 +111,6 @@ func (c *Cursor) markValues() {
 	if l.changed > 0 {
 		l.ahead = NewCursor(c.source, c.filters, l.seq)
 		l.ahead.EndAt(end)
-		l.ahead.SetOwner(c.owner)
 	}
 }
 
@@ -136,7 +137,7 @@ func (c *Cursor) readLatest(dst []byte, limit int) (_ []byte, p message.Progress
 	case from+1 < first:
 		if c.history == nil {
 			c.history = c.source.History.NewReader(c.sel, from)
-			c.history.SetOwner(c.owner)
+			c.history.SetOwner(c.source.Owner)
 			c.history.Only(l.values)
 		}
 		c.history.Skip(from)

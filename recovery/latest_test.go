@@ -91,13 +91,29 @@ func TestSearchForValuesYields(t *testing.T) {
 		w.build()
 		w.install()
 	}
-	s, yields := w.subscribeLatest(w.parsed("**"), 0, 1), 0
+	yields := 0
+	w.owner.Yield = func() { yields++ }
+	s := w.subscribeLatest(w.parsed("**"), 0, 1)
 	defer s.Close()
-	s.SetOwner(segments.Owner{Yield: func() { yields++ }})
 	for s.FindingValues() {
 		check(t, w.next(t.Context(), s, 1<<20))
 	}
 	if yields == 0 {
 		t.Error("the search didn't yield")
+	}
+}
+
+// TestLatestBesideANewTopic uses a list of last seqs that lacks a topic which was created meanwhile. The first message of that
+// topic must not end the search for the values of the others.
+func TestLatestBesideANewTopic(t *testing.T) {
+	w, large := newWorld(t, 1<<20, 1<<20), func() int { return 5000 }
+	w.publish([]string{"a/old"}, large)
+	w.publish([]string{"a/new", "a/old"}, large)
+	s := w.subscribe(w.parsed("a/**"), 0)
+	defer s.Close()
+	s.latest = 1
+	s.OnlyLatest(1, recovery.LastSeqs{Topics: 2, Of: func(id uint32) uint64 { return []uint64{3, 0}[id] }})
+	for s.pos < 1 {
+		check(t, w.next(t.Context(), s, 4096))
 	}
 }

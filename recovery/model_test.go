@@ -25,6 +25,7 @@ import (
 // world is one node's stream and, beside it, the naive model: a slice of messages
 // and a filter function.
 type world struct {
+	owner   segments.Owner
 	t       rapid.TB
 	fsys    *disk.Mem
 	table   *topic.Table
@@ -62,7 +63,7 @@ func (w *world) open() *segments.History {
 
 func (w *world) source() recovery.Source {
 	return recovery.Source{
-		History: w.history, Tip: w.tip, Topics: w.table, Lifetimes: w.lifetimes,
+		Owner: w.owner, History: w.history, Tip: w.tip, Topics: w.table, Lifetimes: w.lifetimes,
 		TrimPoints: func() *retention.TrimPoints { return w.trimPoints },
 	}
 }

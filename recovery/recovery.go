@@ -27,6 +27,8 @@ type Source struct {
 	// messages up to the seq "end", except those that TrimPoints deletes. ok is false if finding the topics would take
 	// more than limit lookups; see topic.View.Find. If Lifetimes is nil, cursors skip no gaps.
 	Lifetimes func(f *topic.Filters, limit int) (topics []Lifetime, end uint64, ok bool)
+	// Owner says how the cursors share the node with others when they read files.
+	Owner segments.Owner
 }
 
 // Cursor delivers the messages that match a set of filters, in order. It is not safe for concurrent use.
@@ -49,8 +51,7 @@ type Cursor struct {
 	history   *segments.Reader      // nil while the cursor reads the tip
 	tip       *tip.Reader           // nil while the cursor reads files
 	end       uint64                // see EndAt
-	owner     segments.Owner
-	latest    *latest // nil unless the cursor delivers values; see OnlyLatest
+	latest    *latest               // nil unless the cursor delivers values; see OnlyLatest
 }
 
 // NewCursor returns a cursor that starts at seq after+1.
@@ -164,9 +165,6 @@ func (c *Cursor) read(dst []byte, limit int) ([]byte, message.Progress, error) {
 	return c.readTip(dst, limit)
 }
 
-// SetOwner sets the owner of the cursor's readers of files. Call it before the first Next.
-func (c *Cursor) SetOwner(o segments.Owner) { c.owner = o }
-
 // EndAt says that the caller needs nothing after seq, so that Next doesn't search later files just to fill its buffer. Next
 // may still return later messages.
 func (c *Cursor) EndAt(seq uint64) { c.end = seq }
@@ -184,7 +182,7 @@ func (c *Cursor) readHistory(dst []byte, limit int, stop uint64) ([]byte, messag
 	c.tip = nil
 	if c.history == nil {
 		c.history = c.source.History.NewReader(c.sel, c.pos)
-		c.history.SetOwner(c.owner)
+		c.history.SetOwner(c.source.Owner)
 	}
 	c.history.StopAt(stop)
 	before := c.history.BytesExamined()

@@ -110,7 +110,7 @@ type History struct {
 	changed     chan struct{} // closed and replaced when the view changes
 	importing   map[Hash]bool
 	writing     map[uint64]bool // first seqs of the memtables that are being written, even if Restore has dropped them
-	removed     []*file         // files that edits have removed; BuildOne deletes them
+	removed     []*file         // files that edits have removed; Build deletes them
 	outputs     []output        // files from Merge that aren't in the manifest yet
 	orphans     map[string]bool // names of unused data files; a later edit may add them to the manifest
 	quarantined map[string]bool // original names of files in quarantine
@@ -124,8 +124,8 @@ type History struct {
 // cacheBytes is the size limit of the block cache. The index cache has its own limit of the same size.
 const cacheBytes = 64 << 20
 
-// DefaultWindowBytes is the default of Options.WindowBytes. It is enough for a dozen readers of all topics at a time.
-const DefaultWindowBytes = 256 << 20
+// DefaultWindowBytes is the default of Options.WindowBytes. It is enough for six readers of all topics at a time.
+const DefaultWindowBytes = 128 << 20
 
 // Open opens the directory of data files and deletes unfinished files. The manifest is empty until Restore or Install.
 func Open(o Options) (*History, error) {

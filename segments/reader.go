@@ -27,6 +27,7 @@ type Reader struct {
 
 	fromMemory int64  // bytes examined in memtables
 	loaded     uint64 // last seq of the newest window
+	refunded   bool   // the last load didn't count; see BytesExamined
 
 	// mu guards the remaining fields. It is held during Read. Reader.checkStall is the only other user.
 	mu    sync.Mutex
@@ -79,8 +80,9 @@ func (r *Reader) Skip(seq uint64) {
 // BytesRead returns how many bytes this reader has read from files.
 func (r *Reader) BytesRead() int64 { return r.q.BytesRead }
 
-// BytesExamined returns how many bytes of indexes and records this reader has examined, from files or from memory. A
-// window that the reader had to give back counts only once.
+// BytesExamined returns how many bytes of indexes and records this reader has examined, from files or from memory. If the
+// reader had to give a window back, only every second load of that window counts. A read quota then makes the reader pause
+// once per window, and can't be evaded by pausing.
 func (r *Reader) BytesExamined() int64 { return r.q.BytesExamined + r.fromMemory }
 
 // scanBudget limits the bytes that one Read examines. So even if nothing matches, Read returns regularly, and the caller can
@@ -240,7 +242,8 @@ func (r *Reader) stepFile(out *scan.Output) (int64, error) {
 	if c.Waiting() != nil {
 		return 0, nil
 	}
-	if r.stall.held, r.stall.again = 0, r.pos < r.loaded; r.stall.again && c.End() <= r.loaded {
+	r.stall.held, r.stall.again = 0, r.pos < r.loaded
+	if r.refunded = r.stall.again && c.End() <= r.loaded && !r.refunded; r.refunded {
 		r.q.BytesExamined = before
 	}
 	r.loaded = c.End()

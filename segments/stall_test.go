@@ -143,7 +143,7 @@ func TestWaitKeepsThePlace(t *testing.T) {
 }
 
 // TestSlowOwners has more readers than fit into the budget. Their owners wait before each Read: in a queue of the node, or for
-// a client that is slow but alive. All must finish, and must be charged for each window once.
+// a client that is slow but alive. All must finish without loading each window many times.
 func TestSlowOwners(t *testing.T) {
 	for _, queued := range []bool{true, false} {
 		crowded(t, func(t *testing.T, s *stream) {
@@ -165,7 +165,7 @@ func TestSlowOwners(t *testing.T) {
 						}
 						r.seqs, r.at = append(r.seqs, s.seqs(t, b, p.Count)...), p.Scanned
 					}
-					if r.finish(t, "**", 0); r.BytesExamined() > alone.BytesExamined()*11/10 {
+					if r.finish(t, "**", 0); r.BytesExamined() > alone.BytesExamined()*map[bool]int64{true: 11, false: 21}[queued]/10 {
 						t.Errorf("a reader has examined %d bytes, and alone %d", r.BytesExamined(), alone.BytesExamined())
 					}
 					if steps > map[bool]int{true: 1, false: 3}[queued]*stepsAlone {

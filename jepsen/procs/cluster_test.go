@@ -21,7 +21,7 @@ import (
 const timeout = 90 * time.Second
 
 // smallFiles are flags with which a few rounds fill dozens of segments and overflow the tip.
-var smallFiles = []string{"--segment-size", "256KiB", "--fan-out", "8", "--tip-size", "1MiB"}
+var smallFiles = []string{"--segment-size", "256KiB", "--compact-fan-out", "8", "--tip-size", "1MiB"}
 
 // cluster is a cluster under test and what its clients saw.
 type cluster struct {

@@ -19,7 +19,7 @@ import (
 // replace the file by an identical one. In every second case a client reads everything first, and must get every message unchanged.
 func TestFlips(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, chorale, "--segment-size", "64KiB", "--store-size", "64KiB", "--fan-out", "8", "--tip-size", "1MiB")
+	c := newCluster(t, chorale, "--segment-size", "64KiB", "--store-size", "64KiB", "--compact-fan-out", "8", "--tip-size", "1MiB")
 	c.publishAndWait(1)
 	c.Stop()
 	for _, n := range c.Nodes { // the files must stay as they are

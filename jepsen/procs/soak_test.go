@@ -116,7 +116,7 @@ type soak struct {
 }
 
 func newSoak(t *testing.T) *soak {
-	c := newCluster(t, chorale, "--segment-size", "64KiB", "--store-size", "64KiB", "--fan-out", "4",
+	c := newCluster(t, chorale, "--segment-size", "64KiB", "--store-size", "64KiB", "--compact-fan-out", "4",
 		"--tip-size", "1MiB", "--snapshot-size", "1MiB")
 	s := &soak{cluster: c, stream: map[uint64]soakMessage{}, counts: map[string]int{}}
 	s.ctx, s.cancel = context.WithCancel(t.Context())

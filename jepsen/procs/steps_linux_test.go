@@ -80,7 +80,7 @@ func TestSteps(t *testing.T) {
 
 func newStepTest(t *testing.T) *stepTest {
 	c := newCluster(t, chorale, "--segment-size", "64KiB", "--store-size", "64KiB", "--tip-size", "1MiB",
-		"--snapshot-size", "1MiB", "--compact-rate", "4MiB", "--fetch-rate", "1MiB", "--fan-out", "4")
+		"--snapshot-size", "1MiB", "--compact-rate", "4MiB", "--fetch-rate", "1MiB", "--compact-fan-out", "4")
 	s := &stepTest{cluster: c, watchers: map[*procs.Node]*watcher{}}
 	for i, n := range c.Nodes {
 		s.watchers[n] = watch(t, n)

@@ -31,7 +31,7 @@ const (
 
 // smallFiles lists flags that set small sizes, so that even a short run overflows the tip, merges files and takes snapshots.
 var smallFiles = []string{
-	"--segment-size", "128KiB", "--store-size", "128KiB", "--fan-out", "4", "--tip-size", "1MiB", "--snapshot-size", "1MiB",
+	"--segment-size", "128KiB", "--store-size", "128KiB", "--compact-fan-out", "4", "--tip-size", "1MiB", "--snapshot-size", "1MiB",
 }
 
 // slowVotes gives elections more time. On a busy machine, storing a vote through FUSE can take longer than the default timeout.

@@ -93,7 +93,9 @@ func (c *Chooser) Next(ctx context.Context, s compactor.Settings) (job segments.
 	task, due := compactor.Choose(ranges, s)
 	for i, r := range ranges {
 		x, known := c.ranges[r.Files[0].First]
-		if !known || due && !s.Top(r) || x.files != filesOf(r.Files) { // a merge would free the space of a lower tier too
+		// A rewrite goes before a merge only in the top tier, where no merge will free the space. It doesn't if it exceeds the
+		// limit on the size of a job: it might fail again and again.
+		if !known || due && (!s.Top(r) || r.Bytes > s.RangeBytes) || x.files != filesOf(r.Files) {
 			continue
 		}
 		if rewrite, ok := compactor.Rewrite(ranges, i, x.affected, x.left, s); ok {

@@ -31,19 +31,29 @@ const (
 func (r *Replica) compaction() compactor.Settings {
 	m, limits := r.history.Manifest(), r.fsm.View().Retention
 	s := r.settings.Compaction.Within(limits.Bytes, limits.Age, rangesPerRetention)
-	// Local history and failed jobs never prevent the first merge. Otherwise the history would stay in many small files.
-	firstMerge := int64(s.FanOut) * r.fsm.Settings().SegmentBytes
 	if local := r.settings.LocalHistory.Size(m, time.Now().UnixNano()); local > 0 {
-		s = s.Within(max(local/rangesPerLocalHistory, firstMerge), 0, 1)
-	}
-	if failed := r.failedJob.Load(); failed != nil && time.Since(failed.at) < failedJobMemory {
-		s = s.Within(max(failed.bytes/2, firstMerge), 0, 1)
+		s = s.Within(max(local/rangesPerLocalHistory, r.firstMerge()), 0, 1)
 	}
 	if space := r.space.Status(); space.Total > 0 {
 		// The space that the active job has taken will be free again. If it didn't count, the job's own inputs could look too
 		// large for a merge, and would be uploaded.
 		job, _ := r.fsm.Job()
 		s = s.Within(max(space.Free-space.Reserve+inputBytes(m, job.Job), 1), 0, rangesPerFreeSpace)
+	}
+	return s
+}
+
+// firstMerge returns at most how large a merge of segments is. Local history and failed jobs never prevent such a merge.
+// Otherwise the history would stay in many small files.
+func (r *Replica) firstMerge() int64 {
+	return int64(r.settings.Compaction.FanOut) * r.fsm.Settings().SegmentBytes
+}
+
+// nextJobs is like compaction, but also considers a failed job. That limit is temporary, so it doesn't decide on uploads.
+func (r *Replica) nextJobs() compactor.Settings {
+	s := r.compaction()
+	if failed := r.failedJob.Load(); failed != nil && time.Since(failed.at) < failedJobMemory {
+		s = s.Within(max(failed.bytes/2, r.firstMerge()), 0, 1)
 	}
 	return s
 }
@@ -71,7 +81,7 @@ func inputBytes(m segments.Manifest, job segments.Job) (bytes int64) {
 
 // Backlog returns the debt of compaction: how many ranges of the stream are waiting to be merged, and their size in bytes.
 func (r *Replica) Backlog() (ranges int, bytes int64) {
-	return compactor.Backlog(compactor.Ranges(r.history.Manifest(), r.history.Unusable()...), r.compaction())
+	return compactor.Backlog(compactor.Ranges(r.history.Manifest(), r.history.Unusable()...), r.nextJobs())
 }
 
 // watchBacklog runs on the leader. It keeps r.backlog up to date for awaitCompaction.

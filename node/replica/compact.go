@@ -274,7 +274,7 @@ func (r *Replica) proposeJob(ctx context.Context, chooser *expiry.Chooser) error
 	if r.space.Spare() != nil {
 		return errNothingToDo
 	}
-	job, due, err := chooser.Next(ctx, r.compaction())
+	job, due, err := chooser.Next(ctx, r.nextJobs())
 	if err != nil {
 		r.log.Debug("a compaction job can't be planned yet", "error", err)
 	}

@@ -24,7 +24,7 @@ func (r *Replica) startOfLast(ctx context.Context, q SubscribeRequest, filters *
 	if err != nil {
 		return 0, err
 	}
-	after, examined, err := r.source().FindLast(ctx, filters, q.Last, end)
+	after, examined, err := r.sourceFor(q.Owner).FindLast(ctx, filters, q.Last, end)
 	done(examined)
 	return after, r.files.Explain(err)
 }

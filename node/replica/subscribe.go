@@ -50,6 +50,8 @@ type SubscribeRequest struct {
 	// With Last or FromTime, Subscribe must search for the start position. It first calls AdmitSearch, if that is set. After the
 	// search, Subscribe calls done with the number of bytes that it has examined.
 	AdmitSearch func() (done func(examined int64), err error)
+	// Owner says how the subscription and its search share the node with others.
+	Owner segments.Owner
 	// AllowStale lets the subscription use the end of this node's stream if the leader doesn't say where the stream ends.
 	AllowStale bool
 	// TrimVersion is the version of retention.TopicPoints that the subscriber has already seen. A node that hasn't applied
@@ -141,7 +143,7 @@ func (r *Replica) Subscribe(ctx context.Context, q SubscribeRequest) (*Subscript
 	if s.bounded = q.UntilTip || q.Until > 0; s.bounded {
 		s.Until = max(cmp.Or(q.Until, max(end, latest)), after)
 	}
-	s.source = r.source()
+	s.source = r.sourceFor(q.Owner)
 	s.cursor = recovery.NewCursor(s.source, filters, after)
 	s.cursor.OnlyLatest(latest, lastSeqs)
 	return s, nil
@@ -161,6 +163,13 @@ func (r *Replica) lifetimes(f *topic.Filters, limit int) (topics []recovery.Life
 		topics[i] = recovery.Lifetime{First: found.View.First(id), Last: found.Last[i]}
 	}
 	return topics, found.End, ok
+}
+
+// sourceFor is like source, for the cursors of one owner.
+func (r *Replica) sourceFor(o segments.Owner) recovery.Source {
+	s := r.source()
+	s.Owner = o
+	return s
 }
 
 // idleProcessors returns how many processors subscriptions may use to decode blocks in parallel. While messages are being
@@ -329,9 +338,6 @@ func (s *Subscription) Position() uint64 {
 func (s *Subscription) Epoch(position uint64) uint64 {
 	return s.replica.fsm.Epochs().Of(max(position, s.Latest))
 }
-
-// SetOwner says how the subscription shares the node with others; see segments.Owner.
-func (s *Subscription) SetOwner(o segments.Owner) { s.cursor.SetOwner(o) }
 
 // FindingValues reports whether Next may read far ahead of Position; see recovery.Cursor.FindingValues.
 func (s *Subscription) FindingValues() bool { return s.cursor.FindingValues() }

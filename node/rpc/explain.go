@@ -33,7 +33,7 @@ func (s *Server) Explain(q *api.SubscribeRequest, stream grpc.ServerStreamingSer
 		return err
 	}
 	defer allowed.release()
-	sub, err := s.subscribe(stream.Context(), q, allowed)
+	sub, err := s.subscribe(stream.Context(), q, allowed, segments.Owner{})
 	if err != nil {
 		return err
 	}

@@ -28,7 +28,7 @@ type metrics struct {
 	recordBytes   prometheus.Counter
 	sentFileBytes prometheus.Counter
 	subscriptions atomic.Int64
-	recovering    prometheus.Gauge
+	recovering    atomic.Int64
 	recoveryWait  prometheus.Histogram
 	panics        prometheus.Counter
 	anonymous     prometheus.Counter
@@ -57,9 +57,6 @@ func newMetrics(o Options) *metrics {
 		messages:      counter("delivered_messages_total", "Messages sent to subscribers."),
 		recordBytes:   counter("delivered_bytes_total", "Bytes of messages sent to subscribers."),
 		sentFileBytes: counter("fetch_sent_bytes_total", "Bytes of data files sent to other nodes."),
-		recovering: prometheus.NewGauge(prometheus.GaugeOpts{
-			Namespace: namespace, Name: "subscriptions_recovering", Help: "Subscriptions on this node that are far behind the newest message and are catching up.",
-		}),
 		recoveryWait: seconds("recovery_wait_seconds",
 			"Time that subscriptions wait before they read old messages. While messages are published, at most --max-recoveries of them read at the same time."),
 		anonymous: counter("anonymous_calls_total", "Calls that were accepted without a token or a client certificate."),
@@ -71,7 +68,11 @@ func newMetrics(o Options) *metrics {
 	}
 	m.registry.MustRegister(m.batches, m.batchBytes, m.ack, m.delivery, m.messages, m.recordBytes, m.sentFileBytes, m.recoveryWait, m.panics,
 		m.anonymous, m.refused, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
-		m.recovering, statusCollector{o},
+		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+			Namespace: namespace, Name: "subscriptions_recovering",
+			Help: "Subscriptions on this node that are far behind the newest message and are catching up.",
+		}, func() float64 { return float64(m.recovering.Load()) }),
+		statusCollector{o},
 		prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Namespace: namespace, Name: "trace_dropped_spans_total", Help: "Spans that didn't reach the receiver at --otlp-endpoint, because it failed or there were too many.",
 		}, func() float64 { return float64(o.Traces.Dropped()) }),

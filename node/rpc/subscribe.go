@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"math/bits"
 	"sync/atomic"
 	"time"
 	"unsafe"
@@ -27,6 +28,9 @@ const (
 	defaultBatchBytes = 256 << 10
 	minBatchBytes     = 4 << 10
 	maxBatchBytes     = 4 << 20
+	// The batches of all recoveries share crowdBytes, but each may have crowdBatchBytes. A stalled client keeps two batches and
+	// their topic names in memory.
+	crowdBytes, crowdBatchBytes = 16 << 20, 16 << 10
 	// progressInterval is how often an idle subscription sends its position. It is half of the longest pause that the API
 	// allows.
 	progressInterval = api.ProgressInterval / 2
@@ -58,16 +62,15 @@ func (s *Server) Subscribe(q *api.SubscribeRequest, stream grpc.ServerStreamingS
 			return err
 		}
 	}
-	sub, err := s.subscribe(ctx, q, allowed)
+	d := delivery{server: s, allowed: allowed, stream: stream, limit: batchBytes(q.MaxBatchBytes), stallMillis: q.StallAfterMillis}
+	sub, err := s.subscribe(ctx, q, allowed, segments.Owner{Yield: func() { d.slot.yield() }, Queued: d.queued.Load})
 	if err != nil {
 		return err
 	}
 	defer sub.Close()
 	s.metrics.subscriptions.Add(1)
 	defer s.metrics.subscriptions.Add(-1)
-	d := delivery{server: s, sub: sub, allowed: allowed, stream: stream, limit: batchBytes(q.MaxBatchBytes), stallMillis: q.StallAfterMillis}
-	d.allowStale = q.AllowStale
-	sub.SetOwner(segments.Owner{Team: uint64(allowed.team()), Yield: func() { d.slot.yield() }, Queued: d.queued.Load})
+	d.sub, d.allowStale = sub, q.AllowStale
 	defer d.setRecovering(false)
 	d.progress = s.watchProgress(ctx, sub)
 	defer s.console.subscriptions.Remove(d.progress)
@@ -97,13 +100,21 @@ func batchBytes(requested uint32) int {
 	return int(min(max(requested, minBatchBytes), maxBatchBytes))
 }
 
-func (s *Server) subscribe(ctx context.Context, q *api.SubscribeRequest, allowed *allowance) (*replica.Subscription, error) {
+// crowdedBatchBytes lowers the size of a batch if many subscriptions are catching up. The lower sizes are powers of two, as
+// those of api.Buffers are.
+func crowdedBatchBytes(size int, recovering int64) int {
+	share := crowdBytes >> bits.Len64(uint64(max(recovering-1, 0)))
+	return min(size, max(share, crowdBatchBytes))
+}
+
+func (s *Server) subscribe(ctx context.Context, q *api.SubscribeRequest, allowed *allowance, owner segments.Owner) (*replica.Subscription, error) {
 	if err := s.readable(q.AllowStale); err != nil {
 		return nil, err
 	}
+	owner.Team = uint64(allowed.team())
 	r := replica.SubscribeRequest{
 		Filters: q.Filters, UntilTip: q.UntilTip, Until: q.UntilSeq, Latest: q.LatestSeq, AllowStale: q.AllowStale, TrimVersion: q.TrimVersion,
-		Epoch: q.Epoch, AdmitSearch: func() (func(int64), error) { return allowed.search(ctx) },
+		Epoch: q.Epoch, Owner: owner, AdmitSearch: func() (func(int64), error) { return allowed.search(ctx) },
 	}
 	switch start := q.Start.(type) {
 	case *api.SubscribeRequest_AfterSeq:
@@ -219,7 +230,7 @@ func (d *delivery) run(ctx context.Context) error {
 
 func (d *delivery) setRecovering(now bool) {
 	if now != d.recovering {
-		d.server.metrics.recovering.Add(float64(toInt(now) - toInt(d.recovering)))
+		d.server.metrics.recovering.Add(int64(toInt(now) - toInt(d.recovering)))
 		d.recovering = now
 	}
 }
@@ -271,10 +282,11 @@ func (d *delivery) end() uint64 {
 
 // read reads a batch and counts its messages.
 func (d *delivery) read(ctx context.Context) (*api.Frame, int, error) {
-	buffer := api.Buffers.Get(d.limit)
-	records, p, err := d.sub.Next(ctx, (*buffer)[:0], d.limit)
-	*buffer, d.full = records, len(records) > d.limit/2 && d.sub.Position() < d.end()
-	if len(records) < d.limit/4 { // move to a small buffer, because thousands of frames can be waiting for the network
+	limit := crowdedBatchBytes(d.limit, d.server.metrics.recovering.Load())
+	buffer := api.Buffers.Get(limit)
+	records, p, err := d.sub.Next(ctx, (*buffer)[:0], limit)
+	*buffer, d.full = records, len(records) > limit/2 && d.sub.Position() < d.end()
+	if len(records) < limit/4 { // move to a small buffer, because thousands of frames can be waiting for the network
 		defer api.Buffers.Put(buffer)
 		buffer = api.Buffers.Get(len(records))
 		copy(*buffer, records)

@@ -90,6 +90,14 @@ func TestBatchBytesLimits(t *testing.T) {
 	}
 }
 
+func TestCrowdedBatchBytes(t *testing.T) {
+	for recovering, want := range map[int64]int{0: 256 << 10, 64: 256 << 10, 65: 128 << 10, 1000: 16 << 10, 1 << 40: 16 << 10} {
+		if got := crowdedBatchBytes(defaultBatchBytes, recovering); got != want || crowdedBatchBytes(5000, recovering) != 5000 {
+			t.Errorf("%d recoveries: got %d, want %d", recovering, got, want)
+		}
+	}
+}
+
 // TestIdleInterval checks that only a crowded node stretches the interval, and only as far as the client allows.
 func TestIdleInterval(t *testing.T) {
 	for _, c := range []struct {
