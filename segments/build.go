@@ -164,7 +164,7 @@ func (h *History) build(ctx context.Context, m *memtable) (*file, error) {
 	var find func(FileMeta) (*file, bool)
 	if known {
 		find = func(m FileMeta) (*file, bool) {
-			f := h.adopt(m)
+			f := h.adoptIntact(m)
 			return f, f != nil
 		}
 	}

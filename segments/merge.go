@@ -221,7 +221,7 @@ func (h *History) finder(first, last uint64) func(FileMeta) (*file, bool) {
 		if slices.ContainsFunc(h.view.Load().filesAt(m.First), func(f *file) bool { return f != nil && f.Meta.Hash == m.Hash }) {
 			return nil, true
 		}
-		f := h.adopt(m)
+		f := h.adoptIntact(m)
 		return f, f != nil
 	}
 }

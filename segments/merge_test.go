@@ -189,3 +189,16 @@ func TestLateOutputIsSuperseded(t *testing.T) {
 		t.Errorf("got files %v, error %v", left, err)
 	}
 }
+
+// TestDamagedLeftover damages a store that a merge has finished before a crash. The repeated merge must write that store again,
+// because its inputs are deleted afterwards.
+func TestDamagedLeftover(t *testing.T) {
+	fsys := disk.NewMem(1)
+	s := segmented(t, fsys.Mount(), 3, 90, 300, 1)
+	before, err := s.buildRun(s.log, s.log.Manifest().Ranges(), s.cuts(3))
+	check(t, err)
+	check(t, fsys.FlipBit("data/"+before.Add[1].Name(), 70*8)) // in its first block
+	s.log = s.cold(t, fsys.Mount())
+	s.compact(t, 0, 3, s.cuts(3))
+	s.expect(t, 0, 1000, "**")
+}

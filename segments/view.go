@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"chorale/internal/wait"
+	"chorale/segments/files"
 	"chorale/segments/format"
 )
 
@@ -134,6 +135,15 @@ func (h *History) adopt(m FileMeta) *file {
 		h.warn(err)
 	}
 	return f
+}
+
+// adoptIntact is like adopt, but first reads the whole file and compares its hash. Use it for a file that this node could write
+// again. The file is about to replace its source, which may be the only other copy of the messages.
+func (h *History) adoptIntact(m FileMeta) *file {
+	if _, err := files.Verify(h.o.FS, h.path(m.Name()), m, func(int64) error { return nil }); err != nil {
+		return nil
+	}
+	return h.adopt(m)
 }
 
 // quarantine renames a damaged file, so that it isn't read any more but an operator can examine it.

@@ -24,6 +24,9 @@ const (
 	maxLists = 256
 	// maxListTime limits how long Chooser.update reads topic indexes, so that a slow object store doesn't hold up compaction.
 	maxListTime = time.Second
+	// A range that covers more than longRange is rewritten before a rule has deleted all messages of a topic. In a shorter one,
+	// the rule soon will, and the store can then be dropped without a rewrite.
+	longRange = 24 * time.Hour
 )
 
 // Chooser picks the next compaction task: delete fully expired stores (compacted files), merge ranges, or rewrite a
@@ -163,8 +166,12 @@ func (c *Chooser) count(r segments.Range, p *retention.TrimPoints) (x remains, e
 				return x, err
 			}
 			trim := p.OfTopic(t.ID, t.Name)
+			from := p.PerTopic().Of(t.ID)
+			if f.LastTime-f.FirstTime > int64(longRange) {
+				from = trim
+			}
 			if all += t.Bytes; trim <= t.Last {
-				left += unreplaced(t, p.PerTopic().Of(t.ID)).Bytes
+				left += unreplaced(t, from).Bytes
 			} else if t.Last == r.Last {
 				left += t.Bytes / t.Messages
 			}
@@ -188,10 +195,9 @@ func trimsSome(f segments.FileMeta, p *retention.TrimPoints) bool {
 	return slices.ContainsFunc(p.List(), overlaps) || slices.ContainsFunc(p.PerTopic().Bounds().List(), overlaps)
 }
 
-// unreplaced estimates how many of a topic's messages and bytes in one file are at or after the given seq. Only KeepLast
-// rules need this estimate, because they never let a topic expire completely. For other rules, the chooser counts a topic's
-// messages in a file as expired only when all of them are. With KeepLast, that never happens in the file with the topic's
-// newest messages, so that file would never be rewritten.
+// unreplaced estimates how many of a topic's messages and bytes in one file are at or after the given seq. KeepLast rules
+// always need this estimate, because they never let a topic expire completely. The file with the topic's newest messages would
+// otherwise never be rewritten. For other rules, see longRange.
 func unreplaced(t format.TopicVolume, from uint64) format.TopicVolume {
 	if from > t.First {
 		n := max(uint64(float64(t.Messages)*float64(t.Last-from+1)/float64(t.Last-t.First+1)), 1)

@@ -5,6 +5,7 @@ import (
 	"iter"
 	"slices"
 	"testing"
+	"time"
 
 	"chorale/compactor"
 	"chorale/retention"
@@ -235,6 +236,20 @@ func TestRewriteKeepsAStore(t *testing.T) {
 			if got := due(c.ranges[1]); got != (other == expired) {
 				t.Errorf("store %d stays, next to %x: due is %v", i, other[0], got)
 			}
+		}
+	}
+}
+
+// TestPartlyExpired checks that a store in which most of a topic has expired is rewritten only if the rest won't expire soon.
+func TestPartlyExpired(t *testing.T) {
+	w := &world{looked: map[segments.Hash]int{}, tables: map[segments.Hash][]format.TopicVolume{
+		{}: {{Name: "a", First: 1, Last: 100, Messages: 100, Bytes: 4800}},
+	}}
+	for span, want := range map[time.Duration]bool{time.Hour: false, 7 * 24 * time.Hour: true} {
+		c, f := &Chooser{topics: w.volumes}, w.describe(segments.FileMeta{First: 1, Last: 100, LastTime: int64(span)})
+		c.update(segments.Manifest{Files: []segments.FileMeta{f}}.Ranges(), retention.NewTrimPoints([]retention.TrimPoint{{Filter: "a", Seq: 80}}))
+		if got := due(c.ranges[1]); got != want {
+			t.Errorf("a range of %v: due is %v", span, got)
 		}
 	}
 }
