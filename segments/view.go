@@ -140,10 +140,19 @@ func (h *History) adopt(m FileMeta) *file {
 // adoptIntact is like adopt, but first reads the whole file and compares its hash. Use it for a file that this node could write
 // again. The file is about to replace its source, which may be the only other copy of the messages.
 func (h *History) adoptIntact(m FileMeta) *file {
-	if _, err := files.Verify(h.o.FS, h.path(m.Name()), m, func(int64) error { return nil }); err != nil {
+	f := h.adopt(m)
+	if f == nil {
 		return nil
 	}
-	return h.adopt(m)
+	opened, err := files.Verify(h.o.FS, f.Path, m, func(int64) error { return nil })
+	if err == nil {
+		return f
+	}
+	if opened {
+		err = errors.Join(err, h.quarantine(f.Path))
+	}
+	h.warn(fmt.Errorf("%s will be written again: %w", f.Path, err))
+	return nil
 }
 
 // quarantine renames a damaged file, so that it isn't read any more but an operator can examine it.
