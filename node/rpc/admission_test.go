@@ -18,6 +18,7 @@ import (
 	"chorale/node/quota"
 	"chorale/node/replica"
 	"chorale/node/traces"
+	"chorale/segments"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -253,7 +254,7 @@ func TestReadQuotaComesFirst(t *testing.T) {
 	q = &api.SubscribeRequest{Filters: []string{"a/none"}, Start: &api.SubscribeRequest_FromTime{FromTime: r.replica.Files()[0].LastTime}}
 	allowed := must(r.server.admitRead(must(r.server.authorize(incoming(ctx), api.Stream_Subscribe_FullMethodName)), q.Filters))
 	defer allowed.release()
-	must(r.server.subscribe(ctx, q, allowed)).Close()
+	must(r.server.subscribe(ctx, q, allowed, segments.Owner{})).Close()
 	if !inDebt() {
 		t.Error("the search for a time was free")
 	}
