@@ -277,6 +277,25 @@ func (f *FSM) FindTopics(filters *topic.Filters, limit int) (t FoundTopics, ok b
 	return t, true
 }
 
+// TopicStatsOf returns the stats of some IDs of a view. Unlike AllTopicStats, its cost doesn't grow with the other
+// topics. ok is false if the view is outdated, or if an ID has no stats yet. Entries wait while it copies the stats, so
+// pass at most a few thousand IDs.
+func (f *FSM) TopicStatsOf(v *topic.View, ids []uint32) (stats []TopicStats, ok bool) {
+	stats = make([]TopicStats, len(ids))
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.topics.View() != v { // the stats may belong to other topics
+		return nil, false
+	}
+	for i, id := range ids {
+		if id >= f.state.stats.Len() {
+			return nil, false
+		}
+		stats[i] = *f.state.stats.At(id)
+	}
+	return stats, true
+}
+
 // LastSeqOf returns the seq of a topic's last message, or 0 if the topic doesn't exist.
 func (f *FSM) LastSeqOf(name string) uint64 {
 	f.mu.Lock()

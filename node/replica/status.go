@@ -244,19 +244,25 @@ func (r *Replica) ListingCost(filters ...string) int64 {
 type TopicList struct {
 	filters    *topic.Filters
 	names      *topic.View
-	found      bool     // if false, the list has a position for each ID
-	ids        []uint32 // the ID at each position, if found is true
-	stats      raftfsm.Pages[raftfsm.TopicStats]
+	found      bool                              // if false, the list has a position for each ID
+	ids        []uint32                          // the ID at each position, if found is true
+	few        []raftfsm.TopicStats              // the stats at each position, if there are few
+	stats      raftfsm.Pages[raftfsm.TopicStats] // otherwise the stats of all IDs
 	trimPoints *retention.TrimPoints
 }
 
-// TopicList returns the topics that match the filters, without copying them.
+// TopicList returns the topics that match the filters. It copies their statistics only if they are few.
 func (r *Replica) TopicList(filters ...string) (*TopicList, error) {
 	f, err := topic.ParseFilters(filters...)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
-	l := &TopicList{filters: f, trimPoints: r.fsm.TrimPoints()}
+	l := &TopicList{filters: f, trimPoints: r.fsm.TrimPoints(), names: r.topics.View()}
+	if l.ids, l.found = l.names.Find(f, fewTopics); l.found {
+		if l.few, l.found = r.fsm.TopicStatsOf(l.names, l.ids); l.found {
+			return l, nil
+		}
+	}
 	l.stats, _ = r.fsm.AllTopicStats()
 	l.names = r.topics.View()
 	l.ids, l.found = l.names.FindFew(f)
@@ -275,11 +281,18 @@ func (l *TopicList) Len() uint32 {
 func (l *TopicList) At(position uint32) (Topic, bool) {
 	id := position
 	if l.found {
-		if id = l.ids[position]; id >= l.stats.Len() { // the topic is newer than the snapshot
-			return Topic{}, false
-		}
+		id = l.ids[position]
 	}
-	name, stats := l.names.Name(id), l.stats.At(id)
+	var stats *raftfsm.TopicStats
+	switch {
+	case l.few != nil:
+		stats = &l.few[position]
+	case id < l.stats.Len():
+		stats = l.stats.At(id)
+	default: // the topic is newer than the snapshot
+		return Topic{}, false
+	}
+	name := l.names.Name(id)
 	if l.names.First(id) > stats.LastSeq || !l.filters.Match(name) {
 		return Topic{}, false
 	}
