@@ -1558,7 +1558,7 @@ func (x *ExplainPart) GetStores() []*Store {
 // Store is a data file. It has all topics of its run from first_topic to last_topic, in the order of the tree.
 type Store struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A name is empty if the caller may not subscribe to that topic.
+	// A name is empty if the caller may not subscribe to that topic. The other figures are then 0.
 	FirstTopic string `protobuf:"bytes,1,opt,name=first_topic,json=firstTopic,proto3" json:"first_topic,omitempty"`
 	LastTopic  string `protobuf:"bytes,2,opt,name=last_topic,json=lastTopic,proto3" json:"last_topic,omitempty"`
 	Topics     uint64 `protobuf:"varint,3,opt,name=topics,proto3" json:"topics,omitempty"`
@@ -3429,7 +3429,7 @@ type HistoryStatus struct {
 	Stores     uint64 `protobuf:"varint,5,opt,name=stores,proto3" json:"stores,omitempty"`
 	// The log index of the compaction job that is being built. 0 for none.
 	Job uint64 `protobuf:"varint,6,opt,name=job,proto3" json:"job,omitempty"`
-	// How many parts of the stream wait for compaction.
+	// How many segments and runs are due for a merge.
 	Backlog       uint64 `protobuf:"varint,7,opt,name=backlog,proto3" json:"backlog,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -1085,7 +1085,7 @@ func (x *GetLayoutRequest) GetSeq() uint64 {
 type Layout struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	// Includes the compaction debt.
+	// Includes the backlog of compaction.
 	History *HistoryStatus `protobuf:"bytes,2,opt,name=history,proto3" json:"history,omitempty"`
 	// Highest first.
 	Tiers []*Tier `protobuf:"bytes,3,rep,name=tiers,proto3" json:"tiers,omitempty"`
@@ -1094,8 +1094,9 @@ type Layout struct {
 	// Up to 32 runs of the same tier, around the chosen run and including it. Oldest first.
 	Runs []*SortedRun `protobuf:"bytes,5,rep,name=runs,proto3" json:"runs,omitempty"`
 	// The files of the chosen run.
-	Stores        []*StoreFile `protobuf:"bytes,6,rep,name=stores,proto3" json:"stores,omitempty"`
-	Waste         *Waste       `protobuf:"bytes,7,opt,name=waste,proto3" json:"waste,omitempty"`
+	Stores []*StoreFile `protobuf:"bytes,6,rep,name=stores,proto3" json:"stores,omitempty"`
+	// Not set if the node couldn't measure it, for example because an index is damaged.
+	Waste         *Waste `protobuf:"bytes,7,opt,name=waste,proto3" json:"waste,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

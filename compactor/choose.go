@@ -87,7 +87,7 @@ func (s Settings) Top(r Range) bool {
 type Task struct{ From, To, Stores int }
 
 // Choose returns the next task for the ranges of a manifest, or false if none is due. The oldest ranges go first. They are in
-// the highest tier, so if compaction falls behind, all of its debt ends up as segments, where Backlog counts it in full.
+// the highest tier, so if compaction falls behind, all of its work ends up as segments, where Backlog counts it in full.
 func Choose(ranges []Range, s Settings) (Task, bool) {
 	if tasks := s.due(ranges); len(tasks) > 0 {
 		return tasks[0], true

@@ -17,21 +17,21 @@ const explainLong = `Show how much a subscription would read and deliver, up to 
 looks at the indexes of its files and at the messages in memory. It reads no messages from files.
 
 Each line is a range of the stream, in files or in memory (the tip). TIER says how often its
-messages were merged: 0 is a segment, and the others are sorted runs of several stores. SKIPPED
-counts the files that the node doesn't even open, and FILES those that have matching messages.
-READ is the amount of data read from the files. DECODED is the size of that data after
-decompression. DELIVER is the size of the matching messages.
+messages were merged: 0 is a segment, and the others are sorted runs of several stores. Of the
+range's FILES, the node doesn't even open those that are SKIPPED. It searches the indexes of the
+others, and finds messages in the MATCHING ones. READ is the amount of data read from the files.
+DECODED is the size of that data after decompression. DELIVER is the size of the matching messages.
 Numbers with a ~ are estimates. A range is "cold" if its files are read from the object store.
 
 --stores also lists the files that aren't skipped, with their part of the topic tree. The names of
-topics that you may not read are hidden.
+topics that you may not read are hidden, and so are the figures of a file with such a name.
 
 --from takes the same values as in chorale subscribe, but "latest" is not supported.
 
 --layout takes no filter, and needs a token that administers **. It shows the node's files: the
-tiers, the runs of one tier, the stores of one run, and the compaction debt. It also measures a
-random sample of topics and subtrees. WASTE is what a reader decodes but doesn't want, and RATIO is
-the bytes decoded per byte wanted.`
+tiers, the runs of one tier, the stores of one run, and the backlog: the segments and runs that are
+due for a merge. It also measures a random sample of topics and subtrees, as if there were no tip.
+WASTE is what a reader decodes but doesn't want, and RATIO is the bytes decoded per byte wanted.`
 
 const explainExample = `  chorale explain 'app/orders/**' --from -2h
   chorale explain 'app/**' --stores
@@ -109,7 +109,7 @@ func printStores(w io.Writer, parts []*api.ExplainPart) error {
 	fmt.Fprintln(t, "\nFROM SEQ\tTO SEQ\t"+storeColumns)
 	for _, p := range parts {
 		for _, s := range p.Stores {
-			fmt.Fprintf(t, "%s\t%s\t%s\n", cli.Count(p.FirstSeq), cli.Count(p.LastSeq), storeCells(s))
+			fmt.Fprintf(t, "%s\t%s\t%s\n", cli.Count(p.FirstSeq), cli.Count(p.LastSeq), storeCells(s, 2))
 		}
 	}
 	return t.Flush()
@@ -117,35 +117,34 @@ func printStores(w io.Writer, parts []*api.ExplainPart) error {
 
 func printExplanation(w io.Writer, x *api.ExplainResponse) error {
 	if len(x.Parts) == 0 {
-		_, err := fmt.Fprintf(w, "There are no messages after seq %s.\n", cli.Count(x.Opened.AfterSeq))
+		format := "There are no messages after seq %s.\n"
+		if x.Opened.AfterSeq > 0 && x.Opened.AfterSeq < x.Opened.OldestSeq {
+			format = "Retention has deleted all matching messages up to seq %s, and there are no later ones.\n"
+		}
+		_, err := fmt.Fprintf(w, format, cli.Count(x.Opened.AfterSeq))
 		return err
 	}
 	t := cli.Table(w)
-	fmt.Fprintln(t, "FROM SEQ\tTO SEQ\tIN\tTIER\tSKIPPED\tFILES\tREAD\tDECODED\tDELIVER\tMESSAGES")
-	var allFiles, allSkipped, decoded, wanted uint64
+	fmt.Fprintln(t, "FROM SEQ\tTO SEQ\tIN\tTIER\tFILES\tSKIPPED\tMATCHING\tREAD\tDECODED\tDELIVER\tMESSAGES")
 	for parts := x.Parts; len(parts) > 0; {
 		p, n := parts[0], sharedLine(parts)
-		var files, skipped, read uint64
-		for _, p := range parts[:n] {
-			files, skipped, read = files+uint64(p.Files), skipped+uint64(p.Files-p.FilesAsked), read+p.ReadBytes
+		from := noFiles
+		if p.Files > 0 {
+			from = fmt.Sprintf("%d\t%s", p.Tier, fileCells(sumOfFiles(parts[:n])))
 		}
-		from := "\t\t\t\t"
-		if files > 0 {
-			from = fmt.Sprintf("%d\t%d\t%d of %d\t%s\t%s",
-				p.Tier, skipped, p.FilesRead, files, cli.Bytes(read), cli.Bytes(p.DecodedBytes))
-			allFiles, allSkipped = allFiles+files, allSkipped+skipped
-			decoded, wanted = decoded+p.DecodedBytes, wanted+p.Bytes.GetEstimate()
-		}
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", cli.Count(p.FirstSeq), cli.Count(parts[n-1].LastSeq), place(p), from,
-			amount(p.Bytes, cli.Bytes), amount(p.Messages, cli.Count))
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\n", cli.Count(p.FirstSeq), cli.Count(parts[n-1].LastSeq), place(p), from,
+			deliverCells(p.Bytes, p.Messages))
 		parts = parts[n:]
 	}
-	total := x.Total
-	fmt.Fprintf(t, "total\t\t\t\t\t\t%s\t%s\t%s\t%s\n", cli.Bytes(total.ReadBytes), cli.Bytes(total.DecodedBytes),
-		amount(total.Bytes, cli.Bytes), amount(total.Messages, cli.Count))
-	if allFiles > 0 {
-		fmt.Fprintf(t, "\nThe node would skip %s of %s.", cli.Count(allSkipped), cli.Plural(allFiles, "file"))
-		if wanted > 0 && decoded >= wanted {
+	total, sum := x.Total, sumOfFiles(x.Parts)
+	if sum.Files > 0 {
+		fmt.Fprintf(t, "total\t\tfiles\t\t%s\t%s\n", fileCells(sum), deliverCells(sum.Bytes, sum.Messages))
+	}
+	fmt.Fprintf(t, "total\t\tall\t%s\t%s\n", noFiles, deliverCells(total.Bytes, total.Messages))
+	if sum.Files > 0 {
+		fmt.Fprintf(t, "\nThe node would skip %s of %s.",
+			cli.Count(uint64(sum.Files-sum.FilesAsked)), cli.Plural(uint64(sum.Files), "file"))
+		if decoded, wanted := sum.DecodedBytes, sum.Bytes.Estimate; wanted > 0 && decoded >= wanted {
 			fmt.Fprintf(t, " It would decode %.2f bytes per byte wanted, and waste %s.",
 				float64(decoded)/float64(wanted), cli.Bytes(decoded-wanted))
 		}
@@ -156,6 +155,36 @@ func printExplanation(w io.Writer, x *api.ExplainResponse) error {
 			cli.Bytes(total.ColdBytes), cli.Plural(total.ColdRequests, "request"), max(time.Duration(total.ColdNanos).Round(time.Millisecond), time.Millisecond))
 	}
 	return t.Flush()
+}
+
+// noFiles leaves the columns from TIER to DECODED empty.
+const noFiles = "\t\t\t\t\t"
+
+// fileCells fills the columns from FILES to DECODED.
+func fileCells(p *api.ExplainPart) string {
+	return fmt.Sprintf("%d\t%d\t%d\t%s\t%s",
+		p.Files, p.Files-p.FilesAsked, p.FilesRead, cli.Bytes(p.ReadBytes), cli.Bytes(p.DecodedBytes))
+}
+
+func deliverCells(bytes, messages *api.Amount) string {
+	return amount(bytes, cli.Bytes) + "\t" + amount(messages, cli.Count)
+}
+
+// sumOfFiles adds up the parts that are in files.
+func sumOfFiles(parts []*api.ExplainPart) *api.ExplainPart {
+	add := func(sum, a *api.Amount) {
+		sum.Estimate, sum.Low, sum.High = sum.Estimate+a.GetEstimate(), sum.Low+a.GetLow(), sum.High+a.GetHigh()
+	}
+	s := &api.ExplainPart{Bytes: new(api.Amount), Messages: new(api.Amount)}
+	for _, p := range parts {
+		if p.Files > 0 {
+			s.Files, s.FilesAsked, s.FilesRead = s.Files+p.Files, s.FilesAsked+p.FilesAsked, s.FilesRead+p.FilesRead
+			s.ReadBytes, s.DecodedBytes = s.ReadBytes+p.ReadBytes, s.DecodedBytes+p.DecodedBytes
+			add(s.Bytes, p.Bytes)
+			add(s.Messages, p.Messages)
+		}
+	}
+	return s
 }
 
 // sharedLine returns how many parts the next line covers. Adjacent segments without a matching message share a line.

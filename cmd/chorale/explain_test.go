@@ -3,6 +3,7 @@ package main
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"chorale/api"
 )
@@ -34,17 +35,42 @@ func TestExplanation(t *testing.T) {
 			Messages: &api.Amount{Estimate: 1202, Low: 1102, High: 1302},
 		},
 	}
-	const want = `FROM SEQ  TO SEQ  IN      TIER  SKIPPED  FILES    READ     DECODED  DELIVER    MESSAGES
-100       2,000   files   1     8        3 of 12  4 KiB    64 KiB   ~50 KiB    ~1,200
-2,001     3,000   files   0     0        0 of 2   200 B    0 B      0 B        0
-3,001     3,002   memory                                            0 B        0
-3,003     3,010   tip                                               96 B       2
-total                                             4.2 KiB  64 KiB   ~50.1 KiB  ~1,202
+	const want = `FROM SEQ  TO SEQ  IN      TIER  FILES  SKIPPED  MATCHING  READ     DECODED  DELIVER    MESSAGES
+100       2,000   files   1     12     8        3         4 KiB    64 KiB   ~50 KiB    ~1,200
+2,001     3,000   files   0     2      0        0         200 B    0 B      0 B        0
+3,001     3,002   memory                                                    0 B        0
+3,003     3,010   tip                                                       96 B       2
+total             files         14     8        3         4.2 KiB  64 KiB   ~50 KiB    ~1,200
+total             all                                                       ~50.1 KiB  ~1,202
 
 The node would skip 8 of 14 files. It would decode 1.28 bytes per byte wanted, and waste 14 KiB.
 `
 	var b strings.Builder
 	if err := printExplanation(&b, x); err != nil || b.String() != want {
 		t.Errorf("%v\n%s", err, b.String())
+	}
+}
+
+func TestExplanationAfterRetention(t *testing.T) {
+	for oldest, want := range map[uint64]string{9: "There are no messages after seq 9", 10: "Retention has deleted"} {
+		var b strings.Builder
+		err := printExplanation(&b, &api.ExplainResponse{Opened: &api.Opened{AfterSeq: 9, OldestSeq: oldest}})
+		if err != nil || !strings.HasPrefix(b.String(), want) {
+			t.Errorf("oldest seq %d: %v, %s", oldest, err, b.String())
+		}
+	}
+}
+
+func TestLayoutSample(t *testing.T) {
+	run, none := &api.SortedRun{Size: new(api.FilesSize)}, new(api.WasteSample)
+	for want, waste := range map[string]*api.Waste{
+		"couldn't measure": nil,
+		"measured 7s ago":  {MeasureTime: 3e9, Topics: none, Subtrees: none},
+	} {
+		var b strings.Builder
+		err := printLayout(&b, &api.Layout{History: new(api.HistoryStatus), Run: run, Waste: waste}, time.Unix(10, 0))
+		if err != nil || !strings.Contains(b.String(), want) {
+			t.Errorf("want %q: %v\n%s", want, err, b.String())
+		}
 	}
 }

@@ -30,37 +30,57 @@ func (x *explainCmd) showLayout(cmd *cobra.Command, c *client.Client) error {
 	case x.json:
 		return cli.JSON(cmd.OutOrStdout(), api.Object(l))
 	}
-	return printLayout(cmd.OutOrStdout(), l)
+	return printLayout(cmd.OutOrStdout(), l, time.Now())
 }
 
-func printLayout(w io.Writer, l *api.Layout) error {
+func printLayout(w io.Writer, l *api.Layout, now time.Time) error {
 	if l.Run == nil {
 		_, err := fmt.Fprintf(w, "Node %s has no data files yet.\n", l.NodeId)
 		return err
 	}
 	t := cli.Table(w)
-	fmt.Fprintf(t, "The files of node %s. Ranges that wait for compaction: %s.\n",
-		l.NodeId, cli.Count(l.History.Backlog))
+	fmt.Fprintf(t, "The files of node %s. Backlog: %s.\n", l.NodeId, backlog(l.History.Backlog))
 	fmt.Fprintln(t, "\nTIER\tRUNS\tMESSAGES\t"+sizeColumns)
 	for _, tier := range l.Tiers {
-		fmt.Fprintf(t, "%d\t%s\t%s\t%s\n",
-			tier.Tier, cli.Count(tier.Runs), cli.Count(tier.Size.Messages), sizeCells(tier.Size))
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\n",
+			tierName(tier.Tier), cli.Count(tier.Runs), cli.Count(tier.Size.Messages), sizeCells(tier.Size))
 	}
-	fmt.Fprintf(t, "\n%s of tier %d:\n", cli.Plural(uint64(len(l.Runs)), "run"), l.Run.Tier)
+	noun := "run"
+	if l.Run.Tier == 0 {
+		noun = "segment"
+	}
+	fmt.Fprintf(t, "\n%s of tier %d:\n", cli.Plural(uint64(len(l.Runs)), noun), l.Run.Tier)
 	fmt.Fprintln(t, "FROM SEQ\tTO SEQ\tFROM TIME\tSPAN\t"+sizeColumns)
 	for _, r := range l.Runs {
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\n", cli.Count(r.FirstSeq), cli.Count(r.LastSeq),
 			time.Unix(0, r.FirstTime).Format(time.DateTime), time.Duration(r.LastTime-r.FirstTime).Round(time.Second),
 			sizeCells(r.Size))
 	}
-	fmt.Fprintf(t, "\nThe files of the run from seq %s to %s:\n", cli.Count(l.Run.FirstSeq), cli.Count(l.Run.LastSeq))
+	fmt.Fprintf(t, "\nThe files of the %s from seq %s to %s:\n",
+		noun, cli.Count(l.Run.FirstSeq), cli.Count(l.Run.LastSeq))
 	fmt.Fprintln(t, "PLACE\t"+storeColumns)
 	for _, s := range l.Stores {
-		fmt.Fprintf(t, "%s\t%s\n", strings.ToLower(s.Place.String()), storeCells(s.Store))
+		fmt.Fprintf(t, "%s\t%s\n", strings.ToLower(s.Place.String()), storeCells(s.Store, 1))
 	}
+	if l.Waste == nil {
+		fmt.Fprintln(t, "\nThe node couldn't measure the waste. Its log says why. Run chorale verify to check its files.")
+		return t.Flush()
+	}
+	fmt.Fprintf(t, "\nThe samples were measured %v ago. They ignore the tip: each reader uses only files.\n",
+		max(now.Sub(time.Unix(0, l.Waste.MeasureTime)), 0).Round(time.Second))
 	printWaste(t, l.Waste, "topic", l.Waste.Topics)
 	printWaste(t, l.Waste, "subtree", l.Waste.Subtrees)
 	return t.Flush()
+}
+
+// backlog describes a backlog of n segments and runs.
+func backlog(n uint64) string { return cli.Plural(n, "range") + " due for a merge" }
+
+func tierName(tier uint32) string {
+	if tier == 0 {
+		return "0 (segments)"
+	}
+	return fmt.Sprint(tier)
 }
 
 const (
@@ -73,11 +93,16 @@ func sizeCells(s *api.FilesSize) string {
 		cli.Count(s.Files), cli.Bytes(s.Bytes), cli.Bytes(s.LocalBytes), cli.Bytes(s.ObjectBytes))
 }
 
-func storeCells(s *api.Store) string {
+// storeCells fills the storeColumns, which follow the given number of other columns. The last topic always gets a line
+// of its own, because two names often don't fit into one.
+func storeCells(s *api.Store, columnsBefore int) string {
 	const hidden = "(hidden)"
 	topics := cmp.Or(s.FirstTopic, hidden)
 	if s.Topics != 1 {
-		topics += " to " + cmp.Or(s.LastTopic, hidden)
+		topics += "\n" + strings.Repeat("\t", columnsBefore+3) + "to " + cmp.Or(s.LastTopic, hidden)
+	}
+	if s.FirstTopic == "" || s.LastTopic == "" {
+		return "-\t-\t-\t" + topics
 	}
 	return fmt.Sprintf("%s\t%s\t%s\t%s", cli.Bytes(s.Bytes), cli.Count(s.Messages), cli.Count(s.Topics), topics)
 }

@@ -37,7 +37,8 @@ newest file always stays.
 
 A policy for a subtree or topic deletes individual messages. A message can outlive --age by up to
 1/32 of that time, for example by one day with --age 32d. Subscribers don't get deleted messages,
-but the disk space is only freed when files are merged.
+but their disk space may be freed later. A store that has only deleted messages is dropped within
+seconds. Other stores are rewritten when half of their bytes are deleted, or when they are merged.
 
 Use --keep-last for topics that hold a state, such as a price. Each topic then keeps only its newest
 messages. When a newer message replaces an older one, the older one stays for a few more seconds,
@@ -173,13 +174,14 @@ func (r *retentionCmd) printPreview(w io.Writer, filter string, due *api.Preview
 			Before   uint64 `json:"before_seq"`
 		}{filter, due.Messages.GetEstimate(), due.Bytes.GetEstimate(), due.BeforeSeq})
 	}
-	text := "This policy deletes nothing now."
+	text := "This policy would delete nothing now."
 	if due.BeforeSeq > 0 {
 		about := ""
 		if due.Messages.GetLow() != due.Messages.GetHigh() {
 			about = "about "
 		}
-		text = fmt.Sprintf("This policy deletes %s%s (%s) of %s now.", about, cli.Plural(due.Messages.GetEstimate(), "message"), cli.Bytes(due.Bytes.GetEstimate()), filter)
+		text = fmt.Sprintf("This policy would delete %s%s (%s) of %s now.",
+			about, cli.Plural(due.Messages.GetEstimate(), "message"), cli.Bytes(due.Bytes.GetEstimate()), filter)
 	}
 	_, err := fmt.Fprintln(w, text)
 	return err

@@ -110,7 +110,7 @@ func newServeCmd() *cobra.Command {
 	f.BoolVar(&c.NonVoter, "non-voter", false, "join as a read replica that never votes")
 	addTLSFlags(cmd, &c)
 	openStore = addStoreFlags(cmd, &c)
-	f.Var((*cli.Size)(&c.SegmentBytes), "segment-size", "size of data files, for a new cluster only")
+	f.Var((*cli.Size)(&c.SegmentBytes), "segment-size", "uncompressed segment size, for a new cluster")
 	f.Var((*cli.Size)(&c.SnapshotBytes), "snapshot-size", "take a snapshot after this much Raft log")
 	f.Var(&payload, "payload-limit", "largest payload, for a new cluster only")
 	f.Var((*cli.Size)(&c.DiskReserve), "disk-reserve", "free space to keep; 0 means 10 % of the disk, up to 1 GiB")

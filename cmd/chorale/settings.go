@@ -15,7 +15,7 @@ const settingsLong = `Show and change the settings that all nodes of the cluster
 effect on all nodes at once and survives restarts.
 
   payload-limit  the largest payload of a message, up to 16MiB
-  segment-size   the size of data files, 64KiB to 4GiB
+  segment-size   the size of the messages in a segment before compression, 64KiB to 4GiB
   topic-limit    the maximum number of topics; 10000000 in a new cluster
 
 At the topic limit, messages to new topics are refused. Existing topics aren't affected.

@@ -293,7 +293,7 @@ func printCluster(w io.Writer, nodes []cli.NodeStatus, leader string) {
 	fmt.Fprintf(t, "stream\t%s\n", stream)
 	fmt.Fprintf(t, "topics\t%s\n", cli.Count(s.Topics))
 	if n := s.History.GetBacklog(); n > 0 {
-		fmt.Fprintf(t, "compaction\t%s of the stream waiting\n", cli.Plural(n, "part"))
+		fmt.Fprintf(t, "backlog\t%s\n", backlog(n))
 	}
 	if c := s.Settings; c != nil {
 		fmt.Fprintf(t, "settings\tpayload-limit %s, segment-size %s, topic-limit %s\n", cli.Bytes(c.PayloadLimit), cli.Bytes(c.SegmentBytes), cli.Count(c.TopicLimit))

@@ -51,8 +51,8 @@ groups:
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }} slows down publishers, because too many small files wait to be merged."
-          description: Look for failed compaction jobs in the leader's log, or raise --compact-rate.
+          summary: "{{ $labels.job }} slows down publishers, because the backlog of compaction is above 512."
+          description: Look for failed compaction jobs in the leader's log, and for a slow or full disk. At 1,024, the leader refuses messages.
 
       - alert: ChoraleTopicLimitNear
         expr: max by (job) (chorale_topics / (chorale_topic_limit > 0)) > 0.9

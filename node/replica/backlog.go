@@ -79,7 +79,7 @@ func inputBytes(m segments.Manifest, job segments.Job) (bytes int64) {
 	return bytes
 }
 
-// Backlog returns the debt of compaction: how many ranges of the stream are waiting to be merged, and their size in bytes.
+// Backlog returns how many ranges of the stream are due for a merge, and their size in bytes.
 func (r *Replica) Backlog() (ranges int, bytes int64) {
 	return compactor.Backlog(compactor.Ranges(r.history.Manifest(), r.history.Unusable()...), r.nextJobs())
 }
@@ -97,7 +97,7 @@ func (r *Replica) watchBacklog(ctx context.Context) {
 func (r *Replica) awaitCompaction(ctx context.Context) error {
 	n, limit := r.backlog.Load(), int64(r.settings.Compaction.MaxBacklog)
 	if n >= limit {
-		return fmt.Errorf("%w: the cluster takes no new messages because compaction has fallen behind: %d parts of the stream are waiting, and the limit is %d: try again later, and look for failed compaction jobs in the leader's log",
+		return fmt.Errorf("%w: the cluster takes no new messages because compaction has fallen behind: its backlog is %d ranges, and the limit is %d: try again later, and look for failed compaction jobs in the leader's log",
 			ErrUnavailable, n, limit)
 	}
 	if over := n - limit/2; over > 0 {

@@ -262,7 +262,7 @@ func (p *pacedTopics) At(id uint32) (replica.Topic, bool) {
 }
 
 // GetLayout implements api.ConsoleServer. The measurement continues even if the caller gives up, so a later call can
-// use the result.
+// use the result. If it fails, the layout has no waste: an operator needs the layout most when a file is damaged.
 func (s *Server) GetLayout(ctx context.Context, q *api.GetLayoutRequest) (*api.Layout, error) {
 	if err := s.ready(); err != nil && !s.Replica.CaughtUp() {
 		return nil, err
@@ -273,12 +273,14 @@ func (s *Server) GetLayout(ctx context.Context, q *api.GetLayoutRequest) (*api.L
 	})
 	select {
 	case r := <-result:
-		if r.Err != nil {
-			return nil, r.Err
-		}
 		own, _ := s.GetStatus(ctx, nil)
 		l := monitor.Layout(s.Replica.FileStates(), q.Seq)
-		l.NodeId, l.History, l.Waste = own.NodeId, own.History, r.Val.(*api.Waste)
+		l.NodeId, l.History = own.NodeId, own.History
+		if r.Err != nil {
+			s.Log.Warn("can't measure the waste of the layout", "error", r.Err)
+		} else {
+			l.Waste = r.Val.(*api.Waste)
+		}
 		return l, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()

@@ -2,9 +2,11 @@ package rpc
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -69,4 +71,33 @@ func TestConsoleLimits(t *testing.T) {
 	if _, err := r.server.BrowseTopics(team, &api.BrowseTopicsRequest{}); status.Code(err) != codes.Unauthenticated {
 		t.Errorf("after a revocation: got %v", err)
 	}
+}
+
+func TestLayoutWithoutSample(t *testing.T) {
+	r := newRig(t, true)
+	for range 20 {
+		r.publish(strings.Repeat("x", 8000), "a")
+	}
+	r.until("there are files", func() bool { return len(r.replica.Files()) > 0 })
+	// The call joins a measurement that fails.
+	ctx := &failOnDone{Context: t.Context(), fail: make(chan struct{})}
+	r.server.console.layouts.DoChan("", func() (any, error) {
+		<-ctx.fail
+		return nil, errors.New("damaged index")
+	})
+	if l, err := r.server.GetLayout(ctx, &api.GetLayoutRequest{}); err != nil || l.Run == nil || l.Waste != nil {
+		t.Errorf("got %v, %v", l, err)
+	}
+}
+
+// failOnDone closes fail when a call begins to wait.
+type failOnDone struct {
+	context.Context
+	fail chan struct{}
+	once sync.Once
+}
+
+func (c *failOnDone) Done() <-chan struct{} {
+	c.once.Do(func() { close(c.fail) })
+	return c.Context.Done()
 }

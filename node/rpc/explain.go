@@ -115,12 +115,19 @@ func (x *explanation) run(p recovery.Part) (tier uint32, stores []*api.Store) {
 			break
 		}
 		if tier = uint32(f.Tier); p.Asked > 0 && x.filters.Overlaps(f.FirstTopic, f.LastTopic) {
-			store := monitor.Store(f)
-			store.FirstTopic, store.LastTopic = x.visible(store.FirstTopic), x.visible(store.LastTopic)
-			stores = append(stores, store)
+			stores = append(stores, x.store(f))
 		}
 	}
 	return tier, stores
+}
+
+// store describes a file. If it must hide a name, it also hides the figures, because they include another team's
+// messages.
+func (x *explanation) store(f segments.FileMeta) *api.Store {
+	if first, last := x.visible(f.FirstTopic), x.visible(f.LastTopic); first == "" || last == "" {
+		return &api.Store{FirstTopic: first, LastTopic: last}
+	}
+	return monitor.Store(f)
 }
 
 // visible returns the name of a topic, or "" if the caller may not see it. A store can begin or end with another team's

@@ -127,6 +127,10 @@ func TestExplainHidesForeignTopics(t *testing.T) {
 			for _, p := range m.Parts {
 				for _, s := range p.Stores {
 					seen[s.FirstTopic+" to "+s.LastTopic] = true
+					hidden := s.FirstTopic == "" || s.LastTopic == ""
+					if hidden != (s.Topics == 0) || hidden != (s.Messages == 0) || hidden != (s.Bytes == 0) {
+						t.Errorf("the figures must be hidden if and only if a name is: %v", s)
+					}
 				}
 			}
 			text := m.String()

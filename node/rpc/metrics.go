@@ -215,8 +215,8 @@ var statusMetrics = []statusMetric{
 	number("cache_bytes", "Memory that caches parts of data files for subscribers.", func(s stats) int64 { return int64(s.History.CacheBytes) }),
 	number("window_bytes", "Memory for the messages that subscribers have loaded from data files, but not yet received.", func(s stats) int64 { return s.History.WindowBytes }),
 	number("window_waiting_subscriptions", "Subscriptions that wait until others have given such memory back.", func(s stats) int { return s.History.Waiting }),
-	number("compaction_backlog_bytes", "Bytes of the data files that wait to be merged.", func(s stats) int64 { return s.BacklogBytes }),
-	number("compaction_backlog", "Parts of the stream that wait to be merged. The leader slows down publishers above 512, and refuses messages at 1,024.", func(s stats) int { return s.Backlog }),
+	number("compaction_backlog_bytes", "Bytes of the data files that are due for a merge.", func(s stats) int64 { return s.BacklogBytes }),
+	number("compaction_backlog", "Segments and runs that are due for a merge. The leader slows down publishers above 512, and refuses messages at 1,024.", func(s stats) int { return s.Backlog }),
 	number("compaction_job_index", "Raft index of the running compaction job; 0 if there is none.", func(s stats) uint64 { return s.Job }),
 
 	number("fetch_received_files_total", "Data files received from other nodes.", func(s stats) int64 { return int64(s.Fetch.Files) }),

@@ -155,7 +155,7 @@ func (v visit) recovery(t *testing.T) {
 
 func (v visit) layout(t *testing.T) {
 	v.open("layout")
-	v.see(".tiles", "Data files...In subtree stores...Compaction debt")
+	v.see(".tiles", "Data files...In subtree stores...Compaction backlog")
 	v.see("main", "Sorted runs...Tier 1...The stores of the run #...Disk")
 	v.see("main", "What readers read: a sample...random topics")
 	v.see("main", "Median waste...Sum of waste...Most waste...Worst ratio...random subtrees")

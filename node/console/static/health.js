@@ -83,7 +83,7 @@ function* nodeProblems(cluster, node) {
     yield problem("warn", `${id} has found a damaged or missing file`, `${scrub.last_bad_file}: ${scrub.last_bad_reason}. Check its disk.`);
   }
   if (member.leader && history.backlog > 256) {
-    yield problem("warn", "Compaction is behind", `${plural(history.backlog, "range")} wait for it. If this grows, the leader slows down publishers.`);
+    yield problem("warn", "Compaction is behind", `Its backlog is ${plural(history.backlog, "range")}. Above 512, the leader slows down publishers.`);
   }
   if (member.leader && status.topics > 0.9 * status.settings?.topic_limit) {
     yield problem("warn", "The cluster is near its limit of topics",

@@ -45,7 +45,7 @@ function summary({ node_id, tiers, history }) {
     ["Data files", count(total("files")), `in ${plural(sum(tiers, (t) => t.runs), "run")}`],
     ["Size", bytes(total("bytes")), `${bytes(total("local_bytes"))} on the disk of ${node_id}`],
     ["In subtree stores", percent(total("messages", merged) / (total("messages") || 1)), "of the messages in files"],
-    ["Compaction debt", plural(history.backlog, "range"), history.job ? "A merge is running" : "No merge is running"],
+    ["Compaction backlog", plural(history.backlog, "range"), history.job ? "A merge is running" : "No merge is running"],
   );
 }
 
@@ -120,8 +120,10 @@ const costColumns = {
   "Files opened": (c) => `${count(c.files_asked)} of ${count(c.files)}`,
 };
 
-function wasteCard({ topics, subtrees, after_seq, last_seq, measure_time }) {
+function wasteCard(waste) {
   const title = "What readers read: a sample";
+  if (!waste) return card(title, null, empty("The node couldn't measure the sample. Its log says why."));
+  const { topics, subtrees, after_seq, last_seq, measure_time } = waste;
   if (after_seq === last_seq) return card(title, null, empty("The sample covers only the newest files on this node's disk, and there are none."));
   return card(title,
     `A reader decodes whole blocks. The messages in them that it doesn't want are waste. The ratio is the bytes decoded per byte wanted.
