@@ -668,6 +668,12 @@ func (a actor) inspect() {
 			return err
 		})
 	})
+	a.retry(func() error {
+		return a.client.Console(a.ctx, func(ctx context.Context, node api.ConsoleClient) error {
+			_, err := node.GetLayout(ctx, &api.GetLayoutRequest{})
+			return err
+		})
+	})
 	a.retry(func() error { _, err := a.client.Status(a.ctx, a.client.Addresses()[a.IntN(3)]); return err })
 	a.retry(func() error {
 		last := ""
