@@ -16,7 +16,9 @@ import (
 //	16     16   producer  id of the producer; zero if the batch is not idempotent
 //	32     4    topics    number of topics in the table
 //	36     4    table     bytes of the table with its padding
-//	40          table     for each topic: uint16 length, name; then zeros up to a multiple of 8
+//	40     8    instance  instance of the producer; zero if the producer was never opened
+//	48     8    team      id of the publisher's team; the receiving node sets it
+//	56          table     for each topic: uint16 length, name; then zeros up to a multiple of 8
 //	            records   padded
 //
 // An atomic unit is a group of messages that are stored together or not at all. Its messages are adjacent and share one
@@ -24,7 +26,7 @@ import (
 const (
 	batchMagic = 0x31424843 // "CHB1"
 	// BatchHeadBytes is the size of a batch's head.
-	BatchHeadBytes = 40
+	BatchHeadBytes = 56
 	// MaxBatchBytes limits a batch. One message of the largest size fits.
 	MaxBatchBytes = MaxRecordBytes + (64 << 10)
 	// MaxBatchMessages limits the number of records in a batch.
@@ -37,6 +39,8 @@ type ProducerID [16]byte
 // Batch is a decoded batch. Its slices point into the encoded bytes.
 type Batch struct {
 	Producer ProducerID
+	Instance uint64
+	Team     uint64
 	Topics   [][]byte // topic names; Record.Topic returns an index into this slice
 	Count    int      // number of records
 	Records  []byte   // padded
@@ -75,10 +79,20 @@ func ParseBatch(b []byte) (Batch, error) { return parseBatch(b, true) }
 // ReadBatch is like ParseBatch, but faster. It checks the checksum of the batch, but not the bodies of the records.
 func ReadBatch(b []byte) (Batch, error) { return parseBatch(b, false) }
 
-// SetProducer replaces the producer of a valid batch, in place. Neither the old nor the new ID may be zero.
-func SetProducer(batch []byte, id ProducerID) {
+// SetProducer replaces the producer and the team of a valid batch, in place. The new ID must be zero if and only if the
+// old one is.
+func SetProducer(batch []byte, id ProducerID, team uint64) {
 	copy(batch[16:32], id[:])
+	binary.LittleEndian.PutUint64(batch[48:], team)
 	binary.LittleEndian.PutUint32(batch[4:], Sum(batch[8:]))
+}
+
+// CheckBatchSum checks only the checksum of a batch, which must have a complete head. The error wraps ErrCorrupt.
+func CheckBatchSum(b []byte) error {
+	if got, want := Sum(b[8:]), binary.LittleEndian.Uint32(b[4:]); got != want {
+		return fmt.Errorf("%w: batch checksum %08x, want %08x", ErrCorrupt, got, want)
+	}
+	return nil
 }
 
 func parseBatch(b []byte, bodies bool) (Batch, error) {
@@ -91,10 +105,14 @@ func parseBatch(b []byte, bodies bool) (Batch, error) {
 	if m := binary.LittleEndian.Uint32(b); m != batchMagic {
 		return Batch{}, fmt.Errorf("%w: batch starts with %08x, want %08x", ErrCorrupt, m, uint32(batchMagic))
 	}
-	if got, want := Sum(b[8:]), binary.LittleEndian.Uint32(b[4:]); got != want {
-		return Batch{}, fmt.Errorf("%w: batch checksum %08x, want %08x", ErrCorrupt, got, want)
+	if err := CheckBatchSum(b); err != nil {
+		return Batch{}, err
 	}
 	out := Batch{Count: BatchCount(b), Producer: ProducerID(b[16:32])}
+	out.Instance, out.Team = binary.LittleEndian.Uint64(b[40:]), binary.LittleEndian.Uint64(b[48:])
+	if out.Producer == (ProducerID{}) && out.Instance != 0 {
+		return Batch{}, fmt.Errorf("%w: the batch has an instance, but no producer", ErrCorrupt)
+	}
 	topics, table := int(binary.LittleEndian.Uint32(b[32:])), int(binary.LittleEndian.Uint32(b[36:]))
 	if out.Count == 0 || out.Count > MaxBatchMessages {
 		return Batch{}, fmt.Errorf("%w: batch of %d messages: 1 to %d are allowed", ErrCorrupt, out.Count, MaxBatchMessages)
@@ -247,6 +265,11 @@ func (b *Builder) Bytes() int { return BatchHeadBytes + Stride(len(b.table)) + l
 
 // Encode appends the encoded batch to dst.
 func (b *Builder) Encode(dst []byte, producer ProducerID) []byte {
+	return b.EncodeInstance(dst, producer, 0)
+}
+
+// EncodeInstance is like Encode, for an instance of a producer that was opened.
+func (b *Builder) EncodeInstance(dst []byte, producer ProducerID, instance uint64) []byte {
 	start := len(dst)
 	dst = append(dst, make([]byte, BatchHeadBytes)...)
 	dst = pad(append(dst, b.table...), len(b.table))
@@ -258,6 +281,7 @@ func (b *Builder) Encode(dst []byte, producer ProducerID) []byte {
 	copy(h[16:32], producer[:])
 	binary.LittleEndian.PutUint32(h[32:], uint32(len(b.topics)))
 	binary.LittleEndian.PutUint32(h[36:], uint32(Stride(len(b.table))))
+	binary.LittleEndian.PutUint64(h[40:], instance)
 	binary.LittleEndian.PutUint32(h[4:], Sum(h[8:]))
 	return dst
 }

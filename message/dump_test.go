@@ -169,6 +169,8 @@ func (d *dump) batch(b []byte) {
 	b = d.field(b, 16, "producer", strings.TrimRight(string(v.Producer[:]), "\x00"))
 	b = d.uint32(b, "topics")
 	b = d.uint32(b, "table")
+	b = d.uint64(b, "instance", "")
+	b = d.uint64(b, "team", "")
 	for _, name := range v.Topics {
 		b = d.field(b, 2, "length", len(name))
 		b = d.field(b, len(name), "topic", string(name))

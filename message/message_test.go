@@ -175,35 +175,36 @@ func TestWrongBatches(t *testing.T) {
 	put64 := func(at int, v uint64) func([]byte) {
 		return func(b []byte) { binary.LittleEndian.PutUint64(b[at:], v) }
 	}
-	// Offsets as in testdata/dump: records at 0x38, 0x70, 0xa0.
+	// Offsets as in testdata/dump: records at 0x48, 0x80, 0xb0.
 	for want, edit := range map[string]func([]byte){
 		"batch of 0 messages":                               put32(12, 0),
 		"batch of 65537 messages":                           put32(12, 1<<16+1),
 		"0 bytes are left, but a record's head":             put32(12, 4),
 		"table of 4 topics":                                 put32(32, 4),
-		"topic table is too short":                          func(b []byte) { b[0x29] = 1 },
+		"topic table is too short":                          func(b []byte) { b[0x39] = 1 },
 		"topic table is 11 bytes too long":                  put32(32, 1),
 		"table of 2 topics, 12 bytes":                       put32(36, 12),
 		"table of 2 topics, 4294967288 bytes":               put32(36, math.MaxUint32-7),
-		"topic table is 12 bytes too long":                  func(b []byte) { copy(b[0x28:], make([]byte, 4)) },
-		"a record has 40 bytes, but":                        put32(0x38, 40),
-		"a record has 1000 bytes, but":                      put32(0x38, 1000),
-		"topic 2 of 2":                                      put32(0x74, 2),
-		"message 0 of the batch: topic 1 of 2, after 0":     put32(0x3c, 1),
-		"0 bytes and 1 topics too many":                     put32(0x74, 0),
-		"0 messages left in its unit":                       put64(0x50, 0),
-		"4 messages left in its unit":                       put64(0x50, 4),
-		"-1 messages left in its unit":                      put64(0x50, math.MaxUint64),
-		"2 messages left in its unit":                       put64(0x88, 2),
-		"message 1 of the batch: producer number 2, want 1": put64(0x78, 2),
-		"message 2 of the batch: producer number 4, want 2": put64(0xa8, 4),
-		"message 0 of the batch: producer number 0, want 1": put64(0x40, 0),
+		"topic table is 12 bytes too long":                  func(b []byte) { copy(b[0x38:], make([]byte, 4)) },
+		"a record has 40 bytes, but":                        put32(0x48, 40),
+		"a record has 1000 bytes, but":                      put32(0x48, 1000),
+		"topic 2 of 2":                                      put32(0x84, 2),
+		"message 0 of the batch: topic 1 of 2, after 0":     put32(0x4c, 1),
+		"0 bytes and 1 topics too many":                     put32(0x84, 0),
+		"0 messages left in its unit":                       put64(0x60, 0),
+		"4 messages left in its unit":                       put64(0x60, 4),
+		"-1 messages left in its unit":                      put64(0x60, math.MaxUint64),
+		"2 messages left in its unit":                       put64(0x98, 2),
+		"message 1 of the batch: producer number 2, want 1": put64(0x88, 2),
+		"message 2 of the batch: producer number 4, want 2": put64(0xb8, 4),
+		"message 0 of the batch: producer number 0, want 1": put64(0x50, 0),
 		"message 0 of the batch: producer number 1, want 0": func(b []byte) { clear(b[16:32]) },
-		"message 2 of the batch: padding or":                func(b []byte) { b[0xcf] = 1 },
-		"message 1 of the batch: padding or":                func(b []byte) { b[0x94] = 1 },
-		"headers are longer than the body":                  func(b []byte) { b[0x60] = 99 },
-		"bad header key":                                    func(b []byte) { b[0x61] = 0 },
-		"value of header \"kind\" is longer":                func(b []byte) { b[0x66] = 5 },
+		"message 2 of the batch: padding or":                func(b []byte) { b[0xdf] = 1 },
+		"message 1 of the batch: padding or":                func(b []byte) { b[0xa4] = 1 },
+		"headers are longer than the body":                  func(b []byte) { b[0x70] = 99 },
+		"an instance, but no producer":                      func(b []byte) { clear(b[16:32]); b[40] = 1 },
+		"bad header key":                                    func(b []byte) { b[0x71] = 0 },
+		"value of header \"kind\" is longer":                func(b []byte) { b[0x76] = 5 },
 	} {
 		b := buildBatch(t, "producer-one", good)
 		edit(b)
@@ -213,7 +214,7 @@ func TestWrongBatches(t *testing.T) {
 		}
 	}
 	b := buildBatch(t, "producer-one", good)
-	b[0xcd] ^= 1
+	b[0xdd] ^= 1
 	mendBatch(b)
 	if _, err := ParseBatch(b); !errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), "body checksum") {
 		t.Errorf("wrong body: %v", err)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 )
 
 // MaxFilters is the limit for the number of filters in a set.
@@ -18,6 +19,11 @@ const maxStarPatterns = 100
 // maxSetLevels limits the total number of levels in the filters of a set. During parsing, a level can take 600 bytes of
 // memory, even if its text is only two bytes long.
 const maxSetLevels = 100_000
+
+// Sets with more than largeSetLevels are built one at a time, so that many of them can't take gigabytes together.
+const largeSetLevels = 4096
+
+var buildingLargeSet sync.Mutex
 
 const (
 	star    = "*"  // matches any one level
@@ -45,33 +51,53 @@ type filter struct {
 	stars  uint32   // bit i is set if level i is "*"
 }
 
-// ParseFilters returns a set of 1 to MaxFilters filters, which may overlap. Errors wrap ErrFilter.
-func ParseFilters(list ...string) (*Filters, error) {
+// CheckFilters returns the error that ParseFilters would return, but builds no set. It also counts the levels of the filters,
+// which determine the cost of ParseFilters.
+func CheckFilters(list ...string) (levels int, err error) {
+	return eachFilter(list, func(filter) {})
+}
+
+// eachFilter parses the filters of a set, and applies the limits.
+func eachFilter(list []string, take func(filter)) (levels int, err error) {
 	if len(list) == 0 {
-		return nil, fmt.Errorf("%w set: it is empty; name at least one topic, or use ** for everything", ErrFilter)
+		return 0, fmt.Errorf("%w set: it is empty; name at least one topic, or use ** for everything", ErrFilter)
 	}
 	if len(list) > MaxFilters {
-		return nil, fmt.Errorf("%w set: it has %d filters; at most %d are allowed", ErrFilter, len(list), MaxFilters)
+		return 0, fmt.Errorf("%w set: it has %d filters; at most %d are allowed", ErrFilter, len(list), MaxFilters)
 	}
-	parsed := make([]filter, 0, len(list))
-	var trie node
-	patterns, levels := map[uint32]bool{}, 0
+	patterns := map[uint32]bool{}
 	for _, text := range list {
 		f, err := parseFilter(text)
 		if err != nil {
-			return nil, err
+			return 0, err
 		}
 		if levels += len(f.levels); levels > maxSetLevels {
-			return nil, fmt.Errorf("%w set: its filters have more than %d levels in total; use fewer or shorter filters", ErrFilter, maxSetLevels)
+			return 0, fmt.Errorf("%w set: its filters have more than %d levels in total; use fewer or shorter filters", ErrFilter, maxSetLevels)
 		}
-		parsed = append(parsed, f)
-		trie.add(f)
-		if f.stars != 0 {
+		if take(f); f.stars != 0 {
 			patterns[f.stars] = true
 		}
 	}
 	if len(patterns) > maxStarPatterns {
-		return nil, fmt.Errorf("%w set: its filters have '*' in %d different combinations of levels; at most %d are allowed", ErrFilter, len(patterns), maxStarPatterns)
+		return 0, fmt.Errorf("%w set: its filters have '*' in %d different combinations of levels; at most %d are allowed", ErrFilter, len(patterns), maxStarPatterns)
+	}
+	return levels, nil
+}
+
+// ParseFilters returns a set of 1 to MaxFilters filters, which may overlap. Errors wrap ErrFilter.
+func ParseFilters(list ...string) (*Filters, error) {
+	var parsed []filter
+	levels, err := eachFilter(list, func(f filter) { parsed = append(parsed, f) })
+	if err != nil {
+		return nil, err
+	}
+	if levels > largeSetLevels {
+		buildingLargeSet.Lock()
+		defer buildingLargeSet.Unlock()
+	}
+	var trie node
+	for _, f := range parsed {
+		trie.add(f)
 	}
 	slices.SortFunc(parsed, func(a, b filter) int { return cmp.Compare(a.text, b.text) })
 	parsed = slices.CompactFunc(parsed, func(a, b filter) bool { return a.text == b.text })

@@ -27,7 +27,7 @@ var (
 )
 
 // Validate checks a topic name. A valid name has 1 to 1,024 bytes of UTF-8 and 1 to 32 non-empty levels, separated by
-// slashes. It contains no control characters and no '*'. Errors wrap ErrTopic.
+// slashes. It contains no control characters, no byte order mark and no '*'. Errors wrap ErrTopic.
 func Validate(name string) error {
 	if why := violation(name); why != "" {
 		return invalid(ErrTopic, name, why)
@@ -100,6 +100,9 @@ func violation(s string) string {
 	if i := strings.IndexFunc(s, unicode.IsControl); i >= 0 {
 		r, _ := utf8.DecodeRuneInString(s[i:])
 		return fmt.Sprintf("it has the control character %U, which is not allowed", r)
+	}
+	if strings.Contains(s, "\ufeff") {
+		return "it has a byte order mark (U+FEFF), which is not allowed; save the file that it comes from as UTF-8 without one"
 	}
 	return ""
 }

@@ -13,8 +13,8 @@ const module = "chorale/"
 // import its own packages. Tests may import anything.
 var mayImport = map[string][]string{
 	"topic":     {},
-	"retention": {"topic"},
-	"access":    {"topic"},
+	"retention": {"topic", "internal/strictjson"},
+	"access":    {"topic", "internal/strictjson"},
 	"message":   {},
 	"disk":      {},
 
@@ -23,8 +23,8 @@ var mayImport = map[string][]string{
 
 	"membership": {"topic", "message", "disk", "tip", "segments", "raftfsm"},
 	"api":        {},
-	"certs":      {"api"},
-	"raftfsm":    {"access", "topic", "retention", "message", "disk", "tip", "segments"},
+	"certs":      {"api", "internal/bom"},
+	"raftfsm":    {"access", "topic", "retention", "message", "disk", "tip", "segments", "internal/strictjson"},
 	"recovery":   {"topic", "retention", "message", "disk", "tip", "segments"},
 	"objects":    {"message", "disk", "segments"},
 	"compactor":  {"topic", "retention", "message", "disk", "segments"},
@@ -37,19 +37,21 @@ var mayImport = map[string][]string{
 	"deploy":  {},
 
 	"bench": {"topic", "message", "disk", "tip", "segments", "objects", "compactor", "api", "client", "internal/tsv", "internal/procs"},
-	"cmd":   {"objects", "topic", "retention", "message", "disk", "segments", "compactor", "api", "certs", "node", "client", "backup", "bench", "jepsen", "internal/tsv"},
+	"cmd":   {"objects", "topic", "retention", "message", "disk", "segments", "compactor", "api", "certs", "node", "client", "backup", "bench", "jepsen", "internal/tsv", "internal/bom"},
 
-	"jepsen":             {"api", "client", "message", "topic", "internal/tsv", "internal/procs"},
-	everywhere:           {},
-	"internal/memory":    {},
-	"internal/pace":      {},
-	"internal/tidy":      {},
-	"internal/verify":    {"api", "message", "topic", "retention"},
-	"internal/container": {},
-	"internal/doctest":   {"internal/procs"},
-	"internal/tsv":       {"topic"},
-	"internal/procs":     {"api", "certs", "client", "disk"},
-	"internal/demo":      {"api", "client", "message", "topic", "internal/tsv", "internal/procs"},
+	"jepsen":              {"api", "client", "message", "topic", "internal/tsv", "internal/procs"},
+	everywhere:            {},
+	"internal/memory":     {},
+	"internal/pace":       {},
+	"internal/strictjson": {},
+	"internal/bom":        {},
+	"internal/tidy":       {},
+	"internal/verify":     {"api", "message", "topic", "retention"},
+	"internal/container":  {},
+	"internal/doctest":    {"internal/procs"},
+	"internal/tsv":        {"topic", "internal/bom"},
+	"internal/procs":      {"api", "certs", "client", "disk"},
+	"internal/demo":       {"api", "client", "message", "topic", "internal/tsv", "internal/procs"},
 }
 
 // everywhere is the package that all directories may import.

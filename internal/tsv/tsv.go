@@ -17,6 +17,7 @@ import (
 	"strconv"
 	"strings"
 
+	"chorale/internal/bom"
 	"chorale/topic"
 
 	"github.com/klauspost/compress/zstd"
@@ -77,7 +78,11 @@ func next(in *bufio.Reader, number uint64) (Line, error) {
 	case tooLong:
 		return Line{}, &LineError{number, fmt.Sprintf("longer than %d bytes", MaxLineBytes)}
 	}
-	line, reason := parse(string(bytes.TrimSuffix(raw, []byte("\n"))))
+	text, err := bom.Strip(string(bytes.TrimSuffix(raw, []byte("\n"))))
+	if err != nil {
+		return Line{}, fmt.Errorf("line %d: %w", number, err)
+	}
+	line, reason := parse(text)
 	if reason != "" {
 		return Line{}, &LineError{number, reason}
 	}

@@ -2,10 +2,12 @@ package verify
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"strings"
 
 	"chorale/api"
+	"chorale/message"
 	"chorale/retention"
 )
 
@@ -17,12 +19,34 @@ type Expired struct {
 	// Forgotten means that Topic is a filter. The cluster no longer knows the names of the affected topics. It only knows that
 	// matching messages in (After, Last] may have been deleted.
 	Forgotten bool
+	// Replaced means that the topic keeps only its last messages, and that newer ones have replaced these.
+	Replaced bool
+}
+
+// String describes the gap in a sentence.
+func (e Expired) String() string {
+	what := "have expired"
+	switch {
+	case e.Forgotten:
+		what = "may have expired"
+	case e.Replaced:
+		what = "were replaced by newer ones"
+	}
+	return fmt.Sprintf("messages of %s after seq %d up to %d %s", e.Topic, e.After, e.Last, what)
 }
 
 // Gap describes deleted messages. It must be reported before the message with seq At is delivered.
 type Gap struct {
 	At uint64
 	Expired
+}
+
+// lastBefore returns the highest position that hasn't passed the gap.
+func (g Gap) lastBefore() uint64 {
+	if g.Forgotten {
+		return g.At
+	}
+	return g.At - 1
 }
 
 // Span is a deleted part of the stream that a subscriber has skipped. It covers the seqs in (After, Last], but only in
@@ -50,19 +74,15 @@ type gaps struct {
 	spans      []Span                // open at the current position; copy-on-write
 	trimPoints *retention.TrimPoints // sent by the current node
 	bounds     *retention.TrimPoints // like trimPoints, but for topics that keep only their last messages
+	starts     *retention.TrimPoints // see History
+	fatal      *Gap                  // the gap at which the subscription ends; see StopAtGap
 	version    uint64                // the highest trim point version received so far
 	emptied    []*api.DeletedTopic   // held back by reportEmptied
 	found      []Gap                 // not yet returned by Verifier.Gaps
 }
 
-// Resume restores the open spans from a saved position.
-func (v *Verifier) Resume(spans []Span) { v.gaps.spans = spans }
-
-// Spans returns the spans that are open after the last frame.
-func (v *Verifier) Spans() []Span { return v.gaps.spans }
-
-// Before truncates spans at seq. A subscriber that stops in the middle of a frame needs this to save its position.
-func Before(spans []Span, seq uint64) (out []Span) {
+// before truncates spans at seq. A subscriber that stops in the middle of a frame needs this to save its position.
+func before(spans []Span, seq uint64) (out []Span) {
 	for _, s := range spans {
 		if s.After < seq {
 			s.Last = min(s.Last, seq)
@@ -73,7 +93,10 @@ func Before(spans []Span, seq uint64) (out []Span) {
 }
 
 // Switch tells the verifier that the next frame comes from another node.
-func (v *Verifier) Switch() { v.gaps.trimPoints, v.gaps.bounds, v.gaps.emptied = nil, nil, nil }
+func (v *Verifier) Switch() {
+	v.gaps.trimPoints, v.gaps.bounds, v.gaps.emptied = nil, nil, nil
+	v.lowerStarts()
+}
 
 // Gaps returns the gaps found since the last call, sorted by their At field.
 func (v *Verifier) Gaps() []Gap {
@@ -83,12 +106,49 @@ func (v *Verifier) Gaps() []Gap {
 	return found
 }
 
-// Oldest returns the lowest trim point of the filters, or 0. All matching messages before that seq are deleted.
-func (v *Verifier) Oldest() uint64 { return v.trimPoints.Oldest(v.filters.Canonical()) }
+// StopAtGap makes the subscription end before its first gap, unless the messages were only replaced. Accept then returns
+// only the records before the gap, and Stopped returns the gap.
+func (v *Verifier) StopAtGap() { v.strict = true }
+
+// Stopped reports whether the subscription has reached the gap at which it ends. If so, don't call Accept again.
+func (v *Verifier) Stopped() (Expired, bool) {
+	if g := v.gaps.fatal; g != nil && g.lastBefore() <= v.scanned {
+		return g.Expired, true
+	}
+	return Expired{}, false
+}
+
+// stop implements StopAtGap for the records of one frame, which began after the given seq.
+func (v *Verifier) stop(records []byte, count int, after uint64) ([]byte, int) {
+	for _, g := range v.gaps.found {
+		if !g.Replaced && (v.gaps.fatal == nil || g.lastBefore() < v.gaps.fatal.lastBefore()) {
+			v.gaps.fatal = &g
+		}
+	}
+	if v.gaps.fatal == nil {
+		return records, count
+	}
+	v.scanned = max(after, min(v.scanned, v.gaps.fatal.lastBefore()))
+	v.gaps.found = slices.DeleteFunc(v.gaps.found, func(g Gap) bool { return !g.Replaced || g.At > v.scanned })
+	size, count := 0, 0
+	for r := range message.Records(records) {
+		if r.Seq() > v.scanned {
+			break
+		}
+		size, count = size+message.Stride(len(r)), count+1
+	}
+	return records[:size], count
+}
 
 // reportGap records Gap{At: at, Last: last} for a topic. The gap begins after the topic's last delivered message. If
-// there is none, it begins at the start of the subscription or of an open span, whichever is earlier.
+// there is none, it begins at the start of the subscription or of an open span, whichever is earlier. It records nothing
+// if the subscription didn't ask for these messages; see History.
 func (v *Verifier) reportGap(at uint64, t *topicState, last uint64) {
+	start := max(v.gaps.starts.Of(t.name), 1)
+	replaced := at == last && last >= v.trimPoints.Of(t.name) // no other policy explains it
+	if last < start || replaced && t.last == 0 && last <= v.historyEnd {
+		return
+	}
 	after := t.last
 	if after == 0 {
 		after = v.after
@@ -98,7 +158,7 @@ func (v *Verifier) reportGap(at uint64, t *topicState, last uint64) {
 			}
 		}
 	}
-	v.gaps.found = append(v.gaps.found, Gap{at, Expired{Topic: t.name, After: after, Last: last}})
+	v.gaps.found = append(v.gaps.found, Gap{at, Expired{Topic: t.name, After: max(after, start-1), Last: last, Replaced: replaced}})
 }
 
 // reportForgotten records a gap for the forgotten topics that match a filter. The gap normally begins at the current position.
@@ -112,7 +172,7 @@ func (v *Verifier) reportForgotten(filter string, last uint64) {
 			after = min(after, s.From)
 		}
 	}
-	if after < v.until {
+	if after < v.until && last >= v.gaps.starts.Of(filter) {
 		v.gaps.found = append(v.gaps.found, Gap{at, Expired{Topic: filter, After: after, Last: last, Forgotten: true}})
 	}
 }
@@ -168,8 +228,9 @@ func (g *gaps) advance(filters []string, after, to, asOf uint64) {
 	spans := slices.DeleteFunc(slices.Clone(g.spans), func(s Span) bool { return s.Until <= after })
 	open := func(points *retention.TrimPoints, version uint64) {
 		for _, f := range points.List() {
-			if last := min(to, f.Seq-1); last > after && overlap(f.Filter, filters...) {
-				spans = addSpan(spans, Span{f.Filter, after, after, last, asOf, version})
+			from := max(after+1, g.starts.Of(f.Filter)) - 1
+			if last := min(to, f.Seq-1); last > from && overlap(f.Filter, filters...) {
+				spans = addSpan(spans, Span{f.Filter, from, from, last, asOf, version})
 			}
 		}
 	}

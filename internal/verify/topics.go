@@ -1,13 +1,19 @@
 package verify
 
-import "slices"
+import (
+	"slices"
+	"unsafe"
+)
 
 // Topics is a table indexed by topic ID. It is a tree of three levels, so that a subscription to a few topics needs little
 // memory, whatever their IDs are.
 //
 // Another goroutine may read names from a copy while the original grows. This is safe because those names were written
 // before the copy was made. To change a name, the original first clones the page (the leaf of the tree) that holds it.
-type Topics struct{ groups []*topicGroup }
+type Topics struct {
+	groups []*topicGroup
+	bytes  int64
+}
 
 type (
 	topicGroup [groupPages]*topicPage
@@ -30,6 +36,9 @@ func locate(id uint32) (group, page, i int) {
 // Name returns the name of the topic of a verified message.
 func (t *Topics) Name(id uint32) string { return t.get(id).name }
 
+// Bytes returns the memory of the table, without the text of the names.
+func (t Topics) Bytes() int64 { return t.bytes }
+
 // get returns nil for an ID on a page that doesn't exist.
 func (t *Topics) get(id uint32) *topicState {
 	if g, p, i := locate(id); g < len(t.groups) && t.groups[g] != nil && t.groups[g][p] != nil {
@@ -45,9 +54,11 @@ func (t *Topics) make(id uint32) *topicState {
 	}
 	if t.groups[g] == nil {
 		t.groups[g] = new(topicGroup)
+		t.bytes += int64(unsafe.Sizeof(topicGroup{}))
 	}
 	if t.groups[g][p] == nil {
 		t.groups[g][p] = new(topicPage)
+		t.bytes += int64(unsafe.Sizeof(topicPage{}))
 	}
 	return &t.groups[g][p][i]
 }

@@ -24,7 +24,9 @@ type Verifier struct {
 	after      uint64 // all messages after this seq are delivered; it differs from start only after OnlyLatest
 	until      uint64 // where it ends
 	scanned    uint64
-	from       int64 // messages before this time are verified, but not delivered
+	from       int64  // messages before this time are verified, but not delivered
+	historyEnd uint64 // see History
+	strict     bool   // see StopAtGap
 	topics     Topics
 	trimPoints *retention.TrimPoints // from all nodes so far
 	bounds     *retention.TrimPoints // like trimPoints, but for topics that keep only their last messages
@@ -35,6 +37,31 @@ type Verifier struct {
 // math.MaxUint64 for until. If a frame's DeletedAsOf is greater than until, the subscription ends there instead.
 func New(filters *topic.Filters, after, until uint64) *Verifier {
 	return &Verifier{filters: filters, start: after, after: after, until: until, scanned: after, from: math.MinInt64}
+}
+
+// Open returns the verifier of a subscription, and its first position. A node has answered the request q with the frame
+// "first". If q resumes a subscription, "from" is its position. See New for until.
+func Open(q *api.SubscribeRequest, from Position, filters *topic.Filters, first *api.Frame, until uint64) (*Verifier, Position) {
+	o := first.Opened
+	p := Position{
+		Cluster: o.ClusterId, Seq: o.AfterSeq, Filters: filters.Canonical(), Latest: o.GetLatestSeq(), Epoch: first.Epoch,
+		NotBefore: cmp.Or(q.GetFromTime(), from.NotBefore), Spans: from.Spans, History: from.History,
+	}
+	if q.Start == nil || q.GetFromLast() > 0 {
+		p.History = History{End: max(first.TipSeq, o.UntilSeq), starts: []retention.TrimPoint{{Filter: retention.WholeStream, Seq: p.Seq + 1}}}
+	}
+	v := New(filters, p.Seq, until)
+	v.OnlyLatest(p.Latest)
+	if p.NotBefore != 0 {
+		v.StartAt(p.NotBefore)
+	}
+	v.gaps.spans, v.gaps.starts, v.historyEnd = p.Spans, retention.NewTrimPoints(p.History.starts), p.History.End
+	return v, p
+}
+
+// Update adds to p what the last frame, f, has revealed. It leaves p.Seq to the caller; see Position.At.
+func (v *Verifier) Update(p *Position, f *api.Frame) {
+	p.Spans, p.History.starts, p.Epoch = v.gaps.spans, v.gaps.starts.List(), f.Epoch
 }
 
 // StartAt makes Accept skip messages until the first one at or after the given time. This is needed for a start time in
@@ -107,7 +134,10 @@ func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding
 	}
 	scanned := min(f.ScannedSeq, v.until)
 	v.gaps.advance(v.filters.Canonical(), max(v.scanned, v.after), scanned, cmp.Or(f.DeletedAsOf, scanned))
-	v.scanned = scanned
+	after := v.scanned
+	if v.scanned = scanned; v.strict {
+		records, count = v.stop(records, count, after)
+	}
 	return records, count, nil
 }
 
@@ -128,6 +158,7 @@ func (v *Verifier) addTrimPoints(f *api.Frame) *Finding {
 		}
 	}
 	v.bounds, v.gaps.bounds = v.bounds.With(bounds...), v.gaps.bounds.With(bounds...)
+	v.raiseStarts(added)
 	v.trimPoints = v.trimPoints.With(added...)
 	v.gaps.trimPoints = v.gaps.trimPoints.With(added...)
 	return nil

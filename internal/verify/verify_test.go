@@ -277,7 +277,7 @@ func TestResumeWithinAFrame(t *testing.T) {
 		told, at, spans := 0, uint64(0), []Span(nil)
 		for _, p := range parts {
 			v := New(filters(t, "**"), at, math.MaxUint64)
-			v.Resume(spans)
+			v.gaps.spans = spans
 			f := frame(p.scanned, 5, names, p.records...)
 			f.TrimPoints, f.Deleted, f.DeletedAsOf = []*api.TrimPoint{{Filter: "t/1", Seq: 3}}, p.deleted, p.asOf
 			if _, _, bad := v.Accept(f); bad != nil {
@@ -288,7 +288,7 @@ func TestResumeWithinAFrame(t *testing.T) {
 					told++
 				}
 			}
-			at, spans = p.stop, Before(v.Spans(), p.stop)
+			at, spans = p.stop, before(v.gaps.spans, p.stop)
 		}
 		if told != 1 {
 			t.Errorf("%s: told %d times, want once", name, told)
@@ -318,8 +318,8 @@ func TestOnlyLatest(t *testing.T) {
 		f.TrimPoints = []*api.TrimPoint{{Filter: "**", Seq: c.trimPoint}}
 		v := New(filters(t, "**"), c.after, math.MaxUint64)
 		v.OnlyLatest(4)
-		if _, _, bad := v.Accept(f); (bad != nil) != c.bad || len(v.Gaps())+len(v.Spans()) > 0 {
-			t.Errorf("%s: finding %v, spans %v", name, bad, v.Spans())
+		if _, _, bad := v.Accept(f); (bad != nil) != c.bad || len(v.Gaps())+len(v.gaps.spans) > 0 {
+			t.Errorf("%s: finding %v, spans %v", name, bad, v.gaps.spans)
 		}
 	}
 }

@@ -1,0 +1,32 @@
+// Package strictjson decodes the JSON in the replicated log and in snapshots. It ignores nothing, because a node that
+// ignored a field would diverge from the others.
+package strictjson
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+)
+
+// ErrUnknownField means that the JSON has a field that the Go type lacks.
+var ErrUnknownField = errors.New("unknown field")
+
+// Unmarshal is like json.Unmarshal, but refuses unknown fields with an error that wraps ErrUnknownField. A json.Decoder
+// doesn't pass its settings on to UnmarshalJSON methods, so these must call Unmarshal, too.
+func Unmarshal(b []byte, into any) error {
+	d := json.NewDecoder(bytes.NewReader(b))
+	d.DisallowUnknownFields()
+	if err := d.Decode(into); err != nil {
+		if name, ok := strings.CutPrefix(err.Error(), "json: unknown field "); ok { // encoding/json has no type for this error
+			return fmt.Errorf("%w %s", ErrUnknownField, name)
+		}
+		return err
+	}
+	if _, err := d.Token(); !errors.Is(err, io.EOF) {
+		return errors.New("unexpected data after the value")
+	}
+	return nil
+}

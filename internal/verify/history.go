@@ -1,0 +1,64 @@
+package verify
+
+import (
+	"slices"
+
+	"chorale/retention"
+)
+
+// History describes a subscription that asks for whatever the cluster keeps, such as one from the first message. Each
+// subtree with a trim point then starts at its oldest message. What was deleted before that message is no gap.
+//
+// The start of a subtree moves with its trim point until the subscription gets there, but never beyond End. So the subscriber
+// gets each subtree without holes, and all messages that were published after it subscribed.
+//
+// The zero value describes a subscription that asks for every message after its position.
+type History struct {
+	End    uint64                // the end of the stream when the subscription began
+	starts []retention.TrimPoint // the first seq that is wanted of each subtree
+}
+
+// at returns what a position at seq must keep: the subtrees whose start it hasn't passed.
+func (h History) at(seq uint64) History {
+	if seq >= h.End {
+		return History{}
+	}
+	out := History{End: h.End}
+	for _, s := range h.starts {
+		if s.Seq > seq {
+			out.starts = append(out.starts, retention.TrimPoint{Filter: s.Filter, Seq: seq + 1})
+		}
+	}
+	return out
+}
+
+// widen replaces the subtrees with the whole stream.
+func (h History) widen() History {
+	if last := retention.NewTrimPoints(h.starts).Highest(); last > 0 {
+		h.starts = []retention.TrimPoint{{Filter: retention.WholeStream, Seq: last}}
+	}
+	return h
+}
+
+// raiseStarts moves the starts that the subscription hasn't passed to the new trim points.
+func (v *Verifier) raiseStarts(points []retention.TrimPoint) {
+	if v.scanned >= v.historyEnd {
+		return
+	}
+	var raised []retention.TrimPoint
+	for _, p := range points {
+		if v.gaps.starts.Of(p.Filter) > v.scanned {
+			raised = append(raised, retention.TrimPoint{Filter: p.Filter, Seq: min(p.Seq, v.historyEnd+1)})
+		}
+	}
+	v.gaps.starts = v.gaps.starts.With(raised...)
+}
+
+// lowerStarts moves the starts back to the position, because another node may still have the messages after it.
+func (v *Verifier) lowerStarts() {
+	starts := slices.Clone(v.gaps.starts.List())
+	for i := range starts {
+		starts[i].Seq = min(starts[i].Seq, v.scanned+1)
+	}
+	v.gaps.starts = retention.NewTrimPoints(starts)
+}

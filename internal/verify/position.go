@@ -1,0 +1,194 @@
+package verify
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+
+	"chorale/api"
+	"chorale/retention"
+)
+
+// Position is all that a subscription needs to continue on any node. The Go client keeps its own. For other clients, the
+// node keeps it and sends it as text.
+type Position struct {
+	Cluster string
+	Seq     uint64
+	// Filters is in canonical form. A short position has FiltersSum instead; see Short.
+	Filters    []string
+	FiltersSum string
+	Latest     uint64 // see api.Opened.LatestSeq
+	NotBefore  int64  // the start time in Unix nanoseconds, until a message is delivered
+	Epoch      uint64 // see api.SubscribeRequest.Epoch
+	Spans      []Span
+	History    History
+}
+
+// At returns the position at an earlier seq of the same frame, without the fields that no longer matter there.
+func (p Position) At(seq uint64) Position {
+	p.Seq, p.Spans, p.History = seq, before(p.Spans, seq), p.History.at(seq)
+	if seq >= p.Latest {
+		p.Latest = 0
+	}
+	return p
+}
+
+// Resume makes q start at the position.
+func (p Position) Resume(q *api.SubscribeRequest) {
+	q.Start = &api.SubscribeRequest_AfterSeq{AfterSeq: p.Seq}
+	q.ClusterId, q.LatestSeq, q.Epoch, q.TrimVersion = p.Cluster, p.Latest, p.Epoch, 0
+	for _, s := range p.Spans {
+		q.TrimVersion = max(q.TrimVersion, s.Version)
+	}
+}
+
+// CheckFilters returns an error if the position belongs to other filters. Resuming with them would skip messages that were
+// never delivered.
+func (p Position) CheckFilters(canonical []string) error {
+	switch {
+	case p.Filters != nil && !slices.Equal(p.Filters, canonical):
+		return fmt.Errorf("the position belongs to the filters %s, not to %s", p.Filters, canonical)
+	case p.FiltersSum != "" && p.FiltersSum != filtersSum(canonical):
+		return fmt.Errorf("the position belongs to other filters than %s", canonical)
+	}
+	return nil
+}
+
+// maxShortBytes limits the text of a short position. It is sent with each message, and must fit into an HTTP header.
+const maxShortBytes = 1024
+
+// Short returns a position whose text has at most maxShortBytes. It has only a checksum of the filters. If it lists too many
+// subtrees, Short replaces them with the whole stream, beginning with the list for which that matters least.
+func (p Position) Short() Position {
+	if p.Filters != nil {
+		p.Filters, p.FiltersSum = nil, filtersSum(p.Filters)
+	}
+	if len(p.String()) > maxShortBytes {
+		p.Spans = widen(p.Spans, func(s Span) bool { return s.Version > 0 })
+	}
+	if len(p.String()) > maxShortBytes {
+		p.History = p.History.widen()
+	}
+	if len(p.String()) > maxShortBytes {
+		p.Spans = widen(p.Spans, func(s Span) bool { return s.Version == 0 })
+	}
+	return p
+}
+
+// widen replaces the chosen spans with one span that covers them all.
+func widen(spans []Span, chosen func(Span) bool) []Span {
+	first := slices.IndexFunc(spans, chosen)
+	if first < 0 {
+		return spans
+	}
+	all, out := spans[first], []Span(nil)
+	for _, s := range spans {
+		if !chosen(s) {
+			out = append(out, s)
+			continue
+		}
+		all = Span{
+			Filter: retention.WholeStream, From: min(all.From, s.From), After: min(all.After, s.After),
+			Last: max(all.Last, s.Last), Until: max(all.Until, s.Until), Version: max(all.Version, s.Version),
+		}
+	}
+	return append(out, all)
+}
+
+// PositionPrefix is the version of the text form.
+const PositionPrefix = "chorale1:"
+
+// String returns the position as a line without spaces: a version, fields as in the query of a URL and sorted by key, and a
+// checksum.
+func (p Position) String() string {
+	text := append(make([]byte, 0, 160), PositionPrefix+"cluster="...)
+	text = append(text, url.QueryEscape(p.Cluster)...)
+	add := func(key, value string) {
+		text = append(append(append(append(text, '&'), key...), '='), url.QueryEscape(value)...)
+	}
+	addNumber := func(key string, n uint64) {
+		if n != 0 {
+			add(key, strconv.FormatUint(n, 10))
+		}
+	}
+	for _, s := range p.Spans {
+		numbers := fmt.Sprintf("%d-%d-%d-%d", s.From, s.After, s.Last, s.Until)
+		if s.Version > 0 {
+			numbers += fmt.Sprint("-", s.Version)
+		}
+		add("deleted", numbers+" "+s.Filter)
+	}
+	addNumber("epoch", p.Epoch)
+	for _, f := range p.Filters {
+		add("filter", f)
+	}
+	if p.FiltersSum != "" {
+		add("filters", p.FiltersSum)
+	}
+	addNumber("history", p.History.End)
+	addNumber("latest", p.Latest)
+	add("seq", strconv.FormatUint(p.Seq, 10))
+	if p.NotBefore != 0 {
+		add("time", strconv.FormatInt(p.NotBefore, 10))
+	}
+	for _, s := range p.History.starts {
+		add("unread", s.Filter)
+	}
+	add("sum", checksum(text))
+	return string(text)
+}
+
+// ParsePosition reads the result of Position.String. It returns an error if the text was modified or truncated. It doesn't
+// parse the filters.
+func ParsePosition(whole string) (Position, error) {
+	text, sum, _ := strings.Cut(whole, "&sum=")
+	query, ok := strings.CutPrefix(text, PositionPrefix)
+	if !ok {
+		return Position{}, fmt.Errorf("a resume position begins with %q", PositionPrefix)
+	} else if sum != checksum([]byte(text)) {
+		return Position{}, errors.New("the resume position is incomplete or was changed")
+	}
+	fields, err := url.ParseQuery(query)
+	number := func(text string) uint64 {
+		n, bad := strconv.ParseUint(text, 10, 64)
+		err = cmp.Or(err, bad)
+		return n
+	}
+	optional := func(key string) string { return cmp.Or(fields.Get(key), "0") }
+	notBefore, timeErr := strconv.ParseInt(optional("time"), 10, 64)
+	p := Position{
+		Cluster: fields.Get("cluster"), Seq: number(fields.Get("seq")), Filters: fields["filter"], FiltersSum: fields.Get("filters"),
+		Latest: number(optional("latest")), NotBefore: notBefore, Epoch: number(optional("epoch")),
+		History: History{End: number(optional("history"))},
+	}
+	for _, filter := range fields["unread"] {
+		p.History.starts = append(p.History.starts, retention.TrimPoint{Filter: filter, Seq: p.Seq + 1})
+	}
+	for _, text := range fields["deleted"] {
+		numbers, filter, _ := strings.Cut(text, " ") // the filter may contain spaces
+		s := Span{Filter: filter}
+		_, bad := fmt.Sscanf(numbers+"-0", "%d-%d-%d-%d-%d", &s.From, &s.After, &s.Last, &s.Until, &s.Version) // the version is optional
+		if filter == "" {
+			bad = errors.New("a deleted range has no filter")
+		}
+		p.Spans, err = append(p.Spans, s), cmp.Or(err, bad)
+	}
+	if p.Cluster == "" || p.Filters == nil && p.FiltersSum == "" {
+		err = errors.New("the cluster or the filters are missing")
+	}
+	if err = cmp.Or(err, timeErr); err != nil {
+		return Position{}, fmt.Errorf("resume position: %w", err)
+	}
+	return p, nil
+}
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+func checksum(text []byte) string { return fmt.Sprintf("%08x", crc32.Checksum(text, castagnoli)) }
+
+func filtersSum(canonical []string) string { return checksum([]byte(strings.Join(canonical, "\n"))) }
