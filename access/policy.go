@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"iter"
 	"slices"
+
+	"chorale/internal/strictjson"
 )
 
 // Policy holds the tokens and quotas of a cluster. The zero value has none. A Policy is immutable and safe for concurrent
@@ -12,13 +14,14 @@ import (
 type Policy struct {
 	tokens   []*Token         // oldest first, so parents come before their children
 	subtrees map[string]Limit // by the subtree's root: a/b for a/b/**
+	defaults Quota            // for new teams
 
 	byID           map[ID]*Token
 	byName, byHash map[string]*Token
 }
 
-func newPolicy(tokens []*Token, subtrees map[string]Limit) *Policy {
-	p := &Policy{tokens, subtrees, map[ID]*Token{}, map[string]*Token{}, map[string]*Token{}}
+func newPolicy(tokens []*Token, subtrees map[string]Limit, defaults Quota) *Policy {
+	p := &Policy{tokens, subtrees, defaults, map[ID]*Token{}, map[string]*Token{}, map[string]*Token{}}
 	for _, t := range tokens {
 		p.byID[t.ID], p.byName[t.Name], p.byHash[t.Hash] = t, t, t
 	}
@@ -27,7 +30,7 @@ func newPolicy(tokens []*Token, subtrees map[string]Limit) *Policy {
 }
 
 // IsZero reports whether the policy has no tokens and no quotas.
-func (p *Policy) IsZero() bool { return len(p.tokens)+len(p.subtrees) == 0 }
+func (p *Policy) IsZero() bool { return len(p.tokens)+len(p.subtrees) == 0 && p.defaults == Quota{} }
 
 // ByID returns a token, or nil. ID 0 is Root.
 func (p *Policy) ByID(id ID) *Token {
@@ -39,8 +42,8 @@ func (p *Policy) ByID(id ID) *Token {
 
 // Credential identifies a token and its current secret, without revealing the secret. The zero value is Root.
 type Credential struct {
-	ID   ID
-	Hash string
+	ID   ID     `json:"id,omitzero"`
+	Hash string `json:"hash,omitzero"`
 }
 
 // Credential returns what identifies t until it is rotated or revoked.
@@ -108,19 +111,20 @@ func (p *Policy) manages(by, t *Token) bool { return by.Operator() || p.descends
 
 // savedPolicy is a Policy in a snapshot.
 type savedPolicy struct {
-	Tokens   []*Token         `json:",omitempty"`
-	Subtrees map[string]Limit `json:",omitempty"`
+	Tokens   []*Token         `json:"tokens,omitempty"`
+	Subtrees map[string]Limit `json:"subtrees,omitempty"`
+	Defaults Quota            `json:"defaults,omitzero"`
 }
 
 // MarshalJSON implements json.Marshaler.
 func (p *Policy) MarshalJSON() ([]byte, error) {
-	return json.Marshal(savedPolicy{p.tokens, p.subtrees})
+	return json.Marshal(savedPolicy{p.tokens, p.subtrees, p.defaults})
 }
 
 // UnmarshalJSON implements json.Unmarshaler.
 func (p *Policy) UnmarshalJSON(b []byte) error {
 	var saved savedPolicy
-	if err := json.Unmarshal(b, &saved); err != nil {
+	if err := strictjson.Unmarshal(b, &saved); err != nil {
 		return err
 	}
 	for i, t := range saved.Tokens {
@@ -131,6 +135,6 @@ func (p *Policy) UnmarshalJSON(b []byte) error {
 			return err
 		}
 	}
-	*p = *newPolicy(saved.Tokens, saved.Subtrees)
+	*p = *newPolicy(saved.Tokens, saved.Subtrees, saved.Defaults)
 	return nil
 }

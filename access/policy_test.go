@@ -31,8 +31,12 @@ func delegated(t *testing.T) *Policy {
 }
 
 func TestDelegation(t *testing.T) {
-	grant := func(filter string) *Token { return &Token{Name: "new", Rights: Rights{Subscribe: []string{filter}}} }
-	limit := func(token, subtree string) *Limit { return &Limit{Scope{token, subtree}, Quota{Bytes: 1}} }
+	grant := func(filter string) *Token {
+		return &Token{Name: "new", Hash: "x", Rights: Rights{Subscribe: []string{filter}}}
+	}
+	limit := func(token, subtree string) *Limit {
+		return &Limit{Scope: Scope{Token: token, Subtree: subtree}, Quota: Quota{Bytes: 1}}
+	}
 	for name, c := range map[string]struct {
 		Change
 		want error
@@ -46,7 +50,9 @@ func TestDelegation(t *testing.T) {
 		"create without admin rights": {Change{By: app, Create: &Token{Name: "new"}}, ErrDenied},
 		"create after revocation":     {Change{By: Credential{ID: 9}, Create: &Token{Name: "new"}}, ErrDenied},
 		"rotate with an old secret":   {Change{By: Credential{2, "old"}, Rotate: &Rotation{"team", "x"}}, ErrDenied},
-		"take a name":                 {Change{By: team, Create: &Token{Name: "ops"}}, ErrInvalid},
+		"take a name":                 {Change{By: team, Create: &Token{Name: "ops", Hash: "x"}}, ErrInvalid},
+		"claim a certificate":         {Change{By: team, Create: &Token{Name: "billing"}}, ErrDenied},
+		"bind a certificate":          {Change{By: ops, Create: &Token{Name: "billing"}}, nil},
 		"revoke a child":              {Change{By: team, Revoke: "app"}, nil},
 		"revoke the parent":           {Change{By: team, Revoke: "ops"}, ErrNotFound},
 		"revoke as an operator":       {Change{By: other, Revoke: "team"}, nil},
@@ -97,7 +103,7 @@ func TestNoEscalation(t *testing.T) {
 				c.Revoke = name
 			} else {
 				rights := Rights{filters.Draw(t, "publish"), filters.Draw(t, "subscribe"), filters.Draw(t, "admin")}
-				c.Create = &Token{Name: name, Rights: rights, Expires: rapid.Int64Range(0, 3).Draw(t, "expires")}
+				c.Create = &Token{Name: name, Hash: name, Rights: rights, Expires: rapid.Int64Range(0, 3).Draw(t, "expires")}
 			}
 			next, err := p.Apply(index, c)
 			if err != nil {

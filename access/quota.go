@@ -1,30 +1,59 @@
 package access
 
 import (
+	"cmp"
 	"iter"
 	"maps"
 	"slices"
 	"strings"
 )
 
-// Quota limits a token or a subtree. 0 means no limit. The field Topics is a limit for the whole cluster. The other limits
+// Quota limits a token or a subtree. 0 means no limit. Topics and StoredBytes are limits for the whole cluster. The other limits
 // apply to each node separately.
 type Quota struct {
-	Messages      uint64 // published per second
-	Bytes         uint64 // published per second
-	ReadBytes     uint64 // read per second, including what a node examines but doesn't send
-	Subscriptions uint64 // open at the same time
-	Topics        uint64 // for subtrees only, because topics have no owner
+	Messages      uint64 `json:"messages,omitzero"`      // published per second
+	Bytes         uint64 `json:"bytes,omitzero"`         // published per second
+	ReadBytes     uint64 `json:"read_bytes,omitzero"`    // read per second, including what a node examines but doesn't send
+	Subscriptions uint64 `json:"subscriptions,omitzero"` // open at the same time
+	Topics        uint64 `json:"topics,omitzero"`        // for subtrees only, because topics have no owner
+	// StoredBytes limits the records that retention hasn't deleted. For a token, it counts all topics that the token may publish
+	// to, and only the top token of a team can have it.
+	StoredBytes uint64 `json:"stored_bytes,omitzero"`
+}
+
+func (q *Quota) limits() []*uint64 {
+	return []*uint64{&q.Messages, &q.Bytes, &q.ReadBytes, &q.Subscriptions, &q.Topics, &q.StoredBytes}
+}
+
+// with returns q after a change; see Change.Limit. It reports whether the change raises or removes a limit.
+func (q Quota) with(set, remove Quota) (next Quota, loosens bool) {
+	if set == (Quota{}) && remove == (Quota{}) {
+		remove = q
+	}
+	for i, limit := range q.limits() {
+		old := *limit
+		if *remove.limits()[i] != 0 {
+			*limit = 0
+		}
+		*limit = cmp.Or(*set.limits()[i], *limit)
+		loosens = loosens || old > 0 && (*limit == 0 || *limit > old)
+	}
+	return q, loosens
 }
 
 // Scope is what a quota applies to. Exactly one field is set.
 type Scope struct {
-	Token   string // the token's name
-	Subtree string // a filter such as a/b/**
+	Token   string `json:"token,omitzero"`   // the token's name
+	Subtree string `json:"subtree,omitzero"` // a filter such as a/b/**
+	// Default is the quota that each new team begins with.
+	Default bool `json:"default,omitzero"`
 }
 
-// String returns "token NAME" or "subtree FILTER".
+// String returns "token NAME", "subtree FILTER" or "default".
 func (s Scope) String() string {
+	if s.Default {
+		return "default"
+	}
 	if s.Token != "" {
 		return "token " + s.Token
 	}
@@ -33,15 +62,17 @@ func (s Scope) String() string {
 
 // Limit is a quota with its scope.
 type Limit struct {
-	Scope
-	Quota
+	Scope `json:"scope,omitzero"`
+	Quota `json:"quota,omitzero"`
+	// Owner says who may loosen the quota of a subtree; see Token.Takeover. Policy.Apply sets it.
+	Owner string `json:"owner,omitzero"`
 }
 
 // TokenLimits returns the quotas of a token and its ancestors.
 func (p *Policy) TokenLimits(id ID) (out []Limit) {
 	for t := range p.lineage(id) {
 		if t.Quota != (Quota{}) {
-			out = append(out, Limit{Scope{Token: t.Name}, t.Quota})
+			out = append(out, Limit{Scope: Scope{Token: t.Name}, Quota: t.Quota})
 		}
 	}
 	return out
@@ -64,9 +95,12 @@ func (p *Policy) SubtreeLimits(name string) iter.Seq[Limit] {
 
 // Limits returns the quotas that a token may see: those that apply to it, and those of the tokens that it manages.
 func (p *Policy) Limits(by *Token) (out []Limit) {
+	if p.defaults != (Quota{}) && by.Operator() {
+		out = append(out, Limit{Scope: Scope{Default: true}, Quota: p.defaults})
+	}
 	for _, t := range p.tokens {
 		if t.Quota != (Quota{}) && (p.manages(by, t) || p.descends(by, t)) {
-			out = append(out, Limit{Scope{Token: t.Name}, t.Quota})
+			out = append(out, Limit{Scope: Scope{Token: t.Name}, Quota: t.Quota})
 		}
 	}
 	for _, root := range slices.Sorted(maps.Keys(p.subtrees)) {
@@ -75,4 +109,15 @@ func (p *Policy) Limits(by *Token) (out []Limit) {
 		}
 	}
 	return out
+}
+
+// StoredIn returns the filters of the topics that count toward Quota.StoredBytes of a token or a subtree.
+func (p *Policy) StoredIn(s Scope) []string {
+	if t := p.byName[s.Token]; t != nil {
+		return slices.Concat(t.Publish, t.Admin)
+	}
+	if s.Subtree != "" {
+		return []string{s.Subtree}
+	}
+	return nil
 }

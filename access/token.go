@@ -3,6 +3,7 @@
 package access
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
@@ -21,6 +22,9 @@ var (
 	ErrNotFound = errors.New("not found")
 )
 
+// ErrRevoked is the ErrDenied for a change whose Credential is no longer valid.
+var ErrRevoked = fmt.Errorf("%w: the token was revoked, or its secret was replaced", ErrDenied)
+
 // AuditTopic is the topic of the audit log. Only nodes can publish to it.
 const AuditTopic = "_audit"
 
@@ -32,10 +36,11 @@ const maxFilters, maxFilterBytes = 100, 2048
 
 // Rights lists the filters that a token may use. Rights only add up: there is no rule that denies.
 type Rights struct {
-	Publish, Subscribe []string
+	Publish   []string `json:"publish,omitempty"`
+	Subscribe []string `json:"subscribe,omitempty"`
 	// Admin allows creating tokens and setting retention and quotas, as well as publishing and subscribing. The filter **
 	// also allows operating the cluster.
-	Admin []string
+	Admin []string `json:"admin,omitempty"`
 }
 
 // ID identifies a token. It is the index of the Raft entry that created the token, so it is never reused.
@@ -43,16 +48,18 @@ type ID uint64
 
 // Token is an identity with rights. The tokens of a Policy are immutable and safe for concurrent use.
 type Token struct {
-	ID     ID
-	Parent ID // the token that created this one
-	Name   string
+	ID     ID     `json:"id,omitzero"`
+	Parent ID     `json:"parent,omitzero"` // the token that created this one
+	Name   string `json:"name,omitzero"`
 	// Hash is the result of HashSecret. If it is "", callers identify themselves with a client certificate whose common
 	// name is Name.
-	Hash    string
-	Expires int64 // ns since 1970 UTC; 0 means never
-	Rights
+	Hash    string `json:"hash,omitzero"`
+	Expires int64  `json:"expires,omitzero"` // ns since 1970 UTC; 0 means never
+	Rights  `json:"rights,omitzero"`
 	// Quota limits this token and all its descendants together.
-	Quota Quota
+	Quota Quota `json:"quota,omitzero"`
+	// QuotaOwner is the highest ancestor that has set the quota, or 0 for an operator. Tokens below it can only tighten the quota.
+	QuotaOwner ID `json:"quota_owner,omitzero"`
 
 	publish *topic.Filters // nil if the token may publish nowhere
 }
@@ -67,6 +74,9 @@ func HashSecret(secret string) string {
 }
 
 var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@-]{0,62}$`)
+
+// Expired reports whether the token has expired at a time in ns since 1970 UTC.
+func (t *Token) Expired(now int64) bool { return t.Expires != 0 && now >= t.Expires }
 
 // prepare checks a token, and brings its filters into canonical form.
 func (t *Token) prepare() (err error) {
@@ -119,6 +129,32 @@ func (t *Token) CheckAdmin(filters ...string) error {
 		}
 	}
 	return nil
+}
+
+// Authority returns one of the token's admin filters that covers the given filter, or "". It says how wide an administrator
+// the token is there.
+func (t *Token) Authority(filter string) string {
+	if i := slices.IndexFunc(t.Admin, func(own string) bool { return topic.Covers(own, filter) }); i >= 0 {
+		return t.Admin[i]
+	}
+	return ""
+}
+
+// Takeover returns the owner that a limit on a filter has after the token has changed it. An owner is the Authority of the
+// widest administrator who has set the limit, and is "" for a new limit. Any administrator of the filter may tighten the limit.
+// Only an administrator of the owner may loosen or remove it.
+func (t *Token) Takeover(filter, owner string, loosens bool) (string, error) {
+	if err := t.CheckAdmin(filter); err != nil {
+		return "", err
+	}
+	if wider := t.Authority(cmp.Or(owner, filter)); wider != "" {
+		return wider, nil
+	}
+	if loosens {
+		return "", fmt.Errorf("%w: an administrator of %s has set the limits of %s, so token %s can only tighten them: ask that administrator",
+			ErrDenied, owner, filter, t.Name)
+	}
+	return owner, nil
 }
 
 // Operator reports whether the token administers the whole cluster.

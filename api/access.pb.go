@@ -91,7 +91,8 @@ type CreateTokenRequest struct {
 	Rights *Rights                `protobuf:"bytes,2,opt,name=rights,proto3" json:"rights,omitempty"`
 	// How long the token is valid, in ns. 0 for as long as the caller's token, which is also the maximum.
 	TtlNanos int64 `protobuf:"varint,3,opt,name=ttl_nanos,json=ttlNanos,proto3" json:"ttl_nanos,omitempty"`
-	// Give the rights to the client certificates whose common name is `name`, instead of creating a secret.
+	// Give the rights to the client certificates whose common name is `name`, instead of creating a secret. Only the
+	// administrator of ** may do that.
 	Certificate   bool `protobuf:"varint,4,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -367,8 +368,10 @@ type Token struct {
 	Parent string  `protobuf:"bytes,2,opt,name=parent,proto3" json:"parent,omitempty"`
 	Rights *Rights `protobuf:"bytes,3,opt,name=rights,proto3" json:"rights,omitempty"`
 	// In ns since 1970 UTC. 0 for never.
-	ExpireTime    int64 `protobuf:"varint,4,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
-	Certificate   bool  `protobuf:"varint,5,opt,name=certificate,proto3" json:"certificate,omitempty"`
+	ExpireTime  int64 `protobuf:"varint,4,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
+	Certificate bool  `protobuf:"varint,5,opt,name=certificate,proto3" json:"certificate,omitempty"`
+	// Identifies the token in the audit log. Unlike the name, it is never used again.
+	Id            uint64 `protobuf:"varint,6,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -438,11 +441,18 @@ func (x *Token) GetCertificate() bool {
 	return false
 }
 
-// Quota limits a token with its descendants, or a subtree. 0 means no limit. `topics` applies to the cluster, and the other
-// limits to each node.
+func (x *Token) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+// Quota limits a token with its descendants, or a subtree. 0 means no limit. `topics` and `stored_bytes` apply to the
+// cluster, and the other limits to each node.
 type Quota struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Set either the name of a token, or a filter such as a/b/**.
+	// Set either the name of a token, or a filter such as a/b/**, or `default`.
 	Token             string `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
 	Subtree           string `protobuf:"bytes,2,opt,name=subtree,proto3" json:"subtree,omitempty"`
 	MessagesPerSecond uint64 `protobuf:"varint,3,opt,name=messages_per_second,json=messagesPerSecond,proto3" json:"messages_per_second,omitempty"`
@@ -451,9 +461,18 @@ type Quota struct {
 	ReadBytesPerSecond uint64 `protobuf:"varint,5,opt,name=read_bytes_per_second,json=readBytesPerSecond,proto3" json:"read_bytes_per_second,omitempty"`
 	Subscriptions      uint64 `protobuf:"varint,6,opt,name=subscriptions,proto3" json:"subscriptions,omitempty"`
 	// For subtrees only.
-	Topics        uint64 `protobuf:"varint,7,opt,name=topics,proto3" json:"topics,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Topics uint64 `protobuf:"varint,7,opt,name=topics,proto3" json:"topics,omitempty"`
+	// The size of the records that retention hasn't deleted, as in TopicStats. For a token, it counts all topics that the token may
+	// publish to. Only a token that an operator has created can have this limit.
+	StoredBytes uint64 `protobuf:"varint,8,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`
+	// The quota that a token begins with if an operator creates it, unless it administers **.
+	Default bool `protobuf:"varint,9,opt,name=default,proto3" json:"default,omitempty"`
+	// For SetQuota only: the field names of the limits to remove, such as "stored_bytes".
+	Remove []string `protobuf:"bytes,10,rep,name=remove,proto3" json:"remove,omitempty"`
+	// For ListQuotas only: how much of `stored_bytes` is used. It is rounded up to MiB unless the caller may read all that it counts.
+	StoredBytesUsed uint64 `protobuf:"varint,11,opt,name=stored_bytes_used,json=storedBytesUsed,proto3" json:"stored_bytes_used,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Quota) Reset() {
@@ -531,6 +550,34 @@ func (x *Quota) GetSubscriptions() uint64 {
 func (x *Quota) GetTopics() uint64 {
 	if x != nil {
 		return x.Topics
+	}
+	return 0
+}
+
+func (x *Quota) GetStoredBytes() uint64 {
+	if x != nil {
+		return x.StoredBytes
+	}
+	return 0
+}
+
+func (x *Quota) GetDefault() bool {
+	if x != nil {
+		return x.Default
+	}
+	return false
+}
+
+func (x *Quota) GetRemove() []string {
+	if x != nil {
+		return x.Remove
+	}
+	return nil
+}
+
+func (x *Quota) GetStoredBytesUsed() uint64 {
+	if x != nil {
+		return x.StoredBytesUsed
 	}
 	return 0
 }
@@ -673,14 +720,15 @@ const file_access_proto_rawDesc = "" +
 	"\x13RevokeTokenResponse\"\x13\n" +
 	"\x11ListTokensRequest\"?\n" +
 	"\x12ListTokensResponse\x12)\n" +
-	"\x06tokens\x18\x01 \x03(\v2\x11.chorale.v1.TokenR\x06tokens\"\xa2\x01\n" +
+	"\x06tokens\x18\x01 \x03(\v2\x11.chorale.v1.TokenR\x06tokens\"\xb2\x01\n" +
 	"\x05Token\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\tR\x06parent\x12*\n" +
 	"\x06rights\x18\x03 \x01(\v2\x12.chorale.v1.RightsR\x06rights\x12\x1f\n" +
 	"\vexpire_time\x18\x04 \x01(\x03R\n" +
 	"expireTime\x12 \n" +
-	"\vcertificate\x18\x05 \x01(\bR\vcertificate\"\x82\x02\n" +
+	"\vcertificate\x18\x05 \x01(\bR\vcertificate\x12\x0e\n" +
+	"\x02id\x18\x06 \x01(\x04R\x02id\"\x83\x03\n" +
 	"\x05Quota\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\x18\n" +
 	"\asubtree\x18\x02 \x01(\tR\asubtree\x12.\n" +
@@ -688,7 +736,12 @@ const file_access_proto_rawDesc = "" +
 	"\x10bytes_per_second\x18\x04 \x01(\x04R\x0ebytesPerSecond\x121\n" +
 	"\x15read_bytes_per_second\x18\x05 \x01(\x04R\x12readBytesPerSecond\x12$\n" +
 	"\rsubscriptions\x18\x06 \x01(\x04R\rsubscriptions\x12\x16\n" +
-	"\x06topics\x18\a \x01(\x04R\x06topics\"\x12\n" +
+	"\x06topics\x18\a \x01(\x04R\x06topics\x12!\n" +
+	"\fstored_bytes\x18\b \x01(\x04R\vstoredBytes\x12\x18\n" +
+	"\adefault\x18\t \x01(\bR\adefault\x12\x16\n" +
+	"\x06remove\x18\n" +
+	" \x03(\tR\x06remove\x12*\n" +
+	"\x11stored_bytes_used\x18\v \x01(\x04R\x0fstoredBytesUsed\"\x12\n" +
 	"\x10SetQuotaResponse\"\x13\n" +
 	"\x11ListQuotasRequest\"?\n" +
 	"\x12ListQuotasResponse\x12)\n" +

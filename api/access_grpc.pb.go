@@ -43,7 +43,8 @@ type AccessClient interface {
 	RevokeToken(ctx context.Context, in *TokenName, opts ...grpc.CallOption) (*RevokeTokenResponse, error)
 	// ListTokens returns the caller's token and its descendants, oldest first. The administrator of ** gets all tokens.
 	ListTokens(ctx context.Context, in *ListTokensRequest, opts ...grpc.CallOption) (*ListTokensResponse, error)
-	// SetQuota replaces a quota. A quota without limits is removed.
+	// SetQuota sets the limits that aren't 0, and removes those named in `remove`. The other limits stay. If the request names no
+	// limit at all, it removes the quota. A caller can only tighten a quota that a wider administrator has set.
 	SetQuota(ctx context.Context, in *Quota, opts ...grpc.CallOption) (*SetQuotaResponse, error)
 	// ListQuotas returns the quotas that apply to the caller, and those that it can change.
 	ListQuotas(ctx context.Context, in *ListQuotasRequest, opts ...grpc.CallOption) (*ListQuotasResponse, error)
@@ -131,7 +132,8 @@ type AccessServer interface {
 	RevokeToken(context.Context, *TokenName) (*RevokeTokenResponse, error)
 	// ListTokens returns the caller's token and its descendants, oldest first. The administrator of ** gets all tokens.
 	ListTokens(context.Context, *ListTokensRequest) (*ListTokensResponse, error)
-	// SetQuota replaces a quota. A quota without limits is removed.
+	// SetQuota sets the limits that aren't 0, and removes those named in `remove`. The other limits stay. If the request names no
+	// limit at all, it removes the quota. A caller can only tighten a quota that a wider administrator has set.
 	SetQuota(context.Context, *Quota) (*SetQuotaResponse, error)
 	// ListQuotas returns the quotas that apply to the caller, and those that it can change.
 	ListQuotas(context.Context, *ListQuotasRequest) (*ListQuotasResponse, error)

@@ -32,41 +32,54 @@ const (
 	Outcome_STORED Outcome_Kind = 1
 	// An earlier attempt has stored it. `seq` is as for STORED.
 	Outcome_DUPLICATE Outcome_Kind = 2
-	// An earlier attempt was answered, but so long ago that the cluster has forgotten the result.
-	Outcome_DUPLICATE_FORGOTTEN Outcome_Kind = 3
+	// The number was used so long ago that the cluster has forgotten the content and the result. The unit may or may not be stored.
+	Outcome_OUTCOME_FORGOTTEN Outcome_Kind = 3
 	// A message's condition failed. `index` is the message's position in the unit, and `seq` is the actual last seq of its
 	// topic. Nothing was stored. A retry gets the same answer.
 	Outcome_CONDITION_FAILED Outcome_Kind = 4
 	// An earlier unit is missing. `seq` holds the expected unit number. Nothing was stored. Send the missing units first.
 	Outcome_NUMBER_GAP Outcome_Kind = 5
-	// The producer is new or forgotten and must start with number 1. Nothing was stored.
+	// The producer is new or forgotten and must start with number 1, or be opened. This attempt stored nothing.
 	Outcome_PRODUCER_UNKNOWN Outcome_Kind = 6
 	// The unit needs a new topic, but the cluster or the subtree has reached its limit. Nothing was stored. A retry gets the same
 	// answer.
 	Outcome_TOO_MANY_TOPICS Outcome_Kind = 7
+	// Another instance of the producer was opened. This attempt stored nothing, and no later one will.
+	Outcome_FENCED Outcome_Kind = 8
+	// The unit at position `index` of the batch differs from the one that used its number before. `seq` holds the first unused
+	// number. Nothing of the batch was stored.
+	Outcome_NUMBER_REUSED Outcome_Kind = 9
+	// The unit would exceed a quota for stored bytes. Nothing was stored. A retry gets the same answer.
+	Outcome_STORAGE_FULL Outcome_Kind = 10
 )
 
 // Enum value maps for Outcome_Kind.
 var (
 	Outcome_Kind_name = map[int32]string{
-		0: "UNSPECIFIED",
-		1: "STORED",
-		2: "DUPLICATE",
-		3: "DUPLICATE_FORGOTTEN",
-		4: "CONDITION_FAILED",
-		5: "NUMBER_GAP",
-		6: "PRODUCER_UNKNOWN",
-		7: "TOO_MANY_TOPICS",
+		0:  "UNSPECIFIED",
+		1:  "STORED",
+		2:  "DUPLICATE",
+		3:  "OUTCOME_FORGOTTEN",
+		4:  "CONDITION_FAILED",
+		5:  "NUMBER_GAP",
+		6:  "PRODUCER_UNKNOWN",
+		7:  "TOO_MANY_TOPICS",
+		8:  "FENCED",
+		9:  "NUMBER_REUSED",
+		10: "STORAGE_FULL",
 	}
 	Outcome_Kind_value = map[string]int32{
-		"UNSPECIFIED":         0,
-		"STORED":              1,
-		"DUPLICATE":           2,
-		"DUPLICATE_FORGOTTEN": 3,
-		"CONDITION_FAILED":    4,
-		"NUMBER_GAP":          5,
-		"PRODUCER_UNKNOWN":    6,
-		"TOO_MANY_TOPICS":     7,
+		"UNSPECIFIED":       0,
+		"STORED":            1,
+		"DUPLICATE":         2,
+		"OUTCOME_FORGOTTEN": 3,
+		"CONDITION_FAILED":  4,
+		"NUMBER_GAP":        5,
+		"PRODUCER_UNKNOWN":  6,
+		"TOO_MANY_TOPICS":   7,
+		"FENCED":            8,
+		"NUMBER_REUSED":     9,
+		"STORAGE_FULL":      10,
 	}
 )
 
@@ -103,12 +116,14 @@ const (
 	PublishError_UNSPECIFIED PublishError_Kind = 0
 	// The batch is invalid. Don't send it again.
 	PublishError_INVALID PublishError_Kind = 1
-	// There is no leader, the queue is full, or a quota is exceeded. Nothing was stored.
+	// There is no leader, or the queue is full. Nothing was stored.
 	PublishError_UNAVAILABLE PublishError_Kind = 2
 	// The batch may have been stored. Retry with the same producer and numbers to find out.
 	PublishError_UNKNOWN PublishError_Kind = 3
 	// The caller may not publish to one of the topics. Nothing was stored.
 	PublishError_DENIED PublishError_Kind = 4
+	// The batch exceeds a rate quota. Nothing was stored. The node ignores the later batches of the stream, and ends the stream.
+	PublishError_THROTTLED PublishError_Kind = 5
 )
 
 // Enum value maps for PublishError_Kind.
@@ -119,6 +134,7 @@ var (
 		2: "UNAVAILABLE",
 		3: "UNKNOWN",
 		4: "DENIED",
+		5: "THROTTLED",
 	}
 	PublishError_Kind_value = map[string]int32{
 		"UNSPECIFIED": 0,
@@ -126,6 +142,7 @@ var (
 		"UNAVAILABLE": 2,
 		"UNKNOWN":     3,
 		"DENIED":      4,
+		"THROTTLED":   5,
 	}
 )
 
@@ -311,7 +328,7 @@ func (x Member_Role) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Member_Role.Descriptor instead.
 func (Member_Role) EnumDescriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{51, 0}
+	return file_chorale_proto_rawDescGZIP(), []int{52, 0}
 }
 
 type ChangeMemberRequest_Change int32
@@ -371,7 +388,7 @@ func (x ChangeMemberRequest_Change) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeMemberRequest_Change.Descriptor instead.
 func (ChangeMemberRequest_Change) EnumDescriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{52, 0}
+	return file_chorale_proto_rawDescGZIP(), []int{53, 0}
 }
 
 type PublishRequest struct {
@@ -583,7 +600,11 @@ type PublishError struct {
 	Kind    PublishError_Kind      `protobuf:"varint,1,opt,name=kind,proto3,enum=chorale.v1.PublishError_Kind" json:"kind,omitempty"`
 	Message string                 `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
 	// The largest allowed payload in bytes, if a payload was too large.
-	PayloadLimit  uint64 `protobuf:"varint,3,opt,name=payload_limit,json=payloadLimit,proto3" json:"payload_limit,omitempty"`
+	PayloadLimit uint64 `protobuf:"varint,3,opt,name=payload_limit,json=payloadLimit,proto3" json:"payload_limit,omitempty"`
+	// For THROTTLED: how long to wait before the next attempt.
+	RetryAfterMillis uint64 `protobuf:"varint,4,opt,name=retry_after_millis,json=retryAfterMillis,proto3" json:"retry_after_millis,omitempty"`
+	// For THROTTLED, if not 0: the batch is too large for the quota. Split it into this many batches, or into its units.
+	Parts         uint32 `protobuf:"varint,5,opt,name=parts,proto3" json:"parts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -635,6 +656,20 @@ func (x *PublishError) GetMessage() string {
 func (x *PublishError) GetPayloadLimit() uint64 {
 	if x != nil {
 		return x.PayloadLimit
+	}
+	return 0
+}
+
+func (x *PublishError) GetRetryAfterMillis() uint64 {
+	if x != nil {
+		return x.RetryAfterMillis
+	}
+	return 0
+}
+
+func (x *PublishError) GetParts() uint32 {
+	if x != nil {
+		return x.Parts
 	}
 	return 0
 }
@@ -912,7 +947,9 @@ type SubscribeResponse struct {
 	// `opened` may then be out of date, too. This field is only set if the request has allow_stale.
 	Stale bool `protobuf:"varint,9,opt,name=stale,proto3" json:"stale,omitempty"`
 	// Identifies the part of the stream that contains the resume position. It can change after an election. See SubscribeRequest.epoch.
-	Epoch         uint64 `protobuf:"varint,10,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Epoch uint64 `protobuf:"varint,10,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// If not empty, a quota holds the next messages back. The text names the quota.
+	Throttled     string `protobuf:"bytes,15,opt,name=throttled,proto3" json:"throttled,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1015,6 +1052,13 @@ func (x *SubscribeResponse) GetEpoch() uint64 {
 		return x.Epoch
 	}
 	return 0
+}
+
+func (x *SubscribeResponse) GetThrottled() string {
+	if x != nil {
+		return x.Throttled
+	}
+	return ""
 }
 
 type DeletedTopic struct {
@@ -1558,7 +1602,7 @@ func (x *ExplainPart) GetStores() []*Store {
 // Store is a data file. It has all topics of its run from first_topic to last_topic, in the order of the tree.
 type Store struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A name is empty if the caller may not subscribe to that topic. The other figures are then 0.
+	// A name is empty if the caller may not subscribe to that topic. The figures are 0 if ExplainTotal.sizes_hidden is set.
 	FirstTopic string `protobuf:"bytes,1,opt,name=first_topic,json=firstTopic,proto3" json:"first_topic,omitempty"`
 	LastTopic  string `protobuf:"bytes,2,opt,name=last_topic,json=lastTopic,proto3" json:"last_topic,omitempty"`
 	Topics     uint64 `protobuf:"varint,3,opt,name=topics,proto3" json:"topics,omitempty"`
@@ -1645,7 +1689,10 @@ type ExplainTotal struct {
 	ColdRequests uint64                 `protobuf:"varint,6,opt,name=cold_requests,json=coldRequests,proto3" json:"cold_requests,omitempty"`
 	ColdBytes    uint64                 `protobuf:"varint,7,opt,name=cold_bytes,json=coldBytes,proto3" json:"cold_bytes,omitempty"`
 	// About how long the subscription would wait for the object store, judging by the node's recent requests.
-	ColdNanos     int64 `protobuf:"varint,8,opt,name=cold_nanos,json=coldNanos,proto3" json:"cold_nanos,omitempty"`
+	ColdNanos int64 `protobuf:"varint,8,opt,name=cold_nanos,json=coldNanos,proto3" json:"cold_nanos,omitempty"`
+	// The caller may not read all topics, so the sizes of files, indexes and blocks are 0, here and in all parts. They depend on
+	// the payloads of other topics. `bytes` and `messages` are never hidden.
+	SizesHidden   bool `protobuf:"varint,9,opt,name=sizes_hidden,json=sizesHidden,proto3" json:"sizes_hidden,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1734,6 +1781,13 @@ func (x *ExplainTotal) GetColdNanos() int64 {
 		return x.ColdNanos
 	}
 	return 0
+}
+
+func (x *ExplainTotal) GetSizesHidden() bool {
+	if x != nil {
+		return x.SizesHidden
+	}
+	return false
 }
 
 type TopicName struct {
@@ -1956,7 +2010,9 @@ func (x *TopicStats) GetTrimSeq() uint64 {
 }
 
 type GetStatusRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// If true, the response has only node_id, cluster_id and members. That is much cheaper for the node.
+	MembersOnly   bool `protobuf:"varint,1,opt,name=members_only,json=membersOnly,proto3" json:"members_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1989,6 +2045,13 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
 	return file_chorale_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *GetStatusRequest) GetMembersOnly() bool {
+	if x != nil {
+		return x.MembersOnly
+	}
+	return false
 }
 
 type GetStatusResponse struct {
@@ -3663,7 +3726,9 @@ func (x *GetProducerRequest) GetProducerId() []byte {
 type GetProducerResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 0 if the producer is unknown.
-	LastNumber    uint64 `protobuf:"varint,1,opt,name=last_number,json=lastNumber,proto3" json:"last_number,omitempty"`
+	LastNumber uint64 `protobuf:"varint,1,opt,name=last_number,json=lastNumber,proto3" json:"last_number,omitempty"`
+	// The instance that may publish. 0 if the producer was never opened.
+	Instance      uint64 `protobuf:"varint,2,opt,name=instance,proto3" json:"instance,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3705,6 +3770,66 @@ func (x *GetProducerResponse) GetLastNumber() uint64 {
 	return 0
 }
 
+func (x *GetProducerResponse) GetInstance() uint64 {
+	if x != nil {
+		return x.Instance
+	}
+	return 0
+}
+
+type OpenProducerRequest struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	ProducerId []byte                 `protobuf:"bytes,1,opt,name=producer_id,json=producerId,proto3" json:"producer_id,omitempty"`
+	// Below 2^53. To take over, choose a random number that is more than 1,024 above the current instance.
+	Instance      uint64 `protobuf:"varint,2,opt,name=instance,proto3" json:"instance,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OpenProducerRequest) Reset() {
+	*x = OpenProducerRequest{}
+	mi := &file_chorale_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OpenProducerRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OpenProducerRequest) ProtoMessage() {}
+
+func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OpenProducerRequest.ProtoReflect.Descriptor instead.
+func (*OpenProducerRequest) Descriptor() ([]byte, []int) {
+	return file_chorale_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *OpenProducerRequest) GetProducerId() []byte {
+	if x != nil {
+		return x.ProducerId
+	}
+	return nil
+}
+
+func (x *OpenProducerRequest) GetInstance() uint64 {
+	if x != nil {
+		return x.Instance
+	}
+	return 0
+}
+
 type FetchFileRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Hash   []byte                 `protobuf:"bytes,1,opt,name=hash,proto3" json:"hash,omitempty"`
@@ -3717,7 +3842,7 @@ type FetchFileRequest struct {
 
 func (x *FetchFileRequest) Reset() {
 	*x = FetchFileRequest{}
-	mi := &file_chorale_proto_msgTypes[38]
+	mi := &file_chorale_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3729,7 +3854,7 @@ func (x *FetchFileRequest) String() string {
 func (*FetchFileRequest) ProtoMessage() {}
 
 func (x *FetchFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[38]
+	mi := &file_chorale_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3742,7 +3867,7 @@ func (x *FetchFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchFileRequest.ProtoReflect.Descriptor instead.
 func (*FetchFileRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{38}
+	return file_chorale_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *FetchFileRequest) GetHash() []byte {
@@ -3777,7 +3902,7 @@ type FetchFileResponse struct {
 
 func (x *FetchFileResponse) Reset() {
 	*x = FetchFileResponse{}
-	mi := &file_chorale_proto_msgTypes[39]
+	mi := &file_chorale_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3789,7 +3914,7 @@ func (x *FetchFileResponse) String() string {
 func (*FetchFileResponse) ProtoMessage() {}
 
 func (x *FetchFileResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[39]
+	mi := &file_chorale_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3802,7 +3927,7 @@ func (x *FetchFileResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchFileResponse.ProtoReflect.Descriptor instead.
 func (*FetchFileResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{39}
+	return file_chorale_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *FetchFileResponse) GetData() []byte {
@@ -3838,7 +3963,7 @@ type RetentionPolicy struct {
 
 func (x *RetentionPolicy) Reset() {
 	*x = RetentionPolicy{}
-	mi := &file_chorale_proto_msgTypes[40]
+	mi := &file_chorale_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3850,7 +3975,7 @@ func (x *RetentionPolicy) String() string {
 func (*RetentionPolicy) ProtoMessage() {}
 
 func (x *RetentionPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[40]
+	mi := &file_chorale_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3863,7 +3988,7 @@ func (x *RetentionPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionPolicy.ProtoReflect.Descriptor instead.
 func (*RetentionPolicy) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{40}
+	return file_chorale_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RetentionPolicy) GetFilter() string {
@@ -3902,7 +4027,7 @@ type GetRetentionRequest struct {
 
 func (x *GetRetentionRequest) Reset() {
 	*x = GetRetentionRequest{}
-	mi := &file_chorale_proto_msgTypes[41]
+	mi := &file_chorale_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3914,7 +4039,7 @@ func (x *GetRetentionRequest) String() string {
 func (*GetRetentionRequest) ProtoMessage() {}
 
 func (x *GetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[41]
+	mi := &file_chorale_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3927,7 +4052,7 @@ func (x *GetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*GetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{41}
+	return file_chorale_proto_rawDescGZIP(), []int{42}
 }
 
 type GetRetentionResponse struct {
@@ -3939,9 +4064,8 @@ type GetRetentionResponse struct {
 	OldestTime int64  `protobuf:"varint,3,opt,name=oldest_time,json=oldestTime,proto3" json:"oldest_time,omitempty"`
 	// The size of all files.
 	Bytes uint64 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	// The policies of subtrees, sorted by filter. `rules_number` is the version of this list, or 0 if the list was never set.
-	Rules       []*RetentionPolicy `protobuf:"bytes,5,rep,name=rules,proto3" json:"rules,omitempty"`
-	RulesNumber uint64             `protobuf:"varint,6,opt,name=rules_number,json=rulesNumber,proto3" json:"rules_number,omitempty"`
+	// The policies of subtrees, sorted by filter.
+	Rules []*RetentionPolicy `protobuf:"bytes,5,rep,name=rules,proto3" json:"rules,omitempty"`
 	// The trim points of subtrees by filter. They stay when their policy is removed.
 	TrimPoints    []*TrimPoint `protobuf:"bytes,7,rep,name=trim_points,json=trimPoints,proto3" json:"trim_points,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3950,7 +4074,7 @@ type GetRetentionResponse struct {
 
 func (x *GetRetentionResponse) Reset() {
 	*x = GetRetentionResponse{}
-	mi := &file_chorale_proto_msgTypes[42]
+	mi := &file_chorale_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3962,7 +4086,7 @@ func (x *GetRetentionResponse) String() string {
 func (*GetRetentionResponse) ProtoMessage() {}
 
 func (x *GetRetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[42]
+	mi := &file_chorale_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3975,7 +4099,7 @@ func (x *GetRetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRetentionResponse.ProtoReflect.Descriptor instead.
 func (*GetRetentionResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{42}
+	return file_chorale_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *GetRetentionResponse) GetPolicies() []*RetentionPolicy {
@@ -4013,13 +4137,6 @@ func (x *GetRetentionResponse) GetRules() []*RetentionPolicy {
 	return nil
 }
 
-func (x *GetRetentionResponse) GetRulesNumber() uint64 {
-	if x != nil {
-		return x.RulesNumber
-	}
-	return 0
-}
-
 func (x *GetRetentionResponse) GetTrimPoints() []*TrimPoint {
 	if x != nil {
 		return x.TrimPoints
@@ -4036,7 +4153,7 @@ type PreviewRetentionRequest struct {
 
 func (x *PreviewRetentionRequest) Reset() {
 	*x = PreviewRetentionRequest{}
-	mi := &file_chorale_proto_msgTypes[43]
+	mi := &file_chorale_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4048,7 +4165,7 @@ func (x *PreviewRetentionRequest) String() string {
 func (*PreviewRetentionRequest) ProtoMessage() {}
 
 func (x *PreviewRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[43]
+	mi := &file_chorale_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4061,7 +4178,7 @@ func (x *PreviewRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreviewRetentionRequest.ProtoReflect.Descriptor instead.
 func (*PreviewRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{43}
+	return file_chorale_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PreviewRetentionRequest) GetPolicy() *RetentionPolicy {
@@ -4085,7 +4202,7 @@ type PreviewRetentionResponse struct {
 
 func (x *PreviewRetentionResponse) Reset() {
 	*x = PreviewRetentionResponse{}
-	mi := &file_chorale_proto_msgTypes[44]
+	mi := &file_chorale_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4097,7 +4214,7 @@ func (x *PreviewRetentionResponse) String() string {
 func (*PreviewRetentionResponse) ProtoMessage() {}
 
 func (x *PreviewRetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[44]
+	mi := &file_chorale_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4110,7 +4227,7 @@ func (x *PreviewRetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreviewRetentionResponse.ProtoReflect.Descriptor instead.
 func (*PreviewRetentionResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{44}
+	return file_chorale_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *PreviewRetentionResponse) GetBeforeSeq() uint64 {
@@ -4137,14 +4254,16 @@ func (x *PreviewRetentionResponse) GetBytes() *Amount {
 type SetRetentionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most one, with at least one limit.
-	Policies      []*RetentionPolicy `protobuf:"bytes,1,rep,name=policies,proto3" json:"policies,omitempty"`
+	Policies []*RetentionPolicy `protobuf:"bytes,1,rep,name=policies,proto3" json:"policies,omitempty"`
+	// See SetRulesRequest.
+	ChangeId      string `protobuf:"bytes,2,opt,name=change_id,json=changeId,proto3" json:"change_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_chorale_proto_msgTypes[45]
+	mi := &file_chorale_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4156,7 +4275,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[45]
+	mi := &file_chorale_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4169,7 +4288,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{45}
+	return file_chorale_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SetRetentionRequest) GetPolicies() []*RetentionPolicy {
@@ -4177,6 +4296,13 @@ func (x *SetRetentionRequest) GetPolicies() []*RetentionPolicy {
 		return x.Policies
 	}
 	return nil
+}
+
+func (x *SetRetentionRequest) GetChangeId() string {
+	if x != nil {
+		return x.ChangeId
+	}
+	return ""
 }
 
 type SetRetentionResponse struct {
@@ -4187,7 +4313,7 @@ type SetRetentionResponse struct {
 
 func (x *SetRetentionResponse) Reset() {
 	*x = SetRetentionResponse{}
-	mi := &file_chorale_proto_msgTypes[46]
+	mi := &file_chorale_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4199,7 +4325,7 @@ func (x *SetRetentionResponse) String() string {
 func (*SetRetentionResponse) ProtoMessage() {}
 
 func (x *SetRetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[46]
+	mi := &file_chorale_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4212,21 +4338,23 @@ func (x *SetRetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionResponse.ProtoReflect.Descriptor instead.
 func (*SetRetentionResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{46}
+	return file_chorale_proto_rawDescGZIP(), []int{47}
 }
 
 type SetRulesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The version of the rules to replace: the rules_number that GetRetention returned.
-	Known         uint64             `protobuf:"varint,1,opt,name=known,proto3" json:"known,omitempty"`
-	Rules         []*RetentionPolicy `protobuf:"bytes,2,rep,name=rules,proto3" json:"rules,omitempty"`
+	// Each replaces the policy with the same filter. One without limits removes it.
+	Rules []*RetentionPolicy `protobuf:"bytes,2,rep,name=rules,proto3" json:"rules,omitempty"`
+	// Optional: a random text that is the same in all retries. The cluster then makes the change only once, so an attempt
+	// that arrives late can't undo a newer change.
+	ChangeId      string `protobuf:"bytes,3,opt,name=change_id,json=changeId,proto3" json:"change_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetRulesRequest) Reset() {
 	*x = SetRulesRequest{}
-	mi := &file_chorale_proto_msgTypes[47]
+	mi := &file_chorale_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4238,7 +4366,7 @@ func (x *SetRulesRequest) String() string {
 func (*SetRulesRequest) ProtoMessage() {}
 
 func (x *SetRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[47]
+	mi := &file_chorale_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4251,14 +4379,7 @@ func (x *SetRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRulesRequest.ProtoReflect.Descriptor instead.
 func (*SetRulesRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{47}
-}
-
-func (x *SetRulesRequest) GetKnown() uint64 {
-	if x != nil {
-		return x.Known
-	}
-	return 0
+	return file_chorale_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SetRulesRequest) GetRules() []*RetentionPolicy {
@@ -4268,17 +4389,22 @@ func (x *SetRulesRequest) GetRules() []*RetentionPolicy {
 	return nil
 }
 
+func (x *SetRulesRequest) GetChangeId() string {
+	if x != nil {
+		return x.ChangeId
+	}
+	return ""
+}
+
 type SetRulesResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The version of the new rules.
-	Number        uint64 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetRulesResponse) Reset() {
 	*x = SetRulesResponse{}
-	mi := &file_chorale_proto_msgTypes[48]
+	mi := &file_chorale_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4290,7 +4416,7 @@ func (x *SetRulesResponse) String() string {
 func (*SetRulesResponse) ProtoMessage() {}
 
 func (x *SetRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[48]
+	mi := &file_chorale_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4303,14 +4429,7 @@ func (x *SetRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRulesResponse.ProtoReflect.Descriptor instead.
 func (*SetRulesResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{48}
-}
-
-func (x *SetRulesResponse) GetNumber() uint64 {
-	if x != nil {
-		return x.Number
-	}
-	return 0
+	return file_chorale_proto_rawDescGZIP(), []int{49}
 }
 
 type ListMembersRequest struct {
@@ -4321,7 +4440,7 @@ type ListMembersRequest struct {
 
 func (x *ListMembersRequest) Reset() {
 	*x = ListMembersRequest{}
-	mi := &file_chorale_proto_msgTypes[49]
+	mi := &file_chorale_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4333,7 +4452,7 @@ func (x *ListMembersRequest) String() string {
 func (*ListMembersRequest) ProtoMessage() {}
 
 func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[49]
+	mi := &file_chorale_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4346,7 +4465,7 @@ func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersRequest.ProtoReflect.Descriptor instead.
 func (*ListMembersRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{49}
+	return file_chorale_proto_rawDescGZIP(), []int{50}
 }
 
 type ListMembersResponse struct {
@@ -4363,7 +4482,7 @@ type ListMembersResponse struct {
 
 func (x *ListMembersResponse) Reset() {
 	*x = ListMembersResponse{}
-	mi := &file_chorale_proto_msgTypes[50]
+	mi := &file_chorale_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4375,7 +4494,7 @@ func (x *ListMembersResponse) String() string {
 func (*ListMembersResponse) ProtoMessage() {}
 
 func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[50]
+	mi := &file_chorale_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4388,7 +4507,7 @@ func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersResponse.ProtoReflect.Descriptor instead.
 func (*ListMembersResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{50}
+	return file_chorale_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ListMembersResponse) GetMembers() []*Member {
@@ -4455,7 +4574,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_chorale_proto_msgTypes[51]
+	mi := &file_chorale_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4467,7 +4586,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[51]
+	mi := &file_chorale_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4480,7 +4599,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{51}
+	return file_chorale_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Member) GetNodeId() string {
@@ -4616,7 +4735,7 @@ type ChangeMemberRequest struct {
 
 func (x *ChangeMemberRequest) Reset() {
 	*x = ChangeMemberRequest{}
-	mi := &file_chorale_proto_msgTypes[52]
+	mi := &file_chorale_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4628,7 +4747,7 @@ func (x *ChangeMemberRequest) String() string {
 func (*ChangeMemberRequest) ProtoMessage() {}
 
 func (x *ChangeMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[52]
+	mi := &file_chorale_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4641,7 +4760,7 @@ func (x *ChangeMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMemberRequest.ProtoReflect.Descriptor instead.
 func (*ChangeMemberRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{52}
+	return file_chorale_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ChangeMemberRequest) GetChange() ChangeMemberRequest_Change {
@@ -4680,7 +4799,7 @@ type ChangeMemberResponse struct {
 
 func (x *ChangeMemberResponse) Reset() {
 	*x = ChangeMemberResponse{}
-	mi := &file_chorale_proto_msgTypes[53]
+	mi := &file_chorale_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4692,7 +4811,7 @@ func (x *ChangeMemberResponse) String() string {
 func (*ChangeMemberResponse) ProtoMessage() {}
 
 func (x *ChangeMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[53]
+	mi := &file_chorale_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4705,7 +4824,7 @@ func (x *ChangeMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMemberResponse.ProtoReflect.Descriptor instead.
 func (*ChangeMemberResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{53}
+	return file_chorale_proto_rawDescGZIP(), []int{54}
 }
 
 type DrainRequest struct {
@@ -4718,7 +4837,7 @@ type DrainRequest struct {
 
 func (x *DrainRequest) Reset() {
 	*x = DrainRequest{}
-	mi := &file_chorale_proto_msgTypes[54]
+	mi := &file_chorale_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4730,7 +4849,7 @@ func (x *DrainRequest) String() string {
 func (*DrainRequest) ProtoMessage() {}
 
 func (x *DrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[54]
+	mi := &file_chorale_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4743,7 +4862,7 @@ func (x *DrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainRequest.ProtoReflect.Descriptor instead.
 func (*DrainRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{54}
+	return file_chorale_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DrainRequest) GetNodeId() string {
@@ -4763,7 +4882,7 @@ type DrainResponse struct {
 
 func (x *DrainResponse) Reset() {
 	*x = DrainResponse{}
-	mi := &file_chorale_proto_msgTypes[55]
+	mi := &file_chorale_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4775,7 +4894,7 @@ func (x *DrainResponse) String() string {
 func (*DrainResponse) ProtoMessage() {}
 
 func (x *DrainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[55]
+	mi := &file_chorale_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4788,7 +4907,7 @@ func (x *DrainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainResponse.ProtoReflect.Descriptor instead.
 func (*DrainResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{55}
+	return file_chorale_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DrainResponse) GetGossipAddress() string {
@@ -4810,7 +4929,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_chorale_proto_msgTypes[56]
+	mi := &file_chorale_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4822,7 +4941,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[56]
+	mi := &file_chorale_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4835,7 +4954,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{56}
+	return file_chorale_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *TransferLeadershipRequest) GetNodeId() string {
@@ -4861,7 +4980,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_chorale_proto_msgTypes[57]
+	mi := &file_chorale_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4873,7 +4992,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[57]
+	mi := &file_chorale_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4886,7 +5005,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{57}
+	return file_chorale_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *TransferLeadershipResponse) GetLeaderId() string {
@@ -4908,7 +5027,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_chorale_proto_msgTypes[58]
+	mi := &file_chorale_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4920,7 +5039,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[58]
+	mi := &file_chorale_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4933,7 +5052,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{58}
+	return file_chorale_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *JoinRequest) GetClusterId() string {
@@ -4961,7 +5080,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_chorale_proto_msgTypes[59]
+	mi := &file_chorale_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4973,7 +5092,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[59]
+	mi := &file_chorale_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4986,7 +5105,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{59}
+	return file_chorale_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -5013,7 +5132,7 @@ type GetHealthRequest struct {
 
 func (x *GetHealthRequest) Reset() {
 	*x = GetHealthRequest{}
-	mi := &file_chorale_proto_msgTypes[60]
+	mi := &file_chorale_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5025,7 +5144,7 @@ func (x *GetHealthRequest) String() string {
 func (*GetHealthRequest) ProtoMessage() {}
 
 func (x *GetHealthRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[60]
+	mi := &file_chorale_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5038,7 +5157,7 @@ func (x *GetHealthRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHealthRequest.ProtoReflect.Descriptor instead.
 func (*GetHealthRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{60}
+	return file_chorale_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *GetHealthRequest) GetClock() []byte {
@@ -5058,7 +5177,7 @@ type GetHealthResponse struct {
 
 func (x *GetHealthResponse) Reset() {
 	*x = GetHealthResponse{}
-	mi := &file_chorale_proto_msgTypes[61]
+	mi := &file_chorale_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5070,7 +5189,7 @@ func (x *GetHealthResponse) String() string {
 func (*GetHealthResponse) ProtoMessage() {}
 
 func (x *GetHealthResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[61]
+	mi := &file_chorale_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5083,7 +5202,7 @@ func (x *GetHealthResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHealthResponse.ProtoReflect.Descriptor instead.
 func (*GetHealthResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{61}
+	return file_chorale_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *GetHealthResponse) GetHealth() []byte {
@@ -5101,7 +5220,7 @@ type GetEndRequest struct {
 
 func (x *GetEndRequest) Reset() {
 	*x = GetEndRequest{}
-	mi := &file_chorale_proto_msgTypes[62]
+	mi := &file_chorale_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5113,7 +5232,7 @@ func (x *GetEndRequest) String() string {
 func (*GetEndRequest) ProtoMessage() {}
 
 func (x *GetEndRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[62]
+	mi := &file_chorale_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5126,7 +5245,7 @@ func (x *GetEndRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEndRequest.ProtoReflect.Descriptor instead.
 func (*GetEndRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{62}
+	return file_chorale_proto_rawDescGZIP(), []int{63}
 }
 
 type GetEndResponse struct {
@@ -5139,7 +5258,7 @@ type GetEndResponse struct {
 
 func (x *GetEndResponse) Reset() {
 	*x = GetEndResponse{}
-	mi := &file_chorale_proto_msgTypes[63]
+	mi := &file_chorale_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5151,7 +5270,7 @@ func (x *GetEndResponse) String() string {
 func (*GetEndResponse) ProtoMessage() {}
 
 func (x *GetEndResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[63]
+	mi := &file_chorale_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5164,7 +5283,7 @@ func (x *GetEndResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEndResponse.ProtoReflect.Descriptor instead.
 func (*GetEndResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{63}
+	return file_chorale_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *GetEndResponse) GetSeq() uint64 {
@@ -5184,7 +5303,7 @@ type AuditRequest struct {
 
 func (x *AuditRequest) Reset() {
 	*x = AuditRequest{}
-	mi := &file_chorale_proto_msgTypes[64]
+	mi := &file_chorale_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5196,7 +5315,7 @@ func (x *AuditRequest) String() string {
 func (*AuditRequest) ProtoMessage() {}
 
 func (x *AuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[64]
+	mi := &file_chorale_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5209,7 +5328,7 @@ func (x *AuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRequest.ProtoReflect.Descriptor instead.
 func (*AuditRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{64}
+	return file_chorale_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *AuditRequest) GetRecord() []byte {
@@ -5227,7 +5346,7 @@ type AuditResponse struct {
 
 func (x *AuditResponse) Reset() {
 	*x = AuditResponse{}
-	mi := &file_chorale_proto_msgTypes[65]
+	mi := &file_chorale_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5239,7 +5358,7 @@ func (x *AuditResponse) String() string {
 func (*AuditResponse) ProtoMessage() {}
 
 func (x *AuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[65]
+	mi := &file_chorale_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5252,7 +5371,7 @@ func (x *AuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditResponse.ProtoReflect.Descriptor instead.
 func (*AuditResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{65}
+	return file_chorale_proto_rawDescGZIP(), []int{66}
 }
 
 type ReadStateRequest struct {
@@ -5263,7 +5382,7 @@ type ReadStateRequest struct {
 
 func (x *ReadStateRequest) Reset() {
 	*x = ReadStateRequest{}
-	mi := &file_chorale_proto_msgTypes[66]
+	mi := &file_chorale_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5275,7 +5394,7 @@ func (x *ReadStateRequest) String() string {
 func (*ReadStateRequest) ProtoMessage() {}
 
 func (x *ReadStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[66]
+	mi := &file_chorale_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5288,7 +5407,7 @@ func (x *ReadStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadStateRequest.ProtoReflect.Descriptor instead.
 func (*ReadStateRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{66}
+	return file_chorale_proto_rawDescGZIP(), []int{67}
 }
 
 // The first response has the IDs and no data.
@@ -5304,7 +5423,7 @@ type ReadStateResponse struct {
 
 func (x *ReadStateResponse) Reset() {
 	*x = ReadStateResponse{}
-	mi := &file_chorale_proto_msgTypes[67]
+	mi := &file_chorale_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5316,7 +5435,7 @@ func (x *ReadStateResponse) String() string {
 func (*ReadStateResponse) ProtoMessage() {}
 
 func (x *ReadStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_proto_msgTypes[67]
+	mi := &file_chorale_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5329,7 +5448,7 @@ func (x *ReadStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadStateResponse.ProtoReflect.Descriptor instead.
 func (*ReadStateResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_proto_rawDescGZIP(), []int{67}
+	return file_chorale_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ReadStateResponse) GetNodeId() string {
@@ -5368,34 +5487,42 @@ const file_chorale_proto_rawDesc = "" +
 	"\x0fPublishResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12/\n" +
 	"\boutcomes\x18\x02 \x03(\v2\x13.chorale.v1.OutcomeR\boutcomes\x12.\n" +
-	"\x05error\x18\x03 \x01(\v2\x18.chorale.v1.PublishErrorR\x05error\"\x94\x02\n" +
+	"\x05error\x18\x03 \x01(\v2\x18.chorale.v1.PublishErrorR\x05error\"\xc3\x02\n" +
 	"\aOutcome\x12,\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x18.chorale.v1.Outcome.KindR\x04kind\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12\x14\n" +
 	"\x05units\x18\x03 \x01(\rR\x05units\x12\x14\n" +
-	"\x05index\x18\x04 \x01(\rR\x05index\"\x9c\x01\n" +
+	"\x05index\x18\x04 \x01(\rR\x05index\"\xcb\x01\n" +
 	"\x04Kind\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\n" +
 	"\n" +
 	"\x06STORED\x10\x01\x12\r\n" +
-	"\tDUPLICATE\x10\x02\x12\x17\n" +
-	"\x13DUPLICATE_FORGOTTEN\x10\x03\x12\x14\n" +
+	"\tDUPLICATE\x10\x02\x12\x15\n" +
+	"\x11OUTCOME_FORGOTTEN\x10\x03\x12\x14\n" +
 	"\x10CONDITION_FAILED\x10\x04\x12\x0e\n" +
 	"\n" +
 	"NUMBER_GAP\x10\x05\x12\x14\n" +
 	"\x10PRODUCER_UNKNOWN\x10\x06\x12\x13\n" +
-	"\x0fTOO_MANY_TOPICS\x10\a\"\xd0\x01\n" +
+	"\x0fTOO_MANY_TOPICS\x10\a\x12\n" +
+	"\n" +
+	"\x06FENCED\x10\b\x12\x11\n" +
+	"\rNUMBER_REUSED\x10\t\x12\x10\n" +
+	"\fSTORAGE_FULL\x10\n" +
+	"\"\xa3\x02\n" +
 	"\fPublishError\x121\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x1d.chorale.v1.PublishError.KindR\x04kind\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12#\n" +
-	"\rpayload_limit\x18\x03 \x01(\x04R\fpayloadLimit\"N\n" +
+	"\rpayload_limit\x18\x03 \x01(\x04R\fpayloadLimit\x12,\n" +
+	"\x12retry_after_millis\x18\x04 \x01(\x04R\x10retryAfterMillis\x12\x14\n" +
+	"\x05parts\x18\x05 \x01(\rR\x05parts\"]\n" +
 	"\x04Kind\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\v\n" +
 	"\aINVALID\x10\x01\x12\x0f\n" +
 	"\vUNAVAILABLE\x10\x02\x12\v\n" +
 	"\aUNKNOWN\x10\x03\x12\n" +
 	"\n" +
-	"\x06DENIED\x10\x04\"\x96\x04\n" +
+	"\x06DENIED\x10\x04\x12\r\n" +
+	"\tTHROTTLED\x10\x05\"\x96\x04\n" +
 	"\x10SubscribeRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x12\x1d\n" +
@@ -5418,7 +5545,7 @@ const file_chorale_proto_rawDesc = "" +
 	"\ftrim_version\x18\x0e \x01(\x04R\vtrimVersion\x12\x14\n" +
 	"\x05epoch\x18\x0f \x01(\x04R\x05epoch\x12\x1a\n" +
 	"\bcompress\x18\x10 \x01(\bR\bcompressB\a\n" +
-	"\x05start\"\xfe\x02\n" +
+	"\x05start\"\x9c\x03\n" +
 	"\x11SubscribeResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +
 	"\x06topics\x18\x02 \x03(\v2\x15.chorale.v1.TopicNameR\x06topics\x12\x18\n" +
@@ -5432,7 +5559,8 @@ const file_chorale_proto_rawDesc = "" +
 	"\rdeleted_as_of\x18\b \x01(\x04R\vdeletedAsOf\x12\x14\n" +
 	"\x05stale\x18\t \x01(\bR\x05stale\x12\x14\n" +
 	"\x05epoch\x18\n" +
-	" \x01(\x04R\x05epoch\"b\n" +
+	" \x01(\x04R\x05epoch\x12\x1c\n" +
+	"\tthrottled\x18\x0f \x01(\tR\tthrottled\"b\n" +
 	"\fDeletedTopic\x12\x19\n" +
 	"\btopic_id\x18\x01 \x01(\rR\atopicId\x12\x19\n" +
 	"\blast_seq\x18\x02 \x01(\x04R\alastSeq\x12\x1c\n" +
@@ -5500,7 +5628,7 @@ const file_chorale_proto_rawDesc = "" +
 	"last_topic\x18\x02 \x01(\tR\tlastTopic\x12\x16\n" +
 	"\x06topics\x18\x03 \x01(\x04R\x06topics\x12\x1a\n" +
 	"\bmessages\x18\x04 \x01(\x04R\bmessages\x12\x14\n" +
-	"\x05bytes\x18\x05 \x01(\x04R\x05bytes\"\xb2\x02\n" +
+	"\x05bytes\x18\x05 \x01(\x04R\x05bytes\"\xd5\x02\n" +
 	"\fExplainTotal\x12\x1d\n" +
 	"\n" +
 	"read_bytes\x18\x01 \x01(\x04R\treadBytes\x12!\n" +
@@ -5512,7 +5640,8 @@ const file_chorale_proto_rawDesc = "" +
 	"\n" +
 	"cold_bytes\x18\a \x01(\x04R\tcoldBytes\x12\x1d\n" +
 	"\n" +
-	"cold_nanos\x18\b \x01(\x03R\tcoldNanos\"/\n" +
+	"cold_nanos\x18\b \x01(\x03R\tcoldNanos\x12!\n" +
+	"\fsizes_hidden\x18\t \x01(\bR\vsizesHidden\"/\n" +
 	"\tTopicName\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"-\n" +
@@ -5526,8 +5655,9 @@ const file_chorale_proto_rawDesc = "" +
 	"\bmessages\x18\x02 \x01(\x04R\bmessages\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x19\n" +
 	"\blast_seq\x18\x04 \x01(\x04R\alastSeq\x12\x19\n" +
-	"\btrim_seq\x18\x05 \x01(\x04R\atrimSeq\"\x12\n" +
-	"\x10GetStatusRequest\"\xf8\a\n" +
+	"\btrim_seq\x18\x05 \x01(\x04R\atrimSeq\"5\n" +
+	"\x10GetStatusRequest\x12!\n" +
+	"\fmembers_only\x18\x01 \x01(\bR\vmembersOnly\"\xf8\a\n" +
 	"\x11GetStatusResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1d\n" +
 	"\n" +
@@ -5699,10 +5829,15 @@ const file_chorale_proto_rawDesc = "" +
 	"\aversion\x18\b \x01(\tR\aversion\"5\n" +
 	"\x12GetProducerRequest\x12\x1f\n" +
 	"\vproducer_id\x18\x01 \x01(\fR\n" +
-	"producerId\"6\n" +
+	"producerId\"R\n" +
 	"\x13GetProducerResponse\x12\x1f\n" +
 	"\vlast_number\x18\x01 \x01(\x04R\n" +
-	"lastNumber\"V\n" +
+	"lastNumber\x12\x1a\n" +
+	"\binstance\x18\x02 \x01(\x04R\binstance\"R\n" +
+	"\x13OpenProducerRequest\x12\x1f\n" +
+	"\vproducer_id\x18\x01 \x01(\fR\n" +
+	"producerId\x12\x1a\n" +
+	"\binstance\x18\x02 \x01(\x04R\binstance\"V\n" +
 	"\x10FetchFileRequest\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\fR\x04hash\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x16\n" +
@@ -5715,7 +5850,7 @@ const file_chorale_proto_rawDesc = "" +
 	"\amax_age\x18\x02 \x01(\x03R\x06maxAge\x12\x1b\n" +
 	"\tmax_bytes\x18\x03 \x01(\x04R\bmaxBytes\x12\x1b\n" +
 	"\tkeep_last\x18\x04 \x01(\x04R\bkeepLast\"\x15\n" +
-	"\x13GetRetentionRequest\"\xb3\x02\n" +
+	"\x13GetRetentionRequest\"\x90\x02\n" +
 	"\x14GetRetentionResponse\x127\n" +
 	"\bpolicies\x18\x01 \x03(\v2\x1b.chorale.v1.RetentionPolicyR\bpolicies\x12\x1d\n" +
 	"\n" +
@@ -5723,8 +5858,7 @@ const file_chorale_proto_rawDesc = "" +
 	"\voldest_time\x18\x03 \x01(\x03R\n" +
 	"oldestTime\x12\x14\n" +
 	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x121\n" +
-	"\x05rules\x18\x05 \x03(\v2\x1b.chorale.v1.RetentionPolicyR\x05rules\x12!\n" +
-	"\frules_number\x18\x06 \x01(\x04R\vrulesNumber\x126\n" +
+	"\x05rules\x18\x05 \x03(\v2\x1b.chorale.v1.RetentionPolicyR\x05rules\x126\n" +
 	"\vtrim_points\x18\a \x03(\v2\x15.chorale.v1.TrimPointR\n" +
 	"trimPoints\"N\n" +
 	"\x17PreviewRetentionRequest\x123\n" +
@@ -5733,15 +5867,15 @@ const file_chorale_proto_rawDesc = "" +
 	"\n" +
 	"before_seq\x18\x01 \x01(\x04R\tbeforeSeq\x12.\n" +
 	"\bmessages\x18\x02 \x01(\v2\x12.chorale.v1.AmountR\bmessages\x12(\n" +
-	"\x05bytes\x18\x03 \x01(\v2\x12.chorale.v1.AmountR\x05bytes\"N\n" +
+	"\x05bytes\x18\x03 \x01(\v2\x12.chorale.v1.AmountR\x05bytes\"k\n" +
 	"\x13SetRetentionRequest\x127\n" +
-	"\bpolicies\x18\x01 \x03(\v2\x1b.chorale.v1.RetentionPolicyR\bpolicies\"\x16\n" +
-	"\x14SetRetentionResponse\"Z\n" +
-	"\x0fSetRulesRequest\x12\x14\n" +
-	"\x05known\x18\x01 \x01(\x04R\x05known\x121\n" +
-	"\x05rules\x18\x02 \x03(\v2\x1b.chorale.v1.RetentionPolicyR\x05rules\"*\n" +
-	"\x10SetRulesResponse\x12\x16\n" +
-	"\x06number\x18\x01 \x01(\x04R\x06number\"\x14\n" +
+	"\bpolicies\x18\x01 \x03(\v2\x1b.chorale.v1.RetentionPolicyR\bpolicies\x12\x1b\n" +
+	"\tchange_id\x18\x02 \x01(\tR\bchangeId\"\x16\n" +
+	"\x14SetRetentionResponse\"a\n" +
+	"\x0fSetRulesRequest\x121\n" +
+	"\x05rules\x18\x02 \x03(\v2\x1b.chorale.v1.RetentionPolicyR\x05rules\x12\x1b\n" +
+	"\tchange_id\x18\x03 \x01(\tR\bchangeId\"\x12\n" +
+	"\x10SetRulesResponse\"\x14\n" +
 	"\x12ListMembersRequest\"\xb8\x01\n" +
 	"\x13ListMembersResponse\x12,\n" +
 	"\amembers\x18\x01 \x03(\v2\x12.chorale.v1.MemberR\amembers\x12\x1b\n" +
@@ -5824,7 +5958,7 @@ const file_chorale_proto_rawDesc = "" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x02 \x01(\tR\tclusterId\x12\x12\n" +
-	"\x04data\x18\x03 \x01(\fR\x04data2\x99\x06\n" +
+	"\x04data\x18\x03 \x01(\fR\x04data2\xeb\x06\n" +
 	"\x06Stream\x12F\n" +
 	"\aPublish\x12\x1a.chorale.v1.PublishRequest\x1a\x1b.chorale.v1.PublishResponse(\x010\x01\x12J\n" +
 	"\tSubscribe\x12\x1c.chorale.v1.SubscribeRequest\x1a\x1d.chorale.v1.SubscribeResponse0\x01\x12F\n" +
@@ -5832,7 +5966,8 @@ const file_chorale_proto_rawDesc = "" +
 	"\n" +
 	"ListTopics\x12\x1d.chorale.v1.ListTopicsRequest\x1a\x1e.chorale.v1.ListTopicsResponse0\x01\x12H\n" +
 	"\tGetStatus\x12\x1c.chorale.v1.GetStatusRequest\x1a\x1d.chorale.v1.GetStatusResponse\x12N\n" +
-	"\vGetProducer\x12\x1e.chorale.v1.GetProducerRequest\x1a\x1f.chorale.v1.GetProducerResponse\x12Q\n" +
+	"\vGetProducer\x12\x1e.chorale.v1.GetProducerRequest\x1a\x1f.chorale.v1.GetProducerResponse\x12P\n" +
+	"\fOpenProducer\x12\x1f.chorale.v1.OpenProducerRequest\x1a\x1f.chorale.v1.GetProducerResponse\x12Q\n" +
 	"\fGetRetention\x12\x1f.chorale.v1.GetRetentionRequest\x1a .chorale.v1.GetRetentionResponse\x12]\n" +
 	"\x10PreviewRetention\x12#.chorale.v1.PreviewRetentionRequest\x1a$.chorale.v1.PreviewRetentionResponse\x12Q\n" +
 	"\fSetRetention\x12\x1f.chorale.v1.SetRetentionRequest\x1a .chorale.v1.SetRetentionResponse\x12E\n" +
@@ -5866,7 +6001,7 @@ func file_chorale_proto_rawDescGZIP() []byte {
 }
 
 var file_chorale_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_chorale_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
+var file_chorale_proto_msgTypes = make([]protoimpl.MessageInfo, 69)
 var file_chorale_proto_goTypes = []any{
 	(Outcome_Kind)(0),                  // 0: chorale.v1.Outcome.Kind
 	(PublishError_Kind)(0),             // 1: chorale.v1.PublishError.Kind
@@ -5912,36 +6047,37 @@ var file_chorale_proto_goTypes = []any{
 	(*MemberStatus)(nil),               // 41: chorale.v1.MemberStatus
 	(*GetProducerRequest)(nil),         // 42: chorale.v1.GetProducerRequest
 	(*GetProducerResponse)(nil),        // 43: chorale.v1.GetProducerResponse
-	(*FetchFileRequest)(nil),           // 44: chorale.v1.FetchFileRequest
-	(*FetchFileResponse)(nil),          // 45: chorale.v1.FetchFileResponse
-	(*RetentionPolicy)(nil),            // 46: chorale.v1.RetentionPolicy
-	(*GetRetentionRequest)(nil),        // 47: chorale.v1.GetRetentionRequest
-	(*GetRetentionResponse)(nil),       // 48: chorale.v1.GetRetentionResponse
-	(*PreviewRetentionRequest)(nil),    // 49: chorale.v1.PreviewRetentionRequest
-	(*PreviewRetentionResponse)(nil),   // 50: chorale.v1.PreviewRetentionResponse
-	(*SetRetentionRequest)(nil),        // 51: chorale.v1.SetRetentionRequest
-	(*SetRetentionResponse)(nil),       // 52: chorale.v1.SetRetentionResponse
-	(*SetRulesRequest)(nil),            // 53: chorale.v1.SetRulesRequest
-	(*SetRulesResponse)(nil),           // 54: chorale.v1.SetRulesResponse
-	(*ListMembersRequest)(nil),         // 55: chorale.v1.ListMembersRequest
-	(*ListMembersResponse)(nil),        // 56: chorale.v1.ListMembersResponse
-	(*Member)(nil),                     // 57: chorale.v1.Member
-	(*ChangeMemberRequest)(nil),        // 58: chorale.v1.ChangeMemberRequest
-	(*ChangeMemberResponse)(nil),       // 59: chorale.v1.ChangeMemberResponse
-	(*DrainRequest)(nil),               // 60: chorale.v1.DrainRequest
-	(*DrainResponse)(nil),              // 61: chorale.v1.DrainResponse
-	(*TransferLeadershipRequest)(nil),  // 62: chorale.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 63: chorale.v1.TransferLeadershipResponse
-	(*JoinRequest)(nil),                // 64: chorale.v1.JoinRequest
-	(*JoinResponse)(nil),               // 65: chorale.v1.JoinResponse
-	(*GetHealthRequest)(nil),           // 66: chorale.v1.GetHealthRequest
-	(*GetHealthResponse)(nil),          // 67: chorale.v1.GetHealthResponse
-	(*GetEndRequest)(nil),              // 68: chorale.v1.GetEndRequest
-	(*GetEndResponse)(nil),             // 69: chorale.v1.GetEndResponse
-	(*AuditRequest)(nil),               // 70: chorale.v1.AuditRequest
-	(*AuditResponse)(nil),              // 71: chorale.v1.AuditResponse
-	(*ReadStateRequest)(nil),           // 72: chorale.v1.ReadStateRequest
-	(*ReadStateResponse)(nil),          // 73: chorale.v1.ReadStateResponse
+	(*OpenProducerRequest)(nil),        // 44: chorale.v1.OpenProducerRequest
+	(*FetchFileRequest)(nil),           // 45: chorale.v1.FetchFileRequest
+	(*FetchFileResponse)(nil),          // 46: chorale.v1.FetchFileResponse
+	(*RetentionPolicy)(nil),            // 47: chorale.v1.RetentionPolicy
+	(*GetRetentionRequest)(nil),        // 48: chorale.v1.GetRetentionRequest
+	(*GetRetentionResponse)(nil),       // 49: chorale.v1.GetRetentionResponse
+	(*PreviewRetentionRequest)(nil),    // 50: chorale.v1.PreviewRetentionRequest
+	(*PreviewRetentionResponse)(nil),   // 51: chorale.v1.PreviewRetentionResponse
+	(*SetRetentionRequest)(nil),        // 52: chorale.v1.SetRetentionRequest
+	(*SetRetentionResponse)(nil),       // 53: chorale.v1.SetRetentionResponse
+	(*SetRulesRequest)(nil),            // 54: chorale.v1.SetRulesRequest
+	(*SetRulesResponse)(nil),           // 55: chorale.v1.SetRulesResponse
+	(*ListMembersRequest)(nil),         // 56: chorale.v1.ListMembersRequest
+	(*ListMembersResponse)(nil),        // 57: chorale.v1.ListMembersResponse
+	(*Member)(nil),                     // 58: chorale.v1.Member
+	(*ChangeMemberRequest)(nil),        // 59: chorale.v1.ChangeMemberRequest
+	(*ChangeMemberResponse)(nil),       // 60: chorale.v1.ChangeMemberResponse
+	(*DrainRequest)(nil),               // 61: chorale.v1.DrainRequest
+	(*DrainResponse)(nil),              // 62: chorale.v1.DrainResponse
+	(*TransferLeadershipRequest)(nil),  // 63: chorale.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 64: chorale.v1.TransferLeadershipResponse
+	(*JoinRequest)(nil),                // 65: chorale.v1.JoinRequest
+	(*JoinResponse)(nil),               // 66: chorale.v1.JoinResponse
+	(*GetHealthRequest)(nil),           // 67: chorale.v1.GetHealthRequest
+	(*GetHealthResponse)(nil),          // 68: chorale.v1.GetHealthResponse
+	(*GetEndRequest)(nil),              // 69: chorale.v1.GetEndRequest
+	(*GetEndResponse)(nil),             // 70: chorale.v1.GetEndResponse
+	(*AuditRequest)(nil),               // 71: chorale.v1.AuditRequest
+	(*AuditResponse)(nil),              // 72: chorale.v1.AuditResponse
+	(*ReadStateRequest)(nil),           // 73: chorale.v1.ReadStateRequest
+	(*ReadStateResponse)(nil),          // 74: chorale.v1.ReadStateResponse
 }
 var file_chorale_proto_depIdxs = []int32{
 	8,  // 0: chorale.v1.PublishResponse.outcomes:type_name -> chorale.v1.Outcome
@@ -5977,15 +6113,15 @@ var file_chorale_proto_depIdxs = []int32{
 	29, // 30: chorale.v1.CheckObjectsResponse.foreign:type_name -> chorale.v1.StoredObject
 	38, // 31: chorale.v1.VerifyFilesResponse.files:type_name -> chorale.v1.FileCheck
 	3,  // 32: chorale.v1.FileCheck.state:type_name -> chorale.v1.FileCheck.State
-	46, // 33: chorale.v1.GetRetentionResponse.policies:type_name -> chorale.v1.RetentionPolicy
-	46, // 34: chorale.v1.GetRetentionResponse.rules:type_name -> chorale.v1.RetentionPolicy
+	47, // 33: chorale.v1.GetRetentionResponse.policies:type_name -> chorale.v1.RetentionPolicy
+	47, // 34: chorale.v1.GetRetentionResponse.rules:type_name -> chorale.v1.RetentionPolicy
 	13, // 35: chorale.v1.GetRetentionResponse.trim_points:type_name -> chorale.v1.TrimPoint
-	46, // 36: chorale.v1.PreviewRetentionRequest.policy:type_name -> chorale.v1.RetentionPolicy
+	47, // 36: chorale.v1.PreviewRetentionRequest.policy:type_name -> chorale.v1.RetentionPolicy
 	16, // 37: chorale.v1.PreviewRetentionResponse.messages:type_name -> chorale.v1.Amount
 	16, // 38: chorale.v1.PreviewRetentionResponse.bytes:type_name -> chorale.v1.Amount
-	46, // 39: chorale.v1.SetRetentionRequest.policies:type_name -> chorale.v1.RetentionPolicy
-	46, // 40: chorale.v1.SetRulesRequest.rules:type_name -> chorale.v1.RetentionPolicy
-	57, // 41: chorale.v1.ListMembersResponse.members:type_name -> chorale.v1.Member
+	47, // 39: chorale.v1.SetRetentionRequest.policies:type_name -> chorale.v1.RetentionPolicy
+	47, // 40: chorale.v1.SetRulesRequest.rules:type_name -> chorale.v1.RetentionPolicy
+	58, // 41: chorale.v1.ListMembersResponse.members:type_name -> chorale.v1.Member
 	33, // 42: chorale.v1.ListMembersResponse.feature_level:type_name -> chorale.v1.FeatureLevel
 	4,  // 43: chorale.v1.Member.role:type_name -> chorale.v1.Member.Role
 	4,  // 44: chorale.v1.Member.desired_role:type_name -> chorale.v1.Member.Role
@@ -5996,48 +6132,50 @@ var file_chorale_proto_depIdxs = []int32{
 	21, // 49: chorale.v1.Stream.ListTopics:input_type -> chorale.v1.ListTopicsRequest
 	24, // 50: chorale.v1.Stream.GetStatus:input_type -> chorale.v1.GetStatusRequest
 	42, // 51: chorale.v1.Stream.GetProducer:input_type -> chorale.v1.GetProducerRequest
-	47, // 52: chorale.v1.Stream.GetRetention:input_type -> chorale.v1.GetRetentionRequest
-	49, // 53: chorale.v1.Stream.PreviewRetention:input_type -> chorale.v1.PreviewRetentionRequest
-	51, // 54: chorale.v1.Stream.SetRetention:input_type -> chorale.v1.SetRetentionRequest
-	53, // 55: chorale.v1.Stream.SetRules:input_type -> chorale.v1.SetRulesRequest
-	55, // 56: chorale.v1.Cluster.ListMembers:input_type -> chorale.v1.ListMembersRequest
-	58, // 57: chorale.v1.Cluster.ChangeMember:input_type -> chorale.v1.ChangeMemberRequest
-	60, // 58: chorale.v1.Cluster.Drain:input_type -> chorale.v1.DrainRequest
-	62, // 59: chorale.v1.Cluster.TransferLeadership:input_type -> chorale.v1.TransferLeadershipRequest
-	36, // 60: chorale.v1.Cluster.VerifyFiles:input_type -> chorale.v1.VerifyFilesRequest
-	72, // 61: chorale.v1.Cluster.ReadState:input_type -> chorale.v1.ReadStateRequest
-	32, // 62: chorale.v1.Cluster.ChangeSettings:input_type -> chorale.v1.ChangeSettingsRequest
-	27, // 63: chorale.v1.Cluster.CheckObjects:input_type -> chorale.v1.CheckObjectsRequest
-	44, // 64: chorale.v1.Peer.FetchFile:input_type -> chorale.v1.FetchFileRequest
-	64, // 65: chorale.v1.Peer.Join:input_type -> chorale.v1.JoinRequest
-	66, // 66: chorale.v1.Peer.GetHealth:input_type -> chorale.v1.GetHealthRequest
-	68, // 67: chorale.v1.Peer.GetEnd:input_type -> chorale.v1.GetEndRequest
-	70, // 68: chorale.v1.Peer.Audit:input_type -> chorale.v1.AuditRequest
-	7,  // 69: chorale.v1.Stream.Publish:output_type -> chorale.v1.PublishResponse
-	11, // 70: chorale.v1.Stream.Subscribe:output_type -> chorale.v1.SubscribeResponse
-	15, // 71: chorale.v1.Stream.Explain:output_type -> chorale.v1.ExplainResponse
-	22, // 72: chorale.v1.Stream.ListTopics:output_type -> chorale.v1.ListTopicsResponse
-	25, // 73: chorale.v1.Stream.GetStatus:output_type -> chorale.v1.GetStatusResponse
-	43, // 74: chorale.v1.Stream.GetProducer:output_type -> chorale.v1.GetProducerResponse
-	48, // 75: chorale.v1.Stream.GetRetention:output_type -> chorale.v1.GetRetentionResponse
-	50, // 76: chorale.v1.Stream.PreviewRetention:output_type -> chorale.v1.PreviewRetentionResponse
-	52, // 77: chorale.v1.Stream.SetRetention:output_type -> chorale.v1.SetRetentionResponse
-	54, // 78: chorale.v1.Stream.SetRules:output_type -> chorale.v1.SetRulesResponse
-	56, // 79: chorale.v1.Cluster.ListMembers:output_type -> chorale.v1.ListMembersResponse
-	59, // 80: chorale.v1.Cluster.ChangeMember:output_type -> chorale.v1.ChangeMemberResponse
-	61, // 81: chorale.v1.Cluster.Drain:output_type -> chorale.v1.DrainResponse
-	63, // 82: chorale.v1.Cluster.TransferLeadership:output_type -> chorale.v1.TransferLeadershipResponse
-	37, // 83: chorale.v1.Cluster.VerifyFiles:output_type -> chorale.v1.VerifyFilesResponse
-	73, // 84: chorale.v1.Cluster.ReadState:output_type -> chorale.v1.ReadStateResponse
-	31, // 85: chorale.v1.Cluster.ChangeSettings:output_type -> chorale.v1.ClusterSettings
-	28, // 86: chorale.v1.Cluster.CheckObjects:output_type -> chorale.v1.CheckObjectsResponse
-	45, // 87: chorale.v1.Peer.FetchFile:output_type -> chorale.v1.FetchFileResponse
-	65, // 88: chorale.v1.Peer.Join:output_type -> chorale.v1.JoinResponse
-	67, // 89: chorale.v1.Peer.GetHealth:output_type -> chorale.v1.GetHealthResponse
-	69, // 90: chorale.v1.Peer.GetEnd:output_type -> chorale.v1.GetEndResponse
-	71, // 91: chorale.v1.Peer.Audit:output_type -> chorale.v1.AuditResponse
-	69, // [69:92] is the sub-list for method output_type
-	46, // [46:69] is the sub-list for method input_type
+	44, // 52: chorale.v1.Stream.OpenProducer:input_type -> chorale.v1.OpenProducerRequest
+	48, // 53: chorale.v1.Stream.GetRetention:input_type -> chorale.v1.GetRetentionRequest
+	50, // 54: chorale.v1.Stream.PreviewRetention:input_type -> chorale.v1.PreviewRetentionRequest
+	52, // 55: chorale.v1.Stream.SetRetention:input_type -> chorale.v1.SetRetentionRequest
+	54, // 56: chorale.v1.Stream.SetRules:input_type -> chorale.v1.SetRulesRequest
+	56, // 57: chorale.v1.Cluster.ListMembers:input_type -> chorale.v1.ListMembersRequest
+	59, // 58: chorale.v1.Cluster.ChangeMember:input_type -> chorale.v1.ChangeMemberRequest
+	61, // 59: chorale.v1.Cluster.Drain:input_type -> chorale.v1.DrainRequest
+	63, // 60: chorale.v1.Cluster.TransferLeadership:input_type -> chorale.v1.TransferLeadershipRequest
+	36, // 61: chorale.v1.Cluster.VerifyFiles:input_type -> chorale.v1.VerifyFilesRequest
+	73, // 62: chorale.v1.Cluster.ReadState:input_type -> chorale.v1.ReadStateRequest
+	32, // 63: chorale.v1.Cluster.ChangeSettings:input_type -> chorale.v1.ChangeSettingsRequest
+	27, // 64: chorale.v1.Cluster.CheckObjects:input_type -> chorale.v1.CheckObjectsRequest
+	45, // 65: chorale.v1.Peer.FetchFile:input_type -> chorale.v1.FetchFileRequest
+	65, // 66: chorale.v1.Peer.Join:input_type -> chorale.v1.JoinRequest
+	67, // 67: chorale.v1.Peer.GetHealth:input_type -> chorale.v1.GetHealthRequest
+	69, // 68: chorale.v1.Peer.GetEnd:input_type -> chorale.v1.GetEndRequest
+	71, // 69: chorale.v1.Peer.Audit:input_type -> chorale.v1.AuditRequest
+	7,  // 70: chorale.v1.Stream.Publish:output_type -> chorale.v1.PublishResponse
+	11, // 71: chorale.v1.Stream.Subscribe:output_type -> chorale.v1.SubscribeResponse
+	15, // 72: chorale.v1.Stream.Explain:output_type -> chorale.v1.ExplainResponse
+	22, // 73: chorale.v1.Stream.ListTopics:output_type -> chorale.v1.ListTopicsResponse
+	25, // 74: chorale.v1.Stream.GetStatus:output_type -> chorale.v1.GetStatusResponse
+	43, // 75: chorale.v1.Stream.GetProducer:output_type -> chorale.v1.GetProducerResponse
+	43, // 76: chorale.v1.Stream.OpenProducer:output_type -> chorale.v1.GetProducerResponse
+	49, // 77: chorale.v1.Stream.GetRetention:output_type -> chorale.v1.GetRetentionResponse
+	51, // 78: chorale.v1.Stream.PreviewRetention:output_type -> chorale.v1.PreviewRetentionResponse
+	53, // 79: chorale.v1.Stream.SetRetention:output_type -> chorale.v1.SetRetentionResponse
+	55, // 80: chorale.v1.Stream.SetRules:output_type -> chorale.v1.SetRulesResponse
+	57, // 81: chorale.v1.Cluster.ListMembers:output_type -> chorale.v1.ListMembersResponse
+	60, // 82: chorale.v1.Cluster.ChangeMember:output_type -> chorale.v1.ChangeMemberResponse
+	62, // 83: chorale.v1.Cluster.Drain:output_type -> chorale.v1.DrainResponse
+	64, // 84: chorale.v1.Cluster.TransferLeadership:output_type -> chorale.v1.TransferLeadershipResponse
+	37, // 85: chorale.v1.Cluster.VerifyFiles:output_type -> chorale.v1.VerifyFilesResponse
+	74, // 86: chorale.v1.Cluster.ReadState:output_type -> chorale.v1.ReadStateResponse
+	31, // 87: chorale.v1.Cluster.ChangeSettings:output_type -> chorale.v1.ClusterSettings
+	28, // 88: chorale.v1.Cluster.CheckObjects:output_type -> chorale.v1.CheckObjectsResponse
+	46, // 89: chorale.v1.Peer.FetchFile:output_type -> chorale.v1.FetchFileResponse
+	66, // 90: chorale.v1.Peer.Join:output_type -> chorale.v1.JoinResponse
+	68, // 91: chorale.v1.Peer.GetHealth:output_type -> chorale.v1.GetHealthResponse
+	70, // 92: chorale.v1.Peer.GetEnd:output_type -> chorale.v1.GetEndResponse
+	72, // 93: chorale.v1.Peer.Audit:output_type -> chorale.v1.AuditResponse
+	70, // [70:94] is the sub-list for method output_type
+	46, // [46:70] is the sub-list for method input_type
 	46, // [46:46] is the sub-list for extension type_name
 	46, // [46:46] is the sub-list for extension extendee
 	0,  // [0:46] is the sub-list for field type_name
@@ -6062,7 +6200,7 @@ func file_chorale_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_proto_rawDesc), len(file_chorale_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   68,
+			NumMessages:   69,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

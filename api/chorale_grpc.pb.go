@@ -28,6 +28,7 @@ const (
 	Stream_ListTopics_FullMethodName       = "/chorale.v1.Stream/ListTopics"
 	Stream_GetStatus_FullMethodName        = "/chorale.v1.Stream/GetStatus"
 	Stream_GetProducer_FullMethodName      = "/chorale.v1.Stream/GetProducer"
+	Stream_OpenProducer_FullMethodName     = "/chorale.v1.Stream/OpenProducer"
 	Stream_GetRetention_FullMethodName     = "/chorale.v1.Stream/GetRetention"
 	Stream_PreviewRetention_FullMethodName = "/chorale.v1.Stream/PreviewRetention"
 	Stream_SetRetention_FullMethodName     = "/chorale.v1.Stream/SetRetention"
@@ -62,6 +63,9 @@ type StreamClient interface {
 	GetStatus(ctx context.Context, in *GetStatusRequest, opts ...grpc.CallOption) (*GetStatusResponse, error)
 	// GetProducer returns an idempotent producer's last unit number. A unit is an atomic group of messages.
 	GetProducer(ctx context.Context, in *GetProducerRequest, opts ...grpc.CallOption) (*GetProducerResponse, error)
+	// OpenProducer makes an instance the only one that can publish as a producer, and returns the last number that earlier
+	// instances have used. The call is safe to repeat. It fails with the reason FENCED if a higher instance was opened.
+	OpenProducer(ctx context.Context, in *OpenProducerRequest, opts ...grpc.CallOption) (*GetProducerResponse, error)
 	// GetRetention returns the retention policies and what has expired.
 	GetRetention(ctx context.Context, in *GetRetentionRequest, opts ...grpc.CallOption) (*GetRetentionResponse, error)
 	// PreviewRetention estimates what a policy would delete if it were set now.
@@ -69,8 +73,8 @@ type StreamClient interface {
 	// SetRetention replaces the policy of the whole stream. Without a policy, everything is kept. Deleted messages can't be restored.
 	// The policies of subtrees stay.
 	SetRetention(ctx context.Context, in *SetRetentionRequest, opts ...grpc.CallOption) (*SetRetentionResponse, error)
-	// SetRules replaces the policies of subtrees. If somebody has changed them since the caller read them, it returns
-	// FAILED_PRECONDITION with reason RULES_CHANGED. Deleted messages can't be restored.
+	// SetRules sets or removes the policies of some subtrees or topics, all or none. The policies of other filters stay, so the call
+	// is safe to repeat. A caller can only tighten a policy that a wider administrator has set. Deleted messages can't be restored.
 	SetRules(ctx context.Context, in *SetRulesRequest, opts ...grpc.CallOption) (*SetRulesResponse, error)
 }
 
@@ -172,6 +176,16 @@ func (c *streamClient) GetProducer(ctx context.Context, in *GetProducerRequest, 
 	return out, nil
 }
 
+func (c *streamClient) OpenProducer(ctx context.Context, in *OpenProducerRequest, opts ...grpc.CallOption) (*GetProducerResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetProducerResponse)
+	err := c.cc.Invoke(ctx, Stream_OpenProducer_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *streamClient) GetRetention(ctx context.Context, in *GetRetentionRequest, opts ...grpc.CallOption) (*GetRetentionResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetRetentionResponse)
@@ -240,6 +254,9 @@ type StreamServer interface {
 	GetStatus(context.Context, *GetStatusRequest) (*GetStatusResponse, error)
 	// GetProducer returns an idempotent producer's last unit number. A unit is an atomic group of messages.
 	GetProducer(context.Context, *GetProducerRequest) (*GetProducerResponse, error)
+	// OpenProducer makes an instance the only one that can publish as a producer, and returns the last number that earlier
+	// instances have used. The call is safe to repeat. It fails with the reason FENCED if a higher instance was opened.
+	OpenProducer(context.Context, *OpenProducerRequest) (*GetProducerResponse, error)
 	// GetRetention returns the retention policies and what has expired.
 	GetRetention(context.Context, *GetRetentionRequest) (*GetRetentionResponse, error)
 	// PreviewRetention estimates what a policy would delete if it were set now.
@@ -247,8 +264,8 @@ type StreamServer interface {
 	// SetRetention replaces the policy of the whole stream. Without a policy, everything is kept. Deleted messages can't be restored.
 	// The policies of subtrees stay.
 	SetRetention(context.Context, *SetRetentionRequest) (*SetRetentionResponse, error)
-	// SetRules replaces the policies of subtrees. If somebody has changed them since the caller read them, it returns
-	// FAILED_PRECONDITION with reason RULES_CHANGED. Deleted messages can't be restored.
+	// SetRules sets or removes the policies of some subtrees or topics, all or none. The policies of other filters stay, so the call
+	// is safe to repeat. A caller can only tighten a policy that a wider administrator has set. Deleted messages can't be restored.
 	SetRules(context.Context, *SetRulesRequest) (*SetRulesResponse, error)
 	mustEmbedUnimplementedStreamServer()
 }
@@ -277,6 +294,9 @@ func (UnimplementedStreamServer) GetStatus(context.Context, *GetStatusRequest) (
 }
 func (UnimplementedStreamServer) GetProducer(context.Context, *GetProducerRequest) (*GetProducerResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetProducer not implemented")
+}
+func (UnimplementedStreamServer) OpenProducer(context.Context, *OpenProducerRequest) (*GetProducerResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method OpenProducer not implemented")
 }
 func (UnimplementedStreamServer) GetRetention(context.Context, *GetRetentionRequest) (*GetRetentionResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetRetention not implemented")
@@ -387,6 +407,24 @@ func _Stream_GetProducer_Handler(srv interface{}, ctx context.Context, dec func(
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Stream_OpenProducer_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(OpenProducerRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(StreamServer).OpenProducer(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Stream_OpenProducer_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(StreamServer).OpenProducer(ctx, req.(*OpenProducerRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Stream_GetRetention_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetRetentionRequest)
 	if err := dec(in); err != nil {
@@ -473,6 +511,10 @@ var Stream_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetProducer",
 			Handler:    _Stream_GetProducer_Handler,
+		},
+		{
+			MethodName: "OpenProducer",
+			Handler:    _Stream_OpenProducer_Handler,
 		},
 		{
 			MethodName: "GetRetention",

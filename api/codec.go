@@ -1,7 +1,9 @@
 package api
 
 import (
+	"errors"
 	"fmt"
+	"unicode/utf8"
 
 	"google.golang.org/grpc/encoding"
 	grpcproto "google.golang.org/grpc/encoding/proto"
@@ -59,6 +61,7 @@ const (
 	fieldAsOf       = 8
 	fieldStale      = 9
 	fieldEpoch      = 10
+	fieldThrottled  = 15
 
 	fieldID        = 1
 	fieldBatch     = 2
@@ -90,6 +93,9 @@ func (f *Frame) marshal() (mem.BufferSlice, error) {
 	tail = appendUint64(tail, fieldAsOf, f.DeletedAsOf)
 	tail = appendUint64(tail, fieldStale, protowire.EncodeBool(f.Stale))
 	tail = appendUint64(tail, fieldEpoch, f.Epoch)
+	if f.Throttled != "" {
+		tail = protowire.AppendString(protowire.AppendTag(tail, fieldThrottled, protowire.BytesType), f.Throttled)
+	}
 	return join(head, fieldRecords, f.Records, tail), nil
 }
 
@@ -207,6 +213,10 @@ func (f *Frame) setBytes(field protowire.Number, whole mem.Buffer, from, to int)
 		d := new(DeletedTopic)
 		f.Deleted = append(f.Deleted, d)
 		return proto.Unmarshal(whole.ReadOnlyData()[from:to], d)
+	case fieldThrottled:
+		if f.Throttled = string(whole.ReadOnlyData()[from:to]); !utf8.ValidString(f.Throttled) {
+			return errors.New("the text is not valid UTF-8")
+		}
 	case fieldRecords:
 		release(&f.Records)
 		f.Records = whole.Slice(from, to)

@@ -18,6 +18,7 @@ type Frame struct {
 	TipSeq      uint64
 	Stale       bool
 	Epoch       uint64
+	Throttled   string
 	// Records is nil or a reference that the owner of the frame must release.
 	Records mem.Buffer
 

@@ -10,12 +10,16 @@ import (
 // ReasonTooLarge means that a payload or a request exceeds a size limit. Its status code is codes.InvalidArgument.
 const ReasonTooLarge = "TOO_LARGE"
 
+// ReasonExpired means that a read has reached messages that retention has deleted. Its status code is codes.OutOfRange. The
+// metadata has the fields of Expired: topic, after, last and forgotten.
+const ReasonExpired = "EXPIRED"
+
 // TooLarge returns an error with ReasonTooLarge. The limit is in bytes.
 func TooLarge(message string, limit int) error {
 	return Error(codes.InvalidArgument, ReasonTooLarge, message, map[string]string{"limit": strconv.Itoa(limit)})
 }
 
-// Subscription returns the request that selects the same messages in the Stream service.
+// Subscription returns the request that selects the same messages in the Stream service. It leaves a position to the caller.
 func (q *ReadRequest) Subscription() *SubscribeRequest {
 	out := &SubscribeRequest{
 		Filters: q.Filters, UntilTip: q.UntilTip, UntilSeq: q.UntilSeq, ClusterId: q.ClusterId, AllowStale: q.AllowStale,
@@ -28,6 +32,8 @@ func (q *ReadRequest) Subscription() *SubscribeRequest {
 		out.Start = &SubscribeRequest_FromTip{FromTip: start.FromTip}
 	case *ReadRequest_FromLast:
 		out.Start = &SubscribeRequest_FromLast{FromLast: start.FromLast}
+	case *ReadRequest_FromLatest:
+		out.Start = &SubscribeRequest_FromLatest{FromLatest: start.FromLatest}
 	case *ReadRequest_FromTime: // unlike UnixNano, Sub doesn't overflow
 		out.Start = &SubscribeRequest_FromTime{FromTime: int64(start.FromTime.AsTime().Sub(time.Unix(0, 0)))}
 	}

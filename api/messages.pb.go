@@ -185,7 +185,9 @@ type SendRequest struct {
 	// characters and no spaces.
 	Producer string `protobuf:"bytes,3,opt,name=producer,proto3" json:"producer,omitempty"`
 	// The number of the first message. A producer counts from 1 without gaps. A refused message uses its number, too.
-	Number        uint64 `protobuf:"varint,4,opt,name=number,proto3" json:"number,omitempty"`
+	Number uint64 `protobuf:"varint,4,opt,name=number,proto3" json:"number,omitempty"`
+	// The result of OpenInstance, or 0 if the producer was never opened.
+	Instance      uint64 `protobuf:"varint,5,opt,name=instance,proto3" json:"instance,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -248,6 +250,13 @@ func (x *SendRequest) GetNumber() uint64 {
 	return 0
 }
 
+func (x *SendRequest) GetInstance() uint64 {
+	if x != nil {
+		return x.Instance
+	}
+	return 0
+}
+
 type SendResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One for each message, or one in total if the request is atomic.
@@ -296,7 +305,7 @@ func (x *SendResponse) GetAcks() []*Ack {
 // Ack is the outcome of a message or an atomic group.
 type Ack struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// STORED, DUPLICATE, DUPLICATE_FORGOTTEN, CONDITION_FAILED or TOO_MANY_TOPICS.
+	// STORED, DUPLICATE, CONDITION_FAILED, TOO_MANY_TOPICS, STORAGE_FULL or OUTCOME_FORGOTTEN. Only the first two mean success.
 	Outcome Outcome_Kind `protobuf:"varint,1,opt,name=outcome,proto3,enum=chorale.v1.Outcome_Kind" json:"outcome,omitempty"`
 	// For STORED and DUPLICATE: the seq of the message, or of the group's first message.
 	Seq uint64 `protobuf:"varint,2,opt,name=seq,proto3" json:"seq,omitempty"`
@@ -377,6 +386,8 @@ type ReadRequest struct {
 	//	*ReadRequest_FromTime
 	//	*ReadRequest_FromTip
 	//	*ReadRequest_FromLast
+	//	*ReadRequest_FromLatest
+	//	*ReadRequest_Position
 	Start isReadRequest_Start `protobuf_oneof:"start"`
 	// End after the last message that the cluster acknowledged before the call. Trimmed.until can move the end.
 	UntilTip bool `protobuf:"varint,5,opt,name=until_tip,json=untilTip,proto3" json:"until_tip,omitempty"`
@@ -393,7 +404,10 @@ type ReadRequest struct {
 	// When you resume, pass the last ReadResponse.epoch that you have received. See SubscribeRequest.epoch.
 	Epoch uint64 `protobuf:"varint,12,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// Compress the responses with gzip. See SubscribeRequest.compress.
-	Compress      bool `protobuf:"varint,13,opt,name=compress,proto3" json:"compress,omitempty"`
+	Compress bool `protobuf:"varint,13,opt,name=compress,proto3" json:"compress,omitempty"`
+	// Continue if messages were deleted before they could be delivered, and report them in ReadResponse.expired. Without this
+	// field, the call ends at such a gap with the code OUT_OF_RANGE and the reason EXPIRED.
+	AllowGaps     bool `protobuf:"varint,16,opt,name=allow_gaps,json=allowGaps,proto3" json:"allow_gaps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -478,6 +492,24 @@ func (x *ReadRequest) GetFromLast() uint64 {
 	return 0
 }
 
+func (x *ReadRequest) GetFromLatest() bool {
+	if x != nil {
+		if x, ok := x.Start.(*ReadRequest_FromLatest); ok {
+			return x.FromLatest
+		}
+	}
+	return false
+}
+
+func (x *ReadRequest) GetPosition() string {
+	if x != nil {
+		if x, ok := x.Start.(*ReadRequest_Position); ok {
+			return x.Position
+		}
+	}
+	return ""
+}
+
 func (x *ReadRequest) GetUntilTip() bool {
 	if x != nil {
 		return x.UntilTip
@@ -534,6 +566,13 @@ func (x *ReadRequest) GetCompress() bool {
 	return false
 }
 
+func (x *ReadRequest) GetAllowGaps() bool {
+	if x != nil {
+		return x.AllowGaps
+	}
+	return false
+}
+
 type isReadRequest_Start interface {
 	isReadRequest_Start()
 }
@@ -558,6 +597,16 @@ type ReadRequest_FromLast struct {
 	FromLast uint64 `protobuf:"varint,9,opt,name=from_last,json=fromLast,proto3,oneof"`
 }
 
+type ReadRequest_FromLatest struct {
+	// With the last message of each topic. See SubscribeRequest.from_latest.
+	FromLatest bool `protobuf:"varint,14,opt,name=from_latest,json=fromLatest,proto3,oneof"`
+}
+
+type ReadRequest_Position struct {
+	// At a position from an earlier response. The filters must be the same. It replaces cluster_id, trim_version and epoch.
+	Position string `protobuf:"bytes,15,opt,name=position,proto3,oneof"`
+}
+
 func (*ReadRequest_AfterSeq) isReadRequest_Start() {}
 
 func (*ReadRequest_FromTime) isReadRequest_Start() {}
@@ -566,6 +615,10 @@ func (*ReadRequest_FromTip) isReadRequest_Start() {}
 
 func (*ReadRequest_FromLast) isReadRequest_Start() {}
 
+func (*ReadRequest_FromLatest) isReadRequest_Start() {}
+
+func (*ReadRequest_Position) isReadRequest_Start() {}
+
 // Handle the fields in this order. Only the first response has `opened`.
 type ReadResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -573,14 +626,18 @@ type ReadResponse struct {
 	Trimmed  []*Trimmed             `protobuf:"bytes,2,rep,name=trimmed,proto3" json:"trimmed,omitempty"`
 	Expired  []*Expired             `protobuf:"bytes,3,rep,name=expired,proto3" json:"expired,omitempty"`
 	Messages []*Delivery            `protobuf:"bytes,4,rep,name=messages,proto3" json:"messages,omitempty"`
-	// Use this seq, or the seq of the last message that you handled, as after_seq to resume on any node.
+	// Nothing else matches up to this seq.
 	ScannedSeq uint64 `protobuf:"varint,5,opt,name=scanned_seq,json=scannedSeq,proto3" json:"scanned_seq,omitempty"`
 	// The newest seq that the node knows.
 	TipSeq uint64 `protobuf:"varint,6,opt,name=tip_seq,json=tipSeq,proto3" json:"tip_seq,omitempty"`
 	// The node may lack newer messages. See SubscribeResponse.stale.
 	Stale bool `protobuf:"varint,7,opt,name=stale,proto3" json:"stale,omitempty"`
 	// See SubscribeResponse.epoch. Save it with the seq at which you resume.
-	Epoch         uint64 `protobuf:"varint,8,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Epoch uint64 `protobuf:"varint,8,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// Where to resume once you have handled this response. See ReadRequest.position.
+	Position string `protobuf:"bytes,9,opt,name=position,proto3" json:"position,omitempty"`
+	// See SubscribeResponse.throttled.
+	Throttled     string `protobuf:"bytes,15,opt,name=throttled,proto3" json:"throttled,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -671,6 +728,20 @@ func (x *ReadResponse) GetEpoch() uint64 {
 	return 0
 }
 
+func (x *ReadResponse) GetPosition() string {
+	if x != nil {
+		return x.Position
+	}
+	return ""
+}
+
+func (x *ReadResponse) GetThrottled() string {
+	if x != nil {
+		return x.Throttled
+	}
+	return ""
+}
+
 // Delivery is a stored message.
 type Delivery struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -684,7 +755,9 @@ type Delivery struct {
 	// Replaces `payload` if the request asked for text and the payload is UTF-8.
 	Text string `protobuf:"bytes,7,opt,name=text,proto3" json:"text,omitempty"`
 	// Only in the response of GetLatest: the node has no contact with the leader, so the topic may have a newer message.
-	Stale         bool `protobuf:"varint,8,opt,name=stale,proto3" json:"stale,omitempty"`
+	Stale bool `protobuf:"varint,8,opt,name=stale,proto3" json:"stale,omitempty"`
+	// Only in the responses of Read: where to resume once you have handled this message.
+	Position      string `protobuf:"bytes,9,opt,name=position,proto3" json:"position,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -773,6 +846,13 @@ func (x *Delivery) GetStale() bool {
 		return x.Stale
 	}
 	return false
+}
+
+func (x *Delivery) GetPosition() string {
+	if x != nil {
+		return x.Position
+	}
+	return ""
 }
 
 // Trimmed warns that the reader is about to skip a deleted range. If topics that match the filter had messages with seqs in
@@ -865,7 +945,11 @@ type Expired struct {
 	Last  uint64                 `protobuf:"varint,3,opt,name=last,proto3" json:"last,omitempty"`
 	// If set, `topic` is a filter. The cluster has forgotten which topics were affected. Any message that matches the filter may
 	// have been deleted if its seq is between `after` and `last`.
-	Forgotten     bool `protobuf:"varint,4,opt,name=forgotten,proto3" json:"forgotten,omitempty"`
+	Forgotten bool `protobuf:"varint,4,opt,name=forgotten,proto3" json:"forgotten,omitempty"`
+	// The topic keeps only its last messages, and newer ones have replaced these. Such a gap never ends the call.
+	Replaced bool `protobuf:"varint,5,opt,name=replaced,proto3" json:"replaced,omitempty"`
+	// The gap comes after the messages before this seq, and before the others.
+	At            uint64 `protobuf:"varint,6,opt,name=at,proto3" json:"at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -926,6 +1010,20 @@ func (x *Expired) GetForgotten() bool {
 		return x.Forgotten
 	}
 	return false
+}
+
+func (x *Expired) GetReplaced() bool {
+	if x != nil {
+		return x.Replaced
+	}
+	return false
+}
+
+func (x *Expired) GetAt() uint64 {
+	if x != nil {
+		return x.At
+	}
+	return 0
 }
 
 type GetLatestRequest struct {
@@ -1034,6 +1132,59 @@ func (x *GetLastNumberRequest) GetProducer() string {
 	return ""
 }
 
+type OpenInstanceRequest struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Producer string                 `protobuf:"bytes,1,opt,name=producer,proto3" json:"producer,omitempty"`
+	// See OpenProducerRequest.instance. 0 lets the node choose. A repeated call then opens yet another instance.
+	Instance      uint64 `protobuf:"varint,2,opt,name=instance,proto3" json:"instance,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OpenInstanceRequest) Reset() {
+	*x = OpenInstanceRequest{}
+	mi := &file_messages_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OpenInstanceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OpenInstanceRequest) ProtoMessage() {}
+
+func (x *OpenInstanceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_messages_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OpenInstanceRequest.ProtoReflect.Descriptor instead.
+func (*OpenInstanceRequest) Descriptor() ([]byte, []int) {
+	return file_messages_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *OpenInstanceRequest) GetProducer() string {
+	if x != nil {
+		return x.Producer
+	}
+	return ""
+}
+
+func (x *OpenInstanceRequest) GetInstance() uint64 {
+	if x != nil {
+		return x.Instance
+	}
+	return 0
+}
+
 var File_messages_proto protoreflect.FileDescriptor
 
 const file_messages_proto_rawDesc = "" +
@@ -1052,25 +1203,29 @@ const file_messages_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x12\n" +
 	"\x04text\x18\x03 \x01(\tR\x04text\x12\x1d\n" +
 	"\n" +
-	"binary_key\x18\x04 \x01(\fR\tbinaryKey\"\x8a\x01\n" +
+	"binary_key\x18\x04 \x01(\fR\tbinaryKey\"\xa6\x01\n" +
 	"\vSendRequest\x12/\n" +
 	"\bmessages\x18\x01 \x03(\v2\x13.chorale.v1.MessageR\bmessages\x12\x16\n" +
 	"\x06atomic\x18\x02 \x01(\bR\x06atomic\x12\x1a\n" +
 	"\bproducer\x18\x03 \x01(\tR\bproducer\x12\x16\n" +
-	"\x06number\x18\x04 \x01(\x04R\x06number\"3\n" +
+	"\x06number\x18\x04 \x01(\x04R\x06number\x12\x1a\n" +
+	"\binstance\x18\x05 \x01(\x04R\binstance\"3\n" +
 	"\fSendResponse\x12#\n" +
 	"\x04acks\x18\x01 \x03(\v2\x0f.chorale.v1.AckR\x04acks\"|\n" +
 	"\x03Ack\x122\n" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x18.chorale.v1.Outcome.KindR\aoutcome\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12\x14\n" +
 	"\x05index\x18\x03 \x01(\rR\x05index\x12\x19\n" +
-	"\blast_seq\x18\x04 \x01(\x04R\alastSeq\"\xa9\x03\n" +
+	"\blast_seq\x18\x04 \x01(\x04R\alastSeq\"\x89\x04\n" +
 	"\vReadRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x129\n" +
 	"\tfrom_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampH\x00R\bfromTime\x12\x1b\n" +
 	"\bfrom_tip\x18\x04 \x01(\bH\x00R\afromTip\x12\x1d\n" +
-	"\tfrom_last\x18\t \x01(\x04H\x00R\bfromLast\x12\x1b\n" +
+	"\tfrom_last\x18\t \x01(\x04H\x00R\bfromLast\x12!\n" +
+	"\vfrom_latest\x18\x0e \x01(\bH\x00R\n" +
+	"fromLatest\x12\x1c\n" +
+	"\bposition\x18\x0f \x01(\tH\x00R\bposition\x12\x1b\n" +
 	"\tuntil_tip\x18\x05 \x01(\bR\buntilTip\x12\x1b\n" +
 	"\tuntil_seq\x18\x06 \x01(\x04R\buntilSeq\x12\x1d\n" +
 	"\n" +
@@ -1081,8 +1236,10 @@ const file_messages_proto_rawDesc = "" +
 	"allowStale\x12!\n" +
 	"\ftrim_version\x18\v \x01(\x04R\vtrimVersion\x12\x14\n" +
 	"\x05epoch\x18\f \x01(\x04R\x05epoch\x12\x1a\n" +
-	"\bcompress\x18\r \x01(\bR\bcompressB\a\n" +
-	"\x05start\"\xb0\x02\n" +
+	"\bcompress\x18\r \x01(\bR\bcompress\x12\x1d\n" +
+	"\n" +
+	"allow_gaps\x18\x10 \x01(\bR\tallowGapsB\a\n" +
+	"\x05start\"\xea\x02\n" +
 	"\fReadResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +
 	"\atrimmed\x18\x02 \x03(\v2\x13.chorale.v1.TrimmedR\atrimmed\x12-\n" +
@@ -1092,7 +1249,9 @@ const file_messages_proto_rawDesc = "" +
 	"scannedSeq\x12\x17\n" +
 	"\atip_seq\x18\x06 \x01(\x04R\x06tipSeq\x12\x14\n" +
 	"\x05stale\x18\a \x01(\bR\x05stale\x12\x14\n" +
-	"\x05epoch\x18\b \x01(\x04R\x05epoch\"\xe8\x01\n" +
+	"\x05epoch\x18\b \x01(\x04R\x05epoch\x12\x1a\n" +
+	"\bposition\x18\t \x01(\tR\bposition\x12\x1c\n" +
+	"\tthrottled\x18\x0f \x01(\tR\tthrottled\"\x84\x02\n" +
 	"\bDelivery\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x12\n" +
 	"\x04prev\x18\x02 \x01(\x04R\x04prev\x12.\n" +
@@ -1101,30 +1260,37 @@ const file_messages_proto_rawDesc = "" +
 	"\aheaders\x18\x05 \x03(\v2\x12.chorale.v1.HeaderR\aheaders\x12\x18\n" +
 	"\apayload\x18\x06 \x01(\fR\apayload\x12\x12\n" +
 	"\x04text\x18\a \x01(\tR\x04text\x12\x14\n" +
-	"\x05stale\x18\b \x01(\bR\x05stale\"{\n" +
+	"\x05stale\x18\b \x01(\bR\x05stale\x12\x1a\n" +
+	"\bposition\x18\t \x01(\tR\bposition\"{\n" +
 	"\aTrimmed\x12\x16\n" +
 	"\x06filter\x18\x01 \x01(\tR\x06filter\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\x04R\x05after\x12\x12\n" +
 	"\x04last\x18\x03 \x01(\x04R\x04last\x12\x14\n" +
 	"\x05until\x18\x04 \x01(\x04R\x05until\x12\x18\n" +
-	"\aversion\x18\x05 \x01(\x04R\aversion\"g\n" +
+	"\aversion\x18\x05 \x01(\x04R\aversion\"\x93\x01\n" +
 	"\aExpired\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\x04R\x05after\x12\x12\n" +
 	"\x04last\x18\x03 \x01(\x04R\x04last\x12\x1c\n" +
-	"\tforgotten\x18\x04 \x01(\bR\tforgotten\"]\n" +
+	"\tforgotten\x18\x04 \x01(\bR\tforgotten\x12\x1a\n" +
+	"\breplaced\x18\x05 \x01(\bR\breplaced\x12\x0e\n" +
+	"\x02at\x18\x06 \x01(\x04R\x02at\"]\n" +
 	"\x10GetLatestRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\bR\x04text\x12\x1f\n" +
 	"\vallow_stale\x18\x03 \x01(\bR\n" +
 	"allowStale\"2\n" +
 	"\x14GetLastNumberRequest\x12\x1a\n" +
-	"\bproducer\x18\x01 \x01(\tR\bproducer2\x97\x02\n" +
+	"\bproducer\x18\x01 \x01(\tR\bproducer\"M\n" +
+	"\x13OpenInstanceRequest\x12\x1a\n" +
+	"\bproducer\x18\x01 \x01(\tR\bproducer\x12\x1a\n" +
+	"\binstance\x18\x02 \x01(\x04R\binstance2\xe9\x02\n" +
 	"\bMessages\x129\n" +
 	"\x04Send\x12\x17.chorale.v1.SendRequest\x1a\x18.chorale.v1.SendResponse\x12;\n" +
 	"\x04Read\x12\x17.chorale.v1.ReadRequest\x1a\x18.chorale.v1.ReadResponse0\x01\x12?\n" +
 	"\tGetLatest\x12\x1c.chorale.v1.GetLatestRequest\x1a\x14.chorale.v1.Delivery\x12R\n" +
-	"\rGetLastNumber\x12 .chorale.v1.GetLastNumberRequest\x1a\x1f.chorale.v1.GetProducerResponseB\rZ\vchorale/apib\x06proto3"
+	"\rGetLastNumber\x12 .chorale.v1.GetLastNumberRequest\x1a\x1f.chorale.v1.GetProducerResponse\x12P\n" +
+	"\fOpenInstance\x12\x1f.chorale.v1.OpenInstanceRequest\x1a\x1f.chorale.v1.GetProducerResponseB\rZ\vchorale/apib\x06proto3"
 
 var (
 	file_messages_proto_rawDescOnce sync.Once
@@ -1138,7 +1304,7 @@ func file_messages_proto_rawDescGZIP() []byte {
 	return file_messages_proto_rawDescData
 }
 
-var file_messages_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_messages_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_messages_proto_goTypes = []any{
 	(*Message)(nil),               // 0: chorale.v1.Message
 	(*Header)(nil),                // 1: chorale.v1.Header
@@ -1152,33 +1318,36 @@ var file_messages_proto_goTypes = []any{
 	(*Expired)(nil),               // 9: chorale.v1.Expired
 	(*GetLatestRequest)(nil),      // 10: chorale.v1.GetLatestRequest
 	(*GetLastNumberRequest)(nil),  // 11: chorale.v1.GetLastNumberRequest
-	(Outcome_Kind)(0),             // 12: chorale.v1.Outcome.Kind
-	(*timestamppb.Timestamp)(nil), // 13: google.protobuf.Timestamp
-	(*Opened)(nil),                // 14: chorale.v1.Opened
-	(*GetProducerResponse)(nil),   // 15: chorale.v1.GetProducerResponse
+	(*OpenInstanceRequest)(nil),   // 12: chorale.v1.OpenInstanceRequest
+	(Outcome_Kind)(0),             // 13: chorale.v1.Outcome.Kind
+	(*timestamppb.Timestamp)(nil), // 14: google.protobuf.Timestamp
+	(*Opened)(nil),                // 15: chorale.v1.Opened
+	(*GetProducerResponse)(nil),   // 16: chorale.v1.GetProducerResponse
 }
 var file_messages_proto_depIdxs = []int32{
 	1,  // 0: chorale.v1.Message.headers:type_name -> chorale.v1.Header
 	0,  // 1: chorale.v1.SendRequest.messages:type_name -> chorale.v1.Message
 	4,  // 2: chorale.v1.SendResponse.acks:type_name -> chorale.v1.Ack
-	12, // 3: chorale.v1.Ack.outcome:type_name -> chorale.v1.Outcome.Kind
-	13, // 4: chorale.v1.ReadRequest.from_time:type_name -> google.protobuf.Timestamp
-	14, // 5: chorale.v1.ReadResponse.opened:type_name -> chorale.v1.Opened
+	13, // 3: chorale.v1.Ack.outcome:type_name -> chorale.v1.Outcome.Kind
+	14, // 4: chorale.v1.ReadRequest.from_time:type_name -> google.protobuf.Timestamp
+	15, // 5: chorale.v1.ReadResponse.opened:type_name -> chorale.v1.Opened
 	8,  // 6: chorale.v1.ReadResponse.trimmed:type_name -> chorale.v1.Trimmed
 	9,  // 7: chorale.v1.ReadResponse.expired:type_name -> chorale.v1.Expired
 	7,  // 8: chorale.v1.ReadResponse.messages:type_name -> chorale.v1.Delivery
-	13, // 9: chorale.v1.Delivery.time:type_name -> google.protobuf.Timestamp
+	14, // 9: chorale.v1.Delivery.time:type_name -> google.protobuf.Timestamp
 	1,  // 10: chorale.v1.Delivery.headers:type_name -> chorale.v1.Header
 	2,  // 11: chorale.v1.Messages.Send:input_type -> chorale.v1.SendRequest
 	5,  // 12: chorale.v1.Messages.Read:input_type -> chorale.v1.ReadRequest
 	10, // 13: chorale.v1.Messages.GetLatest:input_type -> chorale.v1.GetLatestRequest
 	11, // 14: chorale.v1.Messages.GetLastNumber:input_type -> chorale.v1.GetLastNumberRequest
-	3,  // 15: chorale.v1.Messages.Send:output_type -> chorale.v1.SendResponse
-	6,  // 16: chorale.v1.Messages.Read:output_type -> chorale.v1.ReadResponse
-	7,  // 17: chorale.v1.Messages.GetLatest:output_type -> chorale.v1.Delivery
-	15, // 18: chorale.v1.Messages.GetLastNumber:output_type -> chorale.v1.GetProducerResponse
-	15, // [15:19] is the sub-list for method output_type
-	11, // [11:15] is the sub-list for method input_type
+	12, // 15: chorale.v1.Messages.OpenInstance:input_type -> chorale.v1.OpenInstanceRequest
+	3,  // 16: chorale.v1.Messages.Send:output_type -> chorale.v1.SendResponse
+	6,  // 17: chorale.v1.Messages.Read:output_type -> chorale.v1.ReadResponse
+	7,  // 18: chorale.v1.Messages.GetLatest:output_type -> chorale.v1.Delivery
+	16, // 19: chorale.v1.Messages.GetLastNumber:output_type -> chorale.v1.GetProducerResponse
+	16, // 20: chorale.v1.Messages.OpenInstance:output_type -> chorale.v1.GetProducerResponse
+	16, // [16:21] is the sub-list for method output_type
+	11, // [11:16] is the sub-list for method input_type
 	11, // [11:11] is the sub-list for extension type_name
 	11, // [11:11] is the sub-list for extension extendee
 	0,  // [0:11] is the sub-list for field type_name
@@ -1196,6 +1365,8 @@ func file_messages_proto_init() {
 		(*ReadRequest_FromTime)(nil),
 		(*ReadRequest_FromTip)(nil),
 		(*ReadRequest_FromLast)(nil),
+		(*ReadRequest_FromLatest)(nil),
+		(*ReadRequest_Position)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -1203,7 +1374,7 @@ func file_messages_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_messages_proto_rawDesc), len(file_messages_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   12,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -25,6 +25,7 @@ const (
 	Messages_Read_FullMethodName          = "/chorale.v1.Messages/Read"
 	Messages_GetLatest_FullMethodName     = "/chorale.v1.Messages/GetLatest"
 	Messages_GetLastNumber_FullMethodName = "/chorale.v1.Messages/GetLastNumber"
+	Messages_OpenInstance_FullMethodName  = "/chorale.v1.Messages/OpenInstance"
 )
 
 // MessagesClient is the client API for Messages service.
@@ -37,7 +38,8 @@ type MessagesClient interface {
 	// Send stores messages in order. Check each Ack: the cluster can refuse one message and store the others.
 	//
 	// Codes: ABORTED if the messages may have been stored; UNAVAILABLE if this node can't store them now; FAILED_PRECONDITION
-	// if the producer's number is wrong; INVALID_ARGUMENT. If the connection breaks, the outcome is unknown, too.
+	// if the producer is fenced or its number is wrong; RESOURCE_EXHAUSTED if a quota is exceeded; INVALID_ARGUMENT.
+	// If the connection breaks, the outcome is unknown, too.
 	Send(ctx context.Context, in *SendRequest, opts ...grpc.CallOption) (*SendResponse, error)
 	// Read delivers exactly the messages that the filters match, in order. It sends a response at least every two seconds.
 	// The error codes are the same as for Stream.Subscribe.
@@ -47,6 +49,8 @@ type MessagesClient interface {
 	GetLatest(ctx context.Context, in *GetLatestRequest, opts ...grpc.CallOption) (*Delivery, error)
 	// GetLastNumber returns the last number that a producer has used.
 	GetLastNumber(ctx context.Context, in *GetLastNumberRequest, opts ...grpc.CallOption) (*GetProducerResponse, error)
+	// OpenInstance starts a new instance of a producer, and fences the earlier ones. Continue after the last number that it returns.
+	OpenInstance(ctx context.Context, in *OpenInstanceRequest, opts ...grpc.CallOption) (*GetProducerResponse, error)
 }
 
 type messagesClient struct {
@@ -106,6 +110,16 @@ func (c *messagesClient) GetLastNumber(ctx context.Context, in *GetLastNumberReq
 	return out, nil
 }
 
+func (c *messagesClient) OpenInstance(ctx context.Context, in *OpenInstanceRequest, opts ...grpc.CallOption) (*GetProducerResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetProducerResponse)
+	err := c.cc.Invoke(ctx, Messages_OpenInstance_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // MessagesServer is the server API for Messages service.
 // All implementations must embed UnimplementedMessagesServer
 // for forward compatibility.
@@ -116,7 +130,8 @@ type MessagesServer interface {
 	// Send stores messages in order. Check each Ack: the cluster can refuse one message and store the others.
 	//
 	// Codes: ABORTED if the messages may have been stored; UNAVAILABLE if this node can't store them now; FAILED_PRECONDITION
-	// if the producer's number is wrong; INVALID_ARGUMENT. If the connection breaks, the outcome is unknown, too.
+	// if the producer is fenced or its number is wrong; RESOURCE_EXHAUSTED if a quota is exceeded; INVALID_ARGUMENT.
+	// If the connection breaks, the outcome is unknown, too.
 	Send(context.Context, *SendRequest) (*SendResponse, error)
 	// Read delivers exactly the messages that the filters match, in order. It sends a response at least every two seconds.
 	// The error codes are the same as for Stream.Subscribe.
@@ -126,6 +141,8 @@ type MessagesServer interface {
 	GetLatest(context.Context, *GetLatestRequest) (*Delivery, error)
 	// GetLastNumber returns the last number that a producer has used.
 	GetLastNumber(context.Context, *GetLastNumberRequest) (*GetProducerResponse, error)
+	// OpenInstance starts a new instance of a producer, and fences the earlier ones. Continue after the last number that it returns.
+	OpenInstance(context.Context, *OpenInstanceRequest) (*GetProducerResponse, error)
 	mustEmbedUnimplementedMessagesServer()
 }
 
@@ -147,6 +164,9 @@ func (UnimplementedMessagesServer) GetLatest(context.Context, *GetLatestRequest)
 }
 func (UnimplementedMessagesServer) GetLastNumber(context.Context, *GetLastNumberRequest) (*GetProducerResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetLastNumber not implemented")
+}
+func (UnimplementedMessagesServer) OpenInstance(context.Context, *OpenInstanceRequest) (*GetProducerResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method OpenInstance not implemented")
 }
 func (UnimplementedMessagesServer) mustEmbedUnimplementedMessagesServer() {}
 func (UnimplementedMessagesServer) testEmbeddedByValue()                  {}
@@ -234,6 +254,24 @@ func _Messages_GetLastNumber_Handler(srv interface{}, ctx context.Context, dec f
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Messages_OpenInstance_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(OpenInstanceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MessagesServer).OpenInstance(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Messages_OpenInstance_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MessagesServer).OpenInstance(ctx, req.(*OpenInstanceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Messages_ServiceDesc is the grpc.ServiceDesc for Messages service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -252,6 +290,10 @@ var Messages_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetLastNumber",
 			Handler:    _Messages_GetLastNumber_Handler,
+		},
+		{
+			MethodName: "OpenInstance",
+			Handler:    _Messages_OpenInstance_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -44,9 +44,9 @@ func (d Dir) CreateCA(validFor time.Duration) (*CA, error) {
 // CA loads the CA of the directory.
 func (d Dir) CA() (*CA, error) {
 	f := d.Files(CAName)
-	cert, certErr := os.ReadFile(f.Cert)
-	key, keyErr := os.ReadFile(f.Key)
-	ca, err := parseCA(cert, key)
+	cert, certErr := read("certificate", f.Cert)
+	key, keyErr := read("key", f.Key)
+	ca, err := parseCA([]byte(cert), []byte(key))
 	if err := cmp.Or(certErr, keyErr, err); err != nil {
 		return nil, fmt.Errorf("load the CA in %s: %w", d, err)
 	}

@@ -12,6 +12,8 @@ import (
 	"os"
 	"strings"
 	"time"
+
+	"chorale/internal/bom"
 )
 
 // SystemRoots is a value of Files.CA that makes a client trust the CAs of the operating system.
@@ -59,7 +61,11 @@ func (f Files) ClientConfig() (*tls.Config, error) {
 func read(what, path string) (string, error) {
 	b, err := os.ReadFile(path)
 	if err == nil {
-		return string(b), nil
+		text, err := bom.Strip(string(b))
+		if err != nil {
+			return "", fmt.Errorf("read the %s file %s: %w", what, path, err)
+		}
+		return text, nil
 	}
 	if _, notKey := parseGossipKeys("", path); notKey == nil || strings.Contains(path, "-----BEGIN") {
 		return "", fmt.Errorf("read the %s file: %w: give the path of the file, not its content", what, errors.Unwrap(err))

@@ -1,0 +1,82 @@
+package access
+
+import (
+	"errors"
+	"slices"
+	"testing"
+)
+
+// TestQuotaChanges applies changes in order, and checks the quota of their scope after each.
+func TestQuotaChanges(t *testing.T) {
+	p := delegated(t)
+	child, below, defaults := Scope{Token: "app"}, Scope{Subtree: "a/b/c/**"}, Scope{Default: true}
+	type step struct {
+		what              string
+		by                Credential
+		set, remove, want Quota
+		err               error
+	}
+	steps := []step{
+		{"the team sets a limit", team, Quota{Bytes: 5}, Quota{}, Quota{Bytes: 5}, nil},
+		{"and another, without knowing the first", team, Quota{Messages: 7}, Quota{}, Quota{Bytes: 5, Messages: 7}, nil},
+		{"and loosens its own", team, Quota{Bytes: 9}, Quota{Messages: 1}, Quota{Bytes: 9}, nil},
+		{"an operator takes over", ops, Quota{Bytes: 8}, Quota{}, Quota{Bytes: 8}, nil},
+		{"the team raises the limit", team, Quota{Bytes: 9}, Quota{}, Quota{Bytes: 8}, ErrDenied},
+		{"tightens it", team, Quota{Bytes: 7}, Quota{}, Quota{Bytes: 7}, nil},
+		{"removes it", team, Quota{}, Quota{Bytes: 1}, Quota{Bytes: 7}, ErrDenied},
+		{"removes the quota", team, Quota{}, Quota{}, Quota{Bytes: 7}, ErrDenied},
+		{"another operator removes it", other, Quota{}, Quota{}, Quota{}, nil},
+		{"the team owns the next one", team, Quota{Bytes: 1}, Quota{}, Quota{Bytes: 1}, nil},
+		{"and removes it", team, Quota{}, Quota{}, Quota{}, nil},
+	}
+	for scope, steps := range map[Scope][]step{
+		child: append(slices.Clone(steps), step{"stored bytes of a child", ops, Quota{StoredBytes: 1}, Quota{}, Quota{}, ErrInvalid}),
+		below: steps,
+		defaults: {
+			{"a team sets the default", team, Quota{Bytes: 1}, Quota{}, Quota{}, ErrDenied},
+			{"topics", ops, Quota{Topics: 1}, Quota{}, Quota{}, ErrInvalid},
+		},
+	} {
+		for _, s := range steps {
+			next, err := p.Apply(10, Change{By: s.by, Limit: &Limit{Scope: scope, Quota: s.set}, Remove: s.remove})
+			if err == nil {
+				p = next
+			}
+			var got Quota
+			for _, l := range p.Limits(Root) {
+				if l.Scope == scope {
+					got = l.Quota
+				}
+			}
+			if !errors.Is(err, s.err) || got != s.want {
+				t.Errorf("%v: %s: got %+v, %v; want %+v, %v", scope, s.what, got, err, s.want, s.err)
+			}
+		}
+	}
+}
+
+// TestDefaultQuota checks that a new team gets the default once, however many tokens it creates.
+func TestDefaultQuota(t *testing.T) {
+	p, quota := delegated(t), Quota{Messages: 5, StoredBytes: 6}
+	create := func(by Credential, name, admin string) Change {
+		return Change{By: by, Create: &Token{Name: name, Hash: name, Rights: Rights{Admin: []string{admin}}}}
+	}
+	for i, c := range []Change{
+		{Limit: &Limit{Scope: Scope{Default: true}, Quota: quota}},
+		create(ops, "new", "n/**"), create(Credential{11, "new"}, "child", "n/**"), create(ops, "operator", "**"),
+	} {
+		var err error
+		if p, err = p.Apply(uint64(10+i), c); err != nil {
+			t.Fatal(err)
+		}
+	}
+	shared := []Limit{{Scope: Scope{Token: "new"}, Quota: quota}}
+	for name, want := range map[string][]Limit{"new": shared, "child": shared, "operator": nil, "team": nil} {
+		if got := p.TokenLimits(p.byName[name].ID); !slices.Equal(got, want) {
+			t.Errorf("%s has the quotas %v, want %v", name, got, want)
+		}
+	}
+	if _, err := p.Apply(20, Change{By: Credential{12, "child"}, Limit: &Limit{Scope: Scope{Token: "new"}}}); err == nil {
+		t.Error("a child has removed the quota of its team")
+	}
+}
