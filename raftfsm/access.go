@@ -18,7 +18,9 @@ func (f *FSM) changeAccess(index uint64, c access.Change) error {
 	if c.Limit != nil && c.Limit.Topics > 0 {
 		f.counted = nil
 	}
+	team := f.state.policy.Team(f.state.policy.ByCredential(c.By))
 	f.setPolicy(next)
+	f.followPolicy(index, team)
 	return nil
 }
 

@@ -1,14 +1,13 @@
 package raftfsm
 
 import (
-	"bytes"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"reflect"
 
+	"chorale/internal/strictjson"
 	"chorale/message"
 	"chorale/raftfsm/frames"
 )
@@ -21,7 +20,8 @@ var (
 )
 
 // A Raft entry starts with an 8-byte header: one byte for the kind of command, one for its version, and six zero
-// bytes. Publish entries are frequent, so their body is binary. All other commands are JSON.
+// bytes. Publish entries are frequent, so their body is binary. All other commands are JSON. Their field names are
+// pinned by tags and golden files; docs/decisions/upgrade.md explains how to add one.
 const (
 	entryHeadBytes   = 8
 	entryVersion     = 1
@@ -50,6 +50,8 @@ var commands = [...]command{
 	15: jsonCommand((*FSM).forget),
 	16: jsonCommand((*FSM).trimTopics),
 	17: jsonCommand((*FSM).editStore),
+	18: jsonCommand((*FSM).openProducer),
+	19: jsonCommand((*FSM).recount),
 }
 
 // command holds the functions that decode and apply one kind of command.
@@ -64,23 +66,11 @@ func jsonCommand[C any](apply func(*FSM, uint64, C) error) command {
 		of: reflect.TypeFor[C](),
 		decode: func(b []byte) (any, error) {
 			var c C
-			return c, decodeJSON(b, &c)
+			err := strictjson.Unmarshal(b, &c)
+			return c, err
 		},
 		apply: func(f *FSM, index uint64, c any) error { return apply(f, index, c.(C)) },
 	}
-}
-
-// decodeJSON refuses unknown fields: a node that ignored one would diverge from the others.
-func decodeJSON(b []byte, into any) error {
-	d := json.NewDecoder(bytes.NewReader(b))
-	d.DisallowUnknownFields()
-	if err := d.Decode(into); err != nil {
-		return err
-	}
-	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return errors.New("unexpected data after the value")
-	}
-	return nil
 }
 
 // Encode returns the Raft entry for a command. Use EncodePublish for messages.
@@ -136,7 +126,24 @@ type Entry struct {
 // DecodeEntry decodes an entry. Errors wrap ErrNewer or ErrCorrupt.
 func DecodeEntry(b []byte) (Entry, error) {
 	var e Entry
-	return e, e.decode(b)
+	err := e.decode(b)
+	return e, err
+}
+
+// CheckEntry returns an error if an entry would stop the nodes that apply it. The leader calls it before it proposes an
+// entry. The batches of a publish must have passed message.ParseBatch and topic.Validate. CheckEntry only confirms by their
+// checksums that they haven't changed since then.
+func CheckEntry(b []byte) error {
+	e, err := DecodeEntry(b)
+	if err != nil {
+		return err
+	}
+	for i, batch := range e.Batches {
+		if err := message.CheckBatchSum(batch); err != nil {
+			return fmt.Errorf("%w: batch %d: %w", ErrCorrupt, i, err)
+		}
+	}
+	return nil
 }
 
 // decode is like DecodeEntry, but reuses the memory of e.
@@ -154,7 +161,10 @@ func (e *Entry) decode(b []byte) error {
 	}
 	var err error
 	e.Command, err = commands[e.kind].decode(b[entryHeadBytes:])
-	if err != nil {
+	switch {
+	case errors.Is(err, strictjson.ErrUnknownField):
+		return fmt.Errorf("%w: entry of kind %d: %w", ErrNewer, e.kind, err)
+	case err != nil:
 		return fmt.Errorf("%w: entry of kind %d: %w", ErrCorrupt, e.kind, err)
 	}
 	return nil

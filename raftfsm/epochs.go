@@ -11,9 +11,9 @@ import (
 type Epoch struct {
 	// ID is the leader's wall-clock time when the epoch began, in µs since 1970. It is never 0. The term can't serve as the
 	// ID, because terms are used again, too.
-	ID    uint64
-	Term  uint64
-	First uint64 // the seq of the first message
+	ID    uint64 `json:"id,omitzero"`
+	Term  uint64 `json:"term,omitzero"`
+	First uint64 `json:"first,omitzero"` // the seq of the first message
 }
 
 // Epochs lists the newest epochs of a stream, oldest first. A list is never modified.

@@ -54,7 +54,9 @@ func (l FeatureLevel) Check(newest FeatureLevel) error {
 var ErrFeaturesRaised = errors.New("the cluster already uses that feature level")
 
 // RaiseFeatures is the command that raises the feature level.
-type RaiseFeatures struct{ Level FeatureLevel }
+type RaiseFeatures struct {
+	Level FeatureLevel `json:"level,omitzero"`
+}
 
 // raiseFeatures raises the feature level. The leader has checked that all members support the new level. If this
 // node doesn't support it after all, the returned error stops the node.

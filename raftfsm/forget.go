@@ -17,7 +17,7 @@ const maxForgotten = 2000
 // Forget is the command that removes topics whose messages have all expired. Their IDs become free. If one of the names is
 // used again, it counts as a new topic. docs/decisions/forgetting.md explains what readers see.
 type Forget struct {
-	Topics []uint32 // IDs, ascending
+	Topics []uint32 `json:"topics,omitempty"` // IDs, ascending
 }
 
 // forget removes the listed topics. It skips any topic that still has an unexpired message. Such a message may have arrived

@@ -26,7 +26,7 @@ func (f *fixture) publishNames(now int64, names ...string) []Outcome {
 
 // forgetAll expires all messages that the first rule matches, and forgets their topics.
 func (f *fixture) forgetAll(now int64) {
-	f.must(Encode(Trim{Rules: 1, Uptime: now, Points: []RulePoint{{Seq: f.fsm.View().LastSeq + 1}}}))
+	f.must(Encode(Trim{Uptime: now, Points: []RulePoint{{Rule: f.fsm.Subtrees().Rules[0].Rule, Seq: f.fsm.View().LastSeq + 1}}}))
 	var c Forget
 	for id := range f.topics.Len() {
 		c.Topics = append(c.Topics, id)
@@ -54,7 +54,7 @@ func TestForgetFreesTopicPoints(t *testing.T) {
 	f.must(Encode(SetRules{Rules: []retention.Rule{{Filter: "a", Age: 1, KeepLast: 1}, {Filter: "b", KeepLast: 1}}}))
 	f.publishNames(0, "a", "b", "a", "b")
 	for id := range uint32(2) {
-		f.must(Encode(TrimTopics{Rules: 1, Rule: int(id), Points: []retention.TopicPoint{{ID: id, Seq: uint64(id) + 2}}}))
+		f.must(Encode(TrimTopics{Rule: f.fsm.Subtrees().Rules[id].Rule, Points: []retention.TopicPoint{{ID: id, Seq: uint64(id) + 2}}}))
 	}
 	f.forgetAll(tick)
 	if p := f.fsm.TrimPoints().PerTopic(); p.Of(0) != 0 || p.Of(1) != 3 || p.Version() != 2 {

@@ -10,7 +10,6 @@ import (
 	"sync/atomic"
 
 	"chorale/access"
-	"chorale/message"
 	"chorale/raftfsm/members"
 	"chorale/retention"
 	"chorale/segments"
@@ -43,27 +42,36 @@ type Options struct {
 	Mismatch func(error)
 	// Forgot, if not nil, is called when topics may have been forgotten.
 	Forgot func()
+	// Published, if not nil, is called with the team of each batch, except for the audit log. It must not block.
+	Published func(access.ID)
 	// Features is the highest feature level that this build supports. 0 means NewestFeatures().
 	Features FeatureLevel
+	// OutcomeWindow, if not 0, replaces the constant with a lower value, for tests. It must be the same on all nodes.
+	OutcomeWindow uint64
 }
 
 // FSM implements raft.FSM. Any goroutine may call the methods that aren't part of that interface.
 type FSM struct {
-	topics   *topic.Table
-	tip      *tip.Tip
-	history  *segments.History
-	halt     func(error)
-	mismatch func(error)
-	forgot   func()
-	newest   FeatureLevel // the highest level that this build supports
+	topics    *topic.Table
+	tip       *tip.Tip
+	history   *segments.History
+	halt      func(error)
+	mismatch  func(error)
+	forgot    func()
+	published func(access.ID) // can be nil
+	newest    FeatureLevel    // the highest level that this build supports
+	window    uint64          // how many outcomes are remembered per producer
 
 	// The following fields have one writer: the goroutine that applies entries. It holds mu while it changes them. Other
 	// goroutines must hold mu to read them.
-	mu             sync.Mutex
-	halted         error // wraps ErrHalted; nil while running
-	state          state
-	jobChanged     chan struct{} // closed and replaced when the active job changes
-	membersChanged chan struct{} // closed and replaced when the member list changes
+	mu         sync.Mutex
+	halted     error // wraps ErrHalted; nil while running
+	state      state
+	jobChanged chan struct{} // closed and replaced when the active job changes
+	// end mirrors state.seq after each entry; see End.
+	end atomic.Uint64
+	// members mirrors state.members, so that subscriptions can check without a lock that the node is ready.
+	members atomic.Pointer[membersVersion]
 	// trimPoints mirrors state.subtrees.TrimPoints, so that cursors can read it without a lock.
 	trimPoints atomic.Pointer[retention.TrimPoints]
 	// forgotten mirrors state.forgotten in the same way.
@@ -72,8 +80,8 @@ type FSM struct {
 	epochs atomic.Pointer[Epochs]
 	// restoredOldest is the oldest seq of the last restored snapshot; see Oldest.
 	restoredOldest atomic.Uint64
-	// settings mirrors state.genesis.Settings, so that publishers can read it without a lock.
-	settings atomic.Pointer[Settings]
+	// genesis mirrors state.genesis, so that publishers and subscriptions can read it without a lock.
+	genesis atomic.Pointer[Genesis]
 	// policy mirrors state.policy, so that API calls can read it without a lock.
 	policy atomic.Pointer[policyVersion]
 
@@ -95,6 +103,7 @@ type state struct {
 	features  FeatureLevel
 	subtrees  Subtrees
 	policy    *access.Policy
+	usages    usages
 	topics    uint32                // how many exist
 	stats     Pages[TopicStats]     // by topic ID; zero for a free ID
 	forgotten *retention.TrimPoints // see FSM.Forgotten
@@ -115,12 +124,15 @@ type TopicStats struct {
 func New(o Options) *FSM {
 	f := &FSM{
 		topics: o.Topics, tip: o.Tip, history: o.History, halt: o.Halt, mismatch: o.Mismatch, newest: cmp.Or(o.Features, NewestFeatures()),
-		forgot: o.Forgot, state: newState(), jobChanged: make(chan struct{}), membersChanged: make(chan struct{}),
+		forgot: o.Forgot, state: newState(), jobChanged: make(chan struct{}), window: cmp.Or(o.OutcomeWindow, OutcomeWindow),
 	}
+	f.published = o.Published
 	if f.forgot == nil {
 		f.forgot = func() {}
 	}
 	f.setPolicy(f.state.policy)
+	f.setMembers(nil)
+	f.genesis.Store(new(Genesis))
 	return f
 }
 
@@ -172,16 +184,22 @@ func (f *FSM) applied(index uint64) {
 	f.mu.Unlock()
 }
 
-// fail handles an entry that can't be applied. A malformed entry with a correct checksum is malformed on all nodes. The node
-// refuses such an entry and keeps running. Otherwise no node could ever get past it. A wrong checksum means that only this
-// node's copy is damaged, so the node stops. The node also stops after a disk error, or if a newer version wrote the entry.
+// malformedAdvice ends the error for an entry or a snapshot that has correct checksums, but can't be decoded.
+const malformedAdvice = "if other nodes run another version, install that version here; " +
+	"otherwise this is a bug: keep the data directory, report it, and restore a backup if all nodes have stopped"
+
+// fail stops the state machine at an entry that can't be applied. It never skips the entry: another version may be able to
+// apply it, and the nodes would diverge. The error says what the operator must do.
 func (f *FSM) fail(l *raft.Log, err error) Result {
 	err = fmt.Errorf("entry %d: %w", l.Index, err)
-	if !errors.Is(err, ErrCorrupt) || CheckSeal(l) != nil {
-		return f.stop(err)
+	switch {
+	case !errors.Is(err, ErrCorrupt): // a disk error, or ErrNewer, which has its own advice
+	case CheckSeal(l) != nil:
+		err = fmt.Errorf("%w; only this node's copy is damaged: restart the node, and replace it if it stops again", err)
+	default:
+		err = fmt.Errorf("%w; %s", err, malformedAdvice)
 	}
-	f.applied(l.Index)
-	return Result{Err: err}
+	return f.stop(err)
 }
 
 func (f *FSM) applyGenesis(_ uint64, g Genesis) error {
@@ -230,6 +248,18 @@ func (f *FSM) View() View {
 		Topics: s.topics, Producers: len(s.producers.index), Retention: s.retention, Features: s.features,
 	}
 }
+
+// End returns View().LastSeq. Subscriptions call it for each frame, so it takes no lock, except before the first message and
+// during a restore.
+func (f *FSM) End() uint64 {
+	if seq := f.end.Load(); seq > 0 {
+		return seq
+	}
+	return f.View().LastSeq
+}
+
+// Cluster returns the cluster's ID, which is zero until Genesis is applied. It takes no lock.
+func (f *FSM) Cluster() ClusterID { return f.genesis.Load().Cluster }
 
 // AllTopicStats returns a copy of the stats of all topics, indexed by ID, and the stream's last seq at the time of the copy.
 // A free ID has zero stats. IDs are reused, so in a later topic.View an ID may belong to a different topic. For such a
@@ -304,14 +334,4 @@ func (f *FSM) LastSeqOf(name string) uint64 {
 		return f.state.stats.At(id).LastSeq
 	}
 	return 0
-}
-
-// Producer returns the number of the last unit that was applied for a producer.
-func (f *FSM) Producer(id message.ProducerID) (last uint64, ok bool) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if p, ok := f.state.producers.find(id); ok {
-		return p.last, true
-	}
-	return 0, false
 }

@@ -26,15 +26,17 @@ var (
 // manifest edit is applied, when it is cancelled, or when another edit removes one of its inputs. The zero value
 // means that no job is active.
 type ActiveJob struct {
-	Index uint64 // of the Raft entry that started it
-	segments.Job
+	Index        uint64 `json:"index,omitzero"` // of the Raft entry that started it
+	segments.Job `json:"job,omitzero"`
 	// TrimPoints decide which messages the job leaves out. They are fixed when the job starts, so that all nodes
 	// build the same files.
-	TrimPoints *retention.TrimPoints
+	TrimPoints *retention.TrimPoints `json:"trim_points,omitzero"`
 }
 
 // CancelJob is the command that cancels a compaction job. Index must match ActiveJob.Index.
-type CancelJob struct{ Index uint64 }
+type CancelJob struct {
+	Index uint64 `json:"index,omitzero"`
+}
 
 func (f *FSM) startJob(index uint64, j segments.Job) error {
 	switch {

@@ -10,9 +10,8 @@ import (
 
 // TrimTopics is the command that enforces a rule with KeepLast. It raises the trim points of individual topics.
 type TrimTopics struct {
-	Rules  uint64 // version (Rules.Number) of the rules that the trim points are for
-	Rule   int    // index into Rules.List
-	Points []retention.TopicPoint
+	Rule   retention.Rule         `json:"rule,omitzero"` // as it was when the leader computed the points
+	Points []retention.TopicPoint `json:"points,omitempty"`
 }
 
 // trimTopics raises the trim points. It skips a point that is outdated, or whose topic doesn't match the rule. The state
@@ -20,13 +19,13 @@ type TrimTopics struct {
 // it never deletes the last message of a topic.
 func (f *FSM) trimTopics(_ uint64, c TrimTopics) error {
 	s := f.state.subtrees
-	if c.Rules != s.Rules.Number {
-		return fmt.Errorf("%w: they have number %d, and the trim points are for number %d", ErrRulesChanged, s.Rules.Number, c.Rules)
+	if err := s.checkInForce(c.Rule); err != nil {
+		return err
 	}
-	if c.Rule < 0 || c.Rule >= len(s.Rules.List) || s.Rules.List[c.Rule].KeepLast == 0 {
-		return fmt.Errorf("%w: there is no rule %d that limits the messages per topic", ErrNotExpired, c.Rule)
+	filter := c.Rule.Filter
+	if c.Rule.KeepLast == 0 {
+		return fmt.Errorf("%w: the rule for %s doesn't limit the messages per topic", ErrNotExpired, filter)
 	}
-	filter := s.Rules.List[c.Rule].Filter
 	raised := slices.DeleteFunc(slices.Clone(c.Points), func(p retention.TopicPoint) bool {
 		return p.Seq <= s.TrimPoints.OfID(f.topics.View(), p.ID) || p.Seq > f.state.stats.At(p.ID).LastSeq ||
 			!topic.Covers(filter, f.topics.Name(p.ID))

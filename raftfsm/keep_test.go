@@ -18,25 +18,26 @@ func TestTrimTopics(t *testing.T) {
 	}
 	f.must(EncodePublish(at(1), [][]byte{b.Encode(nil, message.ProducerID{})}))
 	f.build()
-	f.must(Encode(SetRules{Rules: []retention.Rule{{Filter: "a/**", KeepLast: 1}, {Filter: "b", Age: 1}}}))
-	trim := func(rules uint64, rule int, id uint32, seq uint64) error {
-		return f.apply(Encode(TrimTopics{Rules: rules, Rule: rule, Points: []retention.TopicPoint{{ID: id, Seq: seq}}})).Err
+	keep, byAge := retention.Rule{Filter: "a/**", KeepLast: 2}, retention.Rule{Filter: "b", Age: 1}
+	f.must(Encode(SetRules{Rules: []retention.Rule{keep, byAge}}))
+	trim := func(rule retention.Rule, id uint32, seq uint64) error {
+		return f.apply(Encode(TrimTopics{Rule: rule, Points: []retention.TopicPoint{{ID: id, Seq: seq}}})).Err
 	}
 	for what, err := range map[string]error{
-		"the last message": trim(1, 0, 0, 6), "another topic": trim(1, 0, 1, 3), "an unknown topic": trim(1, 0, 2, 2),
-		"a rule by age": trim(1, 1, 1, 3), "an unknown rule": trim(1, 2, 0, 2),
+		"the last message": trim(keep, 0, 6), "another topic": trim(keep, 1, 3), "an unknown topic": trim(keep, 2, 2),
+		"a rule by age":   trim(byAge, 1, 3),
+		"a removed rule":  trim(retention.Rule{Filter: "a/x", KeepLast: 2}, 0, 2),
+		"a loosened rule": trim(retention.Rule{Filter: "a/**", KeepLast: 1}, 0, 2),
 	} {
 		if !errors.Is(err, ErrNotExpired) {
 			t.Errorf("%s: got %v", what, err)
 		}
 	}
-	if err := trim(0, 0, 0, 2); !errors.Is(err, ErrRulesChanged) {
-		t.Errorf("outdated rules: got %v", err)
-	}
 
-	first := trim(1, 0, 0, 2)
+	f.must(Encode(SetRules{Rules: []retention.Rule{{Filter: "b", Age: 2}}})) // another rule's change doesn't matter
+	first := trim(keep, 0, 2)
 	f.must(Encode(segments.Job{Inputs: []segments.Hash{f.history.Manifest().Files[0].Hash}}))
-	second := trim(1, 0, 0, 4)
+	second := trim(keep, 0, 4)
 	snapshot := f.snapshot()
 	f.open()
 	if err := errors.Join(first, second, f.restore(snapshot)); err != nil {

@@ -14,19 +14,26 @@ func (f *FSM) changeMember(index uint64, c members.Change) error {
 	return nil
 }
 
+// membersVersion is the current member list. Its channel is closed when the list is replaced.
+type membersVersion struct {
+	list     members.List
+	replaced chan struct{}
+}
+
 func (f *FSM) setMembers(l members.List) {
 	f.mu.Lock()
-	defer f.mu.Unlock()
 	f.state.members = l
-	close(f.membersChanged)
-	f.membersChanged = make(chan struct{})
+	f.mu.Unlock()
+	if old := f.members.Swap(&membersVersion{l, make(chan struct{})}); old != nil {
+		close(old.replaced)
+	}
 }
 
 // Members returns the member list, and a channel that is closed when the list changes. Callers must not modify the list.
+// Members takes no lock.
 func (f *FSM) Members() (members.List, <-chan struct{}) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.state.members, f.membersChanged
+	v := f.members.Load()
+	return v.list, v.replaced
 }
 
 // StartNewCluster makes this node the only member of a new cluster with the same data. The argument "configured" lists the IDs
@@ -43,9 +50,9 @@ func (f *FSM) StartNewCluster(cluster ClusterID, id string, directory members.In
 	if err != nil {
 		return err
 	}
-	f.mu.Lock()
-	f.state.genesis.Cluster = cluster
-	f.mu.Unlock()
+	g := f.state.genesis
+	g.Cluster = cluster
+	f.setGenesis(g)
 	f.setMembers(list)
 	return nil
 }

@@ -2,6 +2,7 @@ package raftfsm
 
 import (
 	"fmt"
+	"reflect"
 	"slices"
 	"testing"
 	"time"
@@ -34,6 +35,7 @@ type modelMessage struct {
 type modelProducer struct {
 	id       string
 	seen     int64
+	units    []modelUnit
 	outcomes []Outcome // of each number; Stored as a retry sees it: Duplicate
 }
 
@@ -124,6 +126,11 @@ func (m *model) batch(b modelBatch) []Outcome {
 	}
 	p.seen = m.clock.Uptime
 	m.producers = append(m.producers, p)
+	for j, u := range b.units {
+		if i := int(b.number) - 1 + j; i < len(p.units) && !reflect.DeepEqual(u, p.units[i]) {
+			return slices.Repeat([]Outcome{{Kind: NumberReused, Seq: uint64(len(p.units) + 1), Index: uint32(j)}}, len(b.units))
+		}
+	}
 	var out []Outcome
 	for j, u := range b.units {
 		number := b.number + uint64(j)
@@ -138,7 +145,7 @@ func (m *model) batch(b modelBatch) []Outcome {
 			if v.Kind == Stored {
 				v.Kind = Duplicate
 			}
-			p.outcomes = append(p.outcomes, v)
+			p.units, p.outcomes = append(p.units, u), append(p.outcomes, v)
 		}
 	}
 	return out
@@ -241,18 +248,23 @@ func comparePublish(t *rapid.T, f *fixture, m *model) {
 
 func drawBatch(t *rapid.T, m *model) modelBatch {
 	b := modelBatch{producer: rapid.SampledFrom([]string{"", "p", "q", "r", "s"}).Draw(t, "producer")}
+	var used []modelUnit
 	if b.producer != "" {
 		next := uint64(1)
 		for _, p := range m.producers {
 			if p.id == b.producer {
-				next = uint64(len(p.outcomes)) + 1
+				next, used = uint64(len(p.outcomes))+1, p.units
 			}
 		}
 		back := rapid.IntRange(-1, 4).Draw(t, "back")
 		b.number = uint64(max(1, int(next)-back))
 	}
-	for range rapid.IntRange(1, 4).Draw(t, "units") {
-		b.units = append(b.units, drawUnit(t, m))
+	for j := range rapid.IntRange(1, 4).Draw(t, "units") {
+		if i := int(b.number) - 1 + j; i >= 0 && i < len(used) && rapid.IntRange(0, 5).Draw(t, "same") > 0 {
+			b.units = append(b.units, used[i])
+		} else {
+			b.units = append(b.units, drawUnit(t, m))
+		}
 	}
 	return b
 }
@@ -311,7 +323,7 @@ func compareState(t *rapid.T, f *fixture, m *model) {
 	for _, p := range m.producers {
 		var id message.ProducerID
 		copy(id[:], p.id)
-		if last, ok := f.fsm.Producer(id); !ok || last != uint64(len(p.outcomes)) {
+		if last, ok := f.fsm.Producer(id); !ok || last.Last != uint64(len(p.outcomes)) {
 			t.Fatalf("producer %s has come to %d, want %d", p.id, last, len(p.outcomes))
 		}
 	}

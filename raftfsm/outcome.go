@@ -10,16 +10,22 @@ type OutcomeKind uint8
 const (
 	Stored OutcomeKind = iota + 1
 	Duplicate
-	DuplicateForgotten
+	OutcomeForgotten
 	ConditionFailed
 	NumberGap
 	ProducerUnknown
 	TooManyTopics
+	Fenced
+	NumberReused
+	StorageFull
 )
 
 // String returns the name used in error messages.
 func (k OutcomeKind) String() string {
-	names := [...]string{"", "stored", "duplicate", "duplicate-forgotten", "condition-failed", "number-gap", "producer-unknown", "too-many-topics"}
+	names := [...]string{
+		"", "stored", "duplicate", "outcome-forgotten", "condition-failed", "number-gap", "producer-unknown", "too-many-topics",
+		"fenced", "number-reused", "storage-full",
+	}
 	if k == 0 || int(k) >= len(names) {
 		return fmt.Sprintf("outcome %d", uint8(k))
 	}
@@ -31,10 +37,10 @@ type Outcome struct {
 	Kind OutcomeKind
 	// Seq depends on Kind. For Stored and Duplicate, it's the seq of the first message, and the other messages
 	// follow without a gap. For ConditionFailed, it's the last seq of the topic. For NumberGap, it's the number
-	// that the producer must send next. Otherwise it's 0.
+	// that the producer must send next, and also for NumberReused. Otherwise it's 0.
 	Seq   uint64
 	Units uint32 // how many units have this outcome, at least 1
-	Index uint32 // for ConditionFailed: which message of the unit failed its condition
+	Index uint32 // for ConditionFailed: which message of the unit failed its condition; for NumberReused: which unit of the batch
 }
 
 // outcomeList collects the outcomes of batches. Equal outcomes of consecutive units are merged.

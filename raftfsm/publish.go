@@ -46,11 +46,15 @@ func (f *FSM) applyPublish(term uint64, e *Entry) (Result, error) {
 		f.applyBatch(b, topics[:len(b.Topics)], &out)
 		r.Outcomes = append(r.Outcomes, out.batch())
 		topics = topics[len(b.Topics):]
+		if f.published != nil && string(b.Topics[0]) != access.AuditTopic {
+			f.published(access.ID(b.Team))
+		}
 	}
 	if f.state.seq == seq {
 		f.state.clock.revert(clock, e.Clock)
 	}
 	f.state.ages.Add(f.state.seq, f.state.clock.uptime)
+	f.end.Store(f.state.seq)
 	f.mu.Unlock()
 	f.history.Publish()
 	f.tip.Publish()
@@ -100,10 +104,10 @@ func (f *FSM) find(name []byte) topicRef {
 
 // applyBatch stores or refuses each unit of a batch, in order.
 func (f *FSM) applyBatch(b *message.Batch, topics []topicRef, out *outcomeList) {
-	slot := none
+	var p *producer
 	if b.Producer != (message.ProducerID{}) {
-		var refusal Outcome
-		if slot, refusal = f.admit(b); slot == none {
+		slot, refusal := f.admit(b)
+		if slot == none {
 			for rest := b.Records; len(rest) > 0; {
 				n := first(rest).UnitLeft()
 				out.add(refusal, n)
@@ -111,42 +115,53 @@ func (f *FSM) applyBatch(b *message.Batch, topics []topicRef, out *outcomeList) 
 			}
 			return
 		}
+		p = f.state.producers.slots.Edit(slot)
+		defer f.state.producers.enforceLimits(slot, p.bytes(), f.window)
 	}
 	for rest := b.Records; len(rest) > 0; {
-		r := first(rest)
+		unit, r := rest, first(rest)
 		n := r.UnitLeft()
-		if slot != none {
-			if p := f.state.producers.slots.At(slot); r.Number() <= p.last {
-				out.add(p.recall(r.Number()), n)
-				rest = skip(rest, n)
-				continue
-			}
+		if p != nil && r.Number() <= p.last {
+			out.add(p.recall(r.Number()), n)
+			rest = skip(rest, n)
+			continue
 		}
 		v := f.check(rest, n, b.Topics, topics)
+		if v.Kind == Stored && !f.reserve(rest, n, b) {
+			v = Outcome{Kind: StorageFull}
+		}
 		if v.Kind == Stored {
 			rest = f.store(rest, n, b.Topics, topics)
 		} else {
 			rest = skip(rest, n)
 		}
-		if slot != none {
-			f.state.producers.record(slot, v, n)
+		if p != nil {
+			p.record(v, n, fingerprint(unit, n, b.Topics))
 		}
 		out.add(v, n)
 	}
 }
 
 // admit finds or adds the producer of a batch, or returns why the whole batch is refused. The units of a batch
-// are numbered consecutively, so it's enough to check the first number.
+// are numbered consecutively, so the first number shows whether there is a gap.
 func (f *FSM) admit(b *message.Batch) (slot uint32, refusal Outcome) {
-	number := first(b.Records).Number()
-	slot, known := f.state.producers.touch(b.Producer, f.state.clock.uptime)
-	switch {
-	case known && number > f.state.producers.slots.At(slot).last+1:
-		return none, Outcome{Kind: NumberGap, Seq: f.state.producers.slots.At(slot).last + 1}
-	case !known && number != 1:
+	table, number := f.state.producers, first(b.Records).Number()
+	slot, known := table.index[b.Producer]
+	if !known && (number != 1 || b.Instance != 0) {
 		return none, Outcome{Kind: ProducerUnknown}
-	case !known:
-		slot = f.state.producers.add(b.Producer, f.state.clock.uptime)
+	} else if !known {
+		return table.add(producer{id: b.Producer, team: access.ID(b.Team), seen: f.state.clock.uptime}), Outcome{}
+	}
+	if b.Instance != table.slots.At(slot).instance {
+		return none, Outcome{Kind: Fenced}
+	}
+	table.touch(slot, f.state.clock.uptime)
+	p := table.slots.At(slot)
+	if number > p.last+1 {
+		return none, Outcome{Kind: NumberGap, Seq: p.last + 1}
+	}
+	if reused := p.reused(b); reused != 0 {
+		return none, Outcome{Kind: NumberReused, Seq: p.last + 1, Index: uint32(reused - number)}
 	}
 	return slot, Outcome{}
 }

@@ -3,12 +3,15 @@ package raftfsm
 import (
 	"bytes"
 	"cmp"
+	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"math"
 
+	"chorale/access"
+	"chorale/internal/strictjson"
 	"chorale/message"
 	"chorale/raftfsm/frames"
 	"chorale/retention"
@@ -23,8 +26,10 @@ type restored struct {
 	memtables []segments.Memtable
 }
 
-// Restore implements raft.FSM. A damaged snapshot changes nothing. A disk error or a snapshot of a newer version
-// stops the state machine. A restore can't undo changes to the topic table. So if this node has created or forgotten a topic,
+// Restore implements raft.FSM. A damaged snapshot changes nothing. A disk error, or an intact snapshot that this
+// version can't decode, stops the state machine.
+//
+// A restore can't undo changes to the topic table. So if this node has created or forgotten a topic,
 // the snapshot must include that change.
 func (f *FSM) Restore(r io.ReadCloser) error {
 	if f.halted != nil {
@@ -34,6 +39,8 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 	switch {
 	case errors.Is(err, ErrNewer):
 		return f.stop(err).Err
+	case errors.Is(err, frames.ErrMalformed):
+		return f.stop(fmt.Errorf("%w; %s", err, malformedAdvice)).Err
 	case err != nil:
 		return err
 	}
@@ -60,13 +67,16 @@ func (s *restored) readState(r *frames.Reader, newest FeatureLevel) {
 	if r.Err != nil {
 		return
 	}
-	var v savedState
-	if err := json.Unmarshal(b, &v); err != nil {
-		r.Fail("%w", err)
+	// The feature level comes first. It explains any other difference in the format.
+	var level struct {
+		Features FeatureLevel `json:"features"`
+	}
+	if json.Unmarshal(b, &level) == nil && level.Features > newest {
+		r.Err = fmt.Errorf("snapshot: %w", level.Features.Check(newest))
 		return
 	}
-	if err := v.Features.Check(newest); err != nil {
-		r.Err = fmt.Errorf("snapshot: %w", err)
+	var v savedState
+	if decodeSection(r, b, &v); r.Err != nil {
 		return
 	}
 	if v.Genesis != (Genesis{}) {
@@ -81,7 +91,17 @@ func (s *restored) readState(r *frames.Reader, newest FeatureLevel) {
 	t.clock, t.ages = streamClock{v.Time, v.Uptime, v.SureTime}, retention.AgesOf(v.Ages)
 	t.retention, t.subtrees, t.members, t.job = v.Retention, v.Subtrees, v.Members, v.Job
 	t.forgotten, t.epochs = retention.NewTrimPoints(v.Forgotten), v.Epochs
-	t.policy = cmp.Or(v.Policy, t.policy)
+	t.policy, t.usages = cmp.Or(v.Policy, t.policy), newUsages(v.Usages)
+}
+
+// decodeSection decodes the JSON of a section, or sets r.Err.
+func decodeSection(r *frames.Reader, b []byte, into any) {
+	switch err := strictjson.Unmarshal(b, into); {
+	case errors.Is(err, strictjson.ErrUnknownField):
+		r.Err = fmt.Errorf("%w: snapshot: %w", ErrNewer, err)
+	case err != nil:
+		r.Fail("%w", err)
+	}
 }
 
 // readSized reads a length and then that many bytes. The length may be wrong, so the buffer grows as the bytes
@@ -99,15 +119,12 @@ func (s *restored) readProducers(r *frames.Reader) {
 	for count := r.UpTo(MaxProducers); count > 0 && r.Err == nil; count-- {
 		var p producer
 		r.Full(p.id[:])
-		p.last = r.Uvarint()
+		p.team, p.instance, p.last = access.ID(r.Uvarint()), r.Uvarint(), r.Uvarint()
 		p.seen = int64(r.UpTo(uint64(s.state.clock.uptime)))
-		older := r.UpTo(OutcomeWindow + 1)
-		for range older {
-			if p.runs = append(p.runs, s.readRun(r)); r.Err != nil {
-				return
-			}
+		if p.last > 0 {
+			s.readOutcomes(r, &p)
 		}
-		if p.newest = s.readRun(r); r.Err != nil {
+		if r.Err != nil {
 			return
 		}
 		if _, twice := table.index[p.id]; twice || p.id == (message.ProducerID{}) || p.seen < seen {
@@ -119,22 +136,35 @@ func (s *restored) readProducers(r *frames.Reader) {
 			r.Fail("producer %x: %w", p.id, err)
 			return
 		}
-		table.put(p)
-	}
-	if table.runs > MaxRuns {
-		r.Fail("%d runs of outcomes: at most %d are possible", table.runs, MaxRuns)
+		if table.add(p); table.bytes > MaxOutcomeBytes {
+			r.Fail("%d bytes of outcomes: at most %d are possible", table.bytes, MaxOutcomeBytes)
+		}
 	}
 }
 
-func (s *restored) readRun(r *frames.Reader) run {
+func (s *restored) readOutcomes(r *frames.Reader, p *producer) {
+	for older := r.UpTo(OutcomeWindow); older > 0 && r.Err == nil; older-- {
+		p.runs = append(p.runs, s.readRun(r, p.seen))
+	}
+	p.newest = s.readRun(r, p.seen)
+	p.fingerprints = make([]uint32, r.UpTo(OutcomeWindow))
+	b := make([]byte, fingerprintBytes*len(p.fingerprints))
+	r.Full(b)
+	for i := range p.fingerprints {
+		p.fingerprints[i] = binary.LittleEndian.Uint32(b[fingerprintBytes*i:])
+	}
+}
+
+func (s *restored) readRun(r *frames.Reader, seen int64) run {
 	v := run{
-		kind:   OutcomeKind(r.UpTo(uint64(TooManyTopics))),
+		kind:   OutcomeKind(r.UpTo(uint64(StorageFull))),
 		units:  uint32(r.UpTo(maxRunUnits)),
 		seq:    r.UpTo(s.state.seq),
 		detail: uint32(r.UpTo(message.MaxBatchMessages)),
+		at:     seen - int64(r.UpTo(uint64(seen))),
 	}
 	stored := v.kind == Stored && v.detail > 0 && v.seq > 0
-	if r.Err == nil && (v.units == 0 || !stored && v.kind != ConditionFailed && v.kind != TooManyTopics) {
+	if r.Err == nil && (v.units == 0 || !stored && v.kind != ConditionFailed && v.kind != TooManyTopics && v.kind != StorageFull) {
 		r.Fail("run of %d units of outcome %v", v.units, v.kind)
 	}
 	return v
@@ -147,11 +177,10 @@ func (s *restored) readManifest(r *frames.Reader) {
 		return
 	}
 	var m segments.Manifest
-	err := decodeJSON(b, &m)
-	if err == nil {
-		err = m.Check()
+	if decodeSection(r, b, &m); r.Err != nil {
+		return
 	}
-	switch {
+	switch err := m.Check(); {
 	case err != nil:
 		r.Fail("%w", err)
 	case m.End() > s.state.seq:
@@ -252,13 +281,16 @@ func (f *FSM) install(s *restored) error {
 	// because the trim points refer to that seq. Install the trim points before the topics and the files. Otherwise a reader
 	// could find that a message is missing and see no trim point that explains it.
 	f.mu.Lock()
-	before := f.state.seq
+	before, genesis := f.state.seq, s.state.genesis // a pointer into s would keep the whole snapshot in memory
+	f.end.Store(0)                                  // End must wait for the lock
+	f.genesis.Store(&genesis)
 	f.state = s.state
 	f.setEpochs(s.state.epochs) // before a reader can advance to a trim point or a message
 	f.trimPoints.Store(s.state.subtrees.TrimPoints)
 	f.restoredOldest.Store(s.manifest.Oldest())
 	f.forgotten.Store(s.state.forgotten)
 	err := s.topics.apply(f.topics, before)
+	f.end.Store(s.state.seq)
 	f.mu.Unlock()
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrCorrupt, err)
@@ -283,8 +315,6 @@ func (f *FSM) install(s *restored) error {
 	}
 	f.history.Publish()
 	f.tip.Publish()
-	settings := s.state.genesis.Settings // a pointer into s would keep the whole snapshot in memory
-	f.settings.Store(&settings)
 	f.setJob(s.state.job)
 	f.setMembers(s.state.members)
 	return nil

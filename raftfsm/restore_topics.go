@@ -84,7 +84,7 @@ func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint
 		case known.First(id) == first && known.Name(id) == name:
 			s.forgetKnown(r, known, next, id)
 		case first <= knownSeq:
-			r.Fail("topic %d is %q where this node knows it as %q", id, name, known.Name(id))
+			r.Refuse("topic %d is %q where this node knows it as %q", id, name, known.Name(id))
 		default:
 			s.forgetKnown(r, known, next, id+1)
 			s.topics.add(topic.Topic{ID: id, Name: name, First: first})
@@ -101,7 +101,7 @@ func (s *restored) forgetKnown(r *frames.Reader, known *topic.View, from, to uin
 		switch name := known.Name(id); {
 		case name == "":
 		case known.First(id) >= s.state.forgotten.Of(name):
-			r.Fail("this node knows topic %d, %q, which the snapshot neither has nor has forgotten", id, name)
+			r.Refuse("this node knows topic %d, %q, which the snapshot neither has nor has forgotten", id, name)
 		default:
 			s.topics.forgotten = append(s.topics.forgotten, id)
 		}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"chorale/access"
 	"chorale/retention"
 	"chorale/segments"
 	"chorale/topic"
@@ -18,8 +19,6 @@ var (
 	ErrNotExpired = errors.New("not expired")
 	// ErrDeletedAlready is returned if the messages are already deleted.
 	ErrDeletedAlready = errors.New("deleted already")
-	// ErrRulesChanged is returned if a command is based on an outdated version of the rules.
-	ErrRulesChanged = errors.New("the rules have changed")
 	// ErrBadDrop is returned if DropFiles names a file that isn't in the manifest or is still needed.
 	ErrBadDrop = errors.New("these files can't be dropped")
 )
@@ -28,12 +27,22 @@ var (
 // oldest first. A range is a set of files that cover the same seqs. A limit of 0 means no limit.
 type Retention struct {
 	// Age is in ns of uptime. A range may be deleted when its newest message is older than Age.
-	Age int64
+	Age int64 `json:"age,omitzero"`
 	// Bytes limits the total file size. A range may be deleted when all newer ranges together hold at least this many bytes.
-	Bytes int64
+	Bytes int64 `json:"bytes,omitzero"`
 }
 
-func (f *FSM) setRetention(_ uint64, r Retention) error {
+// SetRetention is the command that replaces the policy for the whole stream.
+type SetRetention struct {
+	ID        ChangeID `json:"id,omitzero"`
+	Retention `json:"retention,omitzero"`
+}
+
+func (f *FSM) setRetention(_ uint64, c SetRetention) error {
+	return f.once(c.ID, access.Root.ID, func() error { return f.retain(c.Retention) })
+}
+
+func (f *FSM) retain(r Retention) error {
 	if r.Age < 0 || r.Bytes < 0 {
 		return fmt.Errorf("%w: age of %d ns, %d bytes: limits can't be negative, and 0 means none", ErrBadRetention, r.Age, r.Bytes)
 	}
@@ -61,9 +70,9 @@ func (r Retention) Oldest(m segments.Manifest, older uint64) uint64 {
 
 // Expire is the command that deletes all ranges of files before a seq. Package node/expiry proposes it.
 type Expire struct {
-	Uptime int64 // the cluster's uptime in ns
+	Uptime int64 `json:"uptime,omitzero"` // the cluster's uptime in ns
 	// Oldest is the first seq to keep. It must be the start of a range. If it is 0, the command only advances the uptime.
-	Oldest uint64
+	Oldest uint64 `json:"oldest,omitzero"`
 }
 
 // expire deletes the ranges before x.Oldest if the current policy allows it. The policy may have changed since the
@@ -94,97 +103,57 @@ func (f *FSM) expire(_ uint64, x Expire) error {
 // Subtrees holds the retention rules and trim points of subtrees. A trim point is the first seq that retention keeps.
 // A trim point stays in effect even if its rule is removed. Subtrees is immutable.
 type Subtrees struct {
-	Rules      retention.Rules
-	TrimPoints *retention.TrimPoints
-}
-
-// SetRules is the command that replaces all retention rules for subtrees.
-type SetRules struct {
-	Known uint64 // version (Rules.Number) of the rules that the command replaces
-	Rules []retention.Rule
-}
-
-func (f *FSM) setRules(_ uint64, c SetRules) error {
-	next, err := f.state.subtrees.replace(c)
-	if err == nil {
-		f.setSubtrees(next)
-	}
-	return err
-}
-
-// replace returns s with the rules of c. If c repeats the most recent change, replace succeeds and changes nothing. This
-// lets a client retry after a lost response.
-func (s Subtrees) replace(c SetRules) (Subtrees, error) {
-	rules := retention.RulesAfter(c.Known, c.Rules)
-	if rules.Number == s.Rules.Number && slices.Equal(rules.List, s.Rules.List) {
-		return s, nil
-	}
-	if c.Known != s.Rules.Number {
-		return s, fmt.Errorf("%w: they have number %d, and the change is for number %d", ErrRulesChanged, s.Rules.Number, c.Known)
-	}
-	if err := rules.Check(); err != nil {
-		return s, err
-	}
-	filters := make([]string, 0, len(rules.List)+len(s.TrimPoints.List()))
-	for _, r := range rules.List {
-		filters = append(filters, r.Filter)
-	}
-	for _, f := range slices.Concat(s.TrimPoints.List(), s.TrimPoints.PerTopic().Bounds().List()) {
-		filters = append(filters, f.Filter)
-	}
-	slices.Sort(filters)
-	if n := len(slices.Compact(filters)); n > retention.MaxTrimPoints {
-		return s, fmt.Errorf("%w set: including the trim points kept from earlier rules, there are %d filters: at most %d are allowed", retention.ErrBad, n, retention.MaxTrimPoints)
-	}
-	return Subtrees{rules, s.TrimPoints}, nil
+	Rules      []OwnedRule           `json:"rules,omitempty"` // sorted by filter, without duplicates
+	TrimPoints *retention.TrimPoints `json:"trim_points,omitzero"`
 }
 
 // Trim is the command that raises the trim points of some rules.
 type Trim struct {
-	Rules  uint64 // version (Rules.Number) of the rules that the trim points are for
-	Uptime int64  // the cluster's uptime in ns
-	Points []RulePoint
+	Uptime int64       `json:"uptime,omitzero"` // the cluster's uptime in ns
+	Points []RulePoint `json:"points,omitempty"`
 }
 
 // RulePoint is the trim point of one rule.
 type RulePoint struct {
-	Rule int    // index into Rules.List
-	Seq  uint64 // the first message that is kept
+	Rule retention.Rule `json:"rule,omitzero"` // as it was when the leader computed the point
+	Seq  uint64         `json:"seq,omitzero"`  // the first message that is kept
 }
 
-// trim raises trim points if the rules and the manifest allow it. Like expire, it advances the uptime.
-func (f *FSM) trim(_ uint64, t Trim) error {
+// trim raises the trim points that the rules and the manifest allow. It skips the others, so that a change of one rule doesn't
+// hold up the rest. It returns an error only if it skips all points. Like expire, it advances the uptime.
+func (f *FSM) trim(_ uint64, t Trim) (refusal error) {
 	f.age(t.Uptime)
-	next, err := f.state.subtrees.raise(t, f.history.Manifest(), func(age int64) uint64 { return f.Before(f.state.clock.uptime - age) })
-	if err == nil {
-		f.setSubtrees(next)
+	var raised []retention.TrimPoint
+	for _, p := range t.Points {
+		if refusal = f.checkPoint(p); refusal == nil {
+			raised = append(raised, retention.TrimPoint{Filter: p.Rule.Filter, Seq: p.Seq})
+		}
 	}
-	return err
+	if len(raised) == 0 {
+		return refusal
+	}
+	s := f.state.subtrees
+	f.setSubtrees(Subtrees{s.Rules, s.TrimPoints.With(raised...)})
+	return nil
 }
 
-// raise returns s with all trim points of t applied, or an error. older(age) must return the seq of the last
-// message that is older than age. The manifest doesn't show whether a subtree exceeds its size limit. So for a size limit,
-// raise trusts the leader. It checks only that the trim point is the start of a range.
-func (s Subtrees) raise(t Trim, m segments.Manifest, older func(age int64) uint64) (Subtrees, error) {
-	if t.Rules != s.Rules.Number {
-		return s, fmt.Errorf("%w: they have number %d, and the trim points are for number %d", ErrRulesChanged, s.Rules.Number, t.Rules)
+// checkPoint returns why a trim point can't be raised. The manifest doesn't show whether a subtree exceeds its size limit. So
+// for a size limit, checkPoint trusts the leader. It checks only that the trim point is the start of a range.
+func (f *FSM) checkPoint(p RulePoint) error {
+	s, rule := f.state.subtrees, p.Rule
+	if err := s.checkInForce(rule); err != nil {
+		return err
 	}
-	raised := make([]retention.TrimPoint, 0, len(t.Points))
-	for _, p := range t.Points {
-		if p.Rule < 0 || p.Rule >= len(s.Rules.List) {
-			return s, fmt.Errorf("%w: there is no rule %d", ErrNotExpired, p.Rule)
-		}
-		rule := s.Rules.List[p.Rule]
-		if now := s.TrimPoints.Of(rule.Filter); p.Seq <= now {
-			return s, fmt.Errorf("%w: the trim point of %s is %d", ErrDeletedAlready, rule.Filter, now)
-		}
-		startsRange := slices.ContainsFunc(m.Files, func(f segments.FileMeta) bool { return f.First == p.Seq })
-		if !(rule.Age > 0 && p.Seq <= older(rule.Age)+1) && !(rule.Bytes > 0 && startsRange) {
-			return s, fmt.Errorf("%w: messages of %s before %d", ErrNotExpired, rule.Filter, p.Seq)
-		}
-		raised = append(raised, retention.TrimPoint{Filter: rule.Filter, Seq: p.Seq})
+	if now := s.TrimPoints.Of(rule.Filter); p.Seq <= now {
+		return fmt.Errorf("%w: the trim point of %s is %d", ErrDeletedAlready, rule.Filter, now)
 	}
-	return Subtrees{s.Rules, s.TrimPoints.With(raised...)}, nil
+	if rule.Age > 0 && p.Seq <= f.Before(f.state.clock.uptime-rule.Age)+1 {
+		return nil
+	}
+	if rule.Bytes > 0 && slices.ContainsFunc(f.history.Manifest().Files, func(f segments.FileMeta) bool { return f.First == p.Seq }) {
+		return nil
+	}
+	return fmt.Errorf("%w: messages of %s before %d", ErrNotExpired, rule.Filter, p.Seq)
 }
 
 func (f *FSM) setSubtrees(s Subtrees) {
@@ -207,7 +176,9 @@ func (f *FSM) Subtrees() Subtrees {
 
 // DropFiles is the command that removes files whose messages have all expired according to the trim points. The files must
 // be listed in manifest order.
-type DropFiles struct{ Files []segments.Hash }
+type DropFiles struct {
+	Files []segments.Hash `json:"files,omitempty"`
+}
 
 func (f *FSM) dropFiles(_ uint64, d DropFiles) error {
 	e, err := d.edit(f.history.Manifest(), f.state.subtrees.TrimPoints, f.state.job.Inputs)

@@ -101,7 +101,7 @@ func TestRetentionModel(t *testing.T) {
 				b.build()
 			case 2:
 				r := Retention{Age: rapid.Int64Range(-1, 200).Draw(rt, "age") * int64(time.Second), Bytes: rapid.Int64Range(-1, 4000).Draw(rt, "bytes")}
-				if err := both(Encode(r)).Err; (err == nil) != (r.Age >= 0 && r.Bytes >= 0) {
+				if err := both(Encode(SetRetention{Retention: r})).Err; (err == nil) != (r.Age >= 0 && r.Bytes >= 0) {
 					rt.Fatalf("%+v: %v", r, err)
 				} else if err == nil {
 					retention = r

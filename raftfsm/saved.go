@@ -37,7 +37,7 @@ func (s *Saved) ForNewCluster(cluster ClusterID) raft.FSMSnapshot {
 	state := s.state.state
 	state.genesis.Cluster, state.members, state.epochs = cluster, nil, nil
 	return &snapshot{
-		state: state, names: s.names.View(), oldest: state.producers.oldest, producers: len(state.producers.index),
+		state: state, names: s.names.View(), oldest: state.producers.active.oldest, producers: len(state.producers.index),
 		manifest: s.Manifest, memtables: s.state.memtables,
 	}
 }

@@ -15,7 +15,7 @@ func TestForNewCluster(t *testing.T) {
 		f.must(e)
 	}
 	f.build()
-	f.must(Encode(Retention{Age: 7, Bytes: 1 << 40}))
+	f.must(Encode(SetRetention{Retention: Retention{Age: 7, Bytes: 1 << 40}}))
 	f.must(Encode(members.Change{Op: members.Join, ID: "n1", Incarnation: 7, Voter: true}))
 	full, want := f.snapshot(), f.fsm.View()
 	f.fsm.setMembers(nil)

@@ -17,12 +17,12 @@ var ErrBadSettings = errors.New("bad settings")
 // because all nodes must agree on them. What a cluster accepts must not depend on which node is the leader.
 type Settings struct {
 	// SegmentBytes is the target size of a segment. A new segment starts when the records reach this total size.
-	SegmentBytes int64
+	SegmentBytes int64 `json:"segment_bytes,omitzero"`
 	// PayloadLimit is the largest payload of a message in bytes.
-	PayloadLimit int64
+	PayloadLimit int64 `json:"payload_limit,omitzero"`
 	// TopicLimit is the maximum number of topics. Each one takes memory on every node until it is forgotten; see Forget.
 	// The value 0 means no limit, and is only for tests.
-	TopicLimit int64
+	TopicLimit int64 `json:"topic_limit,omitzero"`
 }
 
 // DefaultTopicLimit is the TopicLimit of a new cluster. MaxTopicLimit is the highest value allowed.
@@ -49,10 +49,10 @@ func (c *ClusterID) UnmarshalText(text []byte) error {
 
 // Genesis is the first command of a cluster. It sets the cluster's ID and initial settings.
 type Genesis struct {
-	Cluster ClusterID // not zero
+	Cluster ClusterID `json:"cluster,omitzero"` // not zero
 	// ProducerRetention is how long an idle producer is remembered, in ns of uptime. 0 means forever.
-	ProducerRetention int64
-	Settings          Settings // can be changed later
+	ProducerRetention int64    `json:"producer_retention,omitzero"`
+	Settings          Settings `json:"settings,omitzero"` // can be changed later
 }
 
 func (g Genesis) validate() error {
@@ -113,15 +113,10 @@ func (f *FSM) setGenesis(g Genesis) {
 	f.mu.Lock()
 	f.state.genesis = g
 	f.mu.Unlock()
-	f.settings.Store(&g.Settings)
+	f.genesis.Store(&g)
 	f.history.SetTarget(g.Settings.SegmentBytes)
 }
 
 // Settings returns the settings in force on this node. They are zero until Genesis is applied. The method takes no
 // lock, so it is cheap enough to call for each publish.
-func (f *FSM) Settings() Settings {
-	if s := f.settings.Load(); s != nil {
-		return *s
-	}
-	return Settings{}
-}
+func (f *FSM) Settings() Settings { return f.genesis.Load().Settings }

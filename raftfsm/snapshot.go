@@ -1,6 +1,7 @@
 package raftfsm
 
 import (
+	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -38,11 +39,12 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 	s := &snapshot{
 		state:     f.state,
 		names:     f.topics.View(),
-		oldest:    f.state.producers.oldest,
+		oldest:    f.state.producers.active.oldest,
 		producers: len(f.state.producers.index),
 		manifest:  f.history.Manifest(),
 		memtables: f.history.Pending(),
 	}
+	s.state.usages = newUsages(f.state.usages.list())
 	s.state.stats = f.state.stats.Capture()
 	s.state.producers = &producers{slots: f.state.producers.slots.Capture()}
 	return s, nil
@@ -77,18 +79,22 @@ func (s *snapshot) Release() { *s = snapshot{} }
 // savedState is the State section of a snapshot, encoded as JSON. Topics, producers, files and messages have
 // their own sections, because there can be many of them.
 type savedState struct {
-	Features               FeatureLevel
-	Genesis                Genesis
-	Index, Seq             uint64
-	Time, Uptime, SureTime int64
-	Ages                   []retention.Mark
-	Retention              Retention
-	Subtrees               Subtrees
-	Members                members.List
-	Job                    ActiveJob
-	Policy                 *access.Policy        `json:",omitzero"`
-	Forgotten              []retention.TrimPoint `json:",omitzero"`
-	Epochs                 Epochs                `json:",omitzero"`
+	Features  FeatureLevel          `json:"features,omitzero"`
+	Genesis   Genesis               `json:"genesis,omitzero"`
+	Index     uint64                `json:"index,omitzero"`
+	Seq       uint64                `json:"seq,omitzero"`
+	Time      int64                 `json:"time,omitzero"`
+	Uptime    int64                 `json:"uptime,omitzero"`
+	SureTime  int64                 `json:"sure_time,omitzero"`
+	Ages      []retention.Mark      `json:"ages,omitempty"`
+	Retention Retention             `json:"retention,omitzero"`
+	Subtrees  Subtrees              `json:"subtrees,omitzero"`
+	Members   members.List          `json:"members,omitempty"`
+	Job       ActiveJob             `json:"job,omitzero"`
+	Policy    *access.Policy        `json:"policy,omitzero"`
+	Usages    []Usage               `json:"usages,omitempty"`
+	Forgotten []retention.TrimPoint `json:"forgotten,omitempty"`
+	Epochs    Epochs                `json:"epochs,omitempty"`
 }
 
 func (s *snapshot) writeState(w *frames.Writer) error {
@@ -97,7 +103,7 @@ func (s *snapshot) writeState(w *frames.Writer) error {
 		Features: t.features, Genesis: t.genesis, Index: t.index, Seq: t.seq,
 		Time: t.clock.time, Uptime: t.clock.uptime, SureTime: t.clock.sure, Ages: t.ages.Marks(),
 		Retention: t.retention, Subtrees: t.subtrees, Members: t.members, Job: t.job, Policy: t.policy,
-		Forgotten: t.forgotten.List(), Epochs: t.epochs,
+		Forgotten: t.forgotten.List(), Epochs: t.epochs, Usages: t.usages.list(),
 	})
 	w.Begin(frames.State)
 	w.Uvarint(uint64(len(b)))
@@ -134,26 +140,44 @@ func writeTopic(w *frames.Writer, skipped uint32, name string) {
 func (s *snapshot) writeProducers(w *frames.Writer) {
 	w.Begin(frames.Producers)
 	w.Uvarint(uint64(s.producers))
+	var buffer []byte
 	for slot := s.oldest; slot != none; {
 		p := s.state.producers.slots.At(slot)
 		w.Bytes(p.id[:])
+		w.Uvarint(uint64(p.team))
+		w.Uvarint(p.instance)
 		w.Uvarint(p.last)
 		w.Uvarint(uint64(p.seen))
-		w.Uvarint(uint64(len(p.runs)))
-		for _, r := range p.runs {
-			writeRun(w, r)
+		if p.last > 0 {
+			buffer = writeOutcomes(w, p, buffer)
 		}
-		writeRun(w, p.newest)
-		slot = p.newer
+		slot = p.links[0].newer
 	}
 }
 
+// writeOutcomes returns the buffer for reuse.
+func writeOutcomes(w *frames.Writer, p *producer, buffer []byte) []byte {
+	w.Uvarint(uint64(len(p.runs)))
+	for _, r := range p.runs {
+		writeRun(w, r, p.seen)
+	}
+	writeRun(w, p.newest, p.seen)
+	w.Uvarint(uint64(len(p.fingerprints)))
+	buffer = buffer[:0]
+	for _, f := range p.fingerprints {
+		buffer = binary.LittleEndian.AppendUint32(buffer, f)
+	}
+	w.Bytes(buffer)
+	return buffer
+}
+
 // writeRun omits r.first, because numberRuns computes it during a restore.
-func writeRun(w *frames.Writer, r run) {
+func writeRun(w *frames.Writer, r run, seen int64) {
 	w.Uvarint(uint64(r.kind))
 	w.Uvarint(uint64(r.units))
 	w.Uvarint(r.seq)
 	w.Uvarint(uint64(r.detail))
+	w.Uvarint(uint64(seen - r.at))
 }
 
 func (s *snapshot) writeMemtables(w *frames.Writer) {

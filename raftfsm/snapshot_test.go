@@ -271,7 +271,7 @@ func reseal(b []byte) []byte {
 func everything(f *fixture) [][]byte {
 	return [][]byte{
 		Encode(RaiseFeatures{2}),
-		Encode(Retention{Age: 7, Bytes: 1 << 40}),
+		Encode(SetRetention{Retention: Retention{Age: 7, Bytes: 1 << 40}}),
 		Encode(members.Change{Op: members.Join, ID: "n1", Incarnation: 7, Voter: true}),
 		Encode(members.Change{Op: members.Remove, ID: "n2"}),
 		Encode(someRules), Encode(someTrims),
@@ -282,7 +282,7 @@ func everything(f *fixture) [][]byte {
 // Rules for the topics of randomEntries, and a trim point for the first rule.
 var (
 	someRules = SetRules{Rules: []retention.Rule{{Filter: "part1/**", Age: 5}, {Filter: "part2/x1/3", Bytes: 7}}}
-	someTrims = Trim{Rules: 1, Uptime: 1 << 40, Points: []RulePoint{{Rule: 0, Seq: 9}}}
+	someTrims = Trim{Uptime: 1 << 40, Points: []RulePoint{{Rule: someRules.Rules[0], Seq: 9}}}
 )
 
 // TestSubscriptionsDuringRestore looks at the state while a restore waits for the disk. If a subscription sees the new
@@ -296,7 +296,7 @@ func TestSubscriptionsDuringRestore(t *testing.T) {
 		f.build()
 		files := f.history.Manifest().Files
 		f.must(Encode(SetRules{Rules: []retention.Rule{{Filter: "part1/**", Bytes: 1}}}))
-		f.must(Encode(Trim{Rules: 1, Points: []RulePoint{{Seq: files[len(files)-1].First}}}))
+		f.must(Encode(Trim{Points: []RulePoint{{Rule: f.fsm.Subtrees().Rules[0].Rule, Seq: files[len(files)-1].First}}}))
 		snapshot := f.snapshot()
 		f.open()
 		if err := f.disk.Fault("on any * stall"); err != nil {
@@ -395,7 +395,8 @@ func FuzzDecodeEntry(f *testing.F) {
 	f.Add([]byte{3, 1, 0, 0, 0, 0, 0, 0})
 	for _, c := range []any{
 		Genesis{Cluster: testCluster, Settings: Settings{SegmentBytes: 1, PayloadLimit: 1 << 20}}, segments.Job{Inputs: []segments.Hash{{1}, {2}}, Cuts: []string{"b", "c/d"}}, CancelJob{7},
-		Retention{Age: 1, Bytes: 2}, Expire{Uptime: 5, Oldest: 9}, members.Change{Op: members.Join, ID: "n1", Incarnation: 7, Voter: true},
+		SetRetention{Retention: Retention{Age: 1, Bytes: 2}},
+		Expire{Uptime: 5, Oldest: 9}, members.Change{Op: members.Join, ID: "n1", Incarnation: 7, Voter: true},
 		RaiseFeatures{2}, someRules, someTrims, DropFiles{[]segments.Hash{{3}}}, Settings{PayloadLimit: 5}, segments.Edit{Remove: []segments.Hash{{4}}},
 	} {
 		f.Add(Encode(c))
@@ -415,4 +416,23 @@ func FuzzDecodeEntry(f *testing.F) {
 		g := newFixture(t, 1000)
 		g.fsm.Apply(&raft.Log{Index: 2, Data: b})
 	})
+}
+
+// TestReadsWithoutLock checks what subscriptions read for each frame. If they took the lock, they would delay publishes, and
+// this test would deadlock.
+func TestReadsWithoutLock(t *testing.T) {
+	f := newFixture(t, 1<<20)
+	f.must(Encode(members.Change{Op: members.Invite, ID: "n1"}))
+	f.publishNames(1, "a", "b")
+	restored := newFixture(t, 0)
+	if err := restored.restore(f.snapshot()); err != nil {
+		t.Fatal(err)
+	}
+	for _, m := range []*FSM{f.fsm, restored.fsm} {
+		m.mu.Lock()
+		if list, _ := m.Members(); m.End() != 2 || m.Cluster() != testCluster || len(list) != 1 {
+			t.Errorf("got end %d, cluster %x and members %v", m.End(), m.Cluster(), list)
+		}
+		m.mu.Unlock()
+	}
 }

@@ -17,8 +17,7 @@ import (
 
 // subtreesModel is a naive model of rules and trim points.
 type subtreesModel struct {
-	number uint64
-	rules  []retention.Rule
+	rules  []retention.Rule // in any order
 	floors []retention.TrimPoint
 }
 
@@ -46,11 +45,10 @@ func (m *subtreesModel) may(r retention.Rule, seq uint64, f *fixture) bool {
 }
 
 func (m *subtreesModel) draw(rt *rapid.T) (c SetRules, good bool) {
-	c.Known = rapid.Uint64Range(max(m.number, 1)-1, m.number).Draw(rt, "known")
-	good = c.Known == m.number
+	good = true
 	for _, filter := range rapid.SliceOfNDistinct(rapid.SampledFrom([]string{"a", "a/**", "a/b", "a/b/**", "c/**", "c"}), 0, 4, rapid.ID).Draw(rt, "filters") {
 		r := retention.Rule{Filter: filter, Age: rapid.Int64Range(0, 100).Draw(rt, "age") * int64(time.Second), Bytes: rapid.Int64Range(-1, 1).Draw(rt, "bytes")}
-		good = good && r.Bytes >= 0 && r.Age+r.Bytes > 0
+		good = good && r.Bytes >= 0
 		c.Rules = append(c.Rules, r)
 	}
 	return c, good
@@ -84,20 +82,12 @@ func TestSubtreesModel(t *testing.T) {
 				b.build()
 			case 2:
 				c, good := m.draw(rt)
-				sorted := retention.RulesAfter(c.Known, c.Rules).List
-				if c.Known+1 == m.number && slices.Equal(sorted, m.rules) { // a retry
-					if err := both(Encode(c)).Err; err != nil {
-						rt.Fatalf("%+v again: %v", c, err)
-					}
-					break
-				}
 				err := both(Encode(c)).Err
-				if (err == nil) != good || err != nil && !errors.Is(err, ErrRulesChanged) && !errors.Is(err, retention.ErrBad) {
-					rt.Fatalf("%+v to %d: %v", c, m.number, err)
+				if (err == nil) != good || err != nil && !errors.Is(err, retention.ErrBad) {
+					rt.Fatalf("%+v: %v", c, err)
 				}
 				if good {
-					m.number++
-					m.rules = sorted
+					m.set(c.Rules)
 				}
 			case 3, 4:
 				m.rise(rt, a, now, both)
@@ -124,30 +114,35 @@ func TestSubtreesModel(t *testing.T) {
 	})
 }
 
-// rise proposes valid and invalid trim points, and compares the result with the model.
-func (m *subtreesModel) rise(rt *rapid.T, a *fixture, now int64, both func([]byte) Result) {
-	x := Trim{Rules: rapid.SampledFrom([]uint64{m.number, m.number, m.number, m.number + 1}).Draw(rt, "number"), Uptime: now}
-	for i := range m.rules {
-		if rapid.Bool().Draw(rt, "rises") {
-			x.Points = append(x.Points, RulePoint{Rule: i, Seq: rapid.Uint64Range(0, a.fsm.View().LastSeq+2).Draw(rt, "seq")})
+func (m *subtreesModel) set(rules []retention.Rule) {
+	for _, r := range rules {
+		m.rules = slices.DeleteFunc(m.rules, func(old retention.Rule) bool { return old.Filter == r.Filter })
+		if r.Age+r.Bytes > 0 {
+			m.rules = append(m.rules, r)
 		}
 	}
-	if len(x.Points) == 0 {
-		x.Points = []RulePoint{{Rule: len(m.rules)}}
+}
+
+// rise proposes valid and invalid trim points, and compares the result with the model. Each point stands or falls alone.
+func (m *subtreesModel) rise(rt *rapid.T, a *fixture, now int64, both func([]byte) Result) {
+	x := Trim{Uptime: now, Points: []RulePoint{{Rule: retention.Rule{Filter: "e", Age: 1}, Seq: 2}}} // there is no such rule
+	for _, r := range m.rules {
+		if rapid.IntRange(0, 3).Draw(rt, "outdated") == 0 {
+			r.KeepLast = 1
+		}
+		x.Points = append(x.Points, RulePoint{Rule: r, Seq: rapid.Uint64Range(0, a.fsm.View().LastSeq+2).Draw(rt, "seq")})
 	}
 	err := both(Encode(x)).Err // the answer is by the time that it has moved
-	good := x.Rules == m.number && int(x.Points[0].Rule) < len(m.rules)
-	for _, f := range x.Points {
-		good = good && f.Seq > m.of(rt, above(m.rules[f.Rule].Filter)) && m.may(m.rules[f.Rule], f.Seq, a)
-	}
-	if (err == nil) != good {
-		rt.Fatalf("%+v by %+v, floors %v: %v", x, m.rules, m.floors, err)
-	}
-	for _, f := range x.Points {
-		if good {
-			m.floors = append(m.floors, retention.TrimPoint{Filter: m.rules[f.Rule].Filter, Seq: f.Seq})
+	var risen []retention.TrimPoint
+	for _, p := range x.Points {
+		if slices.Contains(m.rules, p.Rule) && p.Seq > m.of(rt, above(p.Rule.Filter)) && m.may(p.Rule, p.Seq, a) {
+			risen = append(risen, retention.TrimPoint{Filter: p.Rule.Filter, Seq: p.Seq})
 		}
 	}
+	if (err == nil) != (len(risen) > 0) {
+		rt.Fatalf("%+v by %+v, floors %v: %v", x, m.rules, m.floors, err)
+	}
+	m.floors = append(m.floors, risen...)
 }
 
 // above returns a topic that matches the filter, but no narrower rule.

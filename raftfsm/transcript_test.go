@@ -19,7 +19,7 @@ import (
 // TestTranscripts runs testdata: entries in, outcomes and state out.
 //
 //	settings topics=N
-//	genesis [topics=N] [segment=BYTES] [retention=S] [producers=N] [runs=N]
+//	genesis [topics=N] [segment=BYTES] [retention=S] [producers=N] [bytes=N]
 //	publish [time=S] [wall=DURATION] [sure]
 //	                         one entry at an uptime in seconds; the wall clock says as many
 //	                         ns, or wall. Each line of the input is a unit, such as
@@ -40,9 +40,8 @@ import (
 //	abandon plan=INDEX
 //	retain [age=S] [bytes=N]
 //	expire oldest=SEQ [time=S]
-//	rules known=N            each line of the input is a rule: FILTER [age=S] [bytes=N]
-//	floors number=N [time=S]
-//	                         each line is a floor: INDEX SEQ
+//	rules                    each line of the input is a rule: FILTER [age=S] [bytes=N]
+//	floors [time=S]          each line is a floor: SEQ and its rule
 //	forget ID...
 //	member OP ID [folder=N] [voter] [data]
 //	features N               raises the feature level
@@ -80,7 +79,7 @@ func (tr *transcript) run(t *testing.T, d *datadriven.TestData) string {
 		g.ProducerRetention *= tick
 		r := tr.apply(Encode(g))
 		d.MaybeScanArgs(t, "producers", &tr.fsm.state.producers.maxProducers)
-		d.MaybeScanArgs(t, "runs", &tr.fsm.state.producers.maxRuns)
+		d.MaybeScanArgs(t, "bytes", &tr.fsm.state.producers.maxBytes)
 		return tr.answer(r)
 	case "settings":
 		var change Settings
@@ -130,7 +129,7 @@ func (tr *transcript) run(t *testing.T, d *datadriven.TestData) string {
 		d.MaybeScanArgs(t, "age", &r.Age)
 		r.Age *= tick
 		d.MaybeScanArgs(t, "bytes", &r.Bytes)
-		return tr.answer(tr.apply(Encode(r)))
+		return tr.answer(tr.apply(Encode(SetRetention{Retention: r})))
 	case "expire":
 		var x Expire
 		d.ScanArgs(t, "oldest", &x.Oldest)
@@ -140,7 +139,7 @@ func (tr *transcript) run(t *testing.T, d *datadriven.TestData) string {
 	case "drop":
 		return tr.answer(tr.apply(Encode(tr.drop(d)))) + tr.files()
 	case "rules":
-		return tr.answer(tr.apply(Encode(parseRules(t, d))))
+		return tr.answer(tr.apply(Encode(parseRules(d))))
 	case "floors":
 		return tr.answer(tr.apply(Encode(parseRise(t, d))))
 	case "forget":
@@ -178,29 +177,30 @@ func (tr *transcript) run(t *testing.T, d *datadriven.TestData) string {
 	return tr.show(t, d.Cmd)
 }
 
-func parseRules(t *testing.T, d *datadriven.TestData) (c SetRules) {
-	d.ScanArgs(t, "known", &c.Known)
-	for line := range strings.Lines(d.Input) {
-		fields := strings.Fields(line)
-		r := retention.Rule{Filter: fields[0]}
-		for _, f := range fields[1:] {
-			if n, _ := fmt.Sscanf(f, "age=%d", &r.Age); n > 0 {
-				r.Age *= tick
-			}
-			fmt.Sscanf(f, "bytes=%d", &r.Bytes)
+func parseRule(fields []string) retention.Rule {
+	r := retention.Rule{Filter: fields[0]}
+	for _, f := range fields[1:] {
+		if n, _ := fmt.Sscanf(f, "age=%d", &r.Age); n > 0 {
+			r.Age *= tick
 		}
-		c.Rules = append(c.Rules, r)
+		fmt.Sscanf(f, "bytes=%d", &r.Bytes)
+	}
+	return r
+}
+
+func parseRules(d *datadriven.TestData) (c SetRules) {
+	for line := range strings.Lines(d.Input) {
+		c.Rules = append(c.Rules, parseRule(strings.Fields(line)))
 	}
 	return c
 }
 
 func parseRise(t *testing.T, d *datadriven.TestData) (x Trim) {
-	d.ScanArgs(t, "number", &x.Rules)
 	d.MaybeScanArgs(t, "time", &x.Uptime)
 	x.Uptime *= tick
 	for line := range strings.Lines(d.Input) {
-		var f RulePoint
-		fmt.Sscan(line, &f.Rule, &f.Seq)
+		f := RulePoint{Rule: parseRule(strings.Fields(line)[1:])}
+		fmt.Sscan(line, &f.Seq)
 		x.Points = append(x.Points, f)
 	}
 	return x
@@ -326,7 +326,7 @@ func (tr *transcript) show(t *testing.T, what string) string {
 		}
 	case "producers":
 		p := tr.fsm.state.producers
-		for slot := p.oldest; slot != none; slot = p.slots.At(slot).newer {
+		for slot := p.active.oldest; slot != none; slot = p.slots.At(slot).links[0].newer {
 			x := p.slots.At(slot)
 			fmt.Fprintf(&b, "%s: last %d, seen %d;%s\n", strings.TrimRight(string(x.id[:]), "\x00"), x.last, x.seen/tick, runs(x))
 		}
@@ -349,8 +349,7 @@ func (tr *transcript) show(t *testing.T, what string) string {
 		}
 	case "kept":
 		s := tr.fsm.Subtrees()
-		fmt.Fprintf(&b, "rule set %d\n", s.Rules.Number)
-		for _, r := range s.Rules.List {
+		for _, r := range s.Rules {
 			fmt.Fprintf(&b, "%s age %d bytes %d\n", r.Filter, r.Age/tick, r.Bytes)
 		}
 		for _, f := range s.TrimPoints.List() {
@@ -372,6 +371,9 @@ func (tr *transcript) show(t *testing.T, what string) string {
 }
 
 func runs(p *producer) string {
+	if p.last == 0 {
+		return ""
+	}
 	var b strings.Builder
 	for _, r := range append(slices.Clone(p.runs), p.newest) {
 		fmt.Fprintf(&b, " [%d to %d %v %d", r.first, r.end()-1, r.kind, r.seq)
@@ -404,8 +406,11 @@ func (tr *transcript) answer(r Result) string {
 		}
 		for _, o := range list {
 			fmt.Fprintf(&b, "%v", o.Kind)
-			if o.Kind != DuplicateForgotten && o.Kind != ProducerUnknown && o.Kind != TooManyTopics {
+			if o.Kind != OutcomeForgotten && o.Kind != ProducerUnknown && o.Kind != TooManyTopics {
 				fmt.Fprintf(&b, " %d", o.Seq)
+			}
+			if o.Kind == NumberReused {
+				fmt.Fprintf(&b, " at unit %d", o.Index)
 			}
 			if o.Kind == ConditionFailed {
 				fmt.Fprintf(&b, " at message %d", o.Index)

@@ -24,8 +24,8 @@ type Ages struct {
 
 // Mark says that the stream had reached Seq at the given Uptime of the cluster.
 type Mark struct {
-	Seq    uint64
-	Uptime int64
+	Seq    uint64 `json:"seq,omitzero"`
+	Uptime int64  `json:"uptime,omitzero"`
 }
 
 // Add records that the stream ended at seq at the given uptime. Neither value may decrease between calls.

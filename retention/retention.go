@@ -5,7 +5,6 @@ package retention
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 
 	"chorale/topic"
@@ -29,14 +28,14 @@ const (
 
 // Rule is the retention policy of a subtree or a topic. Messages that exceed any limit may be deleted.
 type Rule struct {
-	Filter string // a/b/**, or a/b
+	Filter string `json:"filter,omitzero"` // a/b/**, or a/b
 	// Age is in nanoseconds of uptime; see Ages. 0 means no limit.
-	Age int64
+	Age int64 `json:"age,omitzero"`
 	// Bytes is how many bytes of matching records to keep. This limit never leaves fewer, but may leave more. Once newer
 	// files hold this many matching bytes, the matching messages in older files can be deleted. 0 means no limit.
-	Bytes int64
+	Bytes int64 `json:"bytes,omitzero"`
 	// KeepLast is how many of its newest messages each matching topic keeps. 0 means no limit.
-	KeepLast int64 `json:",omitzero"`
+	KeepLast int64 `json:"keep_last,omitzero"`
 }
 
 // Check returns an ErrBad if the rule is invalid.
@@ -77,33 +76,11 @@ func cutSubtree(filter string) (name string, below bool) {
 	return strings.CutSuffix(filter, "/"+WholeStream)
 }
 
-// Rules is the set of all rules. It can only be replaced as a whole.
-type Rules struct {
-	// Number is the version of the set, incremented with each change. A new cluster has number 0 and no rules.
-	Number uint64
-	// List is sorted by filter, without duplicates.
-	List []Rule
-}
+// Unlimited reports whether the rule has no limit. Setting such a rule removes the rule of its filter.
+func (r Rule) Unlimited() bool { return r == Rule{Filter: r.Filter} }
 
-// Check returns an ErrBad if a rule or the set is invalid.
-func (r Rules) Check() error {
-	if len(r.List) > MaxRules {
-		return fmt.Errorf("%w: %d policies for subtrees: at most %d are allowed", ErrBad, len(r.List), MaxRules)
-	}
-	for i, one := range r.List {
-		if err := one.Check(); err != nil {
-			return err
-		}
-		if i > 0 && r.List[i-1].Filter >= one.Filter {
-			return fmt.Errorf("%w: %q occurs twice or out of order", ErrBad, one.Filter)
-		}
-	}
-	return nil
-}
-
-// RulesAfter returns a set with the given rules, sorted by filter. Its version is known+1.
-func RulesAfter(known uint64, list []Rule) Rules {
-	list = slices.Clone(list)
-	slices.SortFunc(list, func(a, b Rule) int { return strings.Compare(a.Filter, b.Filter) })
-	return Rules{known + 1, list}
+// Loosens reports whether r raises or removes any limit of the old rule.
+func (r Rule) Loosens(old Rule) bool {
+	loosens := func(limit, old int64) bool { return old > 0 && (limit == 0 || limit > old) }
+	return loosens(r.Age, old.Age) || loosens(r.Bytes, old.Bytes) || loosens(r.KeepLast, old.KeepLast)
 }

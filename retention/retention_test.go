@@ -115,30 +115,23 @@ func TestOldest(t *testing.T) {
 // TestRefusals checks that errors name the invalid value and the allowed ones.
 func TestRefusals(t *testing.T) {
 	for _, c := range []struct {
-		rules Rules
-		want  string
+		rule Rule
+		want string
 	}{
-		{Rules{List: []Rule{{"**", 1, 0, 0}}}, "whole stream"},
-		{Rules{List: []Rule{{"a/*/c", 1, 0, 0}}}, "want a subtree"},
-		{Rules{List: []Rule{{"a/**/b", 1, 0, 0}}}, "want a subtree"},
-		{Rules{List: []Rule{{"", 1, 0, 0}}}, "empty"},
-		{Rules{List: []Rule{{"/**", 1, 0, 0}}}, "empty"},
-		{Rules{List: []Rule{{"a//b", 1, 0, 0}}}, "empty level"},
-		{Rules{List: []Rule{{"a", 0, 0, 0}}}, "at least one limit"},
-		{Rules{List: []Rule{{"a", 0, 0, MaxKeepLast + 1}}}, "at most 10000"},
-		{Rules{List: []Rule{{"a", -1, 5, 0}}}, "above 0"},
-		{Rules{List: []Rule{{"a", 5, math.MinInt64, 0}}}, "above 0"},
-		{Rules{List: []Rule{{"b", 1, 0, 0}, {"a", 1, 0, 0}}}, "out of order"},
-		{Rules{List: []Rule{{"a", 1, 0, 0}, {"a", 2, 0, 0}}}, "twice"},
-		{Rules{List: make([]Rule, MaxRules+1)}, "at most 1000"},
+		{Rule{"**", 1, 0, 0}, "whole stream"},
+		{Rule{"a/*/c", 1, 0, 0}, "want a subtree"},
+		{Rule{"a/**/b", 1, 0, 0}, "want a subtree"},
+		{Rule{"", 1, 0, 0}, "empty"},
+		{Rule{"/**", 1, 0, 0}, "empty"},
+		{Rule{"a//b", 1, 0, 0}, "empty level"},
+		{Rule{"a", 0, 0, 0}, "at least one limit"},
+		{Rule{"a", 0, 0, MaxKeepLast + 1}, "at most 10000"},
+		{Rule{"a", -1, 5, 0}, "above 0"},
+		{Rule{"a", 5, math.MinInt64, 0}, "above 0"},
 	} {
-		if err := c.rules.Check(); !errors.Is(err, ErrBad) || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%v: want %q, have %v", c.rules.List[:1], c.want, err)
+		if err := c.rule.Check(); !errors.Is(err, ErrBad) || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%v: want %q, have %v", c.rule, c.want, err)
 		}
-	}
-	good := RulesAfter(7, []Rule{{"b/**", 1, 0, 0}, {"a", 0, 1, 0}})
-	if err := good.Check(); err != nil || good.Number != 8 || good.List[0].Filter != "a" {
-		t.Error(good, err)
 	}
 	for _, list := range [][]TrimPoint{{{"a", 0}}, {{"**", 1}}, {{"b", 1}, {"a", 1}}, make([]TrimPoint, MaxTrimPoints+1)} {
 		if err := Check(list); !errors.Is(err, ErrBad) {

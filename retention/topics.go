@@ -5,12 +5,14 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+
+	"chorale/internal/strictjson"
 )
 
 // TopicPoint is the trim point of one topic under a rule with KeepLast. Seq-1 is the topic's last deleted message.
 type TopicPoint struct {
-	ID  uint32
-	Seq uint64
+	ID  uint32 `json:"id,omitzero"`
+	Seq uint64 `json:"seq,omitzero"`
 }
 
 // TopicPoints is an immutable set of trim points by topic ID. nil is the empty set.
@@ -101,9 +103,9 @@ func (t *TopicPoints) Without(ids []uint32) *TopicPoints {
 
 // savedTopicPoints is the JSON form of TopicPoints.
 type savedTopicPoints struct {
-	Version uint64
-	Bounds  []TrimPoint
-	Seqs    []byte // a uvarint for each ID, from 0 on
+	Version uint64      `json:"version,omitzero"`
+	Bounds  []TrimPoint `json:"bounds,omitempty"`
+	Seqs    []byte      `json:"seqs,omitempty"` // a uvarint for each ID, from 0 on
 }
 
 // MarshalJSON implements json.Marshaler.
@@ -118,7 +120,7 @@ func (t *TopicPoints) MarshalJSON() ([]byte, error) {
 // UnmarshalJSON is the inverse of MarshalJSON.
 func (t *TopicPoints) UnmarshalJSON(b []byte) error {
 	var s savedTopicPoints
-	if err := json.Unmarshal(b, &s); err != nil {
+	if err := strictjson.Unmarshal(b, &s); err != nil {
 		return err
 	}
 	if err := Check(s.Bounds); err != nil {

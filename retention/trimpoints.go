@@ -6,13 +6,14 @@ import (
 	"slices"
 	"strings"
 
+	"chorale/internal/strictjson"
 	"chorale/topic"
 )
 
 // TrimPoint says that all messages before Seq are deleted if Filter matches their topic.
 type TrimPoint struct {
-	Filter string // a/b/**, a/b, or ** for the whole stream
-	Seq    uint64
+	Filter string `json:"filter,omitzero"` // a/b/**, a/b, or ** for the whole stream
+	Seq    uint64 `json:"seq,omitzero"`
 }
 
 // Name returns the filter without a trailing "/**", or "" for the whole stream.
@@ -69,8 +70,8 @@ func NewTrimPoints(list []TrimPoint) *TrimPoints {
 
 // savedTrimPoints is the JSON form of TrimPoints.
 type savedTrimPoints struct {
-	List     []TrimPoint
-	PerTopic *TopicPoints `json:",omitzero"`
+	List     []TrimPoint  `json:"list,omitempty"`
+	PerTopic *TopicPoints `json:"per_topic,omitzero"`
 }
 
 // MarshalJSON implements json.Marshaler.
@@ -81,7 +82,7 @@ func (t *TrimPoints) MarshalJSON() ([]byte, error) {
 // UnmarshalJSON is the inverse of MarshalJSON.
 func (t *TrimPoints) UnmarshalJSON(b []byte) error {
 	var s savedTrimPoints
-	if err := json.Unmarshal(b, &s); err != nil {
+	if err := strictjson.Unmarshal(b, &s); err != nil {
 		return err
 	}
 	if err := Check(s.List); err != nil {

@@ -34,6 +34,8 @@ const (
 var (
 	// ErrCorrupt means that the bytes are damaged or malformed.
 	ErrCorrupt = errors.New("damaged replicated state")
+	// ErrMalformed wraps ErrCorrupt. It means that the checksums are right, so another copy of the snapshot wouldn't help.
+	ErrMalformed = fmt.Errorf("%w (its checksums are right)", ErrCorrupt)
 	// ErrNewer marks bytes that a newer version wrote.
 	ErrNewer = errors.New("written by a newer version: upgrade this node")
 )
@@ -155,7 +157,7 @@ func NewReader(r io.Reader) *Reader {
 	fr := &Reader{r: r, buf: make([]byte, HeadBytes+MaxBytes)}
 	head := fr.buf[:len(magic)+8]
 	if _, err := io.ReadFull(r, head); err != nil {
-		fr.Fail("head is truncated: %w", err)
+		fr.Refuse("head is truncated: %w", err)
 		return fr
 	}
 	fr.offset = int64(len(head))
@@ -163,9 +165,9 @@ func NewReader(r io.Reader) *Reader {
 	found := binary.LittleEndian.Uint32(head[8:])
 	switch {
 	case string(head[:8]) != magic:
-		fr.Fail("starts with %q, want %q", head[:8], magic)
+		fr.Refuse("starts with %q, want %q", head[:8], magic)
 	case fr.sum != binary.LittleEndian.Uint32(head[12:]):
-		fr.Fail("checksum of the head does not match")
+		fr.Refuse("checksum of the head does not match")
 	case found > version:
 		fr.Err = fmt.Errorf("%w: snapshot has version %d, but the newest supported is %d", ErrNewer, found, version)
 	case found == 0:
@@ -174,10 +176,16 @@ func NewReader(r io.Reader) *Reader {
 	return fr
 }
 
-// Fail sets Err, unless there is an error already.
-func (r *Reader) Fail(format string, args ...any) {
+// Fail sets Err to an ErrMalformed, unless there is an error already. The Reader returns only bytes whose checksum is right,
+// so use Fail for any value that makes no sense.
+func (r *Reader) Fail(format string, args ...any) { r.fail(ErrMalformed, fmt.Errorf(format, args...)) }
+
+// Refuse is like Fail, but sets a plain ErrCorrupt. Use it if another snapshot, or another copy of this one, may work.
+func (r *Reader) Refuse(format string, args ...any) { r.fail(ErrCorrupt, fmt.Errorf(format, args...)) }
+
+func (r *Reader) fail(kind, cause error) {
 	if r.Err == nil {
-		r.Err = fmt.Errorf("%w: snapshot, %v, before byte %d: %w", ErrCorrupt, r.section, r.offset, fmt.Errorf(format, args...))
+		r.Err = fmt.Errorf("%w: snapshot, %v, before byte %d: %w", kind, r.section, r.offset, cause)
 	}
 }
 
@@ -194,9 +202,9 @@ func (r *Reader) End() error {
 	r.Begin(end)
 	if r.next(); r.Err == nil {
 		if n, err := io.ReadFull(r.r, r.buf[:1]); n != 0 {
-			r.Fail("bytes after the end")
+			r.Refuse("bytes after the end")
 		} else if !errors.Is(err, io.EOF) {
-			r.Fail("%w", err)
+			r.Refuse("%w", err)
 		}
 	}
 	return r.Err
@@ -209,27 +217,27 @@ func (r *Reader) next() {
 	}
 	head := r.buf[:HeadBytes]
 	if _, err := io.ReadFull(r.r, head); err != nil {
-		r.Fail("frame is truncated: %w", err)
+		r.Refuse("frame is truncated: %w", err)
 		return
 	}
 	s, size := Section(binary.LittleEndian.Uint32(head)), int(binary.LittleEndian.Uint32(head[4:]))
-	if s != r.section {
-		r.Fail("unexpected frame of section %v", s)
-		return
-	}
-	if size > MaxBytes || (size == 0) != (s == end) {
-		r.Fail("frame of %d bytes", size)
+	if size > MaxBytes {
+		r.Refuse("frame of %d bytes", size)
 		return
 	}
 	payload := r.buf[HeadBytes : HeadBytes+size]
 	if _, err := io.ReadFull(r.r, payload); err != nil {
-		r.Fail("frame is truncated: %w", err)
+		r.Refuse("frame is truncated: %w", err)
 		return
 	}
 	r.sum = message.SumMore(r.sum, head[:8])
 	r.sum = message.SumMore(r.sum, payload)
 	if r.sum != binary.LittleEndian.Uint32(head[8:]) {
-		r.Fail("checksum of the frame does not match")
+		r.Refuse("checksum of the frame does not match")
+		return
+	}
+	if s != r.section || (size == 0) != (s == end) {
+		r.Fail("unexpected frame of section %v with %d bytes", s, size)
 		return
 	}
 	r.payload = payload

@@ -56,21 +56,21 @@ type Incarnation uint64
 
 // Member is the list's record for one node ID.
 type Member struct {
-	ID string
+	ID string `json:"id,omitzero"`
 	// Incarnation identifies the node's data directory. For a newly invited node, it is 0 until the node joins. For an initial
 	// member, it is 0 until the member contacts the leader.
-	Incarnation Incarnation
+	Incarnation Incarnation `json:"incarnation,omitzero"`
 	// Each time the node starts, it picks a random ID and registers it with the cluster. Run is the latest registered ID. It
 	// is 0 if none is registered.
-	Run Run
+	Run Run `json:"run,omitzero"`
 	// Voter: the node should vote once it has caught up.
-	Voter bool
+	Voter bool `json:"voter,omitzero"`
 	// Removed: the node can't come back with this data directory.
-	Removed bool
+	Removed bool `json:"removed,omitzero"`
 	// Invited: the node may join with an empty data directory.
-	Invited bool
+	Invited bool `json:"invited,omitzero"`
 	// Changed is the index of the Raft entry that last changed the record.
-	Changed uint64
+	Changed uint64 `json:"changed,omitzero"`
 }
 
 // List holds all records, sorted by ID. It is immutable.
@@ -89,7 +89,7 @@ func (l List) search(id string) (int, bool) {
 	return slices.BinarySearchFunc(l, id, func(m Member, id string) int { return cmp.Compare(m.ID, id) })
 }
 
-// Op is the kind of a Change. The values are stored in the log, so they must not change.
+// Op is the kind of a Change. The log stores its name.
 type Op uint8
 
 // The changes.
@@ -104,29 +104,45 @@ const (
 	SetVoter
 )
 
+// MarshalText returns the name in the log.
+func (o Op) MarshalText() ([]byte, error) { return []byte(o.String()), nil }
+
+// UnmarshalText refuses an unknown name, so that a node stops at a change that only a newer version can apply.
+func (o *Op) UnmarshalText(text []byte) error {
+	i := slices.Index(opNames[:], string(text))
+	if i < int(Join) {
+		return fmt.Errorf("unknown change of members %q", text)
+	}
+	*o = Op(i)
+	return nil
+}
+
+// opNames are stored in the log, so they must not change.
+var opNames = [...]string{Join: "join", Invite: "invite", Remove: "remove", SetVoter: "set-voter"}
+
 // String returns the name used in error messages.
 func (o Op) String() string {
-	names := [...]string{"", "join", "invite", "remove", "set-voter"}
-	if o >= Join && int(o) < len(names) {
-		return names[o]
+	if o >= Join && int(o) < len(opNames) {
+		return opNames[o]
 	}
 	return fmt.Sprintf("operation %d", uint8(o))
 }
 
 // Change is a command that changes the list.
 type Change struct {
-	Op Op
-	ID string
+	Op Op     `json:"op,omitzero"`
+	ID string `json:"id,omitzero"`
 	// Incarnation is only set for Join.
-	Incarnation Incarnation
+	Incarnation Incarnation `json:"incarnation,omitzero"`
 	// Run is the random ID that the node picked at its latest start. The field After holds the ID that the node registered
 	// at an earlier start. Both fields are only set for Join. If the cluster has a registered run for this member, that run
 	// must equal Run or After. Otherwise the Join is refused.
-	Run, After Run
+	Run   Run `json:"run,omitzero"`
+	After Run `json:"after,omitzero"`
 	// Voter is for Join, Invite and SetVoter.
-	Voter bool
+	Voter bool `json:"voter,omitzero"`
 	// HasData is only set for Join. It is true if the data directory already holds data of the cluster.
-	HasData bool
+	HasData bool `json:"has_data,omitzero"`
 }
 
 func (c Change) check() error {

@@ -1,0 +1,76 @@
+package raftfsm
+
+import (
+	"errors"
+
+	"chorale/access"
+	"chorale/message"
+)
+
+// ErrFenced is the refusal of an OpenProducer that came after a higher instance.
+var ErrFenced = errors.New("a newer instance of the producer has taken over")
+
+var errNoProducer = errors.New("the command names no producer")
+
+// OpenProducer is the command that makes an instance the only one that can publish as a producer. It creates the producer if
+// necessary. The instance of a producer never decreases, so a repeated or delayed command does no harm.
+type OpenProducer struct {
+	Producer message.ProducerID `json:"producer,omitzero"`
+	Team     access.ID          `json:"team,omitzero"`
+	Instance uint64             `json:"instance,omitzero"`
+	Uptime   int64              `json:"uptime,omitzero"` // see Clock
+}
+
+func (f *FSM) openProducer(_ uint64, c OpenProducer) error {
+	if c.Producer == (message.ProducerID{}) {
+		return errNoProducer
+	}
+	f.age(c.Uptime)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	table, now := f.state.producers, f.state.clock.uptime
+	slot, known := table.index[c.Producer]
+	if !known {
+		slot = table.add(producer{id: c.Producer, team: c.Team, seen: now})
+	}
+	if c.Instance < table.slots.At(slot).instance {
+		return ErrFenced
+	}
+	table.touch(slot, now)
+	table.slots.Edit(slot).instance = c.Instance
+	return nil
+}
+
+// Producer describes a producer.
+type Producer struct {
+	Last     uint64 // number of the last unit that was applied
+	Instance uint64 // 0 if the producer was never opened
+}
+
+// Producer returns what is known about a producer.
+func (f *FSM) Producer(id message.ProducerID) (_ Producer, ok bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if p, ok := f.state.producers.find(id); ok {
+		return Producer{p.last, p.instance}, true
+	}
+	return Producer{}, false
+}
+
+// ChangeID is the same in all attempts to make one change of a policy. With the zero ID, each attempt counts as a new change.
+type ChangeID = message.ProducerID
+
+// once makes a change unless an earlier attempt has made it. Otherwise an attempt that arrives late could undo a newer change.
+// It remembers the ID as a producer without messages, so the limits and shares of producers apply.
+func (f *FSM) once(id ChangeID, team access.ID, change func() error) error {
+	if _, made := f.state.producers.find(id); made {
+		return nil
+	}
+	if err := change(); err != nil || id == (ChangeID{}) {
+		return err
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.state.producers.add(producer{id: id, team: team, seen: f.state.clock.uptime})
+	return nil
+}

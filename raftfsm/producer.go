@@ -1,0 +1,191 @@
+package raftfsm
+
+import (
+	"fmt"
+	"math/bits"
+	"slices"
+	"sort"
+
+	"chorale/access"
+	"chorale/message"
+
+	"github.com/cespare/xxhash/v2"
+)
+
+// OutcomeWindow is how many outcomes are remembered per producer, to answer retries. Fewer may be remembered if
+// MaxOutcomeBytes is reached.
+const OutcomeWindow = 1 << 16
+
+const (
+	maxRunUnits = 1 << 31
+	// What a run and a fingerprint count towards MaxOutcomeBytes.
+	runBytes, fingerprintBytes = 40, 4
+)
+
+// run records consecutive units of one producer that had the same outcome (run-length encoding).
+type run struct {
+	first  uint64 // the producer's number for the first unit
+	seq    uint64 // Stored: seq of the first message; ConditionFailed: last seq of the topic
+	at     int64  // the cluster's uptime when the last unit was added
+	units  uint32
+	detail uint32 // Stored: messages per unit; ConditionFailed: index of the message
+	kind   OutcomeKind
+}
+
+func (r run) end() uint64 { return r.first + uint64(r.units) }
+
+// extends reports whether the producer's next unit, which has the given outcome, can be added to the run.
+func (r run) extends(kind OutcomeKind, seq uint64, detail uint32) bool {
+	if r.kind != kind || r.detail != detail || r.units == maxRunUnits {
+		return false
+	}
+	if kind == Stored {
+		return seq == r.seq+uint64(r.units)*uint64(r.detail)
+	}
+	return seq == r.seq
+}
+
+// outcome returns the answer to a retry of a unit.
+func (r run) outcome(number uint64) Outcome {
+	if r.kind == Stored {
+		return Outcome{Kind: Duplicate, Seq: r.seq + (number-r.first)*uint64(r.detail)}
+	}
+	return Outcome{Kind: r.kind, Seq: r.seq, Index: r.detail}
+}
+
+// fingerprint identifies the content of a unit of n messages: their topics, conditions, headers and payloads. It doesn't
+// depend on the rest of the batch. Snapshots contain fingerprints, so the function must not change.
+//
+// The checksum in the record would be cheaper. But it is a CRC-32C, which is the same for all payloads of one size that
+// end with their own CRC-32C.
+func fingerprint(unit []byte, n int, names [][]byte) uint32 {
+	var h uint64
+	for range n {
+		r := first(unit)
+		for _, v := range [...]uint64{xxhash.Sum64(names[r.Topic()]), r.Prev(), xxhash.Sum64(r.Body())} {
+			h = bits.RotateLeft64(h^v, 31) * 0x9e3779b97f4a7c15
+		}
+		unit = skip(unit, 1)
+	}
+	return uint32(h >> 32)
+}
+
+// producer is what the state machine remembers about a producer. It remembers a unit as long as it has the unit's
+// fingerprint. The elements of runs and fingerprints never change, because snapshots share them.
+type producer struct {
+	id       message.ProducerID
+	team     access.ID
+	instance uint64 // only batches of this instance are accepted; see OpenProducer
+	last     uint64 // number of the last unit
+	seen     int64  // the cluster's uptime when the producer was last active
+
+	// Together, runs and newest cover consecutive numbers up to last, and at least the numbers that have a fingerprint.
+	runs         []run
+	newest       run
+	fingerprints []uint32 // of the newest units, up to last
+	dropped      int32    // bytes that were cut off the two slices, and that their arrays may still hold
+
+	links [2]link // in the lists of all producers and of the team's producers
+	place int32   // in team.holders
+}
+
+// oldestKnown returns the number of the oldest unit that p remembers.
+func (p *producer) oldestKnown() uint64 { return p.last + 1 - uint64(len(p.fingerprints)) }
+
+func (p *producer) oldestRun() *run {
+	if len(p.runs) > 0 {
+		return &p.runs[0]
+	}
+	return &p.newest
+}
+
+// bytes returns what p counts towards MaxOutcomeBytes. The last outcome is free, because it is never forgotten.
+func (p *producer) bytes() int {
+	return len(p.runs)*runBytes + max(len(p.fingerprints)-1, 0)*fingerprintBytes
+}
+
+// record remembers the outcome of the producer's next unit, which has the given number of messages.
+func (p *producer) record(v Outcome, messages int, fingerprint uint32) {
+	detail := v.Index
+	if v.Kind == Stored {
+		detail = uint32(messages)
+	}
+	p.last++
+	p.fingerprints = append(p.fingerprints, fingerprint)
+	if p.newest.extends(v.Kind, v.Seq, detail) {
+		p.newest.units++
+		p.newest.at = p.seen
+		return
+	}
+	if p.newest.units > 0 {
+		p.runs = append(p.runs, p.newest)
+	}
+	p.newest = run{first: p.last, seq: v.Seq, at: p.seen, units: 1, detail: detail, kind: v.Kind}
+}
+
+// forgetBefore forgets the units with lower numbers. The number must not exceed p.last.
+func (p *producer) forgetBefore(number uint64) {
+	before := p.bytes()
+	if oldest := p.oldestKnown(); number > oldest {
+		p.fingerprints = p.fingerprints[number-oldest:]
+	}
+	for len(p.runs) > 0 && p.runs[0].end() <= number {
+		p.runs = p.runs[1:]
+	}
+	if p.dropped += int32(before - p.bytes()); int(p.dropped) > p.bytes() {
+		p.runs, p.fingerprints, p.dropped = append([]run(nil), p.runs...), slices.Clone(p.fingerprints), 0
+	}
+}
+
+// reused returns the first number that a batch uses for other content than before, or 0 if there is none.
+func (p *producer) reused(b *message.Batch) uint64 {
+	oldest := p.oldestKnown()
+	for rest := b.Records; len(rest) > 0 && first(rest).Number() <= p.last; {
+		number, n := first(rest).Number(), first(rest).UnitLeft()
+		if number >= oldest && p.fingerprints[number-oldest] != fingerprint(rest, n, b.Topics) {
+			return number
+		}
+		rest = skip(rest, n)
+	}
+	return 0
+}
+
+// recall returns the outcome for a retried unit. The number must be between 1 and p.last.
+func (p *producer) recall(number uint64) Outcome {
+	switch {
+	case number < p.oldestKnown():
+		return Outcome{Kind: OutcomeForgotten}
+	case number >= p.newest.first:
+		return p.newest.outcome(number)
+	}
+	i := sort.Search(len(p.runs), func(i int) bool { return p.runs[i].end() > number })
+	return p.runs[i].outcome(number)
+}
+
+// numberRuns computes run.first for each run of a restored producer, by counting backwards from p.last. It also checks that
+// the runs cover the fingerprints.
+func (p *producer) numberRuns() error {
+	if p.last == 0 {
+		return nil
+	}
+	next := p.last + 1
+	place := func(r *run) bool {
+		if uint64(r.units) >= next {
+			return false
+		}
+		next -= uint64(r.units)
+		r.first = next
+		return true
+	}
+	ok := place(&p.newest)
+	for i := len(p.runs) - 1; i >= 0 && ok; i-- {
+		ok = place(&p.runs[i])
+	}
+	if !ok {
+		return fmt.Errorf("more outcomes than its last number %d", p.last)
+	}
+	if n := uint64(len(p.fingerprints)); n > p.last+1-next || n == 0 {
+		return fmt.Errorf("%d fingerprints for %d outcomes", n, p.last+1-next)
+	}
+	return nil
+}

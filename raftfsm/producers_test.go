@@ -1,0 +1,161 @@
+package raftfsm
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"slices"
+	"testing"
+
+	"chorale/access"
+	"chorale/disk"
+	"chorale/message"
+
+	"pgregory.net/rapid"
+)
+
+// numbered returns a batch of a producer, with one unit for each entry.
+func numbered(id message.ProducerID, team access.ID, instance, number uint64, entries ...message.Entry) []byte {
+	var b message.Builder
+	for i, e := range entries {
+		b.Add(number+uint64(i), e)
+	}
+	batch := b.EncodeInstance(nil, id, instance)
+	message.SetProducer(batch, id, uint64(team))
+	return batch
+}
+
+func (f *fixture) outcomes(uptime int64, batch []byte) []Outcome {
+	return f.must(EncodePublish(at(uptime), [][]byte{batch})).Outcomes[0]
+}
+
+// TestOtherContent changes each part of a message in turn, and sends it under a used number.
+func TestOtherContent(t *testing.T) {
+	withCRC := func(text string) message.Draft {
+		return message.Draft{Payload: binary.LittleEndian.AppendUint32([]byte(text), message.Sum([]byte(text)))}
+	}
+	all := []message.Entry{
+		{Topic: "a"}, {Topic: "b"}, {Topic: "a", Expected: new(uint64(0))}, {Topic: "a", Expected: new(uint64(99))},
+		{Topic: "a", Draft: message.Draft{Payload: []byte{0}}},
+		{Topic: "a", Draft: message.Draft{Headers: []message.Header{{Key: "k"}}}},
+		{Topic: "a", Draft: withCRC("one")}, {Topic: "a", Draft: withCRC("two")},
+	}
+	f, id := newFixture(t, 1<<20), message.ProducerID{1}
+	f.outcomes(1, numbered(id, 0, 0, 1, all...))
+	for used := range all {
+		for sent, e := range all {
+			got := f.outcomes(1, numbered(id, 0, 0, uint64(used+1), e))[0]
+			if (got.Kind == NumberReused) != (used != sent) {
+				t.Errorf("message %d under the number of message %d: got %v", sent, used, got.Kind)
+			}
+		}
+	}
+}
+
+// TestShares lets three teams compete for a small table. A team must lose nothing to the others while it holds at most an equal
+// share. A second replica restores a snapshot now and then, and must make the same choices.
+func TestShares(t *testing.T) {
+	const teams, maxProducers, maxBytes = 3, 6, 600
+	rapid.Check(t, func(t *rapid.T) {
+		steady, restarted := &fixture{tb: t, disk: disk.NewMem(1)}, &fixture{tb: t, disk: disk.NewMem(1)}
+		both := []*fixture{steady, restarted}
+		for _, f := range both {
+			f.open()
+			f.must(Encode(Genesis{Cluster: testCluster, Settings: Settings{SegmentBytes: 1 << 20, PayloadLimit: 100}}))
+		}
+		type holding struct{ producers, bytes int }
+		holdings := func() (out [teams]holding) {
+			for _, slot := range steady.fsm.state.producers.index {
+				p := steady.fsm.state.producers.slots.At(slot)
+				out[p.team] = holding{out[p.team].producers + 1, out[p.team].bytes + p.bytes()}
+			}
+			return out
+		}
+		for step := range int64(rapid.IntRange(1, 60).Draw(t, "steps")) {
+			team := access.ID(rapid.IntRange(0, teams-1).Draw(t, "team"))
+			id := message.ProducerID{1, byte(team), byte(rapid.IntRange(0, 4).Draw(t, "producer"))}
+			p, _ := steady.fsm.Producer(id)
+			entry := Encode(OpenProducer{Producer: id, Team: team, Instance: p.Instance + 1, Uptime: step / 3})
+			if rapid.IntRange(0, 5).Draw(t, "publish") > 0 {
+				kinds := rapid.SampledFrom([]message.Entry{{Topic: "a"}, {Topic: "a", Expected: new(uint64(9999))}})
+				batch := numbered(id, team, p.Instance, p.Last+1, rapid.SliceOfN(kinds, 1, 12).Draw(t, "units")...)
+				entry = EncodePublish(at(step/3), [][]byte{batch})
+			}
+			if rapid.IntRange(0, 4).Draw(t, "restart") == 0 {
+				snapshot := restarted.snapshot()
+				if restarted.open(); restarted.restore(snapshot) != nil {
+					t.Fatal("the snapshot can't be restored")
+				}
+			}
+			before := holdings()
+			for _, f := range both {
+				f.fsm.state.producers.maxProducers, f.fsm.state.producers.maxBytes = maxProducers, maxBytes
+				f.must(entry)
+			}
+			var total holding
+			for other, now := range holdings() {
+				was := before[other]
+				total = holding{total.producers + now.producers, total.bytes + now.bytes}
+				lostProducer := now.producers < min(was.producers, maxProducers/teams)
+				lostOutcomes := now.producers == was.producers && was.bytes <= maxBytes/teams && now.bytes < was.bytes
+				if access.ID(other) != team && (lostProducer || lostOutcomes) {
+					t.Fatalf("team %d made team %d go from %+v to %+v", team, other, was, now)
+				}
+			}
+			if counted := steady.fsm.state.producers.bytes; total.producers > maxProducers || total.bytes > maxBytes || total.bytes != counted {
+				t.Fatalf("the table holds %+v, and has counted %d bytes", total, counted)
+			}
+		}
+		if !bytes.Equal(steady.snapshot(), restarted.snapshot()) {
+			t.Fatal("the replicas differ")
+		}
+	})
+}
+
+// TestNeighbourKeepsOutcomes lets one team flood the table, while the producer of another team is idle.
+func TestNeighbourKeepsOutcomes(t *testing.T) {
+	f, quiet := newFixture(t, 1<<20), message.ProducerID{1}
+	f.fsm.state.producers.maxProducers, f.fsm.state.producers.maxBytes = 10, 500
+	pair := []message.Entry{{Topic: "a", Expected: new(uint64(9999))}, {Topic: "a"}}
+	f.outcomes(1, numbered(quiet, 1, 0, 1, pair...))
+	for i := range byte(30) {
+		f.outcomes(2, numbered(message.ProducerID{2, i}, 2, 0, 1, slices.Repeat(pair, 3)...))
+	}
+	if got := f.outcomes(3, numbered(quiet, 1, 0, 1, pair...)); len(got) != 2 || got[0].Kind != ConditionFailed || got[1].Kind != Duplicate {
+		t.Errorf("got %v for the retry", got)
+	}
+}
+
+func TestFencing(t *testing.T) {
+	f, id := newFixture(t, 1<<20), message.ProducerID{1}
+	open := func(instance uint64) error {
+		return f.apply(Encode(OpenProducer{Producer: id, Instance: instance})).Err
+	}
+	send := func(instance, number uint64, want OutcomeKind) {
+		t.Helper()
+		if got := f.outcomes(1, numbered(id, 0, instance, number, message.Entry{Topic: "a"}))[0].Kind; got != want {
+			t.Errorf("instance %d, number %d: got %v, want %v", instance, number, got, want)
+		}
+	}
+	send(5, 1, ProducerUnknown)
+	if err := open(5); err != nil {
+		t.Fatal(err)
+	}
+	send(0, 1, Fenced) // a first request that arrives late
+	send(5, 1, Stored)
+	if err := errors.Join(open(5), open(7), open(7)); err != nil {
+		t.Fatal(err)
+	}
+	if err := open(5); !errors.Is(err, ErrFenced) {
+		t.Errorf("a delayed command: got %v, want %v", err, ErrFenced)
+	}
+	snapshot := f.snapshot()
+	if f.open(); f.restore(snapshot) != nil {
+		t.Fatal("the snapshot can't be restored")
+	}
+	send(5, 1, Fenced)
+	send(5, 2, Fenced)
+	send(8, 2, Fenced)
+	send(7, 1, Duplicate)
+	send(7, 2, Stored)
+}

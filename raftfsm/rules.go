@@ -1,0 +1,144 @@
+package raftfsm
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"chorale/access"
+	"chorale/retention"
+)
+
+// teamShare says how much of a limit on rules a team may use: a tenth of what all others leave free.
+const teamShare = 10
+
+// OwnedRule is a retention rule that is in force.
+type OwnedRule struct {
+	retention.Rule `json:"rule,omitzero"`
+	// Owner says who may loosen or remove the rule; see access.Token.Takeover.
+	Owner string `json:"owner,omitzero"`
+	// Team is the team that has last changed the rule, or 0 for an operator. The leader shares its work by team.
+	Team access.ID `json:"team,omitzero"`
+}
+
+// SetRules is the command that changes the retention rules of some filters, all or none. Each rule replaces the one with the
+// same filter, and a rule without limits removes it. The rules of other filters stay. So repeating the command changes nothing.
+type SetRules struct {
+	ID    ChangeID          `json:"id,omitzero"`
+	By    access.Credential `json:"by,omitzero"`
+	Rules []retention.Rule  `json:"rules,omitempty"`
+}
+
+// setRules checks the rights of c.By in log order. Its errors wrap retention.ErrBad or access.ErrDenied.
+func (f *FSM) setRules(_ uint64, c SetRules) error {
+	by := f.state.policy.ByCredential(c.By)
+	if by == nil {
+		return access.ErrRevoked
+	}
+	team := f.state.policy.Team(by)
+	return f.once(c.ID, team.ID, func() error { return f.changeRules(c.Rules, by, team) })
+}
+
+func (f *FSM) changeRules(rules []retention.Rule, by, team *access.Token) error {
+	old := f.state.subtrees
+	next := Subtrees{slices.Clone(old.Rules), old.TrimPoints}
+	for i, r := range rules {
+		if slices.ContainsFunc(rules[:i], func(other retention.Rule) bool { return other.Filter == r.Filter }) {
+			return fmt.Errorf("%w: %q occurs twice", retention.ErrBad, r.Filter)
+		}
+		if err := next.set(r, by, team); err != nil {
+			return err
+		}
+	}
+	if err := checkRoom(team, "policies", retention.MaxRules, old.ruleFilters(), next.ruleFilters()); err != nil {
+		return err
+	}
+	const usedFilters = "filters that have a policy or have lost messages to one"
+	if err := checkRoom(team, usedFilters, retention.MaxTrimPoints, old.usedFilters(), next.usedFilters()); err != nil {
+		return err
+	}
+	if len(next.Rules) == 0 {
+		next.Rules = nil // as after a restore, so that all nodes write the same snapshot
+	}
+	f.setSubtrees(next)
+	return nil
+}
+
+// set changes s.Rules in place.
+func (s *Subtrees) set(r retention.Rule, by, team *access.Token) error {
+	err := r.Check()
+	if r.Unlimited() {
+		err = retention.CheckFilter(r.Filter)
+	}
+	if err != nil {
+		return err
+	}
+	i, exists := s.find(r.Filter)
+	if !exists {
+		s.Rules = slices.Insert(s.Rules, i, OwnedRule{})
+	}
+	owner, err := by.Takeover(r.Filter, s.Rules[i].Owner, r.Loosens(s.Rules[i].Rule))
+	switch {
+	case err != nil:
+		return err
+	case r.Unlimited():
+		s.Rules = slices.Delete(s.Rules, i, i+1)
+	case by.Operator():
+		s.Rules[i] = OwnedRule{Rule: r, Owner: owner}
+	default:
+		s.Rules[i] = OwnedRule{Rule: r, Owner: owner, Team: team.ID}
+	}
+	return nil
+}
+
+// checkRoom refuses a change that makes a list of filters longer than the cluster's limit, or than the team's share of it.
+func checkRoom(team *access.Token, what string, limit int, before, after []string) error {
+	if len(after) <= len(before) {
+		return nil
+	}
+	if len(after) > limit {
+		return fmt.Errorf("%w: the cluster can have at most %d %s: use wider filters", retention.ErrBad, limit, what)
+	}
+	others := len(slices.DeleteFunc(slices.Clone(after), func(filter string) bool { return team.Authority(filter) != "" }))
+	if share := max((limit-others)/teamShare, 1); !team.Operator() && len(after)-others > share {
+		return fmt.Errorf("%w: your team can have at most %d %s: use wider filters, or ask an operator", access.ErrDenied, share, what)
+	}
+	return nil
+}
+
+func (s Subtrees) ruleFilters() (out []string) {
+	for _, r := range s.Rules {
+		out = append(out, r.Filter)
+	}
+	return out
+}
+
+// usedFilters returns the filters that have a trim point, or can get one from a rule.
+func (s Subtrees) usedFilters() []string {
+	filters := s.ruleFilters()
+	for _, p := range slices.Concat(s.TrimPoints.List(), s.TrimPoints.PerTopic().Bounds().List()) {
+		filters = append(filters, p.Filter)
+	}
+	slices.Sort(filters)
+	return slices.Compact(filters)
+}
+
+func (s Subtrees) find(filter string) (i int, exists bool) {
+	return slices.BinarySearchFunc(s.Rules, filter, func(r OwnedRule, filter string) int { return strings.Compare(r.Filter, filter) })
+}
+
+// checkInForce refuses a deletion whose rule was removed or loosened after the leader proposed it.
+func (s Subtrees) checkInForce(r retention.Rule) error {
+	if i, exists := s.find(r.Filter); !exists || s.Rules[i].Loosens(r) {
+		return fmt.Errorf("%w: the rule for %s was removed or loosened", ErrNotExpired, r.Filter)
+	}
+	return nil
+}
+
+// PlainRules returns the rules without their owners.
+func (s Subtrees) PlainRules() (out []retention.Rule) {
+	for _, r := range s.Rules {
+		out = append(out, r.Rule)
+	}
+	return out
+}

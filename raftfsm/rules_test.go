@@ -1,0 +1,79 @@
+package raftfsm
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+
+	"chorale/access"
+	"chorale/retention"
+)
+
+// token creates a token that administers a filter.
+func (f *fixture) token(by access.Credential, name, admin string) access.Credential {
+	t := access.Token{Name: name, Hash: access.HashSecret(name), Rights: access.Rights{Admin: []string{admin}}}
+	f.must(Encode(access.Change{By: by, Create: &t}))
+	p, _ := f.fsm.Policy()
+	return p.BySecret(name).Credential()
+}
+
+func TestOnlyOwnersLoosenRules(t *testing.T) {
+	f := newFixture(t, 1<<20)
+	var operator access.Credential
+	team := f.token(operator, "team", "a/**")
+	child, successor := f.token(team, "child", "a/b/**"), f.token(operator, "successor", "a/**")
+	revoked := f.token(operator, "revoked", "**")
+	f.must(Encode(access.Change{Revoke: "revoked"}))
+	for _, c := range []struct {
+		what string
+		by   access.Credential
+		rule retention.Rule
+		want error
+	}{
+		{"the operator sets a limit", operator, retention.Rule{Filter: "a/**", Bytes: 100}, nil},
+		{"remove it", team, retention.Rule{Filter: "a/**"}, access.ErrDenied},
+		{"raise it", team, retention.Rule{Filter: "a/**", Bytes: 101}, access.ErrDenied},
+		{"replace it with another kind", team, retention.Rule{Filter: "a/**", Age: 1}, access.ErrDenied},
+		{"tighten it", team, retention.Rule{Filter: "a/**", Age: 1, Bytes: 50}, nil},
+		{"remove it after that", team, retention.Rule{Filter: "a/**"}, access.ErrDenied},
+		{"remove it after a revocation", revoked, retention.Rule{Filter: "a/**"}, access.ErrDenied},
+		{"the operator removes it", operator, retention.Rule{Filter: "a/**"}, nil},
+		{"the child sets a limit", child, retention.Rule{Filter: "a/b/**", KeepLast: 5}, nil},
+		{"the child raises its own", child, retention.Rule{Filter: "a/b/**", KeepLast: 6}, nil},
+		{"the team takes it over", team, retention.Rule{Filter: "a/b/**", KeepLast: 7}, nil},
+		{"the child raises the team's", child, retention.Rule{Filter: "a/b/**", KeepLast: 8}, access.ErrDenied},
+		{"a token with the team's rights removes it", successor, retention.Rule{Filter: "a/b/**"}, nil},
+		{"a foreign subtree", team, retention.Rule{Filter: "b/**", Age: 1}, access.ErrDenied},
+	} {
+		if err := f.apply(Encode(SetRules{By: c.by, Rules: []retention.Rule{c.rule}})).Err; !errors.Is(err, c.want) {
+			t.Errorf("%s: got %v, want %v", c.what, err, c.want)
+		}
+		snapshot := f.snapshot()
+		f.open()
+		if err := f.restore(snapshot); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if rules := f.fsm.Subtrees().Rules; len(rules) != 0 {
+		t.Errorf("rules are left: %v", rules)
+	}
+}
+
+// TestTeamsLeaveRoomForRules lets more teams take all they can than a fixed share for each would allow.
+func TestTeamsLeaveRoomForRules(t *testing.T) {
+	f := newFixture(t, 1<<20)
+	for i := range 12 {
+		name := fmt.Sprint("t", i)
+		team := f.token(access.Credential{}, name, name+"/**")
+		c := SetRules{By: f.token(team, name+"-child", name+"/**")}
+		share := (retention.MaxRules - len(f.fsm.Subtrees().Rules)) / teamShare
+		for k := range share {
+			c.Rules = append(c.Rules, retention.Rule{Filter: fmt.Sprint(name, "/", k), Age: 1})
+		}
+		f.must(Encode(c))
+		err := f.apply(Encode(SetRules{By: team, Rules: []retention.Rule{{Filter: name + "/more", Age: 1}}})).Err
+		if share < 10 || !errors.Is(err, access.ErrDenied) {
+			t.Fatalf("team %d has %d rules, and gets %v for another", i, share, err)
+		}
+	}
+}

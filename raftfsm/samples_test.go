@@ -1,0 +1,161 @@
+package raftfsm
+
+import (
+	"encoding/json"
+
+	"chorale/access"
+	"chorale/message"
+	"chorale/raftfsm/members"
+	"chorale/retention"
+	"chorale/segments"
+	"chorale/segments/manifest"
+)
+
+// The samples are the values whose bytes testdata/golden pins. Together they must set every field; see TestEveryFieldIsPinned.
+// The fields of a struct have different values, so that exchanging two tags changes the bytes. After a change, run make golden.
+
+var (
+	sampleSettings = Settings{SegmentBytes: 1, PayloadLimit: 2, TopicLimit: 3}
+	sampleGenesis  = Genesis{Cluster: ClusterID{1, 2, 3}, ProducerRetention: 4, Settings: sampleSettings}
+	sampleJob      = segments.Job{Inputs: []segments.Hash{{1}, {2}}, Cuts: []string{"b", "c/d"}}
+	sampleObject   = manifest.Object{Key: "key", Footer: []byte{1, 2, 3}}
+	sampleRule     = retention.Rule{Filter: "a/**", Age: 1, Bytes: 2, KeepLast: 3}
+	sampleQuota    = access.Quota{Messages: 1, Bytes: 2, ReadBytes: 3, Subscriptions: 4, Topics: 5, StoredBytes: 6}
+	sampleUsage    = Usage{ID: 1, Scope: access.Scope{Subtree: "a/**"}, Team: 2, Limit: 3, Bytes: 4, Added: 5}
+	sampleToken    = access.Token{
+		ID: 2, Parent: 1, Name: "alice", Hash: "hash", Expires: 3, Quota: sampleQuota, QuotaOwner: 4,
+		Rights: access.Rights{Publish: []string{"p/**"}, Subscribe: []string{"s/**"}, Admin: []string{"a/**"}},
+	}
+	sampleFile = segments.FileMeta{
+		First: 1, Last: 2, FirstTime: 3, LastTime: 4, Messages: 5, Bytes: 6, Hash: segments.Hash{7}, Sum: 8, Tier: 9, Topics: 10,
+		FirstTopic: "a", LastTopic: "z/ü<&>",
+	}
+)
+
+// sampleCommands has at least one command of each kind, by the name of its golden file.
+var sampleCommands = map[string]any{
+	"genesis":    sampleGenesis,
+	"edit":       segments.Edit{Job: 1, Remove: []segments.Hash{{2}}, Add: []segments.FileMeta{sampleFile}, Trims: true},
+	"job":        sampleJob,
+	"cancel-job": CancelJob{Index: 1},
+	"retention":  SetRetention{ID: ChangeID{3}, Retention: Retention{Age: 1, Bytes: 2}},
+	"expire":     Expire{Uptime: 1, Oldest: 2},
+
+	"member-join":      members.Change{Op: members.Join, ID: "n1", Incarnation: 1<<64 - 1, Run: 2, After: 3, HasData: true},
+	"member-invite":    members.Change{Op: members.Invite, ID: "n1"},
+	"member-remove":    members.Change{Op: members.Remove, ID: "n1"},
+	"member-set-voter": members.Change{Op: members.SetVoter, ID: "n1", Voter: true},
+
+	"open-producer":  OpenProducer{Producer: message.ProducerID{1, 2}, Team: 3, Instance: 4, Uptime: 5},
+	"raise-features": RaiseFeatures{Level: 2},
+	"set-rules": SetRules{
+		ID: ChangeID{2}, By: access.Credential{ID: 1, Hash: "by"}, Rules: []retention.Rule{sampleRule},
+	},
+	"trim":       Trim{Uptime: 2, Points: []RulePoint{{Rule: sampleRule, Seq: 4}}},
+	"drop-files": DropFiles{Files: []segments.Hash{{1}}},
+	"settings":   sampleSettings,
+
+	"access-create": access.Change{By: access.Credential{ID: 1, Hash: "by"}, Create: &sampleToken},
+	"access-revoke": access.Change{Revoke: "alice"},
+	"access-rotate": access.Change{Rotate: &access.Rotation{Name: "alice", Hash: "new"}},
+	"access-limit": access.Change{
+		Limit:  &access.Limit{Scope: access.Scope{Token: "alice", Subtree: "a/**", Default: true}, Quota: sampleQuota, Owner: "**"},
+		Remove: access.Quota{Bytes: 1},
+	},
+	"recount": Recount{Usage: sampleUsage},
+
+	"forget":      Forget{Topics: []uint32{0, 2}},
+	"trim-topics": TrimTopics{Rule: sampleRule, Points: []retention.TopicPoint{{ID: 3, Seq: 4}}},
+	"store-edit": segments.StoreEdit{
+		Version: 1, Uptime: 2, Add: []manifest.Upload{{File: sampleFile, Object: sampleObject}}, Deleted: []string{"old"},
+	},
+}
+
+// sampleSections returns the JSON sections of a snapshot, by the name of their golden file.
+func sampleSections(t tester) map[string]any {
+	points := retention.NewTrimPoints([]retention.TrimPoint{{Filter: "a/**", Seq: 1}})
+	perTopic := points.PerTopic().With("b/**", []retention.TopicPoint{{ID: 1, Seq: 2}})
+	return map[string]any{
+		"snapshot-state": savedState{
+			Features: 1, Genesis: sampleGenesis, Index: 2, Seq: 3, Time: 4, Uptime: 5, SureTime: 6,
+			Ages:      []retention.Mark{{Seq: 1, Uptime: 2}},
+			Retention: Retention{Age: 1, Bytes: 2},
+			Subtrees: Subtrees{
+				Rules:      []OwnedRule{{Rule: sampleRule, Owner: "**", Team: 1}},
+				TrimPoints: points.WithPerTopic(perTopic),
+			},
+			Members: members.List{
+				{ID: "n1", Incarnation: 1, Run: 2, Voter: true, Changed: 3}, {ID: "n2", Removed: true}, {ID: "n3", Invited: true},
+			},
+			Job:       ActiveJob{Index: 1, Job: sampleJob, TrimPoints: points},
+			Policy:    samplePolicy(t),
+			Usages:    []Usage{sampleUsage},
+			Forgotten: []retention.TrimPoint{{Filter: "c", Seq: 1}},
+			Epochs:    Epochs{{ID: 1, Term: 2, First: 3}},
+		},
+		"snapshot-manifest": segments.Manifest{
+			ExpiredTime: 1_700_000_000_000_000_000,
+			Files:       []segments.FileMeta{sampleFile},
+			Store: manifest.Store{
+				Version: 1,
+				Objects: map[segments.Hash]manifest.Object{{7}: sampleObject},
+				Retired: []manifest.Retired{{Key: "old", Bytes: 1, Since: 2}},
+			},
+		},
+	}
+}
+
+func samplePolicy(t tester) *access.Policy {
+	p := new(access.Policy)
+	for i, c := range []access.Change{
+		{Create: &access.Token{Name: "alice", Hash: access.HashSecret("secret"), Rights: sampleToken.Rights}},
+		{Limit: &access.Limit{Scope: access.Scope{Subtree: "a/**"}, Quota: access.Quota{Topics: 5}}},
+		{Limit: &access.Limit{Scope: access.Scope{Default: true}, Quota: access.Quota{Bytes: 6}}},
+	} {
+		var err error
+		if p, err = p.Apply(uint64(i+1), c); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return p
+}
+
+var sampleClock = Clock{Time: 1, Uptime: 2, Sure: true}
+
+// sampleBatches returns the batches of the publish entry. Package message pins the format of a batch in detail.
+func sampleBatches() [][]byte {
+	var plain, numbered message.Builder
+	plain.Add(0, message.Entry{Topic: "a/b", Draft: message.Draft{Payload: []byte("one")}})
+	numbered.Add(1, message.Entry{Topic: "c", Draft: message.Draft{Payload: []byte("two")}})
+	instance := numbered.EncodeInstance(nil, message.ProducerID{'p'}, 3)
+	message.SetProducer(instance, message.ProducerID{'p'}, 4)
+	return [][]byte{plain.Encode(nil, message.ProducerID{}), instance}
+}
+
+// sampleReplica returns a replica whose snapshot uses every binary section: a free topic ID, producers with each kind of run,
+// a sealed memtable with a forgotten topic, and an open memtable.
+func sampleReplica(t tester) *fixture {
+	f := newFixture(t, 0)
+	f.must(Encode(Genesis{Cluster: testCluster, Settings: Settings{SegmentBytes: 1 << 20, PayloadLimit: 100, TopicLimit: 3}}))
+	f.must(Encode(SetRules{Rules: []retention.Rule{{Filter: "brief", Age: 1}}}))
+	f.publishNames(1, "brief", "a", "a")
+	var p, q message.Builder
+	p.Add(1, message.Entry{Topic: "a"}, message.Entry{Topic: "b"})
+	p.Add(2, message.Entry{Topic: "a"}, message.Entry{Topic: "b", Expected: new(uint64(99))})
+	p.Add(3, message.Entry{Topic: "one/too/many"})
+	p.Add(4, message.Entry{Topic: "b"})
+	q.Add(1, message.Entry{Topic: "a"})
+	f.must(EncodePublish(at(2), [][]byte{p.Encode(nil, message.ProducerID{'p'}), q.Encode(nil, message.ProducerID{'q'})}))
+	f.must(Encode(OpenProducer{Producer: message.ProducerID{'r'}, Team: 5, Instance: 6, Uptime: 2}))
+	f.forgetAll(tick)
+	f.publishNames(2*tick, "b")
+	return f
+}
+
+func marshal(t tester, v any) []byte {
+	b, err := json.Marshal(v)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return b
+}

@@ -1,0 +1,133 @@
+package raftfsm
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"unsafe"
+
+	"chorale/access"
+	"chorale/message"
+)
+
+// ErrOutdatedCount is returned for a Recount whose quota was removed in the meantime.
+var ErrOutdatedCount = errors.New("the count is outdated")
+
+// Usage says how much of a quota for stored bytes is used. The state machine adds each message that it stores. It can't tell how
+// many bytes retention has deleted, so the leader counts what is left, and proposes a Recount.
+type Usage struct {
+	ID    uint64       `json:"id,omitzero"` // the index of the entry that set the quota
+	Scope access.Scope `json:"scope,omitzero"`
+	Team  access.ID    `json:"team,omitzero"` // that set the quota, as in OwnedRule
+	Limit uint64       `json:"limit,omitzero"`
+	Bytes uint64       `json:"bytes,omitzero"` // of padded records
+	Added uint64       `json:"added,omitzero"` // all bytes that were stored since the quota was set
+}
+
+// usages holds the Usage of each scope whose quota limits the stored bytes.
+type usages map[access.Scope]*Usage
+
+func newUsages(list []Usage) usages {
+	all := usages{}
+	for _, u := range list {
+		all[u.Scope] = &u
+	}
+	return all
+}
+
+// list returns a copy, sorted by ID.
+func (all usages) list() (out []Usage) {
+	for _, u := range all {
+		out = append(out, *u)
+	}
+	slices.SortFunc(out, func(a, b Usage) int { return cmp.Compare(a.ID, b.ID) })
+	return out
+}
+
+// followPolicy updates the usages after a token has changed the policy. One change adds at most one quota.
+func (f *FSM) followPolicy(index uint64, team *access.Token) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	next := usages{}
+	for _, l := range f.state.policy.Limits(access.Root) {
+		if l.StoredBytes == 0 || l.Default {
+			continue
+		}
+		u := f.state.usages[l.Scope]
+		if u == nil {
+			u = &Usage{ID: index, Scope: l.Scope}
+			if !team.Operator() {
+				u.Team = team.ID
+			}
+		}
+		u.Limit, next[l.Scope] = l.StoredBytes, u
+	}
+	f.state.usages = next
+}
+
+// reserve adds a unit of n messages to the quotas of its team and of its subtrees. If the unit exceeds any of them, reserve
+// changes nothing and returns false. The caller must hold f.mu.
+func (f *FSM) reserve(unit []byte, n int, b *message.Batch) bool {
+	if len(f.state.usages) == 0 {
+		return true
+	}
+	fits := true
+	f.eachCharge(unit, n, b, func(u *Usage, bytes uint64) {
+		u.Bytes += bytes
+		u.Added += bytes
+		fits = fits && u.Bytes <= u.Limit
+	})
+	if !fits {
+		f.eachCharge(unit, n, b, func(u *Usage, bytes uint64) {
+			u.Bytes -= bytes
+			u.Added -= bytes
+		})
+	}
+	return fits
+}
+
+// eachCharge calls charge for each message of a unit and each quota that it counts toward. The audit log is exempt.
+func (f *FSM) eachCharge(unit []byte, n int, b *message.Batch, charge func(u *Usage, bytes uint64)) {
+	team := f.state.policy.ByID(access.ID(b.Team))
+	for range n {
+		r := first(unit)
+		name, bytes := b.Topics[r.Topic()], message.Stride(len(r))
+		if team != nil && team.Quota.StoredBytes > 0 {
+			charge(f.state.usages[access.Scope{Token: team.Name}], uint64(bytes))
+		}
+		if f.state.policy.HasSubtreeLimits() && string(name) != access.AuditTopic {
+			for l := range f.state.policy.SubtreeLimits(unsafe.String(unsafe.SliceData(name), len(name))) {
+				if l.StoredBytes > 0 {
+					charge(f.state.usages[l.Scope], uint64(bytes))
+				}
+			}
+		}
+		unit = unit[bytes:]
+	}
+}
+
+// Recount is the command that corrects a Usage.
+type Recount struct {
+	// Usage is a result of FSM.Usage, but its Bytes are what the leader has counted in the messages up to that moment.
+	Usage Usage `json:"usage,omitzero"`
+}
+
+// recount sets the counted bytes, and adds what was stored while the leader counted.
+func (f *FSM) recount(_ uint64, c Recount) error {
+	u := f.state.usages[c.Usage.Scope]
+	if u == nil || u.ID != c.Usage.ID || u.Added < c.Usage.Added {
+		return fmt.Errorf("%w: %v", ErrOutdatedCount, c.Usage.Scope)
+	}
+	f.mu.Lock()
+	u.Bytes = c.Usage.Bytes + u.Added - c.Usage.Added
+	f.mu.Unlock()
+	return nil
+}
+
+// Usage returns a copy of the usage of all quotas for stored bytes, and the stream's last seq at the time of the copy.
+func (f *FSM) Usage() (all []Usage, end uint64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.state.usages.list(), f.state.seq
+}
