@@ -13,7 +13,8 @@ import (
 // ErrImpossible marks a job that no node can build. It must be cancelled.
 var ErrImpossible = errors.New("the compaction job cannot be built")
 
-// Pace limits the speed of a build. It blocks until the build may read or write this many bytes. An error ends the build.
+// Pace limits the speed of a build. It blocks until the build may read or write this many bytes. An error ends the
+// build.
 type Pace func(ctx context.Context, bytes int64) error
 
 // Ranges returns the ranges of a manifest for Choose. The missing files are those that this node doesn't have.
@@ -90,14 +91,18 @@ type Work struct {
 	Parallel int // see segments.MergeOptions
 }
 
-// Build writes and syncs the files of a job, and returns their descriptions for the manifest edit. The files depend only on
-// the job, the trim points and the messages, so all nodes build the same files. Build leaves out deleted messages. It always
-// keeps the last message of the range, so that each range has at least one file. jobIndex is the job's log index.
+// Build writes and syncs the files of a job, and returns their descriptions for the manifest edit. The files depend
+// only on the job, the trim points and the messages, so all nodes build the same files. Build leaves out deleted
+// messages. It always keeps the last message of the range, so that each range has at least one file. jobIndex is the
+// job's log index.
 //
-// After an interruption, call Build again: it doesn't rewrite finished files. Only one build per history may run at a time.
-// segments.ErrNotHere and segments.ErrCorrupt mean that an input must be repaired first. Other possible errors are
-// ErrImpossible, disk errors, and errors from ctx or the pace callback.
-func Build(ctx context.Context, history *segments.History, jobIndex uint64, job segments.Job, points *retention.TrimPoints, w Work) ([]segments.FileMeta, error) {
+// After an interruption, call Build again: it doesn't rewrite finished files. Only one build per history may run at a
+// time. segments.ErrNotHere and segments.ErrCorrupt mean that an input must be repaired first. Other possible errors
+// are ErrImpossible, disk errors, and errors from ctx or the pace callback.
+func Build(
+	ctx context.Context, history *segments.History, jobIndex uint64, job segments.Job,
+	points *retention.TrimPoints, w Work,
+) ([]segments.FileMeta, error) {
 	inputs, err := inputsOf(history.Manifest(), job)
 	if err != nil {
 		return nil, err
@@ -111,7 +116,8 @@ func Build(ctx context.Context, history *segments.History, jobIndex uint64, job 
 // inputsOf finds the inputs of a job in the manifest.
 func inputsOf(m segments.Manifest, job segments.Job) ([]segments.FileMeta, error) {
 	if !m.Fits(job) {
-		return nil, fmt.Errorf("%w: %d inputs and %d stores; the manifest has other files", ErrImpossible, len(job.Inputs), job.Stores())
+		return nil, fmt.Errorf("%w: %d inputs and %d stores; the manifest has other files",
+			ErrImpossible, len(job.Inputs), job.Stores())
 	}
 	start := slices.IndexFunc(m.Files, func(f segments.FileMeta) bool { return f.Hash == job.Inputs[0] })
 	inputs := m.Files[start:][:len(job.Inputs)]

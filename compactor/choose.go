@@ -31,13 +31,13 @@ type Settings struct {
 	MaxStores  int
 	// MaxBacklog is how many ranges may wait to be merged before the leader refuses new messages.
 	MaxBacklog int
-	// RangeBytes limits the size of the result of a merge, and RangeSpan the time that it covers, in ns. A RangeSpan of 0 means
-	// no limit.
+	// RangeBytes limits the size of the result of a merge, and RangeSpan the time that it covers, in ns. A RangeSpan of
+	// 0 means no limit.
 	RangeBytes, RangeSpan int64
 }
 
-// DefaultSettings returns the settings of a new node. With segments of 16 MiB, there are two tiers of sorted runs: 512 MiB
-// in 16 stores, and 16 GiB in 32.
+// DefaultSettings returns the settings of a new node. With segments of 16 MiB, there are two tiers of sorted runs: 512
+// MiB in 16 stores, and 16 GiB in 32.
 func DefaultSettings() Settings {
 	return Settings{FanOut: 32, StoreBytes: 32 << 20, MaxStores: 32, MaxBacklog: 1024, RangeBytes: 16 << 30}
 }
@@ -57,8 +57,8 @@ func (s Settings) Validate() error {
 	return nil
 }
 
-// Within lowers the limits of a range to a share of a size (in bytes) and of an age (in ns): at least that many ranges then
-// fit into each. A size or an age of 0 means no limit.
+// Within lowers the limits of a range to a share of a size (in bytes) and of an age (in ns): at least that many ranges
+// then fit into each. A size or an age of 0 means no limit.
 func (s Settings) Within(bytes, age, share int64) Settings {
 	if bytes > 0 {
 		s.RangeBytes = min(s.RangeBytes, max(bytes/share, 1))
@@ -75,7 +75,8 @@ func (s Settings) fits(r Range, share int64) bool {
 		(s.RangeSpan == 0 || r.LastTime-r.FirstTime <= s.RangeSpan/share)
 }
 
-// leastGrowth is how many times larger a merge must be able to make a range. Less isn't worth writing all its bytes again.
+// leastGrowth is how many times larger a merge must be able to make a range. Less isn't worth writing all its bytes
+// again.
 const leastGrowth = 4
 
 // Top reports whether a range is in the top tier, which is never merged again.
@@ -86,8 +87,9 @@ func (s Settings) Top(r Range) bool {
 // Task is what a compaction job does: it replaces ranges[From:To] with one sorted run of about Stores stores.
 type Task struct{ From, To, Stores int }
 
-// Choose returns the next task for the ranges of a manifest, or false if none is due. The oldest ranges go first. They are in
-// the highest tier, so if compaction falls behind, all of its work ends up as segments, where Backlog counts it in full.
+// Choose returns the next task for the ranges of a manifest, or false if none is due. The oldest ranges go first. They
+// are in the highest tier, so if compaction falls behind, all of its work ends up as segments, where Backlog counts it
+// in full.
 func Choose(ranges []Range, s Settings) (Task, bool) {
 	if tasks := s.due(ranges); len(tasks) > 0 {
 		return tasks[0], true
@@ -105,8 +107,8 @@ func Backlog(ranges []Range, s Settings) (n int, bytes int64) {
 	return n, bytes
 }
 
-// Settled reports for each range whether compaction has finished with it. That is true of a range of the top tier. It is also
-// true of a range that later ones can never join, unless it is about to be merged.
+// Settled reports for each range whether compaction has finished with it. That is true of a range of the top tier. It
+// is also true of a range that later ones can never join, unless it is about to be merged.
 func Settled(ranges []Range, s Settings) []bool {
 	settled, closed := make([]bool, len(ranges)), false
 	for i := len(ranges) - 1; i >= 0; i-- {
@@ -119,8 +121,8 @@ func Settled(ranges []Range, s Settings) []bool {
 	return settled
 }
 
-// joins reports whether a range may be merged with the one after it. They never are if time jumps backwards between them,
-// because a clock was set back: times must ascend within a file.
+// joins reports whether a range may be merged with the one after it. They never are if time jumps backwards between
+// them, because a clock was set back: times must ascend within a file.
 func (s Settings) joins(r, next Range) bool {
 	return r.LastTime <= next.FirstTime && s.fits(r.plus(next), 1)
 }
@@ -132,8 +134,8 @@ func (r Range) plus(next Range) Range {
 	}
 }
 
-// due returns the merges that are due, oldest first. A merge is due when FanOut neighbours are in the same tier, or when
-// fewer of them have reached the limits of a range.
+// due returns the merges that are due, oldest first. A merge is due when FanOut neighbours are in the same tier, or
+// when fewer of them have reached the limits of a range.
 func (s Settings) due(ranges []Range) (tasks []Task) {
 	tiers := s.tiers(ranges)
 	for from := 0; from < len(ranges); {
@@ -158,8 +160,9 @@ func (s Settings) due(ranges []Range) (tasks []Task) {
 // noTier marks a range that can't be merged.
 const noTier = math.MinInt
 
-// tiers returns the tier with which each range is merged, or noTier. That is the range's own tier, unless a later range is in
-// a higher one. Such a range would otherwise be left behind for ever, for example if retention has rewritten its neighbour.
+// tiers returns the tier with which each range is merged, or noTier. That is the range's own tier, unless a later range
+// is in a higher one. Such a range would otherwise be left behind for ever, for example if retention has rewritten its
+// neighbour.
 func (s Settings) tiers(ranges []Range) []int {
 	tiers, later := make([]int, len(ranges)), noTier
 	for i := len(ranges) - 1; i >= 0; i-- {
@@ -179,11 +182,12 @@ func (s Settings) stores(bytes int64) int {
 // A rewrite must free at least 1/leastFreed of the size of a store.
 const leastFreed = 32
 
-// Rewrite returns a task that rewrites only ranges[i], to free the space of deleted messages. It writes only the stores that
-// have such messages. "affected" is the size of these stores, and "left" is an estimate of how much of it will remain.
+// Rewrite returns a task that rewrites only ranges[i], to free the space of deleted messages. It writes only the stores
+// that have such messages. "affected" is the size of these stores, and "left" is an estimate of how much of it will
+// remain.
 //
-// Rewrite returns false if a file of the range is missing, or if the task would free little space. It also waits until half
-// of the affected bytes are deleted. All rewrites together then write each byte only once more, on average.
+// Rewrite returns false if a file of the range is missing, or if the task would free little space. It also waits until
+// half of the affected bytes are deleted. All rewrites together then write each byte only once more, on average.
 func Rewrite(ranges []Range, i int, affected, left int64, s Settings) (Task, bool) {
 	if ranges[i].Missing || left > affected/2 || affected-left < max(s.StoreBytes/leastFreed, 1) {
 		return Task{}, false
@@ -191,8 +195,8 @@ func Rewrite(ranges []Range, i int, affected, left int64, s Settings) (Task, boo
 	return Task{i, i + 1, s.stores(left)}, true
 }
 
-// Outputs returns the range of seqs that a job with these inputs covers. If the first or last input isn't in the manifest,
-// the corresponding result is 0.
+// Outputs returns the range of seqs that a job with these inputs covers. If the first or last input isn't in the
+// manifest, the corresponding result is 0.
 func Outputs(m segments.Manifest, inputs []segments.Hash) (first, last uint64) {
 	if len(inputs) == 0 {
 		return 0, 0

@@ -16,13 +16,13 @@ const (
 	MaxApart = 64
 )
 
-// Splitter computes the adaptive split, which divides topics among stores. Each store is an interval of the topics in tree
-// order, so a reader can tell from a store's first and last topic whether it needs the store.
+// Splitter computes the adaptive split, which divides topics among stores. Each store is an interval of the topics in
+// tree order, so a reader can tell from a store's first and last topic whether it needs the store.
 //
-// For a given limit on the size of a store, a greedy pass fills one store after the other. It never cuts a subtree that is
-// within the limit, so the cuts are as high in the tree as they can be. A busy topic gets a store of its own, and quiet
-// neighbours share one. A binary search finds the lowest limit for which the pass needs no more stores than are allowed.
-// This follows the split of Jane Street's Aria.
+// For a given limit on the size of a store, a greedy pass fills one store after the other. It never cuts a subtree that
+// is within the limit, so the cuts are as high in the tree as they can be. A busy topic gets a store of its own, and
+// quiet neighbours share one. A binary search finds the lowest limit for which the pass needs no more stores than are
+// allowed. This follows the split of Jane Street's Aria.
 //
 // The memory of a Splitter depends on the number of stores, not on the number of topics: it joins quiet neighbours into
 // groups as they arrive.
@@ -47,8 +47,8 @@ type group struct {
 }
 
 // NewSplitter returns a Splitter for the given number of stores, which must be at least 1. The topics of each filter in
-// "apart" share no store with other topics, even if that takes more stores. The filters must be topics or subtrees. If more
-// than MaxApart of them have messages, only the largest count.
+// "apart" share no store with other topics, even if that takes more stores. The filters must be topics or subtrees. If
+// more than MaxApart of them have messages, only the largest count.
 func NewSplitter(stores int, apart []string) *Splitter {
 	s := &Splitter{stores: stores}
 	for _, filter := range apart {
@@ -69,8 +69,8 @@ func (s *Splitter) Add(name string, bytes uint64) {
 	s.groups, s.last, s.total = append(s.groups, g), name, s.total+bytes
 }
 
-// join joins the newest groups while they are small. It removes a possible cut only if the cuts on both sides of it are at
-// least as high in the tree. The argument is the value of group.common for the next group.
+// join joins the newest groups while they are small. It removes a possible cut only if the cuts on both sides of it are
+// at least as high in the tree. The argument is the value of group.common for the next group.
 func (s *Splitter) join(common int) {
 	n, small := len(s.groups), s.total/uint64(s.stores*precision)
 	for ; n > 1; n-- {
@@ -112,7 +112,8 @@ func (s *Splitter) Cuts() []string {
 	return cuts
 }
 
-// measureSubtrees sets group.subtree. The subtree that a cut divides extends to the nearest cuts that are higher in the tree.
+// measureSubtrees sets group.subtree. The subtree that a cut divides extends to the nearest cuts that are higher in the
+// tree.
 func (s *Splitter) measureSubtrees(before []uint64) {
 	groups := s.groups
 	start := make([]int, len(groups)) // the first group of the subtree
@@ -164,10 +165,11 @@ func (s *Splitter) forceCuts(before []uint64) (cuts int) {
 	return cuts
 }
 
-// fill is the greedy pass. It returns the indexes of the groups with which the stores begin, except for the first store.
+// fill is the greedy pass. It returns the indexes of the groups with which the stores begin, except for the first
+// store.
 //
-// It takes the groups in units: a unit is a largest subtree that is within the limit, or a single group. A topic is busy if it
-// is a unit and has more than half of the limit.
+// It takes the groups in units: a unit is a largest subtree that is within the limit, or a single group. A topic is
+// busy if it is a unit and has more than half of the limit.
 func (s *Splitter) fill(limit uint64) (cuts []int) {
 	var store uint64 // bytes of the current store
 	var afterBusy bool
@@ -185,8 +187,8 @@ func (s *Splitter) fill(limit uint64) (cuts []int) {
 	return cuts
 }
 
-// Adaptive returns the split that a Splitter computes for a whole tree. budget is the maximum number of stores, and must be at
-// least 1.
+// Adaptive returns the split that a Splitter computes for a whole tree. budget is the maximum number of stores, and
+// must be at least 1.
 func Adaptive(t *Tree, budget int) Split {
 	splitter := NewSplitter(min(budget, max(len(t.Topics), 1)), nil)
 	for _, v := range t.Topics {

@@ -16,10 +16,10 @@ type Part struct {
 	Tip           bool
 }
 
-// Explain estimates what a cursor would read and deliver for the seqs (after, until]. It reads no messages from files. It
-// passes each part of the stream to the callback, in order, and stops at the newest message. The last range of files is
-// counted in full, although a real cursor switches to the tip as soon as it can. The count for a part of a range would only be
-// an estimate.
+// Explain estimates what a cursor would read and deliver for the seqs (after, until]. It reads no messages from files.
+// It passes each part of the stream to the callback, in order, and stops at the newest message. The last range of files
+// is counted in full, although a real cursor switches to the tip as soon as it can. The count for a part of a range
+// would only be an estimate.
 func (s Source) Explain(f *topic.Filters, after, until uint64, take func(Part) error) error {
 	sel := topic.NewSelection(s.Topics, f)
 	t := trimmer{topics: sel.View()}

@@ -1,5 +1,5 @@
-// Package recovery delivers the messages of a subscription in order: first from files, then from memory, then as they are
-// published. A reader that falls behind goes back to the files. Cursor.read chooses between files and memory.
+// Package recovery delivers the messages of a subscription in order: first from files, then from memory, then as they
+// are published. A reader that falls behind goes back to the files. Cursor.read chooses between files and memory.
 package recovery
 
 import (
@@ -13,7 +13,8 @@ import (
 	"chorale/topic"
 )
 
-// Source is what cursors read. Each message is added to the history first and to the tip second, so there is never a gap:
+// Source is what cursors read. Each message is added to the history first and to the tip second, so there is never a
+// gap:
 //
 //	Tip.First() <= History.End()+1
 type Source struct {
@@ -60,9 +61,9 @@ func NewCursor(s Source, f *topic.Filters, after uint64) *Cursor {
 	return &Cursor{source: s, filters: f, sel: sel, trimmer: trimmer{topics: sel.View()}, pos: after}
 }
 
-// Next appends padded records to dst, up to the byte limit. It leaves out deleted messages; see NewTrimPoints. It may return
-// without messages after it has scanned many that don't match. Once the cursor has caught up, Next waits until a message
-// arrives or ctx ends. dst and Progress are valid even if there is an error.
+// Next appends padded records to dst, up to the byte limit. It leaves out deleted messages; see NewTrimPoints. It may
+// return without messages after it has scanned many that don't match. Once the cursor has caught up, Next waits until a
+// message arrives or ctx ends. dst and Progress are valid even if there is an error.
 func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, message.Progress, error) {
 	if err := c.AwaitMemory(ctx); err != nil {
 		return dst, message.Progress{Scanned: c.pos}, err
@@ -95,8 +96,8 @@ func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 		if err != nil || c.pos > before || c.history != nil && c.history.Waiting() {
 			return dst, p, err
 		}
-		// There was nothing to read, usually because the cursor has caught up. If instead the next message was just evicted from
-		// the tip, Wait returns at once and the loop continues in the files.
+		// There was nothing to read, usually because the cursor has caught up. If instead the next message was just
+		// evicted from the tip, Wait returns at once and the loop continues in the files.
 		if err := c.source.Tip.Wait(ctx, c.pos); err != nil {
 			return dst, p, err
 		}
@@ -106,8 +107,8 @@ func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 	}
 }
 
-// AwaitMemory blocks while other cursors have all the memory for reading files. Next returns early when that happens, and
-// waits at its next call. Call AwaitMemory first to wait with another deadline. The error is that of ctx.
+// AwaitMemory blocks while other cursors have all the memory for reading files. Next returns early when that happens,
+// and waits at its next call. Call AwaitMemory first to wait with another deadline. The error is that of ctx.
 func (c *Cursor) AwaitMemory(ctx context.Context) error {
 	switch {
 	case c.latest != nil && c.latest.ahead != nil:
@@ -118,9 +119,9 @@ func (c *Cursor) AwaitMemory(ctx context.Context) error {
 	return nil
 }
 
-// followTopics switches to the current view of the topics if the cursor's view has ended. While the cursor reads files, it
-// keeps the old view until it reaches the view's End. Switching earlier would need a new reader, which would load the same
-// blocks again.
+// followTopics switches to the current view of the topics if the cursor's view has ended. While the cursor reads files,
+// it keeps the old view until it reaches the view's End. Switching earlier would need a new reader, which would load
+// the same blocks again.
 func (c *Cursor) followTopics() {
 	if v := c.sel.View(); v != c.source.Topics.View() && (c.history == nil || c.pos >= v.End()) {
 		c.renewTopics()
@@ -134,8 +135,8 @@ func (c *Cursor) renewTopics() {
 	c.trimmer.topics, c.trimmer.ids = c.sel.View(), map[uint32]uint64{}
 }
 
-// Selection returns the cursor's filters, applied to a view of the topics that is valid up to Position. Use the view to look
-// up the topic names of the records that Next returned last.
+// Selection returns the cursor's filters, applied to a view of the topics that is valid up to Position. Use the view to
+// look up the topic names of the records that Next returned last.
 func (c *Cursor) Selection() *topic.Selection {
 	if c.pos > c.sel.View().End() { // only after c.skip, which returns no records
 		c.renewTopics()
@@ -165,8 +166,8 @@ func (c *Cursor) read(dst []byte, limit int) ([]byte, message.Progress, error) {
 	return c.readTip(dst, limit)
 }
 
-// EndAt says that the caller needs nothing after seq, so that Next doesn't search later files just to fill its buffer. Next
-// may still return later messages.
+// EndAt says that the caller needs nothing after seq, so that Next doesn't search later files just to fill its buffer.
+// Next may still return later messages.
 func (c *Cursor) EndAt(seq uint64) { c.end = seq }
 
 // historyEnd returns the seq at which the next read of the files stops.
@@ -214,8 +215,8 @@ func (c *Cursor) leaveHistory() {
 	}
 }
 
-// Wait blocks until Next may find a matching message, or until ctx ends. Either way, the following call of Next skips the
-// non-matching messages that arrived during the wait, without reading them.
+// Wait blocks until Next may find a matching message, or until ctx ends. Either way, the following call of Next skips
+// the non-matching messages that arrived during the wait, without reading them.
 func (c *Cursor) Wait(ctx context.Context) (err error) {
 	if c.latest != nil {
 		return nil
@@ -231,8 +232,8 @@ func (c *Cursor) Wait(ctx context.Context) (err error) {
 // Position returns the last seq that was delivered or skipped. Another cursor can resume there.
 func (c *Cursor) Position() uint64 { return c.pos }
 
-// BytesExamined returns how many bytes the cursor has read. In the history, this includes indexes and messages that didn't
-// match. In the tip, only matching messages count.
+// BytesExamined returns how many bytes the cursor has read. In the history, this includes indexes and messages that
+// didn't match. In the tip, only matching messages count.
 func (c *Cursor) BytesExamined() int64 { return c.examined }
 
 // Close releases the resources of the cursor.

@@ -2,9 +2,9 @@ package segments
 
 import "chorale/segments/scan"
 
-// To open a range, a reader needs a directory, then pages of the topic index, then pages of the block index, and only then
-// its first blocks. A reader of a quiet topic would spend its time waiting for these reads, so it opens the next ranges in
-// the background. These are the limits on how many.
+// To open a range, a reader needs a directory, then pages of the topic index, then pages of the block index, and only
+// then its first blocks. A reader of a quiet topic would spend its time waiting for these reads, so it opens the next
+// ranges in the background. These are the limits on how many.
 const localRangesAhead, remoteRangesAhead = 8, 64
 
 // ahead is the state of a reader's read-ahead.
@@ -14,10 +14,10 @@ type ahead struct {
 	depth  int           // how many ranges to open early, or 0 before the reader has opened one
 }
 
-// adapt sets the depth, given how many bytes of indexes and blocks the newest scan has read or requested. The depth doubles with each
-// range, as long as that many ranges of this size fit into scan.AheadBytes.
+// adapt sets the depth, given how many bytes of indexes and blocks the newest scan has read or requested. The depth
+// grows fourfold with each range, as long as that many ranges of this size fit into scan.AheadBytes.
 func (a *ahead) adapt(bytes int) {
-	a.depth = max(min(max(2*a.depth, 4), scan.AheadBytes/max(bytes, 1), remoteRangesAhead), 1)
+	a.depth = max(min(max(4*a.depth, localRangesAhead), scan.AheadBytes/max(bytes, 1), remoteRangesAhead), 1)
 }
 
 // takeEarly returns the early scan that has the next message, or nil. It discards those that the reader has passed.
@@ -32,7 +32,8 @@ func (r *Reader) takeEarly() *scan.Early {
 	return nil
 }
 
-// readAhead starts to open the ranges after a seq. It ignores errors, because the reader gets them when it reaches the range.
+// readAhead starts to open the ranges after a seq. It ignores errors, because the reader gets them when it reaches the
+// range.
 func (r *Reader) readAhead(v *view, after uint64) {
 	a := &r.ahead
 	depth := max(a.depth, 1)

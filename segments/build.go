@@ -118,9 +118,9 @@ func (h *History) countDue() int {
 	return len(h.due())
 }
 
-// due lists the memtables that must be written now. During log replay, it skips a memtable if an orphan has the same range.
-// That orphan is probably the memtable's file, and a later edit in the log will add it to the manifest.
-// The caller holds h.mu.
+// due lists the memtables that must be written now. During log replay, it skips a memtable if an orphan has the same
+// range. That orphan is probably the memtable's file, and a later edit in the log will add it to the manifest. The
+// caller holds h.mu.
 func (h *History) due() (out []*memtable) {
 	v := h.view.Load()
 	for _, m := range v.memtables {
@@ -140,15 +140,14 @@ func (h *History) replaying() bool {
 	}
 }
 
-// deleteRemoved deletes files that edits have removed. It does nothing during log replay, because a later edit can add the
-// same file again. If all nodes are replaying, there may be no other copy of that file.
+// deleteRemoved deletes files that were evicted, or that edits have removed. During log replay it deletes only the evicted
+// ones, because a later edit can add a removed file again. If all nodes are replaying, there may be no other copy of that file.
 func (h *History) deleteRemoved() error {
-	if h.replaying() {
-		return nil
-	}
 	h.mu.Lock()
-	removed := h.removed
-	h.removed = nil
+	removed := h.evicted
+	if h.evicted = nil; !h.replaying() {
+		removed, h.removed = append(removed, h.removed...), nil
+	}
 	h.mu.Unlock()
 	var errs []error
 	for _, f := range removed {
@@ -181,10 +180,10 @@ func (h *History) build(ctx context.Context, m *memtable) (*file, error) {
 // buildRest is the ratio of rest time to work time when the writing of a memtable is spread out. See History.pace.
 const buildRest = 6
 
-// pace spreads out the writing of a memtable while messages arrive slowly. Otherwise all nodes would be busy with the same
-// memtable at the same time, and no majority could acknowledge messages quickly. The rests end when the next memtable has a
-// quarter as many messages, so they don't limit the throughput. They also end if another memtable is waiting. Otherwise Cut
-// could block on a resting writer, and no more messages would arrive to end the rests.
+// pace spreads out the writing of a memtable while messages arrive slowly. Otherwise all nodes would be busy with the
+// same memtable at the same time, and no majority could acknowledge messages quickly. The rests end when the next
+// memtable has a quarter as many messages, so they don't limit the throughput. They also end if another memtable is
+// waiting. Otherwise Cut could block on a resting writer, and no more messages would arrive to end the rests.
 func (h *History) pace(ctx context.Context, m *memtable) (yield func()) {
 	if h.o.Pace == nil {
 		return func() {}
@@ -201,9 +200,11 @@ func (h *History) pace(ctx context.Context, m *memtable) (yield func()) {
 // writeFile creates a data file under a temporary name that starts with temp, and then renames it. The write callback
 // produces the contents. The file is durable after the next SyncDir.
 //
-// Pass a find callback if the file may exist already. writeFile then first hashes the contents without storing them. If find
-// returns a file with this hash, writeFile returns that file and writes nothing.
-func (h *History) writeFile(temp string, tier uint8, find func(FileMeta) (*file, bool), write func(io.Writer) (format.Summary, error)) (*file, FileMeta, error) {
+// Pass a find callback if the file may exist already. writeFile then first hashes the contents without storing them. If
+// find returns a file with this hash, writeFile returns that file and writes nothing.
+func (h *History) writeFile(
+	temp string, tier uint8, find func(FileMeta) (*file, bool), write func(io.Writer) (format.Summary, error),
+) (*file, FileMeta, error) {
 	if find != nil {
 		s, err := write(io.Discard)
 		if err != nil {

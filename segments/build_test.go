@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"slices"
 	"sync"
 	"testing"
@@ -130,6 +131,28 @@ func TestRestoreDuringBuild(t *testing.T) {
 		if d.finish(1, nil); len(s.log.Proposals()) != 1 {
 			t.Error("the restored memtable has no file")
 		}
+	})
+}
+
+// TestExpiredBehindSlowBuild lets a segment expire while its memtable waits for an older one. No file may remain.
+func TestExpiredBehindSlowBuild(t *testing.T) {
+	withBuilders(t, func(t *testing.T, s *stream, d *gatedDisk, _ <-chan error) {
+		leader := newStream(t, disk.NewMem(2).Mount())
+		leader.seal(t, 3)
+		leader.build(t)
+		files := leader.log.Manifest().Files
+
+		s.seal(t, 3)
+		d.expect(1, 2, 3)
+		d.finish(2, nil)
+		d.finish(3, nil)
+		s.installs(t, files...)
+		s.commit(t, Edit{Remove: []Hash{files[0].Hash, files[1].Hash}})
+		synctest.Wait()
+		if _, err := d.Open("data/" + files[1].Name()); !errors.Is(err, fs.ErrNotExist) {
+			t.Errorf("opening the expired segment: %v", err)
+		}
+		d.finish(1, nil)
 	})
 }
 

@@ -9,8 +9,8 @@ import (
 	"chorale/topic"
 )
 
-// copier copies the messages of some topics from an input of a merge to a store. It decodes a block only if the block also
-// has other topics, or may have expired messages.
+// copier copies the messages of some topics from an input of a merge to a store. It decodes a block only if the block
+// also has other topics, or may have expired messages.
 type copier struct {
 	*merge
 	in      *file
@@ -58,8 +58,9 @@ func (c *copier) copy(r io.ReaderAt, s topic.Span) error {
 
 // addTopic notes the blocks of a topic, unless all its messages have expired.
 //
-// A later input may use the ID of a forgotten topic for another topic. But all messages of a forgotten topic have expired,
-// so it is left out here. It remains only if it has the last message of the range, and then there is no later input.
+// A later input may use the ID of a forgotten topic for another topic. But all messages of a forgotten topic have
+// expired, so it is left out here. It remains only if it has the last message of the range, and then there is no later
+// input.
 func (c *copier) addTopic(t *format.Topic) {
 	kept := keptTopic{id: t.ID}
 	switch trim := c.o.TrimPoint(t.ID, t.Name); {

@@ -1,8 +1,8 @@
 // Package segments stores the history of the stream on one node: data files, the manifest that lists them, and
 // memtables with messages that aren't in a file yet. DESIGN.md explains how they fit together.
 //
-// If a file has a bad checksum, History.markDamaged removes it from the history, and package node/files fetches a good copy
-// from another node.
+// If a file has a bad checksum, History.markDamaged removes it from the history, and package node/files fetches a good
+// copy from another node.
 package segments
 
 import (
@@ -60,9 +60,9 @@ type Options struct {
 	FS     disk.FS
 	Dir    string
 	Topics *topic.Table
-	// Go, if not nil, runs a function in a new goroutine. Readers use it to open files before they need them, and to decode
-	// blocks in parallel. Reader.Close waits until these functions have returned.
-	// Restore uses Go to open many files at once.
+	// Go, if not nil, runs a function in a new goroutine. Readers use it to open files before they need them, and to
+	// decode blocks in parallel. Reader.Close waits until these functions have returned. Restore uses Go to open many
+	// files at once.
 	Go func(func())
 	// Processors, if not nil, returns how many processors readers may use now to decode blocks in parallel. It needs Go.
 	Processors func() int
@@ -80,16 +80,17 @@ type Options struct {
 	MaxSealed int
 	// Builders is how many memtables may be written at the same time. 0 means 1.
 	Builders int
-	// Replayed is closed when the node has replayed its log after a restart. Until then, Build deletes no files. During that
-	// time, Build also skips each memtable whose file seems to exist already. nil means that there is nothing to replay.
+	// Replayed is closed when the node has replayed its log after a restart. Until then, Build deletes only evicted files.
+	// During that time, Build also skips each memtable whose file seems to exist already. nil means that there is nothing to
+	// replay.
 	Replayed <-chan struct{}
 	// Warn, if not nil, reports each file that is damaged or differs from the cluster's copy. Any goroutine may call it.
 	Warn func(error)
 }
 
 // History is the stream on one node. Only the goroutine that applies the log may call SetTarget, Append, Publish,
-// the Cut methods, Install, InstallStore, Pending and Restore. Only one goroutine may call Build. All other methods are safe
-// for concurrent use.
+// the Cut methods, Install, InstallStore, Pending and Restore. Only one goroutine may call Build. All other methods are
+// safe for concurrent use.
 type History struct {
 	o       Options
 	scanner scan.Scanner
@@ -111,6 +112,7 @@ type History struct {
 	importing   map[Hash]bool
 	writing     map[uint64]bool // first seqs of the memtables that are being written, even if Restore has dropped them
 	removed     []*file         // files that edits have removed; Build deletes them
+	evicted     []*file         // like removed, but their objects are verified
 	outputs     []output        // files from Merge that aren't in the manifest yet
 	orphans     map[string]bool // names of unused data files; a later edit may add them to the manifest
 	quarantined map[string]bool // original names of files in quarantine
@@ -213,8 +215,8 @@ func (h *History) DurableEnd() uint64 {
 	return end
 }
 
-// Undurable returns how many files of the manifest should be on this node's disk but aren't. Cold files, which the node may
-// leave in the object store, don't count.
+// Undurable returns how many files of the manifest should be on this node's disk but aren't. Cold files, which the node
+// may leave in the object store, don't count.
 func (h *History) Undurable() (n int) {
 	v := h.view.Load()
 	for i := range v.files {
@@ -286,8 +288,8 @@ func (h *History) Proposals() (out []FileMeta) {
 	return out
 }
 
-// Changed returns a channel that is closed when the result of Proposals or Missing may have changed. Get the channel before
-// you call these methods, or you may miss a change.
+// Changed returns a channel that is closed when the result of Proposals or Missing may have changed. Get the channel
+// before you call these methods, or you may miss a change.
 func (h *History) Changed() <-chan struct{} {
 	h.mu.Lock()
 	defer h.mu.Unlock()

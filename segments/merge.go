@@ -21,16 +21,17 @@ type MergeOptions struct {
 	// TrimPoint returns the seq before which a topic's messages have expired. The merge leaves out these messages. It
 	// always keeps the last message of the range, so that each range has at least one file.
 	TrimPoint func(id uint32, name string) uint64
-	// Pace is called with the size of each read, and can abort the merge by returning an error. The size is 0 while the merge
-	// only looks for a store that it has written before, so that a restart doesn't take as long as the work that it saves.
+	// Pace is called with the size of each read, and can abort the merge by returning an error. The size is 0 while the
+	// merge only looks for a store that it has written before, so that a restart doesn't take as long as the work that
+	// it saves.
 	Pace func(bytes int64) error
 	// Parallel is how many stores are written at a time. A value above 1 needs Options.Go, and callbacks that are safe for
 	// concurrent use.
 	Parallel int
 }
 
-// merge writes each store from the inputs that overlap it. So its memory depends on the topics of a store, not on those of
-// the whole run.
+// merge writes each store from the inputs that overlap it. So its memory depends on the topics of a store, not on those
+// of the whole run.
 type merge struct {
 	h      *History
 	o      MergeOptions
@@ -38,8 +39,8 @@ type merge struct {
 	tier   uint8
 	inputs []*file                      // in the order of the manifest
 	find   func(FileMeta) (*file, bool) // see History.finder
-	// fresh is set when a store didn't exist yet. Stores are written in order, so looking for the later ones would only cost
-	// time: their inputs would be read twice.
+	// fresh is set when a store didn't exist yet. Stores are written in order, so looking for the later ones would only
+	// cost time: their inputs would be read twice.
 	fresh atomic.Bool
 }
 
@@ -52,9 +53,9 @@ type store struct {
 }
 
 // Merge writes the stores of a sorted run and returns their descriptions, in the order of the manifest. The files are
-// durable, but unused until an edit adds them to the manifest. If no edit does, DeleteUnneeded deletes them. A store that
-// exists already, for example after a restart, is not written again. The bytes depend only on the inputs, the cuts and the
-// trim points.
+// durable, but unused until an edit adds them to the manifest. If no edit does, DeleteUnneeded deletes them. A store
+// that exists already, for example after a restart, is not written again. The bytes depend only on the inputs, the cuts
+// and the trim points.
 func (h *History) Merge(o MergeOptions) ([]FileMeta, error) {
 	first, last := o.Inputs[0], o.Inputs[len(o.Inputs)-1]
 	m := &merge{h: h, o: o, find: h.finder(first.First, last.Last)}
@@ -156,8 +157,8 @@ func (m *merge) findUntilFresh() func(FileMeta) (*file, bool) {
 	}
 }
 
-// unchanged reports whether a store would be the same file as its only input. That happens in the rewrite of a run, for the
-// stores from which nothing has expired. Their blocks need not be read.
+// unchanged reports whether a store would be the same file as its only input. That happens in the rewrite of a run, for
+// the stores from which nothing has expired. Their blocks need not be read.
 func (m *merge) unchanged(s topic.Span, inputs []*file) (bool, error) {
 	in := inputs[0].Meta
 	if len(inputs) > 1 || in.Header() != m.header || in.Tier != m.tier ||
@@ -172,15 +173,15 @@ func (m *merge) unchanged(s topic.Span, inputs []*file) (bool, error) {
 	return true, nil
 }
 
-// output is a store that Merge has written for a job. It can outlast the job: a slow node may finish a store that the cluster has
-// already deleted.
+// output is a store that Merge has written for a job. It can outlast the job: a slow node may finish a store that the
+// cluster has already deleted.
 type output struct {
 	*file
 	job uint64
 }
 
-// addOutputs registers the files that Merge has written. If the merge was incomplete (all is false), the files that aren't
-// in the manifest become orphans.
+// addOutputs registers the files that Merge has written. If the merge was incomplete (all is false), the files that
+// aren't in the manifest become orphans.
 func (h *History) addOutputs(job uint64, files []*file, all bool) error {
 	var deviating []*file
 	h.mu.Lock()
@@ -207,8 +208,8 @@ func (h *History) addOutputs(job uint64, files []*file, all bool) error {
 }
 
 // finder returns the find callback for writeFile, or nil if no store of this range can exist yet. The callback reports
-// whether a store exists already. If the store is an orphan, the callback returns its file and true. If the store is in the
-// manifest, the callback returns nil and true.
+// whether a store exists already. If the store is an orphan, the callback returns its file and true. If the store is in
+// the manifest, the callback returns nil and true.
 func (h *History) finder(first, last uint64) func(FileMeta) (*file, bool) {
 	v := h.view.Load()
 	h.mu.Lock()

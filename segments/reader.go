@@ -47,8 +47,8 @@ func (r *Reader) StopAt(seq uint64) { r.stop = seq }
 // Wanted is a set with at most one message per topic.
 type Wanted = scan.Wanted
 
-// Only narrows the selection to the messages in w. It has no effect on memtables, from which the reader still returns all
-// selected messages. Call this method before Read.
+// Only narrows the selection to the messages in w. It has no effect on memtables, from which the reader still returns
+// all selected messages. Call this method before Read.
 func (r *Reader) Only(w Wanted) { r.q.Only = w }
 
 // Owner tells a reader how it shares the node with other readers. The zero value is valid.
@@ -80,13 +80,13 @@ func (r *Reader) Skip(seq uint64) {
 // BytesRead returns how many bytes this reader has read from files.
 func (r *Reader) BytesRead() int64 { return r.q.BytesRead }
 
-// BytesExamined returns how many bytes of indexes and records this reader has examined, from files or from memory. If the
-// reader had to give a window back, only every second load of that window counts. A read quota then makes the reader pause
-// once per window, and can't be evaded by pausing.
+// BytesExamined returns how many bytes of indexes and records this reader has examined, from files or from memory. If
+// the reader had to give a window back, only every second load of that window counts. A read quota then makes the
+// reader pause once per window, and can't be evaded by pausing.
 func (r *Reader) BytesExamined() int64 { return r.q.BytesExamined + r.fromMemory }
 
-// scanBudget limits the bytes that one Read examines. So even if nothing matches, Read returns regularly, and the caller can
-// check its context and report progress.
+// scanBudget limits the bytes that one Read examines. So even if nothing matches, Read returns regularly, and the
+// caller can check its context and report progress.
 const scanBudget = 16 << 20
 
 // Read appends the wanted messages to dst as padded records. Only the first record may exceed the byte limit. Read may
@@ -117,8 +117,8 @@ func (r *Reader) Read(dst []byte, limit int) ([]byte, message.Progress, error) {
 	return out.Bytes, message.Progress{Count: out.Count, Scanned: r.pos}, err
 }
 
-// step reads the next messages from a memtable or from files. It returns roughly how many bytes it has examined. A result of
-// 0 tells Read to stop.
+// step reads the next messages from a memtable or from files. It returns roughly how many bytes it has examined. A
+// result of 0 tells Read to stop.
 func (r *Reader) step(out *scan.Output) (int64, error) {
 	if r.scan != nil {
 		return r.stepFile(out)
@@ -194,8 +194,9 @@ func (r *Reader) openRange(v *view) (int64, error) {
 	return r.q.BytesExamined - before + cost, nil
 }
 
-// choose picks the files of the range at seq that may contain wanted messages. It also returns the total number of files in
-// the range. If a needed file isn't on this node, choose uses the old files from before the merge, or else the object store.
+// choose picks the files of the range at seq that may contain wanted messages. It also returns the total number of
+// files in the range. If a needed file isn't on this node, choose uses the old files from before the merge, or else the
+// object store.
 func (r *Reader) choose(v *view, seq uint64) (chosen scan.Range, all int, err error) {
 	i := v.manifest.Find(seq)
 	list := v.filesAt(seq)

@@ -111,8 +111,9 @@ func (h *History) Evict(m FileMeta, key string) {
 		i := v.manifest.Index(m)
 		if i >= 0 && v.remote[i] != nil && v.remote[i].Path == key && v.supersededFile(m.Hash) == nil {
 			f := v.files[i]
-			v.files[i] = nil
-			h.remove(v, []*file{f})
+			if v.files[i] = nil; f != nil && !v.uses(f) {
+				h.evicted = append(h.evicted, f)
+			}
 		}
 	})
 	h.wake.Notify()

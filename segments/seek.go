@@ -8,11 +8,11 @@ import (
 	"chorale/segments/scan"
 )
 
-// SeekTime returns the last seq whose time is before t, or Oldest()-1 if there is no such message. All later messages have
-// time t or later. SeekTime also returns how many bytes of files it has examined.
+// SeekTime returns the last seq whose time is before t, or Oldest()-1 if there is no such message. All later messages
+// have time t or later. SeekTime also returns how many bytes of files it has examined.
 //
-// Times ascend within a file or memtable. But if a clock was set back, time can jump backwards from one file or memtable to
-// the next. So the search starts with the newest messages.
+// Times ascend within a file or memtable. But if a clock was set back, time can jump backwards from one file or
+// memtable to the next. So the search starts with the newest messages.
 func (h *History) SeekTime(t int64) (after uint64, examined int64, err error) {
 	var q scan.Query
 	for {
@@ -35,13 +35,15 @@ func (h *History) SeekTime(t int64) (after uint64, examined int64, err error) {
 		if err != nil {
 			return 0, q.BytesExamined, err
 		}
-		if after, err = h.scanner.SeekTime(&q, scan.Range{First: x.first, Last: x.last, Files: x.files}, t); !errors.Is(err, files.ErrDropped) {
+		after, err = h.scanner.SeekTime(&q, scan.Range{First: x.first, Last: x.last, Files: x.files}, t)
+		if !errors.Is(err, files.ErrDropped) {
 			return after, q.BytesExamined, err
 		}
 	}
 }
 
-// seekMemtables is like SeekTime, but only searches the memtables. It returns false if they have no message before time t.
+// seekMemtables is like SeekTime, but only searches the memtables. It returns false if they have no message before time
+// t.
 func (v *view) seekMemtables(t int64, end uint64) (after uint64, ok bool) {
 	for i, m := range slices.Backward(v.memtables) {
 		if m.first > end {
@@ -59,8 +61,8 @@ func (v *view) seekMemtables(t int64, end uint64) (after uint64, ok bool) {
 }
 
 // readable returns the files of the range that f belongs to. If one is missing, readable falls back to the ranges from
-// before the merge, and returns the first of those that ends at time t or later. If those ranges aren't available either, it
-// uses the object store.
+// before the merge, and returns the first of those that ends at time t or later. If those ranges aren't available
+// either, it uses the object store.
 func (v *view) readable(f FileMeta, t int64) (fileRange, error) {
 	list := slices.Clone(v.filesAt(f.First))
 	for seq := f.First; slices.Contains(list, nil); {

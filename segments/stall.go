@@ -5,14 +5,14 @@ import (
 	"time"
 )
 
-// A reader keeps its window and its files between two calls of Read. A slow client must not keep them from others, so the
-// reader gives them back if it stalls, and loads them again when it is next used.
+// A reader keeps its window and its files between two calls of Read. A slow client must not keep them from others, so
+// the reader gives them back if it stalls, and loads them again when it is next used.
 const (
 	// stallCheck is how often a reader that has open scans is checked. The other limits are counted in these checks.
 	stallCheck = 100 * time.Millisecond
-	// If other readers wait for memory, a reader may keep a window for turnChecks. It loses the window sooner if it is unused
-	// for a whole check, unless it has come back for that window before. So loading windows again costs at most the size of
-	// the budget per turn.
+	// If other readers wait for memory, a reader may keep a window for turnChecks. It loses the window sooner if it is
+	// unused for a whole check, unless it has come back for that window before. So loading windows again costs at most
+	// the size of the budget per turn.
 	turnChecks = 20
 	// Otherwise it may be unused for idleChecks.
 	idleChecks = 50
@@ -70,14 +70,16 @@ func (r *Reader) checkStall() {
 	release()
 }
 
-// Waiting reports whether the reader can't continue until other readers have given memory back; see Options.WindowBytes.
+// Waiting reports whether the reader can't continue until other readers have given memory back; see
+// Options.WindowBytes.
 func (r *Reader) Waiting() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.scan != nil && r.scan.Waiting() != nil
 }
 
-// Wait blocks while Waiting is true. If ctx ends first, Wait returns its error, and the reader keeps its place in the queue.
+// Wait blocks while Waiting is true. If ctx ends first, Wait returns its error, and the reader keeps its place in the
+// queue.
 func (r *Reader) Wait(ctx context.Context) error {
 	granted := r.setWaiting(true)
 	if granted == nil {

@@ -58,15 +58,16 @@ func (v *view) inMemory(m FileMeta) bool {
 	return len(v.memtables) > 0 && v.memtables[0].first <= m.First
 }
 
-// lacks reports whether file i must be fetched from another node. That is the case if the file is neither local nor cold,
-// and this node can't write it from a memtable. A file that was made by a merge can never be written from a memtable.
+// lacks reports whether file i must be fetched from another node. That is the case if the file is neither local nor
+// cold, and this node can't write it from a memtable. A file that was made by a merge can never be written from a
+// memtable.
 func (v *view) lacks(i int) bool {
 	m := v.manifest.Files[i]
 	return v.files[i] == nil && (m.Tier > 0 || !v.inMemory(m)) && !v.cold(i)
 }
 
-// durable reports whether file i is on this node's disk, or is cold (see view.cold). If the node must keep the file locally,
-// a copy in the object store isn't enough.
+// durable reports whether file i is on this node's disk, or is cold (see view.cold). If the node must keep the file
+// locally, a copy in the object store isn't enough.
 func (v *view) durable(i int) bool { return v.files[i] != nil || v.cold(i) }
 
 // complete reports whether all files for the seqs [first, last] are durable. It ignores expired ranges.
@@ -122,8 +123,8 @@ func (h *History) change(edit func(v *view)) {
 	h.changed = make(chan struct{})
 }
 
-// adopt opens the local file that m describes. It returns nil if the file is absent or unusable, and quarantines a damaged
-// file.
+// adopt opens the local file that m describes. It returns nil if the file is absent or unusable, and quarantines a
+// damaged file.
 func (h *History) adopt(m FileMeta) *file {
 	name := h.path(m.Name())
 	f, err := h.dir.Adopt(name, m)
@@ -137,8 +138,8 @@ func (h *History) adopt(m FileMeta) *file {
 	return f
 }
 
-// adoptIntact is like adopt, but first reads the whole file and compares its hash. Use it for a file that this node could write
-// again. The file is about to replace its source, which may be the only other copy of the messages.
+// adoptIntact is like adopt, but first reads the whole file and compares its hash. Use it for a file that this node
+// could write again. The file is about to replace its source, which may be the only other copy of the messages.
 func (h *History) adoptIntact(m FileMeta) *file {
 	f := h.adopt(m)
 	if f == nil {
@@ -212,9 +213,9 @@ func (h *History) remove(v *view, files []*file) {
 	}
 }
 
-// find looks for the given files on this node and returns them by hash. It leaves out newly built files that aren't in the
-// manifest yet, because h.reconcile adds those. It also leaves out the files that are already in use: a reader can find one of
-// them damaged before the caller takes the lock, and that file must not come back.
+// find looks for the given files on this node and returns them by hash. It leaves out newly built files that aren't in
+// the manifest yet, because h.reconcile adds those. It also leaves out the files that are already in use: a reader can
+// find one of them damaged before the caller takes the lock, and that file must not come back.
 func (h *History) find(metas []FileMeta) map[Hash]*file {
 	built := make(map[FileMeta]bool)
 	h.mu.Lock()
@@ -343,8 +344,8 @@ func (h *History) release(v *view, x fileRange) {
 	}
 }
 
-// reconcile starts to use locally built files once the manifest lists them. It drops memtables and superseded ranges that
-// are no longer needed. It returns the locally built files that differ from the manifest. The caller holds h.mu.
+// reconcile starts to use locally built files once the manifest lists them. It drops memtables and superseded ranges
+// that are no longer needed. It returns the locally built files that differ from the manifest. The caller holds h.mu.
 func (h *History) reconcile(v *view) (deviating []*file) {
 	h.outputs = slices.DeleteFunc(h.outputs, func(f output) bool {
 		i := v.manifest.Index(f.Meta)
@@ -387,12 +388,13 @@ func (h *History) dropSuperseded(v *view) {
 	})
 }
 
-// reconcileMemtable handles a memtable whose range is in the manifest. It reports whether the memtable can be dropped, and
-// whether the memtable's file differs from the file in the manifest.
+// reconcileMemtable handles a memtable whose range is in the manifest. It reports whether the memtable can be dropped,
+// and whether the memtable's file differs from the file in the manifest.
 func (h *History) reconcileMemtable(v *view, m *memtable) (done, deviates bool) {
 	i := v.manifest.Find(m.first)
 	switch {
 	case i == len(v.files): // expired
+		h.remove(v, []*file{m.file})
 		return true, false
 	case v.manifest.Files[i].Tier > 0 && v.complete(m.first, m.last()):
 		h.remove(v, []*file{m.file})
@@ -412,8 +414,9 @@ func (h *History) reconcileMemtable(v *view, m *memtable) (done, deviates bool) 
 	return true, true
 }
 
-// deviatingOutputs compares an edit's stores with those that this node has built for the same job. It returns the outputs
-// that differ. Call it after h.reconcile, which takes the matching stores out of h.outputs. The caller holds h.mu.
+// deviatingOutputs compares an edit's stores with those that this node has built for the same job. It returns the
+// outputs that differ. Call it after h.reconcile, which takes the matching stores out of h.outputs. The caller holds
+// h.mu.
 func (h *History) deviatingOutputs(e Edit) (out []*file) {
 	h.outputs = slices.DeleteFunc(h.outputs, func(f output) bool {
 		other := f.job == e.Job && slices.ContainsFunc(e.Add, func(m FileMeta) bool {
@@ -427,8 +430,8 @@ func (h *History) deviatingOutputs(e Edit) (out []*file) {
 	return out
 }
 
-// addFile adds a complete file that belongs to no memtable. The file becomes an orphan if it isn't in the manifest. addFile
-// returns the files to quarantine (see h.reconcile). The caller holds h.mu.
+// addFile adds a complete file that belongs to no memtable. The file becomes an orphan if it isn't in the manifest.
+// addFile returns the files to quarantine (see h.reconcile). The caller holds h.mu.
 func (h *History) addFile(f *file) (deviating []*file) {
 	old := h.view.Load()
 	i := old.manifest.Index(f.Meta)

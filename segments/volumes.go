@@ -11,8 +11,9 @@ import (
 	"chorale/topic"
 )
 
-// Volumes returns the topics of some files of the manifest in tree order, with their totals over these files. The files must
-// be in the order of the manifest. Volumes keeps only a few pages of each range in memory. Clone a name to keep it.
+// Volumes returns the topics of some files of the manifest in tree order, with their totals over these files. The files
+// must be in the order of the manifest. Volumes keeps only a few pages of each range in memory. Clone a name to keep
+// it.
 //
 // An error ends the sequence. It is ErrNotHere, ErrCorrupt, or a disk error.
 func (h *History) Volumes(metas []FileMeta) iter.Seq2[format.TopicVolume, error] {

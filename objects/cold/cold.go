@@ -57,6 +57,7 @@ type Client struct {
 	mu      sync.Mutex
 	loading map[partKey]*load
 	down    *Failure           // set after a read has failed, until the store answers again
+	wanted  string             // the key that a reader asked for last; see probe
 	bad     map[string]Failure // lost or damaged objects, by key
 	stats   Stats
 }
@@ -260,7 +261,7 @@ func (c *Client) noteRead(key string, off, n int64, err error) error {
 		c.bad[key] = f
 		return fmt.Errorf("object %s has been unreadable %w", key, f)
 	case c.down == nil:
-		c.down = &Failure{Since: time.Now(), Err: err}
+		c.down, c.wanted = &Failure{Since: time.Now(), Err: err}, key
 		go c.probe()
 	}
 	return c.downError()
@@ -274,28 +275,37 @@ func (c *Client) downError() error {
 	return fmt.Errorf("the store has been unreadable %w", c.down)
 }
 
-// checkDown returns an error while the whole store fails.
-func (c *Client) checkDown() error {
+// checkDown returns an error while the whole store fails. key is the object that the caller wants to read.
+func (c *Client) checkDown(key string) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.wanted = key
 	return c.downError()
 }
 
-// probe keeps requesting a nonexistent object until the store answers "not found". It then allows reads again.
+// probe keeps requesting one byte of an object until the store answers. It then allows reads again.
+//
+// It asks for the object that a reader wanted last, so it needs no other rights than reads do. A made-up key wouldn't work:
+// without the right to list, S3 answers "access denied" instead of "not found".
 func (c *Client) probe() {
 	wait.Until(c.life, probeEvery, func() bool {
-		works, _ := call(c.life, c, baseTimeout, func(ctx context.Context) (bool, error) {
-			if err := c.get(ctx, "probe", 0, 1, io.Discard); err != nil && !IsBad(err) {
-				return false, err
+		c.mu.Lock()
+		key := c.wanted
+		c.mu.Unlock()
+		_, err := call(c.life, c, baseTimeout, func(ctx context.Context) (any, error) {
+			if err := c.get(ctx, key, 0, 1, io.Discard); !IsBad(err) {
+				return nil, err
 			}
-			return true, nil
+			return nil, nil
 		})
-		if works {
-			c.mu.Lock()
-			defer c.mu.Unlock()
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if err == nil {
 			c.down = nil
+		} else {
+			c.down = &Failure{Since: c.down.Since, Err: err} // errors that were returned still point to the old one
 		}
-		return works
+		return err == nil
 	})
 }
 

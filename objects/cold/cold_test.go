@@ -3,6 +3,7 @@ package cold
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"io"
 	"strings"
 	"sync/atomic"
@@ -122,6 +123,57 @@ func TestLargeTransfers(t *testing.T) {
 			if err == nil || !strings.Contains(err.Error(), "didn't answer") {
 				t.Errorf("a transfer that hangs: %v", err)
 			}
+		}
+	})
+}
+
+// unlistable is a store that denies access to missing objects, as S3 does without the right to list. It has only the object "key".
+type unlistable struct {
+	objects.Store
+	down atomic.Bool
+}
+
+func (s *unlistable) Get(_ context.Context, key string, _, _ int64) (io.ReadCloser, error) {
+	switch {
+	case s.down.Load():
+		return nil, errors.New("slow down")
+	case key != "key":
+		return nil, errors.New("access denied")
+	}
+	return io.NopCloser(strings.NewReader("x")), nil
+}
+
+// TestStoreThatDeniesMissingKeys checks that reads continue after an outage, and after a read of a lost object.
+func TestStoreThatDeniesMissingKeys(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := new(unlistable)
+		c := Uncached(store)
+		defer c.Close()
+		read := func(key string) error {
+			_, err := (&object{c, key, manifest.FileMeta{Bytes: 1}}).ReadAt(make([]byte, 1), 0)
+			time.Sleep(2 * probeEvery)
+			return err
+		}
+		store.down.Store(true)
+		if read("key") == nil {
+			t.Fatal("a read succeeded during the outage")
+		}
+		store.down.Store(false)
+		time.Sleep(2 * probeEvery)
+		if problem := c.Stats().Problem; problem != "" || read("key") != nil {
+			t.Errorf("reads fail after the outage: %s", problem)
+		}
+
+		store.down.Store(true)
+		_ = read("lost")
+		store.down.Store(false)
+		time.Sleep(2 * probeEvery)
+		if problem := c.Stats().Problem; !strings.Contains(problem, "access denied") {
+			t.Errorf("the problem is %q, want the latest answer", problem)
+		}
+		_ = read("key") // tells the client what to ask for
+		if err := read("key"); err != nil {
+			t.Errorf("a lost object blocks another one: %v", err)
 		}
 	})
 }

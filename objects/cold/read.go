@@ -116,7 +116,7 @@ func (o *object) fetch(off, n int64, parts []format.Part) ([]byte, error) {
 	c := o.c
 	c.slots <- struct{}{}
 	defer func() { <-c.slots }()
-	if err := c.checkDown(); err != nil {
+	if err := c.checkDown(o.key); err != nil {
 		return nil, o.missing(err)
 	}
 	begin := time.Now()

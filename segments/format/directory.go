@@ -113,8 +113,10 @@ func takePart(b []byte, left *Part) (p Part, rest []byte, ok bool) {
 func decodeDirectory(b []byte, h Header, t Footer) (*Directory, error) {
 	var n [2]uint64
 	b, ok := takeUvarints(b, n[:])
-	if !ok || n[0] == 0 || n[0] > h.Last-h.First+1 || n[0]/PageBlocks > uint64(len(b)) || n[1] == 0 || n[1] > uint64(len(b)) {
-		return nil, fmt.Errorf("%w: a directory of %d bytes for %d blocks and %d pages of topics", ErrCorrupt, len(b), n[0], n[1])
+	if !ok || n[0] == 0 || n[0] > h.Last-h.First+1 || n[0]/PageBlocks > uint64(len(b)) ||
+		n[1] == 0 || n[1] > uint64(len(b)) {
+		return nil, fmt.Errorf("%w: a directory of %d bytes for %d blocks and %d pages of topics",
+			ErrCorrupt, len(b), n[0], n[1])
 	}
 	d := &Directory{
 		Blocks: int(n[0]), BlockPages: make([]BlockPage, (n[0]-1)/PageBlocks+1), TopicPages: make([]TopicPage, n[1]),

@@ -10,8 +10,8 @@ import (
 )
 
 // File holds the header and the footer of a data file. Its methods read the rest from an io.ReaderAt, and are safe for
-// concurrent use. Errors name the file, the offset and the cause. A failed read counts as damage, since it is repaired in
-// the same way.
+// concurrent use. Errors name the file, the offset and the cause. A failed read counts as damage, since it is repaired
+// in the same way.
 type File struct {
 	Path   string
 	Size   int64
@@ -25,9 +25,9 @@ type Part = SectionRef
 // Part returns the location and the checksum of the block.
 func (b Block) Part() Part { return Part{Off: b.Off, Bytes: int64(b.Stored), Sum: b.Sum} }
 
-// PartReader is an optional interface for an io.ReaderAt that has a cache. Such a reader needs the checksums, so that it can
-// verify data before caching it. If a reader implements PartReader, the methods of File call ReadParts instead of ReadAt,
-// and return its errors unchanged.
+// PartReader is an optional interface for an io.ReaderAt that has a cache. Such a reader needs the checksums, so that
+// it can verify data before caching it. If a reader implements PartReader, the methods of File call ReadParts instead
+// of ReadAt, and return its errors unchanged.
 type PartReader interface {
 	// ReadParts reads neighbouring parts into buf, and verifies their checksums.
 	ReadParts(parts []Part, buf []byte) error
@@ -82,7 +82,8 @@ func (f *File) readInto(r io.ReaderAt, b []byte, off int64) error {
 	return nil
 }
 
-// ReadParts reads neighbouring parts into buf with one read, and verifies their checksums. buf must have their total size.
+// ReadParts reads neighbouring parts into buf with one read, and verifies their checksums. buf must have their total
+// size.
 func (f *File) ReadParts(r io.ReaderAt, parts []Part, buf []byte) error {
 	if r, ok := r.(PartReader); ok {
 		return r.ReadParts(parts, buf)
@@ -210,7 +211,8 @@ func (f *File) Decompress(buf []byte, b Block, stored []byte) ([]byte, error) {
 	return f.DecompressOnly(buf, b, stored, nil)
 }
 
-// DecompressOnly is like Decompress, but leaves out the records for which keep returns false. A nil function keeps all records.
+// DecompressOnly is like Decompress, but leaves out the records for which keep returns false. A nil function keeps all
+// records.
 func (f *File) DecompressOnly(buf []byte, b Block, stored []byte, keep func(id uint32, seq uint64) bool) ([]byte, error) {
 	records, err := decodeBlock(buf, stored, int(b.Bytes), keep)
 	if err != nil {

@@ -60,7 +60,8 @@ func decodeBlocks(blocks []Block, b []byte, h Header, page BlockPage, n int) ([]
 		blocks, b, off = append(blocks, x), rest[4:], off+int64(x.Stored)
 	}
 	if want := page.BlocksOff + page.Stored; off != want || len(b) > 0 {
-		return nil, fmt.Errorf("%w: blocks end at byte %d, want %d; %d bytes of the page are left", ErrCorrupt, off, want, len(b))
+		return nil, fmt.Errorf("%w: blocks end at byte %d, want %d; %d bytes of the page are left",
+			ErrCorrupt, off, want, len(b))
 	}
 	return blocks, nil
 }

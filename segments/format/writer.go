@@ -33,8 +33,8 @@ type topicEntry struct {
 	blocks blockList
 }
 
-// topicTable numbers the topics of a file in the order in which they appear. A file can have as many topics as messages, so
-// the entries are allocated in pages, which never move.
+// topicTable numbers the topics of a file in the order in which they appear. A file can have as many topics as
+// messages, so the entries are allocated in pages, which never move.
 type topicTable struct {
 	numbers map[uint32]int32 // by topic id
 	pages   []*[pageTopics]topicEntry
@@ -76,7 +76,8 @@ func (w *Writer) write(b []byte) {
 	w.n += int64(len(b))
 }
 
-// Add writes a block of padded records, which must be sorted by seq. Call Count as well, to add them to the topic index.
+// Add writes a block of padded records, which must be sorted by seq. Call Count as well, to add them to the topic
+// index.
 func (w *Writer) Add(records []byte) {
 	x, topics := w.describe(records)
 	stored := w.coder.encode(records)

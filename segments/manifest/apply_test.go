@@ -125,7 +125,7 @@ func TestApplyAgreesWithWholeCheck(t *testing.T) {
 			if d.number(0, 3) == 3 {
 				d.spoil(m, &e)
 			}
-			old := Manifest{slices.Clone(m.Files), m.Store}
+			old := Manifest{Files: slices.Clone(m.Files), Store: m.Store}
 			old.Store.Objects, old.Store.Retired = maps.Clone(m.Store.Objects), slices.Clone(m.Store.Retired)
 			got, err := m.Apply(e)
 			want, wantErr := applyWhole(old, e)

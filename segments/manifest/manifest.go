@@ -1,5 +1,5 @@
-// Package manifest defines the replicated list of data files. The list says which range of the stream each file covers. The
-// package also decides which edits of the list are allowed.
+// Package manifest defines the replicated list of data files. The list says which range of the stream each file covers.
+// The package also decides which edits of the list are allowed.
 package manifest
 
 import (
@@ -33,22 +33,25 @@ func (h *Hash) UnmarshalText(text []byte) error {
 
 // FileMeta describes a data file.
 type FileMeta struct {
-	First, Last uint64 // seqs of the range, inclusive
-	// FirstTime and LastTime are the times of the range's first and last message, in ns. Times ascend within a file. But if
-	// a clock was set back, FirstTime can be earlier than the LastTime of the previous range.
-	FirstTime, LastTime int64
-	Messages            uint64 // in the file
-	Bytes               int64  // of the file
-	Hash                Hash
-	Sum                 uint32 // checksum of the footer, to recognize a file without hashing it
+	First uint64 `json:"first,omitzero"` // seqs of the range, inclusive
+	Last  uint64 `json:"last,omitzero"`
+	// FirstTime and LastTime are the times of the range's first and last message, in ns. Times ascend within a file.
+	// But if a clock was set back, FirstTime can be earlier than the LastTime of the previous range.
+	FirstTime int64  `json:"first_time,omitzero"`
+	LastTime  int64  `json:"last_time,omitzero"`
+	Messages  uint64 `json:"messages,omitzero"` // in the file
+	Bytes     int64  `json:"bytes,omitzero"`    // of the file
+	Hash      Hash   `json:"hash,omitzero"`
+	Sum       uint32 `json:"sum,omitzero"` // checksum of the footer, to recognize a file without hashing it
 
 	// Tier counts how many times the messages were merged: 0 for a file that was written from a memtable.
-	Tier uint8
+	Tier uint8 `json:"tier,omitzero"`
 	// Topics is the number of topics.
-	Topics uint32
+	Topics uint32 `json:"topics,omitzero"`
 	// FirstTopic and LastTopic are the file's first and last topic in tree order. No other file of the range has a topic
 	// between them.
-	FirstTopic, LastTopic string
+	FirstTopic string `json:"first_topic,omitzero"`
+	LastTopic  string `json:"last_topic,omitzero"`
 }
 
 // Name returns the name of the file, which sorts by range.
@@ -74,30 +77,31 @@ func (m FileMeta) check() error {
 	n := m.Last - m.First + 1
 	if m.First == 0 || m.Last < m.First || n > format.MaxMessages || m.LastTime < m.FirstTime ||
 		m.Bytes < format.HeaderBytes+format.FooterBytes || m.Messages > n || m.Messages < n && m.Tier == 0 ||
-		m.Topics == 0 || uint64(m.Topics) > m.Messages || m.FirstTopic == "" || topic.Compare(m.FirstTopic, m.LastTopic) > 0 ||
+		m.Topics == 0 || uint64(m.Topics) > m.Messages ||
+		m.FirstTopic == "" || topic.Compare(m.FirstTopic, m.LastTopic) > 0 ||
 		max(len(m.FirstTopic), len(m.LastTopic)) > topic.MaxBytes {
 		return fmt.Errorf("impossible file: %+v", m)
 	}
 	return nil
 }
 
-// Edit is a change to the manifest. It can append files, remove the oldest ranges, and replace neighbouring ranges by files
-// that cover exactly the same seqs.
+// Edit is a change to the manifest. It can append files, remove the oldest ranges, and replace neighbouring ranges by
+// files that cover exactly the same seqs.
 type Edit struct {
-	Job    uint64 // index of the compaction job that the edit completes, or 0
-	Remove []Hash
-	Add    []FileMeta
+	Job    uint64     `json:"job,omitzero"` // index of the compaction job that the edit completes, or 0
+	Remove []Hash     `json:"remove,omitempty"`
+	Add    []FileMeta `json:"add,omitempty"`
 	// Trims allows the edit to remove expired messages from ranges. Such an edit may also drop some of a range's files.
-	Trims bool
+	Trims bool `json:"trims,omitzero"`
 }
 
 // Job is a compaction job: every node merges the same files into new ones.
 type Job struct {
 	// Inputs are the files to replace: all files of one or more neighbouring ranges, in the order of the manifest.
-	Inputs []Hash
+	Inputs []Hash `json:"inputs,omitempty"`
 	// Cuts divide the topics among the new files: each is the topic with which a store begins. They are in tree order,
 	// and there are fewer than MaxStores. The first store needs no cut, and a store without messages is left out.
-	Cuts []string `json:",omitempty"`
+	Cuts []string `json:"cuts,omitempty"`
 }
 
 // Stores returns the largest number of files that the job makes.
@@ -136,8 +140,10 @@ func (m Manifest) Fits(j Job) bool {
 
 // Manifest is an immutable list of the live files, sorted by range, and then by their topics in tree order.
 type Manifest struct {
-	Files []FileMeta
-	Store Store `json:",omitzero"`
+	Files []FileMeta `json:"files,omitempty"`
+	Store Store      `json:"store,omitzero"`
+	// ExpiredTime is the time of the newest message before Oldest, in Unix nanoseconds; 0 if there is none.
+	ExpiredTime int64 `json:"expired_time,omitzero"`
 }
 
 // Range is a part of the stream with its files: either one flushed memtable, or the output of one compaction job.
@@ -260,7 +266,12 @@ func (m Manifest) Apply(e Edit) (Manifest, error) {
 			return m, err
 		}
 	}
-	next.Store = m.storeAfter(removed, e.Add)
+	next.Store, next.ExpiredTime = m.storeAfter(removed, e.Add), m.ExpiredTime
+	for _, i := range removed {
+		if f := m.Files[i]; f.Last < next.Oldest() {
+			next.ExpiredTime = max(next.ExpiredTime, f.LastTime)
+		}
+	}
 	return next, nil
 }
 
@@ -339,8 +350,8 @@ func (m Manifest) within(s span) Manifest {
 	return Manifest{Files: m.Files[start:end]}
 }
 
-// keepsBorders checks the boundaries of a new manifest. Oldest and End must not decrease. The new manifest must not start in
-// the middle of an old range, and no new range may cross the end of the old manifest.
+// keepsBorders checks the boundaries of a new manifest. Oldest and End must not decrease. The new manifest must not
+// start in the middle of an old range, and no new range may cross the end of the old manifest.
 func (m Manifest) keepsBorders(next Manifest) error {
 	switch {
 	case next.End() < m.End():
@@ -361,7 +372,8 @@ func (m Manifest) keepsBorders(next Manifest) error {
 	return nil
 }
 
-// keepsMessages refuses a change that loses messages, unless trims is true. An appended range must have all its messages.
+// keepsMessages refuses a change that loses messages, unless trims is true. An appended range must have all its
+// messages.
 func (m Manifest) keepsMessages(next Manifest, trims bool) error {
 	i := 0
 	for _, r := range next.Ranges() {
@@ -404,7 +416,8 @@ func (r Range) check() error {
 		}
 		if i > 0 && (f.Tier == 0 || topic.Compare(r.Files[i-1].LastTopic, f.FirstTopic) >= 0) ||
 			f.Last != first.Last || f.FirstTime != first.FirstTime || f.LastTime != first.LastTime || f.Tier != first.Tier {
-			return fmt.Errorf("file %s doesn't belong to the range %d to %d of tier %d, times %d to %d", f.Name(), first.First, first.Last, first.Tier, first.FirstTime, first.LastTime)
+			return fmt.Errorf("file %s doesn't belong to the range %d to %d of tier %d, times %d to %d",
+				f.Name(), first.First, first.Last, first.Tier, first.FirstTime, first.LastTime)
 		}
 	}
 	if n := first.Last - first.First + 1; r.Messages() > n {

@@ -21,37 +21,37 @@ var ErrOutdated = errors.New("the list of objects has changed")
 // has changed since then. So if a key has an old version and isn't in the manifest, no edit can ever add it. Any node can
 // then delete that object, even a former leader with an outdated manifest.
 type Store struct {
-	Version uint64          `json:",omitzero"` // number of StoreEdits so far
-	Objects map[Hash]Object `json:",omitempty"`
-	Retired []Retired       `json:",omitempty"`
+	Version uint64          `json:"version,omitzero"` // number of StoreEdits so far
+	Objects map[Hash]Object `json:"objects,omitempty"`
+	Retired []Retired       `json:"retired,omitempty"`
 }
 
 // Object is the copy of a file in the object store.
 type Object struct {
-	Key string
+	Key string `json:"key,omitzero"`
 	// Footer is the encoded footer of the file. With it, readers don't have to request the footer from the object store.
-	Footer []byte
+	Footer []byte `json:"footer,omitempty"`
 }
 
 // Retired is an object whose file has left the manifest. It is kept for a while, because readers and backups may need it.
 type Retired struct {
-	Key   string
-	Bytes int64
-	Since int64 `json:",omitzero"` // cluster uptime in ns; 0 until the next StoreEdit
+	Key   string `json:"key,omitzero"`
+	Bytes int64  `json:"bytes,omitzero"`
+	Since int64  `json:"since,omitzero"` // cluster uptime in ns; 0 until the next StoreEdit
 }
 
 // StoreEdit is a change to Manifest.Store.
 type StoreEdit struct {
-	Version uint64 // must be the current version
-	Uptime  int64  // cluster uptime in ns; becomes Retired.Since of the objects that have none yet
-	Add     []Upload
-	Deleted []string // keys of retired objects
+	Version uint64   `json:"version,omitzero"` // must be the current version
+	Uptime  int64    `json:"uptime,omitzero"`  // cluster uptime in ns; becomes Retired.Since of the objects that have none yet
+	Add     []Upload `json:"add,omitempty"`
+	Deleted []string `json:"deleted,omitempty"` // keys of retired objects
 }
 
 // Upload is an object that was written, read back and found intact.
 type Upload struct {
-	File FileMeta
-	Object
+	File   FileMeta `json:"file,omitzero"`
+	Object `json:"object,omitzero"`
 }
 
 var keyPattern = regexp.MustCompile(`^[0-9a-f]{32}/[0-9a-f-]+\.seg\.([0-9]+)(\.\w+\.tmp)?$`)
@@ -138,7 +138,8 @@ func (m Manifest) ApplyStore(e StoreEdit) (Manifest, error) {
 			s.Retired[i].Since = max(e.Uptime, 1)
 		}
 	}
-	return Manifest{m.Files, s}, nil
+	m.Store = s
+	return m, nil
 }
 
 // storeAfter retires the objects of the files that an edit removes, given their indexes. An object stays if the edit

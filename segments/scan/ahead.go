@@ -60,8 +60,8 @@ func (c *Scan) prefetchBlocks(bytes int) (int, error) {
 	return size, nil
 }
 
-// eachFile passes the blocks of each file to the callback, sorted by offset. It leaves out the blocks that are in memory
-// or that the scan has passed. It reorders the slice.
+// eachFile passes the blocks of each file to the callback, sorted by offset. It leaves out the blocks that are in
+// memory or that the scan has passed. It reorders the slice.
 func (c *Scan) eachFile(blocks []extent, use func(*part, []format.Part)) {
 	slices.SortFunc(blocks, inFileOrder)
 	var parts []format.Part

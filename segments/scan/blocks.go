@@ -46,8 +46,8 @@ const shareBytes = 1 << 20
 
 // decodeAll decodes all slots. It uses more goroutines if the window is large and processors are idle.
 //
-// The first pass leaves out the blocks that other readers are loading into the cache. So readers of one range load different
-// blocks in parallel.
+// The first pass leaves out the blocks that other readers are loading into the cache. So readers of one range load
+// different blocks in parallel.
 func (c *Scan) decodeAll(slots []slot) error {
 	var shares [][]slot
 	for rest := slots; len(rest) > 0; {
@@ -100,8 +100,9 @@ func (c *Scan) addWanted(s slot, end uint64) error {
 	return nil
 }
 
-// cacheable reports whether a block is worth caching. One that compressed poorly isn't: decoding it again costs less than
-// allocating memory for it. Nor is any block if Query.Only is set, because the scan then decodes just a part of it.
+// cacheable reports whether a block is worth caching. One that compressed poorly isn't: decoding it again costs less
+// than allocating memory for it. Nor is any block if Query.Only is set, because the scan then decodes just a part of
+// it.
 func (c *Scan) cacheable(e extent) bool { return e.Stored <= e.Bytes/4*3 && c.q.Only == nil }
 
 // cached reports whether the scan can take a block from the cache.
@@ -124,8 +125,8 @@ type decoder struct {
 	off    int64
 }
 
-// decode decodes those of the slots that aren't decoded yet. If patient is false, it skips blocks that another reader is
-// loading.
+// decode decodes those of the slots that aren't decoded yet. If patient is false, it skips blocks that another reader
+// is loading.
 func (d *decoder) decode(slots []slot, patient bool) {
 	d.stored, d.part = storedBuffers.Get().(*[]byte), nil
 	defer storedBuffers.Put(d.stored)
@@ -141,8 +142,8 @@ func (d *decoder) decode(slots []slot, patient bool) {
 	}
 }
 
-// records decodes the block slots[0] into buf, except for the records that Query.Only excludes. It returns nil if another
-// reader is loading the block and patient is false.
+// records decodes the block slots[0] into buf, except for the records that Query.Only excludes. It returns nil if
+// another reader is loading the block and patient is false.
 func (d *decoder) records(slots []slot, buf []byte, patient bool) ([]byte, error) {
 	c, e := d.scan, slots[0].extent
 	decode := func(buf []byte) ([]byte, error) {

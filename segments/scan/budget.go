@@ -6,16 +6,16 @@ import (
 	"sync"
 )
 
-// smallWindow is the size up to which a window doesn't count against the budget. It is about the size of the response that
-// each reader has in memory anyway. So readers of quiet topics never wait for those of busy ones.
+// smallWindow is the size up to which a window doesn't count against the budget. It is about the size of the response
+// that each reader has in memory anyway. So readers of quiet topics never wait for those of busy ones.
 const smallWindow = 256 << 10
 
-// Budget limits the memory of the windows of all scans. A window that exceeds the whole budget is granted when no other is
-// in use. If scans must wait, the team that uses the least memory goes first, however many scans it has. The scans of one team
-// get their memory in the order in which they asked for it. A Budget is safe for concurrent use.
+// Budget limits the memory of the windows of all scans. A window that exceeds the whole budget is granted when no other
+// is in use. If scans must wait, the team that uses the least memory goes first, however many scans it has. The scans
+// of one team get their memory in the order in which they asked for it. A Budget is safe for concurrent use.
 //
-// It is a semaphore whose callers keep their place in the queue while they do something else, such as telling a client that
-// its subscription is alive.
+// It is a semaphore whose callers keep their place in the queue while they do something else, such as telling a client
+// that its subscription is alive.
 type Budget struct {
 	limit int64
 
@@ -107,7 +107,8 @@ func (b *Budget) Stats() (used int64, waiting int) {
 	return b.used, b.waiting
 }
 
-// takeWindow sets c.w to an empty window with room for the blocks. It returns false if the scan must wait for the memory.
+// takeWindow sets c.w to an empty window with room for the blocks. It returns false if the scan must wait for the
+// memory.
 func (c *Scan) takeWindow(blocks []extent) bool {
 	size := 0
 	for _, e := range blocks {

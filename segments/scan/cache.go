@@ -5,12 +5,12 @@ import (
 	"sync"
 )
 
-// cache holds values that are expensive to load and that many readers need. Concurrent requests for the same value share a
-// single load. The cache is safe for concurrent use.
+// cache holds values that are expensive to load and that many readers need. Concurrent requests for the same value
+// share a single load. The cache is safe for concurrent use.
 //
-// It is a segmented LRU cache (Karedla, Love and Wherry, "Caching strategies to improve disk system performance", 1994). A
-// new value is on probation, and becomes protected when it is used again. Values on probation are evicted first, so a scan
-// that uses each value once can't flush the others.
+// It is a segmented LRU cache (Karedla, Love and Wherry, "Caching strategies to improve disk system performance",
+// 1994). A new value is on probation, and becomes protected when it is used again. Values on probation are evicted
+// first, so a scan that uses each value once can't flush the others.
 type cache[K comparable, V any] struct {
 	limit int64
 
@@ -69,13 +69,14 @@ func newCache[K comparable, V any](limit int64) *cache[K, V] {
 	return &cache[K, V]{limit: limit, entries: make(map[K]*entry[K, V])}
 }
 
-// get returns the value for a key. On a miss, one caller runs the load function, which returns the value and its size. Other
-// callers wait. If loading fails, they all get the error, and the next call tries again.
+// get returns the value for a key. On a miss, one caller runs the load function, which returns the value and its size.
+// Other callers wait. If loading fails, they all get the error, and the next call tries again.
 func (c *cache[K, V]) get(key K, load func() (V, int64, error)) (V, error) {
 	return c.find(key, load).wait()
 }
 
-// find returns the entry for a key, and loads the value on a miss. It doesn't wait if another caller is loading the value.
+// find returns the entry for a key, and loads the value on a miss. It doesn't wait if another caller is loading the
+// value.
 func (c *cache[K, V]) find(key K, load func() (V, int64, error)) *entry[K, V] {
 	c.mu.Lock()
 	if e := c.entries[key]; e != nil {

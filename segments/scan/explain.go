@@ -20,8 +20,8 @@ func (a Amount) Plus(b Amount) Amount {
 // Exact reports whether the amount is certain.
 func (a Amount) Exact() bool { return a.Low == a.High }
 
-// TrimPoints says which messages count as deleted although they are still in files. A message is deleted if its seq is below
-// the trim point of its topic. The zero value means that no messages are deleted.
+// TrimPoints says which messages count as deleted although they are still in files. A message is deleted if its seq is
+// below the trim point of its topic. The zero value means that no messages are deleted.
 type TrimPoints struct {
 	Of      func(id uint32) uint64 // trim point of a topic
 	Highest uint64                 // highest trim point of any topic, or 0
@@ -49,8 +49,8 @@ type Plan struct {
 // Read returns how many bytes are read from files.
 func (p Plan) Read() uint64 { return p.IndexBytes + p.Stored }
 
-// Explain returns the plan for reading the seqs (pos, until] of a range. It reads indexes, but no blocks. It returns the
-// same errors as Open.
+// Explain returns the plan for reading the seqs (pos, until] of a range. It reads indexes, but no blocks. It returns
+// the same errors as Open.
 func (s *Scanner) Explain(q *Query, trims TrimPoints, r Range, pos, until uint64) (Plan, error) {
 	p := Plan{First: pos + 1, Last: min(until, r.Last), Asked: len(r.Files)}
 	q.indexBytes, q.cachedIndexBytes = 0, 0
@@ -121,8 +121,8 @@ func (p *Plan) addTopics(c *Scan, x *part, trims TrimPoints) error {
 	})
 }
 
-// portion estimates how many of n messages (or bytes) have seqs in [from, to]. It assumes that they are spread evenly over
-// the seqs [first, last].
+// portion estimates how many of n messages (or bytes) have seqs in [from, to]. It assumes that they are spread evenly
+// over the seqs [first, last].
 func portion(n, first, last, from, to uint64) Amount {
 	switch from, to = max(from, first), min(to, last); {
 	case from > to:

@@ -133,7 +133,7 @@ func (c *Scan) search(p *part) error {
 	}
 	for i, page := range p.dir.BlockPages {
 		if page.Last >= c.start() && p.wantedIn(i) > 0 {
-			c.pages = append(c.pages, pageRef{page.First, p, i})
+			c.pages = append(c.pages, p.pageRef(i))
 		}
 	}
 	return nil

@@ -19,8 +19,9 @@ type Range struct {
 	Files       []*files.File
 }
 
-// Scan reads the wanted messages of one range in seq order. Files are sorted by topic, so the scan works on one window of
-// consecutive seqs at a time. It loads the window's wanted blocks and sorts their messages. No block spans two windows.
+// Scan reads the wanted messages of one range in seq order. Files are sorted by topic, so the scan works on one window
+// of consecutive seqs at a time. It loads the window's wanted blocks and sorts their messages. No block spans two
+// windows.
 //
 // A range can have millions of blocks. So the scan keeps only a bit for each, and reads the block index as it advances.
 type Scan struct {
@@ -46,11 +47,14 @@ type part struct {
 	wanted blockSet
 }
 
-// pageRef names a page of a block index. Its seq is relative to the first seq of the range.
+// pageRef names a page of a block index. A scan can have tens of thousands, so they are small and have no pointers.
 type pageRef struct {
-	first uint32
-	part  *part
-	page  int
+	first, last uint32 // seqs, relative to the first seq of the range
+	part, page  int32  // indexes in Scan.parts and Directory.BlockPages
+}
+
+func (p *part) pageRef(page int) pageRef {
+	return pageRef{p.dir.BlockPages[page].First, p.dir.BlockPages[page].Last, int32(p.number), int32(page)}
 }
 
 // extent is a wanted block.
@@ -63,8 +67,8 @@ type extent struct {
 // blocksAhead is about how many wanted blocks a scan looks up in the block index at a time.
 const blocksAhead = 1024
 
-// Open starts a scan that begins after seq pos, and requests its first blocks, up to "ahead" decoded bytes. The caller must
-// close the scan. If Open returns files.ErrDropped, the caller must retry with the range's current files.
+// Open starts a scan that begins after seq pos, and requests its first blocks, up to "ahead" decoded bytes. The caller
+// must close the scan. If Open returns files.ErrDropped, the caller must retry with the range's current files.
 func (s *Scanner) Open(q *Query, r Range, pos uint64, ahead int) (*Scan, error) {
 	c, err := s.hold(q, r, pos)
 	if err != nil {
@@ -168,8 +172,8 @@ func (c *Scan) Skip(seq uint64) {
 	}
 }
 
-// Load loads the next window and returns the decoded size of its blocks, in bytes. If the scan must wait for memory, Load
-// loads nothing; see Waiting.
+// Load loads the next window and returns the decoded size of its blocks, in bytes. If the scan must wait for memory,
+// Load loads nothing; see Waiting.
 func (c *Scan) Load() (int64, error) {
 	defer c.closeHandles()
 	if c.w != nil {
@@ -215,11 +219,11 @@ func (c *Scan) order(start, end uint32) error {
 	return nil
 }
 
-// next returns how many of c.blocks make up a window of at least the given decoded size, and the size that they have. It
-// reads as much of the block index as that takes.
+// next returns how many of c.blocks make up a window of at least the given decoded size, and the size that they have.
+// It reads as much of the block index as that takes.
 //
-// It takes blocks until it has the size or has passed Query.Until. Then it keeps taking blocks as long as the next block's
-// seqs overlap those of the window. Such overlaps never extend past the end of a row group.
+// It takes blocks until it has the size or has passed Query.Until. Then it keeps taking blocks as long as the next
+// block's seqs overlap those of the window. Such overlaps never extend past the end of a row group.
 func (c *Scan) next(least int) (n, size int, err error) {
 	start := c.start()
 	reach := start
@@ -246,32 +250,32 @@ func (c *Scan) next(least int) (n, size int, err error) {
 	}
 }
 
-// readPages moves the wanted blocks of the next pages to c.blocks. They must all belong after the first "sorted" blocks.
+// readPages moves the wanted blocks of the next pages to c.blocks. They must all belong after the first "sorted"
+// blocks.
 func (c *Scan) readPages(sorted int) error {
-	n, reach := 0, c.pages[0].part.dir.BlockPages[c.pages[0].page].Last // the pages up to that seq are needed soon in any case
+	n, reach := 0, c.pages[0].last // the pages up to that seq are needed soon in any case
 	for blocks := 0; n < min(len(c.pages), pagesAhead) && (blocks < blocksAhead || c.pages[n].first <= reach); n++ {
-		blocks += c.pages[n].part.wantedIn(c.pages[n].page)
+		blocks += c.parts[c.pages[n].part].wantedIn(int(c.pages[n].page))
 	}
-	batch := slices.DeleteFunc(slices.Clone(c.pages[:n]), func(r pageRef) bool {
-		return r.part.dir.BlockPages[r.page].Last < c.start()
-	})
+	batch := slices.DeleteFunc(slices.Clone(c.pages[:n]), func(r pageRef) bool { return r.last < c.start() })
 	c.pages = c.pages[n:]
 	c.prefetchPages(batch)
 	for _, r := range batch {
-		blocks, err := c.blockPage(r.part, r.page)
+		p, page := c.parts[r.part], int(r.page)
+		blocks, err := c.blockPage(p, page)
 		if err != nil {
 			return err
 		}
-		sparse := r.part.wantedIn(r.page) < len(blocks)/4
+		sparse := p.wantedIn(page) < len(blocks)/4
 		for i := range blocks {
 			b := &blocks[i]
-			if !r.part.wanted.has(uint32(r.page*format.PageBlocks+i)) || b.Last < c.start() {
+			if !p.wanted.has(uint32(page*format.PageBlocks+i)) || b.Last < c.start() {
 				continue
 			}
 			if sparse { // don't keep the whole page in memory
 				b = new(*b)
 			}
-			c.blocks = append(c.blocks, extent{Block: b, part: r.part})
+			c.blocks = append(c.blocks, extent{Block: b, part: p})
 		}
 	}
 	slices.SortFunc(c.blocks[sorted:], func(a, b extent) int { return cmp.Compare(a.First, b.First) })
@@ -281,19 +285,20 @@ func (c *Scan) readPages(sorted int) error {
 // prefetchPages requests pages of block indexes. It sorts the slice by file and offset.
 func (c *Scan) prefetchPages(pages []pageRef) {
 	slices.SortFunc(pages, func(a, b pageRef) int {
-		return cmp.Or(cmp.Compare(a.part.number, b.part.number), cmp.Compare(a.page, b.page))
+		return cmp.Or(cmp.Compare(a.part, b.part), cmp.Compare(a.page, b.page))
 	})
 	var parts []format.Part
 	for i, r := range pages {
-		if parts = append(parts, r.part.dir.BlockPages[r.page].Part); i+1 == len(pages) || pages[i+1].part != r.part {
-			c.prefetchIndex(r.part, parts)
+		p := c.parts[r.part]
+		if parts = append(parts, p.dir.BlockPages[r.page].Part); i+1 == len(pages) || pages[i+1].part != r.part {
+			c.prefetchIndex(p, parts)
 			parts = nil
 		}
 	}
 }
 
-// Emit appends the window's records after seq pos to the output, until the output is full. It returns the seq after which
-// reading resumes.
+// Emit appends the window's records after seq pos to the output, until the output is full. It returns the seq after
+// which reading resumes.
 func (c *Scan) Emit(out *Output, pos uint64) uint64 {
 	w := c.w
 	for _, ref := range w.refs[w.next:] {

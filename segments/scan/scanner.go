@@ -24,8 +24,8 @@ type Scanner struct {
 	decoding atomic.Int32 // how many goroutines are decoding blocks
 }
 
-// takeProcessors returns how many goroutines a scan may use for decoding: at least one, and at most as many as it wants.
-// The caller must subtract them from s.decoding afterwards.
+// takeProcessors returns how many goroutines a scan may use for decoding: at least one, and at most as many as it
+// wants. The caller must subtract them from s.decoding afterwards.
 func (s *Scanner) takeProcessors(wanted int) int {
 	n := 1
 	if wanted > 1 && s.Processors != nil {
@@ -35,7 +35,8 @@ func (s *Scanner) takeProcessors(wanted int) int {
 	return n
 }
 
-// WindowBytes is the usual size of a window. A window should fit into the CPU cache, because Emit accesses it out of order.
+// WindowBytes is the usual size of a window. A window should fit into the CPU cache, because Emit accesses it out of
+// order.
 const WindowBytes = 4 << 20
 
 // Cache keeps indexes and decoded blocks for all readers. Indexes and blocks have separate limits, so a reader of many

@@ -8,8 +8,8 @@ import (
 )
 
 // SeekTime finds the first message whose time is t or later, and returns its seq minus 1. The range must contain such a
-// message. SeekTime returns the same errors as Open and Load. It ignores the selection of q, and uses q just to count the
-// bytes read.
+// message. SeekTime returns the same errors as Open and Load. It ignores the selection of q, and uses q just to count
+// the bytes read.
 func (s *Scanner) SeekTime(q *Query, r Range, t int64) (uint64, error) {
 	c, err := s.hold(q, r, r.First-1)
 	if err != nil {
@@ -20,7 +20,7 @@ func (s *Scanner) SeekTime(q *Query, r Range, t int64) (uint64, error) {
 	for _, p := range c.parts {
 		for i, page := range p.dir.BlockPages {
 			if seek.narrow(page.First, page.Last, page.FirstTime, page.LastTime) {
-				c.pages = append(c.pages, pageRef{page.First, p, i})
+				c.pages = append(c.pages, p.pageRef(i))
 			}
 		}
 	}
@@ -45,7 +45,7 @@ func (s *Scanner) SeekTime(q *Query, r Range, t int64) (uint64, error) {
 			return 0, err
 		}
 	}
-	return seek.at - 1, nil
+	return seek.before, nil // any seqs between the two are deleted, and their times are unknown
 }
 
 // timeSeek finds the first message with time t or later.

@@ -5,6 +5,7 @@ import (
 	"math/bits"
 	"slices"
 	"sync"
+	"weak"
 
 	"chorale/message"
 	"chorale/segments/format"
@@ -19,10 +20,34 @@ type window struct {
 }
 
 // windows holds unused windows by size class, so that small scans don't get large buffers.
-var windows [8 * 64]sync.Pool
+var windows [8 * 64]windowPool
 
-// sizeClass returns the index in windows for a buffer of at least the given size, and the size of such buffers. There are
-// four classes for each power of two.
+// windowPool is like a sync.Pool, but doesn't keep its windows alive. They would count as live memory beyond the
+// Budget, and the heap grows in proportion to that.
+type windowPool struct {
+	mu     sync.Mutex
+	unused []weak.Pointer[window]
+}
+
+// get returns the window that was put last, or nil if all have been collected.
+func (p *windowPool) get() (w *window) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for w == nil && len(p.unused) > 0 {
+		last := len(p.unused) - 1
+		w, p.unused = p.unused[last].Value(), p.unused[:last]
+	}
+	return w
+}
+
+func (p *windowPool) put(w *window) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.unused = append(p.unused, weak.Make(w))
+}
+
+// sizeClass returns the index in windows for a buffer of at least the given size, and the size of such buffers. There
+// are four classes for each power of two.
 func sizeClass(size int) (class, bytes int) {
 	shift := max(bits.Len(uint(size))-3, 12)
 	steps := max((size-1)>>shift, 0) + 1
@@ -40,8 +65,8 @@ func windowCost(size int) int64 {
 // newWindow returns an empty window whose buffer has at least the given size.
 func newWindow(size int) *window {
 	class, bytes := sizeClass(size)
-	w, ok := windows[class].Get().(*window)
-	if !ok {
+	w := windows[class].get()
+	if w == nil {
 		return &window{buf: make([]byte, bytes)}
 	}
 	w.refs, w.next = w.refs[:0], 0
@@ -50,7 +75,7 @@ func newWindow(size int) *window {
 
 func (w *window) free() {
 	class, _ := sizeClass(len(w.buf))
-	windows[class].Put(w)
+	windows[class].put(w)
 }
 
 // add adds the padded record at an offset in w.buf. seq is relative to the start of the range.
@@ -58,8 +83,8 @@ func (w *window) add(seq uint32, at int) {
 	w.refs = append(w.refs, uint64(seq)<<32|uint64(at/message.Align))
 }
 
-// denseShare selects the sort algorithm. If at least 1/denseShare of a window's seqs are wanted, filling an array with one
-// slot per seq is faster than a comparison sort (see BenchmarkOrder).
+// denseShare selects the sort algorithm. If at least 1/denseShare of a window's seqs are wanted, filling an array with
+// one slot per seq is faster than a comparison sort (see BenchmarkOrder).
 const denseShare = 16
 
 // order sorts w.refs by seq. All seqs must be in [start, end].
