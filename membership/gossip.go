@@ -48,6 +48,8 @@ type Config struct {
 	// Conflict is called when another process gossips under this node's ID. That process may be an earlier run of
 	// this node, if gossip hasn't noticed yet that the run has ended.
 	Conflict func()
+	// Accepted, if not nil, returns a wrapper for each incoming connection. It must not block.
+	Accepted func(net.Conn) net.Conn
 	Log      hclog.Logger
 }
 
@@ -71,7 +73,7 @@ type Gossip struct {
 	keyring *memberlist.Keyring // nil without encryption
 	address string
 
-	unresolved map[string]bool // addresses that Run has warned about
+	unresolved sync.Map // the keys are the addresses that Run has warned about
 
 	// updating is held while changed metadata is being sent, so a concurrent Update waits for the send, too. Otherwise
 	// the caller could shut the node down, and memberlist would drop the unsent update.
@@ -90,7 +92,7 @@ type Gossip struct {
 // Start binds the address and begins to gossip. The caller must call Run, and Close at the end.
 func Start(c Config) (*Gossip, error) {
 	g := &Gossip{
-		config: c, meta: c.Meta, unresolved: map[string]bool{},
+		config: c, meta: c.Meta,
 		members: map[string]Member{}, moved: map[string]Member{}, changed: make(chan struct{}),
 	}
 	if _, err := c.Meta.Encode(); err != nil {
@@ -121,7 +123,17 @@ func Start(c Config) (*Gossip, error) {
 		return nil, fmt.Errorf("gossip: %w", err)
 	}
 	g.keyring = m.Keyring
+	t, err := bind(m.BindAddr, m.BindPort)
+	if err != nil {
+		return nil, fmt.Errorf("gossip: %w", err)
+	}
+	if m.Transport = t; m.BindPort == 0 {
+		m.BindPort, m.AdvertisePort = t.port(), t.port()
+	}
+	t.guarded = len(c.Keys) > 0 && !c.AcceptPlaintext
+	t.start(c.Accepted, g.isNode)
 	if g.list, err = memberlist.Create(m); err != nil {
+		t.Shutdown()
 		return nil, fmt.Errorf("gossip: %w", err)
 	}
 	g.address = g.list.LocalNode().Address()
@@ -173,12 +185,10 @@ func (g *Gossip) Address() string { return g.address }
 func (g *Gossip) Run(ctx context.Context) error {
 	tick := time.Tick(round)
 	var saved []string
-	var contacted time.Time
+	var contacts sync.WaitGroup
+	defer contacts.Wait()
+	contacts.Go(func() { g.keepContact(ctx) })
 	for ctx.Err() == nil {
-		if g.list.NumMembers() == 1 || time.Since(contacted) > seedEvery {
-			g.contact(ctx)
-			contacted = time.Now()
-		}
 		if known := g.known(); len(known) > 0 && !slices.Equal(known, saved) {
 			if err := g.config.Save(known); err != nil {
 				g.config.Log.Warn("can't save the addresses of the other nodes", "error", err)
@@ -193,23 +203,48 @@ func (g *Gossip) Run(ctx context.Context) error {
 	return nil
 }
 
+// keepContact contacts the seeds whenever that is due, until ctx ends.
+func (g *Gossip) keepContact(ctx context.Context) {
+	var contacted time.Time
+	for tick := time.Tick(round); ctx.Err() == nil; wait.For(ctx, tick) {
+		if g.list.NumMembers() == 1 || time.Since(contacted) > seedEvery {
+			g.contact(ctx)
+			contacted = time.Now()
+		}
+	}
+}
+
 // Close stops gossiping at once.
 func (g *Gossip) Close() error { return g.list.Shutdown() }
 
-// contact exchanges state with the seeds one at a time, and checks ctx in between. So a shutdown waits for at
-// most one unresponsive seed.
+// contact exchanges state with all seeds at the same time, because old addresses of nodes may drop packets. It returns after
+// the slowest exchange.
 func (g *Gossip) contact(ctx context.Context) {
-	for _, seed := range g.config.Seeds {
-		if ctx.Err() != nil {
-			return
-		}
-		addresses, err := g.lookup(ctx, seed)
-		if err == nil {
-			_, err = g.list.Join(addresses)
-		}
-		if err != nil {
-			g.config.Log.Debug("a seed didn't answer", "address", seed, "error", err)
-		}
+	alone := g.list.NumMembers() == 1
+	var all sync.WaitGroup
+	defer all.Wait()
+	for _, seed := range slices.Compact(slices.Sorted(slices.Values(g.config.Seeds))) {
+		all.Go(func() {
+			addresses, err := g.lookup(ctx, seed)
+			if err != nil {
+				g.config.Log.Debug("a seed has no address", "address", seed, "error", err)
+			}
+			for _, a := range addresses {
+				all.Go(func() { g.exchange(a, alone) })
+			}
+		})
+	}
+}
+
+// exchange exchanges state with the node at an address. A node that was alone does so twice. The other node ignores the first
+// message if it remembers that this node has stopped. This node learns that from the answer, and objects in the second message.
+func (g *Gossip) exchange(address string, alone bool) {
+	_, err := g.list.Join([]string{address})
+	if err == nil && alone {
+		_, err = g.list.Join([]string{address})
+	}
+	if err != nil {
+		g.config.Log.Debug("a seed didn't answer", "address", address, "error", err)
 	}
 }
 
@@ -224,22 +259,26 @@ func (g *Gossip) lookup(ctx context.Context, address string) ([]string, error) {
 	defer cancel()
 	ips, err := net.DefaultResolver.LookupHost(ctx, host)
 	if err != nil {
-		if !g.unresolved[address] && !errors.Is(err, context.Canceled) {
-			g.unresolved[address] = true
+		if _, warned := g.unresolved.LoadOrStore(address, nil); !warned && !errors.Is(err, context.Canceled) {
 			g.config.Log.Warn("waiting for a host name in --join to resolve", "address", address, "error", err)
 		}
 		return nil, err
 	}
-	delete(g.unresolved, address)
+	g.unresolved.Delete(address)
 	for i, ip := range ips {
 		ips[i] = net.JoinHostPort(ip, port)
 	}
 	return ips, nil
 }
 
+// known returns the gossip addresses of the other nodes. A node that has moved has two. memberlist can keep the old one for
+// half a minute, and the other nodes may move in that time, too.
 func (g *Gossip) known() (addresses []string) {
 	for _, m := range g.Members() {
 		addresses = append(addresses, m.Gossip)
+		if moved, ok := g.Moved(m.ID); ok {
+			addresses = append(addresses, moved.Gossip)
+		}
 	}
 	return addresses
 }

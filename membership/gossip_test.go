@@ -1,58 +1,71 @@
 package membership
 
 import (
-	"context"
+	"io"
 	"net"
+	"slices"
+	"sync"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 )
 
-// TestShutdownSkipsSeeds checks that a node whose seeds don't answer waits for one of them at most when it
-// shuts down.
-func TestShutdownSkipsSeeds(t *testing.T) {
-	contacted := make(chan int, 10)
+func start(t *testing.T, id string, run uint64, seeds ...string) *Gossip {
+	g, err := Start(Config{ID: id, Bind: "127.0.0.1:0", Meta: Meta{Run: run}, Seeds: seeds, Conflict: func() {}, Log: hclog.NewNullLogger()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { g.Close() })
+	return g
+}
+
+// TestSilentSeeds checks that a seed which doesn't answer doesn't delay the others.
+func TestSilentSeeds(t *testing.T) {
 	var seeds []string
-	for i := range 3 {
+	var listeners []net.Listener
+	for range 3 {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(func() { l.Close() })
-		seeds = append(seeds, l.Addr().String())
-		go func() {
-			for {
-				c, err := l.Accept()
-				if err != nil {
-					return
-				}
-				defer c.Close() // until the test is over
-				contacted <- i
-			}
-		}()
+		defer l.Close()
+		seeds, listeners = append(seeds, l.Addr().String()), append(listeners, l)
 	}
-	g, err := Start(Config{
-		ID: "n1", Bind: "127.0.0.1:0", Seeds: seeds, Save: func([]string) error { return nil }, Log: hclog.NewNullLogger(),
-	})
-	if err != nil {
-		t.Fatal(err)
+	g := start(t, "n1", 1, seeds...)
+	var contact sync.WaitGroup
+	defer contact.Wait()
+	contact.Go(func() { g.contact(t.Context()) })
+	var conns []net.Conn
+	for _, l := range listeners {
+		c, err := l.Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		conns = append(conns, c)
 	}
-	defer g.Close()
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	ended := make(chan error)
-	go func() { ended <- g.Run(ctx) }()
-	if i := <-contacted; i != 0 {
-		t.Fatalf("seed %d is contacted first", i)
+	for i, c := range conns {
+		c.SetReadDeadline(time.Now().Add(10 * time.Millisecond))
+		if _, err := io.ReadAll(c); err == nil {
+			t.Errorf("the node gave up seed %d before it had contacted all others", i)
+		}
 	}
-	cancel()
-	if err := <-ended; err != nil {
-		t.Fatal(err)
+}
+
+// TestNewAddressIsSaved checks that a node saves the new address of another one, while gossip still has the old one as alive.
+func TestNewAddressIsSaved(t *testing.T) {
+	g := start(t, "n1", 1)
+	var moved *Gossip
+	for run := range uint64(2) {
+		moved = start(t, "n2", 2+run, g.Address())
+		changed := g.Changed()
+		moved.contact(t.Context())
+		<-changed
+		moved.Close()
 	}
-	select {
-	case i := <-contacted:
-		t.Errorf("seed %d was contacted by a node that shuts down", i)
-	default:
+	if got := g.known(); !slices.Contains(got, moved.Address()) {
+		t.Errorf("got %v, want %s among them", got, moved.Address())
 	}
 }
 

@@ -49,6 +49,8 @@ type Clock struct {
 type SentClock struct {
 	raftfsm.Clock
 	Sender raft.ServerID
+	// Backlog is how many ranges wait for compaction. Followers slow down their publishers as much as the leader does.
+	Backlog int64
 }
 
 // NewClock returns a Clock that starts at the local wall-clock time. It is adjusted when this node leads or calls Follow.
@@ -82,6 +84,13 @@ func (c *Clock) Time() time.Time {
 		return c.wall()
 	}
 	return time.Unix(0, c.read().Time)
+}
+
+// Known reports whether this node has learned the cluster's time.
+func (c *Clock) Known() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.known
 }
 
 func (c *Clock) read() raftfsm.Clock {

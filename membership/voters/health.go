@@ -27,6 +27,8 @@ type Health struct {
 	Run         members.Run
 	// Leader is the leader that the node follows.
 	Leader raft.ServerID
+	// LeaderUnreached is true if the node has been unable to call that leader's API for some seconds.
+	LeaderUnreached bool
 	// Voters lists the voters in the newest configuration in the node's Raft log, sorted.
 	Voters  []raft.ServerID
 	Applied uint64
@@ -40,8 +42,10 @@ type Health struct {
 	// Undurable counts the files that the manifest lists but the node doesn't have on disk. It includes missing files, and
 	// files that the node has yet to build from messages in memory.
 	Undurable int
-	// Built lists the segments that the node has built but that aren't in the manifest yet, oldest first.
-	Built []segments.Hash
+	// Built lists the segments that the node has built but that aren't in the manifest yet, oldest first. BuiltFrom is
+	// the first seq of the first one.
+	Built     []segments.Hash
+	BuiltFrom uint64
 	// Job is the last compaction job that the node finished. JobSum is the checksum of that job's output files.
 	Job    uint64
 	JobSum segments.Hash

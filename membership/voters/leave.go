@@ -122,6 +122,13 @@ func (r *Voters) Leave(ctx context.Context) error {
 	})
 }
 
+// AwaitOthers waits a few seconds until MayStop succeeds. It returns at once if this node is the only voter.
+func (r *Voters) AwaitOthers(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, aliveTime)
+	defer cancel()
+	wait.Until(ctx, retryEvery, func() bool { return r.view().others(r.ID) == 0 || r.MayStop(ctx) == nil })
+}
+
 // MayStop returns an error if too few other voters are running to elect a leader without this node.
 func (r *Voters) MayStop(ctx context.Context) error {
 	v := r.view()

@@ -89,6 +89,9 @@ func (v view) next() (step, bool) {
 	if err == nil && v.wrongClock(v.self) && !v.wrongClock(successor.ID) {
 		return step{stepTransfer, raft.Server{ID: v.self}, "its clock is wrong"}, true
 	}
+	if why := v.unfit(); err == nil && why != "" {
+		return step{stepTransfer, raft.Server{ID: v.self}, why}, true
+	}
 	return step{}, false
 }
 

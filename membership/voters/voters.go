@@ -168,12 +168,17 @@ func (r *Voters) reconcile(ctx context.Context, running map[raft.ServerID]bool) 
 		return err
 	}
 	defer unlock()
-	s, due := r.view().only(running).next()
+	v := r.view().only(running)
+	s, due := v.next()
 	if !due {
 		return nil
 	}
 	id := s.server.ID
-	r.Log.Info("changing Raft's configuration", "step", s.kind, "node", id, "reason", s.why)
+	if self, _ := v.find(r.ID); s.kind == stepTransfer && v.stays(self) {
+		r.Log.Warn("handing over leadership because of a fault of this node", "fault", s.why)
+	} else {
+		r.Log.Info("changing Raft's configuration", "step", s.kind, "node", id, "reason", s.why)
+	}
 	switch s.kind {
 	case stepRemove:
 		err = r.callRaft(ctx, func(now *raft.Raft) raft.Future { return now.RemoveServer(id, 0, askTimeout) })

@@ -1,0 +1,45 @@
+package voters
+
+import (
+	"chorale/segments"
+
+	"github.com/hashicorp/raft"
+)
+
+// unfit returns why another node must lead instead of this one, or "". These faults don't stop Raft's heartbeats, so Raft
+// itself would keep the leader.
+//
+// A majority of all voters must show the fault. That majority can elect a leader alone, and a faulty follower can't depose a sound
+// leader.
+func (v view) unfit() string {
+	own := v.reports[v.self].Health
+	unreached := 0
+	otherSegments, otherStores := map[segments.Hash]int{}, map[segments.Hash]int{}
+	for _, s := range v.servers {
+		r := v.reports[s.ID]
+		if s.Suffrage != raft.Voter || s.ID == v.self || !r.Fresh(v.now) {
+			continue
+		}
+		if r.Leader == v.self && r.LeaderUnreached {
+			unreached++
+		}
+		if len(own.Built) > 0 && len(r.Built) > 0 && r.BuiltFrom == own.BuiltFrom && r.Built[0] != own.Built[0] {
+			otherSegments[r.Built[0]]++
+		}
+		if failed := (segments.Hash{}); r.Job == own.Job && r.JobSum != own.JobSum && r.JobSum != failed && own.JobSum != failed {
+			otherStores[r.JobSum]++
+		}
+	}
+	majority := (v.others(v.self)+1)/2 + 1
+	for _, built := range []map[segments.Hash]int{otherSegments, otherStores} {
+		for _, voters := range built {
+			if voters >= majority {
+				return "a majority has built files that differ from its own: check its memory"
+			}
+		}
+	}
+	if unreached >= majority {
+		return "a majority can't reach its API: check its --advertise and --api-addr, and the firewall"
+	}
+	return ""
+}
