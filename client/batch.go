@@ -66,25 +66,28 @@ type batch struct {
 func (b *batch) next() uint64 { return b.first + uint64(len(b.units)) }
 
 // encode encodes the builder's contents into the batch's frame and resets the builder.
-func (b *batch) encode(from *message.Builder, producer ProducerID) {
+func (b *batch) encode(from *message.Builder, producer ProducerID, instance uint64) {
 	buffer := api.Buffers.Get(from.Bytes())
-	*buffer = from.Encode((*buffer)[:0], producer)
+	*buffer = from.EncodeInstance((*buffer)[:0], producer, instance)
 	b.frame.Batch = mem.NewBuffer(buffer, api.Buffers)
 	if from.Reset(); len(*buffer) > 2*batchBytes {
 		*from = message.Builder{} // don't keep the memory of one huge unit
 	}
 }
 
-// part returns b.units[from:to] as a new batch for the given producer. Its unit numbers start at first.
-func (b *batch) part(from, to int, first uint64, producer ProducerID) *batch {
-	out := &batch{first: first, units: b.units[from:to], since: b.since, uncertain: b.uncertain}
+// split divides the units evenly among at most that many new batches, and releases b. The unit numbers start at first.
+func (b *batch) split(parts int, first uint64, producer ProducerID, instance uint64) []*batch {
+	defer b.frame.Release()
 	var builder message.Builder
-	for i, entries := range b.entries() {
-		if i >= from && i < to {
-			builder.Add(first+uint64(i-from), entries...)
+	entries, out := b.entries(), make([]*batch, min(parts, len(b.units)))
+	for k := range out {
+		from, to := k*len(b.units)/len(out), (k+1)*len(b.units)/len(out)
+		for i := from; i < to; i++ {
+			builder.Add(first+uint64(i), entries[i]...)
 		}
+		out[k] = &batch{first: first + uint64(from), units: b.units[from:to], since: b.since, uncertain: b.uncertain}
+		out[k].encode(&builder, producer, instance)
 	}
-	out.encode(&builder, producer)
 	return out
 }
 
@@ -123,6 +126,10 @@ type undecided struct {
 	// is the number that it expects. Otherwise that field is 0.
 	forgotten bool
 	next      uint64
+	final     error // if not nil, the producer can't continue, and this error says why
+	// If a quota has refused the batch, retryAfter is above 0. The node may also ask to split the batch into parts.
+	retryAfter time.Duration
+	parts      int
 }
 
 // Error returns what the node said.
@@ -131,7 +138,10 @@ func (u *undecided) Error() string { return u.text }
 // decided returns nil if the answer has a final outcome for every unit of the batch. Otherwise it returns the reason, and
 // the publisher ignores the answer. When the batch is sent again, units that are already stored count as duplicates.
 func (b *batch) decided(r *api.PublishResponse) *undecided {
-	if e := r.GetError(); e != nil {
+	if e := r.GetError(); e.GetKind() == api.PublishError_THROTTLED {
+		after := time.Duration(max(e.RetryAfterMillis, 1)) * time.Millisecond
+		return &undecided{text: e.Message, nothing: true, retryAfter: after, parts: int(e.Parts)}
+	} else if e != nil {
 		denied := e.Kind == api.PublishError_DENIED
 		invalid := denied || e.Kind == api.PublishError_INVALID
 		return &undecided{text: e.Message, nothing: invalid || e.Kind == api.PublishError_UNAVAILABLE, invalid: invalid, denied: denied, limit: int(e.PayloadLimit)}
@@ -139,12 +149,19 @@ func (b *batch) decided(r *api.PublishResponse) *undecided {
 	units := uint64(0)
 	for _, o := range r.Outcomes {
 		switch o.Kind {
-		case api.Outcome_STORED, api.Outcome_DUPLICATE, api.Outcome_DUPLICATE_FORGOTTEN, api.Outcome_CONDITION_FAILED, api.Outcome_TOO_MANY_TOPICS:
+		case api.Outcome_STORED, api.Outcome_DUPLICATE, api.Outcome_OUTCOME_FORGOTTEN,
+			api.Outcome_CONDITION_FAILED, api.Outcome_TOO_MANY_TOPICS, api.Outcome_STORAGE_FULL:
 			units += uint64(o.Units)
 		case api.Outcome_NUMBER_GAP:
 			return &undecided{text: fmt.Sprintf("the producer's next number is %d", o.Seq), nothing: true, next: o.Seq}
 		case api.Outcome_PRODUCER_UNKNOWN:
 			return &undecided{text: "the cluster doesn't know the producer", nothing: true, forgotten: true}
+		case api.Outcome_FENCED:
+			return &undecided{text: "the producer is fenced", nothing: true, final: ErrFenced}
+		case api.Outcome_NUMBER_REUSED:
+			err := fmt.Errorf("%w: it is number %d. Start at number %d, or leave out the first number",
+				ErrNumberReused, b.first+uint64(o.Index), o.Seq)
+			return &undecided{text: "a number was reused", nothing: true, final: err}
 		default:
 			return &undecided{text: fmt.Sprintf("unknown outcome %v", o.Kind)}
 		}
@@ -171,8 +188,10 @@ func (b *batch) resolve(r *api.PublishResponse) {
 			u.resolve(Ack{}, &ConditionError{Index: int(o.Index), LastSeq: o.Seq})
 		case api.Outcome_TOO_MANY_TOPICS:
 			u.resolve(Ack{}, ErrTooManyTopics)
-		case api.Outcome_DUPLICATE_FORGOTTEN:
-			u.resolve(Ack{Duplicate: true, Forgotten: true}, nil)
+		case api.Outcome_STORAGE_FULL:
+			u.resolve(Ack{}, ErrStorageFull)
+		case api.Outcome_OUTCOME_FORGOTTEN:
+			u.resolve(Ack{}, ErrForgotten)
 		default:
 			u.resolve(ack, nil)
 		}

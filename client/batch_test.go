@@ -30,7 +30,7 @@ func of(lines *[]string, units ...int) *batch {
 		builder.Add(b.next(), make([]message.Entry, n)...)
 		b.units = append(b.units, unit{done: note(lines), messages: n})
 	}
-	b.encode(builder, ProducerID{1})
+	b.encode(builder, ProducerID{1}, 0)
 	return b
 }
 
@@ -45,12 +45,12 @@ func TestAnswers(t *testing.T) {
 		nothing bool
 	}{
 		"all stored": {&api.PublishResponse{Outcomes: []*api.Outcome{run(api.Outcome_STORED, 10, 3, 0)}},
-			"{Seq:10 Duplicate:false Forgotten:false}, {Seq:11 Duplicate:false Forgotten:false}, {Seq:13 Duplicate:false Forgotten:false}", false},
+			"{Seq:10 Duplicate:false}, {Seq:11 Duplicate:false}, {Seq:13 Duplicate:false}", false},
 		"mixed": {&api.PublishResponse{Outcomes: []*api.Outcome{
 			run(api.Outcome_DUPLICATE, 4, 2, 0), run(api.Outcome_CONDITION_FAILED, 9, 1, 1)}},
-			"{Seq:4 Duplicate:true Forgotten:false}, {Seq:5 Duplicate:true Forgotten:false}, condition failed: message 1 of the unit: its topic's last seq is 9", false},
-		"forgotten": {&api.PublishResponse{Outcomes: []*api.Outcome{run(api.Outcome_DUPLICATE_FORGOTTEN, 0, 3, 0)}},
-			"{Seq:0 Duplicate:true Forgotten:true}, {Seq:0 Duplicate:true Forgotten:true}, {Seq:0 Duplicate:true Forgotten:true}", false},
+			"{Seq:4 Duplicate:true}, {Seq:5 Duplicate:true}, condition failed: message 1 of the unit: its topic's last seq is 9", false},
+		"forgotten": {&api.PublishResponse{Outcomes: []*api.Outcome{run(api.Outcome_OUTCOME_FORGOTTEN, 0, 3, 0)}},
+			strings.Repeat(", "+ErrForgotten.Error(), 3)[2:], false},
 		"gap":      {&api.PublishResponse{Outcomes: []*api.Outcome{run(api.Outcome_NUMBER_GAP, 3, 3, 0)}}, "the producer's next number is 3", true},
 		"unknown":  {&api.PublishResponse{Outcomes: []*api.Outcome{run(api.Outcome_PRODUCER_UNKNOWN, 0, 3, 0)}}, "the cluster doesn't know the producer", true},
 		"too few":  {&api.PublishResponse{Outcomes: []*api.Outcome{run(api.Outcome_STORED, 10, 2, 0)}}, "outcomes for 2 units, want 3", false},
@@ -87,8 +87,8 @@ func TestFail(t *testing.T) {
 	}
 }
 
-// TestPart checks that splitting and renumbering a batch preserves its units, messages and conditions.
-func TestPart(t *testing.T) {
+// TestSplit checks that splitting and renumbering a batch preserves its units, messages and conditions.
+func TestSplit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		build := func(first uint64, producer ProducerID, units [][]message.Entry) *batch {
 			b, builder := &batch{first: first}, new(message.Builder)
@@ -96,7 +96,7 @@ func TestPart(t *testing.T) {
 				builder.Add(b.next(), entries...)
 				b.units = append(b.units, unit{messages: len(entries)})
 			}
-			b.encode(builder, producer)
+			b.encode(builder, producer, 0)
 			return b
 		}
 		var units [][]message.Entry
@@ -108,18 +108,22 @@ func TestPart(t *testing.T) {
 			units = append(units, entries)
 		}
 		whole := build(rapid.Uint64Range(1, 1<<40).Draw(t, "first"), ProducerID{1}, units)
-		from := rapid.IntRange(0, len(units)-1).Draw(t, "from")
-		to := rapid.IntRange(from+1, len(units)).Draw(t, "to")
-		first := rapid.Uint64Range(1, 1<<40).Draw(t, "new first")
-		part, want := whole.part(from, to, first, ProducerID{2}), build(first, ProducerID{2}, units[from:to])
-		if part.first != first || part.next() != want.next() {
-			t.Fatalf("%+v", part)
+		first, parts := rapid.Uint64Range(1, 1<<40).Draw(t, "new first"), rapid.IntRange(1, 9).Draw(t, "parts")
+		got, from := whole.split(parts, first, ProducerID{2}, 0), 0
+		for _, part := range got {
+			want := build(first+uint64(from), ProducerID{2}, units[from:from+len(part.units)])
+			if from += len(part.units); part.first != want.first {
+				t.Fatalf("%+v", part)
+			}
+			if string(part.frame.BatchBytes()) != string(want.frame.BatchBytes()) {
+				t.Fatalf("%x\nwant %x", part.frame.BatchBytes(), want.frame.BatchBytes())
+			}
+			if _, err := message.ParseBatch(part.frame.BatchBytes()); err != nil {
+				t.Fatal(err)
+			}
 		}
-		if string(part.frame.BatchBytes()) != string(want.frame.BatchBytes()) {
-			t.Fatalf("%x\nwant %x", part.frame.BatchBytes(), want.frame.BatchBytes())
-		}
-		if _, err := message.ParseBatch(part.frame.BatchBytes()); err != nil {
-			t.Fatal(err)
+		if from != len(units) || len(got) != min(parts, len(units)) {
+			t.Fatalf("got %d parts with %d units", len(got), from)
 		}
 	})
 }

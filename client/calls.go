@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/wait"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -51,15 +53,29 @@ func (c *Client) tryExcept(ctx context.Context, skip *[]*node, call func(context
 	return last
 }
 
-// tryOne makes a call on a node. The error is a *nodeError, ErrClosed, or ctx.Err().
+// tryOne makes a call on a node, and repeats it while a quota refuses it. The error is a *nodeError, ErrClosed, or wraps
+// ctx.Err().
 func (c *Client) tryOne(ctx context.Context, n *node, call func(context.Context, *node) error) error {
+	var held *nodeError
 	err := call(ctx, n)
+	for err != nil {
+		e := n.failure(err)
+		if e.kind != ErrThrottled || !e.retry {
+			break
+		}
+		if held = e; !c.sleep(ctx, e.retryAfter) {
+			break
+		}
+		err = call(ctx, n)
+	}
 	switch {
 	case err == nil:
 		c.nodes.worked(n)
 		return nil
 	case c.ctx.Err() != nil:
 		return fmt.Errorf("%w: the client", ErrClosed)
+	case ctx.Err() != nil && held != nil:
+		return fmt.Errorf("%w while waiting for a quota: %w", ctx.Err(), &subkind{ErrThrottled, held.Error()})
 	case ctx.Err() != nil:
 		return ctx.Err()
 	}
@@ -68,6 +84,14 @@ func (c *Client) tryOne(ctx context.Context, n *node, call func(context.Context,
 		c.nodes.failed(n, e.answered)
 	}
 	return e
+}
+
+// sleep returns false if ctx ends or the client is closed before the time has passed.
+func (c *Client) sleep(ctx context.Context, d time.Duration) bool {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(c.ctx, cancel)()
+	return wait.Sleep(ctx, d)
 }
 
 // ask wraps c.try for a unary call. Each node must respond within Options.StallAfter.
@@ -166,7 +190,7 @@ func (c *Client) Status(ctx context.Context, address string) (out *api.GetStatus
 
 // LastNumber returns the number of the last message or atomic group that the cluster has processed for a producer. That
 // message may have been refused, for example because its condition failed. The result is 0 if the cluster doesn't know the
-// producer.
+// producer. A publisher that still runs can raise the number at any time; Publisher.Open returns a number that is final.
 func (c *Client) LastNumber(ctx context.Context, producer ProducerID) (uint64, error) {
 	r, err := get(ctx, c, api.StreamClient.GetProducer, &api.GetProducerRequest{ProducerId: producer[:]})
 	return r.GetLastNumber(), err
@@ -186,14 +210,16 @@ func (c *Client) PreviewRetention(ctx context.Context, policy *api.RetentionPoli
 // SetRetention replaces the policies of the whole stream. Without a policy, everything is kept.
 // Messages beyond the limits are deleted at once and cannot be restored.
 func (c *Client) SetRetention(ctx context.Context, policies ...*api.RetentionPolicy) error {
-	_, err := get(ctx, c, api.StreamClient.SetRetention, &api.SetRetentionRequest{Policies: policies})
+	q := &api.SetRetentionRequest{Policies: policies, ChangeId: rand.Text()}
+	_, err := get(ctx, c, api.StreamClient.SetRetention, q)
 	return err
 }
 
-// SetRules replaces the policies of subtrees. Pass it the RulesNumber that Retention returned. If the policies have changed
-// since then, the error is ErrRulesChanged. Messages beyond the limits are deleted at once and cannot be restored.
-func (c *Client) SetRules(ctx context.Context, known uint64, rules ...*api.RetentionPolicy) error {
-	_, err := get(ctx, c, api.StreamClient.SetRules, &api.SetRulesRequest{Known: known, Rules: rules})
+// SetRules sets the policies of some subtrees or topics, all or none. Each replaces the policy with the same filter, and one
+// without limits removes it. The policies of other filters stay. The error is ErrDenied if the change would loosen a policy
+// that a wider administrator has set. Messages beyond the limits are deleted at once and cannot be restored.
+func (c *Client) SetRules(ctx context.Context, rules ...*api.RetentionPolicy) error {
+	_, err := get(ctx, c, api.StreamClient.SetRules, &api.SetRulesRequest{Rules: rules, ChangeId: rand.Text()})
 	return err
 }
 

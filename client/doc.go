@@ -34,10 +34,10 @@
 // several messages together or not at all. If you set Message.ExpectedLastSeq, the message is stored only if the
 // last seq of its topic has that value. Otherwise, the error is a *ConditionError.
 //
-// To continue after a crash, set Producer and FirstNumber in PublisherOptions. If you publish a message that the cluster
-// already has, the cluster returns the original seq and doesn't store the message again. Client.LastNumber returns the number
-// of the last message that the cluster has processed. Producer IDs are separate for each token, so use the same token after the
-// crash.
+// To continue after a crash, set Producer in PublisherOptions. The new publisher fences the earlier ones, and Publisher.Open
+// returns the number of the last message that they have sent to the cluster. To repeat messages, also set FirstNumber: the
+// cluster then returns the original seq of each message that it already has. Producer IDs are separate for each token, so use
+// the same token after the crash.
 //
 // # Subscribing
 //
@@ -67,8 +67,8 @@
 // To resume after a restart, save the subscription's Position as text. Later, unmarshal it and pass it to Resume. A
 // position works on any node, since nodes keep no subscriber state.
 //
-// If retention deletes messages before they are delivered, SubscribeOptions.OnExpired reports each gap
-// once, even if the program stops and resumes. Without OnExpired, the subscription may end with ErrExpired.
+// If retention deletes messages before they are delivered, the subscription ends with ErrExpired. To continue instead, set
+// SubscribeOptions.OnExpired. It reports each gap once, even if the program stops and resumes.
 // There is one exception: the cluster forgets a topic whose messages have all expired. The gap in such a topic may be
 // reported twice, or as a gap in a whole subtree.
 //

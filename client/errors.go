@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
+	"time"
 
 	"chorale/api"
 
@@ -21,6 +22,10 @@ var (
 	// ErrUncertain: a message was sent, but its publisher ended before the answer came, so it may or may not be
 	// stored. A membership change that gets no answer also returns this error.
 	ErrUncertain = errors.New("outcome unknown")
+	// ErrForgotten is an ErrUncertain: the producer used the number so long ago that the cluster no longer knows the result. The
+	// publisher continues with the next message.
+	ErrForgotten = fmt.Errorf("%w: the cluster has forgotten the result for this number: "+
+		"read the topic to see whether the message is stored", ErrUncertain)
 	// ErrUnpublished: the publisher ended before it could store the message. If PublisherOptions.Producer is set, an
 	// earlier publisher may have stored the message under the same number. If Producer isn't set, the message is certainly not
 	// stored.
@@ -28,6 +33,13 @@ var (
 	// ErrProducer: the cluster expects a different number from this producer, or has forgotten the producer after a
 	// long idle time.
 	ErrProducer = errors.New("producer state differs")
+	// ErrFenced is an ErrProducer: a newer publisher has taken over the producer. This one can't store anything more.
+	ErrFenced error = &subkind{ErrProducer, "fenced: another instance of the producer has taken over, so this one must stop"}
+	// ErrNumberReused is an ErrProducer: a message differs from the one that an earlier publisher sent under the same number.
+	ErrNumberReused error = &subkind{ErrProducer, "the producer has used a number for a different message"}
+	// ErrThrottled: a quota holds the work back, and the caller's time limit has ended the wait. The text names the quota. If
+	// the limit was a context, the error also wraps the context's error.
+	ErrThrottled = errors.New("quota exceeded")
 	// ErrUnavailable: no node could do what was asked.
 	ErrUnavailable = errors.New("no node available")
 	// ErrTLS is an ErrUnavailable: the TLS settings or certificates of the client and a node don't match.
@@ -37,8 +49,8 @@ var (
 	// ErrOutOfRange: the start of a subscription is after the end of the stream, or the cluster has lost messages before the
 	// resume position.
 	ErrOutOfRange = errors.New("the start is not in the stream")
-	// ErrExpired: retention has deleted the oldest messages that the subscription asked for, before they
-	// could be delivered. See SubscribeOptions.OnExpired.
+	// ErrExpired: retention has deleted messages that the subscription asked for, before they could be
+	// delivered. To continue without them, see SubscribeOptions.OnExpired.
 	ErrExpired = errors.New("deleted before it was delivered")
 	// ErrNoMessage: the topic given to Get has no messages, or all of them have expired.
 	ErrNoMessage = errors.New("no message")
@@ -50,8 +62,10 @@ var (
 	// ErrTooManyTopics is an ErrRefused: the topic of a message is new, and the cluster or the subtree has reached
 	// its topic limit. Messages to existing topics are still stored.
 	ErrTooManyTopics = fmt.Errorf("%w: the topic is new, and the cluster or the subtree has reached its topic limit: use an existing topic, or raise the limit with chorale settings set topic-limit or chorale quota set", ErrRefused)
-	// ErrRulesChanged is an ErrRefused: the retention policies of subtrees have changed since the caller read them.
-	ErrRulesChanged = fmt.Errorf("%w: the retention policies have changed in the meantime", ErrRefused)
+	// ErrStorageFull is an ErrRefused: the message would exceed the quota for the stored bytes of its team or its subtree. Later
+	// messages are stored again when retention has made room.
+	ErrStorageFull = fmt.Errorf("%w: the quota for stored bytes is used up (see chorale quota list): "+
+		"delete messages with a retention policy, or ask for a higher quota", ErrRefused)
 	// ErrDenied: the credentials are missing or invalid, or they don't allow the call.
 	ErrDenied = errors.New("denied")
 	// ErrClosed: the client, publisher or subscription is closed.
@@ -95,6 +109,18 @@ func (e *ViolationError) Error() string {
 // Unwrap makes errors.Is find message.ErrCorrupt.
 func (e *ViolationError) Unwrap() error { return e.Err }
 
+// subkind is a special case of another error, with its own text.
+type subkind struct {
+	kind error
+	text string
+}
+
+// Error returns the text without that of the kind.
+func (e *subkind) Error() string { return e.text }
+
+// Unwrap returns the kind.
+func (e *subkind) Unwrap() error { return e.kind }
+
 // invalid is an ErrInvalid whose text needs no "invalid" prefix.
 type invalid struct{ error }
 
@@ -112,6 +138,7 @@ type nodeError struct {
 	retry bool // another node may succeed
 	// answered is true if the text comes from the node. unreached is true if connecting failed.
 	answered, unreached bool
+	retryAfter          time.Duration // for ErrThrottled
 }
 
 // Error names the node and what it said.
@@ -127,7 +154,7 @@ func (e *nodeError) Unwrap() error { return e.kind }
 
 // full prefixes the error's text with its kind. Some kinds need no prefix.
 func (e *nodeError) full() error {
-	if e.kind == ErrInvalid || e.kind == ErrOutOfRange || e.kind == ErrNoMessage {
+	if e.kind == ErrInvalid || e.kind == ErrOutOfRange || e.kind == ErrNoMessage || e.kind == ErrThrottled {
 		return e
 	}
 	return fmt.Errorf("%w: %w", e.kind, e)
@@ -136,12 +163,23 @@ func (e *nodeError) full() error {
 // kindWords matches the prefixes of a node's error text that only repeat the kind.
 var kindWords = regexp.MustCompile(`^((invalid|denied|unavailable|outcome unknown): )+`)
 
+// maxQuotaSleep limits one pause for a quota, because an administrator may raise the quota in the meantime.
+const maxQuotaSleep = 5 * time.Second
+
+// throttled returns the error of a healthy node that asks the client to slow down.
+func (n *node) throttled(text string, retryAfter time.Duration) *nodeError {
+	return &nodeError{kind: ErrThrottled, node: n.address, text: text, retry: true, answered: true, retryAfter: min(retryAfter, maxQuotaSleep)}
+}
+
 // failure classifies the error from a call to a node.
 func (n *node) failure(err error) *nodeError {
 	if e, ok := errors.AsType[*nodeError](err); ok {
 		return e
 	}
 	st, reason := status.Convert(err), api.Reason(err)
+	if after := api.RetryAfter(err); after > 0 {
+		return n.throttled(st.Message(), after)
+	}
 	gaveUp := errors.Is(err, errStalled) || st.Code() == codes.Canceled || st.Code() == codes.DeadlineExceeded
 	e := &nodeError{
 		kind: ErrUnavailable, node: n.address, text: kindWords.ReplaceAllString(st.Message(), ""), retry: true,
@@ -169,8 +207,8 @@ func (n *node) failure(err error) *nodeError {
 			e.kind, e.retry = ErrOtherCluster, n.learned // retry if the address was learned: another cluster may have reused it
 		case "NO_MESSAGE":
 			e.kind = ErrNoMessage
-		case "RULES_CHANGED":
-			e.kind = ErrRulesChanged
+		case api.Outcome_FENCED.String():
+			e.kind = ErrFenced
 		}
 	case codes.Aborted:
 		e.kind, e.retry = ErrUncertain, false

@@ -105,15 +105,18 @@ func ExamplePublisher_PublishAtomic() {
 
 // A program that copies something into the stream and continues after a crash: the
 // number of a message is its place in the source, so nothing is stored twice.
-func ExampleClient_LastNumber() {
+func ExamplePublisher_Open() {
 	var c *client.Client // from Dial
 	ctx := context.Background()
-	id := client.ProducerID{0xc0, 0xff, 0xee} // of this source, for ever
-	last, err := c.LastNumber(ctx, id)
+	id, err := client.NamedProducer("importer") // of this source, for ever
 	if err != nil {
 		log.Fatal(err)
 	}
-	p, err := c.Publisher(client.PublisherOptions{Producer: id, FirstNumber: last + 1})
+	p, err := c.Publisher(client.PublisherOptions{Producer: id})
+	if err != nil {
+		log.Fatal(err)
+	}
+	last, err := p.Open(ctx) // an earlier run can store nothing after this
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"chorale/api"
 	"chorale/message"
@@ -100,7 +101,7 @@ func TestGapRevealedAfterTheEnd(t *testing.T) {
 	}
 	var told []Expired
 	got := rest(t, subscribe(t, c.dial(t, Options{}), SubscribeOptions{
-		Filters: []string{"**"}, UntilTip: true, OnExpired: func(e Expired) { told = append(told, e) },
+		Filters: []string{"**"}, From: AfterSeq(0), UntilTip: true, OnExpired: func(e Expired) { told = append(told, e) },
 	}))
 	if want := []Expired{{Topic: "a", Last: 1}}; !slices.Equal(told, want) || len(got) != 2 {
 		t.Errorf("got messages %q and gaps %v, want two messages and %v", got, told, want)
@@ -185,24 +186,112 @@ func (c *fakeCluster) complete(t *testing.T, seed uint64, filter string, got map
 	}
 }
 
-// TestErrExpired checks subscriptions without OnExpired. They fail if all matching messages at their start
-// are deleted, and continue if only some topics are affected.
+// TestErrExpired checks subscriptions without OnExpired. They deliver the messages before a gap, and never get past it.
 func TestErrExpired(t *testing.T) {
-	c := filled(t, 1, 40)
-	c.nodes[0].expires("t/1", 15)
+	c := newCluster(t, 1)
+	for _, name := range []string{"eu/1", "us/1", "eu/1", "us/1", "eu/2", "us/1", "eu/1"} {
+		c.store(name, "x")
+	}
+	c.nodes[0].frameMessages = 10
+	c.nodes[0].expires("eu/**", 6)
 	cl := c.dial(t, Options{})
-	s := subscribe(t, cl, SubscribeOptions{Filters: []string{"t/1"}, From: AfterSeq(3), UntilTip: true})
-	for range 2 {
-		if d, err := s.Next(ctx); !errors.Is(err, ErrExpired) || s.Position().Seq >= 15 {
-			t.Errorf("%+v, %v, position %d", d, err, s.Position().Seq)
+	for _, x := range []struct {
+		filters string
+		from    Start
+		want    string
+	}{
+		{"**", AfterSeq(1), "2 4 expired"},
+		{"eu/**", AfterSeq(1), "expired"},
+		{"eu/1 us/**", AfterSeq(1), "2 4 6 expired"},
+		{"**", FromTime(time.UnixMicro(1)), "2 4 expired"},
+		{"us/**", AfterSeq(1), "2 4 6"},
+		{"**", AfterSeq(5), "6 7"},
+		{"**", First(), "2 4 6 7"},
+	} {
+		for _, style := range []string{"Next", "NextBatch", "Resume"} {
+			o := SubscribeOptions{Filters: strings.Fields(x.filters), From: x.from, UntilTip: true}
+			got, at := readStrictly(t, cl, o, style)
+			if got != x.want {
+				t.Errorf("%s with %s: got %q, want %q", x.filters, style, got, x.want)
+			}
+			o.From = Resume(at)
+			if again, _ := readStrictly(t, cl, o, style); strings.HasSuffix(got, "expired") != (again == "expired") {
+				t.Errorf("%s with %s: got %q, and then %q from %v", x.filters, style, got, again, at)
+			}
 		}
 	}
-	for _, o := range []SubscribeOptions{
-		{Filters: []string{"t/1"}, UntilTip: true},                           // from the oldest
-		{Filters: []string{"t/1", "t/2"}, From: AfterSeq(3), UntilTip: true}, // a part is missing
-		{Filters: []string{"t/1"}, From: AfterSeq(14), UntilTip: true},       // nothing is
+}
+
+// readStrictly returns the seqs that a subscription delivers, followed by "expired" if it ends with ErrExpired. The style
+// "Resume" opens a new subscription after each message.
+func readStrictly(t *testing.T, cl *Client, o SubscribeOptions, style string) (string, Position) {
+	t.Helper()
+	var got []string
+	for s := subscribe(t, cl, o); ; {
+		var err error
+		if style == "NextBatch" {
+			var b *Batch
+			if b, err = s.NextBatch(ctx); err == nil {
+				for d := range b.All() {
+					got = append(got, fmt.Sprint(d.Seq))
+				}
+			}
+		} else if d, bad := s.Next(ctx); bad == nil {
+			got = append(got, fmt.Sprint(d.Seq))
+		} else {
+			err = bad
+		}
+		var at Position
+		if err := at.UnmarshalText([]byte(s.Position().String())); err != nil {
+			t.Fatal(err)
+		}
+		switch {
+		case errors.Is(err, ErrExpired):
+			return strings.Join(append(got, "expired"), " "), at
+		case err == io.EOF:
+			return strings.Join(got, " "), at
+		case err != nil:
+			t.Fatal(err)
+		case style == "Resume":
+			s.Close()
+			o.From = Resume(at)
+			s = subscribe(t, cl, o)
+		}
+	}
+}
+
+// TestFirstUnderRetention deletes more messages while a subscription from First is paused after seq 3. Only a subtree that it
+// hasn't entered may start later, and only up to the end of the stream when it subscribed.
+func TestFirstUnderRetention(t *testing.T) {
+	for _, x := range []struct {
+		filter string
+		before uint64
+		want   string
+	}{
+		{"logs/**", 7, "5 7 8 9"},
+		{"logs/**", 9, "5 7 expired"},
+		{"orders/**", 6, "expired"},
+		{"**", 6, "expired"},
 	} {
-		rest(t, subscribe(t, cl, o))
+		c := newCluster(t, 1)
+		for _, name := range []string{"orders/1", "logs/1", "orders/2", "logs/2", "orders/3", "logs/3", "orders/4"} {
+			c.store(name, "x")
+		}
+		c.nodes[0].frameMessages = 1
+		c.nodes[0].expires("orders/**", 2)
+		c.nodes[0].expires("logs/**", 5)
+		cl := c.dial(t, Options{})
+		s := subscribe(t, cl, SubscribeOptions{Filters: []string{"**"}})
+		if d, err := s.Next(ctx); err != nil || d.Seq != 3 {
+			t.Fatal(d, err)
+		}
+		s.Close()
+		c.store("logs/4", "x")
+		c.store("orders/5", "x")
+		c.nodes[0].expires(x.filter, x.before)
+		if got, _ := readStrictly(t, cl, SubscribeOptions{From: Resume(s.Position()), UntilTip: true}, "Resume"); got != x.want {
+			t.Errorf("%s deleted before %d: got %q, want %q", x.filter, x.before, got, x.want)
+		}
 	}
 }
 

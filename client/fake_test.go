@@ -53,6 +53,7 @@ type fakeCluster struct {
 	ids        map[string]uint32
 	last       map[uint32]uint64 // topic id -> last seq
 	producers  map[ProducerID][]*decided
+	instances  map[ProducerID]uint64
 	grown      chan struct{}    // closed and made anew with every append
 	late       [][]byte         // copies that some node still holds
 	trimPoints []*api.TrimPoint // what is deleted
@@ -66,7 +67,7 @@ type decided struct {
 func newCluster(t testing.TB, nodes int) *fakeCluster {
 	c := &fakeCluster{
 		id: "c1", ids: map[string]uint32{}, last: map[uint32]uint64{}, payloadLimit: message.DefaultPayloadLimit,
-		producers: map[ProducerID][]*decided{}, grown: make(chan struct{}),
+		producers: map[ProducerID][]*decided{}, instances: map[ProducerID]uint64{}, grown: make(chan struct{}),
 	}
 	for i := range nodes {
 		n := &fakeNode{cluster: c, name: fmt.Sprintf("node%d", i)}
@@ -150,8 +151,10 @@ func (c *fakeCluster) unit(b message.Batch, unit []message.Record) *api.Outcome 
 	history := c.producers[b.Producer]
 	switch next := uint64(len(history)) + 1; {
 	case b.Producer == ProducerID{}:
-	case next == 1 && number != 1:
+	case c.instances[b.Producer] == 0 && next == 1 && (number != 1 || b.Instance != 0):
 		return &api.Outcome{Kind: api.Outcome_PRODUCER_UNKNOWN, Units: 1}
+	case b.Instance != c.instances[b.Producer]:
+		return &api.Outcome{Kind: api.Outcome_FENCED, Units: 1}
 	case number > next:
 		return &api.Outcome{Kind: api.Outcome_NUMBER_GAP, Seq: next, Units: 1}
 	case number < next:
@@ -211,6 +214,7 @@ func (c *fakeCluster) forget() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	clear(c.producers)
+	clear(c.instances)
 }
 
 // payloads lists the stored payloads in order.
@@ -266,6 +270,7 @@ const (
 	overtaken                // stored, answered behind the next batch's answer
 	reordered                // stored after the next batch, but answered before it
 	verdicts
+	throttled // THROTTLED, and the stream ends; random histories leave it out
 )
 
 func (n *fakeNode) start() { n.startAs(n) }
@@ -321,6 +326,9 @@ func (n *fakeNode) Publish(s grpc.BidiStreamingServer[api.PublishRequest, api.Pu
 			return status.Error(codes.Unavailable, "cut")
 		case busy:
 			r.Error = &api.PublishError{Kind: api.PublishError_UNAVAILABLE, Message: "busy"}
+		case throttled:
+			r.Error = &api.PublishError{Kind: api.PublishError_THROTTLED, Message: "quota exceeded", RetryAfterMillis: 60_000}
+			return s.Send(r)
 		case reordered:
 			if err := n.reorder(s, r, batch); err != nil {
 				return err
@@ -517,5 +525,17 @@ func (n *fakeNode) GetProducer(_ context.Context, r *api.GetProducerRequest) (*a
 	if len(r.ProducerId) != 16 {
 		return nil, status.Errorf(codes.InvalidArgument, "producer id %s", hex.EncodeToString(r.ProducerId))
 	}
-	return &api.GetProducerResponse{LastNumber: uint64(len(n.cluster.producers[ProducerID(r.ProducerId)]))}, nil
+	id := ProducerID(r.ProducerId)
+	return &api.GetProducerResponse{LastNumber: uint64(len(n.cluster.producers[id])), Instance: n.cluster.instances[id]}, nil
+}
+
+func (n *fakeNode) OpenProducer(_ context.Context, r *api.OpenProducerRequest) (*api.GetProducerResponse, error) {
+	n.cluster.mu.Lock()
+	defer n.cluster.mu.Unlock()
+	id := ProducerID(r.ProducerId)
+	if r.Instance < n.cluster.instances[id] {
+		return nil, api.Error(codes.FailedPrecondition, "FENCED", "fenced", nil)
+	}
+	n.cluster.instances[id] = r.Instance
+	return &api.GetProducerResponse{LastNumber: uint64(len(n.cluster.producers[id])), Instance: r.Instance}, nil
 }

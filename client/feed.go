@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/verify"
 
 	"google.golang.org/grpc"
 	_ "google.golang.org/grpc/encoding/gzip" // for SubscribeOptions.Compress
@@ -44,8 +45,7 @@ type feedResult struct {
 type source struct {
 	node   *node
 	stream grpc.ServerStreamingClient[api.SubscribeResponse]
-	opened *api.Opened
-	stale  bool // from the first response
+	first  api.Frame // the response that has opened the stream, without records
 	cancel context.CancelCauseFunc
 	late   *time.Timer // ends a silent stream
 }
@@ -80,7 +80,7 @@ func (f *feed) run(s *source) {
 		_ = f.client.failed(s.node, s.node.failure(err), f.waits) // always returns nil, because the client has reached this node before
 		f.request.Start = &api.SubscribeRequest_AfterSeq{AfterSeq: f.scanned}
 		f.request.TrimVersion = max(f.request.TrimVersion, f.trimVersion)
-		if f.request.LatestSeq = s.opened.GetLatestSeq(); f.scanned >= f.request.LatestSeq {
+		if f.request.LatestSeq = s.first.Opened.GetLatestSeq(); f.scanned >= f.request.LatestSeq {
 			f.request.LatestSeq = 0
 		}
 		if f.until != math.MaxUint64 { // the next node must not choose a new end
@@ -102,6 +102,9 @@ func (f *feed) relay(s *source) error {
 		s.late.Reset(f.client.stall)
 		if err := s.receive(&out.frame); err != nil {
 			return err
+		}
+		if out.frame.Throttled != "" {
+			f.waits.throttle(s.node.throttled(out.frame.Throttled, 0))
 		}
 		f.waits.serve(s.node.address)
 		f.client.nodes.worked(s.node)
@@ -138,7 +141,7 @@ func (f *feed) open(ctx context.Context) (*source, error) {
 		var s *source
 		n, err := f.client.nodes.next(attempts)
 		if err == nil {
-			s, err = f.try(attempts, n)
+			s, err = f.tryPatiently(attempts, n)
 		}
 		switch {
 		case err == nil:
@@ -160,6 +163,20 @@ func (f *feed) open(ctx context.Context) (*source, error) {
 	}
 }
 
+// tryPatiently repeats f.try while a quota refuses the stream.
+func (f *feed) tryPatiently(ctx context.Context, n *node) (*source, error) {
+	for {
+		s, err := f.try(ctx, n)
+		if api.RetryAfter(err) == 0 {
+			return s, err
+		}
+		e := n.failure(err)
+		if f.waits.throttle(e); !f.client.sleep(ctx, e.retryAfter) {
+			return nil, err
+		}
+	}
+}
+
 // try opens a stream on one node and waits for the first response. ctx limits only this wait, not the stream.
 func (f *feed) try(ctx context.Context, n *node) (_ *source, err error) {
 	whole, cancel := context.WithCancelCause(f.ctx)
@@ -176,16 +193,15 @@ func (f *feed) try(ctx context.Context, n *node) (_ *source, err error) {
 	if s.stream, err = n.stream.Subscribe(whole, f.request); err != nil {
 		return nil, cmp.Or(context.Cause(whole), err)
 	}
-	var first api.Frame
-	if err := s.receive(&first); err != nil {
+	if err := s.receive(&s.first); err != nil {
 		return nil, err
 	}
-	defer first.Release()
-	if s.opened, s.stale = first.Opened, first.Stale; s.opened == nil {
+	defer s.first.Release()
+	if s.first.Opened == nil {
 		return nil, errors.New("the first response does not open the subscription")
 	}
-	if err = f.check(n, s.opened); err == nil {
-		f.request.Epoch = first.Epoch
+	if err = f.check(n, s.first.Opened); err == nil {
+		f.request.Epoch = s.first.Epoch
 	}
 	return s, err
 }
@@ -215,7 +231,9 @@ func (f *feed) check(n *node, o *api.Opened) error {
 		f.request.ClusterId = o.ClusterId // the next node must belong to the same cluster
 		return nil
 	}
-	position := Position{Cluster: o.ClusterId, Seq: after, LatestSeq: f.request.LatestSeq, Filters: f.request.Filters, epoch: f.request.Epoch}
+	position := newPosition(verify.Position{
+		Cluster: o.ClusterId, Seq: after, Latest: f.request.LatestSeq, Filters: f.request.Filters, Epoch: f.request.Epoch,
+	})
 	return &ViolationError{Node: n.address, Position: position, Reason: reason}
 }
 

@@ -30,12 +30,10 @@ type Message struct {
 
 // Ack says that a unit (one message, or an atomic group) is stored on a majority of the nodes.
 type Ack struct {
-	// Seq is the seq of the unit's first message, or 0 if Forgotten is set. The other messages follow without a gap.
+	// Seq is the seq of the unit's first message. The other messages follow without a gap.
 	Seq uint64
-	// Duplicate means that the unit was stored before. Seq is then its original seq.
+	// Duplicate means that the same unit was stored under its number before. Seq is then its original seq.
 	Duplicate bool
-	// Forgotten means that the cluster stored or refused the unit so long ago that it no longer knows the outcome.
-	Forgotten bool
 }
 
 // Delivery is a message of a subscription.

@@ -37,8 +37,9 @@ const (
 	// connectGrace is how long a call waits for a connection before it tries the next node. The limit is needed
 	// because connecting to a machine that is switched off hangs instead of failing.
 	connectGrace = 250 * time.Millisecond
-	// learnEvery is how often an active client refreshes its list of cluster members.
-	learnEvery = 5 * time.Minute
+	// learnEvery is how often an active client refreshes its list of cluster members. In a rolling restart, each node may get a
+	// new address. The client must learn one of these before the last node stops.
+	learnEvery = 15 * time.Second
 )
 
 // node is an address and its connection.
@@ -251,7 +252,7 @@ func (s *nodes) worked(n *node) {
 func (s *nodes) learn(from *node) {
 	ctx, cancel := context.WithTimeout(s.client.ctx, connectTimeout)
 	defer cancel()
-	st, err := from.stream.GetStatus(ctx, &api.GetStatusRequest{})
+	st, err := from.stream.GetStatus(ctx, &api.GetStatusRequest{MembersOnly: true})
 	if err == nil {
 		err = s.belongs(from, st.ClusterId)
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 func TestPositionTextIsGoldenAndReadsBack(t *testing.T) {
-	p := Position{Cluster: "0123abcd", Seq: 18_446_744_073_709_551_615, epoch: 12, Filters: []string{"a/*/c", "app/ö & ü/**"}}
+	p := Position{Cluster: "0123abcd", Seq: 18_446_744_073_709_551_615, rest: verify.Position{Epoch: 12}, Filters: []string{"a/*/c", "app/ö & ü/**"}}
 	const want = "chorale1:cluster=0123abcd&epoch=12&filter=a%2F%2A%2Fc&filter=app%2F%C3%B6+%26+%C3%BC%2F%2A%2A&seq=18446744073709551615&sum=22d0670f"
 	if got := p.String(); got != want {
 		t.Fatalf("%s\nwant %s", got, want)
@@ -52,10 +52,10 @@ func FuzzPosition(f *testing.F) {
 
 func TestPositionKeepsSpanFilters(t *testing.T) {
 	for _, filter := range []string{"**", "my app/**", " a ", "a\u00a0b", "a&sum=%s+"} {
-		p := Position{Cluster: "c", Seq: 9, Filters: []string{"**"}, spans: []verify.Span{{Filter: filter, From: 1, After: 2, Last: 3, Until: 10}, {Filter: filter, Last: 4, Until: 10, Version: 7}}}
+		p := Position{Cluster: "c", Seq: 9, Filters: []string{"**"}, rest: verify.Position{Spans: []verify.Span{{Filter: filter, From: 1, After: 2, Last: 3, Until: 10}, {Filter: filter, Last: 4, Until: 10, Version: 7}}}}
 		var back Position
 		if err := back.UnmarshalText([]byte(p.String())); err != nil || !reflect.DeepEqual(back, p) {
-			t.Errorf("%q: %+v, %v", filter, back.spans, err)
+			t.Errorf("%q: %+v, %v", filter, back.rest.Spans, err)
 		}
 	}
 }

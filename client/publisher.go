@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -22,10 +23,13 @@ const (
 
 // PublisherOptions are the options of a publisher. The zero value suits most programs.
 type PublisherOptions struct {
-	// Producer identifies the publisher; zero means a random ID. A program that sets it can continue after
-	// a restart: it publishes the same messages with the same numbers, and none is stored twice.
+	// Producer identifies the publisher across restarts; zero means a random ID. See NamedProducer. With its first message, or in
+	// Open, the publisher takes over the producer. Earlier publishers with this ID then end with ErrFenced, and none of their
+	// messages is stored after a message of this one.
 	Producer ProducerID
-	// FirstNumber is the number of the first message or atomic group; 0 means 1. A number above 1 requires Producer.
+	// FirstNumber is the number of the first message or atomic group. 0 continues after the producer's last number, so every
+	// message counts as new. Set it to repeat messages whose outcome you don't know: none is stored twice. If a message differs from
+	// the one that used its number before, the publisher ends with ErrNumberReused. A number above 1 requires Producer.
 	FirstNumber uint64
 	// MaxMessages is how many messages may be awaiting an outcome before Publish blocks. 0 means 16,384, which is also the
 	// maximum. A negative or larger value gives ErrInvalid.
@@ -39,7 +43,10 @@ type PublisherOptions struct {
 	// GiveUpAfter ends the publisher if messages are waiting and no outcome arrives for this long. 0 means 2 minutes.
 	// Messages that were already sent then fail with ErrUncertain. The others fail with ErrUnpublished.
 	GiveUpAfter time.Duration
-	// OnWait is called when the publisher waits for nodes, and when it continues. See Wait.
+	// WaitForQuota makes GiveUpAfter count only outages, so the publisher waits as long as a quota holds its messages back.
+	// It is implied if GiveUpAfter is 0. Otherwise such a wait can end the publisher with ErrThrottled.
+	WaitForQuota bool
+	// OnWait is called when the publisher waits for nodes or a quota, and when it continues. See Wait.
 	OnWait func(Wait)
 }
 
@@ -63,8 +70,16 @@ type Publisher struct {
 	// filled: its messages stay in the builder until closeOpen encodes them.
 	queue   []*batch
 	sent    int
+	window  int // how many batches may be in flight
 	open    *batch
 	builder message.Builder
+
+	// With a given producer, nothing is sent until the publisher has opened an instance; see takeOver.
+	opened    chan struct{} // closed when that is done or unnecessary
+	opening   bool          // Open was called
+	claim     uint64        // the instance that takeOver asks for; only the publisher's goroutine uses it
+	instance  uint64
+	inherited uint64 // the last number of the earlier instances
 
 	producer           ProducerID
 	accepted, resolved uint64        // how many units were accepted, and how many have an outcome
@@ -72,8 +87,9 @@ type Publisher struct {
 	closed             bool
 	invalid            error // the error of the invalid message that stopped the publisher
 	failure            error // the error that ended the publisher
+	forgotten          error // set if an outcome was forgotten since the last Flush
 
-	progress time.Time   // when a batch last got its outcome
+	progress time.Time   // when a batch last got its outcome; with WaitForQuota, also the end of a pause
 	stall    *time.Timer // fires if an answer is late
 	giveUp   *time.Timer // fires if the oldest unit has waited too long
 }
@@ -93,16 +109,17 @@ func (c *Client) Publisher(o PublisherOptions) (*Publisher, error) {
 		o.MaxBytes = defaultBytes
 	}
 	if o.GiveUpAfter <= 0 {
-		o.GiveUpAfter = defaultGiveUpTime
+		o.GiveUpAfter, o.WaitForQuota = defaultGiveUpTime, true
 	}
 	p := &Publisher{
 		client: c, options: o, producer: o.Producer, waits: newWaiter(o.OnWait),
 		messages: semaphore.NewWeighted(int64(o.MaxMessages)), bytes: semaphore.NewWeighted(o.MaxBytes),
 		wake: wait.NewSignal(), ended: make(chan struct{}), moved: make(chan struct{}),
-		open: &batch{first: max(o.FirstNumber, 1)},
+		open: &batch{first: max(o.FirstNumber, 1)}, opened: make(chan struct{}), window: batchesInFlight,
 	}
 	if !p.given() {
 		rand.Read(p.producer[:])
+		close(p.opened)
 	}
 	p.ctx, p.cancel = context.WithCancel(c.ctx)
 	p.giveUp = time.AfterFunc(time.Hour, p.overdue)
@@ -124,7 +141,7 @@ func (p *Publisher) Publish(ctx context.Context, m Message) *Result { return p.P
 // PublishAtomic is like Publish for several messages, which may have different topics. Either all of them are
 // stored, with consecutive seqs, or none is.
 func (p *Publisher) PublishAtomic(ctx context.Context, unit ...Message) *Result {
-	r := &Result{done: make(chan struct{})}
+	r := &Result{done: make(chan struct{}), waits: p.waits}
 	entries := make([]message.Entry, len(unit))
 	for i, m := range unit {
 		entries[i] = m.entry()
@@ -159,11 +176,11 @@ func (p *Publisher) accept(ctx context.Context, done func(Ack, error), entries [
 	u := unit{done, len(entries), size}
 	messages, bytes := p.weight(u)
 	if err := p.messages.Acquire(ctx, messages); err != nil {
-		return err
+		return p.waits.explain(err)
 	}
 	if err := p.bytes.Acquire(ctx, bytes); err != nil {
 		p.messages.Release(messages)
-		return err
+		return p.waits.explain(err)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -238,7 +255,8 @@ func (p *Publisher) Producer() ProducerID {
 }
 
 // Flush waits until everything that was accepted before the call has an outcome, or ctx ends. It returns the
-// context's error, or the error that ended the publisher. The outcome of each message is in its Result.
+// context's error, or the error that ended the publisher. It returns ErrForgotten once if the cluster had forgotten an
+// outcome. The outcome of each message is in its Result.
 func (p *Publisher) Flush(ctx context.Context) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -247,14 +265,16 @@ func (p *Publisher) Flush(ctx context.Context) error {
 		p.mu.Unlock()
 		var err error
 		if !wait.For(ctx, moved) {
-			err = ctx.Err()
+			err = p.waits.explain(ctx.Err())
 		}
 		p.mu.Lock()
 		if err != nil {
 			return err
 		}
 	}
-	return p.failure
+	err := cmp.Or(p.failure, p.forgotten)
+	p.forgotten = nil
+	return err
 }
 
 // Close stops accepting messages, waits as Flush does, and ends the publisher. When it returns, even with an error,
@@ -271,17 +291,19 @@ func (p *Publisher) Close(ctx context.Context) error {
 
 // Result is the future outcome of a publish. Safe for concurrent use.
 type Result struct {
-	done chan struct{}
-	ack  Ack
-	err  error
+	done  chan struct{}
+	ack   Ack
+	err   error
+	waits *waiter
 }
 
 // Done is closed when the outcome is known.
 func (r *Result) Done() <-chan struct{} { return r.done }
 
 // Wait returns the outcome, or the context's error if ctx ends first. In that case the publish continues, and you may call
-// Wait again. A failed publish returns *ConditionError, ErrInvalid, ErrDenied, ErrTooManyTopics, ErrUncertain or
-// ErrUnpublished. If the publisher didn't accept the message, the error can also be ErrClosed or the error of
+// Wait again. A failed publish returns *ConditionError, ErrInvalid, ErrDenied, ErrTooManyTopics, ErrStorageFull,
+// ErrUncertain or ErrUnpublished. The last two also wrap the error that ended the publisher, such as ErrFenced.
+// If the publisher didn't accept the message, the error can also be ErrClosed or the error of
 // Publish's context.
 func (r *Result) Wait(ctx context.Context) (Ack, error) {
 	select {
@@ -293,7 +315,7 @@ func (r *Result) Wait(ctx context.Context) (Ack, error) {
 	case <-r.done:
 		return r.ack, r.err
 	case <-ctx.Done():
-		return Ack{}, ctx.Err()
+		return Ack{}, r.waits.explain(ctx.Err())
 	}
 }
 

@@ -2,9 +2,9 @@ package client
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"chorale/api"
@@ -24,19 +24,21 @@ func (p *Publisher) run() {
 		if err != nil {
 			break
 		}
-		err = p.session(n)
-		p.rewind(err)
+		for again := true; again; again = p.slowDown(n, err) {
+			err = p.session(n)
+			p.rewind(err)
+		}
 		if p.ctx.Err() == nil {
 			p.handle(n, err)
 		}
 	}
 }
 
-// pending waits until there is a unit to send. It returns false if the publisher ends.
+// pending waits until there is a unit to send, or an instance to open. It returns false if the publisher ends.
 func (p *Publisher) pending() bool {
 	for p.ctx.Err() == nil {
 		p.mu.Lock()
-		any := len(p.queue)+len(p.open.units) > 0
+		any := len(p.queue)+len(p.open.units) > 0 || p.opening && !p.isOpen()
 		p.mu.Unlock()
 		if any {
 			return true
@@ -55,6 +57,9 @@ func (p *Publisher) session(n *node) error {
 	p.stall = time.AfterFunc(p.client.stall, func() { cancel(errStalled) }) // also covers opening the stream
 	p.mu.Unlock()
 	s, err := p.connect(ctx, n)
+	if err == nil && !p.isOpen() {
+		err = p.takeOver(ctx, n)
+	}
 	if err == nil {
 		received := make(chan error, 1)
 		p.client.running.Go(func() {
@@ -126,7 +131,9 @@ func (p *Publisher) send(ctx context.Context, s publishStream) {
 func (p *Publisher) take() *batch {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.sent == batchesInFlight {
+	// A batch that repeats numbers of an earlier instance may be refused for its content. The next one could be stored all the
+	// same, so it has to wait.
+	if p.sent >= p.window || p.sent > 0 && p.queue[p.sent-1].first <= p.inherited {
 		return nil
 	}
 	if p.sent == len(p.queue) {
@@ -144,7 +151,7 @@ func (p *Publisher) take() *batch {
 // closeOpen encodes the open batch and moves it to the queue. The caller holds the lock.
 func (p *Publisher) closeOpen() {
 	b := p.open
-	b.encode(&p.builder, p.producer)
+	b.encode(&p.builder, p.producer, p.instance)
 	p.queue = append(p.queue, b)
 	p.open = &batch{first: b.next(), units: make([]unit, 0, len(b.units))}
 }
@@ -173,6 +180,11 @@ func (p *Publisher) receive(n *node, s publishStream) error {
 		}
 		p.waits.serve(n.address)
 		p.client.nodes.worked(n)
+		if slices.ContainsFunc(r.Outcomes, func(o *api.Outcome) bool { return o.Kind == api.Outcome_OUTCOME_FORGOTTEN }) {
+			p.mu.Lock()
+			p.forgotten = ErrForgotten
+			p.mu.Unlock()
+		}
 		p.retire(b, func() { b.resolve(r) })
 	}
 }
@@ -182,6 +194,7 @@ func (p *Publisher) retire(b *batch, resolve func()) {
 	p.mu.Lock()
 	p.queue = p.queue[1:]
 	p.sent, p.progress = max(p.sent-1, 0), time.Now()
+	p.window = min(p.window+1, batchesInFlight)
 	p.rearm()
 	p.mu.Unlock()
 	b.frame.Release()
@@ -228,16 +241,50 @@ func (p *Publisher) oldest() time.Time {
 }
 
 // rewind makes the next session send all undecided batches again. It marks the batches in flight as uncertain, because they
-// may have been stored. The exception is the oldest batch, if the node has answered that nothing in it was stored.
+// may have been stored. The exception is the oldest batch, if the node has answered that nothing in it was stored. After
+// some answers, that also holds for the later batches: the node has ignored them, or they needed the oldest one to be stored.
 func (p *Publisher) rewind(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.stall.Stop()
 	u := new(undecided)
+	refused := errors.As(err, &u) && u.nothing
+	all := u.retryAfter > 0 || u.final != nil && !p.queue[0].uncertain
 	for i, b := range p.queue[:p.sent] {
-		b.uncertain = b.uncertain || i > 0 || !errors.As(err, &u) || !u.nothing
+		b.uncertain = b.uncertain || !refused || i > 0 && !all
 	}
 	p.sent = 0
+}
+
+// slowDown waits if a quota has ended the session, and reports whether the next session should use the same node. The node is
+// healthy, and a change of node would only evade its quota.
+func (p *Publisher) slowDown(n *node, err error) bool {
+	u, e := new(undecided), n.failure(err)
+	if errors.As(err, &u) && u.retryAfter > 0 {
+		e = n.throttled(u.text, u.retryAfter)
+	}
+	if e.kind != ErrThrottled || p.ctx.Err() != nil {
+		return false
+	}
+	p.client.nodes.worked(n)
+	p.mu.Lock()
+	p.window = 1 // the node would ignore further batches
+	if u.parts > 1 {
+		p.splitOldest(u.parts)
+	}
+	if p.options.WaitForQuota {
+		p.progress = time.Now().Add(e.retryAfter)
+		p.rearm()
+	}
+	p.mu.Unlock()
+	p.waits.throttle(e)
+	return wait.Sleep(p.ctx, e.retryAfter)
+}
+
+// splitOldest splits the oldest batch. The caller holds the lock.
+func (p *Publisher) splitOldest(parts int) {
+	b := p.queue[0]
+	p.queue = append(b.split(parts, b.first, p.producer, p.instance), p.queue[1:]...)
 }
 
 // handle decides how the publisher continues after a session.
@@ -249,6 +296,13 @@ func (p *Publisher) handle(n *node, err error) {
 		return
 	}
 	e := n.failure(err)
+	if e.kind == ErrFenced {
+		u.final = ErrFenced
+	}
+	if u.final != nil {
+		p.fail(u.final)
+		return
+	}
 	lost := p.client.failed(n, e, p.waits)
 	b := new(batch) // the batch that the answer is about
 	if p.mu.Lock(); len(p.queue) > 0 {
@@ -281,11 +335,9 @@ func (p *Publisher) handle(n *node, err error) {
 func (p *Publisher) refused(u *undecided) {
 	p.mu.Lock()
 	b := p.queue[0]
-	if n := len(b.units); n > 1 {
-		halves := []*batch{b.part(0, n/2, b.first, p.producer), b.part(n/2, n, b.first+uint64(n/2), p.producer)}
-		p.queue = append(halves, p.queue[1:]...)
+	if len(b.units) > 1 {
+		p.splitOldest(2)
 		p.mu.Unlock()
-		b.frame.Release()
 		return
 	}
 	p.mu.Unlock()
@@ -315,31 +367,16 @@ func (p *Publisher) refused(u *undecided) {
 	}
 }
 
-// renew gives the publisher a new random producer ID and renumbers all undecided units. The caller must know that
-// none of these units can be stored under the old producer.
-func (p *Publisher) renew() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if len(p.open.units) > 0 {
-		p.closeOpen()
-	}
-	rand.Read(p.producer[:])
-	next := uint64(1)
-	for i, b := range p.queue {
-		p.queue[i] = b.part(0, len(b.units), next, p.producer)
-		p.queue[i].uncertain = false
-		b.frame.Release()
-		next += uint64(len(b.units))
-	}
-	p.open.first = next
-}
-
 // overdue ends the publisher if its oldest unit has waited for too long.
 func (p *Publisher) overdue() {
 	p.mu.Lock()
 	since := p.oldest()
 	p.mu.Unlock()
 	if since.IsZero() || time.Since(since) < p.options.GiveUpAfter {
+		return
+	}
+	if held := p.waits.throttled(); held != nil && !p.options.WaitForQuota {
+		p.fail(fmt.Errorf("a quota has held the messages back for %v: %w", p.options.GiveUpAfter, held))
 		return
 	}
 	why := p.waits.lastError()

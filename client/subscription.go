@@ -1,13 +1,11 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
 	"iter"
 	"math"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,11 +19,13 @@ import (
 
 // Start says where a subscription begins. The zero value is First.
 type Start struct {
-	request  *api.SubscribeRequest // only the Start field is set; nil for First
-	position Position              // set by Resume
+	request  *api.SubscribeRequest // only the Start field is set; nil for First and Resume
+	resumes  bool
+	position Position // set by Resume
 }
 
-// First begins with the oldest matching message that isn't deleted.
+// First begins with the oldest matching message that isn't deleted. Each subtree with its own retention policy begins with its own
+// oldest message. What was deleted before that message is no gap.
 func First() Start { return Start{} }
 
 // Tip begins at the end of the stream. It skips all messages that were acknowledged before the call to Subscribe, even if
@@ -47,6 +47,9 @@ func AfterSeq(seq uint64) Start {
 
 // FromTime begins with the first message whose time is t or later. If there is no such message yet, the subscription waits
 // for one. If you stop before it arrives and then use Resume, the new subscription keeps waiting.
+//
+// If messages since t are deleted, that is a gap. The times of a subtree's deleted messages are lost once their space is
+// freed. So if t lies between the two messages that are left around them, the subscription reports a gap in any case.
 func FromTime(t time.Time) Start {
 	nanos := t.UnixNano()
 	switch { // int64 nanoseconds cover the years 1677 to 2262
@@ -61,7 +64,7 @@ func FromTime(t time.Time) Start {
 // Resume begins after a position. If the position is from another cluster, Subscribe returns ErrOtherCluster. If the
 // cluster has lost messages before the position, for example because all its disks were restored, Subscribe returns ErrOutOfRange.
 // The subscription uses the filters of the position, so SubscribeOptions.Filters must be empty or list the same filters.
-func Resume(p Position) Start { return Start{request: AfterSeq(p.Seq).request, position: p} }
+func Resume(p Position) Start { return Start{resumes: true, position: p} }
 
 // SubscribeOptions say what a subscription delivers.
 type SubscribeOptions struct {
@@ -99,14 +102,19 @@ type SubscribeOptions struct {
 	// thousands of topics, a report may name a whole subtree instead of a topic. Such a report can be a false alarm: your
 	// topics may have had no messages in that range.
 	//
-	// Without OnExpired, the result depends on how much was deleted. If every filter's remaining history starts after the gap, the
-	// subscription ends with ErrExpired. Otherwise it skips the gap silently.
+	// Without OnExpired, the subscription ends with ErrExpired where it would have called OnExpired. Its position stays before
+	// the gap. There is one exception: if a topic keeps only its last messages, the subscription continues with the newer
+	// messages that have replaced the missing ones. See Expired.Replaced.
 	OnExpired func(Expired)
+	// OnReplaced, if set, is called instead of OnExpired for messages that were replaced. Use it to learn of them without
+	// accepting other gaps.
+	OnReplaced func(Expired)
 }
 
 // Expired says that messages of a topic were deleted before they could be delivered. The message with seq Last was
 // deleted. Other messages of the topic between After and Last may have been deleted too. If Forgotten is set, Topic is a
-// filter, and any matching messages between After and Last may have been deleted.
+// filter, and any matching messages between After and Last may have been deleted. If Replaced is set, the topic keeps only its
+// last messages, and newer ones have replaced these.
 type Expired = verify.Expired
 
 // Subscription delivers exactly the messages that match its filters, in order, each once, whichever nodes
@@ -117,6 +125,7 @@ type Subscription struct {
 	cancel   context.CancelFunc
 	verifier *verify.Verifier
 	expired  func(Expired)
+	replaced func(Expired)
 	tip      atomic.Uint64
 	stale    atomic.Bool  // the last frame was stale
 	staleEnd bool         // the end for UntilTip came from a node without contact with the leader
@@ -125,7 +134,7 @@ type Subscription struct {
 	err      error        // why the subscription ended
 
 	mu       sync.Mutex
-	position Position
+	position verify.Position
 }
 
 // Subscribe opens a subscription and returns when a node has accepted it. ctx limits only this wait. Use Close to
@@ -137,7 +146,6 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 		return nil, err
 	}
 	request.StallAfterMillis = uint64(c.stall.Milliseconds())
-	notBefore := cmp.Or(request.GetFromTime(), o.From.position.notBefore)
 	f := &feed{client: c, request: request, frames: make(chan feedResult, framesAhead), waits: newWaiter(o.OnWait), until: math.MaxUint64}
 	whole, cancel := context.WithCancel(c.ctx)
 	f.ctx = whole
@@ -151,21 +159,15 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 	if err != nil {
 		return nil, err
 	}
-	first := source.opened
-	if f.scanned = first.AfterSeq; o.UntilTip {
-		f.until = first.UntilSeq
+	first := &source.first
+	if f.scanned = first.Opened.AfterSeq; o.UntilTip {
+		f.until = first.Opened.UntilSeq
 	}
-	s := &Subscription{
-		feed: f, cancel: cancel, expired: o.OnExpired, verifier: verify.New(filters, first.AfterSeq, f.until),
-		position: Position{Cluster: first.ClusterId, Seq: first.AfterSeq, Filters: request.Filters, spans: o.From.position.spans, notBefore: notBefore},
-	}
-	s.stale.Store(source.stale)
-	s.staleEnd = source.stale && o.UntilTip
-	s.position.LatestSeq, s.position.epoch = first.GetLatestSeq(), f.request.Epoch
-	s.verifier.OnlyLatest(first.GetLatestSeq())
-	s.verifier.Resume(o.From.position.spans)
-	if notBefore != 0 {
-		s.verifier.StartAt(notBefore)
+	s := &Subscription{feed: f, cancel: cancel, expired: o.OnExpired, replaced: o.OnReplaced, staleEnd: first.Stale && o.UntilTip}
+	s.stale.Store(first.Stale)
+	s.verifier, s.position = verify.Open(request, o.From.position.whole(), filters, first, f.until)
+	if o.OnExpired == nil {
+		s.verifier.StopAtGap()
 	}
 	if err := c.start(func() { f.run(source) }); err != nil {
 		source.close()
@@ -176,7 +178,7 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 }
 
 func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, error) {
-	position := o.From.position
+	position := o.From.position.whole()
 	list := o.Filters
 	if len(list) == 0 {
 		list = position.Filters
@@ -185,14 +187,15 @@ func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, erro
 	if err != nil {
 		return nil, nil, invalid{err}
 	}
-	if position.Filters != nil { // resuming with other filters would skip messages that were never delivered
+	if position.Filters != nil {
 		own, err := topic.ParseFilters(position.Filters...)
 		if err != nil {
 			return nil, nil, fmt.Errorf("%w: position: %w", ErrInvalid, err)
 		}
-		if a, b := own.Canonical(), filters.Canonical(); !slices.Equal(a, b) {
-			return nil, nil, fmt.Errorf("%w: the position belongs to the filters %s, not to %s; to continue with other filters, start with AfterSeq(position.Seq)", ErrInvalid, a, b)
-		}
+		position.Filters = own.Canonical()
+	}
+	if err := position.CheckFilters(filters.Canonical()); err != nil {
+		return nil, nil, fmt.Errorf("%w: %w; to continue with other filters, start with AfterSeq(position.Seq)", ErrInvalid, err)
 	}
 	if !utf8.ValidString(position.Cluster) {
 		return nil, nil, fmt.Errorf("%w: position: the cluster %q is not valid UTF-8", ErrInvalid, position.Cluster)
@@ -200,11 +203,14 @@ func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, erro
 	if o.BatchBytes < 0 || o.BatchBytes > api.MaxMessageBytes {
 		return nil, nil, fmt.Errorf("%w: batch bytes %d: 0 to %s are allowed", ErrInvalid, o.BatchBytes, message.Size(api.MaxMessageBytes))
 	}
-	return &api.SubscribeRequest{
+	request := &api.SubscribeRequest{
 		Filters: filters.Canonical(), Start: o.From.request.GetStart(), UntilTip: o.UntilTip, AllowStale: o.AllowStale,
-		ClusterId: position.Cluster, LatestSeq: position.LatestSeq, MaxBatchBytes: uint32(o.BatchBytes), TrimVersion: position.trimVersion(),
-		Epoch: position.epoch, Compress: o.Compress,
-	}, filters, nil
+		MaxBatchBytes: uint32(o.BatchBytes), Compress: o.Compress,
+	}
+	if o.From.resumes {
+		position.Resume(request)
+	}
+	return request, filters, nil
 }
 
 // Next returns the next message. If ctx ends first, Next returns the context's error, and you may call it again. If
@@ -224,9 +230,7 @@ func (s *Subscription) Next(ctx context.Context) (Delivery, error) {
 	if b.count == 1 {
 		position = b.scanned
 	}
-	if err := s.pass(position); err != nil {
-		return Delivery{}, err
-	}
+	s.pass(position)
 	b.records, b.count = rest, b.count-1
 	return delivery(r, b.topics.Name(r.Topic())), nil
 }
@@ -248,27 +252,23 @@ func (s *Subscription) Messages(ctx context.Context) iter.Seq2[Delivery, error] 
 // them. See Next for waiting and errors.
 func (s *Subscription) NextBatch(ctx context.Context) (*Batch, error) {
 	b, err := s.batch(ctx)
-	if err == nil {
-		err = s.pass(b.scanned)
-	}
 	if err != nil {
 		return nil, err
 	}
+	s.pass(b.scanned)
 	s.current = nil
 	return b, nil
 }
 
 // pass reports the gaps up to seq, and then moves the position there. A gap counts as reported when OnExpired
 // has returned.
-func (s *Subscription) pass(seq uint64) error {
+func (s *Subscription) pass(seq uint64) {
 	for len(s.gaps) > 0 && s.gaps[0].At <= seq {
 		switch e := s.gaps[0].Expired; {
-		case s.expired != nil:
+		case e.Replaced && s.replaced != nil:
+			s.replaced(e)
+		case s.expired != nil: // without it, the verifier stops at all gaps that aren't replacements
 			s.expired(e)
-		case e.Last < s.verifier.Oldest():
-			s.err = fmt.Errorf("%w: messages of %s after seq %d up to %d are deleted; the oldest that may be left is %d", ErrExpired, e.Topic, e.After, e.Last, s.verifier.Oldest())
-			s.cancel()
-			return s.err
 		}
 		s.gaps = s.gaps[1:]
 	}
@@ -276,9 +276,8 @@ func (s *Subscription) pass(seq uint64) error {
 	defer s.mu.Unlock()
 	s.position.Seq = seq
 	if s.current != nil && s.current.count > 0 { // a message is being delivered, so FromTime has nothing more to skip
-		s.position.notBefore = 0
+		s.position.NotBefore = 0
 	}
-	return nil
 }
 
 var errSubscriptionClosed = fmt.Errorf("%w: the subscription", ErrClosed)
@@ -293,8 +292,10 @@ func (s *Subscription) batch(ctx context.Context) (*Batch, error) {
 		if b := s.current; b != nil && b.count > 0 {
 			return b, nil
 		}
-		if err := s.pass(s.verifier.Scanned()); err != nil {
-			return nil, err
+		s.pass(s.verifier.Scanned())
+		if gap, ok := s.verifier.Stopped(); ok {
+			s.err = fmt.Errorf("%w: %v; to continue without them, set SubscribeOptions.OnExpired", ErrExpired, gap)
+			break
 		}
 		if s.verifier.Finished() {
 			s.err = io.EOF
@@ -329,8 +330,7 @@ func (s *Subscription) verify(in feedResult) *Batch {
 	}
 	s.gaps = append(s.gaps, s.verifier.Gaps()...)
 	s.mu.Lock()
-	s.position.spans = s.verifier.Spans()
-	s.position.epoch = in.frame.Epoch
+	s.verifier.Update(&s.position, &in.frame)
 	s.mu.Unlock()
 	s.tip.Store(max(s.tip.Load(), in.frame.TipSeq))
 	s.stale.Store(in.frame.Stale)
@@ -345,12 +345,7 @@ func (s *Subscription) verify(in feedResult) *Batch {
 func (s *Subscription) Position() Position {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	p := s.position
-	p.spans = verify.Before(p.spans, p.Seq)
-	if p.Seq >= p.LatestSeq {
-		p.LatestSeq = 0
-	}
-	return p
+	return newPosition(s.position.At(s.position.Seq))
 }
 
 // TipSeq returns the newest seq of the stream that the subscription has heard of; 0 before the first

@@ -20,6 +20,9 @@ const (
 // called again every five seconds, and once more when the wait is over. A node that doesn't answer counts as failed
 // after Options.StallAfter.
 //
+// A quota that slows the work down is reported at once, with an Err that wraps ErrThrottled. Such a wait goes on while
+// messages pass at the quota's rate. It is over at the first progress after five seconds without throttling.
+//
 // Calls are serialized and block the publisher or subscription, so OnWait should return quickly. It must
 // not close the client or the publisher.
 type Wait struct {
@@ -74,13 +77,41 @@ func (w *waiter) fail(e *nodeError) time.Duration {
 		w.since = now
 	}
 	// A connection error must not replace a recent error from a node, because the node's error is more useful.
-	if w.err == nil || !e.unreached || w.err.unreached || now.Sub(w.erred) >= waitRepeat {
+	if w.err == nil || w.err.kind == ErrThrottled || !e.unreached || w.err.unreached || now.Sub(w.erred) >= waitRepeat {
 		w.err, w.erred = e, now
 	}
 	waited := now.Sub(w.since)
 	w.mu.Unlock()
 	w.report(e)
 	return waited
+}
+
+// throttle records that a quota holds the work back.
+func (w *waiter) throttle(e *nodeError) {
+	w.mu.Lock()
+	if w.err, w.erred = e, time.Now(); w.since.IsZero() {
+		w.since = w.erred
+	}
+	w.mu.Unlock()
+	w.report(e)
+}
+
+// throttled returns the error of the quota that has held the work back recently, or nil.
+func (w *waiter) throttled() error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.err == nil || w.err.kind != ErrThrottled || time.Since(w.erred) >= waitRepeat+w.err.retryAfter {
+		return nil
+	}
+	return w.err
+}
+
+// explain adds the quota that holds the work back, if any, to the error of a context that ended.
+func (w *waiter) explain(err error) error {
+	if held := w.throttled(); held != nil {
+		return fmt.Errorf("%w while waiting for a quota: %w", err, held)
+	}
+	return err
 }
 
 // report calls onWait, if a report is due.
@@ -90,7 +121,7 @@ func (w *waiter) report(e *nodeError) {
 	w.mu.Lock()
 	now := time.Now()
 	waited := now.Sub(w.since)
-	tell := w.onWait != nil && !w.since.IsZero() && waited >= waitGrace && now.Sub(w.told) >= waitRepeat
+	tell := w.onWait != nil && !w.since.IsZero() && (waited >= waitGrace || e.kind == ErrThrottled) && now.Sub(w.told) >= waitRepeat
 	if tell {
 		w.told = now
 	}
@@ -102,8 +133,11 @@ func (w *waiter) report(e *nodeError) {
 	}
 }
 
-// serve records that a node has succeeded, which ends the wait.
+// serve records that a node has succeeded, which ends the wait unless a quota still sets the pace.
 func (w *waiter) serve(node string) {
+	if w.throttled() != nil {
+		return
+	}
 	w.calls <- struct{}{}
 	defer func() { <-w.calls }()
 	w.mu.Lock()
