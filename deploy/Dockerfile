@@ -1,7 +1,8 @@
-# The image has one static binary and an empty data directory. `make image` prepares both.
+# The image has one static binary and two empty directories. `make image` prepares them.
 FROM scratch
 COPY chorale /chorale
 COPY --chown=65532:65532 data /data
+COPY --chown=65532:65532 data /tmp
 USER 65532:65532
 VOLUME /data
 # API, HTTP (/v1, health and metrics), Raft, and gossip over TCP and UDP

@@ -42,6 +42,12 @@ type Config struct {
 	Advertise string
 	// HTTPOrigins lists the web sites whose pages may use the HTTP API, such as https://app.example.org.
 	HTTPOrigins []string
+	// HTTPHosts lists more names by which clients reach the HTTP port without TLS, such as that of a proxy.
+	HTTPHosts []string
+	// HTTPPrefix is a path under which the node also serves the HTTP API and the console, such as /chorale.
+	HTTPPrefix string
+	// localOrigins lets all pages from a browser's own machine use the HTTP API.
+	localOrigins bool
 
 	// BootstrapExpect is the number of empty nodes that bootstrap a cluster together. If it is 0, an empty node joins an
 	// existing cluster. On later starts, BootstrapExpect must be 0 or the value with which the node bootstrapped.
@@ -69,6 +75,11 @@ type Config struct {
 	// MaxRecoveries limits how many subscriptions can catch up at the same time. The limit only applies while messages are
 	// being published. 0 means the number of processors minus one.
 	MaxRecoveries int
+	// ConnectionBytes limits the memory that the connections of clients and strangers hold together. 0 means a third of the
+	// memory that the tip leaves.
+	ConnectionBytes int64
+	// FairShare slows down a busy team while other teams publish.
+	FairShare bool
 
 	// AllowAnonymous gives clients without credentials the rights of an operator, even if the node requires TLS.
 	AllowAnonymous bool
@@ -111,6 +122,7 @@ func DefaultConfig() Config {
 		RunBytes:   compactor.DefaultSettings().RangeBytes,
 		FanOut:     compactor.DefaultSettings().FanOut,
 		LogLevel:   "info",
+		FairShare:  true,
 
 		ElectionTimeout: replica.RaftConfig().ElectionTimeout,
 		ShutdownTimeout: 10 * time.Second,
@@ -148,6 +160,7 @@ const (
 	minSnapshotBytes     = 1 << 20
 	maxSnapshotBytes     = 1 << 40
 	minCacheBytes        = 64 << 20 // twice the read-ahead of one reader
+	minConnectionBytes   = 64 << 20 // the largest request must fit
 	maxExpect            = 9
 	maxRecoveries        = 1 << 20
 	minScrubEvery        = time.Second
@@ -184,6 +197,14 @@ func (c Config) checkLists() error {
 	for _, j := range c.Join {
 		if err := checkHostPort("join", j); err != nil {
 			return err
+		}
+	}
+	if err := web.CheckPrefix(c.HTTPPrefix); err != nil {
+		return &ConfigError{"http-prefix", c.HTTPPrefix, err.Error()}
+	}
+	for _, name := range c.HTTPHosts {
+		if err := web.CheckHost(name); err != nil {
+			return &ConfigError{"http-hosts", name, err.Error()}
 		}
 	}
 	for _, origin := range c.HTTPOrigins {
@@ -243,6 +264,7 @@ func (c Config) Validate() error {
 	}{
 		{"bootstrap-expect", int64(c.BootstrapExpect), 0, maxExpect},
 		{"max-recoveries", int64(c.MaxRecoveries), 0, maxRecoveries},
+		{"connection-memory", cmp.Or(c.ConnectionBytes, minConnectionBytes), minConnectionBytes, math.MaxInt64},
 		{"tip-size", c.TipBytes, minTipBytes, maxTipBytes},
 		{"segment-size", c.SegmentBytes, minSegmentBytes, raftfsm.MaxSegmentBytes},
 		{"disk-reserve", c.DiskReserve, 0, math.MaxInt64},
@@ -335,3 +357,12 @@ func checkMemory(tip int64, memory ...memlimit.Provider) error {
 
 // FeatureLevel returns the highest feature level that this version knows.
 func FeatureLevel() int { return int(raftfsm.NewestFeatures()) }
+
+// stopWait returns the replica's share of ShutdownTimeout. The rest is for closing the connections of clients.
+func (c Config) stopWait() time.Duration {
+	return c.ShutdownTimeout - min(closeWait, c.ShutdownTimeout/5)
+}
+
+func (c Config) site() web.Site {
+	return web.Site{Origins: c.HTTPOrigins, LocalOrigins: c.localOrigins, Hosts: c.HTTPHosts, Prefix: c.HTTPPrefix}
+}

@@ -30,6 +30,8 @@ type Dev struct {
 	LogLevel string
 	LogJSON  bool
 	Version  string
+	// HTTPOrigins and HTTPHosts are as in Config. Pages from localhost may always use the HTTP API.
+	HTTPOrigins, HTTPHosts []string
 	// LogOutput must not block. Nil means standard error.
 	LogOutput io.Writer
 	// Ready is called once, when all nodes that haven't left the cluster are ready.
@@ -118,6 +120,7 @@ func (d Dev) configs() []Config {
 		c.API, c.HTTP, c.Raft, c.Gossip = at(i, 0), at(i, 1), at(i, 2), at(i, 3)
 		c.BootstrapExpect, c.Join = expect[i], seeds
 		c.TipBytes = cmp.Or(d.TipBytes, devTipBytes)
+		c.HTTPOrigins, c.HTTPHosts, c.localOrigins = d.HTTPOrigins, d.HTTPHosts, true
 		c.SegmentBytes = devSegmentBytes
 		if d.Nodes > 1 {
 			c.ElectionTimeout = devElectionTimeout

@@ -39,7 +39,7 @@ func TestAnyNodeAnswers(t *testing.T) {
 		}
 		var r *api.GetRetentionResponse
 		err := settled(func() (err error) { r, err = n.client.GetRetention(ctx, &api.GetRetentionRequest{}); return err })
-		if err != nil || len(r.Rules) != 1 || r.RulesNumber != 1 {
+		if err != nil || len(r.Rules) != 1 {
 			t.Errorf("GetRetention at %s: %v, %v; want the one rule", id, r, err)
 		}
 		err = settled(func() error {

@@ -3,6 +3,9 @@ package node
 import (
 	"context"
 	"errors"
+	"os"
+	"path/filepath"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -13,6 +16,31 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
+// TestBallast checks that a step of the start gets the space of the ballast, without waiting.
+func TestBallast(t *testing.T) {
+	path := t.TempDir()
+	dir, err := datadir.Open(path, "a")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer dir.Close()
+	if err := dir.KeepBallast(); err != nil {
+		t.Fatal(err)
+	}
+	p := &process{log: hclog.NewNullLogger(), dir: dir}
+	p.ctx, p.stop = context.WithCancel(t.Context())
+	p.stop() // so that waiting fails
+	err = p.withSpace(func() error {
+		if _, err := os.Stat(filepath.Join(path, "ballast")); err == nil {
+			return &os.PathError{Op: "write", Err: syscall.ENOSPC}
+		}
+		return nil
+	})
+	if err != nil {
+		t.Error(err)
+	}
+}
+
 // TestStartOnFullDisk checks that a node waits for free space when it starts, and that it can still be stopped.
 func TestStartOnFullDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -21,7 +49,7 @@ func TestStartOnFullDisk(t *testing.T) {
 			if err := files.Fault(`on write "*" fail ` + errno); err != nil {
 				t.Fatal(err)
 			}
-			p := &process{config: Config{ID: "a"}, log: hclog.NewNullLogger(), dir: &datadir.Dir{Files: files}}
+			p := &process{config: Config{ID: "a"}, runID: 1, log: hclog.NewNullLogger(), dir: &datadir.Dir{Files: files}}
 			var end context.CancelFunc
 			p.ctx, end = context.WithCancel(t.Context())
 			begun := make(chan error, 1)

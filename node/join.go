@@ -221,6 +221,11 @@ func (p *process) saveRegistration(index uint64) error {
 // it was removed, or that its data directory is a copy. In these cases, confirmMembership returns an error that stops the
 // node. If no other node answers, this node keeps running.
 func (p *process) confirmMembership(ctx context.Context) error {
+	if err := p.awaitUnique(forever); errors.Is(err, context.Canceled) {
+		return nil
+	} else if err != nil {
+		return err
+	}
 	tick := time.Tick(confirmEvery)
 	for confirmed := false; ; {
 		var news <-chan struct{}

@@ -9,13 +9,17 @@ import (
 	"syscall"
 	"testing"
 
+	"chorale/node/budget"
+
+	"github.com/KimMachineGun/automemlimit/memlimit"
 	"github.com/hashicorp/go-hclog"
 )
 
-func start(t *testing.T, limit int) (*limitListener, *bytes.Buffer) {
+func start(t *testing.T, limit int) (*countingListener, *bytes.Buffer) {
 	t.Helper()
 	log := new(bytes.Buffer)
-	l, err := listen("127.0.0.1:0", limit, hclog.New(&hclog.LoggerOptions{Output: log}))
+	logger := hclog.New(&hclog.LoggerOptions{Output: log})
+	l, err := listen("127.0.0.1:0", budget.New(budget.Limits{Bytes: 1 << 30, Connections: limit, Processors: 1}, logger), logger)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -23,7 +27,7 @@ func start(t *testing.T, limit int) (*limitListener, *bytes.Buffer) {
 	return l, log
 }
 
-func listenDial(t *testing.T, l *limitListener) net.Conn {
+func listenDial(t *testing.T, l *countingListener) net.Conn {
 	t.Helper()
 	c, err := net.Dial("tcp", l.Addr().String())
 	if err != nil {
@@ -33,31 +37,33 @@ func listenDial(t *testing.T, l *limitListener) net.Conn {
 	return c
 }
 
-// TestConnectionLimit checks that connections above the limit are closed at once and logged once, and that new
-// ones are accepted after others have ended.
+// TestConnectionLimit checks that newcomers displace the oldest strangers, and that this is logged once.
 func TestConnectionLimit(t *testing.T) {
 	l, log := start(t, 2)
-	accepted := make(chan net.Conn)
-	go func() {
-		defer close(accepted)
-		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
-			accepted <- c
+	var callers []net.Conn
+	for range 5 {
+		callers = append(callers, listenDial(t, l))
+		if _, err := l.Accept(); err != nil {
+			t.Fatal(err)
 		}
-	}()
-	listenDial(t, l)
-	first := <-accepted
-	listenDial(t, l)
-	<-accepted
-	for range 3 {
-		if _, err := listenDial(t, l).Read(make([]byte, 1)); err == nil {
+	}
+	for _, c := range callers[:3] {
+		if _, err := c.Read(make([]byte, 1)); err == nil {
 			t.Error("a connection too many was served")
 		}
 	}
-	first.Close()
-	listenDial(t, l)
-	<-accepted
-	if n := strings.Count(log.String(), "too many connections"); n != 1 {
+	if n := strings.Count(log.String(), "closing connections"); n != 1 {
 		t.Errorf("%d lines about it:\n%s", n, log)
+	}
+}
+
+func TestConnectionMemoryFollowsLowestLimit(t *testing.T) {
+	unknown := func() (uint64, error) { return 0, memlimit.ErrNoLimit }
+	if got := connectionMemory(256<<20, memlimit.Limit(8<<30), unknown, memlimit.Limit(1<<30)); got != 256<<20 {
+		t.Errorf("with 1 GiB: %d", got)
+	}
+	if got := connectionMemory(256<<20, memlimit.Limit(200<<20)); got != minConnectionBytes {
+		t.Errorf("with less than the tip: %d", got)
 	}
 }
 

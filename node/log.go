@@ -12,6 +12,7 @@ import (
 	"chorale/api"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
 	"golang.org/x/time/rate"
 )
 
@@ -21,7 +22,10 @@ const (
 
 	repeatEvery = time.Hour   // how often a persistent fault is logged
 	faultOver   = time.Minute // a fault is over if it hasn't occurred for this long
-	maxFaults   = 1000        // how many faults the filter remembers
+	// passingTime is how long calls between nodes may fail before that is logged. Gossip needs less time to say that a node
+	// has stopped on purpose.
+	passingTime = 5 * time.Second
+	maxFaults   = 1000 // how many faults the filter remembers
 
 	// These constants limit the rate of log lines from memberlist. Dropping repeated lines isn't enough: memberlist quotes
 	// parts of invalid packets, so an attacker can make each line different.
@@ -76,7 +80,10 @@ type logFilter struct {
 }
 
 // fault records when a fault last occurred and when it was last logged.
-type fault struct{ last, logged time.Time }
+type fault struct {
+	last, logged time.Time
+	began        time.Time // since then, it has occurred at least once per passingTime
+}
 
 func newLogFilter() *logFilter {
 	return &logFilter{states: map[string]string{}, faults: map[string]fault{}, gossip: rate.NewLimiter(rate.Every(gossipEvery), gossipBurst)}
@@ -115,11 +122,22 @@ var (
 	// reportNodes already logs those nodes.
 	routine = regexp.MustCompile(`^(no known peers|heartbeat timeout reached|Election timeout reached|entering candidate state|` +
 		`pre-vote campaign failed|peer has newer term|failed to get previous log|appendEntries rejected|failed to contact$|failed to read metadata: .*no such file|` +
-		`memberlist: (Suspect|Marking|Refuting) )|(transport shutdown|use of closed network connection|this node has no cluster yet)$`)
+		`rejecting (pre-)?vote request since we have a leader|` +
+		`failed to get log: log not found$|failed to take snapshot: (nothing new|cannot take snapshot now)|` +
+		`memberlist: (Suspect|Marking|Refuting|Conflicting address) )|(transport shutdown|use of closed network connection|this node has no cluster yet)$`)
+	// calling matches Raft's lines about a call to another node. Their first argument names that node.
+	calling = regexp.MustCompile(`^failed to (heartbeat to|appendEntries to|make requestVote|pipeline|start pipeline|install snapshot|send snapshot)`)
+	// answering matches the other lines about traffic between nodes.
+	answering = regexp.MustCompile(`^(failed to (decode incoming|flush response|copy snapshot|create snapshot to|take snapshot)|memberlist: )`)
+	// passing matches the errors of such lines that a start, a stop or a new leader causes for a moment.
+	passing = regexp.MustCompile(`EOF|connection refused|connection reset|broken pipe|canceled|pipeline closed|dial tcp .*(timeout|no route)|` +
+		`address of node .* is not known|no longer the leader|this node is new|another snapshot|already has the snapshot`)
 	port = regexp.MustCompile(`:[0-9]+`)
 )
 
-// excludes reports whether a line is routine, or repeats a fault that was logged within repeatEvery.
+// excludes reports whether a line is routine, or repeats a fault that was logged within repeatEvery. A failed call is routine
+// if the other node has stopped on purpose. A lost connection is routine unless the failures last, although gossip says that
+// the other node is alive.
 func (f *logFilter) excludes(msg string, args []any, now time.Time) bool {
 	line := msg
 	for _, a := range args {
@@ -134,20 +152,41 @@ func (f *logFilter) excludes(msg string, args []any, now time.Time) bool {
 	if line == msg && !gossip {
 		return false // no error
 	}
+	call := calling.MatchString(msg) && len(args) > 1
+	mayPass := (call || answering.MatchString(msg)) && passing.MatchString(line)
 	if len(args) > 1 {
 		line += fmt.Sprint(args[1]) // in Raft's log lines, this argument names the other node
 	}
 	line = port.ReplaceAllString(line, "") // the port differs between connections
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if call {
+		if state := f.states[nodeID(args[1])]; state == "left" || state == "drained" || mayPass && state != "alive" {
+			return true
+		}
+	}
 	if len(f.faults) >= maxFaults {
 		clear(f.faults)
 	}
 	x := f.faults[line]
-	repeated := now.Sub(x.last) < faultOver && now.Sub(x.logged) < repeatEvery || gossip && !f.gossip.AllowN(now, 1)
-	if x.last = now; !repeated {
+	if now.Sub(x.last) >= faultOver {
+		x.logged = time.Time{}
+	}
+	if now.Sub(x.last) >= passingTime {
+		x.began = now
+	}
+	excluded := mayPass && now.Sub(x.began) < passingTime || now.Sub(x.logged) < repeatEvery || gossip && !f.gossip.AllowN(now, 1)
+	if x.last = now; !excluded {
 		x.logged = now
 	}
 	f.faults[line] = x
-	return repeated
+	return excluded
+}
+
+// nodeID returns the ID of the node that an argument of Raft's log lines names. The addresses in Raft's configuration are IDs.
+func nodeID(arg any) string {
+	if s, ok := arg.(raft.Server); ok {
+		return string(s.ID)
+	}
+	return fmt.Sprint(arg)
 }

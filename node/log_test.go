@@ -24,6 +24,7 @@ func TestRoutineLines(t *testing.T) {
 		{true, "memberlist: Failed to send gossip to 127.0.0.1:1: write udp: use of closed network connection", nil},
 		{false, "memberlist: Failed to send gossip to 127.0.0.1:1: write udp: no route to host", nil},
 		{false, "memberlist: Decrypt packet failed: no installed keys could decrypt the message", nil},
+		{true, "rejecting pre-vote request since we have a leader", []any{"leader-id", raft.ServerID("n2")}},
 		{true, "failed to contact", []any{"server-id", raft.ServerID("n2")}},
 		{false, "failed to contact quorum of nodes, stepping down", nil},
 		{true, "peer has newer term, stopping replication", []any{"peer", raft.Server{ID: "n2"}}},

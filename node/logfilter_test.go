@@ -14,7 +14,7 @@ import (
 )
 
 // TestDeadNode logs what Raft and memberlist report about a dead node. The output must have one line that it doesn't
-// answer, one per kind of failed call, and one that it is back.
+// answer, and one that it is back.
 func TestDeadNode(t *testing.T) {
 	log := &testLog{t: t}
 	o := newLogFilter()
@@ -24,7 +24,7 @@ func TestDeadNode(t *testing.T) {
 		return []*api.MemberStatus{{NodeId: "a", Gossip: "alive"}, {NodeId: "b", Gossip: b}}
 	}
 	refused := &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
-	server := raft.Server{ID: "b", Address: "b@10.0.0.2:7072"}
+	server := raft.Server{ID: "b", Address: "b"}
 	noise := func() {
 		raft := logger.Named("raft")
 		raft.Error("failed to heartbeat to", "peer", server.Address, "backoff time", time.Second, "error", refused)
@@ -61,7 +61,7 @@ func TestDeadNode(t *testing.T) {
 		noise()
 		o.reportNodes(nodes("dead"), true, logger)
 	}
-	lines("another node doesn't answer: node=b", "failed to heartbeat to", "failed to appendEntries to", "failed to make requestVote RPC", "EOF", "Push/Pull with b failed")
+	lines("another node doesn't answer: node=b")
 	o.reportNodes(nodes("alive"), true, logger)
 	lines("another node is back: node=b")
 
@@ -69,17 +69,35 @@ func TestDeadNode(t *testing.T) {
 		logger.Error("failed to appendEntries to", "peer", server, "error", errors.New("the disk is full"))
 	}
 	lines("the disk is full")
+}
 
-	failed := func(after time.Duration) bool {
-		return !o.excludes("failed to heartbeat to", []any{"peer", server.Address, "error", refused}, time.Now().Add(after))
-	}
-	logged := 0
-	for after := time.Duration(0); after < 90*time.Minute; after += 10 * time.Second {
-		if failed(after) {
-			logged++
+// TestFailedCalls checks how often a failing call is logged, depending on the other node's state in gossip.
+func TestFailedCalls(t *testing.T) {
+	refused, stranger := &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}, errors.New("it refused: this is node c")
+	for _, c := range []struct {
+		state        string
+		err          error
+		every, lasts time.Duration
+		want         int
+	}{
+		{"alive", refused, time.Second, 4 * time.Second, 0},
+		{"alive", refused, time.Second, 10 * time.Second, 1},
+		{"alive", refused, time.Second, 90 * time.Minute, 2},
+		{"alive", refused, 20 * time.Second, time.Hour, 0},
+		{"alive", stranger, time.Second, time.Second, 1},
+		{"dead", stranger, time.Second, time.Minute, 1},
+		{"left", refused, time.Second, time.Minute, 0},
+		{"drained", stranger, time.Second, time.Minute, 0},
+	} {
+		f, logged := newLogFilter(), 0
+		f.states["b"] = c.state
+		for after := time.Duration(0); after < c.lasts; after += c.every {
+			if !f.excludes("failed to heartbeat to", []any{"peer", raft.ServerAddress("b"), "error", c.err}, time.Now().Add(after)) {
+				logged++
+			}
 		}
-	}
-	if logged != 1 { // after the one of above
-		t.Errorf("a fault that lasts for 90 minutes is logged %d times more, want once an hour", logged)
+		if logged != c.want {
+			t.Errorf("%+v: logged %d times", c, logged)
+		}
 	}
 }

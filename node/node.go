@@ -12,6 +12,7 @@ import (
 
 	"chorale/internal/wait"
 	"chorale/membership"
+	"chorale/node/budget"
 	"chorale/node/datadir"
 	"chorale/node/handshake"
 	"chorale/node/peers"
@@ -21,6 +22,7 @@ import (
 	"chorale/node/secure"
 	"chorale/node/traces"
 	"chorale/raftfsm"
+	"chorale/raftfsm/members"
 
 	"github.com/KimMachineGun/automemlimit/memlimit"
 	"github.com/hashicorp/go-hclog"
@@ -48,7 +50,6 @@ func runNode(ctx context.Context, c Config, ready func(Addresses)) error {
 	filter := newLogFilter()
 	p := &process{config: c, log: c.logger(filter), logFilter: filter, ready: ready, started: time.Now(), recheck: wait.NewSignal(), reloadTLS: wait.NewSignal()}
 	p.waiting.Store("starting")
-	p.leaderError.Store("")
 	p.stopStep.Store("the start of the node")
 	p.ctx, p.stop = context.WithCancel(context.Background())
 	defer p.stop()
@@ -70,6 +71,7 @@ type process struct {
 	dir       *datadir.Dir
 	self      handshake.Node
 	tls       *secure.Transport
+	layer     *handshake.Layer
 	raftLog   *raftlog.Store
 	gossip    *membership.Gossip
 	directory directory
@@ -79,15 +81,20 @@ type process struct {
 	server    *rpc.Server
 	traces    *traces.Exporter // nil if tracing is off
 	http      *http.Server
-	api, web  *limitListener
+	budget    *budget.Budget
+	api, web  *countingListener
 	closers   []func() error // called in reverse order
+
+	runID members.Run
+	// One of these is closed when seekOriginal has its result.
+	unique, copied chan struct{}
 
 	knownPeers []string    // gossip addresses from an earlier run
 	logEnd     uint64      // index of the last Raft entry at startup
 	hasData    atomic.Bool // true if the Raft log or a snapshot has data
 
-	waiting     atomic.Value // string: why Raft isn't running yet, or ""
-	leaderError atomic.Value // string: why the API of the leader can't be called, or ""
+	waiting     atomic.Value                // string: why Raft isn't running yet, or ""
+	leaderError atomic.Pointer[leaderError] // nil while the API of the leader can be called
 	// recheck makes confirmMembership ask the cluster again.
 	recheck wait.Signal
 	// reloadTLS makes watchTLS read the files at once.
@@ -178,7 +185,10 @@ func (p *process) run() error {
 		}
 		return nil
 	})
-	for _, actor := range []func(context.Context) error{p.runLog, p.gossip.Run, p.watch, p.watchLeader, p.watchTLS, p.confirmMembership, p.server.Sample} {
+	for _, actor := range []func(context.Context) error{
+		p.runLog, p.gossip.Run, p.watch, p.watchLeader, p.watchRestarts, p.watchTLS, p.confirmMembership, p.server.Sample,
+		p.budget.Run, p.keepBallast,
+	} {
 		add(func() error { return actor(rest) })
 	}
 	if p.traces != nil {

@@ -13,7 +13,7 @@ import (
 	"chorale/internal/pace"
 	"chorale/internal/wait"
 	"chorale/membership"
-	"chorale/membership/voters"
+	"chorale/node/budget"
 	"chorale/node/console"
 	"chorale/node/datadir"
 	"chorale/node/handshake"
@@ -63,15 +63,22 @@ func (p *process) open() error {
 		ID: raft.ServerID(p.config.ID), Cluster: p.cluster, Members: p.members, Recheck: p.recheck.Notify,
 		Directory: func() members.Directory { return p.dir.Identity().Directory },
 	}
-	if err := p.checkOriginal(); err != nil {
-		return err
-	}
-	layer, err := p.listen()
-	if err != nil {
-		return err
-	}
+	p.runID = members.Run(datadir.Random())
+	p.seekOriginal()
+	begin := time.Now()
 	snapshots, err := p.openRaftLog()
 	if err != nil {
+		return err
+	}
+	limit := forever
+	if p.hasData.Load() { // only a node with data can start passively
+		p.log.Info("checked the Raft log", "last", p.logEnd, "took", time.Since(begin).Round(time.Millisecond))
+		limit = originalWait - time.Since(begin)
+	}
+	if err := p.awaitUnique(limit); err != nil {
+		return err
+	}
+	if p.layer, err = p.listen(); err != nil {
 		return err
 	}
 	if p.knownPeers, err = p.dir.Peers(); err != nil { // not fatal: gossip will write a new list
@@ -86,7 +93,7 @@ func (p *process) open() error {
 	if err := p.startGossip(); err != nil {
 		return err
 	}
-	transport := handshake.NewTransport(layer, p.directory)
+	transport := handshake.NewTransport(p.layer, p.directory)
 	p.onClose(transport.Close)
 	p.peers = peers.New(p.directory, grpc.WithTransportCredentials(p.tls.Credentials()))
 	p.onClose(func() error { p.peers.Close(); return nil })
@@ -107,6 +114,7 @@ func (p *process) openReplica(snapshots raft.SnapshotStore, transport *raft.Netw
 		Incarnation: id.Incarnation,
 		Run:         id.Run(),
 		Version:     p.config.Version,
+		StopWait:    p.config.stopWait(),
 		Raft:        p.config.raft(),
 	}, replica.Environment{
 		Files:       p.dir.Files,
@@ -117,6 +125,7 @@ func (p *process) openReplica(snapshots raft.SnapshotStore, transport *raft.Netw
 		Snapshots:   snapshots,
 		Transport:   transport,
 		Peers:       p.peers,
+		Unique:      p.unique,
 		Objects:     p.config.ObjectStore,
 		Space:       func() (disk.Space, error) { return datadir.Space(p.config.Dir, disk.SpaceOf) },
 		Log:         p.log,
@@ -133,13 +142,14 @@ func (p *process) createServers() {
 	}
 	p.server = rpc.New(rpc.Options{
 		Replica: p.replica, Forward: p.peers.Forward, Log: p.log.Named("server"), Version: p.config.Version,
-		Self: p.self, Members: p.memberStatus, NotReady: p.notReady, Unreached: func() string { return p.leaderError.Load().(string) },
+		Self: p.self, Members: p.memberStatus, NotReady: p.notReady, Unreached: p.unreached,
 		Drain: p.drain, GossipAddress: p.addresses.Gossip, Pprof: p.config.Pprof, MaxRecoveries: p.config.MaxRecoveries,
+		FairShare:       p.config.FairShare,
 		ElectionTimeout: p.config.ElectionTimeout, Credentials: p.tls.Credentials(),
-		AllowAnonymous: p.config.AllowAnonymous, Plaintext: p.config.acceptsPlaintext(), Traces: p.traces,
+		AllowAnonymous: p.config.AllowAnonymous, Plaintext: p.config.acceptsPlaintext(), Traces: p.traces, Budget: p.budget,
 	})
 	handler := &web.Handler{
-		Backend: p.server, Next: console.Handler(p.server.HTTP()), Origins: p.config.HTTPOrigins, Address: p.addresses.HTTP,
+		Backend: p.server, Next: console.Handler(p.server.HTTP()), Site: p.config.site(), Address: p.addresses.HTTP,
 		Now: p.replica.Now,
 	}
 	p.http = &http.Server{
@@ -147,35 +157,35 @@ func (p *process) createServers() {
 		HTTP2:    &http.HTTP2Config{WriteByteTimeout: idleLimit},
 		ErrorLog: p.log.Named("http").StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
 	}
+	budget.CountRequests(p.http)
 }
 
 // listen binds the ports of the API, HTTP and Raft. Gossip binds its own.
 func (p *process) listen() (*handshake.Layer, error) {
-	descriptors, err := descriptorLimit()
-	if err != nil {
+	var err error
+	if p.budget, err = p.config.newBudget(p.log.Named("connections")); err != nil {
 		return nil, err
 	}
-	bind := func(key, address string, limit int) (*limitListener, error) {
+	bind := func(key, address string) (*countingListener, error) {
 		host, _, _ := net.SplitHostPort(address)
 		if err := p.awaitName(key, host); err != nil {
 			return nil, err
 		}
-		listener, err := listen(address, limit, p.log.Named("listener"))
+		listener, err := listen(address, p.budget, p.log.Named("listener"))
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", key, err)
 		}
 		p.onClose(func() error { listener.CloseAll(); listener.Close(); return nil })
 		return listener, nil
 	}
-	// The listeners get three quarters of the descriptors. The rest is for data files and outgoing connections.
-	if p.api, err = bind("api-addr", p.config.API, descriptors/2); err != nil {
+	if p.api, err = bind("api-addr", p.config.API); err != nil {
 		return nil, err
 	}
-	if p.web, err = bind("http-addr", p.config.HTTP, descriptors/8); err != nil {
+	if p.web, err = bind("http-addr", p.config.HTTP); err != nil {
 		return nil, err
 	}
 	p.api.gate, p.web.gate = pace.NewGate(), pace.NewGate() // thousands of clients may connect at once
-	raftListener, err := bind("raft-addr", p.config.Raft, descriptors/8)
+	raftListener, err := bind("raft-addr", p.config.Raft)
 	if err != nil {
 		return nil, err
 	}
@@ -188,20 +198,6 @@ func (p *process) listen() (*handshake.Layer, error) {
 	return &handshake.Layer{
 		Listener: p.tls.Listen(raftListener, secure.Raft), Advertise: p.addresses.Raft, Node: p.self, Connect: p.tls.DialRaft, Log: p.log.Named("raft"),
 	}, nil
-}
-
-// checkOriginal returns an error if another process is running as this node at the saved Raft address. This data directory is
-// then a copy. A leader would also refuse the copy, but that isn't enough: during an election, the copy could vote or even
-// win.
-//
-// Call checkOriginal before listening, so that the node doesn't call itself.
-func (p *process) checkOriginal() error {
-	id := p.dir.Identity()
-	if id.Node != p.config.ID || !p.self.RunsAt(p.ctx, id.RaftAddress, p.tls.DialRaft) {
-		return nil
-	}
-	p.log.Error("this node is already running", "address", id.RaftAddress)
-	return finalRefusal(voters.AlreadyRunning(p.self.ID))
 }
 
 // awaitName waits until a host name resolves: after a power failure the DNS server may start later
@@ -301,12 +297,11 @@ func (p *process) checkIdentity() error {
 	return nil
 }
 
-// saveRun saves a random ID for this run (one start of the node), which the cluster then registers. If the disk is full,
+// saveRun saves the random ID of this run (one start of the node), which the cluster then registers. If the disk is full,
 // saveRun waits for space. Without the saved ID, the directory would look like an old copy at the next start.
 func (p *process) saveRun() error {
-	run := members.Run(datadir.Random())
 	return p.saveIdentity(func(id *datadir.Identity) {
-		id.Node, id.Directory, id.RaftAddress = p.config.ID, id.Started(run), cmp.Or(id.RaftAddress, p.addresses.Raft)
+		id.Node, id.Directory, id.RaftAddress = p.config.ID, id.Started(p.runID), cmp.Or(id.RaftAddress, p.addresses.Raft)
 	})
 }
 
@@ -315,11 +310,15 @@ func (p *process) saveIdentity(change func(*datadir.Identity)) error {
 	return p.withSpace(func() error { return p.dir.Change(change) })
 }
 
-// withSpace runs a step of the start, and repeats it for as long as it fails because the disk is full.
+// withSpace runs a step of the start, and repeats it for as long as it fails because the disk is full. It frees the
+// ballast before it waits.
 func (p *process) withSpace(step func() error) error {
 	var failed error
 	err := p.retry(func() error {
-		if failed = step(); disk.IsShortage(failed) {
+		if failed = step(); disk.IsShortage(failed) && p.dir != nil && p.dir.DropBallast() {
+			failed = step()
+		}
+		if disk.IsShortage(failed) {
 			return failed
 		}
 		return nil
@@ -343,6 +342,7 @@ func (p *process) startGossip() (err error) {
 		ID: c.ID, Bind: c.Gossip, Advertise: advertise, Meta: p.meta(),
 		Keys: p.gossipKeys(), AcceptPlaintext: c.acceptsPlaintext(), SendPlaintext: c.tlsMode().SendsPlaintext(),
 		Seeds: slices.Concat(c.Join, p.knownPeers), Save: p.dir.SavePeers, Conflict: p.recheck.Notify, Log: p.log.Named("gossip"),
+		Accepted: func(conn net.Conn) net.Conn { return p.budget.Add(conn) },
 	})
 	if err != nil {
 		return fmt.Errorf("gossip-addr: %w", err)

@@ -231,6 +231,43 @@ func (p *process) seedOf(m membership.Member) string {
 	return ""
 }
 
+// keepBallast sets space aside for the next start, as soon as the disk has enough; see datadir.Dir.KeepBallast.
+func (p *process) keepBallast(ctx context.Context) error {
+	wait.Until(ctx, retryEvery, func() bool {
+		return p.hasData.Load() && !p.replica.Status().Disk.Low && p.dir.KeepBallast() == nil
+	})
+	<-ctx.Done()
+	return nil
+}
+
+// watchRestarts renews the connections to each node that gossip shows with a new run, until ctx ends.
+func (p *process) watchRestarts(ctx context.Context) error {
+	type place struct {
+		id    string
+		moved bool
+	}
+	runs := map[place]uint64{}
+	note := func(m membership.Member, moved bool) {
+		if at := (place{m.ID, moved}); runs[at] != m.Run && p.directory.ours(m) {
+			runs[at] = m.Run
+			p.layer.Restarted(raft.ServerID(m.ID), members.Run(m.Run))
+			p.peers.Restarted(raft.ServerID(m.ID))
+		}
+	}
+	for {
+		changed := p.gossip.Changed()
+		for _, m := range p.gossip.Members() {
+			note(m, false)
+			if moved, ok := p.gossip.Moved(m.ID); ok {
+				note(moved, true)
+			}
+		}
+		if !wait.For(ctx, changed) {
+			return nil
+		}
+	}
+}
+
 // watchLeader keeps checking that this node can call the leader's API, until ctx ends. A follower needs that API to forward
 // publishes. Raft uses separate connections, so it doesn't notice when the API is unreachable.
 func (p *process) watchLeader(ctx context.Context) error {
@@ -251,17 +288,34 @@ func (p *process) watchLeader(ctx context.Context) error {
 		if err == nil || leader != last {
 			last, answered = leader, time.Now()
 		}
-		why := ""
+		var now *leaderError
 		if silent := time.Since(answered); silent > leaderWait {
-			why = fmt.Sprintf("cannot reach the API of the leader for %v, so clients can't publish here: %v", silent.Round(time.Second), err)
+			const why = "cannot reach the API of the leader for %v, so clients can't publish here: %v"
+			now = &leaderError{leader, fmt.Sprintf(why, silent.Round(time.Second), err)}
 		}
-		if was := p.leaderError.Swap(why); was == "" && why != "" {
+		if was := p.leaderError.Swap(now); was == nil && now != nil {
 			p.log.Warn("cannot reach the API of the leader: check its --advertise and --api-addr, and the network", "leader", leader, "error", err)
-		} else if was != "" && why == "" {
+		} else if was != nil && now == nil {
 			p.log.Info("the API of the leader can be reached again", "leader", leader)
 		}
 		if !wait.For(ctx, tick) {
 			return nil
 		}
 	}
+}
+
+// leaderError says why the API of a leader can't be called.
+type leaderError struct {
+	leader raft.ServerID
+	why    string
+}
+
+// unreached returns why the API of the current leader can't be called, or "". The leader learns this too, and hands over if a
+// majority says so.
+func (p *process) unreached() string {
+	leader, _ := p.replica.Leader()
+	if e := p.leaderError.Load(); e != nil && e.leader == leader {
+		return e.why
+	}
+	return ""
 }

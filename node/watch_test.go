@@ -1,10 +1,14 @@
 package node
 
 import (
+	"context"
 	"io"
+	"net"
 	"net/http"
 	"strings"
 	"testing"
+
+	"chorale/api"
 )
 
 // TestLeaderUnreachable checks that a follower reports that it isn't ready if Raft works but the API of the leader
@@ -32,6 +36,52 @@ func TestLeaderUnreachable(t *testing.T) {
 		a, b := readyz(t, w.nodes["n1"].at.HTTP), readyz(t, w.nodes["n2"].at.HTTP)
 		return a == "ok\n" && strings.Contains(b, why) || b == "ok\n" && strings.Contains(a, why)
 	})
+}
+
+// TestUnreachableLeaderHandsOver checks that a leader gives up its role if no follower can call its API.
+func TestUnreachableLeaderHandsOver(t *testing.T) {
+	t.Parallel()
+	block := map[string]func(){}
+	w := newTestCluster(t, func(c *Config) {
+		c.API = freeAddresses(t, 1)[0]
+		c.apiAddress, block[c.ID] = relay(t, c.API)
+	})
+	leaderOf := func(id string) string {
+		s, _ := w.nodes[id].client.GetStatus(t.Context(), &api.GetStatusRequest{})
+		return s.GetLeaderId()
+	}
+	var blocked string
+	w.until("there is a leader", func() bool { blocked = leaderOf("n1"); return blocked != "" })
+	block[blocked]()
+	other := map[string]string{"n1": "n2", "n2": "n3", "n3": "n1"}[blocked]
+	w.until("another node leads", func() bool { return leaderOf(other) != "" && leaderOf(other) != blocked })
+	publish(t, w.nodes[other].client, "a", "x")
+}
+
+// relay returns an address that passes connections on to the target. The function closes it, and all its connections.
+func relay(t *testing.T, target string) (address string, block func()) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	open, cancel := context.WithCancel(t.Context())
+	context.AfterFunc(open, func() { l.Close() })
+	pass := func(to, from net.Conn) {
+		defer context.AfterFunc(open, func() { from.Close() })()
+		_, _ = io.Copy(to, from)
+		to.Close()
+	}
+	go func() {
+		for in, err := l.Accept(); err == nil; in, err = l.Accept() {
+			if out, err := net.Dial("tcp", target); err != nil {
+				in.Close()
+			} else {
+				go pass(in, out)
+				go pass(out, in)
+			}
+		}
+	}()
+	return l.Addr().String(), cancel
 }
 
 func readyz(t *testing.T, address string) string {

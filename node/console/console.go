@@ -14,6 +14,7 @@ import (
 	"net/http"
 	"path"
 	"regexp"
+	"sync"
 	"time"
 
 	"chorale/compactor/layout"
@@ -43,8 +44,8 @@ func Handler(next http.Handler) http.Handler {
 }
 
 func serve(w http.ResponseWriter, r *http.Request, name string) {
-	content, err := read(name)
-	if err != nil {
+	f, ok := served()[name]
+	if !ok {
 		http.NotFound(w, r)
 		return
 	}
@@ -55,9 +56,31 @@ func serve(w http.ResponseWriter, r *http.Request, name string) {
 	h.Set("Referrer-Policy", "no-referrer")
 	h.Set("Cross-Origin-Opener-Policy", "same-origin")
 	h.Set("Cache-Control", "no-cache") // an upgrade changes the files, but not their names
-	h.Set("ETag", `"`+digest(content)+`"`)
-	http.ServeContent(w, r, name, time.Time{}, bytes.NewReader(content))
+	h.Set("ETag", f.tag)
+	r.Header.Del("Range") // a small request could ask for thousands of ranges
+	http.ServeContent(w, r, name, time.Time{}, bytes.NewReader(f.content))
 }
+
+type file struct {
+	content []byte
+	tag     string
+}
+
+// served returns the files by name. Anybody may ask for them, so a request must not copy or hash one.
+var served = sync.OnceValue(func() map[string]file {
+	names := []string{"uPlot.min.js", "uPlot.min.css"}
+	entries, _ := static.ReadDir("static") // the compiler has checked that it exists
+	for _, e := range entries {
+		names = append(names, e.Name())
+	}
+	files := map[string]file{}
+	for _, name := range names {
+		if content, err := read(name); err == nil {
+			files[name] = file{content, `"` + digest(content) + `"`}
+		}
+	}
+	return files
+})
 
 func read(name string) ([]byte, error) {
 	if name != "uPlot.min.js" && name != "uPlot.min.css" {

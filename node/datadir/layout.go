@@ -22,12 +22,13 @@ const (
 	peersFile    = "peers.json"     // last known gossip addresses of other nodes
 	restoreFile  = "restoring.json" // exists during a restore
 	lockFile     = "lock"
+	ballastFile  = "ballast" // holds space for the next start
 	raftDir      = "raft"
 	snapshotsDir = raftDir + "/snapshots" // Raft chooses this name
 )
 
 var (
-	topNames      = regexp.MustCompile(`^((identity|peers|scrub|restoring)\.json(\.tmp)?|lock|raft|segments|downloads|cache)$`)
+	topNames      = regexp.MustCompile(`^((identity|peers|scrub|restoring)\.json(\.tmp)?|lock|ballast|raft|segments|downloads|cache)$`)
 	raftNames     = regexp.MustCompile(`^([0-9]{8}\.wal(\.tmp)?|stable\.db(\.tmp)?|end|snapshots)$`)
 	snapshotNames = regexp.MustCompile(`^([0-9]+-[0-9]+-[0-9]+(\.tmp)?|permTest)$`)
 )

@@ -110,7 +110,7 @@ func (c *Chooser) Next(ctx context.Context, s compactor.Settings) (job segments.
 		return job, false, nil
 	}
 	subtrees := c.state.Subtrees()
-	r := compactor.Retention{Rules: subtrees.Rules.List, TrimPoints: subtrees.TrimPoints}
+	r := compactor.Retention{Rules: subtrees.PlainRules(), TrimPoints: subtrees.TrimPoints}
 	job, err = compactor.Plan(ctx, c.history, ranges, task, r)
 	return job, err == nil, err
 }

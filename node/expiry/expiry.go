@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"chorale/internal/wait"
@@ -29,7 +30,7 @@ type Options struct {
 	State   *raftfsm.FSM
 	History *segments.History
 	Topics  *topic.Table
-	// Source provides the messages that RunKeepLast and Preview count for KeepLast rules.
+	// Source provides the messages that RunTeams and Preview count for KeepLast rules.
 	Source recovery.Source
 	// Command commits a command and returns its result.
 	Command func(context.Context, []byte) (raftfsm.Result, error)
@@ -60,13 +61,14 @@ type subtreeRange struct {
 // New returns an Expirer for one term of a leader.
 func New(o Options) *Expirer { return &Expirer{Options: o} }
 
-// Run proposes the deletion of expired messages, until ctx ends. Refused proposals are retried at the next check.
+// Run proposes the deletion of expired messages, until ctx ends. Refused proposals are retried at the next check. Run reads no
+// files. It leaves the limits that need them to RunTeams.
 func (e *Expirer) Run(ctx context.Context) {
 	tick := time.Tick(checkEvery)
 	for wait.For(ctx, tick) {
 		now := e.Uptime()
 		e.expireRanges(ctx, now)
-		e.trimSubtrees(ctx, now)
+		e.trimByAge(ctx, now)
 		e.storeUptime(ctx, now)
 		e.forgetTopics(ctx)
 	}
@@ -81,23 +83,24 @@ func (e *Expirer) expireRanges(ctx context.Context, now int64) {
 	}
 }
 
-// trimSubtrees raises the trim point of each topic subtree that has a rule. A trim point is the first seq that is kept.
-func (e *Expirer) trimSubtrees(ctx context.Context, now int64) {
-	s := e.State.Subtrees()
-	trim := raftfsm.Trim{Rules: s.Rules.Number, Uptime: now}
-	e.previous, e.sizes = e.sizes, map[subtreeRange]int64{}
-	for i, rule := range s.Rules.List {
-		seq, err := e.trimPoint(ctx, rule, s.TrimPoints, now)
-		if err != nil { // a file is missing
-			e.Log.Debug("can't tell yet what has expired", "filter", rule.Filter, "error", err)
-			continue
-		}
-		if seq > max(s.TrimPoints.Of(rule.Filter), e.History.Oldest()) {
-			trim.Points = append(trim.Points, raftfsm.RulePoint{Rule: i, Seq: seq})
+// trimByAge raises the trim point of each subtree that has a limit by age. A trim point is the first seq that is kept.
+func (e *Expirer) trimByAge(ctx context.Context, now int64) {
+	var points []raftfsm.RulePoint
+	for _, r := range e.State.Subtrees().Rules {
+		if r.Age > 0 {
+			points = append(points, raftfsm.RulePoint{Rule: r.Rule, Seq: e.State.Before(now-r.Age) + 1})
 		}
 	}
-	if len(trim.Points) > 0 && e.put(ctx, trim) {
-		e.Log.Debug("messages of subtrees expired", "trim_points", len(trim.Points))
+	e.trim(ctx, now, points)
+}
+
+// trim proposes those of the points that delete something new.
+func (e *Expirer) trim(ctx context.Context, now int64, points []raftfsm.RulePoint) {
+	points = slices.DeleteFunc(points, func(p raftfsm.RulePoint) bool {
+		return p.Seq <= max(e.State.TrimPoints().Of(p.Rule.Filter), e.History.Oldest())
+	})
+	if len(points) > 0 && e.put(ctx, raftfsm.Trim{Uptime: now, Points: points}) {
+		e.Log.Debug("messages of subtrees expired", "trim_points", len(points))
 	}
 }
 
@@ -106,7 +109,7 @@ func (e *Expirer) trimSubtrees(ctx context.Context, now int64) {
 func (e *Expirer) storeUptime(ctx context.Context, now int64) {
 	v := e.State.View()
 	shortest, longest := v.Retention.Age, v.Retention.Age
-	for _, r := range e.State.Subtrees().Rules.List {
+	for _, r := range e.State.Subtrees().Rules {
 		if r.Age > 0 {
 			shortest, longest = min(cmp.Or(shortest, r.Age), r.Age), max(longest, r.Age)
 		}

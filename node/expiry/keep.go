@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"chorale/internal/wait"
 	"chorale/message"
 	"chorale/raftfsm"
 	"chorale/recovery"
@@ -21,34 +20,39 @@ const (
 	keepReplaced = 2 * time.Second
 	// pointsAtOnce limits the number of topics in one command, so that applying it doesn't delay publishers.
 	pointsAtOnce = 4096
-	// A counter reads countBytes at a time, and examines at most countBudget bytes per checkEvery.
+	// A counter reads countBytes at a time. The counters of a team examine about countBudget bytes per checkEvery.
 	countBytes, countBudget = 64 << 10, 256 << 20
 	// The pause between two checks grows by checkEvery for every topicsPerCheck topics. Checks are expensive if there are many
 	// topics: whenever a check changes the trim points, each node that has subscribers may scan all topics.
 	topicsPerCheck = 100_000
 )
 
-// RunKeepLast applies the rules with KeepLast until ctx ends. It first reads all existing messages that these rules match, and
-// then follows the stream.
-func (e *Expirer) RunKeepLast(ctx context.Context) {
-	counters := map[retention.Rule]*counter{}
-	for checks := int64(1); wait.Sleep(ctx, time.Duration(checks)*checkEvery); checks = 1 + int64(e.Topics.Len()/topicsPerCheck) {
-		rules, end := e.State.Subtrees().Rules, e.State.Before(e.Uptime()-int64(keepReplaced))
-		maps.DeleteFunc(counters, func(rule retention.Rule, _ *counter) bool { return !slices.Contains(rules.List, rule) })
-		for i, rule := range rules.List {
-			if rule.KeepLast == 0 {
-				continue
-			}
-			if counters[rule] == nil {
-				counters[rule] = newCounter(e.Source, rule)
-			}
-			c := counters[rule]
-			c.dropForgotten(e.Topics.View())
-			if _, err := c.count(ctx, end, checks*countBudget); err != nil { // a file is missing and will be fetched
-				e.Log.Debug("can't tell yet what has expired", "filter", rule.Filter, "error", err)
-			}
-			e.trimTopics(ctx, raftfsm.TrimTopics{Rules: rules.Number, Rule: i}, c.due)
+// keepLast applies the lane's rules with KeepLast. It first reads all existing messages that a rule matches, and then follows
+// the stream. One call examines about budget bytes. The rules that are up to date come first, and leave the rest to the others.
+func (l *lane) keepLast(ctx context.Context, rules []retention.Rule, budget int64) {
+	var counted []retention.Rule
+	for _, r := range rules {
+		if r.KeepLast > 0 { // a change of the other limits doesn't affect the count
+			counted = append(counted, retention.Rule{Filter: r.Filter, KeepLast: r.KeepLast})
 		}
+	}
+	maps.DeleteFunc(l.counters, func(r retention.Rule, _ *counter) bool { return !slices.Contains(counted, r) })
+	for _, r := range counted {
+		if l.counters[r] == nil {
+			l.counters[r] = newCounter(l.Source, r)
+		}
+	}
+	slices.SortStableFunc(counted, func(a, b retention.Rule) int { return cmp.Compare(l.counters[b].position, l.counters[a].position) })
+	end := l.State.Before(l.Uptime() - int64(keepReplaced))
+	for i, r := range counted {
+		c := l.counters[r]
+		l.read(ctx, r.Filter, func() error {
+			c.dropForgotten(l.Topics.View())
+			examined, err := c.count(ctx, end, max(budget/int64(len(counted)-i), countBytes))
+			budget -= examined
+			return err
+		})
+		l.trimTopics(ctx, raftfsm.TrimTopics{Rule: r}, c.due)
 	}
 }
 

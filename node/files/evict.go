@@ -128,7 +128,7 @@ func (k *Keeper) noteProblem(task string, err error) (first bool) {
 // file only if the manifest lists an object for it, and only after this node has read and verified the whole object. So a node
 // that was given the wrong bucket loses nothing.
 func (k *Keeper) Evict(ctx context.Context) error {
-	if k.o.Store.Client == nil || !wait.For(ctx, k.o.CaughtUp) {
+	if k.o.Store.Client == nil || !wait.For(ctx, k.o.MayFree) {
 		return nil
 	}
 	k.repeat(ctx, "move old files off this disk", func() (bool, error) {

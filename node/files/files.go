@@ -45,7 +45,9 @@ type Options struct {
 	ScrubRate int64
 	// CaughtUp is closed when the node is ready. Scrub begins then.
 	CaughtUp <-chan struct{}
-	Store    StoreOptions
+	// MayFree is closed when the node has applied enough of its log to delete files. Evict begins then.
+	MayFree <-chan struct{}
+	Store   StoreOptions
 }
 
 // Builds tells a Keeper which files this node is building itself.

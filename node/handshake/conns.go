@@ -31,12 +31,12 @@ func (c *openConn) Close() error {
 	return c.Conn.Close()
 }
 
-// Add adds conn to the set and returns a wrapper to use in its place. If the set is closed or has reached the limit, Add
-// closes conn and returns false.
-func (s *Conns) Add(conn net.Conn, limit int) (net.Conn, bool) {
+// Add adds conn to the set and returns a wrapper to use in its place. If the set is closed, Add closes conn and returns
+// false.
+func (s *Conns) Add(conn net.Conn) (net.Conn, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.closed || len(s.open) >= limit {
+	if s.closed {
 		conn.Close()
 		return nil, false
 	}

@@ -73,7 +73,7 @@ func serve(layer *Layer) {
 	}
 }
 
-func (l *Layer) dial(id string, to *Layer) (net.Conn, error) {
+func (l *Layer) dialLayer(id string, to *Layer) (net.Conn, error) {
 	return l.Dial(Address(raft.ServerID(id), to.Listener.Addr().String()), time.Minute)
 }
 
@@ -97,7 +97,7 @@ func TestHandshake(t *testing.T) {
 		log := &testLog{}
 		to.Log = hclog.New(&hclog.LoggerOptions{Output: log})
 		go serve(to)
-		conn, err := from.dial(c.called, to)
+		conn, err := from.dialLayer(c.called, to)
 		if c.refused != "" {
 			if err == nil || !strings.Contains(err.Error(), c.refused) {
 				t.Errorf("%+v: got %v", c, err)
@@ -188,7 +188,7 @@ func TestRefusalsAreLogged(t *testing.T) {
 func TestLayerCloses(t *testing.T) {
 	one, two := newLayer(t, "one", 1), newLayer(t, "two", 1)
 	go serve(two)
-	out, err := one.dial("two", two)
+	out, err := one.dialLayer("two", two)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -203,7 +203,7 @@ func TestLayerCloses(t *testing.T) {
 		}
 		ended <- err
 	}()
-	in, err := two.dial("one", one)
+	in, err := two.dialLayer("one", one)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -222,7 +222,7 @@ func TestLayerCloses(t *testing.T) {
 	if _, err := io.ReadAll(in); err != nil && !strings.Contains(err.Error(), "reset") {
 		t.Errorf("the other end: %v", err)
 	}
-	if _, err := one.dial("two", two); err == nil {
+	if _, err := one.dialLayer("two", two); err == nil {
 		t.Error("a closed layer made a connection")
 	}
 	if got := one.Addr().String(); got != "one@node.example.org:7072" {
@@ -230,8 +230,8 @@ func TestLayerCloses(t *testing.T) {
 	}
 }
 
-// TestRunsAt checks which processes at a node's former address count as that node.
-func TestRunsAt(t *testing.T) {
+// TestOriginal checks which processes at a node's former address count as that node.
+func TestOriginal(t *testing.T) {
 	directory := func(registered uint64, runs ...members.Run) func() members.Directory {
 		return func() members.Directory { return members.Directory{Incarnation: 1, Runs: runs, Registered: registered} }
 	}
@@ -244,14 +244,56 @@ func TestRunsAt(t *testing.T) {
 		{"the original", "a", 1, directory(20, 2), true},
 		{"the original after a restart", "a", 1, directory(30, 3), true},
 		{"an outdated copy", "a", 1, directory(10, 1, 4), false},
+		{"the starting process itself", "a", 1, directory(20, 2, 9), false},
 		{"another node", "b", 1, directory(20, 2), false},
 		{"a node of another cluster", "a", 2, directory(20, 2), false},
 	} {
 		starting, other := newLayer(t, "a", 1).Node, newLayer(t, c.id, c.cluster)
 		starting.Directory, other.Node.Directory, other.Node.Recheck = directory(20, 2), c.directory, func() {}
 		go serve(other)
-		if got := starting.RunsAt(t.Context(), other.Listener.Addr().String(), other.Connect); got != c.want {
+		if got := starting.Original(9, other.Listener.Addr().String(), other.Connect)(t.Context()); got != c.want {
 			t.Errorf("%s: got %v, want %v", c.what, got, c.want)
 		}
+	}
+}
+
+// TestRestarted checks that a new run of a node ends the connections to its earlier runs, and attempts that hang, but no others.
+func TestRestarted(t *testing.T) {
+	caller := newLayer(t, "caller", 1)
+	open := func(id string, run members.Run) net.Conn {
+		called := newLayer(t, id, 1)
+		called.Node.Directory = func() members.Directory { return members.Directory{Runs: []members.Run{run}} }
+		go serve(called)
+		conn, err := caller.dial(raft.ServerID(id), called.Listener.Addr().String(), time.Minute)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return conn
+	}
+	earlier, current, other := open("a", 1), open("a", 2), open("b", 1)
+	silent, failed := newLayer(t, "a", 1), make(chan error)
+	go func() {
+		_, err := caller.dial("a", silent.Listener.Addr().String(), time.Hour)
+		failed <- err
+	}()
+	if _, err := silent.Accept(); err != nil {
+		t.Fatal(err)
+	}
+	caller.Restarted("a", 2)
+	if err := <-failed; err == nil {
+		t.Error("a silent node has answered")
+	}
+	if _, err := earlier.Read(make([]byte, 1)); err != io.EOF {
+		t.Errorf("the connection to the earlier run: got %v, want EOF", err)
+	}
+	for _, conn := range []net.Conn{current, other} {
+		_, _ = conn.Write([]byte{1}) // the read reports a failure
+		if _, err := conn.Read(make([]byte, 1)); err != nil {
+			t.Errorf("a connection to a current run: %v", err)
+		}
+		conn.Close()
+	}
+	if n := len(caller.calls.open); n > 0 {
+		t.Errorf("%d calls remain", n)
 	}
 }

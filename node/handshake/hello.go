@@ -99,6 +99,11 @@ func DialOptions(to raft.ServerID, hello func(to raft.ServerID) Hello) []grpc.Di
 	})
 }
 
+// HasHello reports whether an API call claims to come from another node. ctx is the handler's context.
+func HasHello(ctx context.Context) bool {
+	return len(metadata.ValueFromIncomingContext(ctx, metadataKey)) > 0
+}
+
 // CheckCall returns an error if the Hello of an API call was meant for a different node. ctx is the handler's context.
 func (n Node) CheckCall(ctx context.Context) error {
 	for _, b := range metadata.ValueFromIncomingContext(ctx, metadataKey) {

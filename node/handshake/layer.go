@@ -6,11 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math"
 	"net"
 	"strings"
 	"sync"
 	"time"
+
+	"chorale/node/budget"
+	"chorale/raftfsm/members"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -39,16 +41,20 @@ type Layer struct {
 	Node Node
 	// Advertise is the address that other nodes use, host:port.
 	Advertise string
-	// Connect opens a connection to a host:port.
-	Connect func(ctx context.Context, address string) (net.Conn, error)
-	Log     hclog.Logger
-	conns   Conns // incoming and outgoing; tracked because Raft doesn't close all of them
+	Connect   Connector
+	Log       hclog.Logger
+	conns     Conns // incoming and outgoing; tracked because Raft doesn't close all of them
+	calls     calls // outgoing, including those that are being opened
 }
+
+// Connector opens a connection to a host:port. The context limits only the attempt, not the connection.
+type Connector = func(ctx context.Context, address string) (net.Conn, error)
 
 // answer is the reply to a Hello. Refused says why the called node refuses the connection.
 type answer struct {
 	Refused string `json:",omitempty"`
 	Known   Known
+	Run     members.Run // of the called node
 }
 
 // NewTransport returns Raft's transport. Closing the transport also closes the layer.
@@ -105,63 +111,77 @@ func (l *Layer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Con
 		return nil, err
 	}
 	for _, hostPort := range places {
-		deadline := time.Now().Add(min(timeout, dialTimeout) / time.Duration(len(places)))
-		ctx, cancel := context.WithDeadline(context.Background(), deadline)
-		conn, failed := l.Connect(ctx, hostPort)
-		cancel()
+		conn, failed := l.dial(id, hostPort, min(timeout, dialTimeout)/time.Duration(len(places)))
 		if failed == nil {
-			if failed = l.sendHello(conn, id, deadline); failed == nil {
-				return l.add(conn, func() error { return nil })
-			}
-			conn.Close()
+			return conn, nil
 		}
 		err = errors.Join(err, fmt.Errorf("call node %s at %s: %w", id, hostPort, failed))
 	}
 	return nil, err
 }
 
-func (l *Layer) sendHello(conn net.Conn, to raft.ServerID, deadline time.Time) error {
-	known, err := greet(conn, l.Node.Hello(to), deadline)
-	if err != nil {
-		return err
-	}
-	return l.Node.CheckAnswer(to, known)
-}
-
-// greet sends a Hello and returns the answer. It returns an error if the called node refuses.
-func greet(conn net.Conn, h Hello, deadline time.Time) (Known, error) {
-	if err := conn.SetDeadline(deadline); err != nil {
-		return Known{}, err
-	}
-	if _, err := conn.Write(encode(h)); err != nil {
-		return Known{}, err
-	}
-	a, err := read[answer](conn)
-	switch {
-	case err != nil:
-		return Known{}, fmt.Errorf("it did not answer the handshake: %w", err)
-	case a.Refused != "":
-		return Known{}, fmt.Errorf("it refused: %s", a.Refused)
-	}
-	return a.Known, conn.SetDeadline(time.Time{})
-}
-
-// RunsAt reports whether another process with this node's ID answers at a Raft address. A process that runs on an outdated
-// copy of this node's data directory doesn't count.
-func (n Node) RunsAt(ctx context.Context, hostPort string, connect func(context.Context, string) (net.Conn, error)) bool {
-	d, deadline := n.Directory(), time.Now().Add(dialTimeout)
-	if len(d.Runs) == 0 {
-		return false
-	}
-	ctx, cancel := context.WithDeadline(ctx, deadline)
+func (l *Layer) dial(to raft.ServerID, hostPort string, timeout time.Duration) (net.Conn, error) {
+	c := l.calls.begin(to)
+	ctx, cancel := context.WithTimeout(c.life, timeout)
 	defer cancel()
+	conn, a, err := greet(ctx, l.Connect, hostPort, l.Node.Hello(to))
+	if err != nil {
+		c.end()
+		return nil, err
+	}
+	conn = c.answered(conn, a.Run)
+	if err := l.Node.CheckAnswer(to, a.Known); err != nil {
+		conn.Close()
+		return nil, err
+	}
+	return l.add(conn, func() error { return nil })
+}
+
+// greet opens a connection, sends a Hello and returns the answer. It returns an error if the called node refuses.
+func greet(ctx context.Context, connect Connector, hostPort string, h Hello) (net.Conn, answer, error) {
 	conn, err := connect(ctx, hostPort)
 	if err != nil {
-		return false
+		return nil, answer{}, err
 	}
-	defer conn.Close()
-	_, err = greet(conn, Hello{n.Cluster(), n.ID, n.ID, Known{d.Incarnation, d.Runs[0], d.Registered}}, deadline)
-	return err == nil
+	keep := context.AfterFunc(ctx, func() { conn.Close() })
+	var a answer
+	if _, err = conn.Write(encode(h)); err == nil {
+		a, err = read[answer](conn)
+	}
+	if !keep() {
+		err = ctx.Err()
+	}
+	switch {
+	case err != nil:
+		err = fmt.Errorf("it did not answer the handshake: %w", err)
+	case a.Refused != "":
+		err = fmt.Errorf("it refused: %s", a.Refused)
+	default:
+		return conn, a, nil
+	}
+	conn.Close()
+	return nil, a, err
+}
+
+// Original returns a function that reports whether another process with this node's ID answers at a Raft address. The
+// function takes up to 2 s if the address drops packets. A process that runs on an outdated copy of this node's data
+// directory doesn't count. Neither does the given run, which is this process: it may begin to listen at that address meanwhile.
+func (n Node) Original(run members.Run, hostPort string, connect Connector) (runs func(context.Context) bool) {
+	d := n.Directory()
+	if len(d.Runs) == 0 {
+		return func(context.Context) bool { return false }
+	}
+	h := Hello{n.Cluster(), n.ID, n.ID, Known{d.Incarnation, d.Runs[0], d.Registered}}
+	return func(ctx context.Context) bool {
+		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+		defer cancel()
+		conn, a, err := greet(ctx, connect, hostPort, h)
+		if err != nil {
+			return false
+		}
+		conn.Close()
+		return a.Run != run
+	}
 }
 
 // Accept implements net.Listener. It leaves the handshake to the first Read, so a silent caller can't delay others.
@@ -172,7 +192,9 @@ func (l *Layer) Accept() (net.Conn, error) {
 	}
 	return l.add(conn, sync.OnceValue(func() error {
 		err := l.receiveHello(conn)
-		if err != nil && !errors.Is(err, net.ErrClosed) {
+		if err == nil {
+			budget.Of(conn.RemoteAddr()).Trust()
+		} else if !errors.Is(err, net.ErrClosed) {
 			host, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
 			l.Log.Warn("refused a Raft connection", "from", host, "error", err)
 		}
@@ -189,7 +211,7 @@ func (l *Layer) receiveHello(conn net.Conn) error {
 		return fmt.Errorf("no handshake, so this is not a Chorale node: %w", err)
 	}
 	refused := l.Node.Check(h)
-	a := answer{Known: l.Node.Answer(h)}
+	a := answer{Known: l.Node.Answer(h), Run: l.Node.Directory().Run()}
 	if refused != nil {
 		a = answer{Refused: refused.Error()}
 	}
@@ -207,7 +229,7 @@ type connection struct {
 
 // add tracks conn and wraps it for Raft. It fails if the layer is closed.
 func (l *Layer) add(conn net.Conn, ready func() error) (net.Conn, error) {
-	conn, ok := l.conns.Add(conn, math.MaxInt)
+	conn, ok := l.conns.Add(conn)
 	if !ok {
 		return nil, net.ErrClosed
 	}

@@ -21,6 +21,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
@@ -119,6 +120,17 @@ func (p *Peers) peer(id raft.ServerID) (*peer, error) {
 	n := &peer{address: address, conn: conn, sending: semaphore.NewWeighted(1)}
 	p.peers[id] = n
 	return n, nil
+}
+
+// Restarted tells p that a node has started again. If the connection to that node is down, the next call opens a new one. It
+// would otherwise fail until gRPC's next attempt.
+func (p *Peers) Restarted(id raft.ServerID) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if n := p.peers[id]; n != nil && n.conn.GetState() == connectivity.TransientFailure {
+		p.drop(n)
+		delete(p.peers, id)
+	}
 }
 
 // markForwarded marks a call, so that the other node doesn't forward it again.

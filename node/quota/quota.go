@@ -76,7 +76,7 @@ func (b bucket) usedAt(now time.Time) float64 {
 }
 
 // Take waits until no rate is in debt, and then charges the costs. If the wait exceeds the timeout, Take charges nothing
-// and returns an error that wraps ErrExceeded.
+// and returns a *Throttled.
 func (m *Meter) Take(ctx context.Context, timeout time.Duration, costs []Cost) error {
 	if len(costs) == 0 {
 		return nil
@@ -88,8 +88,7 @@ func (m *Meter) Take(ctx context.Context, timeout time.Duration, costs []Cost) e
 		}
 		left := time.Until(deadline)
 		if left <= 0 {
-			return fmt.Errorf("%w: %v is limited to %.0f %s per second on each node: slow down, or ask for a higher quota",
-				ErrExceeded, over.Scope, over.perSecond(), over.Rate)
+			return over.throttled(seconds)
 		}
 		if !wait.Sleep(ctx, time.Duration(min(seconds, left.Seconds())*float64(time.Second))+time.Microsecond) {
 			return ctx.Err()

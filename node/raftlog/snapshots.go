@@ -159,8 +159,18 @@ func (s *snapshots) Create(version raft.SnapshotVersion, index, term uint64, c r
 	to := &sink{SnapshotSink: inner, store: s, end: end, out: inner}
 	if s.dir != "" {
 		to.out = disk.InPieces(inner, to.syncState)
+		unfinished := filepath.Join(s.dir, inner.ID()+disk.TempSuffix)
+		makePrivate(0o700, s.dir, unfinished)
+		makePrivate(0o600, filepath.Join(unfinished, stateFile), filepath.Join(unfinished, metaFile))
 	}
 	return to, nil
+}
+
+// makePrivate corrects the modes of Raft's store, which lets everyone read snapshots. They have messages and the hashes of tokens.
+func makePrivate(mode fs.FileMode, names ...string) {
+	for _, name := range names {
+		_ = os.Chmod(name, mode) // some file systems have no modes, and a node must still take snapshots there
+	}
 }
 
 // removeUnfinished removes the temporary files of a snapshot if err isn't nil. Raft's store leaves them behind when the disk

@@ -2,6 +2,7 @@ package raftlog
 
 import (
 	"errors"
+	"os"
 	"path/filepath"
 	"syscall"
 	"testing"
@@ -71,6 +72,31 @@ func TestSnapshotIsSyncedInPieces(t *testing.T) {
 	for i, want := range []error{nil, syscall.EIO} {
 		if _, err := sink.Write(make([]byte, disk.PieceBytes/2)); !errors.Is(err, want) {
 			t.Errorf("write %d returned %v, want %v", i, err, want)
+		}
+	}
+}
+
+// TestSnapshotIsPrivate checks that only the owner can read a snapshot, whatever the umask is.
+func TestSnapshotIsPrivate(t *testing.T) {
+	dir := t.TempDir()
+	s, snapshots, err := OpenDir(dir, 1, hclog.NewNullLogger())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	_, transport := raft.NewInmemTransport("")
+	sink, err := snapshots.Create(raft.SnapshotVersionMax, 1, 1, raft.Configuration{}, 1, transport)
+	if err == nil {
+		err = sink.Close()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"", sink.ID(), sink.ID() + "/" + stateFile, sink.ID() + "/" + metaFile} {
+		if info, err := os.Stat(filepath.Join(dir, snapshotsDir, name)); err != nil {
+			t.Error(err)
+		} else if info.Mode()&0o077 != 0 {
+			t.Errorf("%s has mode %v", info.Name(), info.Mode())
 		}
 	}
 }

@@ -6,11 +6,21 @@ import (
 
 	"chorale/access"
 	"chorale/message"
+	"chorale/node/share"
 	"chorale/raftfsm"
 )
 
 // Policy returns the tokens and quotas as far as this node knows, and a channel that is closed when they change.
 func (r *Replica) Policy() (*access.Policy, <-chan struct{}) { return r.fsm.Policy() }
+
+// Share returns the node's record of the teams that publish.
+func (r *Replica) Share() *share.Node { return &r.share }
+
+// Usage returns how much of each quota for stored bytes is used, as far as this node knows.
+func (r *Replica) Usage() []raftfsm.Usage {
+	all, _ := r.fsm.Usage()
+	return all
+}
 
 type publisherKey struct{}
 
@@ -26,11 +36,15 @@ func PublisherOf(ctx context.Context) access.Credential {
 	return c
 }
 
-// checkPublisher returns an error if the publisher's token was revoked or rotated. The error wraps ErrUnavailable, so that the
-// client tries another node. That node then refuses the token and tells the client why.
+// checkPublisher returns an error if the publisher's token was revoked or rotated, or has expired. The error wraps
+// ErrUnavailable, so that the client tries another node. That node then refuses the token and tells the client why.
 func (r *Replica) checkPublisher(ctx context.Context) error {
-	if p, _ := r.Policy(); p.ByCredential(PublisherOf(ctx)) == nil {
+	p, _ := r.Policy()
+	switch t := p.ByCredential(PublisherOf(ctx)); {
+	case t == nil:
 		return fmt.Errorf("%w: the token was revoked, or its secret was replaced", ErrUnavailable)
+	case t.Expires != 0 && t.Expired(r.Now().UnixNano()):
+		return fmt.Errorf("%w: the token has expired", ErrUnavailable)
 	}
 	return nil
 }
@@ -66,9 +80,13 @@ func (r *Replica) Audit(ctx context.Context, record []byte) error {
 	}
 	var b message.Builder
 	b.Add(0, message.Entry{Topic: access.AuditTopic, Draft: message.Draft{Payload: record}})
+	batch := b.Encode(nil, message.ProducerID{})
+	if _, err := message.ParseBatch(batch); err != nil {
+		return fmt.Errorf("%w: audit record: %w", ErrInvalid, err)
+	}
 	result := make(chan error, 1)
 	done := func(_ []raftfsm.Outcome, _ raftfsm.Result, err error) { result <- err }
-	if !r.committer.put(proposal{batch: b.Encode(nil, message.ProducerID{}), done: done}) {
+	if !r.committer.put(proposal{batch: batch, done: done}) {
 		return errShuttingDown
 	}
 	select {

@@ -26,9 +26,12 @@ var errNewcomer = errors.New("this node is new, and doesn't have the entry that 
 // index, this node doesn't start elections or vote. It takes log entries only from a leader that has committed the index.
 func (r *Replica) SetAdmission(index uint64) { r.admitted = index }
 
-// awaitAdmission allows elections once the log has the entry that admitted this node.
+// Passive reports whether another process may still turn out to run as this node; see Environment.Unique.
+func (r *Replica) Passive() bool { return r.env.Unique != nil && !isClosed(r.env.Unique) }
+
+// awaitAdmission allows elections once the log has the entry that admitted this node, and the node isn't passive.
 func (r *Replica) awaitAdmission(ctx context.Context) error {
-	for r.running().LastIndex() < r.admitted {
+	for r.running().LastIndex() < r.admitted || r.Passive() {
 		if !wait.Sleep(ctx, admissionCheck) {
 			return nil
 		}
@@ -50,4 +53,16 @@ func (in inbox) refuses(call raft.RPC) bool {
 	}
 	r := in.running()
 	return in.admitted > 0 && (r == nil || r.LastIndex() < in.admitted)
+}
+
+// decides reports whether the answer to a call can elect a leader or commit an entry. A passive node delays such calls. It
+// takes the others, because entries and snapshots that are already committed don't depend on its answer.
+func decides(call raft.RPC) bool {
+	switch q := call.Command.(type) {
+	case *raft.AppendEntriesRequest:
+		return len(q.Entries) > 0 && q.Entries[len(q.Entries)-1].Index > q.LeaderCommitIndex
+	case *raft.InstallSnapshotRequest:
+		return false
+	}
+	return true
 }

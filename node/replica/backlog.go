@@ -31,8 +31,12 @@ const (
 func (r *Replica) compaction() compactor.Settings {
 	m, limits := r.history.Manifest(), r.fsm.View().Retention
 	s := r.settings.Compaction.Within(limits.Bytes, limits.Age, rangesPerRetention)
-	if local := r.settings.LocalHistory.Size(m, time.Now().UnixNano()); local > 0 {
-		s = s.Within(max(local/rangesPerLocalHistory, r.firstMerge()), 0, 1)
+	if local := r.settings.LocalHistory.Size(m, r.Now().UnixNano()); local > 0 {
+		least := r.smallestMerge()
+		if r.settings.LocalHistory.Age > 0 { // an age says nothing about how much room the disk has
+			least = r.firstMerge()
+		}
+		s = s.Within(max(local/rangesPerLocalHistory, least), 0, 1)
 	}
 	if space := r.space.Status(); space.Total > 0 {
 		// The space that the active job has taken will be free again. If it didn't count, the job's own inputs could look too
@@ -43,10 +47,17 @@ func (r *Replica) compaction() compactor.Settings {
 	return s
 }
 
-// firstMerge returns at most how large a merge of segments is. Local history and failed jobs never prevent such a merge.
-// Otherwise the history would stay in many small files.
+// firstMerge returns at most how large a merge of segments is. Neither the age of the local history nor a failed
+// job prevents such a merge. Otherwise the history would stay in many small files.
 func (r *Replica) firstMerge() int64 {
 	return int64(r.settings.Compaction.FanOut) * r.fsm.Settings().SegmentBytes
+}
+
+// smallestMerge returns the size of a merge that even the smallest local history allows. An uploaded file is never
+// merged again, so without it each reader of the object store would have to open every segment.
+func (r *Replica) smallestMerge() int64 {
+	const segments = 8
+	return int64(min(r.settings.Compaction.FanOut, segments)) * r.fsm.Settings().SegmentBytes
 }
 
 // nextJobs is like compaction, but also considers a failed job. That limit is temporary, so it doesn't decide on uploads.
@@ -84,8 +95,9 @@ func (r *Replica) Backlog() (ranges int, bytes int64) {
 	return compactor.Backlog(compactor.Ranges(r.history.Manifest(), r.history.Unusable()...), r.nextJobs())
 }
 
-// watchBacklog runs on the leader. It keeps r.backlog up to date for awaitCompaction.
+// watchBacklog runs on the leader. It keeps r.backlog up to date. Followers get the value with the health requests.
 func (r *Replica) watchBacklog(ctx context.Context) {
+	r.backlog.Store(0) // the previous leader's value
 	defer r.backlog.Store(0)
 	for r.settings.Compact && wait.Sleep(ctx, backlogCheck) {
 		ranges, _ := r.Backlog()
@@ -93,15 +105,20 @@ func (r *Replica) watchBacklog(ctx context.Context) {
 	}
 }
 
-// awaitCompaction delays a batch if compaction has fallen behind. It refuses the batch if the backlog is at its limit.
-func (r *Replica) awaitCompaction(ctx context.Context) error {
+// awaitCompaction delays a batch if compaction has fallen behind. The node that the client is connected to calls it. If the leader
+// delayed forwarded batches, all clients of a follower would wait for each other, because they share one stream.
+func (r *Replica) awaitCompaction(ctx context.Context) {
 	n, limit := r.backlog.Load(), int64(r.settings.Compaction.MaxBacklog)
-	if n >= limit {
+	if over := n - limit/2; over > 0 && n < limit {
+		wait.Sleep(ctx, backlogPause*time.Duration(over)/time.Duration(limit-n))
+	}
+}
+
+// checkBacklog refuses a batch if this leader's backlog is at its limit.
+func (r *Replica) checkBacklog() error {
+	if n, limit := r.backlog.Load(), int64(r.settings.Compaction.MaxBacklog); n >= limit {
 		return fmt.Errorf("%w: the cluster takes no new messages because compaction has fallen behind: its backlog is %d ranges, and the limit is %d: try again later, and look for failed compaction jobs in the leader's log",
 			ErrUnavailable, n, limit)
-	}
-	if over := n - limit/2; over > 0 {
-		wait.Sleep(ctx, backlogPause*time.Duration(over)/time.Duration(limit-n))
 	}
 	return nil
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"chorale/access"
 	"chorale/membership/voters"
 	"chorale/message"
 	"chorale/raftfsm"
@@ -166,6 +167,26 @@ func TestClockOfFormerLeader(t *testing.T) {
 			if up := time.Duration(n.replica.clock.Now().Uptime); up >= day {
 				t.Errorf("the uptime of node %s jumped to %v", n.id, up)
 			}
+		}
+	})
+}
+
+// TestLeaderChecksExpiry checks that the leader refuses an expired token, whatever the node that forwards the batch thinks.
+func TestLeaderChecksExpiry(t *testing.T) {
+	inBubble(t, 1, nil, func(c *cluster) {
+		r := c.leader().replica
+		token := access.Token{Name: "a", Expires: r.Now().Add(time.Second).UnixNano(), Rights: access.Rights{Publish: []string{"a"}}}
+		if err := r.ChangeAccess(c.t.Context(), access.Change{Create: &token}); err != nil {
+			t.Fatal(err)
+		}
+		p, _ := r.Policy()
+		ctx, result := WithPublisher(c.t.Context(), p.ByCertificate("a").Credential()), make(chan error, 1)
+		for _, want := range []error{nil, ErrUnavailable} {
+			r.SubmitLocal(ctx, batchOf(message.ProducerID{}, 0, "a", "x"), func(_ []raftfsm.Outcome, err error) { result <- err })
+			if err := <-result; !errors.Is(err, want) {
+				t.Errorf("got %v, want %v", err, want)
+			}
+			pass(time.Second)
 		}
 	})
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"chorale/access"
 	"chorale/message"
 	"chorale/node/expiry"
 	"chorale/raftfsm"
@@ -55,7 +56,7 @@ func (r *Replica) expirer() *expiry.Expirer {
 }
 
 // SetRetention replaces the retention of the whole stream. It returns ErrNotLeader if this node isn't the leader.
-func (r *Replica) SetRetention(ctx context.Context, change raftfsm.Retention) error {
+func (r *Replica) SetRetention(ctx context.Context, change raftfsm.SetRetention) error {
 	err := r.configure(ctx, raftfsm.Encode(change))
 	if err == nil {
 		r.log.Info("retention of the stream changed", "age", time.Duration(change.Age), "bytes", change.Bytes)
@@ -63,15 +64,12 @@ func (r *Replica) SetRetention(ctx context.Context, change raftfsm.Retention) er
 	return err
 }
 
-// SetRules replaces the retention rules of subtrees. The error wraps raftfsm.ErrRulesChanged if the rules have
-// changed since the caller read them. It returns ErrNotLeader if this node isn't the leader.
+// SetRules changes the retention rules of some filters. A refusal wraps ErrInvalid or access.ErrDenied. SetRules returns
+// ErrNotLeader if this node isn't the leader.
 func (r *Replica) SetRules(ctx context.Context, change raftfsm.SetRules) error {
-	if err := retention.RulesAfter(change.Known, change.Rules).Check(); err != nil {
-		return fmt.Errorf("%w: %w", ErrInvalid, err)
-	}
 	err := r.configure(ctx, raftfsm.Encode(change))
 	if err == nil {
-		r.log.Info("retention rules of subtrees changed", "rules", len(change.Rules), "number", change.Known+1)
+		r.log.Debug("retention rules of subtrees changed", "rules", len(change.Rules))
 	}
 	return err
 }
@@ -92,9 +90,15 @@ func (r *Replica) ChangeSettings(ctx context.Context, change raftfsm.Settings) (
 }
 
 // configure commits a command that changes the retention, rules or settings of the cluster.
+//
+// A request can be held up in a partition or a paused node until its caller has given up and made a newer change. Its
+// cancellation then arrives right after it. Confirming the leadership first leaves time for that, so the old change is dropped.
 func (r *Replica) configure(ctx context.Context, command []byte) error {
-	if _, leads := r.leadership.now(); !leads {
-		return ErrNotLeader
+	if err := r.confirmLeader(ctx); err != nil {
+		return err
+	}
+	if err := ctx.Err(); err != nil {
+		return err
 	}
 	result, err := r.put(ctx, command)
 	switch {
@@ -102,7 +106,7 @@ func (r *Replica) configure(ctx context.Context, command []byte) error {
 		return err
 	case errors.Is(result.Err, raftfsm.ErrBadRetention), errors.Is(result.Err, raftfsm.ErrBadSettings), errors.Is(result.Err, retention.ErrBad):
 		return fmt.Errorf("%w: %w", ErrInvalid, result.Err)
-	case errors.Is(result.Err, raftfsm.ErrRulesChanged):
+	case errors.Is(result.Err, access.ErrDenied):
 		return result.Err
 	case result.Err != nil:
 		return fmt.Errorf("%w: %w", ErrUnavailable, result.Err)
@@ -110,13 +114,37 @@ func (r *Replica) configure(ctx context.Context, command []byte) error {
 	return nil
 }
 
-// Producer returns the number of a producer's last message, or 0 if the producer is unknown. It first waits for batches in
-// flight, so that the producer can safely continue with the next number. It returns ErrNotLeader if this node isn't the
-// leader.
-func (r *Replica) Producer(ctx context.Context, id message.ProducerID) (last uint64, err error) {
+// Producer describes a producer. The result is zero if the producer is unknown. Producer first waits for batches in flight. It
+// returns ErrNotLeader if this node isn't the leader.
+func (r *Replica) Producer(ctx context.Context, id message.ProducerID) (raftfsm.Producer, error) {
 	if err := r.confirmLeader(ctx); err != nil {
+		return raftfsm.Producer{}, err
+	}
+	p, _ := r.fsm.Producer(id)
+	return p, nil
+}
+
+// OpenProducer fences the other instances of a producer, and returns the number of its last unit. It returns raftfsm.ErrFenced
+// if a higher instance was opened, and ErrNotLeader if this node isn't the leader. The call is safe to repeat.
+func (r *Replica) OpenProducer(ctx context.Context, id message.ProducerID, team access.ID, instance uint64) (last uint64, err error) {
+	if _, leads := r.leadership.now(); !leads {
+		return 0, ErrNotLeader
+	}
+	command := raftfsm.Encode(raftfsm.OpenProducer{Producer: id, Team: team, Instance: instance, Uptime: r.clock.Now().Uptime})
+	if err := r.checkDisks(len(command)); err != nil {
 		return 0, err
 	}
-	last, _ = r.fsm.Producer(id)
-	return last, nil
+	result, err := r.put(ctx, command)
+	switch p, known := r.fsm.Producer(id); {
+	case err != nil:
+		return 0, err
+	case result.Err != nil && !errors.Is(result.Err, raftfsm.ErrFenced):
+		return 0, fmt.Errorf("%w: %w", ErrUnavailable, result.Err)
+	case !known:
+		return 0, fmt.Errorf("%w: the cluster has already forgotten the producer", ErrUnavailable)
+	case p.Instance != instance:
+		return 0, raftfsm.ErrFenced
+	default:
+		return p.Last, nil
+	}
 }

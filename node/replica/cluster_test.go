@@ -44,8 +44,9 @@ type testNode struct {
 	store    *raft.InmemStore
 	snaps    *raft.InmemSnapshotStore
 	objects  objects.Store
-	commit   uint64 // see Environment.CommitIndex
-	admitted uint64 // see Replica.SetAdmission
+	commit   uint64        // see Environment.CommitIndex
+	admitted uint64        // see Replica.SetAdmission
+	unique   chan struct{} // see Environment.Unique
 
 	transport   *raft.InmemTransport
 	replica     *Replica
@@ -56,6 +57,7 @@ type testNode struct {
 	stingy      atomic.Bool                // other nodes can't copy its files
 	ahead       atomic.Int64               // of its wall clock, in ns
 	free        atomic.Int64               // bytes on its disk
+	deviant     atomic.Bool                // the files that other nodes build seem to differ from its own
 	voteless    atomic.Bool                // answers to its vote requests are lost
 	nextSync    atomic.Pointer[chan error] // if set, the next write to the log waits for its result here
 	slowSync    atomic.Int64               // extra time for each write to the log, in ns
@@ -239,6 +241,7 @@ func (n *testNode) start() {
 	var err error
 	n.replica, err = Open(n.settings, Environment{
 		Files: n.files.Mount(), Logs: syncedLog{n.store, n}, Stable: n.store, Snapshots: n.snaps, CommitIndex: n.commit,
+		Unique:    n.unique,
 		Transport: lossy{n.transport, n}, Peers: n, Objects: n.objects, Space: n.space, Wall: func() time.Time { return time.Now().Add(time.Duration(n.ahead.Load())) },
 		Log: hclog.New(&hclog.LoggerOptions{Name: string(n.id), Level: hclog.Debug, Output: n.c}),
 	})
@@ -331,7 +334,11 @@ func (n *testNode) Fetch(_ context.Context, from raft.ServerID, h segments.Hash,
 func (n *testNode) Health(_ context.Context, id raft.ServerID, leader voters.SentClock) (voters.Health, error) {
 	for _, m := range n.c.machines() {
 		if e := m.reachable.Load(); m.id == id && e != nil && n.reachable.Load() != nil {
-			return e.ReportHealth(leader), nil
+			h := e.ReportHealth(leader)
+			for i := 0; i < len(h.Built) && n.deviant.Load(); i++ {
+				h.Built[i][0]++
+			}
+			return h, nil
 		}
 	}
 	return voters.Health{}, fmt.Errorf("%w: %s is down", ErrUnavailable, id)

@@ -63,9 +63,10 @@ type committer struct {
 	firstRefused, lastRefused time.Time
 }
 
-// flight is an entry that is awaiting its result. Its future is nil if the committer was already closed.
+// flight is an entry that is awaiting its result. Its future is nil if Raft never got it.
 type flight struct {
 	future    raft.Future
+	refused   error // why Raft never got it
 	proposals []proposal
 }
 
@@ -155,16 +156,30 @@ func (c *committer) propose() {
 	for {
 		ps, closed := c.take()
 		if closed {
-			c.flying <- flight{proposals: ps}
+			c.flying <- flight{refused: errShuttingDown, proposals: ps}
 			return
 		}
-		c.flying <- flight{c.apply(ps), ps}
+		c.flying <- c.apply(ps)
 	}
 }
 
-func (c *committer) apply(ps []proposal) raft.Future {
+// apply passes an entry to Raft. This is the only way into the log. An entry that the state machine can't decode would stop
+// all nodes for good, so apply refuses it.
+func (c *committer) apply(ps []proposal) flight {
+	entry := c.encode(ps)
+	if entry == nil {
+		return flight{future: c.raft.Barrier(0), proposals: ps}
+	}
+	if err := raftfsm.CheckEntry(entry); err != nil {
+		return flight{refused: fmt.Errorf("%w: the leader refuses to log a malformed entry: %w", ErrUnavailable, err), proposals: ps}
+	}
+	return flight{future: c.raft.Apply(entry, 0), proposals: ps}
+}
+
+// encode returns the entry for the proposals, or nil if they are all barriers.
+func (c *committer) encode(ps []proposal) []byte {
 	if ps[0].command != nil {
-		return c.raft.Apply(ps[0].command, 0)
+		return ps[0].command
 	}
 	var batches [][]byte
 	for _, p := range ps {
@@ -173,9 +188,9 @@ func (c *committer) apply(ps []proposal) raft.Future {
 		}
 	}
 	if batches == nil {
-		return c.raft.Barrier(0)
+		return nil
 	}
-	return c.raft.Apply(raftfsm.EncodePublish(c.now(), batches), 0)
+	return raftfsm.EncodePublish(c.now(), batches)
 }
 
 // collect acknowledges publishes. It delivers the result of each entry, in order, after a majority has stored the entry and
@@ -214,7 +229,7 @@ func (c *committer) finish() {
 // await returns the result of an entry, or an error that wraps ErrUnavailable or ErrUnknown.
 func (c *committer) await(f flight) (result raftfsm.Result, err error) {
 	if f.future == nil {
-		return result, errShuttingDown
+		return result, f.refused
 	}
 	answered := make(chan error, 1)
 	go func() { answered <- f.future.Error() }()

@@ -107,3 +107,17 @@ func TestNextEntry(t *testing.T) {
 		})
 	}
 }
+
+// TestMalformedEntryIsNotProposed checks that an entry that would stop all nodes never reaches Raft, which is nil here.
+func TestMalformedEntryIsNotProposed(t *testing.T) {
+	var b message.Builder
+	b.Add(0, message.Entry{Topic: "a"})
+	changed := b.Encode(nil, message.ProducerID{})
+	changed[len(changed)-1]++
+	k := newCommitter(func() raftfsm.Clock { return raftfsm.Clock{} }, nil, nil)
+	for _, p := range []proposal{{batch: changed}, {command: append(raftfsm.Encode(raftfsm.CancelJob{}), '1')}} {
+		if _, err := k.await(k.apply([]proposal{p})); !errors.Is(err, ErrUnavailable) || !errors.Is(err, raftfsm.ErrCorrupt) {
+			t.Errorf("%q%q: got %v, want a refusal", p.batch, p.command, err)
+		}
+	}
+}

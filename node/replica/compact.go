@@ -102,16 +102,21 @@ func (b *builds) Changed() <-chan struct{} {
 // compact runs each compaction job that becomes active, and deletes leftover files of earlier jobs. It repeats a failed job
 // for as long as the job is active: if another voter is down, the leader waits for this node.
 func (r *Replica) compact(ctx context.Context) error {
-	select {
-	case <-r.caughtUp.Done():
-	case <-ctx.Done():
+	if !wait.For(ctx, r.mayFree.Done()) {
+		return nil
 	}
+	if job, _ := r.fsm.Job(); !r.CaughtUp() {
+		if err := r.deleteLeftovers(job); err != nil {
+			return err
+		}
+	}
+	wait.For(ctx, r.caughtUp.Done())
 	var retry <-chan time.Time
 	for again := false; ctx.Err() == nil; {
 		changed := r.history.Changed()
 		job, over := r.fsm.Job()
-		if err := r.history.DeleteUnneeded(compactor.Outputs(r.history.Manifest(), job.Inputs)); err != nil {
-			return fmt.Errorf("delete files of earlier compaction jobs: %w", err)
+		if err := r.deleteLeftovers(job); err != nil {
+			return err
 		}
 		if done, _ := r.builds.newest(); job.Index != 0 && (job.Index != done.Job || again && done.Failed != nil) {
 			if err := r.build(ctx, job, over); err != nil {
@@ -127,6 +132,14 @@ func (r *Replica) compact(ctx context.Context) error {
 		case <-changed:
 		case <-ctx.Done():
 		}
+	}
+	return nil
+}
+
+// deleteLeftovers deletes the files that neither the manifest nor the active job needs.
+func (r *Replica) deleteLeftovers(job raftfsm.ActiveJob) error {
+	if err := r.history.DeleteUnneeded(compactor.Outputs(r.history.Manifest(), job.Inputs)); err != nil {
+		return fmt.Errorf("delete files of earlier compaction jobs: %w", err)
 	}
 	return nil
 }
@@ -181,22 +194,18 @@ func (r *Replica) hasStores(first, last uint64) bool {
 	return false
 }
 
-// tryBuild makes one attempt at a job and records the result. It ignores the rate limit if clearing the backlog would take
-// more than two jobs. It returns false if an input must be repaired first. An error means that the disk failed.
+// tryBuild makes one attempt at a job and records the result. It returns false if an input must be repaired first.
+// An error means that the disk failed.
 func (r *Replica) tryBuild(ctx context.Context, job raftfsm.ActiveJob, over <-chan struct{}) (done bool, err error) {
-	begin, limiter := time.Now(), disk.NewLimiter(r.settings.CompactRate)
+	begin := time.Now()
+	backlog, _ := r.Backlog()
+	throttle := compactor.NewThrottle(r.settings.CompactRate, r.settings.Compaction, backlog, r.history.Manifest)
 	work := compactor.Work{Parallel: max(runtime.GOMAXPROCS(0)/processorsPerStore, 1)}
-	end, fanOut := r.history.Manifest().End(), r.settings.Compaction.FanOut
-	waiting, _ := r.Backlog()
-	behind := func() bool { // segments keep arriving during a long job
-		m := r.history.Manifest()
-		return waiting+len(m.Files)-m.Find(end+1) > 2*fanOut
-	}
 	work.Pace = func(ctx context.Context, bytes int64) error {
-		if err := cmp.Or(r.space.Spare(), ctx.Err()); err != nil || behind() {
+		if err := r.space.Spare(); err != nil {
 			return err
 		}
-		return limiter.Wait(ctx, bytes)
+		return throttle.Wait(ctx, bytes)
 	}
 	stores, err := compactor.Build(ctx, r.history, job.Index, job.Job, job.TrimPoints, work)
 	switch {

@@ -10,6 +10,7 @@ import (
 
 	"chorale/disk"
 	"chorale/message"
+	"chorale/node/files"
 	"chorale/raftfsm"
 )
 
@@ -45,7 +46,8 @@ func TestFullDisks(t *testing.T) {
 				t.Errorf("node %s, while two of three are full: %v", n.id, err)
 			}
 		}
-		if err := c.leader().replica.SetRetention(context.Background(), raftfsm.Retention{Bytes: 1}); err != nil {
+		change := raftfsm.SetRetention{Retention: raftfsm.Retention{Bytes: 1}}
+		if err := c.leader().replica.SetRetention(context.Background(), change); err != nil {
 			t.Errorf("retention on full disks: %v", err)
 		}
 		full.full(false)
@@ -122,5 +124,44 @@ func TestBarriersOnFullDisk(t *testing.T) {
 		if last, _ := n.store.LastIndex(); int64(last-first)*entryPadding > n.free.Load()*2/3 {
 			t.Errorf("the log has the entries %d to %d", first, last)
 		}
+	})
+}
+
+// TestRestartOnFullDisk checks that a node which can't catch up deletes its leftover and uploaded files, because it needs their space.
+func TestRestartOnFullDisk(t *testing.T) {
+	inBubble(t, 3, tiering, func(c *cluster) {
+		store := newBucket()
+		c.useStore(store)
+		n := c.follower()
+		n.restartWith(store, files.LocalHistory{})
+		c.traffic(c.leader(), 4)
+		c.until("the node has uploaded files", func() bool {
+			m := n.replica.history.Manifest()
+			job, _ := n.replica.fsm.Job()
+			return job.Index == 0 && len(m.Store.Objects) == len(c.leader().replica.settled(m)) && len(n.folder()) == len(m.Files)
+		})
+		m := n.replica.history.Manifest()
+		n.commit = n.replica.fsm.View().Index
+		c.leader().mustPublish("a", "the node has this entry, but forgets that it is committed")
+		pass(time.Second)
+		n.stop()
+		leftover := m.Files[0]
+		leftover.Hash[0]++
+		if err := disk.WriteBytes(n.files.Mount(), Dir, leftover.Name(), []byte("of a canceled job")); err != nil {
+			t.Fatal(err)
+		}
+		c.leader().mustPublish("a", "missed")
+		n.full(true)
+		n.settings.LocalHistory = files.LocalHistory{Bytes: 1}
+		n.start()
+		n.isolate() // as if the leader could only send a snapshot, which doesn't fit
+		for _, f := range append(slices.Clone(m.Files), leftover) {
+			if _, uploaded := m.Store.Objects[f.Hash]; uploaded || f == leftover {
+				c.until(f.Name()+" is deleted", func() bool { return !slices.Contains(n.folder(), f.Name()) })
+			}
+		}
+		n.full(false)
+		n.connect()
+		c.sameEverywhere()
 	})
 }

@@ -57,7 +57,7 @@ func TestDiskHangs(t *testing.T) {
 		if !errors.Is(err, errHung) || !strings.Contains(err.Error(), "disk hangs") {
 			t.Errorf("Run returned %v", err)
 		}
-		if d := time.Since(start); d > raftlog.Deadline+raftlog.Deadline/10+stopWait+time.Second {
+		if d := time.Since(start); d > raftlog.Deadline+raftlog.Deadline/10+defaultStopWait+time.Second {
 			t.Errorf("it took %v", d)
 		}
 		if err := <-filled; !errors.Is(err, ErrUnknown) {
@@ -146,5 +146,20 @@ func TestLeaderStepsDown(t *testing.T) {
 			t.Errorf("leader %s stepped down, although it makes progress", leader.id)
 		}
 		c.sameEverywhere()
+	})
+}
+
+// TestStopWait checks that a node waits as long as it was told to for a write that hangs during the shutdown.
+func TestStopWait(t *testing.T) {
+	inBubble(t, 1, func(s *Settings) { s.StopWait = time.Minute }, func(c *cluster) {
+		n, sync := c.leader(), make(chan error)
+		n.nextSync.Store(&sync)
+		go n.publish(batchOf(message.ProducerID{}, 0, "a", "x"))
+		pass(time.Millisecond)
+		time.AfterFunc(2*defaultStopWait, func() { close(sync) })
+		if err := n.stop(); err != nil {
+			t.Error(err)
+		}
+		pass(time.Minute)
 	})
 }

@@ -3,6 +3,7 @@ package replica
 import (
 	"io"
 	"sync/atomic"
+	"time"
 
 	"chorale/disk"
 	"chorale/node/raftlog"
@@ -26,6 +27,7 @@ type stateMachine struct {
 	early uint64
 	// These count the bytes and entries applied since the last snapshot.
 	bytes, entries atomic.Int64
+	lastPublish    atomic.Pointer[time.Time] // see Replica.LastPublish
 }
 
 func newStateMachine(fsm *raftfsm.FSM, watchdog *raftlog.Watchdog, committed func(index uint64), restored func()) *stateMachine {
@@ -50,7 +52,12 @@ func (m *stateMachine) Apply(l *raft.Log) any {
 		return raftfsm.Result{} // no caller waits for an entry from before the restart
 	}
 	defer m.watchdog.Begin("applying an entry")()
-	return m.FSM.Apply(l)
+	before := m.End()
+	result := m.FSM.Apply(l)
+	if m.End() > before {
+		m.lastPublish.Store(new(time.Now()))
+	}
+	return result
 }
 
 // applyEarly applies a committed entry before Raft does. The argument "previous" is the index of the command that precedes

@@ -21,6 +21,7 @@ type inbox struct {
 	calls   chan raft.RPC     // for the main loop
 	// admitted is the index that Replica.SetAdmission got.
 	admitted uint64
+	unique   <-chan struct{} // see Environment.Unique
 	// leaderCommit is the highest commit index that a leader has sent. It can be far beyond the end of this node's log.
 	leaderCommit *atomic.Uint64
 }
@@ -62,6 +63,13 @@ func (in inbox) pass(call raft.RPC) {
 	if in.refuses(call) {
 		call.Respond(nil, errNewcomer)
 		return
+	}
+	if in.unique != nil && decides(call) {
+		select {
+		case <-in.unique:
+		case <-in.closed:
+			return
+		}
 	}
 	if q, ok := call.Command.(*raft.AppendEntriesRequest); ok && q.LeaderCommitIndex > 0 { // heartbeats have no commit index
 		in.leaderCommit.Store(max(in.leaderCommit.Load(), q.LeaderCommitIndex)) // only one goroutine gets here

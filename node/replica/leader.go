@@ -72,6 +72,15 @@ func (l *leadership) await(ctx context.Context, limit time.Duration) (leader raf
 	}
 }
 
+// awaitLeader waits up to leaderWait for a leader. A node that is stopping won't learn of one, so it doesn't keep its clients from
+// trying another node.
+func (r *Replica) awaitLeader(ctx context.Context) (leader raft.ServerID, local bool) {
+	if r.life.Err() != nil {
+		return r.leadership.now()
+	}
+	return r.leadership.await(ctx, leaderWait)
+}
+
 // lead keeps r.leadership up to date, and runs the leader's duties while this node leads.
 func (r *Replica) lead(ctx context.Context) error {
 	raftNode := r.running()
@@ -126,7 +135,7 @@ func (r *Replica) beginTerm(ctx context.Context) (end func()) {
 			return
 		}
 		for _, duty := range []func(context.Context){
-			r.proposeSegments, r.directCompaction, r.expirer().Run, r.expirer().RunKeepLast, r.voters.Lead, r.watchDisks, r.watchBacklog,
+			r.proposeSegments, r.directCompaction, r.expirer().Run, r.expirer().RunTeams, r.voters.Lead, r.watchDisks, r.watchBacklog,
 			r.uploadFiles,
 		} {
 			duties.Go(func() { duty(ctx) })

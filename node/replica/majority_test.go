@@ -153,3 +153,21 @@ func TestRemovalWaitsForFiles(t *testing.T) {
 		c.untilIs(gone.id, "none")
 	})
 }
+
+// TestDeviantLeader checks that a leader whose segments differ from those of its followers hands over, so that publishers needn't
+// wait for files.
+func TestDeviantLeader(t *testing.T) {
+	inBubble(t, 3, compacting, func(c *cluster) {
+		deviant := c.leader()
+		c.traffic(deviant, 2)
+		deviant.deviant.Store(true)
+		c.traffic(deviant, 1)
+		c.until("another node leads", func() bool { return c.leader() != deviant })
+		next := c.leader()
+		c.traffic(next, 2*maxMemtables)
+		c.sameEverywhere()
+		if c.leader() != next {
+			t.Error("the sound leader has handed over")
+		}
+	})
+}

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 
 	"chorale/membership/voters"
@@ -22,7 +23,7 @@ func (m member) Command(ctx context.Context, entry []byte) (raftfsm.Result, erro
 }
 
 func (m member) Ask(ctx context.Context, id raft.ServerID, leader raftfsm.Clock) (voters.Health, error) {
-	return m.env.Peers.Health(ctx, id, voters.SentClock{Clock: leader, Sender: m.settings.ID})
+	return m.env.Peers.Health(ctx, id, voters.SentClock{Clock: leader, Sender: m.settings.ID, Backlog: m.backlog.Load()})
 }
 
 func (m member) Serves() error {
@@ -54,6 +55,7 @@ func (r *Replica) ReportHealth(sent voters.SentClock) voters.Health {
 	h := r.Health()
 	if h.Leader != "" && sent.Sender == h.Leader {
 		r.clock.Follow(sent.Clock)
+		r.backlog.Store(sent.Backlog)
 	}
 	return h
 }
@@ -67,6 +69,7 @@ func (r *Replica) Health() voters.Health {
 		Ends: r.life.Err() != nil, LastSeq: r.tip.Head(),
 	}
 	for _, f := range r.history.Proposals() {
+		h.BuiltFrom = cmp.Or(h.BuiltFrom, f.First)
 		h.Built = append(h.Built, f.Hash)
 	}
 	for _, m := range r.history.Missing() {

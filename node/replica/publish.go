@@ -53,7 +53,8 @@ func (r *Replica) Submit(ctx context.Context, batch []byte, done func([]raftfsm.
 	if done == nil {
 		return
 	}
-	switch leader, local := r.leadership.await(ctx, leaderWait); {
+	r.awaitCompaction(ctx)
+	switch leader, local := r.awaitLeader(ctx); {
 	case local:
 		r.propose(ctx, batch, largest, done)
 	case leader == "":
@@ -145,7 +146,7 @@ func (r *Replica) propose(ctx context.Context, batch []byte, largest payload, do
 		done(nil, err)
 		return
 	}
-	if err := r.awaitCompaction(ctx); err != nil {
+	if err := r.checkBacklog(); err != nil {
 		done(nil, err)
 		return
 	}

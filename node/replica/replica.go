@@ -18,6 +18,7 @@ import (
 	"chorale/membership/voters"
 	"chorale/node/files"
 	"chorale/node/raftlog"
+	"chorale/node/share"
 	"chorale/objects"
 	"chorale/objects/cold"
 	"chorale/raftfsm"
@@ -44,6 +45,9 @@ type Environment struct {
 	Transport   Transport
 	Peers       Peers
 	Log         hclog.Logger
+	// Unique is closed when it is known that no other process runs as this node. Until then, the replica is passive: it catches
+	// up, but it doesn't vote, help to commit, or become ready. If Unique is nil, the replica is never passive.
+	Unique <-chan struct{}
 	// Objects is the object store, or nil.
 	Objects objects.Store
 	// Wall is the wall clock, time.Now if nil.
@@ -84,9 +88,10 @@ type Replica struct {
 	logs       *holdingLog
 	committer  *committer
 	leadership *leadership
-	queued     *semaphore.Weighted   // bytes of submitted batches that have no result yet
+	queued     *semaphore.Weighted // bytes of submitted batches that have no result yet
+	share      share.Node
 	full       atomic.Pointer[error] // why this leader refuses batches; see watchDisks
-	backlog    atomic.Int64          // ranges that wait for compaction, while this node leads
+	backlog    atomic.Int64          // ranges that wait for compaction, as the leader counts them
 	failedJob  atomic.Pointer[failedJob]
 
 	files      *files.Keeper
@@ -107,6 +112,10 @@ type Replica struct {
 	// is canceled when the replica can serve clients.
 	replayed, caughtUp       context.Context
 	setReplayed, setCaughtUp context.CancelFunc
+	// mayFree is canceled when the replica may delete leftover and uploaded files. That is when it has caught up, or earlier if
+	// it needs the space to catch up.
+	mayFree    context.Context
+	setMayFree context.CancelFunc
 	// life ends when the replica begins to stop. Its cause says why.
 	life context.Context
 	stop context.CancelCauseFunc
@@ -154,15 +163,17 @@ func Open(s Settings, env Environment) (*Replica, error) {
 	}
 	r.replayed, r.setReplayed = context.WithCancel(context.Background())
 	r.caughtUp, r.setCaughtUp = context.WithCancel(context.Background())
+	r.mayFree, r.setMayFree = context.WithCancel(r.caughtUp)
 	r.life, r.stop = context.WithCancelCause(context.Background())
 	r.logs = r.newHoldingLog()
+	r.transport.replicates = r.replicates
 	r.committer = newCommitter(r.clock.Now, r.Fail, r.transport.commit)
 	if err := r.openFiles(); err != nil {
 		return nil, err
 	}
 	fsm := raftfsm.New(raftfsm.Options{
 		Topics: r.topics, Tip: r.tip, History: r.history, Halt: r.Fail, Mismatch: r.mismatch, Features: s.Features,
-		Forgot: r.emptied.clear,
+		Forgot: r.emptied.clear, OutcomeWindow: s.OutcomeWindow, Published: r.share.Note,
 	})
 	r.fsm = newStateMachine(fsm, r.watchdog, env.Committed, func() { r.warmUp.tipEmptied() })
 	r.warmUp = newWarmUp(recovery.Source{History: r.history, Tip: r.tip, Topics: r.topics}, r.fsm.paused, r.caughtUp.Done(), r.log.Named("tip"))
@@ -199,7 +210,7 @@ func (r *Replica) openFiles() (err error) {
 		History: r.history, Builds: r.builds, Peers: r.env.Peers, FetchRate: s.FetchRate,
 		Current: func() bool { raftNode := r.running(); return raftNode != nil && r.fsm.appliedAll(raftNode) },
 		Root:    watched, Dir: Dir, Log: r.log, ScrubEvery: s.ScrubEvery, ScrubRate: s.ScrubRate, CaughtUp: r.caughtUp.Done(),
-		Store: r.storeOptions(),
+		MayFree: r.mayFree.Done(), Store: r.storeOptions(),
 	})
 	return err
 }
@@ -232,8 +243,8 @@ func (r *Replica) raftConfig() *raft.Config {
 	c.LocalID = r.settings.ID
 	c.Logger = r.log.Named("raft")
 	c.ShutdownOnRemove = false // voters.Watch stops a removed node, and says why
-	// Keep a new node from starting elections; see SetAdmission. If the log fails, Raft reports that.
-	if last, _ := r.env.Logs.LastIndex(); last < r.admitted {
+	// Keep a new or passive node from starting elections; see SetAdmission. If the log fails, Raft reports that.
+	if last, _ := r.env.Logs.LastIndex(); last < r.admitted || r.Passive() {
 		c.HeartbeatTimeout, c.ElectionTimeout = never, never
 	}
 	return &c

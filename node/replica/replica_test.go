@@ -398,10 +398,10 @@ func TestProducer(t *testing.T) {
 		if _, err := follower.publish(batchOf(producer, 1, "a", "x", "y")); err != nil {
 			t.Fatal(err)
 		}
-		if last, err := leader.replica.Producer(context.Background(), producer); last != 2 || err != nil {
+		if last, err := leader.replica.Producer(context.Background(), producer); last.Last != 2 || err != nil {
 			t.Errorf("%d, %v", last, err)
 		}
-		if last, err := leader.replica.Producer(context.Background(), message.ProducerID{8}); last != 0 || err != nil {
+		if last, err := leader.replica.Producer(context.Background(), message.ProducerID{8}); last.Last != 0 || err != nil {
 			t.Errorf("unknown: %d, %v", last, err)
 		}
 		if _, err := follower.replica.Producer(context.Background(), producer); !errors.Is(err, ErrNotLeader) {

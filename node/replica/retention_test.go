@@ -17,7 +17,7 @@ import (
 // retain sets the retention on the leader.
 func (c *cluster) retain(r raftfsm.Retention) {
 	c.t.Helper()
-	if err := c.leader().replica.SetRetention(context.Background(), r); err != nil {
+	if err := c.leader().replica.SetRetention(context.Background(), raftfsm.SetRetention{Retention: r}); err != nil {
 		c.t.Fatal(err)
 	}
 }
@@ -194,10 +194,14 @@ func TestRetentionAndReaders(t *testing.T) {
 		if _, p, err := fast.Next(context.Background(), nil, 100); err != nil || p.Scanned != leader.replica.End() {
 			t.Errorf("a reader at the end: got %+v, %v", p, err)
 		}
+		expired := c.leader().replica.history.Manifest().ExpiredTime
 		for _, c := range []struct {
 			q     SubscribeRequest
 			after uint64
-		}{{SubscribeRequest{After: 1}, 1}, {SubscribeRequest{After: oldest - 1}, oldest - 1}, {SubscribeRequest{FromOldest: true}, oldest - 1}, {SubscribeRequest{FromTime: 1}, 0}} {
+		}{
+			{SubscribeRequest{After: 1}, 1}, {SubscribeRequest{After: oldest - 1}, oldest - 1}, {SubscribeRequest{FromOldest: true}, oldest - 1},
+			{SubscribeRequest{FromTime: 1}, 0}, {SubscribeRequest{FromTime: expired}, 0}, {SubscribeRequest{FromTime: expired + 1}, oldest - 1},
+		} {
 			s := open(c.q)
 			if s.After != c.after || s.Oldest != oldest {
 				t.Errorf("%+v: got a start after %d and oldest %d, want %d and %d", c.q, s.After, s.Oldest, c.after, oldest)
@@ -229,13 +233,15 @@ func TestRetentionAndJobs(t *testing.T) {
 func TestRetentionNeedsLeader(t *testing.T) {
 	inBubble(t, 3, nil, func(c *cluster) {
 		follower := c.follower().replica
-		if err := follower.SetRetention(context.Background(), raftfsm.Retention{Age: 1}); !errors.Is(err, ErrNotLeader) {
+		change := raftfsm.SetRetention{Retention: raftfsm.Retention{Age: 1}}
+		if err := follower.SetRetention(context.Background(), change); !errors.Is(err, ErrNotLeader) {
 			t.Errorf("set on a follower: %v", err)
 		}
 		if _, err := follower.Retention(context.Background()); !errors.Is(err, ErrNotLeader) {
 			t.Errorf("asked of a follower: %v", err)
 		}
-		if err := c.leader().replica.SetRetention(context.Background(), raftfsm.Retention{Age: -1}); !errors.Is(err, ErrInvalid) {
+		negative := raftfsm.SetRetention{Retention: raftfsm.Retention{Age: -1}}
+		if err := c.leader().replica.SetRetention(context.Background(), negative); !errors.Is(err, ErrInvalid) {
 			t.Errorf("a negative age: %v", err)
 		}
 	})

@@ -15,15 +15,10 @@ import (
 	"chorale/segments"
 )
 
-// rule replaces the rules of subtrees.
+// rule sets or removes rules of subtrees.
 func (c *cluster) rule(rules ...retention.Rule) {
 	c.t.Helper()
-	e := c.leader().replica
-	k, err := e.Retention(context.Background())
-	if err == nil {
-		err = e.SetRules(context.Background(), raftfsm.SetRules{Known: k.Subtrees.Rules.Number, Rules: rules})
-	}
-	if err != nil {
+	if err := c.leader().replica.SetRules(context.Background(), raftfsm.SetRules{Rules: rules}); err != nil {
 		c.t.Fatal(err)
 	}
 }
@@ -127,7 +122,7 @@ func TestRuleByAge(t *testing.T) {
 			n.start()
 		}
 		check("behind a restart")
-		c.rule()
+		c.rule(retention.Rule{Filter: "part0/**"})
 		pass(20 * time.Minute)
 		check("without a rule")
 	})
@@ -197,22 +192,25 @@ func TestRuleKeepLast(t *testing.T) {
 	})
 }
 
-// TestRulesRefused checks that rules are refused if they are invalid, outdated, or sent to a follower.
+// TestRulesRefused checks that rules are refused if they are invalid, canceled, or sent to a follower.
 func TestRulesRefused(t *testing.T) {
 	inBubble(t, 3, nil, func(c *cluster) {
 		leader, ctx := c.leader().replica, context.Background()
 		a := []retention.Rule{{Filter: "a", Age: 1}}
 		c.rule(a...)
-		if err := leader.SetRules(ctx, raftfsm.SetRules{Known: 0, Rules: a}); err != nil {
+		if err := leader.SetRules(ctx, raftfsm.SetRules{Rules: a}); err != nil {
 			t.Errorf("a retry of the last change: got %v", err)
 		}
-		if err := leader.SetRules(ctx, raftfsm.SetRules{Known: 0}); !errors.Is(err, raftfsm.ErrRulesChanged) {
+		canceled, cancel := context.WithCancel(ctx)
+		cancel()
+		err := leader.SetRules(canceled, raftfsm.SetRules{Rules: []retention.Rule{{Filter: "late", Age: 1}}})
+		if c.rule(a...); err == nil || len(leader.Subtrees().Rules) != 1 {
+			t.Errorf("a canceled change: got %v and the rules %v", err, leader.Subtrees().Rules)
+		}
+		if err := leader.SetRules(ctx, raftfsm.SetRules{Rules: []retention.Rule{{Filter: "**", Age: 1}}}); !errors.Is(err, ErrInvalid) {
 			t.Error(err)
 		}
-		if err := leader.SetRules(ctx, raftfsm.SetRules{Known: 1, Rules: []retention.Rule{{Filter: "**", Age: 1}}}); !errors.Is(err, ErrInvalid) {
-			t.Error(err)
-		}
-		if err := c.follower().replica.SetRules(ctx, raftfsm.SetRules{Known: 1, Rules: a}); !errors.Is(err, ErrNotLeader) {
+		if err := c.follower().replica.SetRules(ctx, raftfsm.SetRules{Rules: a}); !errors.Is(err, ErrNotLeader) {
 			t.Error(err)
 		}
 	})

@@ -20,18 +20,17 @@ const (
 	resultsWait = 2 * time.Second // for the results of entries in flight
 	leaveWait   = 4 * time.Second // until the other nodes no longer need this one
 	changeWait  = time.Second     // for an unfinished change of members
-	stopWait    = 8 * time.Second // for the whole shutdown; a longer one is stuck in disk I/O
 	// shortageWait is the pause before restarting a task that ran out of disk space or file descriptors.
 	shortageWait = time.Second
 	// forever is longer than a shutdown takes.
 	forever = time.Hour
 )
 
-var errHung = errors.New("the node didn't stop in time, because a write or a call to another node hangs")
+var errHung = errors.New("the node didn't stop in time (--shutdown-timeout), because a write or a call to another node hangs")
 
 // Run runs the replica until ctx ends or something fails. If ctx ends, the replica transfers leadership and Run returns nil.
-// If a write hangs, Run still returns after stopWait. It then leaks a goroutine, so the process must exit. Run can only be
-// called once.
+// If a write hangs, Run still returns after Settings.StopWait. It then leaks a goroutine, so the process must exit. Run can
+// only be called once.
 func (r *Replica) Run(ctx context.Context) error {
 	raftNode, err := r.start()
 	if err != nil {
@@ -76,7 +75,7 @@ func (r *Replica) Run(ctx context.Context) error {
 	select {
 	case <-stopped:
 		return err
-	case <-time.After(stopWait):
+	case <-time.After(r.settings.StopWait):
 		r.committer.raftStopped()
 		return errors.Join(err, errHung)
 	}
@@ -112,7 +111,7 @@ func (r *Replica) start() (*raft.Raft, error) {
 		var err error
 		logs, snapshots := announcingLog{r.logs, r.transport}, r.fsm.gate.guard(r.env.Snapshots, r.env.Logs)
 		in := newInbox(r.transport, r.env.Stable, r.running)
-		in.admitted, in.leaderCommit = r.admitted, &r.leaderCommit
+		in.admitted, in.unique, in.leaderCommit = r.admitted, r.env.Unique, &r.leaderCommit
 		raftNode, err = raft.NewRaft(r.raftConfig(), r.fsm, logs, in.terms, snapshots, in)
 		started <- err
 	}()

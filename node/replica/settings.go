@@ -78,8 +78,12 @@ type Settings struct {
 	// ForgetEvery is how often the leader looks for topics without messages. It forgets a topic that is empty in two checks in
 	// a row.
 	ForgetEvery time.Duration
+	// OutcomeWindow is for tests; see raftfsm.Options.
+	OutcomeWindow uint64
 	// ListObjectsEvery is how often the node looks for objects that the object store has lost.
 	ListObjectsEvery time.Duration
+	// StopWait limits the whole shutdown. A longer one is stuck in disk I/O.
+	StopWait time.Duration
 	// Features is the highest feature level that this version knows.
 	Features raftfsm.FeatureLevel
 	Version  string // of the program, for operators
@@ -90,6 +94,7 @@ type Settings struct {
 const (
 	defaultQueueBytes  = 64 << 20
 	defaultForgetEvery = 30 * time.Second
+	defaultStopWait    = 8 * time.Second
 	defaultListEvery   = 10 * time.Minute
 )
 
@@ -107,6 +112,7 @@ func (s Settings) withDefaults() Settings {
 	s.DeleteObjectsAfter = cmp.Or(s.DeleteObjectsAfter, d.DeleteObjectsAfter)
 	s.ListObjectsEvery = cmp.Or(s.ListObjectsEvery, defaultListEvery)
 	s.Compaction = cmp.Or(s.Compaction, compactor.DefaultSettings())
+	s.StopWait = cmp.Or(s.StopWait, defaultStopWait)
 	s.Features = cmp.Or(s.Features, raftfsm.NewestFeatures())
 	if s.Raft == nil {
 		s.Raft = RaftConfig()

@@ -37,6 +37,9 @@ func (r *Replica) catchUp(ctx context.Context) error {
 		if r.fsm.replayed(raftNode, r.previousEnd) {
 			r.setReplayed()
 		}
+		if r.space.Status().Low && (r.replayed.Err() != nil || r.ServesStale()) {
+			r.setMayFree()
+		}
 		commit := raftNode.CommitIndex() // it covers only the entries that have arrived
 		if _, leader := raftNode.LeaderWithID(); leader == "" || !r.fsm.appliedAll(raftNode) || r.replayed.Err() == nil {
 			continue
@@ -44,7 +47,7 @@ func (r *Replica) catchUp(ctx context.Context) error {
 		if time.Since(since) > catchUpLag {
 			goal, since = r.leaderCommit.Load(), time.Now()
 		}
-		if commit >= goal && !r.files.Progressing() {
+		if commit >= goal && !r.files.Progressing() && !r.Passive() {
 			r.setCaughtUp()
 		}
 	}
@@ -69,6 +72,8 @@ func (r *Replica) NotReady() string {
 		return (&voters.RemovedError{ID: r.settings.ID}).Error()
 	case len(r.Servers()) == 0:
 		return "waiting to become part of a cluster"
+	case r.Passive():
+		return "making sure that no other process runs as this node"
 	case r.caughtUp.Err() == nil:
 		if _, leader := raftNode.LeaderWithID(); leader == "" {
 			return "waiting for a leader"
@@ -148,16 +153,25 @@ func (r *Replica) ID() raft.ServerID { return r.settings.ID }
 func (r *Replica) Leader() (id raft.ServerID, local bool) { return r.leadership.now() }
 
 // Cluster returns the cluster's ID. It is zero before the cluster is bootstrapped.
-func (r *Replica) Cluster() raftfsm.ClusterID { return r.fsm.View().Genesis.Cluster }
+func (r *Replica) Cluster() raftfsm.ClusterID { return r.fsm.Cluster() }
 
 // End returns the newest seq that this node has applied.
-func (r *Replica) End() uint64 { return r.fsm.View().LastSeq }
+func (r *Replica) End() uint64 { return r.fsm.End() }
 
 // Now returns the cluster's time. Until a leader has sent that, it returns the time of this node's clock.
 func (r *Replica) Now() time.Time { return r.clock.Time() }
 
-// LastTime returns the time of the newest message that this node has applied.
-func (r *Replica) LastTime() time.Time { return time.Unix(0, r.fsm.View().LastTime) }
+// KnowsTime reports whether Now returns the cluster's time.
+func (r *Replica) KnowsTime() bool { return r.clock.Known() }
+
+// LastPublish returns when this node last applied a message, or the zero time. Unlike the message's timestamp, it is a reading of
+// this node's monotonic clock. So time.Since is right even if the clocks of the nodes differ.
+func (r *Replica) LastPublish() time.Time {
+	if t := r.fsm.lastPublish.Load(); t != nil {
+		return *t
+	}
+	return time.Time{}
+}
 
 // TipFirst returns the oldest seq in the tip.
 func (r *Replica) TipFirst() uint64 { return r.tip.First() }

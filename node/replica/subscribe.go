@@ -175,7 +175,7 @@ func (r *Replica) sourceFor(o segments.Owner) recovery.Source {
 // idleProcessors returns how many processors subscriptions may use to decode blocks in parallel. While messages are being
 // published, that is half of them.
 func (r *Replica) idleProcessors() int {
-	if time.Since(time.Unix(0, r.fsm.View().LastTime)) <= publishPause {
+	if time.Since(r.LastPublish()) <= publishPause {
 		return runtime.GOMAXPROCS(0) / 2
 	}
 	return runtime.GOMAXPROCS(0)
@@ -200,8 +200,8 @@ func (r *Replica) startOf(ctx context.Context, q SubscribeRequest, filters *topi
 		if errors.Is(err, segments.ErrNotHere) {
 			return 0, fmt.Errorf("%w: %w", ErrUnavailable, r.files.Explain(err))
 		}
-		if after < r.history.Oldest() {
-			after = 0 // some messages after the requested time may have been deleted
+		if m := r.history.Manifest(); after < m.Oldest() && q.FromTime <= m.ExpiredTime {
+			after = 0 // messages since the requested time are deleted
 		}
 		return after, err
 	}
@@ -246,7 +246,7 @@ func (r *Replica) checkEpoch(ctx context.Context, epoch, seq uint64) error {
 
 // clusterEnd asks the leader for the end of the stream, which includes every message acknowledged before the call.
 func (r *Replica) clusterEnd(ctx context.Context) (end uint64, err error) {
-	leader, local := r.leadership.await(ctx, leaderWait)
+	leader, local := r.awaitLeader(ctx)
 	if leader == "" {
 		return 0, errNoLeader
 	}

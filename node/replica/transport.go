@@ -63,6 +63,9 @@ type raftTransport struct {
 
 	// places says how far the followers have come; see holdingLog.
 	places places
+	// replicates reports whether this node leads in a term, and has the given follower. See awaitFollower.
+	replicates func(follower raft.ServerID, term uint64) bool
+	pulses     pulses
 
 	closed chan struct{} // closed by Close
 
@@ -71,7 +74,10 @@ type raftTransport struct {
 }
 
 func newRaftTransport(t Transport) *raftTransport {
-	return &raftTransport{Transport: t, closed: make(chan struct{}), pipelines: make(map[*pipeline]struct{})}
+	return &raftTransport{
+		Transport: t, closed: make(chan struct{}), pipelines: make(map[*pipeline]struct{}),
+		replicates: func(raft.ServerID, uint64) bool { return false },
+	}
 }
 
 func (t *raftTransport) mute(d time.Duration) { t.mutedUntil.Store(time.Now().Add(d).UnixNano()) }
@@ -96,11 +102,16 @@ func (t *raftTransport) outdated(term uint64) error {
 // Raft would treat each such refusal as a mismatch, and go back one entry. In the end, it would reach entries that the
 // follower has already deleted.
 func (t *raftTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) error {
-	if err := cmp.Or(t.muted(), t.outdated(q.Term)); err != nil {
-		return err
+	err := cmp.Or(t.muted(), t.outdated(q.Term))
+	if err == nil {
+		err = t.Transport.AppendEntries(id, to, q, a)
+		t.places.answered(id, q, err == nil && a.Success)
 	}
-	err := t.Transport.AppendEntries(id, to, q, a)
-	t.places.answered(id, q, err == nil && a.Success)
+	if isHeartbeat(q) {
+		t.pulses.report(id, err == nil)
+	} else if err != nil {
+		t.awaitFollower(id, q.Term)
+	}
 	switch {
 	case err != nil:
 		return err
@@ -153,6 +164,9 @@ func (t *raftTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress,
 		t.places.set(id, q.LastLogIndex, q.Term, false)
 	} else {
 		t.places.drop(id)
+	}
+	if err != nil {
+		t.awaitFollower(id, q.Term)
 	}
 	return err
 }

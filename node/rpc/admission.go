@@ -13,17 +13,16 @@ import (
 	"chorale/access"
 	"chorale/api"
 	"chorale/message"
+	"chorale/node/budget"
 	"chorale/node/quota"
 	"chorale/node/replica"
+	"chorale/raftfsm"
 	"chorale/topic"
 
 	"google.golang.org/protobuf/proto"
 )
 
 // This file applies rights and quotas to publishes, reads and administrative calls.
-
-// quotaWait is how long a request waits for its quota before it is refused. Clients give up on a silent node after 10 s.
-const quotaWait = 5 * time.Second
 
 // adminQuota limits the rate and size of calls by subtree administrators. Each call adds to the audit log or
 // keeps the leader busy.
@@ -44,15 +43,16 @@ func (s *Server) admitAdmin(ctx context.Context, method string, request any) err
 	}
 	team := access.Scope{Token: fmt.Sprintf("%s (administration at depth %d)", p.Team(c.Token).Name, p.Depth(c.Token))}
 	costs := publishCosts(nil, access.Limit{Scope: team, Quota: adminQuota}, calls, proto.Size(request.(proto.Message)))
-	if err := s.meter.Take(ctx, quotaWait, costs); !errors.Is(err, quota.ErrExceeded) {
-		return err
+	err := s.meter.Admit(ctx, costs)
+	if refusal, ok := errors.AsType[*quota.Throttled](err); ok {
+		refusal.Text = "your team makes too many administrative calls: try again later"
 	}
-	return fmt.Errorf("%w: your team makes too many administrative calls: try again later", quota.ErrExceeded)
+	return err
 }
 
 // admitBatch checks that the caller may publish a batch, and waits for its quotas. It changes the batch's producer; see
-// caller.producer.
-func (s *Server) admitBatch(ctx context.Context, batch []byte) error {
+// caller.producer. Set "splits" if the caller can split a batch that is too large for a quota.
+func (s *Server) admitBatch(ctx context.Context, batch []byte, splits bool) error {
 	c, p := callerOf(ctx), s.policy()
 	if c.Token == access.Root && !p.HasSubtreeLimits() {
 		return nil
@@ -73,13 +73,35 @@ func (s *Server) admitBatch(ctx context.Context, batch []byte) error {
 	for _, l := range p.TokenLimits(c.ID) {
 		costs = publishCosts(costs, l, b.Count, len(batch))
 	}
-	if err := s.meter.Take(ctx, quotaWait, costs); err != nil {
+	if splits && message.Record(b.Records).UnitLeft() < b.Count {
+		if err := quota.CheckSize(costs); err != nil {
+			return err
+		}
+	}
+	if err := s.meter.Admit(ctx, costs); err != nil {
 		return err
 	}
-	if id := c.producer(b.Producer); id != b.Producer {
-		message.SetProducer(batch, id)
+	if id, team := c.producer(b.Producer), uint64(p.Team(c.Token).ID); id != b.Producer || team != b.Team {
+		message.SetProducer(batch, id, team)
 	}
-	return checkValid(s.policy(), c.Token)
+	return s.checkValid(s.policy(), c.Token)
+}
+
+// awaitShare waits until the caller's team may submit a batch; see package share. The result calls "done", and makes room for the
+// team's next batches.
+func (s *Server) awaitShare(ctx context.Context, bytes int, done func([]raftfsm.Outcome, error)) (func([]raftfsm.Outcome, error), error) {
+	if !s.FairShare {
+		return done, nil
+	}
+	release, waited, err := s.Replica.Share().Admit(ctx, s.policy().Team(callerOf(ctx).Token).ID, bytes)
+	s.metrics.shareWait.Add(waited.Seconds())
+	if err != nil {
+		return nil, fmt.Errorf("%w: the call ended while the batch waited for its team's turn: %w", replica.ErrUnavailable, err)
+	}
+	return func(outcomes []raftfsm.Outcome, err error) {
+		release()
+		done(outcomes, err)
+	}, nil
 }
 
 // borrow returns a string that shares its memory with b. The caller must not keep it.
@@ -134,19 +156,18 @@ type allowance struct {
 	policy  *access.Policy // the policy from which a.limits was computed
 	limits  []access.Limit
 	release func()
+	// throttled names the quota that holds the read back, or is "".
+	throttled string
 }
 
 // admitRead checks that the caller may read what the filters match, and counts the read as a subscription. Call release on
-// the result when the read ends.
+// the result when the read ends. The read then counts until its responses are sent.
 func (s *Server) admitRead(ctx context.Context, filters []string) (*allowance, error) {
-	parsed, err := topic.ParseFilters(filters...)
-	if err != nil {
-		return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
-	}
-	a := &allowance{server: s, token: callerOf(ctx).Token, filters: parsed.Canonical()}
-	if err := a.token.CheckSubscribe(a.filters...); err != nil {
+	if err := checkFilters(ctx, filters); err != nil {
 		return nil, err
 	}
+	a, call := &allowance{server: s, token: callerOf(ctx).Token, filters: filters}, budget.From(ctx)
+	call.Keep(nil) // a call that makes several reads counts as one
 	release, err := s.meter.Open(a.currentLimits())
 	if err != nil {
 		return nil, err
@@ -155,7 +176,7 @@ func (s *Server) admitRead(ctx context.Context, filters []string) (*allowance, e
 	stop := context.AfterFunc(ctx, release)
 	a.release = func() {
 		if stop() {
-			release()
+			call.Keep(release)
 		}
 	}
 	return a, nil
@@ -183,16 +204,38 @@ func (a *allowance) costs(bytes int64) (costs []quota.Cost) {
 	return costs
 }
 
-// take waits for the quotas and charges them. Each time it has waited for progressInterval, it calls keepAlive.
+// admit charges the quotas. If that needs a long wait, it tells the client to come back instead.
+func (a *allowance) admit(ctx context.Context, bytes int64) error {
+	return a.server.meter.Admit(ctx, a.costs(bytes))
+}
+
+type singleAnswerKey struct{}
+
+// withSingleAnswer marks the reads of a call that can't send keep-alives. They are refused if a quota would hold them for long.
+func withSingleAnswer(ctx context.Context) context.Context {
+	return context.WithValue(ctx, singleAnswerKey{}, true)
+}
+
+// take waits for the quotas and charges them. It sets a.throttled. It calls keepAlive early in a wait, so that the client learns
+// the reason, and then after each progressInterval.
 func (a *allowance) take(ctx context.Context, bytes int64, keepAlive func() error) error {
-	for {
-		err := a.server.meter.Take(ctx, progressInterval, a.costs(bytes))
+	if len(a.currentLimits()) > 0 && ctx.Value(singleAnswerKey{}) != nil {
+		return a.admit(ctx, bytes)
+	}
+	a.throttled = ""
+	for timeout := time.Duration(0); ; {
+		err := a.server.meter.Take(ctx, timeout, a.costs(bytes))
 		if !errors.Is(err, quota.ErrExceeded) {
 			return err
+		}
+		if a.throttled = err.Error(); timeout == 0 {
+			timeout = quota.ShortHold
+			continue
 		}
 		if err := cmp.Or(a.server.life.Err(), keepAlive()); err != nil {
 			return err
 		}
+		timeout = progressInterval
 	}
 }
 
@@ -228,7 +271,7 @@ const searchBytes = defaultBatchBytes
 // search admits a read that sends no response before it has finished. It waits only briefly for the quota. Call done after the
 // read.
 func (a *allowance) search(ctx context.Context) (done func(examined int64), err error) {
-	if err := a.server.meter.Take(ctx, quotaWait, a.costs(searchBytes)); err != nil {
+	if err := a.admit(ctx, searchBytes); err != nil {
 		return nil, err
 	}
 	slot, err := a.server.recoveries.acquire(ctx, a.team(), false)

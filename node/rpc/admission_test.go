@@ -9,6 +9,7 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -179,14 +180,18 @@ func TestQuotas(t *testing.T) {
 			must(r.access.SetQuota(root, q))
 
 			many := batch("x", slices.Repeat([]string{"a/x"}, 1000)...)
-			if got := r.outcomes(noisy, many) + " " + r.outcomes(noisy, many) + " " + r.outcomes(quiet, batch("x", "b")); got != "STORED UNAVAILABLE STORED" {
+			var b message.Builder
+			b.Add(0, slices.Repeat([]message.Entry{{Topic: "a/x"}}, 1000)...)
+			atomic := b.Encode(nil, message.ProducerID{}) // can't be split, so it passes and leaves a debt
+			got := fmt.Sprintln(r.outcomes(noisy, many), r.outcomes(noisy, atomic), r.outcomes(noisy, atomic), r.outcomes(quiet, batch("x", "b")))
+			if got != "THROTTLED STORED THROTTLED STORED\n" {
 				t.Errorf("publishing: %s", got)
 			}
 			request := &api.SubscribeRequest{Filters: []string{"a/x"}, UntilTip: true, MaxBatchBytes: minBatchBytes}
 			stream := must(r.client.Subscribe(noisy, request))
 			for i, want := range []bool{false, true, false} { // opened, messages, and a sign of life
-				if got := must(stream.Recv()); len(got.Records) > 0 != want {
-					t.Fatalf("response %d has %d bytes of messages", i, len(got.Records))
+				if got := must(stream.Recv()); len(got.Records) > 0 != want || strings.Contains(got.Throttled, "bytes read") != (i == 2) {
+					t.Fatalf("response %d has %d bytes of messages, and says %q", i, len(got.Records), got.Throttled)
 				}
 			}
 			if err := finalError(must(r.client.Subscribe(noisy, request))); status.Code(err) != codes.ResourceExhausted {
@@ -195,7 +200,14 @@ func TestQuotas(t *testing.T) {
 			if err := finalError(must(r.client.Subscribe(root, &api.SubscribeRequest{Filters: []string{"**"}, UntilTip: true}))); err != io.EOF {
 				t.Errorf("a reader of everything: %v", err)
 			}
-			q.ReadBytesPerSecond = 0
+			q.Subscriptions = 9
+			must(r.access.SetQuota(root, q))
+			listing := finalError(must(r.client.ListTopics(noisy, &api.ListTopicsRequest{Filters: []string{"a/**"}})))
+			lookup := r.server.Call(incoming(noisy), api.Messages_GetLatest_FullMethodName, &api.GetLatestRequest{Topic: "a/x"}, nil)
+			if api.RetryAfter(listing) == 0 || api.RetryAfter(lookup) == 0 {
+				t.Errorf("a listing got %v, and a lookup %v; want the time to wait", listing, lookup)
+			}
+			q.ReadBytesPerSecond, q.Subscriptions, q.Remove = 0, 1, []string{"read_bytes_per_second"}
 			must(r.access.SetQuota(root, q))
 			if open, next := finalError(stream), finalError(must(r.client.Subscribe(noisy, request))); open != io.EOF || next != io.EOF {
 				t.Errorf("without the limit on reads: %v, then %v", open, next)
@@ -271,26 +283,36 @@ func TestDelegatedRetention(t *testing.T) {
 	r := newRig(t, true)
 	root := t.Context()
 	team := r.token(root, "team", adminOf("a/b/**"))
-	set := func(ctx context.Context, filters ...string) codes.Code {
-		q := &api.SetRulesRequest{Known: must(r.client.GetRetention(ctx, &api.GetRetentionRequest{})).RulesNumber}
-		for _, f := range filters {
-			q.Rules = append(q.Rules, &api.RetentionPolicy{Filter: f, MaxBytes: 1 << 30})
-		}
-		_, err := r.client.SetRules(ctx, q)
+	set := func(ctx context.Context, filter string, bytes uint64) codes.Code {
+		_, err := r.client.SetRules(ctx, &api.SetRulesRequest{Rules: []*api.RetentionPolicy{{Filter: filter, MaxBytes: bytes}}})
 		return status.Code(err)
 	}
-	set(root, "a/**", "secret/**")
-	for filters, want := range map[string]codes.Code{
-		"a/** a/b/c":     codes.OK,
-		"a/b/c":          codes.PermissionDenied,
-		"a/** a/c":       codes.PermissionDenied,
-		"a/** secret/**": codes.PermissionDenied,
-	} {
-		if got := set(team, strings.Fields(filters)...); got != want {
-			t.Errorf("rules %s: got %v, want %v", filters, got, want)
+	var all sync.WaitGroup // concurrent changes of different filters don't conflict
+	for ctx, filters := range map[context.Context][]string{root: {"a/**", "a/b/**", "secret/**"}, team: {"a/b/c", "a/b/d"}} {
+		for _, f := range filters {
+			all.Go(func() {
+				if got := set(ctx, f, 1<<30); got != codes.OK {
+					t.Errorf("setting %s: %v", f, got)
+				}
+			})
 		}
 	}
-	for ctx, want := range map[context.Context]string{team: "[a/** a/b/c]", root: "[a/** a/b/c secret/**]"} {
+	all.Wait()
+	for i, c := range []struct {
+		filter string
+		want   codes.Code
+	}{
+		{"a/b/d", codes.OK},
+		{"a/b/d", codes.OK}, // a retry after a lost answer
+		{"a/b/**", codes.PermissionDenied},
+		{"secret/**", codes.PermissionDenied},
+		{"secret/none", codes.PermissionDenied},
+	} {
+		if got := set(team, c.filter, 0); got != c.want {
+			t.Errorf("removal %d, of %s: got %v, want %v", i, c.filter, got, c.want)
+		}
+	}
+	for ctx, want := range map[context.Context]string{team: "[a/** a/b/** a/b/c]", root: "[a/** a/b/** a/b/c secret/**]"} {
 		var got []string
 		for _, rule := range must(r.client.GetRetention(ctx, &api.GetRetentionRequest{})).Rules {
 			got = append(got, rule.Filter)

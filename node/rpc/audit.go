@@ -26,8 +26,9 @@ import (
 )
 
 const (
-	// maxAuditedBytes limits the size of an administrative request. It is large enough for the longest list of retention rules.
-	maxAuditedBytes = 2 << 20
+	// maxAuditedBytes limits the size of an administrative request, as JSON. It is large enough for a token with the longest
+	// rights. A larger request is refused rather than shortened, so padding can't hide a change from the audit log.
+	maxAuditedBytes = 16 << 10
 	// auditTimeout limits how long a node tries to store the result of a call.
 	auditTimeout = 3 * time.Second
 )
@@ -38,14 +39,29 @@ var secrets = regexp.MustCompile(secretPrefix + `[A-Z2-7]{26,}`)
 // auditRecord is the payload of a message in the audit log. Each call has two records with the same ID:
 // the request and the result.
 type auditRecord struct {
-	ID      string          `json:"id"`
-	Action  string          `json:"action"`
-	By      string          `json:"by"`
+	ID     string `json:"id"`
+	Action string `json:"action"`
+	By     string `json:"by"`
+	// Tokens lists the caller's token and then its ancestors. A name can be used again after a revocation, but an ID can't.
+	Tokens  []auditToken    `json:"tokens,omitempty"`
 	From    string          `json:"from"`
 	Node    string          `json:"node"`
 	Request json.RawMessage `json:"request,omitempty"`
 	Result  string          `json:"result,omitempty"`
 	Error   string          `json:"error,omitempty"`
+}
+
+type auditToken struct {
+	ID   access.ID `json:"id"`
+	Name string    `json:"name"`
+}
+
+// auditTokens returns the value of auditRecord.Tokens. It names the caller even if its token has just been revoked.
+func auditTokens(p *access.Policy, t *access.Token) (out []auditToken) {
+	for ; t != nil && t != access.Root; t = p.ByID(t.Parent) {
+		out = append(out, auditToken{t.ID, t.Name})
+	}
+	return out
 }
 
 // audits reports whether this node records a call. A cluster with neither TLS nor tokens keeps no audit log.
@@ -63,6 +79,7 @@ func (s *Server) audited(ctx context.Context, method string, request any, call f
 	}
 	c := callerOf(ctx)
 	r := auditRecord{ID: rand.Text(), Action: path.Base(method), By: c.who, Node: string(s.Replica.ID())}
+	r.Tokens = auditTokens(s.policy(), c.Token)
 	if p, ok := peer.FromContext(ctx); ok {
 		r.From = p.Addr.String()
 	}
@@ -80,7 +97,7 @@ func (s *Server) audited(ctx context.Context, method string, request any, call f
 	default:
 		return s.unavailable("nothing was changed, because the audit log can't be written: " + status.Convert(err).Message())
 	}
-	if err = checkValid(s.policy(), c.Token); err == nil {
+	if err = s.checkValid(s.policy(), c.Token); err == nil {
 		err = s.toStatus(call(ctx))
 	}
 	r.Request, r.Result, r.Error = nil, status.Code(err).String(), fmt.Sprintf("%.500s", status.Convert(err).Message())
@@ -93,15 +110,21 @@ func (s *Server) audited(ctx context.Context, method string, request any, call f
 	return err
 }
 
+var errTooLargeToAudit = fmt.Errorf("the request is too large for the audit log, which allows %s of JSON: split it into smaller ones",
+	message.Size(maxAuditedBytes))
+
 func encodeRequest(request any) (json.RawMessage, error) {
 	m, ok := request.(proto.Message)
 	if !ok { // a stream
 		return json.RawMessage("{}"), nil
 	}
-	if n := proto.Size(m); n > maxAuditedBytes {
-		return nil, fmt.Errorf("the request has %d bytes, but at most %d are allowed", n, maxAuditedBytes)
+	if proto.Size(m) > maxAuditedBytes { // don't even encode it
+		return nil, errTooLargeToAudit
 	}
 	b, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(m)
+	if len(b) > maxAuditedBytes { // escapes can make a text six times as long
+		return nil, errTooLargeToAudit
+	}
 	if secrets.Match(b) {
 		return nil, errors.New("the request contains the secret of a token: use the token's name instead")
 	}

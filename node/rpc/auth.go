@@ -31,6 +31,9 @@ const syncEvery = 100 * time.Millisecond
 // monitorWait limits how long a request for the status or the metrics waits for the newest tokens.
 const monitorWait = time.Second
 
+// expiryCheck is how often an open stream's token is compared with the cluster's time, which can jump.
+const expiryCheck = time.Second
+
 // caller is the client or node that makes a call.
 type caller struct {
 	*access.Token
@@ -139,7 +142,7 @@ func (s *Server) lookUp(ctx context.Context, method string, find func(*access.Po
 	if t == nil {
 		return caller{}, unauthenticated("%s", unknown)
 	}
-	return caller{Token: t, who: "token " + t.Name}, checkExpiry(t)
+	return caller{Token: t, who: "token " + t.Name}, s.checkExpiry(t)
 }
 
 // knowsTokens reports whether this node's tokens are recent enough for a method. A node that is still catching up can't trust
@@ -175,31 +178,36 @@ func (s *Server) syncPolicy(ctx context.Context) error {
 	}
 }
 
-func checkExpiry(t *access.Token) error {
-	if end := time.Unix(0, t.Expires); t.Expires != 0 && !time.Now().Before(end) {
-		return unauthenticated("token %s expired at %s: ask an administrator for a new one", t.Name, end.UTC().Format(time.RFC3339))
+// checkExpiry compares a token's expiry with the cluster's time, so that all nodes agree even if one has a wrong clock.
+func (s *Server) checkExpiry(t *access.Token) error {
+	if t.Expires == 0 || !t.Expired(s.Replica.Now().UnixNano()) {
+		return nil
 	}
-	return nil
+	end := time.Unix(0, t.Expires).UTC().Format(time.RFC3339)
+	if !s.Replica.KnowsTime() { // the client must try another node
+		return s.unavailable(fmt.Sprintf("token %s expired at %s by this node's clock, but no leader has confirmed the time", t.Name, end))
+	}
+	return unauthenticated("token %s expired at %s: ask an administrator for a new one", t.Name, end)
 }
 
 // checkValid returns an error if a token has expired, or was revoked or rotated.
-func checkValid(p *access.Policy, t *access.Token) error {
+func (s *Server) checkValid(p *access.Policy, t *access.Token) error {
 	if p.ByCredential(t.Credential()) == nil {
 		return unauthenticated("token %s was revoked, or its secret was replaced", t.Name)
 	}
-	return checkExpiry(t)
+	return s.checkExpiry(t)
 }
 
 // awaitInvalid returns when the token is no longer valid, or ctx ends.
 func (s *Server) awaitInvalid(ctx context.Context, t *access.Token) {
 	for {
 		p, changed := s.Replica.Policy()
-		if ctx.Err() != nil || checkValid(p, t) != nil {
+		if ctx.Err() != nil || s.checkValid(p, t) != nil {
 			return
 		}
 		var expired <-chan time.Time
 		if t.Expires != 0 {
-			expired = time.After(time.Until(time.Unix(0, t.Expires)))
+			expired = time.After(min(time.Unix(0, t.Expires).Sub(s.Replica.Now()), expiryCheck))
 		}
 		select {
 		case <-changed:
@@ -262,7 +270,7 @@ func (g guardedStream) SendMsg(m any) error {
 // whileValid runs a stream's handler, and stops it when the caller's token becomes invalid.
 func (s *Server) whileValid(ctx context.Context, stream grpc.ServerStream, handle func(grpc.ServerStream) error) error {
 	t := callerOf(ctx).Token
-	check := func() error { return checkValid(s.policy(), t) }
+	check := func() error { return s.checkValid(s.policy(), t) }
 	if t != access.Root {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithCancel(ctx)

@@ -77,7 +77,7 @@ func TestCompressedDelivery(t *testing.T) {
 
 func TestCompressedRequestIsRefused(t *testing.T) {
 	t.Parallel()
-	r, q := newRig(t, false), &grpc_health_v1.HealthCheckRequest{Service: strings.Repeat("x", 1<<20)}
+	r, q := newRig(t, false), &grpc_health_v1.HealthCheckRequest{Service: strings.Repeat("x", 100<<10)}
 	_, err := r.health.Check(t.Context(), q, grpc.UseCompressor("gzip"))
 	if !strings.Contains(fmt.Sprint(err), "no compressed requests") {
 		t.Errorf("got %.200v", err)

@@ -17,7 +17,6 @@ import (
 	"chorale/topic"
 
 	"github.com/hashicorp/raft"
-	"golang.org/x/sync/semaphore"
 	"golang.org/x/sync/singleflight"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
@@ -37,7 +36,7 @@ type consoleState struct {
 	history       monitor.History
 	subscriptions monitor.Subscriptions
 	// browsing allows one scan of the topics at a time, so that these scans use at most one processor.
-	browsing *semaphore.Weighted
+	browsing *limiter
 	traffic  costly[monitor.Traffic] // guarded by browsing
 	layouts  singleflight.Group
 	waste    costly[*api.Waste] // guarded by layouts
@@ -214,20 +213,23 @@ func (s *Server) BrowseTopics(ctx context.Context, q *api.BrowseTopicsRequest) (
 		return nil, err
 	}
 	defer allowed.release()
-	if err := allowed.take(ctx, s.Replica.ListingCost(filters...), ctx.Err); err != nil { // as in ListTopics
+	if err := allowed.admit(ctx, s.Replica.ListingCost(filters...)); err != nil { // as in ListTopics
 		return nil, err
 	}
-	if err := s.console.browsing.Acquire(ctx, 1); err != nil {
+	free, err := s.console.browsing.queue(ctx, allowed.team(), false)
+	if err != nil {
 		return nil, err
 	}
-	defer s.console.browsing.Release(1)
-	if err := checkValid(s.policy(), by); err != nil { // the call may have waited for a long time
+	defer free()
+	if err := s.checkValid(s.policy(), by); err != nil { // the call may have waited for a long time
 		return nil, err
 	}
 	// Finish counting the traffic even if the caller gives up. Otherwise callers that cancel early could keep the node from
 	// ever having a result to reuse.
 	yield := pace.New(s.consoleRest)
-	traffic, err := s.console.traffic.get(func() (monitor.Traffic, error) { return monitor.RecentTraffic(s.life, s.Replica, time.Now(), yield) })
+	traffic, err := s.console.traffic.get(func() (monitor.Traffic, error) {
+		return monitor.RecentTraffic(s.life, s.Replica, s.Replica.Now(), yield)
+	})
 	if err != nil {
 		return nil, err
 	}

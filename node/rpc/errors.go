@@ -11,9 +11,10 @@ import (
 	"chorale/access"
 	"chorale/api"
 	"chorale/membership/voters"
+	"chorale/message"
+	"chorale/node/budget"
 	"chorale/node/quota"
 	"chorale/node/replica"
-	"chorale/raftfsm"
 	"chorale/segments"
 
 	"github.com/hashicorp/raft"
@@ -60,19 +61,20 @@ func (s *Server) toStatus(err error) error {
 	var beyond *replica.BeyondEndError
 	var refused *voters.Refusal
 	var missing *segments.MissingError
+	var throttled *quota.Throttled
 	switch {
 	case errors.As(err, &refused) && refused.Reason == voters.ReasonUnknown:
 		return api.Error(codes.NotFound, refused.Reason, refused.Text, nil)
 	case errors.As(err, &refused):
 		return api.Error(codes.FailedPrecondition, refused.Reason, refused.Text, nil)
-	case errors.Is(err, raftfsm.ErrRulesChanged):
-		return api.Error(codes.FailedPrecondition, "RULES_CHANGED", err.Error(), nil)
 	case errors.Is(err, access.ErrDenied):
 		return api.Error(codes.PermissionDenied, "DENIED", err.Error(), nil)
 	case errors.Is(err, access.ErrNotFound):
 		return api.Error(codes.NotFound, "NOT_FOUND", err.Error(), nil)
+	case errors.As(err, &throttled):
+		return api.Throttled(err.Error(), throttled.RetryAfter)
 	case errors.Is(err, quota.ErrExceeded):
-		return api.Error(codes.ResourceExhausted, "QUOTA_EXCEEDED", err.Error(), nil)
+		return api.Error(codes.ResourceExhausted, api.ReasonQuota, err.Error(), nil)
 	case errors.Is(err, replica.ErrInvalid), errors.Is(err, access.ErrInvalid):
 		return api.Error(codes.InvalidArgument, "INVALID", err.Error(), nil)
 	case errors.As(err, &beyond):
@@ -87,7 +89,8 @@ func (s *Server) toStatus(err error) error {
 		return s.tryOthers("MISSING_FILE", err.Error(), map[string]string{
 			"file": missing.Meta.Name(), "position": strconv.FormatUint(missing.Position, 10),
 		})
-	case errors.Is(err, replica.ErrUnavailable), errors.Is(err, replica.ErrUnknown), notLeading(err), errors.Is(err, segments.ErrNotHere):
+	case errors.Is(err, replica.ErrUnavailable), errors.Is(err, replica.ErrUnknown), notLeading(err), errors.Is(err, segments.ErrNotHere),
+		errors.Is(err, budget.ErrClosed):
 		return s.unavailable(err.Error())
 	case errors.Is(err, context.Canceled) && s.life.Err() != nil:
 		return s.unavailable("this node is shutting down")
@@ -112,6 +115,10 @@ func publishError(err error) *api.PublishError {
 		out.Kind = api.PublishError_DENIED
 	case errors.Is(err, replica.ErrUnavailable), errors.Is(err, quota.ErrExceeded):
 		out.Kind = api.PublishError_UNAVAILABLE
+	}
+	if t, ok := errors.AsType[*quota.Throttled](err); ok {
+		out.Kind, out.RetryAfterMillis = api.PublishError_THROTTLED, uint64(t.RetryAfter.Milliseconds()+1)
+		out.Parts = uint32(min(t.Parts, message.MaxBatchMessages))
 	}
 	if payload, ok := errors.AsType[*replica.PayloadError](err); ok {
 		out.PayloadLimit = uint64(payload.Limit)

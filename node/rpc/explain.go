@@ -71,6 +71,13 @@ type explanation struct {
 }
 
 func (x *explanation) add(p recovery.Part) error {
+	cost := p.IndexBytes
+	if p.Files == 0 { // messages in memory are counted one by one
+		cost = p.Bytes.Estimate
+	}
+	if !seesSizes(x.allowed.token) {
+		p.IndexBytes, p.Stored, p.Cached, p.Decoded, p.Fetched = 0, 0, 0, 0, 0
+	}
 	x.read, x.decoded, x.cached = x.read+p.Read(), x.decoded+p.Decoded, x.cached+p.Cached
 	x.requests, x.fetched = x.requests+p.Requests, x.fetched+p.Fetched
 	x.bytes, x.messages = x.bytes.Plus(p.Bytes), x.messages.Plus(p.Messages)
@@ -83,10 +90,6 @@ func (x *explanation) add(p recovery.Part) error {
 		DecodedBytes: p.Decoded, Bytes: amount(p.Bytes), Messages: amount(p.Messages), Tier: tier,
 		ColdFiles: uint32(p.Remote), ColdRequests: p.Requests, ColdBytes: p.Fetched, Stores: stores,
 	})
-	cost := p.IndexBytes
-	if p.Files == 0 { // messages in memory are counted one by one
-		cost = p.Bytes.Estimate
-	}
 	x.allowed.charge(int64(cost) - searchBytes)
 	if p.Last < x.until {
 		if err := x.prepay(); err != nil {
@@ -121,11 +124,10 @@ func (x *explanation) run(p recovery.Part) (tier uint32, stores []*api.Store) {
 	return tier, stores
 }
 
-// store describes a file. If it must hide a name, it also hides the figures, because they include another team's
-// messages.
+// store describes a file. Its figures can include the messages of other teams, even if the caller may see both names.
 func (x *explanation) store(f segments.FileMeta) *api.Store {
-	if first, last := x.visible(f.FirstTopic), x.visible(f.LastTopic); first == "" || last == "" {
-		return &api.Store{FirstTopic: first, LastTopic: last}
+	if !seesSizes(x.allowed.token) {
+		return &api.Store{FirstTopic: x.visible(f.FirstTopic), LastTopic: x.visible(f.LastTopic)}
 	}
 	return monitor.Store(f)
 }
@@ -149,6 +151,7 @@ func (x *explanation) total() *api.ExplainTotal {
 	return &api.ExplainTotal{
 		ReadBytes: x.read, CachedBytes: x.cached, DecodedBytes: x.decoded, Bytes: amount(x.bytes), Messages: amount(x.messages),
 		ColdRequests: x.requests, ColdBytes: x.fetched, ColdNanos: int64(x.server.Replica.EstimateRequests(x.requests)),
+		SizesHidden: !seesSizes(x.allowed.token),
 	}
 }
 

@@ -127,11 +127,18 @@ func TestExplainHidesForeignTopics(t *testing.T) {
 			for _, p := range m.Parts {
 				for _, s := range p.Stores {
 					seen[s.FirstTopic+" to "+s.LastTopic] = true
-					hidden := s.FirstTopic == "" || s.LastTopic == ""
+					hidden := ctx == team
 					if hidden != (s.Topics == 0) || hidden != (s.Messages == 0) || hidden != (s.Bytes == 0) {
-						t.Errorf("the figures must be hidden if and only if a name is: %v", s)
+						t.Errorf("the figures must be hidden from the team, and only from it: %v", s)
 					}
 				}
+				sizes := p.TableBytes + p.ReadBytes + p.CachedBytes + p.DecodedBytes
+				if p.FilesRead > 0 && ((sizes == 0) != (ctx == team) || p.Bytes.Estimate == 0) {
+					t.Errorf("the team must see its own bytes, and only others the sizes of blocks: %v", p)
+				}
+			}
+			if sum := m.Total; sum != nil && (sum.SizesHidden != (ctx == team) || sum.SizesHidden != (sum.ReadBytes+sum.DecodedBytes == 0)) {
+				t.Errorf("total %v", sum)
 			}
 			text := m.String()
 			if ctx == team && (strings.Contains(text, "secret") || strings.Contains(text, "_audit")) {

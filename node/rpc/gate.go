@@ -4,14 +4,13 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"sync"
+
+	"chorale/api"
+	"chorale/node/budget"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/mem"
-	"google.golang.org/grpc/peer"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -25,12 +24,12 @@ const (
 	// maxListEntries limits the total number of entries in all repeated fields of a request. An entry of two bytes needs over
 	// 100 bytes when it is decoded.
 	maxListEntries = 1 << 19
-	// maxPublicCalls limits the number of open public calls per connection. A public call is one that needs no credentials.
-	maxPublicCalls = 16
+	// listEntryBytes is the memory for one decoded entry. Entries are counted only in requests of more than smallRequestBytes.
+	listEntryBytes, smallRequestBytes = 128, 128
 )
 
 // gate is a grpc.ServiceRegistrar that checks the caller of a unary method before gRPC reads the request. An interceptor runs
-// too late for that. The interceptor must still authenticate, because the token can be revoked before the request arrives.
+// too late for that. The interceptor must still authorize, because the token can be revoked before the request arrives.
 type gate struct{ *Server }
 
 func (g gate) RegisterService(service *grpc.ServiceDesc, impl any) {
@@ -40,59 +39,65 @@ func (g gate) RegisterService(service *grpc.ServiceDesc, impl any) {
 		name := "/" + service.ServiceName + "/" + m.MethodName
 		gated.Methods[i].Handler = func(srv any, ctx context.Context, decode func(any) error, next grpc.UnaryServerInterceptor) (answer any, err error) {
 			defer g.recoverPanic(name, &err)
-			if methods[name].audience == everyone {
-				err = g.public.run(ctx, func() (err error) { answer, err = m.Handler(srv, ctx, decode, next); return err })
-				return answer, err
-			}
-			if _, err := g.authenticate(ctx, name); err != nil {
-				g.metrics.countRefusal(err)
-				return nil, err
-			}
-			return m.Handler(srv, ctx, decode, next)
+			err = runCounted(ctx, func(in *counted) (err error) {
+				if methods[name].audience != everyone {
+					if _, err := g.authorize(ctx, name); err != nil {
+						err = g.toStatus(err)
+						g.metrics.countRefusal(err)
+						return err
+					}
+				}
+				answer, err = m.Handler(srv, ctx, func(q any) error { return in.receive(decode, q) }, next)
+				return err
+			})
+			return &counted{call: budget.From(ctx), message: answer}, err
 		}
 	}
 	g.grpc.RegisterService(&gated, impl)
 }
 
-// publicCalls applies maxPublicCalls. gRPC's own limit on streams is unsuitable: it would also count subscriptions, and a
-// client can have thousands of those.
-type publicCalls struct {
-	mu   sync.Mutex
-	open map[string]int // by the caller's host:port
-}
-
-func (p *publicCalls) run(ctx context.Context, call func() error) error {
-	from, _ := peer.FromContext(ctx)
-	defer p.add(from.Addr.String(), -1)
-	if p.add(from.Addr.String(), 1) > maxPublicCalls {
-		return status.Errorf(codes.ResourceExhausted, "this connection has %d open health checks: end one of them", maxPublicCalls)
-	}
-	return call()
-}
-
-// add changes the count of a connection, and returns the new count.
-func (p *publicCalls) add(address string, n int) int {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.open[address] += n; p.open[address] == 0 {
-		delete(p.open, address)
-	}
-	return p.open[address]
-}
-
-// boundedCodec applies maxListEntries before it decodes a request.
+// boundedCodec applies maxListEntries before it decodes a request, and reports the memory of messages to their calls.
 type boundedCodec struct{ encoding.CodecV2 }
 
 func (c boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
-	m, ok := v.(proto.Message)
-	if !ok || data.Len() <= maxListEntries {
-		return c.CodecV2.Unmarshal(data, v)
+	in := v.(*counted)
+	in.bytes.Store(int64(data.Len()))
+	m, ok := in.message.(proto.Message)
+	if !ok || data.Len() <= smallRequestBytes {
+		if err := in.call.Decoding(0); err != nil {
+			return err
+		}
+		return c.CodecV2.Unmarshal(data, in.message)
 	}
-	b := data.Materialize()
-	if n := listEntries(b, m.ProtoReflect().Descriptor()); n > maxListEntries {
+	whole := data.MaterializeToBuffer(api.Buffers)
+	defer whole.Free()
+	b := whole.ReadOnlyData()
+	n := listEntries(b, m.ProtoReflect().Descriptor())
+	in.bytes.Add(int64(n) * listEntryBytes)
+	if n > maxListEntries {
 		return fmt.Errorf("the request has %d messages, headers or other list entries: send at most %d at a time", n, maxListEntries)
 	}
+	if err := in.call.Decoding(in.bytes.Load()); err != nil {
+		return err
+	}
 	return proto.Unmarshal(b, m)
+}
+
+func (c boundedCodec) Marshal(v any) (mem.BufferSlice, error) {
+	out := v.(*counted)
+	data, err := c.CodecV2.Marshal(out.message)
+	if err != nil {
+		return nil, err
+	}
+	bytes := listEntryBytes
+	for _, b := range data {
+		bytes += cap(b.ReadOnlyData())
+	}
+	if _, ok := out.message.(proto.Message); ok { // the handler still has the message, and what it was made from
+		bytes += 2 * data.Len()
+	}
+	out.call.Sending(int64(bytes))
+	return data, nil
 }
 
 // listEntries counts the entries of all repeated fields in an encoded message. Like decoding, it stops at a malformed field.

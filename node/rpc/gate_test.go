@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"chorale/api"
+	"chorale/node/budget"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -50,7 +51,7 @@ func TestHealthChecksAreLimited(t *testing.T) {
 	r, q := newRig(t, false), &grpc_health_v1.HealthCheckRequest{}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	for range maxPublicCalls {
+	for range budget.MaxPublicCalls {
 		must(must(r.health.Watch(ctx, q)).Recv())
 	}
 	if _, err := r.health.Check(ctx, q); status.Code(err) != codes.ResourceExhausted {

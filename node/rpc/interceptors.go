@@ -24,7 +24,7 @@ import (
 // only the leader can answer, turn errors into gRPC statuses, and recover panics.
 func (s *Server) interceptStream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
 	if methods[info.FullMethod].audience == everyone {
-		return s.public.run(stream.Context(), func() error { return handle(srv, stream) })
+		return handle(srv, stream)
 	}
 	return s.intercept(stream.Context(), info.FullMethod, nil, func(ctx context.Context) error {
 		return s.whileValid(ctx, stream, func(stream grpc.ServerStream) error { return handle(srv, stream) })
@@ -36,6 +36,7 @@ func (s *Server) interceptUnary(ctx context.Context, q any, info *grpc.UnaryServ
 		return handle(ctx, q)
 	}
 	err = s.intercept(ctx, info.FullMethod, q, func(ctx context.Context) (err error) {
+		defer func() { answer = roundTotals(callerOf(ctx).Token, answer) }()
 		for deadline := time.Now().Add(electionRounds * s.ElectionTimeout); ; {
 			answer, err = handle(ctx, q)
 			if !errors.Is(err, replica.ErrNotLeader) || forwarded(ctx) {
@@ -54,6 +55,12 @@ func (s *Server) interceptUnary(ctx context.Context, q any, info *grpc.UnaryServ
 func (s *Server) intercept(ctx context.Context, method string, request any, call func(context.Context) error) (err error) {
 	defer s.recoverPanic(method, &err)
 	if ctx, err = s.authorize(ctx, method); err == nil {
+		if callerOf(ctx).who == anonymous {
+			s.metrics.anonymous.Inc()
+		}
+		err = awaitStart(ctx, method)
+	}
+	if err == nil {
 		err = s.admitAdmin(ctx, method, request)
 	}
 	if err == nil {
@@ -119,4 +126,11 @@ func (s *Server) recoverPanic(method string, err *error) {
 		s.metrics.panics.Inc()
 		*err = status.Errorf(codes.Internal, "bug in this node: %v", p)
 	}
+}
+
+// guard calls f, and returns an error if f panics. The interceptors can't recover a panic in a goroutine that a handler has started.
+func (s *Server) guard(method string, f func()) (err error) {
+	defer s.recoverPanic(method, &err)
+	f()
+	return nil
 }

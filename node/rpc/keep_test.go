@@ -48,7 +48,8 @@ func TestKeepLastAcrossReconnects(t *testing.T) {
 	defer cancel()
 	var gaps []client.Expired
 	o := client.SubscribeOptions{
-		Filters: []string{"a", "b"}, UntilTip: true, BatchBytes: minBatchBytes, OnExpired: func(e client.Expired) { gaps = append(gaps, e) },
+		Filters: []string{"a", "b"}, From: client.AfterSeq(0), UntilTip: true, BatchBytes: minBatchBytes,
+		OnReplaced: func(e client.Expired) { gaps = append(gaps, e) },
 	}
 	s := must(c.Subscribe(ctx, o))
 	must(s.Next(ctx))
@@ -58,7 +59,7 @@ func TestKeepLastAcrossReconnects(t *testing.T) {
 	for m, err := range must(c.Subscribe(ctx, o)).Messages(ctx) {
 		must(m, err)
 	}
-	if want := []client.Expired{{Topic: "a", After: 0, Last: 8}}; !slices.Equal(gaps, want) {
+	if want := []client.Expired{{Topic: "a", After: 0, Last: 8, Replaced: true}}; !slices.Equal(gaps, want) {
 		t.Errorf("got gaps %v, want %v", gaps, want)
 	}
 	for <-versions; len(versions) > 0; {
@@ -91,7 +92,7 @@ func TestPreviewsTakeTurns(t *testing.T) {
 	r := newRig(t, true)
 	q := &api.PreviewRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a/**", KeepLast: 1}}
 	must(r.client.PreviewRetention(t.Context(), q))
-	if !r.server.previewing.TryAcquire(1) {
+	if !r.server.previewing.slots.TryAcquire(1) {
 		t.Fatal("the first preview hasn't ended its turn")
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)

@@ -32,13 +32,18 @@ const (
 //
 // While recoveries are queued, a slot is used only half of the time. It stays unused after each read for as long as the read
 // took, because gRPC and the kernel are still sending the response. A long read also rests after each burst; see package pace.
+//
+// While another team publishes, a read always rests. If its team has more recoveries than places, the team then rests once more
+// for as long as both took. Other teams can use the slot meanwhile.
 type limiter struct {
 	size    int64
 	slots   *semaphore.Weighted
 	waiting atomic.Int64 // number of recoveries that wait for a slot
-	// lastPublish returns the time of the newest message.
+	// lastPublish returns when the newest message arrived, by this node's clock.
 	lastPublish func() time.Time
 	waited      func(time.Duration)
+	// crowded reports whether a team must leave room for others; see share.Node.Crowded. If it is nil, no team must.
+	crowded func(access.ID) bool
 
 	mu    sync.Mutex
 	lanes map[access.ID]*lane
@@ -58,6 +63,10 @@ func newLimiter(n int, lastPublish func() time.Time, waited func(time.Duration))
 	}
 	return &limiter{size: int64(n), slots: semaphore.NewWeighted(int64(n)), lanes: map[access.ID]*lane{}, lastPublish: lastPublish, waited: waited}
 }
+
+// newTurns returns a limiter for work of which a node does only one piece at a time. Use only its method queue. However many calls
+// a team has queued, another team waits for at most one of them.
+func newTurns() *limiter { return newLimiter(1, nil, nil) }
 
 // publishing reports whether a message has been published lately.
 func (l *limiter) publishing() bool { return time.Since(l.lastPublish()) <= publishPause }
@@ -82,14 +91,15 @@ func (l *limiter) acquire(ctx context.Context, team access.ID, unhurried bool) (
 	wait, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
 	l.waiting.Add(1)
-	free, err := l.queue(wait, team)
+	crowded := l.crowded != nil && l.crowded(team)
+	free, err := l.queue(wait, team, crowded)
 	l.waiting.Add(-1)
 	l.waited(time.Since(start))
 	if err != nil {
 		return nil, ctx.Err()
 	}
 	granted := time.Now()
-	s := &slot{limiter: l, unhurried: unhurried, free: sync.OnceFunc(free), resumed: granted}
+	s := &slot{limiter: l, unhurried: unhurried || crowded, free: sync.OnceFunc(free), resumed: granted}
 	s.late = time.AfterFunc(maxHold, s.free)
 	s.pace = pace.New(func() int {
 		if time.Since(granted) < maxRenewal {
@@ -101,20 +111,35 @@ func (l *limiter) acquire(ctx context.Context, team access.ID, unhurried bool) (
 }
 
 // queue waits in the team's lane, and then for a slot.
-func (l *limiter) queue(ctx context.Context, team access.ID) (free func(), err error) {
+func (l *limiter) queue(ctx context.Context, team access.ID, crowded bool) (free func(), err error) {
 	own := l.countUser(team, 1)
 	if err = own.places.Acquire(ctx, 1); err == nil {
 		if err = l.slots.Acquire(ctx, 1); err == nil {
-			return func() {
-				l.slots.Release(1)
+			granted := time.Now()
+			leave := func() {
 				own.places.Release(1)
 				l.countUser(team, -1)
+			}
+			return func() {
+				l.slots.Release(1)
+				if crowded && l.overbooked(own) {
+					time.AfterFunc(min(time.Since(granted), maxHold), leave)
+				} else {
+					leave()
+				}
 			}, nil
 		}
 		own.places.Release(1)
 	}
 	l.countUser(team, -1)
 	return nil, err
+}
+
+// overbooked reports whether several recoveries wait for a place in a lane.
+func (l *limiter) overbooked(own *lane) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return int64(own.users) > l.size+1 // a single recovery comes back while its last read still rests
 }
 
 // countUser adds 1 or -1 to the users of a team's lane, and returns the lane.

@@ -298,3 +298,32 @@ func TestTeamHasOneLane(t *testing.T) {
 		t.Errorf("a token and its child have used %d lanes, want 1", len(used))
 	}
 }
+
+// TestRecoveriesLeaveRoomForOtherTeams counts the reads of 1 ms that one team's recoveries make in a second.
+func TestRecoveriesLeaveRoomForOtherTeams(t *testing.T) {
+	for _, c := range []struct {
+		recoveries int
+		crowded    bool
+		want       int64
+	}{{1, false, 1000}, {1, true, 500}, {8, false, 500}, {8, true, 250}} {
+		synctest.Test(t, func(t *testing.T) {
+			l, end := newLimiter(1, time.Now, ignoreWait), time.Now().Add(time.Second)
+			l.crowded = func(access.ID) bool { return c.crowded }
+			var reads atomic.Int64
+			for range c.recoveries {
+				go func() {
+					for time.Now().Before(end) {
+						slot, _ := l.acquire(t.Context(), 1, false)
+						time.Sleep(time.Millisecond)
+						slot.release()
+						reads.Add(1)
+					}
+				}()
+			}
+			time.Sleep(2 * time.Second)
+			if got := reads.Load(); got < c.want-10 || got > c.want+10 {
+				t.Errorf("%+v: got %d reads", c, got)
+			}
+		})
+	}
+}

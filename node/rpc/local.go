@@ -12,11 +12,13 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Call calls a unary or server-streaming method of the Messages, Stream, Cluster or Console service without a network. The call
+// Call calls a unary or server-streaming method of any service for clients without a network. The call
 // goes through the interceptors, so ctx must carry the caller's metadata and peer. Each response is valid until take returns.
 func (s *Server) Call(ctx context.Context, method string, q proto.Message, take func(any) error) error {
 	stream := &localStream{ctx: ctx, request: q, take: take}
-	for _, service := range []*grpc.ServiceDesc{&api.Messages_ServiceDesc, &api.Stream_ServiceDesc, &api.Cluster_ServiceDesc, &api.Console_ServiceDesc} {
+	for _, service := range []*grpc.ServiceDesc{
+		&api.Messages_ServiceDesc, &api.Stream_ServiceDesc, &api.Cluster_ServiceDesc, &api.Console_ServiceDesc, &api.Access_ServiceDesc,
+	} {
 		prefix := "/" + service.ServiceName + "/"
 		for _, m := range service.Methods {
 			if prefix+m.MethodName == method {

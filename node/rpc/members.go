@@ -82,6 +82,10 @@ func (s *Server) Drain(ctx context.Context, q *api.DrainRequest) (*api.DrainResp
 	}
 	s.draining.Lock()
 	defer s.draining.Unlock()
+	// A node that has just restarted may not be reachable yet. The check below decides.
+	if !s.stopping.Load() {
+		s.Replica.Voters().AwaitOthers(ctx)
+	}
 	// Mark this node as stopping before checking the other nodes. If two nodes drain at the same time, at least one of them
 	// then sees that the other is stopping.
 	if !s.stopping.CompareAndSwap(false, true) { // already drained

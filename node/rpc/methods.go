@@ -54,6 +54,7 @@ var methods = map[string]struct {
 	api.Stream_ListTopics_FullMethodName:       {audience: users},
 	api.Stream_GetStatus_FullMethodName:        {audience: users, monitor: true},
 	api.Stream_GetProducer_FullMethodName:      {audience: users},
+	api.Stream_OpenProducer_FullMethodName:     {audience: users},
 	api.Stream_GetRetention_FullMethodName:     {audience: users},
 	api.Stream_PreviewRetention_FullMethodName: {audience: admins},
 	api.Stream_SetRules_FullMethodName:         {audience: admins, audit: true},
@@ -62,6 +63,7 @@ var methods = map[string]struct {
 	api.Messages_Send_FullMethodName:          {audience: users},
 	api.Messages_Read_FullMethodName:          {audience: users, stale: true},
 	api.Messages_GetLatest_FullMethodName:     {audience: users, stale: true},
+	api.Messages_OpenInstance_FullMethodName:  {audience: users},
 	api.Messages_GetLastNumber_FullMethodName: {audience: users},
 
 	api.Access_ListTokens_FullMethodName:  {audience: users},
@@ -96,14 +98,14 @@ func (s *Server) authorize(ctx context.Context, method string) (context.Context,
 	if err != nil {
 		return nil, err
 	}
-	if c.who == anonymous {
-		s.metrics.anonymous.Inc()
-	}
+	s.identify(ctx, c)
 	switch want := methods[method].audience; {
 	case want == nodes && !c.node:
 		return nil, fmt.Errorf("%w: only nodes may call %s", access.ErrDenied, method)
 	case want == operators && !c.Operator(), want == admins && len(c.Admin) == 0:
 		return nil, c.CheckAdmin("**")
+	case method == api.Messages_Send_FullMethodName && len(c.Publish)+len(c.Admin) == 0: // before the node reads a large request
+		return nil, c.CheckPublish("**")
 	}
 	ctx = context.WithValue(ctx, callerKey{}, c)
 	return ctx, s.checkTarget(ctx)

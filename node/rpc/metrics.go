@@ -30,6 +30,7 @@ type metrics struct {
 	subscriptions atomic.Int64
 	recovering    atomic.Int64
 	recoveryWait  prometheus.Histogram
+	shareWait     prometheus.Counter
 	panics        prometheus.Counter
 	anonymous     prometheus.Counter
 	refused       *prometheus.CounterVec
@@ -48,8 +49,10 @@ func newMetrics(o Options) *metrics {
 		registry: prometheus.NewRegistry(),
 		batches: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Namespace: namespace, Name: "publish_batches_total",
-			Help: "Published batches that clients and other nodes sent to this node, by outcome: ok, invalid, denied, unavailable or unknown.",
+			Help: "Published batches that clients and other nodes sent to this node, by outcome: ok, invalid, denied, throttled, unavailable or unknown.",
 		}, []string{"outcome"}),
+		shareWait: counter("fair_share_wait_seconds_total",
+			"Time that published batches have waited, because their team was busy while other teams published (--fair-share)."),
 		batchBytes: counter("publish_bytes_total", "Bytes of published batches that clients and other nodes sent to this node."),
 		ack:        seconds("publish_ack_seconds", "Time from the arrival of a batch at this node to its acknowledgement. Refused batches don't count."),
 		delivery: seconds("delivery_seconds",
@@ -66,7 +69,7 @@ func newMetrics(o Options) *metrics {
 		}, []string{"reason"}),
 		panics: counter("handler_panics_total", "Requests that failed because of a bug in this node. The log has details."),
 	}
-	m.registry.MustRegister(m.batches, m.batchBytes, m.ack, m.delivery, m.messages, m.recordBytes, m.sentFileBytes, m.recoveryWait, m.panics,
+	m.registry.MustRegister(m.batches, m.batchBytes, m.ack, m.delivery, m.messages, m.recordBytes, m.sentFileBytes, m.recoveryWait, m.shareWait, m.panics,
 		m.anonymous, m.refused, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Namespace: namespace, Name: "subscriptions_recovering",
@@ -81,8 +84,11 @@ func newMetrics(o Options) *metrics {
 			ConstLabels: prometheus.Labels{"node_id": string(o.Replica.ID()), "version": o.Version},
 		}, func() float64 { return 1 }))
 	registerCompression(m.registry)
+	if o.Budget != nil {
+		m.registry.MustRegister(budgetCollector{o.Budget})
+	}
 	// Create each series with the value 0. If a series first appeared with the value 1, Prometheus would miss that increase.
-	for _, outcome := range []string{"ok", "invalid", "denied", "unavailable", "unknown"} {
+	for _, outcome := range []string{"ok", "invalid", "denied", "throttled", "unavailable", "unknown"} {
 		m.batches.WithLabelValues(outcome)
 	}
 	for _, reason := range []string{"unauthenticated", "denied", "quota_exceeded"} {

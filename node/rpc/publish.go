@@ -8,6 +8,7 @@ import (
 
 	"chorale/access"
 	"chorale/api"
+	"chorale/node/budget"
 	"chorale/node/quota"
 	"chorale/node/replica"
 	"chorale/raftfsm"
@@ -21,8 +22,13 @@ const maxPending = 4096
 
 // Publish implements api.StreamServer. Results are sent in the order of the batches.
 func (s *Server) Publish(stream grpc.BidiStreamingServer[api.PublishRequest, api.PublishResponse]) error {
-	ctx := stream.Context()
+	ctx, abort := context.WithCancelCause(stream.Context())
+	defer abort(nil)
 	if err := stream.SendHeader(metadata.Pairs(api.ClusterKey, s.cluster())); err != nil {
+		return err
+	}
+	call := budget.From(ctx)
+	if err := call.Hold(publishStreamBytes); err != nil {
 		return err
 	}
 	// Receive in another goroutine: if the client sends nothing, RecvMsg blocks until this handler returns.
@@ -30,7 +36,10 @@ func (s *Server) Publish(stream grpc.BidiStreamingServer[api.PublishRequest, api
 	var last error
 	go func() {
 		defer close(pending)
-		last = s.receive(stream, pending)
+		if bug := s.guard(api.Stream_Publish_FullMethodName, func() { last = s.receive(stream, pending) }); bug != nil {
+			last = bug
+			abort(bug) // the batch that caused the panic gets no result
+		}
 	}()
 	for {
 		var result chan *api.PublishResponse
@@ -43,7 +52,7 @@ func (s *Server) Publish(stream grpc.BidiStreamingServer[api.PublishRequest, api
 			case <-s.life.Done():
 				return s.life.Err() // every batch received so far has been answered
 			case <-ctx.Done():
-				return ctx.Err()
+				return context.Cause(ctx)
 			}
 		}
 		if !more {
@@ -57,15 +66,17 @@ func (s *Server) Publish(stream grpc.BidiStreamingServer[api.PublishRequest, api
 			if err := stream.Send(r); err != nil {
 				return err
 			}
+			call.Release(resultBytes(r))
 		case <-ctx.Done():
-			return ctx.Err()
+			return context.Cause(ctx)
 		}
 	}
 }
 
-// receive submits batches until the stream ends. It returns io.EOF if the client closed the stream.
+// receive submits batches until the stream ends. It returns io.EOF if the client closed the stream, or after a batch was
+// throttled. The batches after that one would use up the quota, only to be refused for the gap in their numbers.
 func (s *Server) receive(stream grpc.ServerStream, pending chan<- chan *api.PublishResponse) error {
-	ctx := stream.Context()
+	ctx := quota.WithShortHold(stream.Context())
 	for {
 		frame := new(api.BatchFrame)
 		if err := stream.RecvMsg(frame); err != nil {
@@ -80,32 +91,44 @@ func (s *Server) receive(stream grpc.ServerStream, pending chan<- chan *api.Publ
 		}
 		start, id, bytes := time.Now(), frame.ID, len(frame.BatchBytes())
 		by := replica.WithPublisher(ctx, access.Credential{ID: access.ID(frame.TokenID), Hash: frame.TokenHash})
-		s.submit(by, frame.BatchBytes(), func(outcomes []raftfsm.Outcome, err error) {
+		throttled := s.submit(by, frame.BatchBytes(), true, func(outcomes []raftfsm.Outcome, err error) {
 			frame.Release()
 			r := publishResponse(id, outcomes, err)
 			s.metrics.published(bytes, time.Since(start), r.Error)
+			_ = budget.From(ctx).Hold(resultBytes(r)) // if the connection is closed, the handler ends
 			result <- r
 		})
+		if throttled {
+			return io.EOF
+		}
 	}
 }
 
 // submit publishes a batch for the caller. See replica.Replica.Submit. The publisher's credential in ctx is used only if
-// another node has forwarded the batch. Otherwise submit uses the caller's own credential.
-func (s *Server) submit(ctx context.Context, batch []byte, done func([]raftfsm.Outcome, error)) {
+// another node has forwarded the batch. Otherwise submit uses the caller's own credential. It reports whether a rate
+// quota has refused the batch. See admitBatch for the argument "splits".
+func (s *Server) submit(ctx context.Context, batch []byte, splits bool, done func([]raftfsm.Outcome, error)) (throttled bool) {
 	if forwarded(ctx) {
 		s.Replica.SubmitLocal(ctx, batch, s.Traces.Publish("commit", batch, done))
-		return
+		return false
 	}
 	traced := s.Traces.Publish("publish", batch, done)
-	if err := s.admitBatch(ctx, batch); err != nil {
+	if err := s.admitBatch(ctx, batch, splits); err != nil {
 		s.metrics.countRefusal(s.toStatus(err))
 		if errors.Is(err, quota.ErrExceeded) { // trace only this refusal: it implies that the caller may publish to these topics
 			done = traced
 		}
 		done(nil, err)
-		return
+		_, throttled = errors.AsType[*quota.Throttled](err)
+		return throttled
 	}
-	s.Replica.Submit(replica.WithPublisher(ctx, callerOf(ctx).Credential()), batch, traced)
+	shared, err := s.awaitShare(ctx, len(batch), traced)
+	if err != nil {
+		traced(nil, err)
+		return false
+	}
+	s.Replica.Submit(replica.WithPublisher(ctx, callerOf(ctx).Credential()), batch, shared)
+	return false
 }
 
 func publishResponse(id uint64, outcomes []raftfsm.Outcome, err error) *api.PublishResponse {

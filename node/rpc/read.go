@@ -12,6 +12,7 @@ import (
 	"chorale/api"
 	"chorale/internal/verify"
 	"chorale/message"
+	"chorale/node/budget"
 	"chorale/node/replica"
 	"chorale/topic"
 
@@ -20,30 +21,80 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// Each message and each gap in a ReadResponse carries the name of its topic. Even with the longest names, these limits keep a
-// response below the 4 MiB that gRPC clients accept by default.
+// Each message and each gap in a ReadResponse carries the name of its topic, and each message carries a position. Even with
+// the longest names, these limits keep a response below the 4 MiB that gRPC clients accept by default.
 const (
 	readBatchBytes  = 64 << 10
-	gapsPerResponse = 1000
+	gapsPerResponse = 500
 )
+
+// maxPositionBytes limits ReadRequest.position.
+const maxPositionBytes = 64 << 10
 
 // Read implements api.MessagesServer.
 func (s *Server) Read(q *api.ReadRequest, stream grpc.ServerStreamingServer[api.ReadResponse]) error {
 	request := q.Subscription()
 	request.MaxBatchBytes = readBatchBytes
-	var v *verify.Verifier
+	r := reader{text: q.Text, send: stream.Send, call: budget.From(stream.Context())}
+	if start, ok := q.Start.(*api.ReadRequest_Position); ok {
+		if err := r.resume(request, start.Position); err != nil {
+			return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+		}
+	}
 	return s.eachFrame(stream.Context(), request, func(f *api.Frame) error {
-		if f.Opened == nil {
-			return decodeFrame(v, f, q.Text, stream.Send)
+		if f.Opened != nil {
+			return r.open(request, f, q.AllowGaps)
 		}
-		filters, err := topic.ParseFilters(f.Opened.Filters...)
-		if err != nil {
-			return err
-		}
-		v = verify.New(filters, f.Opened.AfterSeq, math.MaxUint64) // Subscribe decides where the stream ends
-		v.StartAt(request.GetFromTime())
-		return stream.Send(&api.ReadResponse{Opened: f.Opened, ScannedSeq: v.Scanned(), TipSeq: f.TipSeq, Stale: f.Stale, Epoch: f.Epoch})
+		return r.decode(f)
 	})
+}
+
+// reader does for the caller of Read what the Go client does for itself: it verifies frames, finds gaps, and keeps the position.
+type reader struct {
+	text     bool // see ReadRequest.text
+	send     func(*api.ReadResponse) error
+	verifier *verify.Verifier
+	position verify.Position
+	call     *budget.Call
+	held     int64 // bytes of the verifier's topics that the call counts
+}
+
+// resume makes q start at a position.
+func (r *reader) resume(q *api.SubscribeRequest, position string) (err error) {
+	if len(position) > maxPositionBytes {
+		return fmt.Errorf("the position has %d bytes: at most %d are allowed", len(position), maxPositionBytes)
+	}
+	if r.position, err = verify.ParsePosition(position); err != nil {
+		return err
+	}
+	if r.position.Resume(q); len(q.Filters) == 0 {
+		q.Filters = r.position.Filters
+	}
+	return nil
+}
+
+// open sends the first response.
+func (r *reader) open(q *api.SubscribeRequest, f *api.Frame, allowGaps bool) error {
+	filters, err := topic.ParseFilters(f.Opened.Filters...)
+	if err != nil {
+		return err
+	}
+	if err := r.position.CheckFilters(filters.Canonical()); err != nil {
+		return fmt.Errorf("%w: %w; to continue with other filters, start after seq %d", replica.ErrInvalid, err, r.position.Seq)
+	}
+	r.verifier, r.position = verify.Open(q, r.position, filters, f, math.MaxUint64) // Subscribe decides where the stream ends
+	if !allowGaps {
+		r.verifier.StopAtGap()
+	}
+	out := r.response(f)
+	out.Opened = f.Opened
+	return r.send(out)
+}
+
+// response returns a response that stays at the current position.
+func (r *reader) response(f *api.Frame) *api.ReadResponse {
+	p := r.position.At(r.position.Seq)
+	return &api.ReadResponse{ScannedSeq: p.Seq, TipSeq: f.TipSeq, Stale: f.Stale, Throttled: f.Throttled, Epoch: f.Epoch, Position: p.Short().String()}
 }
 
 // eachFrame runs Subscribe and passes each frame to take.
@@ -52,34 +103,65 @@ func (s *Server) eachFrame(ctx context.Context, q *api.SubscribeRequest, take fu
 	return s.Subscribe(q, &grpc.GenericServerStream[api.SubscribeRequest, api.SubscribeResponse]{ServerStream: stream})
 }
 
-// decodeFrame verifies a frame, and sends its gaps and then its messages.
-func decodeFrame(v *verify.Verifier, f *api.Frame, text bool, send func(*api.ReadResponse) error) error {
-	before := v.Scanned()
+// decode verifies a frame, and sends its gaps and then its messages.
+func (r *reader) decode(f *api.Frame) error {
+	v := r.verifier
 	records, _, bad := v.Accept(f)
 	if bad != nil {
 		return api.Error(codes.DataLoss, "DAMAGED", "this node read wrong data: "+bad.Reason+"; resume on another node", nil)
 	}
-	out := &api.ReadResponse{ScannedSeq: before, TipSeq: f.TipSeq, Stale: f.Stale, Epoch: f.Epoch}
-	for _, span := range v.Spans() {
-		if span.Last > before {
-			out.Trimmed = append(out.Trimmed, &api.Trimmed{Filter: span.Filter, After: span.After, Last: span.Last, Until: span.Until, Version: span.Version})
+	if more := v.Topics().Bytes() - r.held; more > 0 {
+		r.held += more
+		if err := r.call.Hold(more); err != nil {
+			return err
 		}
 	}
-	for _, gap := range v.Gaps() {
-		if len(out.Expired) == gapsPerResponse {
-			if err := send(out); err != nil {
+	v.Update(&r.position, f)
+	var trimmed []*api.Trimmed
+	for _, span := range r.position.Spans {
+		if span.Last > r.position.Seq {
+			trimmed = append(trimmed, &api.Trimmed{Filter: span.Filter, After: span.After, Last: span.Last, Until: span.Until, Version: span.Version})
+		}
+	}
+	var expired []*api.Expired
+	for _, g := range v.Gaps() {
+		if len(expired) == gapsPerResponse {
+			out := r.response(f)
+			out.Trimmed, out.Expired, trimmed, expired = trimmed, expired, nil, nil
+			if err := r.send(out); err != nil {
 				return err
 			}
-			out = &api.ReadResponse{ScannedSeq: before, TipSeq: f.TipSeq, Stale: f.Stale, Epoch: f.Epoch}
 		}
-		out.Expired = append(out.Expired, &api.Expired{Topic: gap.Topic, After: gap.After, Last: gap.Last, Forgotten: gap.Forgotten})
+		expired = append(expired, &api.Expired{Topic: g.Topic, After: g.After, Last: g.Last, Forgotten: g.Forgotten, Replaced: g.Replaced, At: g.At})
 	}
-	topics := v.Topics()
-	for r := range message.Records(records) {
-		out.Messages = append(out.Messages, decodeRecord(r, topics.Name(r.Topic()), text))
+	messages := r.messages(records)
+	r.position.Seq = v.Scanned()
+	out := r.response(f)
+	out.Trimmed, out.Expired, out.Messages = trimmed, expired, messages
+	if err := r.send(out); err != nil {
+		return err
 	}
-	out.ScannedSeq = v.Scanned()
-	return send(out)
+	if gap, ok := v.Stopped(); ok {
+		return api.Error(codes.OutOfRange, api.ReasonExpired, gap.String()+"; to continue without them, set allow_gaps=true", map[string]string{
+			"topic": gap.Topic, "after": fmt.Sprint(gap.After), "last": fmt.Sprint(gap.Last), "forgotten": fmt.Sprint(gap.Forgotten),
+		})
+	}
+	return nil
+}
+
+// messages decodes verified records, and gives each its position.
+func (r *reader) messages(records []byte) (out []*api.Delivery) {
+	if len(records) == 0 {
+		return nil
+	}
+	r.position.NotBefore = 0 // the start time only selects the first message
+	topics, short := r.verifier.Topics(), r.position.Short()
+	for record := range message.Records(records) {
+		d := decodeRecord(record, topics.Name(record.Topic()), r.text)
+		d.Position = short.At(d.Seq).String()
+		out = append(out, d)
+	}
+	return out
 }
 
 // decodeRecord returns a copy of a record. If text is true, a payload or header value that is valid UTF-8 goes into the Text
@@ -108,6 +190,7 @@ func (s *Server) GetLatest(ctx context.Context, q *api.GetLatestRequest) (*api.D
 	if err := topic.Validate(q.Topic); err != nil {
 		return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
+	ctx = withSingleAnswer(ctx)
 	// An empty subscription checks the caller's rights, and waits until this node has all acknowledged messages.
 	empty := &api.SubscribeRequest{
 		Filters: []string{q.Topic}, Start: &api.SubscribeRequest_FromTip{FromTip: true}, UntilTip: true, AllowStale: q.AllowStale,
@@ -118,7 +201,7 @@ func (s *Server) GetLatest(ctx context.Context, q *api.GetLatestRequest) (*api.D
 	}
 	for expired := uint64(0); ; {
 		last := s.Replica.LastSeqOf(q.Topic)
-		if err := checkValid(s.policy(), callerOf(ctx).Token); err != nil { // the node may have applied a revocation meanwhile
+		if err := s.checkValid(s.policy(), callerOf(ctx).Token); err != nil { // the node may have applied a revocation meanwhile
 			return nil, err
 		}
 		if last == 0 || last == expired {

@@ -76,11 +76,11 @@ func TestManyGaps(t *testing.T) {
 	}
 	all, _ := topic.ParseFilters("**")
 	var got string
-	err := decodeFrame(verify.New(all, 0, math.MaxUint64), f, false, func(r *api.ReadResponse) error {
+	r := reader{verifier: verify.New(all, 0, math.MaxUint64), send: func(r *api.ReadResponse) error {
 		got += fmt.Sprintln(len(r.Trimmed), len(r.Expired), r.ScannedSeq)
 		return nil
-	})
-	if err != nil || got != "1 1000 0\n0 1 1001\n" {
+	}}
+	if err := r.decode(f); err != nil || got != "1 500 0\n0 1 501\n" {
 		t.Error(got, err)
 	}
 }

@@ -2,10 +2,8 @@ package rpc
 
 import (
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
-	"regexp"
 	"strconv"
 	"time"
 
@@ -26,7 +24,7 @@ func (s *Server) Send(ctx context.Context, q *api.SendRequest) (*api.SendRespons
 	}
 	var response *api.PublishResponse
 	start, done := time.Now(), make(chan error, 1)
-	s.submit(ctx, batch, func(outcomes []raftfsm.Outcome, err error) {
+	s.submit(ctx, batch, false, func(outcomes []raftfsm.Outcome, err error) {
 		response = publishResponse(0, outcomes, err)
 		s.metrics.published(len(batch), time.Since(start), response.Error)
 		done <- err
@@ -45,31 +43,7 @@ func (s *Server) Send(ctx context.Context, q *api.SendRequest) (*api.SendRespons
 	case err != nil:
 		return nil, s.toStatus(err) // as a plain error, this could make interceptUnary forward the call and bypass quotas
 	}
-	return acknowledge(response.Outcomes)
-}
-
-// GetLastNumber implements api.MessagesServer.
-func (s *Server) GetLastNumber(ctx context.Context, q *api.GetLastNumberRequest) (out *api.GetProducerResponse, err error) {
-	id, err := namedProducer(q.Producer)
-	if err != nil {
-		return nil, err
-	}
-	err = s.Call(ctx, api.Stream_GetProducer_FullMethodName, &api.GetProducerRequest{ProducerId: id[:]}, func(answer any) error {
-		out = answer.(*api.GetProducerResponse)
-		return nil
-	})
-	return out, err
-}
-
-var producerName = regexp.MustCompile(`^[!-~]{1,255}$`)
-
-// namedProducer returns the ID of a producer: the first 16 bytes of the SHA-256 of its name.
-func namedProducer(name string) (message.ProducerID, error) {
-	if !producerName.MatchString(name) {
-		return message.ProducerID{}, fmt.Errorf("%w: producer %.80q: want 1 to 255 printable ASCII characters without spaces", replica.ErrInvalid, name)
-	}
-	sum := sha256.Sum256([]byte(name))
-	return message.ProducerID(sum[:]), nil
+	return acknowledge(response.Outcomes, q.Number)
 }
 
 // encodeBatch checks a request and returns it as a batch.
@@ -79,6 +53,9 @@ func encodeBatch(q *api.SendRequest) (_ []byte, err error) {
 	}
 	if (q.Producer == "") != (q.Number == 0) || q.Number+uint64(len(q.Messages)) < q.Number {
 		return nil, fmt.Errorf("%w: give both a producer and a number that counts from 1, or neither", replica.ErrInvalid)
+	}
+	if q.Producer == "" && q.Instance != 0 {
+		return nil, fmt.Errorf("%w: an instance needs the producer that it belongs to", replica.ErrInvalid)
 	}
 	var producer message.ProducerID
 	var step uint64 // without a producer, all numbers are 0
@@ -106,7 +83,7 @@ func encodeBatch(q *api.SendRequest) (_ []byte, err error) {
 		text := fmt.Sprintf("the messages have %s, but at most %s are allowed: send fewer at a time", message.Size(b.Bytes()), message.Size(message.MaxBatchBytes))
 		return nil, api.TooLarge(text, message.MaxBatchBytes)
 	}
-	return b.Encode(nil, producer), nil
+	return b.EncodeInstance(nil, producer, q.Instance), nil
 }
 
 func batchEntry(m *api.Message) (message.Entry, error) {
@@ -130,7 +107,7 @@ func batchEntry(m *api.Message) (message.Entry, error) {
 
 // acknowledge turns the outcomes of a batch into one Ack per unit, which is a group of messages that is stored atomically. The
 // batch must come from encodeBatch, which puts either all messages into one unit, or each message into its own.
-func acknowledge(outcomes []*api.Outcome) (*api.SendResponse, error) {
+func acknowledge(outcomes []*api.Outcome, firstNumber uint64) (*api.SendResponse, error) {
 	out := &api.SendResponse{}
 	for _, o := range outcomes {
 		for i := range uint64(o.Units) {
@@ -143,7 +120,11 @@ func acknowledge(outcomes []*api.Outcome) (*api.SendResponse, error) {
 			case api.Outcome_NUMBER_GAP:
 				return nil, wrongNumber(o.Kind, "the producer has skipped a number", o.Seq)
 			case api.Outcome_PRODUCER_UNKNOWN:
-				return nil, wrongNumber(o.Kind, "the producer is new, or the cluster has forgotten it", 1)
+				return nil, wrongNumber(o.Kind, "the producer is new, or the cluster has forgotten it and its outcomes", 1)
+			case api.Outcome_FENCED:
+				return nil, errFenced
+			case api.Outcome_NUMBER_REUSED:
+				return nil, reusedNumber(firstNumber+uint64(o.Index), o.Seq)
 			}
 			out.Acks = append(out.Acks, ack)
 		}
@@ -152,6 +133,14 @@ func acknowledge(outcomes []*api.Outcome) (*api.SendResponse, error) {
 }
 
 func wrongNumber(kind api.Outcome_Kind, why string, next uint64) error {
-	text := fmt.Sprintf("nothing was stored: %s; send number %d next", why, next)
+	text := fmt.Sprintf("this request stored nothing: %s; send number %d next", why, next)
 	return api.Error(codes.FailedPrecondition, kind.String(), text, map[string]string{"next_number": strconv.FormatUint(next, 10)})
+}
+
+func reusedNumber(number, next uint64) error {
+	text := fmt.Sprintf("this request stored nothing: the producer has used number %d for a different message. "+
+		"Open the producer when your program starts, and continue after its last number", number)
+	return api.Error(codes.FailedPrecondition, api.Outcome_NUMBER_REUSED.String(), text, map[string]string{
+		"number": strconv.FormatUint(number, 10), "next_number": strconv.FormatUint(next, 10),
+	})
 }

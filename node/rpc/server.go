@@ -14,6 +14,7 @@ import (
 
 	"chorale/access"
 	"chorale/api"
+	"chorale/node/budget"
 	"chorale/node/compression"
 	"chorale/node/handshake"
 	"chorale/node/quota"
@@ -22,7 +23,6 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"golang.org/x/sync/semaphore"
 	"golang.org/x/sync/singleflight"
 	"google.golang.org/grpc"
@@ -44,6 +44,8 @@ type Options struct {
 	// Credentials tell the gRPC server which connections use TLS. They must return buffered connections. If the field is nil,
 	// no connection uses TLS.
 	Credentials credentials.TransportCredentials
+	// Budget, if not nil, appears in the metrics. The listeners add connections to it.
+	Budget *budget.Budget
 	// Members returns the nodes of the cluster, as known from Raft's configuration and gossip.
 	Members func() []*api.MemberStatus
 	// Drain begins the shutdown of the node and returns at once.
@@ -58,6 +60,8 @@ type Options struct {
 	// MaxRecoveries limits how many subscriptions can catch up at the same time. The limit only applies while messages are
 	// being published. 0 means the number of processors minus one.
 	MaxRecoveries int
+	// FairShare slows down a busy team while other teams publish; see package share.
+	FairShare bool
 	// ElectionTimeout is Raft's election timeout.
 	ElectionTimeout time.Duration
 	// AllowAnonymous gives callers without credentials the rights of an operator.
@@ -76,7 +80,6 @@ type Server struct {
 	health     *health.Server
 	recoveries *limiter
 	meter      quota.Meter
-	public     publicCalls
 	syncs      singleflight.Group // see syncPolicy
 	watching   sync.Mutex         // guards watches
 	watches    map[*access.Token]*tokenWatch
@@ -87,7 +90,7 @@ type Server struct {
 	// reading allows only one ReadState call at a time.
 	reading *semaphore.Weighted
 	// previewing allows only one preview of KeepLast at a time, because each can take hundreds of MiB on the leader.
-	previewing *semaphore.Weighted
+	previewing *limiter
 	// stopping is true while the node drains or checks whether it can drain. The mutex "draining" serializes calls of Drain.
 	stopping atomic.Bool
 	draining sync.Mutex
@@ -102,19 +105,22 @@ type Server struct {
 // New returns a server. The caller must connect Server.GRPC and Server.HTTP to listeners.
 func New(o Options) *Server {
 	s := &Server{Options: o, metrics: newMetrics(o), health: health.NewServer(), reading: semaphore.NewWeighted(1)}
-	s.previewing, s.console.browsing = semaphore.NewWeighted(1), semaphore.NewWeighted(1)
-	s.public.open = map[string]int{}
+	s.previewing, s.console.browsing = newTurns(), newTurns()
 	s.watches = map[*access.Token]*tokenWatch{}
 	s.AddGauge("subscriptions", "Open subscriptions on this node.", func() float64 { return float64(s.metrics.subscriptions.Load()) })
+	s.AddGauge("storage_quotas_nearly_full", "Tokens and subtrees that use at least 90 % of their quota --stored-bytes.", s.nearlyFullQuotas)
 	s.life, s.end = context.WithCancel(context.Background())
-	s.recoveries = newLimiter(o.MaxRecoveries, o.Replica.LastTime, func(d time.Duration) { s.metrics.recoveryWait.Observe(d.Seconds()) })
-	options := api.ServerOptions()
+	s.recoveries = newLimiter(o.MaxRecoveries, o.Replica.LastPublish, func(d time.Duration) { s.metrics.recoveryWait.Observe(d.Seconds()) })
+	if o.FairShare {
+		s.recoveries.crowded = o.Replica.Share().Crowded
+	}
+	options := append(api.ServerOptions(), s.transportOptions()...)
 	if o.Credentials != nil { // gRPC's read buffer would take memory even while a connection is idle
 		options = append(options, grpc.ReadBufferSize(0))
 	}
-	s.grpc = grpc.NewServer(append(options, grpc.Creds(o.Credentials), compression.RefuseRequests(),
+	s.grpc = grpc.NewServer(append(options, compression.RefuseRequests(),
 		grpc.MaxHeaderListSize(maxMetadataBytes), grpc.ForceServerCodecV2(boundedCodec{api.Codec()}),
-		grpc.ChainStreamInterceptor(s.interceptStream), grpc.ChainUnaryInterceptor(s.interceptUnary))...)
+		grpc.ChainStreamInterceptor(countStream, s.interceptStream), grpc.ChainUnaryInterceptor(s.interceptUnary))...)
 	api.RegisterAccessServer(gate{s}, s)
 	api.RegisterStreamServer(gate{s}, s)
 	api.RegisterMessagesServer(gate{s}, s)
@@ -144,7 +150,7 @@ func (s *Server) HTTP() http.Handler {
 			fmt.Fprintln(w, "warning:", wrong)
 		}
 	})
-	mux.Handle("GET "+metricsPage, s.guardPage(metricsPage, promhttp.HandlerFor(s.metrics.registry, promhttp.HandlerOpts{})))
+	mux.Handle("GET "+metricsPage, s.guardPage(metricsPage, s.metricsHandler()))
 	if s.Pprof {
 		mux.Handle("GET "+profilePage, s.guardPage(profilePage, http.DefaultServeMux))
 	}

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -19,6 +20,7 @@ import (
 	"chorale/disk"
 	"chorale/membership/voters"
 	"chorale/message"
+	"chorale/node/budget"
 	"chorale/node/handshake"
 	"chorale/node/replica"
 	"chorale/raftfsm"
@@ -53,7 +55,8 @@ type rig struct {
 	health  grpc_health_v1.HealthClient
 	mu      sync.Mutex
 	members func() []*api.MemberStatus
-	cutOff  string // if not "", why the node isn't ready
+	ahead   atomic.Int64 // of the wall clock, in ns
+	cutOff  string       // if not "", why the node isn't ready
 }
 
 // noPeers implements replica.Peers for a node that is alone.
@@ -99,6 +102,7 @@ func startRig(t testing.TB, transport replica.Transport, others replica.Peers, s
 	r.replica, err = replica.Open(replica.Settings{ID: id, Tuning: replica.Tuning{TipBytes: 1 << 20, SegmentBytes: 64 << 10, SnapshotBytes: 1 << 30}, Raft: config}, replica.Environment{
 		Files: r.files, Logs: store, Stable: store, Snapshots: raft.NewInmemSnapshotStore(),
 		Transport: transport, Peers: others, Log: hclog.NewNullLogger(),
+		Wall: func() time.Time { return time.Now().Add(time.Duration(r.ahead.Load())) },
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -126,6 +130,7 @@ func startRig(t testing.TB, transport replica.Transport, others replica.Peers, s
 	r.server = New(Options{
 		Replica: r.replica, Log: hclog.NewNullLogger(), Version: "test", NotReady: r.notReady, Unreached: func() string { return "" }, Pprof: true,
 		ElectionTimeout: replica.RaftConfig().ElectionTimeout, Plaintext: true,
+		Budget:  budget.New(budget.Limits{Bytes: rigBytes, Connections: 1000, Processors: 100}, hclog.NewNullLogger()),
 		Self:    handshake.Node{ID: id, Cluster: r.replica.Cluster, Directory: func() (none members.Directory) { return none }},
 		Members: func() []*api.MemberStatus { r.mu.Lock(); defer r.mu.Unlock(); return r.members() },
 	})
@@ -148,7 +153,7 @@ func (r *rig) listen() {
 		r.t.Fatal(err)
 	}
 	served := make(chan struct{})
-	go func() { defer close(served); r.server.GRPC().Serve(l) }()
+	go func() { defer close(served); r.server.GRPC().Serve(countingListener{l, r.server.Budget}) }()
 	conn, err := grpc.NewClient(l.Addr().String(), append(api.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
 	if err != nil {
 		r.t.Fatal(err)

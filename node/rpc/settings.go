@@ -2,10 +2,9 @@ package rpc
 
 import (
 	"context"
+	"crypto/sha256"
 	"fmt"
-	"maps"
 	"math"
-	"slices"
 
 	"chorale/access"
 	"chorale/api"
@@ -53,11 +52,12 @@ func (s *Server) GetRetention(ctx context.Context, q *api.GetRetentionRequest) (
 	if k.Retention != (raftfsm.Retention{}) {
 		out.Policies = []*api.RetentionPolicy{{Filter: retention.WholeStream, MaxAge: k.Age, MaxBytes: uint64(k.Retention.Bytes)}}
 	}
-	out.RulesNumber = k.Subtrees.Rules.Number
 	by := callerOf(ctx).Token
-	for _, r := range k.Subtrees.Rules.List {
+	for _, r := range k.Subtrees.Rules {
 		if by.Concerns(r.Filter) {
-			out.Rules = append(out.Rules, &api.RetentionPolicy{Filter: r.Filter, MaxAge: r.Age, MaxBytes: uint64(r.Bytes), KeepLast: uint64(r.KeepLast)})
+			out.Rules = append(out.Rules, &api.RetentionPolicy{
+				Filter: r.Filter, MaxAge: r.Age, MaxBytes: uint64(r.Bytes), KeepLast: uint64(r.KeepLast),
+			})
 		}
 	}
 	points, perTopic := k.Subtrees.TrimPoints, k.Subtrees.TrimPoints.PerTopic()
@@ -112,11 +112,12 @@ func (s *Server) preview(ctx context.Context, rule retention.Rule) (expiry.Delet
 	if err != nil {
 		return expiry.Deletion{}, err
 	}
-	if err := s.previewing.Acquire(ctx, 1); err != nil {
+	free, err := s.previewing.queue(ctx, allowed.team(), false)
+	if err != nil {
 		done(0)
 		return expiry.Deletion{}, err
 	}
-	defer s.previewing.Release(1)
+	defer free()
 	d, err := s.Replica.Preview(ctx, rule)
 	done(d.Examined)
 	return d, err
@@ -124,7 +125,7 @@ func (s *Server) preview(ctx context.Context, rule retention.Rule) (expiry.Delet
 
 // SetRules implements api.StreamServer.
 func (s *Server) SetRules(ctx context.Context, q *api.SetRulesRequest) (*api.SetRulesResponse, error) {
-	c := raftfsm.SetRules{Known: q.Known}
+	c := raftfsm.SetRules{ID: changeID(ctx, q.ChangeId), By: callerOf(ctx).Credential()}
 	for _, p := range q.Rules {
 		rule, err := retentionRule(p)
 		if err != nil {
@@ -132,64 +133,7 @@ func (s *Server) SetRules(ctx context.Context, q *api.SetRulesRequest) (*api.Set
 		}
 		c.Rules = append(c.Rules, rule)
 	}
-	if by := callerOf(ctx).Token; !by.Operator() {
-		current, err := s.Replica.Retention(ctx)
-		if err != nil {
-			return nil, err
-		}
-		if c.Rules, err = delegatedRules(by, s.policy().Team(by), current.Subtrees, c); err != nil {
-			return nil, err
-		}
-	}
-	if err := s.Replica.SetRules(ctx, c); err != nil {
-		return nil, err
-	}
-	return &api.SetRulesResponse{Number: q.Known + 1}, nil
-}
-
-// maxDelegatedRules limits how many of a team's filters can have a rule or a trim point. It keeps one team from using up the
-// cluster's limit.
-const maxDelegatedRules = 100
-
-// delegatedRules checks that a change only affects rules that the token administers. It returns the new rules, including those
-// that the token can't see.
-func delegatedRules(by, team *access.Token, current raftfsm.Subtrees, c raftfsm.SetRules) ([]retention.Rule, error) {
-	if c.Known != current.Rules.Number {
-		return nil, raftfsm.ErrRulesChanged
-	}
-	if err := retention.RulesAfter(c.Known, c.Rules).Check(); err != nil {
-		return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
-	}
-	var hidden, changed []retention.Rule
-	used := map[string]bool{}
-	for _, t := range slices.Concat(current.TrimPoints.List(), current.TrimPoints.PerTopic().Bounds().List()) {
-		used[t.Filter] = true
-	}
-	for _, r := range current.Rules.List {
-		used[r.Filter] = true
-		if !by.Concerns(r.Filter) {
-			hidden = append(hidden, r)
-		} else if !slices.Contains(c.Rules, r) {
-			changed = append(changed, r)
-		}
-	}
-	for _, r := range c.Rules {
-		if !by.Concerns(r.Filter) || !slices.Contains(current.Rules.List, r) {
-			changed = append(changed, r)
-		}
-	}
-	maps.DeleteFunc(used, func(filter string, _ bool) bool { return team.CheckAdmin(filter) != nil })
-	limit := max(len(used), maxDelegatedRules)
-	for _, r := range changed {
-		if err := by.CheckAdmin(r.Filter); err != nil {
-			return nil, err
-		}
-		used[r.Filter] = true
-	}
-	if len(used) > limit {
-		return nil, fmt.Errorf("%w: the administrator of a subtree can set retention for at most %d filters: ask an operator", access.ErrDenied, maxDelegatedRules)
-	}
-	return append(hidden, c.Rules...), nil
+	return &api.SetRulesResponse{}, s.Replica.SetRules(ctx, c)
 }
 
 // SetRetention implements api.StreamServer.
@@ -210,10 +154,19 @@ func (s *Server) SetRetention(ctx context.Context, q *api.SetRetentionRequest) (
 		}
 		r = raftfsm.Retention{Age: rule.Age, Bytes: rule.Bytes}
 	}
-	if err := s.Replica.SetRetention(ctx, r); err != nil {
+	if err := s.Replica.SetRetention(ctx, raftfsm.SetRetention{ID: changeID(ctx, q.ChangeId), Retention: r}); err != nil {
 		return nil, err
 	}
 	return &api.SetRetentionResponse{}, nil
+}
+
+// changeID returns the ID under which the cluster remembers one of the caller's changes, or zero if the request has none.
+func changeID(ctx context.Context, text string) raftfsm.ChangeID {
+	if text == "" {
+		return raftfsm.ChangeID{}
+	}
+	sum := sha256.Sum256(fmt.Appendf(nil, "change %d %s", callerOf(ctx).ID, text))
+	return raftfsm.ChangeID(sum[:])
 }
 
 func retentionRule(p *api.RetentionPolicy) (retention.Rule, error) {

@@ -9,7 +9,7 @@ import (
 	"chorale/api"
 	"chorale/disk"
 	"chorale/membership/voters"
-	"chorale/message"
+	"chorale/node/budget"
 	"chorale/node/files"
 	"chorale/node/replica"
 
@@ -37,12 +37,14 @@ func (s *Server) ListTopics(q *api.ListTopicsRequest, stream grpc.ServerStreamin
 	}
 	defer allowed.release()
 	// Charge the read quota one byte for each topic that the listing may have to check.
-	keepAlive := func() error { return stream.Send(&api.ListTopicsResponse{}) }
-	if err := allowed.take(ctx, s.Replica.ListingCost(filters...), keepAlive); err != nil {
+	if err := allowed.admit(ctx, s.Replica.ListingCost(filters...)); err != nil {
 		return err
 	}
 	topics, err := s.Replica.Topics(filters...)
 	if err != nil {
+		return err
+	}
+	if err := budget.From(ctx).Hold(int64(len(topics)) * listedTopicBytes); err != nil {
 		return err
 	}
 	for len(topics) > 0 {
@@ -57,18 +59,6 @@ func (s *Server) ListTopics(q *api.ListTopicsRequest, stream grpc.ServerStreamin
 		}
 	}
 	return nil
-}
-
-// GetProducer implements api.StreamServer. It needs the leader.
-func (s *Server) GetProducer(ctx context.Context, q *api.GetProducerRequest) (*api.GetProducerResponse, error) {
-	if len(q.ProducerId) != len(message.ProducerID{}) {
-		return nil, fmt.Errorf("%w: producer ID of %d bytes: want %d", replica.ErrInvalid, len(q.ProducerId), len(message.ProducerID{}))
-	}
-	last, err := s.Replica.Producer(ctx, callerOf(ctx).producer(message.ProducerID(q.ProducerId)))
-	if err != nil {
-		return nil, err
-	}
-	return &api.GetProducerResponse{LastNumber: last}, nil
 }
 
 // GetEnd implements api.PeerServer.
@@ -86,14 +76,20 @@ func (s *Server) GetHealth(_ context.Context, q *api.GetHealthRequest) (*api.Get
 	if err := json.Unmarshal(q.Clock, &leader); err != nil {
 		return nil, fmt.Errorf("%w: clock: %w", replica.ErrInvalid, err)
 	}
+	if s.Replica.Passive() { // the leader must not count on the files or the vote of a possible copy
+		return nil, fmt.Errorf("%w: %s", replica.ErrUnavailable, s.NotReady())
+	}
 	h := s.Replica.ReportHealth(leader)
-	h.Ends = h.Ends || s.stopping.Load()
+	h.Ends, h.LeaderUnreached = h.Ends || s.stopping.Load(), s.Unreached() != ""
 	b, err := json.Marshal(h)
 	return &api.GetHealthResponse{Health: b}, err
 }
 
 // GetStatus implements api.StreamServer. It also works if the node isn't ready.
-func (s *Server) GetStatus(context.Context, *api.GetStatusRequest) (*api.GetStatusResponse, error) {
+func (s *Server) GetStatus(_ context.Context, q *api.GetStatusRequest) (*api.GetStatusResponse, error) {
+	if q.GetMembersOnly() {
+		return &api.GetStatusResponse{NodeId: string(s.Replica.ID()), ClusterId: s.cluster(), Members: s.Members()}, nil
+	}
 	st := s.Replica.Status()
 	return &api.GetStatusResponse{
 		NodeId:     string(st.ID),

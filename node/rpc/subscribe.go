@@ -15,6 +15,7 @@ import (
 	"chorale/internal/memory"
 	"chorale/internal/wait"
 	"chorale/message"
+	"chorale/node/budget"
 	"chorale/node/monitor"
 	"chorale/node/replica"
 	"chorale/segments"
@@ -63,6 +64,7 @@ func (s *Server) Subscribe(q *api.SubscribeRequest, stream grpc.ServerStreamingS
 		}
 	}
 	d := delivery{server: s, allowed: allowed, stream: stream, limit: batchBytes(q.MaxBatchBytes), stallMillis: q.StallAfterMillis}
+	d.call = budget.From(ctx)
 	sub, err := s.subscribe(ctx, q, allowed, segments.Owner{Yield: func() { d.slot.yield() }, Queued: d.queued.Load})
 	if err != nil {
 		return err
@@ -155,6 +157,7 @@ type delivery struct {
 	sub     *replica.Subscription
 	allowed *allowance
 	stream  grpc.ServerStream
+	call    *budget.Call
 	limit   int
 	// recovering is true while the metrics count the subscription as catching up.
 	recovering bool
@@ -181,6 +184,7 @@ type delivery struct {
 // run delivers messages until the subscription ends. It returns nil if all requested messages were sent.
 func (d *delivery) run(ctx context.Context) error {
 	for {
+		d.call.Unreserve() // the last read may have found nothing to send
 		// Decide this before waiting: a live subscription falls behind while it sleeps through messages of other topics.
 		recovering := catchingUp(d.sub.Position(), d.end(), d.full) || d.sub.FindingValues()
 		d.setRecovering(recovering)
@@ -204,6 +208,9 @@ func (d *delivery) run(ctx context.Context) error {
 			if d.queued.Store(false); err != nil {
 				return err
 			}
+		}
+		if err := d.awaitRoom(ctx); err != nil {
+			return err
 		}
 		d.progress.Begin(api.SubscriptionStatus_READING)
 		frame, count, err := d.read(ctx)
@@ -244,6 +251,7 @@ func (d *delivery) await(ctx context.Context) error {
 		if err == nil || ctx.Err() != nil {
 			return ctx.Err()
 		}
+		d.allowed.throttled = "" // there is nothing to hold back
 		if err := d.keepAlive(); err != nil {
 			return err
 		}
@@ -339,6 +347,7 @@ func (d *delivery) noteSent(position uint64) {
 func (d *delivery) sendFrame(frame *api.Frame) error {
 	frame.TrimPoints, frame.DeletedAsOf, d.trimPoints = d.trimPoints, d.asOf, nil
 	frame.Stale, frame.Epoch = d.stale(), d.sub.Epoch(frame.ScannedSeq)
+	frame.Throttled = d.allowed.throttled
 	return d.stream.SendMsg(frame)
 }
 
@@ -405,7 +414,7 @@ func (d *delivery) reserve(frame *api.Frame, room *int, bytes int) error {
 // topicSet is a bitmap of topic IDs. Its pages are allocated on first use.
 type topicSet struct{ pages []*[topicPageWords]uint64 }
 
-const topicPageWords = 512 // 32,768 IDs in 4 KiB
+const topicPageWords = 64 // 4,096 IDs in 512 bytes
 
 func (s *topicSet) has(id uint32) bool {
 	page, bit := int(id/(64*topicPageWords)), id%(64*topicPageWords)

@@ -6,7 +6,6 @@ import (
 	"crypto/rand"
 	"fmt"
 	"math"
-	"time"
 
 	"chorale/access"
 	"chorale/api"
@@ -36,7 +35,7 @@ func (s *Server) CreateToken(ctx context.Context, q *api.CreateTokenRequest) (*a
 	if q.TtlNanos < 0 {
 		return nil, fmt.Errorf("%w: the lifetime of a token can't be negative", replica.ErrInvalid)
 	}
-	if now := time.Now().UnixNano(); q.TtlNanos > 0 {
+	if now := s.Replica.Now().UnixNano(); q.TtlNanos > 0 {
 		t.Expires = now + min(q.TtlNanos, math.MaxInt64-now)
 	}
 	out := new(api.TokenSecret)
@@ -78,32 +77,6 @@ func (s *Server) ListTokens(ctx context.Context, _ *api.ListTokensRequest) (*api
 func describeToken(p *access.Policy, t *access.Token) *api.Token {
 	return &api.Token{
 		Name: t.Name, Parent: cmp.Or(p.ByID(t.Parent), access.Root).Name, ExpireTime: t.Expires, Certificate: t.Hash == "" && t != access.Root,
-		Rights: &api.Rights{Publish: t.Publish, Subscribe: t.Subscribe, Admin: t.Admin},
+		Rights: &api.Rights{Publish: t.Publish, Subscribe: t.Subscribe, Admin: t.Admin}, Id: uint64(t.ID),
 	}
-}
-
-// SetQuota implements api.AccessServer.
-func (s *Server) SetQuota(ctx context.Context, q *api.Quota) (*api.SetQuotaResponse, error) {
-	return &api.SetQuotaResponse{}, s.changeAccess(ctx, access.Change{Limit: &access.Limit{
-		Scope: access.Scope{Token: q.Token, Subtree: q.Subtree},
-		Quota: access.Quota{
-			Messages: q.MessagesPerSecond, Bytes: q.BytesPerSecond, ReadBytes: q.ReadBytesPerSecond,
-			Subscriptions: q.Subscriptions, Topics: q.Topics,
-		},
-	}})
-}
-
-// ListQuotas implements api.AccessServer.
-func (s *Server) ListQuotas(ctx context.Context, _ *api.ListQuotasRequest) (*api.ListQuotasResponse, error) {
-	if _, err := s.Replica.LeaderEnd(ctx); err != nil {
-		return nil, err
-	}
-	out := new(api.ListQuotasResponse)
-	for _, l := range s.policy().Limits(callerOf(ctx).Token) {
-		out.Quotas = append(out.Quotas, &api.Quota{
-			Token: l.Token, Subtree: l.Subtree, MessagesPerSecond: l.Messages, BytesPerSecond: l.Bytes,
-			ReadBytesPerSecond: l.ReadBytes, Subscriptions: l.Subscriptions, Topics: l.Topics,
-		})
-	}
-	return out, nil
 }

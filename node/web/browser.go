@@ -1,11 +1,13 @@
 package web
 
 import (
+	"cmp"
 	"errors"
 	"net"
 	"net/http"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 
 	"chorale/api"
@@ -19,6 +21,18 @@ const (
 	maxSignInBytes = 4000 // browsers drop larger cookies
 )
 
+// Site says how browsers and proxies reach the API. The zero value allows only the node's own pages and names.
+type Site struct {
+	// Origins lists the web sites whose pages may use the API. Each must pass CheckOrigin.
+	Origins []string
+	// LocalOrigins also allows all pages from the browser's own machine, such as http://localhost:5173.
+	LocalOrigins bool
+	// Hosts lists more names that requests without TLS may have as their Host. Each must pass CheckHost.
+	Hosts []string
+	// Prefix is a path under which the node serves everything a second time. It must pass CheckPrefix.
+	Prefix string
+}
+
 // CheckOrigin returns an error unless origin has the form that browsers send in the Origin header.
 func CheckOrigin(origin string) error {
 	u, err := url.Parse(origin)
@@ -29,43 +43,93 @@ func CheckOrigin(origin string) error {
 	return nil
 }
 
+// CheckHost returns an error unless name can be listed in Site.Hosts.
+func CheckHost(name string) error {
+	if name == "" || name != hostname(name) || strings.ContainsAny(name, "*/ ") {
+		return errors.New("want a host name such as chorale.example.org, in lower case and without a port or wildcard")
+	}
+	return nil
+}
+
 // guard keeps pages of other web sites from using a browser's access to this node. It also answers CORS preflight requests.
+// docs/decisions/proxies.md has the reasons for its rules.
 func (x *exchange) guard() (answered bool, err error) {
 	if x.foreignHost() {
-		return false, refuse(http.StatusForbidden, "FOREIGN_HOST", "the Host header doesn't name this machine: use localhost or an IP address, or connect with TLS")
+		return false, refuse(http.StatusForbidden, "FOREIGN_HOST",
+			"the Host header %.100q doesn't name this machine: add the name to --http-hosts, use an IP address, or connect with TLS", x.r.Host)
 	}
 	origin, h := x.r.Header.Get("Origin"), x.w.Header()
 	preflight := x.r.Method == http.MethodOptions && origin != ""
 	h.Set("Vary", "Origin")
-	if !slices.Contains(x.Origins, origin) {
-		if preflight || http.NewCrossOriginProtection().Check(x.r) != nil {
+	if !x.allowsOrigin(origin) {
+		if preflight || http.NewCrossOriginProtection().Check(x.r) != nil && !x.originIsProxy() {
 			return false, refuse(http.StatusForbidden, "FOREIGN_ORIGIN", "the request comes from another web site: to allow it, add its origin to --http-origins")
 		}
 		return false, nil
 	}
 	h.Set("Access-Control-Allow-Origin", origin)
 	h.Set("Access-Control-Allow-Credentials", "true")
+	h.Set("Access-Control-Expose-Headers", "Retry-After")
 	if preflight {
 		h.Set("Access-Control-Allow-Methods", "GET, POST, DELETE")
-		h.Set("Access-Control-Allow-Headers", "Authorization, Content-Type, Last-Event-ID, "+producerHeader+", "+numberHeader)
+		h.Set("Access-Control-Allow-Headers", cmp.Or(x.r.Header.Get("Access-Control-Request-Headers"), usualHeaders))
 		h.Set("Access-Control-Max-Age", "600")
 		x.w.WriteHeader(http.StatusNoContent)
 	}
 	return preflight, nil
 }
 
-// foreignHost detects DNS rebinding, in which a web site points its own name at 127.0.0.1. With TLS, this check is unnecessary,
-// because the browser rejects the node's certificate for that name.
+// usualHeaders answers a preflight request that asks for no headers. An allowed page may send any header, because libraries add
+// their own.
+const usualHeaders = "Authorization, Cache-Control, Content-Type, Last-Event-ID, " + producerHeader + ", " +
+	numberHeader + ", " + instanceHeader + ", Prefer"
+
+func (s Site) allowsOrigin(origin string) bool {
+	if slices.Contains(s.Origins, origin) {
+		return true
+	}
+	if !s.LocalOrigins || CheckOrigin(origin) != nil {
+		return false
+	}
+	_, address, _ := strings.Cut(origin, "://")
+	return isLocalhost(hostname(address)) || net.ParseIP(hostname(address)).IsLoopback()
+}
+
+// foreignHost detects DNS rebinding, in which a web site points its own name at an address that only the browser can reach. With
+// TLS, this check is unnecessary, because the browser rejects the node's certificate for that name.
 func (x *exchange) foreignHost() bool {
 	local, ok := x.r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
-	if x.r.TLS != nil || !ok || !local.IP.IsLoopback() {
+	if x.r.TLS != nil || !ok {
 		return false
 	}
 	host := hostname(x.r.Host)
-	return host != "localhost" && host != hostname(x.Address) && net.ParseIP(host) == nil
+	if isLocalhost(host) || net.ParseIP(host) != nil || host == hostname(x.Address) || slices.Contains(x.Hosts, host) {
+		return false
+	}
+	port := cmp.Or((&url.URL{Host: x.r.Host}).Port(), "80")
+	relayed := port != strconv.Itoa(local.Port) // by a proxy, a tunnel or a container's published port
+	if !strings.Contains(host, ".") {           // the name of a container or of an upstream, which no web site can have
+		return local.IP.IsLoopback() && !relayed // but a neighbour in the network could claim it
+	}
+	return !relayed || mayBeBrowser(x.r.Header)
+}
+
+// mayBeBrowser is true for every request that a page can cause. A page can't change Accept-Encoding, and browsers always offer
+// deflate, except with Range. The other headers cover a proxy that replaces Accept-Encoding.
+func mayBeBrowser(h http.Header) bool {
+	for _, key := range []string{"Range", "Origin", "Referer", "Accept-Language", "Sec-Fetch-Site"} {
+		if len(h.Values(key)) > 0 {
+			return true
+		}
+	}
+	return strings.Contains(h.Get("Accept-Encoding"), "deflate") || strings.HasPrefix(h.Get("User-Agent"), "Mozilla")
 }
 
 func hostname(address string) string { return strings.ToLower((&url.URL{Host: address}).Hostname()) }
+
+func isLocalhost(name string) bool {
+	return name == "localhost" || strings.HasSuffix(name, ".localhost")
+}
 
 // signIn puts a token into a cookie, because EventSource can't send an Authorization header.
 func (x *exchange) signIn() error {
@@ -94,6 +158,7 @@ func (x *exchange) signOut() error {
 	return nil
 }
 
+// cookie has no path, so the browser uses the directory of /v1/session. That is also right if a proxy adds a prefix.
 func (x *exchange) cookie(token string) *http.Cookie {
-	return &http.Cookie{Name: cookieName, Value: token, Path: "/v1", HttpOnly: true, SameSite: http.SameSiteStrictMode, Secure: x.r.TLS != nil}
+	return &http.Cookie{Name: cookieName, Value: token, HttpOnly: true, SameSite: http.SameSiteStrictMode, Secure: x.clientUsesTLS()}
 }

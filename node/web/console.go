@@ -3,7 +3,6 @@ package web
 import (
 	"cmp"
 	"net/http"
-	"slices"
 	"strings"
 
 	"chorale/api"
@@ -75,11 +74,9 @@ func (x *exchange) changeMember() error {
 	}
 }
 
-func (x *exchange) getRetention() (*api.GetRetentionResponse, error) {
-	return unary[api.GetRetentionResponse](x, api.Stream_GetRetention_FullMethodName, &api.GetRetentionRequest{})
+func (x *exchange) retention() error {
+	return x.replyObject(unary[api.GetRetentionResponse](x, api.Stream_GetRetention_FullMethodName, &api.GetRetentionRequest{}))
 }
-
-func (x *exchange) retention() error { return x.replyObject(x.getRetention()) }
 
 // policy parses the parameters of a retention policy.
 func (x *exchange) policy() (*api.RetentionPolicy, error) {
@@ -118,7 +115,10 @@ func (x *exchange) setRetention() error {
 	if err != nil {
 		return err
 	}
-	return x.replacePolicy(p.Filter, p)
+	if p.Filter == retention.WholeStream {
+		return x.setWholeStream(p)
+	}
+	return x.setRule(p)
 }
 
 func (x *exchange) deleteRetention() error {
@@ -126,21 +126,20 @@ func (x *exchange) deleteRetention() error {
 	if err != nil {
 		return err
 	}
-	return x.replacePolicy(filter)
+	if filter == retention.WholeStream {
+		return x.setWholeStream()
+	}
+	return x.setRule(&api.RetentionPolicy{Filter: filter})
 }
 
-// replacePolicy replaces the policy of a filter, or deletes it if no replacement is given. The policies of other filters don't
-// change.
-func (x *exchange) replacePolicy(filter string, with ...*api.RetentionPolicy) error {
-	if filter == retention.WholeStream {
-		return x.done(unary[api.SetRetentionResponse](x, api.Stream_SetRetention_FullMethodName, &api.SetRetentionRequest{Policies: with}))
-	}
-	now, err := x.getRetention()
-	if err != nil {
-		return err
-	}
-	rules := append(slices.DeleteFunc(now.Rules, func(p *api.RetentionPolicy) bool { return p.Filter == filter }), with...)
-	return x.done(unary[api.SetRulesResponse](x, api.Stream_SetRules_FullMethodName, &api.SetRulesRequest{Known: now.RulesNumber, Rules: rules}))
+func (x *exchange) setWholeStream(policies ...*api.RetentionPolicy) error {
+	q := &api.SetRetentionRequest{Policies: policies}
+	return x.done(unary[api.SetRetentionResponse](x, api.Stream_SetRetention_FullMethodName, q))
+}
+
+func (x *exchange) setRule(p *api.RetentionPolicy) error {
+	q := &api.SetRulesRequest{Rules: []*api.RetentionPolicy{p}}
+	return x.done(unary[api.SetRulesResponse](x, api.Stream_SetRules_FullMethodName, q))
 }
 
 // done replies without a body, unless the call has failed.

@@ -10,7 +10,7 @@ func TestConsole(t *testing.T) {
 	s.want("GET /v1/tree", `200..."entries":[]`)
 	s.want("GET /v1/layout", `200..."stores":[],"tiers":[]..."readers":0`)
 	s.want(`POST /v1/messages {"topic":"a/x"}{"topic":"a/y/z"}{"topic":"a/y/z"}{"topic":"b"}`, "201")
-	s.want("GET /v1/session", `200..."certificate":false,"name":""..."admin":["**"]`)
+	s.want("GET /v1/session", `200..."certificate":false,"id":0,"name":""..."admin":["**"]`)
 	s.want("GET /v1/cluster?seconds=60", `200..."leader_id":"solo"..."role":"voter"..."last_seq":4`)
 	s.want("GET /v1/tree?prefix=a", `200..."name":"a/y","subtree":true..."name":"a/x","subtree":false..."fastest"..."name":"a/y/z"..."topics":2`)
 	s.want("GET /v1/tree?search=Z&order=name&limit=1", `200..."name":"a/y/z"..."entry_count":1`)
@@ -32,7 +32,7 @@ func TestConsole(t *testing.T) {
 		s.want("POST /v1/retention?filter="+policy, "204")
 	}
 	s.want("DELETE /v1/retention?filter=c", "204")
-	s.want("GET /v1/retention", `200..."filter":"**"..."rules":[{"filter":"a/**"..."max_age":7200000000000...},{"filter":"b","keep_last":7..."max_bytes":1000...}],"rules_number":5`)
+	s.want("GET /v1/retention", `200..."filter":"**"..."rules":[{"filter":"a/**"..."max_age":7200000000000...},{"filter":"b","keep_last":7..."max_bytes":1000...}]`)
 	s.want("DELETE /v1/retention?filter=**", "204")
 	s.want("GET /v1/retention", `200..."policies":[]`)
 
@@ -56,4 +56,18 @@ func TestLayout(t *testing.T) {
 	})
 	s.want("GET /v1/layout?seq=1", `200..."run":{"first_seq":1,..."place":"local"..."a/large"..."filter":"a/**"`)
 	s.want("GET /v1/explain?filter=a/**", `200..."stores":[{..."last_topic":"a/large"`)
+}
+
+func TestQuotas(t *testing.T) {
+	s := newSite(t, newNode(t), false)
+	s.want("POST /v1/quotas?subtree=a/**&stored_bytes=100&topics=5", "204")
+	s.want("POST /v1/quotas?subtree=a/**&subscriptions=7&topics=0", "204")
+	s.want("POST /v1/messages/a/x fits", "201")
+	s.want("POST /v1/messages/a/x "+strings.Repeat("x", 100), "409...STORAGE_FULL")
+	s.want("GET /v1/quotas", `200..."stored_bytes":100,..."subscriptions":7,"subtree":"a/**"..."topics":0`)
+	s.want("DELETE /v1/quotas?subtree=a/**", "204")
+	s.want("POST /v1/messages/a/x "+strings.Repeat("x", 100), "201")
+	for _, request := range []string{"POST /v1/quotas?subtree=a/**", "POST /v1/quotas?topics=1", "DELETE /v1/quotas"} {
+		s.want(request, "400...INVALID")
+	}
 }

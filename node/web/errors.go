@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"net/http"
 	"strconv"
 	"strings"
@@ -23,9 +24,16 @@ type problem struct {
 	Message    string  `json:"message"`
 	Index      *uint32 `json:"index,omitempty"`
 	LastSeq    *uint64 `json:"last_seq,omitempty"`
+	Number     *uint64 `json:"number,omitempty"`
 	NextNumber *uint64 `json:"next_number,omitempty"`
 	Limit      *uint64 `json:"limit,omitempty"`
 	Retry      bool    `json:"retry,omitempty"`
+	RetryAfter float64 `json:"retry_after,omitempty"` // seconds
+	// These fields describe the gap of the code EXPIRED.
+	Topic     string  `json:"topic,omitempty"`
+	After     *uint64 `json:"after,omitempty"`
+	Last      *uint64 `json:"last,omitempty"`
+	Forgotten bool    `json:"forgotten,omitempty"`
 }
 
 func (p *problem) Error() string { return p.Message }
@@ -66,6 +74,11 @@ func toProblem(err error) *problem {
 			p.Code = info.Reason
 			p.Message = strings.TrimSuffix(p.Message, "; other nodes: "+info.Metadata["nodes"]) // these are gRPC addresses
 			p.LastSeq, p.NextNumber, p.Limit = detailed(info, "end"), detailed(info, "next_number"), detailed(info, "limit")
+			p.Number, p.RetryAfter = detailed(info, "number"), api.RetryAfter(err).Seconds()
+			if p.Code == api.ReasonExpired {
+				p.Topic, p.Forgotten = info.Metadata["topic"], info.Metadata["forgotten"] == "true"
+				p.After, p.Last = detailed(info, "after"), detailed(info, "last")
+			}
 		}
 	}
 	if p.Code == api.ReasonTooLarge {
@@ -88,7 +101,7 @@ func (x *exchange) fail(err error) {
 	case http.StatusUnauthorized:
 		x.w.Header().Set("WWW-Authenticate", `Bearer realm="chorale"`)
 	case http.StatusTooManyRequests, http.StatusServiceUnavailable:
-		x.w.Header().Set("Retry-After", "1")
+		x.w.Header().Set("Retry-After", strconv.Itoa(max(int(math.Ceil(p.RetryAfter)), 1)))
 	}
 	x.replyJSON(p.status, p)
 }

@@ -76,7 +76,7 @@ type site struct {
 }
 
 func newSite(t *testing.T, b Backend, secure bool) site {
-	s := httptest.NewUnstartedServer(&Handler{Backend: b, Next: http.NewServeMux(), Origins: []string{friend}, Address: "n1:7071", Now: time.Now})
+	s := httptest.NewUnstartedServer(&Handler{Backend: b, Next: http.NewServeMux(), Site: Site{Origins: []string{friend}}, Address: "n1:7071", Now: time.Now})
 	if s.EnableHTTP2 = secure; secure {
 		s.StartTLS()
 	} else {

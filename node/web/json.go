@@ -25,13 +25,14 @@ func appendJSON(dst []byte, v any) []byte {
 	return b.Bytes()
 }
 
+// strictDecoder refuses unknown fields. It skips a byte order mark, which a file from Windows may have.
 func strictDecoder(b []byte) *json.Decoder {
-	d := json.NewDecoder(bytes.NewReader(b))
+	d := json.NewDecoder(bytes.NewReader(bytes.TrimPrefix(b, []byte("\ufeff"))))
 	d.DisallowUnknownFields()
 	return d
 }
 
-// delivery has the same fields as the output of "chorale subscribe --output json", plus Event and Stale.
+// delivery has the same fields as the output of "chorale subscribe --output json", plus Event, Stale and Position.
 type delivery struct {
 	Event         string    `json:"event,omitempty"`
 	Seq           uint64    `json:"seq"`
@@ -42,6 +43,7 @@ type delivery struct {
 	Payload       *string   `json:"payload,omitempty"`
 	PayloadBase64 []byte    `json:"payload_base64,omitempty"`
 	Stale         bool      `json:"stale,omitempty"`
+	Position      string    `json:"position,omitempty"`
 }
 
 type header struct {
@@ -59,7 +61,7 @@ func toDelivery(event string, m *api.Delivery) *delivery {
 		}
 		return text
 	}
-	d := &delivery{event, m.Seq, m.Prev, m.Time.AsTime(), m.Topic, nil, unless(m.Payload, &m.Text), m.Payload, m.Stale}
+	d := &delivery{event, m.Seq, m.Prev, m.Time.AsTime(), m.Topic, nil, unless(m.Payload, &m.Text), m.Payload, m.Stale, m.Position}
 	for _, h := range m.Headers {
 		d.Headers = append(d.Headers, header{h.Key, h.BinaryKey, unless(h.Value, &h.Text), h.Value})
 	}

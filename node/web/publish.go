@@ -19,6 +19,7 @@ import (
 const (
 	producerHeader = "Chorale-Producer"
 	numberHeader   = "Chorale-Number"
+	instanceHeader = "Chorale-Instance"
 	// A decoded header can need far more memory than its JSON. These limits bound the memory for a batch.
 	maxHeadersJSON  = 1 << 20 // bytes per message
 	maxBatchHeaders = 1 << 18
@@ -138,6 +139,11 @@ func (x *exchange) send(q *api.SendRequest) (err error) {
 			return err
 		}
 	}
+	if text := x.r.Header.Get(instanceHeader); text != "" {
+		if q.Instance, err = parseNumber(instanceHeader, text, 0, api.MaxInstance); err != nil {
+			return err
+		}
+	}
 	answer, err := unary[api.SendResponse](x, api.Messages_Send_FullMethodName, q)
 	if err != nil {
 		return err
@@ -159,7 +165,6 @@ func (x *exchange) send(q *api.SendRequest) (err error) {
 type ack struct {
 	Seq       uint64 `json:"seq"`
 	Duplicate bool   `json:"duplicate,omitempty"`
-	Forgotten bool   `json:"forgotten,omitempty"`
 }
 
 func outcome(a *api.Ack) (status int, body any) {
@@ -167,11 +172,17 @@ func outcome(a *api.Ack) (status int, body any) {
 	switch a.Outcome {
 	case api.Outcome_STORED:
 		return http.StatusCreated, ack{Seq: a.Seq}
-	case api.Outcome_DUPLICATE, api.Outcome_DUPLICATE_FORGOTTEN:
-		return http.StatusOK, ack{Seq: a.Seq, Duplicate: true, Forgotten: a.Outcome == api.Outcome_DUPLICATE_FORGOTTEN}
+	case api.Outcome_DUPLICATE:
+		return http.StatusOK, ack{Seq: a.Seq, Duplicate: true}
+	case api.Outcome_OUTCOME_FORGOTTEN:
+		p = refuse(http.StatusGone, a.Outcome.String(),
+			"the message may or may not be stored: the cluster has forgotten the outcome of its number; read the topic to find out")
 	case api.Outcome_CONDITION_FAILED:
 		p = refuse(http.StatusPreconditionFailed, a.Outcome.String(), "the condition of message %d failed: its topic's last seq is %d", a.Index, a.LastSeq)
 		p.Index, p.LastSeq = &a.Index, &a.LastSeq
+	case api.Outcome_STORAGE_FULL:
+		p = refuse(http.StatusConflict, a.Outcome.String(),
+			"the quota for stored bytes is used up (see /v1/quotas): delete messages with a retention policy, or ask for a higher quota")
 	case api.Outcome_TOO_MANY_TOPICS:
 		p = refuse(http.StatusConflict, a.Outcome.String(), "the topic is new, and the topic limit is reached: use an existing topic, or ask an operator to raise the limit")
 	default:

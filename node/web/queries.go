@@ -31,6 +31,15 @@ func (x *exchange) producer() error {
 	return x.replyObject(unary[api.GetProducerResponse](x, api.Messages_GetLastNumber_FullMethodName, &api.GetLastNumberRequest{Producer: x.name}))
 }
 
+func (x *exchange) openProducer() error {
+	instance, err := x.number("instance", 1, api.MaxInstance)
+	if err != nil {
+		return err
+	}
+	q := &api.OpenInstanceRequest{Producer: x.name, Instance: instance}
+	return x.replyObject(unary[api.GetProducerResponse](x, api.Messages_OpenInstance_FullMethodName, q))
+}
+
 func (x *exchange) status() error {
 	return x.replyObject(unary[api.GetStatusResponse](x, api.Stream_GetStatus_FullMethodName, &api.GetStatusRequest{}))
 }
@@ -39,6 +48,9 @@ func (x *exchange) explain() error {
 	q, err := x.readRequest()
 	if err != nil {
 		return err
+	}
+	if q.GetFromLatest() {
+		return invalid("from = latest can't be explained: use first, tip, a seq or a time")
 	}
 	all := &api.ExplainResponse{}
 	return x.replyObject(all, stream(x, api.Stream_Explain_FullMethodName, q.Subscription(), func(r *api.ExplainResponse) bool {

@@ -3,12 +3,15 @@ package web
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"chorale/api"
+	"chorale/internal/verify"
 	"chorale/node/compression"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -18,12 +21,25 @@ import (
 // normally. If it reconnects with this ID, the node replies with status 204, which stops further attempts.
 const endID = "end"
 
+// polyfillParameters are what the common replacements for EventSource add to the URL.
+var polyfillParameters = []string{"lastEventId", "evs_last_event_id", "padding", "evs_preamble", "evs_buffer_size_limit", "r"}
+
+// paddingBytes is the length of the comment that old browsers must receive before they pass on any events.
+const paddingBytes = 2056
+
+// lastEventID returns the ID with which an EventSource reconnects. A polyfill appends it to the URL, which may already have one.
+func (x *exchange) lastEventID() string {
+	ids := slices.Concat([]string{""}, x.query["lastEventId"], x.query["evs_last_event_id"])
+	return cmp.Or(x.r.Header.Get("Last-Event-ID"), ids[len(ids)-1])
+}
+
 func (x *exchange) subscribe() error {
 	q, err := x.readRequest()
 	if err != nil {
 		return err
 	}
-	f := &feed{x: x, sse: strings.Contains(x.r.Header.Get("Accept"), sseType), id: x.r.Header.Get("Last-Event-ID")}
+	f := &feed{x: x, sse: strings.Contains(x.r.Header.Get("Accept"), sseType)}
+	f.id, f.padded = x.lastEventID(), x.query.Has("padding") || x.query.Has("evs_preamble")
 	if f.limit, err = x.number("limit", 1, unlimited); err != nil {
 		return err
 	}
@@ -36,17 +52,18 @@ func (x *exchange) subscribe() error {
 	if f.id == endID {
 		x.w.WriteHeader(http.StatusNoContent)
 		return nil
-	} else if f.id != "" {
-		after, err := parseNumber("Last-Event-ID", f.id, 0, unlimited)
-		if err != nil {
-			return err
-		}
-		if after != q.GetAfterSeq() { // the epoch in the URL belongs to the position in the URL
-			q.Epoch = 0
-		}
-		q.Start = &api.ReadRequest_AfterSeq{AfterSeq: after}
 	}
-	f.future = q.GetFromTime().AsTime().After(x.Now())
+	if p, err := verify.ParsePosition(q.GetPosition()); err == nil && len(q.Filters) == 0 {
+		q.Filters = p.Filters // an event's ID replaces the position, but doesn't have the filters
+	}
+	if seq, err := strconv.ParseUint(f.id, 10, 63); err == nil { // a program may choose its start this way
+		q.Start, q.Epoch = &api.ReadRequest_AfterSeq{AfterSeq: seq}, 0
+	} else if f.id != "" {
+		if _, err := verify.ParsePosition(f.id); err != nil {
+			return invalid("Last-Event-ID: %v", err)
+		}
+		q.Start = &api.ReadRequest_Position{Position: f.id}
+	}
 	return f.finish(stream(x, api.Messages_Read_FullMethodName, q, f.take))
 }
 
@@ -91,7 +108,17 @@ func (x *exchange) readRequest() (q *api.ReadRequest, err error) {
 	if q.Epoch, err = x.number("epoch", 0, unlimited); err != nil {
 		return nil, err
 	}
+	if q.AllowGaps, err = x.flag("allow_gaps"); err != nil {
+		return nil, err
+	}
 	switch {
+	case x.query.Has("position"):
+		for _, key := range []string{"from", "after", "last", "cluster", "epoch", "trim_version"} {
+			if x.query.Has(key) {
+				return nil, invalid("position can't be combined with %s: leave out one of them", key)
+			}
+		}
+		q.Start = &api.ReadRequest_Position{Position: x.query.Get("position")}
 	case len(q.Filters) == 0:
 		return nil, invalid("missing filter: add a parameter such as filter=app/**")
 	case x.query.Has("after") && x.query.Has("from"):
@@ -120,7 +147,7 @@ func setStart(q *api.ReadRequest, from string, now time.Time) error {
 	case from == "tip":
 		q.Start = &api.ReadRequest_FromTip{FromTip: true}
 	case from == "latest":
-		return invalid("from = latest isn't available over HTTP: use /v1/latest/TOPIC, chorale subscribe --from latest, or the Go client")
+		q.Start = &api.ReadRequest_FromLatest{FromLatest: true}
 	case seqErr == nil:
 		q.Start = &api.ReadRequest_AfterSeq{AfterSeq: seq - 1}
 	case timeErr == nil:
@@ -128,7 +155,7 @@ func setStart(q *api.ReadRequest, from string, now time.Time) error {
 	case age < 0:
 		q.Start = &api.ReadRequest_FromTime{FromTime: timestamppb.New(now.Add(age))}
 	default:
-		return invalid("from = %.40q: want first, tip, a seq from 1, a time such as 2026-01-31T09:00:00Z, or an age such as -2h or -3d", from)
+		return invalid("from = %.40q: want first, latest, tip, a seq from 1, a time such as 2026-01-31T09:00:00Z, or an age such as -2h or -3d", from)
 	}
 	return nil
 }
@@ -144,18 +171,16 @@ func parseDuration(text string) time.Duration {
 
 // feed writes a subscription as NDJSON or as server-sent events.
 type feed struct {
-	x     *exchange
-	sse   bool
-	limit uint64        // end after this many messages, if not 0
-	wait  time.Duration // end after this long without a message, if not 0
-	// future is true if the start time is in the future. The feed then sends no ID before the first message, because a
-	// reconnect with an ID would lose the start time.
-	future bool
+	x      *exchange
+	sse    bool
+	padded bool          // the events begin with a long comment
+	limit  uint64        // end after this many messages, if not 0
+	wait   time.Duration // end after this long without a message, if not 0
 	// gzip is nil unless the response is compressed.
 	gzip *compression.Stream
 
-	id      string // of the next server-sent event
-	seq     uint64 // where the client can resume
+	id      string // the position, which is also the ID of the next server-sent event
+	seq     uint64 // of the position
 	epoch   uint64 // the last one that the client was told
 	count   uint64
 	active  time.Time // when the feed opened or had its last message
@@ -167,21 +192,23 @@ type feed struct {
 
 // progress is the body of the events "progress" and "end".
 type progress struct {
-	Event  string  `json:"event"`
-	Seq    uint64  `json:"seq"`
-	TipSeq *uint64 `json:"tip_seq,omitempty"`
-	Stale  bool    `json:"stale,omitempty"`
+	Event     string  `json:"event"`
+	Seq       uint64  `json:"seq"`
+	TipSeq    *uint64 `json:"tip_seq,omitempty"`
+	Stale     bool    `json:"stale,omitempty"`
+	Position  string  `json:"position"`
+	Throttled string  `json:"throttled,omitempty"`
 }
 
 // take writes a response, and reports whether the subscription continues.
 func (f *feed) take(r *api.ReadResponse) bool {
 	if r.Opened != nil {
-		f.advance(r.ScannedSeq)
+		f.seq, f.id = r.ScannedSeq, r.Position
 		opened := api.Object(r.Opened)
 		if r.Stale {
 			opened["stale"] = true
 		}
-		opened["epoch"] = r.Epoch
+		opened["epoch"], opened["position"] = r.Epoch, f.id
 		f.addObject("opened", opened)
 	} else if r.Epoch != f.epoch {
 		f.addObject("epoch", map[string]any{"epoch": r.Epoch})
@@ -190,33 +217,37 @@ func (f *feed) take(r *api.ReadResponse) bool {
 	for _, t := range r.Trimmed {
 		f.addObject("trimmed", api.Object(t))
 	}
-	for _, e := range r.Expired {
-		f.addObject("expired", api.Object(e))
-	}
+	gaps := r.Expired
 	for _, m := range r.Messages {
+		gaps = f.addGaps(gaps, m.Seq)
 		f.count++
-		f.advance(m.Seq)
+		f.seq, f.id = m.Seq, m.Position
 		f.add("message", toDelivery("message", m))
 		if f.count == f.limit {
 			return false
 		}
 	}
+	f.addGaps(gaps, math.MaxUint64)
 	if len(f.buffer) == 0 || r.ScannedSeq > f.seq {
-		f.advance(r.ScannedSeq)
-		f.add("progress", progress{"progress", f.seq, &r.TipSeq, r.Stale})
+		f.seq, f.id = r.ScannedSeq, r.Position
+		f.add("progress", progress{"progress", f.seq, &r.TipSeq, r.Stale, f.id, r.Throttled})
 	}
 	f.flush(false)
 	if r.Opened != nil || len(r.Messages) > 0 {
 		f.active, f.tip = time.Now(), r.TipSeq
 		return !f.broken
 	}
-	return !f.broken && (f.wait == 0 || f.seq < f.tip || time.Since(f.active) < f.wait)
+	return !f.broken && (f.wait == 0 || f.seq < f.tip || r.Throttled != "" || time.Since(f.active) < f.wait)
 }
 
-func (f *feed) advance(seq uint64) {
-	if f.seq = seq; f.count > 0 || !f.future {
-		f.id = strconv.FormatUint(seq, 10)
+// addGaps adds the gaps that come before the message with this seq, and returns the others.
+func (f *feed) addGaps(gaps []*api.Expired, seq uint64) []*api.Expired {
+	for ; len(gaps) > 0 && gaps[0].At <= seq; gaps = gaps[1:] {
+		fields := api.Object(gaps[0])
+		delete(fields, "at")
+		f.addObject("expired", fields)
 	}
+	return gaps
 }
 
 // finish writes the last event. If an error must be reported as an HTTP status instead of an event, finish writes nothing and
@@ -226,8 +257,9 @@ func (f *feed) finish(err error) error {
 		return nil
 	}
 	if err == nil {
+		end := progress{Event: "end", Seq: f.seq, Position: f.id}
 		f.id = endID
-		f.add("end", progress{Event: "end", Seq: f.seq})
+		f.add("end", end)
 		f.flush(true)
 		return nil
 	}
@@ -254,7 +286,10 @@ func (f *feed) add(event string, body any) {
 		f.buffer = appendJSON(f.buffer, body)
 		return
 	}
-	if !f.started {
+	if !f.started && len(f.buffer) == 0 {
+		if f.padded {
+			f.buffer = fmt.Appendf(f.buffer, ":%*s\n", paddingBytes, "")
+		}
 		f.buffer = append(f.buffer, "retry: 1000\n"...)
 	}
 	f.buffer = fmt.Appendf(f.buffer, "event: %s\nid: %s\ndata: ", event, f.id)
@@ -266,7 +301,8 @@ func (f *feed) flush(last bool) {
 	w, control := f.x.w, http.NewResponseController(f.x.w)
 	if !f.started {
 		f.started = true
-		w.Header().Set("X-Accel-Buffering", "no") // for nginx
+		w.Header().Set("X-Accel-Buffering", "no")                 // for nginx
+		w.Header().Set("Cache-Control", "no-store, no-transform") // a proxy that compresses the events would hold them back
 		w.Header().Set("Content-Type", ndjsonType)
 		if f.sse {
 			w.Header().Set("Content-Type", sseType)

@@ -11,12 +11,14 @@ import (
 	"net/netip"
 	"net/url"
 	"path"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"chorale/api"
+	"chorale/node/quota"
 
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
@@ -44,8 +46,7 @@ type Handler struct {
 	Backend Backend
 	// Next serves all paths outside /v1. The context of its requests has the caller's credentials, as in a gRPC call.
 	Next http.Handler
-	// Origins lists the web sites whose pages may use the API. Each must pass CheckOrigin.
-	Origins []string
+	Site
 	// Address is the advertised host:port of the listener.
 	Address string
 	// Now returns the cluster's time, with which messages are stamped.
@@ -64,10 +65,11 @@ var routes = []route{
 	{"POST", "/v1/messages", []string{"atomic"}, (*exchange).publishBatch},
 	{"GET", "/v1/messages", []string{
 		"filter", "from", "after", "last", "until", "cluster", "stale", "trim_version", "epoch", "limit", "wait",
-		"compress",
+		"compress", "position", "allow_gaps", "lastEventId",
 	}, (*exchange).subscribe},
 	{"GET", "/v1/latest/{topic}", []string{"stale"}, (*exchange).latest},
 	{"GET", "/v1/producers/{name}", nil, (*exchange).producer},
+	{"POST", "/v1/producers/{name}", []string{"instance"}, (*exchange).openProducer},
 	{"GET", "/v1/topics", []string{"filter", "depth", "after", "limit"}, (*exchange).topics},
 	{"GET", "/v1/explain", []string{"filter", "from", "after", "last", "until", "cluster"}, (*exchange).explain},
 	{"GET", "/v1/status", nil, (*exchange).status},
@@ -80,6 +82,9 @@ var routes = []route{
 	{"GET", "/v1/retention/preview", []string{"filter", "age", "bytes", "keep_last"}, (*exchange).previewRetention},
 	{"POST", "/v1/retention", []string{"filter", "age", "bytes", "keep_last"}, (*exchange).setRetention},
 	{"DELETE", "/v1/retention", []string{"filter"}, (*exchange).deleteRetention},
+	{"GET", "/v1/quotas", nil, (*exchange).quotas},
+	{"POST", "/v1/quotas", slices.Concat(quotaScope, quotaLimits), (*exchange).setQuota},
+	{"DELETE", "/v1/quotas", quotaScope, (*exchange).deleteQuota},
 	{"GET", "/v1/session", nil, (*exchange).whoami},
 	{"POST", "/v1/session", nil, (*exchange).signIn},
 	{"DELETE", "/v1/session", nil, (*exchange).signOut},
@@ -102,6 +107,10 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.NewResponseController(w).SetReadDeadline(time.Now().Add(readLimit))
 	}
 	defer x.limitWrite() // the server writes the end of the response after ServeHTTP returns
+	if x.stripPrefix() {
+		return
+	}
+	r = x.r
 	inAPI := strings.HasPrefix(r.URL.Path, "/v1/") || strings.HasPrefix(path.Clean(r.URL.EscapedPath())+"/", "/v1/")
 	probe := r.URL.Path == "/healthz" || r.URL.Path == "/readyz" // load balancers send any Host header
 	if !inAPI && (probe || !x.foreignHost()) {                   // dispatch refuses a foreign host
@@ -150,6 +159,8 @@ func (x *exchange) parseQuery(known []string) (err error) {
 	}
 	for key, values := range x.query {
 		switch {
+		case key == "_": // jQuery and others add it to get past caches
+		case slices.Contains(known, "lastEventId") && slices.Contains(polyfillParameters, key):
 		case len(known) == 0:
 			return invalid("unknown parameter %.16q: this path has no parameters", key)
 		case !slices.Contains(known, key):
@@ -203,7 +214,7 @@ func parseNumber(key, text string, low, high uint64) (uint64, error) {
 // caller returns a context with the caller's credentials. No other HTTP header becomes gRPC metadata, because nodes trust
 // certain metadata keys.
 func (x *exchange) caller() context.Context {
-	authorization := x.r.Header.Values("Authorization")
+	authorization := slices.DeleteFunc(slices.Clone(x.r.Header.Values("Authorization")), forProxy)
 	if cookie, err := x.r.Cookie(cookieName); err == nil && len(authorization) == 0 {
 		authorization = []string{"Bearer " + cookie.Value}
 	}
@@ -218,8 +229,15 @@ func (x *exchange) callerWith(authorization ...string) context.Context {
 	}
 	md := metadata.MD{}
 	md.Set(api.AuthorizationKey, authorization...)
-	return metadata.NewIncomingContext(peer.NewContext(x.r.Context(), p), md)
+	ctx := x.r.Context()
+	if slices.ContainsFunc(x.r.Header.Values("Prefer"), noWait.MatchString) {
+		ctx = quota.WithShortHold(ctx)
+	}
+	return metadata.NewIncomingContext(peer.NewContext(ctx, p), md)
 }
+
+// noWait matches a Prefer header (RFC 7240) of a client that waits for quotas on its own side.
+var noWait = regexp.MustCompile(`(?i)(^|,)\s*wait\s*=\s*0\s*($|[,;])`)
 
 // unary calls a method that has one response.
 func unary[R any](x *exchange, method string, q proto.Message) (out *R, err error) {

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -14,6 +16,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/verify"
 	"chorale/raftfsm"
 	"chorale/retention"
 
@@ -68,7 +71,7 @@ func TestPublish(t *testing.T) {
 	s.want("POST /v1/messages/c", `409...NUMBER_GAP..."next_number":4`, p, n+"5")
 	s.want("POST /v1/messages/c", "400", p)
 	s.want(`POST /v1/messages?atomic=true {"topic":"c"}{"topic":"c"}`, `201...{"seq":4}`, p, n+"4")
-	s.want("GET /v1/producers/p", `200...{"last_number":4}`)
+	s.want("GET /v1/producers/p", `200...{"instance":0,"last_number":4}`)
 	s.want("POST /v1/messages/c "+strings.Repeat("x", 1<<20+1), `413..."limit":1048576`)
 	for range 6 { // pushes the first messages out of the tip
 		s.want("POST /v1/messages/large "+strings.Repeat("x", 200<<10), "201")
@@ -85,6 +88,34 @@ func TestPublish(t *testing.T) {
 	for _, request := range malformed {
 		s.want(request, `400..."code":"INVALID"`)
 	}
+}
+
+func TestProducers(t *testing.T) {
+	s := newSite(t, newNode(t), false)
+	const p, n, i = "Chorale-Producer: p", "Chorale-Number: ", "Chorale-Instance: "
+	s.want(`POST /v1/messages {"topic":"a"}{"topic":"b"}`, "201", p, n+"1")
+	s.want("POST /v1/messages/b other", `409...NUMBER_REUSED..."number":2,"next_number":3`, p, n+"2")
+	s.want(`POST /v1/messages {"topic":"c"}{"topic":"new"}`, "409...NUMBER_REUSED", p, n+"2")
+	s.want(`POST /v1/messages?atomic=true {"topic":"a"}{"topic":"b"}`, "409...NUMBER_REUSED", p, n+"1")
+	s.want(`POST /v1/messages {"topic":"b"}{"topic":"c"}`, `201...{"seq":2,"duplicate":true}...{"seq":3}`, p, n+"2")
+
+	for range 2 {
+		s.want("POST /v1/producers/p?instance=5", `200...{"instance":5,"last_number":3}`)
+	}
+	s.want("POST /v1/producers/p?instance=4", "409...FENCED")
+	s.want("POST /v1/messages/d", "409...FENCED", p, n+"4")
+	s.want("POST /v1/messages/d", `201...{"seq":4}`, p, n+"4", i+"5")
+	s.want("POST /v1/producers/p", `200..."last_number":4`)
+	s.want("POST /v1/messages/d", "409...FENCED", p, n+"5", i+"5")
+	s.want("POST /v1/messages/d", "400", i+"5")
+
+	const q, refused = "Chorale-Producer: q", `{"topic":"a","expect":0}`
+	s.want("POST /v1/messages/a?expect=0", "412", q, n+"1")
+	s.want("POST /v1/messages?atomic=true "+refused, "412", q, n+"1")
+	r := s.open("POST /v1/messages "+strings.Repeat(`{"topic":"a"}`, 1<<16), q, n+"2") // the response is too long to validate
+	r.Body.Close()
+	s.want("POST /v1/messages/a?expect=0", "410...OUTCOME_FORGOTTEN", q, n+"1")
+	s.want("POST /v1/messages "+refused, "207...OUTCOME_FORGOTTEN", q, n+"1")
 }
 
 var malformed = []string{
@@ -130,7 +161,7 @@ func TestRead(t *testing.T) {
 	const get = "GET /v1/messages?filter=a/**&"
 	for query, count := range map[string]int{
 		"until=tip": 3, "until=3": 2, "limit=1": 1, "after=3&until=tip": 1, "from=3&until=tip": 2, "from=-3d&until=tip": 3, "filter=c&until=tip": 4,
-		"last=2&until=tip": 2, "last=9&until=tip": 3, "last=0&until=tip": 0, "last=1&until=3": 1, "stale=true&until=tip": 3,
+		"from=latest&until=tip": 2, "last=2&until=tip": 2, "last=9&until=tip": 3, "last=0&until=tip": 0, "last=1&until=3": 1, "stale=true&until=tip": 3,
 		"from=tip&wait=1ms": 0, "from=0001-01-01T00:00:00+01:00&until=tip": 3, "from=9999-01-01T00:00:00Z&until=tip": 0,
 	} {
 		if body := s.want(get+query, `200..."opened"..."end"`); strings.Count(body, `"message"`) != count {
@@ -139,9 +170,9 @@ func TestRead(t *testing.T) {
 	}
 	s.want(get+"after=9", `416..."last_seq":5`)
 	s.want(get+"after=3&epoch=1", "416...POSITION_LOST")
-	s.want(get+"after=0&epoch=1&until=tip", "200...message\nid: 4\n", sse, "Last-Event-ID: 3")
+	s.want(get+"after=0&epoch=1&until=tip", "200...message\nid: chorale1:...seq=4&", sse, "Last-Event-ID: 3")
 	s.want(get+"cluster="+strings.Repeat("ab", 16), "409...OTHER_CLUSTER")
-	s.want(get+"from=1&until=tip", "200...opened\nid: 3\n...message\nid: 4\n...progress\nid: 5\n...end\nid: end\n", sse, "Last-Event-ID: 3")
+	s.want(get+"from=1&until=tip", "200...opened\n...seq=3&...message\n...seq=4&...progress\n...seq=5&...end\nid: end\n", sse, "Last-Event-ID: 3")
 	s.want(get+"after=9", "200...error\nid: end\n...BEYOND_END", sse)
 	s.want(get, "204", sse, "Last-Event-ID: end")
 
@@ -156,10 +187,10 @@ func TestRead(t *testing.T) {
 	live, future := s.open(get+"from=tip&limit=1"), s.open(get+"from=2200-01-01T00:00:00Z&until=6", sse)
 	s.want("POST /v1/messages/a", "201")
 	s.finish(live, `200..."seq":6,"prev":4`)
-	s.finish(future, "200...opened\nid: \n...progress\nid: \ndata: {\"event\":\"progress\",\"seq\":6")
+	s.finish(future, "200...opened\n...&time=...progress\n...seq=6&time=")
 	live = s.open(get+"from=tip", sse)
 	node.End()
-	s.finish(live, "200...error\nid: 6\n...shutting down")
+	s.finish(live, "200...error\nid: chorale1:...seq=6&...shutting down")
 }
 
 func TestExpired(t *testing.T) {
@@ -169,13 +200,56 @@ func TestExpired(t *testing.T) {
 	err := node.Replica.SetRules(t.Context(), raftfsm.SetRules{Rules: []retention.Rule{{Filter: "a/**", Age: 1}}})
 	must(t, err)
 	until(t, "a/y expires", func() bool { return strings.Contains(s.want("GET /v1/latest/a/y", ""), "NO_MESSAGE") })
-	err = node.Replica.SetRules(t.Context(), raftfsm.SetRules{Known: 1})
+	err = node.Replica.SetRules(t.Context(), raftfsm.SetRules{Rules: []retention.Rule{{Filter: "a/**"}}})
 	must(t, err)
 	s.want("POST /v1/messages/a/x", "201")
-	s.want("GET /v1/messages?filter=**&until=tip", `200..."trimmed"..."last":3,"topic":"a/y"..."last":1,"topic":"a/x"..."prev":1`)
-	// Only seq 4 reveals the gap in a/x. A reader that stops at seq 2 and resumes there must have been warned.
-	s.want("GET /v1/messages?filter=**&limit=1", "200...trimmed\nid: 0\n...\"filter\":\"a/**\",\"last\":3...id: 2\n", sse)
-	s.want("GET /v1/messages?filter=**&after=2&until=tip", `200...{"after":2,"event":"trimmed"..."topic":"a/y"`)
+	const get = "GET /v1/messages?filter=**&until=tip"
+	if body := s.want(get, `200..."seq":2..."seq":4..."end"`); strings.Contains(body, "expired") {
+		t.Errorf("a read from the first message has a gap: %s", body)
+	}
+	s.want(get+"&after=0", `200..."trimmed"..."seq":2..."code":"EXPIRED"...allow_gaps=true..."topic":"a/y","after":0,"last":3}`)
+	s.want(get+"&after=0&allow_gaps=true", `200..."seq":2..."last":3,...:"a/y"..."last":1,...:"a/x"..."prev":1`)
+	// Only seq 4 reveals the gap in a/x. A reader that stops at seq 2 and resumes there must be told.
+	const two = "GET /v1/messages?filter=a/x&filter=b&after=0"
+	id := lastID(s.want(two+"&limit=1", "200", sse))
+	s.want(two, "200...error\nid: end\n...EXPIRED...a/x", sse, "Last-Event-ID: "+id)
+}
+
+// lastID returns the last position among server-sent events.
+func lastID(body string) string {
+	ids := regexp.MustCompile(`id: (chorale1:.*)`).FindAllStringSubmatch(body, -1)
+	return ids[len(ids)-1][1]
+}
+
+func TestEventIDIsAPosition(t *testing.T) {
+	s, other := newSite(t, newNode(t), false), newSite(t, newNode(t), false)
+	for _, one := range []site{s, other} {
+		one.want(`POST /v1/messages {"topic":"a"}{"topic":"a"}{"topic":"a"}`, "201")
+	}
+	const get = "GET /v1/messages?filter=a&until=tip"
+	id := lastID(s.want(get+"&limit=1", "200", sse))
+	s.want(get, `200..."after_seq":1`, sse, "Last-Event-ID: "+id)
+	s.want(get+"&lastEventId="+url.QueryEscape(id), `200..."after_seq":1`, sse)
+	s.want(get+"&position="+url.QueryEscape(id), `200..."after_seq":1`)
+	s.want(get+"&position="+url.QueryEscape(id)+"&after=1", "400")
+	full, _ := verify.ParsePosition(id)
+	full.Seq, full.Filters, full.FiltersSum = 0, []string{"a"}, ""
+	onlyPosition := "GET /v1/messages?until=tip&position=" + url.QueryEscape(full.String())
+	s.want(onlyPosition, `200..."after_seq":1`, sse, "Last-Event-ID: "+id)
+	s.want(get+"&filter=b&position="+url.QueryEscape(id), "400...other filters")
+	s.want(get, "400...was changed", sse, "Last-Event-ID: "+strings.Replace(id, "seq=1", "seq=2", 1))
+	other.want(get, "200...error\nid: end\n...OTHER_CLUSTER", sse, "Last-Event-ID: "+id)
+
+	lost, err := verify.ParsePosition(id)
+	must(t, err)
+	lost.Epoch++ // as if the cluster's disks had been rolled back
+	s.want(get, "200...error\nid: end\n...POSITION_LOST", sse, "Last-Event-ID: "+lost.String())
+
+	// A reconnect among the latest values continues with the same state.
+	s.want(`POST /v1/messages {"topic":"a/b"}{"topic":"a/b"}`, "201")
+	const latest = "GET /v1/messages?filter=a/**&from=latest"
+	id = lastID(s.want(latest+"&limit=1", `200..."seq":3`, sse))
+	s.want(latest+"&limit=1", `200..."message","seq":5`, sse, "Last-Event-ID: "+id)
 }
 
 // gate is a Backend that fails all calls with the result of a function.
@@ -211,7 +285,7 @@ func TestCredentials(t *testing.T) {
 	}
 	s.want("GET /v1/messages?filter=a", "200...retry: 1000\nevent: error\nid: 7\n", sse, "Last-Event-ID: 7", "Authorization: Bearer noisy")
 	s.want(`POST /v1/session {"token":"wrong"}`, "401", "Cookie: chorale_token=weak")
-	s.want(`POST /v1/session {"token":"weak"}`, "204...chorale_token=weak; Path=/v1; HttpOnly; Secure; SameSite=Strict")
+	s.want(`POST /v1/session {"token":"weak"}`, "204...chorale_token=weak; HttpOnly; Secure; SameSite=Strict")
 	s.want("POST /v1/session "+strings.Repeat("x", 5000), "413")
 	s.want("DELETE /v1/session", "204...Max-Age=0", "Host: any.example")
 }
@@ -249,7 +323,7 @@ func TestOtherSites(t *testing.T) {
 	s := newSite(t, nil, false)
 	const evil, cross = "Origin: https://evil.example", "Sec-Fetch-Site: cross-site"
 	for _, path := range []string{"/v1/status", "/metrics", "/debug/pprof/cmdline"} {
-		s.want("GET "+path, "403...FOREIGN_HOST", "Host: localhost.evil.example:7071")
+		s.want("GET "+path, "403...FOREIGN_HOST", "Host: localhost.evil.example:7071", "Accept-Encoding: gzip, deflate")
 	}
 	if r := s.open("GET /readyz", "Host: balancer.example"); r.Body.Close() != nil || r.StatusCode == http.StatusForbidden {
 		t.Errorf("a health check: %s", r.Status)

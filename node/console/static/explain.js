@@ -25,12 +25,13 @@ export function explanation(parameters, signal) {
 
 const about = ({ estimate, low, high }, format) => (low === high ? "" : "≈ ") + format(estimate);
 
-function summary({ messages, bytes: delivered, read_bytes, cached_bytes }, parts) {
+function summary({ messages, bytes: delivered, read_bytes, cached_bytes, sizes_hidden }, parts) {
   const files = sum(parts, (p) => p.files);
   return tiles(
     ["Messages", about(messages, count), messages.low !== messages.high && `between ${count(messages.low)} and ${count(messages.high)}`],
     ["To the client", about(delivered, bytes)],
-    ["From disk", bytes(read_bytes), read_bytes > 0 && `${percent(cached_bytes / read_bytes)} of it is cached`],
+    sizes_hidden ? ["From disk", "Hidden", "It depends on topics that you may not read"]
+      : ["From disk", bytes(read_bytes), read_bytes > 0 && `${percent(cached_bytes / read_bytes)} of it is cached`],
     files > 0 ? ["Files read", `${count(sum(parts, (p) => p.files_read))} of ${count(files)}`] : ["Files read", "None", parts.length > 0 && "All from memory"],
   );
 }
@@ -53,12 +54,13 @@ const span = (parts) => parts.at(-1).last_seq - parts[0].first_seq + 1;
 // group draws the parts of one kind. Its width grows with its share of the stream.
 function group(kind, parts, share) {
   const [title, meaning] = kinds[kind], messages = sum(parts, (p) => p.messages.estimate), files = sum(parts, (p) => p.files);
+  const fromDisk = sum(parts, (p) => p.read_bytes);
   const step = Math.ceil(parts.length / mostRanges), runs = [...Map.groupBy(parts, (_, i) => Math.floor(i / step)).values()];
   return h("div.source", { style: { "--share": share } },
     h("h3", title), soft(meaning),
     h("div.ranges", files > 0 ? runs.map(squares) : meter(messages / span(parts))),
     h("span", h("strong", count(messages)), ` of ${plural(span(parts), "message")}`),
-    files > 0 && soft(`${count(sum(parts, (p) => p.files_read))} of ${plural(files, "file")} read, ${bytes(sum(parts, (p) => p.read_bytes))} from disk`),
+    files > 0 && soft(`${count(sum(parts, (p) => p.files_read))} of ${plural(files, "file")} read${fromDisk > 0 ? `, ${bytes(fromDisk)} from disk` : ""}`),
     soft(`#${parts[0].first_seq} to #${parts.at(-1).last_seq}`));
 }
 

@@ -48,10 +48,10 @@ function pastView(filter, from, signal) {
     const before = shown, button = (label, onclick) => h("button", { onclick }, label);
     update(footer, soft("Reading…"), button("Read more", null)); // the button keeps the focus
     try {
-      for await (const event of subscribe({ filter, ...start, until: "tip", limit: pageSize }, signal)) {
+      for await (const event of subscribe({ filter, ...start, until: "tip", limit: pageSize, allow_gaps: true }, signal)) {
         list.append(row(event) ?? "");
         if (event.event === "message") shown++;
-        if (event.seq) start = { after: event.seq };
+        if (event.position) start = { position: event.position };
       }
       const more = shown - before === pageSize;
       update(footer, soft(more ? `${plural(shown, "message")} so far.` : shown ? `${plural(shown, "message")}. That is all for now.` : "No messages match."),
@@ -68,7 +68,7 @@ function liveView(filter, signal) {
   const list = h("ol.messages"), state = h("span", { role: "status" }), trouble = h("div");
   const button = h("button", { onclick: () => (reading ? pause() : follow()) });
   const hint = empty("No message matches yet.");
-  let reading = null, start = { last: 30 };
+  let reading = null, start = { last: 30 }, seq = 0;
 
   function show(tone, text, error) {
     update(state, badge(tone, text));
@@ -92,14 +92,14 @@ function liveView(filter, signal) {
   // read shows the next liveLimit messages. If they arrive in less than a second, the next call skips to the tip.
   async function read(stop) {
     const second = sleep(1000), began = performance.now();
-    for await (const event of subscribe({ filter, ...start, limit: liveLimit }, stop)) {
+    for await (const event of subscribe({ filter, ...start, limit: liveLimit, allow_gaps: true }, stop)) {
       if (event.event === "opened") show("good", "Live");
-      start = { after: event.seq ?? event.after_seq ?? start.after };
+      if (event.position) [start, seq] = [{ position: event.position }, event.seq ?? event.after_seq];
       add(row(event, pause));
     }
     if (performance.now() - began < 1000) {
-      const href = link("messages", { filter, from: start.after + 1 });
-      add(h("li.gap", "Messages come too fast to show all. ", h("a", { href }, `Read on from #${start.after + 1}`), "."));
+      const href = link("messages", { filter, from: seq + 1 });
+      add(h("li.gap", "Messages come too fast to show all. ", h("a", { href }, `Read on from #${seq + 1}`), "."));
       start = { from: "tip" };
     }
     await second;

@@ -1,0 +1,216 @@
+// Package budget bounds what connections can take from a node: memory, file descriptors and processor time.
+//
+// Every accepted connection has an owner. It belongs to the strangers until it makes a call with valid credentials, and then
+// to the team of that token, or to the other nodes. An owner that takes much has to wait. If waiting isn't enough, the owner
+// that holds most loses connections. The other nodes never wait and never lose a connection. See DESIGN.md.
+package budget
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"chorale/internal/wait"
+
+	"github.com/hashicorp/go-hclog"
+	"golang.org/x/time/rate"
+)
+
+// Limits are what all connections of a node may take together. All fields must be positive.
+type Limits struct {
+	Bytes       int64
+	Connections int
+	Processors  int // of the node; each owner gets a share of their time
+}
+
+// maxShareBytes limits the shares of Limits.Bytes on a large machine, where more buffers wouldn't make anything faster.
+const maxShareBytes = 256 << 20
+
+// strangerBytes is what all strangers may hold together.
+func (l Limits) strangerBytes() int64 { return min(l.Bytes/2, maxShareBytes) }
+
+// bufferBytes is how many bytes a team may have unsent, and how many unread, before its calls wait.
+func (l Limits) bufferBytes() int64 { return min(l.Bytes/4, maxShareBytes) }
+
+// The strangers together, and each team, may use workShare of the processors for overhead. An idle owner saves up workBurst.
+// A longer burst would fill the scheduler's queues, and Raft's heartbeats would wait behind it.
+const workShare, workBurst = 0.05, 2 * time.Second
+
+// Strangers from familiar hosts have regularShare for their first regularPayments, which is enough to show credentials.
+const regularShare, regularPayments = 0.1, 2
+
+// Besides, a team may open crowdConnections at once, and then connectionRate per second and processor.
+const crowdConnections, connectionRate = 20_000, 100
+
+// Budget accounts for the connections of one node. It is safe for concurrent use.
+type Budget struct {
+	limits Limits
+	log    hclog.Logger
+	warn   rate.Sometimes
+
+	held             atomic.Int64 // bytes of all owners but the other nodes
+	strangers, peers *account
+	// Strangers from a familiar host have their own meter. So a flood from many addresses doesn't delay other nodes and regular
+	// clients when they reconnect.
+	regulars *meter
+	familiar familiarHosts
+	closed   map[Reason]*atomic.Uint64
+	waited   atomic.Int64 // nanoseconds
+	evicting sync.Mutex
+
+	// Never take mu while holding the mutex of a Conn.
+	mu       sync.Mutex
+	conns    map[*Conn]struct{}
+	teams    map[uint64]*account
+	accepted uint64
+}
+
+// New returns a budget. The caller must call Run.
+func New(l Limits, log hclog.Logger) *Budget {
+	b := &Budget{
+		limits: l, log: log, warn: rate.Sometimes{Interval: time.Minute},
+		closed: map[Reason]*atomic.Uint64{}, conns: map[*Conn]struct{}{}, teams: map[uint64]*account{},
+	}
+	b.strangers, b.peers = newAccount(b.newMeter(workShare, true)), newAccount(nil)
+	b.regulars = b.newMeter(regularShare, true)
+	for _, r := range Reasons {
+		b.closed[r] = new(atomic.Uint64)
+	}
+	return b
+}
+
+func (b *Budget) newMeter(share float64, newestFirst bool) *meter {
+	share *= float64(b.limits.Processors)
+	return newMeter(share, time.Duration(share*float64(workBurst)), newestFirst)
+}
+
+// Owner is a caller with valid credentials.
+type Owner struct {
+	Team, Token uint64
+	Name        string // for the log
+	// Operator exempts the team from the limit on processor time.
+	Operator bool
+	// Valid reports whether the credentials still work. It must be safe for concurrent use.
+	Valid func() bool
+}
+
+// holding counts bytes. The other fields are parts of total. Reserved bytes are for responses that handlers are producing.
+type holding struct{ total, unsent, reserved, unread int64 }
+
+func (h holding) negated() holding { return holding{-h.total, -h.unsent, -h.reserved, -h.unread} }
+
+func (h *holding) add(d holding) {
+	h.total, h.unsent, h.reserved, h.unread = h.total+d.total, h.unsent+d.unsent, h.reserved+d.reserved, h.unread+d.unread
+}
+
+// account is what a team holds, or all strangers, or all other nodes.
+type account struct {
+	total, unsent, unread atomic.Int64  // unsent includes what is reserved
+	largest               atomic.Int64  // the bytes of the largest recent response; each sweep takes an eighth off
+	work                  *meter        // nil means no limit
+	handshakes            *rate.Limiter // for a team that has a meter
+	// calls is the meter of Call.Work. It is separate, so that calls that wait for their turn don't hold up connections.
+	calls *meter
+	// starting has an element for each call that is starting; see Call.Start. Nil means no limit.
+	starting chan struct{}
+
+	// Calls that wait for room take turns. The one that has the turn waits for the signal "sent".
+	waiting atomic.Int64
+	turn    chan struct{}
+	sent    wait.Signal
+}
+
+func newAccount(work *meter) *account {
+	return &account{work: work, calls: work, turn: make(chan struct{}, 1), sent: wait.NewSignal()}
+}
+
+// idle reports whether a team's account is as good as new.
+func (a *account) idle() bool {
+	rested := func(m *meter) bool { return m.left() == m.burst }
+	return a.total.Load() == 0 &&
+		(a.work == nil || rested(a.work) && rested(a.calls) && a.handshakes.Tokens() == crowdConnections)
+}
+
+// team returns the account of an owner.
+func (b *Budget) team(o *Owner) *account {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	a := b.teams[o.Team]
+	if a == nil {
+		if a = newAccount(nil); !o.Operator {
+			a.work, a.handshakes = b.newMeter(workShare, false), rate.NewLimiter(rate.Limit(connectionRate*b.limits.Processors), crowdConnections)
+			a.calls, a.starting = b.newMeter(workShare, false), make(chan struct{}, startsPerProcessor*b.limits.Processors)
+		}
+		b.teams[o.Team] = a
+	}
+	return a
+}
+
+// book adds to an account.
+func (b *Budget) book(a *account, d holding) {
+	if a == b.peers {
+		return
+	}
+	b.held.Add(d.total)
+	a.total.Add(d.total)
+	if d.unread != 0 {
+		a.unread.Add(d.unread)
+	}
+	if unsent := d.unsent + d.reserved; unsent != 0 {
+		if a.unsent.Add(unsent); unsent < 0 && a.waiting.Load() > 0 {
+			a.sent.Notify()
+		}
+	}
+}
+
+func (b *Budget) list() []*Conn {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return slices.AppendSeq(make([]*Conn, 0, len(b.conns)), maps.Keys(b.conns))
+}
+
+// Run closes stalled connections, and those that outlive their credentials, until ctx ends. It returns nil.
+func (b *Budget) Run(ctx context.Context) error {
+	for wait.Sleep(ctx, sweepEvery) {
+		b.Sweep()
+	}
+	return nil
+}
+
+// Status describes the use of a budget.
+type Status struct {
+	Limits
+	// Connections and their bytes, without those of other nodes. The totals include the strangers.
+	Open, OpenStrangers      int
+	HeldBytes, StrangerBytes int64
+	UnsentBytes, UnreadBytes int64
+	Calls                    int
+	// Closed counts the connections that the budget has closed.
+	Closed map[Reason]uint64
+	// Waited is the total time that connections and calls have waited for their owners' shares.
+	Waited time.Duration
+}
+
+// Status visits all connections.
+func (b *Budget) Status() Status {
+	s := Status{Limits: b.limits, Closed: map[Reason]uint64{}, Waited: time.Duration(b.waited.Load())}
+	s.HeldBytes, s.StrangerBytes = b.held.Load(), b.strangers.total.Load()
+	for r, n := range b.closed {
+		s.Closed[r] = n.Load()
+	}
+	for _, c := range b.list() {
+		c.mu.Lock()
+		if c.account != b.peers {
+			s.Open, s.Calls = s.Open+1, s.Calls+len(c.calls)
+			s.UnsentBytes, s.UnreadBytes = s.UnsentBytes+c.held.unsent, s.UnreadBytes+c.held.unread
+		}
+		if c.account == b.strangers {
+			s.OpenStrangers++
+		}
+		c.mu.Unlock()
+	}
+	return s
+}

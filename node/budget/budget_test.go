@@ -1,0 +1,431 @@
+package budget
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"golang.org/x/net/http2"
+	"google.golang.org/grpc/credentials/insecure"
+	"pgregory.net/rapid"
+)
+
+// script is a connection that delivers what the test has put into it, and discards what is written.
+type script struct {
+	net.Conn
+	from string
+	in   bytes.Buffer
+}
+
+func (s *script) Read(b []byte) (int, error)  { return s.in.Read(b) }
+func (s *script) Write(b []byte) (int, error) { return len(b), nil }
+func (s *script) Close() error                { return nil }
+func (s *script) LocalAddr() net.Addr         { return &net.TCPAddr{} }
+func (s *script) RemoteAddr() net.Addr {
+	return net.TCPAddrFromAddrPort(netip.AddrPortFrom(netip.MustParseAddr(s.from), 1))
+}
+
+func newBudget(bytes int64, connections int) *Budget {
+	return New(Limits{Bytes: bytes, Connections: connections, Processors: 1}, hclog.NewNullLogger())
+}
+
+func owner(team, token uint64) *Owner {
+	return &Owner{Team: team, Token: token, Valid: func() bool { return true }}
+}
+
+// call opens a call on a connection. A nil owner is another node.
+func call(c *Conn, o *Owner) *Call {
+	c.mu.Lock()
+	k := c.begin()
+	c.mu.Unlock()
+	k.Identify(o)
+	return k
+}
+
+func holder(b *Budget, o *Owner, bytes int64) *Conn {
+	c := b.Add(&script{from: "10.0.0.1"})
+	call(c, o).Hold(bytes)
+	return c
+}
+
+func wantClosed(t *testing.T, conns []*Conn, want ...int) {
+	t.Helper()
+	var got []int
+	for i, c := range conns {
+		if c.isClosed() {
+			got = append(got, i)
+		}
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("closed %v, want %v", got, want)
+	}
+}
+
+func TestLargestHolderPays(t *testing.T) {
+	b := newBudget(100<<20, 100)
+	conns := []*Conn{
+		holder(b, nil, 500<<20),
+		holder(b, owner(1, 1), 30<<20), // the largest connection of a client
+		holder(b, owner(2, 2), 20<<20), // the largest of the largest team
+		holder(b, owner(2, 3), 15<<20), holder(b, owner(2, 3), 12<<20),
+		holder(b, nil, 0), b.Add(&script{from: "10.0.0.2"}),
+	}
+	wantClosed(t, conns)
+	conns = append(conns, holder(b, owner(3, 4), 25<<20))
+	wantClosed(t, conns, 3)
+	for _, c := range conns {
+		c.Close()
+	}
+	if s := b.Status(); s.HeldBytes != 0 || s.Open != 0 || s.Closed[Memory] != 1 {
+		t.Errorf("%+v", s)
+	}
+}
+
+func TestFloodDisplacesOnlyItself(t *testing.T) {
+	for name, b := range map[string]*Budget{"descriptors": newBudget(1<<30, 50), "memory": newBudget(1<<20, 1<<20)} {
+		t.Run(name, func(t *testing.T) {
+			others := []*Conn{holder(b, nil, 0), holder(b, owner(1, 1), 0), b.Add(&script{from: "10.0.0.2"})}
+			first := b.Add(&script{from: "2001:db8::"})
+			for i := range 1000 {
+				b.Add(&script{from: fmt.Sprintf("2001:db8::%x", i)})
+			}
+			if wantClosed(t, others); !first.isClosed() || b.Status().Open > 70 {
+				t.Errorf("%+v", b.Status())
+			}
+		})
+	}
+}
+
+func TestFullNodeAdmitsOtherTeamsAndNodes(t *testing.T) {
+	b := newBudget(1<<30, 50)
+	for range 100 {
+		holder(b, owner(1, 1), 0)
+	}
+	wantClosed(t, []*Conn{holder(b, owner(2, 2), 0), holder(b, nil, 0)})
+}
+
+// greet sends a first byte, and returns how long the handshake had to wait.
+func greet(b *Budget, from string) (*Conn, time.Duration) {
+	s, start := &script{from: from}, time.Now()
+	s.in.WriteByte(1)
+	c := b.Add(s)
+	c.Read(make([]byte, 1))
+	return c, time.Since(start)
+}
+
+func TestHandshakesOfStrangersAreLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBudget(1<<30, 1<<20)
+		for range 3000 {
+			go greet(b, "10.0.0.1")
+		}
+		time.Sleep(time.Second)
+		for _, from := range []string{"10.0.0.1", "10.0.0.2"} {
+			if c, waited := greet(b, from); c.isClosed() || waited > 100*time.Millisecond {
+				t.Errorf("a newcomer from %s waited %v", from, waited)
+			}
+		}
+		time.Sleep(maxStrangerWait)
+		if busy := b.Status().Closed[Busy]; busy < 2300 || busy > 2500 { // the burst pays for 100, and each second for 50
+			t.Errorf("%d handshakes were refused", busy)
+		}
+	})
+}
+
+func TestCrowdIsNoFlood(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBudget(1<<40, 1<<20)
+		crowd := func(team uint64, n int) (total time.Duration) {
+			for range n {
+				c, waited := greet(b, "10.0.0.1")
+				call(c, owner(team, team))
+				c.Close()
+				total += waited
+			}
+			return total
+		}
+		if waited := crowd(1, crowdConnections); waited > 0 {
+			t.Errorf("a crowd waited %v", waited)
+		}
+		if waited := crowd(1, 1000); waited < time.Second {
+			t.Errorf("a flood waited %v", waited)
+		}
+	})
+}
+
+func TestWorkIsLimitedPerTeam(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBudget(1<<30, 100)
+		work := func(o *Owner) time.Duration {
+			k, start := call(b.Add(&script{from: "10.0.0.1"}), o), time.Now()
+			for range 25 {
+				k.Work(t.Context(), 4*time.Millisecond)
+			}
+			return time.Since(start)
+		}
+		first, sibling, other, node := work(owner(1, 1)), work(owner(1, 2)), work(owner(2, 3)), work(nil)
+		if first > 0 || sibling < 900*time.Millisecond || other > 0 || node > 0 {
+			t.Errorf("waited %v, %v, %v and %v", first, sibling, other, node)
+		}
+	})
+}
+
+// watch returns a connection after its preface: as the budget sees it, as gRPC does, and as the caller does.
+func watch(b *Budget) (*Conn, net.Conn, *script) {
+	s := &script{from: "10.0.0.1"}
+	c := b.Add(s)
+	conn, _, _ := Credentials(insecure.NewCredentials()).ServerHandshake(c)
+	s.in.WriteString(http2.ClientPreface)
+	io.Copy(io.Discard, conn)
+	return c, conn, s
+}
+
+func grpcMessage(size int) []byte {
+	return append([]byte{0, 0, byte(size >> 16), byte(size >> 8), byte(size)}, make([]byte, size)...)
+}
+
+// TestFramesAreFollowed checks the counts for any sizes of messages, frames, padding, reads and writes.
+func TestFramesAreFollowed(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		b := newBudget(1<<30, 100)
+		c, conn, s := watch(b)
+		sizes := rapid.SliceOfN(rapid.IntRange(0, 3000), 1, 5).Draw(t, "sizes")
+		frame, step := rapid.IntRange(1, 4000).Draw(t, "frame"), rapid.IntRange(1, 5000).Draw(t, "step")
+		padding := make([]byte, rapid.IntRange(0, 3).Draw(t, "padding"))
+		var all []byte
+		for _, size := range sizes {
+			all = append(all, grpcMessage(size)...)
+		}
+		write := func(w io.Writer) {
+			for part := range slices.Chunk(all, frame) {
+				http2.NewFramer(w, nil).WriteDataPadded(1, false, part, padding)
+			}
+		}
+		read := func() {
+			for buffer := make([]byte, step); s.in.Len() > 0; {
+				conn.Read(buffer)
+			}
+		}
+		http2.NewFramer(&s.in, nil).WriteHeaders(http2.HeadersFrameParam{StreamID: 1, EndHeaders: true})
+		read()
+		k := c.newest
+		k.Identify(&Owner{Operator: true})
+		write(&s.in)
+		if read(); c.backlog != len(sizes) || c.held.unread < int64(len(all)) {
+			t.Fatalf("%d messages and %d bytes have arrived", c.backlog, c.held.unread)
+		}
+		for range sizes {
+			k.Decoding(0)
+			k.Sending(100)
+		}
+		var out bytes.Buffer
+		write(&out)
+		for part := range slices.Chunk(out.Bytes(), step) {
+			conn.Write(part)
+		}
+		if s := b.Status(); s.UnsentBytes != 0 || c.backlog != 0 || s.Calls != 1 {
+			t.Fatalf("%+v", s)
+		}
+		http2.NewFramer(conn, nil).WriteRSTStream(1, 0)
+		if s := b.Status(); s.HeldBytes != connBytes || s.Calls != 0 {
+			t.Fatalf("at the end: %+v", s)
+		}
+	})
+}
+
+func TestStrangerIsNotReadAhead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBudget(1<<30, 100)
+		c, conn, s := watch(b)
+		f := http2.NewFramer(&s.in, nil)
+		f.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, EndHeaders: true})
+		for part := range slices.Chunk(grpcMessage(1<<20), 16<<10) {
+			f.WriteData(1, false, part)
+		}
+		go io.Copy(io.Discard, conn)
+		synctest.Wait()
+		if n := b.Status().UnreadBytes; n > 2*maxUnidentifiedBytes {
+			t.Errorf("%d bytes were read", n)
+		}
+		c.newest.Identify(owner(1, 1))
+		synctest.Wait()
+		if s := b.Status(); s.UnreadBytes < 1<<20 || c.account.work.left() < c.account.work.burst-10*time.Millisecond {
+			t.Errorf("with credentials: %+v, and %v are left", s, c.account.work.left())
+		}
+	})
+}
+
+type counting struct {
+	net.Listener
+	*Budget
+}
+
+func (l counting) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return l.Add(conn), nil
+}
+
+// TestUnreadHTTPResponses checks responses that block their handler, and those that fit into the server's buffer.
+func TestUnreadHTTPResponses(t *testing.T) {
+	for _, size := range []int{10, 1 << 20} {
+		b, ctx := newBudget(1<<30, 100), t.Context()
+		s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Write(make([]byte, size)) }))
+		s.Listener, s.Config.HTTP2, s.Config.Protocols = counting{s.Listener, b}, &http.HTTP2Config{}, &http.Protocols{}
+		s.Config.Protocols.SetUnencryptedHTTP2(true)
+		CountRequests(s.Config)
+		s.Start()
+		defer s.Close()
+		conn, err := new(net.Dialer).DialContext(ctx, "tcp", s.Listener.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		io.WriteString(conn, http2.ClientPreface)
+		f := http2.NewFramer(conn, conn)
+		f.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize})
+		f.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: []byte("\x82\x86\x84"), EndHeaders: true, EndStream: true}) // GET /
+		for frame, err := f.ReadFrame(); err != nil || frame.Header().Type != http2.FrameHeaders; frame, err = f.ReadFrame() {
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		for range stallSweeps {
+			b.Sweep()
+		}
+		before := b.Status()
+		if b.Sweep(); before.UnsentBytes < int64(size) || b.Status().Closed[Stalled] != 1 {
+			t.Errorf("%d bytes: %+v, and then %+v", size, before, b.Status())
+		}
+	}
+}
+
+func TestStalledCallMakesRoom(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBudget(100<<20, 100)
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		defer cancel()
+		go b.Run(ctx)
+		conns := []*Conn{b.Add(&script{from: "10.0.0.1"}), b.Add(&script{from: "10.0.0.1"})}
+		call(conns[0], owner(1, 1)).Sending(30 << 20)
+		k := call(conns[1], owner(1, 1))
+		if k.TryReserve() || k.Reserve(ctx) != nil {
+			t.Error("the call didn't wait, or waited in vain")
+		}
+		wantClosed(t, conns, 0)
+	})
+}
+
+// TestLargeResponsesAreReserved checks that handlers can't all start on a large response before the first of them is counted.
+func TestLargeResponsesAreReserved(t *testing.T) {
+	for size, want := range map[int64]int{100 << 10: 100, 5 << 20: 4} {
+		c := newBudget(100<<20, 100).Add(&script{from: "10.0.0.1"})
+		call(c, owner(1, 1)).Sending(size)
+		started := 0
+		for range 100 {
+			if call(c, owner(1, 1)).TryReserve() {
+				started++
+			}
+		}
+		if started != want {
+			t.Errorf("%d handlers have started on responses of %d bytes, want %d", started, size, want)
+		}
+	}
+}
+
+func TestFloodFromManyAddresses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBudget(1<<30, 1<<20)
+		first, _ := greet(b, "10.0.0.1")
+		first.Trust()
+		go func() {
+			for i := range 5000 {
+				go greet(b, fmt.Sprintf("10.1.%d.%d", i/250, i%250))
+				time.Sleep(time.Millisecond)
+			}
+		}()
+		time.Sleep(time.Second)
+		if c, waited := greet(b, "10.0.0.1"); c.isClosed() || waited > 0 {
+			t.Errorf("a familiar host waited %v", waited)
+		}
+		time.Sleep(2 * maxStrangerWait)
+	})
+}
+
+func TestCrowdOvertakesFlood(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBudget(1<<30, 1<<20)
+		for i := range 2000 {
+			go greet(b, fmt.Sprint("10.1.0.", i%30))
+		}
+		synctest.Wait()
+		waits := make(chan time.Duration, 1000)
+		for range cap(waits) {
+			go func() {
+				c, waited := greet(b, "10.0.0.1")
+				time.Sleep(50 * time.Millisecond)
+				call(c, owner(1, 1))
+				waits <- waited
+			}()
+		}
+		time.Sleep(2 * maxStrangerWait)
+		for range cap(waits) {
+			if waited := <-waits; waited > time.Second {
+				t.Fatalf("a client of the crowd waited %v", waited)
+			}
+		}
+	})
+}
+
+func TestCrowdDoesNotDisplaceItsTeam(t *testing.T) {
+	b := newBudget(10<<20, 1<<20)
+	established := holder(b, owner(1, 1), 300<<10)
+	for range 1000 {
+		holder(b, owner(1, 1), 50<<10)
+	}
+	if wantClosed(t, []*Conn{established}); b.Status().Closed[Memory] == 0 {
+		t.Error("the crowd has fitted")
+	}
+}
+
+func TestWaitingCallsHoldUpNoNewcomer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBudget(1<<40, 1<<20)
+		start := time.Now()
+		for range 1000 {
+			c, _ := greet(b, "10.0.0.1")
+			go call(c, owner(1, 1)).Work(t.Context(), 2*time.Millisecond)
+			synctest.Wait()
+			c.Read(make([]byte, 1))
+		}
+		call(b.Add(&script{from: "10.0.0.1"}), owner(1, 1)).Work(t.Context(), CallCost)
+		if waited := time.Since(start); waited > time.Second {
+			t.Errorf("connections and a small call waited %v", waited)
+		}
+	})
+}
+
+func TestHealthCheckKeepsNoRevokedConnectionInItsTeam(t *testing.T) {
+	b := newBudget(1<<30, 100)
+	c := b.Add(&script{from: "10.0.0.1"})
+	k := call(c, &Owner{Team: 1, Token: 2, Valid: func() bool { return false }})
+	c.mu.Lock()
+	k.closeStream()
+	c.begin()
+	c.mu.Unlock()
+	if b.Sweep(); b.Status().OpenStrangers != 1 {
+		t.Error("the connection still counts for the team")
+	}
+}

@@ -1,0 +1,242 @@
+package budget
+
+import (
+	"context"
+	"errors"
+	"time"
+)
+
+// ErrClosed means that the connection of a call is closed, possibly because its owner held too much.
+var ErrClosed = errors.New("the connection is closed")
+
+// Call is a gRPC call or an HTTP request. It counts until its handler has returned and its last byte is sent or dropped. A nil
+// *Call counts nothing and never waits. It is safe for concurrent use.
+type Call struct {
+	conn *Conn
+
+	// All other fields are guarded by conn.mu.
+	owner              *Owner
+	identified, public bool
+	open               bool // the stream isn't finished
+	handlers           int
+	held               holding
+	request            int64  // the part of held.total that is for the message that the handler is working on
+	after              func() // see Keep
+	started            func() // see Start
+	expected           bool   // the caller hasn't finished its side of the stream
+	// Sweeps since the call began to wait for its caller: to read, to send the rest of a message, and with invalid credentials.
+	unsentFor, partialFor, invalidFor int
+
+	// The remaining fields are for gRPC. The lists have the bytes of each message that is unsent, or whole but unread.
+	sending, arrived []int64
+	partial          int64 // bytes of the message that is arriving
+	in, out          messages
+}
+
+type callKey struct{}
+
+// From returns the call that ctx belongs to, or nil.
+func From(ctx context.Context) *Call {
+	k, _ := ctx.Value(callKey{}).(*Call)
+	return k
+}
+
+// begin opens a call. The caller holds c.mu.
+func (c *Conn) begin() *Call {
+	k := &Call{conn: c, open: true, expected: true}
+	if c.calls == nil {
+		c.calls = map[*Call]struct{}{}
+	}
+	c.calls[k] = struct{}{}
+	c.unidentified++
+	c.add(holding{total: -c.preamble})
+	c.preamble = 0
+	k.add(holding{total: callBytes})
+	return k
+}
+
+func (k *Call) ended() bool { return !k.open && k.handlers == 0 }
+
+func (k *Call) add(d holding) {
+	if !k.ended() {
+		k.held.add(d)
+		k.conn.add(d)
+	}
+}
+
+// closeStream notes that nothing more is sent or received. The caller holds conn.mu.
+func (k *Call) closeStream() {
+	if !k.open {
+		return
+	}
+	c := k.conn
+	c.park(k.held.unsent + fieldBytes)
+	c.credit -= time.Duration(k.held.unsent) * droppedCost
+	k.add(holding{total: -k.held.unsent - k.held.unread, unsent: -k.held.unsent, unread: -k.held.unread})
+	c.backlog -= len(k.arrived)
+	k.open, k.sending, k.arrived, k.partial = false, nil, nil, 0
+	k.finish()
+}
+
+// finish releases the call if it has ended. The caller holds conn.mu.
+func (k *Call) finish() {
+	c := k.conn
+	if c.changed.Notify(); !k.ended() {
+		return
+	}
+	k.endStart()
+	c.add(k.held.negated())
+	delete(c.calls, k)
+	if !k.identified {
+		c.unidentified--
+		c.credit -= CallCost
+	}
+	if k.public {
+		c.public--
+	}
+	if k.after != nil {
+		k.after()
+	}
+	k.held, k.after = holding{}, nil
+}
+
+// Enter notes that the handler starts. It returns false if the caller has already given up. Otherwise the handler must call
+// Leave at its end.
+func (k *Call) Enter() bool {
+	if k == nil {
+		return true
+	}
+	k.conn.mu.Lock()
+	defer k.conn.mu.Unlock()
+	if k.open {
+		k.handlers++
+	}
+	return k.open
+}
+
+// Leave notes that the handler has returned.
+func (k *Call) Leave() {
+	if k != nil {
+		k.conn.mu.Lock()
+		defer k.conn.mu.Unlock()
+		k.handlers--
+		k.finish()
+	}
+}
+
+// Identify gives the call and its connection to an owner. Nil means another node.
+func (k *Call) Identify(o *Owner) {
+	if k == nil {
+		return
+	}
+	c := k.conn
+	to := c.budget.peers
+	if o != nil {
+		to = c.budget.team(o)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.transfer(to, o)
+	if k.owner = o; !k.identified && !k.ended() {
+		k.identified = true
+		c.unidentified--
+		c.useful(framingPerCall)
+		c.changed.Notify()
+	}
+}
+
+// Hold counts memory that the handler is about to allocate, until the call ends. If it returns ErrClosed, the handler must
+// give up.
+func (k *Call) Hold(bytes int64) error {
+	if k == nil {
+		return nil
+	}
+	k.conn.mu.Lock()
+	k.add(holding{total: bytes})
+	k.conn.mu.Unlock()
+	return k.conn.enforce()
+}
+
+// Release takes back bytes of Hold before the call ends.
+func (k *Call) Release(bytes int64) {
+	if k != nil {
+		k.conn.mu.Lock()
+		defer k.conn.mu.Unlock()
+		k.add(holding{total: -bytes})
+	}
+}
+
+// enforce applies the limits after the connection has grown, and returns ErrClosed if it is closed.
+func (c *Conn) enforce() error {
+	if c.budget.enforce(); c.isClosed() {
+		return ErrClosed
+	}
+	return nil
+}
+
+// Keep delays a release until the call has ended, so that unread responses count against a quota. A call keeps only one
+// function: Keep runs the previous one. The argument may be nil. The function must not block or use the budget.
+func (k *Call) Keep(release func()) {
+	if k != nil {
+		k.conn.mu.Lock()
+		if !k.ended() {
+			k.after, release = release, k.after
+		}
+		k.conn.mu.Unlock()
+	}
+	if release != nil {
+		release()
+	}
+}
+
+// Refused charges the work for a request that had no result. The argument is the size of the request. The connection pays
+// before it reads on.
+func (k *Call) Refused(bytes int) {
+	if k == nil {
+		return
+	}
+	c, cost := k.conn, CallCost+time.Duration(bytes)*refusedCost
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.credit -= cost; c.closed && c.credit < 0 && c.account.work != nil {
+		c.account.work.charge(min(cost, -c.credit))
+	}
+}
+
+// Throttled is like Refused, for a request that a quota has refused. That happens to honest clients too, so it costs less.
+func (k *Call) Throttled(bytes int) { k.Refused(bytes / throttledDiscount) }
+
+// Work waits until the owner can pay for work that the handler is about to do. It fails only if ctx ends.
+func (k *Call) Work(ctx context.Context, cost time.Duration) error {
+	if k == nil || cost == 0 {
+		return nil
+	}
+	c := k.conn
+	c.mu.Lock()
+	m := c.account.calls
+	if m == nil || cost <= max(c.credit, 0) {
+		c.credit -= cost
+		c.mu.Unlock()
+		return nil
+	}
+	lane := c.lane()
+	if cost > CallCost { // a token's small calls don't queue behind its large ones
+		lane += " large"
+	}
+	c.mu.Unlock()
+	t := m.take(lane, cost)
+	if t == nil {
+		return nil
+	}
+	defer c.budget.countWait(time.Now())
+	select {
+	case <-t.granted:
+		return nil
+	case <-ctx.Done():
+		m.cancel(t)
+		return ctx.Err()
+	}
+}
+
+// progress notes that the caller has taken bytes of a response. The caller of this method holds conn.mu.
+func (k *Call) progress() { k.unsentFor, k.conn.stalled = 0, 0 }

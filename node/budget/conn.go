@@ -1,0 +1,309 @@
+package budget
+
+import (
+	"net"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"chorale/internal/wait"
+)
+
+// maxStrangerWait is how long a stranger's connection waits for processor time before it is closed.
+const maxStrangerWait = 10 * time.Second
+
+// Conn is an accepted connection. Its reads wait while its owner has used up its processor time, even beyond their deadline.
+// It is safe for concurrent use, but only one goroutine may read at a time.
+type Conn struct {
+	net.Conn
+	budget  *Budget
+	number  uint64 // in the order of arrival
+	opened  time.Time
+	host    string
+	regular bool          // the host was familiar when the connection arrived
+	source  string        // the remote host and the local port
+	done    chan struct{} // closed by Close
+	changed wait.Signal   // wakes a read that waits
+	known   atomic.Bool   // the owner is no stranger
+
+	mu      sync.Mutex
+	closed  bool
+	account *account
+	owner   *Owner // of the last call that had credentials; nil for strangers and other nodes
+	held    holding
+	calls   map[*Call]struct{}
+	// The calls that are not identified, that are public, and the messages that have arrived but that no handler has taken.
+	unidentified, public, backlog int
+	spoke                         bool  // the caller has sent something
+	preamble                      int64 // bytes; see preambleFactor
+	waste                         int64 // bytes that were read, less those that were useful or are paid
+	// credit is processor time that the connection has paid for, but not used. If it is negative, the next read pays.
+	credit   time.Duration
+	paid     time.Duration // as a stranger
+	payments int
+	// While a write is under way, gRPC can't drop anything from its queue. So "parked" holds what would be released meanwhile.
+	writing bool
+	parked  int64
+	stalled int   // sweeps since the caller has last read anything, while something was unsent
+	age     int   // in sweeps
+	newest  *Call // the last call that has arrived over gRPC
+}
+
+// Add counts a connection, and returns a wrapper to use in its place. It may close other connections to make room.
+func (b *Budget) Add(raw net.Conn) *Conn {
+	from := host(raw.RemoteAddr())
+	c := &Conn{
+		Conn: raw, budget: b, opened: time.Now(), host: from, source: from + " " + raw.LocalAddr().String(), regular: b.familiar.has(from),
+		done: make(chan struct{}), changed: wait.NewSignal(), account: b.strangers,
+	}
+	c.add(holding{total: silentConnBytes})
+	b.mu.Lock()
+	b.accepted++
+	c.number, b.conns[c] = b.accepted, struct{}{}
+	full := len(b.conns) > b.limits.Connections
+	b.mu.Unlock()
+	if full {
+		b.evictForDescriptors()
+	}
+	b.enforce()
+	return c
+}
+
+// Flooded reports whether strangers are queuing for processor time.
+func (b *Budget) Flooded() bool { return b.strangers.work.queued() || b.regulars.queued() }
+
+// address is a remote address that leads back to its connection, through any layers such as TLS.
+type address struct {
+	net.Addr
+	conn *Conn
+}
+
+// RemoteAddr implements net.Conn. Pass the result to Of.
+func (c *Conn) RemoteAddr() net.Addr { return address{c.Conn.RemoteAddr(), c} }
+
+// Of returns the connection that has this remote address, or nil if no budget counts it.
+func Of(remote net.Addr) *Conn {
+	a, _ := remote.(address)
+	return a.conn
+}
+
+// add changes what the connection holds. The caller holds c.mu. After adding bytes, it must unlock c.mu and call enforce.
+func (c *Conn) add(d holding) {
+	if !c.closed {
+		c.held.add(d)
+		c.budget.book(c.account, d)
+	}
+}
+
+// park holds bytes until the current write has ended, if there is one. The caller holds c.mu.
+func (c *Conn) park(bytes int64) {
+	if c.writing {
+		c.parked += bytes
+		c.add(holding{total: bytes, unsent: bytes})
+	}
+}
+
+// useful notes that bytes were no waste. The caller holds c.mu.
+func (c *Conn) useful(bytes int) {
+	if c.account != c.budget.strangers {
+		c.waste = max(c.waste-int64(bytes), -maxUsefulBytes)
+	}
+}
+
+// Trust says that the caller is another node. From then on, no limit applies to the connection. c may be nil.
+func (c *Conn) Trust() {
+	if c != nil {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.transfer(c.budget.peers, nil)
+	}
+}
+
+// transfer gives the connection to another owner. The caller holds c.mu.
+func (c *Conn) transfer(to *account, o *Owner) {
+	b, from := c.budget, c.account
+	if from == b.peers || c.closed {
+		return
+	}
+	if c.owner = o; from == to {
+		return
+	}
+	queue := b.strangers.work
+	if c.regular {
+		queue = b.regulars
+	}
+	b.book(from, c.held.negated())
+	b.book(to, c.held)
+	c.account = to
+	c.known.Store(to != b.strangers)
+	if from == b.strangers {
+		// The strangers get their time back, so an honest crowd isn't held to their share. A team that is in debt, or opens
+		// too many connections, gets no such help, and pays before the connection is read again.
+		c.credit = -handshakeCost
+		if to.work == nil || to.work.left() > 0 && to.handshakes.Allow() {
+			queue.reward(c.source, c.paid)
+			b.familiar.add(c.host)
+			c.credit = advance
+		}
+		c.paid, c.waste = 0, 0
+	}
+	c.changed.Notify()
+}
+
+// Read implements net.Conn.
+func (c *Conn) Read(b []byte) (int, error) {
+	if err := c.pay(false); err != nil {
+		return 0, err
+	}
+	if !c.known.Load() { // a stranger pays in small steps
+		b = b[:min(len(b), maxFrameBytes)]
+	}
+	n, err := c.Conn.Read(b)
+	if n == 0 {
+		return 0, err
+	}
+	c.mu.Lock()
+	first := !c.spoke
+	if c.spoke, c.waste = true, c.waste+int64(n); first {
+		c.credit -= handshakeCost
+	}
+	if len(c.calls) == 0 {
+		more := min(int64(n)*preambleFactor, maxPreambleBytes-c.preamble)
+		c.preamble += more
+		c.add(holding{total: more})
+	}
+	c.mu.Unlock()
+	if first { // a handshake is paid in advance
+		if err := c.pay(false); err != nil {
+			return 0, err
+		}
+		c.mu.Lock()
+		c.add(holding{total: connBytes - silentConnBytes})
+		c.mu.Unlock()
+	}
+	c.budget.enforce()
+	return n, err
+}
+
+// debt returns the processor time that the connection must pay before it reads on. The caller holds c.mu.
+func (c *Conn) debt(buffered bool) time.Duration {
+	if c.account.work == nil {
+		c.credit, c.waste = 0, 0
+	}
+	if !buffered && (c.waste > wasteSlack || c.account == c.budget.strangers) {
+		c.credit -= time.Duration(c.waste) * wasteCost
+		c.waste = 0
+	}
+	return max(-c.credit, 0)
+}
+
+// meter returns the meter that the connection pays, or nil. The caller holds c.mu.
+func (c *Conn) meter() *meter {
+	if c.regular && c.payments < regularPayments && c.account == c.budget.strangers {
+		return c.budget.regulars
+	}
+	return c.account.work
+}
+
+// lane returns the connection's lane in its owner's meter: one for each token, or for each source. The caller holds
+// c.mu.
+func (c *Conn) lane() string {
+	if c.owner != nil {
+		return strconv.FormatUint(c.owner.Token, 10)
+	}
+	return c.source
+}
+
+// pay waits until the owner has paid the connection's debt. If bytes may still be buffered, it's too early to call them waste.
+func (c *Conn) pay(buffered bool) error {
+	for {
+		c.mu.Lock()
+		debt, from, m := min(c.debt(buffered), maxPayment), c.account, c.meter()
+		if debt == 0 {
+			c.mu.Unlock()
+			return nil
+		}
+		t := m.take(c.lane(), debt+advance)
+		c.mu.Unlock()
+		if t != nil && !c.await(from, m, t) {
+			if c.isClosed() {
+				return net.ErrClosed
+			}
+			continue
+		}
+		c.mu.Lock()
+		c.payments++
+		if c.credit += debt + advance; c.account == c.budget.strangers && (t == nil || t.cost > 0) {
+			c.paid += debt + advance
+		}
+		c.mu.Unlock()
+	}
+}
+
+// await waits for a ticket. It returns false if the connection is closed or gets another owner first.
+func (c *Conn) await(from *account, m *meter, t *ticket) bool {
+	defer c.budget.countWait(time.Now())
+	var late <-chan time.Time
+	if from == c.budget.strangers {
+		late = time.After(maxStrangerWait)
+	}
+	for same := true; same; {
+		select {
+		case <-t.granted:
+			return true
+		case <-late:
+			c.evict(Busy)
+		case <-c.changed:
+		case <-c.done:
+		}
+		c.mu.Lock()
+		same = c.account == from && !c.closed
+		c.mu.Unlock()
+	}
+	return !m.cancel(t)
+}
+
+func (b *Budget) countWait(since time.Time) { b.waited.Add(int64(time.Since(since))) }
+
+func (c *Conn) isClosed() bool {
+	select {
+	case <-c.done:
+		return true
+	default:
+		return false
+	}
+}
+
+// Close implements net.Conn. It releases all that the connection holds.
+func (c *Conn) Close() error {
+	c.release()
+	return c.Conn.Close()
+}
+
+// release takes the connection out of the budget. It returns false if that has happened before.
+func (c *Conn) release() bool {
+	c.mu.Lock()
+	if c.closed {
+		c.mu.Unlock()
+		return false
+	}
+	for k := range c.calls {
+		k.closeStream()
+	}
+	if c.owner != nil && c.account.work != nil { // closing doesn't cancel a debt
+		c.account.work.charge(max(time.Duration(max(c.waste, 0))*wasteCost-c.credit, 0))
+	}
+	if unused := min(c.credit-time.Duration(c.waste)*wasteCost, c.paid); c.account == c.budget.strangers && unused > 0 {
+		c.meter().refund(unused)
+	}
+	c.add(c.held.negated())
+	c.closed = true
+	close(c.done)
+	c.mu.Unlock()
+
+	c.budget.mu.Lock()
+	defer c.budget.mu.Unlock()
+	delete(c.budget.conns, c)
+	return true
+}

@@ -1,0 +1,87 @@
+package budget
+
+import (
+	"encoding/binary"
+
+	"golang.org/x/net/http2"
+)
+
+const frameHeadBytes, messageHeadBytes = 9, 5
+
+// frames follows the frames in one direction of an HTTP/2 connection. It validates nothing: the server does that.
+type frames struct {
+	http2.FrameHeader // of the current frame
+	head              [frameHeadBytes]byte
+	have              int // bytes of head
+	left              int // bytes of the payload, including the padding
+	padding           int // -1 while the byte with its length is still to come
+}
+
+// frameVisitor receives the parts of frames.
+type frameVisitor interface {
+	beginFrame(http2.FrameHeader)
+	data([]byte) // a part of the payload of a DATA frame, without padding
+	endFrame(http2.FrameHeader)
+}
+
+// rest returns how many bytes complete the current head or payload.
+func (f *frames) rest() int {
+	if f.have < frameHeadBytes {
+		return frameHeadBytes - f.have
+	}
+	return f.left
+}
+
+func (f *frames) scan(b []byte, v frameVisitor) {
+	for len(b) > 0 {
+		n := min(len(b), f.rest())
+		switch {
+		case f.have < frameHeadBytes:
+			if f.have += copy(f.head[f.have:], b); f.have < frameHeadBytes {
+				return
+			}
+			f.FrameHeader = http2.FrameHeader{
+				Length: binary.BigEndian.Uint32(f.head[:]) >> 8, Type: http2.FrameType(f.head[3]), Flags: http2.Flags(f.head[4]),
+				StreamID: binary.BigEndian.Uint32(f.head[5:]) &^ (1 << 31),
+			}
+			if f.left, f.padding = int(f.Length), 0; f.Flags.Has(http2.FlagDataPadded) {
+				f.padding = -1
+			}
+			v.beginFrame(f.FrameHeader)
+		case f.Type != http2.FrameData:
+			f.left -= n
+		case f.padding < 0:
+			n, f.padding, f.left = 1, int(b[0]), f.left-1
+		default:
+			v.data(b[:max(min(n, f.left-f.padding), 0)])
+			f.left -= n
+		}
+		if b = b[n:]; f.left == 0 {
+			f.have = 0
+			v.endFrame(f.FrameHeader)
+		}
+	}
+}
+
+// messages follows the messages in one direction of a gRPC call.
+type messages struct {
+	head [messageHeadBytes]byte
+	have int   // bytes of head
+	left int64 // bytes of the message
+}
+
+// next consumes bytes up to the end of the current message. It returns how many, and whether the message is now whole.
+func (m *messages) next(b []byte) (n int, whole bool) {
+	if m.have < messageHeadBytes {
+		n = copy(m.head[m.have:], b)
+		if m.have += n; m.have < messageHeadBytes {
+			return n, false
+		}
+		m.left = int64(binary.BigEndian.Uint32(m.head[1:]))
+	}
+	body := min(int64(len(b)-n), m.left)
+	if m.left -= body; m.left == 0 {
+		m.have = 0
+	}
+	return n + int(body), m.left == 0
+}

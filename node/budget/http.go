@@ -1,0 +1,163 @@
+package budget
+
+import (
+	"context"
+	"io"
+	"net"
+	"net/http"
+	"slices"
+)
+
+const (
+	// An HTTP handler has a body, its decoded form and its encoded form in memory at the same time.
+	copies = 3
+	// JSON takes textFactor times as long to decode as protobuf.
+	textFactor = 10
+	// writeStepBytes is how much of a response is written at a time, so that a slow reader doesn't look stalled.
+	writeStepBytes = 64 << 10
+	// receiveWindowBytes is how much of its requests' bodies an HTTP/2 connection can send before handlers read them.
+	receiveWindowBytes = 1 << 20
+	// maxFrameBytes is the lowest limit that HTTP/2 allows. Each connection keeps a buffer for its largest frame.
+	maxFrameBytes = 16 << 10
+)
+
+type connKey struct{}
+
+// CountRequests makes a server count the requests on connections from Budget.Add. Set the server's Handler and HTTP2 first.
+func CountRequests(s *http.Server) {
+	s.HTTP2.MaxReadFrameSize, s.HTTP2.MaxReceiveBufferPerConnection = maxFrameBytes, receiveWindowBytes
+	s.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
+		return context.WithValue(ctx, connKey{}, Of(conn.RemoteAddr()))
+	}
+	next := s.Handler
+	s.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if c := r.Context().Value(connKey{}).(*Conn); c != nil {
+			c.serve(next, w, r)
+		} else {
+			next.ServeHTTP(w, r)
+		}
+	})
+}
+
+func (c *Conn) serve(next http.Handler, w http.ResponseWriter, r *http.Request) {
+	c.mu.Lock()
+	k := c.begin()
+	k.handlers, k.expected = 1, false
+	c.mu.Unlock()
+	defer func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		k.closeStream()
+		k.handlers--
+		k.finish()
+	}()
+	in, out := &body{ReadCloser: r.Body, call: k}, &response{ResponseWriter: w, call: k}
+	if r.ProtoMajor > 1 && r.ContentLength != 0 {
+		if in.prepaid = receiveWindowBytes; r.ContentLength > 0 {
+			in.prepaid = min(r.ContentLength, receiveWindowBytes)
+		}
+	}
+	if k.Hold(HeaderBytes(r.Header)+int64(len(r.RequestURI))*preambleFactor+in.prepaid) != nil {
+		panic(http.ErrAbortHandler) // returning would mean status 200
+	}
+	r = r.WithContext(context.WithValue(r.Context(), callKey{}, k))
+	r.Body = in
+	next.ServeHTTP(out, r)
+	if r.ProtoMajor > 1 && out.buffered { // otherwise the server would wait for the caller after the call has ended
+		out.Flush()
+	}
+	switch size := in.bytes + len(r.RequestURI); {
+	case out.status == http.StatusTooManyRequests:
+		k.Throttled(size)
+	case r.Context().Err() != nil:
+		k.Refused(size)
+	case out.status == http.StatusNotFound, out.status == http.StatusPreconditionFailed: // these are results
+	case out.status >= http.StatusBadRequest && out.status < http.StatusInternalServerError:
+		k.Refused(size * textFactor)
+	}
+}
+
+// body counts what a handler reads, until the call ends.
+type body struct {
+	io.ReadCloser
+	call    *Call
+	prepaid int64
+	bytes   int
+}
+
+func (b *body) Read(p []byte) (int, error) {
+	k, c := b.call, b.call.conn
+	c.mu.Lock()
+	k.expected = true
+	c.mu.Unlock()
+	n, err := b.ReadCloser.Read(p)
+	covered := min(int64(n)*copies, b.prepaid)
+	b.bytes, b.prepaid = b.bytes+n, b.prepaid-covered
+	c.mu.Lock()
+	k.expected = err == nil
+	c.useful(n + framing(n))
+	c.mu.Unlock()
+	if closed := k.Hold(int64(n)*copies - covered); closed != nil {
+		return 0, closed
+	}
+	return n, err
+}
+
+// response counts what a handler writes, until the write returns.
+type response struct {
+	http.ResponseWriter
+	call     *Call
+	status   int
+	buffered bool // something was written since the last flush
+}
+
+// Unwrap is for http.ResponseController.
+func (r *response) Unwrap() http.ResponseWriter { return r.ResponseWriter }
+
+func (r *response) WriteHeader(status int) {
+	r.status = status
+	r.ResponseWriter.WriteHeader(status)
+}
+
+// unsent changes the count of unsent bytes.
+func (r *response) unsent(bytes int64) {
+	k, c := r.call, r.call.conn
+	c.mu.Lock()
+	if k.open && bytes > 0 {
+		k.produced(bytes)
+	} else if k.open {
+		k.add(holding{total: bytes, unsent: bytes})
+	}
+	c.mu.Unlock()
+	c.budget.enforce()
+}
+
+func (r *response) Write(b []byte) (written int, err error) {
+	bytes := int64(len(b)) * copies
+	r.unsent(bytes)
+	defer r.unsent(-bytes)
+	r.buffered = true
+	for part := range slices.Chunk(b, writeStepBytes) {
+		n, err := r.ResponseWriter.Write(part)
+		if written += n; err != nil {
+			return written, err
+		}
+		c := r.call.conn
+		c.mu.Lock()
+		r.call.progress()
+		c.useful(framing(n))
+		c.mu.Unlock()
+	}
+	return written, nil
+}
+
+// FlushError is for http.ResponseController.
+func (r *response) FlushError() error {
+	r.unsent(callBytes)
+	defer r.unsent(-callBytes)
+	r.buffered = false
+	return http.NewResponseController(r.ResponseWriter).Flush()
+}
+
+// Flush implements http.Flusher.
+func (r *response) Flush() { _ = r.FlushError() } // the next write reports the error

@@ -1,0 +1,94 @@
+package budget
+
+import (
+	"context"
+	"time"
+)
+
+// A handler learns the size of a response only after it has allocated it, and thousands of handlers can be at that point at
+// once. So each reserves as much as its team's largest recent response. Responses up to smallBytes need no reservation: a
+// handler can wait long for the disk, and a crowd of such reservations would hold up the team's other subscribers.
+const smallBytes = 512 << 10
+
+// TryReserve reports whether the handler may produce another response now. If not, it should call Reserve.
+func (k *Call) TryReserve() bool {
+	if k == nil {
+		return true
+	}
+	k.conn.mu.Lock()
+	defer k.conn.mu.Unlock()
+	return k.conn.account.waiting.Load() == 0 && k.reserve()
+}
+
+// Reserve waits until the team's unsent responses fit into its share. Calls get their turns in order. It fails only if ctx
+// ends. The reservation lasts until the next response is counted, Unreserve is called, or the call ends.
+func (k *Call) Reserve(ctx context.Context) error {
+	if k == nil {
+		return nil
+	}
+	c := k.conn
+	c.mu.Lock()
+	a := c.account
+	c.mu.Unlock()
+	defer c.budget.countWait(time.Now())
+	a.waiting.Add(1)
+	defer a.waiting.Add(-1)
+	select {
+	case a.turn <- struct{}{}:
+		defer func() { <-a.turn }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	for {
+		c.mu.Lock()
+		ok := k.reserve()
+		c.mu.Unlock()
+		if ok {
+			return nil
+		}
+		select {
+		case <-a.sent:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// Unreserve ends the call's reservation, if it has one.
+func (k *Call) Unreserve() {
+	if k != nil {
+		k.conn.mu.Lock()
+		defer k.conn.mu.Unlock()
+		k.setReserved(0)
+	}
+}
+
+// The callers of the remaining methods hold conn.mu.
+
+func (k *Call) reserve() bool {
+	a := k.conn.account
+	if k.setReserved(0); a.unsent.Load() >= k.conn.budget.limits.bufferBytes() {
+		return false
+	}
+	k.setReserved(a.largest.Load())
+	return true
+}
+
+func (k *Call) setReserved(bytes int64) {
+	if bytes <= smallBytes {
+		bytes = 0
+	}
+	if more := bytes - k.held.reserved; more != 0 {
+		k.add(holding{total: more, reserved: more})
+	}
+}
+
+// produced counts a response in place of the reservation.
+func (k *Call) produced(bytes int64) {
+	k.endStart()
+	if a := k.conn.account; bytes > smallBytes && bytes > a.largest.Load() {
+		a.largest.Store(bytes)
+	}
+	k.add(holding{total: bytes, unsent: bytes})
+	k.setReserved(0)
+}

@@ -1,0 +1,43 @@
+package node
+
+import (
+	"context"
+	"net"
+	"testing"
+	"time"
+
+	"chorale/internal/wait"
+)
+
+// TestSlowOriginal checks that a copy stops without having led, although the original answers only after the copy has started.
+func TestSlowOriginal(t *testing.T) {
+	t.Parallel()
+	c := single(t, t.TempDir())
+	c.Raft = freeAddresses(t, 1)[0]
+	_, stop := boot(t, c)
+	if err := stop(); err != nil {
+		t.Fatal(err)
+	}
+	original, err := net.Listen("tcp", c.Raft)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer original.Close()
+	log := &testLog{t: t}
+	go func() {
+		if conn, err := original.Accept(); err == nil {
+			defer conn.Close()
+			wait.Until(t.Context(), time.Millisecond, func() bool { return log.says("entering follower state") })
+			chance, cancel := context.WithTimeout(t.Context(), time.Second) // a node that isn't passive leads by then
+			defer cancel()
+			wait.Until(chance, time.Millisecond, func() bool { return log.says("leading") })
+			_, _ = conn.Write([]byte(`{"Run": 1}`)) // the copy keeps running if this fails
+			<-t.Context().Done()
+		}
+	}()
+	c.Raft, c.LogOutput, c.LogLevel = "127.0.0.1:0", log, "info"
+	wants(t, refused(t, c), "another process is running as this node")
+	if log.says("leading") {
+		t.Error("the copy has led")
+	}
+}

@@ -1,0 +1,91 @@
+package quota
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"time"
+
+	"chorale/internal/wait"
+)
+
+// How long Admit holds a request.
+const (
+	// LongHold is the default. It slows down clients that don't retry. Clients give up on a silent node after 10 s.
+	LongHold = 5 * time.Second
+	// ShortHold is for clients that wait on their own side. Such a client knows why it waits, and that its request had no effect.
+	ShortHold = 100 * time.Millisecond
+)
+
+// Throttled is the refusal of a request that exceeds a rate. It wraps ErrExceeded.
+type Throttled struct {
+	// Text names the quota.
+	Text string
+	// RetryAfter is how long the request has to wait, unless other requests come first or the quota changes.
+	RetryAfter time.Duration
+	// Parts, if not 0, says that the request is too large, and into how many parts the caller should split it.
+	Parts int
+}
+
+func (t *Throttled) Error() string { return ErrExceeded.Error() + ": " + t.Text }
+
+// Unwrap returns ErrExceeded.
+func (t *Throttled) Unwrap() error { return ErrExceeded }
+
+func (c Cost) throttled(seconds float64) *Throttled {
+	return &Throttled{
+		Text: fmt.Sprintf("%v is limited to %.0f %s per second on each node: slow down, or ask for a higher quota",
+			c.Scope, c.perSecond(), c.Rate),
+		RetryAfter: time.Duration(min(seconds, math.MaxInt32)*float64(time.Second)) + time.Microsecond,
+	}
+}
+
+type holdKey struct{}
+
+// WithShortHold returns a context that makes Admit use ShortHold.
+func WithShortHold(ctx context.Context) context.Context {
+	return context.WithValue(ctx, holdKey{}, true)
+}
+
+// Admit is like Take, but it waits only if the wait will end in time: within LongHold or ShortHold, and well before the
+// deadline of ctx. Otherwise it returns a *Throttled at once.
+func (m *Meter) Admit(ctx context.Context, costs []Cost) error {
+	if len(costs) == 0 {
+		return nil
+	}
+	hold := LongHold
+	if ctx.Value(holdKey{}) != nil {
+		hold = ShortHold
+	}
+	if deadline, ok := ctx.Deadline(); ok {
+		hold = min(hold, time.Until(deadline)/2)
+	}
+	for end := time.Now().Add(hold); ; {
+		over, seconds := m.try(costs)
+		if over == nil {
+			return nil
+		}
+		refusal := over.throttled(seconds)
+		if refusal.RetryAfter > time.Until(end) {
+			// The caller should return a little early. Otherwise requests that wait on the node would always come first.
+			refusal.RetryAfter -= min(refusal.RetryAfter, ShortHold) / 2
+			return refusal
+		}
+		if !wait.Sleep(ctx, refusal.RetryAfter) {
+			return ctx.Err()
+		}
+	}
+}
+
+// CheckSize returns a *Throttled if a request costs more than a rate allows in a second. Such a request would pass, but a long
+// silence would follow. Use CheckSize for callers that can split their requests.
+func CheckSize(costs []Cost) error {
+	for _, c := range costs {
+		if rate := c.perSecond(); rate > 0 && float64(c.Amount) > rate*burst.Seconds() {
+			refusal := c.throttled(0)
+			refusal.Parts = int(math.Ceil(2 * float64(c.Amount) / rate / burst.Seconds()))
+			return refusal
+		}
+	}
+	return nil
+}

@@ -1,0 +1,35 @@
+package replica
+
+import (
+	"testing"
+	"time"
+
+	"chorale/message"
+)
+
+// TestBackPressureIsEven checks that a batch waits equally long at each node, and that the leader doesn't delay forwarded
+// batches. These share one stream, so their delays would add up.
+func TestBackPressureIsEven(t *testing.T) {
+	const backlog, pause = 1000, backlogPause * (1000 - 512) / (1024 - 1000)
+	inBubble(t, 3, nil, func(c *cluster) {
+		leader, follower := c.leader(), c.follower()
+		pass(time.Second)
+		leader.replica.backlog.Store(backlog) // compaction is off, so the value stays
+		pass(time.Second)
+		took := func(publish func([]byte) error) time.Duration {
+			start := time.Now()
+			if err := publish(batchOf(message.ProducerID{}, 0, "a", "x")); err != nil {
+				t.Fatal(err)
+			}
+			return time.Since(start)
+		}
+		for _, n := range []*testNode{leader, follower} {
+			if d := took(func(b []byte) error { _, err := n.publish(b); return err }); d < pause || d > pause*3/2 {
+				t.Errorf("a batch at %s took %v, want %v", n.id, d, pause)
+			}
+		}
+		if d := took(func(b []byte) error { _, err := leader.publishLocal(b); return err }); d > pause/2 {
+			t.Errorf("the leader has delayed a forwarded batch by %v", d)
+		}
+	})
+}

@@ -1,0 +1,43 @@
+package rpc
+
+import (
+	"context"
+	"testing"
+
+	"chorale/api"
+	"chorale/client"
+
+	"google.golang.org/grpc"
+)
+
+// TestLatePolicyChange delivers a copy of a request after its client has made a newer change. That happens to an attempt
+// that the client has given up on before it tried another node.
+func TestLatePolicyChange(t *testing.T) {
+	t.Parallel()
+	r, ctx := newRig(t, true), t.Context()
+	var copies []func() error
+	keep := func(_ context.Context, method string, q, a any, c *grpc.ClientConn, call grpc.UnaryInvoker,
+		_ ...grpc.CallOption,
+	) error {
+		copies = append(copies, func() error { return call(ctx, method, q, a, c) })
+		return call(ctx, method, q, a, c)
+	}
+	o := client.Options{Fixed: true, DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(keep)}}
+	c := must(client.Dial([]string{r.conn.Target()}, o))
+	defer c.Close()
+	for _, err := range []error{
+		c.SetRules(ctx, &api.RetentionPolicy{Filter: "a/**", MaxAge: 1}),
+		c.SetRetention(ctx, &api.RetentionPolicy{Filter: "**", MaxAge: 1}),
+		c.SetRules(ctx, &api.RetentionPolicy{Filter: "a/**"}),
+		c.SetRetention(ctx),
+		copies[0](),
+		copies[1](),
+	} {
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	if now := must(c.Retention(ctx)); len(now.Rules)+len(now.Policies) > 0 {
+		t.Errorf("removed policies are back: %v", now)
+	}
+}

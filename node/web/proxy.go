@@ -1,0 +1,66 @@
+package web
+
+import (
+	"errors"
+	"net/http"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+var prefixForm = regexp.MustCompile(`^(/[\w~-][\w.~-]*)*$`)
+
+// CheckPrefix returns an error unless prefix can be used as Site.Prefix. The empty prefix is valid.
+func CheckPrefix(prefix string) error {
+	first, _, _ := strings.Cut(strings.TrimPrefix(prefix, "/"), "/")
+	if !prefixForm.MatchString(prefix) {
+		return errors.New("want a path such as /chorale, without a slash at the end")
+	} else if slices.Contains([]string{"v1", "console", "healthz", "readyz", "metrics", "debug"}, first) {
+		return errors.New("the node uses this path itself: choose another")
+	}
+	return nil
+}
+
+// stripPrefix removes Site.Prefix from the path of the request, if it is there. It reports whether it has answered the request.
+func (x *exchange) stripPrefix() (answered bool) {
+	if x.Prefix == "" {
+		return false
+	}
+	if x.r.URL.Path == x.Prefix { // the console's links are relative, so its URL must end with a slash
+		x.w.Header().Set("Location", path.Base(x.Prefix)+"/")
+		x.w.WriteHeader(http.StatusTemporaryRedirect)
+		return true
+	}
+	if strings.HasPrefix(x.r.URL.Path, x.Prefix+"/") {
+		x.r = x.r.Clone(x.r.Context())
+		x.r.URL.Path, x.r.URL.RawPath = x.r.URL.Path[len(x.Prefix):], strings.TrimPrefix(x.r.URL.RawPath, x.Prefix)
+	}
+	return false
+}
+
+// forProxy reports whether the value of an Authorization header is a password that a proxy has asked for and passed on.
+func forProxy(authorization string) bool {
+	scheme, _, _ := strings.Cut(strings.ToLower(authorization), " ")
+	return slices.Contains([]string{"basic", "digest", "negotiate", "ntlm"}, scheme)
+}
+
+// forwarded returns what the first proxy has put into a header such as X-Forwarded-Host.
+func (x *exchange) forwarded(key string) string {
+	first, _, _ := strings.Cut(x.r.Header.Get(key), ",")
+	return strings.ToLower(strings.TrimSpace(first))
+}
+
+// originIsProxy reports whether the request comes from a page that the proxy in front has served. It matters without TLS, where
+// browsers send no Sec-Fetch-Site. Pages of other sites can't add X-Forwarded-Host, because that needs a preflight request.
+func (x *exchange) originIsProxy() bool {
+	_, host, _ := strings.Cut(x.r.Header.Get("Origin"), "://")
+	return host != "" && host == x.forwarded("X-Forwarded-Host") && x.r.Header.Get("Sec-Fetch-Site") == ""
+}
+
+// clientUsesTLS reports whether the client has connected with TLS, to this node or to a proxy. A client can make it return true,
+// so use it only to protect that client.
+func (x *exchange) clientUsesTLS() bool {
+	return x.r.TLS != nil || x.forwarded("X-Forwarded-Proto") == "https" || strings.Contains(x.forwarded("Forwarded"), "proto=https") ||
+		strings.HasPrefix(x.r.Header.Get("Origin"), "https://")
+}

@@ -1,0 +1,60 @@
+package web
+
+import "chorale/api"
+
+// quotaScope lists the parameters that say whose quota is meant. quotaLimits lists those that set its limits.
+var (
+	quotaScope  = []string{"token", "subtree", "default"}
+	quotaLimits = []string{"messages_per_second", "bytes_per_second", "read_bytes_per_second", "subscriptions", "topics", "stored_bytes"}
+)
+
+func (x *exchange) quotas() error {
+	return x.replyObject(unary[api.ListQuotasResponse](x, api.Access_ListQuotas_FullMethodName, &api.ListQuotasRequest{}))
+}
+
+// emptyQuota returns a quota with the scope of the request, and without limits.
+func (x *exchange) emptyQuota() (*api.Quota, error) {
+	isDefault, err := x.flag("default")
+	if err != nil {
+		return nil, err
+	}
+	q := &api.Quota{Token: x.text("token"), Subtree: x.text("subtree"), Default: isDefault}
+	if q.Token == "" && q.Subtree == "" && !q.Default {
+		return nil, invalid("say whose quota to change: add token, subtree or default=true")
+	}
+	return q, nil
+}
+
+func (x *exchange) setQuota() error {
+	q, err := x.emptyQuota()
+	if err != nil {
+		return err
+	}
+	named := false
+	for i, limit := range []*uint64{
+		&q.MessagesPerSecond, &q.BytesPerSecond, &q.ReadBytesPerSecond, &q.Subscriptions, &q.Topics, &q.StoredBytes,
+	} {
+		name := quotaLimits[i]
+		if !x.query.Has(name) {
+			continue
+		}
+		if *limit, err = x.number(name, 0, unlimited); err != nil {
+			return err
+		}
+		if named = true; *limit == 0 {
+			q.Remove = append(q.Remove, name)
+		}
+	}
+	if !named {
+		return invalid("the request has no limit: add one, such as stored_bytes")
+	}
+	return x.done(unary[api.SetQuotaResponse](x, api.Access_SetQuota_FullMethodName, q))
+}
+
+func (x *exchange) deleteQuota() error {
+	q, err := x.emptyQuota()
+	if err != nil {
+		return err
+	}
+	return x.done(unary[api.SetQuotaResponse](x, api.Access_SetQuota_FullMethodName, q))
+}
