@@ -1,4 +1,4 @@
-// Package backup copies a cluster into a directory, verifies such a backup, and creates a new cluster from it.
+// Package backup copies a cluster into a directory or an object store, verifies such a backup, and creates a new cluster from it.
 package backup
 
 import (
@@ -34,7 +34,7 @@ const (
 	unfinishedFile  = "unfinished"
 	newStateFile    = "state.new"
 	dataDir         = "segments"
-	// LockFile is locked by the program that is using the directory.
+	// LockFile is locked by the program that is using the directory. For an object store, see InStore.Claim.
 	LockFile = "lock"
 )
 
@@ -133,6 +133,8 @@ func decode(b []byte) (*Description, error) {
 		return nil, fmt.Errorf("%w: %s: %w", ErrDamaged, descriptionFile, err)
 	case d.Format != format || !bytes.Equal(d.encode(), b):
 		return nil, fmt.Errorf("%w: the checksum of %s does not match", ErrDamaged, descriptionFile)
+	case !stateName.MatchString(d.State.Name): // the checksum has no key, so it proves nothing about the author
+		return nil, fmt.Errorf("%w: %s: %.80q isn't the name of a state file", ErrDamaged, descriptionFile, d.State.Name)
 	}
 	return d, nil
 }
@@ -167,7 +169,10 @@ func readState(fsys disk.FS, name string) (*raftfsm.Saved, StateFile, error) {
 	if err == nil {
 		_, err = io.Copy(io.Discard, r)
 	}
+	var failed *storeFailure
 	switch {
+	case errors.As(err, &failed): // ReadSaved has taken the store's failure for a truncated state
+		err = failed
 	case errors.Is(err, raftfsm.ErrNewer):
 		err = fmt.Errorf("%w: %s: %w", ErrNewer, name, err)
 	case errors.Is(err, raftfsm.ErrCorrupt):
@@ -302,7 +307,7 @@ func Verify(ctx context.Context, fsys disk.FS, open OpenStore, report func(done,
 // check verifies a data file. It returns fs.ErrNotExist if the file is missing, and ErrDamaged if it is damaged.
 func check(fsys disk.FS, dir string, f segments.FileMeta, p *progress) error {
 	opened, err := files.Verify(fsys, path.Join(dir, f.Name()), f, p.add)
-	if err != nil && opened {
+	if err != nil && opened && !errors.As(err, new(*storeFailure)) {
 		return fmt.Errorf("%w: %s: %w", ErrDamaged, f.Name(), err)
 	}
 	return err

@@ -270,3 +270,14 @@ func snapshotOf(t *testing.T, m *disk.Mem) string {
 	}
 	return out.String()
 }
+
+// TestForgedStateName checks that a description with a correct checksum can't name a file outside the backup.
+func TestForgedStateName(t *testing.T) {
+	for _, name := range []string{"../" + golden.State.Name, "/etc/passwd", LockFile, ""} {
+		d := golden
+		d.State.Name = name
+		if _, err := decode(d.encode()); !errors.Is(err, ErrDamaged) {
+			t.Errorf("%q: got %v", name, err)
+		}
+	}
+}

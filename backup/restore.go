@@ -64,7 +64,7 @@ func (r Restore) Run(ctx context.Context) (d Description, cluster raftfsm.Cluste
 // clears its manifest's list of objects. The old cluster may have deleted those objects long ago.
 func (r Restore) checkStore(ctx context.Context, d Description, saved *raftfsm.Saved) error {
 	if d.StoredFiles == 0 {
-		saved.Manifest = segments.Manifest{Files: saved.Manifest.Files}
+		saved.Manifest = segments.Manifest{Files: saved.Manifest.Files, ExpiredTime: saved.Manifest.ExpiredTime}
 		return nil
 	}
 	store, err := r.OpenStore(d.ObjectStore)

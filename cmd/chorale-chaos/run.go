@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"chorale/cmd/cli"
+	"chorale/internal/bom"
 	"chorale/jepsen/chaos"
 	"chorale/jepsen/judge"
 	"chorale/jepsen/scenario"
@@ -102,8 +103,9 @@ func load(name string) (scenario.Scenario, error) {
 		}
 		text, err = []byte(all[i].Text), nil
 	}
-	s, bad := scenario.Parse(string(text))
-	if err = cmp.Or(err, bad); err != nil {
+	plain, encoding := bom.Strip(string(text))
+	s, bad := scenario.Parse(plain)
+	if err = cmp.Or(err, encoding, bad); err != nil {
 		return s, cli.Usagef("%s: %w", name, err)
 	}
 	return s, nil

@@ -15,6 +15,7 @@ import (
 	"chorale/certs"
 	"chorale/client"
 	"chorale/cmd/cli"
+	"chorale/internal/bom"
 	"chorale/jepsen/chaos"
 	"chorale/jepsen/judge"
 	"chorale/jepsen/report"
@@ -108,7 +109,11 @@ func (s *setup) prepareAttach() (err error) {
 			return &cli.UsageError{Err: err}
 		}
 	}
-	hooks, err := testbed.ParseHooks(string(text))
+	plain, err := bom.Strip(string(text))
+	if err != nil {
+		return cli.Usagef("%s: %w", s.hooks, err)
+	}
+	hooks, err := testbed.ParseHooks(plain)
 	if err != nil {
 		return cli.Usagef("%s: %w", s.hooks, err)
 	}

@@ -7,7 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"path/filepath"
+	"strings"
 	"syscall"
 	"time"
 
@@ -19,18 +19,21 @@ import (
 	"chorale/node/datadir"
 	"chorale/objects"
 
-	"github.com/gofrs/flock"
 	"github.com/spf13/cobra"
 )
 
-const backupLong = `Copy the whole cluster into a directory: messages with their sequence numbers and times,
-topics, producers, retention policies, tokens and quotas. This works from any node, while
-messages are being published.
+const backupLong = `Copy the whole cluster into a directory or an object store: messages with their sequence
+numbers and times, topics, producers, retention policies, tokens and quotas. This works from any
+node, while messages are being published.
 
 If DIR has an earlier backup of the same cluster, only new files are copied. Files that are
 already in DIR are read and checked. Files that the new backup doesn't need are removed at the
 end. If the command fails, the earlier backup is still there, and the next run continues where
 this one stopped.
+
+In place of DIR, you can give s3://BUCKET/PREFIX or gs://BUCKET/PREFIX, with the same parameters
+and credentials as for --object-store in "chorale serve". Each file then passes through TMPDIR.
+If a second backup to the same URL starts, the first one fails and the second one continues.
 
 With --leave-in URL, the backup doesn't copy files that are already in the cluster's object store.
 You then need that store to restore the backup. When the cluster deletes a file, the store keeps
@@ -70,15 +73,16 @@ type backupCmd struct {
 func newBackupCmd() *cobra.Command {
 	var b, v backupCmd
 	cmd := &cobra.Command{
-		Use:     "backup DIR",
-		Short:   "Copy the cluster into a directory",
-		Long:    backupLong,
-		Example: "  chorale backup /backup/chorale --addr n1.example.org:7070\n  chorale backup verify /backup/chorale",
-		RunE:    b.Connected(b.run),
+		Use:   "backup DIR|URL",
+		Short: "Copy the cluster into a directory or an object store",
+		Long:  backupLong,
+		Example: "  chorale backup /backup/chorale --addr n1.example.org:7070\n  chorale backup s3://my-bucket/backup\n" +
+			"  chorale backup verify /backup/chorale",
+		RunE: b.Connected(b.run),
 	}
 	b.AddFlags(cmd)
 	verify := &cobra.Command{
-		Use: "verify DIR", Short: "Read a backup and check every file", Long: verifyBackupLong,
+		Use: "verify DIR|URL", Short: "Read a backup and check every file", Long: verifyBackupLong,
 		Example: "  chorale backup verify /backup/chorale", RunE: v.verify,
 	}
 	cmd.AddCommand(verify)
@@ -94,7 +98,7 @@ func newRestoreCmd() *cobra.Command {
 	var r backupCmd
 	r.id, _ = os.Hostname()
 	cmd := &cobra.Command{
-		Use:     "restore DIR",
+		Use:     "restore DIR|URL",
 		Short:   "Create a new cluster from a backup",
 		Long:    restoreLong,
 		Example: "  chorale restore /backup/chorale --id n1 --data /var/lib/chorale\n  chorale serve --id n1 --data /var/lib/chorale",
@@ -109,10 +113,17 @@ func newRestoreCmd() *cobra.Command {
 
 const movedStore = "`URL` of the object store, if it has changed since the backup"
 
-// openStore implements backup.OpenStore.
-func (b *backupCmd) openStore(recorded string) (objects.Store, error) {
-	b.store = cmp.Or(b.store, recorded)
-	return openStore(b.store)
+// storeOf returns the function that opens the object store of the backup with this name. Anyone who can write to a backup can
+// change its description. So the description alone can't send the operator's credentials to another server.
+func (b *backupCmd) storeOf(name string) backup.OpenStore {
+	return func(recorded string) (objects.Store, error) {
+		if endpoint := endpointOf(recorded); b.store == "" && endpoint != "" && endpoint != endpointOf(name) {
+			return nil, fmt.Errorf("the backup needs files from %q, and your credentials would go to that server: "+
+				"if you trust it, give the URL with --object-store", recorded)
+		}
+		b.store = cmp.Or(b.store, recorded)
+		return openStore(b.store)
+	}
 }
 
 func (b *backupCmd) addFlags(cmd *cobra.Command) {
@@ -130,16 +141,13 @@ func (b *backupCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 			return err
 		}
 	}
-	if err := backup.Fit(disk.OS(dir)); err != nil {
-		return fmt.Errorf("backup %s: %w", dir, err)
-	}
-	unlock, err := lockBackup(dir, true)
+	to, err := openBackup(cmd.Context(), dir, true)
 	if err != nil {
 		return err
 	}
-	defer unlock()
+	defer to.close()
 	bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "B")
-	taken, err := backup.Take{To: disk.OS(dir), Source: c, Store: store, Space: freeSpace(dir), Version: versionString(), Progress: bar.SetOf}.Run(cmd.Context())
+	taken, err := backup.Take{To: to.files, Source: c, Store: store, Space: to.space, Version: versionString(), Progress: bar.SetOf}.Run(cmd.Context())
 	bar.Close()
 	if err != nil {
 		return fmt.Errorf("backup %s: %w", dir, diskFull(err))
@@ -188,13 +196,13 @@ func describe(w io.Writer, d backup.Description) {
 }
 
 func (b *backupCmd) verify(cmd *cobra.Command, args []string) error {
-	unlock, err := lockBackup(args[0], false)
+	from, err := openBackup(cmd.Context(), args[0], false)
 	if err != nil {
 		return err
 	}
-	defer unlock()
+	defer from.close()
 	bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "B")
-	d, bad, err := backup.Verify(cmd.Context(), disk.OS(args[0]), b.openStore, bar.SetOf)
+	d, bad, err := backup.Verify(cmd.Context(), from.files, b.storeOf(args[0]), bar.SetOf)
 	bar.Close()
 	if err != nil {
 		return fmt.Errorf("backup %s: %w", args[0], err)
@@ -245,14 +253,14 @@ func (b *backupCmd) restore(cmd *cobra.Command, args []string) error {
 	if err := node.CheckID(b.id); err != nil {
 		return configError(err)
 	}
-	unlock, err := lockBackup(args[0], false)
+	from, err := openBackup(cmd.Context(), args[0], false)
 	if err != nil {
 		return err
 	}
-	defer unlock()
+	defer from.close()
 	bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "B")
 	d, cluster, err := backup.Restore{
-		From: disk.OS(args[0]), Space: freeSpace(b.data), Progress: bar.SetOf, OpenStore: b.openStore,
+		From: from.files, Space: freeSpace(b.data), Progress: bar.SetOf, OpenStore: b.storeOf(args[0]),
 		Open: func(cluster string) (backup.Target, error) { return datadir.BeginRestore(b.data, b.id, cluster) },
 	}.Run(cmd.Context())
 	bar.Close()
@@ -281,7 +289,8 @@ func (b *backupCmd) restore(cmd *cobra.Command, args []string) error {
 		"For TLS, add --tls-ca, --tls-cert, --tls-key and --gossip-key-file to both.\n"+
 		"Without TLS, every client has all rights, even if the backup has tokens.\n", b.id, b.data)
 	if err == nil && d.StoredFiles > 0 {
-		_, err = fmt.Fprintf(cmd.OutOrStdout(), "Old messages are in the object store, so add this to both commands:  --object-store '%s'\n", b.store)
+		_, err = fmt.Fprintf(cmd.OutOrStdout(), "Old messages are in the object store, so add this to both commands:  --object-store '%s'\n",
+			strings.ReplaceAll(b.store, "'", "%27"))
 	}
 	return err
 }
@@ -299,30 +308,4 @@ func freeSpace(dir string) backup.Space {
 		s, err := disk.SpaceOf(dir)
 		return s.Free, err
 	}
-}
-
-// lockBackup locks a backup for reading or writing. For writing, it also creates the directory. Reading works
-// without a lock if the file system doesn't support locks or is read-only.
-func lockBackup(dir string, write bool) (unlock func() error, err error) {
-	l := flock.New(filepath.Join(dir, backup.LockFile))
-	locked := true
-	if write {
-		err = disk.OS(dir).MkdirAll(".")
-		if err == nil {
-			locked, err = l.TryLock()
-		}
-	} else if err = backup.Exists(disk.OS(dir)); err == nil {
-		if _, missing := os.Stat(l.Path()); missing == nil {
-			var unsupported error
-			locked, unsupported = l.TryRLock()
-			locked = locked || unsupported != nil
-		}
-	}
-	if err == nil && !locked {
-		err = errors.New("another process is using it: try again later")
-	}
-	if err != nil {
-		return nil, fmt.Errorf("backup %s: %w", dir, err)
-	}
-	return l.Unlock, nil
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -127,7 +128,7 @@ func (c *certCmd) node(cmd *cobra.Command, args []string) error {
 	f := c.dir.Files(args[0])
 	old, _ := os.ReadFile(f.Cert) // a new node has none
 	if !cmd.Flags().Changed("host") {
-		c.hosts = certs.Hosts(old)
+		c.hosts = certs.Hosts(bytes.TrimPrefix(old, []byte("\ufeff")))
 	}
 	p, err := c.issue(args[0], func(ca *certs.CA) (certs.Pair, error) { return ca.Node(args[0], c.validFor, c.hosts...) })
 	if err != nil {

@@ -22,8 +22,8 @@ answers pending publishes, sends its subscribers to other nodes, and exits. It s
 member and resumes where it left off when you start it again. To take a node out of the
 cluster, use "chorale members remove".
 
-The cluster refuses to drain a node if the other voters can't form a majority. It can also refuse
-for a moment just after another node has restarted, so use --wait in scripts.
+The cluster refuses to drain a node if the other voters can't form a majority. Use --wait if
+another node may still be starting.
 
 Once the cluster has agreed, the command waits up to 30 seconds for the node to exit.`
 

@@ -24,7 +24,8 @@ DECODED is the size of that data after decompression. DELIVER is the size of the
 Numbers with a ~ are estimates. A range is "cold" if its files are read from the object store.
 
 --stores also lists the files that aren't skipped, with their part of the topic tree. The names of
-topics that you may not read are hidden, and so are the figures of a file with such a name.
+topics that you may not read are hidden. Unless you may read **, so are READ, DECODED and the
+figures of the files, because they depend on the messages of other topics.
 
 --from takes the same values as in chorale subscribe, but "latest" is not supported.
 
@@ -130,7 +131,7 @@ func printExplanation(w io.Writer, x *api.ExplainResponse) error {
 		p, n := parts[0], sharedLine(parts)
 		from := noFiles
 		if p.Files > 0 {
-			from = fmt.Sprintf("%d\t%s", p.Tier, fileCells(sumOfFiles(parts[:n])))
+			from = fmt.Sprintf("%d\t%s", p.Tier, fileCells(sumOfFiles(parts[:n]), x.Total))
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\n", cli.Count(p.FirstSeq), cli.Count(parts[n-1].LastSeq), place(p), from,
 			deliverCells(p.Bytes, p.Messages))
@@ -138,7 +139,7 @@ func printExplanation(w io.Writer, x *api.ExplainResponse) error {
 	}
 	total, sum := x.Total, sumOfFiles(x.Parts)
 	if sum.Files > 0 {
-		fmt.Fprintf(t, "total\t\tfiles\t\t%s\t%s\n", fileCells(sum), deliverCells(sum.Bytes, sum.Messages))
+		fmt.Fprintf(t, "total\t\tfiles\t\t%s\t%s\n", fileCells(sum, total), deliverCells(sum.Bytes, sum.Messages))
 	}
 	fmt.Fprintf(t, "total\t\tall\t%s\t%s\n", noFiles, deliverCells(total.Bytes, total.Messages))
 	if sum.Files > 0 {
@@ -151,8 +152,12 @@ func printExplanation(w io.Writer, x *api.ExplainResponse) error {
 		fmt.Fprintln(t)
 	}
 	if total.ColdRequests > 0 {
+		fetched := cli.Bytes(total.ColdBytes)
+		if total.SizesHidden {
+			fetched = "blocks"
+		}
 		fmt.Fprintf(t, "\nThe node would fetch %s from the object store, in %s and about %v.\n",
-			cli.Bytes(total.ColdBytes), cli.Plural(total.ColdRequests, "request"), max(time.Duration(total.ColdNanos).Round(time.Millisecond), time.Millisecond))
+			fetched, cli.Plural(total.ColdRequests, "request"), max(time.Duration(total.ColdNanos).Round(time.Millisecond), time.Millisecond))
 	}
 	return t.Flush()
 }
@@ -161,9 +166,12 @@ func printExplanation(w io.Writer, x *api.ExplainResponse) error {
 const noFiles = "\t\t\t\t\t"
 
 // fileCells fills the columns from FILES to DECODED.
-func fileCells(p *api.ExplainPart) string {
-	return fmt.Sprintf("%d\t%d\t%d\t%s\t%s",
-		p.Files, p.Files-p.FilesAsked, p.FilesRead, cli.Bytes(p.ReadBytes), cli.Bytes(p.DecodedBytes))
+func fileCells(p *api.ExplainPart, total *api.ExplainTotal) string {
+	sizes := cli.Bytes(p.ReadBytes) + "\t" + cli.Bytes(p.DecodedBytes)
+	if total.GetSizesHidden() {
+		sizes = "-\t-"
+	}
+	return fmt.Sprintf("%d\t%d\t%d\t%s", p.Files, p.Files-p.FilesAsked, p.FilesRead, sizes)
 }
 
 func deliverCells(bytes, messages *api.Amount) string {

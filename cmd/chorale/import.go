@@ -31,7 +31,8 @@ hash, and remembers how many of its lines are stored. Text from stdin ("-") is r
 completely before the import starts.
 
 The import stops at the first malformed line. Use --skip-bad to leave such lines out.
-It also stops before a line that would exceed the topic limit. Raise the limit and import again.`
+It also stops before a line that would exceed the topic limit. Raise the limit and import again.
+Lines that a quota refuses stay missing. A repeated import stores the rest, and then fails.`
 
 type importCmd struct {
 	cli.Connection
@@ -79,7 +80,7 @@ func (p *importCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 		return err
 	}
 	run := importRun{importCmd: p, before: before, fits: fits, bar: cli.NewProgress(cmd.ErrOrStderr(), lines, "lines")}
-	pub, err := c.Publisher(client.PublisherOptions{Producer: id, FirstNumber: before + 1, GiveUpAfter: p.timeout, OnWait: func(w client.Wait) {
+	pub, err := newPublisher(cmd, c, client.PublisherOptions{Producer: id, FirstNumber: before + 1, GiveUpAfter: p.timeout, OnWait: func(w client.Wait) {
 		run.bar.Close()
 		cli.Waiting(cmd.ErrOrStderr())(w)
 	}})
@@ -91,23 +92,59 @@ func (p *importCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	err = run.publish(cmd.Context(), pub, file)
 	run.bar.Close()
 	reported := run.report(cmd, time.Since(begun)) // after an error, too
+	if run.refusedTopic != "" {
+		return errors.Join(err, markIncomplete(cmd.Context(), c, id, run.refusedTopic, p.timeout))
+	}
+	if err != nil || before == 0 {
+		return cmp.Or(err, reported)
+	}
+	marks, err := c.LastNumber(cmd.Context(), markerOf(id))
+	if marks > 0 {
+		err = errors.New("the import is incomplete: the cluster has refused lines of an earlier run, " +
+			"and they count as stored before. Use chorale publish for them")
+	}
 	return cmp.Or(err, reported)
 }
 
-// openText opens the named file. For "-", it copies stdin to a temporary file, because the input is read twice.
+// markerOf returns the producer that has used a number if the cluster has refused lines of an import.
+func markerOf(id client.ProducerID) client.ProducerID {
+	sum := sha256.Sum256(id[:])
+	return client.ProducerID(sum[:])
+}
+
+// markIncomplete uses a number of the import's marker. The message has a condition that can't hold, so it isn't stored.
+func markIncomplete(ctx context.Context, c *client.Client, id client.ProducerID, topic string, limit time.Duration) error {
+	pub, err := c.Publisher(client.PublisherOptions{Producer: markerOf(id), GiveUpAfter: limit})
+	if err != nil {
+		return err
+	}
+	defer pub.Close(ctx)
+	_, err = pub.Publish(ctx, client.Message{Topic: topic, ExpectedLastSeq: new(uint64(1 << 62))}).Wait(ctx)
+	if errors.As(err, new(*client.ConditionError)) {
+		return nil
+	}
+	return fmt.Errorf("a repeated import may not notice the refused lines: %w", err)
+}
+
+// openText opens the named file. It copies "-" (stdin) or a pipe to a temporary file, because the input is read twice.
 func openText(cmd *cobra.Command, name string) (*os.File, error) {
+	in := cmd.InOrStdin()
 	if name != "-" {
 		f, err := os.Open(name)
 		if err != nil {
 			return nil, &cli.UsageError{Err: err}
 		}
-		return f, nil
+		if _, err := f.Seek(0, io.SeekStart); err == nil {
+			return f, nil
+		}
+		defer f.Close()
+		in = f
 	}
 	f, err := os.CreateTemp("", "chorale-import-")
 	if err != nil {
 		return nil, err
 	}
-	_, err = io.Copy(f, cli.Interruptible(cmd.Context(), cmd.InOrStdin()))
+	_, err = io.Copy(f, cli.Interruptible(cmd.Context(), in))
 	return f, errors.Join(err, os.Remove(f.Name()))
 }
 
@@ -172,21 +209,22 @@ type importRun struct {
 	skipped uint64
 	// Accessed only by callbacks, until the publisher is closed.
 	stored, bytes uint64
+	refusedTopic  string // of a line that the cluster has refused, although it has recorded the number
 }
 
 // publish sends the lines that aren't stored yet. It stops at the first error, and waits for the messages in flight.
-func (r *importRun) publish(ctx context.Context, pub *client.Publisher, file io.Reader) error {
+func (r *importRun) publish(ctx context.Context, pub *publisher, file io.Reader) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	err := r.send(ctx, stop, pub, file)
-	closed := pub.Close(context.WithoutCancel(ctx))
+	closed := pub.finish(ctx)
 	if cause := context.Cause(ctx); cause != nil {
 		return cause
 	}
 	return cmp.Or(err, closed)
 }
 
-func (r *importRun) send(ctx context.Context, stop context.CancelCauseFunc, pub *client.Publisher, file io.Reader) error {
+func (r *importRun) send(ctx context.Context, stop context.CancelCauseFunc, pub *publisher, file io.Reader) error {
 	var payload []byte
 	number := uint64(0)
 	for line, err := range tsv.Lines(file) {
@@ -209,7 +247,9 @@ func (r *importRun) send(ctx context.Context, stop context.CancelCauseFunc, pub 
 		payload = line.Payload(payload[:0], int64(r.cap))
 		size := uint64(len(payload))
 		err = pub.PublishFunc(ctx, client.Message{Topic: line.Topic, Payload: payload}, func(_ client.Ack, err error) {
-			if errors.Is(err, client.ErrTooManyTopics) { // the topics or the limit have changed since topicBudget
+			// ErrTooManyTopics means that the topics or the limit have changed since topicBudget.
+			if errors.Is(err, client.ErrTooManyTopics) || errors.Is(err, client.ErrStorageFull) {
+				r.refusedTopic = line.Topic
 				err = fmt.Errorf("%w\nRepeating the import skips this line and any later refused lines, and counts them as stored. Use chorale publish for them", err)
 			}
 			if err != nil {

@@ -98,10 +98,10 @@ func sizeCells(s *api.FilesSize) string {
 func storeCells(s *api.Store, columnsBefore int) string {
 	const hidden = "(hidden)"
 	topics := cmp.Or(s.FirstTopic, hidden)
-	if s.Topics != 1 {
+	if s.Topics > 1 || s.FirstTopic != s.LastTopic || s.FirstTopic == "" {
 		topics += "\n" + strings.Repeat("\t", columnsBefore+3) + "to " + cmp.Or(s.LastTopic, hidden)
 	}
-	if s.FirstTopic == "" || s.LastTopic == "" {
+	if s.Bytes == 0 { // the figures are hidden
 		return "-\t-\t-\t" + topics
 	}
 	return fmt.Sprintf("%s\t%s\t%s\t%s", cli.Bytes(s.Bytes), cli.Count(s.Messages), cli.Count(s.Topics), topics)

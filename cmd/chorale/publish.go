@@ -41,7 +41,13 @@ with 1, 2, and so on. --interval spaces the messages out. It also works with std
 --atomic stores either all messages or none. The messages get consecutive sequence numbers.
 
 --expect SEQ stores the message only if SEQ is the last sequence number of its topic. Use 0 if
-the topic must not exist yet. With --atomic, the condition applies to the first message.`
+the topic must not exist yet. With --atomic, the condition applies to the first message.
+
+--producer NAME takes over from earlier runs with that name. They end with an error, and what
+they still have in flight is never stored after this run's messages. If a run ends in doubt,
+repeat its input with --first-number: no message is then stored twice.
+
+A quota slows the command down. It ends the command only if you set --timeout.`
 
 const publishExample = `  chorale publish app/orders/created '{"id": 1}'
   chorale publish app/ping 'ping {{Count}}' --count 10 --interval 1s
@@ -51,15 +57,17 @@ const publishExample = `  chorale publish app/orders/created '{"id": 1}'
 
 type publishCmd struct {
 	cli.Connection
-	topic    string
-	header   []string
-	expect   uint64
-	atomic   bool
-	quiet    bool
-	json     bool
-	count    int
-	interval time.Duration
-	timeout  time.Duration
+	topic       string
+	header      []string
+	expect      uint64
+	atomic      bool
+	quiet       bool
+	json        bool
+	count       int
+	interval    time.Duration
+	timeout     time.Duration
+	producer    string
+	firstNumber uint64
 }
 
 func newPublishCmd() *cobra.Command {
@@ -83,6 +91,8 @@ func newPublishCmd() *cobra.Command {
 	f.Var(cli.PositiveDuration(&p.timeout), "timeout", "give up if no message is acknowledged for this long")
 	f.IntVar(&p.count, "count", 0, "publish the payload this `number` of times")
 	f.Var(cli.DurationOrZero(&p.interval), "interval", "time between messages")
+	f.StringVar(&p.producer, "producer", "", "publish as the producer with this `name`, and stop its earlier runs")
+	f.Uint64Var(&p.firstNumber, "first-number", 0, "repeat the producer's messages from this `number` on")
 	cmd.MarkFlagsMutuallyExclusive("quiet", "json")
 	cmd.MarkFlagsMutuallyExclusive("interval", "atomic")
 	cmd.MarkFlagsMutuallyExclusive("interval", "expect")
@@ -98,13 +108,18 @@ func (p *publishCmd) run(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
+	options := client.PublisherOptions{GiveUpAfter: p.timeout, StopOnInvalid: true, FirstNumber: p.firstNumber}
+	if cmd.Flags().Changed("producer") {
+		if options.Producer, err = client.NamedProducer(p.producer); err != nil {
+			return &cli.UsageError{Err: err}
+		}
+	}
 	signal.Ignore(syscall.SIGPIPE) // otherwise SIGPIPE kills the program before it reports what was stored
 	c, err := p.Connect(cmd.Context())
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	options := client.PublisherOptions{GiveUpAfter: p.timeout, StopOnInvalid: true}
 	if !p.quiet {
 		options.OnWait = cli.Waiting(cmd.ErrOrStderr())
 		name := p.topic
@@ -113,7 +128,7 @@ func (p *publishCmd) run(cmd *cobra.Command, args []string) error {
 		}
 		hintTopic(cmd.Context(), c, cmd.ErrOrStderr(), name)
 	}
-	pub, err := c.Publisher(options)
+	pub, err := newPublisher(cmd, c, options)
 	if err != nil {
 		return err
 	}
@@ -128,6 +143,8 @@ func (p *publishCmd) check(cmd *cobra.Command, args []string) (headers []client.
 	switch {
 	case cmd.Flags().Changed("count") && (p.count < 1 || len(args) != 2):
 		return nil, cli.Usagef("--count needs a number above 0, a topic and one payload. Usage: chorale publish TOPIC PAYLOAD --count N")
+	case cmd.Flags().Changed("first-number") && (p.firstNumber == 0 || p.producer == ""):
+		return nil, cli.Usagef("--first-number needs a number above 0, and --producer")
 	case len(args) == 1 && p.topic == "":
 		return nil, cli.Usagef("no payload for topic %s: add it as an argument, or use --topic %s and write it to stdin", args[0], args[0])
 	case len(args) > 0 && p.topic != "":
@@ -183,7 +200,7 @@ func (p *publishCmd) messages(ctx context.Context, in io.Reader, args []string, 
 			n++
 			name, payload, ok := p.topic, line, true
 			if err == nil && name == "" {
-				if name, payload, ok = strings.Cut(line, "\t"); !ok {
+				if name, payload, ok = strings.Cut(strings.TrimPrefix(line, "\ufeff"), "\t"); !ok { // after cat, any line can have a BOM
 					err = fmt.Errorf("line %d of stdin: no tab: want topic, tab, payload, or use --topic", n)
 				} else if err = topic.Validate(name); err != nil {
 					err = fmt.Errorf("line %d of stdin: %w", n, err)
@@ -198,12 +215,12 @@ func (p *publishCmd) messages(ctx context.Context, in io.Reader, args []string, 
 
 // publishEach publishes the messages one by one, with many in flight. It stops at the first error. If a message exceeds
 // the topic limit, later messages that are already in flight can still be stored.
-func (p *publishCmd) publishEach(cmd *cobra.Command, pub *client.Publisher, args []string, headers []client.Header) error {
+func (p *publishCmd) publishEach(cmd *cobra.Command, pub *publisher, args []string, headers []client.Header) error {
 	// An error in a callback cancels ctx, so the error is reported at once, even if stdin is an idle pipe.
 	ctx, stop := context.WithCancelCause(cmd.Context())
 	defer stop(nil)
 	// stored counts the stored messages, and last is the input position of the last one. Callbacks update both until Close.
-	stored, last := 0, 0
+	stored, last, uncertain := 0, 0, false
 	publish := func() error {
 		n, pace := 0, rate.NewLimiter(rate.Every(p.interval), 1)
 		for m, err := range p.messages(ctx, cmd.InOrStdin(), args, headers) {
@@ -217,11 +234,12 @@ func (p *publishCmd) publishEach(cmd *cobra.Command, pub *client.Publisher, args
 			number, place := n, p.placeOf(n, args)
 			err = pub.PublishFunc(ctx, m, func(a client.Ack, err error) {
 				if err != nil {
+					uncertain = uncertain || errors.Is(err, client.ErrUncertain)
 					stop(fmt.Errorf("%s: %w", place, err))
 					return
 				}
 				stored, last = stored+1, number
-				if err := p.print(cmd.OutOrStdout(), a.Seq, m.Topic); err != nil {
+				if err := p.print(cmd.OutOrStdout(), a.Seq, a.Duplicate, m.Topic); err != nil {
 					stop(fmt.Errorf("printing sequence numbers: %v", err)) // not %w: a wrapped EPIPE would exit with 0
 				}
 			})
@@ -232,18 +250,40 @@ func (p *publishCmd) publishEach(cmd *cobra.Command, pub *client.Publisher, args
 		return nil
 	}
 	err := publish()
-	_ = pub.Close(context.WithoutCancel(ctx)) // the callbacks report any errors
+	_ = pub.finish(ctx) // the callbacks report any errors
 	if cause := context.Cause(ctx); cause != nil {
 		err = cause
 	}
 	if err == nil || p.total(args) == 1 {
-		return err
+		return p.withRetryHint(pub, err)
 	}
-	how := p.howToContinue(stored, last, args, errors.Is(err, client.ErrUncertain))
+	how := p.howToContinue(stored, last, args, uncertain)
+	if hint := p.retryHint(pub); uncertain && hint != "" && !errors.Is(err, client.ErrForgotten) {
+		how += "\n" + hint
+	}
 	if cmd.Context().Err() != nil && !p.quiet {
 		fmt.Fprintf(cmd.ErrOrStderr(), "chorale: %s\n", how)
 	}
 	return fmt.Errorf("%w\n%s", err, how)
+}
+
+// retryHint says how to repeat the run without storing a message twice. It returns "" if that isn't possible.
+func (p *publishCmd) retryHint(pub *publisher) string {
+	now, cancel := context.WithCancel(context.Background())
+	cancel()
+	last, err := pub.Open(now)
+	if p.producer == "" || err != nil {
+		return ""
+	}
+	return fmt.Sprintf("To finish without duplicates, publish the same input again with --first-number %d", cmp.Or(p.firstNumber, last+1))
+}
+
+// withRetryHint adds the hint to an error that leaves the outcome in doubt.
+func (p *publishCmd) withRetryHint(pub *publisher, err error) error {
+	if hint := p.retryHint(pub); hint != "" && errors.Is(err, client.ErrUncertain) && !errors.Is(err, client.ErrForgotten) {
+		return fmt.Errorf("%w\n%s", err, hint)
+	}
+	return err
 }
 
 func (p *publishCmd) placeOf(n int, args []string) string {
@@ -257,8 +297,9 @@ func (p *publishCmd) placeOf(n int, args []string) string {
 func (p *publishCmd) howToContinue(stored, last int, args []string, uncertain bool) string {
 	next := p.placeOf(stored+1, args)
 	switch count := cli.Plural(stored, "message"); {
-	case last > stored:
-		return fmt.Sprintf("%s stored. Everything up to %s was already sent, and only the messages to new topics were refused", count, p.placeOf(last, args))
+	case last > stored && !uncertain:
+		return fmt.Sprintf("%s stored. Everything up to %s was already sent, and only the messages to new topics "+
+			"or beyond a quota were refused", count, p.placeOf(last, args))
 	case uncertain:
 		return fmt.Sprintf("%s stored. %s and later ones may be stored, too: check that before you publish them again", count, next)
 	case len(args) > 0:
@@ -271,7 +312,7 @@ func (p *publishCmd) howToContinue(stored, last int, args []string, uncertain bo
 }
 
 // publishUnit publishes all messages as one atomic unit.
-func (p *publishCmd) publishUnit(cmd *cobra.Command, c *client.Client, pub *client.Publisher, args []string, headers []client.Header) error {
+func (p *publishCmd) publishUnit(cmd *cobra.Command, c *client.Client, pub *publisher, args []string, headers []client.Header) error {
 	status, err := c.Status(cmd.Context(), "")
 	if err != nil {
 		return err
@@ -300,7 +341,9 @@ func (p *publishCmd) publishUnit(cmd *cobra.Command, c *client.Client, pub *clie
 	if cmd.Flags().Changed("expect") {
 		unit[0].ExpectedLastSeq = &p.expect
 	}
-	ack, err := pub.PublishAtomic(cmd.Context(), unit...).Wait(cmd.Context())
+	result := pub.PublishAtomic(cmd.Context(), unit...)
+	_ = pub.finish(cmd.Context()) // the result has any error
+	ack, err := result.Wait(context.WithoutCancel(cmd.Context()))
 	if failed, ok := errors.AsType[*client.ConditionError](err); ok {
 		is := fmt.Sprintf("it is %d", failed.LastSeq)
 		if failed.LastSeq == 0 {
@@ -310,19 +353,20 @@ func (p *publishCmd) publishUnit(cmd *cobra.Command, c *client.Client, pub *clie
 	}
 	for i, m := range unit {
 		if err == nil {
-			err = p.print(cmd.OutOrStdout(), ack.Seq+uint64(i), m.Topic)
+			err = p.print(cmd.OutOrStdout(), ack.Seq+uint64(i), ack.Duplicate, m.Topic)
 		}
 	}
-	return err
+	return p.withRetryHint(pub, err)
 }
 
-func (p *publishCmd) print(out io.Writer, seq uint64, topic string) (err error) {
+func (p *publishCmd) print(out io.Writer, seq uint64, duplicate bool, topic string) (err error) {
 	switch {
 	case p.json:
 		err = json.NewEncoder(out).Encode(struct {
-			Seq   uint64 `json:"seq"`
-			Topic string `json:"topic"`
-		}{seq, topic})
+			Seq       uint64 `json:"seq"`
+			Topic     string `json:"topic"`
+			Duplicate bool   `json:"duplicate,omitempty"`
+		}{seq, topic, duplicate})
 	case !p.quiet:
 		_, err = fmt.Fprintf(out, "%d\t%s\n", seq, topic)
 	}

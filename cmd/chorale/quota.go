@@ -1,9 +1,9 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 
 	"chorale/api"
@@ -20,26 +20,36 @@ subtree covers the messages published there. It also covers a subscription if al
 inside the subtree. If several quotas apply, a client must stay within all of them.
 
 Clients that exceed a rate are slowed down. Each node counts separately, so clients that use
-three nodes can reach three times the limit. Only --max-topics applies to the whole cluster.
+three nodes can reach three times the limit. --max-topics and --stored-bytes apply to the whole
+cluster, and messages that exceed them are refused.
+
+--stored-bytes counts the messages that retention hasn't deleted, before compression. For a token,
+it counts all topics that the token may publish to.
+
+Use --default to give a quota to each token that an operator creates from now on.
 
 You can set the quota of a token that you have created. To set the quota of a subtree, you need
-the admin right for a larger subtree that contains it.`
+the admin right for a larger subtree that contains it. If a wider administrator has set a quota,
+you can only tighten it.`
 
-const perNode = "Limits on rates and subscriptions apply to each node. --max-topics applies to the whole cluster."
+const perNode = "Limits on rates and subscriptions apply to each node. The others apply to the whole cluster."
 
 type quotaCmd struct {
 	adminCmd
 	messages, subscriptions, topics uint64
 	bytes, readBytes                cli.Size
+	stored                          cli.Size
+	isDefault                       bool
 }
 
 func newQuotaCmd() *cobra.Command {
-	const example = "  chorale quota set shop --publish-rate 5000 --read-bytes 20MiB\n  chorale quota set 'app/orders/**' --max-topics 100000"
+	const example = "  chorale quota set shop --publish-rate 5000 --read-bytes 20MiB\n  chorale quota set 'app/orders/**' --max-topics 100000" +
+		"\n  chorale quota set --default --stored-bytes 100GiB"
 	cmd := &cobra.Command{Use: "quota", Short: "Limit what a token or a subtree can use", Long: quotaLong, Example: example}
 	var q quotaCmd
 	list := &cobra.Command{Use: "list", Short: "Show the quotas", Args: cobra.NoArgs}
 	set := &cobra.Command{
-		Use: "set TOKEN|SUBTREE", Short: "Change limits of a token or a subtree", Example: example, Args: cobra.ExactArgs(1),
+		Use: "set TOKEN|SUBTREE", Short: "Change limits of a token or a subtree", Example: example, Args: q.checkArgs,
 		Long:              "Change limits of a token or a subtree. Limits that you omit don't change. 0 removes a limit.\n" + perNode,
 		ValidArgsFunction: completeTokens(&q.Connection),
 	}
@@ -49,21 +59,37 @@ func newQuotaCmd() *cobra.Command {
 	f.Var(&q.readBytes, "read-bytes", "bytes read per second, including those filtered out")
 	f.Uint64Var(&q.subscriptions, "max-subscriptions", 0, "`number` of open subscriptions")
 	f.Uint64Var(&q.topics, "max-topics", 0, "`number` of topics in a subtree")
-	set.MarkFlagsOneRequired("publish-rate", "publish-bytes", "read-bytes", "max-subscriptions", "max-topics")
+	f.Var(&q.stored, "stored-bytes", "bytes of the messages that retention hasn't deleted")
+	set.MarkFlagsOneRequired("publish-rate", "publish-bytes", "read-bytes", "max-subscriptions", "max-topics", "stored-bytes")
 	unset := &cobra.Command{
-		Use: "clear TOKEN|SUBTREE", Short: "Remove all limits of a token or a subtree", Args: cobra.ExactArgs(1),
+		Use: "clear TOKEN|SUBTREE", Short: "Remove all limits of a token or a subtree", Args: q.checkArgs,
 		ValidArgsFunction: completeTokens(&q.Connection),
+	}
+	for _, c := range []*cobra.Command{set, unset} {
+		c.Flags().BoolVar(&q.isDefault, "default", false, "change the quota that new teams get, instead of an existing one")
 	}
 	cmd.AddCommand(q.command(list, q.list), q.command(set, q.set), q.command(unset, q.clear))
 	return cmd
 }
 
-// emptyQuota returns a quota without limits. The scope is a token's name or a filter.
-func emptyQuota(scope string) *api.Quota {
-	if strings.ContainsAny(scope, "/*") {
-		return &api.Quota{Subtree: scope}
+func (q *quotaCmd) checkArgs(cmd *cobra.Command, args []string) error {
+	if q.isDefault && len(args) > 0 {
+		return cli.Usagef("--default is for all new teams: leave out %q, or --default", args[0])
+	} else if q.isDefault {
+		return nil
 	}
-	return &api.Quota{Token: scope}
+	return cobra.ExactArgs(1)(cmd, args)
+}
+
+// emptyQuota returns a quota without limits. The argument is a token's name or a filter.
+func (q *quotaCmd) emptyQuota(args []string) *api.Quota {
+	switch {
+	case q.isDefault:
+		return &api.Quota{Default: true}
+	case strings.ContainsAny(args[0], "/*"):
+		return &api.Quota{Subtree: args[0]}
+	}
+	return &api.Quota{Token: args[0]}
 }
 
 func listQuotas(ctx context.Context, c *client.Client) (r *api.ListQuotasResponse, err error) {
@@ -75,32 +101,27 @@ func listQuotas(ctx context.Context, c *client.Client) (r *api.ListQuotasRespons
 }
 
 func (q *quotaCmd) set(cmd *cobra.Command, c *client.Client, args []string) error {
-	current, err := listQuotas(cmd.Context(), c)
-	if err != nil {
-		return err
-	}
-	quota := emptyQuota(args[0])
-	if i := slices.IndexFunc(current.Quotas, func(o *api.Quota) bool { return o.Token+o.Subtree == args[0] }); i >= 0 {
-		quota = current.Quotas[i]
-	}
-	update := func(flag string, field *uint64, value uint64) {
-		if cmd.Flags().Changed(flag) {
-			*field = value
+	quota := q.emptyQuota(args)
+	limit := func(flag, field string, value uint64) uint64 {
+		if cmd.Flags().Changed(flag) && value == 0 {
+			quota.Remove = append(quota.Remove, field)
 		}
+		return value
 	}
-	update("publish-rate", &quota.MessagesPerSecond, q.messages)
-	update("publish-bytes", &quota.BytesPerSecond, uint64(q.bytes))
-	update("read-bytes", &quota.ReadBytesPerSecond, uint64(q.readBytes))
-	update("max-subscriptions", &quota.Subscriptions, q.subscriptions)
-	update("max-topics", &quota.Topics, q.topics)
-	return q.replace(cmd, c, quota)
+	quota.MessagesPerSecond = limit("publish-rate", "messages_per_second", q.messages)
+	quota.BytesPerSecond = limit("publish-bytes", "bytes_per_second", uint64(q.bytes))
+	quota.ReadBytesPerSecond = limit("read-bytes", "read_bytes_per_second", uint64(q.readBytes))
+	quota.Subscriptions = limit("max-subscriptions", "subscriptions", q.subscriptions)
+	quota.Topics = limit("max-topics", "topics", q.topics)
+	quota.StoredBytes = limit("stored-bytes", "stored_bytes", uint64(q.stored))
+	return q.change(cmd, c, quota)
 }
 
 func (q *quotaCmd) clear(cmd *cobra.Command, c *client.Client, args []string) error {
-	return q.replace(cmd, c, emptyQuota(args[0]))
+	return q.change(cmd, c, q.emptyQuota(args))
 }
 
-func (q *quotaCmd) replace(cmd *cobra.Command, c *client.Client, quota *api.Quota) error {
+func (q *quotaCmd) change(cmd *cobra.Command, c *client.Client, quota *api.Quota) error {
 	err := c.Access(cmd.Context(), func(ctx context.Context, a api.AccessClient) error {
 		_, err := a.SetQuota(ctx, quota)
 		return err
@@ -123,7 +144,7 @@ func (q *quotaCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error 
 	if len(r.Quotas) == 0 {
 		fmt.Fprintln(w, "There are no quotas.")
 	} else {
-		fmt.Fprintln(w, "TOKEN OR SUBTREE\tMESSAGES/S\tPUBLISHED/S\tREAD/S\tSUBSCRIPTIONS\tTOPICS")
+		fmt.Fprintln(w, "TOKEN OR SUBTREE\tMESSAGES/S\tPUBLISHED/S\tREAD/S\tSUBSCRIPTIONS\tTOPICS\tSTORED")
 	}
 	limit := func(n uint64, format func(uint64) string) string {
 		if n == 0 {
@@ -132,8 +153,13 @@ func (q *quotaCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error 
 		return format(n)
 	}
 	for _, o := range r.Quotas {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", o.Token+o.Subtree, limit(o.MessagesPerSecond, cli.Count), limit(o.BytesPerSecond, cli.Bytes),
-			limit(o.ReadBytesPerSecond, cli.Bytes), limit(o.Subscriptions, cli.Count), limit(o.Topics, cli.Count))
+		stored := limit(o.StoredBytes, cli.Bytes)
+		if o.StoredBytes > 0 && !o.Default {
+			stored = cli.Bytes(o.StoredBytesUsed) + " of " + stored
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", cmp.Or(o.Token, o.Subtree, "(default)"),
+			limit(o.MessagesPerSecond, cli.Count), limit(o.BytesPerSecond, cli.Bytes), limit(o.ReadBytesPerSecond, cli.Bytes),
+			limit(o.Subscriptions, cli.Count), limit(o.Topics, cli.Count), stored)
 	}
 	if len(r.Quotas) > 0 {
 		fmt.Fprintln(w, "\n"+perNode)

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -9,11 +8,13 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"chorale/client"
 	"chorale/cmd/cli"
 	"chorale/disk"
+	"chorale/internal/bom"
 	"chorale/topic"
 
 	"github.com/gofrs/flock"
@@ -54,14 +55,18 @@ func (r *resumeFile) load(filters []string, start *client.Start) error {
 		return nil
 	}
 	var p client.Position
-	if err := p.UnmarshalText(bytes.TrimSpace(text)); err != nil {
+	line, err := bom.Strip(string(text))
+	if err == nil {
+		err = p.UnmarshalText([]byte(strings.TrimSpace(line)))
+	}
+	if err != nil {
 		return cli.Usagef("--resume %s: %w. To start again, use a new file", r.path, err)
 	}
 	wanted, err := topic.ParseFilters(filters...)
 	if err != nil {
 		return err
 	}
-	if !slices.Equal(p.Filters, wanted.Canonical()) {
+	if p.Filters != nil && !slices.Equal(p.Filters, wanted.Canonical()) {
 		return cli.Usagef("--resume %s: the position belongs to the filters %s. To continue with other filters, use a new file and --from %d",
 			r.path, p.Filters, p.Seq+1)
 	}

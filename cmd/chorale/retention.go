@@ -51,7 +51,8 @@ If a subscription asks for messages that have expired, it continues with the old
 message. "chorale subscribe" lists the affected topics on stderr.`
 
 const setRetentionLong = `Set or replace the policy for a filter: ** is the whole stream, a/b/** a
-subtree, a/b one topic. Policies of other filters don't change.
+subtree, a/b one topic. Policies of other filters don't change. If the administrator of a larger
+subtree has set the policy, you can only tighten it.
 
 If the policy would delete messages right now, the command shows how many and asks for
 confirmation. Deleted messages cannot be restored. Use --dry-run to see what would be deleted,
@@ -142,7 +143,11 @@ func (r *retentionCmd) set(cmd *cobra.Command, c *client.Client, args []string) 
 			return err
 		}
 	}
-	if err := replacePolicy(cmd.Context(), c, policy.Filter, policy); err != nil {
+	set := c.SetRules
+	if policy.Filter == retention.WholeStream {
+		set = c.SetRetention
+	}
+	if err := set(cmd.Context(), policy); err != nil {
 		return err
 	}
 	// The leader deletes in the background. Wait a little, so that the list shows the deletion.
@@ -159,7 +164,7 @@ func (r *retentionCmd) set(cmd *cobra.Command, c *client.Client, args []string) 
 }
 
 func (r *retentionCmd) clear(cmd *cobra.Command, c *client.Client, args []string) error {
-	if err := replacePolicy(cmd.Context(), c, args[0]); err != nil {
+	if err := removePolicy(cmd.Context(), c, args[0]); err != nil {
 		return err
 	}
 	return r.list(cmd, c, nil)
@@ -187,27 +192,19 @@ func (r *retentionCmd) printPreview(w io.Writer, filter string, due *api.Preview
 	return err
 }
 
-// replacePolicy replaces the policy of a filter, or removes it. The API replaces all subtree and topic policies in
-// one call, so replacePolicy retries if another client changes any of them at the same time.
-func replacePolicy(ctx context.Context, c *client.Client, filter string, policy ...*api.RetentionPolicy) error {
+// removePolicy removes the policy of a filter. It first looks whether there is one, so that a mistyped filter is an error.
+func removePolicy(ctx context.Context, c *client.Client, filter string) error {
 	if filter == retention.WholeStream {
-		return c.SetRetention(ctx, policy...)
+		return c.SetRetention(ctx)
 	}
-	const tries = 5
-	for try := 1; ; try++ {
-		kept, err := c.Retention(ctx)
-		if err != nil {
-			return err
-		}
-		others := slices.DeleteFunc(slices.Clone(kept.Rules), func(p *api.RetentionPolicy) bool { return p.Filter == filter })
-		if len(policy) == 0 && len(others) == len(kept.Rules) {
-			return cli.Usagef("there is no policy for %q: see chorale retention list", filter)
-		}
-		err = c.SetRules(ctx, kept.RulesNumber, append(others, policy...)...)
-		if !errors.Is(err, client.ErrRulesChanged) || try == tries {
-			return err
-		}
+	kept, err := c.Retention(ctx)
+	if err != nil {
+		return err
 	}
+	if !slices.ContainsFunc(kept.Rules, func(p *api.RetentionPolicy) bool { return p.Filter == filter }) {
+		return cli.Usagef("there is no policy for %q: see chorale retention list", filter)
+	}
+	return c.SetRules(ctx, &api.RetentionPolicy{Filter: filter})
 }
 
 func (r *retentionCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error {

@@ -22,6 +22,8 @@ import (
 	"chorale/internal/doctest"
 	"chorale/internal/procs"
 
+	"github.com/johannesboyne/gofakes3"
+	"github.com/johannesboyne/gofakes3/backend/s3mem"
 	"github.com/klauspost/compress/zstd"
 	"github.com/rogpeppe/go-internal/testscript"
 )
@@ -48,6 +50,7 @@ func TestMain(m *testing.M) {
 //	gone                      wait until the oldest message is not the first one
 //	grows FILE                wait until a file that something writes is not empty
 //	receiver FILE             make nodes send their spans to this file
+//	bucket VARIABLE           start an S3 server with the bucket "bucket"; the variable gets the parameters of its URL
 //	goenv                     let the go command use the caches of this machine, and no network
 //	disk DIRECTORY SIZE       mount a tmpfs of this size there; only under the condition
 //	                          [mounts], which holds if the machine lets tests mount disks
@@ -69,6 +72,7 @@ func TestScripts(t *testing.T) {
 		"grows":   grows,
 		"disk":    smallDisk,
 
+		"bucket":   bucket,
 		"conforms": conforms,
 		"receiver": receiver,
 		"goenv":    goEnv,
@@ -253,4 +257,14 @@ func cut(ts *testscript.TestScript, _ bool, args []string) {
 	info, err := os.Stat(files[0])
 	ts.Check(err)
 	ts.Check(os.Truncate(files[0], info.Size()-n))
+}
+
+func bucket(ts *testscript.TestScript, _ bool, args []string) {
+	backend := s3mem.New()
+	ts.Check(backend.CreateBucket("bucket"))
+	server := httptest.NewServer(gofakes3.New(backend).Server())
+	ts.Defer(server.Close)
+	ts.Setenv(args[0], "?region=here&endpoint="+server.URL)
+	ts.Setenv("AWS_ACCESS_KEY_ID", "id")
+	ts.Setenv("AWS_SECRET_ACCESS_KEY", "secret")
 }

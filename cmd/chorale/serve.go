@@ -102,6 +102,8 @@ func newServeCmd() *cobra.Command {
 	f.StringVar(&c.API, "api-addr", c.API, "`host:port` for clients")
 	f.StringVar(&c.HTTP, "http-addr", c.HTTP, "`host:port` for HTTP and metrics")
 	f.StringSliceVar(&c.HTTPOrigins, "http-origins", nil, "`origins` of web pages that may use the HTTP API")
+	f.StringSliceVar(&c.HTTPHosts, "http-hosts", nil, "more `names` of the HTTP port, such as a proxy's")
+	f.StringVar(&c.HTTPPrefix, "http-prefix", "", "also serve HTTP under this `path`, for a proxy")
 	f.StringVar(&c.Raft, "raft-addr", c.Raft, "`host:port` for Raft")
 	f.StringVar(&c.Gossip, "gossip-addr", c.Gossip, "`host:port` for gossip, TCP and UDP")
 	f.StringVar(&c.Advertise, "advertise", "", "`host` by which other nodes and clients reach this node")
@@ -122,6 +124,8 @@ func newServeCmd() *cobra.Command {
 	f.Var(cli.DurationOrZero(&c.ScrubEvery), "scrub-every", "read and check each file this often; 0 means never")
 	f.Var((*cli.Size)(&c.ScrubRate), "scrub-rate", "bytes/s for checking files; 0 derives it from --scrub-every")
 	f.Var((*cli.Size)(&c.FetchRate), "fetch-rate", "bytes/s for copying data files; 0 is unlimited")
+	f.Var((*cli.Size)(&c.ConnectionBytes), "connection-memory", "memory for clients' connections; 0 follows the memory limit")
+	f.BoolVar(&c.FairShare, "fair-share", c.FairShare, "slow down a busy team while other teams publish")
 	f.IntVar(&c.MaxRecoveries, "max-recoveries", 0, "max `number` of clients catching up at once; 0 means CPUs - 1")
 	f.Var(cli.DurationOrZero(&c.RemoveDead), "remove-dead-after", "permanently remove a node that is down this long; 0 is never")
 	f.Var(cli.PositiveDuration(&c.ElectionTimeout), "election-timeout", "replace a leader that is silent this long")
@@ -242,6 +246,8 @@ func newDevCmd() *cobra.Command {
 	f.IntVar(&d.Nodes, "nodes", 3, "`number` of nodes, 1 to 9")
 	f.StringVar(&d.Dir, "dir", "chorale-dev", "`directory` for the data of all nodes")
 	f.IntVar(&d.Port, "port", 7070, "API `port` of the first node")
+	f.StringSliceVar(&d.HTTPOrigins, "http-origins", nil, "`origins` of web pages besides localhost that may use the API")
+	f.StringSliceVar(&d.HTTPHosts, "http-hosts", nil, "more `names` of the HTTP ports, such as a proxy's")
 	addNodeFlags(cmd, &d.TipBytes, &d.LogLevel, &d.LogJSON)
 	cmd.Flag("log-level").DefValue = "warn"
 	d.LogLevel = "warn"

@@ -42,8 +42,11 @@ repeat messages. A message counts as delivered once it is written to a pipe, eve
 it. So use --limit instead of "| head". Only one process can use FILE at a time: the command locks
 FILE.lock.
 
-While no node can serve the subscription, the command waits and says why on stderr. It also
-prints a warning if messages that you asked for have expired (see chorale retention).
+While no node can serve the subscription, the command waits and says why on stderr.
+
+If messages that you asked for have expired (see chorale retention), the command fails at the gap.
+With --allow-gaps, it prints a warning and continues. It always does so if newer messages have
+replaced the missing ones (--keep-last). "first" and --last ask only for what the cluster keeps.
 
 With --stale, a node that can't reach the leader delivers what it has, so you can read while the
 cluster has no majority. Newer messages may then be missing, and the command says so on stderr.
@@ -65,15 +68,17 @@ const subscribeExample = `  chorale subscribe 'app/orders/**' --from -2h
 
 type subscribeCmd struct {
 	cli.Connection
-	from     cli.From
-	last     uint64
-	untilTip bool
-	compress bool
-	limit    uint64
-	output   cli.Choice
-	json     bool
-	resume   resumeFile
-	timeout  time.Duration
+	from       cli.From
+	last       uint64
+	untilTip   bool
+	compress   bool
+	allowGaps  bool
+	limit      uint64
+	output     cli.Choice
+	json       bool
+	resume     resumeFile
+	timeout    time.Duration
+	timeoutSet bool // by the user
 }
 
 func newSubscribeCmd() *cobra.Command {
@@ -93,6 +98,7 @@ func newSubscribeCmd() *cobra.Command {
 	f.Uint64Var(&s.last, "last", 0, "start with the newest `N` matching messages")
 	s.AddStaleFlag(cmd)
 	f.BoolVar(&s.untilTip, "until-tip", false, "stop at the current end of the stream")
+	f.BoolVar(&s.allowGaps, "allow-gaps", false, "continue with a warning if messages have expired")
 	f.BoolVar(&s.compress, "compress", false, "ask the node to compress the messages, for slow links")
 	f.Uint64VarP(&s.limit, "limit", "n", 0, "stop after this `number` of messages; 0 means never")
 	f.VarP(&s.output, "output", "o", "output format")
@@ -107,6 +113,7 @@ func newSubscribeCmd() *cobra.Command {
 }
 
 func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []string) error {
+	s.timeoutSet = cmd.Flags().Changed("timeout")
 	if s.json {
 		s.output.Value = formatJSON
 	}
@@ -127,11 +134,15 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 	if s.untilTip && !cli.IsTerminal(cmd.OutOrStdout()) {
 		bar = cli.NewProgress(errs, 0, "seqs")
 	}
-	sub, err := s.open(cmd.Context(), c, client.SubscribeOptions{
+	options := client.SubscribeOptions{
 		Filters: filters, From: s.from.Start, UntilTip: s.untilTip, AllowStale: s.Stale, Compress: s.compress,
-		OnWait:    func(w client.Wait) { bar.Close(); cli.Waiting(errs)(w) },
-		OnExpired: printExpired(errs),
-	})
+		OnWait:     func(w client.Wait) { bar.Close(); cli.Waiting(errs)(w) },
+		OnReplaced: printExpired(errs),
+	}
+	if s.allowGaps {
+		options.OnExpired = printExpired(errs)
+	}
+	sub, err := s.open(cmd.Context(), c, options)
 	if err != nil {
 		return s.resume.advise(err)
 	}
@@ -149,17 +160,34 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 		}
 		return nil
 	}
+	if errors.Is(err, client.ErrExpired) {
+		return errors.New(strings.Replace(err.Error(), "set SubscribeOptions.OnExpired", "add --allow-gaps", 1))
+	}
 	return err
 }
 
-// open starts the subscription. --timeout limits only this step.
+// open starts the subscription. --timeout limits only this step. Its default doesn't limit the wait for a quota.
 func (s *subscribeCmd) open(ctx context.Context, c *client.Client, o client.SubscribeOptions) (*client.Subscription, error) {
-	ctx, cancel := context.WithTimeout(ctx, s.timeout)
-	defer cancel()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	late := time.AfterFunc(s.timeout, func() { cancel(context.DeadlineExceeded) })
+	defer late.Stop()
+	report := o.OnWait
+	o.OnWait = func(w client.Wait) {
+		if errors.Is(w.Err, client.ErrThrottled) && !s.timeoutSet && late.Stop() {
+			late.Reset(s.timeout) // longer than the time between two reports
+		}
+		if report != nil {
+			report(w)
+		}
+	}
 	sub, err := c.Subscribe(ctx, o)
-	if errors.Is(err, context.DeadlineExceeded) {
-		why := strings.TrimPrefix(err.Error(), context.DeadlineExceeded.Error()+"; ")
-		return nil, fmt.Errorf("%w after %s: %s", client.ErrUnavailable, s.timeout, why)
+	if errors.Is(err, context.Canceled) && context.Cause(ctx) == context.DeadlineExceeded {
+		what := client.ErrUnavailable
+		if errors.Is(err, client.ErrThrottled) {
+			what = errors.New("gave up waiting for a quota")
+		}
+		return nil, fmt.Errorf("%w after %s%s", what, s.timeout, strings.Replace(strings.TrimPrefix(err.Error(), context.Canceled.Error()), ";", ":", 1))
 	}
 	return sub, err
 }
@@ -181,12 +209,10 @@ func printExpired(w io.Writer) func(client.Expired) {
 	topics := 0
 	return func(e client.Expired) {
 		switch topics++; {
-		case topics <= most && e.Forgotten:
-			fmt.Fprintf(w, "chorale: messages of %s after seq %s up to %s may have expired\n", e.Topic, cli.Count(e.After), cli.Count(e.Last))
 		case topics <= most:
-			fmt.Fprintf(w, "chorale: messages of %s after seq %s up to %s have expired\n", e.Topic, cli.Count(e.After), cli.Count(e.Last))
+			fmt.Fprintln(w, "chorale:", e)
 		case topics == most+1:
-			fmt.Fprintln(w, "chorale: messages in other topics have also expired")
+			fmt.Fprintln(w, "chorale: more gaps follow, and are not listed")
 		}
 	}
 }

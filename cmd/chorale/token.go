@@ -42,7 +42,7 @@ secret again. A token without rights can still read the status and the metrics.
 
 You can grant rights only for filters on which your own token has the admin right. The new token
 is a child of yours: it shares your quota, and it stops working when your token expires or is
-revoked.`
+revoked. --certificate needs the admin right for **.`
 
 type tokenCmd struct {
 	adminCmd

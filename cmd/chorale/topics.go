@@ -38,7 +38,7 @@ func newTopicsCmd() *cobra.Command {
 		Short:   "Show the tree of topics and their sizes",
 		Long:    topicsLong,
 		Example: "  chorale topics --depth 1 --sort bytes\n  chorale topics 'moby/docs/**' --depth 0",
-		Args:    cli.Filters(0),
+		Args:    checkTopicsArgs,
 		RunE:    t.Connected(t.run),
 	}
 	t.AddFlags(cmd)
@@ -52,7 +52,42 @@ func newTopicsCmd() *cobra.Command {
 	return cmd
 }
 
+// onlyLists is the advice for someone who has tried a subcommand of chorale topics.
+const onlyLists = "This command only lists topics. To delete messages, see chorale retention. To list a subtree, write '%s/**'"
+
+func checkTopicsArgs(cmd *cobra.Command, args []string) error {
+	for _, word := range args {
+		if err := cli.RefuseVerb(cmd, word, fmt.Sprintf(onlyLists, word)); err != nil {
+			return err
+		}
+	}
+	return cli.Filters(0)(cmd, args)
+}
+
+// checkWords refuses a filter that is a plain word, unless a topic has that name. The user may have meant it as a subcommand, and
+// would take the listing for a confirmation.
+func checkWords(cmd *cobra.Command, c *client.Client, filters []string) error {
+	for _, word := range filters {
+		found := strings.ContainsAny(word, "/*")
+		if !found {
+			for _, err := range c.Topics(cmd.Context(), word) {
+				if err != nil {
+					return err
+				}
+				found = true
+			}
+		}
+		if !found {
+			return cli.Usagef("%q is neither a topic nor a command. "+onlyLists, word, word)
+		}
+	}
+	return nil
+}
+
 func (t *topicsCmd) run(cmd *cobra.Command, c *client.Client, filters []string) error {
+	if err := checkWords(cmd, c, filters); err != nil {
+		return err
+	}
 	out := bufio.NewWriter(cmd.OutOrStdout())
 	encoder, root := json.NewEncoder(out), &subtree{level: "**"}
 	encoder.SetEscapeHTML(false)

@@ -13,6 +13,7 @@ import (
 
 	"chorale/certs"
 	"chorale/disk"
+	"chorale/internal/bom"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -56,10 +57,14 @@ func CurrentContext() (string, error) {
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
 		return NoContext, nil
 	}
+	var text string
+	if err == nil {
+		text, err = bom.Strip(string(name))
+	}
 	if err != nil {
 		return "", fmt.Errorf("can't read the current context: %w. Use --addr to connect without it", err)
 	}
-	return strings.TrimSpace(string(name)), nil
+	return strings.TrimSpace(text), nil
 }
 
 // ContextFlags returns a new set of the flags that a context can hold.

@@ -1,9 +1,11 @@
 package cli
 
 import (
+	"strings"
 	"time"
 
 	"chorale/client"
+	"chorale/internal/bom"
 
 	"github.com/spf13/cobra"
 )
@@ -28,8 +30,13 @@ func (n *Connection) DialPatiently(address string, wait time.Duration) (*client.
 
 // dial adds the credentials to o, and returns a client.
 func (n *Connection) dial(addresses []string, o client.Options) (c *client.Client, err error) {
-	o.Token = n.Token
+	token, err := bom.Strip(n.Token) // the value may be the contents of a file
+	o.Token = strings.TrimSpace(token)
 	switch {
+	case err != nil:
+		return nil, Usagef("--token: %w", err)
+	case o.Token == "" && n.Token != "":
+		return nil, Usagef("--token is blank: give the token's secret")
 	case (n.TLS.Cert == "") != (n.TLS.Key == ""):
 		return nil, Usagef("--tls-cert and --tls-key work only together: set both")
 	case n.TLS.CA != "":

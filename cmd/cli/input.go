@@ -9,6 +9,7 @@ import (
 	"iter"
 	"strings"
 
+	"chorale/internal/bom"
 	"chorale/message"
 	"chorale/topic"
 
@@ -18,8 +19,8 @@ import (
 // MaxLineBytes limits the length of a line on stdin. It leaves room for the largest payload plus a topic.
 const MaxLineBytes = message.MaxPayloadBytes + 2048
 
-// Lines yields the lines of the input, without LF or CR LF. It stops after yielding an error. When ctx ends, it
-// stops at once with the error of ctx, even if a read is blocked.
+// Lines yields the lines of the input, without LF or CR LF, and without a byte order mark before the first one. It stops
+// after yielding an error. When ctx ends, it stops at once with the error of ctx, even if a read is blocked.
 func Lines(ctx context.Context, in io.Reader) iter.Seq2[string, error] {
 	return func(yield func(string, error) bool) {
 		s := bufio.NewScanner(Interruptible(ctx, in))
@@ -29,7 +30,15 @@ func Lines(ctx context.Context, in io.Reader) iter.Seq2[string, error] {
 		})
 		n := 1
 		for ; s.Scan(); n++ {
-			if !yield(s.Text(), nil) {
+			line := s.Text()
+			if n == 1 {
+				var err error
+				if line, err = bom.Strip(line); err != nil {
+					yield("", fmt.Errorf("stdin: %w", err))
+					return
+				}
+			}
+			if !yield(line, nil) {
 				return
 			}
 		}

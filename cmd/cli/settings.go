@@ -15,6 +15,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"chorale/internal/bom"
 )
 
 const envPrefix = "CHORALE_"
@@ -138,6 +140,9 @@ func configFile(cmd *cobra.Command) (map[string]setting, error) {
 	if path == "" {
 		return nil, nil
 	}
+	if err := checkPath(path); err != nil {
+		return nil, Usagef("--config: %w", err)
+	}
 	return readConfig(path, flagNames(cmd.Root()))
 }
 
@@ -177,8 +182,11 @@ func parseConfig(path string, r io.Reader, allowed []string) (map[string]setting
 	out := map[string]setting{}
 	in := bufio.NewScanner(r)
 	for n := 1; in.Scan(); n++ {
-		line := strings.TrimSpace(strings.TrimPrefix(in.Text(), "\ufeff")) // editors on Windows write a byte order mark
-		if line == "" || line[0] == '#' {
+		line, err := bom.Strip(in.Text())
+		if err != nil {
+			return nil, Usagef("%s: %w", path, err)
+		}
+		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
 			continue
 		}
 		place := fmt.Sprintf("%s:%d", path, n)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -24,10 +25,16 @@ func Usagef(format string, args ...any) error {
 
 // Prepare replaces cobra's argument and flag errors with clearer ones, in root and all its subcommands. It also adds
 // shell completion to every Choice flag, and the alias ls to every list command.
+//
+// A command takes no arguments unless its usage line has some. Arguments and flags that are local paths refuse anything else.
 func Prepare(root *cobra.Command) {
 	root.SetFlagErrorFunc(flagError)
 	// For a command group such as "chorale members", print only the usage line that ends in "[command]".
 	root.SetUsageTemplate(strings.Replace(root.UsageTemplate(), "{{if .Runnable}}", "{{if and .Runnable (or (ne .Use .Name) (not .HasAvailableSubCommands))}}", 1))
+	root.InitDefaultHelpCmd()
+	if help, _, err := root.Find([]string{"help"}); err == nil && help != root {
+		help.Args = wantHelpTopic
+	}
 	prepare(root)
 }
 
@@ -36,8 +43,22 @@ func prepare(cmd *cobra.Command) {
 	case cmd.HasParent() && cmd.HasSubCommands() && !cmd.Runnable():
 		cmd.Args = wantSubcommand
 		cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() } // never called, but without it cobra ignores Args
-	case check != nil:
-		cmd.Args = func(cmd *cobra.Command, args []string) error { return argsError(cmd, args, check(cmd, args)) }
+	case cmd.Runnable():
+		if check == nil && cmd.Use == cmd.Name() {
+			check = cobra.NoArgs
+		} else if check == nil {
+			check = cobra.ArbitraryArgs
+		}
+		cmd.Args = func(cmd *cobra.Command, args []string) error {
+			return cmp.Or(argsError(cmd, args, check(cmd, args)), checkPathArgs(cmd, args))
+		}
+		before := cmd.PreRunE
+		cmd.PreRunE = func(cmd *cobra.Command, args []string) error { // by now, Apply has set the flags
+			if err := checkPathFlags(cmd); err != nil || before == nil {
+				return err
+			}
+			return before(cmd, args)
+		}
 	}
 	if cmd.Name() == "list" {
 		cmd.Aliases = []string{"ls"}
@@ -66,6 +87,37 @@ func wantSubcommand(cmd *cobra.Command, args []string) error {
 	}
 	hint := cmp.Or(didYouMean(args[0], names, ""), ": want "+strings.Join(names, ", "))
 	return Usagef("unknown command %q for %q%s", args[0], cmd.CommandPath(), hint)
+}
+
+// wantHelpTopic checks the arguments of the help command, which would otherwise succeed with any.
+func wantHelpTopic(help *cobra.Command, args []string) error {
+	cmd, rest, _ := help.Root().Find(args)
+	if len(rest) > 0 {
+		return Usagef("unknown command %q for %q", rest[0], cmd.CommandPath())
+	}
+	return nil
+}
+
+// verbs are the subcommands that people expect from other tools.
+var verbs = []string{
+	"add", "check", "clear", "create", "del", "delete", "describe", "drop", "get", "help", "info", "inspect", "list", "ls", "prune",
+	"purge", "remove", "restore", "rm", "run", "set", "show", "start", "status", "take", "truncate", "verify",
+}
+
+// RefuseVerb returns a UsageError if an argument looks like a subcommand. Use it where any word would be a valid argument, so
+// that "chorale topics delete X" doesn't seem to succeed. The text "escape" says how to give such a word as an argument.
+func RefuseVerb(cmd *cobra.Command, word, escape string) error {
+	var names []string
+	for _, sub := range cmd.Commands() {
+		names = append(names, sub.Name())
+	}
+	if hint := didYouMean(word, names, ""); hint != "" && !strings.ContainsAny(word, "./") {
+		return Usagef("unknown command %q for %q%s %s", word, cmd.CommandPath(), hint, escape)
+	}
+	if slices.Contains(verbs, strings.ToLower(word)) {
+		return Usagef("unknown command %q for %q. %s", word, cmd.CommandPath(), escape)
+	}
+	return nil
 }
 
 // argsError replaces cobra's errors, which only count the arguments.

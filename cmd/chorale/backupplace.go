@@ -1,0 +1,103 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"os"
+	"path/filepath"
+
+	"chorale/backup"
+	"chorale/cmd/cli"
+	"chorale/disk"
+	"chorale/objects"
+
+	"github.com/gofrs/flock"
+)
+
+// backupPlace is the directory or the object store that holds a backup.
+type backupPlace struct {
+	files disk.FS
+	space backup.Space // nil for an object store
+	close func() error
+}
+
+// openBackup opens the argument DIR|URL for reading or writing. For writing, it keeps other backups away from the place.
+func openBackup(ctx context.Context, name string, write bool) (p backupPlace, err error) {
+	var store objects.Store
+	dir := name
+	if u, bad := url.Parse(name); bad == nil && *u == (url.URL{Scheme: "file", Path: u.Path, RawPath: u.RawPath}) && u.Path != "" {
+		dir = u.Path
+	} else if cli.IsURL(name) {
+		if store, err = openStore(name); err != nil {
+			return p, err // without the URL, which may contain a secret
+		}
+	}
+	if store != nil {
+		p, err = openBackupStore(ctx, store, write)
+	} else {
+		p = backupPlace{files: disk.OS(dir), space: freeSpace(dir)}
+		p.close, err = lockBackup(dir, write)
+	}
+	if err != nil {
+		return p, fmt.Errorf("backup %s: %w", name, err)
+	}
+	return p, nil
+}
+
+func openBackupStore(ctx context.Context, store objects.Store, write bool) (p backupPlace, err error) {
+	files, local := backup.OpenInStore(ctx, store), ""
+	p = backupPlace{files: files, close: func() error {
+		files.Close()
+		return os.RemoveAll(local)
+	}}
+	if !write {
+		return p, nil
+	}
+	if err = backup.Fit(files); err == nil {
+		if local, err = os.MkdirTemp("", "chorale-backup-"); err != nil {
+			err = fmt.Errorf("%w: set TMPDIR to a directory with room for the state and one data file", err)
+		} else {
+			err = files.Claim(disk.OS(local))
+		}
+	}
+	if err != nil {
+		err = errors.Join(err, p.close())
+	}
+	return p, err
+}
+
+// lockBackup locks a directory for reading or writing. For writing, it also creates the directory. Reading works
+// without a lock if the file system doesn't support locks or is read-only.
+func lockBackup(dir string, write bool) (unlock func() error, err error) {
+	l := flock.New(filepath.Join(dir, backup.LockFile))
+	locked := true
+	if write {
+		if err = backup.Fit(disk.OS(dir)); err == nil {
+			err = disk.OS(dir).MkdirAll(".")
+		}
+		if err == nil {
+			locked, err = l.TryLock()
+		}
+	} else if err = backup.Exists(disk.OS(dir)); err == nil {
+		if _, missing := os.Stat(l.Path()); missing == nil {
+			var unsupported error
+			locked, unsupported = l.TryRLock()
+			locked = locked || unsupported != nil
+		}
+	}
+	if err == nil && !locked {
+		err = errors.New("another process is using it: try again later")
+	}
+	return l.Unlock, err
+}
+
+// endpointOf returns the parameter "endpoint" of an object store's URL, or "".
+func endpointOf(address string) string {
+	u, err := url.Parse(address)
+	if err != nil {
+		return ""
+	}
+	return u.Query().Get("endpoint")
+}
