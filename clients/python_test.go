@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -47,10 +46,7 @@ func startCluster(ctx context.Context, t *testing.T, flags ...string) (*procs.Cl
 	must(t, err)
 	defer c.Close()
 	must(t, wait.Retry(ctx, 100*time.Millisecond, func() error {
-		if err := c.SetRules(ctx, 0, &api.RetentionPolicy{Filter: "brief/**", MaxAge: 1}); !errors.Is(err, client.ErrRulesChanged) {
-			return err
-		}
-		return nil // an earlier attempt has set the rule
+		return c.SetRules(ctx, &api.RetentionPolicy{Filter: "brief/**", MaxAge: 1})
 	}))
 	nodes := "TEST_NODES="
 	for _, n := range cluster.Nodes {
@@ -68,7 +64,7 @@ func TestPython(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
 	defer cancel()
 	cluster, env := startCluster(ctx, t)
-	position := client.Position{Cluster: "c", Seq: 7, Filters: []string{"a b/ü~+/**", "b/*"}}
+	position := client.Position{Cluster: strings.Repeat("ab", 16), Seq: 7, Filters: []string{"a b/ü~+/**", "b/*"}}
 
 	var report bytes.Buffer
 	python := exec.CommandContext(ctx, "python3", "-B", "-m", "unittest", "-v")

@@ -16,7 +16,6 @@ For a secured cluster, pass tls_ca="ca.crt" and token=secret to `dial`.
 For asyncio, import chorale.aio.
 """
 
-from ._core import Options
 from ._errors import (
     BatchError,
     ClosedError,
@@ -24,16 +23,21 @@ from ._errors import (
     DeniedError,
     Error,
     ExpiredError,
+    FencedError,
+    ForgottenError,
     InvalidError,
+    NumberReusedError,
     OtherClusterError,
     OutOfRangeError,
     ProducerError,
     QuotaError,
     RefusedError,
+    TLSError,
     UnavailableError,
     UncertainError,
     ViolationError,
 )
+from ._settings import Options
 from ._sync import Client, Publisher, Subscription, dial
 from ._types import (
     Ack,
@@ -48,6 +52,7 @@ from ._types import (
     first,
     from_time,
     last,
+    latest,
     resume,
     tip,
 )
@@ -63,9 +68,12 @@ __all__ = [
     "Error",
     "Expired",
     "ExpiredError",
+    "FencedError",
+    "ForgottenError",
     "Header",
     "InvalidError",
     "Message",
+    "NumberReusedError",
     "Options",
     "OtherClusterError",
     "OutOfRangeError",
@@ -76,6 +84,7 @@ __all__ = [
     "RefusedError",
     "Start",
     "Subscription",
+    "TLSError",
     "TopicStats",
     "UnavailableError",
     "UncertainError",
@@ -85,6 +94,7 @@ __all__ = [
     "first",
     "from_time",
     "last",
+    "latest",
     "resume",
     "tip",
 ]

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from ._types import Ack
+    from ._types import Ack, Expired
 
 
 class Error(Exception):
@@ -24,16 +24,37 @@ class UnavailableError(Error):
     """No node could do what was asked in time. Nothing was stored."""
 
 
-class QuotaError(UnavailableError):
-    """A quota was still exceeded when the client stopped retrying."""
+class TLSError(UnavailableError):
+    """The TLS settings or certificates of the client and a node don't match."""
+
+
+class QuotaError(Error):
+    """A quota was still exceeded when the client stopped waiting. Nothing was stored."""
+
+    retry_after = 0.0  # seconds, if the quota limits a rate
 
 
 class UncertainError(Error):
     """Messages were sent, but no answer came. They may or may not be stored."""
 
 
+class ForgottenError(UncertainError):
+    """The producer used the number so long ago that the cluster no longer knows the outcome."""
+
+
 class ProducerError(Error):
-    """The cluster expects another number from this producer, or has forgotten the producer."""
+    """The cluster expects another number from this producer, or has forgotten the producer.
+
+    This error ends the publisher.
+    """
+
+
+class FencedError(ProducerError):
+    """Another publisher has taken over the producer. This one can't store anything more."""
+
+
+class NumberReusedError(ProducerError):
+    """A message differs from the one that an earlier publisher sent under the same number."""
 
 
 class OutOfRangeError(Error):
@@ -47,9 +68,11 @@ class OtherClusterError(Error):
 class ExpiredError(Error):
     """Retention has deleted messages before they could be delivered. See `on_expired`."""
 
+    gap: "Expired"
+
 
 class ViolationError(Error):
-    """A node skipped, repeated or reordered a message. The subscription's position stays valid."""
+    """A node's events are out of order or end early. The subscription's position stays valid."""
 
 
 class ClosedError(Error):
@@ -75,6 +98,9 @@ class BatchError(RefusedError):
 
 _BY_CODE: dict[str, type[Error]] = {
     "CONDITION_FAILED": ConditionError,
+    "FENCED": FencedError,
+    "NUMBER_REUSED": NumberReusedError,
+    "OUTCOME_FORGOTTEN": ForgottenError,
     "NUMBER_GAP": ProducerError,
     "PRODUCER_UNKNOWN": ProducerError,
     "OTHER_CLUSTER": OtherClusterError,
@@ -97,4 +123,6 @@ def from_json(status: int, body: dict[str, Any]) -> Error:
     error.code = body["code"]
     if isinstance(error, ConditionError):
         error.index, error.last_seq = body["index"], body["last_seq"]
+    if isinstance(error, QuotaError):
+        error.retry_after = body.get("retry_after", 0.0)
     return error

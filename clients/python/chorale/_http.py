@@ -1,33 +1,14 @@
-"""The part of HTTP/1.1 that the client needs. The standard library has none for asyncio."""
+"""The part of HTTP/1.1 that the client needs."""
 
 import re
-import ssl
-import time
 import zlib
 from collections import deque
-from typing import NamedTuple, Protocol
 
+from ._io import Broken, Connection, Steps
 
-class Node(NamedTuple):
-    address: str
-    host: str
-    port: int
-    tls: ssl.SSLContext | None
-
-
-class Socket(Protocol):
-    """A connection. Failures and timeouts raise OSError."""
-
-    async def write(self, data: bytes, timeout: float) -> None: ...
-    async def read(self, timeout: float) -> bytes: ...
-    def close(self) -> None: ...
-
-
-class Network(Protocol):
-    """All I/O of the client. The blocking and the asyncio client each have an implementation."""
-
-    async def connect(self, node: Node, timeout: float) -> Socket: ...
-    async def sleep(self, seconds: float) -> None: ...
+# The client asks the node before it sends a larger body. If the node refused the body halfway, it
+# would reset the connection, and we would never see the reason.
+_SMALL_BODY = 128 << 10
 
 
 class Parser:
@@ -55,23 +36,24 @@ class Parser:
             self._body(self._raw, not data if self._length is None else self._length <= 0)
             self._raw = bytearray()
         if not data and not self.done:
-            raise ConnectionError("the connection closed before the response was complete")
+            raise Broken("the connection closed before the response was complete")
 
     def _head(self, head: str) -> None:
         if not (status := re.match(r"http/1\.[01] (\d{3})", head)):
-            raise ConnectionError("the response isn't HTTP: use the node's HTTP address")
+            raise Broken("the response isn't HTTP: use the node's HTTP address")
         self.status = int(status[1])
         self._chunked = bool(re.search(r"\ntransfer-encoding:.*chunked", head))
         if re.search(r"\ncontent-encoding:\s*gzip", head):
             self._gzip = zlib.decompressobj(wbits=16 + zlib.MAX_WBITS)  # 16 selects gzip
         length = re.search(r"\ncontent-length:\s*(\d+)", head)
         self._length = int(length[1]) if length else None
-        self.reusable = bool(self._chunked or length) and not re.search("\nconnection:.*close", head)
+        closing = re.search("\nconnection:.*close", head)
+        self.reusable = bool(self._chunked or length) and not closing
 
     def _chunks(self) -> None:
         while not self.done and (start := self._raw.find(b"\r\n") + 2) > 1:
             if not (size := re.match(rb"[0-9a-fA-F]+", self._raw[:start])):
-                raise ConnectionError("the response has a malformed chunk")
+                raise Broken("the response has a malformed chunk")
             end = start + int(size[0], 16)
             if len(self._raw) < end + 2:
                 return
@@ -83,33 +65,44 @@ class Parser:
             try:
                 data = self._gzip.decompress(data)
             except zlib.error as e:
-                raise ConnectionError(f"the compressed response is damaged: {e}") from e
+                raise Broken(f"the compressed response is damaged: {e}") from e
         self._line += data
         if b"\n" in data:
             *lines, self._line = self._line.split(b"\n")
             self.lines.extend(lines)
         if last and self._line:
             if self.status < 300:  # a proxy can end a truncated response as if it were complete
-                raise ConnectionError("the response ended in the middle of a line")
+                raise Broken("the response ended in the middle of a line")
             self.lines.append(self._line)
         self.done = last
 
 
 class Response(Parser):
-    """A response that is being received. Canceling a read loses nothing."""
+    """A response that is being received."""
 
-    def __init__(self, node: Node, socket: Socket, timeout: float) -> None:
+    def __init__(self, connection: Connection) -> None:
         super().__init__()
-        self.node, self.socket, self.timeout = node, socket, timeout
-        self._silence = 0.0  # adds up across canceled reads, so that polling can't hide a stall
+        self.connection = connection
+        self.abandoned = False  # the body of the request wasn't sent
 
-    async def receive(self) -> None:
-        if self._silence >= self.timeout:
-            raise TimeoutError
-        start = time.monotonic()
-        try:
-            data = await self.socket.read(self.timeout - self._silence)
-        finally:
-            self._silence += time.monotonic() - start
-        self._silence = 0.0
-        self.feed(data)
+    def receive(self) -> Steps[None]:
+        self.feed((yield from self.connection.read()))
+
+
+def send(
+    connection: Connection, method: str, target: str, headers: dict[str, str], body: bytes
+) -> Steps[Response]:
+    response = Response(connection)
+    head = f"{method} {target} HTTP/1.1\r\nContent-Length: {len(body)}\r\n"
+    head += "".join(f"{key}: {value}\r\n" for key, value in headers.items())
+    if len(body) <= _SMALL_BODY:
+        yield from connection.write(f"{head}\r\n".encode() + body)
+        return response
+    yield from connection.write(f"{head}Expect: 100-continue\r\n\r\n".encode())
+    while not response.status:
+        yield from response.receive()
+    if response.status == 100:
+        yield from connection.write(body)
+    else:
+        response.abandoned = True
+    return response

@@ -1,65 +1,73 @@
 """The blocking client."""
 
-import socket
+import math
 import threading
 import time
-from collections.abc import Coroutine, Iterable
-from contextlib import suppress
+from collections.abc import Callable, Iterable
 from typing import Any, Self, TypeVar, Unpack, cast
 
-from . import _core
-from ._http import Node
-from ._types import Ack, Delivery, Message, Position, Start, TopicStats, first
-from ._verify import OnExpired, Verifier
+from . import _publish, _subscribe
+from ._cluster import Cluster
+from ._io import Lookup, Step, Steps
+from ._settings import Options
+from ._subscribe import Event, OnExpired
+from ._types import Ack, Delivery, Message, Start, TopicStats, encode_messages, first
 
 T = TypeVar("T")
 
 
-def _run(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine of the core. It needs no event loop, because _Network never suspends."""
-    try:
-        coroutine.send(None)
-    except StopIteration as stop:
-        return cast(T, stop.value)
-    raise AssertionError("a blocking call was suspended")
+def _wait(step: Step, until: float = math.inf) -> None:
+    if isinstance(step, Lookup):
+        step.run()
+    else:
+        step.block(until)
 
 
-class _Socket:
-    def __init__(self, connection: socket.socket) -> None:
-        self.connection = connection
-
-    async def write(self, data: bytes, timeout: float) -> None:
-        self.connection.settimeout(timeout)
-        self.connection.sendall(data)
-
-    async def read(self, timeout: float) -> bytes:
-        self.connection.settimeout(timeout)
-        return self.connection.recv(1 << 16)
-
-    def close(self) -> None:
-        # Wake a thread that is reading. SSLSocket.shutdown would switch that thread to plain text.
-        with suppress(OSError):
-            socket.socket.shutdown(self.connection, socket.SHUT_RDWR)
-        self.connection.close()
+def _run(steps: Steps[T]) -> T:
+    while True:
+        try:
+            step = next(steps)
+        except StopIteration as stop:
+            return cast(T, stop.value)
+        _wait(step)
 
 
-class _Network:
-    async def connect(self, node: Node, timeout: float) -> _Socket:
-        connection = socket.create_connection((node.host, node.port), timeout)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if node.tls:
-            connection = node.tls.wrap_socket(connection, server_hostname=node.host)
-        return _Socket(connection)
-
-    async def sleep(self, seconds: float) -> None:
-        time.sleep(seconds)
+class _Turn:
+    def __init__(self) -> None:
+        self.lock = threading.RLock()
+        self.busy = False  # a call is under way in the thread that holds the lock
 
 
 class Publisher:
-    """Publishes messages in the order of the calls. It retries, but stores no message twice."""
+    """Publishes messages in the order of the calls. It retries, but stores no message twice.
 
-    def __init__(self, core: _core.Publisher) -> None:
-        self._core, self._lock = core, threading.Lock()
+    Threads can share it. If a publish is interrupted or raises UncertainError, its messages
+    may be stored, but never after those of a later call.
+    """
+
+    def __init__(self, core: _publish.Publisher) -> None:
+        self._core, self._turn = core, _publish.PerProcess(_Turn)
+
+    def _call(self, steps: Callable[[bool], Steps[T]]) -> T:
+        turn, nested = self._turn.get(), False
+        try:
+            with turn.lock:
+                nested = turn.busy
+                try:
+                    turn.busy = True
+                    return _run(steps(nested))
+                finally:
+                    turn.busy = nested
+        finally:
+            if not nested:
+                self._core.cluster.log()
+
+    def open(self) -> int:
+        """Take over the producer now, and return the last number of earlier publishers.
+
+        That number is final. A standby calls this before it reads the state that it continues from.
+        """
+        return self._call(self._core.open)
 
     def publish(self, message: Message) -> Ack:
         """Store a message. Raise ConditionError if its condition fails."""
@@ -67,47 +75,47 @@ class Publisher:
 
     def publish_atomic(self, messages: Iterable[Message]) -> Ack:
         """Store all messages with consecutive seqs, or none."""
-        with self._lock:
-            [ack] = _run(self._core.send(messages, atomic=True))
-        return ack
+        lines = encode_messages(messages)
+        return self._call(lambda nested: self._core.send(lines, True, nested))[0]
 
     def publish_many(self, messages: Iterable[Message]) -> list[Ack]:
         """Store up to 65,536 messages or 16 MiB at once. Raise BatchError if some are refused."""
-        with self._lock:
-            return _run(self._core.send(messages, atomic=False))
+        lines = encode_messages(messages)
+        return self._call(lambda nested: self._core.send(lines, False, nested))
 
 
-class Subscription:
+class Subscription(_subscribe.Subscription):
     """Iterates over exactly the matching messages, in order, whichever nodes serve them.
 
-    Only one thread may iterate. Another one may call `close`.
+    Only one thread may iterate. Another one may call `close`. After an exception, also one from a
+    signal handler, the iteration continues at `position`.
     """
 
-    def __init__(self, core: _core.Subscription) -> None:
-        self._core = core
+    def next(self, timeout: float | None = None) -> Delivery | None:
+        """Return the next message, or None at the end.
 
-    @property
-    def position(self) -> Position:
-        """Where a new subscription continues after the last message that this one returned."""
-        return self._core.verifier.position
+        Raise TimeoutError after `timeout` seconds without a message. You can then call it again.
+        """
+        event = self._await(math.inf if timeout is None else time.monotonic() + timeout)
+        if event is None:
+            return None
+        self._current = event
+        return event.message
 
-    @property
-    def stale(self) -> bool:
-        """Whether newer messages may be missing, because the node can't reach the leader."""
-        return self._core.verifier.stale
+    def __next__(self) -> Delivery:
+        event = self._await(math.inf)
+        if event is None or event.message is None:
+            raise StopIteration
+        self._current = event  # Python runs no signal handler between this line and the return
+        return event.message
 
-    def close(self) -> None:
-        """End the subscription and its iteration."""
-        self._core.close()
+    def _await(self, until: float) -> Event | None:
+        while isinstance(found := self._peek(until), Step):
+            _wait(found, until)
+        return found
 
     def __iter__(self) -> Self:
         return self
-
-    def __next__(self) -> Delivery:
-        message = _run(self._core.next())
-        if message is None:
-            raise StopIteration
-        return message
 
     def __enter__(self) -> Self:
         return self
@@ -119,16 +127,26 @@ class Subscription:
 class Client:
     """A client of one cluster. Several threads can share it. See `dial`."""
 
-    def __init__(self, core: _core.Client) -> None:
-        self._core = core
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
 
-    def publisher(self, *, producer: str | None = None, first_number: int = 1) -> Publisher:
+    def _call(self, steps: Steps[T]) -> T:
+        try:
+            return _run(steps)
+        finally:
+            self._cluster.log()
+
+    def publisher(
+        self, *, producer: str | None = None, first_number: int | None = None
+    ) -> Publisher:
         """Return a publisher. It buffers nothing, so you needn't close it.
 
-        Name a `producer` to continue after a restart. Each message or atomic group gets the next
-        number, from `first_number` on. The cluster stores each number only once.
+        Name a `producer` to continue after a restart. With its first message, the publisher takes
+        over that producer, and earlier publishers get FencedError. Each message or atomic group
+        gets the producer's next number. Pass `first_number` to repeat messages whose outcome you
+        don't know: the cluster stores each number only once.
         """
-        return Publisher(_core.Publisher(self._core, producer, first_number))
+        return Publisher(_publish.Publisher(self._cluster, producer, first_number))
 
     def subscribe(
         self,
@@ -144,38 +162,37 @@ class Client:
         `until_tip` ends the iteration after all messages that were acknowledged before the call.
 
         `on_expired` is a plain function. It's called for each gap that retention has left in a
-        topic. Without it, the iteration raises ExpiredError if all matching messages up to the
-        gap are deleted. For other gaps, it logs a warning.
+        topic. Without it, the iteration raises ExpiredError at the first gap.
 
         `allow_stale` lets a node that can't reach the leader deliver what it has. See
         `Subscription.stale`.
 
         `compress` makes nodes compress the messages with gzip. Use it on slow links.
         """
-        verifier = Verifier(filters, start, until_tip, on_expired, allow_stale)
-        core = _core.Subscription(self._core, verifier, compress)
-        _run(core.open())
-        return Subscription(core)
+        steps = _subscribe.open_subscription(
+            self._cluster, filters, start, until_tip, on_expired, allow_stale, compress
+        )
+        return Subscription(*self._call(steps), on_expired)
 
     def latest(self, topic: str) -> Delivery | None:
         """Return the last message of a topic, or None if it has none or all have expired."""
-        return _run(self._core.latest(topic))
+        return self._call(self._cluster.latest(topic))
 
     def last_number(self, producer: str) -> int:
         """Return the last number that a producer has used, or 0."""
-        return _run(self._core.last_number(producer))
+        return self._call(self._cluster.last_number(producer))
 
     def topics(self, *filters: str, depth: int | None = None) -> list[TopicStats]:
         """List topics by name. With `depth`, add up the topics that share that many levels."""
-        return _run(self._core.topics(filters, depth))
+        return self._call(self._cluster.topics(filters, depth))
 
     def status(self) -> dict[str, Any]:
         """Return the state of one node. The schema Status in /v1/openapi.json lists the fields."""
-        return _run(self._core.get("status"))
+        return self._call(self._cluster.ask("status"))
 
     def close(self) -> None:
         """Close all connections, and end all subscriptions."""
-        self._core.close()
+        self._cluster.close()
 
     def __enter__(self) -> Self:
         return self
@@ -184,13 +201,13 @@ class Client:
         self.close()
 
 
-def dial(*addresses: str, **options: Unpack[_core.Options]) -> Client:
+def dial(*addresses: str, **options: Unpack[Options]) -> Client:
     """Return a client for the nodes with these HTTP addresses. It connects on the first call.
 
-    An address is host:port or https://host:port. The default is localhost:7071. List several
-    nodes, because the client fails over only between these.
+    An address is host:port, or a URL such as https://user:password@proxy/prefix. The default is
+    localhost:7071. List several nodes, because the client fails over only between these.
 
     For a secured cluster, pass tls_ca and token, or set CHORALE_TLS_CA and CHORALE_TOKEN.
     `Options` lists all keywords.
     """
-    return Client(_core.Client(_Network(), addresses, options))
+    return Client(Cluster(addresses, options))

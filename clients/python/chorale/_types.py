@@ -1,9 +1,10 @@
 """Messages, positions and other values."""
 
+import json
 from base64 import b64decode, b64encode
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import Any, NamedTuple
 from urllib.parse import parse_qs, urlencode
 
@@ -36,13 +37,11 @@ class Message:
 class Ack:
     """Confirms that a majority of the nodes has stored a message or atomic group, from `seq` on.
 
-    `duplicate` means that an earlier attempt has stored it. `forgotten` means that the cluster
-    no longer knows the outcome of that attempt. `seq` is then 0.
+    `duplicate` means that an earlier attempt has stored it.
     """
 
     seq: int
     duplicate: bool = False
-    forgotten: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,13 +61,15 @@ class Expired:
     """The messages of a topic with `after` < seq <= `last` were deleted before their delivery.
 
     If `forgotten` is set, `topic` is a filter. The cluster has forgotten topics, so it can only say
-    that matching messages may have been deleted.
+    that matching messages may have been deleted. If `replaced` is set, the topic keeps only its
+    last messages, and newer ones follow.
     """
 
     topic: str
     after: int
     last: int
     forgotten: bool = False
+    replaced: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,94 +82,76 @@ class TopicStats:
     last_seq: int
 
 
-class Span(NamedTuple):
-    """A deleted range, (after, last], that a subscription has skipped in the topics of a filter.
-
-    Messages up to `until` can reveal gaps in it. Such gaps are reported as starting at `begin`.
-    If `version` isn't 0, only some messages are deleted, and the node reports each gap.
-    """
-
-    begin: int
-    after: int
-    last: int
-    until: int
-    filter: str
-    version: int = 0
-
-    def __str__(self) -> str:
-        numbers = [*self[:4], self.version] if self.version else self[:4]
-        return "-".join(map(str, numbers)) + " " + self.filter
-
-    def covers(self, name: str) -> bool:
-        subtree = self.filter.endswith("**")
-        return (name + "/").startswith(self.filter[:-2]) if subtree else name == self.filter
-
-
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False)
 class Position:
     """Where a subscription can continue, on any node.
 
-    Save `str(position)`, and pass it to `resume`. The Go client uses the same text.
+    Save `str(position)`, and pass it to `resume`. The Go client uses the same text. A position
+    from the HTTP API has no `filters`, so you must repeat them when you subscribe.
     """
 
     cluster: str
     seq: int
     filters: tuple[str, ...]
-    _spans: tuple[Span, ...] = field(default=(), repr=False)
-    _not_before: int = field(default=0, repr=False)  # from_time in ns; 0 after the first message
-    _epoch: int = field(default=0, repr=False)  # lets a node notice that messages were lost
+    _text: str = field(repr=False)  # in a node's text, a checksum takes the place of the filters
 
     def __str__(self) -> str:
-        fields = {
-            "cluster": [self.cluster],
-            "deleted": [str(span) for span in self._spans],
-            "epoch": [str(self._epoch)] if self._epoch else [],
-            "filter": list(self.filters),
-            "seq": [str(self.seq)],
-            "time": [str(self._not_before)] if self._not_before else [],
-        }
-        text = _VERSION + urlencode(fields, doseq=True)
+        if not self.filters:
+            return self._text
+        fields = _fields(self._text) | {"filter": list(self.filters), "filters": []}
+        text = _VERSION + urlencode(sorted(fields.items()), doseq=True)
         return f"{text}&sum={_crc32c(text)}"
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Position) and str(self) == str(other)
+
+    def __hash__(self) -> int:
+        return hash((self.cluster, self.seq))
 
     @staticmethod
     def parse(text: str) -> "Position":
         """Read the text form. Raise InvalidError if it was truncated or changed."""
-        text, _, checksum = text.strip().partition("&sum=")
-        if not text.startswith(_VERSION) or checksum != _crc32c(text):
+        text = text.strip()
+        checked, _, checksum = text.partition("&sum=")
+        fields = _fields(text)
+        if not text.startswith(_VERSION) or checksum != _crc32c(checked):
             raise InvalidError("the resume position is incomplete or was changed")
-        fields, spans = parse_qs(text.removeprefix(_VERSION)), []
-        if "latest" in fields:
-            raise InvalidError(
-                "can't resume: the position is from an unfinished read of the latest values, "
-                "which the Python client doesn't support. Use the Go client"
-            )
-        for span in fields.get("deleted", []):
-            numbers, _, name = span.partition(" ")
-            begin, after, last, until, *version = map(int, numbers.split("-"))
-            spans.append(Span(begin, after, last, until, name, *version))
-        time, epoch = (int(fields.get(key, ["0"])[0]) for key in ("time", "epoch"))
-        seq, filters = int(fields["seq"][0]), tuple(fields["filter"])
-        return Position(fields["cluster"][0], seq, filters, tuple(spans), time, epoch)
+        filters = tuple(fields.get("filter", ()))
+        return Position(fields["cluster"][0], int(fields["seq"][0]), filters, text)
 
 
 _VERSION = "chorale1:"
 
 
+def _fields(position: str) -> dict[str, list[str]]:
+    return parse_qs(position.removeprefix(_VERSION).partition("&sum=")[0])
+
+
+def _crc_of_byte(crc: int) -> int:
+    for _ in range(8):
+        crc = crc >> 1 ^ 0x82F63B78 * (crc & 1)
+    return crc
+
+
+_CRC_TABLE = [_crc_of_byte(byte) for byte in range(256)]
+
+
 def _crc32c(text: str) -> str:
     crc = 0xFFFFFFFF
     for byte in text.encode():
-        crc ^= byte
-        for _ in range(8):
-            crc = crc >> 1 ^ 0x82F63B78 * (crc & 1)
+        crc = crc >> 8 ^ _CRC_TABLE[(crc ^ byte) & 0xFF]
     return f"{crc ^ 0xFFFFFFFF:08x}"
 
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """Where a subscription begins: `first`, `tip`, `last`, `after_seq`, `from_time`, `resume`."""
+    """Where a subscription begins.
+
+    See `first`, `tip`, `latest`, `last`, `after_seq`, `from_time` and `resume`.
+    """
 
     _parameter: tuple[str, str]
-    _position: Position = Position("", 0, ())
+    _filters: tuple[str, ...] = ()
 
 
 def first() -> Start:
@@ -179,6 +162,11 @@ def first() -> Start:
 def tip() -> Start:
     """Begin after all messages that were acknowledged before the call to `subscribe`."""
     return Start(("from", "tip"))
+
+
+def latest() -> Start:
+    """Begin with the last message of each matching topic."""
+    return Start(("from", "latest"))
 
 
 def last(n: int) -> Start:
@@ -193,22 +181,30 @@ def after_seq(seq: int) -> Start:
 
 def from_time(time: datetime) -> Start:
     """Begin with the first message at or after a time. A time without a zone is local time."""
-    time = time.astimezone(UTC)
-    return Start(("from", time.isoformat()), Position("", 0, (), (), nanoseconds(time)))
+    return Start(("from", time.astimezone(UTC).isoformat()))
 
 
 def resume(position: Position | str) -> Start:
     """Begin after a position, with the filters of that position."""
     if isinstance(position, str):
         position = Position.parse(position)
-    return Start(("after", str(position.seq)), position)
+    return Start(("position", position._text), position.filters)
 
 
-def nanoseconds(time: datetime) -> int:
-    return (time - datetime(1970, 1, 1, tzinfo=UTC)) // timedelta(microseconds=1) * 1000
+def encode_messages(messages: Iterable[Message]) -> list[bytes]:
+    """Return a line of JSON for each message."""
+    lines: list[bytes] = []
+    for m in messages:
+        if not isinstance(m, Message):
+            raise InvalidError(f"got a {type(m).__name__}: pass chorale.Message(topic, payload)")
+        try:
+            lines.append(json.dumps(_encode(m), ensure_ascii=False).encode())
+        except UnicodeEncodeError as e:
+            raise InvalidError(f"message {len(lines)} has text that isn't Unicode: {e}") from None
+    return lines
 
 
-def encode_message(m: Message) -> dict[str, Any]:
+def _encode(m: Message) -> dict[str, Any]:
     pairs = m.headers.items() if isinstance(m.headers, Mapping) else m.headers
     return {
         "topic": m.topic,
@@ -226,9 +222,16 @@ def decode_delivery(m: dict[str, Any]) -> Delivery:
     return Delivery(m["seq"], m["prev"], time, m["topic"], headers, _bytes(m, "payload"))
 
 
+def decode_gap(e: dict[str, Any]) -> Expired:
+    flags = e.get("forgotten", False), e.get("replaced", False)
+    return Expired(e["topic"], e["after"], e["last"], *flags)
+
+
 def _base64(data: bytes | str) -> str:
     if isinstance(data, str):
         data = data.encode(errors="surrogateescape")
+    elif not isinstance(data, bytes | bytearray | memoryview):
+        raise InvalidError(f"a payload or header is a {type(data).__name__}: pass bytes or a str")
     return b64encode(data).decode()
 
 

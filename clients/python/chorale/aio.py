@@ -1,56 +1,119 @@
 """The asyncio client. It shares its values and errors with package chorale.
 
 You can cancel a wait for the next message without losing one. If you cancel a publish, its
-messages may or may not be stored.
+messages may or may not be stored. A client belongs to no event loop, so you can use it in several.
 """
 
 import asyncio
-from collections.abc import Iterable
-from typing import Any, Self, Unpack
+import math
+import threading
+import time
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager, suppress
+from typing import Any, Self, TypeVar, Unpack, cast
 
-from . import _core
-from ._http import Node
-from ._types import Ack, Delivery, Message, Position, Start, TopicStats, first
-from ._verify import OnExpired, Verifier
+from . import _publish, _subscribe
+from ._cluster import Cluster
+from ._io import Lookup, Step, Steps
+from ._settings import Options
+from ._subscribe import OnExpired
+from ._types import Ack, Delivery, Message, Start, TopicStats, encode_messages, first
 
 __all__ = ["Client", "Publisher", "Subscription", "dial"]
 
-
-class _Socket:
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.reader, self.writer, self.closed = reader, writer, False
-
-    async def write(self, data: bytes, timeout: float) -> None:
-        if self.closed or self.writer.is_closing():
-            raise ConnectionError("the connection is closed")
-        self.writer.write(data)
-        async with asyncio.timeout(timeout):
-            await self.writer.drain()
-
-    async def read(self, timeout: float) -> bytes:
-        async with asyncio.timeout(timeout):
-            return await self.reader.read(1 << 16)
-
-    def close(self) -> None:
-        if not self.closed:
-            self.closed = True
-            self.writer.transport.abort()
+T = TypeVar("T")
 
 
-class _Network:
-    async def connect(self, node: Node, timeout: float) -> _Socket:
-        async with asyncio.timeout(timeout):
-            return _Socket(*await asyncio.open_connection(node.host, node.port, ssl=node.tls))
+def _wake(future: "asyncio.Future[None]") -> None:
+    if not future.done():
+        future.set_result(None)
 
-    async def sleep(self, seconds: float) -> None:
-        await asyncio.sleep(seconds)
+
+async def _wait(step: Step, until: float = math.inf) -> None:
+    loop = asyncio.get_running_loop()
+    if isinstance(step, Lookup):
+        return await loop.run_in_executor(None, step.run)
+    seconds = min(step.until, until) - time.monotonic()
+    if step.socket is None or (fd := step.socket.fileno()) < 0:
+        return await asyncio.sleep(seconds if step.socket is None else 0)
+    ready = loop.create_future()
+    try:
+        (loop.add_writer if step.writing else loop.add_reader)(fd, _wake, ready)
+    except NotImplementedError:  # the default loop of Windows
+        return await loop.run_in_executor(None, step.block, until)
+    timer = loop.call_later(seconds, _wake, ready)
+    try:
+        await ready
+    finally:
+        timer.cancel()
+        (loop.remove_writer if step.writing else loop.remove_reader)(fd)
+
+
+async def _run(steps: Steps[T]) -> T:
+    while True:
+        try:
+            step = next(steps)
+        except StopIteration as stop:
+            return cast(T, stop.value)
+        await _wait(step)
+
+
+class _Turns:
+    """A first-in, first-out lock. Unlike asyncio.Lock, it works across event loops."""
+
+    def __init__(self) -> None:
+        self._lock = threading.RLock()
+        self._queue: dict[asyncio.Future[None], None] = {}  # the first one has the turn
+
+    @asynccontextmanager
+    async def take(self) -> AsyncIterator[None]:
+        mine = asyncio.get_running_loop().create_future()
+        try:
+            with self._lock:
+                self._queue[mine] = None
+                is_first = self._first() is mine
+            if not is_first:
+                await mine
+            yield
+        finally:
+            with self._lock:
+                self._queue.pop(mine, None)
+                self._first()
+
+    def _first(self) -> "asyncio.Future[None] | None":
+        """Wake the call that has the turn, and return it."""
+        while self._queue:
+            first = next(iter(self._queue))
+            with suppress(RuntimeError):  # its loop was closed while it was under way
+                first.get_loop().call_soon_threadsafe(_wake, first)
+                return first
+            del self._queue[first]
+        return None
 
 
 class Publisher:
-    """Publishes messages in the order of the calls. It retries, but stores no message twice."""
+    """Publishes messages in the order of the calls. It retries, but stores no message twice.
 
-    def __init__(self, core: _core.Publisher) -> None:
-        self._core, self._lock = core, asyncio.Lock()
+    Tasks can share it. If a publish is canceled or raises UncertainError, its messages
+    may be stored, but never after those of a later call.
+    """
+
+    def __init__(self, core: _publish.Publisher) -> None:
+        self._core, self._turns = core, _publish.PerProcess(_Turns)
+
+    async def _call(self, steps: Steps[T]) -> T:
+        try:
+            async with self._turns.get().take():
+                return await _run(steps)
+        finally:
+            self._core.cluster.log()
+
+    async def open(self) -> int:
+        """Take over the producer now, and return the last number of earlier publishers.
+
+        That number is final. A standby calls this before it reads the state that it continues from.
+        """
+        return await self._call(self._core.open(nested=False))
 
     async def publish(self, message: Message) -> Ack:
         """Store a message. Raise ConditionError if its condition fails."""
@@ -58,47 +121,41 @@ class Publisher:
 
     async def publish_atomic(self, messages: Iterable[Message]) -> Ack:
         """Store all messages with consecutive seqs, or none."""
-        async with self._lock:
-            [ack] = await self._core.send(messages, atomic=True)
+        [ack] = await self._call(self._core.send(encode_messages(messages), True, nested=False))
         return ack
 
     async def publish_many(self, messages: Iterable[Message]) -> list[Ack]:
         """Store up to 65,536 messages or 16 MiB at once. Raise BatchError if some are refused."""
-        async with self._lock:
-            return await self._core.send(messages, atomic=False)
+        return await self._call(self._core.send(encode_messages(messages), False, nested=False))
 
 
-class Subscription:
+class Subscription(_subscribe.Subscription):
     """Iterates over exactly the matching messages, in order, whichever nodes serve them.
 
     Only one task may iterate. Another one may call `close`.
     """
 
-    def __init__(self, core: _core.Subscription) -> None:
-        self._core = core
+    async def next(self, timeout: float | None = None) -> Delivery | None:
+        """Return the next message, or None at the end.
 
-    @property
-    def position(self) -> Position:
-        """Where a new subscription continues after the last message that this one returned."""
-        return self._core.verifier.position
-
-    @property
-    def stale(self) -> bool:
-        """Whether newer messages may be missing, because the node can't reach the leader."""
-        return self._core.verifier.stale
-
-    def close(self) -> None:
-        """End the subscription and its iteration."""
-        self._core.close()
-
-    def __aiter__(self) -> Self:
-        return self
+        Raise TimeoutError after `timeout` seconds without a message. You can then call it again.
+        """
+        until = math.inf if timeout is None else time.monotonic() + timeout
+        while isinstance(found := self._peek(until), Step):
+            await _wait(found, until)
+        if found is None:
+            return None
+        self._current = found
+        return found.message
 
     async def __anext__(self) -> Delivery:
-        message = await self._core.next()
+        message = await self.next()
         if message is None:
             raise StopAsyncIteration
         return message
+
+    def __aiter__(self) -> Self:
+        return self
 
     async def __aenter__(self) -> Self:
         return self
@@ -110,16 +167,26 @@ class Subscription:
 class Client:
     """A client of one cluster. Several tasks can share it. See `dial`."""
 
-    def __init__(self, core: _core.Client) -> None:
-        self._core = core
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
 
-    def publisher(self, *, producer: str | None = None, first_number: int = 1) -> Publisher:
+    async def _call(self, steps: Steps[T]) -> T:
+        try:
+            return await _run(steps)
+        finally:
+            self._cluster.log()
+
+    def publisher(
+        self, *, producer: str | None = None, first_number: int | None = None
+    ) -> Publisher:
         """Return a publisher. It buffers nothing, so you needn't close it.
 
-        Name a `producer` to continue after a restart. Each message or atomic group gets the next
-        number, from `first_number` on. The cluster stores each number only once.
+        Name a `producer` to continue after a restart. With its first message, the publisher takes
+        over that producer, and earlier publishers get FencedError. Each message or atomic group
+        gets the producer's next number. Pass `first_number` to repeat messages whose outcome you
+        don't know: the cluster stores each number only once.
         """
-        return Publisher(_core.Publisher(self._core, producer, first_number))
+        return Publisher(_publish.Publisher(self._cluster, producer, first_number))
 
     async def subscribe(
         self,
@@ -135,38 +202,37 @@ class Client:
         `until_tip` ends the iteration after all messages that were acknowledged before the call.
 
         `on_expired` is a plain function. It's called for each gap that retention has left in a
-        topic. Without it, the iteration raises ExpiredError if all matching messages up to the
-        gap are deleted. For other gaps, it logs a warning.
+        topic. Without it, the iteration raises ExpiredError at the first gap.
 
         `allow_stale` lets a node that can't reach the leader deliver what it has. See
         `Subscription.stale`.
 
         `compress` makes nodes compress the messages with gzip. Use it on slow links.
         """
-        verifier = Verifier(filters, start, until_tip, on_expired, allow_stale)
-        core = _core.Subscription(self._core, verifier, compress)
-        await core.open()
-        return Subscription(core)
+        steps = _subscribe.open_subscription(
+            self._cluster, filters, start, until_tip, on_expired, allow_stale, compress
+        )
+        return Subscription(*await self._call(steps), on_expired)
 
     async def latest(self, topic: str) -> Delivery | None:
         """Return the last message of a topic, or None if it has none or all have expired."""
-        return await self._core.latest(topic)
+        return await self._call(self._cluster.latest(topic))
 
     async def last_number(self, producer: str) -> int:
         """Return the last number that a producer has used, or 0."""
-        return await self._core.last_number(producer)
+        return await self._call(self._cluster.last_number(producer))
 
     async def topics(self, *filters: str, depth: int | None = None) -> list[TopicStats]:
         """List topics by name. With `depth`, add up the topics that share that many levels."""
-        return await self._core.topics(filters, depth)
+        return await self._call(self._cluster.topics(filters, depth))
 
     async def status(self) -> dict[str, Any]:
         """Return the state of one node. The schema Status in /v1/openapi.json lists the fields."""
-        return await self._core.get("status")
+        return await self._call(self._cluster.ask("status"))
 
     def close(self) -> None:
         """Close all connections, and end all subscriptions."""
-        self._core.close()
+        self._cluster.close()
 
     async def __aenter__(self) -> Self:
         return self
@@ -175,13 +241,13 @@ class Client:
         self.close()
 
 
-def dial(*addresses: str, **options: Unpack[_core.Options]) -> Client:
+def dial(*addresses: str, **options: Unpack[Options]) -> Client:
     """Return a client for the nodes with these HTTP addresses. It connects on the first call.
 
-    An address is host:port or https://host:port. The default is localhost:7071. List several
-    nodes, because the client fails over only between these.
+    An address is host:port, or a URL such as https://user:password@proxy/prefix. The default is
+    localhost:7071. List several nodes, because the client fails over only between these.
 
     For a secured cluster, pass tls_ca and token, or set CHORALE_TLS_CA and CHORALE_TOKEN.
     `Options` lists all keywords.
     """
-    return Client(_core.Client(_Network(), addresses, options))
+    return Client(Cluster(addresses, options))

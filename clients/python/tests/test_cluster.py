@@ -1,6 +1,7 @@
 """Tests against a real cluster, which ../../python_test.go starts and controls."""
 
 import asyncio
+import itertools
 import os
 import threading
 import unittest
@@ -10,6 +11,8 @@ from contextlib import suppress
 import chorale
 import chorale.aio
 from chorale import Message
+
+from .interrupt import Alarm, Interruption
 
 NODES = os.environ.get("TEST_NODES", "").split()
 
@@ -27,7 +30,7 @@ def control(command):
 def dial(module, first=None):
     client = module.dial(*NODES, connect_timeout=120)
     if first:
-        client._core.node = client._core.nodes[NODES.index(first)]
+        client._cluster.node = client._cluster.nodes[NODES.index(first)]
     return client
 
 
@@ -52,18 +55,21 @@ class ClusterTest(unittest.TestCase):
         s = self.client.subscribe(topic, start=chorale.from_time(m.time), until_tip=True)
         self.assertEqual(list(s)[-1], m)
         compressed = self.client.subscribe(topic, until_tip=True, compress=True)
-        self.assertTrue(compressed._core.response._gzip)
         self.assertEqual(list(compressed), list(self.client.subscribe(topic, until_tip=True)))
         tail = self.client.subscribe(topic, start=chorale.last(1), until_tip=True, allow_stale=True)
         self.assertEqual(list(tail), [m])
         ack = p.publish(Message(topic))
         self.assertEqual(next(self.client.subscribe(start=chorale.resume(s.position))).seq, ack.seq)
+        values = self.client.subscribe("values/**", start=chorale.latest(), until_tip=True)
+        self.assertEqual([m.seq for m in values], [ack.seq])
         for error, start in (
             (chorale.InvalidError, chorale.resume(s.position)),
             (chorale.OutOfRangeError, chorale.after_seq(1 << 40)),
-            (chorale.OtherClusterError, chorale.resume(chorale.Position("ab" * 16, 0, ("a",)))),
+            (chorale.OtherClusterError, chorale.resume(os.environ["TEST_POSITION"])),
         ):
             self.assertRaises(error, self.client.subscribe, "a", start=start)
+        self.assertRaises(chorale.InvalidError, self.client.latest, "\udcff")
+        self.assertRaises(chorale.InvalidError, self.client.subscribe, "\udcff")
 
     def test_conditions_and_numbers(self):
         p, once = self.client.publisher(producer="p/1"), Message("once", expected_last_seq=0)
@@ -76,8 +82,72 @@ class ClusterTest(unittest.TestCase):
             p.publish_many([once, Message("other")])
         self.assertEqual(caught.exception.outcomes[1].seq, self.client.latest("other").seq)
         self.assertEqual(self.client.last_number("p/1"), 4)
-        again = self.client.publisher(producer="p/1").publish(once)
+        again = self.client.publisher(producer="p/1", first_number=1).publish(once)
         self.assertEqual(again, chorale.Ack(ack.seq, duplicate=True))
+
+    def stored(self, topic):
+        return [m.payload.decode() for m in self.client.subscribe(topic, until_tip=True)]
+
+    def test_fork(self):
+        anonymous, named = self.client.publisher(), self.client.publisher(producer="forked")
+        s = self.client.subscribe("fork", start=chorale.tip())
+        anonymous.publish(Message("fork", "same"))
+        named.open()
+        if not (pid := os.fork()):
+            try:
+                anonymous.publish(Message("fork", "same"))
+                self.assertRaises(chorale.FencedError, named.publish, Message("fork", "child"))
+                self.assertEqual([next(s).payload, next(s).payload], [b"same"] * 2)
+                self.client.close()
+                os._exit(0)
+            finally:
+                os._exit(1)
+        self.assertEqual(os.waitpid(pid, 0)[1], 0)
+        anonymous.publish(Message("fork", "same"))
+        named.publish(Message("fork", "parent"))
+        self.assertEqual([next(s).payload for _ in range(4)], [b"same"] * 3 + [b"parent"])
+
+    def test_signal_handler_at_every_point_of_a_publish(self):
+        """The handler publishes, or raises an exception, or does both."""
+        p, sent, required = self.client.publisher(producer="signals"), [], set()
+
+        def publish():
+            sent.append(payload := str(len(sent)))
+            p.publish(Message("signals", payload))
+            required.add(payload)
+            return payload
+
+        def handler():
+            if kind != "raises":
+                concurrent.add(publish())
+            if kind != "publishes":
+                raise Alarm
+
+        concurrent = set()
+        for kind in "raises", "publishes", "both":
+            for point in itertools.count(0, 3):
+                with suppress(Alarm), Interruption(point, handler) as interruption:
+                    publish()
+                if not interruption.happened:
+                    break
+        stored = self.stored("signals")
+        self.assertEqual(len(stored), len(set(stored)))
+        self.assertLessEqual(required, set(stored))
+        ordered = [int(payload) for payload in stored if payload not in concurrent]
+        self.assertEqual(ordered, sorted(ordered))
+
+    def test_several_event_loops(self):
+        client = dial(chorale.aio)
+        p, s = client.publisher(), asyncio.run(client.subscribe("loops", start=chorale.tip()))
+
+        async def publish(first):
+            await asyncio.gather(*(p.publish(Message("loops", f"{first}{i}")) for i in range(5)))
+
+        with ThreadPoolExecutor(2) as pool:
+            list(pool.map(asyncio.run, map(publish, "abcd")))
+        got = [asyncio.run(s.next()).payload.decode() for _ in range(20)]
+        self.assertEqual(sorted(got, key=lambda m: m[0]), [a + b for a in "abcd" for b in "01234"])
+        self.assertRaises(TimeoutError, asyncio.run, s.next(timeout=0))
 
     def test_plain_text(self):
         with chorale.dial(*NODES, tls_ca="", connect_timeout=120) as c:

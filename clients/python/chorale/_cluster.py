@@ -1,0 +1,208 @@
+"""Calls to a cluster: retries, failover and waiting for quotas."""
+
+import json
+import logging
+import math
+import random
+import ssl
+import threading
+import time
+from collections import deque
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+from urllib.parse import quote, urlencode
+
+from . import _errors as errors
+from . import _http, _settings
+from ._http import Response
+from ._io import BadCertificate, Broken, Connection, Scope, Steps, sleep
+from ._settings import Node, Options
+from ._types import Delivery, TopicStats, decode_delivery
+
+_IDLE_SECONDS = 30  # nodes close idle connections after a minute
+_QUOTA_SECONDS = 5  # the longest pause for a quota; an administrator may raise it in the meantime
+_PORTS = ". The client needs a node's HTTP port: 7071 by default, not the gRPC port 7070"
+
+_log = logging.getLogger("chorale")
+_logging = threading.local()
+chance = random.SystemRandom()  # neither random.seed nor a fork makes two clients choose alike
+
+
+@dataclass
+class Request:
+    target: str
+    body: bytes | None = None  # None for GET
+    headers: dict[str, str] = field(default_factory=dict)
+    stream: Scope | None = None  # if set, the call returns after the first line
+    lines: int = 1  # a successful response with fewer lines is truncated
+    unanswered: int = 0  # how many attempts may have taken effect without an answer
+
+
+class _Idle(NamedTuple):
+    connection: Connection
+    node: Node
+    tls: ssl.SSLContext | None
+    since: float
+
+
+class Cluster:
+    """It has no locks, so that threads, signal handlers and forks can use it at any moment."""
+
+    def __init__(self, addresses: tuple[str, ...], options: Options) -> None:
+        self.nodes = _settings.nodes(addresses, options)
+        self.node = chance.choice(self.nodes)
+        self.connect_timeout = options.get("connect_timeout", 5.0)
+        self.stall_timeout = options.get("stall_timeout", 10.0)
+        self.give_up_after = options.get("give_up_after", 120.0)
+        self.quota_timeout = options.get("give_up_after", math.inf)
+        self.scope, self.reached = Scope(), False
+        self._idle: deque[_Idle] = deque(maxlen=16)
+        self._notes: deque[tuple[int, str]] = deque(maxlen=1)
+
+    def close(self) -> None:
+        self.scope.close()
+        self._idle.clear()
+
+    def note(self, level: int, text: str) -> None:
+        """Keep a line for `log`. Only the newest one is kept."""
+        if not getattr(_logging, "active", False):  # a handler that publishes could recur forever
+            self._notes.append((level, text))
+
+    def log(self) -> None:
+        """Log the kept line. The caller holds no lock, because a handler may publish."""
+        try:
+            level, text = self._notes.pop()
+        except IndexError:
+            return
+        try:
+            _logging.active = True
+            with suppress(errors.Error):  # the handler's failure isn't that of our caller
+                _log.log(level, "%s", text)
+        finally:
+            _logging.active = False
+
+    def leave(self, node: Node, why: Exception) -> str:
+        """Fail over to the next node, and return a description of the failure."""
+        if self.node is node:
+            self.node = self.nodes[(self.nodes.index(node) + 1) % len(self.nodes)]
+        text = f"node {node.address}: {why}"
+        self.note(logging.INFO, text + "; trying the next node")
+        return text
+
+    def call(self, request: Request, patience: float = math.inf) -> Steps[tuple[Node, Response]]:
+        """Send a request until a node gives a final answer. Try each node at least once."""
+        start = healthy = time.monotonic()  # when the call began, and when it was last throttled
+        pause, kind = 0.02, errors.UnavailableError
+        failures: dict[Node, str] = {}
+        while not (self.scope.closed or request.stream and request.stream.closed):
+            node, seconds = self.node, pause * chance.uniform(0.5, 1)
+            if node in failures and len(failures) < len(self.nodes):  # other calls move self.node
+                node = next(n for n in self.nodes if n not in failures)
+            try:
+                return node, (yield from self._attempt(node, request))
+            except errors.QuotaError as e:
+                healthy, failures = time.monotonic(), {}
+                limit = self.quota_timeout if e.retry_after else min(patience, self.give_up_after)
+                if (left := start + limit - healthy) <= 0:
+                    raise
+                self.note(logging.INFO, f"{e}; waiting")
+                seconds = min(e.retry_after or seconds, _QUOTA_SECONDS, left)
+            except (Broken, errors.UnavailableError) as e:
+                if self.scope.closed or request.stream and request.stream.closed:
+                    break
+                failures[node] = self.leave(node, e)
+                if isinstance(e, BadCertificate):
+                    kind = errors.TLSError
+                limit = min(patience, self.give_up_after)
+                if not self.reached:
+                    limit = min(limit, self.connect_timeout)
+                if time.monotonic() - healthy >= limit and len(failures) == len(self.nodes):
+                    hint = "" if self.reached or kind is errors.TLSError else _PORTS
+                    raise kind("; ".join(failures.values()) + hint) from None
+            yield from sleep(seconds)
+            pause = min(2 * pause, 1)
+        raise errors.ClosedError("the client is closed")
+
+    def _connect(
+        self, node: Node, tls: ssl.SSLContext | None, own: Scope | None
+    ) -> Steps[Connection]:
+        while not own:
+            try:
+                idle = self._idle.pop()
+            except IndexError:
+                break
+            fresh = time.monotonic() - idle.since < _IDLE_SECONDS
+            if idle.node is node and idle.tls is tls and fresh and idle.connection.is_idle():
+                return idle.connection
+        connection = Connection((self.scope, own) if own else (self.scope,), self.stall_timeout)
+        yield from connection.connect(node.host, node.port, tls)
+        return connection
+
+    def _attempt(self, node: Node, request: Request) -> Steps[Response]:
+        tls = node.tls.context() if node.tls else None
+        connection = yield from self._connect(node, tls, request.stream)
+        method = "GET" if request.body is None else "POST"
+        # If the node held the request for a quota, it would look as if it had stalled.
+        headers = node.headers | request.headers | {"Prefer": "wait=0"}
+        request.unanswered += 1
+        try:
+            target = node.prefix + request.target
+            r = yield from _http.send(connection, method, target, headers, request.body or b"")
+            while not (r.done or request.stream and r.status == 200 and r.lines):
+                yield from r.receive()
+        except BadCertificate:
+            request.unanswered -= 1
+            raise
+        self.reached = True
+        if r.reusable and not r.abandoned and not request.stream:
+            self._idle.append(_Idle(connection, node, tls, time.monotonic()))
+        if r.status >= 300:
+            error = _failure(r)
+            if r.status < 500 or r.status == 503 and error.code:  # a proxy's 503 proves nothing
+                request.unanswered -= 1
+            raise error
+        if len(r.lines) < request.lines or not r.lines[0].startswith(b"{"):
+            raise Broken("the response is incomplete, or doesn't come from Chorale")
+        return r
+
+    def ask(self, target: str, body: bytes | None = None) -> Steps[dict[str, Any]]:
+        _, response = yield from self.call(Request(target, body))
+        return dict(json.loads(b"".join(response.lines)))
+
+    def latest(self, topic: str) -> Steps[Delivery | None]:
+        try:
+            return decode_delivery((yield from self.ask("latest/" + escape(topic))))
+        except errors.RefusedError as e:
+            if e.code == "NO_MESSAGE":
+                return None
+            raise
+
+    def last_number(self, producer: str) -> Steps[int]:
+        return int((yield from self.ask("producers/" + escape(producer)))["last_number"])
+
+    def topics(self, filters: tuple[str, ...], depth: int | None) -> Steps[list[TopicStats]]:
+        query: dict[str, Any] = {"filter": filters, "limit": 10_000, "depth": depth or []}
+        out = []
+        while True:
+            page = yield from self.ask("topics?" + urlencode(query, True, errors="surrogatepass"))
+            for t in page["topics"]:
+                out.append(TopicStats(t["name"], t["messages"], t["bytes"], t["last_seq"]))
+            if "next" not in page:
+                return out
+            query["after"] = page["next"]
+
+
+def escape(name: str) -> str:
+    """Return a name as one element of a path. The node refuses it if it isn't Unicode."""
+    return quote(name, safe="", errors="surrogatepass")
+
+
+def _failure(r: Response) -> errors.Error:
+    text = b" ".join(r.lines).decode(errors="replace")
+    try:
+        return errors.from_json(r.status, json.loads(text))
+    except (ValueError, KeyError, TypeError):  # from a proxy, for example
+        if "requires TLS" in text:
+            text = "this port requires TLS: set tls_ca or $CHORALE_TLS_CA, and don't use http://"
+        return errors.from_json(r.status, {"code": "", "message": f"HTTP {r.status}: {text:.200}"})

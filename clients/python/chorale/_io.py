@@ -1,0 +1,228 @@
+"""Sockets that never block, and the steps in which the client does its work.
+
+All work is written as generators. Instead of blocking, a generator yields what it waits for, and
+the blocking or the asyncio client does the waiting. It's always safe to resume a generator early
+or late, in another thread or in another event loop. So a timeout or a cancellation loses nothing.
+"""
+
+import errno
+import os
+import select
+import socket
+import ssl
+import time
+import weakref
+from collections.abc import Callable, Generator
+from contextlib import suppress
+from typing import Any, NamedTuple, TypeAlias, TypeVar
+
+T = TypeVar("T")
+
+
+class Broken(Exception):
+    """A connection has failed. Unlike an OSError, this can't come from a signal handler."""
+
+
+class BadCertificate(Broken):
+    """The client or the node has refused the other's certificate, so no request has arrived."""
+
+
+class Wait(NamedTuple):
+    """Resume when the socket is ready, and at the latest at the time `until` (time.monotonic)."""
+
+    until: float
+    socket: "socket.socket | None" = None
+    writing: bool = False
+
+    def block(self, until: float) -> None:
+        seconds = max(min(self.until, until) - time.monotonic(), 0)
+        if self.socket is None:
+            time.sleep(seconds)
+        elif self.socket.fileno() < 0:  # closed by a fork
+            return
+        elif hasattr(select, "poll"):
+            poll = select.poll()
+            poll.register(self.socket, select.POLLOUT if self.writing else select.POLLIN)
+            poll.poll(seconds * 1000)
+        else:  # Windows
+            one = [self.socket]
+            select.select([] if self.writing else one, one if self.writing else [], one, seconds)
+
+
+class Lookup:
+    """Resume when the addresses of a host are known."""
+
+    def __init__(self, host: str, port: int) -> None:
+        self.host, self.port = host, port
+        self.result: list[Any] | socket.gaierror | None = None
+
+    def run(self, flags: int = 0) -> None:
+        try:
+            found = socket.getaddrinfo(self.host, self.port, type=socket.SOCK_STREAM, flags=flags)
+            self.result = list(found)
+        except socket.gaierror as e:
+            self.result = None if flags else e
+
+
+Step: TypeAlias = Wait | Lookup
+Steps: TypeAlias = Generator[Step, None, T]
+
+
+def sleep(seconds: float) -> Steps[None]:
+    until = time.monotonic() + seconds
+    while time.monotonic() < until:
+        yield Wait(until)
+
+
+# A socket is closed when its last reference is gone, and no earlier. So a thread can never use a
+# file descriptor that another thread has closed. The finalizer is a C function, because Python
+# ignores the exception of a signal handler that runs during a finalizer.
+class _Socket(socket.socket):
+    __del__ = socket.SocketType.close
+
+
+class TLSSocket(ssl.SSLSocket):
+    __del__ = socket.SocketType.close
+
+
+class Scope:
+    """The sockets of a client or a subscription, which any thread can shut down."""
+
+    def __init__(self) -> None:
+        self.closed = False
+        self._sockets: set[weakref.ref[socket.socket]] = set()
+
+    def add(self, s: socket.socket) -> None:
+        self._sockets.add(weakref.ref(s, self._sockets.discard))
+
+    def sockets(self) -> list[socket.socket]:
+        return [s for ref in self._sockets.copy() if (s := ref()) is not None]
+
+    def close(self) -> None:
+        """Shut down the sockets. That wakes whoever waits for them."""
+        self.closed = True
+        _process.check()
+        for s in self.sockets():
+            with suppress(OSError):
+                socket.socket.shutdown(s, socket.SHUT_RDWR)  # SSLSocket's would turn off TLS
+
+
+class _Process:
+    """Notices forks, also those of C programs that don't run Python's hooks."""
+
+    def __init__(self) -> None:
+        self.pid, self.forks, self.scope = os.getpid(), 0, Scope()
+
+    def check(self) -> tuple[int, int]:
+        if self.pid != os.getpid():
+            self.forked()
+        return self.pid, self.forks
+
+    def forked(self) -> None:
+        for s in self.scope.sockets():
+            socket.SocketType.close(s)  # the parent's connection stays open
+        self.pid, self.forks = os.getpid(), self.forks + 1
+
+
+_process = _Process()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_process.forked)
+
+
+def process() -> tuple[int, int]:
+    """Return a value that differs from that of all ancestors of this process."""
+    return _process.check()
+
+
+class Connection:
+    """A TCP connection, with or without TLS. Failures and timeouts raise Broken."""
+
+    socket: socket.socket
+
+    def __init__(self, scopes: tuple[Scope, ...], timeout: float) -> None:
+        self._scopes, self._timeout, self._process = scopes, timeout, process()
+
+    def connect(self, host: str, port: int, tls: ssl.SSLContext | None) -> Steps[None]:
+        lookup = Lookup(host, port)
+        lookup.run(socket.AI_NUMERICHOST)
+        while lookup.result is None:
+            yield lookup
+        if isinstance(lookup.result, socket.gaierror):
+            raise Broken(f"look up {host}: {lookup.result.strerror}")
+        while True:
+            family, _, _, _, address = lookup.result.pop(0)
+            try:
+                yield from self._connect(family, address)
+                break
+            except Broken:
+                if not lookup.result:
+                    raise
+        if tls:
+            plain = self.socket
+            secure = yield from self._when_ready(
+                lambda: tls.wrap_socket(plain, server_hostname=host, do_handshake_on_connect=False)
+            )
+            self._use(secure)
+            yield from self._when_ready(secure.do_handshake)
+
+    def _connect(self, family: int, address: Any) -> Steps[None]:
+        def connect() -> None:
+            code = self.socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+            code = code or self.socket.connect_ex(address)
+            if code not in (0, errno.EISCONN):
+                pending = code in (errno.EINPROGRESS, errno.EALREADY, errno.EWOULDBLOCK)
+                raise (BlockingIOError if pending else OSError)(code, os.strerror(code))
+
+        self._use((yield from self._when_ready(lambda: _Socket(family))))
+        self.socket.setblocking(False)
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        yield from self._when_ready(connect, writing=True)
+
+    def _use(self, s: "socket.socket") -> None:
+        self.socket = s
+        for scope in (_process.scope, *self._scopes):
+            scope.add(s)
+
+    def write(self, data: bytes) -> Steps[None]:
+        rest = memoryview(data)
+        while rest:
+            sent = yield from self._when_ready(lambda: self.socket.send(rest[: 1 << 16]), True)
+            rest = rest[sent:]
+
+    def read(self) -> Steps[bytes]:
+        """Return the next bytes, or none at the end of the connection."""
+        return self._when_ready(lambda: self.socket.recv(1 << 16))
+
+    def is_idle(self) -> bool:
+        """Report whether the connection is open, and has nothing to read."""
+        with suppress(Broken):
+            return next(self.read(), None) is not None
+        return False
+
+    def _when_ready(self, operation: Callable[[], T], writing: bool = False) -> Steps[T]:
+        until = time.monotonic() + self._timeout
+        while self._process == process() and not any(scope.closed for scope in self._scopes):
+            try:
+                return operation()
+            except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError) as e:
+                if isinstance(e, ssl.SSLError):
+                    writing = isinstance(e, ssl.SSLWantWriteError)
+            except OSError as e:
+                if e.errno is None:  # such as the TimeoutError of a signal handler
+                    raise
+                raise _broken(e) from None
+            if time.monotonic() >= until:
+                raise Broken("timed out")
+            yield Wait(until, self.socket, writing)
+        raise Broken("the connection was closed")
+
+
+def _broken(e: OSError) -> Broken:
+    reason = getattr(e, "reason", None) or ""
+    if isinstance(e, ssl.SSLCertVerificationError):
+        return BadCertificate(f"its certificate isn't trusted ({e.verify_message}): check tls_ca")
+    if "ALERT" in reason and ("CERTIFICATE" in reason or "UNKNOWN_CA" in reason):
+        return BadCertificate(f"it refuses our certificate ({reason}): renew or replace tls_cert")
+    if reason == "WRONG_VERSION_NUMBER":
+        return BadCertificate("it doesn't use TLS: unset tls_ca, or use http://")
+    return Broken(e.strerror)

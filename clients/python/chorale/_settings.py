@@ -1,0 +1,139 @@
+"""Options, addresses and credentials."""
+
+import ipaddress
+import os
+import re
+import ssl
+from base64 import b64encode
+from typing import Any, TypedDict
+from urllib.parse import unquote_to_bytes, urlsplit
+
+from ._errors import InvalidError
+from ._io import TLSSocket
+
+WORD = re.compile("[!-~]+")  # safe in an HTTP header
+
+_HOST = r"([\w-]{1,63}(\.[\w-]{1,63})*\.?|\[[0-9a-fA-F:.]+\])"
+_PORT = r":\d{1,5}"
+_ADDRESS = re.compile(
+    rf"{_HOST}{_PORT}/?|https?://([^/?#@\[\]\s]+@)?{_HOST}({_PORT})?(/[\w.~%/-]*)?", re.ASCII
+)
+
+
+class Options(TypedDict, total=False):
+    """The keyword arguments of `dial`. Times are in seconds.
+
+    token: the secret of a token. The default is $CHORALE_TOKEN, unless you pass tls_cert.
+    tls_ca: the file of the cluster's CA, or "system". The default is $CHORALE_TLS_CA.
+    tls_cert: the file of the client's certificate. The default is $CHORALE_TLS_CERT.
+    tls_key: the file of the client's key. The default is $CHORALE_TLS_KEY.
+    connect_timeout: how long a call retries if no node has ever answered. The default is 5.
+    stall_timeout: how long a node may be silent before the next one is tried. The default is 10.
+    give_up_after: how long a call retries or waits for a quota. By default, it retries for 120,
+        and waits as long as a rate quota requires. A subscription that has been opened retries
+        forever.
+    """
+
+    token: str | None
+    tls_ca: str | os.PathLike[str] | None
+    tls_cert: str | os.PathLike[str] | None
+    tls_key: str | os.PathLike[str] | None
+    connect_timeout: float
+    stall_timeout: float
+    give_up_after: float
+
+
+def _setting(options: Options, name: str) -> Any:
+    value = options.get(name)
+    return (os.environ.get("CHORALE_" + name.upper()) if value is None else value) or None
+
+
+class TLS:
+    """The TLS files. They are read again when they change."""
+
+    def __init__(self, options: Options) -> None:
+        ca, cert, key = (_setting(options, name) for name in ("tls_ca", "tls_cert", "tls_key"))
+        if key and not cert:
+            raise InvalidError("tls_key is set without tls_cert: set both")
+        self.wanted = bool(ca or cert)
+        paths = None if ca == "system" else ca, cert, key
+        self._paths = [path and os.path.abspath(path) for path in paths]  # a daemon may chdir
+        self._loaded: tuple[object, ssl.SSLContext] | None = None
+
+    def context(self) -> ssl.SSLContext:
+        """Return the newest valid settings. It's the same object as long as no file changes."""
+        try:
+            stats = [os.stat(path) for path in self._paths if path]
+            version = [(s.st_ino, s.st_size, s.st_mtime_ns, s.st_ctime_ns) for s in stats]
+            if not self._loaded or self._loaded[0] != version:
+                self._loaded = version, self._load()
+        except OSError as e:
+            if e.errno is None:  # from a signal handler
+                raise
+            if not self._loaded:  # otherwise a renewal has replaced only some of the files so far
+                raise InvalidError(f"load tls_ca, tls_cert and tls_key: {e}") from e
+        return self._loaded[1]
+
+    def _load(self) -> ssl.SSLContext:
+        ca, cert, key = self._paths
+        context = ssl.create_default_context(cafile=ca)
+        context.sslsocket_class = TLSSocket
+        # Trust the same certificates as Go, in all versions of Python.
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        if cert:
+            context.load_cert_chain(cert, key)
+        return context
+
+
+class Node:
+    """How to reach a node, or a proxy in front of nodes."""
+
+    def __init__(self, address: str, token: str | None, tls: TLS) -> None:
+        if not isinstance(address, str) or not _ADDRESS.fullmatch(address):
+            raise InvalidError(
+                "an address is invalid: pass each as an argument of its own, "
+                "such as host:7071 or https://host/prefix"
+            )
+        if "//" not in address:
+            address = ("https://" if tls.wanted else "http://") + address
+        try:
+            url = urlsplit(address)
+            self.host = url.hostname or ""
+            self.port = url.port or (443 if url.scheme == "https" else 80)
+        except ValueError as e:
+            raise InvalidError(f"an address is invalid: {e}") from None
+        self.tls = tls if url.scheme == "https" else None
+        self.prefix = url.path.rstrip("/") + "/v1/"
+        login, _, self.address = url.netloc.rpartition("@")
+        if self.tls:
+            self.tls.context()
+        elif (token or login) and not _is_loopback(self.host):
+            secret = "token" if token else "password"
+            raise InvalidError(f"the {secret} would go to {self.host} in plain text: set tls_ca")
+        self.headers = {"Host": self.address}
+        if login:
+            self.headers["Authorization"] = "Basic " + b64encode(unquote_to_bytes(login)).decode()
+        if token and login:
+            self.headers["Cookie"] = "chorale_token=" + token
+        elif token:
+            self.headers["Authorization"] = "Bearer " + token
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
+def nodes(addresses: tuple[str, ...], options: Options) -> list[Node]:
+    if unknown := options.keys() - Options.__annotations__.keys():
+        raise TypeError(f"dial() got an unexpected keyword argument {min(unknown)!r}")
+    token = _setting(options, "token")
+    if options.get("tls_cert") and options.get("token") is None:
+        token = None  # $CHORALE_TOKEN would override the certificate
+    if token and not WORD.fullmatch(token := token.strip()):
+        raise InvalidError("the token contains a space or another invalid character")
+    tls = TLS(options)
+    return [Node(address, token, tls) for address in addresses or ("localhost:7071",)]

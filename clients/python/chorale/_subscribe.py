@@ -1,0 +1,261 @@
+"""A subscription that continues across nodes. The nodes find gaps and compute positions."""
+
+import inspect
+import json
+import logging
+import math
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import urlencode
+
+from . import _errors as errors
+from ._cluster import Cluster, Request, chance
+from ._http import Response
+from ._io import Broken, Scope, Step, Steps, Wait, sleep
+from ._settings import Node
+from ._types import Delivery, Expired, Position, Start, decode_delivery, decode_gap
+
+OnExpired = Callable[[Expired], object]
+
+_NO_WAIT = Wait(0)  # lets other tasks run
+
+
+@dataclass(slots=True)
+class Event:
+    """All that a subscription knows at one position. The events form a linked list."""
+
+    seq: int
+    position: str
+    until: int  # where a subscription with until_tip ends
+    stale: bool
+    gaps: tuple[Expired, ...] = ()  # they come before the message
+    message: Delivery | None = None
+    last: bool = False
+    next: "Event | None" = None
+
+
+class Source:
+    """Reads events from the nodes. It has no reference to its subscription.
+
+    So the connection is closed as soon as the program drops the subscription.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        filters: tuple[str, ...],
+        *,
+        until_tip: bool,
+        allow_gaps: bool,
+        allow_stale: bool,
+        compress: bool,
+    ) -> None:
+        self.cluster, self.filters, self.until_tip = cluster, filters, until_tip
+        self.cluster_id, self.scope = "", Scope()
+        self._flags = {"allow_gaps": allow_gaps, "stale": allow_stale, "compress": compress}
+        self._stale_end = False  # a node without a leader has chosen the end
+
+    @property
+    def closed(self) -> bool:
+        return self.scope.closed or self.cluster.scope.closed
+
+    def open(self, start: Start) -> Steps[tuple[Event, Steps[None]]]:
+        """Return the first event, and the steps that append the following ones."""
+        node, response = yield from self._connect(start._parameter, "tip", math.inf)
+        opened = json.loads(response.lines.popleft())
+        self.cluster_id, self.filters = opened["cluster_id"], tuple(opened["filters"])
+        stale = opened.get("stale", False)
+        self._stale_end = stale and self.until_tip
+        first = Event(opened["after_seq"], opened["position"], opened["until_seq"], stale)
+        return first, self.follow(first, (node, response))
+
+    def _connect(
+        self, start: tuple[str, str], until: str, patience: float
+    ) -> Steps[tuple[Node, Response]]:
+        query = [("filter", f) for f in self.filters] + [start]
+        query += [(name, "true") for name, wanted in self._flags.items() if wanted]
+        if self.until_tip:
+            query.append(("until", until))
+        request = Request("messages?" + urlencode(query, errors="surrogatepass"), stream=self.scope)
+        if self._flags["compress"]:
+            request.headers["Accept-Encoding"] = "gzip"
+        return self.cluster.call(request, patience)
+
+    def follow(self, tail: Event, stream: tuple[Node, Response] | None = None) -> Steps[None]:
+        """Append events to the list. Yield after each read, and end after the last event."""
+        gaps: list[Expired] = []
+        until = tail.until
+        while not (self.closed or tail.last):
+            if not stream and self.until_tip and tail.seq >= until:
+                return
+            if not stream:
+                stream, gaps = (yield from self._reconnect(tail, until)), []
+                continue
+            node, response = stream
+            try:
+                while not response.lines:
+                    if response.done:
+                        raise Broken("the stream has ended")
+                    yield from response.receive()
+                while response.lines:
+                    e = _parse(response.lines.popleft())
+                    if e["event"] == "error":
+                        yield _NO_WAIT  # the events before the error come first
+                        raise _error(e)
+                    elif e["event"] == "expired":
+                        gaps.append(decode_gap(e))
+                    elif e["event"] == "trimmed":
+                        until = max(until, e["until"])  # only then are all gaps known
+                    elif e["event"] in ("opened", "message", "progress", "end"):
+                        tail.next = self._event(e, tail, until, tuple(gaps))
+                        tail, gaps = tail.next, []
+                        if quota := e.get("throttled"):
+                            self.cluster.note(logging.INFO, f"{quota}; waiting")
+                yield _NO_WAIT
+            except Broken as e:
+                stream = None
+                if not self.closed:
+                    self.cluster.leave(node, e)
+                    del response
+                    yield from sleep(chance.uniform(0.05, 0.2))
+
+    def _reconnect(self, tail: Event, until: int) -> Steps[tuple[Node, Response] | None]:
+        warned = ""
+        while not self.closed:
+            try:
+                return (yield from self._connect(("position", tail.position), str(until), 0))
+            except errors.ClosedError:
+                break
+            except (errors.UnavailableError, errors.QuotaError) as e:
+                if warned != type(e).__name__:
+                    warned = type(e).__name__
+                    text = f"the subscription to {', '.join(self.filters)} keeps retrying: {e}"
+                    self.cluster.note(logging.WARNING, text)
+            yield from sleep(chance.uniform(0.2, 1))
+        return None
+
+    def _event(self, e: dict[str, Any], old: Event, until: int, gaps: tuple[Expired, ...]) -> Event:
+        kind = e["event"]
+        seq = e["after_seq" if kind == "opened" else "seq"]
+        if seq < old.seq + (kind == "message") or kind == "opened" and seq != old.seq:
+            raise errors.ViolationError(f"{kind} has seq {seq}, but the position is {old.seq}")
+        if kind == "end" and not (self.until_tip and seq >= until):
+            raise errors.ViolationError(f"the node ended the subscription early, at seq {seq}")
+        event = Event(seq, e["position"], until, old.stale, gaps, last=kind == "end")
+        if kind == "message":
+            event.message = decode_delivery(e)
+        elif kind != "end":
+            event.stale = self._stale_end or e.get("stale", False)
+        return event
+
+
+def _parse(line: bytearray) -> dict[str, Any]:
+    try:
+        event: dict[str, Any] = json.loads(line.decode())
+    except (json.JSONDecodeError, UnicodeDecodeError) as e:
+        raise Broken(f"an event is damaged: {e}") from None
+    return event
+
+
+def _error(event: dict[str, Any]) -> Exception:
+    if event["code"] != "EXPIRED":
+        return Broken(event["message"])  # fail over; a final error recurs on the next node
+    gap = decode_gap(event)
+    error = errors.ExpiredError(
+        f"retention {'may have' if gap.forgotten else 'has'} deleted messages of {gap.topic} after "
+        f"seq {gap.after} up to {gap.last}: pass on_expired to continue without them"
+    )
+    error.code, error.gap = "EXPIRED", gap
+    return error
+
+
+class Subscription:
+    """What the blocking and the asyncio subscription have in common.
+
+    `_current` is the event that the program has seen last. Assigning it is the only change that
+    matters, so an exception at any other point can at most cost the connection.
+    """
+
+    def __init__(
+        self, source: Source, first: Event, steps: Steps[None], on_expired: OnExpired | None
+    ) -> None:
+        self._source, self._current, self._on_expired = source, first, on_expired
+        self._steps: Steps[None] | None = steps
+
+    @property
+    def position(self) -> Position:
+        """Where a new subscription continues after the last message that this one returned."""
+        source, event = self._source, self._current
+        return Position(source.cluster_id, event.seq, source.filters, event.position)
+
+    @property
+    def stale(self) -> bool:
+        """Whether newer messages may be missing, because the node can't reach the leader."""
+        return self._current.stale
+
+    def close(self) -> None:
+        """End the subscription and its iteration."""
+        self._source.scope.close()
+        self._steps = None
+
+    def _peek(self, until: float) -> Event | Step | None:
+        """Return the event with the next message, or what to wait for, or None at the end.
+
+        Raise TimeoutError instead of waiting after the time `until`.
+        """
+        while not self._source.closed:
+            if event := self._current.next:
+                while event.gaps:
+                    if self._on_expired is not None:  # without it, all gaps are replaced messages
+                        self._on_expired(event.gaps[0])
+                    event.gaps = event.gaps[1:]
+                if event.message:
+                    return event
+                self._current = event
+                continue
+            steps, self._steps = self._steps, None  # if a step fails, the next call reconnects
+            steps = steps or self._source.follow(self._current)
+            try:
+                step = next(steps, None)
+            except errors.Error:
+                if self._current.next:  # it recurs after the events that came before it
+                    continue
+                raise
+            self._steps = steps
+            self._source.cluster.log()
+            if isinstance(step, Wait) and not self._current.next and time.monotonic() >= until:
+                raise TimeoutError("no message has arrived")
+            return step
+        self._steps = None
+        return None
+
+
+def open_subscription(
+    cluster: Cluster,
+    filters: tuple[str, ...],
+    start: Start,
+    until_tip: bool,
+    on_expired: OnExpired | None,
+    allow_stale: bool,
+    compress: bool,
+) -> Steps[tuple[Source, Event, Steps[None]]]:
+    if not isinstance(start, Start):
+        raise errors.InvalidError(
+            f"start is a {type(start).__name__}: pass chorale.resume(position), "
+            "chorale.after_seq(seq) or another Start"
+        )
+    if not all(isinstance(f, str) for f in filters):
+        raise errors.InvalidError("a filter isn't a str: pass each as an argument of its own")
+    if inspect.iscoroutinefunction(on_expired):
+        raise errors.InvalidError("on_expired is an async function: pass a plain function")
+    source = Source(
+        cluster,
+        filters or start._filters,
+        until_tip=until_tip,
+        allow_gaps=on_expired is not None,
+        allow_stale=allow_stale,
+        compress=compress,
+    )
+    return source, *(yield from source.open(start))

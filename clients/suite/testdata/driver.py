@@ -1,0 +1,121 @@
+"""Drives the Python client for python_test.go. Calls and events are lines of JSON, with an ID."""
+
+import asyncio
+import json
+import logging
+import os
+import sys
+import threading
+from base64 import b64decode, b64encode
+
+import chorale
+import chorale.aio
+
+KINDS = {
+    chorale.DeniedError: "denied",
+    chorale.ExpiredError: "expired",
+    chorale.FencedError: "fenced",
+    chorale.InvalidError: "invalid",
+    chorale.NumberReusedError: "number reused",
+    chorale.OtherClusterError: "other cluster",
+    chorale.OutOfRangeError: "out of range",
+    chorale.ProducerError: "number gap",
+    chorale.QuotaError: "over quota",
+}
+
+use_asyncio = sys.argv[1] == "asyncio"
+addresses, options = sys.argv[3:], json.loads(sys.argv[2])
+dial = chorale.aio.dial if use_asyncio else chorale.dial
+client, publishers, output = dial(*addresses, **options), {}, threading.Lock()
+
+
+def emit(**fields):
+    with output:
+        print(json.dumps(fields), flush=True)
+
+
+class Waits(logging.Handler):
+    def emit(self, record):
+        emit(Kind="log", Text=record.getMessage())
+
+
+async def done(result):
+    return await result if use_asyncio else result
+
+
+def text(encoded):
+    return b64decode(encoded or "").decode(errors="surrogateescape")
+
+
+def failure(e):
+    # A token that is revoked during a publish leaves its outcome unknown.
+    cause = e.__cause__ if isinstance(e.__cause__, chorale.DeniedError) else e
+    return {"Kind": KINDS.get(type(cause), "unexpected error"), "Text": repr(e)}
+
+
+def delivery(m):
+    payload, header = (b64encode(b).decode() for b in (m.payload, dict(m.headers).get("h", b"")))
+    return dict(Kind="delivered", Seq=m.seq, Topic=m.topic, Payload=payload, Header=header)
+
+
+async def publish(call):
+    key, o = call["Publisher"], call["Publishing"]
+    if key not in publishers:
+        limit = o["GiveUpAfter"] / 1e9
+        own = dial(*addresses, **options, give_up_after=limit) if limit else client
+        publishers[key] = own.publisher(
+            producer=o["Producer"] or None, first_number=o["FirstNumber"] or None
+        )
+    headers = {"h": b64decode(call["Header"])} if call["Header"] else {}
+    m = chorale.Message(text(call["Topic"]), b64decode(call["Payload"] or ""), headers=headers)
+    ack = await done(publishers[key].publish(m))
+    return {"Kind": "duplicate" if ack.duplicate else "stored", "Seq": ack.seq}
+
+
+async def subscribe(call):
+    def on_expired(gap):
+        kind = "replaced" if gap.replaced else "gap"
+        emit(ID=call["ID"], More=True, Kind=kind, Topic=gap.topic, Seq=gap.last)
+
+    o = call["Reading"]
+    subscription = await done(
+        client.subscribe(
+            text(call["Topic"]),
+            start=chorale.resume(o["Position"]) if o["Position"] else chorale.first(),
+            until_tip=o["UntilTip"],
+            on_expired=on_expired if o["AllowGaps"] else None,
+        )
+    )
+    last = {"Kind": "end"}
+    try:
+        while m := await done(subscription.next()):
+            emit(ID=call["ID"], More=True, **delivery(m))
+    except chorale.Error as e:
+        last = failure(e)
+    return last | {"Position": str(subscription.position)}
+
+
+async def latest(call):
+    m = await done(client.latest(text(call["Topic"])))
+    return delivery(m) if m else {"Kind": "no message"}
+
+
+async def serve(call):
+    try:
+        last = await globals()[call["Name"]](call)
+    except Exception as e:
+        last = failure(e)
+    emit(ID=call["ID"], **last)
+
+
+logging.getLogger("chorale").addHandler(Waits())
+logging.getLogger("chorale").setLevel(logging.INFO)
+# The asyncio client makes all calls in one event loop. The blocking client has a thread for each.
+loop, running = asyncio.new_event_loop(), []
+threading.Thread(target=loop.run_forever).start()
+for line in sys.stdin:
+    if use_asyncio:
+        running.append(asyncio.run_coroutine_threadsafe(serve(json.loads(line)), loop))
+    else:
+        threading.Thread(target=asyncio.run, args=[serve(json.loads(line))]).start()
+os._exit(0)
