@@ -11,7 +11,10 @@ HISTORIES ?= 10000
 FROM      ?= 1
 ROUNDS    ?= 20
 SOAK      ?= 2h
+PYSOAK    ?= 30m
 RUNS      ?= 10
+SIEGE     ?= 10m
+DOWN      ?= 30s
 
 IMAGE   ?= chorale:dev
 
@@ -92,9 +95,22 @@ jepsen: sim planted chaos ## run make sim, planted and chaos, the mutation tests
 life: ## publish 5,000 messages per second while nodes are added, removed and replaced; ROUNDS=20
 	$(GO) test -count=1 -timeout 30m -parallel 1 -v -run 'TestLife$$|TestMembers$$' ./jepsen/procs -rate 5000 -rounds $(ROUNDS) -calm 3s -gap 2s
 
+.PHONY: rolling
+rolling: ## restart three nodes in turn under load, each at a new address after DOWN=30s (Linux); ARGS='-rate 5000 -kill'
+	$(GO) test -count=1 -timeout 30m -v -run 'TestRolling$$' ./jepsen/procs -down $(DOWN) -rate 2000 $(ARGS)
+
 .PHONY: soak
 soak: ## use all of package client for SOAK=2h while nodes are killed and paused (needs a C compiler)
 	$(GO) test -race -count=1 -timeout 0 -v -run 'TestSoak$$' ./jepsen/procs -soak $(SOAK)
+
+.PHONY: pysoak
+pysoak: ## fork, interrupt and cancel the Python client for PYSOAK=30m while nodes fail (needs python3); ARGS='-seed 2'
+	$(GO) test -count=1 -timeout 0 -v -run 'TestPythonSoak$$' ./clients -soak $(PYSOAK) $(ARGS)
+
+.PHONY: siege
+siege: build ## attack three nodes with 1 GiB each for SIEGE=10m, while an honest tenant uses them (Linux); ARGS='-attacks tenant'
+	$(GO) build -o bin/siege ./jepsen/siege
+	bin/siege -for $(SIEGE) $(ARGS)
 
 .PHONY: interop
 interop: ## test other clients on a secured cluster (needs openssl, curl, grpcurl, chromium)
@@ -134,6 +150,10 @@ bench: ## run the Go benchmarks; docs/benchmarks.md has the others
 compare: build ## run the same workload on Chorale and NATS JetStream; ARGS='-scenarios publish -rounds 1'
 	cd bench/compare && $(GO) run . -chorale $(CURDIR)/bin/chorale -report $(CURDIR)/bin/compare.html $(ARGS)
 
+.PHONY: fairness
+fairness: build ## measure a quiet tenant beside a noisy one, with and without --fair-share; at most 3 minutes
+	timeout 180 $(GO) test -run '^$$' -bench FairShare -benchtime 3x ./bench/load -chorale $(CURDIR)/bin/chorale $(ARGS)
+
 .PHONY: history
 history: build ## measure recoveries while the history of a node grows (Linux); ARGS='-steps 10M,100M -stream FILE'
 	$(GO) build -o bin/history ./bench/history
@@ -165,6 +185,10 @@ fuzz: ## run every fuzz target for FUZZTIME=2m
 	    $(GO) test -run '^$$' -fuzz "^$$target\$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 1s $$dir || exit 1; \
 	  done; \
 	done
+
+.PHONY: golden
+golden: ## rewrite the golden bytes of the replicated log and of snapshots; read the diff before you commit it
+	$(GO) test -count=1 -run 'TestGolden|TestTranscripts' ./raftfsm -rewrite
 
 .PHONY: proto
 proto: ## generate api/*.pb.go from api/*.proto (needs protoc)

@@ -57,7 +57,7 @@ func (b *bench) publish(ctx context.Context, after, until uint64) (seq, bytes ui
 	done := func(ack client.Ack, err error) {
 		if want := acked.Add(1); err != nil {
 			fail(err)
-		} else if ack.Seq != want && !ack.Forgotten {
+		} else if ack.Seq != want {
 			fail(fmt.Errorf("message %d got seq %d: no other client may publish to this node", want, ack.Seq))
 		}
 	}

@@ -152,9 +152,10 @@ func inTurn(b *testing.B, name string, base, other tenant, work func(tenant) (*R
 	})
 }
 
-// BenchmarkNoisyTenant measures a quiet tenant alone, and beside one that publishes and recovers as fast as it may.
+// BenchmarkNoisyTenant measures a quiet tenant alone, and beside one that publishes and recovers as fast as its quota
+// allows. Fair sharing is off.
 func BenchmarkNoisyTenant(b *testing.B) {
-	c, ctx := startCluster(b, true), b.Context()
+	c, ctx := startCluster(b, true, "--fair-share=false"), b.Context()
 	_, secret, err := c.CreateToken(ctx, "quiet/**")
 	quiet := newTenant(b, c, "quiet", sure(secret, err)).fill(b)
 	name, secret, err := c.CreateToken(ctx, "noisy/**")
@@ -181,6 +182,42 @@ func BenchmarkNoisyTenant(b *testing.B) {
 				noisyP99, noisyRecovery := measure()
 				s.add("noisy-msg/s", stop())
 				s.add("alone-p99-ms", p99*1000)
+				s.add("p99/alone", noisyP99/p99)
+				s.add("recovery/alone", noisyRecovery/recovery)
+			}
+			s.report(b)
+		})
+	}
+}
+
+// BenchmarkFairShare is like BenchmarkNoisyTenant without any quota, with and without fair sharing. It first measures the noisy
+// tenant while no other tenant has published. Use -benchtime 3x.
+func BenchmarkFairShare(b *testing.B) {
+	for _, fair := range []string{"false", "true"} {
+		b.Run("fair-share="+fair, func(b *testing.B) {
+			c, ctx, s := startCluster(b, true, "--fair-share="+fair), b.Context(), samples{}
+			_, secret, err := c.CreateToken(ctx, "noisy/**")
+			noisy := newTenant(b, c, "noisy", sure(secret, err)).fill(b)
+			for range 3 {
+				noisy.settle(b)
+				stop := flood(b, c, secret)
+				<-time.After(2 * time.Second)
+				s.add("noisy-alone-msg/s", stop())
+			}
+			_, token, err := c.CreateToken(ctx, "quiet/**")
+			quiet := newTenant(b, c, "quiet", sure(token, err)).fill(b)
+			measure := func(when string) (p99, recovery float64) {
+				latency := sure(quiet.publish(ctx, PublishOptions{Size: 128, Rate: 500, For: 3 * time.Second})).Latency
+				s.add(when+"-p50-ms", latency.P50*1000)
+				s.add(when+"-p99-ms", latency.P99*1000)
+				return latency.P99, sure(quiet.recover(ctx, 1)).Seconds
+			}
+			for b.Loop() {
+				quiet.settle(b)
+				p99, recovery := measure("alone")
+				stop := flood(b, c, secret)
+				noisyP99, noisyRecovery := measure("beside")
+				s.add("noisy-beside-msg/s", stop())
 				s.add("p99/alone", noisyP99/p99)
 				s.add("recovery/alone", noisyRecovery/recovery)
 			}

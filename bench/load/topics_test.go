@@ -100,7 +100,7 @@ func BenchmarkRandomNames(b *testing.B) {
 		}
 		probe(b, newTenant(b, c, "other", ""))()
 		full, start := measureNodes(c), time.Now()
-		sure(0, good.conn.SetRules(ctx, 0, &api.RetentionPolicy{Filter: "bad/**", MaxAge: int64(time.Second)}))
+		sure(0, good.conn.SetRules(ctx, &api.RetentionPolicy{Filter: "bad/**", MaxAge: int64(time.Second)}))
 		wait.Until(ctx, time.Second, func() bool { return sure(good.conn.Status(ctx, "")).Topics < 2000 })
 		b.ReportMetric(time.Since(start).Seconds(), "forgotten-s")
 		after, _ := usual()

@@ -170,8 +170,12 @@ func printResults(out io.Writer, results []result) {
 			} else {
 				fmt.Fprint(t, "\t\t\t")
 			}
-			fmt.Fprintf(t, "%s\t%.1f\t%.1f\t%.1f\t%.1f\t%.0f\t%.0f\t\n", r.Split, mean(sum.Read)/1e3,
-				mean(sum.Fetched)/1e3, mean(sum.Requests), mean(sum.Files), 1e3*sum.Seconds/n, 1e3*slowest)
+			over := ""
+			if sum.Late {
+				over = "> "
+			}
+			fmt.Fprintf(t, "%s\t%.1f\t%.1f\t%.1f\t%.1f\t%s%.0f\t%s%.0f\t\n", r.Split, mean(sum.Read)/1e3,
+				mean(sum.Fetched)/1e3, mean(sum.Requests), mean(sum.Files), over, 1e3*sum.Seconds/n, over, 1e3*slowest)
 		}
 	}
 	t.Flush()

@@ -28,6 +28,10 @@ const (
 	batchBytes = 256 << 10
 )
 
+// After a reader has taken this long, its requests are no longer delayed. So its bytes and requests can still be
+// counted.
+const patience = 20 * time.Second
+
 // cost is what one reader has needed.
 type cost struct {
 	Filter    string  `json:"filter"`
@@ -37,17 +41,20 @@ type cost struct {
 	Requests  int64   `json:"requests"`
 	Files     int64   `json:"files"`
 	Seconds   float64 `json:"seconds"`
+	Late      bool    `json:"late,omitempty"` // Seconds is only a lower bound; see patience
 }
 
 func (c *cost) add(x cost) {
 	c.Delivered, c.Read, c.Fetched = c.Delivered+x.Delivered, c.Read+x.Read, c.Fetched+x.Fetched
 	c.Requests, c.Files, c.Seconds = c.Requests+x.Requests, c.Files+x.Files, c.Seconds+x.Seconds
+	c.Late = c.Late || x.Late
 }
 
 // bucket presents a directory of data files as an object store. It delays and counts reads.
 type bucket struct {
 	objects.Store
 	latency time.Duration
+	until   time.Time // later requests aren't delayed
 
 	mu              sync.Mutex
 	requests, bytes int64
@@ -59,7 +66,7 @@ func (b *bucket) Get(ctx context.Context, key string, off, n int64) (io.ReadClos
 	b.mu.Lock()
 	b.requests, b.bytes, b.keys[key] = b.requests+1, b.bytes+n, true
 	b.mu.Unlock()
-	if !wait.Sleep(ctx, b.latency) {
+	if time.Now().Before(b.until) && !wait.Sleep(ctx, b.latency) {
 		return nil, ctx.Err()
 	}
 	// A key is CLUSTER/FILE.VERSION.
@@ -105,12 +112,14 @@ func (b *bench) read(ctx context.Context, m segments.Manifest, dir string, p lap
 	}
 	selection, check := topic.NewSelection(b.table, filters), b.published.First(p)
 	begin := time.Now()
+	store.until = begin.Add(patience)
 	r := h.NewReader(selection, 0)
 	defer r.Close()
 	if err := b.drain(ctx, r, check); err != nil {
 		return c, err
 	}
 	c.Seconds, c.Delivered, c.Read = time.Since(begin).Seconds(), int64(check.Bytes), r.BytesRead()
+	c.Late = time.Now().After(store.until)
 	store.mu.Lock()
 	defer store.mu.Unlock()
 	c.Fetched, c.Requests, c.Files = store.bytes, store.requests, int64(len(store.keys))

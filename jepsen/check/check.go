@@ -51,7 +51,7 @@ func Subtree(h *history.History, stream []history.Message, deleted ...history.Tr
 	p, out := Place(h, stream)
 	out = append(Chain(stream), out...)
 	for _, c := range []func(*Placed) []Finding{
-		Lost, Misplaced, Resurrected, Torn, Reordered, Answers, Conditions, RealTime,
+		Lost, Misplaced, Resurrected, Torn, Reordered, Unfenced, Answers, Conditions, RealTime,
 	} {
 		out = append(out, c(p)...)
 	}
@@ -118,17 +118,18 @@ func equal(a, b history.Message) bool {
 
 // reader is the state that carries over from one session of a reader to the next.
 type reader struct {
-	to     uint64                       // the position at which the previous session ended
-	missed map[string][]history.Message // by topic: neither delivered nor reported as deleted
-	last   map[string]uint64            // by topic: the seq of the last delivered message
-	warned []history.Expired            // notices about forgotten topics
-	timed  bool                         // the reader started at a timestamp, so expiry notices may cover messages before its start
+	to      uint64                       // the position at which the previous session ended
+	missed  map[string][]history.Message // by topic: neither delivered nor reported as deleted
+	last    map[string]uint64            // by topic: the seq of the last delivered message
+	warned  []history.Expired            // notices about forgotten topics
+	history uint64                       // see history.Read
+	timed   bool                         // the reader started at a timestamp, so expiry notices may cover messages before its start
 }
 
 // Reads checks that each reader received exactly the messages that match its filters, and that each session resumed where the
 // previous one ended. A deleted message may be missing, but the reader must be notified exactly once. This must happen by the
 // time the reader gets a later message of that topic, or reaches the end of the stream. If the topic was forgotten, a
-// notice for a whole subtree is enough.
+// notice for a whole subtree is enough. Messages up to history.Read.History need no notice.
 func Reads(reads []history.Read, stream []history.Message, deleted ...history.TrimPoint) []Finding {
 	f := findings{name: "wrong-read"}
 	readers, end := map[int]*reader{}, uint64(0)
@@ -139,7 +140,7 @@ func Reads(reads []history.Read, stream []history.Message, deleted ...history.Tr
 		s := readers[r.Reader]
 		switch {
 		case s == nil:
-			s = &reader{missed: map[string][]history.Message{}, last: map[string]uint64{}, timed: r.FromTime != 0}
+			s = &reader{missed: map[string][]history.Message{}, last: map[string]uint64{}, timed: r.FromTime != 0, history: r.History}
 			readers[r.Reader] = s
 			if n := r.After; s.timed && n > 0 && n <= uint64(len(stream)) && stream[n-1].Seq == n &&
 				stream[n-1].Time >= r.FromTime && !Deleted(deleted, stream[n-1]) {
@@ -157,7 +158,8 @@ func Reads(reads []history.Read, stream []history.Message, deleted ...history.Tr
 		s.session(&f, r, append(values(r, stream, deleted), model.Select(stream, r.Filters, max(r.After, r.Latest), r.To)...))
 		for _, topic := range slices.Sorted(maps.Keys(s.missed)) {
 			for _, m := range s.missed[topic] {
-				if !s.wasWarned(m) && (r.Ended || m.Seq < s.last[topic] || !Deleted(deleted, m)) {
+				unwanted := m.Seq <= s.history && Deleted(deleted, m)
+				if !unwanted && !s.wasWarned(m) && (r.Ended || m.Seq < s.last[topic] || !Deleted(deleted, m)) {
 					f.add("reader %d didn't receive %v, and wasn't told that it is deleted", r.Reader, m)
 					delete(s.missed, topic)
 					break

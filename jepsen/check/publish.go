@@ -1,6 +1,7 @@
 package check
 
 import (
+	"cmp"
 	"math"
 	"slices"
 
@@ -93,7 +94,7 @@ func Resurrected(p *Placed) []Finding {
 				f.add(unitName+": %s refused it, but it has seq %d", append(p.name(a.Unit), a.Node, p.seqs[a.Unit][0])...)
 			}
 			may[a.Unit] = true
-		case history.Failed, history.Gap, history.ProducerUnknown:
+		case history.Failed, history.Gap, history.ProducerUnknown, history.Fenced, history.Reused:
 		default:
 			may[a.Unit] = true
 		}
@@ -120,30 +121,68 @@ func Torn(p *Placed) []Finding {
 	return f.list
 }
 
-// Reordered finds producers whose units are stored out of order. It also finds gaps: an unconditional unit is missing, but a
-// later unit of the same producer is stored.
+// Reordered finds producers whose units are stored out of order, or that have two stored units with one number. It also finds
+// gaps: no unit has used a number, but a later unit of the same producer is stored. A conditional unit may have used its number
+// without being stored.
 func Reordered(p *Placed) []Finding {
 	f := findings{name: "nonmonotonic-producer"}
-	refused := make([]bool, len(p.seqs))
-	for _, a := range p.h.Attempts {
-		refused[a.Unit] = refused[a.Unit] || a.Result == history.Refused
+	type number struct {
+		client int
+		n      uint64
 	}
-	last, hole := map[int]uint64{}, map[int]int{}
-	for u, unit := range p.h.Units { // each client's units are sorted by number
-		at := p.seqs[u][0]
+	used := map[number]bool{}
+	var numbered []int
+	for u, unit := range p.h.Units {
+		if unit.Number != 0 {
+			k := number{unit.Client, unit.Number}
+			numbered, used[k] = append(numbered, u), used[k] || p.Stored(u) || conditional(unit)
+		}
+	}
+	for _, a := range p.h.Attempts {
+		if unit := p.h.Units[a.Unit]; a.Result == history.Refused {
+			used[number{unit.Client, unit.Number}] = true
+		}
+	}
+	slices.SortStableFunc(numbered, func(a, b int) int { return cmp.Compare(p.h.Units[a].Number, p.h.Units[b].Number) })
+	last, hole, stored := map[int]uint64{}, map[int]int{}, map[number]bool{}
+	for _, u := range numbered {
+		unit, at := p.h.Units[u], p.seqs[u][0]
+		k := number{unit.Client, unit.Number}
 		switch {
-		case unit.Number == 0:
 		case at == 0:
-			if !refused[u] && !conditional(unit) {
+			if !used[k] {
 				hole[unit.Client] = u + 1
 			}
+		case stored[k]:
+			f.add(unitName+": stored, but so is another unit with its number", p.name(u)...)
 		case at < last[unit.Client]:
 			f.add(unitName+": seq %d, but an earlier number has %d", append(p.name(u), at, last[unit.Client])...)
 		case hole[unit.Client] != 0:
 			f.add(unitName+": stored, but the earlier unit %d isn't", append(p.name(u), hole[unit.Client]-1)...)
 			hole[unit.Client] = 0
 		}
-		last[unit.Client] = max(last[unit.Client], at)
+		last[unit.Client], stored[k] = max(last[unit.Client], at), stored[k] || at != 0
+	}
+	return f.list
+}
+
+// Unfenced finds units that are stored after a unit of a newer instance of their producer.
+func Unfenced(p *Placed) []Finding {
+	f := findings{name: "not-fenced"}
+	var stored []int
+	for u := range p.h.Units {
+		if p.Stored(u) {
+			stored = append(stored, u)
+		}
+	}
+	slices.SortFunc(stored, func(a, b int) int { return cmp.Compare(p.seqs[a][0], p.seqs[b][0]) })
+	newest := map[int]int{}
+	for _, u := range stored {
+		unit := p.h.Units[u]
+		if unit.Instance < newest[unit.Client] {
+			f.add(unitName+": instance %d stored it after instance %d had taken over", append(p.name(u), unit.Instance, newest[unit.Client])...)
+		}
+		newest[unit.Client] = max(newest[unit.Client], unit.Instance)
 	}
 	return f.list
 }
@@ -172,8 +211,7 @@ func Answers(p *Placed) []Finding {
 			first[a.Unit] = a
 			continue
 		}
-		sameSeq := a.Seq == b.Seq || a.Result == history.Forgotten || b.Result == history.Forgotten
-		if (a.Result == history.Refused) != (b.Result == history.Refused) || !sameSeq || a.Index != b.Index {
+		if (a.Result == history.Refused) != (b.Result == history.Refused) || a.Seq != b.Seq || a.Index != b.Index {
 			f.add(unitName+": %s said %s %d, %s said %s %d", append(p.name(a.Unit), b.Node, b.Result, b.Seq, a.Node, a.Result, a.Seq)...)
 		}
 	}

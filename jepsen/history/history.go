@@ -13,7 +13,8 @@ import (
 // Unit is a group of messages that are stored together or not at all.
 type Unit struct {
 	Client   int     `json:"client"`
-	Number   uint64  `json:"number,omitempty"` // the producer's number for this unit; 0 without a producer ID
+	Number   uint64  `json:"number,omitempty"`   // the producer's number for this unit; 0 without a producer ID
+	Instance int     `json:"instance,omitempty"` // counts the instances that take over the producer; 0 if it has just one
 	Messages []Draft `json:"messages"`
 }
 
@@ -31,10 +32,12 @@ type Result string
 const (
 	Stored          Result = "stored"           // this attempt stored the unit at Seq
 	Duplicate       Result = "duplicate"        // an earlier attempt stored the unit at Seq
-	Forgotten       Result = "forgotten"        // a retry, but the cluster has forgotten the original result
+	Forgotten       Result = "forgotten"        // a retry, but the cluster has forgotten the result, so the unit may or may not be stored
 	Refused         Result = "refused"          // Messages[Index] failed its condition; Seq is the topic's last seq
 	Gap             Result = "gap"              // the producer skipped a number; Seq is the expected number
 	ProducerUnknown Result = "producer unknown" // the producer must start with number 1
+	Fenced          Result = "fenced"           // another instance of the producer was opened
+	Reused          Result = "number reused"    // a unit of the batch has the number of a different unit
 	Failed          Result = "failed"           // this attempt hasn't stored the unit and never will
 	Unknown         Result = "unknown"          // this attempt may have stored the unit
 )
@@ -57,7 +60,7 @@ type Attempt struct {
 
 // Acknowledged reports whether the cluster said that it has stored the unit.
 func (a Attempt) Acknowledged() bool {
-	return a.Result == Stored || a.Result == Duplicate || a.Result == Forgotten
+	return a.Result == Stored || a.Result == Duplicate
 }
 
 // Get is a successful request for the last message of a topic.
@@ -97,6 +100,8 @@ type Read struct {
 	Expired  []Expired `json:"expired,omitempty"`
 	// Latest, if not 0, is the seq up to which the reader wants only the last message of each topic.
 	Latest uint64 `json:"latest,omitempty"`
+	// History, if not 0, is the seq up to which the reader wants only the messages that the cluster still has.
+	History uint64 `json:"history,omitempty"`
 	// Last, if not 0, is how many of the newest messages the reader asked for. The count goes back from the end of the stream.
 	// Now is a lower bound for the seq of that end.
 	Last uint64 `json:"last,omitempty"`
@@ -118,6 +123,8 @@ type Expired struct {
 	Last  uint64 `json:"last"`
 	// Forgotten means that Topic is a filter, and that forgotten topics may have had messages in the range.
 	Forgotten bool `json:"forgotten,omitempty"`
+	// Replaced means that the topic keeps only its last messages.
+	Replaced bool `json:"replaced,omitempty"`
 }
 
 // TrimPoint says that messages before Seq may be deleted if their topic matches Filter.

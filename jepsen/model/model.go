@@ -3,6 +3,7 @@
 package model
 
 import (
+	"reflect"
 	"slices"
 	"sort"
 	"strings"
@@ -66,13 +67,21 @@ type Clock struct {
 
 // State is a stream with its producers. The zero value is empty.
 type State struct {
-	Stream    []history.Message
+	Stream []history.Message
+	// Window, if not 0, is how many of a producer's last outcomes are remembered.
+	Window    uint64
 	clock     Clock
 	sure      int64   // the newest time that a majority agreed on
 	stored    []int64 // the cluster's uptime when each message was stored
 	last      map[string]uint64
 	ids       []string // the topic of each ID, or ""
-	producers map[int]map[uint64]Outcome
+	producers map[int]*producer
+}
+
+type producer struct {
+	instance uint64
+	units    []history.Unit // by number, from 1
+	outcomes []Outcome
 }
 
 // Topics returns the number of topics.
@@ -121,42 +130,88 @@ func (s *State) tick(now Clock) {
 	}
 }
 
-// Step applies one unit. Producers are never forgotten.
-func (s *State) Step(now Clock, u history.Unit) Outcome {
-	if s.last == nil {
-		s.last, s.producers = map[string]uint64{}, map[int]map[uint64]Outcome{}
-	}
-	time, sure := s.clock.Time, s.sure
-	s.tick(now)
-	o := s.decide(u)
-	if o.Result != history.Stored && s.clock.Time == now.Time { // only a stored message adopts the leader's time
-		s.clock.Time, s.sure = time, sure
-	}
-	return o
+// Open lets an instance take over a producer, unless a higher instance has done so.
+func (s *State) Open(client int, instance uint64) {
+	p := s.producer(client)
+	p.instance = max(p.instance, instance)
 }
 
-// decide stores a unit, unless its producer's number forbids that.
-func (s *State) decide(u history.Unit) Outcome {
-	if u.Number == 0 {
-		return s.store(u)
+func (s *State) producer(client int) *producer {
+	if s.producers == nil {
+		s.producers = map[int]*producer{}
 	}
-	known := s.producers[u.Client]
-	if first, ok := known[u.Number]; ok {
+	if s.producers[client] == nil {
+		s.producers[client] = &producer{}
+	}
+	return s.producers[client]
+}
+
+// Step applies a batch of one unit, from a producer that was never opened.
+func (s *State) Step(now Clock, u history.Unit) Outcome { return s.Batch(now, 0, []history.Unit{u})[0] }
+
+// Batch applies the units of a batch, which have one client and consecutive numbers. Producers are never forgotten.
+func (s *State) Batch(now Clock, instance uint64, units []history.Unit) (out []Outcome) {
+	if s.last == nil {
+		s.last = map[string]uint64{}
+	}
+	p := s.producer(units[0].Client)
+	oldest := uint64(1) // the first number that is remembered
+	if used := uint64(len(p.units)); s.Window > 0 && used > s.Window {
+		oldest = used - s.Window + 1
+	}
+	refusal := p.refusal(instance, units, oldest)
+	for _, u := range units {
+		time, sure := s.clock.Time, s.sure
+		s.tick(now)
+		o := refusal
+		if o.Result == "" {
+			o = s.decide(p, u, oldest)
+		}
+		if o.Result != history.Stored && s.clock.Time == now.Time { // only a stored message adopts the leader's time
+			s.clock.Time, s.sure = time, sure
+		}
+		out = append(out, o)
+	}
+	return out
+}
+
+// refusal returns why a whole batch is refused, or the zero value.
+func (p *producer) refusal(instance uint64, units []history.Unit, oldest uint64) Outcome {
+	next := uint64(len(p.units)) + 1
+	switch number := units[0].Number; {
+	case number == 0:
+		return Outcome{}
+	case next == 1 && p.instance == 0 && (number != 1 || instance != 0):
+		return Outcome{Result: history.ProducerUnknown}
+	case instance != p.instance:
+		return Outcome{Result: history.Fenced}
+	case number > next:
+		return Outcome{Result: history.Gap, Seq: next}
+	}
+	for i, u := range units {
+		if u.Number >= oldest && u.Number < next && !reflect.DeepEqual(u.Messages, p.units[u.Number-1].Messages) {
+			return Outcome{Result: history.Reused, Seq: next, Index: uint32(i)}
+		}
+	}
+	return Outcome{}
+}
+
+// decide stores a unit, unless its number is used.
+func (s *State) decide(p *producer, u history.Unit, oldest uint64) Outcome {
+	switch {
+	case u.Number == 0:
+		return s.store(u)
+	case u.Number < oldest:
+		return Outcome{Result: history.Forgotten}
+	case u.Number <= uint64(len(p.units)):
+		first := p.outcomes[u.Number-1]
 		if first.Result == history.Stored {
 			first.Result = history.Duplicate
 		}
 		return first
 	}
-	switch next := uint64(len(known)) + 1; {
-	case len(known) == 0 && u.Number != 1:
-		return Outcome{Result: history.ProducerUnknown}
-	case u.Number != next:
-		return Outcome{Result: history.Gap, Seq: next}
-	case len(known) == 0:
-		s.producers[u.Client] = map[uint64]Outcome{}
-	}
 	o := s.store(u)
-	s.producers[u.Client][u.Number] = o
+	p.units, p.outcomes = append(p.units, u), append(p.outcomes, o)
 	return o
 }
 

@@ -32,11 +32,14 @@ const (
 	realOnly = "real"
 )
 
-// The simulation doesn't damage the Raft log, so a test of its package finds bugs in formatFile.
-const (
-	formatFile = "node/raftlog/wal/format.go"
-	formatTest = "^TestDamage$"
-)
+// packageTests has the tests that find the bugs that the simulation can't, by the name of the patch. The simulation doesn't
+// damage the Raft log, and all its nodes run one version.
+var packageTests = map[string]struct{ pkg, test string }{
+	"damage-taken-for-torn-write": {"node/raftlog/wal", "^TestDamage$"},
+	"outcomes-without-shares":     {"raftfsm", "^TestNeighbourKeepsOutcomes$"},
+	"undecodable-entry-skipped":   {"raftfsm", "^TestUndecodableEntry$"},
+	"unknown-field-ignored":       {"raftfsm", "^TestUndecodable"},
+}
 
 // TestPatches checks quickly that all patches fit the code.
 func TestPatches(t *testing.T) {
@@ -56,15 +59,21 @@ func TestPatches(t *testing.T) {
 // TestBugsAreFound turns on one bug at a time and runs histories until one has a finding. The same history must pass without the bug.
 func TestBugsAreFound(t *testing.T) {
 	all := patches(t, ".")
-	sim, wal := build(t, "jepsen/sim", all), build(t, path.Dir(formatFile), all)
+	sim, binaries := build(t, "jepsen/sim", all), map[string]string{}
+	for _, p := range packageTests {
+		if binaries[p.pkg] == "" {
+			binaries[p.pkg] = build(t, p.pkg, all)
+		}
+	}
 	var passed sync.Map // the seeds that have passed without a bug; many bugs are found by the same seed
-	for name, edits := range all {
+	for name := range all {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			simulated := edits[0].File != absolute(t, formatFile)
+			p := packageTests[name]
+			simulated := p.test == ""
 			run := func(seed uint64, bug string) (string, error) {
 				if !simulated {
-					return fixed.Run(t.Context(), wal, seed, 5*time.Minute, "-test.run", formatTest, bug)
+					return fixed.Run(t.Context(), binaries[p.pkg], seed, 5*time.Minute, "-test.run", p.test, bug)
 				}
 				return fixed.Run(t.Context(), sim, seed, 5*time.Minute, "-test.run", "TestHistory$", "-test.v", "-first", "-history", fmt.Sprint(seed), bug)
 			}

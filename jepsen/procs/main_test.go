@@ -16,9 +16,12 @@ import (
 
 var (
 	rounds   = flag.Int("rounds", 3, "rounds of TestSteps and TestMembers")
-	rate     = flag.Int("rate", 400, "messages per second in TestLife and TestMembers")
+	rate     = flag.Int("rate", 400, "messages per second in TestLife, TestMembers and TestRolling")
 	calm     = flag.Duration("calm", 500*time.Millisecond, "pause after each change in TestLife and TestMembers")
 	gap      = flag.Duration("gap", 0, "fail TestLife and TestMembers if a publisher waits longer for an answer (0: any time)")
+	down     = flag.Duration("down", 0, "run TestRolling, with this downtime for each node")
+	serve    = flag.Duration("serve", 3*time.Second, "fail TestRolling if a node serves later after its start (0: any time)")
+	kill     = flag.Bool("kill", false, "in TestRolling, switch the machines off instead of stopping the nodes")
 	seed     = flag.Uint64("seed", 1, "seed of all random choices")
 	onlyStep = flag.String("step", "", "run TestSteps with this step only")
 	old      = flag.String("old", "", "`binary` of an earlier version from which TestUpgrade starts (default: this version)")

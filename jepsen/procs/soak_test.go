@@ -190,7 +190,7 @@ func (s *soak) ok(err error) {
 func (s *soak) retry(call func() error) {
 	s.t.Helper()
 	err := call()
-	for ; errors.Is(err, client.ErrUnavailable) || errors.Is(err, client.ErrUncertain) || errors.Is(err, client.ErrRulesChanged); err = call() {
+	for ; errors.Is(err, client.ErrUnavailable) || errors.Is(err, client.ErrUncertain); err = call() {
 		time.Sleep(300 * time.Millisecond)
 	}
 	s.ok(err)
@@ -324,7 +324,9 @@ func (a actor) publish() {
 // restartProducer closes a publisher early and sends the same unit with a new one.
 func (a actor) restartProducer() {
 	a.number++
-	o := client.PublisherOptions{Producer: client.ProducerID{1}, FirstNumber: a.number}
+	id, err := client.NamedProducer("soak")
+	a.ok(err)
+	o := client.PublisherOptions{Producer: id, FirstNumber: a.number}
 	x, y := a.draw(), a.draw()
 	p := a.newPublisher(a.client, o)
 	r := p.PublishAtomic(a.ctx, x.build(), y.build())
@@ -336,7 +338,10 @@ func (a actor) restartProducer() {
 	a.is(p.PublishFunc(a.ctx, x.build(), nil), client.ErrClosed)
 
 	p = a.newPublisher(a.client, o)
+	last, opening := p.Open(a.ctx)
+	a.ok(opening)
 	second := a.stored(p.PublishAtomic(a.ctx, x.build(), y.build()), x, y)
+	a.want(second.Duplicate == (last == a.number), "got %+v for number %d, and Open returned %d", second, a.number, last)
 	a.want(err != nil || second.Duplicate && second.Seq == first.Seq, "got %+v for a repeat of %+v", second, first)
 	a.ok(p.Close(a.ctx))
 	a.retry(func() error {
@@ -367,7 +372,8 @@ type reading struct {
 	options  client.SubscribeOptions
 	sub      *client.Subscription
 	from     uint64
-	complete bool // matching messages up to from must have expired
+	history  uint64 // see Position.HistorySeq
+	complete bool   // matching messages up to from must have expired
 	got      []client.Delivery
 	gaps     []client.Expired
 	// ahead says that a call reported one gap and panicked at another. The position is before both, so a resume would repeat the first.
@@ -383,7 +389,7 @@ func (a actor) open(o client.SubscribeOptions) *reading {
 	o.BatchBytes, o.OnWait, o.OnExpired = 4096<<a.IntN(6), a.onWait, r.onExpired
 	sub, err := a.client.Subscribe(a.ctx, o)
 	a.ok(err)
-	r.options, r.sub, r.from = o, sub, sub.Position().Seq
+	r.options, r.sub, r.from, r.history = o, sub, sub.Position().Seq, sub.Position().HistorySeq
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.reads = append(a.reads, r)
@@ -652,7 +658,7 @@ func (a actor) retain() {
 	a.retry(func() error { _, err := a.client.PreviewRetention(a.ctx, whole); return err })
 	a.retry(func() error { return a.client.SetRetention(a.ctx, whole) })
 	a.retry(func() error {
-		return a.client.SetRules(a.ctx, a.policies().RulesNumber, &api.RetentionPolicy{Filter: "brief/**", MaxBytes: 1024 << a.IntN(7)})
+		return a.client.SetRules(a.ctx, &api.RetentionPolicy{Filter: "brief/**", MaxBytes: 1024 << a.IntN(7)})
 	})
 }
 
@@ -770,7 +776,8 @@ func (r *reading) check(policies *api.GetRetentionResponse, end uint64) {
 		}
 		if len(got) > 0 && got[0].Seq == seq {
 			r.want(m.equals(got[0]), "%v: seq %d isn't the acknowledged message", at, seq)
-			if slices.ContainsFunc(forgotten, func(e client.Expired) bool { return e.After < untold[m.topic] && untold[m.topic] <= e.Last }) {
+			warned := func(e client.Expired) bool { return e.After < untold[m.topic] && untold[m.topic] <= e.Last }
+			if untold[m.topic] <= r.history || slices.ContainsFunc(forgotten, warned) {
 				delete(untold, m.topic)
 			}
 			r.want(untold[m.topic] == 0, "%v: seq %d of %s is missing, and no gap was reported", at, untold[m.topic], m.topic)
@@ -782,7 +789,7 @@ func (r *reading) check(policies *api.GetRetentionResponse, end uint64) {
 		if seq > r.from && untold[m.topic] == 0 {
 			untold[m.topic] = seq
 		}
-		if e := gaps[seq]; e.Topic == m.topic && e.After < untold[m.topic] {
+		if e := gaps[seq]; e.Topic == m.topic && (e.After < untold[m.topic] || untold[m.topic] <= r.history) {
 			delete(gaps, seq)
 			delete(untold, m.topic)
 		}

@@ -191,9 +191,9 @@ func (s *stepTest) setRetention(st setup) {
 	case lowerLimit: // a little more in each section
 		limit = max(min(max(s.retention, minRetention), usualRetention)*3/4, minRetention)
 	}
-	var rules []*api.RetentionPolicy
+	rule := &api.RetentionPolicy{Filter: subtree}
 	if st == limitSubtree {
-		rules = append(rules, &api.RetentionPolicy{Filter: subtree, MaxBytes: subtreeRetention})
+		rule.MaxBytes = subtreeRetention
 	}
 	s.eventually("retention", func(ctx context.Context) error {
 		c, err := procs.Dial(s.Nodes...)
@@ -201,14 +201,8 @@ func (s *stepTest) setRetention(st setup) {
 			return err
 		}
 		defer c.Close()
-		now, err := c.Retention(ctx)
-		if err != nil {
+		if err := c.SetRules(ctx, rule); err != nil {
 			return err
-		}
-		if len(now.Rules) != len(rules) {
-			if err := c.SetRules(ctx, now.RulesNumber, rules...); err != nil {
-				return err
-			}
 		}
 		if limit == s.retention {
 			return nil

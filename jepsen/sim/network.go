@@ -117,7 +117,7 @@ func (m *machine) members() (out []*api.MemberStatus) {
 func (p *process) serve(log hclog.Logger) {
 	p.server = rpc.New(rpc.Options{
 		Replica: p.replica, Forward: p.peers.Forward, Self: p.self, Log: log, NotReady: p.replica.NotReady,
-		Unreached: func() string { return "" }, Members: p.m.members, Drain: func() {}, Plaintext: true,
+		Unreached: func() string { return "" }, Members: p.m.members, Drain: func() {}, Plaintext: true, FairShare: true,
 	})
 	listener := p.host.Listen(apiPort)
 	go func() { _ = p.server.GRPC().Serve(listener) }() // Serve returns when the listener is closed

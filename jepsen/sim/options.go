@@ -34,6 +34,9 @@ type plan struct {
 	probes                    int           // number of goroutines that make short reads; see cluster.probe
 	producers, plain, readers int           // numbers of clients; "plain" publishers have no producer ID
 	programs                  int           // number of publishers that use the Go client
+	standbys                  bool          // instances take over a producer from each other
+	outcomes                  uint64        // how many outcomes of a producer are remembered
+	tenants                   int           // number of teams with their own tokens: 0, or at least 2
 	finalCrash                bool          // all nodes lose power before the final reads
 	finalRestart              bool          // after the final reads, restart all nodes and repeat the reads
 	meanPause                 time.Duration
@@ -105,7 +108,17 @@ func newPlan(rng *rand.Rand) plan {
 		earliest:     pick(rng, nextVersion, nextVersion, raftfsm.NewestFeatures()),
 		latest:       nextVersion,
 		forgetEvery:  pick(rng, time.Millisecond, time.Millisecond, 2*time.Second, time.Hour),
-	}.withStore(rng)
+	}.withStore(rng).withStandbys(rng).withTenants(rng)
+}
+
+func (p plan) withTenants(rng *rand.Rand) plan {
+	p.tenants = pick(rng, 0, 2, 2, 3)
+	return p
+}
+
+func (p plan) withStandbys(rng *rand.Rand) plan {
+	p.standbys, p.outcomes = rng.IntN(3) > 0, pick(rng, uint64(4), 32, raftfsm.OutcomeWindow)
+	return p
 }
 
 // settings returns a node's settings. The sizes are tiny, so that messages constantly move from memory to files. Raft keeps
@@ -124,5 +137,6 @@ func (p plan) settings(name string) replica.Settings {
 		},
 		Builders: 1 + int(name[len(name)-1])%3, // differs between nodes, and must not depend on the machine's cores
 		ID:       serverID(name), QueueBytes: 1 << 20, Raft: c, Compaction: p.compaction, ForgetEvery: p.forgetEvery,
+		OutcomeWindow: p.outcomes,
 	}
 }

@@ -19,13 +19,17 @@ const programs = 50
 // program simulates an application that publishes with the Go client. It crashes now and then, and resumes with the first
 // unit that has no final answer. Use it from one goroutine.
 type program struct {
-	c      *cluster
-	id     int
-	rng    *rand.Rand
-	number uint64
+	c        *cluster
+	id       int
+	rng      *rand.Rand
+	number   uint64
+	token    string // a secret, or ""
+	producer int    // see ledger.ProducerOf
 }
 
-func (c *cluster) program(id int) *program { return &program{c: c, id: id, rng: c.rng("program", id)} }
+func (c *cluster) program(id int) *program {
+	return &program{c: c, id: id, rng: c.rng("program", id), producer: id}
+}
 
 // run publishes until ctx ends and every unit has a final answer.
 func (p *program) run(ctx context.Context) {
@@ -41,10 +45,10 @@ func (p *program) run(ctx context.Context) {
 // live runs the program until it exits or crashes. It resends the given units and publishes new ones. It returns all units
 // that still have no final answer.
 func (p *program) live(ctx context.Context, units []outgoing) (left []outgoing) {
-	cl := p.c.dial(p.rng)
+	cl := p.c.dialWith(p.token, p.rng)
 	defer cl.Close()
 	first := p.number + 1 - uint64(len(units))
-	publisher, err := cl.Publisher(client.PublisherOptions{Producer: ledger.ProducerOf(p.id), FirstNumber: first, GiveUpAfter: time.Hour})
+	publisher, err := cl.Publisher(client.PublisherOptions{Producer: ledger.ProducerOf(p.producer), FirstNumber: first, GiveUpAfter: time.Hour})
 	if err != nil {
 		p.c.found("bad-publisher", "program %d: %v", p.id, err)
 		return nil
@@ -52,12 +56,7 @@ func (p *program) live(ctx context.Context, units []outgoing) (left []outgoing) 
 	var answered sync.WaitGroup
 	var answers []*history.Attempt
 	publish := func(o outgoing) {
-		messages := make([]client.Message, len(o.drafts))
-		for i, d := range o.drafts {
-			m := o.unit.Messages[i]
-			messages[i] = client.Message{Topic: m.Topic, Headers: d.Headers, Payload: d.Payload, ExpectedLastSeq: m.Expected}
-		}
-		attempt, result, a := p.c.rec.Invoke(o.index, "any"), publisher.PublishAtomic(context.Background(), messages...), new(history.Attempt)
+		attempt, result, a := p.c.rec.Invoke(o.index, "any"), publisher.PublishAtomic(context.Background(), o.messages()...), new(history.Attempt)
 		answers = append(answers, a)
 		answered.Go(func() {
 			ack, err := result.Wait(context.Background())
@@ -100,18 +99,28 @@ func (p *program) live(ctx context.Context, units []outgoing) (left []outgoing) 
 	return left
 }
 
+// messages returns the unit in the form that the client takes.
+func (o outgoing) messages() []client.Message {
+	out := make([]client.Message, len(o.drafts))
+	for i, d := range o.drafts {
+		m := o.unit.Messages[i]
+		out[i] = client.Message{Topic: m.Topic, Headers: d.Headers, Payload: d.Payload, ExpectedLastSeq: m.Expected}
+	}
+	return out
+}
+
 // answer converts the client's result for a unit to the form that the history records.
 func answer(ack client.Ack, err error) history.Attempt {
 	refused := new(client.ConditionError)
 	switch {
 	case errors.As(err, &refused):
 		return history.Attempt{Result: history.Refused, Seq: refused.LastSeq, Index: uint32(refused.Index)}
+	case errors.Is(err, client.ErrForgotten):
+		return history.Attempt{Result: history.Forgotten}
 	case errors.Is(err, client.ErrUnpublished):
 		return history.Attempt{Result: history.Failed, Error: err.Error()}
 	case err != nil:
 		return history.Attempt{Result: history.Unknown, Error: err.Error()}
-	case ack.Forgotten:
-		return history.Attempt{Result: history.Forgotten}
 	case ack.Duplicate:
 		return history.Attempt{Result: history.Duplicate, Seq: ack.Seq}
 	}

@@ -5,8 +5,10 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"slices"
 	"time"
 
+	"chorale/access"
 	"chorale/internal/wait"
 	"chorale/node/replica"
 	"chorale/raftfsm"
@@ -21,12 +23,12 @@ func (c *cluster) retain(ctx context.Context) {
 		wait.Sleep(ctx, time.Duration(rng.Int64N(int64(3*time.Second))))
 		change := setRetention(raftfsm.Retention{Age: int64(pick(rng, 0, time.Second, 4*time.Second)), Bytes: pick(rng, 0, int64(4<<10), 64<<10)})
 		if c.plan.ruled && (!c.plan.retained || rng.IntN(2) == 0) {
-			change = setRules(randomRules(rng))
+			change = setRules(access.Root.Credential(), ruleFilters, randomRules(rng, ruleFilters))
 		}
 		_ = c.lead(change) // without a leader the old limits stay
 	}
 	if c.plan.ruled {
-		c.insist("the end of the retention of subtrees", setRules(nil))
+		c.insist("the end of the retention of subtrees", setRules(access.Root.Credential(), ruleFilters, nil))
 	}
 	if c.plan.retained {
 		c.insist("the end of the retention", setRetention(raftfsm.Retention{}))
@@ -34,22 +36,31 @@ func (c *cluster) retain(ctx context.Context) {
 }
 
 func setRetention(r raftfsm.Retention) leaderCall {
-	return func(ctx context.Context, e *replica.Replica) error { return e.SetRetention(ctx, r) }
-}
-
-func setRules(rules []retention.Rule) leaderCall {
 	return func(ctx context.Context, e *replica.Replica) error {
-		k, err := e.Retention(ctx)
-		if err != nil || len(rules)+len(k.Subtrees.Rules.List) == 0 {
-			return err
-		}
-		return e.SetRules(ctx, raftfsm.SetRules{Known: k.Subtrees.Rules.Number, Rules: rules})
+		return e.SetRetention(ctx, raftfsm.SetRetention{Retention: r})
 	}
 }
 
-// randomRules returns random retention rules for single topics and for subtrees of different depths.
-func randomRules(rng *rand.Rand) (out []retention.Rule) {
-	for _, filter := range []string{"app/**", "app/orders", "app/orders/**", "app/orders/created", "app/prices/**", "app/rare/**", "sys/**", "sys/log/n1/warn", "x/**"} {
+// ruleFilters lists the single topics and the subtrees of different depths that can get a rule.
+var ruleFilters = []string{
+	"app/**", "app/orders", "app/orders/**", "app/orders/created", "app/prices/**", "app/rare/**", "sys/**", "sys/log/n1/warn", "x/**",
+}
+
+// setRules sets the given rules, and removes those of the other filters.
+func setRules(by access.Credential, filters []string, rules []retention.Rule) leaderCall {
+	for _, filter := range filters {
+		if !slices.ContainsFunc(rules, func(r retention.Rule) bool { return r.Filter == filter }) {
+			rules = append(rules, retention.Rule{Filter: filter})
+		}
+	}
+	return func(ctx context.Context, e *replica.Replica) error {
+		return e.SetRules(ctx, raftfsm.SetRules{By: by, Rules: rules})
+	}
+}
+
+// randomRules returns random retention rules for some of the filters.
+func randomRules(rng *rand.Rand, filters []string) (out []retention.Rule) {
+	for _, filter := range filters {
 		if rng.IntN(3) > 0 {
 			continue
 		}

@@ -19,13 +19,14 @@ var events = []string{
 	"a reader failed over among latest values", "a node served latest values after a restart",
 	"a topic kept only its last messages", "a read was stale", "a node served a reader after a restart without a leader",
 	"a node ended by itself", "a file was damaged", "an entry was damaged on its way", "a removed node refused a reader", "all machines were down at once",
-	"a machine was replaced", "nodes exchanged their addresses", "a copied data directory was refused", "the leader of two voters left", "a machine was upgraded", "messages expired", "messages of a subtree expired", "a reader was told of deleted messages", "a merge left out deleted messages",
+	"a machine was replaced", "nodes exchanged their addresses", "a copied data directory was refused", "the leader of two voters left", "a machine was upgraded", "messages expired", "messages of a subtree expired", "a reader was told of deleted messages", "a reader stopped at a gap", "a merge left out deleted messages",
 	"sorted runs were merged", "a sorted run reached the top tier",
 	"a file without remaining messages was deleted", "a range was rewritten in place",
 	"a forgotten topic was used again", "a reader was told of forgotten topics",
-	"a program continued after a crash",
+	"a program continued after a crash", "an instance of a producer was fenced", "a reused number was refused", "an outcome was forgotten",
 	"a node read files that only the object store had", "a request to the object store failed", "an orphan was deleted from the object store",
 	"a backup was restored from the object store",
+	"a tenant was denied a rule", "a tenant was denied a neighbour's topics", "retention freed the quota of a tenant",
 	"the clock of a leader became wrong", "timestamps went backwards",
 }
 

@@ -50,6 +50,7 @@ func Run(o Options) Report {
 	c.copyDirectory()
 	streams := c.readAll(finals)
 	align(streams)
+	c.checkUsage(longest(streams))
 	if c.plan.finalRestart {
 		for _, m := range c.machines {
 			m.stop()
@@ -88,7 +89,7 @@ func Run(o Options) Report {
 	for i, s := range streams[1:] {
 		r.Findings = append(r.Findings, check.Same(c.machines[0].name, streams[0], c.machines[i+1].name, s)...)
 	}
-	truth, findings := c.ledger.Replay(applied)
+	truth, findings := c.ledger.Replay(applied, c.plan.outcomes)
 	c.lookAtLog(truth)
 	r.Findings = append(r.Findings, findings...)
 	r.Findings = append(r.Findings, truth.Clocks.Compare(c.plan.clocks != anyClock)...)
@@ -135,6 +136,9 @@ func (c *cluster) storm() {
 	for i := range c.plan.programs {
 		clients.Go(func() { c.program(programs + i).run(ctx) })
 	}
+	if c.plan.standbys {
+		clients.Go(func() { c.standbys(ctx) })
+	}
 	for i := range c.plan.readers {
 		filters := filterSets[c.rng("filters", i).IntN(len(filterSets))]
 		clients.Go(func() { c.subscriber(i+1, filters).run(ctx) })
@@ -149,6 +153,9 @@ func (c *cluster) storm() {
 	}
 	if c.plan.retained || c.plan.ruled {
 		c.operating.Go(func() { c.retain(ctx) })
+	}
+	for i := range c.plan.tenants {
+		c.operating.Go(func() { c.runTenant(ctx, tenants+i, &clients) })
 	}
 	harm.Wait()
 	c.booting.Wait()

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"math"
@@ -9,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"chorale/api"
 	"chorale/client"
 	"chorale/jepsen/history"
 	"chorale/jepsen/sim/wire"
@@ -19,8 +21,16 @@ import (
 
 // dial returns a client that uses only the given addresses. Without addresses, it discovers the cluster from a random node.
 func (c *cluster) dial(rng *rand.Rand, addresses ...string) *client.Client {
+	return c.dialWith("", rng, addresses...)
+}
+
+// dialWith is like dial, with the secret of a token if it isn't "".
+func (c *cluster) dialWith(token string, rng *rand.Rand, addresses ...string) *client.Client {
 	o := client.Options{Fixed: len(addresses) > 0, ConnectTimeout: -1}
 	o.DialOptions = []grpc.DialOption{grpc.WithContextDialer(c.clients.Dial), grpc.WithChainStreamInterceptor(c.interruptValues)}
+	if token != "" {
+		o.DialOptions = append(o.DialOptions, api.WithCallContext(withToken(token))...)
+	}
 	if !o.Fixed {
 		addresses = []string{wire.Address(rng.IntN(nodes)) + apiPort}
 	}
@@ -33,21 +43,22 @@ func (c *cluster) dial(rng *rand.Rand, addresses ...string) *client.Client {
 
 // subscriber reads in sessions. Each session resumes where the last one ended. Use it from one goroutine.
 type subscriber struct {
-	c       *cluster
-	id      int
-	node    string // the node to read from; "" for any node
-	rng     *rand.Rand
-	client  *client.Client
-	filters []string
-	from    client.Start
-	time    int64  // start time in Unix ns; 0 unless the reader starts at a time
-	fromNow bool   // the next session starts at client.Tip or client.Latest
-	latest  uint64 // Position.LatestSeq at the start of the first session
-	last    uint64 // the next session starts at client.Last, if this isn't 0
-	stale   bool   // the next session allows stale reads
-	slow    time.Duration
-	ended   bool // the last session came to the end of the stream
-	broken  bool // this reader has reported a finding
+	c        *cluster
+	id       int
+	node     string // the node to read from; "" for any node
+	rng      *rand.Rand
+	client   *client.Client
+	filters  []string
+	from     client.Start
+	time     int64  // start time in Unix ns; 0 unless the reader starts at a time
+	fromNow  bool   // the next session starts at client.Tip or client.Latest
+	latest   uint64 // Position.LatestSeq at the start of the first session
+	last     uint64 // the next session starts at client.Last, if this isn't 0
+	stale    bool   // the next session allows stale reads
+	slow     time.Duration
+	sessions int
+	ended    bool // the last session came to the end of the stream
+	broken   bool // this reader has reported a finding
 }
 
 func (s *subscriber) found(what, format string, args ...any) {
@@ -74,6 +85,8 @@ func (s *subscriber) start() {
 	case 3:
 		time.Sleep(time.Duration(s.rng.Int64N(int64(s.c.plan.storm)))) // let the topics get a history
 		s.from, s.fromNow = client.Latest(), true
+	case 4:
+		s.from = client.AfterSeq(0)
 	}
 }
 
@@ -159,10 +172,14 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 	defer cancel()
 	r := history.Read{Reader: s.id, Node: s.node, Filters: s.filters, FromTime: s.time}
 	acknowledged := s.c.acknowledged()
-	sub, err := s.client.Subscribe(ctx, client.SubscribeOptions{
+	o := client.SubscribeOptions{
 		Filters: s.filters, From: s.from, UntilTip: untilTip, AllowStale: s.stale, BatchBytes: pick(s.rng, 0, 4<<10, 16<<10),
-		OnExpired: func(e client.Expired) { r.Expired = append(r.Expired, history.Expired(e)) },
-	})
+		OnReplaced: func(e client.Expired) { r.Expired = append(r.Expired, history.Expired(e)) },
+	}
+	if s.sessions++; s.sessions%2 == 0 { // the other sessions must stop at a gap, and leave it to the next one
+		o.OnExpired = o.OnReplaced
+	}
+	sub, err := s.client.Subscribe(ctx, o)
 	if err != nil {
 		if ctx.Err() == nil {
 			s.found("bad-subscribe", "%v", err)
@@ -174,7 +191,7 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 		s.c.saw("a read was stale")
 		acknowledged = 0 // a stale read may miss acknowledged messages
 	}
-	r.After = sub.Position().Seq
+	r.After, r.History = sub.Position().Seq, sub.Position().HistorySeq
 	if s.last > 0 {
 		r.Last, r.Now, s.last = s.last, acknowledged, 0
 	}
@@ -187,7 +204,9 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 		s.found("wrong-now", "starts after %d, but %d was acknowledged before the call", now, acknowledged)
 	}
 	kept, err := s.read(ctx, sub)
-	if s.ended = err == io.EOF; err != nil && !s.ended && ctx.Err() == nil {
+	stopped := o.OnExpired == nil && errors.Is(err, client.ErrExpired)
+	s.c.sawIf(stopped, "a reader stopped at a gap")
+	if s.ended = err == io.EOF; err != nil && !s.ended && !stopped && ctx.Err() == nil {
 		s.found("bad-read", "after %d: %v", sub.Position().Seq, err)
 	}
 	r.To, r.Ended = sub.Position().Seq, s.ended

@@ -42,7 +42,12 @@ func topic(rng *rand.Rand) string {
 
 // draw creates a unit and records it in the history.
 func (c *cluster) draw(rng *rand.Rand, client int, number uint64, tag string) outgoing {
-	o := outgoing{unit: history.Unit{Client: client, Number: number}}
+	return c.drawFor(rng, history.Unit{Client: client, Number: number}, tag)
+}
+
+// drawFor adds messages to a unit and records it in the history.
+func (c *cluster) drawFor(rng *rand.Rand, unit history.Unit, tag string) outgoing {
+	o := outgoing{unit: unit}
 	for i := range 1 + rng.IntN(c.plan.maxUnitMessages) {
 		d := message.Draft{Payload: fmt.Appendf(nil, "%s.%d ", tag, i)}
 		switch rng.IntN(12) {
@@ -53,7 +58,7 @@ func (c *cluster) draw(rng *rand.Rand, client int, number uint64, tag string) ou
 		default:
 			d.Payload = append(d.Payload, make([]byte, rng.IntN(c.plan.payload))...)
 		}
-		m := history.Draft{Topic: topic(rng), Body: message.NewRecord(d, 0, 1, 0, 0).Body()}
+		m := history.Draft{Topic: tenantPrefix(unit.Client) + topic(rng), Body: message.NewRecord(d, 0, 1, 0, 0).Body()}
 		if rng.IntN(100*(i+1)) < c.plan.conditional {
 			expected := c.expectation(rng, m.Topic)
 			m.Expected = &expected
@@ -115,8 +120,9 @@ func encode(units []outgoing, producer message.ProducerID) []byte {
 }
 
 var results = map[raftfsm.OutcomeKind]history.Result{
-	raftfsm.Stored: history.Stored, raftfsm.Duplicate: history.Duplicate, raftfsm.DuplicateForgotten: history.Forgotten,
+	raftfsm.Stored: history.Stored, raftfsm.Duplicate: history.Duplicate, raftfsm.OutcomeForgotten: history.Forgotten,
 	raftfsm.ConditionFailed: history.Refused, raftfsm.NumberGap: history.Gap, raftfsm.ProducerUnknown: history.ProducerUnknown,
+	raftfsm.Fenced: history.Fenced, raftfsm.NumberReused: history.Reused,
 }
 
 // errRefused means that the node is down and received nothing.

@@ -131,8 +131,6 @@ func answer(a client.Ack, err error) history.Attempt {
 		return history.Attempt{Result: history.Failed, Error: err.Error()}
 	case err != nil:
 		return history.Attempt{Result: history.Unknown, Error: err.Error()}
-	case a.Forgotten:
-		return history.Attempt{Result: history.Forgotten}
 	case a.Duplicate:
 		return history.Attempt{Result: history.Duplicate, Seq: a.Seq}
 	}

@@ -68,7 +68,7 @@ func (r *Record) Session(ctx context.Context, s *Reader, untilTip bool, nodes ..
 		if s.fromNow {
 			s.latest = sub.Position().LatestSeq
 		}
-		out.After, out.Latest = sub.Position().Seq, s.latest
+		out.After, out.Latest, out.History = sub.Position().Seq, s.latest, sub.Position().HistorySeq
 		out.Messages, err = r.receive(ctx, s, sub)
 		out.To, out.Ended = sub.Position().Seq, errors.Is(err, io.EOF)
 		r.Read(out)

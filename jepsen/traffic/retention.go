@@ -35,8 +35,7 @@ func (t *Traffic) retain(ctx context.Context, rng *rand.Rand) {
 	}
 }
 
-// setPolicies replaces the policies of all subtrees, and tries again until ctx ends. Each request names the version that it
-// replaces, so a delayed request has no effect after a later one has succeeded.
+// setPolicies replaces the policies of both subtrees, and tries again until ctx ends.
 func (t *Traffic) setPolicies(ctx context.Context, policies []history.Policy) error {
 	c, _, err := t.rec.dial(t.known())
 	if err != nil {
@@ -44,15 +43,18 @@ func (t *Traffic) setPolicies(ctx context.Context, policies []history.Policy) er
 	}
 	defer c.Close()
 	var rules []*api.RetentionPolicy
-	for _, p := range policies {
-		rules = append(rules, &api.RetentionPolicy{Filter: p.Filter, MaxAge: int64(p.Age), KeepLast: uint64(p.KeepLast)})
+	for _, subtree := range t.strictest() {
+		rule := &api.RetentionPolicy{Filter: subtree.Filter}
+		for _, p := range policies {
+			if p.Filter == rule.Filter {
+				rule.MaxAge, rule.KeepLast = int64(p.Age), uint64(p.KeepLast)
+			}
+		}
+		rules = append(rules, rule)
 	}
 	confirm := t.rec.Policies(policies)
 	return admin.Eventually(ctx, func() error {
-		now, err := c.Retention(ctx)
-		if err == nil {
-			err = c.SetRules(ctx, now.RulesNumber, rules...)
-		}
+		err := c.SetRules(ctx, rules...)
 		if err == nil {
 			confirm(t.rec.Now())
 		}

@@ -5,7 +5,9 @@ import (
 	"encoding/binary"
 	"fmt"
 	"slices"
+	"strings"
 
+	"chorale/access"
 	"chorale/jepsen/check"
 	"chorale/jepsen/history"
 	"chorale/jepsen/model"
@@ -37,17 +39,20 @@ type Truth struct {
 	// Rewrites counts the compactions that rewrote the files of one seq range without merging it with other ranges.
 	Rewrites int
 
-	topics    map[uint64]int     // number of topics after each command, by Raft index
-	ranges    map[[2]uint64]bool // first and last seq of every range that was ever added to the manifest
-	rules     retention.Rules
+	topics    map[uint64]int             // number of topics after each command, by Raft index
+	ranges    map[[2]uint64]bool         // first and last seq of every range that was ever added to the manifest
+	rules     map[string]retention.Rule  // by filter
+	tenants   map[access.ID]string       // the subtree of each token
 	outcomes  map[string][]model.Outcome // outcomes of each unit, keyed by the body of its first message
 	retention raftfsm.Retention
 }
 
 // Replay applies the log to the model, up to the given index. It reports entries that lack a majority or can't be decoded.
-func (l *Ledger) Replay(applied uint64) (Truth, []check.Finding) {
+// See model.State.Window for the last argument.
+func (l *Ledger) Replay(applied, window uint64) (Truth, []check.Finding) {
 	t := Truth{Oldest: 1, topics: map[uint64]int{}, TrimPoints: map[string]uint64{}, outcomes: map[string][]model.Outcome{}, ranges: map[[2]uint64]bool{}}
-	var s model.State
+	t.rules, t.tenants = map[string]retention.Rule{}, map[access.ID]string{}
+	s := model.State{Window: window}
 	for index := uint64(1); index <= applied; index++ {
 		e, ok := l.committed(index)
 		if !ok {
@@ -73,15 +78,21 @@ func (t *Truth) step(s *model.State, entry raft.Log) error {
 	switch c := e.Command.(type) {
 	case nil:
 		t.Clocks.note(entry, e.Clock.Uptime)
-	case raftfsm.Retention:
-		t.retention = c
+	case raftfsm.SetRetention:
+		t.retention = c.Retention
 	case raftfsm.Expire:
 		t.Clocks.note(entry, c.Uptime)
 		s.Advance(c.Uptime)
 		t.expire(s, c)
+	case raftfsm.OpenProducer:
+		t.Clocks.note(entry, c.Uptime)
+		s.Advance(c.Uptime)
+		s.Open(clientOf(c.Producer), c.Instance)
 	case raftfsm.SetRules:
-		if c.Known == t.rules.Number {
-			t.rules = retention.RulesAfter(c.Known, c.Rules)
+		t.setRules(c)
+	case access.Change:
+		if c.Create != nil {
+			t.tenants[access.ID(entry.Index)] = c.Create.Admin[0]
 		}
 	case raftfsm.Trim:
 		t.Clocks.note(entry, c.Uptime)
@@ -107,17 +118,31 @@ func (t *Truth) step(s *model.State, entry raft.Log) error {
 	}
 	before := len(s.Stream)
 	for _, raw := range e.Batches {
-		units, err := unitsOf(bytes.Clone(raw))
+		units, instance, err := unitsOf(bytes.Clone(raw))
 		if err != nil {
 			return err
 		}
-		for _, u := range units {
-			first := string(u.Messages[0].Body)
-			t.outcomes[first] = append(t.outcomes[first], s.Step(model.Clock(e.Clock), u))
+		for i, o := range s.Batch(model.Clock(e.Clock), instance, units) {
+			first := string(units[i].Messages[0].Body)
+			t.outcomes[first] = append(t.outcomes[first], o)
 		}
 	}
 	t.Clocks.messages(entry, e.Clock.Sure, s, before)
 	return nil
+}
+
+// setRules ignores the change of a tenant unless all filters lie below its subtree. The rule of that subtree is the operator's.
+func (t *Truth) setRules(c raftfsm.SetRules) {
+	if subtree, ok := t.tenants[c.By.ID]; ok {
+		for _, r := range c.Rules {
+			if r.Filter == subtree || !strings.HasPrefix(r.Filter, strings.TrimSuffix(subtree, "**")) {
+				return
+			}
+		}
+	}
+	for _, r := range c.Rules {
+		t.rules[r.Filter] = r
+	}
 }
 
 // expire raises the trim point of the stream, unless the expiry would delete messages that are too young. Nodes must refuse
@@ -136,14 +161,14 @@ func (t *Truth) expire(s *model.State, x raftfsm.Expire) {
 	t.Oldest = x.Oldest
 }
 
-// rise raises the trim points of subtrees, with the same age check as Truth.expire. It ignores commands with outdated rules.
+// rise raises the trim points of subtrees, with the same age check as Truth.expire. It ignores points with outdated rules.
 func (t *Truth) rise(s *model.State, x raftfsm.Trim) {
-	if x.Rules != t.rules.Number {
-		return
-	}
 	already := t.trimPoints()
 	for _, f := range x.Points {
-		rule := t.rules.List[f.Rule]
+		rule := f.Rule
+		if t.rules[rule.Filter].Loosens(rule) {
+			continue
+		}
 		below := []history.TrimPoint{{Filter: rule.Filter, Seq: f.Seq}}
 		young := slices.ContainsFunc(s.Stream, func(m history.Message) bool {
 			return check.Deleted(below, m) && s.Age(m.Seq) <= rule.Age && !check.Deleted(already, m)
@@ -157,10 +182,10 @@ func (t *Truth) rise(s *model.State, x raftfsm.Trim) {
 // keepLast raises the trim points of topics that have enough newer messages. It finds each topic by the seq of its last deleted
 // message, so it doesn't depend on topic IDs.
 func (t *Truth) keepLast(s *model.State, x raftfsm.TrimTopics) {
-	if x.Rules != t.rules.Number {
+	rule := x.Rule
+	if t.rules[rule.Filter].Loosens(rule) {
 		return
 	}
-	rule := t.rules.List[x.Rule]
 	for _, p := range x.Points {
 		name := s.Stream[p.Seq-2].Topic
 		newer := model.Select(s.Stream, []string{name}, p.Seq-1, uint64(len(s.Stream)))
@@ -241,16 +266,16 @@ func (t Truth) CompareTopics(nodes []raftfsm.View) (out []check.Finding) {
 }
 
 // unitsOf decodes a batch.
-func unitsOf(raw []byte) (out []history.Unit, err error) {
+func unitsOf(raw []byte) (out []history.Unit, instance uint64, err error) {
 	b, err := message.ParseBatch(raw)
 	if err != nil {
-		return nil, err
+		return nil, 0, err
 	}
 	left := 0
 	for rest := b.Records; len(rest) > 0; {
 		var r message.Record
 		if r, rest, err = message.Split(rest); err != nil {
-			return nil, err
+			return nil, 0, err
 		}
 		if left == 0 {
 			out, left = append(out, history.Unit{Client: clientOf(b.Producer), Number: r.Number()}), r.UnitLeft()
@@ -263,7 +288,7 @@ func unitsOf(raw []byte) (out []history.Unit, err error) {
 		u := &out[len(out)-1]
 		u.Messages = append(u.Messages, m)
 	}
-	return out, nil
+	return out, b.Instance, nil
 }
 
 // ProducerOf returns the producer ID of a client. Client 0 has none.

@@ -1,0 +1,224 @@
+package main
+
+import (
+	"bytes"
+	"crypto/rand"
+	"encoding/binary"
+	"fmt"
+	"strings"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/wait"
+	"chorale/message"
+
+	"golang.org/x/net/http2"
+	health "google.golang.org/grpc/health/grpc_health_v1"
+	reflection "google.golang.org/grpc/reflection/grpc_reflection_v1"
+	"google.golang.org/protobuf/proto"
+)
+
+// largeTopic has messages of 1 MiB.
+const largeTopic = "hostile/large"
+
+// endless is a number of requests that no attack reaches.
+const endless = 1 << 29
+
+func attacks(p plan) []maneuver {
+	return append(strangerAttacks(), tenantAttacks(p)...)
+}
+
+// encode returns a gRPC message.
+func encode(m proto.Message) []byte {
+	b, err := proto.Marshal(m)
+	if err != nil {
+		panic(err) // all strings are UTF-8
+	}
+	return append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(b))), b...)
+}
+
+// calls returns an attack that repeats a request on HTTP/2, and then keeps its connection alive. It takes what the node sends,
+// but with a window of 0, that includes no bodies.
+func calls(n int, window uint32, headers, body []byte, finish bool) func(*line) {
+	return func(l *line) {
+		l.http2(window)
+		go l.drain()
+		l.repeat(n, headers, body, finish)
+	}
+}
+
+// deaf is like calls, but never reads from its socket.
+func deaf(n int, headers, body []byte) func(*line) {
+	return func(l *line) {
+		l.http2(maxWindow)
+		l.repeat(n, headers, body, true)
+	}
+}
+
+func (l *line) repeat(n int, headers, body []byte, finish bool) {
+	for i := 0; i < n && !l.broken; i++ {
+		l.call(headers, body, finish)
+	}
+	l.flush()
+	l.drip([]byte{0, 0, 0, 0xfe, 0, 0, 0, 0, 0}) // a frame of an unknown type, which the node ignores
+}
+
+// rapidReset returns an attack that cancels each request at once.
+func rapidReset(headers, body []byte) func(*line) {
+	return func(l *line) {
+		l.http2(maxWindow)
+		go l.drain()
+		for !l.broken {
+			l.frame(http2.FrameRSTStream, 0, l.call(headers, body, true), []byte{0, 0, 0, byte(http2.ErrCodeCancel)})
+		}
+	}
+}
+
+// frameFlood returns an attack that makes one request, and then sends settings and priorities.
+func frameFlood(headers, body []byte) func(*line) {
+	return func(l *line) {
+		l.http2(maxWindow)
+		go l.drain()
+		for l.call(headers, body, true); !l.broken; l.count(2) {
+			l.frame(http2.FrameSettings, 0, 0, nil)
+			l.frame(http2.FramePriority, 0, 1, []byte{0, 0, 0, 0, 1})
+		}
+	}
+}
+
+// slowly returns an attack that sends the start of an HTTP/1 request, and then one byte per second.
+func slowly(start []byte) func(*line) {
+	return func(l *line) {
+		l.secure("http/1.1")
+		l.count(1)
+		l.send(start)
+		l.drip([]byte("x"))
+	}
+}
+
+// pipelined returns an attack that repeats an HTTP/1 request without waiting for responses.
+func pipelined(request []byte, read bool) func(*line) {
+	return func(l *line) {
+		if l.secure("http/1.1"); read {
+			go l.drain()
+		}
+		for l.send(request) {
+			l.count(1)
+		}
+	}
+}
+
+func strangerAttacks() (list []maneuver) {
+	hello, garbage := clientHello(), make([]byte, 1<<20)
+	rand.Read(garbage)
+	for port, name := range []string{apiPort: "API", httpPort: "HTTP", raftPort: "Raft", gossipPort: "gossip"} {
+		list = append(list,
+			maneuver{name + ": silent connections", port, 300, (*line).drain},
+			maneuver{name + ": connection flood", port, 1, func(*line) {}},
+			maneuver{name + ": garbage", port, 4, func(l *line) { l.send(garbage) }})
+		if port != gossipPort {
+			list = append(list,
+				maneuver{name + ": handshake flood", port, 100, func(l *line) { l.send(hello); l.Read(make([]byte, 1)) }},
+				maneuver{name + ": half handshakes", port, 100, func(l *line) { l.send(hello[:len(hello)/2]); l.drain() }})
+		}
+	}
+	// An encrypted message of gossip has the type 10, its length, and the version 1.
+	state := append(binary.BigEndian.AppendUint32([]byte{10}, 20<<20), bytes.Repeat([]byte{1}, 20<<20-1)...)
+	check, watch := headers("POST", health.Health_Check_FullMethodName, ""), headers("POST", health.Health_Watch_FullMethodName, "")
+	empty, large := encode(&health.HealthCheckRequest{}), encode(&health.HealthCheckRequest{Service: strings.Repeat("x", 7<<20)})
+	script, send := headers("GET", "/console/uPlot.min.js", ""), headers("POST", api.Messages_Send_FullMethodName, "wrong")
+	var many []string
+	var lines strings.Builder
+	for i := range 5000 {
+		many = append(many, fmt.Sprint("h", i), "")
+		fmt.Fprintf(&lines, "h%d: x\r\n", i)
+	}
+	return append(list,
+		maneuver{"gossip: large states", gossipPort, 20, func(l *line) { l.send(state); l.drain() }},
+		maneuver{"gossip: packet flood", gossipPackets, 1, func(l *line) {
+			for wait.Sleep(l.ctx, time.Millisecond) && !l.broken { // UDP never blocks, and the other attacks need the processor too
+				for range 50 {
+					l.send(state[5:200])
+					l.count(1)
+				}
+			}
+		}},
+		maneuver{"API: large health checks", apiPort, 4, calls(16, maxWindow, watch, large, true)},
+		maneuver{"API: unread health checks", apiPort, 4, calls(endless, 0, check, empty, true)},
+		maneuver{"API: health checks, socket unread", apiPort, 4, deaf(endless, check, empty)},
+		maneuver{"API: wrong token, large requests", apiPort, 4, calls(endless, maxWindow, send, large, true)},
+		maneuver{"API: rapid reset", apiPort, 4, rapidReset(check, empty)},
+		maneuver{"API: frame flood", apiPort, 4, frameFlood(check, empty)},
+		maneuver{"API: huge headers", apiPort, 4, calls(endless, maxWindow, headers("POST", "/x/y", "", many[:800]...), empty, true)},
+		maneuver{"HTTP: unread console files", httpPort, 20, calls(250, 0, script, nil, true)},
+		maneuver{"HTTP: console files, socket unread", httpPort, 10, pipelined([]byte("GET /console/uPlot.min.js HTTP/1.1\r\nHost: localhost\r\n\r\n"), false)},
+		maneuver{"HTTP: rapid reset", httpPort, 4, rapidReset(script, nil)},
+		maneuver{"HTTP: frame flood", httpPort, 4, frameFlood(script, nil)},
+		maneuver{"HTTP: huge headers", httpPort, 4, calls(endless, 0, headers("GET", "/", "", many[:3000]...), nil, true)},
+		maneuver{"HTTP: slow huge headers", httpPort, 100, slowly([]byte("GET / HTTP/1.1\r\n" + lines.String()))},
+		maneuver{"HTTP: slow bodies", httpPort, 100, slowly(post("/v1/session", "wrong", 1000, nil))})
+}
+
+// post returns an HTTP/1 request whose body may be shorter than it claims.
+func post(path, token string, length int, body []byte) []byte {
+	const head = "POST %s HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer %s\r\nContent-Length: %d\r\n\r\n"
+	return append(fmt.Appendf(nil, head, path, token, length), body...)
+}
+
+func tenantAttacks(p plan) []maneuver {
+	grpc := func(method string) []byte { return headers("POST", method, p.Hostile) }
+	subscribe, latest := grpc(api.Stream_Subscribe_FullMethodName), grpc(api.Messages_GetLatest_FullMethodName)
+	send, publish := grpc(api.Messages_Send_FullMethodName), grpc(api.Stream_Publish_FullMethodName)
+	status, rightless := grpc(api.Stream_GetStatus_FullMethodName), headers("POST", api.Stream_Subscribe_FullMethodName, p.Rightless)
+	heavy := &api.SubscribeRequest{}
+	for i := range 3125 {
+		heavy.Filters = append(heavy.Filters, fmt.Sprint("hostile/", i, strings.Repeat("/a", 30)))
+	}
+	read := func(name string) []byte {
+		return encode(&api.SubscribeRequest{Filters: []string{name}, MaxBatchBytes: 4 << 20})
+	}
+	ask, nothing := encode(&api.GetLatestRequest{Topic: largeTopic}), encode(&api.GetStatusRequest{})
+	large := encode(&api.SendRequest{Messages: []*api.Message{{Topic: "hostile/a", Payload: make([]byte, 7<<20)}}})
+	lists := &api.Message{Topic: "hostile/a"}
+	lists.ProtoReflect().SetUnknown(bytes.Repeat([]byte{0x12, 0}, 500_000)) // empty headers
+	var b message.Builder
+	b.Add(0, message.Entry{Topic: "hostile/flood", Draft: message.Draft{Payload: make([]byte, 500<<10)}})
+	batches := bytes.Repeat(encode(&api.PublishRequest{Batch: b.Encode(nil, message.ProducerID{})}), 15)
+	emptyRead := encode(&api.SubscribeRequest{Filters: []string{"hostile/idle"}, UntilTip: true})
+	emptyLookup := encode(&api.GetLatestRequest{Topic: "hostile/idle"})
+	describe := grpc(reflection.ServerReflection_ServerReflectionInfo_FullMethodName)
+	question := &reflection.ServerReflectionRequest_FileContainingSymbol{FileContainingSymbol: "chorale.v1.Stream"}
+	questions := bytes.Repeat(encode(&reflection.ServerReflectionRequest{MessageRequest: question}), 100)
+	junk := bytes.Repeat([]byte(`{"topic":"honest/a"}`+"\n"), 50_000)
+	return []maneuver{
+		{"tenant: heavy filters without rights", apiPort, 2, calls(endless, maxWindow, rightless, encode(heavy), true)},
+		{"tenant: heavy filters", apiPort, 2, calls(endless, maxWindow, subscribe, encode(heavy), true)},
+		{"tenant: unread responses", apiPort, 4, calls(400, 0, latest, ask, true)},
+		{"tenant: unread subscriptions", apiPort, 4, calls(400, 0, subscribe, read(largeTopic), true)},
+		{"tenant: responses, socket unread", apiPort, 20, deaf(100, latest, ask)},
+		{"tenant: idle subscriptions", apiPort, 2, calls(endless, maxWindow, subscribe, read("hostile/idle"), true)},
+		{"tenant: calls without requests", apiPort, 2, calls(endless, maxWindow, send, nil, false)},
+		{"tenant: half requests", apiPort, 2, calls(100, maxWindow, send, large[:len(large)-1], false)},
+		{"tenant: long lists", apiPort, 2, calls(endless, maxWindow, send, encode(&api.SendRequest{Messages: []*api.Message{lists}}), true)},
+		{"tenant: publish flood", apiPort, 2, calls(endless, maxWindow, publish, batches, true)},
+		{"tenant: empty batches", apiPort, 2, calls(endless, 0, publish, make([]byte, 5<<20), false)},
+		{"tenant: empty publish streams", apiPort, 2, calls(endless, maxWindow, publish, nil, true)},
+		{"tenant: empty reads", apiPort, 2, calls(endless, maxWindow, subscribe, emptyRead, true)},
+		{"tenant: empty lookups", apiPort, 2, calls(endless, maxWindow, latest, emptyLookup, true)},
+		{"tenant: reflection flood", apiPort, 2, calls(endless, maxWindow, describe, questions, true)},
+		{"tenant: rapid reset", apiPort, 2, rapidReset(subscribe, read(largeTopic))},
+		{"tenant: frame flood", apiPort, 2, frameFlood(status, nothing)},
+		{"tenant: status flood", apiPort, 2, calls(endless, maxWindow, status, nothing, true)},
+		{"tenant: idle connections", apiPort, 300, calls(1, maxWindow, status, nothing, true)},
+		{"tenant: handshake flood", httpPort, 20, func(l *line) {
+			l.secure("http/1.1")
+			l.count(1)
+			l.send([]byte("GET /v1/status HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nAuthorization: Bearer " + p.Hostile + "\r\n\r\n"))
+			l.drain()
+		}},
+		{"tenant: unread feeds", httpPort, 4, calls(250, 0, headers("GET", "/v1/messages?filter="+largeTopic, p.Hostile), nil, true)},
+		{"tenant: metrics flood", httpPort, 2, calls(endless, maxWindow, headers("GET", "/metrics", p.Hostile), nil, true)},
+		{"tenant: slow large bodies", httpPort, 10, slowly(post("/v1/messages", p.Hostile, 32<<20, make([]byte, 30<<20)))},
+		{"tenant: refused batches", httpPort, 2, pipelined(post("/v1/messages", p.Hostile, len(junk), junk), true)},
+	}
+}

@@ -1,0 +1,242 @@
+package main
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"time"
+
+	"chorale/api"
+	"chorale/client"
+	"chorale/internal/procs"
+
+	"github.com/prometheus/procfs"
+)
+
+// heapShare is the part of its memory that a node in a container gives to Go's heap.
+const heapShare = 0.7
+
+// fortress is the cluster under attack.
+type fortress struct {
+	*procs.Cluster
+	root    *client.Client
+	tls     *tls.Config // without a client certificate
+	cgroups []string
+}
+
+func (f *fortress) start(ctx context.Context) (err error) {
+	if err := f.Secure(); err != nil {
+		return err
+	}
+	for _, n := range f.Nodes {
+		n.Launch = func(cmd *exec.Cmd) error {
+			cmd.Env = append(cmd.Env, fmt.Sprintf("GOMEMLIMIT=%.0fMiB", heapShare*float64(*memoryMiB)))
+			if err := cmd.Start(); err != nil {
+				return err
+			}
+			f.confine(cmd.Process.Pid)
+			return nil
+		}
+	}
+	files := f.Certs.Files(f.Nodes[0].Name)
+	files.Cert, files.Key = "", ""
+	if f.tls, err = files.ClientConfig(); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	if err := f.Start(ctx); err != nil {
+		return err
+	}
+	f.root, err = procs.Dial(f.Nodes...)
+	return err
+}
+
+// confine moves a process into a new cgroup below that of this program, with the memory limit. It does nothing if the system
+// doesn't allow that.
+func (f *fortress) confine(pid int) {
+	own, _ := os.ReadFile("/proc/self/cgroup")
+	for _, version := range []struct{ line, mount, limit string }{
+		{`(?m)^\d+:memory:(.*)$`, "/sys/fs/cgroup/memory", "memory.limit_in_bytes"},
+		{`(?m)^0::(.*)$`, "/sys/fs/cgroup", "memory.max"},
+	} {
+		path := regexp.MustCompile(version.line).FindSubmatch(own)
+		if path == nil {
+			continue
+		}
+		dir := filepath.Join(version.mount, string(path[1]), fmt.Sprint("siege-", pid))
+		if os.Mkdir(dir, 0o755) != nil {
+			continue
+		}
+		if set(dir, version.limit, *memoryMiB<<20) == nil && set(dir, "cgroup.procs", int64(pid)) == nil {
+			f.cgroups = append(f.cgroups, dir)
+			return
+		}
+		os.Remove(dir)
+	}
+}
+
+// set writes to a control file. It creates none, so it fails in an ordinary directory.
+func set(dir, name string, value int64) error {
+	file, err := os.OpenFile(filepath.Join(dir, name), os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprint(file, value)
+	return errors.Join(err, file.Close())
+}
+
+func (f *fortress) enforcement() string {
+	if len(f.cgroups) == len(f.Nodes) {
+		return "a cgroup and GOMEMLIMIT"
+	}
+	return "GOMEMLIMIT; no cgroup is available"
+}
+
+func (f *fortress) close() {
+	if f.root != nil {
+		f.root.Close()
+	}
+	f.Stop()
+	for _, dir := range f.cgroups {
+		os.Remove(dir)
+	}
+}
+
+// token creates a token that may publish and subscribe to the filters.
+func (f *fortress) token(ctx context.Context, name string, filters ...string) (secret string, err error) {
+	err = f.root.Access(ctx, func(ctx context.Context, a api.AccessClient) error {
+		r, err := a.CreateToken(ctx, &api.CreateTokenRequest{Name: name, Rights: &api.Rights{Publish: filters, Subscribe: filters}})
+		secret = r.GetSecret()
+		return err
+	})
+	return secret, err
+}
+
+func (f *fortress) dial(token string, nodes ...*procs.Node) (*client.Client, error) {
+	var addresses []string
+	for _, n := range nodes {
+		addresses = append(addresses, n.API)
+	}
+	return client.Dial(addresses, client.Options{TLS: f.tls, Token: token, Fixed: true, ConnectTimeout: -1})
+}
+
+// hostileBytes is the only quota of the hostile tenant, per second and node. Without it, the test would fill the disk.
+const hostileBytes = 2 << 20
+
+// plan creates the hostile tenant, and large messages for it to ask for.
+func (f *fortress) plan(ctx context.Context) (p plan, err error) {
+	p = plan{Duration: *duration, Sources: *sources, Only: *only}
+	for _, n := range f.Nodes {
+		p.Nodes = append(p.Nodes, ports{n.API, n.HTTP, n.Raft, n.Gossip})
+	}
+	if p.Hostile, err = f.token(ctx, "hostile", "hostile/**"); err != nil {
+		return p, err
+	}
+	if p.Rightless, err = f.token(ctx, "rightless"); err != nil {
+		return p, err
+	}
+	publisher, err := f.root.Publisher(client.PublisherOptions{})
+	if err != nil {
+		return p, err
+	}
+	for range 16 {
+		if _, err := publisher.Publish(ctx, client.Message{Topic: largeTopic, Payload: make([]byte, 1<<20)}).Wait(ctx); err != nil {
+			return p, err
+		}
+	}
+	return p, errors.Join(publisher.Close(ctx), f.root.Access(ctx, func(ctx context.Context, a api.AccessClient) error {
+		_, err := a.SetQuota(ctx, &api.Quota{Token: "hostile", BytesPerSecond: hostileBytes})
+		return err
+	}))
+}
+
+// term returns the highest term of Raft that a node reports.
+func (f *fortress) term(ctx context.Context) (term int64) {
+	for _, n := range f.Nodes {
+		s, _ := f.root.Status(ctx, n.API) // report says if a node has ended
+		term = max(term, int64(s.GetRaftTerm()))
+	}
+	return term
+}
+
+var closedLine = regexp.MustCompile(`(?m)^chorale_connections_closed_total\{reason="(\w+)"\} ([1-9]\S*)$`)
+
+// report prints what the siege has cost each node. It fails if a node has ended, exceeded its memory, or had a panic.
+func (f *fortress) report(ctx context.Context) (failed error) {
+	for _, n := range f.Nodes {
+		if err := f.reportNode(ctx, n); err != nil {
+			failed = errors.Join(failed, fmt.Errorf("node %s: %w", n.Name, err))
+		}
+	}
+	return failed
+}
+
+func (f *fortress) reportNode(ctx context.Context, n *procs.Node) error {
+	select {
+	case <-n.Exited():
+		return errors.New("it has ended")
+	default:
+	}
+	process, err := procfs.NewProc(n.PID())
+	if err != nil {
+		return err
+	}
+	status, statusErr := process.NewStatus()
+	stat, statErr := process.Stat()
+	metrics, metricsErr := f.metrics(ctx, n)
+	if err := errors.Join(statusErr, statErr, metricsErr); err != nil {
+		return err
+	}
+	peak, closed := int64(status.VmHWM>>20), ""
+	for _, m := range closedLine.FindAllStringSubmatch(metrics, -1) {
+		closed += fmt.Sprintf(" %s=%s", m[1], m[2])
+	}
+	fmt.Printf("node %s: peak RSS %d MiB, %.0f s of CPU, connections closed:%s\n", n.Name, peak, stat.CPUTime(), closed)
+	switch {
+	case peak > *memoryMiB:
+		return fmt.Errorf("it took %d MiB", peak)
+	case !strings.Contains(metrics, "\nchorale_handler_panics_total 0\n"):
+		return errors.New("a request caused a panic")
+	}
+	return nil
+}
+
+func (f *fortress) metrics(ctx context.Context, n *procs.Node) (string, error) {
+	o, err := n.ClientOptions()
+	if err != nil {
+		return "", err
+	}
+	return request(ctx, o.TLS, "", "GET", "https://"+n.HTTP+"/metrics")
+}
+
+// request makes an HTTP request on a new connection, and returns the body of a successful response.
+func request(ctx context.Context, config *tls.Config, token, method, url string) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	q, err := http.NewRequestWithContext(ctx, method, url, nil)
+	if err != nil {
+		return "", err
+	}
+	if token != "" {
+		q.Header.Set("Authorization", "Bearer "+token)
+	}
+	r, err := (&http.Transport{TLSClientConfig: config.Clone(), DisableKeepAlives: true}).RoundTrip(q)
+	if err != nil {
+		return "", err
+	}
+	defer r.Body.Close()
+	body, err := io.ReadAll(r.Body)
+	if err == nil && r.StatusCode >= http.StatusMultipleChoices {
+		err = fmt.Errorf("%s: %s", r.Status, body)
+	}
+	return string(body), err
+}
