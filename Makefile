@@ -62,7 +62,7 @@ lint: ## run gofmt, go vet, staticcheck and govulncheck; check the other modules
 
 .PHONY: demo
 demo: build ## start three nodes, import a stream, kill the leader, compact, recover, compare
-	@$(GO) build -o bin/demo ./internal/demo && exec bin/demo
+	@$(GO) build -o bin/demo ./cmd/demo && exec bin/demo
 
 .PHONY: sim
 sim: ## simulate HISTORIES=10000 clusters, from seed FROM=1; each finding prints how to repeat it
@@ -89,23 +89,23 @@ planted: ## plant bugs in a real binary, and check that chorale-chaos finds them
 .PHONY: jepsen
 jepsen: sim planted chaos ## run make sim, planted and chaos, the mutation tests, and ROUNDS=20 rounds of killing processes
 	$(GO) test -count=1 -timeout 0 -v ./jepsen/mutations
-	$(GO) test -count=1 -timeout 0 -v ./jepsen/procs -rounds $(ROUNDS)
+	$(GO) test -count=1 -timeout 0 -v ./jepsen/e2e -rounds $(ROUNDS)
 
 .PHONY: life
 life: ## publish 5,000 messages per second while nodes are added, removed and replaced; ROUNDS=20
-	$(GO) test -count=1 -timeout 30m -parallel 1 -v -run 'TestLife$$|TestMembers$$' ./jepsen/procs -rate 5000 -rounds $(ROUNDS) -calm 3s -gap 2s
+	$(GO) test -count=1 -timeout 30m -parallel 1 -v -run 'TestLife$$|TestMembers$$' ./jepsen/e2e -rate 5000 -rounds $(ROUNDS) -calm 3s -gap 2s
 
 .PHONY: rolling
 rolling: ## restart three nodes in turn under load, each at a new address after DOWN=30s (Linux); ARGS='-rate 5000 -kill'
-	$(GO) test -count=1 -timeout 30m -v -run 'TestRolling$$' ./jepsen/procs -down $(DOWN) -rate 2000 $(ARGS)
+	$(GO) test -count=1 -timeout 30m -v -run 'TestRolling$$' ./jepsen/e2e -down $(DOWN) -rate 2000 $(ARGS)
 
 .PHONY: soak
 soak: ## use all of package client for SOAK=2h while nodes are killed and paused (needs a C compiler)
-	$(GO) test -race -count=1 -timeout 0 -v -run 'TestSoak$$' ./jepsen/procs -soak $(SOAK)
+	$(GO) test -race -count=1 -timeout 0 -v -run 'TestSoak$$' ./jepsen/e2e -soak $(SOAK)
 
 .PHONY: pysoak
 pysoak: ## fork, interrupt and cancel the Python client for PYSOAK=30m while nodes fail (needs python3); ARGS='-seed 2'
-	$(GO) test -count=1 -timeout 0 -v -run 'TestPythonSoak$$' ./clients -soak $(PYSOAK) $(ARGS)
+	$(GO) test -count=1 -timeout 0 -v -run 'TestPythonSoak$$' ./client/interop -soak $(PYSOAK) $(ARGS)
 
 .PHONY: siege
 siege: build ## attack three nodes with 1 GiB each for SIEGE=10m, while an honest tenant uses them (Linux); ARGS='-attacks tenant'
@@ -114,7 +114,7 @@ siege: build ## attack three nodes with 1 GiB each for SIEGE=10m, while an hones
 
 .PHONY: interop
 interop: ## test other clients on a secured cluster (needs openssl, curl, grpcurl, chromium)
-	$(GO) test -count=1 -v -run 'TestTools$$' ./clients -tools
+	$(GO) test -count=1 -v -run 'TestTools$$' ./client/interop -tools
 
 .PHONY: alerts
 alerts: ## test the alert rules (needs promtool, from Prometheus)
@@ -125,13 +125,13 @@ alerts: ## test the alert rules (needs promtool, from Prometheus)
 # deploy/check is a separate module, so that Chorale doesn't depend on Kubernetes and the OpenTelemetry Collector.
 .PHONY: deploy
 deploy: alerts ## test the dashboard, the Kubernetes manifests and traces (needs docker, prometheus)
-	$(GO) test -count=1 ./internal/container -prometheus
+	$(GO) test -count=1 ./deploy/container -prometheus
 	cd deploy/check && $(GO) test -count=1 -timeout 20m .
 
-# node/console/browsertest is a separate module, so that Chorale doesn't depend on a browser driver.
+# node/web/console/browsertest is a separate module, so that Chorale doesn't depend on a browser driver.
 .PHONY: console
 console: build ## click through the console on a secured cluster (needs chromium); ARGS='-topics 20000 -screenshots DIR'
-	cd node/console/browsertest && $(GO) test -count=1 -timeout 30m -v . -chorale $(CURDIR)/bin/chorale $(ARGS)
+	cd node/web/console/browsertest && $(GO) test -count=1 -timeout 30m -v . -chorale $(CURDIR)/bin/chorale $(ARGS)
 
 .PHONY: upgrade
 upgrade: ## upgrade a cluster from OLD=COMMIT to this tree under load
@@ -139,30 +139,30 @@ upgrade: ## upgrade a cluster from OLD=COMMIT to this tree under load
 	@dir=$$(mktemp -d) && trap "git worktree remove --force $$dir/tree; rm -rf $$dir" EXIT && \
 	  git worktree add --quiet --detach $$dir/tree '$(OLD)' && \
 	  (cd $$dir/tree && $(GO) build -ldflags '-X main.version=$(OLD)' -o $$dir/chorale ./cmd/chorale) && \
-	  $(GO) test -count=1 -timeout 10m -v -run 'TestUpgrade$$' ./jepsen/procs -old $$dir/chorale
+	  $(GO) test -count=1 -timeout 10m -v -run 'TestUpgrade$$' ./jepsen/e2e -old $$dir/chorale
 
 .PHONY: bench
 bench: ## run the Go benchmarks; docs/benchmarks.md has the others
 	$(GO) test -run '^$$' -bench . -benchmem ./...
 
-# This takes about 15 minutes on an idle machine. bench/compare is a separate module, so that Chorale doesn't depend on NATS.
+# This takes about 15 minutes on an idle machine. cmd/bench/compare is a separate module, so that Chorale doesn't depend on NATS.
 .PHONY: compare
 compare: build ## run the same workload on Chorale and NATS JetStream; ARGS='-scenarios publish -rounds 1'
-	cd bench/compare && $(GO) run . -chorale $(CURDIR)/bin/chorale -report $(CURDIR)/bin/compare.html $(ARGS)
+	cd cmd/bench/compare && $(GO) run . -chorale $(CURDIR)/bin/chorale -report $(CURDIR)/bin/compare.html $(ARGS)
 
 .PHONY: fairness
 fairness: build ## measure a quiet tenant beside a noisy one, with and without --fair-share; at most 3 minutes
-	timeout 180 $(GO) test -run '^$$' -bench FairShare -benchtime 3x ./bench/load -chorale $(CURDIR)/bin/chorale $(ARGS)
+	timeout 180 $(GO) test -run '^$$' -bench FairShare -benchtime 3x ./cmd/bench/load -chorale $(CURDIR)/bin/chorale $(ARGS)
 
 .PHONY: history
 history: build ## measure recoveries while the history of a node grows (Linux); ARGS='-steps 10M,100M -stream FILE'
-	$(GO) build -o bin/history ./bench/history
+	$(GO) build -o bin/history ./cmd/bench/history
 	bin/history -json bin/history.json -plot bin/history.svg $(ARGS)
 
 .PHONY: splits
 splits: ## merge one history with three splits, and compare what readers pay; ARGS='-stream FILE -length 3laps'
-	$(GO) build -o bin/splits ./bench/splits
-	bin/splits -stream testdata/forge.tsv.zst -json bin/splits.json $(ARGS)
+	$(GO) build -o bin/splits ./cmd/bench/splits
+	bin/splits -stream internal/tsv/testdata/forge.tsv.zst -json bin/splits.json $(ARGS)
 
 # The S3 server is installed outside the module, so that Chorale doesn't depend on it.
 bin/versitygw:
@@ -170,7 +170,7 @@ bin/versitygw:
 
 .PHONY: objects
 objects: build bin/versitygw ## move 4 GiB to a real S3 server, and measure reads; ARGS='-history 102400 -local 5120'
-	$(GO) test -count=1 -timeout 3h -v ./bench/objectstore -chorale $(CURDIR)/bin/chorale -versitygw $(CURDIR)/bin/versitygw $(ARGS)
+	$(GO) test -count=1 -timeout 3h -v ./cmd/bench/objectstore -chorale $(CURDIR)/bin/chorale -versitygw $(CURDIR)/bin/versitygw $(ARGS)
 
 .PHONY: props
 props: ## run the packages that have property tests, with CHECKS=1000 cases for each property

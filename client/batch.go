@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/message"
-	"chorale/topic"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 
 	"google.golang.org/grpc/mem"
 )

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"chorale/api"
-	"chorale/message"
+	"chorale/internal/message"
 
 	"pgregory.net/rapid"
 )

@@ -10,9 +10,9 @@ import (
 	"testing"
 
 	"chorale/api"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/internal/verify"
-	"chorale/message"
-	"chorale/topic"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/mem"

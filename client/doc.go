@@ -9,7 +9,7 @@
 //
 // # TLS and tokens
 //
-// For a cluster with TLS, you need its CA and a secret from "chorale token create". Package chorale/certs loads the CA:
+// For a cluster with TLS, you need its CA and a secret from "chorale token create". Package chorale/internal/certs loads the CA:
 //
 //	config, err := certs.Files{CA: "ca.crt"}.ClientConfig()
 //	c, err := client.Dial(addresses, client.Options{TLS: config, Token: os.Getenv("CHORALE_TOKEN")})

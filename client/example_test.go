@@ -8,8 +8,8 @@ import (
 	"os"
 	"time"
 
-	"chorale/certs"
 	"chorale/client"
+	"chorale/internal/certs"
 )
 
 func Example() {

@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/message"
-	"chorale/retention"
-	"chorale/topic"
+	"chorale/internal/message"
+	"chorale/internal/retention"
+	"chorale/internal/topic"
 )
 
 // expires deletes the messages before seq in the topics that match the filter. The fake node then reports

@@ -5,7 +5,7 @@ import (
 	"context"
 
 	"chorale/api"
-	"chorale/topic"
+	"chorale/internal/topic"
 )
 
 // Latest begins with the current state: the last message of each matching topic, in the order of the stream. All later

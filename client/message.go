@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/message"
 	"chorale/internal/verify"
-	"chorale/message"
 )
 
 // Header is a key and a value of a message. Headers keep their order.

@@ -3,8 +3,8 @@ package client
 import (
 	"fmt"
 
+	"chorale/internal/topic"
 	"chorale/internal/verify"
-	"chorale/topic"
 )
 
 // Position is where a subscription can continue. The matching messages up to Seq have been delivered, and no others. A

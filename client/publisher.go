@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"chorale/internal/message"
 	"chorale/internal/wait"
-	"chorale/message"
 
 	"golang.org/x/sync/semaphore"
 )

@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"chorale/message"
+	"chorale/internal/message"
 )
 
 // inBubble runs a test in virtual time. The client and its fake nodes talk through

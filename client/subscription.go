@@ -12,9 +12,9 @@ import (
 	"unicode/utf8"
 
 	"chorale/api"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/internal/verify"
-	"chorale/message"
-	"chorale/topic"
 )
 
 // Start says where a subscription begins. The zero value is First.

@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/message"
-	"chorale/topic"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"

@@ -1,6 +1,6 @@
 package compactor
 
-import "chorale/topic"
+import "chorale/internal/topic"
 
 // These simpler splits are baselines to compare Adaptive with, in `chorale split` and in tests.
 

@@ -6,7 +6,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"chorale/message"
+	"chorale/internal/message"
 	"chorale/segments"
 )
 

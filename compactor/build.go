@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"slices"
 
-	"chorale/retention"
+	"chorale/internal/retention"
 	"chorale/segments"
 )
 

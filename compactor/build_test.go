@@ -9,11 +9,11 @@ import (
 	"slices"
 	"testing"
 
-	"chorale/disk"
-	"chorale/message"
-	"chorale/retention"
+	"chorale/internal/disk"
+	"chorale/internal/message"
+	"chorale/internal/retention"
+	"chorale/internal/topic"
 	"chorale/segments"
-	"chorale/topic"
 
 	"pgregory.net/rapid"
 )

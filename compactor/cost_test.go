@@ -9,16 +9,16 @@ import (
 	"slices"
 	"testing"
 
+	"chorale/internal/topic"
 	"chorale/internal/tsv"
 	"chorale/segments"
-	"chorale/topic"
 )
 
 // TestRecoveryCost compacts part of a real stream and recovers subtrees that hold about 1 % of
 // it. A reader with an empty cache must not read much more from disk than it delivers.
 func TestRecoveryCost(t *testing.T) {
 	h := newHistory(t, 1)
-	f, err := os.Open("../testdata/forge.tsv.zst")
+	f, err := os.Open("../internal/tsv/testdata/forge.tsv.zst")
 	h.check(err)
 	defer f.Close()
 	next, stop := iter.Pull2(tsv.Lines(f))

@@ -6,7 +6,7 @@ import (
 	"sort"
 	"strings"
 
-	"chorale/topic"
+	"chorale/internal/topic"
 )
 
 const (

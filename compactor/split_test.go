@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"chorale/topic"
+	"chorale/internal/topic"
 
 	"github.com/cockroachdb/datadriven"
 	"pgregory.net/rapid"

@@ -4,7 +4,7 @@ import (
 	"context"
 	"sync/atomic"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/segments"
 )
 

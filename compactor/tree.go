@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"chorale/topic"
+	"chorale/internal/topic"
 )
 
 // Volume is the size of a topic in the range being compacted.

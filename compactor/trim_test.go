@@ -6,9 +6,9 @@ import (
 	"slices"
 	"testing"
 
-	"chorale/retention"
+	"chorale/internal/retention"
+	"chorale/internal/topic"
 	"chorale/segments"
-	"chorale/topic"
 
 	"pgregory.net/rapid"
 )

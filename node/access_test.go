@@ -15,8 +15,8 @@ import (
 	"testing"
 
 	"chorale/api"
-	"chorale/certs"
-	"chorale/message"
+	"chorale/internal/certs"
+	"chorale/internal/message"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"

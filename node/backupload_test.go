@@ -8,10 +8,10 @@ import (
 	"testing"
 
 	"chorale/api"
-	"chorale/backup"
 	"chorale/client"
-	"chorale/disk"
-	"chorale/message"
+	"chorale/internal/disk"
+	"chorale/internal/message"
+	"chorale/node/backup"
 )
 
 // TestBackupUnderLoad takes backups while clients publish and a node stops. Each backup must be a prefix of

@@ -14,18 +14,18 @@ import (
 	"strings"
 	"time"
 
-	"chorale/certs"
 	"chorale/compactor"
-	"chorale/message"
+	"chorale/internal/certs"
+	"chorale/internal/message"
 	"chorale/node/datadir"
-	"chorale/node/files"
+	"chorale/node/monitor/traces"
+	"chorale/node/repair"
 	"chorale/node/replica"
-	"chorale/node/secure"
-	"chorale/node/traces"
+	"chorale/node/transport/secure"
 	"chorale/node/web"
-	"chorale/objects"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
+	"chorale/segments/objects"
 
 	"github.com/KimMachineGun/automemlimit/memlimit"
 	"github.com/hashicorp/raft"
@@ -216,7 +216,7 @@ func (c Config) checkLists() error {
 }
 
 func (c Config) checkStore() error {
-	if c.ObjectStore == nil && c.LocalHistory != (files.LocalHistory{}) {
+	if c.ObjectStore == nil && c.LocalHistory != (repair.LocalHistory{}) {
 		return &ConfigError{"object-store", "", "local-history needs an object store for the older files; to delete them instead, use chorale retention set"}
 	}
 	return nil

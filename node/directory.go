@@ -7,7 +7,7 @@ import (
 
 	"chorale/api"
 	"chorale/membership"
-	"chorale/node/handshake"
+	"chorale/node/transport/handshake"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 

@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/node/datadir"
 
 	"github.com/hashicorp/go-hclog"

@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"chorale/message"
+	"chorale/internal/message"
+	"chorale/node/consensus/raftlog"
 	"chorale/node/datadir"
-	"chorale/node/raftlog"
 
 	"github.com/google/uuid"
 	"github.com/hashicorp/go-hclog"

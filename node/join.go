@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/internal/wait"
 	"chorale/membership"
 	"chorale/membership/voters"

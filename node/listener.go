@@ -9,9 +9,9 @@ import (
 	"syscall"
 	"time"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/node/budget"
-	"chorale/node/handshake"
+	"chorale/node/transport/handshake"
 
 	"github.com/KimMachineGun/automemlimit/memlimit"
 	"github.com/hashicorp/go-hclog"

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/internal/procs"
+	"chorale/jepsen/procs"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/message"
+	"chorale/internal/message"
 
 	"github.com/google/uuid"
 	"google.golang.org/grpc"

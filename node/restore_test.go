@@ -10,10 +10,10 @@ import (
 	"testing"
 
 	"chorale/api"
-	"chorale/backup"
 	"chorale/client"
-	"chorale/disk"
-	"chorale/message"
+	"chorale/internal/disk"
+	"chorale/internal/message"
+	"chorale/node/backup"
 	"chorale/node/datadir"
 )
 

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/certs"
-	"chorale/node/secure"
+	"chorale/internal/certs"
+	"chorale/node/transport/secure"
 )
 
 const (

@@ -19,8 +19,8 @@ import (
 	"testing"
 	"time"
 
-	"chorale/certs"
 	"chorale/client"
+	"chorale/internal/certs"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
 )

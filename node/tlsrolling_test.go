@@ -13,9 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"chorale/certs"
 	"chorale/client"
-	"chorale/node/secure"
+	"chorale/internal/certs"
+	"chorale/node/transport/secure"
 
 	"golang.org/x/sync/errgroup"
 )

@@ -1,7 +1,7 @@
 package raftfsm
 
 import (
-	"chorale/access"
+	"chorale/internal/access"
 )
 
 // policyVersion is the current access policy. Its channel is closed when the policy is replaced.

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"testing"
 
-	"chorale/access"
-	"chorale/message"
+	"chorale/internal/access"
+	"chorale/internal/message"
 )
 
 // TestAccessAfterRestore checks that a node with a snapshot has the same tokens as one that applied the log, and counts topics

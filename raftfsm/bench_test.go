@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"chorale/message"
+	"chorale/internal/message"
 
 	"github.com/hashicorp/raft"
 )

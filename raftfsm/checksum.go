@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"chorale/message"
+	"chorale/internal/message"
 
 	"github.com/hashicorp/raft"
 )

@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"reflect"
 
+	"chorale/internal/message"
 	"chorale/internal/strictjson"
-	"chorale/message"
 	"chorale/raftfsm/frames"
 )
 

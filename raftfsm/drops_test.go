@@ -7,9 +7,9 @@ import (
 	"strings"
 	"testing"
 
-	"chorale/retention"
+	"chorale/internal/retention"
+	"chorale/internal/topic"
 	"chorale/segments"
-	"chorale/topic"
 
 	"pgregory.net/rapid"
 )

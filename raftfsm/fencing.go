@@ -3,8 +3,8 @@ package raftfsm
 import (
 	"errors"
 
-	"chorale/access"
-	"chorale/message"
+	"chorale/internal/access"
+	"chorale/internal/message"
 )
 
 // ErrFenced is the refusal of an OpenProducer that came after a higher instance.

@@ -4,10 +4,10 @@ import (
 	"bytes"
 	"io"
 
-	"chorale/disk"
+	"chorale/internal/disk"
+	"chorale/internal/topic"
 	"chorale/segments"
 	"chorale/tip"
-	"chorale/topic"
 
 	"github.com/hashicorp/raft"
 )

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"strings"
 
-	"chorale/retention"
+	"chorale/internal/retention"
 )
 
 // ErrBadForget is returned if the IDs of a Forget aren't ascending.

@@ -8,11 +8,11 @@ import (
 	"sync"
 	"testing"
 
-	"chorale/access"
-	"chorale/message"
-	"chorale/recovery"
-	"chorale/retention"
-	"chorale/topic"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/internal/retention"
+	"chorale/internal/topic"
+	"chorale/node/recovery"
 )
 
 // publishNames publishes one message to each topic. Its payload is the topic's name.

@@ -9,12 +9,12 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"chorale/access"
+	"chorale/internal/access"
+	"chorale/internal/retention"
+	"chorale/internal/topic"
 	"chorale/raftfsm/members"
-	"chorale/retention"
 	"chorale/segments"
 	"chorale/tip"
-	"chorale/topic"
 
 	"github.com/hashicorp/raft"
 )

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"chorale/retention"
+	"chorale/internal/retention"
 	"chorale/segments"
 )
 

@@ -3,7 +3,7 @@ package raftfsm
 import (
 	"testing"
 
-	"chorale/message"
+	"chorale/internal/message"
 	"chorale/segments"
 )
 

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"slices"
 
-	"chorale/retention"
-	"chorale/topic"
+	"chorale/internal/retention"
+	"chorale/internal/topic"
 )
 
 // TrimTopics is the command that enforces a rule with KeepLast. It raises the trim points of individual topics.

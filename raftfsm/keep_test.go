@@ -4,8 +4,8 @@ import (
 	"errors"
 	"testing"
 
-	"chorale/message"
-	"chorale/retention"
+	"chorale/internal/message"
+	"chorale/internal/retention"
 	"chorale/segments"
 )
 

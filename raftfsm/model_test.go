@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"chorale/disk"
-	"chorale/message"
+	"chorale/internal/disk"
+	"chorale/internal/message"
 
 	"pgregory.net/rapid"
 )

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"sort"
 
-	"chorale/access"
-	"chorale/message"
+	"chorale/internal/access"
+	"chorale/internal/message"
 
 	"github.com/cespare/xxhash/v2"
 )

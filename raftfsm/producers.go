@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"cmp"
 
-	"chorale/access"
-	"chorale/message"
+	"chorale/internal/access"
+	"chorale/internal/message"
 )
 
 // All teams share these limits. At a limit, the team that holds the most gives something up. So a team that holds less

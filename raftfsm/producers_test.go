@@ -7,9 +7,9 @@ import (
 	"slices"
 	"testing"
 
-	"chorale/access"
-	"chorale/disk"
-	"chorale/message"
+	"chorale/internal/access"
+	"chorale/internal/disk"
+	"chorale/internal/message"
 
 	"pgregory.net/rapid"
 )

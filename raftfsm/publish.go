@@ -6,9 +6,9 @@ import (
 	"slices"
 	"unsafe"
 
-	"chorale/access"
-	"chorale/message"
-	"chorale/topic"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 )
 
 // scratch is memory that Apply reuses.

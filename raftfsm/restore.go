@@ -10,11 +10,11 @@ import (
 	"io"
 	"math"
 
-	"chorale/access"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/internal/retention"
 	"chorale/internal/strictjson"
-	"chorale/message"
 	"chorale/raftfsm/frames"
-	"chorale/retention"
 	"chorale/segments"
 )
 

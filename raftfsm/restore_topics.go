@@ -5,9 +5,9 @@ import (
 	"strings"
 	"unsafe"
 
+	"chorale/internal/topic"
 	"chorale/raftfsm/frames"
 	"chorale/segments"
-	"chorale/topic"
 )
 
 // topicChanges is the difference between the topics of this node and those of a snapshot.

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"chorale/message"
+	"chorale/internal/message"
 	"chorale/segments"
 
 	"pgregory.net/rapid"

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"strings"
 
-	"chorale/access"
-	"chorale/retention"
+	"chorale/internal/access"
+	"chorale/internal/retention"
 )
 
 // teamShare says how much of a limit on rules a team may use: a tenth of what all others leave free.

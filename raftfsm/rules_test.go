@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"testing"
 
-	"chorale/access"
-	"chorale/retention"
+	"chorale/internal/access"
+	"chorale/internal/retention"
 )
 
 // token creates a token that administers a filter.

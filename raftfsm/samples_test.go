@@ -3,10 +3,10 @@ package raftfsm
 import (
 	"encoding/json"
 
-	"chorale/access"
-	"chorale/message"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/internal/retention"
 	"chorale/raftfsm/members"
-	"chorale/retention"
 	"chorale/segments"
 	"chorale/segments/manifest"
 )

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"io"
 
+	"chorale/internal/topic"
 	"chorale/segments"
-	"chorale/topic"
 
 	"github.com/hashicorp/raft"
 )

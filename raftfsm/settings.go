@@ -6,8 +6,8 @@ import (
 	"errors"
 	"fmt"
 
-	"chorale/message"
-	"chorale/topic"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 )
 
 // ErrBadSettings means that a setting is out of range.

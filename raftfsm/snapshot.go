@@ -8,13 +8,13 @@ import (
 	"maps"
 	"slices"
 
-	"chorale/access"
-	"chorale/message"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/internal/retention"
+	"chorale/internal/topic"
 	"chorale/raftfsm/frames"
 	"chorale/raftfsm/members"
-	"chorale/retention"
 	"chorale/segments"
-	"chorale/topic"
 
 	"github.com/hashicorp/raft"
 )

@@ -12,11 +12,11 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"chorale/disk"
-	"chorale/message"
+	"chorale/internal/disk"
+	"chorale/internal/message"
+	"chorale/internal/retention"
 	"chorale/raftfsm/frames"
 	"chorale/raftfsm/members"
-	"chorale/retention"
 	"chorale/segments"
 
 	"github.com/hashicorp/raft"

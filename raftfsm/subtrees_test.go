@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"chorale/message"
-	"chorale/retention"
-	"chorale/topic"
+	"chorale/internal/message"
+	"chorale/internal/retention"
+	"chorale/internal/topic"
 
 	"pgregory.net/rapid"
 )

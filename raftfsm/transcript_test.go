@@ -7,11 +7,11 @@ import (
 	"testing"
 	"time"
 
-	"chorale/message"
+	"chorale/internal/message"
+	"chorale/internal/retention"
+	"chorale/internal/topic"
 	"chorale/raftfsm/members"
-	"chorale/retention"
 	"chorale/segments"
-	"chorale/topic"
 
 	"github.com/cockroachdb/datadriven"
 )

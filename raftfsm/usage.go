@@ -7,8 +7,8 @@ import (
 	"slices"
 	"unsafe"
 
-	"chorale/access"
-	"chorale/message"
+	"chorale/internal/access"
+	"chorale/internal/message"
 )
 
 // ErrOutdatedCount is returned for a Recount whose quota was removed in the meantime.

@@ -4,8 +4,8 @@ import (
 	"errors"
 	"testing"
 
-	"chorale/access"
-	"chorale/message"
+	"chorale/internal/access"
+	"chorale/internal/message"
 )
 
 // TestStoredBytes restores a snapshot after each publish. All messages have the same size.

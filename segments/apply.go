@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"slices"
 
-	"chorale/disk"
-	"chorale/message"
+	"chorale/internal/disk"
+	"chorale/internal/message"
 )
 
 // maxTarget limits the size of a memtable, so that relative seqs and offsets in its file fit into 32 bits.

@@ -5,9 +5,9 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"chorale/disk"
-	"chorale/message"
-	"chorale/topic"
+	"chorale/internal/disk"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 )
 
 // benchStream is a segment of size bytes of messages of 128 B over partitions, all

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/segments/format"
 	"chorale/segments/manifest"
 

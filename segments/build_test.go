@@ -10,7 +10,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 )
 
 // gatedDisk blocks the creation of each file until the test lets it continue.

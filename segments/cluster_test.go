@@ -10,10 +10,10 @@ import (
 	"strings"
 	"testing"
 
-	"chorale/disk"
-	"chorale/message"
+	"chorale/internal/disk"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/segments/format"
-	"chorale/topic"
 )
 
 // cluster is a set of nodes that apply the same log. Each builds files, loses and repairs them, and restarts

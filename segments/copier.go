@@ -4,9 +4,9 @@ import (
 	"io"
 	"slices"
 
-	"chorale/message"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/segments/format"
-	"chorale/topic"
 )
 
 // copier copies the messages of some topics from an input of a merge to a store. It decodes a block only if the block

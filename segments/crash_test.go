@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 )
 
 // crashNode is a node whose disk loses power at its n-th operation. What Raft

@@ -9,10 +9,10 @@ import (
 	"strings"
 	"testing"
 
-	"chorale/disk"
-	"chorale/message"
+	"chorale/internal/disk"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/segments/files"
-	"chorale/topic"
 )
 
 // damaged is a node with three files and a peer's copies of them; the tests below

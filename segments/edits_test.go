@@ -12,12 +12,12 @@ import (
 	"testing/synctest"
 	"time"
 
-	"chorale/disk"
-	"chorale/message"
-	"chorale/objects"
-	"chorale/objects/cold"
+	"chorale/internal/disk"
+	"chorale/internal/message"
 	"chorale/segments/format"
 	"chorale/segments/manifest"
+	"chorale/segments/objects"
+	"chorale/segments/objects/cold"
 )
 
 // A long history has ranges of rangeSeqs seqs, and rangeStores files in each.

@@ -4,10 +4,10 @@ import (
 	"errors"
 	"fmt"
 
-	"chorale/message"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/segments/files"
 	"chorale/segments/scan"
-	"chorale/topic"
 )
 
 // These types belong to Explain; see package scan.

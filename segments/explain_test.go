@@ -7,10 +7,10 @@ import (
 	"sync"
 	"testing"
 
-	"chorale/disk"
-	"chorale/message"
+	"chorale/internal/disk"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/segments/format"
-	"chorale/topic"
 )
 
 // watched is a file system that counts what is read.

@@ -8,11 +8,11 @@ import (
 	"slices"
 	"testing"
 
-	"chorale/disk"
-	"chorale/message"
+	"chorale/internal/disk"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/segments/files"
 	"chorale/segments/format"
-	"chorale/topic"
 )
 
 // stream makes messages and keeps the naive model beside them: a slice.

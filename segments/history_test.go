@@ -15,8 +15,8 @@ import (
 	"testing"
 	"weak"
 
-	"chorale/disk"
-	"chorale/message"
+	"chorale/internal/disk"
+	"chorale/internal/message"
 	"chorale/segments/format"
 )
 

@@ -6,7 +6,7 @@ import (
 	"sort"
 	"sync/atomic"
 
-	"chorale/message"
+	"chorale/internal/message"
 )
 
 // memtable holds consecutive messages until the manifest has their file. One goroutine appends. Readers take

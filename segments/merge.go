@@ -8,9 +8,9 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"chorale/internal/topic"
 	"chorale/internal/wait"
 	"chorale/segments/format"
-	"chorale/topic"
 )
 
 // MergeOptions describes a merge, which turns neighbouring ranges into one sorted run: files (stores) split by topic.

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"testing"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 )
 
 // handles counts the files that are open.

@@ -4,9 +4,9 @@ import (
 	"context"
 	"testing"
 
-	"chorale/disk"
-	"chorale/message"
-	"chorale/topic"
+	"chorale/internal/disk"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 )
 
 func TestAppendDoesNotAllocate(t *testing.T) {

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"testing"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/segments/format"
 )
 

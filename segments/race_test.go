@@ -9,9 +9,9 @@ import (
 	"sync"
 	"testing"
 
-	"chorale/disk"
-	"chorale/message"
-	"chorale/topic"
+	"chorale/internal/disk"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 )
 
 // TestEverythingAtOnce: one goroutine applies, one builds, one compacts, one repairs,

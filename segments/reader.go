@@ -7,10 +7,10 @@ import (
 	"slices"
 	"sync"
 
-	"chorale/message"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/segments/files"
 	"chorale/segments/scan"
-	"chorale/topic"
 )
 
 // Reader reads the wanted messages of the history in order. Not safe for concurrent use.

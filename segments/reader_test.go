@@ -6,8 +6,8 @@ import (
 	"slices"
 	"testing"
 
-	"chorale/disk"
-	"chorale/topic"
+	"chorale/internal/disk"
+	"chorale/internal/topic"
 
 	"pgregory.net/rapid"
 )

@@ -7,7 +7,7 @@ import (
 	"chorale/segments/manifest"
 )
 
-// Cold is a node's access to the object store; see package objects/cold.
+// Cold is a node's access to the object store; see package segments/objects/cold.
 type Cold interface {
 	// Open returns a file that reads from its object. It doesn't block.
 	Open(FileMeta, manifest.Object) (*files.File, error)

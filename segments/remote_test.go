@@ -12,14 +12,14 @@ import (
 	"testing/synctest"
 	"time"
 
-	"chorale/disk"
-	"chorale/message"
-	"chorale/objects"
-	"chorale/objects/cold"
-	"chorale/objects/faulty"
+	"chorale/internal/disk"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/segments/manifest"
+	"chorale/segments/objects"
+	"chorale/segments/objects/cold"
+	"chorale/segments/objects/faulty"
 	"chorale/segments/scan"
-	"chorale/topic"
 )
 
 // distantStore takes 20 ms for each read, and counts the reads that overlap an earlier one.

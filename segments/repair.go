@@ -7,7 +7,7 @@ import (
 	"slices"
 	"syscall"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/segments/files"
 	"chorale/segments/format"
 )

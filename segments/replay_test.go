@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 )
 
 // replaying returns a history that was restarted without a snapshot. built lists its existing files, which no

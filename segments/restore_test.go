@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"chorale/disk"
-	"chorale/topic"
+	"chorale/internal/disk"
+	"chorale/internal/topic"
 )
 
 // TestExplainDuringRestore moves the end backwards between two plans.

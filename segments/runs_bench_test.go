@@ -6,11 +6,11 @@ import (
 	"syscall"
 	"testing"
 
-	"chorale/disk"
-	"chorale/message"
+	"chorale/internal/disk"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/segments/format"
 	"chorale/segments/scan"
-	"chorale/topic"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 )
 
 // planNode is a node that compacts twice, drops a store and lets the oldest range expire, on a disk

@@ -7,10 +7,10 @@ import (
 	"strings"
 	"testing"
 
-	"chorale/disk"
-	"chorale/message"
+	"chorale/internal/disk"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/segments/format"
-	"chorale/topic"
 )
 
 // buildRun merges neighbouring ranges like a compaction job, and returns the edit that installs the stores.

@@ -10,9 +10,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"chorale/disk"
+	"chorale/internal/disk"
+	"chorale/internal/topic"
 	"chorale/segments/scan"
-	"chorale/topic"
 )
 
 // windowsInBudget is how many readers of all topics fit into the budget of a crowded history.

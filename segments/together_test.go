@@ -7,9 +7,9 @@ import (
 	"sync"
 	"testing"
 
-	"chorale/disk"
+	"chorale/internal/disk"
+	"chorale/internal/topic"
 	"chorale/segments/scan"
-	"chorale/topic"
 )
 
 // yielding is a file system that yields on each read, so that readers contend for blocks.

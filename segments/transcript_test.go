@@ -5,11 +5,11 @@ import (
 	"strings"
 	"testing"
 
-	"chorale/disk"
-	"chorale/message"
+	"chorale/internal/disk"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/segments/format"
 	"chorale/segments/scan"
-	"chorale/topic"
 
 	"github.com/cockroachdb/datadriven"
 )

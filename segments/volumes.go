@@ -7,8 +7,8 @@ import (
 	"io/fs"
 	"iter"
 
+	"chorale/internal/topic"
 	"chorale/segments/format"
-	"chorale/topic"
 )
 
 // Volumes returns the topics of some files of the manifest in tree order, with their totals over these files. The files

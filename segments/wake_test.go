@@ -6,7 +6,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 )
 
 // TestBuildSleepsUntilThereIsWork checks that Build wakes after a cut, and after an edit that removes a file.

@@ -6,12 +6,12 @@ import (
 	"testing"
 	"time"
 
-	"chorale/disk"
-	"chorale/message"
+	"chorale/internal/disk"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/raftfsm"
 	"chorale/segments"
 	"chorale/tip"
-	"chorale/topic"
 
 	"github.com/hashicorp/raft"
 )

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"testing"
 
-	"chorale/message"
-	"chorale/topic"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 )
 
 // TestStalled checks that a stalled reader keeps evicted chunks from being used again, and that they are

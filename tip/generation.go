@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 
 	"chorale/internal/memory"
-	"chorale/message"
+	"chorale/internal/message"
 )
 
 // generation is a ring with its partition indexes. ReplaceWith switches the tip to another generation.

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"chorale/message"
-	"chorale/topic"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 
 	"github.com/cockroachdb/datadriven"
 )

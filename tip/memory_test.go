@@ -10,7 +10,7 @@ import (
 	"time"
 	"unsafe"
 
-	"chorale/message"
+	"chorale/internal/message"
 )
 
 // TestMemory limits the memory of the indexes to 8 bytes per message and one block per partition. After

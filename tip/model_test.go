@@ -9,8 +9,8 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"chorale/message"
-	"chorale/topic"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 )
 
 var (

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"testing"
 
-	"chorale/message"
-	"chorale/topic"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 )
 
 // TestPlan checks that a reader of almost everything, or of a few new messages, scans, and that other

@@ -4,7 +4,7 @@ import (
 	"runtime"
 	"testing"
 
-	"chorale/message"
+	"chorale/internal/message"
 )
 
 // TestPartitionsLeaveNothingBehind checks that the index of many short-lived partitions is freed once the ring has evicted them.

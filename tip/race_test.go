@@ -12,8 +12,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"chorale/message"
-	"chorale/topic"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 )
 
 // TestLapped runs readers with a writer that overtakes them all the time. They must get each selected

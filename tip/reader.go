@@ -1,8 +1,8 @@
 package tip
 
 import (
-	"chorale/message"
-	"chorale/topic"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 )
 
 // Reader returns the selected messages in order. It is not safe for concurrent use. It needs no Close.

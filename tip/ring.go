@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 
 	"chorale/internal/memory"
-	"chorale/message"
+	"chorale/internal/message"
 )
 
 // A position is the address of a record, in units of 8 bytes. Positions are never reused. The upper bits of a position are

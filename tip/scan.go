@@ -6,7 +6,7 @@ import (
 	"unsafe"
 
 	"chorale/internal/memory"
-	"chorale/message"
+	"chorale/internal/message"
 )
 
 // scanAhead is how many bytes ahead a scan prefetches.

@@ -9,8 +9,8 @@ import (
 	"fmt"
 	"sync/atomic"
 
-	"chorale/message"
-	"chorale/topic"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 )
 
 // ErrEvicted means that the ring no longer has the next message. The reader must continue in the files.

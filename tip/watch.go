@@ -9,8 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"chorale/internal/topic"
 	"chorale/internal/wait"
-	"chorale/topic"
 )
 
 // These limits keep subscribers from stalling the writer. If a watcher's filters exceed the limits, they are replaced with

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"chorale/message"
-	"chorale/topic"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 )
 
 // watched is a tip with its topics.

@@ -3,8 +3,8 @@ package tip
 import (
 	"testing"
 
-	"chorale/message"
-	"chorale/topic"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 )
 
 // TestCursorsStayInTheWindow checks that a reader skips no index entry after the end of its window. The writer may have added

@@ -4,10 +4,10 @@ import (
 	"io"
 	"time"
 
-	"chorale/bench/load"
 	"chorale/client"
-	"chorale/cmd/cli"
-	"chorale/topic"
+	"chorale/cmd/bench/load"
+	"chorale/cmd/internal/cli"
+	"chorale/internal/topic"
 
 	"github.com/spf13/cobra"
 )

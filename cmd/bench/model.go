@@ -3,8 +3,8 @@ package bench
 import (
 	"time"
 
-	"chorale/bench/scaling"
-	"chorale/cmd/cli"
+	"chorale/cmd/bench/scaling"
+	"chorale/cmd/internal/cli"
 
 	"github.com/spf13/cobra"
 )

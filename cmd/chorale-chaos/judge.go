@@ -9,10 +9,10 @@ import (
 	"path/filepath"
 	"strings"
 
-	"chorale/cmd/cli"
+	"chorale/cmd/internal/cli"
+	"chorale/jepsen/chaos/report"
+	"chorale/jepsen/check/judge"
 	"chorale/jepsen/history"
-	"chorale/jepsen/judge"
-	"chorale/jepsen/report"
 
 	"github.com/spf13/cobra"
 )

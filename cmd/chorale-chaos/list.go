@@ -8,11 +8,11 @@ import (
 	"slices"
 	"strings"
 
-	"chorale/cmd/cli"
+	"chorale/cmd/internal/cli"
 	"chorale/jepsen/chaos"
-	"chorale/jepsen/faults"
-	"chorale/jepsen/judge"
-	"chorale/jepsen/testbed"
+	"chorale/jepsen/chaos/faults"
+	"chorale/jepsen/chaos/testbed"
+	"chorale/jepsen/check/judge"
 
 	"github.com/spf13/cobra"
 )

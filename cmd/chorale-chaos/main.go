@@ -12,11 +12,11 @@ import (
 	"os/signal"
 	"syscall"
 
-	"chorale/cmd/cli"
-	"chorale/jepsen/judge"
-	"chorale/jepsen/netns"
-	"chorale/jepsen/scenario"
-	"chorale/jepsen/testbed"
+	"chorale/cmd/internal/cli"
+	"chorale/jepsen/chaos/netns"
+	"chorale/jepsen/chaos/scenario"
+	"chorale/jepsen/chaos/testbed"
+	"chorale/jepsen/check/judge"
 
 	"github.com/spf13/cobra"
 )

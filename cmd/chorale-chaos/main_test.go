@@ -11,16 +11,16 @@ import (
 	"strings"
 	"testing"
 
-	"chorale/cmd/cli"
+	"chorale/cmd/internal/cli"
 	"chorale/jepsen/chaos"
-	"chorale/jepsen/faults"
+	"chorale/jepsen/chaos/faults"
+	"chorale/jepsen/chaos/report"
+	"chorale/jepsen/chaos/scenario"
+	"chorale/jepsen/check/judge"
 	"chorale/jepsen/history"
-	"chorale/jepsen/judge"
-	"chorale/jepsen/report"
-	"chorale/jepsen/scenario"
 )
 
-// These tests start no cluster. TestScenarios in jepsen/procs and `make planted` do.
+// These tests start no cluster. TestScenarios in jepsen/e2e and `make planted` do.
 func TestMain(m *testing.M) {
 	enter = func() error { return nil }
 	os.Exit(m.Run())

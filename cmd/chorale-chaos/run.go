@@ -12,11 +12,11 @@ import (
 	"slices"
 	"time"
 
-	"chorale/cmd/cli"
+	"chorale/cmd/internal/cli"
 	"chorale/internal/bom"
 	"chorale/jepsen/chaos"
-	"chorale/jepsen/judge"
-	"chorale/jepsen/scenario"
+	"chorale/jepsen/chaos/scenario"
+	"chorale/jepsen/check/judge"
 
 	"github.com/spf13/cobra"
 )

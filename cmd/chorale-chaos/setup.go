@@ -12,15 +12,15 @@ import (
 	"strings"
 	"time"
 
-	"chorale/certs"
 	"chorale/client"
-	"chorale/cmd/cli"
+	"chorale/cmd/internal/cli"
 	"chorale/internal/bom"
+	"chorale/internal/certs"
 	"chorale/jepsen/chaos"
-	"chorale/jepsen/judge"
-	"chorale/jepsen/report"
-	"chorale/jepsen/scenario"
-	"chorale/jepsen/testbed"
+	"chorale/jepsen/chaos/report"
+	"chorale/jepsen/chaos/scenario"
+	"chorale/jepsen/chaos/testbed"
+	"chorale/jepsen/check/judge"
 
 	"github.com/spf13/cobra"
 )

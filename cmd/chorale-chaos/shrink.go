@@ -12,11 +12,11 @@ import (
 	"strings"
 	"time"
 
-	"chorale/cmd/cli"
+	"chorale/cmd/internal/cli"
 	"chorale/jepsen/chaos"
-	"chorale/jepsen/judge"
-	"chorale/jepsen/report"
-	"chorale/jepsen/scenario"
+	"chorale/jepsen/chaos/report"
+	"chorale/jepsen/chaos/scenario"
+	"chorale/jepsen/check/judge"
 
 	"github.com/spf13/cobra"
 )

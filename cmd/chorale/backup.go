@@ -11,13 +11,13 @@ import (
 	"syscall"
 	"time"
 
-	"chorale/backup"
 	"chorale/client"
-	"chorale/cmd/cli"
-	"chorale/disk"
+	"chorale/cmd/internal/cli"
+	"chorale/internal/disk"
 	"chorale/node"
+	"chorale/node/backup"
 	"chorale/node/datadir"
-	"chorale/objects"
+	"chorale/segments/objects"
 
 	"github.com/spf13/cobra"
 )

@@ -8,10 +8,10 @@ import (
 	"os"
 	"path/filepath"
 
-	"chorale/backup"
-	"chorale/cmd/cli"
-	"chorale/disk"
-	"chorale/objects"
+	"chorale/cmd/internal/cli"
+	"chorale/internal/disk"
+	"chorale/node/backup"
+	"chorale/segments/objects"
 
 	"github.com/gofrs/flock"
 )

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"chorale/certs"
-	"chorale/cmd/cli"
+	"chorale/cmd/internal/cli"
+	"chorale/internal/certs"
 
 	"github.com/spf13/cobra"
 )

@@ -8,7 +8,7 @@ import (
 	"os"
 	"slices"
 
-	"chorale/cmd/cli"
+	"chorale/cmd/internal/cli"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"

@@ -4,8 +4,8 @@ import (
 	"bufio"
 
 	"chorale/client"
-	"chorale/cmd/cli"
-	"chorale/topic"
+	"chorale/cmd/internal/cli"
+	"chorale/internal/topic"
 
 	"github.com/spf13/cobra"
 )

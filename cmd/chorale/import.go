@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"chorale/client"
-	"chorale/cmd/cli"
+	"chorale/cmd/internal/cli"
 	"chorale/internal/tsv"
 
 	"github.com/spf13/cobra"
@@ -48,7 +48,7 @@ func newImportCmd() *cobra.Command {
 		Use:     "import FILE|-",
 		Short:   "Publish a sample stream from a file, skipping lines already imported",
 		Long:    importLong,
-		Example: "  chorale import testdata/forge.tsv.zst\n  zcat feed.tsv.gz | head -1000 | chorale import -",
+		Example: "  chorale import internal/tsv/testdata/forge.tsv.zst\n  zcat feed.tsv.gz | head -1000 | chorale import -",
 		Args:    cobra.ExactArgs(1),
 		RunE:    p.Connected(p.run),
 	}

@@ -5,8 +5,8 @@ import (
 	"io/fs"
 	"path/filepath"
 
-	"chorale/cmd/cli"
-	"chorale/disk"
+	"chorale/cmd/internal/cli"
+	"chorale/internal/disk"
 	"chorale/segments/format"
 
 	"github.com/spf13/cobra"

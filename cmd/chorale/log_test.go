@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"chorale/internal/procs"
+	"chorale/jepsen/procs"
 )
 
 // TestLogNobodyReads: a node whose log goes to a full pipe starts, serves, and ends when it is told

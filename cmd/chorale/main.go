@@ -13,7 +13,7 @@ import (
 	"syscall"
 
 	"chorale/cmd/bench"
-	"chorale/cmd/cli"
+	"chorale/cmd/internal/cli"
 	"chorale/node"
 
 	"github.com/spf13/cobra"

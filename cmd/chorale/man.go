@@ -5,7 +5,7 @@ import (
 	"regexp"
 	"strings"
 
-	"chorale/cmd/cli"
+	"chorale/cmd/internal/cli"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/cobra/doc"

@@ -12,12 +12,12 @@ import (
 
 	"chorale/api"
 	"chorale/client"
-	"chorale/cmd/cli"
-	"chorale/disk"
+	"chorale/cmd/internal/cli"
+	"chorale/internal/disk"
 	"chorale/node"
-	"chorale/node/files"
-	"chorale/objects"
-	"chorale/objects/s3"
+	"chorale/node/repair"
+	"chorale/segments/objects"
+	"chorale/segments/objects/s3"
 
 	"github.com/spf13/cobra"
 )
@@ -183,7 +183,7 @@ func addStoreFlags(cmd *cobra.Command, c *node.Config) (open func() error) {
 }
 
 // localHistory is the value of --local-history.
-type localHistory files.LocalHistory
+type localHistory repair.LocalHistory
 
 func (l *localHistory) Set(s string) error {
 	var size cli.Size

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/cmd/cli"
+	"chorale/cmd/internal/cli"
 )
 
 func TestLocalHistoryNeedsAUnit(t *testing.T) {

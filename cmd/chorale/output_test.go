@@ -9,7 +9,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"chorale/cmd/cli"
+	"chorale/cmd/internal/cli"
 
 	"github.com/rogpeppe/go-internal/testscript"
 	"github.com/spf13/cobra"

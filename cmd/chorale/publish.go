@@ -15,9 +15,9 @@ import (
 	"time"
 
 	"chorale/client"
-	"chorale/cmd/cli"
-	"chorale/message"
-	"chorale/topic"
+	"chorale/cmd/internal/cli"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/time/rate"

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"chorale/cmd/cli"
+	"chorale/cmd/internal/cli"
 	"chorale/node/datadir"
 
 	"github.com/spf13/cobra"

@@ -12,10 +12,10 @@ import (
 	"time"
 
 	"chorale/client"
-	"chorale/cmd/cli"
-	"chorale/disk"
+	"chorale/cmd/internal/cli"
 	"chorale/internal/bom"
-	"chorale/topic"
+	"chorale/internal/disk"
+	"chorale/internal/topic"
 
 	"github.com/gofrs/flock"
 )

@@ -11,8 +11,8 @@ import (
 
 	"chorale/api"
 	"chorale/client"
-	"chorale/cmd/cli"
-	"chorale/retention"
+	"chorale/cmd/internal/cli"
+	"chorale/internal/retention"
 
 	"github.com/spf13/cobra"
 )

@@ -19,8 +19,8 @@ import (
 	"time"
 
 	"chorale/client"
-	"chorale/internal/doctest"
-	"chorale/internal/procs"
+	"chorale/docs/doctest"
+	"chorale/jepsen/procs"
 
 	"github.com/johannesboyne/gofakes3"
 	"github.com/johannesboyne/gofakes3/backend/s3mem"

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"time"
 
-	"chorale/cmd/cli"
+	"chorale/cmd/internal/cli"
 	"chorale/node"
 
 	"github.com/KimMachineGun/automemlimit/memlimit"

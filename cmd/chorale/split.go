@@ -10,11 +10,11 @@ import (
 	"path/filepath"
 	"strings"
 
-	"chorale/cmd/cli"
+	"chorale/cmd/internal/cli"
 	"chorale/compactor"
 	"chorale/compactor/layout"
 	"chorale/internal/tsv"
-	"chorale/node/console"
+	"chorale/node/web/console"
 
 	"github.com/spf13/cobra"
 )
@@ -51,7 +51,7 @@ func newSplitCmd() *cobra.Command {
 		Use:   "split FILE | --live",
 		Short: "Compare ways to group topics into stores",
 		Long:  splitLong,
-		Example: `  chorale split testdata/forge.tsv.zst --html layout.html
+		Example: `  chorale split internal/tsv/testdata/forge.tsv.zst --html layout.html
   chorale split --live --stores 500 --json`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: p.run,

@@ -9,7 +9,7 @@ import (
 
 	"chorale/api"
 	"chorale/client"
-	"chorale/cmd/cli"
+	"chorale/cmd/internal/cli"
 )
 
 func TestOtherMembers(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"chorale/client"
-	"chorale/cmd/cli"
+	"chorale/cmd/internal/cli"
 
 	"github.com/spf13/cobra"
 )

@@ -11,7 +11,7 @@ import (
 
 	"chorale/api"
 	"chorale/client"
-	"chorale/cmd/cli"
+	"chorale/cmd/internal/cli"
 
 	"github.com/spf13/cobra"
 )

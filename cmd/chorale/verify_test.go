@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"chorale/api"
-	"chorale/cmd/cli"
+	"chorale/cmd/internal/cli"
 
 	"google.golang.org/grpc"
 )

@@ -2,7 +2,7 @@ package layout
 
 import (
 	"chorale/compactor"
-	"chorale/topic"
+	"chorale/internal/topic"
 )
 
 // Picture holds a Comparison and the largest parts of the topic tree that it was made for. The page of

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"chorale/internal/doctest"
+	"chorale/docs/doctest"
 
 	"github.com/rogpeppe/go-internal/testscript"
 )

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"chorale/client"
-	"chorale/internal/procs"
+	"chorale/jepsen/procs"
 
 	"go.opentelemetry.io/collector/component"
 	"go.opentelemetry.io/collector/component/componenttest"

@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
-	"chorale/internal/procs"
 	"chorale/internal/wait"
+	"chorale/jepsen/procs"
 )
 
 func must(t *testing.T, err error) {

@@ -18,7 +18,7 @@ import (
 	"strings"
 
 	"chorale/internal/bom"
-	"chorale/topic"
+	"chorale/internal/topic"
 
 	"github.com/klauspost/compress/zstd"
 )

@@ -107,7 +107,7 @@ func TestPayload(t *testing.T) {
 // TestSample reads the whole sample stream and checks that its padding
 // compresses like the source code that it stands for.
 func TestSample(t *testing.T) {
-	f, err := os.Open("../../testdata/forge.tsv.zst")
+	f, err := os.Open("testdata/forge.tsv.zst")
 	if err != nil {
 		t.Fatal(err)
 	}

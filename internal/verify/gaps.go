@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"chorale/api"
-	"chorale/message"
-	"chorale/retention"
+	"chorale/internal/message"
+	"chorale/internal/retention"
 )
 
 // Expired says that messages of a topic were deleted before they could be delivered. The message with seq Last was

@@ -3,7 +3,7 @@ package verify
 import (
 	"slices"
 
-	"chorale/retention"
+	"chorale/internal/retention"
 )
 
 // History describes a subscription that asks for whatever the cluster keeps, such as one from the first message. Each

@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"chorale/api"
-	"chorale/retention"
+	"chorale/internal/retention"
 )
 
 // Position is all that a subscription needs to continue on any node. The Go client keeps its own. For other clients, the

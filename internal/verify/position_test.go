@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"chorale/retention"
+	"chorale/internal/retention"
 )
 
 // A short position fits into a header however many policies there are, and still covers each deleted range.

@@ -9,9 +9,9 @@ import (
 	"math"
 
 	"chorale/api"
-	"chorale/message"
-	"chorale/retention"
-	"chorale/topic"
+	"chorale/internal/message"
+	"chorale/internal/retention"
+	"chorale/internal/topic"
 )
 
 // Verifier checks the frames of one subscription, which may come from several nodes.

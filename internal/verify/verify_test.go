@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	"chorale/api"
-	"chorale/message"
-	"chorale/topic"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 
 	"google.golang.org/grpc/mem"
 	"pgregory.net/rapid"

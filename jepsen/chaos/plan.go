@@ -12,9 +12,9 @@ import (
 	"strings"
 	"time"
 
-	"chorale/jepsen/faults"
-	"chorale/jepsen/scenario"
-	"chorale/jepsen/testbed"
+	"chorale/jepsen/chaos/faults"
+	"chorale/jepsen/chaos/scenario"
+	"chorale/jepsen/chaos/testbed"
 )
 
 // ErrUnavailable is returned by Plan if a scenario has a fault that can't run on this machine or cluster.

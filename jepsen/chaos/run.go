@@ -17,13 +17,13 @@ import (
 	"sync"
 	"time"
 
-	"chorale/jepsen/faults"
+	"chorale/jepsen/chaos/faults"
+	"chorale/jepsen/chaos/report"
+	"chorale/jepsen/chaos/scenario"
+	"chorale/jepsen/chaos/testbed"
+	"chorale/jepsen/chaos/traffic"
+	"chorale/jepsen/check/judge"
 	"chorale/jepsen/history"
-	"chorale/jepsen/judge"
-	"chorale/jepsen/report"
-	"chorale/jepsen/scenario"
-	"chorale/jepsen/testbed"
-	"chorale/jepsen/traffic"
 )
 
 const (

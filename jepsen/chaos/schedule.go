@@ -13,11 +13,11 @@ import (
 	"time"
 
 	"chorale/internal/wait"
-	"chorale/jepsen/faults"
+	"chorale/jepsen/chaos/faults"
+	"chorale/jepsen/chaos/report"
+	"chorale/jepsen/chaos/scenario"
+	"chorale/jepsen/check/judge"
 	"chorale/jepsen/history"
-	"chorale/jepsen/judge"
-	"chorale/jepsen/report"
-	"chorale/jepsen/scenario"
 )
 
 // schedule injects the events at their times, and returns when all have ended. If an event must run alone (see Fault.Alone),

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"chorale/jepsen/faults"
+	"chorale/jepsen/chaos/faults"
 )
 
 // rowSettings make a short run overflow the tip, merge files and take a snapshot.

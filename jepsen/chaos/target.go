@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"chorale/internal/wait"
-	"chorale/jepsen/testbed"
+	"chorale/jepsen/chaos/testbed"
 )
 
 // leaderWait is how long an event waits for a leader. After that, the event uses a random node instead of the leader.

@@ -11,8 +11,8 @@ import (
 	"math"
 	"slices"
 
+	"chorale/jepsen/check/model"
 	"chorale/jepsen/history"
-	"chorale/jepsen/model"
 )
 
 // Finding is one anomaly.

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"chorale/jepsen/check/model"
 	"chorale/jepsen/history"
-	"chorale/jepsen/model"
 )
 
 // Expiry says what retention has deleted from a final stream.

@@ -35,7 +35,7 @@ const (
 // packageTests has the tests that find the bugs that the simulation can't, by the name of the patch. The simulation doesn't
 // damage the Raft log, and all its nodes run one version.
 var packageTests = map[string]struct{ pkg, test string }{
-	"damage-taken-for-torn-write": {"node/raftlog/wal", "^TestDamage$"},
+	"damage-taken-for-torn-write": {"node/consensus/raftlog/wal", "^TestDamage$"},
 	"outcomes-without-shares":     {"raftfsm", "^TestNeighbourKeepsOutcomes$"},
 	"undecodable-entry-skipped":   {"raftfsm", "^TestUndecodableEntry$"},
 	"unknown-field-ignored":       {"raftfsm", "^TestUndecodable"},

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/message"
 	"chorale/internal/wait"
-	"chorale/message"
 
 	"golang.org/x/net/http2"
 	health "google.golang.org/grpc/health/grpc_health_v1"

@@ -16,7 +16,7 @@ import (
 
 	"chorale/api"
 	"chorale/client"
-	"chorale/internal/procs"
+	"chorale/jepsen/procs"
 
 	"github.com/prometheus/procfs"
 )

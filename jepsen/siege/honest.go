@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"chorale/client"
-	"chorale/internal/procs"
 	"chorale/internal/wait"
+	"chorale/jepsen/procs"
 
 	"golang.org/x/sync/errgroup"
 )

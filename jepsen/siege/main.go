@@ -15,7 +15,7 @@ import (
 	"syscall"
 	"time"
 
-	"chorale/internal/procs"
+	"chorale/jepsen/procs"
 )
 
 var (

@@ -7,7 +7,7 @@ import (
 	"path"
 	"time"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/membership/voters"
 	"chorale/node/replica"
 	"chorale/raftfsm/members"

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"chorale/node/files"
-	"chorale/node/raftlog"
+	"chorale/node/consensus/raftlog"
+	"chorale/node/repair"
 	"chorale/node/replica"
 
 	"github.com/hashicorp/raft"
@@ -103,9 +103,9 @@ func (c *cluster) markDamaged(name string) bool {
 func (c *cluster) revealDamage() {
 	for _, m := range c.machines {
 		p := m.process()
-		var last files.Check
+		var last repair.Check
 		for more := p != nil && m.damaged.Load(); more; {
-			var page []files.Check
+			var page []repair.Check
 			var err error
 			if page, more, err = p.replica.Checks(p.life, last.First, last.Hash[:], true); err != nil {
 				c.found("verify", "%s can't verify its files: %v", m.name, err)

@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/node/handshake"
 	"chorale/node/peers"
 	"chorale/node/rpc"
+	"chorale/node/transport/handshake"
 	"chorale/raftfsm/members"
 	"chorale/segments"
 

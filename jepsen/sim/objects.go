@@ -7,11 +7,11 @@ import (
 	"time"
 
 	"chorale/internal/wait"
-	"chorale/node/files"
+	"chorale/node/repair"
 	"chorale/node/replica"
-	"chorale/objects"
-	"chorale/objects/faulty"
 	"chorale/raftfsm"
+	"chorale/segments/objects"
+	"chorale/segments/objects/faulty"
 )
 
 // withStore gives a third of the plans an object store. In these plans, compaction produces small files, so that many files
@@ -33,7 +33,7 @@ func (m *machine) useStore(s *replica.Settings) objects.Store {
 	if !m.c.plan.stored || m.index == 0 && rng.IntN(4) == 0 {
 		return nil
 	}
-	s.LocalHistory = pick(rng, files.LocalHistory{Bytes: 1}, files.LocalHistory{Bytes: 1}, files.LocalHistory{Bytes: 8 << 10}, files.LocalHistory{Age: time.Second}, files.LocalHistory{})
+	s.LocalHistory = pick(rng, repair.LocalHistory{Bytes: 1}, repair.LocalHistory{Bytes: 1}, repair.LocalHistory{Bytes: 8 << 10}, repair.LocalHistory{Age: time.Second}, repair.LocalHistory{})
 	s.ObjectCacheBytes, s.ListObjectsEvery = pick(rng, int64(4<<10), 1<<20), 5*time.Second
 	s.DeleteObjectsAfter = pick(rng, 3*time.Second, 10*time.Second)
 	return m.c.store

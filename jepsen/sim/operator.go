@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/message"
 	"chorale/internal/wait"
 	"chorale/membership/voters"
-	"chorale/message"
 	"chorale/node/replica"
 	"chorale/raftfsm/members"
 

@@ -7,9 +7,9 @@ import (
 	"sync"
 	"time"
 
+	"chorale/internal/message"
 	"chorale/jepsen/history"
 	"chorale/jepsen/sim/ledger"
-	"chorale/message"
 	"chorale/raftfsm"
 )
 

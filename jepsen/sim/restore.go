@@ -7,17 +7,17 @@ import (
 	"io"
 	"time"
 
-	"chorale/backup"
-	"chorale/disk"
+	"chorale/internal/disk"
+	"chorale/internal/message"
 	"chorale/internal/wait"
 	"chorale/jepsen/history"
-	"chorale/message"
-	"chorale/node/files"
+	"chorale/node/backup"
 	"chorale/node/peers"
+	"chorale/node/repair"
 	"chorale/node/replica"
-	"chorale/objects"
-	"chorale/objects/faulty"
 	"chorale/raftfsm"
+	"chorale/segments/objects"
+	"chorale/segments/objects/faulty"
 
 	"github.com/hashicorp/raft"
 )
@@ -128,7 +128,7 @@ func (alone) Others() []raft.ServerID { return nil }
 func (r *restored) run(stream []history.Message) error {
 	store, s := &faulty.Store{Store: r.c.store.Store}, r.c.plan.settings(restoredID)
 	store.Set(pick(r.c.rng("restore", 0), faulty.Faults...))
-	s.LocalHistory, s.DeleteObjectsAfter, s.ListObjectsEvery = files.LocalHistory{Bytes: 1}, time.Millisecond, 5*time.Second
+	s.LocalHistory, s.DeleteObjectsAfter, s.ListObjectsEvery = repair.LocalHistory{Bytes: 1}, time.Millisecond, 5*time.Second
 	others := peers.New(alone{})
 	defer others.Close()
 	node, err := replica.Open(s, replica.Environment{

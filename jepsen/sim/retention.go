@@ -8,11 +8,11 @@ import (
 	"slices"
 	"time"
 
-	"chorale/access"
+	"chorale/internal/access"
+	"chorale/internal/retention"
 	"chorale/internal/wait"
 	"chorale/node/replica"
 	"chorale/raftfsm"
-	"chorale/retention"
 )
 
 // retain changes the retention of the stream and of subtrees until ctx ends. Then it removes all limits, so that no messages

@@ -12,9 +12,9 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/internal/message"
 	"chorale/jepsen/history"
 	"chorale/jepsen/sim/wire"
-	"chorale/message"
 
 	"google.golang.org/grpc"
 )

@@ -9,15 +9,15 @@ import (
 	"sync"
 	"time"
 
-	"chorale/access"
 	"chorale/api"
 	"chorale/client"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/internal/retention"
 	"chorale/internal/wait"
 	"chorale/jepsen/history"
-	"chorale/message"
 	"chorale/node/replica"
 	"chorale/raftfsm"
-	"chorale/retention"
 
 	"google.golang.org/grpc/metadata"
 )

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 
+	"chorale/internal/message"
 	"chorale/jepsen/history"
-	"chorale/message"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 )

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 	"chorale/segments"

@@ -6,7 +6,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 )
 
 // ballastBytes is enough for the small files that a start writes, also on file systems with large blocks.

@@ -14,8 +14,8 @@ import (
 	"sync"
 	"time"
 
-	"chorale/disk"
-	"chorale/node/raftlog"
+	"chorale/internal/disk"
+	"chorale/node/consensus/raftlog"
 	"chorale/node/replica"
 
 	"github.com/gofrs/flock"

@@ -9,14 +9,14 @@ import (
 	"path/filepath"
 	"regexp"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/node/replica"
-	"chorale/objects/cold"
 	"chorale/segments/files"
 	"chorale/segments/format"
+	"chorale/segments/objects/cold"
 )
 
-// Files and directories in a data directory. Package node/files adds scrub.json, which records the scrub's progress.
+// Files and directories in a data directory. Package node/repair adds scrub.json, which records the scrub's progress.
 const (
 	identityFile = "identity.json"
 	peersFile    = "peers.json"     // last known gossip addresses of other nodes

@@ -4,7 +4,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 )
 
 // TestSpaceOfVolumes checks that a nearly full volume counts, wherever it is mounted in the data directory.

@@ -12,13 +12,13 @@ import (
 	"slices"
 	"time"
 
-	"chorale/node/raftlog"
+	"chorale/internal/topic"
+	"chorale/node/consensus/raftlog"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 	"chorale/segments"
 	"chorale/tip"
-	"chorale/topic"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"

@@ -11,15 +11,15 @@ import (
 	"strings"
 	"testing"
 
-	"chorale/disk"
-	"chorale/message"
+	"chorale/internal/disk"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 	"chorale/segments"
 	"chorale/segments/format"
 	"chorale/segments/manifest"
 	"chorale/tip"
-	"chorale/topic"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"

@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"

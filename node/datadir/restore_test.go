@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 )
 
 // TestRestoreKilledAtOnce checks that a restore can run again if it was killed while it wrote its first file.

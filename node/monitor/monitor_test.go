@@ -10,12 +10,12 @@ import (
 	"testing"
 	"time"
 
-	"chorale/access"
 	"chorale/api"
+	"chorale/internal/access"
+	"chorale/internal/topic"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 	"chorale/segments"
-	"chorale/topic"
 
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"

@@ -9,8 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"chorale/access"
 	"chorale/api"
+	"chorale/internal/access"
 )
 
 const (

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/message"
+	"chorale/internal/message"
 	"chorale/node/replica"
 )
 

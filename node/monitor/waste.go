@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/topic"
 	"chorale/segments"
-	"chorale/topic"
 )
 
 // These constants bound the work of MeasureWaste. Each applies once to the topics, and once to the subtrees.

@@ -12,8 +12,8 @@ import (
 
 	"chorale/api"
 	"chorale/membership/voters"
-	"chorale/node/handshake"
 	"chorale/node/replica"
+	"chorale/node/transport/handshake"
 	"chorale/segments"
 
 	"github.com/hashicorp/raft"

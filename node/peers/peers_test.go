@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/node/handshake"
 	"chorale/node/replica"
+	"chorale/node/transport/handshake"
 	"chorale/raftfsm"
 	"chorale/segments"
 

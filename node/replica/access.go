@@ -4,9 +4,9 @@ import (
 	"context"
 	"fmt"
 
-	"chorale/access"
-	"chorale/message"
-	"chorale/node/share"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/node/service/share"
 	"chorale/raftfsm"
 )
 

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"chorale/message"
+	"chorale/internal/message"
 )
 
 // TestBackPressureIsEven checks that a batch waits equally long at each node, and that the leader doesn't delay forwarded

@@ -8,11 +8,11 @@ import (
 	"testing"
 	"time"
 
-	"chorale/access"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/internal/retention"
 	"chorale/membership/voters"
-	"chorale/message"
 	"chorale/raftfsm"
-	"chorale/retention"
 )
 
 const day = 24 * time.Hour

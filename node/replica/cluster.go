@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"time"
 
-	"chorale/access"
-	"chorale/message"
-	"chorale/node/expiry"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/internal/retention"
+	"chorale/node/leader/expiry"
 	"chorale/raftfsm"
-	"chorale/retention"
 )
 
 // RetentionStatus describes the retention policies and the unexpired part of the stream.

@@ -13,12 +13,12 @@ import (
 	"testing/synctest"
 	"time"
 
-	"chorale/disk"
+	"chorale/internal/disk"
+	"chorale/internal/message"
 	"chorale/membership/voters"
-	"chorale/message"
-	"chorale/objects"
 	"chorale/raftfsm"
 	"chorale/segments"
+	"chorale/segments/objects"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"chorale/internal/message"
 	"chorale/internal/wait"
-	"chorale/message"
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/raft"

@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"chorale/message"
+	"chorale/internal/message"
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/raft"

@@ -13,10 +13,10 @@ import (
 	"time"
 
 	"chorale/compactor"
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/internal/wait"
 	"chorale/membership/voters"
-	"chorale/node/expiry"
+	"chorale/node/leader/expiry"
 	"chorale/raftfsm"
 	"chorale/segments"
 )

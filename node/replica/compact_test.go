@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"chorale/compactor"
-	"chorale/disk"
-	"chorale/node/expiry"
+	"chorale/internal/disk"
+	"chorale/node/leader/expiry"
 	"chorale/raftfsm"
 )
 

@@ -8,9 +8,9 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"chorale/internal/retention"
+	"chorale/internal/topic"
 	"chorale/raftfsm"
-	"chorale/retention"
-	"chorale/topic"
 )
 
 // Deleted is a topic whose messages have all expired, or whose older messages were replaced under a rule with KeepLast. Last is

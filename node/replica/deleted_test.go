@@ -5,8 +5,8 @@ import (
 	"slices"
 	"testing"
 
-	"chorale/retention"
-	"chorale/topic"
+	"chorale/internal/retention"
+	"chorale/internal/topic"
 )
 
 func TestNoteForgotten(t *testing.T) {

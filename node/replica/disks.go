@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/internal/wait"
 
 	"github.com/hashicorp/raft"

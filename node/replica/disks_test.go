@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"chorale/disk"
-	"chorale/message"
-	"chorale/node/files"
+	"chorale/internal/disk"
+	"chorale/internal/message"
+	"chorale/node/repair"
 	"chorale/raftfsm"
 )
 
@@ -133,7 +133,7 @@ func TestRestartOnFullDisk(t *testing.T) {
 		store := newBucket()
 		c.useStore(store)
 		n := c.follower()
-		n.restartWith(store, files.LocalHistory{})
+		n.restartWith(store, repair.LocalHistory{})
 		c.traffic(c.leader(), 4)
 		c.until("the node has uploaded files", func() bool {
 			m := n.replica.history.Manifest()
@@ -152,7 +152,7 @@ func TestRestartOnFullDisk(t *testing.T) {
 		}
 		c.leader().mustPublish("a", "missed")
 		n.full(true)
-		n.settings.LocalHistory = files.LocalHistory{Bytes: 1}
+		n.settings.LocalHistory = repair.LocalHistory{Bytes: 1}
 		n.start()
 		n.isolate() // as if the leader could only send a snapshot, which doesn't fit
 		for _, f := range append(slices.Clone(m.Files), leftover) {

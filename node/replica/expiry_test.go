@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"chorale/retention"
+	"chorale/internal/retention"
 )
 
 // dropping compacts, and has most messages only in files.

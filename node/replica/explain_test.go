@@ -6,8 +6,8 @@ import (
 	"io"
 	"testing"
 
-	"chorale/message"
-	"chorale/recovery"
+	"chorale/internal/message"
+	"chorale/node/recovery"
 	"chorale/segments"
 	"chorale/tip"
 )

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"chorale/message"
-	"chorale/node/raftlog"
+	"chorale/internal/message"
+	"chorale/node/consensus/raftlog"
 )
 
 // fill publishes about this many bytes through the node.

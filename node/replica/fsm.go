@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"chorale/disk"
-	"chorale/node/raftlog"
+	"chorale/internal/disk"
+	"chorale/node/consensus/raftlog"
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/raft"

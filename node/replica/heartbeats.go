@@ -3,7 +3,7 @@ package replica
 import (
 	"sync/atomic"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 
 	"github.com/hashicorp/raft"
 )

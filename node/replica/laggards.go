@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 
 	"github.com/hashicorp/raft"
 )

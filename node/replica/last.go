@@ -5,7 +5,7 @@ import (
 	"context"
 	"fmt"
 
-	"chorale/topic"
+	"chorale/internal/topic"
 )
 
 // MaxLast is the highest value of SubscribeRequest.Last. The search takes 8 bytes of memory per message.

@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"slices"
 
-	"chorale/recovery"
-	"chorale/topic"
+	"chorale/internal/topic"
+	"chorale/node/recovery"
 )
 
 // fewTopics is how many topic names a subscription looks up to avoid work that grows with all topics.

@@ -3,8 +3,8 @@ package replica
 import (
 	"fmt"
 
+	"chorale/internal/topic"
 	"chorale/segments"
-	"chorale/topic"
 )
 
 // FileStates lists the files of the manifest in order, and says where this node reads each from.

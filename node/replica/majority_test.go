@@ -8,8 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"chorale/internal/message"
 	"chorale/membership/voters"
-	"chorale/message"
 	"chorale/raftfsm"
 )
 

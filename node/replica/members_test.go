@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"chorale/disk"
+	"chorale/internal/disk"
+	"chorale/internal/message"
 	"chorale/membership/voters"
-	"chorale/message"
 	"chorale/raftfsm/members"
 
 	"github.com/hashicorp/raft"

@@ -7,22 +7,22 @@ import (
 	"time"
 
 	"chorale/compactor"
-	"chorale/node/files"
+	"chorale/node/repair"
 	"chorale/raftfsm"
 	"chorale/segments"
 )
 
-func (r *Replica) storeOptions() files.StoreOptions {
-	return files.StoreOptions{
+func (r *Replica) storeOptions() repair.StoreOptions {
+	return repair.StoreOptions{
 		Client: r.cold, Local: r.settings.LocalHistory, DeleteAfter: r.settings.DeleteObjectsAfter, ListEvery: r.settings.ListObjectsEvery,
 		Cluster: func() string { return fmt.Sprintf("%x", r.Cluster()) },
 		Clock:   func() (now, uptime int64) { c := r.clock.Now(); return c.Time, c.Uptime },
 	}
 }
 
-// uploadFiles runs on the leader; see files.Keeper.Upload.
+// uploadFiles runs on the leader; see repair.Keeper.Upload.
 func (r *Replica) uploadFiles(ctx context.Context) {
-	r.files.Upload(ctx, files.Leader{Settled: r.settled, Commit: func(ctx context.Context, e segments.StoreEdit) error {
+	r.files.Upload(ctx, repair.Leader{Settled: r.settled, Commit: func(ctx context.Context, e segments.StoreEdit) error {
 		result, err := r.put(ctx, raftfsm.Encode(e))
 		return cmp.Or(err, result.Err)
 	}})
@@ -41,8 +41,8 @@ func (r *Replica) settled(m segments.Manifest) (out []segments.FileMeta) {
 	return out
 }
 
-// Inventory compares the object store with the manifest; see files.Keeper.Inventory.
-func (r *Replica) Inventory(ctx context.Context, deleteOrphans bool) (files.Inventory, error) {
+// Inventory compares the object store with the manifest; see repair.Keeper.Inventory.
+func (r *Replica) Inventory(ctx context.Context, deleteOrphans bool) (repair.Inventory, error) {
 	return r.files.Inventory(ctx, deleteOrphans)
 }
 

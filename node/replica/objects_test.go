@@ -12,13 +12,13 @@ import (
 	"testing"
 	"time"
 
-	"chorale/disk"
-	"chorale/node/files"
-	"chorale/objects"
-	"chorale/objects/faulty"
+	"chorale/internal/disk"
+	"chorale/internal/retention"
+	"chorale/node/repair"
 	"chorale/raftfsm"
-	"chorale/retention"
 	"chorale/segments"
+	"chorale/segments/objects"
+	"chorale/segments/objects/faulty"
 )
 
 func newBucket() *faulty.Store {
@@ -29,11 +29,11 @@ func newBucket() *faulty.Store {
 func tiering(s *Settings) {
 	compacting(s)
 	s.TipBytes, s.CompactRate, s.Compaction.RangeBytes = 8<<10, 64<<20, 1600
-	s.LocalHistory, s.DeleteObjectsAfter, s.ListObjectsEvery = files.LocalHistory{Bytes: 1}, time.Minute, 20*time.Second
+	s.LocalHistory, s.DeleteObjectsAfter, s.ListObjectsEvery = repair.LocalHistory{Bytes: 1}, time.Minute, 20*time.Second
 }
 
 // restartWith restarts a node with another object store and policy.
-func (n *testNode) restartWith(store objects.Store, local files.LocalHistory) {
+func (n *testNode) restartWith(store objects.Store, local repair.LocalHistory) {
 	n.c.t.Helper()
 	if err := n.stop(); err != nil {
 		n.c.t.Fatal(err)
@@ -102,9 +102,9 @@ func TestToTheStoreAndBack(t *testing.T) {
 		if got, want := len(keysOf(t, store)), len(c.leader().replica.history.Manifest().Store.Objects); got != want {
 			t.Errorf("%d objects for %d files", got, want)
 		}
-		c.nodes[0].restartWith(nil, files.LocalHistory{}) // copies the files through the other nodes
+		c.nodes[0].restartWith(nil, repair.LocalHistory{}) // copies the files through the other nodes
 		for _, n := range c.nodes[1:] {
-			n.restartWith(store, files.LocalHistory{})
+			n.restartWith(store, repair.LocalHistory{})
 			c.traffic(c.leader(), 1)
 		}
 		c.settled()
@@ -195,7 +195,7 @@ func TestStoreFaults(t *testing.T) {
 
 // TestObjectsChangeAfterUpload loses and damages objects while the nodes still have the files.
 func TestObjectsChangeAfterUpload(t *testing.T) {
-	inBubble(t, 1, func(s *Settings) { tiering(s); s.LocalHistory = files.LocalHistory{Age: time.Hour} }, func(c *cluster) {
+	inBubble(t, 1, func(s *Settings) { tiering(s); s.LocalHistory = repair.LocalHistory{Age: time.Hour} }, func(c *cluster) {
 		store, n := newBucket(), c.nodes[0]
 		c.traffic(n, 3)
 		c.useStore(store)
@@ -211,7 +211,7 @@ func TestObjectsChangeAfterUpload(t *testing.T) {
 		}
 		pass(time.Hour)
 		c.evicted(n)
-		n.restartWith(store, files.LocalHistory{}) // copies the files back from the store
+		n.restartWith(store, repair.LocalHistory{}) // copies the files back from the store
 		c.settled()
 		if !slices.Equal(c.sameEverywhere(), want) {
 			t.Error("the messages have changed")

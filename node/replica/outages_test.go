@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"chorale/message"
+	"chorale/internal/message"
 )
 
 // TestBackAfterOutage checks that a follower gets the new messages at once, however long it was down. The clock is that of the

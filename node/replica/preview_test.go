@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"chorale/internal/retention"
 	"chorale/raftfsm"
-	"chorale/retention"
 )
 
 // TestPreview checks that a policy deletes what its preview said, and that a preview deletes nothing.

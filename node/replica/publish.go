@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"time"
 
-	"chorale/access"
-	"chorale/message"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/raftfsm"
-	"chorale/topic"
 )
 
 // All errors of publishes and subscriptions wrap one of these, or come from package segments.

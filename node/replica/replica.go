@@ -13,19 +13,19 @@ import (
 	"sync/atomic"
 	"time"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/internal/pace"
+	"chorale/internal/topic"
 	"chorale/membership/voters"
-	"chorale/node/files"
-	"chorale/node/raftlog"
-	"chorale/node/share"
-	"chorale/objects"
-	"chorale/objects/cold"
+	"chorale/node/consensus/raftlog"
+	"chorale/node/recovery"
+	"chorale/node/repair"
+	"chorale/node/service/share"
 	"chorale/raftfsm"
-	"chorale/recovery"
 	"chorale/segments"
+	"chorale/segments/objects"
+	"chorale/segments/objects/cold"
 	"chorale/tip"
-	"chorale/topic"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -63,7 +63,7 @@ type Peers interface {
 	// same node keep their order. The caller must not change the batch until the callback runs. Submit must pass
 	// PublisherOf(ctx) to the leader.
 	Submit(ctx context.Context, leader raft.ServerID, batch []byte, done func([]raftfsm.Outcome, error))
-	files.Peers
+	repair.Peers
 	// Health returns the status of another node. If the caller is the leader, the call also carries the cluster's time.
 	Health(ctx context.Context, id raft.ServerID, leader voters.SentClock) (voters.Health, error)
 	// LeaderEnd calls Replica.LeaderEnd on the leader.
@@ -94,7 +94,7 @@ type Replica struct {
 	backlog    atomic.Int64          // ranges that wait for compaction, as the leader counts them
 	failedJob  atomic.Pointer[failedJob]
 
-	files      *files.Keeper
+	files      *repair.Keeper
 	cold       *cold.Client // nil without an object store
 	space      *disk.SpaceMonitor
 	builds     *builds
@@ -206,7 +206,7 @@ func (r *Replica) openFiles() (err error) {
 		return fmt.Errorf("open the data files: %w", err)
 	}
 	r.space = disk.NewSpaceMonitor(r.env.Space, r.history.Unwritten, s.DiskReserve, r.log)
-	r.files, err = files.New(files.Options{
+	r.files, err = repair.New(repair.Options{
 		History: r.history, Builds: r.builds, Peers: r.env.Peers, FetchRate: s.FetchRate,
 		Current: func() bool { raftNode := r.running(); return raftNode != nil && r.fsm.appliedAll(raftNode) },
 		Root:    watched, Dir: Dir, Log: r.log, ScrubEvery: s.ScrubEvery, ScrubRate: s.ScrubRate, CaughtUp: r.caughtUp.Done(),

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"chorale/message"
+	"chorale/internal/message"
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/raft"

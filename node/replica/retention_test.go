@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"chorale/compactor"
-	"chorale/message"
+	"chorale/internal/message"
+	"chorale/internal/retention"
 	"chorale/raftfsm"
-	"chorale/retention"
 )
 
 // retain sets the retention on the leader.

@@ -8,10 +8,10 @@ import (
 	"testing"
 	"time"
 
-	"chorale/message"
+	"chorale/internal/message"
+	"chorale/internal/retention"
+	"chorale/node/recovery"
 	"chorale/raftfsm"
-	"chorale/recovery"
-	"chorale/retention"
 	"chorale/segments"
 )
 

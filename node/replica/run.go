@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/internal/wait"
 
 	"github.com/hashicorp/go-hclog"

@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"chorale/message"
+	"chorale/internal/message"
+	"chorale/internal/retention"
 	"chorale/raftfsm"
-	"chorale/retention"
 	"chorale/segments"
 	"chorale/tip"
 )

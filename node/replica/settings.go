@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"chorale/compactor"
-	"chorale/message"
-	"chorale/node/files"
+	"chorale/internal/message"
+	"chorale/node/repair"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 
@@ -37,8 +37,8 @@ type Tuning struct {
 	FetchRate int64
 	// RemoveDead is how long this node, as the leader, waits before it removes a silent member; 0 means that it removes none.
 	RemoveDead time.Duration
-	// The remaining fields only matter with an object store; see files.StoreOptions.
-	LocalHistory       files.LocalHistory
+	// The remaining fields only matter with an object store; see repair.StoreOptions.
+	LocalHistory       repair.LocalHistory
 	ObjectCacheBytes   int64
 	DeleteObjectsAfter time.Duration
 }

@@ -7,15 +7,15 @@ import (
 	"strings"
 	"time"
 
-	"chorale/disk"
+	"chorale/internal/disk"
+	"chorale/internal/retention"
+	"chorale/internal/topic"
 	"chorale/internal/wait"
 	"chorale/membership/voters"
-	"chorale/node/files"
+	"chorale/node/repair"
 	"chorale/raftfsm"
-	"chorale/retention"
 	"chorale/segments"
 	"chorale/tip"
-	"chorale/topic"
 
 	"github.com/hashicorp/raft"
 )
@@ -108,9 +108,9 @@ type Status struct {
 	Backlog      int    // ranges that wait for compaction
 	BacklogBytes int64  // their size
 	Mismatches   int64  // files built here that differed from the cluster's
-	Scrub        files.ScrubStatus
-	Fetch        files.FetchStatus
-	Store        files.StoreStatus
+	Scrub        repair.ScrubStatus
+	Fetch        repair.FetchStatus
+	Store        repair.StoreStatus
 	// NewestFeatures is the highest feature level that this version knows. FeaturesHeld says why that level isn't in use.
 	NewestFeatures raftfsm.FeatureLevel
 	FeaturesHeld   string
@@ -196,8 +196,8 @@ func (r *Replica) Files() []segments.FileMeta { return r.history.Manifest().File
 // Lacking describes the messages that this node can't serve because files are missing, or returns "".
 func (r *Replica) Lacking() string { return r.files.Lacking() }
 
-// Checks verifies this node's copies of the files in the manifest; see files.Keeper.Checks.
-func (r *Replica) Checks(ctx context.Context, afterSeq uint64, afterHash []byte, deep bool) ([]files.Check, bool, error) {
+// Checks verifies this node's copies of the files in the manifest; see repair.Keeper.Checks.
+func (r *Replica) Checks(ctx context.Context, afterSeq uint64, afterHash []byte, deep bool) ([]repair.Check, bool, error) {
 	return r.files.Checks(ctx, afterSeq, afterHash, deep)
 }
 

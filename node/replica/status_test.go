@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"chorale/message"
+	"chorale/internal/message"
 )
 
 // TestReplayProgress: a node that has applied the whole log doesn't claim to be at 100 %.

@@ -9,12 +9,12 @@ import (
 	"runtime"
 	"time"
 
-	"chorale/message"
+	"chorale/internal/message"
+	"chorale/internal/retention"
+	"chorale/internal/topic"
+	"chorale/node/recovery"
 	"chorale/raftfsm"
-	"chorale/recovery"
-	"chorale/retention"
 	"chorale/segments"
-	"chorale/topic"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"chorale/message"
+	"chorale/internal/message"
 	"chorale/raftfsm"
 )
 

@@ -11,9 +11,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/internal/wait"
-	"chorale/node/raftlog"
+	"chorale/node/consensus/raftlog"
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/raft"

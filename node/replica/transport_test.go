@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"chorale/message"
-	"chorale/node/raftlog"
+	"chorale/internal/message"
+	"chorale/node/consensus/raftlog"
 
 	"github.com/hashicorp/raft"
 )

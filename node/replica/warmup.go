@@ -8,12 +8,12 @@ import (
 	"sync"
 	"time"
 
+	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/internal/wait"
-	"chorale/message"
-	"chorale/recovery"
+	"chorale/node/recovery"
 	"chorale/segments"
 	"chorale/tip"
-	"chorale/topic"
 
 	"github.com/hashicorp/go-hclog"
 )

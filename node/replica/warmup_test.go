@@ -11,12 +11,12 @@ import (
 	"testing/synctest"
 	"time"
 
-	"chorale/disk"
-	"chorale/message"
-	"chorale/recovery"
+	"chorale/internal/disk"
+	"chorale/internal/message"
+	"chorale/internal/topic"
+	"chorale/node/recovery"
 	"chorale/segments"
 	"chorale/tip"
-	"chorale/topic"
 
 	"github.com/hashicorp/go-hclog"
 )

@@ -10,14 +10,14 @@ import (
 	"time"
 	"unsafe"
 
-	"chorale/access"
 	"chorale/api"
-	"chorale/message"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/node/budget"
-	"chorale/node/quota"
 	"chorale/node/replica"
+	"chorale/node/service/quota"
 	"chorale/raftfsm"
-	"chorale/topic"
 
 	"google.golang.org/protobuf/proto"
 )

@@ -13,12 +13,12 @@ import (
 	"testing"
 	"time"
 
-	"chorale/access"
 	"chorale/api"
-	"chorale/message"
-	"chorale/node/quota"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/node/monitor/traces"
 	"chorale/node/replica"
-	"chorale/node/traces"
+	"chorale/node/service/quota"
 	"chorale/segments"
 
 	"google.golang.org/grpc"

@@ -12,10 +12,10 @@ import (
 	"strings"
 	"time"
 
-	"chorale/access"
 	"chorale/api"
+	"chorale/internal/access"
+	"chorale/internal/message"
 	"chorale/internal/wait"
-	"chorale/message"
 	"chorale/node/replica"
 
 	"google.golang.org/grpc/codes"

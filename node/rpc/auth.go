@@ -9,9 +9,9 @@ import (
 	"strings"
 	"time"
 
-	"chorale/access"
 	"chorale/api"
-	"chorale/certs"
+	"chorale/internal/access"
+	"chorale/internal/certs"
 	"chorale/internal/wait"
 
 	"github.com/hashicorp/raft"

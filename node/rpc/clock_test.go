@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"chorale/access"
 	"chorale/api"
+	"chorale/internal/access"
 
 	"github.com/hashicorp/raft"
 	"google.golang.org/grpc/codes"

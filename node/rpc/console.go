@@ -8,13 +8,13 @@ import (
 	"sync"
 	"time"
 
-	"chorale/access"
 	"chorale/api"
+	"chorale/internal/access"
 	"chorale/internal/pace"
+	"chorale/internal/topic"
 	"chorale/internal/wait"
 	"chorale/node/monitor"
 	"chorale/node/replica"
-	"chorale/topic"
 
 	"github.com/hashicorp/raft"
 	"golang.org/x/sync/singleflight"

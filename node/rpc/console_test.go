@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/topic"
+	"chorale/internal/topic"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"

@@ -7,13 +7,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	"chorale/access"
 	"chorale/api"
+	"chorale/internal/access"
+	"chorale/internal/topic"
 	"chorale/node/budget"
-	"chorale/node/handshake"
-	"chorale/node/quota"
 	"chorale/node/replica"
-	"chorale/topic"
+	"chorale/node/service/quota"
+	"chorale/node/transport/handshake"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"

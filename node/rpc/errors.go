@@ -8,13 +8,13 @@ import (
 	"strconv"
 	"strings"
 
-	"chorale/access"
 	"chorale/api"
+	"chorale/internal/access"
+	"chorale/internal/message"
 	"chorale/membership/voters"
-	"chorale/message"
 	"chorale/node/budget"
-	"chorale/node/quota"
 	"chorale/node/replica"
+	"chorale/node/service/quota"
 	"chorale/segments"
 
 	"github.com/hashicorp/raft"

@@ -7,11 +7,11 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/topic"
 	"chorale/node/monitor"
+	"chorale/node/recovery"
 	"chorale/node/replica"
-	"chorale/recovery"
 	"chorale/segments"
-	"chorale/topic"
 
 	"google.golang.org/grpc"
 )

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"chorale/api"
-	"chorale/message"
+	"chorale/internal/message"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"

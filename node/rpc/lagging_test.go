@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"chorale/api"
-	"chorale/node/handshake"
 	"chorale/node/peers"
+	"chorale/node/transport/handshake"
 
 	"github.com/hashicorp/raft"
 	"google.golang.org/grpc/codes"

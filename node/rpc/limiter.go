@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"chorale/access"
+	"chorale/internal/access"
 	"chorale/internal/pace"
 
 	"golang.org/x/sync/semaphore"

@@ -12,8 +12,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"chorale/access"
 	"chorale/api"
+	"chorale/internal/access"
 	"chorale/node/replica"
 )
 

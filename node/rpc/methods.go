@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"net/http"
 
-	"chorale/access"
 	"chorale/api"
+	"chorale/internal/access"
 
 	"google.golang.org/grpc/codes"
 	health "google.golang.org/grpc/health/grpc_health_v1"

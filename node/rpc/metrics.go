@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/message"
+	"chorale/internal/message"
 	"chorale/node/monitor"
 	"chorale/node/replica"
 

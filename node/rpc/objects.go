@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"chorale/api"
-	"chorale/node/files"
+	"chorale/node/repair"
 	"chorale/node/replica"
 
 	"google.golang.org/grpc/codes"
@@ -19,7 +19,7 @@ func (s *Server) CheckObjects(ctx context.Context, q *api.CheckObjectsRequest) (
 		return nil, err
 	}
 	x, err := s.Replica.Inventory(ctx, q.DeleteOrphans)
-	if errors.Is(err, files.ErrNoStore) {
+	if errors.Is(err, repair.ErrNoStore) {
 		return nil, api.Error(codes.FailedPrecondition, "NO_OBJECT_STORE", err.Error(), nil)
 	} else if err != nil {
 		return nil, s.unavailable(err.Error())

@@ -5,11 +5,11 @@ import (
 	"errors"
 	"fmt"
 
-	"chorale/access"
 	"chorale/api"
-	"chorale/message"
-	"chorale/node/quota"
+	"chorale/internal/access"
+	"chorale/internal/message"
 	"chorale/node/replica"
+	"chorale/node/service/quota"
 	"chorale/raftfsm"
 
 	"google.golang.org/grpc/codes"

@@ -6,11 +6,11 @@ import (
 	"io"
 	"time"
 
-	"chorale/access"
 	"chorale/api"
+	"chorale/internal/access"
 	"chorale/node/budget"
-	"chorale/node/quota"
 	"chorale/node/replica"
+	"chorale/node/service/quota"
 	"chorale/raftfsm"
 
 	"google.golang.org/grpc"

@@ -4,8 +4,8 @@ import (
 	"context"
 	"fmt"
 
-	"chorale/access"
 	"chorale/api"
+	"chorale/internal/access"
 	"chorale/node/replica"
 
 	"github.com/prometheus/client_golang/prometheus"

@@ -10,11 +10,11 @@ import (
 	"unicode/utf8"
 
 	"chorale/api"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/internal/verify"
-	"chorale/message"
 	"chorale/node/budget"
 	"chorale/node/replica"
-	"chorale/topic"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"

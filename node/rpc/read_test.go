@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	"chorale/api"
+	"chorale/internal/topic"
 	"chorale/internal/verify"
-	"chorale/topic"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"

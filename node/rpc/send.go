@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/message"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/node/replica"
 	"chorale/raftfsm"
-	"chorale/topic"
 
 	"google.golang.org/grpc/codes"
 )

@@ -12,14 +12,14 @@ import (
 	"sync/atomic"
 	"time"
 
-	"chorale/access"
 	"chorale/api"
+	"chorale/internal/access"
 	"chorale/node/budget"
 	"chorale/node/compression"
-	"chorale/node/handshake"
-	"chorale/node/quota"
+	"chorale/node/monitor/traces"
 	"chorale/node/replica"
-	"chorale/node/traces"
+	"chorale/node/service/quota"
+	"chorale/node/transport/handshake"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"

@@ -6,13 +6,13 @@ import (
 	"fmt"
 	"math"
 
-	"chorale/access"
 	"chorale/api"
-	"chorale/message"
-	"chorale/node/expiry"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/internal/retention"
+	"chorale/node/leader/expiry"
 	"chorale/node/replica"
 	"chorale/raftfsm"
-	"chorale/retention"
 )
 
 // The calls in this file need the leader. Other nodes forward them.

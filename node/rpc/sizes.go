@@ -5,8 +5,8 @@ import (
 	"net/http"
 	"strings"
 
-	"chorale/access"
 	"chorale/api"
+	"chorale/internal/access"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"

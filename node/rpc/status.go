@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/membership/voters"
 	"chorale/node/budget"
-	"chorale/node/files"
+	"chorale/node/repair"
 	"chorale/node/replica"
 
 	"google.golang.org/grpc"
@@ -137,7 +137,7 @@ func diskStatus(s disk.SpaceStatus) *api.DiskStatus {
 	return d
 }
 
-func scrubStatus(s files.ScrubStatus) *api.ScrubStatus {
+func scrubStatus(s repair.ScrubStatus) *api.ScrubStatus {
 	return &api.ScrubStatus{
 		EverySeconds: uint64(s.Every / time.Second), Bytes: uint64(s.Bytes), SoundFiles: uint64(s.Sound),
 		BadFiles: uint64(s.Bad), LastBadFile: s.LastBad.File, LastBadTime: unixNano(s.LastBad.Time), LastBadReason: s.LastBad.Why,
@@ -145,7 +145,7 @@ func scrubStatus(s files.ScrubStatus) *api.ScrubStatus {
 	}
 }
 
-func fetchStatus(s files.FetchStatus) *api.FetchStatus {
+func fetchStatus(s repair.FetchStatus) *api.FetchStatus {
 	return &api.FetchStatus{
 		ActiveFiles: uint64(s.Active), MissingFiles: uint64(s.Missing), MissingBytes: uint64(s.MissingBytes),
 		PartialBytes: uint64(s.PartialBytes), AllBytes: uint64(s.AllBytes),

@@ -13,13 +13,13 @@ import (
 
 	"chorale/api"
 	"chorale/internal/memory"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/internal/wait"
-	"chorale/message"
 	"chorale/node/budget"
 	"chorale/node/monitor"
 	"chorale/node/replica"
 	"chorale/segments"
-	"chorale/topic"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/mem"

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"chorale/api"
-	"chorale/topic"
+	"chorale/internal/topic"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"

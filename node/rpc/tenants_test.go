@@ -10,9 +10,9 @@ import (
 	"strings"
 	"testing"
 
-	"chorale/access"
 	"chorale/api"
-	"chorale/message"
+	"chorale/internal/access"
+	"chorale/internal/message"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"

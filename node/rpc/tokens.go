@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"math"
 
-	"chorale/access"
 	"chorale/api"
+	"chorale/internal/access"
 	"chorale/node/replica"
 )
 

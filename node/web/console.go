@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"chorale/api"
-	"chorale/retention"
+	"chorale/internal/retention"
 )
 
 // This file has the operations that the console needs beyond publishing and reading.

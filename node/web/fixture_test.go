@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/internal/wait"
 	"chorale/node/replica"
 	"chorale/node/rpc"

@@ -13,7 +13,7 @@ import (
 	"unicode/utf8"
 
 	"chorale/api"
-	"chorale/message"
+	"chorale/internal/message"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"chorale/api"
-	"chorale/topic"
+	"chorale/internal/topic"
 
 	"google.golang.org/protobuf/proto"
 )

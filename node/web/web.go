@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/node/quota"
+	"chorale/node/service/quota"
 
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"

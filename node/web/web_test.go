@@ -16,9 +16,9 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/retention"
 	"chorale/internal/verify"
 	"chorale/raftfsm"
-	"chorale/retention"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"

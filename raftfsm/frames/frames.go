@@ -8,7 +8,7 @@ import (
 	"io"
 	"unsafe"
 
-	"chorale/message"
+	"chorale/internal/message"
 )
 
 // A snapshot is a header followed by frames. A section consists of the payloads of consecutive frames with the

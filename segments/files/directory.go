@@ -6,7 +6,7 @@ import (
 	"io/fs"
 	"sync"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/segments/format"
 	"chorale/segments/manifest"
 )

@@ -6,7 +6,7 @@ import (
 	"io"
 	"path"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/segments/manifest"
 )
 

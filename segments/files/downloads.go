@@ -10,7 +10,7 @@ import (
 	"strings"
 	"sync"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/segments/format"
 	"chorale/segments/manifest"
 )

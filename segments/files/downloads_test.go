@@ -9,7 +9,7 @@ import (
 	"slices"
 	"testing"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/segments/manifest"
 )
 

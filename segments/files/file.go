@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/segments/format"
 	"chorale/segments/manifest"
 )

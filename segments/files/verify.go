@@ -6,7 +6,7 @@ import (
 	"hash"
 	"io"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/segments/format"
 	"chorale/segments/manifest"
 )

@@ -7,7 +7,7 @@ import (
 	"runtime"
 	"slices"
 
-	"chorale/message"
+	"chorale/internal/message"
 
 	"github.com/klauspost/compress/zstd"
 )

@@ -5,7 +5,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"chorale/message"
+	"chorale/internal/message"
 
 	"pgregory.net/rapid"
 )

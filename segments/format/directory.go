@@ -6,7 +6,7 @@ import (
 	"sort"
 	"unsafe"
 
-	"chorale/topic"
+	"chorale/internal/topic"
 )
 
 // A page of the topic index ends with the entry that takes it to topicPageBytes. To find a topic, a reader needs the

@@ -7,7 +7,7 @@ import (
 	"io"
 	"time"
 
-	"chorale/message"
+	"chorale/internal/message"
 )
 
 // Report is the result of Examine. Its JSON is the output of chorale inspect --json.

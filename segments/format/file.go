@@ -6,7 +6,7 @@ import (
 	"io"
 	"slices"
 
-	"chorale/message"
+	"chorale/internal/message"
 )
 
 // File holds the header and the footer of a data file. Its methods read the rest from an io.ReaderAt, and are safe for

@@ -16,7 +16,7 @@ import (
 	"fmt"
 	"math"
 
-	"chorale/message"
+	"chorale/internal/message"
 )
 
 var (

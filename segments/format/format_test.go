@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	"chorale/message"
-	"chorale/topic"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 )
 
 // small writes a file of a few topics and returns its bytes.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"chorale/message"
+	"chorale/internal/message"
 )
 
 // FuzzHeader: whatever is accepted is encoded again as the same bytes.

@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"chorale/message"
+	"chorale/internal/message"
 )
 
 // PageBlocks is the number of entries in a page of the block index. Only the last page can have fewer.

@@ -10,7 +10,7 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 )
 
 // Inspect examines a data file and prints a Report, as text or as JSON. The topics flag adds the topic list to the text

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 )
 
 // QuarantinedSuffix is appended to the name of a damaged data file.

@@ -6,8 +6,8 @@ import (
 	"unsafe"
 
 	"chorale/internal/memory"
-	"chorale/message"
-	"chorale/topic"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 )
 
 // A row group is a part of the stream that is sorted by topic when it is written. A memtable becomes one row group, or

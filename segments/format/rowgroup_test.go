@@ -8,8 +8,8 @@ import (
 	"slices"
 	"testing"
 
-	"chorale/message"
-	"chorale/topic"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 
 	"pgregory.net/rapid"
 )

@@ -7,7 +7,7 @@ import (
 	"math"
 	"strings"
 
-	"chorale/topic"
+	"chorale/internal/topic"
 )
 
 // TopicVolume counts the messages and bytes of one topic in a file.

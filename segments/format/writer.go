@@ -8,8 +8,8 @@ import (
 	"slices"
 	"strings"
 
-	"chorale/message"
-	"chorale/topic"
+	"chorale/internal/message"
+	"chorale/internal/topic"
 )
 
 // Writer writes a data file front to back, block by block. It is not safe for concurrent use.

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"sort"
 
+	"chorale/internal/topic"
 	"chorale/segments/format"
-	"chorale/topic"
 )
 
 // Hash is the SHA-256 of a file.

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 	"chorale/segments/files"
 	"chorale/segments/format"
 )

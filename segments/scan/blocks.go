@@ -7,8 +7,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"chorale/internal/message"
 	"chorale/internal/wait"
-	"chorale/message"
 	"chorale/segments/format"
 )
 

@@ -4,8 +4,8 @@ import (
 	"math"
 	"sync/atomic"
 
+	"chorale/internal/topic"
 	"chorale/segments/manifest"
-	"chorale/topic"
 )
 
 // Query holds the topics that a reader wants, and counts the bytes read for that reader. It is not safe for concurrent use.

@@ -7,8 +7,8 @@ import (
 	"io/fs"
 	"slices"
 
-	"chorale/disk"
-	"chorale/message"
+	"chorale/internal/disk"
+	"chorale/internal/message"
 	"chorale/segments/files"
 	"chorale/segments/format"
 )

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"chorale/message"
+	"chorale/internal/message"
 )
 
 // SeekTime finds the first message whose time is t or later, and returns its seq minus 1. The range must contain such a

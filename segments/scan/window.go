@@ -7,7 +7,7 @@ import (
 	"sync"
 	"weak"
 
-	"chorale/message"
+	"chorale/internal/message"
 	"chorale/segments/format"
 )
 

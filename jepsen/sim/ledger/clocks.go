@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"chorale/jepsen/check"
-	"chorale/jepsen/model"
+	"chorale/jepsen/check/model"
 
 	"github.com/hashicorp/raft"
 )

@@ -7,13 +7,13 @@ import (
 	"slices"
 	"strings"
 
-	"chorale/access"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/internal/retention"
 	"chorale/jepsen/check"
+	"chorale/jepsen/check/model"
 	"chorale/jepsen/history"
-	"chorale/jepsen/model"
-	"chorale/message"
 	"chorale/raftfsm"
-	"chorale/retention"
 	"chorale/segments"
 
 	"github.com/hashicorp/raft"

@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 )
 
 // ErrOff is returned by a drive after its process has ended.

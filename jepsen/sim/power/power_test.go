@@ -7,7 +7,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 
 	"github.com/hashicorp/raft"
 )

@@ -13,7 +13,7 @@ import (
 	"strings"
 	"time"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 
 	"github.com/hashicorp/raft"
 )

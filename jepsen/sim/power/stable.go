@@ -7,7 +7,7 @@ import (
 	"io"
 	"io/fs"
 
-	"chorale/disk"
+	"chorale/internal/disk"
 )
 
 const stableFile = "stable.json"

@@ -1,0 +1,95 @@
+package interop
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"chorale/api"
+	"chorale/client"
+	"chorale/internal/wait"
+	"chorale/jepsen/procs"
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// startCluster starts three secured nodes on which brief/** expires at once. It returns the environment that a client needs.
+func startCluster(ctx context.Context, t *testing.T, flags ...string) (*procs.Cluster, []string) {
+	dir := t.TempDir()
+	binary := filepath.Join(dir, "chorale")
+	must(t, procs.Build(binary, ""))
+	cluster, err := procs.New(binary, dir, 3, append(flags, "--election-timeout", "1s", "--tip-size", "16MiB")...)
+	must(t, err)
+	t.Cleanup(func() {
+		if cluster.Stop(); t.Failed() {
+			cluster.PrintLogs(t.Output())
+		}
+	})
+	must(t, cluster.Secure())
+	must(t, cluster.Start(ctx))
+	_, token, err := cluster.CreateToken(ctx, "**")
+	must(t, err)
+	c, err := procs.Dial(cluster.Nodes...)
+	must(t, err)
+	defer c.Close()
+	must(t, wait.Retry(ctx, 100*time.Millisecond, func() error {
+		return c.SetRules(ctx, &api.RetentionPolicy{Filter: "brief/**", MaxAge: 1})
+	}))
+	nodes := "TEST_NODES="
+	for _, n := range cluster.Nodes {
+		nodes += " " + n.HTTP
+	}
+	return cluster, []string{nodes, "CHORALE_TOKEN=" + token, "CHORALE_TLS_CA=" + cluster.Certs.Files("n1").CA}
+}
+
+// TestPython runs the tests of the Python client. They print "leader" to ask for the leader's address, and "kill" to have
+// that node killed.
+func TestPython(t *testing.T) {
+	if err := exec.Command("python3", "-c", "import ssl, sys; sys.exit(sys.version_info < (3, 11))").Run(); err != nil {
+		t.Skipf("this test needs python3, version 3.11 or later: %v", err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
+	defer cancel()
+	cluster, env := startCluster(ctx, t)
+	position := client.Position{Cluster: strings.Repeat("ab", 16), Seq: 7, Filters: []string{"a b/ü~+/**", "b/*"}}
+
+	var report bytes.Buffer
+	python := exec.CommandContext(ctx, "python3", "-B", "-m", "unittest", "-v")
+	python.Dir, python.Stderr = "../python", &report
+	inherited := slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "CHORALE_") })
+	python.Env = slices.Concat(inherited, env, []string{"TEST_POSITION=" + position.String()})
+	answers, err := python.StdinPipe()
+	must(t, err)
+	commands, err := python.StdoutPipe()
+	must(t, err)
+	must(t, python.Start())
+	var leader *procs.Node
+	for lines := bufio.NewScanner(commands); lines.Scan(); {
+		if lines.Text() == "kill" {
+			err = leader.Kill()
+		} else {
+			leader, err = cluster.Leader(ctx)
+		}
+		must(t, err)
+		fmt.Fprintln(answers, leader.HTTP)
+	}
+	err = python.Wait()
+	t.Log(&report)
+	must(t, err)
+	if leader == nil || leader.Running() {
+		t.Error("the tests didn't kill the leader")
+	}
+}

@@ -1,0 +1,222 @@
+"""Tests against a real cluster, which client/interop/python_test.go starts and controls."""
+
+import asyncio
+import itertools
+import os
+import threading
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import chorale
+import chorale.aio
+from chorale import Message
+
+from .interrupt import Alarm, Interruption
+
+NODES = os.environ.get("TEST_NODES", "").split()
+
+
+def setUpModule():
+    if not NODES:
+        raise unittest.SkipTest("needs go test ./client/interop")
+
+
+def control(command):
+    print(command, flush=True)
+    return input()
+
+
+def dial(module, first=None):
+    client = module.dial(*NODES, connect_timeout=120)
+    if first:
+        client._cluster.node = client._cluster.nodes[NODES.index(first)]
+    return client
+
+
+def batch(prefix, number):
+    return [Message(f"{prefix}/{i % 3}", b"%d.%d" % (number, i)) for i in range(20)]
+
+
+class ClusterTest(unittest.TestCase):
+    def setUp(self):
+        self.client = self.enterContext(dial(chorale))
+
+    def test_values(self):
+        p, topic = self.client.publisher(), "values/../ü ?%+#"
+        self.assertIsNone(self.client.latest(topic))
+        headers = (("k", b"\xff"), ("k", b""), ("\udcff", b"v"))
+        for payload in b"", "ü\n\u2028".encode(), bytes(range(256)) * 1000:
+            ack = p.publish(Message(topic, payload, headers=headers))
+            m = self.client.latest(topic)
+            self.assertEqual((m.seq, m.topic, m.headers, m.payload), (ack.seq, topic, headers, payload))
+        self.assertEqual([t.name for t in self.client.topics("values/**", depth=1)], ["values"])
+        self.assertEqual(len(self.client.status()["members"]), 3)
+        s = self.client.subscribe(topic, start=chorale.from_time(m.time), until_tip=True)
+        self.assertEqual(list(s)[-1], m)
+        compressed = self.client.subscribe(topic, until_tip=True, compress=True)
+        self.assertEqual(list(compressed), list(self.client.subscribe(topic, until_tip=True)))
+        tail = self.client.subscribe(topic, start=chorale.last(1), until_tip=True, allow_stale=True)
+        self.assertEqual(list(tail), [m])
+        ack = p.publish(Message(topic))
+        self.assertEqual(next(self.client.subscribe(start=chorale.resume(s.position))).seq, ack.seq)
+        values = self.client.subscribe("values/**", start=chorale.latest(), until_tip=True)
+        self.assertEqual([m.seq for m in values], [ack.seq])
+        for error, start in (
+            (chorale.InvalidError, chorale.resume(s.position)),
+            (chorale.OutOfRangeError, chorale.after_seq(1 << 40)),
+            (chorale.OtherClusterError, chorale.resume(os.environ["TEST_POSITION"])),
+        ):
+            self.assertRaises(error, self.client.subscribe, "a", start=start)
+        self.assertRaises(chorale.InvalidError, self.client.latest, "\udcff")
+        self.assertRaises(chorale.InvalidError, self.client.subscribe, "\udcff")
+
+    def test_conditions_and_numbers(self):
+        p, once = self.client.publisher(producer="p/1"), Message("once", expected_last_seq=0)
+        ack = p.publish(once)
+        with self.assertRaises(chorale.ConditionError) as caught:
+            p.publish_atomic([Message("never"), once])
+        self.assertEqual((caught.exception.index, caught.exception.last_seq), (1, ack.seq))
+        self.assertIsNone(self.client.latest("never"))
+        with self.assertRaises(chorale.BatchError) as caught:
+            p.publish_many([once, Message("other")])
+        self.assertEqual(caught.exception.outcomes[1].seq, self.client.latest("other").seq)
+        self.assertEqual(self.client.last_number("p/1"), 4)
+        again = self.client.publisher(producer="p/1", first_number=1).publish(once)
+        self.assertEqual(again, chorale.Ack(ack.seq, duplicate=True))
+
+    def stored(self, topic):
+        return [m.payload.decode() for m in self.client.subscribe(topic, until_tip=True)]
+
+    def test_fork(self):
+        anonymous, named = self.client.publisher(), self.client.publisher(producer="forked")
+        s = self.client.subscribe("fork", start=chorale.tip())
+        anonymous.publish(Message("fork", "same"))
+        named.open()
+        if not (pid := os.fork()):
+            try:
+                anonymous.publish(Message("fork", "same"))
+                self.assertRaises(chorale.FencedError, named.publish, Message("fork", "child"))
+                self.assertEqual([next(s).payload, next(s).payload], [b"same"] * 2)
+                self.client.close()
+                os._exit(0)
+            finally:
+                os._exit(1)
+        self.assertEqual(os.waitpid(pid, 0)[1], 0)
+        anonymous.publish(Message("fork", "same"))
+        named.publish(Message("fork", "parent"))
+        self.assertEqual([next(s).payload for _ in range(4)], [b"same"] * 3 + [b"parent"])
+
+    def test_signal_handler_at_every_point_of_a_publish(self):
+        """The handler publishes, or raises an exception, or does both."""
+        p, sent, required = self.client.publisher(producer="signals"), [], set()
+
+        def publish():
+            sent.append(payload := str(len(sent)))
+            p.publish(Message("signals", payload))
+            required.add(payload)
+            return payload
+
+        def handler():
+            if kind != "raises":
+                concurrent.add(publish())
+            if kind != "publishes":
+                raise Alarm
+
+        concurrent = set()
+        for kind in "raises", "publishes", "both":
+            for point in itertools.count(0, 3):
+                with suppress(Alarm), Interruption(point, handler) as interruption:
+                    publish()
+                if not interruption.happened:
+                    break
+        stored = self.stored("signals")
+        self.assertEqual(len(stored), len(set(stored)))
+        self.assertLessEqual(required, set(stored))
+        ordered = [int(payload) for payload in stored if payload not in concurrent]
+        self.assertEqual(ordered, sorted(ordered))
+
+    def test_several_event_loops(self):
+        client = dial(chorale.aio)
+        p, s = client.publisher(), asyncio.run(client.subscribe("loops", start=chorale.tip()))
+
+        async def publish(first):
+            await asyncio.gather(*(p.publish(Message("loops", f"{first}{i}")) for i in range(5)))
+
+        with ThreadPoolExecutor(2) as pool:
+            list(pool.map(asyncio.run, map(publish, "abcd")))
+        got = [asyncio.run(s.next()).payload.decode() for _ in range(20)]
+        self.assertEqual(sorted(got, key=lambda m: m[0]), [a + b for a in "abcd" for b in "01234"])
+        self.assertRaises(TimeoutError, asyncio.run, s.next(timeout=0))
+
+    def test_plain_text(self):
+        with chorale.dial(*NODES, tls_ca="", connect_timeout=120) as c:
+            self.assertRaisesRegex(chorale.InvalidError, "tls_ca", c.status)
+
+    def test_expired(self):
+        ack, gaps = self.client.publisher().publish(Message("brief/a")), []
+        start = chorale.after_seq(0)
+        while list(self.client.subscribe("brief/**", start=start, until_tip=True, on_expired=gaps.append)):
+            threading.Event().wait(0.1)
+        self.assertEqual(gaps, [chorale.Expired("brief/a", 0, ack.seq)])
+
+    def test_close_from_another_thread(self):
+        s = self.client.subscribe("quiet", start=chorale.tip())
+        threading.Timer(0.05, s.close).start()
+        self.assertEqual(list(s), [])
+
+    def test_leader_is_killed(self):
+        """Both clients publish to the leader and read from it when it dies."""
+        leader, killed = control("leader"), threading.Event()
+        under_way = [threading.Event(), threading.Event()]
+
+        def batches(prefix):
+            number = 0
+            while not killed.is_set():
+                yield batch(prefix, number := number + 1)
+            yield batch(prefix, 0) + [Message(prefix, b"end")]
+
+        def blocking():
+            def read():
+                for m in s:
+                    under_way[0].set()
+                    got.append((m.seq, m.payload))
+                    if m.payload == b"end":
+                        return
+
+            with dial(chorale, leader) as c, c.subscribe("sync/**") as s:
+                p, sent, got = c.publisher(), [], []
+                reader = pool.submit(read)
+                for b in batches("sync"):
+                    sent += [(a.seq, m.payload) for a, m in zip(p.publish_many(b), b)]
+                reader.result()
+                return sent, got
+
+        async def concurrent():
+            async def read():
+                async for m in s:
+                    under_way[1].set()
+                    got.append((m.seq, m.payload))
+                    if m.payload == b"end":
+                        return
+
+            async with dial(chorale.aio, leader) as c, await c.subscribe("aio/**", compress=True) as s:
+                with suppress(TimeoutError):  # a canceled wait does no harm
+                    await asyncio.wait_for(anext(s), 0.01)
+                p, sent, got = c.publisher(), [], []
+                reader = asyncio.create_task(read())
+                for b in batches("aio"):
+                    sent += [(a.seq, m.payload) for a, m in zip(await p.publish_many(b), b)]
+                await reader
+                self.assertEqual((await c.latest("aio")).payload, b"end")
+                return sent, got
+
+        with ThreadPoolExecutor(3) as pool:
+            runs = [pool.submit(blocking), pool.submit(asyncio.run, concurrent())]
+            for run, event in zip(runs, under_way):
+                run.add_done_callback(lambda _, event=event: event.set())
+                event.wait()
+            control("kill")
+            killed.set()
+            for run in runs:
+                self.assertEqual(*run.result())

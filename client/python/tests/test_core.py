@@ -1,0 +1,347 @@
+"""Tests with scripted nodes. Run them with: python3 -m unittest"""
+
+import asyncio
+import gzip
+import itertools
+import json
+import logging
+import os
+import re
+import socket
+import threading
+import unittest
+from contextlib import suppress
+from unittest import mock
+
+import chorale
+import chorale.aio
+from chorale import Expired, Message, _http
+from chorale._io import Broken
+
+from .interrupt import Alarm, Interruption
+
+PLAIN = dict(token="", tls_ca="", tls_cert="", tls_key="")
+PATIENT = dict(PLAIN, connect_timeout=600, stall_timeout=600)
+SILENCE = None  # as a response: keep the connection open until the client closes it
+
+
+def answer(*lines, status=200, complete=True):
+    out = b"HTTP/1.1 %d X\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n" % status
+    for line in (json.dumps(line).encode() + b"\n" for line in lines):
+        out += b"%x\r\n%s\r\n" % (len(line), line)
+    return out + b"0\r\n\r\n" * complete
+
+
+def error(status, code, **fields):
+    return answer(dict(code=code, message=code, **fields), status=status)
+
+
+def stream(*events, after=0):
+    opened = dict(event="opened", cluster_id="c", filters=["**"], after_seq=after, until_seq=9)
+    return answer(opened | dict(position=f"p{after}"), *events, complete=False)
+
+
+def message(seq):
+    fields = dict(prev=0, topic="a", time="2026-01-01T00:00:00.123456789Z", payload="")
+    return dict(event="message", seq=seq, position=f"p{seq}", **fields)
+
+
+GAP = dict(event="expired", topic="a", after=0, last=3)
+
+
+class Script:
+    """Two nodes that answer each request with the next response, and then close the connection.
+
+    A response can be a function of the request. A tuple has several parts.
+    """
+
+    def __init__(self, test, responses, prefix="", **options):
+        self.responses, self.requests = iter(responses), []
+        self.asked, self.hung_up = threading.Semaphore(0), threading.Semaphore(0)
+        servers = [test.enterContext(socket.create_server(("127.0.0.1", 0))) for _ in range(2)]
+        for server in servers:
+            test.addCleanup(server.shutdown, socket.SHUT_RDWR)
+            threading.Thread(target=self.accept, args=[server], daemon=True).start()
+        addresses = [(prefix or "%s:%d") % server.getsockname() for server in servers]
+        self.client = test.enterContext(chorale.dial(*addresses, **PATIENT | options))
+        self.aio = chorale.aio.dial(*addresses, **PATIENT | options)
+
+    def accept(self, server):
+        with suppress(OSError):
+            while connection := server.accept()[0]:
+                threading.Thread(target=self.serve, args=[connection], daemon=True).start()
+
+    def serve(self, connection):
+        with connection, suppress(OSError):
+            if not (request := connection.recv(1 << 16).decode()):
+                return
+            self.requests.append(request)
+            response = next(self.responses)
+            self.asked.release()
+            response = response(request) if callable(response) else response
+            for part in response if isinstance(response, tuple) else [response]:
+                connection.recv(1) if part is SILENCE else connection.sendall(part)
+        self.hung_up.release()
+
+    def sent(self, header):
+        return [m[1] for r in self.requests if (m := re.search(header + r": (.+)\r", r))]
+
+
+class SubscriptionTest(unittest.TestCase):
+    def read(self, *responses, **options):
+        self.script = Script(self, responses)
+        return self.script.client.subscribe("**", until_tip=True, **options)
+
+    def test_violations(self):
+        one = message(1)
+        for name, responses in {
+            "repeated": [stream(one, one)] * 2,
+            "resumed too late": [stream(one), stream(after=2)],
+            "ended early": [stream(one, dict(event="end", seq=1))] * 2,
+        }.items():
+            with self.subTest(name):
+                s = self.read(*responses)
+                self.assertEqual(next(s).seq, 1)
+                self.assertRaises(chorale.ViolationError, next, s)
+                self.assertEqual(s.position.seq, 1)
+
+    def test_connection_ends_within_a_message(self):
+        s = self.read(stream(message(1), message(9))[:-9], stream(message(9), after=1))
+        self.assertEqual([m.seq for m in s], [1, 9])
+        self.assertEqual(len(set(self.script.sent("Host"))), 2)
+        self.assertIn("position=p1&until=9", self.script.requests[1])
+
+    def test_proxy_hides_a_broken_stream(self):
+        cut = stream(message(1)) + b'2\r\n{"\r\n0\r\n\r\n'
+        self.assertEqual([m.seq for m in self.read(cut, answer(), rest, rest)], [1, 5, 9])
+
+    def test_revoked(self):
+        revoked = dict(event="error", code="X", message="revoked")
+        self.assertRaises(chorale.DeniedError, next, self.read(stream(revoked), error(401, "X")))
+
+    def test_gap_is_reported_once(self):
+        gaps = []
+        s = self.read(stream(GAP), stream(GAP, message(9)), on_expired=gaps.append)
+        self.assertEqual(([m.seq for m in s], gaps), ([9], [Expired("a", 0, 3)]))
+
+    def test_gap_without_callback(self):
+        end = dict(GAP, event="error", code="EXPIRED")
+        s = self.read(stream(message(1), end), stream(end, after=1))
+        self.assertEqual(next(s).seq, 1)
+        for _ in range(2):
+            with self.assertRaises(chorale.ExpiredError) as caught:
+                next(s)
+            self.assertEqual((caught.exception.gap, s.position.seq), (Expired("a", 0, 3), 1))
+        self.assertNotIn("allow_gaps", self.script.requests[0])
+
+    def test_signal_at_every_point(self):
+        client = Script(self, itertools.repeat(rest)).client
+        for point in itertools.count():
+            s, got = client.subscribe("**", until_tip=True), []
+            s._steps = None  # so that connecting is interrupted, too
+            interruption, raised = Interruption(point), False
+            try:
+                with interruption:
+                    for m in s:
+                        got.append(m.seq)
+            except Alarm:
+                raised = True
+            self.assertEqual(got + [m.seq for m in s], [1, 5, 9], point)
+            self.assertEqual(raised, interruption.happened, point)
+            if not raised:
+                break
+        self.assertGreater(point, 100)
+
+    def test_timeouts_keep_the_connection(self):
+        s = self.read(stream(), (stream(message(1)), SILENCE))
+        while True:
+            with suppress(TimeoutError):
+                self.assertEqual(s.next(timeout=0).seq, 1)
+                break
+        self.assertRaises(TimeoutError, s.next, 0.01)
+        self.assertEqual(len(self.script.requests), 2)
+
+    def test_break_closes_the_connection(self):
+        script = Script(self, [(stream(message(1)), SILENCE)] * 2)
+        for _ in script.client.subscribe("**"):
+            break
+        self.assertTrue(script.hung_up.acquire(timeout=600))
+
+        async def read():
+            async for _ in await script.aio.subscribe("**"):
+                break
+
+        asyncio.run(read())
+        self.assertTrue(script.hung_up.acquire(timeout=600))
+
+    def test_outage_is_a_warning(self):
+        s = self.read(stream(), b"", b"", stream(message(9)))
+        with self.assertLogs("chorale", "WARNING"):
+            next(s)
+
+    def test_arguments_of_the_wrong_type(self):
+        with chorale.dial("localhost:1", **PLAIN) as client:
+            for start in "chorale1:", 7:
+                with self.assertRaisesRegex(chorale.InvalidError, "chorale.resume"):
+                    client.subscribe("a", start=start)
+            self.assertRaises(chorale.InvalidError, client.subscribe, ["a"])
+            self.assertRaises(chorale.InvalidError, client.subscribe, "a", on_expired=asyncio.sleep)
+            for m in "a", Message("a", 7), Message("\udcff"):
+                self.assertRaises(chorale.InvalidError, client.publisher().publish, m)
+
+    @unittest.skipUnless("TEST_POSITION" in os.environ, "needs go test ./client/interop")
+    def test_position_of_the_go_client(self):
+        text = os.environ["TEST_POSITION"]
+        self.assertEqual(str(chorale.Position.parse(text)), text)
+        self.assertRaises(chorale.InvalidError, chorale.resume, text.replace("seq=", "seq=1"))
+
+
+def rest(request):
+    """Answer with the messages after the request's position."""
+    after = int((re.search(r"position=p(\d)", request) or "00")[1])
+    end = dict(event="end", seq=9, position="p9")
+    return stream(*(message(seq) for seq in (1, 5, 9) if seq > after), end, after=after)
+
+
+class PublisherTest(unittest.TestCase):
+    ACK = answer(dict(seq=7))
+    THROTTLED = error(429, "QUOTA_EXCEEDED", retry_after=0.001)
+
+    def test_refusal_after_a_handler_has_stored_the_message(self):
+        refusal = error(401, "UNAUTHENTICATED")
+        responses = [error(503, "UNAVAILABLE"), answer(dict(seq=1)), answer(dict(seq=2)), refusal]
+        publisher = Script(self, responses).client.publisher()
+
+        def pause(_):  # a signal arrives between two attempts
+            self.assertEqual(publisher.publish(Message("handler")).seq, 2)
+            return iter(())
+
+        with mock.patch("chorale._cluster.sleep", pause):
+            self.assertRaises(chorale.UncertainError, publisher.publish, Message("a"))
+
+    def test_retry_keeps_the_number(self):
+        responses = b"", error(504, "X"), self.THROTTLED, self.ACK, error(403, "X"), self.ACK
+        script = Script(self, responses)
+        p = script.client.publisher()
+        self.assertEqual(p.publish(Message("a")).seq, 7)
+        self.assertRaises(chorale.DeniedError, p.publish, Message("b"))
+        p.publish(Message("c"))
+        self.assertEqual(script.sent("Number"), list("111122"))
+        self.assertEqual(len(set(script.sent("Producer"))), 1)
+
+    def test_uncertain_publish_is_fenced(self):
+        opened = answer(dict(instance=1, last_number=1))
+        script = Script(self, [b"", error(503, "X"), opened, self.ACK], give_up_after=0)
+        p = script.client.publisher()
+        self.assertRaises(chorale.UncertainError, p.publish, Message("a"))
+        p.publish(Message("b"))
+        self.assertRegex(script.requests[2], r"^POST /v1/producers/\w+\?instance=1 ")
+        self.assertEqual((script.sent("Instance"), script.sent("Number")), (list("001"), list("112")))
+
+    def test_canceled_publish_is_fenced(self):
+        script = Script(self, [SILENCE, answer(dict(instance=1, last_number=0)), self.ACK])
+
+        async def publish(p):
+            task = asyncio.create_task(p.publish(Message("a")))
+            await asyncio.to_thread(script.asked.acquire)
+            task.cancel()
+            await p.publish(Message("b"))
+
+        asyncio.run(publish(script.aio.publisher()))
+        self.assertEqual((script.sent("Instance"), script.sent("Number")), (list("01"), list("11")))
+
+    def test_uncertain_number_of_the_program(self):
+        opened = answer(dict(instance=0, last_number=9))
+        script = Script(self, [opened, opened, b"", b""], give_up_after=0)
+        p = script.client.publisher(producer="named", first_number=4)
+        self.assertEqual(p.open(), 9)
+        self.assertRaises(chorale.UncertainError, p.publish, Message("a"))
+        self.assertRaisesRegex(chorale.ClosedError, "first_number=4", p.publish, Message("b"))
+
+    def test_throttling_is_no_outage(self):
+        script = Script(self, [self.THROTTLED], give_up_after=0)
+        with self.assertRaises(chorale.QuotaError) as caught:
+            script.client.publisher().publish(Message("a"))
+        self.assertNotIsInstance(caught.exception, chorale.UnavailableError)
+        script = Script(self, [self.THROTTLED] * 3 + [self.ACK])
+        script.client._cluster.give_up_after = 0
+        script.client.publisher().publish(Message("a"))
+        self.assertEqual(len(set(script.sent("Host"))), 1)
+
+    def test_proxy_hides_missing_acks(self):
+        script = Script(self, [self.ACK, answer(dict(seq=7), dict(seq=8)), self.ACK])
+        p = script.client.publisher()
+        self.assertEqual(len(p.publish_many([Message("a"), Message("b")])), 2)
+        p.publish(Message("c"))
+        self.assertEqual(script.sent("Number"), list("113"))
+
+    def test_forgotten_producer(self):
+        script = Script(self, [self.ACK, error(409, "PRODUCER_UNKNOWN"), self.ACK])
+        p = script.client.publisher()
+        p.publish(Message("a"))
+        p.publish(Message("b"))
+        self.assertEqual(script.sent("Number"), list("121"))
+        self.assertNotEqual(*script.sent("Producer")[1:])
+
+    def test_forgotten_outcome(self):
+        script = Script(self, [error(410, "OUTCOME_FORGOTTEN")])
+        self.assertRaises(chorale.UncertainError, script.client.publisher().publish, Message("a"))
+
+    def test_user_code_publishes(self):
+        """A logging handler and a generator use the publisher that calls them."""
+        script = Script(self, [self.ACK, b"", self.ACK, b"", self.ACK])
+        p, log = script.client.publisher(), logging.getLogger("chorale")
+        handler = logging.Handler()
+        handler.emit = lambda record: p.publish(Message("log"))
+        log.addHandler(handler)
+        self.addCleanup(log.removeHandler, handler)
+        log.setLevel("INFO")
+        self.addCleanup(log.setLevel, "NOTSET")
+        p.publish_many(Message("outer") for _ in "x" if p.publish(Message("inner")))
+        topics = [re.search(r'"topic": "(\w+)', r)[1] for r in script.requests]
+        self.assertEqual(topics, ["inner", "outer", "outer", "log", "log"])
+
+
+class ConnectionTest(unittest.TestCase):
+    def test_secrets_are_protected(self):
+        for address, token in (
+            ("n1:7071", "secret"),
+            ("localhost:7071", "secret\r\nX: y"),
+            ("http://me:secret@n1", ""),
+            ("http://me:secret@n1:99999", ""),
+        ):
+            with self.assertRaises(chorale.InvalidError) as caught:
+                chorale.dial(address, **dict(PLAIN, token=token))
+            self.assertNotIn("secret", str(caught.exception))
+
+    def test_proxy_with_password_and_prefix(self):
+        script = Script(self, [answer({})], "http://me:p%%40@%s:%d/chorale/", token="t")
+        script.client.status()
+        self.assertRegex(script.requests[0], "^GET /chorale/v1/status ")
+        self.assertEqual(script.sent("Authorization"), ["Basic bWU6cEA="])
+        self.assertEqual(script.sent("Cookie"), ["chorale_token=t"])
+
+    def test_system_roots(self):
+        self.assertTrue(chorale.dial("n1:1", **dict(PLAIN, tls_ca="system"))._cluster.node.tls)
+
+    def test_truncated_response(self):
+        parser = _http.Parser()
+        parser.feed(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{}\n")
+        self.assertRaises(Broken, parser.feed, b"")
+
+    def test_compressed_response(self):
+        head, body = b"HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\n\r\n", gzip.compress(b"1\n22\n")
+        parser = _http.Parser()
+        for byte in head + body:
+            parser.feed(bytes([byte]))
+        self.assertEqual(list(parser.lines), [b"1", b"22"])
+        self.assertRaises(Broken, _http.Parser().feed, head + body[:-8] + bytes(8))
+
+    def test_silent_node(self):
+        with socket.create_server(("127.0.0.1", 0)) as server:
+            address = "localhost:%d" % server.getsockname()[1]
+            options = dict(PLAIN, stall_timeout=0.01, connect_timeout=0)
+            with self.assertRaisesRegex(chorale.UnavailableError, "7071"):
+                chorale.dial(address, **options).status()
+            with self.assertRaisesRegex(chorale.UnavailableError, "7071"):
+                asyncio.run(chorale.aio.dial(address, **options).status())

@@ -1,0 +1,376 @@
+// Package suite runs the same scenarios against every client, and expects the same outcomes.
+package suite
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"chorale/api"
+	"chorale/client"
+	"chorale/internal/certs"
+	"chorale/internal/wait"
+	"chorale/jepsen/procs"
+)
+
+// A driver uses one client as its documentation says. It only translates: what the client reports becomes an event.
+type driver interface {
+	// publisher returns a function that publishes one message and waits for the outcome.
+	publisher(o publishing) func(message) event
+	// subscribe reports events until it returns the last one, which has the position.
+	subscribe(o reading, report func(event)) event
+	latest(topic string) event
+}
+
+var drivers = map[string]func(*settings) driver{
+	"go":      dialGo,
+	"http":    dialHTTP,
+	"sse":     dialSSE,
+	"cli":     dialCLI,
+	"python":  func(s *settings) driver { return dialPython(s, "blocking") },
+	"asyncio": func(s *settings) driver { return dialPython(s, "asyncio") },
+}
+
+// settings are what a driver needs. It releases everything when ctx ends.
+type settings struct {
+	t         *testing.T
+	ctx       context.Context
+	binary    string
+	api, http []string
+	token     string
+	tls       certs.Files
+	// The driver sets these when the client says why it waits.
+	throttled, outage atomic.Bool
+}
+
+type publishing struct {
+	Producer    string
+	FirstNumber uint64
+	GiveUpAfter time.Duration
+}
+
+type reading struct {
+	Filter, Position    string
+	UntilTip, AllowGaps bool
+}
+
+type message struct {
+	Topic   string
+	Payload []byte
+	Header  []byte // the value of the header h, unless it's empty
+}
+
+type event struct {
+	Kind string
+	message
+	Seq uint64 // in a gap, that of the last deleted message
+	// Scenarios don't compare these.
+	Position, Text string
+}
+
+// The kinds of events.
+const (
+	stored    = "stored"
+	duplicate = "duplicate"
+	delivered = "delivered"
+	gap       = "gap"
+	replaced  = "replaced"
+	end       = "end"
+
+	denied       = "denied"
+	expired      = "expired"
+	fenced       = "fenced"
+	invalid      = "invalid"
+	noMessage    = "no message"
+	numberGap    = "number gap"
+	numberReused = "number reused"
+	otherCluster = "other cluster"
+	outOfRange   = "out of range"
+	overQuota    = "over quota"
+	unexpected   = "unexpected error"
+)
+
+func (e event) String() string {
+	return fmt.Sprintf("%s (seq %d, topic %q, payload %q, header %q)",
+		e.Kind, e.Seq, e.Topic, e.Payload, e.Header)
+}
+
+func ack(seq uint64, isDuplicate bool) event {
+	if isDuplicate {
+		return event{Kind: duplicate, Seq: seq}
+	}
+	return event{Kind: stored, Seq: seq}
+}
+
+// TestClients runs each scenario against all clients at the same time. Select one with -run TestClients/gaps/cli.
+func TestClients(t *testing.T) {
+	binary := filepath.Join(t.TempDir(), "chorale")
+	must(t, procs.Build(binary, ""))
+	shared := startCluster(t, binary, 3)
+	// The scenarios mostly wait, so they don't use t.Parallel, which allows only one per core.
+	var all sync.WaitGroup
+	defer all.Wait()
+	for _, s := range scenarios {
+		run := func() {
+			t.Run(s.name, func(t *testing.T) {
+				cluster := shared
+				if s.calm {
+					cluster = startCluster(t, binary, 1)
+				}
+				var clients sync.WaitGroup
+				defer clients.Wait()
+				for name, dial := range drivers {
+					clients.Go(func() {
+						t.Run(name, func(t *testing.T) {
+							cluster := cluster
+							if s.alone {
+								cluster = startCluster(t, binary, 1)
+							}
+							s.run(newScene(t, binary, cluster, dial))
+						})
+					})
+				}
+			})
+		}
+		if s.slow {
+			all.Go(run)
+		} else {
+			run()
+		}
+	}
+}
+
+const (
+	patience  = 3 * time.Minute // for one scenario
+	pollEvery = 50 * time.Millisecond
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func startCluster(t *testing.T, binary string, nodes int) *procs.Cluster {
+	cluster, err := procs.New(binary, t.TempDir(), nodes, "--election-timeout", "1s", "--tip-size", "16MiB")
+	must(t, err)
+	t.Cleanup(func() {
+		if cluster.Stop(); t.Failed() {
+			cluster.PrintLogs(t.Output())
+		}
+	})
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	must(t, cluster.Secure())
+	must(t, cluster.Start(ctx))
+	return cluster
+}
+
+// command returns a command that ignores the user's settings, and is killed when s.ctx ends.
+func (s *settings) command(name string, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(s.ctx, name, args...)
+	cmd.Env = slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "CHORALE_") })
+	return cmd
+}
+
+// scene is one scenario's run with one client. It has its own token and subtree.
+type scene struct {
+	*settings
+	cluster   *procs.Cluster
+	relay     relay
+	newDriver func(*settings) driver
+	root      string // of the subtree
+	tokenName string
+}
+
+func newScene(t *testing.T, binary string, cluster *procs.Cluster, dial func(*settings) driver) *scene {
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	t.Cleanup(cancel)
+	s := &scene{cluster: cluster, newDriver: dial, root: rand.Text()}
+	s.settings = &settings{t: t, ctx: ctx, binary: binary}
+	s.tls.CA = cluster.Certs.Files(certs.CAName).CA
+	for _, n := range cluster.Nodes {
+		s.api, s.http = append(s.api, s.relay.listen(t, n.API)), append(s.http, s.relay.listen(t, n.HTTP))
+	}
+	s.grant(s.all())
+	return s
+}
+
+// grant replaces the token with one that has all rights for a filter.
+func (s *scene) grant(filter string) {
+	var err error
+	s.tokenName, s.token, err = s.cluster.CreateToken(s.ctx, filter)
+	must(s.t, err)
+}
+
+func (s *scene) dial() driver { return s.newDriver(s.settings) }
+
+func (s *scene) all() string { return s.root + "/**" }
+
+func (s *scene) message(topic, payload string) message {
+	return message{Topic: s.root + "/" + topic, Payload: []byte(payload)}
+}
+
+// admin calls f with a client that has all rights and bypasses the relay. It retries until f succeeds.
+func (s *scene) admin(f func(*client.Client) error) {
+	s.t.Helper()
+	c, err := procs.Dial(s.cluster.Nodes...)
+	must(s.t, err)
+	defer c.Close()
+	must(s.t, wait.Retry(s.ctx, pollEvery, func() error { return f(c) }))
+}
+
+func (s *scene) access(f func(context.Context, api.AccessClient) error) {
+	s.t.Helper()
+	s.admin(func(c *client.Client) error { return c.Access(s.ctx, f) })
+}
+
+// put publishes a message without the client under test, and returns the event that delivers it.
+func (s *scene) put(m message) event {
+	s.t.Helper()
+	var e event
+	s.admin(func(c *client.Client) error {
+		e = goDriver{&settings{ctx: s.ctx}, c}.publisher(publishing{})(m)
+		return nil
+	})
+	return s.acked(e, m)
+}
+
+// acked expects that e is the outcome of a stored message, and returns the event that delivers it.
+func (s *scene) acked(e event, m message) event {
+	s.t.Helper()
+	s.expect(e, event{Kind: stored, Seq: e.Seq})
+	return event{Kind: delivered, Seq: e.Seq, message: m}
+}
+
+// publish expects that p stores a message, and returns the event that delivers it.
+func (s *scene) publish(p func(message) event, m message) event {
+	s.t.Helper()
+	return s.acked(p(m), m)
+}
+
+func (s *scene) expect(got, want event) {
+	s.t.Helper()
+	if got.String() != want.String() {
+		s.t.Fatalf("got  %.300v %s\nwant %.300v", got, got.Text, want)
+	}
+}
+
+// follow starts a subscription, and returns its events.
+func follow(d driver, o reading) <-chan event {
+	events := make(chan event, 100)
+	go func() { events <- d.subscribe(o, func(e event) { events <- e }) }()
+	return events
+}
+
+// start publishes in the background.
+func start(p func(message) event, m message) <-chan event {
+	outcome := make(chan event, 1)
+	go func() { outcome <- p(m) }()
+	return outcome
+}
+
+// receive expects the next events, and returns the position of the last one.
+func (s *scene) receive(events <-chan event, want ...event) (position string) {
+	s.t.Helper()
+	for _, w := range want {
+		got := <-events
+		s.expect(got, w)
+		position = got.Position
+	}
+	return position
+}
+
+// read expects the events from a position up to the tip.
+func (s *scene) read(d driver, position string, want ...event) string {
+	s.t.Helper()
+	return s.receive(follow(d, reading{Filter: s.all(), Position: position, UntilTip: true}), want...)
+}
+
+// holds expects that the subtree has exactly these messages.
+func (s *scene) holds(want ...event) {
+	s.t.Helper()
+	s.admin(func(c *client.Client) error {
+		s.t.Helper()
+		s.read(goDriver{&settings{ctx: s.ctx}, c}, "", append(want, event{Kind: end})...)
+		return nil
+	})
+}
+
+// quiet expects that no event comes for a while.
+func (s *scene) quiet(events <-chan event, period time.Duration) {
+	s.t.Helper()
+	select {
+	case e := <-events:
+		s.t.Fatalf("got %.300v %s, want the client to wait", e, e.Text)
+	case <-time.After(period):
+	}
+}
+
+// relay passes the client's connections on to the nodes, and can break them.
+type relay struct {
+	mu    sync.Mutex
+	links []*link
+}
+
+type link struct {
+	client, node net.Conn
+	muted        atomic.Bool
+}
+
+// Write sends the node's bytes to the client, or drops them.
+func (l *link) Write(b []byte) (int, error) {
+	if l.muted.Load() {
+		return len(b), nil
+	}
+	return l.client.Write(b)
+}
+
+// listen returns an address that leads to a node's address.
+func (r *relay) listen(t *testing.T, address string) string {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	t.Cleanup(func() { listener.Close(); r.cut() })
+	go func() {
+		for front, err := listener.Accept(); err == nil; front, err = listener.Accept() {
+			back, err := net.Dial("tcp", address)
+			if err != nil {
+				front.Close()
+				continue
+			}
+			l := &link{client: front, node: back}
+			r.mu.Lock()
+			r.links = append(r.links, l)
+			r.mu.Unlock()
+			go func() { io.Copy(back, front); back.Close() }()
+			go func() { io.Copy(l, back); front.Close() }()
+		}
+	}()
+	return listener.Addr().String()
+}
+
+func (r *relay) each(f func(*link)) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, l := range r.links {
+		f(l)
+	}
+}
+
+// mute drops all further answers on the connections that are open.
+func (r *relay) mute() { r.each(func(l *link) { l.muted.Store(true) }) }
+
+// cut closes the connections that are open.
+func (r *relay) cut() { r.each(func(l *link) { l.client.Close(); l.node.Close() }) }

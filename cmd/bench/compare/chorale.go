@@ -1,0 +1,105 @@
+package main
+
+import (
+	"context"
+	"errors"
+
+	"chorale/client"
+	"chorale/jepsen/procs"
+)
+
+type chorale struct {
+	binary string
+	*procs.Cluster
+}
+
+func (c *chorale) Start(ctx context.Context, dir string) (err error) {
+	if c.Cluster, err = procs.New(c.binary, dir, nodes); err != nil {
+		return err
+	}
+	return c.Cluster.Start(ctx)
+}
+
+func (c *chorale) PIDs() (out []int) {
+	for _, n := range c.Nodes {
+		if n.Running() {
+			out = append(out, n.PID())
+		}
+	}
+	return out
+}
+
+func (c *chorale) KillLeader(ctx context.Context) error {
+	leader, err := c.Leader(ctx)
+	if err != nil {
+		return err
+	}
+	return leader.Kill()
+}
+
+func (c *chorale) Publisher(ctx context.Context) (publisher, error) {
+	leader, err := c.Leader(ctx)
+	if err != nil {
+		return nil, err
+	}
+	conn, err := client.Dial([]string{leader.API}, client.Options{})
+	if err != nil {
+		return nil, err
+	}
+	out, err := conn.Publisher(client.PublisherOptions{})
+	return &choralePublisher{client: conn, out: out}, err
+}
+
+type choralePublisher struct {
+	client *client.Client
+	out    *client.Publisher
+	failed error // accessed only by callbacks until out is closed
+}
+
+func (p *choralePublisher) Publish(topic string, payload []byte, acknowledged func()) error {
+	return p.out.PublishFunc(context.Background(), client.Message{Topic: topic, Payload: payload}, func(_ client.Ack, err error) {
+		if err != nil {
+			p.failed = errors.Join(p.failed, err)
+		} else if acknowledged != nil {
+			acknowledged()
+		}
+	})
+}
+
+func (p *choralePublisher) Close() error {
+	return errors.Join(p.out.Close(context.Background()), p.failed, p.client.Close())
+}
+
+func (c *chorale) Subscribe(ctx context.Context, node int, filter string, all bool, receive func([]byte)) (stop func(), err error) {
+	conn, err := procs.Dial(c.Nodes[node])
+	if err != nil {
+		return nil, err
+	}
+	from := client.Tip()
+	if all {
+		from = client.First()
+	}
+	s, err := conn.Subscribe(ctx, client.SubscribeOptions{Filters: []string{filter}, From: from})
+	if err != nil {
+		return nil, errors.Join(err, conn.Close())
+	}
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		for {
+			b, err := s.NextBatch(ctx)
+			if err != nil {
+				return // the subscription was stopped; the caller notices missing messages
+			}
+			for m := range b.All() {
+				receive(m.Payload)
+			}
+			b.Release()
+		}
+	}()
+	return func() {
+		s.Close()
+		<-done
+		conn.Close()
+	}, nil
+}

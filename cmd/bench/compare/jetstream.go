@@ -1,0 +1,208 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"chorale/jepsen/procs"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+	"github.com/synadia-io/orbit.go/jetstreamext"
+)
+
+const (
+	stream = "compare"
+	// maxPending limits a publisher's messages in flight. A higher limit makes JetStream slower.
+	maxPending = 4096
+)
+
+// jetStream is NATS JetStream with a stream of three replicas.
+type jetStream struct {
+	binary string
+	fsync  bool // sync before each acknowledgement; by default, JetStream syncs every two minutes
+	batch  bool // use the batch publisher of orbit.go
+
+	urls  []string
+	procs []*exec.Cmd
+}
+
+func (j *jetStream) Start(ctx context.Context, dir string) error {
+	ports, err := procs.FreePorts(2 * nodes)
+	if err != nil {
+		return err
+	}
+	clients, routes := ports[:nodes], ports[nodes:]
+	j.urls, j.procs = nil, nil
+	for i := range nodes {
+		config := fmt.Sprintf("server_name: n%d\nlisten: %q\nmax_payload: 8MB\njetstream {\n  store_dir: %q\n", i, clients[i], filepath.Join(dir, fmt.Sprint(i)))
+		if j.fsync {
+			config += "  sync_interval: always\n"
+		}
+		config += fmt.Sprintf("}\ncluster {\n  name: compare\n  listen: %q\n  routes: [ nats://%s ]\n}\n", routes[i], strings.Join(routes, ", nats://"))
+		file := filepath.Join(dir, fmt.Sprintf("n%d.conf", i))
+		if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
+			return err
+		}
+		server := exec.Command(j.binary, "-c", file, "-l", filepath.Join(dir, fmt.Sprintf("n%d.log", i)))
+		if err := server.Start(); err != nil {
+			return err
+		}
+		j.urls, j.procs = append(j.urls, "nats://"+clients[i]), append(j.procs, server)
+	}
+	return await(ctx, func(ctx context.Context) error {
+		conn, js, err := j.connect(0)
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		_, err = js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{
+			Name: stream, Subjects: []string{"app.>"}, Replicas: nodes, Storage: jetstream.FileStorage, AllowBatchPublish: j.batch,
+		})
+		return err
+	})
+}
+
+func (j *jetStream) Stop() {
+	for _, p := range j.procs {
+		_ = kill(p)
+	}
+	j.procs = nil
+}
+
+func (j *jetStream) PIDs() (out []int) {
+	for _, p := range j.procs {
+		if p.ProcessState == nil {
+			out = append(out, p.Process.Pid)
+		}
+	}
+	return out
+}
+
+func (j *jetStream) connect(node int, o ...jetstream.JetStreamOpt) (*nats.Conn, jetstream.JetStream, error) {
+	conn, err := nats.Connect(j.urls[node], nats.MaxReconnects(-1), nats.ReconnectWait(20*time.Millisecond))
+	if err != nil {
+		return nil, nil, err
+	}
+	js, err := jetstream.New(conn, o...)
+	return conn, js, err
+}
+
+// leader returns the node that leads the stream.
+func (j *jetStream) leader(ctx context.Context) (node int, err error) {
+	running := slices.IndexFunc(j.procs, func(p *exec.Cmd) bool { return p.ProcessState == nil })
+	conn, js, err := j.connect(running)
+	if err != nil {
+		return 0, err
+	}
+	defer conn.Close()
+	s, err := js.Stream(ctx, stream)
+	if err != nil {
+		return 0, err
+	}
+	_, err = fmt.Sscanf(s.CachedInfo().Cluster.Leader, "n%d", &node)
+	return node, err
+}
+
+func (j *jetStream) KillLeader(ctx context.Context) error {
+	leader, err := j.leader(ctx)
+	if err != nil {
+		return err
+	}
+	return kill(j.procs[leader])
+}
+
+func subject(topic string) string { return strings.NewReplacer("/", ".", "**", ">").Replace(topic) }
+
+func (j *jetStream) Publisher(ctx context.Context) (publisher, error) {
+	leader, err := j.leader(ctx)
+	if err != nil {
+		return nil, err
+	}
+	p := &natsPublisher{}
+	p.conn, p.js, err = j.connect(leader, jetstream.WithPublishAsyncMaxPending(maxPending),
+		jetstream.WithPublishAsyncErrHandler(func(_ jetstream.JetStream, _ *nats.Msg, err error) { p.failed.CompareAndSwap(nil, &err) }))
+	p.inBatches = j.batch
+	return p, err
+}
+
+type natsPublisher struct {
+	conn      *nats.Conn
+	js        jetstream.JetStream
+	inBatches bool
+	batch     jetstreamext.FastPublisher // created on first use, because an empty batch can't be closed
+	failed    atomic.Pointer[error]
+}
+
+func (p *natsPublisher) Publish(topic string, payload []byte, acknowledged func()) (err error) {
+	if p.inBatches && acknowledged == nil { // a batch is acknowledged as a whole
+		if p.batch == nil {
+			flow := jetstreamext.FastPublishFlowControl{Flow: 500, MaxOutstandingAcks: 8, AckTimeout: 30 * time.Second}
+			if p.batch, err = jetstreamext.NewFastPublisher(p.js, flow); err != nil {
+				return err
+			}
+		}
+		_, err = p.batch.Add(subject(topic), payload)
+		return err
+	}
+	m := &nats.Msg{Subject: subject(topic), Data: bytes.Clone(payload)}
+	future, err := p.js.PublishMsgAsync(m, jetstream.WithStallWait(30*time.Second))
+	if err == nil && acknowledged != nil {
+		go func() {
+			select {
+			case <-future.Ok():
+				acknowledged()
+			case <-future.Err():
+			}
+		}()
+	}
+	return err
+}
+
+func (p *natsPublisher) Close() (err error) {
+	defer p.conn.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	if p.batch != nil {
+		if _, err := p.batch.Close(ctx); err != nil {
+			return err
+		}
+	}
+	select {
+	case <-p.js.PublishAsyncComplete():
+	case <-ctx.Done():
+		err = errors.New("some messages aren't acknowledged after a minute")
+	}
+	if failed := p.failed.Load(); failed != nil {
+		err = errors.Join(err, *failed)
+	}
+	return err
+}
+
+func (j *jetStream) Subscribe(ctx context.Context, node int, filter string, all bool, receive func([]byte)) (stop func(), err error) {
+	conn, js, err := j.connect(node)
+	if err != nil {
+		return nil, err
+	}
+	if !all { // push consumers are faster for new messages, and pull consumers are faster for old messages
+		push, err := conn.JetStream()
+		if err == nil {
+			_, err = push.Subscribe(subject(filter), func(m *nats.Msg) { receive(m.Data) }, nats.OrderedConsumer(), nats.DeliverNew(), nats.BindStream(stream))
+		}
+		return conn.Close, err
+	}
+	consumer, err := js.OrderedConsumer(ctx, stream, jetstream.OrderedConsumerConfig{FilterSubjects: []string{subject(filter)}})
+	if err == nil {
+		_, err = consumer.Consume(func(m jetstream.Msg) { receive(m.Data()) }, jetstream.PullMaxMessages(10_000))
+	}
+	return conn.Close, err
+}

@@ -1,0 +1,112 @@
+// Command compare runs the same workload on three-node clusters of Chorale and NATS JetStream, and reports medians and
+// ratios. Chorale always syncs a message on a majority of the nodes before it acknowledges the message. JetStream does that
+// only with "sync_interval: always". The command is a separate module, so that Chorale doesn't depend on NATS.
+package main
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"log"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+)
+
+// scenarioTimeout limits one scenario on one system. The time for its load phases (at most six) is added to this limit.
+const scenarioTimeout = 10 * time.Minute
+
+func main() {
+	log.SetFlags(log.Ltime)
+	scenarios := flag.String("scenarios", "publish,live,recover,failover,idle", "what to compare, separated by commas")
+	systems := flag.String("systems", "chorale,js-fsync,js,js-batch", "systems to compare, separated by commas")
+	rounds := flag.Int("rounds", 3, "number of rounds; the report shows the medians")
+	busy := flag.Duration("for", 5*time.Second, "duration of each load")
+	total := flag.Int("messages", 3_000_000, "messages to recover")
+	only := flag.String("only", "", "in the scenarios publish and live, run only the loads whose name contains this")
+	binary := flag.String("chorale", "../../../bin/chorale", "the binary to compare")
+	report := flag.String("report", "compare.html", "write a page with the results to this file")
+	flag.Parse()
+	if err := compare(strings.Split(*scenarios, ","), strings.Split(*systems, ","), *rounds, *binary, *report, run{busy: *busy, total: *total, seed: 1, only: *only}); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func compare(scenarios, systems []string, rounds int, binary, page string, r run) error {
+	if _, err := os.Stat(binary); err != nil {
+		return fmt.Errorf("%w (run make build first)", err)
+	}
+	dir, err := os.MkdirTemp("", "compare")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	all, err := build(dir, binary, systems)
+	if err != nil {
+		return err
+	}
+	for _, name := range systems {
+		if all[name] == nil {
+			return fmt.Errorf("unknown system %q", name)
+		}
+	}
+	results := newResults(systems)
+	for _, scenario := range scenarios {
+		for round := range rounds {
+			for _, name := range systems {
+				if name == "js-batch" && scenario != "publish" {
+					continue // js-batch differs from js only in how it publishes
+				}
+				log.Printf("%s, round %d of %d: %s", scenario, round+1, rounds, name)
+				r.system, r.add = all[name], func(what string, value float64) { results.add(name, what, value) }
+				if err := r.scenario(scenario, filepath.Join(dir, "cluster")); err != nil {
+					return fmt.Errorf("%s, %s: %w", scenario, name, err)
+				}
+			}
+		}
+	}
+	if err := results.writePage(page); err != nil {
+		return err
+	}
+	log.Printf("wrote the results to %s", page)
+	return results.writeTable(os.Stdout)
+}
+
+// build builds the NATS server and returns all systems by name.
+func build(dir, binary string, systems []string) (map[string]system, error) {
+	if slices.Equal(systems, []string{"chorale"}) {
+		return map[string]system{"chorale": &chorale{binary: binary}}, nil
+	}
+	nats := filepath.Join(dir, "nats-server")
+	if out, err := exec.Command("go", "build", "-o", nats, "github.com/nats-io/nats-server/v2").CombinedOutput(); err != nil {
+		return nil, fmt.Errorf("build nats-server: %w\n%s", err, out)
+	}
+	return map[string]system{
+		"chorale":  &chorale{binary: binary},
+		"js-fsync": &jetStream{binary: nats, fsync: true},
+		"js":       &jetStream{binary: nats},
+		"js-batch": &jetStream{binary: nats, batch: true},
+	}, nil
+}
+
+// scenario runs a scenario on a new cluster.
+func (r run) scenario(name, dir string) error {
+	work := map[string]func(context.Context) error{"publish": r.publish, "live": r.live, "recover": r.recover, "failover": r.failover, "idle": r.idle}[name]
+	if work == nil {
+		return fmt.Errorf("unknown scenario %q", name)
+	}
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	ctx, cancel := context.WithTimeout(context.Background(), scenarioTimeout+6*r.busy)
+	defer cancel()
+	defer r.Stop()
+	if err := r.Start(ctx, dir); err != nil {
+		return err
+	}
+	return work(ctx)
+}

@@ -1,0 +1,209 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"os"
+	"path/filepath"
+	"time"
+
+	"chorale/api"
+	"chorale/client"
+	"chorale/internal/disk"
+	"chorale/internal/wait"
+	"chorale/jepsen/procs"
+
+	"github.com/prometheus/procfs"
+	"google.golang.org/protobuf/proto"
+)
+
+const (
+	pollEvery = 100 * time.Millisecond
+	// calmPolls is how many polls in a row must show an idle node. One isn't enough: between two jobs, or while the
+	// node writes its last memtables, the status shows no work.
+	calmPolls = 5
+	// Compaction counts as stuck if it has a backlog but no job for stuckAfter, or if stuckJobs jobs change no file.
+	stuckAfter = time.Minute
+	stuckJobs  = 3
+	// newestBytes is the end of the history that compaction needn't have reached.
+	newestBytes = 2 << 30
+)
+
+// node is the process under test, with a client.
+type node struct {
+	*procs.Node
+	client *client.Client
+	lowest uint64 // the least resident memory that usage has seen
+}
+
+func (n *node) stop() {
+	if n.client != nil {
+		n.client.Close()
+	}
+	n.Stop()
+}
+
+// restart returns the time from the start of the process until it is ready. It also waits for the warm-up of the tip,
+// whose reads would otherwise count as those of a recovery.
+func (n *node) restart(ctx context.Context) (took time.Duration, err error) {
+	n.stop()
+	begin := time.Now()
+	if err := n.Start(); err != nil {
+		return 0, err
+	}
+	if err := n.AwaitReady(ctx, 0); err != nil {
+		return 0, err
+	}
+	took = time.Since(begin)
+	if n.client, err = procs.Dial(n.Node); err != nil {
+		return 0, err
+	}
+	return took, n.await(ctx, func(s *api.GetStatusResponse, _ usage) bool { return s.GetTip().GetFillFromSeq() == 0 })
+}
+
+func (n *node) status(ctx context.Context) (*api.GetStatusResponse, error) {
+	return n.client.Status(ctx, n.API)
+}
+
+// await polls until idle has returned true calmPolls times in a row. idle also gets the usage since the previous poll.
+func (n *node) await(ctx context.Context, idle func(*api.GetStatusResponse, usage) bool) error {
+	before, err := n.usage()
+	if err != nil {
+		return err
+	}
+	for calm := 0; calm < calmPolls; {
+		if !wait.Sleep(ctx, pollEvery) {
+			return ctx.Err()
+		}
+		s, err := n.status(ctx)
+		if err != nil {
+			return err
+		}
+		now, err := n.usage()
+		if err != nil {
+			return err
+		}
+		if calm++; !idle(s, now.since(before)) {
+			calm = 0
+		}
+		before = now
+	}
+	return nil
+}
+
+// settle waits until compaction has nothing to do, or is stuck. It returns the backlog that is left.
+func (n *node) settle(ctx context.Context) (backlog uint64, err error) {
+	last, changed, logged, jobs := &api.HistoryStatus{}, time.Now(), time.Now(), 0
+	err = n.await(ctx, func(s *api.GetStatusResponse, used usage) bool {
+		h := s.History
+		if time.Since(logged) > 10*time.Second {
+			log.Printf("waiting for compaction: backlog %d, %d segments, %d stores", h.Backlog, h.Segments, h.Stores)
+			logged = time.Now()
+		}
+		if h.Bytes != last.Bytes {
+			jobs = 0
+		}
+		if h.Job != 0 && h.Job != last.Job {
+			jobs++
+		}
+		same := proto.Equal(h, last)
+		if last = h; !same {
+			changed = time.Now()
+		}
+		stuck := jobs > stuckJobs || h.Job == 0 && time.Since(changed) > stuckAfter
+		return stuck || same && h.Job == 0 && h.Backlog == 0 && used.written < 1<<20
+	})
+	return last.Backlog, err
+}
+
+// layout describes the data files.
+func (n *node) layout(ctx context.Context) (layout, error) {
+	var files []*api.FileCheck
+	for q, more := (&api.VerifyFilesRequest{}), true; more; {
+		var page *api.VerifyFilesResponse
+		err := n.client.Cluster(ctx, func(ctx context.Context, c api.ClusterClient) (err error) {
+			page, err = c.VerifyFiles(ctx, q)
+			return err
+		})
+		if err != nil {
+			return layout{}, fmt.Errorf("list the data files: %w", err)
+		}
+		if files, more = append(files, page.Files...), page.More; more {
+			q.AfterSeq, q.AfterHash = files[len(files)-1].FirstSeq, files[len(files)-1].Hash
+		}
+	}
+	return layoutOf(files, newestBytes), nil
+}
+
+// layoutOf summarizes the files of a manifest. A range is old if it ends before the newest bytes.
+func layoutOf(files []*api.FileCheck, newest uint64) layout {
+	l := layout{Files: len(files)}
+	for end := len(files); end > 0; {
+		start, old := end, l.Bytes >= newest
+		for ; start > 0 && files[start-1].FirstSeq == files[end-1].FirstSeq; start-- {
+			l.Bytes += files[start-1].Bytes
+		}
+		messages, split := files[start].LastSeq-files[start].FirstSeq+1, uint64(0)
+		if end-start > 1 {
+			l.Runs, split = l.Runs+1, messages
+		}
+		if l.InStores += split; old {
+			l.Old, l.OldInStores = l.Old+messages, l.OldInStores+split
+		}
+		end = start
+	}
+	return l
+}
+
+// dropPageCache removes the data files from the page cache. They are synced, so the kernel can drop all their pages.
+func (n *node) dropPageCache() error {
+	dir := disk.OS(filepath.Join(n.Dir, "segments"))
+	entries, err := dir.List(".")
+	for _, e := range entries {
+		if f, err := dir.Open(e.Name()); err == nil { // the node may have deleted the file
+			disk.Forget(f)
+			f.Close()
+		}
+	}
+	return err
+}
+
+// usage is what the node's process has used.
+type usage struct {
+	cpu                 float64 // seconds
+	read, disk, written uint64  // bytes: returned by read calls, read from the disk, and written to it
+	peak, resident      uint64  // bytes of memory: since resetPeak, and now
+}
+
+func (u usage) since(before usage) usage {
+	u.cpu -= before.cpu
+	u.read, u.disk, u.written = u.read-before.read, u.disk-before.disk, u.written-before.written
+	return u
+}
+
+func (n *node) usage() (usage, error) {
+	p, err := procfs.NewProc(n.PID())
+	if err != nil {
+		return usage{}, fmt.Errorf("the benchmark needs a running node and the /proc of Linux: %w", err)
+	}
+	stat, err := p.Stat()
+	if err != nil {
+		return usage{}, err
+	}
+	io, err := p.IO()
+	if err != nil {
+		return usage{}, err
+	}
+	status, err := p.NewStatus()
+	n.lowest = min(n.lowest, status.VmRSS)
+	return usage{stat.CPUTime(), io.RChar, io.ReadBytes, io.WriteBytes, status.VmHWM, status.VmRSS}, err
+}
+
+// resetPeak starts a new measurement of peak memory, and returns the usage so far.
+func (n *node) resetPeak() (usage, error) {
+	if err := os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", n.PID()), []byte("5"), 0); err != nil {
+		return usage{}, fmt.Errorf("the benchmark needs a running node and the /proc of Linux: %w", err)
+	}
+	return n.usage()
+}

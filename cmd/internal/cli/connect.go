@@ -1,0 +1,164 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"chorale/api"
+	"chorale/client"
+	"chorale/internal/certs"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
+)
+
+// DefaultAddr is the default API address of a node.
+const DefaultAddr = "127.0.0.1:7070"
+
+// Connection is embedded by commands that talk to a cluster.
+type Connection struct {
+	Addrs []string // API addresses
+	TLS   certs.Files
+	Token string
+	// Stale is the value of --stale, for the commands that have this flag.
+	Stale bool
+}
+
+// AddStaleFlag adds --stale.
+func (n *Connection) AddStaleFlag(cmd *cobra.Command) {
+	cmd.Flags().BoolVar(&n.Stale, "stale", false, "also read from a node that can't reach the leader")
+}
+
+// AddFlags adds --addr and the flags for credentials.
+func (n *Connection) AddFlags(cmd *cobra.Command) {
+	n.Addrs = []string{DefaultAddr}
+	addContextFlag(cmd)
+	cmd.Flags().Var(&Addresses{List: &n.Addrs}, "addr", "API addresses of one or more nodes")
+	n.addCredentialFlags(cmd)
+}
+
+// Dial returns a client without contacting a node.
+func (n *Connection) Dial() (*client.Client, error) {
+	return n.dial(n.Addrs, client.Options{})
+}
+
+// connectTimeout is how long Connect collects answers from the nodes. If no node answers, Connect retries with a longer timeout.
+const connectTimeout = time.Second
+
+// Connect returns a client after it has checked that a node answers and that all nodes belong to one cluster.
+func (n *Connection) Connect(ctx context.Context) (*client.Client, error) {
+	c, err := n.Dial()
+	if err != nil {
+		return nil, err
+	}
+	nodes := AskAll(ctx, c, connectTimeout)
+	err = OneCluster(nodes)
+	// A node that isn't ready may refuse to show its status, and still serve stale reads.
+	usable := func(s NodeStatus) bool { return s.Err == nil || n.Stale && errors.Is(s.Err, client.ErrNotReady) }
+	if err == nil && !slices.ContainsFunc(nodes, usable) {
+		if _, err = c.Status(ctx, ""); err != nil { // try again with the client's longer timeout
+			err = n.Unreachable(append([]NodeStatus{{Err: err}}, nodes...))
+		}
+	}
+	if err != nil {
+		return nil, errors.Join(err, c.Close())
+	}
+	return c, nil
+}
+
+// ClientFunc runs a command with a connected client.
+type ClientFunc func(cmd *cobra.Command, c *client.Client, args []string) error
+
+// Connected returns a RunE function that connects, calls run, and then closes the client.
+func (n *Connection) Connected(run ClientFunc) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, args []string) error {
+		c, err := n.Connect(cmd.Context())
+		if err != nil {
+			return err
+		}
+		defer c.Close()
+		return run(cmd, c, args)
+	}
+}
+
+// Call calls a method of the cluster service.
+func Call[Q, R any](ctx context.Context, c *client.Client, method func(api.ClusterClient, context.Context, *Q, ...grpc.CallOption) (*R, error), q *Q) (r *R, err error) {
+	err = c.Cluster(ctx, func(ctx context.Context, n api.ClusterClient) error {
+		r, err = method(n, ctx, q)
+		return err
+	})
+	return r, err
+}
+
+// Unreachable is called after all nodes have failed to answer. It picks the most useful of their errors and adds advice.
+func (n *Connection) Unreachable(nodes []NodeStatus) error {
+	err := nodes[0].Err
+	for _, kind := range []error{client.ErrDenied, client.ErrNotReady, client.ErrTLS} {
+		if i := slices.IndexFunc(nodes, func(s NodeStatus) bool { return errors.Is(s.Err, kind) }); i >= 0 {
+			err = nodes[i].Err
+			break
+		}
+	}
+	if errors.Is(err, client.ErrTLS) {
+		return fmt.Errorf("%w\nUse --tls-ca or %s for the CA, and --tls-cert and --tls-key for a client certificate.\n"+
+			"If you have saved them in a context, add --context NAME: an address alone uses no context", err, EnvName("tls-ca"))
+	}
+	if !errors.Is(err, client.ErrUnavailable) || errors.Is(err, client.ErrNotReady) {
+		return err
+	}
+	return fmt.Errorf("%w\nIs a node running at %s? Use --addr or %s for other addresses.\n%s",
+		err, strings.Join(n.Addrs, ", "), EnvName("addr"), client.Ports)
+}
+
+// NodeStatus is the result of a status request to one node.
+type NodeStatus struct {
+	Address string
+	Status  *api.GetStatusResponse
+	Err     error
+}
+
+// AskAll asks all nodes of a client for their status at the same time.
+func AskAll(ctx context.Context, c *client.Client, timeout time.Duration) []NodeStatus {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	out := make([]NodeStatus, len(c.Addresses()))
+	var g sync.WaitGroup
+	for i, address := range c.Addresses() {
+		g.Go(func() {
+			st, err := c.Status(ctx, address)
+			if errors.Is(err, context.DeadlineExceeded) {
+				err = fmt.Errorf("node %s didn't answer within %v: %w", address, timeout, err)
+			}
+			out[i] = NodeStatus{address, st, err}
+		})
+	}
+	g.Wait()
+	return out
+}
+
+// OneCluster returns an error if the nodes belong to different clusters.
+func OneCluster(nodes []NodeStatus) error {
+	first := NodeStatus{}
+	for _, s := range nodes {
+		switch id := s.Status.GetClusterId(); {
+		case id == "" || id == first.Status.GetClusterId():
+		case first.Address == "":
+			first = s
+		default:
+			return Usagef("the nodes belong to different clusters: %s to %s, %s to %s. Use --addr with nodes of one cluster",
+				first.Address, first.Status.ClusterId, s.Address, id)
+		}
+	}
+	return nil
+}
+
+// Waiting returns an OnWait callback that prints the reason for the wait to w.
+func Waiting(w io.Writer) func(client.Wait) {
+	return func(wait client.Wait) { fmt.Fprintf(w, "chorale: %v\n", wait) }
+}

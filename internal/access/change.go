@@ -1,0 +1,218 @@
+package access
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"chorale/internal/topic"
+)
+
+const (
+	// maxEntries limits the number of tokens in a cluster, and separately the number of subtrees with a quota. maxDelegated is
+	// the same limit for one team (see Policy.Team), so that a single team can't use up the cluster's limit.
+	maxEntries, maxDelegated = 10_000, 1_000
+	// maxDepth limits the number of ancestors of a token, including Root.
+	maxDepth = 8
+)
+
+// Change is the command that changes a policy. Besides By and Remove, exactly one field is set.
+type Change struct {
+	By Credential `json:"by,omitzero"` // of the token that makes the change
+	// Create adds a child of By. Apply sets its ID and Parent, and makes it expire no later than its parent.
+	Create *Token `json:"create,omitzero"`
+	// Revoke deletes the token with this name and its descendants.
+	Revoke string    `json:"revoke,omitzero"`
+	Rotate *Rotation `json:"rotate,omitzero"`
+	// Limit changes a quota. It sets the limits that aren't 0 in it, and removes those that aren't 0 in Remove. The others stay,
+	// so concurrent changes of different limits don't undo each other. If the change names no limit at all, it removes the quota.
+	Limit  *Limit `json:"limit,omitzero"`
+	Remove Quota  `json:"remove,omitzero"`
+}
+
+// Rotation gives a token a new secret.
+type Rotation struct {
+	Name string `json:"name,omitzero"`
+	Hash string `json:"hash,omitzero"`
+}
+
+// Apply returns the policy after the change in the Raft entry with the given index. The rights of c.By are checked in log
+// order, so a token can change nothing after it was revoked or rotated.
+func (p *Policy) Apply(index uint64, c Change) (*Policy, error) {
+	by := p.ByCredential(c.By)
+	switch {
+	case by == nil:
+		return nil, ErrRevoked
+	case len(by.Admin) == 0:
+		return nil, by.CheckAdmin(everything)
+	case c.Create != nil:
+		return p.create(by, ID(index), *c.Create)
+	case c.Rotate != nil:
+		return p.rotate(by, *c.Rotate)
+	case c.Limit != nil && c.Limit.Default:
+		return p.limitNewTeams(by, *c.Limit, c.Remove)
+	case c.Limit != nil && c.Limit.Token != "":
+		return p.limitToken(by, *c.Limit, c.Remove)
+	case c.Limit != nil:
+		return p.limitSubtree(by, *c.Limit, c.Remove)
+	}
+	return p.revoke(by, c.Revoke)
+}
+
+func (p *Policy) create(by *Token, id ID, t Token) (*Policy, error) {
+	if err := t.prepare(); err != nil {
+		return nil, err
+	}
+	if err := by.CheckAdmin(slices.Concat(t.Publish, t.Subscribe, t.Admin)...); err != nil {
+		return nil, err
+	}
+	if t.Hash == "" && !by.Operator() { // the name doesn't say which team the holder of the certificate belongs to
+		return nil, fmt.Errorf("%w: only the administrator of ** can give rights to a client certificate: "+
+			"ask an operator, or create a token with a secret", ErrDenied)
+	}
+	if p.byName[t.Name] != nil {
+		return nil, fmt.Errorf("%w: a token named %s already exists: choose another name, or rotate or revoke that token", ErrInvalid, t.Name)
+	}
+	if p.Depth(by) >= maxDepth {
+		return nil, fmt.Errorf("%w: tokens can be nested at most %d levels deep: create this one with an ancestor of token %s", ErrInvalid, maxDepth, by.Name)
+	}
+	if len(p.tokens) >= maxEntries || !by.Operator() && len(p.Tokens(p.Team(by))) > maxDelegated {
+		return nil, tooMany("tokens")
+	}
+	t.ID, t.Parent = id, by.ID
+	if by.Operator() && !t.Operator() { // the token begins a team; all other tokens share the quota of their team
+		t.Quota = p.defaults
+	}
+	if by.Expires != 0 && (t.Expires == 0 || t.Expires > by.Expires) {
+		t.Expires = by.Expires
+	}
+	return newPolicy(append(slices.Clone(p.tokens), &t), p.subtrees, p.defaults), nil
+}
+
+func tooMany(what string) error {
+	return fmt.Errorf("%w: too many %s: the limit is %d per cluster and %d per team: remove unused ones",
+		ErrInvalid, what, maxEntries, maxDelegated)
+}
+
+// managed returns a copy of the named token, if the token "by" manages it. The error omits the name, because the user may have
+// passed a secret as the name by mistake.
+func (p *Policy) managed(by *Token, name string) (Token, error) {
+	t := p.byName[name]
+	if t == nil || !p.manages(by, t) {
+		return Token{}, fmt.Errorf("token %w: chorale token list shows the names of the tokens that you manage", ErrNotFound)
+	}
+	return *t, nil
+}
+
+func (p *Policy) replace(t Token) *Policy {
+	tokens := slices.Clone(p.tokens)
+	tokens[slices.Index(tokens, p.byID[t.ID])] = &t
+	return newPolicy(tokens, p.subtrees, p.defaults)
+}
+
+func (p *Policy) revoke(by *Token, name string) (*Policy, error) {
+	revoked, err := p.managed(by, name)
+	if err != nil {
+		return nil, err
+	}
+	kept := slices.DeleteFunc(slices.Clone(p.tokens), func(t *Token) bool { return p.descends(t, &revoked) })
+	return newPolicy(kept, p.subtrees, p.defaults), nil
+}
+
+func (p *Policy) rotate(by *Token, r Rotation) (*Policy, error) {
+	t, err := p.managed(by, r.Name)
+	switch {
+	case err != nil:
+		return nil, err
+	case !p.descends(&t, by): // otherwise an operator could take over a token that expires later than the operator's
+		return nil, fmt.Errorf("%w: token %s can be rotated only by itself or by one of its ancestors. You can revoke the token instead", ErrDenied, t.Name)
+	case t.Hash == "":
+		return nil, fmt.Errorf("%w: token %s has no secret, because it belongs to a client certificate", ErrInvalid, t.Name)
+	}
+	t.Hash = r.Hash
+	return p.replace(t), nil
+}
+
+var errTopicsOfToken = fmt.Errorf("%w: topics don't belong to a token: limit the topics of its subtree instead", ErrInvalid)
+
+func (p *Policy) limitNewTeams(by *Token, l Limit, remove Quota) (*Policy, error) {
+	switch {
+	case !by.Operator():
+		return nil, by.CheckAdmin(everything)
+	case l.Token != "" || l.Subtree != "":
+		return nil, fmt.Errorf("%w: the default quota is for all new teams, not for one token or subtree", ErrInvalid)
+	case l.Topics != 0:
+		return nil, errTopicsOfToken
+	}
+	defaults, _ := p.defaults.with(l.Quota, remove)
+	return newPolicy(p.tokens, p.subtrees, defaults), nil
+}
+
+func (p *Policy) limitToken(by *Token, l Limit, remove Quota) (*Policy, error) {
+	t, err := p.managed(by, l.Token)
+	switch {
+	case err != nil:
+		return nil, err
+	case l.Subtree != "":
+		return nil, fmt.Errorf("%w: a quota is for a token or for a subtree, not for both", ErrInvalid)
+	case l.Topics != 0:
+		return nil, errTopicsOfToken
+	case t.ID == by.ID && !by.Operator():
+		return nil, fmt.Errorf("%w: token %s can't change its own quota: ask the administrator who created it", ErrDenied, t.Name)
+	case l.StoredBytes != 0 && p.Team(&t).ID != t.ID:
+		return nil, fmt.Errorf("%w: token %s shares the stored bytes of its team: limit the stored bytes of a subtree instead", ErrInvalid, t.Name)
+	}
+	next, loosens := t.Quota.with(l.Quota, remove)
+	switch {
+	case by.Operator():
+		t.QuotaOwner = Root.ID
+	case t.Quota == Quota{} || p.descends(p.ByID(t.QuotaOwner), by):
+		t.QuotaOwner = by.ID
+	case loosens:
+		return nil, fmt.Errorf("%w: an administrator above token %s has set the quota of token %s, so you can only tighten it: "+
+			"ask that administrator", ErrDenied, by.Name, t.Name)
+	}
+	t.Quota = next
+	return p.replace(t), nil
+}
+
+func (p *Policy) limitSubtree(by *Token, l Limit, remove Quota) (*Policy, error) {
+	root, ok := strings.CutSuffix(l.Subtree, "/"+everything)
+	if !ok || topic.Validate(root) != nil {
+		return nil, fmt.Errorf("%w: quota for %.200q: want a subtree such as app/orders/**", ErrInvalid, l.Subtree)
+	}
+	if err := by.CheckAdmin(l.Subtree); err != nil {
+		return nil, err
+	}
+	if slices.Contains(by.Admin, l.Subtree) {
+		return nil, fmt.Errorf("%w: token %s can set quotas only below %s: ask the administrator of a larger subtree", ErrDenied, by.Name, l.Subtree)
+	}
+	old := p.subtrees[root]
+	next, loosens := old.with(l.Quota, remove)
+	owner, err := by.Takeover(l.Subtree, old.Owner, loosens)
+	if err != nil {
+		return nil, err
+	}
+	l.Quota, l.Owner = next, owner
+	subtrees := map[string]Limit{}
+	maps.Copy(subtrees, p.subtrees)
+	subtrees[root] = l
+	if l.Quota == (Quota{}) {
+		delete(subtrees, root)
+	}
+	if len(subtrees) > len(p.subtrees) && !p.roomForLimit(by) {
+		return nil, tooMany("quotas")
+	}
+	return newPolicy(p.tokens, subtrees, p.defaults), nil
+}
+
+func (p *Policy) roomForLimit(by *Token) bool {
+	team, used := p.Team(by), 0
+	for _, l := range p.subtrees {
+		if covers(team.Admin, l.Subtree) {
+			used++
+		}
+	}
+	return len(p.subtrees) < maxEntries && (team.Operator() || used < maxDelegated)
+}

@@ -1,0 +1,86 @@
+// Package retention defines rules and trim points. A rule is the retention policy of a subtree or a topic. A trim point
+// records which messages a rule has deleted. See docs/decisions/subtree-retention.md.
+package retention
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"chorale/internal/topic"
+)
+
+// ErrBad means that a rule, a set of rules or a trim point is invalid.
+var ErrBad = errors.New("invalid retention policy")
+
+const (
+	// MaxRules is the maximum number of rules.
+	MaxRules = 1000
+	// MaxTrimPoints is the maximum number of trim points, including those left over from removed rules.
+	MaxTrimPoints = 4096
+	// MaxKeepLast is the highest value of Rule.KeepLast. The leader needs 16 bytes of memory for each message that such a
+	// rule keeps.
+	MaxKeepLast = 10_000
+	// WholeStream is the filter that matches everything. Rules can't use it: the policy for the whole
+	// stream is separate and deletes whole files, oldest first.
+	WholeStream = "**"
+)
+
+// Rule is the retention policy of a subtree or a topic. Messages that exceed any limit may be deleted.
+type Rule struct {
+	Filter string `json:"filter,omitzero"` // a/b/**, or a/b
+	// Age is in nanoseconds of uptime; see Ages. 0 means no limit.
+	Age int64 `json:"age,omitzero"`
+	// Bytes is how many bytes of matching records to keep. This limit never leaves fewer, but may leave more. Once newer
+	// files hold this many matching bytes, the matching messages in older files can be deleted. 0 means no limit.
+	Bytes int64 `json:"bytes,omitzero"`
+	// KeepLast is how many of its newest messages each matching topic keeps. 0 means no limit.
+	KeepLast int64 `json:"keep_last,omitzero"`
+}
+
+// Check returns an ErrBad if the rule is invalid.
+func (r Rule) Check() error {
+	if err := CheckFilter(r.Filter); err != nil {
+		return err
+	}
+	if r.KeepLast < 0 || r.KeepLast > MaxKeepLast {
+		return fmt.Errorf("%w for %q: can't keep the last %d messages per topic: want at most %d", ErrBad, r.Filter, r.KeepLast, MaxKeepLast)
+	}
+	if r.Age < 0 || r.Bytes < 0 || r.Age == 0 && r.Bytes == 0 && r.KeepLast == 0 {
+		return fmt.Errorf("%w for %q: age %d ns, %d bytes: want at least one limit above 0, and none below 0", ErrBad, r.Filter, r.Age, r.Bytes)
+	}
+	return nil
+}
+
+// CheckFilter returns an ErrBad if the filter is not allowed in a rule.
+func CheckFilter(filter string) error {
+	if filter == WholeStream {
+		return fmt.Errorf("%w: want a subtree such as a/b/**, or one topic; ** is the whole stream", ErrBad)
+	}
+	name, _ := cutSubtree(filter)
+	if strings.Contains(name, "*") {
+		return fmt.Errorf("%w: %q: want a subtree such as a/b/**, or one topic", ErrBad, filter)
+	}
+	if err := topic.Validate(name); err != nil {
+		return fmt.Errorf("%w: %w", ErrBad, err)
+	}
+	return nil
+}
+
+// cutSubtree returns the filter without its trailing "/**", and reports whether the filter is a subtree. For the
+// whole stream, the name is "".
+func cutSubtree(filter string) (name string, below bool) {
+	if filter == WholeStream {
+		return "", true
+	}
+	return strings.CutSuffix(filter, "/"+WholeStream)
+}
+
+// Unlimited reports whether the rule has no limit. Setting such a rule removes the rule of its filter.
+func (r Rule) Unlimited() bool { return r == Rule{Filter: r.Filter} }
+
+// Loosens reports whether r raises or removes any limit of the old rule.
+func (r Rule) Loosens(old Rule) bool {
+	loosens := func(limit, old int64) bool { return old > 0 && (limit == 0 || limit > old) }
+	return loosens(r.Age, old.Age) || loosens(r.Bytes, old.Bytes) || loosens(r.KeepLast, old.KeepLast)
+}

@@ -1,0 +1,47 @@
+//go:build linux
+
+package faults
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"chorale/jepsen/chaos/testbed"
+)
+
+const strobeEvery = 200 * time.Millisecond
+
+func init() {
+	const year = 365 * 24 * time.Hour
+	register(Fault{
+		Name:    "clock",
+		Summary: "make the wall clock jump, and jump back",
+		Details: "Only the node's process sees the wrong time, and a restart corrects it. Monotonic clocks don't change.",
+		Needs:   testbed.Clocks,
+		Targets: anyNodes,
+		Options: []Option{
+			{Name: "by", Help: "in whole seconds", Values: []string{"1h", "-1h", "5s", "-30s", "9600h"}, Check: durationBetween(-50*year, 50*year)},
+			{Name: "strobe", Help: "jump back and forth five times per second", Values: []string{"no", "no", "yes"}},
+		},
+		Inject: func(_ context.Context, e *Event) error {
+			shift := func(by time.Duration) error {
+				return testbed.Each(e.Nodes, func(n *testbed.Node) error { return n.ShiftClock(by) })
+			}
+			held := make(chan error, 1)
+			go func() { held <- e.Hold() }()
+			err := shift(e.duration("by"))
+			for by := e.duration("by"); ; {
+				select {
+				case e := <-held:
+					return errors.Join(err, e, shift(0))
+				case <-time.After(strobeEvery):
+					if e.Options["strobe"] == "yes" && err == nil {
+						by = e.duration("by") - by
+						err = shift(by)
+					}
+				}
+			}
+		},
+	})
+}

@@ -1,0 +1,69 @@
+//go:build linux
+
+package faults
+
+import (
+	"context"
+	"errors"
+
+	"chorale/jepsen/chaos/admin"
+	"chorale/jepsen/chaos/testbed"
+)
+
+var copiedOption = Option{Name: "copied", Help: "the state of the original when it is copied", Values: []string{"running", "running", "stopped"}}
+
+func init() {
+	register(Fault{
+		Name:    "clone",
+		Summary: "run a copy of the data directory next to the original",
+		Details: "The clone starts on another host, with the same ID. It must exit because it is a copy, and the original must keep running.",
+		Needs:   testbed.Files,
+		Targets: oneNode,
+		Options: []Option{copiedOption},
+		Alone:   true,
+		Inject: func(ctx context.Context, e *Event) error {
+			return e.withClones(ctx, func(_, clone *testbed.Node) error {
+				return e.holdThen(func() error { return awaitRefusal(ctx, clone) }, clone.Start())
+			})
+		},
+	})
+}
+
+// awaitRefusal waits until a clone has exited. It returns ErrNoEffect if the clone has exited for an unrelated reason.
+func awaitRefusal(ctx context.Context, clone *testbed.Node) error {
+	err := admin.Eventually(ctx, func() error {
+		if clone.Exits() == 0 {
+			return errors.New("the clone still runs")
+		}
+		return nil
+	})
+	if err == nil && !clone.RefusedAsCopy() {
+		return ErrNoEffect
+	}
+	return err
+}
+
+// withClones clones each victim in turn, and calls run before the clone has started.
+func (e *Event) withClones(ctx context.Context, run func(original, clone *testbed.Node) error) error {
+	for _, n := range e.Nodes {
+		halt, resume := n.Pause, n.Resume
+		if e.Options[copiedOption.Name] == "stopped" {
+			halt, resume = n.Kill, n.Start
+		}
+		err := halt()
+		clone, failed := n.Clone(ctx)
+		if err = errors.Join(err, failed, resume()); err == nil {
+			err = e.Cluster.AwaitReady(ctx)
+		}
+		if err == nil {
+			err = run(n, clone)
+		}
+		if clone != nil {
+			err = errors.Join(err, clone.Discard())
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

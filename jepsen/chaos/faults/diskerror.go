@@ -1,0 +1,61 @@
+//go:build linux
+
+package faults
+
+import (
+	"context"
+	"syscall"
+
+	"chorale/internal/wait"
+	"chorale/jepsen/chaos/faultfs"
+	"chorale/jepsen/chaos/testbed"
+)
+
+func init() {
+	register(Fault{
+		Name:    "disk-error",
+		Summary: "make calls to the disk fail with EIO",
+		Details: "As on Linux, data whose fsync has failed stays readable, but never reaches the disk. " +
+			"The node may exit. Its machine is then rebooted with a working disk.",
+		Needs:   testbed.Disks,
+		Targets: oneNode,
+		Options: []Option{
+			{Name: "call", Help: "which calls fail", Values: []string{"sync", "sync", "write", "read", "create", "rename"}},
+			{Name: "times", Help: "how often", Values: []string{"once", "always"}},
+			{Name: fileOption.Name, Help: fileOption.Help, Values: []string{"*"}, Check: fileOption.Check},
+		},
+		Inject: func(ctx context.Context, e *Event) error {
+			for _, n := range e.Nodes {
+				defer n.Excuse()()
+			}
+			return e.withRule(ctx, faultfs.Rule{
+				Ops: []faultfs.Op{faultfs.Op(e.Options["call"])}, Glob: e.Options["file"], Errno: syscall.EIO, Once: e.Options["times"] == "once",
+			})
+		},
+	})
+}
+
+// withRule applies a rule to the disks of the victims for the duration of the fault. It then waits up to callWait until the
+// rule has affected a call on each disk.
+func (e *Event) withRule(ctx context.Context, r faultfs.Rule) error {
+	var hits []<-chan struct{}
+	var removers []func() int
+	for _, n := range e.Nodes {
+		hit, remove := n.Disk(r)
+		hits, removers = append(hits, hit), append(removers, remove)
+	}
+	err, calls := e.Hold(), 0
+	ctx, cancel := context.WithTimeout(ctx, callWait)
+	defer cancel()
+	for _, hit := range hits {
+		wait.For(ctx, hit)
+	}
+	for _, remove := range removers {
+		calls += remove()
+	}
+	if err == nil && calls == 0 {
+		return ErrNoEffect
+	}
+	e.Notef("calls affected: %d", calls)
+	return err
+}

@@ -1,0 +1,24 @@
+//go:build linux
+
+package faults
+
+import (
+	"context"
+	"syscall"
+
+	"chorale/jepsen/chaos/faultfs"
+	"chorale/jepsen/chaos/testbed"
+)
+
+func init() {
+	register(Fault{
+		Name:    "disk-full",
+		Summary: "leave no free space on the disk",
+		Details: "Files can't grow, and deleting files doesn't help. The node must keep running, and continue when there is space again.",
+		Needs:   testbed.Disks,
+		Targets: anyNodes,
+		Inject: func(ctx context.Context, e *Event) error {
+			return e.withRule(ctx, faultfs.Rule{Ops: []faultfs.Op{faultfs.Grow}, Errno: syscall.ENOSPC})
+		},
+	})
+}

@@ -1,0 +1,138 @@
+//go:build linux
+
+// Package faults has the faults of chorale-chaos, one in each file. To add a fault, copy pause.go. A fault knows nothing about
+// scenarios or reports.
+package faults
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	"chorale/jepsen/chaos/testbed"
+	"chorale/jepsen/chaos/traffic"
+)
+
+// Fault is a kind of fault.
+type Fault struct {
+	Name    string
+	Summary string // one line
+	Details string // what the cluster must do, and what may surprise the user
+	// Limitation says which guarantee Chorale is known to break under this fault. "random all" leaves such a fault out.
+	Limitation string
+	Needs      testbed.Need
+	// Targets lists the roles to choose from at random if the scenario names no target. A fault without Targets takes
+	// no target.
+	Targets []string
+	Options []Option
+	// Longest is the maximum duration if the duration is chosen at random. The default is 4 s.
+	Longest time.Duration
+	// Alone means that a correct cluster may fail if this fault overlaps with others, for example because the fault destroys
+	// synced data. Such a fault starts only when all nodes are ready, and later faults wait until it has ended.
+	Alone bool
+	// Serial means that the fault doesn't start while a serial fault is active. The rest of the scenario waits, too.
+	Serial bool
+	// Inject injects the fault, calls Event.Hold, and undoes the fault, even after an error. If the returned error wraps
+	// ctx.Err(), the cluster didn't do something in time, which is a finding. Any other error except ErrNoEffect ends the run.
+	Inject func(ctx context.Context, e *Event) error
+}
+
+// Option is a parameter of a fault.
+type Option struct {
+	Name, Help string
+	Values     []string // if the scenario has no value, one of these is chosen at random
+	// Check validates a value that isn't in Values. If Check is nil, no other values are allowed.
+	Check func(value string) error
+}
+
+// ErrNoEffect is returned by a fault that found nothing to harm.
+var ErrNoEffect = errors.New("no effect")
+
+// Event is one injection of a fault.
+type Event struct {
+	Cluster *testbed.Cluster
+	Traffic *traffic.Traffic
+	Nodes   []*testbed.Node // the victims
+	Options map[string]string
+	Rand    *rand.Rand // not safe for concurrent use
+	// Hold waits for as long as the fault should last.
+	Hold func() error
+	// Notef tells the user what the fault did. It is safe for concurrent use.
+	Notef func(format string, args ...any)
+	// Foundf reports a broken invariant that only the fault can see. Limitedf does the same for the fault's Limitation. Both are
+	// safe for concurrent use.
+	Foundf, Limitedf func(invariant, format string, args ...any)
+}
+
+// The method "during" calls the function "do" for all victims at the same time. It then waits for the duration of the fault,
+// and calls undo for each victim.
+func (e *Event) during(do, undo func(*testbed.Node) error) error {
+	err := testbed.Each(e.Nodes, do)
+	return e.holdThen(func() error { return testbed.Each(e.Nodes, undo) }, err)
+}
+
+// holdThen waits for the duration of the fault and then calls undo. If err is not nil, injecting the fault has failed, so
+// holdThen calls undo without waiting.
+func (e *Event) holdThen(undo func() error, err error) error {
+	if err == nil {
+		err = e.Hold()
+	}
+	return errors.Join(err, undo())
+}
+
+// rands returns a source of random numbers for each node, so that goroutines don't share one.
+func (e *Event) rands(nodes []*testbed.Node) map[*testbed.Node]*rand.Rand {
+	out := map[*testbed.Node]*rand.Rand{}
+	for _, n := range nodes {
+		out[n] = rand.New(rand.NewPCG(e.Rand.Uint64(), 0))
+	}
+	return out
+}
+
+// anyNodes lists the targets for faults that the cluster must survive no matter how many nodes they hit.
+var anyNodes = []string{"leader", "leader", "follower", "minority", "majority", "all"}
+
+// oneNode lists the targets for faults that the cluster must survive only if they hit a single node.
+var oneNode = []string{"leader", "follower"}
+
+var registry = map[string]*Fault{}
+
+func register(f Fault) {
+	f.Longest = cmp.Or(f.Longest, 4*time.Second)
+	registry[f.Name] = &f
+}
+
+// All returns all faults, sorted by name.
+func All() []*Fault {
+	return slices.SortedFunc(maps.Values(registry), func(a, b *Fault) int { return cmp.Compare(a.Name, b.Name) })
+}
+
+// Named returns the fault with the given name.
+func Named(name string) (*Fault, error) {
+	if f := registry[name]; f != nil {
+		return f, nil
+	}
+	return nil, fmt.Errorf("unknown fault %q: want %s", name, strings.Join(slices.Sorted(maps.Keys(registry)), ", "))
+}
+
+// durationBetween returns a Check for durations.
+func durationBetween(low, high time.Duration) func(string) error {
+	return func(value string) error {
+		if d, err := time.ParseDuration(value); err != nil || d < low || d > high {
+			return fmt.Errorf("want a duration from %v to %v", low, high)
+		}
+		return nil
+	}
+}
+
+// duration returns the value of an option as a duration. The value must have passed durationBetween.
+func (e *Event) duration(option string) time.Duration {
+	d, _ := time.ParseDuration(e.Options[option])
+	return d
+}

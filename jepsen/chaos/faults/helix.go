@@ -1,0 +1,47 @@
+//go:build linux
+
+package faults
+
+import (
+	"context"
+	"hash/crc32"
+	"path/filepath"
+
+	"chorale/jepsen/chaos/testbed"
+)
+
+func init() {
+	register(Fault{
+		Name:    "helix",
+		Summary: "flip a bit in one copy of every data file, across all nodes",
+		Details: "Each file is damaged on one node, and stays intact on the others. All nodes are killed first. They must repair each other.",
+		Needs:   testbed.Files,
+		Alone:   true,
+		Inject: func(ctx context.Context, e *Event) error {
+			nodes, flipped := e.Cluster.Nodes, 0
+			err := testbed.Each(nodes, (*testbed.Node).Kill)
+			for i := 0; i < len(nodes) && err == nil; i++ {
+				err = nodes[i].Edit(func(dir string) error {
+					names, err := filesOf(dir, "data")
+					for _, name := range names {
+						if err == nil && crc32.ChecksumIEEE([]byte(name))%uint32(len(nodes)) == uint32(i) {
+							flipped++
+							err = rewrite(filepath.Join(dir, name), func(b []byte) []byte {
+								b[e.Rand.IntN(len(b))] ^= 1 << e.Rand.IntN(8)
+								return b
+							})
+						}
+					}
+					return err
+				})
+			}
+			if e.Notef("files damaged: %d", flipped); err == nil && flipped == 0 {
+				err = ErrNoEffect
+			}
+			if err := e.holdThen(func() error { return testbed.Each(nodes, (*testbed.Node).Start) }, err); err != nil {
+				return err
+			}
+			return testbed.Each(nodes, func(n *testbed.Node) error { return n.AwaitIntact(ctx) })
+		},
+	})
+}

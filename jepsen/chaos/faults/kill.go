@@ -1,0 +1,22 @@
+//go:build linux
+
+package faults
+
+import (
+	"context"
+
+	"chorale/jepsen/chaos/testbed"
+)
+
+func init() {
+	register(Fault{
+		Name:    "kill",
+		Summary: "kill -9, and start again",
+		Details: "The machine keeps running, so unsynced writes survive. To lose them, use power.",
+		Needs:   testbed.Kills,
+		Targets: anyNodes,
+		Inject: func(_ context.Context, e *Event) error {
+			return e.during((*testbed.Node).Kill, (*testbed.Node).Start)
+		},
+	})
+}

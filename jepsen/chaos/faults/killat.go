@@ -1,0 +1,60 @@
+//go:build linux
+
+package faults
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"chorale/jepsen/chaos/faultfs"
+	"chorale/jepsen/chaos/testbed"
+)
+
+// stepWait is how long kill-at waits for its step.
+const stepWait = 20 * time.Second
+
+// steps maps each step to the system call that begins it.
+var steps = map[string]struct {
+	op   faultfs.Op
+	glob string
+}{
+	"write-segment": {faultfs.Write, "*.seg.tmp"}, "rename-segment": {faultfs.Rename, "*.seg.tmp"},
+	"write-merged": {faultfs.Write, "*-*.[0-9]*.tmp"}, "rename-merged": {faultfs.Rename, "*-*.[0-9]*.tmp"},
+	"delete": {faultfs.Remove, "*.seg"},
+}
+
+func init() {
+	register(Fault{
+		Name:    "kill-at",
+		Summary: "kill -9 at a step of building, merging or deleting a data file",
+		Details: "All target nodes are killed when the first one reaches the step. The fault has no effect if none does within 20 s.",
+		Needs:   testbed.Disks,
+		Targets: []string{"leader", "follower", "all"},
+		Options: []Option{{Name: "step", Help: "the step at which to kill", Values: slices.Sorted(maps.Keys(steps))}},
+		Inject: func(ctx context.Context, e *Event) error {
+			deadline, _ := ctx.Deadline()
+			waiting, cancel := context.WithTimeout(ctx, min(stepWait, time.Until(deadline)/2))
+			defer cancel()
+			var reached atomic.Bool
+			step := steps[e.Options["step"]]
+			return testbed.Each(e.Nodes, func(n *testbed.Node) error {
+				hit, remove := n.Disk(faultfs.Rule{Ops: []faultfs.Op{step.op}, Glob: step.glob})
+				defer remove()
+				select {
+				case <-hit:
+					e.Notef("%s reaches the step", n.Name)
+					reached.Store(true)
+					cancel()
+				case <-waiting.Done():
+				}
+				if !reached.Load() {
+					return ErrNoEffect
+				}
+				return e.holdThen(n.Start, n.Kill())
+			})
+		},
+	})
+}

@@ -1,0 +1,39 @@
+//go:build linux
+
+package faults
+
+import (
+	"context"
+	"errors"
+	"os"
+
+	"chorale/jepsen/chaos/testbed"
+)
+
+func init() {
+	register(Fault{
+		Name:    "old-copy",
+		Summary: "restore an older copy of the data directory",
+		Details: "The directory is copied during a restart, and the node then runs for the duration of the fault. Afterwards, the copy replaces the directory." + repairDetails,
+		Needs:   testbed.Files,
+		Targets: oneNode,
+		Alone:   true,
+		Inject: func(ctx context.Context, e *Event) error {
+			err := testbed.Each(e.Nodes, func(n *testbed.Node) error { return errors.Join(n.Kill(), n.Edit(saveCopy), n.Start()) })
+			if err := e.holdThen(func() error { return e.Cluster.AwaitReady(ctx) }, err); err != nil {
+				return err
+			}
+			e.Hold = func() error { return nil }
+			return e.damage(ctx, func(_ *testbed.Node, dir string) error { return restoreCopy(dir) })
+		},
+	})
+}
+
+// copySuffix turns the name of a data directory into the name of its copy.
+const copySuffix = ".copy"
+
+func saveCopy(dir string) error { return os.CopyFS(dir+copySuffix, os.DirFS(dir)) }
+
+func restoreCopy(dir string) error {
+	return errors.Join(os.RemoveAll(dir), os.Rename(dir+copySuffix, dir))
+}

@@ -1,0 +1,22 @@
+//go:build linux
+
+package faults
+
+import (
+	"context"
+
+	"chorale/jepsen/chaos/testbed"
+)
+
+func init() {
+	register(Fault{
+		Name:    "pause",
+		Summary: "freeze the process with SIGSTOP",
+		Details: "Its connections stay open. When a leader resumes, it still believes that it leads.",
+		Needs:   testbed.Pauses,
+		Targets: anyNodes,
+		Inject: func(_ context.Context, e *Event) error {
+			return e.during((*testbed.Node).Pause, (*testbed.Node).Resume)
+		},
+	})
+}

@@ -1,0 +1,37 @@
+//go:build linux
+
+package faults
+
+import (
+	"context"
+
+	"chorale/api"
+	"chorale/jepsen/chaos/admin"
+)
+
+func init() {
+	register(Fault{
+		Name:    "transfer",
+		Summary: "transfer the leadership to the target",
+		Details: "Use it to start a scenario with a known leader. It has no effect if the cluster refuses the transfer for 3 s.",
+		Targets: []string{"follower"},
+		Inject: func(ctx context.Context, e *Event) error {
+			ctx, cancel := context.WithTimeout(ctx, callWait)
+			defer cancel()
+			err := admin.Eventually(ctx, func() error {
+				if e.Cluster.Leader() == e.Nodes[0] {
+					return nil
+				}
+				return e.Cluster.Client.Cluster(ctx, func(ctx context.Context, c api.ClusterClient) error {
+					_, err := c.TransferLeadership(ctx, &api.TransferLeadershipRequest{NodeId: e.Nodes[0].ID()})
+					return err
+				})
+			})
+			if err != nil {
+				e.Notef("%v", err)
+				return ErrNoEffect
+			}
+			return e.Hold()
+		},
+	})
+}

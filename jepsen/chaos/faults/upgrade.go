@@ -1,0 +1,40 @@
+//go:build linux
+
+package faults
+
+import (
+	"context"
+	"errors"
+
+	"chorale/jepsen/chaos/testbed"
+)
+
+func init() {
+	register(Fault{
+		Name:    "upgrade",
+		Summary: "restart nodes with the --other binary, and then go back",
+		Details: "The nodes switch to the other binary one at a time, and the two versions must work together. " +
+			"If the target is all, the nodes don't go back, because the cluster may have started to use new features.",
+		Needs:   testbed.Versions,
+		Targets: []string{"leader", "follower", "majority"},
+		Alone:   true, // two overlapping upgrades could upgrade all nodes, which can't be undone
+		Inject: func(ctx context.Context, e *Event) error {
+			roll := func(other bool) (err error) {
+				for i := 0; i < len(e.Nodes) && err == nil; i++ {
+					n := e.Nodes[i]
+					n.UseOther(other)
+					if err = errors.Join(n.Stop(), n.Start()); err == nil {
+						err = e.Cluster.AwaitReady(ctx)
+					}
+				}
+				return err
+			}
+			return e.holdThen(func() error {
+				if len(e.Nodes) == len(e.Cluster.Nodes) {
+					return nil
+				}
+				return roll(false)
+			}, roll(true))
+		},
+	})
+}

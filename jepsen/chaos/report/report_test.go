@@ -1,0 +1,54 @@
+package report
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"chorale/jepsen/check/judge"
+	"chorale/jepsen/history"
+)
+
+// TestPage saves a run that has lost a message, loads it, and saves it again.
+func TestPage(t *testing.T) {
+	r := &Run{
+		Scenario: "seed 7\n", Command: "chorale-chaos run 'a<b'", Length: 10 * time.Second,
+		Events: []*Event{{Fault: "power", Line: "power all", Victims: []string{"n1", "n2"}, Began: time.Second, Ended: 3 * time.Second}},
+		Evidence: judge.Evidence{
+			History: &history.History{
+				Units:    []history.Unit{{Messages: []history.Draft{{Topic: "a"}}}},
+				Attempts: []history.Attempt{{Invoke: 1, Return: 2, Result: history.Stored, Seq: 1, Sent: time.Second, Answered: 2 * time.Second}},
+				Reads:    []history.Read{{Node: "n1", Final: true, Ended: true}},
+			},
+			Nodes:   []judge.Node{{Name: "n1"}, {Name: "n2"}},
+			Samples: []judge.Sample{{At: time.Second, Node: "n1", State: "leader", Ready: true}, {At: 2 * time.Second, Node: "n1"}},
+		},
+	}
+	r.AddLog("n1", "12:00 [INFO] ordinary\n12:01 [ERROR] <script>\n")
+	dir := t.TempDir()
+	err := r.Save(dir)
+	if err == nil {
+		r, err = Load(dir)
+	}
+	if err == nil {
+		err = r.Save(dir)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	b, _ := os.ReadFile(filepath.Join(dir, PageFile))
+	for _, want := range []string{
+		"Failed: durable", "1 of 1 acknowledged publishes are lost", "during power n1,n2", "n2 didn&#39;t deliver the whole stream",
+		`class="finding"><title>durable`, `class="silent"><title>n1 from 1.0 s to 2.0 s`, "run &#39;a&lt;b&#39;", "[ERROR] &lt;script&gt;",
+	} {
+		if !strings.Contains(string(b), want) {
+			t.Errorf("the page lacks %q", want)
+		}
+	}
+	if bad := regexp.MustCompile(`NaN|Inf|ZgotmplZ|ordinary|<script|src=|href=|url\(`).Find(b); bad != nil {
+		t.Errorf("the page has %q", bad)
+	}
+}

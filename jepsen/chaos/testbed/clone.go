@@ -1,0 +1,93 @@
+//go:build linux
+
+package testbed
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"slices"
+
+	"chorale/jepsen/chaos/admin"
+)
+
+// Clone copies the node's data directory to another host, and returns a node with the same ID that runs from the copy. The clone
+// is down until you call Start. It may exit, and isn't restarted. The original must be paused or down. Call Discard before you
+// make another clone.
+func (n *Node) Clone(ctx context.Context) (*Node, error) {
+	c := n.cluster
+	clone, err := c.spare("clone-of-" + n.Name)
+	if err != nil {
+		return nil, err
+	}
+	clone.proc.Name, clone.proc.Binary, clone.excuses = n.ID(), n.binary(), 1
+	if err = n.CopyTo(ctx, clone.proc.Dir); err == nil {
+		clone.client, err = c.config.Dialer()(clone.proc.API)
+	}
+	return clone, err
+}
+
+// CopyTo replaces dir with a copy of the node's data directory. The node must be paused or down.
+func (n *Node) CopyTo(ctx context.Context, dir string) error {
+	// Use cp, because this process must not read its own FUSE mounts. Retry, because the node can still finish a system call
+	// after SIGSTOP.
+	return admin.Eventually(ctx, func() error {
+		if err := os.RemoveAll(dir); err != nil {
+			return err
+		}
+		if out, err := exec.CommandContext(ctx, "cp", "-R", n.proc.Dir, dir).CombinedOutput(); err != nil {
+			return fmt.Errorf("copy the data directory: %w: %s", err, out)
+		}
+		return nil
+	})
+}
+
+// Discard ends a clone.
+func (n *Node) Discard() error { return n.close() }
+
+// Exits returns how often the node has exited by itself.
+func (n *Node) Exits() int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.reap()
+	return n.exits
+}
+
+// RefusedAsCopy reports whether the node's latest process has logged that it must not run, because it is a copy.
+func (n *Node) RefusedAsCopy() bool { return n.HasLogged("must not run with this data directory") }
+
+// IsReady reports whether the node says that it is ready.
+func (n *Node) IsReady(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
+	defer cancel()
+	return n.ready(ctx) == nil
+}
+
+// sidePort is a port that no node uses by default.
+const sidePort = "7080"
+
+// Hide moves the API of all nodes to another port, which the traffic doesn't know. It returns the new addresses. The nodes must
+// be down when you call Hide or the returned function, which moves the API back.
+func (c *Cluster) Hide() (addresses []string, undo func() error, err error) {
+	flags := map[*Node][]string{}
+	for _, n := range c.Nodes {
+		err = errors.Join(err, n.Edit(func(string) error {
+			host, _, err := net.SplitHostPort(n.proc.API)
+			address := net.JoinHostPort(host, sidePort)
+			addresses, flags[n] = append(addresses, address), n.proc.Flags
+			n.proc.Flags = slices.Concat(n.proc.Flags, []string{"--api-addr", address})
+			return err
+		}))
+	}
+	return addresses, func() error {
+		return Each(c.Nodes, func(n *Node) error {
+			return n.Edit(func(string) error {
+				n.proc.Flags = flags[n]
+				return nil
+			})
+		})
+	}, err
+}

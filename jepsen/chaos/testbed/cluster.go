@@ -1,0 +1,267 @@
+//go:build linux
+
+package testbed
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
+
+	"chorale/client"
+	"chorale/internal/wait"
+	"chorale/jepsen/chaos/admin"
+	"chorale/jepsen/chaos/netns"
+	"chorale/jepsen/check/judge"
+	"chorale/jepsen/procs"
+)
+
+const (
+	sampleEvery   = 100 * time.Millisecond
+	sampleTimeout = time.Second
+	// attachTries is how many times Cluster.attach asks a node for its status, so that a slow node has time to answer. A
+	// refused connection still fails at once.
+	attachTries = 6
+)
+
+// smallFiles lists flags that set small sizes, so that even a short run overflows the tip, merges files and takes snapshots.
+var smallFiles = []string{
+	"--segment-size", "128KiB", "--store-size", "128KiB", "--compact-fan-out", "4", "--tip-size", "1MiB", "--snapshot-size", "1MiB",
+}
+
+// slowVotes gives elections more time. On a busy machine, storing a vote through FUSE can take longer than the default timeout.
+var slowVotes = []string{"--election-timeout", "1s"}
+
+// Cluster is a running cluster. It is safe for concurrent use.
+type Cluster struct {
+	Nodes  []*Node
+	Client *client.Client // for any node
+
+	config    Config
+	options   Options
+	network   network
+	procs     *procs.Cluster // nil if the cluster is attached
+	backups   []judge.Backup
+	replacing sync.Mutex
+	watching  sync.WaitGroup
+	unwatch   context.CancelFunc
+
+	mu      sync.Mutex
+	samples []judge.Sample
+	latest  map[*Node]judge.Sample
+	exits   []judge.Exit
+}
+
+// Open starts the cluster or attaches to it, and waits until all nodes are ready. Call Close, even after an error.
+func Open(ctx context.Context, config Config, o Options) (c *Cluster, err error) {
+	c = &Cluster{config: config, options: o, latest: map[*Node]judge.Sample{}, unwatch: func() {}}
+	if config.Attach != nil {
+		err = c.attach(ctx)
+	} else {
+		err = c.launch()
+	}
+	if err != nil {
+		return c, err
+	}
+	var addresses []string
+	for _, n := range c.Nodes {
+		addresses = append(addresses, n.proc.API)
+		if n.client, err = config.Dialer()(n.proc.API); err != nil {
+			return c, err
+		}
+	}
+	if c.Client, err = config.Dialer()(addresses...); err != nil {
+		return c, err
+	}
+	var watch context.Context
+	watch, c.unwatch = context.WithCancel(context.Background())
+	for _, n := range c.Nodes {
+		if n.hooks == nil {
+			if err := n.proc.AwaitReady(ctx, 0); err != nil { // fails at once if the process exits
+				return c, err
+			}
+			c.watching.Go(func() { n.supervise(watch) })
+		}
+		c.watching.Go(func() { c.sample(watch, n) })
+	}
+	return c, c.AwaitReady(ctx)
+}
+
+func (c *Cluster) attach(ctx context.Context) error {
+	a := c.config.Attach
+	all, err := a.Dial(a.Addresses...)
+	if err != nil {
+		return err
+	}
+	defer all.Close()
+	for _, address := range a.Addresses {
+		s, err := all.Status(ctx, address)
+		for tries := 1; err != nil && tries < attachTries; tries++ {
+			s, err = all.Status(ctx, address)
+		}
+		if err != nil {
+			return err
+		}
+		c.Nodes = append(c.Nodes, &Node{Name: s.NodeId, cluster: c, hooks: a.Hooks, proc: &procs.Node{Name: s.NodeId, Host: procs.Host{API: address}}})
+	}
+	return nil
+}
+
+// ownGroup puts a child process into its own process group. Ctrl-C then doesn't reach the child, so the run can still be judged.
+func ownGroup() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
+
+func (c *Cluster) launch() error {
+	o := c.options
+	hosts, err := c.network.open(o.Nodes)
+	if err != nil {
+		return err
+	}
+	flags := smallFiles
+	if o.FUSE {
+		flags = slices.Concat(flags, slowVotes)
+	}
+	if flags = slices.Concat(flags, o.Flags); hosts == nil {
+		c.procs, err = procs.New(c.config.Binary, o.Dir, o.Nodes, flags...)
+	} else {
+		var at []procs.Host
+		for _, h := range hosts {
+			at = append(at, procs.HostAt(h.Addr().String(), nil))
+		}
+		c.procs, err = procs.NewAt(c.config.Binary, o.Dir, at, flags...)
+	}
+	if err != nil {
+		return err
+	}
+	for i, p := range c.procs.Nodes {
+		n := &Node{Name: p.Name, cluster: c, proc: p}
+		if hosts != nil {
+			n.host = hosts[i]
+		}
+		p.Launch = func(cmd *exec.Cmd) error { return launch(n.host, cmd) }
+		c.Nodes = append(c.Nodes, n)
+		if err := errors.Join(os.MkdirAll(p.Dir, 0o750), n.start()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// spare prepares a node that isn't part of the cluster, and has other addresses. Only one such node can run at a time.
+func (c *Cluster) spare(name string) (n *Node, err error) {
+	n = &Node{Name: name, cluster: c, downs: 1}
+	if n.host, err = c.network.spareHost(); n.host != nil {
+		n.proc = c.procs.NewNodeAt(name, procs.HostAt(n.host.Addr().String(), nil))
+	} else if err == nil {
+		n.proc, err = c.procs.NewNode(name)
+	}
+	if err != nil {
+		return nil, err
+	}
+	n.proc.Launch = func(cmd *exec.Cmd) error { return launch(n.host, cmd) }
+	return n, nil
+}
+
+func launch(h *netns.Host, cmd *exec.Cmd) error {
+	if cmd.SysProcAttr = ownGroup(); h != nil {
+		return h.Start(cmd)
+	}
+	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
+	return cmd.Start()
+}
+
+// Close kills the nodes that Open started, and unmounts their disks. Data directories and logs remain.
+func (c *Cluster) Close() (err error) {
+	c.unwatch()
+	c.watching.Wait()
+	for _, n := range c.Nodes {
+		err = errors.Join(err, n.close())
+	}
+	if c.Client != nil {
+		c.Client.Close()
+	}
+	return errors.Join(err, c.network.close())
+}
+
+// Procs returns the names and addresses of the nodes, for clients.
+func (c *Cluster) Procs() (out []*procs.Node) {
+	for _, n := range c.Nodes {
+		out = append(out, n.proc)
+	}
+	return out
+}
+
+// Others returns the nodes that aren't among the given ones.
+func (c *Cluster) Others(nodes ...*Node) []*Node {
+	return slices.DeleteFunc(slices.Clone(c.Nodes), func(n *Node) bool { return slices.Contains(nodes, n) })
+}
+
+// Each calls f for all nodes at the same time.
+func Each(nodes []*Node, f func(*Node) error) error {
+	errs := make([]error, len(nodes))
+	var all sync.WaitGroup
+	for i, n := range nodes {
+		all.Go(func() { errs[i] = f(n) })
+	}
+	all.Wait()
+	return errors.Join(errs...)
+}
+
+// AwaitReady waits until all nodes are ready.
+func (c *Cluster) AwaitReady(ctx context.Context) error {
+	return Each(c.Nodes, func(n *Node) error {
+		return admin.Eventually(ctx, func() error { return n.ready(ctx) })
+	})
+}
+
+func (n *Node) ready(ctx context.Context) error {
+	s, err := n.client.Status(ctx, n.proc.API)
+	if err == nil && s.NotReady != "" {
+		err = errors.New(s.NotReady)
+	}
+	if err != nil {
+		return fmt.Errorf("%s isn't ready: %w", n.Name, err)
+	}
+	return nil
+}
+
+func (c *Cluster) sample(ctx context.Context, n *Node) {
+	wait.Until(ctx, sampleEvery, func() bool {
+		limited, cancel := context.WithTimeout(ctx, sampleTimeout)
+		defer cancel()
+		status, err := n.client.Status(limited, n.proc.API)
+		s := judge.Sample{
+			Node: n.Name, State: status.GetState(), Ready: err == nil && status.NotReady == "",
+			Term: status.GetRaftTerm(), LastSeq: status.GetLastSeq(),
+		}
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if s.At = c.options.Now(); ctx.Err() == nil {
+			c.samples, c.latest[n] = append(c.samples, s), s
+		}
+		return false
+	})
+}
+
+// Leader returns the node that reports being the leader, or nil. If several nodes do, it returns the one with the highest term.
+func (c *Cluster) Leader() (leader *Node) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for n, s := range c.latest {
+		if s.State == "leader" && s.Term >= c.latest[leader].Term {
+			leader = n
+		}
+	}
+	return leader
+}
+
+// Observations returns the status samples and exits so far.
+func (c *Cluster) Observations() ([]judge.Sample, []judge.Exit) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Clone(c.samples), slices.Clone(c.exits)
+}

@@ -1,0 +1,142 @@
+//go:build linux
+
+package testbed
+
+import (
+	"errors"
+	"fmt"
+	"sync"
+
+	"chorale/jepsen/chaos/netns"
+)
+
+// Link is one direction of the network path between two nodes. A nil node means the clients.
+type Link struct{ From, To *Node }
+
+// Links returns the links from each node of one group to each other node of another group.
+func Links(from, to []*Node) (out []Link) {
+	for _, a := range from {
+		for _, b := range to {
+			if a != b {
+				out = append(out, Link{a, b})
+			}
+		}
+	}
+	return out
+}
+
+// Between returns the links between two groups, in both directions.
+func Between(a, b []*Node) []Link { return append(Links(a, b), Links(b, a)...) }
+
+// network counts the faults of each link, because faults can overlap.
+type network struct {
+	mu           sync.Mutex
+	net          *netns.Network // nil without namespaces
+	spare        *netns.Host
+	cuts, delays map[Link]int
+}
+
+// failure carries an error out of package netns, whose error handler must not return.
+type failure struct{ error }
+
+// do changes the network.
+func (n *network) do(change func() error) (err error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	defer func() {
+		if r := recover(); r != nil {
+			f, ok := r.(failure)
+			if !ok {
+				panic(r)
+			}
+			err = f.error
+		}
+	}()
+	if n.cuts == nil {
+		n.cuts, n.delays = map[Link]int{}, map[Link]int{}
+	}
+	return change()
+}
+
+// open returns a host for each node, or nil if the machine has no namespaces.
+func (n *network) open(nodes int) (hosts []*netns.Host, err error) {
+	if netns.Missing() != nil {
+		return nil, nil
+	}
+	err = n.do(func() error {
+		n.net = netns.New(func(why ...any) { panic(failure{errors.New(fmt.Sprint(why...))}) })
+		for range nodes {
+			hosts = append(hosts, n.net.Host())
+		}
+		return nil
+	})
+	return hosts, err
+}
+
+// spareHost returns a host on which no member runs, or nil if the machine has no namespaces.
+func (n *network) spareHost() (h *netns.Host, err error) {
+	err = n.do(func() error {
+		if n.net != nil && n.spare == nil {
+			n.spare = n.net.Host()
+		}
+		h = n.spare
+		return nil
+	})
+	return h, err
+}
+
+func (n *network) close() error {
+	if n.net == nil {
+		return nil
+	}
+	return n.net.Close()
+}
+
+func (n *network) hosts(l Link) (from, to *netns.Host) {
+	from, to = n.net.Clients(), n.net.Clients()
+	if l.From != nil {
+		from = l.From.host
+	}
+	if l.To != nil {
+		to = l.To.host
+	}
+	return from, to
+}
+
+// Cut silently drops all packets on the links. Call mend, even after an error.
+func (c *Cluster) Cut(links []Link) (mend func() error, err error) {
+	n := &c.network
+	change := func(by int, hook string, local func(*netns.Network, *netns.Host, *netns.Host)) (err error) {
+		for _, l := range links {
+			before := n.cuts[l]
+			switch n.cuts[l] += by; {
+			case before != 0 && n.cuts[l] != 0:
+			case n.net == nil:
+				err = errors.Join(err, l.To.hooks.run(hook, l.To, l.From))
+			default:
+				from, to := n.hosts(l)
+				local(n.net, from, to)
+			}
+		}
+		return err
+	}
+	mend = func() error { return n.do(func() error { return change(-1, "mend", (*netns.Network).Mend) }) }
+	return mend, n.do(func() error { return change(1, "cut", (*netns.Network).Cut) })
+}
+
+// Delay makes the links slow and lossy. If two faults overlap on a link, the later one sets its quality. Call undo, even after
+// an error.
+func (c *Cluster) Delay(links []Link, q netns.Quality) (undo func() error, err error) {
+	n := &c.network
+	change := func(by int, q netns.Quality) error {
+		for _, l := range links {
+			if n.delays[l] += by; by > 0 || n.delays[l] == 0 {
+				from, to := n.hosts(l)
+				n.net.Delay(from, to, q)
+			}
+		}
+		return nil
+	}
+	undo = func() error { return n.do(func() error { return change(-1, netns.Quality{}) }) }
+	return undo, n.do(func() error { return change(1, q) })
+}

@@ -1,0 +1,320 @@
+//go:build linux
+
+package testbed
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math/rand/v2"
+	"os"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"chorale/client"
+	"chorale/internal/wait"
+	"chorale/jepsen/chaos/faultfs"
+	"chorale/jepsen/chaos/netns"
+	"chorale/jepsen/chaos/wallclock"
+	"chorale/jepsen/check/judge"
+	"chorale/jepsen/history"
+	"chorale/jepsen/procs"
+)
+
+// restartAfter is how long a node stays down after it has exited by itself.
+const restartAfter = time.Second
+
+// Node is a node of the cluster. It is safe for concurrent use, so faults can overlap: each call of Kill, Stop or PowerOff needs
+// its own call of Start, and the node runs again after the last one. Pause and Resume pair up in the same way.
+type Node struct {
+	Name string // the machine's name, and the node's first ID
+
+	cluster *Cluster
+	client  *client.Client
+	hooks   Hooks       // nil unless the cluster is attached
+	host    *netns.Host // nil without namespaces
+
+	mu                     sync.Mutex
+	proc                   *procs.Node
+	newID                  string        // see ChangeID
+	disk                   *faultfs.Disk // nil while it isn't mounted
+	downs, pauses, excuses int           // active faults
+	excused                bool          // the current process may exit
+	exits                  int
+	exitedAt               time.Time
+	logged                 int64    // the size of the log when the current process started
+	edited                 []string // the data files that the directory had after a call of Edit
+}
+
+// ID returns the ID under which the cluster knows the node.
+func (n *Node) ID() string {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return cmp.Or(n.newID, n.Name)
+}
+
+// Kill sends SIGKILL.
+func (n *Node) Kill() error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.down("kill")
+}
+
+// Stop sends SIGTERM, and waits until the node has stopped.
+func (n *Node) Stop() error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.down("stop")
+}
+
+// down ends the process with the hook kill or stop, or with the corresponding signal.
+func (n *Node) down(how string) error {
+	n.downs++
+	switch n.reap(); {
+	case n.hooks != nil && n.downs == 1:
+		return n.hooks.run(how, n, nil)
+	case !n.proc.Running():
+	case how == "stop":
+		n.proc.Stop()
+		if text, panicked := n.lastWords(); panicked {
+			n.recordExit(text, false)
+		}
+	default:
+		_ = n.proc.Kill() // it may just have exited
+	}
+	return nil
+}
+
+// PowerOff kills the node, and lets its disk lose unsynced changes.
+func (n *Node) PowerOff(loss faultfs.Loss, rng *rand.Rand) (unsynced faultfs.Unsynced, err error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if err := n.down("kill"); err != nil {
+		return unsynced, err
+	}
+	return n.unmount(loss, rng)
+}
+
+func (n *Node) unmount(loss faultfs.Loss, rng *rand.Rand) (unsynced faultfs.Unsynced, err error) {
+	if n.disk != nil {
+		unsynced, err = n.disk.PowerOff(loss, rng)
+		n.disk = nil
+	}
+	return unsynced, err
+}
+
+// Start undoes Kill, Stop or PowerOff.
+func (n *Node) Start() error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.downs--; n.downs > 0 {
+		return nil
+	}
+	if n.hooks != nil {
+		return n.hooks.run("start", n, nil)
+	}
+	return n.start()
+}
+
+func (n *Node) start() (err error) {
+	// After a failed fsync, the page cache has data that the disk lacks. Only a reboot is safe then.
+	if n.excused {
+		_, err = n.unmount(faultfs.Drop, nil)
+	}
+	if err == nil && n.disk == nil && n.cluster.options.FUSE {
+		n.disk, err = faultfs.Mount(n.proc.Dir)
+	}
+	if err != nil {
+		return err
+	}
+	if info, err := os.Stat(n.proc.LogFile); err == nil {
+		n.logged = info.Size()
+	}
+	n.excused = n.excuses > 0
+	if err := n.proc.Start(); err != nil || n.pauses == 0 {
+		return err
+	}
+	return n.proc.Signal(syscall.SIGSTOP)
+}
+
+// Pause sends SIGSTOP.
+func (n *Node) Pause() error { return n.pause(1, "pause", syscall.SIGSTOP) }
+
+// Resume undoes Pause.
+func (n *Node) Resume() error { return n.pause(-1, "resume", syscall.SIGCONT) }
+
+func (n *Node) pause(by int, hook string, s syscall.Signal) error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	before := n.pauses
+	switch n.pauses += by; {
+	case before != 0 && n.pauses != 0, n.downs > 0:
+	case n.hooks != nil:
+		return n.hooks.run(hook, n, nil)
+	case n.proc.Running():
+		_ = n.proc.Signal(s) // it may just have exited
+	}
+	return nil
+}
+
+// Excuse allows the node to exit, though not to panic. This applies to the current process, and to each process that starts
+// before the returned function is called.
+func (n *Node) Excuse() (end func()) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.excuses++
+	n.excused = true
+	return func() {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		n.excuses--
+	}
+}
+
+// endExcuse undoes the effect of Excuse on the current process. Call it after the function that Excuse has returned.
+func (n *Node) endExcuse() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.reap()
+	n.excused = n.excuses > 0
+}
+
+// Disk adds a rule to the node's disk; see faultfs.Disk.Add. A reboot removes the rule. Disk has no effect if the machine is off.
+func (n *Node) Disk(r faultfs.Rule) (hit <-chan struct{}, remove func() int) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.disk == nil {
+		return nil, func() int { return 0 }
+	}
+	return n.disk.Add(&r)
+}
+
+// Edit calls edit with the data directory of a node that is down.
+func (n *Node) Edit(edit func(dir string) error) error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if _, err := n.unmount(faultfs.Keep, nil); err != nil {
+		return err
+	}
+	err := edit(n.proc.Dir)
+	files, _ := fs.Glob(os.DirFS(n.proc.Dir), "*/*.seg") // the pattern is valid
+	for _, name := range files {
+		n.edited = append(n.edited, path.Base(name))
+	}
+	return err
+}
+
+// wasEdited reports whether a fault may have damaged a data file.
+func (n *Node) wasEdited(file string) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return slices.Contains(n.edited, file)
+}
+
+// UseOther chooses the binary for the next start.
+func (n *Node) UseOther(other bool) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.proc.Binary = n.cluster.config.Binary; other {
+		n.proc.Binary = n.cluster.config.Other
+	}
+}
+
+// ShiftClock sets the difference between the wall clock of the node's process and the real time, in whole seconds. A new process
+// has the real time again.
+func (n *Node) ShiftClock(offset time.Duration) error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.reap(); !n.proc.Running() {
+		return nil
+	}
+	return wallclock.Shift(n.proc.PID(), offset)
+}
+
+// Log returns what the node has logged. An attached node has no log.
+func (n *Node) Log() string {
+	b, _ := n.proc.Log()
+	return string(b)
+}
+
+// HasLogged reports whether the node's most recent process has logged the text.
+func (n *Node) HasLogged(text string) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return strings.Contains(n.latestLog()+"\n", text)
+}
+
+// supervise restarts the node when it exits, as systemd would.
+func (n *Node) supervise(ctx context.Context) {
+	wait.Until(ctx, sampleEvery, func() bool {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		if n.reap(); !n.proc.Running() && n.downs == 0 && time.Since(n.exitedAt) > restartAfter {
+			if err := n.start(); err != nil {
+				n.recordExit(err.Error(), false)
+			}
+		}
+		return false
+	})
+}
+
+// reap checks whether the process has exited by itself, and records such an exit. A node may exit to ask for a restart.
+func (n *Node) reap() {
+	if !n.proc.Running() {
+		return
+	}
+	select {
+	case <-n.proc.Exited():
+		_ = n.proc.Kill() // only waits
+		text, panicked := n.lastWords()
+		asked := strings.Contains(n.latestLog(), "restart the node to repair its raft log")
+		n.recordExit(text, (n.excused || asked) && !panicked)
+	default:
+	}
+}
+
+var panicLine = regexp.MustCompile(`(?m)^(panic: |fatal error: |unexpected fault).*`)
+
+// latestLog returns what the node's most recent process has logged.
+func (n *Node) latestLog() string {
+	log := n.Log()
+	return strings.TrimSpace(log[min(n.logged, int64(len(log))):])
+}
+
+// lastWords returns the log line that says why the node's most recent process exited.
+func (n *Node) lastWords() (text string, panicked bool) {
+	log := n.latestLog()
+	if line := panicLine.FindString(log); line != "" {
+		return line, true
+	}
+	return log[strings.LastIndex(log, "\n")+1:], false
+}
+
+func (n *Node) recordExit(text string, excused bool) {
+	n.exits, n.exitedAt = n.exits+1, time.Now()
+	c := n.cluster
+	exit := judge.Exit{Note: history.Note{At: c.options.Now(), Text: fmt.Sprintf("%s exited: %s", n.Name, text)}, Excused: excused}
+	c.mu.Lock()
+	c.exits = append(c.exits, exit)
+	c.mu.Unlock()
+	if !excused {
+		c.options.Crashed(exit.Text)
+	}
+}
+
+func (n *Node) close() (err error) {
+	if n.client != nil {
+		n.client.Close()
+	}
+	if n.hooks == nil {
+		err = errors.Join(n.Kill(), n.Edit(func(string) error { return nil }))
+	}
+	return err
+}

@@ -1,0 +1,198 @@
+package traffic
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"chorale/client"
+	"chorale/internal/wait"
+	"chorale/jepsen/history"
+	"chorale/jepsen/procs"
+)
+
+// resent is how many acknowledged units a publisher sends again after a crash.
+const resent = 20
+
+// Publisher publishes with a producer ID. Use it from one goroutine.
+type Publisher struct {
+	// Payload is the number of additional bytes in each payload. They don't compress.
+	Payload int
+
+	id, maxPending int
+	rec            *Record
+	nodes          []*procs.Node
+	rng            *rand.Rand
+	drawn          int    // number of messages created so far
+	number         uint64 // of the last unit
+	recent         []unit // what a restart sends again
+	crash          wait.Signal
+
+	names    string // of the nodes
+	client   *client.Client
+	p        *client.Publisher
+	pending  sync.WaitGroup
+	answered atomic.Uint64 // all units up to this number have their final answer
+	crashing atomic.Bool
+}
+
+// unit is a unit that was sent.
+type unit struct {
+	index    int // in the history
+	number   uint64
+	messages []client.Message
+}
+
+// NewPublisher returns a publisher with at most maxPending unacknowledged messages; 0 means the client's default. Publishers
+// that share a Record must have different IDs.
+func (r *Record) NewPublisher(id, maxPending int, nodes ...*procs.Node) (*Publisher, error) {
+	p := &Publisher{id: id, maxPending: maxPending, rec: r, nodes: nodes, rng: rand.New(rand.NewPCG(uint64(id), 1)), crash: wait.NewSignal()}
+	return p, p.connect(1)
+}
+
+func (p *Publisher) connect(firstNumber uint64) (err error) {
+	if p.client, p.names, err = p.rec.dial(p.nodes); err != nil {
+		return err
+	}
+	sum := sha256.Sum256(fmt.Append(nil, p.rec.root, p.id))
+	p.p, err = p.client.Publisher(client.PublisherOptions{
+		Producer: client.ProducerID(sum[:]), FirstNumber: firstNumber, MaxMessages: p.maxPending, GiveUpAfter: 24 * time.Hour,
+	})
+	return err
+}
+
+// Draw returns a random message.
+func (p *Publisher) Draw() client.Message {
+	p.drawn++
+	m := client.Message{
+		Topic:   fmt.Sprintf("%s/p%d/t%d", p.rec.root, p.id, p.rng.IntN(20)),
+		Payload: fmt.Appendf(nil, "%d#%d %x", p.id, p.drawn, make([]byte, p.rng.IntN(100))),
+	}
+	for range p.Payload {
+		m.Payload = append(m.Payload, byte(p.rng.Uint32()))
+	}
+	switch p.rng.IntN(4) {
+	case 0:
+		m.Topic = p.rec.root + "/shared/by/all"
+	case 1:
+		m.Headers = []client.Header{{Key: "n", Value: fmt.Append(nil, p.drawn)}}
+	}
+	return m
+}
+
+// Publish sends messages as one atomic unit. The channel receives the answer after it was recorded. If ctx ends while Publish
+// is blocked by the limit on unacknowledged messages, the unit isn't sent, and the publisher must not send further units.
+func (p *Publisher) Publish(ctx context.Context, messages ...client.Message) <-chan history.Attempt {
+	p.number++
+	u := history.Unit{Client: p.id, Number: p.number}
+	for _, m := range messages {
+		u.Messages = append(u.Messages, history.Draft{Topic: m.Topic, Body: Body(m.Headers, m.Payload), Expected: m.ExpectedLastSeq})
+	}
+	for len(p.recent) > 0 && p.recent[0].number+resent < p.answered.Load() {
+		p.recent = p.recent[1:]
+	}
+	sent := unit{p.rec.Unit(u), p.number, messages}
+	p.recent = append(p.recent, sent)
+	return p.send(ctx, sent)
+}
+
+func (p *Publisher) send(ctx context.Context, u unit) <-chan history.Attempt {
+	attempt, sent := p.rec.Invoke(u.index, p.names), p.rec.Now()
+	result, out := p.p.PublishAtomic(ctx, u.messages...), make(chan history.Attempt, 1)
+	p.pending.Go(func() {
+		ack, err := result.Wait(context.Background()) // closing the client ends the wait
+		a := answer(ack, err)
+		a.Sent, a.Answered = sent, p.rec.Now()
+		p.rec.Answer(attempt, a)
+		switch {
+		case a.Acknowledged() || a.Result == history.Refused:
+			p.rec.Acknowledge(ack.Seq)
+			p.answered.Store(u.number)
+		case !p.crashing.Load() && !errors.Is(err, context.Canceled):
+			p.rec.Fail(fmt.Errorf("publisher %d: %w", p.id, err))
+		}
+		out <- a
+	})
+	return out
+}
+
+func answer(a client.Ack, err error) history.Attempt {
+	if e, ok := errors.AsType[*client.ConditionError](err); ok {
+		return history.Attempt{Result: history.Refused, Seq: e.LastSeq, Index: uint32(e.Index)}
+	}
+	switch {
+	case errors.Is(err, client.ErrUnpublished), errors.Is(err, client.ErrInvalid):
+		return history.Attempt{Result: history.Failed, Error: err.Error()}
+	case err != nil:
+		return history.Attempt{Result: history.Unknown, Error: err.Error()}
+	case a.Duplicate:
+		return history.Attempt{Result: history.Duplicate, Seq: a.Seq}
+	}
+	return history.Attempt{Result: history.Stored, Seq: a.Seq}
+}
+
+// run publishes messages at a rate until ctx ends. If it falls behind, it publishes faster until it has caught up. Every tenth
+// unit has several messages.
+func (p *Publisher) run(ctx context.Context, perSecond float64) error {
+	begin, first := time.Now(), p.drawn
+	for tick := time.Tick(max(2*time.Millisecond, time.Duration(float64(time.Second)/perSecond))); wait.For(ctx, tick); {
+		for due := time.Since(begin).Seconds() * perSecond; float64(p.drawn-first) < due && ctx.Err() == nil; {
+			messages := []client.Message{p.Draw()}
+			if p.rng.IntN(10) == 0 {
+				messages = append(messages, p.Draw(), p.Draw())
+			}
+			p.Publish(ctx, messages...)
+		}
+		select {
+		case <-p.crash:
+			if err := p.restart(ctx); err != nil {
+				return err
+			}
+		default:
+		}
+	}
+	return nil
+}
+
+// restart acts like a program that is killed and starts again from an older checkpoint. It drops its connections, and sends
+// the recent units again with their old numbers. Requests of the old connections can still be on their way.
+func (p *Publisher) restart(ctx context.Context) error {
+	if len(p.recent) == 0 {
+		return nil
+	}
+	p.abort()
+	p.crashing.Store(false)
+	if err := p.connect(p.recent[0].number); err != nil {
+		return err
+	}
+	for _, u := range slices.Clone(p.recent) {
+		p.send(ctx, u)
+	}
+	return nil
+}
+
+// abort closes the connections without waiting for the cluster.
+func (p *Publisher) abort() {
+	p.crashing.Store(true)
+	p.client.Close()
+	p.pending.Wait()
+}
+
+// Wait waits until all units that were sent have an answer.
+func (p *Publisher) Wait() { p.pending.Wait() }
+
+// Close waits for all answers until ctx ends, and closes the connections.
+func (p *Publisher) Close(ctx context.Context) error {
+	defer p.abort()
+	if _ = p.p.Flush(ctx); ctx.Err() != nil { // Publisher.send has recorded any other error
+		return fmt.Errorf("publisher %d still waits for answers: %w", p.id, ctx.Err())
+	}
+	p.pending.Wait()
+	return nil
+}

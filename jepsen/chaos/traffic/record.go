@@ -1,0 +1,129 @@
+// Package traffic has clients that use a cluster of real processes and record a history: publishers with single, atomic and
+// conditional publishes, readers that follow the stream or recover from all kinds of positions, and an operator that sets retention.
+package traffic
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/sha256"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"chorale/client"
+	"chorale/internal/message"
+	"chorale/jepsen/history"
+	"chorale/jepsen/procs"
+)
+
+// Dialer returns a client that uses only the nodes with the given API addresses.
+type Dialer func(addresses ...string) (*client.Client, error)
+
+// DialPlain is the Dialer for nodes without TLS. Its clients wait for nodes as long as it takes.
+func DialPlain(addresses ...string) (*client.Client, error) {
+	return client.Dial(addresses, client.Options{Fixed: true, ConnectTimeout: -1})
+}
+
+// Record is the history of a cluster's clients. It is safe for concurrent use.
+type Record struct {
+	history.Recorder
+	root   string
+	dialer Dialer
+	start  time.Time
+	// Readers wait while stalls is above 0. The field stalled counts the waiting readers.
+	stalls, stalled atomic.Int64
+
+	mu     sync.Mutex
+	oldest uint64            // the first seq that was acknowledged to a publisher
+	newest uint64            // the newest seq that was acknowledged to a publisher
+	bodies map[uint64][]byte // of the messages that readers got, by seq
+	errs   []history.Note
+}
+
+// OwnRoot is the root for a cluster that has no other clients.
+const OwnRoot = "app"
+
+// NewRecord returns an empty record for clients that publish to the subtree root. If root is OwnRoot, some of the clients read
+// the whole stream. With any other root, they read only that subtree, so the cluster can have other messages.
+func NewRecord(root string, dialer Dialer) *Record {
+	return &Record{root: root, dialer: dialer, start: time.Now(), bodies: map[uint64][]byte{}}
+}
+
+// Now returns the time since the record was created.
+func (r *Record) Now() time.Duration { return time.Since(r.start) }
+
+// Fail records an error that a client returned to its caller. The client library must hide faults from its callers, so each
+// such error is a finding.
+func (r *Record) Fail(err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.errs = append(r.errs, history.Note{At: r.Now(), Text: err.Error()})
+}
+
+// Errors returns what was passed to Fail.
+func (r *Record) Errors() []history.Note {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.errs)
+}
+
+// Acknowledge records that a seq was acknowledged to a publisher.
+func (r *Record) Acknowledge(seq uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.oldest, r.newest = cmp.Or(r.oldest, seq), max(r.newest, seq)
+}
+
+// position returns a random position among the acknowledged messages.
+func (r *Record) position(rng *rand.Rand) uint64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.newest - rng.Uint64N(r.newest-r.oldest+1)
+}
+
+// Acknowledged returns the newest seq that was acknowledged to a publisher.
+func (r *Record) Acknowledged() uint64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.newest
+}
+
+// share saves memory: if another reader has received the same body at this seq, share returns that reader's copy.
+func (r *Record) share(seq uint64, body []byte) []byte {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	first, ok := r.bodies[seq]
+	if !ok {
+		r.bodies[seq] = body
+	}
+	if bytes.Equal(first, body) {
+		return first
+	}
+	return body
+}
+
+// dial returns a client for the nodes, and their names for the history.
+func (r *Record) dial(nodes []*procs.Node) (*client.Client, string, error) {
+	var addresses, names []string
+	for _, n := range nodes {
+		addresses, names = append(addresses, n.API), append(names, n.Name)
+	}
+	c, err := r.dialer(addresses...)
+	return c, strings.Join(names, "/"), err
+}
+
+// maxBody is the size limit in bytes for bodies in the history. Larger messages are recorded as a hash.
+const maxBody = 512
+
+// Body returns headers and payload as nodes store them, or their hash if they are large.
+func Body(headers []client.Header, payload []byte) []byte {
+	body := message.NewRecord(message.Draft{Headers: headers, Payload: payload}, 0, 1, 0, 0).Body()
+	if len(body) > maxBody {
+		sum := sha256.Sum256(body)
+		return sum[:]
+	}
+	return body
+}

@@ -1,0 +1,86 @@
+package traffic
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/wait"
+	"chorale/jepsen/chaos/admin"
+	"chorale/jepsen/history"
+)
+
+// policyTime is the average time for which retention policies stay the same.
+const policyTime = 3 * time.Second
+
+// strictest returns the policies that delete the most: one by age, and one that keeps the last messages.
+func (t *Traffic) strictest() []history.Policy {
+	filters := t.filters("p3/**", "p4/**")
+	return []history.Policy{{Filter: filters[0], Age: time.Second}, {Filter: filters[1], KeepLast: 1}}
+}
+
+// retain changes the retention of two subtrees until ctx ends. All other messages must stay.
+func (t *Traffic) retain(ctx context.Context, rng *rand.Rand) {
+	policies := t.strictest()
+	byAge, byCount := policies[0].Filter, policies[1].Filter
+	for t.setPolicies(ctx, policies) == nil && wait.Sleep(ctx, policyTime/2+time.Duration(rng.Int64N(int64(policyTime)))) {
+		policies = nil
+		if seconds := rng.IntN(4); seconds > 0 {
+			policies = append(policies, history.Policy{Filter: byAge, Age: time.Duration(seconds) * time.Second})
+		}
+		if n := rng.IntN(4); n > 0 {
+			policies = append(policies, history.Policy{Filter: byCount, KeepLast: n})
+		}
+	}
+}
+
+// setPolicies replaces the policies of both subtrees, and tries again until ctx ends.
+func (t *Traffic) setPolicies(ctx context.Context, policies []history.Policy) error {
+	c, _, err := t.rec.dial(t.known())
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	var rules []*api.RetentionPolicy
+	for _, subtree := range t.strictest() {
+		rule := &api.RetentionPolicy{Filter: subtree.Filter}
+		for _, p := range policies {
+			if p.Filter == rule.Filter {
+				rule.MaxAge, rule.KeepLast = int64(p.Age), uint64(p.KeepLast)
+			}
+		}
+		rules = append(rules, rule)
+	}
+	confirm := t.rec.Policies(policies)
+	return admin.Eventually(ctx, func() error {
+		err := c.SetRules(ctx, rules...)
+		if err == nil {
+			confirm(t.rec.Now())
+		}
+		return err
+	})
+}
+
+// endRetention removes all policies, so that nothing expires while the nodes are compared. It then publishes a probe. A node
+// that has applied the probe has also applied the last deletion.
+func (t *Traffic) endRetention(ctx context.Context) error {
+	c, _, err := t.rec.dial(t.known())
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	deleted := func() bool {
+		now, _ := c.Retention(ctx)
+		return len(now.GetTrimPoints()) > 0
+	}
+	if !deleted() && t.setPolicies(ctx, t.strictest()) == nil { // the faults left no time for a deletion
+		limited, cancel := context.WithTimeout(ctx, policyTime)
+		defer cancel()
+		wait.Until(limited, thinkTime, deleted)
+	}
+	if err := t.setPolicies(ctx, nil); err != nil {
+		return err
+	}
+	return t.Probe(ctx)
+}

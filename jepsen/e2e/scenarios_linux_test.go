@@ -1,0 +1,113 @@
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"chorale/jepsen/chaos"
+	"chorale/jepsen/chaos/report"
+	"chorale/jepsen/chaos/scenario"
+	"chorale/jepsen/chaos/testbed"
+	"chorale/jepsen/chaos/traffic"
+)
+
+// light adapts scenarios to the race detector on a busy machine, where the FUSE server in this process is very slow.
+var light = map[string]string{"crashes": "rate 100", "partitions": "rate 100", "blackout": "rate 50\nflags --election-timeout 2s"}
+
+// TestScenarios runs built-in scenarios of chorale-chaos.
+func TestScenarios(t *testing.T) {
+	t.Parallel()
+	for _, b := range chaos.Builtins() {
+		if light[b.Name] != "" {
+			t.Run(b.Name, func(t *testing.T) {
+				t.Parallel()
+				runScenario(t, b.Text+light[b.Name], testbed.Config{Binary: chorale})
+			})
+		}
+	}
+}
+
+// TestAttach pauses a node of an existing cluster with hooks, while the cluster has other clients.
+func TestAttach(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, chorale, smallFiles...)
+	other := c.startTraffic(50, 0, c.Nodes...)
+	log := filepath.Join(t.TempDir(), "hooks")
+	a := &testbed.Attachment{Dial: traffic.DialPlain, Hooks: testbed.Hooks{
+		"pause":  fmt.Sprintf("kill -STOP %d && echo pause $NODE $HOST:$PORT >> %s", c.Nodes[1].PID(), log),
+		"resume": fmt.Sprintf("kill -CONT %d && echo resume >> %s", c.Nodes[1].PID(), log),
+	}}
+	for _, n := range c.Nodes {
+		a.Addresses = append(a.Addresses, n.API)
+	}
+	runScenario(t, "rate 50\nat 500ms pause n2 for=1s\nat 600ms pause n2 for=1s", testbed.Config{Attach: a})
+	if got, _ := os.ReadFile(log); !strings.HasPrefix(string(got), "pause n2 "+c.Nodes[1].API+"\nresume\n") {
+		t.Errorf("the hooks wrote %q", got)
+	}
+	ctx, cancel := c.context()
+	defer cancel()
+	c.must(other.Traffic.Stop(ctx))
+}
+
+// TestClone starts two clones. The first one fails for an unrelated reason, which must not count as a refusal.
+func TestClone(t *testing.T) {
+	t.Parallel()
+	binary := filepath.Join(t.TempDir(), "chorale")
+	script := fmt.Sprintf("#!/bin/sh\ncase $* in *clone-of-*) mkdir \"$0.failed\" && exit 1 ;; esac\nexec '%s' \"$@\"\n", chorale)
+	if err := os.WriteFile(binary, []byte(script), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	r := runScenario(t, "rate 50\nat 500ms clone follower for=100ms\nat 700ms clone follower for=100ms", testbed.Config{Binary: binary})
+	for i, e := range r.Events {
+		if e.NoEffect != (i == 0) {
+			t.Errorf("clone %d: NoEffect is %v; exits: %v", i+1, e.NoEffect, r.Evidence.Exits)
+		}
+	}
+}
+
+// TestStartOnFullDisk restarts all nodes while they can't create or extend any file. They must wait for space, and not exit.
+func TestStartOnFullDisk(t *testing.T) {
+	t.Parallel()
+	runScenario(t, "rate 50\nat 500ms disk-full all for=2s\nat 700ms kill all for=100ms", testbed.Config{Binary: chorale})
+}
+
+// TestRollback restores old copies of all nodes. A subscriber that had read the lost messages must not resume.
+func TestRollback(t *testing.T) {
+	t.Parallel()
+	r := runScenario(t, "rate 50\nat 500ms rollback for=100ms", testbed.Config{Binary: chorale})
+	if r.Events[0].NoEffect {
+		t.Skip("the rollback lost no messages")
+	}
+}
+
+func runScenario(t *testing.T, text string, config testbed.Config) *report.Run {
+	t.Helper()
+	s, err := scenario.Parse(text)
+	if s.Seed = *seed; err == nil {
+		s, err = chaos.Plan(s, config)
+	}
+	if errors.Is(err, chaos.ErrUnavailable) {
+		t.Skip(err)
+	} else if err != nil {
+		t.Fatal(err)
+	}
+	r, err := chaos.Run(t.Context(), s, t.TempDir(), chaos.Options{Config: config, Settle: timeout, Progress: func(at time.Duration, text string) {
+		t.Logf("%5.1f s  %s", at.Seconds(), text)
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	checkVerdicts(t, r.Judgment, "durable", "genuine", "order", "producers", "reads", "backups", "replicas", "recovery", "clients")
+	if len(r.Events) != len(s.Events) {
+		t.Errorf("got %d faults, want %d", len(r.Events), len(s.Events))
+	}
+	for i := 0; i < len(r.Logs) && t.Failed(); i++ {
+		t.Logf("warnings of %s:\n%s", r.Logs[i].Node, strings.Join(r.Logs[i].Lines, "\n"))
+	}
+	return r
+}

@@ -1,0 +1,168 @@
+package e2e
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"chorale/api"
+	"chorale/jepsen/procs"
+)
+
+// absence is long enough for the leader to notice that a member doesn't answer.
+const absence = 6 * time.Second
+
+// TestUpgrade upgrades three nodes one by one to a build of this tree that knows one more feature level. With -old, it first
+// upgrades them from that binary to this version.
+//
+// The feature level rises when all nodes are upgraded. Until then a node can go back to the earlier version. Afterwards that version
+// refuses to start or to join, and changes nothing.
+func TestUpgrade(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, cmp.Or(*old, chorale), append(smallFiles, "--snapshot-size", "1MiB")...)
+	newest := featureLevelOf(t, chorale)
+	next := filepath.Join(buildDir, "chorale-next")
+	c.must(procs.Build(next, fmt.Sprintf("-X main.version=next -X chorale/raftfsm.featureLevel=%d", newest+1)))
+	tr := c.startTraffic(1000, 0, c.Nodes...)
+	if *old != "" {
+		c.upgrade(*old, chorale, newest)
+	}
+	c.upgrade(chorale, next, newest+1)
+
+	want := fmt.Sprintf("the cluster uses feature level %d, and this version reads levels up to %d", newest+1, newest)
+	n := c.shuffled()[0]
+	c.logf("%s returns to the earlier version", n.Name)
+	n.Stop()
+	n.Binary = chorale
+	c.exitsWith(n, want) // If the node stopped when the level rose, this start writes the new level to the directory.
+	before := c.checksums(n)
+	c.exitsWith(n, want)
+	if after := c.checksums(n); after != before {
+		t.Errorf("the earlier version changed the data directory from\n%s\nto\n%s", before, after)
+	}
+	n.Binary = next
+	c.must(n.Start())
+	c.awaitReady(n)
+
+	joining, err := c.NewNode("n4")
+	c.must(err)
+	joining.Binary = chorale
+	c.exitsWith(joining, want)
+	tr.end()
+}
+
+// featureLevelOf returns the highest feature level that a binary knows.
+func featureLevelOf(t *testing.T, binary string) (level uint32) {
+	t.Helper()
+	out, err := exec.Command(binary, "version").Output()
+	_, text, ok := strings.Cut(string(out), "feature level ")
+	if _, bad := fmt.Sscan(text, &level); err != nil || !ok || bad != nil {
+		t.Fatalf("version of %s: got %q, %v; want a feature level", binary, out, err)
+	}
+	return level
+}
+
+// upgrade upgrades all nodes and waits until they use the feature level.
+func (c *cluster) upgrade(from, to string, level uint32) {
+	c.t.Helper()
+	nodes := c.shuffled()
+	c.changeVersion(nodes[0], to)
+	c.changeVersion(nodes[1], to)
+	c.changeVersion(nodes[0], from)
+	c.changeVersion(nodes[0], to)
+	if before := featureLevelOf(c.t, from); before < level {
+		c.logf("stop %s", nodes[2].Name)
+		nodes[2].Stop()
+		time.Sleep(absence)
+		if got := c.featureLevel(nodes[0]).GetInUse(); got != before {
+			c.t.Errorf("feature level without %s: got %d, want %d", nodes[2].Name, got, before)
+		}
+		c.levelWaits(nodes[:2], fmt.Sprintf("level %d waits: node %s doesn't answer", level, nodes[2].Name))
+		c.must(nodes[2].Start())
+		c.awaitReady(nodes[2])
+		c.levelWaits(nodes[:2], fmt.Sprintf("level %d waits: node %s runs ", level, nodes[2].Name))
+	}
+	c.changeVersion(nodes[2], to)
+	for _, n := range nodes {
+		c.eventually("feature level of "+n.Name, func(context.Context) error {
+			if got := c.featureLevel(n); got.GetInUse() != level {
+				return fmt.Errorf("got %v, want %d", got, level)
+			}
+			return nil
+		})
+	}
+}
+
+// changeVersion restarts a node with another binary.
+func (c *cluster) changeVersion(n *procs.Node, binary string) {
+	c.t.Helper()
+	c.logf("%s changes to %s", n.Name, filepath.Base(binary))
+	if c.rng.IntN(2) == 0 {
+		n.Stop()
+	} else {
+		c.must(n.Kill())
+	}
+	n.Binary = binary
+	c.must(n.Start())
+	c.awaitReady(n)
+}
+
+func (c *cluster) featureLevel(n *procs.Node) *api.FeatureLevel {
+	c.t.Helper()
+	cl, err := procs.Dial(n)
+	c.must(err)
+	defer cl.Close()
+	s, err := cl.Status(c.t.Context(), n.API)
+	c.must(err)
+	return s.FeatureLevel
+}
+
+// levelWaits waits until the leader says why the feature level doesn't rise. A leader of the earlier version knows no higher level and
+// says nothing.
+func (c *cluster) levelWaits(upgraded []*procs.Node, want string) {
+	c.t.Helper()
+	c.eventually("reason of the feature level", func(context.Context) error {
+		leader := c.leader()
+		if got := c.featureLevel(leader).GetHeld(); slices.Contains(upgraded, leader) && !strings.Contains(got, want) {
+			return fmt.Errorf("got %q from %s, want %q", got, leader.Name, want)
+		}
+		return nil
+	})
+}
+
+// exitsWith starts a node, which must exit with this error.
+func (c *cluster) exitsWith(n *procs.Node, want string) {
+	c.t.Helper()
+	ctx, cancel := c.context()
+	defer cancel()
+	c.must(n.Start())
+	got, err := n.AwaitExit(ctx)
+	c.must(err)
+	if !strings.Contains(got, want) {
+		c.t.Errorf("last line of %s: got %q, want %q", n.Name, got, want)
+	}
+}
+
+// checksums returns a line for each file of a node.
+func (c *cluster) checksums(n *procs.Node) string {
+	c.t.Helper()
+	var out strings.Builder
+	c.must(filepath.WalkDir(n.Dir, func(path string, d fs.DirEntry, err error) error {
+		if err != nil || d.IsDir() {
+			return err
+		}
+		b, err := os.ReadFile(path)
+		fmt.Fprintf(&out, "%s %x\n", path, sha256.Sum256(b))
+		return err
+	}))
+	return out.String()
+}

@@ -1,0 +1,126 @@
+package backup
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"math/rand/v2"
+	"testing"
+	"testing/synctest"
+
+	"chorale/internal/disk"
+	"chorale/segments/objects"
+	"chorale/segments/objects/faulty"
+)
+
+func newBucket() *faulty.Store {
+	return &faulty.Store{Store: objects.Dir{FS: disk.NewMem(9), URL: "file:///bucket"}}
+}
+
+func reading(t *testing.T, store objects.Store) *InStore {
+	s := OpenInStore(t.Context(), store)
+	t.Cleanup(s.Close)
+	return s
+}
+
+func claimed(t *testing.T, store objects.Store) *InStore {
+	t.Helper()
+	s := reading(t, store)
+	if err := s.Claim(disk.NewMem(8)); err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
+// TestInStore takes two backups into an object store, and restores the second one.
+func TestInStore(t *testing.T) {
+	c, store := newCluster(t, 1), newBucket()
+	c.publish(30)
+	first := c.mustTake(claimed(t, store))
+	c.expire()
+	c.publish(30)
+	second := c.mustTake(claimed(t, store))
+	if second.Kept != first.Files-1 || second.Removed != 1 || second.Copied == 0 {
+		t.Errorf("after a backup of %d files: %+v", first.Files, second)
+	}
+	if all, err := store.List(t.Context(), "."); len(all) != second.Files+3 || err != nil {
+		t.Errorf("want %d data files, the description, the state and the lock; got %v, %v", second.Files, all, err)
+	}
+	to := &target{fs: disk.NewMem(2)}
+	if err := restore(reading(t, store), to); err != nil || to.bootstrapped.LastSeq != 60 || sound(t, reading(t, store)) != 60 {
+		t.Errorf("restore: %v", err)
+	}
+}
+
+// TestInStoreFaults checks that a backup fails unless the store has kept it, and that the earlier backup survives.
+func TestInStoreFaults(t *testing.T) {
+	for _, fault := range faulty.Faults {
+		synctest.Test(t, func(t *testing.T) {
+			c, store := newCluster(t, 1), newBucket()
+			c.publish(20)
+			c.mustTake(claimed(t, store))
+			c.publish(20)
+			to := claimed(t, store)
+			c.afterState = func() { store.Set(fault) }
+			_, err := c.take(to)
+			store.Set(faulty.None)
+			if seq := sound(t, reading(t, store)); err == nil && seq != 40 || (err == nil) != (fault == faulty.Slow) {
+				t.Errorf("%s: got %v, and a backup up to seq %d", fault, err, seq)
+			}
+			c.afterState = nil
+			if c.mustTake(claimed(t, store)); sound(t, reading(t, store)) != 40 {
+				t.Errorf("%s: the next run is incomplete", fault)
+			}
+		})
+	}
+}
+
+// TestOutageIsNoDamage checks that Verify doesn't blame the backup if the store fails.
+func TestOutageIsNoDamage(t *testing.T) {
+	c, store := newCluster(t, 1), newBucket()
+	c.publish(40)
+	c.mustTake(claimed(t, store))
+	_, bad, err := Verify(t.Context(), reading(t, store), nil, func(int64, int64) { store.Set(faulty.Unreachable) })
+	if len(bad) > 0 || !errors.As(err, new(*storeFailure)) || errors.Is(err, ErrDamaged) {
+		t.Errorf("got %v, %v", bad, err)
+	}
+}
+
+// TestTakenOver checks that an older run can't replace or delete what a newer one has written.
+func TestTakenOver(t *testing.T) {
+	c, store := newCluster(t, 1), newBucket()
+	c.publish(20)
+	c.mustTake(claimed(t, store))
+	c.afterState = func() {
+		c.afterState = nil
+		c.publish(20)
+		c.mustTake(claimed(t, store))
+	}
+	if _, err := c.take(claimed(t, store)); !errors.Is(err, ErrTakenOver) {
+		t.Errorf("got %v", err)
+	}
+	if seq := sound(t, reading(t, store)); seq != 40 {
+		t.Errorf("the backup ends at seq %d, want 40", seq)
+	}
+}
+
+// TestLargeObjects reads objects that end at and after the end of a request.
+func TestLargeObjects(t *testing.T) {
+	data := make([]byte, readBytes+1)
+	rand.NewChaCha8([32]byte{}).Read(data)
+	s := claimed(t, objects.Dir{FS: disk.OS(t.TempDir())})
+	for _, want := range [][]byte{data[:readBytes], data} {
+		if err := disk.WriteBytes(s, ".", "large", want); err != nil {
+			t.Fatal(err)
+		}
+		f, err := s.Open("large")
+		if err != nil {
+			t.Fatal(err)
+		}
+		got := make([]byte, len(want)+1)
+		n, end := f.ReadAt(got, 0)
+		if size, err := f.Size(); !bytes.Equal(got[:n], want) || end != io.EOF || size != int64(len(want)) || err != nil {
+			t.Errorf("%d bytes: read %d, %v; size %d, %v", len(want), n, end, size, err)
+		}
+	}
+}

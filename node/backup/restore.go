@@ -1,0 +1,121 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"path"
+
+	"chorale/internal/disk"
+	"chorale/raftfsm"
+	"chorale/segments"
+)
+
+// Restore creates a new cluster from a backup.
+type Restore struct {
+	From disk.FS // root of the backup
+	// Open opens the data directory of the first node. The directory must be empty, or hold an unfinished restore of
+	// the same cluster. The argument is the cluster ID from the backup.
+	Open  func(cluster string) (Target, error)
+	Space Space
+	// OpenStore is called if the backup depends on files in an object store. These files aren't copied: the new cluster reads them
+	// from the store.
+	OpenStore OpenStore
+	// Progress, if not nil, is called every few MiB with the number of bytes copied or checked so far.
+	Progress func(done, total int64)
+}
+
+// Target is the data directory of the first node of a new cluster.
+type Target interface {
+	// Files returns the data directory. Dir returns the name of the subdirectory that holds the data files.
+	Files() disk.FS
+	Dir() string
+	// Bootstrap writes the state and returns the ID of the new cluster. It is called after all data files have been
+	// copied. Once it succeeds, a node can start with the directory.
+	Bootstrap(s *raftfsm.Saved) (raftfsm.ClusterID, error)
+	Close() error
+}
+
+// Run restores the backup. If it fails, call Run again to continue. No node can start with the data directory until the restore
+// is complete.
+func (r Restore) Run(ctx context.Context) (d Description, cluster raftfsm.ClusterID, err error) {
+	d, saved, err := complete(r.From)
+	if err == nil {
+		err = r.checkStore(ctx, d, saved)
+	}
+	if err != nil {
+		return d, cluster, err
+	}
+	to, err := r.Open(d.Cluster)
+	if err != nil {
+		return d, cluster, err
+	}
+	defer func() { err = errors.Join(err, to.Close()) }()
+	if err := r.copyFiles(ctx, to, d.own(saved.Manifest)); err != nil {
+		return d, cluster, err
+	}
+	cluster, err = to.Bootstrap(saved)
+	return d, cluster, err
+}
+
+// checkStore returns an error if the backup needs objects that the store doesn't have. A full backup needs none, so checkStore
+// clears its manifest's list of objects. The old cluster may have deleted those objects long ago.
+func (r Restore) checkStore(ctx context.Context, d Description, saved *raftfsm.Saved) error {
+	if d.StoredFiles == 0 {
+		saved.Manifest = segments.Manifest{Files: saved.Manifest.Files, ExpiredTime: saved.Manifest.ExpiredTime}
+		return nil
+	}
+	store, err := r.OpenStore(d.ObjectStore)
+	if err != nil {
+		return err
+	}
+	if err := checkListed(ctx, store, saved.Manifest, "if the objects have moved, name the new place with --object-store; otherwise use a newer backup"); err != nil {
+		return fmt.Errorf("no cluster was created: %w", err)
+	}
+	return nil
+}
+
+// copyFiles copies the data files that the target lacks.
+func (r Restore) copyFiles(ctx context.Context, to Target, m segments.Manifest) error {
+	sound, want := make(map[string]bool), int64(0)
+	for f, p := range eachFile(ctx, m, nil) {
+		if check(to.Files(), to.Dir(), f, p) == nil {
+			sound[f.Name()] = true
+		} else {
+			want += f.Bytes
+		}
+	}
+	if err := errors.Join(ctx.Err(), r.Space.check(want), to.Files().MkdirAll(to.Dir())); err != nil {
+		return err
+	}
+	if _, err := removeData(to.Files(), to.Dir(), m); err != nil { // left over from an earlier restore
+		return err
+	}
+	for f, p := range eachFile(ctx, m, r.Progress) {
+		if sound[f.Name()] {
+			continue
+		}
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		err := r.copyFile(to, f, p)
+		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, errBadCopy) {
+			return fmt.Errorf("%w, and no cluster was created: messages %d to %d: %w: chorale backup verify lists all bad files; "+
+				"if the cluster still runs, chorale backup replaces them; then restore again", ErrDamaged, f.First, f.Last, err)
+		} else if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r Restore) copyFile(to Target, f segments.FileMeta, p *progress) error {
+	return disk.ReadFile(r.From, path.Join(dataDir, f.Name()), func(from io.Reader) error {
+		return receive(to.Files(), to.Dir(), f, p, func(w io.Writer) error {
+			_, err := io.Copy(w, from)
+			return err
+		})
+	})
+}

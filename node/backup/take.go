@@ -1,0 +1,254 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"time"
+
+	"chorale/internal/disk"
+	"chorale/internal/wait"
+	"chorale/raftfsm"
+	"chorale/segments"
+	"chorale/segments/objects"
+)
+
+// maxStates limits how many times one backup reads the replicated state. A backup reads the state again if files
+// were deleted before it could copy them, or if the node's state is older than the existing backup.
+const maxStates = 10
+
+var (
+	errBehind  = errors.New("the backup is newer than the node")
+	errDamaged = errors.New("the cluster sent a damaged file: run chorale verify --deep to repair it, and then chorale backup again")
+)
+
+// Source is the cluster to back up. *client.Client implements it.
+type Source interface {
+	// ReadState writes the replicated state of a node to w, and returns the node's ID.
+	ReadState(ctx context.Context, w io.Writer) (node string, err error)
+	// ReadFile writes a data file to w. It returns fs.ErrNotExist if no node has the file.
+	ReadFile(ctx context.Context, hash [32]byte, w io.Writer) error
+}
+
+// Take makes a backup.
+type Take struct {
+	Source Source
+	To     disk.FS // root of the backup
+	Space  Space
+	// Store, if not nil, is the cluster's object store. The backup then leaves out the files that are in the store.
+	Store   objects.Store
+	Version string // chorale's version, for the description
+	// Pause is how long Run waits before it reads the state again. The first retry doesn't wait. 0 means one second.
+	Pause time.Duration
+	// Progress, if not nil, is called every few MiB with the number of bytes copied or checked so far.
+	Progress func(done, total int64)
+}
+
+// Taken is the result of a backup.
+type Taken struct {
+	Description
+	// Before is the last seq of the previous backup, or 0 if this is the first backup.
+	Before uint64
+	// Copied counts the data files that were copied from the cluster, and Bad counts the copies that replaced a damaged file. Kept
+	// counts the files that were reused from the previous backup. Removed counts those that are no longer needed.
+	Copied, Bad, Kept, Removed int
+	CopiedBytes                int64
+	// States is how many times the replicated state was read.
+	States int
+}
+
+// takeRun is a backup in progress.
+type takeRun struct {
+	Take
+	old  *Description
+	out  Taken
+	done map[string]bool // data files that this run has checked or copied
+}
+
+// Run brings the backup in a directory up to date. If it fails, the last complete backup stays usable. The next run
+// reuses the files that were already copied.
+func (t Take) Run(ctx context.Context) (Taken, error) {
+	t.Pause = cmp.Or(t.Pause, time.Second)
+	x := &takeRun{Take: t, done: make(map[string]bool)}
+	if err := x.prepare(); err != nil {
+		return Taken{}, err
+	}
+	saved, err := x.copy(ctx)
+	if err != nil {
+		return Taken{}, err
+	}
+	return x.finish(saved)
+}
+
+// prepare checks the directory. If there is no backup yet, it writes the marker file of an unfinished backup.
+func (x *takeRun) prepare() (err error) {
+	if x.old, _, err = find(x.To); err != nil {
+		return err
+	}
+	if x.old != nil && x.old.ObjectStore == "" && x.Store != nil {
+		return errors.New("the directory holds a full backup, and --leave-in would delete its copies of the stored files: name another directory, or leave out --leave-in")
+	}
+	if x.old != nil {
+		x.out.Before = x.old.Seq
+	} else if err = x.To.MkdirAll("."); err == nil {
+		err = disk.WriteBytes(x.To, ".", unfinishedFile, []byte("This backup is incomplete. Run chorale backup again to continue it.\n"))
+	}
+	if err != nil {
+		return err
+	}
+	return x.To.MkdirAll(dataDir)
+}
+
+// copy copies the replicated state and its data files. If the cluster has deleted some of the files in the
+// meantime, copy starts again with a newer state. This is cheap, because most files have been copied already.
+func (x *takeRun) copy(ctx context.Context) (*raftfsm.Saved, error) {
+	for {
+		saved, err := x.readState(ctx)
+		if err == nil && x.Store != nil {
+			err = checkListed(ctx, x.Store, saved.Manifest, "give --leave-in the URL of the cluster's object store, or omit the flag to copy all files")
+		}
+		if err == nil {
+			err = x.copyFiles(ctx, x.out.own(saved.Manifest))
+		}
+		again := errors.Is(err, errBehind) || errors.Is(err, fs.ErrNotExist)
+		if !again || x.out.States == maxStates {
+			return saved, err
+		}
+	}
+}
+
+func (x *takeRun) copyFiles(ctx context.Context, m segments.Manifest) error {
+	if err := x.checkSpace(m); err != nil {
+		return err
+	}
+	var missing error
+	for f, p := range eachFile(ctx, m, x.Progress) {
+		if x.done[f.Name()] {
+			continue
+		}
+		err := x.checkOrCopy(ctx, f, p)
+		if errors.Is(err, fs.ErrNotExist) {
+			missing = fmt.Errorf("messages %d to %d: %s: %w: run chorale backup again, and name all nodes with --addr", f.First, f.Last, f.Name(), err)
+			continue
+		} else if err != nil {
+			return fmt.Errorf("messages %d to %d: %w", f.First, f.Last, err)
+		}
+		x.done[f.Name()] = true
+	}
+	return missing
+}
+
+func (x *takeRun) checkSpace(m segments.Manifest) error {
+	entries, err := list(x.To, dataDir)
+	if err != nil {
+		return err
+	}
+	here := make(map[string]bool)
+	for _, e := range entries {
+		here[e.Name()] = true
+	}
+	var want int64
+	for _, f := range m.Files {
+		if !here[f.Name()] {
+			want += f.Bytes
+		}
+	}
+	return x.Space.check(want)
+}
+
+// readState copies the state of a node to newStateFile, and stores its description in x.out.
+func (x *takeRun) readState(ctx context.Context) (*raftfsm.Saved, error) {
+	if x.out.States++; x.out.States > 2 { // give lagging nodes time to catch up
+		if !wait.Sleep(ctx, x.Pause) {
+			return nil, ctx.Err()
+		}
+	}
+	var node string
+	err := disk.WriteSynced(x.To, newStateFile, func(w io.Writer) (err error) {
+		node, err = x.Source.ReadState(ctx, w)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	saved, file, err := readState(x.To, newStateFile)
+	if err != nil {
+		return nil, fmt.Errorf("the state of node %s: %w", node, err)
+	}
+	if saved.Genesis == (raftfsm.Genesis{}) {
+		return nil, fmt.Errorf("the cluster of node %s does not exist yet: there is nothing to back up", node)
+	}
+	file.Name = fmt.Sprintf("state-%020d-%s.snap", saved.LastSeq, file.SHA256[:16])
+	var store string
+	if x.Store != nil {
+		store = x.Store.String()
+	}
+	d := describe(saved, file, store)
+	d.Node, d.Version = node, x.Version
+	x.out.Description = d
+	switch {
+	case x.old != nil && x.old.Cluster != d.Cluster:
+		return nil, fmt.Errorf("the directory holds a backup of cluster %s, but node %s belongs to cluster %s: name another directory, or nodes of that cluster with --addr",
+			x.old.Cluster, node, d.Cluster)
+	case x.old != nil && x.old.Seq > d.Seq:
+		return nil, fmt.Errorf("%w: it has messages up to %d, and node %s up to %d: if the node is behind, try again or name another node with --addr; "+
+			"if the cluster has lost messages, keep this backup and name another directory", errBehind, x.old.Seq, node, d.Seq)
+	}
+	return saved, nil
+}
+
+// checkOrCopy copies a data file from the cluster, unless the backup already has an intact copy.
+func (x *takeRun) checkOrCopy(ctx context.Context, f segments.FileMeta, p *progress) error {
+	err := check(x.To, dataDir, f, p)
+	if err == nil {
+		x.out.Kept++
+		return nil
+	}
+	bad := errors.Is(err, ErrDamaged)
+	if !bad && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	err = receive(x.To, dataDir, f, p, func(w io.Writer) error { return x.Source.ReadFile(ctx, f.Hash, w) })
+	if errors.Is(err, errBadCopy) {
+		return fmt.Errorf("%w: %w", errDamaged, err)
+	} else if err != nil {
+		return err
+	}
+	if bad {
+		x.out.Bad++
+	}
+	x.out.Copied++
+	x.out.CopiedBytes += f.Bytes
+	return nil
+}
+
+// finish replaces the description, and then removes the files that only the previous backup needed.
+func (x *takeRun) finish(saved *raftfsm.Saved) (Taken, error) {
+	d := &x.out.Description
+	err := x.To.Rename(newStateFile, d.State.Name)
+	if err == nil {
+		err = x.To.SyncDir(".")
+	}
+	if err == nil {
+		d.Taken = time.Now().UTC().Truncate(time.Second)
+		err = disk.WriteBytes(x.To, ".", descriptionFile, d.encode())
+	}
+	if err != nil {
+		return Taken{}, err
+	}
+	x.out.Removed, err = removeData(x.To, dataDir, d.own(saved.Manifest))
+	_, other := remove(x.To, ".", func(name string) bool {
+		switch name {
+		case unfinishedFile, newStateFile, descriptionFile + disk.TempSuffix, unfinishedFile + disk.TempSuffix:
+			return true
+		}
+		return stateName.MatchString(name) && name != d.State.Name
+	})
+	if err = errors.Join(err, other); err != nil {
+		return x.out, fmt.Errorf("the backup is complete, but files that it no longer needs could not be removed; the next one tries again: %w", err)
+	}
+	return x.out, nil
+}

@@ -1,0 +1,46 @@
+package raftlog
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"chorale/internal/message"
+	"chorale/node/consensus/raftlog/wal"
+)
+
+// endFile is the name of the file that says how far the log was durable. A log that has lost its end looks like a shorter log.
+// Without this file, the node would vote although it has forgotten entries that it acknowledged.
+//
+// The file is written after each sync of the log, but is never synced itself. So after a power cut it can be outdated or
+// damaged, but it is never ahead of the log.
+const endFile = "end"
+
+// endBytes is the size of endFile: the two numbers of a wal.End, and their checksum.
+const endBytes = 20
+
+// openEnd checks that the log hasn't become shorter, and opens endFile for writing.
+func openEnd(dir string, now wal.End) (*os.File, error) {
+	f, err := os.OpenFile(filepath.Join(dir, endFile), os.O_RDWR|os.O_CREATE, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	var b [endBytes]byte
+	if _, err := f.ReadAt(b[:], 0); err != nil || binary.LittleEndian.Uint32(b[16:]) != message.Sum(b[:16]) {
+		return f, nil
+	}
+	was := wal.End{File: binary.LittleEndian.Uint64(b[:]), Size: int64(binary.LittleEndian.Uint64(b[8:]))}
+	if was.File > now.File || was.File == now.File && was.Size > now.Size {
+		return nil, errors.Join(fmt.Errorf("%w: it ends at %v, but had reached %v", wal.ErrDamaged, now, was), f.Close())
+	}
+	return f, nil
+}
+
+// noteEnd writes endFile. It ignores errors, because an outdated file is still correct.
+func noteEnd(f *os.File, now wal.End) {
+	b := binary.LittleEndian.AppendUint64(make([]byte, 0, endBytes), now.File)
+	b = binary.LittleEndian.AppendUint64(b, uint64(now.Size))
+	_, _ = f.WriteAt(binary.LittleEndian.AppendUint32(b, message.Sum(b)), 0)
+}

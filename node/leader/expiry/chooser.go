@@ -1,0 +1,207 @@
+package expiry
+
+import (
+	"context"
+	"crypto/sha256"
+	"iter"
+	"math"
+	"slices"
+	"time"
+
+	"chorale/compactor"
+	"chorale/internal/retention"
+	"chorale/internal/topic"
+	"chorale/raftfsm"
+	"chorale/segments"
+	"chorale/segments/format"
+)
+
+const (
+	// ChooseEvery is how often a leader must poll its Chooser. Trim points can advance even if no file changes.
+	ChooseEvery = 10 * time.Second
+	// maxLists limits how many topic indexes Chooser.update reads per call. update checks the limit only between ranges, so it
+	// can read a few more.
+	maxLists = 256
+	// maxListTime limits how long Chooser.update reads topic indexes, so that a slow object store doesn't hold up compaction.
+	maxListTime = time.Second
+	// A range that covers more than longRange is rewritten before a rule has deleted all messages of a topic. In a shorter one,
+	// the rule soon will, and the store can then be dropped without a rewrite.
+	longRange = 24 * time.Hour
+)
+
+// Chooser picks the next compaction task: delete fully expired stores (compacted files), merge ranges, or rewrite a
+// half-expired range. A range is the set of files that cover the same seqs. Only one goroutine may use a Chooser.
+type Chooser struct {
+	state   *raftfsm.FSM
+	history *segments.History
+	topics  func([]segments.FileMeta) iter.Seq2[format.TopicVolume, error] // History.Volumes
+	ranges  map[uint64]remains                                             // by first seq
+	// The trim points of single topics can change every second, so the chooser recounts only a few ranges at a time. The next
+	// recount is due at turnDue, and begins with the range whose first seq is c.turn.
+	turn    uint64
+	turnDue time.Time
+}
+
+// remains describes the unexpired part of a range of stores.
+type remains struct {
+	version
+	topicPoints uint64          // see topicPointsIn
+	empty       []segments.Hash // stores whose messages have all expired
+	// A rewrite would replace the other stores that have expired messages. These are their size, and an estimate of how much
+	// of it would be left.
+	affected, left int64
+}
+
+// version identifies the files and trim points of a range. If it changes, the range must be counted again.
+type version struct {
+	files      segments.Hash // see filesOf
+	trimPoints string        // within the range
+}
+
+// filesOf combines the hashes of all files of a range. A rewrite can leave any of them unchanged.
+func filesOf(files []segments.FileMeta) segments.Hash {
+	var all []byte
+	for _, f := range files {
+		all = append(all, f.Hash[:]...)
+	}
+	return sha256.Sum256(all)
+}
+
+// NewChooser returns a Chooser for one term of a leader.
+func NewChooser(state *raftfsm.FSM, h *segments.History) *Chooser {
+	return &Chooser{state: state, history: h, topics: h.Volumes}
+}
+
+// Empty returns the stores whose messages have all expired. It omits the inputs of the active job.
+func (c *Chooser) Empty(job raftfsm.ActiveJob) []segments.Hash {
+	m := c.history.Manifest()
+	c.update(m.Ranges(), c.state.TrimPoints())
+	first, last := compactor.Outputs(m, job.Inputs)
+	return c.empty(m.Ranges(), first, last)
+}
+
+func (c *Chooser) empty(ranges []segments.Range, first, last uint64) (out []segments.Hash) {
+	for _, r := range ranges {
+		if r.First < first || r.Last > last {
+			out = append(out, c.ranges[r.First].empty...)
+		}
+	}
+	return out
+}
+
+// Next returns the next job. The job either merges ranges, or rewrites the oldest range whose stores are at least half expired.
+// Call Empty first, because it refreshes the counts that Next uses. The errors are those of compactor.Plan.
+func (c *Chooser) Next(ctx context.Context, s compactor.Settings) (job segments.Job, due bool, err error) {
+	ranges := compactor.Ranges(c.history.Manifest(), c.history.Unusable()...)
+	task, due := compactor.Choose(ranges, s)
+	for i, r := range ranges {
+		x, known := c.ranges[r.Files[0].First]
+		// A rewrite goes before a merge only in the top tier, where no merge will free the space. It doesn't if it exceeds the
+		// limit on the size of a job: it might fail again and again.
+		if !known || due && (!s.Top(r) || r.Bytes > s.RangeBytes) || x.files != filesOf(r.Files) {
+			continue
+		}
+		if rewrite, ok := compactor.Rewrite(ranges, i, x.affected, x.left, s); ok {
+			task, due = rewrite, true
+			break
+		}
+	}
+	if !due {
+		return job, false, nil
+	}
+	subtrees := c.state.Subtrees()
+	r := compactor.Retention{Rules: subtrees.PlainRules(), TrimPoints: subtrees.TrimPoints}
+	job, err = compactor.Plan(ctx, c.history, ranges, task, r)
+	return job, err == nil, err
+}
+
+// update recounts the ranges whose files or trim points have changed since the last call.
+func (c *Chooser) update(ranges []segments.Range, p *retention.TrimPoints) {
+	before, read, begin := c.ranges, 0, time.Now()
+	turn := uint64(math.MaxUint64)
+	if now := time.Now(); !now.Before(c.turnDue) {
+		turn, c.turn, c.turnDue = c.turn, 0, now.Add(ChooseEvery)
+	}
+	c.ranges = make(map[uint64]remains, len(before))
+	for _, r := range ranges {
+		if r.First >= p.Highest() {
+			break
+		}
+		if time.Since(begin) > maxListTime {
+			read = maxLists
+		}
+		now := version{filesOf(r.Files), trimPointsIn(r, p, nil)}
+		x, known := before[r.First]
+		topicPoints := topicPointsIn(r, p, retention.WholeStream)
+		itsTurn := x.topicPoints != topicPoints && r.First >= turn
+		if itsTurn && read >= maxLists { // the old count is still valid, because it only underestimates what has expired
+			c.turn, turn, itsTurn = r.First, math.MaxUint64, false
+		}
+		if !known || x.version != now || itsTurn {
+			if read >= maxLists {
+				continue
+			}
+			read += len(r.Files)
+			var err error
+			if x, err = c.count(r, p); err != nil {
+				continue // a file is missing and will be fetched
+			}
+			x.version, x.topicPoints = now, topicPoints
+		}
+		c.ranges[r.First] = x
+	}
+}
+
+// count measures the unexpired part of a range. It includes the range's last message even if that message has expired,
+// because compaction keeps it.
+func (c *Chooser) count(r segments.Range, p *retention.TrimPoints) (x remains, err error) {
+	for _, f := range r.Files {
+		if !trimsSome(f, p) {
+			continue
+		}
+		var all, left uint64
+		empty, affected := true, false
+		for t, err := range c.topics([]segments.FileMeta{f}) {
+			if err != nil {
+				return x, err
+			}
+			trim := p.OfTopic(t.ID, t.Name)
+			from := p.PerTopic().Of(t.ID)
+			if f.LastTime-f.FirstTime > int64(longRange) {
+				from = trim
+			}
+			if all += t.Bytes; trim <= t.Last {
+				left += unreplaced(t, from).Bytes
+			} else if t.Last == r.Last {
+				left += t.Bytes / t.Messages
+			}
+			empty, affected = empty && trim > t.Last && t.Last != r.Last, affected || trim > t.First
+		}
+		if empty {
+			x.empty = append(x.empty, f.Hash)
+		} else if affected {
+			x.affected, x.left = x.affected+f.Bytes, x.left+int64(float64(f.Bytes)*float64(left)/float64(max(all, 1)))
+		}
+	}
+	return x, nil
+}
+
+// trimsSome reports whether a trim point may have deleted a message of a file. If not, its topics need not be read.
+func trimsSome(f segments.FileMeta, p *retention.TrimPoints) bool {
+	overlaps := func(t retention.TrimPoint) bool {
+		s := topic.SpanOf(t.Filter)
+		return t.Seq > f.First && topic.Compare(s.From, f.LastTopic) <= 0 && topic.Compare(f.FirstTopic, s.To) < 0
+	}
+	return slices.ContainsFunc(p.List(), overlaps) || slices.ContainsFunc(p.PerTopic().Bounds().List(), overlaps)
+}
+
+// unreplaced estimates how many of a topic's messages and bytes in one file are at or after the given seq. KeepLast rules
+// always need this estimate, because they never let a topic expire completely. The file with the topic's newest messages would
+// otherwise never be rewritten. For other rules, see longRange.
+func unreplaced(t format.TopicVolume, from uint64) format.TopicVolume {
+	if from > t.First {
+		n := max(uint64(float64(t.Messages)*float64(t.Last-from+1)/float64(t.Last-t.First+1)), 1)
+		t.Messages, t.Bytes = n, t.Bytes/t.Messages*n
+	}
+	return t
+}

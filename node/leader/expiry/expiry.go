@@ -1,0 +1,212 @@
+// Package expiry deletes expired messages. The leader finds them and proposes commands, which every node applies.
+package expiry
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"chorale/internal/retention"
+	"chorale/internal/topic"
+	"chorale/internal/wait"
+	"chorale/node/recovery"
+	"chorale/raftfsm"
+	"chorale/segments"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+const (
+	checkEvery = time.Second
+	// The leader stores the uptime at an interval of max(shortest retention age / uptimeSteps, uptimeEvery).
+	uptimeSteps = 32
+	uptimeEvery = time.Minute
+)
+
+// Options are what an Expirer needs.
+type Options struct {
+	State   *raftfsm.FSM
+	History *segments.History
+	Topics  *topic.Table
+	// Source provides the messages that RunTeams and Preview count for KeepLast rules.
+	Source recovery.Source
+	// Command commits a command and returns its result.
+	Command func(context.Context, []byte) (raftfsm.Result, error)
+	// Uptime returns how long the cluster has run, in ns.
+	Uptime func() int64
+	// ForgetEvery is how often the leader looks for topics without messages; see Expirer.forgetTopics.
+	ForgetEvery time.Duration
+	Log         hclog.Logger
+}
+
+// Expirer deletes expired messages while its node leads. Only one goroutine may use it.
+type Expirer struct {
+	Options
+	// sizes caches the size of each subtree in each range during a check. e.previous holds the sizes from the check before, so
+	// that they can be reused.
+	sizes, previous map[subtreeRange]int64
+	forgetting      forgetting
+}
+
+// subtreeRange is the key of Expirer.sizes. It identifies the unexpired messages of one subtree in one range.
+type subtreeRange struct {
+	first, last uint64
+	filter      string
+	trimPoints  string // within the range
+	topicPoints uint64 // see topicPointsIn
+}
+
+// New returns an Expirer for one term of a leader.
+func New(o Options) *Expirer { return &Expirer{Options: o} }
+
+// Run proposes the deletion of expired messages, until ctx ends. Refused proposals are retried at the next check. Run reads no
+// files. It leaves the limits that need them to RunTeams.
+func (e *Expirer) Run(ctx context.Context) {
+	tick := time.Tick(checkEvery)
+	for wait.For(ctx, tick) {
+		now := e.Uptime()
+		e.expireRanges(ctx, now)
+		e.trimByAge(ctx, now)
+		e.storeUptime(ctx, now)
+		e.forgetTopics(ctx)
+	}
+}
+
+// expireRanges deletes files according to the retention policy for the whole stream.
+func (e *Expirer) expireRanges(ctx context.Context, now int64) {
+	m, r := e.History.Manifest(), e.State.View().Retention
+	oldest := r.Oldest(m, e.State.Before(now-r.Age))
+	if oldest > m.Oldest() && e.put(ctx, raftfsm.Expire{Uptime: now, Oldest: oldest}) {
+		e.Log.Info("messages expired", "from", m.Oldest(), "oldest", oldest)
+	}
+}
+
+// trimByAge raises the trim point of each subtree that has a limit by age. A trim point is the first seq that is kept.
+func (e *Expirer) trimByAge(ctx context.Context, now int64) {
+	var points []raftfsm.RulePoint
+	for _, r := range e.State.Subtrees().Rules {
+		if r.Age > 0 {
+			points = append(points, raftfsm.RulePoint{Rule: r.Rule, Seq: e.State.Before(now-r.Age) + 1})
+		}
+	}
+	e.trim(ctx, now, points)
+}
+
+// trim proposes those of the points that delete something new.
+func (e *Expirer) trim(ctx context.Context, now int64, points []raftfsm.RulePoint) {
+	points = slices.DeleteFunc(points, func(p raftfsm.RulePoint) bool {
+		return p.Seq <= max(e.State.TrimPoints().Of(p.Rule.Filter), e.History.Oldest())
+	})
+	if len(points) > 0 && e.put(ctx, raftfsm.Trim{Uptime: now, Points: points}) {
+		e.Log.Debug("messages of subtrees expired", "trim_points", len(points))
+	}
+}
+
+// storeUptime commits the cluster's uptime, which is the clock for expiry by age. Otherwise an idle cluster would lose its
+// uptime when all nodes restart. It does nothing if the stored uptime is recent, or no message is left to expire.
+func (e *Expirer) storeUptime(ctx context.Context, now int64) {
+	v := e.State.View()
+	shortest, longest := v.Retention.Age, v.Retention.Age
+	for _, r := range e.State.Subtrees().Rules {
+		if r.Age > 0 {
+			shortest, longest = min(cmp.Or(shortest, r.Age), r.Age), max(longest, r.Age)
+		}
+	}
+	if shortest > 0 && now-v.Uptime >= max(shortest/uptimeSteps, int64(uptimeEvery)) && e.State.Before(now-longest) < v.LastSeq {
+		e.put(ctx, raftfsm.Expire{Uptime: now})
+	}
+}
+
+// put commits a command, and reports whether the state machine accepted it.
+func (e *Expirer) put(ctx context.Context, command any) bool {
+	result, err := e.Command(ctx, raftfsm.Encode(command))
+	if err = cmp.Or(err, result.Err); err != nil {
+		e.Log.Debug("a command was not accepted", "command", fmt.Sprintf("%T", command), "error", err)
+	}
+	return err == nil
+}
+
+// trimPoint returns the seq before which a rule deletes everything.
+func (e *Expirer) trimPoint(ctx context.Context, rule retention.Rule, p *retention.TrimPoints, now int64) (uint64, error) {
+	seq, err := e.trimPointByBytes(ctx, rule, p)
+	if err != nil || rule.Age == 0 {
+		return seq, err
+	}
+	return max(seq, e.State.Before(now-rule.Age)+1), nil
+}
+
+// trimPointByBytes returns the trim point for a rule's size limit, or 0 if nothing expires. It adds up the subtree's
+// bytes range by range, newest first, until the sum reaches the limit. The subtree's messages in all older ranges
+// expire.
+func (e *Expirer) trimPointByBytes(ctx context.Context, rule retention.Rule, p *retention.TrimPoints) (uint64, error) {
+	if rule.Bytes == 0 {
+		return 0, nil
+	}
+	ranges := e.History.Manifest().Ranges()
+	oldest := p.Of(rule.Filter)
+	for i, newer := len(ranges)-1, int64(0); i >= 0 && ranges[i].Last >= oldest; i-- {
+		if newer >= rule.Bytes {
+			return ranges[i].Last + 1, nil
+		}
+		n, err := e.size(rule.Filter, ranges[i], p)
+		if err = cmp.Or(err, ctx.Err()); err != nil {
+			return 0, err
+		}
+		newer += n
+	}
+	return 0, nil
+}
+
+// size returns a lower bound on the unexpired bytes of a subtree in a range.
+func (e *Expirer) size(filter string, r segments.Range, p *retention.TrimPoints) (int64, error) {
+	f, err := topic.ParseFilters(filter)
+	if err != nil {
+		return 0, err
+	}
+	key := subtreeRange{r.First, r.Last, filter, trimPointsIn(r, p, f), topicPointsIn(r, p, filter)}
+	n, known := e.previous[key]
+	if !known {
+		err = e.History.Explain(topic.NewSelection(e.Topics, f), e.byTopic(p, 0), r.First-1, r.Last, func(p segments.Plan) error {
+			n += int64(p.Bytes.Low)
+			return nil
+		})
+	}
+	if err == nil {
+		e.sizes[key] = n
+	}
+	return n, err
+}
+
+// byTopic returns the trim points by topic ID. Each result is max(trim point, lowest).
+func (e *Expirer) byTopic(p *retention.TrimPoints, lowest uint64) segments.TrimPoints {
+	return segments.TrimPoints{
+		Highest: max(p.Highest(), lowest),
+		Of:      func(id uint32) uint64 { return max(p.OfID(e.Topics.View(), id), lowest) },
+	}
+}
+
+// trimPointsIn builds a cache key from the trim points that affect a range. If f is not nil, the key only includes the trim
+// points that match f.
+func trimPointsIn(r segments.Range, p *retention.TrimPoints, f *topic.Filters) string {
+	if p.Highest() <= r.First {
+		return ""
+	}
+	var text []byte
+	for _, one := range p.List() {
+		if one.Seq > r.First && (f == nil || f.Match(one.Name())) {
+			text = fmt.Appendf(text, "%s %d\n", one.Filter, min(one.Seq, r.Last+1))
+		}
+	}
+	return string(text)
+}
+
+// topicPointsIn is like trimPointsIn, but for the trim points that KeepLast rules set for single topics. It returns the version
+// of these trim points. It returns 0 if they delete no matching message in the range or after it.
+func topicPointsIn(r segments.Range, p *retention.TrimPoints, filter string) uint64 {
+	if !p.PerTopic().Bounds().DeletesAfter(r.First-1, []string{filter}) {
+		return 0
+	}
+	return p.PerTopic().Version()
+}

@@ -1,0 +1,57 @@
+package expiry
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"chorale/internal/retention"
+	"chorale/raftfsm"
+)
+
+// forgetAtOnce limits the number of topics in one command, so that applying it doesn't delay publishers.
+const forgetAtOnce = 4096
+
+// forgetting is the state of Expirer.forgetTopics.
+type forgetting struct {
+	due  time.Time
+	next *retention.TrimPoints // the trim points of the last round, which the next round uses
+	done *retention.TrimPoints // the trim points of the last completed round; no topic is left to forget for them
+}
+
+// forgetTopics runs once per ForgetEvery, and removes the topics that were already empty in the previous round. The delay
+// helps a subscriber that lags only a little: it can still learn the names of the topics in which it has missed messages.
+func (e *Expirer) forgetTopics(ctx context.Context) {
+	f := &e.forgetting
+	if time.Now().Before(f.due) {
+		return
+	}
+	points := f.next
+	f.next, f.due = e.State.AllTrimPoints(), time.Now().Add(e.ForgetEvery)
+	if slices.Equal(points.List(), f.done.List()) {
+		return
+	}
+	ids := e.emptied(points)
+	for some := range slices.Chunk(ids, forgetAtOnce) {
+		if !e.put(ctx, raftfsm.Forget{Topics: some}) {
+			return
+		}
+	}
+	if f.done = points; len(ids) > 0 {
+		e.Log.Debug("topics without messages were forgotten", "topics", len(ids))
+	}
+}
+
+// emptied returns the IDs of the topics whose messages are all before their trim point.
+func (e *Expirer) emptied(p *retention.TrimPoints) (ids []uint32) {
+	stats, _ := e.State.AllTopicStats()
+	for id := range e.Topics.View().Matching(p.Filters()) {
+		if id >= stats.Len() {
+			break
+		}
+		if last := stats.At(id).LastSeq; last > 0 && last < p.Highest() && last < p.Of(e.Topics.Name(id)) {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}

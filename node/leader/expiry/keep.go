@@ -1,0 +1,144 @@
+package expiry
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"chorale/internal/message"
+	"chorale/internal/retention"
+	"chorale/internal/topic"
+	"chorale/node/recovery"
+	"chorale/raftfsm"
+)
+
+const (
+	// keepReplaced is how long a message stays after newer ones have replaced it. The delay lets a live subscriber get every
+	// message, even across a failover.
+	keepReplaced = 2 * time.Second
+	// pointsAtOnce limits the number of topics in one command, so that applying it doesn't delay publishers.
+	pointsAtOnce = 4096
+	// A counter reads countBytes at a time. The counters of a team examine about countBudget bytes per checkEvery.
+	countBytes, countBudget = 64 << 10, 256 << 20
+	// The pause between two checks grows by checkEvery for every topicsPerCheck topics. Checks are expensive if there are many
+	// topics: whenever a check changes the trim points, each node that has subscribers may scan all topics.
+	topicsPerCheck = 100_000
+)
+
+// keepLast applies the lane's rules with KeepLast. It first reads all existing messages that a rule matches, and then follows
+// the stream. One call examines about budget bytes. The rules that are up to date come first, and leave the rest to the others.
+func (l *lane) keepLast(ctx context.Context, rules []retention.Rule, budget int64) {
+	var counted []retention.Rule
+	for _, r := range rules {
+		if r.KeepLast > 0 { // a change of the other limits doesn't affect the count
+			counted = append(counted, retention.Rule{Filter: r.Filter, KeepLast: r.KeepLast})
+		}
+	}
+	maps.DeleteFunc(l.counters, func(r retention.Rule, _ *counter) bool { return !slices.Contains(counted, r) })
+	for _, r := range counted {
+		if l.counters[r] == nil {
+			l.counters[r] = newCounter(l.Source, r)
+		}
+	}
+	slices.SortStableFunc(counted, func(a, b retention.Rule) int { return cmp.Compare(l.counters[b].position, l.counters[a].position) })
+	end := l.State.Before(l.Uptime() - int64(keepReplaced))
+	for i, r := range counted {
+		c := l.counters[r]
+		l.read(ctx, r.Filter, func() error {
+			c.dropForgotten(l.Topics.View())
+			examined, err := c.count(ctx, end, max(budget/int64(len(counted)-i), countBytes))
+			budget -= examined
+			return err
+		})
+		l.trimTopics(ctx, raftfsm.TrimTopics{Rule: r}, c.due)
+	}
+}
+
+// trimTopics proposes the trim points in the map "due". It then empties the map, unless a proposal has failed.
+func (e *Expirer) trimTopics(ctx context.Context, command raftfsm.TrimTopics, due map[uint32]uint64) {
+	points := e.State.AllTrimPoints()
+	maps.DeleteFunc(due, func(id uint32, seq uint64) bool { return seq <= points.OfID(e.Topics.View(), id) })
+	for ids := range slices.Chunk(slices.Sorted(maps.Keys(due)), pointsAtOnce) {
+		command.Points = command.Points[:0]
+		for _, id := range ids {
+			command.Points = append(command.Points, retention.TopicPoint{ID: id, Seq: due[id]})
+		}
+		if !e.put(ctx, command) {
+			return
+		}
+	}
+	clear(due)
+}
+
+// counter reads the messages of a rule, and finds those that exceed its KeepLast.
+type counter struct {
+	source  recovery.Source
+	filters *topic.Filters
+	keep    int
+	before  uint64 // messages before this seq count as replaced, regardless of KeepLast
+
+	view            *topic.View              // as of the last call of dropForgotten
+	position        uint64                   // the last seq that was counted
+	newest          map[uint32][]keptMessage // by topic, oldest first
+	due             map[uint32]uint64        // by topic: the trim point that deletes the replaced messages
+	messages, bytes uint64                   // of all replaced messages
+}
+
+type keptMessage struct{ seq, bytes uint64 }
+
+// newCounter returns a counter at the start of the stream. The rule must be valid.
+func newCounter(s recovery.Source, rule retention.Rule) *counter {
+	filters, err := topic.ParseFilters(rule.Filter)
+	if err != nil {
+		panic(err)
+	}
+	return &counter{source: s, filters: filters, keep: int(rule.KeepLast), newest: map[uint32][]keptMessage{}, due: map[uint32]uint64{}}
+}
+
+// count reads and counts the messages after c.position, up to the seq given by end. It stops early after it has examined about
+// budget bytes.
+func (c *counter) count(ctx context.Context, end uint64, budget int64) (examined int64, err error) {
+	cursor := recovery.NewCursor(c.source, c.filters, c.position)
+	defer cursor.Close()
+	cursor.EndAt(end)
+	var records []byte
+	for err == nil && c.position < end && cursor.BytesExamined() < budget {
+		records, _, err = cursor.Next(ctx, records[:0], countBytes)
+		for r := range message.Records(records) {
+			if r.Seq() <= end {
+				c.add(r)
+			}
+		}
+		c.position, err = min(cursor.Position(), end), cmp.Or(err, ctx.Err())
+	}
+	return cursor.BytesExamined(), err
+}
+
+// dropForgotten frees the counter's state for topics that the cluster has forgotten.
+func (c *counter) dropForgotten(view *topic.View) {
+	if view == c.view {
+		return
+	}
+	kept := map[uint32][]keptMessage{} // build a new map, because deleting entries wouldn't free the old map's memory
+	for id, list := range c.newest {
+		if len(list) > 0 && list[0].seq >= view.First(id) {
+			kept[id] = list
+		}
+	}
+	c.view, c.newest = view, kept
+}
+
+func (c *counter) add(r message.Record) {
+	id := r.Topic()
+	list := c.newest[id]
+	if len(list) > 0 && list[len(list)-1].seq != r.Prev() { // the earlier messages are deleted, or belong to a forgotten topic
+		list = nil
+	}
+	list = append(list, keptMessage{r.Seq(), uint64(message.Stride(len(r)))})
+	if first := list[0]; len(list) > c.keep || first.seq < c.before {
+		c.due[id], c.messages, c.bytes, list = first.seq+1, c.messages+1, c.bytes+first.bytes, list[1:]
+	}
+	c.newest[id] = list
+}

@@ -1,0 +1,57 @@
+package expiry
+
+import (
+	"testing"
+	"time"
+
+	"chorale/internal/message"
+	"chorale/internal/retention"
+	"chorale/internal/topic"
+	"chorale/node/recovery"
+	"chorale/segments"
+	"chorale/segments/format"
+)
+
+// TestChooserTakesTurns has more ranges than one call counts, and points that change before each call. Each range has lost
+// all but the last message of its only topic, so it must be found worth rewriting.
+func TestChooserTakesTurns(t *testing.T) {
+	const ranges, size = 2*maxLists + 1, 10
+	w := &world{tables: map[segments.Hash][]format.TopicVolume{}, looked: map[segments.Hash]int{}}
+	var risen []retention.TopicPoint
+	for id := range uint32(ranges) {
+		first, h := uint64(id*size+1), segments.Hash{byte(id), byte(id >> 8)}
+		last := first + size - 1
+		w.m.Files = append(w.m.Files, segments.FileMeta{First: first, Last: last, Hash: h, Messages: size})
+		w.tables[h] = []format.TopicVolume{{ID: id, Name: "a", Messages: size, Bytes: 40 * size, First: first, Last: last}}
+		w.m.Files[id] = w.describe(w.m.Files[id])
+		risen = append(risen, retention.TopicPoint{ID: id, Seq: last})
+	}
+	c := Chooser{topics: w.volumes}
+	var p *retention.TrimPoints
+	for _, points := range [][]retention.TopicPoint{risen[ranges-1:], risen} { // the first round fills the cache
+		for range 4 {
+			p, c.turnDue = p.WithPerTopic(p.PerTopic().With("a", points)), time.Time{}
+			c.update(w.m.Ranges(), p)
+		}
+	}
+	for _, r := range w.m.Ranges() {
+		if !due(c.ranges[r.First]) {
+			t.Fatalf("the range from seq %d isn't due: %+v", r.First, c.ranges[r.First])
+		}
+	}
+}
+
+// TestCounterDropsForgotten has a topic that stays, one whose ID is used again, and one whose ID stays free.
+func TestCounterDropsForgotten(t *testing.T) {
+	table, c := topic.NewTable(), newCounter(recovery.Source{}, retention.Rule{Filter: "**", KeepLast: 1})
+	for i, name := range []string{"stays", "reused", "free"} {
+		seq := uint64(i + 1)
+		id, _ := table.InternAt([]byte(name), seq)
+		c.add(message.NewRecord(message.Draft{}, id, seq, 0, 0))
+	}
+	table.Forget([]uint32{1, 2}, 3)
+	table.InternAt([]byte("new"), 4)
+	if c.dropForgotten(table.View()); len(c.newest) != 1 || len(c.newest[0]) != 1 {
+		t.Errorf("the counter has %v, want only the message of topic 0", c.newest)
+	}
+}

@@ -1,0 +1,137 @@
+package expiry
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"chorale/internal/message"
+	"chorale/internal/retention"
+	"chorale/internal/topic"
+	"chorale/node/recovery"
+	"chorale/raftfsm"
+	"chorale/segments"
+)
+
+const (
+	// After a count, the next one waits for a multiple of the time that it took. It waits less if half of the quota is used.
+	recountRest, urgentRecountRest = 30, 3
+	// recountEvery is how often a quota is counted although no deletion seems to affect it. That finds what other teams have
+	// published to the topics of a token.
+	recountEvery = 10 * time.Minute
+)
+
+// recount describes the last count of a quota's stored bytes.
+type recount struct {
+	at        time.Time
+	took      time.Duration
+	deletions string // see deletionsIn
+	end       uint64 // the stream's last seq
+}
+
+// recountAll corrects the usage of the quotas that are new to this leader, or whose topics have lost messages.
+func (l *lane) recountAll(ctx context.Context, quotas []raftfsm.Usage, end uint64) {
+	previous := l.recounts
+	l.recounts = map[uint64]recount{}
+	policy, _ := l.State.Policy()
+	points := l.State.AllTrimPoints()
+	for _, u := range quotas {
+		filters := policy.StoredIn(u.Scope)
+		now := recount{at: time.Now(), deletions: deletionsIn(points, filters), end: end}
+		last, known := previous[u.ID]
+		if known {
+			l.recounts[u.ID] = last
+		}
+		if len(filters) == 0 || known && !last.due(now, u) {
+			continue
+		}
+		worked := l.worked
+		bytes, ok := l.storedBytes(ctx, filters, end)
+		if ok && bytes != u.Bytes {
+			u.Bytes = bytes
+			ok = l.put(ctx, raftfsm.Recount{Usage: u})
+		}
+		if ok {
+			now.at, now.took = time.Now(), l.worked-worked
+			l.recounts[u.ID] = now
+		}
+	}
+}
+
+func (last recount) due(now recount, u raftfsm.Usage) bool {
+	rest := last.took * recountRest
+	if u.Bytes > u.Limit/2 {
+		rest = last.took * urgentRecountRest
+	}
+	if now.deletions != last.deletions {
+		return now.at.Sub(last.at) >= rest
+	}
+	mayDiffer := now.end != last.end && u.Scope.Token != ""
+	return mayDiffer && now.at.Sub(last.at) >= max(rest, recountEvery)
+}
+
+// deletionsIn returns a text that changes when a trim point rises that can affect the filters.
+func deletionsIn(p *retention.TrimPoints, filters []string) string {
+	affects := func(point retention.TrimPoint) bool {
+		return slices.ContainsFunc(filters, func(f string) bool { return topic.Overlap(f, point.Filter) })
+	}
+	var text []byte
+	for _, point := range p.List() {
+		if affects(point) {
+			text = fmt.Appendf(text, "%s %d\n", point.Filter, point.Seq)
+		}
+	}
+	if slices.ContainsFunc(p.PerTopic().Bounds().List(), affects) { // a topic's point can rise below its bound
+		text = fmt.Append(text, p.PerTopic().Version())
+	}
+	return string(text)
+}
+
+// storedBytes returns the size of the matching records up to a seq that aren't deleted. The indexes have it, unless a trim point
+// lies within a file. storedBytes then reads the messages, because a team could mislead an estimate.
+func (l *lane) storedBytes(ctx context.Context, filters []string, end uint64) (bytes uint64, ok bool) {
+	f, err := topic.ParseFilters(filters...)
+	if err != nil || l.History.End() < end { // the entry with that seq is still being applied
+		return 0, false
+	}
+	var inexact []segments.Plan
+	ok = l.read(ctx, filters[0], func() error {
+		points, after := l.byTopic(l.State.TrimPoints(), 0), max(l.History.Oldest(), 1)-1
+		return l.History.Explain(topic.NewSelection(l.Topics, f), points, after, end, func(p segments.Plan) error {
+			if p.Bytes.Exact() {
+				bytes += p.Bytes.Estimate
+			} else {
+				inexact = append(inexact, p)
+			}
+			return ctx.Err()
+		})
+	})
+	for _, p := range inexact {
+		ok = ok && l.read(ctx, filters[0], func() error {
+			n, err := l.readBytes(ctx, f, p.First-1, p.Last)
+			bytes += n
+			return err
+		})
+	}
+	return bytes, ok
+}
+
+// readBytes adds up the matching records in the seqs (after, last].
+func (l *lane) readBytes(ctx context.Context, f *topic.Filters, after, last uint64) (bytes uint64, err error) {
+	cursor := recovery.NewCursor(l.Source, f, after)
+	defer cursor.Close()
+	cursor.EndAt(last)
+	var records []byte
+	for err == nil && cursor.Position() < last {
+		records, _, err = cursor.Next(ctx, records[:0], countBytes)
+		for r := range message.Records(records) {
+			if r.Seq() <= last {
+				bytes += uint64(message.Stride(len(r)))
+			}
+		}
+		err = cmp.Or(err, ctx.Err())
+	}
+	return bytes, err
+}

@@ -1,0 +1,245 @@
+// Package recovery delivers the messages of a subscription in order: first from files, then from memory, then as they
+// are published. A reader that falls behind goes back to the files. Cursor.read chooses between files and memory.
+package recovery
+
+import (
+	"context"
+	"errors"
+
+	"chorale/internal/message"
+	"chorale/internal/retention"
+	"chorale/internal/topic"
+	"chorale/segments"
+	"chorale/tip"
+)
+
+// Source is what cursors read. Each message is added to the history first and to the tip second, so there is never a
+// gap:
+//
+//	Tip.First() <= History.End()+1
+type Source struct {
+	History *segments.History
+	Tip     *tip.Tip
+	Topics  *topic.Table
+	// TrimPoints returns the trim points. They must be at least as new as the messages in History and Tip.
+	// If TrimPoints is nil, cursors deliver everything.
+	TrimPoints func() *retention.TrimPoints
+	// Lifetimes returns the lifetimes of the topics that f matches, in any order. Together they must cover all matching
+	// messages up to the seq "end", except those that TrimPoints deletes. ok is false if finding the topics would take
+	// more than limit lookups; see topic.View.Find. If Lifetimes is nil, cursors skip no gaps.
+	Lifetimes func(f *topic.Filters, limit int) (topics []Lifetime, end uint64, ok bool)
+	// Owner says how the cursors share the node with others when they read files.
+	Owner segments.Owner
+}
+
+// Cursor delivers the messages that match a set of filters, in order. It is not safe for concurrent use.
+//
+// It reads from either the files or the tip. To switch, it opens a new reader at its current position.
+type Cursor struct {
+	source    Source
+	filters   *topic.Filters
+	sel       *topic.Selection
+	watcher   *tip.Watcher // nil until the first Wait
+	slept     uint64       // no message in (pos, slept] matches
+	gaps      gaps
+	trimmer   trimmer
+	reported  map[string]uint64     // highest trim point ever added to c.unread, by filter
+	unread    []retention.TrimPoint // what NewTrimPoints will return next
+	oldest    uint64                // cached result of oldestWanted
+	oldestFor *retention.TrimPoints // the trim points from which c.oldest was computed
+	pos       uint64                // the last seq that was delivered or skipped
+	examined  int64                 // see BytesExamined
+	history   *segments.Reader      // nil while the cursor reads the tip
+	tip       *tip.Reader           // nil while the cursor reads files
+	end       uint64                // see EndAt
+	latest    *latest               // nil unless the cursor delivers values; see OnlyLatest
+}
+
+// NewCursor returns a cursor that starts at seq after+1.
+func NewCursor(s Source, f *topic.Filters, after uint64) *Cursor {
+	sel := topic.NewSelection(s.Topics, f)
+	return &Cursor{source: s, filters: f, sel: sel, trimmer: trimmer{topics: sel.View()}, pos: after}
+}
+
+// Next appends padded records to dst, up to the byte limit. It leaves out deleted messages; see NewTrimPoints. It may
+// return without messages after it has scanned many that don't match. Once the cursor has caught up, Next waits until a
+// message arrives or ctx ends. dst and Progress are valid even if there is an error.
+func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, message.Progress, error) {
+	if err := c.AwaitMemory(ctx); err != nil {
+		return dst, message.Progress{Scanned: c.pos}, err
+	}
+	for {
+		c.followTopics()
+		before, start := c.pos, len(dst)
+		if c.skip() {
+			return dst, message.Progress{Scanned: c.pos}, nil
+		}
+		if c.FindingValues() {
+			return dst, message.Progress{Scanned: c.pos}, c.findValues(ctx, dst[start:], limit)
+		}
+		dst, p, err := c.read(dst, limit)
+		if c.pos > c.sel.View().End() { // the view has ended and topic IDs may have been reused, so read again
+			c.pos = before
+			c.renewTopics()
+			continue
+		}
+		if errors.Is(err, segments.ErrExpired) && c.oldestWanted() > c.pos+1 {
+			err = nil // the next messages expired during the read; c.skip will move past them
+			if c.pos == before {
+				continue
+			}
+		}
+		// Load the trim points after the read. They are raised before messages are deleted, so they explain every gap.
+		c.trimmer.set(c.source.trimPoints())
+		dst, p.Count = c.trimmer.trim(dst, start, p.Count, before)
+		c.reportTrimPoints(before)
+		if err != nil || c.pos > before || c.history != nil && c.history.Waiting() {
+			return dst, p, err
+		}
+		// There was nothing to read, usually because the cursor has caught up. If instead the next message was just
+		// evicted from the tip, Wait returns at once and the loop continues in the files.
+		if err := c.source.Tip.Wait(ctx, c.pos); err != nil {
+			return dst, p, err
+		}
+		if err := ctx.Err(); err != nil {
+			return dst, p, err
+		}
+	}
+}
+
+// AwaitMemory blocks while other cursors have all the memory for reading files. Next returns early when that happens,
+// and waits at its next call. Call AwaitMemory first to wait with another deadline. The error is that of ctx.
+func (c *Cursor) AwaitMemory(ctx context.Context) error {
+	switch {
+	case c.latest != nil && c.latest.ahead != nil:
+		return c.latest.ahead.AwaitMemory(ctx)
+	case c.history != nil:
+		return c.history.Wait(ctx)
+	}
+	return nil
+}
+
+// followTopics switches to the current view of the topics if the cursor's view has ended. While the cursor reads files,
+// it keeps the old view until it reaches the view's End. Switching earlier would need a new reader, which would load
+// the same blocks again.
+func (c *Cursor) followTopics() {
+	if v := c.sel.View(); v != c.source.Topics.View() && (c.history == nil || c.pos >= v.End()) {
+		c.renewTopics()
+	}
+}
+
+// renewTopics drops everything that the cursor knows about topic IDs.
+func (c *Cursor) renewTopics() {
+	c.leaveHistory()
+	c.tip, c.sel = nil, topic.NewSelection(c.source.Topics, c.filters)
+	c.trimmer.topics, c.trimmer.ids = c.sel.View(), map[uint32]uint64{}
+}
+
+// Selection returns the cursor's filters, applied to a view of the topics that is valid up to Position. Use the view to
+// look up the topic names of the records that Next returned last.
+func (c *Cursor) Selection() *topic.Selection {
+	if c.pos > c.sel.View().End() { // only after c.skip, which returns no records
+		c.renewTopics()
+	}
+	return c.sel
+}
+
+// read reads from the files until the tip has the next message, and then from the tip.
+func (c *Cursor) read(dst []byte, limit int) ([]byte, message.Progress, error) {
+	if c.latest != nil {
+		return c.readLatest(dst, limit)
+	}
+	if c.pos < c.slept { // skip here rather than in Wait, so that Next reports the trim points of this range
+		c.pos = c.slept
+		c.leaveHistory()
+		if c.tip != nil {
+			c.tip.Seek(c.pos)
+		}
+	}
+	if c.skipGap() {
+		return dst, message.Progress{Scanned: c.pos}, nil
+	}
+	if c.pos+1 < c.source.Tip.First() {
+		_, beforeGap := c.gaps.next(c.pos)
+		return c.readHistory(dst, limit, min(c.historyEnd(), beforeGap))
+	}
+	return c.readTip(dst, limit)
+}
+
+// EndAt says that the caller needs nothing after seq, so that Next doesn't search later files just to fill its buffer.
+// Next may still return later messages.
+func (c *Cursor) EndAt(seq uint64) { c.end = seq }
+
+// historyEnd returns the seq at which the next read of the files stops.
+func (c *Cursor) historyEnd() uint64 {
+	end := c.source.Tip.First() - 1 // the tip is cheaper
+	if c.pos < c.end {
+		return min(end, c.end)
+	}
+	return end
+}
+
+func (c *Cursor) readHistory(dst []byte, limit int, stop uint64) ([]byte, message.Progress, error) {
+	c.tip = nil
+	if c.history == nil {
+		c.history = c.source.History.NewReader(c.sel, c.pos)
+		c.history.SetOwner(c.source.Owner)
+	}
+	c.history.StopAt(stop)
+	before := c.history.BytesExamined()
+	dst, p, err := c.history.Read(dst, limit)
+	c.examined += c.history.BytesExamined() - before
+	c.pos = p.Scanned
+	return dst, p, err
+}
+
+func (c *Cursor) readTip(dst []byte, limit int) ([]byte, message.Progress, error) {
+	c.leaveHistory()
+	if c.tip == nil {
+		c.tip = c.source.Tip.NewReader(c.sel, c.pos)
+	}
+	before := len(dst)
+	dst, p, err := c.tip.Read(dst, limit)
+	c.examined += int64(len(dst) - before)
+	c.pos = p.Scanned
+	if errors.Is(err, tip.ErrEvicted) {
+		c.tip, err = nil, nil
+	}
+	return dst, p, err
+}
+
+func (c *Cursor) leaveHistory() {
+	if c.history != nil {
+		c.history.Close()
+		c.history = nil
+	}
+}
+
+// Wait blocks until Next may find a matching message, or until ctx ends. Either way, the following call of Next skips
+// the non-matching messages that arrived during the wait, without reading them.
+func (c *Cursor) Wait(ctx context.Context) (err error) {
+	if c.latest != nil {
+		return nil
+	}
+	c.followTopics() // an idle cursor must not keep forgotten names in memory
+	if c.watcher == nil {
+		c.watcher = c.source.Tip.Watch(c.source.Topics, c.filters)
+	}
+	c.slept, err = c.watcher.Wait(ctx, c.pos)
+	return err
+}
+
+// Position returns the last seq that was delivered or skipped. Another cursor can resume there.
+func (c *Cursor) Position() uint64 { return c.pos }
+
+// BytesExamined returns how many bytes the cursor has read. In the history, this includes indexes and messages that
+// didn't match. In the tip, only matching messages count.
+func (c *Cursor) BytesExamined() int64 { return c.examined }
+
+// Close releases the resources of the cursor.
+func (c *Cursor) Close() {
+	c.leaveLatest()
+	if c.watcher != nil {
+		c.watcher.Close()
+	}
+}

@@ -1,0 +1,122 @@
+package recovery
+
+import (
+	"chorale/internal/message"
+	"chorale/internal/retention"
+	"chorale/internal/topic"
+)
+
+// trimmer removes deleted messages from what was read. It is not safe for concurrent use.
+type trimmer struct {
+	topics *topic.View
+	points *retention.TrimPoints
+	ids    map[uint32]uint64 // trim points by topic ID; filled on demand
+}
+
+func (t *trimmer) set(points *retention.TrimPoints) {
+	if points != t.points {
+		t.points, t.ids = points, map[uint32]uint64{}
+	}
+}
+
+// of returns the trim point of a topic.
+func (t *trimmer) of(id uint32) uint64 {
+	point, known := t.ids[id]
+	if !known {
+		point = t.points.OfID(t.topics, id)
+		t.ids[id] = point
+	}
+	return point
+}
+
+// keeps reports whether retention keeps a message. That is the case if the message's seq is at least its topic's trim point.
+func (t *trimmer) keeps(r message.Record) bool {
+	return r.Seq() >= t.points.Highest() || r.Seq() >= t.of(r.Topic())
+}
+
+// trim removes deleted messages from the padded records in dst[start:]. It returns the shortened dst and the number of
+// remaining records. All records must have seq > after.
+func (t *trimmer) trim(dst []byte, start, count int, after uint64) ([]byte, int) {
+	if t.points.Highest() <= after+1 {
+		return dst, count
+	}
+	return keepRecords(dst, start, t.keeps)
+}
+
+// keepRecords filters the padded records in dst[start:] in place, and counts those that remain.
+func keepRecords(dst []byte, start int, keep func(message.Record) bool) ([]byte, int) {
+	to, count := start, 0
+	for from := start; from < len(dst); {
+		size := message.Record(dst[from:]).Size()
+		stride := message.Stride(size)
+		if keep(message.Record(dst[from : from+size])) {
+			copy(dst[to:], dst[from:from+stride])
+			to += stride
+			count++
+		}
+		from += stride
+	}
+	return dst[:to], count
+}
+
+// reportTrimPoints queues each unreported trim point that may hide a message with seq > after. See NewTrimPoints.
+func (c *Cursor) reportTrimPoints(after uint64) {
+	if c.trimmer.points.Highest() <= after+1 {
+		return
+	}
+	for _, f := range c.trimmer.points.List() {
+		if f.Seq > after+1 && c.reported[f.Filter] < f.Seq {
+			if c.reported == nil {
+				c.reported = map[string]uint64{}
+			}
+			c.reported[f.Filter] = f.Seq
+			c.unread = append(c.unread, f)
+		}
+	}
+}
+
+// NewTrimPoints returns the trim points that the cursor has come across since the last call, even for unselected topics. A
+// client uses them to tell deleted messages from lost ones.
+func (c *Cursor) NewTrimPoints() []retention.TrimPoint {
+	points := c.unread
+	c.unread = nil
+	return points
+}
+
+// TrimPoints returns the trim points that the last read has applied.
+func (c *Cursor) TrimPoints() *retention.TrimPoints { return c.trimmer.points }
+
+// oldestWanted returns the first seq that the cursor needs to read. All earlier matching messages are deleted. The result
+// is 0 if the cursor has passed all trim points.
+func (c *Cursor) oldestWanted() uint64 {
+	f := c.source.trimPoints()
+	if f.Highest() <= c.pos+1 {
+		return 0
+	}
+	if c.oldestFor != f {
+		c.oldestFor, c.oldest = f, f.Oldest(c.filters.Canonical())
+	}
+	return c.oldest
+}
+
+// skip moves the cursor past a part of the stream in which all matching messages are deleted.
+func (c *Cursor) skip() bool {
+	oldest := c.oldestWanted()
+	if oldest <= c.pos+1 {
+		return false
+	}
+	before := c.pos
+	c.leaveHistory()
+	c.tip, c.pos = nil, oldest-1
+	c.endValues()
+	c.trimmer.set(c.oldestFor)
+	c.reportTrimPoints(before)
+	return true
+}
+
+func (s Source) trimPoints() *retention.TrimPoints {
+	if s.TrimPoints == nil {
+		return nil
+	}
+	return s.TrimPoints()
+}

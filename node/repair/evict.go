@@ -1,0 +1,305 @@
+package repair
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"chorale/internal/wait"
+	"chorale/segments"
+	"chorale/segments/manifest"
+	"chorale/segments/objects/cold"
+
+	"golang.org/x/sync/errgroup"
+)
+
+const (
+	// maxTransfers is how many files are uploaded or verified at the same time.
+	maxTransfers = 4
+	// A task that uses the object store pauses after each failure. The pause grows from minStorePause to maxStorePause.
+	minStorePause, maxStorePause = time.Second, 15 * time.Second
+	// ageEvery is how often an idle node checks whether files or retired objects have become old enough.
+	ageEvery = 10 * time.Second
+)
+
+// LocalHistory says how much of the history a node keeps on its disk. The object store holds the rest. At most one field is set.
+// The zero value keeps everything.
+type LocalHistory struct {
+	Bytes int64         // keep the newest files, up to this total size
+	Age   time.Duration // keep a file until its newest message is this old
+}
+
+// from returns the first seq that stays on the disk. now is in Unix ns.
+func (l LocalHistory) from(m segments.Manifest, now int64) uint64 {
+	var bytes int64
+	for _, f := range slices.Backward(m.Files) {
+		if bytes += f.Bytes; l.Bytes > 0 && bytes > l.Bytes || l.Age > 0 && now-f.LastTime > int64(l.Age) {
+			return f.Last + 1
+		}
+	}
+	return 0
+}
+
+// Size returns how many bytes of the history stay on the disk, or 0 if nothing has to leave it yet. now is in Unix ns.
+func (l LocalHistory) Size(m segments.Manifest, now int64) (bytes int64) {
+	if l.Age == 0 {
+		return l.Bytes
+	}
+	from := l.from(m, now)
+	if from == 0 {
+		return 0
+	}
+	for _, f := range m.Files[m.Find(from):] {
+		bytes += f.Bytes
+	}
+	return max(bytes, 1)
+}
+
+// StoreOptions are the options for the object store.
+type StoreOptions struct {
+	// Client is nil if the node has no object store. The other fields then have no effect.
+	Client *cold.Client
+	Local  LocalHistory
+	// DeleteAfter is how long an object stays after its file has left the manifest.
+	DeleteAfter time.Duration
+	// ListEvery is how often the node looks for lost objects.
+	ListEvery time.Duration
+	// Cluster returns the cluster's ID as 32 hexadecimal digits.
+	Cluster func() string
+	// Clock returns the cluster's time in Unix ns, and its uptime in ns.
+	Clock func() (now, uptime int64)
+}
+
+// followPolicy computes the first seq that this node keeps on its disk, and passes it to the History. That seq never
+// decreases while the node runs, so a file isn't evicted and fetched again repeatedly.
+func (k *Keeper) followPolicy() {
+	if s := k.o.Store; s.Client != nil {
+		now, _ := s.Clock()
+		k.o.History.RaiseLocalFrom(s.Local.from(k.o.History.Manifest(), now))
+	}
+}
+
+// repeat calls step again and again until ctx ends. If step has nothing more to do, repeat waits until the history changes, but
+// no longer than ageEvery.
+func (k *Keeper) repeat(ctx context.Context, task string, step func() (more bool, err error)) {
+	defer k.noteProblem(task, nil)
+	for failures := 0; ; {
+		changed := k.o.History.Changed()
+		more, err := step()
+		if ctx.Err() != nil {
+			return
+		}
+		if k.noteProblem(task, err) {
+			k.o.Log.Warn("can't "+task+": trying again until it works", "store", k.o.Store.Client.String(), "error", err)
+		}
+		switch {
+		case more:
+		case err != nil:
+			failures++
+			wait.Sleep(ctx, backoff(failures, minStorePause, maxStorePause))
+		default:
+			failures = 0
+			idle, cancel := context.WithTimeout(ctx, min(ageEvery, k.o.Store.ListEvery, max(k.o.Store.DeleteAfter, minStorePause)))
+			wait.For(idle, changed)
+			cancel()
+		}
+	}
+}
+
+// noteProblem records the result of a task's step, and reports whether the task has just begun to fail.
+func (k *Keeper) noteProblem(task string, err error) (first bool) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	f, known := k.problems[task]
+	if err == nil {
+		delete(k.problems, task)
+		return false
+	}
+	k.problems[task] = cold.Failure{Since: cmp.Or(f.Since, time.Now()), Err: err}
+	return !known
+}
+
+// Evict runs until ctx ends. It deletes the local copies of files that are older than StoreOptions.Local allows. It deletes a
+// file only if the manifest lists an object for it, and only after this node has read and verified the whole object. So a node
+// that was given the wrong bucket loses nothing.
+func (k *Keeper) Evict(ctx context.Context) error {
+	if k.o.Store.Client == nil || !wait.For(ctx, k.o.MayFree) {
+		return nil
+	}
+	k.repeat(ctx, "move old files off this disk", func() (bool, error) {
+		k.followPolicy()
+		objects := k.o.History.Manifest().Store.Objects
+		g, ctx := errgroup.WithContext(ctx)
+		g.SetLimit(maxTransfers)
+		for _, f := range k.o.History.Evictable() {
+			if key := objects[f.Hash].Key; manifest.Owns(k.o.Store.Cluster(), key) && ctx.Err() == nil {
+				g.Go(func() error { return k.evict(ctx, f, key) })
+			}
+		}
+		return false, g.Wait()
+	})
+	return nil
+}
+
+func (k *Keeper) evict(ctx context.Context, f segments.FileMeta, key string) error {
+	err := k.ensure(ctx, f, key)
+	if err == nil {
+		k.o.History.Evict(f, key)
+	}
+	return err
+}
+
+// ensure verifies the object of a local file, and uploads the file again if the object is lost or damaged. The key and the
+// contents stay the same, so the other nodes need not know.
+func (k *Keeper) ensure(ctx context.Context, f segments.FileMeta, key string) error {
+	why := k.o.Store.Client.Verify(ctx, key, f)
+	if !cold.IsBad(why) {
+		return why
+	}
+	if _, err := k.upload(ctx, f, key); err != nil {
+		return fmt.Errorf("%w; %w", why, err)
+	}
+	k.o.Log.Warn("uploaded a file again because its object was lost or damaged: check that all nodes use the same object store, and that nothing else changes it", "cause", why)
+	return nil
+}
+
+// Audit runs until ctx ends, and regularly looks for lost objects. If this node has the file of a lost object, Audit uploads
+// the file again. Audit also rechecks the objects that readers have reported as bad, because they may have been repaired.
+func (k *Keeper) Audit(ctx context.Context) error {
+	s := k.o.Store
+	if s.Client == nil || !wait.For(ctx, k.o.CaughtUp) {
+		return nil
+	}
+	var listed time.Time
+	k.repeat(ctx, "check the objects", func() (bool, error) {
+		if time.Since(listed) < s.ListEvery {
+			return false, nil
+		}
+		m, lost, err := k.lost(ctx)
+		if err != nil {
+			return false, err
+		}
+		here := map[segments.Hash]bool{}
+		for _, f := range k.o.History.Files() {
+			here[f.Hash] = f.Here
+		}
+		for _, f := range s.Client.Suspects(m, lost) {
+			if key := m.Store.Objects[f.Hash].Key; here[f.Hash] && manifest.Owns(s.Cluster(), key) {
+				err = k.ensure(ctx, f, key)
+			} else if err = s.Client.Verify(ctx, key, f); cold.IsBad(err) {
+				continue // the object is still bad, and s.Client keeps reporting it
+			}
+			if err != nil {
+				return false, err
+			}
+		}
+		listed = time.Now()
+		return false, nil
+	})
+	return nil
+}
+
+// lost returns the current manifest, and the files in it whose objects are missing or have the wrong size.
+func (k *Keeper) lost(ctx context.Context) (segments.Manifest, []segments.FileMeta, error) {
+	m := k.o.History.Manifest()
+	lost, err := cold.Lost(ctx, m, k.o.Store.Client.List)
+	now := k.o.History.Manifest().Store.Objects // an object may have been retired and deleted meanwhile
+	return m, slices.DeleteFunc(lost, func(f segments.FileMeta) bool { return now[f.Hash].Key != m.Store.Objects[f.Hash].Key }), err
+}
+
+// ErrNoStore is returned by a node that has no object store.
+var ErrNoStore = errors.New("this node has no object store: start it with --object-store, or name another node with --addr")
+
+// Inventory compares the object store with the manifest. Each map has sizes in bytes, by key.
+type Inventory struct {
+	// Lost objects are in the manifest, but not in the store. Orphans are objects of this cluster that aren't in the manifest
+	// and never will be, such as the remains of interrupted uploads.
+	Lost, Orphans map[string]int64
+	// Foreign has the total size of each directory of the store that doesn't belong to this cluster.
+	Foreign map[string]int64
+}
+
+// Inventory lists the object store, and optionally deletes the orphans. Any node can do that safely; see manifest.Store.
+func (k *Keeper) Inventory(ctx context.Context, deleteOrphans bool) (Inventory, error) {
+	s, x := k.o.Store, Inventory{map[string]int64{}, map[string]int64{}, map[string]int64{}}
+	if s.Client == nil {
+		return x, ErrNoStore
+	}
+	m, lost, err := k.lost(ctx)
+	if err != nil {
+		return x, err
+	}
+	for _, f := range lost {
+		x.Lost[m.Store.Objects[f.Hash].Key] = f.Bytes
+	}
+	sizes, err := s.Client.List(ctx, ".")
+	for key, bytes := range sizes {
+		if dir, _, _ := strings.Cut(key, "/"); dir != s.Cluster() {
+			x.Foreign[dir] += bytes
+		}
+	}
+	for _, key := range m.Store.Orphans(s.Cluster(), sizes) {
+		if x.Orphans[key] = sizes[key]; deleteOrphans && err == nil {
+			err = s.Client.Delete(ctx, key)
+		}
+	}
+	return x, err
+}
+
+// StoreStatus describes the object store as this node sees it.
+type StoreStatus struct {
+	cold.Stats
+	URL                 string // "" if this node has no object store
+	Objects             int
+	Bytes               int64 // of the objects in the manifest
+	RetiredBytes        int64 // of the objects that wait to be deleted
+	BorrowedBytes       int64 // the part of Bytes that the leader has yet to copy after a restore
+	Problems            []string
+	StorageUSD, CallUSD float64 // estimates per month, for the cluster's objects and for this node's requests
+}
+
+// The list prices of Amazon S3 Standard in its cheapest regions, in US dollars.
+const (
+	usdPerByteMonth = 0.023 / (1 << 30)
+	usdPerGet       = 0.0004 / 1000
+	usdPerOther     = 0.005 / 1000
+)
+
+// StoreStatus returns the state of the object store.
+func (k *Keeper) StoreStatus() (s StoreStatus) {
+	c, m := k.o.Store.Client, k.o.History.Manifest()
+	if c == nil {
+		return s
+	}
+	s.Stats, s.URL, s.Objects = c.Stats(), c.String(), len(m.Store.Objects)
+	cluster := k.o.Store.Cluster()
+	for _, f := range m.Files {
+		if o, ok := m.Store.Objects[f.Hash]; ok {
+			if s.Bytes += f.Bytes; !manifest.Owns(cluster, o.Key) {
+				s.BorrowedBytes += f.Bytes
+			}
+		}
+	}
+	for _, r := range m.Store.Retired {
+		if manifest.Owns(cluster, r.Key) {
+			s.RetiredBytes += r.Bytes
+		}
+	}
+	days := max(time.Since(k.started).Hours()/24, 1) // the first hours say little about a month
+	s.StorageUSD = float64(s.Bytes+s.RetiredBytes) * usdPerByteMonth
+	s.CallUSD = (float64(s.Gets)*usdPerGet + float64(s.Others)*usdPerOther) * 30 / days
+	if s.Problem != "" {
+		s.Problems = []string{s.Problem}
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for _, task := range slices.Sorted(maps.Keys(k.problems)) {
+		s.Problems = append(s.Problems, fmt.Sprintf("can't %s %v", task, k.problems[task]))
+	}
+	return s
+}

@@ -1,0 +1,213 @@
+// Package repair keeps the data files of a node complete and undamaged. Repair copies missing files from
+// other nodes. Scrub reads every file from time to time to find damage. If there is an object store, Upload
+// copies old files to it, and Evict deletes their local copies.
+package repair
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"chorale/internal/disk"
+	"chorale/internal/wait"
+	"chorale/segments"
+	"chorale/segments/files"
+	"chorale/segments/objects/cold"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+// progressTimeout is how long a starting node waits for stalled downloads. After that, it serves clients even though files
+// are missing.
+const progressTimeout = 2 * time.Minute
+
+// Options configure a Keeper.
+type Options struct {
+	History *segments.History
+	Builds  Builds
+	Peers   Peers
+	// FetchRate limits how many bytes per second are fetched from other nodes. 0 means no limit.
+	FetchRate int64
+	// Current reports whether this node has applied all entries that it knows to be committed. Until then, the node's manifest
+	// may name files that have been replaced.
+	Current func() bool
+	// Root is the data directory. Dir is the subdirectory that holds the data files.
+	Root disk.FS
+	Dir  string
+	Log  hclog.Logger
+	// ScrubEvery is how often each file is read. 0 means never.
+	ScrubEvery time.Duration
+	// ScrubRate limits how many bytes per second Scrub reads. 0 means twice the rate that ScrubEvery requires,
+	// and at least minScrubRate.
+	ScrubRate int64
+	// CaughtUp is closed when the node is ready. Scrub begins then.
+	CaughtUp <-chan struct{}
+	// MayFree is closed when the node has applied enough of its log to delete files. Evict begins then.
+	MayFree <-chan struct{}
+	Store   StoreOptions
+}
+
+// Builds tells a Keeper which files this node is building itself.
+type Builds interface {
+	Makes(segments.FileMeta) bool
+	// Changed returns a channel that is closed when the result of Makes may have changed.
+	Changed() <-chan struct{}
+}
+
+// Keeper repairs and verifies the data files of one node. It is safe for concurrent use.
+type Keeper struct {
+	o        Options
+	fetcher  *fetcher
+	started  time.Time
+	requests wait.Signal // a reader needs a missing file
+
+	mu sync.Mutex
+	// missing holds the files that this node lacks and isn't building. Only Repair changes the map.
+	missing map[segments.Hash]*missingFile
+	// progress is when the last bytes of missing files arrived. It is zero if no file is missing.
+	progress  time.Time
+	fetchRate float64
+	scrub     ScrubStatus             // the fields Every and Due are not set here
+	problems  map[string]cold.Failure // of the tasks that use the object store
+}
+
+type missingFile struct {
+	name      string
+	since     time.Time
+	requested time.Time // when a reader first needed the file, or zero
+	err       error     // why the last attempt to get the file failed
+
+	// Only Repair uses the remaining fields.
+	cancel              context.CancelCauseFunc // nil unless the file is being fetched
+	failures, badCopies int
+	retry               time.Time
+	searched            time.Time
+	begun               bool   // it has an unfinished download
+	listed              uint64 // the last repair.pass in which the file was missing
+}
+
+// New returns a Keeper. The caller must run Repair, Scrub, Watch, Evict and Audit.
+func New(o Options) (*Keeper, error) {
+	downloads, err := files.OpenDownloads(o.Root, files.DownloadsDir)
+	if err != nil {
+		return nil, fmt.Errorf("open the unfinished downloads: %w", err)
+	}
+	if o.Store.Client != nil {
+		o.Peers = withStore{o.Peers, o.History}
+	}
+	return &Keeper{
+		o: o, fetcher: newFetcher(o.Peers, downloads, o.History.Import, o.FetchRate, o.Log.Named("fetch")),
+		missing: map[segments.Hash]*missingFile{}, problems: map[string]cold.Failure{}, started: time.Now(),
+		requests: wait.NewSignal(),
+	}, nil
+}
+
+// Lacking describes the messages that this node can't serve because files are missing, or returns "".
+func (k *Keeper) Lacking() string {
+	files := k.o.History.Files()
+	lacking := slices.DeleteFunc(slices.Clone(files), func(f segments.FileState) bool { return f.Readable })
+	if len(lacking) == 0 {
+		return ""
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	f := lacking[0]
+	file := fmt.Sprintf("%s (messages %d to %d) is missing %v", f.Name(), f.First, f.Last, k.missing[f.Hash])
+	if len(lacking) > 1 {
+		return fmt.Sprintf("%d of %d files are missing: %s", len(lacking), len(files), file)
+	}
+	return "the file " + file
+}
+
+// String describes when the file went missing, and why.
+func (m *missingFile) String() string {
+	if m == nil {
+		return "and will be fetched"
+	}
+	since := "since " + m.since.UTC().Format(time.RFC3339)
+	if m.err == nil {
+		return since + ", it is being fetched"
+	}
+	return fmt.Sprintf("%s: %v", since, m.err)
+}
+
+// Explain annotates a reader's error with the reason why a file is missing. It also makes Repair fetch that file first.
+// Explain returns other errors unchanged.
+func (k *Keeper) Explain(err error) error {
+	var missing *segments.MissingError
+	if !errors.As(err, &missing) || missing.Cause != nil {
+		return err
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	m := k.missing[missing.Meta.Hash]
+	if m == nil {
+		return err // the file has arrived in the meantime
+	}
+	if m.requested.IsZero() {
+		m.requested = time.Now()
+		k.requests.Notify()
+	}
+	return fmt.Errorf("%w; missing %v", err, m)
+}
+
+// FetchStatus is the progress of fetching missing files.
+type FetchStatus struct {
+	Counts
+	Missing      int   // files in the manifest that this node lacks
+	MissingBytes int64 // their size
+	PartialBytes int64 // the part of MissingBytes that is already downloaded
+	AllBytes     int64 // size of all files that this node needs
+	Limit        int64 // bytes per second, 0 for no limit
+	Rate         float64
+	Left         time.Duration // estimated time to finish, 0 if unknown
+}
+
+func (s FetchStatus) String() string {
+	left := s.MissingBytes - s.PartialBytes
+	text := fmt.Sprintf("%.1f %% of the data is here, %d files (%s) are missing", 100*(1-float64(left)/float64(max(s.AllBytes, 1))), s.Missing, mib(left))
+	if s.Left > 0 {
+		text += fmt.Sprintf(", %v left at %s/s", s.Left.Round(time.Second), mib(int64(s.Rate)))
+	}
+	return text
+}
+
+func mib(bytes int64) string { return fmt.Sprintf("%.1f MiB", float64(bytes)/(1<<20)) }
+
+// FetchStatus returns the progress of fetching missing files. Files that this node is building don't count as missing.
+func (k *Keeper) FetchStatus() FetchStatus {
+	s := FetchStatus{Counts: k.fetcher.Counts(), Limit: k.o.FetchRate}
+	for _, f := range k.o.History.Files() {
+		if f.Cold {
+			continue
+		}
+		s.AllBytes += f.Bytes
+		if f.Here || k.o.Builds.Makes(f.FileMeta) {
+			continue
+		}
+		s.Missing++
+		s.MissingBytes += f.Bytes
+		begun, _ := k.fetcher.downloads.Begun(f.FileMeta)
+		s.PartialBytes += begun
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if s.Rate = k.fetchRate; s.Rate >= 1 && s.Missing > 0 {
+		s.Left = time.Duration(float64(s.MissingBytes-s.PartialBytes) / s.Rate * float64(time.Second))
+	}
+	return s
+}
+
+// Progressing reports whether files are missing and downloads are still making progress. It ignores files that can be read
+// from the object store.
+func (k *Keeper) Progressing() bool {
+	missing := slices.ContainsFunc(k.o.History.Files(), func(f segments.FileState) bool {
+		return !f.Here && !f.Stored && !k.o.Builds.Makes(f.FileMeta)
+	})
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return missing && (k.progress.IsZero() || time.Since(k.progress) < progressTimeout)
+}

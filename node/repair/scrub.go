@@ -1,0 +1,231 @@
+package repair
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"slices"
+	"sort"
+	"time"
+
+	"chorale/internal/disk"
+	"chorale/internal/wait"
+	"chorale/segments"
+)
+
+const (
+	// minScrubRate is in bytes per second.
+	minScrubRate = 1 << 20
+	// scrubRetry is the pause after a shortage, such as too many open files.
+	scrubRetry = 10 * time.Minute
+	// saveEvery is how often the state is saved. A crash loses at most this much work.
+	saveEvery = 30 * time.Second
+	// listEvery is how often Watch lists the files.
+	listEvery = time.Minute
+	scrubFile = "scrub.json"
+
+	// Keeper.Checks reads checkRate bytes per second. It ends a page after pageFiles files, or when pageTime has passed.
+	checkRate = 64 << 20
+	pageFiles = 4096
+	pageTime  = time.Second
+)
+
+// Damage describes a file that was damaged or absent.
+type Damage struct {
+	File string
+	Time time.Time
+	Why  string
+}
+
+// ScrubState is saved in scrubFile, so that the scrub resumes after a restart.
+type ScrubState struct {
+	// Round is when the current round began. The round continues after the file that starts at seq LastSeq and has the hash
+	// LastHash.
+	Round    time.Time
+	LastSeq  uint64
+	LastHash segments.Hash
+	Bad      int64 // files ever found damaged or absent
+	LastBad  Damage
+}
+
+// ScrubStatus is the progress of the scrub.
+type ScrubStatus struct {
+	ScrubState
+	Every        time.Duration // 0 if scrubbing is off
+	Bytes, Sound int64         // bytes and files found undamaged since the node started
+	Due          int           // files that the current round has not read yet
+}
+
+// Scrub reads all files once per Options.ScrubEvery, until ctx ends. Each pass is called a round. Damaged files are marked
+// as missing, so Repair replaces them.
+func (k *Keeper) Scrub(ctx context.Context) error {
+	wait.For(ctx, k.o.CaughtUp)
+	if k.o.ScrubEvery <= 0 || ctx.Err() != nil {
+		return nil
+	}
+	k.loadScrub()
+	defer k.saveScrub()
+	for saved := time.Now(); ctx.Err() == nil; {
+		files := k.o.History.Files()
+		s := k.scrubState()
+		left := filesAfter(files, s.LastSeq, s.LastHash[:])
+		if len(left) == 0 {
+			if wait.Sleep(ctx, min(time.Until(s.Round.Add(k.o.ScrubEvery)), k.o.ScrubEvery)) {
+				k.changeScrub(func(s *ScrubStatus) { s.Round, s.LastSeq, s.LastHash = time.Now(), 0, segments.Hash{} })
+			}
+			continue
+		}
+		next := left[0].FileMeta
+		err := k.verify(ctx, next, disk.NewLimiter(k.scrubRate(files)))
+		switch {
+		case err == nil || errors.Is(err, segments.ErrCorrupt) || errors.Is(err, segments.ErrNotHere):
+		case ctx.Err() != nil:
+			return nil
+		case disk.IsShortage(err):
+			k.o.Log.Warn("a file could not be verified", "file", next.Name(), "error", err, "retry in", scrubRetry)
+			wait.Sleep(ctx, min(scrubRetry, k.o.ScrubEvery/10))
+			continue
+		default:
+			k.o.Log.Error("a file could not be verified: check its permissions", "file", next.Name(), "error", err)
+		}
+		k.changeScrub(func(s *ScrubStatus) { s.LastSeq, s.LastHash = next.First, next.Hash })
+		if time.Since(saved) >= saveEvery {
+			k.saveScrub()
+			saved = time.Now()
+		}
+	}
+	return nil
+}
+
+// Watch runs until ctx ends and finds files that another program has deleted or truncated. The scrub would find them too, but
+// it can take a week, and the other nodes may have lost their copies by then.
+func (k *Keeper) Watch(ctx context.Context) error {
+	for wait.Sleep(ctx, listEvery) {
+		var last Check
+		for more := true; more && ctx.Err() == nil; {
+			var page []Check
+			if page, more, _ = k.Checks(ctx, last.First, last.Hash[:], false); more { // the scrub reports errors
+				last = page[len(page)-1]
+			}
+		}
+	}
+	return nil
+}
+
+// filesAfter returns the files that follow a given file, which is identified by its first seq and its hash.
+func filesAfter(files []segments.FileState, seq uint64, hash []byte) []segments.FileState {
+	start := slices.IndexFunc(files, func(f segments.FileState) bool { return bytes.Equal(f.Hash[:], hash) }) + 1
+	if start == 0 { // at the beginning, or the file has been replaced
+		start = sort.Search(len(files), func(i int) bool { return files[i].First > seq })
+	}
+	return files[start:]
+}
+
+func (k *Keeper) scrubState() ScrubState {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.scrub.ScrubState
+}
+
+func (k *Keeper) changeScrub(edit func(*ScrubStatus)) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	edit(&k.scrub)
+}
+
+// scrubRate returns how many bytes per second the scrub reads. By default, a round takes half of ScrubEvery.
+func (k *Keeper) scrubRate(files []segments.FileState) int64 {
+	if k.o.ScrubRate > 0 {
+		return k.o.ScrubRate
+	}
+	var bytes int64
+	for _, f := range files {
+		if f.Here {
+			bytes += f.Bytes
+		}
+	}
+	return max(minScrubRate, int64(2*float64(bytes)/k.o.ScrubEvery.Seconds()))
+}
+
+// verify reads a file and records the result. The errors are those of segments.History.Verify.
+func (k *Keeper) verify(ctx context.Context, meta segments.FileMeta, limit disk.Limiter) error {
+	err := k.o.History.Verify(meta, func(n int64) error { return limit.Wait(ctx, n) })
+	k.changeScrub(func(s *ScrubStatus) {
+		if err == nil {
+			s.Sound++
+			s.Bytes += meta.Bytes
+		} else if errors.Is(err, segments.ErrCorrupt) {
+			s.Bad++
+			s.LastBad = Damage{File: meta.Name(), Time: time.Now(), Why: err.Error()}
+		}
+	})
+	return err
+}
+
+func (k *Keeper) ScrubStatus() ScrubStatus {
+	k.mu.Lock()
+	s := k.scrub
+	k.mu.Unlock()
+	if s.Every = k.o.ScrubEvery; s.Every > 0 {
+		s.Due = len(filesAfter(k.o.History.Files(), s.LastSeq, s.LastHash[:]))
+	}
+	return s
+}
+
+// loadScrub loads the saved state. If no state was saved, a new round begins.
+func (k *Keeper) loadScrub() {
+	s := ScrubState{Round: time.Now()}
+	err := disk.ReadFile(k.o.Root, scrubFile, func(r io.Reader) error { return json.NewDecoder(r).Decode(&s) })
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		k.o.Log.Warn("verifying all files again, because the time of the last check is unknown", "file", scrubFile, "error", err)
+	}
+	k.changeScrub(func(status *ScrubStatus) { status.ScrubState = s })
+}
+
+func (k *Keeper) saveScrub() {
+	err := disk.WriteFile(k.o.Root, ".", scrubFile, func(w io.Writer) error { return json.NewEncoder(w).Encode(k.scrubState()) })
+	if err != nil {
+		k.o.Log.Warn("the state of the scrub could not be saved", "file", scrubFile, "error", err)
+	}
+}
+
+// Check is the result of checking this node's copy of a file in the manifest.
+type Check struct {
+	segments.FileState
+	Bad error // the damage that this check found
+}
+
+// Checks verifies one page of the manifest's files, and reports whether more pages follow. The page starts after the file
+// with the given first seq and hash. If deep is true, Checks reads every file. Otherwise it only reads files whose size is
+// wrong. Damaged files are marked as missing, so Repair replaces them.
+func (k *Keeper) Checks(ctx context.Context, afterSeq uint64, afterHash []byte, deep bool) (page []Check, more bool, err error) {
+	entries, err := k.o.Root.List(k.o.Dir)
+	if err != nil {
+		return nil, false, fmt.Errorf("list the data files: %w", err)
+	}
+	infos := make(map[string]fs.FileInfo, len(entries))
+	for _, e := range entries {
+		infos[e.Name()] = e
+	}
+	limit, begin := disk.NewLimiter(checkRate), time.Now()
+	for _, f := range filesAfter(k.o.History.Files(), afterSeq, afterHash) {
+		if len(page) == pageFiles || len(page) > 0 && time.Since(begin) > pageTime {
+			return page, true, nil
+		}
+		c := Check{FileState: f}
+		if e := infos[f.Name()]; f.Here && (deep || e == nil || e.Size() != f.Bytes && e.Mode()&fs.ModeSymlink == 0) {
+			err := k.verify(ctx, f.FileMeta, limit)
+			if errors.Is(err, segments.ErrCorrupt) {
+				c.Bad = err
+			} else if err != nil && !errors.Is(err, segments.ErrNotHere) { // ErrNotHere: still in memory, or just replaced
+				return page, false, err
+			}
+		}
+		page = append(page, c)
+	}
+	return page, false, nil
+}

@@ -1,0 +1,146 @@
+package repair
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"chorale/internal/disk"
+	"chorale/segments"
+	"chorale/segments/manifest"
+	"chorale/segments/objects/cold"
+
+	"golang.org/x/sync/errgroup"
+)
+
+const (
+	// One manifest edit records up to maxUploads new objects and maxDeletions deleted ones.
+	maxUploads, maxDeletions = 16, 256
+	// The uploads of one edit end with the file that reaches batchBytes. Until the edit is committed, no node can delete
+	// its copies of these files, and a new leader would upload them again.
+	batchBytes = 2 << 30
+	// skipTime is how long a file stays at the end of the queue after its upload has failed.
+	skipTime = time.Minute
+)
+
+// Leader is what Upload needs from the leader.
+type Leader struct {
+	// Settled returns the files that compaction has finished with.
+	Settled func(segments.Manifest) []segments.FileMeta
+	// Commit commits an edit and waits until it is applied.
+	Commit func(context.Context, segments.StoreEdit) error
+}
+
+// Upload runs on the leader until ctx ends. It copies settled files to the object store and records them in the manifest. It also
+// deletes retired objects when their delay has passed.
+func (k *Keeper) Upload(ctx context.Context, l Leader) {
+	if k.o.Store.Client == nil {
+		return
+	}
+	failed := map[segments.Hash]time.Time{}
+	k.repeat(ctx, "update the object store", func() (bool, error) {
+		maps.DeleteFunc(failed, func(_ segments.Hash, t time.Time) bool { return time.Since(t) > skipTime })
+		m := k.o.History.Manifest()
+		deleted, deleteErr := k.deleteRetired(ctx, m.Store) // first, because the store may be full
+		added, uploadErr := k.uploadAll(ctx, m.Store, k.toUpload(m, l, failed), failed)
+		err := cmp.Or(uploadErr, deleteErr)
+		if len(added)+len(deleted) == 0 && !slices.ContainsFunc(m.Store.Retired, func(r manifest.Retired) bool { return r.Since == 0 }) {
+			return false, err
+		}
+		_, uptime := k.o.Store.Clock()
+		refused := l.Commit(ctx, segments.StoreEdit{Version: m.Store.Version, Uptime: uptime, Add: added, Deleted: deleted})
+		return refused == nil, cmp.Or(err, refused)
+	})
+}
+
+// toUpload returns the next files to upload. These files either have no object yet, or their object belongs to another cluster.
+func (k *Keeper) toUpload(m segments.Manifest, l Leader, failed map[segments.Hash]time.Time) []segments.FileMeta {
+	due, cluster := map[segments.Hash]bool{}, k.o.Store.Cluster()
+	for _, f := range l.Settled(m) {
+		due[f.Hash] = true
+	}
+	var fresh, borrowed, again []segments.FileMeta
+	for _, f := range k.o.History.Files() {
+		switch o, stored := m.Store.Objects[f.Hash]; {
+		case manifest.Owns(cluster, o.Key), !stored && !(due[f.Hash] && f.Here):
+		case !failed[f.Hash].IsZero():
+			again = append(again, f.FileMeta)
+		case stored:
+			borrowed = append(borrowed, f.FileMeta)
+		default:
+			fresh = append(fresh, f.FileMeta)
+		}
+	}
+	return firstBatch(slices.Concat(fresh, borrowed, again))
+}
+
+// firstBatch returns as many of the first files as one edit records.
+func firstBatch(files []segments.FileMeta) []segments.FileMeta {
+	n := 0
+	for bytes := int64(0); n < min(len(files), maxUploads) && bytes < batchBytes; n++ {
+		bytes += files[n].Bytes
+	}
+	return files[:n]
+}
+
+// uploadAll uploads files, and returns the uploads that succeeded. It starts no further upload after a failure.
+func (k *Keeper) uploadAll(ctx context.Context, s manifest.Store, files []segments.FileMeta, failed map[segments.Hash]time.Time) (added []manifest.Upload, err error) {
+	g, failing := errgroup.WithContext(ctx)
+	g.SetLimit(maxTransfers)
+	for _, f := range files {
+		g.Go(func() error {
+			if failing.Err() != nil {
+				return nil
+			}
+			o, err := k.upload(ctx, f, s.Key(k.o.Store.Cluster(), f))
+			k.mu.Lock()
+			defer k.mu.Unlock()
+			if err != nil {
+				failed[f.Hash] = time.Now()
+			} else {
+				added = append(added, manifest.Upload{File: f, Object: o})
+			}
+			return err
+		})
+	}
+	err = g.Wait()
+	slices.SortFunc(added, func(a, b manifest.Upload) int { return cmp.Compare(a.Key, b.Key) })
+	return added, err
+}
+
+// upload writes a file to the store and verifies the object. If the local file is damaged, Repair replaces it.
+func (k *Keeper) upload(ctx context.Context, f segments.FileMeta, key string) (manifest.Object, error) {
+	source, _, err := k.o.History.OpenFile(f.Hash)
+	if err != nil {
+		return manifest.Object{}, err
+	}
+	defer source.Close()
+	o, err := k.o.Store.Client.Upload(ctx, key, f, source)
+	if errors.Is(err, cold.ErrBadSource) {
+		_ = k.verify(ctx, f, disk.NewLimiter(0)) // so that Repair replaces the file; err already reports the damage
+	}
+	return o, err
+}
+
+// deleteRetired deletes the retired objects whose delay has passed, and returns their keys. If a retired object belongs to
+// another cluster, deleteRetired returns its key without deleting it, so that the manifest forgets it.
+func (k *Keeper) deleteRetired(ctx context.Context, s manifest.Store) (keys []string, err error) {
+	_, uptime := k.o.Store.Clock()
+	for _, r := range s.Retired {
+		if manifest.Owns(k.o.Store.Cluster(), r.Key) {
+			if r.Since == 0 || uptime-r.Since < int64(k.o.Store.DeleteAfter) {
+				continue
+			}
+			if err := k.o.Store.Client.Delete(ctx, r.Key); err != nil {
+				return keys, err
+			}
+		}
+		if keys = append(keys, r.Key); len(keys) == maxDeletions {
+			break
+		}
+	}
+	return keys, nil
+}

@@ -1,0 +1,46 @@
+package repair
+
+import (
+	"context"
+	"slices"
+	"testing"
+	"time"
+
+	"chorale/internal/disk"
+	"chorale/segments"
+	"chorale/segments/objects"
+	"chorale/segments/objects/cold"
+)
+
+// TestUploadRepairsItsSource checks that a damaged file is repaired and then uploaded, although no reader or scrub looks at it.
+func TestUploadRepairsItsSource(t *testing.T) {
+	inBubble(t, func(t *testing.T, w *fixture) {
+		k, client := w.keeper(0, 0), cold.Uncached(objects.Dir{FS: disk.NewMem(2)})
+		defer client.Close()
+		k.o.Store = StoreOptions{
+			Client: client, ListEvery: time.Hour,
+			Cluster: func() string { return "0123456789abcdef0123456789abcdef" }, Clock: func() (int64, int64) { return 1, 1 },
+		}
+		m := w.files[2]
+		w.must(damages["flipped"](w, m, "segments/"+m.Name()))
+		defer run(k)()
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+		defer cancel()
+		k.Upload(ctx, Leader{
+			Settled: func(m segments.Manifest) []segments.FileMeta { return m.Files },
+			Commit:  func(_ context.Context, e segments.StoreEdit) error { return w.log.InstallStore(e) },
+		})
+		w.complete()
+		if err := client.Verify(t.Context(), w.log.Manifest().Store.Objects[m.Hash].Key, m); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+func TestBatchesOfUploads(t *testing.T) {
+	for size, want := range map[int64]int{1 << 20: maxUploads, 512 << 20: 4, 16 << 30: 1} {
+		if got := len(firstBatch(slices.Repeat([]segments.FileMeta{{Bytes: size}}, 100))); got != want {
+			t.Errorf("a batch has %d files of %d bytes, want %d", got, size, want)
+		}
+	}
+}

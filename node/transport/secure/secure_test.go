@@ -1,0 +1,76 @@
+package secure
+
+import (
+	"crypto/tls"
+	"errors"
+	"net"
+	"os"
+	"testing"
+	"time"
+
+	"chorale/internal/certs"
+
+	"github.com/hashicorp/go-hclog"
+	"google.golang.org/grpc/credentials"
+)
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+// TestRecheck checks that both ends of a connection know their peer, and close when its certificate stops being valid.
+func TestRecheck(t *testing.T) {
+	for _, cause := range []string{"expiry", "another CA"} {
+		d := certs.Dir(t.TempDir())
+		use := func(ca *certs.CA) {
+			must(0, errors.Join(d.Save("n", must(ca.Node("n", time.Hour)), true), os.WriteFile(d.Files("n").CA, ca.Cert, 0o600)))
+		}
+		ca := must(d.CreateCA(10 * time.Hour))
+		use(ca)
+		tr := &Transport{Mode: Require, Store: must(certs.Open(d.Files("n"))), Log: hclog.NewNullLogger()}
+		var conns []net.Conn
+		for _, s := range []Service{API, HTTP, Raft} {
+			l := tr.Listen(must(net.Listen("tcp", "127.0.0.1:0")), s)
+			defer l.Close()
+			accepted := make(chan net.Conn)
+			go func() { accepted <- must(l.Accept()) }()
+			defer must(net.Dial("tcp", l.Addr().String())).Close() // a silent caller
+			conns = append(conns, must(tr.call(t.Context(), must(net.Dial("tcp", l.Addr().String())), s)))
+			conns = append(conns, <-accepted)
+		}
+		use(ca) // a renewal closes nothing
+		must(0, tr.Store.Reload())
+		now := time.Now()
+		tr.Recheck(now)
+		for i, conn := range conns {
+			var state tls.ConnectionState
+			if web, ok := conn.(*tls.Conn); ok {
+				state = web.ConnectionState()
+			} else {
+				_, info, _ := tr.Credentials().ServerHandshake(conn)
+				state = info.(credentials.TLSInfo).State
+			}
+			if _, err := conn.Write([]byte("x")); err != nil || !certs.IsNode(state.VerifiedChains[0][0]) {
+				t.Errorf("connection %d isn't open to a node: %v", i, err)
+			}
+		}
+		if cause == "expiry" {
+			now = now.Add(2 * time.Hour)
+		} else {
+			use(must(certs.NewCA(time.Hour)))
+			must(0, tr.Store.Reload())
+		}
+		tr.Recheck(now)
+		for i, conn := range conns {
+			if _, err := conn.Write([]byte("x")); !errors.Is(err, net.ErrClosed) {
+				t.Errorf("connection %d after %s: %v", i, cause, err)
+			}
+		}
+		for range tr.open.Range {
+			t.Error("a closed connection is still tracked")
+		}
+	}
+}

@@ -1,0 +1,176 @@
+package cold
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"path"
+	"regexp"
+	"sync"
+
+	"chorale/internal/disk"
+	"chorale/internal/message"
+	"chorale/segments/format"
+)
+
+// CacheDir is the directory of the cache in a data directory.
+const CacheDir = "cache"
+
+// slabCount is how many files a full cache has.
+const slabCount = 16
+
+var slabName = regexp.MustCompile(`^[0-9]+\.slab$`)
+
+// IsCacheFile reports whether a name in CacheDir belongs to the cache.
+func IsCacheFile(name string) bool { return slabName.MatchString(name) }
+
+// cache keeps parts of files on the local disk. It appends them to a file (a slab), and deletes the oldest slab to make room.
+// If a reader uses a part from one of the older slabs, the cache appends that part again. This keeps frequently used parts in
+// the cache.
+//
+// The index is only in memory, and nothing is synced. A disk error is a cache miss. The cache is safe for concurrent use.
+type cache struct {
+	fs        disk.FS
+	slabBytes int64
+
+	writing disk.IOLock // guards the next three fields and slab.keys; taken before mu
+	slabs   []*slab     // oldest first
+	full    bool        // the newest slab takes no more parts
+	closed  bool
+
+	mu     sync.Mutex
+	places map[partKey]place
+	newest int // number of the newest slab
+	bytes  int64
+}
+
+type slab struct {
+	disk.File
+	number int
+	bytes  int64
+	keys   []partKey
+}
+
+type place struct {
+	slab *slab
+	off  int64
+}
+
+func openCache(fsys disk.FS, bytes int64) (*cache, error) {
+	c := &cache{fs: fsys, slabBytes: bytes / slabCount, writing: disk.NewIOLock(), full: true, places: map[partKey]place{}}
+	entries, err := fsys.List(CacheDir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return c, nil
+	}
+	for _, e := range entries {
+		if IsCacheFile(e.Name()) {
+			err = errors.Join(err, fsys.Remove(path.Join(CacheDir, e.Name())))
+		}
+	}
+	return c, err
+}
+
+func slabPath(number int) string { return fmt.Sprintf("%s/%d.slab", CacheDir, number) }
+
+func (c *cache) size() int64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.bytes
+}
+
+func (c *cache) has(key partKey) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.places[key].slab != nil
+}
+
+// get reads a part into dst. If its checksum is wrong, get forgets the part and returns false.
+func (c *cache) get(key partKey, sum uint32, dst []byte) bool {
+	c.mu.Lock()
+	at, newest := c.places[key], c.newest
+	c.mu.Unlock()
+	if at.slab == nil {
+		return false
+	}
+	if n, _ := at.slab.ReadAt(dst, at.off); n < len(dst) || message.Sum(dst) != sum {
+		c.forget(at.slab, key)
+		return false
+	}
+	if newest-at.slab.number >= slabCount/2 {
+		c.put(func(format.Part) partKey { return key }, []format.Part{{Bytes: int64(len(dst))}}, dst)
+	}
+	return true
+}
+
+// put adds verified parts. The argument "data" holds the bytes of these parts and nothing else.
+func (c *cache) put(keyOf func(format.Part) partKey, parts []format.Part, data []byte) {
+	c.writing.Lock()
+	defer c.writing.Unlock()
+	if c.closed || c.full && !c.addSlab() {
+		return
+	}
+	s := c.slabs[len(c.slabs)-1]
+	n, err := s.Write(data)
+	off := s.bytes
+	s.bytes += int64(n)
+	c.full = s.bytes >= c.slabBytes || err != nil // if the disk is full, new slabs push out the old ones
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.bytes += int64(n); err != nil {
+		return
+	}
+	for _, p := range parts {
+		s.keys = append(s.keys, keyOf(p))
+		c.places[keyOf(p)] = place{s, off}
+		off += p.Bytes
+	}
+}
+
+// addSlab makes room for a new slab and creates it. The caller holds c.writing.
+func (c *cache) addSlab() bool {
+	for len(c.slabs) >= slabCount || len(c.slabs) > 0 && c.size() > (slabCount-1)*c.slabBytes {
+		c.dropOldest()
+	}
+	if c.fs.MkdirAll(CacheDir) != nil {
+		return false
+	}
+	f, err := c.fs.Create(slabPath(c.newest + 1))
+	if err != nil {
+		return false
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.newest++
+	c.slabs, c.full = append(c.slabs, &slab{File: f, number: c.newest}), false
+	return true
+}
+
+// dropOldest deletes the oldest slab. The caller holds c.writing.
+func (c *cache) dropOldest() {
+	s := c.slabs[0]
+	c.slabs = c.slabs[1:]
+	c.forget(s, s.keys...)
+	_, _ = s.Close(), c.fs.Remove(slabPath(s.number)) // if this fails, the next start deletes the file
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.bytes -= s.bytes
+}
+
+// forget removes parts from the index, unless they have moved to another slab.
+func (c *cache) forget(s *slab, keys ...partKey) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, key := range keys {
+		if c.places[key].slab == s {
+			delete(c.places, key)
+		}
+	}
+}
+
+func (c *cache) close() {
+	c.writing.Lock()
+	defer c.writing.Unlock()
+	for c.closed = true; len(c.slabs) > 0; {
+		c.dropOldest()
+	}
+}

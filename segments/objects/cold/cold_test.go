@@ -1,0 +1,179 @@
+package cold
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"io"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"chorale/internal/disk"
+	"chorale/internal/message"
+	"chorale/internal/wait"
+	"chorale/segments/format"
+	"chorale/segments/manifest"
+	"chorale/segments/objects"
+)
+
+// getter is a store that only implements Get.
+type getter struct {
+	objects.Store
+	get func(off, n int64) string
+}
+
+func (g getter) Get(_ context.Context, _ string, off, n int64) (io.ReadCloser, error) {
+	return io.NopCloser(strings.NewReader(g.get(off, n))), nil
+}
+
+func newObject(t *testing.T, get func(off, n int64) string) *object {
+	c, err := New(getter{get: get}, disk.OS(t.TempDir()), 1<<20)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(c.Close)
+	return &object{c, "key", manifest.FileMeta{Bytes: 6}}
+}
+
+func TestHangingRequestsDontPileUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var hanging atomic.Int64
+		release := make(chan struct{})
+		defer close(release)
+		o := newObject(t, func(_, _ int64) string { hanging.Add(1); <-release; return "" })
+		if _, err := o.ReadAt(make([]byte, 1), 0); err == nil {
+			t.Fatal("the read succeeded")
+		}
+		time.Sleep(2 * time.Hour)
+		if n := hanging.Load(); n > maxPending {
+			t.Errorf("%d requests hang, want at most %d", n, maxPending)
+		}
+	})
+}
+
+func TestDamageIsReportedUntilItIsRepaired(t *testing.T) {
+	stored := "hhaaXb"
+	o := newObject(t, func(off, n int64) string { return stored[off:][:n] })
+	parts := []format.Part{{Off: 2, Bytes: 2, Sum: message.Sum([]byte("aa"))}, {Off: 4, Bytes: 2, Sum: message.Sum([]byte("bb"))}}
+	if err := o.ReadParts(parts, make([]byte, 4)); err == nil {
+		t.Fatal("the damaged part was read")
+	}
+	if err := o.ReadParts(parts[:1], make([]byte, 2)); err != nil || !o.c.Failing() {
+		t.Errorf("after a read of the sound part: error %v, failing %t", err, o.c.Failing())
+	}
+	if _, err := o.ReadAt(make([]byte, 6), 0); err != nil || !o.c.Failing() {
+		t.Errorf("after an unverified read: error %v, failing %t", err, o.c.Failing())
+	}
+	stored = "hhaabb"
+	if err := o.ReadParts(parts, make([]byte, 4)); err != nil || o.c.Failing() {
+		t.Errorf("after the repair: error %v, failing %t", err, o.c.Failing())
+	}
+}
+
+// trickle is a store with one object of zeros. It moves a MiB per second, and hangs after hangAt bytes.
+type trickle struct {
+	objects.Store
+	hangAt int64
+}
+
+type zeros struct{}
+
+func (zeros) ReadAt(b []byte, _ int64) (int, error) { clear(b); return len(b), nil }
+
+func (s trickle) copy(ctx context.Context, w io.Writer, r io.Reader, n int64) error {
+	for done := int64(0); done < n; done += 1 << 20 {
+		if done == s.hangAt {
+			<-ctx.Done()
+			return ctx.Err()
+		}
+		if _, err := io.CopyN(w, r, 1<<20); err != nil {
+			return err
+		}
+		wait.Sleep(ctx, time.Second)
+	}
+	return nil
+}
+
+func (s trickle) Put(ctx context.Context, _ string, r io.Reader, size int64) error {
+	return s.copy(ctx, io.Discard, r, size)
+}
+
+func (s trickle) Get(ctx context.Context, _ string, _, n int64) (io.ReadCloser, error) {
+	r, w := io.Pipe()
+	go func() { w.CloseWithError(s.copy(ctx, w, io.NewSectionReader(zeros{}, 0, n), n)) }()
+	return r, nil
+}
+
+// TestLargeTransfers checks that a transfer may take long, but not hang for long. The clock is that of the bubble.
+func TestLargeTransfers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := manifest.FileMeta{Bytes: 3 * stepBytes, Hash: sha256.Sum256(make([]byte, 3*stepBytes))}
+		if _, err := Uncached(trickle{hangAt: -1}).Upload(t.Context(), "key", f, zeros{}); err != nil {
+			t.Errorf("a slow upload: %v", err)
+		}
+		f.Bytes = 16 << 30
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+		defer cancel()
+		c := Uncached(trickle{hangAt: stepBytes + 1<<20})
+		_, err := c.Upload(ctx, "key", f, zeros{})
+		for _, err := range []error{err, c.Verify(ctx, "key", f)} {
+			if err == nil || !strings.Contains(err.Error(), "didn't answer") {
+				t.Errorf("a transfer that hangs: %v", err)
+			}
+		}
+	})
+}
+
+// unlistable is a store that denies access to missing objects, as S3 does without the right to list. It has only the object "key".
+type unlistable struct {
+	objects.Store
+	down atomic.Bool
+}
+
+func (s *unlistable) Get(_ context.Context, key string, _, _ int64) (io.ReadCloser, error) {
+	switch {
+	case s.down.Load():
+		return nil, errors.New("slow down")
+	case key != "key":
+		return nil, errors.New("access denied")
+	}
+	return io.NopCloser(strings.NewReader("x")), nil
+}
+
+// TestStoreThatDeniesMissingKeys checks that reads continue after an outage, and after a read of a lost object.
+func TestStoreThatDeniesMissingKeys(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := new(unlistable)
+		c := Uncached(store)
+		defer c.Close()
+		read := func(key string) error {
+			_, err := (&object{c, key, manifest.FileMeta{Bytes: 1}}).ReadAt(make([]byte, 1), 0)
+			time.Sleep(2 * probeEvery)
+			return err
+		}
+		store.down.Store(true)
+		if read("key") == nil {
+			t.Fatal("a read succeeded during the outage")
+		}
+		store.down.Store(false)
+		time.Sleep(2 * probeEvery)
+		if problem := c.Stats().Problem; problem != "" || read("key") != nil {
+			t.Errorf("reads fail after the outage: %s", problem)
+		}
+
+		store.down.Store(true)
+		_ = read("lost")
+		store.down.Store(false)
+		time.Sleep(2 * probeEvery)
+		if problem := c.Stats().Problem; !strings.Contains(problem, "access denied") {
+			t.Errorf("the problem is %q, want the latest answer", problem)
+		}
+		_ = read("key") // tells the client what to ask for
+		if err := read("key"); err != nil {
+			t.Errorf("a lost object blocks another one: %v", err)
+		}
+	})
+}

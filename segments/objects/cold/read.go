@@ -1,0 +1,228 @@
+package cold
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"chorale/internal/message"
+	"chorale/internal/wait"
+	"chorale/segments/files"
+	"chorale/segments/format"
+	"chorale/segments/manifest"
+)
+
+const (
+	// maxRequests is how many reads run at a time.
+	maxRequests = 64
+	// maxRun limits the bytes of neighbouring parts that one request reads.
+	maxRun = 1 << 20
+	// Read-ahead pauses while maxLoading or more parts are being fetched.
+	maxLoading = 64 << 10
+)
+
+// Open returns a file whose reads go to the object store. It makes no request.
+func (c *Client) Open(meta manifest.FileMeta, o manifest.Object) (*files.File, error) {
+	f, err := o.Open(meta)
+	if err != nil {
+		return nil, err
+	}
+	return files.NewRemote(f, meta, &object{c, o.Key, meta}), nil
+}
+
+// Estimate estimates how long a reader waits for the given number of requests.
+func (c *Client) Estimate(requests uint64) time.Duration {
+	return c.Stats().Latency * time.Duration((requests+maxRequests/2-1)/(maxRequests/2))
+}
+
+// object implements files.Remote.
+type object struct {
+	c    *Client
+	key  string
+	meta manifest.FileMeta
+}
+
+// partKey identifies an index or a block. It holds only half of the file's hash. That is enough, because each part is also
+// verified by its checksum.
+type partKey struct {
+	file [16]byte
+	off  int64
+}
+
+func (o *object) keyOf(p format.Part) partKey { return partKey{[16]byte(o.meta.Hash[:]), p.Off} }
+
+// load is one request for neighbouring parts. All readers that need one of the parts wait for it.
+type load struct {
+	parts []format.Part
+	bytes int64
+	done  chan struct{} // closed when data or err is set
+	data  []byte
+	err   error
+}
+
+// plan groups parts into requests. In the results, of[i] is the load that fetches parts[i], or nil if that part is cached, and
+// "fresh" lists the loads that haven't been started yet. The caller holds c.mu.
+func (o *object) plan(parts []format.Part) (of, fresh []*load) {
+	of = make([]*load, len(parts))
+	var l *load
+	for i, p := range parts {
+		if of[i] = o.c.loading[o.keyOf(p)]; of[i] != nil || o.c.cache.has(o.keyOf(p)) {
+			continue
+		}
+		if l == nil || l.parts[0].Off+l.bytes != p.Off || l.bytes+p.Bytes > maxRun {
+			l = &load{done: make(chan struct{})}
+			fresh = append(fresh, l)
+		}
+		l.parts, l.bytes, of[i] = append(l.parts, p), l.bytes+p.Bytes, l
+	}
+	return of, fresh
+}
+
+// start begins to fetch the parts that are neither cached nor already being fetched. It returns the load of each part, as plan
+// does.
+func (o *object) start(parts []format.Part) []*load {
+	o.c.mu.Lock()
+	defer o.c.mu.Unlock()
+	of, fresh := o.plan(parts)
+	for _, l := range fresh {
+		for _, p := range l.parts {
+			o.c.loading[o.keyOf(p)] = l
+		}
+		go o.run(l)
+	}
+	return of
+}
+
+func (o *object) run(l *load) {
+	first := l.parts[0].Off
+	l.data, l.err = o.fetch(first, l.bytes, l.parts)
+	if l.err == nil {
+		o.c.cache.put(o.keyOf, l.parts, l.data)
+	}
+	o.c.mu.Lock()
+	defer o.c.mu.Unlock()
+	o.c.stats.Fetched += int64(len(l.data))
+	for _, p := range l.parts {
+		delete(o.c.loading, o.keyOf(p))
+	}
+	close(l.done)
+}
+
+// fetch reads n bytes in one request, and verifies the checksums of the given parts. The error is a *files.MissingError.
+func (o *object) fetch(off, n int64, parts []format.Part) ([]byte, error) {
+	c := o.c
+	c.slots <- struct{}{}
+	defer func() { <-c.slots }()
+	if err := c.checkDown(o.key); err != nil {
+		return nil, o.missing(err)
+	}
+	begin := time.Now()
+	data, err := call(c.life, c, timeoutFor(n), func(ctx context.Context) ([]byte, error) {
+		b := bytes.NewBuffer(make([]byte, 0, n+bytes.MinRead))
+		if err := c.get(ctx, o.key, off, n, b); err != nil {
+			return nil, err
+		}
+		for _, p := range parts {
+			if got := message.Sum(b.Bytes()[p.Off-off:][:p.Bytes]); got != p.Sum {
+				return nil, partError{p, got}
+			}
+		}
+		return b.Bytes(), nil
+	})
+	if err != nil || len(parts) > 0 { // a read without checksums doesn't prove that the object is intact
+		if err := c.noteRead(o.key, off, n, err); err != nil {
+			return nil, o.missing(err)
+		}
+	}
+	c.count(func(s *Stats) {
+		if took := time.Since(begin); s.Latency == 0 {
+			s.Latency = took
+		} else {
+			s.Latency += (took - s.Latency) / 16
+		}
+	})
+	return data, nil
+}
+
+// partError is the ErrDamaged for a part with a wrong checksum.
+type partError struct {
+	format.Part
+	got uint32
+}
+
+func (e partError) Error() string {
+	return fmt.Sprintf("%v: checksum %08x at byte %d, want %08x", ErrDamaged, e.got, e.Off, e.Sum)
+}
+
+func (partError) Unwrap() error { return ErrDamaged }
+
+func (o *object) missing(cause error) error {
+	return &files.MissingError{Meta: o.meta, Position: o.meta.First, Cause: cause}
+}
+
+// ReadParts implements format.PartReader.
+func (o *object) ReadParts(parts []format.Part, buf []byte) error {
+	o.c.count(func(s *Stats) { s.Needed += int64(len(buf)) })
+	for i, l := range o.start(parts) {
+		p := parts[i]
+		dst := buf[p.Off-parts[0].Off:][:p.Bytes]
+		for l == nil && !o.c.cache.get(o.keyOf(p), p.Sum, dst) { // the part was evicted just now, or is damaged
+			l = o.start(parts[i:])[0]
+		}
+		switch {
+		case l == nil:
+		case !wait.For(o.c.life, l.done):
+			return o.missing(errors.New("the node is shutting down"))
+		case l.err != nil:
+			return l.err
+		default:
+			copy(dst, l.data[p.Off-l.parts[0].Off:])
+		}
+	}
+	return nil
+}
+
+// Prefetch implements files.Remote.
+func (o *object) Prefetch(parts []format.Part) {
+	o.c.mu.Lock()
+	useful := o.c.down == nil && len(o.c.loading) < maxLoading
+	o.c.mu.Unlock()
+	if useful {
+		o.start(parts)
+	}
+}
+
+// Cost implements files.Remote.
+func (o *object) Cost(parts []format.Part) (requests, bytes uint64) {
+	o.c.mu.Lock()
+	defer o.c.mu.Unlock()
+	_, fresh := o.plan(parts)
+	for _, l := range fresh {
+		bytes += uint64(l.bytes)
+	}
+	return uint64(len(fresh)), bytes
+}
+
+// ReadAt bypasses the cache and verifies nothing. Use it only to copy a whole file. The receiver of the copy must check the
+// file's hash.
+func (o *object) ReadAt(b []byte, off int64) (n int, err error) {
+	if want := min(int64(len(b)), o.meta.Bytes-off); want > 0 {
+		data, err := o.fetch(off, want, nil)
+		if err != nil {
+			return 0, err
+		}
+		n = copy(b, data)
+	}
+	if n < len(b) {
+		return n, io.EOF
+	}
+	return n, nil
+}
+
+func (o *object) Size() (int64, error)      { return o.meta.Bytes, nil }
+func (o *object) Close() error              { return nil }
+func (o *object) Sync() error               { return errors.ErrUnsupported }
+func (o *object) Write([]byte) (int, error) { return 0, errors.ErrUnsupported }

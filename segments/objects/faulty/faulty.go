@@ -1,0 +1,132 @@
+// Package faulty wraps an object store and makes it misbehave, for tests and the simulation.
+package faulty
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"chorale/internal/wait"
+	"chorale/segments/objects"
+)
+
+// Fault is a way in which the store misbehaves.
+type Fault string
+
+// The faults. None of them harms an object that the store already has.
+const (
+	None        Fault = ""
+	Unreachable Fault = "unreachable" // all requests fail
+	Hanging     Fault = "hanging"     // no request is answered
+	Slow        Fault = "slow"        // each request takes a second
+	Throttling  Fault = "throttling"  // every third request fails
+	Full        Fault = "full"        // Put fails
+	Forgetful   Fault = "forgetful"   // Put of a new key succeeds, but stores nothing
+	Garbling    Fault = "garbling"    // Put of a new key succeeds, but flips a bit
+	Damaged     Fault = "damaged"     // Get flips a bit
+	Swapped     Fault = "swapped"     // Get returns the bytes of another object
+	Empty       Fault = "empty"       // Get and List find nothing
+)
+
+// Faults lists all faults except None.
+var Faults = []Fault{Unreachable, Hanging, Slow, Throttling, Full, Forgetful, Garbling, Damaged, Swapped, Empty}
+
+// Store is an objects.Store with a fault that can change at any time.
+type Store struct {
+	objects.Store
+	fault    atomic.Value
+	requests atomic.Int64
+}
+
+// Set replaces the fault. Requests that already hang keep hanging.
+func (s *Store) Set(f Fault) { s.fault.Store(f) }
+
+// begin applies the faults that affect all kinds of requests, and returns the current fault.
+func (s *Store) begin(ctx context.Context) (Fault, error) {
+	f, _ := s.fault.Load().(Fault)
+	switch n := s.requests.Add(1); {
+	case f == Unreachable:
+		return f, errors.New("connection refused")
+	case f == Throttling && n%3 == 0:
+		return f, errors.New("slow down")
+	case f == Hanging:
+		<-ctx.Done()
+	case f == Slow:
+		wait.Sleep(ctx, time.Second)
+	}
+	return f, ctx.Err()
+}
+
+// Put implements objects.Store.
+func (s *Store) Put(ctx context.Context, key string, r io.Reader, size int64) error {
+	f, err := s.begin(ctx)
+	if err != nil {
+		return err
+	}
+	if f == Full {
+		return errors.New("no space left")
+	}
+	if f != Forgetful && f != Garbling {
+		return s.Store.Put(ctx, key, r, size)
+	}
+	b, err := io.ReadAll(r)
+	sizes, _ := s.Store.List(ctx, ".")
+	switch {
+	case err != nil:
+		return err
+	case sizes[key] > 0:
+	case f == Forgetful:
+		return nil
+	default:
+		b[size/2] ^= 1
+	}
+	return s.Store.Put(ctx, key, bytes.NewReader(b), size)
+}
+
+// Get implements objects.Store.
+func (s *Store) Get(ctx context.Context, key string, off, n int64) (io.ReadCloser, error) {
+	f, err := s.begin(ctx)
+	switch {
+	case err != nil:
+		return nil, err
+	case f == Empty:
+		return nil, objects.ErrNotFound
+	case f == Swapped:
+		sizes, _ := s.Store.List(ctx, ".")
+		keys := slices.Sorted(maps.Keys(sizes))
+		if i := slices.Index(keys, key); i >= 0 {
+			key = keys[(i+1)%len(keys)]
+		}
+	}
+	body, err := s.Store.Get(ctx, key, off, n)
+	if err != nil || f != Damaged {
+		return body, err
+	}
+	defer body.Close()
+	b, err := io.ReadAll(body)
+	if len(b) > 0 {
+		b[len(b)/2] ^= 1
+	}
+	return io.NopCloser(bytes.NewReader(b)), err
+}
+
+// List implements objects.Store.
+func (s *Store) List(ctx context.Context, dir string) (map[string]int64, error) {
+	if f, err := s.begin(ctx); err != nil || f == Empty {
+		return map[string]int64{}, err
+	}
+	return s.Store.List(ctx, dir)
+}
+
+// Delete implements objects.Store.
+func (s *Store) Delete(ctx context.Context, key string) error {
+	if _, err := s.begin(ctx); err != nil {
+		return err
+	}
+	return s.Store.Delete(ctx, key)
+}

@@ -1,0 +1,123 @@
+// Package objects defines the interface to an object store, and implements it for a directory. Package segments/objects/s3 implements it
+// for S3.
+package objects
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"path"
+
+	"chorale/internal/disk"
+)
+
+// ErrNotFound means that the store works, but has no object with that key.
+var ErrNotFound = errors.New("the object doesn't exist")
+
+// Store holds objects. A key is a relative path with slashes. Errors never contain credentials. A Store is safe for
+// concurrent use. If a method is blocked in the operating system, it may return long after its context has ended.
+type Store interface {
+	// Put creates or replaces an object, atomically and durably. It stores nothing if r fails before it has returned size bytes.
+	Put(ctx context.Context, key string, r io.Reader, size int64) error
+	// Get returns n > 0 bytes of an object, starting at off. It returns fewer bytes if the object ends earlier.
+	Get(ctx context.Context, key string, off, n int64) (io.ReadCloser, error)
+	// List returns the size of each object in a directory and its subdirectories, by key. "." is the whole store.
+	List(ctx context.Context, dir string) (map[string]int64, error)
+	// Delete deletes an object. It succeeds if the object doesn't exist.
+	Delete(ctx context.Context, key string) error
+	// String returns the URL of the store.
+	String() string
+}
+
+// Dir is a Store in a directory that all nodes share. The directory must exist. If it doesn't, its file system probably isn't
+// mounted, so all methods fail.
+type Dir struct {
+	FS  disk.FS
+	URL string
+}
+
+func (d Dir) String() string { return d.URL }
+
+// absent returns an error if the whole directory is absent.
+func (d Dir) absent() error {
+	if _, err := d.FS.List("."); err != nil {
+		return fmt.Errorf("the directory can't be read: %v", err)
+	}
+	return nil
+}
+
+// Put implements Store.
+func (d Dir) Put(_ context.Context, key string, r io.Reader, size int64) error {
+	err := d.absent()
+	if err == nil {
+		err = d.FS.MkdirAll(path.Dir(key))
+	}
+	if err != nil {
+		return err
+	}
+	temp := key + "." + rand.Text() + disk.TempSuffix // several nodes may write the same key
+	err = disk.WriteSynced(d.FS, temp, func(w io.Writer) error {
+		_, err := io.CopyN(w, r, size)
+		return err
+	})
+	if err == nil {
+		err = d.FS.Rename(temp, key)
+	}
+	if err != nil {
+		_ = d.FS.Remove(temp) // if this fails, List shows the file
+		return err
+	}
+	return d.FS.SyncDir(path.Dir(key))
+}
+
+// Get implements Store.
+func (d Dir) Get(_ context.Context, key string, off, n int64) (io.ReadCloser, error) {
+	f, err := d.FS.Open(key)
+	if errors.Is(err, fs.ErrNotExist) {
+		if err = d.absent(); err == nil {
+			err = ErrNotFound
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	return struct {
+		io.Reader
+		io.Closer
+	}{io.NewSectionReader(f, off, n), f}, nil
+}
+
+// List implements Store.
+func (d Dir) List(_ context.Context, dir string) (map[string]int64, error) {
+	sizes := map[string]int64{}
+	return sizes, d.walk(dir, sizes)
+}
+
+func (d Dir) walk(dir string, sizes map[string]int64) error {
+	entries, err := d.FS.List(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return d.absent()
+	}
+	for _, e := range entries {
+		switch key := path.Join(dir, e.Name()); {
+		case disk.Incidental(e.Name()):
+		case e.IsDir():
+			err = errors.Join(err, d.walk(key, sizes))
+		default:
+			sizes[key] = e.Size()
+		}
+	}
+	return err
+}
+
+// Delete implements Store.
+func (d Dir) Delete(_ context.Context, key string) error {
+	err := d.FS.Remove(key)
+	if errors.Is(err, fs.ErrNotExist) {
+		return d.absent()
+	}
+	return err
+}

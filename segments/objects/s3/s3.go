@@ -1,0 +1,164 @@
+// Package s3 is an objects.Store for Amazon S3 and for services with the same API, such as Google Cloud Storage.
+package s3
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"path"
+	"strings"
+	"time"
+
+	"chorale/segments/objects"
+
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/credentials"
+	"github.com/minio/minio-go/v7/pkg/s3utils"
+)
+
+const (
+	// maxSinglePut is the largest object that S3 accepts in one request. Put uses a multipart upload only for larger objects,
+	// because a failed multipart upload leaves hidden parts that cost money.
+	maxSinglePut = 5 << 30
+	// A multipart upload keeps one part in memory. Parts are larger only if maxParts of them wouldn't be enough.
+	partBytes, maxParts = 16 << 20, 10000
+	abortTimeout        = 10 * time.Second
+	attempts            = 4   // per request, if the service is throttling or fails
+	idleConns           = 128 // more than the number of concurrent requests that a node makes
+)
+
+var endpoints = map[string]string{"s3": "https://s3.amazonaws.com", "gs": "https://storage.googleapis.com"}
+
+type store struct {
+	client              minio.Core
+	url, bucket, prefix string // the prefix is "" or ends with a slash
+	maxSinglePut        int64  // smaller in tests
+}
+
+// Open returns the store at s3://BUCKET/PREFIX or gs://BUCKET/PREFIX. The parameters "endpoint" and "region" are optional.
+// Credentials come from the environment, from the AWS credentials file, or from the machine's role. Open makes no request. Its
+// errors don't repeat the URL, which may contain a secret by mistake.
+func Open(u *url.URL) (objects.Store, error) {
+	q, malformed := url.ParseQuery(u.RawQuery)
+	endpoint, err := url.Parse(cmp.Or(q.Get("endpoint"), endpoints[u.Scheme]))
+	region := q.Get("region")
+	q.Del("endpoint")
+	q.Del("region")
+	switch {
+	case u.User != nil || err == nil && endpoint.User != nil:
+		return nil, errors.New("the URL must not contain credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead")
+	case len(q) > 0 || u.Fragment != "" || malformed != nil:
+		return nil, errors.New("the URL has an unknown parameter: only endpoint and region are allowed")
+	case err != nil || endpoint.Scheme != "http" && endpoint.Scheme != "https" || endpoint.Host == "" || strings.Trim(endpoint.Path, "/")+endpoint.RawQuery != "":
+		return nil, errors.New("the endpoint must be http://HOST[:PORT] or https://HOST[:PORT]")
+	case s3utils.CheckValidBucketNameStrict(u.Host) != nil:
+		return nil, errors.New("the name of the bucket must have 3 to 63 lower-case letters, digits, dots and dashes")
+	}
+	transport, err := minio.DefaultTransport(endpoint.Scheme == "https")
+	if err != nil {
+		return nil, err
+	}
+	transport.MaxIdleConnsPerHost = idleConns
+	client, err := minio.NewCore(endpoint.Host, &minio.Options{
+		Creds:  credentials.NewChainCredentials([]credentials.Provider{&credentials.EnvAWS{}, &credentials.FileAWSCredentials{}, &credentials.IAM{}}),
+		Secure: endpoint.Scheme == "https", Region: region, Transport: transport, MaxRetries: attempts,
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &store{*client, u.String(), u.Host, strings.TrimLeft(path.Clean("/"+u.Path)+"/", "/"), maxSinglePut}, nil
+}
+
+func (s *store) String() string { return s.url }
+
+func (s *store) Put(ctx context.Context, key string, r io.Reader, size int64) error {
+	if size > s.maxSinglePut {
+		return describe(s.putParts(ctx, s.prefix+key, r, size))
+	}
+	// The payload isn't signed, because callers read the object back and compare its hash.
+	_, err := s.client.Client.PutObject(ctx, s.bucket, s.prefix+key, r, size, minio.PutObjectOptions{
+		DisableMultipart: true, DisableContentSha256: true,
+	})
+	return describe(err)
+}
+
+// putParts makes a multipart upload. If it fails, it deletes the parts, even if ctx has ended. PutObject would leave
+// them behind in that case, which includes each change of the leader.
+func (s *store) putParts(ctx context.Context, key string, r io.Reader, size int64) (err error) {
+	id, err := s.client.NewMultipartUpload(ctx, s.bucket, key, minio.PutObjectOptions{})
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if err != nil {
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortTimeout)
+			defer cancel()
+			_ = s.client.AbortMultipartUpload(ctx, s.bucket, key, id) // the upload's error says more
+		}
+	}()
+	var parts []minio.CompletePart
+	buf := make([]byte, max(partBytes, size/maxParts+1))
+	for left := size; left > 0; left -= int64(len(buf)) {
+		buf = buf[:min(left, int64(len(buf)))]
+		if _, err := io.ReadFull(r, buf); err != nil {
+			return err
+		}
+		part, err := s.client.PutObjectPart(ctx, s.bucket, key, id, len(parts)+1, bytes.NewReader(buf), int64(len(buf)),
+			minio.PutObjectPartOptions{DisableContentSha256: true})
+		if err != nil {
+			return err
+		}
+		parts = append(parts, minio.CompletePart{PartNumber: len(parts) + 1, ETag: part.ETag})
+	}
+	_, err = s.client.CompleteMultipartUpload(ctx, s.bucket, key, id, parts, minio.PutObjectOptions{})
+	return err
+}
+
+func (s *store) Get(ctx context.Context, key string, off, n int64) (io.ReadCloser, error) {
+	var o minio.GetObjectOptions
+	if err := o.SetRange(off, off+n-1); err != nil {
+		return nil, err
+	}
+	body, _, _, err := s.client.GetObject(ctx, s.bucket, s.prefix+key, o)
+	if minio.ToErrorResponse(err).StatusCode == http.StatusRequestedRangeNotSatisfiable {
+		return http.NoBody, nil
+	}
+	return body, describe(err)
+}
+
+func (s *store) List(ctx context.Context, dir string) (map[string]int64, error) {
+	sizes := map[string]int64{}
+	o := minio.ListObjectsOptions{Prefix: s.prefix + strings.TrimPrefix(dir+"/", "./"), Recursive: true}
+	for object := range s.client.ListObjectsIter(ctx, s.bucket, o) {
+		if object.Err != nil {
+			return nil, describe(object.Err)
+		}
+		sizes[strings.TrimPrefix(object.Key, s.prefix)] = object.Size
+	}
+	return sizes, ctx.Err() // the iterator stops without an error when ctx ends
+}
+
+func (s *store) Delete(ctx context.Context, key string) error {
+	err := describe(s.client.RemoveObject(ctx, s.bucket, s.prefix+key, minio.RemoveObjectOptions{}))
+	if errors.Is(err, objects.ErrNotFound) {
+		return nil
+	}
+	return err
+}
+
+// describe keeps only the code of an error response, because some services quote the access key in the text.
+func describe(err error) error {
+	switch response, ok := errors.AsType[minio.ErrorResponse](err); {
+	case !ok:
+		return err
+	case response.Code == minio.NoSuchKey:
+		return objects.ErrNotFound
+	default:
+		return fmt.Errorf("the service answered %s (HTTP status %d)", response.Code, response.StatusCode)
+	}
+}

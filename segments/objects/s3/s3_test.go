@@ -1,0 +1,184 @@
+package s3
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/iotest"
+
+	"chorale/internal/disk"
+	"chorale/segments/objects"
+
+	"github.com/johannesboyne/gofakes3"
+	"github.com/johannesboyne/gofakes3/backend/s3mem"
+)
+
+const accessKey, secretKey = "THEACCESSKEY", "the-secret-key"
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func open(address string) (objects.Store, error) {
+	u, err := url.Parse(address)
+	if err != nil {
+		panic(err)
+	}
+	return Open(u)
+}
+
+// serve starts an S3 server and returns a function that opens a store in it. The callback may answer a request instead of the server.
+func serve(t *testing.T, intercept func(http.ResponseWriter, *http.Request) bool) func(path string) objects.Store {
+	t.Setenv("AWS_ACCESS_KEY_ID", accessKey)
+	t.Setenv("AWS_SECRET_ACCESS_KEY", secretKey)
+	backend := s3mem.New()
+	check(t, backend.CreateBucket("bucket"))
+	s3 := gofakes3.New(backend).Server()
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if intercept == nil || !intercept(w, r) {
+			s3.ServeHTTP(w, r)
+		}
+	}))
+	t.Cleanup(server.Close)
+	return func(path string) objects.Store {
+		s, err := open("s3://" + path + "?region=here&endpoint=" + server.URL)
+		check(t, err)
+		return s
+	}
+}
+
+func get(t *testing.T, s objects.Store, key string, off, n int64) (string, error) {
+	body, err := s.Get(t.Context(), key, off, n)
+	if err != nil {
+		return "", err
+	}
+	defer body.Close()
+	b, err := io.ReadAll(body)
+	return string(b), err
+}
+
+// TestStores checks that S3 and a directory behave as objects.Store says.
+func TestStores(t *testing.T) {
+	at, ctx := serve(t, nil), t.Context()
+	for _, s := range []objects.Store{at("bucket/pre/fix/"), at("bucket/pre/f"), objects.Dir{FS: disk.OS(t.TempDir())}} {
+		for _, key := range []string{"a/1", "a/2", "ab/1"} {
+			check(t, s.Put(ctx, key, strings.NewReader("0123456789"), 10))
+		}
+		if s.Put(ctx, "a/1", io.MultiReader(strings.NewReader("xxxxx"), iotest.ErrReader(errors.New("damaged"))), 10) == nil {
+			t.Errorf("%s: an incomplete object was accepted", s)
+		}
+		for want, r := range map[string][2]int64{"0": {0, 1}, "234": {2, 3}, "89": {8, 5}, "": {20, 1}} {
+			if got, err := get(t, s, "a/1", r[0], r[1]); got != want || err != nil {
+				t.Errorf("%s: got %q, %v, want %q", s, got, err, want)
+			}
+		}
+		check(t, errors.Join(s.Delete(ctx, "a/2"), s.Delete(ctx, "a/2")))
+		if _, err := get(t, s, "a/2", 0, 1); !errors.Is(err, objects.ErrNotFound) {
+			t.Errorf("%s: a deleted object: %v", s, err)
+		}
+		for dir, want := range map[string]map[string]int64{"a": {"a/1": 10}, ".": {"a/1": 10, "ab/1": 10}, "b": {}} {
+			if got, err := s.List(ctx, dir); !maps.Equal(got, want) || err != nil {
+				t.Errorf("%s: %s has %v, %v", s, dir, got, err)
+			}
+		}
+	}
+	if got, err := at("bucket").List(ctx, "pre"); len(got) != 4 || got["pre/f/a/1"] != 10 || err != nil {
+		t.Errorf("without a prefix: %v, %v", got, err)
+	}
+	// A store that is absent must not look empty.
+	for _, s := range []objects.Store{at("other"), objects.Dir{FS: disk.OS(filepath.Join(t.TempDir(), "unmounted"))}} {
+		_, getErr := get(t, s, "a/1", 0, 1)
+		_, listErr := s.List(ctx, "a")
+		for _, err := range []error{getErr, listErr, s.Put(ctx, "a/1", strings.NewReader("x"), 1), s.Delete(ctx, "a/1")} {
+			if err == nil || errors.Is(err, objects.ErrNotFound) {
+				t.Errorf("%s: got %v", s, err)
+			}
+		}
+	}
+}
+
+func TestThrottlingIsRetried(t *testing.T) {
+	var gets atomic.Int32
+	s := serve(t, func(w http.ResponseWriter, r *http.Request) bool {
+		throttle := r.Method == http.MethodGet && gets.Add(1) == 1
+		if throttle {
+			http.Error(w, "<Error><Code>SlowDown</Code></Error>", http.StatusServiceUnavailable)
+		}
+		return throttle
+	})("bucket")
+	check(t, s.Put(t.Context(), "a/1", strings.NewReader("x"), 1))
+	if got, err := get(t, s, "a/1", 0, 1); got != "x" || gets.Load() != 2 {
+		t.Errorf("got %q, %v after %d requests", got, err, gets.Load())
+	}
+}
+
+func TestErrorsHaveNoCredentials(t *testing.T) {
+	s := serve(t, func(w http.ResponseWriter, r *http.Request) bool {
+		http.Error(w, fmt.Sprintf("<Error><Code>AccessDenied</Code><Message>%s</Message></Error>", r.Header.Get("Authorization")), http.StatusForbidden)
+		return true
+	})("bucket")
+	_, getErr := get(t, s, "a/1", 0, 1)
+	_, listErr := s.List(t.Context(), "a")
+	for _, err := range []error{getErr, listErr, s.Put(t.Context(), "a/1", strings.NewReader("x"), 1), s.Delete(t.Context(), "a/1")} {
+		if text := fmt.Sprint(err); !strings.Contains(text, "AccessDenied") || strings.Contains(text, accessKey) {
+			t.Errorf("got %s", text)
+		}
+	}
+	for _, address := range []string{
+		"s3://key:%s@bucket", "s3://bucket?secret=%s", "s3://bucket?endpoint=https://key:%s@host", "s3://bucket?endpoint=%s", "s3://bucket#%s",
+		"s3://bucket?endpoint=https://host/%s", "s3://bucket?a=b;secret=%s", "s3://bucket?secret=%%zz%s", "s3://KEY_%s",
+	} {
+		if _, err := open(fmt.Sprintf(address, secretKey)); err == nil || strings.Contains(err.Error(), secretKey) {
+			t.Errorf("%s: got %v", address, err)
+		}
+	}
+}
+
+// cancelling is a reader that ends a context.
+type cancelling func()
+
+func (cancel cancelling) Read([]byte) (int, error) {
+	cancel()
+	return 0, context.Canceled
+}
+
+// TestMultipart checks that a part is retried, and that an upload that is cancelled leaves no parts.
+func TestMultipart(t *testing.T) {
+	var puts atomic.Int32
+	s := serve(t, func(w http.ResponseWriter, r *http.Request) bool {
+		throttle := r.Method == http.MethodPut && puts.Add(1) == 2
+		if throttle {
+			_, _ = io.Copy(io.Discard, r.Body)
+			http.Error(w, "<Error><Code>SlowDown</Code></Error>", http.StatusServiceUnavailable)
+		}
+		return throttle
+	})("bucket").(*store)
+	s.maxSinglePut = 1
+	data := strings.Repeat("0123456", partBytes/7+100)
+	size := int64(len(data))
+	check(t, s.Put(t.Context(), "a/1", strings.NewReader(data), size))
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	if s.Put(ctx, "a/1", io.MultiReader(strings.NewReader(data[1:]), cancelling(cancel)), size) == nil {
+		t.Error("an incomplete object was accepted")
+	}
+	if got, err := get(t, s, "a/1", 0, size+1); got != data || puts.Load() != 4 {
+		t.Errorf("got %d of %d bytes after %d parts: %v", len(got), size, puts.Load(), err)
+	}
+	left, err := s.client.ListMultipartUploads(t.Context(), "bucket", "", "", "", "", 10)
+	if err != nil || len(left.Uploads) > 0 {
+		t.Errorf("%d uploads are left: %v", len(left.Uploads), err)
+	}
+}
