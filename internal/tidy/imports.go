@@ -9,80 +9,115 @@ import (
 // module is the prefix of all import paths of the project.
 const module = "chorale/"
 
-// mayImport lists what each top-level directory may import, lowest layer first. Each may also
-// import its own packages. Tests may import anything.
-var mayImport = map[string][]string{
-	"topic":     {},
-	"retention": {"topic", "internal/strictjson"},
-	"access":    {"topic", "internal/strictjson"},
-	"message":   {},
-	"disk":      {},
+// layers lists every package, lowest layer first. A package may import only those on earlier rows.
+// Tests may import anything.
+var layers = [][]string{
+	{"api"},
+	{"internal/bom", "internal/memory", "internal/pace", "internal/strictjson", "internal/tidy", "internal/wait"},
+	{"internal/message", "internal/topic"},
+	{"internal/access", "internal/certs", "internal/disk", "internal/retention", "internal/tsv"},
+	{"internal/verify"},
 
-	"tip":      {"topic", "message", "internal/memory"},
-	"segments": {"topic", "message", "disk", "internal/memory"},
+	{"segments/format", "segments/objects", "tip/radix"},
+	{"segments/manifest", "segments/objects/faulty", "segments/objects/s3"},
+	{"segments/files"},
+	{"segments/objects/cold", "segments/scan"},
+	{"client", "segments", "tip"},
 
-	"membership": {"topic", "message", "disk", "tip", "segments", "raftfsm"},
-	"api":        {},
-	"certs":      {"api", "internal/bom"},
-	"raftfsm":    {"access", "topic", "retention", "message", "disk", "tip", "segments", "internal/strictjson"},
-	"recovery":   {"topic", "retention", "message", "disk", "tip", "segments"},
-	"objects":    {"message", "disk", "segments"},
-	"compactor":  {"topic", "retention", "message", "disk", "segments"},
+	{"raftfsm/frames", "raftfsm/members"},
+	{"compactor", "membership", "raftfsm"},
+	{"compactor/layout", "membership/voters"},
 
-	"node":   {"objects", "access", "topic", "retention", "message", "disk", "tip", "segments", "membership", "api", "certs", "raftfsm", "recovery", "compactor", "internal/memory", "internal/pace", "internal/verify"},
-	"client": {"api", "message", "topic", "retention", "internal/verify"},
-	"backup": {"objects", "disk", "segments", "raftfsm"},
+	{"node/budget", "node/compression", "node/consensus/raftlog/wal", "node/recovery", "node/repair"},
+	{"node/backup", "node/consensus/raftlog", "node/leader/expiry", "node/monitor/traces"},
+	{"node/service/quota", "node/service/share", "node/transport/handshake", "node/transport/secure"},
+	{"node/replica"},
+	{"node/datadir", "node/monitor", "node/peers"},
+	{"node/rpc", "node/web", "node/web/console"},
+	{"node"},
 
-	"clients": {},
-	"deploy":  {},
+	{"jepsen/history", "jepsen/procs"},
+	{"jepsen/check/model"},
+	{"jepsen/check"},
+	{"jepsen/check/judge"},
+	{"jepsen/chaos/admin", "jepsen/chaos/faultfs", "jepsen/chaos/netns", "jepsen/chaos/wallclock"},
+	{"jepsen/chaos/report", "jepsen/chaos/scenario", "jepsen/chaos/traffic"},
+	{"jepsen/chaos/testbed"},
+	{"jepsen/chaos/faults"},
+	{"jepsen/sim/fixed", "jepsen/sim/ledger", "jepsen/sim/power", "jepsen/sim/wire"},
+	{"docs/doctest", "jepsen/chaos", "jepsen/siege", "jepsen/sim"},
 
-	"bench": {"topic", "message", "disk", "tip", "segments", "objects", "compactor", "api", "client", "internal/tsv", "internal/procs"},
-	"cmd":   {"objects", "topic", "retention", "message", "disk", "segments", "compactor", "api", "certs", "node", "client", "backup", "bench", "jepsen", "internal/tsv", "internal/bom"},
-
-	"jepsen":              {"api", "client", "message", "topic", "internal/tsv", "internal/procs"},
-	everywhere:            {},
-	"internal/memory":     {},
-	"internal/pace":       {},
-	"internal/strictjson": {},
-	"internal/bom":        {},
-	"internal/tidy":       {},
-	"internal/verify":     {"api", "message", "topic", "retention"},
-	"internal/container":  {},
-	"internal/doctest":    {"internal/procs"},
-	"internal/tsv":        {"topic", "internal/bom"},
-	"internal/procs":      {"api", "certs", "client", "disk"},
-	"internal/demo":       {"api", "client", "message", "topic", "internal/tsv", "internal/procs"},
+	{"cmd/bench/laps", "cmd/bench/load", "cmd/bench/scaling", "cmd/bench/tipbench", "cmd/internal/cli"},
+	{"cmd/bench", "cmd/bench/compare", "cmd/bench/history", "cmd/bench/splits"},
+	{"cmd/chorale", "cmd/chorale-chaos", "cmd/demo"},
 }
 
-// everywhere is the package that all directories may import.
-const everywhere = "internal/wait"
+// server has the folders with the code of a node.
+var server = []string{"tip", "segments", "raftfsm", "compactor", "membership", "node"}
 
-// The simulation runs whole nodes inside the test process, so it may import anything.
-const simulation = "jepsen/sim/"
+// bans lists imports that are forbidden although they point down. A name includes the packages below it.
+var bans = []struct {
+	in, imports []string
+	reason      string
+}{
+	{
+		in:      []string{"client"},
+		imports: append([]string{"internal/access", "internal/disk"}, server...),
+		reason:  "the client stays light",
+	},
+	{
+		in:      server,
+		imports: []string{"client"},
+		reason:  "nodes reach each other through node/peers",
+	},
+	{
+		in:      []string{"tip", "segments", "raftfsm", "compactor", "membership", "node/recovery"},
+		imports: []string{"api"},
+		reason:  "storage and replication don't depend on the protocol",
+	},
+	{
+		in:      []string{"tip"},
+		imports: []string{"segments", "internal/disk"},
+		reason:  "the tip is only in memory",
+	},
+	{
+		in:      []string{"jepsen/chaos", "jepsen/check", "jepsen/history", "jepsen/procs", "jepsen/siege"},
+		imports: server,
+		reason:  "it tests a cluster from the outside",
+	},
+}
 
-// topOf returns the top-level directory of a path. For paths in internal, it includes the subdirectory.
-func topOf(path string) string {
-	parts := strings.SplitN(path, "/", 3)
-	if parts[0] == "internal" && len(parts) > 1 {
-		return parts[0] + "/" + parts[1]
-	}
-	return parts[0]
+// within reports whether a package is one of the given ones, or below one of them.
+func within(pkg string, roots ...string) bool {
+	return slices.ContainsFunc(roots, func(root string) bool {
+		return pkg == root || strings.HasPrefix(pkg, root+"/")
+	})
+}
+
+// layerOf returns the row of a package in layers, or -1.
+func layerOf(pkg string) int {
+	return slices.IndexFunc(layers, func(row []string) bool { return slices.Contains(row, pkg) })
 }
 
 func (t *tree) checkImports(f file) {
-	allowed, known := mayImport[f.top]
-	if !known {
-		t.reportAt(f.path, "directory %q is missing from the import table (internal/tidy/imports.go)", f.top)
+	if f.test {
 		return
 	}
-	if f.test || strings.HasPrefix(f.path, simulation) {
+	layer := layerOf(f.pkg)
+	if layer < 0 {
+		t.reportAt(f.path, "package %s is missing from the layers in internal/tidy/imports.go", f.pkg)
 		return
 	}
 	for _, spec := range f.ast.Imports {
 		path, _ := strconv.Unquote(spec.Path.Value)
 		path, own := strings.CutPrefix(path, module)
-		if top := topOf(path); own && top != f.top && top != everywhere && !slices.Contains(allowed, top) {
-			t.report(spec.Pos(), "%s must not import %s: see the import table (internal/tidy/imports.go)", f.top, top)
+		if own && layerOf(path) >= layer {
+			t.report(spec.Pos(), "%s must not import %s: see the layers in internal/tidy/imports.go", f.pkg, path)
+		}
+		for _, ban := range bans {
+			if within(f.pkg, ban.in...) && within(path, ban.imports...) {
+				t.report(spec.Pos(), "%s must not import %s: %s", f.pkg, path, ban.reason)
+			}
 		}
 	}
 }

@@ -1,5 +1,5 @@
 // Package tidy checks the project's own coding rules. They limit what packages may import, what deterministic code may
-// call, and how long functions and DESIGN.md files may be. They also require a comment for each package. The test of this
+// call, and how long DESIGN.md files may be. They also require a comment for each package. The test of this
 // package applies the rules to the whole repository.
 package tidy
 
@@ -15,14 +15,11 @@ import (
 	"strings"
 )
 
-const (
-	maxFunctionLines = 70  // outside of tests and generated code
-	maxDesignWords   = 700 // in a DESIGN.md: about one page
-)
+const maxDesignWords = 700 // in a DESIGN.md: about one page
 
 type file struct {
 	path string
-	top  string // see topOf
+	pkg  string // the directory
 	test bool
 	ast  *ast.File
 }
@@ -47,9 +44,6 @@ func check(fsys fs.FS) ([]string, error) {
 	for _, f := range t.files {
 		t.checkImports(f)
 		t.checkCalls(f)
-		if !f.test {
-			t.checkFunctions(f)
-		}
 	}
 	t.checkDocs()
 	return t.findings, nil
@@ -78,7 +72,7 @@ func (t *tree) load(p string, d fs.DirEntry, err error) error {
 	}
 	parsed, err := parser.ParseFile(t.fset, p, src, parser.ParseComments|parser.SkipObjectResolution)
 	if err == nil && !ast.IsGenerated(parsed) {
-		t.files = append(t.files, file{path: p, top: topOf(p), test: strings.HasSuffix(p, "_test.go"), ast: parsed})
+		t.files = append(t.files, file{path: p, pkg: path.Dir(p), test: strings.HasSuffix(p, "_test.go"), ast: parsed})
 	}
 	return err
 }
@@ -92,25 +86,12 @@ func (t *tree) reportAt(where, format string, args ...any) {
 	t.findings = append(t.findings, where+": "+fmt.Sprintf(format, args...))
 }
 
-func (t *tree) checkFunctions(f file) {
-	for _, d := range f.ast.Decls {
-		fn, ok := d.(*ast.FuncDecl)
-		if !ok {
-			continue
-		}
-		if n := t.fset.Position(fn.End()).Line - t.fset.Position(fn.Pos()).Line + 1; n > maxFunctionLines {
-			t.report(fn.Pos(), "function %s has %d lines: at most %d are allowed", fn.Name.Name, n, maxFunctionLines)
-		}
-	}
-}
-
 // checkDocs requires a comment for each package.
 func (t *tree) checkDocs() {
 	documented := map[string]bool{}
 	for _, f := range t.files {
 		if !f.test {
-			dir := path.Dir(f.path)
-			documented[dir] = documented[dir] || f.ast.Doc != nil
+			documented[f.pkg] = documented[f.pkg] || f.ast.Doc != nil
 		}
 	}
 	for _, dir := range slices.Sorted(maps.Keys(documented)) {

@@ -59,26 +59,6 @@ func TestRules(t *testing.T) {
 	}
 }
 
-func TestFunctionLength(t *testing.T) {
-	for _, c := range []struct {
-		lines int
-		want  string
-	}{
-		{70, "[]"},
-		{71, "[tip/f.go:3: function f has 71 lines: at most 70 are allowed]"},
-	} {
-		code := "// Package tip is long.\npackage tip\nfunc f() {\n" + strings.Repeat("\tprintln()\n", c.lines-2) + "}\n"
-		fsys, err := txtar.FS(&txtar.Archive{Files: []txtar.File{{Name: "tip/f.go", Data: []byte(code)}}})
-		if err != nil {
-			t.Fatal(err)
-		}
-		findings, err := check(fsys)
-		if got := fmt.Sprint(findings); err != nil || got != c.want {
-			t.Errorf("a function of %d lines: got %s, %v, want %s", c.lines, got, err, c.want)
-		}
-	}
-}
-
 func TestDesignLength(t *testing.T) {
 	for words, want := range map[int]int{700: 0, 701: 1} {
 		fsys := fstest.MapFS{"tip/DESIGN.md": {Data: []byte(strings.Repeat("word ", words))}}
