@@ -10,6 +10,7 @@ import (
 	"chorale/internal/message"
 	"chorale/jepsen/history"
 	"chorale/jepsen/sim/ledger"
+	"chorale/node/replica"
 	"chorale/raftfsm"
 )
 
@@ -135,7 +136,7 @@ func (p *publisher) send(ctx context.Context, units []outgoing) *flying {
 		case <-f.answered:
 		}
 	}()
-	node.replica.Submit(calls, batch, f.answer)
+	node.replica.Submit(calls, replica.Root, batch, f.answer)
 	return f
 }
 

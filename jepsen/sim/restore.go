@@ -155,7 +155,7 @@ func checkRestored(ctx context.Context, node *replica.Replica, store *faulty.Sto
 	var b message.Builder
 	b.Add(0, message.Entry{Topic: restoredID})
 	answer := make(chan error, 1)
-	node.Submit(ctx, b.Encode(nil, message.ProducerID{}), func(_ []raftfsm.Outcome, err error) { answer <- err })
+	node.Submit(ctx, replica.Root, b.Encode(nil, message.ProducerID{}), func(_ []raftfsm.Outcome, err error) { answer <- err })
 	if err := <-answer; err != nil {
 		return fmt.Errorf("publish to the new cluster: %w", err)
 	}

@@ -34,7 +34,9 @@ type pendingBatch struct {
 }
 
 // Submit implements replica.Peers.
-func (p *Peers) Submit(ctx context.Context, leader raft.ServerID, batch []byte, done func([]raftfsm.Outcome, error)) {
+func (p *Peers) Submit(
+	ctx context.Context, leader raft.ServerID, by replica.Publisher, batch []byte, done func([]raftfsm.Outcome, error),
+) {
 	n, err := p.peer(leader)
 	if err != nil {
 		done(nil, err)
@@ -46,7 +48,6 @@ func (p *Peers) Submit(ctx context.Context, leader raft.ServerID, batch []byte, 
 	}
 	defer n.sending.Release(1)
 	// Copy the batch first. Once it is registered, a failing stream can call done at any time, and the caller then reuses the batch.
-	by := replica.PublisherOf(ctx)
 	frame := &api.BatchFrame{Batch: mem.Copy(batch, api.Buffers), TokenID: uint64(by.ID), TokenHash: by.Hash}
 	defer frame.Release()
 	s, ok := n.stream, false

@@ -109,7 +109,7 @@ type result struct {
 func submit(p *Peers, leader raft.ServerID, count int) []result {
 	results := make(chan result, count)
 	for i := range count {
-		p.Submit(context.Background(), leader, fmt.Appendf(nil, "batch %d", i), func(o []raftfsm.Outcome, err error) { results <- result{o, err} })
+		p.Submit(context.Background(), leader, replica.Root, fmt.Appendf(nil, "batch %d", i), func(o []raftfsm.Outcome, err error) { results <- result{o, err} })
 	}
 	out := make([]result, count)
 	for i := range out {
@@ -200,7 +200,7 @@ func TestForwardReleasesBatch(t *testing.T) {
 	}})
 	batch, failed := make([]byte, 1<<20), make(chan error, 1)
 	for range 100 {
-		p.Submit(context.Background(), "a", batch, func(_ []raftfsm.Outcome, err error) {
+		p.Submit(context.Background(), "a", replica.Root, batch, func(_ []raftfsm.Outcome, err error) {
 			batch[0]++
 			failed <- err
 		})
@@ -237,7 +237,7 @@ func TestClose(t *testing.T) {
 		return err
 	}})
 	var got error
-	p.Submit(context.Background(), "a", []byte("x"), func(_ []raftfsm.Outcome, err error) { got = err })
+	p.Submit(context.Background(), "a", replica.Root, []byte("x"), func(_ []raftfsm.Outcome, err error) { got = err })
 	<-arrived
 	p.Close()
 	if !errors.Is(got, replica.ErrUnknown) {
@@ -309,14 +309,14 @@ func TestSubmitIsCancelled(t *testing.T) {
 	// The sender blocks, because this is more than the connection buffers.
 	senders.Go(func() {
 		for range 64 {
-			p.Submit(t.Context(), "a", make([]byte, 1<<20), func([]raftfsm.Outcome, error) {})
+			p.Submit(t.Context(), "a", replica.Root, make([]byte, 1<<20), func([]raftfsm.Outcome, error) {})
 		}
 	})
 	for range 100 {
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		answered := make(chan error, 1)
-		p.Submit(ctx, "a", []byte("x"), func(_ []raftfsm.Outcome, err error) { answered <- err })
+		p.Submit(ctx, "a", replica.Root, []byte("x"), func(_ []raftfsm.Outcome, err error) { answered <- err })
 		if err := <-answered; !errors.Is(err, replica.ErrUnavailable) {
 			t.Fatalf("a cancelled batch ended with %v", err)
 		}

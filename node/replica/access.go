@@ -22,26 +22,34 @@ func (r *Replica) Usage() []raftfsm.Usage {
 	return all
 }
 
-type publisherKey struct{}
-
-// WithPublisher returns a context for Submit and SubmitLocal. The leader refuses the batch if the credential is no longer
-// valid. A follower can't decide that, because it may not have applied a revocation yet.
-func WithPublisher(ctx context.Context, c access.Credential) context.Context {
-	return context.WithValue(ctx, publisherKey{}, c)
+// Publisher identifies the token that publishes a batch. The leader refuses the batch if the token is no longer valid.
+// A follower can't decide that, because it may not have applied a revocation yet.
+//
+// Unlike that of access.Credential, the zero value is nobody. So a batch that has lost its publisher is refused.
+type Publisher struct {
+	ID   access.ID
+	Hash string
 }
 
-// PublisherOf returns the credential that WithPublisher has stored in ctx. The default is the credential of access.Root.
-func PublisherOf(ctx context.Context) access.Credential {
-	c, _ := ctx.Value(publisherKey{}).(access.Credential)
-	return c
+// Root is the Publisher for access.Root, which has no secret.
+var Root = Publisher{ID: access.Root.ID, Hash: "root"}
+
+// PublisherFor returns the Publisher for a token.
+func PublisherFor(t *access.Token) Publisher {
+	if t == access.Root {
+		return Root
+	}
+	return Publisher(t.Credential())
 }
 
 // checkPublisher returns an error if the publisher's token was revoked or rotated, or has expired. The error wraps
 // ErrUnavailable, so that the client tries another node. That node then refuses the token and tells the client why.
-func (r *Replica) checkPublisher(ctx context.Context) error {
+func (r *Replica) checkPublisher(by Publisher) error {
 	p, _ := r.Policy()
-	switch t := p.ByCredential(PublisherOf(ctx)); {
-	case t == nil:
+	switch t := p.ByID(by.ID); {
+	case by == Publisher{}:
+		return fmt.Errorf("%w: the batch names no publisher", ErrInvalid)
+	case t == nil || PublisherFor(t) != by:
 		return fmt.Errorf("%w: the token was revoked, or its secret was replaced", ErrUnavailable)
 	case t.Expires != 0 && t.Expired(r.Now().UnixNano()):
 		return fmt.Errorf("%w: the token has expired", ErrUnavailable)

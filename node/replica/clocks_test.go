@@ -180,13 +180,25 @@ func TestLeaderChecksExpiry(t *testing.T) {
 			t.Fatal(err)
 		}
 		p, _ := r.Policy()
-		ctx, result := WithPublisher(c.t.Context(), p.ByCertificate("a").Credential()), make(chan error, 1)
+		by, result := PublisherFor(p.ByCertificate("a")), make(chan error, 1)
+		done := func(_ []raftfsm.Outcome, err error) { result <- err }
 		for _, want := range []error{nil, ErrUnavailable} {
-			r.SubmitLocal(ctx, batchOf(message.ProducerID{}, 0, "a", "x"), func(_ []raftfsm.Outcome, err error) { result <- err })
+			r.SubmitLocal(c.t.Context(), by, batchOf(message.ProducerID{}, 0, "a", "x"), done)
 			if err := <-result; !errors.Is(err, want) {
 				t.Errorf("got %v, want %v", err, want)
 			}
 			pass(time.Second)
+		}
+	})
+}
+
+func TestBatchWithoutPublisherIsRefused(t *testing.T) {
+	inBubble(t, 1, nil, func(c *cluster) {
+		result := make(chan error, 1)
+		done := func(_ []raftfsm.Outcome, err error) { result <- err }
+		c.leader().replica.SubmitLocal(c.t.Context(), Publisher{}, batchOf(message.ProducerID{}, 0, "a", "x"), done)
+		if err := <-result; !errors.Is(err, ErrInvalid) {
+			t.Errorf("got %v, want %v", err, ErrInvalid)
 		}
 	})
 }

@@ -288,10 +288,12 @@ func (n *testNode) stop() error {
 }
 
 // Submit implements Peers.
-func (n *testNode) Submit(ctx context.Context, leader raft.ServerID, batch []byte, done func([]raftfsm.Outcome, error)) {
+func (n *testNode) Submit(
+	ctx context.Context, leader raft.ServerID, by Publisher, batch []byte, done func([]raftfsm.Outcome, error),
+) {
 	for _, m := range n.c.nodes {
 		if m.id == leader && m.replica != nil {
-			m.replica.SubmitLocal(ctx, batch, done)
+			m.replica.SubmitLocal(ctx, by, batch, done)
 			return
 		}
 	}
@@ -420,7 +422,7 @@ func (n *testNode) publish(batch []byte) ([]raftfsm.Outcome, error) {
 		err      error
 	}
 	answers := make(chan answer, 1)
-	n.replica.Submit(context.Background(), batch, func(o []raftfsm.Outcome, err error) { answers <- answer{o, err} })
+	n.replica.Submit(context.Background(), Root, batch, func(o []raftfsm.Outcome, err error) { answers <- answer{o, err} })
 	a := <-answers
 	return a.outcomes, a.err
 }

@@ -84,7 +84,7 @@ func TestPublishersWaitForFiles(t *testing.T) {
 			}
 			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 			answers := make(chan error, 1)
-			leader.replica.Submit(ctx, batchOf(message.ProducerID{}, 0, "a", strings.Repeat("x", 100)), func(_ []raftfsm.Outcome, err error) { answers <- err })
+			leader.replica.Submit(ctx, Root, batchOf(message.ProducerID{}, 0, "a", strings.Repeat("x", 100)), func(_ []raftfsm.Outcome, err error) { answers <- err })
 			err = <-answers
 			cancel()
 			synctest.Wait() // until what was cut is built

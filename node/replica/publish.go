@@ -48,7 +48,7 @@ func (e *PayloadError) Error() string { return e.Text }
 // The callback "done" is called exactly once and must not block. The caller must not change the batch until the callback
 // runs. One goroutine's batches are answered in order, except that a refusal can overtake earlier results. Errors wrap
 // ErrInvalid, ErrUnavailable or ErrUnknown.
-func (r *Replica) Submit(ctx context.Context, batch []byte, done func([]raftfsm.Outcome, error)) {
+func (r *Replica) Submit(ctx context.Context, by Publisher, batch []byte, done func([]raftfsm.Outcome, error)) {
 	largest, done := r.accept(ctx, batch, done)
 	if done == nil {
 		return
@@ -56,16 +56,16 @@ func (r *Replica) Submit(ctx context.Context, batch []byte, done func([]raftfsm.
 	r.awaitCompaction(ctx)
 	switch leader, local := r.awaitLeader(ctx); {
 	case local:
-		r.propose(ctx, batch, largest, done)
+		r.propose(ctx, by, batch, largest, done)
 	case leader == "":
 		done(nil, errNoLeader)
 	default:
-		r.env.Peers.Submit(ctx, leader, batch, done)
+		r.env.Peers.Submit(ctx, leader, by, batch, done)
 	}
 }
 
 // SubmitLocal is like Submit, but fails with ErrNotLeader instead of forwarding the batch.
-func (r *Replica) SubmitLocal(ctx context.Context, batch []byte, done func([]raftfsm.Outcome, error)) {
+func (r *Replica) SubmitLocal(ctx context.Context, by Publisher, batch []byte, done func([]raftfsm.Outcome, error)) {
 	largest, done := r.accept(ctx, batch, done)
 	if done == nil {
 		return
@@ -74,7 +74,7 @@ func (r *Replica) SubmitLocal(ctx context.Context, batch []byte, done func([]raf
 		done(nil, ErrNotLeader)
 		return
 	}
-	r.propose(ctx, batch, largest, done)
+	r.propose(ctx, by, batch, largest, done)
 }
 
 // accept checks a batch and reserves room for it in the queue. It returns a callback that frees the room and then calls
@@ -137,7 +137,9 @@ func check(batch []byte) (largest payload, err error) {
 }
 
 // propose gives a batch to the committer if this leader has room for it.
-func (r *Replica) propose(ctx context.Context, batch []byte, largest payload, done func([]raftfsm.Outcome, error)) {
+func (r *Replica) propose(
+	ctx context.Context, by Publisher, batch []byte, largest payload, done func([]raftfsm.Outcome, error),
+) {
 	if limit := int(r.fsm.Settings().PayloadLimit); largest.bytes > limit {
 		done(nil, fmt.Errorf("%w: %w", ErrInvalid, newPayloadError(largest, limit)))
 		return
@@ -154,7 +156,7 @@ func (r *Replica) propose(ctx context.Context, batch []byte, largest payload, do
 		done(nil, err)
 		return
 	}
-	if err := r.checkPublisher(ctx); err != nil {
+	if err := r.checkPublisher(by); err != nil {
 		done(nil, err)
 		return
 	}

@@ -60,9 +60,8 @@ type Environment struct {
 type Peers interface {
 	// Submit calls SubmitLocal on the leader, and passes the answer to the callback "done" exactly once. If a batch definitely
 	// didn't reach the leader, it fails with ErrUnavailable. Other unanswered batches fail with ErrUnknown. Batches sent to the
-	// same node keep their order. The caller must not change the batch until the callback runs. Submit must pass
-	// PublisherOf(ctx) to the leader.
-	Submit(ctx context.Context, leader raft.ServerID, batch []byte, done func([]raftfsm.Outcome, error))
+	// same node keep their order. The caller must not change the batch until the callback runs.
+	Submit(ctx context.Context, leader raft.ServerID, by Publisher, batch []byte, done func([]raftfsm.Outcome, error))
 	repair.Peers
 	// Health returns the status of another node. If the caller is the leader, the call also carries the cluster's time.
 	Health(ctx context.Context, id raft.ServerID, leader voters.SentClock) (voters.Health, error)

@@ -111,7 +111,7 @@ func TestOrder(t *testing.T) {
 			const batches = 500
 			done := make(chan uint64, batches)
 			for i := range batches {
-				n.replica.Submit(context.Background(), batchOf(message.ProducerID{}, 0, string(n.id), fmt.Sprint(i)), func(o []raftfsm.Outcome, err error) {
+				n.replica.Submit(context.Background(), Root, batchOf(message.ProducerID{}, 0, string(n.id), fmt.Sprint(i)), func(o []raftfsm.Outcome, err error) {
 					if err != nil {
 						t.Error(err)
 						o = make([]raftfsm.Outcome, 1)
@@ -210,10 +210,10 @@ func TestCutOff(t *testing.T) {
 		leader.isolate()
 		big := batchOf(message.ProducerID{}, 0, "a", strings.Repeat("x", 3000))
 		answered := make(chan error, 2)
-		leader.replica.Submit(context.Background(), big, func(_ []raftfsm.Outcome, err error) { answered <- err })
+		leader.replica.Submit(context.Background(), Root, big, func(_ []raftfsm.Outcome, err error) { answered <- err })
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Millisecond)
 		defer cancel()
-		leader.replica.Submit(ctx, big, func(_ []raftfsm.Outcome, err error) { answered <- err })
+		leader.replica.Submit(ctx, Root, big, func(_ []raftfsm.Outcome, err error) { answered <- err })
 		if err := <-answered; !errors.Is(err, ErrUnavailable) || !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("a full queue: got %v", err)
 		}
@@ -415,7 +415,7 @@ func TestProducer(t *testing.T) {
 
 func (n *testNode) publishLocal(batch []byte) (out []raftfsm.Outcome, err error) {
 	done := make(chan struct{})
-	n.replica.SubmitLocal(context.Background(), batch, func(o []raftfsm.Outcome, e error) {
+	n.replica.SubmitLocal(context.Background(), Root, batch, func(o []raftfsm.Outcome, e error) {
 		out, err = o, e
 		close(done)
 	})

@@ -90,8 +90,8 @@ func (s *Server) receive(stream grpc.ServerStream, pending chan<- chan *api.Publ
 			return ctx.Err()
 		}
 		start, id, bytes := time.Now(), frame.ID, len(frame.BatchBytes())
-		by := replica.WithPublisher(ctx, access.Credential{ID: access.ID(frame.TokenID), Hash: frame.TokenHash})
-		throttled := s.submit(by, frame.BatchBytes(), true, func(outcomes []raftfsm.Outcome, err error) {
+		by := replica.Publisher{ID: access.ID(frame.TokenID), Hash: frame.TokenHash}
+		throttled := s.submit(ctx, by, frame.BatchBytes(), true, func(outcomes []raftfsm.Outcome, err error) {
 			frame.Release()
 			r := publishResponse(id, outcomes, err)
 			s.metrics.published(bytes, time.Since(start), r.Error)
@@ -104,12 +104,12 @@ func (s *Server) receive(stream grpc.ServerStream, pending chan<- chan *api.Publ
 	}
 }
 
-// submit publishes a batch for the caller. See replica.Replica.Submit. The publisher's credential in ctx is used only if
+// submit publishes a batch for the caller. See replica.Replica.Submit. The given publisher is used only if
 // another node has forwarded the batch. Otherwise submit uses the caller's own credential. It reports whether a rate
 // quota has refused the batch. See admitBatch for the argument "splits".
-func (s *Server) submit(ctx context.Context, batch []byte, splits bool, done func([]raftfsm.Outcome, error)) (throttled bool) {
+func (s *Server) submit(ctx context.Context, by replica.Publisher, batch []byte, splits bool, done func([]raftfsm.Outcome, error)) (throttled bool) {
 	if forwarded(ctx) {
-		s.Replica.SubmitLocal(ctx, batch, s.Traces.Publish("commit", batch, done))
+		s.Replica.SubmitLocal(ctx, by, batch, s.Traces.Publish("commit", batch, done))
 		return false
 	}
 	traced := s.Traces.Publish("publish", batch, done)
@@ -127,7 +127,7 @@ func (s *Server) submit(ctx context.Context, batch []byte, splits bool, done fun
 		traced(nil, err)
 		return false
 	}
-	s.Replica.Submit(replica.WithPublisher(ctx, callerOf(ctx).Credential()), batch, shared)
+	s.Replica.Submit(ctx, replica.PublisherFor(callerOf(ctx).Token), batch, shared)
 	return false
 }
 

@@ -24,7 +24,7 @@ func (s *Server) Send(ctx context.Context, q *api.SendRequest) (*api.SendRespons
 	}
 	var response *api.PublishResponse
 	start, done := time.Now(), make(chan error, 1)
-	s.submit(ctx, batch, false, func(outcomes []raftfsm.Outcome, err error) {
+	s.submit(ctx, replica.Publisher{}, batch, false, func(outcomes []raftfsm.Outcome, err error) {
 		response = publishResponse(0, outcomes, err)
 		s.metrics.published(len(batch), time.Since(start), response.Error)
 		done <- err

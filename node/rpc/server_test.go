@@ -62,7 +62,7 @@ type rig struct {
 // noPeers implements replica.Peers for a node that is alone.
 type noPeers struct{}
 
-func (noPeers) Submit(_ context.Context, _ raft.ServerID, _ []byte, done func([]raftfsm.Outcome, error)) {
+func (noPeers) Submit(_ context.Context, _ raft.ServerID, _ replica.Publisher, _ []byte, done func([]raftfsm.Outcome, error)) {
 	done(nil, replica.ErrUnavailable)
 }
 func (noPeers) Others() []raft.ServerID { return nil }
@@ -184,7 +184,7 @@ func batch(payload string, topics ...string) []byte {
 func (r *rig) publish(payload string, topics ...string) {
 	r.t.Helper()
 	done := make(chan error, 1)
-	r.replica.Submit(r.t.Context(), batch(payload, topics...), func(_ []raftfsm.Outcome, err error) { done <- err })
+	r.replica.Submit(r.t.Context(), replica.Root, batch(payload, topics...), func(_ []raftfsm.Outcome, err error) { done <- err })
 	if err := <-done; err != nil {
 		r.t.Fatal(err)
 	}
