@@ -17,6 +17,7 @@ import (
 	"chorale/compactor"
 	"chorale/internal/certs"
 	"chorale/internal/message"
+	"chorale/node/consensus"
 	"chorale/node/datadir"
 	"chorale/node/monitor/traces"
 	"chorale/node/repair"
@@ -124,7 +125,7 @@ func DefaultConfig() Config {
 		LogLevel:   "info",
 		FairShare:  true,
 
-		ElectionTimeout: replica.RaftConfig().ElectionTimeout,
+		ElectionTimeout: consensus.DefaultConfig().ElectionTimeout,
 		ShutdownTimeout: 10 * time.Second,
 
 		Version: "unknown",
@@ -302,7 +303,7 @@ func span(key string, min, max int64) string {
 // raft returns Raft's configuration. The leader's lease is a little shorter than the election timeout. So a leader that has
 // lost its majority steps down shortly before the other nodes replace it.
 func (c Config) raft() *raft.Config {
-	r := replica.RaftConfig()
+	r := consensus.DefaultConfig()
 	r.LeaderLeaseTimeout += c.ElectionTimeout - r.ElectionTimeout
 	r.HeartbeatTimeout, r.ElectionTimeout = c.ElectionTimeout, c.ElectionTimeout
 	return r

@@ -28,9 +28,11 @@ var layers = [][]string{
 	{"compactor", "membership", "raftfsm"},
 	{"compactor/layout", "membership/voters"},
 
+	{"node/failure"},
 	{"node/budget", "node/compression", "node/consensus/raftlog/wal", "node/recovery", "node/repair"},
 	{"node/backup", "node/consensus/raftlog", "node/leader/expiry", "node/monitor/traces"},
 	{"node/service/quota", "node/service/share", "node/transport/handshake", "node/transport/secure"},
+	{"node/consensus"},
 	{"node/replica"},
 	{"node/datadir", "node/monitor", "node/peers"},
 	{"node/rpc", "node/web", "node/web/console"},

@@ -67,3 +67,13 @@ func (s Signal) Notify() {
 	default:
 	}
 }
+
+// Closed reports whether c is closed, without blocking. Nothing must ever be sent on c.
+func Closed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}

@@ -20,6 +20,7 @@ import (
 	"chorale/jepsen/sim/ledger"
 	"chorale/jepsen/sim/power"
 	"chorale/jepsen/sim/wire"
+	"chorale/node/consensus"
 	"chorale/node/consensus/raftlog"
 	"chorale/node/consensus/raftlog/wal"
 	"chorale/node/peers"
@@ -385,7 +386,7 @@ func (m *machine) ended(err error) {
 		m.take()
 		return
 	}
-	if m.excused.Load() || errors.Is(err, raftlog.ErrStartAgain) || errors.Is(err, replica.ErrTransferStuck) {
+	if m.excused.Load() || errors.Is(err, raftlog.ErrStartAgain) || errors.Is(err, consensus.ErrTransferStuck) {
 		m.c.note("%s ended by itself: %v", m.name, err)
 		m.c.saw("a node ended by itself")
 		m.disk.ClearFaults()

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"chorale/compactor"
+	"chorale/node/consensus"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 )
@@ -124,7 +125,7 @@ func (p plan) withStandbys(rng *rand.Rand) plan {
 // settings returns a node's settings. The sizes are tiny, so that messages constantly move from memory to files. Raft keeps
 // so few entries that a follower needs a snapshot after an outage.
 func (p plan) settings(name string) replica.Settings {
-	c := replica.RaftConfig()
+	c := consensus.DefaultConfig()
 	c.CommitTimeout = 20 * time.Millisecond
 	c.SnapshotInterval = 500 * time.Millisecond
 	c.SnapshotThreshold = p.threshold

@@ -123,13 +123,14 @@ func (r *Voters) Transfer(ctx context.Context, id raft.ServerID) (raft.ServerID,
 	to, err := r.transfer(ctx, id)
 	if errors.Is(err, raft.ErrNotLeader) { // an attempt that seemed to fail has succeeded after all
 		err = wait.Retry(ctx, retryEvery, func() error {
-			if _, to = r.Raft().LeaderWithID(); to == "" {
+			to = r.Raft.Elected()
+			if to == "" {
 				return errors.New("no leader has been elected yet")
 			}
 			return nil
 		})
 	}
-	if now := r.Raft(); to != "" && err != nil && now != nil && now.State() == raft.Leader && ctx.Err() == nil {
+	if to != "" && err != nil && r.Raft.IsElected() && ctx.Err() == nil {
 		return to, &Refusal{ReasonBehind, fmt.Sprintf(
 			"node %s still leads, because node %s did not take over: %v. Wait until that node has caught up (see chorale members list), or choose another one", r.ID, to, err)}
 	}
@@ -139,13 +140,13 @@ func (r *Voters) Transfer(ctx context.Context, id raft.ServerID) (raft.ServerID,
 // begin is like lock, but returns an error if this node doesn't lead. It also waits for an abandoned change, so that the caller's
 // checks see that change.
 func (r *Voters) begin(ctx context.Context) (unlock func(), err error) {
-	if err := r.Serves(); err != nil {
+	if err := r.Raft.CheckLeader(); err != nil {
 		return nil, err
 	}
 	if unlock, err = r.lock(ctx); err != nil || !r.unsettled {
 		return unlock, err
 	}
-	if _, err := r.Command(ctx, nil); err != nil {
+	if _, err := r.Raft.Commit(ctx, nil); err != nil {
 		unlock()
 		return nil, err
 	}
@@ -189,7 +190,7 @@ func (r *Voters) checkNow(ctx context.Context, check func(view) error) error {
 
 // commit adds a change to the Raft log. The caller holds the lock.
 func (r *Voters) commit(ctx context.Context, c members.Change) error {
-	result, err := r.Command(ctx, raftfsm.Encode(c))
+	result, err := r.Raft.Commit(ctx, raftfsm.Encode(c))
 	if err != nil {
 		r.unsettled = true
 		return err

@@ -37,7 +37,7 @@ func (r *Voters) raiseFeatures(ctx context.Context, running map[raft.ServerID]bo
 	if !due {
 		return nil
 	}
-	result, err := r.Command(ctx, raftfsm.Encode(raftfsm.RaiseFeatures{Level: next}))
+	result, err := r.Raft.Commit(ctx, raftfsm.Encode(raftfsm.RaiseFeatures{Level: next}))
 	if err == nil {
 		err = result.Err
 	}
@@ -50,7 +50,7 @@ func (r *Voters) raiseFeatures(ctx context.Context, running map[raft.ServerID]bo
 // FeaturesHeld explains why the cluster can't move to the leader's highest feature level yet. It returns "" if there is no
 // obstacle, or if this node isn't the leader.
 func (r *Voters) FeaturesHeld() string {
-	if r.View().Features >= r.Features || r.Raft() == nil || r.Serves() != nil {
+	if r.View().Features >= r.Features || r.Raft.CheckLeader() != nil {
 		return ""
 	}
 	return r.view().featuresHeld()

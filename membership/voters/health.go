@@ -115,7 +115,7 @@ func (r *Voters) askAll(ctx context.Context, ids []raft.ServerID, received func(
 // Running asks all servers in Raft's configuration for their health. It returns those that answer and aren't shutting down.
 func (r *Voters) Running(ctx context.Context) map[raft.ServerID]bool {
 	var ids []raft.ServerID
-	for _, s := range r.configuration().Servers {
+	for _, s := range r.Raft.Servers() {
 		ids = append(ids, s.ID)
 	}
 	running := make(map[raft.ServerID]bool)
@@ -130,7 +130,7 @@ func (r *Voters) Running(ctx context.Context) map[raft.ServerID]bool {
 // everyHealth asks every node in Raft's configuration or in the member list for its health.
 func (r *Voters) everyHealth(ctx context.Context) map[raft.ServerID]Health {
 	ids := []raft.ServerID{r.ID}
-	for _, s := range r.configuration().Servers {
+	for _, s := range r.Raft.Servers() {
 		ids = append(ids, s.ID)
 	}
 	list, _ := r.Members()
@@ -148,7 +148,7 @@ func (r *Voters) record(id raft.ServerID, h Health) {
 	if h.Ends {
 		return
 	}
-	now, commit := time.Now(), r.Raft().CommitIndex()
+	now, commit := time.Now(), r.Raft.CommitIndex()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	old := r.reports[id]

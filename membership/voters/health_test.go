@@ -10,13 +10,13 @@ import (
 )
 
 // emptyLog is a node that has committed nothing.
-type emptyLog struct{ Node }
+type emptyLog struct{ Raft }
 
-func (emptyLog) Raft() *raft.Raft { return new(raft.Raft) }
+func (emptyLog) CommitIndex() uint64 { return 0 }
 
 // TestAppliedBefore: the leader remembers what a node has applied across restarts, but not across data directories.
 func TestAppliedBefore(t *testing.T) {
-	r := New(Options{Node: emptyLog{}})
+	r := New(Options{Raft: emptyLog{}})
 	for _, c := range []struct {
 		health Health
 		want   uint64

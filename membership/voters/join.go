@@ -57,8 +57,7 @@ func (r *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, er
 		return 0, &Refusal{ReasonMember, fmt.Sprintf("node %s is being removed: try again", q.ID)}
 	case m.Removed && configured && !q.HasData:
 		// The removed node must leave Raft's configuration, and so lose its vote, before it rejoins with an empty directory.
-		err := r.callRaft(ctx, func(now *raft.Raft) raft.Future { return now.RemoveServer(q.ID, 0, askTimeout) })
-		if err != nil {
+		if err := r.Raft.RemoveServer(ctx, q.ID); err != nil {
 			return 0, err
 		}
 		configured = false
@@ -87,10 +86,7 @@ func (r *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, er
 		r.mu.Lock()
 		r.reports[q.ID] = Report{Joined: time.Now()}
 		r.mu.Unlock()
-		err := r.callRaft(ctx, func(now *raft.Raft) raft.Future {
-			return now.AddNonvoter(q.ID, raft.ServerAddress(q.ID), 0, askTimeout)
-		})
-		if err != nil {
+		if err := r.Raft.AddNonvoter(ctx, q.ID, raft.ServerAddress(q.ID)); err != nil {
 			return 0, err
 		}
 	}

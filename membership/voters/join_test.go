@@ -16,20 +16,26 @@ import (
 // delayed is a leader on which an earlier request of the node is applied just before the next command.
 type delayed struct {
 	Node
+	Raft
 	list    members.List
 	earlier members.Change
 	index   uint64
 }
 
-func (d *delayed) Raft() *raft.Raft                         { return nil }
-func (d *delayed) Serves() error                            { return nil }
+func (d *delayed) Servers() []raft.Server                   { return nil }
+func (d *delayed) CheckLeader() error                       { return nil }
 func (d *delayed) View() raftfsm.View                       { return raftfsm.View{} }
 func (d *delayed) Members() (members.List, <-chan struct{}) { return d.list, nil }
 func (d *delayed) Ask(context.Context, raft.ServerID, raftfsm.Clock) (Health, error) {
 	return Health{}, errors.New("not reachable")
 }
 
-func (d *delayed) Command(_ context.Context, entry []byte) (r raftfsm.Result, err error) {
+// AddNonvoter fails, because Raft's configuration isn't part of these tests.
+func (d *delayed) AddNonvoter(context.Context, raft.ServerID, raft.ServerAddress) error {
+	return raft.ErrRaftShutdown
+}
+
+func (d *delayed) Commit(_ context.Context, entry []byte) (r raftfsm.Result, err error) {
 	e, err := raftfsm.DecodeEntry(entry)
 	if err != nil {
 		return r, err
@@ -58,8 +64,7 @@ func TestLateRegistration(t *testing.T) {
 		}
 		d := &delayed{list: list, index: 1, earlier: members.Change{Op: members.Join, ID: "a", Incarnation: 1, Run: 7, HasData: true}}
 		log := hclog.NewNullLogger()
-		r := New(Options{Node: d, ID: "leader", Clock: NewClock(time.Now, log), Log: log})
-		r.End() // Raft's configuration isn't part of this test
+		r := New(Options{Node: d, Raft: d, ID: "leader", Clock: NewClock(time.Now, log), Log: log})
 		_, err = r.Join(t.Context(), JoinRequest{ID: "a", Incarnation: 1, Runs: c.runs, HasData: true})
 		var refused *Refusal
 		if copied := errors.As(err, &refused) && refused.Reason == ReasonCopy; copied != c.copied {
@@ -80,9 +85,9 @@ func TestSilenceStartsAtJoin(t *testing.T) {
 	now := time.Now()
 	for _, heard := range []time.Time{{}, now.Add(-time.Hour)} {
 		log := hclog.NewNullLogger()
-		r := New(Options{Node: &delayed{}, ID: "leader", Clock: NewClock(time.Now, log), Log: log})
+		d := &delayed{}
+		r := New(Options{Node: d, Raft: d, ID: "leader", Clock: NewClock(time.Now, log), Log: log})
 		r.reports["a"] = Report{Heard: heard}
-		r.End() // Join stops at its call to Raft
 		if _, err := r.Join(t.Context(), JoinRequest{ID: "a", Incarnation: 1}); !errors.Is(err, raft.ErrRaftShutdown) {
 			t.Fatal(err)
 		}
@@ -111,8 +116,8 @@ func TestJoinWhileOriginalRuns(t *testing.T) {
 		t.Fatal(err)
 	}
 	log := hclog.NewNullLogger()
-	r := New(Options{Node: &answering{delayed{list: list, index: 1}}, ID: "leader", Clock: NewClock(time.Now, log), Log: log})
-	r.End()
+	d := &answering{delayed{list: list, index: 1}}
+	r := New(Options{Node: d, Raft: d, ID: "leader", Clock: NewClock(time.Now, log), Log: log})
 	_, err = r.Join(t.Context(), JoinRequest{ID: "a", Incarnation: 1, Runs: []members.Run{7, 13}, HasData: true})
 	if want := AlreadyRunning("a"); err == nil || err.Error() != want.Error() {
 		t.Errorf("got %v, want %v", err, want)

@@ -98,7 +98,7 @@ func needed(id raft.ServerID, nodes map[raft.ServerID]Health) error {
 func (r *Voters) Leave(ctx context.Context) error {
 	v := r.view()
 	self, _ := v.find(r.ID)
-	led := r.Raft().State() == raft.Leader
+	led := r.Raft.IsElected()
 	if self.Suffrage != raft.Voter || v.others(r.ID) == 0 || v.stays(self) && !led {
 		return nil
 	}
@@ -107,7 +107,7 @@ func (r *Voters) Leave(ctx context.Context) error {
 		if v.stays(self) && !v.canElectWithout(r.ID, nodes) {
 			return nil // no other node can be elected: the cluster must wait for this node, or all nodes are stopping
 		}
-		if r.Raft().State() == raft.Leader { // this node can be re-elected if its successor fails to win the election
+		if r.Raft.IsElected() { // this node can be re-elected if its successor fails to win the election
 			if err := r.handOver(ctx); err != nil {
 				return fmt.Errorf("leadership was not transferred: %w", err)
 			}
@@ -115,7 +115,7 @@ func (r *Voters) Leave(ctx context.Context) error {
 		if !v.stays(self) {
 			return needed(r.ID, r.everyHealth(ctx))
 		}
-		if _, leader := r.Raft().LeaderWithID(); leader != "" && leader != r.ID {
+		if leader := r.Raft.Elected(); leader != "" && leader != r.ID {
 			return nil
 		}
 		return errors.New("no other node leads")
@@ -158,7 +158,7 @@ func (v view) canElectWithout(id raft.ServerID, nodes map[raft.ServerID]Health) 
 func (r *Voters) handOver(ctx context.Context) error {
 	_, err := r.transfer(ctx, "")
 	if _, ok := errors.AsType[*Refusal](err); ok {
-		err = r.callRaft(ctx, func(now *raft.Raft) raft.Future { return now.LeadershipTransfer() })
+		err = r.Raft.TransferLeadership(ctx, "", "")
 	}
 	if errors.Is(err, raft.ErrNotLeader) {
 		return nil

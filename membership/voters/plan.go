@@ -28,13 +28,13 @@ type view struct {
 
 func (r *Voters) view() view {
 	list, _ := r.Members()
-	c := r.configuration()
+	servers := r.Raft.Servers()
 	state := r.View()
 	r.mu.Lock()
 	clocks := r.clocks
 	r.mu.Unlock()
 	return view{
-		self: r.ID, servers: c.Servers, voters: Of(c), list: list, reports: r.Reports(), now: time.Now(), steady: r.Steady,
+		self: r.ID, servers: servers, voters: Of(servers), list: list, reports: r.Reports(), now: time.Now(), steady: r.Steady,
 		clocks: clocks, features: state.Features, newest: r.Features,
 	}
 }
@@ -115,8 +115,8 @@ func (v view) due(kind stepKind, s raft.Server) (why string, due bool) {
 
 // Of returns the voters of a configuration, sorted. Nodes compare these lists to see whether they have the same
 // configuration. They can't compare the configuration's index, because hashicorp/raft v1.8.0 always reports it as 0.
-func Of(c raft.Configuration) (ids []raft.ServerID) {
-	for _, s := range c.Servers {
+func Of(servers []raft.Server) (ids []raft.ServerID) {
+	for _, s := range servers {
 		if s.Suffrage == raft.Voter {
 			ids = append(ids, s.ID)
 		}

@@ -38,24 +38,40 @@ const (
 
 // Node is the interface through which Voters uses the local node.
 type Node interface {
-	// Raft returns nil until Raft has started.
-	Raft() *raft.Raft
 	// Members returns the replicated list, and a channel that is closed when it changes.
 	Members() (members.List, <-chan struct{})
 	View() raftfsm.View
-	// Command commits an entry after all earlier ones, and returns its result. A nil entry is a barrier.
-	Command(ctx context.Context, entry []byte) (raftfsm.Result, error)
-	// Serves returns an error if this node isn't the leader or doesn't take commands yet.
-	Serves() error
 	// Health returns the health of this node. Ask requests the health of another node, and sends it the leader's clock.
 	Health() Health
 	Ask(ctx context.Context, id raft.ServerID, leader raftfsm.Clock) (Health, error)
 }
 
+// Raft is the interface through which Voters uses this node's Raft; see consensus.Node.
+type Raft interface {
+	// Servers returns the newest configuration. It is empty until Raft has started.
+	Servers() []raft.Server
+	CommitIndex() uint64
+	// Elected returns the node that Raft takes for the leader, or "". IsElected reports whether this node leads.
+	Elected() raft.ServerID
+	IsElected() bool
+	// CheckLeader returns an error if this node isn't the leader or doesn't take commands yet.
+	CheckLeader() error
+	// Commit commits an entry after all earlier ones, and returns its result. A nil entry is a barrier.
+	Commit(ctx context.Context, entry []byte) (raftfsm.Result, error)
+
+	AddNonvoter(context.Context, raft.ServerID, raft.ServerAddress) error
+	AddVoter(context.Context, raft.ServerID, raft.ServerAddress) error
+	DemoteVoter(context.Context, raft.ServerID) error
+	RemoveServer(context.Context, raft.ServerID) error
+	// TransferLeadership lets Raft choose the voter if the ID is "".
+	TransferLeadership(context.Context, raft.ServerID, raft.ServerAddress) error
+}
+
 // Options configure Voters.
 type Options struct {
 	Node
-	ID raft.ServerID
+	Raft Raft
+	ID   raft.ServerID
 	// Incarnation identifies the data directory, and Run identifies this start of the node. Both can be 0 in tests.
 	Incarnation members.Incarnation
 	Run         members.Run
@@ -78,10 +94,8 @@ type Voters struct {
 	changing chan struct{}
 	// unsettled is true if a change may still be committed, although its caller has given up. The lock r.changing guards it.
 	unsettled bool
-	calls     sync.WaitGroup // calls to Raft that have not returned
 
 	mu      sync.Mutex
-	ended   bool // Raft must not be called any more
 	reports map[raft.ServerID]Report
 	clocks  clockComparison
 	asked   chan struct{} // closed and replaced after each round of health requests
@@ -143,14 +157,6 @@ func (r *Voters) answersComplete() {
 	r.asked = make(chan struct{})
 }
 
-// configuration returns Raft's configuration. It is empty until Raft has started.
-func (r *Voters) configuration() raft.Configuration {
-	if now := r.Raft(); now != nil {
-		return now.GetConfiguration().Configuration()
-	}
-	return raft.Configuration{}
-}
-
 // lock blocks other membership changes until unlock is called.
 func (r *Voters) lock(ctx context.Context) (unlock func(), err error) {
 	select {
@@ -181,14 +187,14 @@ func (r *Voters) reconcile(ctx context.Context, running map[raft.ServerID]bool) 
 	}
 	switch s.kind {
 	case stepRemove:
-		err = r.callRaft(ctx, func(now *raft.Raft) raft.Future { return now.RemoveServer(id, 0, askTimeout) })
+		err = r.Raft.RemoveServer(ctx, id)
 	case stepDemote:
-		err = r.callRaft(ctx, func(now *raft.Raft) raft.Future { return now.DemoteVoter(id, 0, askTimeout) })
+		err = r.Raft.DemoteVoter(ctx, id)
 	case stepPromote:
 		if h, err := r.ask(ctx, id); err != nil || h.Ends { // ask again: the last answer may be seconds old
 			return err
 		}
-		err = r.callRaft(ctx, func(now *raft.Raft) raft.Future { return now.AddVoter(id, s.server.Address, 0, askTimeout) })
+		err = r.Raft.AddVoter(ctx, id, s.server.Address)
 	case stepTransfer:
 		_, err = r.transfer(ctx, "")
 	}
@@ -226,47 +232,13 @@ func (r *Voters) transfer(ctx context.Context, to raft.ServerID) (raft.ServerID,
 		return "", err
 	}
 	for try := 0; ; try++ {
-		err = r.callRaft(ctx, func(now *raft.Raft) raft.Future {
-			return now.LeadershipTransferToServer(target.ID, target.Address)
-		})
+		err = r.Raft.TransferLeadership(ctx, target.ID, target.Address)
 		// Under load, a transfer fails if the target doesn't get the newest entries in time. Retrying helps: Raft
 		// accepts no writes during a transfer, so the target gets closer with each attempt.
 		if err == nil || errors.Is(err, raft.ErrNotLeader) || ctx.Err() != nil || try == transferRetries {
 			return target.ID, err
 		}
 	}
-}
-
-// callRaft calls Raft and waits until the result arrives or ctx ends.
-func (r *Voters) callRaft(ctx context.Context, call func(*raft.Raft) raft.Future) error {
-	r.mu.Lock()
-	if r.ended {
-		r.mu.Unlock()
-		return raft.ErrRaftShutdown
-	}
-	result := make(chan error, 1)
-	r.calls.Go(func() { result <- call(r.Raft()).Error() })
-	r.mu.Unlock()
-	select {
-	case err := <-result:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-// End prevents further calls to Raft. The returned channel is closed when all calls in progress have returned.
-// Wait for the channel before you shut Raft down, or those calls will never return.
-func (r *Voters) End() <-chan struct{} {
-	r.mu.Lock()
-	r.ended = true
-	r.mu.Unlock()
-	returned := make(chan struct{})
-	go func() {
-		r.calls.Wait()
-		close(returned)
-	}()
-	return returned
 }
 
 // Reports returns the latest health report of each node.

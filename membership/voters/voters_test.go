@@ -187,7 +187,7 @@ func TestStepsKeepAMajority(t *testing.T) {
 			}
 		}
 		works := func() bool {
-			voters := Of(raft.Configuration{Servers: v.servers})
+			voters := Of(v.servers)
 			dead := slices.DeleteFunc(slices.Clone(voters), func(id raft.ServerID) bool { return v.reports[id].Fresh(noon) })
 			return 2*len(dead) < len(voters)
 		}
@@ -229,12 +229,13 @@ func (v view) after(t *rapid.T, s step) view {
 // starting is a node whose Raft doesn't run yet. Its member list is empty at first.
 type starting struct {
 	Node
+	Raft
 	others members.List
 	asked  bool
 }
 
-func (s *starting) Raft() *raft.Raft { return nil }
-func (s *starting) Health() Health   { return Health{} }
+func (s *starting) Servers() []raft.Server { return nil }
+func (s *starting) Health() Health         { return Health{} }
 
 func (s *starting) Members() (members.List, <-chan struct{}) {
 	if !s.asked {
@@ -253,8 +254,10 @@ func TestRemovedBeforeRaftRuns(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	others := members.List{{ID: "n2", Voter: true}, {ID: "n3", Voter: true}}
+	node := &starting{others: others}
 	r := New(Options{
-		Node:  &starting{others: others},
+		Node:  node,
+		Raft:  node,
 		ID:    "n1",
 		Clock: NewClock(time.Now, hclog.NewNullLogger()),
 		Log:   hclog.NewNullLogger(),

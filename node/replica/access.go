@@ -60,10 +60,10 @@ func (r *Replica) checkPublisher(by Publisher) error {
 // ChangeAccess changes a token or a quota. A refusal is an error of package access. ChangeAccess returns ErrNotLeader if this
 // node isn't the leader.
 func (r *Replica) ChangeAccess(ctx context.Context, c access.Change) error {
-	if _, leads := r.leadership.now(); !leads {
+	if _, leads := r.raft.Leader(); !leads {
 		return ErrNotLeader
 	}
-	result, err := r.put(ctx, raftfsm.Encode(c))
+	result, err := r.raft.Commit(ctx, raftfsm.Encode(c))
 	if err != nil {
 		return err
 	}
@@ -83,7 +83,7 @@ func (r *Replica) Sync(ctx context.Context) error {
 // Audit appends a record to the audit log. It bypasses the limits on other messages, so that an operator can act when the disks
 // or the queues are full. It returns ErrNotLeader if this node isn't the leader.
 func (r *Replica) Audit(ctx context.Context, record []byte) error {
-	if _, leads := r.leadership.now(); !leads {
+	if _, leads := r.raft.Leader(); !leads {
 		return ErrNotLeader
 	}
 	var b message.Builder
@@ -93,10 +93,7 @@ func (r *Replica) Audit(ctx context.Context, record []byte) error {
 		return fmt.Errorf("%w: audit record: %w", ErrInvalid, err)
 	}
 	result := make(chan error, 1)
-	done := func(_ []raftfsm.Outcome, _ raftfsm.Result, err error) { result <- err }
-	if !r.committer.put(proposal{batch: batch, done: done}) {
-		return errShuttingDown
-	}
+	r.raft.Submit(batch, func(_ []raftfsm.Outcome, err error) { result <- err })
 	select {
 	case err := <-result:
 		return err

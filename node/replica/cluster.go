@@ -25,7 +25,7 @@ type RetentionStatus struct {
 // Retention returns the retention status, including all changes committed before the call. It returns ErrNotLeader if this
 // node isn't the leader.
 func (r *Replica) Retention(ctx context.Context) (RetentionStatus, error) {
-	if err := r.confirmLeader(ctx); err != nil {
+	if err := r.raft.ConfirmLeader(ctx); err != nil {
 		return RetentionStatus{}, err
 	}
 	m := r.history.Manifest()
@@ -38,7 +38,7 @@ func (r *Replica) Retention(ctx context.Context) (RetentionStatus, error) {
 
 // Preview returns what a policy would delete now. It returns ErrNotLeader if this node isn't the leader.
 func (r *Replica) Preview(ctx context.Context, policy retention.Rule) (expiry.Deletion, error) {
-	if err := r.confirmLeader(ctx); err != nil {
+	if err := r.raft.ConfirmLeader(ctx); err != nil {
 		return expiry.Deletion{}, err
 	}
 	d, err := r.expirer().Preview(ctx, policy)
@@ -51,7 +51,7 @@ func (r *Replica) Preview(ctx context.Context, policy retention.Rule) (expiry.De
 func (r *Replica) expirer() *expiry.Expirer {
 	return expiry.New(expiry.Options{
 		State: r.fsm.FSM, History: r.history, Topics: r.topics, Source: r.source(), ForgetEvery: r.settings.ForgetEvery,
-		Command: r.put, Uptime: func() int64 { return r.clock.Now().Uptime }, Log: r.log,
+		Command: r.raft.Commit, Uptime: func() int64 { return r.clock.Now().Uptime }, Log: r.log,
 	})
 }
 
@@ -94,13 +94,13 @@ func (r *Replica) ChangeSettings(ctx context.Context, change raftfsm.Settings) (
 // A request can be held up in a partition or a paused node until its caller has given up and made a newer change. Its
 // cancellation then arrives right after it. Confirming the leadership first leaves time for that, so the old change is dropped.
 func (r *Replica) configure(ctx context.Context, command []byte) error {
-	if err := r.confirmLeader(ctx); err != nil {
+	if err := r.raft.ConfirmLeader(ctx); err != nil {
 		return err
 	}
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	result, err := r.put(ctx, command)
+	result, err := r.raft.Commit(ctx, command)
 	switch {
 	case err != nil:
 		return err
@@ -117,7 +117,7 @@ func (r *Replica) configure(ctx context.Context, command []byte) error {
 // Producer describes a producer. The result is zero if the producer is unknown. Producer first waits for batches in flight. It
 // returns ErrNotLeader if this node isn't the leader.
 func (r *Replica) Producer(ctx context.Context, id message.ProducerID) (raftfsm.Producer, error) {
-	if err := r.confirmLeader(ctx); err != nil {
+	if err := r.raft.ConfirmLeader(ctx); err != nil {
 		return raftfsm.Producer{}, err
 	}
 	p, _ := r.fsm.Producer(id)
@@ -127,14 +127,14 @@ func (r *Replica) Producer(ctx context.Context, id message.ProducerID) (raftfsm.
 // OpenProducer fences the other instances of a producer, and returns the number of its last unit. It returns raftfsm.ErrFenced
 // if a higher instance was opened, and ErrNotLeader if this node isn't the leader. The call is safe to repeat.
 func (r *Replica) OpenProducer(ctx context.Context, id message.ProducerID, team access.ID, instance uint64) (last uint64, err error) {
-	if _, leads := r.leadership.now(); !leads {
+	if _, leads := r.raft.Leader(); !leads {
 		return 0, ErrNotLeader
 	}
 	command := raftfsm.Encode(raftfsm.OpenProducer{Producer: id, Team: team, Instance: instance, Uptime: r.clock.Now().Uptime})
 	if err := r.checkDisks(len(command)); err != nil {
 		return 0, err
 	}
-	result, err := r.put(ctx, command)
+	result, err := r.raft.Commit(ctx, command)
 	switch p, known := r.fsm.Producer(id); {
 	case err != nil:
 		return 0, err

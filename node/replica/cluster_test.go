@@ -16,6 +16,7 @@ import (
 	"chorale/internal/disk"
 	"chorale/internal/message"
 	"chorale/membership/voters"
+	"chorale/node/consensus"
 	"chorale/raftfsm"
 	"chorale/segments"
 	"chorale/segments/objects"
@@ -26,6 +27,16 @@ import (
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// The tests expect these limits of package consensus.
+const (
+	stepDownAfter            = 30 * time.Second
+	snapshotCheck            = time.Second
+	quietShare, diskShare    = 8, 8
+	heldSnapshots            = 16
+	maxAppendEntries         = 64
+	minTrailing, maxTrailing = 4 * maxAppendEntries, 16384
+)
 
 // cluster runs replicas in one synctest bubble, with disks and network in memory.
 type cluster struct {
@@ -192,7 +203,7 @@ func inBubble(t *testing.T, n int, tune func(*Settings), f func(*cluster)) {
 				tune(&s)
 			}
 			if s.Raft == nil {
-				s.Raft = RaftConfig()
+				s.Raft = consensus.DefaultConfig()
 			}
 			s.Raft.CommitTimeout = commitTimeout
 			c.nodes = append(c.nodes, &testNode{

@@ -213,7 +213,7 @@ func (r *Replica) tryBuild(ctx context.Context, job raftfsm.ActiveJob, over <-ch
 	case err == nil:
 		r.log.Info("compaction job done", "job", job.Index, "inputs", len(job.Inputs), "stores", len(stores), "took", time.Since(begin).Round(time.Millisecond))
 		r.builds.setResult(buildResult{Job: job.Index, Files: stores})
-	case errors.Is(err, compactor.ErrImpossible) && isClosed(over): // other nodes were faster
+	case errors.Is(err, compactor.ErrImpossible) && wait.Closed(over): // other nodes were faster
 	case errors.Is(err, compactor.ErrImpossible), errors.Is(err, syscall.ENOSPC), disk.IsShortage(err):
 		r.log.Error("compaction job failed", "job", job.Index, "error", err)
 		r.builds.setResult(buildResult{Job: job.Index, Failed: err})
@@ -270,7 +270,7 @@ var (
 
 // dropFiles removes fully expired stores from the manifest, and reports whether it succeeded.
 func (r *Replica) dropFiles(ctx context.Context, files []segments.Hash) bool {
-	result, err := r.put(ctx, raftfsm.Encode(raftfsm.DropFiles{Files: files}))
+	result, err := r.raft.Commit(ctx, raftfsm.Encode(raftfsm.DropFiles{Files: files}))
 	if err = cmp.Or(err, result.Err); err != nil {
 		r.log.Debug("stores without messages were not deleted", "error", err)
 		return false
@@ -290,7 +290,7 @@ func (r *Replica) proposeJob(ctx context.Context, chooser *expiry.Chooser) error
 	if !due {
 		return errNothingToDo
 	}
-	result, err := r.put(ctx, raftfsm.Encode(job))
+	result, err := r.raft.Commit(ctx, raftfsm.Encode(job))
 	if err = cmp.Or(err, result.Err); err != nil {
 		r.log.Debug("a compaction job was not accepted", "error", err)
 	}
@@ -311,7 +311,7 @@ func (r *Replica) finishJob(ctx context.Context, job raftfsm.ActiveJob, built bu
 				cause = errMinority
 				return nil
 			}
-			result, err := r.put(ctx, raftfsm.Encode(r.history.Manifest().Replace(job.Index, job.Inputs, built.Files)))
+			result, err := r.raft.Commit(ctx, raftfsm.Encode(r.history.Manifest().Replace(job.Index, job.Inputs, built.Files)))
 			cause = result.Err
 			return err
 		})
@@ -321,18 +321,9 @@ func (r *Replica) finishJob(ctx context.Context, job raftfsm.ActiveJob, built bu
 	}
 	r.failedJob.Store(&failedJob{inputBytes(r.history.Manifest(), job.Job), time.Now()})
 	r.log.Error("canceling a compaction job", "job", job.Index, "cause", cause)
-	if _, err := r.put(ctx, raftfsm.Encode(raftfsm.CancelJob{Index: job.Index})); err != nil {
+	if _, err := r.raft.Commit(ctx, raftfsm.Encode(raftfsm.CancelJob{Index: job.Index})); err != nil {
 		return err
 	}
 	wait.Sleep(ctx, cancelWait)
 	return nil
-}
-
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
 }

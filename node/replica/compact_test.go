@@ -242,7 +242,7 @@ func TestCompactionOff(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := n.replica.put(context.Background(), raftfsm.Encode(p)); err != nil {
+		if _, err := n.replica.raft.Commit(context.Background(), raftfsm.Encode(p)); err != nil {
 			t.Fatal(err)
 		}
 		c.until("it is built", func() bool { return n.tiers()[1] == 1 })

@@ -8,6 +8,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/wait"
+	"chorale/node/consensus"
 
 	"github.com/hashicorp/raft"
 )
@@ -28,7 +29,7 @@ func describe(id raft.ServerID, s disk.SpaceStatus) string { return fmt.Sprintf(
 
 // checkDisks refuses a batch if this leader or too many other voters have no space for it.
 func (r *Replica) checkDisks(bytes int) error {
-	if s := r.space.Admit(int64(bytes) + entryPadding); s.Low {
+	if s := r.space.Admit(int64(bytes) + consensus.EntryPadding); s.Low {
 		return fullError([]string{describe(r.settings.ID, s)})
 	}
 	if err := r.full.Load(); err != nil {

@@ -10,6 +10,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/node/consensus"
 	"chorale/node/repair"
 	"chorale/raftfsm"
 )
@@ -85,7 +86,7 @@ func TestSmallEntriesOnSmallDisk(t *testing.T) {
 	inBubble(t, 1, nil, func(c *cluster) {
 		n := c.leader()
 		space, _ := n.space()
-		for range space.Total / diskShare / quietShare / entryPadding {
+		for range space.Total / diskShare / quietShare / consensus.EntryPadding {
 			n.mustPublish("a", "x")
 		}
 		c.until("there is a snapshot", func() bool {
@@ -114,14 +115,14 @@ func TestBarriersOnFullDisk(t *testing.T) {
 	inBubble(t, 1, nil, func(c *cluster) {
 		n := c.leader()
 		n.full(true)
-		for range n.free.Load() / entryPadding {
+		for range n.free.Load() / consensus.EntryPadding {
 			pass(100 * time.Millisecond)
 			if _, err := n.replica.LeaderEnd(context.Background()); err != nil {
 				t.Fatal(err)
 			}
 		}
 		first, _ := n.store.FirstIndex()
-		if last, _ := n.store.LastIndex(); int64(last-first)*entryPadding > n.free.Load()*2/3 {
+		if last, _ := n.store.LastIndex(); int64(last-first)*consensus.EntryPadding > n.free.Load()*2/3 {
 			t.Errorf("the log has the entries %d to %d", first, last)
 		}
 	})

@@ -100,7 +100,7 @@ func TestFeatureLevelStops(t *testing.T) {
 			return c.leader() != n3
 		})
 		// As if it had been put back to the old version just after it had answered.
-		if _, err := c.leader().replica.put(context.Background(), raftfsm.Encode(raftfsm.RaiseFeatures{Level: 2})); err != nil {
+		if _, err := c.leader().replica.raft.Commit(context.Background(), raftfsm.Encode(raftfsm.RaiseFeatures{Level: 2})); err != nil {
 			t.Fatal(err)
 		}
 		stops := func(how string) {
@@ -116,7 +116,7 @@ func TestFeatureLevelStops(t *testing.T) {
 		n3.start()
 		stops("started again")
 		c.traffic(c.leader(), 3)
-		if err := c.leader().replica.running().Snapshot().Error(); err != nil {
+		if err := c.leader().replica.raft.Snapshot(maxTrailing); err != nil {
 			t.Fatal(err)
 		}
 		n3.upgrade(2)

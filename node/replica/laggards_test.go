@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"chorale/node/consensus"
 )
 
 // perSecond is how many entries a busy cluster commits per second. They fill Tuning.SnapshotBytes, and are more than
@@ -58,7 +60,7 @@ func TestFollowerCatchesUpUnderLoad(t *testing.T) {
 
 // TestLogIsNotKeptForever checks that a follower that is down keeps nothing, and one that hangs only up to the limits.
 func TestLogIsNotKeptForever(t *testing.T) {
-	const usual, perEntry = 2 * perSecond, payloadBytes + entryPadding
+	const usual, perEntry = 2 * perSecond, payloadBytes + consensus.EntryPadding
 	for _, x := range []struct {
 		name string
 		free int64 // 0 for a follower that stays down

@@ -14,23 +14,11 @@ import (
 // member implements voters.Node.
 type member struct{ *Replica }
 
-func (m member) Raft() *raft.Raft                         { return m.running() }
 func (m member) Members() (members.List, <-chan struct{}) { return m.fsm.Members() }
 func (m member) View() raftfsm.View                       { return m.fsm.View() }
 
-func (m member) Command(ctx context.Context, entry []byte) (raftfsm.Result, error) {
-	return m.put(ctx, entry)
-}
-
 func (m member) Ask(ctx context.Context, id raft.ServerID, leader raftfsm.Clock) (voters.Health, error) {
 	return m.env.Peers.Health(ctx, id, voters.SentClock{Clock: leader, Sender: m.settings.ID, Backlog: m.backlog.Load()})
-}
-
-func (m member) Serves() error {
-	if _, leads := m.leadership.now(); !leads {
-		return ErrNotLeader
-	}
-	return nil
 }
 
 // Voters returns the component that decides which nodes may vote.
@@ -78,9 +66,8 @@ func (r *Replica) Health() voters.Health {
 			h.MissingBytes += m.Bytes
 		}
 	}
-	if raftNode := r.running(); raftNode != nil {
-		h.Applied, h.Voters = raftNode.AppliedIndex(), voters.Of(raftNode.GetConfiguration().Configuration())
-		_, h.Leader = raftNode.LeaderWithID()
-	}
+	h.Applied = r.raft.Progress().Applied
+	h.Voters = voters.Of(r.raft.Servers())
+	h.Leader = r.raft.Elected()
 	return h
 }

@@ -23,7 +23,7 @@ func (r *Replica) storeOptions() repair.StoreOptions {
 // uploadFiles runs on the leader; see repair.Keeper.Upload.
 func (r *Replica) uploadFiles(ctx context.Context) {
 	r.files.Upload(ctx, repair.Leader{Settled: r.settled, Commit: func(ctx context.Context, e segments.StoreEdit) error {
-		result, err := r.put(ctx, raftfsm.Encode(e))
+		result, err := r.raft.Commit(ctx, raftfsm.Encode(e))
 		return cmp.Or(err, result.Err)
 	}})
 }

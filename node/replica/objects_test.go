@@ -131,7 +131,7 @@ func TestJobWaitsForTheStore(t *testing.T) {
 				for _, f := range n.replica.history.Manifest().Ranges()[0].Files {
 					job.Inputs = append(job.Inputs, f.Hash)
 				}
-				if result, err := n.replica.put(context.Background(), raftfsm.Encode(job)); err != nil || result.Err != nil {
+				if result, err := n.replica.raft.Commit(context.Background(), raftfsm.Encode(job)); err != nil || result.Err != nil {
 					t.Fatal(err, result.Err)
 				}
 				pass(5 * time.Second)

@@ -1,7 +1,6 @@
 package replica
 
 import (
-	"context"
 	"errors"
 	"testing"
 	"testing/synctest"
@@ -24,29 +23,6 @@ func TestBackAfterOutage(t *testing.T) {
 			if got, want := follower.replica.End(), leader.replica.End(); got != want {
 				t.Errorf("a second after an outage of %v, the follower is at seq %d of %d", down, got, want)
 			}
-		}
-	})
-}
-
-// TestRemovedDuringOutage checks that a leader stops waiting for a dead follower when that is removed.
-func TestRemovedDuringOutage(t *testing.T) {
-	inBubble(t, 3, nil, func(c *cluster) {
-		c.introduceAll()
-		leader, follower := c.leader(), c.follower()
-		waits := func() bool {
-			p := &leader.replica.transport.pulses
-			p.mu.Lock()
-			defer p.mu.Unlock()
-			return p.awaited[follower.id] != nil
-		}
-		follower.stop()
-		c.until("the leader waits", waits)
-		if err := leader.replica.Voters().Remove(context.Background(), follower.id); err != nil {
-			t.Fatal(err)
-		}
-		pass(time.Second)
-		if waits() {
-			t.Error("the leader still waits")
 		}
 	})
 }

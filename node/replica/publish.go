@@ -9,22 +9,19 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/topic"
+	"chorale/node/consensus"
+	"chorale/node/failure"
 	"chorale/raftfsm"
 )
 
-// All errors of publishes and subscriptions wrap one of these, or come from package segments.
+// All errors of publishes and subscriptions wrap one of these, or come from package segments. See package failure.
 var (
-	// ErrInvalid means that the request breaks a rule. Retrying doesn't help.
-	ErrInvalid = errors.New("invalid")
-	// ErrUnavailable means that nothing was stored. Retry at another node, or later.
-	ErrUnavailable = errors.New("unavailable")
-	// ErrNotLeader wraps ErrUnavailable. Only the leader can do what was asked.
-	ErrNotLeader    = fmt.Errorf("%w: this node is not the leader", ErrUnavailable)
-	errNoLeader     = fmt.Errorf("%w: no leader is known", ErrUnavailable)
-	errShuttingDown = fmt.Errorf("%w: this node is shutting down", ErrUnavailable)
-	// ErrUnknown means that the batch may be stored now, later or never. A retry with the same producer numbers
-	// reveals the outcome.
-	ErrUnknown = errors.New("outcome unknown")
+	ErrInvalid     = failure.ErrInvalid
+	ErrUnavailable = failure.ErrUnavailable
+	ErrNotLeader   = failure.ErrNotLeader
+	ErrUnknown     = failure.ErrUnknown
+
+	errNoLeader = fmt.Errorf("%w: no leader is known", ErrUnavailable)
 	// ErrOtherCluster means that the resume position belongs to another cluster.
 	ErrOtherCluster = errors.New("the position belongs to another cluster")
 )
@@ -43,7 +40,7 @@ func newPayloadError(p payload, limit int) *PayloadError {
 func (e *PayloadError) Error() string { return e.Text }
 
 // Submit publishes an encoded batch. A follower forwards the batch to the leader. Submit blocks while the queue is full. If
-// no leader is known, it also blocks for up to leaderWait.
+// no leader is known, it also blocks for up to consensus.LeaderWait.
 //
 // The callback "done" is called exactly once and must not block. The caller must not change the batch until the callback
 // runs. One goroutine's batches are answered in order, except that a refusal can overtake earlier results. Errors wrap
@@ -54,7 +51,7 @@ func (r *Replica) Submit(ctx context.Context, by Publisher, batch []byte, done f
 		return
 	}
 	r.awaitCompaction(ctx)
-	switch leader, local := r.awaitLeader(ctx); {
+	switch leader, local := r.raft.AwaitLeader(ctx); {
 	case local:
 		r.propose(ctx, by, batch, largest, done)
 	case leader == "":
@@ -70,7 +67,7 @@ func (r *Replica) SubmitLocal(ctx context.Context, by Publisher, batch []byte, d
 	if done == nil {
 		return
 	}
-	if _, local := r.leadership.now(); !local {
+	if _, local := r.raft.Leader(); !local {
 		done(nil, ErrNotLeader)
 		return
 	}
@@ -136,7 +133,7 @@ func check(batch []byte) (largest payload, err error) {
 	return largest, nil
 }
 
-// propose gives a batch to the committer if this leader has room for it.
+// propose gives a batch to Raft if this leader has room for it.
 func (r *Replica) propose(
 	ctx context.Context, by Publisher, batch []byte, largest payload, done func([]raftfsm.Outcome, error),
 ) {
@@ -160,12 +157,7 @@ func (r *Replica) propose(
 		done(nil, err)
 		return
 	}
-	ok := r.committer.put(proposal{batch: batch, done: func(outcomes []raftfsm.Outcome, _ raftfsm.Result, err error) {
-		done(outcomes, err)
-	}})
-	if !ok {
-		done(nil, errShuttingDown)
-	}
+	r.raft.Submit(batch, done)
 }
 
 // awaitMemory waits while this leader has too many memtables.
@@ -178,8 +170,8 @@ func (r *Replica) awaitMemory(ctx context.Context) error {
 		select {
 		case <-changed:
 			continue
-		case <-time.After(leaderWait):
-			if _, leads := r.leadership.now(); leads {
+		case <-time.After(consensus.LeaderWait):
+			if _, leads := r.raft.Leader(); leads {
 				continue
 			}
 		case <-ctx.Done():

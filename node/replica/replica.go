@@ -1,5 +1,4 @@
-// Package replica runs Raft, the state machine and the background tasks of one node. Submit takes publishes, and
-// committer.collect acknowledges them.
+// Package replica runs Raft, the state machine and the background tasks of one node. Submit takes publishes.
 //
 // The package has no listeners: files, network and clock are passed in, so a simulation can run many replicas in
 // one process.
@@ -9,7 +8,6 @@ import (
 	"context"
 	"fmt"
 	"runtime"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -17,6 +15,7 @@ import (
 	"chorale/internal/pace"
 	"chorale/internal/topic"
 	"chorale/membership/voters"
+	"chorale/node/consensus"
 	"chorale/node/consensus/raftlog"
 	"chorale/node/recovery"
 	"chorale/node/repair"
@@ -42,7 +41,7 @@ type Environment struct {
 	CommitIndex uint64
 	Stable      raft.StableStore
 	Snapshots   raft.SnapshotStore
-	Transport   Transport
+	Transport   consensus.Transport
 	Peers       Peers
 	Log         hclog.Logger
 	// Unique is closed when it is known that no other process runs as this node. Until then, the replica is passive: it catches
@@ -82,16 +81,13 @@ type Replica struct {
 	voters  *voters.Voters
 	clock   *voters.Clock
 
-	watchdog   *raftlog.Watchdog
-	transport  *raftTransport
-	logs       *holdingLog
-	committer  *committer
-	leadership *leadership
-	queued     *semaphore.Weighted // bytes of submitted batches that have no result yet
-	share      share.Node
-	full       atomic.Pointer[error] // why this leader refuses batches; see watchDisks
-	backlog    atomic.Int64          // ranges that wait for compaction, as the leader counts them
-	failedJob  atomic.Pointer[failedJob]
+	watchdog  *raftlog.Watchdog
+	raft      *consensus.Node
+	queued    *semaphore.Weighted // bytes of submitted batches that have no result yet
+	share     share.Node
+	full      atomic.Pointer[error] // why this leader refuses batches; see watchDisks
+	backlog   atomic.Int64          // ranges that wait for compaction, as the leader counts them
+	failedJob atomic.Pointer[failedJob]
 
 	files      *repair.Keeper
 	cold       *cold.Client // nil without an object store
@@ -101,13 +97,7 @@ type Replica struct {
 	emptied    emptiedCache
 	mismatches atomic.Int64
 
-	admitted      uint64        // see SetAdmission
-	leaderCommit  atomic.Uint64 // see inbox.leaderCommit
-	reconfiguring sync.Mutex    // held by reconfigure
-
-	// previousEnd is the last index of the log at startup. Earlier runs applied no entry after this index.
-	previousEnd uint64
-	// These contexts serve as one-time signals. r.replayed is canceled when the log is applied up to previousEnd. r.caughtUp
+	// These contexts serve as one-time signals. r.replayed is canceled when the log of earlier runs is applied. r.caughtUp
 	// is canceled when the replica can serve clients.
 	replayed, caughtUp       context.Context
 	setReplayed, setCaughtUp context.CancelFunc
@@ -118,9 +108,6 @@ type Replica struct {
 	// life ends when the replica begins to stop. Its cause says why.
 	life context.Context
 	stop context.CancelCauseFunc
-
-	starting sync.Mutex                // held by start and Bootstrap, which both use Raft's log
-	raft     atomic.Pointer[raft.Raft] // nil until Raft has started
 }
 
 // Dir is the directory of the data files below the root of Environment.Files.
@@ -148,25 +135,20 @@ func Open(s Settings, env Environment) (*Replica, error) {
 		env.Wall = time.Now
 	}
 	r := &Replica{
-		settings:   s,
-		env:        env,
-		log:        env.Log,
-		topics:     topic.NewTable(),
-		tip:        tip.New(s.TipBytes),
-		clock:      voters.NewClock(env.Wall, env.Log.Named("clock")),
-		watchdog:   raftlog.NewWatchdog(),
-		transport:  newRaftTransport(env.Transport),
-		leadership: newLeadership(),
-		queued:     semaphore.NewWeighted(s.QueueBytes),
-		builds:     newBuilds(),
+		settings: s,
+		env:      env,
+		log:      env.Log,
+		topics:   topic.NewTable(),
+		tip:      tip.New(s.TipBytes),
+		clock:    voters.NewClock(env.Wall, env.Log.Named("clock")),
+		watchdog: raftlog.NewWatchdog(),
+		queued:   semaphore.NewWeighted(s.QueueBytes),
+		builds:   newBuilds(),
 	}
 	r.replayed, r.setReplayed = context.WithCancel(context.Background())
 	r.caughtUp, r.setCaughtUp = context.WithCancel(context.Background())
 	r.mayFree, r.setMayFree = context.WithCancel(r.caughtUp)
 	r.life, r.stop = context.WithCancelCause(context.Background())
-	r.logs = r.newHoldingLog()
-	r.transport.replicates = r.replicates
-	r.committer = newCommitter(r.clock.Now, r.Fail, r.transport.commit)
 	if err := r.openFiles(); err != nil {
 		return nil, err
 	}
@@ -174,10 +156,30 @@ func Open(s Settings, env Environment) (*Replica, error) {
 		Topics: r.topics, Tip: r.tip, History: r.history, Halt: r.Fail, Mismatch: r.mismatch, Features: s.Features,
 		Forgot: r.emptied.clear, OutcomeWindow: s.OutcomeWindow, Published: r.share.Note,
 	})
-	r.fsm = newStateMachine(fsm, r.watchdog, env.Committed, func() { r.warmUp.tipEmptied() })
-	r.warmUp = newWarmUp(recovery.Source{History: r.history, Tip: r.tip, Topics: r.topics}, r.fsm.paused, r.caughtUp.Done(), r.log.Named("tip"))
+	r.fsm = &stateMachine{FSM: fsm, restored: func() { r.warmUp.tipEmptied() }}
+	r.raft = consensus.New(consensus.Options{
+		ID:            s.ID,
+		Config:        s.Raft,
+		Logs:          env.Logs,
+		Stable:        env.Stable,
+		Snapshots:     env.Snapshots,
+		Transport:     env.Transport,
+		State:         r.fsm,
+		StateBytes:    func() int64 { return r.history.Stats().MemoryBytes },
+		SnapshotBytes: s.SnapshotBytes,
+		Space:         r.space.Status,
+		Now:           r.clock.Now,
+		Committed:     env.Committed,
+		CommitIndex:   env.CommitIndex,
+		Unique:        env.Unique,
+		Stopping:      r.life.Done(),
+		Fail:          r.Fail,
+		Watchdog:      r.watchdog,
+		Log:           r.log,
+	})
+	r.warmUp = newWarmUp(recovery.Source{History: r.history, Tip: r.tip, Topics: r.topics}, r.raft.Pause, r.caughtUp.Done(), r.log.Named("tip"))
 	r.voters = voters.New(voters.Options{
-		Node: member{r}, ID: s.ID, Incarnation: s.Incarnation, Run: s.Run, Features: s.Features,
+		Node: member{r}, Raft: r.raft, ID: s.ID, Incarnation: s.Incarnation, Run: s.Run, Features: s.Features,
 		Clock: r.clock, Steady: s.Steady, RemoveDead: s.RemoveDead, Log: r.log.Named("members"),
 	})
 	return r, nil
@@ -207,7 +209,7 @@ func (r *Replica) openFiles() (err error) {
 	r.space = disk.NewSpaceMonitor(r.env.Space, r.history.Unwritten, s.DiskReserve, r.log)
 	r.files, err = repair.New(repair.Options{
 		History: r.history, Builds: r.builds, Peers: r.env.Peers, FetchRate: s.FetchRate,
-		Current: func() bool { raftNode := r.running(); return raftNode != nil && r.fsm.appliedAll(raftNode) },
+		Current: func() bool { return r.raft.AppliedAll() },
 		Root:    watched, Dir: Dir, Log: r.log, ScrubEvery: s.ScrubEvery, ScrubRate: s.ScrubRate, CaughtUp: r.caughtUp.Done(),
 		MayFree: r.mayFree.Done(), Store: r.storeOptions(),
 	})
@@ -223,40 +225,11 @@ func (r *Replica) mismatch(err error) {
 	r.log.Error("a file built here differs from the cluster's: fetching the right one", "error", err)
 }
 
-// running returns the Raft instance, or nil if Raft hasn't started yet.
-func (r *Replica) running() *raft.Raft { return r.raft.Load() }
+// Bootstrap writes the first configuration of a new cluster; see consensus.Node.Bootstrap.
+func (r *Replica) Bootstrap(c raft.Configuration) error { return r.raft.Bootstrap(c) }
 
-// Bootstrap writes the first configuration of a new cluster. It returns raft.ErrCantBootstrap if the node has
-// a log already.
-func (r *Replica) Bootstrap(c raft.Configuration) error {
-	r.starting.Lock()
-	defer r.starting.Unlock()
-	if raftNode := r.running(); raftNode != nil {
-		return raftNode.BootstrapCluster(c).Error()
-	}
-	return raft.BootstrapCluster(r.raftConfig(), r.env.Logs, r.env.Stable, r.env.Snapshots, r.env.Transport, c)
-}
+// SetAdmission sets the index of the entry that added this node; see consensus.Node.SetJoinIndex.
+func (r *Replica) SetAdmission(index uint64) { r.raft.SetJoinIndex(index) }
 
-func (r *Replica) raftConfig() *raft.Config {
-	c := *r.settings.Raft
-	c.LocalID = r.settings.ID
-	c.Logger = r.log.Named("raft")
-	c.ShutdownOnRemove = false // voters.Watch stops a removed node, and says why
-	// Keep a new or passive node from starting elections; see SetAdmission. If the log fails, Raft reports that.
-	if last, _ := r.env.Logs.LastIndex(); last < r.admitted || r.Passive() {
-		c.HeartbeatTimeout, c.ElectionTimeout = never, never
-	}
-	return &c
-}
-
-// reconfigure changes the settings of the running Raft.
-func (r *Replica) reconfigure(change func(*raft.ReloadableConfig)) error {
-	r.reconfiguring.Lock()
-	defer r.reconfiguring.Unlock()
-	c := r.running().ReloadableConfig()
-	change(&c)
-	if err := r.running().ReloadConfig(c); err != nil {
-		return fmt.Errorf("change Raft's settings: %w", err)
-	}
-	return nil
-}
+// Passive reports whether another process may still turn out to run as this node; see Environment.Unique.
+func (r *Replica) Passive() bool { return r.raft.Passive() }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"chorale/internal/message"
+	"chorale/node/consensus"
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/raft"
@@ -170,26 +171,6 @@ func TestLeaderLost(t *testing.T) {
 	})
 }
 
-// TestKnownLeader checks that a follower that knows its leader before it observes Raft doesn't wait for the next
-// election.
-func TestKnownLeader(t *testing.T) {
-	inBubble(t, 3, nil, func(c *cluster) {
-		e := c.follower().replica
-		e.leadership.set("", false)
-		ctx, cancel := context.WithCancel(context.Background())
-		ended := make(chan error, 1)
-		go func() { ended <- e.lead(ctx) }()
-		pass(time.Second)
-		if id, _ := e.Leader(); id != c.leader().id {
-			t.Errorf("got leader %q, want %s", id, c.leader().id)
-		}
-		cancel()
-		if err := <-ended; err != nil {
-			t.Error(err)
-		}
-	})
-}
-
 // TestCutOff checks the errors of a leader that is cut off: ErrUnknown for what is in flight, then ErrUnavailable.
 func TestCutOff(t *testing.T) {
 	inBubble(t, 3, func(s *Settings) { s.QueueBytes = 4 << 10 }, func(c *cluster) {
@@ -228,7 +209,7 @@ func TestCutOff(t *testing.T) {
 func TestRestart(t *testing.T) {
 	small := func(s *Settings) {
 		s.SnapshotBytes = 32 << 10
-		s.Raft = RaftConfig()
+		s.Raft = consensus.DefaultConfig()
 		s.Raft.TrailingLogs = 4
 	}
 	inBubble(t, 3, small, func(c *cluster) {
@@ -270,49 +251,11 @@ func TestRestart(t *testing.T) {
 	})
 }
 
-// TestQuietSnapshot checks that an idle node takes a snapshot early, unless there is very little to save.
-func TestQuietSnapshot(t *testing.T) {
-	const size = 64 << 10
-	inBubble(t, 1, func(s *Settings) { s.SnapshotBytes = size }, func(c *cluster) {
-		n := c.leader()
-		taken := func() int {
-			list, err := n.snaps.List()
-			if err != nil {
-				t.Fatal(err)
-			}
-			return len(list)
-		}
-		publish := func() { n.mustPublish("a/b/c", strings.Repeat("x", 1000)) }
-		for range 5 {
-			publish()
-		}
-		if pass(3 * quietChecks * snapshotCheck); taken() > 0 {
-			t.Errorf("got a snapshot of less than an eighth of %d bytes", size)
-		}
-		for range 20 {
-			publish()
-			pass(quietChecks * snapshotCheck / 2)
-		}
-		if taken() > 0 {
-			t.Error("got a snapshot while messages came")
-		}
-		if pass((quietChecks + 2) * snapshotCheck); taken() != 1 {
-			t.Errorf("%d snapshots of a quiet node, want 1", taken())
-		}
-		if bytes := n.replica.fsm.bytes.Load(); bytes > 0 {
-			t.Errorf("a start would replay %d bytes", bytes)
-		}
-		if pass(3 * quietChecks * snapshotCheck); taken() != 1 {
-			t.Errorf("got %d snapshots without new messages, want 1", taken())
-		}
-	})
-}
-
 // TestFetch checks that a follower that got a snapshot fetches the data files.
 func TestFetch(t *testing.T) {
 	inBubble(t, 3, func(s *Settings) {
 		s.SnapshotBytes = 32 << 10
-		s.Raft = RaftConfig()
+		s.Raft = consensus.DefaultConfig()
 		s.Raft.TrailingLogs = 1
 	}, func(c *cluster) {
 		away := c.follower()
@@ -328,14 +271,8 @@ func TestFetch(t *testing.T) {
 		}
 		// What TrailingLogs leaves is as large as trailingMin; cut it by hand.
 		leader := c.leader()
-		r := leader.replica.running()
-		rc := r.ReloadableConfig()
-		rc.TrailingLogs = 1
-		if err := r.ReloadConfig(rc); err != nil {
-			t.Fatal(err)
-		}
 		leader.mustPublish("t/1", "z")
-		if err := r.Snapshot().Error(); err != nil {
+		if err := leader.replica.raft.Snapshot(1); err != nil {
 			t.Fatal(err)
 		}
 		away.connect()

@@ -199,7 +199,7 @@ func TestAlone(t *testing.T) {
 		}
 
 		// It comes up without the file, too.
-		if err := n.replica.running().Snapshot().Error(); err != nil {
+		if err := n.replica.raft.Snapshot(maxTrailing); err != nil {
 			t.Fatal(err)
 		}
 		if err := n.stop(); err != nil {

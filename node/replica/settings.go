@@ -7,6 +7,7 @@ import (
 
 	"chorale/compactor"
 	"chorale/internal/message"
+	"chorale/node/consensus"
 	"chorale/node/repair"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
@@ -23,7 +24,7 @@ type Tuning struct {
 	// DiskReserve is the free space below which a node takes no new messages; 0 means a tenth of the disk, up to 1 GiB.
 	DiskReserve int64
 	// SnapshotBytes is how much log is written between snapshots. After a snapshot, the log keeps half this amount.
-	// A leader keeps more while a follower is catching up; see holdingLog.
+	// A leader keeps more while a follower is catching up.
 	SnapshotBytes int64
 	// Compact lets this node propose compaction jobs when it leads. All nodes run the jobs, regardless of this setting.
 	Compact bool
@@ -87,7 +88,7 @@ type Settings struct {
 	// Features is the highest feature level that this version knows.
 	Features raftfsm.FeatureLevel
 	Version  string // of the program, for operators
-	// Raft defaults to RaftConfig(). LocalID and Logger are always replaced.
+	// Raft defaults to consensus.DefaultConfig(). LocalID and Logger are always replaced.
 	Raft *raft.Config
 }
 
@@ -115,27 +116,7 @@ func (s Settings) withDefaults() Settings {
 	s.StopWait = cmp.Or(s.StopWait, defaultStopWait)
 	s.Features = cmp.Or(s.Features, raftfsm.NewestFeatures())
 	if s.Raft == nil {
-		s.Raft = RaftConfig()
+		s.Raft = consensus.DefaultConfig()
 	}
 	return s
-}
-
-// maxAppendEntries limits the number of entries in one call to a follower. Calls reach this limit only while
-// the follower is catching up. See also minTrailing.
-const maxAppendEntries = 64
-
-// RaftConfig returns the Raft configuration of a real node. docs/decisions/timings.md has the reasons.
-func RaftConfig() *raft.Config {
-	c := raft.DefaultConfig()
-	c.HeartbeatTimeout = 300 * time.Millisecond
-	c.ElectionTimeout = 300 * time.Millisecond
-	c.LeaderLeaseTimeout = 200 * time.Millisecond
-	c.CommitTimeout = 100 * time.Millisecond
-	c.MaxAppendEntries = maxAppendEntries
-	c.NoLegacyTelemetry = true
-	// Replica.snapshot triggers most snapshots, by size. Raft's threshold only matters if entries are very small.
-	c.SnapshotInterval = 30 * time.Second
-	c.SnapshotThreshold = 1 << 16
-	c.TrailingLogs = 2048
-	return c
 }

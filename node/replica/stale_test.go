@@ -40,8 +40,7 @@ func TestStaleAfterRestart(t *testing.T) {
 		if _, err := n.replica.Subscribe(context.Background(), SubscribeRequest{Filters: []string{"a"}, UntilTip: true}); !errors.Is(err, ErrUnavailable) {
 			t.Errorf("without AllowStale: got %v", err)
 		}
-		if snapshot, err := n.replica.fsm.Snapshot(); err == nil {
-			snapshot.Release()
+		if err := n.replica.raft.Snapshot(maxTrailing); err == nil {
 			t.Error("the node takes a snapshot that is ahead of Raft")
 		}
 
@@ -54,7 +53,7 @@ func TestStaleAfterRestart(t *testing.T) {
 		if got := c.sameEverywhere(); !slices.Equal(got, want) {
 			t.Errorf("got %q, want %q", got, want)
 		}
-		if err := n.replica.running().Snapshot().Error(); err != nil {
+		if err := n.replica.raft.Snapshot(maxTrailing); err != nil {
 			t.Errorf("a snapshot after Raft has caught up: %v", err)
 		}
 	})
@@ -69,8 +68,8 @@ func TestStaleAfterBarriers(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		end := n.replica.running().LastIndex()
-		if err := errors.Join(n.replica.running().Snapshot().Error(), n.store.DeleteRange(1, end-1)); err != nil {
+		end := n.replica.raft.Progress().Last
+		if err := errors.Join(n.replica.raft.Snapshot(maxTrailing), n.store.DeleteRange(1, end-1)); err != nil {
 			t.Fatal(err)
 		}
 		n.mustPublish("a", "1")

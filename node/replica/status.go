@@ -30,22 +30,21 @@ const (
 
 // catchUp waits until this node has applied the log and has all files. Then the node is ready for clients.
 func (r *Replica) catchUp(ctx context.Context) error {
-	raftNode := r.running()
 	var goal uint64 // the leader's commit index at the time "since"
 	var since time.Time
 	for wait.Sleep(ctx, catchUpCheck) && r.caughtUp.Err() == nil {
-		if r.fsm.replayed(raftNode, r.previousEnd) {
+		if r.raft.Replayed() {
 			r.setReplayed()
 		}
 		if r.space.Status().Low && (r.replayed.Err() != nil || r.ServesStale()) {
 			r.setMayFree()
 		}
-		commit := raftNode.CommitIndex() // it covers only the entries that have arrived
-		if _, leader := raftNode.LeaderWithID(); leader == "" || !r.fsm.appliedAll(raftNode) || r.replayed.Err() == nil {
+		commit := r.raft.CommitIndex() // it covers only the entries that have arrived
+		if r.raft.Elected() == "" || !r.raft.AppliedAll() || r.replayed.Err() == nil {
 			continue
 		}
 		if time.Since(since) > catchUpLag {
-			goal, since = r.leaderCommit.Load(), time.Now()
+			goal, since = r.raft.LeaderCommit(), time.Now()
 		}
 		if commit >= goal && !r.files.Progressing() && !r.Passive() {
 			r.setCaughtUp()
@@ -59,14 +58,13 @@ func (r *Replica) CaughtUp() bool { return r.caughtUp.Err() != nil }
 
 // NotReady returns why this node can't serve clients, or "" if it can.
 func (r *Replica) NotReady() string {
-	raftNode := r.running()
 	switch {
 	case r.life.Err() != nil:
 		if err := r.failure(); err != nil {
 			return fmt.Sprintf("shutting down: %v", err)
 		}
 		return "shutting down"
-	case raftNode == nil:
+	case !r.raft.Started():
 		return "starting"
 	case r.voters.Removed():
 		return (&voters.RemovedError{ID: r.settings.ID}).Error()
@@ -75,20 +73,19 @@ func (r *Replica) NotReady() string {
 	case r.Passive():
 		return "making sure that no other process runs as this node"
 	case r.caughtUp.Err() == nil:
-		if _, leader := raftNode.LeaderWithID(); leader == "" {
+		if r.raft.Elected() == "" {
 			return "waiting for a leader"
 		}
 		if s := r.files.FetchStatus(); s.Missing > 0 {
 			return "fetching files: " + s.String()
 		}
-		return replayProgress(raftNode.AppliedIndex(), max(raftNode.CommitIndex(), r.leaderCommit.Load()))
+		p := r.raft.Progress()
+		return replayProgress(p.Applied, max(p.Commit, r.raft.LeaderCommit()))
 	case r.Cluster() == (raftfsm.ClusterID{}):
 		return "waiting for the cluster to be bootstrapped"
 	}
-	if raftNode.State() != raft.Leader {
-		if d := time.Since(raftNode.LastContact()); d > contactWait {
-			return fmt.Sprintf("no contact with a leader for %v: check that it can reach a majority of the voters", d.Round(time.Second))
-		}
+	if d := r.raft.SinceContact(); d > contactWait {
+		return fmt.Sprintf("no contact with a leader for %v: check that it can reach a majority of the voters", d.Round(time.Second))
 	}
 	return ""
 }
@@ -137,12 +134,13 @@ func (r *Replica) Status() Status {
 	s.Backlog, s.BacklogBytes = r.Backlog()
 	job, _ := r.fsm.Job()
 	s.Job = job.Index
-	if raftNode := r.running(); raftNode != nil {
-		if s.State = strings.ToLower(raftNode.State().String()); raftNode.State() == raft.Shutdown {
+	if r.raft.Started() {
+		p := r.raft.Progress()
+		if s.State = strings.ToLower(p.State.String()); p.State == raft.Shutdown {
 			s.State = "stopped"
 		}
-		_, s.Leader = raftNode.LeaderWithID()
-		s.Applied, s.Last, s.Commit, s.Term = raftNode.AppliedIndex(), raftNode.LastIndex(), raftNode.CommitIndex(), raftNode.CurrentTerm()
+		s.Leader = r.raft.Elected()
+		s.Applied, s.Last, s.Commit, s.Term = p.Applied, p.Last, p.Commit, p.Term
 	}
 	return s
 }
@@ -150,7 +148,7 @@ func (r *Replica) Status() Status {
 func (r *Replica) ID() raft.ServerID { return r.settings.ID }
 
 // Leader returns the leader's ID, or "" if no leader is known. It also reports whether this node is the leader.
-func (r *Replica) Leader() (id raft.ServerID, local bool) { return r.leadership.now() }
+func (r *Replica) Leader() (id raft.ServerID, local bool) { return r.raft.Leader() }
 
 // Cluster returns the cluster's ID. It is zero before the cluster is bootstrapped.
 func (r *Replica) Cluster() raftfsm.ClusterID { return r.fsm.Cluster() }
@@ -178,16 +176,12 @@ func (r *Replica) TipFirst() uint64 { return r.tip.First() }
 
 // Servers returns Raft's newest configuration, which may not be committed yet.
 func (r *Replica) Servers() []raft.Server {
-	if raftNode := r.running(); raftNode != nil {
-		return raftNode.GetConfiguration().Configuration().Servers
-	}
-	return nil
+	return r.raft.Servers()
 }
 
 // HasLog reports whether this node's Raft log ever had an entry.
 func (r *Replica) HasLog() bool {
-	raftNode := r.running()
-	return raftNode != nil && raftNode.LastIndex() > 0
+	return r.raft.HasLog()
 }
 
 // Files returns the files of the manifest. The caller must not change them.
@@ -217,7 +211,7 @@ func (r *Replica) State(ctx context.Context) (raft.FSMSnapshot, error) {
 	if err != nil {
 		return nil, err
 	}
-	return r.fsm.capture()
+	return r.raft.Capture()
 }
 
 // LastSeqOf returns the seq of a topic's last message on this node, or 0. The message may have expired.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"chorale/internal/message"
+	"chorale/node/consensus"
 )
 
 // TestReplayProgress: a node that has applied the whole log doesn't claim to be at 100 %.
@@ -44,7 +45,7 @@ func TestStateOfLaggingNode(t *testing.T) {
 // ready, but not before it has the entries that it missed.
 func TestReadyUnderLoad(t *testing.T) {
 	smallCalls := func(s *Settings) {
-		s.Raft = RaftConfig()
+		s.Raft = consensus.DefaultConfig()
 		s.Raft.MaxAppendEntries = 16
 	}
 	for name, x := range map[string]struct {

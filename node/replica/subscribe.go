@@ -246,7 +246,7 @@ func (r *Replica) checkEpoch(ctx context.Context, epoch, seq uint64) error {
 
 // clusterEnd asks the leader for the end of the stream, which includes every message acknowledged before the call.
 func (r *Replica) clusterEnd(ctx context.Context) (end uint64, err error) {
-	leader, local := r.awaitLeader(ctx)
+	leader, local := r.raft.AwaitLeader(ctx)
 	if leader == "" {
 		return 0, errNoLeader
 	}
@@ -264,7 +264,7 @@ func (r *Replica) clusterEnd(ctx context.Context) (end uint64, err error) {
 // LeaderEnd returns the end of the stream, which covers everything that was acknowledged before the call. It
 // returns ErrNotLeader if this node isn't the leader.
 func (r *Replica) LeaderEnd(ctx context.Context) (uint64, error) {
-	if err := r.confirmLeader(ctx); err != nil {
+	if err := r.raft.ConfirmLeader(ctx); err != nil {
 		return 0, err
 	}
 	return r.End(), nil

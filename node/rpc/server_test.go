@@ -21,6 +21,7 @@ import (
 	"chorale/internal/message"
 	"chorale/membership/voters"
 	"chorale/node/budget"
+	"chorale/node/consensus"
 	"chorale/node/replica"
 	"chorale/node/transport/handshake"
 	"chorale/raftfsm"
@@ -92,9 +93,9 @@ func newRig(t testing.TB, bootstrap bool) *rig {
 }
 
 // startRig starts a node whose ID is the address of its transport. If there are servers, it bootstraps a cluster with them.
-func startRig(t testing.TB, transport replica.Transport, others replica.Peers, servers ...raft.Server) *rig {
+func startRig(t testing.TB, transport consensus.Transport, others replica.Peers, servers ...raft.Server) *rig {
 	t.Helper()
-	id, config := raft.ServerID(transport.LocalAddr()), replica.RaftConfig()
+	id, config := raft.ServerID(transport.LocalAddr()), consensus.DefaultConfig()
 	config.HeartbeatTimeout, config.ElectionTimeout, config.LeaderLeaseTimeout = 50*time.Millisecond, 50*time.Millisecond, 50*time.Millisecond
 	store := raft.NewInmemStore()
 	r := &rig{t: t, files: disk.NewMem(1)}
@@ -129,7 +130,7 @@ func startRig(t testing.TB, transport replica.Transport, others replica.Peers, s
 	}
 	r.server = New(Options{
 		Replica: r.replica, Log: hclog.NewNullLogger(), Version: "test", NotReady: r.notReady, Unreached: func() string { return "" }, Pprof: true,
-		ElectionTimeout: replica.RaftConfig().ElectionTimeout, Plaintext: true,
+		ElectionTimeout: consensus.DefaultConfig().ElectionTimeout, Plaintext: true,
 		Budget:  budget.New(budget.Limits{Bytes: rigBytes, Connections: 1000, Processors: 100}, hclog.NewNullLogger()),
 		Self:    handshake.Node{ID: id, Cluster: r.replica.Cluster, Directory: func() (none members.Directory) { return none }},
 		Members: func() []*api.MemberStatus { r.mu.Lock(); defer r.mu.Unlock(); return r.members() },

@@ -16,6 +16,7 @@ import (
 	"chorale/api"
 	"chorale/internal/disk"
 	"chorale/internal/wait"
+	"chorale/node/consensus"
 	"chorale/node/replica"
 	"chorale/node/rpc"
 
@@ -49,7 +50,7 @@ func until(t testing.TB, what string, done func() bool) {
 
 // newNode starts a cluster of one node in memory.
 func newNode(t testing.TB) *rpc.Server {
-	config := replica.RaftConfig()
+	config := consensus.DefaultConfig()
 	config.HeartbeatTimeout, config.ElectionTimeout, config.LeaderLeaseTimeout = 50*time.Millisecond, 50*time.Millisecond, 50*time.Millisecond
 	_, transport := raft.NewInmemTransport("solo")
 	store, log := raft.NewInmemStore(), hclog.NewNullLogger()

@@ -1,4 +1,4 @@
-package replica
+package consensus
 
 import (
 	"context"
@@ -19,8 +19,8 @@ const (
 	quietChecks, quietShare = 10, 8
 	// The log may take 1/diskShare of the disk, because data files and two snapshots need space too.
 	diskShare = 8
-	// entryPadding is the maximum padding per log entry. The log pads each write to whole disk blocks.
-	entryPadding  = 4096
+	// EntryPadding is the maximum padding per log entry. The log pads each write to whole disk blocks.
+	EntryPadding  = 4096
 	snapshotRetry = 10 * time.Second
 	// A follower can apply the newest entries, take a snapshot and truncate its log before its acknowledgements reach the
 	// leader. Without those acknowledgements, the leader resends entries that the follower already has. If the leader's log no
@@ -31,50 +31,55 @@ const (
 	minTrailing, maxTrailing = 4 * maxAppendEntries, 16384
 )
 
-// snapshot takes a snapshot whenever the log has grown by SnapshotBytes. Raft's own trigger isn't enough: it counts entries,
+// takeSnapshots takes a snapshot whenever the log has grown by SnapshotBytes. Raft's own trigger isn't enough: it counts entries,
 // and their size ranges from about 100 bytes to many megabytes.
-func (r *Replica) snapshot(ctx context.Context) error {
-	raftNode := r.running()
+func (n *Node) takeSnapshots(ctx context.Context) {
+	raftNode := n.running()
 	last, quiet, covered := int64(0), 0, raftNode.AppliedIndex()
 	for wait.Sleep(ctx, snapshotCheck) {
-		if err := r.logs.release(); err != nil {
-			r.log.Warn("truncating the log failed; the next snapshot tries again", "error", err)
+		if err := n.logs.release(); err != nil {
+			n.log.Warn("truncating the log failed; the next snapshot tries again", "error", err)
 		}
-		bytes, entries := r.fsm.bytes.Load(), r.fsm.entries.Load()
+		bytes, entries := n.fsm.bytes.Load(), n.fsm.entries.Load()
 		if quiet++; entries != last {
 			last, quiet = entries, 0
 		}
-		space, due := r.space.Status(), r.settings.SnapshotBytes
+		space, due := n.options.Space(), n.options.SnapshotBytes
 		if space.Total > 0 {
-			data := float64(bytes+1) / float64(bytes+1+entries*entryPadding) // the share of the log that isn't padding
+			data := float64(bytes+1) / float64(bytes+1+entries*EntryPadding) // the share of the log that isn't padding
 			due = min(due, int64(data*float64(space.Total/diskShare)))
 		}
 		// If publishing has stopped because the disk is full, take a snapshot and truncate the log. Otherwise the log would
 		// still hold the messages that retention deletes. Readers also keep adding barriers, which the state machine doesn't count.
 		applied := raftNode.AppliedIndex()
-		reclaim := space.Low && (entries > 0 && quiet > 0 || int64(applied-covered)*entryPadding > space.Free/2)
-		if !r.transport.snapshotRefused.Swap(false) && !reclaim && bytes < due && (bytes < due/quietShare || quiet < quietChecks) {
+		reclaim := space.Low && (entries > 0 && quiet > 0 || int64(applied-covered)*EntryPadding > space.Free/2)
+		if !n.transport.snapshotRefused.Swap(false) && !reclaim && bytes < due && (bytes < due/quietShare || quiet < quietChecks) {
 			continue
 		}
-		if space.Total > 0 && space.Free < r.history.Stats().MemoryBytes {
+		if space.Total > 0 && space.Free < n.options.StateBytes() {
 			continue // a snapshot contains all memtables, so it wouldn't fit on the disk
 		}
 		keep := trailingEntries(bytes, entries, due/2)
 		if reclaim {
 			keep = 1
 		}
-		if err := r.reconfigure(func(c *raft.ReloadableConfig) { c.TrailingLogs = keep }); err != nil {
-			return err
-		}
 		covered = applied
-		if err := raftNode.Snapshot().Error(); err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) && ctx.Err() == nil {
-			r.log.Warn("a snapshot failed and will be retried", "error", err)
-			r.fsm.bytes.Store(max(r.fsm.bytes.Load(), bytes)) // the attempt may have reset the counters
-			r.fsm.entries.Store(max(r.fsm.entries.Load(), entries))
+		if err := n.Snapshot(keep); err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) && ctx.Err() == nil {
+			n.log.Warn("a snapshot failed and will be retried", "error", err)
+			n.fsm.bytes.Store(max(n.fsm.bytes.Load(), bytes)) // the attempt may have reset the counters
+			n.fsm.entries.Store(max(n.fsm.entries.Load(), entries))
 			wait.Sleep(ctx, snapshotRetry)
 		}
 	}
-	return nil
+}
+
+// Snapshot takes a snapshot now, and then truncates the log to the given number of entries. It returns
+// raft.ErrNothingNewToSnapshot if no entry was applied.
+func (n *Node) Snapshot(trailing uint64) error {
+	if err := n.reconfigure(func(c *raft.ReloadableConfig) { c.TrailingLogs = trailing }); err != nil {
+		return err
+	}
+	return n.running().Snapshot().Error()
 }
 
 // trailingEntries returns how many entries of average size fit into "keep" bytes. That many entries stay in the log after a

@@ -1,4 +1,4 @@
-package replica
+package consensus
 
 import (
 	"errors"
@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"chorale/internal/message"
+	"chorale/node/failure"
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/raft"
@@ -15,7 +16,7 @@ import (
 
 // TestStuckTransfer checks that a node stops if a transfer of leadership makes it refuse everything for too long.
 func TestStuckTransfer(t *testing.T) {
-	refused := fmt.Errorf("%w: %w", ErrUnavailable, raft.ErrLeadershipTransferInProgress)
+	refused := fmt.Errorf("%w: %w", failure.ErrUnavailable, raft.ErrLeadershipTransferInProgress)
 	for _, c := range []struct {
 		what  string
 		every time.Duration
@@ -116,7 +117,7 @@ func TestMalformedEntryIsNotProposed(t *testing.T) {
 	changed[len(changed)-1]++
 	k := newCommitter(func() raftfsm.Clock { return raftfsm.Clock{} }, nil, nil)
 	for _, p := range []proposal{{batch: changed}, {command: append(raftfsm.Encode(raftfsm.CancelJob{}), '1')}} {
-		if _, err := k.await(k.apply([]proposal{p})); !errors.Is(err, ErrUnavailable) || !errors.Is(err, raftfsm.ErrCorrupt) {
+		if _, err := k.await(k.apply([]proposal{p})); !errors.Is(err, failure.ErrUnavailable) || !errors.Is(err, raftfsm.ErrCorrupt) {
 			t.Errorf("%q%q: got %v, want a refusal", p.batch, p.command, err)
 		}
 	}

@@ -1,4 +1,4 @@
-package replica
+package consensus
 
 import (
 	"slices"
@@ -28,10 +28,10 @@ func (t *raftTransport) awaitFollower(id raft.ServerID, term uint64) {
 }
 
 // replicates implements raftTransport.replicates.
-func (r *Replica) replicates(follower raft.ServerID, term uint64) bool {
-	raftNode := r.running()
+func (n *Node) replicates(follower raft.ServerID, term uint64) bool {
+	raftNode := n.running()
 	return raftNode != nil && raftNode.State() == raft.Leader && raftNode.CurrentTerm() == term &&
-		slices.ContainsFunc(r.Servers(), func(s raft.Server) bool { return s.ID == follower })
+		slices.ContainsFunc(n.Servers(), func(s raft.Server) bool { return s.ID == follower })
 }
 
 func isHeartbeat(q *raft.AppendEntriesRequest) bool {

@@ -1,4 +1,4 @@
-package replica
+package consensus
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 
 	"chorale/internal/message"
 	"chorale/internal/wait"
+	"chorale/node/failure"
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/raft"
@@ -27,7 +28,9 @@ const (
 	transferGap  = 2 * time.Second
 )
 
-// ErrTransferStuck means that the replica has stopped because Raft kept refusing entries. Restarting the node fixes the problem.
+var errShuttingDown = fmt.Errorf("%w: this node is shutting down", failure.ErrUnavailable)
+
+// ErrTransferStuck means that the node has stopped because Raft kept refusing entries. Restarting the node fixes the problem.
 var ErrTransferStuck = errors.New("a leadership transfer is stuck: restart the node")
 
 // proposal is a batch of messages or a command. If p.batch and p.command are both nil, it is a barrier.
@@ -171,7 +174,8 @@ func (c *committer) apply(ps []proposal) flight {
 		return flight{future: c.raft.Barrier(0), proposals: ps}
 	}
 	if err := raftfsm.CheckEntry(entry); err != nil {
-		return flight{refused: fmt.Errorf("%w: the leader refuses to log a malformed entry: %w", ErrUnavailable, err), proposals: ps}
+		err = fmt.Errorf("%w: the leader refuses to log a malformed entry: %w", failure.ErrUnavailable, err)
+		return flight{refused: err, proposals: ps}
 	}
 	return flight{future: c.raft.Apply(entry, 0), proposals: ps}
 }
@@ -208,7 +212,7 @@ func (c *committer) collect() {
 			case p.batch == nil:
 				p.done(nil, result, nil)
 			case result.Err != nil: // no part of the entry was stored
-				p.done(nil, result, fmt.Errorf("%w: %w", ErrUnavailable, result.Err))
+				p.done(nil, result, fmt.Errorf("%w: %w", failure.ErrUnavailable, result.Err))
 			default:
 				p.done(result.Outcomes[batches], result, nil)
 				batches++
@@ -249,20 +253,20 @@ func (c *committer) await(f flight) (result raftfsm.Result, err error) {
 	c.committed(position{applied.Index(), c.raft.CurrentTerm()})
 	result, _ = applied.Response().(raftfsm.Result) // a barrier has no response
 	if errors.Is(result.Err, raftfsm.ErrHalted) {
-		return raftfsm.Result{}, fmt.Errorf("%w: %w", ErrUnknown, result.Err)
+		return raftfsm.Result{}, fmt.Errorf("%w: %w", failure.ErrUnknown, result.Err)
 	}
 	return result, nil
 }
 
 // classify wraps a Raft error in ErrUnavailable if the entry can never be committed. Otherwise it uses ErrUnknown. Even an
-// entry that the leader failed to store gets ErrUnknown, because the followers may have it.
+// entry that the leader failed to store gets failure.ErrUnknown, because the followers may have it.
 func classify(err error) error {
 	for _, refused := range []error{raft.ErrNotLeader, raft.ErrLeadershipTransferInProgress, raft.ErrEnqueueTimeout} {
 		if errors.Is(err, refused) {
-			return fmt.Errorf("%w: %w", ErrUnavailable, err)
+			return fmt.Errorf("%w: %w", failure.ErrUnavailable, err)
 		}
 	}
-	return fmt.Errorf("%w: %w", ErrUnknown, err)
+	return fmt.Errorf("%w: %w", failure.ErrUnknown, err)
 }
 
 // checkTransfer stops the node if a leadership transfer is stuck.

@@ -104,13 +104,3 @@ func TestNewcomerDoesNotLeadAlone(t *testing.T) {
 		c.neverLead(first)
 	})
 }
-
-// TestNewcomerIgnoresFormerLeader checks that a leader that doesn't know of the admission can't count on the node.
-func TestNewcomerIgnoresFormerLeader(t *testing.T) {
-	in := inbox{admitted: 10, running: func() *raft.Raft { return nil }}
-	for commit, want := range map[uint64]bool{9: true, 10: false} {
-		if got := in.refuses(raft.RPC{Command: &raft.AppendEntriesRequest{Entries: []*raft.Log{{}}, LeaderCommitIndex: commit}}); got != want {
-			t.Errorf("commit index %d: refused: %v", commit, got)
-		}
-	}
-}

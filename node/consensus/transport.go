@@ -1,4 +1,4 @@
-package replica
+package consensus
 
 import (
 	"cmp"
@@ -34,7 +34,7 @@ var (
 	errNotStored = errors.New("the follower couldn't store the entries: see its log")
 )
 
-// Transport is the Raft transport that a replica needs.
+// Transport is the Raft transport that a Node needs.
 type Transport interface {
 	raft.Transport
 	raft.WithPreVote
@@ -402,20 +402,19 @@ func (t *raftTransport) closePipelines() {
 }
 
 // stepDown mutes this node for a while if it is the leader but can't commit its entries. Another node can then take over.
-func (r *Replica) stepDown(ctx context.Context) error {
+func (n *Node) stepDown(ctx context.Context) {
 	type progress struct{ committed, caughtUp uint64 }
 	var last progress
-	raftNode, since := r.running(), time.Now()
+	raftNode, since := n.running(), time.Now()
 	for wait.Sleep(ctx, stepDownAfter/30) {
-		now := progress{raftNode.CommitIndex(), r.transport.progress.Load()}
+		now := progress{raftNode.CommitIndex(), n.transport.progress.Load()}
 		if raftNode.State() != raft.Leader || now != last || now.committed >= raftNode.LastIndex() {
 			last, since = now, time.Now()
 		} else if time.Since(since) >= stepDownAfter {
-			r.log.Warn("stepping down: heartbeats reach a majority, but entries don't; check this node's network, especially the MTU",
+			n.log.Warn("stepping down: heartbeats reach a majority, but entries don't; check this node's network, especially the MTU",
 				"committed", now.committed, "last", raftNode.LastIndex(), "for", stepDownAfter)
-			r.transport.mute(muteElections * r.settings.Raft.ElectionTimeout)
+			n.transport.mute(muteElections * n.options.Config.ElectionTimeout)
 			since = time.Now()
 		}
 	}
-	return nil
 }

@@ -1,4 +1,4 @@
-package replica
+package consensus
 
 import (
 	"slices"
@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// For a follower that is catching up, the log keeps up to heldSnapshots times Tuning.SnapshotBytes.
+	// For a follower that is catching up, the log keeps up to heldSnapshots times Options.SnapshotBytes.
 	heldSnapshots = 16
 	// holdTime is how long a follower keeps its place in the log without accepting anything. It equals the timeout of
 	// calls to followers.
@@ -95,16 +95,9 @@ type mark struct {
 	written int64
 }
 
-func (r *Replica) newHoldingLog() *holdingLog {
-	return &holdingLog{
-		LogStore: r.env.Logs, limit: r.holdLimit, truncating: disk.NewIOLock(),
-		needed: func() []uint64 { return r.transport.places.needed(r.transport.term.Load()) },
-	}
-}
-
 // holdLimit returns how many bytes the log may keep for a follower. They never exceed half of the remaining free space.
-func (r *Replica) holdLimit() int64 {
-	switch space, limit := r.space.Status(), heldSnapshots*r.settings.SnapshotBytes; {
+func (n *Node) holdLimit() int64 {
+	switch space, limit := n.options.Space(), heldSnapshots*n.options.SnapshotBytes; {
 	case space.Low:
 		return 0
 	case space.Total > 0:
@@ -127,7 +120,7 @@ func (l *holdingLog) StoreLogs(entries []*raft.Log) error {
 		l.marks = append(l.marks, mark{entries[0].Index, l.written})
 	}
 	for _, e := range entries {
-		l.written += int64(len(e.Data)) + entryPadding
+		l.written += int64(len(e.Data)) + EntryPadding
 	}
 	l.mu.Unlock()
 	return l.LogStore.StoreLogs(entries)

@@ -1,9 +1,8 @@
-package replica
+package consensus
 
 import (
 	"io"
 	"sync/atomic"
-	"time"
 
 	"chorale/internal/disk"
 	"chorale/node/consensus/raftlog"
@@ -12,26 +11,26 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// State is the replicated state. Its Apply returns a raftfsm.Result.
+type State interface {
+	raft.FSM
+	View() raftfsm.View
+}
+
 // stateMachine is the raft.FSM, and knows how much of the log it has applied. It doesn't implement raft.BatchingFSM,
 // because an entry already has many messages. Methods that aren't part of raft.FSM are safe for concurrent use.
 type stateMachine struct {
-	*raftfsm.FSM
+	state     State
 	mu        disk.IOLock // held while an entry is applied, or the state is captured or restored
 	watchdog  *raftlog.Watchdog
 	applying  atomic.Bool
 	committed func(index uint64) // called for each entry; can be nil
-	restored  func()
 	gate      snapshotGate
 	// early is the index of the last entry that applyEarly has applied. It is 0 once Raft has reached that entry. The lock m.mu
 	// guards it.
 	early uint64
 	// These count the bytes and entries applied since the last snapshot.
 	bytes, entries atomic.Int64
-	lastPublish    atomic.Pointer[time.Time] // see Replica.LastPublish
-}
-
-func newStateMachine(fsm *raftfsm.FSM, watchdog *raftlog.Watchdog, committed func(index uint64), restored func()) *stateMachine {
-	return &stateMachine{FSM: fsm, mu: disk.NewIOLock(), watchdog: watchdog, committed: committed, restored: restored}
 }
 
 // Apply implements raft.FSM.
@@ -52,12 +51,7 @@ func (m *stateMachine) Apply(l *raft.Log) any {
 		return raftfsm.Result{} // no caller waits for an entry from before the restart
 	}
 	defer m.watchdog.Begin("applying an entry")()
-	before := m.End()
-	result := m.FSM.Apply(l)
-	if m.End() > before {
-		m.lastPublish.Store(new(time.Now()))
-	}
-	return result
+	return m.state.Apply(l)
 }
 
 // applyEarly applies a committed entry before Raft does. The argument "previous" is the index of the command that precedes
@@ -66,11 +60,11 @@ func (m *stateMachine) Apply(l *raft.Log) any {
 func (m *stateMachine) applyEarly(l *raft.Log, previous uint64) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	applied := m.View().Index
+	applied := m.state.View().Index
 	if applied == previous {
 		defer m.watchdog.Begin("applying an entry")()
 		m.early = l.Index
-		m.FSM.Apply(l)
+		m.state.Apply(l)
 	}
 	return applied >= previous
 }
@@ -83,7 +77,7 @@ func (m *stateMachine) Snapshot() (raft.FSMSnapshot, error) {
 		if m.early > 0 { // the state is newer than the index that Raft would give the snapshot
 			return nil, raft.ErrNothingNewToSnapshot
 		}
-		return m.FSM.Snapshot()
+		return m.state.Snapshot()
 	})
 	if err == nil {
 		m.bytes.Store(0)
@@ -97,40 +91,44 @@ func (m *stateMachine) Restore(r io.ReadCloser) error {
 	defer m.gate.received()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	err := m.FSM.Restore(r)
+	err := m.state.Restore(r)
 	if err == nil {
 		m.early = 0
-		m.restored()
 	}
 	return err
 }
 
-// capture returns the state between two entries.
-func (m *stateMachine) capture() (s raft.FSMSnapshot, err error) {
-	m.paused(func() { s, err = m.FSM.Snapshot() })
-	return s, err
-}
-
-// paused calls f, and prevents entries from being applied until f returns.
-func (m *stateMachine) paused(f func()) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
+// Pause calls f, and prevents entries from being applied until f returns.
+func (n *Node) Pause(f func()) {
+	n.fsm.mu.Lock()
+	defer n.fsm.mu.Unlock()
 	f()
 }
 
-// appliedAll reports whether this node has applied all entries that it knows to be committed. It is false until
-// a leader has sent the commit index.
-func (m *stateMachine) appliedAll(r *raft.Raft) bool {
-	commit := r.CommitIndex()
-	return commit > 0 && r.AppliedIndex() >= commit && r.Stats()["fsm_pending"] == "0" && !m.applying.Load()
+// Capture returns the state between two entries.
+func (n *Node) Capture() (s raft.FSMSnapshot, err error) {
+	n.Pause(func() { s, err = n.fsm.state.Snapshot() })
+	return s, err
 }
 
-// replayed reports whether the node has reapplied every entry that it may have applied before its restart. These entries
-// end at previousEnd. If a leader has since truncated this node's log, reaching the end of the shorter log is enough.
-func (m *stateMachine) replayed(r *raft.Raft, previousEnd uint64) bool {
-	index := m.View().Index // doesn't count Raft's internal entries, which may be at the end of the log
-	if m.appliedAll(r) {
+// AppliedAll reports whether this node has applied all entries that it knows to be committed. It is false until
+// a leader has sent the commit index.
+func (n *Node) AppliedAll() bool {
+	r := n.running()
+	if r == nil {
+		return false
+	}
+	commit := r.CommitIndex()
+	return commit > 0 && r.AppliedIndex() >= commit && r.Stats()["fsm_pending"] == "0" && !n.fsm.applying.Load()
+}
+
+// Replayed reports whether the node has reapplied every entry that it may have applied before its restart. If a leader
+// has since truncated this node's log, reaching the end of the shorter log is enough. Call it after Start.
+func (n *Node) Replayed() bool {
+	r := n.running()
+	index := n.fsm.state.View().Index // doesn't count Raft's internal entries, which may be at the end of the log
+	if n.AppliedAll() {
 		index = max(index, r.AppliedIndex())
 	}
-	return index >= min(previousEnd, r.LastIndex())
+	return index >= min(n.previousEnd, r.LastIndex())
 }

@@ -1,4 +1,4 @@
-package replica
+package consensus
 
 import (
 	"context"
@@ -11,48 +11,49 @@ import (
 )
 
 const (
-	admissionCheck = 50 * time.Millisecond
+	joinCheck = 50 * time.Millisecond
 	// never is the election timeout of a node that must not start elections.
 	never = 10 * 365 * 24 * time.Hour
 )
 
 var errNewcomer = errors.New("this node is new, and doesn't have the entry that admitted it yet")
 
-// SetAdmission sets the index of the entry that admitted this node with an empty data directory. Call it before Run, at every
-// start of such a node.
+// SetJoinIndex sets the index of the entry that added this node with an empty data directory. Call it before Start, at
+// every start of such a node.
 //
 // Old configurations may list an earlier node with the same ID as a voter. This node sees them while it copies the log, and a node
 // that has been cut off may still use such a configuration. The two nodes could form a second majority. So until its log reaches the
 // index, this node doesn't start elections or vote. It takes log entries only from a leader that has committed the index.
-func (r *Replica) SetAdmission(index uint64) { r.admitted = index }
+func (n *Node) SetJoinIndex(index uint64) { n.joinIndex = index }
 
-// Passive reports whether another process may still turn out to run as this node; see Environment.Unique.
-func (r *Replica) Passive() bool { return r.env.Unique != nil && !isClosed(r.env.Unique) }
+// Passive reports whether another process may still turn out to run as this node; see Options.Unique.
+func (n *Node) Passive() bool { return n.options.Unique != nil && !wait.Closed(n.options.Unique) }
 
-// awaitAdmission allows elections once the log has the entry that admitted this node, and the node isn't passive.
-func (r *Replica) awaitAdmission(ctx context.Context) error {
-	for r.running().LastIndex() < r.admitted || r.Passive() {
-		if !wait.Sleep(ctx, admissionCheck) {
+// allowElections allows elections once the log has the entry that added this node, and the node isn't passive.
+func (n *Node) allowElections(ctx context.Context) error {
+	for n.running().LastIndex() < n.joinIndex || n.Passive() {
+		if !wait.Sleep(ctx, joinCheck) {
 			return nil
 		}
 	}
-	return r.reconfigure(func(c *raft.ReloadableConfig) {
-		c.HeartbeatTimeout, c.ElectionTimeout = r.settings.Raft.HeartbeatTimeout, r.settings.Raft.ElectionTimeout
+	return n.reconfigure(func(c *raft.ReloadableConfig) {
+		c.HeartbeatTimeout = n.options.Config.HeartbeatTimeout
+		c.ElectionTimeout = n.options.Config.ElectionTimeout
 	})
 }
 
-// refuses reports whether a call must not reach Raft, because the log doesn't have the entry that admitted this node yet.
+// refuses reports whether a call must not reach Raft, because the log doesn't have the entry that added this node yet.
 func (in inbox) refuses(call raft.RPC) bool {
 	switch q := call.Command.(type) {
 	case *raft.AppendEntriesRequest:
-		if len(q.Entries) == 0 || q.LeaderCommitIndex >= in.admitted {
+		if len(q.Entries) == 0 || q.LeaderCommitIndex >= in.joinIndex {
 			return false
 		}
 	case *raft.InstallSnapshotRequest:
 		return false // its entries are committed
 	}
 	r := in.running()
-	return in.admitted > 0 && (r == nil || r.LastIndex() < in.admitted)
+	return in.joinIndex > 0 && (r == nil || r.LastIndex() < in.joinIndex)
 }
 
 // decides reports whether the answer to a call can elect a leader or commit an entry. A passive node delays such calls. It

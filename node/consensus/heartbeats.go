@@ -1,4 +1,4 @@
-package replica
+package consensus
 
 import (
 	"sync/atomic"
@@ -19,9 +19,9 @@ type inbox struct {
 	terms   *termGuard
 	running func() *raft.Raft // returns nil until Raft has started
 	calls   chan raft.RPC     // for the main loop
-	// admitted is the index that Replica.SetAdmission got.
-	admitted uint64
-	unique   <-chan struct{} // see Environment.Unique
+	// joinIndex is the index that Node.SetJoinIndex got.
+	joinIndex uint64
+	unique    <-chan struct{} // see Options.Unique
 	// leaderCommit is the highest commit index that a leader has sent. It can be far beyond the end of this node's log.
 	leaderCommit *atomic.Uint64
 }

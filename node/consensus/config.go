@@ -1,0 +1,52 @@
+package consensus
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// maxAppendEntries limits the number of entries in one call to a follower. Calls reach this limit only while
+// the follower is catching up. See also minTrailing.
+const maxAppendEntries = 64
+
+// DefaultConfig returns the Raft configuration of a real node. docs/decisions/timings.md has the reasons.
+func DefaultConfig() *raft.Config {
+	c := raft.DefaultConfig()
+	c.HeartbeatTimeout = 300 * time.Millisecond
+	c.ElectionTimeout = 300 * time.Millisecond
+	c.LeaderLeaseTimeout = 200 * time.Millisecond
+	c.CommitTimeout = 100 * time.Millisecond
+	c.MaxAppendEntries = maxAppendEntries
+	c.NoLegacyTelemetry = true
+	// Node.takeSnapshots triggers most snapshots, by size. Raft's threshold only matters if entries are very small.
+	c.SnapshotInterval = 30 * time.Second
+	c.SnapshotThreshold = 1 << 16
+	c.TrailingLogs = 2048
+	return c
+}
+
+func (n *Node) raftConfig() *raft.Config {
+	c := *n.options.Config
+	c.LocalID = n.options.ID
+	c.Logger = n.log.Named("raft")
+	c.ShutdownOnRemove = false // voters.Watch stops a removed node, and says why
+	// Keep a new or passive node from starting elections; see SetJoinIndex. If the log fails, Raft reports that.
+	if last, _ := n.options.Logs.LastIndex(); last < n.joinIndex || n.Passive() {
+		c.HeartbeatTimeout, c.ElectionTimeout = never, never
+	}
+	return &c
+}
+
+// reconfigure changes the settings of the running Raft.
+func (n *Node) reconfigure(change func(*raft.ReloadableConfig)) error {
+	n.reconfiguring.Lock()
+	defer n.reconfiguring.Unlock()
+	c := n.running().ReloadableConfig()
+	change(&c)
+	if err := n.running().ReloadConfig(c); err != nil {
+		return fmt.Errorf("change Raft's settings: %w", err)
+	}
+	return nil
+}

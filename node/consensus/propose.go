@@ -1,0 +1,54 @@
+package consensus
+
+import (
+	"context"
+
+	"chorale/node/failure"
+	"chorale/raftfsm"
+)
+
+// Submit queues an encoded batch of messages for the log. It doesn't block, so the caller must bound the queue.
+//
+// The callback is called exactly once and must not block. It gets the outcomes after a majority has stored the batch
+// and this node has applied it. The caller must not change the batch until then. Errors wrap failure.ErrUnavailable or
+// failure.ErrUnknown.
+func (n *Node) Submit(batch []byte, done func([]raftfsm.Outcome, error)) {
+	ok := n.committer.put(proposal{batch: batch, done: func(outcomes []raftfsm.Outcome, _ raftfsm.Result, err error) {
+		done(outcomes, err)
+	}})
+	if !ok {
+		done(nil, errShuttingDown)
+	}
+}
+
+// Propose commits a command of package raftfsm, and waits until this node has applied it. If the state machine doesn't
+// accept the command, the error is a failure.Rejection. The other errors are those of Commit.
+func (n *Node) Propose(ctx context.Context, command any) error {
+	result, err := n.Commit(ctx, raftfsm.Encode(command))
+	if err == nil && result.Err != nil {
+		return failure.Rejection{Err: result.Err}
+	}
+	return err
+}
+
+// Commit commits an encoded command after all earlier proposals, and returns its result. If the command is nil, it
+// commits a barrier. The error is that of ctx, or wraps failure.ErrUnavailable or failure.ErrUnknown.
+func (n *Node) Commit(ctx context.Context, command []byte) (raftfsm.Result, error) {
+	type answer struct {
+		result raftfsm.Result
+		err    error
+	}
+	answered := make(chan answer, 1)
+	ok := n.committer.put(proposal{command: command, done: func(_ []raftfsm.Outcome, result raftfsm.Result, err error) {
+		answered <- answer{result, err}
+	}})
+	if !ok {
+		return raftfsm.Result{}, errShuttingDown
+	}
+	select {
+	case a := <-answered:
+		return a.result, a.err
+	case <-ctx.Done():
+		return raftfsm.Result{}, ctx.Err()
+	}
+}

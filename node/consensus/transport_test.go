@@ -1,0 +1,214 @@
+package consensus
+
+import (
+	"errors"
+	"io"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// TestUnreadAnswers checks that Raft can send entries through a pipeline whose answers it no longer reads, and that closing
+// the transport ends that.
+func TestUnreadAnswers(t *testing.T) {
+	for name, answer := range map[string]raft.AppendEntriesResponse{
+		"newer term": {Term: 2, Success: true},
+		"refusal":    {Term: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			voice, p := tcpPipeline(t, answer)
+			sent := make(chan error)
+			go func() {
+				for err := error(nil); err == nil; {
+					_, err = p.AppendEntries(&raft.AppendEntriesRequest{Term: 1}, new(raft.AppendEntriesResponse))
+					sent <- err
+				}
+			}()
+			next := func() error {
+				select {
+				case err := <-sent:
+					return err
+				case <-time.After(20 * time.Second):
+					t.Fatal("sending entries hangs")
+					return nil
+				}
+			}
+			<-p.Consumer()
+			for range maxUnread / 2 {
+				if err := next(); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if err := voice.Close(); err != nil {
+				t.Error(err)
+			}
+			for next() == nil {
+			}
+		})
+	}
+}
+
+// TestSendAheadLeavesRoom commits many entries after Raft has stopped reading answers. Raft's next request must not block.
+func TestSendAheadLeavesRoom(t *testing.T) {
+	transport, p := tcpPipeline(t, raft.AppendEntriesResponse{Term: 1})
+	send := func(after uint64) error {
+		_, err := p.AppendEntries(&raft.AppendEntriesRequest{Term: 1, PrevLogEntry: after, PrevLogTerm: 1}, new(raft.AppendEntriesResponse))
+		return err
+	}
+	sent, stored := make(chan error, 1), make(chan struct{})
+	close(stored)
+	go func() {
+		err := send(1)
+		for index := uint64(1); index < maxUnread; index++ {
+			transport.committed.Store(&position{index: index, term: 1})
+			transport.newest.Store(&logWrite{[]*raft.Log{{Term: 1, Index: index + 1}}, stored})
+			p.(*pipeline).sendAhead()
+		}
+		sent <- errors.Join(err, send(maxUnread))
+	}()
+	select {
+	case err := <-sent:
+		if err != nil {
+			t.Error(err)
+		}
+	case <-time.After(20 * time.Second):
+		t.Fatal("sending entries hangs")
+	}
+}
+
+// tcpPipeline returns a transport, and its pipeline to a follower that always gives the same answer.
+func tcpPipeline(t *testing.T, answer raft.AppendEntriesResponse) (*raftTransport, raft.AppendPipeline) {
+	listen := func() *raft.NetworkTransport {
+		n, err := raft.NewTCPTransport("127.0.0.1:0", nil, 1, time.Minute, io.Discard)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = n.Close() })
+		return n
+	}
+	leader, follower := listen(), listen()
+	go func() {
+		for {
+			select {
+			case q := <-follower.Consumer():
+				q.Respond(&answer, nil)
+			case <-t.Context().Done():
+				return
+			}
+		}
+	}()
+	voice := newRaftTransport(leader)
+	p, err := voice.AppendEntriesPipeline("follower", follower.LocalAddr())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = p.Close() })
+	return voice, p
+}
+
+// TestCommitBeforeEntries checks that a follower learns of a commit before it has to sync the next entry.
+func TestCommitBeforeEntries(t *testing.T) {
+	transport, p := tcpPipeline(t, raft.AppendEntriesResponse{Term: 1, Success: true})
+	if _, err := p.AppendEntries(&raft.AppendEntriesRequest{Term: 1, PrevLogEntry: 1, PrevLogTerm: 1}, new(raft.AppendEntriesResponse)); err != nil {
+		t.Fatal(err)
+	}
+	<-p.Consumer()
+	next := &logWrite{[]*raft.Log{{Term: 1, Index: 2}}, make(chan struct{})}
+	close(next.stored)
+	transport.newest.Store(next)
+	transport.commit(position{index: 1, term: 1})
+	for entries := range 2 {
+		if q := (<-p.Consumer()).Request(); q.LeaderCommitIndex != 1 || len(q.Entries) != entries {
+			t.Fatalf("a request has commit index %d and %d entries, want 1 and %d", q.LeaderCommitIndex, len(q.Entries), entries)
+		}
+	}
+}
+
+// fullLog is a log whose writes fail after they have called stall.
+type fullLog struct {
+	raft.LogStore
+	stall func()
+}
+
+func (l fullLog) StoreLogs([]*raft.Log) error {
+	l.stall()
+	return syscall.ENOSPC
+}
+
+// TestPipelineDuringFailedWrite sends Raft's periodic requests while the leader's write stalls and then fails. None may
+// block, because Raft could then never stop its heartbeats.
+func TestPipelineDuringFailedWrite(t *testing.T) {
+	transport, p := tcpPipeline(t, raft.AppendEntriesResponse{Term: 1, Success: true})
+	send := func(previous uint64) error {
+		_, err := p.AppendEntries(&raft.AppendEntriesRequest{Term: 1, PrevLogEntry: previous}, new(raft.AppendEntriesResponse))
+		return err
+	}
+	stall := func() {
+		for range 10 {
+			if err := send(1); err != nil {
+				t.Error(err)
+			}
+			p.(*pipeline).sendAhead()
+		}
+	}
+	if err := (announcingLog{fullLog{stall: stall}, transport}).StoreLogs([]*raft.Log{{Term: 1, Index: 2}}); err == nil {
+		t.Error("the write succeeded")
+	}
+	if err := send(2); err == nil {
+		t.Error("the pipeline is still open")
+	}
+}
+
+// answering is a transport whose follower always gives the same answer.
+type answering struct {
+	Transport
+	answer raft.AppendEntriesResponse
+	last   *raft.AppendEntriesRequest
+}
+
+func (t *answering) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) error {
+	t.last, *a = q, t.answer
+	return nil
+}
+
+// TestRefusals checks which refusals Raft gets to see. It answers each of them by sending older entries.
+func TestRefusals(t *testing.T) {
+	for name, c := range map[string]struct {
+		answer raft.AppendEntriesResponse
+		want   error
+	}{
+		"stored":           {raft.AppendEntriesResponse{Term: 1, Success: true}, nil},
+		"the logs differ":  {raft.AppendEntriesResponse{Term: 1, NoRetryBackoff: true}, nil},
+		"newer term":       {raft.AppendEntriesResponse{Term: 2}, nil},
+		"the disk is full": {raft.AppendEntriesResponse{Term: 1}, errNotStored},
+	} {
+		q, follower := raft.AppendEntriesRequest{Term: 1, LeaderCommitIndex: 7, Entries: []*raft.Log{{}}}, &answering{answer: c.answer}
+		if err := newRaftTransport(follower).AppendEntries("b", "b", &q, new(raft.AppendEntriesResponse)); !errors.Is(err, c.want) {
+			t.Errorf("%s: got %v, want %v", name, err, c.want)
+		}
+		if last := follower.last; c.want != nil && (len(last.Entries) > 0 || last.LeaderCommitIndex != 7) {
+			t.Errorf("%s: the last request is %+v, want one with only the commit index", name, last)
+		}
+	}
+}
+
+// TestFormerLeaderIsSilent checks that nothing is sent for a term once the node has stored a newer one.
+func TestFormerLeaderIsSilent(t *testing.T) {
+	transport, p := tcpPipeline(t, raft.AppendEntriesResponse{Term: 1, Success: true})
+	defer transport.Close()
+	if err := newInbox(transport, raft.NewInmemStore(), nil).terms.SetUint64([]byte("CurrentTerm"), 2); err != nil {
+		t.Fatal(err)
+	}
+	_, piped := p.AppendEntries(&raft.AppendEntriesRequest{Term: 1}, new(raft.AppendEntriesResponse))
+	for name, err := range map[string]error{
+		"pipeline": piped,
+		"entries":  transport.AppendEntries("b", "b", &raft.AppendEntriesRequest{Term: 1}, new(raft.AppendEntriesResponse)),
+		"snapshot": transport.InstallSnapshot("b", "b", &raft.InstallSnapshotRequest{Term: 1}, new(raft.InstallSnapshotResponse), nil),
+	} {
+		if err != errOldTerm {
+			t.Errorf("%s: got %v", name, err)
+		}
+	}
+}
