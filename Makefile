@@ -191,11 +191,11 @@ golden: ## rewrite the golden bytes of the replicated log and of snapshots; read
 	$(GO) test -count=1 -run 'TestGolden|TestTranscripts' ./raftfsm -rewrite
 
 .PHONY: proto
-proto: ## generate api/*.pb.go from api/*.proto (needs protoc)
+proto: ## generate api/*.pb.go from api/chorale/v1/*.proto (needs protoc)
 	@command -v protoc >/dev/null || { echo 'protoc is not installed (package protobuf-compiler)'; exit 1; }
 	$(GO) build -o bin/ google.golang.org/protobuf/cmd/protoc-gen-go google.golang.org/grpc/cmd/protoc-gen-go-grpc
-	cd api && PATH="$(CURDIR)/bin:$$PATH" protoc --go_out=. --go_opt=paths=source_relative \
-	  --go-grpc_out=. --go-grpc_opt=paths=source_relative *.proto
+	PATH="$(CURDIR)/bin:$$PATH" protoc -I api --go_out=. --go_opt=module=chorale \
+	  --go-grpc_out=. --go-grpc_opt=module=chorale api/chorale/v1/*.proto
 
 .PHONY: image
 image: build ## build the container image chorale:dev (needs docker)

@@ -57,6 +57,17 @@ func RetryAfter(err error) time.Duration {
 	return 0
 }
 
+// Repeatable reports whether a unary call is safe to repeat if its answer is lost. The argument is a full method name. Pass
+// the errors of all other calls through Once.
+func Repeatable(method string) bool {
+	switch method {
+	case Admin_CreateToken_FullMethodName, Admin_RotateToken_FullMethodName, Admin_RevokeToken_FullMethodName,
+		Admin_ChangeMember_FullMethodName, Admin_TransferLeadership_FullMethodName:
+		return false
+	}
+	return true
+}
+
 // Once converts the error of a call that is unsafe to retry, so that the caller can tell whether the call may have taken
 // effect. Errors sent by a node and failures to connect are returned unchanged. If the connection broke during the call, the
 // result has ReasonUnknown.

@@ -47,7 +47,7 @@ func TestOnceUnreached(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	_, err = NewClusterClient(conn).TransferLeadership(t.Context(), &TransferLeadershipRequest{})
+	_, err = NewAdminClient(conn).TransferLeadership(t.Context(), &TransferLeadershipRequest{})
 	if got := Once(err); status.Code(got) != codes.Unavailable {
 		t.Errorf("%v became %v", err, got)
 	}

@@ -197,46 +197,49 @@ func (c *Client) LastNumber(ctx context.Context, producer ProducerID) (uint64, e
 }
 
 // Retention returns the retention policies of the cluster.
-func (c *Client) Retention(ctx context.Context) (*api.GetRetentionResponse, error) {
-	return get(ctx, c, api.StreamClient.GetRetention, &api.GetRetentionRequest{})
+func (c *Client) Retention(ctx context.Context) (r *api.GetRetentionResponse, err error) {
+	err = c.Cluster(ctx, func(ctx context.Context, n api.AdminClient) error {
+		r, err = n.GetRetention(ctx, &api.GetRetentionRequest{})
+		return err
+	})
+	return r, err
 }
 
 // PreviewRetention returns what a policy would delete right after it is set. The filter ** is
 // the whole stream.
-func (c *Client) PreviewRetention(ctx context.Context, policy *api.RetentionPolicy) (*api.PreviewRetentionResponse, error) {
-	return get(ctx, c, api.StreamClient.PreviewRetention, &api.PreviewRetentionRequest{Policy: policy})
+func (c *Client) PreviewRetention(ctx context.Context, policy *api.RetentionPolicy) (r *api.PreviewRetentionResponse, err error) {
+	err = c.Cluster(ctx, func(ctx context.Context, n api.AdminClient) error {
+		r, err = n.PreviewRetention(ctx, &api.PreviewRetentionRequest{Policy: policy})
+		return err
+	})
+	return r, err
 }
 
-// SetRetention replaces the policies of the whole stream. Without a policy, everything is kept.
-// Messages beyond the limits are deleted at once and cannot be restored.
-func (c *Client) SetRetention(ctx context.Context, policies ...*api.RetentionPolicy) error {
-	q := &api.SetRetentionRequest{Policies: policies, ChangeId: rand.Text()}
-	_, err := get(ctx, c, api.StreamClient.SetRetention, q)
-	return err
-}
-
-// SetRules sets the policies of some subtrees or topics, all or none. Each replaces the policy with the same filter, and one
-// without limits removes it. The policies of other filters stay. The error is ErrDenied if the change would loosen a policy
-// that a wider administrator has set. Messages beyond the limits are deleted at once and cannot be restored.
-func (c *Client) SetRules(ctx context.Context, rules ...*api.RetentionPolicy) error {
-	_, err := get(ctx, c, api.StreamClient.SetRules, &api.SetRulesRequest{Rules: rules, ChangeId: rand.Text()})
-	return err
+// SetRetention replaces the policy with the same filter. A policy without limits removes it. The policies of other filters
+// stay. The error is ErrDenied if the change would loosen a policy that a wider administrator has set. Messages beyond the
+// limits are deleted at once and cannot be restored.
+func (c *Client) SetRetention(ctx context.Context, policy *api.RetentionPolicy) error {
+	q := &api.SetRetentionRequest{Policy: policy, ChangeId: rand.Text()}
+	return c.Cluster(ctx, func(ctx context.Context, n api.AdminClient) error {
+		_, err := n.SetRetention(ctx, q)
+		return err
+	})
 }
 
 // Cluster calls the cluster service on each node in turn until one answers. If the callback changes something, it must wrap its
 // error with api.Once, so that the change isn't made twice. Cluster can then fail with ErrUncertain.
-func (c *Client) Cluster(ctx context.Context, call func(context.Context, api.ClusterClient) error) error {
-	return c.ask(ctx, func(ctx context.Context, n *node) error { return call(ctx, api.NewClusterClient(n.conn)) })
+func (c *Client) Cluster(ctx context.Context, call func(context.Context, api.AdminClient) error) error {
+	return c.ask(ctx, func(ctx context.Context, n *node) error { return call(ctx, api.NewAdminClient(n.conn)) })
 }
 
 // Access is like Cluster, for the service that manages tokens and quotas.
-func (c *Client) Access(ctx context.Context, call func(context.Context, api.AccessClient) error) error {
-	return c.ask(ctx, func(ctx context.Context, n *node) error { return call(ctx, api.NewAccessClient(n.conn)) })
+func (c *Client) Access(ctx context.Context, call func(context.Context, api.AdminClient) error) error {
+	return c.ask(ctx, func(ctx context.Context, n *node) error { return call(ctx, api.NewAdminClient(n.conn)) })
 }
 
 // Console is like Cluster, for the service behind the web console.
-func (c *Client) Console(ctx context.Context, call func(context.Context, api.ConsoleClient) error) error {
-	return c.ask(ctx, func(ctx context.Context, n *node) error { return call(ctx, api.NewConsoleClient(n.conn)) })
+func (c *Client) Console(ctx context.Context, call func(context.Context, api.AdminClient) error) error {
+	return c.ask(ctx, func(ctx context.Context, n *node) error { return call(ctx, api.NewAdminClient(n.conn)) })
 }
 
 // Topics ranges over the topics that match the filters, sorted by name. Without filters, it ranges over all
@@ -274,7 +277,7 @@ func (c *Client) Explain(ctx context.Context, o SubscribeOptions) iter.Seq2[*api
 func (c *Client) ReadState(ctx context.Context, w io.Writer) (id string, err error) {
 	var failed error // of w
 	err = stream(ctx, c, stateTimeout, func(ctx context.Context, n *node) (grpc.ServerStreamingClient[api.ReadStateResponse], error) {
-		return api.NewClusterClient(n.conn).ReadState(ctx, &api.ReadStateRequest{})
+		return api.NewAdminClient(n.conn).ReadState(ctx, &api.ReadStateRequest{})
 	}, func(r *api.ReadStateResponse) bool {
 		if r.NodeId != "" {
 			id = r.NodeId
@@ -306,7 +309,7 @@ func (c *Client) ReadFile(ctx context.Context, hash [32]byte, w io.Writer) error
 	err := c.tryExcept(ctx, &asked, func(ctx context.Context, n *node) error {
 		asked = append(asked, n)
 		err := receive(ctx, c.stall, func(ctx context.Context) (grpc.ServerStreamingClient[api.FetchFileResponse], error) {
-			return api.NewPeerClient(n.conn).FetchFile(ctx, &api.FetchFileRequest{Hash: hash[:], Offset: offset})
+			return api.NewAdminClient(n.conn).ReadFile(ctx, &api.FetchFileRequest{Hash: hash[:], Offset: offset})
 		}, func(r *api.FetchFileResponse) bool {
 			var written int
 			written, failed = w.Write(r.Data)

@@ -19,8 +19,7 @@ import (
 
 // store is a fake node with canned responses.
 type store struct {
-	api.UnimplementedPeerServer
-	api.UnimplementedClusterServer
+	api.UnimplementedAdminServer
 	id      string
 	state   []string // its pieces; "!" breaks off
 	refuses error
@@ -48,7 +47,7 @@ func (n *store) ReadState(_ *api.ReadStateRequest, s grpc.ServerStreamingServer[
 	return nil
 }
 
-func (n *store) FetchFile(q *api.FetchFileRequest, s grpc.ServerStreamingServer[api.FetchFileResponse]) error {
+func (n *store) ReadFile(q *api.FetchFileRequest, s grpc.ServerStreamingServer[api.FetchFileResponse]) error {
 	n.asked++
 	if n.file == "" {
 		return status.Error(codes.NotFound, "no such file")
@@ -74,8 +73,7 @@ func serve(t *testing.T, all ...*store) *Client {
 			t.Fatal(err)
 		}
 		s := grpc.NewServer(api.ServerOptions()...)
-		api.RegisterClusterServer(s, n)
-		api.RegisterPeerServer(s, n)
+		api.RegisterAdminServer(s, n)
 		ended := make(chan error, 1)
 		go func() { ended <- s.Serve(l) }()
 		t.Cleanup(func() { s.Stop(); <-ended })

@@ -48,47 +48,46 @@ var grpcRights = map[string]struct {
 	allowed, request string
 	audited          bool
 }{
-	"Stream/Publish":             {allowed: "noap"}, // see callGRPC
-	"Stream/Subscribe":           {"noasc", `{"filters":["a/**"]}`, false},
-	"Stream/Explain":             {"noasc", `{"filters":["a/**"]}`, false},
-	"Stream/ListTopics":          {"noasc", `{"filters":["a/**"]}`, false},
-	"Stream/GetStatus":           {allowed: anyToken},
-	"Stream/GetProducer":         {allowed: anyToken},
-	"Stream/OpenProducer":        {"noabp", `{"producer_id":"AQAAAAAAAAAAAAAAAAAAAA==","instance":1}`, false},
-	"Stream/GetRetention":        {allowed: anyToken},
-	"Stream/PreviewRetention":    {"noa", `{"policy":{"filter":"a/x","max_bytes":1}}`, false},
-	"Stream/SetRules":            {"noa", `{"rules":[{"filter":"a/x","max_bytes":1e9}]}`, true},
-	"Stream/SetRetention":        {"no", "", true},
-	"Messages/Send":              {"noap", `{"messages":[{"topic":"a/x"}]}`, false},
-	"Messages/Read":              {"noasc", `{"filters":["a/**"]}`, false},
-	"Messages/GetLatest":         {"noasc", `{"topic":"a/x"}`, false},
-	"Messages/GetLastNumber":     {anyToken, `{"producer":"x"}`, false},
-	"Messages/OpenInstance":      {"noabp", `{"producer":"x"}`, false},
-	"Access/CreateToken":         {"noa", `{"name":"x","rights":{"publish":["a/x"]}}`, true},
-	"Access/RotateToken":         {"noab", `{"name":"nobody"}`, true},
-	"Access/RevokeToken":         {"noab", `{"name":"nobody"}`, true},
-	"Access/SetQuota":            {"noa", `{"subtree":"a/x/**"}`, true},
-	"Access/ListTokens":          {allowed: anyToken},
-	"Access/ListQuotas":          {allowed: anyToken},
-	"Cluster/ListMembers":        {allowed: anyToken},
-	"Cluster/VerifyFiles":        {allowed: "no"},
-	"Cluster/CheckObjects":       {"no", "", true},
-	"Cluster/ChangeMember":       {"no", "", true},
-	"Cluster/Drain":              {"no", "", true},
-	"Cluster/TransferLeadership": {"no", `{"node_id":"nobody"}`, true},
-	"Cluster/ReadState":          {"no", "", true},
-	"Cluster/ChangeSettings":     {"no", "", true},
-	"Console/GetCaller":          {allowed: anyToken},
-	"Console/GetOverview":        {allowed: anyToken},
-	"Console/ListSubscriptions":  {allowed: anyToken},
-	"Console/BrowseTopics":       {"noasc", `{"prefix":"a"}`, false},
-	"Console/GetLayout":          {allowed: "no"},
-	"Console/DrainMember":        {"no", "", true},
-	"Peer/FetchFile":             {allowed: "no"},
-	"Peer/Join":                  {allowed: "n"},
-	"Peer/GetHealth":             {allowed: "n"},
-	"Peer/GetEnd":                {allowed: "n"},
-	"Peer/Audit":                 {allowed: "n"},
+	"Stream/Publish":           {allowed: "noap"}, // see callGRPC
+	"Stream/Subscribe":         {"noasc", `{"filters":["a/**"]}`, false},
+	"Stream/Explain":           {"noasc", `{"filters":["a/**"]}`, false},
+	"Stream/ListTopics":        {"noasc", `{"filters":["a/**"]}`, false},
+	"Stream/GetStatus":         {allowed: anyToken},
+	"Stream/GetProducer":       {allowed: anyToken},
+	"Stream/OpenProducer":      {"noabp", `{"producer_id":"AQAAAAAAAAAAAAAAAAAAAA==","instance":1}`, false},
+	"Messages/Send":            {"noap", `{"messages":[{"topic":"a/x"}]}`, false},
+	"Messages/Read":            {"noasc", `{"filters":["a/**"]}`, false},
+	"Messages/GetLatest":       {"noasc", `{"topic":"a/x"}`, false},
+	"Messages/GetLastNumber":   {anyToken, `{"producer":"x"}`, false},
+	"Messages/OpenInstance":    {"noabp", `{"producer":"x"}`, false},
+	"Admin/GetRetention":       {allowed: anyToken},
+	"Admin/PreviewRetention":   {"noa", `{"policy":{"filter":"a/x","max_bytes":1}}`, false},
+	"Admin/SetRetention":       {"noa", `{"policy":{"filter":"a/x","max_bytes":1e9}}`, true},
+	"Admin/CreateToken":        {"noa", `{"name":"x","rights":{"publish":["a/x"]}}`, true},
+	"Admin/RotateToken":        {"noab", `{"name":"nobody"}`, true},
+	"Admin/RevokeToken":        {"noab", `{"name":"nobody"}`, true},
+	"Admin/SetQuota":           {"noa", `{"subtree":"a/x/**"}`, true},
+	"Admin/ListTokens":         {allowed: anyToken},
+	"Admin/ListQuotas":         {allowed: anyToken},
+	"Admin/ListMembers":        {allowed: anyToken},
+	"Admin/VerifyFiles":        {allowed: "no"},
+	"Admin/CheckObjects":       {"no", "", true},
+	"Admin/ChangeMember":       {"no", "", true},
+	"Admin/Drain":              {"no", "", true},
+	"Admin/TransferLeadership": {"no", `{"node_id":"nobody"}`, true},
+	"Admin/ReadState":          {"no", "", true},
+	"Admin/ChangeSettings":     {"no", "", true},
+	"Admin/GetCaller":          {allowed: anyToken},
+	"Admin/GetOverview":        {allowed: anyToken},
+	"Admin/ListSubscriptions":  {allowed: anyToken},
+	"Admin/BrowseTopics":       {"noasc", `{"prefix":"a"}`, false},
+	"Admin/GetLayout":          {allowed: "no"},
+	"Admin/ReadFile":           {allowed: "no"},
+	"Peer/FetchFile":           {allowed: "n"},
+	"Peer/Join":                {allowed: "n"},
+	"Peer/GetHealth":           {allowed: "n"},
+	"Peer/GetEnd":              {allowed: "n"},
+	"Peer/Audit":               {allowed: "n"},
 }
 
 // httpRights is the same for HTTP. Signing in takes its token from the body; package web tests it.
@@ -206,7 +205,7 @@ func securedCluster(t *testing.T) (*testCluster, map[rune]visitor) {
 		'0': newVisitor(t, at, sure(certs.Files{CA: n.files.CA}.ClientConfig())),
 		'4': newVisitor(t, at, n.showing(n.ca.Client("o", testValidity))), // named like a token with a secret
 	}
-	tokens, a, everything := api.NewAccessClient(all['n'].conn), []string{"a/**"}, &api.Rights{Admin: []string{"**"}}
+	tokens, a, everything := api.NewAdminClient(all['n'].conn), []string{"a/**"}, &api.Rights{Admin: []string{"**"}}
 	for letter, q := range map[rune]*api.CreateTokenRequest{
 		'o': {Rights: everything}, '1': {Rights: everything}, '2': {Rights: everything}, '3': {Rights: everything, TtlNanos: 1},
 		'a': {Rights: &api.Rights{Admin: a}}, 'b': {Rights: &api.Rights{Admin: []string{"b/**"}}},
@@ -232,7 +231,7 @@ func securedCluster(t *testing.T) (*testCluster, map[rune]visitor) {
 
 func (v visitor) revoke(w *testCluster, name string) {
 	w.until("a token is revoked", func() bool {
-		_, err := api.NewAccessClient(v.conn).RevokeToken(w.t.Context(), &api.TokenName{Name: name})
+		_, err := api.NewAdminClient(v.conn).RevokeToken(w.t.Context(), &api.TokenName{Name: name})
 		return status.Code(err) == codes.NotFound
 	})
 }

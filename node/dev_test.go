@@ -98,7 +98,7 @@ func TestDevMembersChange(t *testing.T) {
 		}
 	}
 	during(3, func(a []Addresses, left <-chan string) {
-		admin := api.NewClusterClient(conn(t, a[1].API))
+		admin := api.NewAdminClient(conn(t, a[1].API))
 		(&testCluster{t: t}).until("n2 drains", func() bool { // refused while another node stalls
 			_, err := admin.Drain(t.Context(), &api.DrainRequest{NodeId: "n2"})
 			return err == nil
@@ -106,7 +106,7 @@ func TestDevMembersChange(t *testing.T) {
 		wait(left, "n2 <nil>")
 	})
 	during(3, func(a []Addresses, left <-chan string) {
-		w := &testCluster{t: t, nodes: map[string]*testNode{"n1": {admin: api.NewClusterClient(conn(t, a[0].API))}}}
+		w := &testCluster{t: t, nodes: map[string]*testNode{"n1": {admin: api.NewAdminClient(conn(t, a[0].API))}}}
 		if err := w.change("n1", "n3", api.ChangeMemberRequest_REMOVE); err != nil {
 			t.Error(err)
 		}

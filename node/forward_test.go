@@ -15,13 +15,14 @@ func TestAnyNodeAnswers(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t)
 	ctx := t.Context()
-	rules := &api.SetRulesRequest{Rules: []*api.RetentionPolicy{{Filter: "a/b/**", MaxBytes: 1 << 30}}}
+	subtree := &api.SetRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a/b/**", MaxBytes: 1 << 30}}
+	whole := &api.SetRetentionRequest{Policy: &api.RetentionPolicy{Filter: "**"}}
 	for id, n := range w.nodes {
 		for name, call := range map[string]func() error{
-			"SetRules":     func() error { _, err := n.client.SetRules(ctx, rules); return err },
-			"SetRetention": func() error { _, err := n.client.SetRetention(ctx, &api.SetRetentionRequest{}); return err },
+			"SetRetention of a subtree": func() error { _, err := n.admin.SetRetention(ctx, subtree); return err },
+			"SetRetention of **":        func() error { _, err := n.admin.SetRetention(ctx, whole); return err },
 			"PreviewRetention": func() error {
-				_, err := n.client.PreviewRetention(ctx, &api.PreviewRetentionRequest{Policy: rules.Rules[0]})
+				_, err := n.admin.PreviewRetention(ctx, &api.PreviewRetentionRequest{Policy: subtree.Policy})
 				return err
 			},
 			"ChangeSettings": func() error {
@@ -38,9 +39,9 @@ func TestAnyNodeAnswers(t *testing.T) {
 			}
 		}
 		var r *api.GetRetentionResponse
-		err := settled(func() (err error) { r, err = n.client.GetRetention(ctx, &api.GetRetentionRequest{}); return err })
-		if err != nil || len(r.Rules) != 1 {
-			t.Errorf("GetRetention at %s: %v, %v; want the one rule", id, r, err)
+		err := settled(func() (err error) { r, err = n.admin.GetRetention(ctx, &api.GetRetentionRequest{}); return err })
+		if err != nil || len(r.Policies) != 1 {
+			t.Errorf("GetRetention at %s: %v, %v; want the one policy", id, r, err)
 		}
 		err = settled(func() error {
 			_, err := n.admin.ChangeMember(ctx, &api.ChangeMemberRequest{Change: api.ChangeMemberRequest_REMOVE, NodeId: "nobody"})

@@ -32,7 +32,7 @@ type testNode struct {
 	ready  chan Addresses
 	ended  chan error
 	client api.StreamClient
-	admin  api.ClusterClient
+	admin  api.AdminClient
 }
 
 func freeAddresses(t *testing.T, n int) []string {
@@ -122,7 +122,7 @@ func (w *testCluster) awaitReady(id string) {
 		w.t.Fatal(err)
 	}
 	w.t.Cleanup(func() { conn.Close() })
-	n.client, n.admin = api.NewStreamClient(conn), api.NewClusterClient(conn)
+	n.client, n.admin = api.NewStreamClient(conn), api.NewAdminClient(conn)
 }
 
 // ends waits until a node ends by itself, and returns its error.

@@ -46,7 +46,7 @@ func startCluster(ctx context.Context, t *testing.T, flags ...string) (*procs.Cl
 	must(t, err)
 	defer c.Close()
 	must(t, wait.Retry(ctx, 100*time.Millisecond, func() error {
-		return c.SetRules(ctx, &api.RetentionPolicy{Filter: "brief/**", MaxAge: 1})
+		return c.SetRetention(ctx, &api.RetentionPolicy{Filter: "brief/**", MaxAge: 1})
 	}))
 	nodes := "TEST_NODES="
 	for _, n := range cluster.Nodes {

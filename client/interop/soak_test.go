@@ -4,6 +4,7 @@ package interop
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
@@ -42,8 +43,8 @@ func TestPythonSoak(t *testing.T) {
 	defer endSetup()
 	must(t, wait.Retry(setup, 100*time.Millisecond, func() error { // a round takes far less time
 		age := int64(15 * time.Minute)
-		return c.SetRules(setup, &api.RetentionPolicy{Filter: "a/**", MaxAge: age},
-			&api.RetentionPolicy{Filter: "b/**", MaxAge: age})
+		return cmp.Or(c.SetRetention(setup, &api.RetentionPolicy{Filter: "a/**", MaxAge: age}),
+			c.SetRetention(setup, &api.RetentionPolicy{Filter: "b/**", MaxAge: age}))
 	}))
 	must(t, c.Close())
 

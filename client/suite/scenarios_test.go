@@ -94,7 +94,7 @@ func positions(s *scene) {
 }
 
 func (s *scene) setPolicy(p *api.RetentionPolicy) {
-	s.admin(func(c *client.Client) error { return c.SetRules(s.ctx, p) })
+	s.admin(func(c *client.Client) error { return c.SetRetention(s.ctx, p) })
 }
 
 // expire deletes the messages of a topic with a policy for only that topic.
@@ -219,7 +219,7 @@ func revocation(s *scene) {
 	s.expect(d.publisher(publishing{})(message{Topic: "foreign"}), event{Kind: denied})
 	s.receive(follow(d, reading{Filter: "foreign"}), event{Kind: denied})
 
-	s.access(func(ctx context.Context, c api.AccessClient) error {
+	s.access(func(ctx context.Context, c api.AdminClient) error {
 		_, err := c.RevokeToken(ctx, &api.TokenName{Name: s.tokenName})
 		return err
 	})
@@ -238,7 +238,7 @@ func revocation(s *scene) {
 // certificates renews the files of a client certificate. The client continues after the old one has expired.
 func certificates(s *scene) {
 	const lifetime = 6 * time.Second
-	s.access(func(ctx context.Context, c api.AccessClient) error {
+	s.access(func(ctx context.Context, c api.AdminClient) error {
 		rights := &api.Rights{Admin: []string{s.all()}}
 		_, err := c.CreateToken(ctx, &api.CreateTokenRequest{Name: s.root, Rights: rights, Certificate: true})
 		return err
@@ -274,7 +274,7 @@ func certificates(s *scene) {
 func throttling(s *scene) {
 	const hold = 11 * time.Second // clients leave a node that is silent for 10 s
 	limit := func(bytes uint64) {
-		s.access(func(ctx context.Context, c api.AccessClient) error {
+		s.access(func(ctx context.Context, c api.AdminClient) error {
 			_, err := c.SetQuota(ctx, &api.Quota{Token: s.tokenName, BytesPerSecond: bytes, ReadBytesPerSecond: bytes})
 			return err
 		})

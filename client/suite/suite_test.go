@@ -232,7 +232,7 @@ func (s *scene) admin(f func(*client.Client) error) {
 	must(s.t, wait.Retry(s.ctx, pollEvery, func() error { return f(c) }))
 }
 
-func (s *scene) access(f func(context.Context, api.AccessClient) error) {
+func (s *scene) access(f func(context.Context, api.AdminClient) error) {
 	s.t.Helper()
 	s.admin(func(c *client.Client) error { return c.Access(s.ctx, f) })
 }

@@ -83,7 +83,7 @@ func (m *drainCmd) ask(cmd *cobra.Command, node *client.Client, id string) (*api
 	ctx, end := cmd.Context(), time.Now().Add(m.wait)
 	for first := true; ; first = false {
 		late := !time.Now().Before(end)
-		drained, err := cli.Call(ctx, node, api.ClusterClient.Drain, &api.DrainRequest{NodeId: id})
+		drained, err := cli.Call(ctx, node, api.AdminClient.Drain, &api.DrainRequest{NodeId: id})
 		if late || !errors.Is(err, client.ErrRefused) {
 			return drained, err
 		}

@@ -18,7 +18,7 @@ import (
 // showLayout runs "chorale explain --layout".
 func (x *explainCmd) showLayout(cmd *cobra.Command, c *client.Client) error {
 	var l *api.Layout
-	err := c.Console(cmd.Context(), func(ctx context.Context, n api.ConsoleClient) (err error) {
+	err := c.Console(cmd.Context(), func(ctx context.Context, n api.AdminClient) (err error) {
 		l, err = n.GetLayout(ctx, &api.GetLayoutRequest{Seq: x.runSeq})
 		return err
 	})

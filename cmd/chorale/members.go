@@ -105,7 +105,7 @@ func (m *membersCmd) nodeCommand(cmd *cobra.Command, run cli.ClientFunc) *cobra.
 }
 
 func listMembers(ctx context.Context, c *client.Client) (*api.ListMembersResponse, error) {
-	return cli.Call(ctx, c, api.ClusterClient.ListMembers, &api.ListMembersRequest{})
+	return cli.Call(ctx, c, api.AdminClient.ListMembers, &api.ListMembersRequest{})
 }
 
 func (m *membersCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error {
@@ -138,7 +138,7 @@ func (m *membersCmd) change(what api.ChangeMemberRequest_Change, done string) cl
 }
 
 func changeMember(ctx context.Context, c *client.Client, q *api.ChangeMemberRequest) error {
-	return maybeDone(c.Cluster(ctx, func(ctx context.Context, n api.ClusterClient) error {
+	return maybeDone(c.Cluster(ctx, func(ctx context.Context, n api.AdminClient) error {
 		_, err := n.ChangeMember(ctx, q)
 		return api.Once(err)
 	}))
@@ -232,7 +232,7 @@ func (m *membersCmd) remove(cmd *cobra.Command, c *client.Client, args []string)
 
 func (m *membersCmd) transfer(cmd *cobra.Command, c *client.Client, args []string) error {
 	leader := ""
-	err := c.Cluster(cmd.Context(), func(ctx context.Context, n api.ClusterClient) error {
+	err := c.Cluster(cmd.Context(), func(ctx context.Context, n api.AdminClient) error {
 		r, err := n.TransferLeadership(ctx, &api.TransferLeadershipRequest{NodeId: strings.Join(args, "")})
 		leader = r.GetLeaderId()
 		return api.Once(err)

@@ -93,7 +93,7 @@ func (q *quotaCmd) emptyQuota(args []string) *api.Quota {
 }
 
 func listQuotas(ctx context.Context, c *client.Client) (r *api.ListQuotasResponse, err error) {
-	err = c.Access(ctx, func(ctx context.Context, a api.AccessClient) error {
+	err = c.Access(ctx, func(ctx context.Context, a api.AdminClient) error {
 		r, err = a.ListQuotas(ctx, &api.ListQuotasRequest{})
 		return err
 	})
@@ -122,7 +122,7 @@ func (q *quotaCmd) clear(cmd *cobra.Command, c *client.Client, args []string) er
 }
 
 func (q *quotaCmd) change(cmd *cobra.Command, c *client.Client, quota *api.Quota) error {
-	err := c.Access(cmd.Context(), func(ctx context.Context, a api.AccessClient) error {
+	err := c.Access(cmd.Context(), func(ctx context.Context, a api.AdminClient) error {
 		_, err := a.SetQuota(ctx, quota)
 		return err
 	})

@@ -113,7 +113,7 @@ func newRetentionCmd() *cobra.Command {
 		Example: "  chorale retention clear 'app/debug/**'",
 		ValidArgsFunction: cli.FirstArg(cli.Complete(&r.Connection, func(ctx context.Context, c *client.Client, _ string) (filters []string, err error) {
 			kept, err := c.Retention(ctx)
-			for _, p := range append(kept.GetPolicies(), kept.GetRules()...) {
+			for _, p := range kept.GetPolicies() {
 				filters = append(filters, p.Filter)
 			}
 			return filters, err
@@ -143,11 +143,7 @@ func (r *retentionCmd) set(cmd *cobra.Command, c *client.Client, args []string) 
 			return err
 		}
 	}
-	set := c.SetRules
-	if policy.Filter == retention.WholeStream {
-		set = c.SetRetention
-	}
-	if err := set(cmd.Context(), policy); err != nil {
+	if err := c.SetRetention(cmd.Context(), policy); err != nil {
 		return err
 	}
 	// The leader deletes in the background. Wait a little, so that the list shows the deletion.
@@ -195,16 +191,16 @@ func (r *retentionCmd) printPreview(w io.Writer, filter string, due *api.Preview
 // removePolicy removes the policy of a filter. It first looks whether there is one, so that a mistyped filter is an error.
 func removePolicy(ctx context.Context, c *client.Client, filter string) error {
 	if filter == retention.WholeStream {
-		return c.SetRetention(ctx)
+		return c.SetRetention(ctx, &api.RetentionPolicy{Filter: filter})
 	}
 	kept, err := c.Retention(ctx)
 	if err != nil {
 		return err
 	}
-	if !slices.ContainsFunc(kept.Rules, func(p *api.RetentionPolicy) bool { return p.Filter == filter }) {
+	if !slices.ContainsFunc(kept.Policies, func(p *api.RetentionPolicy) bool { return p.Filter == filter }) {
 		return cli.Usagef("there is no policy for %q: see chorale retention list", filter)
 	}
-	return c.SetRules(ctx, &api.RetentionPolicy{Filter: filter})
+	return c.SetRetention(ctx, &api.RetentionPolicy{Filter: filter})
 }
 
 func (r *retentionCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error {
@@ -254,12 +250,12 @@ func policies(kept *api.GetRetentionResponse) []policyStatus {
 		}
 	}
 	deleted, replaced, out := retention.NewTrimPoints(trimPoints), retention.NewTrimPoints(bounds), []policyStatus{}
-	for i, p := range append(slices.Clone(kept.GetPolicies()), kept.GetRules()...) {
+	for _, p := range kept.GetPolicies() {
 		row := policyStatus{Filter: p.Filter, MaxBytes: p.MaxBytes, KeepLast: p.KeepLast, DeletedBefore: kept.OldestSeq}
 		if p.MaxAge > 0 {
 			row.MaxAge, row.age = time.Duration(p.MaxAge).Seconds(), cli.DurationString(time.Duration(p.MaxAge))
 		}
-		if i >= len(kept.Policies) {
+		if p.Filter != retention.WholeStream {
 			row.DeletedBefore, row.ReplacedBefore = deleted.Of(p.Filter), replaced.Of(p.Filter)
 		}
 		out = append(out, row)
@@ -274,7 +270,7 @@ func policies(kept *api.GetRetentionResponse) []policyStatus {
 
 func printRetention(w io.Writer, kept *api.GetRetentionResponse) error {
 	t := cli.Table(w)
-	if len(kept.Policies)+len(kept.Rules) == 0 {
+	if len(kept.Policies) == 0 {
 		fmt.Fprintln(t, "There is no policy: all messages are kept.")
 	}
 	rows := policies(kept)

@@ -77,7 +77,7 @@ func (s *settingsCmd) set(cmd *cobra.Command, c *client.Client, args []string) e
 	if err != nil {
 		return err
 	}
-	current, err := cli.Call(cmd.Context(), c, api.ClusterClient.ChangeSettings, q)
+	current, err := cli.Call(cmd.Context(), c, api.AdminClient.ChangeSettings, q)
 	if err != nil {
 		return err
 	}

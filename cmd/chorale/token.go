@@ -82,7 +82,7 @@ func newTokenCmd() *cobra.Command {
 }
 
 func listTokens(ctx context.Context, c *client.Client) (tokens []*api.Token, err error) {
-	err = c.Access(ctx, func(ctx context.Context, a api.AccessClient) error {
+	err = c.Access(ctx, func(ctx context.Context, a api.AdminClient) error {
 		r, err := a.ListTokens(ctx, &api.ListTokensRequest{})
 		tokens = r.GetTokens()
 		return err
@@ -115,8 +115,8 @@ func family(ctx context.Context, c *client.Client, name string) (names []string,
 }
 
 // changeToken makes an API call that isn't safe to retry.
-func changeToken[Q, R any](ctx context.Context, c *client.Client, method func(api.AccessClient, context.Context, *Q, ...grpc.CallOption) (*R, error), q *Q) (r *R, err error) {
-	err = c.Access(ctx, func(ctx context.Context, a api.AccessClient) error {
+func changeToken[Q, R any](ctx context.Context, c *client.Client, method func(api.AdminClient, context.Context, *Q, ...grpc.CallOption) (*R, error), q *Q) (r *R, err error) {
+	err = c.Access(ctx, func(ctx context.Context, a api.AdminClient) error {
 		r, err = method(a, ctx, q)
 		return api.Once(err)
 	})
@@ -128,7 +128,7 @@ func changeToken[Q, R any](ctx context.Context, c *client.Client, method func(ap
 
 func (t *tokenCmd) create(cmd *cobra.Command, c *client.Client, args []string) error {
 	q := &api.CreateTokenRequest{Name: args[0], Rights: &t.rights, TtlNanos: int64(t.ttl), Certificate: t.certificate}
-	r, err := changeToken(cmd.Context(), c, api.AccessClient.CreateToken, q)
+	r, err := changeToken(cmd.Context(), c, api.AdminClient.CreateToken, q)
 	if err != nil {
 		return err
 	}
@@ -142,7 +142,7 @@ func (t *tokenCmd) rotate(cmd *cobra.Command, c *client.Client, args []string) e
 	if err := cli.Confirm(cmd, fmt.Sprintf("Clients with the old secret will be disconnected. Rotate token %s?", args[0])); err != nil {
 		return err
 	}
-	r, err := changeToken(cmd.Context(), c, api.AccessClient.RotateToken, &api.TokenName{Name: args[0]})
+	r, err := changeToken(cmd.Context(), c, api.AdminClient.RotateToken, &api.TokenName{Name: args[0]})
 	if err != nil {
 		return err
 	}
@@ -172,7 +172,7 @@ func (t *tokenCmd) revoke(cmd *cobra.Command, c *client.Client, args []string) e
 	if err := cli.Confirm(cmd, "Revoke "+what+" and disconnect the clients?"); err != nil {
 		return err
 	}
-	if _, err := changeToken(cmd.Context(), c, api.AccessClient.RevokeToken, &api.TokenName{Name: args[0]}); err != nil {
+	if _, err := changeToken(cmd.Context(), c, api.AdminClient.RevokeToken, &api.TokenName{Name: args[0]}); err != nil {
 		return err
 	}
 	if t.json {

@@ -166,7 +166,7 @@ func (v *verifyCmd) listFiles(ctx context.Context, n cli.NodeStatus, deep bool, 
 	defer c.Close()
 	q := &api.VerifyFilesRequest{Deep: deep}
 	for {
-		r, err := cli.Call(ctx, c, api.ClusterClient.VerifyFiles, q)
+		r, err := cli.Call(ctx, c, api.AdminClient.VerifyFiles, q)
 		if err != nil {
 			out.Err = err
 			return out

@@ -59,7 +59,7 @@ func TestMemberWithoutAddress(t *testing.T) {
 // shakyNode answers shallow checks without a difference. A deep check finds a missing file, or fails with deepErr.
 type shakyNode struct {
 	api.UnimplementedStreamServer
-	api.UnimplementedClusterServer
+	api.UnimplementedAdminServer
 	id      string
 	deepErr error
 }
@@ -85,7 +85,7 @@ func TestFailedDeepCheck(t *testing.T) {
 		}
 		s := grpc.NewServer(api.ServerOptions()...)
 		api.RegisterStreamServer(s, n)
-		api.RegisterClusterServer(s, n)
+		api.RegisterAdminServer(s, n)
 		go s.Serve(l)
 		t.Cleanup(s.Stop)
 		addresses = append(addresses, l.Addr().String())

@@ -37,7 +37,7 @@ func TestQuietOperation(t *testing.T) {
 
 	r.logf("transfer the leadership")
 	r.eventually("transfer", func(ctx context.Context) error {
-		return r.operate(ctx, r.leader(), func(ctx context.Context, c api.ClusterClient) error {
+		return r.operate(ctx, r.leader(), func(ctx context.Context, c api.AdminClient) error {
 			_, err := c.TransferLeadership(ctx, &api.TransferLeadershipRequest{})
 			return err
 		})
@@ -93,10 +93,10 @@ func (c *cluster) hangUp(address, request string) {
 }
 
 // operate makes one attempt at an operator's call to a node.
-func (c *cluster) operate(ctx context.Context, n *procs.Node, call func(context.Context, api.ClusterClient) error) error {
+func (c *cluster) operate(ctx context.Context, n *procs.Node, call func(context.Context, api.AdminClient) error) error {
 	cl := c.dial(n)
 	defer cl.Close()
-	return cl.Cluster(ctx, func(ctx context.Context, node api.ClusterClient) error { return api.Once(call(ctx, node)) })
+	return cl.Cluster(ctx, func(ctx context.Context, node api.AdminClient) error { return api.Once(call(ctx, node)) })
 }
 
 // drain drains a node, and waits until it has exited. The cluster must agree at once.
@@ -104,7 +104,7 @@ func (c *cluster) drain(n *procs.Node) {
 	c.t.Helper()
 	ctx, cancel := c.context()
 	defer cancel()
-	c.must(c.operate(ctx, n, func(ctx context.Context, node api.ClusterClient) error {
+	c.must(c.operate(ctx, n, func(ctx context.Context, node api.AdminClient) error {
 		_, err := node.Drain(ctx, &api.DrainRequest{NodeId: n.Name})
 		return err
 	}))

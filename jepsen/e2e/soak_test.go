@@ -658,7 +658,7 @@ func (a actor) retain() {
 	a.retry(func() error { _, err := a.client.PreviewRetention(a.ctx, whole); return err })
 	a.retry(func() error { return a.client.SetRetention(a.ctx, whole) })
 	a.retry(func() error {
-		return a.client.SetRules(a.ctx, &api.RetentionPolicy{Filter: "brief/**", MaxBytes: 1024 << a.IntN(7)})
+		return a.client.SetRetention(a.ctx, &api.RetentionPolicy{Filter: "brief/**", MaxBytes: 1024 << a.IntN(7)})
 	})
 }
 
@@ -669,13 +669,13 @@ func (s *soak) policies() (r *api.GetRetentionResponse) {
 
 func (a actor) inspect() {
 	a.retry(func() error {
-		return a.client.Access(a.ctx, func(ctx context.Context, node api.AccessClient) error {
+		return a.client.Access(a.ctx, func(ctx context.Context, node api.AdminClient) error {
 			_, err := node.ListTokens(ctx, &api.ListTokensRequest{})
 			return err
 		})
 	})
 	a.retry(func() error {
-		return a.client.Console(a.ctx, func(ctx context.Context, node api.ConsoleClient) error {
+		return a.client.Console(a.ctx, func(ctx context.Context, node api.AdminClient) error {
 			_, err := node.GetLayout(ctx, &api.GetLayoutRequest{})
 			return err
 		})
@@ -706,7 +706,7 @@ func (a actor) backup() {
 	a.retry(func() error { _, err := a.client.ReadState(a.ctx, io.Discard); return err })
 	var hash [32]byte
 	a.retry(func() error {
-		return a.client.Cluster(a.ctx, func(ctx context.Context, node api.ClusterClient) error {
+		return a.client.Cluster(a.ctx, func(ctx context.Context, node api.AdminClient) error {
 			r, err := node.VerifyFiles(ctx, &api.VerifyFilesRequest{})
 			if files := r.GetFiles(); len(files) > 0 {
 				copy(hash[:], files[a.IntN(len(files))].Hash)

@@ -201,7 +201,7 @@ func (s *stepTest) setRetention(st setup) {
 			return err
 		}
 		defer c.Close()
-		if err := c.SetRules(ctx, rule); err != nil {
+		if err := c.SetRetention(ctx, rule); err != nil {
 			return err
 		}
 		if limit == s.retention {

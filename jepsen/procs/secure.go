@@ -86,7 +86,7 @@ func (c *Cluster) CreateToken(ctx context.Context, filters ...string) (name, sec
 	}
 	defer conn.Close()
 	err = wait.Retry(ctx, pollEvery, func() error {
-		return conn.Access(ctx, func(ctx context.Context, a api.AccessClient) error {
+		return conn.Access(ctx, func(ctx context.Context, a api.AdminClient) error {
 			name = rand.Text() // use a new name, because an earlier attempt may have created a token
 			r, err := a.CreateToken(ctx, &api.CreateTokenRequest{Name: name, Rights: &api.Rights{Admin: filters}})
 			secret = r.GetSecret()

@@ -113,7 +113,7 @@ func (f *fortress) close() {
 
 // token creates a token that may publish and subscribe to the filters.
 func (f *fortress) token(ctx context.Context, name string, filters ...string) (secret string, err error) {
-	err = f.root.Access(ctx, func(ctx context.Context, a api.AccessClient) error {
+	err = f.root.Access(ctx, func(ctx context.Context, a api.AdminClient) error {
 		r, err := a.CreateToken(ctx, &api.CreateTokenRequest{Name: name, Rights: &api.Rights{Publish: filters, Subscribe: filters}})
 		secret = r.GetSecret()
 		return err
@@ -153,7 +153,7 @@ func (f *fortress) plan(ctx context.Context) (p plan, err error) {
 			return p, err
 		}
 	}
-	return p, errors.Join(publisher.Close(ctx), f.root.Access(ctx, func(ctx context.Context, a api.AccessClient) error {
+	return p, errors.Join(publisher.Close(ctx), f.root.Access(ctx, func(ctx context.Context, a api.AdminClient) error {
 		_, err := a.SetQuota(ctx, &api.Quota{Token: "hostile", BytesPerSecond: hostileBytes})
 		return err
 	}))

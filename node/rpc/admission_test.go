@@ -284,7 +284,7 @@ func TestDelegatedRetention(t *testing.T) {
 	root := t.Context()
 	team := r.token(root, "team", adminOf("a/b/**"))
 	set := func(ctx context.Context, filter string, bytes uint64) codes.Code {
-		_, err := r.client.SetRules(ctx, &api.SetRulesRequest{Rules: []*api.RetentionPolicy{{Filter: filter, MaxBytes: bytes}}})
+		_, err := r.access.SetRetention(ctx, &api.SetRetentionRequest{Policy: &api.RetentionPolicy{Filter: filter, MaxBytes: bytes}})
 		return status.Code(err)
 	}
 	var all sync.WaitGroup // concurrent changes of different filters don't conflict
@@ -307,6 +307,8 @@ func TestDelegatedRetention(t *testing.T) {
 		{"a/b/**", codes.PermissionDenied},
 		{"secret/**", codes.PermissionDenied},
 		{"secret/none", codes.PermissionDenied},
+		{"**", codes.PermissionDenied},
+		{"", codes.InvalidArgument},
 	} {
 		if got := set(team, c.filter, 0); got != c.want {
 			t.Errorf("removal %d, of %s: got %v, want %v", i, c.filter, got, c.want)
@@ -314,7 +316,7 @@ func TestDelegatedRetention(t *testing.T) {
 	}
 	for ctx, want := range map[context.Context]string{team: "[a/** a/b/** a/b/c]", root: "[a/** a/b/** a/b/c secret/**]"} {
 		var got []string
-		for _, rule := range must(r.client.GetRetention(ctx, &api.GetRetentionRequest{})).Rules {
+		for _, rule := range must(r.access.GetRetention(ctx, &api.GetRetentionRequest{})).Policies {
 			got = append(got, rule.Filter)
 		}
 		if fmt.Sprint(got) != want {

@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"path"
 	"regexp"
-	"strings"
 	"time"
 
 	"chorale/api"
@@ -66,12 +65,12 @@ func auditTokens(p *access.Policy, t *access.Token) (out []auditToken) {
 
 // audits reports whether this node records a call. A cluster with neither TLS nor tokens keeps no audit log.
 func (s *Server) audits(ctx context.Context, method string) bool {
-	secured := !s.Plaintext || !s.policy().IsZero() || strings.HasPrefix(method, "/"+api.Access_ServiceDesc.ServiceName)
+	secured := !s.Plaintext || !s.policy().IsZero() || methods[method].access
 	return methods[method].audit && secured && !forwarded(ctx)
 }
 
 // audited makes a call, and records it if it is administrative. The request is stored first, so no call takes effect without a
-// record. The exception is Drain, which runs even if its record can't be stored. This node may have missed a revocation, so the
+// record. The exception is a Drain of this node, which runs even if its record can't be stored. This node may have missed a revocation, so the
 // leader checks the caller's token again before storing the request.
 func (s *Server) audited(ctx context.Context, method string, request any, call func(context.Context) error) (err error) {
 	if !s.audits(ctx, method) {
@@ -90,7 +89,7 @@ func (s *Server) audited(ctx context.Context, method string, request any, call f
 	case err == nil:
 	case status.Code(err) == codes.Unauthenticated:
 		return err
-	case method == api.Cluster_Drain_FullMethodName: // a node that is cut off must be able to stop
+	case s.drainsItself(request): // a node that is cut off must be able to stop
 		s.Log.Warn("the audit log may lack a call", "action", r.Action, "by", r.By, "from", r.From, "error", err)
 	case missedLeader(err):
 		return err

@@ -16,7 +16,6 @@ import (
 	"chorale/node/monitor"
 	"chorale/node/replica"
 
-	"github.com/hashicorp/raft"
 	"golang.org/x/sync/singleflight"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
@@ -31,7 +30,7 @@ const (
 	reuseFactor = 20
 )
 
-// consoleState is what the Console service keeps between calls.
+// consoleState is what the console's reports keep between calls.
 type consoleState struct {
 	history       monitor.History
 	subscriptions monitor.Subscriptions
@@ -85,7 +84,7 @@ func (s *Server) watchProgress(ctx context.Context, sub *replica.Subscription) *
 	return m
 }
 
-// GetCaller implements api.ConsoleServer.
+// GetCaller implements api.AdminServer.
 func (s *Server) GetCaller(ctx context.Context, _ *api.GetCallerRequest) (*api.Token, error) {
 	return describeToken(s.policy(), callerOf(ctx).Token), nil
 }
@@ -115,7 +114,7 @@ func askOthers[R any, P interface {
 	calls.Wait()
 }
 
-// GetOverview implements api.ConsoleServer. If another node asks, the answer describes only this one.
+// GetOverview implements api.AdminServer. If another node asks, the answer describes only this one.
 func (s *Server) GetOverview(ctx context.Context, q *api.GetOverviewRequest) (*api.Overview, error) {
 	own, _ := s.GetStatus(ctx, nil)
 	self := &api.NodeOverview{Status: own, Samples: s.console.history.Since(time.Now().Add(-time.Duration(q.Seconds) * time.Second))}
@@ -130,7 +129,7 @@ func (s *Server) GetOverview(ctx context.Context, q *api.GetOverviewRequest) (*a
 	// most. This is safe, because every token may see a node's status.
 	asNode := context.WithValue(ctx, callerKey{}, caller{Token: access.Root})
 	q = &api.GetOverviewRequest{Seconds: q.Seconds}
-	askOthers(asNode, s, api.Console_GetOverview_FullMethodName, q, func(id string, answer *api.Overview, err error) {
+	askOthers(asNode, s, api.Admin_GetOverview_FullMethodName, q, func(id string, answer *api.Overview, err error) {
 		if nodes[id] = (&api.NodeOverview{Error: status.Convert(err).Message()}); len(answer.Nodes) > 0 {
 			nodes[id] = answer.Nodes[0]
 		}
@@ -159,7 +158,7 @@ func checkList(search string, limit uint32) (uint32, error) {
 	return cmp.Or(limit, defaultListed), nil
 }
 
-// ListSubscriptions implements api.ConsoleServer. If another node asks, the answer has only the subscriptions of this one.
+// ListSubscriptions implements api.AdminServer. If another node asks, the answer has only the subscriptions of this one.
 func (s *Server) ListSubscriptions(ctx context.Context, q *api.ListSubscriptionsRequest) (*api.ListSubscriptionsResponse, error) {
 	limit, err := checkList(q.Search, q.Limit)
 	if err != nil {
@@ -175,7 +174,7 @@ func (s *Server) ListSubscriptions(ctx context.Context, q *api.ListSubscriptions
 		sub.NodeId = string(s.Replica.ID())
 	}
 	q = &api.ListSubscriptionsRequest{Search: q.Search, Limit: limit}
-	askOthers(ctx, s, api.Console_ListSubscriptions_FullMethodName, q, func(id string, answer *api.ListSubscriptionsResponse, err error) {
+	askOthers(ctx, s, api.Admin_ListSubscriptions_FullMethodName, q, func(id string, answer *api.ListSubscriptionsResponse, err error) {
 		if err != nil {
 			out.SilentNodes = append(out.SilentNodes, id)
 			return
@@ -189,7 +188,7 @@ func (s *Server) ListSubscriptions(ctx context.Context, q *api.ListSubscriptions
 	return out, nil
 }
 
-// BrowseTopics implements api.ConsoleServer.
+// BrowseTopics implements api.AdminServer.
 func (s *Server) BrowseTopics(ctx context.Context, q *api.BrowseTopicsRequest) (_ *api.BrowseTopicsResponse, err error) {
 	if err := s.ready(); err != nil && !s.Replica.CaughtUp() {
 		return nil, err
@@ -263,14 +262,14 @@ func (p *pacedTopics) At(id uint32) (replica.Topic, bool) {
 	return p.Topics.At(id)
 }
 
-// GetLayout implements api.ConsoleServer. The measurement continues even if the caller gives up, so a later call can
+// GetLayout implements api.AdminServer. The measurement continues even if the caller gives up, so a later call can
 // use the result. If it fails, the layout has no waste: an operator needs the layout most when a file is damaged.
 func (s *Server) GetLayout(ctx context.Context, q *api.GetLayoutRequest) (*api.Layout, error) {
 	if err := s.ready(); err != nil && !s.Replica.CaughtUp() {
 		return nil, err
 	}
 	result := s.console.layouts.DoChan("", func() (_ any, err error) {
-		defer s.recoverPanic(api.Console_GetLayout_FullMethodName, &err)
+		defer s.recoverPanic(api.Admin_GetLayout_FullMethodName, &err)
 		return s.console.waste.get(s.measureWaste)
 	})
 	select {
@@ -295,17 +294,4 @@ func (s *Server) measureWaste() (*api.Waste, error) {
 		return nil, err
 	}
 	return monitor.MeasureWaste(s.life, s.Replica, topics, pace.New(s.consoleRest))
-}
-
-// DrainMember implements api.ConsoleServer.
-func (s *Server) DrainMember(ctx context.Context, q *api.DrainRequest) (*api.DrainResponse, error) {
-	id := raft.ServerID(q.NodeId)
-	if !slices.ContainsFunc(s.Replica.Servers(), func(m raft.Server) bool { return m.ID == id }) {
-		return nil, fmt.Errorf("%w: node %.70q isn't a member: see chorale members list", access.ErrNotFound, q.NodeId)
-	}
-	if id == s.Replica.ID() {
-		return s.Drain(ctx, q)
-	}
-	out := new(api.DrainResponse)
-	return out, s.forward(ctx, id, api.Cluster_Drain_FullMethodName, q, out)
 }

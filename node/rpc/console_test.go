@@ -21,7 +21,7 @@ import (
 func TestConsoleShowsOnlyOwn(t *testing.T) {
 	r := newRig(t, true)
 	r.publish("x", "a/x/1", "a/x/2", "a/y", "b/x")
-	console, root := api.NewConsoleClient(r.conn), t.Context()
+	console, root := api.NewAdminClient(r.conn), t.Context()
 	team := r.token(root, "team", adminOf("a/**"))
 	app := r.token(team, "app", &api.Rights{Subscribe: []string{"a/x/**"}})
 	for ctx, filter := range map[context.Context]string{root: "b/x", team: "a/y", app: "a/x/1"} {
@@ -50,7 +50,7 @@ func TestConsoleShowsOnlyOwn(t *testing.T) {
 func TestConsoleLimits(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
-	console, root := api.NewConsoleClient(r.conn), t.Context()
+	console, root := api.NewAdminClient(r.conn), t.Context()
 	must(console.GetLayout(root, &api.GetLayoutRequest{})) // without topics
 	long := &api.ListSubscriptionsRequest{Search: strings.Repeat("x", topic.MaxBytes+1)}
 	if _, err := console.ListSubscriptions(root, long); status.Code(err) != codes.InvalidArgument {

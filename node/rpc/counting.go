@@ -80,7 +80,7 @@ func overhead(method string) time.Duration {
 	case api.Stream_Publish_FullMethodName, api.Stream_Subscribe_FullMethodName, api.Messages_Send_FullMethodName,
 		api.Messages_Read_FullMethodName, api.Messages_GetLatest_FullMethodName:
 		return 0
-	case metricsPage, api.Console_GetOverview_FullMethodName, api.Console_ListSubscriptions_FullMethodName:
+	case metricsPage, api.Admin_GetOverview_FullMethodName, api.Admin_ListSubscriptions_FullMethodName:
 		return reportCost
 	}
 	return budget.CallCost

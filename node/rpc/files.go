@@ -25,6 +25,11 @@ const fileChunkBytes, fileReadBytes = 256 << 10, 4 << 20
 // shorter than their timeout of one minute.
 const stateStall = 30 * time.Second
 
+// ReadFile implements api.AdminServer. It is FetchFile for another audience.
+func (s *Server) ReadFile(q *api.FetchFileRequest, stream grpc.ServerStreamingServer[api.FetchFileResponse]) error {
+	return s.FetchFile(q, stream)
+}
+
 // FetchFile implements api.PeerServer.
 func (s *Server) FetchFile(q *api.FetchFileRequest, stream grpc.ServerStreamingServer[api.FetchFileResponse]) error {
 	if len(q.Hash) != len(segments.Hash{}) {
@@ -67,7 +72,7 @@ func (s *Server) FetchFile(q *api.FetchFileRequest, stream grpc.ServerStreamingS
 	}
 }
 
-// VerifyFiles implements api.ClusterServer.
+// VerifyFiles implements api.AdminServer.
 func (s *Server) VerifyFiles(ctx context.Context, q *api.VerifyFilesRequest) (*api.VerifyFilesResponse, error) {
 	checks, more, err := s.Replica.Checks(ctx, q.AfterSeq, q.AfterHash, q.Deep)
 	if err != nil {
@@ -100,7 +105,7 @@ func (s *Server) VerifyFiles(ctx context.Context, q *api.VerifyFilesRequest) (*a
 	return out, nil
 }
 
-// ReadState implements api.ClusterServer. Only one call runs at a time, because each call holds a copy-on-write snapshot of
+// ReadState implements api.AdminServer. Only one call runs at a time, because each call holds a copy-on-write snapshot of
 // the state, which can take a lot of memory.
 func (s *Server) ReadState(_ *api.ReadStateRequest, stream grpc.ServerStreamingServer[api.ReadStateResponse]) error {
 	if err := s.ready(); err != nil {

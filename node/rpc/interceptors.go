@@ -93,7 +93,7 @@ func (s *Server) askLeader(ctx context.Context, method string, q, none any) (any
 	}
 	answer := none.(proto.Message).ProtoReflect().New().Interface()
 	err := s.forward(ctx, leader, method, q, answer)
-	if methods[method].once {
+	if !api.Repeatable(method) {
 		err = api.Once(err)
 	}
 	return answer, err

@@ -32,7 +32,7 @@ func TestKeepLastAcrossReconnects(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	r.publish(strings.Repeat("x", minBatchBytes), "a", "b", "b", "b", "b", "b", "b", "a", "a")
-	must(r.client.SetRules(t.Context(), &api.SetRulesRequest{Rules: []*api.RetentionPolicy{{Filter: "a", KeepLast: 1}}}))
+	must(r.access.SetRetention(t.Context(), &api.SetRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a", KeepLast: 1}}))
 	r.until("messages are deleted", func() bool { return must(r.replica.Topics("a"))[0].TrimPoint == 9 })
 
 	versions := make(chan uint64, 100)
@@ -80,7 +80,7 @@ func TestSearchesUseReadQuota(t *testing.T) {
 	team := r.token(t.Context(), "team", adminOf("a/**"))
 	must(r.access.SetQuota(t.Context(), &api.Quota{Token: "team", ReadBytesPerSecond: 1}))
 	r.publish(strings.Repeat("x", 10_000), "a/x")
-	must(r.client.PreviewRetention(team, &api.PreviewRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a/**", KeepLast: 1}}))
+	must(r.access.PreviewRetention(team, &api.PreviewRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a/**", KeepLast: 1}}))
 	last := &api.SubscribeRequest{Filters: []string{"a/**"}, Start: &api.SubscribeRequest_FromLast{FromLast: 1}}
 	if _, err := must(r.client.Subscribe(team, last)).Recv(); status.Code(err) != codes.ResourceExhausted {
 		t.Errorf("got %v", err)
@@ -91,13 +91,13 @@ func TestPreviewsTakeTurns(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	q := &api.PreviewRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a/**", KeepLast: 1}}
-	must(r.client.PreviewRetention(t.Context(), q))
+	must(r.access.PreviewRetention(t.Context(), q))
 	if !r.server.previewing.slots.TryAcquire(1) {
 		t.Fatal("the first preview hasn't ended its turn")
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 	defer cancel()
-	if _, err := r.client.PreviewRetention(ctx, q); err == nil {
+	if _, err := r.access.PreviewRetention(ctx, q); err == nil {
 		t.Error("a preview ran during another one")
 	}
 }

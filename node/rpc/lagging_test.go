@@ -57,7 +57,7 @@ func TestRevocationAtLaggingNode(t *testing.T) {
 	follower.server.Forward = toLeader.Forward
 	follower.until("it is ready", func() bool { return follower.replica.NotReady() == "" })
 
-	cluster := api.NewClusterClient(follower.conn)
+	cluster := api.NewAdminClient(follower.conn)
 	kept, revoked, rotated := leader.token(t.Context(), "kept", adminOf("**")), leader.token(t.Context(), "revoked", adminOf("**")), leader.token(t.Context(), "rotated", adminOf("**"))
 	follower.until("it has the tokens", func() bool { return follower.replica.End() == leader.replica.End() })
 	link.held.Store(true)

@@ -17,7 +17,7 @@ import (
 func (s *Server) Call(ctx context.Context, method string, q proto.Message, take func(any) error) error {
 	stream := &localStream{ctx: ctx, request: q, take: take}
 	for _, service := range []*grpc.ServiceDesc{
-		&api.Messages_ServiceDesc, &api.Stream_ServiceDesc, &api.Cluster_ServiceDesc, &api.Console_ServiceDesc, &api.Access_ServiceDesc,
+		&api.Messages_ServiceDesc, &api.Stream_ServiceDesc, &api.Admin_ServiceDesc,
 	} {
 		prefix := "/" + service.ServiceName + "/"
 		for _, m := range service.Methods {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/access"
 	"chorale/membership/voters"
 	"chorale/node/replica"
 	"chorale/raftfsm/members"
@@ -21,7 +22,7 @@ import (
 // leaderTimeout limits how long ListMembers waits for the leader.
 const leaderTimeout = 2 * time.Second
 
-// ChangeMember implements api.ClusterServer. It needs the leader.
+// ChangeMember implements api.AdminServer. It needs the leader.
 func (s *Server) ChangeMember(ctx context.Context, q *api.ChangeMemberRequest) (*api.ChangeMemberResponse, error) {
 	switch {
 	case !members.ValidID(q.NodeId):
@@ -62,7 +63,7 @@ func uncertain(err error) error {
 	return err
 }
 
-// TransferLeadership implements api.ClusterServer. It needs the leader.
+// TransferLeadership implements api.AdminServer. It needs the leader.
 func (s *Server) TransferLeadership(ctx context.Context, q *api.TransferLeadershipRequest) (*api.TransferLeadershipResponse, error) {
 	if err := s.sameCluster(q.ClusterId); err != nil {
 		return nil, err
@@ -74,11 +75,10 @@ func (s *Server) TransferLeadership(ctx context.Context, q *api.TransferLeadersh
 	return &api.TransferLeadershipResponse{LeaderId: string(id)}, nil
 }
 
-// Drain implements api.ClusterServer.
+// Drain implements api.AdminServer.
 func (s *Server) Drain(ctx context.Context, q *api.DrainRequest) (*api.DrainResponse, error) {
-	self := string(s.Replica.ID())
-	if q.NodeId != self {
-		return nil, &voters.Refusal{Reason: voters.ReasonUnknown, Text: fmt.Sprintf("this is node %s, not %q: ask that node", self, q.NodeId)}
+	if !s.drainsItself(q) {
+		return s.drainOther(ctx, q)
 	}
 	s.draining.Lock()
 	defer s.draining.Unlock()
@@ -108,6 +108,26 @@ func (s *Server) Drain(ctx context.Context, q *api.DrainRequest) (*api.DrainResp
 	return &api.DrainResponse{GossipAddress: s.GossipAddress}, nil
 }
 
+// drainsItself reports whether a request is a Drain of this node.
+func (s *Server) drainsItself(request any) bool {
+	q, ok := request.(*api.DrainRequest)
+	return ok && q.NodeId == string(s.Replica.ID())
+}
+
+// drainOther passes a Drain on to the node that it names.
+func (s *Server) drainOther(ctx context.Context, q *api.DrainRequest) (*api.DrainResponse, error) {
+	id := raft.ServerID(q.NodeId)
+	if forwarded(ctx) {
+		text := fmt.Sprintf("this is node %s, not %q: ask that node", s.Replica.ID(), q.NodeId)
+		return nil, &voters.Refusal{Reason: voters.ReasonUnknown, Text: text}
+	}
+	if !slices.ContainsFunc(s.Replica.Servers(), func(m raft.Server) bool { return m.ID == id }) {
+		return nil, fmt.Errorf("%w: node %.70q isn't a member: see chorale members list", access.ErrNotFound, q.NodeId)
+	}
+	out := new(api.DrainResponse)
+	return out, s.forward(ctx, id, api.Admin_Drain_FullMethodName, q, out)
+}
+
 // Join implements api.PeerServer. It needs the leader.
 func (s *Server) Join(ctx context.Context, q *api.JoinRequest) (*api.JoinResponse, error) {
 	var r voters.JoinRequest
@@ -124,7 +144,7 @@ func (s *Server) Join(ctx context.Context, q *api.JoinRequest) (*api.JoinRespons
 	return &api.JoinResponse{ClusterId: s.cluster(), Registered: registered}, nil
 }
 
-// ListMembers implements api.ClusterServer. The leader knows most about the members. If it doesn't answer, this node
+// ListMembers implements api.AdminServer. The leader knows most about the members. If it doesn't answer, this node
 // returns what it knows itself.
 func (s *Server) ListMembers(ctx context.Context, q *api.ListMembersRequest) (*api.ListMembersResponse, error) {
 	leader, local := s.Replica.Leader()
@@ -132,7 +152,7 @@ func (s *Server) ListMembers(ctx context.Context, q *api.ListMembersRequest) (*a
 		ask, cancel := context.WithTimeout(ctx, leaderTimeout)
 		defer cancel()
 		out := new(api.ListMembersResponse)
-		err := s.forward(ask, leader, api.Cluster_ListMembers_FullMethodName, q, out)
+		err := s.forward(ask, leader, api.Admin_ListMembers_FullMethodName, q, out)
 		if err == nil {
 			return out, nil
 		}

@@ -32,9 +32,9 @@ const metricsPage, profilePage = "/metrics", "/debug/pprof/"
 // methods describes each call. Only nodes may call a method that isn't listed.
 var methods = map[string]struct {
 	audience
-	audit bool // the call is recorded in the audit log
-	once  bool // a client must not repeat the call if the answer is lost
-	stale bool // the request can allow a stale read; the handler checks that the node is ready for it
+	audit  bool // the call is recorded in the audit log
+	access bool // the call changes tokens or quotas, so it is recorded even if the cluster has none yet
+	stale  bool // the request can allow a stale read; the handler checks that the node is ready for it
 	// monitor is true if the call only describes this node. Operators need such calls most while the node isn't ready.
 	monitor bool
 }{
@@ -48,17 +48,13 @@ var methods = map[string]struct {
 	metricsPage: {audience: users, monitor: true},
 	profilePage: {audience: operators},
 
-	api.Stream_Publish_FullMethodName:          {audience: users},
-	api.Stream_Subscribe_FullMethodName:        {audience: users, stale: true},
-	api.Stream_Explain_FullMethodName:          {audience: users},
-	api.Stream_ListTopics_FullMethodName:       {audience: users},
-	api.Stream_GetStatus_FullMethodName:        {audience: users, monitor: true},
-	api.Stream_GetProducer_FullMethodName:      {audience: users},
-	api.Stream_OpenProducer_FullMethodName:     {audience: users},
-	api.Stream_GetRetention_FullMethodName:     {audience: users},
-	api.Stream_PreviewRetention_FullMethodName: {audience: admins},
-	api.Stream_SetRules_FullMethodName:         {audience: admins, audit: true},
-	api.Stream_SetRetention_FullMethodName:     {audience: operators, audit: true},
+	api.Stream_Publish_FullMethodName:      {audience: users},
+	api.Stream_Subscribe_FullMethodName:    {audience: users, stale: true},
+	api.Stream_Explain_FullMethodName:      {audience: users},
+	api.Stream_ListTopics_FullMethodName:   {audience: users},
+	api.Stream_GetStatus_FullMethodName:    {audience: users, monitor: true},
+	api.Stream_GetProducer_FullMethodName:  {audience: users},
+	api.Stream_OpenProducer_FullMethodName: {audience: users},
 
 	api.Messages_Send_FullMethodName:          {audience: users},
 	api.Messages_Read_FullMethodName:          {audience: users, stale: true},
@@ -66,30 +62,32 @@ var methods = map[string]struct {
 	api.Messages_OpenInstance_FullMethodName:  {audience: users},
 	api.Messages_GetLastNumber_FullMethodName: {audience: users},
 
-	api.Access_ListTokens_FullMethodName:  {audience: users},
-	api.Access_ListQuotas_FullMethodName:  {audience: users},
-	api.Access_CreateToken_FullMethodName: {audience: admins, audit: true, once: true},
-	api.Access_RotateToken_FullMethodName: {audience: admins, audit: true, once: true},
-	api.Access_RevokeToken_FullMethodName: {audience: admins, audit: true, once: true},
-	api.Access_SetQuota_FullMethodName:    {audience: admins, audit: true},
+	api.Admin_GetRetention_FullMethodName:     {audience: users},
+	api.Admin_PreviewRetention_FullMethodName: {audience: admins},
+	api.Admin_SetRetention_FullMethodName:     {audience: admins, audit: true},
 
-	api.Cluster_ListMembers_FullMethodName:        {audience: users},
-	api.Cluster_VerifyFiles_FullMethodName:        {audience: operators},
-	api.Cluster_CheckObjects_FullMethodName:       {audience: operators, audit: true},
-	api.Cluster_ChangeMember_FullMethodName:       {audience: operators, audit: true, once: true},
-	api.Cluster_TransferLeadership_FullMethodName: {audience: operators, audit: true, once: true},
-	api.Cluster_Drain_FullMethodName:              {audience: operators, audit: true},
-	api.Cluster_ReadState_FullMethodName:          {audience: operators, audit: true},
-	api.Cluster_ChangeSettings_FullMethodName:     {audience: operators, audit: true},
+	api.Admin_ListTokens_FullMethodName:  {audience: users},
+	api.Admin_ListQuotas_FullMethodName:  {audience: users},
+	api.Admin_CreateToken_FullMethodName: {audience: admins, audit: true, access: true},
+	api.Admin_RotateToken_FullMethodName: {audience: admins, audit: true, access: true},
+	api.Admin_RevokeToken_FullMethodName: {audience: admins, audit: true, access: true},
+	api.Admin_SetQuota_FullMethodName:    {audience: admins, audit: true, access: true},
 
-	api.Console_GetCaller_FullMethodName:         {audience: users},
-	api.Console_GetOverview_FullMethodName:       {audience: users},
-	api.Console_ListSubscriptions_FullMethodName: {audience: users},
-	api.Console_BrowseTopics_FullMethodName:      {audience: users},
-	api.Console_GetLayout_FullMethodName:         {audience: operators},
-	api.Console_DrainMember_FullMethodName:       {audience: operators, audit: true},
+	api.Admin_ListMembers_FullMethodName:        {audience: users},
+	api.Admin_VerifyFiles_FullMethodName:        {audience: operators},
+	api.Admin_ReadFile_FullMethodName:           {audience: operators},
+	api.Admin_CheckObjects_FullMethodName:       {audience: operators, audit: true},
+	api.Admin_ChangeMember_FullMethodName:       {audience: operators, audit: true},
+	api.Admin_TransferLeadership_FullMethodName: {audience: operators, audit: true},
+	api.Admin_Drain_FullMethodName:              {audience: operators, audit: true},
+	api.Admin_ReadState_FullMethodName:          {audience: operators, audit: true},
+	api.Admin_ChangeSettings_FullMethodName:     {audience: operators, audit: true},
 
-	api.Peer_FetchFile_FullMethodName: {audience: operators}, // for backups
+	api.Admin_GetCaller_FullMethodName:         {audience: users},
+	api.Admin_GetOverview_FullMethodName:       {audience: users},
+	api.Admin_ListSubscriptions_FullMethodName: {audience: users},
+	api.Admin_BrowseTopics_FullMethodName:      {audience: users},
+	api.Admin_GetLayout_FullMethodName:         {audience: operators},
 }
 
 // authorize checks that the caller may call a method on this node. It returns a context for callerOf.

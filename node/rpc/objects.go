@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// CheckObjects implements api.ClusterServer.
+// CheckObjects implements api.AdminServer.
 func (s *Server) CheckObjects(ctx context.Context, q *api.CheckObjectsRequest) (*api.CheckObjectsResponse, error) {
 	if err := s.ready(); err != nil {
 		return nil, err

@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// SetQuota implements api.AccessServer. It needs the leader.
+// SetQuota implements api.AdminServer. It needs the leader.
 func (s *Server) SetQuota(ctx context.Context, q *api.Quota) (*api.SetQuotaResponse, error) {
 	c := access.Change{Limit: &access.Limit{
 		Scope: access.Scope{Token: q.Token, Subtree: q.Subtree, Default: q.Default},
@@ -34,7 +34,7 @@ func (s *Server) SetQuota(ctx context.Context, q *api.Quota) (*api.SetQuotaRespo
 	return &api.SetQuotaResponse{}, s.changeAccess(ctx, c)
 }
 
-// ListQuotas implements api.AccessServer. It needs the leader.
+// ListQuotas implements api.AdminServer. It needs the leader.
 func (s *Server) ListQuotas(ctx context.Context, _ *api.ListQuotasRequest) (*api.ListQuotasResponse, error) {
 	if _, err := s.Replica.LeaderEnd(ctx); err != nil {
 		return nil, err

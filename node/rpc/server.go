@@ -94,12 +94,10 @@ type Server struct {
 	// stopping is true while the node drains or checks whether it can drain. The mutex "draining" serializes calls of Drain.
 	stopping atomic.Bool
 	draining sync.Mutex
-	api.UnimplementedAccessServer
 	api.UnimplementedStreamServer
 	api.UnimplementedMessagesServer
 	api.UnimplementedPeerServer
-	api.UnimplementedClusterServer
-	api.UnimplementedConsoleServer
+	api.UnimplementedAdminServer
 }
 
 // New returns a server. The caller must connect Server.GRPC and Server.HTTP to listeners.
@@ -121,12 +119,10 @@ func New(o Options) *Server {
 	s.grpc = grpc.NewServer(append(options, compression.RefuseRequests(),
 		grpc.MaxHeaderListSize(maxMetadataBytes), grpc.ForceServerCodecV2(boundedCodec{api.Codec()}),
 		grpc.ChainStreamInterceptor(countStream, s.interceptStream), grpc.ChainUnaryInterceptor(s.interceptUnary))...)
-	api.RegisterAccessServer(gate{s}, s)
 	api.RegisterStreamServer(gate{s}, s)
 	api.RegisterMessagesServer(gate{s}, s)
 	api.RegisterPeerServer(gate{s}, s)
-	api.RegisterClusterServer(gate{s}, s)
-	api.RegisterConsoleServer(gate{s}, s)
+	api.RegisterAdminServer(gate{s}, s)
 	grpc_health_v1.RegisterHealthServer(gate{s}, s.health)
 	reflection.Register(s.grpc)
 	s.SetReady(false)
@@ -163,7 +159,10 @@ func (s *Server) SetReady(ready bool) {
 	if ready {
 		state = grpc_health_v1.HealthCheckResponse_SERVING
 	}
-	for _, name := range []string{"", api.Stream_ServiceDesc.ServiceName, api.Messages_ServiceDesc.ServiceName, api.Peer_ServiceDesc.ServiceName, api.Cluster_ServiceDesc.ServiceName, api.Access_ServiceDesc.ServiceName, api.Console_ServiceDesc.ServiceName} {
+	for _, name := range []string{
+		"", api.Stream_ServiceDesc.ServiceName, api.Messages_ServiceDesc.ServiceName,
+		api.Admin_ServiceDesc.ServiceName, api.Peer_ServiceDesc.ServiceName,
+	} {
 		s.health.SetServingStatus(name, state)
 	}
 }

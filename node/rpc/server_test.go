@@ -52,7 +52,7 @@ type rig struct {
 	replica *replica.Replica
 	client  api.StreamClient
 	peer    api.PeerClient
-	access  api.AccessClient
+	access  api.AdminClient
 	health  grpc_health_v1.HealthClient
 	mu      sync.Mutex
 	members func() []*api.MemberStatus
@@ -160,7 +160,7 @@ func (r *rig) listen() {
 		r.t.Fatal(err)
 	}
 	r.t.Cleanup(func() { conn.Close(); r.server.GRPC().Stop(); <-served })
-	r.conn, r.access = conn, api.NewAccessClient(conn)
+	r.conn, r.access = conn, api.NewAdminClient(conn)
 	r.client, r.peer, r.health = api.NewStreamClient(conn), api.NewPeerClient(conn), grpc_health_v1.NewHealthClient(conn)
 }
 

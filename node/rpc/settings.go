@@ -17,7 +17,7 @@ import (
 
 // The calls in this file need the leader. Other nodes forward them.
 
-// ChangeSettings implements api.ClusterServer.
+// ChangeSettings implements api.AdminServer.
 func (s *Server) ChangeSettings(ctx context.Context, q *api.ChangeSettingsRequest) (*api.ClusterSettings, error) {
 	change := raftfsm.Settings{
 		SegmentBytes: int64(min(q.SegmentBytes, math.MaxInt64)),
@@ -42,7 +42,7 @@ func clusterSettings(s raftfsm.Settings) *api.ClusterSettings {
 	return &api.ClusterSettings{SegmentBytes: uint64(s.SegmentBytes), PayloadLimit: uint64(s.PayloadLimit), TopicLimit: uint64(s.TopicLimit)}
 }
 
-// GetRetention implements api.StreamServer.
+// GetRetention implements api.AdminServer.
 func (s *Server) GetRetention(ctx context.Context, q *api.GetRetentionRequest) (*api.GetRetentionResponse, error) {
 	k, err := s.Replica.Retention(ctx)
 	if err != nil {
@@ -55,7 +55,7 @@ func (s *Server) GetRetention(ctx context.Context, q *api.GetRetentionRequest) (
 	by := callerOf(ctx).Token
 	for _, r := range k.Subtrees.Rules {
 		if by.Concerns(r.Filter) {
-			out.Rules = append(out.Rules, &api.RetentionPolicy{
+			out.Policies = append(out.Policies, &api.RetentionPolicy{
 				Filter: r.Filter, MaxAge: r.Age, MaxBytes: uint64(r.Bytes), KeepLast: uint64(r.KeepLast),
 			})
 		}
@@ -76,7 +76,7 @@ func trimPoints(by *access.Token, list []retention.TrimPoint, version uint64) (o
 	return out
 }
 
-// PreviewRetention implements api.StreamServer.
+// PreviewRetention implements api.AdminServer.
 func (s *Server) PreviewRetention(ctx context.Context, q *api.PreviewRetentionRequest) (*api.PreviewRetentionResponse, error) {
 	p := q.GetPolicy()
 	if p.GetFilter() != retention.WholeStream {
@@ -123,41 +123,22 @@ func (s *Server) preview(ctx context.Context, rule retention.Rule) (expiry.Delet
 	return d, err
 }
 
-// SetRules implements api.StreamServer.
-func (s *Server) SetRules(ctx context.Context, q *api.SetRulesRequest) (*api.SetRulesResponse, error) {
-	c := raftfsm.SetRules{ID: changeID(ctx, q.ChangeId), By: callerOf(ctx).Credential()}
-	for _, p := range q.Rules {
-		rule, err := retentionRule(p)
-		if err != nil {
-			return nil, err
-		}
-		c.Rules = append(c.Rules, rule)
-	}
-	return &api.SetRulesResponse{}, s.Replica.SetRules(ctx, c)
-}
-
-// SetRetention implements api.StreamServer.
+// SetRetention implements api.AdminServer.
 func (s *Server) SetRetention(ctx context.Context, q *api.SetRetentionRequest) (*api.SetRetentionResponse, error) {
-	var r raftfsm.Retention
-	if len(q.Policies) > 1 {
-		return nil, fmt.Errorf("%w: %d policies: the whole stream can have only one", replica.ErrInvalid, len(q.Policies))
-	}
-	for _, p := range q.Policies {
-		rule, err := retentionRule(p)
-		switch {
-		case err != nil:
-			return nil, err
-		case p.Filter != retention.WholeStream:
-			return nil, fmt.Errorf("%w: policy for %q: SetRetention is for the whole stream, %s; use SetRules for a subtree", replica.ErrInvalid, p.Filter, retention.WholeStream)
-		case rule.Age == 0 && rule.Bytes == 0:
-			return nil, fmt.Errorf("%w: a policy needs an age or a size above 0", replica.ErrInvalid)
-		}
-		r = raftfsm.Retention{Age: rule.Age, Bytes: rule.Bytes}
-	}
-	if err := s.Replica.SetRetention(ctx, raftfsm.SetRetention{ID: changeID(ctx, q.ChangeId), Retention: r}); err != nil {
+	rule, err := retentionRule(q.Policy)
+	if err != nil {
 		return nil, err
 	}
-	return &api.SetRetentionResponse{}, nil
+	c, id := callerOf(ctx), changeID(ctx, q.ChangeId)
+	if rule.Filter != retention.WholeStream { // the state machine checks the filter and the caller's rights
+		change := raftfsm.SetRules{ID: id, By: c.Credential(), Rules: []retention.Rule{rule}}
+		return &api.SetRetentionResponse{}, s.Replica.SetRules(ctx, change)
+	}
+	if err := c.CheckAdmin(retention.WholeStream); err != nil {
+		return nil, err
+	}
+	change := raftfsm.SetRetention{ID: id, Retention: raftfsm.Retention{Age: rule.Age, Bytes: rule.Bytes}}
+	return &api.SetRetentionResponse{}, s.Replica.SetRetention(ctx, change)
 }
 
 // changeID returns the ID under which the cluster remembers one of the caller's changes, or zero if the request has none.

@@ -26,10 +26,10 @@ func TestLatePolicyChange(t *testing.T) {
 	c := must(client.Dial([]string{r.conn.Target()}, o))
 	defer c.Close()
 	for _, err := range []error{
-		c.SetRules(ctx, &api.RetentionPolicy{Filter: "a/**", MaxAge: 1}),
+		c.SetRetention(ctx, &api.RetentionPolicy{Filter: "a/**", MaxAge: 1}),
 		c.SetRetention(ctx, &api.RetentionPolicy{Filter: "**", MaxAge: 1}),
-		c.SetRules(ctx, &api.RetentionPolicy{Filter: "a/**"}),
-		c.SetRetention(ctx),
+		c.SetRetention(ctx, &api.RetentionPolicy{Filter: "a/**"}),
+		c.SetRetention(ctx, &api.RetentionPolicy{Filter: "**"}),
 		copies[0](),
 		copies[1](),
 	} {
@@ -37,7 +37,7 @@ func TestLatePolicyChange(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if now := must(c.Retention(ctx)); len(now.Rules)+len(now.Policies) > 0 {
+	if now := must(c.Retention(ctx)); len(now.Policies) > 0 {
 		t.Errorf("removed policies are back: %v", now)
 	}
 }

@@ -66,7 +66,7 @@ func TestOtherCluster(t *testing.T) {
 	r := newRig(t, true)
 	for id, want := range map[string]codes.Code{r.server.cluster(): codes.OK, "0123": codes.FailedPrecondition} {
 		ctx := metadata.AppendToOutgoingContext(t.Context(), api.ClusterKey, id)
-		_, err := r.client.GetRetention(ctx, &api.GetRetentionRequest{})
+		_, err := r.access.GetRetention(ctx, &api.GetRetentionRequest{})
 		if got := status.Code(err); got != want {
 			t.Errorf("retention, cluster %q: %v", id, err)
 		}

@@ -69,14 +69,14 @@ func TestTotalsAreRounded(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	team := r.token(t.Context(), "team", adminOf("a/**"))
-	must(r.client.SetRules(team, &api.SetRulesRequest{Rules: []*api.RetentionPolicy{{Filter: "a/x", MaxBytes: 1001}}}))
+	must(r.access.SetRetention(team, &api.SetRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a/x", MaxBytes: 1001}}))
 	r.publish(strings.Repeat("x", 40_000), "b", "b", "b")
 	r.until("there is a file", func() bool { return len(r.replica.Files()) > 0 })
 	for ctx, coarse := range map[context.Context]bool{t.Context(): false, team: true} {
 		page := httptest.NewRecorder()
 		r.server.HTTP().ServeHTTP(page, httptest.NewRequestWithContext(incoming(ctx), "GET", metricsPage, nil))
 		metric := regexp.MustCompile(`(?m)^chorale_data_bytes (.*)`).FindStringSubmatch(page.Body.String())
-		kept := must(r.client.GetRetention(ctx, &api.GetRetentionRequest{}))
+		kept := must(r.access.GetRetention(ctx, &api.GetRetentionRequest{}))
 		for where, bytes := range map[string]uint64{
 			"metrics":   uint64(must(strconv.ParseFloat(metric[1], 64))),
 			"status":    must(r.client.GetStatus(ctx, &api.GetStatusRequest{})).History.Bytes,
@@ -86,8 +86,8 @@ func TestTotalsAreRounded(t *testing.T) {
 				t.Errorf("%s: the files have %d bytes, want rounded: %v", where, bytes, coarse)
 			}
 		}
-		if kept.Rules[0].MaxBytes != 1001 {
-			t.Errorf("a limit was rounded: %v", kept.Rules)
+		if kept.Policies[0].MaxBytes != 1001 {
+			t.Errorf("a limit was rounded: %v", kept.Policies)
 		}
 	}
 }

@@ -28,7 +28,7 @@ func (s *Server) changeAccess(ctx context.Context, c access.Change) error {
 	return s.Replica.ChangeAccess(ctx, c)
 }
 
-// CreateToken implements api.AccessServer.
+// CreateToken implements api.AdminServer.
 func (s *Server) CreateToken(ctx context.Context, q *api.CreateTokenRequest) (*api.TokenSecret, error) {
 	r := q.GetRights()
 	t := access.Token{Name: q.Name, Rights: access.Rights{Publish: r.GetPublish(), Subscribe: r.GetSubscribe(), Admin: r.GetAdmin()}}
@@ -48,7 +48,7 @@ func (s *Server) CreateToken(ctx context.Context, q *api.CreateTokenRequest) (*a
 	return out, nil
 }
 
-// RotateToken implements api.AccessServer.
+// RotateToken implements api.AdminServer.
 func (s *Server) RotateToken(ctx context.Context, q *api.TokenName) (*api.TokenSecret, error) {
 	secret, hash := newSecret()
 	if err := s.changeAccess(ctx, access.Change{Rotate: &access.Rotation{Name: q.Name, Hash: hash}}); err != nil {
@@ -57,12 +57,12 @@ func (s *Server) RotateToken(ctx context.Context, q *api.TokenName) (*api.TokenS
 	return &api.TokenSecret{Secret: secret}, nil
 }
 
-// RevokeToken implements api.AccessServer.
+// RevokeToken implements api.AdminServer.
 func (s *Server) RevokeToken(ctx context.Context, q *api.TokenName) (*api.RevokeTokenResponse, error) {
 	return &api.RevokeTokenResponse{}, uncertain(s.changeAccess(ctx, access.Change{Revoke: q.Name}))
 }
 
-// ListTokens implements api.AccessServer.
+// ListTokens implements api.AdminServer.
 func (s *Server) ListTokens(ctx context.Context, _ *api.ListTokensRequest) (*api.ListTokensResponse, error) {
 	if _, err := s.Replica.LeaderEnd(ctx); err != nil {
 		return nil, err

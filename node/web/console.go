@@ -6,16 +6,15 @@ import (
 	"strings"
 
 	"chorale/api"
-	"chorale/internal/retention"
 )
 
 // This file has the operations that the console needs beyond publishing and reading.
 
-// maxListed is the largest number of entries that a client can request in a list of the Console service.
+// maxListed is the largest number of entries that a client can request in a list of the console.
 const maxListed = 1000
 
 func (x *exchange) whoami() error {
-	return x.replyObject(unary[api.Token](x, api.Console_GetCaller_FullMethodName, &api.GetCallerRequest{}))
+	return x.replyObject(unary[api.Token](x, api.Admin_GetCaller_FullMethodName, &api.GetCallerRequest{}))
 }
 
 func (x *exchange) overview() error {
@@ -23,7 +22,7 @@ func (x *exchange) overview() error {
 	if err != nil {
 		return err
 	}
-	return x.replyObject(unary[api.Overview](x, api.Console_GetOverview_FullMethodName, &api.GetOverviewRequest{Seconds: uint32(seconds)}))
+	return x.replyObject(unary[api.Overview](x, api.Admin_GetOverview_FullMethodName, &api.GetOverviewRequest{Seconds: uint32(seconds)}))
 }
 
 func (x *exchange) subscriptions() error {
@@ -32,7 +31,7 @@ func (x *exchange) subscriptions() error {
 		return err
 	}
 	q := &api.ListSubscriptionsRequest{Limit: uint32(limit), Search: x.text("search")}
-	return x.replyObject(unary[api.ListSubscriptionsResponse](x, api.Console_ListSubscriptions_FullMethodName, q))
+	return x.replyObject(unary[api.ListSubscriptionsResponse](x, api.Admin_ListSubscriptions_FullMethodName, q))
 }
 
 func (x *exchange) tree() error {
@@ -41,7 +40,7 @@ func (x *exchange) tree() error {
 		return err
 	}
 	q := &api.BrowseTopicsRequest{Prefix: x.query.Get("prefix"), Search: x.text("search"), Order: x.text("order"), Limit: uint32(limit)}
-	return x.replyObject(unary[api.BrowseTopicsResponse](x, api.Console_BrowseTopics_FullMethodName, q))
+	return x.replyObject(unary[api.BrowseTopicsResponse](x, api.Admin_BrowseTopics_FullMethodName, q))
 }
 
 func (x *exchange) layout() error {
@@ -49,7 +48,7 @@ func (x *exchange) layout() error {
 	if err != nil {
 		return err
 	}
-	return x.replyObject(unary[api.Layout](x, api.Console_GetLayout_FullMethodName, &api.GetLayoutRequest{Seq: seq}))
+	return x.replyObject(unary[api.Layout](x, api.Admin_GetLayout_FullMethodName, &api.GetLayoutRequest{Seq: seq}))
 }
 
 func (x *exchange) changeMember() error {
@@ -62,20 +61,20 @@ func (x *exchange) changeMember() error {
 	case dryRun && change != "remove":
 		return invalid("dry_run is only for change=remove")
 	case change == "drain":
-		return x.done(unary[api.DrainResponse](x, api.Console_DrainMember_FullMethodName, &api.DrainRequest{NodeId: id}))
+		return x.done(unary[api.DrainResponse](x, api.Admin_Drain_FullMethodName, &api.DrainRequest{NodeId: id}))
 	case change == "lead" && id != "":
-		return x.done(unary[api.TransferLeadershipResponse](x, api.Cluster_TransferLeadership_FullMethodName, &api.TransferLeadershipRequest{NodeId: id}))
+		return x.done(unary[api.TransferLeadershipResponse](x, api.Admin_TransferLeadership_FullMethodName, &api.TransferLeadershipRequest{NodeId: id}))
 	case change == "remove", change == "promote", change == "demote":
 		kind := api.ChangeMemberRequest_Change(api.ChangeMemberRequest_Change_value[strings.ToUpper(change)])
 		q := &api.ChangeMemberRequest{Change: kind, NodeId: id, DryRun: dryRun}
-		return x.done(unary[api.ChangeMemberResponse](x, api.Cluster_ChangeMember_FullMethodName, q))
+		return x.done(unary[api.ChangeMemberResponse](x, api.Admin_ChangeMember_FullMethodName, q))
 	default:
 		return invalid("change = %.40q: want drain, lead, promote, demote or remove, and a node's ID in the path", change)
 	}
 }
 
 func (x *exchange) retention() error {
-	return x.replyObject(unary[api.GetRetentionResponse](x, api.Stream_GetRetention_FullMethodName, &api.GetRetentionRequest{}))
+	return x.replyObject(unary[api.GetRetentionResponse](x, api.Admin_GetRetention_FullMethodName, &api.GetRetentionRequest{}))
 }
 
 // policy parses the parameters of a retention policy.
@@ -107,7 +106,7 @@ func (x *exchange) previewRetention() error {
 	if err != nil {
 		return err
 	}
-	return x.replyObject(unary[api.PreviewRetentionResponse](x, api.Stream_PreviewRetention_FullMethodName, &api.PreviewRetentionRequest{Policy: p}))
+	return x.replyObject(unary[api.PreviewRetentionResponse](x, api.Admin_PreviewRetention_FullMethodName, &api.PreviewRetentionRequest{Policy: p}))
 }
 
 func (x *exchange) setRetention() error {
@@ -115,10 +114,7 @@ func (x *exchange) setRetention() error {
 	if err != nil {
 		return err
 	}
-	if p.Filter == retention.WholeStream {
-		return x.setWholeStream(p)
-	}
-	return x.setRule(p)
+	return x.setPolicy(p)
 }
 
 func (x *exchange) deleteRetention() error {
@@ -126,20 +122,12 @@ func (x *exchange) deleteRetention() error {
 	if err != nil {
 		return err
 	}
-	if filter == retention.WholeStream {
-		return x.setWholeStream()
-	}
-	return x.setRule(&api.RetentionPolicy{Filter: filter})
+	return x.setPolicy(&api.RetentionPolicy{Filter: filter})
 }
 
-func (x *exchange) setWholeStream(policies ...*api.RetentionPolicy) error {
-	q := &api.SetRetentionRequest{Policies: policies}
-	return x.done(unary[api.SetRetentionResponse](x, api.Stream_SetRetention_FullMethodName, q))
-}
-
-func (x *exchange) setRule(p *api.RetentionPolicy) error {
-	q := &api.SetRulesRequest{Rules: []*api.RetentionPolicy{p}}
-	return x.done(unary[api.SetRulesResponse](x, api.Stream_SetRules_FullMethodName, q))
+func (x *exchange) setPolicy(p *api.RetentionPolicy) error {
+	q := &api.SetRetentionRequest{Policy: p}
+	return x.done(unary[api.SetRetentionResponse](x, api.Admin_SetRetention_FullMethodName, q))
 }
 
 // done replies without a body, unless the call has failed.

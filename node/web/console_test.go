@@ -32,9 +32,9 @@ func TestConsole(t *testing.T) {
 		s.want("POST /v1/retention?filter="+policy, "204")
 	}
 	s.want("DELETE /v1/retention?filter=c", "204")
-	s.want("GET /v1/retention", `200..."filter":"**"..."rules":[{"filter":"a/**"..."max_age":7200000000000...},{"filter":"b","keep_last":7..."max_bytes":1000...}]`)
+	s.want("GET /v1/retention", `200..."filter":"**"...{"filter":"a/**"..."max_age":7200000000000...},{"filter":"b","keep_last":7..."max_bytes":1000...}]`)
 	s.want("DELETE /v1/retention?filter=**", "204")
-	s.want("GET /v1/retention", `200..."policies":[]`)
+	s.want("GET /v1/retention", `200..."policies":[{"filter":"a/**"`)
 
 	for _, request := range []string{
 		"GET /v1/tree?order=size", "GET /v1/tree?prefix=a/**", "GET /v1/tree?limit=1001", "GET /v1/cluster?seconds=3601",

@@ -9,7 +9,7 @@ var (
 )
 
 func (x *exchange) quotas() error {
-	return x.replyObject(unary[api.ListQuotasResponse](x, api.Access_ListQuotas_FullMethodName, &api.ListQuotasRequest{}))
+	return x.replyObject(unary[api.ListQuotasResponse](x, api.Admin_ListQuotas_FullMethodName, &api.ListQuotasRequest{}))
 }
 
 // emptyQuota returns a quota with the scope of the request, and without limits.
@@ -48,7 +48,7 @@ func (x *exchange) setQuota() error {
 	if !named {
 		return invalid("the request has no limit: add one, such as stored_bytes")
 	}
-	return x.done(unary[api.SetQuotaResponse](x, api.Access_SetQuota_FullMethodName, q))
+	return x.done(unary[api.SetQuotaResponse](x, api.Admin_SetQuota_FullMethodName, q))
 }
 
 func (x *exchange) deleteQuota() error {
@@ -56,5 +56,5 @@ func (x *exchange) deleteQuota() error {
 	if err != nil {
 		return err
 	}
-	return x.done(unary[api.SetQuotaResponse](x, api.Access_SetQuota_FullMethodName, q))
+	return x.done(unary[api.SetQuotaResponse](x, api.Admin_SetQuota_FullMethodName, q))
 }

@@ -122,7 +122,7 @@ func (n *node) layout(ctx context.Context) (layout, error) {
 	var files []*api.FileCheck
 	for q, more := (&api.VerifyFilesRequest{}), true; more; {
 		var page *api.VerifyFilesResponse
-		err := n.client.Cluster(ctx, func(ctx context.Context, c api.ClusterClient) (err error) {
+		err := n.client.Cluster(ctx, func(ctx context.Context, c api.AdminClient) (err error) {
 			page, err = c.VerifyFiles(ctx, q)
 			return err
 		})

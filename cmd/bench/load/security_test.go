@@ -172,7 +172,7 @@ func BenchmarkNoisyTenant(b *testing.B) {
 		{},
 	} {
 		q.Token = name
-		sure(0, operator.Access(ctx, func(ctx context.Context, a api.AccessClient) error { _, err := a.SetQuota(ctx, q); return err }))
+		sure(0, operator.Access(ctx, func(ctx context.Context, a api.AdminClient) error { _, err := a.SetQuota(ctx, q); return err }))
 		b.Run(fmt.Sprintf("quota=%dmsg,%dMiB", q.MessagesPerSecond, q.ReadBytesPerSecond>>20), func(b *testing.B) {
 			s := samples{}
 			for b.Loop() {

@@ -38,7 +38,7 @@ func BenchmarkManyTopics(b *testing.B) {
 	for b.Loop() {
 		c, ctx, n := startCluster(b, false, "--pprof"), b.Context(), *topicCount
 		t := newTenant(b, c, "a", "")
-		sure(0, t.conn.Cluster(ctx, func(ctx context.Context, c api.ClusterClient) error {
+		sure(0, t.conn.Cluster(ctx, func(ctx context.Context, c api.AdminClient) error {
 			_, err := c.ChangeSettings(ctx, &api.ChangeSettingsRequest{TopicLimit: uint64(n) + 10_000})
 			return err
 		}))
@@ -81,7 +81,7 @@ func BenchmarkRandomNames(b *testing.B) {
 	for b.Loop() {
 		c, ctx, n := startCluster(b, false, "--pprof"), b.Context(), *topicCount
 		good, bad := newTenant(b, c, "good", ""), newTenant(b, c, "bad", "")
-		sure(0, good.conn.Access(ctx, func(ctx context.Context, a api.AccessClient) error {
+		sure(0, good.conn.Access(ctx, func(ctx context.Context, a api.AdminClient) error {
 			_, err := a.SetQuota(ctx, &api.Quota{Subtree: "bad/**", Topics: uint64(n)})
 			return err
 		}))
@@ -100,7 +100,7 @@ func BenchmarkRandomNames(b *testing.B) {
 		}
 		probe(b, newTenant(b, c, "other", ""))()
 		full, start := measureNodes(c), time.Now()
-		sure(0, good.conn.SetRules(ctx, &api.RetentionPolicy{Filter: "bad/**", MaxAge: int64(time.Second)}))
+		sure(0, good.conn.SetRetention(ctx, &api.RetentionPolicy{Filter: "bad/**", MaxAge: int64(time.Second)}))
 		wait.Until(ctx, time.Second, func() bool { return sure(good.conn.Status(ctx, "")).Topics < 2000 })
 		b.ReportMetric(time.Since(start).Seconds(), "forgotten-s")
 		after, _ := usual()

@@ -88,8 +88,8 @@ func (n *Connection) Connected(run ClientFunc) func(*cobra.Command, []string) er
 }
 
 // Call calls a method of the cluster service.
-func Call[Q, R any](ctx context.Context, c *client.Client, method func(api.ClusterClient, context.Context, *Q, ...grpc.CallOption) (*R, error), q *Q) (r *R, err error) {
-	err = c.Cluster(ctx, func(ctx context.Context, n api.ClusterClient) error {
+func Call[Q, R any](ctx context.Context, c *client.Client, method func(api.AdminClient, context.Context, *Q, ...grpc.CallOption) (*R, error), q *Q) (r *R, err error) {
+	err = c.Cluster(ctx, func(ctx context.Context, n api.AdminClient) error {
 		r, err = method(n, ctx, q)
 		return err
 	})

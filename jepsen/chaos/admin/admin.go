@@ -43,7 +43,7 @@ func (t timeout) Unwrap() error { return t.cause }
 func Files(ctx context.Context, c *client.Client, deep bool) (out []*api.FileCheck, err error) {
 	q := &api.VerifyFilesRequest{Deep: deep}
 	for more := true; more && err == nil; {
-		err = c.Cluster(ctx, func(ctx context.Context, node api.ClusterClient) error {
+		err = c.Cluster(ctx, func(ctx context.Context, node api.AdminClient) error {
 			r, err := node.VerifyFiles(ctx, q)
 			if err != nil {
 				return err
@@ -59,7 +59,7 @@ func Files(ctx context.Context, c *client.Client, deep bool) (out []*api.FileChe
 }
 
 func listMembers(ctx context.Context, c *client.Client) (list *api.ListMembersResponse, err error) {
-	err = c.Cluster(ctx, func(ctx context.Context, c api.ClusterClient) (err error) {
+	err = c.Cluster(ctx, func(ctx context.Context, c api.AdminClient) (err error) {
 		list, err = c.ListMembers(ctx, &api.ListMembersRequest{})
 		return err
 	})
@@ -86,7 +86,7 @@ func LocalMembers(ctx context.Context, c *client.Client) (members []string, err 
 func Change(ctx context.Context, c *client.Client, node string, change api.ChangeMemberRequest_Change, role api.Member_Role) error {
 	uncertain := false
 	return Eventually(ctx, func() error {
-		err := c.Cluster(ctx, func(ctx context.Context, c api.ClusterClient) error {
+		err := c.Cluster(ctx, func(ctx context.Context, c api.AdminClient) error {
 			_, err := c.ChangeMember(ctx, &api.ChangeMemberRequest{Change: change, NodeId: node})
 			return api.Once(err)
 		})

@@ -22,7 +22,7 @@ func init() {
 				if e.Cluster.Leader() == e.Nodes[0] {
 					return nil
 				}
-				return e.Cluster.Client.Cluster(ctx, func(ctx context.Context, c api.ClusterClient) error {
+				return e.Cluster.Client.Cluster(ctx, func(ctx context.Context, c api.AdminClient) error {
 					_, err := c.TransferLeadership(ctx, &api.TransferLeadershipRequest{NodeId: e.Nodes[0].ID()})
 					return err
 				})

@@ -142,7 +142,7 @@ func (n *Node) Drain(ctx context.Context) error {
 		if n.Exits() > before {
 			return nil
 		}
-		err := n.client.Cluster(ctx, func(ctx context.Context, c api.ClusterClient) error {
+		err := n.client.Cluster(ctx, func(ctx context.Context, c api.AdminClient) error {
 			_, err := c.Drain(ctx, &api.DrainRequest{NodeId: n.ID()})
 			return api.Once(err)
 		})

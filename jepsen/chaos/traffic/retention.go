@@ -54,11 +54,13 @@ func (t *Traffic) setPolicies(ctx context.Context, policies []history.Policy) er
 	}
 	confirm := t.rec.Policies(policies)
 	return admin.Eventually(ctx, func() error {
-		err := c.SetRules(ctx, rules...)
-		if err == nil {
-			confirm(t.rec.Now())
+		for _, rule := range rules {
+			if err := c.SetRetention(ctx, rule); err != nil {
+				return err
+			}
 		}
-		return err
+		confirm(t.rec.Now())
+		return nil
 	})
 }
 

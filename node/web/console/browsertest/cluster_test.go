@@ -114,7 +114,7 @@ func (c *cluster) publish(t testing.TB, topic, payload string, headers ...client
 
 // token creates a token and returns its secret.
 func (c *cluster) token(t testing.TB, name string, rights *api.Rights) (secret string) {
-	must(t, c.client.Access(t.Context(), func(ctx context.Context, a api.AccessClient) error {
+	must(t, c.client.Access(t.Context(), func(ctx context.Context, a api.AdminClient) error {
 		r, err := a.CreateToken(ctx, &api.CreateTokenRequest{Name: name, Rights: rights})
 		secret = r.GetSecret()
 		return err
@@ -125,7 +125,7 @@ func (c *cluster) token(t testing.TB, name string, rights *api.Rights) (secret s
 // slowToken creates a token that may read everything, but only 1,000 bytes per second.
 func (c *cluster) slowToken(t testing.TB, name string) (secret string) {
 	secret = c.token(t, name, &api.Rights{Subscribe: []string{"**"}})
-	must(t, c.client.Access(t.Context(), func(ctx context.Context, a api.AccessClient) error {
+	must(t, c.client.Access(t.Context(), func(ctx context.Context, a api.AdminClient) error {
 		_, err := a.SetQuota(ctx, &api.Quota{Token: name, ReadBytesPerSecond: 1000})
 		return err
 	}))

@@ -345,7 +345,7 @@ func (v visit) team(t *testing.T) {
 	v.see("main", "Stopped...may only subscribe to shop/**")
 
 	v.click("Cluster")
-	must(t, v.client.Access(t.Context(), func(ctx context.Context, a api.AccessClient) error {
+	must(t, v.client.Access(t.Context(), func(ctx context.Context, a api.AdminClient) error {
 		_, err := a.RevokeToken(ctx, &api.TokenName{Name: "shop"})
 		return err
 	}))

@@ -8,7 +8,7 @@ import { bytes, count, duration, plural } from "./format.js";
 export function retentionCard(caller, signal) {
   const isAdmin = caller.admin.length > 0;
   const render = async () => {
-    const { policies, rules } = await get("retention", {}, signal), all = [...policies, ...rules];
+    const { policies: all } = await get("retention", {}, signal);
     const limit = (value, format) => (value ? format(value) : soft("no limit"));
     const removal = ({ filter }) =>
       h("button", { "aria-label": `Remove the policy for ${filter}`, disabled: !isAdmin, onclick: () => askToRemove(filter) }, "Remove");
