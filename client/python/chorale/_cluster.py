@@ -4,6 +4,7 @@ import json
 import logging
 import math
 import random
+import re
 import ssl
 import threading
 import time
@@ -16,7 +17,7 @@ from urllib.parse import quote, urlencode
 from . import _errors as errors
 from . import _http, _settings
 from ._http import Response
-from ._io import BadCertificate, Broken, Connection, Scope, Steps, sleep
+from ._io import BadCertificate, Broken, Connection, Scope, Steps, TLSConnection, sleep
 from ._settings import Node, Options
 from ._types import Delivery, TopicStats, decode_delivery
 
@@ -52,10 +53,10 @@ class Cluster:
     def __init__(self, addresses: tuple[str, ...], options: Options) -> None:
         self.nodes = _settings.nodes(addresses, options)
         self.node = chance.choice(self.nodes)
-        self.connect_timeout = options.get("connect_timeout", 5.0)
-        self.stall_timeout = options.get("stall_timeout", 10.0)
-        self.give_up_after = options.get("give_up_after", 120.0)
-        self.quota_timeout = options.get("give_up_after", math.inf)
+        self.connect_timeout = _settings.seconds(options, "connect_timeout", 5)
+        self.stall_timeout = _settings.seconds(options, "stall_timeout", 10)
+        self.give_up_after = _settings.seconds(options, "give_up_after", 120)
+        self.quota_timeout = _settings.seconds(options, "give_up_after", math.inf)
         self.scope, self.reached = Scope(), False
         self._idle: deque[_Idle] = deque(maxlen=16)
         self._notes: deque[tuple[int, str]] = deque(maxlen=1)
@@ -135,8 +136,9 @@ class Cluster:
             fresh = time.monotonic() - idle.since < _IDLE_SECONDS
             if idle.node is node and idle.tls is tls and fresh and idle.connection.is_idle():
                 return idle.connection
-        connection = Connection((self.scope, own) if own else (self.scope,), self.stall_timeout)
-        yield from connection.connect(node.host, node.port, tls)
+        scopes, timeout = (self.scope, own) if own else (self.scope,), self.stall_timeout
+        connection = TLSConnection(scopes, timeout, tls) if tls else Connection(scopes, timeout)
+        yield from connection.connect(node.host, node.port)
         return connection
 
     def _attempt(self, node: Node, request: Request) -> Steps[Response]:
@@ -182,6 +184,7 @@ class Cluster:
         return int((yield from self.ask("producers/" + escape(producer)))["last_number"])
 
     def topics(self, filters: tuple[str, ...], depth: int | None) -> Steps[list[TopicStats]]:
+        check_filters(filters)
         query: dict[str, Any] = {"filter": filters, "limit": 10_000, "depth": depth or []}
         out = []
         while True:
@@ -193,8 +196,15 @@ class Cluster:
             query["after"] = page["next"]
 
 
+def check_filters(filters: tuple[str, ...]) -> None:
+    if not all(isinstance(f, str) for f in filters):
+        raise errors.InvalidError("a filter isn't a str: pass each as an argument of its own")
+
+
 def escape(name: str) -> str:
     """Return a name as one element of a path. The node refuses it if it isn't Unicode."""
+    if not isinstance(name, str):
+        raise errors.InvalidError(f"a name is a {type(name).__name__}: pass a str")
     return quote(name, safe="", errors="surrogatepass")
 
 
@@ -203,6 +213,9 @@ def _failure(r: Response) -> errors.Error:
     try:
         return errors.from_json(r.status, json.loads(text))
     except (ValueError, KeyError, TypeError):  # from a proxy, for example
-        if "requires TLS" in text:
+        text = " ".join(re.sub("<head>.*</head>|<[^>]*>", " ", text[:4096]).split())
+        if r.status == 401:
+            text = "a proxy wants a password: use an address such as https://user:password@host"
+        elif "requires TLS" in text:
             text = "this port requires TLS: set tls_ca or $CHORALE_TLS_CA, and don't use http://"
         return errors.from_json(r.status, {"code": "", "message": f"HTTP {r.status}: {text:.200}"})

@@ -31,11 +31,15 @@ class Wait(NamedTuple):
     """Resume when the socket is ready, and at the latest at the time `until` (time.monotonic)."""
 
     until: float
-    socket: "socket.socket | None" = None
+    socket: "Socket | None" = None
     writing: bool = False
 
+    def seconds(self, until: float) -> float:
+        """Return how long to wait. It's at most an hour, because poll refuses very long times."""
+        return min(max(min(self.until, until) - time.monotonic(), 0), 3600)
+
     def block(self, until: float) -> None:
-        seconds = max(min(self.until, until) - time.monotonic(), 0)
+        seconds = self.seconds(until)
         if self.socket is None:
             time.sleep(seconds)
         elif self.socket.fileno() < 0:  # closed by a fork
@@ -52,7 +56,7 @@ class Wait(NamedTuple):
 class Lookup:
     """Resume when the addresses of a host are known."""
 
-    def __init__(self, host: str, port: int) -> None:
+    def __init__(self, host: bytes, port: int) -> None:
         self.host, self.port = host, port
         self.result: list[Any] | socket.gaierror | None = None
 
@@ -77,12 +81,12 @@ def sleep(seconds: float) -> Steps[None]:
 # A socket is closed when its last reference is gone, and no earlier. So a thread can never use a
 # file descriptor that another thread has closed. The finalizer is a C function, because Python
 # ignores the exception of a signal handler that runs during a finalizer.
-class _Socket(socket.socket):
+class Socket(socket.socket):
     __del__ = socket.SocketType.close
 
-
-class TLSSocket(ssl.SSLSocket):
-    __del__ = socket.SocketType.close
+    def __init__(self, family: int) -> None:
+        super().__init__(family)
+        self.waiters: dict[object, object] = {}  # for the asyncio client
 
 
 class Scope:
@@ -135,15 +139,15 @@ def process() -> tuple[int, int]:
 
 
 class Connection:
-    """A TCP connection, with or without TLS. Failures and timeouts raise Broken."""
+    """A TCP connection. Failures and timeouts raise Broken."""
 
-    socket: socket.socket
+    socket: Socket
 
     def __init__(self, scopes: tuple[Scope, ...], timeout: float) -> None:
         self._scopes, self._timeout, self._process = scopes, timeout, process()
 
-    def connect(self, host: str, port: int, tls: ssl.SSLContext | None) -> Steps[None]:
-        lookup = Lookup(host, port)
+    def connect(self, host: str, port: int) -> Steps[None]:
+        lookup = Lookup(host.encode(), port)  # the IDNA codec would wrap a signal's exception
         lookup.run(socket.AI_NUMERICHOST)
         while lookup.result is None:
             yield lookup
@@ -157,13 +161,6 @@ class Connection:
             except Broken:
                 if not lookup.result:
                     raise
-        if tls:
-            plain = self.socket
-            secure = yield from self._when_ready(
-                lambda: tls.wrap_socket(plain, server_hostname=host, do_handshake_on_connect=False)
-            )
-            self._use(secure)
-            yield from self._when_ready(secure.do_handshake)
 
     def _connect(self, family: int, address: Any) -> Steps[None]:
         def connect() -> None:
@@ -173,15 +170,12 @@ class Connection:
                 pending = code in (errno.EINPROGRESS, errno.EALREADY, errno.EWOULDBLOCK)
                 raise (BlockingIOError if pending else OSError)(code, os.strerror(code))
 
-        self._use((yield from self._when_ready(lambda: _Socket(family))))
+        self.socket = yield from self._when_ready(lambda: Socket(family))
+        for scope in (_process.scope, *self._scopes):
+            scope.add(self.socket)
         self.socket.setblocking(False)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         yield from self._when_ready(connect, writing=True)
-
-    def _use(self, s: "socket.socket") -> None:
-        self.socket = s
-        for scope in (_process.scope, *self._scopes):
-            scope.add(s)
 
     def write(self, data: bytes) -> Steps[None]:
         rest = memoryview(data)
@@ -204,20 +198,72 @@ class Connection:
         while self._process == process() and not any(scope.closed for scope in self._scopes):
             try:
                 return operation()
-            except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError) as e:
-                if isinstance(e, ssl.SSLError):
-                    writing = isinstance(e, ssl.SSLWantWriteError)
+            except BlockingIOError:
+                pass
             except OSError as e:
                 if e.errno is None:  # such as the TimeoutError of a signal handler
                     raise
-                raise _broken(e) from None
+                raise Broken(e.strerror) from None
             if time.monotonic() >= until:
                 raise Broken("timed out")
             yield Wait(until, self.socket, writing)
         raise Broken("the connection was closed")
 
 
-def _broken(e: OSError) -> Broken:
+class TLSConnection(Connection):
+    """A connection with TLS, which runs on buffers.
+
+    It doesn't use ssl.SSLSocket, because that shares the file descriptor with the plain socket
+    while it's created. If a signal handler raised an exception then, both would close it.
+    """
+
+    def __init__(self, scopes: tuple[Scope, ...], timeout: float, context: ssl.SSLContext) -> None:
+        super().__init__(scopes, timeout)
+        self._context = context
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+
+    def connect(self, host: str, port: int) -> Steps[None]:
+        yield from super().connect(host, port)
+        self._tls = self._context.wrap_bio(self._incoming, self._outgoing, False, host.encode())
+        yield from self._exchange(self._tls.do_handshake)
+
+    def write(self, data: bytes) -> Steps[None]:
+        rest = memoryview(data)
+        while rest:
+            sent = yield from self._exchange(lambda: self._tls.write(rest[: 1 << 16]))
+            rest = rest[sent:]
+
+    def read(self) -> Steps[bytes]:
+        def decrypt() -> bytes:
+            try:
+                return self._tls.read(1 << 16)
+            except (ssl.SSLEOFError, ssl.SSLZeroReturnError):  # HTTP notices a truncated response
+                return b""
+
+        return self._exchange(decrypt)
+
+    def _exchange(self, operation: Callable[[], T]) -> Steps[T]:
+        """Send and receive encrypted bytes until an operation of TLS succeeds."""
+        while True:
+            try:
+                result = operation()
+            except ssl.SSLWantReadError:
+                pass
+            except ssl.SSLError as e:
+                with suppress(Broken):  # the alert tells the node what is wrong
+                    yield from super().write(self._outgoing.read())
+                raise _broken(e) from None
+            else:
+                yield from super().write(self._outgoing.read())
+                return result
+            yield from super().write(self._outgoing.read())
+            if data := (yield from super().read()):
+                self._incoming.write(data)
+            else:
+                self._incoming.write_eof()
+
+
+def _broken(e: ssl.SSLError) -> Broken:
     reason = getattr(e, "reason", None) or ""
     if isinstance(e, ssl.SSLCertVerificationError):
         return BadCertificate(f"its certificate isn't trusted ({e.verify_message}): check tls_ca")

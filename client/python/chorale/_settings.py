@@ -9,7 +9,6 @@ from typing import Any, TypedDict
 from urllib.parse import unquote_to_bytes, urlsplit
 
 from ._errors import InvalidError
-from ._io import TLSSocket
 
 WORD = re.compile("[!-~]+")  # safe in an HTTP header
 
@@ -48,6 +47,20 @@ def _setting(options: Options, name: str) -> Any:
     return (os.environ.get("CHORALE_" + name.upper()) if value is None else value) or None
 
 
+def seconds(options: Options, name: str, default: float) -> float:
+    value = options.get(name)
+    if value is None:
+        return default
+    if not (isinstance(value, int | float) and value >= 0):
+        raise InvalidError(f"{name} is {value!r}: pass a number of seconds, such as 2.5")
+    return value
+
+
+def _refuse_password() -> str:
+    """Without this, OpenSSL would ask for the password on the terminal."""
+    raise InvalidError("tls_key is encrypted: decrypt it with openssl pkey")
+
+
 class TLS:
     """The TLS files. They are read again when they change."""
 
@@ -77,12 +90,11 @@ class TLS:
     def _load(self) -> ssl.SSLContext:
         ca, cert, key = self._paths
         context = ssl.create_default_context(cafile=ca)
-        context.sslsocket_class = TLSSocket
         # Trust the same certificates as Go, in all versions of Python.
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         if cert:
-            context.load_cert_chain(cert, key)
+            context.load_cert_chain(cert, key, _refuse_password)
         return context
 
 

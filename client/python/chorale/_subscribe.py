@@ -11,7 +11,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from . import _errors as errors
-from ._cluster import Cluster, Request, chance
+from ._cluster import Cluster, Request, chance, check_filters
 from ._http import Response
 from ._io import Broken, Scope, Step, Steps, Wait, sleep
 from ._settings import Node
@@ -246,8 +246,7 @@ def open_subscription(
             f"start is a {type(start).__name__}: pass chorale.resume(position), "
             "chorale.after_seq(seq) or another Start"
         )
-    if not all(isinstance(f, str) for f in filters):
-        raise errors.InvalidError("a filter isn't a str: pass each as an argument of its own")
+    check_filters(filters)
     if inspect.iscoroutinefunction(on_expired):
         raise errors.InvalidError("on_expired is an async function: pass a plain function")
     source = Source(

@@ -188,7 +188,10 @@ def resume(position: Position | str) -> Start:
     """Begin after a position, with the filters of that position."""
     if isinstance(position, str):
         position = Position.parse(position)
-    return Start(("position", position._text), position.filters)
+    if not isinstance(position, Position):
+        raise InvalidError(f"the position is a {type(position).__name__}: pass a Position or a str")
+    has_filters = "filter" in _fields(position._text)  # sending them again would double the URL
+    return Start(("position", position._text), () if has_filters else position.filters)
 
 
 def encode_messages(messages: Iterable[Message]) -> list[bytes]:
@@ -205,7 +208,11 @@ def encode_messages(messages: Iterable[Message]) -> list[bytes]:
 
 
 def _encode(m: Message) -> dict[str, Any]:
-    pairs = m.headers.items() if isinstance(m.headers, Mapping) else m.headers
+    if not isinstance(m.topic, str):
+        raise InvalidError(f"a topic is a {type(m.topic).__name__}: pass a str")
+    pairs = list(m.headers.items() if isinstance(m.headers, Mapping) else m.headers)
+    if not all(isinstance(pair, tuple | list) and len(pair) == 2 for pair in pairs):
+        raise InvalidError('a header isn\'t a pair: pass headers={"key": "value"}')
     return {
         "topic": m.topic,
         "headers": [{"key_base64": _base64(k), "value_base64": _base64(v)} for k, v in pairs],

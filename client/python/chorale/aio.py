@@ -33,7 +33,7 @@ async def _wait(step: Step, until: float = math.inf) -> None:
     loop = asyncio.get_running_loop()
     if isinstance(step, Lookup):
         return await loop.run_in_executor(None, step.run)
-    seconds = min(step.until, until) - time.monotonic()
+    seconds = step.seconds(until)
     if step.socket is None or (fd := step.socket.fileno()) < 0:
         return await asyncio.sleep(seconds if step.socket is None else 0)
     ready = loop.create_future()
@@ -41,12 +41,17 @@ async def _wait(step: Step, until: float = math.inf) -> None:
         (loop.add_writer if step.writing else loop.add_reader)(fd, _wake, ready)
     except NotImplementedError:  # the default loop of Windows
         return await loop.run_in_executor(None, step.block, until)
+    # A canceled task ends later, when another one may have replaced its callback in the loop.
+    waiters, key = step.socket.waiters, (loop, step.writing)
+    waiters[key] = ready
     timer = loop.call_later(seconds, _wake, ready)
     try:
         await ready
     finally:
         timer.cancel()
-        (loop.remove_writer if step.writing else loop.remove_reader)(fd)
+        if waiters.get(key) is ready:
+            del waiters[key]
+            (loop.remove_writer if step.writing else loop.remove_reader)(fd)
 
 
 async def _run(steps: Steps[T]) -> T:

@@ -1,12 +1,14 @@
 """Tests against a real cluster, which client/interop/python_test.go starts and controls."""
 
 import asyncio
+import gc
 import itertools
 import os
 import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from unittest import mock
 
 import chorale
 import chorale.aio
@@ -135,6 +137,19 @@ class ClusterTest(unittest.TestCase):
         self.assertLessEqual(required, set(stored))
         ordered = [int(payload) for payload in stored if payload not in concurrent]
         self.assertEqual(ordered, sorted(ordered))
+
+    def test_signal_while_connecting(self):
+        """Each file descriptor is closed once. A second close could hit any file of the program."""
+        dropped, client = [], self.client
+        with mock.patch("sys.unraisablehook", lambda event: dropped.append(event.exc_type)):
+            for point in itertools.count():
+                client._cluster._idle.clear()
+                with suppress(Alarm), Interruption(point) as interruption:
+                    client.last_number("nobody")
+                if not interruption.happened:
+                    break
+            gc.collect()
+        self.assertLessEqual(set(dropped), {Alarm})
 
     def test_several_event_loops(self):
         client = dial(chorale.aio)

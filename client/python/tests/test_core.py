@@ -5,6 +5,7 @@ import gzip
 import itertools
 import json
 import logging
+import math
 import os
 import re
 import socket
@@ -186,8 +187,50 @@ class SubscriptionTest(unittest.TestCase):
                     client.subscribe("a", start=start)
             self.assertRaises(chorale.InvalidError, client.subscribe, ["a"])
             self.assertRaises(chorale.InvalidError, client.subscribe, "a", on_expired=asyncio.sleep)
-            for m in "a", Message("a", 7), Message("\udcff"):
+            self.assertRaises(chorale.InvalidError, client.topics, ["a"])
+            self.assertRaises(chorale.InvalidError, client.latest, None)
+            self.assertRaises(chorale.InvalidError, chorale.resume, b"chorale1:")
+            one_pair = Message("a", headers=("id", "42"))  # not the pairs (i, d) and (4, 2)
+            for m in "a", Message("a", 7), Message("\udcff"), Message(b"a"), one_pair:
                 self.assertRaises(chorale.InvalidError, client.publisher().publish, m)
+        for value in "5", -1, math.nan:
+            self.assertRaises(chorale.InvalidError, chorale.dial, **PLAIN, stall_timeout=value)
+
+    def test_endless_timeouts(self):
+        script = Script(self, [rest], stall_timeout=math.inf, give_up_after=None)
+        self.assertEqual([m.seq for m in script.client.subscribe("**", until_tip=True)], [1, 5, 9])
+
+    def test_read_right_after_a_cancellation(self):
+        """The canceled task ends while the next read waits, and must not remove its callback."""
+        script = Script(self, [(stream(), SILENCE)])
+
+        async def read():
+            s, loop = await script.aio.subscribe("**"), asyncio.get_running_loop()
+            canceled = asyncio.create_task(s.next())
+            for _ in range(10):
+                await asyncio.sleep(0)
+            canceled.cancel()
+            (connection,) = s._source.scope.sockets()
+            registered = []
+
+            def look(_):
+                registered.append(loop.remove_reader(connection.fileno()))
+                s.close()
+                loop.call_soon(task.cancel)
+
+            task = asyncio.current_task()
+            canceled.add_done_callback(look)
+            with suppress(asyncio.CancelledError):
+                await s.next()
+            return registered
+
+        self.assertEqual(asyncio.run(read()), [True])
+
+    def test_resume_sends_the_filters_once(self):
+        script = Script(self, [rest])
+        saved = str(chorale.Position("c", 0, ("a/**",), "chorale1:cluster=c&seq=0"))
+        script.client.subscribe(start=chorale.resume(saved))
+        self.assertEqual(script.requests[0].count("filter"), 1)
 
     @unittest.skipUnless("TEST_POSITION" in os.environ, "needs go test ./client/interop")
     def test_position_of_the_go_client(self):
@@ -320,6 +363,13 @@ class ConnectionTest(unittest.TestCase):
         self.assertRegex(script.requests[0], "^GET /chorale/v1/status ")
         self.assertEqual(script.sent("Authorization"), ["Basic bWU6cEA="])
         self.assertEqual(script.sent("Cookie"), ["chorale_token=t"])
+
+    def test_error_page_of_a_proxy(self):
+        page = b"<html><head><title>414</title></head><body><h1>URI Too Large</h1></body></html>"
+        head = b"HTTP/1.1 %d X\r\n\r\n"
+        client = Script(self, [head % 414 + page, head % 401 + page]).client
+        self.assertRaisesRegex(chorale.RefusedError, "^HTTP 414: URI Too Large$", client.status)
+        self.assertRaisesRegex(chorale.DeniedError, "user:password@", client.status)
 
     def test_system_roots(self):
         self.assertTrue(chorale.dial("n1:1", **dict(PLAIN, tls_ca="system"))._cluster.node.tls)

@@ -330,7 +330,7 @@ class Actor(random.Random):
             with self.alarm(interrupt):
                 yield
         except kind as error:
-            if not soak.raised or soak.raised not in (error, error.__cause__):  # Python 3.11's codecs wrap it
+            if error is not soak.raised:
                 raise
             self.count(event)
         else:
