@@ -51,10 +51,19 @@ type filter struct {
 	stars  uint32   // bit i is set if level i is "*"
 }
 
-// CheckFilters returns the error that ParseFilters would return, but builds no set. It also counts the levels of the filters,
-// which determine the cost of ParseFilters.
-func CheckFilters(list ...string) (levels int, err error) {
-	return eachFilter(list, func(filter) {})
+// CountLevels estimates the levels of filters, which determine the cost of CheckFilters and ParseFilters. It is far
+// cheaper than those, and the filters needn't be valid.
+func CountLevels(list ...string) (levels int) {
+	for _, text := range list {
+		levels += strings.Count(text, "/") + 1
+	}
+	return min(levels, maxSetLevels) // parsing stops there
+}
+
+// CheckFilters returns the error that ParseFilters would return, but builds no set.
+func CheckFilters(list ...string) error {
+	_, err := eachFilter(list, func(filter) {})
+	return err
 }
 
 // eachFilter parses the filters of a set, and applies the limits.

@@ -184,18 +184,21 @@ func (c *countedStream) SendMsg(m any) error {
 // checkFilters checks the syntax of filters and the caller's rights, without building their set. It first waits until the
 // caller's team can pay for a large set, and then counts the memory that the set will take.
 func checkFilters(ctx context.Context, filters []string) error {
-	levels, err := topic.CheckFilters(filters...)
-	if err != nil {
+	token, call := callerOf(ctx).Token, budget.From(ctx)
+	if err := topic.CheckFilters(filters[:min(1, len(filters))]...); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
-	token, call := callerOf(ctx).Token, budget.From(ctx)
 	if err := token.CheckSubscribe(filters[0]); err != nil { // most refusals need no wait
 		return err
 	}
+	levels := topic.CountLevels(filters...)
 	if levels > freeLevels {
 		if err := awaitWork(ctx, time.Duration(levels)*levelCost); err != nil {
 			return err
 		}
+	}
+	if err := topic.CheckFilters(filters...); err != nil {
+		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
 	if err := token.CheckSubscribe(filters[1:]...); err != nil {
 		return err

@@ -148,7 +148,7 @@ func TestRefusalBuildsNoFilters(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	if allocations > 50_000 { // the set has 96,000 levels, and each takes several
+	if allocations > 5_000 { // decoding takes one for each filter, and parsing would take another
 		t.Errorf("%.0f allocations", allocations)
 	}
 }
