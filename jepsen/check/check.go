@@ -160,7 +160,7 @@ func Reads(reads []history.Read, stream []history.Message, deleted ...history.Tr
 			for _, m := range s.missed[topic] {
 				unwanted := m.Seq <= s.history && Deleted(deleted, m)
 				if !unwanted && !s.wasWarned(m) && (r.Ended || m.Seq < s.last[topic] || !Deleted(deleted, m)) {
-					f.add("reader %d didn't receive %v, and wasn't told that it is deleted", r.Reader, m)
+					f.add("reader %d on %s didn't receive %v, and wasn't told that it is deleted", r.Reader, r.Node, m)
 					delete(s.missed, topic)
 					break
 				}
@@ -217,8 +217,12 @@ func (s *reader) session(f *findings, r history.Read, want []history.Message) {
 		early = r.FromTime // the session starts at the first message at or after this time
 	}
 	for _, m := range want {
+		seen := m
+		if r.RoundedTimes {
+			seen.Time = history.RoundTime(m.Time)
+		}
 		switch {
-		case len(got) > 0 && equal(m, got[0]) && m.Time >= early:
+		case len(got) > 0 && equal(seen, got[0]) && m.Time >= early:
 			s.last[m.Topic], got, early = m.Seq, got[1:], math.MinInt64
 		case m.Time >= early:
 			s.missed[m.Topic] = append(s.missed[m.Topic], m)

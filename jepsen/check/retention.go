@@ -46,9 +46,14 @@ func Undelete(h *history.History, stream []history.Message, end uint64) *Expiry 
 		all[m.Seq], x.deleted[m.Seq] = m, true
 		return true
 	}
-	for _, r := range h.Reads {
-		for _, m := range r.Messages {
-			add(m)
+	rounded := map[uint64]bool{} // by seq: no reader knows the message's exact time
+	for _, roundedTimes := range []bool{false, true} {
+		for _, r := range h.Reads {
+			for _, m := range r.Messages {
+				if r.RoundedTimes == roundedTimes && add(m) {
+					rounded[m.Seq] = roundedTimes
+				}
+			}
 		}
 	}
 	unread, settled := map[uint64]bool{}, map[int]bool{}
@@ -61,7 +66,7 @@ func Undelete(h *history.History, stream []history.Message, end uint64) *Expiry 
 			}
 		}
 	}
-	x.link(all, unread)
+	x.link(all, unread, rounded)
 	if uint64(len(all)) < end {
 		p, _ := Place(h, x.Stream)
 		for u, unit := range h.Units {
@@ -74,13 +79,17 @@ func Undelete(h *history.History, stream []history.Message, end uint64) *Expiry 
 }
 
 // link builds the stream and the trim points. A message that no reader has received gets the time of its predecessor.
-func (x *Expiry) link(all map[uint64]history.Message, unread map[uint64]bool) {
+// So does a message with a rounded time, if its predecessor is from the same microsecond.
+func (x *Expiry) link(all map[uint64]history.Message, unread, rounded map[uint64]bool) {
 	x.Stream, x.Deleted = nil, len(x.deleted)
 	last, points, now := map[string]uint64{}, map[string]uint64{}, int64(0)
 	for _, seq := range slices.Sorted(maps.Keys(all)) {
 		m := all[seq]
 		if unread[seq] {
 			m.Prev, m.Time = last[m.Topic], now
+		}
+		if rounded[seq] && m.Time == history.RoundTime(now) {
+			m.Time = now
 		}
 		if x.deleted[seq] {
 			points[m.Topic] = seq + 1

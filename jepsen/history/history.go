@@ -114,7 +114,12 @@ type Read struct {
 	FromNow bool `json:"fromNow,omitempty"`
 	// Final means that the reader reads everything from one node, so that the nodes can be compared.
 	Final bool `json:"final,omitempty"`
+	// RoundedTimes means that the reader's client rounds the times of messages down to microseconds. See RoundTime.
+	RoundedTimes bool `json:"roundedTimes,omitempty"`
 }
+
+// RoundTime rounds the time of a message down to microseconds.
+func RoundTime(ns int64) int64 { return time.Unix(0, ns).Truncate(time.Microsecond).UnixNano() }
 
 // Expired tells a reader that a topic's messages in the range (After, Last] were deleted. Last is the newest such message.
 type Expired struct {

@@ -130,6 +130,21 @@ var anomalies = []struct {
 	}},
 	{"a subscriber got a message before it was deleted", "", "", early("4")},
 	{"a subscriber got other bytes for a deleted message", "durable genuine producers", "", early("x")},
+	{"a subscriber rounds times", "", "", rounding},
+	{"a subscriber rounds a time up", "reads", "", func(e *Evidence, h *H) {
+		rounding(e, h)
+		h.Reads[2].Messages[0].Time += 1000
+	}},
+	{"a subscriber rounds times, but must not", "order reads", "", func(e *Evidence, h *H) {
+		rounding(e, h)
+		h.Reads[2].RoundedTimes = false
+	}},
+	{"a later subscriber got the exact time of a deleted message", "", "", func(e *Evidence, h *H) {
+		rounding(e, h)
+		exact := history.Message{Seq: 4, Time: 1504, Topic: "old/x", Body: []byte("4")}
+		read := history.Read{Reader: 4, Filters: []string{"**"}, After: 3, To: 4, Messages: []history.Message{exact}}
+		h.Reads = append(h.Reads, read)
+	}},
 	{"an expired topic is forgotten", "", "", forget},
 	{"a topic that keeps its last message is forgotten", "order reads", "", func(e *Evidence, h *H) {
 		keepLast(1, time.Hour)(e, h)
@@ -194,6 +209,20 @@ func early(body string) func(*Evidence, *H) {
 	return func(_ *Evidence, h *H) {
 		r := &h.Reads[2]
 		r.Messages, r.Expired = slices.Insert(r.Messages, 3, history.Message{Seq: 4, Topic: "old/x", Body: []byte(body)}), nil
+	}
+}
+
+// rounding puts all messages into one microsecond. The subscriber rounds their times, and only it receives seq 4.
+func rounding(e *Evidence, h *H) {
+	early("4")(e, h)
+	for _, stream := range [][]history.Message{e.Restored.Messages, h.Reads[0].Messages, h.Reads[1].Messages} {
+		for i, m := range stream {
+			stream[i].Time = 1500 + int64(m.Seq)
+		}
+	}
+	h.Reads[2].RoundedTimes = true
+	for i := range h.Reads[2].Messages {
+		h.Reads[2].Messages[i].Time = 1000
 	}
 }
 
