@@ -12,7 +12,7 @@ const module = "chorale/"
 // layers lists every package, lowest layer first. A package may import only those on earlier rows.
 // Tests may import anything.
 var layers = [][]string{
-	{"api"},
+	{"api", "client/python"},
 	{"internal/bom", "internal/memory", "internal/pace", "internal/strictjson", "internal/tidy", "internal/wait"},
 	{"internal/message", "internal/topic"},
 	{"internal/access", "internal/certs", "internal/disk", "internal/retention", "internal/tsv"},
@@ -74,7 +74,7 @@ var bans = []struct {
 	},
 	{
 		in:      []string{"tip", "segments", "raftfsm", "compactor", "membership", "node/recovery"},
-		imports: []string{"api"},
+		imports: []string{"api", "client/python"},
 		reason:  "storage and replication don't depend on the protocol",
 	},
 	{

@@ -86,8 +86,13 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 		return nil, fmt.Errorf("start the cluster: %w", err)
 	}
 	r.describe(starting)
+	python, err := r.installPython(dir)
+	if err != nil {
+		return nil, fmt.Errorf("install the Python client: %w", err)
+	}
 	r.traffic, err = r.rec.Start(traffic.Options{
 		Seed: s.Seed, Rate: float64(s.Rate), Payload: s.Payload, Recoverers: recoverers, Retention: o.Attach == nil,
+		Python: python,
 	}, r.cluster.Procs()...)
 	if err != nil {
 		return nil, err
@@ -133,6 +138,28 @@ func (r *run) describe(ctx context.Context) {
 		where = append(where, "Linux "+strings.TrimSpace(string(kernel)), "data on the machine's file system")
 	}
 	r.out.Environment = where
+}
+
+// installPython returns the Python client, or nil if it can't take part in the run. The report says which.
+func (r *run) installPython(dir string) (*traffic.Python, error) {
+	without := func(why any) {
+		r.progress("only the Go client takes part: %v", why)
+		r.out.Environment = append(r.out.Environment, "only the Go client")
+	}
+	if r.Attach != nil {
+		without("the Python client needs the HTTP addresses of the nodes, which an attached cluster doesn't provide")
+		return nil, nil
+	}
+	python, err := traffic.InstallPython(filepath.Join(dir, "python"))
+	if errors.Is(err, traffic.ErrNoPython) {
+		without(err)
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	r.out.Environment = append(r.out.Environment, "clients in Go and Python "+python.Version)
+	return python, nil
 }
 
 // crashed tells the user that a node has exited, and ends the run early if that keeps happening.
@@ -201,7 +228,7 @@ func (r *run) finish(ctx context.Context) {
 		if err := r.traffic.Probe(ctx); err != nil {
 			return err
 		}
-		return r.traffic.AwaitFollower(ctx)
+		return r.traffic.AwaitFollowers(ctx)
 	})
 	r.await(ctx, 0, "answer all publishes", r.traffic.Stop)
 	r.progress("reading everything from each node")

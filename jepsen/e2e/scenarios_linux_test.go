@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -14,6 +15,7 @@ import (
 	"chorale/jepsen/chaos/scenario"
 	"chorale/jepsen/chaos/testbed"
 	"chorale/jepsen/chaos/traffic"
+	"chorale/jepsen/history"
 )
 
 // light adapts scenarios to the race detector on a busy machine, where the FUSE server in this process is very slow.
@@ -103,6 +105,9 @@ func runScenario(t *testing.T, text string, config testbed.Config) *report.Run {
 		t.Fatal(err)
 	}
 	checkVerdicts(t, r.Judgment, "durable", "genuine", "order", "producers", "reads", "backups", "replicas", "recovery", "clients")
+	if config.Attach == nil {
+		checkPython(t, r.Evidence.History)
+	}
 	if len(r.Events) != len(s.Events) {
 		t.Errorf("got %d faults, want %d", len(r.Events), len(s.Events))
 	}
@@ -110,4 +115,20 @@ func runScenario(t *testing.T, text string, config testbed.Config) *report.Run {
 		t.Logf("warnings of %s:\n%s", r.Logs[i].Node, strings.Join(r.Logs[i].Lines, "\n"))
 	}
 	return r
+}
+
+// checkPython checks that the Python client has published and received messages, if this machine can run it.
+func checkPython(t *testing.T, h *history.History) {
+	t.Helper()
+	if _, err := traffic.InstallPython(t.TempDir()); errors.Is(err, traffic.ErrNoPython) {
+		return
+	}
+	sent := func(a history.Attempt) bool { return strings.Contains(a.Node, "Python") && a.Acknowledged() }
+	if !slices.ContainsFunc(h.Attempts, sent) {
+		t.Error("the Python client has published nothing")
+	}
+	received := func(r history.Read) bool { return strings.Contains(r.Node, "Python") && len(r.Messages) > 0 }
+	if !slices.ContainsFunc(h.Reads, received) {
+		t.Error("the Python client has received nothing")
+	}
 }

@@ -66,19 +66,24 @@ func (n *Node) IsReady(ctx context.Context) bool {
 	return n.ready(ctx) == nil
 }
 
-// sidePort is a port that no node uses by default.
-const sidePort = "7080"
+// No node uses these ports by default.
+const (
+	sideAPIPort  = "7080"
+	sideHTTPPort = "7081"
+)
 
-// Hide moves the API of all nodes to another port, which the traffic doesn't know. It returns the new addresses. The nodes must
-// be down when you call Hide or the returned function, which moves the API back.
+// Hide moves the gRPC and HTTP APIs of all nodes to other ports, which the traffic doesn't know. It returns the new
+// gRPC addresses. The nodes must be down when you call Hide or the returned function, which moves the APIs back.
 func (c *Cluster) Hide() (addresses []string, undo func() error, err error) {
 	flags := map[*Node][]string{}
 	for _, n := range c.Nodes {
 		err = errors.Join(err, n.Edit(func(string) error {
 			host, _, err := net.SplitHostPort(n.proc.API)
-			address := net.JoinHostPort(host, sidePort)
+			address := net.JoinHostPort(host, sideAPIPort)
 			addresses, flags[n] = append(addresses, address), n.proc.Flags
-			n.proc.Flags = slices.Concat(n.proc.Flags, []string{"--api-addr", address})
+			n.proc.Flags = slices.Concat(n.proc.Flags, []string{
+				"--api-addr", address, "--http-addr", net.JoinHostPort(host, sideHTTPPort),
+			})
 			return err
 		}))
 	}

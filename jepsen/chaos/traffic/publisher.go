@@ -2,7 +2,6 @@ package traffic
 
 import (
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -27,6 +26,7 @@ type Publisher struct {
 
 	id, maxPending int
 	rec            *Record
+	library        library
 	nodes          []*procs.Node
 	rng            *rand.Rand
 	drawn          int    // number of messages created so far
@@ -34,9 +34,7 @@ type Publisher struct {
 	recent         []unit // what a restart sends again
 	crash          wait.Signal
 
-	names    string // of the nodes
-	client   *client.Client
-	p        *client.Publisher
+	producer producer
 	pending  sync.WaitGroup
 	answered atomic.Uint64 // all units up to this number have their final answer
 	crashing atomic.Bool
@@ -52,19 +50,34 @@ type unit struct {
 // NewPublisher returns a publisher with at most maxPending unacknowledged messages; 0 means the client's default. Publishers
 // that share a Record must have different IDs.
 func (r *Record) NewPublisher(id, maxPending int, nodes ...*procs.Node) (*Publisher, error) {
-	p := &Publisher{id: id, maxPending: maxPending, rec: r, nodes: nodes, rng: rand.New(rand.NewPCG(uint64(id), 1)), crash: wait.NewSignal()}
+	return r.newPublisher(r.goLibrary, id, maxPending, nodes)
+}
+
+func (r *Record) newPublisher(l library, id, maxPending int, nodes []*procs.Node) (*Publisher, error) {
+	p := &Publisher{
+		id:         id,
+		maxPending: maxPending,
+		rec:        r,
+		library:    l,
+		nodes:      nodes,
+		rng:        rand.New(rand.NewPCG(uint64(id), 1)),
+		crash:      wait.NewSignal(),
+	}
 	return p, p.connect(1)
 }
 
-func (p *Publisher) connect(firstNumber uint64) (err error) {
-	if p.client, p.names, err = p.rec.dial(p.nodes); err != nil {
-		return err
-	}
-	sum := sha256.Sum256(fmt.Append(nil, p.rec.root, p.id))
-	p.p, err = p.client.Publisher(client.PublisherOptions{
-		Producer: client.ProducerID(sum[:]), FirstNumber: firstNumber, MaxMessages: p.maxPending, GiveUpAfter: 24 * time.Hour,
+// connect replaces the producer, unless it fails.
+func (p *Publisher) connect(firstNumber uint64) error {
+	producer, err := p.library.newProducer(p.nodes, producerOptions{
+		Name:        fmt.Sprintf("%s-%d", p.rec.root, p.id),
+		FirstNumber: firstNumber,
+		maxPending:  p.maxPending,
 	})
-	return err
+	if err != nil {
+		return fmt.Errorf("publisher %d: %w", p.id, err)
+	}
+	p.producer = producer
+	return nil
 }
 
 // Draw returns a random message.
@@ -103,10 +116,12 @@ func (p *Publisher) Publish(ctx context.Context, messages ...client.Message) <-c
 }
 
 func (p *Publisher) send(ctx context.Context, u unit) <-chan history.Attempt {
-	attempt, sent := p.rec.Invoke(u.index, p.names), p.rec.Now()
-	result, out := p.p.PublishAtomic(ctx, u.messages...), make(chan history.Attempt, 1)
+	attempt := p.rec.Invoke(u.index, p.library.describe(p.nodes))
+	sent := p.rec.Now()
+	await := p.producer.publish(ctx, u.messages)
+	out := make(chan history.Attempt, 1)
 	p.pending.Go(func() {
-		ack, err := result.Wait(context.Background()) // closing the client ends the wait
+		ack, err := await()
 		a := answer(ack, err)
 		a.Sent, a.Answered = sent, p.rec.Now()
 		p.rec.Answer(attempt, a)
@@ -180,7 +195,7 @@ func (p *Publisher) restart(ctx context.Context) error {
 // abort closes the connections without waiting for the cluster.
 func (p *Publisher) abort() {
 	p.crashing.Store(true)
-	p.client.Close()
+	p.producer.close()
 	p.pending.Wait()
 }
 
@@ -190,7 +205,8 @@ func (p *Publisher) Wait() { p.pending.Wait() }
 // Close waits for all answers until ctx ends, and closes the connections.
 func (p *Publisher) Close(ctx context.Context) error {
 	defer p.abort()
-	if _ = p.p.Flush(ctx); ctx.Err() != nil { // Publisher.send has recorded any other error
+	p.producer.flush(ctx)
+	if ctx.Err() != nil { // Publisher.send has recorded any other error
 		return fmt.Errorf("publisher %d still waits for answers: %w", p.id, ctx.Err())
 	}
 	p.pending.Wait()

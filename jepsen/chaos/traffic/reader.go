@@ -1,6 +1,7 @@
 package traffic
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,11 +29,10 @@ type Reader struct {
 	// reached is the seq of the last message that the reader got. Any goroutine may read it.
 	reached atomic.Uint64
 
-	from     client.Start
-	fromTime int64 // in Unix ns, until the first message
-	fromNow  bool
+	library  library // nil means the Go client
+	from     start   // of the next session
+	fromTime int64   // in Unix ns, until the first message
 	latest   uint64
-	last     uint64 // the argument of client.Last, until the first session
 }
 
 // FinalReader returns a reader for all of the record's messages. Use it with one node only.
@@ -50,29 +50,33 @@ func (r *Record) everything() []string {
 // Session reads through the given nodes and records what it gets. It ends without an error if ctx ends. With untilTip, it ends at
 // the end of the stream, and then returns true.
 func (r *Record) Session(ctx context.Context, s *Reader, untilTip bool, nodes ...*procs.Node) (ended bool, err error) {
-	c, names, err := r.dial(nodes)
-	if err != nil {
-		return false, err
-	}
-	defer c.Close()
+	l := cmp.Or[library](s.library, r.goLibrary)
 	out := history.Read{
-		Reader: s.ID, Node: names, Filters: s.Filters, FromTime: s.fromTime, FromNow: s.fromNow, Final: s.Final, Acknowledged: r.Acknowledged(),
+		Reader:       s.ID,
+		Node:         l.describe(nodes),
+		Filters:      s.Filters,
+		FromTime:     s.fromTime,
+		FromNow:      s.from.Tip || s.from.Latest,
+		Last:         s.from.Last,
+		Final:        s.Final,
+		Acknowledged: r.Acknowledged(),
+		RoundedTimes: l.roundsTimes(),
 	}
-	out.Last, out.Now = s.last, out.Acknowledged
-	sub, err := c.Subscribe(ctx, client.SubscribeOptions{
+	out.Now = out.Acknowledged
+	sub, err := l.subscribe(ctx, nodes, subscribeOptions{
 		Filters: s.Filters, From: s.from, UntilTip: untilTip,
-		OnExpired: func(e client.Expired) { out.Expired = append(out.Expired, history.Expired(e)) },
+		onExpired: func(e client.Expired) { out.Expired = append(out.Expired, history.Expired(e)) },
 	})
 	if err == nil {
 		defer sub.Close()
-		if s.fromNow {
+		if out.FromNow {
 			s.latest = sub.Position().LatestSeq
 		}
 		out.After, out.Latest, out.History = sub.Position().Seq, s.latest, sub.Position().HistorySeq
 		out.Messages, err = r.receive(ctx, s, sub)
 		out.To, out.Ended = sub.Position().Seq, errors.Is(err, io.EOF)
 		r.Read(out)
-		s.from, s.fromNow, s.last = client.Resume(sub.Position()), false, 0
+		s.from = start{Resume: new(sub.Position())}
 	}
 	if len(out.Messages) > 0 {
 		s.fromTime = 0 // it only selects the first message
@@ -83,7 +87,7 @@ func (r *Record) Session(ctx context.Context, s *Reader, untilTip bool, nodes ..
 	return false, fmt.Errorf("reader %d: %w", s.ID, err)
 }
 
-func (r *Record) receive(ctx context.Context, s *Reader, sub *client.Subscription) (out []history.Message, err error) {
+func (r *Record) receive(ctx context.Context, s *Reader, sub subscription) (out []history.Message, err error) {
 	for s.Limit == 0 || len(out) < s.Limit {
 		if r.stalls.Load() > 0 {
 			r.stalled.Add(1)

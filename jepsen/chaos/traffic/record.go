@@ -1,5 +1,6 @@
 // Package traffic has clients that use a cluster of real processes and record a history: publishers with single, atomic and
 // conditional publishes, readers that follow the stream or recover from all kinds of positions, and an operator that sets retention.
+// Most of them use the Go client. Some use the Python client, in processes of their own.
 package traffic
 
 import (
@@ -8,7 +9,6 @@ import (
 	"crypto/sha256"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -16,7 +16,6 @@ import (
 	"chorale/client"
 	"chorale/internal/message"
 	"chorale/jepsen/history"
-	"chorale/jepsen/procs"
 )
 
 // Dialer returns a client that uses only the nodes with the given API addresses.
@@ -30,9 +29,9 @@ func DialPlain(addresses ...string) (*client.Client, error) {
 // Record is the history of a cluster's clients. It is safe for concurrent use.
 type Record struct {
 	history.Recorder
-	root   string
-	dialer Dialer
-	start  time.Time
+	root      string
+	goLibrary goLibrary
+	start     time.Time
 	// Readers wait while stalls is above 0. The field stalled counts the waiting readers.
 	stalls, stalled atomic.Int64
 
@@ -49,7 +48,7 @@ const OwnRoot = "app"
 // NewRecord returns an empty record for clients that publish to the subtree root. If root is OwnRoot, some of the clients read
 // the whole stream. With any other root, they read only that subtree, so the cluster can have other messages.
 func NewRecord(root string, dialer Dialer) *Record {
-	return &Record{root: root, dialer: dialer, start: time.Now(), bodies: map[uint64][]byte{}}
+	return &Record{root: root, goLibrary: goLibrary{dialer}, start: time.Now(), bodies: map[uint64][]byte{}}
 }
 
 // Now returns the time since the record was created.
@@ -103,16 +102,6 @@ func (r *Record) share(seq uint64, body []byte) []byte {
 		return first
 	}
 	return body
-}
-
-// dial returns a client for the nodes, and their names for the history.
-func (r *Record) dial(nodes []*procs.Node) (*client.Client, string, error) {
-	var addresses, names []string
-	for _, n := range nodes {
-		addresses, names = append(addresses, n.API), append(names, n.Name)
-	}
-	c, err := r.dialer(addresses...)
-	return c, strings.Join(names, "/"), err
 }
 
 // maxBody is the size limit in bytes for bodies in the history. Larger messages are recorded as a hash.

@@ -37,7 +37,7 @@ func (t *Traffic) retain(ctx context.Context, rng *rand.Rand) {
 
 // setPolicies replaces the policies of both subtrees, and tries again until ctx ends.
 func (t *Traffic) setPolicies(ctx context.Context, policies []history.Policy) error {
-	c, _, err := t.rec.dial(t.known())
+	c, err := t.rec.goLibrary.dial(t.known())
 	if err != nil {
 		return err
 	}
@@ -67,7 +67,7 @@ func (t *Traffic) setPolicies(ctx context.Context, policies []history.Policy) er
 // endRetention removes all policies, so that nothing expires while the nodes are compared. It then publishes a probe. A node
 // that has applied the probe has also applied the last deletion.
 func (t *Traffic) endRetention(ctx context.Context) error {
-	c, _, err := t.rec.dial(t.known())
+	c, err := t.rec.goLibrary.dial(t.known())
 	if err != nil {
 		return err
 	}

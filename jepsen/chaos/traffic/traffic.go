@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// Publishers is the number of publishers with a fixed rate. Their IDs start at 1.
+	// Publishers is the number of Go publishers with a fixed rate. Their IDs start at 1.
 	Publishers = 4
 	// contenders is the number of clients that compete with conditional publishes, and registers is the number of their topics.
 	contenders, registers = 3, 2
@@ -27,6 +27,12 @@ const (
 	firstID = 1000
 	// maxRecovered is how many messages one recovery reads at most.
 	maxRecovered = 5_000
+	// pythonRate is the highest rate of a Python publisher, in messages per second. pythonSession is how many messages
+	// a Python reader gets in one session at most. Both are low, because Python needs much more CPU time than Go.
+	pythonRate    = 20
+	pythonSession = 100
+	// probeTopic is the topic of Traffic.Probe, below the root.
+	probeTopic = "probe"
 	// thinkTime is the average pause of clients that don't have a rate.
 	thinkTime = 200 * time.Millisecond
 )
@@ -34,10 +40,12 @@ const (
 // Options describe the traffic.
 type Options struct {
 	Seed       uint64
-	Rate       float64 // messages per second, of all publishers together
+	Rate       float64 // messages per second, of all Go publishers together
 	Payload    int     // see Publisher
 	Recoverers int     // how many clients recover at the same time
 	Retention  bool    // an operator keeps replacing the retention policies of all subtrees
+	// Python, if not nil, adds clients that use the Python client. They need the HTTP addresses of nodes without TLS.
+	Python *Python
 }
 
 // Traffic is a set of running clients. Its methods are safe for concurrent use.
@@ -47,7 +55,8 @@ type Traffic struct {
 	retention  bool
 	ids        atomic.Int64
 	publishers []*Publisher
-	follower   *Reader // it reads everything
+	followers  []*Reader // the readers that get each probe
+	pythons    []*pythonLibrary
 	// Publishers stop first, so that readers can still receive their last messages.
 	sending, reading         sync.WaitGroup
 	stopSending, stopReading context.CancelFunc
@@ -60,47 +69,112 @@ type Traffic struct {
 func (r *Record) Start(o Options, nodes ...*procs.Node) (*Traffic, error) {
 	t := &Traffic{rec: r, seed: o.Seed, retention: o.Retention, nodes: slices.Clone(nodes)}
 	t.ids.Store(firstID)
-	for i := range Publishers + contenders {
-		p, err := r.NewPublisher(i+1, 0, t.known()...)
+	sending, stopSending := context.WithCancel(context.Background())
+	reading, stopReading := context.WithCancel(context.Background())
+	t.stopSending = stopSending
+	t.stopReading = stopReading
+
+	err := t.startGo(sending, reading, o)
+	if err == nil && o.Python != nil {
+		err = t.startPython(sending, reading, o)
+	}
+	if err != nil {
+		stopSending()
+		_ = t.Stop(sending) // it doesn't wait for answers, because that context has ended
+		return nil, err
+	}
+	return t, nil
+}
+
+// startGo starts the clients that use the Go client. The contexts end the publishers and the readers.
+func (t *Traffic) startGo(sending, reading context.Context, o Options) error {
+	l := t.rec.goLibrary
+	for range Publishers {
+		p, err := t.addPublisher(l, o)
 		if err != nil {
-			return nil, err
+			return err
 		}
-		p.Payload, p.rng = o.Payload, t.rand(p.id)
-		t.publishers = append(t.publishers, p)
+		t.run(&t.sending, func() error { return p.run(sending, o.Rate/Publishers) })
 	}
-	var reading, sending context.Context
-	reading, t.stopReading = context.WithCancel(context.Background())
-	sending, t.stopSending = context.WithCancel(context.Background())
-	run := func(group *sync.WaitGroup, client func() error) {
-		group.Go(func() {
-			if err := client(); err != nil {
-				r.Fail(err)
-			}
-		})
+	for range contenders {
+		p, err := t.addPublisher(l, o)
+		if err != nil {
+			return err
+		}
+		t.run(&t.sending, func() error { return p.contend(sending) })
 	}
-	for _, p := range t.publishers[:Publishers] {
-		run(&t.sending, func() error { return p.run(sending, o.Rate/Publishers) })
-	}
-	for _, p := range t.publishers[Publishers:] {
-		run(&t.sending, func() error { return p.contend(sending) })
-	}
-	t.follower = &Reader{ID: t.newID(), Filters: r.everything()}
+	follower := &Reader{ID: t.newID(), Filters: t.rec.everything()}
+	t.followers = append(t.followers, follower)
 	for _, s := range []*Reader{
-		t.follower,
+		follower,
 		{ID: t.newID(), Filters: t.filters("shared/**", "p1/*"), Limit: 100}, // it moves from node to node
 		{ID: t.newID(), Filters: t.filters("p2/**"), Delay: 50 * time.Millisecond},
 	} {
-		run(&t.reading, func() error { return t.follow(reading, s) })
+		t.run(&t.reading, func() error { return t.follow(reading, s) })
 	}
 	for range o.Recoverers {
 		rng := t.rand(t.newID())
-		t.reading.Go(func() { t.recover(reading, rng) })
+		t.reading.Go(func() { t.recover(reading, l, maxRecovered, rng) })
 	}
 	if o.Retention {
 		rng := t.rand(t.newID())
 		t.sending.Go(func() { t.retain(sending, rng) })
 	}
-	return t, nil
+	return nil
+}
+
+// startPython starts one client of each kind in Python. The blocking and the asyncio client each get a publisher and a
+// reader. The seed decides which of them gets which.
+func (t *Traffic) startPython(sending, reading context.Context, o Options) error {
+	first := &pythonLibrary{python: o.Python, module: blockingModule}
+	second := &pythonLibrary{python: o.Python, module: asyncioModule}
+	t.pythons = []*pythonLibrary{first, second}
+	if o.Seed%2 == 0 {
+		first, second = second, first
+	}
+
+	publisher, err := t.addPublisher(first, o)
+	if err != nil {
+		return err
+	}
+	t.run(&t.sending, func() error { return publisher.run(sending, min(o.Rate/Publishers, pythonRate)) })
+
+	contender, err := t.addPublisher(second, o)
+	if err != nil {
+		return err
+	}
+	t.run(&t.sending, func() error { return contender.contend(sending) })
+
+	// The topics of publishers 3 and 4 have retention policies.
+	filters := t.filters(probeTopic, "register/*", "p3/t1", "p4/t1", fmt.Sprintf("p%d/**", publisher.id))
+	follower := &Reader{ID: t.newID(), Filters: filters, Limit: pythonSession, library: second}
+	t.followers = append(t.followers, follower)
+	t.run(&t.reading, func() error { return t.follow(reading, follower) })
+
+	rng := t.rand(t.newID())
+	t.reading.Go(func() { t.recover(reading, first, pythonSession, rng) })
+	return nil
+}
+
+// addPublisher returns a publisher with the next ID.
+func (t *Traffic) addPublisher(l library, o Options) (*Publisher, error) {
+	p, err := t.rec.newPublisher(l, len(t.publishers)+1, 0, t.known())
+	if err != nil {
+		return nil, err
+	}
+	p.Payload = o.Payload
+	p.rng = t.rand(p.id)
+	t.publishers = append(t.publishers, p)
+	return p, nil
+}
+
+// run runs a client in a group, and records its error.
+func (t *Traffic) run(group *sync.WaitGroup, client func() error) {
+	group.Go(func() {
+		if err := client(); err != nil {
+			t.rec.Fail(err)
+		}
+	})
 }
 
 func (t *Traffic) newID() int { return int(t.ids.Add(1)) }
@@ -132,16 +206,20 @@ func (t *Traffic) follow(ctx context.Context, s *Reader) (err error) {
 	for err == nil && ctx.Err() == nil {
 		_, err = t.rec.Session(ctx, s, false, t.known()...)
 	}
-	s.reached.Store(math.MaxUint64) // don't let AwaitFollower wait for a reader that has ended
+	s.reached.Store(math.MaxUint64) // don't let AwaitFollowers wait for a reader that has ended
 	return err
 }
 
-// AwaitFollower waits until the subscriber that follows the whole stream has caught up with the messages acknowledged so far.
-// It keeps publishing, because retention may have deleted the last of them.
-func (t *Traffic) AwaitFollower(ctx context.Context) error {
-	for goal := t.rec.Acknowledged(); t.follower.reached.Load() < goal; {
-		if err := t.Probe(ctx); err != nil || !wait.Sleep(ctx, thinkTime) {
-			return fmt.Errorf("a live subscriber is at seq %d of %d: %w", t.follower.reached.Load(), goal, cmp.Or(err, ctx.Err()))
+// AwaitFollowers waits until a live subscriber of each client library has caught up with the messages acknowledged so
+// far. It keeps publishing, because retention may have deleted the last of them.
+func (t *Traffic) AwaitFollowers(ctx context.Context) error {
+	goal := t.rec.Acknowledged()
+	for _, s := range t.followers {
+		for s.reached.Load() < goal {
+			if err := t.Probe(ctx); err != nil || !wait.Sleep(ctx, thinkTime) {
+				err = cmp.Or(err, ctx.Err())
+				return fmt.Errorf("the live subscriber %d is at seq %d of %d: %w", s.ID, s.reached.Load(), goal, err)
+			}
 		}
 	}
 	return nil
@@ -151,26 +229,29 @@ func think(ctx context.Context, rng *rand.Rand) bool {
 	return wait.Sleep(ctx, time.Duration(rng.Int64N(int64(2*thinkTime))))
 }
 
-// recover reads from random positions until ctx ends.
-func (t *Traffic) recover(ctx context.Context, rng *rand.Rand) {
+// recover reads from random positions until ctx ends. Each session gets at most limit messages.
+func (t *Traffic) recover(ctx context.Context, l library, limit int, rng *rand.Rand) {
 	filters := [][]string{
 		t.rec.everything(), t.filters("shared/**"), t.filters("p1/**"), t.filters("*/t3"), t.filters("p2/t7", "p3/*"), t.filters("p4/t1"),
 	}
 	for think(ctx, rng) {
-		s := &Reader{ID: t.newID(), Filters: filters[rng.IntN(len(filters))], Limit: maxRecovered}
+		s := &Reader{ID: t.newID(), Filters: filters[rng.IntN(len(filters))], Limit: limit, library: l}
 		switch rng.IntN(7) {
 		case 0:
-			s.from, s.fromNow = client.Tip(), true
+			s.from.Tip = true
 		case 1:
-			s.from, s.fromNow = client.Latest(), true
+			s.from.Latest = true
 		case 2:
 			at := t.rec.start.Add(time.Duration(rng.Int64N(int64(t.rec.Now()))))
-			s.from, s.fromTime = client.FromTime(at), at.UnixNano()
+			if l.roundsTimes() {
+				at = at.Truncate(time.Microsecond)
+			}
+			s.from.Time = at
+			s.fromTime = at.UnixNano()
 		case 3:
-			s.last = 1 + rng.Uint64N(50)
-			s.from = client.Last(s.last)
+			s.from.Last = 1 + rng.Uint64N(50)
 		default:
-			s.from = client.AfterSeq(t.rec.position(rng))
+			s.from.After = new(t.rec.position(rng))
 		}
 		if _, err := t.rec.Session(ctx, s, true, t.known()...); err != nil {
 			t.rec.Fail(err)
@@ -187,10 +268,10 @@ func (p *Publisher) contend(ctx context.Context) error {
 		m.Topic = fmt.Sprintf("%s/register/r%d", p.rec.root, p.rng.IntN(registers))
 		if p.rng.IntN(3) == 0 {
 			answer := p.rec.Get(m.Topic)
-			switch d, err := p.client.Get(ctx, m.Topic); {
+			switch seq, err := p.producer.get(ctx, m.Topic); {
 			case err == nil, errors.Is(err, client.ErrNoMessage):
-				answer(d.Seq)
-				known[m.Topic] = d.Seq
+				answer(seq)
+				known[m.Topic] = seq
 			case ctx.Err() == nil && !errors.Is(err, client.ErrUnavailable): // Get doesn't wait for a cluster that is down
 				return fmt.Errorf("get %s: %w", m.Topic, err)
 			}
@@ -209,9 +290,10 @@ func (p *Publisher) contend(ctx context.Context) error {
 	return nil
 }
 
-// Crash makes all publishers with a fixed rate act as if they were killed and started again.
+// Crash makes all publishers with a fixed rate act as if they were killed and started again. A Python publisher really
+// is.
 func (t *Traffic) Crash() {
-	for _, p := range t.publishers[:Publishers] {
+	for _, p := range t.publishers { // contenders ignore the signal
 		p.crash.Notify()
 	}
 }
@@ -232,7 +314,9 @@ func (t *Traffic) Probe(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	p.Publish(ctx, p.Draw())
+	m := p.Draw()
+	m.Topic = t.rec.root + "/" + probeTopic
+	p.Publish(ctx, m)
 	return p.Close(ctx)
 }
 
@@ -250,5 +334,8 @@ func (t *Traffic) Stop(ctx context.Context) (err error) {
 	}
 	t.stopReading()
 	t.reading.Wait()
+	for _, l := range t.pythons {
+		l.close()
+	}
 	return err
 }
