@@ -54,6 +54,10 @@ func (f *Frame) AddTopic(id uint32, name string) {
 	f.Topics, m.used = append(f.Topics, t), m.used+1
 }
 
+// SetRecords gives the frame its records, in a buffer from Buffers. The frame must have none yet. Release returns the
+// buffer to the pool.
+func (f *Frame) SetRecords(buffer *[]byte) { f.Records = mem.NewBuffer(buffer, Buffers) }
+
 // RecordBytes returns the records. They are valid until Release.
 func (f *Frame) RecordBytes() []byte { return bufferBytes(f.Records) }
 

@@ -38,19 +38,20 @@ func Reason(err error) string {
 // ReasonQuota means that a quota has refused a call, so the call had no effect.
 const ReasonQuota = "QUOTA_EXCEEDED"
 
-const retryAfterKey = "retry_after_millis"
+// RetryAfterKey is the metadata of an error that says how many milliseconds to wait.
+const RetryAfterKey = "retry_after_millis"
 
 // Throttled returns the error for a call that exceeds a rate quota, and can be repeated after the given time.
 func Throttled(message string, retryAfter time.Duration) error {
 	millis := strconv.FormatInt(retryAfter.Milliseconds()+1, 10)
-	return Error(codes.ResourceExhausted, ReasonQuota, message, map[string]string{retryAfterKey: millis})
+	return Error(codes.ResourceExhausted, ReasonQuota, message, map[string]string{RetryAfterKey: millis})
 }
 
 // RetryAfter returns how long to wait after an error from Throttled. It returns 0 for all other errors.
 func RetryAfter(err error) time.Duration {
 	for _, d := range status.Convert(err).Details() {
 		if info, ok := d.(*errdetails.ErrorInfo); ok {
-			millis, _ := strconv.ParseInt(info.Metadata[retryAfterKey], 10, 64)
+			millis, _ := strconv.ParseInt(info.Metadata[RetryAfterKey], 10, 64)
 			return time.Duration(millis) * time.Millisecond
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"chorale/api"
 	"chorale/internal/certs"
 	"chorale/internal/message"
+	"chorale/node/service/servicetest"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -30,67 +31,10 @@ import (
 	"google.golang.org/protobuf/types/dynamicpb"
 )
 
-// Each caller has a letter. The requests in the tables below are about the subtree a/**.
-//
-//	n  node certificate   o  admin **       a  admin a/**          b  admin b/**
-//	p  publish a/**       s  subscribe a/** c  the same, by certificate
-//
-// These have no valid credentials:
-//
-//	0  nothing   1  wrong token   2  revoked token   3  expired token   4  certificate without rights
-const (
-	anyToken  = "noabpsc"
-	strangers = "01234"
-)
+// See package servicetest for the letters of the callers.
+const anyToken, strangers = servicetest.AnyToken, servicetest.Strangers
 
-// grpcRights says who may make each call. Requests that would disturb the cluster are invalid on purpose.
-var grpcRights = map[string]struct {
-	allowed, request string
-	audited          bool
-}{
-	"Stream/Publish":           {allowed: "noap"}, // see callGRPC
-	"Stream/Subscribe":         {"noasc", `{"filters":["a/**"]}`, false},
-	"Stream/Explain":           {"noasc", `{"filters":["a/**"]}`, false},
-	"Stream/ListTopics":        {"noasc", `{"filters":["a/**"]}`, false},
-	"Stream/GetStatus":         {allowed: anyToken},
-	"Stream/GetProducer":       {allowed: anyToken},
-	"Stream/OpenProducer":      {"noabp", `{"producer_id":"AQAAAAAAAAAAAAAAAAAAAA==","instance":1}`, false},
-	"Messages/Send":            {"noap", `{"messages":[{"topic":"a/x"}]}`, false},
-	"Messages/Read":            {"noasc", `{"filters":["a/**"]}`, false},
-	"Messages/GetLatest":       {"noasc", `{"topic":"a/x"}`, false},
-	"Messages/GetLastNumber":   {anyToken, `{"producer":"x"}`, false},
-	"Messages/OpenInstance":    {"noabp", `{"producer":"x"}`, false},
-	"Admin/GetRetention":       {allowed: anyToken},
-	"Admin/PreviewRetention":   {"noa", `{"policy":{"filter":"a/x","max_bytes":1}}`, false},
-	"Admin/SetRetention":       {"noa", `{"policy":{"filter":"a/x","max_bytes":1e9}}`, true},
-	"Admin/CreateToken":        {"noa", `{"name":"x","rights":{"publish":["a/x"]}}`, true},
-	"Admin/RotateToken":        {"noab", `{"name":"nobody"}`, true},
-	"Admin/RevokeToken":        {"noab", `{"name":"nobody"}`, true},
-	"Admin/SetQuota":           {"noa", `{"subtree":"a/x/**"}`, true},
-	"Admin/ListTokens":         {allowed: anyToken},
-	"Admin/ListQuotas":         {allowed: anyToken},
-	"Admin/ListMembers":        {allowed: anyToken},
-	"Admin/VerifyFiles":        {allowed: "no"},
-	"Admin/CheckObjects":       {"no", "", true},
-	"Admin/ChangeMember":       {"no", "", true},
-	"Admin/Drain":              {"no", "", true},
-	"Admin/TransferLeadership": {"no", `{"node_id":"nobody"}`, true},
-	"Admin/ReadState":          {"no", "", true},
-	"Admin/ChangeSettings":     {"no", "", true},
-	"Admin/GetCaller":          {allowed: anyToken},
-	"Admin/GetOverview":        {allowed: anyToken},
-	"Admin/ListSubscriptions":  {allowed: anyToken},
-	"Admin/BrowseTopics":       {"noasc", `{"prefix":"a"}`, false},
-	"Admin/GetLayout":          {allowed: "no"},
-	"Admin/ReadFile":           {allowed: "no"},
-	"Peer/FetchFile":           {allowed: "n"},
-	"Peer/Join":                {allowed: "n"},
-	"Peer/GetHealth":           {allowed: "n"},
-	"Peer/GetEnd":              {allowed: "n"},
-	"Peer/Audit":               {allowed: "n"},
-}
-
-// httpRights is the same for HTTP. Signing in takes its token from the body; package web tests it.
+// httpRights is servicetest.Rights for HTTP. Signing in takes its token from the body; package web tests it.
 var httpRights = map[string]string{
 	"GET /healthz":                           anyToken + strangers,
 	"GET /readyz":                            anyToken + strangers,
@@ -205,14 +149,9 @@ func securedCluster(t *testing.T) (*testCluster, map[rune]visitor) {
 		'0': newVisitor(t, at, sure(certs.Files{CA: n.files.CA}.ClientConfig())),
 		'4': newVisitor(t, at, n.showing(n.ca.Client("o", testValidity))), // named like a token with a secret
 	}
-	tokens, a, everything := api.NewAdminClient(all['n'].conn), []string{"a/**"}, &api.Rights{Admin: []string{"**"}}
-	for letter, q := range map[rune]*api.CreateTokenRequest{
-		'o': {Rights: everything}, '1': {Rights: everything}, '2': {Rights: everything}, '3': {Rights: everything, TtlNanos: 1},
-		'a': {Rights: &api.Rights{Admin: a}}, 'b': {Rights: &api.Rights{Admin: []string{"b/**"}}},
-		'p': {Rights: &api.Rights{Publish: a}}, 's': {Rights: &api.Rights{Subscribe: a}}, 'c': {Rights: &api.Rights{Subscribe: a}, Certificate: true},
-	} {
+	tokens := api.NewAdminClient(all['n'].conn)
+	for letter, q := range servicetest.Tokens() {
 		v := cmp.Or(all[letter], all['0'])
-		q.Name = string(letter)
 		w.until("a token is created", func() bool {
 			r, err := tokens.CreateToken(t.Context(), q)
 			if v.token = r.GetSecret(); err != nil {
@@ -242,7 +181,7 @@ func eachMethod(yield func(string, protoreflect.MethodDescriptor) bool) {
 		for i := range f.Services().Len() {
 			s := f.Services().Get(i)
 			for j := range s.Methods().Len() {
-				if m := s.Methods().Get(j); !yield(string(s.Name()+"/"+m.Name()), m) {
+				if m := s.Methods().Get(j); !yield(string(m.Name()), m) {
 					return false
 				}
 			}
@@ -271,13 +210,14 @@ func TestHTTPRightsAreComplete(t *testing.T) {
 	}
 }
 
-// TestWhoMayDoWhat makes every call as every caller. TestTLSListeners and TestForgedGossip cover who can connect at all.
+// TestWhoMayDoWhat makes every call as every caller, through both adapters.
+// TestTLSListeners and TestForgedGossip cover who can connect at all.
 func TestWhoMayDoWhat(t *testing.T) {
 	t.Parallel()
 	w, visitors := securedCluster(t)
 	var seen strings.Builder // all responses, including errors, metrics and the audit log
 	check := func(name, allowed string, call func(visitor) (codes.Code, string)) {
-		for _, letter := range strangers + "cspbaon" { // b must come before the rules have changed
+		for _, letter := range servicetest.Callers {
 			var got codes.Code
 			var text string
 			w.until(name+" is answered", func() bool { got, text = call(visitors[letter]); return got != codes.Unavailable })
@@ -294,8 +234,8 @@ func TestWhoMayDoWhat(t *testing.T) {
 		}
 	}
 	for name, m := range eachMethod {
-		row := grpcRights[name] // a missing row allows nobody, so the node's call fails the test
-		check(name, row.allowed, func(v visitor) (codes.Code, string) { return v.callGRPC(t, m, row.request) })
+		row := servicetest.Rights[name] // a missing row allows nobody, so the node's call fails the test
+		check(name, row.Allowed, func(v visitor) (codes.Code, string) { return v.callGRPC(t, m, row.Request) })
 	}
 	for request, allowed := range httpRights {
 		check(request, allowed, func(v visitor) (codes.Code, string) { return v.callHTTP(t, request) })
@@ -328,8 +268,8 @@ func TestWhoMayDoWhat(t *testing.T) {
 		_, audit = visitors['o'].callHTTP(t, "GET /v1/messages?filter=_audit&until=tip")
 		return strings.Contains(audit, `"end"`)
 	})
-	for name, m := range eachMethod {
-		if got := strings.Contains(audit, fmt.Sprintf(`\"%s\",\"by\":\"token o\"`, m.Name())); got != grpcRights[name].audited {
+	for name, row := range servicetest.Rights {
+		if got := strings.Contains(audit, fmt.Sprintf(`\"%s\",\"by\":\"token o\"`, name)); got != row.Audited {
 			t.Errorf("%s is in the audit log: %v", name, got)
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"chorale/node/peers"
 	"chorale/node/replica"
 	"chorale/node/rpc"
+	"chorale/node/service"
 	"chorale/node/transport/handshake"
 	"chorale/node/transport/secure"
 	"chorale/raftfsm"
@@ -78,6 +79,7 @@ type process struct {
 	peers     *peers.Peers
 	replica   *replica.Replica
 	opened    atomic.Pointer[replica.Replica] // the same replica, for goroutines that start before it is open
+	service   *service.Service
 	server    *rpc.Server
 	traces    *traces.Exporter // nil if tracing is off
 	http      *http.Server
@@ -178,7 +180,7 @@ func (p *process) run() error {
 		}
 		return failed
 	})
-	add(func() error { return p.server.GRPC().Serve(p.tls.Listen(p.api, secure.API)) })
+	add(func() error { return p.server.Serve(p.tls.Listen(p.api, secure.API)) })
 	add(func() error {
 		if err := p.http.Serve(p.tls.Listen(p.web, secure.HTTP)); !errors.Is(err, http.ErrServerClosed) {
 			return err
@@ -186,7 +188,7 @@ func (p *process) run() error {
 		return nil
 	})
 	for _, actor := range []func(context.Context) error{
-		p.runLog, p.gossip.Run, p.watch, p.watchLeader, p.watchRestarts, p.watchTLS, p.confirmMembership, p.server.Sample,
+		p.runLog, p.gossip.Run, p.watch, p.watchLeader, p.watchRestarts, p.watchTLS, p.confirmMembership, p.service.Sample,
 		p.budget.Run, p.keepBallast,
 	} {
 		add(func() error { return actor(rest) })
@@ -232,9 +234,9 @@ func (p *process) announceStop() {
 func (p *process) closeServers() {
 	p.stopStep.Store("clients to receive their last responses")
 	p.server.SetReady(false)
-	p.server.End()
+	p.service.End()
 	defer time.AfterFunc(closeWait, func() { p.api.CloseAll(); p.web.CloseAll() }).Stop()
-	p.server.GRPC().GracefulStop()
+	p.server.GracefulStop()
 	late, cancel := context.WithTimeout(context.Background(), closeWait)
 	defer cancel()
 	if err := p.http.Shutdown(late); err != nil {

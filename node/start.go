@@ -19,6 +19,7 @@ import (
 	"chorale/node/peers"
 	"chorale/node/replica"
 	"chorale/node/rpc"
+	"chorale/node/service"
 	"chorale/node/transport/handshake"
 	"chorale/node/transport/secure"
 	"chorale/node/web"
@@ -140,17 +141,18 @@ func (p *process) createServers() {
 	if c := p.config; c.OTLPEndpoint != "" {
 		p.traces = traces.New(c.OTLPEndpoint, c.ID, c.Version, p.log.Named("traces"))
 	}
-	p.server = rpc.New(rpc.Options{
-		Replica: p.replica, Forward: p.peers.Forward, Log: p.log.Named("server"), Version: p.config.Version,
-		Self: p.self, Members: p.memberStatus, NotReady: p.notReady, Unreached: p.unreached,
-		Drain: p.drain, GossipAddress: p.addresses.Gossip, Pprof: p.config.Pprof, MaxRecoveries: p.config.MaxRecoveries,
-		FairShare:       p.config.FairShare,
-		ElectionTimeout: p.config.ElectionTimeout, Credentials: p.tls.Credentials(),
-		AllowAnonymous: p.config.AllowAnonymous, Plaintext: p.config.acceptsPlaintext(), Traces: p.traces, Budget: p.budget,
+	p.service = service.New(service.Options{
+		Replica: p.replica, Forward: rpc.Forwarder(p.peers.Forward), Log: p.log.Named("server"),
+		Version: p.config.Version, Traces: p.traces, Budget: p.budget,
+		Members: p.memberStatus, NotReady: p.notReady, Unreached: p.unreached,
+		Drain: p.drain, GossipAddress: p.addresses.Gossip,
+		MaxRecoveries: p.config.MaxRecoveries, FairShare: p.config.FairShare, ElectionTimeout: p.config.ElectionTimeout,
+		AllowAnonymous: p.config.AllowAnonymous, Plaintext: p.config.acceptsPlaintext(),
 	})
+	p.server = rpc.New(rpc.Options{Service: p.service, Self: p.self, Credentials: p.tls.Credentials()})
 	handler := &web.Handler{
-		Backend: p.server, Next: console.Handler(p.server.HTTP()), Site: p.config.site(), Address: p.addresses.HTTP,
-		Now: p.replica.Now,
+		Service: p.service, Next: console.Handler(web.Monitoring(p.service, p.config.Pprof)),
+		Site: p.config.site(), Address: p.addresses.HTTP, Now: p.replica.Now,
 	}
 	p.http = &http.Server{
 		Handler: handler, ReadHeaderTimeout: readHeaderLimit, IdleTimeout: idleLimit, MaxHeaderBytes: maxHeaderBytes,

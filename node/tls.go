@@ -81,7 +81,7 @@ func (p *process) watchTLS(ctx context.Context) error {
 		<-ctx.Done()
 		return nil
 	}
-	p.server.AddGauge("tls_certificate_expiry_timestamp_seconds", "Unix time at which this node's certificate or its CA expires.",
+	p.service.AddGauge("tls_certificate_expiry_timestamp_seconds", "Unix time at which this node's certificate or its CA expires.",
 		func() float64 { return float64(store.Current().Expires.Unix()) })
 	tick := time.Tick(certsEvery)
 	var applied *certs.Set

@@ -35,6 +35,7 @@ var layers = [][]string{
 	{"node/consensus"},
 	{"node/replica"},
 	{"node/datadir", "node/monitor", "node/peers"},
+	{"node/service", "node/service/servicetest"},
 	{"node/rpc", "node/web", "node/web/console"},
 	{"node"},
 
@@ -76,6 +77,21 @@ var bans = []struct {
 		in:      []string{"tip", "segments", "raftfsm", "compactor", "membership", "node/recovery"},
 		imports: []string{"api", "client/python"},
 		reason:  "storage and replication don't depend on the protocol",
+	},
+	{
+		in:      []string{"node/service"},
+		imports: []string{"google.golang.org/grpc", "net/http"},
+		reason:  "the service knows no protocol",
+	},
+	{
+		in:      []string{"node/rpc", "node/web"},
+		imports: []string{"node/replica", "node/consensus", "node/leader", "node/peers", "raftfsm", "segments", "tip"},
+		reason:  "an adapter only translates, and node/service does the rest",
+	},
+	{
+		in:      []string{"node/web"},
+		imports: []string{"google.golang.org/grpc"},
+		reason:  "HTTP calls node/service, not gRPC",
 	},
 	{
 		in:      []string{"tip"},

@@ -26,6 +26,7 @@ import (
 	"chorale/node/peers"
 	"chorale/node/replica"
 	"chorale/node/rpc"
+	"chorale/node/service"
 	"chorale/node/transport/handshake"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
@@ -114,6 +115,7 @@ type process struct {
 	self      handshake.Node
 	transport *raft.NetworkTransport
 	peers     *peers.Peers
+	service   *service.Service
 	server    *rpc.Server
 
 	life  context.Context // canceled when the process is stopped or killed

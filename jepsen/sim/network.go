@@ -8,6 +8,7 @@ import (
 	"chorale/api"
 	"chorale/node/peers"
 	"chorale/node/rpc"
+	"chorale/node/service"
 	"chorale/node/transport/handshake"
 	"chorale/raftfsm/members"
 	"chorale/segments"
@@ -115,20 +116,21 @@ func (m *machine) members() (out []*api.MemberStatus) {
 
 // serve starts the server for clients and other nodes.
 func (p *process) serve(log hclog.Logger) {
-	p.server = rpc.New(rpc.Options{
-		Replica: p.replica, Forward: p.peers.Forward, Self: p.self, Log: log, NotReady: p.replica.NotReady,
+	p.service = service.New(service.Options{
+		Replica: p.replica, Forward: rpc.Forwarder(p.peers.Forward), Log: log, NotReady: p.replica.NotReady,
 		Unreached: func() string { return "" }, Members: p.m.members, Drain: func() {}, Plaintext: true, FairShare: true,
 	})
+	p.server = rpc.New(rpc.Options{Service: p.service, Self: p.self})
 	listener := p.host.Listen(apiPort)
-	go func() { _ = p.server.GRPC().Serve(listener) }() // Serve returns when the listener is closed
+	go func() { _ = p.server.Serve(listener) }() // Serve returns when the listener is closed
 }
 
 // disconnect ends the connections after the replica has stopped.
 func (p *process) disconnect() {
 	if p.server != nil {
-		p.server.End()
-		defer time.AfterFunc(closeWait, p.server.GRPC().Stop).Stop()
-		p.server.GRPC().GracefulStop()
+		p.service.End()
+		defer time.AfterFunc(closeWait, p.server.Stop).Stop()
+		p.server.GracefulStop()
 	}
 	p.peers.Close()
 	_ = p.transport.Close()

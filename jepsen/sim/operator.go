@@ -15,11 +15,10 @@ import (
 	"chorale/internal/wait"
 	"chorale/membership/voters"
 	"chorale/node/replica"
+	"chorale/node/service"
 	"chorale/raftfsm/members"
 
 	"github.com/hashicorp/raft"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 const (
@@ -148,11 +147,15 @@ func (m *machine) readWhileRemoved(ctx context.Context) {
 			continue
 		}
 		q := &api.SubscribeRequest{Filters: []string{"**"}, AllowStale: rand.IntN(2) == 0}
-		err := p.server.Call(ctx, api.Stream_Subscribe_FullMethodName, q, func(any) error {
-			m.c.found("removed", "%s serves a reader although it knows that it was removed", m.name)
-			return io.EOF
-		})
-		m.c.sawIf(status.Code(err) == codes.Unavailable, "a removed node refused a reader")
+		session, err := p.service.Authenticate(ctx, service.Credentials{}, service.Subscribe)
+		if err == nil {
+			err = service.Subscribe.Do(ctx, session, q, func(*api.Frame) error {
+				m.c.found("removed", "%s serves a reader although it knows that it was removed", m.name)
+				return io.EOF
+			})
+		}
+		refusal, ok := errors.AsType[*service.Error](err)
+		m.c.sawIf(ok && refusal.Kind == service.Unavailable, "a removed node refused a reader")
 	}
 }
 

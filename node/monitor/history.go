@@ -1,6 +1,6 @@
 // Package monitor collects what the console shows about a node: the rates and latencies of the last hour, the progress of
 // subscriptions, totals for the subtrees of the topic tree, and a comparison of ways to split the topics over files. It checks
-// no rights; package rpc does.
+// no rights; package service does.
 package monitor
 
 import (

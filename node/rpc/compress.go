@@ -1,32 +1,29 @@
 package rpc
 
 import (
-	"context"
-	"fmt"
-
+	"chorale/api"
 	"chorale/node/compression"
-	"chorale/node/replica"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 )
 
-// compressResponses turns on compression for a gRPC call that hasn't sent a response yet.
-func compressResponses(ctx context.Context) error {
-	if grpc.SetSendCompressor(ctx, compression.Name) != nil {
-		return fmt.Errorf("%w: compress is set, but grpc-accept-encoding lacks gzip: enable gzip in your gRPC library",
-			replica.ErrInvalid)
-	}
-	return nil
+// compressible wraps the handler of a method whose request has the field compress.
+func compressible(handle grpc.StreamHandler) grpc.StreamHandler {
+	return func(impl any, stream grpc.ServerStream) error { return handle(impl, compressibleStream{stream}) }
 }
 
-func registerCompression(registry *prometheus.Registry) {
-	counter := func(name, help string, value func() uint64) {
-		o := prometheus.CounterOpts{Namespace: namespace, Name: name, Help: help}
-		registry.MustRegister(prometheus.NewCounterFunc(o, func() float64 { return float64(value()) }))
+// compressibleStream turns on compression when it receives a request that asks for it.
+type compressibleStream struct{ grpc.ServerStream }
+
+func (s compressibleStream) RecvMsg(m any) error {
+	if err := s.ServerStream.RecvMsg(m); err != nil {
+		return err
 	}
-	counter("compression_input_bytes_total", "Bytes for subscribers that asked for compression, before compression.",
-		func() uint64 { input, _ := compression.Totals(); return input })
-	counter("compression_output_bytes_total", "Bytes for subscribers that asked for compression, after compression.",
-		func() uint64 { _, output := compression.Totals(); return output })
+	wanted := m.(interface{ GetCompress() bool }).GetCompress()
+	if wanted && grpc.SetSendCompressor(s.Context(), compression.Name) != nil {
+		const text = "invalid: compress is set, but grpc-accept-encoding lacks gzip: enable gzip in your gRPC library"
+		return api.Error(codes.InvalidArgument, "INVALID", text, nil)
+	}
+	return nil
 }

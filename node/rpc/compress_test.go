@@ -36,7 +36,7 @@ func (w *wireBytes) HandleRPC(_ context.Context, s grpcstats.RPCStats) {
 func TestCompressedDelivery(t *testing.T) {
 	t.Parallel()
 	r, payload, wire := newRig(t, true), strings.Repeat("payload ", 10_000), new(wireBytes)
-	r.publish(payload, "a", "b", "a")
+	r.Publish(payload, "a", "b", "a")
 	counted := []grpc.DialOption{grpc.WithStatsHandler(wire), grpc.WithTransportCredentials(insecure.NewCredentials())}
 	conn := must(grpc.NewClient(r.conn.Target(), counted...))
 	defer conn.Close()

@@ -49,13 +49,13 @@ func askLatest(ctx context.Context, conn *grpc.ClientConn, name string) grpc.Cli
 
 func (r *rig) untilBudget(what string, ok func(budget.Status) bool) {
 	r.t.Helper()
-	r.until(what, func() bool { return ok(r.server.Budget.Status()) })
+	r.Until(what, func() bool { return ok(r.budget.Status()) })
 }
 
 func TestUnreadResponseCountsUntilRevoked(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
-	r.publish(strings.Repeat("x", 500<<10), "shop/a")
+	r.Publish(strings.Repeat("x", 500<<10), "shop/a")
 	shop := r.token(t.Context(), "shop", &api.Rights{Subscribe: []string{"shop/**"}})
 	must(r.access.SetQuota(t.Context(), &api.Quota{Token: "shop", Subscriptions: 1}))
 	conn, q := r.narrow(), &api.GetLatestRequest{Topic: "shop/a"}
@@ -68,8 +68,8 @@ func TestUnreadResponseCountsUntilRevoked(t *testing.T) {
 		t.Errorf("a second read: %v", err)
 	}
 	must(r.access.RevokeToken(t.Context(), &api.TokenName{Name: "shop"}))
-	r.server.Budget.Sweep()
-	r.server.Budget.Sweep()
+	r.budget.Sweep()
+	r.budget.Sweep()
 	if err := unread.RecvMsg(&api.Delivery{}); status.Code(err) != codes.Unavailable {
 		t.Errorf("after the revocation: %v", err)
 	}
@@ -81,13 +81,13 @@ func TestReadersWaitForRoom(t *testing.T) {
 	t.Parallel()
 	const readers, size = 120, 900 << 10
 	r := newRig(t, true)
-	r.publish(strings.Repeat("x", size), "shop/a")
+	r.Publish(strings.Repeat("x", size), "shop/a")
 	shop, other := r.token(t.Context(), "shop", &api.Rights{Subscribe: []string{"shop/**"}}), t.Context()
 	conn := r.narrow()
 	var streams []grpc.ClientStream
 	for range readers {
 		s := askLatest(shop, conn, "shop/a")
-		if streams = append(streams, s); r.server.Budget.Status().UnsentBytes < rigBytes/4 {
+		if streams = append(streams, s); r.budget.Status().UnsentBytes < rigBytes/4 {
 			must(s.Header())
 		}
 	}
@@ -101,7 +101,7 @@ func TestReadersWaitForRoom(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	if r.server.Budget.Status().Waited == 0 {
+	if r.budget.Status().Waited == 0 {
 		t.Error("no reader has waited")
 	}
 }
@@ -109,14 +109,14 @@ func TestReadersWaitForRoom(t *testing.T) {
 func TestOnlyWhatReadsNothingIsClosed(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
-	r.publish(strings.Repeat("x", 500<<10), "a")
+	r.Publish(strings.Repeat("x", 500<<10), "a")
 	slow, deaf := r.narrow(), r.narrow()
 	paused, lost := askLatest(t.Context(), slow, "a"), askLatest(t.Context(), deaf, "a")
 	must(paused.Header())
 	must(lost.Header())
 	for range 70 {
 		must(api.NewStreamClient(slow).GetStatus(t.Context(), &api.GetStatusRequest{}))
-		r.server.Budget.Sweep()
+		r.budget.Sweep()
 	}
 	if err := paused.RecvMsg(&api.Delivery{}); err != nil {
 		t.Errorf("the connection that reads: %v", err)
@@ -130,7 +130,7 @@ func TestLargeHealthCheckIsNotRead(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, false)
 	_, err := r.health.Check(t.Context(), &grpc_health_v1.HealthCheckRequest{Service: strings.Repeat("x", budget.MaxPublicBytes)})
-	if n := r.server.Budget.Status().Closed[budget.Oversized]; status.Code(err) != codes.Unavailable || n != 1 {
+	if n := r.budget.Status().Closed[budget.Oversized]; status.Code(err) != codes.Unavailable || n != 1 {
 		t.Errorf("%d connections closed, and the error %v", n, err)
 	}
 }
@@ -160,7 +160,7 @@ func TestTopicsOfAReadAreCounted(t *testing.T) {
 	for i := range 10_000 {
 		names = append(names, fmt.Sprint("a/", i))
 	}
-	r.publish("", names...)
+	r.Publish("", names...)
 	read := must(api.NewMessagesClient(r.conn).Read(t.Context(), &api.ReadRequest{Filters: []string{"a/**"}}))
 	for n := 0; n < len(names); {
 		n += len(must(read.Recv()).Messages)

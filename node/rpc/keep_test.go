@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"chorale/api"
 	"chorale/client"
@@ -31,9 +30,9 @@ func (s spiedStream) SendMsg(m any) error {
 func TestKeepLastAcrossReconnects(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
-	r.publish(strings.Repeat("x", minBatchBytes), "a", "b", "b", "b", "b", "b", "b", "a", "a")
+	r.Publish(strings.Repeat("x", minBatchBytes), "a", "b", "b", "b", "b", "b", "b", "a", "a")
 	must(r.access.SetRetention(t.Context(), &api.SetRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a", KeepLast: 1}}))
-	r.until("messages are deleted", func() bool { return must(r.replica.Topics("a"))[0].TrimPoint == 9 })
+	r.Until("messages are deleted", func() bool { return must(r.Topics("a"))[0].TrimPoint == 9 })
 
 	versions := make(chan uint64, 100)
 	cut := func(ctx context.Context, d *grpc.StreamDesc, c *grpc.ClientConn, method string, open grpc.Streamer, o ...grpc.CallOption) (grpc.ClientStream, error) {
@@ -70,34 +69,5 @@ func TestKeepLastAcrossReconnects(t *testing.T) {
 	ahead := &api.SubscribeRequest{Filters: o.Filters, UntilTip: true, TrimVersion: 100}
 	if _, err := must(r.client.Subscribe(ctx, ahead)).Recv(); status.Code(err) != codes.Unavailable {
 		t.Errorf("a node that is behind: got %v", err)
-	}
-}
-
-// TestSearchesUseReadQuota checks that a preview uses up the quota, and that the search for the last messages then waits for it.
-func TestSearchesUseReadQuota(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, true)
-	team := r.token(t.Context(), "team", adminOf("a/**"))
-	must(r.access.SetQuota(t.Context(), &api.Quota{Token: "team", ReadBytesPerSecond: 1}))
-	r.publish(strings.Repeat("x", 10_000), "a/x")
-	must(r.access.PreviewRetention(team, &api.PreviewRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a/**", KeepLast: 1}}))
-	last := &api.SubscribeRequest{Filters: []string{"a/**"}, Start: &api.SubscribeRequest_FromLast{FromLast: 1}}
-	if _, err := must(r.client.Subscribe(team, last)).Recv(); status.Code(err) != codes.ResourceExhausted {
-		t.Errorf("got %v", err)
-	}
-}
-
-func TestPreviewsTakeTurns(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, true)
-	q := &api.PreviewRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a/**", KeepLast: 1}}
-	must(r.access.PreviewRetention(t.Context(), q))
-	if !r.server.previewing.slots.TryAcquire(1) {
-		t.Fatal("the first preview hasn't ended its turn")
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
-	defer cancel()
-	if _, err := r.access.PreviewRetention(ctx, q); err == nil {
-		t.Error("a preview ran during another one")
 	}
 }

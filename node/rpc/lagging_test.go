@@ -8,6 +8,7 @@ import (
 
 	"chorale/api"
 	"chorale/node/peers"
+	"chorale/node/service/servicetest"
 	"chorale/node/transport/handshake"
 
 	"github.com/hashicorp/raft"
@@ -38,36 +39,46 @@ type onlyLeader struct{ *rig }
 func (d onlyLeader) API(raft.ServerID) (string, bool) { return d.conn.Target(), true }
 func (onlyLeader) Others() []raft.ServerID            { return nil }
 func (d onlyLeader) Hello(to raft.ServerID) handshake.Hello {
-	return handshake.Hello{Cluster: d.replica.Cluster(), To: to}
+	return handshake.Hello{Cluster: d.Cluster(), To: to}
 }
 
-// TestRevocationAtLaggingNode checks that a revoked token changes nothing at a node that is ready, but hasn't applied the
-// revocation yet.
-func TestRevocationAtLaggingNode(t *testing.T) {
-	t.Parallel()
+// startPair starts a leader and a follower. The follower forwards calls with invoke, or to the leader if that is nil.
+func startPair(
+	t *testing.T, invoke func(context.Context, raft.ServerID, string, any, any) error,
+) (leader, follower *rig, link *throttled) {
 	_, a := raft.NewInmemTransport("a")
 	_, b := raft.NewInmemTransport("b")
 	a.Connect("b", b)
 	b.Connect("a", a)
-	link := &throttled{InmemTransport: a}
-	leader := startRig(t, link, noPeers{}, raft.Server{ID: "a", Address: "a"}, raft.Server{ID: "b", Address: "b", Suffrage: raft.Nonvoter})
+	link = &throttled{InmemTransport: a}
+	servers := []raft.Server{{ID: "a", Address: "a"}, {ID: "b", Address: "b", Suffrage: raft.Nonvoter}}
+	leader = serve(t, servicetest.Start(t, link, servicetest.NoPeers{}, servers...), nil)
 	toLeader := peers.New(onlyLeader{leader})
 	t.Cleanup(toLeader.Close)
-	follower := startRig(t, b, toLeader)
-	follower.server.Forward = toLeader.Forward
-	follower.until("it is ready", func() bool { return follower.replica.NotReady() == "" })
+	if invoke == nil {
+		invoke = toLeader.Forward
+	}
+	follower = serve(t, servicetest.Start(t, b, toLeader), Forwarder(invoke))
+	follower.Until("it is ready", func() bool { return follower.NotReady() == "" })
+	return leader, follower, link
+}
 
+// TestRevocationAtLaggingNode checks that a revoked token changes nothing at a node that is ready, but hasn't applied
+// the revocation yet.
+func TestRevocationAtLaggingNode(t *testing.T) {
+	t.Parallel()
+	leader, follower, link := startPair(t, nil)
 	cluster := api.NewAdminClient(follower.conn)
 	kept, revoked, rotated := leader.token(t.Context(), "kept", adminOf("**")), leader.token(t.Context(), "revoked", adminOf("**")), leader.token(t.Context(), "rotated", adminOf("**"))
-	follower.until("it has the tokens", func() bool { return follower.replica.End() == leader.replica.End() })
+	follower.Until("it has the tokens", func() bool { return follower.End() == leader.End() })
 	link.held.Store(true)
 	must(leader.access.RevokeToken(t.Context(), &api.TokenName{Name: "revoked"}))
 	must(leader.access.RotateToken(t.Context(), &api.TokenName{Name: "rotated"}))
 
-	end := leader.replica.End()
+	end := leader.End()
 	for name, ctx := range map[string]context.Context{"revoked": revoked, "rotated": rotated} {
 		must(follower.client.GetStatus(ctx, &api.GetStatusRequest{})) // the node still accepts the token
-		if got := follower.outcomes(ctx, batch("x", "a")); got != "UNAVAILABLE" {
+		if got := follower.outcomes(ctx, servicetest.Batch("x", "a")); got != "UNAVAILABLE" {
 			t.Errorf("%s: publishing: %s", name, got)
 		}
 		if _, err := cluster.Drain(ctx, &api.DrainRequest{NodeId: "nobody"}); status.Code(err) != codes.Unauthenticated {
@@ -77,10 +88,10 @@ func TestRevocationAtLaggingNode(t *testing.T) {
 			t.Errorf("%s: a backup: %v", name, err)
 		}
 	}
-	if got := leader.replica.End(); got != end {
+	if got := leader.End(); got != end {
 		t.Errorf("the tokens have added %d messages", got-end)
 	}
-	if got := follower.outcomes(kept, batch("x", "a")); got != "STORED" {
+	if got := follower.outcomes(kept, servicetest.Batch("x", "a")); got != "STORED" {
 		t.Errorf("a valid token: %s", got)
 	}
 	if _, err := cluster.Drain(kept, &api.DrainRequest{NodeId: "nobody"}); status.Code(err) != codes.NotFound {

@@ -2,126 +2,122 @@ package rpc
 
 import (
 	"context"
-	"fmt"
-	"net/http"
+	"strings"
 
 	"chorale/api"
-	"chorale/internal/access"
+	"chorale/node/service"
 
-	"google.golang.org/grpc/codes"
-	health "google.golang.org/grpc/health/grpc_health_v1"
-	reflection "google.golang.org/grpc/reflection/grpc_reflection_v1"
-	oldreflection "google.golang.org/grpc/reflection/grpc_reflection_v1alpha"
-	"google.golang.org/grpc/status"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 )
 
-// audience says who may call a method.
-type audience int
-
-const (
-	nodes     audience = iota
-	operators          // administrators of **
-	admins             // administrators of at least one subtree; the handler checks which subtree
-	users              // all valid tokens; the handler checks the topics
-	everyone
-)
-
-// Pages of the HTTP listener that need credentials, but have no gRPC method.
-const metricsPage, profilePage = "/metrics", "/debug/pprof/"
-
-// methods describes each call. Only nodes may call a method that isn't listed.
-var methods = map[string]struct {
-	audience
-	audit  bool // the call is recorded in the audit log
-	access bool // the call changes tokens or quotas, so it is recorded even if the cluster has none yet
-	stale  bool // the request can allow a stale read; the handler checks that the node is ready for it
-	// monitor is true if the call only describes this node. Operators need such calls most while the node isn't ready.
-	monitor bool
-}{
-	health.Health_Check_FullMethodName: {audience: everyone},
-	health.Health_List_FullMethodName:  {audience: everyone},
-	health.Health_Watch_FullMethodName: {audience: everyone},
-
-	reflection.ServerReflection_ServerReflectionInfo_FullMethodName:    {audience: users},
-	oldreflection.ServerReflection_ServerReflectionInfo_FullMethodName: {audience: users},
-
-	metricsPage: {audience: users, monitor: true},
-	profilePage: {audience: operators},
-
-	api.Stream_Publish_FullMethodName:      {audience: users},
-	api.Stream_Subscribe_FullMethodName:    {audience: users, stale: true},
-	api.Stream_Explain_FullMethodName:      {audience: users},
-	api.Stream_ListTopics_FullMethodName:   {audience: users},
-	api.Stream_GetStatus_FullMethodName:    {audience: users, monitor: true},
-	api.Stream_GetProducer_FullMethodName:  {audience: users},
-	api.Stream_OpenProducer_FullMethodName: {audience: users},
-
-	api.Messages_Send_FullMethodName:          {audience: users},
-	api.Messages_Read_FullMethodName:          {audience: users, stale: true},
-	api.Messages_GetLatest_FullMethodName:     {audience: users, stale: true},
-	api.Messages_OpenInstance_FullMethodName:  {audience: users},
-	api.Messages_GetLastNumber_FullMethodName: {audience: users},
-
-	api.Admin_GetRetention_FullMethodName:     {audience: users},
-	api.Admin_PreviewRetention_FullMethodName: {audience: admins},
-	api.Admin_SetRetention_FullMethodName:     {audience: admins, audit: true},
-
-	api.Admin_ListTokens_FullMethodName:  {audience: users},
-	api.Admin_ListQuotas_FullMethodName:  {audience: users},
-	api.Admin_CreateToken_FullMethodName: {audience: admins, audit: true, access: true},
-	api.Admin_RotateToken_FullMethodName: {audience: admins, audit: true, access: true},
-	api.Admin_RevokeToken_FullMethodName: {audience: admins, audit: true, access: true},
-	api.Admin_SetQuota_FullMethodName:    {audience: admins, audit: true, access: true},
-
-	api.Admin_ListMembers_FullMethodName:        {audience: users},
-	api.Admin_VerifyFiles_FullMethodName:        {audience: operators},
-	api.Admin_ReadFile_FullMethodName:           {audience: operators},
-	api.Admin_CheckObjects_FullMethodName:       {audience: operators, audit: true},
-	api.Admin_ChangeMember_FullMethodName:       {audience: operators, audit: true},
-	api.Admin_TransferLeadership_FullMethodName: {audience: operators, audit: true},
-	api.Admin_Drain_FullMethodName:              {audience: operators, audit: true},
-	api.Admin_ReadState_FullMethodName:          {audience: operators, audit: true},
-	api.Admin_ChangeSettings_FullMethodName:     {audience: operators, audit: true},
-
-	api.Admin_GetCaller_FullMethodName:         {audience: users},
-	api.Admin_GetOverview_FullMethodName:       {audience: users},
-	api.Admin_ListSubscriptions_FullMethodName: {audience: users},
-	api.Admin_BrowseTopics_FullMethodName:      {audience: users},
-	api.Admin_GetLayout_FullMethodName:         {audience: operators},
-}
-
-// authorize checks that the caller may call a method on this node. It returns a context for callerOf.
-func (s *Server) authorize(ctx context.Context, method string) (context.Context, error) {
-	c, err := s.authenticate(ctx, method)
-	if err != nil {
-		return nil, err
+// translate returns a gRPC service whose methods make the calls of the same names. Each handler authenticates the caller
+// before gRPC reads a request. Generated handlers can't do that, because they decode first.
+func (s *Server) translate(generated *grpc.ServiceDesc) *grpc.ServiceDesc {
+	out := &grpc.ServiceDesc{ServiceName: generated.ServiceName, Metadata: generated.Metadata}
+	for _, m := range generated.Methods {
+		m.Handler = s.unary(callFor(m.MethodName))
+		out.Methods = append(out.Methods, m)
 	}
-	s.identify(ctx, c)
-	switch want := methods[method].audience; {
-	case want == nodes && !c.node:
-		return nil, fmt.Errorf("%w: only nodes may call %s", access.ErrDenied, method)
-	case want == operators && !c.Operator(), want == admins && len(c.Admin) == 0:
-		return nil, c.CheckAdmin("**")
-	case method == api.Messages_Send_FullMethodName && len(c.Publish)+len(c.Admin) == 0: // before the node reads a large request
-		return nil, c.CheckPublish("**")
-	}
-	ctx = context.WithValue(ctx, callerKey{}, c)
-	return ctx, s.checkTarget(ctx)
-}
-
-// guardPage serves a page only to its audience. The request's context must carry the caller's metadata and peer.
-func (s *Server) guardPage(name string, page http.Handler) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		switch refusal := status.Convert(s.Precheck(r.Context(), name, nil)); refusal.Code() {
-		case codes.OK:
-			page.ServeHTTP(w, r)
-		case codes.Unauthenticated:
-			w.Header().Set("WWW-Authenticate", "Bearer")
-			http.Error(w, refusal.Message(), http.StatusUnauthorized)
-		case codes.PermissionDenied:
-			http.Error(w, refusal.Message(), http.StatusForbidden)
+	for _, m := range generated.Streams {
+		switch fullName(generated, m.StreamName) {
+		case api.Stream_Publish_FullMethodName:
+			m.Handler = s.publish
+		case api.Stream_Subscribe_FullMethodName, api.Messages_Read_FullMethodName:
+			m.Handler = compressible(s.streaming(callFor(m.StreamName)))
 		default:
-			http.Error(w, refusal.Message(), http.StatusServiceUnavailable)
+			m.Handler = s.streaming(callFor(m.StreamName))
 		}
+		out.Streams = append(out.Streams, m)
 	}
+	return out
+}
+
+func fullName(in *grpc.ServiceDesc, method string) string { return "/" + in.ServiceName + "/" + method }
+
+func callFor(method string) service.Method {
+	call := service.Lookup(method)
+	if call == nil {
+		panic("the method " + method + " is missing from the table in node/service/calls.go")
+	}
+	return call
+}
+
+func (s *Server) unary(call service.Method) grpc.MethodHandler {
+	return func(_ any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
+		session, err := s.authenticate(ctx, call)
+		if err != nil {
+			return nil, err
+		}
+		var answer any
+		receive := func(q any) error { return fromStatus(decode(q)) }
+		keep := func(response any) error {
+			answer = response
+			return nil
+		}
+		err = call.Serve(ctx, session, receive, keep)
+		return answer, err
+	}
+}
+
+func (s *Server) streaming(call service.Method) grpc.StreamHandler {
+	return func(_ any, stream grpc.ServerStream) error {
+		session, err := s.authenticate(stream.Context(), call)
+		if err != nil {
+			return err
+		}
+		receive := func(q any) error { return fromStatus(stream.RecvMsg(q)) }
+		send := func(response any) error { return fromStatus(stream.SendMsg(response)) }
+		return call.Serve(stream.Context(), session, receive, send)
+	}
+}
+
+func (s *Server) publish(_ any, stream grpc.ServerStream) error {
+	session, err := s.authenticate(stream.Context(), service.Publish)
+	if err != nil {
+		return err
+	}
+	return service.Publish.Do(stream.Context(), session, pipeline{stream})
+}
+
+// pipeline implements service.Pipeline.
+type pipeline struct{ stream grpc.ServerStream }
+
+func (p pipeline) Accepted(cluster string) error {
+	return fromStatus(p.stream.SendHeader(metadata.Pairs(api.ClusterKey, cluster)))
+}
+
+func (p pipeline) Receive(frame *api.BatchFrame) error { return fromStatus(p.stream.RecvMsg(frame)) }
+
+func (p pipeline) Send(result *api.PublishResponse) error {
+	return fromStatus(p.stream.SendMsg(result))
+}
+
+// guardReflection is an interceptor that runs gRPC's own reflection service as the call service.Describe.
+func (s *Server) guardReflection(
+	impl any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler,
+) error {
+	if !strings.HasPrefix(info.FullMethod, "/grpc.reflection.") {
+		return handle(impl, stream)
+	}
+	session, err := s.authenticate(stream.Context(), service.Describe)
+	if err != nil {
+		return err
+	}
+	return service.Describe.Do(stream.Context(), session, func(_ context.Context, pay func() error) error {
+		return fromStatus(handle(impl, paidStream{stream, pay}))
+	})
+}
+
+// paidStream pays for each response. No quota applies to reflection, so its responses count as overhead.
+type paidStream struct {
+	grpc.ServerStream
+	pay func() error
+}
+
+func (p paidStream) SendMsg(m any) error {
+	if err := p.pay(); err != nil {
+		return err
+	}
+	return p.ServerStream.SendMsg(m)
 }

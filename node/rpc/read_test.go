@@ -2,19 +2,14 @@ package rpc
 
 import (
 	"errors"
-	"fmt"
 	"io"
-	"math"
 	"net"
 	"testing"
 
 	"chorale/api"
-	"chorale/internal/topic"
-	"chorale/internal/verify"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/metadata"
 )
 
 // TestMessages uses nothing but generated code. The tests of package web cover the details of the service.
@@ -24,7 +19,7 @@ func TestMessages(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	go r.server.GRPC().Serve(l)
+	go r.server.Serve(l)
 	conn, err := grpc.NewClient(l.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		t.Fatal(err)
@@ -49,38 +44,5 @@ func TestMessages(t *testing.T) {
 	}
 	if !errors.Is(err, io.EOF) || string(got) != "xy" {
 		t.Errorf("read %q: %v", got, err)
-	}
-}
-
-func TestLocalCallsAreIntercepted(t *testing.T) {
-	s := newRig(t, true).server
-	ctx := metadata.NewIncomingContext(t.Context(), metadata.Pairs(api.ClusterKey, "other"))
-	for i, err := range []error{
-		s.Precheck(ctx, api.Messages_Send_FullMethodName, &api.SendRequest{}),
-		s.Call(ctx, api.Messages_Send_FullMethodName, &api.SendRequest{}, nil),
-		s.Call(ctx, api.Messages_Read_FullMethodName, &api.ReadRequest{}, nil),
-	} {
-		if api.Reason(err) != "OTHER_CLUSTER" {
-			t.Errorf("call %d: %v", i, err)
-		}
-	}
-}
-
-// If the gaps of a frame need several responses, only the last one moves the position.
-func TestManyGaps(t *testing.T) {
-	const n = gapsPerResponse + 1
-	f := &api.Frame{ScannedSeq: n, TipSeq: n, DeletedAsOf: n, TrimPoints: []*api.TrimPoint{{Filter: "**", Seq: n + 1}}}
-	for id := range uint32(n) {
-		f.Topics = append(f.Topics, &api.TopicName{Id: id, Name: fmt.Sprint(id)})
-		f.Deleted = append(f.Deleted, &api.DeletedTopic{TopicId: id, LastSeq: uint64(id + 1)})
-	}
-	all, _ := topic.ParseFilters("**")
-	var got string
-	r := reader{verifier: verify.New(all, 0, math.MaxUint64), send: func(r *api.ReadResponse) error {
-		got += fmt.Sprintln(len(r.Trimmed), len(r.Expired), r.ScannedSeq)
-		return nil
-	}}
-	if err := r.decode(f); err != nil || got != "1 500 0\n0 1 501\n" {
-		t.Error(got, err)
 	}
 }

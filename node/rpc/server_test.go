@@ -12,24 +12,19 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"chorale/api"
-	"chorale/internal/disk"
 	"chorale/internal/message"
-	"chorale/membership/voters"
 	"chorale/node/budget"
-	"chorale/node/consensus"
-	"chorale/node/replica"
+	"chorale/node/service"
+	"chorale/node/service/servicetest"
 	"chorale/node/transport/handshake"
-	"chorale/raftfsm"
+	"chorale/node/web"
 	"chorale/raftfsm/members"
-	"chorale/segments"
 
 	"github.com/hashicorp/go-hclog"
-	"github.com/hashicorp/raft"
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -41,100 +36,57 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-const timeout = time.Minute
+const timeout = servicetest.Timeout
+
+// The sizes of a response that the API documents, and the size of a page of topics.
+const (
+	minBatchBytes, defaultBatchBytes, maxBatchBytes = 4 << 10, 256 << 10, 4 << 20
+	topicsPerPage                                   = 1000
+)
 
 // rig is a server with a replica in memory.
 type rig struct {
-	files   *disk.Mem
-	conn    *grpc.ClientConn
+	*servicetest.Node
 	t       testing.TB
+	service *service.Service
 	server  *Server
-	replica *replica.Replica
+	budget  *budget.Budget
+	conn    *grpc.ClientConn
 	client  api.StreamClient
 	peer    api.PeerClient
 	access  api.AdminClient
 	health  grpc_health_v1.HealthClient
 	mu      sync.Mutex
 	members func() []*api.MemberStatus
-	ahead   atomic.Int64 // of the wall clock, in ns
-	cutOff  string       // if not "", why the node isn't ready
-}
-
-// noPeers implements replica.Peers for a node that is alone.
-type noPeers struct{}
-
-func (noPeers) Submit(_ context.Context, _ raft.ServerID, _ replica.Publisher, _ []byte, done func([]raftfsm.Outcome, error)) {
-	done(nil, replica.ErrUnavailable)
-}
-func (noPeers) Others() []raft.ServerID { return nil }
-
-func (noPeers) Fetch(context.Context, raft.ServerID, segments.Hash, int64, int64, io.Writer) error {
-	return errors.New("there are no other nodes")
-}
-
-func (noPeers) Health(context.Context, raft.ServerID, voters.SentClock) (voters.Health, error) {
-	return voters.Health{}, errors.New("there are no other nodes")
-}
-
-func (noPeers) LeaderEnd(context.Context, raft.ServerID) (uint64, error) {
-	return 0, errors.New("there are no other nodes")
+	cutOff  string // if not "", why the node isn't ready
 }
 
 // newRig starts a node, and forms a cluster of one if bootstrap is true.
 func newRig(t testing.TB, bootstrap bool) *rig {
 	t.Helper()
-	_, transport := raft.NewInmemTransport("solo")
-	if !bootstrap {
-		return startRig(t, transport, noPeers{})
-	}
-	r := startRig(t, transport, noPeers{}, raft.Server{ID: "solo", Address: "solo"})
-	r.until("it is ready", func() bool { return r.replica.NotReady() == "" })
-	return r
+	return serve(t, servicetest.Solo(t, bootstrap), nil)
 }
 
-// startRig starts a node whose ID is the address of its transport. If there are servers, it bootstraps a cluster with them.
-func startRig(t testing.TB, transport consensus.Transport, others replica.Peers, servers ...raft.Server) *rig {
-	t.Helper()
-	id, config := raft.ServerID(transport.LocalAddr()), consensus.DefaultConfig()
-	config.HeartbeatTimeout, config.ElectionTimeout, config.LeaderLeaseTimeout = 50*time.Millisecond, 50*time.Millisecond, 50*time.Millisecond
-	store := raft.NewInmemStore()
-	r := &rig{t: t, files: disk.NewMem(1)}
-	var err error
-	r.replica, err = replica.Open(replica.Settings{ID: id, Tuning: replica.Tuning{TipBytes: 1 << 20, SegmentBytes: 64 << 10, SnapshotBytes: 1 << 30}, Raft: config}, replica.Environment{
-		Files: r.files, Logs: store, Stable: store, Snapshots: raft.NewInmemSnapshotStore(),
-		Transport: transport, Peers: others, Log: hclog.NewNullLogger(),
-		Wall: func() time.Time { return time.Now().Add(time.Duration(r.ahead.Load())) },
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if len(servers) > 0 {
-		if err := r.replica.Bootstrap(raft.Configuration{Servers: servers}); err != nil {
-			t.Fatal(err)
-		}
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan error, 1)
-	go func() { ended <- r.replica.Run(ctx) }()
-	t.Cleanup(func() {
-		cancel()
-		if err := <-ended; err != nil {
-			t.Error(err)
-		}
-	})
+// serve starts a server for a node. The function forward can be nil if the node is alone.
+func serve(t testing.TB, node *servicetest.Node, forward service.Forward) *rig {
+	r := &rig{Node: node, t: t}
 	r.members = func() []*api.MemberStatus {
 		return []*api.MemberStatus{
 			{NodeId: "solo", Gossip: "alive", ApiAddress: "me:1"}, {NodeId: "b", Gossip: "alive", ApiAddress: "b:1"},
 			{NodeId: "c", Gossip: "dead", ApiAddress: "c:1"},
 		}
 	}
-	r.server = New(Options{
-		Replica: r.replica, Log: hclog.NewNullLogger(), Version: "test", NotReady: r.notReady, Unreached: func() string { return "" }, Pprof: true,
-		ElectionTimeout: consensus.DefaultConfig().ElectionTimeout, Plaintext: true,
-		Budget:  budget.New(budget.Limits{Bytes: rigBytes, Connections: 1000, Processors: 100}, hclog.NewNullLogger()),
-		Self:    handshake.Node{ID: id, Cluster: r.replica.Cluster, Directory: func() (none members.Directory) { return none }},
-		Members: func() []*api.MemberStatus { r.mu.Lock(); defer r.mu.Unlock(); return r.members() },
+	log := hclog.NewNullLogger()
+	r.budget = budget.New(budget.Limits{Bytes: rigBytes, Connections: 1000, Processors: 100}, log)
+	r.service = service.New(service.Options{
+		Replica: r.Replica, Forward: forward, Log: log, Version: "test", Budget: r.budget,
+		ElectionTimeout: time.Second, Plaintext: true,
+		NotReady:  r.notReady,
+		Unreached: func() string { return "" },
+		Members:   func() []*api.MemberStatus { r.mu.Lock(); defer r.mu.Unlock(); return r.members() },
 	})
+	self := handshake.Node{ID: r.ID(), Cluster: r.Cluster, Directory: func() (none members.Directory) { return none }}
+	r.server = New(Options{Service: r.service, Self: self})
 	r.listen()
 	return r
 }
@@ -145,7 +97,7 @@ func (r *rig) notReady() string {
 	if r.cutOff != "" {
 		return r.cutOff
 	}
-	return r.replica.NotReady()
+	return r.NotReady()
 }
 
 func (r *rig) listen() {
@@ -154,41 +106,14 @@ func (r *rig) listen() {
 		r.t.Fatal(err)
 	}
 	served := make(chan struct{})
-	go func() { defer close(served); r.server.GRPC().Serve(countingListener{l, r.server.Budget}) }()
+	go func() { defer close(served); r.server.Serve(countingListener{l, r.budget}) }()
 	conn, err := grpc.NewClient(l.Addr().String(), append(api.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	r.t.Cleanup(func() { conn.Close(); r.server.GRPC().Stop(); <-served })
+	r.t.Cleanup(func() { conn.Close(); r.server.Stop(); <-served })
 	r.conn, r.access = conn, api.NewAdminClient(conn)
 	r.client, r.peer, r.health = api.NewStreamClient(conn), api.NewPeerClient(conn), grpc_health_v1.NewHealthClient(conn)
-}
-
-func (r *rig) until(what string, ok func() bool) {
-	r.t.Helper()
-	for deadline := time.Now().Add(timeout); !ok(); <-time.After(5 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			r.t.Fatalf("timeout: %s", what)
-		}
-	}
-}
-
-// batch encodes a message with the payload for each topic.
-func batch(payload string, topics ...string) []byte {
-	var b message.Builder
-	for _, t := range topics {
-		b.Add(0, message.Entry{Topic: t, Draft: message.Draft{Payload: []byte(payload)}})
-	}
-	return b.Encode(nil, message.ProducerID{})
-}
-
-func (r *rig) publish(payload string, topics ...string) {
-	r.t.Helper()
-	done := make(chan error, 1)
-	r.replica.Submit(r.t.Context(), replica.Root, batch(payload, topics...), func(_ []raftfsm.Outcome, err error) { done <- err })
-	if err := <-done; err != nil {
-		r.t.Fatal(err)
-	}
 }
 
 // received has what a subscription delivered.
@@ -260,7 +185,7 @@ func (r *rig) drain(q *api.SubscribeRequest) (*received, error) {
 func TestSubscribe(t *testing.T) {
 	r := newRig(t, true)
 	for range 3 {
-		r.publish(strings.Repeat("x", 3000), "a/1", "a/2", "b/1")
+		r.Publish(strings.Repeat("x", 3000), "a/1", "a/2", "b/1")
 	}
 	g, err := r.drain(&api.SubscribeRequest{Filters: []string{"a/1", "a/**"}, UntilTip: true, MaxBatchBytes: 1})
 	if err != nil {
@@ -304,14 +229,14 @@ func TestLive(t *testing.T) {
 		g.take(t, m, names)
 	}
 	next()
-	r.publish("x", "b", "b")
+	r.Publish("x", "b", "b")
 	for g.last != 2 {
 		next()
 	}
 	if g.frames != 0 {
 		t.Errorf("%+v", g)
 	}
-	r.publish("x", "a")
+	r.Publish("x", "a")
 	for g.frames == 0 {
 		next()
 	}
@@ -321,7 +246,7 @@ func TestLive(t *testing.T) {
 	for before := g.progress; g.progress < before+2; { // also without new messages
 		next()
 	}
-	r.server.End()
+	r.service.End()
 	for err == nil {
 		_, err = stream.Recv()
 	}
@@ -333,7 +258,7 @@ func TestLive(t *testing.T) {
 // TestCutOff checks that a node which has lost its cluster sends its subscribers to other nodes.
 func TestCutOff(t *testing.T) {
 	r := newRig(t, true)
-	r.publish("x", "a")
+	r.Publish("x", "a")
 	stream, err := r.client.Subscribe(t.Context(), &api.SubscribeRequest{Filters: []string{"a"}})
 	if err != nil {
 		t.Fatal(err)
@@ -366,9 +291,9 @@ func TestPublish(t *testing.T) {
 	const count = 300
 	go func() {
 		for i := range count {
-			q := &api.PublishRequest{Id: uint64(i + 1000), Batch: batch("x", "a")}
+			q := &api.PublishRequest{Id: uint64(i + 1000), Batch: servicetest.Batch("x", "a")}
 			if i%10 == 3 {
-				q.Batch = batch("x", "a//b")
+				q.Batch = servicetest.Batch("x", "a//b")
 			}
 			if stream.Send(q) != nil {
 				return
@@ -392,7 +317,7 @@ func TestPublish(t *testing.T) {
 			t.Fatalf("result %d: %v, want seq %d", i, m, seq)
 		}
 	}
-	r.server.End()
+	r.service.End()
 	if _, err = stream.Recv(); status.Code(err) != codes.Unavailable {
 		t.Errorf("the stream ended with %v", err)
 	}
@@ -412,7 +337,7 @@ func TestWithoutCluster(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := stream.Send(&api.PublishRequest{Id: 1, Batch: batch("x", "a")}); err != nil {
+		if err := stream.Send(&api.PublishRequest{Id: 1, Batch: servicetest.Batch("x", "a")}); err != nil {
 			t.Fatal(err)
 		}
 		if m, err := stream.Recv(); err != nil || m.Error.GetKind() != api.PublishError_UNAVAILABLE || !strings.Contains(m.Error.Message, c.says) {
@@ -422,7 +347,7 @@ func TestWithoutCluster(t *testing.T) {
 	if _, err := r.drain(&api.SubscribeRequest{Filters: []string{"**"}}); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "cluster") {
 		t.Errorf("subscribe: %v", err)
 	}
-	if err := r.server.ListTopics(&api.ListTopicsRequest{}, nil); status.Code(err) != codes.Unavailable {
+	if err := finalError(must(r.client.ListTopics(t.Context(), &api.ListTopicsRequest{}))); status.Code(err) != codes.Unavailable {
 		t.Errorf("topics: %v", err)
 	}
 	if st, err := r.client.GetStatus(t.Context(), &api.GetStatusRequest{}); err != nil || st.NotReady == "" || st.ClusterId != "" {
@@ -445,18 +370,8 @@ func TestWithoutCluster(t *testing.T) {
 
 func (r *rig) get(path string) (code int, body string) {
 	w := httptest.NewRecorder()
-	r.server.HTTP().ServeHTTP(w, httptest.NewRequest("GET", path, nil))
+	web.Monitoring(r.service, true).ServeHTTP(w, httptest.NewRequest("GET", path, nil))
 	return w.Code, w.Body.String()
-}
-
-// TestNotLeading checks that a client tries another node after an election.
-func TestNotLeading(t *testing.T) {
-	r := newRig(t, true)
-	for _, err := range []error{raft.ErrNotLeader, replica.ErrNotLeader, replica.ErrUnknown} {
-		if got := r.server.toStatus(fmt.Errorf("a transfer: %w", err)); status.Code(got) != codes.Unavailable {
-			t.Errorf("%v became %v, want Unavailable", err, got)
-		}
-	}
 }
 
 // TestStatus checks the list of topics, the status, health checks and metrics.
@@ -466,8 +381,8 @@ func TestStatus(t *testing.T) {
 	for i := range topicsPerPage + 1 {
 		topics = append(topics, fmt.Sprintf("t/%04d", (i*2)%(topicsPerPage+1)))
 	}
-	r.publish("12345", topics...)
-	r.publish("x", "u")
+	r.Publish("12345", topics...)
+	r.Publish("x", "u")
 	stream, err := r.client.ListTopics(t.Context(), &api.ListTopicsRequest{Filters: []string{"t/**"}})
 	if err != nil {
 		t.Fatal(err)
@@ -511,10 +426,10 @@ func TestStatus(t *testing.T) {
 // TestFetchFile fetches a whole data file, parts of it, and an unknown file.
 func TestFetchFile(t *testing.T) {
 	r := newRig(t, true)
-	for r.replica.Status().History.Files == 0 {
-		r.publish(strings.Repeat("y", 10000), "a")
+	for r.Status().History.Files == 0 {
+		r.Publish(strings.Repeat("y", 10000), "a")
 	}
-	hash := r.replica.Files()[0].Hash
+	hash := r.Files()[0].Hash
 	whole, err := r.fetch(hash[:], 0)
 	if err != nil || sha256.Sum256(whole) != hash {
 		t.Fatalf("%d bytes, %v", len(whole), err)
@@ -581,50 +496,5 @@ func TestPanic(t *testing.T) {
 	}
 	if _, metrics := r.get("/metrics"); !strings.Contains(metrics, "chorale_handler_panics_total 1") {
 		t.Error("the panic was not counted")
-	}
-}
-
-// TestTopicSet compares topicSet with a map.
-func TestTopicSet(t *testing.T) {
-	var s topicSet
-	seen := map[uint32]bool{}
-	for i := uint32(0); i < 5_000_000; i += 1 + i%97*1000 {
-		for _, id := range []uint32{i, i, i / 2} {
-			if got := s.add(id); got == seen[id] {
-				t.Fatalf("add(%d) returned %v", id, got)
-			}
-			seen[id] = true
-		}
-	}
-}
-
-// TestDrainTwice checks that a second Drain changes nothing.
-func TestDrainTwice(t *testing.T) {
-	r := newRig(t, true)
-	q := &api.DrainRequest{NodeId: "solo"}
-	if _, err := r.server.Drain(t.Context(), q); err == nil || r.server.stopping.Load() {
-		t.Errorf("the only voter was drained: %v", err)
-	}
-	r.server.stopping.Store(true) // as after a first Drain
-	if _, err := r.server.Drain(t.Context(), q); err != nil || !r.server.stopping.Load() {
-		t.Errorf("second Drain: %v, stopping %v", err, r.server.stopping.Load())
-	}
-}
-
-// TestCallDuringElection checks that a call is repeated while there is no leader, but not if it may have had an effect.
-func TestCallDuringElection(t *testing.T) {
-	r := newRig(t, false)
-	for first, repeated := range map[error]bool{replica.ErrNotLeader: true, replica.ErrUnknown: false} {
-		results := []error{first, nil}
-		_, err := r.server.interceptUnary(t.Context(), nil, new(grpc.UnaryServerInfo), func(context.Context, any) (_ any, err error) {
-			err, results = results[0], results[1:]
-			return nil, err
-		})
-		if (err == nil) != repeated {
-			t.Errorf("after %q: got %v", first, err)
-		}
-	}
-	if err := r.server.toStatus(replica.ErrNotLeader); !missedLeader(err) {
-		t.Errorf("the answer of a former leader isn't recognized: %v", err)
 	}
 }

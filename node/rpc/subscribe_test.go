@@ -7,6 +7,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/topic"
+	"chorale/node/service/servicetest"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
@@ -18,9 +19,9 @@ import (
 func TestBatchBytes(t *testing.T) {
 	r := newRig(t, true)
 	for range 200 {
-		r.publish(strings.Repeat("x", 3000), "a", "a")
+		r.Publish(strings.Repeat("x", 3000), "a", "a")
 	}
-	r.publish(strings.Repeat("x", 9000), "a")
+	r.Publish(strings.Repeat("x", 9000), "a")
 	for asked, want := range map[uint32]int{0: defaultBatchBytes, 1: minBatchBytes, 20_000: 20_000, 1 << 30: maxBatchBytes} {
 		stream, err := r.client.Subscribe(t.Context(), &api.SubscribeRequest{Filters: []string{"a"}, UntilTip: true, MaxBatchBytes: asked})
 		if err != nil {
@@ -53,7 +54,7 @@ func TestLongNames(t *testing.T) {
 			name := fmt.Sprintf("a/b/%d/", n*piece+i)
 			names = append(names, name+strings.Repeat("x", topic.MaxBytes-len(name)))
 		}
-		r.publish("", names...)
+		r.Publish("", names...)
 	}
 	g, err := r.drain(&api.SubscribeRequest{Filters: []string{"**"}, UntilTip: true, MaxBatchBytes: maxBatchBytes})
 	if err != nil || len(g.lines) != topics || g.last != topics {
@@ -64,7 +65,7 @@ func TestLongNames(t *testing.T) {
 // TestOtherCluster makes calls with the ID of this cluster and of another one.
 func TestOtherCluster(t *testing.T) {
 	r := newRig(t, true)
-	for id, want := range map[string]codes.Code{r.server.cluster(): codes.OK, "0123": codes.FailedPrecondition} {
+	for id, want := range map[string]codes.Code{fmt.Sprintf("%x", r.Cluster()): codes.OK, "0123": codes.FailedPrecondition} {
 		ctx := metadata.AppendToOutgoingContext(t.Context(), api.ClusterKey, id)
 		_, err := r.access.GetRetention(ctx, &api.GetRetentionRequest{})
 		if got := status.Code(err); got != want {
@@ -74,39 +75,9 @@ func TestOtherCluster(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_ = s.Send(&api.PublishRequest{Id: 1, Batch: batch("x", "a")}) // Recv returns the error
+		_ = s.Send(&api.PublishRequest{Id: 1, Batch: servicetest.Batch("x", "a")}) // Recv returns the error
 		if _, err = s.Recv(); status.Code(err) != want {
 			t.Errorf("publish, cluster %q: %v", id, err)
-		}
-	}
-}
-
-// TestBatchBytesLimits checks the numbers that client.SubscribeOptions documents.
-func TestBatchBytesLimits(t *testing.T) {
-	for asked, want := range map[uint32]int{0: 256 << 10, 4<<10 - 1: 4 << 10, 5000: 5000, 4<<20 + 1: 4 << 20} {
-		if got := batchBytes(asked); got != want {
-			t.Errorf("asked for %d: got %d, want %d", asked, got, want)
-		}
-	}
-}
-
-func TestCrowdedBatchBytes(t *testing.T) {
-	for recovering, want := range map[int64]int{0: 256 << 10, 64: 256 << 10, 65: 128 << 10, 1000: 16 << 10, 1 << 40: 16 << 10} {
-		if got := crowdedBatchBytes(defaultBatchBytes, recovering); got != want || crowdedBatchBytes(5000, recovering) != 5000 {
-			t.Errorf("%d recoveries: got %d, want %d", recovering, got, want)
-		}
-	}
-}
-
-// TestIdleInterval checks that only a crowded node stretches the interval, and only as far as the client allows.
-func TestIdleInterval(t *testing.T) {
-	for _, c := range []struct {
-		subscriptions int64
-		stallMillis   uint64
-		seconds       float64
-	}{{10, 10_000, 1}, {3000, 10_000, 3}, {20_000, 10_000, 5}, {20_000, 0, 1}, {20_000, 1500, 1}, {20_000, 1<<64 - 1, 20}} {
-		if got := idleInterval(c.subscriptions, c.stallMillis); got.Seconds() != c.seconds {
-			t.Errorf("%+v: got %v", c, got)
 		}
 	}
 }

@@ -10,10 +10,7 @@ import (
 	"strconv"
 	"strings"
 
-	"chorale/api"
-
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
+	"chorale/node/service"
 )
 
 const (
@@ -141,8 +138,13 @@ func (x *exchange) signIn() error {
 	if strictDecoder(body).Decode(&in) != nil || in.Token == "" || x.cookie(in.Token).Valid() != nil {
 		return invalid(`the body has no usable token: send {"token":"SECRET"}`) // the decoder's error could quote the secret
 	}
-	err = x.Backend.Precheck(x.callerWith("Bearer "+in.Token), api.Stream_GetStatus_FullMethodName, &api.GetStatusRequest{})
-	if err != nil && status.Code(err) != codes.PermissionDenied { // the token must be valid, but needs no particular right
+	credentials := credentialsOf(x.r)
+	credentials.Authorization = "Bearer " + in.Token
+	session, err := x.Service.Authenticate(x.context(), credentials, service.GetStatus)
+	if err == nil {
+		err = service.GetStatus.Precheck(x.context(), session)
+	}
+	if err != nil && toProblem(err).status != http.StatusForbidden { // the token needs no particular right
 		return err
 	}
 	http.SetCookie(x.w, x.cookie(in.Token))

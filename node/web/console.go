@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"chorale/api"
+	"chorale/node/service"
 )
 
 // This file has the operations that the console needs beyond publishing and reading.
@@ -14,7 +15,7 @@ import (
 const maxListed = 1000
 
 func (x *exchange) whoami() error {
-	return x.replyObject(unary[api.Token](x, api.Admin_GetCaller_FullMethodName, &api.GetCallerRequest{}))
+	return x.replyObject(unary(x, service.GetCaller, &api.GetCallerRequest{}))
 }
 
 func (x *exchange) overview() error {
@@ -22,7 +23,7 @@ func (x *exchange) overview() error {
 	if err != nil {
 		return err
 	}
-	return x.replyObject(unary[api.Overview](x, api.Admin_GetOverview_FullMethodName, &api.GetOverviewRequest{Seconds: uint32(seconds)}))
+	return x.replyObject(unary(x, service.GetOverview, &api.GetOverviewRequest{Seconds: uint32(seconds)}))
 }
 
 func (x *exchange) subscriptions() error {
@@ -31,7 +32,7 @@ func (x *exchange) subscriptions() error {
 		return err
 	}
 	q := &api.ListSubscriptionsRequest{Limit: uint32(limit), Search: x.text("search")}
-	return x.replyObject(unary[api.ListSubscriptionsResponse](x, api.Admin_ListSubscriptions_FullMethodName, q))
+	return x.replyObject(unary(x, service.ListSubscriptions, q))
 }
 
 func (x *exchange) tree() error {
@@ -40,7 +41,7 @@ func (x *exchange) tree() error {
 		return err
 	}
 	q := &api.BrowseTopicsRequest{Prefix: x.query.Get("prefix"), Search: x.text("search"), Order: x.text("order"), Limit: uint32(limit)}
-	return x.replyObject(unary[api.BrowseTopicsResponse](x, api.Admin_BrowseTopics_FullMethodName, q))
+	return x.replyObject(unary(x, service.BrowseTopics, q))
 }
 
 func (x *exchange) layout() error {
@@ -48,7 +49,7 @@ func (x *exchange) layout() error {
 	if err != nil {
 		return err
 	}
-	return x.replyObject(unary[api.Layout](x, api.Admin_GetLayout_FullMethodName, &api.GetLayoutRequest{Seq: seq}))
+	return x.replyObject(unary(x, service.GetLayout, &api.GetLayoutRequest{Seq: seq}))
 }
 
 func (x *exchange) changeMember() error {
@@ -61,20 +62,20 @@ func (x *exchange) changeMember() error {
 	case dryRun && change != "remove":
 		return invalid("dry_run is only for change=remove")
 	case change == "drain":
-		return x.done(unary[api.DrainResponse](x, api.Admin_Drain_FullMethodName, &api.DrainRequest{NodeId: id}))
+		return x.done(unary(x, service.Drain, &api.DrainRequest{NodeId: id}))
 	case change == "lead" && id != "":
-		return x.done(unary[api.TransferLeadershipResponse](x, api.Admin_TransferLeadership_FullMethodName, &api.TransferLeadershipRequest{NodeId: id}))
+		return x.done(unary(x, service.TransferLeadership, &api.TransferLeadershipRequest{NodeId: id}))
 	case change == "remove", change == "promote", change == "demote":
 		kind := api.ChangeMemberRequest_Change(api.ChangeMemberRequest_Change_value[strings.ToUpper(change)])
 		q := &api.ChangeMemberRequest{Change: kind, NodeId: id, DryRun: dryRun}
-		return x.done(unary[api.ChangeMemberResponse](x, api.Admin_ChangeMember_FullMethodName, q))
+		return x.done(unary(x, service.ChangeMember, q))
 	default:
 		return invalid("change = %.40q: want drain, lead, promote, demote or remove, and a node's ID in the path", change)
 	}
 }
 
 func (x *exchange) retention() error {
-	return x.replyObject(unary[api.GetRetentionResponse](x, api.Admin_GetRetention_FullMethodName, &api.GetRetentionRequest{}))
+	return x.replyObject(unary(x, service.GetRetention, &api.GetRetentionRequest{}))
 }
 
 // policy parses the parameters of a retention policy.
@@ -106,7 +107,7 @@ func (x *exchange) previewRetention() error {
 	if err != nil {
 		return err
 	}
-	return x.replyObject(unary[api.PreviewRetentionResponse](x, api.Admin_PreviewRetention_FullMethodName, &api.PreviewRetentionRequest{Policy: p}))
+	return x.replyObject(unary(x, service.PreviewRetention, &api.PreviewRetentionRequest{Policy: p}))
 }
 
 func (x *exchange) setRetention() error {
@@ -127,7 +128,7 @@ func (x *exchange) deleteRetention() error {
 
 func (x *exchange) setPolicy(p *api.RetentionPolicy) error {
 	q := &api.SetRetentionRequest{Policy: p}
-	return x.done(unary[api.SetRetentionResponse](x, api.Admin_SetRetention_FullMethodName, q))
+	return x.done(unary(x, service.SetRetention, q))
 }
 
 // done replies without a body, unless the call has failed.

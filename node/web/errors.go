@@ -8,12 +8,10 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
+	"time"
 
 	"chorale/api"
-
-	"google.golang.org/genproto/googleapis/rpc/errdetails"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
+	"chorale/node/service"
 )
 
 // problem is an error as the client sees it.
@@ -46,40 +44,43 @@ func invalid(format string, args ...any) error {
 	return refuse(http.StatusBadRequest, "INVALID", format, args...)
 }
 
-// problems maps gRPC codes to HTTP errors. If a gRPC error carries a reason, toProblem uses that as the Code.
-var problems = map[codes.Code]problem{
-	codes.InvalidArgument:    {status: http.StatusBadRequest, Code: "INVALID"},
-	codes.Unauthenticated:    {status: http.StatusUnauthorized, Code: "UNAUTHENTICATED"},
-	codes.PermissionDenied:   {status: http.StatusForbidden, Code: "DENIED"},
-	codes.NotFound:           {status: http.StatusNotFound, Code: "NOT_FOUND"},
-	codes.FailedPrecondition: {status: http.StatusConflict, Code: "REFUSED"},
-	codes.OutOfRange:         {status: http.StatusRequestedRangeNotSatisfiable, Code: "BEYOND_END"},
-	codes.ResourceExhausted:  {status: http.StatusTooManyRequests, Code: "QUOTA_EXCEEDED", Retry: true},
-	codes.Unavailable:        {status: http.StatusServiceUnavailable, Code: "UNAVAILABLE", Retry: true},
-	codes.DataLoss:           {status: http.StatusServiceUnavailable, Code: "DAMAGED", Retry: true},
-	codes.Aborted:            {status: http.StatusGatewayTimeout, Code: api.ReasonUnknown, Retry: true},
-	codes.DeadlineExceeded:   {status: http.StatusGatewayTimeout, Code: "TIMEOUT", Retry: true},
-	codes.Canceled:           {status: http.StatusGatewayTimeout, Code: "CANCELED", Retry: true},
+// problems maps the kinds of errors to HTTP errors. If an error has a reason, toProblem uses that as the Code.
+var problems = map[service.Kind]problem{
+	service.Invalid:         {status: http.StatusBadRequest, Code: "INVALID"},
+	service.Unauthenticated: {status: http.StatusUnauthorized, Code: "UNAUTHENTICATED"},
+	service.Denied:          {status: http.StatusForbidden, Code: "DENIED"},
+	service.NotFound:        {status: http.StatusNotFound, Code: "NOT_FOUND"},
+	service.Refused:         {status: http.StatusConflict, Code: "REFUSED"},
+	service.OutOfRange:      {status: http.StatusRequestedRangeNotSatisfiable, Code: "BEYOND_END"},
+	service.Exhausted:       {status: http.StatusTooManyRequests, Code: "QUOTA_EXCEEDED", Retry: true},
+	service.Unavailable:     {status: http.StatusServiceUnavailable, Code: "UNAVAILABLE", Retry: true},
+	service.Damaged:         {status: http.StatusServiceUnavailable, Code: "DAMAGED", Retry: true},
+	service.Unknown:         {status: http.StatusGatewayTimeout, Code: api.ReasonUnknown, Retry: true},
+	service.Timeout:         {status: http.StatusGatewayTimeout, Code: "TIMEOUT", Retry: true},
+	service.Canceled:        {status: http.StatusGatewayTimeout, Code: "CANCELED", Retry: true},
 }
 
 func toProblem(err error) *problem {
 	if p, ok := errors.AsType[*problem](err); ok {
 		return p
 	}
-	s := status.Convert(err)
-	p := cmp.Or(problems[s.Code()], problem{status: http.StatusInternalServerError, Code: "INTERNAL", Retry: true})
-	p.Message = strings.TrimPrefix(s.Message(), "invalid: ")
-	for _, detail := range s.Details() {
-		if info, ok := detail.(*errdetails.ErrorInfo); ok {
-			p.Code = info.Reason
-			p.Message = strings.TrimSuffix(p.Message, "; other nodes: "+info.Metadata["nodes"]) // these are gRPC addresses
-			p.LastSeq, p.NextNumber, p.Limit = detailed(info, "end"), detailed(info, "next_number"), detailed(info, "limit")
-			p.Number, p.RetryAfter = detailed(info, "number"), api.RetryAfter(err).Seconds()
-			if p.Code == api.ReasonExpired {
-				p.Topic, p.Forgotten = info.Metadata["topic"], info.Metadata["forgotten"] == "true"
-				p.After, p.Last = detailed(info, "after"), detailed(info, "last")
-			}
-		}
+	e, ok := errors.AsType[*service.Error](err)
+	if !ok {
+		e = &service.Error{Kind: service.Internal, Message: err.Error()}
+	}
+	p := cmp.Or(problems[e.Kind], problem{status: http.StatusInternalServerError, Code: "INTERNAL", Retry: true})
+	p.Code = cmp.Or(e.Reason, p.Code)
+	p.Message = strings.TrimPrefix(e.Message, "invalid: ") // without e.Advice, which has addresses for gRPC
+	p.LastSeq = detail(e, "end")
+	p.Limit = detail(e, "limit")
+	p.Number, p.NextNumber = detail(e, "number"), detail(e, "next_number")
+	if millis := detail(e, api.RetryAfterKey); millis != nil {
+		p.RetryAfter = (time.Duration(*millis) * time.Millisecond).Seconds()
+	}
+	if p.Code == api.ReasonExpired {
+		p.Topic = e.Details["topic"]
+		p.Forgotten = e.Details["forgotten"] == "true"
+		p.After, p.Last = detail(e, "after"), detail(e, "last")
 	}
 	if p.Code == api.ReasonTooLarge {
 		p.status = http.StatusRequestEntityTooLarge
@@ -87,9 +88,9 @@ func toProblem(err error) *problem {
 	return &p
 }
 
-// detailed returns a number from the metadata of an error, or nil.
-func detailed(info *errdetails.ErrorInfo, key string) *uint64 {
-	if n, err := strconv.ParseUint(info.Metadata[key], 10, 64); err == nil {
+// detail returns a number from the details of an error, or nil.
+func detail(e *service.Error, key string) *uint64 {
+	if n, err := strconv.ParseUint(e.Details[key], 10, 64); err == nil {
 		return &n
 	}
 	return nil

@@ -14,23 +14,15 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/internal/disk"
 	"chorale/internal/wait"
-	"chorale/node/consensus"
-	"chorale/node/replica"
-	"chorale/node/rpc"
+	"chorale/node/service"
+	"chorale/node/service/servicetest"
 
 	"github.com/google/jsonschema-go/jsonschema"
 	"github.com/hashicorp/go-hclog"
-	"github.com/hashicorp/raft"
 )
 
 const friend = "https://friend.example"
-
-// alone implements replica.Peers for a cluster of one node.
-type alone struct{ replica.Peers }
-
-func (alone) Others() []raft.ServerID { return nil }
 
 func must(t testing.TB, err error) {
 	t.Helper()
@@ -49,24 +41,13 @@ func until(t testing.TB, what string, done func() bool) {
 }
 
 // newNode starts a cluster of one node in memory.
-func newNode(t testing.TB) *rpc.Server {
-	config := consensus.DefaultConfig()
-	config.HeartbeatTimeout, config.ElectionTimeout, config.LeaderLeaseTimeout = 50*time.Millisecond, 50*time.Millisecond, 50*time.Millisecond
-	_, transport := raft.NewInmemTransport("solo")
-	store, log := raft.NewInmemStore(), hclog.NewNullLogger()
-	tuning := replica.Tuning{TipBytes: 1 << 20, SegmentBytes: 256 << 10, SnapshotBytes: 1 << 30}
-	r, err := replica.Open(replica.Settings{ID: "solo", Tuning: tuning, Raft: config}, replica.Environment{
-		Files: disk.NewMem(1), Logs: store, Stable: store, Snapshots: raft.NewInmemSnapshotStore(), Transport: transport, Peers: alone{}, Log: log,
-	})
-	must(t, err)
-	must(t, r.Bootstrap(raft.Configuration{Servers: []raft.Server{{ID: "solo", Address: "solo"}}}))
-	ended := make(chan error, 1)
-	go func() { ended <- r.Run(t.Context()) }()
-	t.Cleanup(func() { must(t, <-ended) })
-	until(t, "the node is ready", func() bool { return r.NotReady() == "" })
-	return rpc.New(rpc.Options{
-		Replica: r, Log: log, NotReady: r.NotReady, Unreached: func() string { return "" }, ElectionTimeout: time.Second, Plaintext: true,
-		Members: func() []*api.MemberStatus { return []*api.MemberStatus{{NodeId: "solo"}} },
+func newNode(t testing.TB) *service.Service {
+	n := servicetest.Solo(t, true)
+	return service.New(service.Options{
+		Replica: n.Replica, Log: hclog.NewNullLogger(), ElectionTimeout: time.Second, Plaintext: true,
+		NotReady:  n.NotReady,
+		Unreached: func() string { return "" },
+		Members:   func() []*api.MemberStatus { return []*api.MemberStatus{{NodeId: "solo"}} },
 	})
 }
 
@@ -76,8 +57,8 @@ type site struct {
 	t *testing.T
 }
 
-func newSite(t *testing.T, b Backend, secure bool) site {
-	s := httptest.NewUnstartedServer(&Handler{Backend: b, Next: http.NewServeMux(), Site: Site{Origins: []string{friend}}, Address: "n1:7071", Now: time.Now})
+func newSite(t *testing.T, a Authenticator, secure bool) site {
+	s := httptest.NewUnstartedServer(&Handler{Service: a, Next: http.NewServeMux(), Site: Site{Origins: []string{friend}}, Address: "n1:7071", Now: time.Now})
 	if s.EnableHTTP2 = secure; secure {
 		s.StartTLS()
 	} else {

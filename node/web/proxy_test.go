@@ -2,16 +2,13 @@ package web
 
 import (
 	"context"
-	"fmt"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/status"
+	"chorale/node/service"
 )
 
 func TestHosts(t *testing.T) {
@@ -50,8 +47,8 @@ func TestHosts(t *testing.T) {
 }
 
 func TestBehindAProxy(t *testing.T) {
-	s := newSite(t, gate(func(ctx context.Context) error {
-		return status.Error(codes.PermissionDenied, fmt.Sprint(metadata.ValueFromIncomingContext(ctx, "authorization")))
+	s := newSite(t, gate(func(c service.Credentials) error {
+		return refusal(service.Denied, "["+c.Authorization+"]")
 	}), false)
 	s.Config.Handler.(*Handler).Prefix = "/tools/chorale"
 	const basic = "Authorization: Basic bWU6cHc="

@@ -14,6 +14,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/message"
+	"chorale/node/service"
 )
 
 const (
@@ -108,7 +109,11 @@ func decodeMessage(d *json.Decoder) (*api.Message, error) {
 
 // publisherBody authenticates the caller before it reads the body, so that strangers can't fill the node's memory.
 func (x *exchange) publisherBody(limit int) ([]byte, error) {
-	if err := x.Backend.Precheck(x.caller(), api.Messages_Send_FullMethodName, &api.SendRequest{}); err != nil {
+	ctx := x.context()
+	if err := x.authenticate(ctx, service.Send); err != nil {
+		return nil, err
+	}
+	if err := service.Send.Precheck(ctx, x.session); err != nil {
 		return nil, err
 	}
 	return x.body(limit)
@@ -127,7 +132,7 @@ func (x *exchange) body(limit int) ([]byte, error) {
 			return nil, invalid("read the body: %v", err)
 		}
 	}
-	return nil, api.TooLarge(fmt.Sprintf("the body is too large: at most %s are allowed", message.Size(limit)), limit)
+	return nil, service.TooLarge(fmt.Sprintf("the body is too large: at most %s are allowed", message.Size(limit)), limit)
 }
 
 // send publishes the messages. An atomic request has one outcome, which determines the HTTP status. For any other request, the
@@ -144,7 +149,7 @@ func (x *exchange) send(q *api.SendRequest) (err error) {
 			return err
 		}
 	}
-	answer, err := unary[api.SendResponse](x, api.Messages_Send_FullMethodName, q)
+	answer, err := unary(x, service.Send, q)
 	if err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/topic"
+	"chorale/node/service"
 
 	"google.golang.org/protobuf/proto"
 )
@@ -20,7 +21,7 @@ func (x *exchange) latest() error {
 	if err != nil {
 		return err
 	}
-	m, err := unary[api.Delivery](x, api.Messages_GetLatest_FullMethodName, &api.GetLatestRequest{Topic: x.name, Text: true, AllowStale: stale})
+	m, err := unary(x, service.GetLatest, &api.GetLatestRequest{Topic: x.name, Text: true, AllowStale: stale})
 	if err != nil {
 		return err
 	}
@@ -28,7 +29,7 @@ func (x *exchange) latest() error {
 }
 
 func (x *exchange) producer() error {
-	return x.replyObject(unary[api.GetProducerResponse](x, api.Messages_GetLastNumber_FullMethodName, &api.GetLastNumberRequest{Producer: x.name}))
+	return x.replyObject(unary(x, service.GetLastNumber, &api.GetLastNumberRequest{Producer: x.name}))
 }
 
 func (x *exchange) openProducer() error {
@@ -37,11 +38,11 @@ func (x *exchange) openProducer() error {
 		return err
 	}
 	q := &api.OpenInstanceRequest{Producer: x.name, Instance: instance}
-	return x.replyObject(unary[api.GetProducerResponse](x, api.Messages_OpenInstance_FullMethodName, q))
+	return x.replyObject(unary(x, service.OpenInstance, q))
 }
 
 func (x *exchange) status() error {
-	return x.replyObject(unary[api.GetStatusResponse](x, api.Stream_GetStatus_FullMethodName, &api.GetStatusRequest{}))
+	return x.replyObject(unary(x, service.GetStatus, &api.GetStatusRequest{}))
 }
 
 func (x *exchange) explain() error {
@@ -53,7 +54,7 @@ func (x *exchange) explain() error {
 		return invalid("from = latest can't be explained: use first, tip, a seq or a time")
 	}
 	all := &api.ExplainResponse{}
-	return x.replyObject(all, stream(x, api.Stream_Explain_FullMethodName, q.Subscription(), func(r *api.ExplainResponse) bool {
+	return x.replyObject(all, stream(x, service.Explain, q.Subscription(), func(r *api.ExplainResponse) bool {
 		proto.Merge(all, r)
 		return true
 	}))
@@ -88,7 +89,7 @@ func (x *exchange) topics() error {
 	}
 	size, after, sums := int(cmp.Or(limit, defaultPage)), x.query.Get("after"), map[string]topicSum{}
 	q := &api.ListTopicsRequest{Filters: x.query["filter"]}
-	err := stream(x, api.Stream_ListTopics_FullMethodName, q, func(r *api.ListTopicsResponse) bool {
+	err := stream(x, service.ListTopics, q, func(r *api.ListTopicsResponse) bool {
 		for _, t := range r.Topics {
 			if name := topic.Head(t.Name, int(cmp.Or(depth, topic.MaxLevels))); name > after {
 				s := sums[name]

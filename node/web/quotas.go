@@ -1,6 +1,9 @@
 package web
 
-import "chorale/api"
+import (
+	"chorale/api"
+	"chorale/node/service"
+)
 
 // quotaScope lists the parameters that say whose quota is meant. quotaLimits lists those that set its limits.
 var (
@@ -9,7 +12,7 @@ var (
 )
 
 func (x *exchange) quotas() error {
-	return x.replyObject(unary[api.ListQuotasResponse](x, api.Admin_ListQuotas_FullMethodName, &api.ListQuotasRequest{}))
+	return x.replyObject(unary(x, service.ListQuotas, &api.ListQuotasRequest{}))
 }
 
 // emptyQuota returns a quota with the scope of the request, and without limits.
@@ -48,7 +51,7 @@ func (x *exchange) setQuota() error {
 	if !named {
 		return invalid("the request has no limit: add one, such as stored_bytes")
 	}
-	return x.done(unary[api.SetQuotaResponse](x, api.Admin_SetQuota_FullMethodName, q))
+	return x.done(unary(x, service.SetQuota, q))
 }
 
 func (x *exchange) deleteQuota() error {
@@ -56,5 +59,5 @@ func (x *exchange) deleteQuota() error {
 	if err != nil {
 		return err
 	}
-	return x.done(unary[api.SetQuotaResponse](x, api.Admin_SetQuota_FullMethodName, q))
+	return x.done(unary(x, service.SetQuota, q))
 }

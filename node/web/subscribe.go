@@ -13,6 +13,7 @@ import (
 	"chorale/api"
 	"chorale/internal/verify"
 	"chorale/node/compression"
+	"chorale/node/service"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
@@ -64,7 +65,7 @@ func (x *exchange) subscribe() error {
 		}
 		q.Start = &api.ReadRequest_Position{Position: f.id}
 	}
-	return f.finish(stream(x, api.Messages_Read_FullMethodName, q, f.take))
+	return f.finish(stream(x, service.Read, q, f.take))
 }
 
 // compressor returns nil unless the client asks for compression. Accept-Encoding alone isn't enough, because browsers

@@ -1,14 +1,12 @@
-// Package web serves the HTTP API under /v1. It translates each request into a call of the gRPC API, so both APIs have the same
-// rights and quotas. docs/http.md and openapi.json describe the API.
+// Package web is the HTTP adapter of a node. It translates each request under /v1 into a call of package service, which
+// checks rights and quotas. docs/http.md and openapi.json describe the API. It also serves health checks and metrics.
 package web
 
 import (
 	"context"
 	_ "embed"
 	"fmt"
-	"net"
 	"net/http"
-	"net/netip"
 	"net/url"
 	"path"
 	"regexp"
@@ -17,13 +15,8 @@ import (
 	"strings"
 	"time"
 
-	"chorale/api"
+	"chorale/node/service"
 	"chorale/node/service/quota"
-
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/peer"
-	"google.golang.org/protobuf/proto"
 )
 
 const (
@@ -35,16 +28,15 @@ const (
 //go:embed openapi.json
 var openAPI []byte
 
-// Backend runs gRPC calls in this process. See rpc.Server for the methods.
-type Backend interface {
-	Call(ctx context.Context, method string, q proto.Message, take func(any) error) error
-	Precheck(ctx context.Context, method string, q proto.Message) error
+// Authenticator opens sessions. It is a *service.Service, except in tests.
+type Authenticator interface {
+	Authenticate(context.Context, service.Credentials, service.Call) (*service.Session, error)
 }
 
 // Handler serves the HTTP API.
 type Handler struct {
-	Backend Backend
-	// Next serves all paths outside /v1. The context of its requests has the caller's credentials, as in a gRPC call.
+	Service Authenticator
+	// Next serves all paths outside /v1.
 	Next http.Handler
 	Site
 	// Address is the advertised host:port of the listener.
@@ -94,10 +86,11 @@ var routes = []route{
 // exchange is a request and its response.
 type exchange struct {
 	*Handler
-	w     http.ResponseWriter
-	r     *http.Request
-	name  string // the part of the path that matches the route's {name}
-	query url.Values
+	w       http.ResponseWriter
+	r       *http.Request
+	name    string // the part of the path that matches the route's {name}
+	query   url.Values
+	session *service.Session // nil until the first call
 }
 
 // ServeHTTP implements http.Handler. It doesn't use http.ServeMux, which would redirect the topic a/../b to the topic b.
@@ -114,7 +107,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	inAPI := strings.HasPrefix(r.URL.Path, "/v1/") || strings.HasPrefix(path.Clean(r.URL.EscapedPath())+"/", "/v1/")
 	probe := r.URL.Path == "/healthz" || r.URL.Path == "/readyz" // load balancers send any Host header
 	if !inAPI && (probe || !x.foreignHost()) {                   // dispatch refuses a foreign host
-		h.Next.ServeHTTP(w, r.WithContext(x.caller()))
+		h.Next.ServeHTTP(w, r)
 		return
 	}
 	w.Header().Set("X-Content-Type-Options", "nosniff")
@@ -211,47 +204,57 @@ func parseNumber(key, text string, low, high uint64) (uint64, error) {
 	return 0, invalid("%s = %.40q: want %s", key, text, want)
 }
 
-// caller returns a context with the caller's credentials. No other HTTP header becomes gRPC metadata, because nodes trust
-// certain metadata keys.
-func (x *exchange) caller() context.Context {
-	authorization := slices.DeleteFunc(slices.Clone(x.r.Header.Values("Authorization")), forProxy)
-	if cookie, err := x.r.Cookie(cookieName); err == nil && len(authorization) == 0 {
+// credentialsOf returns what a request says about its caller. It never sets the fields for calls between nodes.
+func credentialsOf(r *http.Request) service.Credentials {
+	authorization := slices.DeleteFunc(slices.Clone(r.Header.Values("Authorization")), forProxy)
+	if cookie, err := r.Cookie(cookieName); err == nil && len(authorization) == 0 {
 		authorization = []string{"Bearer " + cookie.Value}
 	}
-	return x.callerWith(authorization...)
+	return service.Credentials{Authorization: strings.Join(authorization, ","), TLS: r.TLS, Address: r.RemoteAddr}
 }
 
-func (x *exchange) callerWith(authorization ...string) context.Context {
-	address, _ := netip.ParseAddrPort(x.r.RemoteAddr)
-	p := &peer.Peer{Addr: net.TCPAddrFromAddrPort(address)}
-	if x.r.TLS != nil {
-		p.AuthInfo = credentials.TLSInfo{State: *x.r.TLS, CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}}
+// authenticate sets x.session, unless an earlier call of the request has done that.
+func (x *exchange) authenticate(ctx context.Context, call service.Call) (err error) {
+	if x.session == nil {
+		x.session, err = x.Service.Authenticate(ctx, credentialsOf(x.r), call)
 	}
-	md := metadata.MD{}
-	md.Set(api.AuthorizationKey, authorization...)
-	ctx := x.r.Context()
+	return err
+}
+
+// context returns the context for a call.
+func (x *exchange) context() context.Context {
 	if slices.ContainsFunc(x.r.Header.Values("Prefer"), noWait.MatchString) {
-		ctx = quota.WithShortHold(ctx)
+		return quota.WithShortHold(x.r.Context())
 	}
-	return metadata.NewIncomingContext(peer.NewContext(ctx, p), md)
+	return x.r.Context()
 }
 
 // noWait matches a Prefer header (RFC 7240) of a client that waits for quotas on its own side.
 var noWait = regexp.MustCompile(`(?i)(^|,)\s*wait\s*=\s*0\s*($|[,;])`)
 
-// unary calls a method that has one response.
-func unary[R any](x *exchange, method string, q proto.Message) (out *R, err error) {
-	ctx, cancel := context.WithTimeout(x.caller(), callLimit)
+// unary makes a call that has one response.
+func unary[Q, R any](x *exchange, call *service.Unary[Q, R], q *Q) (*R, error) {
+	ctx, cancel := context.WithTimeout(x.context(), callLimit)
 	defer cancel()
-	err = x.Backend.Call(ctx, method, q, func(m any) error { out = m.(*R); return nil })
-	return out, err
+	if err := x.authenticate(ctx, call); err != nil {
+		return nil, err
+	}
+	return call.Do(ctx, x.session, q)
 }
 
-// stream calls a method and passes each response to take, until take returns false.
-func stream[R any](x *exchange, method string, q proto.Message, take func(*R) bool) error {
+// stream makes a call and passes each response to take, until take returns false.
+func stream[Q, R any](x *exchange, call *service.Streaming[Q, R], q *Q, take func(*R) bool) error {
+	ctx := x.context()
+	if err := x.authenticate(ctx, call); err != nil {
+		return err
+	}
 	more := true
-	err := x.Backend.Call(x.caller(), method, q, func(m any) error {
-		if more = take(m.(*R)); !more {
+	err := call.Do(ctx, x.session, q, func(response *R) error {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		more = take(response)
+		if !more {
 			return context.Canceled
 		}
 		return nil

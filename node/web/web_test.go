@@ -16,16 +16,8 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/internal/retention"
 	"chorale/internal/verify"
-	"chorale/raftfsm"
-
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/peer"
-	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
+	"chorale/node/service"
 )
 
 const sse = "Accept: " + sseType
@@ -194,14 +186,11 @@ func TestRead(t *testing.T) {
 }
 
 func TestExpired(t *testing.T) {
-	node := newNode(t)
-	s := newSite(t, node, false)
+	s := newSite(t, newNode(t), false)
 	s.want(`POST /v1/messages {"topic":"a/x"}{"topic":"b"}{"topic":"a/y"}`, "201")
-	err := node.Replica.SetRules(t.Context(), raftfsm.SetRules{Rules: []retention.Rule{{Filter: "a/**", Age: 1}}})
-	must(t, err)
+	s.want("POST /v1/retention?filter=a/**&age=1ns", "204")
 	until(t, "a/y expires", func() bool { return strings.Contains(s.want("GET /v1/latest/a/y", ""), "NO_MESSAGE") })
-	err = node.Replica.SetRules(t.Context(), raftfsm.SetRules{Rules: []retention.Rule{{Filter: "a/**"}}})
-	must(t, err)
+	s.want("DELETE /v1/retention?filter=a/**", "204")
 	s.want("POST /v1/messages/a/x", "201")
 	const get = "GET /v1/messages?filter=**&until=tip"
 	if body := s.want(get, `200..."seq":2..."seq":4..."end"`); strings.Contains(body, "expired") {
@@ -252,28 +241,29 @@ func TestEventIDIsAPosition(t *testing.T) {
 	s.want(latest+"&limit=1", `200..."message","seq":5`, sse, "Last-Event-ID: "+id)
 }
 
-// gate is a Backend that fails all calls with the result of a function.
-type gate func(context.Context) error
+// gate is an Authenticator that refuses all callers with the result of a function.
+type gate func(service.Credentials) error
 
-func (g gate) Call(ctx context.Context, _ string, _ proto.Message, _ func(any) error) error {
-	return g(ctx)
+func (g gate) Authenticate(_ context.Context, c service.Credentials, _ service.Call) (*service.Session, error) {
+	return nil, g(c)
 }
-func (g gate) Precheck(ctx context.Context, _ string, _ proto.Message) error { return g(ctx) }
+
+func refusal(kind service.Kind, message string) error {
+	return &service.Error{Kind: kind, Message: message}
+}
 
 func TestCredentials(t *testing.T) {
-	s := newSite(t, gate(func(ctx context.Context) error {
-		md, _ := metadata.FromIncomingContext(ctx)
-		p, _ := peer.FromContext(ctx)
-		if !p.AuthInfo.(credentials.TLSInfo).State.HandshakeComplete || !strings.HasPrefix(p.Addr.String(), "127.") {
-			t.Errorf("wrong peer: %v", p)
+	s := newSite(t, gate(func(c service.Credentials) error {
+		if !c.TLS.HandshakeComplete || !strings.HasPrefix(c.Address, "127.") || c.Forwarded || c.OnBehalf != nil {
+			t.Errorf("wrong credentials: %+v", c)
 		}
-		switch fmt.Sprint(map[string][]string(md)) {
-		case "map[authorization:[Bearer weak]]":
-			return status.Error(codes.PermissionDenied, "no")
-		case "map[authorization:[Bearer noisy]]":
-			return status.Error(codes.ResourceExhausted, "no")
+		switch c.Authorization {
+		case "Bearer weak":
+			return refusal(service.Denied, "no")
+		case "Bearer noisy":
+			return refusal(service.Exhausted, "no")
 		}
-		return status.Error(codes.Unauthenticated, "no")
+		return refusal(service.Unauthenticated, "no")
 	}), true)
 	for _, request := range []string{
 		"POST /v1/messages/a", "POST /v1/messages", "GET /v1/messages?filter=a", "GET /v1/latest/a", "GET /v1/producers/p",
@@ -291,7 +281,7 @@ func TestCredentials(t *testing.T) {
 }
 
 func TestBodyOfStrangerIsNotRead(t *testing.T) {
-	h := &Handler{Backend: gate(func(context.Context) error { return status.Error(codes.Unauthenticated, "no") })}
+	h := &Handler{Service: gate(func(service.Credentials) error { return refusal(service.Unauthenticated, "no") })}
 	for _, path := range []string{"/v1/messages", "/v1/messages/a"} {
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequest("POST", path, iotest.ErrReader(errors.New("it was read"))))
@@ -353,7 +343,7 @@ func FuzzRequest(f *testing.F) {
 		parts := append(strings.SplitN(request, " ", 3), "")
 		f.Add(parts[0], strings.TrimPrefix(parts[1], "/v1/"), sse+"\nChorale-Producer: p\nChorale-Number: 1", parts[2])
 	}
-	h := &Handler{Backend: newNode(f), Next: http.NotFoundHandler(), Now: time.Now}
+	h := &Handler{Service: newNode(f), Next: http.NotFoundHandler(), Now: time.Now}
 	f.Fuzz(func(t *testing.T, method, target, headers, body string) {
 		text := fmt.Sprintf("%s /v1/%s HTTP/1.1\nContent-Length: %d\n%s\n\n%s", strings.ToUpper(method), target, len(body), headers, body)
 		q, err := http.ReadRequest(bufio.NewReader(strings.NewReader(text)))

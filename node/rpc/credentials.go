@@ -1,0 +1,83 @@
+package rpc
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"strconv"
+	"strings"
+
+	"chorale/api"
+	"chorale/internal/access"
+	"chorale/node/service"
+	"chorale/node/transport/handshake"
+
+	"github.com/hashicorp/raft"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+)
+
+// onBehalfKey is the metadata key that names the caller's token in a forwarded call. Its value is ID:HASH.
+const onBehalfKey = "chorale-on-behalf"
+
+// authenticate opens a session with the metadata and the connection of a call.
+func (s *Server) authenticate(ctx context.Context, call service.Call) (*service.Session, error) {
+	c := service.Credentials{
+		Authorization: header(ctx, api.AuthorizationKey),
+		Clusters:      metadata.ValueFromIncomingContext(ctx, api.ClusterKey),
+		Forwarded:     header(ctx, api.ForwardedKey) != "",
+	}
+	if p, ok := peer.FromContext(ctx); ok {
+		c.Address = p.Addr.String()
+		if info, ok := p.AuthInfo.(credentials.TLSInfo); ok {
+			c.TLS = &info.State
+		}
+	}
+	if value := header(ctx, onBehalfKey); value != "" {
+		c.OnBehalf = parseOnBehalf(value)
+	}
+	if handshake.HasHello(ctx) {
+		c.CheckHello = func() error { return fromStatus(s.self.CheckCall(ctx)) }
+	}
+	return s.service.Authenticate(ctx, c, call)
+}
+
+// header returns a metadata value of the call, or "".
+func header(ctx context.Context, key string) string {
+	return strings.Join(metadata.ValueFromIncomingContext(ctx, key), ",")
+}
+
+// parseOnBehalf returns a credential that no token has if the value is malformed. Ignoring the value would give the call
+// the rights of the node.
+func parseOnBehalf(value string) *access.Credential {
+	number, hash, _ := strings.Cut(value, ":")
+	id, err := strconv.ParseUint(number, 10, 64)
+	if err != nil {
+		id = math.MaxUint64
+	}
+	return &access.Credential{ID: access.ID(id), Hash: hash}
+}
+
+// Forwarder returns a service.Forward that uses gRPC. The function invoke calls a method at another node, and marks the
+// call as forwarded; see peers.Peers.Forward.
+func Forwarder(
+	invoke func(ctx context.Context, to raft.ServerID, method string, request, answer any) error,
+) service.Forward {
+	methods := map[string]string{}
+	for _, generated := range services {
+		for _, m := range generated.Methods {
+			methods[m.MethodName] = fullName(generated, m.MethodName)
+		}
+	}
+	return func(ctx context.Context, to raft.ServerID, as *access.Token, call string, request, answer any) error {
+		if as != access.Root {
+			ctx = metadata.AppendToOutgoingContext(ctx, onBehalfKey, fmt.Sprintf("%d:%s", as.ID, as.Hash))
+		}
+		err := invoke(ctx, to, methods[call], request, answer)
+		if !api.Repeatable(methods[call]) {
+			err = api.Once(err)
+		}
+		return fromStatus(err)
+	}
+}

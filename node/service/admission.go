@@ -1,0 +1,197 @@
+package service
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"time"
+	"unsafe"
+
+	"chorale/api"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/internal/topic"
+	"chorale/node/budget"
+	"chorale/node/replica"
+	"chorale/node/service/quota"
+	"chorale/raftfsm"
+
+	"google.golang.org/protobuf/proto"
+)
+
+// This file admits work. Admission is the check of what a call asks for: of its topics against the caller's rights,
+// and of its size against the quotas. Whether the caller may make the call at all is decided earlier, by its rule.
+
+// adminQuota limits the rate and size of calls by subtree administrators. Each call adds to the audit log or
+// keeps the leader busy.
+var adminQuota = access.Quota{Messages: 20, Bytes: 8 << 10}
+
+// A call that scans all topics uses more of adminQuota: it counts as one extra call for every topicsPerCall topics.
+const topicsPerCall = 20_000
+
+// admitAdmin waits for adminQuota. Each level of a team's token tree has its own quota. Otherwise a token could use up the
+// quota that its parent needs to revoke it.
+func (s *Session) admitAdmin(ctx context.Context, r *rule, request any) error {
+	if r.audience != admins || s.token.Operator() || s.node {
+		return nil
+	}
+	calls := 1
+	if q, _ := request.(*api.Quota); q.GetTopics() > 0 { // every node will count the topics again
+		calls += int(s.replica.Status().Topics / topicsPerCall)
+	}
+	p := s.policy()
+	team := access.Scope{Token: fmt.Sprintf("%s (administration at depth %d)", p.Team(s.token).Name, p.Depth(s.token))}
+	m, _ := request.(proto.Message) // a stream has no request yet
+	costs := publishCosts(nil, access.Limit{Scope: team, Quota: adminQuota}, calls, proto.Size(m))
+	err := s.meter.Admit(ctx, costs)
+	if refusal, ok := errors.AsType[*quota.Throttled](err); ok {
+		refusal.Text = "your team makes too many administrative calls: try again later"
+	}
+	return err
+}
+
+// admitBatch checks that the caller may publish a batch, and waits for its quotas. It changes the batch's producer; see
+// Session.producer. Set splittable if the caller can split a batch that is too large for a quota.
+func (s *Session) admitBatch(ctx context.Context, batch []byte, splittable bool) error {
+	p := s.policy()
+	if s.token == access.Root && !p.HasSubtreeLimits() {
+		return nil
+	}
+	if why := s.options.NotReady(); why != "" { // this node may have missed a revocation
+		return fmt.Errorf("%w: this node is not ready: %s", replica.ErrUnavailable, why)
+	}
+	b, err := message.ReadBatch(batch)
+	if err != nil {
+		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+	}
+	for _, name := range b.Topics {
+		if err := s.token.CheckPublish(borrow(name)); err != nil {
+			return err
+		}
+	}
+	costs := subtreeCosts(p, b)
+	for _, l := range p.TokenLimits(s.token.ID) {
+		costs = publishCosts(costs, l, b.Count, len(batch))
+	}
+	if splittable && message.Record(b.Records).UnitLeft() < b.Count {
+		if err := quota.CheckSize(costs); err != nil {
+			return err
+		}
+	}
+	if err := s.meter.Admit(ctx, costs); err != nil {
+		return err
+	}
+	if id, team := s.producer(b.Producer), uint64(p.Team(s.token).ID); id != b.Producer || team != b.Team {
+		message.SetProducer(batch, id, team)
+	}
+	return s.checkValid()
+}
+
+// awaitShare waits until the caller's team may submit a batch; see package share. The result calls done, and makes room for the
+// team's next batches.
+func (s *Session) awaitShare(ctx context.Context, bytes int, done onResult) (onResult, error) {
+	if !s.options.FairShare {
+		return done, nil
+	}
+	release, waited, err := s.replica.Share().Admit(ctx, s.policy().Team(s.token).ID, bytes)
+	s.metrics.shareWait.Add(waited.Seconds())
+	if err != nil {
+		return nil, fmt.Errorf("%w: the call ended while the batch waited for its team's turn: %w", replica.ErrUnavailable, err)
+	}
+	return func(outcomes []raftfsm.Outcome, err error) {
+		release()
+		done(outcomes, err)
+	}, nil
+}
+
+// borrow returns a string that shares its memory with b. The caller must not keep it.
+func borrow(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
+
+// producer returns the ID under which the cluster knows one of the caller's producers. Each token has its own IDs.
+// Otherwise a client could publish with the producer ID and numbers of another team. That team's messages would then be dropped
+// as retries.
+func (s *Session) producer(id message.ProducerID) message.ProducerID {
+	if s.token == access.Root || id == (message.ProducerID{}) {
+		return id
+	}
+	sum := sha256.Sum256(fmt.Append(id[:], s.token.ID))
+	return message.ProducerID(sum[:])
+}
+
+// publishCosts appends what a publish uses of a quota.
+func publishCosts(costs []quota.Cost, l access.Limit, messages, bytes int) []quota.Cost {
+	return append(costs,
+		quota.Cost{Limit: l, Rate: quota.Messages, Amount: int64(messages)},
+		quota.Cost{Limit: l, Rate: quota.Bytes, Amount: int64(bytes)})
+}
+
+// subtreeCosts returns what a batch uses of the quotas of subtrees.
+func subtreeCosts(p *access.Policy, b message.Batch) (costs []quota.Cost) {
+	if !p.HasSubtreeLimits() {
+		return nil
+	}
+	type volume struct{ messages, bytes int }
+	topics, subtrees := make([]volume, len(b.Topics)), map[access.Limit]volume{}
+	for r := range message.Records(b.Records) {
+		topics[r.Topic()].messages++
+		topics[r.Topic()].bytes += message.Stride(len(r))
+	}
+	for i, v := range topics {
+		for l := range p.SubtreeLimits(topic.Head(borrow(b.Topics[i]), topic.MaxLevels)) {
+			sum := subtrees[l]
+			subtrees[l] = volume{sum.messages + v.messages, sum.bytes + v.bytes + len(b.Topics[i])}
+		}
+	}
+	for l, v := range subtrees {
+		costs = publishCosts(costs, l, v.messages, v.bytes)
+	}
+	return costs
+}
+
+// admitRead checks that the caller may read what the filters match, and counts the read as a subscription. Call release on
+// the result when the read ends. The read then counts until its responses are sent.
+func (s *Session) admitRead(ctx context.Context, filters []string) (*allowance, error) {
+	if err := s.checkFilters(ctx, filters); err != nil {
+		return nil, err
+	}
+	a, call := &allowance{session: s, token: s.token, filters: filters}, budget.From(ctx)
+	call.Keep(nil) // a call that makes several reads counts as one
+	release, err := s.meter.Open(a.currentLimits())
+	if err != nil {
+		return nil, err
+	}
+	// After a revocation, a client that doesn't read can still block the handler. So stop counting the read when ctx ends.
+	stop := context.AfterFunc(ctx, release)
+	a.release = func() {
+		if stop() {
+			call.Keep(release)
+		}
+	}
+	return a, nil
+}
+
+// checkFilters checks the syntax of filters and the caller's rights, without building their set. It first waits until the
+// caller's team can pay for a large set, and then counts the memory that the set will take.
+func (s *Session) checkFilters(ctx context.Context, filters []string) error {
+	token, call := s.token, budget.From(ctx)
+	if err := topic.CheckFilters(filters[:min(1, len(filters))]...); err != nil {
+		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+	}
+	if err := token.CheckSubscribe(filters[0]); err != nil { // most refusals need no wait
+		return err
+	}
+	levels := topic.CountLevels(filters...)
+	if levels > freeLevels {
+		if err := awaitWork(ctx, time.Duration(levels)*levelCost); err != nil {
+			return err
+		}
+	}
+	if err := topic.CheckFilters(filters...); err != nil {
+		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+	}
+	if err := token.CheckSubscribe(filters[1:]...); err != nil {
+		return err
+	}
+	return call.Hold(int64(len(filters)*filterBytes + levels*levelBytes))
+}

@@ -1,0 +1,241 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/node/monitor/traces"
+	"chorale/node/replica"
+	"chorale/node/service/quota"
+	"chorale/node/service/servicetest"
+	"chorale/segments"
+)
+
+// TestSpansNeedRights sees spans by making their queue overflow.
+func TestSpansNeedRights(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	spans := traces.New("http://unused", "solo", "test", r.service.log)
+	r.service.options.Traces = spans
+	parent := message.Header{Key: "traceparent", Value: []byte("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01")}
+	var b message.Builder
+	for range 5000 {
+		b.Add(0, message.Entry{Topic: "a", Draft: message.Draft{Headers: []message.Header{parent}}})
+	}
+	for _, c := range []struct{ team, want string }{{"b", "DENIED false"}, {"a", "STORED true"}} {
+		outcome := r.outcomes(r.token(r.root, c.team, adminOf(c.team)), b.Encode(nil, message.ProducerID{}))
+		if got := fmt.Sprint(outcome, " ", spans.Dropped() > 0); got != c.want {
+			t.Errorf("team %s: got %s, want %s", c.team, got, c.want)
+		}
+	}
+}
+
+// TestQuotas uses rates that are so low that a debt outlasts the test.
+func TestQuotas(t *testing.T) {
+	t.Parallel()
+	for name, q := range map[string]*api.Quota{
+		"token":   {Token: "team", MessagesPerSecond: 1},
+		"subtree": {Subtree: "a/**", BytesPerSecond: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := newRig(t, true)
+			root := r.root
+			noisy := r.token(r.token(root, "team", adminOf("a/**")), "noisy", adminOf("a/**"))
+			quiet := r.token(root, "quiet", adminOf("b/**"))
+			q.ReadBytesPerSecond, q.Subscriptions = 1, 1
+			must(SetQuota.Do(t.Context(), root, q))
+
+			many := servicetest.Batch("x", slices.Repeat([]string{"a/x"}, 1000)...)
+			var b message.Builder
+			b.Add(0, slices.Repeat([]message.Entry{{Topic: "a/x"}}, 1000)...)
+			atomic := b.Encode(nil, message.ProducerID{}) // can't be split, so it passes and leaves a debt
+			got := fmt.Sprintln(r.outcomes(noisy, many), r.outcomes(noisy, atomic), r.outcomes(noisy, atomic), r.outcomes(quiet, servicetest.Batch("x", "b")))
+			if got != "THROTTLED STORED THROTTLED STORED\n" {
+				t.Errorf("publishing: %s", got)
+			}
+			request := &api.SubscribeRequest{Filters: []string{"a/x"}, UntilTip: true, MaxBatchBytes: minBatchBytes}
+			stream := open(r, Subscribe, noisy, request)
+			for i, want := range []bool{false, true, false} { // opened, messages, and a sign of life
+				if got := must(stream.Recv()); len(got.RecordBytes()) > 0 != want || strings.Contains(got.Throttled, "bytes read") != (i == 2) {
+					t.Fatalf("response %d has %d bytes of messages, and says %q", i, len(got.RecordBytes()), got.Throttled)
+				}
+			}
+			if err := finalError(open(r, Subscribe, noisy, request)); kindOf(err) != Exhausted {
+				t.Errorf("a second subscription: %v", err)
+			}
+			if err := finalError(open(r, Subscribe, root, &api.SubscribeRequest{Filters: []string{"**"}, UntilTip: true})); err != io.EOF {
+				t.Errorf("a reader of everything: %v", err)
+			}
+			q.Subscriptions = 9
+			must(SetQuota.Do(t.Context(), root, q))
+			listing := finalError(open(r, ListTopics, noisy, &api.ListTopicsRequest{Filters: []string{"a/**"}}))
+			_, lookup := GetLatest.Do(t.Context(), noisy, &api.GetLatestRequest{Topic: "a/x"})
+			if !namesWait(listing) || !namesWait(lookup) {
+				t.Errorf("a listing got %v, and a lookup %v; want the time to wait", listing, lookup)
+			}
+			q.ReadBytesPerSecond, q.Subscriptions, q.Remove = 0, 1, []string{"read_bytes_per_second"}
+			must(SetQuota.Do(t.Context(), root, q))
+			if first, next := finalError(stream), finalError(open(r, Subscribe, noisy, request)); first != io.EOF || next != io.EOF {
+				t.Errorf("without the limit on reads: %v, then %v", first, next)
+			}
+		})
+	}
+}
+
+// namesWait reports whether an error says when to try again.
+func namesWait(err error) bool {
+	e, ok := errors.AsType[*Error](err)
+	return ok && e.Details[api.RetryAfterKey] != ""
+}
+
+// TestReadQuotaCountsUnsentBytes reads a few small messages that lie between many others.
+func TestReadQuotaCountsUnsentBytes(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	for range 40 { // more than the tip holds
+		r.Publish(strings.Repeat("x", 1000), slices.Repeat([]string{"a/b/large"}, 64)...)
+		r.Publish("x", "a/b/small")
+	}
+	sub := must(r.Subscribe(t.Context(), replica.SubscribeRequest{Filters: []string{"a/b/small"}, UntilTip: true}))
+	defer sub.Close()
+	var sent []byte
+	for err := error(nil); err == nil; {
+		sent, _, err = sub.Next(t.Context(), sent, defaultBatchBytes)
+	}
+	if len(sent) == 0 || sub.BytesExamined() <= int64(len(sent)) {
+		t.Errorf("%d bytes were sent, and %d counted", len(sent), sub.BytesExamined())
+	}
+}
+
+// TestReadQuotaComesFirst checks the reads that search before they send anything. Their work must wait for the quota, and
+// count. Otherwise a client could repeat them at any rate, and cancel each one afterwards.
+func TestReadQuotaComesFirst(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	for range 40 { // a file has several times
+		r.Publish(strings.Repeat("x", 1000), slices.Repeat([]string{"a/x"}, 8)...)
+	}
+	last := r.End()
+	r.Until("there are files", func() bool { return len(r.Files()) > 1 })
+	limited := func(name string) (*Session, func() bool) {
+		caller := r.token(r.root, name, adminOf("a/**"))
+		must(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: name, ReadBytesPerSecond: 1}))
+		limit := access.Limit{Scope: access.Scope{Token: name}, Quota: access.Quota{ReadBytes: 1}}
+		return caller, func() bool {
+			return r.service.meter.Take(t.Context(), 0, []quota.Cost{{Limit: limit, Rate: quota.ReadBytes}}) != nil
+		}
+	}
+
+	caller, _ := limited("explain")
+	q := &api.SubscribeRequest{Filters: []string{"a/x"}, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: last - 1}}
+	for i, want := range []int{1, 0} {
+		if got := must(open(r, Explain, caller, q).Recv()); len(got.Parts) != want {
+			t.Errorf("explanation %d begins with %d parts, want %d", i, len(got.Parts), want)
+		}
+	}
+
+	caller, inDebt := limited("time")
+	q = &api.SubscribeRequest{Filters: []string{"a/none"}, Start: &api.SubscribeRequest_FromTime{FromTime: r.Files()[0].LastTime}}
+	allowed := must(caller.admitRead(t.Context(), q.Filters))
+	defer allowed.release()
+	must(caller.openSubscription(t.Context(), q, allowed, segments.Owner{})).Close()
+	if !inDebt() {
+		t.Error("the search for a time was free")
+	}
+}
+
+func TestDelegatedRetention(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	root := r.root
+	team := r.token(root, "team", adminOf("a/b/**"))
+	set := func(caller *Session, filter string, bytes uint64) Kind {
+		_, err := SetRetention.Do(t.Context(), caller, &api.SetRetentionRequest{Policy: &api.RetentionPolicy{Filter: filter, MaxBytes: bytes}})
+		return kindOf(err)
+	}
+	var all sync.WaitGroup // concurrent changes of different filters don't conflict
+	for caller, filters := range map[*Session][]string{root: {"a/**", "a/b/**", "secret/**"}, team: {"a/b/c", "a/b/d"}} {
+		for _, f := range filters {
+			all.Go(func() {
+				if got := set(caller, f, 1<<30); got != "" {
+					t.Errorf("setting %s: %v", f, got)
+				}
+			})
+		}
+	}
+	all.Wait()
+	for i, c := range []struct {
+		filter string
+		want   Kind
+	}{
+		{"a/b/d", ""},
+		{"a/b/d", ""}, // a retry after a lost answer
+		{"a/b/**", Denied},
+		{"secret/**", Denied},
+		{"secret/none", Denied},
+		{"**", Denied},
+		{"", Invalid},
+	} {
+		if got := set(team, c.filter, 0); got != c.want {
+			t.Errorf("removal %d, of %s: got %v, want %v", i, c.filter, got, c.want)
+		}
+	}
+	for caller, want := range map[*Session]string{team: "[a/** a/b/** a/b/c]", root: "[a/** a/b/** a/b/c secret/**]"} {
+		var got []string
+		for _, rule := range must(GetRetention.Do(t.Context(), caller, &api.GetRetentionRequest{})).Policies {
+			got = append(got, rule.Filter)
+		}
+		if fmt.Sprint(got) != want {
+			t.Errorf("got rules %v, want %s", got, want)
+		}
+	}
+}
+
+func TestSpacing(t *testing.T) {
+	for quota, want := range map[uint64]time.Duration{0: 0, 1: maxSpacing, 100_000_000: time.Millisecond, math.MaxUint64: 0} {
+		if got := spacing(200_000, quota); got != want {
+			t.Errorf("200 kB with a quota of %d: got %v, want %v", quota, got, want)
+		}
+	}
+}
+
+// TestSearchesUseReadQuota checks that a preview uses up the quota, and that the search for the last messages then waits for it.
+func TestSearchesUseReadQuota(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	team := r.token(r.root, "team", adminOf("a/**"))
+	must(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: "team", ReadBytesPerSecond: 1}))
+	r.Publish(strings.Repeat("x", 10_000), "a/x")
+	must(PreviewRetention.Do(t.Context(), team, &api.PreviewRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a/**", KeepLast: 1}}))
+	last := &api.SubscribeRequest{Filters: []string{"a/**"}, Start: &api.SubscribeRequest_FromLast{FromLast: 1}}
+	if _, err := open(r, Subscribe, team, last).Recv(); kindOf(err) != Exhausted {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestPreviewsTakeTurns(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	q := &api.PreviewRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a/**", KeepLast: 1}}
+	must(PreviewRetention.Do(t.Context(), r.root, q))
+	if !r.service.previewing.slots.TryAcquire(1) {
+		t.Fatal("the first preview hasn't ended its turn")
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+	defer cancel()
+	if _, err := PreviewRetention.Do(ctx, r.root, q); err == nil {
+		t.Error("a preview ran during another one")
+	}
+}

@@ -1,0 +1,160 @@
+package service
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"regexp"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/node/replica"
+
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+)
+
+const (
+	// maxAuditedBytes limits the size of an administrative request, as JSON. It is large enough for a token with the longest
+	// rights. A larger request is refused rather than shortened, so padding can't hide a change from the audit log.
+	maxAuditedBytes = 16 << 10
+	// auditTimeout limits how long a node tries to store the result of a call.
+	auditTimeout = 3 * time.Second
+)
+
+// secrets matches the secret of a token. A caller may send one by mistake instead of the token's name.
+var secrets = regexp.MustCompile(secretPrefix + `[A-Z2-7]{26,}`)
+
+// auditRecord is the payload of a message in the audit log. Each call has two records with the same ID:
+// the request and the result.
+type auditRecord struct {
+	ID     string `json:"id"`
+	Action string `json:"action"`
+	By     string `json:"by"`
+	// Tokens lists the caller's token and then its ancestors. A name can be used again after a revocation, but an ID can't.
+	Tokens  []auditToken    `json:"tokens,omitempty"`
+	From    string          `json:"from"`
+	Node    string          `json:"node"`
+	Request json.RawMessage `json:"request,omitempty"`
+	Result  string          `json:"result,omitempty"`
+	Error   string          `json:"error,omitempty"`
+}
+
+type auditToken struct {
+	ID   access.ID `json:"id"`
+	Name string    `json:"name"`
+}
+
+// auditTokens returns the value of auditRecord.Tokens. It names the caller even if its token has just been revoked.
+func auditTokens(p *access.Policy, t *access.Token) (out []auditToken) {
+	for ; t != nil && t != access.Root; t = p.ByID(t.Parent) {
+		out = append(out, auditToken{t.ID, t.Name})
+	}
+	return out
+}
+
+// audits reports whether this node records a call. A cluster with neither TLS nor tokens keeps no audit log.
+func (s *Session) audits(r *rule) bool {
+	secured := !s.options.Plaintext || !s.policy().IsZero() || r.has(changesAccess)
+	return r.has(audited) && secured && !s.forwarded
+}
+
+// withAudit makes a call, and records it in the audit log. The request is stored first, so no call takes effect without
+// a record. The exception is a Drain of this node, which runs even if its record can't be stored. This node may have
+// missed a revocation, so the leader checks the caller's token again before storing the request.
+func (s *Session) withAudit(ctx context.Context, action string, request any, call func(context.Context) error) error {
+	encoded, err := encodeRequest(request)
+	if err != nil {
+		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+	}
+	r := auditRecord{
+		ID: rand.Text(), Action: action, By: s.who, Tokens: auditTokens(s.policy(), s.token),
+		From: s.address, Node: string(s.replica.ID()), Request: encoded,
+	}
+	switch err := s.record(ctx, r); {
+	case err == nil:
+	case isKind(err, Unauthenticated):
+		return err
+	case s.drainsItself(request): // a node that is cut off must be able to stop
+		s.log.Warn("the audit log may lack a call", "action", r.Action, "by", r.By, "from", r.From, "error", err)
+	case missedLeader(err):
+		return err
+	default:
+		return s.unavailable("nothing was changed, because the audit log can't be written: " + err.Error())
+	}
+	err = s.checkValid()
+	if err == nil {
+		err = s.toError(call(ctx))
+	}
+	r.Request = nil
+	s.recordResult(ctx, r, err)
+	return err
+}
+
+// recordResult stores the second record of a call, even if the caller has given up. The result is nil or an *Error.
+func (s *Session) recordResult(ctx context.Context, r auditRecord, result error) {
+	r.Result = "OK"
+	if e, ok := errors.AsType[*Error](result); ok {
+		r.Result = string(e.Kind)
+		r.Error = fmt.Sprintf("%.500s", e)
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditTimeout)
+	defer cancel()
+	if err := s.asNode().record(ctx, r); err != nil { // the call may have revoked the caller's token
+		s.log.Warn("the audit log may lack the result of a call",
+			"id", r.ID, "action", r.Action, "result", r.Result, "error", err)
+	}
+}
+
+var errTooLargeToAudit = fmt.Errorf("the request is too large for the audit log, which allows %s of JSON: split it into smaller ones",
+	message.Size(maxAuditedBytes))
+
+func encodeRequest(request any) (json.RawMessage, error) {
+	m, ok := request.(proto.Message)
+	if !ok { // a stream
+		return json.RawMessage("{}"), nil
+	}
+	if proto.Size(m) > maxAuditedBytes { // don't even encode it
+		return nil, errTooLargeToAudit
+	}
+	b, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(m)
+	if len(b) > maxAuditedBytes { // escapes can make a text six times as long
+		return nil, errTooLargeToAudit
+	}
+	if secrets.Match(b) {
+		return nil, errors.New("the request contains the secret of a token: use the token's name instead")
+	}
+	return b, err
+}
+
+// record appends to the audit log. It retries during an election, so a record can appear twice.
+func (s *Session) record(ctx context.Context, r auditRecord) error {
+	var b bytes.Buffer
+	e := json.NewEncoder(&b)
+	e.SetEscapeHTML(false)
+	if err := e.Encode(r); err != nil {
+		return err
+	}
+	q := &api.AuditRequest{Record: bytes.TrimSpace(b.Bytes())}
+	for deadline := s.electionDeadline(); ; {
+		answer, err := s.audit(ctx, q)
+		if errors.Is(err, replica.ErrNotLeader) {
+			err = s.askLeader(ctx, "Audit", q, answer)
+		}
+		if err == nil || isKind(err, Unauthenticated) || s.life.Err() != nil || !awaitRetry(ctx, deadline) {
+			return err
+		}
+	}
+}
+
+func (s *Session) audit(ctx context.Context, q *api.AuditRequest) (*api.AuditResponse, error) {
+	if len(q.Record) > message.MaxPayloadBytes {
+		return nil, fmt.Errorf("%w: the audit record is too large: %d bytes", replica.ErrInvalid, len(q.Record))
+	}
+	return &api.AuditResponse{}, s.replica.Audit(ctx, q.Record)
+}

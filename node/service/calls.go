@@ -1,0 +1,134 @@
+package service
+
+import (
+	"fmt"
+
+	"chorale/internal/access"
+)
+
+// This table has all calls, and says who may make them. A call has the name of its method in package api, where the
+// .proto files describe it.
+
+// Calls of applications. Their handlers check the topics.
+var (
+	Publish   = &Pipelined{rule{"Publish", users, movesMessages}}
+	Subscribe = streaming("Subscribe", users, movesMessages|allowsStale, (*Session).subscribe)
+	Send      = unary("Send", publishers, movesMessages, (*Session).send)
+	Read      = streaming("Read", users, movesMessages|allowsStale, (*Session).read)
+	GetLatest = unary("GetLatest", users, movesMessages|allowsStale, (*Session).getLatest)
+
+	Explain    = streaming("Explain", users, 0, (*Session).explain)
+	ListTopics = streaming("ListTopics", users, 0, (*Session).listTopics)
+	GetStatus  = unary("GetStatus", users, monitorsNode, (*Session).getStatus)
+
+	GetProducer   = unary("GetProducer", users, onLeader, (*Session).getProducer)
+	OpenProducer  = unary("OpenProducer", users, onLeader, (*Session).openProducer)
+	GetLastNumber = unary("GetLastNumber", users, 0, (*Session).getLastNumber)
+	OpenInstance  = unary("OpenInstance", users, 0, (*Session).openInstance)
+)
+
+// Calls of administrators.
+var (
+	GetRetention     = unary("GetRetention", users, onLeader, (*Session).getRetention)
+	PreviewRetention = unary("PreviewRetention", admins, onLeader, (*Session).previewRetention)
+	SetRetention     = unary("SetRetention", admins, onLeader|audited, (*Session).setRetention)
+
+	GetCaller   = unary("GetCaller", users, 0, (*Session).getCaller)
+	ListTokens  = unary("ListTokens", users, onLeader, (*Session).listTokens)
+	CreateToken = unary("CreateToken", admins, onLeader|audited|changesAccess, (*Session).createToken)
+	RotateToken = unary("RotateToken", admins, onLeader|audited|changesAccess, (*Session).rotateToken)
+	RevokeToken = unary("RevokeToken", admins, onLeader|audited|changesAccess, (*Session).revokeToken)
+	ListQuotas  = unary("ListQuotas", users, onLeader, (*Session).listQuotas)
+	SetQuota    = unary("SetQuota", admins, onLeader|audited|changesAccess, (*Session).setQuota)
+
+	ListMembers        = unary("ListMembers", users, 0, (*Session).listMembers)
+	ChangeMember       = unary("ChangeMember", operators, onLeader|audited, (*Session).changeMember)
+	TransferLeadership = unary("TransferLeadership", operators, onLeader|audited, (*Session).transferLeadership)
+	Drain              = unary("Drain", operators, audited, (*Session).drain)
+	ChangeSettings     = unary("ChangeSettings", operators, onLeader|audited, (*Session).changeSettings)
+
+	VerifyFiles  = unary("VerifyFiles", operators, 0, (*Session).verifyFiles)
+	CheckObjects = unary("CheckObjects", operators, audited, (*Session).checkObjects)
+	ReadState    = streaming("ReadState", operators, audited, (*Session).readState)
+	ReadFile     = streaming("ReadFile", operators, 0, (*Session).fetchFile)
+
+	GetOverview       = unary("GetOverview", users, report, (*Session).getOverview)
+	ListSubscriptions = unary("ListSubscriptions", users, report, (*Session).listSubscriptions)
+	BrowseTopics      = unary("BrowseTopics", users, 0, (*Session).browseTopics)
+	GetLayout         = unary("GetLayout", operators, 0, (*Session).getLayout)
+)
+
+// Calls of other nodes.
+var (
+	FetchFile = streaming("FetchFile", nodes, 0, (*Session).fetchFile)
+	GetHealth = unary("GetHealth", nodes, 0, (*Session).getHealth)
+	GetEnd    = unary("GetEnd", nodes, onLeader, (*Session).getEnd)
+	Join      = unary("Join", nodes, onLeader, (*Session).join)
+	Audit     = unary("Audit", nodes, onLeader, (*Session).audit)
+)
+
+// Calls that have no method in package api.
+var (
+	// GetMetrics returns the metrics that the caller may see.
+	GetMetrics = unary("GetMetrics", users, monitorsNode|report, (*Session).getMetrics)
+	// Profile lets an adapter serve a profile of the process.
+	Profile = &Permit{rule{"Profile", operators, 0}}
+	// Describe lets an adapter describe its protocol.
+	Describe = &Permit{rule{"Describe", users, 0}}
+)
+
+// rule says who may make a call, and what happens around its handler.
+type rule struct {
+	name     string
+	audience audience
+	traits   traits
+}
+
+// audience says who may make a call.
+type audience int
+
+const (
+	nodes      audience = iota
+	operators           // administrators of **
+	admins              // administrators of at least one subtree; the handler checks which subtree
+	publishers          // tokens that may publish to some topic; the handler checks the topics
+	users               // all valid tokens
+)
+
+// traits is a set of the constants below.
+type traits uint
+
+const (
+	// onLeader forwards a unary call to the leader if its handler returns replica.ErrNotLeader.
+	onLeader traits = 1 << iota
+	// audited records the call in the audit log.
+	audited
+	// changesAccess records an audited call even if the cluster has no tokens or quotas yet.
+	changesAccess
+	// allowsStale says that the request can allow a stale read. The handler checks that the node is ready for it.
+	allowsStale
+	// monitorsNode says that the call only describes this node. Operators need such calls most while it isn't ready.
+	monitorsNode
+	// movesMessages exempts the call from the budget for processor time, because quotas apply to it.
+	movesMessages
+	// report makes the call cost more processor time than others, because it describes the node or the cluster.
+	report
+)
+
+func (r *rule) has(t traits) bool { return r.traits&t != 0 }
+
+// checkAudience returns an error unless the caller belongs to the audience of a call.
+func (s *Session) checkAudience(r *rule) error {
+	switch t := s.token; {
+	case r.audience == nodes && !s.node:
+		return fmt.Errorf("%w: only nodes may call %s", access.ErrDenied, r.name)
+	case r.audience == operators && !t.Operator(), r.audience == admins && len(t.Admin) == 0:
+		return t.CheckAdmin("**")
+	case r.audience == publishers && !publishes(t):
+		return t.CheckPublish("**")
+	}
+	return nil
+}
+
+// publishes reports whether a token may publish to any topic.
+func publishes(t *access.Token) bool { return len(t.Publish)+len(t.Admin) > 0 }

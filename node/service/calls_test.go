@@ -1,0 +1,174 @@
+package service
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+
+	"chorale/api"
+	"chorale/node/replica"
+	"chorale/node/service/servicetest"
+
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+)
+
+// showing returns the credentials of a connection with a verified certificate.
+func showing(name string, dnsNames ...string) Credentials {
+	cert := &x509.Certificate{Subject: pkix.Name{CommonName: name}, DNSNames: dnsNames}
+	return Credentials{TLS: &tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{cert}}}}
+}
+
+// securedRig starts a node that requires credentials, and returns those of the callers of servicetest.Rights.
+func securedRig(t *testing.T) (*rig, map[rune]Credentials) {
+	r := newRig(t, true)
+	r.service.options.Plaintext = false
+	all := map[rune]Credentials{'n': showing("node", api.NodeName), 'c': showing("c"), '0': {}, '4': showing("o")}
+	for letter, q := range servicetest.Tokens() {
+		secret := must(CreateToken.Do(t.Context(), r.root, q)).Secret
+		if letter == '1' {
+			secret += "A"
+		}
+		if !q.Certificate {
+			all[letter] = Credentials{Authorization: "Bearer " + secret}
+		}
+	}
+	must(RevokeToken.Do(t.Context(), r.root, &api.TokenName{Name: "2"}))
+	return r, all
+}
+
+// try makes a call, and returns the kind of its error, or "" if there is a response.
+func try(ctx context.Context, s *Session, name string) Kind {
+	if name == "Publish" {
+		p := &oneBatch{batch: servicetest.Batch("", "a/x")}
+		err := Publish.Do(ctx, s, p)
+		if p.result.GetError().GetKind() == api.PublishError_DENIED {
+			return Denied
+		}
+		return kindOf(err)
+	}
+	receive := func(q any) error {
+		return protojson.Unmarshal([]byte(cmp.Or(servicetest.Rights[name].Request, "{}")), q.(proto.Message))
+	}
+	enough := &Error{}
+	return kindOf(Lookup(name).Serve(ctx, s, receive, func(any) error { return enough }))
+}
+
+// TestWhoMayDoWhat makes every call as every caller. Each session is opened for a call that all tokens may make, so the
+// other calls must do their own checks.
+func TestWhoMayDoWhat(t *testing.T) {
+	t.Parallel()
+	r, callers := securedRig(t)
+	names := append(slices.Collect(maps.Keys(methods)), "Publish")
+	for _, name := range slices.DeleteFunc(names, func(name string) bool { return name == GetMetrics.name }) {
+		row := servicetest.Rights[name] // a missing row allows nobody, so the node's call fails the test
+		for _, letter := range servicetest.Callers {
+			s, err := r.service.Authenticate(t.Context(), callers[letter], GetStatus)
+			got := kindOf(err)
+			if err == nil {
+				got = try(t.Context(), s, name)
+			}
+			ok := got == Denied
+			if strings.ContainsRune(row.Allowed, letter) {
+				ok = !ok && got != Unauthenticated && got != Internal && got != Unavailable
+			} else if strings.ContainsRune(servicetest.Strangers, letter) {
+				ok = got == Unauthenticated
+			}
+			if !ok {
+				t.Errorf("%s by %c: got %q", name, letter, got)
+			}
+		}
+	}
+	log := string(bytes.Join(r.auditLog(), nil))
+	for name, row := range servicetest.Rights {
+		if got := strings.Contains(log, fmt.Sprintf(`"%s","by":"token o"`, name)); got != row.Audited {
+			t.Errorf("%s is in the audit log: %v", name, got)
+		}
+	}
+}
+
+// TestCallsNeedAValidSession checks sessions that an adapter has made up, and one that has outlived its token.
+func TestCallsNeedAValidSession(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	revoked := r.token(r.root, "revoked", adminOf("**"))
+	must(RevokeToken.Do(t.Context(), r.root, &api.TokenName{Name: "revoked"}))
+	for what, s := range map[string]*Session{"nil": nil, "zero": {}, "revoked": revoked} {
+		for name := range servicetest.Rights {
+			if got := try(t.Context(), s, name); got != Unauthenticated {
+				t.Errorf("%s with a %s session: got %q", name, what, got)
+			}
+		}
+		if err := Profile.Do(t.Context(), s, nil); kindOf(err) != Unauthenticated {
+			t.Errorf("a profile with a %s session: got %v", what, err)
+		}
+	}
+}
+
+// TestOnlyNodesActForOthers checks the credentials that are for calls between nodes.
+func TestOnlyNodesActForOthers(t *testing.T) {
+	t.Parallel()
+	r, callers := securedRig(t)
+	operator := must(r.service.Authenticate(t.Context(), callers['o'], GetStatus)).token.Credential()
+	for letter, want := range map[rune]string{'n': "token o true", 'p': "token p false", 'c': "token c false"} {
+		c := callers[letter]
+		c.Forwarded, c.OnBehalf = true, &operator
+		s := must(r.service.Authenticate(t.Context(), c, GetStatus))
+		if got := fmt.Sprint(s.who, " ", s.forwarded); got != want {
+			t.Errorf("caller %c: got %s, want %s", letter, got, want)
+		}
+	}
+	unverified := &tls.ConnectionState{PeerCertificates: callers['n'].TLS.VerifiedChains[0]}
+	_, err := r.service.Authenticate(t.Context(), Credentials{TLS: unverified, OnBehalf: &operator}, GetStatus)
+	if kindOf(err) != Unauthenticated {
+		t.Errorf("an unverified certificate: got %v", err)
+	}
+}
+
+func TestOtherClusterGetsNoSession(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	for _, call := range []Call{Send, Read, Publish} {
+		_, err := r.service.Authenticate(t.Context(), Credentials{Clusters: []string{"other"}}, call)
+		if e, ok := errors.AsType[*Error](err); !ok || e.Reason != "OTHER_CLUSTER" {
+			t.Errorf("%s: %v", call.rules().name, err)
+		}
+	}
+}
+
+// TestCallDuringElection checks that a call is repeated while there is no leader, but not if it may have had an effect,
+// or doesn't need the leader.
+func TestCallDuringElection(t *testing.T) {
+	r := newRig(t, false)
+	for _, c := range []struct {
+		first    error
+		traits   traits
+		repeated bool
+	}{
+		{replica.ErrNotLeader, onLeader, true},
+		{replica.ErrUnknown, onLeader, false},
+		{replica.ErrNotLeader, 0, false},
+	} {
+		results := []error{c.first, nil}
+		call := Unary[int, int]{rule{"Test", users, c.traits}, func(*Session, context.Context, *int) (*int, error) {
+			err := results[0]
+			results = results[1:]
+			return nil, err
+		}}
+		if _, err := call.Do(t.Context(), r.root, nil); (err == nil) != c.repeated {
+			t.Errorf("after %q: got %v", c.first, err)
+		}
+	}
+	if err := r.service.toError(replica.ErrNotLeader); !missedLeader(err) {
+		t.Errorf("the answer of a former leader isn't recognized: %v", err)
+	}
+}

@@ -1,0 +1,99 @@
+package service
+
+import (
+	"context"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/access"
+	"chorale/node/budget"
+	"chorale/node/service/quota"
+)
+
+// This file tells package budget who makes each call, and what the call holds and costs.
+
+const (
+	// A set of filters holds about this much memory for each filter and level.
+	filterBytes, levelBytes = 512, 64
+	// levelCost is the processor time for one level of a filter. A read parses its filters up to three times.
+	levelCost = 5 * time.Microsecond
+	// freeLevels is how many levels a read may have without paying. So an ordinary subscription never waits for processor time.
+	freeLevels = 64
+	// reportCost is the processor time for a call that describes the node or the cluster.
+	reportCost = 5 * time.Millisecond
+	// listedTopicBytes is the memory for one topic of a listing.
+	listedTopicBytes = 64
+	// publishStreamBytes is the memory for the queue of a publish stream, and for its second goroutine.
+	publishStreamBytes = 8*maxPending + 8<<10
+)
+
+// resultBytes estimates the memory of a result that waits to be sent.
+func resultBytes(r *api.PublishResponse) int64 {
+	return int64((3+len(r.Outcomes))*budget.ListEntryBytes + len(r.Error.GetMessage()))
+}
+
+// identify makes the caller the owner of the call and its connection. A program that only borrows a node's certificate
+// sends no Hello, and counts as an operator.
+func (s *Session) identify(ctx context.Context) {
+	switch call := budget.From(ctx); {
+	case call == nil:
+	case s.node && s.sentHello:
+		call.Identify(nil)
+	default:
+		team := s.policy().Team(s.token)
+		call.Identify(&budget.Owner{
+			Team: uint64(team.ID), Token: uint64(s.token.ID), Name: s.who, Operator: team.Operator(),
+			Valid: func() bool { return s.token == access.Root || s.checkValid() == nil },
+		})
+	}
+}
+
+// awaitStart waits until a call may begin its work.
+func awaitStart(ctx context.Context, r *rule) error {
+	switch {
+	case r.has(movesMessages):
+		return awaitBudget(ctx, budget.From(ctx).Start)
+	case r.has(report):
+		return awaitWork(ctx, reportCost)
+	}
+	return awaitWork(ctx, budget.CallCost)
+}
+
+// awaitWork waits until the caller's team can pay for processor time.
+func awaitWork(ctx context.Context, cost time.Duration) error {
+	return awaitBudget(ctx, func(held context.Context) error { return budget.From(ctx).Work(held, cost) })
+}
+
+// awaitBudget calls await, and refuses the call like a quota if that takes long. Otherwise the client would take the silence for
+// an outage.
+func awaitBudget(ctx context.Context, await func(context.Context) error) error {
+	held, cancel := context.WithTimeout(ctx, quota.LongHold)
+	defer cancel()
+	if await(held) == nil || ctx.Err() != nil {
+		return ctx.Err()
+	}
+	return &quota.Throttled{
+		Text: "your team's calls and filters use up its share of this node: slow down", RetryAfter: time.Second,
+	}
+}
+
+// awaitRoom waits until the team has room for another response. It keeps the client waiting with positions.
+func (d *delivery) awaitRoom(ctx context.Context) error {
+	if d.call.TryReserve() {
+		return nil
+	}
+	d.slot.release()
+	d.slot = nil
+	d.progress.Begin(api.SubscriptionStatus_SENDING)
+	for {
+		untilDue, cancel := context.WithDeadline(ctx, d.due)
+		err := d.call.Reserve(untilDue)
+		cancel()
+		if err == nil || ctx.Err() != nil {
+			return ctx.Err()
+		}
+		if err := d.keepAlive(); err != nil {
+			return err
+		}
+	}
+}

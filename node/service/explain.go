@@ -1,0 +1,169 @@
+package service
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"sort"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/topic"
+	"chorale/node/monitor"
+	"chorale/node/recovery"
+	"chorale/node/replica"
+	"chorale/segments"
+)
+
+// Explain sends a response when it has collected explainEntries parts and stores, or when explainInterval has passed.
+const (
+	explainEntries  = 256
+	explainInterval = time.Second
+)
+
+func (s *Session) explain(ctx context.Context, q *api.SubscribeRequest, send func(*api.ExplainResponse) error) error {
+	if q.WantsLatest() {
+		return fmt.Errorf("%w: explain can't estimate a read of the latest values: choose another start", replica.ErrInvalid)
+	}
+	q.UntilTip = true
+	allowed, err := s.admitRead(ctx, q.Filters)
+	if err != nil {
+		return err
+	}
+	defer allowed.release()
+	sub, err := s.openSubscription(ctx, q, allowed, segments.Owner{})
+	if err != nil {
+		return err
+	}
+	defer sub.Close()
+	x := explanation{session: s, allowed: allowed, ctx: ctx, send: send, until: sub.Until, next: &api.ExplainResponse{Opened: s.opened(sub)}, sent: time.Now()}
+	if x.filters, err = topic.ParseFilters(sub.Filters...); err != nil {
+		return err
+	}
+	if sub.After < sub.Until {
+		if err := x.prepay(); err != nil {
+			return err
+		}
+	}
+	if err := sub.Explain(x.add); err != nil {
+		return err
+	}
+	x.next.Total = x.total()
+	return send(x.next)
+}
+
+// explanation collects parts into responses and adds them up.
+type explanation struct {
+	session *Session
+	allowed *allowance
+	ctx     context.Context // of the call
+	send    func(*api.ExplainResponse) error
+	until   uint64 // the last seq to explain
+	filters *topic.Filters
+	next    *api.ExplainResponse
+	entries int // parts and stores in x.next
+	sent    time.Time
+
+	read, decoded, cached uint64
+	requests, fetched     uint64
+	bytes, messages       segments.Amount
+}
+
+func (x *explanation) add(p recovery.Part) error {
+	cost := p.IndexBytes
+	if p.Files == 0 { // messages in memory are counted one by one
+		cost = p.Bytes.Estimate
+	}
+	if !seesSizes(x.allowed.token) {
+		p.IndexBytes, p.Stored, p.Cached, p.Decoded, p.Fetched = 0, 0, 0, 0, 0
+	}
+	x.read, x.decoded, x.cached = x.read+p.Read(), x.decoded+p.Decoded, x.cached+p.Cached
+	x.requests, x.fetched = x.requests+p.Requests, x.fetched+p.Fetched
+	x.bytes, x.messages = x.bytes.Plus(p.Bytes), x.messages.Plus(p.Messages)
+	tier, stores := x.run(p)
+	x.entries += 1 + len(stores)
+	x.next.Parts = append(x.next.Parts, &api.ExplainPart{
+		Source: sourceOf(p), FirstSeq: p.First, LastSeq: p.Last,
+		Files: uint32(p.Files), FilesAsked: uint32(p.Asked), FilesRead: uint32(p.Touched),
+		Blocks: p.Blocks, TableBytes: p.IndexBytes, ReadBytes: p.Read(), CachedBytes: p.Cached,
+		DecodedBytes: p.Decoded, Bytes: amount(p.Bytes), Messages: amount(p.Messages), Tier: tier,
+		ColdFiles: uint32(p.Remote), ColdRequests: p.Requests, ColdBytes: p.Fetched, Stores: stores,
+	})
+	x.allowed.charge(int64(cost) - searchBytes)
+	if p.Last < x.until {
+		if err := x.prepay(); err != nil {
+			return err
+		}
+	}
+	if x.entries < explainEntries && time.Since(x.sent) < explainInterval {
+		return nil
+	}
+	return x.flush()
+}
+
+// prepay waits for the read quota and charges it in advance. Call it before doing the work for a part. Otherwise a client could
+// get the work for free by canceling the call during the wait.
+func (x *explanation) prepay() error {
+	return cmp.Or(x.session.life.Err(), x.allowed.take(x.ctx, searchBytes, x.flush))
+}
+
+// run returns the tier of the files that hold a part, and those of them that the filters overlap. It
+// returns nothing if the part is in memory.
+func (x *explanation) run(p recovery.Part) (tier uint32, stores []*api.Store) {
+	files := x.session.replica.Files()
+	files = files[sort.Search(len(files), func(i int) bool { return files[i].Last >= p.Last }):]
+	for _, f := range files {
+		if p.Files == 0 || f.First > p.Last {
+			break
+		}
+		if tier = uint32(f.Tier); p.Asked > 0 && x.filters.Overlaps(f.FirstTopic, f.LastTopic) {
+			stores = append(stores, x.store(f))
+		}
+	}
+	return tier, stores
+}
+
+// store describes a file. Its figures can include the messages of other teams, even if the caller may see both names.
+func (x *explanation) store(f segments.FileMeta) *api.Store {
+	if !seesSizes(x.allowed.token) {
+		return &api.Store{FirstTopic: x.visible(f.FirstTopic), LastTopic: x.visible(f.LastTopic)}
+	}
+	return monitor.Store(f)
+}
+
+// visible returns the name of a topic, or "" if the caller may not see it. A store can begin or end with another team's
+// topic.
+func (x *explanation) visible(name string) string {
+	if x.allowed.token.CheckSubscribe(name) != nil {
+		return ""
+	}
+	return name
+}
+
+func (x *explanation) flush() error {
+	err := x.send(x.next)
+	x.next, x.entries, x.sent = &api.ExplainResponse{}, 0, time.Now()
+	return err
+}
+
+func (x *explanation) total() *api.ExplainTotal {
+	return &api.ExplainTotal{
+		ReadBytes: x.read, CachedBytes: x.cached, DecodedBytes: x.decoded, Bytes: amount(x.bytes), Messages: amount(x.messages),
+		ColdRequests: x.requests, ColdBytes: x.fetched, ColdNanos: int64(x.session.replica.EstimateRequests(x.requests)),
+		SizesHidden: !seesSizes(x.allowed.token),
+	}
+}
+
+func sourceOf(p recovery.Part) api.ExplainPart_Source {
+	switch {
+	case p.Tip:
+		return api.ExplainPart_TIP
+	case p.Files > 0:
+		return api.ExplainPart_FILES
+	}
+	return api.ExplainPart_MEMORY
+}
+
+func amount(a segments.Amount) *api.Amount {
+	return &api.Amount{Estimate: a.Estimate, Low: a.Low, High: a.High}
+}

@@ -1,0 +1,222 @@
+package service
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/access"
+	"chorale/membership/voters"
+	"chorale/node/replica"
+	"chorale/raftfsm/members"
+
+	"github.com/hashicorp/raft"
+)
+
+// leaderTimeout limits how long ListMembers waits for the leader.
+const leaderTimeout = 2 * time.Second
+
+func (s *Session) changeMember(ctx context.Context, q *api.ChangeMemberRequest) (*api.ChangeMemberResponse, error) {
+	switch {
+	case !members.ValidID(q.NodeId):
+		return nil, fmt.Errorf("%w: node ID %q: want 1 to 63 letters, digits, dots, dashes and underscores", replica.ErrInvalid, q.NodeId)
+	case q.DryRun && q.Change != api.ChangeMemberRequest_REMOVE:
+		return nil, fmt.Errorf("%w: dry_run is for removals, not for %v", replica.ErrInvalid, q.Change)
+	}
+	if err := s.sameCluster(q.ClusterId); err != nil {
+		return nil, err
+	}
+	if err := s.applyMemberChange(ctx, q); err != nil {
+		return nil, uncertain(err)
+	}
+	return &api.ChangeMemberResponse{}, nil
+}
+
+func (s *Session) applyMemberChange(ctx context.Context, q *api.ChangeMemberRequest) error {
+	r, id := s.replica.Voters(), raft.ServerID(q.NodeId)
+	switch q.Change {
+	case api.ChangeMemberRequest_ADD, api.ChangeMemberRequest_ADD_NON_VOTER:
+		return r.Invite(ctx, id, q.Change == api.ChangeMemberRequest_ADD)
+	case api.ChangeMemberRequest_PROMOTE, api.ChangeMemberRequest_DEMOTE:
+		return r.SetVoter(ctx, id, q.Change == api.ChangeMemberRequest_PROMOTE)
+	case api.ChangeMemberRequest_REMOVE:
+		if q.DryRun {
+			return r.MayRemove(ctx, id)
+		}
+		return r.Remove(ctx, id)
+	}
+	return fmt.Errorf("%w: change %v: want add, add-non-voter, remove, promote or demote", replica.ErrInvalid, q.Change)
+}
+
+// uncertain returns an error of the kind Unknown if the change may still be committed, so that clients don't blindly retry it.
+func uncertain(err error) error {
+	if errors.Is(err, replica.ErrUnknown) {
+		return unknownOutcome(err.Error())
+	}
+	return err
+}
+
+func (s *Session) transferLeadership(ctx context.Context, q *api.TransferLeadershipRequest) (*api.TransferLeadershipResponse, error) {
+	if err := s.sameCluster(q.ClusterId); err != nil {
+		return nil, err
+	}
+	id, err := s.replica.Voters().Transfer(ctx, raft.ServerID(q.NodeId))
+	if err != nil {
+		return nil, uncertain(err)
+	}
+	return &api.TransferLeadershipResponse{LeaderId: string(id)}, nil
+}
+
+func (s *Session) drain(ctx context.Context, q *api.DrainRequest) (*api.DrainResponse, error) {
+	if !s.drainsItself(q) {
+		return s.drainOther(ctx, q)
+	}
+	s.draining.Lock()
+	defer s.draining.Unlock()
+	// A node that has just restarted may not be reachable yet. The check below decides.
+	if !s.stopping.Load() {
+		s.replica.Voters().AwaitOthers(ctx)
+	}
+	// Mark this node as stopping before checking the other nodes. If two nodes drain at the same time, at least one of them
+	// then sees that the other is stopping.
+	if !s.stopping.CompareAndSwap(false, true) { // already drained
+		return &api.DrainResponse{GossipAddress: s.options.GossipAddress}, nil
+	}
+	drained := false
+	defer func() { s.stopping.Store(drained) }()
+	if err := s.replica.Voters().MayStop(ctx); err != nil {
+		return nil, err
+	}
+	if _, leads := s.replica.Leader(); leads {
+		// Raft can report a failure although there is a new leader. It is enough that this node no longer leads.
+		if _, err := s.replica.Voters().Transfer(ctx, ""); err != nil && !notLeading(err) {
+			return nil, err
+		}
+	}
+	s.log.Info("draining: this node is stopping but remains a member")
+	s.options.Drain()
+	drained = true
+	return &api.DrainResponse{GossipAddress: s.options.GossipAddress}, nil
+}
+
+// drainsItself reports whether a request is a Drain of this node.
+func (s *Session) drainsItself(request any) bool {
+	q, ok := request.(*api.DrainRequest)
+	return ok && q.NodeId == string(s.replica.ID())
+}
+
+// drainOther passes a Drain on to the node that it names.
+func (s *Session) drainOther(ctx context.Context, q *api.DrainRequest) (*api.DrainResponse, error) {
+	id := raft.ServerID(q.NodeId)
+	if s.forwarded {
+		text := fmt.Sprintf("this is node %s, not %q: ask that node", s.replica.ID(), q.NodeId)
+		return nil, &voters.Refusal{Reason: voters.ReasonUnknown, Text: text}
+	}
+	if !slices.ContainsFunc(s.replica.Servers(), func(m raft.Server) bool { return m.ID == id }) {
+		return nil, fmt.Errorf("%w: node %.70q isn't a member: see chorale members list", access.ErrNotFound, q.NodeId)
+	}
+	out := new(api.DrainResponse)
+	return out, s.forward(ctx, id, "Drain", q, out)
+}
+
+func (s *Session) join(ctx context.Context, q *api.JoinRequest) (*api.JoinResponse, error) {
+	var r voters.JoinRequest
+	if err := json.Unmarshal(q.Request, &r); err != nil || !members.ValidID(string(r.ID)) || r.Incarnation == 0 {
+		return nil, fmt.Errorf("%w: request to join %s", replica.ErrInvalid, q.Request)
+	}
+	if err := s.sameCluster(q.ClusterId); err != nil {
+		return nil, err
+	}
+	registered, err := s.replica.Voters().Join(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	return &api.JoinResponse{ClusterId: s.cluster(), Registered: registered}, nil
+}
+
+// listMembers handles ListMembers. The leader knows most about the members. If it doesn't answer, this node
+// returns what it knows itself.
+func (s *Session) listMembers(ctx context.Context, q *api.ListMembersRequest) (*api.ListMembersResponse, error) {
+	leader, local := s.replica.Leader()
+	if !local && leader != "" && !s.forwarded {
+		ask, cancel := context.WithTimeout(ctx, leaderTimeout)
+		defer cancel()
+		out := new(api.ListMembersResponse)
+		err := s.forward(ask, leader, "ListMembers", q, out)
+		if err == nil {
+			return out, nil
+		}
+		s.log.Debug("the leader didn't list the members", "leader", leader, "error", err)
+		leader = ""
+	}
+	list := s.memberList(leader)
+	if local {
+		s.addReports(list)
+	}
+	return &api.ListMembersResponse{
+		Members:  slices.SortedFunc(maps.Values(list), func(a, b *api.Member) int { return strings.Compare(a.NodeId, b.NodeId) }),
+		LeaderId: string(leader), NodeId: string(s.replica.ID()), FeatureLevel: featureLevel(s.replica.Status()),
+	}, nil
+}
+
+// memberList combines Raft's configuration, the replicated list of members, and gossip.
+func (s *Session) memberList(leader raft.ServerID) map[string]*api.Member {
+	list := map[string]*api.Member{}
+	get := func(id string) *api.Member {
+		if list[id] == nil {
+			list[id] = &api.Member{NodeId: id, Gossip: "unknown"}
+		}
+		return list[id]
+	}
+	for _, c := range s.replica.Servers() {
+		m := get(string(c.ID))
+		m.Role, m.DesiredRole, m.Leader = memberRole(c.Suffrage == raft.Voter), api.Member_VOTER, c.ID == leader
+	}
+	for _, r := range s.replica.Members() {
+		m := get(r.ID)
+		m.DesiredRole, m.Invited = memberRole(r.Voter), r.Invited
+		if r.Removed && !r.Invited {
+			m.DesiredRole = api.Member_NONE
+		}
+	}
+	for _, g := range s.options.Members() {
+		if m := list[g.NodeId]; m != nil {
+			m.Gossip, m.ApiAddress, m.HttpAddress, m.RaftAddress = g.Gossip, g.ApiAddress, g.HttpAddress, g.RaftAddress
+			m.Version = g.Version
+		}
+	}
+	return list
+}
+
+// addReports adds what the members have reported to this node, the leader.
+func (s *Session) addReports(list map[string]*api.Member) {
+	for id, r := range s.replica.Voters().Reports() {
+		m := list[string(id)]
+		if m == nil || r.Heard.IsZero() {
+			continue
+		}
+		m.HeardTime, m.LastSeq = r.Heard.UnixNano(), r.LastSeq
+		if r.Fresh(time.Now()) {
+			m.Heard, m.LogLag, m.MissingFiles, m.MissingBytes = true, r.Lag, uint64(r.MissingFiles), uint64(r.MissingBytes)
+			m.CaughtUp = !r.CaughtUpSince.IsZero()
+			m.Version = r.Version
+		}
+	}
+}
+
+func featureLevel(st replica.Status) *api.FeatureLevel {
+	return &api.FeatureLevel{InUse: uint32(st.View.Features), Newest: uint32(st.NewestFeatures), Held: st.FeaturesHeld}
+}
+
+func memberRole(voter bool) api.Member_Role {
+	if voter {
+		return api.Member_VOTER
+	}
+	return api.Member_NON_VOTER
+}

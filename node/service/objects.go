@@ -1,0 +1,47 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+
+	"chorale/api"
+	"chorale/node/repair"
+	"chorale/node/replica"
+)
+
+func (s *Session) checkObjects(ctx context.Context, q *api.CheckObjectsRequest) (*api.CheckObjectsResponse, error) {
+	if err := s.ready(); err != nil {
+		return nil, err
+	}
+	x, err := s.replica.Inventory(ctx, q.DeleteOrphans)
+	if errors.Is(err, repair.ErrNoStore) {
+		return nil, newError(Refused, "NO_OBJECT_STORE", err.Error(), nil)
+	} else if err != nil {
+		return nil, s.unavailable(err.Error())
+	}
+	return &api.CheckObjectsResponse{
+		Store: storeStatus(s.replica.Status()), Lost: objectList(x.Lost), Orphans: objectList(x.Orphans), Foreign: objectList(x.Foreign),
+	}, nil
+}
+
+func objectList(sizes map[string]int64) (list []*api.StoredObject) {
+	for _, key := range slices.Sorted(maps.Keys(sizes)) {
+		list = append(list, &api.StoredObject{Key: key, Bytes: uint64(sizes[key])})
+	}
+	return list
+}
+
+// storeStatus returns nil if the node has no object store.
+func storeStatus(st replica.Status) *api.ObjectStoreStatus {
+	s := st.Store
+	if s.URL == "" {
+		return nil
+	}
+	return &api.ObjectStoreStatus{
+		Url: s.URL, Objects: uint64(s.Objects), Bytes: uint64(s.Bytes), RetiredBytes: uint64(s.RetiredBytes), BorrowedBytes: uint64(s.BorrowedBytes),
+		ColdBytes: uint64(st.History.ColdBytes), CacheBytes: uint64(s.CacheBytes), NeededBytes: uint64(s.Needed), FetchedBytes: uint64(s.Fetched),
+		Requests: uint64(s.Gets + s.Others), Errors: uint64(s.Errors), Problems: s.Problems, StorageUsd: s.StorageUSD, RequestUsd: s.CallUSD,
+	}
+}

@@ -1,0 +1,97 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"chorale/api"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/node/replica"
+	"chorale/node/service/quota"
+	"chorale/raftfsm"
+)
+
+func (s *Session) getProducer(ctx context.Context, q *api.GetProducerRequest) (*api.GetProducerResponse, error) {
+	id, err := s.producerID(q.ProducerId)
+	if err != nil {
+		return nil, err
+	}
+	p, err := s.replica.Producer(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	return &api.GetProducerResponse{LastNumber: p.Last, Instance: p.Instance}, nil
+}
+
+func (s *Session) openProducer(ctx context.Context, q *api.OpenProducerRequest) (*api.GetProducerResponse, error) {
+	id, err := s.producerID(q.ProducerId)
+	switch _, leads := s.replica.Leader(); {
+	case err != nil:
+		return nil, err
+	case id == message.ProducerID{} || q.Instance == 0 || q.Instance > api.MaxInstance:
+		return nil, fmt.Errorf("%w: want a producer and an instance from 1 to %d", replica.ErrInvalid, uint64(api.MaxInstance))
+	case !publishes(s.token):
+		return nil, fmt.Errorf("%w: token %s can't open a producer, because it may not publish", access.ErrDenied, s.token.Name)
+	case !leads: // only the leader charges the quota
+		return nil, replica.ErrNotLeader
+	}
+	var costs []quota.Cost
+	for _, l := range s.policy().TokenLimits(s.token.ID) {
+		costs = publishCosts(costs, l, 1, message.BatchHeadBytes)
+	}
+	if err := s.meter.Admit(ctx, costs); err != nil {
+		return nil, err
+	}
+	last, err := s.replica.OpenProducer(ctx, id, s.policy().Team(s.token).ID, q.Instance)
+	if errors.Is(err, raftfsm.ErrFenced) {
+		return nil, errFenced
+	} else if err != nil {
+		return nil, err
+	}
+	return &api.GetProducerResponse{LastNumber: last, Instance: q.Instance}, nil
+}
+
+var errFenced = newError(Refused, api.Outcome_FENCED.String(),
+	"another instance of the producer has taken over: stop publishing, or open the producer to take over again", nil)
+
+// producerID returns the ID under which the cluster knows the producer in a request.
+func (s *Session) producerID(id []byte) (message.ProducerID, error) {
+	if want := len(message.ProducerID{}); len(id) != want {
+		return message.ProducerID{}, fmt.Errorf("%w: producer ID of %d bytes: want %d", replica.ErrInvalid, len(id), want)
+	}
+	return s.producer(message.ProducerID(id)), nil
+}
+
+func (s *Session) getLastNumber(ctx context.Context, q *api.GetLastNumberRequest) (*api.GetProducerResponse, error) {
+	id, err := namedProducer(q.Producer)
+	if err != nil {
+		return nil, err
+	}
+	return GetProducer.Do(ctx, s, &api.GetProducerRequest{ProducerId: id[:]})
+}
+
+func (s *Session) openInstance(ctx context.Context, q *api.OpenInstanceRequest) (*api.GetProducerResponse, error) {
+	id, err := namedProducer(q.Producer)
+	if err != nil {
+		return nil, err
+	}
+	open := &api.OpenProducerRequest{ProducerId: id[:], Instance: q.Instance}
+	if open.Instance == 0 {
+		now, err := GetProducer.Do(ctx, s, &api.GetProducerRequest{ProducerId: id[:]})
+		if err != nil {
+			return nil, err
+		}
+		open.Instance = api.NextInstance(now.Instance)
+	}
+	return OpenProducer.Do(ctx, s, open)
+}
+
+func namedProducer(name string) (message.ProducerID, error) {
+	id, err := api.NamedProducer(name)
+	if err != nil {
+		err = fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+	}
+	return id, err
+}

@@ -1,0 +1,180 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"io"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/node/budget"
+	"chorale/node/replica"
+	"chorale/node/service/quota"
+	"chorale/raftfsm"
+)
+
+// maxPending limits how many batches of one stream can wait for a result. The replica limits their total size.
+const maxPending = 4096
+
+// Pipeline is an adapter's side of a Publish call. Receive and Send are called from different goroutines.
+type Pipeline interface {
+	// Accepted tells the client that it may publish. The cluster's ID is "" if there is no cluster yet.
+	Accepted(cluster string) error
+	// Receive waits for the next batch. It returns io.EOF after the last one. It can still be waiting when the call
+	// ends, and the adapter must then unblock it.
+	Receive(*api.BatchFrame) error
+	// Send passes on the result of a batch. Results have the order of their batches.
+	Send(*api.PublishResponse) error
+}
+
+// onResult receives the result of a batch; see replica.Replica.Submit.
+type onResult = func([]raftfsm.Outcome, error)
+
+// publish submits each batch without waiting for the results of earlier ones.
+func (s *Session) publish(ctx context.Context, pipeline Pipeline) error {
+	receiving := quota.WithShortHold(ctx)
+	ctx, abort := context.WithCancelCause(ctx)
+	defer abort(nil)
+	if err := pipeline.Accepted(s.cluster()); err != nil {
+		return err
+	}
+	send := guarded(s, pipeline.Send)
+	call := budget.From(ctx)
+	if err := call.Hold(publishStreamBytes); err != nil {
+		return err
+	}
+	// Receive in another goroutine: if the client sends nothing, Receive blocks until the call has ended.
+	pending := make(chan chan *api.PublishResponse, maxPending)
+	var last error
+	go func() {
+		defer close(pending)
+		var bug error
+		defer func() {
+			if bug != nil {
+				last = bug
+				abort(bug) // the batch that caused the panic gets no result
+			}
+		}()
+		defer s.recoverPanic("Publish", &bug)
+		last = s.receive(receiving, pipeline, pending)
+	}()
+	for {
+		var result chan *api.PublishResponse
+		more := true
+		select {
+		case result, more = <-pending:
+		default:
+			select {
+			case result, more = <-pending:
+			case <-s.life.Done():
+				return s.life.Err() // every batch received so far has been answered
+			case <-ctx.Done():
+				return context.Cause(ctx)
+			}
+		}
+		if !more {
+			if errors.Is(last, io.EOF) {
+				return nil
+			}
+			return last
+		}
+		select {
+		case r := <-result:
+			if err := send(r); err != nil {
+				return err
+			}
+			call.Release(resultBytes(r))
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// receive submits batches until the stream ends. It returns io.EOF if the client closed the stream, or after a batch was
+// throttled. The batches after that one would use up the quota, only to be refused for the gap in their numbers.
+func (s *Session) receive(ctx context.Context, pipeline Pipeline, pending chan<- chan *api.PublishResponse) error {
+	for {
+		frame := new(api.BatchFrame)
+		if err := pipeline.Receive(frame); err != nil {
+			return err
+		}
+		result := make(chan *api.PublishResponse, 1)
+		select {
+		case pending <- result:
+		case <-ctx.Done():
+			frame.Release()
+			return ctx.Err()
+		}
+		start := time.Now()
+		id, batch := frame.ID, frame.BatchBytes()
+		done := func(outcomes []raftfsm.Outcome, err error) {
+			frame.Release()
+			r := publishResponse(id, outcomes, err)
+			s.metrics.published(len(batch), time.Since(start), r.Error)
+			_ = budget.From(ctx).Hold(resultBytes(r)) // if the connection is closed, the handler ends
+			result <- r
+		}
+		if s.forwarded { // the other node has admitted the batch
+			by := replica.Publisher{ID: access.ID(frame.TokenID), Hash: frame.TokenHash}
+			s.replica.SubmitLocal(ctx, by, batch, s.options.Traces.Publish("commit", batch, done))
+		} else if throttled := s.submit(ctx, batch, true, done); throttled {
+			return io.EOF
+		}
+	}
+}
+
+// submit admits a batch and publishes it; see admitBatch and replica.Replica.Submit. It reports whether a rate quota
+// has refused the batch.
+func (s *Session) submit(ctx context.Context, batch []byte, splittable bool, done onResult) (throttled bool) {
+	traced := s.options.Traces.Publish("publish", batch, done)
+	if err := s.admitBatch(ctx, batch, splittable); err != nil {
+		s.metrics.countRefusal(s.toError(err))
+		if errors.Is(err, quota.ErrExceeded) { // trace only this refusal: it implies that the caller may publish to these topics
+			done = traced
+		}
+		done(nil, err)
+		_, throttled = errors.AsType[*quota.Throttled](err)
+		return throttled
+	}
+	shared, err := s.awaitShare(ctx, len(batch), traced)
+	if err != nil {
+		traced(nil, err)
+		return false
+	}
+	s.replica.Submit(ctx, replica.PublisherFor(s.token), batch, shared)
+	return false
+}
+
+func publishResponse(id uint64, outcomes []raftfsm.Outcome, err error) *api.PublishResponse {
+	if err != nil {
+		return &api.PublishResponse{Id: id, Error: publishError(err)}
+	}
+	r := &api.PublishResponse{Id: id, Outcomes: make([]*api.Outcome, len(outcomes))}
+	for i, o := range outcomes {
+		r.Outcomes[i] = &api.Outcome{Kind: api.Outcome_Kind(o.Kind), Seq: o.Seq, Units: o.Units, Index: o.Index}
+	}
+	return r
+}
+
+// publishError returns the result of a batch that failed.
+func publishError(err error) *api.PublishError {
+	out := &api.PublishError{Kind: api.PublishError_UNKNOWN, Message: err.Error()}
+	switch {
+	case errors.Is(err, replica.ErrInvalid):
+		out.Kind = api.PublishError_INVALID
+	case errors.Is(err, access.ErrDenied):
+		out.Kind = api.PublishError_DENIED
+	case errors.Is(err, replica.ErrUnavailable), errors.Is(err, quota.ErrExceeded):
+		out.Kind = api.PublishError_UNAVAILABLE
+	}
+	if t, ok := errors.AsType[*quota.Throttled](err); ok {
+		out.Kind, out.RetryAfterMillis = api.PublishError_THROTTLED, uint64(t.RetryAfter.Milliseconds()+1)
+		out.Parts = uint32(min(t.Parts, message.MaxBatchMessages))
+	}
+	if payload, ok := errors.AsType[*replica.PayloadError](err); ok {
+		out.PayloadLimit = uint64(payload.Limit)
+	}
+	return out
+}

@@ -1,0 +1,91 @@
+package service
+
+import (
+	"context"
+	"fmt"
+
+	"chorale/api"
+	"chorale/internal/access"
+	"chorale/node/replica"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+func (s *Session) setQuota(ctx context.Context, q *api.Quota) (*api.SetQuotaResponse, error) {
+	c := access.Change{Limit: &access.Limit{
+		Scope: access.Scope{Token: q.Token, Subtree: q.Subtree, Default: q.Default},
+		Quota: access.Quota{
+			Messages: q.MessagesPerSecond, Bytes: q.BytesPerSecond, ReadBytes: q.ReadBytesPerSecond,
+			Subscriptions: q.Subscriptions, Topics: q.Topics, StoredBytes: q.StoredBytes,
+		},
+	}}
+	r := &c.Remove
+	limits := map[string]*uint64{
+		"messages_per_second": &r.Messages, "bytes_per_second": &r.Bytes, "read_bytes_per_second": &r.ReadBytes,
+		"subscriptions": &r.Subscriptions, "topics": &r.Topics, "stored_bytes": &r.StoredBytes,
+	}
+	for _, name := range q.Remove {
+		if limits[name] == nil {
+			return nil, fmt.Errorf("%w: can't remove the limit %.40q: want the name of a field, such as stored_bytes", replica.ErrInvalid, name)
+		}
+		*limits[name] = 1
+	}
+	return &api.SetQuotaResponse{}, s.changeAccess(ctx, c)
+}
+
+func (s *Session) listQuotas(ctx context.Context, _ *api.ListQuotasRequest) (*api.ListQuotasResponse, error) {
+	if _, err := s.replica.LeaderEnd(ctx); err != nil {
+		return nil, err
+	}
+	return &api.ListQuotasResponse{Quotas: s.quotas(s.token)}, nil
+}
+
+// quotas returns the quotas that a token may see.
+func (s *Session) quotas(by *access.Token) (out []*api.Quota) {
+	p, used := s.policy(), map[access.Scope]uint64{}
+	for _, u := range s.replica.Usage() {
+		used[u.Scope] = u.Bytes
+	}
+	for _, l := range p.Limits(by) {
+		q := &api.Quota{
+			Token: l.Token, Subtree: l.Subtree, Default: l.Default, MessagesPerSecond: l.Messages, BytesPerSecond: l.Bytes,
+			ReadBytesPerSecond: l.ReadBytes, Subscriptions: l.Subscriptions, Topics: l.Topics,
+			StoredBytes: l.StoredBytes, StoredBytesUsed: used[l.Scope],
+		}
+		if by.CheckSubscribe(p.StoredIn(l.Scope)...) != nil {
+			q.StoredBytesUsed = uint64(rounded("bytes", float64(q.StoredBytesUsed)))
+		}
+		out = append(out, q)
+	}
+	return out
+}
+
+// nearlyFullQuotas counts the quotas for stored bytes of which at least 90 % are used.
+func (s *core) nearlyFullQuotas() (n float64) {
+	for _, u := range s.replica.Usage() {
+		if u.Bytes >= u.Limit-u.Limit/10 {
+			n++
+		}
+	}
+	return n
+}
+
+// quotaMetrics returns the metrics of the quotas for stored bytes that a token may see. Their labels name tokens and subtrees,
+// so they can't be in the registry that all tokens read.
+func (s *Session) quotaMetrics(by *access.Token) prometheus.Gatherer {
+	registry := prometheus.NewRegistry()
+	gauge := func(name, help string) *prometheus.GaugeVec {
+		g := prometheus.NewGaugeVec(prometheus.GaugeOpts{Namespace: namespace, Name: name, Help: help}, []string{"token", "subtree"})
+		registry.MustRegister(g)
+		return g
+	}
+	used := gauge("quota_stored_bytes", "Bytes that count toward the quota --stored-bytes of a token or a subtree.")
+	limit := gauge("quota_stored_limit_bytes", "The quota --stored-bytes of a token or a subtree.")
+	for _, q := range s.quotas(by) {
+		if q.StoredBytes > 0 && !q.Default {
+			used.WithLabelValues(q.Token, q.Subtree).Set(float64(q.StoredBytesUsed))
+			limit.WithLabelValues(q.Token, q.Subtree).Set(float64(q.StoredBytes))
+		}
+	}
+	return registry
+}

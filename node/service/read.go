@@ -1,0 +1,247 @@
+package service
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"time"
+	"unicode/utf8"
+
+	"chorale/api"
+	"chorale/internal/message"
+	"chorale/internal/topic"
+	"chorale/internal/verify"
+	"chorale/node/budget"
+	"chorale/node/replica"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+)
+
+// Each message and each gap in a ReadResponse carries the name of its topic, and each message carries a position. Even with
+// the longest names, these limits keep a response below the 4 MiB that gRPC clients accept by default.
+const (
+	readBatchBytes  = 64 << 10
+	gapsPerResponse = 500
+)
+
+// maxPositionBytes limits ReadRequest.position.
+const maxPositionBytes = 64 << 10
+
+func (s *Session) read(ctx context.Context, q *api.ReadRequest, send func(*api.ReadResponse) error) error {
+	request := q.Subscription()
+	request.MaxBatchBytes = readBatchBytes
+	r := reader{text: q.Text, send: send, call: budget.From(ctx)}
+	if start, ok := q.Start.(*api.ReadRequest_Position); ok {
+		if err := r.resume(request, start.Position); err != nil {
+			return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+		}
+	}
+	return s.subscribe(ctx, request, func(f *api.Frame) error {
+		if f.Opened != nil {
+			return r.open(request, f, q.AllowGaps)
+		}
+		return r.decode(f)
+	})
+}
+
+// reader does for the caller of Read what the Go client does for itself: it verifies frames, finds gaps, and keeps the position.
+type reader struct {
+	text     bool // see ReadRequest.text
+	send     func(*api.ReadResponse) error
+	verifier *verify.Verifier
+	position verify.Position
+	call     *budget.Call
+	held     int64 // bytes of the verifier's topics that the call counts
+}
+
+// resume makes q start at a position.
+func (r *reader) resume(q *api.SubscribeRequest, position string) (err error) {
+	if len(position) > maxPositionBytes {
+		return fmt.Errorf("the position has %d bytes: at most %d are allowed", len(position), maxPositionBytes)
+	}
+	if r.position, err = verify.ParsePosition(position); err != nil {
+		return err
+	}
+	if r.position.Resume(q); len(q.Filters) == 0 {
+		q.Filters = r.position.Filters
+	}
+	return nil
+}
+
+// open sends the first response.
+func (r *reader) open(q *api.SubscribeRequest, f *api.Frame, allowGaps bool) error {
+	filters, err := topic.ParseFilters(f.Opened.Filters...)
+	if err != nil {
+		return err
+	}
+	if err := r.position.CheckFilters(filters.Canonical()); err != nil {
+		return fmt.Errorf("%w: %w; to continue with other filters, start after seq %d", replica.ErrInvalid, err, r.position.Seq)
+	}
+	r.verifier, r.position = verify.Open(q, r.position, filters, f, math.MaxUint64) // Subscribe decides where the stream ends
+	if !allowGaps {
+		r.verifier.StopAtGap()
+	}
+	out := r.response(f)
+	out.Opened = f.Opened
+	return r.send(out)
+}
+
+// response returns a response that stays at the current position.
+func (r *reader) response(f *api.Frame) *api.ReadResponse {
+	p := r.position.At(r.position.Seq)
+	return &api.ReadResponse{ScannedSeq: p.Seq, TipSeq: f.TipSeq, Stale: f.Stale, Throttled: f.Throttled, Epoch: f.Epoch, Position: p.Short().String()}
+}
+
+// decode verifies a frame, and sends its gaps and then its messages.
+func (r *reader) decode(f *api.Frame) error {
+	v := r.verifier
+	records, _, bad := v.Accept(f)
+	if bad != nil {
+		return newError(Damaged, "DAMAGED", "this node read wrong data: "+bad.Reason+"; resume on another node", nil)
+	}
+	if more := v.Topics().Bytes() - r.held; more > 0 {
+		r.held += more
+		if err := r.call.Hold(more); err != nil {
+			return err
+		}
+	}
+	v.Update(&r.position, f)
+	var trimmed []*api.Trimmed
+	for _, span := range r.position.Spans {
+		if span.Last > r.position.Seq {
+			trimmed = append(trimmed, &api.Trimmed{Filter: span.Filter, After: span.After, Last: span.Last, Until: span.Until, Version: span.Version})
+		}
+	}
+	var expired []*api.Expired
+	for _, g := range v.Gaps() {
+		if len(expired) == gapsPerResponse {
+			out := r.response(f)
+			out.Trimmed, out.Expired, trimmed, expired = trimmed, expired, nil, nil
+			if err := r.send(out); err != nil {
+				return err
+			}
+		}
+		expired = append(expired, &api.Expired{Topic: g.Topic, After: g.After, Last: g.Last, Forgotten: g.Forgotten, Replaced: g.Replaced, At: g.At})
+	}
+	messages := r.messages(records)
+	r.position.Seq = v.Scanned()
+	out := r.response(f)
+	out.Trimmed, out.Expired, out.Messages = trimmed, expired, messages
+	if err := r.send(out); err != nil {
+		return err
+	}
+	if gap, ok := v.Stopped(); ok {
+		return newError(OutOfRange, api.ReasonExpired, gap.String()+"; to continue without them, set allow_gaps=true", map[string]string{
+			"topic": gap.Topic, "after": fmt.Sprint(gap.After), "last": fmt.Sprint(gap.Last), "forgotten": fmt.Sprint(gap.Forgotten),
+		})
+	}
+	return nil
+}
+
+// messages decodes verified records, and gives each its position.
+func (r *reader) messages(records []byte) (out []*api.Delivery) {
+	if len(records) == 0 {
+		return nil
+	}
+	r.position.NotBefore = 0 // the start time only selects the first message
+	topics, short := r.verifier.Topics(), r.position.Short()
+	for record := range message.Records(records) {
+		d := decodeRecord(record, topics.Name(record.Topic()), r.text)
+		d.Position = short.At(d.Seq).String()
+		out = append(out, d)
+	}
+	return out
+}
+
+// decodeRecord returns a copy of a record. If text is true, a payload or header value that is valid UTF-8 goes into the Text
+// field instead of the bytes field.
+func decodeRecord(r message.Record, name string, text bool) *api.Delivery {
+	split := func(b []byte, text bool) (string, []byte) {
+		if text && utf8.Valid(b) {
+			return string(b), nil
+		}
+		return "", bytes.Clone(b)
+	}
+	d := &api.Delivery{Seq: r.Seq(), Prev: r.Prev(), Time: timestamppb.New(time.Unix(0, r.Time())), Topic: name}
+	d.Text, d.Payload = split(r.Payload(), text)
+	r.EachHeader(func(key string, value []byte) bool {
+		h := &api.Header{}
+		h.Key, h.BinaryKey = split([]byte(key), true)
+		h.Text, h.Value = split(value, text)
+		d.Headers = append(d.Headers, h)
+		return true
+	})
+	return d
+}
+
+func (s *Session) getLatest(ctx context.Context, q *api.GetLatestRequest) (*api.Delivery, error) {
+	if err := topic.Validate(q.Topic); err != nil {
+		return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+	}
+	ctx = withSingleAnswer(ctx)
+	// An empty subscription checks the caller's rights, and waits until this node has all acknowledged messages.
+	empty := &api.SubscribeRequest{
+		Filters: []string{q.Topic}, Start: &api.SubscribeRequest_FromTip{FromTip: true}, UntilTip: true, AllowStale: q.AllowStale,
+	}
+	stale := false
+	if err := s.subscribe(ctx, empty, func(f *api.Frame) error { stale = stale || f.Stale; return nil }); err != nil {
+		return nil, err
+	}
+	for expired := uint64(0); ; {
+		last := s.replica.LastSeqOf(q.Topic)
+		if err := s.checkValid(); err != nil { // the node may have applied a revocation meanwhile
+			return nil, err
+		}
+		if last == 0 || last == expired {
+			return nil, noMessage(q.Topic, stale)
+		}
+		d, err := s.readOne(ctx, q, last)
+		if err != nil {
+			return nil, err
+		}
+		if d != nil {
+			d.Stale = stale
+			return d, nil
+		}
+		expired = last // look again: a newer message may have replaced this one
+	}
+}
+
+func noMessage(name string, stale bool) error {
+	text := fmt.Sprintf("topic %q has no messages, or all of them have expired", name)
+	if stale {
+		text += "; this node has no contact with the leader, and may lack newer messages"
+	}
+	return newError(NotFound, "NO_MESSAGE", text, nil)
+}
+
+// errEnough ends a subscription early.
+var errEnough = errors.New("no more frames are needed")
+
+// readOne returns the topic's message with this seq, or nil if it has expired.
+func (s *Session) readOne(ctx context.Context, q *api.GetLatestRequest, seq uint64) (out *api.Delivery, err error) {
+	request := &api.SubscribeRequest{
+		Filters: []string{q.Topic}, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: seq - 1}, UntilSeq: seq, MaxBatchBytes: minBatchBytes,
+		AllowStale: q.AllowStale,
+	}
+	err = s.subscribe(ctx, request, func(f *api.Frame) error {
+		for r := range message.Records(f.RecordBytes()) {
+			if err := r.Check(); err != nil {
+				return newError(Damaged, "DAMAGED", err.Error()+"; ask another node", nil)
+			}
+			if r.Seq() == seq {
+				out = decodeRecord(r, q.Topic, q.Text)
+			}
+		}
+		if f.ScannedSeq >= seq || f.Opened.GetOldestSeq() > seq {
+			return errEnough
+		}
+		return nil
+	})
+	if errors.Is(err, errEnough) {
+		err = nil
+	}
+	return out, err
+}

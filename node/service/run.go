@@ -1,0 +1,209 @@
+package service
+
+import (
+	"context"
+	"fmt"
+	"runtime/debug"
+
+	"chorale/internal/access"
+)
+
+// This file has the four forms of a call. Handlers aren't exported, so each way to one leads through Session.run.
+
+// Call is an entry of the table in calls.go.
+type Call interface {
+	// Precheck applies those checks of the call that need no request. An adapter uses it before it does costly work to
+	// build a request. The error is an *Error.
+	Precheck(context.Context, *Session) error
+	rules() *rule
+}
+
+func (r *rule) rules() *rule { return r }
+
+// Precheck implements Call.
+func (r *rule) Precheck(ctx context.Context, s *Session) error {
+	unrecorded := *r
+	unrecorded.traits &^= audited
+	return s.run(ctx, &unrecorded, nil, func(context.Context) error { return nil })
+}
+
+// Method is a call with one request, for an adapter that decodes and encodes messages without knowing their types.
+type Method interface {
+	Call
+	// Serve is like the call's Do method. It passes an empty request to receive, which must fill it, and then passes
+	// each response to send.
+	Serve(ctx context.Context, s *Session, receive, send func(message any) error) error
+}
+
+var methods = map[string]Method{}
+
+// Lookup returns the unary or streaming call with this name, or nil.
+func Lookup(name string) Method { return methods[name] }
+
+// Unary is a call with one request and one response.
+type Unary[Q, R any] struct {
+	rule
+	handle func(*Session, context.Context, *Q) (*R, error)
+}
+
+func unary[Q, R any](
+	name string, who audience, with traits, handle func(*Session, context.Context, *Q) (*R, error),
+) *Unary[Q, R] {
+	c := &Unary[Q, R]{rule{name, who, with}, handle}
+	methods[name] = c
+	return c
+}
+
+// Do makes the call. It may change q. The error is an *Error.
+func (c *Unary[Q, R]) Do(ctx context.Context, s *Session, q *Q) (*R, error) {
+	var answer *R
+	err := s.run(ctx, &c.rule, q, func(ctx context.Context) (err error) {
+		if c.has(onLeader) && !s.forwarded {
+			answer, err = c.atLeader(ctx, s, q)
+		} else {
+			answer, err = c.handle(s, ctx, q)
+		}
+		if err == nil {
+			answer = roundTotals(s.token, answer).(*R)
+		}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return answer, nil
+}
+
+// Serve implements Method.
+func (c *Unary[Q, R]) Serve(ctx context.Context, s *Session, receive, send func(any) error) error {
+	q := new(Q)
+	if err := receive(q); err != nil {
+		return err
+	}
+	answer, err := c.Do(ctx, s, q)
+	if err != nil {
+		return err
+	}
+	return send(answer)
+}
+
+// Streaming is a call with one request and any number of responses. It ends when the caller's token becomes invalid.
+type Streaming[Q, R any] struct {
+	rule
+	handle func(*Session, context.Context, *Q, func(*R) error) error
+}
+
+func streaming[Q, R any](
+	name string, who audience, with traits, handle func(*Session, context.Context, *Q, func(*R) error) error,
+) *Streaming[Q, R] {
+	c := &Streaming[Q, R]{rule{name, who, with}, handle}
+	methods[name] = c
+	return c
+}
+
+// Do makes the call, and passes each response to send. A response is valid until send returns. If send fails, the call
+// ends. Do may change q. The error is an *Error.
+func (c *Streaming[Q, R]) Do(ctx context.Context, s *Session, q *Q, send func(*R) error) error {
+	return s.runStream(ctx, &c.rule, func(ctx context.Context) error { return c.handle(s, ctx, q, guarded(s, send)) })
+}
+
+// Serve implements Method.
+func (c *Streaming[Q, R]) Serve(ctx context.Context, s *Session, receive, send func(any) error) error {
+	return s.runStream(ctx, &c.rule, func(ctx context.Context) error {
+		q := new(Q)
+		if err := receive(q); err != nil {
+			return err
+		}
+		return c.handle(s, ctx, q, guarded(s, func(response *R) error { return send(response) }))
+	})
+}
+
+// Pipelined is the form of Publish: many batches, each with its own result.
+type Pipelined struct{ rule }
+
+// Do publishes the batches of a pipeline, until they end or one is throttled. A refused batch is a result. Do itself
+// fails if the pipeline does, the caller's token becomes invalid, or the node stops. The error is an *Error.
+func (c *Pipelined) Do(ctx context.Context, s *Session, p Pipeline) error {
+	return s.runStream(ctx, &c.rule, func(ctx context.Context) error { return s.publish(ctx, p) })
+}
+
+// Permit is a call whose work the adapter does itself.
+type Permit struct{ rule }
+
+// Do runs the work if the caller may have it done, and cancels its context when the caller's token becomes invalid. If
+// the caller can ask for any number of responses, the work must call pay before each of them. The error is an *Error.
+func (c *Permit) Do(ctx context.Context, s *Session, work func(ctx context.Context, pay func() error) error) error {
+	return s.runStream(ctx, &c.rule, func(ctx context.Context) error {
+		return work(ctx, func() error {
+			if err := s.checkValid(); err != nil {
+				return err
+			}
+			return s.toError(awaitWork(ctx, reportCost))
+		})
+	})
+}
+
+// run surrounds each handler. It checks the caller, waits for its turn, and writes the audit log. It turns errors and
+// panics into an *Error. The request is nil for a stream.
+func (s *Session) run(ctx context.Context, r *rule, request any, handle func(context.Context) error) (err error) {
+	if s == nil || s.token == nil {
+		return unauthenticated("the call has no session")
+	}
+	defer s.finish(&err)
+	defer s.recoverPanic(r.name, &err)
+	if err := s.authorize(ctx, r); err != nil {
+		return err
+	}
+	if s.who == anonymous {
+		s.metrics.anonymous.Inc()
+	}
+	if err := awaitStart(ctx, r); err != nil {
+		return err
+	}
+	if err := s.admitAdmin(ctx, r, request); err != nil {
+		return err
+	}
+	if s.audits(r) {
+		return s.withAudit(ctx, r.name, request, handle)
+	}
+	return handle(ctx)
+}
+
+func (s *Session) runStream(ctx context.Context, r *rule, handle func(context.Context) error) error {
+	return s.run(ctx, r, nil, func(ctx context.Context) error { return s.whileValid(ctx, handle) })
+}
+
+// authorize checks that the caller may make a call now. Its token may have been revoked since the session began.
+func (s *Session) authorize(ctx context.Context, r *rule) error {
+	if s.token != access.Root {
+		if err := s.checkKnowsTokens(ctx, r); err != nil {
+			return err
+		}
+		if err := s.checkValid(); err != nil {
+			return err
+		}
+	}
+	s.identify(ctx)
+	return s.checkAudience(r)
+}
+
+// finish turns the error of a call into an *Error, and counts it.
+func (s *core) finish(err *error) {
+	*err = s.toError(*err)
+	s.metrics.countRefusal(*err)
+}
+
+// recoverPanic must be deferred. It logs and counts a panic, and turns it into an error.
+func (s *core) recoverPanic(method string, err *error) {
+	if p := recover(); p != nil {
+		s.log.Error("a request caused a panic", "method", method, "panic", p, "stack", string(debug.Stack()))
+		s.metrics.panics.Inc()
+		*err = newError(Internal, "", fmt.Sprintf("bug in this node: %v", p), nil)
+	}
+}
+
+// Guard runs an adapter's own code for a request. If that panics, Guard returns an *Error, as a call does.
+func (s *Service) Guard(method string, f func() error) (err error) {
+	defer s.recoverPanic(method, &err)
+	return f()
+}

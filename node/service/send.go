@@ -1,0 +1,143 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/message"
+	"chorale/internal/topic"
+	"chorale/node/replica"
+	"chorale/raftfsm"
+)
+
+func (s *Session) send(ctx context.Context, q *api.SendRequest) (*api.SendResponse, error) {
+	batch, err := encodeBatch(q)
+	if err != nil {
+		return nil, err
+	}
+	var response *api.PublishResponse
+	start, done := time.Now(), make(chan error, 1)
+	s.submit(ctx, batch, false, func(outcomes []raftfsm.Outcome, err error) {
+		response = publishResponse(0, outcomes, err)
+		s.metrics.published(len(batch), time.Since(start), response.Error)
+		done <- err
+	})
+	select {
+	case err = <-done:
+	case <-ctx.Done():
+		err = fmt.Errorf("%w: %w", replica.ErrUnknown, ctx.Err())
+	}
+	if payload, ok := errors.AsType[*replica.PayloadError](err); ok {
+		return nil, TooLarge(payload.Text, payload.Limit)
+	}
+	switch {
+	case errors.Is(err, replica.ErrUnknown):
+		return nil, unknownOutcome(err.Error() + "; a retry is safe only with the same producer and number")
+	case err != nil:
+		return nil, err
+	}
+	return acknowledge(response.Outcomes, q.Number)
+}
+
+// encodeBatch checks a request and returns it as a batch.
+func encodeBatch(q *api.SendRequest) (_ []byte, err error) {
+	if n := len(q.Messages); n == 0 || n > message.MaxBatchMessages {
+		return nil, fmt.Errorf("%w: %d messages: 1 to %d are allowed", replica.ErrInvalid, n, message.MaxBatchMessages)
+	}
+	if (q.Producer == "") != (q.Number == 0) || q.Number+uint64(len(q.Messages)) < q.Number {
+		return nil, fmt.Errorf("%w: give both a producer and a number that counts from 1, or neither", replica.ErrInvalid)
+	}
+	if q.Producer == "" && q.Instance != 0 {
+		return nil, fmt.Errorf("%w: an instance needs the producer that it belongs to", replica.ErrInvalid)
+	}
+	var producer message.ProducerID
+	var step uint64 // without a producer, all numbers are 0
+	if q.Producer != "" {
+		if producer, err = namedProducer(q.Producer); err != nil {
+			return nil, err
+		}
+		step = 1
+	}
+	entries := make([]message.Entry, len(q.Messages))
+	for i, m := range q.Messages {
+		if entries[i], err = batchEntry(m); err != nil {
+			return nil, fmt.Errorf("%w: message %d: %w", replica.ErrInvalid, i, err)
+		}
+	}
+	var b message.Builder
+	if q.Atomic {
+		b.Add(q.Number, entries...)
+	} else {
+		for i, e := range entries {
+			b.Add(q.Number+step*uint64(i), e)
+		}
+	}
+	if b.Bytes() > message.MaxBatchBytes {
+		text := fmt.Sprintf("the messages have %s, but at most %s are allowed: send fewer at a time", message.Size(b.Bytes()), message.Size(message.MaxBatchBytes))
+		return nil, TooLarge(text, message.MaxBatchBytes)
+	}
+	return b.EncodeInstance(nil, producer, q.Instance), nil
+}
+
+func batchEntry(m *api.Message) (message.Entry, error) {
+	var both bool
+	either := func(text string, b []byte) []byte {
+		if text == "" {
+			return b
+		}
+		both = both || len(b) > 0
+		return []byte(text)
+	}
+	e := message.Entry{Topic: m.Topic, Expected: m.ExpectedLastSeq, Draft: message.Draft{Payload: either(m.Text, m.Payload)}}
+	for _, h := range m.Headers {
+		e.Draft.Headers = append(e.Draft.Headers, message.Header{Key: string(either(h.Key, h.BinaryKey)), Value: either(h.Text, h.Value)})
+	}
+	if both {
+		return e, errors.New("a payload, key or value is given both as text and as bytes: leave out one of them")
+	}
+	return e, errors.Join(topic.Validate(e.Topic), e.Draft.Validate(message.MaxPayloadBytes))
+}
+
+// acknowledge turns the outcomes of a batch into one Ack per unit, which is a group of messages that is stored atomically. The
+// batch must come from encodeBatch, which puts either all messages into one unit, or each message into its own.
+func acknowledge(outcomes []*api.Outcome, firstNumber uint64) (*api.SendResponse, error) {
+	out := &api.SendResponse{}
+	for _, o := range outcomes {
+		for i := range uint64(o.Units) {
+			ack := &api.Ack{Outcome: o.Kind}
+			switch o.Kind {
+			case api.Outcome_STORED, api.Outcome_DUPLICATE:
+				ack.Seq = o.Seq + i
+			case api.Outcome_CONDITION_FAILED:
+				ack.Index, ack.LastSeq = uint32(len(out.Acks))+o.Index, o.Seq
+			case api.Outcome_NUMBER_GAP:
+				return nil, wrongNumber(o.Kind, "the producer has skipped a number", o.Seq)
+			case api.Outcome_PRODUCER_UNKNOWN:
+				return nil, wrongNumber(o.Kind, "the producer is new, or the cluster has forgotten it and its outcomes", 1)
+			case api.Outcome_FENCED:
+				return nil, errFenced
+			case api.Outcome_NUMBER_REUSED:
+				return nil, reusedNumber(firstNumber+uint64(o.Index), o.Seq)
+			}
+			out.Acks = append(out.Acks, ack)
+		}
+	}
+	return out, nil
+}
+
+func wrongNumber(kind api.Outcome_Kind, why string, next uint64) error {
+	text := fmt.Sprintf("this request stored nothing: %s; send number %d next", why, next)
+	return newError(Refused, kind.String(), text, map[string]string{"next_number": strconv.FormatUint(next, 10)})
+}
+
+func reusedNumber(number, next uint64) error {
+	text := fmt.Sprintf("this request stored nothing: the producer has used number %d for a different message. "+
+		"Open the producer when your program starts, and continue after its last number", number)
+	return newError(Refused, api.Outcome_NUMBER_REUSED.String(), text, map[string]string{
+		"number": strconv.FormatUint(number, 10), "next_number": strconv.FormatUint(next, 10),
+	})
+}

@@ -1,0 +1,161 @@
+// Package service decides what a caller may do, and does it. It identifies callers, checks their rights and quotas,
+// writes the audit log, forwards calls to the leader, and delivers messages.
+//
+// It knows no protocol. An adapter, such as package rpc or web, gets a Session from Service.Authenticate, and passes it
+// to the calls in calls.go. Requests and responses are the messages of package api. Each failure is an *Error.
+package service
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/access"
+	"chorale/membership/voters"
+	"chorale/node/budget"
+	"chorale/node/monitor/traces"
+	"chorale/node/replica"
+	"chorale/node/service/quota"
+
+	"github.com/hashicorp/go-hclog"
+	"golang.org/x/sync/semaphore"
+	"golang.org/x/sync/singleflight"
+)
+
+// Options configure a Service.
+type Options struct {
+	Replica *replica.Replica
+	// Forward makes a call at another node.
+	Forward Forward
+	Log     hclog.Logger
+	Version string
+	// Budget, if not nil, appears in the metrics. The listeners add connections to it.
+	Budget *budget.Budget
+	// Members returns the nodes of the cluster, as known from Raft's configuration and gossip.
+	Members func() []*api.MemberStatus
+	// Drain begins the shutdown of the node and returns at once.
+	Drain func()
+	// GossipAddress is the last host:port that a stopping node closes. "chorale drain" polls it to see if the node has stopped.
+	GossipAddress string
+	// NotReady returns why the node can't serve clients, or "".
+	NotReady func() string
+	// Unreached returns why the node can't call the leader, or "".
+	Unreached func() string
+	// MaxRecoveries limits how many subscriptions can catch up at the same time. The limit only applies while messages are
+	// being published. 0 means the number of processors minus one.
+	MaxRecoveries int
+	// FairShare slows down a busy team while other teams publish; see package share.
+	FairShare bool
+	// ElectionTimeout is Raft's election timeout.
+	ElectionTimeout time.Duration
+	// AllowAnonymous gives callers without credentials the rights of an operator.
+	AllowAnonymous bool
+	// Plaintext says that the node accepts connections without TLS. Callers without credentials then count as nodes.
+	Plaintext bool
+	// Traces is nil if tracing is off.
+	Traces *traces.Exporter
+}
+
+// Service is the part of a node that adapters use. It is safe for concurrent use.
+type Service struct{ *core }
+
+// core is what a Service and its sessions share. It exports nothing, so adapters can't reach the replica through it.
+type core struct {
+	options    Options
+	replica    *replica.Replica
+	log        hclog.Logger
+	metrics    *metrics
+	recoveries *limiter
+	meter      quota.Meter
+	syncs      singleflight.Group // see syncPolicy
+	watching   sync.Mutex         // guards watches
+	watches    map[*access.Token]*tokenWatch
+	console    consoleState
+	// life ends when the node stops. Streams then end, and their clients go to other nodes.
+	life context.Context
+	end  context.CancelFunc
+	// reading allows only one ReadState call at a time.
+	reading *semaphore.Weighted
+	// previewing allows only one preview of KeepLast at a time, because each can take hundreds of MiB on the leader.
+	previewing *limiter
+	// stopping is true while the node drains or checks whether it can drain. The mutex "draining" serializes calls of Drain.
+	stopping atomic.Bool
+	draining sync.Mutex
+}
+
+// New returns the service of a node.
+func New(o Options) *Service {
+	s := &Service{&core{
+		options:    o,
+		replica:    o.Replica,
+		log:        o.Log,
+		metrics:    newMetrics(o),
+		watches:    map[*access.Token]*tokenWatch{},
+		console:    consoleState{browsing: newTurns()},
+		reading:    semaphore.NewWeighted(1),
+		previewing: newTurns(),
+	}}
+	s.life, s.end = context.WithCancel(context.Background())
+	waited := func(d time.Duration) { s.metrics.recoveryWait.Observe(d.Seconds()) }
+	s.recoveries = newLimiter(o.MaxRecoveries, o.Replica.LastPublish, waited)
+	if o.FairShare {
+		s.recoveries.crowded = o.Replica.Share().Crowded
+	}
+	s.AddGauge("subscriptions", "Open subscriptions on this node.",
+		func() float64 { return float64(s.metrics.subscriptions.Load()) })
+	s.AddGauge("storage_quotas_nearly_full",
+		"Tokens and subtrees that use at least 90 % of their quota --stored-bytes.", s.nearlyFullQuotas)
+	return s
+}
+
+// Health returns why clients should prefer other nodes, and a warning for operators. Either can be "". Anybody may see
+// them.
+func (s *Service) Health() (notReady, warning string) {
+	if why := s.options.incomplete(); why != "" {
+		return why, ""
+	}
+	return "", s.replica.Status().ClockWrong
+}
+
+// End ends all streams. Batches that have arrived still get their results.
+func (s *Service) End() { s.end() }
+
+// ready returns nil if the node can serve clients. Otherwise the error gives the reason and names other nodes to try.
+func (s *core) ready() error {
+	if why := s.options.NotReady(); why != "" {
+		return s.unavailable("this node is not ready: " + why)
+	}
+	return nil
+}
+
+// readable is like ready, but needs no leader if the reader accepts outdated results.
+func (s *core) readable(allowStale bool) error {
+	if allowStale && s.replica.ServesStale() {
+		return nil
+	}
+	return s.ready()
+}
+
+// incomplete returns why clients should prefer other nodes: this node isn't ready, can't forward publishes, or lacks a file.
+// It returns "" if none of these applies. An incomplete node still serves the requests that it can.
+func (o Options) incomplete() string { return cmp.Or(o.NotReady(), o.Unreached(), o.Replica.Lacking()) }
+
+// cluster returns the ID of the cluster, or "" if there is none yet.
+func (s *core) cluster() string {
+	if id := s.replica.Cluster(); id != [16]byte{} {
+		return fmt.Sprintf("%x", id)
+	}
+	return ""
+}
+
+// sameCluster returns an error if id names a different cluster.
+func (s *core) sameCluster(id string) error {
+	if own := s.cluster(); id != "" && own != "" && id != own {
+		return &voters.Refusal{Reason: "OTHER_CLUSTER", Text: fmt.Sprintf("this node belongs to cluster %s, not %s", own, id)}
+	}
+	return nil
+}

@@ -1,0 +1,144 @@
+// Package servicetest has what the tests of package service and of its adapters share: a replica in memory, and the
+// table of who may do what.
+package servicetest
+
+import (
+	"context"
+	"errors"
+	"io"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"chorale/internal/disk"
+	"chorale/internal/message"
+	"chorale/internal/wait"
+	"chorale/membership/voters"
+	"chorale/node/consensus"
+	"chorale/node/replica"
+	"chorale/raftfsm"
+	"chorale/segments"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+)
+
+// Timeout is how long a test waits for something that must happen.
+const Timeout = time.Minute
+
+// Node is a replica in memory, which runs until the test ends. Its tip has 1 MiB, and its segments have 64 KiB.
+type Node struct {
+	*replica.Replica
+	// ClockAhead is how far the node's clock is ahead of time.Now, in ns.
+	ClockAhead atomic.Int64
+	t          testing.TB
+}
+
+// Solo starts a node with the ID "solo". If bootstrap is true, it forms a cluster of one and waits until that is ready.
+func Solo(t testing.TB, bootstrap bool) *Node {
+	t.Helper()
+	_, transport := raft.NewInmemTransport("solo")
+	if !bootstrap {
+		return Start(t, transport, NoPeers{})
+	}
+	n := Start(t, transport, NoPeers{}, raft.Server{ID: "solo", Address: "solo"})
+	n.Until("it is ready", func() bool { return n.NotReady() == "" })
+	return n
+}
+
+// Start starts a node whose ID is the address of its transport. If there are servers, it bootstraps a cluster with them.
+func Start(t testing.TB, transport consensus.Transport, others replica.Peers, servers ...raft.Server) *Node {
+	t.Helper()
+	config := consensus.DefaultConfig()
+	config.HeartbeatTimeout = 50 * time.Millisecond
+	config.ElectionTimeout = 50 * time.Millisecond
+	config.LeaderLeaseTimeout = 50 * time.Millisecond
+	settings := replica.Settings{
+		ID:     raft.ServerID(transport.LocalAddr()),
+		Tuning: replica.Tuning{TipBytes: 1 << 20, SegmentBytes: 64 << 10, SnapshotBytes: 1 << 30},
+		Raft:   config,
+	}
+	n := &Node{t: t}
+	store := raft.NewInmemStore()
+	var err error
+	n.Replica, err = replica.Open(settings, replica.Environment{
+		Files: disk.NewMem(1), Logs: store, Stable: store, Snapshots: raft.NewInmemSnapshotStore(),
+		Transport: transport, Peers: others, Log: hclog.NewNullLogger(),
+		Wall: func() time.Time { return time.Now().Add(time.Duration(n.ClockAhead.Load())) },
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(servers) > 0 {
+		if err := n.Bootstrap(raft.Configuration{Servers: servers}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	ended := make(chan error, 1)
+	go func() { ended <- n.Run(ctx) }()
+	t.Cleanup(func() {
+		cancel()
+		if err := <-ended; err != nil {
+			t.Error(err)
+		}
+	})
+	return n
+}
+
+// Until waits for a condition, and fails the test after Timeout.
+func (n *Node) Until(what string, ok func() bool) {
+	n.t.Helper()
+	ctx, cancel := context.WithTimeout(n.t.Context(), Timeout)
+	defer cancel()
+	if !wait.Until(ctx, 5*time.Millisecond, ok) {
+		n.t.Fatalf("timeout: %s", what)
+	}
+}
+
+// Publish stores Batch(payload, topics...), without going through the service.
+func (n *Node) Publish(payload string, topics ...string) {
+	n.t.Helper()
+	done := make(chan error, 1)
+	n.Submit(n.t.Context(), replica.Root, Batch(payload, topics...), func(_ []raftfsm.Outcome, err error) { done <- err })
+	if err := <-done; err != nil {
+		n.t.Fatal(err)
+	}
+}
+
+// Batch encodes a message with the payload for each topic.
+func Batch(payload string, topics ...string) []byte {
+	var b message.Builder
+	for _, t := range topics {
+		b.Add(0, message.Entry{Topic: t, Draft: message.Draft{Payload: []byte(payload)}})
+	}
+	return b.Encode(nil, message.ProducerID{})
+}
+
+// NoPeers implements replica.Peers for a node that is alone. All calls fail.
+type NoPeers struct{}
+
+var errAlone = errors.New("there are no other nodes")
+
+// Submit implements replica.Peers.
+func (NoPeers) Submit(
+	_ context.Context, _ raft.ServerID, _ replica.Publisher, _ []byte, done func([]raftfsm.Outcome, error),
+) {
+	done(nil, replica.ErrUnavailable)
+}
+
+// Others implements replica.Peers.
+func (NoPeers) Others() []raft.ServerID { return nil }
+
+// Fetch implements replica.Peers.
+func (NoPeers) Fetch(context.Context, raft.ServerID, segments.Hash, int64, int64, io.Writer) error {
+	return errAlone
+}
+
+// Health implements replica.Peers.
+func (NoPeers) Health(context.Context, raft.ServerID, voters.SentClock) (voters.Health, error) {
+	return voters.Health{}, errAlone
+}
+
+// LeaderEnd implements replica.Peers.
+func (NoPeers) LeaderEnd(context.Context, raft.ServerID) (uint64, error) { return 0, errAlone }

@@ -1,0 +1,86 @@
+package servicetest
+
+import "chorale/api"
+
+// Each caller has a letter. The requests in the table below are about the subtree a/**.
+//
+//	n  node certificate   o  admin **       a  admin a/**          b  admin b/**
+//	p  publish a/**       s  subscribe a/** c  the same, by certificate
+//
+// These have no valid credentials:
+//
+//	0  nothing   1  wrong token   2  revoked token   3  expired token   4  certificate without rights
+const (
+	AnyToken  = "noabpsc"
+	Strangers = "01234"
+	// Callers has all letters, in the order in which they must make a call: b comes before the rules have changed.
+	Callers = Strangers + "cspbaon"
+)
+
+// Tokens returns the requests that create the tokens of the callers. Each token is named after its letter.
+func Tokens() map[rune]*api.CreateTokenRequest {
+	a, everything := []string{"a/**"}, &api.Rights{Admin: []string{"**"}}
+	all := map[rune]*api.CreateTokenRequest{
+		'o': {Rights: everything},
+		'a': {Rights: &api.Rights{Admin: a}},
+		'b': {Rights: &api.Rights{Admin: []string{"b/**"}}},
+		'p': {Rights: &api.Rights{Publish: a}},
+		's': {Rights: &api.Rights{Subscribe: a}},
+		'c': {Rights: &api.Rights{Subscribe: a}, Certificate: true},
+		'1': {Rights: everything},
+		'2': {Rights: everything},
+		'3': {Rights: everything, TtlNanos: 1},
+	}
+	for letter, q := range all {
+		q.Name = string(letter)
+	}
+	return all
+}
+
+// Rights says who may make each call. Requests that would disturb the cluster are invalid on purpose.
+var Rights = map[string]struct {
+	Allowed string // the letters of the callers
+	Request string // as JSON
+	Audited bool
+}{
+	"Publish":            {Allowed: "noap"}, // a batch for a/x
+	"Subscribe":          {"noasc", `{"filters":["a/**"]}`, false},
+	"Explain":            {"noasc", `{"filters":["a/**"]}`, false},
+	"ListTopics":         {"noasc", `{"filters":["a/**"]}`, false},
+	"GetStatus":          {Allowed: AnyToken},
+	"GetProducer":        {Allowed: AnyToken},
+	"OpenProducer":       {"noabp", `{"producer_id":"AQAAAAAAAAAAAAAAAAAAAA==","instance":1}`, false},
+	"Send":               {"noap", `{"messages":[{"topic":"a/x"}]}`, false},
+	"Read":               {"noasc", `{"filters":["a/**"]}`, false},
+	"GetLatest":          {"noasc", `{"topic":"a/x"}`, false},
+	"GetLastNumber":      {AnyToken, `{"producer":"x"}`, false},
+	"OpenInstance":       {"noabp", `{"producer":"x"}`, false},
+	"GetRetention":       {Allowed: AnyToken},
+	"PreviewRetention":   {"noa", `{"policy":{"filter":"a/x","max_bytes":1}}`, false},
+	"SetRetention":       {"noa", `{"policy":{"filter":"a/x","max_bytes":1e9}}`, true},
+	"CreateToken":        {"noa", `{"name":"x","rights":{"publish":["a/x"]}}`, true},
+	"RotateToken":        {"noab", `{"name":"nobody"}`, true},
+	"RevokeToken":        {"noab", `{"name":"nobody"}`, true},
+	"SetQuota":           {"noa", `{"subtree":"a/x/**"}`, true},
+	"ListTokens":         {Allowed: AnyToken},
+	"ListQuotas":         {Allowed: AnyToken},
+	"ListMembers":        {Allowed: AnyToken},
+	"VerifyFiles":        {Allowed: "no"},
+	"CheckObjects":       {"no", "", true},
+	"ChangeMember":       {"no", "", true},
+	"Drain":              {"no", "", true},
+	"TransferLeadership": {"no", `{"node_id":"nobody"}`, true},
+	"ReadState":          {"no", "", true},
+	"ChangeSettings":     {"no", "", true},
+	"GetCaller":          {Allowed: AnyToken},
+	"GetOverview":        {Allowed: AnyToken},
+	"ListSubscriptions":  {Allowed: AnyToken},
+	"BrowseTopics":       {"noasc", `{"prefix":"a"}`, false},
+	"GetLayout":          {Allowed: "no"},
+	"ReadFile":           {Allowed: "no"},
+	"FetchFile":          {Allowed: "n"},
+	"Join":               {Allowed: "n"},
+	"GetHealth":          {Allowed: "n"},
+	"GetEnd":             {Allowed: "n"},
+	"Audit":              {Allowed: "n"},
+}

@@ -1,0 +1,207 @@
+package service
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"strings"
+	"time"
+
+	"chorale/internal/access"
+	"chorale/internal/certs"
+	"chorale/internal/wait"
+)
+
+// syncEvery limits how often a node asks the leader for new tokens. The node asks when a caller sends an unknown token.
+const syncEvery = 100 * time.Millisecond
+
+// monitorWait limits how long a request for the status or the metrics waits for the newest tokens.
+const monitorWait = time.Second
+
+// Credentials are what an adapter knows about a caller. The service decides what to believe.
+type Credentials struct {
+	// Authorization is "Bearer " and the secret of a token, or "".
+	Authorization string
+	// TLS is nil for a connection without TLS. Only a verified client certificate counts.
+	TLS *tls.ConnectionState
+	// Address is the caller's host:port, for the audit log and the console.
+	Address string
+	// Clusters lists cluster IDs. A node refuses the caller unless each of them is its own.
+	Clusters []string
+
+	// The remaining fields are for calls between nodes. They are ignored unless the caller turns out to be a node.
+
+	// Forwarded says that the call must not be forwarded again.
+	Forwarded bool
+	// OnBehalf, if not nil, is the token whose rights the call has, instead of those of the calling node.
+	OnBehalf *access.Credential
+	// CheckHello is nil if the caller has sent no Hello. It returns an error if the Hello is meant for another node.
+	CheckHello func() error
+}
+
+// Session is an authenticated caller. Only Service.Authenticate makes one: each call refuses a nil or zero Session.
+// A session can make any number of calls, also concurrently. They fail once its token has expired or was revoked.
+type Session struct {
+	*core
+	token   *access.Token
+	who     string // for the audit log
+	address string
+	// node is true if the caller is another node. If this node accepts connections without TLS, any caller can claim to
+	// be a node.
+	node      bool
+	forwarded bool // another node has forwarded the call to this one
+	sentHello bool
+}
+
+const anonymous = "anonymous"
+
+// Authenticate identifies a caller, and checks that it may make the call that it has come for. An adapter must do that
+// before it reads a request, which can be large. The error is an *Error.
+func (s *Service) Authenticate(ctx context.Context, c Credentials, first Call) (_ *Session, err error) {
+	r := first.rules()
+	defer s.finish(&err)
+	defer s.recoverPanic(r.name, &err)
+	session, err := s.recognize(ctx, c, r)
+	if err != nil {
+		return nil, err
+	}
+	session.address = c.Address
+	session.forwarded = session.node && c.Forwarded
+	session.sentHello = c.CheckHello != nil
+	session.identify(ctx)
+	if err := session.checkAudience(r); err != nil {
+		return nil, err
+	}
+	if err := session.checkTarget(c); err != nil {
+		return nil, err
+	}
+	return session, nil
+}
+
+// asNode returns a session for what this node does with its own rights.
+func (s *core) asNode() *Session { return &Session{core: s, token: access.Root} }
+
+// checkTarget refuses a caller that wants another cluster or node.
+func (s *Session) checkTarget(c Credentials) error {
+	for _, id := range c.Clusters {
+		if err := s.sameCluster(id); err != nil {
+			return err
+		}
+	}
+	if s.node && c.CheckHello != nil {
+		return c.CheckHello()
+	}
+	return nil
+}
+
+func unauthenticated(format string, args ...any) error {
+	return newError(Unauthenticated, "UNAUTHENTICATED", fmt.Sprintf(format, args...), nil)
+}
+
+// recognize finds out who the caller is. A token takes precedence over a certificate.
+func (s *core) recognize(ctx context.Context, c Credentials, r *rule) (*Session, error) {
+	var cert *x509.Certificate
+	if c.TLS != nil && len(c.TLS.VerifiedChains) > 0 {
+		cert = c.TLS.VerifiedChains[0][0]
+	}
+	nodeCert := cert != nil && certs.IsNode(cert)
+	switch {
+	case c.Authorization != "":
+		scheme, secret, _ := strings.Cut(c.Authorization, " ")
+		if !strings.EqualFold(scheme, "Bearer") {
+			return nil, unauthenticated(`the authorization header must be "Bearer" and a token`)
+		}
+		return s.lookUp(ctx, r, func(p *access.Policy) *access.Token { return p.BySecret(secret) },
+			"the token is unknown: it is mistyped, revoked, rotated, or from another cluster. "+
+				"Use the token's current secret, not its name")
+	case c.OnBehalf != nil && (nodeCert || s.options.Plaintext):
+		session, err := s.lookUp(ctx, r, func(p *access.Policy) *access.Token { return p.ByCredential(*c.OnBehalf) },
+			"the token was revoked, or its secret was replaced")
+		if err != nil {
+			return nil, err
+		}
+		session.node = true
+		return session, nil
+	case nodeCert:
+		return &Session{core: s, token: access.Root, who: "node " + cert.Subject.CommonName, node: true}, nil
+	case cert != nil:
+		name := cert.Subject.CommonName
+		return s.lookUp(ctx, r, func(p *access.Policy) *access.Token { return p.ByCertificate(name) },
+			fmt.Sprintf("the certificate of %q has no rights: "+
+				"an administrator can grant them with chorale token create --certificate", name))
+	case s.options.Plaintext || s.options.AllowAnonymous:
+		return &Session{core: s, token: access.Root, who: anonymous, node: s.options.Plaintext}, nil
+	}
+	return nil, unauthenticated(`this cluster requires a token or a client certificate: set CHORALE_TOKEN, ` +
+		`or send the header "Authorization: Bearer SECRET". See chorale token --help`)
+}
+
+func (s *core) policy() *access.Policy {
+	p, _ := s.replica.Policy()
+	return p
+}
+
+const useNodeCertificate = ". To inspect it, use a node's certificate (--tls-cert and --tls-key)"
+
+// lookUp returns a session for the caller's token. If there is no such token, the error has the text ifUnknown.
+func (s *core) lookUp(
+	ctx context.Context, r *rule, find func(*access.Policy) *access.Token, ifUnknown string,
+) (*Session, error) {
+	if err := s.checkKnowsTokens(ctx, r); err != nil {
+		return nil, err
+	}
+	t := find(s.policy())
+	if t == nil { // the token may be so new that this node hasn't applied it yet
+		if s.syncPolicy(ctx) != nil {
+			text := "this node doesn't know the token, and can't ask the leader" + useNodeCertificate
+			return nil, newError(Unavailable, "UNAVAILABLE", text, nil)
+		}
+		t = find(s.policy())
+	}
+	if t == nil {
+		return nil, unauthenticated("%s", ifUnknown)
+	}
+	if err := s.checkExpiry(t); err != nil {
+		return nil, err
+	}
+	return &Session{core: s, token: t, who: "token " + t.Name}, nil
+}
+
+// checkKnowsTokens returns an error unless this node's tokens are recent enough for a call. A node that is still
+// catching up can't trust its tokens, because an entry that it hasn't applied yet may revoke one of them.
+func (s *core) checkKnowsTokens(ctx context.Context, r *rule) error {
+	var knows bool
+	switch {
+	case s.replica.CaughtUp():
+		knows = true
+	case r.has(allowsStale): // this is safe, because the reader only sees messages from before the revocation
+		knows = s.replica.ServesStale()
+	case r.has(monitorsNode): // a new node has applied the log long before it has all files
+		ctx, cancel := context.WithTimeout(ctx, monitorWait)
+		defer cancel()
+		knows = s.replica.ServesStale() || s.syncPolicy(ctx) == nil
+	}
+	if !knows {
+		text := "this node can't check tokens until it is ready: " + s.options.NotReady() + useNodeCertificate
+		return newError(Unavailable, "UNAVAILABLE", text, nil)
+	}
+	return nil
+}
+
+// syncPolicy waits until this node knows all tokens that were created before the call. Replica.Sync only waits for messages,
+// but that is enough: each change of a token is followed by a message in the audit log. Concurrent callers share one request to
+// the leader.
+func (s *core) syncPolicy(ctx context.Context) error {
+	result := s.syncs.DoChan("", func() (any, error) {
+		wait.Sleep(s.life, syncEvery)
+		s.syncs.Forget("") // later callers need a later answer
+		return nil, s.replica.Sync(s.life)
+	})
+	select {
+	case r := <-result:
+		return r.Err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}

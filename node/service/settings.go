@@ -1,0 +1,162 @@
+package service
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"math"
+
+	"chorale/api"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/internal/retention"
+	"chorale/node/leader/expiry"
+	"chorale/node/replica"
+	"chorale/raftfsm"
+)
+
+// The calls in this file need the leader. Other nodes forward them.
+
+func (s *Session) changeSettings(ctx context.Context, q *api.ChangeSettingsRequest) (*api.ClusterSettings, error) {
+	change := raftfsm.Settings{
+		SegmentBytes: int64(min(q.SegmentBytes, math.MaxInt64)),
+		PayloadLimit: int64(min(q.PayloadLimit, math.MaxInt64)),
+		TopicLimit:   int64(min(q.TopicLimit, math.MaxInt64)),
+	}
+	if n := change.SegmentBytes; n > 0 && n < raftfsm.MinSegmentBytes {
+		return nil, fmt.Errorf("%w: segment size of %s: it must be at least %s", replica.ErrInvalid, message.Size(n), message.Size(raftfsm.MinSegmentBytes))
+	}
+	settings, err := s.replica.ChangeSettings(ctx, change)
+	if err != nil {
+		return nil, err
+	}
+	return clusterSettings(settings), nil
+}
+
+// clusterSettings returns nil if there is no cluster yet.
+func clusterSettings(s raftfsm.Settings) *api.ClusterSettings {
+	if s == (raftfsm.Settings{}) {
+		return nil
+	}
+	return &api.ClusterSettings{SegmentBytes: uint64(s.SegmentBytes), PayloadLimit: uint64(s.PayloadLimit), TopicLimit: uint64(s.TopicLimit)}
+}
+
+func (s *Session) getRetention(ctx context.Context, q *api.GetRetentionRequest) (*api.GetRetentionResponse, error) {
+	k, err := s.replica.Retention(ctx)
+	if err != nil {
+		return nil, err
+	}
+	out := &api.GetRetentionResponse{OldestSeq: k.Oldest, OldestTime: k.OldestTime, Bytes: uint64(k.Bytes)}
+	if k.Retention != (raftfsm.Retention{}) {
+		out.Policies = []*api.RetentionPolicy{{Filter: retention.WholeStream, MaxAge: k.Age, MaxBytes: uint64(k.Retention.Bytes)}}
+	}
+	by := s.token
+	for _, r := range k.Subtrees.Rules {
+		if by.Concerns(r.Filter) {
+			out.Policies = append(out.Policies, &api.RetentionPolicy{
+				Filter: r.Filter, MaxAge: r.Age, MaxBytes: uint64(r.Bytes), KeepLast: uint64(r.KeepLast),
+			})
+		}
+	}
+	points, perTopic := k.Subtrees.TrimPoints, k.Subtrees.TrimPoints.PerTopic()
+	out.TrimPoints = append(trimPoints(by, points.List(), 0), trimPoints(by, perTopic.Bounds().List(), perTopic.Version())...)
+	return out, nil
+}
+
+// trimPoints converts the trim points that a token may see. The version is 0, except for the upper bounds of KeepLast rules;
+// see api.TrimPoint.
+func trimPoints(by *access.Token, list []retention.TrimPoint, version uint64) (out []*api.TrimPoint) {
+	for _, t := range list {
+		if by.Concerns(t.Filter) {
+			out = append(out, &api.TrimPoint{Filter: t.Filter, Seq: t.Seq, Version: version})
+		}
+	}
+	return out
+}
+
+func (s *Session) previewRetention(ctx context.Context, q *api.PreviewRetentionRequest) (*api.PreviewRetentionResponse, error) {
+	p := q.GetPolicy()
+	if p.GetFilter() != retention.WholeStream {
+		if err := retention.CheckFilter(p.GetFilter()); err != nil {
+			return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+		}
+	}
+	rule, err := retentionRule(p)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.token.CheckAdmin(rule.Filter); err != nil {
+		return nil, err
+	}
+	d, err := s.preview(ctx, rule)
+	if err != nil {
+		return nil, err
+	}
+	return &api.PreviewRetentionResponse{BeforeSeq: d.Before, Messages: amount(d.Messages), Bytes: amount(d.Bytes)}, nil
+}
+
+// preview returns what a rule would delete. Previewing a KeepLast rule reads messages, so the caller's read quotas apply to it.
+func (s *Session) preview(ctx context.Context, rule retention.Rule) (expiry.Deletion, error) {
+	if rule.KeepLast == 0 {
+		return s.replica.Preview(ctx, rule)
+	}
+	allowed, err := s.admitRead(ctx, []string{rule.Filter})
+	if err != nil {
+		return expiry.Deletion{}, err
+	}
+	defer allowed.release()
+	done, err := allowed.search(ctx)
+	if err != nil {
+		return expiry.Deletion{}, err
+	}
+	free, err := s.previewing.queue(ctx, allowed.team(), false)
+	if err != nil {
+		done(0)
+		return expiry.Deletion{}, err
+	}
+	defer free()
+	d, err := s.replica.Preview(ctx, rule)
+	done(d.Examined)
+	return d, err
+}
+
+func (s *Session) setRetention(ctx context.Context, q *api.SetRetentionRequest) (*api.SetRetentionResponse, error) {
+	rule, err := retentionRule(q.Policy)
+	if err != nil {
+		return nil, err
+	}
+	id := s.changeID(q.ChangeId)
+	if rule.Filter != retention.WholeStream { // the state machine checks the filter and the caller's rights
+		change := raftfsm.SetRules{ID: id, By: s.token.Credential(), Rules: []retention.Rule{rule}}
+		return &api.SetRetentionResponse{}, s.replica.SetRules(ctx, change)
+	}
+	if err := s.token.CheckAdmin(retention.WholeStream); err != nil {
+		return nil, err
+	}
+	change := raftfsm.SetRetention{ID: id, Retention: raftfsm.Retention{Age: rule.Age, Bytes: rule.Bytes}}
+	return &api.SetRetentionResponse{}, s.replica.SetRetention(ctx, change)
+}
+
+// changeID returns the ID under which the cluster remembers one of the caller's changes, or zero if the request has none.
+func (s *Session) changeID(text string) raftfsm.ChangeID {
+	if text == "" {
+		return raftfsm.ChangeID{}
+	}
+	sum := sha256.Sum256(fmt.Appendf(nil, "change %d %s", s.token.ID, text))
+	return raftfsm.ChangeID(sum[:])
+}
+
+func retentionRule(p *api.RetentionPolicy) (retention.Rule, error) {
+	if p.GetMaxAge() < 0 || p.GetMaxBytes() > math.MaxInt64 {
+		return retention.Rule{}, fmt.Errorf("%w: policy for %q: age of %d ns and size of %d bytes: both must be from 0 to %d",
+			replica.ErrInvalid, p.GetFilter(), p.GetMaxAge(), p.GetMaxBytes(), int64(math.MaxInt64))
+	}
+	switch keep := p.GetKeepLast(); {
+	case keep > retention.MaxKeepLast:
+		return retention.Rule{}, fmt.Errorf("%w: policy for %q: can't keep the last %d messages per topic: want at most %d",
+			replica.ErrInvalid, p.Filter, keep, retention.MaxKeepLast)
+	case keep > 0 && p.Filter == retention.WholeStream:
+		return retention.Rule{}, fmt.Errorf("%w: a policy for ** can't keep the last messages per topic: use a subtree such as a/**", replica.ErrInvalid)
+	}
+	return retention.Rule{Filter: p.GetFilter(), Age: p.GetMaxAge(), Bytes: int64(p.GetMaxBytes()), KeepLast: int64(p.GetKeepLast())}, nil
+}

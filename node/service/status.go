@@ -1,0 +1,160 @@
+package service
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/disk"
+	"chorale/membership/voters"
+	"chorale/node/budget"
+	"chorale/node/repair"
+	"chorale/node/replica"
+
+	"google.golang.org/protobuf/proto"
+)
+
+const topicsPerPage = 1000
+
+// listTopics handles ListTopics. It fails until the node has caught up for the first time, because the list would
+// be incomplete. After that, it works even without a leader.
+func (s *Session) listTopics(ctx context.Context, q *api.ListTopicsRequest, send func(*api.ListTopicsResponse) error) error {
+	if err := s.ready(); err != nil && !s.replica.CaughtUp() {
+		return err
+	}
+	filters := q.Filters
+	if len(filters) == 0 {
+		if filters = s.token.Readable(); len(filters) == 0 {
+			return nil
+		}
+	}
+	allowed, err := s.admitRead(ctx, filters)
+	if err != nil {
+		return err
+	}
+	defer allowed.release()
+	// Charge the read quota one byte for each topic that the listing may have to check.
+	if err := allowed.admit(ctx, s.replica.ListingCost(filters...)); err != nil {
+		return err
+	}
+	topics, err := s.replica.Topics(filters...)
+	if err != nil {
+		return err
+	}
+	if err := budget.From(ctx).Hold(int64(len(topics)) * listedTopicBytes); err != nil {
+		return err
+	}
+	for len(topics) > 0 {
+		page := &api.ListTopicsResponse{}
+		for _, t := range topics[:min(topicsPerPage, len(topics))] {
+			page.Topics = append(page.Topics, &api.TopicStats{Name: t.Name, Messages: t.Messages, Bytes: t.Bytes, LastSeq: t.LastSeq, TrimSeq: t.TrimPoint})
+		}
+		topics = topics[len(page.Topics):]
+		allowed.charge(int64(proto.Size(page)))
+		if err := send(page); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *Session) getEnd(ctx context.Context, _ *api.GetEndRequest) (*api.GetEndResponse, error) {
+	end, err := s.replica.LeaderEnd(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return &api.GetEndResponse{Seq: end}, nil
+}
+
+func (s *Session) getHealth(_ context.Context, q *api.GetHealthRequest) (*api.GetHealthResponse, error) {
+	var leader voters.SentClock
+	if err := json.Unmarshal(q.Clock, &leader); err != nil {
+		return nil, fmt.Errorf("%w: clock: %w", replica.ErrInvalid, err)
+	}
+	if s.replica.Passive() { // the leader must not count on the files or the vote of a possible copy
+		return nil, fmt.Errorf("%w: %s", replica.ErrUnavailable, s.options.NotReady())
+	}
+	h := s.replica.ReportHealth(leader)
+	h.Ends, h.LeaderUnreached = h.Ends || s.stopping.Load(), s.options.Unreached() != ""
+	b, err := json.Marshal(h)
+	return &api.GetHealthResponse{Health: b}, err
+}
+
+// getStatus handles GetStatus. It also works if the node isn't ready.
+func (s *Session) getStatus(_ context.Context, q *api.GetStatusRequest) (*api.GetStatusResponse, error) {
+	if q.GetMembersOnly() {
+		return &api.GetStatusResponse{NodeId: string(s.replica.ID()), ClusterId: s.cluster(), Members: s.options.Members()}, nil
+	}
+	st := s.replica.Status()
+	return &api.GetStatusResponse{
+		NodeId:     string(st.ID),
+		ClusterId:  s.cluster(),
+		Version:    s.options.Version,
+		State:      st.State,
+		LeaderId:   string(st.Leader),
+		NotReady:   s.options.incomplete(),
+		OldestSeq:  st.History.Oldest,
+		LastSeq:    st.View.LastSeq,
+		LastTime:   st.View.LastTime,
+		Topics:     uint64(st.Topics),
+		Partitions: uint64(st.Partitions),
+		Producers:  uint64(st.View.Producers),
+		Tip: &api.TipStatus{
+			FirstSeq: st.Tip.First, LastSeq: st.Tip.Head,
+			Bytes: uint64(st.Tip.Bytes), CapacityBytes: uint64(st.Tip.Capacity),
+			PoolBlocks: uint64(st.Tip.Blocks), PoolFreeBlocks: uint64(st.Tip.FreeBlocks),
+			FillFromSeq: st.WarmUp.From, FillAtSeq: st.WarmUp.At,
+		},
+		History: &api.HistoryStatus{
+			Segments: uint64(st.History.Files - st.History.Merged), Stores: uint64(st.History.Merged), Bytes: uint64(st.History.Bytes), Job: st.Job, Backlog: uint64(st.Backlog),
+			MissingFiles: uint64(st.History.Missing), DurableSeq: st.History.DurableEnd,
+		},
+		Members:          s.options.Members(),
+		RaftAppliedIndex: st.Applied,
+		RaftLastIndex:    st.Last,
+		RaftTerm:         st.Term,
+		Scrub:            scrubStatus(st.Scrub),
+		Fetch:            fetchStatus(st.Fetch),
+		FeatureLevel:     featureLevel(st),
+		Settings:         clusterSettings(s.replica.ClusterSettings()),
+		ClockAheadNanos:  int64(st.ClockAhead),
+		ClockWrong:       st.ClockWrong,
+		Disk:             diskStatus(st.Disk),
+		ObjectStore:      storeStatus(st),
+	}, nil
+}
+
+func diskStatus(s disk.SpaceStatus) *api.DiskStatus {
+	d := &api.DiskStatus{FreeBytes: uint64(s.Free), TotalBytes: uint64(s.Total), ReserveBytes: uint64(s.Reserve), Low: s.Low}
+	if s.Low {
+		d.Shortage = s.String()
+	}
+	return d
+}
+
+func scrubStatus(s repair.ScrubStatus) *api.ScrubStatus {
+	return &api.ScrubStatus{
+		EverySeconds: uint64(s.Every / time.Second), Bytes: uint64(s.Bytes), SoundFiles: uint64(s.Sound),
+		BadFiles: uint64(s.Bad), LastBadFile: s.LastBad.File, LastBadTime: unixNano(s.LastBad.Time), LastBadReason: s.LastBad.Why,
+		RoundTime: unixNano(s.Round), DueFiles: uint64(s.Due),
+	}
+}
+
+func fetchStatus(s repair.FetchStatus) *api.FetchStatus {
+	return &api.FetchStatus{
+		ActiveFiles: uint64(s.Active), MissingFiles: uint64(s.Missing), MissingBytes: uint64(s.MissingBytes),
+		PartialBytes: uint64(s.PartialBytes), AllBytes: uint64(s.AllBytes),
+		FetchedFiles: uint64(s.Files), ReceivedBytes: uint64(s.Received), DroppedBytes: uint64(s.Dropped),
+		Rate: uint64(s.Rate), RateLimit: uint64(s.Limit), LeftNanos: int64(s.Left),
+	}
+}
+
+// unixNano returns 0 for the zero time.
+func unixNano(t time.Time) int64 {
+	if t.IsZero() {
+		return 0
+	}
+	return t.UnixNano()
+}

@@ -1,0 +1,430 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"math/bits"
+	"sync/atomic"
+	"time"
+	"unsafe"
+
+	"chorale/api"
+	"chorale/internal/memory"
+	"chorale/internal/message"
+	"chorale/internal/topic"
+	"chorale/internal/wait"
+	"chorale/node/budget"
+	"chorale/node/monitor"
+	"chorale/node/replica"
+	"chorale/segments"
+)
+
+const (
+	defaultBatchBytes = 256 << 10
+	minBatchBytes     = 4 << 10
+	maxBatchBytes     = 4 << 20
+	// The batches of all recoveries share crowdBytes, but each may have crowdBatchBytes. A stalled client keeps two batches and
+	// their topic names in memory.
+	crowdBytes, crowdBatchBytes = 16 << 20, 16 << 10
+	// progressInterval is how often an idle subscription sends its position. It is half of the longest pause that the API
+	// allows.
+	progressInterval = api.ProgressInterval / 2
+	// An idle subscription sends its position at least stallMargin before the client would give up. The margin covers network
+	// delays, and the 3 s that a node needs to notice that it is cut off.
+	stallMargin = 5 * time.Second
+	// Positions are due at multiples of progressGrid, so that many subscriptions share a timer interrupt and a system call.
+	progressGrid = 100 * time.Millisecond
+	// A subscription counts as catching up, and is subject to the limiter, if it lags by more than liveLag messages.
+	liveLag = 4096
+	// maxNamesBytes limits the total size of the topic names in a response, counting nameHeadBytes of overhead per name.
+	// This keeps a response with names, records and trim points below api.MaxMessageBytes.
+	maxNamesBytes = 8 << 20
+	nameHeadBytes = 16
+)
+
+func (s *Session) subscribe(ctx context.Context, q *api.SubscribeRequest, send func(*api.Frame) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(s.life, cancel)()
+	allowed, err := s.admitRead(ctx, q.Filters)
+	if err != nil {
+		return err
+	}
+	defer allowed.release()
+	d := delivery{session: s, allowed: allowed, out: send, limit: batchBytes(q.MaxBatchBytes), stallMillis: q.StallAfterMillis}
+	d.call = budget.From(ctx)
+	sub, err := s.openSubscription(ctx, q, allowed, segments.Owner{Yield: func() { d.slot.yield() }, Queued: d.queued.Load})
+	if err != nil {
+		return err
+	}
+	defer sub.Close()
+	s.metrics.subscriptions.Add(1)
+	defer s.metrics.subscriptions.Add(-1)
+	d.sub, d.allowStale = sub, q.AllowStale
+	defer d.setRecovering(false)
+	d.progress = s.watchProgress(sub)
+	defer s.console.subscriptions.Remove(d.progress)
+	d.noteSent(sub.After)
+	opened := s.opened(sub)
+	if q.WantsLatest() {
+		opened.LatestSeq = &sub.Latest
+	}
+	first := &api.Frame{Opened: opened, TipSeq: s.replica.End(), Stale: sub.Stale || d.stale(), Epoch: sub.Epoch(sub.After)}
+	if err := send(first); err != nil {
+		return err
+	}
+	return d.run(ctx)
+}
+
+// idleInterval returns how long a subscription may stay silent. The interval grows with the number of subscriptions, so
+// that the node sends about 1,000 positions per second in total. It stops growing at the client's limit minus stallMargin.
+func idleInterval(subscriptions int64, stallMillis uint64) time.Duration {
+	stall := time.Duration(min(stallMillis, math.MaxInt32)) * time.Millisecond
+	return max(progressInterval, min(time.Duration(subscriptions)*time.Millisecond, stall-stallMargin))
+}
+
+func batchBytes(requested uint32) int {
+	if requested == 0 {
+		return defaultBatchBytes
+	}
+	return int(min(max(requested, minBatchBytes), maxBatchBytes))
+}
+
+// crowdedBatchBytes lowers the size of a batch if many subscriptions are catching up. The lower sizes are powers of two, as
+// those of api.Buffers are.
+func crowdedBatchBytes(size int, recovering int64) int {
+	share := crowdBytes >> bits.Len64(uint64(max(recovering-1, 0)))
+	return min(size, max(share, crowdBatchBytes))
+}
+
+func (s *Session) openSubscription(ctx context.Context, q *api.SubscribeRequest, allowed *allowance, owner segments.Owner) (*replica.Subscription, error) {
+	if err := s.readable(q.AllowStale); err != nil {
+		return nil, err
+	}
+	owner.Team = uint64(allowed.team())
+	r := replica.SubscribeRequest{
+		Filters: q.Filters, UntilTip: q.UntilTip, Until: q.UntilSeq, Latest: q.LatestSeq, AllowStale: q.AllowStale, TrimVersion: q.TrimVersion,
+		Epoch: q.Epoch, Owner: owner, AdmitSearch: func() (func(int64), error) { return allowed.search(ctx) },
+	}
+	switch start := q.Start.(type) {
+	case *api.SubscribeRequest_AfterSeq:
+		r.After = start.AfterSeq
+	case *api.SubscribeRequest_FromTime:
+		r.FromTime = max(start.FromTime, 1)
+	case *api.SubscribeRequest_FromTip:
+		r.FromTip = start.FromTip
+	case *api.SubscribeRequest_FromLatest:
+		r.FromLatest = start.FromLatest
+	case *api.SubscribeRequest_FromLast:
+		r.Last, r.FromTip = start.FromLast, start.FromLast == 0
+	default:
+		r.FromOldest = true
+	}
+	if q.ClusterId != "" {
+		if err := r.Cluster.UnmarshalText([]byte(q.ClusterId)); err != nil {
+			return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+		}
+	}
+	return s.replica.Subscribe(ctx, r)
+}
+
+func (s *Session) opened(sub *replica.Subscription) *api.Opened {
+	return &api.Opened{
+		ClusterId: s.cluster(),
+		NodeId:    string(s.replica.ID()),
+		Filters:   sub.Filters,
+		AfterSeq:  sub.After,
+		UntilSeq:  sub.Until,
+		OldestSeq: sub.Oldest,
+	}
+}
+
+// delivery sends the messages of a subscription to its client.
+type delivery struct {
+	session *Session
+	sub     *replica.Subscription
+	allowed *allowance
+	out     func(*api.Frame) error
+	call    *budget.Call
+	limit   int
+	// recovering is true while the metrics count the subscription as catching up.
+	recovering bool
+	slot       *slot       // of the current read
+	queued     atomic.Bool // the subscription is waiting for a slot
+	progress   *monitor.Subscription
+	// full is true if the last read filled more than half of the buffer and more messages are waiting.
+	full bool
+	// named holds the IDs of the topics whose names were sent to the client. The IDs refer to the view d.topics.
+	named  topicSet
+	topics *topic.View
+	// sent is the last position that was sent to the client. d.due is when the next one must be sent.
+	sent        uint64
+	due         time.Time
+	stallMillis uint64 // from the request
+	allowStale  bool   // from the request
+	// The next frame carries the following fields to the client.
+	trimPoints []*api.TrimPoint
+	deleted    []replica.Deleted
+	forgotten  []replica.Forgotten
+	asOf       uint64
+}
+
+// run delivers messages until the subscription ends. It returns nil if all requested messages were sent.
+func (d *delivery) run(ctx context.Context) error {
+	for {
+		d.call.Unreserve() // the last read may have found nothing to send
+		// Decide this before waiting: a live subscription falls behind while it sleeps through messages of other topics.
+		recovering := catchingUp(d.sub.Position(), d.end(), d.full) || d.sub.FindingValues()
+		d.setRecovering(recovering)
+		d.progress.Begin(api.SubscriptionStatus_IDLE)
+		if err := d.await(ctx); err != nil {
+			return err
+		}
+		prepaid, examined := int64(0), d.sub.BytesExamined()
+		if recovering { // pay in advance, so that the subscriptions of one token take turns
+			prepaid = int64(d.limit)
+		}
+		d.progress.Begin(api.SubscriptionStatus_THROTTLED)
+		if err := d.allowed.take(ctx, prepaid, d.keepAlive); err != nil {
+			return err
+		}
+		if recovering {
+			d.progress.Begin(api.SubscriptionStatus_QUEUED)
+			var err error
+			d.queued.Store(true)
+			d.slot, err = d.session.recoveries.acquire(ctx, d.allowed.team(), d.allowed.readRate() > 0)
+			if d.queued.Store(false); err != nil {
+				return err
+			}
+		}
+		if err := d.awaitRoom(ctx); err != nil {
+			return err
+		}
+		d.progress.Begin(api.SubscriptionStatus_READING)
+		frame, count, err := d.read(ctx)
+		d.allowed.charge(d.sub.BytesExamined() - examined - prepaid)
+		d.progress.Begin(api.SubscriptionStatus_SENDING)
+		pause := spacing(len(frame.RecordBytes()), d.allowed.readRate())
+		sendErr := d.deliver(frame, count, err != nil)
+		d.progress.Sent(count, frame.ScannedSeq)
+		frame.Release()
+		d.slot.release()
+		d.slot = nil
+		switch {
+		case sendErr != nil:
+			return sendErr
+		case errors.Is(err, io.EOF):
+			return nil
+		case err != nil:
+			return err
+		case recovering && pause > 0:
+			wait.Sleep(ctx, pause)
+		}
+	}
+}
+
+func (d *delivery) setRecovering(now bool) {
+	if now != d.recovering {
+		d.session.metrics.recovering.Add(int64(toInt(now) - toInt(d.recovering)))
+		d.recovering = now
+	}
+}
+
+// await waits for messages, and regularly calls keepAlive.
+func (d *delivery) await(ctx context.Context) error {
+	for {
+		untilDue, cancel := context.WithDeadline(ctx, d.due)
+		err := d.sub.Wait(untilDue)
+		cancel()
+		if err == nil || ctx.Err() != nil {
+			return ctx.Err()
+		}
+		d.allowed.throttled = "" // there is nothing to hold back
+		if err := d.keepAlive(); err != nil {
+			return err
+		}
+	}
+}
+
+// keepAlive sends the position. A node that loses contact with its cluster gets no more messages. In that case, keepAlive
+// returns an error that sends the client to another node. A client that allows stale reads can stay, unless its subscription
+// ends at a seq that this node hasn't reached.
+func (d *delivery) keepAlive() error {
+	if err := d.session.readable(d.allowStale && d.sub.Until <= d.session.replica.End()); err != nil {
+		return err
+	}
+	d.progress.Sent(0, d.sub.Position())
+	before := d.progress.Begin(api.SubscriptionStatus_SENDING)
+	defer d.progress.Begin(before)
+	return d.sendProgress()
+}
+
+// stale returns the value of api.Frame.Stale.
+func (d *delivery) stale() bool { return d.allowStale && d.session.options.NotReady() != "" }
+
+// catchingUp reports whether a subscription is far from the end, or has a lot left to read (see delivery.full).
+func catchingUp(position, end uint64, full bool) bool {
+	return position < end && (full || position+liveLag < end)
+}
+
+// end returns the seq of the last message that the subscription can deliver now.
+func (d *delivery) end() uint64 {
+	end := d.session.replica.End()
+	if d.sub.Until != 0 {
+		end = min(end, d.sub.Until)
+	}
+	return end
+}
+
+// read reads a batch and counts its messages.
+func (d *delivery) read(ctx context.Context) (*api.Frame, int, error) {
+	limit := crowdedBatchBytes(d.limit, d.session.metrics.recovering.Load())
+	buffer := api.Buffers.Get(limit)
+	records, p, err := d.sub.Next(ctx, (*buffer)[:0], limit)
+	*buffer, d.full = records, len(records) > limit/2 && d.sub.Position() < d.end()
+	if len(records) < limit/4 { // move to a small buffer, because thousands of frames can be waiting for the network
+		defer api.Buffers.Put(buffer)
+		buffer = api.Buffers.Get(len(records))
+		copy(*buffer, records)
+	}
+	d.trimPoints = append(d.trimPoints, trimPoints(d.allowed.token, d.sub.TrimPoints(), 0)...)
+	bounds, version := d.sub.Bounds()
+	d.trimPoints = append(d.trimPoints, trimPoints(d.allowed.token, bounds, version)...)
+	if topics, asOf := d.sub.Deleted(); asOf > 0 {
+		d.deleted, d.asOf = append(d.deleted, topics...), asOf
+		d.forgotten = append(d.forgotten, d.sub.Forgotten()...)
+	}
+	frame := &api.Frame{ScannedSeq: d.sub.Position(), TipSeq: d.session.replica.End()}
+	frame.SetRecords(buffer)
+	return frame, p.Count, err
+}
+
+// deliver sends a frame. It skips a frame without messages, unless the client needs a position update or must be told about
+// deleted messages.
+func (d *delivery) deliver(frame *api.Frame, count int, last bool) error {
+	if count == 0 {
+		if time.Now().Before(d.due) && len(d.trimPoints)+len(d.deleted)+len(d.forgotten) == 0 && !(last && frame.ScannedSeq > d.sent) {
+			return nil
+		}
+		if !last && d.sub.Until == 0 && frame.ScannedSeq >= frame.TipSeq { // the node may have been cut off while the subscription waited
+			return d.keepAlive()
+		}
+		return d.sendProgress()
+	}
+	d.session.metrics.delivered(count, frame.RecordBytes(), d.progress.Opened.UnixNano())
+	d.session.options.Traces.Deliver(frame.RecordBytes(), d.sub.Topics().Name)
+	return d.send(frame)
+}
+
+// sendProgress sends the position without messages.
+func (d *delivery) sendProgress() error {
+	return d.send(&api.Frame{ScannedSeq: d.sub.Position(), TipSeq: d.session.replica.End()})
+}
+
+func (d *delivery) send(frame *api.Frame) error {
+	if err := d.addTopics(frame); err != nil {
+		return err
+	}
+	d.noteSent(frame.ScannedSeq)
+	return d.sendFrame(frame)
+}
+
+func (d *delivery) noteSent(position uint64) {
+	due := time.Now().Add(idleInterval(d.session.metrics.subscriptions.Load(), d.stallMillis))
+	d.sent, d.due = position, due.Add(-time.Duration(due.UnixNano())%progressGrid) // Truncate would drop the monotonic clock
+}
+
+func (d *delivery) sendFrame(frame *api.Frame) error {
+	frame.TrimPoints, frame.DeletedAsOf, d.trimPoints = d.trimPoints, d.asOf, nil
+	frame.Stale, frame.Epoch = d.stale(), d.sub.Epoch(frame.ScannedSeq)
+	frame.Throttled = d.allowed.throttled
+	return d.out(frame)
+}
+
+// addTopics adds two lists to a frame: deleted topics, and topic names that the client doesn't know yet. The names can be
+// much larger than the messages. If they don't fit, addTopics sends some ahead, in frames without messages.
+func (d *delivery) addTopics(frame *api.Frame) error {
+	if v := d.sub.Topics(); v != d.topics {
+		d.named, d.topics = topicSet{}, v
+	}
+	room := maxNamesBytes
+	for _, t := range d.forgotten {
+		if err := d.reserve(frame, &room, len(t.Filter)+nameHeadBytes); err != nil {
+			return err
+		}
+		frame.Deleted = append(frame.Deleted, &api.DeletedTopic{Forgotten: t.Filter, LastSeq: t.Last})
+	}
+	for _, t := range d.deleted {
+		if err := d.addName(frame, &room, t.Topic, nameHeadBytes); err != nil {
+			return err
+		}
+		frame.Deleted = append(frame.Deleted, &api.DeletedTopic{TopicId: t.Topic, LastSeq: t.Last})
+	}
+	d.deleted, d.forgotten = nil, nil
+	d.prefetchNames(frame.RecordBytes())
+	for r := range message.Records(frame.RecordBytes()) {
+		if err := d.addName(frame, &room, r.Topic(), 0); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// prefetchNames warms the CPU cache with the topic names that the client doesn't know yet. Among a million topics, each name
+// costs two cache misses. In this short loop, the misses of several names overlap.
+func (d *delivery) prefetchNames(records []byte) {
+	for r := range message.Records(records) {
+		if !d.named.has(r.Topic()) {
+			memory.Prefetch(unsafe.Pointer(unsafe.StringData(d.topics.Name(r.Topic()))))
+		}
+	}
+}
+
+// addName adds a topic's name to the frame, unless the client already knows the name. It also reserves "extra" bytes.
+func (d *delivery) addName(frame *api.Frame, room *int, id uint32, extra int) error {
+	if !d.named.add(id) {
+		return d.reserve(frame, room, extra)
+	}
+	name := d.topics.Name(id)
+	err := d.reserve(frame, room, extra+len(name)+nameHeadBytes)
+	frame.AddTopic(id, name)
+	return err
+}
+
+// reserve makes room in a frame. If the frame is full, reserve sends the names and deleted topics collected so far.
+func (d *delivery) reserve(frame *api.Frame, room *int, bytes int) error {
+	if *room -= bytes; *room >= 0 {
+		return nil
+	}
+	err := d.sendFrame(&api.Frame{Topics: frame.Topics, Deleted: frame.Deleted, ScannedSeq: d.sent, TipSeq: frame.TipSeq})
+	frame.Topics, frame.Deleted, *room = nil, nil, maxNamesBytes-bytes
+	return err
+}
+
+// topicSet is a bitmap of topic IDs. Its pages are allocated on first use.
+type topicSet struct{ pages []*[topicPageWords]uint64 }
+
+const topicPageWords = 64 // 4,096 IDs in 512 bytes
+
+func (s *topicSet) has(id uint32) bool {
+	page, bit := int(id/(64*topicPageWords)), id%(64*topicPageWords)
+	return page < len(s.pages) && s.pages[page] != nil && s.pages[page][bit/64]>>(bit%64)&1 != 0
+}
+
+// add inserts the ID and reports whether it is new.
+func (s *topicSet) add(id uint32) bool {
+	page, bit := int(id/(64*topicPageWords)), id%(64*topicPageWords)
+	for len(s.pages) <= page {
+		s.pages = append(s.pages, nil)
+	}
+	if s.pages[page] == nil {
+		s.pages[page] = new([topicPageWords]uint64)
+	}
+	word, mask := &s.pages[page][bit/64], uint64(1)<<(bit%64)
+	isNew := *word&mask == 0
+	*word |= mask
+	return isNew
+}

@@ -1,0 +1,74 @@
+package service
+
+import (
+	"fmt"
+	"math"
+	"testing"
+
+	"chorale/api"
+	"chorale/internal/topic"
+	"chorale/internal/verify"
+)
+
+// TestBatchBytesLimits checks the numbers that client.SubscribeOptions documents.
+func TestBatchBytesLimits(t *testing.T) {
+	for asked, want := range map[uint32]int{0: 256 << 10, 4<<10 - 1: 4 << 10, 5000: 5000, 4<<20 + 1: 4 << 20} {
+		if got := batchBytes(asked); got != want {
+			t.Errorf("asked for %d: got %d, want %d", asked, got, want)
+		}
+	}
+}
+
+func TestCrowdedBatchBytes(t *testing.T) {
+	for recovering, want := range map[int64]int{0: 256 << 10, 64: 256 << 10, 65: 128 << 10, 1000: 16 << 10, 1 << 40: 16 << 10} {
+		if got := crowdedBatchBytes(defaultBatchBytes, recovering); got != want || crowdedBatchBytes(5000, recovering) != 5000 {
+			t.Errorf("%d recoveries: got %d, want %d", recovering, got, want)
+		}
+	}
+}
+
+// TestIdleInterval checks that only a crowded node stretches the interval, and only as far as the client allows.
+func TestIdleInterval(t *testing.T) {
+	for _, c := range []struct {
+		subscriptions int64
+		stallMillis   uint64
+		seconds       float64
+	}{{10, 10_000, 1}, {3000, 10_000, 3}, {20_000, 10_000, 5}, {20_000, 0, 1}, {20_000, 1500, 1}, {20_000, 1<<64 - 1, 20}} {
+		if got := idleInterval(c.subscriptions, c.stallMillis); got.Seconds() != c.seconds {
+			t.Errorf("%+v: got %v", c, got)
+		}
+	}
+}
+
+// TestTopicSet compares topicSet with a map.
+func TestTopicSet(t *testing.T) {
+	var s topicSet
+	seen := map[uint32]bool{}
+	for i := uint32(0); i < 5_000_000; i += 1 + i%97*1000 {
+		for _, id := range []uint32{i, i, i / 2} {
+			if got := s.add(id); got == seen[id] {
+				t.Fatalf("add(%d) returned %v", id, got)
+			}
+			seen[id] = true
+		}
+	}
+}
+
+// If the gaps of a frame need several responses, only the last one moves the position.
+func TestManyGaps(t *testing.T) {
+	const n = gapsPerResponse + 1
+	f := &api.Frame{ScannedSeq: n, TipSeq: n, DeletedAsOf: n, TrimPoints: []*api.TrimPoint{{Filter: "**", Seq: n + 1}}}
+	for id := range uint32(n) {
+		f.Topics = append(f.Topics, &api.TopicName{Id: id, Name: fmt.Sprint(id)})
+		f.Deleted = append(f.Deleted, &api.DeletedTopic{TopicId: id, LastSeq: uint64(id + 1)})
+	}
+	all, _ := topic.ParseFilters("**")
+	var got string
+	r := reader{verifier: verify.New(all, 0, math.MaxUint64), send: func(r *api.ReadResponse) error {
+		got += fmt.Sprintln(len(r.Trimmed), len(r.Expired), r.ScannedSeq)
+		return nil
+	}}
+	if err := r.decode(f); err != nil || got != "1 500 0\n0 1 501\n" {
+		t.Error(got, err)
+	}
+}

@@ -1,0 +1,124 @@
+package service
+
+import (
+	"encoding/json"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"chorale/api"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/node/service/servicetest"
+)
+
+// auditLog returns the payloads of the audit log.
+func (r *rig) auditLog() [][]byte {
+	return must(r.drain(&api.SubscribeRequest{Filters: []string{access.AuditTopic}, UntilTip: true}))
+}
+
+func TestAuditRecordsAreBounded(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	for i, size := range []int{maxAuditedBytes/6 - 10, maxAuditedBytes - 10, 1 << 20} { // each byte needs an escape of six
+		team := r.token(r.root, "team"+strconv.Itoa(i), adminOf("a/**"))
+		_, err := RevokeToken.Do(t.Context(), team, &api.TokenName{Name: strings.Repeat("\x0e", size)})
+		if want := []Kind{NotFound, Invalid}[min(i, 1)]; kindOf(err) != want {
+			t.Errorf("a name of %d bytes: got %v, want %v", size, err, want)
+		}
+	}
+	if n := len(slices.MaxFunc(r.auditLog(), func(a, b []byte) int { return len(a) - len(b) })); n < 16_000 || n > 17_000 {
+		t.Errorf("the largest record has %d bytes, want that of the first request", n)
+	}
+}
+
+func TestAuditTellsNamesakesApart(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	shop, first := r.token(r.root, "shop", adminOf("shop/**")), r.token(r.root, "alice", adminOf("**"))
+	firstID := must(ListTokens.Do(t.Context(), first, &api.ListTokensRequest{})).Tokens[1].Id
+	must(RevokeToken.Do(t.Context(), first, &api.TokenName{Name: "alice"}))
+	must(RevokeToken.Do(t.Context(), r.token(shop, "alice", adminOf("shop/**")), &api.TokenName{Name: "alice"}))
+	var got [][]auditToken
+	for _, payload := range r.auditLog() {
+		var record auditRecord
+		if must(0, json.Unmarshal(payload, &record)); record.By == "token alice" && record.Request != nil {
+			got = append(got, record.Tokens)
+		}
+	}
+	if len(got) != 2 || !slices.Equal(got[0], []auditToken{{access.ID(firstID), "alice"}}) ||
+		len(got[1]) != 2 || got[1][0].ID == got[0][0].ID || got[1][1].Name != "shop" {
+		t.Errorf("got callers %v, want alice with ID %d, and another alice below shop", got, firstID)
+	}
+}
+
+// TestTotalsAreRounded checks that a team can't watch the size of the files grow byte by byte.
+func TestTotalsAreRounded(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	team := r.token(r.root, "team", adminOf("a/**"))
+	must(SetRetention.Do(t.Context(), team, &api.SetRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a/x", MaxBytes: 1001}}))
+	r.Publish(strings.Repeat("x", 40_000), "b", "b", "b")
+	r.Until("there is a file", func() bool { return len(r.Files()) > 0 })
+	for caller, coarse := range map[*Session]bool{r.root: false, team: true} {
+		kept := must(GetRetention.Do(t.Context(), caller, &api.GetRetentionRequest{}))
+		for where, bytes := range map[string]uint64{
+			"metrics":   uint64(r.metrics(caller, "chorale_data_bytes")[""]),
+			"status":    must(GetStatus.Do(t.Context(), caller, &api.GetStatusRequest{})).History.Bytes,
+			"retention": kept.Bytes,
+		} {
+			if bytes == 0 || (bytes == sizeStep) != coarse {
+				t.Errorf("%s: the files have %d bytes, want rounded: %v", where, bytes, coarse)
+			}
+		}
+		if kept.Policies[0].MaxBytes != 1001 {
+			t.Errorf("a limit was rounded: %v", kept.Policies)
+		}
+	}
+}
+
+// TestStoredBytesOfTeam checks that a team can't evade its quota, and that only those who may list a quota see its metrics.
+func TestStoredBytesOfTeam(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	root := r.root
+	must(SetQuota.Do(t.Context(), root, &api.Quota{Default: true, StoredBytes: 1500}))
+	team, other := r.token(root, "team", adminOf("a/**")), r.token(root, "other", adminOf("b/**"))
+	child := r.token(team, "child", &api.Rights{Publish: []string{"a/**"}})
+	payload := strings.Repeat("x", 1000)
+	forged := servicetest.Batch(payload, "a/x")
+	message.SetProducer(forged, message.ProducerID{}, 12345)
+	got := []string{r.outcomes(team, servicetest.Batch(payload, "a/x")), r.outcomes(child, forged), r.outcomes(other, servicetest.Batch(payload, "b/x"))}
+	if !slices.Equal(got, []string{"STORED", "STORAGE_FULL", "STORED"}) {
+		t.Errorf("the team, its child and another team got %v", got)
+	}
+	if _, err := SetQuota.Do(t.Context(), team, &api.Quota{Token: "team", Remove: []string{"stored_bytes"}}); kindOf(err) != Denied {
+		t.Errorf("the team removes its quota: got %v", err)
+	}
+	for _, c := range []struct {
+		caller    *Session
+		token     string
+		low, high float64
+	}{{team, "team", 1000, 1099}, {child, "team", sizeStep, sizeStep}, {other, "other", 1000, 1099}} {
+		got := r.metrics(c.caller, "chorale_quota_stored_bytes")
+		if len(got) != 1 || got[c.token] < c.low || got[c.token] > c.high {
+			t.Errorf("got the metrics %v, want only %s, from %v to %v", got, c.token, c.low, c.high)
+		}
+	}
+}
+
+// TestTeamsAreKnownFromTheLog checks who counts as another team for fair sharing.
+func TestTeamsAreKnownFromTheLog(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	team, other := r.token(r.root, "team", adminOf("a/**")), r.token(r.root, "other", adminOf("b/**"))
+	id := access.ID(must(ListTokens.Do(t.Context(), team, &api.ListTokensRequest{})).Tokens[0].Id)
+	r.outcomes(r.token(team, "child", adminOf("a/**")), servicetest.Batch("x", "a"))
+	if r.Share().Crowded(id) {
+		t.Error("the audit log or the team's own child counts as another team")
+	}
+	if r.outcomes(other, servicetest.Batch("x", "b")); !r.Share().Crowded(id) {
+		t.Error("the other team doesn't count")
+	}
+}

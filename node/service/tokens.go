@@ -1,0 +1,78 @@
+package service
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"fmt"
+	"math"
+
+	"chorale/api"
+	"chorale/internal/access"
+	"chorale/node/replica"
+)
+
+// The calls in this file need the leader. Other nodes forward them.
+
+// secretPrefix lets people and secret scanners recognize a secret.
+const secretPrefix = "chorale_"
+
+// newSecret returns a secret with at least 128 random bits, and its hash.
+func newSecret() (secret, hash string) {
+	secret = secretPrefix + rand.Text()
+	return secret, access.HashSecret(secret)
+}
+
+func (s *Session) changeAccess(ctx context.Context, c access.Change) error {
+	c.By = s.token.Credential()
+	return s.replica.ChangeAccess(ctx, c)
+}
+
+func (s *Session) createToken(ctx context.Context, q *api.CreateTokenRequest) (*api.TokenSecret, error) {
+	r := q.GetRights()
+	t := access.Token{Name: q.Name, Rights: access.Rights{Publish: r.GetPublish(), Subscribe: r.GetSubscribe(), Admin: r.GetAdmin()}}
+	if q.TtlNanos < 0 {
+		return nil, fmt.Errorf("%w: the lifetime of a token can't be negative", replica.ErrInvalid)
+	}
+	if now := s.replica.Now().UnixNano(); q.TtlNanos > 0 {
+		t.Expires = now + min(q.TtlNanos, math.MaxInt64-now)
+	}
+	out := new(api.TokenSecret)
+	if !q.Certificate {
+		out.Secret, t.Hash = newSecret()
+	}
+	if err := s.changeAccess(ctx, access.Change{Create: &t}); err != nil {
+		return nil, uncertain(err)
+	}
+	return out, nil
+}
+
+func (s *Session) rotateToken(ctx context.Context, q *api.TokenName) (*api.TokenSecret, error) {
+	secret, hash := newSecret()
+	if err := s.changeAccess(ctx, access.Change{Rotate: &access.Rotation{Name: q.Name, Hash: hash}}); err != nil {
+		return nil, uncertain(err)
+	}
+	return &api.TokenSecret{Secret: secret}, nil
+}
+
+func (s *Session) revokeToken(ctx context.Context, q *api.TokenName) (*api.RevokeTokenResponse, error) {
+	return &api.RevokeTokenResponse{}, uncertain(s.changeAccess(ctx, access.Change{Revoke: q.Name}))
+}
+
+func (s *Session) listTokens(ctx context.Context, _ *api.ListTokensRequest) (*api.ListTokensResponse, error) {
+	if _, err := s.replica.LeaderEnd(ctx); err != nil {
+		return nil, err
+	}
+	p, out := s.policy(), new(api.ListTokensResponse)
+	for _, t := range p.Tokens(s.token) {
+		out.Tokens = append(out.Tokens, describeToken(p, t))
+	}
+	return out, nil
+}
+
+func describeToken(p *access.Policy, t *access.Token) *api.Token {
+	return &api.Token{
+		Name: t.Name, Parent: cmp.Or(p.ByID(t.Parent), access.Root).Name, ExpireTime: t.Expires, Certificate: t.Hash == "" && t != access.Root,
+		Rights: &api.Rights{Publish: t.Publish, Subscribe: t.Subscribe, Admin: t.Admin}, Id: uint64(t.ID),
+	}
+}

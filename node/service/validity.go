@@ -1,0 +1,115 @@
+package service
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"chorale/internal/access"
+)
+
+// This file ends what a token does once it has expired, or was revoked or rotated.
+
+// expiryCheck is how often an open stream's token is compared with the cluster's time, which can jump.
+const expiryCheck = time.Second
+
+// checkExpiry compares a token's expiry with the cluster's time, so that all nodes agree even if one has a wrong clock.
+func (s *core) checkExpiry(t *access.Token) error {
+	if t.Expires == 0 || !t.Expired(s.replica.Now().UnixNano()) {
+		return nil
+	}
+	end := time.Unix(0, t.Expires).UTC().Format(time.RFC3339)
+	if !s.replica.KnowsTime() { // the client must try another node
+		return s.unavailable(fmt.Sprintf("token %s expired at %s by this node's clock, but no leader has confirmed the time", t.Name, end))
+	}
+	return unauthenticated("token %s expired at %s: ask an administrator for a new one", t.Name, end)
+}
+
+// checkToken returns an error if a token has expired, or was revoked or rotated.
+func (s *core) checkToken(p *access.Policy, t *access.Token) error {
+	if p.ByCredential(t.Credential()) == nil {
+		return unauthenticated("token %s was revoked, or its secret was replaced", t.Name)
+	}
+	return s.checkExpiry(t)
+}
+
+// awaitInvalid returns when the token is no longer valid, or ctx ends.
+func (s *core) awaitInvalid(ctx context.Context, t *access.Token) {
+	for {
+		p, changed := s.replica.Policy()
+		if ctx.Err() != nil || s.checkToken(p, t) != nil {
+			return
+		}
+		var expired <-chan time.Time
+		if t.Expires != 0 {
+			expired = time.After(min(time.Unix(0, t.Expires).Sub(s.replica.Now()), expiryCheck))
+		}
+		select {
+		case <-changed:
+		case <-expired:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// tokenWatch represents a goroutine that runs awaitInvalid. All streams of a token share one tokenWatch.
+type tokenWatch struct {
+	valid   context.Context
+	end     context.CancelFunc
+	streams int
+}
+
+// onInvalid calls f when the token is no longer valid. The caller must call stop once.
+func (s *core) onInvalid(t *access.Token, f func()) (stop func()) {
+	s.watching.Lock()
+	defer s.watching.Unlock()
+	w := s.watches[t]
+	if w == nil {
+		w = &tokenWatch{}
+		w.valid, w.end = context.WithCancel(context.Background())
+		s.watches[t] = w
+		go func() {
+			defer w.end()
+			s.awaitInvalid(w.valid, t)
+		}()
+	}
+	w.streams++
+	unhook := context.AfterFunc(w.valid, f)
+	return func() {
+		unhook()
+		s.watching.Lock()
+		defer s.watching.Unlock()
+		if w.streams--; w.streams == 0 {
+			w.end()
+			delete(s.watches, t)
+		}
+	}
+}
+
+// checkValid returns an error if the caller's token is no longer valid.
+func (s *Session) checkValid() error { return s.checkToken(s.policy(), s.token) }
+
+// whileValid runs the handler of a stream, and cancels its context when the caller's token becomes invalid.
+func (s *Session) whileValid(ctx context.Context, handle func(context.Context) error) error {
+	if s.token != access.Root {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithCancel(ctx)
+		defer cancel()
+		defer s.onInvalid(s.token, cancel)()
+	}
+	if err := handle(ctx); err != nil {
+		return cmp.Or(s.checkValid(), err)
+	}
+	return nil
+}
+
+// guarded wraps a function that sends responses, so that it sends nothing after the caller's token has become invalid.
+func guarded[R any](s *Session, send func(*R) error) func(*R) error {
+	return func(response *R) error {
+		if err := s.checkValid(); err != nil {
+			return err
+		}
+		return send(response)
+	}
+}
