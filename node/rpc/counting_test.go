@@ -114,10 +114,13 @@ func TestOnlyWhatReadsNothingIsClosed(t *testing.T) {
 	paused, lost := askLatest(t.Context(), slow, "a"), askLatest(t.Context(), deaf, "a")
 	must(paused.Header())
 	must(lost.Header())
-	for range 70 {
-		must(api.NewStreamClient(slow).GetStatus(t.Context(), &api.GetStatusRequest{}))
-		r.budget.Sweep()
-	}
+	r.Until("a connection is closed", func() bool { // the stall begins only when the window is full
+		for range 70 {
+			must(api.NewStreamClient(slow).GetStatus(t.Context(), &api.GetStatusRequest{}))
+			r.budget.Sweep()
+		}
+		return r.budget.Status().Closed[budget.Stalled] > 0
+	})
 	if err := paused.RecvMsg(&api.Delivery{}); err != nil {
 		t.Errorf("the connection that reads: %v", err)
 	}
