@@ -2,25 +2,17 @@ package client
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"iter"
-	"slices"
 	"time"
 
 	"chorale/api"
 	"chorale/internal/wait"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
-
-// stateTimeout is how long a node may take to capture its state.
-const stateTimeout = time.Minute
 
 var errStalled = errors.New("no answer in time")
 
@@ -167,7 +159,7 @@ func (c *Client) Addresses() (out []string) {
 	return out
 }
 
-// Status returns what a node knows about itself and its cluster. The address must be one of
+// Status reports what a node knows about itself and its cluster, for diagnosis. The address must be one of
 // Addresses, or empty for any node.
 func (c *Client) Status(ctx context.Context, address string) (out *api.GetStatusResponse, err error) {
 	if address == "" {
@@ -196,63 +188,36 @@ func (c *Client) LastNumber(ctx context.Context, producer ProducerID) (uint64, e
 	return r.GetLastNumber(), err
 }
 
-// Retention returns the retention policies of the cluster.
-func (c *Client) Retention(ctx context.Context) (r *api.GetRetentionResponse, err error) {
-	err = c.Cluster(ctx, func(ctx context.Context, n api.AdminClient) error {
-		r, err = n.GetRetention(ctx, &api.GetRetentionRequest{})
-		return err
-	})
-	return r, err
-}
-
-// PreviewRetention returns what a policy would delete right after it is set. The filter ** is
-// the whole stream.
-func (c *Client) PreviewRetention(ctx context.Context, policy *api.RetentionPolicy) (r *api.PreviewRetentionResponse, err error) {
-	err = c.Cluster(ctx, func(ctx context.Context, n api.AdminClient) error {
-		r, err = n.PreviewRetention(ctx, &api.PreviewRetentionRequest{Policy: policy})
-		return err
-	})
-	return r, err
-}
-
-// SetRetention replaces the policy with the same filter. A policy without limits removes it. The policies of other filters
-// stay. The error is ErrDenied if the change would loosen a policy that a wider administrator has set. Messages beyond the
-// limits are deleted at once and cannot be restored.
-func (c *Client) SetRetention(ctx context.Context, policy *api.RetentionPolicy) error {
-	q := &api.SetRetentionRequest{Policy: policy, ChangeId: rand.Text()}
-	return c.Cluster(ctx, func(ctx context.Context, n api.AdminClient) error {
-		_, err := n.SetRetention(ctx, q)
-		return err
-	})
-}
-
-// Cluster calls the cluster service on each node in turn until one answers. If the callback changes something, it must wrap its
-// error with api.Once, so that the change isn't made twice. Cluster can then fail with ErrUncertain.
-func (c *Client) Cluster(ctx context.Context, call func(context.Context, api.AdminClient) error) error {
-	return c.ask(ctx, func(ctx context.Context, n *node) error { return call(ctx, api.NewAdminClient(n.conn)) })
-}
-
-// Access is like Cluster, for the service that manages tokens and quotas.
-func (c *Client) Access(ctx context.Context, call func(context.Context, api.AdminClient) error) error {
-	return c.ask(ctx, func(ctx context.Context, n *node) error { return call(ctx, api.NewAdminClient(n.conn)) })
-}
-
-// Console is like Cluster, for the service behind the web console.
-func (c *Client) Console(ctx context.Context, call func(context.Context, api.AdminClient) error) error {
-	return c.ask(ctx, func(ctx context.Context, n *node) error { return call(ctx, api.NewAdminClient(n.conn)) })
+// TopicStats describes a topic.
+type TopicStats struct {
+	Name string
+	// Messages and Bytes include the messages that retention has deleted. Bytes counts encoded records.
+	Messages uint64
+	Bytes    uint64
+	LastSeq  uint64
+	// TrimSeq is the seq before which the policy of a subtree has deleted all messages. It is 0 if none were deleted.
+	TrimSeq uint64
 }
 
 // Topics ranges over the topics that match the filters, sorted by name. Without filters, it ranges over all
 // topics. It stops after yielding an error.
-func (c *Client) Topics(ctx context.Context, filters ...string) iter.Seq2[*api.TopicStats, error] {
-	return func(yield func(*api.TopicStats, error) bool) {
+func (c *Client) Topics(ctx context.Context, filters ...string) iter.Seq2[TopicStats, error] {
+	return func(yield func(TopicStats, error) bool) {
 		err := stream(ctx, c, c.stall, func(ctx context.Context, n *node) (grpc.ServerStreamingClient[api.ListTopicsResponse], error) {
 			return n.stream.ListTopics(ctx, &api.ListTopicsRequest{Filters: filters})
 		}, func(page *api.ListTopicsResponse) bool {
-			return !slices.ContainsFunc(page.Topics, func(t *api.TopicStats) bool { return !yield(t, nil) })
+			for _, t := range page.Topics {
+				stats := TopicStats{
+					Name: t.Name, Messages: t.Messages, Bytes: t.Bytes, LastSeq: t.LastSeq, TrimSeq: t.TrimSeq,
+				}
+				if !yield(stats, nil) {
+					return false
+				}
+			}
+			return true
 		})
 		if err != nil {
-			yield(nil, err)
+			yield(TopicStats{}, err)
 		}
 	}
 }
@@ -271,66 +236,4 @@ func (c *Client) Explain(ctx context.Context, o SubscribeOptions) iter.Seq2[*api
 			yield(nil, err)
 		}
 	}
-}
-
-// ReadState writes the replicated state of a node to w, for a backup, and returns the node's ID.
-func (c *Client) ReadState(ctx context.Context, w io.Writer) (id string, err error) {
-	var failed error // of w
-	err = stream(ctx, c, stateTimeout, func(ctx context.Context, n *node) (grpc.ServerStreamingClient[api.ReadStateResponse], error) {
-		return api.NewAdminClient(n.conn).ReadState(ctx, &api.ReadStateRequest{})
-	}, func(r *api.ReadStateResponse) bool {
-		if r.NodeId != "" {
-			id = r.NodeId
-		}
-		_, failed = w.Write(r.Data)
-		return failed == nil
-	})
-	if failed != nil {
-		return id, failed
-	}
-	return id, err
-}
-
-// ReadFile writes a data file to w, for a backup. The file is identified by its SHA-256, and the caller must check
-// the data against it. If a node fails, the download continues from the next node. The error is fs.ErrNotExist if no
-// running node has the file.
-func (c *Client) ReadFile(ctx context.Context, hash [32]byte, w io.Writer) error {
-	var offset, size uint64
-	var failed error // of w
-	var asked, lacking []*node
-	failing := false
-	// A node that lacks the file isn't failing. If its backoff kept growing, a backup would wait a second for each file that
-	// compaction has replaced.
-	defer func() {
-		for _, n := range lacking {
-			c.nodes.worked(n)
-		}
-	}()
-	err := c.tryExcept(ctx, &asked, func(ctx context.Context, n *node) error {
-		asked = append(asked, n)
-		err := receive(ctx, c.stall, func(ctx context.Context) (grpc.ServerStreamingClient[api.FetchFileResponse], error) {
-			return api.NewAdminClient(n.conn).ReadFile(ctx, &api.FetchFileRequest{Hash: hash[:], Offset: offset})
-		}, func(r *api.FetchFileResponse) bool {
-			var written int
-			written, failed = w.Write(r.Data)
-			size, offset = r.Size, offset+uint64(written)
-			return failed == nil
-		})
-		switch {
-		case status.Code(err) == codes.NotFound:
-			lacking = append(lacking, n)
-			return errors.New("it doesn't have the file")
-		case err == nil && failed == nil && offset < size:
-			err = io.ErrUnexpectedEOF
-		}
-		failing = failing || err != nil && !api.Unreached(err)
-		return err
-	})
-	switch {
-	case failed != nil:
-		return failed
-	case len(lacking) > 0 && !failing && errors.Is(err, ErrUnavailable):
-		return fmt.Errorf("no node has the file: %w", fs.ErrNotExist)
-	}
-	return err
 }

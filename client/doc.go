@@ -85,6 +85,12 @@
 // If the client has never reached any node, publishers and subscriptions fail after a few seconds, because the
 // addresses are probably wrong. See Options.ConnectTimeout.
 //
+// # Administration
+//
+// Client.Admin has the calls for retention, tokens, quotas, members, settings and backups:
+//
+//	err := c.Admin().SetRetention(ctx, client.RetentionPolicy{Filter: "app/debug/**", MaxAge: 7 * 24 * time.Hour})
+//
 // # Errors
 //
 // Use errors.Is to find out what your program can do about an error. See ErrInvalid and the

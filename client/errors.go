@@ -20,7 +20,7 @@ var (
 	// the same error.
 	ErrInvalid = errors.New("invalid")
 	// ErrUncertain: a message was sent, but its publisher ended before the answer came, so it may or may not be
-	// stored. A membership change that gets no answer also returns this error.
+	// stored. A change of members or tokens that gets no answer also returns this error.
 	ErrUncertain = errors.New("outcome unknown")
 	// ErrForgotten is an ErrUncertain: the producer used the number so long ago that the cluster no longer knows the result. The
 	// publisher continues with the next message.

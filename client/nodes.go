@@ -48,6 +48,7 @@ type node struct {
 	learned bool // the address came from the cluster, not from the program
 	conn    *grpc.ClientConn
 	stream  api.StreamClient
+	admin   api.AdminClient
 
 	// Guarded by nodes.mu:
 	failures int       // in a row
@@ -80,6 +81,7 @@ func dialNodes(c *Client, addresses []string, o Options) (*nodes, error) {
 		MinConnectTimeout: connectTimeout,
 	}))
 	s.options = append(s.options, api.WithCallContext(s.nameCluster)...)
+	s.options = append(s.options, grpc.WithChainUnaryInterceptor(onceIfUnsafe))
 	if o.TLS != nil {
 		s.options = append(s.options, grpc.WithTransportCredentials(bufferedTLS{credentials.NewTLS(o.TLS)}), grpc.WithReadBufferSize(0))
 	}
@@ -119,6 +121,7 @@ func (s *nodes) add(n *node) (err error) {
 	}
 	if n.conn, err = grpc.NewClient(target, s.options...); err == nil {
 		n.stream = api.NewStreamClient(n.conn)
+		n.admin = api.NewAdminClient(n.conn)
 		s.list = append(slices.Clone(s.list), n)
 	}
 	return err

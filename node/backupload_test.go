@@ -63,7 +63,7 @@ func TestBackupUnderLoad(t *testing.T) {
 		for len(allowed) < cap(allowed) {
 			allowed <- struct{}{}
 		}
-		took, err := backup.Take{To: disk.OS(dir), Source: from}.Run(t.Context())
+		took, err := backup.Take{To: disk.OS(dir), Source: from.Admin()}.Run(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}

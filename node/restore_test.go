@@ -25,7 +25,7 @@ func backUp(t *testing.T, address, dir string) backup.Taken {
 		t.Fatal(err)
 	}
 	defer from.Close()
-	took, err := backup.Take{To: disk.OS(dir), Source: from, Version: "test"}.Run(t.Context())
+	took, err := backup.Take{To: disk.OS(dir), Source: from.Admin(), Version: "test"}.Run(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -13,7 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"chorale/api"
 	"chorale/client"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
@@ -46,7 +45,7 @@ func startCluster(ctx context.Context, t *testing.T, flags ...string) (*procs.Cl
 	must(t, err)
 	defer c.Close()
 	must(t, wait.Retry(ctx, 100*time.Millisecond, func() error {
-		return c.SetRetention(ctx, &api.RetentionPolicy{Filter: "brief/**", MaxAge: 1})
+		return c.Admin().SetRetention(ctx, client.RetentionPolicy{Filter: "brief/**", MaxAge: 1})
 	}))
 	nodes := "TEST_NODES="
 	for _, n := range cluster.Nodes {

@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"chorale/api"
+	"chorale/client"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
 )
@@ -42,9 +42,9 @@ func TestPythonSoak(t *testing.T) {
 	setup, endSetup := context.WithTimeout(ctx, 2*time.Minute)
 	defer endSetup()
 	must(t, wait.Retry(setup, 100*time.Millisecond, func() error { // a round takes far less time
-		age := int64(15 * time.Minute)
-		return cmp.Or(c.SetRetention(setup, &api.RetentionPolicy{Filter: "a/**", MaxAge: age}),
-			c.SetRetention(setup, &api.RetentionPolicy{Filter: "b/**", MaxAge: age}))
+		age := 15 * time.Minute
+		return cmp.Or(c.Admin().SetRetention(setup, client.RetentionPolicy{Filter: "a/**", MaxAge: age}),
+			c.Admin().SetRetention(setup, client.RetentionPolicy{Filter: "b/**", MaxAge: age}))
 	}))
 	must(t, c.Close())
 

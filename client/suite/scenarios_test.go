@@ -1,7 +1,6 @@
 package suite
 
 import (
-	"context"
 	"errors"
 	"os"
 	"path/filepath"
@@ -9,7 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"chorale/api"
 	"chorale/client"
 	"chorale/internal/certs"
 )
@@ -93,20 +91,20 @@ func positions(s *scene) {
 	s.read(d, strings.Replace(position, "seq=", "seq=1", 1), event{Kind: invalid})
 }
 
-func (s *scene) setPolicy(p *api.RetentionPolicy) {
-	s.admin(func(c *client.Client) error { return c.SetRetention(s.ctx, p) })
+func (s *scene) setPolicy(p client.RetentionPolicy) {
+	s.admin(func(c *client.Client) error { return c.Admin().SetRetention(s.ctx, p) })
 }
 
 // expire deletes the messages of a topic with a policy for only that topic.
 func (s *scene) expire(topic string) {
-	s.setPolicy(&api.RetentionPolicy{Filter: topic, MaxAge: 1})
+	s.setPolicy(client.RetentionPolicy{Filter: topic, MaxAge: 1})
 	s.admin(func(c *client.Client) error {
 		if _, err := c.Get(s.ctx, topic); !errors.Is(err, client.ErrNoMessage) {
 			return errors.Join(errors.New("the message hasn't expired"), err)
 		}
 		return nil
 	})
-	s.setPolicy(&api.RetentionPolicy{Filter: topic})
+	s.setPolicy(client.RetentionPolicy{Filter: topic})
 }
 
 // gaps deletes a message that a subscriber hasn't read.
@@ -140,7 +138,7 @@ func replacements(s *scene) {
 	seen := s.put(s.message("t", "seen"))
 	position := s.read(d, "", seen, event{Kind: end})
 	old, newest := s.put(s.message("t", "old")), s.put(s.message("t", "newest"))
-	s.setPolicy(&api.RetentionPolicy{Filter: s.all(), KeepLast: 1})
+	s.setPolicy(client.RetentionPolicy{Filter: s.all(), KeepLast: 1})
 	s.admin(func(c *client.Client) error {
 		first := <-follow(goDriver{&settings{ctx: s.ctx}, c}, reading{Filter: s.all(), UntilTip: true})
 		if first.Seq != newest.Seq {
@@ -219,10 +217,7 @@ func revocation(s *scene) {
 	s.expect(d.publisher(publishing{})(message{Topic: "foreign"}), event{Kind: denied})
 	s.receive(follow(d, reading{Filter: "foreign"}), event{Kind: denied})
 
-	s.access(func(ctx context.Context, c api.AdminClient) error {
-		_, err := c.RevokeToken(ctx, &api.TokenName{Name: s.tokenName})
-		return err
-	})
+	s.admin(func(c *client.Client) error { return c.Admin().RevokeToken(s.ctx, s.tokenName) })
 	secret := s.put(s.message("t", "secret"))
 	s.receive(events, event{Kind: denied})
 	for _, n := range s.cluster.Nodes { // a node that lags behind may still serve older messages
@@ -238,9 +233,9 @@ func revocation(s *scene) {
 // certificates renews the files of a client certificate. The client continues after the old one has expired.
 func certificates(s *scene) {
 	const lifetime = 6 * time.Second
-	s.access(func(ctx context.Context, c api.AdminClient) error {
-		rights := &api.Rights{Admin: []string{s.all()}}
-		_, err := c.CreateToken(ctx, &api.CreateTokenRequest{Name: s.root, Rights: rights, Certificate: true})
+	s.admin(func(c *client.Client) error {
+		rights := client.Rights{Admin: []string{s.all()}}
+		_, err := c.Admin().CreateToken(s.ctx, s.root, client.TokenOptions{Rights: rights, Certificate: true})
 		return err
 	})
 	ca, err := s.cluster.Certs.CA()
@@ -274,10 +269,8 @@ func certificates(s *scene) {
 func throttling(s *scene) {
 	const hold = 11 * time.Second // clients leave a node that is silent for 10 s
 	limit := func(bytes uint64) {
-		s.access(func(ctx context.Context, c api.AdminClient) error {
-			_, err := c.SetQuota(ctx, &api.Quota{Token: s.tokenName, BytesPerSecond: bytes, ReadBytesPerSecond: bytes})
-			return err
-		})
+		quota := client.Quota{Token: s.tokenName, BytesPerSecond: bytes, ReadBytesPerSecond: bytes}
+		s.admin(func(c *client.Client) error { return c.Admin().SetQuota(s.ctx, quota) })
 	}
 	limit(100)
 	reader := &settings{t: s.t, ctx: s.ctx, binary: s.binary, api: s.api, http: s.http, token: s.token, tls: s.tls}

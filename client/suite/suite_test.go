@@ -17,7 +17,6 @@ import (
 	"testing"
 	"time"
 
-	"chorale/api"
 	"chorale/client"
 	"chorale/internal/certs"
 	"chorale/internal/wait"
@@ -230,11 +229,6 @@ func (s *scene) admin(f func(*client.Client) error) {
 	must(s.t, err)
 	defer c.Close()
 	must(s.t, wait.Retry(s.ctx, pollEvery, func() error { return f(c) }))
-}
-
-func (s *scene) access(f func(context.Context, api.AdminClient) error) {
-	s.t.Helper()
-	s.admin(func(c *client.Client) error { return c.Access(s.ctx, f) })
 }
 
 // put publishes a message without the client under test, and returns the event that delivers it.

@@ -147,7 +147,7 @@ func (b *backupCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	}
 	defer to.close()
 	bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "B")
-	taken, err := backup.Take{To: to.files, Source: c, Store: store, Space: to.space, Version: versionString(), Progress: bar.SetOf}.Run(cmd.Context())
+	taken, err := backup.Take{To: to.files, Source: c.Admin(), Store: store, Space: to.space, Version: versionString(), Progress: bar.SetOf}.Run(cmd.Context())
 	bar.Close()
 	if err != nil {
 		return fmt.Errorf("backup %s: %w", dir, diskFull(err))

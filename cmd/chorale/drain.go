@@ -46,7 +46,7 @@ const endTimeout = 30 * time.Second
 
 // drain finds the node's address in the list of members, sends the request directly to that node, and waits for it to exit.
 func (m *drainCmd) drain(cmd *cobra.Command, c *client.Client, args []string) error {
-	list, err := listMembers(cmd.Context(), c)
+	list, err := c.Admin().Members(cmd.Context())
 	if err != nil {
 		return err
 	}
@@ -63,11 +63,11 @@ func (m *drainCmd) drain(cmd *cobra.Command, c *client.Client, args []string) er
 		return err
 	}
 	defer node.Close()
-	drained, err := m.ask(cmd, node, n.NodeId)
+	gossip, err := m.ask(cmd, node, n.NodeId)
 	if err != nil {
 		return err
 	}
-	err = poll(cmd.Context(), endTimeout, func(ctx context.Context) bool { return hasEnded(ctx, c, n.NodeId, drained.GossipAddress) })
+	err = poll(cmd.Context(), endTimeout, func(ctx context.Context) bool { return hasEnded(ctx, c, n.NodeId, gossip) })
 	if errors.Is(err, errTimeout) {
 		return fmt.Errorf("node %s didn't exit within %v: its log says what it is waiting for", n.NodeId, endTimeout)
 	}
@@ -79,19 +79,19 @@ func (m *drainCmd) drain(cmd *cobra.Command, c *client.Client, args []string) er
 
 // ask tells a node to drain. It repeats a refused request until --wait is over, but only once a second, because the audit log
 // records each request.
-func (m *drainCmd) ask(cmd *cobra.Command, node *client.Client, id string) (*api.DrainResponse, error) {
+func (m *drainCmd) ask(cmd *cobra.Command, node *client.Client, id string) (gossip string, err error) {
 	ctx, end := cmd.Context(), time.Now().Add(m.wait)
 	for first := true; ; first = false {
 		late := !time.Now().Before(end)
-		drained, err := cli.Call(ctx, node, api.AdminClient.Drain, &api.DrainRequest{NodeId: id})
+		gossip, err := node.Admin().Drain(ctx, id)
 		if late || !errors.Is(err, client.ErrRefused) {
-			return drained, err
+			return gossip, err
 		}
 		if first {
 			fmt.Fprintf(cmd.ErrOrStderr(), "%v\nTrying again for up to %v.\n", err, m.wait)
 		}
 		if !wait.Sleep(ctx, min(time.Second, time.Until(end))) {
-			return nil, err
+			return "", err
 		}
 	}
 }
@@ -111,7 +111,7 @@ func hasEnded(ctx context.Context, c *client.Client, id, gossip string) bool {
 	closed := errors.Is(err, syscall.ECONNREFUSED)
 	listCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	list, err := listMembers(listCtx, c)
+	list, err := c.Admin().Members(listCtx)
 	if err != nil {
 		return closed || inTime(listCtx)
 	}

@@ -2,7 +2,6 @@ package main
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"io"
 	"strings"
@@ -17,11 +16,7 @@ import (
 
 // showLayout runs "chorale explain --layout".
 func (x *explainCmd) showLayout(cmd *cobra.Command, c *client.Client) error {
-	var l *api.Layout
-	err := c.Console(cmd.Context(), func(ctx context.Context, n api.AdminClient) (err error) {
-		l, err = n.GetLayout(ctx, &api.GetLayoutRequest{Seq: x.runSeq})
-		return err
-	})
+	l, err := c.Admin().Layout(cmd.Context(), x.runSeq)
 	switch {
 	case err != nil:
 		return err

@@ -73,11 +73,11 @@ func newMembersCmd() *cobra.Command {
 	add(&cobra.Command{
 		Use: "promote ID", Short: "Turn a read replica into a voter",
 		Long: "Turn a read replica into a voter. It votes as soon as it has caught up.",
-	}, m.change(api.ChangeMemberRequest_PROMOTE, "votes as soon as it has caught up"))
+	}, m.change(client.PromoteMember, "votes as soon as it has caught up"))
 	add(&cobra.Command{
 		Use: "demote ID", Short: "Turn a voter into a read replica",
 		Long: "Turn a voter into a read replica. It keeps its data and serves subscriptions, but it no longer\nvotes or leads.",
-	}, m.change(api.ChangeMemberRequest_DEMOTE, "becomes a read replica"))
+	}, m.change(client.DemoteMember, "becomes a read replica"))
 	add(&cobra.Command{
 		Use: "transfer-leadership [ID]", Short: "Make another voter the leader", Args: cobra.MaximumNArgs(1),
 		Long: "Make another voter the leader. Without an ID, the most up-to-date voter is chosen.\nPublishing pauses briefly.",
@@ -92,7 +92,7 @@ func (m *membersCmd) nodeCommand(cmd *cobra.Command, run cli.ClientFunc) *cobra.
 	}
 	if cmd.ValidArgsFunction == nil {
 		cmd.ValidArgsFunction = cli.FirstArg(cli.Complete(&m.Connection, func(ctx context.Context, c *client.Client, _ string) (ids []string, err error) {
-			list, err := listMembers(ctx, c)
+			list, err := c.Admin().Members(ctx)
 			for _, n := range list.GetMembers() {
 				if n.DesiredRole != api.Member_NONE {
 					ids = append(ids, n.NodeId)
@@ -104,12 +104,8 @@ func (m *membersCmd) nodeCommand(cmd *cobra.Command, run cli.ClientFunc) *cobra.
 	return m.command(cmd, run)
 }
 
-func listMembers(ctx context.Context, c *client.Client) (*api.ListMembersResponse, error) {
-	return cli.Call(ctx, c, api.AdminClient.ListMembers, &api.ListMembersRequest{})
-}
-
 func (m *membersCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error {
-	list, err := listMembers(cmd.Context(), c)
+	list, err := c.Admin().Members(cmd.Context())
 	if err != nil {
 		return err
 	}
@@ -120,28 +116,21 @@ func (m *membersCmd) list(cmd *cobra.Command, c *client.Client, _ []string) erro
 }
 
 func (m *membersCmd) add(cmd *cobra.Command, c *client.Client, args []string) error {
-	what, role := api.ChangeMemberRequest_ADD, "voter"
+	what, role := client.AddVoter, "voter"
 	if m.nonVoter {
-		what, role = api.ChangeMemberRequest_ADD_NON_VOTER, "read replica"
+		what, role = client.AddNonVoter, "read replica"
 	}
 	return m.change(what, "can join as a "+role+": start it with an empty data directory and --join")(cmd, c, args)
 }
 
 // change returns a handler that applies a membership change to the node in args[0]. done is the success message.
-func (m *membersCmd) change(what api.ChangeMemberRequest_Change, done string) cli.ClientFunc {
+func (m *membersCmd) change(what client.MemberChange, done string) cli.ClientFunc {
 	return func(cmd *cobra.Command, c *client.Client, args []string) error {
-		if err := changeMember(cmd.Context(), c, &api.ChangeMemberRequest{Change: what, NodeId: args[0]}); err != nil {
-			return err
+		if err := c.Admin().ChangeMember(cmd.Context(), args[0], what); err != nil {
+			return maybeDone(err)
 		}
 		return m.report(cmd, args[0], done)
 	}
-}
-
-func changeMember(ctx context.Context, c *client.Client, q *api.ChangeMemberRequest) error {
-	return maybeDone(c.Cluster(ctx, func(ctx context.Context, n api.AdminClient) error {
-		_, err := n.ChangeMember(ctx, q)
-		return api.Once(err)
-	}))
 }
 
 // maybeDone adds advice to an error if the outcome of the change is unknown.
@@ -200,11 +189,11 @@ func (r removal) String() string {
 }
 
 func (m *membersCmd) remove(cmd *cobra.Command, c *client.Client, args []string) error {
-	q := &api.ChangeMemberRequest{Change: api.ChangeMemberRequest_REMOVE, NodeId: args[0], DryRun: true}
-	if err := changeMember(cmd.Context(), c, q); err != nil { // don't prompt if the cluster would refuse anyway
-		return err
+	// Don't prompt if the cluster would refuse anyway.
+	if err := c.Admin().CheckRemoval(cmd.Context(), args[0]); err != nil {
+		return maybeDone(err)
 	}
-	list, err := listMembers(cmd.Context(), c)
+	list, err := c.Admin().Members(cmd.Context())
 	if err != nil {
 		return err
 	}
@@ -223,26 +212,20 @@ func (m *membersCmd) remove(cmd *cobra.Command, c *client.Client, args []string)
 			return err
 		}
 	}
-	q.DryRun = false
-	if err := changeMember(cmd.Context(), c, q); err != nil {
-		return err
+	if err := c.Admin().ChangeMember(cmd.Context(), args[0], client.RemoveMember); err != nil {
+		return maybeDone(err)
 	}
 	return m.report(cmd, r.Node, "was removed. It can join again only with an empty data directory")
 }
 
 func (m *membersCmd) transfer(cmd *cobra.Command, c *client.Client, args []string) error {
-	leader := ""
-	err := c.Cluster(cmd.Context(), func(ctx context.Context, n api.AdminClient) error {
-		r, err := n.TransferLeadership(ctx, &api.TransferLeadershipRequest{NodeId: strings.Join(args, "")})
-		leader = r.GetLeaderId()
-		return api.Once(err)
-	})
+	leader, err := c.Admin().TransferLeadership(cmd.Context(), strings.Join(args, ""))
 	if err != nil {
 		return maybeDone(err)
 	}
 	// The node was told to start an election. Wait until it leads, so that the next command sees the new leader.
 	err = poll(cmd.Context(), leadTimeout, func(ctx context.Context) bool {
-		list, err := listMembers(ctx, c)
+		list, err := c.Admin().Members(ctx)
 		return err == nil && list.LeaderId == leader
 	})
 	if errors.Is(err, errTimeout) {

@@ -56,7 +56,7 @@ func (o *objectsCmd) run(cmd *cobra.Command, all *client.Client, _ []string) err
 		return err
 	}
 	defer c.Close()
-	r, err := cli.Call(cmd.Context(), c, api.AdminClient.CheckObjects, &api.CheckObjectsRequest{})
+	r, err := c.Admin().CheckObjects(cmd.Context(), false)
 	if err == nil && o.deleteOrphans && len(r.Orphans) > 0 {
 		r, err = deleteOrphans(cmd, c, r.Orphans)
 	}
@@ -84,7 +84,7 @@ func deleteOrphans(cmd *cobra.Command, c *client.Client, known []*api.StoredObje
 	if err := cli.Confirm(cmd, fmt.Sprintf("Delete %s?", cli.Plural(len(known), "orphan"))); err != nil {
 		return nil, err
 	}
-	return cli.Call(cmd.Context(), c, api.AdminClient.CheckObjects, &api.CheckObjectsRequest{DeleteOrphans: true})
+	return c.Admin().CheckObjects(cmd.Context(), true)
 }
 
 func (o *objectsCmd) print(w io.Writer, r *api.CheckObjectsResponse) error {

@@ -2,11 +2,9 @@ package main
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"strings"
 
-	"chorale/api"
 	"chorale/client"
 	"chorale/cmd/internal/cli"
 
@@ -82,38 +80,30 @@ func (q *quotaCmd) checkArgs(cmd *cobra.Command, args []string) error {
 }
 
 // emptyQuota returns a quota without limits. The argument is a token's name or a filter.
-func (q *quotaCmd) emptyQuota(args []string) *api.Quota {
+func (q *quotaCmd) emptyQuota(args []string) client.Quota {
 	switch {
 	case q.isDefault:
-		return &api.Quota{Default: true}
+		return client.Quota{Default: true}
 	case strings.ContainsAny(args[0], "/*"):
-		return &api.Quota{Subtree: args[0]}
+		return client.Quota{Subtree: args[0]}
 	}
-	return &api.Quota{Token: args[0]}
-}
-
-func listQuotas(ctx context.Context, c *client.Client) (r *api.ListQuotasResponse, err error) {
-	err = c.Access(ctx, func(ctx context.Context, a api.AdminClient) error {
-		r, err = a.ListQuotas(ctx, &api.ListQuotasRequest{})
-		return err
-	})
-	return r, err
+	return client.Quota{Token: args[0]}
 }
 
 func (q *quotaCmd) set(cmd *cobra.Command, c *client.Client, args []string) error {
 	quota := q.emptyQuota(args)
-	limit := func(flag, field string, value uint64) uint64 {
+	limit := func(flag string, value uint64) uint64 {
 		if cmd.Flags().Changed(flag) && value == 0 {
-			quota.Remove = append(quota.Remove, field)
+			return client.NoLimit
 		}
 		return value
 	}
-	quota.MessagesPerSecond = limit("publish-rate", "messages_per_second", q.messages)
-	quota.BytesPerSecond = limit("publish-bytes", "bytes_per_second", uint64(q.bytes))
-	quota.ReadBytesPerSecond = limit("read-bytes", "read_bytes_per_second", uint64(q.readBytes))
-	quota.Subscriptions = limit("max-subscriptions", "subscriptions", q.subscriptions)
-	quota.Topics = limit("max-topics", "topics", q.topics)
-	quota.StoredBytes = limit("stored-bytes", "stored_bytes", uint64(q.stored))
+	quota.MessagesPerSecond = limit("publish-rate", q.messages)
+	quota.BytesPerSecond = limit("publish-bytes", uint64(q.bytes))
+	quota.ReadBytesPerSecond = limit("read-bytes", uint64(q.readBytes))
+	quota.Subscriptions = limit("max-subscriptions", q.subscriptions)
+	quota.Topics = limit("max-topics", q.topics)
+	quota.StoredBytes = limit("stored-bytes", uint64(q.stored))
 	return q.change(cmd, c, quota)
 }
 
@@ -121,27 +111,23 @@ func (q *quotaCmd) clear(cmd *cobra.Command, c *client.Client, args []string) er
 	return q.change(cmd, c, q.emptyQuota(args))
 }
 
-func (q *quotaCmd) change(cmd *cobra.Command, c *client.Client, quota *api.Quota) error {
-	err := c.Access(cmd.Context(), func(ctx context.Context, a api.AdminClient) error {
-		_, err := a.SetQuota(ctx, quota)
-		return err
-	})
-	if err != nil {
+func (q *quotaCmd) change(cmd *cobra.Command, c *client.Client, quota client.Quota) error {
+	if err := c.Admin().SetQuota(cmd.Context(), quota); err != nil {
 		return err
 	}
 	return q.list(cmd, c, nil)
 }
 
 func (q *quotaCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error {
-	r, err := listQuotas(cmd.Context(), c)
+	quotas, err := c.Admin().Quotas(cmd.Context())
 	if err != nil {
 		return err
 	}
 	if q.json {
-		return cli.JSON(cmd.OutOrStdout(), api.Object(r))
+		return cli.JSON(cmd.OutOrStdout(), quotasJSON(quotas))
 	}
 	w := cli.Table(cmd.OutOrStdout())
-	if len(r.Quotas) == 0 {
+	if len(quotas) == 0 {
 		fmt.Fprintln(w, "There are no quotas.")
 	} else {
 		fmt.Fprintln(w, "TOKEN OR SUBTREE\tMESSAGES/S\tPUBLISHED/S\tREAD/S\tSUBSCRIPTIONS\tTOPICS\tSTORED")
@@ -152,7 +138,7 @@ func (q *quotaCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error 
 		}
 		return format(n)
 	}
-	for _, o := range r.Quotas {
+	for _, o := range quotas {
 		stored := limit(o.StoredBytes, cli.Bytes)
 		if o.StoredBytes > 0 && !o.Default {
 			stored = cli.Bytes(o.StoredBytesUsed) + " of " + stored
@@ -161,8 +147,28 @@ func (q *quotaCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error 
 			limit(o.MessagesPerSecond, cli.Count), limit(o.BytesPerSecond, cli.Bytes), limit(o.ReadBytesPerSecond, cli.Bytes),
 			limit(o.Subscriptions, cli.Count), limit(o.Topics, cli.Count), stored)
 	}
-	if len(r.Quotas) > 0 {
+	if len(quotas) > 0 {
 		fmt.Fprintln(w, "\n"+perNode)
 	}
 	return w.Flush()
+}
+
+// quotasJSON returns quotas in the format of the HTTP API.
+func quotasJSON(quotas []client.Quota) map[string]any {
+	list := []any{}
+	for _, q := range quotas {
+		list = append(list, map[string]any{
+			"token":                 q.Token,
+			"subtree":               q.Subtree,
+			"default":               q.Default,
+			"messages_per_second":   q.MessagesPerSecond,
+			"bytes_per_second":      q.BytesPerSecond,
+			"read_bytes_per_second": q.ReadBytesPerSecond,
+			"subscriptions":         q.Subscriptions,
+			"topics":                q.Topics,
+			"stored_bytes":          q.StoredBytes,
+			"stored_bytes_used":     q.StoredBytesUsed,
+		})
+	}
+	return map[string]any{"quotas": list}
 }

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"time"
 
-	"chorale/api"
 	"chorale/client"
 	"chorale/cmd/internal/cli"
 	"chorale/internal/retention"
@@ -112,8 +111,8 @@ func newRetentionCmd() *cobra.Command {
 		Long:    "Remove the policy of a filter. Deleted messages don't come back.\n\"chorale retention list\" still shows what the policy has deleted.",
 		Example: "  chorale retention clear 'app/debug/**'",
 		ValidArgsFunction: cli.FirstArg(cli.Complete(&r.Connection, func(ctx context.Context, c *client.Client, _ string) (filters []string, err error) {
-			kept, err := c.Retention(ctx)
-			for _, p := range kept.GetPolicies() {
+			kept, err := c.Admin().Retention(ctx)
+			for _, p := range kept.Policies {
 				filters = append(filters, p.Filter)
 			}
 			return filters, err
@@ -127,8 +126,10 @@ func (r *retentionCmd) set(cmd *cobra.Command, c *client.Client, args []string) 
 	if r.age == 0 && r.bytes.Size == 0 && r.keepLast == 0 {
 		return cli.Usagef("missing limit: use --age, --bytes or --keep-last")
 	}
-	policy := &api.RetentionPolicy{Filter: args[0], MaxAge: int64(r.age), MaxBytes: uint64(r.bytes.Size), KeepLast: r.keepLast}
-	due, err := c.PreviewRetention(cmd.Context(), policy)
+	policy := client.RetentionPolicy{
+		Filter: args[0], MaxAge: r.age, MaxBytes: uint64(r.bytes.Size), KeepLast: r.keepLast,
+	}
+	due, err := c.Admin().PreviewRetention(cmd.Context(), policy)
 	if err != nil {
 		return err
 	}
@@ -143,12 +144,12 @@ func (r *retentionCmd) set(cmd *cobra.Command, c *client.Client, args []string) 
 			return err
 		}
 	}
-	if err := c.SetRetention(cmd.Context(), policy); err != nil {
+	if err := c.Admin().SetRetention(cmd.Context(), policy); err != nil {
 		return err
 	}
 	// The leader deletes in the background. Wait a little, so that the list shows the deletion.
 	err = poll(cmd.Context(), 10*time.Second, func(ctx context.Context) bool {
-		kept, err := c.Retention(ctx)
+		kept, err := c.Admin().Retention(ctx)
 		return due.BeforeSeq == 0 || err == nil && slices.ContainsFunc(policies(kept), func(p policyStatus) bool {
 			return p.Filter == policy.Filter && max(p.DeletedBefore, p.ReplacedBefore) >= due.BeforeSeq
 		})
@@ -166,23 +167,23 @@ func (r *retentionCmd) clear(cmd *cobra.Command, c *client.Client, args []string
 	return r.list(cmd, c, nil)
 }
 
-func (r *retentionCmd) printPreview(w io.Writer, filter string, due *api.PreviewRetentionResponse) error {
+func (r *retentionCmd) printPreview(w io.Writer, filter string, due client.RetentionPreview) error {
 	if r.json && r.dryRun {
 		return cli.JSON(w, struct {
 			Filter   string `json:"filter"`
 			Messages uint64 `json:"messages"`
 			Bytes    uint64 `json:"bytes"`
 			Before   uint64 `json:"before_seq"`
-		}{filter, due.Messages.GetEstimate(), due.Bytes.GetEstimate(), due.BeforeSeq})
+		}{filter, due.Messages.Estimate, due.Bytes.Estimate, due.BeforeSeq})
 	}
 	text := "This policy would delete nothing now."
 	if due.BeforeSeq > 0 {
 		about := ""
-		if due.Messages.GetLow() != due.Messages.GetHigh() {
+		if due.Messages.Low != due.Messages.High {
 			about = "about "
 		}
 		text = fmt.Sprintf("This policy would delete %s%s (%s) of %s now.",
-			about, cli.Plural(due.Messages.GetEstimate(), "message"), cli.Bytes(due.Bytes.GetEstimate()), filter)
+			about, cli.Plural(due.Messages.Estimate, "message"), cli.Bytes(due.Bytes.Estimate), filter)
 	}
 	_, err := fmt.Fprintln(w, text)
 	return err
@@ -191,20 +192,20 @@ func (r *retentionCmd) printPreview(w io.Writer, filter string, due *api.Preview
 // removePolicy removes the policy of a filter. It first looks whether there is one, so that a mistyped filter is an error.
 func removePolicy(ctx context.Context, c *client.Client, filter string) error {
 	if filter == retention.WholeStream {
-		return c.SetRetention(ctx, &api.RetentionPolicy{Filter: filter})
+		return c.Admin().SetRetention(ctx, client.RetentionPolicy{Filter: filter})
 	}
-	kept, err := c.Retention(ctx)
+	kept, err := c.Admin().Retention(ctx)
 	if err != nil {
 		return err
 	}
-	if !slices.ContainsFunc(kept.Policies, func(p *api.RetentionPolicy) bool { return p.Filter == filter }) {
+	if !slices.ContainsFunc(kept.Policies, func(p client.RetentionPolicy) bool { return p.Filter == filter }) {
 		return cli.Usagef("there is no policy for %q: see chorale retention list", filter)
 	}
-	return c.SetRetention(ctx, &api.RetentionPolicy{Filter: filter})
+	return c.Admin().SetRetention(ctx, client.RetentionPolicy{Filter: filter})
 }
 
 func (r *retentionCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error {
-	kept, err := c.Retention(cmd.Context())
+	kept, err := c.Admin().Retention(cmd.Context())
 	if err != nil {
 		return err
 	}
@@ -214,7 +215,7 @@ func (r *retentionCmd) list(cmd *cobra.Command, c *client.Client, _ []string) er
 			OldestSeq  uint64         `json:"oldest_seq"`
 			OldestTime time.Time      `json:"oldest_time,omitzero"`
 			Bytes      uint64         `json:"bytes"`
-		}{policies(kept), kept.OldestSeq, unixNano(kept.OldestTime).UTC(), kept.Bytes})
+		}{policies(kept), kept.OldestSeq, kept.OldestTime.UTC(), kept.Bytes})
 	}
 	return printRetention(cmd.OutOrStdout(), kept)
 }
@@ -240,27 +241,27 @@ type policyStatus struct {
 }
 
 // policies returns the status of all policies, starting with the policy of the whole stream.
-func policies(kept *api.GetRetentionResponse) []policyStatus {
+func policies(kept client.Retention) []policyStatus {
 	var trimPoints, bounds []retention.TrimPoint
-	for _, f := range kept.GetTrimPoints() {
-		if p := (retention.TrimPoint{Filter: f.Filter, Seq: f.Seq}); f.Version == 0 {
+	for _, f := range kept.TrimPoints {
+		if p := (retention.TrimPoint{Filter: f.Filter, Seq: f.Seq}); !f.Partial {
 			trimPoints = append(trimPoints, p)
 		} else {
 			bounds = append(bounds, p)
 		}
 	}
 	deleted, replaced, out := retention.NewTrimPoints(trimPoints), retention.NewTrimPoints(bounds), []policyStatus{}
-	for _, p := range kept.GetPolicies() {
+	for _, p := range kept.Policies {
 		row := policyStatus{Filter: p.Filter, MaxBytes: p.MaxBytes, KeepLast: p.KeepLast, DeletedBefore: kept.OldestSeq}
 		if p.MaxAge > 0 {
-			row.MaxAge, row.age = time.Duration(p.MaxAge).Seconds(), cli.DurationString(time.Duration(p.MaxAge))
+			row.MaxAge, row.age = p.MaxAge.Seconds(), cli.DurationString(p.MaxAge)
 		}
 		if p.Filter != retention.WholeStream {
 			row.DeletedBefore, row.ReplacedBefore = deleted.Of(p.Filter), replaced.Of(p.Filter)
 		}
 		out = append(out, row)
 	}
-	for _, f := range kept.GetTrimPoints() {
+	for _, f := range kept.TrimPoints {
 		if !slices.ContainsFunc(out, func(p policyStatus) bool { return p.Filter == f.Filter }) {
 			out = append(out, policyStatus{Filter: f.Filter, DeletedBefore: deleted.Of(f.Filter), ReplacedBefore: replaced.Of(f.Filter)})
 		}
@@ -268,7 +269,7 @@ func policies(kept *api.GetRetentionResponse) []policyStatus {
 	return out
 }
 
-func printRetention(w io.Writer, kept *api.GetRetentionResponse) error {
+func printRetention(w io.Writer, kept client.Retention) error {
 	t := cli.Table(w)
 	if len(kept.Policies) == 0 {
 		fmt.Fprintln(t, "There is no policy: all messages are kept.")
@@ -293,8 +294,8 @@ func printRetention(w io.Writer, kept *api.GetRetentionResponse) error {
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\n", p.Filter, cmp.Or(p.age, "-"), bytes, keep, deleted)
 	}
 	fmt.Fprintf(t, "\noldest message\t%s", cli.Count(kept.OldestSeq))
-	if kept.OldestTime > 0 {
-		fmt.Fprintf(t, ", %s", unixNano(kept.OldestTime).Format(time.DateTime))
+	if !kept.OldestTime.IsZero() {
+		fmt.Fprintf(t, ", %s", kept.OldestTime.Format(time.DateTime))
 	}
 	fmt.Fprintf(t, "\nsize of files\t%s\n", cli.Bytes(kept.Bytes))
 	return t.Flush()

@@ -208,7 +208,7 @@ func gone(ts *testscript.TestScript, _ bool, _ []string) {
 	ts.Check(err)
 	defer c.Close()
 	for range 300 {
-		kept, err := c.Retention(context.Background())
+		kept, err := c.Admin().Retention(context.Background())
 		ts.Check(err)
 		if kept.OldestSeq > 2 {
 			return
@@ -224,7 +224,7 @@ func risen(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(err)
 	defer c.Close()
 	for range 300 {
-		kept, err := c.Retention(context.Background())
+		kept, err := c.Admin().Retention(context.Background())
 		ts.Check(err)
 		for _, f := range kept.TrimPoints {
 			if f.Filter == args[0] && fmt.Sprint(f.Seq) == args[1] {

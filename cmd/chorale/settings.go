@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"strconv"
 
-	"chorale/api"
 	"chorale/client"
 	"chorale/cmd/internal/cli"
 
@@ -48,36 +47,36 @@ func checkSetting(cmd *cobra.Command, args []string) error {
 	return err
 }
 
-// settingChange makes a request from NAME VALUE.
-func settingChange(args []string) (*api.ChangeSettingsRequest, error) {
+// settingChange parses NAME VALUE.
+func settingChange(args []string) (client.Settings, error) {
 	if args[0] == "topic-limit" {
 		n, err := strconv.ParseUint(args[1], 10, 64)
 		if err != nil || n == 0 {
-			return nil, cli.Usagef("topic-limit = %q: want a number above 0", args[1])
+			return client.Settings{}, cli.Usagef("topic-limit = %q: want a number above 0", args[1])
 		}
-		return &api.ChangeSettingsRequest{TopicLimit: n}, nil
+		return client.Settings{TopicLimit: n}, nil
 	}
 	var size cli.Size
 	if err := size.Set(args[1]); err != nil {
-		return nil, cli.Usagef("%s = %q: %w", args[0], args[1], err)
+		return client.Settings{}, cli.Usagef("%s = %q: %w", args[0], args[1], err)
 	}
 	switch {
 	case size == 0:
-		return nil, cli.Usagef("%s can't be 0", args[0])
+		return client.Settings{}, cli.Usagef("%s can't be 0", args[0])
 	case args[0] == "payload-limit":
-		return &api.ChangeSettingsRequest{PayloadLimit: uint64(size)}, nil
+		return client.Settings{PayloadLimit: uint64(size)}, nil
 	case args[0] == "segment-size":
-		return &api.ChangeSettingsRequest{SegmentBytes: uint64(size)}, nil
+		return client.Settings{SegmentBytes: uint64(size)}, nil
 	}
-	return nil, cli.Usagef("unknown setting %q: want payload-limit, segment-size or topic-limit", args[0])
+	return client.Settings{}, cli.Usagef("unknown setting %q: want payload-limit, segment-size or topic-limit", args[0])
 }
 
 func (s *settingsCmd) set(cmd *cobra.Command, c *client.Client, args []string) error {
-	q, err := settingChange(args)
+	change, err := settingChange(args)
 	if err != nil {
 		return err
 	}
-	current, err := cli.Call(cmd.Context(), c, api.AdminClient.ChangeSettings, q)
+	current, err := c.Admin().ChangeSettings(cmd.Context(), change)
 	if err != nil {
 		return err
 	}
@@ -85,20 +84,22 @@ func (s *settingsCmd) set(cmd *cobra.Command, c *client.Client, args []string) e
 }
 
 func (s *settingsCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error {
-	status, err := c.Status(cmd.Context(), "")
+	current, err := c.Admin().Settings(cmd.Context())
 	if err != nil {
 		return err
 	}
-	if status.Settings == nil {
-		return fmt.Errorf("node %s doesn't belong to a cluster yet: chorale status shows what it is waiting for", status.NodeId)
-	}
-	return s.print(cmd, status.Settings)
+	return s.print(cmd, current)
 }
 
-func (s *settingsCmd) print(cmd *cobra.Command, current *api.ClusterSettings) error {
+func (s *settingsCmd) print(cmd *cobra.Command, current client.Settings) error {
 	if s.json {
-		return cli.JSON(cmd.OutOrStdout(), api.Object(current))
+		return cli.JSON(cmd.OutOrStdout(), map[string]uint64{
+			"payload_limit": current.PayloadLimit,
+			"segment_bytes": current.SegmentBytes,
+			"topic_limit":   current.TopicLimit,
+		})
 	}
-	_, err := fmt.Fprintf(cmd.OutOrStdout(), "payload-limit  %s\nsegment-size   %s\ntopic-limit    %s\n", cli.Bytes(current.PayloadLimit), cli.Bytes(current.SegmentBytes), cli.Count(current.TopicLimit))
+	_, err := fmt.Fprintf(cmd.OutOrStdout(), "payload-limit  %s\nsegment-size   %s\ntopic-limit    %s\n",
+		cli.Bytes(current.PayloadLimit), cli.Bytes(current.SegmentBytes), cli.Count(current.TopicLimit))
 	return err
 }

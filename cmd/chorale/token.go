@@ -9,12 +9,10 @@ import (
 	"strings"
 	"time"
 
-	"chorale/api"
 	"chorale/client"
 	"chorale/cmd/internal/cli"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 )
 
 const tokenLong = `Create and revoke tokens. A token gives rights to topics or subtrees:
@@ -46,9 +44,7 @@ revoked. --certificate needs the admin right for **.`
 
 type tokenCmd struct {
 	adminCmd
-	rights      api.Rights
-	ttl         time.Duration
-	certificate bool
+	options client.TokenOptions
 }
 
 func newTokenCmd() *cobra.Command {
@@ -58,12 +54,14 @@ func newTokenCmd() *cobra.Command {
 		Use: "create NAME", Short: "Create a token and print its secret", Long: createTokenLong, Args: cobra.ExactArgs(1),
 		Example: "  chorale token create shop --publish 'app/orders/**' --subscribe 'app/**'", ValidArgsFunction: cobra.NoFileCompletions,
 	}
+	rights := &t.options.Rights
 	f := create.Flags()
-	f.StringArrayVar(&t.rights.Publish, "publish", nil, "allow publishing to this `filter`; can be repeated")
-	f.StringArrayVar(&t.rights.Subscribe, "subscribe", nil, "allow subscribing to this `filter`; can be repeated")
-	f.StringArrayVar(&t.rights.Admin, "admin", nil, "allow administering this `filter`; can be repeated")
-	f.Var(cli.PositiveDuration(&t.ttl), "ttl", "make the token expire after this time")
-	f.BoolVar(&t.certificate, "certificate", false, "create no secret; give the rights to client certificates named NAME")
+	f.StringArrayVar(&rights.Publish, "publish", nil, "allow publishing to this `filter`; can be repeated")
+	f.StringArrayVar(&rights.Subscribe, "subscribe", nil, "allow subscribing to this `filter`; can be repeated")
+	f.StringArrayVar(&rights.Admin, "admin", nil, "allow administering this `filter`; can be repeated")
+	f.Var(cli.PositiveDuration(&t.options.TTL), "ttl", "make the token expire after this time")
+	f.BoolVar(&t.options.Certificate, "certificate", false,
+		"create no secret; give the rights to client certificates named NAME")
 	list := &cobra.Command{Use: "list", Short: "Show your token and the tokens that you manage", Args: cobra.NoArgs}
 	rotate := &cobra.Command{
 		Use: "rotate NAME", Short: "Replace the secret of a token", Args: cobra.ExactArgs(1), ValidArgsFunction: completeTokens(&t.Connection),
@@ -81,18 +79,9 @@ func newTokenCmd() *cobra.Command {
 	return cmd
 }
 
-func listTokens(ctx context.Context, c *client.Client) (tokens []*api.Token, err error) {
-	err = c.Access(ctx, func(ctx context.Context, a api.AdminClient) error {
-		r, err := a.ListTokens(ctx, &api.ListTokensRequest{})
-		tokens = r.GetTokens()
-		return err
-	})
-	return tokens, err
-}
-
 func completeTokens(n *cli.Connection) cobra.CompletionFunc {
 	return cli.FirstArg(cli.Complete(n, func(ctx context.Context, c *client.Client, _ string) (names []string, err error) {
-		tokens, err := listTokens(ctx, c)
+		tokens, err := c.Admin().Tokens(ctx)
 		for _, t := range tokens {
 			names = append(names, t.Name)
 		}
@@ -102,7 +91,7 @@ func completeTokens(n *cli.Connection) cobra.CompletionFunc {
 
 // family returns the names of a token and its descendants.
 func family(ctx context.Context, c *client.Client, name string) (names []string, err error) {
-	tokens, err := listTokens(ctx, c)
+	tokens, err := c.Admin().Tokens(ctx)
 	for _, t := range tokens { // parents come first
 		if t.Name == name || slices.Contains(names, t.Parent) {
 			names = append(names, t.Name)
@@ -114,25 +103,20 @@ func family(ctx context.Context, c *client.Client, name string) (names []string,
 	return names, err
 }
 
-// changeToken makes an API call that isn't safe to retry.
-func changeToken[Q, R any](ctx context.Context, c *client.Client, method func(api.AdminClient, context.Context, *Q, ...grpc.CallOption) (*R, error), q *Q) (r *R, err error) {
-	err = c.Access(ctx, func(ctx context.Context, a api.AdminClient) error {
-		r, err = method(a, ctx, q)
-		return api.Once(err)
-	})
+// maybeChanged adds advice to an error if the outcome of a change of tokens is unknown.
+func maybeChanged(err error) error {
 	if errors.Is(err, client.ErrUncertain) {
-		err = fmt.Errorf("%w\nCheck chorale token list. If you didn't get a token's secret, rotate the token", err)
+		return fmt.Errorf("%w\nCheck chorale token list. If you didn't get a token's secret, rotate the token", err)
 	}
-	return r, err
+	return err
 }
 
 func (t *tokenCmd) create(cmd *cobra.Command, c *client.Client, args []string) error {
-	q := &api.CreateTokenRequest{Name: args[0], Rights: &t.rights, TtlNanos: int64(t.ttl), Certificate: t.certificate}
-	r, err := changeToken(cmd.Context(), c, api.AdminClient.CreateToken, q)
+	secret, err := c.Admin().CreateToken(cmd.Context(), args[0], t.options)
 	if err != nil {
-		return err
+		return maybeChanged(err)
 	}
-	return t.printSecret(cmd, args[0], r.Secret)
+	return t.printSecret(cmd, args[0], secret)
 }
 
 func (t *tokenCmd) rotate(cmd *cobra.Command, c *client.Client, args []string) error {
@@ -142,11 +126,11 @@ func (t *tokenCmd) rotate(cmd *cobra.Command, c *client.Client, args []string) e
 	if err := cli.Confirm(cmd, fmt.Sprintf("Clients with the old secret will be disconnected. Rotate token %s?", args[0])); err != nil {
 		return err
 	}
-	r, err := changeToken(cmd.Context(), c, api.AdminClient.RotateToken, &api.TokenName{Name: args[0]})
+	secret, err := c.Admin().RotateToken(cmd.Context(), args[0])
 	if err != nil {
-		return err
+		return maybeChanged(err)
 	}
-	return t.printSecret(cmd, args[0], r.Secret)
+	return t.printSecret(cmd, args[0], secret)
 }
 
 // printSecret prints only the secret to stdout, so that scripts can capture it.
@@ -172,8 +156,8 @@ func (t *tokenCmd) revoke(cmd *cobra.Command, c *client.Client, args []string) e
 	if err := cli.Confirm(cmd, "Revoke "+what+" and disconnect the clients?"); err != nil {
 		return err
 	}
-	if _, err := changeToken(cmd.Context(), c, api.AdminClient.RevokeToken, &api.TokenName{Name: args[0]}); err != nil {
-		return err
+	if err := c.Admin().RevokeToken(cmd.Context(), args[0]); err != nil {
+		return maybeChanged(err)
 	}
 	if t.json {
 		return cli.JSON(cmd.OutOrStdout(), map[string][]string{"revoked": names})
@@ -183,12 +167,12 @@ func (t *tokenCmd) revoke(cmd *cobra.Command, c *client.Client, args []string) e
 }
 
 func (t *tokenCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error {
-	tokens, err := listTokens(cmd.Context(), c)
+	tokens, err := c.Admin().Tokens(cmd.Context())
 	if err != nil {
 		return err
 	}
 	if t.json {
-		return cli.JSON(cmd.OutOrStdout(), api.Object(&api.ListTokensResponse{Tokens: tokens}))
+		return cli.JSON(cmd.OutOrStdout(), tokensJSON(tokens))
 	}
 	w := cli.Table(cmd.OutOrStdout())
 	if len(tokens) == 0 {
@@ -201,7 +185,7 @@ func (t *tokenCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error 
 		if token.Certificate {
 			kind = "certificate"
 		}
-		if end := unixNano(token.ExpireTime); end.After(time.Now()) {
+		if end := token.Expires; end.After(time.Now()) {
 			expires = end.Format(time.DateTime)
 		} else if !end.IsZero() {
 			expires = "expired"
@@ -212,14 +196,37 @@ func (t *tokenCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error 
 	return w.Flush()
 }
 
-func rightsLines(r *api.Rights) (lines []string) {
+// tokensJSON returns tokens in the format of the HTTP API.
+func tokensJSON(tokens []client.Token) map[string]any {
+	list := []any{}
+	for _, t := range tokens {
+		object := map[string]any{
+			"id":          t.ID,
+			"name":        t.Name,
+			"parent":      t.Parent,
+			"certificate": t.Certificate,
+			"rights": map[string][]string{ // an empty list is [], not null
+				"publish":   append([]string{}, t.Rights.Publish...),
+				"subscribe": append([]string{}, t.Rights.Subscribe...),
+				"admin":     append([]string{}, t.Rights.Admin...),
+			},
+		}
+		if !t.Expires.IsZero() {
+			object["expire_time"] = t.Expires.UTC()
+		}
+		list = append(list, object)
+	}
+	return map[string]any{"tokens": list}
+}
+
+func rightsLines(r client.Rights) (lines []string) {
 	add := func(right string, filters []string) {
 		for _, f := range filters {
 			lines = append(lines, right+" "+f)
 		}
 	}
-	add("admin", r.GetAdmin())
-	add("publish", r.GetPublish())
-	add("subscribe", r.GetSubscribe())
+	add("admin", r.Admin)
+	add("publish", r.Publish)
+	add("subscribe", r.Subscribe)
 	return lines
 }

@@ -164,21 +164,14 @@ func (v *verifyCmd) listFiles(ctx context.Context, n cli.NodeStatus, deep bool, 
 		return out
 	}
 	defer c.Close()
-	q := &api.VerifyFilesRequest{Deep: deep}
-	for {
-		r, err := cli.Call(ctx, c, api.AdminClient.VerifyFiles, q)
-		if err != nil {
-			out.Err = err
-			return out
-		}
-		out.files = append(out.files, r.Files...)
-		out.oldest, out.end = r.OldestSeq, r.EndSeq
-		if !r.More || len(r.Files) == 0 {
-			return out
-		}
-		last := r.Files[len(r.Files)-1]
-		q.AfterSeq, q.AfterHash = last.FirstSeq, last.Hash
+	r, err := c.Admin().VerifyFiles(ctx, deep)
+	if err != nil {
+		out.Err = err
+		return out
 	}
+	out.files = r.Files
+	out.oldest, out.end = r.OldestSeq, r.EndSeq
+	return out
 }
 
 // difference is a file that isn't the same on all nodes.

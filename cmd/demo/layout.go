@@ -30,11 +30,7 @@ func awaitCompaction(ctx context.Context, n *procs.Node) (l *api.Layout, err err
 	if !wait.Until(ctx, 50*time.Millisecond, settled) {
 		return nil, fmt.Errorf("wait for compaction on %s: %w", n.Name, ctx.Err())
 	}
-	err = c.Console(ctx, func(ctx context.Context, console api.AdminClient) (err error) {
-		l, err = console.GetLayout(ctx, &api.GetLayoutRequest{})
-		return err
-	})
-	return l, err
+	return c.Admin().Layout(ctx, 0)
 }
 
 // showCompaction waits for compaction on all nodes, and prints its result.

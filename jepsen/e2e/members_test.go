@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/client"
 	"chorale/jepsen/chaos/admin"
 	"chorale/jepsen/procs"
 )
@@ -70,13 +71,13 @@ func (c *cluster) join(n *procs.Node) {
 // joinAndPromote adds a node without a vote and then gives it one.
 func (c *cluster) joinAndPromote(n *procs.Node) {
 	c.t.Helper()
-	c.changeMember(n, api.ChangeMemberRequest_ADD_NON_VOTER, api.Member_NON_VOTER)
+	c.changeMember(n, client.AddNonVoter, api.Member_NON_VOTER)
 	n.Flags = append(n.Flags, "--non-voter")
 	n.Join(c.Nodes...)
 	c.must(n.Start())
 	c.Nodes = append(c.Nodes, n)
 	c.awaitRole(n, api.Member_NON_VOTER)
-	c.changeMember(n, api.ChangeMemberRequest_PROMOTE, api.Member_VOTER)
+	c.changeMember(n, client.PromoteMember, api.Member_VOTER)
 	c.awaitRole(n, api.Member_VOTER)
 	c.awaitReady(n)
 }
@@ -86,7 +87,7 @@ func (c *cluster) remove(n *procs.Node) {
 	c.t.Helper()
 	c.logf("remove %s", n.Name)
 	c.Nodes = slices.DeleteFunc(c.Nodes, func(m *procs.Node) bool { return m == n })
-	c.changeMember(n, api.ChangeMemberRequest_REMOVE, api.Member_NONE)
+	c.changeMember(n, client.RemoveMember, api.Member_NONE)
 	c.exitsAsRemoved(n)
 	c.awaitRole(n, api.Member_NONE)
 }
@@ -102,7 +103,7 @@ func (c *cluster) exitsAsRemoved(n *procs.Node) {
 	}
 }
 
-func (c *cluster) changeMember(n *procs.Node, change api.ChangeMemberRequest_Change, role api.Member_Role) {
+func (c *cluster) changeMember(n *procs.Node, change client.MemberChange, role api.Member_Role) {
 	c.t.Helper()
 	ctx, cancel := c.context()
 	defer cancel()

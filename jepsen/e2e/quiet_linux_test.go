@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"chorale/api"
 	"chorale/jepsen/procs"
 )
 
@@ -37,10 +36,10 @@ func TestQuietOperation(t *testing.T) {
 
 	r.logf("transfer the leadership")
 	r.eventually("transfer", func(ctx context.Context) error {
-		return r.operate(ctx, r.leader(), func(ctx context.Context, c api.AdminClient) error {
-			_, err := c.TransferLeadership(ctx, &api.TransferLeadershipRequest{})
-			return err
-		})
+		cl := r.dial(r.leader())
+		defer cl.Close()
+		_, err := cl.Admin().TransferLeadership(ctx, "")
+		return err
 	})
 
 	r.logf("restart a follower, and drain the leader at once")
@@ -92,22 +91,15 @@ func (c *cluster) hangUp(address, request string) {
 	c.must(conn.(*net.TCPConn).SetLinger(0))
 }
 
-// operate makes one attempt at an operator's call to a node.
-func (c *cluster) operate(ctx context.Context, n *procs.Node, call func(context.Context, api.AdminClient) error) error {
-	cl := c.dial(n)
-	defer cl.Close()
-	return cl.Cluster(ctx, func(ctx context.Context, node api.AdminClient) error { return api.Once(call(ctx, node)) })
-}
-
 // drain drains a node, and waits until it has exited. The cluster must agree at once.
 func (c *cluster) drain(n *procs.Node) {
 	c.t.Helper()
 	ctx, cancel := c.context()
 	defer cancel()
-	c.must(c.operate(ctx, n, func(ctx context.Context, node api.AdminClient) error {
-		_, err := node.Drain(ctx, &api.DrainRequest{NodeId: n.Name})
-		return err
-	}))
-	_, err := n.AwaitExit(ctx)
+	cl := c.dial(n)
+	defer cl.Close()
+	_, err := cl.Admin().Drain(ctx, n.Name)
+	c.must(err)
+	_, err = n.AwaitExit(ctx)
 	c.must(err)
 }

@@ -654,32 +654,27 @@ func (a actor) readDamage() {
 // Other calls
 
 func (a actor) retain() {
-	whole := &api.RetentionPolicy{Filter: "**", MaxBytes: 256<<10 + a.Uint64N(256<<10)}
-	a.retry(func() error { _, err := a.client.PreviewRetention(a.ctx, whole); return err })
-	a.retry(func() error { return a.client.SetRetention(a.ctx, whole) })
+	whole := client.RetentionPolicy{Filter: "**", MaxBytes: 256<<10 + a.Uint64N(256<<10)}
+	a.retry(func() error { _, err := a.client.Admin().PreviewRetention(a.ctx, whole); return err })
+	a.retry(func() error { return a.client.Admin().SetRetention(a.ctx, whole) })
 	a.retry(func() error {
-		return a.client.SetRetention(a.ctx, &api.RetentionPolicy{Filter: "brief/**", MaxBytes: 1024 << a.IntN(7)})
+		brief := client.RetentionPolicy{Filter: "brief/**", MaxBytes: 1024 << a.IntN(7)}
+		return a.client.Admin().SetRetention(a.ctx, brief)
 	})
 }
 
-func (s *soak) policies() (r *api.GetRetentionResponse) {
-	s.retry(func() (err error) { r, err = s.client.Retention(s.ctx); return err })
+func (s *soak) policies() (r client.Retention) {
+	s.retry(func() (err error) { r, err = s.client.Admin().Retention(s.ctx); return err })
 	return r
 }
 
 func (a actor) inspect() {
-	a.retry(func() error {
-		return a.client.Access(a.ctx, func(ctx context.Context, node api.AdminClient) error {
-			_, err := node.ListTokens(ctx, &api.ListTokensRequest{})
-			return err
-		})
-	})
-	a.retry(func() error {
-		return a.client.Console(a.ctx, func(ctx context.Context, node api.AdminClient) error {
-			_, err := node.GetLayout(ctx, &api.GetLayoutRequest{})
-			return err
-		})
-	})
+	admin := a.client.Admin()
+	a.retry(func() error { _, err := admin.Tokens(a.ctx); return err })
+	a.retry(func() error { _, err := admin.Quotas(a.ctx); return err })
+	a.retry(func() error { _, err := admin.Members(a.ctx); return err })
+	a.retry(func() error { _, err := admin.Settings(a.ctx); return err })
+	a.retry(func() error { _, err := admin.Layout(a.ctx, 0); return err })
 	a.retry(func() error { _, err := a.client.Status(a.ctx, a.client.Addresses()[a.IntN(3)]); return err })
 	a.retry(func() error {
 		last := ""
@@ -703,20 +698,18 @@ func (a actor) inspect() {
 }
 
 func (a actor) backup() {
-	a.retry(func() error { _, err := a.client.ReadState(a.ctx, io.Discard); return err })
+	a.retry(func() error { _, err := a.client.Admin().ReadState(a.ctx, io.Discard); return err })
 	var hash [32]byte
 	a.retry(func() error {
-		return a.client.Cluster(a.ctx, func(ctx context.Context, node api.AdminClient) error {
-			r, err := node.VerifyFiles(ctx, &api.VerifyFilesRequest{})
-			if files := r.GetFiles(); len(files) > 0 {
-				copy(hash[:], files[a.IntN(len(files))].Hash)
-			}
-			return err
-		})
+		r, err := a.client.Admin().VerifyFiles(a.ctx, false)
+		if files := r.GetFiles(); len(files) > 0 {
+			copy(hash[:], files[a.IntN(len(files))].Hash)
+		}
+		return err
 	})
 	a.retry(func() error {
 		sum := sha256.New()
-		err := a.client.ReadFile(a.ctx, hash, sum)
+		err := a.client.Admin().ReadFile(a.ctx, hash, sum)
 		if errors.Is(err, fs.ErrNotExist) { // merged or expired meanwhile
 			return nil
 		}
@@ -756,7 +749,7 @@ func (s *soak) checkRound() {
 
 // check compares a read with the model. A missing message must have expired, and its gap must be reported once, at the latest
 // with the next message of its topic.
-func (r *reading) check(policies *api.GetRetentionResponse, end uint64) {
+func (r *reading) check(policies client.Retention, end uint64) {
 	at, got, matches := r.sub.Position(), r.got, soakMatcher(r.options.Filters)
 	gaps := map[uint64]client.Expired{}
 	var forgotten []client.Expired // a topic that stays silent for a minute can be forgotten
@@ -830,6 +823,13 @@ func (u soakUsage) exceeds(base soakUsage) error {
 	return nil
 }
 
+// notInSoak lists the methods of package client that would change the cluster, or that need TLS or an object store. The
+// scripts in cmd/chorale and the tests of package client use them.
+var notInSoak = []string{
+	"CreateToken", "RotateToken", "RevokeToken", "SetQuota", "ChangeSettings",
+	"ChangeMember", "CheckRemoval", "TransferLeadership", "Drain", "CheckObjects",
+}
+
 // checkSoakUsesAll fails if this file doesn't use an exported function or method of package client.
 func checkSoakUsesAll(t *testing.T) {
 	sources, _ := filepath.Glob("../../client/*.go")
@@ -839,7 +839,11 @@ func checkSoakUsesAll(t *testing.T) {
 	used := slices.Collect(maps.Values(own.Uses))
 	exported := regexp.MustCompile(`^(\(\*?)?client\.[A-Z]`) // the function, or the receiver of a method
 	for _, o := range declared.Defs {
-		if f, ok := o.(*types.Func); ok && f.Exported() && exported.MatchString(f.FullName()) && !slices.Contains(used, o) {
+		f, ok := o.(*types.Func)
+		if !ok || !f.Exported() || !exported.MatchString(f.FullName()) {
+			continue
+		}
+		if !slices.Contains(used, o) && !slices.Contains(notInSoak, f.Name()) {
 			t.Errorf("TestSoak doesn't use %s: add it to an action", f.FullName())
 		}
 	}

@@ -86,12 +86,9 @@ func (c *Cluster) CreateToken(ctx context.Context, filters ...string) (name, sec
 	}
 	defer conn.Close()
 	err = wait.Retry(ctx, pollEvery, func() error {
-		return conn.Access(ctx, func(ctx context.Context, a api.AdminClient) error {
-			name = rand.Text() // use a new name, because an earlier attempt may have created a token
-			r, err := a.CreateToken(ctx, &api.CreateTokenRequest{Name: name, Rights: &api.Rights{Admin: filters}})
-			secret = r.GetSecret()
-			return err
-		})
+		name = rand.Text() // use a new name, because an earlier attempt may have created a token
+		secret, err = conn.Admin().CreateToken(ctx, name, client.TokenOptions{Rights: client.Rights{Admin: filters}})
+		return err
 	})
 	return name, secret, err
 }

@@ -14,7 +14,6 @@ import (
 	"strings"
 	"time"
 
-	"chorale/api"
 	"chorale/client"
 	"chorale/jepsen/procs"
 
@@ -113,12 +112,8 @@ func (f *fortress) close() {
 
 // token creates a token that may publish and subscribe to the filters.
 func (f *fortress) token(ctx context.Context, name string, filters ...string) (secret string, err error) {
-	err = f.root.Access(ctx, func(ctx context.Context, a api.AdminClient) error {
-		r, err := a.CreateToken(ctx, &api.CreateTokenRequest{Name: name, Rights: &api.Rights{Publish: filters, Subscribe: filters}})
-		secret = r.GetSecret()
-		return err
-	})
-	return secret, err
+	rights := client.Rights{Publish: filters, Subscribe: filters}
+	return f.root.Admin().CreateToken(ctx, name, client.TokenOptions{Rights: rights})
 }
 
 func (f *fortress) dial(token string, nodes ...*procs.Node) (*client.Client, error) {
@@ -153,10 +148,8 @@ func (f *fortress) plan(ctx context.Context) (p plan, err error) {
 			return p, err
 		}
 	}
-	return p, errors.Join(publisher.Close(ctx), f.root.Access(ctx, func(ctx context.Context, a api.AdminClient) error {
-		_, err := a.SetQuota(ctx, &api.Quota{Token: "hostile", BytesPerSecond: hostileBytes})
-		return err
-	}))
+	quota := client.Quota{Token: "hostile", BytesPerSecond: hostileBytes}
+	return p, errors.Join(publisher.Close(ctx), f.root.Admin().SetQuota(ctx, quota))
 }
 
 // term returns the highest term of Raft that a node reports.

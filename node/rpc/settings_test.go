@@ -4,7 +4,6 @@ import (
 	"context"
 	"testing"
 
-	"chorale/api"
 	"chorale/client"
 
 	"google.golang.org/grpc"
@@ -26,10 +25,10 @@ func TestLatePolicyChange(t *testing.T) {
 	c := must(client.Dial([]string{r.conn.Target()}, o))
 	defer c.Close()
 	for _, err := range []error{
-		c.SetRetention(ctx, &api.RetentionPolicy{Filter: "a/**", MaxAge: 1}),
-		c.SetRetention(ctx, &api.RetentionPolicy{Filter: "**", MaxAge: 1}),
-		c.SetRetention(ctx, &api.RetentionPolicy{Filter: "a/**"}),
-		c.SetRetention(ctx, &api.RetentionPolicy{Filter: "**"}),
+		c.Admin().SetRetention(ctx, client.RetentionPolicy{Filter: "a/**", MaxAge: 1}),
+		c.Admin().SetRetention(ctx, client.RetentionPolicy{Filter: "**", MaxAge: 1}),
+		c.Admin().SetRetention(ctx, client.RetentionPolicy{Filter: "a/**"}),
+		c.Admin().SetRetention(ctx, client.RetentionPolicy{Filter: "**"}),
 		copies[0](),
 		copies[1](),
 	} {
@@ -37,7 +36,7 @@ func TestLatePolicyChange(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if now := must(c.Retention(ctx)); len(now.Policies) > 0 {
+	if now := must(c.Admin().Retention(ctx)); len(now.Policies) > 0 {
 		t.Errorf("removed policies are back: %v", now)
 	}
 }

@@ -115,7 +115,7 @@ func (b *bench) connect(ctx context.Context, n int, o ...grpc.DialOption) (clien
 			return clients, err
 		}
 		clients = append(clients, c)
-		if _, err := c.Retention(ctx); err != nil { // any cheap call opens the connection
+		if _, err := c.Admin().Retention(ctx); err != nil { // any cheap call opens the connection
 			return clients, err
 		}
 	}

@@ -119,20 +119,11 @@ func (n *node) settle(ctx context.Context) (backlog uint64, err error) {
 
 // layout describes the data files.
 func (n *node) layout(ctx context.Context) (layout, error) {
-	var files []*api.FileCheck
-	for q, more := (&api.VerifyFilesRequest{}), true; more; {
-		var page *api.VerifyFilesResponse
-		err := n.client.Cluster(ctx, func(ctx context.Context, c api.AdminClient) (err error) {
-			page, err = c.VerifyFiles(ctx, q)
-			return err
-		})
-		if err != nil {
-			return layout{}, fmt.Errorf("list the data files: %w", err)
-		}
-		if files, more = append(files, page.Files...), page.More; more {
-			q.AfterSeq, q.AfterHash = files[len(files)-1].FirstSeq, files[len(files)-1].Hash
-		}
+	report, err := n.client.Admin().VerifyFiles(ctx, false)
+	if err != nil {
+		return layout{}, fmt.Errorf("list the data files: %w", err)
 	}
+	files := report.Files
 	return layoutOf(files, newestBytes), nil
 }
 

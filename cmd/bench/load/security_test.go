@@ -13,7 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"chorale/api"
 	"chorale/client"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
@@ -165,14 +164,14 @@ func BenchmarkNoisyTenant(b *testing.B) {
 	measure := func() (p99, recovery float64) {
 		return sure(quiet.publish(ctx, PublishOptions{Size: 128, Rate: 500, For: 3 * time.Second})).Latency.P99, sure(quiet.recover(ctx, 1)).Seconds
 	}
-	for _, q := range []*api.Quota{
+	for _, q := range []client.Quota{
 		{MessagesPerSecond: 5000, ReadBytesPerSecond: 10 << 20},
 		{MessagesPerSecond: 10_000, ReadBytesPerSecond: 25 << 20},
 		{MessagesPerSecond: 20_000, ReadBytesPerSecond: 50 << 20},
 		{},
 	} {
 		q.Token = name
-		sure(0, operator.Access(ctx, func(ctx context.Context, a api.AdminClient) error { _, err := a.SetQuota(ctx, q); return err }))
+		sure(0, operator.Admin().SetQuota(ctx, q))
 		b.Run(fmt.Sprintf("quota=%dmsg,%dMiB", q.MessagesPerSecond, q.ReadBytesPerSecond>>20), func(b *testing.B) {
 			s := samples{}
 			for b.Loop() {

@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"chorale/api"
 	"chorale/client"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
@@ -38,10 +37,7 @@ func BenchmarkManyTopics(b *testing.B) {
 	for b.Loop() {
 		c, ctx, n := startCluster(b, false, "--pprof"), b.Context(), *topicCount
 		t := newTenant(b, c, "a", "")
-		sure(0, t.conn.Cluster(ctx, func(ctx context.Context, c api.AdminClient) error {
-			_, err := c.ChangeSettings(ctx, &api.ChangeSettingsRequest{TopicLimit: uint64(n) + 10_000})
-			return err
-		}))
+		sure(t.conn.Admin().ChangeSettings(ctx, client.Settings{TopicLimit: uint64(n) + 10_000}))
 		longest := probe(b, newTenant(b, c, "b", ""))
 		if refused := create(b, t, n, func(i int) string { return fmt.Sprintf(*topicName, i/1000, i) }); refused > 0 {
 			b.Fatalf("%d topics were refused", refused)
@@ -81,10 +77,7 @@ func BenchmarkRandomNames(b *testing.B) {
 	for b.Loop() {
 		c, ctx, n := startCluster(b, false, "--pprof"), b.Context(), *topicCount
 		good, bad := newTenant(b, c, "good", ""), newTenant(b, c, "bad", "")
-		sure(0, good.conn.Access(ctx, func(ctx context.Context, a api.AdminClient) error {
-			_, err := a.SetQuota(ctx, &api.Quota{Subtree: "bad/**", Topics: uint64(n)})
-			return err
-		}))
+		sure(0, good.conn.Admin().SetQuota(ctx, client.Quota{Subtree: "bad/**", Topics: uint64(n)}))
 		// The same traffic fills the tip and the caches before each measurement. Its files are counted apart.
 		usual := func() (m nodeUsage, written float64) {
 			before := measureNodes(c).files
@@ -100,7 +93,7 @@ func BenchmarkRandomNames(b *testing.B) {
 		}
 		probe(b, newTenant(b, c, "other", ""))()
 		full, start := measureNodes(c), time.Now()
-		sure(0, good.conn.SetRetention(ctx, &api.RetentionPolicy{Filter: "bad/**", MaxAge: int64(time.Second)}))
+		sure(0, good.conn.Admin().SetRetention(ctx, client.RetentionPolicy{Filter: "bad/**", MaxAge: time.Second}))
 		wait.Until(ctx, time.Second, func() bool { return sure(good.conn.Status(ctx, "")).Topics < 2000 })
 		b.ReportMetric(time.Since(start).Seconds(), "forgotten-s")
 		after, _ := usual()

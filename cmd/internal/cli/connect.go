@@ -15,7 +15,6 @@ import (
 	"chorale/internal/certs"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 )
 
 // DefaultAddr is the default API address of a node.
@@ -85,15 +84,6 @@ func (n *Connection) Connected(run ClientFunc) func(*cobra.Command, []string) er
 		defer c.Close()
 		return run(cmd, c, args)
 	}
-}
-
-// Call calls a method of the cluster service.
-func Call[Q, R any](ctx context.Context, c *client.Client, method func(api.AdminClient, context.Context, *Q, ...grpc.CallOption) (*R, error), q *Q) (r *R, err error) {
-	err = c.Cluster(ctx, func(ctx context.Context, n api.AdminClient) error {
-		r, err = method(n, ctx, q)
-		return err
-	})
-	return r, err
 }
 
 // Unreachable is called after all nodes have failed to answer. It picks the most useful of their errors and adds advice.

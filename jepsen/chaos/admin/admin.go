@@ -40,37 +40,16 @@ func (t timeout) Unwrap() error { return t.cause }
 
 // Files returns the files in a node's manifest and their state. If deep is set, the node reads the files to check them. The
 // client must be connected to that node only.
-func Files(ctx context.Context, c *client.Client, deep bool) (out []*api.FileCheck, err error) {
-	q := &api.VerifyFilesRequest{Deep: deep}
-	for more := true; more && err == nil; {
-		err = c.Cluster(ctx, func(ctx context.Context, node api.AdminClient) error {
-			r, err := node.VerifyFiles(ctx, q)
-			if err != nil {
-				return err
-			}
-			out = append(out, r.Files...)
-			if more = r.More; more {
-				q.AfterSeq, q.AfterHash = r.Files[len(r.Files)-1].FirstSeq, r.Files[len(r.Files)-1].Hash
-			}
-			return nil
-		})
-	}
-	return out, err
-}
-
-func listMembers(ctx context.Context, c *client.Client) (list *api.ListMembersResponse, err error) {
-	err = c.Cluster(ctx, func(ctx context.Context, c api.AdminClient) (err error) {
-		list, err = c.ListMembers(ctx, &api.ListMembersRequest{})
-		return err
-	})
-	return list, err
+func Files(ctx context.Context, c *client.Client, deep bool) ([]*api.FileCheck, error) {
+	report, err := c.Admin().VerifyFiles(ctx, deep)
+	return report.GetFiles(), err
 }
 
 // LocalMembers returns the members that a node itself knows, sorted, as "NAME ROLE DESIRED-ROLE". The client must be connected
 // to that node only.
 func LocalMembers(ctx context.Context, c *client.Client) (members []string, err error) {
 	// Mark the call as forwarded, so that the node answers it without asking the leader.
-	list, err := listMembers(metadata.AppendToOutgoingContext(ctx, api.ForwardedKey, "1"), c)
+	list, err := c.Admin().Members(metadata.AppendToOutgoingContext(ctx, api.ForwardedKey, "1"))
 	for _, m := range list.GetMembers() {
 		if m.Role != api.Member_NONE || m.DesiredRole != api.Member_NONE {
 			members = append(members, fmt.Sprintf("%s %v %v", m.NodeId, m.Role, m.DesiredRole))
@@ -83,13 +62,10 @@ func LocalMembers(ctx context.Context, c *client.Client) (members []string, err 
 // Change makes a membership change. Like an operator, it tries again while the cluster can't make the change. If the outcome of
 // an attempt is unknown, a retry may be refused because that attempt has succeeded. In that case, Change succeeds if the
 // member's desired role is already the given role.
-func Change(ctx context.Context, c *client.Client, node string, change api.ChangeMemberRequest_Change, role api.Member_Role) error {
+func Change(ctx context.Context, c *client.Client, node string, change client.MemberChange, role api.Member_Role) error {
 	uncertain := false
 	return Eventually(ctx, func() error {
-		err := c.Cluster(ctx, func(ctx context.Context, c api.AdminClient) error {
-			_, err := c.ChangeMember(ctx, &api.ChangeMemberRequest{Change: change, NodeId: node})
-			return api.Once(err)
-		})
+		err := c.Admin().ChangeMember(ctx, node, change)
 		if uncertain = uncertain || errors.Is(err, client.ErrUncertain); uncertain && errors.Is(err, client.ErrRefused) {
 			if m, e := member(ctx, c, node); e == nil && m.GetDesiredRole() == role {
 				return nil
@@ -112,7 +88,7 @@ func AwaitRole(ctx context.Context, c *client.Client, node string, role api.Memb
 
 // member returns what the leader knows about a node, or nil if it doesn't know the node.
 func member(ctx context.Context, c *client.Client, node string) (*api.Member, error) {
-	list, err := listMembers(ctx, c)
+	list, err := c.Admin().Members(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -5,7 +5,6 @@ package faults
 import (
 	"context"
 
-	"chorale/api"
 	"chorale/jepsen/chaos/admin"
 )
 
@@ -22,10 +21,8 @@ func init() {
 				if e.Cluster.Leader() == e.Nodes[0] {
 					return nil
 				}
-				return e.Cluster.Client.Cluster(ctx, func(ctx context.Context, c api.AdminClient) error {
-					_, err := c.TransferLeadership(ctx, &api.TransferLeadershipRequest{NodeId: e.Nodes[0].ID()})
-					return err
-				})
+				_, err := e.Cluster.Client.Admin().TransferLeadership(ctx, e.Nodes[0].ID())
+				return err
 			})
 			if err != nil {
 				e.Notef("%v", err)

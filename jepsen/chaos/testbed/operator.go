@@ -82,7 +82,7 @@ func (n *Node) replace(ctx context.Context, promote bool, remove func() error) e
 	}
 	var err error
 	if promote {
-		err = admin.Change(ctx, c.Client, n.ID(), api.ChangeMemberRequest_ADD_NON_VOTER, api.Member_NON_VOTER)
+		err = admin.Change(ctx, c.Client, n.ID(), client.AddNonVoter, api.Member_NON_VOTER)
 	}
 	err = errors.Join(err, n.Edit(func(dir string) error {
 		n.proc.Flags = append(n.proc.Flags, fmt.Sprint("--non-voter=", promote))
@@ -90,7 +90,7 @@ func (n *Node) replace(ctx context.Context, promote bool, remove func() error) e
 	}), n.Start())
 	if promote && err == nil {
 		if err = admin.AwaitRole(ctx, c.Client, n.ID(), api.Member_NON_VOTER); err == nil {
-			err = admin.Change(ctx, c.Client, n.ID(), api.ChangeMemberRequest_PROMOTE, api.Member_VOTER)
+			err = admin.Change(ctx, c.Client, n.ID(), client.PromoteMember, api.Member_VOTER)
 		}
 	}
 	if err == nil {
@@ -142,10 +142,7 @@ func (n *Node) Drain(ctx context.Context) error {
 		if n.Exits() > before {
 			return nil
 		}
-		err := n.client.Cluster(ctx, func(ctx context.Context, c api.AdminClient) error {
-			_, err := c.Drain(ctx, &api.DrainRequest{NodeId: n.ID()})
-			return api.Once(err)
-		})
+		_, err := n.client.Admin().Drain(ctx, n.ID())
 		return cmp.Or(err, errors.New("the drained node still runs"))
 	})
 	return errors.Join(err, n.Kill())
@@ -153,7 +150,7 @@ func (n *Node) Drain(ctx context.Context) error {
 
 // remove removes an ID from the list of members.
 func (c *Cluster) remove(ctx context.Context, id string) error {
-	if err := admin.Change(ctx, c.Client, id, api.ChangeMemberRequest_REMOVE, api.Member_NONE); err != nil {
+	if err := admin.Change(ctx, c.Client, id, client.RemoveMember, api.Member_NONE); err != nil {
 		return err
 	}
 	return admin.AwaitRole(ctx, c.Client, id, api.Member_NONE)

@@ -5,7 +5,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"chorale/api"
+	"chorale/client"
 	"chorale/internal/wait"
 	"chorale/jepsen/chaos/admin"
 	"chorale/jepsen/history"
@@ -42,12 +42,12 @@ func (t *Traffic) setPolicies(ctx context.Context, policies []history.Policy) er
 		return err
 	}
 	defer c.Close()
-	var rules []*api.RetentionPolicy
+	var rules []client.RetentionPolicy
 	for _, subtree := range t.strictest() {
-		rule := &api.RetentionPolicy{Filter: subtree.Filter}
+		rule := client.RetentionPolicy{Filter: subtree.Filter}
 		for _, p := range policies {
 			if p.Filter == rule.Filter {
-				rule.MaxAge, rule.KeepLast = int64(p.Age), uint64(p.KeepLast)
+				rule.MaxAge, rule.KeepLast = p.Age, uint64(p.KeepLast)
 			}
 		}
 		rules = append(rules, rule)
@@ -55,7 +55,7 @@ func (t *Traffic) setPolicies(ctx context.Context, policies []history.Policy) er
 	confirm := t.rec.Policies(policies)
 	return admin.Eventually(ctx, func() error {
 		for _, rule := range rules {
-			if err := c.SetRetention(ctx, rule); err != nil {
+			if err := c.Admin().SetRetention(ctx, rule); err != nil {
 				return err
 			}
 		}
@@ -73,8 +73,8 @@ func (t *Traffic) endRetention(ctx context.Context) error {
 	}
 	defer c.Close()
 	deleted := func() bool {
-		now, _ := c.Retention(ctx)
-		return len(now.GetTrimPoints()) > 0
+		now, _ := c.Admin().Retention(ctx)
+		return len(now.TrimPoints) > 0
 	}
 	if !deleted() && t.setPolicies(ctx, t.strictest()) == nil { // the faults left no time for a deletion
 		limited, cancel := context.WithTimeout(ctx, policyTime)

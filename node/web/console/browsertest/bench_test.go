@@ -6,7 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"chorale/api"
 	"chorale/client"
 	"chorale/cmd/bench/load"
 	"chorale/internal/wait"
@@ -39,7 +38,7 @@ func BenchmarkConsole(b *testing.B) {
 	conn, err := procs.Dial(leader)
 	must(b, err)
 	defer conn.Close()
-	v := visit{startBrowser(b, "https://"+leader.HTTP+"/"), c, c.token(b, "ops", &api.Rights{Admin: []string{"**"}})}
+	v := visit{startBrowser(b, "https://"+leader.HTTP+"/"), c, c.token(b, "ops", client.Rights{Admin: []string{"**"}})}
 	v.open("cluster")
 	v.signIn(v.operator)
 	v.see("#caller", "ops")

@@ -2,7 +2,6 @@
 package browsertest
 
 import (
-	"context"
 	"flag"
 	"fmt"
 	"os"
@@ -10,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"chorale/api"
 	"chorale/client"
 	"chorale/internal/tsv"
 	"chorale/jepsen/procs"
@@ -113,22 +111,16 @@ func (c *cluster) publish(t testing.TB, topic, payload string, headers ...client
 }
 
 // token creates a token and returns its secret.
-func (c *cluster) token(t testing.TB, name string, rights *api.Rights) (secret string) {
-	must(t, c.client.Access(t.Context(), func(ctx context.Context, a api.AdminClient) error {
-		r, err := a.CreateToken(ctx, &api.CreateTokenRequest{Name: name, Rights: rights})
-		secret = r.GetSecret()
-		return err
-	}))
+func (c *cluster) token(t testing.TB, name string, rights client.Rights) (secret string) {
+	secret, err := c.client.Admin().CreateToken(t.Context(), name, client.TokenOptions{Rights: rights})
+	must(t, err)
 	return secret
 }
 
 // slowToken creates a token that may read everything, but only 1,000 bytes per second.
 func (c *cluster) slowToken(t testing.TB, name string) (secret string) {
-	secret = c.token(t, name, &api.Rights{Subscribe: []string{"**"}})
-	must(t, c.client.Access(t.Context(), func(ctx context.Context, a api.AdminClient) error {
-		_, err := a.SetQuota(ctx, &api.Quota{Token: name, ReadBytesPerSecond: 1000})
-		return err
-	}))
+	secret = c.token(t, name, client.Rights{Subscribe: []string{"**"}})
+	must(t, c.client.Admin().SetQuota(t.Context(), client.Quota{Token: name, ReadBytesPerSecond: 1000}))
 	return secret
 }
 

@@ -1,7 +1,6 @@
 package browsertest
 
 import (
-	"context"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -14,7 +13,6 @@ import (
 	"syscall"
 	"testing"
 
-	"chorale/api"
 	"chorale/client"
 
 	"github.com/go-rod/rod/lib/input"
@@ -31,7 +29,7 @@ func TestConsole(t *testing.T) {
 	// Small files and snapshots give a small stream its stores, and make a new node copy files.
 	c := startCluster(t, "--tip-size", "4MiB", "--segment-size", "64KiB", "--store-size", "128KiB",
 		"--snapshot-size", "8MiB")
-	v := visit{startBrowser(t, "https://"+c.Nodes[0].HTTP+"/"), c, c.token(t, "ops", &api.Rights{Admin: []string{"**"}})}
+	v := visit{startBrowser(t, "https://"+c.Nodes[0].HTTP+"/"), c, c.token(t, "ops", client.Rights{Admin: []string{"**"}})}
 	v.open("cluster")
 	v.see("h1", "Sign in")
 	v.audit("sign-in")
@@ -135,7 +133,7 @@ func (v visit) messages(t *testing.T) {
 
 // recovery answers: which client is behind, and what would a filter cost?
 func (v visit) recovery(t *testing.T) {
-	v.subscribeAs(t, v.Nodes[1], v.token(t, "billing", &api.Rights{Subscribe: []string{"**"}}), "shop/orders/**")
+	v.subscribeAs(t, v.Nodes[1], v.token(t, "billing", client.Rights{Subscribe: []string{"**"}}), "shop/orders/**")
 	v.subscribeAs(t, v.Nodes[1], v.slowToken(t, "archive"), "**")
 
 	v.open("cluster")
@@ -332,7 +330,7 @@ func (v visit) backup(t *testing.T) {
 func (v visit) team(t *testing.T) {
 	v.open("topics")
 	v.click("Sign out")
-	v.signIn(v.token(t, "shop", &api.Rights{Subscribe: []string{"shop/**"}}))
+	v.signIn(v.token(t, "shop", client.Rights{Subscribe: []string{"shop/**"}}))
 	v.see(".tiles", "Topics 4 ")
 	v.click("Layout")
 	v.see("main", "needs a token that administers **")
@@ -345,10 +343,7 @@ func (v visit) team(t *testing.T) {
 	v.see("main", "Stopped...may only subscribe to shop/**")
 
 	v.click("Cluster")
-	must(t, v.client.Access(t.Context(), func(ctx context.Context, a api.AdminClient) error {
-		_, err := a.RevokeToken(ctx, &api.TokenName{Name: "shop"})
-		return err
-	}))
+	must(t, v.client.Admin().RevokeToken(t.Context(), "shop"))
 	v.see("main", "Sign in...Your session has ended")
 	v.signIn(v.operator)
 	v.see("#caller", "ops")

@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"chorale/api"
 	"chorale/client"
 	"chorale/internal/wait"
 )
@@ -24,9 +23,9 @@ func TestPictures(t *testing.T) {
 	c := startCluster(t, "--tip-size", "16MiB", "--segment-size", "256KiB", "--store-size", "512KiB")
 	c.Stop() // the charts forget the import
 	must(t, c.Start(t.Context()))
-	v := visit{startBrowser(t, "https://"+c.Nodes[0].HTTP+"/"), c, c.token(t, "ops", &api.Rights{Admin: []string{"**"}})}
+	v := visit{startBrowser(t, "https://"+c.Nodes[0].HTTP+"/"), c, c.token(t, "ops", client.Rights{Admin: []string{"**"}})}
 	for i, reader := range [][2]string{{"billing", "shop/orders/**"}, {"search", "shop/**"}, {"shipping", "shop/orders/paid"}} {
-		s := c.subscribeAs(t, c.Nodes[i], c.token(t, reader[0], &api.Rights{Subscribe: []string{"**"}}), reader[1])
+		s := c.subscribeAs(t, c.Nodes[i], c.token(t, reader[0], client.Rights{Subscribe: []string{"**"}}), reader[1])
 		go func() {
 			for range s.Messages(t.Context()) {
 			}

@@ -93,22 +93,22 @@ func TestReadState(t *testing.T) {
 	from := serve(t, refuses, &store{id: "b", state: []string{"st", "ate"}})
 	for range 4 { // whoever is asked first
 		var w bytes.Buffer
-		if id, err := from.ReadState(t.Context(), &w); err != nil || id != "b" || w.String() != "state" {
+		if id, err := from.Admin().ReadState(t.Context(), &w); err != nil || id != "b" || w.String() != "state" {
 			t.Fatalf("%q of %q: %v", w.String(), id, err)
 		}
 	}
 	var w bytes.Buffer
 	from = serve(t, &store{id: "a", state: []string{"st", "!"}}, &store{id: "b", state: []string{"st", "!"}})
-	if _, err := from.ReadState(t.Context(), &w); !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "the node ends") || w.String() != "st" {
+	if _, err := from.Admin().ReadState(t.Context(), &w); !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "the node ends") || w.String() != "st" {
 		t.Errorf("a state that breaks off: %q, %v", w.String(), err)
 	}
 	from = serve(t, refuses)
-	if _, err := from.ReadState(t.Context(), &w); !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "not ready") {
+	if _, err := from.Admin().ReadState(t.Context(), &w); !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "not ready") {
 		t.Errorf("nobody serves: %v", err)
 	}
 	ended, end := context.WithCancel(t.Context())
 	end()
-	if _, err := from.ReadState(ended, &w); !errors.Is(err, context.Canceled) {
+	if _, err := from.Admin().ReadState(ended, &w); !errors.Is(err, context.Canceled) {
 		t.Errorf("ended: %v", err)
 	}
 }
@@ -121,7 +121,7 @@ func TestReadFile(t *testing.T) {
 	from := serve(t, without, breaks, whole)
 	for range 6 {
 		var w bytes.Buffer
-		if err := from.ReadFile(t.Context(), [32]byte{1}, &w); err != nil || w.String() != file {
+		if err := from.Admin().ReadFile(t.Context(), [32]byte{1}, &w); err != nil || w.String() != file {
 			t.Fatalf("%q: %v", w.String(), err)
 		}
 	}
@@ -130,7 +130,7 @@ func TestReadFile(t *testing.T) {
 	}
 	var w bytes.Buffer
 	lacking := serve(t, without, &store{})
-	if err := lacking.ReadFile(t.Context(), [32]byte{1}, &w); !errors.Is(err, fs.ErrNotExist) {
+	if err := lacking.Admin().ReadFile(t.Context(), [32]byte{1}, &w); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("gone: %v", err)
 	}
 	for _, n := range lacking.nodes.all() {
@@ -140,14 +140,14 @@ func TestReadFile(t *testing.T) {
 	}
 	resting := serve(t, without, &store{}, whole)
 	resting.nodes.all()[2].rest = time.Now().Add(time.Hour)
-	if err := resting.ReadFile(t.Context(), [32]byte{1}, &w); err != nil {
+	if err := resting.Admin().ReadFile(t.Context(), [32]byte{1}, &w); err != nil {
 		t.Errorf("the only node with the file has a long backoff: %v", err)
 	}
-	if err := serve(t, without, breaks).ReadFile(t.Context(), [32]byte{1}, &w); errors.Is(err, fs.ErrNotExist) || !errors.Is(err, ErrUnavailable) {
+	if err := serve(t, without, breaks).Admin().ReadFile(t.Context(), [32]byte{1}, &w); errors.Is(err, fs.ErrNotExist) || !errors.Is(err, ErrUnavailable) {
 		t.Errorf("one breaks off: %v", err)
 	}
 	full := errors.New("disk full")
-	if err := serve(t, whole, whole).ReadFile(t.Context(), [32]byte{1}, failing{full}); !errors.Is(err, full) {
+	if err := serve(t, whole, whole).Admin().ReadFile(t.Context(), [32]byte{1}, failing{full}); !errors.Is(err, full) {
 		t.Errorf("a writer that fails: %v", err)
 	}
 }

@@ -1,0 +1,129 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"net"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"chorale/api"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+)
+
+// fakeAdmin returns an Admin whose two nodes pass all calls to one handler.
+func fakeAdmin(t *testing.T, handle func(request any) (any, error)) *Admin {
+	t.Helper()
+	intercept := func(_ context.Context, q any, _ *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any, error) {
+		return handle(q)
+	}
+	var addresses []string
+	for range 2 {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		s := grpc.NewServer(grpc.UnaryInterceptor(intercept))
+		api.RegisterAdminServer(s, api.UnimplementedAdminServer{})
+		go s.Serve(l)
+		t.Cleanup(s.Stop)
+		addresses = append(addresses, l.Addr().String())
+	}
+	c, err := Dial(addresses, Options{Fixed: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { c.Close() })
+	return c.Admin()
+}
+
+func errorOf[T any](_ T, err error) error { return err }
+
+// TestLostAnswers checks which changes the client repeats if a connection breaks during the call.
+func TestLostAnswers(t *testing.T) {
+	var calls atomic.Int32
+	a := fakeAdmin(t, func(any) (any, error) {
+		calls.Add(1)
+		return nil, status.Error(codes.Unavailable, "error reading from server: EOF")
+	})
+	for name, c := range map[string]struct {
+		call     func() error
+		repeated bool
+	}{
+		"CreateToken":        {func() error { return errorOf(a.CreateToken(ctx, "x", TokenOptions{})) }, false},
+		"RotateToken":        {func() error { return errorOf(a.RotateToken(ctx, "x")) }, false},
+		"RevokeToken":        {func() error { return a.RevokeToken(ctx, "x") }, false},
+		"ChangeMember":       {func() error { return a.ChangeMember(ctx, "n1", RemoveMember) }, false},
+		"TransferLeadership": {func() error { return errorOf(a.TransferLeadership(ctx, "")) }, false},
+		"SetRetention":       {func() error { return a.SetRetention(ctx, RetentionPolicy{Filter: "**"}) }, true},
+		"SetQuota":           {func() error { return a.SetQuota(ctx, Quota{Default: true}) }, true},
+		"ChangeSettings":     {func() error { return errorOf(a.ChangeSettings(ctx, Settings{})) }, true},
+		"Drain":              {func() error { return errorOf(a.Drain(ctx, "n1")) }, true},
+	} {
+		wantCalls, wantErr := int32(1), ErrUncertain
+		if c.repeated {
+			wantCalls, wantErr = 2, ErrUnavailable
+		}
+		calls.Store(0)
+		if err := c.call(); !errors.Is(err, wantErr) || calls.Load() != wantCalls {
+			t.Errorf("%s: %d calls and %v, want %d and %v", name, calls.Load(), err, wantCalls, wantErr)
+		}
+	}
+}
+
+// TestRetriesShareChangeID checks that the cluster can tell a retry from a new change.
+func TestRetriesShareChangeID(t *testing.T) {
+	ids := make(chan string, 4)
+	a := fakeAdmin(t, func(q any) (any, error) {
+		ids <- q.(*api.SetRetentionRequest).ChangeId
+		return nil, status.Error(codes.Unavailable, "error reading from server: EOF")
+	})
+	for range 2 {
+		_ = a.SetRetention(ctx, RetentionPolicy{Filter: "a/**", MaxAge: time.Hour}) // fails at both nodes
+	}
+	if len(ids) != 4 {
+		t.Fatalf("%d attempts, want 4", len(ids))
+	}
+	if first, retry, second := <-ids, <-ids, <-ids; first == "" || retry != first || second == first {
+		t.Errorf("the IDs of a change, its retry and the next change are %q, %q and %q", first, retry, second)
+	}
+}
+
+func TestQuotaLimits(t *testing.T) {
+	requests := make(chan *api.Quota, 1)
+	a := fakeAdmin(t, func(q any) (any, error) {
+		requests <- q.(*api.Quota)
+		return &api.SetQuotaResponse{}, nil
+	})
+	if err := a.SetQuota(ctx, Quota{Token: "x", BytesPerSecond: 5, StoredBytes: NoLimit}); err != nil {
+		t.Fatal(err)
+	}
+	want := &api.Quota{Token: "x", BytesPerSecond: 5, Remove: []string{"stored_bytes"}}
+	if got := <-requests; !proto.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+func TestVerifyFilesJoinsPages(t *testing.T) {
+	a := fakeAdmin(t, func(q any) (any, error) {
+		seq := q.(*api.VerifyFilesRequest).AfterSeq + 1
+		return &api.VerifyFilesResponse{Files: []*api.FileCheck{{FirstSeq: seq}}, EndSeq: seq, More: seq < 3}, nil
+	})
+	report, err := a.VerifyFiles(ctx, false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var seqs []uint64
+	for _, f := range report.Files {
+		seqs = append(seqs, f.FirstSeq)
+	}
+	if !slices.Equal(seqs, []uint64{1, 2, 3}) || report.EndSeq != 3 || report.More {
+		t.Errorf("got %v", report)
+	}
+}

@@ -1,0 +1,57 @@
+package client
+
+import (
+	"context"
+
+	"chorale/api"
+)
+
+// MemberChange is what Admin.ChangeMember does with a node.
+type MemberChange int32
+
+const (
+	// AddVoter lets a node join as a voter.
+	AddVoter = MemberChange(api.ChangeMemberRequest_ADD)
+	// AddNonVoter lets a node join as a read replica.
+	AddNonVoter = MemberChange(api.ChangeMemberRequest_ADD_NON_VOTER)
+	// PromoteMember makes a read replica a voter, as soon as it has caught up.
+	PromoteMember = MemberChange(api.ChangeMemberRequest_PROMOTE)
+	// DemoteMember makes a voter a read replica.
+	DemoteMember = MemberChange(api.ChangeMemberRequest_DEMOTE)
+	// RemoveMember stops a node for good. The cluster never accepts its data directory again.
+	RemoveMember = MemberChange(api.ChangeMemberRequest_REMOVE)
+)
+
+// Members reports the role, health and progress of each member. Without a leader, a node reports what it knows itself.
+func (a *Admin) Members(ctx context.Context) (*api.ListMembersResponse, error) {
+	return administer(ctx, a, api.AdminClient.ListMembers, &api.ListMembersRequest{})
+}
+
+// ChangeMember returns when the change is committed. Raft's configuration follows within seconds. The error is
+// ErrRefused if the node is unknown, or if the change would leave no running majority. The call is never repeated.
+func (a *Admin) ChangeMember(ctx context.Context, id string, change MemberChange) error {
+	q := &api.ChangeMemberRequest{NodeId: id, Change: api.ChangeMemberRequest_Change(change)}
+	_, err := administer(ctx, a, api.AdminClient.ChangeMember, q)
+	return err
+}
+
+// CheckRemoval returns the error with which the cluster would refuse to remove a node now. It changes nothing.
+func (a *Admin) CheckRemoval(ctx context.Context, id string) error {
+	q := &api.ChangeMemberRequest{NodeId: id, Change: api.ChangeMemberRequest_REMOVE, DryRun: true}
+	_, err := administer(ctx, a, api.AdminClient.ChangeMember, q)
+	return err
+}
+
+// TransferLeadership makes another voter the leader, and returns that voter's ID. If id is empty, the cluster chooses
+// the voter with the newest log. The call is never repeated.
+func (a *Admin) TransferLeadership(ctx context.Context, id string) (leader string, err error) {
+	r, err := administer(ctx, a, api.AdminClient.TransferLeadership, &api.TransferLeadershipRequest{NodeId: id})
+	return r.GetLeaderId(), err
+}
+
+// Drain stops a node gracefully. The node stays a member. Drain returns when the node begins to stop, with the address
+// that the node closes last. The error is ErrRefused if the other voters would have no majority.
+func (a *Admin) Drain(ctx context.Context, id string) (gossipAddress string, err error) {
+	r, err := administer(ctx, a, api.AdminClient.Drain, &api.DrainRequest{NodeId: id})
+	return r.GetGossipAddress(), err
+}

@@ -1,0 +1,108 @@
+package client
+
+import (
+	"context"
+	"crypto/rand"
+	"time"
+
+	"chorale/api"
+)
+
+// RetentionPolicy deletes the oldest messages that exceed one of its limits. 0 means no limit.
+type RetentionPolicy struct {
+	// Filter is ** for the whole stream, a/b/** for a subtree, or a/b for a topic. A policy for the whole stream deletes
+	// only entire files.
+	Filter string
+	MaxAge time.Duration
+	// MaxBytes limits the size of the files for the whole stream, and the size of the records for other filters.
+	MaxBytes uint64
+	// KeepLast is how many of its newest messages each topic keeps, at most 10,000. It isn't allowed for **.
+	KeepLast uint64
+}
+
+func (p RetentionPolicy) encode() *api.RetentionPolicy {
+	return &api.RetentionPolicy{Filter: p.Filter, MaxAge: int64(p.MaxAge), MaxBytes: p.MaxBytes, KeepLast: p.KeepLast}
+}
+
+// Retention describes what a cluster keeps. It has only the policies and trim points that concern the client's token.
+type Retention struct {
+	// Policies begins with the policy of the whole stream, if there is one. The others are sorted by filter.
+	Policies []RetentionPolicy
+	// TrimPoints says what the policies of subtrees and topics have deleted. A trim point outlives its policy.
+	TrimPoints []TrimPoint
+	// OldestSeq is where the stream begins. OldestTime is the time of that message, or zero until it is in a file.
+	OldestSeq  uint64
+	OldestTime time.Time
+	// Bytes is the size of all files.
+	Bytes uint64
+}
+
+// TrimPoint says that retention has deleted the messages before Seq that match Filter.
+type TrimPoint struct {
+	Filter string
+	Seq    uint64
+	// Partial means that a policy with KeepLast has deleted only some of these messages.
+	Partial bool
+}
+
+// Retention returns the retention policies and what they have deleted.
+func (a *Admin) Retention(ctx context.Context) (Retention, error) {
+	r, err := administer(ctx, a, api.AdminClient.GetRetention, &api.GetRetentionRequest{})
+	if err != nil {
+		return Retention{}, err
+	}
+	out := Retention{OldestSeq: r.OldestSeq, OldestTime: timeOrZero(r.OldestTime), Bytes: r.Bytes}
+	for _, p := range r.Policies {
+		out.Policies = append(out.Policies, RetentionPolicy{
+			Filter: p.Filter, MaxAge: time.Duration(p.MaxAge), MaxBytes: p.MaxBytes, KeepLast: p.KeepLast,
+		})
+	}
+	for _, t := range r.TrimPoints {
+		out.TrimPoints = append(out.TrimPoints, TrimPoint{Filter: t.Filter, Seq: t.Seq, Partial: t.Version != 0})
+	}
+	return out, nil
+}
+
+// timeOrZero converts a time in ns since 1970, where 0 means none.
+func timeOrZero(ns int64) time.Time {
+	if ns == 0 {
+		return time.Time{}
+	}
+	return time.Unix(0, ns)
+}
+
+// SetRetention replaces the policy with the same filter. A policy without limits removes it. The policies of other
+// filters stay. The error is ErrDenied if the change would loosen a policy that a wider administrator has set.
+//
+// Messages beyond the limits are deleted at once and cannot be restored. The cluster makes the change only once, so an
+// attempt that arrives late can't undo a newer change.
+func (a *Admin) SetRetention(ctx context.Context, p RetentionPolicy) error {
+	q := &api.SetRetentionRequest{Policy: p.encode(), ChangeId: rand.Text()}
+	_, err := administer(ctx, a, api.AdminClient.SetRetention, q)
+	return err
+}
+
+// RetentionPreview says what a policy would delete.
+type RetentionPreview struct {
+	// BeforeSeq is the seq before which the policy would delete the matching messages. With KeepLast, it would delete
+	// only some of them. BeforeSeq is 0 if the policy would delete nothing.
+	BeforeSeq uint64
+	Messages  Amount
+	Bytes     Amount // of the encoded records, including headers
+}
+
+// Amount is an estimate with bounds. It is exact if they are equal.
+type Amount struct{ Estimate, Low, High uint64 }
+
+func newAmount(a *api.Amount) Amount {
+	return Amount{Estimate: a.GetEstimate(), Low: a.GetLow(), High: a.GetHigh()}
+}
+
+// PreviewRetention returns what a policy would delete right after it is set.
+func (a *Admin) PreviewRetention(ctx context.Context, p RetentionPolicy) (RetentionPreview, error) {
+	r, err := administer(ctx, a, api.AdminClient.PreviewRetention, &api.PreviewRetentionRequest{Policy: p.encode()})
+	if err != nil {
+		return RetentionPreview{}, err
+	}
+	return RetentionPreview{BeforeSeq: r.BeforeSeq, Messages: newAmount(r.Messages), Bytes: newAmount(r.Bytes)}, nil
+}
