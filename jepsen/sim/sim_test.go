@@ -210,7 +210,7 @@ func judge(t *testing.T, o Options) {
 // reader of a pipeline's answers if the log fails while an entry is sent, and the wait for an entry that was proposed during the
 // shutdown. The process of a real node ends soon after that.
 var raftLeaves = regexp.MustCompile(`raft\.\(\*Raft\)\.(leadershipTransfer|leaderLoop\.func|pipelineDecode)|` +
-	`replica\.\(\*Replica\)\.stopRaft|replica\.\(\*committer\)\.await\.func|voters\.\(\*Voters\)\.(End|callRaft)`)
+	`consensus\.\(\*Node\)\.Shutdown|consensus\.\(\*committer\)\.await\.func|consensus\.\(\*changes\)\.(end|run)`)
 
 // leftByRaft runs a bubble. It returns true if only raftLeaves are left at the end. Other leftover goroutines cause a panic.
 func leftByRaft(bubble func()) (left bool) {
