@@ -6,27 +6,27 @@ import (
 	"slices"
 )
 
-// Action says whether and how a starting node starts Raft.
-type Action string
+// Choice says whether and how a starting node starts Raft.
+type Choice string
 
 const (
 	// Resume starts Raft with the log in the data directory.
-	Resume Action = "resume"
+	Resume Choice = "resume"
 	// Wait means that nodes are missing, or that another node must bootstrap first. Call Decide again when gossip changes.
-	Wait Action = "wait"
+	Wait Choice = "wait"
 	// Join asks a node of an existing cluster for membership and then starts Raft.
-	Join Action = "join"
+	Join Choice = "join"
 	// Bootstrap starts Raft with Decision.Voters as the first configuration.
-	Bootstrap Action = "bootstrap"
+	Bootstrap Choice = "bootstrap"
 	// Follow starts Raft and waits to be contacted. Another node has already bootstrapped Decision.Cluster.
-	Follow Action = "follow"
+	Follow Choice = "follow"
 	// Refuse stops the node, because its flags conflict with what gossip reports about the other nodes.
-	Refuse Action = "refuse"
+	Refuse Choice = "refuse"
 )
 
 // Decision is the result of Decide.
 type Decision struct {
-	Action  Action
+	Choice  Choice
 	Why     string   // human-readable
 	Voters  []string // for Bootstrap: the initial voters, sorted
 	Cluster [16]byte // for Follow: the ID of the new cluster
@@ -35,8 +35,8 @@ type Decision struct {
 // Decide returns what a starting node must do, given all other nodes that gossip knows. It ignores dead nodes
 // unless they have data. It is a pure function.
 func Decide(self Member, others []Member) Decision {
-	decide := func(a Action, why string, args ...any) Decision {
-		return Decision{Action: a, Why: fmt.Sprintf(why, args...)}
+	decide := func(c Choice, why string, args ...any) Decision {
+		return Decision{Choice: c, Why: fmt.Sprintf(why, args...)}
 	}
 	expect := self.Expect
 	switch {

@@ -11,9 +11,7 @@ import (
 )
 
 // TestDecide runs the cases in testdata/decide. The first line of a case is the node itself, the
-// others are the nodes that gossip knows:
-//
-//	ID [expect=N] [data] [bootstrapping] [dead|left]
+// others are the nodes that gossip knows; see parseMember.
 func TestDecide(t *testing.T) {
 	datadriven.Walk(t, "testdata/decide", func(t *testing.T, path string) {
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
@@ -22,7 +20,7 @@ func TestDecide(t *testing.T) {
 				members = append(members, parseMember(t, line))
 			}
 			got := Decide(members[0], members[1:])
-			out := fmt.Sprintf("%s: %s\n", got.Action, got.Why)
+			out := fmt.Sprintf("%s: %s\n", got.Choice, got.Why)
 			for _, id := range got.Voters {
 				out += fmt.Sprintf("  %s\n", id)
 			}
@@ -31,14 +29,20 @@ func TestDecide(t *testing.T) {
 	})
 }
 
+// parseMember reads a line of this form:
+//
+//	ID [expect=N] [cluster=N] [data] [bootstrapping] [dead|left]
 func parseMember(t *testing.T, line string) Member {
 	words := strings.Fields(line)
-	m := Member{ID: words[0], State: "alive", Meta: Meta{Raft: words[0] + ":7072"}}
+	m := Member{ID: words[0], State: "alive", Gossip: words[0] + ":7073", Meta: Meta{Raft: words[0] + ":7072"}}
 	for _, w := range words[1:] {
 		key, value, _ := strings.Cut(w, "=")
 		switch key {
 		case "expect":
 			m.Expect, _ = strconv.Atoi(value)
+		case "cluster":
+			n, _ := strconv.Atoi(value)
+			m.Cluster = clusterID(n)
 		case "data":
 			m.HasData = true
 		case "bootstrapping":
@@ -78,7 +82,7 @@ func TestOneBootstrap(t *testing.T) {
 				}
 			}
 			d := Decide(self, others)
-			if d.Action != Bootstrap {
+			if d.Choice != Bootstrap {
 				continue
 			}
 			bootstraps++

@@ -1,5 +1,5 @@
-// Package membership discovers the nodes of a cluster by gossip, and decides which node bootstraps a
-// new cluster. It never changes the Raft configuration.
+// Package membership discovers the nodes of a cluster by gossip, and decides how a node becomes and stays a member; see
+// Step. It never changes the Raft configuration of a running cluster.
 package membership
 
 import (

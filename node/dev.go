@@ -14,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"chorale/membership"
 	"chorale/membership/voters"
 	"chorale/node/datadir"
 	"chorale/raftfsm"
@@ -99,7 +100,7 @@ func RunDev(ctx context.Context, d Dev) error {
 // the node doesn't help.
 func NotMember(err error) bool {
 	var removed *voters.RemovedError
-	var refused *notMemberError
+	var refused *membership.NotMemberError
 	return errors.As(err, &removed) || errors.As(err, &refused)
 }
 
@@ -136,7 +137,7 @@ func (d Dev) configs() []Config {
 // which they bootstrapped it. The other nodes get 0, so they join. Read errors are ignored here, because each node reports
 // them when it starts.
 func (d Dev) expect() []int {
-	ids := make([]datadir.Identity, maxExpect)
+	ids := make([]membership.Identity, maxExpect)
 	existing := 0 // bootstrap-expect of the existing cluster, if there is one
 	for i := range ids {
 		ids[i], _ = datadir.ReadIdentity(filepath.Join(d.Dir, devName(i)))

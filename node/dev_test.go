@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/membership"
 	"chorale/node/datadir"
 )
 
@@ -44,8 +45,8 @@ func TestDevExpect(t *testing.T) {
 				continue
 			}
 			text := []byte(identity)
-			if id := new(datadir.Identity); json.Unmarshal(text, id) == nil {
-				text = id.Encode()
+			if id := new(membership.Identity); json.Unmarshal(text, id) == nil {
+				text = datadir.EncodeIdentity(*id)
 			}
 			data := filepath.Join(dir, fmt.Sprintf("n%d", i+1))
 			if err := errors.Join(os.Mkdir(data, 0o755), os.WriteFile(filepath.Join(data, "identity.json"), text, 0o644)); err != nil {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"chorale/internal/message"
+	"chorale/membership"
 	"chorale/node/consensus/raftlog"
 	"chorale/node/datadir"
 
@@ -264,18 +265,18 @@ func TestAdmissionSurvivesRestart(t *testing.T) {
 	w.add("n2", func(c *Config) { c.NonVoter = true })
 	w.awaitReady("n2")
 	w.stopped("n2", "n1")
-	edit(t, w.nodes["n2"].config.Dir, func(id *datadir.Identity) {
+	edit(t, w.nodes["n2"].config.Dir, func(id *membership.Identity) {
 		if id.Admitted == 0 {
 			t.Error("the new node has saved no admission")
 		}
 	})
 
 	// The only voter would elect itself at once. It must not do so while its log lacks the admission.
-	edit(t, w.nodes["n1"].config.Dir, func(id *datadir.Identity) { id.Admitted = 1000 })
+	edit(t, w.nodes["n1"].config.Dir, func(id *membership.Identity) { id.Admitted = 1000 })
 	w.start("n1")
 	w.refuses("n1")
 	w.stopped("n1")
-	edit(t, w.nodes["n1"].config.Dir, func(id *datadir.Identity) { id.Admitted = 1 })
+	edit(t, w.nodes["n1"].config.Dir, func(id *membership.Identity) { id.Admitted = 1 })
 	w.start("n1")
 	w.awaitReady("n1")
 }

@@ -15,6 +15,7 @@ import (
 	"chorale/node/budget"
 	"chorale/node/consensus/raftlog"
 	"chorale/node/datadir"
+	"chorale/node/joining"
 	"chorale/node/monitor/traces"
 	"chorale/node/peers"
 	"chorale/node/replica"
@@ -91,13 +92,14 @@ type process struct {
 	// One of these is closed when seekOriginal has its result.
 	unique, copied chan struct{}
 
-	knownPeers []string    // gossip addresses from an earlier run
-	logEnd     uint64      // index of the last Raft entry at startup
-	hasData    atomic.Bool // true if the Raft log or a snapshot has data
+	knownPeers []string // gossip addresses from an earlier run
+	joiner     *joining.Joiner
+	// announced is what the joiner has last told this node to say by gossip.
+	announced atomic.Pointer[membership.Announce]
 
 	waiting     atomic.Value                // string: why Raft isn't running yet, or ""
 	leaderError atomic.Pointer[leaderError] // nil while the API of the leader can be called
-	// recheck makes confirmMembership ask the cluster again.
+	// recheck makes the joiner ask the cluster again.
 	recheck wait.Signal
 	// reloadTLS makes watchTLS read the files at once.
 	reloadTLS wait.Signal
@@ -170,9 +172,7 @@ func (p *process) run() error {
 		defer p.announceStop()
 		defer p.closeServers()
 		defer context.AfterFunc(p.ctx, func() { p.stopStep.Store("open publishes, the leadership transfer, and Raft") })()
-		if failed = p.form(p.ctx); failed == nil {
-			p.waiting.Store("")
-			p.replica.SetAdmission(p.dir.Identity().Admitted)
+		if wait.For(p.ctx, p.joiner.Formed()) {
 			failed = p.replica.Run(p.ctx)
 		}
 		if errors.Is(failed, context.Canceled) {
@@ -188,7 +188,7 @@ func (p *process) run() error {
 		return nil
 	})
 	for _, actor := range []func(context.Context) error{
-		p.runLog, p.gossip.Run, p.watch, p.watchLeader, p.watchRestarts, p.watchTLS, p.confirmMembership, p.service.Sample,
+		p.runLog, p.gossip.Run, p.watch, p.watchLeader, p.watchRestarts, p.watchTLS, p.joiner.Run, p.service.Sample,
 		p.budget.Run, p.keepBallast,
 	} {
 		add(func() error { return actor(rest) })

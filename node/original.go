@@ -5,6 +5,7 @@ import (
 	"math"
 	"time"
 
+	"chorale/membership"
 	"chorale/membership/voters"
 )
 
@@ -54,7 +55,7 @@ func (p *process) awaitUnique(limit time.Duration) error {
 	}
 	select {
 	case <-p.copied:
-		return finalRefusal(voters.AlreadyRunning(p.self.ID))
+		return membership.FinalRefusal(voters.AlreadyRunning(p.self.ID))
 	default:
 		return nil
 	}

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/membership"
 	"chorale/node/datadir"
 	"chorale/raftfsm"
 
@@ -223,13 +224,13 @@ func TestWrongDirectory(t *testing.T) {
 	other.BootstrapExpect = 3
 	wants(t, refused(t, other), `bootstrap-expect = "3"`, "was bootstrapped with 1")
 
-	edit(t, dir, func(i *datadir.Identity) { i.Expect = 0 })
+	edit(t, dir, func(i *membership.Identity) { i.Expect = 0 })
 	wants(t, refused(t, c), `bootstrap-expect = "1"`, "joined an existing cluster")
 
-	edit(t, dir, func(i *datadir.Identity) { i.Expect, i.Features = 1, 99 })
+	edit(t, dir, func(i *membership.Identity) { i.Expect, i.Features = 1, 99 })
 	wants(t, refused(t, c), dir, "uses feature level 99", "install the version that the other nodes run")
 
-	edit(t, dir, func(i *datadir.Identity) { i.Features, i.Cluster = 1, raftfsm.ClusterID{0xab, 0xab} })
+	edit(t, dir, func(i *membership.Identity) { i.Features, i.Cluster = 1, raftfsm.ClusterID{0xab, 0xab} })
 	wants(t, refused(t, c), dir, "belongs to cluster abab")
 
 	if err := os.Remove(filepath.Join(dir, "identity.json")); err != nil {
@@ -238,19 +239,19 @@ func TestWrongDirectory(t *testing.T) {
 	wants(t, refused(t, c), dir, "no identity.json")
 }
 
-func edit(t *testing.T, dir string, how func(*datadir.Identity)) {
+func edit(t *testing.T, dir string, how func(*membership.Identity)) {
 	t.Helper()
 	path := filepath.Join(dir, "identity.json")
 	b, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	var i datadir.Identity
+	var i membership.Identity
 	if err := json.Unmarshal(b, &i); err != nil {
 		t.Fatal(err)
 	}
 	how(&i)
-	if err := os.WriteFile(path, i.Encode(), 0o600); err != nil {
+	if err := os.WriteFile(path, datadir.EncodeIdentity(i), 0o600); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -316,7 +317,7 @@ func TestLogLost(t *testing.T) {
 	for range 2 {
 		wants(t, refused(t, c), c.Dir, "Raft log is lost", "chorale members remove "+c.ID)
 	}
-	edit(t, c.Dir, func(id *datadir.Identity) { id.Bootstrapping, id.Registered = true, 5 })
+	edit(t, c.Dir, func(id *membership.Identity) { id.Bootstrapping, id.Registered = true, 5 })
 	wants(t, refused(t, c), "Raft log is lost")
 }
 

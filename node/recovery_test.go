@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"chorale/api"
+	"chorale/membership"
 	"chorale/node/datadir"
 
 	"google.golang.org/grpc/codes"
@@ -152,7 +153,7 @@ func TestRecoveryInterrupted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	edit(t, c.Dir, func(i *datadir.Identity) { i.Recovering = true })
+	edit(t, c.Dir, func(i *membership.Identity) { i.Recovering = true })
 	wants(t, refused(t, c), "run chorale recover-quorum again")
 	recoverNode(t, c.Dir)
 	// A crash can happen before the new identity is written.
@@ -160,7 +161,7 @@ func TestRecoveryInterrupted(t *testing.T) {
 		t.Fatal(err)
 	}
 	wants(t, refused(t, c), "belongs to cluster")
-	edit(t, c.Dir, func(i *datadir.Identity) { i.Recovering = true })
+	edit(t, c.Dir, func(i *membership.Identity) { i.Recovering = true })
 	recoverNode(t, c.Dir)
 	a, _ := boot(t, c)
 	publish(t, dial(t, a.API), "a", "x")
@@ -174,7 +175,7 @@ func TestRecoveryAfterClockWentBack(t *testing.T) {
 	if err := stop(); err != nil {
 		t.Fatal(err)
 	}
-	interrupted := func(i *datadir.Identity) { i.Recovering = true }
+	interrupted := func(i *membership.Identity) { i.Recovering = true }
 	edit(t, c.Dir, interrupted)
 	recoverNode(t, c.Dir)
 	edit(t, c.Dir, interrupted)
@@ -225,7 +226,7 @@ func TestRecoverAsRoot(t *testing.T) {
 	if err := stop(); err != nil {
 		t.Fatal(err)
 	}
-	edit(t, c.Dir, func(i *datadir.Identity) { i.Recovering = true })
+	edit(t, c.Dir, func(i *membership.Identity) { i.Recovering = true })
 	if err := os.Lchown(c.Dir, user, user); err != nil {
 		t.Fatal(err)
 	}

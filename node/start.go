@@ -15,6 +15,7 @@ import (
 	"chorale/membership"
 	"chorale/node/budget"
 	"chorale/node/datadir"
+	"chorale/node/joining"
 	"chorale/node/monitor/traces"
 	"chorale/node/peers"
 	"chorale/node/replica"
@@ -24,7 +25,6 @@ import (
 	"chorale/node/transport/secure"
 	"chorale/node/web"
 	"chorale/node/web/console"
-	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 
 	"github.com/hashicorp/go-hclog"
@@ -71,9 +71,13 @@ func (p *process) open() error {
 	if err != nil {
 		return err
 	}
+	hasData, logEnd, err := joining.ReadLog(p.raftLog, snapshots)
+	if err != nil {
+		return err
+	}
 	limit := forever
-	if p.hasData.Load() { // only a node with data can start passively
-		p.log.Info("checked the Raft log", "last", p.logEnd, "took", time.Since(begin).Round(time.Millisecond))
+	if hasData { // only a node with data can start passively
+		p.log.Info("checked the Raft log", "last", logEnd, "took", time.Since(begin).Round(time.Millisecond))
 		limit = originalWait - time.Since(begin)
 	}
 	if err := p.awaitUnique(limit); err != nil {
@@ -85,12 +89,14 @@ func (p *process) open() error {
 	if p.knownPeers, err = p.dir.Peers(); err != nil { // not fatal: gossip will write a new list
 		p.log.Warn("ignoring the list of known nodes", "directory", p.config.Dir, "error", err)
 	}
-	if err := p.checkIdentity(); err != nil {
+	if err := p.checkIdentity(hasData); err != nil {
 		return err
 	}
 	if err := p.saveRun(); err != nil {
 		return err
 	}
+	first := p.firstState(hasData, logEnd)
+	p.announced.Store(new(first.Announcement(p.dir.Identity())))
 	if err := p.startGossip(); err != nil {
 		return err
 	}
@@ -101,6 +107,7 @@ func (p *process) open() error {
 	if err := p.withSpace(func() error { return p.openReplica(snapshots, transport) }); err != nil {
 		return err
 	}
+	p.joiner = p.newJoiner(first)
 	p.createServers()
 	return nil
 }
@@ -238,7 +245,7 @@ func (p *process) retry(f func() error, warn func(error)) error {
 	}
 }
 
-// openRaftLog opens the Raft log and the snapshots, and finds out whether they have data.
+// openRaftLog opens the Raft log and the snapshots.
 func (p *process) openRaftLog() (snapshots raft.SnapshotStore, err error) {
 	err = p.withSpace(func() (err error) {
 		p.raftLog, snapshots, err = p.dir.OpenLog(snapshotsKept, p.log.Named("raftlog"))
@@ -247,37 +254,17 @@ func (p *process) openRaftLog() (snapshots raft.SnapshotStore, err error) {
 	if err != nil {
 		return nil, err
 	}
-	log := p.raftLog
-	p.onClose(log.Close)
-	if err := p.withSpace(log.UndoBootstrap); err != nil {
-		return nil, err
-	}
-	hasData, err := raft.HasExistingState(log, log, snapshots)
-	if err != nil {
-		return nil, fmt.Errorf("read the Raft log: %w", err)
-	}
-	p.hasData.Store(hasData)
-	if p.logEnd, err = log.LastIndex(); err != nil {
-		return nil, fmt.Errorf("read the Raft log: %w", err)
-	}
-	list, err := snapshots.List()
-	if err != nil {
-		return nil, fmt.Errorf("list the snapshots: %w", err)
-	}
-	for _, s := range list {
-		p.logEnd = max(p.logEnd, s.Index)
-	}
-	return snapshots, nil
+	p.onClose(p.raftLog.Close)
+	return snapshots, p.withSpace(p.raftLog.UndoBootstrap)
 }
 
 // checkIdentity compares the configuration with the identity in the data directory. The node ID may change as long as the
 // directory has no data.
-func (p *process) checkIdentity() error {
-	c, id, hasData := p.config, p.dir.Identity(), p.hasData.Load()
+func (p *process) checkIdentity(hasData bool) error {
+	c, id := p.config, p.dir.Identity()
 	expect := func(allowed string, args ...any) error {
 		return &ConfigError{"bootstrap-expect", fmt.Sprint(c.BootstrapExpect), fmt.Sprintf(allowed, args...)}
 	}
-	waitsForData := id.Joining || id.Bootstrapping && id.Registered == 0 // an initial member that has registered has had data
 	switch {
 	case id.Recovering:
 		return fmt.Errorf("data directory %s: an earlier recovery was interrupted: run chorale recover-quorum again", c.Dir)
@@ -285,7 +272,7 @@ func (p *process) checkIdentity() error {
 		return &ConfigError{"non-voter", "true", "a node that bootstraps a cluster must vote: leave out bootstrap-expect to join one as a read replica"}
 	case id.Node != c.ID && (hasData || id.Bootstrapping):
 		return &ConfigError{"id", c.ID, fmt.Sprintf("the data directory %s belongs to node %q", c.Dir, id.Node)}
-	case id.Cluster != (raftfsm.ClusterID{}) && !waitsForData && !hasData:
+	case id.NeedsLog() && !hasData:
 		return fmt.Errorf("data directory %s belongs to cluster %x, but its Raft log is lost: remove the node (chorale members remove %s), empty the directory, and start the node with --join; if the cluster is lost, restore a backup", c.Dir, id.Cluster, c.ID)
 	case hasData && c.BootstrapExpect > 0 && id.Expect == 0:
 		return expect("the node in %s joined an existing cluster: leave out bootstrap-expect", c.Dir)
@@ -302,14 +289,9 @@ func (p *process) checkIdentity() error {
 // saveRun saves the random ID of this run (one start of the node), which the cluster then registers. If the disk is full,
 // saveRun waits for space. Without the saved ID, the directory would look like an old copy at the next start.
 func (p *process) saveRun() error {
-	return p.saveIdentity(func(id *datadir.Identity) {
-		id.Node, id.Directory, id.RaftAddress = p.config.ID, id.Started(p.runID), cmp.Or(id.RaftAddress, p.addresses.Raft)
+	return p.withSpace(func() error {
+		return p.dir.Change(func(id *membership.Identity) { *id = id.WithRun(p.config.ID, p.runID, p.addresses.Raft) })
 	})
-}
-
-// saveIdentity changes the identity while the node starts. If the disk is full, it waits for space.
-func (p *process) saveIdentity(change func(*datadir.Identity)) error {
-	return p.withSpace(func() error { return p.dir.Change(change) })
 }
 
 // withSpace runs a step of the start, and repeats it for as long as it fails because the disk is full. It frees the

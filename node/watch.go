@@ -14,7 +14,6 @@ import (
 	"chorale/internal/wait"
 	"chorale/membership"
 	"chorale/membership/voters"
-	"chorale/node/datadir"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 
@@ -33,17 +32,20 @@ const (
 	leaderWait  = 3 * time.Second
 )
 
-// watch keeps readiness, the identity and gossip up to date until ctx ends.
+// watch keeps readiness up to date, and reports on other nodes, until ctx ends.
 func (p *process) watch(ctx context.Context) error {
 	tick := time.Tick(watchEvery)
 	ready, wasReady := false, false
 	foreign, started := map[string]bool{}, time.Now()
 	for {
-		if err := p.update(); err != nil && !disk.IsShortage(err) { // if disk space or descriptors ran out, retry later
+		if err := p.refresh(); err != nil && !disk.IsShortage(err) { // if disk space or descriptors ran out, retry later
 			return err
 		}
 		if why := p.notReady(); (why == "") != ready {
 			ready = why == ""
+			if ready && !p.joiner.Sync(ctx) { // the identity must be saved before anybody relies on this node
+				return nil
+			}
 			p.server.SetReady(ready)
 			p.log.Info("readiness", "ready", ready, "reason", why)
 		}
@@ -69,48 +71,21 @@ func (p *process) watch(ctx context.Context) error {
 	}
 }
 
-// update brings the identity file up to date with what the replica knows about the cluster, and refreshes the gossip metadata.
-func (p *process) update() error {
-	if cluster := p.replica.Cluster(); cluster != (raftfsm.ClusterID{}) {
-		if known := p.cluster(); known != (raftfsm.ClusterID{}) && known != cluster {
-			return fmt.Errorf("data directory %s belongs to cluster %x, but its Raft log to cluster %x", p.config.Dir, known, cluster)
-		}
-		if err := p.dir.Change(func(id *datadir.Identity) { id.Cluster, id.Joining = cluster, false }); err != nil {
-			return err
-		}
-	}
-	if m, _ := p.members().Find(p.config.ID); p.dir.Identity().Superseded(m) {
-		return finalRefusal(voters.Superseded(raft.ServerID(p.config.ID)))
-	}
-	if err := p.saveFeatures(p.replica.FeatureLevel()); err != nil {
+// refresh restores the identity file if another program has deleted it. It also tells the other nodes as soon as this
+// one begins to shut down.
+func (p *process) refresh() error {
+	if err := p.dir.Change(func(*membership.Identity) {}); err != nil {
 		return err
 	}
-	if !p.hasData.Load() && p.replica.HasLog() {
-		p.hasData.Store(true)
+	if p.graceful.Load() {
+		return p.gossip.Update(p.meta())
 	}
-	if p.dir.Identity().Bootstrapping && p.bootstrapped() {
-		if err := p.dir.Change(func(id *datadir.Identity) { id.Bootstrapping = false }); err != nil {
-			return err
-		}
-	}
-	return p.gossip.Update(p.meta())
+	return nil
 }
 
 // saveFeatures saves the feature level of the cluster for the next start.
 func (p *process) saveFeatures(level raftfsm.FeatureLevel) error {
-	return p.dir.Change(func(id *datadir.Identity) { id.Features = max(id.Features, level) })
-}
-
-// bootstrapped reports whether all voters have data.
-func (p *process) bootstrapped() bool {
-	servers := p.replica.Servers() // empty while Raft starts
-	for _, s := range servers {
-		m, ok := p.directory.find(s.ID)
-		if s.Suffrage == raft.Voter && s.ID != raft.ServerID(p.config.ID) && (!ok || !m.HasData) {
-			return false
-		}
-	}
-	return len(servers) > 0 && p.replica.Cluster() != raftfsm.ClusterID{}
+	return p.dir.Change(func(id *membership.Identity) { id.Features = max(id.Features, level) })
 }
 
 // cluster returns the zero ID until the node knows its cluster.
@@ -127,24 +102,6 @@ func (p *process) members() members.List {
 func (p *process) memberStatus() []*api.MemberStatus {
 	leader, _ := p.replica.Leader()
 	return p.directory.status(p.replica.Servers(), leader)
-}
-
-// meta returns what this node tells the others by gossip.
-func (p *process) meta() membership.Meta {
-	id, hasData := p.dir.Identity(), p.hasData.Load()
-	return membership.Meta{
-		Cluster:       id.Cluster,
-		Run:           uint64(id.Run()),
-		Expect:        p.config.BootstrapExpect,
-		HasData:       hasData,
-		Bootstrapping: hasData && id.Bootstrapping,
-		Ending:        p.graceful.Load(),
-		Drained:       p.drained.Load(),
-		API:           p.addresses.API,
-		HTTP:          p.addresses.HTTP,
-		Raft:          p.addresses.Raft,
-		Version:       p.config.Version,
-	}
 }
 
 // notReady returns why the node isn't ready, or "".
@@ -188,7 +145,7 @@ func (p *process) warnOfUnusedFlags() {
 // foreign nodes first.
 func (p *process) checkForeignNodes(seen map[string]bool, starting bool) error {
 	servers := p.replica.Servers()
-	if starting && p.hasData.Load() && servers == nil {
+	if starting && p.hasData() && servers == nil {
 		return nil // Raft has not read its configuration yet
 	}
 	alone := !slices.ContainsFunc(servers, func(s raft.Server) bool {
@@ -234,7 +191,7 @@ func (p *process) seedOf(m membership.Member) string {
 // keepBallast sets space aside for the next start, as soon as the disk has enough; see datadir.Dir.KeepBallast.
 func (p *process) keepBallast(ctx context.Context) error {
 	wait.Until(ctx, retryEvery, func() bool {
-		return p.hasData.Load() && !p.replica.Status().Disk.Low && p.dir.KeepBallast() == nil
+		return p.hasData() && !p.replica.Status().Disk.Low && p.dir.KeepBallast() == nil
 	})
 	<-ctx.Done()
 	return nil

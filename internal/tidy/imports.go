@@ -25,8 +25,9 @@ var layers = [][]string{
 	{"client", "segments", "tip"},
 
 	{"raftfsm/frames", "raftfsm/members"},
-	{"compactor", "membership", "raftfsm"},
+	{"compactor", "raftfsm"},
 	{"compactor/layout", "membership/voters"},
+	{"membership"},
 
 	{"node/failure"},
 	{"node/budget", "node/compression", "node/consensus/raftlog/wal", "node/recovery", "node/repair"},
@@ -35,7 +36,7 @@ var layers = [][]string{
 	{"node/consensus"},
 	{"node/replica"},
 	{"node/datadir", "node/monitor", "node/peers"},
-	{"node/service", "node/service/servicetest"},
+	{"node/joining", "node/service", "node/service/servicetest"},
 	{"node/rpc", "node/web", "node/web/console"},
 	{"node"},
 

@@ -28,6 +28,7 @@ const (
 	ReasonQuorum         = "QUORUM_AT_RISK"
 	ReasonRemoved        = "REMOVED"
 	ReasonOtherDirectory = "OTHER_DIRECTORY"
+	ReasonOtherCluster   = "OTHER_CLUSTER"
 	ReasonCopy           = "COPIED_DIRECTORY"
 	ReasonStrange        = "STRANGE_DATA"
 	ReasonMember         = "MEMBER_ALREADY"

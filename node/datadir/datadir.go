@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"chorale/internal/disk"
+	"chorale/membership"
 	"chorale/node/consensus/raftlog"
 	"chorale/node/replica"
 
@@ -39,7 +40,7 @@ type Dir struct {
 	foreign []string
 
 	mu       sync.Mutex
-	identity Identity
+	identity membership.Identity
 }
 
 // Open locks the data directory and loads its identity. If the directory is new, Open creates an identity for the given

@@ -15,43 +15,28 @@ import (
 	"reflect"
 	"slices"
 
+	"chorale/membership"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 )
-
-// Identity is the content of identity.json: the node that owns the directory, and its cluster.
-type Identity struct {
-	Node string `json:"node_id"`
-	members.Directory
-	// RaftAddress is the advertised address. It is set at first start, and updated whenever the cluster confirms membership.
-	RaftAddress string `json:"raft_address,omitempty"`
-	// Cluster is zero until the node knows it.
-	Cluster raftfsm.ClusterID `json:"cluster_id,omitzero"`
-	// Expect is the --bootstrap-expect with which the node bootstrapped its cluster, or 0 if the node joined.
-	Expect int `json:"bootstrap_expect"`
-	// Bootstrapping is true until all initial members of the cluster have data.
-	Bootstrapping bool `json:"bootstrapping,omitempty"`
-	// Joining is true after the cluster has admitted the node, until the node has data.
-	Joining bool `json:"joining,omitempty"`
-	// Admitted is the index of the Raft entry that admitted the node, or 0 for an initial member.
-	Admitted uint64 `json:"admitted,omitempty"`
-	// Recovering is true while Recovery.Run changes the directory. It stays true if the recovery is interrupted.
-	Recovering bool `json:"recovering,omitempty"`
-	// Former is the cluster that the node belonged to before Recovery.Run.
-	Former raftfsm.ClusterID `json:"former_cluster_id,omitzero"`
-	// Features is the feature level of the cluster. A Chorale version that doesn't support this level refuses to start.
-	Features raftfsm.FeatureLevel `json:"feature_level,omitempty"`
-}
 
 const replaceNode = "if other nodes have the data, remove this node (chorale members remove), and start it with an empty data " +
 	"directory and --join. Otherwise restore a backup"
 
 // ReadIdentity returns the identity of a data directory. It takes no lock, so the directory may be in use.
-func ReadIdentity(path string) (id Identity, err error) {
+func ReadIdentity(path string) (id membership.Identity, err error) {
 	b, err := os.ReadFile(filepath.Join(path, identityFile))
 	if err != nil {
 		return id, err
 	}
+	if id, err = DecodeIdentity(b); err != nil {
+		return id, err
+	}
+	return id, id.Features.Check(raftfsm.NewestFeatures())
+}
+
+// DecodeIdentity reads the result of EncodeIdentity. It returns an error if the bytes are damaged.
+func DecodeIdentity(b []byte) (id membership.Identity, err error) {
 	if err := json.Unmarshal(b, &id); err != nil {
 		return id, fmt.Errorf("%s is damaged: %w; %s", identityFile, err, replaceNode)
 	}
@@ -61,11 +46,11 @@ func ReadIdentity(path string) (id Identity, err error) {
 	if fields, _, _ := bytes.Cut(b, []byte(sumField)); !bytes.Equal(withSum(fields), b) {
 		return id, fmt.Errorf("%s is damaged or was edited: its checksum is wrong; %s", identityFile, replaceNode)
 	}
-	return id, id.Features.Check(raftfsm.NewestFeatures())
+	return id, nil
 }
 
-// Encode returns the contents of identity.json.
-func (id Identity) Encode() []byte {
+// EncodeIdentity returns the contents of identity.json.
+func EncodeIdentity(id membership.Identity) []byte {
 	b, _ := json.MarshalIndent(id, "", "  ") // all fields can be encoded
 	return withSum(bytes.TrimSuffix(b, []byte("\n}")))
 }
@@ -91,7 +76,7 @@ func (d *Dir) load(node string, ours []string) (err error) {
 			return fmt.Errorf("it has data in %s but no %s: it is damaged, or not a data directory", dir, identityFile)
 		}
 	}
-	return d.Change(func(id *Identity) { id.Node, id.Incarnation = node, members.Incarnation(Random()) })
+	return d.Change(func(id *membership.Identity) { id.Node, id.Incarnation = node, members.Incarnation(Random()) })
 }
 
 // Random returns a nonzero random number, for use as a members.Incarnation or a members.Run.
@@ -101,7 +86,7 @@ func Random() uint64 {
 	return binary.LittleEndian.Uint64(b[:]) | 1
 }
 
-func (d *Dir) Identity() Identity {
+func (d *Dir) Identity() membership.Identity {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.identity
@@ -118,7 +103,7 @@ func (d *Dir) identityDeleted() bool {
 }
 
 // Change calls edit to modify the identity. It returns after the new identity is durable.
-func (d *Dir) Change(edit func(*Identity)) error {
+func (d *Dir) Change(edit func(*membership.Identity)) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	next := d.identity
@@ -126,7 +111,7 @@ func (d *Dir) Change(edit func(*Identity)) error {
 	if reflect.DeepEqual(next, d.identity) && !d.identityDeleted() {
 		return nil
 	}
-	if err := d.write(identityFile, next.Encode()); err != nil {
+	if err := d.write(identityFile, EncodeIdentity(next)); err != nil {
 		return err
 	}
 	d.identity = next

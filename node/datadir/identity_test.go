@@ -6,6 +6,8 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"chorale/membership"
 )
 
 // TestDeletedIdentity checks that a running node writes its identity again, unless its Raft log is lost, too.
@@ -16,13 +18,13 @@ func TestDeletedIdentity(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer d.Close()
-	if err := errors.Join(os.Remove(filepath.Join(dir, identityFile)), d.Change(func(*Identity) {})); err != nil {
+	if err := errors.Join(os.Remove(filepath.Join(dir, identityFile)), d.Change(func(*membership.Identity) {})); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := ReadIdentity(dir); err == nil {
 		t.Error("an emptied directory has an identity again")
 	}
-	if err := errors.Join(d.Files.MkdirAll(snapshotsDir), d.Change(func(*Identity) {})); err != nil {
+	if err := errors.Join(d.Files.MkdirAll(snapshotsDir), d.Change(func(*membership.Identity) {})); err != nil {
 		t.Fatal(err)
 	}
 	if id, err := ReadIdentity(dir); err != nil || id.Incarnation != d.Identity().Incarnation {
@@ -37,7 +39,7 @@ func TestDamagedIdentity(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = d.Change(func(id *Identity) { id.Registered, id.Recovering, id.Cluster[0] = 17, true, 1 })
+	err = d.Change(func(id *membership.Identity) { id.Registered, id.Recovering, id.Cluster[0] = 17, true, 1 })
 	file := filepath.Join(dir, identityFile)
 	intact, unread := os.ReadFile(file)
 	if _, refused := ReadIdentity(dir); errors.Join(err, unread, refused, d.Close()) != nil {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"chorale/internal/topic"
+	"chorale/membership"
 	"chorale/node/consensus/raftlog"
 	"chorale/node/replica"
 	"chorale/raftfsm"
@@ -222,7 +223,7 @@ func (r *Recovery) fillReport() {
 	r.Problem = r.problem(id)
 }
 
-func (r *Recovery) problem(id Identity) string {
+func (r *Recovery) problem(id membership.Identity) string {
 	list, _ := r.fsm.Members()
 	_, err := list.Alone(max(r.fsm.View().Index, 1), id.Node, id.Incarnation, r.configured())
 	switch {
@@ -269,14 +270,14 @@ func (r *Recovery) Run() (cluster raftfsm.ClusterID, err error) {
 	if err := r.Check(); err != nil {
 		return cluster, err
 	}
-	if err := r.dir.Change(func(id *Identity) { id.Recovering = true }); err != nil {
+	if err := r.dir.Change(func(id *membership.Identity) { id.Recovering = true }); err != nil {
 		return cluster, err
 	}
 	rand.Read(cluster[:])
 	if err := r.writeSnapshot(cluster); err != nil {
 		return cluster, fmt.Errorf("data directory %s: %w", r.Directory, err)
 	}
-	return cluster, r.dir.Change(func(id *Identity) {
+	return cluster, r.dir.Change(func(id *membership.Identity) {
 		id.Former, id.Cluster, id.Recovering, id.Joining, id.Bootstrapping = id.Cluster, cluster, false, false, false
 		id.Runs, id.Registered, id.Admitted = nil, 0, 0 // the node has never started in the new cluster
 	})

@@ -14,6 +14,7 @@ import (
 	"chorale/internal/disk"
 	"chorale/internal/message"
 	"chorale/internal/topic"
+	"chorale/membership"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 	"chorale/segments"
@@ -72,7 +73,7 @@ func (f *stopped) publish(n int) {
 }
 
 func (f *stopped) open(id string, incarnation members.Incarnation) (*Recovery, error) {
-	identity := Identity{Node: id, Directory: members.Directory{Incarnation: incarnation}}
+	identity := membership.Identity{Node: id, Directory: members.Directory{Incarnation: incarnation}}
 	r := &Recovery{dir: &Dir{Files: f.files, identity: identity}, log: f.logs, snapshots: f.snaps}
 	return r, r.load()
 }
@@ -284,7 +285,7 @@ func TestRecoverFromOlderSnapshot(t *testing.T) {
 	f, path := newStopped(t), t.TempDir()
 	d, err := Open(path, "a")
 	must(err)
-	must(d.Change(func(*Identity) {}))
+	must(d.Change(func(*membership.Identity) {}))
 	store, snapshots, err := d.OpenLog(2, hclog.NewNullLogger())
 	must(err)
 	f.configure("a", "b", "c")

@@ -11,6 +11,7 @@ import (
 	"slices"
 
 	"chorale/internal/disk"
+	"chorale/membership"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
@@ -102,7 +103,7 @@ func (r *Restore) Bootstrap(s *raftfsm.Saved) (cluster raftfsm.ClusterID, err er
 	if err := r.writeSnapshot(s.Index, s.ForNewCluster(cluster)); err != nil {
 		return cluster, fmt.Errorf("data directory %s: write the snapshot: %w", r.dir.path, err)
 	}
-	err = r.dir.Change(func(id *Identity) {
+	err = r.dir.Change(func(id *membership.Identity) {
 		id.Node, id.Incarnation, id.Cluster, id.Expect, id.Features = r.node, members.Incarnation(Random()), cluster, 1, s.Features
 	})
 	if err != nil {

@@ -1,0 +1,55 @@
+package membership
+
+import (
+	"cmp"
+
+	"chorale/raftfsm"
+	"chorale/raftfsm/members"
+)
+
+// Identity is what a node remembers about its membership from one start to the next: the node that owns the data
+// directory, and its cluster. It is stored in identity.json.
+type Identity struct {
+	Node string `json:"node_id"`
+	members.Directory
+	// RaftAddress is the advertised address. It is set at first start, and updated whenever the cluster confirms
+	// membership.
+	RaftAddress string `json:"raft_address,omitempty"`
+	// Cluster is zero until the node knows it.
+	Cluster raftfsm.ClusterID `json:"cluster_id,omitzero"`
+	// Expect is the --bootstrap-expect with which the node bootstrapped its cluster, or 0 if the node joined.
+	Expect int `json:"bootstrap_expect"`
+	// Bootstrapping is true until all initial members of the cluster have data.
+	Bootstrapping bool `json:"bootstrapping,omitempty"`
+	// Joining is true after the cluster has admitted the node, until the node has data.
+	Joining bool `json:"joining,omitempty"`
+	// Admitted is the index of the Raft entry that admitted the node, or 0 for an initial member.
+	Admitted uint64 `json:"admitted,omitempty"`
+	// Recovering is true while the recovery from a lost majority changes the directory. It stays true if the recovery
+	// is interrupted.
+	Recovering bool `json:"recovering,omitempty"`
+	// Former is the cluster that the node belonged to before that recovery.
+	Former raftfsm.ClusterID `json:"former_cluster_id,omitzero"`
+	// Features is the feature level of the cluster. A Chorale version that doesn't support this level refuses to start.
+	Features raftfsm.FeatureLevel `json:"feature_level,omitempty"`
+}
+
+// noCluster is the cluster of a node that doesn't belong to one yet.
+var noCluster raftfsm.ClusterID
+
+// WithRun returns the identity for a new start of the node. It must be durable before another node sees the run.
+// Otherwise the directory would look like an old copy at the next start.
+func (id Identity) WithRun(node string, run members.Run, raftAddress string) Identity {
+	id.Node = node
+	id.Directory = id.Started(run)
+	id.RaftAddress = cmp.Or(id.RaftAddress, raftAddress)
+	return id
+}
+
+// NeedsLog reports whether the node has had a Raft log. If that log is missing, the node has forgotten its votes, and
+// must not start.
+func (id Identity) NeedsLog() bool {
+	// An initial member registers only after it has data.
+	waitsForData := id.Joining || id.Bootstrapping && id.Registered == 0
+	return id.Cluster != noCluster && !waitsForData
+}
