@@ -15,21 +15,22 @@ import (
 	"time"
 
 	"chorale/internal/disk"
+	"chorale/internal/wait"
 	"chorale/jepsen/check"
 	"chorale/jepsen/history"
 	"chorale/jepsen/sim/ledger"
 	"chorale/jepsen/sim/power"
 	"chorale/jepsen/sim/wire"
+	"chorale/membership"
 	"chorale/node/consensus"
 	"chorale/node/consensus/raftlog"
 	"chorale/node/consensus/raftlog/wal"
+	"chorale/node/joining"
 	"chorale/node/peers"
 	"chorale/node/replica"
 	"chorale/node/rpc"
 	"chorale/node/service"
 	"chorale/node/transport/handshake"
-	"chorale/raftfsm"
-	"chorale/raftfsm/members"
 	"chorale/segments/objects"
 	"chorale/segments/objects/faulty"
 
@@ -45,12 +46,14 @@ type cluster struct {
 	seed     uint64
 	plan     plan
 	net      *wire.Network
+	gossip   gossip
 	clients  *wire.Host
 	machines []*machine
 	store    *faulty.Store // only used if plan.stored is set
 	rec      history.Recorder
 	ledger   *ledger.Ledger
 	begin    time.Time
+	stormEnd time.Time
 	log      *log.Logger
 	verbose  bool   // the nodes write to the log, too
 	applied  uint64 // highest applied index on any node, as of the last call to sameTrimPoints
@@ -84,9 +87,6 @@ type machine struct {
 	copied bool
 	// incarnation counts the disks that the machine has had. If it is above 1, the node joins an existing cluster.
 	incarnation atomic.Int64
-	// joined is the newest incarnation that the cluster has admitted, and admitted is the index of that entry.
-	joined   atomic.Int64
-	admitted atomic.Uint64
 	// leaving is true while an operator removes the node, which is then allowed to exit. The held flag is true while the
 	// operator replaces the disk. Only the operator may boot the machine during that time.
 	leaving, held atomic.Bool
@@ -98,14 +98,12 @@ type machine struct {
 	// garbled is true while log entries are damaged on their way to this machine.
 	garbled atomic.Bool
 	live    atomic.Pointer[process] // nil while down
-
-	mu        sync.Mutex
-	remembers members.Directory
 }
 
 // process is one run of a node on a machine.
 type process struct {
 	m       *machine
+	start   int // counts the starts of the machine
 	drive   *power.Drive
 	log     *raftlog.Store
 	replica *replica.Replica
@@ -118,13 +116,18 @@ type process struct {
 	service   *service.Service
 	server    *rpc.Server
 
+	joiner   *joining.Joiner
+	recheck  wait.Signal
+	identity atomic.Pointer[membership.Identity] // as it is on disk
+	// Only the joiner uses these.
+	meta  membership.Meta // what this process has announced
+	heard [nodes]rumour   // by machine
+
 	life  context.Context // canceled when the process is stopped or killed
 	kill  context.CancelFunc
 	down  chan struct{} // closed when clients lose their connection to the node
 	ended chan struct{} // closed when the process has exited and err is set
 	err   error
-
-	refused atomic.Bool // the leader has said that the data directory is a copy
 }
 
 func newCluster(o Options) *cluster {
@@ -133,6 +136,7 @@ func newCluster(o Options) *cluster {
 		ledger: ledger.New(nodes), log: log.New(io.Discard, "", 0), known: map[string]uint64{}, seen: map[string]bool{},
 	}
 	c.clients = c.net.Clients()
+	c.gossip.changed = make(chan struct{})
 	c.store = &faulty.Store{Store: objects.Dir{FS: disk.NewMem(o.Seed), URL: "file:///objects"}}
 	c.failFast = o.FailFast
 	if o.Log != nil {
@@ -158,8 +162,6 @@ func (c *cluster) rng(actor string, number int) *rand.Rand {
 	return rand.New(rand.NewPCG(c.seed, h))
 }
 
-func (c *cluster) id() raftfsm.ClusterID { return raftfsm.ClusterID{1, byte(c.seed)} }
-
 // found records a finding.
 func (c *cluster) found(what, format string, args ...any) {
 	c.mu.Lock()
@@ -178,17 +180,20 @@ func (c *cluster) expired() bool {
 	return deadline != 0 && time.Now().UnixNano() > deadline
 }
 
-// The method "after" schedules the end of a fault: a goroutine sleeps for the pause and then runs the callback.
-func (c *cluster) after(pause time.Duration, end func()) {
+// endAfter schedules the end of a fault: a goroutine sleeps for the pause and then runs the callback.
+func (c *cluster) endAfter(pause time.Duration, end func()) {
 	c.booting.Go(func() {
 		time.Sleep(pause)
 		end()
 	})
 }
 
+// storming reports whether the time for random faults isn't over yet.
+func (c *cluster) storming() bool { return time.Now().Before(c.stormEnd) }
+
 // fault logs a fault. During the storm, it also records the fault in the history. Later faults may end at once, so they don't count.
 func (c *cluster) fault(format string, args ...any) {
-	if time.Since(c.begin) < c.plan.storm {
+	if c.storming() {
 		c.rec.Fault(time.Now().UnixNano(), fmt.Sprintf(format, args...))
 	}
 	c.note(format, args...)
@@ -228,8 +233,7 @@ func (c *cluster) logger(node string) hclog.Logger {
 	return hclog.New(o)
 }
 
-// start boots a machine, unless it is already running or an operator is replacing its disk. If its disk was never replaced,
-// the machine bootstraps Raft. All machines use the same initial configuration.
+// start boots a machine, unless it is already running or an operator is replacing its disk.
 func (m *machine) start() {
 	m.starting <- struct{}{}
 	defer func() { <-m.starting }()
@@ -242,7 +246,7 @@ func (m *machine) start() {
 func (m *machine) bootNow() {
 	m.starts++
 	p, err := m.boot()
-	if err != nil && m.excused.Load() { // repair the disk and try again, as machine.ended does
+	if err != nil && m.excused.Load() { // repair the disk and try again, as machine.handleExit does
 		m.disk.ClearFaults()
 		m.disk.Crash()
 		p, err = m.boot()
@@ -286,23 +290,31 @@ func (m *machine) boot() (*process, error) {
 	if err := log.Reconcile(snapshots); err != nil {
 		return nil, err
 	}
-	p := &process{m: m, drive: drive, log: log, down: make(chan struct{}), ended: make(chan struct{})}
+	p := &process{
+		m: m, start: m.starts, drive: drive, log: log,
+		recheck: wait.NewSignal(), down: make(chan struct{}), ended: make(chan struct{}),
+	}
+	first, err := p.beginRun(snapshots)
+	if err != nil {
+		return nil, err
+	}
 	logger := m.c.logger(m.name)
 	p.connect(logger)
 	settings := m.c.plan.settings(m.name)
-	settings.Incarnation, settings.Steady = members.Incarnation(m.incarnation.Load()), steady
-	if m.c.plan.registers() {
-		settings.Run = m.began().Run()
-	}
-	settings.Features, settings.Cluster = m.version(), m.c.id
+	settings.Incarnation = p.Identity().Incarnation
+	settings.Run = p.Identity().Run()
+	settings.Features = first.Features
+	settings.Cluster = p.self.Cluster
+	settings.Steady = steady
 	store := m.useStore(&settings)
 	p.replica, err = replica.Open(settings, replica.Environment{
 		Files: drive, Logs: garblingLog{log, m}, Committed: log.Committed, CommitIndex: log.CommitIndex(), Stable: log, Snapshots: snapshots,
 		Transport: transport{p.transport, m.c}, Peers: fetcher{p.peers, m.c}, Log: logger, Objects: store,
 		Wall: func() time.Time { return time.Now().Add(time.Duration(m.ahead.Load())) },
 	})
-	if err == nil && m.incarnation.Load() == 1 {
-		err = m.bootstrap(p)
+	if err == nil {
+		p.meta.Expect = first.Expect
+		err = p.Announce(first.Announcement(p.Identity()))
 	}
 	if err != nil {
 		p.disconnect()
@@ -311,6 +323,10 @@ func (m *machine) boot() (*process, error) {
 	p.opened.Store(p.replica)
 	p.serve(logger)
 	p.life, p.kill = context.WithCancel(context.Background())
+	p.joiner = joining.New(joining.Options{
+		State: first, Host: p, Replica: p.replica, RaftLog: log, Peers: p.peers, Log: logger,
+		Started: time.Now(), Stopping: p.life.Done(), Recheck: p.recheck,
+	})
 	go func() {
 		p.err = p.run(log)
 		p.disconnect()
@@ -341,26 +357,11 @@ func (p *process) run(log *raftlog.Store) error {
 		p.kill()
 	}()
 	time.Sleep(time.Microsecond) // let the watchdog start
-	if !p.introduce() {
-		return nil
-	}
-	p.replica.SetAdmission(p.m.admitted.Load())
-	err := p.replica.Run(p.life)
+	err := p.runMember()
 	if cause := log.Err(); cause != nil {
 		return cause
 	}
 	return err
-}
-
-func (m *machine) bootstrap(p *process) error {
-	var c raft.Configuration
-	for i := range nodes {
-		c.Servers = append(c.Servers, raft.Server{ID: serverID(ledger.Name(i)), Address: raft.ServerAddress(ledger.Name(i))})
-	}
-	if err := p.replica.Bootstrap(c); !errors.Is(err, raft.ErrCantBootstrap) {
-		return err
-	}
-	return nil
 }
 
 // watch waits for the process to end, and reports an unexpected exit.
@@ -372,15 +373,15 @@ func (m *machine) watch(p *process) {
 		select {
 		case <-p.down: // the simulation stopped the process on purpose
 		default:
-			m.ended(p.err)
+			m.handleExit(p.err)
 		}
 	}
 }
 
-// The method "ended" handles a node that exited by itself. It restarts the node, unless the node was removed or runs on a
+// handleExit handles a node that exited by itself. It restarts the node, unless the node was removed or runs on a
 // copied disk. Those two kinds of exit are expected. An exit is also expected if it follows an injected disk fault, or if
 // its error asks for a restart. Any other exit is a finding.
-func (m *machine) ended(err error) {
+func (m *machine) handleExit(err error) {
 	if m.copied {
 		return
 	}
@@ -420,7 +421,7 @@ func (m *machine) crash(power bool) {
 	if p == nil {
 		return
 	}
-	reboot := power || p.log.Err() != nil // a node that was about to exit after a failed sync needs a reboot; see machine.ended
+	reboot := power || p.log.Err() != nil // a node that was about to exit after a failed sync needs a reboot; see machine.handleExit
 	p.drive.Off()
 	if reboot {
 		m.disk.Crash()
@@ -446,7 +447,7 @@ func (m *machine) stop() {
 	<-p.ended
 	cutOff.Stop()
 	if p.log.Err() != nil && m.incarnation.Load() == incarnation {
-		m.disk.Crash() // see machine.ended
+		m.disk.Crash() // see machine.handleExit
 	}
 	if p.err != nil && !m.wasRemoved(p.err) && !m.excused.Load() && m.incarnation.Load() == incarnation {
 		m.c.found("bad-stop", "%s was stopped gracefully and says: %v", m.name, p.err)

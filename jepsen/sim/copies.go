@@ -3,59 +3,14 @@ package sim
 import (
 	"context"
 	"errors"
-	"math"
 	"path"
 	"time"
 
 	"chorale/internal/disk"
+	"chorale/membership"
 	"chorale/membership/voters"
 	"chorale/node/replica"
-	"chorale/raftfsm/members"
 )
-
-// directory returns the membership state that a real node keeps in its data directory.
-func (m *machine) directory() members.Directory {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.remembers
-}
-
-// began records a start of the node and gives it a unique run number. Real nodes use random run numbers.
-func (m *machine) began() members.Directory {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if i := members.Incarnation(m.incarnation.Load()); m.remembers.Incarnation != i {
-		m.remembers = members.Directory{Incarnation: i}
-	}
-	run := 1 + 2*(m.starts*nodes+m.index)
-	if m.copied {
-		run++
-	}
-	m.remembers = m.remembers.Started(members.Run(run))
-	return m.remembers
-}
-
-// join asks the leader to register this start of the node. If the leader detects a copied disk, the process is killed.
-func (p *process) join(ctx context.Context, e *replica.Replica, hasData bool) error {
-	h, d := p.replica.Health(), p.m.directory()
-	q := voters.JoinRequest{
-		ID: serverID(p.m.name), Incarnation: h.Incarnation, Runs: d.Runs, LogEnd: math.MaxUint64, Features: h.Features, Voter: true, HasData: hasData,
-	}
-	registered, err := e.Voters().Join(ctx, q)
-	if refused, ok := errors.AsType[*voters.Refusal](err); ok && refused.Reason == voters.ReasonCopy {
-		p.m.c.note("%s: %v", p.m.name, err)
-		p.refused.Store(true)
-		p.kill()
-	}
-	if err == nil && registered > 0 {
-		p.m.mu.Lock()
-		defer p.m.mu.Unlock()
-		if p.m.remembers.Run() == d.Run() {
-			p.m.remembers = p.m.remembers.Register(registered)
-		}
-	}
-	return err
-}
 
 // copyOf copies a directory to another disk.
 func copyOf(to, from *disk.Mem, dir string) error {
@@ -95,17 +50,15 @@ func (c *cluster) copyDirectory() {
 	m.stop()
 	twin := &machine{c: c, index: m.index, name: m.name, disk: disk.NewMem(c.seed), starting: make(chan struct{}, 1), copied: true, starts: m.starts + 1}
 	twin.incarnation.Store(m.incarnation.Load())
-	twin.joined.Store(m.joined.Load())
-	twin.admitted.Store(m.admitted.Load())
 	twin.features.Store(m.features.Load())
-	twin.remembers = m.directory()
 	if err := copyOf(twin.disk, m.disk, "."); err != nil {
 		c.found("copy", "the disk of %s can't be copied: %v", m.name, err)
 		return
 	}
 	m.start()
 	if !c.insist("registration of "+m.name, func(_ context.Context, e *replica.Replica) error {
-		if r, _ := e.Members().Find(m.name); r.Run != m.directory().Run() {
+		record, _ := e.Members().Find(m.name)
+		if p := m.process(); p == nil || record.Run != p.Identity().Run() {
 			return errNotYet
 		}
 		return nil
@@ -120,7 +73,7 @@ func (c *cluster) copyDirectory() {
 	}
 	select {
 	case <-p.ended:
-		if !p.refused.Load() {
+		if refused, ok := errors.AsType[*membership.NotMemberError](p.err); !ok || refused.Reason != voters.ReasonCopy {
 			c.found("copy", "a copy of %s exited before the leader refused it: %v", m.name, p.err)
 		}
 		c.saw("a copied data directory was refused")

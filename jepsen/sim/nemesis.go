@@ -140,7 +140,7 @@ func (c *cluster) crashFor(m *machine, power bool, pause time.Duration) {
 	}
 	c.fault("crash %s for %v, power cut: %v", m.name, pause, power)
 	m.crash(power)
-	c.after(pause, m.start)
+	c.endAfter(pause, m.start)
 }
 
 // setClock sets a machine's clock to the correct time, to the future, to the past, or to 1970. With oneClock, it always
@@ -158,7 +158,7 @@ func (n *nemesis) setClock() {
 		if n.rng.IntN(2) == 0 {
 			machines = []int{0, 1, 2}
 			repaired := time.Duration(n.rng.Int64N(int64(4 * time.Second)))
-			n.c.after(repaired, func() {
+			n.c.endAfter(repaired, func() {
 				for _, m := range n.c.machines {
 					m.ahead.Store(0)
 				}
@@ -199,7 +199,7 @@ func (n *nemesis) exchange() {
 	}
 	for _, m := range pair {
 		pause := time.Duration(n.rng.Int64N(int64(3 * time.Second)))
-		n.c.after(pause, m.start)
+		n.c.endAfter(pause, m.start)
 	}
 	n.c.saw("nodes exchanged their addresses")
 }
@@ -214,7 +214,7 @@ func (n *nemesis) stall(m *machine, pause time.Duration) {
 	if err := m.disk.Fault(`on sync "*" stall`); err != nil {
 		panic(fmt.Sprintf("the stall was refused: %v", err))
 	}
-	n.c.after(pause, m.disk.Release)
+	n.c.endAfter(pause, m.disk.Release)
 }
 
 // partThenKill replays a sequence that lost data in another system. It isolates node A while clients write, and crashes node

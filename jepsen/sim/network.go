@@ -10,6 +10,7 @@ import (
 	"chorale/node/rpc"
 	"chorale/node/service"
 	"chorale/node/transport/handshake"
+	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 	"chorale/segments"
 
@@ -43,8 +44,19 @@ func (d directory) find(id raft.ServerID) string {
 // API implements peers.Directory.
 func (d directory) API(id raft.ServerID) (string, bool) { return d.find(id) + apiPort, true }
 
-// Hello implements peers.Directory.
-func (d directory) Hello(to raft.ServerID) handshake.Hello { return d.self.Hello(to) }
+// Hello implements peers.Directory. A node that is still joining uses the cluster ID of the node that it calls.
+func (d directory) Hello(to raft.ServerID) handshake.Hello {
+	h := d.self.Hello(to)
+	if h.Cluster == (raftfsm.ClusterID{}) {
+		records, _ := d.c.gossip.read()
+		for _, r := range records {
+			if r.from != nil && serverID(r.from.m.name) == to {
+				h.Cluster = r.meta.Cluster
+			}
+		}
+	}
+	return h
+}
 
 // Others implements peers.Directory.
 func (d directory) Others() (out []raft.ServerID) {
@@ -90,7 +102,10 @@ func (p *process) connect(log hclog.Logger) {
 	m := p.m
 	p.host = m.c.net.Attach(m.index, m.copied)
 	p.self = handshake.Node{
-		ID: serverID(m.name), Cluster: m.c.id, Recheck: func() {}, Directory: m.directory,
+		ID:        serverID(m.name),
+		Recheck:   p.recheck.Notify,
+		Cluster:   func() raftfsm.ClusterID { return p.Identity().Cluster },
+		Directory: func() members.Directory { return p.Identity().Directory },
 		Members: func() members.List {
 			if r := p.opened.Load(); r != nil {
 				return r.Members()

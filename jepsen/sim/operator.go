@@ -124,6 +124,9 @@ func (o *operator) replace(ctx context.Context, m *machine) {
 	m.bootNow()
 	m.held.Store(false)
 	<-m.starting
+	if o.c.storming() && o.rng.IntN(3) == 0 {
+		o.interruptJoin(m)
+	}
 	// Wait until the node is a voter again before removing the next node. Otherwise a single voter could remain and commit
 	// entries alone.
 	o.c.insist("return of "+m.name, func(_ context.Context, e *replica.Replica) error {
@@ -189,54 +192,10 @@ func (c *cluster) replaceLeaderOfTwo() {
 	c.note("%s leaves, its answers are lost", c.machines[leader].name)
 	c.net.LoseAnswers(leader, true)
 	lost := time.Duration(o.rng.Int64N(int64(3 * time.Second)))
-	c.after(lost, func() { c.net.LoseAnswers(leader, false) })
+	c.endAfter(lost, func() { c.net.LoseAnswers(leader, false) })
 	ctx, cancel := context.WithTimeout(context.Background(), settleWithin)
 	defer cancel()
 	o.replace(ctx, c.machines[leader])
 	c.booting.Wait()
 	c.saw("the leader of two voters left")
-}
-
-// introduce registers the node with the cluster, as package node does. A node with an empty disk registers before Raft
-// starts. Other nodes register in the background. The result is false if the process ended while it waited to register.
-func (p *process) introduce() bool {
-	if !p.m.c.plan.registers() {
-		return true
-	}
-	if p.life.Err() != nil {
-		return false // the machine may already have a new disk, which this process must not register
-	}
-	incarnation := p.m.incarnation.Load()
-	hasData := incarnation == 1 || p.m.joined.Load() == incarnation
-	register := func() bool {
-		join := func(ctx context.Context, e *replica.Replica) error { return p.join(ctx, e, hasData) }
-		for p.m.c.lead(join) != nil {
-			if !wait.Sleep(p.life, operatorPause) {
-				return false
-			}
-		}
-		return true
-	}
-	if hasData {
-		go register()
-		return true
-	}
-	if !register() {
-		return false
-	}
-	p.m.admitted.Store(p.m.directory().Registered)
-	p.m.joined.Store(incarnation)
-	return true
-}
-
-// wasRemoved reports whether a node ended because it was removed. If no operator removed it, that is a finding.
-func (m *machine) wasRemoved(err error) bool {
-	var removed *voters.RemovedError
-	if !errors.As(err, &removed) {
-		return false
-	}
-	if !m.leaving.Load() {
-		m.c.found("removed", "%s ended although nobody removed it: %v", m.name, err)
-	}
-	return true
 }

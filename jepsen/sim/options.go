@@ -57,6 +57,7 @@ type plan struct {
 	latest                    raftfsm.FeatureLevel // feature level of the version that they can be upgraded to
 	clocks                    clocks
 	stored                    bool // old files move to an object store
+	earlyFaults               bool // the faults begin before the machines have formed a cluster
 }
 
 // clocks says which machines can get a wrong clock during a run.
@@ -67,9 +68,6 @@ const (
 	oneClock
 	anyClock
 )
-
-// registers reports whether nodes register their starts with the cluster, as real nodes always do.
-func (p plan) registers() bool { return p.replaced || p.copied }
 
 func pick[T any](rng *rand.Rand, from ...T) T { return from[rng.IntN(len(from))] }
 
@@ -109,7 +107,13 @@ func newPlan(rng *rand.Rand) plan {
 		earliest:     pick(rng, nextVersion, nextVersion, raftfsm.NewestFeatures()),
 		latest:       nextVersion,
 		forgetEvery:  pick(rng, time.Millisecond, time.Millisecond, 2*time.Second, time.Hour),
-	}.withStore(rng).withStandbys(rng).withTenants(rng)
+	}.withStore(rng).withStandbys(rng).withTenants(rng).withEarlyFaults(rng)
+}
+
+// withEarlyFaults enables those in few runs, because they can keep the cluster from working for much of the storm.
+func (p plan) withEarlyFaults(rng *rand.Rand) plan {
+	p.earlyFaults = rng.IntN(4) == 0
+	return p
 }
 
 func (p plan) withTenants(rng *rand.Rand) plan {

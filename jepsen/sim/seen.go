@@ -20,6 +20,8 @@ var events = []string{
 	"a topic kept only its last messages", "a read was stale", "a node served a reader after a restart without a leader",
 	"a node ended by itself", "a file was damaged", "an entry was damaged on its way", "a removed node refused a reader", "all machines were down at once",
 	"a machine was replaced", "nodes exchanged their addresses", "a copied data directory was refused", "the leader of two voters left", "a machine was upgraded", "messages expired", "messages of a subtree expired", "a reader was told of deleted messages", "a reader stopped at a gap", "a merge left out deleted messages",
+	"an initial member restarted before it had data", "a node restarted while it was joining",
+	"a node learned of its removal by asking",
 	"sorted runs were merged", "a sorted run reached the top tier",
 	"a file without remaining messages was deleted", "a range was rewritten in place",
 	"a forgotten topic was used again", "a reader was told of forgotten topics",

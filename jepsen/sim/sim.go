@@ -45,6 +45,9 @@ func Run(o Options) Report {
 	for _, m := range c.machines {
 		m.start()
 	}
+	if !c.plan.earlyFaults {
+		c.awaitFormation()
+	}
 	c.storm()
 	c.settle(100)
 	c.copyDirectory()
@@ -67,6 +70,7 @@ func Run(o Options) Report {
 	c.compareFiles()
 	c.checkCompaction()
 	c.checkFeatures()
+	c.checkIdentities()
 	var applied, oldest uint64
 	var views []raftfsm.View
 	for _, m := range c.machines {
@@ -127,7 +131,8 @@ func longest(streams [][]history.Message) []history.Message {
 
 // storm runs clients and faults. Then it repairs everything and waits until the publishers have all their answers.
 func (c *cluster) storm() {
-	ctx, cancel := context.WithTimeout(context.Background(), c.plan.storm)
+	c.stormEnd = time.Now().Add(c.plan.storm)
+	ctx, cancel := context.WithDeadline(context.Background(), c.stormEnd)
 	defer cancel()
 	var clients, harm sync.WaitGroup
 	for i := range c.plan.producers + c.plan.plain {

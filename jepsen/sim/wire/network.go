@@ -73,6 +73,13 @@ func (w *Network) Cut(from, to int) {
 	w.links[from][to].cut = true
 }
 
+// IsCut reports whether everything from one node to another is dropped.
+func (w *Network) IsCut(from, to int) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.links[from][to].cut
+}
+
 // Slow adds to the latency of one direction.
 func (w *Network) Slow(from, to int, extra time.Duration) {
 	w.mu.Lock()
