@@ -89,7 +89,7 @@ func Resurrected(p *Placed) []Finding {
 	may := make([]bool, len(p.seqs))
 	for _, a := range p.h.Attempts {
 		switch a.Result {
-		case history.Refused:
+		case history.Refused, history.OverQuota:
 			if p.seqs[a.Unit][0] != 0 {
 				f.add(unitName+": %s refused it, but it has seq %d", append(p.name(a.Unit), a.Node, p.seqs[a.Unit][0])...)
 			}
@@ -122,8 +122,8 @@ func Torn(p *Placed) []Finding {
 }
 
 // Reordered finds producers whose units are stored out of order, or that have two stored units with one number. It also finds
-// gaps: no unit has used a number, but a later unit of the same producer is stored. A conditional unit may have used its number
-// without being stored.
+// gaps: no unit has used a number, but a later unit of the same producer is stored. A conditional or limited unit may have used
+// its number without being stored.
 func Reordered(p *Placed) []Finding {
 	f := findings{name: "nonmonotonic-producer"}
 	type number struct {
@@ -135,7 +135,7 @@ func Reordered(p *Placed) []Finding {
 	for u, unit := range p.h.Units {
 		if unit.Number != 0 {
 			k := number{unit.Client, unit.Number}
-			numbered, used[k] = append(numbered, u), used[k] || p.Stored(u) || conditional(unit)
+			numbered, used[k] = append(numbered, u), used[k] || p.Stored(u) || conditional(unit) || unit.Limited
 		}
 	}
 	for _, a := range p.h.Attempts {

@@ -15,6 +15,7 @@ type Unit struct {
 	Client   int     `json:"client"`
 	Number   uint64  `json:"number,omitempty"`   // the producer's number for this unit; 0 without a producer ID
 	Instance int     `json:"instance,omitempty"` // counts the instances that take over the producer; 0 if it has just one
+	Limited  bool    `json:"limited,omitempty"`  // a quota may refuse the unit
 	Messages []Draft `json:"messages"`
 }
 
@@ -28,12 +29,13 @@ type Draft struct {
 // Result is the answer that a publisher gets for one attempt.
 type Result string
 
-// Possible results. The first four are final, so the publisher doesn't retry. Seq and Index are fields of Attempt.
+// Possible results. The first five are final, so the publisher doesn't retry. Seq and Index are fields of Attempt.
 const (
 	Stored          Result = "stored"           // this attempt stored the unit at Seq
 	Duplicate       Result = "duplicate"        // an earlier attempt stored the unit at Seq
 	Forgotten       Result = "forgotten"        // a retry, but the cluster has forgotten the result, so the unit may or may not be stored
 	Refused         Result = "refused"          // Messages[Index] failed its condition; Seq is the topic's last seq
+	OverQuota       Result = "over quota"       // the unit would exceed a quota for stored bytes
 	Gap             Result = "gap"              // the producer skipped a number; Seq is the expected number
 	ProducerUnknown Result = "producer unknown" // the producer must start with number 1
 	Fenced          Result = "fenced"           // another instance of the producer was opened

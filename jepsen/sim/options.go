@@ -38,6 +38,8 @@ type plan struct {
 	standbys                  bool          // instances take over a producer from each other
 	outcomes                  uint64        // how many outcomes of a producer are remembered
 	tenants                   int           // number of teams with their own tokens: 0, or at least 2
+	quotas                    []uint64      // the stored bytes that each tenant may have
+	guests                    bool          // tenants give tokens to guests, and take them away again
 	finalCrash                bool          // all nodes lose power before the final reads
 	finalRestart              bool          // after the final reads, restart all nodes and repeat the reads
 	meanPause                 time.Duration
@@ -107,7 +109,15 @@ func newPlan(rng *rand.Rand) plan {
 		earliest:     pick(rng, nextVersion, nextVersion, raftfsm.NewestFeatures()),
 		latest:       nextVersion,
 		forgetEvery:  pick(rng, time.Millisecond, time.Millisecond, 2*time.Second, time.Hour),
-	}.withStore(rng).withStandbys(rng).withTenants(rng).withEarlyFaults(rng)
+	}.withStore(rng).withStandbys(rng).withTenants(rng).withEarlyFaults(rng).withAccess(rng)
+}
+
+func (p plan) withAccess(rng *rand.Rand) plan {
+	for range p.tenants {
+		p.quotas = append(p.quotas, pick(rng, uint64(noQuota), noQuota, 4<<10, 16<<10))
+	}
+	p.guests = rng.IntN(2) == 0
+	return p
 }
 
 // withEarlyFaults enables those in few runs, because they can keep the cluster from working for much of the storm.

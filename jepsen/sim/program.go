@@ -115,6 +115,8 @@ func answer(ack client.Ack, err error) history.Attempt {
 	switch {
 	case errors.As(err, &refused):
 		return history.Attempt{Result: history.Refused, Seq: refused.LastSeq, Index: uint32(refused.Index)}
+	case errors.Is(err, client.ErrStorageFull):
+		return history.Attempt{Result: history.OverQuota}
 	case errors.Is(err, client.ErrForgotten):
 		return history.Attempt{Result: history.Forgotten}
 	case errors.Is(err, client.ErrUnpublished):

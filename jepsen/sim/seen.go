@@ -29,6 +29,7 @@ var events = []string{
 	"a node read files that only the object store had", "a request to the object store failed", "an orphan was deleted from the object store",
 	"a backup was restored from the object store",
 	"a tenant was denied a rule", "a tenant was denied a neighbour's topics", "retention freed the quota of a tenant",
+	"a tenant reached its quota", "a full quota was counted again", "a publisher lost its token", "a reader lost its token",
 	"the clock of a leader became wrong", "timestamps went backwards",
 }
 
@@ -53,6 +54,7 @@ func (c *cluster) lookAtHistory(h *history.History) {
 	byResult := map[history.Result]string{
 		history.Duplicate: "a retry was a duplicate", history.Refused: "a condition failed", history.Gap: "a number was missing",
 		history.Unknown: "an outcome stayed unknown", history.Failed: "a batch was refused",
+		history.OverQuota: "a tenant reached its quota",
 	}
 	for _, a := range h.Attempts {
 		if event, ok := byResult[a.Result]; ok {
@@ -71,6 +73,7 @@ func (c *cluster) lookAtLog(t ledger.Truth) {
 	c.sawIf(t.Replaced > 0, "a topic kept only its last messages")
 	c.sawIf(t.Drops > 0, "a file without remaining messages was deleted")
 	c.sawIf(t.Rewrites > 0, "a range was rewritten in place")
+	c.sawIf(t.Reliefs > 0, "a full quota was counted again")
 	c.sawIf(t.Clocks.Falls > 0, "timestamps went backwards")
 	known := map[string]bool{}
 	for _, m := range t.Stream {

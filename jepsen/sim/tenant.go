@@ -12,10 +12,10 @@ import (
 	"chorale/api"
 	"chorale/client"
 	"chorale/internal/access"
-	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/internal/wait"
 	"chorale/jepsen/history"
+	"chorale/jepsen/sim/ledger"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 
@@ -25,16 +25,28 @@ import (
 // The client and reader IDs of tenants start at tenants. The publishers that help to set them up start at setUps.
 const tenants, setUps = 80, 90
 
-// tenantPrefix returns how the topics of a client begin, or "" if the client isn't a tenant.
-func tenantPrefix(client int) string {
-	if client < tenants || client >= setUps {
-		return ""
+// noQuota is a quota for stored bytes that is never reached.
+const noQuota = 1 << 40
+
+// tenantOf returns the number of the tenant that a client is or belongs to, counting from 0.
+func tenantOf(client int) (tenant int, ok bool) {
+	if client >= guestIDs {
+		return client/guestIDs - 1, true
 	}
-	return fmt.Sprintf("t%d/", client-tenants)
+	return client - tenants, client >= tenants && client < setUps
+}
+
+// tenantPrefix returns how the topics of a client begin, or "" if the client belongs to no tenant.
+func tenantPrefix(client int) string {
+	if tenant, ok := tenantOf(client); ok {
+		return fmt.Sprintf("t%d/", tenant)
+	}
+	return ""
 }
 
 // tenant is a team whose token administers one subtree. It has a program, a reader and retention rules. All tenants use the same
-// producer ID. It also keeps trying what it may not do. The operator has set a rule and a quota for it, which are never reached.
+// producer ID. It also keeps trying what it may not do. The operator has set a rule for it, which is never
+// reached, and a quota for its stored bytes.
 type tenant struct {
 	c      *cluster
 	id     int
@@ -69,6 +81,9 @@ func (c *cluster) runTenant(ctx context.Context, id int, clients *sync.WaitGroup
 		s.run(ctx)
 	})
 	clients.Go(func() { t.trespass(ctx) })
+	if c.plan.guests {
+		clients.Go(func() { t.hostGuests(ctx) })
+	}
 	t.retain(ctx)
 }
 
@@ -81,7 +96,8 @@ func (t *tenant) setUp(ctx context.Context, e *replica.Replica) error {
 	}
 	p, _ := e.Policy()
 	t.by = p.BySecret(t.secret).Credential()
-	quota := &access.Limit{Scope: access.Scope{Token: name}, Quota: access.Quota{StoredBytes: 1 << 40}}
+	bytes := t.c.plan.quotas[t.id-tenants]
+	quota := &access.Limit{Scope: access.Scope{Token: name}, Quota: access.Quota{StoredBytes: bytes}}
 	if err := e.ChangeAccess(ctx, access.Change{Limit: quota}); err != nil {
 		return err
 	}
@@ -154,8 +170,7 @@ func withToken(secret string) func(context.Context, string) context.Context {
 func (c *cluster) checkUsage(stream []history.Message) {
 	want := map[string]uint64{}
 	for _, m := range stream {
-		root, _, _ := strings.Cut(m.Topic, "/")
-		want[root] += uint64(message.Stride(message.HeadBytes + len(m.Body)))
+		want[ledger.TenantOf(m.Topic)] += ledger.StoredBytes(m.Body)
 	}
 	var wrong string
 	for deadline := time.Now().Add(settleWithin); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {

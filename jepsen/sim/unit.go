@@ -47,6 +47,9 @@ func (c *cluster) draw(rng *rand.Rand, client int, number uint64, tag string) ou
 
 // drawFor adds messages to a unit and records it in the history.
 func (c *cluster) drawFor(rng *rand.Rand, unit history.Unit, tag string) outgoing {
+	if tenant, ok := tenantOf(unit.Client); ok {
+		unit.Limited = c.plan.quotas[tenant] < noQuota
+	}
 	o := outgoing{unit: unit}
 	for i := range 1 + rng.IntN(c.plan.maxUnitMessages) {
 		d := message.Draft{Payload: fmt.Appendf(nil, "%s.%d ", tag, i)}

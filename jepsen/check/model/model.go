@@ -69,7 +69,10 @@ type Clock struct {
 type State struct {
 	Stream []history.Message
 	// Window, if not 0, is how many of a producer's last outcomes are remembered.
-	Window    uint64
+	Window uint64
+	// Reserve, if not nil, is called for each unit whose conditions are true. It returns false if a quota refuses the unit.
+	Reserve func(history.Unit) bool
+
 	clock     Clock
 	sure      int64   // the newest time that a majority agreed on
 	stored    []int64 // the cluster's uptime when each message was stored
@@ -221,6 +224,9 @@ func (s *State) store(u history.Unit) Outcome {
 		if m.Expected != nil && *m.Expected != s.last[m.Topic] {
 			return Outcome{Result: history.Refused, Seq: s.last[m.Topic], Index: uint32(i)}
 		}
+	}
+	if s.Reserve != nil && !s.Reserve(u) {
+		return Outcome{Result: history.OverQuota}
 	}
 	first := uint64(len(s.Stream)) + 1
 	for _, m := range u.Messages {

@@ -38,11 +38,14 @@ type Truth struct {
 	Drops int
 	// Rewrites counts the compactions that rewrote the files of one seq range without merging it with other ranges.
 	Rewrites int
+	// Reliefs counts the recounts of quotas that had refused a unit.
+	Reliefs int
 
 	topics    map[uint64]int             // number of topics after each command, by Raft index
 	ranges    map[[2]uint64]bool         // first and last seq of every range that was ever added to the manifest
 	rules     map[string]retention.Rule  // by filter
 	tenants   map[access.ID]string       // the subtree of each token
+	quotas    map[string]*quota          // by tenant
 	outcomes  map[string][]model.Outcome // outcomes of each unit, keyed by the body of its first message
 	retention raftfsm.Retention
 }
@@ -52,7 +55,8 @@ type Truth struct {
 func (l *Ledger) Replay(applied, window uint64) (Truth, []check.Finding) {
 	t := Truth{Oldest: 1, topics: map[uint64]int{}, TrimPoints: map[string]uint64{}, outcomes: map[string][]model.Outcome{}, ranges: map[[2]uint64]bool{}}
 	t.rules, t.tenants = map[string]retention.Rule{}, map[access.ID]string{}
-	s := model.State{Window: window}
+	t.quotas = map[string]*quota{}
+	s := model.State{Window: window, Reserve: t.reserve}
 	for index := uint64(1); index <= applied; index++ {
 		e, ok := l.committed(index)
 		if !ok {
@@ -91,9 +95,14 @@ func (t *Truth) step(s *model.State, entry raft.Log) error {
 	case raftfsm.SetRules:
 		t.setRules(c)
 	case access.Change:
-		if c.Create != nil {
+		if c.Create != nil && len(c.Create.Admin) > 0 {
 			t.tenants[access.ID(entry.Index)] = c.Create.Admin[0]
 		}
+		if c.Limit != nil && t.quotas[c.Limit.Token] == nil { // a repeated change sets the same limit
+			t.quotas[c.Limit.Token] = &quota{limit: c.Limit.StoredBytes}
+		}
+	case raftfsm.Recount:
+		return t.recount(s, c)
 	case raftfsm.Trim:
 		t.Clocks.note(entry, c.Uptime)
 		s.Advance(c.Uptime)

@@ -1,0 +1,75 @@
+package ledger
+
+import (
+	"fmt"
+	"strings"
+
+	"chorale/internal/message"
+	"chorale/jepsen/check"
+	"chorale/jepsen/check/model"
+	"chorale/jepsen/history"
+	"chorale/raftfsm"
+)
+
+// quota is a tenant's quota for stored bytes. A tenant is named after the first level of its topics, and no other client
+// publishes to them.
+type quota struct {
+	limit, used uint64
+	added       uint64 // all bytes that were ever stored
+	refused     bool   // the quota has refused a unit since the last recount
+}
+
+// StoredBytes returns how much of a quota a message with this body uses.
+func StoredBytes(body []byte) uint64 { return uint64(message.Stride(message.HeadBytes + len(body))) }
+
+// TenantOf returns the name of the tenant to which a topic would belong.
+func TenantOf(topic string) string {
+	name, _, _ := strings.Cut(topic, "/")
+	return name
+}
+
+// reserve implements model.State.Reserve.
+func (t *Truth) reserve(u history.Unit) bool {
+	q := t.quotas[TenantOf(u.Messages[0].Topic)]
+	if q == nil {
+		return true
+	}
+	var bytes uint64
+	for _, m := range u.Messages {
+		bytes += StoredBytes(m.Body)
+	}
+	if q.used+bytes > q.limit {
+		q.refused = true
+		return false
+	}
+	q.used += bytes
+	q.added += bytes
+	return true
+}
+
+// recount adopts the leader's count, and adds what was stored while the leader counted. It returns an error if the result
+// is less than what the tenant still has, because the tenant could then exceed its quota.
+func (t *Truth) recount(s *model.State, c raftfsm.Recount) error {
+	tenant := c.Usage.Scope.Token
+	q := t.quotas[tenant]
+	if q == nil || c.Usage.Added > q.added {
+		return fmt.Errorf("a count of bytes that were never stored: %+v", c.Usage)
+	}
+	q.used = c.Usage.Bytes + q.added - c.Usage.Added
+	if q.refused {
+		t.Reliefs++
+	}
+	q.refused = false
+
+	var left uint64
+	points := t.Deleted()
+	for _, m := range s.Stream {
+		if TenantOf(m.Topic) == tenant && !check.Deleted(points, m) {
+			left += StoredBytes(m.Body)
+		}
+	}
+	if q.used < left {
+		return fmt.Errorf("tenant %s is charged for %d bytes, but has %d", tenant, q.used, left)
+	}
+	return nil
+}
