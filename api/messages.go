@@ -1,10 +1,7 @@
 package api
 
 import (
-	"strconv"
 	"time"
-
-	"google.golang.org/grpc/codes"
 )
 
 // ReasonTooLarge means that a payload or a request exceeds a size limit. Its status code is codes.InvalidArgument.
@@ -13,11 +10,6 @@ const ReasonTooLarge = "TOO_LARGE"
 // ReasonExpired means that a read has reached messages that retention has deleted. Its status code is codes.OutOfRange. The
 // metadata has the fields of Expired: topic, after, last and forgotten.
 const ReasonExpired = "EXPIRED"
-
-// TooLarge returns an error with ReasonTooLarge. The limit is in bytes.
-func TooLarge(message string, limit int) error {
-	return Error(codes.InvalidArgument, ReasonTooLarge, message, map[string]string{"limit": strconv.Itoa(limit)})
-}
 
 // Subscription returns the request that selects the same messages in the Stream service. It leaves a position to the caller.
 func (q *ReadRequest) Subscription() *SubscribeRequest {

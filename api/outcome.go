@@ -41,13 +41,7 @@ const ReasonQuota = "QUOTA_EXCEEDED"
 // RetryAfterKey is the metadata of an error that says how many milliseconds to wait.
 const RetryAfterKey = "retry_after_millis"
 
-// Throttled returns the error for a call that exceeds a rate quota, and can be repeated after the given time.
-func Throttled(message string, retryAfter time.Duration) error {
-	millis := strconv.FormatInt(retryAfter.Milliseconds()+1, 10)
-	return Error(codes.ResourceExhausted, ReasonQuota, message, map[string]string{RetryAfterKey: millis})
-}
-
-// RetryAfter returns how long to wait after an error from Throttled. It returns 0 for all other errors.
+// RetryAfter returns how long to wait after a call has exceeded a rate quota. It returns 0 for all other errors.
 func RetryAfter(err error) time.Duration {
 	for _, d := range status.Convert(err).Details() {
 		if info, ok := d.(*errdetails.ErrorInfo); ok {

@@ -1,6 +1,6 @@
 // Package monitor collects what the console shows about a node: the rates and latencies of the last hour, the progress of
-// subscriptions, totals for the subtrees of the topic tree, and a comparison of ways to split the topics over files. It checks
-// no rights; package service does.
+// subscriptions, totals for the subtrees of the topic tree, and a comparison of ways to split the topics over files. It also
+// turns the node's status into metrics. It checks no rights; package service does.
 package monitor
 
 import (
@@ -41,7 +41,8 @@ func (h *History) Add(r Reading) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	before := h.last
-	if h.last = r; before.Time.IsZero() {
+	h.last = r
+	if before.Time.IsZero() {
 		return
 	}
 	seconds := r.Time.Sub(before.Time).Seconds()
@@ -89,7 +90,8 @@ func latency(before, after *dto.Histogram) *api.Latency {
 func writeAmplification(files []segments.FileMeta) float64 {
 	var written, stored int64
 	for _, f := range files {
-		written, stored = written+f.Bytes*(int64(f.Tier)+1), stored+f.Bytes
+		written += f.Bytes * (int64(f.Tier) + 1)
+		stored += f.Bytes
 	}
 	return float64(written) / float64(max(stored, 1))
 }

@@ -70,7 +70,9 @@ func sortedRuns(files []segments.FileState) (runs []*api.SortedRun) {
 }
 
 func addFile(size *api.FilesSize, f segments.FileState) {
-	size.Files, size.Messages, size.Bytes = size.Files+1, size.Messages+f.Messages, size.Bytes+uint64(f.Bytes)
+	size.Files++
+	size.Messages += f.Messages
+	size.Bytes += uint64(f.Bytes)
 	if f.Here {
 		size.LocalBytes += uint64(f.Bytes)
 	}
@@ -84,12 +86,16 @@ func tiers(runs []*api.SortedRun) (out []*api.Tier) {
 	for _, r := range runs {
 		i := slices.IndexFunc(out, func(t *api.Tier) bool { return t.Tier == r.Tier })
 		if i < 0 {
-			i, out = len(out), append(out, &api.Tier{Tier: r.Tier, Size: new(api.FilesSize)})
+			i = len(out)
+			out = append(out, &api.Tier{Tier: r.Tier, Size: new(api.FilesSize)})
 		}
 		t, size := out[i], out[i].Size
-		t.Runs, t.LastSeq = t.Runs+1, r.LastSeq
-		size.Files, size.Messages = size.Files+r.Size.Files, size.Messages+r.Size.Messages
-		size.Bytes, size.LocalBytes = size.Bytes+r.Size.Bytes, size.LocalBytes+r.Size.LocalBytes
+		t.Runs++
+		t.LastSeq = r.LastSeq
+		size.Files += r.Size.Files
+		size.Messages += r.Size.Messages
+		size.Bytes += r.Size.Bytes
+		size.LocalBytes += r.Size.LocalBytes
 		size.ObjectBytes += r.Size.ObjectBytes
 	}
 	slices.SortFunc(out, func(a, b *api.Tier) int { return cmp.Compare(b.Tier, a.Tier) })

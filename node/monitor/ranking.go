@@ -15,8 +15,10 @@ func (r *ranking[T]) add(item T) {
 	if r.cut && r.compare(item, r.items[r.limit-1]) >= 0 {
 		return
 	}
-	if r.items = append(r.items, item); len(r.items) == 2*r.limit {
-		r.items, r.cut = r.sorted(), true
+	r.items = append(r.items, item)
+	if len(r.items) == 2*r.limit {
+		r.items = r.sorted()
+		r.cut = true
 	}
 }
 

@@ -84,7 +84,8 @@ func (s *Subscription) status(streamEnd uint64) *api.SubscriptionStatus {
 		stuck = s.pace.stuck
 	}
 	if out.Activity != api.SubscriptionStatus_IDLE && (lag > behindLag || stuck > 0) {
-		out.Lag, out.StuckNanos = lag, int64(stuck)
+		out.Lag = lag
+		out.StuckNanos = int64(stuck)
 	}
 	if s.pace.gain >= 1 {
 		out.LeftNanos = int64(min(float64(out.Lag)/s.pace.gain*1e9, 1<<62))
@@ -149,7 +150,8 @@ func (all *Subscriptions) List(visible func(access.ID) bool, search string, limi
 		status := s.status(streamEnd)
 		all.mu.Unlock()
 		first.add(status)
-		if out.Total++; status.Lag > 0 {
+		out.Total++
+		if status.Lag > 0 {
 			out.Behind++
 		}
 	}

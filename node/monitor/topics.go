@@ -55,7 +55,8 @@ func RecentTraffic(ctx context.Context, r *replica.Replica, now time.Time, yield
 		}
 		for record := range message.Records(records) {
 			age := time.Duration(now.UnixNano() - record.Time())
-			if oldest = max(oldest, age); age <= rateWindow {
+			oldest = max(oldest, age)
+			if age <= rateWindow {
 				name := sub.Topics().Name(record.Topic())
 				v := traffic.Topics[name]
 				traffic.Topics[name] = Volume{v.Messages + 1, v.Bytes + uint64(message.Stride(len(record)))}
@@ -77,7 +78,8 @@ type branch struct {
 }
 
 func (b *branch) add(other branch) {
-	b.topics, b.lastSeq = b.topics+other.topics, max(b.lastSeq, other.lastSeq)
+	b.topics += other.topics
+	b.lastSeq = max(b.lastSeq, other.lastSeq)
 	b.all = Volume{b.all.Messages + other.all.Messages, b.all.Bytes + other.all.Bytes}
 	b.recent = Volume{b.recent.Messages + other.recent.Messages, b.recent.Bytes + other.recent.Bytes}
 }
@@ -132,7 +134,8 @@ func browse(q *api.BrowseTopicsRequest, topics Topics, traffic Traffic, firstPas
 			continue
 		}
 		b := traffic.branchOf(t)
-		if total.add(b); b.recent.Messages > 0 {
+		total.add(b)
+		if b.recent.Messages > 0 {
 			fastest.add(b)
 		}
 		if search != "" {
@@ -164,7 +167,8 @@ func indexesOf(b byte, list []byte) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		for at := 0; ; at++ {
 			i := bytes.IndexByte(list[at:], b)
-			if at += i; i < 0 || !yield(at) {
+			at += i
+			if i < 0 || !yield(at) {
 				return
 			}
 		}
@@ -182,7 +186,8 @@ type level struct {
 func (l *level) add(child string, topic branch, limit int) bool {
 	i, known := l.index[child]
 	if !known {
-		if i = len(l.sums); i == limit {
+		i = len(l.sums)
+		if i == limit {
 			return false
 		}
 		l.index[child], l.sums = i, append(l.sums, branch{name: child})
@@ -198,7 +203,8 @@ func (l *level) flush(to *ranking[branch]) (n int) {
 		to.add(sum)
 	}
 	clear(l.index)
-	n, l.sums = len(l.sums), l.sums[:0]
+	n = len(l.sums)
+	l.sums = l.sums[:0]
 	return n
 }
 

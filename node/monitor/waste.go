@@ -38,7 +38,8 @@ func MeasureWaste(ctx context.Context, files Files, topics Topics, yield func())
 		if i == 0 {
 			m.after = f.First - 1
 		}
-		if m.until = f.Last; !f.Here {
+		m.until = f.Last
+		if !f.Here {
 			m.after = f.Last
 		}
 	}
@@ -116,11 +117,13 @@ func (m meter) sample(filters []string) (*api.WasteSample, error) {
 			addCost(out.Total, cost)
 		}
 	}
-	if out.Readers = uint32(len(readers)); len(readers) == 0 {
+	out.Readers = uint32(len(readers))
+	if len(readers) == 0 {
 		return out, nil
 	}
 	slices.SortStableFunc(readers, func(a, b *api.ReaderCost) int { return cmp.Compare(a.WasteBytes, b.WasteBytes) })
-	out.Median, out.MostWaste = readers[len(readers)/2], readers[len(readers)-1]
+	out.Median = readers[len(readers)/2]
+	out.MostWaste = readers[len(readers)-1]
 	out.WorstRatio = slices.MaxFunc(readers, func(a, b *api.ReaderCost) int { return cmp.Compare(a.Ratio, b.Ratio) })
 	return out, nil
 }
@@ -135,7 +138,8 @@ func (m meter) measure(filter string) (*api.ReaderCost, error) {
 				DecodedBytes: p.Decoded, WantedBytes: min(p.Bytes.Estimate, p.Decoded),
 			})
 		}
-		if m.yield(); cost.IndexBytes > readerIndexBytes {
+		m.yield()
+		if cost.IndexBytes > readerIndexBytes {
 			return errTooCostly
 		}
 		return m.ctx.Err()
@@ -144,9 +148,12 @@ func (m meter) measure(filter string) (*api.ReaderCost, error) {
 }
 
 func addCost(sum, c *api.ReaderCost) {
-	sum.Files, sum.FilesAsked = sum.Files+c.Files, sum.FilesAsked+c.FilesAsked
-	sum.IndexBytes, sum.BlockBytes = sum.IndexBytes+c.IndexBytes, sum.BlockBytes+c.BlockBytes
-	sum.DecodedBytes, sum.WantedBytes = sum.DecodedBytes+c.DecodedBytes, sum.WantedBytes+c.WantedBytes
+	sum.Files += c.Files
+	sum.FilesAsked += c.FilesAsked
+	sum.IndexBytes += c.IndexBytes
+	sum.BlockBytes += c.BlockBytes
+	sum.DecodedBytes += c.DecodedBytes
+	sum.WantedBytes += c.WantedBytes
 	sum.WasteBytes = sum.DecodedBytes - sum.WantedBytes
 	sum.Ratio = float64(sum.DecodedBytes) / float64(max(sum.WantedBytes, 1))
 }

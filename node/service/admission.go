@@ -174,11 +174,10 @@ func (s *Session) admitRead(ctx context.Context, filters []string) (*allowance, 
 // checkFilters checks the syntax of filters and the caller's rights, without building their set. It first waits until the
 // caller's team can pay for a large set, and then counts the memory that the set will take.
 func (s *Session) checkFilters(ctx context.Context, filters []string) error {
-	token, call := s.token, budget.From(ctx)
 	if err := topic.CheckFilters(filters[:min(1, len(filters))]...); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
-	if err := token.CheckSubscribe(filters[0]); err != nil { // most refusals need no wait
+	if err := s.token.CheckSubscribe(filters[0]); err != nil { // most refusals need no wait
 		return err
 	}
 	levels := topic.CountLevels(filters...)
@@ -190,8 +189,8 @@ func (s *Session) checkFilters(ctx context.Context, filters []string) error {
 	if err := topic.CheckFilters(filters...); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
-	if err := token.CheckSubscribe(filters[1:]...); err != nil {
+	if err := s.token.CheckSubscribe(filters[1:]...); err != nil {
 		return err
 	}
-	return call.Hold(int64(len(filters)*filterBytes + levels*levelBytes))
+	return budget.From(ctx).Hold(int64(len(filters)*filterBytes + levels*levelBytes))
 }

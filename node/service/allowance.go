@@ -29,7 +29,8 @@ type allowance struct {
 // topics.
 func (a *allowance) currentLimits() []access.Limit {
 	if p := a.session.policy(); p != a.policy {
-		a.policy, a.limits = p, p.TokenLimits(a.token.ID)
+		a.policy = p
+		a.limits = p.TokenLimits(a.token.ID)
 		for l := range p.SubtreeLimits(a.filters[0]) {
 			if !slices.ContainsFunc(a.filters, func(f string) bool { return !topic.Covers(l.Subtree, f) }) {
 				a.limits = append(a.limits, l)
@@ -70,7 +71,8 @@ func (a *allowance) take(ctx context.Context, bytes int64, keepAlive func() erro
 		if !errors.Is(err, quota.ErrExceeded) {
 			return err
 		}
-		if a.throttled = err.Error(); timeout == 0 {
+		a.throttled = err.Error()
+		if timeout == 0 {
 			timeout = quota.ShortHold
 			continue
 		}

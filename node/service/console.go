@@ -62,7 +62,9 @@ func (s *Service) Sample(ctx context.Context) error {
 			continue
 		}
 		r := s.metrics.reading()
-		r.Time, r.LastSeq, r.Files = time.Now(), s.replica.End(), s.replica.Files()
+		r.Time = time.Now()
+		r.LastSeq = s.replica.End()
+		r.Files = s.replica.Files()
 		s.console.history.Add(r)
 		s.console.subscriptions.Measure(r.Time, r.LastSeq)
 	}
@@ -150,7 +152,8 @@ func (s *Session) listSubscriptions(ctx context.Context, q *api.ListSubscription
 			return
 		}
 		out.Subscriptions = append(out.Subscriptions, answer.Subscriptions...)
-		out.Total, out.Behind = out.Total+answer.Total, out.Behind+answer.Behind
+		out.Total += answer.Total
+		out.Behind += answer.Behind
 	})
 	slices.Sort(out.SilentNodes)
 	slices.SortFunc(out.Subscriptions, monitor.ByLag)
@@ -225,7 +228,8 @@ type pacedTopics struct {
 
 // At implements monitor.Topics.
 func (p *pacedTopics) At(id uint32) (replica.Topic, bool) {
-	if p.calls++; p.calls == 0 {
+	p.calls++
+	if p.calls == 0 {
 		p.yield()
 	}
 	return p.Topics.At(id)
@@ -245,7 +249,8 @@ func (s *Session) getLayout(ctx context.Context, q *api.GetLayoutRequest) (*api.
 	case r := <-result:
 		own, _ := s.getStatus(ctx, nil)
 		l := monitor.Layout(s.replica.FileStates(), q.Seq)
-		l.NodeId, l.History = own.NodeId, own.History
+		l.NodeId = own.NodeId
+		l.History = own.History
 		if r.Err != nil {
 			s.log.Warn("can't measure the waste of the layout", "error", r.Err)
 		} else {

@@ -77,9 +77,13 @@ func (x *explanation) add(p recovery.Part) error {
 	if !seesSizes(x.allowed.token) {
 		p.IndexBytes, p.Stored, p.Cached, p.Decoded, p.Fetched = 0, 0, 0, 0, 0
 	}
-	x.read, x.decoded, x.cached = x.read+p.Read(), x.decoded+p.Decoded, x.cached+p.Cached
-	x.requests, x.fetched = x.requests+p.Requests, x.fetched+p.Fetched
-	x.bytes, x.messages = x.bytes.Plus(p.Bytes), x.messages.Plus(p.Messages)
+	x.read += p.Read()
+	x.decoded += p.Decoded
+	x.cached += p.Cached
+	x.requests += p.Requests
+	x.fetched += p.Fetched
+	x.bytes = x.bytes.Plus(p.Bytes)
+	x.messages = x.messages.Plus(p.Messages)
 	tier, stores := x.run(p)
 	x.entries += 1 + len(stores)
 	x.next.Parts = append(x.next.Parts, &api.ExplainPart{
@@ -116,7 +120,8 @@ func (x *explanation) run(p recovery.Part) (tier uint32, stores []*api.Store) {
 		if p.Files == 0 || f.First > p.Last {
 			break
 		}
-		if tier = uint32(f.Tier); p.Asked > 0 && x.filters.Overlaps(f.FirstTopic, f.LastTopic) {
+		tier = uint32(f.Tier)
+		if p.Asked > 0 && x.filters.Overlaps(f.FirstTopic, f.LastTopic) {
 			stores = append(stores, x.store(f))
 		}
 	}
@@ -142,7 +147,9 @@ func (x *explanation) visible(name string) string {
 
 func (x *explanation) flush() error {
 	err := x.send(x.next)
-	x.next, x.entries, x.sent = &api.ExplainResponse{}, 0, time.Now()
+	x.next = &api.ExplainResponse{}
+	x.entries = 0
+	x.sent = time.Now()
 	return err
 }
 

@@ -41,7 +41,7 @@ type limiter struct {
 	waiting atomic.Int64 // number of recoveries that wait for a slot
 	// lastPublish returns when the newest message arrived, by this node's clock.
 	lastPublish func() time.Time
-	waited      func(time.Duration)
+	onWait      func(time.Duration)
 	// crowded reports whether a team must leave room for others; see share.Node.Crowded. If it is nil, no team must.
 	crowded func(access.ID) bool
 
@@ -55,13 +55,13 @@ type lane struct {
 	users  int // the lane is deleted when it has none
 }
 
-// newLimiter returns a limiter with n slots; 0 means all processors but one. The callback "waited" receives the time
+// newLimiter returns a limiter with n slots; 0 means all processors but one. onWait receives the time
 // that each read spent waiting for a slot.
-func newLimiter(n int, lastPublish func() time.Time, waited func(time.Duration)) *limiter {
+func newLimiter(n int, lastPublish func() time.Time, onWait func(time.Duration)) *limiter {
 	if n == 0 {
 		n = max(runtime.GOMAXPROCS(0)-1, 1)
 	}
-	return &limiter{size: int64(n), slots: semaphore.NewWeighted(int64(n)), lanes: map[access.ID]*lane{}, lastPublish: lastPublish, waited: waited}
+	return &limiter{size: int64(n), slots: semaphore.NewWeighted(int64(n)), lanes: map[access.ID]*lane{}, lastPublish: lastPublish, onWait: onWait}
 }
 
 // newTurns returns a limiter for work of which a node does only one piece at a time. Use only its method queue. However many calls
@@ -94,7 +94,7 @@ func (l *limiter) acquire(ctx context.Context, team access.ID, unhurried bool) (
 	crowded := l.crowded != nil && l.crowded(team)
 	free, err := l.queue(wait, team, crowded)
 	l.waiting.Add(-1)
-	l.waited(time.Since(start))
+	l.onWait(time.Since(start))
 	if err != nil {
 		return nil, ctx.Err()
 	}
@@ -151,7 +151,8 @@ func (l *limiter) countUser(team access.ID, n int) *lane {
 		own = &lane{places: semaphore.NewWeighted(l.size)}
 		l.lanes[team] = own
 	}
-	if own.users += n; own.users == 0 {
+	own.users += n
+	if own.users == 0 {
 		delete(l.lanes, team)
 	}
 	return own

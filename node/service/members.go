@@ -176,18 +176,24 @@ func (s *Session) memberList(leader raft.ServerID) map[string]*api.Member {
 	}
 	for _, c := range s.replica.Servers() {
 		m := get(string(c.ID))
-		m.Role, m.DesiredRole, m.Leader = memberRole(c.Suffrage == raft.Voter), api.Member_VOTER, c.ID == leader
+		m.Role = memberRole(c.Suffrage == raft.Voter)
+		m.DesiredRole = api.Member_VOTER
+		m.Leader = c.ID == leader
 	}
 	for _, r := range s.replica.Members() {
 		m := get(r.ID)
-		m.DesiredRole, m.Invited = memberRole(r.Voter), r.Invited
+		m.DesiredRole = memberRole(r.Voter)
+		m.Invited = r.Invited
 		if r.Removed && !r.Invited {
 			m.DesiredRole = api.Member_NONE
 		}
 	}
 	for _, g := range s.options.Members() {
 		if m := list[g.NodeId]; m != nil {
-			m.Gossip, m.ApiAddress, m.HttpAddress, m.RaftAddress = g.Gossip, g.ApiAddress, g.HttpAddress, g.RaftAddress
+			m.Gossip = g.Gossip
+			m.ApiAddress = g.ApiAddress
+			m.HttpAddress = g.HttpAddress
+			m.RaftAddress = g.RaftAddress
 			m.Version = g.Version
 		}
 	}
@@ -201,9 +207,13 @@ func (s *Session) addReports(list map[string]*api.Member) {
 		if m == nil || r.Heard.IsZero() {
 			continue
 		}
-		m.HeardTime, m.LastSeq = r.Heard.UnixNano(), r.LastSeq
+		m.HeardTime = r.Heard.UnixNano()
+		m.LastSeq = r.LastSeq
 		if r.Fresh(time.Now()) {
-			m.Heard, m.LogLag, m.MissingFiles, m.MissingBytes = true, r.Lag, uint64(r.MissingFiles), uint64(r.MissingBytes)
+			m.Heard = true
+			m.LogLag = r.Lag
+			m.MissingFiles = uint64(r.MissingFiles)
+			m.MissingBytes = uint64(r.MissingBytes)
 			m.CaughtUp = !r.CaughtUpSince.IsZero()
 			m.Version = r.Version
 		}

@@ -170,7 +170,8 @@ func publishError(err error) *api.PublishError {
 		out.Kind = api.PublishError_UNAVAILABLE
 	}
 	if t, ok := errors.AsType[*quota.Throttled](err); ok {
-		out.Kind, out.RetryAfterMillis = api.PublishError_THROTTLED, uint64(t.RetryAfter.Milliseconds()+1)
+		out.Kind = api.PublishError_THROTTLED
+		out.RetryAfterMillis = uint64(t.RetryAfter.Milliseconds() + 1)
 		out.Parts = uint32(min(t.Parts, message.MaxBatchMessages))
 	}
 	if payload, ok := errors.AsType[*replica.PayloadError](err); ok {

@@ -6,6 +6,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/access"
+	"chorale/node/monitor"
 	"chorale/node/replica"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -75,7 +76,7 @@ func (s *core) nearlyFullQuotas() (n float64) {
 func (s *Session) quotaMetrics(by *access.Token) prometheus.Gatherer {
 	registry := prometheus.NewRegistry()
 	gauge := func(name, help string) *prometheus.GaugeVec {
-		g := prometheus.NewGaugeVec(prometheus.GaugeOpts{Namespace: namespace, Name: name, Help: help}, []string{"token", "subtree"})
+		g := prometheus.NewGaugeVec(prometheus.GaugeOpts{Namespace: monitor.Namespace, Name: name, Help: help}, []string{"token", "subtree"})
 		registry.MustRegister(g)
 		return g
 	}

@@ -64,7 +64,8 @@ func (r *reader) resume(q *api.SubscribeRequest, position string) (err error) {
 	if r.position, err = verify.ParsePosition(position); err != nil {
 		return err
 	}
-	if r.position.Resume(q); len(q.Filters) == 0 {
+	r.position.Resume(q)
+	if len(q.Filters) == 0 {
 		q.Filters = r.position.Filters
 	}
 	return nil
@@ -118,7 +119,10 @@ func (r *reader) decode(f *api.Frame) error {
 	for _, g := range v.Gaps() {
 		if len(expired) == gapsPerResponse {
 			out := r.response(f)
-			out.Trimmed, out.Expired, trimmed, expired = trimmed, expired, nil, nil
+			out.Trimmed = trimmed
+			out.Expired = expired
+			trimmed = nil
+			expired = nil
 			if err := r.send(out); err != nil {
 				return err
 			}
@@ -128,7 +132,9 @@ func (r *reader) decode(f *api.Frame) error {
 	messages := r.messages(records)
 	r.position.Seq = v.Scanned()
 	out := r.response(f)
-	out.Trimmed, out.Expired, out.Messages = trimmed, expired, messages
+	out.Trimmed = trimmed
+	out.Expired = expired
+	out.Messages = messages
 	if err := r.send(out); err != nil {
 		return err
 	}

@@ -113,7 +113,8 @@ func acknowledge(outcomes []*api.Outcome, firstNumber uint64) (*api.SendResponse
 			case api.Outcome_STORED, api.Outcome_DUPLICATE:
 				ack.Seq = o.Seq + i
 			case api.Outcome_CONDITION_FAILED:
-				ack.Index, ack.LastSeq = uint32(len(out.Acks))+o.Index, o.Seq
+				ack.Index = uint32(len(out.Acks)) + o.Index
+				ack.LastSeq = o.Seq
 			case api.Outcome_NUMBER_GAP:
 				return nil, wrongNumber(o.Kind, "the producer has skipped a number", o.Seq)
 			case api.Outcome_PRODUCER_UNKNOWN:

@@ -82,9 +82,9 @@ type core struct {
 	reading *semaphore.Weighted
 	// previewing allows only one preview of KeepLast at a time, because each can take hundreds of MiB on the leader.
 	previewing *limiter
-	// stopping is true while the node drains or checks whether it can drain. The mutex "draining" serializes calls of Drain.
+	// stopping is true while the node drains or checks whether it can drain.
 	stopping atomic.Bool
-	draining sync.Mutex
+	draining sync.Mutex // serializes calls of Drain
 }
 
 // New returns the service of a node.

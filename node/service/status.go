@@ -26,7 +26,8 @@ func (s *Session) listTopics(ctx context.Context, q *api.ListTopicsRequest, send
 	}
 	filters := q.Filters
 	if len(filters) == 0 {
-		if filters = s.token.Readable(); len(filters) == 0 {
+		filters = s.token.Readable()
+		if len(filters) == 0 {
 			return nil
 		}
 	}
@@ -77,7 +78,8 @@ func (s *Session) getHealth(_ context.Context, q *api.GetHealthRequest) (*api.Ge
 		return nil, fmt.Errorf("%w: %s", replica.ErrUnavailable, s.options.NotReady())
 	}
 	h := s.replica.ReportHealth(leader)
-	h.Ends, h.LeaderUnreached = h.Ends || s.stopping.Load(), s.options.Unreached() != ""
+	h.Ends = h.Ends || s.stopping.Load()
+	h.LeaderUnreached = s.options.Unreached() != ""
 	b, err := json.Marshal(h)
 	return &api.GetHealthResponse{Health: b}, err
 }

@@ -63,7 +63,8 @@ func (s *Session) subscribe(ctx context.Context, q *api.SubscribeRequest, send f
 	defer sub.Close()
 	s.metrics.subscriptions.Add(1)
 	defer s.metrics.subscriptions.Add(-1)
-	d.sub, d.allowStale = sub, q.AllowStale
+	d.sub = sub
+	d.allowStale = q.AllowStale
 	defer d.setRecovering(false)
 	d.progress = s.watchProgress(sub)
 	defer s.console.subscriptions.Remove(d.progress)
@@ -119,7 +120,8 @@ func (s *Session) openSubscription(ctx context.Context, q *api.SubscribeRequest,
 	case *api.SubscribeRequest_FromLatest:
 		r.FromLatest = start.FromLatest
 	case *api.SubscribeRequest_FromLast:
-		r.Last, r.FromTip = start.FromLast, start.FromLast == 0
+		r.Last = start.FromLast
+		r.FromTip = start.FromLast == 0
 	default:
 		r.FromOldest = true
 	}
@@ -196,7 +198,8 @@ func (d *delivery) run(ctx context.Context) error {
 			var err error
 			d.queued.Store(true)
 			d.slot, err = d.session.recoveries.acquire(ctx, d.allowed.team(), d.allowed.readRate() > 0)
-			if d.queued.Store(false); err != nil {
+			d.queued.Store(false)
+			if err != nil {
 				return err
 			}
 		}
@@ -227,10 +230,13 @@ func (d *delivery) run(ctx context.Context) error {
 }
 
 func (d *delivery) setRecovering(now bool) {
-	if now != d.recovering {
-		d.session.metrics.recovering.Add(int64(toInt(now) - toInt(d.recovering)))
-		d.recovering = now
+	switch {
+	case now && !d.recovering:
+		d.session.metrics.recovering.Add(1)
+	case !now && d.recovering:
+		d.session.metrics.recovering.Add(-1)
 	}
+	d.recovering = now
 }
 
 // await waits for messages, and regularly calls keepAlive.
@@ -284,7 +290,8 @@ func (d *delivery) read(ctx context.Context) (*api.Frame, int, error) {
 	limit := crowdedBatchBytes(d.limit, d.session.metrics.recovering.Load())
 	buffer := api.Buffers.Get(limit)
 	records, p, err := d.sub.Next(ctx, (*buffer)[:0], limit)
-	*buffer, d.full = records, len(records) > limit/2 && d.sub.Position() < d.end()
+	*buffer = records
+	d.full = len(records) > limit/2 && d.sub.Position() < d.end()
 	if len(records) < limit/4 { // move to a small buffer, because thousands of frames can be waiting for the network
 		defer api.Buffers.Put(buffer)
 		buffer = api.Buffers.Get(len(records))
@@ -294,7 +301,8 @@ func (d *delivery) read(ctx context.Context) (*api.Frame, int, error) {
 	bounds, version := d.sub.Bounds()
 	d.trimPoints = append(d.trimPoints, trimPoints(d.allowed.token, bounds, version)...)
 	if topics, asOf := d.sub.Deleted(); asOf > 0 {
-		d.deleted, d.asOf = append(d.deleted, topics...), asOf
+		d.deleted = append(d.deleted, topics...)
+		d.asOf = asOf
 		d.forgotten = append(d.forgotten, d.sub.Forgotten()...)
 	}
 	frame := &api.Frame{ScannedSeq: d.sub.Position(), TipSeq: d.session.replica.End()}
@@ -334,12 +342,16 @@ func (d *delivery) send(frame *api.Frame) error {
 
 func (d *delivery) noteSent(position uint64) {
 	due := time.Now().Add(idleInterval(d.session.metrics.subscriptions.Load(), d.stallMillis))
-	d.sent, d.due = position, due.Add(-time.Duration(due.UnixNano())%progressGrid) // Truncate would drop the monotonic clock
+	d.sent = position
+	d.due = due.Add(-time.Duration(due.UnixNano()) % progressGrid) // Truncate would drop the monotonic clock
 }
 
 func (d *delivery) sendFrame(frame *api.Frame) error {
-	frame.TrimPoints, frame.DeletedAsOf, d.trimPoints = d.trimPoints, d.asOf, nil
-	frame.Stale, frame.Epoch = d.stale(), d.sub.Epoch(frame.ScannedSeq)
+	frame.TrimPoints = d.trimPoints
+	frame.DeletedAsOf = d.asOf
+	d.trimPoints = nil
+	frame.Stale = d.stale()
+	frame.Epoch = d.sub.Epoch(frame.ScannedSeq)
 	frame.Throttled = d.allowed.throttled
 	return d.out(frame)
 }
@@ -348,7 +360,8 @@ func (d *delivery) sendFrame(frame *api.Frame) error {
 // much larger than the messages. If they don't fit, addTopics sends some ahead, in frames without messages.
 func (d *delivery) addTopics(frame *api.Frame) error {
 	if v := d.sub.Topics(); v != d.topics {
-		d.named, d.topics = topicSet{}, v
+		d.named = topicSet{}
+		d.topics = v
 	}
 	room := maxNamesBytes
 	for _, t := range d.forgotten {
@@ -383,24 +396,27 @@ func (d *delivery) prefetchNames(records []byte) {
 	}
 }
 
-// addName adds a topic's name to the frame, unless the client already knows the name. It also reserves "extra" bytes.
-func (d *delivery) addName(frame *api.Frame, room *int, id uint32, extra int) error {
+// addName adds a topic's name to the frame, unless the client already knows the name. It also reserves extraBytes.
+func (d *delivery) addName(frame *api.Frame, room *int, id uint32, extraBytes int) error {
 	if !d.named.add(id) {
-		return d.reserve(frame, room, extra)
+		return d.reserve(frame, room, extraBytes)
 	}
 	name := d.topics.Name(id)
-	err := d.reserve(frame, room, extra+len(name)+nameHeadBytes)
+	err := d.reserve(frame, room, extraBytes+len(name)+nameHeadBytes)
 	frame.AddTopic(id, name)
 	return err
 }
 
 // reserve makes room in a frame. If the frame is full, reserve sends the names and deleted topics collected so far.
 func (d *delivery) reserve(frame *api.Frame, room *int, bytes int) error {
-	if *room -= bytes; *room >= 0 {
+	*room -= bytes
+	if *room >= 0 {
 		return nil
 	}
 	err := d.sendFrame(&api.Frame{Topics: frame.Topics, Deleted: frame.Deleted, ScannedSeq: d.sent, TipSeq: frame.TipSeq})
-	frame.Topics, frame.Deleted, *room = nil, nil, maxNamesBytes-bytes
+	frame.Topics = nil
+	frame.Deleted = nil
+	*room = maxNamesBytes - bytes
 	return err
 }
 

@@ -80,7 +80,8 @@ func (s *core) onInvalid(t *access.Token, f func()) (stop func()) {
 		unhook()
 		s.watching.Lock()
 		defer s.watching.Unlock()
-		if w.streams--; w.streams == 0 {
+		w.streams--
+		if w.streams == 0 {
 			w.end()
 			delete(s.watches, t)
 		}

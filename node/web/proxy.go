@@ -34,7 +34,8 @@ func (x *exchange) stripPrefix() (answered bool) {
 	}
 	if strings.HasPrefix(x.r.URL.Path, x.Prefix+"/") {
 		x.r = x.r.Clone(x.r.Context())
-		x.r.URL.Path, x.r.URL.RawPath = x.r.URL.Path[len(x.Prefix):], strings.TrimPrefix(x.r.URL.RawPath, x.Prefix)
+		x.r.URL.Path = x.r.URL.Path[len(x.Prefix):]
+		x.r.URL.RawPath = strings.TrimPrefix(x.r.URL.RawPath, x.Prefix)
 	}
 	return false
 }

@@ -71,7 +71,8 @@ func (x *exchange) publishBatch() error {
 		} else if err != nil {
 			return invalid(`message %d: %.200v; send lines such as {"topic":"a/b","payload":"text"}`, len(q.Messages), err)
 		}
-		q.Messages, headers = append(q.Messages, m), headers+len(m.Headers)
+		q.Messages = append(q.Messages, m)
+		headers += len(m.Headers)
 		if len(q.Messages) > message.MaxBatchMessages || headers > maxBatchHeaders {
 			return invalid("the batch has more than %d messages or %d headers: send fewer at a time", message.MaxBatchMessages, maxBatchHeaders)
 		}
@@ -162,7 +163,8 @@ func (x *exchange) send(q *api.SendRequest) (err error) {
 		if one >= http.StatusBadRequest {
 			one = http.StatusMultiStatus
 		}
-		status, lines = max(status, one), appendJSON(lines, v)
+		status = max(status, one)
+		lines = appendJSON(lines, v)
 	}
 	return x.reply(status, ndjsonType, lines)
 }

@@ -44,7 +44,8 @@ func (x *exchange) setQuota() error {
 		if *limit, err = x.number(name, 0, unlimited); err != nil {
 			return err
 		}
-		if named = true; *limit == 0 {
+		named = true
+		if *limit == 0 {
 			q.Remove = append(q.Remove, name)
 		}
 	}

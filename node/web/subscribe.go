@@ -40,11 +40,13 @@ func (x *exchange) subscribe() error {
 		return err
 	}
 	f := &feed{x: x, sse: strings.Contains(x.r.Header.Get("Accept"), sseType)}
-	f.id, f.padded = x.lastEventID(), x.query.Has("padding") || x.query.Has("evs_preamble")
+	f.id = x.lastEventID()
+	f.padded = x.query.Has("padding") || x.query.Has("evs_preamble")
 	if f.limit, err = x.number("limit", 1, unlimited); err != nil {
 		return err
 	}
-	if f.wait = parseDuration(x.query.Get("wait")); f.wait <= 0 && x.query.Has("wait") {
+	f.wait = parseDuration(x.query.Get("wait"))
+	if f.wait <= 0 && x.query.Has("wait") {
 		return invalid("wait = %.40q: want a duration such as 30s", x.query.Get("wait"))
 	}
 	if f.gzip, err = x.compressor(); err != nil {
@@ -58,7 +60,8 @@ func (x *exchange) subscribe() error {
 		q.Filters = p.Filters // an event's ID replaces the position, but doesn't have the filters
 	}
 	if seq, err := strconv.ParseUint(f.id, 10, 63); err == nil { // a program may choose its start this way
-		q.Start, q.Epoch = &api.ReadRequest_AfterSeq{AfterSeq: seq}, 0
+		q.Start = &api.ReadRequest_AfterSeq{AfterSeq: seq}
+		q.Epoch = 0
 	} else if f.id != "" {
 		if _, err := verify.ParsePosition(f.id); err != nil {
 			return invalid("Last-Event-ID: %v", err)
@@ -235,7 +238,8 @@ func (f *feed) take(r *api.ReadResponse) bool {
 	}
 	f.flush(false)
 	if r.Opened != nil || len(r.Messages) > 0 {
-		f.active, f.tip = time.Now(), r.TipSeq
+		f.active = time.Now()
+		f.tip = r.TipSeq
 		return !f.broken
 	}
 	return !f.broken && (f.wait == 0 || f.seq < f.tip || r.Throttled != "" || time.Since(f.active) < f.wait)
@@ -269,7 +273,8 @@ func (f *feed) finish(err error) error {
 	if !f.started && (!f.sse || p.status == http.StatusUnauthorized || p.status == http.StatusForbidden) {
 		return err
 	}
-	if p.Event = "error"; !p.Retry {
+	p.Event = "error"
+	if !p.Retry {
 		f.id = endID
 	}
 	f.add(p.Event, p)
@@ -321,6 +326,7 @@ func (f *feed) flush(last bool) {
 	}
 	f.x.limitWrite()
 	_, err := w.Write(f.buffer)
-	f.buffer, f.broken = nil, cmp.Or(err, control.Flush()) != nil
+	f.buffer = nil
+	f.broken = cmp.Or(err, control.Flush()) != nil
 	control.SetWriteDeadline(time.Time{}) // with HTTP/2, the deadline would also end a stream that isn't writing
 }

@@ -74,7 +74,8 @@ func tracedMessages(batch []byte) (out []traced) {
 	}
 	names := make([]string, len(b.Topics))
 	for i, name := range b.Topics {
-		if names[i] = string(name); topic.Validate(names[i]) != nil {
+		names[i] = string(name)
+		if topic.Validate(names[i]) != nil {
 			return nil
 		}
 	}

@@ -115,7 +115,8 @@ func (n *Node) countUser(team access.ID, change int) *lane {
 		l = &lane{room: semaphore.NewWeighted(window)}
 		n.lanes[team] = l
 	}
-	if l.users += change; l.users == 0 {
+	l.users += change
+	if l.users == 0 {
 		delete(n.lanes, team)
 	}
 	return l

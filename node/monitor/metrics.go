@@ -1,154 +1,27 @@
-package service
+package monitor
 
 import (
-	"errors"
 	"strings"
-	"sync/atomic"
-	"time"
 
 	"chorale/api"
-	"chorale/internal/message"
 	"chorale/node/budget"
 	"chorale/node/compression"
-	"chorale/node/monitor"
 	"chorale/node/replica"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/collectors"
-	dto "github.com/prometheus/client_model/go"
 )
 
-const namespace = "chorale"
+// Namespace begins the name of each metric.
+const Namespace = "chorale"
 
-// metrics holds the metrics that handlers update. All other metrics are computed when they are scraped.
-type metrics struct {
-	registry      *prometheus.Registry
-	batches       *prometheus.CounterVec
-	batchBytes    prometheus.Counter
-	ack           prometheus.Histogram
-	delivery      prometheus.Histogram
-	messages      prometheus.Counter
-	recordBytes   prometheus.Counter
-	sentFileBytes prometheus.Counter
-	subscriptions atomic.Int64
-	recovering    atomic.Int64
-	recoveryWait  prometheus.Histogram
-	shareWait     prometheus.Counter
-	panics        prometheus.Counter
-	anonymous     prometheus.Counter
-	refused       *prometheus.CounterVec
+// StatusCollector reports the replica's status as metrics.
+type StatusCollector struct {
+	Replica *replica.Replica
+	// Ready reports whether /readyz succeeds.
+	Ready func() bool
+	// Members returns the nodes of the cluster, as known from Raft's configuration and gossip.
+	Members func() []*api.MemberStatus
 }
-
-func newMetrics(o Options) *metrics {
-	counter := func(name, help string) prometheus.Counter {
-		return prometheus.NewCounter(prometheus.CounterOpts{Namespace: namespace, Name: name, Help: help})
-	}
-	seconds := func(name, help string) prometheus.Histogram {
-		return prometheus.NewHistogram(prometheus.HistogramOpts{
-			Namespace: namespace, Name: name, Help: help, Buckets: prometheus.ExponentialBuckets(0.0005, 2, 14),
-		})
-	}
-	m := &metrics{
-		registry: prometheus.NewRegistry(),
-		batches: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Namespace: namespace, Name: "publish_batches_total",
-			Help: "Published batches that clients and other nodes sent to this node, by outcome: ok, invalid, denied, throttled, unavailable or unknown.",
-		}, []string{"outcome"}),
-		shareWait: counter("fair_share_wait_seconds_total",
-			"Time that published batches have waited, because their team was busy while other teams published (--fair-share)."),
-		batchBytes: counter("publish_bytes_total", "Bytes of published batches that clients and other nodes sent to this node."),
-		ack:        seconds("publish_ack_seconds", "Time from the arrival of a batch at this node to its acknowledgement. Refused batches don't count."),
-		delivery: seconds("delivery_seconds",
-			"Time from the timestamp of a message until this node sends it to a subscriber. Each batch counts once. Messages that are older than their subscription don't count."),
-		messages:      counter("delivered_messages_total", "Messages sent to subscribers."),
-		recordBytes:   counter("delivered_bytes_total", "Bytes of messages sent to subscribers."),
-		sentFileBytes: counter("fetch_sent_bytes_total", "Bytes of data files sent to other nodes."),
-		recoveryWait: seconds("recovery_wait_seconds",
-			"Time that subscriptions wait before they read old messages. While messages are published, at most --max-recoveries of them read at the same time."),
-		anonymous: counter("anonymous_calls_total", "Calls that were accepted without a token or a client certificate."),
-		refused: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Namespace: namespace, Name: "access_refusals_total",
-			Help: "Calls and batches that this node refused, by reason: unauthenticated, denied or quota_exceeded.",
-		}, []string{"reason"}),
-		panics: counter("handler_panics_total", "Requests that failed because of a bug in this node. The log has details."),
-	}
-	m.registry.MustRegister(m.batches, m.batchBytes, m.ack, m.delivery, m.messages, m.recordBytes, m.sentFileBytes, m.recoveryWait, m.shareWait, m.panics,
-		m.anonymous, m.refused, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
-		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Namespace: namespace, Name: "subscriptions_recovering",
-			Help: "Subscriptions on this node that are far behind the newest message and are catching up.",
-		}, func() float64 { return float64(m.recovering.Load()) }),
-		statusCollector{o},
-		prometheus.NewCounterFunc(prometheus.CounterOpts{
-			Namespace: namespace, Name: "trace_dropped_spans_total", Help: "Spans that didn't reach the receiver at --otlp-endpoint, because it failed or there were too many.",
-		}, func() float64 { return float64(o.Traces.Dropped()) }),
-		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Namespace: namespace, Name: "build_info", Help: "Always 1. The labels have the ID of this node and its version.",
-			ConstLabels: prometheus.Labels{"node_id": string(o.Replica.ID()), "version": o.Version},
-		}, func() float64 { return 1 }))
-	registerCompression(m.registry)
-	if o.Budget != nil {
-		m.registry.MustRegister(budgetCollector{o.Budget})
-	}
-	// Create each series with the value 0. If a series first appeared with the value 1, Prometheus would miss that increase.
-	for _, outcome := range []string{"ok", "invalid", "denied", "throttled", "unavailable", "unknown"} {
-		m.batches.WithLabelValues(outcome)
-	}
-	for _, reason := range []string{"unauthenticated", "denied", "quota_exceeded"} {
-		m.refused.WithLabelValues(reason)
-	}
-	return m
-}
-
-// AddGauge adds a metric whose value is computed when it is scraped.
-func (s *Service) AddGauge(name, help string, value func() float64) {
-	s.metrics.registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Namespace: namespace, Name: name, Help: help}, value))
-}
-
-// published records the result of a batch. A nil failure means that the batch was acknowledged.
-func (m *metrics) published(bytes int, took time.Duration, failure *api.PublishError) {
-	outcome := "ok"
-	if failure != nil {
-		outcome = strings.ToLower(failure.Kind.String())
-	} else {
-		m.ack.Observe(took.Seconds())
-	}
-	m.batches.WithLabelValues(outcome).Inc()
-	m.batchBytes.Add(float64(bytes))
-}
-
-// countRefusal counts an *Error if it is about credentials, rights or quotas.
-func (m *metrics) countRefusal(err error) {
-	e, ok := errors.AsType[*Error](err)
-	if ok && (e.Reason == "UNAUTHENTICATED" || e.Reason == "DENIED" || e.Reason == api.ReasonQuota) {
-		m.refused.WithLabelValues(strings.ToLower(e.Reason)).Inc()
-	}
-}
-
-// delivered records a response with at least one message. The argument "opened" is the time at which the subscription began.
-func (m *metrics) delivered(count int, records []byte, opened int64) {
-	m.messages.Add(float64(count))
-	m.recordBytes.Add(float64(len(records)))
-	if oldest := message.Record(records).Time(); oldest >= opened {
-		m.delivery.Observe(max(time.Since(time.Unix(0, oldest)), 0).Seconds())
-	}
-}
-
-// reading returns the counters from which the console's samples are computed.
-func (m *metrics) reading() monitor.Reading {
-	read := func(from prometheus.Metric) *dto.Metric {
-		out := new(dto.Metric)
-		from.Write(out) // counters and histograms never fail
-		return out
-	}
-	return monitor.Reading{
-		Delivered: uint64(read(m.messages).Counter.GetValue()), Subscriptions: m.subscriptions.Load(),
-		Ack: read(m.ack).Histogram, Delivery: read(m.delivery).Histogram,
-	}
-}
-
-// statusCollector reports the replica's status.
-type statusCollector struct{ options Options }
 
 type statusMetric struct {
 	desc  *prometheus.Desc
@@ -169,7 +42,7 @@ func flag(name, help string, value func(stats) bool) statusMetric {
 }
 
 func newDesc(name, help string) *prometheus.Desc {
-	return prometheus.NewDesc(namespace+"_"+name, help, nil, nil)
+	return prometheus.NewDesc(Namespace+"_"+name, help, nil, nil)
 }
 
 func toInt(b bool) int {
@@ -234,7 +107,7 @@ var statusMetrics = []statusMetric{
 	number("scrub_read_bytes_total", "Bytes of data files that this node has read to look for damage, and found intact.", func(s stats) int64 { return int64(s.Scrub.Bytes) }),
 	number("scrub_damaged_files_total", "Data files that this node found damaged or missing when it read them to look for damage.", func(s stats) int64 { return int64(s.Scrub.Bad) }),
 	number("scrub_due_files", "Data files that this node still has to read in its current search for damage (--scrub-every).", func(s stats) int64 { return int64(s.Scrub.Due) }),
-	number("scrub_round_timestamp_seconds", "Unix time when this node began its current search for damaged data files; 0 if there is none.", func(s stats) int64 { return unixNano(s.Scrub.Round) / 1e9 }),
+	number("scrub_round_timestamp_seconds", "Unix time when this node began its current search for damaged data files; 0 if there is none.", func(s stats) int64 { return max(s.Scrub.Round.Unix(), 0) }),
 
 	number("object_store_bytes", "Bytes of data files that the object store has, including deleted files whose objects are still kept.", func(s stats) int64 { return s.Store.Bytes + s.Store.RetiredBytes }),
 	number("object_store_cold_bytes", "Bytes of data files that this node reads from the object store instead of keeping a copy.", func(s stats) int64 { return s.History.ColdBytes }),
@@ -261,17 +134,16 @@ var statusMetrics = []statusMetric{
 }
 
 // Describe implements prometheus.Collector.
-func (c statusCollector) Describe(out chan<- *prometheus.Desc) {
+func (c StatusCollector) Describe(out chan<- *prometheus.Desc) {
 	for _, m := range statusMetrics {
 		out <- m.desc
 	}
 }
 
 // Collect implements prometheus.Collector.
-func (c statusCollector) Collect(out chan<- prometheus.Metric) {
-	o := c.options
-	s := stats{Status: o.Replica.Status(), ready: o.incomplete() == "", topicLimit: int64(o.Replica.ClusterSettings().TopicLimit)}
-	for _, m := range o.Members() {
+func (c StatusCollector) Collect(out chan<- prometheus.Metric) {
+	s := stats{Status: c.Replica.Status(), ready: c.Ready(), topicLimit: int64(c.Replica.ClusterSettings().TopicLimit)}
+	for _, m := range c.Members() {
 		s.voters += toInt(m.Voter)
 		s.votersAlive += toInt(m.Voter && m.Gossip == "alive")
 	}
@@ -280,15 +152,17 @@ func (c statusCollector) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// budgetCollector reports the use of the budget.
-type budgetCollector struct{ *budget.Budget }
+// BudgetCollector reports the use of a budget as metrics.
+type BudgetCollector struct{ *budget.Budget }
 
-func (c budgetCollector) Describe(out chan<- *prometheus.Desc) { prometheus.DescribeByCollect(c, out) }
+// Describe implements prometheus.Collector.
+func (c BudgetCollector) Describe(out chan<- *prometheus.Desc) { prometheus.DescribeByCollect(c, out) }
 
-func (c budgetCollector) Collect(out chan<- prometheus.Metric) {
+// Collect implements prometheus.Collector.
+func (c BudgetCollector) Collect(out chan<- prometheus.Metric) {
 	s := c.Status()
 	emit := func(kind prometheus.ValueType, name, help string, value float64, labels prometheus.Labels) {
-		out <- prometheus.MustNewConstMetric(prometheus.NewDesc(namespace+"_"+name, help, nil, labels), kind, value)
+		out <- prometheus.MustNewConstMetric(prometheus.NewDesc(Namespace+"_"+name, help, nil, labels), kind, value)
 	}
 	gauge := func(name, help string, value int64) { emit(prometheus.GaugeValue, name, help, float64(value), nil) }
 	gauge("connections", "Open connections of clients and strangers. Those of other nodes don't count.", int64(s.Open))
@@ -308,9 +182,10 @@ func (c budgetCollector) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-func registerCompression(registry *prometheus.Registry) {
+// RegisterCompression adds the metrics of package compression.
+func RegisterCompression(registry *prometheus.Registry) {
 	counter := func(name, help string, value func() uint64) {
-		o := prometheus.CounterOpts{Namespace: namespace, Name: name, Help: help}
+		o := prometheus.CounterOpts{Namespace: Namespace, Name: name, Help: help}
 		registry.MustRegister(prometheus.NewCounterFunc(o, func() float64 { return float64(value()) }))
 	}
 	counter("compression_input_bytes_total", "Bytes for subscribers that asked for compression, before compression.",
