@@ -22,7 +22,8 @@ const Ports = "The API of a node has port 7070 by default; 7071 is HTTP, 7072 Ra
 
 // Options configure a client. With the zero value, the client uses no encryption and no credentials.
 type Options struct {
-	// TLS, if not nil, encrypts all connections. Set its RootCAs unless the system trusts the cluster's CA.
+	// TLS, if not nil, encrypts all connections. Set its RootCAs unless the system trusts the cluster's CA; see
+	// TLSFiles.
 	TLS *tls.Config
 	// Token is a secret from "chorale token create". It needs TLS, except on loopback.
 	Token string

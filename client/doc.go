@@ -9,12 +9,12 @@
 //
 // # TLS and tokens
 //
-// For a cluster with TLS, you need its CA and a secret from "chorale token create". Package chorale/internal/certs loads the CA:
+// For a cluster with TLS, you need its CA and a secret from "chorale token create". TLSFiles loads the CA:
 //
-//	config, err := certs.Files{CA: "ca.crt"}.ClientConfig()
+//	config, err := client.TLSFiles{CA: "ca.crt"}.Config()
 //	c, err := client.Dial(addresses, client.Options{TLS: config, Token: os.Getenv("CHORALE_TOKEN")})
 //
-// To use a client certificate instead of a token, also set Cert and Key in certs.Files. Calls fail with ErrTLS if the TLS
+// To use a client certificate instead of a token, also set Cert and Key in TLSFiles. Calls fail with ErrTLS if the TLS
 // settings don't match the node's, and with ErrDenied if the token is invalid or lacks a right. If a publisher or a
 // subscription exceeds a rate quota, it is slowed down.
 //

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/message"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -68,6 +69,8 @@ var (
 		"delete messages with a retention policy, or ask for a higher quota", ErrRefused)
 	// ErrDenied: the credentials are missing or invalid, or they don't allow the call.
 	ErrDenied = errors.New("denied")
+	// ErrCorrupt: a delivered message is damaged. It comes inside a *ViolationError.
+	ErrCorrupt = message.ErrCorrupt
 	// ErrClosed: the client, publisher or subscription is closed.
 	ErrClosed = errors.New("closed")
 )
@@ -97,7 +100,7 @@ type ViolationError struct {
 	Seq uint64
 	// Reason says what is wrong.
 	Reason string
-	// Err is message.ErrCorrupt if a checksum doesn't match.
+	// Err is ErrCorrupt if a checksum doesn't match.
 	Err error
 }
 
@@ -106,7 +109,7 @@ func (e *ViolationError) Error() string {
 	return fmt.Sprintf("violation by node %s after seq %d: %s", e.Node, e.Position.Seq, e.Reason)
 }
 
-// Unwrap makes errors.Is find message.ErrCorrupt.
+// Unwrap makes errors.Is find ErrCorrupt.
 func (e *ViolationError) Unwrap() error { return e.Err }
 
 // subkind is a special case of another error, with its own text.

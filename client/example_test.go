@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"chorale/client"
-	"chorale/internal/certs"
 )
 
 func Example() {
@@ -44,7 +43,7 @@ func Example() {
 
 // With TLS, and a certificate of its own for mutual TLS.
 func ExampleDial_tls() {
-	config, err := certs.Files{CA: "ca.crt", Cert: "client.crt", Key: "client.key"}.ClientConfig()
+	config, err := client.TLSFiles{CA: "ca.crt", Cert: "client.crt", Key: "client.key"}.Config()
 	if err != nil {
 		log.Fatal(err)
 	}

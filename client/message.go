@@ -12,10 +12,10 @@ import (
 	"chorale/internal/verify"
 )
 
-// Header is a key and a value of a message. Headers keep their order.
+// Header is a key and a value of a message. Headers keep their order. The fields are Key string and Value []byte.
 type Header = message.Header
 
-// ProducerID names an idempotent producer.
+// ProducerID names an idempotent producer. It is an array of 16 bytes.
 type ProducerID = message.ProducerID
 
 // Message is a message to publish.

@@ -314,7 +314,7 @@ func TestViolationsAreReported(t *testing.T) {
 				if !errors.As(err, &v) || !strings.Contains(v.Reason, test.reason) || v.Position.Seq != 9 || v.Node == "" {
 					t.Fatalf("%v; position %d", err, s.Position().Seq)
 				}
-				if corrupt := name == "cut record" || strings.HasPrefix(name, "flipped"); errors.Is(err, message.ErrCorrupt) != corrupt {
+				if corrupt := name == "cut record" || strings.HasPrefix(name, "flipped"); errors.Is(err, ErrCorrupt) != corrupt {
 					t.Fatalf("%v is or is not damage", err)
 				}
 				break

@@ -2,14 +2,37 @@ package client
 
 import (
 	"context"
+	"crypto/tls"
 	"net"
 	"regexp"
 	"strings"
 
 	"chorale/api"
+	"chorale/internal/certs"
 
 	"google.golang.org/grpc/credentials"
 )
+
+// SystemRoots is a value of TLSFiles.CA that makes the client trust the CAs of the operating system.
+const SystemRoots = certs.SystemRoots
+
+// TLSFiles are the paths of a client's PEM files.
+type TLSFiles struct {
+	// CA has one or more trusted CAs. It can also be SystemRoots.
+	CA string
+	// Cert and Key are only needed for a client certificate. Cert has the certificate, followed by any intermediate CAs.
+	Cert, Key string
+}
+
+// Config loads the files, and returns a value for Options.TLS. The client reads Cert and Key again for each connection,
+// so you can renew them while it runs.
+func (f TLSFiles) Config() (*tls.Config, error) {
+	config, err := certs.Files{CA: f.CA, Cert: f.Cert, Key: f.Key}.ClientConfig()
+	if err != nil {
+		return nil, invalid{err}
+	}
+	return config, nil
+}
 
 // bufferedTLS runs gRPC's TLS on an api.Socket, which replaces the read buffer of gRPC.
 type bufferedTLS struct {

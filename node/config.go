@@ -59,14 +59,14 @@ type Config struct {
 	Join []string
 
 	// TLS names the node's certificates and gossip keys. Set all files, or none for plain text.
-	TLS certs.Files
+	TLS TLSFiles
 	// TLSMode says which connections use TLS. "" means secure.Require if TLS is set.
 	TLSMode secure.Mode
 	// Insecure lets the node accept plain text on addresses other than loopback.
 	Insecure bool
 
 	replica.Tuning
-	// ObjectStore, if not nil, receives old data files. All nodes must use the same store.
+	// ObjectStore, if not nil, receives old data files. All nodes must use the same store. See OpenObjectStore.
 	ObjectStore objects.Store
 	// StoreBytes is the target size of a store (a compacted file). Compaction writes about one store per StoreBytes of input.
 	StoreBytes int64
@@ -110,6 +110,10 @@ type Config struct {
 	// hush, if not nil, reports whether the logger should drop warnings and errors.
 	hush func() bool
 }
+
+// TLSFiles are the paths from which a node loads its credentials. The fields CA, Cert and Key name PEM files, and
+// GossipKeys names a file with one key per line. "chorale cert" creates these files.
+type TLSFiles = certs.Files
 
 // DefaultConfig returns the configuration of a node on the loopback interface.
 func DefaultConfig() Config {

@@ -13,7 +13,7 @@ type goDriver struct {
 }
 
 func dialGo(s *settings) driver {
-	config, err := s.tls.ClientConfig()
+	config, err := client.TLSFiles{CA: s.tls.CA, Cert: s.tls.Cert, Key: s.tls.Key}.Config()
 	must(s.t, err)
 	c, err := client.Dial(s.api, client.Options{TLS: config, Token: s.token, ConnectTimeout: patience})
 	must(s.t, err)

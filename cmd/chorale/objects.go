@@ -4,20 +4,15 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/url"
-	"os"
-	"path/filepath"
 	"strings"
 	"time"
 
 	"chorale/api"
 	"chorale/client"
 	"chorale/cmd/internal/cli"
-	"chorale/internal/disk"
 	"chorale/node"
 	"chorale/node/repair"
 	"chorale/segments/objects"
-	"chorale/segments/objects/s3"
 
 	"github.com/spf13/cobra"
 )
@@ -148,19 +143,7 @@ func printStore(t io.Writer, nodes []cli.NodeStatus) {
 
 // openStore opens the object store at a URL. Its errors don't repeat the URL, which may contain a secret by mistake.
 func openStore(address string) (objects.Store, error) {
-	u, err := url.Parse(address)
-	var store objects.Store
-	switch {
-	case err == nil && (u.Scheme == "s3" || u.Scheme == "gs"):
-		store, err = s3.Open(u)
-	case err == nil && *u == (url.URL{Scheme: "file", Path: u.Path, RawPath: u.RawPath}) && filepath.IsAbs(u.Path):
-		if info, failed := os.Stat(u.Path); failed != nil || !info.IsDir() {
-			err = fmt.Errorf("%s is not a directory: create it, or mount its file system", u.Path)
-		}
-		store = objects.Dir{FS: disk.OS(u.Path), URL: address}
-	default:
-		err = errors.New("want s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or file:///DIRECTORY")
-	}
+	store, err := node.OpenObjectStore(address)
 	if err != nil {
 		return nil, cli.Usagef("object store: %w", err)
 	}

@@ -1,6 +1,6 @@
 // Package tidy checks the project's own coding rules. They limit what packages may import, what deterministic code may
-// call, and how long DESIGN.md files may be. They also require a comment for each package. The test of this
-// package applies the rules to the whole repository.
+// call, what public packages may expose, and how long DESIGN.md files may be. They also require a comment for each
+// package. The test of this package applies the rules to the whole repository.
 package tidy
 
 import (
@@ -44,6 +44,7 @@ func check(fsys fs.FS) ([]string, error) {
 	for _, f := range t.files {
 		t.checkImports(f)
 		t.checkCalls(f)
+		t.checkPublic(f)
 	}
 	t.checkDocs()
 	return t.findings, nil

@@ -827,7 +827,7 @@ func (u soakUsage) exceeds(base soakUsage) error {
 // scripts in cmd/chorale and the tests of package client use them.
 var notInSoak = []string{
 	"CreateToken", "RotateToken", "RevokeToken", "SetQuota", "ChangeSettings",
-	"ChangeMember", "CheckRemoval", "TransferLeadership", "Drain", "CheckObjects",
+	"ChangeMember", "CheckRemoval", "TransferLeadership", "Drain", "CheckObjects", "Config",
 }
 
 // checkSoakUsesAll fails if this file doesn't use an exported function or method of package client.

@@ -8,17 +8,17 @@ import { bytes, count, duration, plural } from "./format.js";
 export function retentionCard(caller, signal) {
   const isAdmin = caller.admin.length > 0;
   const render = async () => {
-    const { policies: all } = await get("retention", {}, signal);
+    const { policies } = await get("retention", {}, signal);
     const limit = (value, format) => (value ? format(value) : soft("no limit"));
     const removal = ({ filter }) =>
       h("button", { "aria-label": `Remove the policy for ${filter}`, disabled: !isAdmin, onclick: () => askToRemove(filter) }, "Remove");
-    return all.length === 0 ? empty("There is no policy, so all messages are kept.") : table([
+    return policies.length === 0 ? empty("There is no policy, so all messages are kept.") : table([
       { title: "Filter", cell: (p) => h("span.topic", p.filter) },
       { title: "Age", kind: "number", cell: (p) => limit(p.max_age / 1e9, duration) },
       { title: "Size", kind: "number", cell: (p) => limit(p.max_bytes, bytes) },
       { title: "Messages per topic", kind: "number", cell: (p) => limit(p.keep_last, count) },
       { title: "Changes", kind: "actions", cell: removal },
-    ], all);
+    ], policies);
   };
   return card("Retention", "A message is deleted when it exceeds a limit of any policy. A new policy replaces the one with the same filter.",
     refreshing(signal, render),
