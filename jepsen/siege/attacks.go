@@ -126,7 +126,7 @@ func strangerAttacks() (list []maneuver) {
 	state := append(binary.BigEndian.AppendUint32([]byte{10}, 20<<20), bytes.Repeat([]byte{1}, 20<<20-1)...)
 	check, watch := headers("POST", health.Health_Check_FullMethodName, ""), headers("POST", health.Health_Watch_FullMethodName, "")
 	empty, large := encode(&health.HealthCheckRequest{}), encode(&health.HealthCheckRequest{Service: strings.Repeat("x", 7<<20)})
-	script, send := headers("GET", "/console/uPlot.min.js", ""), headers("POST", api.Messages_Send_FullMethodName, "wrong")
+	script, send := headers("GET", "/console/console.css", ""), headers("POST", api.Messages_Send_FullMethodName, "wrong")
 	var many []string
 	var lines strings.Builder
 	for i := range 5000 {
@@ -151,7 +151,7 @@ func strangerAttacks() (list []maneuver) {
 		maneuver{"API: frame flood", apiPort, 4, frameFlood(check, empty)},
 		maneuver{"API: huge headers", apiPort, 4, calls(endless, maxWindow, headers("POST", "/x/y", "", many[:800]...), empty, true)},
 		maneuver{"HTTP: unread console files", httpPort, 20, calls(250, 0, script, nil, true)},
-		maneuver{"HTTP: console files, socket unread", httpPort, 10, pipelined([]byte("GET /console/uPlot.min.js HTTP/1.1\r\nHost: localhost\r\n\r\n"), false)},
+		maneuver{"HTTP: console files, socket unread", httpPort, 10, pipelined([]byte("GET /console/console.css HTTP/1.1\r\nHost: localhost\r\n\r\n"), false)},
 		maneuver{"HTTP: rapid reset", httpPort, 4, rapidReset(script, nil)},
 		maneuver{"HTTP: frame flood", httpPort, 4, frameFlood(script, nil)},
 		maneuver{"HTTP: huge headers", httpPort, 4, calls(endless, 0, headers("GET", "/", "", many[:3000]...), nil, true)},

@@ -10,7 +10,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"io/fs"
 	"net/http"
 	"path"
 	"regexp"
@@ -18,8 +17,6 @@ import (
 	"time"
 
 	"chorale/compactor/layout"
-
-	"github.com/tsenart/vegeta/v12/lib/plot" // for its copy of uPlot; see DESIGN.md
 )
 
 //go:embed static
@@ -68,31 +65,17 @@ type file struct {
 
 // served returns the files by name. Anybody may ask for them, so a request must not copy or hash one.
 var served = sync.OnceValue(func() map[string]file {
-	names := []string{"uPlot.min.js", "uPlot.min.css"}
 	entries, _ := static.ReadDir("static") // the compiler has checked that it exists
-	for _, e := range entries {
-		names = append(names, e.Name())
-	}
 	files := map[string]file{}
-	for _, name := range names {
-		if content, err := read(name); err == nil {
-			files[name] = file{content, `"` + digest(content) + `"`}
+	for _, e := range entries {
+		if content, err := read(e.Name()); err == nil {
+			files[e.Name()] = file{content, `"` + digest(content) + `"`}
 		}
 	}
 	return files
 })
 
-func read(name string) ([]byte, error) {
-	if name != "uPlot.min.js" && name != "uPlot.min.css" {
-		return fs.ReadFile(static, "static/"+name)
-	}
-	f, err := plot.Assets.Open(name)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	return io.ReadAll(f)
-}
+func read(name string) ([]byte, error) { return static.ReadFile("static/" + name) }
 
 func digest(content []byte) string {
 	sum := sha256.Sum256(content)

@@ -54,7 +54,7 @@ func TestFiles(t *testing.T) {
 			t.Errorf("%s is unused", f.Name())
 		}
 	}
-	for path, want := range map[string]int{"/healthz": 418, "/console/none.js": 404, "/console/..%2Fconsole.go": 404, "/console/plot.html.tpl": 404} {
+	for path, want := range map[string]int{"/healthz": 418, "/console/none.js": 404, "/console/..%2Fconsole.go": 404} {
 		if got := get(path).Code; got != want {
 			t.Errorf("%s: got %d, want %d", path, got, want)
 		}

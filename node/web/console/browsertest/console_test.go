@@ -163,7 +163,24 @@ func (v visit) layout(t *testing.T) {
 	v.tabTo("Segments")
 	v.press(input.Enter)
 	v.see("main", "The segment #")
-	v.see(".card + .card .u-legend", "n1...×n2...×n3...×")
+	v.see(".card + .card .chart .legend", "n1...×...n2...×...n3...×")
+	v.useCharts()
+}
+
+// useCharts hides a line in the first of two charts, and moves the pointer into that chart and out of it.
+func (v visit) useCharts() {
+	count := func(selector string, want int) {
+		v.until(fmt.Sprint(want, " of ", selector), func() bool { return len(v.MustElements(selector)) == want })
+	}
+	count(".chart .curve", 6)
+	v.tabTo("n2:")
+	v.press(input.Enter)
+	count(".chart .curve", 5)
+	v.MustElement(".chart svg").MustHover()
+	count(".chart .cursor", 2)
+	v.audit("charts")
+	v.MustElement(".tiles").MustHover()
+	count(".chart .cursor", 0)
 }
 
 func (v visit) useSplits() {

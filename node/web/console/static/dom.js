@@ -2,9 +2,14 @@
 
 // h creates an element: h("a.button", {href}, "text"). The attributes are optional. Children can be nested lists, and
 // null, undefined, false and "" are left out.
-export function h(selector, ...children) {
+export const h = (selector, ...children) => createElement("http://www.w3.org/1999/xhtml", selector, children);
+
+// svg is like h, for the elements of a drawing.
+export const svg = (selector, ...children) => createElement("http://www.w3.org/2000/svg", selector, children);
+
+function createElement(namespace, selector, children) {
   const [tag, ...classes] = selector.split(".");
-  const element = document.createElement(tag);
+  const element = document.createElementNS(namespace, tag);
   element.classList.add(...classes.filter(Boolean));
   const attributes = children[0]?.constructor === Object ? children.shift() : {};
   for (const [name, value] of Object.entries(attributes)) {
