@@ -15,7 +15,6 @@ import (
 	"chorale/node/consensus/raftlog"
 	"chorale/node/datadir"
 
-	"github.com/google/uuid"
 	"github.com/hashicorp/go-hclog"
 )
 
@@ -66,7 +65,7 @@ func (w *testCluster) refuses(id string) {
 	defer cancel()
 	var b message.Builder
 	b.Add(1, message.Entry{Topic: "a", Draft: message.Draft{Payload: []byte("lost")}})
-	batch := b.Encode(nil, message.ProducerID(uuid.New()))
+	batch := b.Encode(nil, newProducerID())
 	for ctx.Err() == nil {
 		if r, err := try(w.t, w.nodes[id].client, batch); err == nil && r.Error == nil {
 			w.t.Fatalf("%s acknowledged a message without a majority: %v", id, r)

@@ -3,6 +3,7 @@ package node
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -14,7 +15,6 @@ import (
 	"chorale/api"
 	"chorale/internal/message"
 
-	"github.com/google/uuid"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
@@ -136,10 +136,15 @@ func settled(ask func() error) error {
 	}
 }
 
+func newProducerID() (id message.ProducerID) {
+	rand.Read(id[:])
+	return id
+}
+
 // publish stores one message exactly once. It tries again if the cluster loses its leader.
 func publish(t *testing.T, c api.StreamClient, topic, payload string) message.ProducerID {
 	t.Helper()
-	producer := message.ProducerID(uuid.New())
+	producer := newProducerID()
 	var b message.Builder
 	b.Add(1, message.Entry{Topic: topic, Draft: message.Draft{Payload: []byte(payload)}})
 	batch := b.Encode(nil, producer)

@@ -4,8 +4,6 @@ go 1.26.8
 
 replace chorale => ../..
 
-replace github.com/hashicorp/go-metrics => github.com/hashicorp/go-metrics v0.6.1
-
 require (
 	chorale v0.0.0
 	github.com/rogpeppe/go-internal v1.16.0
