@@ -94,8 +94,11 @@ func Run(o Options) Report {
 		r.Findings = append(r.Findings, check.Same(c.machines[0].name, streams[0], c.machines[i+1].name, s)...)
 	}
 	truth, findings := c.ledger.Replay(applied, c.plan.outcomes)
+	if len(findings) > 0 { // the other checks need the whole log
+		r.Findings = append(r.Findings, findings...)
+		return r
+	}
 	c.lookAtLog(truth)
-	r.Findings = append(r.Findings, findings...)
 	r.Findings = append(r.Findings, truth.Clocks.Compare(c.plan.clocks != anyClock)...)
 	r.Findings = append(r.Findings, truth.Compare(r.History, r.Stream, oldest)...)
 	r.Findings = append(r.Findings, truth.CompareTopics(views)...)
