@@ -30,8 +30,8 @@ func (e *NotMemberError) Error() string { return e.Text }
 
 // finalReasons lists the refusals that a retry can't fix.
 var finalReasons = []string{
-	voters.ReasonCopy, voters.ReasonRemoved, voters.ReasonOtherDirectory, voters.ReasonStrange, voters.ReasonFull,
-	voters.ReasonFeatures, voters.ReasonOtherCluster,
+	voters.ReasonCopy, voters.ReasonRemoved, voters.ReasonOtherDirectory, voters.ReasonNotMember,
+	voters.ReasonFull, voters.ReasonFeatures, voters.ReasonOtherCluster,
 }
 
 // FinalRefusal converts err if it is a voters.Refusal that a retry can't fix. Otherwise it returns nil.

@@ -59,13 +59,13 @@ func bind(ip string, port int) (_ *transport, err error) {
 
 func (t *transport) port() int { return t.tcp.Addr().(*net.TCPAddr).Port }
 
-// start begins to receive. The function "wrap" may be nil; see Config.Accepted.
-func (t *transport) start(wrap func(net.Conn) net.Conn, isNode func(address string) bool) {
-	t.running.Go(func() { t.accept(wrap) })
+// start begins to receive. wrapConn may be nil; see Config.Accepted.
+func (t *transport) start(wrapConn func(net.Conn) net.Conn, isNode func(address string) bool) {
+	t.running.Go(func() { t.accept(wrapConn) })
 	t.running.Go(func() { t.receive(isNode) })
 }
 
-func (t *transport) accept(wrap func(net.Conn) net.Conn) {
+func (t *transport) accept(wrapConn func(net.Conn) net.Conn) {
 	for {
 		conn, err := t.tcp.Accept()
 		if errors.Is(err, net.ErrClosed) {
@@ -74,8 +74,8 @@ func (t *transport) accept(wrap func(net.Conn) net.Conn) {
 			time.Sleep(errorPause)
 			continue
 		}
-		if wrap != nil {
-			conn = wrap(conn)
+		if wrapConn != nil {
+			conn = wrapConn(conn)
 		}
 		select {
 		case t.streams <- t.guard(limitedConn{conn, io.LimitReader(conn, maxStreamBytes)}):

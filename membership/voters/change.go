@@ -30,7 +30,7 @@ const (
 	ReasonOtherDirectory = "OTHER_DIRECTORY"
 	ReasonOtherCluster   = "OTHER_CLUSTER"
 	ReasonCopy           = "COPIED_DIRECTORY"
-	ReasonStrange        = "STRANGE_DATA"
+	ReasonNotMember      = "NOT_A_MEMBER"
 	ReasonMember         = "MEMBER_ALREADY"
 	ReasonFull           = "CLUSTER_FULL"
 	ReasonNotVoter       = "NOT_A_VOTER"
@@ -43,11 +43,11 @@ const (
 )
 
 // Invite allows a node to join with an empty data directory, as a voter or as a non-voter.
-func (r *Voters) Invite(ctx context.Context, id raft.ServerID, voter bool) error {
-	return r.change(ctx, members.Change{Op: members.Invite, ID: string(id), Voter: voter}, func(v view) error {
+func (vs *Voters) Invite(ctx context.Context, id raft.ServerID, voter bool) error {
+	return vs.change(ctx, members.Change{Op: members.Invite, ID: string(id), Voter: voter}, func(v view) error {
 		if _, listed := v.list.Find(string(id)); !listed {
 			if _, ok := v.find(id); ok {
-				return r.explain(members.ErrMember, id)
+				return vs.explain(members.ErrMember, id)
 			}
 		}
 		return nil
@@ -56,25 +56,25 @@ func (r *Voters) Invite(ctx context.Context, id raft.ServerID, voter bool) error
 
 // Remove removes a node permanently. It returns when the other nodes no longer need the node's vote. The node
 // can then be switched off.
-func (r *Voters) Remove(ctx context.Context, id raft.ServerID) error {
-	if err := r.remove(ctx, id); err != nil {
+func (vs *Voters) Remove(ctx context.Context, id raft.ServerID) error {
+	if err := vs.remove(ctx, id); err != nil {
 		return err
 	}
-	return r.finish(ctx, id, "removed")
+	return vs.finish(ctx, id, "removed")
 }
 
-func (r *Voters) remove(ctx context.Context, id raft.ServerID) error {
-	return r.change(ctx, members.Change{Op: members.Remove, ID: string(id)}, func(v view) error { return v.mayRemove(id) })
+func (vs *Voters) remove(ctx context.Context, id raft.ServerID) error {
+	return vs.change(ctx, members.Change{Op: members.Remove, ID: string(id)}, func(v view) error { return v.mayRemove(id) })
 }
 
 // MayRemove runs the safety checks of Remove without changing anything.
-func (r *Voters) MayRemove(ctx context.Context, id raft.ServerID) error {
-	unlock, err := r.begin(ctx)
+func (vs *Voters) MayRemove(ctx context.Context, id raft.ServerID) error {
+	unlock, err := vs.begin(ctx)
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	return r.checkNow(ctx, func(v view) error { return v.mayRemove(id) })
+	return vs.checkNow(ctx, func(v view) error { return v.mayRemove(id) })
 }
 
 func (v view) mayRemove(id raft.ServerID) error {
@@ -85,25 +85,25 @@ func (v view) mayRemove(id raft.ServerID) error {
 }
 
 // SetVoter promotes or demotes a member. For a demotion, it waits until the other nodes no longer need the member's vote.
-func (r *Voters) SetVoter(ctx context.Context, id raft.ServerID, voter bool) error {
+func (vs *Voters) SetVoter(ctx context.Context, id raft.ServerID, voter bool) error {
 	check := func(v view) error {
 		if s, _ := v.find(id); voter || !v.stays(s) { // no vote is lost
 			return v.known(id)
 		}
 		return v.mayRemove(id)
 	}
-	err := r.change(ctx, members.Change{Op: members.SetVoter, ID: string(id), Voter: voter}, check)
+	err := vs.change(ctx, members.Change{Op: members.SetVoter, ID: string(id), Voter: voter}, check)
 	if err != nil || voter {
 		return err
 	}
-	return r.finish(ctx, id, "demoted")
+	return vs.finish(ctx, id, "demoted")
 }
 
 // finish waits until the other nodes no longer need the vote of a node that was removed or demoted.
-func (r *Voters) finish(ctx context.Context, id raft.ServerID, done string) error {
+func (vs *Voters) finish(ctx context.Context, id raft.ServerID, done string) error {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
-	if err := r.awaitNotNeeded(ctx, id); err != nil {
+	if err := vs.awaitNotNeeded(ctx, id); err != nil {
 		return &Refusal{ReasonUnfinished, fmt.Sprintf(
 			"node %s was %s, but the other nodes still need its vote: %v. Keep it running until it no longer votes (see chorale members list)", id, done, err)}
 	}
@@ -111,74 +111,74 @@ func (r *Voters) finish(ctx context.Context, id raft.ServerID, done string) erro
 }
 
 // Transfer transfers leadership to the given voter, or to the best successor if id is "". It returns the new leader.
-func (r *Voters) Transfer(ctx context.Context, id raft.ServerID) (raft.ServerID, error) {
-	unlock, err := r.begin(ctx)
+func (vs *Voters) Transfer(ctx context.Context, id raft.ServerID) (raft.ServerID, error) {
+	unlock, err := vs.begin(ctx)
 	if err != nil {
 		return "", err
 	}
 	defer unlock()
-	if id == r.ID {
+	if id == vs.ID {
 		return id, nil
 	}
-	r.Running(ctx) // refresh the reports: a newly elected leader knows nothing about the other nodes
-	to, err := r.transfer(ctx, id)
+	vs.Running(ctx) // refresh the reports: a newly elected leader knows nothing about the other nodes
+	to, err := vs.transfer(ctx, id)
 	if errors.Is(err, raft.ErrNotLeader) { // an attempt that seemed to fail has succeeded after all
 		err = wait.Retry(ctx, retryEvery, func() error {
-			to = r.Raft.Elected()
+			to = vs.Raft.Elected()
 			if to == "" {
 				return errors.New("no leader has been elected yet")
 			}
 			return nil
 		})
 	}
-	if to != "" && err != nil && r.Raft.IsElected() && ctx.Err() == nil {
+	if to != "" && err != nil && vs.Raft.IsElected() && ctx.Err() == nil {
 		return to, &Refusal{ReasonBehind, fmt.Sprintf(
-			"node %s still leads, because node %s did not take over: %v. Wait until that node has caught up (see chorale members list), or choose another one", r.ID, to, err)}
+			"node %s still leads, because node %s did not take over: %v. Wait until that node has caught up (see chorale members list), or choose another one", vs.ID, to, err)}
 	}
 	return to, err
 }
 
 // begin is like lock, but returns an error if this node doesn't lead. It also waits for an abandoned change, so that the caller's
 // checks see that change.
-func (r *Voters) begin(ctx context.Context) (unlock func(), err error) {
-	if err := r.Raft.CheckLeader(); err != nil {
+func (vs *Voters) begin(ctx context.Context) (unlock func(), err error) {
+	if err := vs.Raft.CheckLeader(); err != nil {
 		return nil, err
 	}
-	if unlock, err = r.lock(ctx); err != nil || !r.unsettled {
+	if unlock, err = vs.lock(ctx); err != nil || !vs.unsettled {
 		return unlock, err
 	}
-	if _, err := r.Raft.Commit(ctx, nil); err != nil {
+	if _, err := vs.Raft.Commit(ctx, nil); err != nil {
 		unlock()
 		return nil, err
 	}
-	r.unsettled = false
+	vs.unsettled = false
 	return unlock, nil
 }
 
 // change commits a change to the member list if the check callback returns nil.
-func (r *Voters) change(ctx context.Context, c members.Change, check func(view) error) error {
-	unlock, err := r.begin(ctx)
+func (vs *Voters) change(ctx context.Context, c members.Change, check func(view) error) error {
+	unlock, err := vs.begin(ctx)
 	if err != nil {
 		return err
 	}
 	defer unlock()
 	if c.Op == members.Remove || c.Op == members.SetVoter && !c.Voter {
-		err = r.checkNow(ctx, check)
+		err = vs.checkNow(ctx, check)
 	} else {
-		err = check(r.view())
+		err = check(vs.view())
 	}
 	if err != nil {
 		return err
 	}
-	return r.commit(ctx, c)
+	return vs.commit(ctx, c)
 }
 
 // checkNow asks all nodes for their health before it calls check, so that a node that just died doesn't count towards the
 // remaining majority. If the check fails because nodes lag or lack files, checkNow retries for up to catchUpTimeout.
-func (r *Voters) checkNow(ctx context.Context, check func(view) error) error {
+func (vs *Voters) checkNow(ctx context.Context, check func(view) error) error {
 	for until := time.Now().Add(catchUpTimeout); ; {
-		running := r.Running(ctx)
-		err := check(r.view().only(running))
+		running := vs.Running(ctx)
+		err := check(vs.view().withAliveOnly(running))
 		var refused *Refusal
 		if !errors.As(err, &refused) || refused.Reason != ReasonFiles && refused.Reason != ReasonBehind || time.Now().After(until) {
 			return err
@@ -190,17 +190,17 @@ func (r *Voters) checkNow(ctx context.Context, check func(view) error) error {
 }
 
 // commit adds a change to the Raft log. The caller holds the lock.
-func (r *Voters) commit(ctx context.Context, c members.Change) error {
-	result, err := r.Raft.Commit(ctx, raftfsm.Encode(c))
+func (vs *Voters) commit(ctx context.Context, c members.Change) error {
+	result, err := vs.Raft.Commit(ctx, raftfsm.Encode(c))
 	if err != nil {
-		r.unsettled = true
+		vs.unsettled = true
 		return err
 	}
-	return r.explain(result.Err, raft.ServerID(c.ID))
+	return vs.explain(result.Err, raft.ServerID(c.ID))
 }
 
 // explain turns an error of the member list into a refusal that says what to do.
-func (r *Voters) explain(err error, id raft.ServerID) error {
+func (vs *Voters) explain(err error, id raft.ServerID) error {
 	switch {
 	case errors.Is(err, members.ErrRemoved):
 		return &Refusal{ReasonRemoved, (&RemovedError{id}).Error()}

@@ -186,13 +186,14 @@ func choose(clocks []time.Duration, voters int, likely time.Duration) (ahead tim
 	return slices.MinFunc(clocks, func(a, b time.Duration) int { return cmp.Compare((a - likely).Abs(), (b - likely).Abs()) }), false
 }
 
-// set changes the cluster's time. The local wall clock counts as wrong if it is too far from "stamped", the timestamp for new
-// messages. set logs once when the clock becomes wrong, and once when it is right again.
-func (c *Clock) set(now raftfsm.Clock, stamped int64) {
+// set changes the cluster's time. The local wall clock counts as wrong if it is too far from messageTime, the timestamp
+// for new messages. set logs once when the clock becomes wrong, and once when it is right again.
+func (c *Clock) set(now raftfsm.Clock, messageTime int64) {
 	c.now, c.at = now, time.Now()
-	c.ahead = time.Duration(c.wall().UnixNano() - stamped)
+	c.ahead = time.Duration(c.wall().UnixNano() - messageTime)
 	before := c.wrong
-	if c.wrong = ""; c.ahead.Abs() > Tolerance {
+	c.wrong = ""
+	if c.ahead.Abs() > Tolerance {
 		c.wrong = fmt.Sprintf("this node's clock is %s the cluster's time: set the time, for example with NTP", apart(c.ahead))
 	}
 	switch {
@@ -250,26 +251,26 @@ func (v view) wrongClock(id raft.ServerID) bool {
 
 // CompareClocks sets the cluster's time on a new leader. It asks all voters for their time, and waits until a
 // majority agrees, but no longer than a second.
-func (r *Voters) CompareClocks(ctx context.Context) {
+func (vs *Voters) CompareClocks(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
-	r.askAll(ctx, r.view().voters, func(id raft.ServerID, h Health) {
-		r.record(id, h)
-		if r.Clock.hasMajority(r.view().shifts()) {
+	vs.askAll(ctx, vs.view().voters, func(id raft.ServerID, h Health) {
+		vs.record(id, h)
+		if vs.Clock.hasMajority(vs.view().shifts()) {
 			cancel()
 		}
 	})
-	r.setTime()
+	vs.setTime()
 }
 
 // setTime sets the cluster's time according to the latest reports of the voters.
-func (r *Voters) setTime() {
+func (vs *Voters) setTime() {
 	var c clockComparison
-	others, voters := r.view().shifts()
-	c.shift, c.majority = r.Clock.lead(r.View(), others, voters)
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.clocks = c
+	others, voters := vs.view().shifts()
+	c.shift, c.majority = vs.Clock.lead(vs.View(), others, voters)
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	vs.clocks = c
 }
 
 // shifts returns the latest shifts of the other voters' clocks, and the total number of voters.

@@ -24,36 +24,36 @@ func (v view) nextFeatures(running map[raft.ServerID]bool) (l raftfsm.FeatureLev
 }
 
 // raiseFeatures raises the feature level if all members support a higher level. This can't be undone.
-func (r *Voters) raiseFeatures(ctx context.Context, running map[raft.ServerID]bool) error {
-	if r.View().Features >= r.Features {
+func (vs *Voters) raiseFeatures(ctx context.Context, running map[raft.ServerID]bool) error {
+	if vs.View().Features >= vs.Features {
 		return nil
 	}
-	unlock, err := r.lock(ctx) // so that no node joins meanwhile
+	unlock, err := vs.lock(ctx) // so that no node joins meanwhile
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	next, due := r.view().nextFeatures(running)
+	next, due := vs.view().nextFeatures(running)
 	if !due {
 		return nil
 	}
-	result, err := r.Raft.Commit(ctx, raftfsm.Encode(raftfsm.RaiseFeatures{Level: next}))
+	result, err := vs.Raft.Commit(ctx, raftfsm.Encode(raftfsm.RaiseFeatures{Level: next}))
 	if err == nil {
 		err = result.Err
 	}
 	if err == nil {
-		r.Log.Info("raised the feature level, because all members support it", "level", next)
+		vs.Log.Info("raised the feature level, because all members support it", "level", next)
 	}
 	return err
 }
 
 // FeaturesHeld explains why the cluster can't move to the leader's highest feature level yet. It returns "" if there is no
 // obstacle, or if this node isn't the leader.
-func (r *Voters) FeaturesHeld() string {
-	if r.View().Features >= r.Features || r.Raft.CheckLeader() != nil {
+func (vs *Voters) FeaturesHeld() string {
+	if vs.View().Features >= vs.Features || vs.Raft.CheckLeader() != nil {
 		return ""
 	}
-	return r.view().featuresHeld()
+	return vs.view().featuresHeld()
 }
 
 func (v view) featuresHeld() string {

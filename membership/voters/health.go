@@ -76,30 +76,30 @@ type Report struct {
 // Fresh reports whether the node has answered within aliveTime, and therefore counts as alive.
 func (r Report) Fresh(now time.Time) bool { return !r.Heard.IsZero() && now.Sub(r.Heard) < aliveTime }
 
-func (r *Voters) ask(ctx context.Context, id raft.ServerID) (Health, error) {
-	if id == r.ID {
-		h := r.Health()
-		h.Shift = r.Clock.shiftOf(h.Wall)
+func (vs *Voters) ask(ctx context.Context, id raft.ServerID) (Health, error) {
+	if id == vs.ID {
+		h := vs.Health()
+		h.Shift = vs.Clock.shiftOf(h.Wall)
 		return h, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	begin := time.Now()
-	h, err := r.Ask(ctx, id, r.Clock.forFollowers())
-	h.Shift = r.Clock.shiftOf(h.Wall) + time.Since(begin)/2
+	h, err := vs.Ask(ctx, id, vs.Clock.forFollowers())
+	h.Shift = vs.Clock.shiftOf(h.Wall) + time.Since(begin)/2
 	return h, err
 }
 
 // askAll asks the nodes for their health concurrently and returns the answers. The callback gets each answer on arrival.
-func (r *Voters) askAll(ctx context.Context, ids []raft.ServerID, received func(raft.ServerID, Health)) map[raft.ServerID]Health {
+func (vs *Voters) askAll(ctx context.Context, ids []raft.ServerID, received func(raft.ServerID, Health)) map[raft.ServerID]Health {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	out := make(map[raft.ServerID]Health)
 	for _, id := range ids {
 		wg.Go(func() {
-			h, err := r.ask(ctx, id)
+			h, err := vs.ask(ctx, id)
 			if err != nil {
-				r.Log.Debug("a node does not answer", "node", id, "error", err)
+				vs.Log.Debug("a node does not answer", "node", id, "error", err)
 				return
 			}
 			received(id, h)
@@ -113,13 +113,13 @@ func (r *Voters) askAll(ctx context.Context, ids []raft.ServerID, received func(
 }
 
 // Running asks all servers in Raft's configuration for their health. It returns those that answer and aren't shutting down.
-func (r *Voters) Running(ctx context.Context) map[raft.ServerID]bool {
+func (vs *Voters) Running(ctx context.Context) map[raft.ServerID]bool {
 	var ids []raft.ServerID
-	for _, s := range r.Raft.Servers() {
+	for _, s := range vs.Raft.Servers() {
 		ids = append(ids, s.ID)
 	}
 	running := make(map[raft.ServerID]bool)
-	for id, h := range r.askAll(ctx, ids, r.record) {
+	for id, h := range vs.askAll(ctx, ids, vs.record) {
 		if !h.Ends {
 			running[id] = true
 		}
@@ -128,30 +128,30 @@ func (r *Voters) Running(ctx context.Context) map[raft.ServerID]bool {
 }
 
 // everyHealth asks every node in Raft's configuration or in the member list for its health.
-func (r *Voters) everyHealth(ctx context.Context) map[raft.ServerID]Health {
-	ids := []raft.ServerID{r.ID}
-	for _, s := range r.Raft.Servers() {
+func (vs *Voters) everyHealth(ctx context.Context) map[raft.ServerID]Health {
+	ids := []raft.ServerID{vs.ID}
+	for _, s := range vs.Raft.Servers() {
 		ids = append(ids, s.ID)
 	}
-	list, _ := r.Members()
+	list, _ := vs.Members()
 	for _, m := range list {
 		if !m.Removed {
 			ids = append(ids, raft.ServerID(m.ID))
 		}
 	}
 	slices.Sort(ids)
-	return r.askAll(ctx, slices.Compact(ids), func(raft.ServerID, Health) {})
+	return vs.askAll(ctx, slices.Compact(ids), func(raft.ServerID, Health) {})
 }
 
 // record updates the report of a node that has answered.
-func (r *Voters) record(id raft.ServerID, h Health) {
+func (vs *Voters) record(id raft.ServerID, h Health) {
 	if h.Ends {
 		return
 	}
-	now, commit := time.Now(), r.Raft.CommitIndex()
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	old := r.reports[id]
+	now, commit := time.Now(), vs.Raft.CommitIndex()
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	old := vs.reports[id]
 	if old.Incarnation != h.Incarnation {
 		old = Report{} // the old report describes another data directory
 	}
@@ -165,5 +165,5 @@ func (r *Voters) record(id raft.ServerID, h Health) {
 	if old.Run != h.Run {
 		n.Former = max(old.Former, old.Applied)
 	}
-	r.reports[id] = n
+	vs.reports[id] = n
 }

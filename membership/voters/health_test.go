@@ -41,7 +41,7 @@ func TestStoppedNodeIsNotPromoted(t *testing.T) {
 		reports: map[raft.ServerID]Report{"b": {Heard: now.Add(-time.Second), CaughtUpSince: now.Add(-time.Hour)}},
 	}
 	for _, runs := range []bool{false, true} {
-		if _, due := v.only(map[raft.ServerID]bool{"a": true, "b": runs}).next(); due != runs {
+		if _, due := v.withAliveOnly(map[raft.ServerID]bool{"a": true, "b": runs}).next(); due != runs {
 			t.Errorf("the node runs: %v, it is promoted: %v", runs, due)
 		}
 	}

@@ -32,17 +32,17 @@ func (q JoinRequest) run() members.Run { return members.Directory{Runs: q.Runs}.
 // caught up. Join also registers the node's run ID in the member list, and returns the log index of that change. It returns 0
 // if the list has a different run ID afterwards. Only the leader can accept a request, but any node can refuse a request from a
 // removed member.
-func (r *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, err error) {
-	list, _ := r.Members()
+func (vs *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, err error) {
+	list, _ := vs.Members()
 	if m, _ := list.Find(string(q.ID)); m.Removed && m.Incarnation == q.Incarnation {
-		return 0, r.explain(members.ErrRemoved, q.ID)
+		return 0, vs.explain(members.ErrRemoved, q.ID)
 	}
-	unlock, err := r.begin(ctx)
+	unlock, err := vs.begin(ctx)
 	if err != nil {
 		return 0, err
 	}
 	defer unlock()
-	v := r.view()
+	v := vs.view()
 	m, known := v.list.Find(string(q.ID))
 	_, configured := v.find(q.ID)
 	switch err := v.features.Check(q.Features); {
@@ -50,23 +50,23 @@ func (r *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, er
 		return 0, &Refusal{ReasonFeatures, fmt.Sprintf("node %s runs version %s: %v", q.ID, q.Version, err)}
 	case !known && configured && !q.HasData:
 		// The sender is an initial member that lost its disk before it registered, or that has not bootstrapped yet.
-		return 0, r.explain(members.ErrOtherDirectory, q.ID)
+		return 0, vs.explain(members.ErrOtherDirectory, q.ID)
 	case !known && !configured && q.HasData:
-		return 0, &Refusal{ReasonStrange, fmt.Sprintf("node %s has data but isn't a member of this cluster: empty its data directory and start it with --join", q.ID)}
-	case q.ID == r.ID && m.Removed && !q.HasData:
+		return 0, &Refusal{ReasonNotMember, fmt.Sprintf("node %s has data but isn't a member of this cluster: empty its data directory and start it with --join", q.ID)}
+	case q.ID == vs.ID && m.Removed && !q.HasData:
 		return 0, &Refusal{ReasonMember, fmt.Sprintf("node %s is being removed: try again", q.ID)}
 	case m.Removed && configured && !q.HasData:
 		// The removed node must leave Raft's configuration, and so lose its vote, before it rejoins with an empty directory.
-		if err := r.Raft.RemoveServer(ctx, q.ID); err != nil {
+		if err := vs.Raft.RemoveServer(ctx, q.ID); err != nil {
 			return 0, err
 		}
 		configured = false
 	}
 	for m.Removed || m.Incarnation != q.Incarnation || m.Run != q.run() {
-		if err := r.checkCopy(ctx, q, m); err != nil {
+		if err := vs.checkCopy(ctx, q, m); err != nil {
 			return 0, err
 		}
-		err := r.commit(ctx, members.Change{
+		err := vs.commit(ctx, members.Change{
 			Op: members.Join, ID: string(q.ID), Incarnation: q.Incarnation, Run: q.run(), After: m.Run, Voter: q.Voter, HasData: q.HasData,
 		})
 		if err == nil {
@@ -74,23 +74,23 @@ func (r *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, er
 		}
 		// An earlier request from this node may have timed out and then been applied after all. In that case the commit was
 		// refused because m is outdated, so try again with the current record.
-		list, _ := r.Members()
-		now, _ := list.Find(string(q.ID))
-		if now == m {
+		list, _ := vs.Members()
+		current, _ := list.Find(string(q.ID))
+		if current == m {
 			return 0, err
 		}
-		m = now
+		m = current
 	}
 	if !configured {
-		r.Log.Info("a node is joining", "node", q.ID, "voter", q.Voter)
-		r.mu.Lock()
-		r.reports[q.ID] = Report{Joined: time.Now()}
-		r.mu.Unlock()
-		if err := r.Raft.AddNonvoter(ctx, q.ID, raft.ServerAddress(q.ID)); err != nil {
+		vs.Log.Info("a node is joining", "node", q.ID, "voter", q.Voter)
+		vs.mu.Lock()
+		vs.reports[q.ID] = Report{Joined: time.Now()}
+		vs.mu.Unlock()
+		if err := vs.Raft.AddNonvoter(ctx, q.ID, raft.ServerAddress(q.ID)); err != nil {
 			return 0, err
 		}
 	}
-	list, _ = r.Members()
+	list, _ = vs.Members()
 	if m, _ = list.Find(string(q.ID)); m.Run == q.run() {
 		return m.Changed, nil
 	}
@@ -99,17 +99,17 @@ func (r *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, er
 
 // checkCopy refuses a node that runs on a copy of a data directory. There are three signs of a copy: another
 // copy is registered, another copy is still running, or the log lacks entries that the node had already applied.
-func (r *Voters) checkCopy(ctx context.Context, q JoinRequest, m members.Member) error {
+func (vs *Voters) checkCopy(ctx context.Context, q JoinRequest, m members.Member) error {
 	switch {
 	case q.run() == 0 || q.run() == m.Run || m.Removed || m.Incarnation != 0 && m.Incarnation != q.Incarnation:
 		return nil
 	case (members.Directory{Incarnation: q.Incarnation, Runs: q.Runs}).Superseded(m):
 		return Superseded(q.ID)
 	}
-	if h, err := r.ask(ctx, q.ID); err == nil && h.Run != q.run() {
+	if h, err := vs.ask(ctx, q.ID); err == nil && h.Run != q.run() {
 		return AlreadyRunning(q.ID)
 	}
-	if had := r.Reports()[q.ID].appliedBefore(q); q.LogEnd < had {
+	if had := vs.Reports()[q.ID].appliedBefore(q); q.LogEnd < had {
 		return copied(q.ID, fmt.Sprintf("it is an old copy that ends at entry %d, but the node already had entry %d", q.LogEnd, had))
 	}
 	return nil

@@ -28,42 +28,42 @@ func (e *RemovedError) Error() string {
 }
 
 // Removed reports whether this node was removed.
-func (r *Voters) Removed() bool {
-	list, _ := r.Members()
-	m, _ := list.Find(string(r.ID))
-	return m.Removed && r.Incarnation != 0 && m.Incarnation == r.Incarnation
+func (vs *Voters) Removed() bool {
+	list, _ := vs.Members()
+	m, _ := list.Find(string(vs.ID))
+	return m.Removed && vs.Incarnation != 0 && m.Incarnation == vs.Incarnation
 }
 
 // Watch blocks until this node has been removed and the other nodes no longer need its vote. Then it returns a
 // *RemovedError. It returns nil if ctx ends before the removal.
-func (r *Voters) Watch(ctx context.Context) error {
+func (vs *Voters) Watch(ctx context.Context) error {
 	for {
-		_, changed := r.Members()
-		if r.Removed() {
+		_, changed := vs.Members()
+		if vs.Removed() {
 			break
 		}
 		if !wait.For(ctx, changed) {
 			return nil
 		}
 	}
-	r.Log.Error("this node was removed from the cluster")
-	r.AwaitRemoval(ctx)
-	return &RemovedError{r.ID}
+	vs.Log.Error("this node was removed from the cluster")
+	vs.AwaitRemoval(ctx)
+	return &RemovedError{vs.ID}
 }
 
 // AwaitRemoval is called on a removed node. It waits up to a minute until the other nodes no longer need this node's vote.
-func (r *Voters) AwaitRemoval(ctx context.Context) {
+func (vs *Voters) AwaitRemoval(ctx context.Context) {
 	limited, cancel := context.WithTimeout(ctx, removalTimeout)
 	defer cancel()
-	if err := r.awaitNotNeeded(limited, r.ID); err != nil && ctx.Err() == nil {
-		r.Log.Error("this node is stopping, although the other nodes still need its vote: make sure that they run, and start this node once more with its data directory", "waited", removalTimeout, "error", err)
+	if err := vs.awaitNotNeeded(limited, vs.ID); err != nil && ctx.Err() == nil {
+		vs.Log.Error("this node is stopping, although the other nodes still need its vote: make sure that they run, and start this node once more with its data directory", "waited", removalTimeout, "error", err)
 	}
 }
 
 // awaitNotNeeded waits until the other nodes no longer need the vote of the given node. If ctx ends first, the
 // error says why the vote is still needed.
-func (r *Voters) awaitNotNeeded(ctx context.Context, id raft.ServerID) error {
-	return wait.Retry(ctx, retryEvery, func() error { return needed(id, r.everyHealth(ctx)) })
+func (vs *Voters) awaitNotNeeded(ctx context.Context, id raft.ServerID) error {
+	return wait.Retry(ctx, retryEvery, func() error { return needed(id, vs.everyHealth(ctx)) })
 }
 
 // needed returns an error if the cluster still needs the vote of node id. It returns nil if three conditions hold: another
@@ -95,27 +95,27 @@ func needed(id raft.ServerID, nodes map[raft.ServerID]Health) error {
 
 // Leave prepares this node for shutdown. A leader transfers leadership if enough other voters are running. A
 // node that was removed or demoted waits until the other nodes no longer need its vote.
-func (r *Voters) Leave(ctx context.Context) error {
-	v := r.view()
-	self, _ := v.find(r.ID)
-	led := r.Raft.IsElected()
-	if self.Suffrage != raft.Voter || v.others(r.ID) == 0 || v.stays(self) && !led {
+func (vs *Voters) Leave(ctx context.Context) error {
+	v := vs.view()
+	self, _ := v.find(vs.ID)
+	led := vs.Raft.IsElected()
+	if self.Suffrage != raft.Voter || v.others(vs.ID) == 0 || v.stays(self) && !led {
 		return nil
 	}
 	return wait.Retry(ctx, retryEvery, func() error {
-		nodes := r.everyHealth(ctx)
-		if v.stays(self) && !v.canElectWithout(r.ID, nodes) {
+		nodes := vs.everyHealth(ctx)
+		if v.stays(self) && !v.canElectWithout(vs.ID, nodes) {
 			return nil // no other node can be elected: the cluster must wait for this node, or all nodes are stopping
 		}
-		if r.Raft.IsElected() { // this node can be re-elected if its successor fails to win the election
-			if err := r.handOver(ctx); err != nil {
+		if vs.Raft.IsElected() { // this node can be re-elected if its successor fails to win the election
+			if err := vs.handOver(ctx); err != nil {
 				return fmt.Errorf("leadership was not transferred: %w", err)
 			}
 		}
 		if !v.stays(self) {
-			return needed(r.ID, r.everyHealth(ctx))
+			return needed(vs.ID, vs.everyHealth(ctx))
 		}
-		if leader := r.Raft.Elected(); leader != "" && leader != r.ID {
+		if leader := vs.Raft.Elected(); leader != "" && leader != vs.ID {
 			return nil
 		}
 		return errors.New("no other node leads")
@@ -123,23 +123,23 @@ func (r *Voters) Leave(ctx context.Context) error {
 }
 
 // AwaitOthers waits a few seconds until MayStop succeeds. It returns at once if this node is the only voter.
-func (r *Voters) AwaitOthers(ctx context.Context) {
+func (vs *Voters) AwaitOthers(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, aliveTime)
 	defer cancel()
-	wait.Until(ctx, retryEvery, func() bool { return r.view().others(r.ID) == 0 || r.MayStop(ctx) == nil })
+	wait.Until(ctx, retryEvery, func() bool { return vs.view().others(vs.ID) == 0 || vs.MayStop(ctx) == nil })
 }
 
 // MayStop returns an error if too few other voters are running to elect a leader without this node.
-func (r *Voters) MayStop(ctx context.Context) error {
-	v := r.view()
-	self, member := v.find(r.ID)
+func (vs *Voters) MayStop(ctx context.Context) error {
+	v := vs.view()
+	self, member := v.find(vs.ID)
 	switch {
-	case !member || !v.stays(self) || v.canElectWithout(r.ID, r.everyHealth(ctx)):
+	case !member || !v.stays(self) || v.canElectWithout(vs.ID, vs.everyHealth(ctx)):
 		return nil
-	case v.others(r.ID) == 0:
-		return &Refusal{ReasonQuorum, fmt.Sprintf("node %s is the only voter, and nothing can be published without it: add others first, or stop it with SIGTERM", r.ID)}
+	case v.others(vs.ID) == 0:
+		return &Refusal{ReasonQuorum, fmt.Sprintf("node %s is the only voter, and nothing can be published without it: add others first, or stop it with SIGTERM", vs.ID)}
 	}
-	return &Refusal{ReasonQuorum, fmt.Sprintf("without node %s, too few voters would run to elect a leader: start or add others first", r.ID)}
+	return &Refusal{ReasonQuorum, fmt.Sprintf("without node %s, too few voters would run to elect a leader: start or add others first", vs.ID)}
 }
 
 // canElectWithout reports whether enough other voters keep running to elect a leader.
@@ -155,10 +155,10 @@ func (v view) canElectWithout(id raft.ServerID, nodes map[raft.ServerID]Health) 
 
 // handOver transfers leadership to the best successor. If no voter is known to have caught up, Raft chooses the
 // node with the longest log.
-func (r *Voters) handOver(ctx context.Context) error {
-	_, err := r.transfer(ctx, "")
+func (vs *Voters) handOver(ctx context.Context) error {
+	_, err := vs.transfer(ctx, "")
 	if _, ok := errors.AsType[*Refusal](err); ok {
-		err = r.Raft.TransferLeadership(ctx, "", "")
+		err = vs.Raft.TransferLeadership(ctx, "", "")
 	}
 	if errors.Is(err, raft.ErrNotLeader) {
 		return nil

@@ -14,8 +14,9 @@ import (
 // hurryPause is the pause between rounds of health requests while WithMajority is waiting.
 const hurryPause = 100 * time.Millisecond
 
-// Has returns how many of the given segments the node has built and synced. It stops counting at the first missing segment.
-func (h Health) Has(files []segments.FileMeta) int {
+// CountBuilt returns how many of the given segments the node has built and synced. It stops counting at the first
+// missing segment.
+func (h Health) CountBuilt(files []segments.FileMeta) int {
 	lacks := slices.IndexFunc(files, func(f segments.FileMeta) bool { return !slices.Contains(h.Built, f.Hash) })
 	if lacks < 0 {
 		return len(files)
@@ -23,9 +24,9 @@ func (h Health) Has(files []segments.FileMeta) int {
 	return lacks
 }
 
-// Made returns 1 if the node has finished the compaction job and got the given checksum. It returns -1 if the job
+// CountJob returns 1 if the node has finished the compaction job and got the given checksum. It returns -1 if the job
 // failed on the node or produced a different checksum, and 0 if the node hasn't finished the job.
-func (h Health) Made(job uint64, sum segments.Hash) int {
+func (h Health) CountJob(job uint64, sum segments.Hash) int {
 	switch {
 	case h.Job != job:
 		return 0
@@ -35,26 +36,27 @@ func (h Health) Made(job uint64, sum segments.Hash) int {
 	return 1
 }
 
-// WithMajority lets the leader add new files to the manifest only when a majority of the voters has them. It waits until a
-// majority has at least one of the files. It then calls the "then" callback with n, the number of files that a majority has.
+// WithMajority lets the leader add new files to the manifest only when a majority of the voters has them. It waits
+// until a majority has at least one of the files. It then calls onMajority with n, the number of files that a majority
+// has.
 //
-// The "has" callback returns how many of the files one voter has, or a negative number if that voter can't build them. If
-// too many voters fail, n is negative too. No member joins or leaves while the "then" callback is running.
-func (r *Voters) WithMajority(ctx context.Context, has func(Health) int, then func(n int) error) error {
+// countFiles returns how many of the files one voter has, or a negative number if that voter can't build them. If too
+// many voters fail, n is negative too. No member joins or leaves while onMajority is running.
+func (vs *Voters) WithMajority(ctx context.Context, countFiles func(Health) int, onMajority func(n int) error) error {
 	for {
-		unlock, err := r.lock(ctx)
+		unlock, err := vs.lock(ctx)
 		if err != nil {
 			return err
 		}
-		r.mu.Lock()
-		asked := r.asked
-		r.mu.Unlock()
-		if n := r.view().majorityHas(has); n != 0 {
+		vs.mu.Lock()
+		asked := vs.asked
+		vs.mu.Unlock()
+		if n := vs.view().majorityHas(countFiles); n != 0 {
 			defer unlock()
-			return then(n)
+			return onMajority(n)
 		}
 		unlock()
-		r.hurry.Notify()
+		vs.hurry.Notify()
 		if !wait.For(ctx, asked) {
 			return ctx.Err()
 		}
@@ -63,7 +65,7 @@ func (r *Voters) WithMajority(ctx context.Context, has func(Health) int, then fu
 
 // majorityHas returns how many of the files a majority of the voters has, according to their latest reports. A
 // voter that will be removed or demoted counts as having no files, because it may leave at any time.
-func (v view) majorityHas(has func(Health) int) int {
+func (v view) majorityHas(countFiles func(Health) int) int {
 	var counts []int
 	for _, s := range v.servers {
 		if s.Suffrage != raft.Voter {
@@ -72,7 +74,7 @@ func (v view) majorityHas(has func(Health) int) int {
 		m, _ := v.list.Find(string(s.ID))
 		r, n := v.reports[s.ID], 0
 		if v.stays(s) && r.Fresh(v.now) && (m.Incarnation == 0 || m.Incarnation == r.Incarnation) {
-			n = has(r.Health)
+			n = countFiles(r.Health)
 		}
 		counts = append(counts, n)
 	}

@@ -26,22 +26,22 @@ type view struct {
 	features, newest raftfsm.FeatureLevel
 }
 
-func (r *Voters) view() view {
-	list, _ := r.Members()
-	servers := r.Raft.Servers()
-	state := r.View()
-	r.mu.Lock()
-	clocks := r.clocks
-	r.mu.Unlock()
+func (vs *Voters) view() view {
+	list, _ := vs.Members()
+	servers := vs.Raft.Servers()
+	state := vs.View()
+	vs.mu.Lock()
+	clocks := vs.clocks
+	vs.mu.Unlock()
 	return view{
-		self: r.ID, servers: servers, voters: Of(servers), list: list, reports: r.Reports(), now: time.Now(), steady: r.Steady,
-		clocks: clocks, features: state.Features, newest: r.Features,
+		self: vs.ID, servers: servers, voters: Of(servers), list: list, reports: vs.Reports(), now: time.Now(), steady: vs.Steady,
+		clocks: clocks, features: state.Features, newest: vs.Features,
 	}
 }
 
-// The method "only" returns a copy of the view in which all nodes outside the given set count as dead. In the original view, a
-// node that has just stopped still counts as alive for up to aliveTime.
-func (v view) only(running map[raft.ServerID]bool) view {
+// withAliveOnly returns a copy of the view in which all nodes outside the given set count as dead. In the original
+// view, a node that has just stopped still counts as alive for up to aliveTime.
+func (v view) withAliveOnly(running map[raft.ServerID]bool) view {
 	v.reports = maps.Clone(v.reports)
 	for id, report := range v.reports {
 		if !running[id] {

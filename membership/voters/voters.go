@@ -92,7 +92,7 @@ type Voters struct {
 	// changing is a lock that makes checking and applying a membership change atomic. It is a channel so that a context can
 	// cancel the wait.
 	changing chan struct{}
-	// unsettled is true if a change may still be committed, although its caller has given up. The lock r.changing guards it.
+	// unsettled is true if a change may still be committed, although its caller has given up. Voters.changing guards it.
 	unsettled bool
 
 	mu      sync.Mutex
@@ -115,33 +115,33 @@ func New(o Options) *Voters {
 
 // Lead does the work of the leader until ctx ends: it watches all nodes, changes Raft's configuration when
 // the member list requires it, raises the feature level, and removes dead nodes.
-func (r *Voters) Lead(ctx context.Context) {
-	r.mu.Lock()
-	clear(r.reports) // they are from an earlier term
-	r.mu.Unlock()
+func (vs *Voters) Lead(ctx context.Context) {
+	vs.mu.Lock()
+	clear(vs.reports) // they are from an earlier term
+	vs.mu.Unlock()
 	failed := func(err error, what string) bool {
 		if err == nil || ctx.Err() != nil {
 			return false
 		}
-		r.Log.Warn(what, "error", err)
+		vs.Log.Warn(what, "error", err)
 		return true
 	}
 	tick := time.Tick(askEvery)
 	begun, removeAfter := time.Now(), time.Time{}
 	for {
-		_, changed := r.Members()
-		running := r.Running(ctx)
-		r.setTime()
-		r.answersComplete()
-		failed(r.raiseFeatures(ctx, running), "the feature level could not be raised, retrying")
-		failed(r.reconcile(ctx, running), "Raft's configuration could not be changed, retrying")
-		if time.Now().After(removeAfter) && failed(r.removeDead(ctx, begun), "a dead node could not be removed") {
+		_, changed := vs.Members()
+		running := vs.Running(ctx)
+		vs.setTime()
+		vs.answersComplete()
+		failed(vs.raiseFeatures(ctx, running), "the feature level could not be raised, retrying")
+		failed(vs.reconcile(ctx, running), "Raft's configuration could not be changed, retrying")
+		if time.Now().After(removeAfter) && failed(vs.removeDead(ctx, begun), "a dead node could not be removed") {
 			removeAfter = time.Now().Add(deadRetry)
 		}
 		select {
 		case <-tick:
 		case <-changed:
-		case <-r.hurry:
+		case <-vs.hurry:
 			wait.Sleep(ctx, hurryPause)
 		case <-ctx.Done():
 			return
@@ -150,53 +150,53 @@ func (r *Voters) Lead(ctx context.Context) {
 }
 
 // answersComplete wakes the goroutines that are waiting for a round of health requests to finish.
-func (r *Voters) answersComplete() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	close(r.asked)
-	r.asked = make(chan struct{})
+func (vs *Voters) answersComplete() {
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	close(vs.asked)
+	vs.asked = make(chan struct{})
 }
 
 // lock blocks other membership changes until unlock is called.
-func (r *Voters) lock(ctx context.Context) (unlock func(), err error) {
+func (vs *Voters) lock(ctx context.Context) (unlock func(), err error) {
 	select {
-	case r.changing <- struct{}{}:
-		return func() { <-r.changing }, nil
+	case vs.changing <- struct{}{}:
+		return func() { <-vs.changing }, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 }
 
 // reconcile brings Raft's configuration one step closer to the member list, if a step is due.
-func (r *Voters) reconcile(ctx context.Context, running map[raft.ServerID]bool) error {
-	unlock, err := r.lock(ctx)
+func (vs *Voters) reconcile(ctx context.Context, running map[raft.ServerID]bool) error {
+	unlock, err := vs.lock(ctx)
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	v := r.view().only(running)
+	v := vs.view().withAliveOnly(running)
 	s, due := v.next()
 	if !due {
 		return nil
 	}
 	id := s.server.ID
-	if self, _ := v.find(r.ID); s.kind == stepTransfer && v.stays(self) {
-		r.Log.Warn("handing over leadership because of a fault of this node", "fault", s.why)
+	if self, _ := v.find(vs.ID); s.kind == stepTransfer && v.stays(self) {
+		vs.Log.Warn("handing over leadership because of a fault of this node", "fault", s.why)
 	} else {
-		r.Log.Info("changing Raft's configuration", "step", s.kind, "node", id, "reason", s.why)
+		vs.Log.Info("changing Raft's configuration", "step", s.kind, "node", id, "reason", s.why)
 	}
 	switch s.kind {
 	case stepRemove:
-		err = r.Raft.RemoveServer(ctx, id)
+		err = vs.Raft.RemoveServer(ctx, id)
 	case stepDemote:
-		err = r.Raft.DemoteVoter(ctx, id)
+		err = vs.Raft.DemoteVoter(ctx, id)
 	case stepPromote:
-		if h, err := r.ask(ctx, id); err != nil || h.Ends { // ask again: the last answer may be seconds old
+		if h, err := vs.ask(ctx, id); err != nil || h.Ends { // ask again: the last answer may be seconds old
 			return err
 		}
-		err = r.Raft.AddVoter(ctx, id, s.server.Address)
+		err = vs.Raft.AddVoter(ctx, id, s.server.Address)
 	case stepTransfer:
-		_, err = r.transfer(ctx, "")
+		_, err = vs.transfer(ctx, "")
 	}
 	if err != nil {
 		return fmt.Errorf("%v of node %s: %w", s.kind, id, err)
@@ -206,33 +206,33 @@ func (r *Voters) reconcile(ctx context.Context, running map[raft.ServerID]bool) 
 
 // removeDead removes the member that has been silent the longest, if Options.RemoveDead and the checks of Remove allow it. It
 // does nothing while a change of Raft's configuration is due, so it removes one member at a time.
-func (r *Voters) removeDead(ctx context.Context, begun time.Time) error {
-	if r.RemoveDead <= 0 {
+func (vs *Voters) removeDead(ctx context.Context, begun time.Time) error {
+	if vs.RemoveDead <= 0 {
 		return nil
 	}
-	v := r.view()
+	v := vs.view()
 	if _, due := v.next(); due {
 		return nil
 	}
 	id, silent := v.longestSilent(begun)
-	if silent < r.RemoveDead {
+	if silent < vs.RemoveDead {
 		return nil
 	}
-	r.Log.Warn("removing a dead node", "node", id, "silent", silent.Round(time.Second), "allowed", r.RemoveDead)
-	if err := r.remove(ctx, id); err != nil {
+	vs.Log.Warn("removing a dead node", "node", id, "silent", silent.Round(time.Second), "allowed", vs.RemoveDead)
+	if err := vs.remove(ctx, id); err != nil {
 		return fmt.Errorf("remove node %s: %w", id, err)
 	}
 	return nil
 }
 
 // transfer transfers leadership to the given voter, or to the best successor if the ID is "".
-func (r *Voters) transfer(ctx context.Context, to raft.ServerID) (raft.ServerID, error) {
-	target, err := r.view().successor(to)
+func (vs *Voters) transfer(ctx context.Context, to raft.ServerID) (raft.ServerID, error) {
+	target, err := vs.view().successor(to)
 	if err != nil {
 		return "", err
 	}
 	for try := 0; ; try++ {
-		err = r.Raft.TransferLeadership(ctx, target.ID, target.Address)
+		err = vs.Raft.TransferLeadership(ctx, target.ID, target.Address)
 		// Under load, a transfer fails if the target doesn't get the newest entries in time. Retrying helps: Raft
 		// accepts no writes during a transfer, so the target gets closer with each attempt.
 		if err == nil || errors.Is(err, raft.ErrNotLeader) || ctx.Err() != nil || try == transferRetries {
@@ -242,8 +242,8 @@ func (r *Voters) transfer(ctx context.Context, to raft.ServerID) (raft.ServerID,
 }
 
 // Reports returns the latest health report of each node.
-func (r *Voters) Reports() map[raft.ServerID]Report {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return maps.Clone(r.reports)
+func (vs *Voters) Reports() map[raft.ServerID]Report {
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	return maps.Clone(vs.reports)
 }

@@ -305,7 +305,7 @@ func (r *Replica) finishJob(ctx context.Context, job raftfsm.ActiveJob, built bu
 		// The majority may never come, for example if retention ends the job. So return from time to time.
 		waiting, cancel := context.WithTimeout(ctx, expiry.ChooseEvery)
 		defer cancel()
-		has := func(h voters.Health) int { return h.Made(job.Index, built.Sum()) }
+		has := func(h voters.Health) int { return h.CountJob(job.Index, built.Sum()) }
 		err := r.voters.WithMajority(waiting, has, func(n int) error {
 			if n < 0 {
 				cause = errMinority

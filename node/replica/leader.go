@@ -70,7 +70,7 @@ func (r *Replica) proposeSegments(ctx context.Context) {
 			}
 			continue
 		}
-		has := func(h voters.Health) int { return h.Has(segmentsHere) }
+		has := func(h voters.Health) int { return h.CountBuilt(segmentsHere) }
 		err := r.voters.WithMajority(ctx, has, func(n int) error {
 			result, err := r.raft.Commit(ctx, raftfsm.Encode(segments.Edit{Add: segmentsHere[:n]}))
 			return cmp.Or(err, result.Err) // perhaps an earlier leader has added them
