@@ -38,7 +38,8 @@ func (p *process) watch(ctx context.Context) error {
 	ready, wasReady := false, false
 	foreign, started := map[string]bool{}, time.Now()
 	for {
-		if err := p.refresh(); err != nil && !disk.IsShortage(err) { // if disk space or descriptors ran out, retry later
+		// If disk space or descriptors ran out, retry later.
+		if err := p.refresh(); err != nil && !disk.IsShortage(err) {
 			return err
 		}
 		if why := p.notReady(); (why == "") != ready {

@@ -121,9 +121,9 @@ func Torn(p *Placed) []Finding {
 	return f.list
 }
 
-// Reordered finds producers whose units are stored out of order, or that have two stored units with one number. It also finds
-// gaps: no unit has used a number, but a later unit of the same producer is stored. A conditional or limited unit may have used
-// its number without being stored.
+// Reordered finds producers whose units are stored out of order, or that have two stored units with one number. It also
+// finds gaps: no unit has used a number, but a later unit of the same producer is stored. A conditional or limited unit
+// may have used its number without being stored.
 func Reordered(p *Placed) []Finding {
 	f := findings{name: "nonmonotonic-producer"}
 	type number struct {

@@ -421,7 +421,8 @@ func (m *machine) crash(power bool) {
 	if p == nil {
 		return
 	}
-	reboot := power || p.log.Err() != nil // a node that was about to exit after a failed sync needs a reboot; see machine.handleExit
+	// A node that was about to exit after a failed sync needs a reboot; see machine.handleExit.
+	reboot := power || p.log.Err() != nil
 	p.drive.Off()
 	if reboot {
 		m.disk.Crash()

@@ -39,7 +39,8 @@ func (t *tenant) hostGuests(ctx context.Context) {
 	rng := t.c.rng("guests", t.id)
 	for id := guestIDs * (1 + t.id - tenants); ctx.Err() == nil; id++ {
 		g := &guest{
-			t: t, id: id, name: fmt.Sprint("guest", id), secret: fmt.Sprint("secret", id), expelled: make(chan struct{}),
+			t: t, id: id, name: fmt.Sprint("guest", id), secret: fmt.Sprint("secret", id),
+			expelled: make(chan struct{}),
 		}
 		if !t.c.insist("the token of "+g.name, g.admit) {
 			return
@@ -160,7 +161,7 @@ func (g *guest) read() {
 		return
 	}
 	if wait.For(ctx, g.expelled) && newest > g.lastSeq {
-		c.found("not-revoked", "%s has read message %d, but lost its token before message %d", g.name, newest, g.lastSeq+1)
+		c.found("not-revoked", "%s has read seq %d, but lost its token at seq %d", g.name, newest, g.lastSeq)
 	}
 	c.sawIf(newest > 0, "a reader lost its token")
 }

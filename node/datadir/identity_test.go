@@ -18,13 +18,14 @@ func TestDeletedIdentity(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer d.Close()
-	if err := errors.Join(os.Remove(filepath.Join(dir, identityFile)), d.Change(func(*membership.Identity) {})); err != nil {
+	keep := func(*membership.Identity) {}
+	if err := errors.Join(os.Remove(filepath.Join(dir, identityFile)), d.Change(keep)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := ReadIdentity(dir); err == nil {
 		t.Error("an emptied directory has an identity again")
 	}
-	if err := errors.Join(d.Files.MkdirAll(snapshotsDir), d.Change(func(*membership.Identity) {})); err != nil {
+	if err := errors.Join(d.Files.MkdirAll(snapshotsDir), d.Change(keep)); err != nil {
 		t.Fatal(err)
 	}
 	if id, err := ReadIdentity(dir); err != nil || id.Incarnation != d.Identity().Incarnation {

@@ -70,7 +70,8 @@ type State struct {
 	Stream []history.Message
 	// Window, if not 0, is how many of a producer's last outcomes are remembered.
 	Window uint64
-	// Reserve, if not nil, is called for each unit whose conditions are true. It returns false if a quota refuses the unit.
+	// Reserve, if not nil, is called for each unit whose conditions are true. It returns false if a quota refuses
+	// the unit.
 	Reserve func(history.Unit) bool
 
 	clock     Clock

@@ -11,8 +11,8 @@ import (
 	"chorale/raftfsm"
 )
 
-// quota is a tenant's quota for stored bytes. A tenant is named after the first level of its topics, and no other client
-// publishes to them.
+// quota is a tenant's quota for stored bytes. A tenant is named after the first level of its topics, and no other
+// client publishes to them.
 type quota struct {
 	limit, used uint64
 	added       uint64 // all bytes that were ever stored
@@ -47,8 +47,8 @@ func (t *Truth) reserve(u history.Unit) bool {
 	return true
 }
 
-// recount adopts the leader's count, and adds what was stored while the leader counted. It returns an error if the result
-// is less than what the tenant still has, because the tenant could then exceed its quota.
+// recount adopts the leader's count, and adds what was stored while the leader counted. It returns an error if the
+// result is less than what the tenant still has, because the tenant could then exceed its quota.
 func (t *Truth) recount(s *model.State, c raftfsm.Recount) error {
 	tenant := c.Usage.Scope.Token
 	q := t.quotas[tenant]
