@@ -65,7 +65,7 @@ func (g *guest) admit(ctx context.Context, e *replica.Replica) error {
 	subtree := []string{g.t.prefix + "**"}
 	rights := access.Rights{Publish: subtree, Subscribe: subtree}
 	token := &access.Token{Name: g.name, Hash: access.HashSecret(g.secret), Rights: rights}
-	if err := e.ChangeAccess(ctx, access.Change{By: g.t.by, Create: token}); !errors.Is(err, access.ErrInvalid) {
+	if err := e.AsLeader().ChangeAccess(ctx, access.Change{By: g.t.by, Create: token}); !errors.Is(err, access.ErrInvalid) {
 		return err
 	}
 	return nil
@@ -74,7 +74,7 @@ func (g *guest) admit(ctx context.Context, e *replica.Replica) error {
 // expel returns a call that is safe to repeat.
 func (g *guest) expel(change access.Change) leaderCall {
 	return func(ctx context.Context, e *replica.Replica) error {
-		if err := e.ChangeAccess(ctx, change); err != nil && !errors.Is(err, access.ErrNotFound) {
+		if err := e.AsLeader().ChangeAccess(ctx, change); err != nil && !errors.Is(err, access.ErrNotFound) {
 			return err
 		}
 		g.lastSeq = e.End()

@@ -99,8 +99,8 @@ func (o *operator) replace(ctx context.Context, m *machine) {
 	// Even a failed attempt may have been committed, so ask the current leader whether the node was removed.
 	gone := false
 	if !o.c.insist("removal of "+m.name, func(ctx context.Context, e *replica.Replica) error {
-		if _, err := e.Producer(ctx, message.ProducerID{1}); err != nil {
-			return err // e.Producer confirms the leadership; without that, the member list may be stale
+		if _, err := e.AsLeader().Producer(ctx, message.ProducerID{1}); err != nil {
+			return err // e.AsLeader().Producer confirms the leadership; without that, the member list may be stale
 		}
 		r, _ := e.Members().Find(m.name)
 		if gone = r.Removed; gone && has(e, m.name) {

@@ -37,7 +37,7 @@ func (c *cluster) retain(ctx context.Context) {
 
 func setRetention(r raftfsm.Retention) leaderCall {
 	return func(ctx context.Context, e *replica.Replica) error {
-		return e.SetRetention(ctx, raftfsm.SetRetention{Retention: r})
+		return e.AsLeader().SetRetention(ctx, raftfsm.SetRetention{Retention: r})
 	}
 }
 
@@ -54,7 +54,7 @@ func setRules(by access.Credential, filters []string, rules []retention.Rule) le
 		}
 	}
 	return func(ctx context.Context, e *replica.Replica) error {
-		return e.SetRules(ctx, raftfsm.SetRules{By: by, Rules: rules})
+		return e.AsLeader().SetRules(ctx, raftfsm.SetRules{By: by, Rules: rules})
 	}
 }
 

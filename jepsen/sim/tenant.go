@@ -91,17 +91,17 @@ func (c *cluster) runTenant(ctx context.Context, id int, clients *sync.WaitGroup
 func (t *tenant) setUp(ctx context.Context, e *replica.Replica) error {
 	name, subtree := strings.TrimSuffix(t.prefix, "/"), t.prefix+"**"
 	create := &access.Token{Name: name, Hash: access.HashSecret(t.secret), Rights: access.Rights{Admin: []string{subtree}}}
-	if err := e.ChangeAccess(ctx, access.Change{Create: create}); err != nil && !errors.Is(err, access.ErrInvalid) {
+	if err := e.AsLeader().ChangeAccess(ctx, access.Change{Create: create}); err != nil && !errors.Is(err, access.ErrInvalid) {
 		return err
 	}
 	p, _ := e.Policy()
 	t.by = p.BySecret(t.secret).Credential()
 	bytes := t.c.plan.quotas[t.id-tenants]
 	quota := &access.Limit{Scope: access.Scope{Token: name}, Quota: access.Quota{StoredBytes: bytes}}
-	if err := e.ChangeAccess(ctx, access.Change{Limit: quota}); err != nil {
+	if err := e.AsLeader().ChangeAccess(ctx, access.Change{Limit: quota}); err != nil {
 		return err
 	}
-	return e.SetRules(ctx, raftfsm.SetRules{Rules: []retention.Rule{{Filter: subtree, Age: int64(24 * time.Hour)}}})
+	return e.AsLeader().SetRules(ctx, raftfsm.SetRules{Rules: []retention.Rule{{Filter: subtree, Age: int64(24 * time.Hour)}}})
 }
 
 // neighbour returns the prefix of another tenant.

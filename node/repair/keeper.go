@@ -52,8 +52,8 @@ type Options struct {
 
 // Builds tells a Keeper which files this node is building itself.
 type Builds interface {
-	Makes(segments.FileMeta) bool
-	// Changed returns a channel that is closed when the result of Makes may have changed.
+	IsBuilding(segments.FileMeta) bool
+	// Changed returns a channel that is closed when the result of IsBuilding may have changed.
 	Changed() <-chan struct{}
 }
 
@@ -185,7 +185,7 @@ func (k *Keeper) FetchStatus() FetchStatus {
 			continue
 		}
 		s.AllBytes += f.Bytes
-		if f.Here || k.o.Builds.Makes(f.FileMeta) {
+		if f.Here || k.o.Builds.IsBuilding(f.FileMeta) {
 			continue
 		}
 		s.Missing++
@@ -205,7 +205,7 @@ func (k *Keeper) FetchStatus() FetchStatus {
 // from the object store.
 func (k *Keeper) Progressing() bool {
 	missing := slices.ContainsFunc(k.o.History.Files(), func(f segments.FileState) bool {
-		return !f.Here && !f.Stored && !k.o.Builds.Makes(f.FileMeta)
+		return !f.Here && !f.Stored && !k.o.Builds.IsBuilding(f.FileMeta)
 	})
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -468,8 +468,8 @@ func TestShallowChecks(t *testing.T) {
 // noBuilds is a node that isn't building files.
 type noBuilds struct{}
 
-func (noBuilds) Makes(segments.FileMeta) bool { return false }
-func (noBuilds) Changed() <-chan struct{}     { return nil }
+func (noBuilds) IsBuilding(segments.FileMeta) bool { return false }
+func (noBuilds) Changed() <-chan struct{}          { return nil }
 
 // total returns the size of these files.
 func total(files []segments.FileState) (bytes int64) {

@@ -65,7 +65,7 @@ func (k *Keeper) Repair(ctx context.Context) error {
 	for ctx.Err() == nil {
 		k.followPolicy()
 		changed, builds := k.o.History.Changed(), k.o.Builds.Changed()
-		missing := slices.DeleteFunc(k.o.History.Missing(), k.o.Builds.Makes)
+		missing := slices.DeleteFunc(k.o.History.Missing(), k.o.Builds.IsBuilding)
 		r.update(missing)
 		r.report()
 		for m, ok := r.next(missing); ok; m, ok = r.next(missing) {

@@ -26,17 +26,13 @@ const (
 	skipTime = time.Minute
 )
 
-// Leader is what Upload needs from the leader.
-type Leader struct {
-	// Settled returns the files that compaction has finished with.
-	Settled func(segments.Manifest) []segments.FileMeta
-	// Commit commits an edit and waits until it is applied.
-	Commit func(context.Context, segments.StoreEdit) error
-}
-
 // Upload runs on the leader until ctx ends. It copies settled files to the object store and records them in the manifest. It also
 // deletes retired objects when their delay has passed.
-func (k *Keeper) Upload(ctx context.Context, l Leader) {
+//
+// The function settled returns the files that compaction has finished with. For propose, see leader.Proposer.
+func (k *Keeper) Upload(
+	ctx context.Context, settled func(segments.Manifest) []segments.FileMeta, propose func(context.Context, any) error,
+) {
 	if k.o.Store.Client == nil {
 		return
 	}
@@ -45,21 +41,23 @@ func (k *Keeper) Upload(ctx context.Context, l Leader) {
 		maps.DeleteFunc(failed, func(_ segments.Hash, t time.Time) bool { return time.Since(t) > skipTime })
 		m := k.o.History.Manifest()
 		deleted, deleteErr := k.deleteRetired(ctx, m.Store) // first, because the store may be full
-		added, uploadErr := k.uploadAll(ctx, m.Store, k.toUpload(m, l, failed), failed)
+		added, uploadErr := k.uploadAll(ctx, m.Store, k.toUpload(m, settled(m), failed), failed)
 		err := cmp.Or(uploadErr, deleteErr)
 		if len(added)+len(deleted) == 0 && !slices.ContainsFunc(m.Store.Retired, func(r manifest.Retired) bool { return r.Since == 0 }) {
 			return false, err
 		}
 		_, uptime := k.o.Store.Clock()
-		refused := l.Commit(ctx, segments.StoreEdit{Version: m.Store.Version, Uptime: uptime, Add: added, Deleted: deleted})
+		refused := propose(ctx, segments.StoreEdit{Version: m.Store.Version, Uptime: uptime, Add: added, Deleted: deleted})
 		return refused == nil, cmp.Or(err, refused)
 	})
 }
 
 // toUpload returns the next files to upload. These files either have no object yet, or their object belongs to another cluster.
-func (k *Keeper) toUpload(m segments.Manifest, l Leader, failed map[segments.Hash]time.Time) []segments.FileMeta {
+func (k *Keeper) toUpload(
+	m segments.Manifest, settled []segments.FileMeta, failed map[segments.Hash]time.Time,
+) []segments.FileMeta {
 	due, cluster := map[segments.Hash]bool{}, k.o.Store.Cluster()
-	for _, f := range l.Settled(m) {
+	for _, f := range settled {
 		due[f.Hash] = true
 	}
 	var fresh, borrowed, again []segments.FileMeta

@@ -26,10 +26,8 @@ func TestUploadRepairsItsSource(t *testing.T) {
 		defer run(k)()
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 		defer cancel()
-		k.Upload(ctx, Leader{
-			Settled: func(m segments.Manifest) []segments.FileMeta { return m.Files },
-			Commit:  func(_ context.Context, e segments.StoreEdit) error { return w.log.InstallStore(e) },
-		})
+		settled := func(m segments.Manifest) []segments.FileMeta { return m.Files }
+		k.Upload(ctx, settled, func(_ context.Context, e any) error { return w.log.InstallStore(e.(segments.StoreEdit)) })
 		w.complete()
 		if err := client.Verify(t.Context(), w.log.Manifest().Store.Objects[m.Hash].Key, m); err != nil {
 			t.Error(err)

@@ -5,7 +5,6 @@ import (
 	"fmt"
 
 	"chorale/internal/access"
-	"chorale/internal/message"
 	"chorale/node/service/share"
 	"chorale/raftfsm"
 )
@@ -57,19 +56,6 @@ func (r *Replica) checkPublisher(by Publisher) error {
 	return nil
 }
 
-// ChangeAccess changes a token or a quota. A refusal is an error of package access. ChangeAccess returns ErrNotLeader if this
-// node isn't the leader.
-func (r *Replica) ChangeAccess(ctx context.Context, c access.Change) error {
-	if _, leads := r.raft.Leader(); !leads {
-		return ErrNotLeader
-	}
-	result, err := r.raft.Commit(ctx, raftfsm.Encode(c))
-	if err != nil {
-		return err
-	}
-	return result.Err
-}
-
 // Sync waits until this node has applied all messages that were acknowledged before the call, and the commands before them.
 // Errors wrap ErrUnavailable.
 func (r *Replica) Sync(ctx context.Context) error {
@@ -78,26 +64,4 @@ func (r *Replica) Sync(ctx context.Context) error {
 		return err
 	}
 	return r.awaitSeq(ctx, end)
-}
-
-// Audit appends a record to the audit log. It bypasses the limits on other messages, so that an operator can act when the disks
-// or the queues are full. It returns ErrNotLeader if this node isn't the leader.
-func (r *Replica) Audit(ctx context.Context, record []byte) error {
-	if _, leads := r.raft.Leader(); !leads {
-		return ErrNotLeader
-	}
-	var b message.Builder
-	b.Add(0, message.Entry{Topic: access.AuditTopic, Draft: message.Draft{Payload: record}})
-	batch := b.Encode(nil, message.ProducerID{})
-	if _, err := message.ParseBatch(batch); err != nil {
-		return fmt.Errorf("%w: audit record: %w", ErrInvalid, err)
-	}
-	result := make(chan error, 1)
-	r.raft.Submit(batch, func(_ []raftfsm.Outcome, err error) { result <- err })
-	select {
-	case err := <-result:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }

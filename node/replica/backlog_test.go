@@ -14,7 +14,7 @@ func TestBackPressureIsEven(t *testing.T) {
 	inBubble(t, 3, nil, func(c *cluster) {
 		leader, follower := c.leader(), c.follower()
 		pass(time.Second)
-		leader.replica.backlog.Store(backlog) // compaction is off, so the value stays
+		leader.replica.pressure.Backlog.Store(backlog) // compaction is off, so the value stays
 		pass(time.Second)
 		took := func(publish func([]byte) error) time.Duration {
 			start := time.Now()

@@ -176,7 +176,7 @@ func TestLeaderChecksExpiry(t *testing.T) {
 	inBubble(t, 1, nil, func(c *cluster) {
 		r := c.leader().replica
 		token := access.Token{Name: "a", Expires: r.Now().Add(time.Second).UnixNano(), Rights: access.Rights{Publish: []string{"a"}}}
-		if err := r.ChangeAccess(c.t.Context(), access.Change{Create: &token}); err != nil {
+		if err := r.AsLeader().ChangeAccess(c.t.Context(), access.Change{Create: &token}); err != nil {
 			t.Fatal(err)
 		}
 		p, _ := r.Policy()

@@ -38,6 +38,12 @@ const (
 	minTrailing, maxTrailing = 4 * maxAppendEntries, 16384
 )
 
+// The tests expect these limits of package compaction.
+const (
+	backlogPause = 10 * time.Millisecond
+	repairWait   = time.Minute
+)
+
 // cluster runs replicas in one synctest bubble, with disks and network in memory.
 type cluster struct {
 	t     *testing.T
@@ -361,7 +367,7 @@ func (n *testNode) Health(_ context.Context, id raft.ServerID, leader voters.Sen
 func (n *testNode) LeaderEnd(ctx context.Context, leader raft.ServerID) (uint64, error) {
 	for _, m := range n.c.machines() {
 		if m.id == leader && m.replica != nil {
-			return m.replica.LeaderEnd(ctx)
+			return m.replica.AsLeader().End(ctx)
 		}
 	}
 	return 0, fmt.Errorf("%w: %s is down", ErrUnavailable, leader)

@@ -12,6 +12,7 @@ import (
 
 	"chorale/compactor"
 	"chorale/internal/disk"
+	"chorale/node/compaction"
 	"chorale/node/leader/expiry"
 	"chorale/raftfsm"
 )
@@ -63,7 +64,7 @@ func (c *cluster) unsettled() string {
 			continue
 		}
 		m := n.replica.history.Manifest()
-		_, due := compactor.Choose(compactor.Ranges(m), n.replica.compaction())
+		_, due := compactor.Choose(compactor.Ranges(m), n.replica.limits.Current())
 		job, _ := n.replica.fsm.Job()
 		if missing := len(n.replica.history.Missing()); due || job.Index != 0 || missing > 0 {
 			return fmt.Sprintf("%s: due %v, job %d, %d missing", n.id, due, job.Index, missing)
@@ -190,16 +191,16 @@ func TestJobCanceled(t *testing.T) {
 		leader := c.leader()
 		c.traffic(leader, 2)
 		job := c.activeJob()
-		leader.replica.builds.setResult(buildResult{Job: job, Failed: errors.New("this is a test")})
+		leader.replica.builds.SetResult(compaction.Result{Job: job, Failed: errors.New("this is a test")})
 		c.until("the job is canceled", func() bool {
 			p, _ := leader.replica.fsm.Job()
 			return p.Index == 0
 		})
-		pass(cancelWait / 2)
+		pass(compaction.FailurePause / 2)
 		if p, _ := leader.replica.fsm.Job(); p.Index != 0 || leader.tiers()[1] > 0 {
 			t.Errorf("got job %d too early, %v ranges by tier", p.Index, leader.tiers())
 		}
-		pass(cancelWait)
+		pass(compaction.FailurePause)
 		c.settled()
 		c.sameEverywhere()
 	})
@@ -282,7 +283,7 @@ func TestBacklog(t *testing.T) {
 	inBubble(t, 1, behind, func(c *cluster) {
 		n := c.leader()
 		c.traffic(n, 2)
-		n.replica.builds.setResult(buildResult{Job: c.activeJob(), Failed: errors.New("this is a test")}) // no job for cancelWait
+		n.replica.builds.SetResult(compaction.Result{Job: c.activeJob(), Failed: errors.New("this is a test")}) // no job for compaction.FailurePause
 		var err error
 		for i := 0; err == nil && i < 1000; i++ {
 			err = n.fill(1000)
@@ -295,7 +296,7 @@ func TestBacklog(t *testing.T) {
 			t.Errorf("the status says that %d ranges wait, want 8", st.Backlog)
 		}
 		c.sameEverywhere()
-		pass(2 * cancelWait)
+		pass(2 * compaction.FailurePause)
 		n.mustPublish("a", "again")
 	})
 }
@@ -306,12 +307,12 @@ func TestJobExpires(t *testing.T) {
 		leader := c.leader()
 		c.traffic(leader, 2)
 		job := c.activeJob()
-		leader.replica.builds.setResult(buildResult{Job: job})
+		leader.replica.builds.SetResult(compaction.Result{Job: job})
 		c.retain(raftfsm.Retention{Age: 1})
 		c.until("the job is over", func() bool { now, _ := leader.replica.fsm.Job(); return now.Index != job })
 		c.retain(raftfsm.Retention{})
 		for _, n := range c.nodes {
-			if done, _ := n.replica.builds.newest(); n != leader && done.Job == job {
+			if done, _ := n.replica.builds.Newest(); n != leader && done.Job == job {
 				t.Fatalf("%s has finished the job, so the test proves nothing", n.id)
 			}
 		}
@@ -332,7 +333,7 @@ func TestJobFailsOnce(t *testing.T) {
 		if err := follower.files.Fault(`on sync "*.tmp" times 1 fail ENOSPC`); err != nil {
 			t.Fatal(err)
 		}
-		c.until("the job fails", func() bool { done, _ := follower.replica.builds.newest(); return done.Job == job && done.Failed != nil })
+		c.until("the job fails", func() bool { done, _ := follower.replica.builds.Newest(); return done.Job == job && done.Failed != nil })
 		c.settled()
 	})
 }

@@ -48,7 +48,7 @@ func TestFullDisks(t *testing.T) {
 			}
 		}
 		change := raftfsm.SetRetention{Retention: raftfsm.Retention{Bytes: 1}}
-		if err := c.leader().replica.SetRetention(context.Background(), change); err != nil {
+		if err := c.leader().replica.AsLeader().SetRetention(context.Background(), change); err != nil {
 			t.Errorf("retention on full disks: %v", err)
 		}
 		full.full(false)
@@ -117,7 +117,7 @@ func TestBarriersOnFullDisk(t *testing.T) {
 		n.full(true)
 		for range n.free.Load() / consensus.EntryPadding {
 			pass(100 * time.Millisecond)
-			if _, err := n.replica.LeaderEnd(context.Background()); err != nil {
+			if _, err := n.replica.AsLeader().End(context.Background()); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -139,7 +139,7 @@ func TestRestartOnFullDisk(t *testing.T) {
 		c.until("the node has uploaded files", func() bool {
 			m := n.replica.history.Manifest()
 			job, _ := n.replica.fsm.Job()
-			return job.Index == 0 && len(m.Store.Objects) == len(c.leader().replica.settled(m)) && len(n.folder()) == len(m.Files)
+			return job.Index == 0 && len(m.Store.Objects) == len(c.leader().replica.limits.Settled(m)) && len(n.folder()) == len(m.Files)
 		})
 		m := n.replica.history.Manifest()
 		n.commit = n.replica.fsm.View().Index

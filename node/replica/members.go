@@ -18,7 +18,7 @@ func (m member) Members() (members.List, <-chan struct{}) { return m.fsm.Members
 func (m member) View() raftfsm.View                       { return m.fsm.View() }
 
 func (m member) Ask(ctx context.Context, id raft.ServerID, leader raftfsm.Clock) (voters.Health, error) {
-	return m.env.Peers.Health(ctx, id, voters.SentClock{Clock: leader, Sender: m.settings.ID, Backlog: m.backlog.Load()})
+	return m.env.Peers.Health(ctx, id, voters.SentClock{Clock: leader, Sender: m.settings.ID, Backlog: m.pressure.Backlog.Load()})
 }
 
 // Voters returns the component that decides which nodes may vote.
@@ -43,14 +43,14 @@ func (r *Replica) ReportHealth(sent voters.SentClock) voters.Health {
 	h := r.Health()
 	if h.Leader != "" && sent.Sender == h.Leader {
 		r.clock.Follow(sent.Clock)
-		r.backlog.Store(sent.Backlog)
+		r.pressure.Backlog.Store(sent.Backlog)
 	}
 	return h
 }
 
 // Health returns what the leader needs to know about this node. Files that are being built don't count as missing.
 func (r *Replica) Health() voters.Health {
-	built, _ := r.builds.newest()
+	built, _ := r.builds.Newest()
 	h := voters.Health{
 		Incarnation: r.settings.Incarnation, Run: r.settings.Run, Undurable: r.history.Undurable(), Job: built.Job, JobSum: built.Sum(),
 		Features: r.settings.Features, Version: r.settings.Version, Wall: r.clock.Wall(), Disk: r.space.Status(),
@@ -61,7 +61,7 @@ func (r *Replica) Health() voters.Health {
 		h.Built = append(h.Built, f.Hash)
 	}
 	for _, m := range r.history.Missing() {
-		if !r.builds.Makes(m) {
+		if !r.builds.IsBuilding(m) {
 			h.MissingFiles++
 			h.MissingBytes += m.Bytes
 		}

@@ -59,7 +59,7 @@ func (c *cluster) evicted(nodes ...*testNode) {
 			m := n.replica.history.Manifest()
 			job, _ := n.replica.fsm.Job()
 			stored := len(m.Store.Objects)
-			return job.Index == 0 && stored > 0 && stored == len(n.replica.settled(m)) && len(n.folder()) == len(m.Files)-stored
+			return job.Index == 0 && stored > 0 && stored == len(n.replica.limits.Settled(m)) && len(n.folder()) == len(m.Files)-stored
 		})
 	}
 }
@@ -138,7 +138,7 @@ func TestJobWaitsForTheStore(t *testing.T) {
 				waiting, _ := n.replica.fsm.Job()
 				store.Set(faulty.None)
 				pass(repairWait / 2)
-				if got, _ := n.replica.builds.newest(); waiting.Index == 0 || got.Job < waiting.Index || got.Failed != nil {
+				if got, _ := n.replica.builds.Newest(); waiting.Index == 0 || got.Job < waiting.Index || got.Failed != nil {
 					t.Errorf("job %d was waiting; the last result is %+v", waiting.Index, got)
 				}
 			})

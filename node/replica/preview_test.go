@@ -25,7 +25,7 @@ func TestPreview(t *testing.T) {
 				pass(6 * time.Minute)
 				c.traffic(c.leader(), 2)
 				before, _ := c.leftEverywhere(policy.Filter)
-				d, err := c.leader().replica.Preview(context.Background(), policy)
+				d, err := c.leader().replica.AsLeader().Preview(context.Background(), policy)
 				if err != nil {
 					t.Fatal(err)
 				}

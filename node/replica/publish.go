@@ -50,7 +50,7 @@ func (r *Replica) Submit(ctx context.Context, by Publisher, batch []byte, done f
 	if done == nil {
 		return
 	}
-	r.awaitCompaction(ctx)
+	r.pressure.Wait(ctx)
 	switch leader, local := r.raft.AwaitLeader(ctx); {
 	case local:
 		r.propose(ctx, by, batch, largest, done)
@@ -141,11 +141,11 @@ func (r *Replica) propose(
 		done(nil, fmt.Errorf("%w: %w", ErrInvalid, newPayloadError(largest, limit)))
 		return
 	}
-	if err := r.checkDisks(len(batch)); err != nil {
+	if err := r.duties.CheckDisks(len(batch)); err != nil {
 		done(nil, err)
 		return
 	}
-	if err := r.checkBacklog(); err != nil {
+	if err := r.pressure.Check(); err != nil {
 		done(nil, err)
 		return
 	}

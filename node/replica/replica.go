@@ -6,18 +6,16 @@ package replica
 
 import (
 	"context"
-	"fmt"
-	"runtime"
 	"sync/atomic"
 	"time"
 
 	"chorale/internal/disk"
-	"chorale/internal/pace"
 	"chorale/internal/topic"
 	"chorale/membership/voters"
+	"chorale/node/compaction"
 	"chorale/node/consensus"
 	"chorale/node/consensus/raftlog"
-	"chorale/node/recovery"
+	"chorale/node/leader"
 	"chorale/node/repair"
 	"chorale/node/service/share"
 	"chorale/raftfsm"
@@ -64,7 +62,7 @@ type Peers interface {
 	repair.Peers
 	// Health returns the status of another node. If the caller is the leader, the call also carries the cluster's time.
 	Health(ctx context.Context, id raft.ServerID, leader voters.SentClock) (voters.Health, error)
-	// LeaderEnd calls Replica.LeaderEnd on the leader.
+	// LeaderEnd calls leader.Calls.End on the leader.
 	LeaderEnd(ctx context.Context, leader raft.ServerID) (uint64, error)
 }
 
@@ -81,18 +79,20 @@ type Replica struct {
 	voters  *voters.Voters
 	clock   *voters.Clock
 
-	watchdog  *raftlog.Watchdog
-	raft      *consensus.Node
-	queued    *semaphore.Weighted // bytes of submitted batches that have no result yet
-	share     share.Node
-	full      atomic.Pointer[error] // why this leader refuses batches; see watchDisks
-	backlog   atomic.Int64          // ranges that wait for compaction, as the leader counts them
-	failedJob atomic.Pointer[failedJob]
+	watchdog *raftlog.Watchdog
+	raft     *consensus.Node
+	queued   *semaphore.Weighted // bytes of submitted batches that have no result yet
+	share    share.Node
+	pressure compaction.Pressure
+	duties   *leader.Duties
+	calls    *leader.Calls
 
 	files      *repair.Keeper
 	cold       *cold.Client // nil without an object store
 	space      *disk.SpaceMonitor
-	builds     *builds
+	builds     *compaction.Builds
+	builder    *compaction.Builder
+	limits     *compaction.Limits
 	warmUp     *warmUp
 	emptied    emptiedCache
 	mismatches atomic.Int64
@@ -125,105 +125,12 @@ const (
 	maxMemtables = 8
 )
 
-// Open creates a replica and opens its data files. Call Run to start the replica.
-func Open(s Settings, env Environment) (*Replica, error) {
-	s = s.withDefaults()
-	if err := s.Compaction.Validate(); err != nil {
-		return nil, fmt.Errorf("compaction: %w", err)
-	}
-	if env.Wall == nil {
-		env.Wall = time.Now
-	}
-	r := &Replica{
-		settings: s,
-		env:      env,
-		log:      env.Log,
-		topics:   topic.NewTable(),
-		tip:      tip.New(s.TipBytes),
-		clock:    voters.NewClock(env.Wall, env.Log.Named("clock")),
-		watchdog: raftlog.NewWatchdog(),
-		queued:   semaphore.NewWeighted(s.QueueBytes),
-		builds:   newBuilds(),
-	}
-	r.replayed, r.setReplayed = context.WithCancel(context.Background())
-	r.caughtUp, r.setCaughtUp = context.WithCancel(context.Background())
-	r.mayFree, r.setMayFree = context.WithCancel(r.caughtUp)
-	r.life, r.stop = context.WithCancelCause(context.Background())
-	if err := r.openFiles(); err != nil {
-		return nil, err
-	}
-	fsm := raftfsm.New(raftfsm.Options{
-		Topics: r.topics, Tip: r.tip, History: r.history, Halt: r.Fail, Mismatch: r.mismatch, Features: s.Features,
-		Forgot: r.emptied.clear, OutcomeWindow: s.OutcomeWindow, Published: r.share.Note,
-	})
-	r.fsm = &stateMachine{FSM: fsm, restored: func() { r.warmUp.tipEmptied() }}
-	r.raft = consensus.New(consensus.Options{
-		ID:            s.ID,
-		Config:        s.Raft,
-		Logs:          env.Logs,
-		Stable:        env.Stable,
-		Snapshots:     env.Snapshots,
-		Transport:     env.Transport,
-		State:         r.fsm,
-		StateBytes:    func() int64 { return r.history.Stats().MemoryBytes },
-		SnapshotBytes: s.SnapshotBytes,
-		Space:         r.space.Status,
-		Now:           r.clock.Now,
-		Committed:     env.Committed,
-		CommitIndex:   env.CommitIndex,
-		Unique:        env.Unique,
-		Stopping:      r.life.Done(),
-		Fail:          r.Fail,
-		Watchdog:      r.watchdog,
-		Log:           r.log,
-	})
-	r.warmUp = newWarmUp(recovery.Source{History: r.history, Tip: r.tip, Topics: r.topics}, r.raft.Pause, r.caughtUp.Done(), r.log.Named("tip"))
-	r.voters = voters.New(voters.Options{
-		Node: member{r}, Raft: r.raft, ID: s.ID, Incarnation: s.Incarnation, Run: s.Run, Features: s.Features,
-		Clock: r.clock, Steady: s.Steady, RemoveDead: s.RemoveDead, Log: r.log.Named("members"),
-	})
-	return r, nil
-}
-
-func (r *Replica) openFiles() (err error) {
-	s, watched := r.settings, r.watchdog.Files(r.env.Files)
-	var remote segments.Cold
-	if r.env.Objects != nil {
-		if r.cold, err = cold.New(r.env.Objects, watched, s.ObjectCacheBytes); err != nil {
-			return err
-		}
-		remote = r.cold
-	}
-	r.history, err = segments.Open(segments.Options{
-		Go: func(f func()) { go f() }, Pace: pace.New, AfterFunc: time.AfterFunc, Processors: r.idleProcessors,
-		WindowBytes: max(segments.DefaultWindowBytes, windowBytesPerProcessor*int64(runtime.GOMAXPROCS(0))),
-		FS:          watched, Dir: Dir, Topics: r.topics, Cold: remote, MaxSealed: maxSealed, Replayed: r.replayed.Done(),
-		Builders: s.Builders,
-		Warn: func(err error) {
-			r.log.Error("a data file is missing or damaged: fetching it from another node", "error", err)
-		},
-	})
-	if err != nil {
-		return fmt.Errorf("open the data files: %w", err)
-	}
-	r.space = disk.NewSpaceMonitor(r.env.Space, r.history.Unwritten, s.DiskReserve, r.log)
-	r.files, err = repair.New(repair.Options{
-		History: r.history, Builds: r.builds, Peers: r.env.Peers, FetchRate: s.FetchRate,
-		Current: func() bool { return r.raft.AppliedAll() },
-		Root:    watched, Dir: Dir, Log: r.log, ScrubEvery: s.ScrubEvery, ScrubRate: s.ScrubRate, CaughtUp: r.caughtUp.Done(),
-		MayFree: r.mayFree.Done(), Store: r.storeOptions(),
-	})
-	return err
-}
+// AsLeader returns the calls that only the leader can answer.
+func (r *Replica) AsLeader() *leader.Calls { return r.calls }
 
 // Fail stops the replica at once, without handing over leadership. Call it when something that the replica
 // depends on has failed. Run returns the first error.
 func (r *Replica) Fail(err error) { r.stop(err) }
-
-func (r *Replica) mismatch(err error) {
-	r.mismatches.Add(1)
-	r.log.Error("a file built here differs from the cluster's: fetching the right one", "error", err)
-}
 
 // Bootstrap writes the first configuration of a new cluster; see consensus.Node.Bootstrap.
 func (r *Replica) Bootstrap(c raft.Configuration) error { return r.raft.Bootstrap(c) }

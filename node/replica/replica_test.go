@@ -335,13 +335,13 @@ func TestProducer(t *testing.T) {
 		if _, err := follower.publish(batchOf(producer, 1, "a", "x", "y")); err != nil {
 			t.Fatal(err)
 		}
-		if last, err := leader.replica.Producer(context.Background(), producer); last.Last != 2 || err != nil {
+		if last, err := leader.replica.AsLeader().Producer(context.Background(), producer); last.Last != 2 || err != nil {
 			t.Errorf("%d, %v", last, err)
 		}
-		if last, err := leader.replica.Producer(context.Background(), message.ProducerID{8}); last.Last != 0 || err != nil {
+		if last, err := leader.replica.AsLeader().Producer(context.Background(), message.ProducerID{8}); last.Last != 0 || err != nil {
 			t.Errorf("unknown: %d, %v", last, err)
 		}
-		if _, err := follower.replica.Producer(context.Background(), producer); !errors.Is(err, ErrNotLeader) {
+		if _, err := follower.replica.AsLeader().Producer(context.Background(), producer); !errors.Is(err, ErrNotLeader) {
 			t.Errorf("on a follower: got %v", err)
 		}
 		if _, err := follower.publishLocal(batchOf(producer, 3, "a", "z")); !errors.Is(err, ErrNotLeader) {

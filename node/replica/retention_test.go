@@ -17,7 +17,7 @@ import (
 // retain sets the retention on the leader.
 func (c *cluster) retain(r raftfsm.Retention) {
 	c.t.Helper()
-	if err := c.leader().replica.SetRetention(context.Background(), raftfsm.SetRetention{Retention: r}); err != nil {
+	if err := c.leader().replica.AsLeader().SetRetention(context.Background(), raftfsm.SetRetention{Retention: r}); err != nil {
 		c.t.Fatal(err)
 	}
 }
@@ -144,7 +144,7 @@ func TestRetentionByAge(t *testing.T) {
 		if oldest == 1 || oldest != c.leader().replica.Files()[0].First {
 			t.Errorf("got oldest %d", oldest)
 		}
-		k, err := c.leader().replica.Retention(context.Background())
+		k, err := c.leader().replica.AsLeader().Retention(context.Background())
 		if want := (raftfsm.Retention{Age: int64(10 * time.Minute)}); err != nil || k.Retention != want || k.Oldest != oldest || k.OldestTime == 0 || k.Bytes == 0 {
 			t.Errorf("%+v: %v", k, err)
 		}
@@ -234,14 +234,14 @@ func TestRetentionNeedsLeader(t *testing.T) {
 	inBubble(t, 3, nil, func(c *cluster) {
 		follower := c.follower().replica
 		change := raftfsm.SetRetention{Retention: raftfsm.Retention{Age: 1}}
-		if err := follower.SetRetention(context.Background(), change); !errors.Is(err, ErrNotLeader) {
+		if err := follower.AsLeader().SetRetention(context.Background(), change); !errors.Is(err, ErrNotLeader) {
 			t.Errorf("set on a follower: %v", err)
 		}
-		if _, err := follower.Retention(context.Background()); !errors.Is(err, ErrNotLeader) {
+		if _, err := follower.AsLeader().Retention(context.Background()); !errors.Is(err, ErrNotLeader) {
 			t.Errorf("asked of a follower: %v", err)
 		}
 		negative := raftfsm.SetRetention{Retention: raftfsm.Retention{Age: -1}}
-		if err := c.leader().replica.SetRetention(context.Background(), negative); !errors.Is(err, ErrInvalid) {
+		if err := c.leader().replica.AsLeader().SetRetention(context.Background(), negative); !errors.Is(err, ErrInvalid) {
 			t.Errorf("a negative age: %v", err)
 		}
 	})

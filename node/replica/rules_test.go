@@ -18,7 +18,7 @@ import (
 // rule sets or removes rules of subtrees.
 func (c *cluster) rule(rules ...retention.Rule) {
 	c.t.Helper()
-	if err := c.leader().replica.SetRules(context.Background(), raftfsm.SetRules{Rules: rules}); err != nil {
+	if err := c.leader().replica.AsLeader().SetRules(context.Background(), raftfsm.SetRules{Rules: rules}); err != nil {
 		c.t.Fatal(err)
 	}
 }
@@ -159,7 +159,7 @@ func TestRuleKeepLast(t *testing.T) {
 		c.traffic(c.leader(), 12)
 		all, allBytes := c.leftEverywhere("part0/**")
 		size := c.leader().replica.history.Stats().Bytes
-		preview, err := c.leader().replica.Preview(context.Background(), rules[0])
+		preview, err := c.leader().replica.AsLeader().Preview(context.Background(), rules[0])
 		c.rule(rules...)
 		pass(time.Minute)
 		got, bytes := c.leftEverywhere("part0/**")
@@ -198,19 +198,19 @@ func TestRulesRefused(t *testing.T) {
 		leader, ctx := c.leader().replica, context.Background()
 		a := []retention.Rule{{Filter: "a", Age: 1}}
 		c.rule(a...)
-		if err := leader.SetRules(ctx, raftfsm.SetRules{Rules: a}); err != nil {
+		if err := leader.AsLeader().SetRules(ctx, raftfsm.SetRules{Rules: a}); err != nil {
 			t.Errorf("a retry of the last change: got %v", err)
 		}
 		canceled, cancel := context.WithCancel(ctx)
 		cancel()
-		err := leader.SetRules(canceled, raftfsm.SetRules{Rules: []retention.Rule{{Filter: "late", Age: 1}}})
+		err := leader.AsLeader().SetRules(canceled, raftfsm.SetRules{Rules: []retention.Rule{{Filter: "late", Age: 1}}})
 		if c.rule(a...); err == nil || len(leader.Subtrees().Rules) != 1 {
 			t.Errorf("a canceled change: got %v and the rules %v", err, leader.Subtrees().Rules)
 		}
-		if err := leader.SetRules(ctx, raftfsm.SetRules{Rules: []retention.Rule{{Filter: "**", Age: 1}}}); !errors.Is(err, ErrInvalid) {
+		if err := leader.AsLeader().SetRules(ctx, raftfsm.SetRules{Rules: []retention.Rule{{Filter: "**", Age: 1}}}); !errors.Is(err, ErrInvalid) {
 			t.Error(err)
 		}
-		if err := c.follower().replica.SetRules(ctx, raftfsm.SetRules{Rules: a}); !errors.Is(err, ErrNotLeader) {
+		if err := c.follower().replica.AsLeader().SetRules(ctx, raftfsm.SetRules{Rules: a}); !errors.Is(err, ErrNotLeader) {
 			t.Error(err)
 		}
 	})

@@ -37,9 +37,14 @@ func (r *Replica) Run(ctx context.Context) error {
 	}
 	defer context.AfterFunc(ctx, func() { r.stop(nil) })()
 	var tasks sync.WaitGroup
-	tasks.Go(func() { r.raft.Run(r.life, consensus.Term{TakeOver: r.takeOver, Lead: r.lead}) })
+	takeOver := func(ctx context.Context) bool {
+		r.setReplayed()
+		r.setCaughtUp()
+		return r.duties.TakeOver(ctx)
+	}
+	tasks.Go(func() { r.raft.Run(r.life, consensus.Term{TakeOver: takeOver, Lead: r.duties.Run}) })
 	for _, task := range []func(context.Context) error{
-		r.watchdog.Run, r.voters.Watch, r.catchUp, r.space.Run, r.history.Build, r.compact, r.warmUp.run, r.sortTopics,
+		r.watchdog.Run, r.voters.Watch, r.catchUp, r.space.Run, r.history.Build, r.builder.Run, r.warmUp.run, r.sortTopics,
 		r.files.Repair, r.files.Scrub, r.files.Watch, r.files.Evict, r.files.Audit,
 	} {
 		tasks.Go(func() {

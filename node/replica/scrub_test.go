@@ -256,7 +256,7 @@ func TestLostEverywhere(t *testing.T) {
 		if got := n.tiers()[0]; got > 2 {
 			t.Errorf("%d ranges were never merged", got)
 		}
-		d, err := n.replica.Preview(c.t.Context(), retention.Rule{Filter: "**", Bytes: 1})
+		d, err := n.replica.AsLeader().Preview(c.t.Context(), retention.Rule{Filter: "**", Bytes: 1})
 		if err != nil || d.Before <= lost.Last || d.Messages.High < lost.Last {
 			t.Errorf("preview: %+v, %v", d, err)
 		}

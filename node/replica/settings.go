@@ -2,6 +2,7 @@ package replica
 
 import (
 	"cmp"
+	"crypto/rand"
 	"runtime"
 	"time"
 
@@ -119,4 +120,19 @@ func (s Settings) withDefaults() Settings {
 		s.Raft = consensus.DefaultConfig()
 	}
 	return s
+}
+
+// genesis returns the first command of a new cluster.
+func (s Settings) genesis() raftfsm.Genesis {
+	g := raftfsm.Genesis{Settings: raftfsm.Settings{
+		SegmentBytes: s.SegmentBytes,
+		PayloadLimit: int64(s.PayloadLimit),
+		TopicLimit:   raftfsm.DefaultTopicLimit,
+	}}
+	if s.Cluster != nil {
+		g.Cluster = s.Cluster()
+	} else {
+		rand.Read(g.Cluster[:])
+	}
+	return g
 }

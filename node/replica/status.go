@@ -131,7 +131,7 @@ func (r *Replica) Status() Status {
 		Disk: r.space.Status(), Store: r.files.StoreStatus(),
 	}
 	s.ClockAhead, s.ClockWrong = r.clock.Status()
-	s.Backlog, s.BacklogBytes = r.Backlog()
+	s.Backlog, s.BacklogBytes = r.limits.Backlog()
 	job, _ := r.fsm.Job()
 	s.Job = job.Index
 	if r.raft.Started() {
@@ -323,3 +323,7 @@ func replayProgress(applied, commit uint64) string {
 	}
 	return fmt.Sprintf("catching up: %d %% of the log, applied index %d, committed %d", 100*applied/commit, applied, commit)
 }
+
+// ClusterSettings returns the settings of the cluster, as far as this node knows. They are zero before the
+// cluster is bootstrapped.
+func (r *Replica) ClusterSettings() raftfsm.Settings { return r.fsm.Settings() }

@@ -253,21 +253,12 @@ func (r *Replica) clusterEnd(ctx context.Context) (end uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, endWait)
 	defer cancel()
 	if local {
-		return r.LeaderEnd(ctx)
+		return r.calls.End(ctx)
 	}
 	if end, err = r.env.Peers.LeaderEnd(ctx, leader); err != nil {
 		return 0, fmt.Errorf("%w: the leader did not say where the stream ends: %w", ErrUnavailable, err)
 	}
 	return end, nil
-}
-
-// LeaderEnd returns the end of the stream, which covers everything that was acknowledged before the call. It
-// returns ErrNotLeader if this node isn't the leader.
-func (r *Replica) LeaderEnd(ctx context.Context) (uint64, error) {
-	if err := r.raft.ConfirmLeader(ctx); err != nil {
-		return 0, err
-	}
-	return r.End(), nil
 }
 
 // Wait blocks until Next has something to return. It lets a subscriber wait without holding a buffer. Messages that don't

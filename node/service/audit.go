@@ -156,5 +156,5 @@ func (s *Session) audit(ctx context.Context, q *api.AuditRequest) (*api.AuditRes
 	if len(q.Record) > message.MaxPayloadBytes {
 		return nil, fmt.Errorf("%w: the audit record is too large: %d bytes", replica.ErrInvalid, len(q.Record))
 	}
-	return &api.AuditResponse{}, s.replica.Audit(ctx, q.Record)
+	return &api.AuditResponse{}, s.replica.AsLeader().Audit(ctx, q.Record)
 }

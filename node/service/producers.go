@@ -18,7 +18,7 @@ func (s *Session) getProducer(ctx context.Context, q *api.GetProducerRequest) (*
 	if err != nil {
 		return nil, err
 	}
-	p, err := s.replica.Producer(ctx, id)
+	p, err := s.replica.AsLeader().Producer(ctx, id)
 	if err != nil {
 		return nil, err
 	}
@@ -44,7 +44,7 @@ func (s *Session) openProducer(ctx context.Context, q *api.OpenProducerRequest) 
 	if err := s.meter.Admit(ctx, costs); err != nil {
 		return nil, err
 	}
-	last, err := s.replica.OpenProducer(ctx, id, s.policy().Team(s.token).ID, q.Instance)
+	last, err := s.replica.AsLeader().OpenProducer(ctx, id, s.policy().Team(s.token).ID, q.Instance)
 	if errors.Is(err, raftfsm.ErrFenced) {
 		return nil, errFenced
 	} else if err != nil {

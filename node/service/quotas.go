@@ -35,7 +35,7 @@ func (s *Session) setQuota(ctx context.Context, q *api.Quota) (*api.SetQuotaResp
 }
 
 func (s *Session) listQuotas(ctx context.Context, _ *api.ListQuotasRequest) (*api.ListQuotasResponse, error) {
-	if _, err := s.replica.LeaderEnd(ctx); err != nil {
+	if _, err := s.replica.AsLeader().End(ctx); err != nil {
 		return nil, err
 	}
 	return &api.ListQuotasResponse{Quotas: s.quotas(s.token)}, nil

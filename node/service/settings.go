@@ -26,7 +26,7 @@ func (s *Session) changeSettings(ctx context.Context, q *api.ChangeSettingsReque
 	if n := change.SegmentBytes; n > 0 && n < raftfsm.MinSegmentBytes {
 		return nil, fmt.Errorf("%w: segment size of %s: it must be at least %s", replica.ErrInvalid, message.Size(n), message.Size(raftfsm.MinSegmentBytes))
 	}
-	settings, err := s.replica.ChangeSettings(ctx, change)
+	settings, err := s.replica.AsLeader().ChangeSettings(ctx, change)
 	if err != nil {
 		return nil, err
 	}
@@ -42,7 +42,7 @@ func clusterSettings(s raftfsm.Settings) *api.ClusterSettings {
 }
 
 func (s *Session) getRetention(ctx context.Context, q *api.GetRetentionRequest) (*api.GetRetentionResponse, error) {
-	k, err := s.replica.Retention(ctx)
+	k, err := s.replica.AsLeader().Retention(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -98,7 +98,7 @@ func (s *Session) previewRetention(ctx context.Context, q *api.PreviewRetentionR
 // preview returns what a rule would delete. Previewing a KeepLast rule reads messages, so the caller's read quotas apply to it.
 func (s *Session) preview(ctx context.Context, rule retention.Rule) (expiry.Deletion, error) {
 	if rule.KeepLast == 0 {
-		return s.replica.Preview(ctx, rule)
+		return s.replica.AsLeader().Preview(ctx, rule)
 	}
 	allowed, err := s.admitRead(ctx, []string{rule.Filter})
 	if err != nil {
@@ -115,7 +115,7 @@ func (s *Session) preview(ctx context.Context, rule retention.Rule) (expiry.Dele
 		return expiry.Deletion{}, err
 	}
 	defer free()
-	d, err := s.replica.Preview(ctx, rule)
+	d, err := s.replica.AsLeader().Preview(ctx, rule)
 	done(d.Examined)
 	return d, err
 }
@@ -128,13 +128,13 @@ func (s *Session) setRetention(ctx context.Context, q *api.SetRetentionRequest) 
 	id := s.changeID(q.ChangeId)
 	if rule.Filter != retention.WholeStream { // the state machine checks the filter and the caller's rights
 		change := raftfsm.SetRules{ID: id, By: s.token.Credential(), Rules: []retention.Rule{rule}}
-		return &api.SetRetentionResponse{}, s.replica.SetRules(ctx, change)
+		return &api.SetRetentionResponse{}, s.replica.AsLeader().SetRules(ctx, change)
 	}
 	if err := s.token.CheckAdmin(retention.WholeStream); err != nil {
 		return nil, err
 	}
 	change := raftfsm.SetRetention{ID: id, Retention: raftfsm.Retention{Age: rule.Age, Bytes: rule.Bytes}}
-	return &api.SetRetentionResponse{}, s.replica.SetRetention(ctx, change)
+	return &api.SetRetentionResponse{}, s.replica.AsLeader().SetRetention(ctx, change)
 }
 
 // changeID returns the ID under which the cluster remembers one of the caller's changes, or zero if the request has none.

@@ -62,7 +62,7 @@ func (s *Session) listTopics(ctx context.Context, q *api.ListTopicsRequest, send
 }
 
 func (s *Session) getEnd(ctx context.Context, _ *api.GetEndRequest) (*api.GetEndResponse, error) {
-	end, err := s.replica.LeaderEnd(ctx)
+	end, err := s.replica.AsLeader().End(ctx)
 	if err != nil {
 		return nil, err
 	}

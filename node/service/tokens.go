@@ -25,7 +25,7 @@ func newSecret() (secret, hash string) {
 
 func (s *Session) changeAccess(ctx context.Context, c access.Change) error {
 	c.By = s.token.Credential()
-	return s.replica.ChangeAccess(ctx, c)
+	return s.replica.AsLeader().ChangeAccess(ctx, c)
 }
 
 func (s *Session) createToken(ctx context.Context, q *api.CreateTokenRequest) (*api.TokenSecret, error) {
@@ -60,7 +60,7 @@ func (s *Session) revokeToken(ctx context.Context, q *api.TokenName) (*api.Revok
 }
 
 func (s *Session) listTokens(ctx context.Context, _ *api.ListTokensRequest) (*api.ListTokensResponse, error) {
-	if _, err := s.replica.LeaderEnd(ctx); err != nil {
+	if _, err := s.replica.AsLeader().End(ctx); err != nil {
 		return nil, err
 	}
 	p, out := s.policy(), new(api.ListTokensResponse)

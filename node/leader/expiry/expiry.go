@@ -32,8 +32,8 @@ type Options struct {
 	Topics  *topic.Table
 	// Source provides the messages that RunTeams and Preview count for KeepLast rules.
 	Source recovery.Source
-	// Command commits a command and returns its result.
-	Command func(context.Context, []byte) (raftfsm.Result, error)
+	// Propose commits a command; see leader.Proposer.
+	Propose func(ctx context.Context, command any) error
 	// Uptime returns how long the cluster has run, in ns.
 	Uptime func() int64
 	// ForgetEvery is how often the leader looks for topics without messages; see Expirer.forgetTopics.
@@ -121,8 +121,8 @@ func (e *Expirer) storeUptime(ctx context.Context, now int64) {
 
 // put commits a command, and reports whether the state machine accepted it.
 func (e *Expirer) put(ctx context.Context, command any) bool {
-	result, err := e.Command(ctx, raftfsm.Encode(command))
-	if err = cmp.Or(err, result.Err); err != nil {
+	err := e.Propose(ctx, command)
+	if err != nil {
 		e.Log.Debug("a command was not accepted", "command", fmt.Sprintf("%T", command), "error", err)
 	}
 	return err == nil

@@ -40,7 +40,7 @@ func newLeader(t *testing.T) *leader {
 	l.Options = Options{
 		State: state, History: h, Topics: topics, Log: hclog.NewNullLogger(), ForgetEvery: time.Hour,
 		Source:  recovery.Source{History: h, Tip: recent, Topics: topics, TrimPoints: state.AllTrimPoints},
-		Command: func(_ context.Context, entry []byte) (raftfsm.Result, error) { return l.apply(entry), nil },
+		Propose: func(_ context.Context, command any) error { return l.apply(raftfsm.Encode(command)).Err },
 		Uptime:  func() int64 { return int64(time.Since(start)) },
 	}
 	l.must(raftfsm.Genesis{Cluster: raftfsm.ClusterID{1}, Settings: raftfsm.Settings{SegmentBytes: 1 << 20, PayloadLimit: 1 << 20}})

@@ -1,0 +1,126 @@
+package compaction
+
+import (
+	"sync/atomic"
+	"time"
+
+	"chorale/compactor"
+	"chorale/internal/disk"
+	"chorale/node/repair"
+	"chorale/raftfsm"
+	"chorale/segments"
+)
+
+// Ranges must be small compared with these limits. Each constant says how many ranges must fit into its limit.
+const (
+	// Retention can't delete a part of a range.
+	rangesPerRetention = 8
+	// A range moves to the object store only when compaction has finished with it.
+	rangesPerLocalHistory = 2
+	// A merge keeps its inputs until all of its stores are written.
+	rangesPerFreeSpace = 2
+)
+
+// Limits adapts the settings of compaction to retention, the disk and the object store. Set all exported fields before
+// the first call. It is safe for concurrent use.
+type Limits struct {
+	// Enabled is false if this node proposes no jobs when it leads.
+	Enabled      bool
+	Settings     compactor.Settings
+	LocalHistory repair.LocalHistory
+
+	State   *raftfsm.FSM
+	History *segments.History
+	Space   *disk.SpaceMonitor
+	// Now returns the cluster's time.
+	Now func() time.Time
+
+	failedJob atomic.Pointer[failedJob]
+}
+
+// Current returns the settings of compaction, adapted to the limits of retention and of the disks.
+func (l *Limits) Current() compactor.Settings {
+	m := l.History.Manifest()
+	limits := l.State.View().Retention
+	s := l.Settings.Within(limits.Bytes, limits.Age, rangesPerRetention)
+	if local := l.LocalHistory.Size(m, l.Now().UnixNano()); local > 0 {
+		least := l.smallestMerge()
+		if l.LocalHistory.Age > 0 { // an age says nothing about how much room the disk has
+			least = l.firstMerge()
+		}
+		s = s.Within(max(local/rangesPerLocalHistory, least), 0, 1)
+	}
+	if space := l.Space.Status(); space.Total > 0 {
+		// The space that the active job has taken will be free again. If it didn't count, the job's own inputs could look too
+		// large for a merge, and would be uploaded.
+		job, _ := l.State.Job()
+		s = s.Within(max(space.Free-space.Reserve+inputBytes(m, job.Job), 1), 0, rangesPerFreeSpace)
+	}
+	return s
+}
+
+// firstMerge returns at most how large a merge of segments is. Neither the age of the local history nor a failed
+// job prevents such a merge. Otherwise the history would stay in many small files.
+func (l *Limits) firstMerge() int64 {
+	return int64(l.Settings.FanOut) * l.State.Settings().SegmentBytes
+}
+
+// smallestMerge returns the size of a merge that even the smallest local history allows. An uploaded file is never
+// merged again, so without it each reader of the object store would have to open every segment.
+func (l *Limits) smallestMerge() int64 {
+	const segments = 8
+	return int64(min(l.Settings.FanOut, segments)) * l.State.Settings().SegmentBytes
+}
+
+// ForNextJob is like Current, but also considers a failed job. That limit is temporary, so it doesn't decide on uploads.
+func (l *Limits) ForNextJob() compactor.Settings {
+	s := l.Current()
+	if failed := l.failedJob.Load(); failed != nil && time.Since(failed.at) < failedJobMemory {
+		s = s.Within(max(failed.bytes/2, l.firstMerge()), 0, 1)
+	}
+	return s
+}
+
+// failedJob describes the last job that the leader had to cancel. The other nodes may have too little space for a job of that
+// size. So for failedJobMemory, the leader proposes only smaller ones. Otherwise that job would keep all others from running.
+type failedJob struct {
+	bytes int64
+	at    time.Time
+}
+
+const failedJobMemory = time.Hour
+
+// NoteFailed records that the leader has to cancel a job; see ForNextJob.
+func (l *Limits) NoteFailed(job segments.Job) {
+	l.failedJob.Store(&failedJob{inputBytes(l.History.Manifest(), job), time.Now()})
+}
+
+// inputBytes returns the size of the inputs of a job.
+func inputBytes(m segments.Manifest, job segments.Job) (bytes int64) {
+	first, last := compactor.Outputs(m, job.Inputs)
+	for _, f := range m.Files[m.Find(first):] {
+		if f.Last > last {
+			break
+		}
+		bytes += f.Bytes
+	}
+	return bytes
+}
+
+// Backlog returns how many ranges of the stream are due for a merge, and their size in bytes.
+func (l *Limits) Backlog() (ranges int, bytes int64) {
+	return compactor.Backlog(compactor.Ranges(l.History.Manifest(), l.History.Unusable()...), l.ForNextJob())
+}
+
+// Settled returns the files that compaction has finished with.
+func (l *Limits) Settled(m segments.Manifest) (out []segments.FileMeta) {
+	settled := compactor.Settled(compactor.Ranges(m), l.Current())
+	job, _ := l.State.Job()
+	first, last := compactor.Outputs(m, job.Inputs)
+	for i, x := range m.Ranges() {
+		if settled[i] && (x.First < first || x.Last > last) || !l.Enabled {
+			out = append(out, x.Files...)
+		}
+	}
+	return out
+}

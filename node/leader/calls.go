@@ -1,0 +1,199 @@
+package leader
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/internal/retention"
+	"chorale/node/consensus"
+	"chorale/node/failure"
+	"chorale/node/leader/expiry"
+	"chorale/raftfsm"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+// Calls are the requests that only the leader can answer. On other nodes, each method returns failure.ErrNotLeader.
+// It is safe for concurrent use.
+type Calls struct {
+	raft   *consensus.Node
+	duties *Duties
+	state  *raftfsm.FSM
+	log    hclog.Logger
+}
+
+// NewCalls returns the calls of the node that has these duties.
+func NewCalls(raft *consensus.Node, duties *Duties) *Calls {
+	return &Calls{raft: raft, duties: duties, state: duties.State, log: duties.Log}
+}
+
+// RetentionStatus describes the retention policies and the unexpired part of the stream.
+type RetentionStatus struct {
+	raftfsm.Retention
+	Oldest     uint64 // seq of the oldest message
+	OldestTime int64  // time of the oldest message, or 0 if it isn't in a file yet
+	Bytes      int64  // total size of the data files
+	Subtrees   raftfsm.Subtrees
+}
+
+// Retention returns the retention status, including all changes committed before the call.
+func (c *Calls) Retention(ctx context.Context) (RetentionStatus, error) {
+	if err := c.raft.ConfirmLeader(ctx); err != nil {
+		return RetentionStatus{}, err
+	}
+	m := c.duties.History.Manifest()
+	k := RetentionStatus{
+		Retention: c.state.View().Retention,
+		Subtrees:  c.state.Subtrees(),
+		Oldest:    m.Oldest(),
+		Bytes:     c.duties.History.Stats().Bytes,
+	}
+	if len(m.Files) > 0 {
+		k.OldestTime = m.Files[0].FirstTime
+	}
+	return k, nil
+}
+
+// Preview returns what a policy would delete now.
+func (c *Calls) Preview(ctx context.Context, policy retention.Rule) (expiry.Deletion, error) {
+	if err := c.raft.ConfirmLeader(ctx); err != nil {
+		return expiry.Deletion{}, err
+	}
+	d, err := c.duties.expirer().Preview(ctx, policy)
+	if err != nil {
+		return d, fmt.Errorf("%w: counting what would be deleted: %w", failure.ErrUnavailable, err)
+	}
+	return d, nil
+}
+
+// SetRetention replaces the retention of the whole stream.
+func (c *Calls) SetRetention(ctx context.Context, change raftfsm.SetRetention) error {
+	err := c.configure(ctx, change)
+	if err == nil {
+		c.log.Info("retention of the stream changed", "age", time.Duration(change.Age), "bytes", change.Bytes)
+	}
+	return err
+}
+
+// SetRules changes the retention rules of some filters. A refusal wraps failure.ErrInvalid or access.ErrDenied.
+func (c *Calls) SetRules(ctx context.Context, change raftfsm.SetRules) error {
+	err := c.configure(ctx, change)
+	if err == nil {
+		c.log.Debug("retention rules of subtrees changed", "rules", len(change.Rules))
+	}
+	return err
+}
+
+// ChangeSettings applies the nonzero fields of its argument to the cluster's settings, and returns the complete new
+// settings.
+func (c *Calls) ChangeSettings(ctx context.Context, change raftfsm.Settings) (raftfsm.Settings, error) {
+	if err := c.configure(ctx, change); err != nil {
+		return raftfsm.Settings{}, err
+	}
+	now := c.state.Settings()
+	c.log.Info("cluster settings changed",
+		"segment_size", now.SegmentBytes, "payload_limit", now.PayloadLimit, "topic_limit", now.TopicLimit)
+	return now, nil
+}
+
+// configure commits a command that changes the retention, rules or settings of the cluster.
+//
+// A request can be held up in a partition or a paused node until its caller has given up and made a newer change. Its
+// cancellation then arrives right after it. Confirming the leadership first leaves time for that, so the old change is dropped.
+func (c *Calls) configure(ctx context.Context, command any) error {
+	if err := c.raft.ConfirmLeader(ctx); err != nil {
+		return err
+	}
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	err := c.raft.Propose(ctx, command)
+	switch {
+	case !failure.IsRejection(err):
+		return err
+	case errors.Is(err, raftfsm.ErrBadRetention), errors.Is(err, raftfsm.ErrBadSettings), errors.Is(err, retention.ErrBad):
+		return fmt.Errorf("%w: %w", failure.ErrInvalid, err)
+	case errors.Is(err, access.ErrDenied):
+		return err
+	}
+	return fmt.Errorf("%w: %w", failure.ErrUnavailable, err)
+}
+
+// Producer describes a producer. The result is zero if the producer is unknown. Producer first waits for batches in flight.
+func (c *Calls) Producer(ctx context.Context, id message.ProducerID) (raftfsm.Producer, error) {
+	if err := c.raft.ConfirmLeader(ctx); err != nil {
+		return raftfsm.Producer{}, err
+	}
+	p, _ := c.state.Producer(id)
+	return p, nil
+}
+
+// OpenProducer fences the other instances of a producer, and returns the number of its last unit. It returns raftfsm.ErrFenced
+// if a higher instance was opened. The call is safe to repeat.
+func (c *Calls) OpenProducer(
+	ctx context.Context, id message.ProducerID, team access.ID, instance uint64,
+) (last uint64, err error) {
+	if err := c.raft.CheckLeader(); err != nil {
+		return 0, err
+	}
+	uptime := c.duties.Clock.Now().Uptime
+	command := raftfsm.Encode(raftfsm.OpenProducer{Producer: id, Team: team, Instance: instance, Uptime: uptime})
+	if err := c.duties.CheckDisks(len(command)); err != nil {
+		return 0, err
+	}
+	result, err := c.raft.Commit(ctx, command)
+	switch p, known := c.state.Producer(id); {
+	case err != nil:
+		return 0, err
+	case result.Err != nil && !errors.Is(result.Err, raftfsm.ErrFenced):
+		return 0, fmt.Errorf("%w: %w", failure.ErrUnavailable, result.Err)
+	case !known:
+		return 0, fmt.Errorf("%w: the cluster has already forgotten the producer", failure.ErrUnavailable)
+	case p.Instance != instance:
+		return 0, raftfsm.ErrFenced
+	default:
+		return p.Last, nil
+	}
+}
+
+// ChangeAccess changes a token or a quota. A refusal is an error of package access.
+func (c *Calls) ChangeAccess(ctx context.Context, change access.Change) error {
+	if err := c.raft.CheckLeader(); err != nil {
+		return err
+	}
+	return c.raft.Propose(ctx, change)
+}
+
+// Audit appends a record to the audit log. It bypasses the limits on other messages, so that an operator can act when the disks
+// or the queues are full.
+func (c *Calls) Audit(ctx context.Context, record []byte) error {
+	if err := c.raft.CheckLeader(); err != nil {
+		return err
+	}
+	var b message.Builder
+	b.Add(0, message.Entry{Topic: access.AuditTopic, Draft: message.Draft{Payload: record}})
+	batch := b.Encode(nil, message.ProducerID{})
+	if _, err := message.ParseBatch(batch); err != nil {
+		return fmt.Errorf("%w: audit record: %w", failure.ErrInvalid, err)
+	}
+	result := make(chan error, 1)
+	c.raft.Submit(batch, func(_ []raftfsm.Outcome, err error) { result <- err })
+	select {
+	case err := <-result:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// End returns the end of the stream, which covers everything that was acknowledged before the call.
+func (c *Calls) End(ctx context.Context) (uint64, error) {
+	if err := c.raft.ConfirmLeader(ctx); err != nil {
+		return 0, err
+	}
+	return c.state.End(), nil
+}

@@ -1,0 +1,132 @@
+package leader
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"chorale/internal/wait"
+	"chorale/membership/voters"
+	"chorale/node/compaction"
+	"chorale/node/failure"
+	"chorale/node/leader/expiry"
+	"chorale/raftfsm"
+	"chorale/segments"
+)
+
+// directCompaction drops fully expired stores, proposes jobs, and adds a job's stores to the manifest
+// when a majority has built them. It also takes over a job that an earlier leader started.
+func (d *Duties) directCompaction(ctx context.Context) {
+	chooser := expiry.NewChooser(d.State, d.History)
+	for {
+		job, jobChanged := d.State.Job()
+		result, buildsChanged := d.Builds.Newest()
+		filesChanged := d.History.Changed()
+		if empty := chooser.Empty(job); len(empty) > 0 && d.dropFiles(ctx, empty) {
+			continue
+		}
+		var err error
+		switch {
+		case job.Index != 0 && job.Index == result.Job:
+			err = d.finishJob(ctx, job, result)
+		case job.Index == 0 && d.Limits.Enabled:
+			err = d.proposeJob(ctx, chooser)
+		default:
+			err = errNothingToDo
+		}
+		if errors.Is(err, errNothingToDo) {
+			select {
+			case <-jobChanged:
+			case <-buildsChanged:
+			case <-filesChanged:
+			case <-time.After(expiry.ChooseEvery):
+			case <-ctx.Done():
+			}
+		} else if err != nil {
+			wait.Sleep(ctx, retryWait)
+		}
+		if ctx.Err() != nil {
+			return
+		}
+	}
+}
+
+var (
+	errNothingToDo = errors.New("no compaction job is due")
+	errMinority    = errors.New("a majority of the voters failed, or built files that differ from the leader's")
+)
+
+// dropFiles removes fully expired stores from the manifest, and reports whether it succeeded.
+func (d *Duties) dropFiles(ctx context.Context, files []segments.Hash) bool {
+	if err := d.Propose(ctx, raftfsm.DropFiles{Files: files}); err != nil {
+		d.Log.Debug("stores without messages were not deleted", "error", err)
+		return false
+	}
+	d.Log.Info("deleted stores without messages", "stores", len(files))
+	return true
+}
+
+func (d *Duties) proposeJob(ctx context.Context, chooser *expiry.Chooser) error {
+	if d.Space.Spare() != nil {
+		return errNothingToDo
+	}
+	job, due, err := chooser.Next(ctx, d.Limits.ForNextJob())
+	if err != nil {
+		d.Log.Debug("a compaction job can't be planned yet", "error", err)
+	}
+	if !due {
+		return errNothingToDo
+	}
+	err = d.Propose(ctx, job)
+	if err != nil {
+		d.Log.Debug("a compaction job was not accepted", "error", err)
+	}
+	return err
+}
+
+// finishJob puts the stores of a job into the manifest when a majority has built them. If that isn't possible,
+// it cancels the job.
+func (d *Duties) finishJob(ctx context.Context, job raftfsm.ActiveJob, built compaction.Result) error {
+	cause := built.Failed
+	if cause == nil {
+		// The majority may never come, for example if retention ends the job. So return from time to time.
+		waiting, cancel := context.WithTimeout(ctx, expiry.ChooseEvery)
+		defer cancel()
+		has := func(h voters.Health) int { return h.CountJob(job.Index, built.Sum()) }
+		err := d.Voters.WithMajority(waiting, has, func(n int) error {
+			if n < 0 {
+				cause = errMinority
+				return nil
+			}
+			err := d.Propose(ctx, d.History.Manifest().Replace(job.Index, job.Inputs, built.Files))
+			if failure.IsRejection(err) {
+				cause = err
+				return nil
+			}
+			return err
+		})
+		if err != nil || cause == nil || errors.Is(cause, raftfsm.ErrJobOver) {
+			return err
+		}
+	}
+	d.Limits.NoteFailed(job.Job)
+	d.Log.Error("canceling a compaction job", "job", job.Index, "cause", cause)
+	if err := d.Propose(ctx, raftfsm.CancelJob{Index: job.Index}); err != nil && !failure.IsRejection(err) {
+		return err
+	}
+	wait.Sleep(ctx, compaction.FailurePause)
+	return nil
+}
+
+// backlogCheck is how often the leader counts the ranges that wait for compaction.
+const backlogCheck = 500 * time.Millisecond
+
+// watchBacklog keeps the backlog in d.Pressure up to date.
+func (d *Duties) watchBacklog(ctx context.Context) {
+	d.Pressure.Backlog.Store(0) // the previous leader's value
+	defer d.Pressure.Backlog.Store(0)
+	for d.Limits.Enabled && wait.Sleep(ctx, backlogCheck) {
+		ranges, _ := d.Limits.Backlog()
+		d.Pressure.Backlog.Store(int64(ranges))
+	}
+}

@@ -1,0 +1,96 @@
+package leader
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"chorale/internal/disk"
+	"chorale/internal/wait"
+	"chorale/node/consensus"
+	"chorale/node/failure"
+
+	"github.com/hashicorp/raft"
+)
+
+const (
+	diskCheck = 500 * time.Millisecond
+	// handOverWait is the pause before a leader with a full disk tries to hand over leadership again.
+	handOverWait = 10 * time.Second
+)
+
+// fullError returns the error for batches that are refused because these nodes are low on space.
+func fullError(nodes []string) error {
+	return fmt.Errorf("%w: the cluster takes no new messages because its disks are nearly full (%s): "+
+		"free space there, or delete old messages with chorale retention set",
+		failure.ErrUnavailable, strings.Join(nodes, "; "))
+}
+
+func describe(id raft.ServerID, s disk.SpaceStatus) string { return fmt.Sprintf("node %s: %v", id, s) }
+
+// CheckDisks refuses a batch if this leader or too many other voters have no space for it. The error wraps
+// failure.ErrUnavailable.
+func (d *Duties) CheckDisks(bytes int) error {
+	if s := d.Space.Admit(int64(bytes) + consensus.EntryPadding); s.Low {
+		return fullError([]string{describe(d.ID, s)})
+	}
+	if err := d.full.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// watchDisks makes CheckDisks refuse batches if the voters with free space are not a majority. If a
+// majority has space but the leader's disk is full, watchDisks transfers leadership.
+func (d *Duties) watchDisks(ctx context.Context) {
+	defer d.full.Store(nil)
+	var tried time.Time
+	var attempts int
+	for wait.Sleep(ctx, diskCheck) {
+		var low []string
+		var able []raft.ServerID
+		voters := 0
+		reports := d.Voters.Reports()
+		for _, s := range d.Voters.Raft.Servers() {
+			if s.Suffrage != raft.Voter {
+				continue
+			}
+			voters++
+			report, status := reports[s.ID], reports[s.ID].Disk
+			if s.ID == d.ID {
+				status = d.Space.Status()
+			}
+			switch {
+			case status.Low:
+				low = append(low, describe(s.ID, status))
+			case s.ID == d.ID || report.Fresh(time.Now()):
+				able = append(able, s.ID)
+			}
+		}
+		if len(able) <= voters/2 {
+			if len(low) > 0 {
+				err := fullError(low)
+				d.full.Store(&err)
+			} else {
+				d.full.Store(nil)
+			}
+			continue
+		}
+		d.full.Store(nil)
+		if d.Space.Status().Low && time.Since(tried) > handOverWait {
+			// The nodes take turns, because one with free space may still be unable to lead.
+			d.handOver(ctx, able[attempts%len(able)])
+			tried = time.Now()
+			attempts++
+		}
+	}
+}
+
+// handOver offers the leadership to a node. Raft refuses all entries meanwhile, so the caller must pause between attempts.
+func (d *Duties) handOver(ctx context.Context, to raft.ServerID) {
+	d.Log.Warn("handing over leadership because the disk is nearly full", "to", to)
+	if _, err := d.Voters.Transfer(ctx, to); err != nil && ctx.Err() == nil {
+		d.Log.Warn("handing over leadership failed", "to", to, "error", err)
+	}
+}

@@ -1,0 +1,215 @@
+package replica
+
+import (
+	"context"
+	"fmt"
+	"runtime"
+	"time"
+
+	"chorale/internal/disk"
+	"chorale/internal/pace"
+	"chorale/internal/topic"
+	"chorale/membership/voters"
+	"chorale/node/compaction"
+	"chorale/node/consensus"
+	"chorale/node/consensus/raftlog"
+	"chorale/node/leader"
+	"chorale/node/recovery"
+	"chorale/node/repair"
+	"chorale/raftfsm"
+	"chorale/segments"
+	"chorale/segments/objects/cold"
+	"chorale/tip"
+
+	"golang.org/x/sync/semaphore"
+)
+
+// Open creates a replica and opens its data files. Call Run to start the replica.
+func Open(s Settings, env Environment) (*Replica, error) {
+	s = s.withDefaults()
+	if err := s.Compaction.Validate(); err != nil {
+		return nil, fmt.Errorf("compaction: %w", err)
+	}
+	if env.Wall == nil {
+		env.Wall = time.Now
+	}
+	r := &Replica{
+		settings: s,
+		env:      env,
+		log:      env.Log,
+		topics:   topic.NewTable(),
+		tip:      tip.New(s.TipBytes),
+		clock:    voters.NewClock(env.Wall, env.Log.Named("clock")),
+		watchdog: raftlog.NewWatchdog(),
+		queued:   semaphore.NewWeighted(s.QueueBytes),
+		pressure: compaction.Pressure{MaxBacklog: int64(s.Compaction.MaxBacklog)},
+		builds:   compaction.NewBuilds(),
+	}
+	r.replayed, r.setReplayed = context.WithCancel(context.Background())
+	r.caughtUp, r.setCaughtUp = context.WithCancel(context.Background())
+	r.mayFree, r.setMayFree = context.WithCancel(r.caughtUp)
+	r.life, r.stop = context.WithCancelCause(context.Background())
+	if err := r.openFiles(); err != nil {
+		return nil, err
+	}
+	r.createState()
+	r.createDuties()
+	return r, nil
+}
+
+// openFiles opens the data files, and creates what watches over them.
+func (r *Replica) openFiles() (err error) {
+	s := r.settings
+	watched := r.watchdog.Files(r.env.Files)
+	var remote segments.Cold
+	if r.env.Objects != nil {
+		if r.cold, err = cold.New(r.env.Objects, watched, s.ObjectCacheBytes); err != nil {
+			return err
+		}
+		remote = r.cold
+	}
+	r.history, err = segments.Open(segments.Options{
+		FS:          watched,
+		Dir:         Dir,
+		Topics:      r.topics,
+		Cold:        remote,
+		MaxSealed:   maxSealed,
+		Builders:    s.Builders,
+		WindowBytes: max(segments.DefaultWindowBytes, windowBytesPerProcessor*int64(runtime.GOMAXPROCS(0))),
+		Replayed:    r.replayed.Done(),
+		Go:          func(f func()) { go f() },
+		Pace:        pace.New,
+		AfterFunc:   time.AfterFunc,
+		Processors:  r.idleProcessors,
+		Warn: func(err error) {
+			r.log.Error("a data file is missing or damaged: fetching it from another node", "error", err)
+		},
+	})
+	if err != nil {
+		return fmt.Errorf("open the data files: %w", err)
+	}
+	r.space = disk.NewSpaceMonitor(r.env.Space, r.history.Unwritten, s.DiskReserve, r.log)
+	r.files, err = repair.New(repair.Options{
+		History:    r.history,
+		Builds:     r.builds,
+		Peers:      r.env.Peers,
+		FetchRate:  s.FetchRate,
+		Current:    func() bool { return r.raft.AppliedAll() },
+		Root:       watched,
+		Dir:        Dir,
+		Log:        r.log,
+		ScrubEvery: s.ScrubEvery,
+		ScrubRate:  s.ScrubRate,
+		CaughtUp:   r.caughtUp.Done(),
+		MayFree:    r.mayFree.Done(),
+		Store: repair.StoreOptions{
+			Client:      r.cold,
+			Local:       s.LocalHistory,
+			DeleteAfter: s.DeleteObjectsAfter,
+			ListEvery:   s.ListObjectsEvery,
+			Cluster:     func() string { return fmt.Sprintf("%x", r.fsm.Cluster()) },
+			Clock: func() (now, uptime int64) {
+				c := r.clock.Now()
+				return c.Time, c.Uptime
+			},
+		},
+	})
+	return err
+}
+
+// createState creates the state machine, and what feeds it: Raft and the warm-up.
+func (r *Replica) createState() {
+	s, env := r.settings, r.env
+	fsm := raftfsm.New(raftfsm.Options{
+		Topics:        r.topics,
+		Tip:           r.tip,
+		History:       r.history,
+		Features:      s.Features,
+		OutcomeWindow: s.OutcomeWindow,
+		Halt:          r.Fail,
+		Forgot:        r.emptied.clear,
+		Published:     r.share.Note,
+		Mismatch: func(err error) {
+			r.mismatches.Add(1)
+			r.log.Error("a file built here differs from the cluster's: fetching the right one", "error", err)
+		},
+	})
+	r.fsm = &stateMachine{FSM: fsm, restored: func() { r.warmUp.tipEmptied() }}
+	r.raft = consensus.New(consensus.Options{
+		ID:            s.ID,
+		Config:        s.Raft,
+		Logs:          env.Logs,
+		Stable:        env.Stable,
+		Snapshots:     env.Snapshots,
+		Transport:     env.Transport,
+		State:         r.fsm,
+		StateBytes:    func() int64 { return r.history.Stats().MemoryBytes },
+		SnapshotBytes: s.SnapshotBytes,
+		Space:         r.space.Status,
+		Now:           r.clock.Now,
+		Committed:     env.Committed,
+		CommitIndex:   env.CommitIndex,
+		Unique:        env.Unique,
+		Stopping:      r.life.Done(),
+		Fail:          r.Fail,
+		Watchdog:      r.watchdog,
+		Log:           r.log,
+	})
+	everything := recovery.Source{History: r.history, Tip: r.tip, Topics: r.topics}
+	r.warmUp = newWarmUp(everything, r.raft.Pause, r.caughtUp.Done(), r.log.Named("tip"))
+}
+
+// createDuties creates the node's part in membership and compaction, and what it does when it leads.
+func (r *Replica) createDuties() {
+	s := r.settings
+	r.voters = voters.New(voters.Options{
+		Node:        member{r},
+		Raft:        r.raft,
+		ID:          s.ID,
+		Incarnation: s.Incarnation,
+		Run:         s.Run,
+		Features:    s.Features,
+		Clock:       r.clock,
+		Steady:      s.Steady,
+		RemoveDead:  s.RemoveDead,
+		Log:         r.log.Named("members"),
+	})
+	r.limits = &compaction.Limits{
+		Enabled:      s.Compact,
+		Settings:     s.Compaction,
+		LocalHistory: s.LocalHistory,
+		State:        r.fsm.FSM,
+		History:      r.history,
+		Space:        r.space,
+		Now:          r.clock.Time,
+	}
+	r.builder = &compaction.Builder{
+		State:    r.fsm.FSM,
+		History:  r.history,
+		Space:    r.space,
+		Limits:   r.limits,
+		Builds:   r.builds,
+		Rate:     s.CompactRate,
+		MayFree:  r.mayFree.Done(),
+		CaughtUp: r.caughtUp.Done(),
+		Log:      r.log,
+	}
+	r.duties = &leader.Duties{
+		Proposer:    r.raft,
+		ID:          s.ID,
+		Genesis:     s.genesis,
+		ForgetEvery: s.ForgetEvery,
+		State:       r.fsm.FSM,
+		History:     r.history,
+		Source:      r.source(),
+		Voters:      r.voters,
+		Clock:       r.clock,
+		Space:       r.space,
+		Keeper:      r.files,
+		Builds:      r.builds,
+		Limits:      r.limits,
+		Pressure:    &r.pressure,
+		Log:         r.log,
+	}
+	r.calls = leader.NewCalls(r.raft, r.duties)
+}
