@@ -33,7 +33,7 @@ var layers = [][]string{
 	{"node/budget", "node/compression", "node/consensus/raftlog/wal", "node/recovery", "node/repair"},
 	{"node/backup", "node/consensus/raftlog", "node/leader/expiry", "node/monitor/traces"},
 	{"node/service/quota", "node/service/share", "node/transport/handshake", "node/transport/secure"},
-	{"node/compaction", "node/consensus"},
+	{"node/compaction", "node/consensus", "node/recovery/subscription"},
 	{"node/leader"},
 	{"node/replica"},
 	{"node/datadir", "node/monitor", "node/peers"},

@@ -13,6 +13,7 @@ import (
 	"chorale/jepsen/history"
 	"chorale/node/backup"
 	"chorale/node/peers"
+	"chorale/node/recovery/subscription"
 	"chorale/node/repair"
 	"chorale/node/replica"
 	"chorale/raftfsm"
@@ -177,7 +178,7 @@ func checkRestored(ctx context.Context, node *replica.Replica, store *faulty.Sto
 func delivers(ctx context.Context, node *replica.Replica, stream []history.Message) error {
 	var records []byte
 	err := wait.Retry(ctx, operatorPause, func() error { // reads fail until the node notices that the store works
-		s, err := node.Subscribe(ctx, replica.SubscribeRequest{Filters: []string{"**"}, UntilTip: true})
+		s, err := node.Stream().Subscribe(ctx, subscription.Request{Filters: []string{"**"}, UntilTip: true})
 		if err != nil {
 			return err
 		}

@@ -134,9 +134,9 @@ func (m *missingFile) String() string {
 	return fmt.Sprintf("%s: %v", since, m.err)
 }
 
-// Explain annotates a reader's error with the reason why a file is missing. It also makes Repair fetch that file first.
-// Explain returns other errors unchanged.
-func (k *Keeper) Explain(err error) error {
+// ReportMissing annotates a reader's error with the reason why a file is missing. It also makes Repair fetch that file first.
+// ReportMissing returns other errors unchanged.
+func (k *Keeper) ReportMissing(err error) error {
 	var missing *segments.MissingError
 	if !errors.As(err, &missing) || missing.Cause != nil {
 		return err

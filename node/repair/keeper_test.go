@@ -385,8 +385,8 @@ func TestLostFile(t *testing.T) {
 		if !errors.Is(err, segments.ErrNotHere) {
 			t.Fatal(err)
 		}
-		contains(k.Explain(err).Error(), bad.Name(), fmt.Sprint("position ", bad.First), "missing since "+since, "no other node is known")
-		if other := errors.New("other"); k.Explain(other) != other {
+		contains(k.ReportMissing(err).Error(), bad.Name(), fmt.Sprint("position ", bad.First), "missing since "+since, "no other node is known")
+		if other := errors.New("other"); k.ReportMissing(other) != other {
 			t.Error("Explain changed another error")
 		}
 
@@ -400,8 +400,8 @@ func TestLostFile(t *testing.T) {
 		w.refuse(nil)
 		time.Sleep(time.Minute)
 		w.complete()
-		if k.Lacking() != "" || k.Explain(err) != err {
-			t.Errorf("%q, %v", k.Lacking(), k.Explain(err))
+		if k.Lacking() != "" || k.ReportMissing(err) != err {
+			t.Errorf("%q, %v", k.Lacking(), k.ReportMissing(err))
 		}
 	})
 }

@@ -38,7 +38,7 @@ func TestOrder(t *testing.T) {
 		var got []segments.FileMeta
 		missing := w.log.Missing()
 		x.update(missing)
-		_ = k.Explain(err)
+		_ = k.ReportMissing(err)
 		for m, ok := x.next(missing); ok; m, ok = x.next(missing) {
 			missing = slices.DeleteFunc(missing, func(other segments.FileMeta) bool { return other == m })
 			got = append(got, m)
@@ -232,7 +232,7 @@ func TestReadersDontWaitForOtherFetches(t *testing.T) {
 	if m, ok := x.next(missing); ok {
 		t.Errorf("%s is fetched", m.Name())
 	}
-	_ = x.k.Explain(&segments.MissingError{Meta: missing[3]})
+	_ = x.k.ReportMissing(&segments.MissingError{Meta: missing[3]})
 	if m, _ := x.next(missing); m != missing[3] || len(x.k.requests) == 0 {
 		t.Errorf("the next file is %s, and Repair got %d signals", m.Name(), len(x.k.requests))
 	}

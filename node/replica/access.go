@@ -1,7 +1,6 @@
 package replica
 
 import (
-	"context"
 	"fmt"
 
 	"chorale/internal/access"
@@ -54,14 +53,4 @@ func (r *Replica) checkPublisher(by Publisher) error {
 		return fmt.Errorf("%w: the token has expired", ErrUnavailable)
 	}
 	return nil
-}
-
-// Sync waits until this node has applied all messages that were acknowledged before the call, and the commands before them.
-// Errors wrap ErrUnavailable.
-func (r *Replica) Sync(ctx context.Context) error {
-	end, err := r.clusterEnd(ctx)
-	if err != nil {
-		return err
-	}
-	return r.awaitSeq(ctx, end)
 }

@@ -12,6 +12,7 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/membership/voters"
+	"chorale/node/recovery/subscription"
 	"chorale/raftfsm"
 )
 
@@ -27,7 +28,7 @@ func (n *testNode) publishTime() {
 // than clock.Tolerance counts as nothing: elections and waiting for a leader take a while.
 func (n *testNode) clockErrors() string {
 	n.c.t.Helper()
-	s, err := n.subscribe(SubscribeRequest{Filters: []string{"**"}, UntilTip: true})
+	s, err := n.subscribe(subscription.Request{Filters: []string{"**"}, UntilTip: true})
 	if err != nil {
 		n.c.t.Fatal(err)
 	}

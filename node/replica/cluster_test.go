@@ -17,6 +17,7 @@ import (
 	"chorale/internal/message"
 	"chorale/membership/voters"
 	"chorale/node/consensus"
+	"chorale/node/recovery/subscription"
 	"chorale/raftfsm"
 	"chorale/segments"
 	"chorale/segments/objects"
@@ -456,7 +457,7 @@ func (n *testNode) read(after uint64, filters ...string) []string {
 	n.c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	s, err := n.replica.Subscribe(ctx, SubscribeRequest{Filters: filters, After: after, UntilTip: true})
+	s, err := n.replica.Stream().Subscribe(ctx, subscription.Request{Filters: filters, After: after, UntilTip: true})
 	if err != nil {
 		n.c.t.Fatal(err)
 	}

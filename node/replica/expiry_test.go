@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"chorale/internal/retention"
+	"chorale/node/recovery/subscription"
 )
 
 // dropping compacts, and has most messages only in files.
@@ -31,8 +32,8 @@ func TestEmptyStoresAreDropped(t *testing.T) {
 		for _, n := range c.nodes {
 			given[n] = n.fetched.Load()
 		}
-		open := func(filter string) *Subscription {
-			s, err := leader.subscribe(SubscribeRequest{Filters: []string{filter}, FromOldest: true})
+		open := func(filter string) *subscription.Subscription {
+			s, err := leader.subscribe(subscription.Request{Filters: []string{filter}, FromOldest: true})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -8,6 +8,7 @@ import (
 
 	"chorale/internal/message"
 	"chorale/node/recovery"
+	"chorale/node/recovery/subscription"
 	"chorale/segments"
 	"chorale/tip"
 )
@@ -24,7 +25,7 @@ func TestExplain(t *testing.T) {
 		c.settled()
 		for _, filters := range [][]string{{"**"}, {"part0/**"}, {"*/topic1", "nothing"}} {
 			for _, after := range []uint64{0, n.replica.End() / 3, n.replica.End()} {
-				s, err := n.subscribe(SubscribeRequest{Filters: filters, After: after, UntilTip: true})
+				s, err := n.subscribe(subscription.Request{Filters: filters, After: after, UntilTip: true})
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -58,7 +59,7 @@ func TestExplain(t *testing.T) {
 			}
 		}
 		stop := errors.New("enough")
-		s, err := n.subscribe(SubscribeRequest{Filters: []string{"**"}, UntilTip: true})
+		s, err := n.subscribe(subscription.Request{Filters: []string{"**"}, UntilTip: true})
 		if err != nil {
 			t.Fatal(err)
 		}

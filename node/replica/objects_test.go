@@ -14,6 +14,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/retention"
+	"chorale/node/recovery/subscription"
 	"chorale/node/repair"
 	"chorale/raftfsm"
 	"chorale/segments"
@@ -74,7 +75,7 @@ func keysOf(t *testing.T, s *faulty.Store) []string {
 
 // tryRead is like read, but returns the messages before an error together with the error.
 func (n *testNode) tryRead() (seqs uint64, err error) {
-	s, err := n.replica.Subscribe(context.Background(), SubscribeRequest{Filters: []string{"**"}, UntilTip: true})
+	s, err := n.replica.Stream().Subscribe(context.Background(), subscription.Request{Filters: []string{"**"}, UntilTip: true})
 	if err != nil {
 		return 0, err
 	}
@@ -299,7 +300,7 @@ func TestLatestFromTheStore(t *testing.T) {
 			c.traffic(n, 1)
 		}
 		latest := func() (records []byte, err error) {
-			s, err := n.replica.Subscribe(context.Background(), SubscribeRequest{Filters: []string{"**"}, FromLatest: true, UntilTip: true})
+			s, err := n.replica.Stream().Subscribe(context.Background(), subscription.Request{Filters: []string{"**"}, FromLatest: true, UntilTip: true})
 			if err != nil {
 				return nil, err
 			}

@@ -15,6 +15,7 @@ import (
 	"chorale/node/consensus/raftlog"
 	"chorale/node/leader"
 	"chorale/node/recovery"
+	"chorale/node/recovery/subscription"
 	"chorale/node/repair"
 	"chorale/raftfsm"
 	"chorale/segments"
@@ -117,7 +118,7 @@ func (r *Replica) openFiles() (err error) {
 	return err
 }
 
-// createState creates the state machine, and what feeds it: Raft and the warm-up.
+// createState creates the state machine, Raft that feeds it, and the stream that reads from it.
 func (r *Replica) createState() {
 	s, env := r.settings, r.env
 	fsm := raftfsm.New(raftfsm.Options{
@@ -127,7 +128,7 @@ func (r *Replica) createState() {
 		Features:      s.Features,
 		OutcomeWindow: s.OutcomeWindow,
 		Halt:          r.Fail,
-		Forgot:        r.emptied.clear,
+		Forgot:        func() { r.stream.DropTopics() },
 		Published:     r.share.Note,
 		Mismatch: func(err error) {
 			r.mismatches.Add(1)
@@ -155,8 +156,9 @@ func (r *Replica) createState() {
 		Watchdog:      r.watchdog,
 		Log:           r.log,
 	})
-	everything := recovery.Source{History: r.history, Tip: r.tip, Topics: r.topics}
-	r.warmUp = newWarmUp(everything, r.raft.Pause, r.caughtUp.Done(), r.log.Named("tip"))
+	source := recovery.Source{History: r.history, Tip: r.tip, Topics: r.topics}
+	r.stream = subscription.NewStream(r, fsm, source, r.files.ReportMissing)
+	r.warmUp = newWarmUp(source, r.raft.Pause, r.caughtUp.Done(), r.log.Named("tip"))
 }
 
 // createDuties creates the node's part in membership and compaction, and what it does when it leads.
@@ -201,7 +203,7 @@ func (r *Replica) createDuties() {
 		ForgetEvery: s.ForgetEvery,
 		State:       r.fsm.FSM,
 		History:     r.history,
-		Source:      r.source(),
+		Source:      r.stream.Source(),
 		Voters:      r.voters,
 		Clock:       r.clock,
 		Space:       r.space,

@@ -2,7 +2,6 @@ package replica
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -22,8 +21,6 @@ var (
 	ErrUnknown     = failure.ErrUnknown
 
 	errNoLeader = fmt.Errorf("%w: no leader is known", ErrUnavailable)
-	// ErrOtherCluster means that the resume position belongs to another cluster.
-	ErrOtherCluster = errors.New("the position belongs to another cluster")
 )
 
 // PayloadError is the error for a batch with a payload above the cluster's limit.

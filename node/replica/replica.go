@@ -6,6 +6,7 @@ package replica
 
 import (
 	"context"
+	"runtime"
 	"sync/atomic"
 	"time"
 
@@ -16,6 +17,7 @@ import (
 	"chorale/node/consensus"
 	"chorale/node/consensus/raftlog"
 	"chorale/node/leader"
+	"chorale/node/recovery/subscription"
 	"chorale/node/repair"
 	"chorale/node/service/share"
 	"chorale/raftfsm"
@@ -94,7 +96,7 @@ type Replica struct {
 	builder    *compaction.Builder
 	limits     *compaction.Limits
 	warmUp     *warmUp
-	emptied    emptiedCache
+	stream     *subscription.Stream
 	mismatches atomic.Int64
 
 	// These contexts serve as one-time signals. r.replayed is canceled when the log of earlier runs is applied. r.caughtUp
@@ -123,7 +125,14 @@ const (
 	// maxMemtables is how many memtables the leader may have before publishers must wait. A memtable stays in memory until a
 	// majority has written it to a segment file, so a slow node can make memtables pile up.
 	maxMemtables = 8
+	// windowBytesPerProcessor scales segments.Options.WindowBytes, so that readers of all topics can keep each processor busy.
+	windowBytesPerProcessor = 64 << 20
+	// publishPause is how long after the last message the processors count as idle.
+	publishPause = time.Second
 )
+
+// Stream returns the stream, for subscriptions.
+func (r *Replica) Stream() *subscription.Stream { return r.stream }
 
 // AsLeader returns the calls that only the leader can answer.
 func (r *Replica) AsLeader() *leader.Calls { return r.calls }
@@ -140,3 +149,12 @@ func (r *Replica) SetAdmission(index uint64) { r.raft.SetJoinIndex(index) }
 
 // Passive reports whether another process may still turn out to run as this node; see Environment.Unique.
 func (r *Replica) Passive() bool { return r.raft.Passive() }
+
+// idleProcessors returns how many processors subscriptions may use to decode blocks in parallel. While messages are being
+// published, that is half of them.
+func (r *Replica) idleProcessors() int {
+	if time.Since(r.LastPublish()) <= publishPause {
+		return runtime.GOMAXPROCS(0) / 2
+	}
+	return runtime.GOMAXPROCS(0)
+}

@@ -11,6 +11,7 @@ import (
 	"chorale/compactor"
 	"chorale/internal/message"
 	"chorale/internal/retention"
+	"chorale/node/recovery/subscription"
 	"chorale/raftfsm"
 )
 
@@ -48,7 +49,7 @@ func (c *cluster) keptEverywhere() (oldest uint64) {
 // readOldest reads everything, and checks each message's previous seq like a client.
 func (n *testNode) readOldest() (got []string, oldest uint64) {
 	n.c.t.Helper()
-	s, err := n.replica.Subscribe(context.Background(), SubscribeRequest{Filters: []string{"**"}, FromOldest: true, UntilTip: true})
+	s, err := n.replica.Stream().Subscribe(context.Background(), subscription.Request{Filters: []string{"**"}, FromOldest: true, UntilTip: true})
 	if err != nil {
 		n.c.t.Fatal(err)
 	}
@@ -161,7 +162,7 @@ func TestRetentionAndReaders(t *testing.T) {
 		leader := c.leader()
 		c.traffic(leader, 20)
 		c.settled()
-		open := func(q SubscribeRequest) *Subscription {
+		open := func(q subscription.Request) *subscription.Subscription {
 			t.Helper()
 			q.Filters = []string{"part0/**"}
 			s, err := leader.subscribe(q)
@@ -170,7 +171,7 @@ func TestRetentionAndReaders(t *testing.T) {
 			}
 			return s
 		}
-		slow, fast := open(SubscribeRequest{FromOldest: true}), open(SubscribeRequest{After: leader.replica.End() - 1})
+		slow, fast := open(subscription.Request{FromOldest: true}), open(subscription.Request{After: leader.replica.End() - 1})
 		defer slow.Close()
 		defer fast.Close()
 		if _, p, err := slow.Next(context.Background(), nil, 100); err != nil || p.Count != 1 {
@@ -196,11 +197,11 @@ func TestRetentionAndReaders(t *testing.T) {
 		}
 		expired := c.leader().replica.history.Manifest().ExpiredTime
 		for _, c := range []struct {
-			q     SubscribeRequest
+			q     subscription.Request
 			after uint64
 		}{
-			{SubscribeRequest{After: 1}, 1}, {SubscribeRequest{After: oldest - 1}, oldest - 1}, {SubscribeRequest{FromOldest: true}, oldest - 1},
-			{SubscribeRequest{FromTime: 1}, 0}, {SubscribeRequest{FromTime: expired}, 0}, {SubscribeRequest{FromTime: expired + 1}, oldest - 1},
+			{subscription.Request{After: 1}, 1}, {subscription.Request{After: oldest - 1}, oldest - 1}, {subscription.Request{FromOldest: true}, oldest - 1},
+			{subscription.Request{FromTime: 1}, 0}, {subscription.Request{FromTime: expired}, 0}, {subscription.Request{FromTime: expired + 1}, oldest - 1},
 		} {
 			s := open(c.q)
 			if s.After != c.after || s.Oldest != oldest {

@@ -11,6 +11,7 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/node/recovery"
+	"chorale/node/recovery/subscription"
 	"chorale/raftfsm"
 	"chorale/segments"
 )
@@ -26,7 +27,7 @@ func (c *cluster) rule(rules ...retention.Rule) {
 // left reads what a filter has left, checks it like a client with the trim points, and compares it with Explain.
 func (n *testNode) left(filter string) (seqs []uint64, bytes int) {
 	n.c.t.Helper()
-	s, err := n.subscribe(SubscribeRequest{Filters: []string{filter}, FromOldest: true, UntilTip: true})
+	s, err := n.subscribe(subscription.Request{Filters: []string{filter}, FromOldest: true, UntilTip: true})
 	if err != nil {
 		n.c.t.Fatal(err)
 	}
@@ -110,7 +111,7 @@ func TestRuleByAge(t *testing.T) {
 			}
 		}
 		check("behind the age")
-		if s, err := c.leader().subscribe(SubscribeRequest{Filters: []string{"part0/**"}, After: 3}); err != nil || s.Oldest != end+1 {
+		if s, err := c.leader().subscribe(subscription.Request{Filters: []string{"part0/**"}, After: 3}); err != nil || s.Oldest != end+1 {
 			t.Errorf("a reader of expired messages: got %+v, %v", s, err)
 		} else {
 			s.Close()
@@ -255,8 +256,8 @@ func TestRetentionMovesTheEndOnce(t *testing.T) {
 	inBubble(t, 1, compacting, func(c *cluster) {
 		n := c.leader()
 		c.traffic(n, 2)
-		open := func(filter string) *Subscription {
-			s, err := n.subscribe(SubscribeRequest{Filters: []string{filter}, UntilTip: true})
+		open := func(filter string) *subscription.Subscription {
+			s, err := n.subscribe(subscription.Request{Filters: []string{filter}, UntilTip: true})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -271,7 +272,7 @@ func TestRetentionMovesTheEndOnce(t *testing.T) {
 			pass(2 * time.Minute)
 			c.traffic(n, 1)
 			ends = append(ends, n.replica.End())
-			for _, s := range []*Subscription{overtaken, other} {
+			for _, s := range []*subscription.Subscription{overtaken, other} {
 				if _, _, err := s.Next(t.Context(), nil, 100); err != nil {
 					t.Fatal(err)
 				}
@@ -292,7 +293,7 @@ func TestLatestOutlivesRetention(t *testing.T) {
 		n := c.leader()
 		n.mustPublish("kept", "1")
 		c.traffic(n, 2)
-		s, err := n.subscribe(SubscribeRequest{Filters: []string{"kept", "part0/**"}, FromLatest: true, UntilTip: true})
+		s, err := n.subscribe(subscription.Request{Filters: []string{"kept", "part0/**"}, FromLatest: true, UntilTip: true})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -327,8 +328,8 @@ func TestForgetting(t *testing.T) {
 			if list, _ := n.replica.Topics(); len(list) != 1 || n.replica.Status().Partitions != 1 {
 				t.Errorf("%s has the topics %v in %d partitions", n.id, list, n.replica.Status().Partitions)
 			}
-			for after, want := range map[uint64][]Forgotten{2: {{"brief/2/x", 3}}, 3: nil} {
-				s, err := n.subscribe(SubscribeRequest{Filters: []string{"*/*/x", "kept"}, After: after, UntilTip: true})
+			for after, want := range map[uint64][]subscription.Forgotten{2: {{"brief/2/x", 3}}, 3: nil} {
+				s, err := n.subscribe(subscription.Request{Filters: []string{"*/*/x", "kept"}, After: after, UntilTip: true})
 				for err == nil {
 					_, _, err = s.Next(context.Background(), nil, 4<<10)
 				}

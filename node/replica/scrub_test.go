@@ -10,6 +10,7 @@ import (
 
 	"chorale/internal/message"
 	"chorale/internal/retention"
+	"chorale/node/recovery/subscription"
 	"chorale/raftfsm"
 	"chorale/segments"
 	"chorale/tip"
@@ -143,7 +144,7 @@ func scrubbing(s *Settings) {
 // client tries another node.
 func (n *testNode) neverWrong(want []string) {
 	n.c.t.Helper()
-	s, err := n.replica.Subscribe(n.c.t.Context(), SubscribeRequest{Filters: []string{"**"}, UntilTip: true})
+	s, err := n.replica.Stream().Subscribe(n.c.t.Context(), subscription.Request{Filters: []string{"**"}, UntilTip: true})
 	if err != nil {
 		n.c.t.Fatal(err)
 	}
@@ -185,7 +186,7 @@ func TestAlone(t *testing.T) {
 				t.Errorf("got %q, want it to contain %q", said, part)
 			}
 		}
-		s, err := n.replica.Subscribe(t.Context(), SubscribeRequest{Filters: []string{"**"}, After: bad.First - 1})
+		s, err := n.replica.Stream().Subscribe(t.Context(), subscription.Request{Filters: []string{"**"}, After: bad.First - 1})
 		if err != nil {
 			t.Fatal(err)
 		}

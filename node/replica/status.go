@@ -26,6 +26,8 @@ const (
 	catchUpLag = 2 * time.Second
 	// contactWait is how long a follower stays ready without contact with a leader.
 	contactWait = 3 * time.Second
+	// fewTopics is how many topic names a listing looks up to avoid work that grows with all topics.
+	fewTopics = 4096
 )
 
 // catchUp waits until this node has applied the log and has all files. Then the node is ready for clients.
@@ -204,11 +206,7 @@ func (r *Replica) OpenFile(h segments.Hash) (disk.File, segments.FileMeta, error
 // State returns a snapshot of the replicated state, with every message that was acknowledged before the call. If this node
 // can't catch up in time, the error wraps ErrUnavailable. Release the snapshot soon: until then, changed data is in memory twice.
 func (r *Replica) State(ctx context.Context) (raft.FSMSnapshot, error) {
-	end, err := r.clusterEnd(ctx)
-	if err == nil {
-		err = r.awaitSeq(ctx, end)
-	}
-	if err != nil {
+	if err := r.Sync(ctx); err != nil {
 		return nil, err
 	}
 	return r.raft.Capture()
@@ -327,3 +325,12 @@ func replayProgress(applied, commit uint64) string {
 // ClusterSettings returns the settings of the cluster, as far as this node knows. They are zero before the
 // cluster is bootstrapped.
 func (r *Replica) ClusterSettings() raftfsm.Settings { return r.fsm.Settings() }
+
+// ServesStale reports whether this node can serve readers that accept outdated results. The node needs no leader for that,
+// but it must have applied everything that it knew to be committed when it started. See
+// docs/decisions/stale-reads.md.
+func (r *Replica) ServesStale() bool {
+	v, known := r.fsm.View(), r.env.CommitIndex
+	current := r.CaughtUp() || known > 0 && v.Index >= known
+	return current && r.raft.Started() && r.life.Err() == nil && v.Genesis.Cluster != raftfsm.ClusterID{} && !r.voters.Removed()
+}

@@ -8,11 +8,12 @@ import (
 	"time"
 
 	"chorale/internal/message"
+	"chorale/node/recovery/subscription"
 	"chorale/raftfsm"
 )
 
-func (n *testNode) subscribe(q SubscribeRequest) (*Subscription, error) {
-	return n.replica.Subscribe(context.Background(), q)
+func (n *testNode) subscribe(q subscription.Request) (*subscription.Subscription, error) {
+	return n.replica.Stream().Subscribe(context.Background(), q)
 }
 
 // TestSubscribeRefused checks the errors of subscriptions with a bad start.
@@ -23,23 +24,23 @@ func TestSubscribeRefused(t *testing.T) {
 		c.until("it has arrived", func() bool { return follower.replica.End() == 3 })
 
 		for _, filters := range [][]string{nil, {""}, {"a//b"}, {"a/**/b"}, {"a", "b/"}} {
-			if _, err := leader.subscribe(SubscribeRequest{Filters: filters}); !errors.Is(err, ErrInvalid) {
+			if _, err := leader.subscribe(subscription.Request{Filters: filters}); !errors.Is(err, ErrInvalid) {
 				t.Errorf("filters %q: %v", filters, err)
 			}
 		}
 		all := []string{"**"}
-		if _, err := leader.subscribe(SubscribeRequest{Filters: all, Cluster: raftfsm.ClusterID{1}}); !errors.Is(err, ErrOtherCluster) {
+		if _, err := leader.subscribe(subscription.Request{Filters: all, Cluster: raftfsm.ClusterID{1}}); !errors.Is(err, subscription.ErrOtherCluster) {
 			t.Errorf("another cluster: got %v", err)
 		}
-		if s, err := leader.subscribe(SubscribeRequest{Filters: all, Cluster: leader.replica.Cluster(), After: 3}); err != nil {
+		if s, err := leader.subscribe(subscription.Request{Filters: all, Cluster: leader.replica.Cluster(), After: 3}); err != nil {
 			t.Errorf("the end of the stream: got %v", err)
 		} else {
 			s.Close()
 		}
 		for _, n := range c.nodes {
 			start := time.Now()
-			_, err := n.subscribe(SubscribeRequest{Filters: all, After: 4})
-			var beyond *BeyondEndError
+			_, err := n.subscribe(subscription.Request{Filters: all, After: 4})
+			var beyond *subscription.BeyondEndError
 			if !errors.As(err, &beyond) || beyond.After != 4 || beyond.End != 3 {
 				t.Errorf("%s, beyond the end: got %v", n.id, err)
 			}
@@ -60,7 +61,7 @@ func TestSubscribeArrives(t *testing.T) {
 			pass(arrivalWait / 2)
 			follower.connect()
 		}()
-		s, err := follower.subscribe(SubscribeRequest{Filters: []string{"a"}, After: 2, UntilTip: true})
+		s, err := follower.subscribe(subscription.Request{Filters: []string{"a"}, After: 2, UntilTip: true})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -72,7 +73,7 @@ func TestSubscribeArrives(t *testing.T) {
 		follower.isolate()
 		leader.mustPublish("a", "4")
 		start := time.Now()
-		if _, err := follower.subscribe(SubscribeRequest{Filters: []string{"a"}, After: 4}); !errors.Is(err, ErrUnavailable) || time.Since(start) < arrivalWait {
+		if _, err := follower.subscribe(subscription.Request{Filters: []string{"a"}, After: 4}); !errors.Is(err, ErrUnavailable) || time.Since(start) < arrivalWait {
 			t.Errorf("%v after %v", err, time.Since(start))
 		}
 	})
@@ -83,7 +84,7 @@ func TestUntil(t *testing.T) {
 	inBubble(t, 1, nil, func(c *cluster) {
 		n := c.leader()
 		n.mustPublish("a", "1", "2", "3")
-		s, err := n.subscribe(SubscribeRequest{Filters: []string{"**"}, UntilTip: true})
+		s, err := n.subscribe(subscription.Request{Filters: []string{"**"}, UntilTip: true})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -117,7 +118,7 @@ func TestLive(t *testing.T) {
 		pass(time.Minute)
 		middle := time.Now().UnixNano()
 		pass(time.Minute)
-		live, err := n.subscribe(SubscribeRequest{Filters: []string{"a/**"}, FromTip: true})
+		live, err := n.subscribe(subscription.Request{Filters: []string{"a/**"}, FromTip: true})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -137,7 +138,7 @@ func TestLive(t *testing.T) {
 		if _, p, err := live.Next(context.Background(), nil, 1<<20); p.Count != 1 || err != nil {
 			t.Errorf("%+v, %v", p, err)
 		}
-		s, err := n.subscribe(SubscribeRequest{Filters: []string{"**"}, FromTime: middle})
+		s, err := n.subscribe(subscription.Request{Filters: []string{"**"}, FromTime: middle})
 		if err != nil || s.After != 1 {
 			t.Fatalf("from a time: got %+v, %v", s, err)
 		}
@@ -155,19 +156,19 @@ func TestClusterEnd(t *testing.T) {
 		if follower.replica.End() != 0 {
 			t.Fatal("the follower doesn't lag")
 		}
-		if now, err := follower.replica.clusterEnd(context.Background()); now != 3 || err != nil {
+		if now, err := follower.replica.ClusterEnd(context.Background()); now != 3 || err != nil {
 			t.Errorf("the end on a follower that lags: got %d, %v", now, err)
 		}
-		s, err := follower.subscribe(SubscribeRequest{Filters: []string{"**"}, UntilTip: true})
+		s, err := follower.subscribe(subscription.Request{Filters: []string{"**"}, UntilTip: true})
 		if err != nil || s.Until != 3 {
 			t.Fatalf("until the tip: got %+v, %v", s, err)
 		}
 		s.Close()
-		if s, err := follower.subscribe(SubscribeRequest{Filters: []string{"**"}, FromTip: true}); !errors.Is(err, ErrUnavailable) {
+		if s, err := follower.subscribe(subscription.Request{Filters: []string{"**"}, FromTip: true}); !errors.Is(err, ErrUnavailable) {
 			t.Errorf("from a tip that doesn't arrive: got %+v, %v", s, err)
 		}
 		follower.connect()
-		if s, err = follower.subscribe(SubscribeRequest{Filters: []string{"**"}, FromTip: true}); err != nil || s.After != 3 {
+		if s, err = follower.subscribe(subscription.Request{Filters: []string{"**"}, FromTip: true}); err != nil || s.After != 3 {
 			t.Fatalf("from the tip: got %+v, %v", s, err)
 		}
 		s.Close()
@@ -183,7 +184,7 @@ func TestClusterEndWithoutLeader(t *testing.T) {
 		c.until("it has arrived", func() bool { return follower.replica.End() == 1 })
 		old.isolate()
 		for _, n := range []*testNode{old, follower} {
-			if now, err := n.replica.clusterEnd(context.Background()); !errors.Is(err, ErrUnavailable) {
+			if now, err := n.replica.ClusterEnd(context.Background()); !errors.Is(err, ErrUnavailable) {
 				t.Errorf("%s: got %d, %v", n.id, now, err)
 			}
 		}

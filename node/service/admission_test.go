@@ -16,7 +16,7 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/node/monitor/traces"
-	"chorale/node/replica"
+	"chorale/node/recovery/subscription"
 	"chorale/node/service/quota"
 	"chorale/node/service/servicetest"
 	"chorale/segments"
@@ -108,7 +108,7 @@ func TestReadQuotaCountsUnsentBytes(t *testing.T) {
 		r.Publish(strings.Repeat("x", 1000), slices.Repeat([]string{"a/b/large"}, 64)...)
 		r.Publish("x", "a/b/small")
 	}
-	sub := must(r.Subscribe(t.Context(), replica.SubscribeRequest{Filters: []string{"a/b/small"}, UntilTip: true}))
+	sub := must(r.Subscribe(t.Context(), subscription.Request{Filters: []string{"a/b/small"}, UntilTip: true}))
 	defer sub.Close()
 	var sent []byte
 	for err := error(nil); err == nil; {

@@ -14,6 +14,7 @@ import (
 	"chorale/internal/topic"
 	"chorale/internal/wait"
 	"chorale/node/monitor"
+	"chorale/node/recovery/subscription"
 	"chorale/node/replica"
 
 	"golang.org/x/sync/singleflight"
@@ -72,7 +73,7 @@ func (s *Service) Sample(ctx context.Context) error {
 }
 
 // watchProgress adds a subscription to those that ListSubscriptions reports. The caller must remove it.
-func (s *Session) watchProgress(sub *replica.Subscription) *monitor.Subscription {
+func (s *Session) watchProgress(sub *subscription.Subscription) *monitor.Subscription {
 	m := &monitor.Subscription{
 		Token: s.token.ID, Client: s.who, Address: s.address, Filters: sub.Filters, Opened: time.Now(), Until: sub.Until,
 	}

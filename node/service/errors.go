@@ -12,6 +12,7 @@ import (
 	"chorale/internal/access"
 	"chorale/membership/voters"
 	"chorale/node/budget"
+	"chorale/node/recovery/subscription"
 	"chorale/node/replica"
 	"chorale/node/service/quota"
 	"chorale/segments"
@@ -121,7 +122,7 @@ func (s *core) toError(err error) error {
 	if e, ok := errors.AsType[*Error](err); ok && own {
 		return e
 	}
-	var beyond *replica.BeyondEndError
+	var beyond *subscription.BeyondEndError
 	var refused *voters.Refusal
 	var missing *segments.MissingError
 	var throttled *quota.Throttled
@@ -143,9 +144,9 @@ func (s *core) toError(err error) error {
 		return newError(Invalid, "INVALID", err.Error(), nil)
 	case errors.As(err, &beyond):
 		return newError(OutOfRange, "BEYOND_END", err.Error(), map[string]string{"end": strconv.FormatUint(beyond.End, 10)})
-	case errors.Is(err, replica.ErrPositionLost):
+	case errors.Is(err, subscription.ErrPositionLost):
 		return newError(OutOfRange, "POSITION_LOST", err.Error(), nil)
-	case errors.Is(err, replica.ErrOtherCluster):
+	case errors.Is(err, subscription.ErrOtherCluster):
 		return newError(Refused, "OTHER_CLUSTER", err.Error(), nil)
 	case errors.Is(err, segments.ErrCorrupt):
 		return newError(Damaged, "DAMAGED", err.Error(), map[string]string{nodesKey: s.others()})

@@ -14,7 +14,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/access"
-	"chorale/node/replica"
+	"chorale/node/recovery/subscription"
 )
 
 func ignoreWait(time.Duration) {}
@@ -162,7 +162,7 @@ func TestFullRead(t *testing.T) {
 	for range 4 {
 		r.Publish(strings.Repeat("x", 30<<10), "a")
 	}
-	sub, err := r.Subscribe(t.Context(), replica.SubscribeRequest{Filters: []string{"**"}})
+	sub, err := r.Subscribe(t.Context(), subscription.Request{Filters: []string{"**"}})
 	if err != nil {
 		t.Fatal(err)
 	}

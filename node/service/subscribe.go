@@ -18,6 +18,7 @@ import (
 	"chorale/internal/wait"
 	"chorale/node/budget"
 	"chorale/node/monitor"
+	"chorale/node/recovery/subscription"
 	"chorale/node/replica"
 	"chorale/segments"
 )
@@ -101,12 +102,12 @@ func crowdedBatchBytes(size int, recovering int64) int {
 	return min(size, max(share, crowdBatchBytes))
 }
 
-func (s *Session) openSubscription(ctx context.Context, q *api.SubscribeRequest, allowed *allowance, owner segments.Owner) (*replica.Subscription, error) {
+func (s *Session) openSubscription(ctx context.Context, q *api.SubscribeRequest, allowed *allowance, owner segments.Owner) (*subscription.Subscription, error) {
 	if err := s.readable(q.AllowStale); err != nil {
 		return nil, err
 	}
 	owner.Team = uint64(allowed.team())
-	r := replica.SubscribeRequest{
+	r := subscription.Request{
 		Filters: q.Filters, UntilTip: q.UntilTip, Until: q.UntilSeq, Latest: q.LatestSeq, AllowStale: q.AllowStale, TrimVersion: q.TrimVersion,
 		Epoch: q.Epoch, Owner: owner, AdmitSearch: func() (func(int64), error) { return allowed.search(ctx) },
 	}
@@ -130,10 +131,10 @@ func (s *Session) openSubscription(ctx context.Context, q *api.SubscribeRequest,
 			return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 		}
 	}
-	return s.replica.Subscribe(ctx, r)
+	return s.replica.Stream().Subscribe(ctx, r)
 }
 
-func (s *Session) opened(sub *replica.Subscription) *api.Opened {
+func (s *Session) opened(sub *subscription.Subscription) *api.Opened {
 	return &api.Opened{
 		ClusterId: s.cluster(),
 		NodeId:    string(s.replica.ID()),
@@ -147,7 +148,7 @@ func (s *Session) opened(sub *replica.Subscription) *api.Opened {
 // delivery sends the messages of a subscription to its client.
 type delivery struct {
 	session *Session
-	sub     *replica.Subscription
+	sub     *subscription.Subscription
 	allowed *allowance
 	out     func(*api.Frame) error
 	call    *budget.Call
@@ -169,8 +170,8 @@ type delivery struct {
 	allowStale  bool   // from the request
 	// The next frame carries the following fields to the client.
 	trimPoints []*api.TrimPoint
-	deleted    []replica.Deleted
-	forgotten  []replica.Forgotten
+	deleted    []subscription.Deleted
+	forgotten  []subscription.Forgotten
 	asOf       uint64
 }
 

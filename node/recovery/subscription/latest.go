@@ -1,4 +1,4 @@
-package replica
+package subscription
 
 import (
 	"cmp"
@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"chorale/internal/topic"
+	"chorale/node/failure"
 	"chorale/node/recovery"
 )
 
@@ -16,14 +17,14 @@ const fewTopics = 4096
 
 // latestOf prepares a subscription that begins with the last message of each topic. It returns the seq at which this first
 // phase ends, or 0 if the request has no such phase. If the phase isn't over yet, latestOf also returns the last seq of each
-// topic. The argument end is the result of clusterEnd.
-func (r *Replica) latestOf(
-	ctx context.Context, q SubscribeRequest, filters *topic.Filters, after, end uint64,
+// topic. The argument end is the result of Node.ClusterEnd.
+func (st *Stream) latestOf(
+	ctx context.Context, q Request, filters *topic.Filters, after, end uint64,
 ) (uint64, recovery.LastSeqs, error) {
 	if !q.FromLatest && after >= q.Latest {
 		return q.Latest, recovery.LastSeqs{}, nil
 	}
-	if err := r.awaitSeq(ctx, cmp.Or(q.Latest, end)); err != nil {
+	if err := st.node.AwaitSeq(ctx, cmp.Or(q.Latest, end)); err != nil {
 		var beyond *BeyondEndError
 		if errors.As(err, &beyond) {
 			beyond.latest = true
@@ -31,11 +32,11 @@ func (r *Replica) latestOf(
 		return 0, recovery.LastSeqs{}, err
 	}
 	// Cache the snapshot for noteDeleted first. A snapshot taken later could have a higher seq, which would extend the read.
-	r.topicsAt(r.trimPoints())
-	last, seq := r.lastSeqs(filters)
+	st.topicsAt(st.trimPoints())
+	last, seq := st.lastSeqs(filters)
 	seq = cmp.Or(q.Latest, seq)
 	if q.Until > 0 && q.Until < seq {
-		return 0, recovery.LastSeqs{}, fmt.Errorf("%w: until_seq %d is too low: the latest values end at seq %d, so use until_tip", ErrInvalid, q.Until, seq)
+		return 0, recovery.LastSeqs{}, fmt.Errorf("%w: until_seq %d is too low: the latest values end at seq %d, so use until_tip", failure.ErrInvalid, q.Until, seq)
 	}
 	return seq, last, nil
 }
@@ -43,8 +44,8 @@ func (r *Replica) latestOf(
 // lastSeqs returns the last seqs of at least the matching topics, taken when the stream had reached at least the seq
 // "end". It avoids a snapshot of all topics if it can, because the state machine must then copy each page that it
 // changes.
-func (r *Replica) lastSeqs(filters *topic.Filters) (_ recovery.LastSeqs, end uint64) {
-	if found, ok := r.fsm.FindTopics(filters, fewTopics); ok {
+func (st *Stream) lastSeqs(filters *topic.Filters) (_ recovery.LastSeqs, end uint64) {
+	if found, ok := st.state.FindTopics(filters, fewTopics); ok {
 		ids, last := found.IDs, found.Last // without the view, which would keep forgotten names in memory
 		return recovery.LastSeqs{Topics: found.View.Len(), Of: func(id uint32) uint64 {
 			if i, ok := slices.BinarySearch(ids, id); ok {
@@ -53,6 +54,6 @@ func (r *Replica) lastSeqs(filters *topic.Filters) (_ recovery.LastSeqs, end uin
 			return 0
 		}}, found.End
 	}
-	stats, end := r.fsm.AllTopicStats()
+	stats, end := st.state.AllTopicStats()
 	return recovery.LastSeqs{Topics: stats.Len(), Of: func(id uint32) uint64 { return stats.At(id).LastSeq }}, end
 }

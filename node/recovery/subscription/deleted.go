@@ -1,4 +1,4 @@
-package replica
+package subscription
 
 import (
 	"cmp"
@@ -60,34 +60,35 @@ type topicSnapshot struct {
 }
 
 // trimPoints returns this node's current trim points, both for subtrees and for the whole stream.
-func (r *Replica) trimPoints() *retention.TrimPoints {
-	subtrees, oldest := r.fsm.TrimPoints(), r.fsm.Oldest()
-	if p := r.emptied.trimPoints.Load(); p != nil && p.subtrees == subtrees && p.oldest == oldest {
+func (st *Stream) trimPoints() *retention.TrimPoints {
+	subtrees, oldest := st.state.TrimPoints(), st.state.Oldest()
+	if p := st.emptied.trimPoints.Load(); p != nil && p.subtrees == subtrees && p.oldest == oldest {
 		return p.all
 	}
 	all := subtrees.WithOldest(oldest)
-	r.emptied.trimPoints.Store(&allTrimPoints{subtrees, oldest, all})
+	st.emptied.trimPoints.Store(&allTrimPoints{subtrees, oldest, all})
 	return all
 }
 
 // topicsAt returns a snapshot of the topics that was taken after the trim points p took effect. Subscriptions share the
 // snapshot until the trim points change.
-func (r *Replica) topicsAt(p *retention.TrimPoints) *topicSnapshot {
-	cache := &r.emptied
+func (st *Stream) topicsAt(p *retention.TrimPoints) *topicSnapshot {
+	cache := &st.emptied
 	cache.mu.Lock()
 	defer cache.mu.Unlock()
 	if cache.snapshot == nil || cache.snapshotFor != p {
-		stats, end := r.fsm.AllTopicStats()
+		stats, end := st.state.AllTopicStats()
 		cache.snapshot, cache.snapshotFor = &topicSnapshot{seq: end, stats: stats}, p
 	}
 	return cache.snapshot
 }
 
-// clear drops the snapshot, which would otherwise keep the stats of forgotten topics in memory.
-func (c *emptiedCache) clear() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.snapshot = nil
+// DropTopics drops the snapshot of the topics that subscriptions share. Call it when the cluster has forgotten topics,
+// because the snapshot would keep their stats in memory.
+func (st *Stream) DropTopics() {
+	st.emptied.mu.Lock()
+	defer st.emptied.mu.Unlock()
+	st.emptied.snapshot = nil
 }
 
 // emptiedBy returns the topics whose messages are all before their trim point, sorted by Last. It also returns a partly
@@ -134,7 +135,7 @@ type ownEmptied struct {
 // emptiedBy returns at least the matching topics of t.emptiedBy. A subscription to a few topics checks only these. The
 // others share one list.
 func (s *Subscription) emptiedBy(t *topicSnapshot, p *retention.TrimPoints) []Deleted {
-	own, names := &s.emptied, s.replica.topics.View()
+	own, names := &s.emptied, s.source.Topics.View()
 	if s.filters.All() {
 		return t.emptiedBy(p, names)
 	}
@@ -170,7 +171,7 @@ func (s *Subscription) noteDeleted(after, to uint64) {
 	}
 	snapshot := s.atEnd
 	if snapshot == nil {
-		snapshot = s.replica.topicsAt(p)
+		snapshot = s.stream.topicsAt(p)
 	}
 	if s.bounded && snapshot.seq >= s.Until {
 		s.Until, s.atEnd = snapshot.seq, snapshot
@@ -190,7 +191,7 @@ func (s *Subscription) noteDeleted(after, to uint64) {
 			s.deleted = append(s.deleted, d)
 		}
 	}
-	s.noteForgotten(s.replica.fsm.Forgotten(), after) // last, so that it covers every topic that was left out above
+	s.noteForgotten(s.stream.state.Forgotten(), after) // last, so that it covers every topic that was left out above
 }
 
 // noteForgotten records the forgotten topics, or their subtrees, that may have had matching messages after the given seq. It
@@ -241,7 +242,7 @@ func (s *Subscription) noteBounds(p *retention.TopicPoints, after uint64) {
 
 // Bounds is like TrimPoints, but for KeepLast rules. It returns one upper bound per rule, and only some of the messages before
 // a bound are deleted; see retention.TopicPoints. To resume this subscription, pass the returned version as
-// SubscribeRequest.TrimVersion.
+// Request.TrimVersion.
 func (s *Subscription) Bounds() (bounds []retention.TrimPoint, version uint64) {
 	bounds, s.bounds = s.bounds, nil
 	return bounds, s.boundsVersion

@@ -1,0 +1,173 @@
+// Package subscription turns a subscriber's request into a cursor. It finds the start and the end, refuses positions
+// that the cluster can't honor, and tells the subscriber what was deleted. Package recovery reads the messages.
+package subscription
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"chorale/internal/topic"
+	"chorale/node/failure"
+	"chorale/node/recovery"
+	"chorale/raftfsm"
+	"chorale/segments"
+)
+
+// Node is what a Stream needs from its node. Its methods may wait for other nodes, but only for a limited time.
+type Node interface {
+	// ClusterEnd returns the end of the stream, which includes every message acknowledged before the call.
+	ClusterEnd(ctx context.Context) (uint64, error)
+	// AwaitSeq waits until the node has applied seq. It returns a *BeyondEndError if the stream ends before seq.
+	AwaitSeq(ctx context.Context, seq uint64) error
+	// Sync waits until the node has applied all messages that were acknowledged before the call.
+	Sync(ctx context.Context) error
+	// NotReady returns why the node can't serve clients, or "" if it can.
+	NotReady() string
+}
+
+// Stream is the stream as one node has it. It opens subscriptions, and holds what they share. It is safe for concurrent
+// use.
+type Stream struct {
+	node          Node
+	state         *raftfsm.FSM
+	source        recovery.Source
+	reportMissing func(error) error
+	emptied       emptiedCache
+}
+
+// NewStream returns the stream of a node. It reads from source, and takes the trim points and lifetimes from state.
+// Each error of a read passes through reportMissing; see repair.Keeper.ReportMissing.
+func NewStream(node Node, state *raftfsm.FSM, source recovery.Source, reportMissing func(error) error) *Stream {
+	st := &Stream{node: node, state: state, source: source, reportMissing: reportMissing}
+	st.source.TrimPoints = st.trimPoints
+	st.source.Lifetimes = st.lifetimes
+	return st
+}
+
+// Source returns the source for cursors that leave out deleted messages.
+func (st *Stream) Source() recovery.Source { return st.source }
+
+// sourceFor is like Source, for the cursors of one owner.
+func (st *Stream) sourceFor(o segments.Owner) recovery.Source {
+	s := st.source
+	s.Owner = o
+	return s
+}
+
+// lifetimes implements recovery.Source.Lifetimes.
+func (st *Stream) lifetimes(f *topic.Filters, limit int) (topics []recovery.Lifetime, end uint64, ok bool) {
+	found, ok := st.state.FindTopics(f, limit)
+	topics = make([]recovery.Lifetime, len(found.IDs))
+	for i, id := range found.IDs {
+		topics[i] = recovery.Lifetime{First: found.View.First(id), Last: found.Last[i]}
+	}
+	return topics, found.End, ok
+}
+
+// Subscribe starts a subscription on this node. Errors wrap failure.ErrInvalid, failure.ErrUnavailable, ErrOtherCluster or ErrPositionLost, or
+// are a *BeyondEndError. A start before the oldest message is not an error: TrimPoints and Deleted say what is missing.
+func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, error) {
+	filters, err := topic.ParseFilters(q.Filters...)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", failure.ErrInvalid, err)
+	}
+	cluster := st.state.Cluster()
+	if cluster == (raftfsm.ClusterID{}) {
+		return nil, fmt.Errorf("%w: %s", failure.ErrUnavailable, st.node.NotReady())
+	}
+	if q.Cluster != (raftfsm.ClusterID{}) && q.Cluster != cluster {
+		return nil, fmt.Errorf("%w: it is from cluster %x, but this is cluster %x", ErrOtherCluster, q.Cluster, cluster)
+	}
+	if q.AdmitSearch == nil {
+		q.AdmitSearch = func() (func(int64), error) { return func(int64) {}, nil }
+	}
+	var end uint64
+	var stale bool
+	if q.FromTip || q.FromLatest || q.UntilTip || q.Last > 0 {
+		if end, stale, err = st.endOf(ctx, q); err != nil {
+			return nil, err
+		}
+	}
+	oldest := max(st.trimPoints().Oldest(filters.Canonical()), 1)
+	after, err := st.startOf(ctx, q, filters, oldest, end)
+	if err != nil {
+		return nil, err
+	}
+	latest, lastSeqs, err := st.latestOf(ctx, q, filters, after, end)
+	if err != nil {
+		return nil, err
+	}
+	if err := st.checkEpoch(ctx, q.Epoch, max(q.After, q.Latest)); err != nil {
+		return nil, err
+	}
+	if q.TrimVersion > st.state.TrimPoints().PerTopic().Version() { // this node hasn't applied deletions that the reader has seen
+		return nil, fmt.Errorf("%w: this node is behind: it hasn't applied deletions that the subscription has already seen", failure.ErrUnavailable)
+	}
+	s := &Subscription{
+		After: after, Oldest: oldest, Latest: latest, Filters: filters.Canonical(), Stale: stale,
+		stream: st, filters: filters, bounded: q.UntilTip || q.Until > 0,
+	}
+	if s.bounded {
+		s.Until = max(cmp.Or(q.Until, max(end, latest)), after)
+	}
+	s.source = st.sourceFor(q.Owner)
+	s.cursor = recovery.NewCursor(s.source, filters, after)
+	s.cursor.OnlyLatest(latest, lastSeqs)
+	return s, nil
+}
+
+// endOf returns the end of the stream for a request. Without q.AllowStale, it is the same as Node.ClusterEnd. With q.AllowStale, it
+// tries to catch up with the leader, and returns the end of this node's stream. The result is stale if the node isn't ready or
+// couldn't catch up.
+func (st *Stream) endOf(ctx context.Context, q Request) (end uint64, stale bool, err error) {
+	if !q.AllowStale {
+		end, err = st.node.ClusterEnd(ctx)
+		return end, false, err
+	}
+	stale = st.node.NotReady() != "" || st.node.Sync(ctx) != nil
+	return st.state.End(), stale, nil
+}
+
+// startOf returns the seq after which the subscription starts.
+func (st *Stream) startOf(ctx context.Context, q Request, filters *topic.Filters, oldest, end uint64) (uint64, error) {
+	switch {
+	case q.Last > 0:
+		return st.startOfLast(ctx, q, filters, end)
+	case q.FromTip:
+		return end, st.node.AwaitSeq(ctx, end)
+	case q.FromOldest:
+		return oldest - 1, nil
+	case q.FromTime > 0:
+		done, err := q.AdmitSearch()
+		if err != nil {
+			return 0, err
+		}
+		after, examined, err := st.source.History.SeekTime(q.FromTime)
+		done(examined)
+		if errors.Is(err, segments.ErrNotHere) {
+			return 0, fmt.Errorf("%w: %w", failure.ErrUnavailable, st.reportMissing(err))
+		}
+		if m := st.source.History.Manifest(); after < m.Oldest() && q.FromTime <= m.ExpiredTime {
+			after = 0 // messages since the requested time are deleted
+		}
+		return after, err
+	}
+	return q.After, st.node.AwaitSeq(ctx, q.After)
+}
+
+// checkEpoch returns ErrPositionLost if the cluster has lost messages up to seq that the subscriber has read. This node may not
+// have reached the subscriber's epoch yet, so it catches up with the leader before it refuses.
+func (st *Stream) checkEpoch(ctx context.Context, epoch, seq uint64) error {
+	if st.state.Epochs().Confirm(epoch, seq) {
+		return nil
+	}
+	if err := st.node.Sync(ctx); err != nil {
+		return err
+	}
+	if !st.state.Epochs().Confirm(epoch, seq) {
+		return fmt.Errorf("%w: discard what you have read, and start again from the first message", ErrPositionLost)
+	}
+	return nil
+}

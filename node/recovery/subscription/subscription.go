@@ -1,0 +1,114 @@
+package subscription
+
+import (
+	"context"
+	"io"
+
+	"chorale/internal/message"
+	"chorale/internal/retention"
+	"chorale/internal/topic"
+	"chorale/node/recovery"
+)
+
+// Subscription reads the messages of one subscriber. Only one goroutine may use it.
+type Subscription struct {
+	// See api.Opened for the meaning of these fields. Until is 0 if the request has no end. The method Next can increase Until.
+	After, Until, Oldest, Latest uint64
+	Filters                      []string
+	// Stale is true if the subscription needed to know where the stream ends, and the leader didn't confirm that position.
+	Stale bool
+
+	stream  *Stream
+	bounded bool // the subscription ends at Until
+	filters *topic.Filters
+	source  recovery.Source
+	cursor  *recovery.Cursor
+	atEnd   *topicSnapshot // the topics at seq Until, or nil; see noteDeleted
+	emptied ownEmptied
+	// The next call of Bounds returns these two fields.
+	bounds        []retention.TrimPoint
+	boundsVersion uint64
+	// The next call of Deleted returns these two fields.
+	deleted      []Deleted
+	deletedAsOf  uint64
+	forgotten    []Forgotten           // what the method Forgotten returns next
+	forgottenFor *retention.TrimPoints // the points that noteForgotten has handled
+}
+
+// Wait blocks until Next has something to return. It lets a subscriber wait without holding a buffer. Messages that don't
+// match may not wake it. If such messages have arrived by the time ctx ends, Wait returns nil, so that Next can skip them. If
+// none have arrived, it returns ctx.Err().
+func (s *Subscription) Wait(ctx context.Context) error {
+	if s.ended() {
+		return nil
+	}
+	if err := s.cursor.AwaitMemory(ctx); err != nil {
+		return err
+	}
+	if !s.bounded && s.cursor.Wait(ctx) == nil {
+		return nil
+	}
+	return s.source.Tip.Wait(ctx, s.cursor.Position())
+}
+
+func (s *Subscription) ended() bool { return s.bounded && s.cursor.Position() >= s.Until }
+
+// Next appends padded records to dst, like recovery.Cursor.Next. It returns io.EOF once it has reached s.Until. It can also
+// fail with the error of ctx, segments.ErrNotHere or segments.ErrCorrupt.
+func (s *Subscription) Next(ctx context.Context, dst []byte, limit int) ([]byte, message.Progress, error) {
+	if s.ended() {
+		return dst, message.Progress{Scanned: s.Position()}, io.EOF
+	}
+	start, before := len(dst), s.cursor.Position()
+	s.cursor.EndAt(s.Until)
+	dst, p, err := s.cursor.Next(ctx, dst, limit)
+	s.noteDeleted(before, p.Scanned)
+	if s.bounded && p.Scanned > s.Until {
+		dst, p.Count = cutAfter(dst, start, s.Until)
+		p.Scanned = s.Until
+	}
+	return dst, p, s.stream.reportMissing(err)
+}
+
+// cutAfter removes the records with seq > until from dst[start:], and counts the records that remain there.
+func cutAfter(dst []byte, start int, until uint64) ([]byte, int) {
+	end, count := start, 0
+	for r := range message.Records(dst[start:]) {
+		if r.Seq() > until {
+			break
+		}
+		end += message.Stride(len(r))
+		count++
+	}
+	return dst[:end], count
+}
+
+// Explain runs the callback for each part of the stream that the subscription would read, up to s.Until.
+func (s *Subscription) Explain(take func(recovery.Part) error) error {
+	return s.source.Explain(s.filters, min(max(s.After, s.Oldest-1), s.Until), s.Until, take)
+}
+
+// TrimPoints returns the trim points that are new since its last call. They explain why Next skipped messages.
+func (s *Subscription) TrimPoints() []retention.TrimPoint { return s.cursor.NewTrimPoints() }
+
+// Position returns the last seq that the subscription has scanned. A new subscription can resume after that seq.
+func (s *Subscription) Position() uint64 {
+	if s.bounded {
+		return min(s.cursor.Position(), s.Until)
+	}
+	return s.cursor.Position()
+}
+
+// Epoch returns the ID of the epoch that a subscriber must name to resume at a position. See raftfsm.Epoch.
+func (s *Subscription) Epoch(position uint64) uint64 {
+	return s.stream.state.Epochs().Of(max(position, s.Latest))
+}
+
+// FindingValues reports whether Next may read far ahead of Position; see recovery.Cursor.FindingValues.
+func (s *Subscription) FindingValues() bool { return s.cursor.FindingValues() }
+
+// BytesExamined returns how much the subscription has read so far; see recovery.Cursor.BytesExamined.
+func (s *Subscription) BytesExamined() int64 { return s.cursor.BytesExamined() }
+
+// Close releases the subscription's files.
+func (s *Subscription) Close() { s.cursor.Close() }

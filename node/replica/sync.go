@@ -1,0 +1,66 @@
+package replica
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"chorale/node/recovery/subscription"
+)
+
+const (
+	// arrivalWait is how long a reader waits for this node to catch up to a position. After that, the client tries
+	// another node.
+	arrivalWait = 2 * time.Second
+	// endWait limits how long a reader waits for the leader to say where the stream ends.
+	endWait = 2 * time.Second
+)
+
+// ClusterEnd asks the leader for the end of the stream, which includes every message acknowledged before the call.
+// Errors wrap ErrUnavailable.
+func (r *Replica) ClusterEnd(ctx context.Context) (end uint64, err error) {
+	leader, local := r.raft.AwaitLeader(ctx)
+	if leader == "" {
+		return 0, errNoLeader
+	}
+	ctx, cancel := context.WithTimeout(ctx, endWait)
+	defer cancel()
+	if local {
+		return r.calls.End(ctx)
+	}
+	if end, err = r.env.Peers.LeaderEnd(ctx, leader); err != nil {
+		return 0, fmt.Errorf("%w: the leader did not say where the stream ends: %w", ErrUnavailable, err)
+	}
+	return end, nil
+}
+
+// AwaitSeq waits until this node has applied seq. It returns a *subscription.BeyondEndError if the stream ends before seq.
+// It returns ErrUnavailable if the message exists but doesn't reach this node in time.
+func (r *Replica) AwaitSeq(ctx context.Context, seq uint64) error {
+	if seq <= r.End() {
+		return nil
+	}
+	end, err := r.ClusterEnd(ctx)
+	if err != nil {
+		return err
+	}
+	if seq > end {
+		return &subscription.BeyondEndError{After: seq, End: end}
+	}
+	ctx, cancel := context.WithTimeout(ctx, arrivalWait)
+	defer cancel()
+	if r.tip.Wait(ctx, seq-1) != nil && seq > r.End() {
+		return fmt.Errorf("%w: message %d has not arrived on this node, which has messages up to %d", ErrUnavailable, seq, r.End())
+	}
+	return nil
+}
+
+// Sync waits until this node has applied all messages that were acknowledged before the call, and the commands before them.
+// Errors wrap ErrUnavailable.
+func (r *Replica) Sync(ctx context.Context) error {
+	end, err := r.ClusterEnd(ctx)
+	if err != nil {
+		return err
+	}
+	return r.AwaitSeq(ctx, end)
+}
