@@ -159,7 +159,7 @@ func (p *process) createServers() {
 	p.server = rpc.New(rpc.Options{Service: p.service, Self: p.self, Credentials: p.tls.Credentials()})
 	handler := &web.Handler{
 		Service: p.service, Next: console.Handler(web.Monitoring(p.service, p.config.Pprof)),
-		Site: p.config.site(), Address: p.addresses.HTTP, Now: p.replica.Now,
+		Site: p.config.site(), Address: p.addresses.HTTP, Now: p.replica.Clock().Time,
 	}
 	p.http = &http.Server{
 		Handler: handler, ReadHeaderTimeout: readHeaderLimit, IdleTimeout: idleLimit, MaxHeaderBytes: maxHeaderBytes,

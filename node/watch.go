@@ -95,14 +95,14 @@ func (p *process) cluster() raftfsm.ClusterID { return p.dir.Identity().Cluster 
 // members returns the replicated member list, or nil if the replica isn't open yet.
 func (p *process) members() members.List {
 	if r := p.opened.Load(); r != nil {
-		return r.Members()
+		return r.State().Members()
 	}
 	return nil
 }
 
 func (p *process) memberStatus() []*api.MemberStatus {
-	leader, _ := p.replica.Leader()
-	return p.directory.status(p.replica.Servers(), leader)
+	leader, _ := p.replica.Raft().Leader()
+	return p.directory.status(p.replica.Raft().Servers(), leader)
 }
 
 // notReady returns why the node isn't ready, or "".
@@ -118,14 +118,14 @@ func (p *process) notReady() string {
 
 // warnOfAnonymous warns if the cluster has tokens, but this node gives all rights to callers without a token.
 func (p *process) warnOfAnonymous() {
-	if policy, _ := p.replica.Policy(); len(policy.Tokens(access.Root)) > 0 && (p.config.AllowAnonymous || p.config.acceptsPlaintext()) {
+	if policy, _ := p.replica.State().Policy(); len(policy.Tokens(access.Root)) > 0 && (p.config.AllowAnonymous || p.config.acceptsPlaintext()) {
 		p.log.Warn("the cluster has tokens, but this node gives all rights to clients without one: require TLS, and leave out --allow-anonymous")
 	}
 }
 
 // warnOfUnusedFlags warns about flags that only apply to a new cluster.
 func (p *process) warnOfUnusedFlags() {
-	cluster, defaults := p.replica.ClusterSettings(), DefaultConfig()
+	cluster, defaults := p.replica.State().Settings(), DefaultConfig()
 	for _, s := range []struct {
 		name                   string
 		flag, initial, cluster int64
@@ -145,7 +145,7 @@ func (p *process) warnOfUnusedFlags() {
 // data directory is wrong. A node that knows other voters keeps running: after all nodes restart, it may just have found the
 // foreign nodes first.
 func (p *process) checkForeignNodes(seen map[string]bool, starting bool) error {
-	servers := p.replica.Servers()
+	servers := p.replica.Raft().Servers()
 	if starting && p.hasData() && servers == nil {
 		return nil // Raft has not read its configuration yet
 	}
@@ -233,7 +233,7 @@ func (p *process) watchLeader(ctx context.Context) error {
 	var last raft.ServerID
 	var answered time.Time
 	for {
-		leader, self := p.replica.Leader()
+		leader, self := p.replica.Raft().Leader()
 		var err error
 		if leader != "" && !self {
 			call, cancel := context.WithTimeout(ctx, leaderWait)
@@ -271,7 +271,7 @@ type leaderError struct {
 // unreached returns why the API of the current leader can't be called, or "". The leader learns this too, and hands over if a
 // majority says so.
 func (p *process) unreached() string {
-	leader, _ := p.replica.Leader()
+	leader, _ := p.replica.Raft().Leader()
 	if e := p.leaderError.Load(); e != nil && e.leader == leader {
 		return e.why
 	}

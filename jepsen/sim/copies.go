@@ -57,7 +57,7 @@ func (c *cluster) copyDirectory() {
 	}
 	m.start()
 	if !c.insist("registration of "+m.name, func(_ context.Context, e *replica.Replica) error {
-		record, _ := e.Members().Find(m.name)
+		record, _ := e.State().Members().Find(m.name)
 		if p := m.process(); p == nil || record.Run != p.Identity().Run() {
 			return errNotYet
 		}

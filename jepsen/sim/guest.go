@@ -77,7 +77,7 @@ func (g *guest) expel(change access.Change) leaderCall {
 		if err := e.AsLeader().ChangeAccess(ctx, change); err != nil && !errors.Is(err, access.ErrNotFound) {
 			return err
 		}
-		g.lastSeq = e.End()
+		g.lastSeq = e.State().End()
 		return nil
 	}
 }

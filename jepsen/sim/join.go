@@ -131,7 +131,7 @@ func (c *cluster) awaitFormation() {
 	ctx, cancel := context.WithTimeout(context.Background(), settleWithin)
 	defer cancel()
 	for _, m := range c.machines {
-		if p := m.process(); p == nil || !wait.Until(ctx, time.Millisecond, p.replica.HasLog) {
+		if p := m.process(); p == nil || !wait.Until(ctx, time.Millisecond, p.replica.Raft().HasLog) {
 			c.found("stuck", "%s doesn't become part of a cluster, although there are no faults", m.name)
 		}
 	}
@@ -170,9 +170,9 @@ func (m *machine) checkIdentity() error {
 		return errors.New("it is down")
 	}
 	id := p.Identity()
-	record, _ := p.replica.Members().Find(m.name)
+	record, _ := p.replica.State().Members().Find(m.name)
 	registered := record.Run == id.Run() && len(id.Runs) == 1
-	finished := id.Cluster == p.replica.Cluster() && !id.Joining && !id.Bootstrapping
+	finished := id.Cluster == p.replica.State().Cluster() && !id.Joining && !id.Bootstrapping
 	joined := id.Incarnation > 1
 	if !registered || !finished || joined != (id.Admitted > 0) {
 		return fmt.Errorf("its identity is %+v, and the member list has %+v", id, record)

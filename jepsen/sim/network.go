@@ -108,7 +108,7 @@ func (p *process) connect(log hclog.Logger) {
 		Directory: func() members.Directory { return p.Identity().Directory },
 		Members: func() members.List {
 			if r := p.opened.Load(); r != nil {
-				return r.Members()
+				return r.State().Members()
 			}
 			return nil
 		},

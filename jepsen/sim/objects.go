@@ -45,7 +45,7 @@ func (c *cluster) harmStore(ctx context.Context) {
 	pause := func() bool { return wait.Sleep(ctx, time.Duration(rng.Int64N(int64(3*time.Second)))) }
 	for c.plan.stored && pause() {
 		if p := c.machines[rng.IntN(nodes)].process(); p != nil {
-			x, _ := p.replica.Inventory(ctx, true)
+			x, _ := p.replica.Keeper().Inventory(ctx, true)
 			c.sawIf(len(x.Orphans) > 0, "an orphan was deleted from the object store")
 		}
 		fault := pick(rng, faulty.Faults...)

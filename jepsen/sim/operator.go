@@ -50,7 +50,7 @@ func (c *cluster) lead(call leaderCall) error {
 	defer cancel()
 	for _, m := range c.machines {
 		if p := m.process(); p != nil {
-			if _, leads := p.replica.Leader(); leads {
+			if _, leads := p.replica.Raft().Leader(); leads {
 				return call(ctx, p.replica)
 			}
 		}
@@ -77,7 +77,7 @@ var errNotYet = errors.New("not yet")
 
 // has reports whether a node is in the leader's configuration.
 func has(e *replica.Replica, name string) bool {
-	return slices.ContainsFunc(e.Servers(), func(s raft.Server) bool { return s.ID == serverID(name) })
+	return slices.ContainsFunc(e.Raft().Servers(), func(s raft.Server) bool { return s.ID == serverID(name) })
 }
 
 func (o *operator) replace(ctx context.Context, m *machine) {
@@ -102,7 +102,7 @@ func (o *operator) replace(ctx context.Context, m *machine) {
 		if _, err := e.AsLeader().Producer(ctx, message.ProducerID{1}); err != nil {
 			return err // e.AsLeader().Producer confirms the leadership; without that, the member list may be stale
 		}
-		r, _ := e.Members().Find(m.name)
+		r, _ := e.State().Members().Find(m.name)
 		if gone = r.Removed; gone && has(e, m.name) {
 			return errNotYet
 		}
@@ -130,7 +130,7 @@ func (o *operator) replace(ctx context.Context, m *machine) {
 	// Wait until the node is a voter again before removing the next node. Otherwise a single voter could remain and commit
 	// entries alone.
 	o.c.insist("return of "+m.name, func(_ context.Context, e *replica.Replica) error {
-		if !slices.Contains(e.Servers(), raft.Server{ID: serverID(m.name), Address: raft.ServerAddress(m.name), Suffrage: raft.Voter}) {
+		if !slices.Contains(e.Raft().Servers(), raft.Server{ID: serverID(m.name), Address: raft.ServerAddress(m.name), Suffrage: raft.Voter}) {
 			return errNotYet
 		}
 		return nil
@@ -146,7 +146,7 @@ func (m *machine) readWhileRemoved(ctx context.Context) {
 		if p == nil {
 			continue
 		}
-		if self, _ := p.replica.Members().Find(m.name); !self.Removed || self.Incarnation != incarnation {
+		if self, _ := p.replica.State().Members().Find(m.name); !self.Removed || self.Incarnation != incarnation {
 			continue
 		}
 		q := &api.SubscribeRequest{Filters: []string{"**"}, AllowStale: rand.IntN(2) == 0}
@@ -177,7 +177,7 @@ func (c *cluster) replaceLeaderOfTwo() {
 			if voter {
 				suffrage = raft.Voter
 			}
-			if slices.ContainsFunc(e.Servers(), func(s raft.Server) bool { return s.ID == serverID(name) && s.Suffrage == suffrage }) {
+			if slices.ContainsFunc(e.Raft().Servers(), func(s raft.Server) bool { return s.ID == serverID(name) && s.Suffrage == suffrage }) {
 				return nil
 			}
 			return cmp.Or(e.Voters().SetVoter(ctx, serverID(name), voter), errNotYet)

@@ -40,7 +40,7 @@ func (c *cluster) restoreFromStore(stream []history.Message) {
 		if p == nil {
 			return errNotYet
 		}
-		_, _, _ = p.replica.Checks(ctx, 0, nil, true)
+		_, _, _ = p.replica.Keeper().Checks(ctx, 0, nil, true)
 		if taken, err = (backup.Take{Source: p, To: dir, Store: c.store}).Run(context.Background()); err != nil {
 			return err
 		}
@@ -61,7 +61,7 @@ func (c *cluster) restoreFromStore(stream []history.Message) {
 		c.found("restore", "%v", err)
 	}
 	if p := source.process(); p != nil {
-		if x, err := p.replica.Inventory(context.Background(), false); len(x.Lost) > 0 || err != nil {
+		if x, err := p.replica.Keeper().Inventory(context.Background(), false); len(x.Lost) > 0 || err != nil {
 			c.found("restore", "the old cluster has lost the objects %v: %v", x.Lost, err)
 		}
 	}
@@ -70,7 +70,7 @@ func (c *cluster) restoreFromStore(stream []history.Message) {
 
 // ReadState implements backup.Source. It doesn't use the API, which would add an audit record to the stream.
 func (p *process) ReadState(ctx context.Context, w io.Writer) (string, error) {
-	state, err := p.replica.State(ctx)
+	state, err := p.replica.Snapshot(ctx)
 	if err != nil {
 		return "", err
 	}
@@ -87,7 +87,7 @@ func (s *stateSink) Write(b []byte) (int, error) { return s.w.Write(b) }
 
 // ReadFile implements backup.Source.
 func (p *process) ReadFile(_ context.Context, hash [32]byte, w io.Writer) error {
-	f, meta, err := p.replica.OpenFile(hash)
+	f, meta, err := p.replica.Catalog().OpenFile(hash)
 	if err != nil {
 		return err
 	}
@@ -168,7 +168,7 @@ func checkRestored(ctx context.Context, node *replica.Replica, store *faulty.Sto
 		return fmt.Errorf("the new cluster hasn't copied its objects: %q", node.Status().Store.Problems)
 	}
 	time.Sleep(3 * time.Second) // give the node time to delete objects that it considers unused
-	if _, err := node.Inventory(ctx, true); err != nil {
+	if _, err := node.Keeper().Inventory(ctx, true); err != nil {
 		return err
 	}
 	return delivers(ctx, node, stream)

@@ -87,7 +87,7 @@ func (c *cluster) sameTrimPoints() {
 		known, least = map[string]bool{}, math.MaxUint64
 		for _, m := range c.machines {
 			if p := m.process(); p != nil {
-				s := p.replica.Subtrees()
+				s := p.replica.State().Subtrees()
 				known[fmt.Sprint(s.Rules, s.TrimPoints.List(), s.TrimPoints.PerTopic().Version())] = true
 				applied := p.replica.Status().Applied
 				least, most = min(least, applied), max(most, applied)

@@ -103,9 +103,9 @@ func (c *cluster) lookAtValues(r history.Read) {
 	seq := r.Messages[0].Seq
 	for _, m := range c.machines {
 		if p := m.process(); p != nil {
-			merged := slices.ContainsFunc(p.replica.Files(), func(f segments.FileMeta) bool { return f.Tier > 0 && f.First <= seq && seq <= f.Last })
-			c.sawIf(merged && seq < p.replica.TipFirst(), "a latest value was in a merged file")
-			c.sawIf(p.replica.Subtrees().TrimPoints.DeletesAfter(r.After, r.Filters), "a latest value was read under retention")
+			merged := slices.ContainsFunc(p.replica.Catalog().Files(), func(f segments.FileMeta) bool { return f.Tier > 0 && f.First <= seq && seq <= f.Last })
+			c.sawIf(merged && seq < p.replica.Catalog().TipFirst(), "a latest value was in a merged file")
+			c.sawIf(p.replica.State().Subtrees().TrimPoints.DeletesAfter(r.After, r.Filters), "a latest value was read under retention")
 		}
 	}
 }
@@ -113,7 +113,7 @@ func (c *cluster) lookAtValues(r history.Read) {
 // lagging records an event if a reader at the given seq has fallen behind the oldest message in any node's tip.
 func (c *cluster) lagging(at uint64) {
 	for _, m := range c.machines {
-		if p := m.process(); p != nil && at+1 < p.replica.TipFirst() {
+		if p := m.process(); p != nil && at+1 < p.replica.Catalog().TipFirst() {
 			c.saw("a reader left the tip")
 		}
 	}

@@ -80,7 +80,7 @@ func Run(o Options) Report {
 			views = append(views, s.View)
 			c.sawIf(s.History.Merged > 0, "segments became stores")
 			c.lookAtStore(s)
-			c.lookAtFiles(segments.Manifest{Files: p.replica.Files()})
+			c.lookAtFiles(segments.Manifest{Files: p.replica.Catalog().Files()})
 			c.sawIf(s.WarmUp.Done > 0, "a tip was filled from the history")
 		}
 		m.stop()
@@ -251,9 +251,9 @@ func (c *cluster) checkCompaction() {
 		return
 	}
 	var s replica.Status
-	before := p.replica.Files()
+	before := p.replica.Catalog().Files()
 	for deadline := time.Now().Add(compactWithin); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
-		now := segments.Manifest{Files: p.replica.Files()}
+		now := segments.Manifest{Files: p.replica.Catalog().Files()}
 		replaced := slices.ContainsFunc(before, func(f segments.FileMeta) bool { return now.Index(f) < 0 })
 		if s = p.replica.Status(); replaced || s.Job == 0 && s.Backlog == 0 {
 			return

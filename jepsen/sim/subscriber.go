@@ -129,7 +129,7 @@ func (c *cluster) probe(ctx context.Context, number int) {
 		if p := c.machines[rng.IntN(nodes)].process(); p != nil {
 			end := c.acknowledged()
 			start := rng.Uint64N(end + 1)
-			if near := int64(p.replica.TipFirst()) - 10 + rng.Int64N(50); near >= 0 && rng.IntN(4) > 0 {
+			if near := int64(p.replica.Catalog().TipFirst()) - 10 + rng.Int64N(50); near >= 0 && rng.IntN(4) > 0 {
 				start = min(uint64(near), end)
 			}
 			s := &subscriber{c: c, id: probes*(number+1) + i, rng: rng, client: cl, filters: pick(rng, filterSets...), from: client.AfterSeq(start)}

@@ -94,7 +94,7 @@ func (t *tenant) setUp(ctx context.Context, e *replica.Replica) error {
 	if err := e.AsLeader().ChangeAccess(ctx, access.Change{Create: create}); err != nil && !errors.Is(err, access.ErrInvalid) {
 		return err
 	}
-	p, _ := e.Policy()
+	p, _ := e.State().Policy()
 	t.by = p.BySecret(t.secret).Credential()
 	bytes := t.c.plan.quotas[t.id-tenants]
 	quota := &access.Limit{Scope: access.Scope{Token: name}, Quota: access.Quota{StoredBytes: bytes}}
@@ -177,7 +177,7 @@ func (c *cluster) checkUsage(stream []history.Message) {
 		wrong = ""
 		for _, m := range c.machines {
 			if p := m.process(); p != nil {
-				for _, u := range p.replica.Usage() {
+				for _, u := range p.replica.State().Usage() {
 					if u.Bytes != want[u.Scope.Token] {
 						wrong = fmt.Sprintf("%s has %+v, but the stream has %d bytes", m.name, u, want[u.Scope.Token])
 					}

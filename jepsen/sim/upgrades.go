@@ -36,8 +36,8 @@ func (c *cluster) checkFeatures() {
 	for deadline := time.Now().Add(settleWithin); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
 		got = want
 		for _, m := range c.machines {
-			if p := m.process(); p != nil && p.replica.FeatureLevel() != want {
-				got = p.replica.FeatureLevel()
+			if p := m.process(); p != nil && p.replica.State().View().Features != want {
+				got = p.replica.State().View().Features
 			}
 		}
 		if got == want {

@@ -174,20 +174,20 @@ func (j *Joiner) observe(state membership.State) (membership.Observation, <-chan
 			}
 		}
 	}
-	_, leads := r.Leader()
+	_, leads := r.Raft().Leader()
 	o := membership.Observation{
 		Uptime:   time.Since(j.options.Started),
 		Identity: host.Identity(),
 		Stopping: isClosed(j.options.Stopping),
-		Passive:  r.Passive(),
+		Passive:  r.Raft().Passive(),
 		Copied:   isClosed(j.options.Copied),
 		Gossip:   gossip,
 		Replica: membership.ReplicaView{
-			Cluster:  r.Cluster(),
-			Features: r.FeatureLevel(),
-			Members:  r.Members(),
-			Servers:  r.Servers(),
-			HasLog:   r.HasLog(),
+			Cluster:  r.State().Cluster(),
+			Features: r.State().View().Features,
+			Members:  r.State().Members(),
+			Servers:  r.Raft().Servers(),
+			HasLog:   r.Raft().HasLog(),
 			Leads:    leads,
 			Ready:    r.NotReady() == "",
 		},
@@ -237,7 +237,7 @@ func (j *Joiner) perform(ctx context.Context, action membership.Action) error {
 		return host.Announce(a)
 	case membership.StartRaft:
 		host.SetWaiting("")
-		r.SetAdmission(a.Admitted)
+		r.Raft().SetJoinIndex(a.Admitted)
 		close(j.formed)
 	case membership.Ask:
 		j.asking.Go(func() { j.answers <- j.ask(ctx, a) })
@@ -288,7 +288,7 @@ func (j *Joiner) createLog(voters []string) error {
 		if err := j.options.RaftLog.UndoBootstrap(); err != nil {
 			return err
 		}
-		return disk.ParseFull(j.options.Replica.Bootstrap(c))
+		return disk.ParseFull(j.options.Replica.Raft().Bootstrap(c))
 	})
 	if err != nil {
 		return fmt.Errorf("bootstrap the cluster: %w", err)

@@ -142,7 +142,7 @@ func (c StatusCollector) Describe(out chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector.
 func (c StatusCollector) Collect(out chan<- prometheus.Metric) {
-	s := stats{Status: c.Replica.Status(), ready: c.Ready(), topicLimit: int64(c.Replica.ClusterSettings().TopicLimit)}
+	s := stats{Status: c.Replica.Status(), ready: c.Ready(), topicLimit: int64(c.Replica.State().Settings().TopicLimit)}
 	for _, m := range c.Members() {
 		s.voters += toInt(m.Voter)
 		s.votersAlive += toInt(m.Voter && m.Gossip == "alive")

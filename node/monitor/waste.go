@@ -22,7 +22,7 @@ const (
 	readerIndexBytes, sampleIndexBytes = 32 << 20, 256 << 20
 )
 
-// Files gives access to a node's data files; see replica.Replica.
+// Files gives access to a node's data files; see replica.Catalog.
 type Files interface {
 	FileStates() []segments.FileState
 	ExplainFiles(filter string, after, until uint64, take func(segments.Plan) error) error

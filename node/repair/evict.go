@@ -303,3 +303,11 @@ func (k *Keeper) StoreStatus() (s StoreStatus) {
 	}
 	return s
 }
+
+// EstimateRequests estimates how long a reader waits for n requests to the object store.
+func (k *Keeper) EstimateRequests(n uint64) time.Duration {
+	if k.o.Store.Client == nil {
+		return 0
+	}
+	return k.o.Store.Client.Estimate(n)
+}

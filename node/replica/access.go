@@ -4,21 +4,7 @@ import (
 	"fmt"
 
 	"chorale/internal/access"
-	"chorale/node/service/share"
-	"chorale/raftfsm"
 )
-
-// Policy returns the tokens and quotas as far as this node knows, and a channel that is closed when they change.
-func (r *Replica) Policy() (*access.Policy, <-chan struct{}) { return r.fsm.Policy() }
-
-// Share returns the node's record of the teams that publish.
-func (r *Replica) Share() *share.Node { return &r.share }
-
-// Usage returns how much of each quota for stored bytes is used, as far as this node knows.
-func (r *Replica) Usage() []raftfsm.Usage {
-	all, _ := r.fsm.Usage()
-	return all
-}
 
 // Publisher identifies the token that publishes a batch. The leader refuses the batch if the token is no longer valid.
 // A follower can't decide that, because it may not have applied a revocation yet.
@@ -43,13 +29,13 @@ func PublisherFor(t *access.Token) Publisher {
 // checkPublisher returns an error if the publisher's token was revoked or rotated, or has expired. The error wraps
 // ErrUnavailable, so that the client tries another node. That node then refuses the token and tells the client why.
 func (r *Replica) checkPublisher(by Publisher) error {
-	p, _ := r.Policy()
+	p, _ := r.fsm.Policy()
 	switch t := p.ByID(by.ID); {
 	case by == Publisher{}:
 		return fmt.Errorf("%w: the batch names no publisher", ErrInvalid)
 	case t == nil || PublisherFor(t) != by:
 		return fmt.Errorf("%w: the token was revoked, or its secret was replaced", ErrUnavailable)
-	case t.Expires != 0 && t.Expired(r.Now().UnixNano()):
+	case t.Expires != 0 && t.Expired(r.clock.Time().UnixNano()):
 		return fmt.Errorf("%w: the token has expired", ErrUnavailable)
 	}
 	return nil

@@ -48,7 +48,7 @@ func (n *testNode) clockErrors() string {
 			out = append(out, time.Unix(0, r.Time()).Sub(published).Round(2*voters.Tolerance))
 			b = b[message.Stride(r.Size()):]
 		}
-		if p.Scanned >= n.replica.End() {
+		if p.Scanned >= n.replica.State().End() {
 			return fmt.Sprint(out)
 		}
 	}
@@ -176,11 +176,11 @@ func TestClockOfFormerLeader(t *testing.T) {
 func TestLeaderChecksExpiry(t *testing.T) {
 	inBubble(t, 1, nil, func(c *cluster) {
 		r := c.leader().replica
-		token := access.Token{Name: "a", Expires: r.Now().Add(time.Second).UnixNano(), Rights: access.Rights{Publish: []string{"a"}}}
+		token := access.Token{Name: "a", Expires: r.Clock().Time().Add(time.Second).UnixNano(), Rights: access.Rights{Publish: []string{"a"}}}
 		if err := r.AsLeader().ChangeAccess(c.t.Context(), access.Change{Create: &token}); err != nil {
 			t.Fatal(err)
 		}
-		p, _ := r.Policy()
+		p, _ := r.State().Policy()
 		by, result := PublisherFor(p.ByCertificate("a")), make(chan error, 1)
 		done := func(_ []raftfsm.Outcome, err error) { result <- err }
 		for _, want := range []error{nil, ErrUnavailable} {

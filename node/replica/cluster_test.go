@@ -63,7 +63,7 @@ type testNode struct {
 	snaps    *raft.InmemSnapshotStore
 	objects  objects.Store
 	commit   uint64        // see Environment.CommitIndex
-	admitted uint64        // see Replica.SetAdmission
+	admitted uint64        // see consensus.Node.SetJoinIndex
 	unique   chan struct{} // see Environment.Unique
 
 	transport   *raft.InmemTransport
@@ -222,7 +222,7 @@ func inBubble(t *testing.T, n int, tune func(*Settings), f func(*cluster)) {
 			n.full(false)
 			n.start()
 		}
-		if err := c.nodes[0].replica.Bootstrap(c.configuration()); err != nil {
+		if err := c.nodes[0].replica.Raft().Bootstrap(c.configuration()); err != nil {
 			t.Fatal(err)
 		}
 		c.leader()
@@ -266,7 +266,7 @@ func (n *testNode) start() {
 	if err != nil {
 		n.c.t.Fatal(err)
 	}
-	n.replica.SetAdmission(n.admitted)
+	n.replica.Raft().SetJoinIndex(n.admitted)
 	n.connect()
 	ctx, cancel := context.WithCancel(context.Background())
 	n.cancel, n.ended = cancel, make(chan error, 1)
@@ -338,7 +338,7 @@ func (n *testNode) Fetch(_ context.Context, from raft.ServerID, h segments.Hash,
 		if e == nil || m.stingy.Load() {
 			return ErrUnavailable
 		}
-		f, _, err := e.OpenFile(h)
+		f, _, err := e.Catalog().OpenFile(h)
 		if err != nil {
 			return err
 		}
@@ -382,7 +382,7 @@ func (c *cluster) leader() *testNode {
 			if n.replica == nil {
 				continue
 			}
-			if _, local := n.replica.Leader(); local && n.replica.Cluster() != (raftfsm.ClusterID{}) {
+			if _, local := n.replica.Raft().Leader(); local && n.replica.State().Cluster() != (raftfsm.ClusterID{}) {
 				return n
 			}
 		}
@@ -489,7 +489,7 @@ func (n *testNode) read(after uint64, filters ...string) []string {
 // sameEverywhere checks that all running nodes deliver the same, and returns it.
 func (c *cluster) sameEverywhere() []string {
 	c.t.Helper()
-	end := c.leader().replica.End()
+	end := c.leader().replica.State().End()
 	var want []string
 	for _, n := range c.nodes {
 		if n.replica == nil {

@@ -24,7 +24,7 @@ func TestExplain(t *testing.T) {
 		c.traffic(n, 40)
 		c.settled()
 		for _, filters := range [][]string{{"**"}, {"part0/**"}, {"*/topic1", "nothing"}} {
-			for _, after := range []uint64{0, n.replica.End() / 3, n.replica.End()} {
+			for _, after := range []uint64{0, n.replica.State().End() / 3, n.replica.State().End()} {
 				s, err := n.subscribe(subscription.Request{Filters: filters, After: after, UntilTip: true})
 				if err != nil {
 					t.Fatal(err)

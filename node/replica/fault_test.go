@@ -93,11 +93,11 @@ func TestReadiness(t *testing.T) {
 			t.Error("a node is ready right after its start")
 		}
 		c.until("it has caught up", func() bool { return follower.replica.NotReady() == "" })
-		if end := follower.replica.End(); end != 1 {
+		if end := follower.replica.State().End(); end != 1 {
 			t.Errorf("ready with %d messages of 1", end)
 		}
 		st := follower.replica.Status()
-		if st.State != "follower" || st.Leader != c.leader().id || len(c.leader().replica.Servers()) != 3 || st.View.LastSeq != 1 || st.Topics != 1 {
+		if st.State != "follower" || st.Leader != c.leader().id || len(c.leader().replica.Raft().Servers()) != 3 || st.View.LastSeq != 1 || st.Topics != 1 {
 			t.Errorf("%+v", st)
 		}
 	})

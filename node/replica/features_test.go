@@ -41,16 +41,16 @@ func TestFeatureLevel(t *testing.T) {
 		})
 		all[2].stop()
 		pass(5 * time.Second)
-		if got := c.held(); got != "level 3 waits: node n3 doesn't answer" || c.leader().replica.FeatureLevel() != 1 {
-			t.Errorf("while a member is away: got level %d, %q", c.leader().replica.FeatureLevel(), got)
+		if got := c.held(); got != "level 3 waits: node n3 doesn't answer" || c.leader().replica.State().View().Features != 1 {
+			t.Errorf("while a member is away: got level %d, %q", c.leader().replica.State().View().Features, got)
 		}
 		all[2].settings.Features = 2
 		all[2].start()
 		for _, n := range all {
-			c.until("all know level 2", func() bool { return n.replica.FeatureLevel() == 2 })
+			c.until("all know level 2", func() bool { return n.replica.State().View().Features == 2 })
 		}
 		all[2].upgrade(3)
-		c.until("level 3 is in use", func() bool { return c.leader().replica.FeatureLevel() == 3 && c.held() == "" })
+		c.until("level 3 is in use", func() bool { return c.leader().replica.State().View().Features == 3 && c.held() == "" })
 	})
 }
 
@@ -58,7 +58,7 @@ func TestFeatureLevel(t *testing.T) {
 // the level in use can't join.
 func TestFeatureLevelOfReplica(t *testing.T) {
 	inBubble(t, 1, knowing(2), func(c *cluster) {
-		c.until("level 2 is in use", func() bool { return c.leader().replica.FeatureLevel() == 2 })
+		c.until("level 2 is in use", func() bool { return c.leader().replica.State().View().Features == 2 })
 		c.introduceAll()
 		replica := c.add("n2", 2)
 		q := replica.request()
@@ -73,12 +73,12 @@ func TestFeatureLevelOfReplica(t *testing.T) {
 		c.nodes[0].upgrade(3)
 		replica.stop()
 		pass(10 * time.Second)
-		if got := c.leader().replica.FeatureLevel(); got != 2 {
+		if got := c.leader().replica.State().View().Features; got != 2 {
 			t.Errorf("while the read replica is away: got level %d", got)
 		}
 		replica.settings.Features = 3
 		replica.start()
-		c.until("it is raised", func() bool { return c.leader().replica.FeatureLevel() == 3 })
+		c.until("it is raised", func() bool { return c.leader().replica.State().View().Features == 3 })
 	})
 }
 
@@ -121,7 +121,7 @@ func TestFeatureLevelStops(t *testing.T) {
 		}
 		n3.upgrade(2)
 		c.until("it has caught up", func() bool {
-			return n3.replica.FeatureLevel() == 2 && n3.replica.Status().View.LastSeq == c.leader().replica.Status().View.LastSeq
+			return n3.replica.State().View().Features == 2 && n3.replica.Status().View.LastSeq == c.leader().replica.Status().View.LastSeq
 		})
 	})
 }

@@ -28,7 +28,7 @@ func TestEditsWaitForAMajority(t *testing.T) {
 		c.traffic(leader, 3)
 		pass(time.Minute)
 		for _, n := range c.nodes {
-			if files := n.replica.Files(); len(files) > 0 {
+			if files := n.replica.Catalog().Files(); len(files) > 0 {
 				t.Fatalf("%s has %d files in its manifest that only the leader has", n.id, len(files))
 			}
 		}
@@ -109,7 +109,7 @@ func TestRemovalWaitsForFiles(t *testing.T) {
 		c.introduceAll()
 		leader := c.leader()
 		c.traffic(leader, 20)
-		c.until("files are in the manifest", func() bool { return len(leader.replica.Files()) > 2 })
+		c.until("files are in the manifest", func() bool { return len(leader.replica.Catalog().Files()) > 2 })
 		c.until("they are everywhere", func() bool {
 			for _, n := range c.nodes {
 				if n.replica.history.Undurable() > 0 {
@@ -125,7 +125,7 @@ func TestRemovalWaitsForFiles(t *testing.T) {
 			}
 		}
 		// Both lose the same file. No node gives it away, or the first one could fetch it before the second one has lost it.
-		lost := leader.replica.Files()[0]
+		lost := leader.replica.Catalog().Files()[0]
 		for _, n := range c.nodes {
 			n.stingy.Store(true)
 		}

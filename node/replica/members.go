@@ -14,27 +14,13 @@ import (
 // member implements voters.Node.
 type member struct{ *Replica }
 
-func (m member) Members() (members.List, <-chan struct{}) { return m.fsm.Members() }
+func (m member) Members() (members.List, <-chan struct{}) { return m.fsm.FSM.Members() }
 func (m member) View() raftfsm.View                       { return m.fsm.View() }
 
 func (m member) Ask(ctx context.Context, id raft.ServerID, leader raftfsm.Clock) (voters.Health, error) {
-	return m.env.Peers.Health(ctx, id, voters.SentClock{Clock: leader, Sender: m.settings.ID, Backlog: m.pressure.Backlog.Load()})
+	sent := voters.SentClock{Clock: leader, Sender: m.settings.ID, Backlog: m.pressure.Backlog.Load()}
+	return m.env.Peers.Health(ctx, id, sent)
 }
-
-// Voters returns the component that decides which nodes may vote.
-func (r *Replica) Voters() *voters.Voters { return r.voters }
-
-// Members returns the replicated list of members. The caller must not change it.
-func (r *Replica) Members() members.List {
-	list, _ := r.fsm.Members()
-	return list
-}
-
-// FeatureLevel returns the feature level that the cluster uses, as far as this node knows.
-func (r *Replica) FeatureLevel() raftfsm.FeatureLevel { return r.fsm.View().Features }
-
-// Subtrees returns the retention rules of subtrees and their trim points, as far as this node knows.
-func (r *Replica) Subtrees() raftfsm.Subtrees { return r.fsm.Subtrees() }
 
 // ReportHealth returns this node's health. The argument holds the sender's clock, which this node adopts only if the sender
 // is the current leader. A former leader's Clock.Uptime can be far ahead. Adopting it would make messages expire too early,

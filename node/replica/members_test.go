@@ -81,7 +81,7 @@ func (c *cluster) introduceAll() {
 
 // is returns the role of a node in the leader's configuration.
 func (c *cluster) is(id raft.ServerID) string {
-	for _, s := range c.leader().replica.Servers() {
+	for _, s := range c.leader().replica.Raft().Servers() {
 		if s.ID == id {
 			return s.Suffrage.String()
 		}
@@ -111,7 +111,7 @@ func TestLifeOfMembers(t *testing.T) {
 		for i := range 60 {
 			c.leader().mustPublish("app/a", fmt.Sprint(i), string(make([]byte, 2000)))
 		}
-		c.until("there are files", func() bool { return len(c.leader().replica.Files()) > 2 })
+		c.until("there are files", func() bool { return len(c.leader().replica.Catalog().Files()) > 2 })
 
 		n4 := c.add("n4", 4)
 		if err := c.join(n4.request()); err != nil {
@@ -192,7 +192,7 @@ func TestDemoteNonVoter(t *testing.T) {
 		c.traffic(leader, 20)
 		pass(time.Minute) // until both nodes have all files
 		n2.stingy.Store(true)
-		lost := leader.replica.Files()[0]
+		lost := leader.replica.Catalog().Files()[0]
 		if err := leader.files.Mount().Remove(Dir + "/" + lost.Name()); err != nil {
 			t.Fatal(err)
 		}
@@ -386,7 +386,7 @@ func TestDeadAreRemoved(t *testing.T) {
 		c.untilIs(others[2].id, "none")
 		others[3].stop()
 		pass(3 * allowed)
-		for _, s := range leader.replica.Servers() {
+		for _, s := range leader.replica.Raft().Servers() {
 			if s.ID == others[3].id {
 				return
 			}
@@ -455,7 +455,7 @@ func leaveVoteless(t *testing.T, change func(*voters.Voters, context.Context, ra
 		changed := make(chan error, 1)
 		go func() { changed <- change(leader.replica.Voters(), context.Background(), leader.id) }()
 		c.until("the change is committed", func() bool {
-			m, _ := leader.replica.Members().Find(string(leader.id))
+			m, _ := leader.replica.State().Members().Find(string(leader.id))
 			return m.Removed || !m.Voter
 		})
 		if stopped {

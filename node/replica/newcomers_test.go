@@ -47,7 +47,7 @@ func (c *cluster) neverLead(few ...*testNode) {
 	}
 	pass(10 * time.Second)
 	for _, n := range few {
-		if _, leads := n.replica.Leader(); leads {
+		if _, leads := n.replica.Raft().Leader(); leads {
 			c.t.Fatalf("%s leads with an old configuration", n.id)
 		}
 	}

@@ -158,6 +158,7 @@ func (r *Replica) createState() {
 	})
 	source := recovery.Source{History: r.history, Tip: r.tip, Topics: r.topics}
 	r.stream = subscription.NewStream(r, fsm, source, r.files.ReportMissing)
+	r.catalog = &Catalog{fsm: fsm, topics: r.topics, tip: r.tip, history: r.history}
 	r.warmUp = newWarmUp(source, r.raft.Pause, r.caughtUp.Done(), r.log.Named("tip"))
 }
 

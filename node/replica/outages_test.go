@@ -20,7 +20,7 @@ func TestBackAfterOutage(t *testing.T) {
 			pass(down)
 			follower.start()
 			pass(time.Second)
-			if got, want := follower.replica.End(), leader.replica.End(); got != want {
+			if got, want := follower.replica.State().End(), leader.replica.State().End(); got != want {
 				t.Errorf("a second after an outage of %v, the follower is at seq %d of %d", down, got, want)
 			}
 		}
@@ -37,7 +37,7 @@ func TestPassive(t *testing.T) {
 		passive.unique = make(chan struct{})
 		passive.start()
 		pass(time.Second)
-		if end, why := passive.replica.End(), passive.replica.NotReady(); end != 1 || why == "" {
+		if end, why := passive.replica.State().End(), passive.replica.NotReady(); end != 1 || why == "" {
 			t.Errorf("the passive node is at seq %d, and its reason not to be ready is %q", end, why)
 		}
 		third.stop()
@@ -47,7 +47,7 @@ func TestPassive(t *testing.T) {
 			published <- err
 		}()
 		pass(time.Second)
-		if leader.replica.End() != 1 {
+		if leader.replica.State().End() != 1 {
 			t.Error("the passive node has helped to commit")
 		}
 		leader.stop()
@@ -56,7 +56,7 @@ func TestPassive(t *testing.T) {
 		passive.start()
 		third.start()
 		pass(10 * time.Second)
-		if id, _ := third.replica.Leader(); id != "" {
+		if id, _ := third.replica.Raft().Leader(); id != "" {
 			t.Errorf("the passive node has helped to elect %s", id)
 		}
 		close(passive.unique)
@@ -73,7 +73,7 @@ func TestPassiveAlone(t *testing.T) {
 		n.unique = make(chan struct{})
 		n.start()
 		pass(10 * time.Second)
-		if _, leads := n.replica.Leader(); leads {
+		if _, leads := n.replica.Raft().Leader(); leads {
 			t.Error("the passive node leads")
 		}
 		close(n.unique)

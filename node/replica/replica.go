@@ -1,4 +1,5 @@
-// Package replica runs Raft, the state machine and the background tasks of one node. Submit takes publishes.
+// Package replica puts one node together from its parts: Raft, the state machine, the files and the leader's duties.
+// It starts and stops them, takes publishes, and knows whether the node is ready.
 //
 // The package has no listeners: files, network and clock are passed in, so a simulation can run many replicas in
 // one process.
@@ -74,37 +75,43 @@ type Replica struct {
 	env      Environment
 	log      hclog.Logger
 
-	topics  *topic.Table
-	tip     *tip.Tip
-	history *segments.History
-	fsm     *stateMachine
-	voters  *voters.Voters
-	clock   *voters.Clock
-
-	watchdog *raftlog.Watchdog
+	// The state, and what applies the log to it.
+	topics   *topic.Table
+	tip      *tip.Tip
+	history  *segments.History
+	fsm      *stateMachine
 	raft     *consensus.Node
+	watchdog *raftlog.Watchdog
+	warmUp   *warmUp
+
+	// Publishing and reading.
 	queued   *semaphore.Weighted // bytes of submitted batches that have no result yet
 	share    share.Node
 	pressure compaction.Pressure
-	duties   *leader.Duties
-	calls    *leader.Calls
+	stream   *subscription.Stream
+	catalog  *Catalog
 
+	// This node's files.
 	files      *repair.Keeper
 	cold       *cold.Client // nil without an object store
 	space      *disk.SpaceMonitor
 	builds     *compaction.Builds
 	builder    *compaction.Builder
 	limits     *compaction.Limits
-	warmUp     *warmUp
-	stream     *subscription.Stream
 	mismatches atomic.Int64
 
-	// These contexts serve as one-time signals. r.replayed is canceled when the log of earlier runs is applied. r.caughtUp
-	// is canceled when the replica can serve clients.
+	// The cluster.
+	voters *voters.Voters
+	clock  *voters.Clock
+	duties *leader.Duties
+	calls  *leader.Calls
+
+	// These contexts serve as one-time signals. r.replayed is canceled when the log of earlier runs is applied.
+	// r.caughtUp is canceled when the replica can serve clients.
 	replayed, caughtUp       context.Context
 	setReplayed, setCaughtUp context.CancelFunc
-	// mayFree is canceled when the replica may delete leftover and uploaded files. That is when it has caught up, or earlier if
-	// it needs the space to catch up.
+	// mayFree is canceled when the replica may delete leftover and uploaded files. That is when it has caught up, or
+	// earlier if it needs the space to catch up.
 	mayFree    context.Context
 	setMayFree context.CancelFunc
 	// life ends when the replica begins to stop. Its cause says why.
@@ -131,29 +138,45 @@ const (
 	publishPause = time.Second
 )
 
-// Stream returns the stream, for subscriptions.
-func (r *Replica) Stream() *subscription.Stream { return r.stream }
+// ID returns this node's ID.
+func (r *Replica) ID() raft.ServerID { return r.settings.ID }
+
+// Raft returns this node's part in the consensus, which knows the leader and the servers. The replica starts and stops
+// it. Publish with Replica.Submit, which enforces the limits.
+func (r *Replica) Raft() *consensus.Node { return r.raft }
+
+// State returns the replicated state.
+func (r *Replica) State() State { return r.fsm }
+
+// Clock returns the cluster's clock.
+func (r *Replica) Clock() *voters.Clock { return r.clock }
+
+// Voters returns the component that decides which nodes may vote.
+func (r *Replica) Voters() *voters.Voters { return r.voters }
 
 // AsLeader returns the calls that only the leader can answer.
 func (r *Replica) AsLeader() *leader.Calls { return r.calls }
+
+// Stream returns the stream, for subscriptions.
+func (r *Replica) Stream() *subscription.Stream { return r.stream }
+
+// Catalog returns the lists of this node's topics and files.
+func (r *Replica) Catalog() *Catalog { return r.catalog }
+
+// Keeper returns the component that verifies and repairs this node's files.
+func (r *Replica) Keeper() *repair.Keeper { return r.files }
+
+// Share returns the node's record of the teams that publish.
+func (r *Replica) Share() *share.Node { return &r.share }
 
 // Fail stops the replica at once, without handing over leadership. Call it when something that the replica
 // depends on has failed. Run returns the first error.
 func (r *Replica) Fail(err error) { r.stop(err) }
 
-// Bootstrap writes the first configuration of a new cluster; see consensus.Node.Bootstrap.
-func (r *Replica) Bootstrap(c raft.Configuration) error { return r.raft.Bootstrap(c) }
-
-// SetAdmission sets the index of the entry that added this node; see consensus.Node.SetJoinIndex.
-func (r *Replica) SetAdmission(index uint64) { r.raft.SetJoinIndex(index) }
-
-// Passive reports whether another process may still turn out to run as this node; see Environment.Unique.
-func (r *Replica) Passive() bool { return r.raft.Passive() }
-
 // idleProcessors returns how many processors subscriptions may use to decode blocks in parallel. While messages are being
 // published, that is half of them.
 func (r *Replica) idleProcessors() int {
-	if time.Since(r.LastPublish()) <= publishPause {
+	if time.Since(r.fsm.LastPublish()) <= publishPause {
 		return runtime.GOMAXPROCS(0) / 2
 	}
 	return runtime.GOMAXPROCS(0)

@@ -47,7 +47,7 @@ func TestFollowersLearnAtOnce(t *testing.T) {
 			c.leader().mustPublish("a", "x")
 			pass(time.Millisecond)
 			for _, n := range c.nodes {
-				if end := n.replica.End(); end != uint64(i+1) {
+				if end := n.replica.State().End(); end != uint64(i+1) {
 					t.Errorf("%s has %d messages, want %d", n.id, end, i+1)
 				}
 			}
@@ -97,7 +97,7 @@ func TestRefused(t *testing.T) {
 				t.Errorf("%s: %v, %v", name, o, err)
 			}
 		}
-		if end := n.replica.End(); end != 0 {
+		if end := n.replica.State().End(); end != 0 {
 			t.Errorf("refused batches left %d messages", end)
 		}
 		n.mustPublish("a", "1234567890")
@@ -183,7 +183,7 @@ func TestCutOff(t *testing.T) {
 			t.Errorf("without a leader: %v", err)
 		}
 		old.connect()
-		c.until("the old leader knows who leads, itself perhaps", func() bool { id, _ := old.replica.Leader(); return id == c.leader().id })
+		c.until("the old leader knows who leads, itself perhaps", func() bool { id, _ := old.replica.Raft().Leader(); return id == c.leader().id })
 		pass(2 * time.Second) // it may have brought a higher term, and with it another election
 		c.leader().mustPublish("a", "y")
 
@@ -276,7 +276,7 @@ func TestFetch(t *testing.T) {
 			t.Fatal(err)
 		}
 		away.connect()
-		c.until("the follower has the stream", func() bool { return away.replica.End() == leader.replica.End() })
+		c.until("the follower has the stream", func() bool { return away.replica.State().End() == leader.replica.State().End() })
 		c.until("the follower has the files", func() bool { return away.replica.Status().History.Missing == 0 })
 		fetched := int64(0)
 		for _, n := range c.nodes {
@@ -363,7 +363,7 @@ func (n *testNode) publishLocal(batch []byte) (out []raftfsm.Outcome, err error)
 // TestConflictingBootstrap checks that a node with a log can't be bootstrapped again.
 func TestConflictingBootstrap(t *testing.T) {
 	inBubble(t, 1, nil, func(c *cluster) {
-		if err := c.nodes[0].replica.Bootstrap(c.configuration()); !errors.Is(err, raft.ErrCantBootstrap) {
+		if err := c.nodes[0].replica.Raft().Bootstrap(c.configuration()); !errors.Is(err, raft.ErrCantBootstrap) {
 			t.Error(err)
 		}
 	})

@@ -28,13 +28,13 @@ func (c *cluster) retain(r raftfsm.Retention) {
 func (c *cluster) keptEverywhere() (oldest uint64) {
 	c.t.Helper()
 	c.settled()
-	end := c.leader().replica.End()
+	end := c.leader().replica.State().End()
 	var want []string
 	for _, n := range c.nodes {
 		if n.replica == nil {
 			continue
 		}
-		c.until("the node is ready", func() bool { return n.replica.NotReady() == "" && n.replica.End() == end })
+		c.until("the node is ready", func() bool { return n.replica.NotReady() == "" && n.replica.State().End() == end })
 		got, from := n.readOldest()
 		if want == nil {
 			want, oldest = got, from
@@ -88,7 +88,7 @@ func TestRetentionByBytes(t *testing.T) {
 		c.until("messages expired", func() bool { return c.leader().replica.history.Oldest() > 1 })
 		oldest := c.keptEverywhere()
 		var bytes, first int64
-		files := c.leader().replica.Files()
+		files := c.leader().replica.Catalog().Files()
 		for _, f := range files {
 			bytes += f.Bytes
 			if f.First == files[0].First {
@@ -142,7 +142,7 @@ func TestRetentionByAge(t *testing.T) {
 			}
 		}
 		oldest := c.keptEverywhere()
-		if oldest == 1 || oldest != c.leader().replica.Files()[0].First {
+		if oldest == 1 || oldest != c.leader().replica.Catalog().Files()[0].First {
 			t.Errorf("got oldest %d", oldest)
 		}
 		k, err := c.leader().replica.AsLeader().Retention(context.Background())
@@ -171,7 +171,7 @@ func TestRetentionAndReaders(t *testing.T) {
 			}
 			return s
 		}
-		slow, fast := open(subscription.Request{FromOldest: true}), open(subscription.Request{After: leader.replica.End() - 1})
+		slow, fast := open(subscription.Request{FromOldest: true}), open(subscription.Request{After: leader.replica.State().End() - 1})
 		defer slow.Close()
 		defer fast.Close()
 		if _, p, err := slow.Next(context.Background(), nil, 100); err != nil || p.Count != 1 {
@@ -192,7 +192,7 @@ func TestRetentionAndReaders(t *testing.T) {
 				t.Errorf("%+v is deleted, its newest message is %d", d, v.At(d.Topic).LastSeq)
 			}
 		}
-		if _, p, err := fast.Next(context.Background(), nil, 100); err != nil || p.Scanned != leader.replica.End() {
+		if _, p, err := fast.Next(context.Background(), nil, 100); err != nil || p.Scanned != leader.replica.State().End() {
 			t.Errorf("a reader at the end: got %+v, %v", p, err)
 		}
 		expired := c.leader().replica.history.Manifest().ExpiredTime

@@ -99,7 +99,7 @@ func TestRuleByAge(t *testing.T) {
 		if got, _ := c.leftEverywhere("part0/**"); len(got) != len(all)-len(others) {
 			t.Errorf("after half the time: got %d messages, want %d", len(got), len(all)-len(others))
 		}
-		end := c.leader().replica.End()
+		end := c.leader().replica.State().End()
 		c.leader().mustPublish("part0/topic0", "young")
 		pass(6 * time.Minute)
 		check := func(when string) {
@@ -186,7 +186,7 @@ func TestRuleKeepLast(t *testing.T) {
 			t.Errorf("a second after a message was replaced: got %v", now)
 		}
 		pass(10 * time.Second)
-		want := slices.Concat(got[1:], []uint64{c.leader().replica.End()})
+		want := slices.Concat(got[1:], []uint64{c.leader().replica.State().End()})
 		if now, _ := c.leftEverywhere("part0/**"); !slices.Equal(now, want) {
 			t.Errorf("after a restart: got %v, want %v", now, want)
 		}
@@ -205,8 +205,8 @@ func TestRulesRefused(t *testing.T) {
 		canceled, cancel := context.WithCancel(ctx)
 		cancel()
 		err := leader.AsLeader().SetRules(canceled, raftfsm.SetRules{Rules: []retention.Rule{{Filter: "late", Age: 1}}})
-		if c.rule(a...); err == nil || len(leader.Subtrees().Rules) != 1 {
-			t.Errorf("a canceled change: got %v and the rules %v", err, leader.Subtrees().Rules)
+		if c.rule(a...); err == nil || len(leader.State().Subtrees().Rules) != 1 {
+			t.Errorf("a canceled change: got %v and the rules %v", err, leader.State().Subtrees().Rules)
 		}
 		if err := leader.AsLeader().SetRules(ctx, raftfsm.SetRules{Rules: []retention.Rule{{Filter: "**", Age: 1}}}); !errors.Is(err, ErrInvalid) {
 			t.Error(err)
@@ -266,12 +266,12 @@ func TestRetentionMovesTheEndOnce(t *testing.T) {
 		overtaken, other := open("part0/**"), open("part1/**")
 		defer overtaken.Close()
 		defer other.Close()
-		ends := []uint64{n.replica.End()}
+		ends := []uint64{n.replica.State().End()}
 		c.rule(retention.Rule{Filter: "part0/**", Age: int64(time.Minute)})
 		for range 2 {
 			pass(2 * time.Minute)
 			c.traffic(n, 1)
-			ends = append(ends, n.replica.End())
+			ends = append(ends, n.replica.State().End())
 			for _, s := range []*subscription.Subscription{overtaken, other} {
 				if _, _, err := s.Next(t.Context(), nil, 100); err != nil {
 					t.Fatal(err)
@@ -309,7 +309,7 @@ func TestLatestOutlivesRetention(t *testing.T) {
 		for r := range message.Records(records) {
 			topics[r.Topic()] = true
 		}
-		if deleted, asOf := s.Deleted(); err != io.EOF || len(topics) != 6 || len(deleted) > 0 || asOf != n.replica.End() {
+		if deleted, asOf := s.Deleted(); err != io.EOF || len(topics) != 6 || len(deleted) > 0 || asOf != n.replica.State().End() {
 			t.Errorf("%v after %d of 6 topics; deleted as of seq %d: %v", err, len(topics), asOf, deleted)
 		}
 	})
@@ -325,10 +325,10 @@ func TestForgetting(t *testing.T) {
 		c.rule(retention.Rule{Filter: "brief/**", Age: int64(time.Second)})
 		check := func(n *testNode) {
 			c.until("the topics are forgotten", func() bool { return n.replica.NotReady() == "" && n.replica.Status().Topics == 1 })
-			if list, _ := n.replica.Topics(); len(list) != 1 || n.replica.Status().Partitions != 1 {
+			if list, _ := n.replica.Catalog().Topics(); len(list) != 1 || n.replica.Status().Partitions != 1 {
 				t.Errorf("%s has the topics %v in %d partitions", n.id, list, n.replica.Status().Partitions)
 			}
-			for after, want := range map[uint64][]subscription.Forgotten{2: {{"brief/2/x", 3}}, 3: nil} {
+			for after, want := range map[uint64][]subscription.Forgotten{2: {{Filter: "brief/2/x", Last: 3}}, 3: nil} {
 				s, err := n.subscribe(subscription.Request{Filters: []string{"*/*/x", "kept"}, After: after, UntilTip: true})
 				for err == nil {
 					_, _, err = s.Next(context.Background(), nil, 4<<10)

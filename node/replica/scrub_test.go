@@ -71,7 +71,7 @@ func (c *cluster) bothKinds() {
 func (n *testNode) kinds() []segments.FileMeta {
 	n.c.t.Helper()
 	var files, stores []segments.FileMeta
-	for _, f := range n.replica.Files() {
+	for _, f := range n.replica.Catalog().Files() {
 		if f.Tier > 0 {
 			stores = append(stores, f)
 		} else {
@@ -120,8 +120,8 @@ func TestScrub(t *testing.T) {
 				found := int64(0)
 				for _, n := range c.nodes {
 					s := n.replica.Status()
-					if found += s.Scrub.Bad; n.replica.Lacking() != "" || time.Since(s.Scrub.Round) > 2*scrubEvery {
-						t.Errorf("%s: %q, %+v", n.id, n.replica.Lacking(), s.Scrub)
+					if found += s.Scrub.Bad; n.replica.Keeper().Lacking() != "" || time.Since(s.Scrub.Round) > 2*scrubEvery {
+						t.Errorf("%s: %q, %+v", n.id, n.replica.Keeper().Lacking(), s.Scrub)
 					}
 				}
 				if found == 0 || found > bad {
@@ -180,7 +180,7 @@ func TestAlone(t *testing.T) {
 			t.Fatal(err)
 		}
 		pass(2 * scrubEvery)
-		said := n.replica.Lacking()
+		said := n.replica.Keeper().Lacking()
 		for _, part := range []string{bad.Name(), "is missing since 2000-01-", "no other node sent"} {
 			if !strings.Contains(said, part) {
 				t.Errorf("got %q, want it to contain %q", said, part)
@@ -209,8 +209,8 @@ func TestAlone(t *testing.T) {
 		n.start()
 		pass(2 * time.Minute) // in which the file might come
 		c.until("it serves what it has", func() bool { return n.replica.NotReady() == "" })
-		if !strings.Contains(n.replica.Lacking(), bad.Name()) {
-			t.Errorf("after a start: %q", n.replica.Lacking())
+		if !strings.Contains(n.replica.Keeper().Lacking(), bad.Name()) {
+			t.Errorf("after a start: %q", n.replica.Keeper().Lacking())
 		}
 		n.neverWrong(want)
 		if err := n.files.PutFile(path, []byte(before[bad.Name()])); err != nil {
@@ -219,8 +219,8 @@ func TestAlone(t *testing.T) {
 		pass(time.Minute)
 		c.identical(before)
 		n.neverWrong(want)
-		if n.replica.Lacking() != "" {
-			t.Error(n.replica.Lacking())
+		if n.replica.Keeper().Lacking() != "" {
+			t.Error(n.replica.Keeper().Lacking())
 		}
 	})
 }
@@ -232,7 +232,7 @@ func TestDeletedOnOneNodeAfterAnother(t *testing.T) {
 		before := c.leader().contents()
 		for i, how := range []string{"removed", "cut"} {
 			n := c.nodes[i]
-			for _, m := range n.replica.Files() {
+			for _, m := range n.replica.Catalog().Files() {
 				if err := harm[how](n, m, Dir+"/"+m.Name()); err != nil {
 					t.Fatal(err)
 				}
@@ -262,6 +262,6 @@ func TestLostEverywhere(t *testing.T) {
 			t.Errorf("preview: %+v, %v", d, err)
 		}
 		c.retain(raftfsm.Retention{Bytes: 1})
-		c.until("nothing is missing", func() bool { return n.replica.Lacking() == "" })
+		c.until("nothing is missing", func() bool { return n.replica.Keeper().Lacking() == "" })
 	})
 }

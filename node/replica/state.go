@@ -5,10 +5,36 @@ import (
 	"sync/atomic"
 	"time"
 
+	"chorale/internal/access"
 	"chorale/raftfsm"
+	"chorale/raftfsm/members"
 
 	"github.com/hashicorp/raft"
 )
+
+// State reads the replicated state, as far as this node has applied it. See raftfsm.FSM for the methods. It is safe
+// for concurrent use.
+type State interface {
+	// Cluster returns the cluster's ID. Like the settings, it is zero before the cluster is bootstrapped.
+	Cluster() raftfsm.ClusterID
+	Settings() raftfsm.Settings
+	View() raftfsm.View
+	// End returns the newest seq.
+	End() uint64
+	// LastSeqOf returns the seq of a topic's last message, or 0. The message may have expired.
+	LastSeqOf(name string) uint64
+	// LastPublish returns when this node last applied a message, or the zero time. Unlike the message's timestamp, it
+	// is a reading of this node's monotonic clock. So time.Since is right even if the clocks of the nodes differ.
+	LastPublish() time.Time
+	// Policy returns the tokens and quotas, and a channel that is closed when they change.
+	Policy() (*access.Policy, <-chan struct{})
+	// Usage returns how much of each quota for stored bytes is used.
+	Usage() []raftfsm.Usage
+	// Members returns the list of members. The caller must not change it.
+	Members() members.List
+	// Subtrees returns the retention rules of subtrees and their trim points.
+	Subtrees() raftfsm.Subtrees
+}
 
 // stateMachine is the raftfsm.FSM, and tells the rest of the replica what was applied.
 type stateMachine struct {
@@ -34,4 +60,24 @@ func (m *stateMachine) Restore(r io.ReadCloser) error {
 		m.restored()
 	}
 	return err
+}
+
+// LastPublish implements State.
+func (m *stateMachine) LastPublish() time.Time {
+	if t := m.lastPublish.Load(); t != nil {
+		return *t
+	}
+	return time.Time{}
+}
+
+// Usage implements State.
+func (m *stateMachine) Usage() []raftfsm.Usage {
+	all, _ := m.FSM.Usage()
+	return all
+}
+
+// Members implements State.
+func (m *stateMachine) Members() members.List {
+	list, _ := m.FSM.Members()
+	return list
 }

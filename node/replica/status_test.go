@@ -29,13 +29,13 @@ func TestStateOfLaggingNode(t *testing.T) {
 		slow, sync := c.follower(), make(chan error)
 		slow.nextSync.Store(&sync)
 		c.leader().mustPublish("a", "acknowledged")
-		if _, err := slow.replica.State(context.Background()); !errors.Is(err, ErrUnavailable) {
+		if _, err := slow.replica.Snapshot(context.Background()); !errors.Is(err, ErrUnavailable) {
 			t.Errorf("while the node lacks the message: got %v, want %v", err, ErrUnavailable)
 		}
 		sync <- nil
-		state, err := slow.replica.State(context.Background())
-		if err != nil || slow.replica.End() != c.leader().replica.End() {
-			t.Fatalf("got %v at seq %d, want the state at seq %d", err, slow.replica.End(), c.leader().replica.End())
+		state, err := slow.replica.Snapshot(context.Background())
+		if err != nil || slow.replica.State().End() != c.leader().replica.State().End() {
+			t.Fatalf("got %v at seq %d, want the state at seq %d", err, slow.replica.State().End(), c.leader().replica.State().End())
 		}
 		state.Release()
 	})

@@ -21,7 +21,7 @@ func TestSubscribeRefused(t *testing.T) {
 	inBubble(t, 3, nil, func(c *cluster) {
 		leader, follower := c.leader(), c.follower()
 		leader.mustPublish("a", "1", "2", "3")
-		c.until("it has arrived", func() bool { return follower.replica.End() == 3 })
+		c.until("it has arrived", func() bool { return follower.replica.State().End() == 3 })
 
 		for _, filters := range [][]string{nil, {""}, {"a//b"}, {"a/**/b"}, {"a", "b/"}} {
 			if _, err := leader.subscribe(subscription.Request{Filters: filters}); !errors.Is(err, ErrInvalid) {
@@ -32,7 +32,7 @@ func TestSubscribeRefused(t *testing.T) {
 		if _, err := leader.subscribe(subscription.Request{Filters: all, Cluster: raftfsm.ClusterID{1}}); !errors.Is(err, subscription.ErrOtherCluster) {
 			t.Errorf("another cluster: got %v", err)
 		}
-		if s, err := leader.subscribe(subscription.Request{Filters: all, Cluster: leader.replica.Cluster(), After: 3}); err != nil {
+		if s, err := leader.subscribe(subscription.Request{Filters: all, Cluster: leader.replica.State().Cluster(), After: 3}); err != nil {
 			t.Errorf("the end of the stream: got %v", err)
 		} else {
 			s.Close()
@@ -69,7 +69,7 @@ func TestSubscribeArrives(t *testing.T) {
 		if s.After != 2 || s.Until != 3 || s.Oldest != 1 {
 			t.Errorf("after %d, until %d, oldest %d", s.After, s.Until, s.Oldest)
 		}
-		c.until("it has arrived", func() bool { return follower.replica.End() == 3 })
+		c.until("it has arrived", func() bool { return follower.replica.State().End() == 3 })
 		follower.isolate()
 		leader.mustPublish("a", "4")
 		start := time.Now()
@@ -153,7 +153,7 @@ func TestClusterEnd(t *testing.T) {
 		leader, follower := c.leader(), c.follower()
 		follower.isolate()
 		leader.mustPublish("a", "1", "2", "3")
-		if follower.replica.End() != 0 {
+		if follower.replica.State().End() != 0 {
 			t.Fatal("the follower doesn't lag")
 		}
 		if now, err := follower.replica.ClusterEnd(context.Background()); now != 3 || err != nil {
@@ -181,7 +181,7 @@ func TestClusterEndWithoutLeader(t *testing.T) {
 	inBubble(t, 3, nil, func(c *cluster) {
 		old, follower := c.leader(), c.follower()
 		old.mustPublish("a", "1")
-		c.until("it has arrived", func() bool { return follower.replica.End() == 1 })
+		c.until("it has arrived", func() bool { return follower.replica.State().End() == 1 })
 		old.isolate()
 		for _, n := range []*testNode{old, follower} {
 			if now, err := n.replica.ClusterEnd(context.Background()); !errors.Is(err, ErrUnavailable) {

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"chorale/node/recovery/subscription"
+
+	"github.com/hashicorp/raft"
 )
 
 const (
@@ -37,7 +39,7 @@ func (r *Replica) ClusterEnd(ctx context.Context) (end uint64, err error) {
 // AwaitSeq waits until this node has applied seq. It returns a *subscription.BeyondEndError if the stream ends before seq.
 // It returns ErrUnavailable if the message exists but doesn't reach this node in time.
 func (r *Replica) AwaitSeq(ctx context.Context, seq uint64) error {
-	if seq <= r.End() {
+	if seq <= r.fsm.End() {
 		return nil
 	}
 	end, err := r.ClusterEnd(ctx)
@@ -49,8 +51,8 @@ func (r *Replica) AwaitSeq(ctx context.Context, seq uint64) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, arrivalWait)
 	defer cancel()
-	if r.tip.Wait(ctx, seq-1) != nil && seq > r.End() {
-		return fmt.Errorf("%w: message %d has not arrived on this node, which has messages up to %d", ErrUnavailable, seq, r.End())
+	if r.tip.Wait(ctx, seq-1) != nil && seq > r.fsm.End() {
+		return fmt.Errorf("%w: message %d has not arrived on this node, which has messages up to %d", ErrUnavailable, seq, r.fsm.End())
 	}
 	return nil
 }
@@ -63,4 +65,13 @@ func (r *Replica) Sync(ctx context.Context) error {
 		return err
 	}
 	return r.AwaitSeq(ctx, end)
+}
+
+// Snapshot returns a snapshot of the replicated state, with every message that was acknowledged before the call. If this node
+// can't catch up in time, the error wraps ErrUnavailable. Release the snapshot soon: until then, changed data is in memory twice.
+func (r *Replica) Snapshot(ctx context.Context) (raft.FSMSnapshot, error) {
+	if err := r.Sync(ctx); err != nil {
+		return nil, err
+	}
+	return r.raft.Capture()
 }

@@ -32,7 +32,7 @@ func TestKeepLastAcrossReconnects(t *testing.T) {
 	r := newRig(t, true)
 	r.Publish(strings.Repeat("x", minBatchBytes), "a", "b", "b", "b", "b", "b", "b", "a", "a")
 	must(r.access.SetRetention(t.Context(), &api.SetRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a", KeepLast: 1}}))
-	r.Until("messages are deleted", func() bool { return must(r.Topics("a"))[0].TrimPoint == 9 })
+	r.Until("messages are deleted", func() bool { return must(r.Catalog().Topics("a"))[0].TrimPoint == 9 })
 
 	versions := make(chan uint64, 100)
 	cut := func(ctx context.Context, d *grpc.StreamDesc, c *grpc.ClientConn, method string, open grpc.Streamer, o ...grpc.CallOption) (grpc.ClientStream, error) {

@@ -39,7 +39,7 @@ type onlyLeader struct{ *rig }
 func (d onlyLeader) API(raft.ServerID) (string, bool) { return d.conn.Target(), true }
 func (onlyLeader) Others() []raft.ServerID            { return nil }
 func (d onlyLeader) Hello(to raft.ServerID) handshake.Hello {
-	return handshake.Hello{Cluster: d.Cluster(), To: to}
+	return handshake.Hello{Cluster: d.State().Cluster(), To: to}
 }
 
 // startPair starts a leader and a follower. The follower forwards calls with invoke, or to the leader if that is nil.
@@ -70,12 +70,12 @@ func TestRevocationAtLaggingNode(t *testing.T) {
 	leader, follower, link := startPair(t, nil)
 	cluster := api.NewAdminClient(follower.conn)
 	kept, revoked, rotated := leader.token(t.Context(), "kept", adminOf("**")), leader.token(t.Context(), "revoked", adminOf("**")), leader.token(t.Context(), "rotated", adminOf("**"))
-	follower.Until("it has the tokens", func() bool { return follower.End() == leader.End() })
+	follower.Until("it has the tokens", func() bool { return follower.State().End() == leader.State().End() })
 	link.held.Store(true)
 	must(leader.access.RevokeToken(t.Context(), &api.TokenName{Name: "revoked"}))
 	must(leader.access.RotateToken(t.Context(), &api.TokenName{Name: "rotated"}))
 
-	end := leader.End()
+	end := leader.State().End()
 	for name, ctx := range map[string]context.Context{"revoked": revoked, "rotated": rotated} {
 		must(follower.client.GetStatus(ctx, &api.GetStatusRequest{})) // the node still accepts the token
 		if got := follower.outcomes(ctx, servicetest.Batch("x", "a")); got != "UNAVAILABLE" {
@@ -88,7 +88,7 @@ func TestRevocationAtLaggingNode(t *testing.T) {
 			t.Errorf("%s: a backup: %v", name, err)
 		}
 	}
-	if got := leader.End(); got != end {
+	if got := leader.State().End(); got != end {
 		t.Errorf("the tokens have added %d messages", got-end)
 	}
 	if got := follower.outcomes(kept, servicetest.Batch("x", "a")); got != "STORED" {

@@ -42,7 +42,7 @@ func TestLatestAcrossReconnects(t *testing.T) {
 	secret := must(r.access.CreateToken(t.Context(), &api.CreateTokenRequest{Name: "a", Rights: &api.Rights{Subscribe: []string{"a/**"}}}))
 	change()
 	change()
-	end := r.End()
+	end := r.State().End()
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	cut := func(ctx context.Context, d *grpc.StreamDesc, c *grpc.ClientConn, method string, open grpc.Streamer, o ...grpc.CallOption) (grpc.ClientStream, error) {
@@ -58,7 +58,7 @@ func TestLatestAcrossReconnects(t *testing.T) {
 	for m, err := range s.Messages(ctx) {
 		got = append(got, fmt.Sprint(must(m, err).Topic, " ", end-m.Seq))
 	}
-	if want := []string{"a/1 3", "a/2 2", "a/3 0"}; !slices.Equal(got, want) || r.End() == end {
+	if want := []string{"a/1 3", "a/2 2", "a/3 0"}; !slices.Equal(got, want) || r.State().End() == end {
 		t.Errorf("topics and distances from the end: got %q, want %q", got, want)
 	}
 

@@ -175,7 +175,7 @@ func FuzzCalls(f *testing.F) {
 				t.Fatalf("response %q", got)
 			}
 		}
-		if topics := must(r.Topics("b/**")); len(topics) != 2 || topics[0].Messages+topics[1].Messages != 2 {
+		if topics := must(r.Catalog().Topics("b/**")); len(topics) != 2 || topics[0].Messages+topics[1].Messages != 2 {
 			t.Fatalf("the other subtree has changed: %v", topics)
 		}
 	})

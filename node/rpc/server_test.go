@@ -85,7 +85,7 @@ func serve(t testing.TB, node *servicetest.Node, forward service.Forward) *rig {
 		Unreached: func() string { return "" },
 		Members:   func() []*api.MemberStatus { r.mu.Lock(); defer r.mu.Unlock(); return r.members() },
 	})
-	self := handshake.Node{ID: r.ID(), Cluster: r.Cluster, Directory: func() (none members.Directory) { return none }}
+	self := handshake.Node{ID: r.ID(), Cluster: r.State().Cluster, Directory: func() (none members.Directory) { return none }}
 	r.server = New(Options{Service: r.service, Self: self})
 	r.listen()
 	return r
@@ -429,7 +429,7 @@ func TestFetchFile(t *testing.T) {
 	for r.Status().History.Files == 0 {
 		r.Publish(strings.Repeat("y", 10000), "a")
 	}
-	hash := r.Files()[0].Hash
+	hash := r.Catalog().Files()[0].Hash
 	whole, err := r.fetch(hash[:], 0)
 	if err != nil || sha256.Sum256(whole) != hash {
 		t.Fatalf("%d bytes, %v", len(whole), err)

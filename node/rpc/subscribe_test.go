@@ -65,7 +65,7 @@ func TestLongNames(t *testing.T) {
 // TestOtherCluster makes calls with the ID of this cluster and of another one.
 func TestOtherCluster(t *testing.T) {
 	r := newRig(t, true)
-	for id, want := range map[string]codes.Code{fmt.Sprintf("%x", r.Cluster()): codes.OK, "0123": codes.FailedPrecondition} {
+	for id, want := range map[string]codes.Code{fmt.Sprintf("%x", r.State().Cluster()): codes.OK, "0123": codes.FailedPrecondition} {
 		ctx := metadata.AppendToOutgoingContext(t.Context(), api.ClusterKey, id)
 		_, err := r.access.GetRetention(ctx, &api.GetRetentionRequest{})
 		if got := status.Code(err); got != want {

@@ -108,7 +108,7 @@ func TestReadQuotaCountsUnsentBytes(t *testing.T) {
 		r.Publish(strings.Repeat("x", 1000), slices.Repeat([]string{"a/b/large"}, 64)...)
 		r.Publish("x", "a/b/small")
 	}
-	sub := must(r.Subscribe(t.Context(), subscription.Request{Filters: []string{"a/b/small"}, UntilTip: true}))
+	sub := must(r.Stream().Subscribe(t.Context(), subscription.Request{Filters: []string{"a/b/small"}, UntilTip: true}))
 	defer sub.Close()
 	var sent []byte
 	for err := error(nil); err == nil; {
@@ -127,8 +127,8 @@ func TestReadQuotaComesFirst(t *testing.T) {
 	for range 40 { // a file has several times
 		r.Publish(strings.Repeat("x", 1000), slices.Repeat([]string{"a/x"}, 8)...)
 	}
-	last := r.End()
-	r.Until("there are files", func() bool { return len(r.Files()) > 1 })
+	last := r.State().End()
+	r.Until("there are files", func() bool { return len(r.Catalog().Files()) > 1 })
 	limited := func(name string) (*Session, func() bool) {
 		caller := r.token(r.root, name, adminOf("a/**"))
 		must(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: name, ReadBytesPerSecond: 1}))
@@ -147,7 +147,7 @@ func TestReadQuotaComesFirst(t *testing.T) {
 	}
 
 	caller, inDebt := limited("time")
-	q = &api.SubscribeRequest{Filters: []string{"a/none"}, Start: &api.SubscribeRequest_FromTime{FromTime: r.Files()[0].LastTime}}
+	q = &api.SubscribeRequest{Filters: []string{"a/none"}, Start: &api.SubscribeRequest_FromTime{FromTime: r.Catalog().Files()[0].LastTime}}
 	allowed := must(caller.admitRead(t.Context(), q.Filters))
 	defer allowed.release()
 	must(caller.openSubscription(t.Context(), q, allowed, segments.Owner{})).Close()

@@ -11,7 +11,7 @@ import (
 // setTime makes the cluster's time differ from time.Now, which stands for a node with a wrong clock.
 func (r *rig) setTime(ahead time.Duration) {
 	r.ClockAhead.Store(int64(ahead))
-	r.Until("the cluster has the time", func() bool { return (time.Until(r.Now()) - ahead).Abs() < time.Minute })
+	r.Until("the cluster has the time", func() bool { return (time.Until(r.Clock().Time()) - ahead).Abs() < time.Minute })
 }
 
 // TestLimitWithWrongClock checks that the limit on recoveries notices a publish whose timestamp is old by the local clock.

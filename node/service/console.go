@@ -64,8 +64,8 @@ func (s *Service) Sample(ctx context.Context) error {
 		}
 		r := s.metrics.reading()
 		r.Time = time.Now()
-		r.LastSeq = s.replica.End()
-		r.Files = s.replica.Files()
+		r.LastSeq = s.replica.State().End()
+		r.Files = s.replica.Catalog().Files()
 		s.console.history.Add(r)
 		s.console.subscriptions.Measure(r.Time, r.LastSeq)
 	}
@@ -78,7 +78,7 @@ func (s *Session) watchProgress(sub *subscription.Subscription) *monitor.Subscri
 		Token: s.token.ID, Client: s.who, Address: s.address, Filters: sub.Filters, Opened: time.Now(), Until: sub.Until,
 	}
 	m.Sent(0, sub.After)
-	s.console.subscriptions.Add(m, s.replica.End())
+	s.console.subscriptions.Add(m, s.replica.State().End())
 	return m
 }
 
@@ -142,7 +142,7 @@ func (s *Session) listSubscriptions(ctx context.Context, q *api.ListSubscription
 		managed[t.ID] = true
 	}
 	operator := by.Operator()
-	out := s.console.subscriptions.List(func(id access.ID) bool { return operator || managed[id] }, q.Search, int(limit), s.replica.End())
+	out := s.console.subscriptions.List(func(id access.ID) bool { return operator || managed[id] }, q.Search, int(limit), s.replica.State().End())
 	for _, sub := range out.Subscriptions {
 		sub.NodeId = string(s.replica.ID())
 	}
@@ -185,7 +185,7 @@ func (s *Session) browseTopics(ctx context.Context, q *api.BrowseTopicsRequest) 
 		return nil, err
 	}
 	defer allowed.release()
-	if err := allowed.admit(ctx, s.replica.ListingCost(filters...)); err != nil { // as in ListTopics
+	if err := allowed.admit(ctx, s.replica.Catalog().ListingCost(filters...)); err != nil { // as in ListTopics
 		return nil, err
 	}
 	free, err := s.console.browsing.queue(ctx, allowed.team(), false)
@@ -200,12 +200,12 @@ func (s *Session) browseTopics(ctx context.Context, q *api.BrowseTopicsRequest) 
 	// ever having a result to reuse.
 	yield := pace.New(s.consoleRest)
 	traffic, err := s.console.traffic.get(func() (monitor.Traffic, error) {
-		return monitor.RecentTraffic(s.life, s.replica, s.replica.Now(), yield)
+		return monitor.RecentTraffic(s.life, s.replica, s.replica.Clock().Time(), yield)
 	})
 	if err != nil {
 		return nil, err
 	}
-	topics, err := s.replica.TopicList(filters...)
+	topics, err := s.replica.Catalog().TopicList(filters...)
 	if err != nil {
 		return nil, err
 	}
@@ -249,7 +249,7 @@ func (s *Session) getLayout(ctx context.Context, q *api.GetLayoutRequest) (*api.
 	select {
 	case r := <-result:
 		own, _ := s.getStatus(ctx, nil)
-		l := monitor.Layout(s.replica.FileStates(), q.Seq)
+		l := monitor.Layout(s.replica.Catalog().FileStates(), q.Seq)
 		l.NodeId = own.NodeId
 		l.History = own.History
 		if r.Err != nil {
@@ -264,9 +264,9 @@ func (s *Session) getLayout(ctx context.Context, q *api.GetLayoutRequest) (*api.
 }
 
 func (s *core) measureWaste() (*api.Waste, error) {
-	topics, err := s.replica.TopicList("**")
+	topics, err := s.replica.Catalog().TopicList("**")
 	if err != nil {
 		return nil, err
 	}
-	return monitor.MeasureWaste(s.life, s.replica, topics, pace.New(s.consoleRest))
+	return monitor.MeasureWaste(s.life, s.replica.Catalog(), topics, pace.New(s.consoleRest))
 }

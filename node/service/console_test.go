@@ -74,7 +74,7 @@ func TestLayoutWithoutSample(t *testing.T) {
 	for range 20 {
 		r.Publish(strings.Repeat("x", 8000), "a")
 	}
-	r.Until("there are files", func() bool { return len(r.Files()) > 0 })
+	r.Until("there are files", func() bool { return len(r.Catalog().Files()) > 0 })
 	// The call joins a measurement that fails.
 	ctx := &failOnDone{Context: t.Context(), fail: make(chan struct{})}
 	r.service.console.layouts.DoChan("", func() (any, error) {

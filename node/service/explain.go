@@ -114,7 +114,7 @@ func (x *explanation) prepay() error {
 // run returns the tier of the files that hold a part, and those of them that the filters overlap. It
 // returns nothing if the part is in memory.
 func (x *explanation) run(p recovery.Part) (tier uint32, stores []*api.Store) {
-	files := x.session.replica.Files()
+	files := x.session.replica.Catalog().Files()
 	files = files[sort.Search(len(files), func(i int) bool { return files[i].Last >= p.Last }):]
 	for _, f := range files {
 		if p.Files == 0 || f.First > p.Last {
@@ -156,7 +156,7 @@ func (x *explanation) flush() error {
 func (x *explanation) total() *api.ExplainTotal {
 	return &api.ExplainTotal{
 		ReadBytes: x.read, CachedBytes: x.cached, DecodedBytes: x.decoded, Bytes: amount(x.bytes), Messages: amount(x.messages),
-		ColdRequests: x.requests, ColdBytes: x.fetched, ColdNanos: int64(x.session.replica.EstimateRequests(x.requests)),
+		ColdRequests: x.requests, ColdBytes: x.fetched, ColdNanos: int64(x.session.replica.Keeper().EstimateRequests(x.requests)),
 		SizesHidden: !seesSizes(x.allowed.token),
 	}
 }

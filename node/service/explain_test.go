@@ -46,7 +46,7 @@ func TestExplain(t *testing.T) {
 		r.Publish(strings.Repeat("x", 8000), "a/b/1", "a/b/2", "c/1", "c/2")
 	}
 	r.Until("the tip continues the files", func() bool {
-		files := r.Files()
+		files := r.Catalog().Files()
 		return len(files) > 5 && files[len(files)-1].Last+1 >= r.Status().Tip.First
 	})
 	for _, q := range []*api.SubscribeRequest{
@@ -112,7 +112,7 @@ func TestExplainHidesForeignTopics(t *testing.T) {
 	for range 60 { // 1.4 MiB; the tip has 1 MiB
 		r.Publish(strings.Repeat("x", 8000), "a/secret", "m/1", "z/own")
 	}
-	r.Until("there are files", func() bool { return len(r.Files()) > 10 })
+	r.Until("there are files", func() bool { return len(r.Catalog().Files()) > 10 })
 	for caller, want := range map[*Session]string{r.root: "a/secret to z/own", team: " to z/own"} {
 		seen := map[string]bool{}
 		stream := open(r, Explain, caller, &api.SubscribeRequest{Filters: []string{"m/**"}})

@@ -27,7 +27,7 @@ func (s *Session) fetchFile(_ context.Context, q *api.FetchFileRequest, send fun
 	if len(q.Hash) != len(segments.Hash{}) {
 		return fmt.Errorf("%w: hash of %d bytes: want %d", replica.ErrInvalid, len(q.Hash), len(segments.Hash{}))
 	}
-	file, meta, err := s.replica.OpenFile(segments.Hash(q.Hash))
+	file, meta, err := s.replica.Catalog().OpenFile(segments.Hash(q.Hash))
 	if errors.Is(err, segments.ErrNotHere) {
 		return newError(NotFound, "NOT_FOUND", err.Error(), nil)
 	}
@@ -65,14 +65,14 @@ func (s *Session) fetchFile(_ context.Context, q *api.FetchFileRequest, send fun
 }
 
 func (s *Session) verifyFiles(ctx context.Context, q *api.VerifyFilesRequest) (*api.VerifyFilesResponse, error) {
-	checks, more, err := s.replica.Checks(ctx, q.AfterSeq, q.AfterHash, q.Deep)
+	checks, more, err := s.replica.Keeper().Checks(ctx, q.AfterSeq, q.AfterHash, q.Deep)
 	if err != nil {
 		return nil, err
 	}
 	out := &api.VerifyFilesResponse{
 		NodeId: string(s.replica.ID()), ClusterId: s.cluster(), OldestSeq: s.replica.Status().History.Oldest, More: more,
 	}
-	if files := s.replica.Files(); len(files) > 0 {
+	if files := s.replica.Catalog().Files(); len(files) > 0 {
 		out.EndSeq = files[len(files)-1].Last
 	}
 	for _, c := range checks {
@@ -109,7 +109,7 @@ func (s *Session) readState(ctx context.Context, _ *api.ReadStateRequest, send f
 		return err
 	}
 	defer s.reading.Release(1)
-	state, err := s.replica.State(ctx)
+	state, err := s.replica.Snapshot(ctx)
 	if err != nil {
 		return s.unavailable(err.Error())
 	}

@@ -44,7 +44,7 @@ func (c *Unary[Q, R]) atLeader(ctx context.Context, s *Session, q *Q) (*R, error
 
 // askLeader forwards a call to the leader.
 func (s *Session) askLeader(ctx context.Context, call string, request, answer any) error {
-	leader, local := s.replica.Leader()
+	leader, local := s.replica.Raft().Leader()
 	if local { // this node has just become the leader
 		return s.noLeader(replica.ErrNotLeader.Error())
 	}
@@ -79,7 +79,7 @@ func askOthers[R any](ctx context.Context, s *Session, call string, q any, take 
 	defer cancel()
 	var calls sync.WaitGroup
 	var mu sync.Mutex
-	for _, server := range s.replica.Servers() {
+	for _, server := range s.replica.Raft().Servers() {
 		if server.ID == s.replica.ID() || s.forwarded {
 			continue
 		}

@@ -162,7 +162,7 @@ func TestFullRead(t *testing.T) {
 	for range 4 {
 		r.Publish(strings.Repeat("x", 30<<10), "a")
 	}
-	sub, err := r.Subscribe(t.Context(), subscription.Request{Filters: []string{"**"}})
+	sub, err := r.Stream().Subscribe(t.Context(), subscription.Request{Filters: []string{"**"}})
 	if err != nil {
 		t.Fatal(err)
 	}

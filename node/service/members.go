@@ -93,7 +93,7 @@ func (s *Session) drain(ctx context.Context, q *api.DrainRequest) (*api.DrainRes
 	if err := s.replica.Voters().MayStop(ctx); err != nil {
 		return nil, err
 	}
-	if _, leads := s.replica.Leader(); leads {
+	if _, leads := s.replica.Raft().Leader(); leads {
 		// Raft can report a failure although there is a new leader. It is enough that this node no longer leads.
 		if _, err := s.replica.Voters().Transfer(ctx, ""); err != nil && !notLeading(err) {
 			return nil, err
@@ -118,7 +118,7 @@ func (s *Session) drainOther(ctx context.Context, q *api.DrainRequest) (*api.Dra
 		text := fmt.Sprintf("this is node %s, not %q: ask that node", s.replica.ID(), q.NodeId)
 		return nil, &voters.Refusal{Reason: voters.ReasonUnknown, Text: text}
 	}
-	if !slices.ContainsFunc(s.replica.Servers(), func(m raft.Server) bool { return m.ID == id }) {
+	if !slices.ContainsFunc(s.replica.Raft().Servers(), func(m raft.Server) bool { return m.ID == id }) {
 		return nil, fmt.Errorf("%w: node %.70q isn't a member: see chorale members list", access.ErrNotFound, q.NodeId)
 	}
 	out := new(api.DrainResponse)
@@ -143,7 +143,7 @@ func (s *Session) join(ctx context.Context, q *api.JoinRequest) (*api.JoinRespon
 // listMembers handles ListMembers. The leader knows most about the members. If it doesn't answer, this node
 // returns what it knows itself.
 func (s *Session) listMembers(ctx context.Context, q *api.ListMembersRequest) (*api.ListMembersResponse, error) {
-	leader, local := s.replica.Leader()
+	leader, local := s.replica.Raft().Leader()
 	if !local && leader != "" && !s.forwarded {
 		ask, cancel := context.WithTimeout(ctx, leaderTimeout)
 		defer cancel()
@@ -174,13 +174,13 @@ func (s *Session) memberList(leader raft.ServerID) map[string]*api.Member {
 		}
 		return list[id]
 	}
-	for _, c := range s.replica.Servers() {
+	for _, c := range s.replica.Raft().Servers() {
 		m := get(string(c.ID))
 		m.Role = memberRole(c.Suffrage == raft.Voter)
 		m.DesiredRole = api.Member_VOTER
 		m.Leader = c.ID == leader
 	}
-	for _, r := range s.replica.Members() {
+	for _, r := range s.replica.State().Members() {
 		m := get(r.ID)
 		m.DesiredRole = memberRole(r.Voter)
 		m.Invited = r.Invited

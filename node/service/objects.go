@@ -15,7 +15,7 @@ func (s *Session) checkObjects(ctx context.Context, q *api.CheckObjectsRequest) 
 	if err := s.ready(); err != nil {
 		return nil, err
 	}
-	x, err := s.replica.Inventory(ctx, q.DeleteOrphans)
+	x, err := s.replica.Keeper().Inventory(ctx, q.DeleteOrphans)
 	if errors.Is(err, repair.ErrNoStore) {
 		return nil, newError(Refused, "NO_OBJECT_STORE", err.Error(), nil)
 	} else if err != nil {

@@ -27,7 +27,7 @@ func (s *Session) getProducer(ctx context.Context, q *api.GetProducerRequest) (*
 
 func (s *Session) openProducer(ctx context.Context, q *api.OpenProducerRequest) (*api.GetProducerResponse, error) {
 	id, err := s.producerID(q.ProducerId)
-	switch _, leads := s.replica.Leader(); {
+	switch _, leads := s.replica.Raft().Leader(); {
 	case err != nil:
 		return nil, err
 	case id == message.ProducerID{} || q.Instance == 0 || q.Instance > api.MaxInstance:

@@ -44,7 +44,7 @@ func (s *Session) listQuotas(ctx context.Context, _ *api.ListQuotasRequest) (*ap
 // quotas returns the quotas that a token may see.
 func (s *Session) quotas(by *access.Token) (out []*api.Quota) {
 	p, used := s.policy(), map[access.Scope]uint64{}
-	for _, u := range s.replica.Usage() {
+	for _, u := range s.replica.State().Usage() {
 		used[u.Scope] = u.Bytes
 	}
 	for _, l := range p.Limits(by) {
@@ -63,7 +63,7 @@ func (s *Session) quotas(by *access.Token) (out []*api.Quota) {
 
 // nearlyFullQuotas counts the quotas for stored bytes of which at least 90 % are used.
 func (s *core) nearlyFullQuotas() (n float64) {
-	for _, u := range s.replica.Usage() {
+	for _, u := range s.replica.State().Usage() {
 		if u.Bytes >= u.Limit-u.Limit/10 {
 			n++
 		}

@@ -196,7 +196,7 @@ func (s *Session) getLatest(ctx context.Context, q *api.GetLatestRequest) (*api.
 		return nil, err
 	}
 	for expired := uint64(0); ; {
-		last := s.replica.LastSeqOf(q.Topic)
+		last := s.replica.State().LastSeqOf(q.Topic)
 		if err := s.checkValid(); err != nil { // the node may have applied a revocation meanwhile
 			return nil, err
 		}

@@ -101,7 +101,7 @@ func New(o Options) *Service {
 	}}
 	s.life, s.end = context.WithCancel(context.Background())
 	waited := func(d time.Duration) { s.metrics.recoveryWait.Observe(d.Seconds()) }
-	s.recoveries = newLimiter(o.MaxRecoveries, o.Replica.LastPublish, waited)
+	s.recoveries = newLimiter(o.MaxRecoveries, o.Replica.State().LastPublish, waited)
 	if o.FairShare {
 		s.recoveries.crowded = o.Replica.Share().Crowded
 	}
@@ -142,11 +142,13 @@ func (s *core) readable(allowStale bool) error {
 
 // incomplete returns why clients should prefer other nodes: this node isn't ready, can't forward publishes, or lacks a file.
 // It returns "" if none of these applies. An incomplete node still serves the requests that it can.
-func (o Options) incomplete() string { return cmp.Or(o.NotReady(), o.Unreached(), o.Replica.Lacking()) }
+func (o Options) incomplete() string {
+	return cmp.Or(o.NotReady(), o.Unreached(), o.Replica.Keeper().Lacking())
+}
 
 // cluster returns the ID of the cluster, or "" if there is none yet.
 func (s *core) cluster() string {
-	if id := s.replica.Cluster(); id != [16]byte{} {
+	if id := s.replica.State().Cluster(); id != [16]byte{} {
 		return fmt.Sprintf("%x", id)
 	}
 	return ""

@@ -138,7 +138,7 @@ func (s *core) recognize(ctx context.Context, c Credentials, r *rule) (*Session,
 }
 
 func (s *core) policy() *access.Policy {
-	p, _ := s.replica.Policy()
+	p, _ := s.replica.State().Policy()
 	return p
 }
 

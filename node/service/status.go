@@ -37,10 +37,10 @@ func (s *Session) listTopics(ctx context.Context, q *api.ListTopicsRequest, send
 	}
 	defer allowed.release()
 	// Charge the read quota one byte for each topic that the listing may have to check.
-	if err := allowed.admit(ctx, s.replica.ListingCost(filters...)); err != nil {
+	if err := allowed.admit(ctx, s.replica.Catalog().ListingCost(filters...)); err != nil {
 		return err
 	}
-	topics, err := s.replica.Topics(filters...)
+	topics, err := s.replica.Catalog().Topics(filters...)
 	if err != nil {
 		return err
 	}
@@ -74,7 +74,7 @@ func (s *Session) getHealth(_ context.Context, q *api.GetHealthRequest) (*api.Ge
 	if err := json.Unmarshal(q.Clock, &leader); err != nil {
 		return nil, fmt.Errorf("%w: clock: %w", replica.ErrInvalid, err)
 	}
-	if s.replica.Passive() { // the leader must not count on the files or the vote of a possible copy
+	if s.replica.Raft().Passive() { // the leader must not count on the files or the vote of a possible copy
 		return nil, fmt.Errorf("%w: %s", replica.ErrUnavailable, s.options.NotReady())
 	}
 	h := s.replica.ReportHealth(leader)
@@ -120,7 +120,7 @@ func (s *Session) getStatus(_ context.Context, q *api.GetStatusRequest) (*api.Ge
 		Scrub:            scrubStatus(st.Scrub),
 		Fetch:            fetchStatus(st.Fetch),
 		FeatureLevel:     featureLevel(st),
-		Settings:         clusterSettings(s.replica.ClusterSettings()),
+		Settings:         clusterSettings(s.replica.State().Settings()),
 		ClockAheadNanos:  int64(st.ClockAhead),
 		ClockWrong:       st.ClockWrong,
 		Disk:             diskStatus(st.Disk),

@@ -74,7 +74,7 @@ func (s *Session) subscribe(ctx context.Context, q *api.SubscribeRequest, send f
 	if q.WantsLatest() {
 		opened.LatestSeq = &sub.Latest
 	}
-	first := &api.Frame{Opened: opened, TipSeq: s.replica.End(), Stale: sub.Stale || d.stale(), Epoch: sub.Epoch(sub.After)}
+	first := &api.Frame{Opened: opened, TipSeq: s.replica.State().End(), Stale: sub.Stale || d.stale(), Epoch: sub.Epoch(sub.After)}
 	if err := send(first); err != nil {
 		return err
 	}
@@ -260,7 +260,7 @@ func (d *delivery) await(ctx context.Context) error {
 // returns an error that sends the client to another node. A client that allows stale reads can stay, unless its subscription
 // ends at a seq that this node hasn't reached.
 func (d *delivery) keepAlive() error {
-	if err := d.session.readable(d.allowStale && d.sub.Until <= d.session.replica.End()); err != nil {
+	if err := d.session.readable(d.allowStale && d.sub.Until <= d.session.replica.State().End()); err != nil {
 		return err
 	}
 	d.progress.Sent(0, d.sub.Position())
@@ -279,7 +279,7 @@ func catchingUp(position, end uint64, full bool) bool {
 
 // end returns the seq of the last message that the subscription can deliver now.
 func (d *delivery) end() uint64 {
-	end := d.session.replica.End()
+	end := d.session.replica.State().End()
 	if d.sub.Until != 0 {
 		end = min(end, d.sub.Until)
 	}
@@ -306,7 +306,7 @@ func (d *delivery) read(ctx context.Context) (*api.Frame, int, error) {
 		d.asOf = asOf
 		d.forgotten = append(d.forgotten, d.sub.Forgotten()...)
 	}
-	frame := &api.Frame{ScannedSeq: d.sub.Position(), TipSeq: d.session.replica.End()}
+	frame := &api.Frame{ScannedSeq: d.sub.Position(), TipSeq: d.session.replica.State().End()}
 	frame.SetRecords(buffer)
 	return frame, p.Count, err
 }
@@ -330,7 +330,7 @@ func (d *delivery) deliver(frame *api.Frame, count int, last bool) error {
 
 // sendProgress sends the position without messages.
 func (d *delivery) sendProgress() error {
-	return d.send(&api.Frame{ScannedSeq: d.sub.Position(), TipSeq: d.session.replica.End()})
+	return d.send(&api.Frame{ScannedSeq: d.sub.Position(), TipSeq: d.session.replica.State().End()})
 }
 
 func (d *delivery) send(frame *api.Frame) error {

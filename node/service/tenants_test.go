@@ -60,7 +60,7 @@ func TestTotalsAreRounded(t *testing.T) {
 	team := r.token(r.root, "team", adminOf("a/**"))
 	must(SetRetention.Do(t.Context(), team, &api.SetRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a/x", MaxBytes: 1001}}))
 	r.Publish(strings.Repeat("x", 40_000), "b", "b", "b")
-	r.Until("there is a file", func() bool { return len(r.Files()) > 0 })
+	r.Until("there is a file", func() bool { return len(r.Catalog().Files()) > 0 })
 	for caller, coarse := range map[*Session]bool{r.root: false, team: true} {
 		kept := must(GetRetention.Do(t.Context(), caller, &api.GetRetentionRequest{}))
 		for where, bytes := range map[string]uint64{

@@ -34,7 +34,7 @@ func (s *Session) createToken(ctx context.Context, q *api.CreateTokenRequest) (*
 	if q.TtlNanos < 0 {
 		return nil, fmt.Errorf("%w: the lifetime of a token can't be negative", replica.ErrInvalid)
 	}
-	if now := s.replica.Now().UnixNano(); q.TtlNanos > 0 {
+	if now := s.replica.Clock().Time().UnixNano(); q.TtlNanos > 0 {
 		t.Expires = now + min(q.TtlNanos, math.MaxInt64-now)
 	}
 	out := new(api.TokenSecret)

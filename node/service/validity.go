@@ -16,11 +16,11 @@ const expiryCheck = time.Second
 
 // checkExpiry compares a token's expiry with the cluster's time, so that all nodes agree even if one has a wrong clock.
 func (s *core) checkExpiry(t *access.Token) error {
-	if t.Expires == 0 || !t.Expired(s.replica.Now().UnixNano()) {
+	if t.Expires == 0 || !t.Expired(s.replica.Clock().Time().UnixNano()) {
 		return nil
 	}
 	end := time.Unix(0, t.Expires).UTC().Format(time.RFC3339)
-	if !s.replica.KnowsTime() { // the client must try another node
+	if !s.replica.Clock().Known() { // the client must try another node
 		return s.unavailable(fmt.Sprintf("token %s expired at %s by this node's clock, but no leader has confirmed the time", t.Name, end))
 	}
 	return unauthenticated("token %s expired at %s: ask an administrator for a new one", t.Name, end)
@@ -37,13 +37,13 @@ func (s *core) checkToken(p *access.Policy, t *access.Token) error {
 // awaitInvalid returns when the token is no longer valid, or ctx ends.
 func (s *core) awaitInvalid(ctx context.Context, t *access.Token) {
 	for {
-		p, changed := s.replica.Policy()
+		p, changed := s.replica.State().Policy()
 		if ctx.Err() != nil || s.checkToken(p, t) != nil {
 			return
 		}
 		var expired <-chan time.Time
 		if t.Expires != 0 {
-			expired = time.After(min(time.Unix(0, t.Expires).Sub(s.replica.Now()), expiryCheck))
+			expired = time.After(min(time.Unix(0, t.Expires).Sub(s.replica.Clock().Time()), expiryCheck))
 		}
 		select {
 		case <-changed:

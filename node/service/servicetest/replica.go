@@ -70,7 +70,7 @@ func Start(t testing.TB, transport consensus.Transport, others replica.Peers, se
 		t.Fatal(err)
 	}
 	if len(servers) > 0 {
-		if err := n.Bootstrap(raft.Configuration{Servers: servers}); err != nil {
+		if err := n.Raft().Bootstrap(raft.Configuration{Servers: servers}); err != nil {
 			t.Fatal(err)
 		}
 	}
