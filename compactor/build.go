@@ -31,7 +31,7 @@ func Ranges(m segments.Manifest, missing ...segments.FileMeta) []Range {
 			Missing: incomplete[r.First], Files: r.Files,
 		}
 		for _, f := range r.Files {
-			_, uploaded := m.Store.Objects[f.Hash]
+			_, uploaded := m.Bucket.Objects[f.Hash]
 			x.Bytes, x.Uploaded = x.Bytes+f.Bytes, x.Uploaded || uploaded
 		}
 		out = append(out, x)

@@ -49,7 +49,7 @@ var commands = [...]command{
 	14: jsonCommand((*FSM).changeAccess),
 	15: jsonCommand((*FSM).forget),
 	16: jsonCommand((*FSM).trimTopics),
-	17: jsonCommand((*FSM).editStore),
+	17: jsonCommand((*FSM).editObjects),
 	18: jsonCommand((*FSM).openProducer),
 	19: jsonCommand((*FSM).recount),
 }

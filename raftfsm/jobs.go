@@ -107,4 +107,6 @@ func (f *FSM) changeFiles(e segments.Edit) error {
 	return refused
 }
 
-func (f *FSM) editStore(_ uint64, e segments.StoreEdit) error { return f.history.InstallStore(e) }
+func (f *FSM) editObjects(_ uint64, e segments.ObjectEdit) error {
+	return f.history.InstallObjectEdit(e)
+}

@@ -66,7 +66,7 @@ var sampleCommands = map[string]any{
 
 	"forget":      Forget{Topics: []uint32{0, 2}},
 	"trim-topics": TrimTopics{Rule: sampleRule, Points: []retention.TopicPoint{{ID: 3, Seq: 4}}},
-	"store-edit": segments.StoreEdit{
+	"store-edit": segments.ObjectEdit{
 		Version: 1, Uptime: 2, Add: []manifest.Upload{{File: sampleFile, Object: sampleObject}}, Deleted: []string{"old"},
 	},
 }
@@ -96,7 +96,7 @@ func sampleSections(t tester) map[string]any {
 		"snapshot-manifest": segments.Manifest{
 			ExpiredTime: 1_700_000_000_000_000_000,
 			Files:       []segments.FileMeta{sampleFile},
-			Store: manifest.Store{
+			Bucket: manifest.Bucket{
 				Version: 1,
 				Objects: map[segments.Hash]manifest.Object{{7}: sampleObject},
 				Retired: []manifest.Retired{{Key: "old", Bytes: 1, Since: 2}},

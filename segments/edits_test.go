@@ -36,7 +36,7 @@ func uploadsOf(i, n, stores int, version uint64) (out []manifest.Upload) {
 		m.Tier, m.Messages, m.Sum = 1, m.Messages/uint64(stores), footer.Sum
 		m.FirstTopic, m.LastTopic = fmt.Sprintf("app/orders/%03d/a", store), fmt.Sprintf("app/orders/%03d/z", store)
 		m.Hash = sha256.Sum256(fmt.Append(nil, i, n, store))
-		key := manifest.Store{Version: version}.Key(strings.Repeat("c", 32), m)
+		key := manifest.Bucket{Version: version}.Key(strings.Repeat("c", 32), m)
 		out = append(out, manifest.Upload{File: m, Object: manifest.Object{Key: key, Footer: encoded}})
 	}
 	return out
@@ -44,15 +44,15 @@ func uploadsOf(i, n, stores int, version uint64) (out []manifest.Upload) {
 
 // longHistory returns a history whose files are all local and have objects. As many objects are retired.
 func longHistory(t testing.TB, ranges int) *History {
-	m := Manifest{Store: manifest.Store{Objects: map[Hash]manifest.Object{}}}
+	m := Manifest{Bucket: manifest.Bucket{Objects: map[Hash]manifest.Object{}}}
 	for i := range ranges {
 		for _, u := range uploadsOf(i, 1, rangeStores, 0) {
-			m.Files, m.Store.Objects[u.File.Hash] = append(m.Files, u.File), u.Object
-			m.Store.Retired = append(m.Store.Retired, manifest.Retired{Key: u.Key + "0", Bytes: 1, Since: 1})
+			m.Files, m.Bucket.Objects[u.File.Hash] = append(m.Files, u.File), u.Object
+			m.Bucket.Retired = append(m.Bucket.Retired, manifest.Retired{Key: u.Key + "0", Bytes: 1, Since: 1})
 		}
 	}
 	manifest.Sort(m.Files)
-	m.Store.Version = 1
+	m.Bucket.Version = 1
 	client := cold.Uncached(objects.Dir{})
 	t.Cleanup(client.Close)
 	h, err := Open(Options{FS: disk.OS(t.TempDir()), Dir: "data", Cold: client, Go: func(f func()) { go f() }})
@@ -85,8 +85,8 @@ func editsOf(t testing.TB, h *History) map[string]func() {
 			h.removed = nil
 		}
 	}
-	upload := StoreEdit{Version: 1, Add: uploadsOf(3, 1, rangeStores, 1)[:16]}
-	for _, r := range v.manifest.Store.Retired[:256] {
+	upload := ObjectEdit{Version: 1, Add: uploadsOf(3, 1, rangeStores, 1)[:16]}
+	for _, r := range v.manifest.Bucket.Retired[:256] {
 		upload.Deleted = append(upload.Deleted, r.Key)
 	}
 	return map[string]func(){
@@ -95,7 +95,7 @@ func editsOf(t testing.TB, h *History) map[string]func() {
 		"expire": install(files[:rangeStores], nil),
 		"drop":   install([]FileMeta{files[0], files[len(files)-1]}, nil),
 		"upload": func() {
-			check(t, h.InstallStore(upload))
+			check(t, h.InstallObjectEdit(upload))
 			h.view.Store(v)
 		},
 		"memtable": func() { h.change(func(*view) {}) },

@@ -28,7 +28,7 @@ type (
 	Hash         = manifest.Hash
 	FileMeta     = manifest.FileMeta
 	Edit         = manifest.Edit
-	StoreEdit    = manifest.StoreEdit
+	ObjectEdit   = manifest.ObjectEdit
 	Job          = manifest.Job
 	Manifest     = manifest.Manifest
 	Range        = manifest.Range
@@ -89,7 +89,7 @@ type Options struct {
 }
 
 // History is the stream on one node. Only the goroutine that applies the log may call SetTarget, Append, Publish,
-// the Cut methods, Install, InstallStore, Pending and Restore. Only one goroutine may call Build. All other methods are
+// the Cut methods, Install, InstallObjectEdit, Pending and Restore. Only one goroutine may call Build. All other methods are
 // safe for concurrent use.
 type History struct {
 	o       Options

@@ -15,9 +15,9 @@ type Cold interface {
 	Failing() bool
 }
 
-// InstallStore applies a committed edit of the list of objects. All nodes refuse the same edits.
-func (h *History) InstallStore(e StoreEdit) error {
-	next, err := h.Manifest().ApplyStore(e)
+// InstallObjectEdit applies a committed edit of the list of objects. All nodes refuse the same edits.
+func (h *History) InstallObjectEdit(e ObjectEdit) error {
+	next, err := h.Manifest().ApplyObjectEdit(e)
 	if err != nil {
 		return err
 	}
@@ -40,7 +40,7 @@ func (h *History) InstallStore(e StoreEdit) error {
 // openRemote returns a file that reads the object of m, or nil. If the object is unchanged, it returns the File from
 // the old view, because the caches use Files as keys.
 func (h *History) openRemote(next Manifest, m FileMeta, old *view) *file {
-	o, ok := next.Store.Objects[m.Hash]
+	o, ok := next.Bucket.Objects[m.Hash]
 	if !ok || h.o.Cold == nil {
 		return nil
 	}

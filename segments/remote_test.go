@@ -89,14 +89,14 @@ func inCold(t *testing.T, ranges int, cacheBytes int64, f func(*testing.T, coldS
 func (s coldStream) evict(t *testing.T, m FileMeta) {
 	source, _, err := s.log.OpenFile(m.Hash)
 	check(t, err)
-	store := s.log.Manifest().Store
+	store := s.log.Manifest().Bucket
 	o, err := s.client.Upload(t.Context(), store.Key(strings.Repeat("c", 32), m), m, source)
 	check(t, errors.Join(err, source.Close()))
 	s.log.RaiseLocalFrom(m.Last + 1)
 	if s.log.Evict(m, o.Key); s.log.Files()[s.log.Manifest().Index(m)].Cold || s.log.Undurable() > 0 {
 		t.Fatal("a file was evicted before the manifest had its object")
 	}
-	check(t, s.log.InstallStore(StoreEdit{Version: store.Version, Add: []manifest.Upload{{File: m, Object: o}}}))
+	check(t, s.log.InstallObjectEdit(ObjectEdit{Version: store.Version, Add: []manifest.Upload{{File: m, Object: o}}}))
 	s.log.Evict(m, o.Key)
 	_, err = s.log.BuildOne()
 	if left, _ := s.disk.List("data"); len(left) > 0 || err != nil {
@@ -224,7 +224,7 @@ func TestCacheKeepsWhatIsUsed(t *testing.T) {
 func TestDamagedFileIsNotUploaded(t *testing.T) {
 	inCold(t, 1, 1<<20, func(t *testing.T, s coldStream) {
 		m, client := s.log.Manifest().Files[0], s.client
-		key := s.log.Manifest().Store.Objects[m.Hash].Key
+		key := s.log.Manifest().Bucket.Objects[m.Hash].Key
 		for _, size := range []int64{m.Bytes, m.Bytes - 1} {
 			if _, err := client.Upload(t.Context(), key, m, strings.NewReader(strings.Repeat("x", int(size)))); !errors.Is(err, cold.ErrBadSource) {
 				t.Errorf("got %v", err)
@@ -288,8 +288,8 @@ func (s coldStream) withPeer(t *testing.T) *stream {
 func (s coldStream) upload(t *testing.T, from *stream, m FileMeta) string {
 	source, _, err := from.log.OpenFile(m.Hash)
 	check(t, err)
-	o, err := s.client.Upload(t.Context(), manifest.Store{}.Key(strings.Repeat("c", 32), m), m, source)
-	check(t, errors.Join(err, source.Close(), s.log.InstallStore(StoreEdit{Add: []manifest.Upload{{File: m, Object: o}}})))
+	o, err := s.client.Upload(t.Context(), manifest.Bucket{}.Key(strings.Repeat("c", 32), m), m, source)
+	check(t, errors.Join(err, source.Close(), s.log.InstallObjectEdit(ObjectEdit{Add: []manifest.Upload{{File: m, Object: o}}})))
 	return o.Key
 }
 

@@ -70,6 +70,6 @@ func (c *cluster) isStored(name string) bool {
 
 // lookAtStore records what a node has done with the object store.
 func (c *cluster) lookAtStore(s replica.Status) {
-	c.sawIf(s.History.ColdBytes > 0 && s.Store.Needed > 0, "a node read files that only the object store had")
-	c.sawIf(s.Store.Errors > 0, "a request to the object store failed")
+	c.sawIf(s.History.ColdBytes > 0 && s.Objects.Needed > 0, "a node read files that only the object store had")
+	c.sawIf(s.Objects.Errors > 0, "a request to the object store failed")
 }

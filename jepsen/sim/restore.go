@@ -164,8 +164,8 @@ func checkRestored(ctx context.Context, node *replica.Replica, store *faulty.Sto
 	if err := delivers(ctx, node, stream); err != nil {
 		return err
 	}
-	if !wait.Until(ctx, operatorPause, func() bool { return node.Status().Store.BorrowedBytes == 0 }) {
-		return fmt.Errorf("the new cluster hasn't copied its objects: %q", node.Status().Store.Problems)
+	if !wait.Until(ctx, operatorPause, func() bool { return node.Status().Objects.BorrowedBytes == 0 }) {
+		return fmt.Errorf("the new cluster hasn't copied its objects: %q", node.Status().Objects.Problems)
 	}
 	time.Sleep(3 * time.Second) // give the node time to delete objects that it considers unused
 	if _, err := node.Keeper().Inventory(ctx, true); err != nil {

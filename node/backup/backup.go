@@ -98,7 +98,7 @@ func describe(s *raftfsm.Saved, file StateFile, store string) Description {
 		d.Time = time.Unix(0, s.LastTime).UTC()
 	}
 	for _, f := range s.Manifest.Files {
-		if _, stored := s.Manifest.Store.Objects[f.Hash]; stored && store != "" {
+		if _, stored := s.Manifest.Bucket.Objects[f.Hash]; stored && store != "" {
 			d.StoredFiles, d.StoredBytes = d.StoredFiles+1, d.StoredBytes+f.Bytes
 		} else {
 			d.Files, d.Bytes = d.Files+1, d.Bytes+f.Bytes
@@ -289,7 +289,7 @@ func Verify(ctx context.Context, fsys disk.FS, open OpenStore, report func(done,
 	}
 	var bad []BadFile
 	for f, p := range eachFile(ctx, saved.Manifest, report) {
-		if o, stored := saved.Manifest.Store.Objects[f.Hash]; stored && store != nil {
+		if o, stored := saved.Manifest.Bucket.Objects[f.Hash]; stored && store != nil {
 			err = checkObject(ctx, store, o.Key, f, p)
 		} else {
 			err = check(fsys, dataDir, f, p)

@@ -21,7 +21,7 @@ func (d Description) own(m segments.Manifest) segments.Manifest {
 		return m
 	}
 	return segments.Manifest{Files: slices.DeleteFunc(slices.Clone(m.Files), func(f segments.FileMeta) bool {
-		_, stored := m.Store.Objects[f.Hash]
+		_, stored := m.Bucket.Objects[f.Hash]
 		return stored
 	})}
 }
@@ -37,7 +37,7 @@ func checkListed(ctx context.Context, store objects.Store, m segments.Manifest, 
 		return fmt.Errorf("%s: %w: check the URL, the credentials and the store, and try again", store, err)
 	case len(lost) > 0:
 		return fmt.Errorf("%s lacks %d of the %d objects that the backup needs, such as %s with messages %d to %d: %s",
-			store, len(lost), len(m.Store.Objects), m.Store.Objects[lost[0].Hash].Key, lost[0].First, lost[0].Last, advice)
+			store, len(lost), len(m.Bucket.Objects), m.Bucket.Objects[lost[0].Hash].Key, lost[0].First, lost[0].Last, advice)
 	}
 	return nil
 }

@@ -27,11 +27,11 @@ func (c *cluster) upload() objects.Store {
 	}
 	client := cold.Uncached(store)
 	defer client.Close()
-	o, err := client.Upload(c.t.Context(), m.Store.Key(strings.Repeat("c", 32), m.Files[0]), m.Files[0], bytes.NewReader(b.Bytes()))
+	o, err := client.Upload(c.t.Context(), m.Bucket.Key(strings.Repeat("c", 32), m.Files[0]), m.Files[0], bytes.NewReader(b.Bytes()))
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	c.apply(raftfsm.Encode(segments.StoreEdit{Add: []manifest.Upload{{File: m.Files[0], Object: o}}}))
+	c.apply(raftfsm.Encode(segments.ObjectEdit{Add: []manifest.Upload{{File: m.Files[0], Object: o}}}))
 	return store
 }
 

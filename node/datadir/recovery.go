@@ -211,7 +211,7 @@ func (r *Recovery) fillReport() {
 	}
 	r.Missing, r.Servers = []File{}, []Server{} // not null in JSON
 	for _, m := range r.history.Missing() {
-		if _, stored := r.history.Manifest().Store.Objects[m.Hash]; stored {
+		if _, stored := r.history.Manifest().Bucket.Objects[m.Hash]; stored {
 			r.Cold++
 		} else {
 			r.Missing = append(r.Missing, File{m.Name(), m.Bytes})

@@ -338,13 +338,13 @@ func TestColdFilesCount(t *testing.T) {
 	f.publish(20)
 	list := f.build(8)
 	f.log(raft.LogCommand, raftfsm.Encode(segments.Edit{Add: list}))
-	path, o := "segments/"+list[0].Name(), manifest.Object{Key: manifest.Store{}.Key(fmt.Sprintf("%x", oldCluster), list[0])}
+	path, o := "segments/"+list[0].Name(), manifest.Object{Key: manifest.Bucket{}.Key(fmt.Sprintf("%x", oldCluster), list[0])}
 	must(disk.ReadFile(f.files, path, func(r io.Reader) error {
 		b, err := io.ReadAll(r)
 		o.Footer = b[len(b)-format.FooterBytes:]
 		return err
 	}))
-	f.log(raft.LogCommand, raftfsm.Encode(segments.StoreEdit{Add: []manifest.Upload{{File: list[0], Object: o}}}))
+	f.log(raft.LogCommand, raftfsm.Encode(segments.ObjectEdit{Add: []manifest.Upload{{File: list[0], Object: o}}}))
 	first, err := f.open("a", 7)
 	must(err)
 	must(first.writeSnapshot(newCluster)) // now only the file has the messages

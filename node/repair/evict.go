@@ -21,8 +21,8 @@ import (
 const (
 	// maxTransfers is how many files are uploaded or verified at the same time.
 	maxTransfers = 4
-	// A task that uses the object store pauses after each failure. The pause grows from minStorePause to maxStorePause.
-	minStorePause, maxStorePause = time.Second, 15 * time.Second
+	// A task that uses the object store pauses after each failure. The pause grows from minObjectPause to maxObjectPause.
+	minObjectPause, maxObjectPause = time.Second, 15 * time.Second
 	// ageEvery is how often an idle node checks whether files or retired objects have become old enough.
 	ageEvery = 10 * time.Second
 )
@@ -60,8 +60,8 @@ func (l LocalHistory) Size(m segments.Manifest, now int64) (bytes int64) {
 	return max(bytes, 1)
 }
 
-// StoreOptions are the options for the object store.
-type StoreOptions struct {
+// ObjectOptions are the options for the object store.
+type ObjectOptions struct {
 	// Client is nil if the node has no object store. The other fields then have no effect.
 	Client *cold.Client
 	Local  LocalHistory
@@ -78,7 +78,7 @@ type StoreOptions struct {
 // followPolicy computes the first seq that this node keeps on its disk, and passes it to the History. That seq never
 // decreases while the node runs, so a file isn't evicted and fetched again repeatedly.
 func (k *Keeper) followPolicy() {
-	if s := k.o.Store; s.Client != nil {
+	if s := k.o.Objects; s.Client != nil {
 		now, _ := s.Clock()
 		k.o.History.RaiseLocalFrom(s.Local.from(k.o.History.Manifest(), now))
 	}
@@ -95,16 +95,16 @@ func (k *Keeper) repeat(ctx context.Context, task string, step func() (more bool
 			return
 		}
 		if k.noteProblem(task, err) {
-			k.o.Log.Warn("can't "+task+": trying again until it works", "store", k.o.Store.Client.String(), "error", err)
+			k.o.Log.Warn("can't "+task+": trying again until it works", "store", k.o.Objects.Client.String(), "error", err)
 		}
 		switch {
 		case more:
 		case err != nil:
 			failures++
-			wait.Sleep(ctx, backoff(failures, minStorePause, maxStorePause))
+			wait.Sleep(ctx, backoff(failures, minObjectPause, maxObjectPause))
 		default:
 			failures = 0
-			idle, cancel := context.WithTimeout(ctx, min(ageEvery, k.o.Store.ListEvery, max(k.o.Store.DeleteAfter, minStorePause)))
+			idle, cancel := context.WithTimeout(ctx, min(ageEvery, k.o.Objects.ListEvery, max(k.o.Objects.DeleteAfter, minObjectPause)))
 			wait.For(idle, changed)
 			cancel()
 		}
@@ -124,20 +124,20 @@ func (k *Keeper) noteProblem(task string, err error) (first bool) {
 	return !known
 }
 
-// Evict runs until ctx ends. It deletes the local copies of files that are older than StoreOptions.Local allows. It deletes a
+// Evict runs until ctx ends. It deletes the local copies of files that are older than ObjectOptions.Local allows. It deletes a
 // file only if the manifest lists an object for it, and only after this node has read and verified the whole object. So a node
 // that was given the wrong bucket loses nothing.
 func (k *Keeper) Evict(ctx context.Context) error {
-	if k.o.Store.Client == nil || !wait.For(ctx, k.o.MayFree) {
+	if k.o.Objects.Client == nil || !wait.For(ctx, k.o.MayFree) {
 		return nil
 	}
 	k.repeat(ctx, "move old files off this disk", func() (bool, error) {
 		k.followPolicy()
-		objects := k.o.History.Manifest().Store.Objects
+		objects := k.o.History.Manifest().Bucket.Objects
 		g, ctx := errgroup.WithContext(ctx)
 		g.SetLimit(maxTransfers)
 		for _, f := range k.o.History.Evictable() {
-			if key := objects[f.Hash].Key; manifest.Owns(k.o.Store.Cluster(), key) && ctx.Err() == nil {
+			if key := objects[f.Hash].Key; manifest.Owns(k.o.Objects.Cluster(), key) && ctx.Err() == nil {
 				g.Go(func() error { return k.evict(ctx, f, key) })
 			}
 		}
@@ -157,7 +157,7 @@ func (k *Keeper) evict(ctx context.Context, f segments.FileMeta, key string) err
 // ensure verifies the object of a local file, and uploads the file again if the object is lost or damaged. The key and the
 // contents stay the same, so the other nodes need not know.
 func (k *Keeper) ensure(ctx context.Context, f segments.FileMeta, key string) error {
-	why := k.o.Store.Client.Verify(ctx, key, f)
+	why := k.o.Objects.Client.Verify(ctx, key, f)
 	if !cold.IsBad(why) {
 		return why
 	}
@@ -168,10 +168,10 @@ func (k *Keeper) ensure(ctx context.Context, f segments.FileMeta, key string) er
 	return nil
 }
 
-// Audit runs until ctx ends, and regularly looks for lost objects. If this node has the file of a lost object, Audit uploads
-// the file again. Audit also rechecks the objects that readers have reported as bad, because they may have been repaired.
-func (k *Keeper) Audit(ctx context.Context) error {
-	s := k.o.Store
+// WatchObjects runs until ctx ends, and regularly looks for lost objects. If this node has the file of a lost object, WatchObjects uploads
+// the file again. WatchObjects also rechecks the objects that readers have reported as bad, because they may have been repaired.
+func (k *Keeper) WatchObjects(ctx context.Context) error {
+	s := k.o.Objects
 	if s.Client == nil || !wait.For(ctx, k.o.CaughtUp) {
 		return nil
 	}
@@ -189,7 +189,7 @@ func (k *Keeper) Audit(ctx context.Context) error {
 			here[f.Hash] = f.Here
 		}
 		for _, f := range s.Client.Suspects(m, lost) {
-			if key := m.Store.Objects[f.Hash].Key; here[f.Hash] && manifest.Owns(s.Cluster(), key) {
+			if key := m.Bucket.Objects[f.Hash].Key; here[f.Hash] && manifest.Owns(s.Cluster(), key) {
 				err = k.ensure(ctx, f, key)
 			} else if err = s.Client.Verify(ctx, key, f); cold.IsBad(err) {
 				continue // the object is still bad, and s.Client keeps reporting it
@@ -207,13 +207,13 @@ func (k *Keeper) Audit(ctx context.Context) error {
 // lost returns the current manifest, and the files in it whose objects are missing or have the wrong size.
 func (k *Keeper) lost(ctx context.Context) (segments.Manifest, []segments.FileMeta, error) {
 	m := k.o.History.Manifest()
-	lost, err := cold.Lost(ctx, m, k.o.Store.Client.List)
-	now := k.o.History.Manifest().Store.Objects // an object may have been retired and deleted meanwhile
-	return m, slices.DeleteFunc(lost, func(f segments.FileMeta) bool { return now[f.Hash].Key != m.Store.Objects[f.Hash].Key }), err
+	lost, err := cold.Lost(ctx, m, k.o.Objects.Client.List)
+	now := k.o.History.Manifest().Bucket.Objects // an object may have been retired and deleted meanwhile
+	return m, slices.DeleteFunc(lost, func(f segments.FileMeta) bool { return now[f.Hash].Key != m.Bucket.Objects[f.Hash].Key }), err
 }
 
-// ErrNoStore is returned by a node that has no object store.
-var ErrNoStore = errors.New("this node has no object store: start it with --object-store, or name another node with --addr")
+// ErrNoObjectStore is returned by a node that has no object store.
+var ErrNoObjectStore = errors.New("this node has no object store: start it with --object-store, or name another node with --addr")
 
 // Inventory compares the object store with the manifest. Each map has sizes in bytes, by key.
 type Inventory struct {
@@ -224,18 +224,18 @@ type Inventory struct {
 	Foreign map[string]int64
 }
 
-// Inventory lists the object store, and optionally deletes the orphans. Any node can do that safely; see manifest.Store.
+// Inventory lists the object store, and optionally deletes the orphans. Any node can do that safely; see manifest.Bucket.
 func (k *Keeper) Inventory(ctx context.Context, deleteOrphans bool) (Inventory, error) {
-	s, x := k.o.Store, Inventory{map[string]int64{}, map[string]int64{}, map[string]int64{}}
+	s, x := k.o.Objects, Inventory{map[string]int64{}, map[string]int64{}, map[string]int64{}}
 	if s.Client == nil {
-		return x, ErrNoStore
+		return x, ErrNoObjectStore
 	}
 	m, lost, err := k.lost(ctx)
 	if err != nil {
 		return x, err
 	}
 	for _, f := range lost {
-		x.Lost[m.Store.Objects[f.Hash].Key] = f.Bytes
+		x.Lost[m.Bucket.Objects[f.Hash].Key] = f.Bytes
 	}
 	sizes, err := s.Client.List(ctx, ".")
 	for key, bytes := range sizes {
@@ -243,7 +243,7 @@ func (k *Keeper) Inventory(ctx context.Context, deleteOrphans bool) (Inventory, 
 			x.Foreign[dir] += bytes
 		}
 	}
-	for _, key := range m.Store.Orphans(s.Cluster(), sizes) {
+	for _, key := range m.Bucket.Orphans(s.Cluster(), sizes) {
 		if x.Orphans[key] = sizes[key]; deleteOrphans && err == nil {
 			err = s.Client.Delete(ctx, key)
 		}
@@ -251,8 +251,8 @@ func (k *Keeper) Inventory(ctx context.Context, deleteOrphans bool) (Inventory, 
 	return x, err
 }
 
-// StoreStatus describes the object store as this node sees it.
-type StoreStatus struct {
+// ObjectStatus describes the object store as this node sees it.
+type ObjectStatus struct {
 	cold.Stats
 	URL                 string // "" if this node has no object store
 	Objects             int
@@ -270,22 +270,22 @@ const (
 	usdPerOther     = 0.005 / 1000
 )
 
-// StoreStatus returns the state of the object store.
-func (k *Keeper) StoreStatus() (s StoreStatus) {
-	c, m := k.o.Store.Client, k.o.History.Manifest()
+// ObjectStatus returns the state of the object store.
+func (k *Keeper) ObjectStatus() (s ObjectStatus) {
+	c, m := k.o.Objects.Client, k.o.History.Manifest()
 	if c == nil {
 		return s
 	}
-	s.Stats, s.URL, s.Objects = c.Stats(), c.String(), len(m.Store.Objects)
-	cluster := k.o.Store.Cluster()
+	s.Stats, s.URL, s.Objects = c.Stats(), c.String(), len(m.Bucket.Objects)
+	cluster := k.o.Objects.Cluster()
 	for _, f := range m.Files {
-		if o, ok := m.Store.Objects[f.Hash]; ok {
+		if o, ok := m.Bucket.Objects[f.Hash]; ok {
 			if s.Bytes += f.Bytes; !manifest.Owns(cluster, o.Key) {
 				s.BorrowedBytes += f.Bytes
 			}
 		}
 	}
-	for _, r := range m.Store.Retired {
+	for _, r := range m.Bucket.Retired {
 		if manifest.Owns(cluster, r.Key) {
 			s.RetiredBytes += r.Bytes
 		}
@@ -306,8 +306,8 @@ func (k *Keeper) StoreStatus() (s StoreStatus) {
 
 // EstimateRequests estimates how long a reader waits for n requests to the object store.
 func (k *Keeper) EstimateRequests(n uint64) time.Duration {
-	if k.o.Store.Client == nil {
+	if k.o.Objects.Client == nil {
 		return 0
 	}
-	return k.o.Store.Client.Estimate(n)
+	return k.o.Objects.Client.Estimate(n)
 }

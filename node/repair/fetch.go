@@ -47,15 +47,15 @@ type Peers interface {
 // storeID stands for the object store in a list of nodes. It is not a valid node ID.
 const storeID = "(object store)"
 
-// withStore adds the object store to the nodes that may have files.
-type withStore struct {
+// withObjects adds the object store to the nodes that may have files.
+type withObjects struct {
 	Peers
 	history *segments.History
 }
 
-func (p withStore) Others() []raft.ServerID { return append(p.Peers.Others(), storeID) }
+func (p withObjects) Others() []raft.ServerID { return append(p.Peers.Others(), storeID) }
 
-func (p withStore) Fetch(ctx context.Context, from raft.ServerID, h segments.Hash, offset, length int64, w io.Writer) error {
+func (p withObjects) Fetch(ctx context.Context, from raft.ServerID, h segments.Hash, offset, length int64, w io.Writer) error {
 	if from != storeID {
 		return p.Peers.Fetch(ctx, from, h, offset, length, w)
 	}

@@ -47,7 +47,7 @@ type Options struct {
 	CaughtUp <-chan struct{}
 	// MayFree is closed when the node has applied enough of its log to delete files. Evict begins then.
 	MayFree <-chan struct{}
-	Store   StoreOptions
+	Objects ObjectOptions
 }
 
 // Builds tells a Keeper which files this node is building itself.
@@ -89,14 +89,14 @@ type missingFile struct {
 	listed              uint64 // the last repair.pass in which the file was missing
 }
 
-// New returns a Keeper. The caller must run Repair, Scrub, Watch, Evict and Audit.
+// New returns a Keeper. The caller must run Repair, Scrub, Watch, Evict and WatchObjects.
 func New(o Options) (*Keeper, error) {
 	downloads, err := files.OpenDownloads(o.Root, files.DownloadsDir)
 	if err != nil {
 		return nil, fmt.Errorf("open the unfinished downloads: %w", err)
 	}
-	if o.Store.Client != nil {
-		o.Peers = withStore{o.Peers, o.History}
+	if o.Objects.Client != nil {
+		o.Peers = withObjects{o.Peers, o.History}
 	}
 	return &Keeper{
 		o: o, fetcher: newFetcher(o.Peers, downloads, o.History.Import, o.FetchRate, o.Log.Named("fetch")),

@@ -176,7 +176,7 @@ func (k *Keeper) restore(ctx context.Context, m segments.FileMeta, badCopies int
 		k.o.Log.Info("found a missing file on this node's disk", "file", m.Name())
 		return nil
 	}
-	if _, stored := k.o.History.Manifest().Store.Objects[m.Hash]; stored && k.o.Store.Client == nil {
+	if _, stored := k.o.History.Manifest().Bucket.Objects[m.Hash]; stored && k.o.Objects.Client == nil {
 		err = fmt.Errorf("%w; the file is in the object store, so start this node with --object-store", err)
 	}
 	return fmt.Errorf("no other node sent the file with messages %d to %d: %w", m.First, m.Last, err)

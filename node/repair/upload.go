@@ -33,21 +33,21 @@ const (
 func (k *Keeper) Upload(
 	ctx context.Context, settled func(segments.Manifest) []segments.FileMeta, propose func(context.Context, any) error,
 ) {
-	if k.o.Store.Client == nil {
+	if k.o.Objects.Client == nil {
 		return
 	}
 	failed := map[segments.Hash]time.Time{}
 	k.repeat(ctx, "update the object store", func() (bool, error) {
 		maps.DeleteFunc(failed, func(_ segments.Hash, t time.Time) bool { return time.Since(t) > skipTime })
 		m := k.o.History.Manifest()
-		deleted, deleteErr := k.deleteRetired(ctx, m.Store) // first, because the store may be full
-		added, uploadErr := k.uploadAll(ctx, m.Store, k.toUpload(m, settled(m), failed), failed)
+		deleted, deleteErr := k.deleteRetired(ctx, m.Bucket) // first, because the store may be full
+		added, uploadErr := k.uploadAll(ctx, m.Bucket, k.toUpload(m, settled(m), failed), failed)
 		err := cmp.Or(uploadErr, deleteErr)
-		if len(added)+len(deleted) == 0 && !slices.ContainsFunc(m.Store.Retired, func(r manifest.Retired) bool { return r.Since == 0 }) {
+		if len(added)+len(deleted) == 0 && !slices.ContainsFunc(m.Bucket.Retired, func(r manifest.Retired) bool { return r.Since == 0 }) {
 			return false, err
 		}
-		_, uptime := k.o.Store.Clock()
-		refused := propose(ctx, segments.StoreEdit{Version: m.Store.Version, Uptime: uptime, Add: added, Deleted: deleted})
+		_, uptime := k.o.Objects.Clock()
+		refused := propose(ctx, segments.ObjectEdit{Version: m.Bucket.Version, Uptime: uptime, Add: added, Deleted: deleted})
 		return refused == nil, cmp.Or(err, refused)
 	})
 }
@@ -56,13 +56,13 @@ func (k *Keeper) Upload(
 func (k *Keeper) toUpload(
 	m segments.Manifest, settled []segments.FileMeta, failed map[segments.Hash]time.Time,
 ) []segments.FileMeta {
-	due, cluster := map[segments.Hash]bool{}, k.o.Store.Cluster()
+	due, cluster := map[segments.Hash]bool{}, k.o.Objects.Cluster()
 	for _, f := range settled {
 		due[f.Hash] = true
 	}
 	var fresh, borrowed, again []segments.FileMeta
 	for _, f := range k.o.History.Files() {
-		switch o, stored := m.Store.Objects[f.Hash]; {
+		switch o, stored := m.Bucket.Objects[f.Hash]; {
 		case manifest.Owns(cluster, o.Key), !stored && !(due[f.Hash] && f.Here):
 		case !failed[f.Hash].IsZero():
 			again = append(again, f.FileMeta)
@@ -85,7 +85,7 @@ func firstBatch(files []segments.FileMeta) []segments.FileMeta {
 }
 
 // uploadAll uploads files, and returns the uploads that succeeded. It starts no further upload after a failure.
-func (k *Keeper) uploadAll(ctx context.Context, s manifest.Store, files []segments.FileMeta, failed map[segments.Hash]time.Time) (added []manifest.Upload, err error) {
+func (k *Keeper) uploadAll(ctx context.Context, s manifest.Bucket, files []segments.FileMeta, failed map[segments.Hash]time.Time) (added []manifest.Upload, err error) {
 	g, failing := errgroup.WithContext(ctx)
 	g.SetLimit(maxTransfers)
 	for _, f := range files {
@@ -93,7 +93,7 @@ func (k *Keeper) uploadAll(ctx context.Context, s manifest.Store, files []segmen
 			if failing.Err() != nil {
 				return nil
 			}
-			o, err := k.upload(ctx, f, s.Key(k.o.Store.Cluster(), f))
+			o, err := k.upload(ctx, f, s.Key(k.o.Objects.Cluster(), f))
 			k.mu.Lock()
 			defer k.mu.Unlock()
 			if err != nil {
@@ -116,7 +116,7 @@ func (k *Keeper) upload(ctx context.Context, f segments.FileMeta, key string) (m
 		return manifest.Object{}, err
 	}
 	defer source.Close()
-	o, err := k.o.Store.Client.Upload(ctx, key, f, source)
+	o, err := k.o.Objects.Client.Upload(ctx, key, f, source)
 	if errors.Is(err, cold.ErrBadSource) {
 		_ = k.verify(ctx, f, disk.NewLimiter(0)) // so that Repair replaces the file; err already reports the damage
 	}
@@ -125,14 +125,14 @@ func (k *Keeper) upload(ctx context.Context, f segments.FileMeta, key string) (m
 
 // deleteRetired deletes the retired objects whose delay has passed, and returns their keys. If a retired object belongs to
 // another cluster, deleteRetired returns its key without deleting it, so that the manifest forgets it.
-func (k *Keeper) deleteRetired(ctx context.Context, s manifest.Store) (keys []string, err error) {
-	_, uptime := k.o.Store.Clock()
+func (k *Keeper) deleteRetired(ctx context.Context, s manifest.Bucket) (keys []string, err error) {
+	_, uptime := k.o.Objects.Clock()
 	for _, r := range s.Retired {
-		if manifest.Owns(k.o.Store.Cluster(), r.Key) {
-			if r.Since == 0 || uptime-r.Since < int64(k.o.Store.DeleteAfter) {
+		if manifest.Owns(k.o.Objects.Cluster(), r.Key) {
+			if r.Since == 0 || uptime-r.Since < int64(k.o.Objects.DeleteAfter) {
 				continue
 			}
-			if err := k.o.Store.Client.Delete(ctx, r.Key); err != nil {
+			if err := k.o.Objects.Client.Delete(ctx, r.Key); err != nil {
 				return keys, err
 			}
 		}

@@ -17,7 +17,7 @@ func TestUploadRepairsItsSource(t *testing.T) {
 	inBubble(t, func(t *testing.T, w *fixture) {
 		k, client := w.keeper(0, 0), cold.Uncached(objects.Dir{FS: disk.NewMem(2)})
 		defer client.Close()
-		k.o.Store = StoreOptions{
+		k.o.Objects = ObjectOptions{
 			Client: client, ListEvery: time.Hour,
 			Cluster: func() string { return "0123456789abcdef0123456789abcdef" }, Clock: func() (int64, int64) { return 1, 1 },
 		}
@@ -27,9 +27,9 @@ func TestUploadRepairsItsSource(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 		defer cancel()
 		settled := func(m segments.Manifest) []segments.FileMeta { return m.Files }
-		k.Upload(ctx, settled, func(_ context.Context, e any) error { return w.log.InstallStore(e.(segments.StoreEdit)) })
+		k.Upload(ctx, settled, func(_ context.Context, e any) error { return w.log.InstallObjectEdit(e.(segments.ObjectEdit)) })
 		w.complete()
-		if err := client.Verify(t.Context(), w.log.Manifest().Store.Objects[m.Hash].Key, m); err != nil {
+		if err := client.Verify(t.Context(), w.log.Manifest().Bucket.Objects[m.Hash].Key, m); err != nil {
 			t.Error(err)
 		}
 	})

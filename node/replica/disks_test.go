@@ -139,7 +139,7 @@ func TestRestartOnFullDisk(t *testing.T) {
 		c.until("the node has uploaded files", func() bool {
 			m := n.replica.history.Manifest()
 			job, _ := n.replica.fsm.Job()
-			return job.Index == 0 && len(m.Store.Objects) == len(c.leader().replica.limits.Settled(m)) && len(n.folder()) == len(m.Files)
+			return job.Index == 0 && len(m.Bucket.Objects) == len(c.leader().replica.limits.Settled(m)) && len(n.folder()) == len(m.Files)
 		})
 		m := n.replica.history.Manifest()
 		n.commit = n.replica.fsm.View().Index
@@ -157,7 +157,7 @@ func TestRestartOnFullDisk(t *testing.T) {
 		n.start()
 		n.isolate() // as if the leader could only send a snapshot, which doesn't fit
 		for _, f := range append(slices.Clone(m.Files), leftover) {
-			if _, uploaded := m.Store.Objects[f.Hash]; uploaded || f == leftover {
+			if _, uploaded := m.Bucket.Objects[f.Hash]; uploaded || f == leftover {
 				c.until(f.Name()+" is deleted", func() bool { return !slices.Contains(n.folder(), f.Name()) })
 			}
 		}

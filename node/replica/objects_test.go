@@ -59,7 +59,7 @@ func (c *cluster) evicted(nodes ...*testNode) {
 		c.until(string(n.id)+" has evicted its old files", func() bool {
 			m := n.replica.history.Manifest()
 			job, _ := n.replica.fsm.Job()
-			stored := len(m.Store.Objects)
+			stored := len(m.Bucket.Objects)
 			return job.Index == 0 && stored > 0 && stored == len(n.replica.limits.Settled(m)) && len(n.folder()) == len(m.Files)-stored
 		})
 	}
@@ -100,7 +100,7 @@ func TestToTheStoreAndBack(t *testing.T) {
 		if got := c.sameEverywhere(); !slices.Equal(got[:len(before)], before) {
 			t.Error("the messages have changed")
 		}
-		if got, want := len(keysOf(t, store)), len(c.leader().replica.history.Manifest().Store.Objects); got != want {
+		if got, want := len(keysOf(t, store)), len(c.leader().replica.history.Manifest().Bucket.Objects); got != want {
 			t.Errorf("%d objects for %d files", got, want)
 		}
 		c.nodes[0].restartWith(nil, repair.LocalHistory{}) // copies the files through the other nodes
@@ -165,8 +165,8 @@ func TestStoreFaults(t *testing.T) {
 				c.traffic(c.leader(), 6)
 				pass(30 * time.Second)
 				if s := n.replica.Status(); fault != faulty.Slow && fault != faulty.Throttling && fault != faulty.Garbling { // these succeed in the end
-					if s.History.ColdBytes != stored || !strings.Contains(fmt.Sprint(s.Store.Problems), "since 2000-01-01T") || s.Backlog > 0 {
-						t.Errorf("%d bytes are cold, before %d; backlog %d; problems: %q", s.History.ColdBytes, stored, s.Backlog, s.Store.Problems)
+					if s.History.ColdBytes != stored || !strings.Contains(fmt.Sprint(s.Objects.Problems), "since 2000-01-01T") || s.Backlog > 0 {
+						t.Errorf("%d bytes are cold, before %d; backlog %d; problems: %q", s.History.ColdBytes, stored, s.Backlog, s.Objects.Problems)
 					}
 				}
 				if fault != faulty.Throttling && len(n.read(uint64(len(want)), "**")) != 120 {
@@ -186,7 +186,7 @@ func TestStoreFaults(t *testing.T) {
 				if got := c.sameEverywhere(); !slices.Equal(got[:len(want)], want) {
 					t.Error("the messages have changed")
 				}
-				if problems := n.replica.Status().Store.Problems; len(problems) > 0 {
+				if problems := n.replica.Status().Objects.Problems; len(problems) > 0 {
 					t.Error(problems)
 				}
 			})
@@ -233,10 +233,10 @@ func TestWrongBucket(t *testing.T) {
 		pass(time.Minute)
 		m, here := odd.replica.history.Manifest(), odd.folder()
 		keeps := slices.ContainsFunc(m.Files, func(f segments.FileMeta) bool {
-			_, stored := m.Store.Objects[f.Hash]
+			_, stored := m.Bucket.Objects[f.Hash]
 			return stored && slices.Contains(here, f.Name())
 		})
-		if problems := odd.replica.Status().Store.Problems; !keeps || len(problems) == 0 {
+		if problems := odd.replica.Status().Objects.Problems; !keeps || len(problems) == 0 {
 			t.Errorf("keeps files that the others have evicted: %v; files: %q; problems: %q", keeps, here, problems)
 		}
 	})
@@ -260,7 +260,7 @@ func TestObjectsAreDeletedLate(t *testing.T) {
 			}
 		}
 		c.rule(retention.Rule{Filter: "part0/**", Age: int64(time.Second)}, retention.Rule{Filter: "part1/topic1", Age: int64(time.Second)})
-		c.until("objects are retired", func() bool { return c.leader().replica.Status().Store.RetiredBytes > 0 })
+		c.until("objects are retired", func() bool { return c.leader().replica.Status().Objects.RetiredBytes > 0 })
 		old := c.leader()
 		old.restartWith(store, old.settings.LocalHistory)
 		x, err := c.follower().replica.Keeper().Inventory(context.Background(), true)
@@ -278,7 +278,7 @@ func TestObjectsAreDeletedLate(t *testing.T) {
 		if _, err := c.leader().replica.Keeper().Inventory(context.Background(), true); err != nil {
 			t.Fatal(err)
 		}
-		for _, o := range c.leader().replica.history.Manifest().Store.Objects {
+		for _, o := range c.leader().replica.history.Manifest().Bucket.Objects {
 			others = append(others, o.Key)
 		}
 		if slices.Sort(others); !slices.Equal(keysOf(t, store), others) {

@@ -103,7 +103,7 @@ func (r *Replica) openFiles() (err error) {
 		ScrubRate:  s.ScrubRate,
 		CaughtUp:   r.caughtUp.Done(),
 		MayFree:    r.mayFree.Done(),
-		Store: repair.StoreOptions{
+		Objects: repair.ObjectOptions{
 			Client:      r.cold,
 			Local:       s.LocalHistory,
 			DeleteAfter: s.DeleteObjectsAfter,

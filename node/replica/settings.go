@@ -39,7 +39,7 @@ type Tuning struct {
 	FetchRate int64
 	// RemoveDead is how long this node, as the leader, waits before it removes a silent member; 0 means that it removes none.
 	RemoveDead time.Duration
-	// The remaining fields only matter with an object store; see repair.StoreOptions.
+	// The remaining fields only matter with an object store; see repair.ObjectOptions.
 	LocalHistory       repair.LocalHistory
 	ObjectCacheBytes   int64
 	DeleteObjectsAfter time.Duration

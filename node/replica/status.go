@@ -104,7 +104,7 @@ type Status struct {
 	Mismatches   int64  // files built here that differed from the cluster's
 	Scrub        repair.ScrubStatus
 	Fetch        repair.FetchStatus
-	Store        repair.StoreStatus
+	Objects      repair.ObjectStatus
 	// NewestFeatures is the highest feature level that this version knows. FeaturesHeld says why that level isn't in use.
 	NewestFeatures raftfsm.FeatureLevel
 	FeaturesHeld   string
@@ -125,7 +125,7 @@ func (r *Replica) Status() Status {
 		Tip: r.tip.Stats(), WarmUp: r.warmUp.Status(), History: r.history.Stats(),
 		Mismatches: r.mismatches.Load(), Scrub: r.files.ScrubStatus(), Fetch: r.files.FetchStatus(),
 		NewestFeatures: r.settings.Features, FeaturesHeld: r.voters.FeaturesHeld(),
-		Disk: r.space.Status(), Store: r.files.StoreStatus(),
+		Disk: r.space.Status(), Objects: r.files.ObjectStatus(),
 	}
 	s.ClockAhead, s.ClockWrong = r.clock.Status()
 	s.Backlog, s.BacklogBytes = r.limits.Backlog()

@@ -16,7 +16,7 @@ func (s *Session) checkObjects(ctx context.Context, q *api.CheckObjectsRequest) 
 		return nil, err
 	}
 	x, err := s.replica.Keeper().Inventory(ctx, q.DeleteOrphans)
-	if errors.Is(err, repair.ErrNoStore) {
+	if errors.Is(err, repair.ErrNoObjectStore) {
 		return nil, newError(Refused, "NO_OBJECT_STORE", err.Error(), nil)
 	} else if err != nil {
 		return nil, s.unavailable(err.Error())
@@ -35,7 +35,7 @@ func objectList(sizes map[string]int64) (list []*api.StoredObject) {
 
 // storeStatus returns nil if the node has no object store.
 func storeStatus(st replica.Status) *api.ObjectStoreStatus {
-	s := st.Store
+	s := st.Objects
 	if s.URL == "" {
 		return nil
 	}

@@ -29,12 +29,12 @@ func applyWhole(m Manifest, e Edit) (Manifest, error) {
 	if err := cmp.Or(m.keepsBorders(next), m.keepsMessages(next, e.Trims)); err != nil {
 		return m, err
 	}
-	next.Store = Store{m.Store.Version, maps.Clone(m.Store.Objects), slices.Clone(m.Store.Retired)}
+	next.Bucket = Bucket{m.Bucket.Version, maps.Clone(m.Bucket.Objects), slices.Clone(m.Bucket.Retired)}
 	for _, f := range m.Files {
 		stays := slices.ContainsFunc(next.Files, func(g FileMeta) bool { return g.Hash == f.Hash })
-		if o, ok := m.Store.Objects[f.Hash]; ok && !stays {
-			delete(next.Store.Objects, f.Hash)
-			next.Store.Retired = append(next.Store.Retired, Retired{Key: o.Key, Bytes: f.Bytes})
+		if o, ok := m.Bucket.Objects[f.Hash]; ok && !stays {
+			delete(next.Bucket.Objects, f.Hash)
+			next.Bucket.Retired = append(next.Bucket.Retired, Retired{Key: o.Key, Bytes: f.Bytes})
 		}
 	}
 	return next, nil
@@ -116,7 +116,7 @@ func (d *editor) spoil(m Manifest, e *Edit) {
 // TestApplyAgreesWithWholeCheck compares Apply with the model. An edit may change several places at once.
 func TestApplyAgreesWithWholeCheck(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		d, m := &editor{T: t}, Manifest{Store: Store{Objects: map[Hash]Object{}}}
+		d, m := &editor{T: t}, Manifest{Bucket: Bucket{Objects: map[Hash]Object{}}}
 		for range 100 {
 			var e Edit
 			for range d.number(1, 3) {
@@ -125,19 +125,19 @@ func TestApplyAgreesWithWholeCheck(t *testing.T) {
 			if d.number(0, 3) == 3 {
 				d.spoil(m, &e)
 			}
-			old := Manifest{Files: slices.Clone(m.Files), Store: m.Store}
-			old.Store.Objects, old.Store.Retired = maps.Clone(m.Store.Objects), slices.Clone(m.Store.Retired)
+			old := Manifest{Files: slices.Clone(m.Files), Bucket: m.Bucket}
+			old.Bucket.Objects, old.Bucket.Retired = maps.Clone(m.Bucket.Objects), slices.Clone(m.Bucket.Retired)
 			got, err := m.Apply(e)
 			want, wantErr := applyWhole(old, e)
-			if (err == nil) != (wantErr == nil) || !reflect.DeepEqual(got.Store, want.Store) ||
+			if (err == nil) != (wantErr == nil) || !reflect.DeepEqual(got.Bucket, want.Bucket) ||
 				!slices.Equal(got.Files, want.Files) {
 				t.Fatalf("%+v\non %+v\ngives %+v, %v\nwant %+v, %v", e, m, got, err, want, wantErr)
 			}
-			if !slices.Equal(m.Files, old.Files) || !reflect.DeepEqual(m.Store, old.Store) {
+			if !slices.Equal(m.Files, old.Files) || !reflect.DeepEqual(m.Bucket, old.Bucket) {
 				t.Fatalf("%+v has changed the old manifest", e)
 			}
 			if m = got; err == nil && len(e.Add) > 0 {
-				m.Store.Objects[e.Add[0].Hash] = Object{Key: e.Add[0].Name()}
+				m.Bucket.Objects[e.Add[0].Hash] = Object{Key: e.Add[0].Name()}
 			}
 		}
 	})

@@ -140,8 +140,8 @@ func (m Manifest) Fits(j Job) bool {
 
 // Manifest is an immutable list of the live files, sorted by range, and then by their topics in tree order.
 type Manifest struct {
-	Files []FileMeta `json:"files,omitempty"`
-	Store Store      `json:"store,omitzero"`
+	Files  []FileMeta `json:"files,omitempty"`
+	Bucket Bucket     `json:"store,omitzero"`
 	// ExpiredTime is the time of the newest message before Oldest, in Unix nanoseconds; 0 if there is none.
 	ExpiredTime int64 `json:"expired_time,omitzero"`
 }
@@ -266,7 +266,7 @@ func (m Manifest) Apply(e Edit) (Manifest, error) {
 			return m, err
 		}
 	}
-	next.Store, next.ExpiredTime = m.storeAfter(removed, e.Add), m.ExpiredTime
+	next.Bucket, next.ExpiredTime = m.bucketAfter(removed, e.Add), m.ExpiredTime
 	for _, i := range removed {
 		if f := m.Files[i]; f.Last < next.Oldest() {
 			next.ExpiredTime = max(next.ExpiredTime, f.LastTime)
@@ -405,7 +405,7 @@ func (m Manifest) Check() error {
 		}
 		end = r.Last
 	}
-	return m.checkStore()
+	return m.checkBucket()
 }
 
 func (r Range) check() error {

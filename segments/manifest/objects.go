@@ -12,16 +12,16 @@ import (
 	"chorale/segments/format"
 )
 
-// ErrOutdated is returned for a StoreEdit that was prepared before the previous StoreEdit was applied.
+// ErrOutdated is returned for an ObjectEdit that was prepared before the previous ObjectEdit was applied.
 var ErrOutdated = errors.New("the list of objects has changed")
 
-// Store says which files have a verified copy in the object store. It is immutable.
+// Bucket says which files have a verified copy in the object store. It is immutable.
 //
 // The key of an object contains the Version at which its upload began. The edit that adds the object is rejected if Version
 // has changed since then. So if a key has an old version and isn't in the manifest, no edit can ever add it. Any node can
 // then delete that object, even a former leader with an outdated manifest.
-type Store struct {
-	Version uint64          `json:"version,omitzero"` // number of StoreEdits so far
+type Bucket struct {
+	Version uint64          `json:"version,omitzero"` // number of ObjectEdits so far
 	Objects map[Hash]Object `json:"objects,omitempty"`
 	Retired []Retired       `json:"retired,omitempty"`
 }
@@ -37,11 +37,11 @@ type Object struct {
 type Retired struct {
 	Key   string `json:"key,omitzero"`
 	Bytes int64  `json:"bytes,omitzero"`
-	Since int64  `json:"since,omitzero"` // cluster uptime in ns; 0 until the next StoreEdit
+	Since int64  `json:"since,omitzero"` // cluster uptime in ns; 0 until the next ObjectEdit
 }
 
-// StoreEdit is a change to Manifest.Store.
-type StoreEdit struct {
+// ObjectEdit is a change to Manifest.Bucket.
+type ObjectEdit struct {
 	Version uint64   `json:"version,omitzero"` // must be the current version
 	Uptime  int64    `json:"uptime,omitzero"`  // cluster uptime in ns; becomes Retired.Since of the objects that have none yet
 	Add     []Upload `json:"add,omitempty"`
@@ -57,7 +57,7 @@ type Upload struct {
 var keyPattern = regexp.MustCompile(`^[0-9a-f]{32}/[0-9a-f-]+\.seg\.([0-9]+)(\.\w+\.tmp)?$`)
 
 // Key returns the key for an upload that begins now. The cluster is given as 32 hexadecimal digits.
-func (s Store) Key(cluster string, f FileMeta) string {
+func (s Bucket) Key(cluster string, f FileMeta) string {
 	return fmt.Sprintf("%s/%s.%d", cluster, f.Name(), s.Version)
 }
 
@@ -70,7 +70,7 @@ func Owns(cluster, key string) bool {
 
 // Orphans filters the given keys, and returns the remaining ones in sorted order. A key remains if it belongs to the
 // cluster, isn't in the manifest, and is too old for any future edit to add it.
-func (s Store) Orphans(cluster string, keys map[string]int64) []string {
+func (s Bucket) Orphans(cluster string, keys map[string]int64) []string {
 	keys = maps.Clone(keys)
 	for _, o := range s.Objects {
 		delete(keys, o.Key)
@@ -102,12 +102,12 @@ func (o Object) Open(f FileMeta) (*format.File, error) {
 	return &format.File{Path: o.Key, Size: f.Bytes, Header: f.Header(), Footer: footer}, nil
 }
 
-// ApplyStore returns the manifest that results from an edit, or an error if the edit is not allowed.
-func (m Manifest) ApplyStore(e StoreEdit) (Manifest, error) {
-	if e.Version != m.Store.Version {
-		return m, fmt.Errorf("%w: it has version %d, and the edit is for version %d", ErrOutdated, m.Store.Version, e.Version)
+// ApplyObjectEdit returns the manifest that results from an edit, or an error if the edit is not allowed.
+func (m Manifest) ApplyObjectEdit(e ObjectEdit) (Manifest, error) {
+	if e.Version != m.Bucket.Version {
+		return m, fmt.Errorf("%w: it has version %d, and the edit is for version %d", ErrOutdated, m.Bucket.Version, e.Version)
 	}
-	s := Store{Version: e.Version + 1, Objects: maps.Clone(m.Store.Objects)}
+	s := Bucket{Version: e.Version + 1, Objects: maps.Clone(m.Bucket.Objects)}
 	if s.Objects == nil {
 		s.Objects = make(map[Hash]Object)
 	}
@@ -115,7 +115,7 @@ func (m Manifest) ApplyStore(e StoreEdit) (Manifest, error) {
 	for _, key := range e.Deleted {
 		deleted[key] = true
 	}
-	s.Retired = slices.DeleteFunc(slices.Clone(m.Store.Retired), func(r Retired) bool { return deleted[r.Key] })
+	s.Retired = slices.DeleteFunc(slices.Clone(m.Bucket.Retired), func(r Retired) bool { return deleted[r.Key] })
 	for _, u := range e.Add {
 		old, replaces := s.Objects[u.File.Hash]
 		if version, ok := versionOf(u.Key); !ok || version != e.Version || old.Key == u.Key {
@@ -138,14 +138,14 @@ func (m Manifest) ApplyStore(e StoreEdit) (Manifest, error) {
 			s.Retired[i].Since = max(e.Uptime, 1)
 		}
 	}
-	m.Store = s
+	m.Bucket = s
 	return m, nil
 }
 
-// storeAfter retires the objects of the files that an edit removes, given their indexes. An object stays if the edit
+// bucketAfter retires the objects of the files that an edit removes, given their indexes. An object stays if the edit
 // adds its file again.
-func (m Manifest) storeAfter(removed []int, add []FileMeta) Store {
-	s := m.Store
+func (m Manifest) bucketAfter(removed []int, add []FileMeta) Bucket {
+	s := m.Bucket
 	returns := make(map[Hash]bool, len(add))
 	for _, f := range add {
 		returns[f.Hash] = true
@@ -167,11 +167,11 @@ func (m Manifest) storeAfter(removed []int, add []FileMeta) Store {
 	return s
 }
 
-// checkStore returns an error unless each object belongs to a file.
-func (m Manifest) checkStore() error {
-	left := len(m.Store.Objects)
+// checkBucket returns an error unless each object belongs to a file.
+func (m Manifest) checkBucket() error {
+	left := len(m.Bucket.Objects)
 	for _, f := range m.Files {
-		if o, ok := m.Store.Objects[f.Hash]; ok {
+		if o, ok := m.Bucket.Objects[f.Hash]; ok {
 			if _, err := o.Open(f); err != nil {
 				return err
 			}

@@ -33,19 +33,19 @@ func TestListedObjectsExist(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		first, _ := variantOf(0)
 		m := Manifest{Files: []FileMeta{first}}
-		past, bucket, edits := []Manifest{m}, map[string]int64{}, []StoreEdit{{}}
+		past, bucket, edits := []Manifest{m}, map[string]int64{}, []ObjectEdit{{}}
 		outdated := func() Manifest { return past[max(0, len(past)-1-rapid.IntRange(0, 6).Draw(t, "lag"))] }
 		t.Repeat(map[string]func(*rapid.T){
 			"upload": func(*rapid.T) {
 				old := outdated()
 				f, footer := variantOf(int(old.Files[0].Hash[2]))
-				o := Object{old.Store.Key(cluster, f), footer}
-				bucket[o.Key], edits = f.Bytes, append(edits, StoreEdit{Version: old.Store.Version, Add: []Upload{{f, o}}})
+				o := Object{old.Bucket.Key(cluster, f), footer}
+				bucket[o.Key], edits = f.Bytes, append(edits, ObjectEdit{Version: old.Bucket.Version, Add: []Upload{{f, o}}})
 			},
 			"commit": func(t *rapid.T) {
 				e := edits[max(0, len(edits)-1-rapid.IntRange(0, 3).Draw(t, "edit"))]
-				next, err := m.ApplyStore(e)
-				if errors.Is(err, ErrOutdated) != (e.Version != m.Store.Version) || err != nil && !errors.Is(err, ErrOutdated) {
+				next, err := m.ApplyObjectEdit(e)
+				if errors.Is(err, ErrOutdated) != (e.Version != m.Bucket.Version) || err != nil && !errors.Is(err, ErrOutdated) {
 					t.Fatal(err)
 				}
 				m, past = next, append(past, next)
@@ -59,8 +59,8 @@ func TestListedObjectsExist(t *testing.T) {
 				m, past = next, append(past, next)
 			},
 			"delete retired": func(*rapid.T) {
-				old := outdated().Store
-				e := StoreEdit{Version: old.Version}
+				old := outdated().Bucket
+				e := ObjectEdit{Version: old.Version}
 				for _, r := range old.Retired {
 					delete(bucket, r.Key)
 					e.Deleted = append(e.Deleted, r.Key)
@@ -68,18 +68,18 @@ func TestListedObjectsExist(t *testing.T) {
 				edits = append(edits, e)
 			},
 			"delete orphans": func(*rapid.T) {
-				orphans := outdated().Store.Orphans(cluster, bucket)
+				orphans := outdated().Bucket.Orphans(cluster, bucket)
 				maps.DeleteFunc(bucket, func(key string, _ int64) bool { return slices.Contains(orphans, key) })
 			},
 			"": func(t *rapid.T) {
-				for _, o := range m.Store.Objects {
+				for _, o := range m.Bucket.Objects {
 					if bucket[o.Key] == 0 {
 						t.Fatalf("%s was deleted", o.Key)
 					}
 				}
 				var decoded Manifest
 				b, _ := json.Marshal(m)
-				if err := errors.Join(json.Unmarshal(b, &decoded), decoded.Check()); err != nil || len(decoded.Store.Objects) != len(m.Store.Objects) {
+				if err := errors.Join(json.Unmarshal(b, &decoded), decoded.Check()); err != nil || len(decoded.Bucket.Objects) != len(m.Bucket.Objects) {
 					t.Fatalf("%s: %v", b, err)
 				}
 			},
@@ -91,13 +91,13 @@ func TestUploadsThatAreRefused(t *testing.T) {
 	f, footer := variantOf(0)
 	_, other := variantOf(1)
 	m := Manifest{Files: []FileMeta{f}}
-	key := m.Store.Key(cluster, f)
+	key := m.Bucket.Key(cluster, f)
 	for _, o := range []Object{{key, other}, {key, nil}, {key + "1", footer}, {"../" + key, footer}} {
-		if _, err := m.ApplyStore(StoreEdit{Add: []Upload{{f, o}}}); err == nil {
+		if _, err := m.ApplyObjectEdit(ObjectEdit{Add: []Upload{{f, o}}}); err == nil {
 			t.Errorf("%+v was accepted", o)
 		}
 	}
-	if b, _ := json.Marshal(m); strings.Contains(string(b), "Store") {
+	if b, _ := json.Marshal(m); strings.Contains(string(b), "Bucket") {
 		t.Errorf("a manifest without objects is %s", b)
 	}
 }

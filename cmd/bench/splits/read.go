@@ -75,20 +75,20 @@ func (b *bucket) Get(ctx context.Context, key string, off, n int64) (io.ReadClos
 
 // uploaded returns the manifest that says that each file in dir is in the object store.
 func uploaded(m segments.Manifest, dir string) (segments.Manifest, error) {
-	var edit segments.StoreEdit
+	var edit segments.ObjectEdit
 	for _, meta := range m.Files {
 		f, err := os.Open(filepath.Join(dir, meta.Name()))
 		if err != nil {
 			return m, err
 		}
-		o := manifest.Object{Key: m.Store.Key(strings.Repeat("0", 32), meta), Footer: make([]byte, format.FooterBytes)}
+		o := manifest.Object{Key: m.Bucket.Key(strings.Repeat("0", 32), meta), Footer: make([]byte, format.FooterBytes)}
 		_, err = f.ReadAt(o.Footer, meta.Bytes-format.FooterBytes)
 		if f.Close(); err != nil {
 			return m, err
 		}
 		edit.Add = append(edit.Add, manifest.Upload{File: meta, Object: o})
 	}
-	return m.ApplyStore(edit)
+	return m.ApplyObjectEdit(edit)
 }
 
 // read reads a part as a node would that has just started, and has no local files.

@@ -423,13 +423,13 @@ func (c *Client) List(ctx context.Context, dir string) (map[string]int64, error)
 // of the files in "lost", and drops the marks of objects that are no longer in the manifest.
 func (c *Client) Suspects(m manifest.Manifest, lost []manifest.FileMeta) (suspects []manifest.FileMeta) {
 	for _, f := range lost {
-		_ = c.noteRead(m.Store.Objects[f.Hash].Key, 0, 0, objects.ErrNotFound)
+		_ = c.noteRead(m.Bucket.Objects[f.Hash].Key, 0, 0, objects.ErrNotFound)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	bad := map[string]Failure{}
 	for _, f := range m.Files {
-		key := m.Store.Objects[f.Hash].Key
+		key := m.Bucket.Objects[f.Hash].Key
 		if failure, ok := c.bad[key]; ok {
 			bad[key], suspects = failure, append(suspects, f)
 		}
@@ -443,7 +443,7 @@ func (c *Client) Suspects(m manifest.Manifest, lost []manifest.FileMeta) (suspec
 func Lost(ctx context.Context, m manifest.Manifest, list func(ctx context.Context, dir string) (map[string]int64, error)) (lost []manifest.FileMeta, err error) {
 	dirs := map[string]map[string]int64{}
 	for _, f := range m.Files {
-		o, ok := m.Store.Objects[f.Hash]
+		o, ok := m.Bucket.Objects[f.Hash]
 		if !ok {
 			continue
 		}
