@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -16,6 +15,7 @@ import (
 	"chorale/client"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
+	"chorale/jepsen/procs/procstest"
 )
 
 func must(t *testing.T, err error) {
@@ -27,18 +27,8 @@ func must(t *testing.T, err error) {
 
 // startCluster starts three secured nodes on which brief/** expires at once. It returns the environment that a client needs.
 func startCluster(ctx context.Context, t *testing.T, flags ...string) (*procs.Cluster, []string) {
-	dir := t.TempDir()
-	binary := filepath.Join(dir, "chorale")
-	must(t, procs.Build(binary, ""))
-	cluster, err := procs.New(binary, dir, 3, append(flags, "--election-timeout", "1s", "--tip-size", "16MiB")...)
-	must(t, err)
-	t.Cleanup(func() {
-		if cluster.Stop(); t.Failed() {
-			cluster.PrintLogs(t.Output())
-		}
-	})
-	must(t, cluster.Secure())
-	must(t, cluster.Start(ctx))
+	flags = append(flags, "--election-timeout", "1s", "--tip-size", "16MiB")
+	cluster := procstest.Start(t, procstest.Options{Secure: true, Flags: flags})
 	_, token, err := cluster.CreateToken(ctx, "**")
 	must(t, err)
 	c, err := procs.Dial(cluster.Nodes...)

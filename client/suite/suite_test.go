@@ -9,7 +9,6 @@ import (
 	"net"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -21,6 +20,7 @@ import (
 	"chorale/internal/certs"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
+	"chorale/jepsen/procs/procstest"
 )
 
 // A driver uses one client as its documentation says. It only translates: what the client reports becomes an event.
@@ -114,8 +114,7 @@ func ack(seq uint64, isDuplicate bool) event {
 
 // TestClients runs each scenario against all clients at the same time. Select one with -run TestClients/gaps/cli.
 func TestClients(t *testing.T) {
-	binary := filepath.Join(t.TempDir(), "chorale")
-	must(t, procs.Build(binary, ""))
+	binary := procstest.Build(t)
 	shared := startCluster(t, binary, 3)
 	// The scenarios mostly wait, so they don't use t.Parallel, which allows only one per core.
 	var all sync.WaitGroup
@@ -163,18 +162,8 @@ func must(t *testing.T, err error) {
 }
 
 func startCluster(t *testing.T, binary string, nodes int) *procs.Cluster {
-	cluster, err := procs.New(binary, t.TempDir(), nodes, "--election-timeout", "1s", "--tip-size", "16MiB")
-	must(t, err)
-	t.Cleanup(func() {
-		if cluster.Stop(); t.Failed() {
-			cluster.PrintLogs(t.Output())
-		}
-	})
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
-	defer cancel()
-	must(t, cluster.Secure())
-	must(t, cluster.Start(ctx))
-	return cluster
+	flags := []string{"--election-timeout", "1s", "--tip-size", "16MiB"}
+	return procstest.Start(t, procstest.Options{Binary: binary, Nodes: nodes, Secure: true, Flags: flags})
 }
 
 // command returns a command that ignores the user's settings, and is killed when s.ctx ends.

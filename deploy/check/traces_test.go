@@ -10,6 +10,7 @@ import (
 
 	"chorale/client"
 	"chorale/jepsen/procs"
+	"chorale/jepsen/procs/procstest"
 
 	"go.opentelemetry.io/collector/component"
 	"go.opentelemetry.io/collector/component/componenttest"
@@ -24,11 +25,10 @@ import (
 // TestTraces follows a message through three nodes, from OpenTelemetry's propagator to the receiver of its Collector.
 func TestTraces(t *testing.T) {
 	endpoint, spans := startReceiver(t)
-	cluster := must(procs.New(build(t), t.TempDir(), 3, "--otlp-endpoint", endpoint, "--tip-size", "1MiB", "--election-timeout", "2s"))
-	defer cluster.Stop()
+	flags := []string{"--otlp-endpoint", endpoint, "--tip-size", "1MiB", "--election-timeout", "2s"}
+	cluster := procstest.Start(t, procstest.Options{Binary: build(t), Flags: flags})
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	check(cluster.Start(ctx))
 
 	parent := trace.NewSpanContext(trace.SpanContextConfig{TraceID: trace.TraceID{1}, SpanID: trace.SpanID{2}, TraceFlags: trace.FlagsSampled, Remote: true})
 	missing := map[string]bool{}

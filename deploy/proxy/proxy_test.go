@@ -18,6 +18,7 @@ import (
 
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
+	"chorale/jepsen/procs/procstest"
 )
 
 func must(t *testing.T, err error) {
@@ -136,16 +137,10 @@ func (b browser) follow(path string, take func(data string) bool) {
 }
 
 func TestProxies(t *testing.T) {
+	flags := []string{"--tip-size", "16MiB", "--http-prefix", "/chorale", "--http-origins", page}
+	cluster := procstest.Start(t, procstest.Options{Secure: true, Flags: flags})
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
-	dir := t.TempDir()
-	binary := filepath.Join(dir, "chorale")
-	must(t, procs.Build(binary, ""))
-	cluster, err := procs.New(binary, dir, 3, "--tip-size", "16MiB", "--http-prefix", "/chorale", "--http-origins", page)
-	must(t, err)
-	defer cluster.Stop()
-	must(t, cluster.Secure())
-	must(t, cluster.Start(ctx))
 	_, token, err := cluster.CreateToken(ctx, "**")
 	must(t, err)
 	options, err := cluster.Nodes[0].ClientOptions()

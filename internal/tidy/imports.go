@@ -42,7 +42,7 @@ var layers = [][]string{
 	{"node"},
 
 	{"jepsen/history", "jepsen/procs"},
-	{"jepsen/check/model"},
+	{"jepsen/check/model", "jepsen/procs/procstest"},
 	{"jepsen/check"},
 	{"jepsen/check/judge"},
 	{"jepsen/chaos/admin", "jepsen/chaos/faultfs", "jepsen/chaos/netns", "jepsen/chaos/wallclock"},

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"syscall"
 	"testing"
@@ -15,6 +14,7 @@ import (
 	"chorale/jepsen/chaos/traffic"
 	"chorale/jepsen/check/judge"
 	"chorale/jepsen/procs"
+	"chorale/jepsen/procs/procstest"
 )
 
 // timeout limits everything that a healthy cluster must be able to do.
@@ -35,25 +35,23 @@ type cluster struct {
 // newCluster starts three nodes on loopback.
 func newCluster(t *testing.T, binary string, flags ...string) *cluster {
 	t.Helper()
-	c, err := procs.New(binary, t.TempDir(), 3, flags...)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return start(t, c)
+	return start(t, procstest.Options{Binary: binary, Flags: flags})
 }
 
-func start(t *testing.T, nodes *procs.Cluster) *cluster {
+func start(t *testing.T, o procstest.Options) *cluster {
 	t.Helper()
-	c := &cluster{Cluster: nodes, t: t, rng: rand.New(rand.NewPCG(*seed, 7)), rec: traffic.NewRecord(traffic.OwnRoot, traffic.DialPlain), all: slices.Clone(nodes.Nodes)}
-	t.Cleanup(func() {
-		if t.Failed() {
-			c.PrintLogs(os.Stderr)
-		}
-		procs.Stop(c.all...)
+	nodes := procstest.Start(t, o)
+	c := &cluster{
+		Cluster: nodes,
+		t:       t,
+		rng:     rand.New(rand.NewPCG(*seed, 7)),
+		rec:     traffic.NewRecord(traffic.OwnRoot, traffic.DialPlain),
+		all:     slices.Clone(nodes.Nodes),
+	}
+	t.Cleanup(func() { // procstest stops only the current members
+		isMember := func(n *procs.Node) bool { return slices.Contains(c.Nodes, n) }
+		procs.Stop(slices.DeleteFunc(slices.Clone(c.all), isMember)...)
 	})
-	ctx, cancel := c.context()
-	defer cancel()
-	c.must(c.Start(ctx))
 	return c
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"chorale/jepsen/chaos/netns"
 	"chorale/jepsen/procs"
+	"chorale/jepsen/procs/procstest"
 )
 
 // hostCluster is a cluster in which each node has its own host. The clients have another one.
@@ -38,11 +39,7 @@ func newHostCluster(t *testing.T, flags ...string) *hostCluster {
 		c.hosts[fmt.Sprintf("n%d", i+1)] = h
 		hosts = append(hosts, procs.HostAt(h.Addr().String(), h.Start))
 	}
-	nodes, err := procs.NewAt(chorale, t.TempDir(), hosts, flags...)
-	if err != nil {
-		t.Fatal(err)
-	}
-	c.cluster = start(t, nodes)
+	c.cluster = start(t, procstest.Options{Binary: chorale, Hosts: hosts, Flags: flags})
 	return c
 }
 

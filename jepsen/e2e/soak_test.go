@@ -31,6 +31,7 @@ import (
 	"chorale/api"
 	"chorale/client"
 	"chorale/jepsen/chaos/traffic"
+	"chorale/jepsen/check/model"
 
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
@@ -750,7 +751,7 @@ func (s *soak) checkRound() {
 // check compares a read with the model. A missing message must have expired, and its gap must be reported once, at the latest
 // with the next message of its topic.
 func (r *reading) check(policies client.Retention, end uint64) {
-	at, got, matches := r.sub.Position(), r.got, soakMatcher(r.options.Filters)
+	at, got := r.sub.Position(), r.got
 	gaps := map[uint64]client.Expired{}
 	var forgotten []client.Expired // a topic that stays silent for a minute can be forgotten
 	for _, e := range r.gaps {
@@ -764,7 +765,7 @@ func (r *reading) check(policies client.Retention, end uint64) {
 	untold := map[string]uint64{} // the first missing seq of a topic since its last gap
 	for seq := max(end, soakWindow) - soakWindow + 1; seq <= at.Seq; seq++ {
 		m := r.stream[seq]
-		if seq <= r.from && !r.complete || !matches[m.topic] {
+		if seq <= r.from && !r.complete || !model.Match(r.options.Filters, m.topic) {
 			continue
 		}
 		if len(got) > 0 && got[0].Seq == seq {
@@ -793,16 +794,6 @@ func (r *reading) check(policies client.Retention, end uint64) {
 	for _, e := range gaps { // a gap is reported before the position passes it
 		r.want(e.Last > at.Seq || r == r.follower && e.Last <= r.from, "%v: the gap %+v is false after seq %d", at, e, r.from)
 	}
-}
-
-// soakMatcher returns the topics that match filters, without the code under test.
-func soakMatcher(filters []string) map[string]bool {
-	pattern := regexp.MustCompile("^(" + strings.NewReplacer("**", ".*", "*", "[^/]+").Replace(strings.Join(filters, "|")) + ")$")
-	out := map[string]bool{}
-	for _, t := range append([]string{"guarded", "damaged"}, soakTopics...) {
-		out[t] = pattern.MatchString(t)
-	}
-	return out
 }
 
 type soakUsage struct{ goroutines, files, heap int }

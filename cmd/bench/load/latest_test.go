@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"chorale/client"
-	"chorale/jepsen/procs"
+	"chorale/jepsen/procs/procstest"
 )
 
 var topicCount = flag.Int("topics", 20_000, "the number of topics; BenchmarkLatest publishes 10 times as many messages")
@@ -29,9 +29,8 @@ func BenchmarkLatest(b *testing.B) {
 
 func compareLatest(b *testing.B, binary string, topics int, pick func(i int) int) {
 	scaled := func(mib int) string { return fmt.Sprint(mib<<10*min(topics, 1e6)/1e6, "KiB") }
-	cluster := sure(procs.New(binary, b.TempDir(), 1, "--tip-size", scaled(256), "--segment-size", scaled(16)))
-	defer cluster.Stop()
-	sure(0, cluster.Start(b.Context()))
+	flags := []string{"--tip-size", scaled(256), "--segment-size", scaled(16)}
+	cluster := procstest.Start(b, procstest.Options{Binary: binary, Nodes: 1, Flags: flags})
 	c := sure(client.Dial([]string{cluster.Nodes[0].API}, client.Options{}))
 	defer c.Close()
 	want := publishStates(b, c, topics, pick)

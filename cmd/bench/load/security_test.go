@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
-	"path/filepath"
 	"slices"
 	"sync"
 	"testing"
@@ -16,6 +15,7 @@ import (
 	"chorale/client"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
+	"chorale/jepsen/procs/procstest"
 )
 
 // The benchmarks in this file compare variants in alternating rounds on real three-node clusters. Use -benchtime 9x for nine
@@ -34,19 +34,12 @@ func program(b *testing.B) string {
 	if *built != "" {
 		return *built
 	}
-	path := filepath.Join(b.TempDir(), "chorale")
-	sure(0, procs.Build(path, ""))
-	return path
+	return procstest.Build(b)
 }
 
 func startCluster(b *testing.B, secure bool, flags ...string) *procs.Cluster {
-	c := sure(procs.New(program(b), b.TempDir(), 3, append([]string{"--tip-size", "64MiB", "--election-timeout", "1s"}, flags...)...))
-	b.Cleanup(c.Stop)
-	if secure {
-		sure(0, c.Secure())
-	}
-	sure(0, c.Start(b.Context()))
-	return c
+	flags = append([]string{"--tip-size", "64MiB", "--election-timeout", "1s"}, flags...)
+	return procstest.Start(b, procstest.Options{Binary: program(b), Secure: secure, Flags: flags})
 }
 
 // tenant uses one subtree through the leader.

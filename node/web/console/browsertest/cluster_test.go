@@ -12,6 +12,7 @@ import (
 	"chorale/client"
 	"chorale/internal/tsv"
 	"chorale/jepsen/procs"
+	"chorale/jepsen/procs/procstest"
 )
 
 var (
@@ -46,16 +47,10 @@ func startCluster(t testing.TB, flags ...string) *cluster {
 	if *binary == "" {
 		t.Skip("run make console")
 	}
-	nodes, err := procs.New(*binary, t.TempDir(), 3, append(flags, "--election-timeout", "2s")...)
-	must(t, err)
-	t.Cleanup(func() {
-		if nodes.Stop(); t.Failed() {
-			nodes.PrintLogs(t.Output())
-		}
-	})
-	must(t, nodes.Secure())
-	must(t, nodes.Start(t.Context()))
+	flags = append(flags, "--election-timeout", "2s")
+	nodes := procstest.Start(t, procstest.Options{Binary: *binary, Secure: true, Flags: flags})
 	c := &cluster{Cluster: nodes}
+	var err error
 	c.client, err = procs.Dial(nodes.Nodes...)
 	must(t, err)
 	t.Cleanup(func() { c.client.Close() })
