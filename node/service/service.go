@@ -157,7 +157,10 @@ func (s *core) cluster() string {
 // sameCluster returns an error if id names a different cluster.
 func (s *core) sameCluster(id string) error {
 	if own := s.cluster(); id != "" && own != "" && id != own {
-		return &voters.Refusal{Reason: "OTHER_CLUSTER", Text: fmt.Sprintf("this node belongs to cluster %s, not %s", own, id)}
+		return &voters.Refusal{
+			Reason: voters.ReasonOtherCluster,
+			Text:   fmt.Sprintf("this node belongs to cluster %s, not %s", own, id),
+		}
 	}
 	return nil
 }
