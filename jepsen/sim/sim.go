@@ -96,6 +96,7 @@ func Run(o Options) Report {
 	truth, findings := c.ledger.Replay(applied, c.plan.outcomes)
 	if len(findings) > 0 { // the other checks need the whole log
 		r.Findings = append(r.Findings, findings...)
+		r.Seen = c.sawList()
 		return r
 	}
 	c.lookAtLog(truth)
