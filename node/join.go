@@ -66,8 +66,6 @@ func (h joinHost) Announce(a membership.Announce) error {
 	return h.p.gossip.Update(h.p.meta())
 }
 
-func (h joinHost) SetWaiting(why string) { h.p.waiting.Store(why) }
-
 // hasData reports whether the Raft log or a snapshot has data.
 func (p *process) hasData() bool { return p.announced.Load().HasData }
 

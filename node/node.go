@@ -51,7 +51,6 @@ func runNode(ctx context.Context, c Config, ready func(Addresses)) error {
 	}
 	filter := newLogFilter()
 	p := &process{config: c, log: c.logger(filter), logFilter: filter, ready: ready, started: time.Now(), recheck: wait.NewSignal(), reloadTLS: wait.NewSignal()}
-	p.waiting.Store("starting")
 	p.stopStep.Store("the start of the node")
 	p.ctx, p.stop = context.WithCancel(context.Background())
 	defer p.stop()
@@ -97,8 +96,6 @@ type process struct {
 	// announced is what the joiner has last told this node to say by gossip.
 	announced atomic.Pointer[membership.Announce]
 
-	waiting     atomic.Value                // string: why Raft isn't running yet, or ""
-	leaderError atomic.Pointer[leaderError] // nil while the API of the leader can be called
 	// recheck makes the joiner ask the cluster again.
 	recheck wait.Signal
 	// reloadTLS makes watchTLS read the files at once.

@@ -127,6 +127,7 @@ func (p *process) openReplica(snapshots raft.SnapshotStore, transport *raft.Netw
 	}, replica.Environment{
 		Files:       p.dir.Files,
 		Logs:        p.raftLog,
+		LogShortage: p.raftLog.Shortage,
 		Committed:   p.raftLog.Committed,
 		CommitIndex: p.raftLog.CommitIndex(),
 		Stable:      p.raftLog,
@@ -151,8 +152,8 @@ func (p *process) createServers() {
 	p.service = service.New(service.Options{
 		Replica: p.replica, Forward: rpc.Forwarder(p.peers.Forward), Log: p.log.Named("server"),
 		Version: p.config.Version, Traces: p.traces, Budget: p.budget,
-		Members: p.memberStatus, NotReady: p.notReady, Unreached: p.unreached,
-		Drain: p.drain, GossipAddress: p.addresses.Gossip,
+		Members: p.memberStatus,
+		Drain:   p.drain, GossipAddress: p.addresses.Gossip,
 		MaxRecoveries: p.config.MaxRecoveries, FairShare: p.config.FairShare, ElectionTimeout: p.config.ElectionTimeout,
 		AllowAnonymous: p.config.AllowAnonymous, Plaintext: p.config.acceptsPlaintext(),
 	})

@@ -42,13 +42,13 @@ func (p *process) watch(ctx context.Context) error {
 		if err := p.refresh(); err != nil && !disk.IsShortage(err) {
 			return err
 		}
-		if why := p.notReady(); (why == "") != ready {
-			ready = why == ""
+		if now := p.replica.Readiness(); now.Ready() != ready {
+			ready = now.Ready()
 			if ready && !p.joiner.Sync(ctx) { // the identity must be saved before anybody relies on this node
 				return nil
 			}
 			p.server.SetReady(ready)
-			p.log.Info("readiness", "ready", ready, "reason", why)
+			p.log.Info("readiness", "ready", ready, "reason", now.Text)
 		}
 		if ready && !wasReady {
 			wasReady = true
@@ -103,17 +103,6 @@ func (p *process) members() members.List {
 func (p *process) memberStatus() []*api.MemberStatus {
 	leader, _ := p.replica.Raft().Leader()
 	return p.directory.status(p.replica.Raft().Servers(), leader)
-}
-
-// notReady returns why the node isn't ready, or "".
-func (p *process) notReady() string {
-	if why := p.waiting.Load().(string); why != "" {
-		return why
-	}
-	if err := p.raftLog.Shortage(); err != nil {
-		return fmt.Sprintf("it can't store new messages: %v", err)
-	}
-	return p.replica.NotReady()
 }
 
 // warnOfAnonymous warns if the cluster has tokens, but this node gives all rights to callers without a token.
@@ -232,6 +221,7 @@ func (p *process) watchLeader(ctx context.Context) error {
 	tick := time.Tick(leaderEvery)
 	var last raft.ServerID
 	var answered time.Time
+	var unreached bool
 	for {
 		leader, self := p.replica.Raft().Leader()
 		var err error
@@ -246,34 +236,20 @@ func (p *process) watchLeader(ctx context.Context) error {
 		if err == nil || leader != last {
 			last, answered = leader, time.Now()
 		}
-		var now *leaderError
+		var why string
 		if silent := time.Since(answered); silent > leaderWait {
-			const why = "cannot reach the API of the leader for %v, so clients can't publish here: %v"
-			now = &leaderError{leader, fmt.Sprintf(why, silent.Round(time.Second), err)}
+			const format = "cannot reach the API of the leader for %v, so clients can't publish here: %v"
+			why = fmt.Sprintf(format, silent.Round(time.Second), err)
 		}
-		if was := p.leaderError.Swap(now); was == nil && now != nil {
+		p.replica.Conditions().SetLeaderUnreached(leader, why)
+		if !unreached && why != "" {
 			p.log.Warn("cannot reach the API of the leader: check its --advertise and --api-addr, and the network", "leader", leader, "error", err)
-		} else if was != nil && now == nil {
+		} else if unreached && why == "" {
 			p.log.Info("the API of the leader can be reached again", "leader", leader)
 		}
+		unreached = why != ""
 		if !wait.For(ctx, tick) {
 			return nil
 		}
 	}
-}
-
-// leaderError says why the API of a leader can't be called.
-type leaderError struct {
-	leader raft.ServerID
-	why    string
-}
-
-// unreached returns why the API of the current leader can't be called, or "". The leader learns this too, and hands over if a
-// majority says so.
-func (p *process) unreached() string {
-	leader, _ := p.replica.Raft().Leader()
-	if e := p.leaderError.Load(); e != nil && e.leader == leader {
-		return e.why
-	}
-	return ""
 }

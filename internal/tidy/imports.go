@@ -31,6 +31,7 @@ var layers = [][]string{
 
 	{"node/failure"},
 	{"node/budget", "node/compression", "node/consensus/raftlog/wal", "node/recovery", "node/repair"},
+	{"node/status"},
 	{"node/backup", "node/consensus/raftlog", "node/leader/expiry", "node/monitor/traces"},
 	{"node/service/quota", "node/service/share", "node/transport/handshake", "node/transport/secure"},
 	{"node/compaction", "node/consensus", "node/recovery/subscription"},

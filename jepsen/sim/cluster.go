@@ -458,7 +458,7 @@ func (m *machine) stop() {
 // leader returns the index of a node that considers itself the leader. If there is none, it returns a random index.
 func (c *cluster) leader(rng *rand.Rand) int {
 	for i, m := range c.machines {
-		if p := m.process(); p != nil && p.replica.Status().State == "leader" {
+		if p := m.process(); p != nil && p.replica.Raft().IsElected() {
 			return i
 		}
 	}

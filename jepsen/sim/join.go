@@ -98,9 +98,6 @@ func (p *process) WithSpace(write func() error) error {
 	}
 }
 
-// SetWaiting implements joining.Host. The replica says by itself that it isn't ready.
-func (p *process) SetWaiting(string) {}
-
 // runMember runs the replica once the node may, and stops it if the joiner fails. It doesn't wait for the joiner, which
 // may hang in a write.
 func (p *process) runMember() error {

@@ -132,8 +132,8 @@ func (m *machine) members() (out []*api.MemberStatus) {
 // serve starts the server for clients and other nodes.
 func (p *process) serve(log hclog.Logger) {
 	p.service = service.New(service.Options{
-		Replica: p.replica, Forward: rpc.Forwarder(p.peers.Forward), Log: log, NotReady: p.replica.NotReady,
-		Unreached: func() string { return "" }, Members: p.m.members, Drain: func() {}, Plaintext: true, FairShare: true,
+		Replica: p.replica, Forward: rpc.Forwarder(p.peers.Forward), Log: log,
+		Members: p.m.members, Drain: func() {}, Plaintext: true, FairShare: true,
 	})
 	p.server = rpc.New(rpc.Options{Service: p.service, Self: p.self})
 	listener := p.host.Listen(apiPort)

@@ -9,6 +9,7 @@ import (
 	"chorale/internal/wait"
 	"chorale/node/repair"
 	"chorale/node/replica"
+	"chorale/node/status"
 	"chorale/raftfsm"
 	"chorale/segments/objects"
 	"chorale/segments/objects/faulty"
@@ -69,7 +70,7 @@ func (c *cluster) isStored(name string) bool {
 }
 
 // lookAtStore records what a node has done with the object store.
-func (c *cluster) lookAtStore(s replica.Status) {
+func (c *cluster) lookAtStore(s status.Status) {
 	c.sawIf(s.History.ColdBytes > 0 && s.Objects.Needed > 0, "a node read files that only the object store had")
 	c.sawIf(s.Objects.Errors > 0, "a request to the object store failed")
 }

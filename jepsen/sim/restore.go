@@ -150,8 +150,8 @@ func (r *restored) run(stream []history.Message) error {
 // checkRestored checks that the node stores a message although the object store has a fault. It then ends the fault. The node
 // must deliver the stream and the new message, both before and after it has copied the objects of the old cluster.
 func checkRestored(ctx context.Context, node *replica.Replica, store *faulty.Store, stream []history.Message) error {
-	if !wait.Until(ctx, operatorPause, func() bool { return node.NotReady() == "" }) {
-		return fmt.Errorf("the new cluster isn't ready: %s", node.NotReady())
+	if !wait.Until(ctx, operatorPause, func() bool { return node.Readiness().Ready() }) {
+		return fmt.Errorf("the new cluster isn't ready: %s", node.Readiness().Text)
 	}
 	var b message.Builder
 	b.Add(0, message.Entry{Topic: restoredID})

@@ -14,6 +14,7 @@ import (
 	"chorale/jepsen/history"
 	"chorale/jepsen/sim/fixed"
 	"chorale/node/replica"
+	"chorale/node/status"
 	"chorale/raftfsm"
 	"chorale/segments"
 )
@@ -251,7 +252,7 @@ func (c *cluster) checkCompaction() {
 	if p == nil || !c.plan.compact {
 		return
 	}
-	var s replica.Status
+	var s status.Status
 	before := p.replica.Catalog().Files()
 	for deadline := time.Now().Add(compactWithin); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
 		now := segments.Manifest{Files: p.replica.Catalog().Files()}

@@ -134,7 +134,7 @@ func (c *cluster) probe(ctx context.Context, number int) {
 			}
 			s := &subscriber{c: c, id: probes*(number+1) + i, rng: rng, client: cl, filters: pick(rng, filterSets...), from: client.AfterSeq(start)}
 			switch {
-			case i%4 == 0 && p.replica.NotReady() != "":
+			case i%4 == 0 && !p.replica.Readiness().Ready():
 				s.readStale(ctx, p)
 			case i%8 == 3:
 				s.last = pick(rng, uint64(1), 5, 50)

@@ -42,9 +42,6 @@ type Host interface {
 	// IsSeed reports whether --join names a node.
 	IsSeed(membership.Member) bool
 	Announce(membership.Announce) error
-
-	// SetWaiting is told why Raft isn't running yet. The reason is "" when Raft may run.
-	SetWaiting(why string)
 }
 
 // Options configure a Joiner.
@@ -189,7 +186,7 @@ func (j *Joiner) observe(state membership.State) (membership.Observation, <-chan
 			Servers:  r.Raft().Servers(),
 			HasLog:   r.Raft().HasLog(),
 			Leads:    leads,
-			Ready:    r.NotReady() == "",
+			Ready:    r.ClusterReadiness().Ready(),
 		},
 	}
 	select {
@@ -236,7 +233,7 @@ func (j *Joiner) perform(ctx context.Context, action membership.Action) error {
 	case membership.Announce:
 		return host.Announce(a)
 	case membership.StartRaft:
-		host.SetWaiting("")
+		r.Conditions().SetJoining("")
 		r.Raft().SetJoinIndex(a.Admitted)
 		close(j.formed)
 	case membership.Ask:
@@ -257,7 +254,7 @@ func (j *Joiner) report(d membership.Decision) {
 	if d.Choice == membership.Join {
 		log.Info("joined the cluster", "cluster", hclog.Fmt("%x", host.Identity().Cluster))
 	}
-	host.SetWaiting(d.Why)
+	j.options.Replica.Conditions().SetJoining(d.Why)
 	log.Info("cluster formation", "action", d.Choice, "reason", d.Why)
 }
 

@@ -7,6 +7,7 @@ import (
 	"chorale/node/budget"
 	"chorale/node/compression"
 	"chorale/node/replica"
+	"chorale/node/status"
 
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -17,8 +18,6 @@ const Namespace = "chorale"
 // StatusCollector reports the replica's status as metrics.
 type StatusCollector struct {
 	Replica *replica.Replica
-	// Ready reports whether /readyz succeeds.
-	Ready func() bool
 	// Members returns the nodes of the cluster, as known from Raft's configuration and gossip.
 	Members func() []*api.MemberStatus
 }
@@ -54,14 +53,13 @@ func toInt(b bool) int {
 
 // stats is what one scrape reports.
 type stats struct {
-	replica.Status
-	ready               bool
+	status.Status
 	voters, votersAlive int
 	topicLimit          int64
 }
 
 var statusMetrics = []statusMetric{
-	flag("ready", "1 if this node serves clients, reaches the leader, and has all data files. If it is 0, /readyz says why.", func(s stats) bool { return s.ready }),
+	flag("ready", "1 if this node serves clients, reaches the leader, and has all data files. If it is 0, /readyz says why.", func(s stats) bool { return s.Readiness.Ready() }),
 	number("voters", "Nodes that vote in the cluster. A majority of them must run.", func(s stats) int { return s.voters }),
 	number("voters_alive", "Voters that this node believes to be running, including itself.", func(s stats) int { return s.votersAlive }),
 	flag("upgrade_pending", "1 if this node's version has features that the cluster doesn't use yet, because some members run an older version.", func(s stats) bool { return s.View.Features < s.NewestFeatures }),
@@ -126,7 +124,7 @@ var statusMetrics = []statusMetric{
 	{newDesc("clock_ahead_seconds", "How far this node's clock is ahead of the cluster's time."), prometheus.GaugeValue, func(s stats) float64 { return s.ClockAhead.Seconds() }},
 	flag("clock_wrong", "1 if this node's clock differs from the cluster's time by more than 10 seconds.", func(s stats) bool { return s.ClockWrong != "" }),
 
-	flag("raft_leader", "1 if this node is the leader.", func(s stats) bool { return s.State == "leader" }),
+	flag("raft_leader", "1 if this node is the leader.", func(s stats) bool { return s.Role == status.RoleLeader }),
 	number("raft_term", "Current Raft term. It grows with each election.", func(s stats) uint64 { return s.Term }),
 	number("raft_last_index", "Index of the last entry in the Raft log.", func(s stats) uint64 { return s.Last }),
 	number("raft_commit_index", "Index of the last entry in the Raft log that is known to be committed.", func(s stats) uint64 { return s.Commit }),
@@ -142,7 +140,7 @@ func (c StatusCollector) Describe(out chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector.
 func (c StatusCollector) Collect(out chan<- prometheus.Metric) {
-	s := stats{Status: c.Replica.Status(), ready: c.Ready(), topicLimit: int64(c.Replica.State().Settings().TopicLimit)}
+	s := stats{Status: c.Replica.Status(), topicLimit: int64(c.Replica.State().Settings().TopicLimit)}
 	for _, m := range c.Members() {
 		s.voters += toInt(m.Voter)
 		s.votersAlive += toInt(m.Voter && m.Gossip == "alive")

@@ -66,8 +66,8 @@ func TestLeaderWithWrongClock(t *testing.T) {
 			old.publishTime()
 			c.until("another node leads", func() bool { return c.leader() != old })
 			pass(5 * time.Second)
-			if s := old.replica.Status(); !strings.Contains(s.ClockWrong, "the cluster's time") || s.ClockAhead.Round(time.Second) != jump || old.replica.NotReady() != "" {
-				t.Errorf("got a clock %v ahead (%q), not ready because %q", s.ClockAhead, s.ClockWrong, old.replica.NotReady())
+			if s := old.replica.Status(); !strings.Contains(s.ClockWrong, "the cluster's time") || s.ClockAhead.Round(time.Second) != jump || !old.replica.Readiness().Ready() {
+				t.Errorf("got a clock %v ahead (%q), not ready because %q", s.ClockAhead, s.ClockWrong, old.replica.Readiness().Text)
 			}
 			var refused *voters.Refusal
 			if _, err := c.leader().replica.Voters().Transfer(context.Background(), old.id); !errors.As(err, &refused) || refused.Reason != voters.ReasonClock {

@@ -397,7 +397,7 @@ func (c *cluster) follower() *testNode {
 	leader := c.leader()
 	for _, n := range c.nodes {
 		if n != leader && n.replica != nil {
-			c.until("the node is ready", func() bool { return n.replica.NotReady() == "" })
+			c.until("the node is ready", func() bool { return n.replica.Readiness().Ready() })
 			return n
 		}
 	}
@@ -495,7 +495,7 @@ func (c *cluster) sameEverywhere() []string {
 		if n.replica == nil {
 			continue
 		}
-		c.until("the node is ready", func() bool { return n.replica.NotReady() == "" })
+		c.until("the node is ready", func() bool { return n.replica.Readiness().Ready() })
 		got := n.read(0, "**")
 		if want == nil {
 			want = got

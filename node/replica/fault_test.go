@@ -8,6 +8,7 @@ import (
 
 	"chorale/internal/message"
 	"chorale/node/consensus/raftlog"
+	"chorale/node/status"
 )
 
 // fill publishes about this many bytes through the node.
@@ -30,7 +31,7 @@ func TestDiskFails(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), "input/output error") {
 			t.Fatalf("Run returned %v", err)
 		}
-		if why := leader.replica.NotReady(); !strings.Contains(why, "input/output error") {
+		if why := leader.replica.Readiness().Text; !strings.Contains(why, "input/output error") {
 			t.Errorf("not ready because %q", why)
 		}
 		if _, err := leader.publish(batchOf(message.ProducerID{}, 0, "a", "x")); !errors.Is(err, ErrUnavailable) {
@@ -78,26 +79,26 @@ func TestReadiness(t *testing.T) {
 		follower := c.follower()
 		follower.isolate()
 		pass(contactWait + time.Second)
-		if why := follower.replica.NotReady(); !strings.HasPrefix(why, "no contact with a leader") {
-			t.Errorf("without contact: got %q", why)
+		if why := follower.replica.Readiness(); why.Reason != status.NoLeader || !strings.HasPrefix(why.Text, "no contact with a leader") {
+			t.Errorf("without contact: got %+v", why)
 		}
 		follower.connect()
-		c.until("it is ready again", func() bool { return follower.replica.NotReady() == "" })
+		c.until("it is ready again", func() bool { return follower.replica.Readiness().Ready() })
 		if err := follower.stop(); err != nil {
 			t.Fatal(err)
 		}
 		c.leader().mustPublish("a", "x")
 		follower.start()
 		// What it says first depends on how far its loops are, never that it is ready.
-		if why := follower.replica.NotReady(); why == "" {
+		if why := follower.replica.Readiness().Text; why == "" {
 			t.Error("a node is ready right after its start")
 		}
-		c.until("it has caught up", func() bool { return follower.replica.NotReady() == "" })
+		c.until("it has caught up", func() bool { return follower.replica.Readiness().Ready() })
 		if end := follower.replica.State().End(); end != 1 {
 			t.Errorf("ready with %d messages of 1", end)
 		}
 		st := follower.replica.Status()
-		if st.State != "follower" || st.Leader != c.leader().id || len(c.leader().replica.Raft().Servers()) != 3 || st.View.LastSeq != 1 || st.Topics != 1 {
+		if st.Role != status.RoleFollower || st.Leader != c.leader().id || len(c.leader().replica.Raft().Servers()) != 3 || st.View.LastSeq != 1 || st.Topics != 1 {
 			t.Errorf("%+v", st)
 		}
 	})

@@ -27,6 +27,8 @@ func (m member) Ask(ctx context.Context, id raft.ServerID, leader raftfsm.Clock)
 // because retention measures their age in uptime.
 func (r *Replica) ReportHealth(sent voters.SentClock) voters.Health {
 	h := r.Health()
+	leader, _ := r.raft.Leader()
+	h.LeaderUnreached = !r.conditions.reach(leader).Ready()
 	if h.Leader != "" && sent.Sender == h.Leader {
 		r.clock.Follow(sent.Clock)
 		r.pressure.Backlog.Store(sent.Backlog)

@@ -140,7 +140,7 @@ func TestLifeOfMembers(t *testing.T) {
 		term := c.leader().replica.Status().Term
 		n4.start()
 		pass(20 * time.Second)
-		if why := n4.replica.NotReady(); why == "" {
+		if why := n4.replica.Readiness().Text; why == "" {
 			t.Error("the node is ready")
 		}
 		if got := c.leader().replica.Status().Term; got != term {

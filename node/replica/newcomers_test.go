@@ -57,7 +57,7 @@ func (c *cluster) neverLead(few ...*testNode) {
 		}
 	}
 	for _, n := range few {
-		c.until("the node is ready", func() bool { return n.replica.NotReady() == "" })
+		c.until("the node is ready", func() bool { return n.replica.Readiness().Ready() })
 		c.untilIs(n.id, "Voter")
 	}
 	if got := c.sameEverywhere(); len(got) != 1 {

@@ -41,7 +41,7 @@ func (n *testNode) restartWith(store objects.Store, local repair.LocalHistory) {
 	}
 	n.objects, n.settings.LocalHistory = store, local
 	n.start()
-	n.c.until("the node is ready", func() bool { return n.replica.NotReady() == "" })
+	n.c.until("the node is ready", func() bool { return n.replica.Readiness().Ready() })
 }
 
 // useStore restarts one node after the other with a store, and publishes in between.

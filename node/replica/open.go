@@ -34,6 +34,9 @@ func Open(s Settings, env Environment) (*Replica, error) {
 	if env.Wall == nil {
 		env.Wall = time.Now
 	}
+	if env.LogShortage == nil {
+		env.LogShortage = func() error { return nil }
+	}
 	r := &Replica{
 		settings: s,
 		env:      env,

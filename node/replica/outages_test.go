@@ -37,7 +37,7 @@ func TestPassive(t *testing.T) {
 		passive.unique = make(chan struct{})
 		passive.start()
 		pass(time.Second)
-		if end, why := passive.replica.State().End(), passive.replica.NotReady(); end != 1 || why == "" {
+		if end, why := passive.replica.State().End(), passive.replica.Readiness().Text; end != 1 || why == "" {
 			t.Errorf("the passive node is at seq %d, and its reason not to be ready is %q", end, why)
 		}
 		third.stop()

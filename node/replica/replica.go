@@ -54,6 +54,8 @@ type Environment struct {
 	Wall func() time.Time
 	// Space returns the space on the disk that holds the files, log and snapshots. If Space is nil, the disk is never full.
 	Space func() (disk.Space, error)
+	// LogShortage returns an error while Logs can't store entries; see raftlog.Store.Shortage. It may be nil.
+	LogShortage func() error
 }
 
 // Peers calls other nodes. It is safe for concurrent use.
@@ -106,6 +108,7 @@ type Replica struct {
 	duties *leader.Duties
 	calls  *leader.Calls
 
+	conditions Conditions
 	// These contexts serve as one-time signals. r.replayed is canceled when the log of earlier runs is applied.
 	// r.caughtUp is canceled when the replica can serve clients.
 	replayed, caughtUp       context.Context

@@ -34,7 +34,7 @@ func (c *cluster) keptEverywhere() (oldest uint64) {
 		if n.replica == nil {
 			continue
 		}
-		c.until("the node is ready", func() bool { return n.replica.NotReady() == "" && n.replica.State().End() == end })
+		c.until("the node is ready", func() bool { return n.replica.Readiness().Ready() && n.replica.State().End() == end })
 		got, from := n.readOldest()
 		if want == nil {
 			want, oldest = got, from

@@ -78,7 +78,7 @@ func (c *cluster) leftEverywhere(filter string) (seqs []uint64, bytes int) {
 	seqs, bytes = leader.left(filter)
 	for _, n := range c.nodes {
 		c.until("the node has caught up", func() bool {
-			return n.replica.NotReady() == "" && n.replica.Status().Applied == leader.replica.Status().Applied
+			return n.replica.Readiness().Ready() && n.replica.Status().Applied == leader.replica.Status().Applied
 		})
 		if got, _ := n.left(filter); len(got) != len(seqs) || len(got) > 0 && got[0] != seqs[0] {
 			c.t.Fatalf("%s has %d messages of %s, %s %d", n.id, len(got), filter, leader.id, len(seqs))
@@ -324,7 +324,7 @@ func TestForgetting(t *testing.T) {
 		}
 		c.rule(retention.Rule{Filter: "brief/**", Age: int64(time.Second)})
 		check := func(n *testNode) {
-			c.until("the topics are forgotten", func() bool { return n.replica.NotReady() == "" && n.replica.Status().Topics == 1 })
+			c.until("the topics are forgotten", func() bool { return n.replica.Readiness().Ready() && n.replica.Status().Topics == 1 })
 			if list, _ := n.replica.Catalog().Topics(); len(list) != 1 || n.replica.Status().Partitions != 1 {
 				t.Errorf("%s has the topics %v in %d partitions", n.id, list, n.replica.Status().Partitions)
 			}

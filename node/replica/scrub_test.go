@@ -208,7 +208,7 @@ func TestAlone(t *testing.T) {
 		}
 		n.start()
 		pass(2 * time.Minute) // in which the file might come
-		c.until("it serves what it has", func() bool { return n.replica.NotReady() == "" })
+		c.until("it serves what it has", func() bool { return n.replica.Readiness().Ready() })
 		if !strings.Contains(n.replica.Keeper().Lacking(), bad.Name()) {
 			t.Errorf("after a start: %q", n.replica.Keeper().Lacking())
 		}

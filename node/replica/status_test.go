@@ -7,7 +7,9 @@ import (
 	"time"
 
 	"chorale/internal/message"
+	"chorale/membership/voters"
 	"chorale/node/consensus"
+	"chorale/node/status"
 )
 
 // TestReplayProgress: a node that has applied the whole log doesn't claim to be at 100 %.
@@ -79,7 +81,7 @@ func TestReadyUnderLoad(t *testing.T) {
 				follower.start()
 				for deadline := time.Now().Add(30 * time.Second); !follower.replica.CaughtUp(); pass(100 * time.Millisecond) {
 					if publish(); time.Now().After(deadline) {
-						c.t.Fatalf("the follower isn't ready: %s", follower.replica.NotReady())
+						c.t.Fatalf("the follower isn't ready: %s", follower.replica.Readiness().Text)
 					}
 				}
 				if got := follower.replica.Status().Applied; got < missed {
@@ -88,4 +90,33 @@ func TestReadyUnderLoad(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestConditions checks that what other parts report counts for the readiness, and that a node which only fails to
+// reach the leader keeps serving.
+func TestConditions(t *testing.T) {
+	inBubble(t, 3, nil, func(c *cluster) {
+		leader, r := c.leader(), c.follower().replica
+		check := func(what string, serving, shown status.Reason) {
+			t.Helper()
+			if got := r.Readiness(); got.Reason != serving {
+				t.Errorf("%s: the readiness is %+v, want reason %d", what, got, serving)
+			}
+			if got := r.Status().Readiness; got.Reason != shown {
+				t.Errorf("%s: the status has %+v, want reason %d", what, got, shown)
+			}
+			if got := r.ReportHealth(voters.SentClock{}).LeaderUnreached; got != (shown == status.LeaderUnreached) {
+				t.Errorf("%s: the leader is told that it is unreached: %v", what, got)
+			}
+		}
+		r.Conditions().SetJoining("waiting")
+		check("joining", status.Joining, status.Joining)
+		r.Conditions().SetJoining("")
+		r.Conditions().SetLeaderUnreached("former", "timeout")
+		check("a former leader is unreached", status.None, status.None)
+		r.Conditions().SetLeaderUnreached(leader.id, "timeout")
+		check("the leader is unreached", status.None, status.LeaderUnreached)
+		r.Conditions().SetLeaderUnreached(leader.id, "")
+		check("the leader is reached again", status.None, status.None)
+	})
 }

@@ -12,6 +12,7 @@ import (
 	"chorale/internal/topic"
 	"chorale/internal/wait"
 	"chorale/node/recovery"
+	"chorale/node/status"
 	"chorale/segments"
 	"chorale/tip"
 
@@ -35,14 +36,7 @@ type warmUp struct {
 	emptied wait.Signal
 
 	mu     sync.Mutex
-	status WarmUpStatus
-}
-
-// WarmUpStatus describes the warm-up of the tip.
-type WarmUpStatus struct {
-	// From is the first seq that the warm-up loads. At is the seq that it has reached. Both are 0 if no warm-up is running.
-	From, At uint64
-	Done     int // how many warm-ups succeeded
+	status status.WarmUp
 }
 
 func newWarmUp(source recovery.Source, paused func(func()), ready <-chan struct{}, log hclog.Logger) *warmUp {
@@ -54,13 +48,13 @@ func (w *warmUp) tipEmptied() {
 	w.emptied.Notify()
 }
 
-func (w *warmUp) Status() WarmUpStatus {
+func (w *warmUp) Status() status.WarmUp {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.status
 }
 
-func (w *warmUp) change(edit func(*WarmUpStatus)) {
+func (w *warmUp) change(edit func(*status.WarmUp)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	edit(&w.status)
@@ -95,14 +89,14 @@ func (w *warmUp) fill(ctx context.Context) error {
 	next.Reset(first)
 	cursor := recovery.NewCursor(w.source, everything(), first-1)
 	defer cursor.Close()
-	w.change(func(s *WarmUpStatus) { s.From, s.At = first, first }) // the first read can take long
-	defer w.change(func(s *WarmUpStatus) { s.From, s.At = 0, 0 })
+	w.change(func(s *status.WarmUp) { s.From, s.At = first, first }) // the first read can take long
+	defer w.change(func(s *status.WarmUp) { s.From, s.At = 0, 0 })
 	var buf []byte
 	for cursor.Position() < live.Head() {
 		if buf, err = w.copy(ctx, cursor, next, buf); err != nil {
 			return err
 		}
-		w.change(func(s *WarmUpStatus) { s.From, s.At = first, cursor.Position() })
+		w.change(func(s *status.WarmUp) { s.From, s.At = first, cursor.Position() })
 	}
 	w.paused(func() {
 		if cursor.Position()+1 < live.First() {
@@ -116,7 +110,7 @@ func (w *warmUp) fill(ctx context.Context) error {
 		}
 	})
 	if err == nil {
-		w.change(func(s *WarmUpStatus) { s.Done++ })
+		w.change(func(s *status.WarmUp) { s.Done++ })
 		w.log.Info("the tip is warm", "from", live.First(), "to", live.Head(), "took", time.Since(begin).Round(time.Millisecond))
 	}
 	return err

@@ -59,7 +59,7 @@ func startPair(
 		invoke = toLeader.Forward
 	}
 	follower = serve(t, servicetest.Start(t, b, toLeader), Forwarder(invoke))
-	follower.Until("it is ready", func() bool { return follower.NotReady() == "" })
+	follower.Until("it is ready", func() bool { return follower.Readiness().Ready() })
 	return leader, follower, link
 }
 

@@ -58,7 +58,6 @@ type rig struct {
 	health  grpc_health_v1.HealthClient
 	mu      sync.Mutex
 	members func() []*api.MemberStatus
-	cutOff  string // if not "", why the node isn't ready
 }
 
 // newRig starts a node, and forms a cluster of one if bootstrap is true.
@@ -81,23 +80,12 @@ func serve(t testing.TB, node *servicetest.Node, forward service.Forward) *rig {
 	r.service = service.New(service.Options{
 		Replica: r.Replica, Forward: forward, Log: log, Version: "test", Budget: r.budget,
 		ElectionTimeout: time.Second, Plaintext: true,
-		NotReady:  r.notReady,
-		Unreached: func() string { return "" },
-		Members:   func() []*api.MemberStatus { r.mu.Lock(); defer r.mu.Unlock(); return r.members() },
+		Members: func() []*api.MemberStatus { r.mu.Lock(); defer r.mu.Unlock(); return r.members() },
 	})
 	self := handshake.Node{ID: r.ID(), Cluster: r.State().Cluster, Directory: func() (none members.Directory) { return none }}
 	r.server = New(Options{Service: r.service, Self: self})
 	r.listen()
 	return r
-}
-
-func (r *rig) notReady() string {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.cutOff != "" {
-		return r.cutOff
-	}
-	return r.NotReady()
 }
 
 func (r *rig) listen() {
@@ -269,11 +257,9 @@ func TestCutOff(t *testing.T) {
 		if m, err = stream.Recv(); err == nil {
 			g.take(t, m, names)
 		}
-		r.mu.Lock()
 		if len(g.lines) == 1 {
-			r.cutOff = "no word from a leader"
+			r.Conditions().SetJoining("no word from a leader") // any reason would do
 		}
-		r.mu.Unlock()
 	}
 	if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "no word from a leader; other nodes: b=b:1") {
 		t.Errorf("the stream ended with %v", err)

@@ -38,7 +38,7 @@ func (s *Session) admitAdmin(ctx context.Context, r *rule, request any) error {
 	}
 	calls := 1
 	if q, _ := request.(*api.Quota); q.GetTopics() > 0 { // every node will count the topics again
-		calls += int(s.replica.Status().Topics / topicsPerCall)
+		calls += int(s.replica.Catalog().TopicCount() / topicsPerCall)
 	}
 	p := s.policy()
 	team := access.Scope{Token: fmt.Sprintf("%s (administration at depth %d)", p.Team(s.token).Name, p.Depth(s.token))}
@@ -58,8 +58,8 @@ func (s *Session) admitBatch(ctx context.Context, batch []byte, splittable bool)
 	if s.token == access.Root && !p.HasSubtreeLimits() {
 		return nil
 	}
-	if why := s.options.NotReady(); why != "" { // this node may have missed a revocation
-		return fmt.Errorf("%w: this node is not ready: %s", replica.ErrUnavailable, why)
+	if r := s.replica.Readiness(); !r.Ready() { // this node may have missed a revocation
+		return fmt.Errorf("%w: this node is not ready: %s", replica.ErrUnavailable, r.Text)
 	}
 	b, err := message.ReadBatch(batch)
 	if err != nil {

@@ -67,14 +67,13 @@ func newMetrics(o Options) *metrics {
 		}, []string{"reason"}),
 		panics: counter("handler_panics_total", "Requests that failed because of a bug in this node. The log has details."),
 	}
-	ready := func() bool { return o.incomplete() == "" }
 	m.registry.MustRegister(m.batches, m.batchBytes, m.ack, m.delivery, m.messages, m.recordBytes, m.sentFileBytes, m.recoveryWait, m.shareWait, m.panics,
 		m.anonymous, m.refused, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Namespace: monitor.Namespace, Name: "subscriptions_recovering",
 			Help: "Subscriptions on this node that are far behind the newest message and are catching up.",
 		}, func() float64 { return float64(m.recovering.Load()) }),
-		monitor.StatusCollector{Replica: o.Replica, Ready: ready, Members: o.Members},
+		monitor.StatusCollector{Replica: o.Replica, Members: o.Members},
 		prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Namespace: monitor.Namespace, Name: "trace_dropped_spans_total", Help: "Spans that didn't reach the receiver at --otlp-endpoint, because it failed or there were too many.",
 		}, func() float64 { return float64(o.Traces.Dropped()) }),

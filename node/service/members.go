@@ -14,6 +14,7 @@ import (
 	"chorale/internal/access"
 	"chorale/membership/voters"
 	"chorale/node/replica"
+	"chorale/node/status"
 	"chorale/raftfsm/members"
 
 	"github.com/hashicorp/raft"
@@ -220,7 +221,7 @@ func (s *Session) addReports(list map[string]*api.Member) {
 	}
 }
 
-func featureLevel(st replica.Status) *api.FeatureLevel {
+func featureLevel(st status.Status) *api.FeatureLevel {
 	return &api.FeatureLevel{InUse: uint32(st.View.Features), Newest: uint32(st.NewestFeatures), Held: st.FeaturesHeld}
 }
 

@@ -8,7 +8,7 @@ import (
 
 	"chorale/api"
 	"chorale/node/repair"
-	"chorale/node/replica"
+	"chorale/node/status"
 )
 
 func (s *Session) checkObjects(ctx context.Context, q *api.CheckObjectsRequest) (*api.CheckObjectsResponse, error) {
@@ -34,7 +34,7 @@ func objectList(sizes map[string]int64) (list []*api.StoredObject) {
 }
 
 // storeStatus returns nil if the node has no object store.
-func storeStatus(st replica.Status) *api.ObjectStoreStatus {
+func storeStatus(st status.Status) *api.ObjectStoreStatus {
 	s := st.Objects
 	if s.URL == "" {
 		return nil

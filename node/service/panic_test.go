@@ -16,7 +16,7 @@ func TestPanicWhileAdmitting(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	team := r.token(r.root, "team", adminOf("a/**"))
-	r.service.options.NotReady = func() string { panic("a bug") } // the admission of a batch calls it
+	r.BeforeReadiness.Store(new(func() { panic("a bug") })) // the admission of a batch checks the readiness
 	if err := Publish.Do(t.Context(), team, &endlessBatches{}); kindOf(err) != Internal {
 		t.Errorf("got %v, want an internal error", err)
 	}

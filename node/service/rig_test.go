@@ -35,9 +35,7 @@ func newRig(t testing.TB, bootstrap bool) *rig {
 	r := &rig{Node: servicetest.Solo(t, bootstrap), t: t}
 	r.service = New(Options{
 		Replica: r.Replica, Log: hclog.NewNullLogger(), ElectionTimeout: time.Second, Plaintext: true,
-		NotReady:  r.NotReady,
-		Unreached: func() string { return "" },
-		Members:   func() []*api.MemberStatus { return nil },
+		Members: func() []*api.MemberStatus { return nil },
 	})
 	r.root = must(r.service.Authenticate(t.Context(), Credentials{}, GetStatus))
 	return r

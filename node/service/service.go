@@ -6,7 +6,6 @@
 package service
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -41,10 +40,6 @@ type Options struct {
 	Drain func()
 	// GossipAddress is the last host:port that a stopping node closes. "chorale drain" polls it to see if the node has stopped.
 	GossipAddress string
-	// NotReady returns why the node can't serve clients, or "".
-	NotReady func() string
-	// Unreached returns why the node can't call the leader, or "".
-	Unreached func() string
 	// MaxRecoveries limits how many subscriptions can catch up at the same time. The limit only applies while messages are
 	// being published. 0 means the number of processors minus one.
 	MaxRecoveries int
@@ -115,10 +110,11 @@ func New(o Options) *Service {
 // Health returns why clients should prefer other nodes, and a warning for operators. Either can be "". Anybody may see
 // them.
 func (s *Service) Health() (notReady, warning string) {
-	if why := s.options.incomplete(); why != "" {
-		return why, ""
+	st := s.replica.Status()
+	if !st.Readiness.Ready() {
+		return st.Readiness.Text, ""
 	}
-	return "", s.replica.Status().ClockWrong
+	return "", st.ClockWrong
 }
 
 // End ends all streams. Batches that have arrived still get their results.
@@ -126,8 +122,8 @@ func (s *Service) End() { s.end() }
 
 // ready returns nil if the node can serve clients. Otherwise the error gives the reason and names other nodes to try.
 func (s *core) ready() error {
-	if why := s.options.NotReady(); why != "" {
-		return s.unavailable("this node is not ready: " + why)
+	if r := s.replica.Readiness(); !r.Ready() {
+		return s.unavailable("this node is not ready: " + r.Text)
 	}
 	return nil
 }
@@ -138,12 +134,6 @@ func (s *core) readable(allowStale bool) error {
 		return nil
 	}
 	return s.ready()
-}
-
-// incomplete returns why clients should prefer other nodes: this node isn't ready, can't forward publishes, or lacks a file.
-// It returns "" if none of these applies. An incomplete node still serves the requests that it can.
-func (o Options) incomplete() string {
-	return cmp.Or(o.NotReady(), o.Unreached(), o.Replica.Keeper().Lacking())
 }
 
 // cluster returns the ID of the cluster, or "" if there is none yet.

@@ -183,7 +183,7 @@ func (s *core) checkKnowsTokens(ctx context.Context, r *rule) error {
 		knows = s.replica.ServesStale() || s.syncPolicy(ctx) == nil
 	}
 	if !knows {
-		text := "this node can't check tokens until it is ready: " + s.options.NotReady() + useNodeCertificate
+		text := "this node can't check tokens until it is ready: " + s.replica.Readiness().Text + useNodeCertificate
 		return newError(Unavailable, "UNAVAILABLE", text, nil)
 	}
 	return nil

@@ -75,11 +75,10 @@ func (s *Session) getHealth(_ context.Context, q *api.GetHealthRequest) (*api.Ge
 		return nil, fmt.Errorf("%w: clock: %w", replica.ErrInvalid, err)
 	}
 	if s.replica.Raft().Passive() { // the leader must not count on the files or the vote of a possible copy
-		return nil, fmt.Errorf("%w: %s", replica.ErrUnavailable, s.options.NotReady())
+		return nil, fmt.Errorf("%w: %s", replica.ErrUnavailable, s.replica.Readiness().Text)
 	}
 	h := s.replica.ReportHealth(leader)
 	h.Ends = h.Ends || s.stopping.Load()
-	h.LeaderUnreached = s.options.Unreached() != ""
 	b, err := json.Marshal(h)
 	return &api.GetHealthResponse{Health: b}, err
 }
@@ -94,9 +93,9 @@ func (s *Session) getStatus(_ context.Context, q *api.GetStatusRequest) (*api.Ge
 		NodeId:     string(st.ID),
 		ClusterId:  s.cluster(),
 		Version:    s.options.Version,
-		State:      st.State,
+		State:      string(st.Role),
 		LeaderId:   string(st.Leader),
-		NotReady:   s.options.incomplete(),
+		NotReady:   st.Readiness.Text,
 		OldestSeq:  st.History.Oldest,
 		LastSeq:    st.View.LastSeq,
 		LastTime:   st.View.LastTime,

@@ -270,7 +270,7 @@ func (d *delivery) keepAlive() error {
 }
 
 // stale returns the value of api.Frame.Stale.
-func (d *delivery) stale() bool { return d.allowStale && d.session.options.NotReady() != "" }
+func (d *delivery) stale() bool { return d.allowStale && !d.session.replica.Readiness().Ready() }
 
 // catchingUp reports whether a subscription is far from the end, or has a lot left to read (see delivery.full).
 func catchingUp(position, end uint64, full bool) bool {

@@ -45,9 +45,7 @@ func newNode(t testing.TB) *service.Service {
 	n := servicetest.Solo(t, true)
 	return service.New(service.Options{
 		Replica: n.Replica, Log: hclog.NewNullLogger(), ElectionTimeout: time.Second, Plaintext: true,
-		NotReady:  n.NotReady,
-		Unreached: func() string { return "" },
-		Members:   func() []*api.MemberStatus { return []*api.MemberStatus{{NodeId: "solo"}} },
+		Members: func() []*api.MemberStatus { return []*api.MemberStatus{{NodeId: "solo"}} },
 	})
 }
 

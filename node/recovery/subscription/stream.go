@@ -11,6 +11,7 @@ import (
 	"chorale/internal/topic"
 	"chorale/node/failure"
 	"chorale/node/recovery"
+	"chorale/node/status"
 	"chorale/raftfsm"
 	"chorale/segments"
 )
@@ -23,8 +24,8 @@ type Node interface {
 	AwaitSeq(ctx context.Context, seq uint64) error
 	// Sync waits until the node has applied all messages that were acknowledged before the call.
 	Sync(ctx context.Context) error
-	// NotReady returns why the node can't serve clients, or "" if it can.
-	NotReady() string
+	// ClusterReadiness says whether the node is an up-to-date member of its cluster.
+	ClusterReadiness() status.Readiness
 }
 
 // Stream is the stream as one node has it. It opens subscriptions, and holds what they share. It is safe for concurrent
@@ -75,7 +76,7 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 	}
 	cluster := st.state.Cluster()
 	if cluster == (raftfsm.ClusterID{}) {
-		return nil, fmt.Errorf("%w: %s", failure.ErrUnavailable, st.node.NotReady())
+		return nil, fmt.Errorf("%w: %s", failure.ErrUnavailable, st.node.ClusterReadiness().Text)
 	}
 	if q.Cluster != (raftfsm.ClusterID{}) && q.Cluster != cluster {
 		return nil, fmt.Errorf("%w: it is from cluster %x, but this is cluster %x", ErrOtherCluster, q.Cluster, cluster)
@@ -126,7 +127,7 @@ func (st *Stream) endOf(ctx context.Context, q Request) (end uint64, stale bool,
 		end, err = st.node.ClusterEnd(ctx)
 		return end, false, err
 	}
-	stale = st.node.NotReady() != "" || st.node.Sync(ctx) != nil
+	stale = !st.node.ClusterReadiness().Ready() || st.node.Sync(ctx) != nil
 	return st.state.End(), stale, nil
 }
 

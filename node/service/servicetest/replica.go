@@ -31,7 +31,9 @@ type Node struct {
 	*replica.Replica
 	// ClockAhead is how far the node's clock is ahead of time.Now, in ns.
 	ClockAhead atomic.Int64
-	t          testing.TB
+	// BeforeReadiness, if set, is called whenever the node's readiness is checked.
+	BeforeReadiness atomic.Pointer[func()]
+	t               testing.TB
 }
 
 // Solo starts a node with the ID "solo". If bootstrap is true, it forms a cluster of one and waits until that is ready.
@@ -42,7 +44,7 @@ func Solo(t testing.TB, bootstrap bool) *Node {
 		return Start(t, transport, NoPeers{})
 	}
 	n := Start(t, transport, NoPeers{}, raft.Server{ID: "solo", Address: "solo"})
-	n.Until("it is ready", func() bool { return n.NotReady() == "" })
+	n.Until("it is ready", func() bool { return n.Readiness().Ready() })
 	return n
 }
 
@@ -64,6 +66,12 @@ func Start(t testing.TB, transport consensus.Transport, others replica.Peers, se
 	n.Replica, err = replica.Open(settings, replica.Environment{
 		Files: disk.NewMem(1), Logs: store, Stable: store, Snapshots: raft.NewInmemSnapshotStore(),
 		Transport: transport, Peers: others, Log: hclog.NewNullLogger(),
+		LogShortage: func() error {
+			if f := n.BeforeReadiness.Load(); f != nil {
+				(*f)()
+			}
+			return nil
+		},
 		Wall: func() time.Time { return time.Now().Add(time.Duration(n.ClockAhead.Load())) },
 	})
 	if err != nil {

@@ -1,0 +1,154 @@
+package replica
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"chorale/internal/wait"
+	"chorale/membership/voters"
+	"chorale/node/status"
+	"chorale/raftfsm"
+
+	"github.com/hashicorp/raft"
+)
+
+const (
+	catchUpCheck = 50 * time.Millisecond
+	// catchUpLag is how often a starting node raises its goal to the leader's newest commit index.
+	catchUpLag = 2 * time.Second
+	// contactWait is how long a follower stays ready without contact with a leader.
+	contactWait = 3 * time.Second
+)
+
+// Conditions are obstacles that other parts of the node find, and that count for its readiness. The zero value has
+// none. It is safe for concurrent use.
+type Conditions struct {
+	joining   atomic.Pointer[status.Readiness]
+	unreached atomic.Pointer[unreachedLeader]
+}
+
+// unreachedLeader says why the API of a leader can't be called.
+type unreachedLeader struct {
+	id  raft.ServerID
+	why string
+}
+
+// SetJoining says why the node must not run Raft yet. The reason is "" when Raft may run.
+func (c *Conditions) SetJoining(why string) {
+	if why == "" {
+		c.joining.Store(nil)
+		return
+	}
+	c.joining.Store(new(status.NotReady(status.Joining, why)))
+}
+
+// SetLeaderUnreached says why the API of a leader can't be called, or is given "" if it can. That only counts while
+// the same node leads. The leader learns of it too, and hands over if a majority says so.
+func (c *Conditions) SetLeaderUnreached(leader raft.ServerID, why string) {
+	c.unreached.Store(&unreachedLeader{leader, why})
+}
+
+// reach returns whether the node can call the given leader.
+func (c *Conditions) reach(leader raft.ServerID) status.Readiness {
+	if u := c.unreached.Load(); u != nil && u.id == leader && u.why != "" {
+		return status.NotReady(status.LeaderUnreached, u.why)
+	}
+	return status.Readiness{}
+}
+
+// Conditions returns the obstacles that the replica can't find by itself.
+func (r *Replica) Conditions() *Conditions { return &r.conditions }
+
+// Readiness says whether this node can serve clients. It is cheap enough for each request. It leaves out the reasons
+// with which a node still serves; Status has those too.
+func (r *Replica) Readiness() status.Readiness {
+	if joining := r.conditions.joining.Load(); joining != nil {
+		return *joining
+	}
+	if err := r.env.LogShortage(); err != nil {
+		return status.NotReady(status.LogFull, fmt.Sprintf("it can't store new messages: %v", err))
+	}
+	return r.ClusterReadiness()
+}
+
+// ClusterReadiness is the part of Readiness that says whether this node is an up-to-date member of its cluster.
+func (r *Replica) ClusterReadiness() status.Readiness {
+	switch {
+	case r.life.Err() != nil:
+		if err := r.failure(); err != nil {
+			return status.NotReady(status.Stopping, fmt.Sprintf("shutting down: %v", err))
+		}
+		return status.NotReady(status.Stopping, "shutting down")
+	case !r.raft.Started():
+		return status.NotReady(status.Starting, "starting")
+	case r.voters.Removed():
+		return status.NotReady(status.Removed, (&voters.RemovedError{ID: r.settings.ID}).Error())
+	case len(r.raft.Servers()) == 0:
+		return status.NotReady(status.NoCluster, "waiting to become part of a cluster")
+	case r.raft.Passive():
+		return status.NotReady(status.Passive, "making sure that no other process runs as this node")
+	case r.caughtUp.Err() == nil:
+		if r.raft.Elected() == "" {
+			return status.NotReady(status.NoLeader, "waiting for a leader")
+		}
+		if s := r.files.FetchStatus(); s.Missing > 0 {
+			return status.NotReady(status.CatchingUp, "fetching files: "+s.String())
+		}
+		p := r.raft.Progress()
+		return status.NotReady(status.CatchingUp, replayProgress(p.Applied, max(p.Commit, r.raft.LeaderCommit())))
+	case r.fsm.Cluster() == (raftfsm.ClusterID{}):
+		return status.NotReady(status.NoCluster, "waiting for the cluster to be bootstrapped")
+	}
+	if d := r.raft.SinceContact(); d > contactWait {
+		const why = "no contact with a leader for %v: check that it can reach a majority of the voters"
+		return status.NotReady(status.NoLeader, fmt.Sprintf(why, d.Round(time.Second)))
+	}
+	return status.Readiness{}
+}
+
+// catchUp waits until this node has applied the log and has all files. Then the node is ready for clients.
+func (r *Replica) catchUp(ctx context.Context) error {
+	var goal uint64 // the leader's commit index at the time "since"
+	var since time.Time
+	for wait.Sleep(ctx, catchUpCheck) && r.caughtUp.Err() == nil {
+		if r.raft.Replayed() {
+			r.setReplayed()
+		}
+		if r.space.Status().Low && (r.replayed.Err() != nil || r.ServesStale()) {
+			r.setMayFree()
+		}
+		commit := r.raft.CommitIndex() // it covers only the entries that have arrived
+		if r.raft.Elected() == "" || !r.raft.AppliedAll() || r.replayed.Err() == nil {
+			continue
+		}
+		if time.Since(since) > catchUpLag {
+			goal, since = r.raft.LeaderCommit(), time.Now()
+		}
+		if commit >= goal && !r.files.Progressing() && !r.raft.Passive() {
+			r.setCaughtUp()
+		}
+	}
+	return nil
+}
+
+// CaughtUp reports whether this node has caught up with its cluster at least once since it started.
+func (r *Replica) CaughtUp() bool { return r.caughtUp.Err() != nil }
+
+// ServesStale reports whether this node can serve readers that accept outdated results. The node needs no leader for that,
+// but it must have applied everything that it knew to be committed when it started. See
+// docs/decisions/stale-reads.md.
+func (r *Replica) ServesStale() bool {
+	v, known := r.fsm.View(), r.env.CommitIndex
+	current := r.CaughtUp() || known > 0 && v.Index >= known
+	return current && r.raft.Started() && r.life.Err() == nil && v.Genesis.Cluster != raftfsm.ClusterID{} && !r.voters.Removed()
+}
+
+// replayProgress describes how much of the log a starting node has applied.
+func replayProgress(applied, commit uint64) string {
+	if applied >= commit {
+		return "waiting for the leader's newest messages"
+	}
+	return fmt.Sprintf("catching up: %d %% of the log, applied index %d, committed %d", 100*applied/commit, applied, commit)
+}

@@ -1,0 +1,70 @@
+// Package status describes a node at one moment: whether it is ready, its role, and the numbers that operators see. It
+// has only values. The replica produces them, and they never change afterwards.
+package status
+
+import (
+	"time"
+
+	"chorale/internal/disk"
+	"chorale/node/repair"
+	"chorale/raftfsm"
+	"chorale/segments"
+	"chorale/tip"
+
+	"github.com/hashicorp/raft"
+)
+
+// Status describes a node for operators and metrics. Its fields are not read atomically, so they may be slightly
+// inconsistent. It is immutable, and so is what it points to.
+type Status struct {
+	ID     raft.ServerID
+	Role   Role
+	Leader raft.ServerID
+	// Readiness says why clients should prefer other nodes. It can have any Reason, also those with which the node
+	// still serves.
+	Readiness Readiness
+
+	View         raftfsm.View
+	Topics       uint32
+	Partitions   uint32 // topic partitions
+	Tip          tip.Stats
+	WarmUp       WarmUp
+	History      segments.Stats
+	Job          uint64 // index of the active compaction job, or 0
+	Backlog      int    // ranges that wait for compaction
+	BacklogBytes int64  // their size
+	Mismatches   int64  // files built here that differed from the cluster's
+	Scrub        repair.ScrubStatus
+	Fetch        repair.FetchStatus
+	Objects      repair.ObjectStatus
+	Disk         disk.SpaceStatus
+
+	// NewestFeatures is the highest feature level that this version knows. FeaturesHeld says why it isn't in use.
+	NewestFeatures raftfsm.FeatureLevel
+	FeaturesHeld   string
+	// ClockAhead is how far this node's clock is ahead of the cluster's time. ClockWrong describes what is wrong with
+	// the clock, or is "" if the clock is fine.
+	ClockAhead time.Duration
+	ClockWrong string
+	// Raft's applied index, last index, commit index and current term.
+	Applied, Last, Commit, Term uint64
+}
+
+// Role is what a node does in Raft. The values appear in the API.
+type Role string
+
+// The roles of a node.
+const (
+	RoleStarting  Role = "starting"
+	RoleFollower  Role = "follower"
+	RoleCandidate Role = "candidate"
+	RoleLeader    Role = "leader"
+	RoleStopped   Role = "stopped"
+)
+
+// WarmUp describes the warm-up of the tip.
+type WarmUp struct {
+	// From is the first seq that the warm-up loads. At is the seq that it has reached. Both are 0 if none is running.
+	From, At uint64
+	Done     int // how many warm-ups succeeded
+}
