@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -20,6 +21,8 @@ import (
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
 )
 
 // showing returns the credentials of a connection with a verified certificate.
@@ -171,4 +174,68 @@ func TestCallDuringElection(t *testing.T) {
 	if err := r.service.toError(replica.ErrNotLeader); !missedLeader(err) {
 		t.Errorf("the answer of a former leader isn't recognized: %v", err)
 	}
+}
+
+// TestCallsMatchTheAPI compares each call with the method of the same name. Adapters find calls by name, so the compiler
+// can't see that a handler has the wrong types. Protobuf would decode such a request without an error.
+func TestCallsMatchTheAPI(t *testing.T) {
+	declared := map[string]protoreflect.MethodDescriptor{}
+	for file := range filesOfAPI {
+		for i := range file.Services().Len() {
+			list := file.Services().Get(i).Methods()
+			for j := range list.Len() {
+				m := list.Get(j)
+				if other := declared[string(m.Name())]; other != nil {
+					t.Errorf("%s and %s would share one call: rename one of them", m.FullName(), other.FullName())
+				}
+				declared[string(m.Name())] = m
+			}
+		}
+	}
+	for name, call := range methods {
+		m := declared[name]
+		if m == nil {
+			if call.rules().has(onLeader) {
+				t.Errorf("%s can't be forwarded, because it has no method in package api", name)
+			}
+			continue
+		}
+		handler := reflect.ValueOf(call).Elem().FieldByName("handle").Type()
+		request, response := handler.In(2), handler.Out(0)
+		streams := handler.NumOut() == 1
+		if streams {
+			response = handler.In(3).In(0)
+		}
+		if response == reflect.TypeFor[*api.Frame]() { // the codec encodes it as a SubscribeResponse
+			response = reflect.TypeFor[*api.SubscribeResponse]()
+		}
+		const signature = "(%s) returns (%s), streaming: %v"
+		got := fmt.Sprintf(signature, request.Elem().Name(), response.Elem().Name(), streams)
+		want := fmt.Sprintf(signature, m.Input().Name(), m.Output().Name(), m.IsStreamingServer())
+		if got != want {
+			t.Errorf("the handler of %s has %s; want %s", name, got, want)
+		}
+		if streams && call.rules().has(onLeader) {
+			t.Errorf("%s has the trait onLeader, but only a unary call can be forwarded", name)
+		}
+	}
+	for name := range declared {
+		if methods[name] == nil && name != Publish.name {
+			t.Errorf("%s has no row in calls.go", name)
+		}
+	}
+}
+
+// filesOfAPI ranges over the .proto files of package api.
+func filesOfAPI(yield func(protoreflect.FileDescriptor) bool) {
+	protoregistry.GlobalFiles.RangeFilesByPackage("chorale.v1", yield)
+}
+
+func TestCallCannotBeReplaced(t *testing.T) {
+	defer func() {
+		if recover() == nil || Lookup("ReadFile") != Method(ReadFile) {
+			t.Error("a second call has taken the name ReadFile")
+		}
+	}()
+	streaming("ReadFile", users, 0, (*Session).fetchFile)
 }

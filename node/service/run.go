@@ -37,6 +37,15 @@ type Method interface {
 
 var methods = map[string]Method{}
 
+// register panics if the name is taken. Otherwise a copied row of the table could replace the rule of another call.
+func register(m Method) {
+	name := m.rules().name
+	if methods[name] != nil {
+		panic("two calls have the name " + name)
+	}
+	methods[name] = m
+}
+
 // Lookup returns the unary or streaming call with this name, or nil.
 func Lookup(name string) Method { return methods[name] }
 
@@ -50,7 +59,7 @@ func unary[Q, R any](
 	name string, who audience, with traits, handle func(*Session, context.Context, *Q) (*R, error),
 ) *Unary[Q, R] {
 	c := &Unary[Q, R]{rule{name, who, with}, handle}
-	methods[name] = c
+	register(c)
 	return c
 }
 
@@ -97,7 +106,7 @@ func streaming[Q, R any](
 	name string, who audience, with traits, handle func(*Session, context.Context, *Q, func(*R) error) error,
 ) *Streaming[Q, R] {
 	c := &Streaming[Q, R]{rule{name, who, with}, handle}
-	methods[name] = c
+	register(c)
 	return c
 }
 
