@@ -20,18 +20,20 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// FailurePause is how long a leader waits after canceling a job. Without a pause, it would propose the same job at once. A
-// node waits as long before it repeats a job that has failed.
+// FailurePause is how long a leader waits after canceling a job. Without a pause, it would propose the same job at
+// once. A node waits as long before it repeats a job that has failed.
 const FailurePause = 10 * time.Second
 
-// repairWait is how long a job waits for a missing input file. After that, the job fails, so that compaction can continue
-// with other ranges.
+// repairWait is how long a job waits for a missing input file. After that, the job fails, so that compaction can
+// continue with other ranges.
 const repairWait = time.Minute
 
-// repairRetry is how often a waiting job tries again. The job polls, because nothing tells it when the object store is back.
+// repairRetry is how often a waiting job tries again. The job polls, because nothing tells it when the object store is
+// back.
 const repairRetry = 2 * time.Second
 
-// A job writes one store at a time for every processorsPerStore processors. The others are left to publishers and readers.
+// A job writes one store at a time for every processorsPerStore processors. The others are left to publishers and
+// readers.
 const processorsPerStore = 4
 
 // Builder runs compaction jobs on this node. Set all fields, and call Run.
@@ -95,9 +97,9 @@ func (b *Builder) deleteLeftovers(job raftfsm.ActiveJob) error {
 	return nil
 }
 
-// build writes a job's stores (its output files), and stops early if the job is canceled. If faster nodes complete the job
-// first, this node keeps building, because that is cheaper than copying their stores. Until it is done, it serves readers
-// from the input files.
+// build writes a job's stores (its output files), and stops early if the job is canceled. If faster nodes complete the
+// job first, this node keeps building, because that is cheaper than copying their stores. Until it is done, it serves
+// readers from the input files.
 func (b *Builder) build(ctx context.Context, job raftfsm.ActiveJob, over <-chan struct{}) error {
 	first, last := compactor.Outputs(b.History.Manifest(), job.Inputs)
 	b.Log.Debug("compaction job started", "job", job.Index, "first", first, "last", last)

@@ -51,8 +51,8 @@ func (l *Limits) Current() compactor.Settings {
 		s = s.Within(max(local/rangesPerLocalHistory, least), 0, 1)
 	}
 	if space := l.Space.Status(); space.Total > 0 {
-		// The space that the active job has taken will be free again. If it didn't count, the job's own inputs could look too
-		// large for a merge, and would be uploaded.
+		// The space that the active job has taken will be free again. If it didn't count, the job's own inputs could
+		// look too large for a merge, and would be uploaded.
 		job, _ := l.State.Job()
 		s = s.Within(max(space.Free-space.Reserve+inputBytes(m, job.Job), 1), 0, rangesPerFreeSpace)
 	}
@@ -72,7 +72,8 @@ func (l *Limits) smallestMerge() int64 {
 	return int64(min(l.Settings.FanOut, segments)) * l.State.Settings().SegmentBytes
 }
 
-// ForNextJob is like Current, but also considers a failed job. That limit is temporary, so it doesn't decide on uploads.
+// ForNextJob is like Current, but also considers a failed job. That limit is temporary, so it doesn't decide on
+// uploads.
 func (l *Limits) ForNextJob() compactor.Settings {
 	s := l.Current()
 	if failed := l.failedJob.Load(); failed != nil && time.Since(failed.at) < failedJobMemory {
@@ -81,8 +82,9 @@ func (l *Limits) ForNextJob() compactor.Settings {
 	return s
 }
 
-// failedJob describes the last job that the leader had to cancel. The other nodes may have too little space for a job of that
-// size. So for failedJobMemory, the leader proposes only smaller ones. Otherwise that job would keep all others from running.
+// failedJob describes the last job that the leader had to cancel. The other nodes may have too little space for a job
+// of that size. So for failedJobMemory, the leader proposes only smaller ones. Otherwise that job would keep all others
+// from running.
 type failedJob struct {
 	bytes int64
 	at    time.Time

@@ -16,13 +16,13 @@ import (
 )
 
 const (
-	// entryBytes limits the size of an entry that combines several batches. In a larger entry, more batches share one fsync.
-	// But an entry must arrive within Raft's RPC timeout, and it delays all later entries.
+	// entryBytes limits the size of an entry that combines several batches. In a larger entry, more batches share one
+	// fsync. But an entry must arrive within Raft's RPC timeout, and it delays all later entries.
 	entryBytes = 512 << 10
 	// inFlight limits the number of pending entries: one is being stored while the previous one commits.
 	inFlight = 2
-	// hashicorp/raft 1.8.0 can lose track of a leadership transfer, and then refuses entries forever. A transfer counts as
-	// stuck if Raft has been refusing entries for transferWait. That time starts over if two refusals are more than
+	// hashicorp/raft 1.8.0 can lose track of a leadership transfer, and then refuses entries forever. A transfer counts
+	// as stuck if Raft has been refusing entries for transferWait. That time starts over if two refusals are more than
 	// transferGap apart.
 	transferWait = 10 * time.Second
 	transferGap  = 2 * time.Second
@@ -30,7 +30,8 @@ const (
 
 var errShuttingDown = fmt.Errorf("%w: this node is shutting down", failure.ErrUnavailable)
 
-// ErrTransferStuck means that the node has stopped because Raft kept refusing entries. Restarting the node fixes the problem.
+// ErrTransferStuck means that the node has stopped because Raft kept refusing entries. Restarting the node fixes the
+// problem.
 var ErrTransferStuck = errors.New("a leadership transfer is stuck: restart the node")
 
 // proposal is a batch of messages or a command. If p.batch and p.command are both nil, it is a barrier.
@@ -57,12 +58,12 @@ type committer struct {
 	wake    wait.Signal // signals that c.take may be able to continue
 
 	flying chan flight
-	// The context "stopped" ends when Raft has shut down. Raft never answers entries that it hasn't applied by then.
+	// c.stopped ends when Raft has shut down. Raft never answers entries that it hasn't applied by then.
 	stopped     context.Context
 	raftStopped context.CancelFunc
 
-	// firstRefused and lastRefused are when Raft first and last refused an entry during the current leadership transfer.
-	// Only committer.collect uses them.
+	// firstRefused and lastRefused are when Raft first and last refused an entry during the current leadership
+	// transfer. Only committer.collect uses them.
 	firstRefused, lastRefused time.Time
 }
 
@@ -106,10 +107,12 @@ func (c *committer) close() {
 	c.wake.Notify()
 }
 
-// take waits for proposals and returns those for the next entry. If the committer is closed, it returns the whole queue.
+// take waits for proposals and returns those for the next entry. If the committer is closed, it returns the whole
+// queue.
 //
 // While an entry is pending, the next one waits until it is full, so that more batches share its sync. This is Nagle's
-// algorithm (RFC 896), which needs no timer. If the pending entry has at most one message, the load is low and nothing waits.
+// algorithm (RFC 896), which needs no timer. If the pending entry has at most one message, the load is low and nothing
+// waits.
 func (c *committer) take() (ps []proposal, closed bool) {
 	for {
 		c.mu.Lock()
@@ -118,9 +121,12 @@ func (c *committer) take() (ps []proposal, closed bool) {
 			n = entryLen(c.queue)
 		}
 		if full := n < len(c.queue); full || n > 0 && (c.pending == 0 || !c.crowded) || c.closed {
-			ps, closed = c.queue[:n:n], c.closed
-			c.pending, c.crowded = c.pending+1, messageCount(ps) > 1
-			if c.queue = c.queue[n:]; len(c.queue) == 0 {
+			ps = c.queue[:n:n]
+			closed = c.closed
+			c.pending++
+			c.crowded = messageCount(ps) > 1
+			c.queue = c.queue[n:]
+			if len(c.queue) == 0 {
 				c.queue = nil // the array would keep old batches in memory
 			}
 			c.mu.Unlock()
@@ -140,8 +146,8 @@ func messageCount(ps []proposal) (n int) {
 	return n
 }
 
-// entryLen returns how many proposals go into the next entry. A command gets an entry of its own. Batches share an entry of
-// up to entryBytes. Barriers queued between these batches use the same entry.
+// entryLen returns how many proposals go into the next entry. A command gets an entry of its own. Batches share an
+// entry of up to entryBytes. Barriers queued between these batches use the same entry.
 func entryLen(queue []proposal) int {
 	bytes := 0
 	for i, p := range queue {
@@ -166,8 +172,8 @@ func (c *committer) propose() {
 	}
 }
 
-// apply passes an entry to Raft. This is the only way into the log. An entry that the state machine can't decode would stop
-// all nodes for good, so apply refuses it.
+// apply passes an entry to Raft. This is the only way into the log. An entry that the state machine can't decode would
+// stop all nodes for good, so apply refuses it.
 func (c *committer) apply(ps []proposal) flight {
 	entry := c.encode(ps)
 	if entry == nil {
@@ -197,8 +203,8 @@ func (c *committer) encode(ps []proposal) []byte {
 	return raftfsm.EncodePublish(c.now(), batches)
 }
 
-// collect acknowledges publishes. It delivers the result of each entry, in order, after a majority has stored the entry and
-// this node has applied it. It exits after committer.propose has exited.
+// collect acknowledges publishes. It delivers the result of each entry, in order, after a majority has stored the entry
+// and this node has applied it. It exits after committer.propose has exited.
 func (c *committer) collect() {
 	for f := range c.flying {
 		result, err := c.await(f)
@@ -225,7 +231,8 @@ func (c *committer) collect() {
 func (c *committer) finish() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.pending--; len(c.queue) > 0 {
+	c.pending--
+	if len(c.queue) > 0 {
 		c.wake.Notify()
 	}
 }
@@ -258,8 +265,8 @@ func (c *committer) await(f flight) (result raftfsm.Result, err error) {
 	return result, nil
 }
 
-// classify wraps a Raft error in ErrUnavailable if the entry can never be committed. Otherwise it uses ErrUnknown. Even an
-// entry that the leader failed to store gets failure.ErrUnknown, because the followers may have it.
+// classify wraps a Raft error in ErrUnavailable if the entry can never be committed. Otherwise it uses ErrUnknown. Even
+// an entry that the leader failed to store gets failure.ErrUnknown, because the followers may have it.
 func classify(err error) error {
 	for _, refused := range []error{raft.ErrNotLeader, raft.ErrLeadershipTransferInProgress, raft.ErrEnqueueTimeout} {
 		if errors.Is(err, refused) {
@@ -279,7 +286,8 @@ func (c *committer) checkTransfer(err error) {
 	if now.Sub(c.lastRefused) > transferGap {
 		c.firstRefused = now
 	}
-	if c.lastRefused = now; now.Sub(c.firstRefused) > transferWait {
+	c.lastRefused = now
+	if now.Sub(c.firstRefused) > transferWait {
 		c.fail(ErrTransferStuck)
 	}
 }

@@ -180,7 +180,8 @@ func (n *Node) Run(ctx context.Context, term Term) {
 }
 
 // Drain refuses new and waiting proposals, and waits a short time for the results of the entries in flight. If the node
-// has failed, it also falls silent, so that the others elect a leader at once. Otherwise it can still transfer leadership.
+// has failed, it also falls silent, so that the others elect a leader at once. Otherwise it can still transfer
+// leadership.
 func (n *Node) Drain(failed bool) {
 	n.committer.close()
 	if failed {

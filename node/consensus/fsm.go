@@ -26,8 +26,8 @@ type stateMachine struct {
 	applying  atomic.Bool
 	committed func(index uint64) // called for each entry; can be nil
 	gate      snapshotGate
-	// early is the index of the last entry that applyEarly has applied. It is 0 once Raft has reached that entry. The lock m.mu
-	// guards it.
+	// early is the index of the last entry that applyEarly has applied. It is 0 once Raft has reached that entry. The
+	// lock m.mu guards it.
 	early uint64
 	// These count the bytes and entries applied since the last snapshot.
 	bytes, entries atomic.Int64
@@ -54,19 +54,19 @@ func (m *stateMachine) Apply(l *raft.Log) any {
 	return m.state.Apply(l)
 }
 
-// applyEarly applies a committed entry before Raft does. The argument "previous" is the index of the command that precedes
-// the entry. applyEarly returns false if the state doesn't include that command, which happens if a leader has sent an older
-// snapshot.
-func (m *stateMachine) applyEarly(l *raft.Log, previous uint64) bool {
+// applyEarly applies a committed entry before Raft does. previousIndex is the index of the command that precedes
+// the entry. applyEarly returns false if the state doesn't include that command, which happens if a leader has sent an
+// older snapshot.
+func (m *stateMachine) applyEarly(l *raft.Log, previousIndex uint64) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	applied := m.state.View().Index
-	if applied == previous {
+	if applied == previousIndex {
 		defer m.watchdog.Begin("applying an entry")()
 		m.early = l.Index
 		m.state.Apply(l)
 	}
-	return applied >= previous
+	return applied >= previousIndex
 }
 
 // Snapshot implements raft.FSM.

@@ -8,12 +8,13 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// inbox is the receiving side of Raft's transport. It keeps heartbeats from changing the term outside of Raft's main loop.
+// inbox is the receiving side of Raft's transport. It keeps heartbeats from changing the term outside of Raft's main
+// loop.
 //
-// hashicorp/raft 1.8.0 handles heartbeats in the transport's goroutines, so that they don't wait for the disk. If such a
-// heartbeat changes the term while the main loop does, the lower term can win. The node would then accept entries from a former
-// leader, and overwrite entries that it has acknowledged. So only heartbeats of the current term take that shortcut. A new
-// term waits until the shortcut returns.
+// hashicorp/raft 1.8.0 handles heartbeats in the transport's goroutines, so that they don't wait for the disk. If such
+// a heartbeat changes the term while the main loop does, the lower term can win. The node would then accept entries
+// from a former leader, and overwrite entries that it has acknowledged. So only heartbeats of the current term take
+// that shortcut. A new term waits until the shortcut returns.
 type inbox struct {
 	*raftTransport
 	terms   *termGuard
@@ -26,20 +27,27 @@ type inbox struct {
 	leaderCommit *atomic.Uint64
 }
 
-// newInbox returns an inbox. Raft must use its field "terms" as the stable store.
+// newInbox returns an inbox. Raft must use inbox.terms as the stable store.
 func newInbox(t *raftTransport, stable raft.StableStore, running func() *raft.Raft) inbox {
 	terms := &termGuard{StableStore: stable, lock: disk.NewIOLock(), newest: &t.term}
-	return inbox{raftTransport: t, terms: terms, running: running, calls: make(chan raft.RPC), leaderCommit: new(atomic.Uint64)}
+	return inbox{
+		raftTransport: t,
+		terms:         terms,
+		running:       running,
+		calls:         make(chan raft.RPC),
+		leaderCommit:  new(atomic.Uint64),
+	}
 }
 
 // Consumer implements raft.Transport.
 func (in inbox) Consumer() <-chan raft.RPC { return in.calls }
 
-// SetHeartbeatHandler implements raft.Transport. Raft calls it once, when it is ready for calls. From then on, the inbox passes
-// calls to Raft until the transport is closed.
+// SetHeartbeatHandler implements raft.Transport. Raft calls it once, when it is ready for calls. From then on, the
+// inbox passes calls to Raft until the transport is closed.
 func (in inbox) SetHeartbeatHandler(shortcut func(raft.RPC)) {
 	in.Transport.SetHeartbeatHandler(func(call raft.RPC) {
-		r, term := in.running(), call.Command.(*raft.AppendEntriesRequest).Term
+		r := in.running()
+		term := call.Command.(*raft.AppendEntriesRequest).Term
 		follows := r != nil && r.State() == raft.Follower && r.CurrentTerm() == term
 		if !follows || !in.terms.during(term, func() { shortcut(call) }) {
 			in.pass(call)
@@ -57,8 +65,9 @@ func (in inbox) SetHeartbeatHandler(shortcut func(raft.RPC)) {
 	}()
 }
 
-// pass gives a call to the main loop. It limits the commit index to the entries that the call verifies, as the Raft paper demands.
-// hashicorp/raft 1.8.0 would also commit later entries in this node's log, which can come from a former leader.
+// pass gives a call to the main loop. It limits the commit index to the entries that the call verifies, as the Raft
+// paper demands. hashicorp/raft 1.8.0 would also commit later entries in this node's log, which can come from a former
+// leader.
 func (in inbox) pass(call raft.RPC) {
 	if in.refuses(call) {
 		call.Respond(nil, errNewcomer)
@@ -71,11 +80,13 @@ func (in inbox) pass(call raft.RPC) {
 			return
 		}
 	}
-	if q, ok := call.Command.(*raft.AppendEntriesRequest); ok && q.LeaderCommitIndex > 0 { // heartbeats have no commit index
+	if q, ok := call.Command.(*raft.AppendEntriesRequest); ok && q.LeaderCommitIndex > 0 {
+		// Heartbeats have no commit index.
 		in.leaderCommit.Store(max(in.leaderCommit.Load(), q.LeaderCommitIndex)) // only one goroutine gets here
 		if verified := q.PrevLogEntry + uint64(len(q.Entries)); q.LeaderCommitIndex > verified {
 			limited := *q
-			limited.LeaderCommitIndex, call.Command = verified, &limited
+			limited.LeaderCommitIndex = verified
+			call.Command = &limited
 		}
 	}
 	select {
@@ -86,8 +97,8 @@ func (in inbox) pass(call raft.RPC) {
 
 // termGuard is a stable store that can delay a new term. Raft stores a term before it uses it.
 //
-// Checking the term before the shortcut isn't enough. If the node becomes a candidate right after the check, the shortcut
-// stores the heartbeat's term again, and could overwrite a higher one.
+// Checking the term before the shortcut isn't enough. If the node becomes a candidate right after the check, the
+// shortcut stores the heartbeat's term again, and could overwrite a higher one.
 type termGuard struct {
 	raft.StableStore
 	lock   disk.IOLock

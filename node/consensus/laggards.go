@@ -162,13 +162,15 @@ func (l *holdingLog) release() error {
 
 // truncate implements DeleteRange. The caller holds l.truncating.
 func (l *holdingLog) truncate(first, last uint64) error {
-	end, limit := last+1, l.limit() // the first entry that stays
+	end := last + 1 // the first entry that stays
+	limit := l.limit()
 	for _, index := range l.needed() {
 		if index < end && l.bytesFrom(index) <= limit {
 			end = index
 		}
 	}
-	if l.delayed = 0; end <= last {
+	l.delayed = 0
+	if end <= last {
 		l.delayed = last
 	}
 	if end <= first {

@@ -43,21 +43,25 @@ func (l *leadership) set(leader raft.ServerID, serving bool) {
 	if l.leader == leader && l.serving == serving {
 		return
 	}
-	l.leader, l.serving = leader, serving
+	l.leader = leader
+	l.serving = serving
 	close(l.changed)
 	l.changed = make(chan struct{})
 }
 
 // await is like leadership.now, but waits for a leader if none is known.
 func (l *leadership) await(ctx context.Context, limit time.Duration) (leader raft.ServerID, local bool) {
-	if leader, local = l.now(); leader != "" {
+	leader, local = l.now()
+	if leader != "" {
 		return leader, local
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	for {
 		l.mu.Lock()
-		leader, local, changed := l.leader, l.serving, l.changed
+		leader := l.leader
+		local := l.serving
+		changed := l.changed
 		l.mu.Unlock()
 		if leader != "" {
 			return leader, local

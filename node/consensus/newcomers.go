@@ -21,9 +21,10 @@ var errNewcomer = errors.New("this node is new, and doesn't have the entry that 
 // SetJoinIndex sets the index of the entry that added this node with an empty data directory. Call it before Start, at
 // every start of such a node.
 //
-// Old configurations may list an earlier node with the same ID as a voter. This node sees them while it copies the log, and a node
-// that has been cut off may still use such a configuration. The two nodes could form a second majority. So until its log reaches the
-// index, this node doesn't start elections or vote. It takes log entries only from a leader that has committed the index.
+// Old configurations may list an earlier node with the same ID as a voter. This node sees them while it copies the log,
+// and a node that has been cut off may still use such a configuration. The two nodes could form a second majority. So
+// until its log reaches the index, this node doesn't start elections or vote. It takes log entries only from a leader
+// that has committed the index.
 func (n *Node) SetJoinIndex(index uint64) { n.joinIndex = index }
 
 // Passive reports whether another process may still turn out to run as this node; see Options.Unique.
@@ -56,8 +57,8 @@ func (in inbox) refuses(call raft.RPC) bool {
 	return in.joinIndex > 0 && (r == nil || r.LastIndex() < in.joinIndex)
 }
 
-// decides reports whether the answer to a call can elect a leader or commit an entry. A passive node delays such calls. It
-// takes the others, because entries and snapshots that are already committed don't depend on its answer.
+// decides reports whether the answer to a call can elect a leader or commit an entry. A passive node delays such calls.
+// It takes the others, because entries and snapshots that are already committed don't depend on its answer.
 func decides(call raft.RPC) bool {
 	switch q := call.Command.(type) {
 	case *raft.AppendEntriesRequest:

@@ -7,12 +7,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// awaitFollower delays the error of a call that carried entries or a snapshot, until the follower answers a heartbeat. It also
-// returns when Raft no longer replicates to that follower.
+// awaitFollower delays the error of a call that carried entries or a snapshot, until the follower answers a heartbeat.
+// It also returns when Raft no longer replicates to that follower.
 //
-// hashicorp/raft doubles its pause after each such error, up to 10 s, and nothing can end a pause early. A follower would wait
-// that long for entries after a restart. With the delay, Raft sees one error per outage. Its heartbeats continue meanwhile, and
-// their pauses are short.
+// hashicorp/raft doubles its pause after each such error, up to 10 s, and nothing can end a pause early. A follower
+// would wait that long for entries after a restart. With the delay, Raft sees one error per outage. Its heartbeats
+// continue meanwhile, and their pauses are short.
 func (t *raftTransport) awaitFollower(id raft.ServerID, term uint64) {
 	for t.replicates(id, term) {
 		next := t.pulses.next(id)

@@ -14,9 +14,9 @@ import (
 // replayAfter is how long a node that has just started waits for a leader before it replays its log alone.
 const replayAfter = time.Second
 
-// replayAlone waits for replayAfter. If no leader has sent the commit index by then, it applies the entries that this node
-// knew to be committed when it started. Raft itself wouldn't apply them: after a restart,
-// it restores the newest snapshot and then waits for a leader.
+// replayAlone waits for replayAfter. If no leader has sent the commit index by then, it applies the entries that this
+// node knew to be committed when it started. Raft itself wouldn't apply them: after a restart, it restores the newest
+// snapshot and then waits for a leader.
 func (n *Node) replayAlone(ctx context.Context) {
 	if !wait.Sleep(ctx, replayAfter) {
 		return
@@ -28,7 +28,8 @@ func (n *Node) replayAlone(ctx context.Context) {
 	first, _ := n.options.Logs.FirstIndex() // GetLog reports any failure
 	for index := max(previous+1, first); index <= known && raftNode.CommitIndex() < known && ctx.Err() == nil; index++ {
 		var entry raft.Log
-		if err := n.options.Logs.GetLog(index, &entry); err != nil { // a snapshot has replaced the entry, or the log has failed
+		if err := n.options.Logs.GetLog(index, &entry); err != nil {
+			// A snapshot has replaced the entry, or the log has failed.
 			n.log.Debug("stopped replaying the log without a leader", "index", index, "error", err)
 			break
 		}

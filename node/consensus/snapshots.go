@@ -14,46 +14,56 @@ import (
 
 const (
 	snapshotCheck = time.Second
-	// An idle node takes a snapshot early, so that it has less to replay at its next start. After quietChecks checks without
-	// new entries, the threshold drops to SnapshotBytes/quietShare.
+	// An idle node takes a snapshot early, so that it has less to replay at its next start. After quietChecks checks
+	// without new entries, the threshold drops to SnapshotBytes/quietShare.
 	quietChecks, quietShare = 10, 8
 	// The log may take 1/diskShare of the disk, because data files and two snapshots need space too.
 	diskShare = 8
 	// EntryPadding is the maximum padding per log entry. The log pads each write to whole disk blocks.
 	EntryPadding  = 4096
 	snapshotRetry = 10 * time.Second
-	// A follower can apply the newest entries, take a snapshot and truncate its log before its acknowledgements reach the
-	// leader. Without those acknowledgements, the leader resends entries that the follower already has. If the leader's log no
-	// longer had them, the leader would send a snapshot. The follower would refuse that snapshot, because its own is newer. To
-	// prevent this, a log with enough disk space keeps at least minTrailing entries after a snapshot:
+	// A follower can apply the newest entries, take a snapshot and truncate its log before its acknowledgements reach
+	// the leader. Without those acknowledgements, the leader resends entries that the follower already has. If the
+	// leader's log no longer had them, the leader would send a snapshot. The follower would refuse that snapshot,
+	// because its own is newer. To prevent this, a log with enough disk space keeps at least minTrailing entries after
+	// a snapshot:
 	//
 	//	minTrailing > maxAppendEntries * (calls in flight + 1)
 	minTrailing, maxTrailing = 4 * maxAppendEntries, 16384
 )
 
-// takeSnapshots takes a snapshot whenever the log has grown by SnapshotBytes. Raft's own trigger isn't enough: it counts entries,
-// and their size ranges from about 100 bytes to many megabytes.
+// takeSnapshots takes a snapshot whenever the log has grown by SnapshotBytes. Raft's own trigger isn't enough: it
+// counts entries, and their size ranges from about 100 bytes to many megabytes.
 func (n *Node) takeSnapshots(ctx context.Context) {
 	raftNode := n.running()
-	last, quiet, covered := int64(0), 0, raftNode.AppliedIndex()
+	last := int64(0)
+	quiet := 0
+	covered := raftNode.AppliedIndex()
 	for wait.Sleep(ctx, snapshotCheck) {
 		if err := n.logs.release(); err != nil {
 			n.log.Warn("truncating the log failed; the next snapshot tries again", "error", err)
 		}
-		bytes, entries := n.fsm.bytes.Load(), n.fsm.entries.Load()
-		if quiet++; entries != last {
-			last, quiet = entries, 0
+		bytes := n.fsm.bytes.Load()
+		entries := n.fsm.entries.Load()
+		quiet++
+		if entries != last {
+			last = entries
+			quiet = 0
 		}
-		space, due := n.options.Space(), n.options.SnapshotBytes
+		space := n.options.Space()
+		due := n.options.SnapshotBytes
 		if space.Total > 0 {
 			data := float64(bytes+1) / float64(bytes+1+entries*EntryPadding) // the share of the log that isn't padding
 			due = min(due, int64(data*float64(space.Total/diskShare)))
 		}
-		// If publishing has stopped because the disk is full, take a snapshot and truncate the log. Otherwise the log would
-		// still hold the messages that retention deletes. Readers also keep adding barriers, which the state machine doesn't count.
+		// If publishing has stopped because the disk is full, take a snapshot and truncate the log. Otherwise the log
+		// would still hold the messages that retention deletes. Readers also keep adding barriers, which the state
+		// machine doesn't count.
 		applied := raftNode.AppliedIndex()
 		reclaim := space.Low && (entries > 0 && quiet > 0 || int64(applied-covered)*EntryPadding > space.Free/2)
-		if !n.transport.snapshotRefused.Swap(false) && !reclaim && bytes < due && (bytes < due/quietShare || quiet < quietChecks) {
+		refused := n.transport.snapshotRefused.Swap(false)
+		grown := bytes >= due || bytes >= due/quietShare && quiet >= quietChecks
+		if !refused && !reclaim && !grown {
 			continue
 		}
 		if space.Total > 0 && space.Free < n.options.StateBytes() {
@@ -82,31 +92,31 @@ func (n *Node) Snapshot(trailing uint64) error {
 	return n.running().Snapshot().Error()
 }
 
-// trailingEntries returns how many entries of average size fit into "keep" bytes. That many entries stay in the log after a
-// snapshot, so a follower that was briefly down can catch up from the log.
-func trailingEntries(bytes, entries, keep int64) uint64 {
+// trailingEntries returns how many entries of average size fit into keepBytes. That many entries stay in the log after
+// a snapshot, so a follower that was briefly down can catch up from the log.
+func trailingEntries(bytes, entries, keepBytes int64) uint64 {
 	average := max(bytes/max(entries, 1), 1)
-	return uint64(min(max(keep/average, minTrailing), maxTrailing))
+	return uint64(min(max(keepBytes/average, minTrailing), maxTrailing))
 }
 
 var (
 	errSnapshotBusy = errors.New("this node is taking or receiving another snapshot")
-	// The leader recognizes errSnapshotNeedless by its text, which must not change. The leader then continues as if the snapshot
-	// had been installed.
+	// The leader recognizes errSnapshotNeedless by its text, which must not change. The leader then continues as if the
+	// snapshot had been installed.
 	errSnapshotNeedless = errors.New("this node already has the snapshot's entries, and later ones")
 )
 
 // snapshotGate keeps a node from taking and receiving snapshots at the same time. Raft retries the refused operation.
 //
-// hashicorp/raft 1.8.0 allows both at once. If the received snapshot is the older one, restoring it rolls the state back.
-// The entries between the two snapshots are no longer in the log, so Raft panics when it tries to apply them.
+// hashicorp/raft 1.8.0 allows both at once. If the received snapshot is the older one, restoring it rolls the state
+// back. The entries between the two snapshots are no longer in the log, so Raft panics when it tries to apply them.
 type snapshotGate struct {
 	mu                sync.Mutex
 	making, receiving bool
 }
 
-// make captures the state, unless a snapshot is being received. After a capture, the gate refuses incoming snapshots until
-// Raft has truncated its log.
+// make captures the state, unless a snapshot is being received. After a capture, the gate refuses incoming snapshots
+// until Raft has truncated its log.
 func (g *snapshotGate) make(capture func() (raft.FSMSnapshot, error)) (raft.FSMSnapshot, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -121,7 +131,8 @@ func (g *snapshotGate) make(capture func() (raft.FSMSnapshot, error)) (raft.FSMS
 	return &madeSnapshot{s, g}, nil
 }
 
-// receive reports whether a snapshot may be received. If so, the gate refuses local snapshots until g.received is called.
+// receive reports whether a snapshot may be received. If so, the gate refuses local snapshots until g.received is
+// called.
 func (g *snapshotGate) receive() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -148,8 +159,8 @@ type madeSnapshot struct {
 	gate *snapshotGate
 }
 
-// Persist implements raft.FSMSnapshot. It marks the sink as holding a local snapshot. Create can't do that, because Raft
-// doesn't tell it whether the snapshot is local or received.
+// Persist implements raft.FSMSnapshot. It marks the sink as holding a local snapshot. Create can't do that, because
+// Raft doesn't tell it whether the snapshot is local or received.
 func (s *madeSnapshot) Persist(to raft.SnapshotSink) error {
 	if sink, ok := to.(*guardedSink); ok {
 		sink.made = true
@@ -170,7 +181,9 @@ type guardedStore struct {
 }
 
 // Create implements raft.SnapshotStore.
-func (s *guardedStore) Create(version raft.SnapshotVersion, index, term uint64, c raft.Configuration, at uint64, t raft.Transport) (raft.SnapshotSink, error) {
+func (s *guardedStore) Create(
+	version raft.SnapshotVersion, index, term uint64, c raft.Configuration, at uint64, t raft.Transport,
+) (raft.SnapshotSink, error) {
 	receives := s.gate.receive()
 	if receives && continuesAfter(s.logs, index, term) {
 		s.gate.received()
@@ -186,16 +199,16 @@ func (s *guardedStore) Create(version raft.SnapshotVersion, index, term uint64, 
 	return &guardedSink{SnapshotSink: inner, gate: s.gate, receives: receives}, nil
 }
 
-// continuesAfter reports whether the log has the last entry of a snapshot, and a later entry. Installing that snapshot would undo the
-// later entries. Raft would apply them again only after the next commit, and it would forget their configuration permanently. A read
-// error stops the node, so it needs no handling here.
+// continuesAfter reports whether the log has the last entry of a snapshot, and a later entry. Installing that snapshot
+// would undo the later entries. Raft would apply them again only after the next commit, and it would forget their
+// configuration permanently. A read error stops the node, so it needs no handling here.
 func continuesAfter(logs raft.LogStore, index, term uint64) bool {
 	var l raft.Log
 	return logs.GetLog(index, &l) == nil && l.Term == term && logs.GetLog(index+1, &l) == nil
 }
 
-// Open implements raft.SnapshotStore. Normally Restore releases the gate. If Open fails, Raft never calls Restore, so Open
-// releases the gate instead.
+// Open implements raft.SnapshotStore. Normally Restore releases the gate. If Open fails, Raft never calls Restore, so
+// Open releases the gate instead.
 func (s *guardedStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	meta, data, err := s.SnapshotStore.Open(id)
 	if err != nil {
@@ -204,7 +217,7 @@ func (s *guardedStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error
 	return meta, data, err
 }
 
-// guardedSink stores one snapshot. If the fields "receives" and "made" are both false, the snapshot arrived from another
+// guardedSink stores one snapshot. If s.receives and s.made are both false, the snapshot arrived from another
 // node while this node was taking its own. Close refuses such a snapshot.
 type guardedSink struct {
 	raft.SnapshotSink

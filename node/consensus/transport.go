@@ -20,11 +20,11 @@ import (
 )
 
 const (
-	// stepDownAfter is how long a leader with pending entries can go without a commit before it steps down. It equals the
-	// timeout of calls to followers, so waiting longer wouldn't help.
+	// stepDownAfter is how long a leader with pending entries can go without a commit before it steps down. It equals
+	// the timeout of calls to followers, so waiting longer wouldn't help.
 	stepDownAfter = 30 * time.Second
-	// muteElections is the number of election timeouts for which a leader stays muted when it steps down. This gives the other nodes
-	// time to elect a leader, even after a split vote.
+	// muteElections is the number of election timeouts for which a leader stays muted when it steps down. This gives
+	// the other nodes time to elect a leader, even after a split vote.
 	muteElections = 10
 )
 
@@ -52,13 +52,13 @@ type raftTransport struct {
 	term atomic.Uint64
 	// progress increases whenever a lagging follower accepts entries or part of a snapshot.
 	progress atomic.Uint64
-	// snapshotRefused means that a follower has a newer snapshot than this node. That follower is stuck until this node takes a
-	// new snapshot.
+	// snapshotRefused means that a follower has a newer snapshot than this node. That follower is stuck until this node
+	// takes a new snapshot.
 	snapshotRefused atomic.Bool
 	// committed is the newest entry that this node has committed as leader.
 	committed atomic.Pointer[position]
-	// newest is the latest write that this node made to its log while it was the leader. The write may still be in progress.
-	// Writes of Raft's internal entries are not recorded here.
+	// newest is the latest write that this node made to its log while it was the leader. The write may still be in
+	// progress. Writes of Raft's internal entries are not recorded here.
 	newest atomic.Pointer[logWrite]
 
 	// places says how far the followers have come; see holdingLog.
@@ -89,8 +89,8 @@ func (t *raftTransport) muted() error {
 	return nil
 }
 
-// outdated returns an error if this node has left the given term. Raft can still send a request for that term after a pause, with
-// entries or a snapshot that came from a later leader.
+// outdated returns an error if this node has left the given term. Raft can still send a request for that term after a
+// pause, with entries or a snapshot that came from a later leader.
 func (t *raftTransport) outdated(term uint64) error {
 	if term < t.term.Load() {
 		return errOldTerm
@@ -98,10 +98,12 @@ func (t *raftTransport) outdated(term uint64) error {
 	return nil
 }
 
-// AppendEntries implements raft.Transport. If the logs match but the follower can't store the entries, it returns an error.
-// Raft would treat each such refusal as a mismatch, and go back one entry. In the end, it would reach entries that the
-// follower has already deleted.
-func (t *raftTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) error {
+// AppendEntries implements raft.Transport. If the logs match but the follower can't store the entries, it returns an
+// error. Raft would treat each such refusal as a mismatch, and go back one entry. In the end, it would reach entries
+// that the follower has already deleted.
+func (t *raftTransport) AppendEntries(
+	id raft.ServerID, to raft.ServerAddress, q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse,
+) error {
 	err := cmp.Or(t.muted(), t.outdated(q.Term))
 	if err == nil {
 		err = t.Transport.AppendEntries(id, to, q, a)
@@ -127,7 +129,9 @@ func (t *raftTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, q
 }
 
 // RequestVote implements raft.Transport.
-func (t *raftTransport) RequestVote(id raft.ServerID, to raft.ServerAddress, q *raft.RequestVoteRequest, a *raft.RequestVoteResponse) error {
+func (t *raftTransport) RequestVote(
+	id raft.ServerID, to raft.ServerAddress, q *raft.RequestVoteRequest, a *raft.RequestVoteResponse,
+) error {
 	if err := t.muted(); err != nil {
 		return err
 	}
@@ -135,7 +139,9 @@ func (t *raftTransport) RequestVote(id raft.ServerID, to raft.ServerAddress, q *
 }
 
 // RequestPreVote implements raft.WithPreVote.
-func (t *raftTransport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, q *raft.RequestPreVoteRequest, a *raft.RequestPreVoteResponse) error {
+func (t *raftTransport) RequestPreVote(
+	id raft.ServerID, to raft.ServerAddress, q *raft.RequestPreVoteRequest, a *raft.RequestPreVoteResponse,
+) error {
 	if err := t.muted(); err != nil {
 		return err
 	}
@@ -143,7 +149,10 @@ func (t *raftTransport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, 
 }
 
 // InstallSnapshot implements raft.Transport.
-func (t *raftTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, q *raft.InstallSnapshotRequest, a *raft.InstallSnapshotResponse, data io.Reader) error {
+func (t *raftTransport) InstallSnapshot(
+	id raft.ServerID, to raft.ServerAddress, q *raft.InstallSnapshotRequest, a *raft.InstallSnapshotResponse,
+	data io.Reader,
+) error {
 	if err := t.outdated(q.Term); err != nil {
 		return err
 	}
@@ -158,7 +167,8 @@ func (t *raftTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress,
 	case strings.Contains(err.Error(), raftlog.ErrOldSnapshot.Error()):
 		t.snapshotRefused.Store(true)
 	case strings.Contains(err.Error(), errSnapshotNeedless.Error()):
-		a.Success, err = true, nil
+		a.Success = true
+		err = nil
 	}
 	if err == nil && a.Success {
 		t.places.set(id, q.LastLogIndex, q.Term, false)
@@ -183,8 +193,8 @@ func (r watchedReader) Read(b []byte) (int, error) {
 	return r.Reader.Read(b)
 }
 
-// position holds the index of a committed entry, and the term that this node was in just after the commit. The entry's own
-// term can be lower.
+// position holds the index of a committed entry, and the term that this node was in just after the commit. The entry's
+// own term can be lower.
 type position struct{ index, term uint64 }
 
 // logWrite is a write of new entries to the leader's log.
@@ -193,8 +203,8 @@ type logWrite struct {
 	stored  chan struct{} // closed if and when the write succeeds
 }
 
-// announcingLog passes a leader's new commands to the transport before it stores them. The leader and its followers then
-// sync at the same time (Ongaro, "Consensus: Bridging Theory and Practice", section 10.2.1).
+// announcingLog passes a leader's new commands to the transport before it stores them. The leader and its followers
+// then sync at the same time (Ongaro, "Consensus: Bridging Theory and Practice", section 10.2.1).
 type announcingLog struct {
 	raft.LogStore
 	transport *raftTransport
@@ -208,8 +218,8 @@ func (l announcingLog) IsMonotonic() bool {
 
 // StoreLogs implements raft.LogStore.
 func (l announcingLog) StoreLogs(entries []*raft.Log) error {
-	// Entries that come from a leader already have their checksum in Extensions. So if Extensions is set, this node is a
-	// follower.
+	// Entries that come from a leader already have their checksum in Extensions. So if Extensions is set, this node is
+	// a follower.
 	if first := entries[0]; first.Type != raft.LogCommand || len(first.Extensions) > 0 {
 		return l.LogStore.StoreLogs(entries)
 	}
@@ -221,8 +231,8 @@ func (l announcingLog) StoreLogs(entries []*raft.Log) error {
 	l.transport.wakePipelines()
 	runtime.Gosched() // let the pipelines send before this thread blocks in the sync
 	if err := l.LogStore.StoreLogs(entries); err != nil {
-		// Raft steps down now. Close the pipelines, because they may be waiting for this write. Otherwise Raft could get stuck and
-		// keep sending heartbeats.
+		// Raft steps down now. Close the pipelines, because they may be waiting for this write. Otherwise Raft could
+		// get stuck and keep sending heartbeats.
 		l.transport.mu.Lock()
 		defer l.transport.mu.Unlock()
 		l.transport.closePipelines()
@@ -237,8 +247,9 @@ const maxUnread = 64
 
 // pipeline wraps a raft.AppendPipeline, and sends entries and the commit index sooner than Raft would. See sendAhead.
 //
-// The wrapper also buffers answers. When a follower refuses entries, Raft stops reading answers, although another send may
-// already be under way. Without the buffer, that send would block forever, and the follower would get no more entries.
+// The wrapper also buffers answers. When a follower refuses entries, Raft stops reading answers, although another send
+// may already be under way. Without the buffer, that send would block forever, and the follower would get no more
+// entries.
 type pipeline struct {
 	raft.AppendPipeline
 	follower  raft.ServerID
@@ -290,9 +301,10 @@ func (p *pipeline) receive() {
 		select {
 		case a := <-p.AppendPipeline.Consumer():
 			p.transport.places.answered(p.follower, a.Request(), a.Response().Success)
-			// Delay the answer until the leader's own write is done. hashicorp/raft assumes that the leader stores each entry before
-			// a follower acknowledges it.
-			w, sent := p.transport.newest.Load(), a.Request().Entries
+			// Delay the answer until the leader's own write is done. hashicorp/raft assumes that the leader stores each
+			// entry before a follower acknowledges it.
+			w := p.transport.newest.Load()
+			sent := a.Request().Entries
 			if w != nil && len(sent) > 0 && sent[0] == w.entries[0] && !wait.For(p.closed, w.stored) {
 				return
 			}
@@ -322,7 +334,9 @@ func (t *raftTransport) wakePipelines() {
 }
 
 // AppendEntries implements raft.AppendPipeline.
-func (p *pipeline) AppendEntries(q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
+func (p *pipeline) AppendEntries(
+	q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse,
+) (raft.AppendFuture, error) {
 	p.sending.Lock()
 	defer p.sending.Unlock()
 	if sent := p.last.PrevLogEntry; q.PrevLogEntry < sent && q.PrevLogEntry+uint64(len(q.Entries)) <= sent {
@@ -341,7 +355,9 @@ func (p *pipeline) send(q *raft.AppendEntriesRequest, a *raft.AppendEntriesRespo
 	}
 	p.last = *q
 	if n := len(q.Entries); n > 0 {
-		p.last.PrevLogEntry, p.last.PrevLogTerm, p.last.Entries = q.Entries[n-1].Index, q.Entries[n-1].Term, nil
+		p.last.PrevLogEntry = q.Entries[n-1].Index
+		p.last.PrevLogTerm = q.Entries[n-1].Term
+		p.last.Entries = nil
 	}
 	return future, nil
 }
@@ -363,10 +379,12 @@ func (p *pipeline) sendAhead() {
 	if c := p.transport.committed.Load(); c != nil && c.term == q.Term {
 		q.LeaderCommitIndex = max(q.LeaderCommitIndex, c.index)
 	}
-	if q.LeaderCommitIndex > p.last.LeaderCommitIndex && q.LeaderCommitIndex == q.PrevLogEntry && q.PrevLogTerm == q.Term {
+	risen := q.LeaderCommitIndex > p.last.LeaderCommitIndex
+	if risen && q.LeaderCommitIndex == q.PrevLogEntry && q.PrevLogTerm == q.Term {
 		p.send(new(q), new(raft.AppendEntriesResponse))
 	}
-	if w := p.transport.newest.Load(); w != nil && w.entries[0].Term == q.Term && w.entries[0].Index == q.PrevLogEntry+1 {
+	w := p.transport.newest.Load()
+	if w != nil && w.entries[0].Term == q.Term && w.entries[0].Index == q.PrevLogEntry+1 {
 		q.Entries = w.entries
 		p.send(&q, new(raft.AppendEntriesResponse))
 	}
@@ -401,17 +419,21 @@ func (t *raftTransport) closePipelines() {
 	}
 }
 
-// stepDown mutes this node for a while if it is the leader but can't commit its entries. Another node can then take over.
+// stepDown mutes this node for a while if it is the leader but can't commit its entries. Another node can then take
+// over.
 func (n *Node) stepDown(ctx context.Context) {
 	type progress struct{ committed, caughtUp uint64 }
 	var last progress
-	raftNode, since := n.running(), time.Now()
+	raftNode := n.running()
+	since := time.Now()
 	for wait.Sleep(ctx, stepDownAfter/30) {
 		now := progress{raftNode.CommitIndex(), n.transport.progress.Load()}
 		if raftNode.State() != raft.Leader || now != last || now.committed >= raftNode.LastIndex() {
-			last, since = now, time.Now()
+			last = now
+			since = time.Now()
 		} else if time.Since(since) >= stepDownAfter {
-			n.log.Warn("stepping down: heartbeats reach a majority, but entries don't; check this node's network, especially the MTU",
+			n.log.Warn("stepping down: heartbeats reach a majority, but entries don't; "+
+				"check this node's network, especially the MTU",
 				"committed", now.committed, "last", raftNode.LastIndex(), "for", stepDownAfter)
 			n.transport.mute(muteElections * n.options.Config.ElectionTimeout)
 			since = time.Now()

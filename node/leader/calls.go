@@ -103,7 +103,8 @@ func (c *Calls) ChangeSettings(ctx context.Context, change raftfsm.Settings) (ra
 // configure commits a command that changes the retention, rules or settings of the cluster.
 //
 // A request can be held up in a partition or a paused node until its caller has given up and made a newer change. Its
-// cancellation then arrives right after it. Confirming the leadership first leaves time for that, so the old change is dropped.
+// cancellation then arrives right after it. Confirming the leadership first leaves time for that, so the old change is
+// dropped.
 func (c *Calls) configure(ctx context.Context, command any) error {
 	if err := c.raft.ConfirmLeader(ctx); err != nil {
 		return err
@@ -115,7 +116,8 @@ func (c *Calls) configure(ctx context.Context, command any) error {
 	switch {
 	case !failure.IsRejection(err):
 		return err
-	case errors.Is(err, raftfsm.ErrBadRetention), errors.Is(err, raftfsm.ErrBadSettings), errors.Is(err, retention.ErrBad):
+	case errors.Is(err, raftfsm.ErrBadRetention), errors.Is(err, raftfsm.ErrBadSettings),
+		errors.Is(err, retention.ErrBad):
 		return fmt.Errorf("%w: %w", failure.ErrInvalid, err)
 	case errors.Is(err, access.ErrDenied):
 		return err
@@ -123,7 +125,8 @@ func (c *Calls) configure(ctx context.Context, command any) error {
 	return fmt.Errorf("%w: %w", failure.ErrUnavailable, err)
 }
 
-// Producer describes a producer. The result is zero if the producer is unknown. Producer first waits for batches in flight.
+// Producer describes a producer. The result is zero if the producer is unknown. Producer first waits for batches in
+// flight.
 func (c *Calls) Producer(ctx context.Context, id message.ProducerID) (raftfsm.Producer, error) {
 	if err := c.raft.ConfirmLeader(ctx); err != nil {
 		return raftfsm.Producer{}, err
@@ -132,8 +135,8 @@ func (c *Calls) Producer(ctx context.Context, id message.ProducerID) (raftfsm.Pr
 	return p, nil
 }
 
-// OpenProducer fences the other instances of a producer, and returns the number of its last unit. It returns raftfsm.ErrFenced
-// if a higher instance was opened. The call is safe to repeat.
+// OpenProducer fences the other instances of a producer, and returns the number of its last unit. It returns
+// raftfsm.ErrFenced if a higher instance was opened. The call is safe to repeat.
 func (c *Calls) OpenProducer(
 	ctx context.Context, id message.ProducerID, team access.ID, instance uint64,
 ) (last uint64, err error) {
@@ -168,8 +171,8 @@ func (c *Calls) ChangeAccess(ctx context.Context, change access.Change) error {
 	return c.raft.Propose(ctx, change)
 }
 
-// Audit appends a record to the audit log. It bypasses the limits on other messages, so that an operator can act when the disks
-// or the queues are full.
+// Audit appends a record to the audit log. It bypasses the limits on other messages, so that an operator can act when
+// the disks or the queues are full.
 func (c *Calls) Audit(ctx context.Context, record []byte) error {
 	if err := c.raft.CheckLeader(); err != nil {
 		return err

@@ -57,7 +57,8 @@ func (d *Duties) watchDisks(ctx context.Context) {
 				continue
 			}
 			voters++
-			report, status := reports[s.ID], reports[s.ID].Disk
+			report := reports[s.ID]
+			status := report.Disk
 			if s.ID == d.ID {
 				status = d.Space.Status()
 			}
@@ -87,7 +88,8 @@ func (d *Duties) watchDisks(ctx context.Context) {
 	}
 }
 
-// handOver offers the leadership to a node. Raft refuses all entries meanwhile, so the caller must pause between attempts.
+// handOver offers the leadership to a node. Raft refuses all entries meanwhile, so the caller must pause between
+// attempts.
 func (d *Duties) handOver(ctx context.Context, to raft.ServerID) {
 	d.Log.Warn("handing over leadership because the disk is nearly full", "to", to)
 	if _, err := d.Voters.Transfer(ctx, to); err != nil && ctx.Err() == nil {

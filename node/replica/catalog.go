@@ -103,8 +103,10 @@ func (c *Catalog) TopicList(filters ...string) (*TopicList, error) {
 		return nil, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
 	l := &TopicList{filters: f, trimPoints: c.fsm.TrimPoints(), names: c.topics.View()}
-	if l.ids, l.found = l.names.Find(f, fewTopics); l.found {
-		if l.few, l.found = c.fsm.TopicStatsOf(l.names, l.ids); l.found {
+	l.ids, l.found = l.names.Find(f, fewTopics)
+	if l.found {
+		l.few, l.found = c.fsm.TopicStatsOf(l.names, l.ids)
+		if l.found {
 			return l, nil
 		}
 	}

@@ -22,9 +22,9 @@ func (m member) Ask(ctx context.Context, id raft.ServerID, leader raftfsm.Clock)
 	return m.env.Peers.Health(ctx, id, sent)
 }
 
-// ReportHealth returns this node's health. The argument holds the sender's clock, which this node adopts only if the sender
-// is the current leader. A former leader's Clock.Uptime can be far ahead. Adopting it would make messages expire too early,
-// because retention measures their age in uptime.
+// ReportHealth returns this node's health. The argument holds the sender's clock, which this node adopts only if the
+// sender is the current leader. A former leader's Clock.Uptime can be far ahead. Adopting it would make messages expire
+// too early, because retention measures their age in uptime.
 func (r *Replica) ReportHealth(sent voters.SentClock) voters.Health {
 	h := r.Health()
 	leader, _ := r.raft.Leader()
@@ -40,7 +40,8 @@ func (r *Replica) ReportHealth(sent voters.SentClock) voters.Health {
 func (r *Replica) Health() voters.Health {
 	built, _ := r.builds.Newest()
 	h := voters.Health{
-		Incarnation: r.settings.Incarnation, Run: r.settings.Run, Undurable: r.history.Undurable(), Job: built.Job, JobSum: built.Sum(),
+		Incarnation: r.settings.Incarnation, Run: r.settings.Run,
+		Undurable: r.history.Undurable(), Job: built.Job, JobSum: built.Sum(),
 		Features: r.settings.Features, Version: r.settings.Version, Wall: r.clock.Wall(), Disk: r.space.Status(),
 		Ends: r.life.Err() != nil, LastSeq: r.tip.Head(),
 	}

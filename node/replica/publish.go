@@ -30,16 +30,17 @@ type PayloadError struct {
 }
 
 func newPayloadError(p payload, limit int) *PayloadError {
-	text := fmt.Sprintf("message %d of the batch: payload of %s: at most %s are allowed", p.index, message.Size(p.bytes), message.Size(limit))
+	text := fmt.Sprintf("message %d of the batch: payload of %s: at most %s are allowed",
+		p.index, message.Size(p.bytes), message.Size(limit))
 	return &PayloadError{limit, text}
 }
 
 func (e *PayloadError) Error() string { return e.Text }
 
-// Submit publishes an encoded batch. A follower forwards the batch to the leader. Submit blocks while the queue is full. If
-// no leader is known, it also blocks for up to consensus.LeaderWait.
+// Submit publishes an encoded batch. A follower forwards the batch to the leader. Submit blocks while the queue is
+// full. If no leader is known, it also blocks for up to consensus.LeaderWait.
 //
-// The callback "done" is called exactly once and must not block. The caller must not change the batch until the callback
+// The callback is called exactly once and must not block. The caller must not change the batch until the callback
 // runs. One goroutine's batches are answered in order, except that a refusal can overtake earlier results. Errors wrap
 // ErrInvalid, ErrUnavailable or ErrUnknown.
 func (r *Replica) Submit(ctx context.Context, by Publisher, batch []byte, done func([]raftfsm.Outcome, error)) {
@@ -72,8 +73,10 @@ func (r *Replica) SubmitLocal(ctx context.Context, by Publisher, batch []byte, d
 }
 
 // accept checks a batch and reserves room for it in the queue. It returns a callback that frees the room and then calls
-// "done". If it refuses the batch, it passes the error to "done" and returns a nil callback.
-func (r *Replica) accept(ctx context.Context, batch []byte, done func([]raftfsm.Outcome, error)) (payload, func([]raftfsm.Outcome, error)) {
+// the given one. If it refuses the batch, it passes the error to the given callback and returns nil.
+func (r *Replica) accept(
+	ctx context.Context, batch []byte, done func([]raftfsm.Outcome, error),
+) (payload, func([]raftfsm.Outcome, error)) {
 	largest, err := check(batch)
 	if err != nil {
 		done(nil, fmt.Errorf("%w: %w", ErrInvalid, err))
@@ -174,7 +177,8 @@ func (r *Replica) awaitMemory(ctx context.Context) error {
 		case <-ctx.Done():
 		case <-r.life.Done():
 		}
-		return fmt.Errorf("%w: the leader's memory is full, because a majority of the nodes is slow to write data files", ErrUnavailable)
+		return fmt.Errorf("%w: the leader's memory is full, "+
+			"because a majority of the nodes is slow to write data files", ErrUnavailable)
 	}
 	return nil
 }

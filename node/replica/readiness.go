@@ -110,8 +110,8 @@ func (r *Replica) ClusterReadiness() status.Readiness {
 
 // catchUp waits until this node has applied the log and has all files. Then the node is ready for clients.
 func (r *Replica) catchUp(ctx context.Context) error {
-	var goal uint64 // the leader's commit index at the time "since"
-	var since time.Time
+	var goal uint64 // the leader's commit index at goalTime
+	var goalTime time.Time
 	for wait.Sleep(ctx, catchUpCheck) && r.caughtUp.Err() == nil {
 		if r.raft.Replayed() {
 			r.setReplayed()
@@ -123,8 +123,9 @@ func (r *Replica) catchUp(ctx context.Context) error {
 		if r.raft.Elected() == "" || !r.raft.AppliedAll() || r.replayed.Err() == nil {
 			continue
 		}
-		if time.Since(since) > catchUpLag {
-			goal, since = r.raft.LeaderCommit(), time.Now()
+		if time.Since(goalTime) > catchUpLag {
+			goal = r.raft.LeaderCommit()
+			goalTime = time.Now()
 		}
 		if commit >= goal && !r.files.Progressing() && !r.raft.Passive() {
 			r.setCaughtUp()
@@ -136,13 +137,15 @@ func (r *Replica) catchUp(ctx context.Context) error {
 // CaughtUp reports whether this node has caught up with its cluster at least once since it started.
 func (r *Replica) CaughtUp() bool { return r.caughtUp.Err() != nil }
 
-// ServesStale reports whether this node can serve readers that accept outdated results. The node needs no leader for that,
-// but it must have applied everything that it knew to be committed when it started. See
+// ServesStale reports whether this node can serve readers that accept outdated results. The node needs no leader for
+// that, but it must have applied everything that it knew to be committed when it started. See
 // docs/decisions/stale-reads.md.
 func (r *Replica) ServesStale() bool {
-	v, known := r.fsm.View(), r.env.CommitIndex
+	v := r.fsm.View()
+	known := r.env.CommitIndex
 	current := r.CaughtUp() || known > 0 && v.Index >= known
-	return current && r.raft.Started() && r.life.Err() == nil && v.Genesis.Cluster != raftfsm.ClusterID{} && !r.voters.Removed()
+	running := r.raft.Started() && r.life.Err() == nil
+	return current && running && v.Genesis.Cluster != raftfsm.ClusterID{} && !r.voters.Removed()
 }
 
 // replayProgress describes how much of the log a starting node has applied.
@@ -150,5 +153,6 @@ func replayProgress(applied, commit uint64) string {
 	if applied >= commit {
 		return "waiting for the leader's newest messages"
 	}
-	return fmt.Sprintf("catching up: %d %% of the log, applied index %d, committed %d", 100*applied/commit, applied, commit)
+	return fmt.Sprintf("catching up: %d %% of the log, applied index %d, committed %d",
+		100*applied/commit, applied, commit)
 }

@@ -45,14 +45,15 @@ type Environment struct {
 	Transport   consensus.Transport
 	Peers       Peers
 	Log         hclog.Logger
-	// Unique is closed when it is known that no other process runs as this node. Until then, the replica is passive: it catches
-	// up, but it doesn't vote, help to commit, or become ready. If Unique is nil, the replica is never passive.
+	// Unique is closed when it is known that no other process runs as this node. Until then, the replica is passive: it
+	// catches up, but it doesn't vote, help to commit, or become ready. If Unique is nil, the replica is never passive.
 	Unique <-chan struct{}
 	// Objects is the object store, or nil.
 	Objects objects.Store
 	// Wall is the wall clock, time.Now if nil.
 	Wall func() time.Time
-	// Space returns the space on the disk that holds the files, log and snapshots. If Space is nil, the disk is never full.
+	// Space returns the space on the disk that holds the files, log and snapshots. If Space is nil, the disk is never
+	// full.
 	Space func() (disk.Space, error)
 	// LogShortage returns an error while Logs can't store entries; see raftlog.Store.Shortage. It may be nil.
 	LogShortage func() error
@@ -60,9 +61,9 @@ type Environment struct {
 
 // Peers calls other nodes. It is safe for concurrent use.
 type Peers interface {
-	// Submit calls SubmitLocal on the leader, and passes the answer to the callback "done" exactly once. If a batch definitely
-	// didn't reach the leader, it fails with ErrUnavailable. Other unanswered batches fail with ErrUnknown. Batches sent to the
-	// same node keep their order. The caller must not change the batch until the callback runs.
+	// Submit calls SubmitLocal on the leader, and passes the answer to the callback exactly once. If a batch definitely
+	// didn't reach the leader, it fails with ErrUnavailable. Other unanswered batches fail with ErrUnknown. Batches
+	// sent to the same node keep their order. The caller must not change the batch until the callback runs.
 	Submit(ctx context.Context, leader raft.ServerID, by Publisher, batch []byte, done func([]raftfsm.Outcome, error))
 	repair.Peers
 	// Health returns the status of another node. If the caller is the leader, the call also carries the cluster's time.
@@ -126,16 +127,17 @@ type Replica struct {
 const Dir = "segments"
 
 const (
-	// maxSealed is how many memtables may wait to be written to segments. Each takes about SegmentBytes of memory, and adds
-	// the same amount to a snapshot.
+	// maxSealed is how many memtables may wait to be written to segments. Each takes about SegmentBytes of memory, and
+	// adds the same amount to a snapshot.
 	maxSealed = 2
 	// maxBuilders limits the default of Settings.Builders. Each builder after the first lets one more memtable wait.
 	// Four write about as fast as one goroutine can apply the log, and their memtables fit into maxMemtables.
 	maxBuilders = 4
-	// maxMemtables is how many memtables the leader may have before publishers must wait. A memtable stays in memory until a
-	// majority has written it to a segment file, so a slow node can make memtables pile up.
+	// maxMemtables is how many memtables the leader may have before publishers must wait. A memtable stays in memory
+	// until a majority has written it to a segment file, so a slow node can make memtables pile up.
 	maxMemtables = 8
-	// windowBytesPerProcessor scales segments.Options.WindowBytes, so that readers of all topics can keep each processor busy.
+	// windowBytesPerProcessor scales segments.Options.WindowBytes, so that readers of all topics can keep each
+	// processor busy.
 	windowBytesPerProcessor = 64 << 20
 	// publishPause is how long after the last message the processors count as idle.
 	publishPause = time.Second
@@ -176,8 +178,8 @@ func (r *Replica) Share() *share.Node { return &r.share }
 // depends on has failed. Run returns the first error.
 func (r *Replica) Fail(err error) { r.stop(err) }
 
-// idleProcessors returns how many processors subscriptions may use to decode blocks in parallel. While messages are being
-// published, that is half of them.
+// idleProcessors returns how many processors subscriptions may use to decode blocks in parallel. While messages are
+// being published, that is half of them.
 func (r *Replica) idleProcessors() int {
 	if time.Since(r.fsm.LastPublish()) <= publishPause {
 		return runtime.GOMAXPROCS(0) / 2

@@ -22,15 +22,17 @@ const (
 	shortageWait = time.Second
 )
 
-var errHung = errors.New("the node didn't stop in time (--shutdown-timeout), because a write or a call to another node hangs")
+var errHung = errors.New("the node didn't stop in time (--shutdown-timeout), " +
+	"because a write or a call to another node hangs")
 
-// Run runs the replica until ctx ends or something fails. If ctx ends, the replica transfers leadership and Run returns nil.
-// If a write hangs, Run still returns after Settings.StopWait. It then leaks a goroutine, so the process must exit. Run can
-// only be called once.
+// Run runs the replica until ctx ends or something fails. If ctx ends, the replica transfers leadership and Run returns
+// nil. If a write hangs, Run still returns after Settings.StopWait. It then leaks a goroutine, so the process must
+// exit. Run can only be called once.
 func (r *Replica) Run(ctx context.Context) error {
 	if err := r.raft.Start(); err != nil {
 		if !errors.Is(err, consensus.ErrLogFailed) {
-			// Raft's error doesn't say why a snapshot can't be restored, but the state machine has passed the cause to Fail.
+			// Raft's error doesn't say why a snapshot can't be restored, but the state machine has passed the cause to
+			// Fail.
 			err = cmp.Or(r.failure(), err)
 		}
 		return fmt.Errorf("start raft: %w", err)
@@ -44,7 +46,8 @@ func (r *Replica) Run(ctx context.Context) error {
 	}
 	tasks.Go(func() { r.raft.Run(r.life, consensus.Term{TakeOver: takeOver, Lead: r.duties.Run}) })
 	for _, task := range []func(context.Context) error{
-		r.watchdog.Run, r.voters.Watch, r.catchUp, r.space.Run, r.history.Build, r.builder.Run, r.warmUp.run, r.sortTopics,
+		r.watchdog.Run, r.voters.Watch, r.catchUp, r.space.Run,
+		r.history.Build, r.builder.Run, r.warmUp.run, r.sortTopics,
 		r.files.Repair, r.files.Scrub, r.files.Watch, r.files.Evict, r.files.WatchObjects,
 	} {
 		tasks.Go(func() {
@@ -103,7 +106,8 @@ func (r *Replica) stopRaft(failed bool) {
 		ctx, cancel := context.WithTimeout(context.Background(), leaveWait)
 		defer cancel()
 		if err := r.voters.Leave(ctx); err != nil {
-			r.log.Warn("the other nodes may need this one to elect a leader: restart it if they have none", "error", err)
+			r.log.Warn("the other nodes may need this one to elect a leader: restart it if they have none",
+				"error", err)
 		}
 	}
 	r.raft.Shutdown()

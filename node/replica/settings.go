@@ -37,7 +37,8 @@ type Tuning struct {
 	ScrubRate  int64
 	// FetchRate limits how many bytes per second are fetched from other nodes; 0 means no limit.
 	FetchRate int64
-	// RemoveDead is how long this node, as the leader, waits before it removes a silent member; 0 means that it removes none.
+	// RemoveDead is how long this node, as the leader, waits before it removes a silent member; 0 means that it removes
+	// none.
 	RemoveDead time.Duration
 	// The remaining fields only matter with an object store; see repair.ObjectOptions.
 	LocalHistory       repair.LocalHistory
@@ -77,8 +78,8 @@ type Settings struct {
 	Run         members.Run
 	// Steady is how long a new node must stay caught up before it may vote.
 	Steady time.Duration
-	// ForgetEvery is how often the leader looks for topics without messages. It forgets a topic that is empty in two checks in
-	// a row.
+	// ForgetEvery is how often the leader looks for topics without messages. It forgets a topic that is empty in two
+	// checks in a row.
 	ForgetEvery time.Duration
 	// OutcomeWindow is for tests; see raftfsm.Options.
 	OutcomeWindow uint64

@@ -41,7 +41,10 @@ func (r *Replica) Status() status.Status {
 	if r.raft.Started() {
 		p := r.raft.Progress()
 		s.Role = roles[p.State]
-		s.Applied, s.Last, s.Commit, s.Term = p.Applied, p.Last, p.Commit, p.Term
+		s.Applied = p.Applied
+		s.Last = p.Last
+		s.Commit = p.Commit
+		s.Term = p.Term
 	}
 	if s.Readiness.Ready() {
 		leader, _ := r.raft.Leader()

@@ -36,8 +36,8 @@ func (r *Replica) ClusterEnd(ctx context.Context) (end uint64, err error) {
 	return end, nil
 }
 
-// AwaitSeq waits until this node has applied seq. It returns a *subscription.BeyondEndError if the stream ends before seq.
-// It returns ErrUnavailable if the message exists but doesn't reach this node in time.
+// AwaitSeq waits until this node has applied seq. It returns a *subscription.BeyondEndError if the stream ends before
+// seq. It returns ErrUnavailable if the message exists but doesn't reach this node in time.
 func (r *Replica) AwaitSeq(ctx context.Context, seq uint64) error {
 	if seq <= r.fsm.End() {
 		return nil
@@ -52,13 +52,14 @@ func (r *Replica) AwaitSeq(ctx context.Context, seq uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, arrivalWait)
 	defer cancel()
 	if r.tip.Wait(ctx, seq-1) != nil && seq > r.fsm.End() {
-		return fmt.Errorf("%w: message %d has not arrived on this node, which has messages up to %d", ErrUnavailable, seq, r.fsm.End())
+		return fmt.Errorf("%w: message %d has not arrived on this node, which has messages up to %d",
+			ErrUnavailable, seq, r.fsm.End())
 	}
 	return nil
 }
 
-// Sync waits until this node has applied all messages that were acknowledged before the call, and the commands before them.
-// Errors wrap ErrUnavailable.
+// Sync waits until this node has applied all messages that were acknowledged before the call, and the commands before
+// them. Errors wrap ErrUnavailable.
 func (r *Replica) Sync(ctx context.Context) error {
 	end, err := r.ClusterEnd(ctx)
 	if err != nil {
@@ -67,8 +68,9 @@ func (r *Replica) Sync(ctx context.Context) error {
 	return r.AwaitSeq(ctx, end)
 }
 
-// Snapshot returns a snapshot of the replicated state, with every message that was acknowledged before the call. If this node
-// can't catch up in time, the error wraps ErrUnavailable. Release the snapshot soon: until then, changed data is in memory twice.
+// Snapshot returns a snapshot of the replicated state, with every message that was acknowledged before the call. If
+// this node can't catch up in time, the error wraps ErrUnavailable. Release the snapshot soon: until then, changed data
+// is in memory twice.
 func (r *Replica) Snapshot(ctx context.Context) (raft.FSMSnapshot, error) {
 	if err := r.Sync(ctx); err != nil {
 		return nil, err

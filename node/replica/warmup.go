@@ -79,7 +79,8 @@ func (w *warmUp) run(ctx context.Context) error {
 
 // fill loads a second tip and swaps it in. It does nothing if there are no older messages, or no room for them.
 func (w *warmUp) fill(ctx context.Context) error {
-	live, begin := w.source.Tip, time.Now()
+	live := w.source.Tip
+	begin := time.Now()
 	first, err := w.firstSeq()
 	if err != nil || first == 0 {
 		return err
@@ -111,7 +112,8 @@ func (w *warmUp) fill(ctx context.Context) error {
 	})
 	if err == nil {
 		w.change(func(s *status.WarmUp) { s.Done++ })
-		w.log.Info("the tip is warm", "from", live.First(), "to", live.Head(), "took", time.Since(begin).Round(time.Millisecond))
+		w.log.Info("the tip is warm", "from", live.First(), "to", live.Head(),
+			"took", time.Since(begin).Round(time.Millisecond))
 	}
 	return err
 }
@@ -137,7 +139,8 @@ func (w *warmUp) copy(ctx context.Context, from *recovery.Cursor, to *tip.Tip, b
 // firstSeq returns the seq at which the warm-up starts: as far back as the tip has room for. It returns 0 if a warm-up
 // would gain too little.
 func (w *warmUp) firstSeq() (first uint64, err error) {
-	s, stats := w.source, w.source.Tip.Stats()
+	s := w.source
+	stats := w.source.Tip.Stats()
 	room := stats.Capacity/8*7 - stats.Bytes // the rest is for new messages
 	if room <= stats.Capacity/8 {
 		return 0, nil
@@ -149,8 +152,10 @@ func (w *warmUp) firstSeq() (first uint64, err error) {
 		if !r.Full() {
 			break // some messages have expired, and a tip can't have gaps
 		}
-		last, bytes := min(r.Last, stats.First-1), int64(0)
-		err := s.History.Explain(topic.NewSelection(s.Topics, everything()), segments.TrimPoints{}, r.First-1, last, func(p segments.Plan) error {
+		last := min(r.Last, stats.First-1)
+		bytes := int64(0)
+		all := topic.NewSelection(s.Topics, everything())
+		err := s.History.Explain(all, segments.TrimPoints{}, r.First-1, last, func(p segments.Plan) error {
 			bytes += int64(p.Bytes.Estimate)
 			return nil
 		})
@@ -160,7 +165,8 @@ func (w *warmUp) firstSeq() (first uint64, err error) {
 		if bytes > room {
 			return last - uint64(float64(last-r.First)*float64(room)/float64(bytes)), nil
 		}
-		first, room = r.First, room-bytes
+		first = r.First
+		room -= bytes
 	}
 	return first, nil
 }

@@ -13,15 +13,15 @@ import (
 	"chorale/raftfsm"
 )
 
-// Deleted is a topic whose messages have all expired, or whose older messages were replaced under a rule with KeepLast. Last is
-// the seq of its last deleted message.
+// Deleted is a topic whose messages have all expired, or whose older messages were replaced under a rule with KeepLast.
+// Last is the seq of its last deleted message.
 type Deleted struct {
 	Topic uint32
 	Last  uint64
 }
 
-// Forgotten describes all forgotten topics that match a filter. The cluster forgets a topic, and frees its ID, after all of the
-// topic's messages have expired. None of these topics had a message with a seq higher than Last.
+// Forgotten describes all forgotten topics that match a filter. The cluster forgets a topic, and frees its ID, after
+// all of the topic's messages have expired. None of these topics had a message with a seq higher than Last.
 type Forgotten struct {
 	Filter string
 	Last   uint64
@@ -41,7 +41,7 @@ type emptiedCache struct {
 	snapshotFor *retention.TrimPoints // the trim points at the time of the snapshot
 }
 
-// allTrimPoints caches the combined trim points of the subtrees and the whole stream. The fields "subtrees" and "oldest"
+// allTrimPoints caches the combined trim points of the subtrees and the whole stream. Its first two fields
 // are the cache key.
 type allTrimPoints struct {
 	subtrees *retention.TrimPoints
@@ -61,7 +61,8 @@ type topicSnapshot struct {
 
 // trimPoints returns this node's current trim points, both for subtrees and for the whole stream.
 func (st *Stream) trimPoints() *retention.TrimPoints {
-	subtrees, oldest := st.state.TrimPoints(), st.state.Oldest()
+	subtrees := st.state.TrimPoints()
+	oldest := st.state.Oldest()
 	if p := st.emptied.trimPoints.Load(); p != nil && p.subtrees == subtrees && p.oldest == oldest {
 		return p.all
 	}
@@ -78,7 +79,8 @@ func (st *Stream) topicsAt(p *retention.TrimPoints) *topicSnapshot {
 	defer cache.mu.Unlock()
 	if cache.snapshot == nil || cache.snapshotFor != p {
 		stats, end := st.state.AllTopicStats()
-		cache.snapshot, cache.snapshotFor = &topicSnapshot{seq: end, stats: stats}, p
+		cache.snapshot = &topicSnapshot{seq: end, stats: stats}
+		cache.snapshotFor = p
 	}
 	return cache.snapshot
 }
@@ -92,13 +94,14 @@ func (st *Stream) DropTopics() {
 }
 
 // emptiedBy returns the topics whose messages are all before their trim point, sorted by Last. It also returns a partly
-// deleted topic if a KeepLast rule (p.PerTopic) has trimmed it further than any other rule. It leaves out forgotten topics.
-// emptiedBy must check all topics that have a trim point, so it caches the result.
+// deleted topic if a KeepLast rule (p.PerTopic) has trimmed it further than any other rule. It leaves out forgotten
+// topics. emptiedBy must check all topics that have a trim point, so it caches the result.
 func (t *topicSnapshot) emptiedBy(p *retention.TrimPoints, names *topic.View) []Deleted {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.emptiedFor != p {
-		t.emptied, t.emptiedFor = t.emptiedAmong(names.Matching(p.Filters()), p, names), p
+		t.emptied = t.emptiedAmong(names.Matching(p.Filters()), p, names)
+		t.emptiedFor = p
 	}
 	return t.emptied
 }
@@ -110,7 +113,8 @@ func (t *topicSnapshot) emptiedAmong(ids iter.Seq[uint32], p *retention.TrimPoin
 		if id >= t.stats.Len() {
 			break
 		}
-		last, own := t.stats.At(id).LastSeq, p.PerTopic().Of(id)
+		last := t.stats.At(id).LastSeq
+		own := p.PerTopic().Of(id)
 		if last >= p.Highest() && own == 0 || last < names.First(id) {
 			continue
 		}
@@ -135,7 +139,8 @@ type ownEmptied struct {
 // emptiedBy returns at least the matching topics of t.emptiedBy. A subscription to a few topics checks only these. The
 // others share one list.
 func (s *Subscription) emptiedBy(t *topicSnapshot, p *retention.TrimPoints) []Deleted {
-	own, names := &s.emptied, s.source.Topics.View()
+	own := &s.emptied
+	names := s.source.Topics.View()
 	if s.filters.All() {
 		return t.emptiedBy(p, names)
 	}
@@ -151,15 +156,15 @@ func (s *Subscription) emptiedBy(t *topicSnapshot, p *retention.TrimPoints) []De
 
 // noteDeleted records the matching topics from emptiedBy whose last deleted seq is in (after, to].
 //
-// A topic that has only partly expired isn't recorded. Its oldest remaining message points back to a deleted one, which tells
-// the client about the deletion. But the subscription could end before that message. So noteDeleted extends the
-// subscription: it raises s.Until to the seq of the topicSnapshot. Every partly expired topic has a remaining message at or
-// before that seq. The subscription then keeps that snapshot, so s.Until rises only once.
+// A topic that has only partly expired isn't recorded. Its oldest remaining message points back to a deleted one, which
+// tells the client about the deletion. But the subscription could end before that message. So noteDeleted extends the
+// subscription: it raises s.Until to the seq of the topicSnapshot. Every partly expired topic has a remaining message
+// at or before that seq. The subscription then keeps that snapshot, so s.Until rises only once.
 //
-// noteDeleted ignores topics whose last seq is at or before s.Latest. There is one exception to raising s.Until only once:
-// until the subscription reaches s.Latest, each new trim point can raise it. The reason is that the trim point may have
-// deleted a topic's latest value before the client has read it.
-// The client then needs the newer message that replaced that value.
+// noteDeleted ignores topics whose last seq is at or before s.Latest. There is one exception to raising s.Until only
+// once: until the subscription reaches s.Latest, each new trim point can raise it. The reason is that the trim point
+// may have deleted a topic's latest value before the client has read it. The client then needs the newer message that
+// replaced that value.
 func (s *Subscription) noteDeleted(after, to uint64) {
 	p := s.cursor.TrimPoints()
 	if !p.DeletesAfter(after, s.Filters) {
@@ -167,14 +172,16 @@ func (s *Subscription) noteDeleted(after, to uint64) {
 	}
 	s.noteBounds(p.PerTopic(), after)
 	if after < s.Latest {
-		after, s.atEnd = s.Latest, nil
+		after = s.Latest
+		s.atEnd = nil
 	}
 	snapshot := s.atEnd
 	if snapshot == nil {
 		snapshot = s.stream.topicsAt(p)
 	}
 	if s.bounded && snapshot.seq >= s.Until {
-		s.Until, s.atEnd = snapshot.seq, snapshot
+		s.Until = snapshot.seq
+		s.atEnd = snapshot
 	}
 	s.deletedAsOf = snapshot.seq
 	if to <= after {
@@ -182,7 +189,9 @@ func (s *Subscription) noteDeleted(after, to uint64) {
 	}
 	emptied := s.emptiedBy(snapshot, p)
 	sel := s.cursor.Selection()
-	i, _ := slices.BinarySearchFunc(emptied, after+1, func(d Deleted, seq uint64) int { return cmp.Compare(d.Last, seq) })
+	i, _ := slices.BinarySearchFunc(emptied, after+1, func(d Deleted, seq uint64) int {
+		return cmp.Compare(d.Last, seq)
+	})
 	for _, d := range emptied[i:] {
 		if d.Last > to {
 			break
@@ -194,9 +203,9 @@ func (s *Subscription) noteDeleted(after, to uint64) {
 	s.noteForgotten(s.stream.state.Forgotten(), after) // last, so that it covers every topic that was left out above
 }
 
-// noteForgotten records the forgotten topics, or their subtrees, that may have had matching messages after the given seq. It
-// records a topic or subtree a second time only if its trim point has risen. It narrows a subtree to the subscription's
-// filters, unless there are too many combinations.
+// noteForgotten records the forgotten topics, or their subtrees, that may have had matching messages after the given
+// seq. It records a topic or subtree a second time only if its trim point has risen. It narrows a subtree to the
+// subscription's filters, unless there are too many combinations.
 func (s *Subscription) noteForgotten(points *retention.TrimPoints, after uint64) {
 	if points == s.forgottenFor {
 		return
@@ -227,32 +236,37 @@ func (s *Subscription) Forgotten() []Forgotten {
 	return list
 }
 
-// Topics returns the names for the topic IDs in the results of Next and Deleted. If Topics returns a different View than last
-// time, an ID may now belong to a different topic.
+// Topics returns the names for the topic IDs in the results of Next and Deleted. If Topics returns a different View
+// than last time, an ID may now belong to a different topic.
 func (s *Subscription) Topics() *topic.View { return s.cursor.Selection().View() }
 
-// noteBounds saves p.Bounds() for the next call of s.Bounds. It does so only if p is a new version that may have deleted a
-// matching message after the given seq.
+// noteBounds saves p.Bounds() for the next call of s.Bounds. It does so only if p is a new version that may have
+// deleted a matching message after the given seq.
 func (s *Subscription) noteBounds(p *retention.TopicPoints, after uint64) {
 	if p.Version() > s.boundsVersion && p.Bounds().DeletesAfter(after, s.Filters) {
-		s.bounds = slices.DeleteFunc(slices.Clone(p.Bounds().List()), func(b retention.TrimPoint) bool { return b.Seq <= after+1 })
+		s.bounds = slices.DeleteFunc(slices.Clone(p.Bounds().List()), func(b retention.TrimPoint) bool {
+			return b.Seq <= after+1
+		})
 		s.boundsVersion = p.Version()
 	}
 }
 
-// Bounds is like TrimPoints, but for KeepLast rules. It returns one upper bound per rule, and only some of the messages before
-// a bound are deleted; see retention.TopicPoints. To resume this subscription, pass the returned version as
+// Bounds is like TrimPoints, but for KeepLast rules. It returns one upper bound per rule, and only some of the messages
+// before a bound are deleted; see retention.TopicPoints. To resume this subscription, pass the returned version as
 // Request.TrimVersion.
 func (s *Subscription) Bounds() (bounds []retention.TrimPoint, version uint64) {
-	bounds, s.bounds = s.bounds, nil
+	bounds = s.bounds
+	s.bounds = nil
 	return bounds, s.boundsVersion
 }
 
-// Deleted returns the matching topics whose messages have all expired, or were partly replaced under a KeepLast rule. It then
-// clears that list. A topic is reported after Next has passed the seq of the topic's last deleted message. The list describes
-// the topics as they were at seq asOf. That seq is 0 if no trim point affects the scanned range.
+// Deleted returns the matching topics whose messages have all expired, or were partly replaced under a KeepLast rule.
+// It then clears that list. A topic is reported after Next has passed the seq of the topic's last deleted message. The
+// list describes the topics as they were at seq asOf. That seq is 0 if no trim point affects the scanned range.
 func (s *Subscription) Deleted() (topics []Deleted, asOf uint64) {
-	topics, asOf = s.deleted, s.deletedAsOf
-	s.deleted, s.deletedAsOf = nil, 0
+	topics = s.deleted
+	asOf = s.deletedAsOf
+	s.deleted = nil
+	s.deletedAsOf = 0
 	return topics, asOf
 }

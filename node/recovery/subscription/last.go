@@ -15,7 +15,8 @@ const MaxLast = 1_000_000
 // startOfLast returns the seq after which the newest q.Last matching messages begin.
 func (st *Stream) startOfLast(ctx context.Context, q Request, filters *topic.Filters, end uint64) (uint64, error) {
 	if q.Last > MaxLast {
-		return 0, fmt.Errorf("%w: can't start with the last %d messages: ask for at most %d, or start at a seq or a time", failure.ErrInvalid, q.Last, MaxLast)
+		return 0, fmt.Errorf("%w: can't start with the last %d messages: "+
+			"ask for at most %d, or start at a seq or a time", failure.ErrInvalid, q.Last, MaxLast)
 	}
 	end = min(end, cmp.Or(q.Until, end))
 	if err := st.node.AwaitSeq(ctx, end); err != nil {

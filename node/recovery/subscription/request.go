@@ -12,8 +12,8 @@ import (
 type Request struct {
 	Filters []string
 	After   uint64 // start after this seq
-	// FromTime, FromTip and FromOldest override the field After. FromTip starts after the last message that was acknowledged
-	// before the call.
+	// FromTime, FromTip and FromOldest override the field After. FromTip starts after the last message that was
+	// acknowledged before the call.
 	FromTime   int64
 	FromTip    bool
 	FromOldest bool
@@ -26,15 +26,16 @@ type Request struct {
 	Latest     uint64
 	// Last, if not 0, starts with this many of the newest matching messages.
 	Last uint64
-	// With Last or FromTime, Subscribe must search for the start position. It first calls AdmitSearch, if that is set. After the
-	// search, Subscribe calls done with the number of bytes that it has examined.
+	// With Last or FromTime, Subscribe must search for the start position. It first calls AdmitSearch, if that is set.
+	// After the search, Subscribe calls done with the number of bytes that it has examined.
 	AdmitSearch func() (done func(examined int64), err error)
 	// Owner says how the subscription and its search share the node with others.
 	Owner segments.Owner
-	// AllowStale lets the subscription use the end of this node's stream if the leader doesn't say where the stream ends.
+	// AllowStale lets the subscription use the end of this node's stream if the leader doesn't say where the stream
+	// ends.
 	AllowStale bool
-	// TrimVersion is the version of retention.TopicPoints that the subscriber has already seen. A node that hasn't applied
-	// that version yet refuses the request.
+	// TrimVersion is the version of retention.TopicPoints that the subscriber has already seen. A node that hasn't
+	// applied that version yet refuses the request.
 	TrimVersion uint64
 }
 
@@ -42,7 +43,8 @@ type Request struct {
 var ErrOtherCluster = errors.New("the position belongs to another cluster")
 
 // ErrPositionLost means that a subscriber has read messages that the cluster no longer has.
-var ErrPositionLost = errors.New("the cluster has lost messages before this position, and has given their seqs to other messages")
+var ErrPositionLost = errors.New("the cluster has lost messages before this position, " +
+	"and has given their seqs to other messages")
 
 // BeyondEndError reports a start position that is after the end of the stream.
 type BeyondEndError struct {
@@ -55,6 +57,6 @@ func (e *BeyondEndError) Error() string {
 		return fmt.Sprintf("latest_seq %d is beyond the end of the stream: the newest message is %d, "+
 			"so start again with from_latest", e.After, e.End)
 	}
-	return fmt.Sprintf("message %d is beyond the end of the stream: the newest message is %d, so start at %d or earlier",
-		e.After+1, e.End, e.End+1)
+	return fmt.Sprintf("message %d is beyond the end of the stream: the newest message is %d, "+
+		"so start at %d or earlier", e.After+1, e.End, e.End+1)
 }

@@ -67,8 +67,9 @@ func (st *Stream) lifetimes(f *topic.Filters, limit int) (topics []recovery.Life
 	return topics, found.End, ok
 }
 
-// Subscribe starts a subscription on this node. Errors wrap failure.ErrInvalid, failure.ErrUnavailable, ErrOtherCluster or ErrPositionLost, or
-// are a *BeyondEndError. A start before the oldest message is not an error: TrimPoints and Deleted say what is missing.
+// Subscribe starts a subscription on this node. Errors wrap failure.ErrInvalid, failure.ErrUnavailable, ErrOtherCluster
+// or ErrPositionLost, or are a *BeyondEndError. A start before the oldest message is not an error: TrimPoints and
+// Deleted say what is missing.
 func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, error) {
 	filters, err := topic.ParseFilters(q.Filters...)
 	if err != nil {
@@ -103,8 +104,10 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 	if err := st.checkEpoch(ctx, q.Epoch, max(q.After, q.Latest)); err != nil {
 		return nil, err
 	}
-	if q.TrimVersion > st.state.TrimPoints().PerTopic().Version() { // this node hasn't applied deletions that the reader has seen
-		return nil, fmt.Errorf("%w: this node is behind: it hasn't applied deletions that the subscription has already seen", failure.ErrUnavailable)
+	if q.TrimVersion > st.state.TrimPoints().PerTopic().Version() {
+		// This node hasn't applied deletions that the reader has seen.
+		return nil, fmt.Errorf("%w: this node is behind: "+
+			"it hasn't applied deletions that the subscription has already seen", failure.ErrUnavailable)
 	}
 	s := &Subscription{
 		After: after, Oldest: oldest, Latest: latest, Filters: filters.Canonical(), Stale: stale,
@@ -119,9 +122,9 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 	return s, nil
 }
 
-// endOf returns the end of the stream for a request. Without q.AllowStale, it is the same as Node.ClusterEnd. With q.AllowStale, it
-// tries to catch up with the leader, and returns the end of this node's stream. The result is stale if the node isn't ready or
-// couldn't catch up.
+// endOf returns the end of the stream for a request. Without q.AllowStale, it is the same as Node.ClusterEnd. With
+// q.AllowStale, it tries to catch up with the leader, and returns the end of this node's stream. The result is stale if
+// the node isn't ready or couldn't catch up.
 func (st *Stream) endOf(ctx context.Context, q Request) (end uint64, stale bool, err error) {
 	if !q.AllowStale {
 		end, err = st.node.ClusterEnd(ctx)
@@ -158,8 +161,8 @@ func (st *Stream) startOf(ctx context.Context, q Request, filters *topic.Filters
 	return q.After, st.node.AwaitSeq(ctx, q.After)
 }
 
-// checkEpoch returns ErrPositionLost if the cluster has lost messages up to seq that the subscriber has read. This node may not
-// have reached the subscriber's epoch yet, so it catches up with the leader before it refuses.
+// checkEpoch returns ErrPositionLost if the cluster has lost messages up to seq that the subscriber has read. This node
+// may not have reached the subscriber's epoch yet, so it catches up with the leader before it refuses.
 func (st *Stream) checkEpoch(ctx context.Context, epoch, seq uint64) error {
 	if st.state.Epochs().Confirm(epoch, seq) {
 		return nil

@@ -12,10 +12,12 @@ import (
 
 // Subscription reads the messages of one subscriber. Only one goroutine may use it.
 type Subscription struct {
-	// See api.Opened for the meaning of these fields. Until is 0 if the request has no end. The method Next can increase Until.
+	// See api.Opened for the meaning of these fields. Until is 0 if the request has no end. The method Next can
+	// increase Until.
 	After, Until, Oldest, Latest uint64
 	Filters                      []string
-	// Stale is true if the subscription needed to know where the stream ends, and the leader didn't confirm that position.
+	// Stale is true if the subscription needed to know where the stream ends, and the leader didn't confirm that
+	// position.
 	Stale bool
 
 	stream  *Stream
@@ -35,9 +37,9 @@ type Subscription struct {
 	forgottenFor *retention.TrimPoints // the points that noteForgotten has handled
 }
 
-// Wait blocks until Next has something to return. It lets a subscriber wait without holding a buffer. Messages that don't
-// match may not wake it. If such messages have arrived by the time ctx ends, Wait returns nil, so that Next can skip them. If
-// none have arrived, it returns ctx.Err().
+// Wait blocks until Next has something to return. It lets a subscriber wait without holding a buffer. Messages that
+// don't match may not wake it. If such messages have arrived by the time ctx ends, Wait returns nil, so that Next can
+// skip them. If none have arrived, it returns ctx.Err().
 func (s *Subscription) Wait(ctx context.Context) error {
 	if s.ended() {
 		return nil
@@ -53,13 +55,14 @@ func (s *Subscription) Wait(ctx context.Context) error {
 
 func (s *Subscription) ended() bool { return s.bounded && s.cursor.Position() >= s.Until }
 
-// Next appends padded records to dst, like recovery.Cursor.Next. It returns io.EOF once it has reached s.Until. It can also
-// fail with the error of ctx, segments.ErrNotHere or segments.ErrCorrupt.
+// Next appends padded records to dst, like recovery.Cursor.Next. It returns io.EOF once it has reached s.Until. It can
+// also fail with the error of ctx, segments.ErrNotHere or segments.ErrCorrupt.
 func (s *Subscription) Next(ctx context.Context, dst []byte, limit int) ([]byte, message.Progress, error) {
 	if s.ended() {
 		return dst, message.Progress{Scanned: s.Position()}, io.EOF
 	}
-	start, before := len(dst), s.cursor.Position()
+	start := len(dst)
+	before := s.cursor.Position()
 	s.cursor.EndAt(s.Until)
 	dst, p, err := s.cursor.Next(ctx, dst, limit)
 	s.noteDeleted(before, p.Scanned)
@@ -72,7 +75,8 @@ func (s *Subscription) Next(ctx context.Context, dst []byte, limit int) ([]byte,
 
 // cutAfter removes the records with seq > until from dst[start:], and counts the records that remain there.
 func cutAfter(dst []byte, start int, until uint64) ([]byte, int) {
-	end, count := start, 0
+	end := start
+	count := 0
 	for r := range message.Records(dst[start:]) {
 		if r.Seq() > until {
 			break
