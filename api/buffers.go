@@ -19,7 +19,8 @@ const (
 	bufferSlackBytes = 4 << 10
 )
 
-// bufferPool groups buffers by capacity: those in classes[i] have at least classBytes(i) bytes, and less than classBytes(i+1).
+// bufferPool groups buffers by capacity: those in classes[i] have at least classBytes(i) bytes, and less
+// than classBytes(i+1).
 type bufferPool struct {
 	classes [bufferBitsMax - bufferBitsMin + 1]sync.Pool
 }

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Codec returns the codec of nodes and clients. It encodes *Frame and *BatchFrame without copying their data, and everything else
-// with the standard protobuf codec. The encoding is standard protobuf in both cases.
+// Codec returns the codec of nodes and clients. It encodes *Frame and *BatchFrame without copying their data, and
+// everything else with the standard protobuf codec. The encoding is standard protobuf in both cases.
 func Codec() encoding.CodecV2 { return codec{encoding.GetCodecV2(grpcproto.Name)} }
 
 type codec struct{ plain encoding.CodecV2 }
@@ -33,7 +33,8 @@ func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 	}
 }
 
-// Unmarshal implements encoding.CodecV2. If v is a frame that still holds a buffer, Unmarshal releases that buffer first.
+// Unmarshal implements encoding.CodecV2. If v is a frame that still holds a buffer, Unmarshal
+// releases that buffer first.
 func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	switch m := v.(type) {
 	case *Frame:

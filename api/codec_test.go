@@ -49,7 +49,14 @@ func drawResponse(t *rapid.T) *SubscribeResponse {
 }
 
 func frameOf(m *SubscribeResponse) *Frame {
-	f := &Frame{Opened: m.Opened, Topics: m.Topics, TrimPoints: m.TrimPoints, ScannedSeq: m.ScannedSeq, TipSeq: m.TipSeq, Stale: m.Stale}
+	f := &Frame{
+		Opened:     m.Opened,
+		Topics:     m.Topics,
+		TrimPoints: m.TrimPoints,
+		ScannedSeq: m.ScannedSeq,
+		TipSeq:     m.TipSeq,
+		Stale:      m.Stale,
+	}
 	if m.Records != nil {
 		f.Records = wrap(m.Records)
 	}
@@ -97,7 +104,8 @@ func TestFrameIsSubscribeResponseOnTheWire(t *testing.T) {
 func TestBatchFrameIsPublishRequestOnTheWire(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := &PublishRequest{Id: rapid.Uint64().Draw(t, "id"), Batch: rapid.SliceOfN(rapid.Byte(), 0, 3000).Draw(t, "batch")}
-		m.TokenId, m.TokenHash = rapid.Uint64().Draw(t, "token"), rapid.SliceOfN(rapid.Byte(), 0, 64).Draw(t, "hash")
+		m.TokenId = rapid.Uint64().Draw(t, "token")
+		m.TokenHash = rapid.SliceOfN(rapid.Byte(), 0, 64).Draw(t, "hash")
 		want, err := proto.Marshal(m)
 		if err != nil {
 			t.Fatal(err)
@@ -214,7 +222,8 @@ func FuzzFrame(f *testing.F) {
 
 		var response SubscribeResponse
 		var frame Frame
-		wantErr, gotErr := proto.Unmarshal(b, &response), Codec().Unmarshal(pieces, &frame)
+		wantErr := proto.Unmarshal(b, &response)
+		gotErr := Codec().Unmarshal(pieces, &frame)
 		if (wantErr == nil) != (gotErr == nil) {
 			t.Fatalf("proto: %v, frame: %v", wantErr, gotErr)
 		}

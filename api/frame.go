@@ -6,7 +6,8 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// Frame is a SubscribeResponse whose records are in a pooled buffer. The zero value is an empty response. Use it from one goroutine.
+// Frame is a SubscribeResponse whose records are in a pooled buffer. The zero value is an empty response. Use
+// it from one goroutine.
 type Frame struct {
 	Opened     *Opened
 	Topics     []*TopicName
@@ -26,8 +27,8 @@ type Frame struct {
 	text   []byte       // memory for the names that are decoded
 }
 
-// topicMemory is reusable memory for Frame.Topics. Reuse matters because a frame can have one TopicName per message, and a
-// TopicName is often larger than the message.
+// topicMemory is reusable memory for Frame.Topics. Reuse matters because a frame can have one TopicName per message,
+// and a TopicName is often larger than the message.
 type topicMemory struct {
 	list    []*TopicName
 	entries []*TopicName // every TopicName allocated so far
@@ -61,12 +62,15 @@ func (f *Frame) SetRecords(buffer *[]byte) { f.Records = mem.NewBuffer(buffer, B
 // RecordBytes returns the records. They are valid until Release.
 func (f *Frame) RecordBytes() []byte { return bufferBytes(f.Records) }
 
-// Release frees the records. It also frees f.Topics if AddTopic or the codec has filled that list. A sender calls it after
-// SendMsg. A receiver calls it after it has finished reading the frame. Further calls do nothing.
+// Release frees the records. It also frees f.Topics if AddTopic or the codec has filled that list. A sender calls it
+// after SendMsg. A receiver calls it after it has finished reading the frame. Further calls do nothing.
 func (f *Frame) Release() {
 	release(&f.Records)
 	if m := f.memory; m != nil {
-		m.list, m.used, f.Topics, f.memory = f.Topics, 0, nil, nil
+		m.list = f.Topics
+		m.used = 0
+		f.Topics = nil
+		f.memory = nil
 		topicMemories.Put(m)
 	}
 }
@@ -86,8 +90,8 @@ type BatchFrame struct {
 // BatchBytes returns the batch. It is valid until Release.
 func (f *BatchFrame) BatchBytes() []byte { return bufferBytes(f.Batch) }
 
-// Release releases the batch. A publisher calls it after the acknowledgement, because it may have to resend the batch. A
-// node calls it once the batch is in a Raft entry. Further calls do nothing.
+// Release releases the batch. A publisher calls it after the acknowledgement, because it may have to resend the batch.
+// A node calls it once the batch is in a Raft entry. Further calls do nothing.
 func (f *BatchFrame) Release() { release(&f.Batch) }
 
 func bufferBytes(b mem.Buffer) []byte {

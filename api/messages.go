@@ -7,11 +7,12 @@ import (
 // ReasonTooLarge means that a payload or a request exceeds a size limit. Its status code is codes.InvalidArgument.
 const ReasonTooLarge = "TOO_LARGE"
 
-// ReasonExpired means that a read has reached messages that retention has deleted. Its status code is codes.OutOfRange. The
-// metadata has the fields of Expired: topic, after, last and forgotten.
+// ReasonExpired means that a read has reached messages that retention has deleted. Its status code is codes.OutOfRange.
+// The metadata has the fields of Expired: topic, after, last and forgotten.
 const ReasonExpired = "EXPIRED"
 
-// Subscription returns the request that selects the same messages in the Stream service. It leaves a position to the caller.
+// Subscription returns the request that selects the same messages in the Stream service. It leaves a
+// position to the caller.
 func (q *ReadRequest) Subscription() *SubscribeRequest {
 	out := &SubscribeRequest{
 		Filters: q.Filters, UntilTip: q.UntilTip, UntilSeq: q.UntilSeq, ClusterId: q.ClusterId, AllowStale: q.AllowStale,

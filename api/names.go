@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// This file encodes TopicName by hand. If package proto did the work, reading the latest message of each topic would spend a
-// third of its time on topic names.
+// This file encodes TopicName by hand. If package proto did the work, reading the latest message of each topic would
+// spend a third of its time on topic names.
 const (
 	tagTopicID   = 1<<3 | byte(protowire.VarintType)
 	tagTopicName = 2<<3 | byte(protowire.BytesType)
@@ -47,10 +47,12 @@ func (f *Frame) decodeTopic(b []byte) error {
 	return proto.Unmarshal(b, t)
 }
 
-// maxTextBytes limits the size of an allocation that several names share, and thus how much memory one name can keep alive.
+// maxTextBytes limits the size of an allocation that several names share, and thus how much memory
+// one name can keep alive.
 const maxTextBytes = 1 << 10
 
-// copyName returns a name as a string. Several names share an allocation, because a subscription can keep millions of them.
+// copyName returns a name as a string. Several names share an allocation, because a subscription can
+// keep millions of them.
 func (f *Frame) copyName(name []byte) string {
 	if len(name) > cap(f.text)-len(f.text) {
 		f.text = make([]byte, 0, max(len(name), min(2*cap(f.text), maxTextBytes)))

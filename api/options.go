@@ -7,9 +7,9 @@ import (
 	"google.golang.org/grpc/keepalive"
 )
 
-// ProgressInterval is the longest pause between two responses of a subscription. A node responds even if it has no records to
-// send. A client that receives nothing for several intervals considers the connection dead. A client can allow longer pauses
-// with SubscribeRequest.StallAfterMillis.
+// ProgressInterval is the longest pause between two responses of a subscription. A node responds even if it has no
+// records to send. A client that receives nothing for several intervals considers the connection dead. A client can
+// allow longer pauses with SubscribeRequest.StallAfterMillis.
 const ProgressInterval = 2 * time.Second
 
 // ClusterKey is the metadata key for the cluster ID that the caller expects. Nodes of other clusters refuse the call.
@@ -33,7 +33,8 @@ const (
 	connectionWindowBytes = 16 << 20
 	socketBufferBytes     = 256 << 10
 
-	// After this time without traffic, a client checks whether the node is alive. Nodes allow one check per keepaliveEvery/2.
+	// After this time without traffic, a client checks whether the node is alive. Nodes allow one check
+	// per keepaliveEvery/2.
 	keepaliveEvery   = 20 * time.Second
 	keepaliveTimeout = 10 * time.Second
 

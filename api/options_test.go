@@ -31,12 +31,14 @@ func TestNoProxy(t *testing.T) {
 	defer s.Stop()
 	_, port, _ := net.SplitHostPort(l.Addr().String())
 	for _, target := range []string{"passthrough:///LOCALHOST:" + port, "LOCALHOST:" + port} {
-		conn, err := grpc.NewClient(target, append(DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
+		conn, err := grpc.NewClient(target,
+			append(DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		if _, err := grpc_health_v1.NewHealthClient(conn).Check(t.Context(), &grpc_health_v1.HealthCheckRequest{}); err != nil {
+		if _, err := grpc_health_v1.NewHealthClient(conn).Check(t.Context(),
+			&grpc_health_v1.HealthCheckRequest{}); err != nil {
 			t.Errorf("%s: %v", target, err)
 		}
 	}

@@ -16,10 +16,13 @@ const ReasonUnknown = "UNKNOWN_OUTCOME"
 // Unknown returns an error with ReasonUnknown.
 func Unknown(message string) error { return Error(codes.Aborted, ReasonUnknown, message, nil) }
 
-// Error returns a gRPC status with an ErrorInfo. The metadata holds the values that appear in the message, such as a limit.
+// Error returns a gRPC status with an ErrorInfo. The metadata holds the values that appear in the
+// message, such as a limit.
 func Error(code codes.Code, reason, message string, metadata map[string]string) error {
 	st := status.New(code, message)
-	if detailed, err := st.WithDetails(&errdetails.ErrorInfo{Reason: reason, Domain: "chorale", Metadata: metadata}); err == nil {
+	if detailed, err := st.WithDetails(&errdetails.ErrorInfo{
+		Reason: reason, Domain: "chorale", Metadata: metadata,
+	}); err == nil {
 		st = detailed
 	}
 	return st.Err()
@@ -52,8 +55,8 @@ func RetryAfter(err error) time.Duration {
 	return 0
 }
 
-// Repeatable reports whether a unary call is safe to repeat if its answer is lost. The argument is a full method name. Pass
-// the errors of all other calls through Once.
+// Repeatable reports whether a unary call is safe to repeat if its answer is lost. The argument is a full method name.
+// Pass the errors of all other calls through Once.
 func Repeatable(method string) bool {
 	switch method {
 	case Admin_CreateToken_FullMethodName, Admin_RotateToken_FullMethodName, Admin_RevokeToken_FullMethodName,
@@ -63,9 +66,9 @@ func Repeatable(method string) bool {
 	return true
 }
 
-// Once converts the error of a call that is unsafe to retry, so that the caller can tell whether the call may have taken
-// effect. Errors sent by a node and failures to connect are returned unchanged. If the connection broke during the call, the
-// result has ReasonUnknown.
+// Once converts the error of a call that is unsafe to retry, so that the caller can tell whether the call may have
+// taken effect. Errors sent by a node and failures to connect are returned unchanged. If the connection broke during
+// the call, the result has ReasonUnknown.
 func Once(err error) error {
 	s := status.Convert(err)
 	switch s.Code() {
@@ -80,10 +83,11 @@ func Once(err error) error {
 
 // unreached matches gRPC's errors for a connection that was never established. With TLS 1.3, a client learns that its
 // certificate was refused only when it reads the server's preface.
-var unreached = regexp.MustCompile(`while dialing|resolver|authentication handshake failed|error reading server preface|failed to write client preface`)
+var unreached = regexp.MustCompile(
+	`while dialing|resolver|authentication handshake failed|error reading server preface|failed to write client preface`)
 
-// Unreached reports whether a call failed because there was no connection. In that case no node has received the call. gRPC has
-// no status code for that, so Unreached matches the error text.
+// Unreached reports whether a call failed because there was no connection. In that case no node has received the call.
+// gRPC has no status code for that, so Unreached matches the error text.
 func Unreached(err error) bool {
 	s := status.Convert(err)
 	return s.Code() == codes.Unavailable && unreached.MatchString(s.Message())

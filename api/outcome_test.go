@@ -14,7 +14,8 @@ import (
 
 // TestOnce checks which errors leave the outcome of a call unknown.
 func TestOnce(t *testing.T) {
-	told, err := status.New(codes.Unavailable, "no leader is known").WithDetails(&errdetails.ErrorInfo{Reason: "UNAVAILABLE"})
+	told, err := status.New(codes.Unavailable,
+		"no leader is known").WithDetails(&errdetails.ErrorInfo{Reason: "UNAVAILABLE"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -24,7 +25,11 @@ func TestOnce(t *testing.T) {
 	}{
 		{nil, false},
 		{told.Err(), false},
-		{status.Error(codes.Unavailable, `connection error: desc = "transport: Error while dialing: dial tcp 127.0.0.1:1: connect: connection refused"`), false},
+		{
+			status.Error(codes.Unavailable,
+				`connection error: desc = "transport: Error while dialing: dial tcp 127.0.0.1:1: connect: connection refused"`),
+			false,
+		},
 		{status.Error(codes.Unavailable, "name resolver error: produced zero addresses"), false},
 		{status.Error(codes.Unimplemented, "unknown method"), false},
 		{status.Error(codes.Unavailable, "error reading from server: EOF"), true},

@@ -6,14 +6,14 @@ import (
 	"sync"
 )
 
-// A Socket starts with a small buffer, and switches to a large pooled one only after a read fills the small one. So idle
-// connections need little memory.
+// A Socket starts with a small buffer, and switches to a large pooled one only after a read fills the small one. So
+// idle connections need little memory.
 const socketReadBytes, idleReadBytes = 64 << 10, 512
 
 var socketBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
-// Socket is a buffered connection for TLS to run on. Without it, crypto/tls makes about one system call per record of 16 KiB.
-// Nodes also use it for plain text, in place of gRPC's read buffer.
+// Socket is a buffered connection for TLS to run on. Without it, crypto/tls makes about one system call per record of
+// 16 KiB. Nodes also use it for plain text, in place of gRPC's read buffer.
 type Socket struct {
 	net.Conn
 	small  [idleReadBytes]byte
@@ -84,10 +84,11 @@ func (s *Socket) flush() error {
 	return err
 }
 
-// Coalesce wraps the TLS connection that runs on s, so that each Write sends its records together. The handshake must be complete.
+// Coalesce wraps the TLS connection that runs on s, so that each Write sends its records together. The
+// handshake must be complete.
 //
-// Closing the result sends no TLS alert, because sending one would block for seconds if the peer doesn't read. gRPC and Raft
-// detect a truncated message by themselves.
+// Closing the result sends no TLS alert, because sending one would block for seconds if the peer doesn't read. gRPC and
+// Raft detect a truncated message by themselves.
 func (s *Socket) Coalesce(secured net.Conn) net.Conn { return &coalesced{Conn: secured, socket: s} }
 
 type coalesced struct {

@@ -33,7 +33,8 @@ func TestCoalesce(t *testing.T) {
 	}})
 	data := make([]byte, 2*socketBufferBytes+1)
 	rand.Read(data)
-	if n, err := conn.Write(data); n != len(data) || err != nil || len(writes) != 3 || !bytes.Equal(bytes.Join(writes, nil), data) {
+	if n, err := conn.Write(data); n != len(data) || err != nil || len(writes) != 3 ||
+		!bytes.Equal(bytes.Join(writes, nil), data) {
 		t.Errorf("%d bytes in %d writes: %v", n, len(writes), err)
 	}
 	for _, broken = range []error{net.ErrClosed, nil} {
@@ -43,7 +44,8 @@ func TestCoalesce(t *testing.T) {
 	}
 }
 
-// TestSocketRead checks that no bytes are lost between the two buffers, and that a quiet socket holds only the small one.
+// TestSocketRead checks that no bytes are lost between the two buffers, and that a quiet socket
+// holds only the small one.
 func TestSocketRead(t *testing.T) {
 	near, far := net.Pipe()
 	var sent []byte

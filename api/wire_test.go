@@ -79,7 +79,8 @@ func connect(t testing.TB, n *wireNode, serve []grpc.ServerOption, dial []grpc.D
 	RegisterStreamServer(server, n)
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(l) }()
-	conn, err := grpc.NewClient(l.Addr().String(), append(dial, grpc.WithTransportCredentials(insecure.NewCredentials()))...)
+	conn, err := grpc.NewClient(l.Addr().String(),
+		append(dial, grpc.WithTransportCredentials(insecure.NewCredentials()))...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -97,7 +98,8 @@ func connect(t testing.TB, n *wireNode, serve []grpc.ServerOption, dial []grpc.D
 
 // plainOptions returns our gRPC options without the codec, as a generated client would use.
 func plainOptions() ([]grpc.ServerOption, []grpc.DialOption) {
-	return ServerOptions()[1:], append(DialOptions()[1:], grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessageBytes)))
+	return ServerOptions()[1:], append(DialOptions()[1:],
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessageBytes)))
 }
 
 func TestGeneratedClientReadsFrames(t *testing.T) {

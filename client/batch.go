@@ -122,8 +122,8 @@ type undecided struct {
 	invalid bool // the batch breaks a rule of the node
 	denied  bool // the client lacks a right; implies invalid
 	limit   int  // the payload limit, if a payload exceeded it
-	// forgotten is true if the cluster doesn't know the producer. If the cluster found a gap in the unit numbers, the field "next"
-	// is the number that it expects. Otherwise that field is 0.
+	// forgotten is true if the cluster doesn't know the producer. If the cluster found a gap in the unit numbers, the
+	// field "next" is the number that it expects. Otherwise that field is 0.
 	forgotten bool
 	next      uint64
 	final     error // if not nil, the producer can't continue, and this error says why
@@ -135,8 +135,9 @@ type undecided struct {
 // Error returns what the node said.
 func (u *undecided) Error() string { return u.text }
 
-// decided returns nil if the answer has a final outcome for every unit of the batch. Otherwise it returns the reason, and
-// the publisher ignores the answer. When the batch is sent again, units that are already stored count as duplicates.
+// decided returns nil if the answer has a final outcome for every unit of the batch. Otherwise it returns
+// the reason, and the publisher ignores the answer. When the batch is sent again, units that are already
+// stored count as duplicates.
 func (b *batch) decided(r *api.PublishResponse) *undecided {
 	if e := r.GetError(); e.GetKind() == api.PublishError_THROTTLED {
 		after := time.Duration(max(e.RetryAfterMillis, 1)) * time.Millisecond
@@ -144,7 +145,13 @@ func (b *batch) decided(r *api.PublishResponse) *undecided {
 	} else if e != nil {
 		denied := e.Kind == api.PublishError_DENIED
 		invalid := denied || e.Kind == api.PublishError_INVALID
-		return &undecided{text: e.Message, nothing: invalid || e.Kind == api.PublishError_UNAVAILABLE, invalid: invalid, denied: denied, limit: int(e.PayloadLimit)}
+		return &undecided{
+			text:    e.Message,
+			nothing: invalid || e.Kind == api.PublishError_UNAVAILABLE,
+			invalid: invalid,
+			denied:  denied,
+			limit:   int(e.PayloadLimit),
+		}
 	}
 	units := uint64(0)
 	for _, o := range r.Outcomes {
@@ -174,7 +181,9 @@ func (b *batch) decided(r *api.PublishResponse) *undecided {
 
 // resolve gives each unit its outcome.
 func (b *batch) resolve(r *api.PublishResponse) {
-	outcomes, seq, left := r.Outcomes, uint64(0), uint32(0)
+	outcomes := r.Outcomes
+	seq := uint64(0)
+	left := uint32(0)
 	each(b.units, func(u unit) {
 		for ; left == 0; outcomes = outcomes[1:] {
 			seq, left = outcomes[0].Seq, outcomes[0].Units

@@ -48,18 +48,33 @@ func TestAnswers(t *testing.T) {
 			"{Seq:10 Duplicate:false}, {Seq:11 Duplicate:false}, {Seq:13 Duplicate:false}", false},
 		"mixed": {&api.PublishResponse{Outcomes: []*api.Outcome{
 			run(api.Outcome_DUPLICATE, 4, 2, 0), run(api.Outcome_CONDITION_FAILED, 9, 1, 1)}},
-			"{Seq:4 Duplicate:true}, {Seq:5 Duplicate:true}, condition failed: message 1 of the unit: its topic's last seq is 9", false},
+			"{Seq:4 Duplicate:true}, {Seq:5 Duplicate:true}, condition failed: message 1 of the unit: " +
+				"its topic's last seq is 9", false},
 		"forgotten": {&api.PublishResponse{Outcomes: []*api.Outcome{run(api.Outcome_OUTCOME_FORGOTTEN, 0, 3, 0)}},
 			strings.Repeat(", "+ErrForgotten.Error(), 3)[2:], false},
-		"gap":      {&api.PublishResponse{Outcomes: []*api.Outcome{run(api.Outcome_NUMBER_GAP, 3, 3, 0)}}, "the producer's next number is 3", true},
-		"unknown":  {&api.PublishResponse{Outcomes: []*api.Outcome{run(api.Outcome_PRODUCER_UNKNOWN, 0, 3, 0)}}, "the cluster doesn't know the producer", true},
-		"too few":  {&api.PublishResponse{Outcomes: []*api.Outcome{run(api.Outcome_STORED, 10, 2, 0)}}, "outcomes for 2 units, want 3", false},
-		"too many": {&api.PublishResponse{Outcomes: []*api.Outcome{run(api.Outcome_STORED, 10, 2, 0), run(api.Outcome_STORED, 10, 1<<31, 0)}}, "units, want 3", false},
-		"empty":    {&api.PublishResponse{}, "outcomes for 0 units", false},
-		"no kind":  {&api.PublishResponse{Outcomes: []*api.Outcome{run(0, 10, 3, 0)}}, "unknown outcome UNSPECIFIED", false},
-		"invalid":  {&api.PublishResponse{Error: &api.PublishError{Kind: api.PublishError_INVALID, Message: "bad"}}, "bad", true},
-		"busy":     {&api.PublishResponse{Error: &api.PublishError{Kind: api.PublishError_UNAVAILABLE, Message: "busy"}}, "busy", true},
-		"lost":     {&api.PublishResponse{Error: &api.PublishError{Kind: api.PublishError_UNKNOWN, Message: "lost"}}, "lost", false},
+		"gap": {&api.PublishResponse{
+			Outcomes: []*api.Outcome{run(api.Outcome_NUMBER_GAP, 3, 3, 0)},
+		}, "the producer's next number is 3", true},
+		"unknown": {&api.PublishResponse{
+			Outcomes: []*api.Outcome{run(api.Outcome_PRODUCER_UNKNOWN, 0, 3, 0)},
+		}, "the cluster doesn't know the producer", true},
+		"too few": {&api.PublishResponse{
+			Outcomes: []*api.Outcome{run(api.Outcome_STORED, 10, 2, 0)},
+		}, "outcomes for 2 units, want 3", false},
+		"too many": {&api.PublishResponse{
+			Outcomes: []*api.Outcome{run(api.Outcome_STORED, 10, 2, 0), run(api.Outcome_STORED, 10, 1<<31, 0)},
+		}, "units, want 3", false},
+		"empty":   {&api.PublishResponse{}, "outcomes for 0 units", false},
+		"no kind": {&api.PublishResponse{Outcomes: []*api.Outcome{run(0, 10, 3, 0)}}, "unknown outcome UNSPECIFIED", false},
+		"invalid": {&api.PublishResponse{
+			Error: &api.PublishError{Kind: api.PublishError_INVALID, Message: "bad"},
+		}, "bad", true},
+		"busy": {&api.PublishResponse{
+			Error: &api.PublishError{Kind: api.PublishError_UNAVAILABLE, Message: "busy"},
+		}, "busy", true},
+		"lost": {&api.PublishResponse{
+			Error: &api.PublishError{Kind: api.PublishError_UNKNOWN, Message: "lost"},
+		}, "lost", false},
 		"new kind": {&api.PublishResponse{Error: &api.PublishError{Kind: 77, Message: "?"}}, "?", false},
 	} {
 		var lines []string
@@ -108,7 +123,8 @@ func TestSplit(t *testing.T) {
 			units = append(units, entries)
 		}
 		whole := build(rapid.Uint64Range(1, 1<<40).Draw(t, "first"), ProducerID{1}, units)
-		first, parts := rapid.Uint64Range(1, 1<<40).Draw(t, "new first"), rapid.IntRange(1, 9).Draw(t, "parts")
+		first := rapid.Uint64Range(1, 1<<40).Draw(t, "new first")
+		parts := rapid.IntRange(1, 9).Draw(t, "parts")
 		got, from := whole.split(parts, first, ProducerID{2}, 0), 0
 		for _, part := range got {
 			want := build(first+uint64(from), ProducerID{2}, units[from:from+len(part.units)])
@@ -132,7 +148,9 @@ func drawEntry(t *rapid.T) message.Entry {
 	e := message.Entry{Topic: rapid.SampledFrom([]string{"a", "a/b", "c"}).Draw(t, "topic")}
 	e.Draft.Payload = rapid.SliceOfN(rapid.Byte(), 0, 50).Draw(t, "payload")
 	for range rapid.IntRange(0, 2).Draw(t, "headers") {
-		e.Draft.Headers = append(e.Draft.Headers, message.Header{Key: "k", Value: rapid.SliceOfN(rapid.Byte(), 0, 9).Draw(t, "value")})
+		e.Draft.Headers = append(e.Draft.Headers, message.Header{
+			Key: "k", Value: rapid.SliceOfN(rapid.Byte(), 0, 9).Draw(t, "value"),
+		})
 	}
 	if rapid.Bool().Draw(t, "condition") {
 		seq := rapid.Uint64Max(9).Draw(t, "expected")

@@ -36,7 +36,9 @@ func (ackNode) Publish(s grpc.BidiStreamingServer[api.PublishRequest, api.Publis
 		}
 		units := binary.LittleEndian.Uint32(f.BatchBytes()[12:])
 		f.Release()
-		if err := s.Send(&api.PublishResponse{Id: f.ID, Outcomes: []*api.Outcome{{Kind: api.Outcome_STORED, Seq: seq, Units: units}}}); err != nil {
+		if err := s.Send(&api.PublishResponse{
+			Id: f.ID, Outcomes: []*api.Outcome{{Kind: api.Outcome_STORED, Seq: seq, Units: units}},
+		}); err != nil {
 			return err
 		}
 		seq += uint64(units)
@@ -97,11 +99,14 @@ func BenchmarkSubscribe(b *testing.B) {
 			if last[id] == 0 {
 				f.Topics = append(f.Topics, &api.TopicName{Id: id, Name: fmt.Sprintf("app/%d", id)})
 			}
-			records = message.AppendPadded(records, message.NewRecord(message.Draft{Payload: make([]byte, 128)}, id, seq, last[id], int64(seq)))
+			records = message.AppendPadded(records,
+				message.NewRecord(message.Draft{Payload: make([]byte, 128)}, id, seq, last[id], int64(seq)))
 			last[id] = seq
 			seq++
 		}
-		f.Records, f.ScannedSeq, f.TipSeq = mem.SliceBuffer(records), seq-1, seq-1
+		f.Records = mem.SliceBuffer(records)
+		f.ScannedSeq = seq - 1
+		f.TipSeq = seq - 1
 		frames = append(frames, f)
 	}
 	all, err := topic.ParseFilters("**")

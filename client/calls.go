@@ -45,8 +45,8 @@ func (c *Client) tryExcept(ctx context.Context, skip *[]*node, call func(context
 	return last
 }
 
-// tryOne makes a call on a node, and repeats it while a quota refuses it. The error is a *nodeError, ErrClosed, or wraps
-// ctx.Err().
+// tryOne makes a call on a node, and repeats it while a quota refuses it. The error is a *nodeError,
+// ErrClosed, or wraps ctx.Err().
 func (c *Client) tryOne(ctx context.Context, n *node, call func(context.Context, *node) error) error {
 	var held *nodeError
 	err := call(ctx, n)
@@ -96,7 +96,10 @@ func (c *Client) ask(ctx context.Context, call func(context.Context, *node) erro
 }
 
 // get calls a method of the Stream service through c.ask.
-func get[Q, R any](ctx context.Context, c *Client, method func(api.StreamClient, context.Context, *Q, ...grpc.CallOption) (*R, error), q *Q) (r *R, err error) {
+func get[Q, R any](
+	ctx context.Context, c *Client, method func(api.StreamClient, context.Context, *Q, ...grpc.CallOption) (*R, error),
+	q *Q,
+) (r *R, err error) {
 	err = c.ask(ctx, func(ctx context.Context, n *node) error {
 		r, err = method(n.stream, ctx, q)
 		return err
@@ -106,7 +109,10 @@ func get[Q, R any](ctx context.Context, c *Client, method func(api.StreamClient,
 
 // receive passes each response of a stream to the callback "take", and stops when the callback returns false. receive
 // returns errStalled if the next response takes longer than the stall timeout.
-func receive[R any](ctx context.Context, stall time.Duration, open func(context.Context) (grpc.ServerStreamingClient[R], error), take func(*R) bool) error {
+func receive[R any](
+	ctx context.Context, stall time.Duration, open func(context.Context) (grpc.ServerStreamingClient[R], error),
+	take func(*R) bool,
+) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	late := time.AfterFunc(stall, func() { cancel(errStalled) })
@@ -133,10 +139,15 @@ func receive[R any](ctx context.Context, stall time.Duration, open func(context.
 
 // stream is like try, for a call with many responses. It doesn't fail over after the first response, because
 // the responses of two nodes may not fit together.
-func stream[R any](ctx context.Context, c *Client, stall time.Duration, open func(context.Context, *node) (grpc.ServerStreamingClient[R], error), take func(*R) bool) error {
+func stream[R any](
+	ctx context.Context, c *Client, stall time.Duration,
+	open func(context.Context, *node) (grpc.ServerStreamingClient[R], error), take func(*R) bool,
+) error {
 	return c.try(ctx, func(ctx context.Context, n *node) error {
 		begun := false
-		err := receive(ctx, stall, func(ctx context.Context) (grpc.ServerStreamingClient[R], error) { return open(ctx, n) }, func(r *R) bool {
+		err := receive(ctx, stall, func(ctx context.Context) (grpc.ServerStreamingClient[R], error) {
+			return open(ctx, n)
+		}, func(r *R) bool {
 			begun = true
 			return take(r)
 		})
@@ -181,8 +192,9 @@ func (c *Client) Status(ctx context.Context, address string) (out *api.GetStatus
 }
 
 // LastNumber returns the number of the last message or atomic group that the cluster has processed for a producer. That
-// message may have been refused, for example because its condition failed. The result is 0 if the cluster doesn't know the
-// producer. A publisher that still runs can raise the number at any time; Publisher.Open returns a number that is final.
+// message may have been refused, for example because its condition failed. The result is 0 if the cluster
+// doesn't know the producer. A publisher that still runs can raise the number at any time; Publisher.Open
+// returns a number that is final.
 func (c *Client) LastNumber(ctx context.Context, producer ProducerID) (uint64, error) {
 	r, err := get(ctx, c, api.StreamClient.GetProducer, &api.GetProducerRequest{ProducerId: producer[:]})
 	return r.GetLastNumber(), err
@@ -203,34 +215,36 @@ type TopicStats struct {
 // topics. It stops after yielding an error.
 func (c *Client) Topics(ctx context.Context, filters ...string) iter.Seq2[TopicStats, error] {
 	return func(yield func(TopicStats, error) bool) {
-		err := stream(ctx, c, c.stall, func(ctx context.Context, n *node) (grpc.ServerStreamingClient[api.ListTopicsResponse], error) {
-			return n.stream.ListTopics(ctx, &api.ListTopicsRequest{Filters: filters})
-		}, func(page *api.ListTopicsResponse) bool {
-			for _, t := range page.Topics {
-				stats := TopicStats{
-					Name: t.Name, Messages: t.Messages, Bytes: t.Bytes, LastSeq: t.LastSeq, TrimSeq: t.TrimSeq,
+		err := stream(ctx, c, c.stall,
+			func(ctx context.Context, n *node) (grpc.ServerStreamingClient[api.ListTopicsResponse], error) {
+				return n.stream.ListTopics(ctx, &api.ListTopicsRequest{Filters: filters})
+			}, func(page *api.ListTopicsResponse) bool {
+				for _, t := range page.Topics {
+					stats := TopicStats{
+						Name: t.Name, Messages: t.Messages, Bytes: t.Bytes, LastSeq: t.LastSeq, TrimSeq: t.TrimSeq,
+					}
+					if !yield(stats, nil) {
+						return false
+					}
 				}
-				if !yield(stats, nil) {
-					return false
-				}
-			}
-			return true
-		})
+				return true
+			})
 		if err != nil {
 			yield(TopicStats{}, err)
 		}
 	}
 }
 
-// Explain yields the parts of the stream that a subscription would read, up to the newest message. The last response has the
-// total. After an error, the loop ends. Explain returns the same errors as Subscribe.
+// Explain yields the parts of the stream that a subscription would read, up to the newest message. The last response
+// has the total. After an error, the loop ends. Explain returns the same errors as Subscribe.
 func (c *Client) Explain(ctx context.Context, o SubscribeOptions) iter.Seq2[*api.ExplainResponse, error] {
 	return func(yield func(*api.ExplainResponse, error) bool) {
 		q, _, err := o.request()
 		if err == nil {
-			err = stream(ctx, c, c.stall, func(ctx context.Context, n *node) (grpc.ServerStreamingClient[api.ExplainResponse], error) {
-				return n.stream.Explain(ctx, q)
-			}, func(r *api.ExplainResponse) bool { return yield(r, nil) })
+			err = stream(ctx, c, c.stall,
+				func(ctx context.Context, n *node) (grpc.ServerStreamingClient[api.ExplainResponse], error) {
+					return n.stream.Explain(ctx, q)
+				}, func(r *api.ExplainResponse) bool { return yield(r, nil) })
 		}
 		if err != nil {
 			yield(nil, err)

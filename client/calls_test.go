@@ -39,7 +39,8 @@ func TestCallsFindALivingNode(t *testing.T) {
 			if s, err := cl.Status(ctx, ""); err != nil || s.ClusterId != "c1" {
 				t.Fatal(s, err)
 			}
-			if names, err := topics(t, cl); err != nil || !slices.Equal(names, []string{"t/0", "t/1", "t/2", "t/3", "t/4", "u"}) {
+			if names, err := topics(t, cl); err != nil ||
+				!slices.Equal(names, []string{"t/0", "t/1", "t/2", "t/3", "t/4", "u"}) {
 				t.Fatal(names, err)
 			}
 			if n, err := cl.LastNumber(ctx, ProducerID{1}); n != 0 || err != nil {
@@ -73,7 +74,8 @@ func TestNobodyAnswers(t *testing.T) {
 		}
 		short, cancel := context.WithTimeout(ctx, time.Minute)
 		defer cancel()
-		if _, err := cl.Subscribe(short, SubscribeOptions{Filters: []string{"**"}}); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "connection refused") {
+		if _, err := cl.Subscribe(short, SubscribeOptions{Filters: []string{"**"}}); !errors.Is(err,
+			context.DeadlineExceeded) || !strings.Contains(err.Error(), "connection refused") {
 			t.Fatal(err)
 		}
 	})
@@ -105,7 +107,9 @@ func TestTopicsDoNotHang(t *testing.T) {
 func TestDeniedIsFinal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 2)
-		deny := grpc.WithChainStreamInterceptor(func(context.Context, *grpc.StreamDesc, *grpc.ClientConn, string, grpc.Streamer, ...grpc.CallOption) (grpc.ClientStream, error) {
+		deny := grpc.WithChainStreamInterceptor(func(
+			context.Context, *grpc.StreamDesc, *grpc.ClientConn, string, grpc.Streamer, ...grpc.CallOption,
+		) (grpc.ClientStream, error) {
 			return nil, status.Error(codes.PermissionDenied, "no")
 		})
 		cl := c.dial(t, Options{DialOptions: []grpc.DialOption{deny}})
@@ -113,7 +117,8 @@ func TestDeniedIsFinal(t *testing.T) {
 			t.Fatal(err)
 		}
 		p := publisher(t, cl, PublisherOptions{})
-		if _, err := p.Publish(ctx, Message{Topic: "a"}).Wait(ctx); !errors.Is(err, ErrUnpublished) || !errors.Is(err, ErrDenied) {
+		if _, err := p.Publish(ctx, Message{Topic: "a"}).Wait(ctx); !errors.Is(err, ErrUnpublished) ||
+			!errors.Is(err, ErrDenied) {
 			t.Fatal(err)
 		}
 	})
@@ -179,7 +184,8 @@ func (s sayingStatus) GetStatus(context.Context, *api.GetStatusRequest) (*api.Ge
 // can't be reached. A call that may have been done isn't repeated.
 func TestTheTellingError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		told, err := status.New(codes.Unavailable, "there is no majority").WithDetails(&errdetails.ErrorInfo{Reason: "UNAVAILABLE"})
+		told, err := status.New(codes.Unavailable,
+			"there is no majority").WithDetails(&errdetails.ErrorInfo{Reason: "UNAVAILABLE"})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -196,12 +202,14 @@ func TestTheTellingError(t *testing.T) {
 		c.nodes[1].stop()
 		for range 10 {
 			cl := c.dial(t, Options{}, "dead1", "dead2")
-			if _, err := cl.Status(ctx, ""); !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "there is no majority") {
+			if _, err := cl.Status(ctx, ""); !errors.Is(err, ErrUnavailable) ||
+				!strings.Contains(err.Error(), "there is no majority") {
 				t.Fatal(err)
 			}
 		}
 		asked := says(api.Unknown("it has lost its majority"))
-		if _, err := c.dial(t, Options{Fixed: true}).Status(ctx, ""); !errors.Is(err, ErrUncertain) || !strings.HasSuffix(err.Error(), ": it has lost its majority") {
+		if _, err := c.dial(t, Options{Fixed: true}).Status(ctx, ""); !errors.Is(err, ErrUncertain) ||
+			!strings.HasSuffix(err.Error(), ": it has lost its majority") {
 			t.Fatal(err)
 		}
 		if n := asked.Load(); n != 1 {

@@ -17,8 +17,8 @@ func (c Carrier) Get(key string) string {
 	return ""
 }
 
-// Set removes all headers that have this key, and adds one with the given value. It makes a new slice, so it doesn't affect
-// other messages that share the old slice.
+// Set removes all headers that have this key, and adds one with the given value. It makes a new slice, so it doesn't
+// affect other messages that share the old slice.
 func (c Carrier) Set(key, value string) {
 	headers := make([]Header, 0, len(*c.Headers)+1)
 	for _, h := range *c.Headers {

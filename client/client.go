@@ -28,25 +28,25 @@ type Options struct {
 	// Token is a secret from "chorale token create". It needs TLS, except on loopback.
 	Token string
 	// StallAfter is how long the client waits for an answer or a delivery before it tries another node. The default
-	// is 10 s. Even an idle subscription gets a response every api.ProgressInterval, and these responses advance its Position. A
-	// node with more than 1,000 subscriptions sends these responses less often, but never stretches the interval beyond StallAfter
-	// minus 5 s.
+	// is 10 s. Even an idle subscription gets a response every api.ProgressInterval, and these responses advance its
+	// Position. A node with more than 1,000 subscriptions sends these responses less often, but never stretches the
+	// interval beyond StallAfter minus 5 s.
 	StallAfter time.Duration
 	// ConnectTimeout is how long publishers and subscriptions try to reach a node for the first time. When it
 	// expires, they fail with ErrUnavailable, because the addresses are probably wrong. Once any node has answered,
 	// this limit no longer applies. 0 means 5 s; a negative value means no limit, for
 	// programs that may start long before the cluster.
 	ConnectTimeout time.Duration
-	// Fixed makes the client use only the addresses that it is given. Otherwise it asks the first node that answers for the
-	// addresses of the other nodes, and uses those when the given addresses fail.
+	// Fixed makes the client use only the addresses that it is given. Otherwise it asks the first node that answers for
+	// the addresses of the other nodes, and uses those when the given addresses fail.
 	Fixed bool
 	// DialOptions are applied last. The client ignores HTTPS_PROXY and similar variables; to use a proxy, pass a
 	// grpc.WithContextDialer that connects through it.
 	DialOptions []grpc.DialOption
 }
 
-// Client connects to a cluster. Once it has reached a cluster, it refuses nodes of any other cluster. Safe for concurrent
-// use.
+// Client connects to a cluster. Once it has reached a cluster, it refuses nodes of any other cluster.
+// Safe for concurrent use.
 type Client struct {
 	nodes   *nodes
 	stall   time.Duration // StallAfter

@@ -35,7 +35,13 @@ func selfSigned(t *testing.T) (tls.Certificate, *x509.CertPool) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	template := &x509.Certificate{SerialNumber: big.NewInt(1), DNSNames: []string{"node"}, NotAfter: time.Now().Add(time.Hour), IsCA: true, BasicConstraintsValid: true}
+	template := &x509.Certificate{
+		SerialNumber:          big.NewInt(1),
+		DNSNames:              []string{"node"},
+		NotAfter:              time.Now().Add(time.Hour),
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
 		t.Fatal(err)
@@ -55,9 +61,14 @@ func TestCredentialsReachTheNode(t *testing.T) {
 	n := c.nodes[0]
 	n.stop()
 	n.options = []grpc.ServerOption{
-		grpc.Creds(credentials.NewTLS(&tls.Config{Certificates: []tls.Certificate{certificate}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: pool})),
-		grpc.ChainUnaryInterceptor(func(ctx context.Context, r any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
-			if md, _ := metadata.FromIncomingContext(ctx); len(md["authorization"]) != 1 || md["authorization"][0] != "Bearer secret" {
+		grpc.Creds(credentials.NewTLS(&tls.Config{
+			Certificates: []tls.Certificate{certificate}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: pool,
+		})),
+		grpc.ChainUnaryInterceptor(func(
+			ctx context.Context, r any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler,
+		) (any, error) {
+			if md, _ := metadata.FromIncomingContext(ctx); len(md["authorization"]) != 1 ||
+				md["authorization"][0] != "Bearer secret" {
 				return nil, status.Error(codes.Unauthenticated, "who are you?")
 			}
 			return next(ctx, r)
@@ -87,7 +98,9 @@ func TestCredentialsReachTheNode(t *testing.T) {
 			t.Errorf("%s: %v, want %v", name, err, test.want)
 		}
 	}
-	if _, err := Dial([]string{"node"}, Options{DialOptions: []grpc.DialOption{grpc.WithPerRPCCredentials(token("secret"))}}); !errors.Is(err, ErrInvalid) {
+	if _, err := Dial([]string{"node"}, Options{
+		DialOptions: []grpc.DialOption{grpc.WithPerRPCCredentials(token("secret"))},
+	}); !errors.Is(err, ErrInvalid) {
 		t.Errorf("a token over plain text: %v", err)
 	}
 }

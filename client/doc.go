@@ -3,9 +3,9 @@
 //	c, err := client.Dial([]string{"node1:7070", "node2:7070", "node3:7070"}, client.Options{})
 //	defer c.Close()
 //
-// Any node can serve any request. Each publisher or subscription uses one node at a time, and fails over to another. The client
-// learns the addresses of all nodes from the first one that answers. So one address is enough, as long as that node is running
-// when the program starts.
+// Any node can serve any request. Each publisher or subscription uses one node at a time, and fails over to another.
+// The client learns the addresses of all nodes from the first one that answers. So one address is enough, as long as
+// that node is running when the program starts.
 //
 // # TLS and tokens
 //
@@ -34,10 +34,10 @@
 // several messages together or not at all. If you set Message.ExpectedLastSeq, the message is stored only if the
 // last seq of its topic has that value. Otherwise, the error is a *ConditionError.
 //
-// To continue after a crash, set Producer in PublisherOptions. The new publisher fences the earlier ones, and Publisher.Open
-// returns the number of the last message that they have sent to the cluster. To repeat messages, also set FirstNumber: the
-// cluster then returns the original seq of each message that it already has. Producer IDs are separate for each token, so use
-// the same token after the crash.
+// To continue after a crash, set Producer in PublisherOptions. The new publisher fences the earlier ones, and
+// Publisher.Open returns the number of the last message that they have sent to the cluster. To repeat messages, also
+// set FirstNumber: the cluster then returns the original seq of each message that it already has. Producer IDs are
+// separate for each token, so use the same token after the crash.
 //
 // # Subscribing
 //
@@ -53,13 +53,14 @@
 //		fmt.Printf("%d %s %s\n", m.Seq, m.Topic, m.Payload)
 //	}
 //
-// A subscription delivers exactly the messages that match its filters, in the order of the stream. Then it waits for new
-// ones, unless UntilTip is set. If the node fails, the subscription continues with the next message on another node. The
-// client verifies each message and checks that none is missing. If a check fails, the error is a *ViolationError.
+// A subscription delivers exactly the messages that match its filters, in the order of the stream. Then it
+// waits for new ones, unless UntilTip is set. If the node fails, the subscription continues with the next
+// message on another node. The client verifies each message and checks that none is missing. If a check fails,
+// the error is a *ViolationError.
 //
-// If you need the current state instead of the history, start from Latest. You get the last message of each matching topic,
-// and then all new ones. Client.Get returns the last message of one topic. To begin with the newest n messages, start from
-// Last(n). To read while the cluster has no majority, set SubscribeOptions.AllowStale.
+// If you need the current state instead of the history, start from Latest. You get the last message of each matching
+// topic, and then all new ones. Client.Get returns the last message of one topic. To begin with the newest n messages,
+// start from Last(n). To read while the cluster has no majority, set SubscribeOptions.AllowStale.
 //
 // To recover over a slow link, set SubscribeOptions.Compress. For this option, the package registers gRPC's standard
 // gzip compressor. The registration is global, so the gRPC servers in your program then accept gzip, too.
@@ -67,13 +68,13 @@
 // To resume after a restart, save the subscription's Position as text. Later, unmarshal it and pass it to Resume. A
 // position works on any node, since nodes keep no subscriber state.
 //
-// If retention deletes messages before they are delivered, the subscription ends with ErrExpired. To continue instead, set
-// SubscribeOptions.OnExpired. It reports each gap once, even if the program stops and resumes.
-// There is one exception: the cluster forgets a topic whose messages have all expired. The gap in such a topic may be
-// reported twice, or as a gap in a whole subtree.
+// If retention deletes messages before they are delivered, the subscription ends with ErrExpired. To continue instead,
+// set SubscribeOptions.OnExpired. It reports each gap once, even if the program stops and resumes. There is one
+// exception: the cluster forgets a topic whose messages have all expired. The gap in such a topic may be reported
+// twice, or as a gap in a whole subtree.
 //
-// Slow subscribers are never disconnected. Their memory use is bounded in both the client and the node. Use NextBatch to
-// read millions of messages per second.
+// Slow subscribers are never disconnected. Their memory use is bounded in both the client and the node. Use NextBatch
+// to read millions of messages per second.
 //
 // # Waiting
 //

@@ -23,23 +23,26 @@ var (
 	// ErrUncertain: a message was sent, but its publisher ended before the answer came, so it may or may not be
 	// stored. A change of members or tokens that gets no answer also returns this error.
 	ErrUncertain = errors.New("outcome unknown")
-	// ErrForgotten is an ErrUncertain: the producer used the number so long ago that the cluster no longer knows the result. The
-	// publisher continues with the next message.
+	// ErrForgotten is an ErrUncertain: the producer used the number so long ago that the cluster no longer knows the
+	// result. The publisher continues with the next message.
 	ErrForgotten = fmt.Errorf("%w: the cluster has forgotten the result for this number: "+
 		"read the topic to see whether the message is stored", ErrUncertain)
 	// ErrUnpublished: the publisher ended before it could store the message. If PublisherOptions.Producer is set, an
-	// earlier publisher may have stored the message under the same number. If Producer isn't set, the message is certainly not
-	// stored.
+	// earlier publisher may have stored the message under the same number. If Producer isn't set, the message is
+	// certainly not stored.
 	ErrUnpublished = errors.New("not published")
 	// ErrProducer: the cluster expects a different number from this producer, or has forgotten the producer after a
 	// long idle time.
 	ErrProducer = errors.New("producer state differs")
 	// ErrFenced is an ErrProducer: a newer publisher has taken over the producer. This one can't store anything more.
-	ErrFenced error = &subkind{ErrProducer, "fenced: another instance of the producer has taken over, so this one must stop"}
-	// ErrNumberReused is an ErrProducer: a message differs from the one that an earlier publisher sent under the same number.
+	ErrFenced error = &subkind{
+		ErrProducer, "fenced: another instance of the producer has taken over, so this one must stop",
+	}
+	// ErrNumberReused is an ErrProducer: a message differs from the one that an earlier publisher sent
+	// under the same number.
 	ErrNumberReused error = &subkind{ErrProducer, "the producer has used a number for a different message"}
-	// ErrThrottled: a quota holds the work back, and the caller's time limit has ended the wait. The text names the quota. If
-	// the limit was a context, the error also wraps the context's error.
+	// ErrThrottled: a quota holds the work back, and the caller's time limit has ended the wait. The text names the quota.
+	// If the limit was a context, the error also wraps the context's error.
 	ErrThrottled = errors.New("quota exceeded")
 	// ErrUnavailable: no node could do what was asked.
 	ErrUnavailable = errors.New("no node available")
@@ -47,8 +50,8 @@ var (
 	ErrTLS = fmt.Errorf("%w", ErrUnavailable)
 	// ErrNotReady is an ErrUnavailable: a node was reached, but it can't serve the call at the moment.
 	ErrNotReady = fmt.Errorf("%w", ErrUnavailable)
-	// ErrOutOfRange: the start of a subscription is after the end of the stream, or the cluster has lost messages before the
-	// resume position.
+	// ErrOutOfRange: the start of a subscription is after the end of the stream, or the cluster has lost messages before
+	// the resume position.
 	ErrOutOfRange = errors.New("the start is not in the stream")
 	// ErrExpired: retention has deleted messages that the subscription asked for, before they could be
 	// delivered. To continue without them, see SubscribeOptions.OnExpired.
@@ -62,9 +65,10 @@ var (
 	ErrRefused = errors.New("refused")
 	// ErrTooManyTopics is an ErrRefused: the topic of a message is new, and the cluster or the subtree has reached
 	// its topic limit. Messages to existing topics are still stored.
-	ErrTooManyTopics = fmt.Errorf("%w: the topic is new, and the cluster or the subtree has reached its topic limit: use an existing topic, or raise the limit with chorale settings set topic-limit or chorale quota set", ErrRefused)
-	// ErrStorageFull is an ErrRefused: the message would exceed the quota for the stored bytes of its team or its subtree. Later
-	// messages are stored again when retention has made room.
+	ErrTooManyTopics = fmt.Errorf("%w: the topic is new, and the cluster or the subtree has reached its topic limit: "+
+		"use an existing topic, or raise the limit with chorale settings set topic-limit or chorale quota set", ErrRefused)
+	// ErrStorageFull is an ErrRefused: the message would exceed the quota for the stored bytes of its team or its subtree.
+	// Later messages are stored again when retention has made room.
 	ErrStorageFull = fmt.Errorf("%w: the quota for stored bytes is used up (see chorale quota list): "+
 		"delete messages with a retention policy, or ask for a higher quota", ErrRefused)
 	// ErrDenied: the credentials are missing or invalid, or they don't allow the call.
@@ -171,7 +175,14 @@ const maxQuotaSleep = 5 * time.Second
 
 // throttled returns the error of a healthy node that asks the client to slow down.
 func (n *node) throttled(text string, retryAfter time.Duration) *nodeError {
-	return &nodeError{kind: ErrThrottled, node: n.address, text: text, retry: true, answered: true, retryAfter: min(retryAfter, maxQuotaSleep)}
+	return &nodeError{
+		kind:       ErrThrottled,
+		node:       n.address,
+		text:       text,
+		retry:      true,
+		answered:   true,
+		retryAfter: min(retryAfter, maxQuotaSleep),
+	}
 }
 
 // failure classifies the error from a call to a node.

@@ -62,7 +62,10 @@ func (c *fakeCluster) prune(m *api.SubscribeResponse, after uint64, f *topic.Fil
 		}
 		rest = tail
 	}
-	m.Records, m.TrimPoints, m.TipSeq, m.DeletedAsOf = kept, c.trimPoints, uint64(len(c.records)), uint64(len(c.records))
+	m.Records = kept
+	m.TrimPoints = c.trimPoints
+	m.TipSeq = uint64(len(c.records))
+	m.DeletedAsOf = uint64(len(c.records))
 	for id, name := range c.names {
 		if last := c.last[uint32(id)]; last > after && last <= m.ScannedSeq && f.Match(name) && c.deleted(name, last) {
 			m.Topics = append(m.Topics, &api.TopicName{Id: uint32(id), Name: name})
@@ -77,9 +80,13 @@ func TestOnExpired(t *testing.T) {
 	c.nodes[0].expires("t/1", 15)
 	var told []Expired
 	s := subscribe(t, c.dial(t, Options{}), SubscribeOptions{
-		Filters: []string{"t/1", "t/2"}, From: AfterSeq(5), UntilTip: true, OnExpired: func(e Expired) { told = append(told, e) },
+		Filters:   []string{"t/1", "t/2"},
+		From:      AfterSeq(5),
+		UntilTip:  true,
+		OnExpired: func(e Expired) { told = append(told, e) },
 	})
-	if got := strings.Join(rest(t, s), " "); got != "7 8 14 19 20 25 26 31 32 37 38" && got != "8 14 19 20 25 26 31 32 37 38" {
+	if got := strings.Join(rest(t, s), " "); got != "7 8 14 19 20 25 26 31 32 37 38" &&
+		got != "8 14 19 20 25 26 31 32 37 38" {
 		t.Error(got)
 	}
 	if len(told) != 1 || told[0].Topic != "t/1" || told[0].After != 5 || told[0].Last >= 15 {
@@ -125,7 +132,11 @@ func TestGapsAreToldOnce(t *testing.T) {
 		cl := c.dial(t, Options{})
 		filter := []string{"**", "a/**", "a/1"}[rng.IntN(3)]
 		told, got := map[string][]Expired{}, map[uint64]bool{}
-		o := SubscribeOptions{Filters: []string{filter}, From: AfterSeq(0), OnExpired: func(e Expired) { told[e.Topic] = append(told[e.Topic], e) }}
+		o := SubscribeOptions{
+			Filters:   []string{filter},
+			From:      AfterSeq(0),
+			OnExpired: func(e Expired) { told[e.Topic] = append(told[e.Topic], e) },
+		}
 		for round := 0; round < 12; round++ {
 			publish()
 			if rng.IntN(2) == 0 {
@@ -158,7 +169,9 @@ func TestGapsAreToldOnce(t *testing.T) {
 }
 
 // complete compares a reader's messages and reported gaps with the stream.
-func (c *fakeCluster) complete(t *testing.T, seed uint64, filter string, got map[uint64]bool, told map[string][]Expired) {
+func (c *fakeCluster) complete(
+	t *testing.T, seed uint64, filter string, got map[uint64]bool, told map[string][]Expired,
+) {
 	t.Helper()
 	f, err := topic.ParseFilters(filter)
 	if err != nil {
@@ -181,7 +194,8 @@ func (c *fakeCluster) complete(t *testing.T, seed uint64, filter string, got map
 	}
 	for name, seqs := range missed {
 		if len(seqs) > 0 {
-			t.Errorf("seed %d, filter %s: %v of %s were deleted, and nobody was told; it was told %v", seed, filter, seqs, name, told[name])
+			t.Errorf("seed %d, filter %s: %v of %s were deleted, and nobody was told; it was told %v",
+				seed, filter, seqs, name, told[name])
 		}
 	}
 }
@@ -222,8 +236,8 @@ func TestErrExpired(t *testing.T) {
 	}
 }
 
-// readStrictly returns the seqs that a subscription delivers, followed by "expired" if it ends with ErrExpired. The style
-// "Resume" opens a new subscription after each message.
+// readStrictly returns the seqs that a subscription delivers, followed by "expired" if it ends with ErrExpired. The
+// style "Resume" opens a new subscription after each message.
 func readStrictly(t *testing.T, cl *Client, o SubscribeOptions, style string) (string, Position) {
 	t.Helper()
 	var got []string
@@ -260,8 +274,8 @@ func readStrictly(t *testing.T, cl *Client, o SubscribeOptions, style string) (s
 	}
 }
 
-// TestFirstUnderRetention deletes more messages while a subscription from First is paused after seq 3. Only a subtree that it
-// hasn't entered may start later, and only up to the end of the stream when it subscribed.
+// TestFirstUnderRetention deletes more messages while a subscription from First is paused after seq 3. Only a subtree
+// that it hasn't entered may start later, and only up to the end of the stream when it subscribed.
 func TestFirstUnderRetention(t *testing.T) {
 	for _, x := range []struct {
 		filter string
@@ -289,7 +303,8 @@ func TestFirstUnderRetention(t *testing.T) {
 		c.store("logs/4", "x")
 		c.store("orders/5", "x")
 		c.nodes[0].expires(x.filter, x.before)
-		if got, _ := readStrictly(t, cl, SubscribeOptions{From: Resume(s.Position()), UntilTip: true}, "Resume"); got != x.want {
+		if got, _ := readStrictly(t, cl, SubscribeOptions{From: Resume(s.Position()), UntilTip: true},
+			"Resume"); got != x.want {
 			t.Errorf("%s deleted before %d: got %q, want %q", x.filter, x.before, got, x.want)
 		}
 	}
@@ -302,13 +317,15 @@ func TestCallbackLeavesTheSubscription(t *testing.T) {
 		c.nodes[0].expires("t/1", 15)
 		first := true
 		told := 0
-		s := subscribe(t, c.dial(t, Options{}), SubscribeOptions{Filters: []string{"t/1", "t/2"}, From: AfterSeq(5), UntilTip: true, OnExpired: func(Expired) {
-			if first {
-				first = false
-				leave()
-			}
-			told++
-		}})
+		s := subscribe(t, c.dial(t, Options{}), SubscribeOptions{
+			Filters: []string{"t/1", "t/2"}, From: AfterSeq(5), UntilTip: true, OnExpired: func(Expired) {
+				if first {
+					first = false
+					leave()
+				}
+				told++
+			},
+		})
 		var got []uint64
 		for before := uint64(5); ; before = s.Position().Seq {
 			ended := make(chan bool)
@@ -330,7 +347,9 @@ func TestCallbackLeavesTheSubscription(t *testing.T) {
 				t.Errorf("%s: the position went from %d to %d", name, before, s.Position().Seq)
 			}
 		}
-		if want := c.matching([]string{"t/1", "t/2"}, 5); len(got) == 0 || told != 1 || !slices.Equal(got, slices.DeleteFunc(want, func(seq uint64) bool { return !slices.Contains(got, seq) })) || len(got) < 10 {
+		if want := c.matching([]string{"t/1", "t/2"}, 5); len(got) == 0 || told != 1 ||
+			!slices.Equal(got, slices.DeleteFunc(want, func(seq uint64) bool { return !slices.Contains(got, seq) })) ||
+			len(got) < 10 {
 			t.Errorf("%s: got %v, told %d times", name, got, told)
 		}
 	}

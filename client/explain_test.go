@@ -32,7 +32,8 @@ func TestExplain(t *testing.T) {
 			return s.Context().Err()
 		}
 		answer := func(q *api.SubscribeRequest, s grpc.ServerStreamingServer[api.ExplainResponse]) error {
-			if start, ok := q.Start.(*api.SubscribeRequest_AfterSeq); !ok || start.AfterSeq != 7 || len(q.Filters) != 1 || q.Filters[0] != "a/**" {
+			if start, ok := q.Start.(*api.SubscribeRequest_AfterSeq); !ok || start.AfterSeq != 7 || len(q.Filters) != 1 ||
+				q.Filters[0] != "a/**" {
 				return status.Error(codes.InvalidArgument, q.String())
 			}
 			if err := s.Send(&api.ExplainResponse{Opened: &api.Opened{AfterSeq: 7}}); err != nil {
@@ -40,7 +41,9 @@ func TestExplain(t *testing.T) {
 			}
 			return s.Send(&api.ExplainResponse{Total: &api.ExplainTotal{ReadBytes: 3}})
 		}
-		for i, f := range []func(*api.SubscribeRequest, grpc.ServerStreamingServer[api.ExplainResponse]) error{hang, answer, answer} {
+		for i, f := range []func(
+			*api.SubscribeRequest, grpc.ServerStreamingServer[api.ExplainResponse],
+		) error{hang, answer, answer} {
 			c.nodes[i].stop()
 			c.nodes[i].startAs(explainer{c.nodes[i], f})
 		}

@@ -89,14 +89,15 @@ func (c *fakeCluster) dial(t testing.TB, o Options, others ...string) *Client {
 	for _, a := range others {
 		addresses = append(addresses, "passthrough:///"+a)
 	}
-	o.DialOptions = append(o.DialOptions, grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
-		for _, n := range c.nodes {
-			if n.name == address && !n.down.Load() {
-				return n.listener.DialContext(ctx)
+	o.DialOptions = append(o.DialOptions,
+		grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
+			for _, n := range c.nodes {
+				if n.name == address && !n.down.Load() {
+					return n.listener.DialContext(ctx)
+				}
 			}
-		}
-		return nil, errors.New("connection refused")
-	}))
+			return nil, errors.New("connection refused")
+		}))
 	cl, err := Dial(addresses, o)
 	if err != nil {
 		t.Fatal(err)
@@ -136,7 +137,9 @@ func (c *fakeCluster) apply(encoded []byte) (out []*api.Outcome, refused *api.Pu
 				left = r.UnitLeft()
 			}
 			if len(r.Payload()) > c.payloadLimit {
-				return nil, &api.PublishError{Kind: api.PublishError_INVALID, Message: "payload too large", PayloadLimit: uint64(c.payloadLimit)}
+				return nil, &api.PublishError{
+					Kind: api.PublishError_INVALID, Message: "payload too large", PayloadLimit: uint64(c.payloadLimit),
+				}
 			}
 		}
 		out = append(out, c.unit(b, unit))
@@ -298,7 +301,8 @@ func (n *fakeNode) Publish(s grpc.BidiStreamingServer[api.PublishRequest, api.Pu
 	var held []*api.PublishResponse
 	for _, id := range metadata.ValueFromIncomingContext(s.Context(), api.ClusterKey) {
 		if id != n.cluster.id {
-			st, err := status.Newf(codes.FailedPrecondition, "this is cluster %s", n.cluster.id).WithDetails(&errdetails.ErrorInfo{Reason: "OTHER_CLUSTER"})
+			st, err := status.Newf(codes.FailedPrecondition, "this is cluster %s",
+				n.cluster.id).WithDetails(&errdetails.ErrorInfo{Reason: "OTHER_CLUSTER"})
 			return cmp.Or(err, st.Err())
 		}
 	}
@@ -341,7 +345,8 @@ func (n *fakeNode) Publish(s grpc.BidiStreamingServer[api.PublishRequest, api.Pu
 		case cutAfter:
 			return status.Error(codes.Unavailable, "cut")
 		case unknown:
-			r.Outcomes, r.Error = nil, &api.PublishError{Kind: api.PublishError_UNKNOWN, Message: "unknown"}
+			r.Outcomes = nil
+			r.Error = &api.PublishError{Kind: api.PublishError_UNKNOWN, Message: "unknown"}
 		case mute:
 			<-s.Context().Done()
 			return s.Context().Err()
@@ -364,7 +369,9 @@ func (n *fakeNode) Publish(s grpc.BidiStreamingServer[api.PublishRequest, api.Pu
 }
 
 // reorder applies the next batch of a stream before the given one, as a change of leader can. It answers both in order.
-func (n *fakeNode) reorder(s grpc.BidiStreamingServer[api.PublishRequest, api.PublishResponse], r *api.PublishResponse, batch []byte) error {
+func (n *fakeNode) reorder(
+	s grpc.BidiStreamingServer[api.PublishRequest, api.PublishResponse], r *api.PublishResponse, batch []byte,
+) error {
 	var next api.BatchFrame
 	if err := s.RecvMsg(&next); err != nil {
 		return err
@@ -432,7 +439,8 @@ func (n *fakeNode) Subscribe(r *api.SubscribeRequest, s grpc.ServerStreamingServ
 		return status.Errorf(codes.Unavailable, "seq %d has not arrived here", after)
 	}
 	if r.ClusterId != "" && r.ClusterId != n.cluster.id {
-		st, err := status.Newf(codes.FailedPrecondition, "this is cluster %s", n.cluster.id).WithDetails(&errdetails.ErrorInfo{Reason: "OTHER_CLUSTER"})
+		st, err := status.Newf(codes.FailedPrecondition, "this is cluster %s",
+			n.cluster.id).WithDetails(&errdetails.ErrorInfo{Reason: "OTHER_CLUSTER"})
 		return cmp.Or(err, st.Err())
 	}
 	first := &api.SubscribeResponse{TipSeq: tip, Opened: &api.Opened{
@@ -440,8 +448,13 @@ func (n *fakeNode) Subscribe(r *api.SubscribeRequest, s grpc.ServerStreamingServ
 	return n.deliver(r, s, first, filters)
 }
 
-func (n *fakeNode) deliver(r *api.SubscribeRequest, s grpc.ServerStreamingServer[api.SubscribeResponse], m *api.SubscribeResponse, f *topic.Filters) error {
-	after, until, told := m.Opened.AfterSeq, m.Opened.UntilSeq, map[uint32]bool{}
+func (n *fakeNode) deliver(
+	r *api.SubscribeRequest, s grpc.ServerStreamingServer[api.SubscribeResponse], m *api.SubscribeResponse,
+	f *topic.Filters,
+) error {
+	after := m.Opened.AfterSeq
+	until := m.Opened.UntilSeq
+	told := map[uint32]bool{}
 	for {
 		if n.onFrame != nil {
 			switch err := n.onFrame(m); err {
@@ -526,7 +539,9 @@ func (n *fakeNode) GetProducer(_ context.Context, r *api.GetProducerRequest) (*a
 		return nil, status.Errorf(codes.InvalidArgument, "producer id %s", hex.EncodeToString(r.ProducerId))
 	}
 	id := ProducerID(r.ProducerId)
-	return &api.GetProducerResponse{LastNumber: uint64(len(n.cluster.producers[id])), Instance: n.cluster.instances[id]}, nil
+	return &api.GetProducerResponse{
+		LastNumber: uint64(len(n.cluster.producers[id])), Instance: n.cluster.instances[id],
+	}, nil
 }
 
 func (n *fakeNode) OpenProducer(_ context.Context, r *api.OpenProducerRequest) (*api.GetProducerResponse, error) {

@@ -20,8 +20,8 @@ import (
 // framesAhead is how many frames are buffered for the subscriber, in addition to gRPC's flow-control window.
 const framesAhead = 2
 
-// feed reads the frames of a subscription and switches nodes after a failure. It tracks how far the stream has been read,
-// but leaves it to the subscription to verify the messages.
+// feed reads the frames of a subscription and switches nodes after a failure. It tracks how far the stream has been
+// read, but leaves it to the subscription to verify the messages.
 type feed struct {
 	client  *Client
 	ctx     context.Context       // ends with the subscription
@@ -77,7 +77,8 @@ func (f *feed) run(s *source) {
 		if f.ctx.Err() != nil || f.scanned >= f.until {
 			return
 		}
-		_ = f.client.failed(s.node, s.node.failure(err), f.waits) // always returns nil, because the client has reached this node before
+		// always returns nil, because the client has reached this node before
+		_ = f.client.failed(s.node, s.node.failure(err), f.waits)
 		f.request.Start = &api.SubscribeRequest_AfterSeq{AfterSeq: f.scanned}
 		f.request.TrimVersion = max(f.request.TrimVersion, f.trimVersion)
 		if f.request.LatestSeq = s.first.Opened.GetLatestSeq(); f.scanned >= f.request.LatestSeq {

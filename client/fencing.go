@@ -7,8 +7,8 @@ import (
 	"chorale/api"
 )
 
-// NamedProducer returns the ID for a producer name, which must have 1 to 255 printable ASCII characters and no spaces. The
-// HTTP API, the Python client and the command line derive the same ID from the name. The error is ErrInvalid.
+// NamedProducer returns the ID for a producer name, which must have 1 to 255 printable ASCII characters and no spaces.
+// The HTTP API, the Python client and the command line derive the same ID from the name. The error is ErrInvalid.
 func NamedProducer(name string) (ProducerID, error) {
 	id, err := api.NamedProducer(name)
 	if err != nil {
@@ -17,12 +17,12 @@ func NamedProducer(name string) (ProducerID, error) {
 	return id, nil
 }
 
-// Open takes over the producer now, instead of with the first message. It returns the last number that earlier publishers
-// have used. That number is final, because they are fenced: the cluster refuses whatever they still have in flight. A standby
-// calls Open before it reads the state that it continues from.
+// Open takes over the producer now, instead of with the first message. It returns the last number that earlier
+// publishers have used. That number is final, because they are fenced: the cluster refuses whatever they still have in
+// flight. A standby calls Open before it reads the state that it continues from.
 //
-// Later calls return the same number. If PublisherOptions.Producer isn't set, there is nothing to take over, and Open returns 0.
-// The error is that of the context, or the one that ended the publisher.
+// Later calls return the same number. If PublisherOptions.Producer isn't set, there is nothing to take over, and Open
+// returns 0. The error is that of the context, or the one that ended the publisher.
 func (p *Publisher) Open(ctx context.Context) (last uint64, err error) {
 	p.mu.Lock()
 	p.opening = true
@@ -83,8 +83,8 @@ func (p *Publisher) takeOver(ctx context.Context, n *node) error {
 	return nil
 }
 
-// renew gives the publisher a new random producer ID. The caller must know that none of the undecided units can be stored under
-// the old producer.
+// renew gives the publisher a new random producer ID. The caller must know that none of the undecided units can be
+// stored under the old producer.
 func (p *Publisher) renew() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

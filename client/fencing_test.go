@@ -35,8 +35,11 @@ func TestDoubtEndsWithTheNextPublisher(t *testing.T) {
 
 func TestStandbyFences(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, o, m := newCluster(t, 1), PublisherOptions{Producer: ProducerID{1}}, Message{Topic: "a"}
-		old, standby := publisher(t, c.dial(t, Options{}), o), publisher(t, c.dial(t, Options{}), o)
+		c := newCluster(t, 1)
+		o := PublisherOptions{Producer: ProducerID{1}}
+		m := Message{Topic: "a"}
+		old := publisher(t, c.dial(t, Options{}), o)
+		standby := publisher(t, c.dial(t, Options{}), o)
 		for i, p := range []*Publisher{old, old, standby} {
 			if ack, err := p.Publish(ctx, m).Wait(ctx); err != nil || ack != (Ack{Seq: uint64(i + 1)}) {
 				t.Fatalf("message %d: got %+v, %v", i, ack, err)

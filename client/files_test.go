@@ -99,11 +99,13 @@ func TestReadState(t *testing.T) {
 	}
 	var w bytes.Buffer
 	from = serve(t, &store{id: "a", state: []string{"st", "!"}}, &store{id: "b", state: []string{"st", "!"}})
-	if _, err := from.Admin().ReadState(t.Context(), &w); !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "the node ends") || w.String() != "st" {
+	if _, err := from.Admin().ReadState(t.Context(), &w); !errors.Is(err, ErrUnavailable) ||
+		!strings.Contains(err.Error(), "the node ends") || w.String() != "st" {
 		t.Errorf("a state that breaks off: %q, %v", w.String(), err)
 	}
 	from = serve(t, refuses)
-	if _, err := from.Admin().ReadState(t.Context(), &w); !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "not ready") {
+	if _, err := from.Admin().ReadState(t.Context(), &w); !errors.Is(err, ErrUnavailable) ||
+		!strings.Contains(err.Error(), "not ready") {
 		t.Errorf("nobody serves: %v", err)
 	}
 	ended, end := context.WithCancel(t.Context())
@@ -117,7 +119,9 @@ func TestReadState(t *testing.T) {
 // node has it, but an error of a node isn't proof of that.
 func TestReadFile(t *testing.T) {
 	const file = "a data file"
-	without, breaks, whole := &store{}, &store{file: file, breaks: 4}, &store{file: file}
+	without := &store{}
+	breaks := &store{file: file, breaks: 4}
+	whole := &store{file: file}
 	from := serve(t, without, breaks, whole)
 	for range 6 {
 		var w bytes.Buffer
@@ -143,7 +147,8 @@ func TestReadFile(t *testing.T) {
 	if err := resting.Admin().ReadFile(t.Context(), [32]byte{1}, &w); err != nil {
 		t.Errorf("the only node with the file has a long backoff: %v", err)
 	}
-	if err := serve(t, without, breaks).Admin().ReadFile(t.Context(), [32]byte{1}, &w); errors.Is(err, fs.ErrNotExist) || !errors.Is(err, ErrUnavailable) {
+	if err := serve(t, without, breaks).Admin().ReadFile(t.Context(), [32]byte{1}, &w); errors.Is(err, fs.ErrNotExist) ||
+		!errors.Is(err, ErrUnavailable) {
 		t.Errorf("one breaks off: %v", err)
 	}
 	full := errors.New("disk full")

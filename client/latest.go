@@ -11,12 +11,13 @@ import (
 // Latest begins with the current state: the last message of each matching topic, in the order of the stream. All later
 // messages follow without a gap.
 //
-// The state is a snapshot as of one seq, Position.LatestSeq. It reflects everything that was acknowledged before the call to
-// Subscribe. After a failover or a Resume, the subscription continues with the same snapshot. If a topic's last message has
-// expired, the topic is left out, and OnExpired isn't called.
+// The state is a snapshot as of one seq, Position.LatestSeq. It reflects everything that was acknowledged before the
+// call to Subscribe. After a failover or a Resume, the subscription continues with the same snapshot. If a topic's last
+// message has expired, the topic is left out, and OnExpired isn't called.
 //
-// To know when you have the whole state, set UntilTip, read until io.EOF, and then Resume from the Position. If retention
-// deletes messages during the read, io.EOF may come later, after some messages that are newer than the snapshot.
+// To know when you have the whole state, set UntilTip, read until io.EOF, and then Resume from the
+// Position. If retention deletes messages during the read, io.EOF may come later, after some messages that
+// are newer than the snapshot.
 func Latest() Start {
 	return Start{request: &api.SubscribeRequest{Start: &api.SubscribeRequest_FromLatest{FromLatest: true}}}
 }
@@ -28,8 +29,9 @@ func (c *Client) Get(ctx context.Context, name string) (Delivery, error) {
 	return d, err
 }
 
-// GetStale is like Get, but also accepts an answer from a node that can't reach the leader. In that case, stale is true, and
-// the topic may have a newer message. Likewise, such a node may return ErrNoMessage although the topic has a message by now.
+// GetStale is like Get, but also accepts an answer from a node that can't reach the leader. In that case, stale is
+// true, and the topic may have a newer message. Likewise, such a node may return ErrNoMessage although the topic
+// has a message by now.
 func (c *Client) GetStale(ctx context.Context, name string) (d Delivery, stale bool, err error) {
 	return c.latest(ctx, &api.GetLatestRequest{Topic: name, AllowStale: true})
 }

@@ -19,20 +19,21 @@ import (
 // clusters, and machines that never answer.
 func dialFirst(t *testing.T, o Options, clusters ...*fakeCluster) *Client {
 	t.Helper()
-	o.DialOptions = append(o.DialOptions, grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
-		for _, c := range clusters {
-			for _, n := range c.nodes {
-				if n.name == address {
-					if n.down.Load() {
-						return nil, errors.New("connection refused")
+	o.DialOptions = append(o.DialOptions,
+		grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
+			for _, c := range clusters {
+				for _, n := range c.nodes {
+					if n.name == address {
+						if n.down.Load() {
+							return nil, errors.New("connection refused")
+						}
+						return n.listener.DialContext(ctx)
 					}
-					return n.listener.DialContext(ctx)
 				}
 			}
-		}
-		<-ctx.Done()
-		return nil, ctx.Err()
-	}))
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}))
 	cl, err := Dial([]string{"passthrough:///" + clusters[0].nodes[0].name}, o)
 	if err != nil {
 		t.Fatal(err)
@@ -95,7 +96,9 @@ func TestMembersOutOfReach(t *testing.T) {
 			c, other := newCluster(t, 1), newCluster(t, 2)
 			other.id = "c2"
 			other.nodes[0].name, other.nodes[1].name = "other0", "node1"
-			c.members = []*api.MemberStatus{member("node0", "10.0.0.1"), member("node1", "node1"), member("node2", "10.0.0.3"), member("node3", "node0")}
+			c.members = []*api.MemberStatus{
+				member("node0", "10.0.0.1"), member("node1", "node1"), member("node2", "10.0.0.3"), member("node3", "node0"),
+			}
 			cl := dialFirst(t, Options{Fixed: fixed}, c, other)
 			p := publisher(t, cl, PublisherOptions{})
 			for i := range 20 {
@@ -143,7 +146,8 @@ func TestFirstContact(t *testing.T) {
 			if took := time.Since(begin); took < defaultConnectTimeout || took > 2*defaultConnectTimeout {
 				t.Errorf("%s: failed after %v", name, took)
 			}
-			if !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "node0") || !strings.Contains(err.Error(), "refused") || !strings.Contains(err.Error(), "7070") {
+			if !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "node0") ||
+				!strings.Contains(err.Error(), "refused") || !strings.Contains(err.Error(), "7070") {
 				t.Errorf("%s: %v", name, err)
 			}
 			if name == "publish" && !errors.Is(err, ErrUnpublished) {

@@ -39,8 +39,8 @@ type Ack struct {
 // Delivery is a message of a subscription.
 //
 // You may keep it: its bytes are never changed or reused. But a Delivery shares a buffer with up to 256 KiB of other
-// messages, and the whole buffer stays in memory as long as you keep the Delivery. If you keep only a few messages, clone
-// them.
+// messages, and the whole buffer stays in memory as long as you keep the Delivery. If you keep only a few
+// messages, clone them.
 type Delivery struct {
 	Seq uint64
 	// Prev is the seq of the topic's previous message; 0 if there is none, or if the cluster had forgotten the topic.
@@ -98,8 +98,8 @@ func (b *Batch) All() iter.Seq[Delivery] {
 	}
 }
 
-// keep prevents Release from returning the buffer to the pool, because the program may still have messages that point into
-// the buffer. The garbage collector frees it instead.
+// keep prevents Release from returning the buffer to the pool, because the program may still have messages that point
+// into the buffer. The garbage collector frees it instead.
 func (b *Batch) keep() { b.frame.Records = nil }
 
 // Release returns the buffer to the pool. Messages that Next returned stay valid. You may call Release

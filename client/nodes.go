@@ -37,8 +37,8 @@ const (
 	// connectGrace is how long a call waits for a connection before it tries the next node. The limit is needed
 	// because connecting to a machine that is switched off hangs instead of failing.
 	connectGrace = 250 * time.Millisecond
-	// learnEvery is how often an active client refreshes its list of cluster members. In a rolling restart, each node may get a
-	// new address. The client must learn one of these before the last node stops.
+	// learnEvery is how often an active client refreshes its list of cluster members. In a rolling restart, each node may
+	// get a new address. The client must learn one of these before the last node stops.
 	learnEvery = 15 * time.Second
 )
 
@@ -76,21 +76,25 @@ func dialNodes(c *Client, addresses []string, o Options) (*nodes, error) {
 		return nil, errors.New("no node address given")
 	}
 	s := &nodes{client: c, fixed: o.Fixed, turn: rand.IntN(len(addresses))}
-	s.options = append(api.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithConnectParams(grpc.ConnectParams{
-		Backoff:           backoff.Config{BaseDelay: backoffMin, Multiplier: 2, Jitter: 0.25, MaxDelay: reconnectMax},
-		MinConnectTimeout: connectTimeout,
-	}))
+	s.options = append(api.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithConnectParams(grpc.ConnectParams{
+			Backoff:           backoff.Config{BaseDelay: backoffMin, Multiplier: 2, Jitter: 0.25, MaxDelay: reconnectMax},
+			MinConnectTimeout: connectTimeout,
+		}))
 	s.options = append(s.options, api.WithCallContext(s.nameCluster)...)
 	s.options = append(s.options, grpc.WithChainUnaryInterceptor(onceIfUnsafe))
 	if o.TLS != nil {
-		s.options = append(s.options, grpc.WithTransportCredentials(bufferedTLS{credentials.NewTLS(o.TLS)}), grpc.WithReadBufferSize(0))
+		s.options = append(s.options, grpc.WithTransportCredentials(bufferedTLS{credentials.NewTLS(o.TLS)}),
+			grpc.WithReadBufferSize(0))
 	}
 	if strings.ContainsFunc(o.Token, func(r rune) bool { return r <= ' ' || r > '~' }) {
 		return nil, errors.New("the token contains a space, a line break or another invalid character")
 	}
 	if o.Token != "" && o.TLS == nil {
 		if i := slices.IndexFunc(addresses, func(a string) bool { return !api.Loopback(a) }); i >= 0 {
-			return nil, fmt.Errorf("refusing to send the token to %s in plain text, because others could read it: use TLS, or leave out the token", addresses[i])
+			return nil, fmt.Errorf(
+				"refusing to send the token to %s in plain text, because others could read it: use TLS, or leave out the token",
+				addresses[i])
 		}
 		// The client may learn more addresses from the cluster. These credentials connect only to loopback addresses.
 		s.options = append(s.options, grpc.WithTransportCredentials(local.NewCredentials()))
@@ -151,7 +155,13 @@ func (s *nodes) belongs(n *node, cluster string) error {
 }
 
 func (n *node) otherCluster(theirs, ours string) *nodeError {
-	return &nodeError{kind: ErrOtherCluster, node: n.address, text: fmt.Sprintf("it belongs to cluster %s, not to %s", theirs, ours), retry: n.learned, answered: true}
+	return &nodeError{
+		kind:     ErrOtherCluster,
+		node:     n.address,
+		text:     fmt.Sprintf("it belongs to cluster %s, not to %s", theirs, ours),
+		retry:    n.learned,
+		answered: true,
+	}
 }
 
 func (s *nodes) all() []*node {
@@ -160,8 +170,8 @@ func (s *nodes) all() []*node {
 	return s.list
 }
 
-// next returns the node to try now. If all nodes are in backoff, it waits for the earliest backoff to end. If skip isn't empty,
-// next doesn't wait. It then returns a skipped node only if there is no other.
+// next returns the node to try now. If all nodes are in backoff, it waits for the earliest backoff to end. If skip
+// isn't empty, next doesn't wait. It then returns a skipped node only if there is no other.
 func (s *nodes) next(ctx context.Context, skip ...*node) (*node, error) {
 	for slow := 1; ; slow++ {
 		n, rest := s.pick(skip)
@@ -225,8 +235,8 @@ func (s *nodes) connect(n *node) time.Time {
 	return n.dialed
 }
 
-// failed starts a node's backoff and connects to the other nodes, so that they are ready for a failover. Set "answered" if the
-// node itself sent the error. The result says whether any node has ever answered.
+// failed starts a node's backoff and connects to the other nodes, so that they are ready for a failover. Set "answered"
+// if the node itself sent the error. The result says whether any node has ever answered.
 func (s *nodes) failed(n *node, answered bool) (reached bool) {
 	s.mu.Lock()
 	s.reached = s.reached || answered
@@ -245,7 +255,9 @@ func (s *nodes) failed(n *node, answered bool) (reached bool) {
 func (s *nodes) worked(n *node) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	n.failures, n.rest, s.reached = 0, time.Time{}, true
+	n.failures = 0
+	n.rest = time.Time{}
+	s.reached = true
 	if !s.fixed && time.Since(s.learned) > learnEvery && s.client.start(func() { s.learn(n) }) == nil {
 		s.learned = time.Now()
 	}

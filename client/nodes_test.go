@@ -50,9 +50,12 @@ func next(t *testing.T, s *nodes) *node {
 	return n
 }
 
-// TestHostIsResolvedWhenDialing checks that the dialer gets the name of a node, rather than an address that may be out of date.
+// TestHostIsResolvedWhenDialing checks that the dialer gets the name of a node, rather than an address
+// that may be out of date.
 func TestHostIsResolvedWhenDialing(t *testing.T) {
-	dialer := grpc.WithContextDialer(func(_ context.Context, address string) (net.Conn, error) { return nil, errors.New("dialed " + address) })
+	dialer := grpc.WithContextDialer(func(_ context.Context, address string) (net.Conn, error) {
+		return nil, errors.New("dialed " + address)
+	})
 	c, err := Dial([]string{"localhost:1"}, Options{DialOptions: []grpc.DialOption{dialer}})
 	if err != nil {
 		t.Fatal(err)
@@ -158,14 +161,20 @@ func TestText(t *testing.T) {
 	dial := `connection error: desc = "transport: Error while dialing: dial tcp 127.0.0.1:1: connect: connection refused"`
 	for want, err := range map[string]error{
 		"no answer in time": errors.New("no answer in time"),
-		"dial tcp 127.0.0.1:1: connect: connection refused":            status.Error(codes.Unavailable, dial),
-		`connection error: desc = "error reading server preface: EOF"`: status.Error(codes.Unavailable, `connection error: desc = "error reading server preface: EOF"`),
-		`connection error: desc = "cut`:                                status.Error(codes.Unavailable, `connection error: desc = "cut`),
-		"this node does not lead":                                      status.Error(codes.Unavailable, "unavailable: unavailable: this node does not lead"),
-		`invalid topic "a//b": an empty level`:                         status.Error(codes.InvalidArgument, `invalid: invalid topic "a//b": an empty level`),
-		"the connection broke":                                         errors.New("outcome unknown: unavailable: the connection broke"),
-		"file 7: checksum (DataLoss)":                                  status.Error(codes.DataLoss, "file 7: checksum"),
-		"unknown method Explain for service X (Unimplemented)":         status.Error(codes.Unimplemented, "unknown method Explain for service X"),
+		"dial tcp 127.0.0.1:1: connect: connection refused": status.Error(codes.Unavailable, dial),
+		`connection error: desc = "error reading server preface: EOF"`: status.Error(codes.Unavailable,
+			`connection error: desc = "error reading server preface: EOF"`),
+		`connection error: desc = "cut`: status.Error(codes.Unavailable,
+			`connection error: desc = "cut`),
+		"this node does not lead": status.Error(codes.Unavailable,
+			"unavailable: unavailable: this node does not lead"),
+		`invalid topic "a//b": an empty level`: status.Error(codes.InvalidArgument,
+			`invalid: invalid topic "a//b": an empty level`),
+		"the connection broke": errors.New(
+			"outcome unknown: unavailable: the connection broke"),
+		"file 7: checksum (DataLoss)": status.Error(codes.DataLoss, "file 7: checksum"),
+		"unknown method Explain for service X (Unimplemented)": status.Error(codes.Unimplemented,
+			"unknown method Explain for service X"),
 	} {
 		if got := (&node{}).failure(err).text; got != want {
 			t.Errorf("%v: got %q, want %q", err, got, want)

@@ -63,7 +63,8 @@ func TestGiveUpAfter(t *testing.T) {
 			if i >= batchesInFlight {
 				want = ErrUnpublished
 			}
-			if _, err := r.Wait(ctx); !errors.Is(err, want) || !errors.Is(err, ErrUnavailable) || time.Since(begin) != 2*time.Minute {
+			if _, err := r.Wait(ctx); !errors.Is(err, want) || !errors.Is(err, ErrUnavailable) ||
+				time.Since(begin) != 2*time.Minute {
 				t.Errorf("message %d after %v: %v, want %v", i, time.Since(begin), err, want)
 			}
 		}
@@ -85,7 +86,8 @@ func TestBatchBytes(t *testing.T) {
 		}
 	}
 	for _, size := range []int{-1, 32<<20 + 1} {
-		if _, err := c.dial(t, Options{}).Subscribe(ctx, SubscribeOptions{Filters: []string{"a"}, BatchBytes: size}); !errors.Is(err, ErrInvalid) {
+		if _, err := c.dial(t, Options{}).Subscribe(ctx,
+			SubscribeOptions{Filters: []string{"a"}, BatchBytes: size}); !errors.Is(err, ErrInvalid) {
 			t.Errorf("BatchBytes %d: %v", size, err)
 		}
 	}
@@ -115,7 +117,9 @@ func TestConnectTimeout(t *testing.T) {
 			return nil, ctx.Err()
 		})
 		for _, call := range []string{"publish", "subscribe", "ask and subscribe"} {
-			c, err := Dial([]string{"passthrough:///hole"}, Options{StallAfter: 100 * time.Millisecond, DialOptions: []grpc.DialOption{drop}})
+			c, err := Dial([]string{"passthrough:///hole"}, Options{
+				StallAfter: 100 * time.Millisecond, DialOptions: []grpc.DialOption{drop},
+			})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -129,7 +133,8 @@ func TestConnectTimeout(t *testing.T) {
 			} else {
 				_, err = c.Subscribe(short, SubscribeOptions{Filters: []string{"a"}})
 			}
-			if took := time.Since(begin); !errors.Is(err, ErrUnavailable) || took < 5*time.Second || took > 6500*time.Millisecond {
+			if took := time.Since(begin); !errors.Is(err, ErrUnavailable) || took < 5*time.Second ||
+				took > 6500*time.Millisecond {
 				t.Errorf("%s after %v: %v", call, took, err)
 			}
 			cancel()
@@ -210,10 +215,15 @@ func TestClientRefusal(t *testing.T) {
 			options PublisherOptions
 			later   error
 			stored  int
-		}{{PublisherOptions{}, nil, 2}, {PublisherOptions{StopOnInvalid: true}, ErrClosed, 1}, {PublisherOptions{Producer: ProducerID{1}}, ErrClosed, 1}} {
+		}{
+			{PublisherOptions{}, nil, 2}, {PublisherOptions{StopOnInvalid: true}, ErrClosed, 1},
+			{PublisherOptions{Producer: ProducerID{1}}, ErrClosed, 1},
+		} {
 			c := newCluster(t, 1)
 			p := publisher(t, c.dial(t, Options{}), test.options)
-			results := []*Result{p.Publish(ctx, Message{Topic: "a"}), p.Publish(ctx, Message{Topic: "a//b"}), p.Publish(ctx, Message{Topic: "a"})}
+			results := []*Result{
+				p.Publish(ctx, Message{Topic: "a"}), p.Publish(ctx, Message{Topic: "a//b"}), p.Publish(ctx, Message{Topic: "a"}),
+			}
 			for i, want := range []error{nil, ErrInvalid, test.later} {
 				if _, err := results[i].Wait(ctx); !errors.Is(err, want) {
 					t.Errorf("%+v: message %d: %v, want %v", test.options, i, err, want)

@@ -16,11 +16,12 @@ type Position struct {
 	// checksum of its filters. Filters is then nil, and you must repeat them in SubscribeOptions.
 	Filters []string
 	// LatestSeq is set for a subscription that starts from Latest. Such a subscription first delivers each topic's last
-	// message as of this seq. When Seq reaches LatestSeq, LatestSeq is reset to 0. For other subscriptions, it is always 0.
+	// message as of this seq. When Seq reaches LatestSeq, LatestSeq is reset to 0. For other
+	// subscriptions, it is always 0.
 	LatestSeq uint64
-	// HistorySeq is set for a subscription that starts from First or Last. It is where the stream ended at that moment. Older
-	// messages that retention has deleted before the subscription reached their subtree are no gap. When Seq reaches HistorySeq,
-	// HistorySeq is reset to 0.
+	// HistorySeq is set for a subscription that starts from First or Last. It is where the stream ended at that moment.
+	// Older messages that retention has deleted before the subscription reached their subtree are no gap. When Seq reaches
+	// HistorySeq, HistorySeq is reset to 0.
 	HistorySeq uint64
 	// rest has the fields that only the client needs. Its copies of the fields above are zero.
 	rest verify.Position
@@ -28,7 +29,11 @@ type Position struct {
 
 func newPosition(p verify.Position) Position {
 	out := Position{Cluster: p.Cluster, Seq: p.Seq, Filters: p.Filters, LatestSeq: p.Latest, HistorySeq: p.History.End}
-	p.Cluster, p.Seq, p.Filters, p.Latest, p.History.End = "", 0, nil, 0, 0
+	p.Cluster = ""
+	p.Seq = 0
+	p.Filters = nil
+	p.Latest = 0
+	p.History.End = 0
 	out.rest = p
 	return out
 }
@@ -36,7 +41,11 @@ func newPosition(p verify.Position) Position {
 // whole is the inverse of newPosition.
 func (p Position) whole() verify.Position {
 	out := p.rest
-	out.Cluster, out.Seq, out.Filters, out.Latest, out.History.End = p.Cluster, p.Seq, p.Filters, p.LatestSeq, p.HistorySeq
+	out.Cluster = p.Cluster
+	out.Seq = p.Seq
+	out.Filters = p.Filters
+	out.Latest = p.LatestSeq
+	out.History.End = p.HistorySeq
 	return out
 }
 
@@ -47,8 +56,8 @@ func (p Position) MarshalText() ([]byte, error) { return []byte(p.String()), nil
 // String returns the text form.
 func (p Position) String() string { return p.whole().String() }
 
-// UnmarshalText reads what MarshalText wrote, or a position from the HTTP API. If the text was modified or truncated, it returns
-// ErrInvalid.
+// UnmarshalText reads what MarshalText wrote, or a position from the HTTP API. If the text was modified or truncated,
+// it returns ErrInvalid.
 func (p *Position) UnmarshalText(b []byte) error {
 	out, err := verify.ParsePosition(string(b))
 	if err != nil {

@@ -11,8 +11,14 @@ import (
 )
 
 func TestPositionTextIsGoldenAndReadsBack(t *testing.T) {
-	p := Position{Cluster: "0123abcd", Seq: 18_446_744_073_709_551_615, rest: verify.Position{Epoch: 12}, Filters: []string{"a/*/c", "app/ö & ü/**"}}
-	const want = "chorale1:cluster=0123abcd&epoch=12&filter=a%2F%2A%2Fc&filter=app%2F%C3%B6+%26+%C3%BC%2F%2A%2A&seq=18446744073709551615&sum=22d0670f"
+	p := Position{
+		Cluster: "0123abcd",
+		Seq:     18_446_744_073_709_551_615,
+		rest:    verify.Position{Epoch: 12},
+		Filters: []string{"a/*/c", "app/ö & ü/**"},
+	}
+	const want = "chorale1:cluster=0123abcd&epoch=12&filter=a%2F%2A%2Fc&filter=app%2F%C3%B6+%26+%C3%BC%2F%2A%2A" +
+		"&seq=18446744073709551615&sum=22d0670f"
 	if got := p.String(); got != want {
 		t.Fatalf("%s\nwant %s", got, want)
 	}
@@ -52,7 +58,16 @@ func FuzzPosition(f *testing.F) {
 
 func TestPositionKeepsSpanFilters(t *testing.T) {
 	for _, filter := range []string{"**", "my app/**", " a ", "a\u00a0b", "a&sum=%s+"} {
-		p := Position{Cluster: "c", Seq: 9, Filters: []string{"**"}, rest: verify.Position{Spans: []verify.Span{{Filter: filter, From: 1, After: 2, Last: 3, Until: 10}, {Filter: filter, Last: 4, Until: 10, Version: 7}}}}
+		p := Position{
+			Cluster: "c",
+			Seq:     9,
+			Filters: []string{"**"},
+			rest: verify.Position{
+				Spans: []verify.Span{
+					{Filter: filter, From: 1, After: 2, Last: 3, Until: 10}, {Filter: filter, Last: 4, Until: 10, Version: 7},
+				},
+			},
+		}
 		var back Position
 		if err := back.UnmarshalText([]byte(p.String())); err != nil || !reflect.DeepEqual(back, p) {
 			t.Errorf("%q: %+v, %v", filter, back.rest.Spans, err)
@@ -68,7 +83,8 @@ func TestResumeBeforeFromTime(t *testing.T) {
 		s := subscribe(t, cl, SubscribeOptions{Filters: []string{"**"}, From: from, UntilTip: true})
 		got, text := rest(t, s), s.Position().String()
 		var p Position
-		if err := p.UnmarshalText([]byte(text)); err != nil || len(got) != want || strings.Contains(text, "time=") != (want == 0) {
+		if err := p.UnmarshalText([]byte(text)); err != nil || len(got) != want ||
+			strings.Contains(text, "time=") != (want == 0) {
 			t.Fatalf("got %q, want %d messages; position %s: %v", got, want, text, err)
 		}
 		from = Resume(p)

@@ -85,7 +85,9 @@ func TestClosedClient(t *testing.T) {
 	_, last := cl.LastNumber(ctx, ProducerID{1})
 	_, subscription := cl.Subscribe(ctx, SubscribeOptions{Filters: []string{"a"}})
 	_, publisher := cl.Publisher(PublisherOptions{})
-	errs := map[string]error{"Status": status, "Status of one": named, "LastNumber": last, "Subscribe": subscription, "Publisher": publisher}
+	errs := map[string]error{
+		"Status": status, "Status of one": named, "LastNumber": last, "Subscribe": subscription, "Publisher": publisher,
+	}
 	for _, err := range cl.Topics(ctx) {
 		errs["Topics"] = err
 	}
@@ -139,7 +141,8 @@ func TestPublisherKeepsItsCluster(t *testing.T) {
 		first, second = a.nodes[1], a
 	}
 	first.stop()
-	if _, err := p.Publish(ctx, Message{Topic: "a"}).Wait(ctx); !errors.Is(err, ErrOtherCluster) || !errors.Is(err, ErrUnpublished) && !errors.Is(err, ErrUncertain) {
+	if _, err := p.Publish(ctx, Message{Topic: "a"}).Wait(ctx); !errors.Is(err, ErrOtherCluster) ||
+		!errors.Is(err, ErrUnpublished) && !errors.Is(err, ErrUncertain) {
 		t.Errorf("in another cluster: %v", err)
 	}
 	if n := len(second.payloads()); n > 0 {

@@ -23,13 +23,14 @@ const (
 
 // PublisherOptions are the options of a publisher. The zero value suits most programs.
 type PublisherOptions struct {
-	// Producer identifies the publisher across restarts; zero means a random ID. See NamedProducer. With its first message, or in
-	// Open, the publisher takes over the producer. Earlier publishers with this ID then end with ErrFenced, and none of their
-	// messages is stored after a message of this one.
+	// Producer identifies the publisher across restarts; zero means a random ID. See NamedProducer. With its first
+	// message, or in Open, the publisher takes over the producer. Earlier publishers with this ID then end with ErrFenced,
+	// and none of their messages is stored after a message of this one.
 	Producer ProducerID
-	// FirstNumber is the number of the first message or atomic group. 0 continues after the producer's last number, so every
-	// message counts as new. Set it to repeat messages whose outcome you don't know: none is stored twice. If a message differs from
-	// the one that used its number before, the publisher ends with ErrNumberReused. A number above 1 requires Producer.
+	// FirstNumber is the number of the first message or atomic group. 0 continues after the producer's last number, so
+	// every message counts as new. Set it to repeat messages whose outcome you don't know: none is stored twice. If a
+	// message differs from the one that used its number before, the publisher ends with ErrNumberReused. A number
+	// above 1 requires Producer.
 	FirstNumber uint64
 	// MaxMessages is how many messages may be awaiting an outcome before Publish blocks. 0 means 16,384, which is also the
 	// maximum. A negative or larger value gives ErrInvalid.
@@ -37,14 +38,15 @@ type PublisherOptions struct {
 	// MaxBytes is how many encoded bytes may be awaiting an outcome before Publish blocks; 0 means 32 MiB. A message or
 	// group that is larger than this limit waits until all earlier ones have their outcome.
 	MaxBytes int64
-	// StopOnInvalid ends the publisher at the first invalid message, so that nothing published after it is stored. Otherwise
-	// only that message fails. Setting Producer implies StopOnInvalid, because a producer's numbers must not have gaps.
+	// StopOnInvalid ends the publisher at the first invalid message, so that nothing published after it is
+	// stored. Otherwise only that message fails. Setting Producer implies StopOnInvalid, because a producer's
+	// numbers must not have gaps.
 	StopOnInvalid bool
 	// GiveUpAfter ends the publisher if messages are waiting and no outcome arrives for this long. 0 means 2 minutes.
 	// Messages that were already sent then fail with ErrUncertain. The others fail with ErrUnpublished.
 	GiveUpAfter time.Duration
-	// WaitForQuota makes GiveUpAfter count only outages, so the publisher waits as long as a quota holds its messages back.
-	// It is implied if GiveUpAfter is 0. Otherwise such a wait can end the publisher with ErrThrottled.
+	// WaitForQuota makes GiveUpAfter count only outages, so the publisher waits as long as a quota holds its messages
+	// back. It is implied if GiveUpAfter is 0. Otherwise such a wait can end the publisher with ErrThrottled.
 	WaitForQuota bool
 	// OnWait is called when the publisher waits for nodes or a quota, and when it continues. See Wait.
 	OnWait func(Wait)
@@ -162,7 +164,9 @@ func (p *Publisher) PublishFunc(ctx context.Context, m Message, done func(Ack, e
 }
 
 func (m Message) entry() message.Entry {
-	return message.Entry{Topic: m.Topic, Draft: message.Draft{Headers: m.Headers, Payload: m.Payload}, Expected: m.ExpectedLastSeq}
+	return message.Entry{
+		Topic: m.Topic, Draft: message.Draft{Headers: m.Headers, Payload: m.Payload}, Expected: m.ExpectedLastSeq,
+	}
 }
 
 // accept adds the entries to the open batch as a unit.
@@ -188,7 +192,8 @@ func (p *Publisher) accept(ctx context.Context, done func(Ack, error), entries [
 		p.release(u)
 		return err
 	}
-	if len(p.open.units) > 0 && (p.builder.Bytes()+size > batchBytes || p.builder.Count()+len(entries) > message.MaxBatchMessages) {
+	if len(p.open.units) > 0 &&
+		(p.builder.Bytes()+size > batchBytes || p.builder.Count()+len(entries) > message.MaxBatchMessages) {
 		p.closeOpen()
 	}
 	p.builder.Add(p.open.next(), entries...)
@@ -300,11 +305,10 @@ type Result struct {
 // Done is closed when the outcome is known.
 func (r *Result) Done() <-chan struct{} { return r.done }
 
-// Wait returns the outcome, or the context's error if ctx ends first. In that case the publish continues, and you may call
-// Wait again. A failed publish returns *ConditionError, ErrInvalid, ErrDenied, ErrTooManyTopics, ErrStorageFull,
-// ErrUncertain or ErrUnpublished. The last two also wrap the error that ended the publisher, such as ErrFenced.
-// If the publisher didn't accept the message, the error can also be ErrClosed or the error of
-// Publish's context.
+// Wait returns the outcome, or the context's error if ctx ends first. In that case the publish continues, and you may
+// call Wait again. A failed publish returns *ConditionError, ErrInvalid, ErrDenied, ErrTooManyTopics, ErrStorageFull,
+// ErrUncertain or ErrUnpublished. The last two also wrap the error that ended the publisher, such as ErrFenced. If the
+// publisher didn't accept the message, the error can also be ErrClosed or the error of Publish's context.
 func (r *Result) Wait(ctx context.Context) (Ack, error) {
 	select {
 	case <-r.done:

@@ -157,7 +157,8 @@ func TestPublishGivesUp(t *testing.T) {
 		if !errors.Is(err, ErrUncertain) || !errors.Is(err, ErrUnavailable) || time.Since(begin) != time.Minute {
 			t.Fatal(err, time.Since(begin))
 		}
-		if _, err := p.Publish(ctx, Message{Topic: "a"}).Wait(ctx); !errors.Is(err, ErrClosed) || !errors.Is(err, ErrUnavailable) {
+		if _, err := p.Publish(ctx, Message{Topic: "a"}).Wait(ctx); !errors.Is(err, ErrClosed) ||
+			!errors.Is(err, ErrUnavailable) {
 			t.Fatal(err)
 		}
 		if err := p.Close(ctx); !errors.Is(err, ErrUnavailable) {
@@ -179,7 +180,8 @@ func TestPublishGivesUpWithoutProgress(t *testing.T) {
 			time.Sleep(50 * time.Second)
 			return take
 		}
-		p := publisher(t, c.dial(t, Options{StallAfter: time.Hour}), PublisherOptions{GiveUpAfter: time.Minute, MaxMessages: 2})
+		p := publisher(t, c.dial(t, Options{StallAfter: time.Hour}),
+			PublisherOptions{GiveUpAfter: time.Minute, MaxMessages: 2})
 		begin := time.Now()
 		first := p.Publish(ctx, Message{Topic: "a"})
 		time.Sleep(30 * time.Second)
@@ -188,10 +190,12 @@ func TestPublishGivesUpWithoutProgress(t *testing.T) {
 			t.Fatal(err)
 		}
 		p.Publish(ctx, Message{Topic: "a"})
-		if _, err := p.Publish(ctx, Message{Topic: "a"}).Wait(ctx); !errors.Is(err, ErrClosed) || !errors.Is(err, ErrUnavailable) {
+		if _, err := p.Publish(ctx, Message{Topic: "a"}).Wait(ctx); !errors.Is(err, ErrClosed) ||
+			!errors.Is(err, ErrUnavailable) {
 			t.Fatal(err)
 		}
-		if _, err := second.Wait(ctx); !errors.Is(err, ErrUncertain) || time.Since(begin) != 110*time.Second { // a minute after the last outcome
+		// a minute after the last outcome
+		if _, err := second.Wait(ctx); !errors.Is(err, ErrUncertain) || time.Since(begin) != 110*time.Second {
 			t.Fatal(err, time.Since(begin))
 		}
 	})
@@ -220,7 +224,8 @@ func TestPublishBlocksWhenFull(t *testing.T) {
 			p.Publish(ctx, Message{Topic: "a", Payload: make([]byte, 100)})
 			short, cancel := context.WithTimeout(ctx, time.Second)
 			defer cancel()
-			if _, err := p.Publish(short, Message{Topic: "a", Payload: []byte("no")}).Wait(ctx); !errors.Is(err, context.DeadlineExceeded) {
+			if _, err := p.Publish(short, Message{Topic: "a", Payload: []byte("no")}).Wait(ctx); !errors.Is(err,
+				context.DeadlineExceeded) {
 				t.Fatal(err)
 			}
 			c.nodes[0].misbehave(nil)
@@ -323,7 +328,8 @@ func TestARefusedUnitHurtsNoOther(t *testing.T) {
 		if p.Producer() == before {
 			t.Fatal("the numbers behind a hole need a fresh producer")
 		}
-		if ack, err := p.Publish(ctx, Message{Topic: "a", Payload: []byte("on")}).Wait(ctx); err != nil || ack != (Ack{Seq: 39}) {
+		if ack, err := p.Publish(ctx, Message{Topic: "a", Payload: []byte("on")}).Wait(ctx); err != nil ||
+			ack != (Ack{Seq: 39}) {
 			t.Fatal(ack, err)
 		}
 		if _, err := p.Publish(ctx, Message{Topic: "a", Payload: make([]byte, 11)}).Wait(ctx); !errors.Is(err, ErrInvalid) {
@@ -397,8 +403,8 @@ func TestStopOnInvalid(t *testing.T) {
 	}
 }
 
-// TestFailureComesFirst checks that a publisher has ended before it reports the message that ends it. Otherwise Close could
-// return nil.
+// TestFailureComesFirst checks that a publisher has ended before it reports the message that ends it. Otherwise
+// Close could return nil.
 func TestFailureComesFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, options := range []PublisherOptions{{StopOnInvalid: true}, {Producer: ProducerID{1}}} {
@@ -445,7 +451,8 @@ func TestAGivenProducerContinues(t *testing.T) {
 				t.Fatalf("step %d: %v", i, s.err)
 			}
 		}
-		if err := send(9, "i"); !errors.Is(err, ErrProducer) || !strings.Contains(err.Error(), "6 in the cluster and 9 here") {
+		if err := send(9, "i"); !errors.Is(err, ErrProducer) ||
+			!strings.Contains(err.Error(), "6 in the cluster and 9 here") {
 			t.Fatal(err)
 		}
 		if got := c.payloads(); !slices.Equal(got, []string{"a", "b", "c", "d", "e"}) {
@@ -507,7 +514,8 @@ func TestCloseResolvesWhatItCannotFinish(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if _, err := p.Publish(context.Background(), Message{Topic: "a"}).Wait(context.Background()); !errors.Is(err, ErrClosed) {
+		if _, err := p.Publish(context.Background(), Message{Topic: "a"}).Wait(context.Background()); !errors.Is(err,
+			ErrClosed) {
 			t.Fatal(err)
 		}
 	})

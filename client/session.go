@@ -131,8 +131,8 @@ func (p *Publisher) send(ctx context.Context, s publishStream) {
 func (p *Publisher) take() *batch {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	// A batch that repeats numbers of an earlier instance may be refused for its content. The next one could be stored all the
-	// same, so it has to wait.
+	// A batch that repeats numbers of an earlier instance may be refused for its content. The next one could be stored all
+	// the same, so it has to wait.
 	if p.sent >= p.window || p.sent > 0 && p.queue[p.sent-1].first <= p.inherited {
 		return nil
 	}
@@ -227,8 +227,8 @@ func (p *Publisher) rearm() {
 	}
 }
 
-// oldest returns the later of two times: when the oldest undecided unit was accepted, and when the last outcome arrived. It
-// returns zero if no unit is undecided. The caller holds the lock.
+// oldest returns the later of two times: when the oldest undecided unit was accepted, and when the last outcome
+// arrived. It returns zero if no unit is undecided. The caller holds the lock.
 func (p *Publisher) oldest() time.Time {
 	since := p.open.since
 	if len(p.queue) > 0 {
@@ -240,9 +240,10 @@ func (p *Publisher) oldest() time.Time {
 	return since
 }
 
-// rewind makes the next session send all undecided batches again. It marks the batches in flight as uncertain, because they
-// may have been stored. The exception is the oldest batch, if the node has answered that nothing in it was stored. After
-// some answers, that also holds for the later batches: the node has ignored them, or they needed the oldest one to be stored.
+// rewind makes the next session send all undecided batches again. It marks the batches in flight as uncertain,
+// because they may have been stored. The exception is the oldest batch, if the node has answered that nothing in it
+// was stored. After some answers, that also holds for the later batches: the node has ignored them, or they needed
+// the oldest one to be stored.
 func (p *Publisher) rewind(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -256,8 +257,8 @@ func (p *Publisher) rewind(err error) {
 	p.sent = 0
 }
 
-// slowDown waits if a quota has ended the session, and reports whether the next session should use the same node. The node is
-// healthy, and a change of node would only evade its quota.
+// slowDown waits if a quota has ended the session, and reports whether the next session should use the same node. The
+// node is healthy, and a change of node would only evade its quota.
 func (p *Publisher) slowDown(n *node, err error) bool {
 	u, e := new(undecided), n.failure(err)
 	if errors.As(err, &u) && u.retryAfter > 0 {
@@ -315,7 +316,8 @@ func (p *Publisher) handle(n *node, err error) {
 		// FirstNumber was wrong. Any other gap in the numbers is fixed by sending the queue again.
 		p.fail(fmt.Errorf("%w: its next number is %d in the cluster and %d here", ErrProducer, u.next, b.first))
 	case u.forgotten && b.uncertain:
-		p.fail(fmt.Errorf("%w: the cluster has forgotten the producer; the outcome from number %d on is uncertain", ErrProducer, b.first))
+		p.fail(fmt.Errorf("%w: the cluster has forgotten the producer; the outcome from number %d on is uncertain",
+			ErrProducer, b.first))
 	case u.forgotten && p.given():
 		p.fail(fmt.Errorf("%w: the cluster does not know the producer, so number %d cannot follow", ErrProducer, b.first))
 	case u.forgotten: // the producer was idle for too long
@@ -330,8 +332,8 @@ func (p *Publisher) handle(n *node, err error) {
 // refused handles a batch that the node rejects as invalid, although it passed the client's checks. The
 // batch is halved until the refused unit is alone. That unit fails.
 //
-// Numbers must not have gaps, so later units need a new producer ID. Some of these units were already sent under the old ID,
-// and may still reach the cluster. They are not stored, because the cluster refuses numbers after the gap.
+// Numbers must not have gaps, so later units need a new producer ID. Some of these units were already sent under the
+// old ID, and may still reach the cluster. They are not stored, because the cluster refuses numbers after the gap.
 func (p *Publisher) refused(u *undecided) {
 	p.mu.Lock()
 	b := p.queue[0]
@@ -357,7 +359,8 @@ func (p *Publisher) refused(u *undecided) {
 	// Fail before the unit is resolved. Otherwise Flush could return in between, without the error.
 	switch {
 	case p.given():
-		p.fail(fmt.Errorf("%w: number %d was refused, and later ones cannot be stored without it: %w", ErrProducer, number, err))
+		p.fail(fmt.Errorf("%w: number %d was refused, and later ones cannot be stored without it: %w",
+			ErrProducer, number, err))
 	case p.stops():
 		p.fail(fmt.Errorf("%w: the publisher stopped at an earlier message: %w", ErrClosed, err))
 	}

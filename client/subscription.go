@@ -24,18 +24,18 @@ type Start struct {
 	position Position // set by Resume
 }
 
-// First begins with the oldest matching message that isn't deleted. Each subtree with its own retention policy begins with its own
-// oldest message. What was deleted before that message is no gap.
+// First begins with the oldest matching message that isn't deleted. Each subtree with its own retention policy begins
+// with its own oldest message. What was deleted before that message is no gap.
 func First() Start { return Start{} }
 
-// Tip begins at the end of the stream. It skips all messages that were acknowledged before the call to Subscribe, even if
-// the node lags behind. Messages published after Subscribe returns are delivered.
+// Tip begins at the end of the stream. It skips all messages that were acknowledged before the call to Subscribe, even
+// if the node lags behind. Messages published after Subscribe returns are delivered.
 func Tip() Start {
 	return Start{request: &api.SubscribeRequest{Start: &api.SubscribeRequest_FromTip{FromTip: true}}}
 }
 
-// Last begins with the newest n matching messages, or with all of them if there are fewer. It counts back from the last message
-// that was acknowledged before the call to Subscribe. If n is above 1,000,000, Subscribe returns ErrInvalid.
+// Last begins with the newest n matching messages, or with all of them if there are fewer. It counts back from the last
+// message that was acknowledged before the call to Subscribe. If n is above 1,000,000, Subscribe returns ErrInvalid.
 func Last(n uint64) Start {
 	return Start{request: &api.SubscribeRequest{Start: &api.SubscribeRequest_FromLast{FromLast: n}}}
 }
@@ -45,11 +45,12 @@ func AfterSeq(seq uint64) Start {
 	return Start{request: &api.SubscribeRequest{Start: &api.SubscribeRequest_AfterSeq{AfterSeq: seq}}}
 }
 
-// FromTime begins with the first message whose time is t or later. If there is no such message yet, the subscription waits
-// for one. If you stop before it arrives and then use Resume, the new subscription keeps waiting.
+// FromTime begins with the first message whose time is t or later. If there is no such message yet, the subscription
+// waits for one. If you stop before it arrives and then use Resume, the new subscription keeps waiting.
 //
-// If messages since t are deleted, that is a gap. The times of a subtree's deleted messages are lost once their space is
-// freed. So if t lies between the two messages that are left around them, the subscription reports a gap in any case.
+// If messages since t are deleted, that is a gap. The times of a subtree's deleted messages are lost once
+// their space is freed. So if t lies between the two messages that are left around them, the subscription
+// reports a gap in any case.
 func FromTime(t time.Time) Start {
 	nanos := t.UnixNano()
 	switch { // int64 nanoseconds cover the years 1677 to 2262
@@ -62,8 +63,9 @@ func FromTime(t time.Time) Start {
 }
 
 // Resume begins after a position. If the position is from another cluster, Subscribe returns ErrOtherCluster. If the
-// cluster has lost messages before the position, for example because all its disks were restored, Subscribe returns ErrOutOfRange.
-// The subscription uses the filters of the position, so SubscribeOptions.Filters must be empty or list the same filters.
+// cluster has lost messages before the position, for example because all its disks were restored, Subscribe returns
+// ErrOutOfRange. The subscription uses the filters of the position, so SubscribeOptions.Filters must be empty or
+// list the same filters.
 func Resume(p Position) Start { return Start{resumes: true, position: p} }
 
 // SubscribeOptions say what a subscription delivers.
@@ -72,16 +74,17 @@ type SubscribeOptions struct {
 	Filters []string
 	From    Start
 	// UntilTip ends the subscription at the seq that was the newest when you called Subscribe. Every matching message that
-	// the cluster acknowledged before the call is delivered, whichever node answers. Only the leader knows where the stream
-	// ends, so Subscribe waits while there is no leader. Without UntilTip, the subscription keeps waiting for new messages.
+	// the cluster acknowledged before the call is delivered, whichever node answers. Only the leader knows where
+	// the stream ends, so Subscribe waits while there is no leader. Without UntilTip, the subscription keeps
+	// waiting for new messages.
 	//
-	// If retention has deleted unread messages in the subtrees of the filters, the subscription may end at a later seq. The
-	// reason is that it must report every gap before it ends, and some gaps can be detected only from newer messages.
+	// If retention has deleted unread messages in the subtrees of the filters, the subscription may end at a later seq.
+	// The reason is that it must report every gap before it ends, and some gaps can be detected only from newer messages.
 	UntilTip bool
-	// AllowStale lets a node that can't reach the leader deliver what it has, so that you can read while the cluster has no
-	// majority. The messages are correct and in order, but newer ones may be missing. UntilTip, Tip, Latest and Last then refer
-	// to the node's newest message. The subscription stays with such a node even if other nodes are up to date. See
-	// Subscription.Stale.
+	// AllowStale lets a node that can't reach the leader deliver what it has, so that you can read while the cluster has
+	// no majority. The messages are correct and in order, but newer ones may be missing. UntilTip, Tip, Latest and Last
+	// then refer to the node's newest message. The subscription stays with such a node even if other nodes are up to date.
+	// See Subscription.Stale.
 	AllowStale bool
 	// BatchBytes is how many bytes of messages a node sends at a time. A larger message is sent alone. 0 means
 	// 256 KiB. The node uses at least 4 KiB and at most 4 MiB. A value below 0 or above 32 MiB gives ErrInvalid.
@@ -97,14 +100,14 @@ type SubscribeOptions struct {
 	// again. One read can report several gaps. If you use Resume after a panic, the new subscription reports all gaps of
 	// that read again.
 	//
-	// The cluster forgets a topic about a minute after its last message has expired. From then on, a report of that topic's
-	// gap has Expired.Forgotten set, and may be repeated after Resume or a failover. Once the cluster has forgotten
-	// thousands of topics, a report may name a whole subtree instead of a topic. Such a report can be a false alarm: your
-	// topics may have had no messages in that range.
+	// The cluster forgets a topic about a minute after its last message has expired. From then on, a report of that
+	// topic's gap has Expired.Forgotten set, and may be repeated after Resume or a failover. Once the cluster has
+	// forgotten thousands of topics, a report may name a whole subtree instead of a topic. Such a report can be a false
+	// alarm: your topics may have had no messages in that range.
 	//
-	// Without OnExpired, the subscription ends with ErrExpired where it would have called OnExpired. Its position stays before
-	// the gap. There is one exception: if a topic keeps only its last messages, the subscription continues with the newer
-	// messages that have replaced the missing ones. See Expired.Replaced.
+	// Without OnExpired, the subscription ends with ErrExpired where it would have called OnExpired. Its position stays
+	// before the gap. There is one exception: if a topic keeps only its last messages, the subscription continues with the
+	// newer messages that have replaced the missing ones. See Expired.Replaced.
 	OnExpired func(Expired)
 	// OnReplaced, if set, is called instead of OnExpired for messages that were replaced. Use it to learn of them without
 	// accepting other gaps.
@@ -112,14 +115,14 @@ type SubscribeOptions struct {
 }
 
 // Expired says that messages of a topic were deleted before they could be delivered. The message with seq Last was
-// deleted. Other messages of the topic between After and Last may have been deleted too. If Forgotten is set, Topic is a
-// filter, and any matching messages between After and Last may have been deleted. If Replaced is set, the topic keeps only its
-// last messages, and newer ones have replaced these.
+// deleted. Other messages of the topic between After and Last may have been deleted too. If Forgotten is set, Topic is
+// a filter, and any matching messages between After and Last may have been deleted. If Replaced is set, the topic keeps
+// only its last messages, and newer ones have replaced these.
 type Expired = verify.Expired
 
 // Subscription delivers exactly the messages that match its filters, in order, each once, whichever nodes
-// serve it. It verifies each message (see ViolationError). Any goroutine may call Position, TipSeq, Stale and Close at any
-// time. The other methods are not safe for concurrent use.
+// serve it. It verifies each message (see ViolationError). Any goroutine may call Position, TipSeq, Stale and Close at
+// any time. The other methods are not safe for concurrent use.
 type Subscription struct {
 	feed     *feed
 	cancel   context.CancelFunc
@@ -146,7 +149,13 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 		return nil, err
 	}
 	request.StallAfterMillis = uint64(c.stall.Milliseconds())
-	f := &feed{client: c, request: request, frames: make(chan feedResult, framesAhead), waits: newWaiter(o.OnWait), until: math.MaxUint64}
+	f := &feed{
+		client:  c,
+		request: request,
+		frames:  make(chan feedResult, framesAhead),
+		waits:   newWaiter(o.OnWait),
+		until:   math.MaxUint64,
+	}
 	whole, cancel := context.WithCancel(c.ctx)
 	f.ctx = whole
 	opened := false
@@ -163,7 +172,9 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 	if f.scanned = first.Opened.AfterSeq; o.UntilTip {
 		f.until = first.Opened.UntilSeq
 	}
-	s := &Subscription{feed: f, cancel: cancel, expired: o.OnExpired, replaced: o.OnReplaced, staleEnd: first.Stale && o.UntilTip}
+	s := &Subscription{
+		feed: f, cancel: cancel, expired: o.OnExpired, replaced: o.OnReplaced, staleEnd: first.Stale && o.UntilTip,
+	}
 	s.stale.Store(first.Stale)
 	s.verifier, s.position = verify.Open(request, o.From.position.whole(), filters, first, f.until)
 	if o.OnExpired == nil {
@@ -195,13 +206,15 @@ func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, erro
 		position.Filters = own.Canonical()
 	}
 	if err := position.CheckFilters(filters.Canonical()); err != nil {
-		return nil, nil, fmt.Errorf("%w: %w; to continue with other filters, start with AfterSeq(position.Seq)", ErrInvalid, err)
+		return nil, nil, fmt.Errorf("%w: %w; to continue with other filters, start with AfterSeq(position.Seq)",
+			ErrInvalid, err)
 	}
 	if !utf8.ValidString(position.Cluster) {
 		return nil, nil, fmt.Errorf("%w: position: the cluster %q is not valid UTF-8", ErrInvalid, position.Cluster)
 	}
 	if o.BatchBytes < 0 || o.BatchBytes > api.MaxMessageBytes {
-		return nil, nil, fmt.Errorf("%w: batch bytes %d: 0 to %s are allowed", ErrInvalid, o.BatchBytes, message.Size(api.MaxMessageBytes))
+		return nil, nil, fmt.Errorf("%w: batch bytes %d: 0 to %s are allowed",
+			ErrInvalid, o.BatchBytes, message.Size(api.MaxMessageBytes))
 	}
 	request := &api.SubscribeRequest{
 		Filters: filters.Canonical(), Start: o.From.request.GetStart(), UntilTip: o.UntilTip, AllowStale: o.AllowStale,
@@ -337,7 +350,9 @@ func (s *Subscription) verify(in feedResult) *Batch {
 	if count == 0 {
 		in.frame.Release()
 	}
-	return &Batch{frame: in.frame, records: records, count: count, topics: s.verifier.Topics(), scanned: s.verifier.Scanned()}
+	return &Batch{
+		frame: in.frame, records: records, count: count, topics: s.verifier.Topics(), scanned: s.verifier.Scanned(),
+	}
 }
 
 // Position returns where a new subscription can continue without a gap or a repeat: after the last message that Next or
@@ -352,9 +367,9 @@ func (s *Subscription) Position() Position {
 // response.
 func (s *Subscription) TipSeq() uint64 { return s.tip.Load() }
 
-// Stale reports whether the subscription may be behind the cluster, because its node has no contact with the leader. A node
-// takes about 3 s to notice that. With UntilTip, Stale is also true for the whole subscription if the node chose the end
-// without confirmation from the leader. Without AllowStale, Stale is always false.
+// Stale reports whether the subscription may be behind the cluster, because its node has no contact with the leader. A
+// node takes about 3 s to notice that. With UntilTip, Stale is also true for the whole subscription if the node chose
+// the end without confirmation from the leader. Without AllowStale, Stale is always false.
 func (s *Subscription) Stale() bool { return s.staleEnd || s.stale.Load() }
 
 // Close ends the subscription. Next then returns ErrClosed, even if it was already waiting. Messages that were

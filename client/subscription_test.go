@@ -112,7 +112,8 @@ func TestDeliveryCarriesTheMessage(t *testing.T) {
 		t.Fatal(err, s.Position())
 	}
 	m, err := s.Next(ctx)
-	if err != nil || m.Seq != 2 || m.Prev != 1 || m.Topic != "x/y" || m.Time.UnixNano() != 2000 || string(m.Payload) != "second" {
+	if err != nil || m.Seq != 2 || m.Prev != 1 || m.Topic != "x/y" || m.Time.UnixNano() != 2000 ||
+		string(m.Payload) != "second" {
 		t.Fatalf("%+v, %v", m, err)
 	}
 	for _, d := range []Delivery{m, m.Clone()} {
@@ -151,7 +152,9 @@ func deliverAnyway(t *testing.T, seed uint64) {
 			if fate.IntN(100) >= trouble {
 				return nil
 			}
-			return []error{errMute, status.Error(codes.Unavailable, "cut"), status.Error(codes.Internal, "odd"), io.EOF}[fate.IntN(4)]
+			return []error{
+				errMute, status.Error(codes.Unavailable, "cut"), status.Error(codes.Internal, "odd"), io.EOF,
+			}[fate.IntN(4)]
 		}
 	}
 	lists := [][]string{{"**"}, {"t/**"}, {"t/3"}, {"u", "t/0"}, {"nothing"}}
@@ -268,8 +271,14 @@ func TestViolationsAreReported(t *testing.T) {
 		"flipped payload bit": {func(m *api.SubscribeResponse) { m.Records[message.HeadBytes+1] ^= 1 }, "body checksum"},
 		"flipped head bit":    {func(m *api.SubscribeResponse) { m.Records[8] ^= 1 }, "head checksum"},
 		"cut record":          {func(m *api.SubscribeResponse) { m.Records = m.Records[:len(m.Records)-8] }, "a record has"},
-		"swapped":             {func(m *api.SubscribeResponse) { r := split(m); join(m, r[1], r[0], r[2]) }, "seq 14 arrived after everything up to 15"},
-		"repeated":            {func(m *api.SubscribeResponse) { r := split(m); join(m, r[0], r[0], r[1], r[2]) }, "seq 14 arrived after everything up to 14"},
+		"swapped": {func(m *api.SubscribeResponse) {
+			r := split(m)
+			join(m, r[1], r[0], r[2])
+		}, "seq 14 arrived after everything up to 15"},
+		"repeated": {func(m *api.SubscribeResponse) {
+			r := split(m)
+			join(m, r[0], r[0], r[1], r[2])
+		}, "seq 14 arrived after everything up to 14"},
 		"missing": {func(m *api.SubscribeResponse) { r := split(m); join(m, r[1:]...); m.Records = slices.Clone(m.Records) },
 			"before seq 20 in topic t/1 is seq 14"},
 		"wrong prev": {func(m *api.SubscribeResponse) {
@@ -380,7 +389,8 @@ func TestAStalledNodeIsLeft(t *testing.T) {
 			}
 		}
 		begin := time.Now()
-		s := subscribe(t, c.dial(t, Options{StallAfter: 7 * time.Second}), SubscribeOptions{Filters: []string{"**"}, UntilTip: true})
+		s := subscribe(t, c.dial(t, Options{StallAfter: 7 * time.Second}),
+			SubscribeOptions{Filters: []string{"**"}, UntilTip: true})
 		if got := rest(t, s); len(got) != 50 || got[49] != "49" {
 			t.Fatal(got)
 		}
@@ -448,7 +458,8 @@ func TestProgressAndTrouble(t *testing.T) {
 		c.nodes[0].stop()
 		short, cancel = context.WithTimeout(ctx, time.Minute)
 		defer cancel()
-		if _, err := s.Next(short); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "connection refused") {
+		if _, err := s.Next(short); !errors.Is(err, context.DeadlineExceeded) ||
+			!strings.Contains(err.Error(), "connection refused") {
 			t.Fatal(err)
 		}
 		c.fill(10)
@@ -466,8 +477,10 @@ func TestWrongOpeningsAreRefused(t *testing.T) {
 		lie  func(o *api.Opened)
 		want string
 	}{
-		"start":   {func(o *api.Opened) { o.AfterSeq++ }, "it starts after seq 8, want 7"},
-		"filters": {func(o *api.Opened) { o.Filters = []string{"t/0"} }, `it understood the filters as ["t/0"], want ["t/1"]`},
+		"start": {func(o *api.Opened) { o.AfterSeq++ }, "it starts after seq 8, want 7"},
+		"filters": {func(o *api.Opened) {
+			o.Filters = []string{"t/0"}
+		}, `it understood the filters as ["t/0"], want ["t/1"]`},
 	} {
 		c := filled(t, 1, 20)
 		c.nodes[0].onFrame = func(m *api.SubscribeResponse) error {
@@ -536,12 +549,17 @@ func TestStartsThatCannotBe(t *testing.T) {
 			o    SubscribeOptions
 			want error
 		}{
-			"future":        {SubscribeOptions{Filters: []string{"**"}, From: AfterSeq(11)}, ErrOutOfRange},
-			"no filter":     {SubscribeOptions{}, ErrInvalid},
-			"bad filter":    {SubscribeOptions{Filters: []string{"a/**/b"}}, ErrInvalid},
-			"bad size":      {SubscribeOptions{Filters: []string{"**"}, BatchBytes: -1}, ErrInvalid},
-			"other filters": {SubscribeOptions{Filters: []string{"t/1"}, From: Resume(Position{Cluster: "c1", Seq: 3, Filters: []string{"t/2"}})}, ErrInvalid},
-			"bad cluster":   {SubscribeOptions{From: Resume(Position{Cluster: "c\xff", Seq: 3, Filters: []string{"t/2"}})}, ErrInvalid},
+			"future":     {SubscribeOptions{Filters: []string{"**"}, From: AfterSeq(11)}, ErrOutOfRange},
+			"no filter":  {SubscribeOptions{}, ErrInvalid},
+			"bad filter": {SubscribeOptions{Filters: []string{"a/**/b"}}, ErrInvalid},
+			"bad size":   {SubscribeOptions{Filters: []string{"**"}, BatchBytes: -1}, ErrInvalid},
+			"other filters": {
+				SubscribeOptions{Filters: []string{"t/1"}, From: Resume(Position{Cluster: "c1", Seq: 3, Filters: []string{"t/2"}})},
+				ErrInvalid,
+			},
+			"bad cluster": {
+				SubscribeOptions{From: Resume(Position{Cluster: "c\xff", Seq: 3, Filters: []string{"t/2"}})}, ErrInvalid,
+			},
 		} {
 			begin := time.Now()
 			if _, err := cl.Subscribe(ctx, test.o); !errors.Is(err, test.want) {
@@ -624,7 +642,8 @@ func TestLatestOnOldNode(t *testing.T) {
 		waiting, cancel := context.WithTimeout(ctx, time.Minute)
 		defer cancel()
 		o := SubscribeOptions{Filters: []string{"**"}, From: Latest()}
-		if _, err := filled(t, 1, 20).dial(t, Options{}).Subscribe(waiting, o); err == nil || !strings.Contains(err.Error(), "upgrade it") {
+		if _, err := filled(t, 1, 20).dial(t, Options{}).Subscribe(waiting, o); err == nil ||
+			!strings.Contains(err.Error(), "upgrade it") {
 			t.Errorf("got %v", err)
 		}
 	})

@@ -39,7 +39,9 @@ type bufferedTLS struct {
 	credentials.TransportCredentials
 }
 
-func (b bufferedTLS) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (b bufferedTLS) ClientHandshake(
+	ctx context.Context, authority string, raw net.Conn,
+) (net.Conn, credentials.AuthInfo, error) {
 	socket := api.NewSocket(raw)
 	conn, info, err := b.TransportCredentials.ClientHandshake(ctx, authority, socket)
 	if err != nil {
@@ -52,21 +54,37 @@ func (b bufferedTLS) Clone() credentials.TransportCredentials {
 	return bufferedTLS{b.TransportCredentials.Clone()}
 }
 
-// tlsProblems maps the errors of failed handshakes to advice. It uses patterns, because gRPC reports these errors only as
-// text. The first match wins.
+// tlsProblems maps the errors of failed handshakes to advice. It uses patterns, because gRPC reports these errors only
+// as text. The first match wins.
 var tlsProblems = []struct {
 	pattern *regexp.Regexp
 	text    string
 }{
-	{regexp.MustCompile(`server preface: .*frame too large$`), "the node seems to require TLS: connect with the CA of the cluster"},
-	{regexp.MustCompile(`does not look like a TLS handshake`), "the node doesn't use TLS: connect without it, or give the node a certificate"},
-	{regexp.MustCompile(`signed by unknown authority`), "an unknown CA signed the node's certificate: connect with the CA of the cluster"},
+	{
+		regexp.MustCompile(`server preface: .*frame too large$`),
+		"the node seems to require TLS: connect with the CA of the cluster",
+	},
+	{
+		regexp.MustCompile(`does not look like a TLS handshake`),
+		"the node doesn't use TLS: connect without it, or give the node a certificate",
+	},
+	{
+		regexp.MustCompile(`signed by unknown authority`),
+		"an unknown CA signed the node's certificate: connect with the CA of the cluster",
+	},
 	{regexp.MustCompile(`x509: ((certificate is (not )?valid for|cannot validate certificate for).*)`),
 		"the node's certificate is for another host ($1): use an address that it names, or add this host to it"},
-	{regexp.MustCompile(`x509: certificate (has expired.*)`), "the node's certificate $1: renew it, or correct this machine's clock"},
-	{regexp.MustCompile(`remote error: tls: expired certificate`), "the client's certificate has expired or is not yet valid: renew it, or correct the node's clock"},
+	{
+		regexp.MustCompile(`x509: certificate (has expired.*)`),
+		"the node's certificate $1: renew it, or correct this machine's clock",
+	},
+	{
+		regexp.MustCompile(`remote error: tls: expired certificate`),
+		"the client's certificate has expired or is not yet valid: renew it, or correct the node's clock",
+	},
 	{regexp.MustCompile(`remote error: tls: ((unknown|bad|unsupported) certificate.*)`),
-		"the node refused the client's certificate ($1): use one that the CA of the cluster has signed for client authentication"},
+		"the node refused the client's certificate ($1): use one that the CA of the cluster has signed for client " +
+			"authentication"},
 }
 
 // explainTLS returns the cause and the remedy for a failure to connect, or "" if the TLS settings aren't the cause.

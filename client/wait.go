@@ -121,7 +121,8 @@ func (w *waiter) report(e *nodeError) {
 	w.mu.Lock()
 	now := time.Now()
 	waited := now.Sub(w.since)
-	tell := w.onWait != nil && !w.since.IsZero() && (waited >= waitGrace || e.kind == ErrThrottled) && now.Sub(w.told) >= waitRepeat
+	tell := w.onWait != nil && !w.since.IsZero() && (waited >= waitGrace || e.kind == ErrThrottled) &&
+		now.Sub(w.told) >= waitRepeat
 	if tell {
 		w.told = now
 	}
@@ -153,7 +154,9 @@ func (w *waiter) serve(node string) {
 func (w *waiter) idle() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.since, w.told, w.err = time.Time{}, time.Time{}, nil
+	w.since = time.Time{}
+	w.told = time.Time{}
+	w.err = nil
 }
 
 // lastError returns the cause of the current wait, or nil.

@@ -145,7 +145,8 @@ func TestAWaitingSubscriptionTells(t *testing.T) {
 			s := subscribe(t, client, SubscribeOptions{Filters: []string{"**"}, OnWait: log.hear})
 			next(s, 10)
 			lines := log.take(t)
-			if last := len(lines) - 1; last < 1 || last > 2 || !strings.HasPrefix(lines[0], kind.told) || !strings.HasPrefix(lines[last], "continuing after") {
+			if last := len(lines) - 1; last < 1 || last > 2 || !strings.HasPrefix(lines[0], kind.told) ||
+				!strings.HasPrefix(lines[last], "continuing after") {
 				t.Errorf("at the start told %q", lines)
 			}
 			time.Sleep(time.Minute)
@@ -184,14 +185,16 @@ func TestAWaitingPublisherTells(t *testing.T) {
 			c, log := newCluster(t, 1), new(waitLog)
 			n := c.nodes[0]
 			kind.begin(n)
-			p := publisher(t, c.dial(t, Options{StallAfter: time.Second}), PublisherOptions{OnWait: log.hear, GiveUpAfter: 10 * time.Minute})
+			p := publisher(t, c.dial(t, Options{StallAfter: time.Second}),
+				PublisherOptions{OnWait: log.hear, GiveUpAfter: 10 * time.Minute})
 			publish := func() *Result { return p.Publish(ctx, Message{Topic: "a"}) }
 			time.AfterFunc(2200*time.Millisecond, func() { kind.end(n) })
 			if _, err := publish().Wait(ctx); err != nil {
 				t.Fatal(err)
 			}
 			lines := log.take(t)
-			if last := len(lines) - 1; last < 1 || last > 2 || !strings.HasPrefix(lines[0], kind.told) || !strings.HasPrefix(lines[last], "continuing after") {
+			if last := len(lines) - 1; last < 1 || last > 2 || !strings.HasPrefix(lines[0], kind.told) ||
+				!strings.HasPrefix(lines[last], "continuing after") {
 				t.Errorf("at the start told %q", lines)
 			}
 
@@ -265,7 +268,8 @@ func TestAnOpeningThatFails(t *testing.T) {
 		log.want(t)
 
 		p := publisher(t, c, PublisherOptions{GiveUpAfter: time.Second})
-		if _, err := p.Publish(ctx, Message{Topic: "a"}).Wait(ctx); err == nil || !strings.Contains(err.Error(), "no node available for 1s: node passthrough:///dead") {
+		if _, err := p.Publish(ctx, Message{Topic: "a"}).Wait(ctx); err == nil ||
+			!strings.Contains(err.Error(), "no node available for 1s: node passthrough:///dead") {
 			t.Error(err)
 		}
 	})
@@ -306,7 +310,10 @@ func TestLastError(t *testing.T) {
 		for _, step := range []struct {
 			err  nodeError
 			want string
-		}{{nodeError{node: "a", unreached: true}, "a"}, {nodeError{node: "b"}, "b"}, {nodeError{node: "a", unreached: true}, "b"}, {nodeError{node: "c", unreached: true}, "c"}} {
+		}{
+			{nodeError{node: "a", unreached: true}, "a"}, {nodeError{node: "b"}, "b"},
+			{nodeError{node: "a", unreached: true}, "b"}, {nodeError{node: "c", unreached: true}, "c"},
+		} {
 			if step.err.node == "c" {
 				time.Sleep(waitRepeat)
 			}

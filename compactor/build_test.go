@@ -186,7 +186,8 @@ func (h *history) build(p segments.Job, interruptions ...int64) []segments.FileM
 			h.restart()
 		}
 	}
-	files, err := Build(context.Background(), h.log, 0, p, nil, Work{Pace: fullSpeed.Pace, Parallel: 1 + len(interruptions)})
+	files, err := Build(context.Background(), h.log, 0, p, nil,
+		Work{Pace: fullSpeed.Pace, Parallel: 1 + len(interruptions)})
 	h.check(err)
 	return files
 }
@@ -256,8 +257,8 @@ func TestBuildIsDeterministic(t *testing.T) {
 	})
 }
 
-// TestExpiredSubtree checks that the subtree of a retention rule gets stores of its own. When it has expired, a rewrite must
-// not read the blocks of the other stores.
+// TestExpiredSubtree checks that the subtree of a retention rule gets stores of its own. When it has expired, a rewrite
+// must not read the blocks of the other stores.
 func TestExpiredSubtree(t *testing.T) {
 	h := newHistory(t, 1)
 	rng := rand.New(rand.NewPCG(1, 2))
@@ -274,12 +275,15 @@ func TestExpiredSubtree(t *testing.T) {
 	}
 	read := int64(0)
 	points := retention.NewTrimPoints([]retention.TrimPoint{{Filter: "p1/**", Seq: 500}})
-	after, err := Build(t.Context(), h.log, 0, h.plan(0, 1, 1), points, Work{Pace: func(_ context.Context, bytes int64) error {
-		read += bytes
-		return nil
-	}})
+	after, err := Build(t.Context(), h.log, 0, h.plan(0, 1, 1), points, Work{
+		Pace: func(_ context.Context, bytes int64) error {
+			read += bytes
+			return nil
+		},
+	})
 	h.check(err)
-	if len(after) != 3 || after[0] != before[0] || after[2] != before[2] || after[1].Bytes > before[1].Bytes/2 || read > 2*before[1].Bytes {
+	if len(after) != 3 || after[0] != before[0] || after[2] != before[2] || after[1].Bytes > before[1].Bytes/2 ||
+		read > 2*before[1].Bytes {
 		t.Errorf("%d bytes were read to make %+v", read, after)
 	}
 }

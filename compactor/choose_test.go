@@ -93,7 +93,8 @@ func (m *compacted) add(bytes int64, messages uint64) {
 			run, tier = run.plus(r), max(tier, r.Tier+1)
 		}
 		run.Tier, run.Files = tier, make([]segments.FileMeta, task.Stores)
-		m.ranges, m.written = slices.Replace(m.ranges, task.From, task.To, run), m.written+run.Bytes
+		m.ranges = slices.Replace(m.ranges, task.From, task.To, run)
+		m.written += run.Bytes
 	}
 }
 
@@ -109,12 +110,13 @@ func TestTenBillion(t *testing.T) {
 		files += len(r.Files)
 	}
 	if len(m.ranges) > 170 || files > 5000 || m.written > 3*m.stream {
-		t.Errorf("%d ranges, %d files, and each byte was written %.2f times", len(m.ranges), files, float64(m.written)/float64(m.stream))
+		t.Errorf("%d ranges, %d files, and each byte was written %.2f times",
+			len(m.ranges), files, float64(m.written)/float64(m.stream))
 	}
 }
 
-// TestBounds checks that every stream ends up in large ranges, however its segments compress. A settled range must never be
-// merged again.
+// TestBounds checks that every stream ends up in large ranges, however its segments compress. A settled range must
+// never be merged again.
 func TestBounds(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := &compacted{Settings: Settings{
@@ -126,7 +128,9 @@ func TestBounds(t *testing.T) {
 		var settled []Range
 		for range rapid.IntRange(1, 600).Draw(t, "segments") {
 			m.add(segment+rng.Int64N(segment), 1)
-			if !slices.EqualFunc(settled, m.ranges[:min(len(settled), len(m.ranges))], func(a, b Range) bool { return a.Bytes == b.Bytes }) {
+			if !slices.EqualFunc(settled, m.ranges[:min(len(settled), len(m.ranges))], func(a, b Range) bool {
+				return a.Bytes == b.Bytes
+			}) {
 				t.Fatalf("a settled range was merged: %v became %v", settled, m.ranges)
 			}
 			n := slices.Index(append(Settled(m.ranges, m.Settings), false), false)

@@ -4,8 +4,8 @@ import (
 	"slices"
 )
 
-// ReadCost measures how much unwanted data is read with a given split, assuming one reader per topic or one per subtree.
-// Waste is the bytes read but not wanted. A ratio is bytes read divided by bytes wanted.
+// ReadCost measures how much unwanted data is read with a given split, assuming one reader per topic or one per
+// subtree. Waste is the bytes read but not wanted. A ratio is bytes read divided by bytes wanted.
 type ReadCost struct {
 	Readers      int     `json:"readers"`
 	SumWaste     float64 `json:"sum_waste_bytes"` // of all readers

@@ -62,8 +62,8 @@ func TestRecoveryCost(t *testing.T) {
 	}
 }
 
-// TestQuietTopic counts what a quiet topic costs at two lengths of history, with empty caches. The longer history has 16 times
-// as many messages, but must not cost more.
+// TestQuietTopic counts what a quiet topic costs at two lengths of history, with empty caches. The longer history has
+// 16 times as many messages, but must not cost more.
 func TestQuietTopic(t *testing.T) {
 	t.Parallel()
 	h := newHistory(t, 1)
@@ -79,7 +79,8 @@ func TestQuietTopic(t *testing.T) {
 				h.append(name, nil, 0)
 			}
 			h.cut()
-			for task, due := Choose(Ranges(h.log.Manifest()), settings); due; task, due = Choose(Ranges(h.log.Manifest()), settings) {
+			for task, due := Choose(Ranges(h.log.Manifest()), settings); due; task, due = Choose(Ranges(h.log.Manifest()),
+				settings) {
 				job := h.plan(task.From, task.To-task.From, task.Stores)
 				h.install(segments.Edit{Remove: job.Inputs, Add: h.build(job)})
 			}
@@ -88,10 +89,11 @@ func TestQuietTopic(t *testing.T) {
 		read = h.bytesRead("p5/quiet")
 		filters, err := topic.ParseFilters("p5/quiet")
 		h.check(err)
-		h.check(h.log.Explain(topic.NewSelection(h.topics, filters), segments.TrimPoints{}, 0, h.log.End(), func(p segments.Plan) error {
-			opened += p.Asked
-			return nil
-		}))
+		h.check(h.log.Explain(topic.NewSelection(h.topics, filters), segments.TrimPoints{}, 0, h.log.End(),
+			func(p segments.Plan) error {
+				opened += p.Asked
+				return nil
+			}))
 		return opened, read, h.log.Stats().Bytes
 	}
 	for _, length := range []int{4, 64} {

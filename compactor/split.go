@@ -66,7 +66,9 @@ func (s *Splitter) Add(name string, bytes uint64) {
 		g.border = true
 	}
 	s.join(g.common)
-	s.groups, s.last, s.total = append(s.groups, g), name, s.total+bytes
+	s.groups = append(s.groups, g)
+	s.last = name
+	s.total += bytes
 }
 
 // join joins the newest groups while they are small. It removes a possible cut only if the cuts on both sides of it are

@@ -64,8 +64,10 @@ func show(t *Tree, s Split) string {
 		}
 	}
 	topics, subtrees := ReadCosts(t, s)
-	fmt.Fprintf(&b, "waste over topics: %.4g MB, most %.4g MB by %s\n", topics.SumWaste/1e6, topics.MaxWaste/1e6, orNobody(topics.MaxWasteOf))
-	fmt.Fprintf(&b, "waste over subtrees: %.4g MB, most %.4g MB by %s\n", subtrees.SumWaste/1e6, subtrees.MaxWaste/1e6, orNobody(subtrees.MaxWasteOf))
+	fmt.Fprintf(&b, "waste over topics: %.4g MB, most %.4g MB by %s\n",
+		topics.SumWaste/1e6, topics.MaxWaste/1e6, orNobody(topics.MaxWasteOf))
+	fmt.Fprintf(&b, "waste over subtrees: %.4g MB, most %.4g MB by %s\n",
+		subtrees.SumWaste/1e6, subtrees.MaxWaste/1e6, orNobody(subtrees.MaxWasteOf))
 	return b.String()
 }
 
@@ -90,8 +92,8 @@ func drawVolumes(t *rapid.T) []Volume {
 	return volumes
 }
 
-// TestSplitProperties checks that stores are intervals within the budget, and that no cut divides a small subtree: one that
-// has no more bytes than a store that several topics share.
+// TestSplitProperties checks that stores are intervals within the budget, and that no cut divides a small subtree: one
+// that has no more bytes than a store that several topics share.
 func TestSplitProperties(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		tree := NewTree(drawVolumes(t))
@@ -129,7 +131,8 @@ func TestSplitProperties(t *testing.T) {
 func TestApart(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		topics := NewTree(drawVolumes(t)).Topics
-		apart := rapid.SliceOfN(rapid.SampledFrom([]string{"a", "a/**", "a/b/**", "a-/**", "b/c", "ü/**", "z/**"}), 0, 4).Draw(t, "apart")
+		apart := rapid.SliceOfN(rapid.SampledFrom([]string{"a", "a/**", "a/b/**", "a-/**", "b/c", "ü/**", "z/**"}), 0,
+			4).Draw(t, "apart")
 		budget := rapid.IntRange(1, 5).Draw(t, "budget")
 		s := NewSplitter(budget, apart)
 		for _, v := range topics {

@@ -16,8 +16,8 @@ type Volume struct {
 	Messages uint64
 }
 
-// Tree is an immutable topic tree with the size of each topic. Nodes are numbered in preorder, so a parent comes before its
-// children, and node 0 is the root.
+// Tree is an immutable topic tree with the size of each topic. Nodes are numbered in preorder, so a parent comes before
+// its children, and node 0 is the root.
 type Tree struct {
 	Topics []Volume // in the order of the tree
 	parent []int32

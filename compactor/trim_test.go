@@ -84,10 +84,11 @@ func (h *history) holds(there []bool) {
 			f, err := topic.ParseFilters(filter)
 			h.check(err)
 			var told segments.Amount
-			h.check(h.log.Explain(topic.NewSelection(h.topics, f), segments.TrimPoints{}, after, h.log.End(), func(p segments.Plan) error {
-				told = told.Plus(p.Messages)
-				return nil
-			}))
+			h.check(h.log.Explain(topic.NewSelection(h.topics, f), segments.TrimPoints{}, after, h.log.End(),
+				func(p segments.Plan) error {
+					told = told.Plus(p.Messages)
+					return nil
+				}))
 			if n := uint64(len(want)); n < told.Low || n > told.High || after == 0 && !told.Exact() {
 				h.t.Fatalf("%s behind %d: %d messages, explained as %+v", filter, after, n, told)
 			}
@@ -103,7 +104,8 @@ func (h *history) holds(there []bool) {
 			}
 		}
 		if after < older || next < len(there) && after >= h.all[next].Seq() {
-			h.t.Fatalf("time %d is behind %d; %d is older, and the next one is at %d of %d", time, after, older, next, len(there))
+			h.t.Fatalf("time %d is behind %d; %d is older, and the next one is at %d of %d",
+				time, after, older, next, len(there))
 		}
 	}
 }

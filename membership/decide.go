@@ -53,8 +53,10 @@ func Decide(self Member, others []Member) Decision {
 		case m.HasData && m.Bootstrapping && m.Expect == expect && expect > 1:
 			first = &m
 		case m.HasData:
-			return decide(Refuse, "node %s already has data, but this data directory is empty. To join its cluster, start without --bootstrap-expect. "+
-				"If this node was a member before, remove it first: chorale members remove %s", m.ID, self.ID)
+			return decide(Refuse,
+				"node %s already has data, but this data directory is empty. To join its cluster, "+
+					"start without --bootstrap-expect. "+
+					"If this node was a member before, remove it first: chorale members remove %s", m.ID, self.ID)
 		case !m.alive():
 		case m.Expect != 0 && m.Expect != expect:
 			return decide(Refuse, "node %s has --bootstrap-expect %d, this node %d", m.ID, m.Expect, expect)

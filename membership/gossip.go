@@ -54,8 +54,8 @@ type Config struct {
 }
 
 const (
-	// An isolated node contacts its seeds once per round. A node that isn't isolated contacts them once per seedEvery, which
-	// reunites the cluster after a network partition.
+	// An isolated node contacts its seeds once per round. A node that isn't isolated contacts them once per seedEvery,
+	// which reunites the cluster after a network partition.
 	round     = time.Second
 	seedEvery = 30 * time.Second
 
@@ -152,8 +152,9 @@ func resolve(hostPort string) (ip string, port int, err error) {
 	return a.IP.String(), a.Port, nil
 }
 
-// outward returns the IP address to advertise. That is normally ip. But if the advertised host name resolves to a loopback
-// address, outward looks for a routable address. This happens on Debian, where a host's own name resolves to 127.0.1.1.
+// outward returns the IP address to advertise. That is normally ip. But if the advertised host name resolves to
+// a loopback address, outward looks for a routable address. This happens on Debian, where a host's own name
+// resolves to 127.0.1.1.
 func (c Config) outward(ip, bind string) string {
 	host, _, _ := net.SplitHostPort(c.Advertise)
 	bound := net.ParseIP(bind)
@@ -217,8 +218,8 @@ func (g *Gossip) keepContact(ctx context.Context) {
 // Close stops gossiping at once.
 func (g *Gossip) Close() error { return g.list.Shutdown() }
 
-// contact exchanges state with all seeds at the same time, because old addresses of nodes may drop packets. It returns after
-// the slowest exchange.
+// contact exchanges state with all seeds at the same time, because old addresses of nodes may drop packets. It returns
+// after the slowest exchange.
 func (g *Gossip) contact(ctx context.Context) {
 	alone := g.list.NumMembers() == 1
 	var all sync.WaitGroup
@@ -236,8 +237,9 @@ func (g *Gossip) contact(ctx context.Context) {
 	}
 }
 
-// exchange exchanges state with the node at an address. A node that was alone does so twice. The other node ignores the first
-// message if it remembers that this node has stopped. This node learns that from the answer, and objects in the second message.
+// exchange exchanges state with the node at an address. A node that was alone does so twice. The other node ignores
+// the first message if it remembers that this node has stopped. This node learns that from the answer, and objects
+// in the second message.
 func (g *Gossip) exchange(address string, alone bool) {
 	_, err := g.list.Join([]string{address})
 	if err == nil && alone {
@@ -271,8 +273,8 @@ func (g *Gossip) lookup(ctx context.Context, address string) ([]string, error) {
 	return ips, nil
 }
 
-// known returns the gossip addresses of the other nodes. A node that has moved has two. memberlist can keep the old one for
-// half a minute, and the other nodes may move in that time, too.
+// known returns the gossip addresses of the other nodes. A node that has moved has two. memberlist can keep the old one
+// for half a minute, and the other nodes may move in that time, too.
 func (g *Gossip) known() (addresses []string) {
 	for _, m := range g.Members() {
 		addresses = append(addresses, m.Gossip)
@@ -321,8 +323,8 @@ func (g *Gossip) Member(id string) (Member, bool) {
 	return m, ok
 }
 
-// Moved returns the second record of a node that gossip has seen at two addresses. Member returns the first record. Gossip
-// can't tell which address is current.
+// Moved returns the second record of a node that gossip has seen at two addresses. Member returns the first record.
+// Gossip can't tell which address is current.
 func (g *Gossip) Moved(id string) (Member, bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -355,7 +357,8 @@ func (g *Gossip) set(n *memberlist.Node, state string) {
 	}
 	meta, err := DecodeMeta(n.Meta)
 	if err != nil {
-		g.config.Log.Warn("ignoring a process in the gossip that is not a Chorale node", "name", n.Name, "address", n.Address(), "error", err)
+		g.config.Log.Warn("ignoring a process in the gossip that is not a Chorale node", "name", n.Name, "address",
+			n.Address(), "error", err)
 		return
 	}
 	switch {
@@ -410,7 +413,9 @@ func (d delegate) NodeMeta(int) []byte {
 
 func (d delegate) NotifyJoin(n *memberlist.Node)   { d.g.set(n, "alive") }
 func (d delegate) NotifyUpdate(n *memberlist.Node) { d.g.set(n, "alive") }
-func (d delegate) NotifyLeave(n *memberlist.Node)  { d.g.set(n, "dead") } // also after a clean shutdown; see Meta.Ending
+
+// also after a clean shutdown; see Meta.Ending
+func (d delegate) NotifyLeave(n *memberlist.Node) { d.g.set(n, "dead") }
 
 // NotifyConflict is called when a node is seen at another address: it has moved, or two processes
 // have its ID.
@@ -429,7 +434,8 @@ func (d delegate) NotifyConflict(existing, other *memberlist.Node) {
 	if g.moved[other.Name].Run == meta.Run {
 		return
 	}
-	g.config.Log.Info("a node's address has changed", "id", existing.Name, "before", existing.Address(), "now", other.Address())
+	g.config.Log.Info("a node's address has changed", "id", existing.Name, "before", existing.Address(), "now",
+		other.Address())
 	g.moved[other.Name] = Member{ID: other.Name, State: "alive", Gossip: other.Address(), Meta: meta}
 	g.notify()
 }

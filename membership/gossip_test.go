@@ -12,7 +12,9 @@ import (
 )
 
 func start(t *testing.T, id string, run uint64, seeds ...string) *Gossip {
-	g, err := Start(Config{ID: id, Bind: "127.0.0.1:0", Meta: Meta{Run: run}, Seeds: seeds, Conflict: func() {}, Log: hclog.NewNullLogger()})
+	g, err := Start(Config{
+		ID: id, Bind: "127.0.0.1:0", Meta: Meta{Run: run}, Seeds: seeds, Conflict: func() {}, Log: hclog.NewNullLogger(),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -53,7 +55,8 @@ func TestSilentSeeds(t *testing.T) {
 	}
 }
 
-// TestNewAddressIsSaved checks that a node saves the new address of another one, while gossip still has the old one as alive.
+// TestNewAddressIsSaved checks that a node saves the new address of another one, while gossip still has
+// the old one as alive.
 func TestNewAddressIsSaved(t *testing.T) {
 	g := start(t, "n1", 1)
 	var moved *Gossip
@@ -91,7 +94,9 @@ func TestForgetReused(t *testing.T) {
 	at := func(state, host string) Member {
 		return Member{State: state, Meta: Meta{API: host + ":1", HTTP: host + ":2", Raft: host + ":3"}}
 	}
-	members := map[string]Member{"moved": at("alive", "b"), "dead": at("dead", "b"), "left": at("left", "self"), "away": at("dead", "c")}
+	members := map[string]Member{
+		"moved": at("alive", "b"), "dead": at("dead", "b"), "left": at("left", "self"), "away": at("dead", "c"),
+	}
 	forgetReused(members, at("alive", "self").Meta)
 	for id, want := range map[string]string{"moved": "b:3", "dead": "", "left": "", "away": "c:3"} {
 		if got := members[id].Raft; got != want {

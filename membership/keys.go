@@ -9,13 +9,14 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// encrypt applies the settings for encryption to m. If only encrypted gossip is accepted, encrypt also installs the guard
-// transport, which binds the gossip port.
+// encrypt applies the settings for encryption to m. If only encrypted gossip is accepted, encrypt also installs the
+// guard transport, which binds the gossip port.
 func (c Config) encrypt(m *memberlist.Config) (err error) {
 	if len(c.Keys) == 0 {
 		return nil
 	}
-	m.GossipVerifyIncoming, m.GossipVerifyOutgoing = !c.AcceptPlaintext, !c.SendPlaintext
+	m.GossipVerifyIncoming = !c.AcceptPlaintext
+	m.GossipVerifyOutgoing = !c.SendPlaintext
 	m.Keyring, err = memberlist.NewKeyring(c.Keys, c.Keys[0])
 	return err
 }
@@ -25,10 +26,10 @@ func (g *Gossip) SetKeys(keys [][]byte) (err error) {
 	if slices.EqualFunc(keys, g.keyring.GetKeys(), bytes.Equal) {
 		return nil
 	}
-	// RemoveKey races with decryption unless it removes the last key of the keyring. So put the new keys at the front, which
-	// leaves the old keys at the end. A
-	// packet that is sent meanwhile may be encrypted with any of the new keys. If the receiver lacks that key, the packet is
-	// lost, which gossip tolerates.
+	// RemoveKey races with decryption unless it removes the last key of the keyring. So put the new keys at the front,
+	// which leaves the old keys at the end. A
+	// packet that is sent meanwhile may be encrypted with any of the new keys. If the receiver lacks that key, the packet
+	// is lost, which gossip tolerates.
 	for _, key := range slices.Backward(keys) {
 		err = errors.Join(err, g.keyring.AddKey(key), g.keyring.UseKey(key))
 	}
@@ -40,11 +41,12 @@ func (g *Gossip) SetKeys(keys [][]byte) (err error) {
 	return err
 }
 
-// A node that requires encryption drops messages with paddedVersion. memberlist doesn't authenticate the version, and panics on
-// invalid padding. Otherwise, an attacker could crash a node by replaying a message with one bit changed.
+// A node that requires encryption drops messages with paddedVersion. memberlist doesn't authenticate the version, and
+// panics on invalid padding. Otherwise, an attacker could crash a node by replaying a message with one bit changed.
 const (
 	paddedVersion = 0 // the version of memberlist's encryption that uses padding; nodes send version 1
-	// streamVersionAt is the offset of the version in a stream, after the type and the length. A packet begins with the version.
+	// streamVersionAt is the offset of the version in a stream, after the type and the length. A packet
+	// begins with the version.
 	streamVersionAt = 5
 )
 

@@ -20,7 +20,9 @@ func TestRollingEncryption(t *testing.T) {
 		{Keys: [][]byte{a}, AcceptPlaintext: true},
 		{Keys: [][]byte{a}}, {Keys: [][]byte{a, b}}, {Keys: [][]byte{b, a}}, {Keys: [][]byte{b}},
 	} {
-		c.ID, c.Bind, c.Log = fmt.Sprint("n", i), "127.0.0.1:0", hclog.NewNullLogger()
+		c.ID = fmt.Sprint("n", i)
+		c.Bind = "127.0.0.1:0"
+		c.Log = hclog.NewNullLogger()
 		g, err := Start(c)
 		if err != nil {
 			t.Fatal(err)

@@ -33,7 +33,9 @@ func (m Meta) Encode() ([]byte, error) {
 		return nil, err
 	}
 	if len(b) > memberlist.MetaMaxSize {
-		return nil, fmt.Errorf("gossip carries at most %d bytes about a node, and this node has %d: use shorter advertised addresses", memberlist.MetaMaxSize, len(b))
+		return nil, fmt.Errorf(
+			"gossip carries at most %d bytes about a node, and this node has %d: use shorter advertised addresses",
+			memberlist.MetaMaxSize, len(b))
 	}
 	return b, nil
 }

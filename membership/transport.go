@@ -14,11 +14,13 @@ import (
 )
 
 const (
-	// maxStreamBytes limits what a caller can send before memberlist checks its key. The state of a node has less than 1 KiB.
+	// maxStreamBytes limits what a caller can send before memberlist checks its key. The state of a node
+	// has less than 1 KiB.
 	maxStreamBytes = 256 << 10
 	// Packets from addresses that aren't known as nodes are dropped above this rate per second.
 	strangePackets = 200
-	// packetBufferBytes is the kernel's buffer for packets, so that a burst from strangers doesn't displace those of nodes.
+	// packetBufferBytes is the kernel's buffer for packets, so that a burst from strangers doesn't
+	// displace those of nodes.
 	packetBufferBytes = 2 << 20
 	maxPacketBytes    = 64 << 10
 	// bindAttempts applies if any port will do: the port that TCP gets may be in use for UDP.
@@ -26,8 +28,8 @@ const (
 	errorPause   = 10 * time.Millisecond
 )
 
-// transport implements memberlist.Transport. Unlike memberlist's own, it bounds what strangers can cause: that one accepts any
-// number of connections, buffers 20 MiB for each, and allocates 64 KiB for each packet.
+// transport implements memberlist.Transport. Unlike memberlist's own, it bounds what strangers can cause: that one
+// accepts any number of connections, buffers 20 MiB for each, and allocates 64 KiB for each packet.
 type transport struct {
 	guarded bool // see paddedVersion
 	tcp     *net.TCPListener
@@ -100,7 +102,8 @@ type limitedConn struct {
 func (c limitedConn) Read(b []byte) (int, error) { return c.limited.Read(b) }
 
 func (t *transport) receive(isNode func(address string) bool) {
-	buffer, strangers := make([]byte, maxPacketBytes), rate.NewLimiter(strangePackets, strangePackets)
+	buffer := make([]byte, maxPacketBytes)
+	strangers := rate.NewLimiter(strangePackets, strangePackets)
 	for {
 		n, from, err := t.udp.ReadFromUDPAddrPort(buffer)
 		if errors.Is(err, net.ErrClosed) {
@@ -114,7 +117,9 @@ func (t *transport) receive(isNode func(address string) bool) {
 			continue
 		}
 		select {
-		case t.packets <- &memberlist.Packet{Buf: bytes.Clone(buffer[:n]), From: net.UDPAddrFromAddrPort(from), Timestamp: time.Now()}:
+		case t.packets <- &memberlist.Packet{
+			Buf: bytes.Clone(buffer[:n]), From: net.UDPAddrFromAddrPort(from), Timestamp: time.Now(),
+		}:
 		case <-t.stop:
 		}
 	}

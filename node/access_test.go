@@ -105,9 +105,11 @@ func (v visitor) callGRPC(t *testing.T, m protoreflect.MethodDescriptor, request
 	if m.Name() == "Publish" {
 		var b message.Builder
 		b.Add(0, message.Entry{Topic: "a/x"})
-		q, r = &api.PublishRequest{Batch: b.Encode(nil, message.ProducerID{})}, published
+		q = &api.PublishRequest{Batch: b.Encode(nil, message.ProducerID{})}
+		r = published
 	}
-	stream, err := v.conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, fmt.Sprintf("/%s/%s", m.Parent().FullName(), m.Name()))
+	stream, err := v.conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true},
+		fmt.Sprintf("/%s/%s", m.Parent().FullName(), m.Name()))
 	if err == nil {
 		_ = stream.SendMsg(q) // RecvMsg returns the error
 		err = stream.RecvMsg(r)
@@ -129,11 +131,18 @@ func (v visitor) callHTTP(t *testing.T, request string) (codes.Code, string) {
 	}
 	r := sure(v.web.Do(q))
 	defer r.Body.Close()
-	code := map[int]codes.Code{401: codes.Unauthenticated, 403: codes.PermissionDenied, 500: codes.Internal, 503: codes.Unavailable, 504: codes.Unavailable}
+	code := map[int]codes.Code{
+		401: codes.Unauthenticated,
+		403: codes.PermissionDenied,
+		500: codes.Internal,
+		503: codes.Unavailable,
+		504: codes.Unavailable,
+	}
 	return code[r.StatusCode], string(sure(io.ReadAll(r.Body)))
 }
 
-// securedCluster starts three nodes, and returns all callers by their letter. They call a node that was a follower at first.
+// securedCluster starts three nodes, and returns all callers by their letter. They call a node that
+// was a follower at first.
 func securedCluster(t *testing.T) (*testCluster, map[rune]visitor) {
 	d := certs.Dir(t.TempDir())
 	n := tlsNode{ca: sure(d.CreateCA(testValidity)), files: d.Files("node")}
@@ -243,7 +252,8 @@ func TestWhoMayDoWhat(t *testing.T) {
 
 	var stream api.Stream_SubscribeClient
 	w.until("a subscription is open", func() bool {
-		stream = sure(api.NewStreamClient(visitors['s'].conn).Subscribe(visitors['s'].context(t), &api.SubscribeRequest{Filters: []string{"a/x"}}))
+		stream = sure(api.NewStreamClient(visitors['s'].conn).Subscribe(visitors['s'].context(t),
+			&api.SubscribeRequest{Filters: []string{"a/x"}}))
 		_, err := stream.Recv()
 		return err == nil
 	})

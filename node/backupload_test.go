@@ -41,8 +41,8 @@ func TestBackupUnderLoad(t *testing.T) {
 	defer from.Close()
 
 	var publishing sync.WaitGroup
-	// Each backup lets the publisher send a limited number of batches. Otherwise, on a busy machine, each backup could have
-	// more to copy than the one before.
+	// Each backup lets the publisher send a limited number of batches. Otherwise, on a busy machine, each backup could
+	// have more to copy than the one before.
 	stop, allowed := make(chan struct{}), make(chan struct{}, 50)
 	publishing.Go(func() {
 		for i := 0; ; i++ {
@@ -53,7 +53,9 @@ func TestBackupUnderLoad(t *testing.T) {
 			}
 			var b message.Builder
 			for j := range 40 {
-				b.Add(0, message.Entry{Topic: fmt.Sprintf("p%d/x", j%7), Draft: message.Draft{Payload: bytes.Repeat([]byte{byte(i), byte(j)}, 500)}})
+				b.Add(0, message.Entry{
+					Topic: fmt.Sprintf("p%d/x", j%7), Draft: message.Draft{Payload: bytes.Repeat([]byte{byte(i), byte(j)}, 500)},
+				})
 			}
 			_, _ = try(t, clients[i%2], b.Encode(nil, message.ProducerID{})) // no majority for a moment, perhaps
 		}

@@ -68,7 +68,8 @@ type Config struct {
 	replica.Tuning
 	// ObjectStore, if not nil, receives old data files. All nodes must use the same store. See OpenObjectStore.
 	ObjectStore objects.Store
-	// StoreBytes is the target size of a store (a compacted file). Compaction writes about one store per StoreBytes of input.
+	// StoreBytes is the target size of a store (a compacted file). Compaction writes about one store per
+	// StoreBytes of input.
 	StoreBytes int64
 	// RunBytes limits the size of a sorted run. FanOut is how many segments or runs are merged at a time.
 	RunBytes int64
@@ -76,8 +77,8 @@ type Config struct {
 	// MaxRecoveries limits how many subscriptions can catch up at the same time. The limit only applies while messages are
 	// being published. 0 means the number of processors minus one.
 	MaxRecoveries int
-	// ConnectionBytes limits the memory that the connections of clients and strangers hold together. 0 means a third of the
-	// memory that the tip leaves.
+	// ConnectionBytes limits the memory that the connections of clients and strangers hold together. 0 means a third of
+	// the memory that the tip leaves.
 	ConnectionBytes int64
 	// FairShare slows down a busy team while other teams publish.
 	FairShare bool
@@ -94,7 +95,8 @@ type Config struct {
 	OTLPEndpoint string
 
 	LogLevel string // trace, debug, info, warn, error
-	// A signal on Reload makes the node read its TLS files, and call Reread to get a new log level. Other settings need a restart.
+	// A signal on Reload makes the node read its TLS files, and call Reread to get a new log level. Other
+	// settings need a restart.
 	Reload  <-chan os.Signal
 	Reread  func() (logLevel string, err error)
 	LogJSON bool
@@ -176,7 +178,11 @@ const (
 )
 
 // noPurpose is the error for an empty node that is configured neither to join nor to bootstrap a cluster.
-var noPurpose = &ConfigError{"join", "", "the data directory is empty: name the gossip address of a node in the cluster, or set bootstrap-expect to create a cluster (1 for a single node)"}
+var noPurpose = &ConfigError{
+	"join", "",
+	"the data directory is empty: name the gossip address of a node in the cluster, " +
+		"or set bootstrap-expect to create a cluster (1 for a single node)",
+}
 
 // checkDir returns an error if the node can't start with its data directory. It writes nothing.
 func (c Config) checkDir() error {
@@ -192,7 +198,9 @@ func (c Config) checkDir() error {
 // CheckID returns a *ConfigError if id is not a valid node ID.
 func CheckID(id string) error {
 	if !members.ValidID(id) {
-		return &ConfigError{"id", id, "want 1 to 63 letters, digits, dots, dashes and underscores, the first a letter or digit"}
+		return &ConfigError{
+			"id", id, "want 1 to 63 letters, digits, dots, dashes and underscores, the first a letter or digit",
+		}
 	}
 	return nil
 }
@@ -222,7 +230,10 @@ func (c Config) checkLists() error {
 
 func (c Config) checkStore() error {
 	if c.ObjectStore == nil && c.LocalHistory != (repair.LocalHistory{}) {
-		return &ConfigError{"object-store", "", "local-history needs an object store for the older files; to delete them instead, use chorale retention set"}
+		return &ConfigError{
+			"object-store", "",
+			"local-history needs an object store for the older files; to delete them instead, use chorale retention set",
+		}
 	}
 	return nil
 }
@@ -243,7 +254,11 @@ func (c Config) Validate() error {
 			return err
 		}
 		if host, _, _ := net.SplitHostPort(l.address); c.Advertise == "" && unspecified(host) {
-			return &ConfigError{"advertise", "", fmt.Sprintf("want the host name or IP address of this node, because %s = %q listens on all addresses", l.key, l.address)}
+			return &ConfigError{
+				"advertise", "",
+				fmt.Sprintf("want the host name or IP address of this node, because %s = %q listens on all addresses",
+					l.key, l.address),
+			}
 		}
 	}
 	if err := cmp.Or(c.checkLists(), c.checkStore()); err != nil {
@@ -258,7 +273,9 @@ func (c Config) Validate() error {
 		}
 	}
 	if c.ElectionTimeout < minElection || c.ElectionTimeout > maxElection {
-		return &ConfigError{"election-timeout", c.ElectionTimeout.String(), fmt.Sprintf("want %v to %v", minElection, maxElection)}
+		return &ConfigError{
+			"election-timeout", c.ElectionTimeout.String(), fmt.Sprintf("want %v to %v", minElection, maxElection),
+		}
 	}
 	if c.ShutdownTimeout < minShutdown {
 		return &ConfigError{"shutdown-timeout", c.ShutdownTimeout.String(), fmt.Sprintf("want at least %v", minShutdown)}
@@ -304,8 +321,8 @@ func span(key string, min, max int64) string {
 	return fmt.Sprintf("%v to %v", message.Size(min), message.Size(max))
 }
 
-// raft returns Raft's configuration. The leader's lease is a little shorter than the election timeout. So a leader that has
-// lost its majority steps down shortly before the other nodes replace it.
+// raft returns Raft's configuration. The leader's lease is a little shorter than the election timeout. So a leader that
+// has lost its majority steps down shortly before the other nodes replace it.
 func (c Config) raft() *raft.Config {
 	r := consensus.DefaultConfig()
 	r.LeaderLeaseTimeout += c.ElectionTimeout - r.ElectionTimeout
@@ -316,13 +333,17 @@ func (c Config) raft() *raft.Config {
 // compaction returns the settings for compaction jobs that this node plans when it leads.
 func (c Config) compaction() compactor.Settings {
 	s := compactor.DefaultSettings()
-	s.StoreBytes, s.RangeBytes, s.FanOut = c.StoreBytes, c.RunBytes, c.FanOut
+	s.StoreBytes = c.StoreBytes
+	s.RangeBytes = c.RunBytes
+	s.FanOut = c.FanOut
 	return s
 }
 
 // listeners returns the listen addresses with the names of their flags.
 func (c Config) listeners() []struct{ key, address string } {
-	return []struct{ key, address string }{{"api-addr", c.API}, {"http-addr", c.HTTP}, {"raft-addr", c.Raft}, {"gossip-addr", c.Gossip}}
+	return []struct{ key, address string }{
+		{"api-addr", c.API}, {"http-addr", c.HTTP}, {"raft-addr", c.Raft}, {"gossip-addr", c.Gossip},
+	}
 }
 
 func checkHostPort(key, value string) error {
@@ -347,14 +368,17 @@ func (c Config) advertised(bound net.Addr) string {
 	return net.JoinHostPort(cmp.Or(c.Advertise, host), port)
 }
 
-// checkMemory rejects a tip (the ring buffer of new messages) that needs more than two thirds of the memory. Otherwise the
-// node would be killed as the tip fills up. If the amount of memory is unknown, any size is allowed.
+// checkMemory rejects a tip (the ring buffer of new messages) that needs more than two thirds of the memory. Otherwise
+// the node would be killed as the tip fills up. If the amount of memory is unknown, any size is allowed.
 func checkMemory(tip int64, memory ...memlimit.Provider) error {
 	for _, provider := range memory {
 		have, err := provider()
 		if most := int64(min(have, maxTipBytes*2) / 3 * 2); err == nil && have > 0 && tip > most {
-			return &ConfigError{"tip-size", strconv.FormatInt(tip, 10), fmt.Sprintf("want at most %s, two thirds of the %s of memory that this machine or container has",
-				message.Size(int(most)), message.Size(int(have)))}
+			return &ConfigError{
+				"tip-size", strconv.FormatInt(tip, 10),
+				fmt.Sprintf("want at most %s, two thirds of the %s of memory that this machine or container has",
+					message.Size(int(most)), message.Size(int(have))),
+			}
 		}
 	}
 	return nil

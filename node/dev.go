@@ -58,13 +58,17 @@ func RunDev(ctx context.Context, d Dev) error {
 		return &ConfigError{"nodes", strconv.Itoa(d.Nodes), fmt.Sprintf("want 1 to %d", maxExpect)}
 	}
 	if most := math.MaxUint16 - devPortStride*(d.Nodes-1) - devPorts + 1; d.Port < 1 || d.Port > most {
-		return &ConfigError{"port", strconv.Itoa(d.Port), fmt.Sprintf("want 1 to %d, so that there are ports for %d nodes", most, d.Nodes)}
+		return &ConfigError{
+			"port", strconv.Itoa(d.Port), fmt.Sprintf("want 1 to %d, so that there are ports for %d nodes", most, d.Nodes),
+		}
 	}
 	nodes, ctx := errgroup.WithContext(ctx)
 	var caller sync.WaitGroup // runs Ready, which may wait for something that the nodes do
 	defer caller.Wait()
 	var mu sync.Mutex
-	serving, left, announced := map[string]Addresses{}, 0, false
+	serving := map[string]Addresses{}
+	left := 0
+	announced := false
 	change := func(edit func()) {
 		mu.Lock()
 		defer mu.Unlock()
@@ -96,8 +100,8 @@ func RunDev(ctx context.Context, d Dev) error {
 	return nodes.Wait()
 }
 
-// NotMember reports whether an error from Run means that the node must not run with its current data directory. Restarting
-// the node doesn't help.
+// NotMember reports whether an error from Run means that the node must not run with its current data directory.
+// Restarting the node doesn't help.
 func NotMember(err error) bool {
 	var removed *voters.RemovedError
 	var refused *membership.NotMemberError
@@ -118,24 +122,31 @@ func (d Dev) configs() []Config {
 		c := DefaultConfig()
 		c.ID = devName(i)
 		c.Dir = filepath.Join(d.Dir, c.ID)
-		c.API, c.HTTP, c.Raft, c.Gossip = at(i, 0), at(i, 1), at(i, 2), at(i, 3)
+		c.API = at(i, 0)
+		c.HTTP = at(i, 1)
+		c.Raft = at(i, 2)
+		c.Gossip = at(i, 3)
 		c.BootstrapExpect, c.Join = expect[i], seeds
 		c.TipBytes = cmp.Or(d.TipBytes, devTipBytes)
-		c.HTTPOrigins, c.HTTPHosts, c.localOrigins = d.HTTPOrigins, d.HTTPHosts, true
+		c.HTTPOrigins = d.HTTPOrigins
+		c.HTTPHosts = d.HTTPHosts
+		c.localOrigins = true
 		c.SegmentBytes = devSegmentBytes
 		if d.Nodes > 1 {
 			c.ElectionTimeout = devElectionTimeout
 		}
 		c.LogLevel = cmp.Or(d.LogLevel, c.LogLevel)
-		c.LogJSON, c.Version, c.LogOutput = d.LogJSON, d.Version, d.LogOutput
+		c.LogJSON = d.LogJSON
+		c.Version = d.Version
+		c.LogOutput = d.LogOutput
 		out = append(out, c)
 	}
 	return out
 }
 
-// expect returns the BootstrapExpect of each node. If the cluster already exists, its initial members keep the value with
-// which they bootstrapped it. The other nodes get 0, so they join. Read errors are ignored here, because each node reports
-// them when it starts.
+// expect returns the BootstrapExpect of each node. If the cluster already exists, its initial members keep the value
+// with which they bootstrapped it. The other nodes get 0, so they join. Read errors are ignored here, because each node
+// reports them when it starts.
 func (d Dev) expect() []int {
 	ids := make([]membership.Identity, maxExpect)
 	existing := 0 // bootstrap-expect of the existing cluster, if there is one

@@ -20,7 +20,8 @@ import (
 // TestDevExpect checks which nodes bootstrap a cluster and which ones join, given their identities.
 func TestDevExpect(t *testing.T) {
 	const cluster = `"cluster_id":"0123456789abcdef0123456789abcdef"`
-	first, joined := `{"node_id":"n",`+cluster+`,"bootstrap_expect":3}`, `{"node_id":"n",`+cluster+`}`
+	first := `{"node_id":"n",` + cluster + `,"bootstrap_expect":3}`
+	joined := `{"node_id":"n",` + cluster + `}`
 	empty := `{"node_id":"n"}`
 	for name, test := range map[string]struct {
 		identities []string // of n1, n2 ...; "" means no data directory
@@ -49,7 +50,8 @@ func TestDevExpect(t *testing.T) {
 				text = datadir.EncodeIdentity(*id)
 			}
 			data := filepath.Join(dir, fmt.Sprintf("n%d", i+1))
-			if err := errors.Join(os.Mkdir(data, 0o755), os.WriteFile(filepath.Join(data, "identity.json"), text, 0o644)); err != nil {
+			if err := errors.Join(os.Mkdir(data, 0o755),
+				os.WriteFile(filepath.Join(data, "identity.json"), text, 0o644)); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -48,8 +48,8 @@ func (d directory) find(id raft.ServerID) (membership.Member, bool) {
 	return m, ok && d.ours(m)
 }
 
-// current picks one record for a node that gossip has seen at two addresses. It returns the record from Gossip.Moved if m
-// isn't alive, or if that record's run ID matches the member list. Otherwise it returns m.
+// current picks one record for a node that gossip has seen at two addresses. It returns the record from Gossip.Moved if
+// m isn't alive, or if that record's run ID matches the member list. Otherwise it returns m.
 func (d directory) current(m membership.Member) membership.Member {
 	record, _ := d.members().Find(m.ID)
 	if moved, ok := d.gossip.Moved(m.ID); ok && d.ours(moved) && (m.State != "alive" || moved.Run == uint64(record.Run)) {
@@ -64,8 +64,8 @@ func (d directory) API(id raft.ServerID) (string, bool) {
 	return m.API, ok && m.API != ""
 }
 
-// Hello implements peers.Directory. A node that is still joining has no cluster ID, so it uses the cluster ID of the node
-// that it calls.
+// Hello implements peers.Directory. A node that is still joining has no cluster ID, so it uses the cluster ID of
+// the node that it calls.
 func (d directory) Hello(to raft.ServerID) handshake.Hello {
 	h := d.self.Hello(to)
 	if m, ok := d.find(to); ok && h.Cluster == (raftfsm.ClusterID{}) {
@@ -82,8 +82,8 @@ func (d directory) Others() (ids []raft.ServerID) {
 	return ids
 }
 
-// ServerAddr implements raft.ServerAddressProvider. It never returns an error, because Raft would then use an older address,
-// which may belong to another node now. For an unknown node, it returns an address that can't be dialed.
+// ServerAddr implements raft.ServerAddressProvider. It never returns an error, because Raft would then use an older
+// address, which may belong to another node now. For an unknown node, it returns an address that can't be dialed.
 func (d directory) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	m, _ := d.find(id)
 	if moved, ok := d.gossip.Moved(string(id)); ok && d.ours(moved) && m.Raft != "" && moved.Raft != m.Raft {
@@ -92,8 +92,8 @@ func (d directory) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	return handshake.Address(id, m.Raft), nil
 }
 
-// status lists the nodes in Raft's configuration and in gossip. It omits nodes that were removed or that stopped before they
-// became members, even though gossip still remembers them.
+// status lists the nodes in Raft's configuration and in gossip. It omits nodes that were removed or that stopped before
+// they became members, even though gossip still remembers them.
 func (d directory) status(servers []raft.Server, leader raft.ServerID) []*api.MemberStatus {
 	byID := map[string]*api.MemberStatus{}
 	for _, s := range servers {
@@ -112,8 +112,13 @@ func (d directory) status(servers []raft.Server, leader raft.ServerID) []*api.Me
 			s = &api.MemberStatus{NodeId: m.ID}
 			byID[m.ID] = s
 		}
-		s.RaftAddress, s.ApiAddress, s.HttpAddress, s.Gossip = m.Raft, m.API, m.HTTP, m.State
+		s.RaftAddress = m.Raft
+		s.ApiAddress = m.API
+		s.HttpAddress = m.HTTP
+		s.Gossip = m.State
 		s.Version = m.Version
 	}
-	return slices.SortedFunc(maps.Values(byID), func(a, b *api.MemberStatus) int { return cmp.Compare(a.NodeId, b.NodeId) })
+	return slices.SortedFunc(maps.Values(byID), func(a, b *api.MemberStatus) int {
+		return cmp.Compare(a.NodeId, b.NodeId)
+	})
 }

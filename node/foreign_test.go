@@ -107,7 +107,9 @@ func TestJoinEachOther(t *testing.T) {
 	}
 	a, _ := boot(t, nodes[0])
 	wants(t, refused(t, nodes[1]), "join", "this address belongs to node")
-	for deadline := time.Now().Add(patience); !nodes[0].LogOutput.(*testLog).says("ignoring a node of another cluster"); <-time.After(10 * time.Millisecond) {
+	for deadline := time.Now().
+		Add(patience); !nodes[0].LogOutput.(*testLog).says("ignoring a node of another cluster"); <-time.After(
+		10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatal("the node that serves has not noticed the other one")
 		}
@@ -129,7 +131,8 @@ func TestForeignNodesBeforePeers(t *testing.T) {
 	first := w.nodes["n1"]
 	first.config.Join = append([]string{other.Gossip}, w.seeds...)
 	w.start("n1")
-	for deadline := time.Now().Add(patience); !first.config.LogOutput.(*testLog).says("ignoring a node of another cluster"); <-time.After(10 * time.Millisecond) {
+	for deadline := time.Now().Add(patience); !first.config.LogOutput.(*testLog).says(
+		"ignoring a node of another cluster"); <-time.After(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatal("the node has not noticed the other cluster")
 		}

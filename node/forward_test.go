@@ -44,7 +44,8 @@ func TestAnyNodeAnswers(t *testing.T) {
 			t.Errorf("GetRetention at %s: %v, %v; want the one policy", id, r, err)
 		}
 		err = settled(func() error {
-			_, err := n.admin.ChangeMember(ctx, &api.ChangeMemberRequest{Change: api.ChangeMemberRequest_REMOVE, NodeId: "nobody"})
+			_, err := n.admin.ChangeMember(ctx,
+				&api.ChangeMemberRequest{Change: api.ChangeMemberRequest_REMOVE, NodeId: "nobody"})
 			return err
 		})
 		if status.Code(err) != codes.NotFound {

@@ -22,7 +22,10 @@ import (
 type machine struct{ api, http, raft, gossip string }
 
 func (m machine) runs(c *Config) {
-	c.API, c.HTTP, c.Raft, c.Gossip = m.api, m.http, m.raft, m.gossip
+	c.API = m.api
+	c.HTTP = m.http
+	c.Raft = m.raft
+	c.Gossip = m.gossip
 }
 
 // newMachines starts a cluster of three nodes with fixed addresses.
@@ -176,7 +179,8 @@ func TestCopiedDirectory(t *testing.T) {
 
 	// Start the original while the copy runs, and another copy after that.
 	w.start("n3")
-	wants(t, w.ends("n3"), "node n3 must not run with this data directory", "another copy of it was started", "chorale members remove n3")
+	wants(t, w.ends("n3"), "node n3 must not run with this data directory", "another copy of it was started",
+		"chorale members remove n3")
 	publish(t, w.nodes["moved"].client, "a", "y")
 	w.stopped("moved")
 	w.start("late")
@@ -203,7 +207,8 @@ func TestCopyOfRunningNode(t *testing.T) {
 	}
 	for _, id := range firstNodes { // one of them leads
 		w.start("copy of " + id)
-		wants(t, w.ends("copy of "+id), "node "+id+" must not run with this data directory", "another process is running as this node")
+		wants(t, w.ends("copy of "+id), "node "+id+" must not run with this data directory",
+			"another process is running as this node")
 	}
 	for i := range 20 {
 		publish(t, w.nodes["n1"].client, "a", strconv.Itoa(i))

@@ -32,13 +32,14 @@ func descriptorLimit() (int, error) {
 	}
 	n := int(min(files.Cur, 1<<20))
 	if n < minDescriptors {
-		return 0, fmt.Errorf("the open file limit is %d, but a node needs at least %d: raise it (ulimit -n, LimitNOFILE)", n, minDescriptors)
+		return 0, fmt.Errorf("the open file limit is %d, but a node needs at least %d: raise it (ulimit -n, LimitNOFILE)",
+			n, minDescriptors)
 	}
 	return n, nil
 }
 
-// connectionMemory returns the default of Config.ConnectionBytes: a third of the memory that the tip leaves. The memory is the
-// lowest of the limits that are known.
+// connectionMemory returns the default of Config.ConnectionBytes: a third of the memory that the tip leaves. The memory
+// is the lowest of the limits that are known.
 func connectionMemory(tip int64, memory ...memlimit.Provider) int64 {
 	have := uint64(unknownMemoryBytes)
 	for _, provider := range memory {
@@ -52,15 +53,17 @@ func connectionMemory(tip int64, memory ...memlimit.Provider) int64 {
 // heapLimit is a memlimit.Provider for GOMEMLIMIT, or for what the program has set in its place.
 func heapLimit() (uint64, error) { return uint64(debug.SetMemoryLimit(-1)), nil }
 
-// newBudget returns the budget of all listeners. They get three quarters of the descriptors. The rest is for data files and
-// outgoing connections.
+// newBudget returns the budget of all listeners. They get three quarters of the descriptors. The rest is for data files
+// and outgoing connections.
 func (c Config) newBudget(log hclog.Logger) (*budget.Budget, error) {
 	descriptors, err := descriptorLimit()
 	if err != nil {
 		return nil, err
 	}
 	bytes := cmp.Or(c.ConnectionBytes, connectionMemory(c.TipBytes, heapLimit, memlimit.FromCgroup, memlimit.FromSystem))
-	return budget.New(budget.Limits{Bytes: bytes, Connections: descriptors / 4 * 3, Processors: runtime.GOMAXPROCS(0)}, log), nil
+	return budget.New(budget.Limits{
+		Bytes: bytes, Connections: descriptors / 4 * 3, Processors: runtime.GOMAXPROCS(0),
+	}, log), nil
 }
 
 // countingListener adds its connections to a budget. It is safe for concurrent use.

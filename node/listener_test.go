@@ -19,7 +19,8 @@ func start(t *testing.T, limit int) (*countingListener, *bytes.Buffer) {
 	t.Helper()
 	log := new(bytes.Buffer)
 	logger := hclog.New(&hclog.LoggerOptions{Output: log})
-	l, err := listen("127.0.0.1:0", budget.New(budget.Limits{Bytes: 1 << 30, Connections: limit, Processors: 1}, logger), logger)
+	l, err := listen("127.0.0.1:0", budget.New(budget.Limits{Bytes: 1 << 30, Connections: limit, Processors: 1}, logger),
+		logger)
 	if err != nil {
 		t.Fatal(err)
 	}

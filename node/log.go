@@ -22,8 +22,8 @@ const (
 
 	repeatEvery = time.Hour   // how often a persistent fault is logged
 	faultOver   = time.Minute // a fault is over if it hasn't occurred for this long
-	// passingTime is how long calls between nodes may fail before that is logged. Gossip needs less time to say that a node
-	// has stopped on purpose.
+	// passingTime is how long calls between nodes may fail before that is logged. Gossip needs less time to say that a
+	// node has stopped on purpose.
 	passingTime = 5 * time.Second
 	maxFaults   = 1000 // how many faults the filter remembers
 
@@ -86,7 +86,11 @@ type fault struct {
 }
 
 func newLogFilter() *logFilter {
-	return &logFilter{states: map[string]string{}, faults: map[string]fault{}, gossip: rate.NewLimiter(rate.Every(gossipEvery), gossipBurst)}
+	return &logFilter{
+		states: map[string]string{},
+		faults: map[string]fault{},
+		gossip: rate.NewLimiter(rate.Every(gossipEvery), gossipBurst),
+	}
 }
 
 // reportNodes logs which nodes have stopped or come back. During startup, it skips nodes that it hasn't seen alive yet.
@@ -120,24 +124,30 @@ func (f *logFilter) reportNodes(nodes []*api.MemberStatus, started bool, log hcl
 var (
 	// routine matches lines about normal starts, stops and elections. It also matches lines about stopped nodes, because
 	// reportNodes already logs those nodes.
-	routine = regexp.MustCompile(`^(no known peers|heartbeat timeout reached|Election timeout reached|entering candidate state|` +
-		`pre-vote campaign failed|peer has newer term|failed to get previous log|appendEntries rejected|failed to contact$|failed to read metadata: .*no such file|` +
+	routine = regexp.MustCompile(`^(no known peers|heartbeat timeout reached|Election timeout reached|` +
+		`entering candidate state|` +
+		`pre-vote campaign failed|peer has newer term|failed to get previous log|appendEntries rejected|` +
+		`failed to contact$|failed to read metadata: .*no such file|` +
 		`rejecting (pre-)?vote request since we have a leader|` +
 		`failed to get log: log not found$|failed to take snapshot: (nothing new|cannot take snapshot now)|` +
-		`memberlist: (Suspect|Marking|Refuting|Conflicting address) )|(transport shutdown|use of closed network connection|this node has no cluster yet)$`)
+		`memberlist: (Suspect|Marking|Refuting|Conflicting address) )|` +
+		`(transport shutdown|use of closed network connection|this node has no cluster yet)$`)
 	// calling matches Raft's lines about a call to another node. Their first argument names that node.
-	calling = regexp.MustCompile(`^failed to (heartbeat to|appendEntries to|make requestVote|pipeline|start pipeline|install snapshot|send snapshot)`)
+	calling = regexp.MustCompile(`^failed to (heartbeat to|appendEntries to|make requestVote|` +
+		`pipeline|start pipeline|install snapshot|send snapshot)`)
 	// answering matches the other lines about traffic between nodes.
-	answering = regexp.MustCompile(`^(failed to (decode incoming|flush response|copy snapshot|create snapshot to|take snapshot)|memberlist: )`)
+	answering = regexp.MustCompile(
+		`^(failed to (decode incoming|flush response|copy snapshot|create snapshot to|take snapshot)|memberlist: )`)
 	// passing matches the errors of such lines that a start, a stop or a new leader causes for a moment.
-	passing = regexp.MustCompile(`EOF|connection refused|connection reset|broken pipe|canceled|pipeline closed|dial tcp .*(timeout|no route)|` +
+	passing = regexp.MustCompile(`EOF|connection refused|connection reset|broken pipe|canceled|` +
+		`pipeline closed|dial tcp .*(timeout|no route)|` +
 		`address of node .* is not known|no longer the leader|this node is new|another snapshot|already has the snapshot`)
 	port = regexp.MustCompile(`:[0-9]+`)
 )
 
-// excludes reports whether a line is routine, or repeats a fault that was logged within repeatEvery. A failed call is routine
-// if the other node has stopped on purpose. A lost connection is routine unless the failures last, although gossip says that
-// the other node is alive.
+// excludes reports whether a line is routine, or repeats a fault that was logged within repeatEvery. A failed call is
+// routine if the other node has stopped on purpose. A lost connection is routine unless the failures last, although
+// gossip says that the other node is alive.
 func (f *logFilter) excludes(msg string, args []any, now time.Time) bool {
 	line := msg
 	for _, a := range args {
@@ -175,7 +185,8 @@ func (f *logFilter) excludes(msg string, args []any, now time.Time) bool {
 	if now.Sub(x.last) >= passingTime {
 		x.began = now
 	}
-	excluded := mayPass && now.Sub(x.began) < passingTime || now.Sub(x.logged) < repeatEvery || gossip && !f.gossip.AllowN(now, 1)
+	excluded := mayPass && now.Sub(x.began) < passingTime || now.Sub(x.logged) < repeatEvery ||
+		gossip && !f.gossip.AllowN(now, 1)
 	if x.last = now; !excluded {
 		x.logged = now
 	}
@@ -183,7 +194,8 @@ func (f *logFilter) excludes(msg string, args []any, now time.Time) bool {
 	return excluded
 }
 
-// nodeID returns the ID of the node that an argument of Raft's log lines names. The addresses in Raft's configuration are IDs.
+// nodeID returns the ID of the node that an argument of Raft's log lines names. The addresses in Raft's
+// configuration are IDs.
 func nodeID(arg any) string {
 	if s, ok := arg.(raft.Server); ok {
 		return string(s.ID)

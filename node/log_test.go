@@ -18,7 +18,10 @@ func TestRoutineLines(t *testing.T) {
 	}{
 		{true, "no known peers, aborting election", nil},
 		{true, "heartbeat timeout reached, starting election", []any{"last-leader-id", raft.ServerID("")}},
-		{true, "failed to get previous log", []any{"previous-index", uint64(1), "last-index", uint64(0), "error", raft.ErrLogNotFound}},
+		{
+			true, "failed to get previous log",
+			[]any{"previous-index", uint64(1), "last-index", uint64(0), "error", raft.ErrLogNotFound},
+		},
 		{true, "failed to decode incoming command", []any{"error", raft.ErrTransportShutdown}},
 		{false, "failed to decode incoming command", []any{"error", errors.New("unknown rpc type 7")}},
 		{true, "memberlist: Failed to send gossip to 127.0.0.1:1: write udp: use of closed network connection", nil},
@@ -28,7 +31,10 @@ func TestRoutineLines(t *testing.T) {
 		{true, "failed to contact", []any{"server-id", raft.ServerID("n2")}},
 		{false, "failed to contact quorum of nodes, stepping down", nil},
 		{true, "peer has newer term, stopping replication", []any{"peer", raft.Server{ID: "n2"}}},
-		{true, "failed to appendEntries to", []any{"peer", raft.Server{ID: "n2"}, "error", errors.New("it refused: but this node has no cluster yet")}},
+		{
+			true, "failed to appendEntries to",
+			[]any{"peer", raft.Server{ID: "n2"}, "error", errors.New("it refused: but this node has no cluster yet")},
+		},
 	} {
 		said := func(level string, hush func() bool) bool {
 			log := &testLog{t: t}

@@ -35,7 +35,8 @@ func TestDeadNode(t *testing.T) {
 		raft.Warn("Election timeout reached, restarting election")
 		raft.Info("pre-vote campaign failed, waiting for election timeout", "term", uint64(5))
 		logger.Named("gossip").Info("memberlist: Suspect b has failed, no acks received")
-		logger.Named("gossip").Error("memberlist: Push/Pull with b failed: dial tcp 10.0.0.2:7073: connect: connection refused")
+		logger.Named("gossip").Error(
+			"memberlist: Push/Pull with b failed: dial tcp 10.0.0.2:7073: connect: connection refused")
 	}
 	lines := func(want ...string) {
 		t.Helper()
@@ -73,7 +74,8 @@ func TestDeadNode(t *testing.T) {
 
 // TestFailedCalls checks how often a failing call is logged, depending on the other node's state in gossip.
 func TestFailedCalls(t *testing.T) {
-	refused, stranger := &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}, errors.New("it refused: this is node c")
+	refused, stranger := &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED},
+		errors.New("it refused: this is node c")
 	for _, c := range []struct {
 		state        string
 		err          error
@@ -92,7 +94,8 @@ func TestFailedCalls(t *testing.T) {
 		f, logged := newLogFilter(), 0
 		f.states["b"] = c.state
 		for after := time.Duration(0); after < c.lasts; after += c.every {
-			if !f.excludes("failed to heartbeat to", []any{"peer", raft.ServerAddress("b"), "error", c.err}, time.Now().Add(after)) {
+			if !f.excludes("failed to heartbeat to", []any{"peer", raft.ServerAddress("b"), "error", c.err},
+				time.Now().Add(after)) {
 				logged++
 			}
 		}

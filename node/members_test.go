@@ -91,7 +91,9 @@ func (w *testCluster) add(id string, tune func(*Config)) {
 func (w *testCluster) start(id string) {
 	n := w.nodes[id]
 	ctx, cancel := context.WithCancel(context.Background())
-	n.cancel, n.ready, n.ended = cancel, make(chan Addresses, 1), make(chan error, 1)
+	n.cancel = cancel
+	n.ready = make(chan Addresses, 1)
+	n.ended = make(chan error, 1)
 	ready, ended, c := n.ready, n.ended, n.config
 	go func() { ended <- runNode(ctx, c, func(a Addresses) { ready <- a }) }()
 }
@@ -117,7 +119,8 @@ func (w *testCluster) awaitReady(id string) {
 	case <-time.After(patience):
 		w.t.Fatalf("%s is not ready", id)
 	}
-	conn, err := grpc.NewClient("passthrough:///"+n.at.API, append(api.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
+	conn, err := grpc.NewClient("passthrough:///"+n.at.API,
+		append(api.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -154,7 +157,8 @@ func (w *testCluster) change(via, id string, what api.ChangeMemberRequest_Change
 		case code == codes.Aborted: // after an election the result is unknown
 			unsure = true
 			return status.Error(codes.Unavailable, err.Error())
-		case unsure && (code == codes.NotFound || code == codes.FailedPrecondition && strings.Contains(err.Error(), "was removed")):
+		case unsure &&
+			(code == codes.NotFound || code == codes.FailedPrecondition && strings.Contains(err.Error(), "was removed")):
 			return nil
 		}
 		return err
@@ -256,7 +260,9 @@ func TestRemovedWhileStopped(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.until("the loss is noticed", func() bool { return !w.member("n1", "n3").Heard })
-	for id, code := range map[string]codes.Code{"nobody": codes.NotFound, "n2": codes.FailedPrecondition, "not an id": codes.InvalidArgument} {
+	for id, code := range map[string]codes.Code{
+		"nobody": codes.NotFound, "n2": codes.FailedPrecondition, "not an id": codes.InvalidArgument,
+	} {
 		if err := w.change("n1", id, api.ChangeMemberRequest_REMOVE); status.Code(err) != code {
 			t.Errorf("remove %q: %v, want %v", id, err, code)
 		}
@@ -348,7 +354,10 @@ func TestDrain(t *testing.T) {
 	other := map[string]string{"n1": "n2", "n2": "n3", "n3": "n1"}[leader]
 	publish(t, w.nodes[other].client, "a", "y")
 	w.until("it is seen to be drained", func() bool { return w.member(other, leader).Gossip == "drained" })
-	w.until("the loss is noticed", func() bool { m := w.member(other, leader); return m.Role == api.Member_VOTER && !m.Heard })
+	w.until("the loss is noticed", func() bool {
+		m := w.member(other, leader)
+		return m.Role == api.Member_VOTER && !m.Heard
+	})
 	if err := drain(other); status.Code(err) != codes.FailedPrecondition {
 		t.Errorf("the second one: %v", err)
 	}

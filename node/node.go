@@ -50,7 +50,15 @@ func runNode(ctx context.Context, c Config, ready func(Addresses)) error {
 		return err
 	}
 	filter := newLogFilter()
-	p := &process{config: c, log: c.logger(filter), logFilter: filter, ready: ready, started: time.Now(), recheck: wait.NewSignal(), reloadTLS: wait.NewSignal()}
+	p := &process{
+		config:    c,
+		log:       c.logger(filter),
+		logFilter: filter,
+		ready:     ready,
+		started:   time.Now(),
+		recheck:   wait.NewSignal(),
+		reloadTLS: wait.NewSignal(),
+	}
 	p.stopStep.Store("the start of the node")
 	p.ctx, p.stop = context.WithCancel(context.Background())
 	defer p.stop()
@@ -157,11 +165,12 @@ func (p *process) await(ended <-chan error) error {
 func (p *process) run() error {
 	rest, stopRest := context.WithCancel(context.Background())
 	defer stopRest()
-	p.log.Info("listening", "api", p.addresses.API, "http", p.addresses.HTTP, "raft", p.addresses.Raft, "gossip", p.addresses.Gossip, "tls", string(p.tls.Mode))
+	p.log.Info("listening", "api", p.addresses.API, "http", p.addresses.HTTP, "raft", p.addresses.Raft, "gossip",
+		p.addresses.Gossip, "tls", string(p.tls.Mode))
 	var g run.Group
 	add := func(f func() error) { g.Add(f, func(error) { p.stop() }) }
-	// The group returns the error of the first actor that exits. This actor returns nil as soon as the shutdown begins. So the
-	// group ignores errors that the shutdown causes in other actors.
+	// The group returns the error of the first actor that exits. This actor returns nil as soon as the shutdown begins. So
+	// the group ignores errors that the shutdown causes in other actors.
 	add(func() error { <-p.ctx.Done(); return nil })
 	var failed error
 	add(func() error {
@@ -201,7 +210,8 @@ func (p *process) run() error {
 		p.log.Info("stopped")
 		return nil
 	}
-	if newer, ok := errors.AsType[*raftfsm.FeatureError](err); ok { // save the feature level, so that the next start fails at once
+	// save the feature level, so that the next start fails at once
+	if newer, ok := errors.AsType[*raftfsm.FeatureError](err); ok {
 		err = errors.Join(err, p.saveFeatures(newer.Cluster))
 	}
 	p.log.Error(stoppedByError, "error", err)

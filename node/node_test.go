@@ -50,7 +50,8 @@ func dial(t *testing.T, address string) api.StreamClient {
 
 func conn(t *testing.T, address string) *grpc.ClientConn {
 	t.Helper()
-	conn, err := grpc.NewClient("passthrough:///"+address, append(api.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
+	conn, err := grpc.NewClient("passthrough:///"+address,
+		append(api.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -68,7 +69,14 @@ func TestCluster(t *testing.T) {
 	ready := make(chan []Addresses, 1)
 	ended := make(chan error, 1)
 	go func() {
-		ended <- RunDev(ctx, Dev{Nodes: 3, Port: devPort(t, 3), Dir: t.TempDir(), LogLevel: "debug", LogOutput: log, Ready: func(a []Addresses) { ready <- a }})
+		ended <- RunDev(ctx, Dev{
+			Nodes:     3,
+			Port:      devPort(t, 3),
+			Dir:       t.TempDir(),
+			LogLevel:  "debug",
+			LogOutput: log,
+			Ready:     func(a []Addresses) { ready <- a },
+		})
 	}()
 	defer func() {
 		cancel()
@@ -96,13 +104,16 @@ func TestCluster(t *testing.T) {
 		c := dial(t, n.API)
 		// Followers ask the leader for the end of the stream and the numbers of producers.
 		err := settled(func() error {
-			stream, err := c.Subscribe(t.Context(), &api.SubscribeRequest{Filters: []string{"**"}, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: 4}})
+			stream, err := c.Subscribe(t.Context(), &api.SubscribeRequest{
+				Filters: []string{"**"}, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: 4},
+			})
 			if err == nil {
 				_, err = stream.Recv()
 			}
 			return err
 		})
-		if status.Code(err) != codes.OutOfRange || !strings.Contains(err.Error(), "the end of the stream: the newest message is 3, so start at 4 or earlier") {
+		if status.Code(err) != codes.OutOfRange ||
+			!strings.Contains(err.Error(), "the end of the stream: the newest message is 3, so start at 4 or earlier") {
 			t.Errorf("node %s, beyond the end: %v", n.ID, err)
 		}
 		var r *api.GetProducerResponse
@@ -120,7 +131,8 @@ func TestCluster(t *testing.T) {
 			}
 		}
 		for i, m := range st.Members {
-			if m.NodeId != nodes[i].ID || !m.Voter || m.Gossip != "alive" || m.ApiAddress != nodes[i].API || m.HttpAddress != nodes[i].HTTP || m.Leader != (m.NodeId == st.LeaderId) {
+			if m.NodeId != nodes[i].ID || !m.Voter || m.Gossip != "alive" || m.ApiAddress != nodes[i].API ||
+				m.HttpAddress != nodes[i].HTTP || m.Leader != (m.NodeId == st.LeaderId) {
 				t.Errorf("node %s says of %s: %v", n.ID, nodes[i].ID, m)
 			}
 		}

@@ -12,15 +12,16 @@ import (
 // This file keeps a copy of a data directory from running next to the original; see docs/decisions/identity.md.
 
 const (
-	// originalWait is how long the start waits for the result of seekOriginal. An original that runs normally answers sooner,
-	// so the other nodes never see its copy. After that time, the node goes on passively; see replica.Environment.Unique.
+	// originalWait is how long the start waits for the result of seekOriginal. An original that runs normally answers
+	// sooner, so the other nodes never see its copy. After that time, the node goes on passively; see
+	// replica.Environment.Unique.
 	originalWait = 250 * time.Millisecond
 	forever      = time.Duration(math.MaxInt64)
 )
 
-// seekOriginal calls the saved Raft address in the background. If another process runs there as this node, this data directory
-// is a copy, and p.copied is closed. Otherwise p.unique is closed. A leader would also refuse the copy, but that isn't enough:
-// during an election, the copy could vote or even win.
+// seekOriginal calls the saved Raft address in the background. If another process runs there as this node, this data
+// directory is a copy, and p.copied is closed. Otherwise p.unique is closed. A leader would also refuse the copy, but
+// that isn't enough: during an election, the copy could vote or even win.
 func (p *process) seekOriginal() {
 	p.unique, p.copied = make(chan struct{}), make(chan struct{})
 	id := p.dir.Identity()
@@ -28,7 +29,8 @@ func (p *process) seekOriginal() {
 		close(p.unique)
 		return
 	}
-	begin, runs := time.Now(), p.self.Original(p.runID, id.RaftAddress, p.tls.DialRaft)
+	begin := time.Now()
+	runs := p.self.Original(p.runID, id.RaftAddress, p.tls.DialRaft)
 	go func() {
 		switch {
 		case runs(p.ctx):
@@ -36,15 +38,16 @@ func (p *process) seekOriginal() {
 			close(p.copied)
 		case p.ctx.Err() == nil:
 			if took := time.Since(begin); took > originalWait {
-				p.log.Info("no other process answers at this node's last address", "address", id.RaftAddress, "waited", took.Round(time.Millisecond))
+				p.log.Info("no other process answers at this node's last address", "address", id.RaftAddress, "waited",
+					took.Round(time.Millisecond))
 			}
 			close(p.unique)
 		}
 	}()
 }
 
-// awaitUnique waits up to limit for the result of seekOriginal. It returns an error if the data directory is a copy, or if the
-// node stops.
+// awaitUnique waits up to limit for the result of seekOriginal. It returns an error if the data directory is a
+// copy, or if the node stops.
 func (p *process) awaitUnique(limit time.Duration) error {
 	select {
 	case <-p.copied:

@@ -9,7 +9,8 @@ import (
 	"chorale/internal/wait"
 )
 
-// TestSlowOriginal checks that a copy stops without having led, although the original answers only after the copy has started.
+// TestSlowOriginal checks that a copy stops without having led, although the original answers only after
+// the copy has started.
 func TestSlowOriginal(t *testing.T) {
 	t.Parallel()
 	c := single(t, t.TempDir())
@@ -35,7 +36,9 @@ func TestSlowOriginal(t *testing.T) {
 			<-t.Context().Done()
 		}
 	}()
-	c.Raft, c.LogOutput, c.LogLevel = "127.0.0.1:0", log, "info"
+	c.Raft = "127.0.0.1:0"
+	c.LogOutput = log
+	c.LogLevel = "info"
 	wants(t, refused(t, c), "another process is running as this node")
 	if log.says("leading") {
 		t.Error("the copy has led")

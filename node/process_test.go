@@ -38,9 +38,15 @@ const patience = time.Minute
 // single configures a single-node cluster on free ports.
 func single(t testing.TB, dir string) Config {
 	c := DefaultConfig()
-	c.ID, c.Dir, c.BootstrapExpect, c.LogLevel = "solo", dir, 1, "debug"
+	c.ID = "solo"
+	c.Dir = dir
+	c.BootstrapExpect = 1
+	c.LogLevel = "debug"
 	free := "127.0.0.1:0"
-	c.API, c.HTTP, c.Raft, c.Gossip = free, free, free, free
+	c.API = free
+	c.HTTP = free
+	c.Raft = free
+	c.Gossip = free
 	log := &testLog{t: t}
 	c.LogOutput = log
 	t.Cleanup(log.dumpIfFailed)
@@ -135,7 +141,8 @@ func TestUnfinishedFiles(t *testing.T) {
 	}
 	left := []string{
 		"identity.json.tmp", "scrub.json.tmp", "raft/snapshots/2-100-1700000000000.tmp/state.bin",
-		"segments/00000000000000000001-00000000000000000009.seg.tmp", "segments/00000000000000000001-00000000000000000009.0.tmp",
+		"segments/00000000000000000001-00000000000000000009.seg.tmp",
+		"segments/00000000000000000001-00000000000000000009.0.tmp",
 	}
 	for _, name := range left {
 		path := filepath.Join(c.Dir, name)
@@ -280,7 +287,8 @@ func TestUnusableDirectory(t *testing.T) {
 	}
 	wants(t, refused(t, c), "identity.json", "has no node_id")
 	for _, id := range []string{"abc", strings.Repeat("ab", 15), strings.Repeat("ab", 17), strings.Repeat("xy", 16)} {
-		if err := os.WriteFile(filepath.Join(c.Dir, "identity.json"), fmt.Appendf(nil, `{"node_id":"solo","incarnation":1,"cluster_id":%q}`, id), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(c.Dir, "identity.json"),
+			fmt.Appendf(nil, `{"node_id":"solo","incarnation":1,"cluster_id":%q}`, id), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		wants(t, refused(t, c), "identity.json", "damaged", id)
@@ -302,8 +310,8 @@ func TestRefusedFirstStart(t *testing.T) {
 	wants(t, refused(t, c), `belongs to node "solo"`)
 }
 
-// TestLogLost checks that a node that has lost its Raft log never bootstraps a second cluster. It must also stop if it is still
-// waiting for other initial members to get data.
+// TestLogLost checks that a node that has lost its Raft log never bootstraps a second cluster. It must also stop if it
+// is still waiting for other initial members to get data.
 func TestLogLost(t *testing.T) {
 	t.Parallel()
 	c := single(t, t.TempDir())
@@ -330,10 +338,12 @@ func TestLostDirectory(t *testing.T) {
 		defer log.dumpIfFailed()
 		ctx, cancel := context.WithTimeout(context.Background(), patience)
 		defer cancel()
-		return RunDev(ctx, Dev{Nodes: 3, Port: devPort(t, 3), Dir: dir, LogLevel: "debug", LogOutput: log, Left: left, Ready: func(a []Addresses) {
-			f(a)
-			cancel()
-		}})
+		return RunDev(ctx, Dev{
+			Nodes: 3, Port: devPort(t, 3), Dir: dir, LogLevel: "debug", LogOutput: log, Left: left, Ready: func(a []Addresses) {
+				f(a)
+				cancel()
+			},
+		})
 	}
 	err := runDev(func(a []Addresses) {
 		publish(t, dial(t, a[2].API), "a", "x")
@@ -401,8 +411,12 @@ func TestGarbage(t *testing.T) {
 		{&api.SubscribeRequest{}, codes.InvalidArgument, "filter"},
 		{&api.SubscribeRequest{Filters: []string{"a//b"}}, codes.InvalidArgument, "a//b"},
 		{&api.SubscribeRequest{Filters: []string{"a"}, ClusterId: "xyz"}, codes.InvalidArgument, "32 hexadecimal digits"},
-		{&api.SubscribeRequest{Filters: []string{"a"}, ClusterId: strings.Repeat("00", 15) + "01"}, codes.FailedPrecondition, "another cluster"},
-		{&api.SubscribeRequest{Filters: []string{"a"}, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: 99}}, codes.OutOfRange, "the newest message is 1, so start at 2 or earlier"},
+		{&api.SubscribeRequest{
+			Filters: []string{"a"}, ClusterId: strings.Repeat("00", 15) + "01",
+		}, codes.FailedPrecondition, "another cluster"},
+		{&api.SubscribeRequest{
+			Filters: []string{"a"}, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: 99},
+		}, codes.OutOfRange, "the newest message is 1, so start at 2 or earlier"},
 	} {
 		stream, err := c.Subscribe(t.Context(), bad.q)
 		if err == nil {
@@ -426,7 +440,8 @@ func TestGarbage(t *testing.T) {
 		}
 	}
 	for _, id := range [][]byte{nil, []byte("short"), make([]byte, 17)} {
-		if _, err := c.GetProducer(t.Context(), &api.GetProducerRequest{ProducerId: id}); status.Code(err) != codes.InvalidArgument {
+		if _, err := c.GetProducer(t.Context(),
+			&api.GetProducerRequest{ProducerId: id}); status.Code(err) != codes.InvalidArgument {
 			t.Errorf("producer id %x: %v", id, err)
 		}
 	}

@@ -179,7 +179,9 @@ func TestRecoveryAfterClockWentBack(t *testing.T) {
 	edit(t, c.Dir, interrupted)
 	recoverNode(t, c.Dir)
 	edit(t, c.Dir, interrupted)
-	postdate := exec.Command("sh", "-ec", `old=$(ls); new=${old%-*}-9999999999999; sed "s/$old/$new/" $old/meta.json >meta; mv meta $old/meta.json; mv $old $new`)
+	postdate := exec.Command("sh", "-ec",
+		`old=$(ls); new=${old%-*}-9999999999999; sed "s/$old/$new/" $old/meta.json >meta; `+
+			`mv meta $old/meta.json; mv $old $new`)
 	postdate.Dir = filepath.Join(c.Dir, "raft", "snapshots")
 	if err := postdate.Run(); err != nil {
 		t.Fatal(err)

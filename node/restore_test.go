@@ -35,7 +35,8 @@ func backUp(t *testing.T, address, dir string) backup.Taken {
 func restoreTo(t *testing.T, from, dir, id string) error {
 	t.Helper()
 	_, _, err := backup.Restore{
-		From: disk.OS(from), Open: func(cluster string) (backup.Target, error) { return datadir.BeginRestore(dir, id, cluster) },
+		From: disk.OS(from),
+		Open: func(cluster string) (backup.Target, error) { return datadir.BeginRestore(dir, id, cluster) },
 	}.Run(t.Context())
 	return err
 }
@@ -88,7 +89,9 @@ func TestRestore(t *testing.T) {
 	refusesPositions(t, a, fresh, took)
 
 	second := single(t, t.TempDir())
-	second.ID, second.BootstrapExpect, second.Join = "n2", 0, []string{fresh.Gossip}
+	second.ID = "n2"
+	second.BootstrapExpect = 0
+	second.Join = []string{fresh.Gossip}
 	joined, _ := boot(t, second)
 	if got := recoverAll(t, dial(t, joined.API)); len(got) != 201 {
 		t.Errorf("the node that joined has %d messages", len(got))
@@ -110,7 +113,9 @@ func refusesPositions(t *testing.T, a, fresh Addresses, took backup.Taken) {
 	}
 	defer c.Close()
 	for _, seq := range []uint64{100, 202} {
-		sub, err := c.Subscribe(t.Context(), client.SubscribeOptions{From: client.Resume(client.Position{Cluster: took.Cluster, Seq: seq, Filters: []string{"**"}})})
+		sub, err := c.Subscribe(t.Context(), client.SubscribeOptions{
+			From: client.Resume(client.Position{Cluster: took.Cluster, Seq: seq, Filters: []string{"**"}}),
+		})
 		if err == nil {
 			for _, err = range sub.Messages(t.Context()) {
 				break
@@ -150,7 +155,8 @@ func TestRestoreRefused(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	wants(t, restoreTo(t, dir, n.Dir, "n1").Error(), n.Dir, "has an unfinished restore for node \"n1\" from a backup of cluster abab")
+	wants(t, restoreTo(t, dir, n.Dir, "n1").Error(), n.Dir,
+		"has an unfinished restore for node \"n1\" from a backup of cluster abab")
 	wants(t, refused(t, n), n.Dir, "in use by another process")
 	if err := r.Close(); err != nil {
 		t.Fatal(err)

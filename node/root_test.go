@@ -18,8 +18,10 @@ func TestNotAsRoot(t *testing.T) {
 		t.Fatal(err)
 	}
 	err := Run(context.Background(), c)
-	if refused := new(ConfigError); !errors.As(err, &refused) || refused.Key != "data" || !strings.Contains(err.Error(), "65532") {
-		t.Errorf("root runs a node in the directory of another user: error %v, want one of the setting data that names the user", err)
+	if refused := new(ConfigError); !errors.As(err, &refused) || refused.Key != "data" ||
+		!strings.Contains(err.Error(), "65532") {
+		t.Errorf(
+			"root runs a node in the directory of another user: error %v, want one of the setting data that names the user", err)
 	}
 	if entries, _ := os.ReadDir(c.Dir); len(entries) > 0 {
 		t.Errorf("%s was left in the directory", entries)

@@ -206,7 +206,11 @@ func (p *process) listen() (*handshake.Layer, error) {
 		Raft: p.config.advertised(raftListener.Addr()),
 	}
 	return &handshake.Layer{
-		Listener: p.tls.Listen(raftListener, secure.Raft), Advertise: p.addresses.Raft, Node: p.self, Connect: p.tls.DialRaft, Log: p.log.Named("raft"),
+		Listener:  p.tls.Listen(raftListener, secure.Raft),
+		Advertise: p.addresses.Raft,
+		Node:      p.self,
+		Connect:   p.tls.DialRaft,
+		Log:       p.log.Named("raft"),
 	}, nil
 }
 
@@ -226,7 +230,8 @@ func (p *process) awaitName(flag, host string) error {
 		_, err := lookup(ctx, host)
 		return err
 	}, func(err error) {
-		p.log.Warn("waiting for a host name to resolve: check the setting, and whether DNS works", "setting", flag, "name", host, "error", err)
+		p.log.Warn("waiting for a host name to resolve: check the setting, and whether DNS works", "setting", flag, "name",
+			host, "error", err)
 	})
 }
 
@@ -259,8 +264,8 @@ func (p *process) openRaftLog() (snapshots raft.SnapshotStore, err error) {
 	return snapshots, p.withSpace(p.raftLog.UndoBootstrap)
 }
 
-// checkIdentity compares the configuration with the identity in the data directory. The node ID may change as long as the
-// directory has no data.
+// checkIdentity compares the configuration with the identity in the data directory. The node ID may change as long as
+// the directory has no data.
 func (p *process) checkIdentity(hasData bool) error {
 	c, id := p.config, p.dir.Identity()
 	expect := func(allowed string, args ...any) error {
@@ -270,25 +275,31 @@ func (p *process) checkIdentity(hasData bool) error {
 	case id.Recovering:
 		return fmt.Errorf("data directory %s: an earlier recovery was interrupted: run chorale recover-quorum again", c.Dir)
 	case c.NonVoter && c.BootstrapExpect > 0:
-		return &ConfigError{"non-voter", "true", "a node that bootstraps a cluster must vote: leave out bootstrap-expect to join one as a read replica"}
+		return &ConfigError{
+			"non-voter", "true",
+			"a node that bootstraps a cluster must vote: leave out bootstrap-expect to join one as a read replica",
+		}
 	case id.Node != c.ID && (hasData || id.Bootstrapping):
 		return &ConfigError{"id", c.ID, fmt.Sprintf("the data directory %s belongs to node %q", c.Dir, id.Node)}
 	case id.NeedsLog() && !hasData:
-		return fmt.Errorf("data directory %s belongs to cluster %x, but its Raft log is lost: remove the node (chorale members remove %s), empty the directory, and start the node with --join; if the cluster is lost, restore a backup", c.Dir, id.Cluster, c.ID)
+		return fmt.Errorf("data directory %s belongs to cluster %x, but its Raft log is lost: "+
+			"remove the node (chorale members remove %s), empty the directory, and start the node with --join; "+
+			"if the cluster is lost, restore a backup", c.Dir, id.Cluster, c.ID)
 	case hasData && c.BootstrapExpect > 0 && id.Expect == 0:
 		return expect("the node in %s joined an existing cluster: leave out bootstrap-expect", c.Dir)
 	case hasData && c.BootstrapExpect > 0 && id.Expect != c.BootstrapExpect:
 		return expect("the cluster of the node in %s was bootstrapped with %d", c.Dir, id.Expect)
 	case !hasData && c.BootstrapExpect == 1 && len(c.Join) > 0:
-		return expect("a new cluster of one node has no other nodes to join. To create a new cluster, remove --join. To join an existing cluster, remove --bootstrap-expect")
+		return expect("a new cluster of one node has no other nodes to join. To create a new cluster, remove --join. " +
+			"To join an existing cluster, remove --bootstrap-expect")
 	case !hasData && c.BootstrapExpect == 0 && len(c.Join) == 0 && len(p.knownPeers) == 0:
 		return noPurpose
 	}
 	return nil
 }
 
-// saveRun saves the random ID of this run (one start of the node), which the cluster then registers. If the disk is full,
-// saveRun waits for space. Without the saved ID, the directory would look like an old copy at the next start.
+// saveRun saves the random ID of this run (one start of the node), which the cluster then registers. If the disk is
+// full, saveRun waits for space. Without the saved ID, the directory would look like an old copy at the next start.
 func (p *process) saveRun() error {
 	return p.withSpace(func() error {
 		return p.dir.Change(func(id *membership.Identity) { *id = id.WithRun(p.config.ID, p.runID, p.addresses.Raft) })
@@ -324,10 +335,18 @@ func (p *process) startGossip() (err error) {
 		advertise = c.advertised(handshake.NamedAddr(c.Gossip))
 	}
 	p.gossip, err = membership.Start(membership.Config{
-		ID: c.ID, Bind: c.Gossip, Advertise: advertise, Meta: p.meta(),
-		Keys: p.gossipKeys(), AcceptPlaintext: c.acceptsPlaintext(), SendPlaintext: c.tlsMode().SendsPlaintext(),
-		Seeds: slices.Concat(c.Join, p.knownPeers), Save: p.dir.SavePeers, Conflict: p.recheck.Notify, Log: p.log.Named("gossip"),
-		Accepted: func(conn net.Conn) net.Conn { return p.budget.Add(conn) },
+		ID:              c.ID,
+		Bind:            c.Gossip,
+		Advertise:       advertise,
+		Meta:            p.meta(),
+		Keys:            p.gossipKeys(),
+		AcceptPlaintext: c.acceptsPlaintext(),
+		SendPlaintext:   c.tlsMode().SendsPlaintext(),
+		Seeds:           slices.Concat(c.Join, p.knownPeers),
+		Save:            p.dir.SavePeers,
+		Conflict:        p.recheck.Notify,
+		Log:             p.log.Named("gossip"),
+		Accepted:        func(conn net.Conn) net.Conn { return p.budget.Add(conn) },
 	})
 	if err != nil {
 		return fmt.Errorf("gossip-addr: %w", err)

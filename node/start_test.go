@@ -23,7 +23,8 @@ func TestLateDNS(t *testing.T) {
 		return nil, nil
 	}
 	boot(t, c)
-	if log := c.LogOutput.(*testLog); !log.says("waiting for a host name to resolve") || !log.says("setting=advertise name=localhost") {
+	if log := c.LogOutput.(*testLog); !log.says("waiting for a host name to resolve") ||
+		!log.says("setting=advertise name=localhost") {
 		t.Error("the log doesn't say what the node waits for")
 	}
 }

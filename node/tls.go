@@ -28,7 +28,8 @@ func (c Config) tlsMode() secure.Mode {
 // acceptsPlaintext reports whether the node serves callers that don't use TLS.
 func (c Config) acceptsPlaintext() bool { return c.tlsMode().AcceptsPlaintext() }
 
-// validateTLS returns a *ConfigError if the TLS settings are incomplete, or if they open the node to the network by accident.
+// validateTLS returns a *ConfigError if the TLS settings are incomplete, or if they open the node to
+// the network by accident.
 func (c Config) validateTLS() error {
 	if !slices.Contains([]secure.Mode{"", secure.Allow, secure.Prefer, secure.Require}, c.TLSMode) {
 		return &ConfigError{"tls-mode", string(c.TLSMode), "want one of allow, prefer, require"}
@@ -36,9 +37,13 @@ func (c Config) validateTLS() error {
 	if c.TLS.CA == certs.SystemRoots {
 		return &ConfigError{"tls-ca", c.TLS.CA, "want a file: a node must trust only the CA of its cluster"}
 	}
-	for _, f := range []struct{ key, path string }{{"tls-ca", c.TLS.CA}, {"tls-cert", c.TLS.Cert}, {"tls-key", c.TLS.Key}, {"gossip-key-file", c.TLS.GossipKeys}} {
+	for _, f := range []struct{ key, path string }{
+		{"tls-ca", c.TLS.CA}, {"tls-cert", c.TLS.Cert}, {"tls-key", c.TLS.Key}, {"gossip-key-file", c.TLS.GossipKeys},
+	} {
 		if f.path == "" && (c.TLSMode != "" || c.tlsMode() != secure.Off) {
-			return &ConfigError{f.key, "", "want a file: TLS needs all of tls-ca, tls-cert, tls-key and gossip-key-file (see chorale cert --help)"}
+			return &ConfigError{
+				f.key, "", "want a file: TLS needs all of tls-ca, tls-cert, tls-key and gossip-key-file (see chorale cert --help)",
+			}
 		}
 	}
 	if c.Insecure || !c.acceptsPlaintext() {
@@ -50,8 +55,11 @@ func (c Config) validateTLS() error {
 	}
 	for _, l := range c.listeners() {
 		if !api.Loopback(l.address) {
-			return &ConfigError{l.key, l.address, "the node accepts plain text, so anyone who reaches this address would have all rights: " + remedy +
-				", listen on 127.0.0.1, or set --insecure if you trust the network"}
+			return &ConfigError{
+				l.key, l.address,
+				"the node accepts plain text, so anyone who reaches this address would have all rights: " + remedy +
+					", listen on 127.0.0.1, or set --insecure if you trust the network",
+			}
 		}
 	}
 	return nil
@@ -81,7 +89,8 @@ func (p *process) watchTLS(ctx context.Context) error {
 		<-ctx.Done()
 		return nil
 	}
-	p.service.AddGauge("tls_certificate_expiry_timestamp_seconds", "Unix time at which this node's certificate or its CA expires.",
+	p.service.AddGauge("tls_certificate_expiry_timestamp_seconds",
+		"Unix time at which this node's certificate or its CA expires.",
 		func() float64 { return float64(store.Current().Expires.Unix()) })
 	tick := time.Tick(certsEvery)
 	var applied *certs.Set
@@ -102,7 +111,8 @@ func (p *process) watchTLS(ctx context.Context) error {
 			log.Error("this node's certificate or its CA has expired, so others refuse it: renew it", "file", p.config.TLS.Cert)
 			nextWarning = now.Add(repeatEvery)
 		case set.ExpiresSoon(now):
-			log.Warn("this node's certificate or its CA expires soon: renew it", "file", p.config.TLS.Cert, "expires", set.Expires.Format(time.RFC3339))
+			log.Warn("this node's certificate or its CA expires soon: renew it", "file", p.config.TLS.Cert, "expires",
+				set.Expires.Format(time.RFC3339))
 			nextWarning = now.Add(min(left, expiryWarnEvery))
 		}
 		var err error
@@ -125,6 +135,7 @@ func (p *process) reportCertificate(set *certs.Set) {
 	p.tls.Log.Info("loaded the TLS files", "name", c.Subject.CommonName, "issuer", c.Issuer.CommonName,
 		"expires", set.Expires.Format(time.RFC3339), "gossip-keys", len(set.GossipKeys))
 	if host, _, _ := net.SplitHostPort(p.addresses.API); c.VerifyHostname(host) != nil {
-		p.tls.Log.Warn("the certificate doesn't name the advertised host, so clients can't use that address: add it with chorale cert node --host", "host", host)
+		p.tls.Log.Warn("the certificate doesn't name the advertised host, so clients can't use that address: "+
+			"add it with chorale cert node --host", "host", host)
 	}
 }

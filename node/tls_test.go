@@ -55,7 +55,8 @@ func bootTLS(t testing.TB, logLevel string) tlsNode {
 
 // showing returns a configuration that trusts the node and presents p, even if p is invalid.
 func (n tlsNode) showing(p certs.Pair, err error) *tls.Config {
-	c, pair := sure(certs.Files{CA: n.files.CA}.ClientConfig()), sure(tls.X509KeyPair(sure(p, err).Cert, p.Key))
+	c := sure(certs.Files{CA: n.files.CA}.ClientConfig())
+	pair := sure(tls.X509KeyPair(sure(p, err).Cert, p.Key))
 	c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
 	return c
 }
@@ -115,7 +116,8 @@ func exchangeBytes(address string, config *tls.Config, data []byte) string {
 func TestTLSListeners(t *testing.T) {
 	t.Parallel()
 	n, other := bootTLS(t, "debug"), sure(certs.NewCA(testValidity))
-	own, anonymous := sure(n.files.ClientConfig()), sure(certs.Files{CA: n.files.CA}.ClientConfig())
+	own := sure(n.files.ClientConfig())
+	anonymous := sure(certs.Files{CA: n.files.CA}.ClientConfig())
 	edited := func(edit func(*tls.Config)) *tls.Config { c := own.Clone(); edit(c); return c }
 	const ok, hello = "200 OK", "but this is node solo" // the node has read the Hello
 	for _, row := range []struct {
@@ -127,13 +129,28 @@ func TestTLSListeners(t *testing.T) {
 		{"client", n.showing(n.ca.Client("app", testValidity)), "served", ok, "bad certificate"},
 		{"client named like a node", n.showing(n.ca.Client("node.chorale", testValidity)), "served", ok, "bad certificate"},
 		{"no certificate", anonymous, "served", ok, "certificate required"},
-		{"expired", n.showing(n.ca.Node("n2", -time.Minute)), "client's certificate has expired", "expired certificate", "expired certificate"},
-		{"wrong CA", n.showing(other.Node("n2", testValidity)), "refused the client's certificate", "unknown certificate authority", "unknown certificate authority"},
+		{
+			"expired", n.showing(n.ca.Node("n2", -time.Minute)), "client's certificate has expired", "expired certificate",
+			"expired certificate",
+		},
+		{
+			"wrong CA", n.showing(other.Node("n2", testValidity)), "refused the client's certificate",
+			"unknown certificate authority", "unknown certificate authority",
+		},
 		{"plain text", nil, "require TLS", "use https://", "requires TLS"},
 		{"TLS 1.2", edited(func(c *tls.Config) { c.MaxVersion = tls.VersionTLS12 }), "served", ok, "protocol version"},
-		{"caller trusts another CA", edited(func(c *tls.Config) { c.RootCAs = x509.NewCertPool() }), "an unknown CA signed", "x509", "x509"},
-		{"caller wants another host", edited(func(c *tls.Config) { c.ServerName = "a.example" }), "not a.example): use an address", "x509", "x509"},
-		{"node has expired", edited(func(c *tls.Config) { c.Time = func() time.Time { return time.Now().AddDate(1, 0, 0) } }), "node's certificate has expired", "x509", "x509"},
+		{
+			"caller trusts another CA", edited(func(c *tls.Config) { c.RootCAs = x509.NewCertPool() }), "an unknown CA signed",
+			"x509", "x509",
+		},
+		{
+			"caller wants another host", edited(func(c *tls.Config) { c.ServerName = "a.example" }),
+			"not a.example): use an address", "x509", "x509",
+		},
+		{
+			"node has expired", edited(func(c *tls.Config) { c.Time = func() time.Time { return time.Now().AddDate(1, 0, 0) } }),
+			"node's certificate has expired", "x509", "x509",
+		},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			wants(t, n.callAPI(t, row.config), row.api)
@@ -172,7 +189,9 @@ func (n tlsNode) announce(name, key string, forge func(sealed []byte)) {
 		return append(b.Bytes(), 0xff) // ignored, unless memberlist takes it for padding
 	}
 	state := func(field, name string) map[string]any {
-		return map[string]any{field: name, "Incarnation": 1, "Addr": []byte{127, 0, 0, 1}, "Port": 1, "Vsn": []byte{1, 5, 2, 0, 0, 0}}
+		return map[string]any{
+			field: name, "Incarnation": 1, "Addr": []byte{127, 0, 0, 1}, "Port": 1, "Vsn": []byte{1, 5, 2, 0, 0, 0},
+		}
 	}
 	seal := func(header, plain []byte) []byte {
 		if key == "" {
@@ -185,7 +204,8 @@ func (n tlsNode) announce(name, key string, forge func(sealed []byte)) {
 	}
 	sendPacket(n.Gossip, seal(nil, encode(alive, state("Node", name+"-udp"))))
 	stream := encode(pushPull, map[string]any{"Nodes": 1}, state("Name", name+"-tcp"))
-	exchangeBytes(n.Gossip, nil, seal(binary.BigEndian.AppendUint32([]byte{encrypted}, uint32(len(stream)+overhead)), stream))
+	exchangeBytes(n.Gossip, nil,
+		seal(binary.BigEndian.AppendUint32([]byte{encrypted}, uint32(len(stream)+overhead)), stream))
 }
 
 func sendPacket(address string, data []byte) {
@@ -198,7 +218,8 @@ func sendPacket(address string, data []byte) {
 func TestForgedGossip(t *testing.T) {
 	t.Parallel()
 	n := bootTLS(t, "debug")
-	key, next := strings.TrimSpace(string(sure(os.ReadFile(n.files.GossipKeys)))), certs.NewGossipKey()
+	key := strings.TrimSpace(string(sure(os.ReadFile(n.files.GossipKeys))))
+	next := certs.NewGossipKey()
 	intact := func([]byte) {}
 	heard := func(name, key string) {
 		within(t, "the node hears of "+name, func() bool {
@@ -248,7 +269,8 @@ func (l *testLog) loads() int {
 // FuzzListeners sends bytes to all four listeners, inside and outside TLS. The node must keep serving.
 func FuzzListeners(f *testing.F) {
 	for _, seed := range []string{
-		"", "\x16", "\x16\x03\x01\x00\x05\x01\xff\xff\xff\x00", "\x0a\xff\xff\xff\xff\x01", "\xf4\x01a\x00", "\x01" + strings.Repeat("\xff", 70),
+		"", "\x16", "\x16\x03\x01\x00\x05\x01\xff\xff\xff\x00", "\x0a\xff\xff\xff\xff\x01", "\xf4\x01a\x00",
+		"\x01" + strings.Repeat("\xff", 70),
 		"GET /%zz HTTP/1.1\r\nContent-Length: -1\r\n\r\n", `{"To":"solo","Cluster":"00"}` + "\x00\xdf\xff",
 		"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00\x00\x00\x02\x01\x05\x00\x00\x00\x01\xff\xff",
 	} {

@@ -40,7 +40,8 @@ func startSteadyLoad(t *testing.T, topic string, addresses []string, config *tls
 		for tick := time.Tick(50 * time.Millisecond); !l.ending.Load(); <-tick {
 			var results []*client.Result
 			for range 20 { // more than one TLS record
-				results = append(results, p.Publish(l.ctx, client.Message{Topic: topic, Payload: fmt.Appendf(nil, "%-1000d", l.sent.Add(1))}))
+				results = append(results,
+					p.Publish(l.ctx, client.Message{Topic: topic, Payload: fmt.Appendf(nil, "%-1000d", l.sent.Add(1))}))
 			}
 			for _, r := range results {
 				if _, err := r.Wait(l.ctx); err != nil {
@@ -88,12 +89,16 @@ func (l *steadyLoad) end() {
 func TestRollingTLS(t *testing.T) {
 	t.Parallel()
 	dirs, hangups := map[string]certs.Dir{}, map[string]chan os.Signal{}
-	oldCA, newCA := sure(certs.NewCA(testValidity)), sure(certs.NewCA(testValidity))
-	oldKey, newKey, both := certs.NewGossipKey(), certs.NewGossipKey(), slices.Concat(oldCA.Cert, newCA.Cert)
+	oldCA := sure(certs.NewCA(testValidity))
+	newCA := sure(certs.NewCA(testValidity))
+	oldKey := certs.NewGossipKey()
+	newKey := certs.NewGossipKey()
+	both := slices.Concat(oldCA.Cert, newCA.Cert)
 	install := func(id string, trusted []byte, signer *certs.CA, keys ...string) {
 		f := dirs[id].Files(id)
-		sure(0, errors.Join(os.WriteFile(f.CA, trusted, 0o600), os.WriteFile(f.GossipKeys, []byte(strings.Join(keys, "\n")), 0o600),
-			dirs[id].Save(id, sure(signer.Node(id, testValidity)), true)))
+		sure(0,
+			errors.Join(os.WriteFile(f.CA, trusted, 0o600), os.WriteFile(f.GossipKeys, []byte(strings.Join(keys, "\n")), 0o600),
+				dirs[id].Save(id, sure(signer.Node(id, testValidity)), true)))
 	}
 	for _, id := range append([]string{"app"}, firstNodes...) {
 		dirs[id], hangups[id] = certs.Dir(t.TempDir()), make(chan os.Signal, 1)
@@ -106,7 +111,8 @@ func TestRollingTLS(t *testing.T) {
 			w.stopped(id)
 			c := &w.nodes[id].config
 			c.TLS, c.TLSMode = dirs[id].Files(id), mode
-			c.Reload, c.Reread = hangups[id], func() (string, error) { return "debug", nil }
+			c.Reload = hangups[id]
+			c.Reread = func() (string, error) { return "debug", nil }
 			w.start(id)
 			w.awaitReady(id)
 			for _, l := range loads {
@@ -147,6 +153,8 @@ func TestRollingTLS(t *testing.T) {
 		n := tlsNode{Addresses: w.nodes[id].at, files: dirs[id].Files(id)}
 		wants(t, n.callAPI(t, app), "served")
 		wants(t, n.callAPI(t, nil), "require TLS")
-		w.until(id+" refuses the old CA", func() bool { return n.callAPI(t, n.showing(oldCA.Node("old", testValidity))) != "served" })
+		w.until(id+" refuses the old CA", func() bool {
+			return n.callAPI(t, n.showing(oldCA.Node("old", testValidity))) != "served"
+		})
 	}
 }

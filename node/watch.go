@@ -26,8 +26,8 @@ const (
 	// startWindow is how long a node counts as starting. A starting node doesn't warn about nodes that it hasn't seen yet.
 	// It may also exit if --join points to another cluster; see checkForeignNodes.
 	startWindow = 10 * time.Second
-	// leaderEvery is how often a follower calls the leader's API. If the follower gets no answer for longer than leaderWait,
-	// it reports that it isn't ready.
+	// leaderEvery is how often a follower calls the leader's API. If the follower gets no answer for longer than
+	// leaderWait, it reports that it isn't ready.
 	leaderEvery = 2 * time.Second
 	leaderWait  = 3 * time.Second
 )
@@ -52,7 +52,8 @@ func (p *process) watch(ctx context.Context) error {
 		}
 		if ready && !wasReady {
 			wasReady = true
-			p.log.Info("ready", "api", p.addresses.API, "http", p.addresses.HTTP, "raft", p.addresses.Raft, "gossip", p.addresses.Gossip, "cluster", hclog.Fmt("%x", p.cluster()))
+			p.log.Info("ready", "api", p.addresses.API, "http", p.addresses.HTTP, "raft", p.addresses.Raft, "gossip",
+				p.addresses.Gossip, "cluster", hclog.Fmt("%x", p.cluster()))
 			p.warnOfAnonymous()
 			p.ready(p.addresses)
 			p.warnOfUnusedFlags()
@@ -107,8 +108,10 @@ func (p *process) memberStatus() []*api.MemberStatus {
 
 // warnOfAnonymous warns if the cluster has tokens, but this node gives all rights to callers without a token.
 func (p *process) warnOfAnonymous() {
-	if policy, _ := p.replica.State().Policy(); len(policy.Tokens(access.Root)) > 0 && (p.config.AllowAnonymous || p.config.acceptsPlaintext()) {
-		p.log.Warn("the cluster has tokens, but this node gives all rights to clients without one: require TLS, and leave out --allow-anonymous")
+	if policy, _ := p.replica.State().Policy(); len(policy.Tokens(access.Root)) > 0 &&
+		(p.config.AllowAnonymous || p.config.acceptsPlaintext()) {
+		p.log.Warn("the cluster has tokens, but this node gives all rights to clients without one: require TLS, " +
+			"and leave out --allow-anonymous")
 	}
 }
 
@@ -123,16 +126,17 @@ func (p *process) warnOfUnusedFlags() {
 		{"payload-limit", int64(p.config.PayloadLimit), int64(defaults.PayloadLimit), cluster.PayloadLimit},
 	} {
 		if s.flag != s.initial && s.flag != s.cluster {
-			p.log.Warn("--"+s.name+" has no effect: it only applies to a new cluster; use chorale settings set to change it on all nodes",
+			p.log.Warn("--"+s.name+
+				" has no effect: it only applies to a new cluster; use chorale settings set to change it on all nodes",
 				"flag", message.Size(s.flag), "cluster", message.Size(s.cluster))
 		}
 	}
 }
 
-// checkForeignNodes logs one warning for each foreign node, which is a node of another cluster. It returns an error if this
-// node is starting, knows no other voter, and finds a foreign node at a --join address. In that case, either --join or the
-// data directory is wrong. A node that knows other voters keeps running: after all nodes restart, it may just have found the
-// foreign nodes first.
+// checkForeignNodes logs one warning for each foreign node, which is a node of another cluster. It returns an error if
+// this node is starting, knows no other voter, and finds a foreign node at a --join address. In that case, either
+// --join or the data directory is wrong. A node that knows other voters keeps running: after all nodes restart, it may
+// just have found the foreign nodes first.
 func (p *process) checkForeignNodes(seen map[string]bool, starting bool) error {
 	servers := p.replica.Raft().Servers()
 	if starting && p.hasData() && servers == nil {
@@ -147,24 +151,30 @@ func (p *process) checkForeignNodes(seen map[string]bool, starting bool) error {
 		}
 		seen[m.ID] = true
 		if former := p.dir.Identity().Former; former != (raftfsm.ClusterID{}) && former == m.Cluster {
-			p.log.Warn("ignoring a node of the cluster from which this one was recovered: stop it, empty its data directory, and let it join",
+			p.log.Warn("ignoring a node of the cluster from which this one was recovered: stop it, empty its data directory, "+
+				"and let it join",
 				"node", m.ID, "address", m.Gossip, "cluster", hclog.Fmt("%x", former))
 			continue
 		}
-		p.log.Warn("ignoring a node of another cluster", "node", m.ID, "address", m.Gossip, "cluster", hclog.Fmt("%x", m.Cluster))
+		p.log.Warn("ignoring a node of another cluster", "node", m.ID, "address", m.Gossip, "cluster",
+			hclog.Fmt("%x", m.Cluster))
 		if seed := p.seedOf(m); starting && alone && seed != "" && len(p.directory.others()) == 0 {
-			return &ConfigError{Key: "join", Value: seed, Allowed: fmt.Sprintf(wrongCluster, m.ID, m.Cluster, p.config.Dir, p.cluster())}
+			return &ConfigError{
+				Key: "join", Value: seed, Allowed: fmt.Sprintf(wrongCluster, m.ID, m.Cluster, p.config.Dir, p.cluster()),
+			}
 		}
 	}
 	return nil
 }
 
-// wrongCluster is the error text for a --join address in another cluster. It lists all remedies, because only the operator
-// knows which cluster to keep, and the wrong remedy destroys data.
-const wrongCluster = "this address belongs to node %s of cluster %x, but the data directory %s belongs to cluster %x. " +
+// wrongCluster is the error text for a --join address in another cluster. It lists all remedies, because only the
+// operator knows which cluster to keep, and the wrong remedy destroys data.
+const wrongCluster = "this address belongs to node %s of cluster %x, " +
+	"but the data directory %s belongs to cluster %x. " +
 	"To keep the data in the directory, leave out join, or name nodes of its own cluster. " +
 	"After a restore from a backup, start this node without join, and let the others join it with empty directories. " +
-	"If the other cluster has replaced this one (chorale recover-quorum), empty the directory and leave out bootstrap-expect: the node then joins as a new one"
+	"If the other cluster has replaced this one (chorale recover-quorum), " +
+	"empty the directory and leave out bootstrap-expect: the node then joins as a new one"
 
 // seedOf returns the --join address that resolves to m's gossip address, or "".
 func (p *process) seedOf(m membership.Member) string {
@@ -215,8 +225,8 @@ func (p *process) watchRestarts(ctx context.Context) error {
 	}
 }
 
-// watchLeader keeps checking that this node can call the leader's API, until ctx ends. A follower needs that API to forward
-// publishes. Raft uses separate connections, so it doesn't notice when the API is unreachable.
+// watchLeader keeps checking that this node can call the leader's API, until ctx ends. A follower needs that API to
+// forward publishes. Raft uses separate connections, so it doesn't notice when the API is unreachable.
 func (p *process) watchLeader(ctx context.Context) error {
 	tick := time.Tick(leaderEvery)
 	var last raft.ServerID
@@ -243,7 +253,8 @@ func (p *process) watchLeader(ctx context.Context) error {
 		}
 		p.replica.Conditions().SetLeaderUnreached(leader, why)
 		if !unreached && why != "" {
-			p.log.Warn("cannot reach the API of the leader: check its --advertise and --api-addr, and the network", "leader", leader, "error", err)
+			p.log.Warn("cannot reach the API of the leader: check its --advertise and --api-addr, and the network", "leader",
+				leader, "error", err)
 		} else if unreached && why == "" {
 			p.log.Info("the API of the leader can be reached again", "leader", leader)
 		}

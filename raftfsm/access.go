@@ -39,8 +39,8 @@ func (f *FSM) Policy() (*access.Policy, <-chan struct{}) {
 	return v.policy, v.replaced
 }
 
-// topicCounts caches the number of topics in each subtree that has a quota. The cache is nil until it is needed. It must be
-// reset whenever a limit is set on the number of topics in a subtree.
+// topicCounts caches the number of topics in each subtree that has a quota. The cache is nil until it is needed. It
+// must be reset whenever a limit is set on the number of topics in a subtree.
 type topicCounts map[string]int64
 
 // topicsIn counts the topics in a subtree that has a quota.

@@ -8,11 +8,13 @@ import (
 	"chorale/internal/message"
 )
 
-// TestAccessAfterRestore checks that a node with a snapshot has the same tokens as one that applied the log, and counts topics
-// in the same way.
+// TestAccessAfterRestore checks that a node with a snapshot has the same tokens as one that applied the log, and counts
+// topics in the same way.
 func TestAccessAfterRestore(t *testing.T) {
 	limit := func(subtree string, topics uint64) []byte {
-		return Encode(access.Change{Limit: &access.Limit{Scope: access.Scope{Subtree: subtree}, Quota: access.Quota{Topics: topics}}})
+		return Encode(access.Change{
+			Limit: &access.Limit{Scope: access.Scope{Subtree: subtree}, Quota: access.Quota{Topics: topics}},
+		})
 	}
 	stores := func(f *fixture, topics ...string) bool {
 		var unit []message.Entry
@@ -30,7 +32,9 @@ func TestAccessAfterRestore(t *testing.T) {
 		stores(n, "b/1")
 	}
 	f.must(limit("a/**", 2))
-	f.must(Encode(access.Change{Create: &access.Token{Name: "t", Hash: access.HashSecret("s"), Rights: access.Rights{Publish: []string{"a"}}}}))
+	f.must(Encode(access.Change{
+		Create: &access.Token{Name: "t", Hash: access.HashSecret("s"), Rights: access.Rights{Publish: []string{"a"}}},
+	}))
 	_, changed := restored.fsm.Policy()
 	if err := restored.restore(f.snapshot()); err != nil {
 		t.Fatal(err)
@@ -40,7 +44,8 @@ func TestAccessAfterRestore(t *testing.T) {
 		if p, _ := n.fsm.Policy(); p.BySecret("s") == nil || p.BySecret("s").CheckPublish("a") != nil {
 			t.Errorf("node %d lacks the token", i)
 		}
-		if got := fmt.Sprint(stores(n, "a/2", "a/3"), stores(n, "a/2", "a/2"), stores(n, "a"), stores(n, "a/1")); got != "false true false true" {
+		if got := fmt.Sprint(stores(n, "a/2", "a/3"), stores(n, "a/2", "a/2"), stores(n, "a"),
+			stores(n, "a/1")); got != "false true false true" {
 			t.Errorf("node %d stores %s", i, got)
 		}
 	}

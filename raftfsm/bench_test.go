@@ -20,7 +20,9 @@ func BenchmarkApply(b *testing.B) {
 	for i := range entries {
 		var builder message.Builder
 		for range perBatch {
-			builder.Add(0, message.Entry{Topic: fmt.Sprintf("app/part-%d/kind-%d/id-%d", n%100, n%7, n%topics), Draft: message.Draft{Payload: payload}})
+			builder.Add(0, message.Entry{
+				Topic: fmt.Sprintf("app/part-%d/kind-%d/id-%d", n%100, n%7, n%topics), Draft: message.Draft{Payload: payload},
+			})
 			n += 7919
 		}
 		entries[i] = EncodePublish(at(int64(i+1)), [][]byte{builder.Encode(nil, message.ProducerID{})})

@@ -42,16 +42,17 @@ func readClock(b []byte) (Clock, error) {
 	return c, nil
 }
 
-// If the leader's clock is behind the newest message by at most maxLag, the stream's time stands still until the clock catches
-// up. Only a larger lag can set the stream's time back. The tolerance hides small differences between the clocks of leaders.
+// If the leader's clock is behind the newest message by at most maxLag, the stream's time stands still until the
+// clock catches up. Only a larger lag can set the stream's time back. The tolerance hides small differences between
+// the clocks of leaders.
 const maxLag = int64(time.Minute)
 
 // streamClock assigns the timestamps of messages. It follows the leader's clock, even backwards. Otherwise, one leader
 // whose clock is far ahead would spoil the timestamps of all later messages.
 //
-// A clock reading is confirmed if a majority of the voters agrees with it (Clock.Sure). An unconfirmed reading can't set the
-// stream's time back to before the newest confirmed time. Without this rule, a leader whose clock starts in 1970 after a
-// reboot would stamp messages with that date.
+// A clock reading is confirmed if a majority of the voters agrees with it (Clock.Sure). An unconfirmed reading can't
+// set the stream's time back to before the newest confirmed time. Without this rule, a leader whose clock starts in
+// 1970 after a reboot would stamp messages with that date.
 type streamClock struct {
 	time   int64 // timestamp of the newest message
 	uptime int64
@@ -78,8 +79,8 @@ func (c *streamClock) advance(now Clock) (fell bool) {
 	return fell
 }
 
-// revert restores the stream's time if it came from an entry that stored no message. Otherwise a wrong clock could set the time
-// back without stamping a message, and the next message could be slightly older than its predecessor.
+// revert restores the stream's time if it came from an entry that stored no message. Otherwise a wrong clock could set
+// the time back without stamping a message, and the next message could be slightly older than its predecessor.
 func (c *streamClock) revert(before streamClock, unused Clock) {
 	if c.time == unused.Time {
 		c.time, c.sure = before.time, before.sure
@@ -99,7 +100,8 @@ func (f *FSM) advance(now Clock) error {
 	return nil
 }
 
-// age advances the uptime without changing the stream's time. It also forgets producers that have been idle for too long.
+// age advances the uptime without changing the stream's time. It also forgets producers that have
+// been idle for too long.
 func (f *FSM) age(uptime int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -32,7 +32,8 @@ const (
 	kindPublish = 2
 )
 
-// commands is indexed by kind. The kinds are stored in the log, so they must not change. kindPublish is handled separately.
+// commands is indexed by kind. The kinds are stored in the log, so they must not change.
+// kindPublish is handled separately.
 var commands = [...]command{
 	1:  jsonCommand((*FSM).applyGenesis),
 	3:  jsonCommand((*FSM).applyEdit),
@@ -131,8 +132,8 @@ func DecodeEntry(b []byte) (Entry, error) {
 }
 
 // CheckEntry returns an error if an entry would stop the nodes that apply it. The leader calls it before it proposes an
-// entry. The batches of a publish must have passed message.ParseBatch and topic.Validate. CheckEntry only confirms by their
-// checksums that they haven't changed since then.
+// entry. The batches of a publish must have passed message.ParseBatch and topic.Validate. CheckEntry only confirms by
+// their checksums that they haven't changed since then.
 func CheckEntry(b []byte) error {
 	e, err := DecodeEntry(b)
 	if err != nil {

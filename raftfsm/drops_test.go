@@ -25,7 +25,8 @@ func (s heldStore) left(floors []retention.TrimPoint) bool {
 	for name, seqs := range s.held {
 		gone := uint64(0)
 		for _, f := range floors {
-			if above, subtree := strings.CutSuffix(f.Filter, "**"); f.Filter == name || subtree && strings.HasPrefix(name+"/", above) {
+			if above, subtree := strings.CutSuffix(f.Filter, "**"); f.Filter == name ||
+				subtree && strings.HasPrefix(name+"/", above) {
 				gone = max(gone, f.Seq)
 			}
 		}
@@ -63,12 +64,19 @@ func drawFiles(t *rapid.T) (m segments.Manifest, stores []heldStore) {
 				continue
 			}
 			hash++
-			s.First, s.Last, s.FirstTime, s.LastTime, s.Bytes = first, last, int64(first), int64(last), 1000
+			s.First = first
+			s.Last = last
+			s.FirstTime = int64(first)
+			s.LastTime = int64(last)
+			s.Bytes = 1000
 			s.Hash, s.Tier, s.Topics = segments.Hash{hash}, 1, uint32(len(s.held))
 			names := slices.SortedFunc(maps.Keys(s.held), topic.Compare)
 			s.FirstTopic, s.LastTopic = names[0], names[len(names)-1]
 			if segment {
-				s.Tier, s.Topics, s.Messages, s.held = 0, 1, last-first+1, map[string][]uint64{"a": {last}}
+				s.Tier = 0
+				s.Topics = 1
+				s.Messages = last - first + 1
+				s.held = map[string][]uint64{"a": {last}}
 				s.FirstTopic, s.LastTopic = "a", "a"
 			}
 			m.Files, stores = append(m.Files, s.FileMeta), append(stores, s)
@@ -95,7 +103,9 @@ func TestDrops(t *testing.T) {
 		}
 		var d DropFiles
 		var inputs []segments.Hash
-		left, planned, staying := false, false, map[uint64]bool{}
+		left := false
+		planned := false
+		staying := map[uint64]bool{}
 		for _, s := range stores {
 			if rapid.IntRange(0, 9).Draw(t, "planned") == 0 {
 				inputs = append(inputs, s.Hash)
@@ -122,7 +132,8 @@ func TestDrops(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(next.Files) != len(m.Files)-len(d.Files) || len(next.Ranges()) != len(m.Ranges()) || next.End() != m.End() || next.Oldest() != m.Oldest() {
+		if len(next.Files) != len(m.Files)-len(d.Files) || len(next.Ranges()) != len(m.Ranges()) || next.End() != m.End() ||
+			next.Oldest() != m.Oldest() {
 			t.Fatalf("%v without %v is %v", m, d, next)
 		}
 	})

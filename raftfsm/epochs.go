@@ -5,12 +5,12 @@ import (
 	"sort"
 )
 
-// An Epoch is a part of the stream that was written in one Raft term. If all nodes go back to older copies of their data, the
-// cluster uses seqs again, but in a new epoch. A node can then refuse a position from the lost epoch. See
+// An Epoch is a part of the stream that was written in one Raft term. If all nodes go back to older copies of their
+// data, the cluster uses seqs again, but in a new epoch. A node can then refuse a position from the lost epoch. See
 // docs/decisions/epochs.md.
 type Epoch struct {
-	// ID is the leader's wall-clock time when the epoch began, in µs since 1970. It is never 0. The term can't serve as the
-	// ID, because terms are used again, too.
+	// ID is the leader's wall-clock time when the epoch began, in µs since 1970. It is never 0. The term can't serve as
+	// the ID, because terms are used again, too.
 	ID    uint64 `json:"id,omitzero"`
 	Term  uint64 `json:"term,omitzero"`
 	First uint64 `json:"first,omitzero"` // the seq of the first message
@@ -42,8 +42,9 @@ func (all Epochs) Of(seq uint64) uint64 {
 	return 0
 }
 
-// Confirm reports whether a subscriber can resume after seq. That is the case if the epoch with this ID contains seq, or begins
-// after it. Confirm also returns true if it can't tell, because the ID is 0 or seq is before the oldest epoch in the list.
+// Confirm reports whether a subscriber can resume after seq. That is the case if the epoch with this ID contains
+// seq, or begins after it. Confirm also returns true if it can't tell, because the ID is 0 or seq is before the
+// oldest epoch in the list.
 func (all Epochs) Confirm(id, seq uint64) bool {
 	i := all.after(seq)
 	return id == 0 || i == 0 || slices.ContainsFunc(all[i-1:], func(e Epoch) bool { return e.ID == id })
@@ -78,8 +79,8 @@ func (f *FSM) noteTerm(term uint64, now Clock) {
 	}
 }
 
-// setEpochs sets the epochs of the state. It shows them to readers, unless readers already see a newer list. That happens after
-// an older snapshot is restored.
+// setEpochs sets the epochs of the state. It shows them to readers, unless readers already see a newer list. That
+// happens after an older snapshot is restored.
 func (f *FSM) setEpochs(all Epochs) {
 	f.state.epochs = all
 	if all.term() >= f.Epochs().term() {

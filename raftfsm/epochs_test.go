@@ -13,8 +13,8 @@ type epochModel struct {
 	ids    []uint64 // by seq-1
 }
 
-// grow applies random publish entries. The first one has a new term, as after a restart of all nodes. The entries' clock
-// readings start at now.
+// grow applies random publish entries. The first one has a new term, as after a restart of all nodes. The entries'
+// clock readings start at now.
 func (m epochModel) grow(t *rapid.T, now uint64) epochModel {
 	m.ids = append([]uint64(nil), m.ids...)
 	var id uint64
@@ -30,7 +30,8 @@ func (m epochModel) grow(t *rapid.T, now uint64) epochModel {
 	return m
 }
 
-// TestEpochs sets a stream back to a copy, and lets it grow again. A position must be confirmed if and only if the copy has it.
+// TestEpochs sets a stream back to a copy, and lets it grow again. A position must be confirmed if and
+// only if the copy has it.
 func TestEpochs(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		copied := epochModel{}.grow(t, 100)

@@ -36,7 +36,8 @@ type FeatureError struct{ Cluster, Newest FeatureLevel }
 
 // Error implements error.
 func (e *FeatureError) Error() string {
-	return fmt.Sprintf("the cluster uses feature level %d, and this version reads levels up to %d: install the version that the other nodes run; no data is lost", e.Cluster, e.Newest)
+	return fmt.Sprintf("the cluster uses feature level %d, and this version reads levels up to %d: "+
+		"install the version that the other nodes run; no data is lost", e.Cluster, e.Newest)
 }
 
 // Unwrap returns ErrNewer.

@@ -12,8 +12,8 @@ var ErrFenced = errors.New("a newer instance of the producer has taken over")
 
 var errNoProducer = errors.New("the command names no producer")
 
-// OpenProducer is the command that makes an instance the only one that can publish as a producer. It creates the producer if
-// necessary. The instance of a producer never decreases, so a repeated or delayed command does no harm.
+// OpenProducer is the command that makes an instance the only one that can publish as a producer. It creates the
+// producer if necessary. The instance of a producer never decreases, so a repeated or delayed command does no harm.
 type OpenProducer struct {
 	Producer message.ProducerID `json:"producer,omitzero"`
 	Team     access.ID          `json:"team,omitzero"`
@@ -57,11 +57,12 @@ func (f *FSM) Producer(id message.ProducerID) (_ Producer, ok bool) {
 	return Producer{}, false
 }
 
-// ChangeID is the same in all attempts to make one change of a policy. With the zero ID, each attempt counts as a new change.
+// ChangeID is the same in all attempts to make one change of a policy. With the zero ID, each attempt
+// counts as a new change.
 type ChangeID = message.ProducerID
 
-// once makes a change unless an earlier attempt has made it. Otherwise an attempt that arrives late could undo a newer change.
-// It remembers the ID as a producer without messages, so the limits and shares of producers apply.
+// once makes a change unless an earlier attempt has made it. Otherwise an attempt that arrives late could undo a newer
+// change. It remembers the ID as a producer without messages, so the limits and shares of producers apply.
 func (f *FSM) once(id ChangeID, team access.ID, change func() error) error {
 	if _, made := f.state.producers.find(id); made {
 		return nil

@@ -46,13 +46,18 @@ func (f *fixture) restart(segmentBytes int64) {
 	f.disk = disk.NewMem(1)
 	f.open()
 	if segmentBytes > 0 {
-		f.must(Encode(Genesis{Cluster: testCluster, Settings: Settings{SegmentBytes: segmentBytes, PayloadLimit: 1 << 20}, ProducerRetention: 1000}))
+		f.must(Encode(Genesis{
+			Cluster: testCluster, Settings: Settings{SegmentBytes: segmentBytes, PayloadLimit: 1 << 20}, ProducerRetention: 1000,
+		}))
 	}
 }
 
 // open makes an empty state machine over the files that are there.
 func (f *fixture) open() {
-	f.topics, f.tip, f.halted, f.index = topic.NewTable(), tip.New(1<<20), nil, 0
+	f.topics = topic.NewTable()
+	f.tip = tip.New(1 << 20)
+	f.halted = nil
+	f.index = 0
 	var err error
 	f.history, err = segments.Open(segments.Options{FS: f.disk, Dir: "data", Topics: f.topics, MaxSealed: 2})
 	if err != nil {

@@ -14,14 +14,14 @@ var ErrBadForget = errors.New("bad list of topics")
 // maxForgotten limits how many trim points the state keeps for forgotten topics; see FSM.Forgotten.
 const maxForgotten = 2000
 
-// Forget is the command that removes topics whose messages have all expired. Their IDs become free. If one of the names is
-// used again, it counts as a new topic. docs/decisions/forgetting.md explains what readers see.
+// Forget is the command that removes topics whose messages have all expired. Their IDs become free. If one of the names
+// is used again, it counts as a new topic. docs/decisions/forgetting.md explains what readers see.
 type Forget struct {
 	Topics []uint32 `json:"topics,omitempty"` // IDs, ascending
 }
 
-// forget removes the listed topics. It skips any topic that still has an unexpired message. Such a message may have arrived
-// after the leader proposed the command.
+// forget removes the listed topics. It skips any topic that still has an unexpired message. Such a message may have
+// arrived after the leader proposed the command.
 func (f *FSM) forget(_ uint64, c Forget) error {
 	s, points := &f.state, f.AllTrimPoints()
 	var ids []uint32
@@ -37,7 +37,8 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 		}
 		if last := s.stats.At(id).LastSeq; last < points.Of(name) {
 			ids, newest = append(ids, id), max(newest, last)
-			ends = append(ends, retention.TrimPoint{Filter: strings.Clone(name), Seq: last + 1}) // without the clone, name would pin a page of the topic table
+			// without the clone, name would pin a page of the topic table
+			ends = append(ends, retention.TrimPoint{Filter: strings.Clone(name), Seq: last + 1})
 		}
 	}
 	if len(ids) == 0 {
@@ -64,9 +65,9 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 }
 
 // Forgotten returns trim points that record where the messages of forgotten topics ended. For each forgotten
-// topic, there is a point whose filter matches the topic and whose seq is higher than the topic's last seq. Usually a point
-// covers one topic. If a subtree has too many forgotten topics, they share one point. The points are raised before the
-// topics are removed from the topic table. They cover only deleted messages. Forgotten takes no lock.
+// topic, there is a point whose filter matches the topic and whose seq is higher than the topic's last seq. Usually a
+// point covers one topic. If a subtree has too many forgotten topics, they share one point. The points are raised
+// before the topics are removed from the topic table. They cover only deleted messages. Forgotten takes no lock.
 func (f *FSM) Forgotten() *retention.TrimPoints { return f.forgotten.Load() }
 
 // Oldest returns the trim point of the whole stream. It takes no lock.

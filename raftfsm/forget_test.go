@@ -26,7 +26,9 @@ func (f *fixture) publishNames(now int64, names ...string) []Outcome {
 
 // forgetAll expires all messages that the first rule matches, and forgets their topics.
 func (f *fixture) forgetAll(now int64) {
-	f.must(Encode(Trim{Uptime: now, Points: []RulePoint{{Rule: f.fsm.Subtrees().Rules[0].Rule, Seq: f.fsm.View().LastSeq + 1}}}))
+	f.must(Encode(Trim{
+		Uptime: now, Points: []RulePoint{{Rule: f.fsm.Subtrees().Rules[0].Rule, Seq: f.fsm.View().LastSeq + 1}},
+	}))
 	var c Forget
 	for id := range f.topics.Len() {
 		c.Topics = append(c.Topics, id)
@@ -37,7 +39,9 @@ func (f *fixture) forgetAll(now int64) {
 func TestForgetFreesQuota(t *testing.T) {
 	f := newFixture(t, 1<<20)
 	f.must(Encode(SetRules{Rules: []retention.Rule{{Filter: "a/**", Age: 1}}}))
-	f.must(Encode(access.Change{Limit: &access.Limit{Scope: access.Scope{Subtree: "a/**"}, Quota: access.Quota{Topics: 2}}}))
+	f.must(Encode(access.Change{
+		Limit: &access.Limit{Scope: access.Scope{Subtree: "a/**"}, Quota: access.Quota{Topics: 2}},
+	}))
 	for round := range int64(3) {
 		name := func(i int) string { return fmt.Sprintf("a/%d-%d", round, i) }
 		got := f.publishNames(2*round*tick, name(1), name(2), name(3))
@@ -54,7 +58,9 @@ func TestForgetFreesTopicPoints(t *testing.T) {
 	f.must(Encode(SetRules{Rules: []retention.Rule{{Filter: "a", Age: 1, KeepLast: 1}, {Filter: "b", KeepLast: 1}}}))
 	f.publishNames(0, "a", "b", "a", "b")
 	for id := range uint32(2) {
-		f.must(Encode(TrimTopics{Rule: f.fsm.Subtrees().Rules[id].Rule, Points: []retention.TopicPoint{{ID: id, Seq: uint64(id) + 2}}}))
+		f.must(Encode(TrimTopics{
+			Rule: f.fsm.Subtrees().Rules[id].Rule, Points: []retention.TopicPoint{{ID: id, Seq: uint64(id) + 2}},
+		}))
 	}
 	f.forgetAll(tick)
 	if p := f.fsm.TrimPoints().PerTopic(); p.Of(0) != 0 || p.Of(1) != 3 || p.Version() != 2 {
@@ -85,10 +91,12 @@ func TestIDChangesDuringRead(t *testing.T) {
 	f.publishNames(0, "brief/x")
 	beforeRead := func() {}
 	filters, _ := topic.ParseFilters("kept/**")
-	c := recovery.NewCursor(recovery.Source{History: f.history, Tip: f.tip, Topics: f.topics, TrimPoints: func() *retention.TrimPoints {
-		beforeRead()
-		return f.fsm.AllTrimPoints()
-	}}, filters, 0)
+	c := recovery.NewCursor(recovery.Source{
+		History: f.history, Tip: f.tip, Topics: f.topics, TrimPoints: func() *retention.TrimPoints {
+			beforeRead()
+			return f.fsm.AllTrimPoints()
+		},
+	}, filters, 0)
 	defer c.Close()
 	if _, p, err := c.Next(t.Context(), nil, 1000); err != nil || p.Scanned != 1 {
 		t.Fatal(p, err)
@@ -97,7 +105,8 @@ func TestIDChangesDuringRead(t *testing.T) {
 		f.forgetAll(tick)
 		f.publishNames(tick, "kept/x")
 	})
-	if _, p, err := c.Next(t.Context(), nil, 1000); err != nil || p.Count != 1 || c.Selection().View().Name(0) != "kept/x" {
+	if _, p, err := c.Next(t.Context(), nil, 1000); err != nil || p.Count != 1 ||
+		c.Selection().View().Name(0) != "kept/x" {
 		t.Errorf("got %+v and %v, want the message of kept/x", p, err)
 	}
 }
@@ -123,7 +132,9 @@ func TestReadersBesideForget(t *testing.T) {
 // readKept reads until it has all messages of kept/**.
 func readKept(t *testing.T, f *fixture, filters []string, count int) {
 	parsed, _ := topic.ParseFilters(filters...)
-	c := recovery.NewCursor(recovery.Source{History: f.history, Tip: f.tip, Topics: f.topics, TrimPoints: f.fsm.AllTrimPoints}, parsed, 0)
+	c := recovery.NewCursor(recovery.Source{
+		History: f.history, Tip: f.tip, Topics: f.topics, TrimPoints: f.fsm.AllTrimPoints,
+	}, parsed, 0)
 	defer c.Close()
 	next := 0
 	for c.Position() < uint64(3*count) {

@@ -123,8 +123,16 @@ type TopicStats struct {
 // New returns an empty state machine.
 func New(o Options) *FSM {
 	f := &FSM{
-		topics: o.Topics, tip: o.Tip, history: o.History, halt: o.Halt, mismatch: o.Mismatch, newest: cmp.Or(o.Features, NewestFeatures()),
-		forgot: o.Forgot, state: newState(), jobChanged: make(chan struct{}), window: cmp.Or(o.OutcomeWindow, OutcomeWindow),
+		topics:     o.Topics,
+		tip:        o.Tip,
+		history:    o.History,
+		halt:       o.Halt,
+		mismatch:   o.Mismatch,
+		newest:     cmp.Or(o.Features, NewestFeatures()),
+		forgot:     o.Forgot,
+		state:      newState(),
+		jobChanged: make(chan struct{}),
+		window:     cmp.Or(o.OutcomeWindow, OutcomeWindow),
 	}
 	f.published = o.Published
 	if f.forgot == nil {
@@ -188,8 +196,8 @@ func (f *FSM) applied(index uint64) {
 const malformedAdvice = "if other nodes run another version, install that version here; " +
 	"otherwise this is a bug: keep the data directory, report it, and restore a backup if all nodes have stopped"
 
-// fail stops the state machine at an entry that can't be applied. It never skips the entry: another version may be able to
-// apply it, and the nodes would diverge. The error says what the operator must do.
+// fail stops the state machine at an entry that can't be applied. It never skips the entry: another version may be able
+// to apply it, and the nodes would diverge. The error says what the operator must do.
 func (f *FSM) fail(l *raft.Log, err error) Result {
 	err = fmt.Errorf("entry %d: %w", l.Index, err)
 	switch {
@@ -244,13 +252,21 @@ func (f *FSM) View() View {
 	defer f.mu.Unlock()
 	s := &f.state
 	return View{
-		Genesis: s.genesis, Index: s.index, LastSeq: s.seq, LastTime: s.clock.time, SureTime: s.clock.sure, Uptime: s.clock.uptime,
-		Topics: s.topics, Producers: len(s.producers.index), Retention: s.retention, Features: s.features,
+		Genesis:   s.genesis,
+		Index:     s.index,
+		LastSeq:   s.seq,
+		LastTime:  s.clock.time,
+		SureTime:  s.clock.sure,
+		Uptime:    s.clock.uptime,
+		Topics:    s.topics,
+		Producers: len(s.producers.index),
+		Retention: s.retention,
+		Features:  s.features,
 	}
 }
 
-// End returns View().LastSeq. Subscriptions call it for each frame, so it takes no lock, except before the first message and
-// during a restore.
+// End returns View().LastSeq. Subscriptions call it for each frame, so it takes no lock, except before the first
+// message and during a restore.
 func (f *FSM) End() uint64 {
 	if seq := f.end.Load(); seq > 0 {
 		return seq
@@ -261,9 +277,9 @@ func (f *FSM) End() uint64 {
 // Cluster returns the cluster's ID, which is zero until Genesis is applied. It takes no lock.
 func (f *FSM) Cluster() ClusterID { return f.genesis.Load().Cluster }
 
-// AllTopicStats returns a copy of the stats of all topics, indexed by ID, and the stream's last seq at the time of the copy.
-// A free ID has zero stats. IDs are reused, so in a later topic.View an ID may belong to a different topic. For such a
-// topic.View v, the stats of an ID belong to the topic v.Name(id) only if v.First(id) <= TopicStats.LastSeq.
+// AllTopicStats returns a copy of the stats of all topics, indexed by ID, and the stream's last seq at the time of the
+// copy. A free ID has zero stats. IDs are reused, so in a later topic.View an ID may belong to a different topic. For
+// such a topic.View v, the stats of an ID belong to the topic v.Name(id) only if v.First(id) <= TopicStats.LastSeq.
 func (f *FSM) AllTopicStats() (stats Pages[TopicStats], end uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -17,8 +17,8 @@ import (
 	"chorale/internal/strictjson"
 )
 
-// golden compares text with a file in testdata/golden, and returns the contents of the file. With -rewrite, it first writes
-// the file.
+// golden compares text with a file in testdata/golden, and returns the contents of the file. With -rewrite, it
+// first writes the file.
 func golden(t *testing.T, name, text string) string {
 	t.Helper()
 	file := filepath.Join("testdata", "golden", name)
@@ -33,7 +33,8 @@ func golden(t *testing.T, name, text string) string {
 	}
 	want := strings.TrimSuffix(string(b), "\n")
 	if text != want {
-		t.Errorf("the format of %s has changed. Read docs/decisions/upgrade.md, then run make golden. Got\n%s\nwant\n%s", name, text, want)
+		t.Errorf("the format of %s has changed. Read docs/decisions/upgrade.md, then run make golden. Got\n%s\nwant\n%s",
+			name, text, want)
 	}
 	return want
 }
@@ -57,7 +58,8 @@ func unhex(t *testing.T, text string) []byte {
 	return b
 }
 
-// TestGoldenCommands pins the bytes of each command. A file has the head of the entry in hexadecimal, and then the body.
+// TestGoldenCommands pins the bytes of each command. A file has the head of the entry in
+// hexadecimal, and then the body.
 func TestGoldenCommands(t *testing.T) {
 	pinned := map[int]bool{0: true, kindPublish: true}
 	for name, c := range sampleCommands {
@@ -86,7 +88,8 @@ func TestGoldenSections(t *testing.T) {
 	for name, v := range sampleSections(t) {
 		text := golden(t, name, string(marshal(t, v)))
 		got := reflect.New(reflect.TypeOf(v))
-		if err := strictjson.Unmarshal([]byte(text), got.Interface()); err != nil || !reflect.DeepEqual(got.Elem().Interface(), v) {
+		if err := strictjson.Unmarshal([]byte(text), got.Interface()); err != nil ||
+			!reflect.DeepEqual(got.Elem().Interface(), v) {
 			t.Errorf("%s is decoded as %+v, %v; want %+v", name, got.Elem(), err, v)
 		}
 		// This finds untagged fields in the private types of MarshalJSON methods, which reflection can't reach.
@@ -102,7 +105,8 @@ func TestGoldenSnapshot(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, what := range []string{"topics", "producers", "stream"} {
-		got, want := (&transcript{fixture: restored}).show(t, what), (&transcript{fixture: f}).show(t, what)
+		got := (&transcript{fixture: restored}).show(t, what)
+		want := (&transcript{fixture: f}).show(t, what)
 		if got != want {
 			t.Errorf("the golden snapshot has the %s\n%s\nwant\n%s", what, got, want)
 		}
@@ -112,9 +116,9 @@ func TestGoldenSnapshot(t *testing.T) {
 	}
 }
 
-// TestEveryFieldIsPinned checks each field that a command or a snapshot can contain. Its name must come from a tag, so that
-// renaming it in Go changes nothing. It must be left out when it is zero, so that an older version can read the entries that
-// don't use it. A sample must set it, so that a golden file has it.
+// TestEveryFieldIsPinned checks each field that a command or a snapshot can contain. Its name must come from a tag, so
+// that renaming it in Go changes nothing. It must be left out when it is zero, so that an older version can read the
+// entries that don't use it. A sample must set it, so that a golden file has it.
 func TestEveryFieldIsPinned(t *testing.T) {
 	w := fieldWalk{t: t, seen: map[reflect.Type]bool{}, set: map[string]bool{}}
 	for _, samples := range []map[string]any{sampleCommands, sampleSections(t)} {

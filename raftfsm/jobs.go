@@ -15,7 +15,8 @@ var (
 	ErrJobActive = errors.New("another compaction job is active")
 	// ErrJobInputs is returned if a job's inputs are not exactly the files of adjacent ranges in the manifest, or
 	// its cuts are not topics in tree order.
-	ErrJobInputs = errors.New("the job's inputs are not whole neighbouring ranges of the manifest, or its cuts are invalid")
+	ErrJobInputs = errors.New(
+		"the job's inputs are not whole neighbouring ranges of the manifest, or its cuts are invalid")
 	// ErrJobEdit is returned for a manifest edit that doesn't match its compaction job.
 	ErrJobEdit = errors.New("the edit differs from its compaction job")
 	// ErrJobOver is returned if a manifest edit or a CancelJob refers to a job that isn't active.
@@ -82,7 +83,8 @@ func (j ActiveJob) checkEdit(e segments.Edit) error {
 	case e.Job != j.Index:
 		return fmt.Errorf("%w: %d", ErrJobOver, e.Job)
 	case !slices.Equal(e.Remove, j.Inputs) || len(e.Add) > j.Stores():
-		return fmt.Errorf("%w: it replaces %d files with %d, but the job replaces %d with at most %d", ErrJobEdit, len(e.Remove), len(e.Add), len(j.Inputs), j.Stores())
+		return fmt.Errorf("%w: it replaces %d files with %d, but the job replaces %d with at most %d",
+			ErrJobEdit, len(e.Remove), len(e.Add), len(j.Inputs), j.Stores())
 	}
 	return nil
 }
@@ -94,8 +96,8 @@ func (f *FSM) applyEdit(_ uint64, e segments.Edit) error {
 	return f.changeFiles(e)
 }
 
-// changeFiles applies an edit to the manifest. The active job ends if the edit completes it, or removes one of its inputs.
-// A job's outputs can be the same files as its inputs.
+// changeFiles applies an edit to the manifest. The active job ends if the edit completes it, or removes one of its
+// inputs. A job's outputs can be the same files as its inputs.
 func (f *FSM) changeFiles(e segments.Edit) error {
 	refused, mismatch := f.history.Install(e)
 	if mismatch != nil && f.mismatch != nil {

@@ -9,7 +9,8 @@ import (
 	"chorale/segments"
 )
 
-// TestTrimTopics checks what the state machine refuses, and that a snapshot has the points of the state and of the active job.
+// TestTrimTopics checks what the state machine refuses, and that a snapshot has the points of the state
+// and of the active job.
 func TestTrimTopics(t *testing.T) {
 	f := newFixture(t, 1_000)
 	var b message.Builder
@@ -18,7 +19,8 @@ func TestTrimTopics(t *testing.T) {
 	}
 	f.must(EncodePublish(at(1), [][]byte{b.Encode(nil, message.ProducerID{})}))
 	f.build()
-	keep, byAge := retention.Rule{Filter: "a/**", KeepLast: 2}, retention.Rule{Filter: "b", Age: 1}
+	keep := retention.Rule{Filter: "a/**", KeepLast: 2}
+	byAge := retention.Rule{Filter: "b", Age: 1}
 	f.must(Encode(SetRules{Rules: []retention.Rule{keep, byAge}}))
 	trim := func(rule retention.Rule, id uint32, seq uint64) error {
 		return f.apply(Encode(TrimTopics{Rule: rule, Points: []retention.TopicPoint{{ID: id, Seq: seq}}})).Err

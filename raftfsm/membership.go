@@ -29,16 +29,16 @@ func (f *FSM) setMembers(l members.List) {
 	}
 }
 
-// Members returns the member list, and a channel that is closed when the list changes. Callers must not modify the list.
-// Members takes no lock.
+// Members returns the member list, and a channel that is closed when the list changes. Callers must not modify the
+// list. Members takes no lock.
 func (f *FSM) Members() (members.List, <-chan struct{}) {
 	v := f.members.Load()
 	return v.list, v.replaced
 }
 
-// StartNewCluster makes this node the only member of a new cluster with the same data. The argument "configured" lists the IDs
-// of the nodes in Raft's configuration. The change isn't in the log, so the caller must take a snapshot before the next entry
-// is applied. If the node can't be a member, StartNewCluster returns an error and changes nothing.
+// StartNewCluster makes this node the only member of a new cluster with the same data. The argument "configured" lists
+// the IDs of the nodes in Raft's configuration. The change isn't in the log, so the caller must take a snapshot before
+// the next entry is applied. If the node can't be a member, StartNewCluster returns an error and changes nothing.
 func (f *FSM) StartNewCluster(cluster ClusterID, id string, directory members.Incarnation, configured []string) error {
 	switch {
 	case f.halted != nil:

@@ -59,7 +59,9 @@ func (b modelBatch) encode() []byte {
 	for i, u := range b.units {
 		var unit []message.Entry
 		for _, e := range u {
-			unit = append(unit, message.Entry{Topic: e.topic, Draft: message.Draft{Payload: []byte(e.payload)}, Expected: e.expected})
+			unit = append(unit, message.Entry{
+				Topic: e.topic, Draft: message.Draft{Payload: []byte(e.payload)}, Expected: e.expected,
+			})
 		}
 		number := uint64(0)
 		if b.producer != "" {
@@ -74,7 +76,9 @@ func (b modelBatch) encode() []byte {
 func (m *model) publish(now Clock, batches []modelBatch) [][]Outcome {
 	before := *m
 	m.tick(now)
-	m.producers = slices.DeleteFunc(m.producers, func(p *modelProducer) bool { return p.seen < m.clock.Uptime-m.retention })
+	m.producers = slices.DeleteFunc(m.producers, func(p *modelProducer) bool {
+		return p.seen < m.clock.Uptime-m.retention
+	})
 	var out [][]Outcome
 	for _, b := range batches {
 		out = append(out, m.batch(b))
@@ -196,7 +200,9 @@ func TestModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		f := &fixture{tb: t, disk: disk.NewMem(1)}
 		f.open()
-		f.must(Encode(Genesis{Cluster: testCluster, Settings: Settings{SegmentBytes: 600, PayloadLimit: 1 << 20}, ProducerRetention: 40}))
+		f.must(Encode(Genesis{
+			Cluster: testCluster, Settings: Settings{SegmentBytes: 600, PayloadLimit: 1 << 20}, ProducerRetention: 40,
+		}))
 		m := &model{last: make(map[string]uint64), retention: 40, limit: 3}
 		f.fsm.state.producers.maxProducers = m.limit
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
@@ -221,7 +227,8 @@ func TestModel(t *testing.T) {
 func comparePublish(t *rapid.T, f *fixture, m *model) {
 	now := at(m.clock.Uptime + int64(rapid.IntRange(-5, 20).Draw(t, "time")))
 	ahead := rapid.SampledFrom([]time.Duration{0, 0, 0, time.Second, time.Hour, 24 * time.Hour}).Draw(t, "ahead")
-	now.Time, now.Sure = max(now.Time, 0)+int64(ahead), rapid.Bool().Draw(t, "sure")
+	now.Time = max(now.Time, 0) + int64(ahead)
+	now.Sure = rapid.Bool().Draw(t, "sure")
 	var batches []modelBatch
 	var encoded [][]byte
 	for range rapid.IntRange(1, 3).Draw(t, "batches") {
@@ -298,7 +305,9 @@ func compareState(t *rapid.T, f *fixture, m *model) {
 		name := f.topics.Name(r.Topic())
 		got = append(got, modelMessage{name, string(r.Payload()), r.Prev(), r.Time()})
 		v := volumes[name]
-		volumes[name] = TopicStats{Messages: v.Messages + 1, Bytes: v.Bytes + uint64(message.Stride(len(r))), LastSeq: r.Seq()}
+		volumes[name] = TopicStats{
+			Messages: v.Messages + 1, Bytes: v.Bytes + uint64(message.Stride(len(r))), LastSeq: r.Seq(),
+		}
 	}
 	if !slices.Equal(got, m.messages) {
 		t.Fatalf("stream is %v, want %v", got, m.messages)
@@ -317,7 +326,8 @@ func compareState(t *rapid.T, f *fixture, m *model) {
 		t.Fatalf("topics are %v, want %v", names, m.topics)
 	}
 	v := f.fsm.View()
-	if v.LastSeq != uint64(len(m.messages)) || v.LastTime != m.clock.Time || v.Uptime != m.clock.Uptime || v.Producers != len(m.producers) || f.tip.Head() != v.LastSeq {
+	if v.LastSeq != uint64(len(m.messages)) || v.LastTime != m.clock.Time || v.Uptime != m.clock.Uptime ||
+		v.Producers != len(m.producers) || f.tip.Head() != v.LastSeq {
 		t.Fatalf("view is %+v, tip ends at %d", v, f.tip.Head())
 	}
 	for _, p := range m.producers {

@@ -2,8 +2,8 @@ package raftfsm
 
 import "fmt"
 
-// OutcomeKind says whether a unit (one message or an atomic group) was stored, and if not, why. The values are stored in
-// snapshots, so they must not change.
+// OutcomeKind says whether a unit (one message or an atomic group) was stored, and if not, why. The values are stored
+// in snapshots, so they must not change.
 type OutcomeKind uint8
 
 // The kinds; api.Outcome explains each.
@@ -23,7 +23,8 @@ const (
 // String returns the name used in error messages.
 func (k OutcomeKind) String() string {
 	names := [...]string{
-		"", "stored", "duplicate", "outcome-forgotten", "condition-failed", "number-gap", "producer-unknown", "too-many-topics",
+		"", "stored", "duplicate", "outcome-forgotten", "condition-failed", "number-gap", "producer-unknown",
+		"too-many-topics",
 		"fenced", "number-reused", "storage-full",
 	}
 	if k == 0 || int(k) >= len(names) {
@@ -40,7 +41,8 @@ type Outcome struct {
 	// that the producer must send next, and also for NumberReused. Otherwise it's 0.
 	Seq   uint64
 	Units uint32 // how many units have this outcome, at least 1
-	Index uint32 // for ConditionFailed: which message of the unit failed its condition; for NumberReused: which unit of the batch
+	// for ConditionFailed: which message of the unit failed its condition; for NumberReused: which unit of the batch
+	Index uint32
 }
 
 // outcomeList collects the outcomes of batches. Equal outcomes of consecutive units are merged.

@@ -48,8 +48,8 @@ func (p *Pages[T]) Edit(i uint32) *T {
 	return &g.items[i%pageItems]
 }
 
-// clearItems sets the items at the given indexes to zero, and frees each page that then holds only zeros. The indexes must
-// be ascending.
+// clearItems sets the items at the given indexes to zero, and frees each page that then holds only zeros. The
+// indexes must be ascending.
 func clearItems[T comparable](p *Pages[T], indexes []uint32) {
 	for k, i := range indexes {
 		*p.Edit(i) = p.zero

@@ -53,8 +53,8 @@ func (r run) outcome(number uint64) Outcome {
 	return Outcome{Kind: r.kind, Seq: r.seq, Index: r.detail}
 }
 
-// fingerprint identifies the content of a unit of n messages: their topics, conditions, headers and payloads. It doesn't
-// depend on the rest of the batch. Snapshots contain fingerprints, so the function must not change.
+// fingerprint identifies the content of a unit of n messages: their topics, conditions, headers and payloads. It
+// doesn't depend on the rest of the batch. Snapshots contain fingerprints, so the function must not change.
 //
 // The checksum in the record would be cheaper. But it is a CRC-32C, which is the same for all payloads of one size that
 // end with their own CRC-32C.
@@ -162,8 +162,8 @@ func (p *producer) recall(number uint64) Outcome {
 	return p.runs[i].outcome(number)
 }
 
-// numberRuns computes run.first for each run of a restored producer, by counting backwards from p.last. It also checks that
-// the runs cover the fingerprints.
+// numberRuns computes run.first for each run of a restored producer, by counting backwards from p.last. It also checks
+// that the runs cover the fingerprints.
 func (p *producer) numberRuns() error {
 	if p.last == 0 {
 		return nil

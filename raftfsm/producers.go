@@ -13,8 +13,8 @@ import (
 const (
 	// MaxProducers is how many producers are remembered. A team gives up the producer that has been idle the longest.
 	MaxProducers = 1_000_000
-	// MaxOutcomeBytes limits the memory for outcomes, not counting the last one of each producer. A team gives up its oldest
-	// outcomes. A retry of such a unit gets OutcomeForgotten.
+	// MaxOutcomeBytes limits the memory for outcomes, not counting the last one of each producer. A team gives up its
+	// oldest outcomes. A retry of such a unit gets OutcomeForgotten.
 	MaxOutcomeBytes = 64 << 20
 )
 
@@ -186,7 +186,8 @@ func (t *producers) unlink(l *list, slot uint32) {
 	}
 }
 
-// count updates the sums and rankings after a producer's outcomes have changed. The last argument is its previous p.bytes().
+// count updates the sums and rankings after a producer's outcomes have changed. The last argument is
+// its previous p.bytes().
 func (t *producers) count(slot uint32, before int) {
 	p := t.slots.At(slot)
 	m, now := t.teams[p.team], p.bytes()

@@ -52,12 +52,13 @@ func TestOtherContent(t *testing.T) {
 	}
 }
 
-// TestShares lets three teams compete for a small table. A team must lose nothing to the others while it holds at most an equal
-// share. A second replica restores a snapshot now and then, and must make the same choices.
+// TestShares lets three teams compete for a small table. A team must lose nothing to the others while it holds at most
+// an equal share. A second replica restores a snapshot now and then, and must make the same choices.
 func TestShares(t *testing.T) {
 	const teams, maxProducers, maxBytes = 3, 6, 600
 	rapid.Check(t, func(t *rapid.T) {
-		steady, restarted := &fixture{tb: t, disk: disk.NewMem(1)}, &fixture{tb: t, disk: disk.NewMem(1)}
+		steady := &fixture{tb: t, disk: disk.NewMem(1)}
+		restarted := &fixture{tb: t, disk: disk.NewMem(1)}
 		both := []*fixture{steady, restarted}
 		for _, f := range both {
 			f.open()
@@ -89,7 +90,8 @@ func TestShares(t *testing.T) {
 			}
 			before := holdings()
 			for _, f := range both {
-				f.fsm.state.producers.maxProducers, f.fsm.state.producers.maxBytes = maxProducers, maxBytes
+				f.fsm.state.producers.maxProducers = maxProducers
+				f.fsm.state.producers.maxBytes = maxBytes
 				f.must(entry)
 			}
 			var total holding
@@ -102,7 +104,8 @@ func TestShares(t *testing.T) {
 					t.Fatalf("team %d made team %d go from %+v to %+v", team, other, was, now)
 				}
 			}
-			if counted := steady.fsm.state.producers.bytes; total.producers > maxProducers || total.bytes > maxBytes || total.bytes != counted {
+			if counted := steady.fsm.state.producers.bytes; total.producers > maxProducers || total.bytes > maxBytes ||
+				total.bytes != counted {
 				t.Fatalf("the table holds %+v, and has counted %d bytes", total, counted)
 			}
 		}
@@ -121,7 +124,8 @@ func TestNeighbourKeepsOutcomes(t *testing.T) {
 	for i := range byte(30) {
 		f.outcomes(2, numbered(message.ProducerID{2, i}, 2, 0, 1, slices.Repeat(pair, 3)...))
 	}
-	if got := f.outcomes(3, numbered(quiet, 1, 0, 1, pair...)); len(got) != 2 || got[0].Kind != ConditionFailed || got[1].Kind != Duplicate {
+	if got := f.outcomes(3, numbered(quiet, 1, 0, 1, pair...)); len(got) != 2 || got[0].Kind != ConditionFailed ||
+		got[1].Kind != Duplicate {
 		t.Errorf("got %v for the retry", got)
 	}
 }

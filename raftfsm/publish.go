@@ -189,9 +189,9 @@ func (f *FSM) check(unit []byte, n int, names [][]byte, topics []topicRef) Outco
 	return Outcome{Kind: Stored, Seq: f.state.seq + 1}
 }
 
-// tooManyTopics reports whether the new topics of a unit would exceed the limit of the cluster or of a subtree. The topic of
-// the audit log is exempt. Otherwise a cluster at its limit might be unable to raise the limit, because that change needs an
-// audit record.
+// tooManyTopics reports whether the new topics of a unit would exceed the limit of the cluster or of a subtree. The
+// topic of the audit log is exempt. Otherwise a cluster at its limit might be unable to raise the limit, because that
+// change needs an audit record.
 func (f *FSM) tooManyTopics(unit []byte, n int, names [][]byte, topics []topicRef) bool {
 	room := cmp.Or(f.state.genesis.Settings.TopicLimit, MaxTopicLimit) - int64(f.state.topics)
 	if int64(len(names)) <= room && !f.state.policy.HasSubtreeLimits() { // there is room even if all topics are new
@@ -199,7 +199,8 @@ func (f *FSM) tooManyTopics(unit []byte, n int, names [][]byte, topics []topicRe
 	}
 	var created map[string]bool
 	for range n {
-		if i := first(unit).Topic(); f.topicOf(i, names, topics).id == topic.Unknown && string(names[i]) != access.AuditTopic {
+		if i := first(unit).Topic(); f.topicOf(i, names, topics).id == topic.Unknown &&
+			string(names[i]) != access.AuditTopic {
 			if created == nil {
 				created = make(map[string]bool)
 			}

@@ -87,9 +87,16 @@ func (s *restored) readState(r *frames.Reader, newest FeatureLevel) {
 		r.Fail("%d messages without a genesis", v.Seq)
 	}
 	t := &s.state
-	t.features, t.genesis, t.index, t.seq = v.Features, v.Genesis, v.Index, v.Seq
-	t.clock, t.ages = streamClock{v.Time, v.Uptime, v.SureTime}, retention.AgesOf(v.Ages)
-	t.retention, t.subtrees, t.members, t.job = v.Retention, v.Subtrees, v.Members, v.Job
+	t.features = v.Features
+	t.genesis = v.Genesis
+	t.index = v.Index
+	t.seq = v.Seq
+	t.clock = streamClock{v.Time, v.Uptime, v.SureTime}
+	t.ages = retention.AgesOf(v.Ages)
+	t.retention = v.Retention
+	t.subtrees = v.Subtrees
+	t.members = v.Members
+	t.job = v.Job
 	t.forgotten, t.epochs = retention.NewTrimPoints(v.Forgotten), v.Epochs
 	t.policy, t.usages = cmp.Or(v.Policy, t.policy), newUsages(v.Usages)
 }
@@ -119,7 +126,9 @@ func (s *restored) readProducers(r *frames.Reader) {
 	for count := r.UpTo(MaxProducers); count > 0 && r.Err == nil; count-- {
 		var p producer
 		r.Full(p.id[:])
-		p.team, p.instance, p.last = access.ID(r.Uvarint()), r.Uvarint(), r.Uvarint()
+		p.team = access.ID(r.Uvarint())
+		p.instance = r.Uvarint()
+		p.last = r.Uvarint()
 		p.seen = int64(r.UpTo(uint64(s.state.clock.uptime)))
 		if p.last > 0 {
 			s.readOutcomes(r, &p)
@@ -164,7 +173,8 @@ func (s *restored) readRun(r *frames.Reader, seen int64) run {
 		at:     seen - int64(r.UpTo(uint64(seen))),
 	}
 	stored := v.kind == Stored && v.detail > 0 && v.seq > 0
-	if r.Err == nil && (v.units == 0 || !stored && v.kind != ConditionFailed && v.kind != TooManyTopics && v.kind != StorageFull) {
+	if r.Err == nil &&
+		(v.units == 0 || !stored && v.kind != ConditionFailed && v.kind != TooManyTopics && v.kind != StorageFull) {
 		r.Fail("run of %d units of outcome %v", v.units, v.kind)
 	}
 	return v
@@ -278,8 +288,8 @@ func (f *FSM) install(s *restored) error {
 	}
 	f.setPolicy(s.state.policy) // do this first, so that a revoked token sees nothing of the snapshot
 	// Subscriptions keep reading during a restore, so the order matters. After the policy, install the stream's last seq,
-	// because the trim points refer to that seq. Install the trim points before the topics and the files. Otherwise a reader
-	// could find that a message is missing and see no trim point that explains it.
+	// because the trim points refer to that seq. Install the trim points before the topics and the files. Otherwise a
+	// reader could find that a message is missing and see no trim point that explains it.
 	f.mu.Lock()
 	before, genesis := f.state.seq, s.state.genesis // a pointer into s would keep the whole snapshot in memory
 	f.end.Store(0)                                  // End must wait for the lock

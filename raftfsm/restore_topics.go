@@ -28,8 +28,8 @@ func (c *topicChanges) add(t topic.Topic) {
 	*b = append(le.AppendUint16(le.AppendUint64(le.AppendUint32(*b, t.ID), t.First), uint16(len(t.Name))), t.Name...)
 }
 
-// apply makes the changes in a topic table. The argument seq is the node's last seq before the restore. apply frees the memory
-// of c, so call it only once.
+// apply makes the changes in a topic table. The argument seq is the node's last seq before the restore. apply frees the
+// memory of c, so call it only once.
 func (c *topicChanges) apply(table *topic.Table, seq uint64) error {
 	return table.Restore(c.forgotten, func(yield func(topic.Topic) bool) {
 		le := binary.LittleEndian
@@ -45,8 +45,8 @@ func (c *topicChanges) apply(table *topic.Table, seq uint64) error {
 	}, seq)
 }
 
-// readTopic reads what writeTopic has written. The argument "next" is the lowest ID that the topic can have. The name is
-// valid until buf changes.
+// readTopic reads what writeTopic has written. The argument "next" is the lowest ID that the topic can have. The name
+// is valid until buf changes.
 func readTopic(r *frames.Reader, next uint32, buf *[topic.MaxBytes]byte) (id uint32, name string) {
 	id = next + uint32(r.UpTo(uint64(topic.MaxTopics-next)))
 	b := buf[:r.UpTo(topic.MaxBytes)]
@@ -60,8 +60,8 @@ func readTopic(r *frames.Reader, next uint32, buf *[topic.MaxBytes]byte) (id uin
 	return id, name
 }
 
-// readTopics reads the snapshot's topics and records in s.topics how they differ from this node's topics. The argument "known"
-// holds this node's topics, and knownSeq is its last seq.
+// readTopics reads the snapshot's topics and records in s.topics how they differ from this node's topics. The argument
+// "known" holds this node's topics, and knownSeq is its last seq.
 func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint64) {
 	r.Begin(frames.Topics)
 	s.state.topics = uint32(r.UpTo(topic.MaxTopics))
@@ -108,8 +108,8 @@ func (s *restored) forgetKnown(r *frames.Reader, known *topic.View, from, to uin
 	}
 }
 
-// readForgotten reads the names of the forgotten topics that have messages in a memtable. It sets t.Name to a function that
-// returns these names, and "" for all other topics.
+// readForgotten reads the names of the forgotten topics that have messages in a memtable. It sets t.Name to a function
+// that returns these names, and "" for all other topics.
 func (s *restored) readForgotten(r *frames.Reader, t *segments.Memtable) {
 	names := map[uint32]string{}
 	t.Name = func(id uint32) string { return names[id] }

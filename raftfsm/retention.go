@@ -28,7 +28,8 @@ var (
 type Retention struct {
 	// Age is in ns of uptime. A range may be deleted when its newest message is older than Age.
 	Age int64 `json:"age,omitzero"`
-	// Bytes limits the total file size. A range may be deleted when all newer ranges together hold at least this many bytes.
+	// Bytes limits the total file size. A range may be deleted when all newer ranges together hold at
+	// least this many bytes.
 	Bytes int64 `json:"bytes,omitzero"`
 }
 
@@ -44,7 +45,8 @@ func (f *FSM) setRetention(_ uint64, c SetRetention) error {
 
 func (f *FSM) retain(r Retention) error {
 	if r.Age < 0 || r.Bytes < 0 {
-		return fmt.Errorf("%w: age of %d ns, %d bytes: limits can't be negative, and 0 means none", ErrBadRetention, r.Age, r.Bytes)
+		return fmt.Errorf("%w: age of %d ns, %d bytes: limits can't be negative, and 0 means none",
+			ErrBadRetention, r.Age, r.Bytes)
 	}
 	f.mu.Lock()
 	f.state.retention = r
@@ -119,8 +121,8 @@ type RulePoint struct {
 	Seq  uint64         `json:"seq,omitzero"`  // the first message that is kept
 }
 
-// trim raises the trim points that the rules and the manifest allow. It skips the others, so that a change of one rule doesn't
-// hold up the rest. It returns an error only if it skips all points. Like expire, it advances the uptime.
+// trim raises the trim points that the rules and the manifest allow. It skips the others, so that a change of one rule
+// doesn't hold up the rest. It returns an error only if it skips all points. Like expire, it advances the uptime.
 func (f *FSM) trim(_ uint64, t Trim) (refusal error) {
 	f.age(t.Uptime)
 	var raised []retention.TrimPoint
@@ -137,8 +139,8 @@ func (f *FSM) trim(_ uint64, t Trim) (refusal error) {
 	return nil
 }
 
-// checkPoint returns why a trim point can't be raised. The manifest doesn't show whether a subtree exceeds its size limit. So
-// for a size limit, checkPoint trusts the leader. It checks only that the trim point is the start of a range.
+// checkPoint returns why a trim point can't be raised. The manifest doesn't show whether a subtree exceeds its size
+// limit. So for a size limit, checkPoint trusts the leader. It checks only that the trim point is the start of a range.
 func (f *FSM) checkPoint(p RulePoint) error {
 	s, rule := f.state.subtrees, p.Rule
 	if err := s.checkInForce(rule); err != nil {
@@ -150,7 +152,9 @@ func (f *FSM) checkPoint(p RulePoint) error {
 	if rule.Age > 0 && p.Seq <= f.Before(f.state.clock.uptime-rule.Age)+1 {
 		return nil
 	}
-	if rule.Bytes > 0 && slices.ContainsFunc(f.history.Manifest().Files, func(f segments.FileMeta) bool { return f.First == p.Seq }) {
+	if rule.Bytes > 0 && slices.ContainsFunc(f.history.Manifest().Files, func(f segments.FileMeta) bool {
+		return f.First == p.Seq
+	}) {
 		return nil
 	}
 	return fmt.Errorf("%w: messages of %s before %d", ErrNotExpired, rule.Filter, p.Seq)
@@ -174,8 +178,8 @@ func (f *FSM) Subtrees() Subtrees {
 	return f.state.subtrees
 }
 
-// DropFiles is the command that removes files whose messages have all expired according to the trim points. The files must
-// be listed in manifest order.
+// DropFiles is the command that removes files whose messages have all expired according to the trim points. The files
+// must be listed in manifest order.
 type DropFiles struct {
 	Files []segments.Hash `json:"files,omitempty"`
 }
@@ -188,11 +192,13 @@ func (f *FSM) dropFiles(_ uint64, d DropFiles) error {
 	return f.changeFiles(e)
 }
 
-// edit returns the manifest edit that removes the files, or an error. The manifest doesn't list the topics of a file, so
-// edit can't verify that all messages have expired. It trusts the leader, unless the manifest and the trim points prove the
-// leader wrong. Each range must keep at least one file. The inputs of the active compaction job can't be removed, because
-// that would end the job.
-func (d DropFiles) edit(m segments.Manifest, points *retention.TrimPoints, inputs []segments.Hash) (segments.Edit, error) {
+// edit returns the manifest edit that removes the files, or an error. The manifest doesn't list the topics of a file,
+// so edit can't verify that all messages have expired. It trusts the leader, unless the manifest and the trim points
+// prove the leader wrong. Each range must keep at least one file. The inputs of the active compaction job can't be
+// removed, because that would end the job.
+func (d DropFiles) edit(
+	m segments.Manifest, points *retention.TrimPoints, inputs []segments.Hash,
+) (segments.Edit, error) {
 	e := segments.Edit{Remove: d.Files, Trims: true}
 	rest := d.Files
 	for _, r := range m.Ranges() {
@@ -203,7 +209,8 @@ func (d DropFiles) edit(m segments.Manifest, points *retention.TrimPoints, input
 			}
 			rest = rest[1:]
 			if below := points.Reach(topic.Ancestor(f.FirstTopic, f.LastTopic)); below < f.First+f.Messages {
-				return e, fmt.Errorf("%w: %s has %d messages from %d on, and the highest trim point of its topics is %d", ErrBadDrop, f.Name(), f.Messages, f.First, below)
+				return e, fmt.Errorf("%w: %s has %d messages from %d on, and the highest trim point of its topics is %d",
+					ErrBadDrop, f.Name(), f.Messages, f.First, below)
 			}
 			if slices.Contains(inputs, f.Hash) {
 				return e, fmt.Errorf("%w: the active compaction job reads %s", ErrBadDrop, f.Name())

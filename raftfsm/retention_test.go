@@ -39,7 +39,9 @@ func keptBy(r Retention, ranges []segments.Range, older uint64) (oldest uint64) 
 
 func rangeOf(first, last uint64, bytes int64, files int) (out []segments.FileMeta) {
 	for i := range files {
-		out = append(out, segments.FileMeta{First: first, Last: last, Bytes: bytes, Hash: segments.Hash{byte(first), byte(i)}})
+		out = append(out, segments.FileMeta{
+			First: first, Last: last, Bytes: bytes, Hash: segments.Hash{byte(first), byte(i)},
+		})
 	}
 	return out
 }
@@ -93,14 +95,19 @@ func TestRetentionModel(t *testing.T) {
 			default:
 				var batch message.Builder
 				for range rapid.IntRange(1, 8).Draw(rt, "messages") {
-					batch.Add(0, message.Entry{Topic: fmt.Sprint("a/", rapid.IntRange(0, 3).Draw(rt, "topic")), Draft: message.Draft{Payload: make([]byte, 40)}})
+					batch.Add(0, message.Entry{
+						Topic: fmt.Sprint("a/", rapid.IntRange(0, 3).Draw(rt, "topic")), Draft: message.Draft{Payload: make([]byte, 40)},
+					})
 				}
 				both(EncodePublish(at(now), [][]byte{batch.Encode(nil, message.ProducerID{})}))
 			case 1:
 				a.build()
 				b.build()
 			case 2:
-				r := Retention{Age: rapid.Int64Range(-1, 200).Draw(rt, "age") * int64(time.Second), Bytes: rapid.Int64Range(-1, 4000).Draw(rt, "bytes")}
+				r := Retention{
+					Age:   rapid.Int64Range(-1, 200).Draw(rt, "age") * int64(time.Second),
+					Bytes: rapid.Int64Range(-1, 4000).Draw(rt, "bytes"),
+				}
 				if err := both(Encode(SetRetention{Retention: r})).Err; (err == nil) != (r.Age >= 0 && r.Bytes >= 0) {
 					rt.Fatalf("%+v: %v", r, err)
 				} else if err == nil {
@@ -109,7 +116,10 @@ func TestRetentionModel(t *testing.T) {
 			case 3:
 				m := a.history.Manifest()
 				keep := keptBy(retention, m.Ranges(), a.fsm.Before(max(now, a.fsm.View().Uptime)-retention.Age))
-				x := Expire{Uptime: now, Oldest: rapid.OneOf(rapid.Just(keep), rapid.Uint64Range(0, a.fsm.View().LastSeq+2)).Draw(rt, "oldest")}
+				x := Expire{
+					Uptime: now,
+					Oldest: rapid.OneOf(rapid.Just(keep), rapid.Uint64Range(0, a.fsm.View().LastSeq+2)).Draw(rt, "oldest"),
+				}
 				border := slices.ContainsFunc(m.Files, func(f segments.FileMeta) bool { return f.First == x.Oldest })
 				err := both(Encode(x)).Err
 				if want := x.Oldest > oldest && x.Oldest <= keep && border; (err == nil) != (want || x.Oldest == 0) {

@@ -21,8 +21,9 @@ type OwnedRule struct {
 	Team access.ID `json:"team,omitzero"`
 }
 
-// SetRules is the command that changes the retention rules of some filters, all or none. Each rule replaces the one with the
-// same filter, and a rule without limits removes it. The rules of other filters stay. So repeating the command changes nothing.
+// SetRules is the command that changes the retention rules of some filters, all or none. Each rule replaces the one
+// with the same filter, and a rule without limits removes it. The rules of other filters stay. So repeating the
+// command changes nothing.
 type SetRules struct {
 	ID    ChangeID          `json:"id,omitzero"`
 	By    access.Credential `json:"by,omitzero"`
@@ -91,7 +92,8 @@ func (s *Subtrees) set(r retention.Rule, by, team *access.Token) error {
 	return nil
 }
 
-// checkRoom refuses a change that makes a list of filters longer than the cluster's limit, or than the team's share of it.
+// checkRoom refuses a change that makes a list of filters longer than the cluster's limit, or than
+// the team's share of it.
 func checkRoom(team *access.Token, what string, limit int, before, after []string) error {
 	if len(after) <= len(before) {
 		return nil
@@ -101,7 +103,8 @@ func checkRoom(team *access.Token, what string, limit int, before, after []strin
 	}
 	others := len(slices.DeleteFunc(slices.Clone(after), func(filter string) bool { return team.Authority(filter) != "" }))
 	if share := max((limit-others)/teamShare, 1); !team.Operator() && len(after)-others > share {
-		return fmt.Errorf("%w: your team can have at most %d %s: use wider filters, or ask an operator", access.ErrDenied, share, what)
+		return fmt.Errorf("%w: your team can have at most %d %s: use wider filters, or ask an operator",
+			access.ErrDenied, share, what)
 	}
 	return nil
 }
@@ -124,7 +127,9 @@ func (s Subtrees) usedFilters() []string {
 }
 
 func (s Subtrees) find(filter string) (i int, exists bool) {
-	return slices.BinarySearchFunc(s.Rules, filter, func(r OwnedRule, filter string) int { return strings.Compare(r.Filter, filter) })
+	return slices.BinarySearchFunc(s.Rules, filter, func(r OwnedRule, filter string) int {
+		return strings.Compare(r.Filter, filter)
+	})
 }
 
 // checkInForce refuses a deletion whose rule was removed or loosened after the leader proposed it.

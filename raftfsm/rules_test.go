@@ -21,7 +21,8 @@ func TestOnlyOwnersLoosenRules(t *testing.T) {
 	f := newFixture(t, 1<<20)
 	var operator access.Credential
 	team := f.token(operator, "team", "a/**")
-	child, successor := f.token(team, "child", "a/b/**"), f.token(operator, "successor", "a/**")
+	child := f.token(team, "child", "a/b/**")
+	successor := f.token(operator, "successor", "a/**")
 	revoked := f.token(operator, "revoked", "**")
 	f.must(Encode(access.Change{Revoke: "revoked"}))
 	for _, c := range []struct {

@@ -11,8 +11,9 @@ import (
 	"chorale/segments/manifest"
 )
 
-// The samples are the values whose bytes testdata/golden pins. Together they must set every field; see TestEveryFieldIsPinned.
-// The fields of a struct have different values, so that exchanging two tags changes the bytes. After a change, run make golden.
+// The samples are the values whose bytes testdata/golden pins. Together they must set every field; see
+// TestEveryFieldIsPinned. The fields of a struct have different values, so that exchanging two tags changes the bytes.
+// After a change, run make golden.
 
 var (
 	sampleSettings = Settings{SegmentBytes: 1, PayloadLimit: 2, TopicLimit: 3}
@@ -27,8 +28,18 @@ var (
 		Rights: access.Rights{Publish: []string{"p/**"}, Subscribe: []string{"s/**"}, Admin: []string{"a/**"}},
 	}
 	sampleFile = segments.FileMeta{
-		First: 1, Last: 2, FirstTime: 3, LastTime: 4, Messages: 5, Bytes: 6, Hash: segments.Hash{7}, Sum: 8, Tier: 9, Topics: 10,
-		FirstTopic: "a", LastTopic: "z/ü<&>",
+		First:      1,
+		Last:       2,
+		FirstTime:  3,
+		LastTime:   4,
+		Messages:   5,
+		Bytes:      6,
+		Hash:       segments.Hash{7},
+		Sum:        8,
+		Tier:       9,
+		Topics:     10,
+		FirstTopic: "a",
+		LastTopic:  "z/ü<&>",
 	}
 )
 
@@ -41,7 +52,9 @@ var sampleCommands = map[string]any{
 	"retention":  SetRetention{ID: ChangeID{3}, Retention: Retention{Age: 1, Bytes: 2}},
 	"expire":     Expire{Uptime: 1, Oldest: 2},
 
-	"member-join":      members.Change{Op: members.Join, ID: "n1", Incarnation: 1<<64 - 1, Run: 2, After: 3, HasData: true},
+	"member-join": members.Change{
+		Op: members.Join, ID: "n1", Incarnation: 1<<64 - 1, Run: 2, After: 3, HasData: true,
+	},
 	"member-invite":    members.Change{Op: members.Invite, ID: "n1"},
 	"member-remove":    members.Change{Op: members.Remove, ID: "n1"},
 	"member-set-voter": members.Change{Op: members.SetVoter, ID: "n1", Voter: true},
@@ -59,7 +72,9 @@ var sampleCommands = map[string]any{
 	"access-revoke": access.Change{Revoke: "alice"},
 	"access-rotate": access.Change{Rotate: &access.Rotation{Name: "alice", Hash: "new"}},
 	"access-limit": access.Change{
-		Limit:  &access.Limit{Scope: access.Scope{Token: "alice", Subtree: "a/**", Default: true}, Quota: sampleQuota, Owner: "**"},
+		Limit: &access.Limit{
+			Scope: access.Scope{Token: "alice", Subtree: "a/**", Default: true}, Quota: sampleQuota, Owner: "**",
+		},
 		Remove: access.Quota{Bytes: 1},
 	},
 	"recount": Recount{Usage: sampleUsage},
@@ -132,11 +147,13 @@ func sampleBatches() [][]byte {
 	return [][]byte{plain.Encode(nil, message.ProducerID{}), instance}
 }
 
-// sampleReplica returns a replica whose snapshot uses every binary section: a free topic ID, producers with each kind of run,
-// a sealed memtable with a forgotten topic, and an open memtable.
+// sampleReplica returns a replica whose snapshot uses every binary section: a free topic ID, producers with each kind
+// of run, a sealed memtable with a forgotten topic, and an open memtable.
 func sampleReplica(t tester) *fixture {
 	f := newFixture(t, 0)
-	f.must(Encode(Genesis{Cluster: testCluster, Settings: Settings{SegmentBytes: 1 << 20, PayloadLimit: 100, TopicLimit: 3}}))
+	f.must(Encode(Genesis{
+		Cluster: testCluster, Settings: Settings{SegmentBytes: 1 << 20, PayloadLimit: 100, TopicLimit: 3},
+	}))
 	f.must(Encode(SetRules{Rules: []retention.Rule{{Filter: "brief", Age: 1}}}))
 	f.publishNames(1, "brief", "a", "a")
 	var p, q message.Builder

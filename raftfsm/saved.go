@@ -35,7 +35,9 @@ func ReadSaved(r io.Reader) (*Saved, error) {
 // ForNewCluster returns a snapshot with the same data for a new cluster, which has no members and no epochs yet.
 func (s *Saved) ForNewCluster(cluster ClusterID) raft.FSMSnapshot {
 	state := s.state.state
-	state.genesis.Cluster, state.members, state.epochs = cluster, nil, nil
+	state.genesis.Cluster = cluster
+	state.members = nil
+	state.epochs = nil
 	return &snapshot{
 		state: state, names: s.names.View(), oldest: state.producers.active.oldest, producers: len(state.producers.index),
 		manifest: s.Manifest, memtables: s.state.memtables,

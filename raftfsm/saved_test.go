@@ -26,7 +26,8 @@ func TestForNewCluster(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if saved.View != want || saved.Topics != f.topics.Len() || len(saved.Manifest.Files) != len(f.history.Manifest().Files) {
+	if saved.View != want || saved.Topics != f.topics.Len() ||
+		len(saved.Manifest.Files) != len(f.history.Manifest().Files) {
 		t.Errorf("read %+v, %d topics, %d files; want %+v", saved.View, saved.Topics, len(saved.Manifest.Files), want)
 	}
 	refound := func(c ClusterID) []byte {

@@ -79,9 +79,11 @@ const (
 func (s Settings) Check() error {
 	switch {
 	case s.SegmentBytes < 1 || s.SegmentBytes > MaxSegmentBytes:
-		return fmt.Errorf("%w: segment size of %d bytes: 1 to %d are allowed", ErrBadSettings, s.SegmentBytes, int64(MaxSegmentBytes))
+		return fmt.Errorf("%w: segment size of %d bytes: 1 to %d are allowed",
+			ErrBadSettings, s.SegmentBytes, int64(MaxSegmentBytes))
 	case s.PayloadLimit < 1 || s.PayloadLimit > message.MaxPayloadBytes:
-		return fmt.Errorf("%w: payload limit of %d bytes: 1 to %d are allowed", ErrBadSettings, s.PayloadLimit, message.MaxPayloadBytes)
+		return fmt.Errorf("%w: payload limit of %d bytes: 1 to %d are allowed",
+			ErrBadSettings, s.PayloadLimit, message.MaxPayloadBytes)
 	case s.TopicLimit < 0 || s.TopicLimit > MaxTopicLimit:
 		return fmt.Errorf("%w: topic limit of %d: 1 to %d are allowed", ErrBadSettings, s.TopicLimit, MaxTopicLimit)
 	}

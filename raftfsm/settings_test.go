@@ -15,7 +15,9 @@ func TestSettings(t *testing.T) {
 	f = newFixture(t, 500)
 	f.must(Encode(Settings{PayloadLimit: 5}))
 	f.must(Encode(Settings{SegmentBytes: 1 << 20}))
-	for _, bad := range []Settings{{PayloadLimit: -1}, {PayloadLimit: 1<<24 + 1}, {SegmentBytes: -1}, {SegmentBytes: 1<<32 + 1, PayloadLimit: 6}} {
+	for _, bad := range []Settings{
+		{PayloadLimit: -1}, {PayloadLimit: 1<<24 + 1}, {SegmentBytes: -1}, {SegmentBytes: 1<<32 + 1, PayloadLimit: 6},
+	} {
 		if r := f.apply(Encode(bad)); !errors.Is(r.Err, ErrBadSettings) {
 			t.Errorf("%+v: %v", bad, r.Err)
 		}

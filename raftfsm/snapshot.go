@@ -129,8 +129,8 @@ func (s *snapshot) writeTopics(w *frames.Writer) {
 	}
 }
 
-// writeTopic writes an element of a list that is sorted by ID. Instead of the ID, it writes how many IDs were skipped since the
-// previous element.
+// writeTopic writes an element of a list that is sorted by ID. Instead of the ID, it writes how many IDs were skipped
+// since the previous element.
 func writeTopic(w *frames.Writer, skipped uint32, name string) {
 	w.Uvarint(uint64(skipped))
 	w.Uvarint(uint64(len(name)))

@@ -331,7 +331,8 @@ func TestSnapshotHoldsEveryView(t *testing.T) {
 		plan, _ := f.fsm.Job()
 		list, _ := f.fsm.Members()
 		kept := f.fsm.Subtrees()
-		return fmt.Sprintf("%+v %+v %+v %+v %+v %+v", f.fsm.View(), plan.Job, plan.TrimPoints.List(), list, kept.Rules, kept.TrimPoints.List())
+		return fmt.Sprintf("%+v %+v %+v %+v %+v %+v",
+			f.fsm.View(), plan.Job, plan.TrimPoints.List(), list, kept.Rules, kept.TrimPoints.List())
 	}
 	check := func(what string) {
 		t.Helper()
@@ -394,10 +395,12 @@ func FuzzDecodeEntry(f *testing.F) {
 	f.Add(randomEntries(1, 1)[0])
 	f.Add([]byte{3, 1, 0, 0, 0, 0, 0, 0})
 	for _, c := range []any{
-		Genesis{Cluster: testCluster, Settings: Settings{SegmentBytes: 1, PayloadLimit: 1 << 20}}, segments.Job{Inputs: []segments.Hash{{1}, {2}}, Cuts: []string{"b", "c/d"}}, CancelJob{7},
+		Genesis{Cluster: testCluster, Settings: Settings{SegmentBytes: 1, PayloadLimit: 1 << 20}},
+		segments.Job{Inputs: []segments.Hash{{1}, {2}}, Cuts: []string{"b", "c/d"}}, CancelJob{7},
 		SetRetention{Retention: Retention{Age: 1, Bytes: 2}},
 		Expire{Uptime: 5, Oldest: 9}, members.Change{Op: members.Join, ID: "n1", Incarnation: 7, Voter: true},
-		RaiseFeatures{2}, someRules, someTrims, DropFiles{[]segments.Hash{{3}}}, Settings{PayloadLimit: 5}, segments.Edit{Remove: []segments.Hash{{4}}},
+		RaiseFeatures{2}, someRules, someTrims, DropFiles{[]segments.Hash{{3}}}, Settings{PayloadLimit: 5},
+		segments.Edit{Remove: []segments.Hash{{4}}},
 	} {
 		f.Add(Encode(c))
 	}
@@ -418,8 +421,8 @@ func FuzzDecodeEntry(f *testing.F) {
 	})
 }
 
-// TestReadsWithoutLock checks what subscriptions read for each frame. If they took the lock, they would delay publishes, and
-// this test would deadlock.
+// TestReadsWithoutLock checks what subscriptions read for each frame. If they took the lock, they would delay
+// publishes, and this test would deadlock.
 func TestReadsWithoutLock(t *testing.T) {
 	f := newFixture(t, 1<<20)
 	f.must(Encode(members.Change{Op: members.Invite, ID: "n1"}))

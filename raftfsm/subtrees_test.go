@@ -46,8 +46,13 @@ func (m *subtreesModel) may(r retention.Rule, seq uint64, f *fixture) bool {
 
 func (m *subtreesModel) draw(rt *rapid.T) (c SetRules, good bool) {
 	good = true
-	for _, filter := range rapid.SliceOfNDistinct(rapid.SampledFrom([]string{"a", "a/**", "a/b", "a/b/**", "c/**", "c"}), 0, 4, rapid.ID).Draw(rt, "filters") {
-		r := retention.Rule{Filter: filter, Age: rapid.Int64Range(0, 100).Draw(rt, "age") * int64(time.Second), Bytes: rapid.Int64Range(-1, 1).Draw(rt, "bytes")}
+	for _, filter := range rapid.SliceOfNDistinct(rapid.SampledFrom([]string{"a", "a/**", "a/b", "a/b/**", "c/**", "c"}),
+		0, 4, rapid.ID).Draw(rt, "filters") {
+		r := retention.Rule{
+			Filter: filter,
+			Age:    rapid.Int64Range(0, 100).Draw(rt, "age") * int64(time.Second),
+			Bytes:  rapid.Int64Range(-1, 1).Draw(rt, "bytes"),
+		}
 		good = good && r.Bytes >= 0
 		c.Rules = append(c.Rules, r)
 	}
@@ -59,7 +64,9 @@ func (m *subtreesModel) draw(rt *rapid.T) (c SetRules, good bool) {
 func TestSubtreesModel(t *testing.T) {
 	names := []string{"a", "a/b", "a/b/c", "c/d", "e"}
 	rapid.Check(t, func(rt *rapid.T) {
-		a, b, m := newFixture(rt, 400), newFixture(rt, 400), &subtreesModel{}
+		a := newFixture(rt, 400)
+		b := newFixture(rt, 400)
+		m := &subtreesModel{}
 		both := func(entry []byte) Result {
 			ra, rb := a.apply(entry), b.apply(entry)
 			if fmt.Sprint(ra.Err) != fmt.Sprint(rb.Err) {
@@ -74,7 +81,9 @@ func TestSubtreesModel(t *testing.T) {
 			default:
 				var batch message.Builder
 				for range rapid.IntRange(1, 8).Draw(rt, "messages") {
-					batch.Add(0, message.Entry{Topic: rapid.SampledFrom(names).Draw(rt, "topic"), Draft: message.Draft{Payload: make([]byte, 40)}})
+					batch.Add(0, message.Entry{
+						Topic: rapid.SampledFrom(names).Draw(rt, "topic"), Draft: message.Draft{Payload: make([]byte, 40)},
+					})
 				}
 				both(EncodePublish(at(now), [][]byte{batch.Encode(nil, message.ProducerID{})}))
 			case 1:
@@ -123,9 +132,11 @@ func (m *subtreesModel) set(rules []retention.Rule) {
 	}
 }
 
-// rise proposes valid and invalid trim points, and compares the result with the model. Each point stands or falls alone.
+// rise proposes valid and invalid trim points, and compares the result with the model. Each point
+// stands or falls alone.
 func (m *subtreesModel) rise(rt *rapid.T, a *fixture, now int64, both func([]byte) Result) {
-	x := Trim{Uptime: now, Points: []RulePoint{{Rule: retention.Rule{Filter: "e", Age: 1}, Seq: 2}}} // there is no such rule
+	// there is no such rule
+	x := Trim{Uptime: now, Points: []RulePoint{{Rule: retention.Rule{Filter: "e", Age: 1}, Seq: 2}}}
 	for _, r := range m.rules {
 		if rapid.IntRange(0, 3).Draw(rt, "outdated") == 0 {
 			r.KeepLast = 1

@@ -219,7 +219,8 @@ func (tr *transcript) members() string {
 	var b strings.Builder
 	list, _ := tr.fsm.Members()
 	for _, m := range list {
-		fmt.Fprintf(&b, "%s: folder %d, voter %v, removed %v, invited %v, changed %d\n", m.ID, m.Incarnation, m.Voter, m.Removed, m.Invited, m.Changed)
+		fmt.Fprintf(&b, "%s: folder %d, voter %v, removed %v, invited %v, changed %d\n",
+			m.ID, m.Incarnation, m.Voter, m.Removed, m.Invited, m.Changed)
 	}
 	return b.String()
 }
@@ -328,7 +329,8 @@ func (tr *transcript) show(t *testing.T, what string) string {
 		p := tr.fsm.state.producers
 		for slot := p.active.oldest; slot != none; slot = p.slots.At(slot).links[0].newer {
 			x := p.slots.At(slot)
-			fmt.Fprintf(&b, "%s: last %d, seen %d;%s\n", strings.TrimRight(string(x.id[:]), "\x00"), x.last, x.seen/tick, runs(x))
+			fmt.Fprintf(&b, "%s: last %d, seen %d;%s\n",
+				strings.TrimRight(string(x.id[:]), "\x00"), x.last, x.seen/tick, runs(x))
 		}
 		if b.Len() == 0 {
 			return "none\n"
@@ -343,7 +345,8 @@ func (tr *transcript) show(t *testing.T, what string) string {
 		}
 	case "view":
 		v := tr.fsm.View()
-		fmt.Fprintf(&b, "index %d, seq %d, time %d, producers %d, tip %d to %d\n", v.Index, v.LastSeq, v.LastTime, v.Producers, tr.tip.First(), tr.tip.Head())
+		fmt.Fprintf(&b, "index %d, seq %d, time %d, producers %d, tip %d to %d\n",
+			v.Index, v.LastSeq, v.LastTime, v.Producers, tr.tip.First(), tr.tip.Head())
 		if v.Features > 1 {
 			fmt.Fprintf(&b, "feature level %d\n", v.Features)
 		}

@@ -24,7 +24,8 @@ func withUnknownField(b []byte) (all [][]byte) {
 	return all
 }
 
-// wantStopped checks that the replica has stopped once, with an error that has this advice, and that its state is as before.
+// wantStopped checks that the replica has stopped once, with an error that has this advice, and that
+// its state is as before.
 func (f *fixture) wantStopped(what []byte, err error, before View, advice string) {
 	f.tb.Helper()
 	if !errors.Is(err, ErrHalted) || len(f.halted) != 1 || !strings.Contains(f.halted[0].Error(), advice) {
@@ -85,7 +86,8 @@ func emptySnapshot(state, manifest []byte, more func(*frames.Writer)) []byte {
 	return b.Bytes()
 }
 
-// TestUndecodableSnapshot checks that a node stops at a snapshot that is intact, but has something that it doesn't know.
+// TestUndecodableSnapshot checks that a node stops at a snapshot that is intact, but has something
+// that it doesn't know.
 func TestUndecodableSnapshot(t *testing.T) {
 	none, nothing := []byte("{}"), func(*frames.Writer) {}
 	if err := newFixture(t, 0).restore(emptySnapshot(none, none, nothing)); err != nil {

@@ -14,8 +14,8 @@ import (
 // ErrOutdatedCount is returned for a Recount whose quota was removed in the meantime.
 var ErrOutdatedCount = errors.New("the count is outdated")
 
-// Usage says how much of a quota for stored bytes is used. The state machine adds each message that it stores. It can't tell how
-// many bytes retention has deleted, so the leader counts what is left, and proposes a Recount.
+// Usage says how much of a quota for stored bytes is used. The state machine adds each message that it stores. It can't
+// tell how many bytes retention has deleted, so the leader counts what is left, and proposes a Recount.
 type Usage struct {
 	ID    uint64       `json:"id,omitzero"` // the index of the entry that set the quota
 	Scope access.Scope `json:"scope,omitzero"`
@@ -66,8 +66,8 @@ func (f *FSM) followPolicy(index uint64, team *access.Token) {
 	f.state.usages = next
 }
 
-// reserve adds a unit of n messages to the quotas of its team and of its subtrees. If the unit exceeds any of them, reserve
-// changes nothing and returns false. The caller must hold f.mu.
+// reserve adds a unit of n messages to the quotas of its team and of its subtrees. If the unit exceeds any of them,
+// reserve changes nothing and returns false. The caller must hold f.mu.
 func (f *FSM) reserve(unit []byte, n int, b *message.Batch) bool {
 	if len(f.state.usages) == 0 {
 		return true

@@ -41,12 +41,12 @@ func (h *History) CutIfFull() error {
 	return h.Cut()
 }
 
-// Cut seals the open memtable, if there is one. If too many sealed memtables are waiting for Build, Cut writes their files
-// itself. Any error is a disk error.
+// Cut seals the open memtable, if there is one. If too many sealed memtables are waiting for Build, Cut writes their
+// files itself. Any error is a disk error.
 func (h *History) Cut() error { return h.CutWith(h.o.Topics.View().Name) }
 
-// CutIfOpen seals the open memtable if it contains the given seq. Before you forget a topic, call CutIfOpen with the topic's
-// last seq. That way, a topic id has only one meaning in each file. Any error is a disk error.
+// CutIfOpen seals the open memtable if it contains the given seq. Before you forget a topic, call CutIfOpen with the
+// topic's last seq. That way, a topic id has only one meaning in each file. Any error is a disk error.
 func (h *History) CutIfOpen(seq uint64) error {
 	if h.open == nil || seq < h.open.first {
 		return nil
@@ -76,9 +76,9 @@ func (h *History) CutWith(name func(topic uint32) string) error {
 	return nil
 }
 
-// Install applies a committed edit. If the edit is invalid, the result "refused" says why. All nodes refuse the same edits.
-// The result "mismatch" means that the edit was applied, but that this node had built a file with different contents.
-// Install quarantines that file, and the node must fetch the correct file from another node.
+// Install applies a committed edit. If the edit is invalid, the result "refused" says why. All nodes refuse the same
+// edits. The result "mismatch" means that the edit was applied, but that this node had built a file with different
+// contents. Install quarantines that file, and the node must fetch the correct file from another node.
 func (h *History) Install(e Edit) (refused, mismatch error) {
 	next, err := h.Manifest().Apply(e)
 	if err == nil && next.End() >= h.next {
@@ -101,8 +101,8 @@ func (h *History) Install(e Edit) (refused, mismatch error) {
 	return nil, h.quarantineAll(deviating)
 }
 
-// Restore resets the history to a snapshot, given the snapshot's manifest and the first seq of its memtables. The caller
-// must then append the messages of these memtables, and call CutWith after each sealed memtable.
+// Restore resets the history to a snapshot, given the snapshot's manifest and the first seq of its memtables. The
+// caller must then append the messages of these memtables, and call CutWith after each sealed memtable.
 func (h *History) Restore(m Manifest, next uint64) error {
 	if err := m.Check(); err != nil {
 		return fmt.Errorf("%w: manifest: %w", ErrCorrupt, err)

@@ -140,8 +140,9 @@ func (h *History) replaying() bool {
 	}
 }
 
-// deleteRemoved deletes files that were evicted, or that edits have removed. During log replay it deletes only the evicted
-// ones, because a later edit can add a removed file again. If all nodes are replaying, there may be no other copy of that file.
+// deleteRemoved deletes files that were evicted, or that edits have removed. During log replay it deletes only the
+// evicted ones, because a later edit can add a removed file again. If all nodes are replaying, there may be no
+// other copy of that file.
 func (h *History) deleteRemoved() error {
 	h.mu.Lock()
 	removed := h.evicted
@@ -167,10 +168,11 @@ func (h *History) build(ctx context.Context, m *memtable) (*file, error) {
 			return f, f != nil
 		}
 	}
-	f, _, err := h.writeFile(fmt.Sprintf("%020d-%020d.seg", m.first, m.last()), 0, find, func(to io.Writer) (format.Summary, error) {
-		header := format.Header{First: m.first, Last: m.last(), FirstTime: m.firstTime, LastTime: m.lastTime}
-		return format.WriteSorted(to, header, m.records(), m.name, h.pace(ctx, m))
-	})
+	f, _, err := h.writeFile(fmt.Sprintf("%020d-%020d.seg", m.first, m.last()), 0, find,
+		func(to io.Writer) (format.Summary, error) {
+			header := format.Header{First: m.first, Last: m.last(), FirstTime: m.firstTime, LastTime: m.lastTime}
+			return format.WriteSorted(to, header, m.records(), m.name, h.pace(ctx, m))
+		})
 	if err != nil {
 		return nil, err
 	}

@@ -70,7 +70,9 @@ func newCluster(t *testing.T, seed uint64, faulty bool) *cluster {
 		m.log.SetTarget(4000)
 		c.nodes = append(c.nodes, m)
 		for range 3 {
-			m.readers = append(m.readers, &follower{list: someFilters[c.rng.IntN(len(someFilters))], limit: 1 + c.rng.IntN(4000)})
+			m.readers = append(m.readers, &follower{
+				list: someFilters[c.rng.IntN(len(someFilters))], limit: 1 + c.rng.IntN(4000),
+			})
 		}
 	}
 	c.stream = c.nodes[0].stream
@@ -352,7 +354,8 @@ func (c *cluster) follow(t *testing.T, n *member, r *follower) error {
 	case errors.Is(err, ErrExpired):
 		r.stop()
 		r.at = n.log.Oldest() - 1
-	case err != nil && !c.faulty && !errors.Is(err, ErrNotHere), err != nil && !errors.Is(err, ErrNotHere) && !errors.Is(err, ErrCorrupt):
+	case err != nil && !c.faulty && !errors.Is(err, ErrNotHere), err != nil && !errors.Is(err, ErrNotHere) &&
+		!errors.Is(err, ErrCorrupt):
 		t.Fatal(err)
 	case err != nil && !c.faulty && len(n.log.Missing()) == 0:
 		t.Fatalf("%v, but nothing is missing", err)
@@ -447,7 +450,8 @@ func (c *cluster) settled(t *testing.T, n *member) {
 	check(t, n.log.DeleteUnneeded(0, 0))
 	_, err := n.log.BuildOne()
 	check(t, err)
-	if s := n.log.Stats(); s.Orphans+len(n.log.outputs)+s.Superseded+s.Memtables+s.Missing != 0 || s.DurableEnd != uint64(len(c.all)) {
+	if s := n.log.Stats(); s.Orphans+len(n.log.outputs)+s.Superseded+s.Memtables+s.Missing != 0 ||
+		s.DurableEnd != uint64(len(c.all)) {
 		t.Fatalf("%+v", s)
 	}
 }

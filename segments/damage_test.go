@@ -228,7 +228,8 @@ func TestReadErrorIsDamage(t *testing.T) {
 	d := newDamaged(t)
 	d.reset(t)
 	check(t, d.fsys.Fault("on open *.seg fail EMFILE"))
-	if _, err := d.read(t, filters(t, "**"), 0, 1000); err == nil || errors.Is(err, ErrCorrupt) || errors.Is(err, ErrNotHere) {
+	if _, err := d.read(t, filters(t, "**"), 0, 1000); err == nil || errors.Is(err, ErrCorrupt) ||
+		errors.Is(err, ErrNotHere) {
 		t.Fatalf("out of handles: %v", err)
 	}
 	d.fsys.ClearFaults()

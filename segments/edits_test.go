@@ -34,7 +34,8 @@ func uploadsOf(i, n, stores int, version uint64) (out []manifest.Upload) {
 	for store := range stores {
 		m := meta(uint64(i*rangeSeqs+1), uint64((i+n)*rangeSeqs))
 		m.Tier, m.Messages, m.Sum = 1, m.Messages/uint64(stores), footer.Sum
-		m.FirstTopic, m.LastTopic = fmt.Sprintf("app/orders/%03d/a", store), fmt.Sprintf("app/orders/%03d/z", store)
+		m.FirstTopic = fmt.Sprintf("app/orders/%03d/a", store)
+		m.LastTopic = fmt.Sprintf("app/orders/%03d/z", store)
 		m.Hash = sha256.Sum256(fmt.Append(nil, i, n, store))
 		key := manifest.Bucket{Version: version}.Key(strings.Repeat("c", 32), m)
 		out = append(out, manifest.Upload{File: m, Object: manifest.Object{Key: key, Footer: encoded}})

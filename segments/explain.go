@@ -17,9 +17,9 @@ type (
 	TrimPoints = scan.TrimPoints
 )
 
-// Explain estimates the cost and the result of reading the selected topics in the seqs (after, until]. It passes one Plan per
-// range to the callback, and reads no messages from files. Messages before the trim point of their topic don't count.
-// Explain returns the callback's error, or the same errors as Reader.Read.
+// Explain estimates the cost and the result of reading the selected topics in the seqs (after, until]. It passes one
+// Plan per range to the callback, and reads no messages from files. Messages before the trim point of their topic don't
+// count. Explain returns the callback's error, or the same errors as Reader.Read.
 func (h *History) Explain(sel *topic.Selection, trims TrimPoints, after, until uint64, take func(Plan) error) error {
 	r := h.NewReader(sel, after)
 	for until = min(until, h.End()); r.pos < until; {

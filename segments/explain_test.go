@@ -88,7 +88,9 @@ func (s *stream) explain(t testing.TB, f *topic.Filters, after, until uint64) (p
 }
 
 // readTo reads until the position is at least until.
-func (s *stream) readTo(t testing.TB, l *History, f *topic.Filters, after, until uint64, limit int) (looked, at uint64) {
+func (s *stream) readTo(
+	t testing.TB, l *History, f *topic.Filters, after, until uint64, limit int,
+) (looked, at uint64) {
 	t.Helper()
 	r := l.NewReader(topic.NewSelection(s.table, f), after)
 	defer r.Close()
@@ -139,7 +141,9 @@ func TestExplainAgainstReading(t *testing.T) {
 				if p.Touched > p.Asked || p.Asked > p.Files || p.Cached > p.Read() {
 					t.Fatalf("%v: %+v", w, p)
 				}
-				read, decoded, tables = read+p.Read(), decoded+p.Decoded, tables+p.IndexBytes
+				read += p.Read()
+				decoded += p.Decoded
+				tables += p.IndexBytes
 				s.expectVolume(t, w, f, p, s.log.Manifest())
 			}
 			if at != s.log.End() {
@@ -148,8 +152,10 @@ func TestExplainAgainstReading(t *testing.T) {
 			l := s.cold(t, fsys)
 			l.scanner.Window = 1 << (8 + rng.IntN(12))
 			var looked uint64
-			if n := fsys.read(func() { looked, _ = s.readTo(t, l, f, w.after, l.End(), 1+rng.IntN(5000)) }); n != read || looked != decoded+tables {
-				t.Fatalf("%v: %d bytes were read of %d, %d looked through of %d+%d: %+v", w, n, read, looked, decoded, tables, plans)
+			if n := fsys.read(func() { looked, _ = s.readTo(t, l, f, w.after, l.End(), 1+rng.IntN(5000)) }); n != read ||
+				looked != decoded+tables {
+				t.Fatalf("%v: %d bytes were read of %d, %d looked through of %d+%d: %+v",
+					w, n, read, looked, decoded, tables, plans)
 			}
 		}
 	}
@@ -224,9 +230,12 @@ func TestExplainOfWhatIsNotThere(t *testing.T) {
 	s.commit(t, Edit{Remove: []Hash{files[0].Hash}})
 	all := filters(t, "**")
 	explain := func() error {
-		return s.log.Explain(topic.NewSelection(s.table, all), TrimPoints{}, s.log.Oldest()-1, s.log.End(), func(Plan) error { return nil })
+		return s.log.Explain(topic.NewSelection(s.table, all), TrimPoints{}, s.log.Oldest()-1, s.log.End(), func(Plan) error {
+			return nil
+		})
 	}
-	if err := s.log.Explain(topic.NewSelection(s.table, all), TrimPoints{}, 0, s.log.End(), nil); !errors.Is(err, ErrExpired) {
+	if err := s.log.Explain(topic.NewSelection(s.table, all), TrimPoints{}, 0, s.log.End(), nil); !errors.Is(err,
+		ErrExpired) {
 		t.Errorf("before the oldest: %v", err)
 	}
 	check(t, explain())

@@ -94,7 +94,14 @@ func (s *stream) beginReplay(t testing.TB, fsys disk.FS) {
 
 func (s *stream) open(fsys disk.FS) (*History, error) {
 	s.replayed = make(chan struct{})
-	return Open(Options{FS: fsys, Dir: "data", Topics: s.table, MaxSealed: 2, Replayed: s.replayed, Warn: func(err error) { s.warns = append(s.warns, err) }})
+	return Open(Options{
+		FS:        fsys,
+		Dir:       "data",
+		Topics:    s.table,
+		MaxSealed: 2,
+		Replayed:  s.replayed,
+		Warn:      func(err error) { s.warns = append(s.warns, err) },
+	})
 }
 
 // upToDate marks the log as replayed. It may be called repeatedly.

@@ -81,16 +81,16 @@ type Options struct {
 	// Builders is how many memtables may be written at the same time. 0 means 1.
 	Builders int
 	// Replayed is closed when the node has replayed its log after a restart. Until then, Build deletes only evicted files.
-	// During that time, Build also skips each memtable whose file seems to exist already. nil means that there is nothing to
-	// replay.
+	// During that time, Build also skips each memtable whose file seems to exist already. nil means that there
+	// is nothing to replay.
 	Replayed <-chan struct{}
 	// Warn, if not nil, reports each file that is damaged or differs from the cluster's copy. Any goroutine may call it.
 	Warn func(error)
 }
 
 // History is the stream on one node. Only the goroutine that applies the log may call SetTarget, Append, Publish,
-// the Cut methods, Install, InstallObjectEdit, Pending and Restore. Only one goroutine may call Build. All other methods are
-// safe for concurrent use.
+// the Cut methods, Install, InstallObjectEdit, Pending and Restore. Only one goroutine may call Build. All other
+// methods are safe for concurrent use.
 type History struct {
 	o       Options
 	scanner scan.Scanner
@@ -258,7 +258,13 @@ func (h *History) Files() []FileState {
 	for i, m := range v.manifest.Files {
 		_, superseded := v.supersededAt(m.First)
 		stored := v.remote[i] != nil
-		out[i] = FileState{FileMeta: m, Here: !v.lacks(i) && !v.cold(i), Cold: v.cold(i), Stored: stored, Readable: superseded || stored || !v.lacks(i)}
+		out[i] = FileState{
+			FileMeta: m,
+			Here:     !v.lacks(i) && !v.cold(i),
+			Cold:     v.cold(i),
+			Stored:   stored,
+			Readable: superseded || stored || !v.lacks(i),
+		}
 	}
 	return out
 }
@@ -319,7 +325,9 @@ func (h *History) Stats() Stats {
 	s := Stats{End: h.End(), DurableEnd: h.DurableEnd(), CacheBytes: h.scanner.Cache.Bytes()}
 	s.WindowBytes, s.Waiting = h.scanner.Budget.Stats()
 	v := h.view.Load()
-	s.Oldest, s.Files, s.Memtables = v.manifest.Oldest(), len(v.files), len(v.memtables)
+	s.Oldest = v.manifest.Oldest()
+	s.Files = len(v.files)
+	s.Memtables = len(v.memtables)
 	for _, x := range v.superseded {
 		s.Superseded += len(x.files)
 	}

@@ -192,7 +192,8 @@ func TestNamesInTheDirectory(t *testing.T) {
 	good := meta(1, 3).Name()
 	unfinished := good + disk.TempSuffix
 	names := []string{
-		good, good + format.QuarantinedSuffix, unfinished, "anything" + disk.TempSuffix, "notes.txt", "1-3-00.seg", strings.ToUpper(good),
+		good, good + format.QuarantinedSuffix, unfinished, "anything" + disk.TempSuffix, "notes.txt", "1-3-00.seg",
+		strings.ToUpper(good),
 		"x" + format.QuarantinedSuffix, good + ".bak", "." + good + ".Ab12Cd", ".nfs0001", ".DS_Store",
 	}
 	m := disk.NewMem(1)

@@ -21,7 +21,8 @@ type memtable struct {
 	bytes               int64 // of padded records
 	used                int   // bytes used in the last chunk
 	firstTime, lastTime int64
-	name                func(topic uint32) string // names a topic, even after it is forgotten; set when the memtable is sealed
+	// names a topic, even after it is forgotten; set when the memtable is sealed
+	name func(topic uint32) string
 
 	// Guarded by History.mu.
 	sealed bool

@@ -219,7 +219,9 @@ func (h *History) finder(first, last uint64) func(FileMeta) (*file, bool) {
 		return nil
 	}
 	return func(m FileMeta) (*file, bool) {
-		if slices.ContainsFunc(h.view.Load().filesAt(m.First), func(f *file) bool { return f != nil && f.Meta.Hash == m.Hash }) {
+		if slices.ContainsFunc(h.view.Load().filesAt(m.First), func(f *file) bool {
+			return f != nil && f.Meta.Hash == m.Hash
+		}) {
 			return nil, true
 		}
 		f := h.adoptIntact(m)

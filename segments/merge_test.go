@@ -94,7 +94,8 @@ func TestDamagedInput(t *testing.T) {
 		ranges := s.log.Manifest().Ranges()
 		check(t, m.Fault("on read "+ranges[1].Files[0].Name()+" "+fault))
 		_, err := s.buildRun(s.log, ranges, s.cuts(3))
-		if !errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), ranges[1].Files[0].Name()) || len(s.log.Missing()) != 1 {
+		if !errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), ranges[1].Files[0].Name()) ||
+			len(s.log.Missing()) != 1 {
 			t.Fatalf("%s: %v, %d files are missing", fault, err, len(s.log.Missing()))
 		}
 	}
@@ -103,7 +104,9 @@ func TestDamagedInput(t *testing.T) {
 func TestPaceEndsAMerge(t *testing.T) {
 	s := segmented(t, disk.NewMem(1).Mount(), 2, 90, 300, 1)
 	_, err := s.log.Merge(MergeOptions{
-		Inputs: s.log.Manifest().Files, TrimPoint: func(uint32, string) uint64 { return 0 }, Pace: func(int64) error { return io.ErrClosedPipe },
+		Inputs:    s.log.Manifest().Files,
+		TrimPoint: func(uint32, string) uint64 { return 0 },
+		Pace:      func(int64) error { return io.ErrClosedPipe },
 	})
 	if !errors.Is(err, io.ErrClosedPipe) {
 		t.Fatal(err)
@@ -114,12 +117,13 @@ func TestPaceEndsAMerge(t *testing.T) {
 	}
 }
 
-// TestEditDuringMerge: faster nodes have built a run, and one of its stores is deleted already, while this node still builds
-// it. Afterwards the disk has the files of the manifest and no others.
+// TestEditDuringMerge: faster nodes have built a run, and one of its stores is deleted already, while this node still
+// builds it. Afterwards the disk has the files of the manifest and no others.
 func TestEditDuringMerge(t *testing.T) {
 	for at := 1; ; at++ {
 		fsys := disk.NewMem(1)
-		fast, slow := segmented(t, disk.NewMem(2).Mount(), 3, 900, 300, 1), segmented(t, fsys.Mount(), 3, 900, 300, 1)
+		fast := segmented(t, disk.NewMem(2).Mount(), 3, 900, 300, 1)
+		slow := segmented(t, fsys.Mount(), 3, 900, 300, 1)
 		edit, err := fast.buildRun(fast.log, fast.log.Manifest().Ranges(), fast.cuts(3))
 		check(t, err)
 		reads := 0
@@ -153,11 +157,13 @@ func TestEditDuringMerge(t *testing.T) {
 	}
 }
 
-// TestLateOutputIsSuperseded: a rewrite leaves one store unchanged. A slow node finishes it when a later job has already replaced
-// that store. The node must keep the file, because its readers use the old range until the newest stores arrive.
+// TestLateOutputIsSuperseded: a rewrite leaves one store unchanged. A slow node finishes it when a later job
+// has already replaced that store. The node must keep the file, because its readers use the old range until the
+// newest stores arrive.
 func TestLateOutputIsSuperseded(t *testing.T) {
 	fastDisk, slowDisk := disk.NewMem(1), disk.NewMem(2)
-	fast, slow := segmented(t, fastDisk.Mount(), 2, 90, 300, 1), segmented(t, slowDisk.Mount(), 2, 90, 300, 1)
+	fast := segmented(t, fastDisk.Mount(), 2, 90, 300, 1)
+	slow := segmented(t, slowDisk.Mount(), 2, 90, 300, 1)
 	for _, s := range []*stream{fast, slow} {
 		s.compact(t, 0, 2, fast.cuts(2))
 		s.trims = map[uint32]uint64{1: 1000}
@@ -190,8 +196,8 @@ func TestLateOutputIsSuperseded(t *testing.T) {
 	}
 }
 
-// TestDamagedLeftover damages a store that a merge has finished before a crash. The repeated merge must write that store again,
-// because its inputs are deleted afterwards.
+// TestDamagedLeftover damages a store that a merge has finished before a crash. The repeated merge must write that
+// store again, because its inputs are deleted afterwards.
 func TestDamagedLeftover(t *testing.T) {
 	fsys := disk.NewMem(1)
 	s := segmented(t, fsys.Mount(), 3, 90, 300, 1)

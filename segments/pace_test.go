@@ -10,7 +10,8 @@ import (
 )
 
 func TestAppendDoesNotAllocate(t *testing.T) {
-	m, r := newMemtable(1, 1), message.NewRecord(message.Draft{Payload: []byte("x")}, 0, 1, 0, 0)
+	m := newMemtable(1, 1)
+	r := message.NewRecord(message.Draft{Payload: []byte("x")}, 0, 1, 0, 0)
 	n := testing.AllocsPerRun(1000, func() { // the average is rounded down, so new chunks don't count
 		r.Stamp(0, m.first+m.count, 0, 0)
 		m.append(r)
@@ -20,7 +21,8 @@ func TestAppendDoesNotAllocate(t *testing.T) {
 	}
 }
 
-// TestBuildRests checks that the writer of a memtable rests only if messages arrive, and only while few of them have arrived.
+// TestBuildRests checks that the writer of a memtable rests only if messages arrive, and only while few
+// of them have arrived.
 func TestBuildRests(t *testing.T) {
 	message := func() (string, int) { return "a", 1000 }
 	for newer, want := range map[int]int{0: 0, 1: buildRest, 249: buildRest, 250: 0} {

@@ -58,8 +58,9 @@ func TestQuarantinedFilesGo(t *testing.T) {
 	}
 }
 
-// TestOutputsOfOtherJobs commits stores that differ from those that the node built for the same range. That is a mismatch only if both
-// belong to the same job. An earlier job may have been canceled, or the cluster may have deleted some of its stores.
+// TestOutputsOfOtherJobs commits stores that differ from those that the node built for the same range. That is a
+// mismatch only if both belong to the same job. An earlier job may have been canceled, or the cluster may have
+// deleted some of its stores.
 func TestOutputsOfOtherJobs(t *testing.T) {
 	for job, want := range map[uint64]bool{7: true, 8: false} {
 		s := segmented(t, disk.NewMem(1).Mount(), 2, 30, 50, 1)

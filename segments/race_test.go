@@ -134,7 +134,8 @@ func (s *stream) draft(n int) {
 	rng := rand.New(rand.NewPCG(4, 4))
 	for i := range uint64(n) {
 		id, _ := s.table.Intern(fmt.Appendf(nil, "p%d/x/t%d", rng.IntN(5), rng.IntN(3)))
-		s.all = append(s.all, message.NewRecord(message.Draft{Payload: make([]byte, rng.IntN(100))}, id, i+1, s.last[id], int64(i/20)))
+		s.all = append(s.all,
+			message.NewRecord(message.Draft{Payload: make([]byte, rng.IntN(100))}, id, i+1, s.last[id], int64(i/20)))
 		s.last[id] = i + 1
 	}
 }

@@ -110,7 +110,8 @@ func (r *Reader) Read(dst []byte, limit int) ([]byte, message.Progress, error) {
 			break
 		}
 		spent += n
-		if r.q.Only != nil && out.Count > 0 && r.scan == nil { // return now: reading the next range may be slow and yield only a few messages
+		// return now: reading the next range may be slow and yield only a few messages
+		if r.q.Only != nil && out.Count > 0 && r.scan == nil {
 			break
 		}
 	}
@@ -144,7 +145,8 @@ func (r *Reader) stepMemory(out *scan.Output, m *memtable, last uint64) int64 {
 	if r.serial != m.serial {
 		r.serial, r.at = m.serial, m.seek(r.pos+1)
 	}
-	if r.q.Only != nil { // readers without Only ignore r.stop here; otherwise their short reads might never catch up with the tip
+	// readers without Only ignore r.stop here; otherwise their short reads might never catch up with the tip
+	if r.q.Only != nil {
 		last = min(last, r.stop)
 	}
 	spent := int64(0)

@@ -37,7 +37,8 @@ func TestWindowsAgainstModel(t *testing.T) {
 		for range 4 {
 			after := rapid.Uint64Range(0, s.log.End()).Draw(rt, "after")
 			limit := rapid.IntRange(1, 1<<20).Draw(rt, "limit")
-			s.expect(t, after, limit, rapid.SampledFrom([]string{"**", "p1/**", "p2/x/t1", "*/x/t2", "p9/**"}).Draw(rt, "filter"))
+			s.expect(t, after, limit,
+				rapid.SampledFrom([]string{"**", "p1/**", "p2/x/t1", "*/x/t2", "p9/**"}).Draw(rt, "filter"))
 		}
 	})
 }
@@ -58,7 +59,8 @@ func TestPagesAgainstModel(t *testing.T) {
 	s.log.scanner.Go = func(f func()) { go f() }
 	rapid.Check(t, func(rt *rapid.T) {
 		s.log.scanner.Window = rapid.SampledFrom([]int{1, 1 << 20}).Draw(rt, "window")
-		f := filters(t, rapid.SampledFrom([]string{"**", "p1/**", "p77/q1/t3", "*/q2/**", "*/*/t0", "p3/*"}).Draw(rt, "filter"))
+		f := filters(t,
+			rapid.SampledFrom([]string{"**", "p1/**", "p77/q1/t3", "*/q2/**", "*/*/t0", "p3/*"}).Draw(rt, "filter"))
 		at := rapid.Uint64Range(0, s.log.End()).Draw(rt, "after")
 		r := s.log.NewReader(topic.NewSelection(s.table, f), at)
 		defer r.Close()

@@ -64,8 +64,8 @@ func (v *view) cold(i int) bool {
 	return v.files[i] == nil && v.manifest.Files[i].Last < v.localFrom && v.source(i) != nil
 }
 
-// RaiseLocalFrom allows the files before seq to be cold. If such a file is in the object store, this node needs no local
-// copy. RaiseLocalFrom itself deletes no file of the manifest.
+// RaiseLocalFrom allows the files before seq to be cold. If such a file is in the object store, this node needs no
+// local copy. RaiseLocalFrom itself deletes no file of the manifest.
 func (h *History) RaiseLocalFrom(seq uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -89,8 +89,8 @@ func (h *History) Evictable() (out []FileMeta) {
 	return out
 }
 
-// supersededFile returns the file with this hash in a superseded range, or nil. A merge can leave a store unchanged, so that it belongs to
-// both the old and the new range. It must stay on the disk until the old range is dropped.
+// supersededFile returns the file with this hash in a superseded range, or nil. A merge can leave a store unchanged, so
+// that it belongs to both the old and the new range. It must stay on the disk until the old range is dropped.
 func (v *view) supersededFile(h Hash) *file {
 	for _, x := range v.superseded {
 		if i := slices.IndexFunc(x.files, func(f *file) bool { return f.Meta.Hash == h }); i >= 0 {
@@ -100,8 +100,8 @@ func (v *view) supersededFile(h Hash) *file {
 	return nil
 }
 
-// Evict deletes the local copy of a file once its readers have finished. The caller must have verified the object with the
-// given key. Evict does nothing unless the manifest says that this object holds the file.
+// Evict deletes the local copy of a file once its readers have finished. The caller must have verified the object with
+// the given key. Evict does nothing unless the manifest says that this object holds the file.
 func (h *History) Evict(m FileMeta, key string) {
 	h.installing.Lock()
 	defer h.installing.Unlock()
@@ -119,8 +119,8 @@ func (h *History) Evict(m FileMeta, key string) {
 	h.wake.Notify()
 }
 
-// Unusable lists the files that compaction must not use now. These are the missing files. While Cold.Failing is true, the
-// list also includes all cold files.
+// Unusable lists the files that compaction must not use now. These are the missing files. While Cold.Failing is true,
+// the list also includes all cold files.
 func (h *History) Unusable() (out []FileMeta) {
 	v := h.view.Load()
 	failing := h.o.Cold != nil && h.o.Cold.Failing()

@@ -47,7 +47,10 @@ func (s *distantStore) Get(ctx context.Context, key string, off, n int64) (io.Re
 }
 
 func (s *distantStore) reset() {
-	s.requests, s.bytes, s.repeated, s.read = 0, 0, 0, map[string][][2]int64{}
+	s.requests = 0
+	s.bytes = 0
+	s.repeated = 0
+	s.read = map[string][][2]int64{}
 }
 
 type coldStream struct {
@@ -60,7 +63,9 @@ type coldStream struct {
 // inCold runs f with a history of some ranges that are only in the object store. Each has 4 topics.
 func inCold(t *testing.T, ranges int, cacheBytes int64, f func(*testing.T, coldStream)) {
 	synctest.Test(t, func(t *testing.T) {
-		s := coldStream{disk: disk.NewMem(1), store: &distantStore{Store: faulty.Store{Store: objects.Dir{FS: disk.NewMem(2)}}}}
+		s := coldStream{
+			disk: disk.NewMem(1), store: &distantStore{Store: faulty.Store{Store: objects.Dir{FS: disk.NewMem(2)}}},
+		}
 		s.store.reset()
 		client, err := cold.New(s.store, s.disk, cacheBytes)
 		check(t, err)
@@ -173,7 +178,8 @@ func TestWrongBytesAreNotCached(t *testing.T) {
 	inCold(t, 3, 1<<20, func(t *testing.T, s coldStream) {
 		for _, fault := range []faulty.Fault{faulty.Damaged, faulty.Empty} {
 			s.store.Set(fault)
-			if err := s.readTopic(0); !errors.Is(err, ErrNotHere) || errors.Is(err, ErrCorrupt) || s.client.Stats().CacheBytes > 0 {
+			if err := s.readTopic(0); !errors.Is(err, ErrNotHere) || errors.Is(err, ErrCorrupt) ||
+				s.client.Stats().CacheBytes > 0 {
 				t.Errorf("%s: got %v, and %d bytes are cached", fault, err, s.client.Stats().CacheBytes)
 			}
 		}
@@ -226,7 +232,8 @@ func TestDamagedFileIsNotUploaded(t *testing.T) {
 		m, client := s.log.Manifest().Files[0], s.client
 		key := s.log.Manifest().Bucket.Objects[m.Hash].Key
 		for _, size := range []int64{m.Bytes, m.Bytes - 1} {
-			if _, err := client.Upload(t.Context(), key, m, strings.NewReader(strings.Repeat("x", int(size)))); !errors.Is(err, cold.ErrBadSource) {
+			if _, err := client.Upload(t.Context(), key, m, strings.NewReader(strings.Repeat("x", int(size)))); !errors.Is(err,
+				cold.ErrBadSource) {
 				t.Errorf("got %v", err)
 			}
 		}
@@ -247,7 +254,9 @@ func (w oneTopic) Overlaps(_, _ uint64) bool { return true }
 func TestSingleMessagesFromTheStore(t *testing.T) {
 	const ranges = 150
 	inCold(t, ranges, 1<<20, func(t *testing.T, s coldStream) {
-		r, begin, n := s.log.NewReader(s.selection("**"), 0), time.Now(), 0
+		r := s.log.NewReader(s.selection("**"), 0)
+		begin := time.Now()
+		n := 0
 		defer r.Close()
 		r.Only(oneTopic{message.Record(s.all[0]).Topic()})
 		for p := (message.Progress{}); p.Scanned < s.log.End(); {
@@ -284,17 +293,19 @@ func (s coldStream) withPeer(t *testing.T) *stream {
 	return other
 }
 
-// upload copies a file of the given node to the store, adds the object to the manifest of s, and returns the object's key.
+// upload copies a file of the given node to the store, adds the object to the manifest of s, and
+// returns the object's key.
 func (s coldStream) upload(t *testing.T, from *stream, m FileMeta) string {
 	source, _, err := from.log.OpenFile(m.Hash)
 	check(t, err)
 	o, err := s.client.Upload(t.Context(), manifest.Bucket{}.Key(strings.Repeat("c", 32), m), m, source)
-	check(t, errors.Join(err, source.Close(), s.log.InstallObjectEdit(ObjectEdit{Add: []manifest.Upload{{File: m, Object: o}}})))
+	check(t,
+		errors.Join(err, source.Close(), s.log.InstallObjectEdit(ObjectEdit{Add: []manifest.Upload{{File: m, Object: o}}})))
 	return o.Key
 }
 
-// TestSupersededRangeStaysWhole lets a node learn of a rewrite that changes one of two stores, but not build the result. The node
-// must not evict the other store, because its readers still need the old range.
+// TestSupersededRangeStaysWhole lets a node learn of a rewrite that changes one of two stores, but not build the
+// result. The node must not evict the other store, because its readers still need the old range.
 func TestSupersededRangeStaysWhole(t *testing.T) {
 	inCold(t, 0, 1<<20, func(t *testing.T, s coldStream) {
 		other := s.withPeer(t)
@@ -331,8 +342,8 @@ func TestSupersededRangeStaysWhole(t *testing.T) {
 	})
 }
 
-// TestStoreDoesNotReplaceLocalHistory lets a node that keeps all files learn of a merge and of its upload, but not build the
-// result. The node must keep and use the inputs, and must not count as complete.
+// TestStoreDoesNotReplaceLocalHistory lets a node that keeps all files learn of a merge and of its upload, but not
+// build the result. The node must keep and use the inputs, and must not count as complete.
 func TestStoreDoesNotReplaceLocalHistory(t *testing.T) {
 	inCold(t, 0, 1<<20, func(t *testing.T, s coldStream) {
 		other := s.withPeer(t)
@@ -341,7 +352,8 @@ func TestStoreDoesNotReplaceLocalHistory(t *testing.T) {
 			Inputs: inputs, TrimPoint: func(uint32, string) uint64 { return 0 }, Pace: func(int64) error { return nil },
 		})
 		check(t, err)
-		m, edit := stores[0], s.log.Manifest().Replace(1, []Hash{inputs[0].Hash, inputs[1].Hash}, stores)
+		m := stores[0]
+		edit := s.log.Manifest().Replace(1, []Hash{inputs[0].Hash, inputs[1].Hash}, stores)
 		check(t, errors.Join(errors.Join(other.log.Install(edit)), errors.Join(s.log.Install(edit))))
 		s.upload(t, other, m)
 		s.store.Set(faulty.Unreachable)

@@ -14,9 +14,9 @@ import (
 
 // Verify reads a whole file and checks its hash. If the file is damaged, has disappeared or causes an I/O error,
 // Verify calls markDamaged and the error wraps ErrCorrupt. The error is ErrNotHere if the file was already known to be
-// missing, or isn't in the manifest. Before each read, Verify passes the number of bytes to the pace callback, and stops if
-// the callback fails. It also stops with ErrNotHere when the node no longer uses the file, because a slow scrub would
-// keep a large file on the disk for hours.
+// missing, or isn't in the manifest. Before each read, Verify passes the number of bytes to the pace callback, and
+// stops if the callback fails. It also stops with ErrNotHere when the node no longer uses the file, because a slow
+// scrub would keep a large file on the disk for hours.
 func (h *History) Verify(meta FileMeta, pace func(bytes int64) error) error {
 	f := h.view.Load().local(meta)
 	if f == nil || f.Hold() != nil {
@@ -61,7 +61,8 @@ func (h *History) Reclaim(meta FileMeta) error {
 }
 
 // Import verifies a download and adds the file to the history. If the file is no longer missing, Import deletes the
-// download. ErrBadCopy means that the bytes are wrong, but another node may have a good copy. Other errors are disk errors.
+// download. ErrBadCopy means that the bytes are wrong, but another node may have a good copy. Other
+// errors are disk errors.
 func (h *History) Import(d *files.Download) error {
 	if wanted, err := h.beginImport(d.Meta); !wanted {
 		return errors.Join(err, d.Drop())
@@ -121,9 +122,9 @@ func (h *History) endImport(hash Hash) {
 	delete(h.importing, hash)
 }
 
-// OpenFile opens a file of the manifest so that another node can download it. The file stays readable until it is closed,
-// even if an edit removes it. The error is ErrNotHere if the file is missing or isn't in the manifest. The bytes may come
-// from the object store, so the receiver must check the hash.
+// OpenFile opens a file of the manifest so that another node can download it. The file stays readable until it is
+// closed, even if an edit removes it. The error is ErrNotHere if the file is missing or isn't in the manifest. The
+// bytes may come from the object store, so the receiver must check the hash.
 func (h *History) OpenFile(hash Hash) (disk.File, FileMeta, error) {
 	f, handle, err := h.acquire(hash)
 	if err != nil {
@@ -162,9 +163,10 @@ func (h *History) acquire(hash Hash) (*file, disk.File, error) {
 	return nil, nil, fmt.Errorf("%w: no file with hash %s", ErrNotHere, hash)
 }
 
-// DeleteUnneeded deletes the outputs of cancelled compactions. It also deletes orphans and quarantined files whose range has
-// expired or is covered by other files. The arguments are the first and last seq of the active compaction job, whose outputs
-// are not deleted. Pass 0, 0 if none is active. Call DeleteUnneeded after log replay and whenever a compaction ends.
+// DeleteUnneeded deletes the outputs of cancelled compactions. It also deletes orphans and quarantined files whose
+// range has expired or is covered by other files. The arguments are the first and last seq of the active compaction
+// job, whose outputs are not deleted. Pass 0, 0 if none is active. Call DeleteUnneeded after log replay and
+// whenever a compaction ends.
 func (h *History) DeleteUnneeded(first, last uint64) error {
 	var names []string
 	var outputs []*file
@@ -174,7 +176,9 @@ func (h *History) DeleteUnneeded(first, last uint64) error {
 		a, b, _ := format.RangeOf(name)
 		if (a != first || b != last) && v.complete(a, b) {
 			// Never delete a file of the manifest: it may be the only copy.
-			if !slices.ContainsFunc(v.manifest.Files[v.manifest.Find(a):][:len(v.filesAt(a))], func(m FileMeta) bool { return m.Name() == name }) {
+			if !slices.ContainsFunc(v.manifest.Files[v.manifest.Find(a):][:len(v.filesAt(a))], func(m FileMeta) bool {
+				return m.Name() == name
+			}) {
 				names = append(names, name)
 			}
 			delete(h.orphans, name)

@@ -10,9 +10,13 @@ import (
 var damages = map[string]func(d *damaged, name string) error{
 	"a flipped bit in the header": func(d *damaged, name string) error { return d.fsys.FlipBit(name, 70) },
 	"a flipped bit in the middle": func(d *damaged, name string) error { return d.fsys.FlipBit(name, d.files[1].Bytes*4) },
-	"a flipped bit at the end":    func(d *damaged, name string) error { return d.fsys.FlipBit(name, d.files[1].Bytes*8-1) },
-	"a tail cut":                  func(d *damaged, name string) error { return d.fsys.Truncate(name, d.files[1].Bytes-1) },
-	"everything cut":              func(d *damaged, name string) error { return d.fsys.Truncate(name, 0) },
+	"a flipped bit at the end": func(d *damaged, name string) error {
+		return d.fsys.FlipBit(name, d.files[1].Bytes*8-1)
+	},
+	"a tail cut": func(d *damaged, name string) error {
+		return d.fsys.Truncate(name, d.files[1].Bytes-1)
+	},
+	"everything cut": func(d *damaged, name string) error { return d.fsys.Truncate(name, 0) },
 	"a byte too many": func(d *damaged, name string) error {
 		return d.fsys.PutFile(name, append(bytes.Clone(d.copies[d.files[1].Name()]), 0))
 	},
@@ -59,8 +63,8 @@ func TestVerify(t *testing.T) {
 	}
 }
 
-// TestDamageDuringAnEdit finds damage while a new manifest is being installed. The file must stay missing, or it would never be
-// repaired.
+// TestDamageDuringAnEdit finds damage while a new manifest is being installed. The file must stay missing, or it
+// would never be repaired.
 func TestDamageDuringAnEdit(t *testing.T) {
 	for _, d := range []*damaged{newDamaged(t), newDamagedRun(t)} {
 		d.reset(t)

@@ -26,7 +26,14 @@ func replaying(t *testing.T) (s *stream, built []FileMeta, replay func(), replay
 		built = s.log.Proposals()
 	}
 	replayed = make(chan struct{})
-	l, err := Open(Options{FS: fsys.Mount(), Dir: "data", Topics: s.table, MaxSealed: 2, Replayed: replayed, Warn: func(err error) { s.warns = append(s.warns, err) }})
+	l, err := Open(Options{
+		FS:        fsys.Mount(),
+		Dir:       "data",
+		Topics:    s.table,
+		MaxSealed: 2,
+		Replayed:  replayed,
+		Warn:      func(err error) { s.warns = append(s.warns, err) },
+	})
 	check(t, err)
 	s.log = l
 	s.log.SetTarget(5000)
@@ -70,7 +77,8 @@ func TestFormerFilesWaitForTheirEdits(t *testing.T) {
 	s.installs(t, built[:2]...)
 	s.installs(t, built[2:4]...)
 	s.builds(t, false)
-	if n := len(s.log.Missing()); n > 0 || s.log.DurableEnd() != built[3].Last || s.log.Pending()[0].First != built[4].First {
+	if n := len(s.log.Missing()); n > 0 || s.log.DurableEnd() != built[3].Last ||
+		s.log.Pending()[0].First != built[4].First {
 		t.Fatalf("%d files are missing, durable up to %d, %+v in memory", n, s.log.DurableEnd(), s.log.Pending()[0])
 	}
 	s.expect(t, 0, 1000, "**")

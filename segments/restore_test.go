@@ -27,7 +27,8 @@ func TestExplainDuringRestore(t *testing.T) {
 	}
 }
 
-// TestReadersDuringRestore is a stress test. A reader must never see the unwritten part of a memtable that is being refilled.
+// TestReadersDuringRestore is a stress test. A reader must never see the unwritten part of a memtable
+// that is being refilled.
 func TestReadersDuringRestore(t *testing.T) {
 	s := newStream(t, disk.NewMem(1).Mount())
 	s.entry(4, func() (string, int) { return "a", 5 })

@@ -88,7 +88,8 @@ func BenchmarkRunCached(b *testing.B) {
 // benchFilter reads everything and drops what is not wanted: what a subtree would cost
 // without stores.
 func benchFilter(b *testing.B, s *stream, list ...string) {
-	all, sel := topic.NewSelection(s.table, filters(b, "**")), topic.NewSelection(s.table, filters(b, list...))
+	all := topic.NewSelection(s.table, filters(b, "**"))
+	sel := topic.NewSelection(s.table, filters(b, list...))
 	buf := make([]byte, 0, 1<<20)
 	messages := 0
 	for b.Loop() {
@@ -113,7 +114,9 @@ func benchFilter(b *testing.B, s *stream, list ...string) {
 
 // benchBare only reads, checks and decompresses the files. That is a lower bound for reading everything.
 func benchBare(b *testing.B, s *stream) {
-	messages, stored, raw := uint64(0), int64(0), int64(0)
+	messages := uint64(0)
+	stored := int64(0)
+	raw := int64(0)
 	buf := make([]byte, 0, 1<<20)
 	for b.Loop() {
 		for _, f := range s.log.view.Load().files {
@@ -131,7 +134,9 @@ func benchBare(b *testing.B, s *stream) {
 				n, size := format.Neighbours(parts)
 				check(b, f.ReadParts(h, parts[:n], buf[:size]))
 				raw += bareDecompress(b, f.File, blocks[:n], buf[:size])
-				stored, blocks, parts = stored+size, blocks[n:], parts[n:]
+				stored += size
+				blocks = blocks[n:]
+				parts = parts[n:]
 			}
 			messages += f.Meta.Messages
 			check(b, f.Release())

@@ -113,7 +113,9 @@ func segmented(t testing.TB, fsys disk.FS, n, entry, payload int, seed uint64) *
 	return s
 }
 
-var someFilters = [][]string{{"**"}, {"a/**"}, {"a"}, {"a-1", "x0/y/*"}, {"a/b1/**", "a/3"}, {"x2/**"}, {"nothing/**"}, {"a/*/c2"}}
+var someFilters = [][]string{
+	{"**"}, {"a/**"}, {"a"}, {"a-1", "x0/y/*"}, {"a/b1/**", "a/3"}, {"x2/**"}, {"nothing/**"}, {"a/*/c2"},
+}
 
 func TestRunOverSegments(t *testing.T) {
 	for seed := range uint64(6) {
@@ -134,7 +136,8 @@ func TestRunOverSegments(t *testing.T) {
 		for at := int64(990); at < s.time+10; at++ {
 			s.expectSeek(t, at)
 		}
-		if st := s.log.Stats(); st.Missing+st.Orphans+len(s.log.outputs)+st.Superseded != 0 || st.DurableEnd != uint64(len(s.all)) {
+		if st := s.log.Stats(); st.Missing+st.Orphans+len(s.log.outputs)+st.Superseded != 0 ||
+			st.DurableEnd != uint64(len(s.all)) {
 			t.Fatalf("%+v", st)
 		}
 	}

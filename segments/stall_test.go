@@ -29,8 +29,11 @@ func crowded(t *testing.T, f func(*testing.T, *stream)) {
 		s.build(t)
 		s.compact(t, 0, 3, s.cuts(3))
 		h := s.log
-		h.o.AfterFunc, h.scanner.Window, h.scanner.Budget = time.AfterFunc, 1, scan.NewBudget(windowsInBudget*3<<20)
-		h.scanner.Go, h.scanner.Processors = func(f func()) { go f() }, func() int { return 4 }
+		h.o.AfterFunc = time.AfterFunc
+		h.scanner.Window = 1
+		h.scanner.Budget = scan.NewBudget(windowsInBudget * 3 << 20)
+		h.scanner.Go = func(f func()) { go f() }
+		h.scanner.Processors = func() int { return 4 }
 		f(t, s)
 	})
 }
@@ -75,8 +78,8 @@ func (r *slowReader) finish(t *testing.T, filter string, pause time.Duration) {
 	}
 }
 
-// TestStalledReaders lets many readers stall. They must stay within the budget, hold nothing in the end, and lose nothing when
-// they continue.
+// TestStalledReaders lets many readers stall. They must stay within the budget, hold nothing in the end, and lose
+// nothing when they continue.
 func TestStalledReaders(t *testing.T) {
 	crowded(t, func(t *testing.T, s *stream) {
 		var readers []*slowReader
@@ -97,8 +100,8 @@ func TestStalledReaders(t *testing.T) {
 	})
 }
 
-// TestTakingTurns has more readers than fit into the budget. Each is too fast to count as stalled, and too slow to finish a
-// window in its turn. All must get turns, and a reader of one topic must not need one.
+// TestTakingTurns has more readers than fit into the budget. Each is too fast to count as stalled, and too slow to
+// finish a window in its turn. All must get turns, and a reader of one topic must not need one.
 func TestTakingTurns(t *testing.T) {
 	crowded(t, func(t *testing.T, s *stream) {
 		var all sync.WaitGroup
@@ -142,8 +145,8 @@ func TestWaitKeepsThePlace(t *testing.T) {
 	})
 }
 
-// TestSlowOwners has more readers than fit into the budget. Their owners wait before each Read: in a queue of the node, or for
-// a client that is slow but alive. All must finish without loading each window many times.
+// TestSlowOwners has more readers than fit into the budget. Their owners wait before each Read: in a queue of the node,
+// or for a client that is slow but alive. All must finish without loading each window many times.
 func TestSlowOwners(t *testing.T) {
 	for _, queued := range []bool{true, false} {
 		crowded(t, func(t *testing.T, s *stream) {

@@ -44,7 +44,9 @@ func TestReadersTogether(t *testing.T) {
 				l, err := Open(Options{FS: yielding{fsys.Mount()}, Dir: "data", Topics: s.table})
 				check(t, err)
 				check(t, l.Restore(m, m.End()+1))
-				s.log, l.scanner.Window, l.scanner.Cache = l, window, scan.NewCache(cached)
+				s.log = l
+				l.scanner.Window = window
+				l.scanner.Cache = scan.NewCache(cached)
 				check(t, fsys.FlipBit("data/"+bad.Name(), 70*8)) // in its first block
 				s.together(t, true)
 				if got := l.Missing(); !slices.Equal(got, []FileMeta{bad}) {

@@ -239,7 +239,8 @@ func (p *play) compactOf(t *testing.T, d *datadriven.TestData) string {
 	edit, err := p.buildRun(p.log, ranges, cuts)
 	var out strings.Builder
 	for _, m := range edit.Add {
-		fmt.Fprintf(&out, "%d to %d, tier %d: %d messages of %d topics below %q\n", m.First, m.Last, m.Tier, m.Messages, m.Topics, topic.Ancestor(m.FirstTopic, m.LastTopic))
+		fmt.Fprintf(&out, "%d to %d, tier %d: %d messages of %d topics below %q\n",
+			m.First, m.Last, m.Tier, m.Messages, m.Topics, topic.Ancestor(m.FirstTopic, m.LastTopic))
 		b, err := p.fsys.ReadFile("data/" + m.Name())
 		check(t, err)
 		p.copies[m.Hash] = b
@@ -295,7 +296,8 @@ func (p *play) state() string {
 		fmt.Fprintf(&out, "memtable %d to %d: %s\n", m.first, m.last(), what)
 	}
 	st := p.log.Stats()
-	fmt.Fprintf(&out, "oldest %d, durable %d, end %d; missing %d, orphans %d", st.Oldest, st.DurableEnd, st.End, st.Missing, st.Orphans)
+	fmt.Fprintf(&out, "oldest %d, durable %d, end %d; missing %d, orphans %d",
+		st.Oldest, st.DurableEnd, st.End, st.Missing, st.Orphans)
 	if n := len(p.log.outputs); n > 0 {
 		fmt.Fprintf(&out, ", outputs %d", n)
 	}

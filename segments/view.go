@@ -115,7 +115,12 @@ func (v *view) local(m FileMeta) *file {
 // change replaces the view by an edited copy. The caller holds h.mu.
 func (h *History) change(edit func(v *view)) {
 	old := h.view.Load()
-	v := &view{manifest: old.manifest, files: slices.Clone(old.files), superseded: slices.Clone(old.superseded), memtables: slices.Clone(old.memtables)}
+	v := &view{
+		manifest:   old.manifest,
+		files:      slices.Clone(old.files),
+		superseded: slices.Clone(old.superseded),
+		memtables:  slices.Clone(old.memtables),
+	}
 	v.remote, v.localFrom = old.remote, old.localFrom
 	edit(v)
 	h.view.Store(v)
@@ -173,15 +178,16 @@ func (h *History) quarantine(file string) error {
 func (h *History) quarantineAll(deviating []*file) error {
 	var errs []error
 	for _, f := range deviating {
-		errs = append(errs, fmt.Errorf("this node built seqs %d to %d as %s, but the cluster has a different file; it is kept as %s%s",
-			f.Meta.First, f.Meta.Last, f.Meta.Hash, f.Path, format.QuarantinedSuffix), h.quarantine(f.Path))
+		errs = append(errs,
+			fmt.Errorf("this node built seqs %d to %d as %s, but the cluster has a different file; it is kept as %s%s",
+				f.Meta.First, f.Meta.Last, f.Meta.Hash, f.Path, format.QuarantinedSuffix), h.quarantine(f.Path))
 	}
 	return errors.Join(errs...)
 }
 
 // markDamaged handles a file that has a bad checksum or has disappeared. It quarantines the file and then marks it as
-// missing, so that package node/repair fetches a good copy from another node. In the opposite order, the good copy could
-// arrive first and be quarantined, because it has the same name.
+// missing, so that package node/repair fetches a good copy from another node. In the opposite order, the good copy
+// could arrive first and be quarantined, because it has the same name.
 func (h *History) markDamaged(f *file, cause error) {
 	if f.Remote != nil || !f.MarkDamaged() {
 		return // there is no local file, or another reader has already reported it
@@ -269,7 +275,9 @@ func (h *History) replace(v *view, next Manifest, added []FileMeta, here map[Has
 			here[hash] = used
 		}
 	}
-	v.manifest, v.files, v.remote = next, make([]*file, len(next.Files)), make([]*file, len(next.Files))
+	v.manifest = next
+	v.files = make([]*file, len(next.Files))
+	v.remote = make([]*file, len(next.Files))
 	changed := v.keepRanges(&old)
 	for _, x := range changed {
 		i := next.Find(x.first)

@@ -40,7 +40,10 @@ func (h *History) topicsOf(files []*file) iter.Seq2[format.TopicVolume, error] {
 					break
 				}
 				// The ID is that of the newest file, since a topic can be forgotten and then return.
-				sum.ID, sum.Messages, sum.Bytes, sum.Last = v.ID, sum.Messages+v.Messages, sum.Bytes+v.Bytes, v.Last
+				sum.ID = v.ID
+				sum.Messages += v.Messages
+				sum.Bytes += v.Bytes
+				sum.Last = v.Last
 			}
 			if err == nil && !yield(sum, nil) {
 				return

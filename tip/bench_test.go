@@ -60,7 +60,8 @@ func benchApply(b *testing.B, partitions int) {
 			p := rnd.IntN(partitions)
 			builder.Add(0, message.Entry{Topic: fmt.Sprintf("bench/p%d/t", p), Draft: message.Draft{Payload: make([]byte, 128)}})
 		}
-		entries[i] = raftfsm.EncodePublish(raftfsm.Clock{Time: int64(i + 1)}, [][]byte{builder.Encode(nil, message.ProducerID{})})
+		entries[i] = raftfsm.EncodePublish(raftfsm.Clock{Time: int64(i + 1)},
+			[][]byte{builder.Encode(nil, message.ProducerID{})})
 	}
 	var whole time.Duration
 	messages := 0
@@ -103,7 +104,9 @@ func newMachine(b *testing.B) (apply func([]byte)) {
 			b.Fatal(r.Err)
 		}
 	}
-	apply(raftfsm.Encode(raftfsm.Genesis{Cluster: raftfsm.ClusterID{1}, Settings: raftfsm.Settings{SegmentBytes: 256 << 20, PayloadLimit: 1 << 20}}))
+	apply(raftfsm.Encode(raftfsm.Genesis{
+		Cluster: raftfsm.ClusterID{1}, Settings: raftfsm.Settings{SegmentBytes: 256 << 20, PayloadLimit: 1 << 20},
+	}))
 	return apply
 }
 

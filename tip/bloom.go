@@ -2,9 +2,9 @@ package tip
 
 import "slices"
 
-// bloom is a Bloom filter of the topics in a full block. It lets a reader that wants only a few topics of a busy partition
-// skip whole blocks. A filter is built by the first reader that needs it, so the writer has no extra work. About one block
-// in 20 is a false positive.
+// bloom is a Bloom filter of the topics in a full block. It lets a reader that wants only a few topics of a busy
+// partition skip whole blocks. A filter is built by the first reader that needs it, so the writer has no extra work.
+// About one block in 20 is a false positive.
 type bloom []uint64
 
 const (

@@ -30,7 +30,9 @@ func (p *piece) has(unit uint32) bool { return p.chunk != nil && unit-p.start < 
 // find sets p to the chunk that contains position lo+unit. p.chunk is nil if that chunk was evicted.
 func (p *piece) find(r *ring, lo uint64, unit uint32) {
 	number := (lo + uint64(unit)) >> r.shift
-	p.chunk, p.start, p.units = r.chunk(number), uint32(number<<r.shift-lo), 1<<r.shift
+	p.chunk = r.chunk(number)
+	p.start = uint32(number<<r.shift - lo)
+	p.units = 1 << r.shift
 }
 
 // deliver copies as many of the window's records as fit into the output. It reports whether there may be more to read.
@@ -89,10 +91,13 @@ func (p *prefetcher) load(r *ring, w *window, to int, prefetch func(base uintptr
 	}
 }
 
-// copyRecords copies the records at the given positions until the output is full. start is the position of c. All positions
-// are relative to the window. Adjacent records are copied together.
+// copyRecords copies the records at the given positions until the output is full. start is the position of c. All
+// positions are relative to the window. Adjacent records are copied together.
 func (r *Reader) copyRecords(c *chunk, units []uint32, start uint32, out *output) (took int) {
-	from, to, room, had := 0, 0, out.room, len(out.dst)
+	from := 0
+	to := 0
+	room := out.room
+	had := len(out.dst)
 	count := 0 // of records in c.buf[from:to]
 	for _, u := range units {
 		at := int(u-start) * unitBytes

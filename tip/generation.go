@@ -172,8 +172,11 @@ func (g *generation) stats() Stats {
 	defer g.grace.leave(side)
 	pool := &g.index.pool
 	s := Stats{
-		First: g.firstSeq.Load(), Capacity: g.ring.capacity,
-		Blocks: pool.blocks(pool.used.Load()), FreeBlocks: pool.blocks(pool.idle.Load()), HighWater: pool.blocks(pool.high.Load()),
+		First:      g.firstSeq.Load(),
+		Capacity:   g.ring.capacity,
+		Blocks:     pool.blocks(pool.used.Load()),
+		FreeBlocks: pool.blocks(pool.idle.Load()),
+		HighWater:  pool.blocks(pool.high.Load()),
 		Partitions: int(g.index.active.Load()),
 	}
 	head, position := g.head()

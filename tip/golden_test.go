@@ -47,8 +47,11 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 	case "tip":
 		var bytes int
 		d.ScanArgs(t, "bytes", &bytes)
-		*s = script{tip: small(int64(bytes)), table: topic.NewTable(), last: map[uint32]uint64{}, readers: map[string]*Reader{}}
-		return fmt.Sprintf("%d chunks of %d bytes\n", len(s.tip.current.Load().ring.slots), s.tip.current.Load().ring.chunkBytes)
+		*s = script{
+			tip: small(int64(bytes)), table: topic.NewTable(), last: map[uint32]uint64{}, readers: map[string]*Reader{},
+		}
+		return fmt.Sprintf("%d chunks of %d bytes\n",
+			len(s.tip.current.Load().ring.slots), s.tip.current.Load().ring.chunkBytes)
 	case "append":
 		for line := range strings.Lines(d.Input) {
 			s.append(strings.Fields(line))
@@ -91,7 +94,8 @@ func (s *script) append(words []string) {
 	for range count {
 		id, _ := s.table.Intern([]byte(words[0]))
 		s.seq++
-		s.tip.Append(s.table.Partition(id), message.NewRecord(message.Draft{Payload: make([]byte, size)}, id, s.seq, s.last[id], 1))
+		s.tip.Append(s.table.Partition(id),
+			message.NewRecord(message.Draft{Payload: make([]byte, size)}, id, s.seq, s.last[id], 1))
 		s.last[id] = s.seq
 	}
 }
@@ -160,7 +164,8 @@ func (s *script) index() string {
 
 func (s *script) pool() string {
 	st := s.tip.Stats()
-	return fmt.Sprintf("in use %d, free %d, high-water %d; %d partitions\n", st.Blocks, st.FreeBlocks, st.HighWater, st.Partitions)
+	return fmt.Sprintf("in use %d, free %d, high-water %d; %d partitions\n",
+		st.Blocks, st.FreeBlocks, st.HighWater, st.Partitions)
 }
 
 func (s *script) reader(t *testing.T, d *datadriven.TestData) string {

@@ -2,11 +2,11 @@ package tip
 
 import "sync/atomic"
 
-// grace implements grace periods, as in RCU. It tells the writer, without blocking, when no reader can see evicted memory
-// any more. Each active reader is counted in one of two counters, called sides.
+// grace implements grace periods, as in RCU. It tells the writer, without blocking, when no reader can see evicted
+// memory any more. Each active reader is counted in one of two counters, called sides.
 //
-// Evicted memory can be reused when each side has been empty at least once since the eviction. New readers always enter on
-// the current side. So after the writer switches sides, the old side eventually becomes empty.
+// Evicted memory can be reused when each side has been empty at least once since the eviction. New readers always enter
+// on the current side. So after the writer switches sides, the old side eventually becomes empty.
 type grace struct {
 	side    atomic.Uint32
 	readers [2]struct {
@@ -15,7 +15,8 @@ type grace struct {
 	}
 }
 
-// enter begins a read, and g.leave(side) ends it. In between, the writer doesn't reuse memory that the reader can reach.
+// enter begins a read, and g.leave(side) ends it. In between, the writer doesn't reuse memory that
+// the reader can reach.
 func (g *grace) enter() uint32 {
 	side := g.side.Load()
 	g.readers[side].n.Add(1)

@@ -5,8 +5,9 @@ import (
 	"sync/atomic"
 )
 
-// block is a part of a partition's index. The upper 32 bits of an entry are a topic id. The lower 32 bits are the position
-// of the message, relative to base. A reader must call grace.enter before it accesses a block, and grace.leave afterwards.
+// block is a part of a partition's index. The upper 32 bits of an entry are a topic id. The lower 32 bits are the
+// position of the message, relative to base. A reader must call grace.enter before it accesses a block, and
+// grace.leave afterwards.
 type block struct {
 	entries []uint64 // of fixed length
 	base    uint64   // position of the first message
@@ -36,8 +37,8 @@ type partition struct {
 	blocks         uint64                // number of blocks opened so far; only the writer uses it
 }
 
-// seek returns the first entry at or after a position. The block is nil if the index is empty. Call seek between grace.enter
-// and grace.leave.
+// seek returns the first entry at or after a position. The block is nil if the index is empty. Call seek between
+// grace.enter and grace.leave.
 func (p *partition) seek(position uint64) (*block, int) {
 	b, oldest := p.newest.Load(), p.oldest.Load()
 	if b == nil || oldest == nil || oldest.number > b.number {
@@ -65,8 +66,8 @@ func (p *partition) seek(position uint64) (*block, int) {
 	return b, lo
 }
 
-// estimate returns roughly how many messages of the partition are in the ring. If the ring has evicted anything, half of the
-// messages in the oldest block are assumed to be evicted.
+// estimate returns roughly how many messages of the partition are in the ring. If the ring has evicted anything, half
+// of the messages in the oldest block are assumed to be evicted.
 func (p *partition) estimate(evicted bool) int {
 	b, oldest := p.newest.Load(), p.oldest.Load()
 	if b == nil || oldest == nil || oldest.number > b.number {
@@ -84,7 +85,8 @@ func (p *partition) estimate(evicted bool) int {
 
 const pageLen = 256
 
-// indexPage holds the indexes of pageLen partitions. The page exists only while at least one of these partitions has blocks.
+// indexPage holds the indexes of pageLen partitions. The page exists only while at least one of these
+// partitions has blocks.
 type indexPage struct {
 	partitions [pageLen]partition
 	active     int // number of partitions with blocks; only the writer uses it
@@ -110,8 +112,8 @@ func (x *index) page(id uint32) *indexPage {
 	return nil
 }
 
-// partition returns the index of a partition. It may return nil if the partition has no messages in the ring. The result
-// becomes invalid once all messages of the partition have been evicted.
+// partition returns the index of a partition. It may return nil if the partition has no messages in the ring. The
+// result becomes invalid once all messages of the partition have been evicted.
 func (x *index) partition(id uint32) *partition {
 	if page := x.page(id); page != nil {
 		return &page.partitions[id%pageLen]
@@ -159,7 +161,10 @@ func (x *index) grow(id uint32) *partition {
 func (x *index) open(r *ring, id uint32, last *block) *block {
 	p := x.partition(id)
 	b := x.pool.take(x.pool.sizes.of(p.estimate(r.oldest > 0)))
-	b.owner, b.base, b.filled, b.batch = id, r.position(), 0, 0
+	b.owner = id
+	b.base = r.position()
+	b.filled = 0
+	b.batch = 0
 	b.number, b.prev = p.blocks, last
 	b.jump = p.jump(b)
 	if b.version.Load()%2 != 0 {
@@ -204,8 +209,9 @@ func (x *index) publish() {
 	x.batch++
 }
 
-// evict goes through c.blocks, the list of index blocks of an evicted chunk. If a block's last message is in this chunk, the
-// block moves from the index to the list *out. Otherwise it moves to the list of the chunk that holds its last message.
+// evict goes through c.blocks, the list of index blocks of an evicted chunk. If a block's last message is in
+// this chunk, the block moves from the index to the list *out. Otherwise it moves to the list of the chunk that
+// holds its last message.
 func (x *index) evict(r *ring, c *chunk, out **block) {
 	b := c.blocks
 	c.blocks = nil
@@ -222,7 +228,8 @@ func (x *index) evict(r *ring, c *chunk, out **block) {
 	}
 }
 
-// remove unlinks a block and all older blocks of its partition. The caller may remove the blocks of a chunk in any order.
+// remove unlinks a block and all older blocks of its partition. The caller may remove the blocks of
+// a chunk in any order.
 func (x *index) remove(b *block) {
 	b.version.Add(1)
 	page := x.page(b.owner)

@@ -22,7 +22,9 @@ func TestMemory(t *testing.T) {
 	}
 	smallest := message.NewRecord(message.Draft{}, 0, 1, 0, 1)
 	for _, partitions := range []uint32{1, 1000, 100_000} {
-		tip, rnd, seq := New(bytes), rand.New(rand.NewPCG(1, 2)), uint64(0)
+		tip := New(bytes)
+		rnd := rand.New(rand.NewPCG(1, 2))
+		seq := uint64(0)
 		// round fills the ring with messages of the partitions from first on.
 		round := func(first uint32) Stats {
 			for range int(bytes) / message.Stride(len(smallest)) {
@@ -38,7 +40,8 @@ func TestMemory(t *testing.T) {
 		round(0)
 		s := round(0)
 		messages := int64(s.Head + 1 - s.First)
-		index, limit := int64(s.Blocks)*8*blockEntries, 8*messages+8*blockEntries*int64(s.Partitions)
+		index := int64(s.Blocks) * 8 * blockEntries
+		limit := 8*messages + 8*blockEntries*int64(s.Partitions)
 		t.Logf("%d partitions: %d messages, %d blocks are %.1f bytes per message, at most %.1f are allowed",
 			partitions, messages, s.Blocks, float64(index)/float64(messages), float64(limit)/float64(messages))
 		if index > limit+8*blockEntries {
@@ -48,17 +51,20 @@ func TestMemory(t *testing.T) {
 		moved := round(1_000_000)
 		round(2_000_000)
 		if again := round(2_000_000); again.HighWater > moved.HighWater+moved.HighWater/50+1 {
-			t.Errorf("%d partitions: %d blocks after the second move, %d after the first", partitions, again.HighWater, moved.HighWater)
+			t.Errorf("%d partitions: %d blocks after the second move, %d after the first",
+				partitions, again.HighWater, moved.HighWater)
 		}
 	}
 }
 
-// TestRandomPartitions gives each message its own partition, as random topic names do. The indexes must stay small, and their
-// memory must be free once other messages have filled the ring.
+// TestRandomPartitions gives each message its own partition, as random topic names do. The indexes must stay small, and
+// their memory must be free once other messages have filled the ring.
 func TestRandomPartitions(t *testing.T) {
 	const ring = 2 << 20
 	r := message.NewRecord(message.Draft{}, 0, 1, 0, 1)
-	tip, seq, messages := New(ring), uint64(0), int64(ring/message.Stride(len(r)))
+	tip := New(ring)
+	seq := uint64(0)
+	messages := int64(ring / message.Stride(len(r)))
 	fill := func(partition func() uint32) (heap int64) {
 		for range messages + messages/8 {
 			seq++

@@ -146,7 +146,8 @@ func (m *model) replace() {
 }
 
 var modelFilters = [][]string{
-	{"**"}, {"t/**"}, {"t/1/**"}, {"t/0/0"}, {"t/*/1"}, {"s1", "s2"}, {"t/0/**", "t/3/2", "s0"}, {"t/7/3", "t/9/**"}, {"none/at/all"},
+	{"**"}, {"t/**"}, {"t/1/**"}, {"t/0/0"}, {"t/*/1"}, {"s1", "s2"}, {"t/0/**", "t/3/2", "s0"}, {"t/7/3", "t/9/**"},
+	{"none/at/all"},
 }
 
 func (m *model) subscribe() {
@@ -191,7 +192,8 @@ func (m *model) read(r *modelReader) {
 			m.fatalf("%d bytes were delivered, the limit is %d", size, limit)
 		}
 		if !bytes.HasPrefix(got, want) {
-			m.fatalf("%v, method %d: seq %d is not what was appended; read from %d to %d", r.filters.Canonical(), r.reader.method, seq, r.scanned+1, p.Scanned)
+			m.fatalf("%v, method %d: seq %d is not what was appended; read from %d to %d",
+				r.filters.Canonical(), r.reader.method, seq, r.scanned+1, p.Scanned)
 		}
 		got = got[len(want):]
 		count++

@@ -7,13 +7,15 @@ import (
 	"chorale/tip/radix"
 )
 
-// The costs of scanning and of index reads, in nanoseconds, measured with `chorale bench tip`. Only their ratios matter.
+// The costs of scanning and of index reads, in nanoseconds, measured with `chorale bench tip`. Only
+// their ratios matter.
 const (
-	costScan      = 3.1   // scanning a record
-	costScanByte  = 0.018 // scanning a byte
-	costCopyByte  = 0.050 // copying a byte
-	costBreak     = 23    // the mispredicted branch at the end of a run of selected records
-	costBreakByte = 0.077 // subtracted from costBreak per byte of a record: with large records, memory latency hides the misprediction
+	costScan     = 3.1   // scanning a record
+	costScanByte = 0.018 // scanning a byte
+	costCopyByte = 0.050 // copying a byte
+	costBreak    = 23    // the mispredicted branch at the end of a run of selected records
+	// subtracted from costBreak per byte of a record: with large records, memory latency hides the misprediction
+	costBreakByte = 0.077
 
 	costEntry     = 1.5   // reading an index entry
 	costBlock     = 420   // moving to the next index block
@@ -41,8 +43,8 @@ const (
 	unknown = -1
 )
 
-// plan holds a reader's estimates about the upcoming messages. The reader chooses between a scan and the indexes for each
-// window, so a wrong estimate only affects one window.
+// plan holds a reader's estimates about the upcoming messages. The reader chooses between a scan and the indexes for
+// each window, so a wrong estimate only affects one window.
 type plan struct {
 	density float64 // fraction of all messages that are selected
 	looked  float64 // index entries to read per message of the stream; looked >= density
@@ -50,8 +52,8 @@ type plan struct {
 	wanted  float64 // target number of selected messages per window
 }
 
-// saw updates the density estimate. The arguments are the number of messages that the reader has just moved past, and how
-// many of those were selected.
+// saw updates the density estimate. The arguments are the number of messages that the reader has just moved past, and
+// how many of those were selected.
 func (p *plan) saw(messages, wanted int) {
 	density := float64(wanted) / float64(max(messages, 1))
 	if p.density != unknown {
@@ -79,7 +81,8 @@ func (p *plan) resize(units float64) {
 	}
 }
 
-// indexed decides whether to use the indexes for the next window. head is the newest seq, and end is the position after it.
+// indexed decides whether to use the indexes for the next window. head is the newest seq, and end is
+// the position after it.
 func (r *Reader) indexed(head, end uint64) bool {
 	if r.method == Planned && head-r.scanned < uint64(r.sel.Unchecked()) {
 		return false // finding the partitions would take longer than a scan
@@ -95,8 +98,8 @@ func (r *Reader) indexed(head, end uint64) bool {
 		return false
 	}
 	r.estimate(ids, head)
-	// The estimate is too high if the reader wants only some topics of its partitions. In that case, try the indexes anyway:
-	// reading entries is cheap, and the first window reveals the real density.
+	// The estimate is too high if the reader wants only some topics of its partitions. In that case, try the indexes
+	// anyway: reading entries is cheap, and the first window reveals the real density.
 	index := r.cheaper(messages, partitions, stride) || len(ids) > 0 && !r.sel.PartitionCovered(ids[len(ids)/2])
 	if p.density > 0 {
 		p.resize(p.wanted / p.density * stride / unitBytes)
@@ -121,7 +124,8 @@ func (r *Reader) cheaper(messages, partitions, stride float64) bool {
 	return index < messages*(costScan+costScanByte*stride+p.density*costCopyByte*stride+breaks)
 }
 
-// estimate computes a first density from the sizes of the partition indexes. It assumes that all their topics are selected.
+// estimate computes a first density from the sizes of the partition indexes. It assumes that all
+// their topics are selected.
 func (r *Reader) estimate(ids []uint32, head uint64) {
 	x := &r.gen.index
 	step := 1 + len(ids)/maxEstimated

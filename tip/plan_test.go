@@ -21,7 +21,9 @@ func TestPlan(t *testing.T) {
 }
 
 func testPlan(t *testing.T, payload int, ring int64) {
-	table, tip, seq := topic.NewTable(), New(ring), uint64(0)
+	table := topic.NewTable()
+	tip := New(ring)
+	seq := uint64(0)
 	r := message.NewRecord(message.Draft{Payload: make([]byte, payload)}, 0, 1, 0, 1)
 	add := func(n int) {
 		for range n {

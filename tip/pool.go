@@ -8,8 +8,8 @@ const blockEntries = 1024
 // sizes defines the block sizes, in entries. A partition with few messages in the ring gets smaller blocks, so that
 // 100,000 quiet partitions don't take 8 KiB each.
 //
-// Tiny blocks aren't pooled. With random topic names, each message gets its own tiny block. If these blocks came from slabs, a
-// few long-lived blocks could keep many slabs in memory.
+// Tiny blocks aren't pooled. With random topic names, each message gets its own tiny block. If these blocks came from
+// slabs, a few long-lived blocks could keep many slabs in memory.
 type sizes struct {
 	tiny, small, medium, large int
 	crowded                    int // number of messages at which a partition gets large blocks
@@ -103,8 +103,8 @@ func (l *pool) give(b *block) {
 	}
 }
 
-// trim releases 1/64 of the free blocks to the garbage collector if more than half of the pool is free. It runs for each new
-// chunk, so surplus memory is freed after the ring has wrapped around a few times.
+// trim releases 1/64 of the free blocks to the garbage collector if more than half of the pool is free. It runs for
+// each new chunk, so surplus memory is freed after the ring has wrapped around a few times.
 func (l *pool) trim() {
 	const minIdle = 64 * blockEntries
 	if l.idle.Load() <= max(l.used.Load(), minIdle) {

@@ -7,7 +7,8 @@ import (
 	"chorale/internal/message"
 )
 
-// TestPartitionsLeaveNothingBehind checks that the index of many short-lived partitions is freed once the ring has evicted them.
+// TestPartitionsLeaveNothingBehind checks that the index of many short-lived partitions is freed once the
+// ring has evicted them.
 func TestPartitionsLeaveNothingBehind(t *testing.T) {
 	const partitions = 20_000
 	tip, r := New(1<<20), message.NewRecord(message.Draft{}, 0, 1, 0, 1)

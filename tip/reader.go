@@ -60,11 +60,11 @@ func (o *output) add(records []byte, count int) {
 	o.count += count
 }
 
-// Read appends padded records to dst until it reaches the head or the byte limit. The first record is appended even if it
-// exceeds the limit. Read never blocks.
+// Read appends padded records to dst until it reaches the head or the byte limit. The first record is appended even if
+// it exceeds the limit. Read never blocks.
 //
-// After ErrEvicted, the records and the Progress are still valid. The caller must continue in the files, and call Seek before it
-// uses this reader again.
+// After ErrEvicted, the records and the Progress are still valid. The caller must continue in the files, and call Seek
+// before it uses this reader again.
 func (r *Reader) Read(dst []byte, limit int) ([]byte, message.Progress, error) {
 	out := output{dst: dst, room: limit}
 	more, err := true, error(nil)

@@ -10,8 +10,8 @@ import (
 	"chorale/internal/message"
 )
 
-// A position is the address of a record, in units of 8 bytes. Positions are never reused. The upper bits of a position are
-// the number of its chunk.
+// A position is the address of a record, in units of 8 bytes. Positions are never reused. The upper bits of a position
+// are the number of its chunk.
 const unitBytes = message.Align
 
 const (
@@ -20,9 +20,9 @@ const (
 	// markEvery is the number of records between marks (saved offsets). To find a seq, a reader walks forward from a mark.
 	markEvery = 16
 	minStride = (message.HeadBytes + 1 + message.Align - 1) &^ (message.Align - 1)
-	// spareChunks is the number of extra chunks that are reserved for the writer. It needs them when it can't reuse evicted
-	// chunks yet, because readers may still be reading those. Any further chunks come from the Go heap, which is slower
-	// because Go zeroes them.
+	// spareChunks is the number of extra chunks that are reserved for the writer. It needs them when it can't reuse
+	// evicted chunks yet, because readers may still be reading those. Any further chunks come from the Go heap, which is
+	// slower because Go zeroes them.
 	spareChunks = 32
 	// minMappedBytes is the smallest ring that is kept outside the Go heap.
 	minMappedBytes = 16 * memory.HugePage
@@ -80,8 +80,8 @@ func (r *ring) init(capacity int64) {
 	r.slots = make([]atomic.Pointer[chunk], capacity/int64(r.chunkBytes))
 }
 
-// reserve maps the memory of a large ring outside the Go heap. If the ring were on the heap, the garbage collector would let
-// garbage grow to the size of the ring. The caller must unmap the result.
+// reserve maps the memory of a large ring outside the Go heap. If the ring were on the heap, the garbage collector
+// would let garbage grow to the size of the ring. The caller must unmap the result.
 func (r *ring) reserve() (mapped []byte) {
 	if r.capacity >= minMappedBytes {
 		r.arena, mapped = memory.Map(int64(len(r.slots)+spareChunks) * int64(r.chunkBytes))
@@ -138,7 +138,10 @@ func (r *ring) open(stride int, seq uint64) {
 		r.cur.used, r.cur.last = r.off, seq-1
 	}
 	c := r.take(max(r.chunkBytes, stride))
-	c.number, c.first, c.used, c.blocks = r.next, seq, 0, nil
+	c.number = r.next
+	c.first = seq
+	c.used = 0
+	c.blocks = nil
 	r.cur, r.off = c, 0
 	r.next++
 	r.live += int64(len(c.buf))

@@ -20,7 +20,11 @@ func (r *Reader) scan(c *chunk, end uint64, out *output) (more bool) {
 	buf := c.buf[:stop]
 	ahead := uintptr(unsafe.Pointer(unsafe.SliceData(buf))) + scanAhead
 	// buf[run:off] holds selected records that weren't copied yet. The variable wanted counts them.
-	run, off, passed, wanted, had := first, first, uint64(0), 0, out.count
+	run := first
+	off := first
+	passed := uint64(0)
+	wanted := 0
+	had := out.count
 	full := false
 	for off < len(buf) {
 		lead := binary.LittleEndian.Uint64(buf[off:]) // size and topic
@@ -49,11 +53,13 @@ func (r *Reader) scan(c *chunk, end uint64, out *output) (more bool) {
 	return !full
 }
 
-// readAll copies the records of c from the reader's position until the output is full. It doesn't filter them. It reports
-// whether there may be more to read.
+// readAll copies the records of c from the reader's position until the output is full. It doesn't filter them. It
+// reports whether there may be more to read.
 func (r *Reader) readAll(c *chunk, head, end uint64, out *output) (more bool) {
 	ring := &r.gen.ring
-	off, stop, last := int(r.at-c.number<<ring.shift)*unitBytes, ring.end(c, end), head
+	off := int(r.at-c.number<<ring.shift) * unitBytes
+	stop := ring.end(c, end)
+	last := head
 	if end>>ring.shift > c.number {
 		last = c.last
 	}
@@ -70,9 +76,9 @@ func (r *Reader) readAll(c *chunk, head, end uint64, out *output) (more bool) {
 	return to == stop
 }
 
-// cut returns the end offset and the seq of the last record that fits into c.buf[off:off+room]. The argument "before" is the
-// seq that precedes the record at off. The argument "last" is the newest visible seq in c. Call cut only if the records from
-// off up to that seq don't all fit.
+// cut returns the end offset and the seq of the last record that fits into c.buf[off:off+room]. The argument "before"
+// is the seq that precedes the record at off. The argument "last" is the newest visible seq in c. Call cut only if the
+// records from off up to that seq don't all fit.
 func (c *chunk) cut(off int, before, last uint64, room int) (to int, seq uint64) {
 	limit := off + room
 	to, seq = off, before

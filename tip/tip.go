@@ -47,7 +47,8 @@ func (t *Tip) Append(partition uint32, r message.Record) {
 	t.watchers.appended = append(t.watchers.appended, r.Topic())
 }
 
-// Publish makes all appended messages visible. It wakes the goroutines in Wait, and the watchers that the messages match.
+// Publish makes all appended messages visible. It wakes the goroutines in Wait, and the watchers
+// that the messages match.
 func (t *Tip) Publish() {
 	t.current.Load().publish()
 	t.watchers.publish()
@@ -59,8 +60,8 @@ func (t *Tip) Reset(next uint64) {
 	t.watchers.reset(next - 1)
 }
 
-// ReplaceWith replaces the contents of t with the contents of another tip. Don't use the other tip afterwards. If the tips
-// end at different seqs, or if either has unpublished messages, ReplaceWith does nothing and returns false.
+// ReplaceWith replaces the contents of t with the contents of another tip. Don't use the other tip afterwards. If the
+// tips end at different seqs, or if either has unpublished messages, ReplaceWith does nothing and returns false.
 func (t *Tip) ReplaceWith(other *Tip) bool {
 	old, next := t.current.Load(), other.current.Load()
 	if old.nextSeq != next.nextSeq || t.Head()+1 != old.nextSeq || other.Head()+1 != old.nextSeq {

@@ -13,8 +13,8 @@ import (
 	"chorale/internal/wait"
 )
 
-// These limits keep subscribers from stalling the writer. If a watcher's filters exceed the limits, they are replaced with
-// shorter filters that match more topics. The watcher then wakes more often than necessary.
+// These limits keep subscribers from stalling the writer. If a watcher's filters exceed the limits, they are replaced
+// with shorter filters that match more topics. The watcher then wakes more often than necessary.
 const (
 	watchedLevels = 8    // per filter
 	watchedStars  = 2    // per filter; each "*" can double the work per message
@@ -49,14 +49,15 @@ func shorten(filter string, depth int) string {
 	return filter
 }
 
-// Watcher waits for messages that match a set of filters, and sleeps through all others. It is not safe for concurrent use.
+// Watcher waits for messages that match a set of filters, and sleeps through all others. It is not
+// safe for concurrent use.
 type Watcher struct {
 	all     *watchers
 	wake    wait.Signal
 	entries []entry
 
-	// The range [first, last] includes all unread matching messages up to all.head. If there are none, first may be 0. Each
-	// watcher has its own mutex. With a shared mutex, the writer would have to wait for thousands of woken readers.
+	// The range [first, last] includes all unread matching messages up to all.head. If there are none, first may be 0.
+	// Each watcher has its own mutex. With a shared mutex, the writer would have to wait for thousands of woken readers.
 	mu          sync.Mutex
 	first, last uint64
 }
@@ -101,8 +102,8 @@ func (w *Watcher) Close() {
 }
 
 // Wait blocks until there may be a matching message after the given seq. It returns an error if ctx ends first. With or
-// without an error, no message in (after, skip] matches, so the caller can skip that range. The argument "after" must never
-// decrease between calls.
+// without an error, no message in (after, skip] matches, so the caller can skip that range. The argument "after" must
+// never decrease between calls.
 func (w *Watcher) Wait(ctx context.Context, after uint64) (skip uint64, err error) {
 	for {
 		skip, found := w.poll(after)
@@ -129,8 +130,8 @@ func (w *Watcher) poll(after uint64) (skip uint64, found bool) {
 	return max(after, head), false
 }
 
-// mark notes that messages in [first, last] may match, and wakes the watcher. It never shrinks the watcher's marked range,
-// even if a Reset has moved the head back.
+// mark notes that messages in [first, last] may match, and wakes the watcher. It never shrinks the watcher's marked
+// range, even if a Reset has moved the head back.
 func (w *Watcher) mark(first, last uint64) {
 	w.mu.Lock()
 	w.first, w.last = min(cmp.Or(w.first, first), first), max(w.last, last)
@@ -150,7 +151,8 @@ type watchers struct {
 	round    uint64 // counts the calls of publish and reset
 }
 
-// publish wakes the watchers that the appended messages match. The caller must first make these messages visible to readers.
+// publish wakes the watchers that the appended messages match. The caller must first make these
+// messages visible to readers.
 func (all *watchers) publish() {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -176,8 +178,8 @@ func (all *watchers) reset(head uint64) {
 	all.head.Store(head)
 }
 
-// hit is a range of seqs. It starts at a matching message, and ends at the last message of the same round (one call of publish
-// or reset).
+// hit is a range of seqs. It starts at a matching message, and ends at the last message of the same round (one call
+// of publish or reset).
 type hit struct{ round, first, last uint64 }
 
 // watchGroup lists the watchers that have the same filter. It is a list rather than a map, because the deterministic
@@ -187,8 +189,8 @@ type watchGroup struct {
 	marked uint64 // the last round with a hit
 }
 
-// mark passes the first hit of each round to the watchers. Later hits of that round lie within the first hit's range, so mark
-// ignores them.
+// mark passes the first hit of each round to the watchers. Later hits of that round lie within the first hit's range,
+// so mark ignores them.
 func (g *watchGroup) mark(h hit) {
 	if g.marked == h.round {
 		return

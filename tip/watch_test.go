@@ -39,10 +39,13 @@ func (s watched) publish(names ...string) {
 
 var (
 	watchedNames   = []string{"a", "b", "a/b", "a/c", "a/b/c", "a/b/d", "a/c/c", "b/b/c/d", "1/2/3/4/5/6/7/8/9"}
-	watchedFilters = append([]string{"**", "*", "a/**", "a/*", "a/*/**", "a/b/**", "a/*/c", "*/b/*/d", "1/2/3/4/5/6/7/8", "none"}, watchedNames...)
+	watchedFilters = append([]string{
+		"**", "*", "a/**", "a/*", "a/*/**", "a/b/**", "a/*/c", "*/b/*/d", "1/2/3/4/5/6/7/8", "none",
+	}, watchedNames...)
 )
 
-// TestWatcher checks that exactly the matching messages wake a watcher, and that it skips all others, even evicted ones.
+// TestWatcher checks that exactly the matching messages wake a watcher, and that it skips all
+// others, even evicted ones.
 func TestWatcher(t *testing.T) {
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -80,8 +83,8 @@ func wasWoken(w *Watcher) bool {
 	return woken
 }
 
-// TestWatchersBesideWriter registers, waits and closes while the writer publishes, resets and replaces the tip. No watcher
-// may skip a matching message, or sleep while one is waiting.
+// TestWatchersBesideWriter registers, waits and closes while the writer publishes, resets and replaces the tip. No
+// watcher may skip a matching message, or sleep while one is waiting.
 func TestWatchersBesideWriter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, stream := newWatched(), make([]string, 10_000)
@@ -137,7 +140,8 @@ func (r *sleeper) set(f *topic.Filters, position uint64) {
 	r.filters, r.position = f, position
 }
 
-// follow uses a new watcher for a while. Some of its waits time out at once, and some of its reads stop before the head.
+// follow uses a new watcher for a while. Some of its waits time out at once, and some of its reads
+// stop before the head.
 func (r *sleeper) follow(ctx context.Context, t *testing.T, s watched, stream []string) {
 	w, f := s.watch(watchedFilters[rand.IntN(len(watchedFilters))], watchedNames[rand.IntN(len(watchedNames))])
 	defer w.Close()

@@ -54,7 +54,10 @@ func (w *window) begin() {
 	if w.list == nil {
 		w.list = lists.Get().(*[]uint32)
 	}
-	w.units, w.next, w.sorted, w.entries = (*w.list)[:0], 0, true, 0
+	w.units = (*w.list)[:0]
+	w.next = 0
+	w.sorted = true
+	w.entries = 0
 }
 
 // end discards the rest of the window.
@@ -192,12 +195,15 @@ func (c *cursor) set(b *block, i int) {
 		return
 	}
 	if version := b.version.Load(); version%2 == 0 {
-		c.block, c.entries, c.version, c.i = b, unsafe.SliceData(b.entries), version, uint32(i)
+		c.block = b
+		c.entries = unsafe.SliceData(b.entries)
+		c.version = version
+		c.i = uint32(i)
 	}
 }
 
-// take adds the positions of the selected entries to the window. It stops at the end of the window, and returns how many
-// entries it has read, selected or not.
+// take adds the positions of the selected entries to the window. It stops at the end of the window, and returns how
+// many entries it has read, selected or not.
 func (r *Reader) take(entries []uint64, base uint64, covered bool) int {
 	w := &r.window
 	units, n, lo, hi := w.units, 0, w.lo, w.hi
@@ -218,11 +224,12 @@ func (r *Reader) take(entries []uint64, base uint64, covered bool) int {
 // skips reports whether a block has none of the selected topics, according to its Bloom filter. Small
 // blocks have no filter.
 func (r *Reader) skips(b *block) bool {
-	return len(r.named) > 0 && len(b.entries) >= r.gen.index.pool.sizes.medium && int(b.filled) == len(b.entries) && !b.mayHave(r.named)
+	return len(r.named) > 0 && len(b.entries) >= r.gen.index.pool.sizes.medium && int(b.filled) == len(b.entries) &&
+		!b.mayHave(r.named)
 }
 
-// wants reports whether a topic is selected. If the reader names only a few topics, it compares ids. That is faster than
-// Selection.Match, which must check the name of each topic in the partition once.
+// wants reports whether a topic is selected. If the reader names only a few topics, it compares ids. That is faster
+// than Selection.Match, which must check the name of each topic in the partition once.
 func (r *Reader) wants(topic uint32) bool {
 	if r.named != nil {
 		return slices.Contains(r.named, topic)

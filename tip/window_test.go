@@ -7,8 +7,8 @@ import (
 	"chorale/internal/topic"
 )
 
-// TestCursorsStayInTheWindow checks that a reader skips no index entry after the end of its window. The writer may have added
-// such entries meanwhile, for a selected topic that didn't exist when the window began.
+// TestCursorsStayInTheWindow checks that a reader skips no index entry after the end of its window. The writer may have
+// added such entries meanwhile, for a selected topic that didn't exist when the window began.
 func TestCursorsStayInTheWindow(t *testing.T) {
 	tip, table := New(64<<20), topic.NewTable()
 	publish := func(name string, messages int) {

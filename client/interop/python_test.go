@@ -25,7 +25,8 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// startCluster starts three secured nodes on which brief/** expires at once. It returns the environment that a client needs.
+// startCluster starts three secured nodes on which brief/** expires at once. It returns the
+// environment that a client needs.
 func startCluster(ctx context.Context, t *testing.T, flags ...string) (*procs.Cluster, []string) {
 	flags = append(flags, "--election-timeout", "1s", "--tip-size", "16MiB")
 	cluster := procstest.Start(t, procstest.Options{Secure: true, Flags: flags})
@@ -44,8 +45,8 @@ func startCluster(ctx context.Context, t *testing.T, flags ...string) (*procs.Cl
 	return cluster, []string{nodes, "CHORALE_TOKEN=" + token, "CHORALE_TLS_CA=" + cluster.Certs.Files("n1").CA}
 }
 
-// TestPython runs the tests of the Python client. They print "leader" to ask for the leader's address, and "kill" to have
-// that node killed.
+// TestPython runs the tests of the Python client. They print "leader" to ask for the leader's address, and "kill" to
+// have that node killed.
 func TestPython(t *testing.T) {
 	if err := exec.Command("python3", "-c", "import ssl, sys; sys.exit(sys.version_info < (3, 11))").Run(); err != nil {
 		t.Skipf("this test needs python3, version 3.11 or later: %v", err)

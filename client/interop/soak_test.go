@@ -50,7 +50,9 @@ func TestPythonSoak(t *testing.T) {
 
 	python := exec.CommandContext(ctx, "python3", "-B", "-m", "tests.soak",
 		fmt.Sprint(*soakSeed), fmt.Sprint(soakFor.Seconds()))
-	python.Dir, python.Stderr, python.WaitDelay = "../python", t.Output(), time.Minute
+	python.Dir = "../python"
+	python.Stderr = t.Output()
+	python.WaitDelay = time.Minute
 	inherited := slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "CHORALE_") })
 	python.Env = slices.Concat(inherited, env)
 	answers, err := python.StdinPipe()

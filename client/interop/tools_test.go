@@ -55,7 +55,8 @@ var messageSeq = regexp.MustCompile(`"seq":(\d+),"prev"|"seq": "(\d+)"`)
 func follow(ctx context.Context, t *testing.T, script string, env []string, seqs chan<- string) {
 	for after, tick := "0", time.Tick(200*time.Millisecond); wait.For(ctx, tick); {
 		cmd := exec.CommandContext(ctx, "sh", "-c", "exec 2>&1; "+script)
-		cmd.Env, cmd.SysProcAttr = slices.Concat(os.Environ(), env, []string{"AFTER=" + after}), &syscall.SysProcAttr{Setpgid: true}
+		cmd.Env = slices.Concat(os.Environ(), env, []string{"AFTER=" + after})
+		cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 		cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 		out, err := cmd.StdoutPipe()
 		if err != nil || cmd.Start() != nil {
@@ -107,10 +108,14 @@ func TestTools(t *testing.T) {
 	defer running.Wait()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	site := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, page) }))
+	site := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		io.WriteString(w, page)
+	}))
 	t.Cleanup(site.Close)
 	cluster, env := startCluster(ctx, t, "--http-origins", site.URL)
-	first, second, keys := cluster.Nodes[0], cluster.Nodes[1], pin(site.Certificate())
+	first := cluster.Nodes[0]
+	second := cluster.Nodes[1]
+	keys := pin(site.Certificate())
 	for _, n := range cluster.Nodes {
 		files := cluster.Certs.Files(n.Name)
 		pair, err := tls.LoadX509KeyPair(files.Cert, files.Key)

@@ -156,7 +156,8 @@ func (d *httpDriver) publisher(o publishing) func(message) event {
 	if o.Producer != "" {
 		opened = d.open(o.Producer)
 	}
-	producer, number := cmp.Or(o.Producer, rand.Text()), cmp.Or(o.FirstNumber, opened.LastNumber+1)
+	producer := cmp.Or(o.Producer, rand.Text())
+	number := cmp.Or(o.FirstNumber, opened.LastNumber+1)
 	return func(m message) event {
 		if opened.Code != "" {
 			return opened.or(event{})

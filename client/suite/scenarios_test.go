@@ -112,7 +112,8 @@ func gaps(s *scene) {
 	d := s.dial()
 	seen := s.put(s.message("brief", "seen"))
 	position := s.read(d, "", seen, event{Kind: end})
-	before, lost := s.put(s.message("kept", "before")), s.put(s.message("brief", "lost"))
+	before := s.put(s.message("kept", "before"))
+	lost := s.put(s.message("brief", "lost"))
 	s.expire(lost.Topic)
 	missed := event{Kind: gap, message: message{Topic: lost.Topic}, Seq: lost.Seq}
 	allow := func(position string, want ...event) string {
@@ -164,7 +165,8 @@ func replacements(s *scene) {
 // restore takes the cluster back twice: with a snapshot of its disk, and with a backup. The lost seqs are used again.
 func restore(s *scene) {
 	node, dir := s.cluster.Nodes[0], s.t.TempDir()
-	snapshot, backup := filepath.Join(dir, "snapshot"), filepath.Join(dir, "backup")
+	snapshot := filepath.Join(dir, "snapshot")
+	backup := filepath.Join(dir, "backup")
 	restart := func(change func() error) {
 		must(s.t, errors.Join(node.Kill(), change(), node.Start()))
 		must(s.t, node.AwaitReady(s.ctx, 0))
@@ -250,7 +252,9 @@ func certificates(s *scene) {
 	renew := sync.OnceValue(func() error { return issue(time.Hour) })
 	// A slow machine may not get to the renewal below in time.
 	defer time.AfterFunc(lifetime-2*time.Second, func() { renew() }).Stop()
-	s.token, s.tls.Cert, s.tls.Key = "", dir.Files("client").Cert, dir.Files("client").Key
+	s.token = ""
+	s.tls.Cert = dir.Files("client").Cert
+	s.tls.Key = dir.Files("client").Key
 
 	d := s.dial()
 	p := d.publisher(publishing{Producer: "p"})

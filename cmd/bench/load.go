@@ -35,7 +35,10 @@ type publishCmd struct {
 }
 
 func newPublishCmd() *cobra.Command {
-	p := publishCmd{size: 128, PublishOptions: load.PublishOptions{Publishers: 1, For: 10 * time.Second, Topics: 1000, Topic: load.DefaultTopic}}
+	p := publishCmd{
+		size:           128,
+		PublishOptions: load.PublishOptions{Publishers: 1, For: 10 * time.Second, Topics: 1000, Topic: load.DefaultTopic},
+	}
 	cmd := &cobra.Command{
 		Use:   "publish",
 		Short: "Publish messages to a running cluster",
@@ -62,7 +65,8 @@ func newPublishCmd() *cobra.Command {
 
 func (p *publishCmd) run(cmd *cobra.Command, c *client.Client, _ []string) error {
 	if p.Publishers < 1 || p.Topics < 1 || p.Topics > 1_000_000 || p.Messages < 0 || p.Rate < 0 {
-		return cli.Usagef("--publishers must be at least 1, --topics must be 1 to 1000000, and --messages and --rate must not be negative")
+		return cli.Usagef(
+			"--publishers must be at least 1, --topics must be 1 to 1000000, and --messages and --rate must not be negative")
 	}
 	if err := topic.Validate(p.Topic); err != nil {
 		return cli.Usagef("--topic: %w", err)

@@ -21,11 +21,12 @@ func newModelCmd() *cobra.Command {
 	c := scaling.Cluster{Memory: 16 << 30, Disk: 2 << 40, DiskRate: 500 << 20, Network: 1 << 30}
 	l := scaling.Load{Payload: 256, History: 7 * 24 * time.Hour}
 	cmd := &cobra.Command{
-		Use:     "model",
-		Short:   "Estimate how much load a cluster can handle",
-		Long:    modelLong,
-		Example: "  chorale bench model --rate 50000 --payload 1KiB --history 1d\n  chorale bench model --replicas 6 --fan-out 100",
-		Args:    cobra.NoArgs,
+		Use:   "model",
+		Short: "Estimate how much load a cluster can handle",
+		Long:  modelLong,
+		Example: "  chorale bench model --rate 50000 --payload 1KiB --history 1d\n" +
+			"  chorale bench model --replicas 6 --fan-out 100",
+		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			r, err := scaling.Estimate(c, l)
 			if err != nil {

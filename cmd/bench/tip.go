@@ -38,7 +38,8 @@ func newTipCmd() *cobra.Command {
 	f.IntSliceVar(&o.Partitions, "partitions", []int{1000}, "number of topic partitions")
 	f.IntVar(&o.Topics, "topics", 1, "topics per partition")
 	f.IntSliceVar(&o.Readers, "readers", []int{1}, "number of readers, each with its own filters")
-	f.Float64SliceVar(&o.Selectivities, "selectivity", []float64{0.001, 0.01, 0.1, 1}, "`share` of all messages that a reader wants")
+	f.Float64SliceVar(&o.Selectivities, "selectivity", []float64{0.001, 0.01, 0.1, 1},
+		"`share` of all messages that a reader wants")
 	f.Lookup("selectivity").DefValue = "0.001,0.01,0.1,1" // without trailing zeros
 	f.StringVar(&o.Data, "data", "", "fill the tip with the sample stream in this `file`")
 	f.Uint64Var(&o.Seed, "seed", 1, "seed for random choices")

@@ -20,9 +20,10 @@ import (
 func newJudgeCmd() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use:     "judge RUN",
-		Short:   "Judge a recorded run again",
-		Long:    "Check the invariants again, using the evidence saved in a run's directory, and rewrite the report.\nThis starts no cluster.",
+		Use:   "judge RUN",
+		Short: "Judge a recorded run again",
+		Long: "Check the invariants again, using the evidence saved in a run's directory, and rewrite the report.\n" +
+			"This starts no cluster.",
 		Example: "  chorale-chaos judge chaos-runs/latest",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -30,7 +31,8 @@ func newJudgeCmd() *cobra.Command {
 			if err != nil {
 				return &cli.UsageError{Err: err}
 			}
-			return cmp.Or(r.Save(args[0]), cli.Report(cmd.OutOrStdout(), summarize(r, args[0]), asJSON), exitFor(r.Judgment.Outcome))
+			return cmp.Or(r.Save(args[0]), cli.Report(cmd.OutOrStdout(), summarize(r, args[0]), asJSON),
+				exitFor(r.Judgment.Outcome))
 		},
 	}
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
@@ -64,8 +66,15 @@ type verdict struct {
 
 func summarize(r *report.Run, dir string) summary {
 	s := summary{
-		Outcome: r.Judgment.Outcome, Seed: r.Seed, Seconds: r.Length.Seconds(), LongestGap: r.LongestGap().Seconds(), Faults: r.Injected(),
-		Report: filepath.Join(dir, report.PageFile), Command: r.Command, headline: r.Headline(), reasons: explain(r.Judgment),
+		Outcome:    r.Judgment.Outcome,
+		Seed:       r.Seed,
+		Seconds:    r.Length.Seconds(),
+		LongestGap: r.LongestGap().Seconds(),
+		Faults:     r.Injected(),
+		Report:     filepath.Join(dir, report.PageFile),
+		Command:    r.Command,
+		headline:   r.Headline(),
+		reasons:    explain(r.Judgment),
 	}
 	for _, v := range r.Judgment.Verdicts {
 		out := verdict{Name: v.Name, Outcome: v.Outcome, Checked: v.Checked, Unit: v.Unit, Doubt: v.Doubt}

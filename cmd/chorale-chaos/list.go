@@ -20,9 +20,10 @@ import (
 func newListCmd() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use:     "list [FAULT|SCENARIO]",
-		Short:   "List faults, scenarios and invariants, or explain one",
-		Long:    "List the faults, the built-in scenarios and the invariants, and say which faults can't run here.\nWith a name, explain a fault or print a scenario.",
+		Use:   "list [FAULT|SCENARIO]",
+		Short: "List faults, scenarios and invariants, or explain one",
+		Long: "List the faults, the built-in scenarios and the invariants, and say which faults can't run here.\n" +
+			"With a name, explain a fault or print a scenario.",
 		Example: "  chorale-chaos list power\n  chorale-chaos list part-kill > my.chaos",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -102,7 +103,9 @@ type option struct {
 }
 
 func describe(f *faults.Fault) fault {
-	out := fault{Name: f.Name, Summary: f.Summary, Details: f.Details, Limitation: f.Limitation, Alone: f.Alone, Options: []option{}}
+	out := fault{
+		Name: f.Name, Summary: f.Summary, Details: f.Details, Limitation: f.Limitation, Alone: f.Alone, Options: []option{},
+	}
 	if err := (testbed.Config{}).Lacks(f.Needs); err != nil {
 		out.Unavailable = strings.ReplaceAll(err.Error(), "\n", "; ")
 	}
@@ -123,7 +126,8 @@ func (f fault) WriteTable(w io.Writer) error {
 	t := cli.Table(w)
 	fmt.Fprintf(t, "%s: %s\n\n%s\n", f.Name, f.Summary, strings.ReplaceAll(f.Details, ". ", ".\n"))
 	if f.Limitation != "" {
-		fmt.Fprintf(t, "\nRandom runs skip it unless you name it, because it shows a known limitation:\n%s\n\n", strings.ReplaceAll(f.Limitation, ". ", ".\n"))
+		fmt.Fprintf(t, "\nRandom runs skip it unless you name it, because it shows a known limitation:\n%s\n\n",
+			strings.ReplaceAll(f.Limitation, ". ", ".\n"))
 	}
 	if f.Alone {
 		fmt.Fprintln(t, "It runs alone: it waits until all nodes are ready, and later faults wait for its end.")

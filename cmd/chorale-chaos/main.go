@@ -65,8 +65,8 @@ func run(args []string, out, errs io.Writer) exitCode {
 	return exitTrouble
 }
 
-// enter runs the command again in private network and mount namespaces, if the machine allows that. In the original process,
-// enter returns the exit code of the new process. It is a variable so that tests can replace it.
+// enter runs the command again in private network and mount namespaces, if the machine allows that. In the original
+// process, enter returns the exit code of the new process. It is a variable so that tests can replace it.
 var enter = func() error {
 	if code, ran := netns.Enter(); ran {
 		return exitCode(code)
@@ -104,7 +104,9 @@ func newRootCmd() *cobra.Command {
 	}
 	root.AddCommand(newRunCmd(), newTableCmd(), newListCmd(), newShrinkCmd(), newJudgeCmd(),
 		&cobra.Command{Use: "scenarios", Short: "The format of scenario files", Long: scenario.Syntax},
-		&cobra.Command{Use: "attach", Short: "How to test an existing cluster", Long: attachLong + "\n\n" + testbed.HooksSyntax},
+		&cobra.Command{
+			Use: "attach", Short: "How to test an existing cluster", Long: attachLong + "\n\n" + testbed.HooksSyntax,
+		},
 	)
 	cli.Prepare(root)
 	return root

@@ -45,7 +45,10 @@ func plan(args ...string) (string, exitCode) {
 }
 
 func TestHelpFits(t *testing.T) {
-	commands := []string{"--help", "run --help", "table --help", "list --help", "shrink --help", "judge --help", "help scenarios", "help attach", "list"}
+	commands := []string{
+		"--help", "run --help", "table --help", "list --help", "shrink --help", "judge --help", "help scenarios",
+		"help attach", "list",
+	}
 	for _, f := range faults.All() {
 		commands = append(commands, "list "+f.Name)
 	}
@@ -115,7 +118,8 @@ func TestVariants(t *testing.T) {
 		}
 	}
 	want := []string{
-		"clock 1h no: by=1h strobe=no", "clock 1h yes: by=1h strobe=yes", "clock -1h no: by=-1h strobe=no", "clock -1h yes: by=-1h strobe=yes",
+		"clock 1h no: by=1h strobe=no", "clock 1h yes: by=1h strobe=yes", "clock -1h no: by=-1h strobe=no",
+		"clock -1h yes: by=-1h strobe=yes",
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
@@ -164,7 +168,8 @@ func TestUsage(t *testing.T) {
 // TestTable checks that a run passes only if its fault had an effect, and that nothing hides a failure.
 func TestTable(t *testing.T) {
 	s := scenario.Scenario{Events: []scenario.Event{{Fault: "flip"}}}
-	log, vote := chaos.Variant{Row: "flip", Choices: []string{"log"}}, chaos.Variant{Row: "flip", Choices: []string{"vote"}}
+	log := chaos.Variant{Row: "flip", Choices: []string{"log"}}
+	vote := chaos.Variant{Row: "flip", Choices: []string{"vote"}}
 	tab := newTable([]chaos.Variant{log, vote})
 	add := func(durable judge.Outcome, events ...*report.Event) {
 		r := &report.Run{Events: events, Evidence: judge.Evidence{History: &history.History{Gets: make([]history.Get, 2)}}}
@@ -174,7 +179,8 @@ func TestTable(t *testing.T) {
 		r.Judgment.Outcome, r.Judgment.Verdicts[0].Outcome = durable, durable
 		tab.add(log, rowRun{run: r, doubt: struck(s, r)})
 	}
-	hit, miss := &report.Event{Fault: "flip"}, &report.Event{Fault: "flip", NoEffect: true}
+	hit := &report.Event{Fault: "flip"}
+	miss := &report.Event{Fault: "flip", NoEffect: true}
 	add(judge.Passed, hit, miss)
 	add(judge.Limited, hit)
 	add(judge.Passed, miss)
@@ -185,7 +191,10 @@ func TestTable(t *testing.T) {
 	if err := tab.WriteTable(&out); err != nil || tab.Outcome != judge.Failed || len(tab.Remarks) != 4 {
 		t.Errorf("got %v, %s and the remarks %q", err, tab.Outcome, tab.Remarks)
 	}
-	for _, want := range []string{"| `flip` | 2 | 2 | 2,500 | 1/3/1/1 | 2/4/0 |", "6 runs, 10 operations, 2 faults", "flip had no effect", "flip vote, seed 0. Unknown: no cluster"} {
+	for _, want := range []string{
+		"| `flip` | 2 | 2 | 2,500 | 1/3/1/1 | 2/4/0 |", "6 runs, 10 operations, 2 faults", "flip had no effect",
+		"flip vote, seed 0. Unknown: no cluster",
+	} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("got\n%s\nwant %q", &out, want)
 		}

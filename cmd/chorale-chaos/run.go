@@ -52,7 +52,8 @@ func newRunCmd() *cobra.Command {
 		Args: cobra.MaximumNArgs(1), RunE: c.runE,
 	}
 	f := cmd.Flags()
-	f.StringSliceVar(&c.flags.Random, "faults", nil, "`names` of the random faults (default: all without known limitations)")
+	f.StringSliceVar(&c.flags.Random, "faults", nil,
+		"`names` of the random faults (default: all without known limitations)")
 	f.Var(cli.PositiveDuration(&c.flags.Duration), "duration", "how long to inject random faults")
 	f.Uint64Var(&c.flags.Seed, "seed", 0, "`number` that decides all random choices")
 	f.IntVar(&c.flags.Nodes, "nodes", c.flags.Nodes, "`number` of nodes")
@@ -99,7 +100,8 @@ func load(name string) (scenario.Scenario, error) {
 		all := chaos.Builtins()
 		i := slices.IndexFunc(all, func(b chaos.Builtin) bool { return b.Name == name })
 		if i < 0 {
-			return scenario.Scenario{}, cli.Usagef("%q is neither a file nor a built-in scenario: see 'chorale-chaos list'", name)
+			return scenario.Scenario{}, cli.Usagef("%q is neither a file nor a built-in scenario: see 'chorale-chaos list'",
+				name)
 		}
 		text, err = []byte(all[i].Text), nil
 	}
@@ -141,7 +143,8 @@ func (c *runCmd) runE(cmd *cobra.Command, args []string) error {
 				return err
 			}
 		}
-		fmt.Fprintf(cmd.ErrOrStderr(), "Run %d of %d: seed %d, %s\n", i+1, c.count, s.Seed, cli.Plural(len(plan.Events), "fault"))
+		fmt.Fprintf(cmd.ErrOrStderr(), "Run %d of %d: seed %d, %s\n",
+			i+1, c.count, s.Seed, cli.Plural(len(plan.Events), "fault"))
 		r, dir, err := c.run(cmd, plan)
 		if err == nil {
 			err = cli.Report(cmd.OutOrStdout(), summarize(r, dir), c.json)

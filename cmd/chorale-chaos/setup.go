@@ -25,8 +25,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// setup holds the flags that say where scenarios run. Unlike chorale's flags, they are never read from the environment or a
-// saved context, so the tool can't break a cluster by accident.
+// setup holds the flags that say where scenarios run. Unlike chorale's flags, they are never read from the environment
+// or a saved context, so the tool can't break a cluster by accident.
 type setup struct {
 	chaos.Options
 	attach     []string
@@ -35,7 +35,8 @@ type setup struct {
 	json       bool
 }
 
-// Each report shows a command that repeats its run. The variable repeated lists the flags that are copied into that command.
+// Each report shows a command that repeats its run. The variable repeated lists the flags that are
+// copied into that command.
 var repeated = []string{"binary", "other", "attach", "hooks", "tls-ca", "tls-cert", "tls-key", "settle"}
 
 func (s *setup) addFlags(cmd *cobra.Command) {
@@ -117,9 +118,11 @@ func (s *setup) prepareAttach() (err error) {
 	if err != nil {
 		return cli.Usagef("%s: %w", s.hooks, err)
 	}
-	s.Attach = &testbed.Attachment{Addresses: s.attach, Hooks: hooks, Dial: func(addresses ...string) (*client.Client, error) {
-		return client.Dial(addresses, o)
-	}}
+	s.Attach = &testbed.Attachment{
+		Addresses: s.attach, Hooks: hooks, Dial: func(addresses ...string) (*client.Client, error) {
+			return client.Dial(addresses, o)
+		},
+	}
 	return nil
 }
 
@@ -128,11 +131,12 @@ func (s *setup) confirm(cmd *cobra.Command) error {
 	if s.Attach == nil {
 		return nil
 	}
-	return cli.Confirm(cmd, fmt.Sprintf("Publish test messages to the cluster at %s, and break it?", strings.Join(s.attach, ", ")))
+	return cli.Confirm(cmd,
+		fmt.Sprintf("Publish test messages to the cluster at %s, and break it?", strings.Join(s.attach, ", ")))
 }
 
-// run runs a planned scenario in a new directory, and saves the result there. The data directories remain if an invariant has failed or
-// is unknown.
+// run runs a planned scenario in a new directory, and saves the result there. The data directories remain if an
+// invariant has failed or is unknown.
 func (s *setup) run(cmd *cobra.Command, plan scenario.Scenario) (r *report.Run, dir string, err error) {
 	if err := os.MkdirAll(s.out, 0o755); err != nil {
 		return nil, "", err

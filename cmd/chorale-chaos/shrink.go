@@ -50,15 +50,20 @@ type shrunk struct {
 // WriteTable prints the scenario as a scenario file, and the other results as comments in that file.
 func (s shrunk) WriteTable(w io.Writer) error {
 	_, err := fmt.Fprintf(w, "# %d of %s can break %s. The search took %s.\n# Report: %s\n# Repeat: %s\n%s",
-		s.After, cli.Plural(s.Before, "fault"), strings.Join(s.Invariants, ", "), cli.Plural(s.Runs, "run"), s.Report, s.Command, s.Scenario)
+		s.After, cli.Plural(s.Before, "fault"), strings.Join(s.Invariants, ", "), cli.Plural(s.Runs, "run"), s.Report,
+		s.Command, s.Scenario)
 	return err
 }
 
 func newShrinkCmd() *cobra.Command {
 	c := &shrinkCmd{}
 	cmd := &cobra.Command{
-		Use: "shrink RUN", Short: "Reduce a failed run to the faults that matter", Long: shrinkLong,
-		Example: "  chorale-chaos shrink chaos-runs/latest --binary ./chorale > small.chaos", Args: cobra.ExactArgs(1), RunE: c.runE,
+		Use:     "shrink RUN",
+		Short:   "Reduce a failed run to the faults that matter",
+		Long:    shrinkLong,
+		Example: "  chorale-chaos shrink chaos-runs/latest --binary ./chorale > small.chaos",
+		Args:    cobra.ExactArgs(1),
+		RunE:    c.runE,
 	}
 	cmd.Flags().IntVar(&c.tries, "tries", 2, "`number` of runs of each smaller scenario")
 	c.addFlags(cmd)
@@ -103,8 +108,8 @@ func (c *shrinkCmd) runE(cmd *cobra.Command, args []string) error {
 	return cmp.Or(err, cli.Report(cmd.OutOrStdout(), out, c.json)) // after an error, print the smallest scenario so far
 }
 
-// symptoms returns the broken invariants that identify a failure. One bug can break different invariants in each run. A slow
-// machine can also break "recovery", so that invariant counts only if no other is broken.
+// symptoms returns the broken invariants that identify a failure. One bug can break different invariants in each run. A
+// slow machine can also break "recovery", so that invariant counts only if no other is broken.
 func symptoms(j judge.Judgment) []string {
 	broken := j.With(judge.Failed)
 	if len(broken) == 1 {
@@ -118,7 +123,8 @@ func (c *shrinkCmd) again(j judge.Judgment) []string {
 	return slices.DeleteFunc(j.With(judge.Failed), func(name string) bool { return !slices.Contains(c.symptoms, name) })
 }
 
-// fails runs a scenario up to c.tries times, and reports whether it showed a symptom. If so, it records the failed run in out.
+// fails runs a scenario up to c.tries times, and reports whether it showed a symptom. If so, it records
+// the failed run in out.
 func (c *shrinkCmd) fails(cmd *cobra.Command, s scenario.Scenario, out *shrunk) (bool, error) {
 	var names []string
 	for _, e := range s.Events {
@@ -134,7 +140,9 @@ func (c *shrinkCmd) fails(cmd *cobra.Command, s scenario.Scenario, out *shrunk) 
 		}
 		fmt.Fprintln(cmd.ErrOrStderr(), r.Headline())
 		if broken := c.again(r.Judgment); len(broken) > 0 {
-			out.Invariants, out.Report, out.Command = broken, filepath.Join(dir, report.PageFile), r.Command
+			out.Invariants = broken
+			out.Report = filepath.Join(dir, report.PageFile)
+			out.Command = r.Command
 			return true, nil
 		}
 		if c.link(filepath.Dir(out.Report)); r.Judgment.Outcome != judge.Failed {

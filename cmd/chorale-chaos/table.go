@@ -51,7 +51,8 @@ func newTableCmd() *cobra.Command {
 	f.Uint64Var(&c.seed, "seed", 1, "`number` to use as the first seed of each variant")
 	f.Var(cli.PositiveDuration(&c.limit), "limit", "stop all faults, and start no more runs, after this time")
 	c.addFlags(cmd)
-	for _, name := range []string{"attach", "hooks", "tls-ca", "tls-cert", "tls-key"} { // the table starts its own clusters
+	// the table starts its own clusters
+	for _, name := range []string{"attach", "hooks", "tls-ca", "tls-cert", "tls-key"} {
 		f.Lookup(name).Hidden = true
 	}
 	return cmd
@@ -67,7 +68,9 @@ func (c *tableCmd) runE(cmd *cobra.Command, args []string) error {
 			return cli.Usagef("the table has no row %q: 'chorale-chaos list' shows the faults", name)
 		}
 	}
-	variants = slices.DeleteFunc(variants, func(v chaos.Variant) bool { return len(args) > 0 && !slices.Contains(args, v.Row) })
+	variants = slices.DeleteFunc(variants, func(v chaos.Variant) bool {
+		return len(args) > 0 && !slices.Contains(args, v.Row)
+	})
 	if err := refuse(cmd, "doesn't work with table, which starts its own clusters", "attach"); err != nil {
 		return err
 	}
@@ -184,7 +187,10 @@ func (t *table) row(name string) *row {
 
 // add counts a run of a variant, and returns a line about it.
 func (t *table) add(variant chaos.Variant, x rowRun) string {
-	r, outcomes, worst, about := t.row(variant.Row), map[string]judge.Outcome{}, judge.Passed, []string{}
+	r := t.row(variant.Row)
+	outcomes := map[string]judge.Outcome{}
+	worst := judge.Passed
+	about := []string{}
 	if x.doubt != nil {
 		about = append(about, "Unknown: "+strings.ReplaceAll(x.doubt.Error(), "\n", "; "))
 	}
@@ -235,7 +241,9 @@ func (t *table) WriteTable(w io.Writer) error {
 	line(slices.Repeat([]string{"---"}, len(header)))
 	injected := 0
 	for _, r := range t.Rows {
-		cells := []string{"`" + r.Name + "`", fmt.Sprint(r.Variants), cli.Count(uint64(r.Injected)), cli.Count(uint64(r.Acknowledged))}
+		cells := []string{
+			"`" + r.Name + "`", fmt.Sprint(r.Variants), cli.Count(uint64(r.Injected)), cli.Count(uint64(r.Acknowledged)),
+		}
 		for _, inv := range judge.Invariants {
 			n := r.Verdicts[inv.Name]
 			cell := fmt.Sprintf("%d/%d/%d", n[judge.Passed], n[judge.Unknown], n[judge.Failed])
@@ -247,9 +255,11 @@ func (t *table) WriteTable(w io.Writer) error {
 		line(cells)
 		injected += r.Injected
 	}
-	fmt.Fprintf(&b, "\nEach cell counts the runs that passed / were unknown / failed. A fourth number counts known limitations.\n"+
-		"In total: %s, %s, %s and %.1f minutes of run time. The table took %.1f minutes.\n",
-		cli.Plural(t.Runs, "run"), cli.Plural(t.Operations, "operation"), cli.Plural(injected, "fault"), t.RunSeconds/60, t.Seconds/60)
+	fmt.Fprintf(&b,
+		"\nEach cell counts the runs that passed / were unknown / failed. A fourth number counts known limitations.\n"+
+			"In total: %s, %s, %s and %.1f minutes of run time. The table took %.1f minutes.\n",
+		cli.Plural(t.Runs, "run"), cli.Plural(t.Operations, "operation"), cli.Plural(injected, "fault"), t.RunSeconds/60,
+		t.Seconds/60)
 	if len(t.Remarks) > 0 {
 		fmt.Fprintf(&b, "\n- %s\n", strings.Join(t.Remarks, "\n- "))
 	}

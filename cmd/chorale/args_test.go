@@ -84,7 +84,8 @@ func TestPathsAreLocal(t *testing.T) {
 	eachCommand(newRootCmd(), func(cmd *cobra.Command, words, usage []string) {
 		if len(usage) > 0 && (strings.HasPrefix(usage[0], "FILE") || strings.HasPrefix(usage[0], "DIR")) {
 			for _, path := range append(urls, "-", "~/x") {
-				if !(path == "-" && strings.HasSuffix(usage[0], "|-") || slices.Contains(urls, path) && strings.HasSuffix(usage[0], "|URL")) {
+				if !(path == "-" && strings.HasSuffix(usage[0], "|-") ||
+					slices.Contains(urls, path) && strings.HasSuffix(usage[0], "|URL")) {
 					refused(append(words, path)...)
 				}
 			}

@@ -98,11 +98,12 @@ func newRestoreCmd() *cobra.Command {
 	var r backupCmd
 	r.id, _ = os.Hostname()
 	cmd := &cobra.Command{
-		Use:     "restore DIR|URL",
-		Short:   "Create a new cluster from a backup",
-		Long:    restoreLong,
-		Example: "  chorale restore /backup/chorale --id n1 --data /var/lib/chorale\n  chorale serve --id n1 --data /var/lib/chorale",
-		RunE:    r.restore,
+		Use:   "restore DIR|URL",
+		Short: "Create a new cluster from a backup",
+		Long:  restoreLong,
+		Example: "  chorale restore /backup/chorale --id n1 --data /var/lib/chorale\n" +
+			"  chorale serve --id n1 --data /var/lib/chorale",
+		RunE: r.restore,
 	}
 	r.addFlags(cmd)
 	cmd.Flags().StringVar(&r.store, "object-store", "", movedStore)
@@ -113,8 +114,8 @@ func newRestoreCmd() *cobra.Command {
 
 const movedStore = "`URL` of the object store, if it has changed since the backup"
 
-// storeOf returns the function that opens the object store of the backup with this name. Anyone who can write to a backup can
-// change its description. So the description alone can't send the operator's credentials to another server.
+// storeOf returns the function that opens the object store of the backup with this name. Anyone who can write to a
+// backup can change its description. So the description alone can't send the operator's credentials to another server.
 func (b *backupCmd) storeOf(name string) backup.OpenStore {
 	return func(recorded string) (objects.Store, error) {
 		if endpoint := endpointOf(recorded); b.store == "" && endpoint != "" && endpoint != endpointOf(name) {
@@ -147,7 +148,9 @@ func (b *backupCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	}
 	defer to.close()
 	bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "B")
-	taken, err := backup.Take{To: to.files, Source: c.Admin(), Store: store, Space: to.space, Version: versionString(), Progress: bar.SetOf}.Run(cmd.Context())
+	taken, err := backup.Take{
+		To: to.files, Source: c.Admin(), Store: store, Space: to.space, Version: versionString(), Progress: bar.SetOf,
+	}.Run(cmd.Context())
 	bar.Close()
 	if err != nil {
 		return fmt.Errorf("backup %s: %w", dir, diskFull(err))
@@ -184,14 +187,17 @@ func printTaken(w io.Writer, taken backup.Taken) error {
 func describe(w io.Writer, d backup.Description) {
 	messages := "none"
 	if d.Seq > 0 {
-		messages = fmt.Sprintf("%s to %s, the last at %s", cli.Count(d.OldestSeq), cli.Count(d.Seq), d.Time.Local().Format(time.DateTime))
+		messages = fmt.Sprintf("%s to %s, the last at %s",
+			cli.Count(d.OldestSeq), cli.Count(d.Seq), d.Time.Local().Format(time.DateTime))
 	}
 	fmt.Fprintf(w, "cluster\t%s, from node %s\n", d.Cluster, d.Node)
 	fmt.Fprintf(w, "messages\t%s\n", messages)
 	fmt.Fprintf(w, "contents\t%s, %s\n", cli.Plural(d.Topics, "topic"), cli.Plural(d.Producers, "producer"))
-	fmt.Fprintf(w, "size\t%s: the state with the newest messages, and %s with older ones\n", cli.Bytes(uint64(d.State.Bytes+d.Bytes)), cli.Plural(d.Files, "file"))
+	fmt.Fprintf(w, "size\t%s: the state with the newest messages, and %s with older ones\n",
+		cli.Bytes(uint64(d.State.Bytes+d.Bytes)), cli.Plural(d.Files, "file"))
 	if d.StoredFiles > 0 {
-		fmt.Fprintf(w, "left out\t%s, %s, in %s\n", cli.Plural(d.StoredFiles, "file"), cli.Bytes(uint64(d.StoredBytes)), d.ObjectStore)
+		fmt.Fprintf(w, "left out\t%s, %s, in %s\n",
+			cli.Plural(d.StoredFiles, "file"), cli.Bytes(uint64(d.StoredBytes)), d.ObjectStore)
 	}
 }
 
@@ -211,7 +217,8 @@ func (b *backupCmd) verify(cmd *cobra.Command, args []string) error {
 		return err
 	}
 	if len(bad) > 0 {
-		return fmt.Errorf("backup %s: %s missing or damaged: run chorale backup again to copy them from the cluster", args[0], cli.Plural(len(bad), "file"))
+		return fmt.Errorf("backup %s: %s missing or damaged: run chorale backup again to copy them from the cluster",
+			args[0], cli.Plural(len(bad), "file"))
 	}
 	return nil
 }
@@ -289,7 +296,8 @@ func (b *backupCmd) restore(cmd *cobra.Command, args []string) error {
 		"For TLS, add --tls-ca, --tls-cert, --tls-key and --gossip-key-file to both.\n"+
 		"Without TLS, every client has all rights, even if the backup has tokens.\n", b.id, b.data)
 	if err == nil && d.StoredFiles > 0 {
-		_, err = fmt.Fprintf(cmd.OutOrStdout(), "Old messages are in the object store, so add this to both commands:  --object-store '%s'\n",
+		_, err = fmt.Fprintf(cmd.OutOrStdout(),
+			"Old messages are in the object store, so add this to both commands:  --object-store '%s'\n",
 			strings.ReplaceAll(b.store, "'", "%27"))
 	}
 	return err

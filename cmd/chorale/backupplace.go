@@ -23,11 +23,13 @@ type backupPlace struct {
 	close func() error
 }
 
-// openBackup opens the argument DIR|URL for reading or writing. For writing, it keeps other backups away from the place.
+// openBackup opens the argument DIR|URL for reading or writing. For writing, it keeps other backups
+// away from the place.
 func openBackup(ctx context.Context, name string, write bool) (p backupPlace, err error) {
 	var store objects.Store
 	dir := name
-	if u, bad := url.Parse(name); bad == nil && *u == (url.URL{Scheme: "file", Path: u.Path, RawPath: u.RawPath}) && u.Path != "" {
+	if u, bad := url.Parse(name); bad == nil && *u == (url.URL{Scheme: "file", Path: u.Path, RawPath: u.RawPath}) &&
+		u.Path != "" {
 		dir = u.Path
 	} else if cli.IsURL(name) {
 		if store, err = openStore(name); err != nil {

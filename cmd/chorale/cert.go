@@ -60,15 +60,20 @@ type certCmd struct {
 }
 
 func newCertCmd() *cobra.Command {
-	ca, node, client := &certCmd{validFor: 10 * certYear}, &certCmd{validFor: certYear}, &certCmd{validFor: certYear}
+	ca := &certCmd{validFor: 10 * certYear}
+	node := &certCmd{validFor: certYear}
+	client := &certCmd{validFor: certYear}
 	nodeCmd := node.leafCommand(&cobra.Command{
 		Use: "node NAME", Short: "Create a certificate for a node", Long: certNodeLong,
 		Example: "  chorale cert node n1 --host n1.example.org,10.0.0.1", RunE: node.node,
 	})
-	nodeCmd.Flags().StringSliceVar(&node.hosts, "host", nil, "host `names` or IP addresses by which clients reach the node")
+	nodeCmd.Flags().StringSliceVar(&node.hosts, "host", nil,
+		"host `names` or IP addresses by which clients reach the node")
 	cmd := &cobra.Command{Use: "cert", Short: "Create certificates and keys for TLS", Long: certLong, Example: certExample}
 	cmd.AddCommand(
-		ca.command(&cobra.Command{Use: "ca", Short: "Create a CA and a gossip key", Example: "  chorale cert ca", Args: cobra.NoArgs, RunE: ca.ca}),
+		ca.command(&cobra.Command{
+			Use: "ca", Short: "Create a CA and a gossip key", Example: "  chorale cert ca", Args: cobra.NoArgs, RunE: ca.ca,
+		}),
 		nodeCmd,
 		client.leafCommand(&cobra.Command{
 			Use: "client NAME", Short: "Create a certificate that identifies a client as NAME", Long: certClientLong,
@@ -80,7 +85,11 @@ func newCertCmd() *cobra.Command {
 
 func newGossipKeyCmd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "gossip-key", Short: "Print a new gossip key", Long: gossipKeyLong, Example: "  chorale cert gossip-key >> gossip.key", Args: cobra.NoArgs,
+		Use:     "gossip-key",
+		Short:   "Print a new gossip key",
+		Long:    gossipKeyLong,
+		Example: "  chorale cert gossip-key >> gossip.key",
+		Args:    cobra.NoArgs,
 	}
 	asJSON := cmd.Flags().Bool("json", false, "print a JSON object")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -115,8 +124,9 @@ func (c *certCmd) ca(cmd *cobra.Command, _ []string) error {
 		return err
 	}
 	f := c.dir.Files(certs.CAName)
-	return c.report(cmd, f, ca.Expires, fmt.Sprintf("Wrote %s. Keep both keys secret.\n\nNext, create a certificate for each node:\n\n"+
-		"  chorale cert node n1 --host n1.example.org --dir %s", f.GossipKeys, c.dir))
+	return c.report(cmd, f, ca.Expires,
+		fmt.Sprintf("Wrote %s. Keep both keys secret.\n\nNext, create a certificate for each node:\n\n"+
+			"  chorale cert node n1 --host n1.example.org --dir %s", f.GossipKeys, c.dir))
 }
 
 func (c *certCmd) node(cmd *cobra.Command, args []string) error {
@@ -138,8 +148,9 @@ func (c *certCmd) node(cmd *cobra.Command, args []string) error {
 	if old != nil {
 		return c.report(cmd, f, p.Expires, hosts+"\nNext, copy both files to the node. It loads them without a restart.")
 	}
-	return c.report(cmd, f, p.Expires, hosts+fmt.Sprintf("\nNext, copy these four files to the node, and add the flags to chorale serve:\n\n"+
-		"  --tls-ca %s --gossip-key-file %s \\\n  --tls-cert %s --tls-key %s", f.CA, f.GossipKeys, f.Cert, f.Key))
+	return c.report(cmd, f, p.Expires,
+		hosts+fmt.Sprintf("\nNext, copy these four files to the node, and add the flags to chorale serve:\n\n"+
+			"  --tls-ca %s --gossip-key-file %s \\\n  --tls-cert %s --tls-key %s", f.CA, f.GossipKeys, f.Cert, f.Key))
 }
 
 func (c *certCmd) client(cmd *cobra.Command, args []string) error {
@@ -149,9 +160,10 @@ func (c *certCmd) client(cmd *cobra.Command, args []string) error {
 	}
 	f := c.dir.Files(args[0])
 	f.GossipKeys = ""
-	return c.report(cmd, f, p.Expires, fmt.Sprintf("\nNext, copy these three files to the client, and add the flags to its commands:\n\n"+
-		"  --tls-ca %s \\\n  --tls-cert %s --tls-key %s\n\nA new client has no rights. Grant some, for example:\n\n"+
-		"  chorale token create %s --certificate --subscribe 'app/**'", f.CA, f.Cert, f.Key, args[0]))
+	return c.report(cmd, f, p.Expires,
+		fmt.Sprintf("\nNext, copy these three files to the client, and add the flags to its commands:\n\n"+
+			"  --tls-ca %s \\\n  --tls-cert %s --tls-key %s\n\nA new client has no rights. Grant some, for example:\n\n"+
+			"  chorale token create %s --certificate --subscribe 'app/**'", f.CA, f.Cert, f.Key, args[0]))
 }
 
 // issue loads the CA, calls sign, and saves the result.
@@ -182,6 +194,7 @@ func (c *certCmd) report(cmd *cobra.Command, f certs.Files, expires time.Time, n
 			Expires    time.Time `json:"expires"`
 		}{f.CA, f.Cert, f.Key, f.GossipKeys, expires})
 	}
-	_, err := fmt.Fprintf(cmd.OutOrStdout(), "Wrote %s and %s, valid until %s.\n%s\n", f.Cert, f.Key, expires.Format(time.RFC3339), next)
+	_, err := fmt.Fprintf(cmd.OutOrStdout(), "Wrote %s and %s, valid until %s.\n%s\n",
+		f.Cert, f.Key, expires.Format(time.RFC3339), next)
 	return err
 }

@@ -53,13 +53,19 @@ func newContextCmd() *cobra.Command {
 			"  chorale status --context prod\n  chorale context use prod",
 	}
 	c, one := contextCmd{flags: cli.ContextFlags()}, cobra.ExactArgs(1)
-	add := &cobra.Command{Use: "add NAME", Short: "Save connection flags under a name", Long: addContextLong, Args: one, RunE: c.add}
+	add := &cobra.Command{
+		Use: "add NAME", Short: "Save connection flags under a name", Long: addContextLong, Args: one, RunE: c.add,
+	}
 	add.Flags().AddFlagSet(c.flags)
 	add.Flags().BoolVar(&c.replace, "replace", false, "replace the context if it exists")
 	cmd.AddCommand(add,
-		&cobra.Command{Use: "use NAME|none", Short: "Choose the context that commands use by default", Args: one, RunE: c.use},
+		&cobra.Command{
+			Use: "use NAME|none", Short: "Choose the context that commands use by default", Args: one, RunE: c.use,
+		},
 		&cobra.Command{Use: "list", Short: "List the contexts", Args: cobra.NoArgs, RunE: c.list},
-		&cobra.Command{Use: "show [NAME]", Short: "Show a context, without its secrets", Args: cobra.MaximumNArgs(1), RunE: c.show},
+		&cobra.Command{
+			Use: "show [NAME]", Short: "Show a context, without its secrets", Args: cobra.MaximumNArgs(1), RunE: c.show,
+		},
 		&cobra.Command{Use: "remove NAME", Short: "Delete a context", Args: one, RunE: c.remove},
 	)
 	for _, sub := range cmd.Commands() {

@@ -29,7 +29,10 @@ Once the cluster has agreed, the command waits up to 30 seconds for the node to 
 
 func newDrainCmd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "drain ID", Short: "Stop a node for maintenance", Long: drainLong, Example: "  chorale drain n2\n  chorale drain n2 --wait 1m",
+		Use:     "drain ID",
+		Short:   "Stop a node for maintenance",
+		Long:    drainLong,
+		Example: "  chorale drain n2\n  chorale drain n2 --wait 1m",
 	}
 	var m drainCmd
 	cmd.Flags().Var(cli.DurationOrZero(&m.wait), "wait", "if the cluster refuses, keep trying for this long")
@@ -44,7 +47,8 @@ type drainCmd struct {
 // endTimeout limits the wait for a drained node to exit. It is longer than the default --shutdown-timeout.
 const endTimeout = 30 * time.Second
 
-// drain finds the node's address in the list of members, sends the request directly to that node, and waits for it to exit.
+// drain finds the node's address in the list of members, sends the request directly to that node, and
+// waits for it to exit.
 func (m *drainCmd) drain(cmd *cobra.Command, c *client.Client, args []string) error {
 	list, err := c.Admin().Members(cmd.Context())
 	if err != nil {
@@ -77,8 +81,8 @@ func (m *drainCmd) drain(cmd *cobra.Command, c *client.Client, args []string) er
 	return m.report(cmd, n.NodeId, "has stopped. It is still a member")
 }
 
-// ask tells a node to drain. It repeats a refused request until --wait is over, but only once a second, because the audit log
-// records each request.
+// ask tells a node to drain. It repeats a refused request until --wait is over, but only once a second, because the
+// audit log records each request.
 func (m *drainCmd) ask(cmd *cobra.Command, node *client.Client, id string) (gossip string, err error) {
 	ctx, end := cmd.Context(), time.Now().Add(m.wait)
 	for first := true; ; first = false {

@@ -157,7 +157,8 @@ func printExplanation(w io.Writer, x *api.ExplainResponse) error {
 			fetched = "blocks"
 		}
 		fmt.Fprintf(t, "\nThe node would fetch %s from the object store, in %s and about %v.\n",
-			fetched, cli.Plural(total.ColdRequests, "request"), max(time.Duration(total.ColdNanos).Round(time.Millisecond), time.Millisecond))
+			fetched, cli.Plural(total.ColdRequests, "request"),
+			max(time.Duration(total.ColdNanos).Round(time.Millisecond), time.Millisecond))
 	}
 	return t.Flush()
 }
@@ -186,8 +187,11 @@ func sumOfFiles(parts []*api.ExplainPart) *api.ExplainPart {
 	s := &api.ExplainPart{Bytes: new(api.Amount), Messages: new(api.Amount)}
 	for _, p := range parts {
 		if p.Files > 0 {
-			s.Files, s.FilesAsked, s.FilesRead = s.Files+p.Files, s.FilesAsked+p.FilesAsked, s.FilesRead+p.FilesRead
-			s.ReadBytes, s.DecodedBytes = s.ReadBytes+p.ReadBytes, s.DecodedBytes+p.DecodedBytes
+			s.Files += p.Files
+			s.FilesAsked += p.FilesAsked
+			s.FilesRead += p.FilesRead
+			s.ReadBytes += p.ReadBytes
+			s.DecodedBytes += p.DecodedBytes
 			add(s.Bytes, p.Bytes)
 			add(s.Messages, p.Messages)
 		}

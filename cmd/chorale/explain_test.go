@@ -14,7 +14,13 @@ func exactly(n uint64) *api.Amount { return &api.Amount{Estimate: n, Low: n, Hig
 func TestExplanation(t *testing.T) {
 	nothing := func(first, last uint64) *api.ExplainPart {
 		return &api.ExplainPart{
-			Source: api.ExplainPart_FILES, FirstSeq: first, LastSeq: last, Files: 1, FilesAsked: 1, TableBytes: 100, ReadBytes: 100,
+			Source:     api.ExplainPart_FILES,
+			FirstSeq:   first,
+			LastSeq:    last,
+			Files:      1,
+			FilesAsked: 1,
+			TableBytes: 100,
+			ReadBytes:  100,
 		}
 	}
 	x := &api.ExplainResponse{
@@ -31,8 +37,11 @@ func TestExplanation(t *testing.T) {
 			{Source: api.ExplainPart_TIP, FirstSeq: 3003, LastSeq: 3010, Bytes: exactly(96), Messages: exactly(2)},
 		},
 		Total: &api.ExplainTotal{
-			ReadBytes: 4<<10 + 200, CachedBytes: 1 << 10, DecodedBytes: 64 << 10, Bytes: &api.Amount{Estimate: 50<<10 + 96, Low: 48<<10 + 96, High: 60<<10 + 96},
-			Messages: &api.Amount{Estimate: 1202, Low: 1102, High: 1302},
+			ReadBytes:    4<<10 + 200,
+			CachedBytes:  1 << 10,
+			DecodedBytes: 64 << 10,
+			Bytes:        &api.Amount{Estimate: 50<<10 + 96, Low: 48<<10 + 96, High: 60<<10 + 96},
+			Messages:     &api.Amount{Estimate: 1202, Low: 1102, High: 1302},
 		},
 	}
 	const want = `FROM SEQ  TO SEQ  IN      TIER  FILES  SKIPPED  MATCHING  READ     DECODED  DELIVER    MESSAGES

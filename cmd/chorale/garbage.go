@@ -11,10 +11,10 @@ import (
 // minGarbage is the smallest growth in bytes that triggers a collection of a large heap.
 const minGarbage = 32 << 20
 
-// gcPercent returns the GOGC value for a heap. By default, Go lets the heap grow to twice the live data, because it assumes
-// that the cost of a collection is proportional to the live data. But the collector scans only memory that contains pointers.
-// Most of a node's heap consists of messages and the table of topics, which contain no pointers. So a node can afford to
-// collect more often.
+// gcPercent returns the GOGC value for a heap. By default, Go lets the heap grow to twice the live data, because it
+// assumes that the cost of a collection is proportional to the live data. But the collector scans only memory that
+// contains pointers. Most of a node's heap consists of messages and the table of topics, which contain no pointers. So
+// a node can afford to collect more often.
 func gcPercent(live, scanned uint64) int {
 	return int(min(100*max(minGarbage, 2*scanned, live/8)/max(live, 1), 100))
 }
@@ -29,8 +29,8 @@ func limitGarbage() {
 // releaseEvery is how long heap memory must stay unneeded before the node returns it to the operating system.
 const releaseEvery = 5 * time.Second
 
-// gcTuner applies gcPercent, and releases memory after the heap has shrunk. The Go runtime also releases memory, but slowly: it
-// can take a minute for 1 GB.
+// gcTuner applies gcPercent, and releases memory after the heap has shrunk. The Go runtime also releases memory, but
+// slowly: it can take a minute for 1 GB.
 type gcTuner struct {
 	percent int
 	since   time.Time
@@ -50,8 +50,8 @@ func (t *gcTuner) adjust() {
 	runtime.AddCleanup(new(*int), (*gcTuner).adjust, t) // runs after the next collection
 }
 
-// hasSurplus reports whether the heap holds clearly more bytes than it has recently needed. The goal is the size at which the
-// next collection must end.
+// hasSurplus reports whether the heap holds clearly more bytes than it has recently needed. The goal is the size at
+// which the next collection must end.
 func (t *gcTuner) hasSurplus(now time.Time, goal, held uint64) bool {
 	if t.needed = max(t.needed, goal, minGarbage); now.Sub(t.since) < releaseEvery {
 		return false

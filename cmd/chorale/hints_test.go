@@ -4,8 +4,18 @@ import "testing"
 
 func TestMeant(t *testing.T) {
 	for filter, want := range map[string]string{
-		"app/#": "app/**", "app/>": "app/**", "app/+/x": "app/*/x", "#": "**", "app.orders.created": "app/orders/created", "app.>": "app/**",
-		"app/orders": "", "app/**": "", "app": "", "app/v1.2": "", ".hidden": "", "a..b": "",
+		"app/#":              "app/**",
+		"app/>":              "app/**",
+		"app/+/x":            "app/*/x",
+		"#":                  "**",
+		"app.orders.created": "app/orders/created",
+		"app.>":              "app/**",
+		"app/orders":         "",
+		"app/**":             "",
+		"app":                "",
+		"app/v1.2":           "",
+		".hidden":            "",
+		"a..b":               "",
 	} {
 		if got := meant(filter); got != want {
 			t.Errorf("%s: %q, want %q", filter, got, want)

@@ -80,10 +80,12 @@ func (p *importCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 		return err
 	}
 	run := importRun{importCmd: p, before: before, fits: fits, bar: cli.NewProgress(cmd.ErrOrStderr(), lines, "lines")}
-	pub, err := newPublisher(cmd, c, client.PublisherOptions{Producer: id, FirstNumber: before + 1, GiveUpAfter: p.timeout, OnWait: func(w client.Wait) {
-		run.bar.Close()
-		cli.Waiting(cmd.ErrOrStderr())(w)
-	}})
+	pub, err := newPublisher(cmd, c, client.PublisherOptions{
+		Producer: id, FirstNumber: before + 1, GiveUpAfter: p.timeout, OnWait: func(w client.Wait) {
+			run.bar.Close()
+			cli.Waiting(cmd.ErrOrStderr())(w)
+		},
+	})
 	if err != nil {
 		return err
 	}
@@ -113,7 +115,9 @@ func markerOf(id client.ProducerID) client.ProducerID {
 }
 
 // markIncomplete uses a number of the import's marker. The message has a condition that can't hold, so it isn't stored.
-func markIncomplete(ctx context.Context, c *client.Client, id client.ProducerID, topic string, limit time.Duration) error {
+func markIncomplete(
+	ctx context.Context, c *client.Client, id client.ProducerID, topic string, limit time.Duration,
+) error {
 	pub, err := c.Publisher(client.PublisherOptions{Producer: markerOf(id), GiveUpAfter: limit})
 	if err != nil {
 		return err
@@ -176,8 +180,8 @@ func survey(ctx context.Context, f *os.File) (id client.ProducerID, lines int64,
 }
 
 // topicBudget returns a function that reports whether a topic fits within the topic limit. The function counts each
-// new topic that it accepts. The import must check the limit before it sends a line. Otherwise the cluster would refuse the
-// line but still record its number, and the next run would skip that line.
+// new topic that it accepts. The import must check the limit before it sends a line. Otherwise the cluster would refuse
+// the line but still record its number, and the next run would skip that line.
 func topicBudget(ctx context.Context, c *client.Client, lines uint64) (func(string) bool, error) {
 	status, err := c.Status(ctx, "")
 	limit := status.GetSettings().GetTopicLimit()
@@ -242,7 +246,8 @@ func (r *importRun) send(ctx context.Context, stop context.CancelCauseFunc, pub 
 			continue
 		}
 		if !r.fits(line.Topic) {
-			return fmt.Errorf("line %d: %w\nThen repeat the import: it continues with this line", line.Number, client.ErrTooManyTopics)
+			return fmt.Errorf("line %d: %w\nThen repeat the import: it continues with this line",
+				line.Number, client.ErrTooManyTopics)
 		}
 		payload = line.Payload(payload[:0], int64(r.cap))
 		size := uint64(len(payload))
@@ -250,7 +255,8 @@ func (r *importRun) send(ctx context.Context, stop context.CancelCauseFunc, pub 
 			// ErrTooManyTopics means that the topics or the limit have changed since topicBudget.
 			if errors.Is(err, client.ErrTooManyTopics) || errors.Is(err, client.ErrStorageFull) {
 				r.refusedTopic = line.Topic
-				err = fmt.Errorf("%w\nRepeating the import skips this line and any later refused lines, and counts them as stored. Use chorale publish for them", err)
+				err = fmt.Errorf("%w\nRepeating the import skips this line and any later refused lines, "+
+					"and counts them as stored. Use chorale publish for them", err)
 			}
 			if err != nil {
 				stop(fmt.Errorf("line %d: %w", line.Number, err))
@@ -279,7 +285,8 @@ func (r *importRun) report(cmd *cobra.Command, took time.Duration) error {
 	}
 	text := cli.Plural(r.stored, "message") + " stored"
 	if r.stored > 0 {
-		text += fmt.Sprintf(" (%s) in %.1f s, %s messages/s", cli.Bytes(r.bytes), took.Seconds(), cli.Count(uint64(float64(r.stored)/took.Seconds())))
+		text += fmt.Sprintf(" (%s) in %.1f s, %s messages/s",
+			cli.Bytes(r.bytes), took.Seconds(), cli.Count(uint64(float64(r.stored)/took.Seconds())))
 	}
 	if r.before > 0 {
 		text += fmt.Sprintf("; %s were stored before", cli.Count(r.before))

@@ -51,7 +51,8 @@ func TestLogNobodyReads(t *testing.T) {
 	}
 
 	node := serve("--bootstrap-expect", "1")
-	if out, err := exec.Command("chorale", "status", "--addr", ports[0], "--ready", "--wait", "60s").CombinedOutput(); err != nil {
+	if out, err := exec.Command("chorale", "status", "--addr", ports[0], "--ready", "--wait",
+		"60s").CombinedOutput(); err != nil {
 		t.Fatalf("the node isn't ready: %v\n%s", err, out)
 	}
 	if err := node.Process.Signal(syscall.SIGTERM); err != nil {

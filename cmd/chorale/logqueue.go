@@ -12,8 +12,9 @@ import (
 // logQueueSize is the number of lines that are buffered while the output is slow.
 const logQueueSize = 4096
 
-// logQueue is a log output that never blocks. One goroutine writes the lines to the real output. If the queue is full, lines are
-// dropped, and a warning with their count is logged when the output recovers. A logQueue is safe for concurrent use.
+// logQueue is a log output that never blocks. One goroutine writes the lines to the real output. If the queue
+// is full, lines are dropped, and a warning with their count is logged when the output recovers. A logQueue is
+// safe for concurrent use.
 type logQueue struct {
 	out     io.Writer
 	entries chan logEntry

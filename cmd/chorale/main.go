@@ -94,13 +94,18 @@ func newRootCmd() *cobra.Command {
 		commands []*cobra.Command
 	}{
 		{"Nodes:", []*cobra.Command{
-			newServeCmd(), newDevCmd(), newMembersCmd(), newDrainCmd(), newSettingsCmd(), newRecoverQuorumCmd(), newBackupCmd(), newRestoreCmd(),
+			newServeCmd(), newDevCmd(), newMembersCmd(), newDrainCmd(), newSettingsCmd(), newRecoverQuorumCmd(), newBackupCmd(),
+			newRestoreCmd(),
 		}},
 		{"Messages:", []*cobra.Command{
 			newPublishCmd(), newSubscribeCmd(), newGetCmd(), newImportCmd(), newTopicsCmd(), newExplainCmd(), newRetentionCmd(),
 		}},
 		{"Security:", []*cobra.Command{newCertCmd(), newTokenCmd(), newQuotaCmd()}},
-		{"Inspection:", []*cobra.Command{newStatusCmd(), newVerifyCmd(), newObjectsCmd(), newInspectCmd(), newSplitCmd(), bench.NewCommand()}},
+		{
+			"Inspection:", []*cobra.Command{
+				newStatusCmd(), newVerifyCmd(), newObjectsCmd(), newInspectCmd(), newSplitCmd(), bench.NewCommand(),
+			},
+		},
 	} {
 		root.AddGroup(&cobra.Group{ID: group.title, Title: group.title})
 		for _, cmd := range group.commands {
@@ -123,7 +128,11 @@ func newVersionCmd() *cobra.Command {
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if asJSON {
 				return cli.JSON(cmd.OutOrStdout(), map[string]any{
-					"version": versionString(), "go": runtime.Version(), "os": runtime.GOOS, "arch": runtime.GOARCH, "feature_level": node.FeatureLevel(),
+					"version":       versionString(),
+					"go":            runtime.Version(),
+					"os":            runtime.GOOS,
+					"arch":          runtime.GOARCH,
+					"feature_level": node.FeatureLevel(),
 				})
 			}
 			_, err := fmt.Fprintf(cmd.OutOrStdout(), "chorale %s (%s %s/%s), feature level %d\n",
@@ -146,7 +155,8 @@ func versionString() string {
 	return version
 }
 
-// adminCmd holds --addr and --json for a group of commands. The commands can share one adminCmd, because only one of them runs.
+// adminCmd holds --addr and --json for a group of commands. The commands can share one adminCmd, because
+// only one of them runs.
 type adminCmd struct {
 	cli.Connection
 	json bool

@@ -59,10 +59,13 @@ func newMembersCmd() *cobra.Command {
 	}
 	var m membersCmd
 	add := func(sub *cobra.Command, run cli.ClientFunc) { cmd.AddCommand(m.nodeCommand(sub, run)) }
-	add(&cobra.Command{Use: "list", Short: "Show the role, health and progress of each node", Long: listMembersLong, Args: cobra.NoArgs}, m.list)
+	add(&cobra.Command{
+		Use: "list", Short: "Show the role, health and progress of each node", Long: listMembersLong, Args: cobra.NoArgs,
+	}, m.list)
 	join := &cobra.Command{
 		Use: "add ID", Short: "Choose the role of a node before it joins", ValidArgsFunction: cobra.NoFileCompletions,
-		Long: "Choose the role of a node before it joins. Then start it with an empty data directory and\n--join. Without this command, a node joins as a voter, unless you start it with --non-voter.",
+		Long: "Choose the role of a node before it joins. Then start it with an empty data directory and\n--join. " +
+			"Without this command, a node joins as a voter, unless you start it with --non-voter.",
 	}
 	add(join, m.add)
 	join.Flags().BoolVar(&m.nonVoter, "non-voter", false, "the node will be a read replica, which never votes")
@@ -76,11 +79,13 @@ func newMembersCmd() *cobra.Command {
 	}, m.change(client.PromoteMember, "votes as soon as it has caught up"))
 	add(&cobra.Command{
 		Use: "demote ID", Short: "Turn a voter into a read replica",
-		Long: "Turn a voter into a read replica. It keeps its data and serves subscriptions, but it no longer\nvotes or leads.",
+		Long: "Turn a voter into a read replica. It keeps its data and serves subscriptions, but it no longer\n" +
+			"votes or leads.",
 	}, m.change(client.DemoteMember, "becomes a read replica"))
 	add(&cobra.Command{
 		Use: "transfer-leadership [ID]", Short: "Make another voter the leader", Args: cobra.MaximumNArgs(1),
-		Long: "Make another voter the leader. Without an ID, the most up-to-date voter is chosen.\nPublishing pauses briefly.",
+		Long: "Make another voter the leader. Without an ID, the most up-to-date voter is chosen.\n" +
+			"Publishing pauses briefly.",
 	}, m.transfer)
 	return cmd
 }
@@ -91,15 +96,16 @@ func (m *membersCmd) nodeCommand(cmd *cobra.Command, run cli.ClientFunc) *cobra.
 		cmd.Args = cobra.ExactArgs(1)
 	}
 	if cmd.ValidArgsFunction == nil {
-		cmd.ValidArgsFunction = cli.FirstArg(cli.Complete(&m.Connection, func(ctx context.Context, c *client.Client, _ string) (ids []string, err error) {
-			list, err := c.Admin().Members(ctx)
-			for _, n := range list.GetMembers() {
-				if n.DesiredRole != api.Member_NONE {
-					ids = append(ids, n.NodeId)
+		cmd.ValidArgsFunction = cli.FirstArg(cli.Complete(&m.Connection,
+			func(ctx context.Context, c *client.Client, _ string) (ids []string, err error) {
+				list, err := c.Admin().Members(ctx)
+				for _, n := range list.GetMembers() {
+					if n.DesiredRole != api.Member_NONE {
+						ids = append(ids, n.NodeId)
+					}
 				}
-			}
-			return ids, err
-		}))
+				return ids, err
+			}))
 	}
 	return m.command(cmd, run)
 }
@@ -136,7 +142,8 @@ func (m *membersCmd) change(what client.MemberChange, done string) cli.ClientFun
 // maybeDone adds advice to an error if the outcome of the change is unknown.
 func maybeDone(err error) error {
 	if errors.Is(err, client.ErrUncertain) {
-		return fmt.Errorf("%w\nThe change may have been made, or may still be made when a majority runs. Check chorale members list before you try again", err)
+		return fmt.Errorf("%w\nThe change may have been made, or may still be made when a majority runs. "+
+			"Check chorale members list before you try again", err)
 	}
 	return err
 }
@@ -166,7 +173,8 @@ func removalOf(id string, list *api.ListMembersResponse) (r removal, member bool
 	for _, m := range list.Members {
 		switch {
 		case m.NodeId == id:
-			r.Role, r.Runs, member = roleOf(m), m.Gossip == "alive", m.Role != api.Member_NONE && m.DesiredRole != api.Member_NONE
+			r.Role, r.Runs, member = roleOf(m), m.Gossip == "alive",
+				m.Role != api.Member_NONE && m.DesiredRole != api.Member_NONE
 		case m.Role == api.Member_VOTER && m.DesiredRole == api.Member_VOTER:
 			r.Voters = append(r.Voters, m.NodeId)
 		}
@@ -184,7 +192,8 @@ func (r removal) String() string {
 	case r.Role == "leader":
 		stops = "It hands leadership over and stops"
 	}
-	return fmt.Sprintf("Node %s (%s) leaves the cluster for good.\n%s, and can join again only with an empty data directory.\nRemaining voters: %s. At least %d must run.",
+	return fmt.Sprintf("Node %s (%s) leaves the cluster for good.\n%s, "+
+		"and can join again only with an empty data directory.\nRemaining voters: %s. At least %d must run.",
 		r.Node, r.Role, stops, strings.Join(r.Voters, ", "), len(r.Voters)/2+1)
 }
 
@@ -229,7 +238,8 @@ func (m *membersCmd) transfer(cmd *cobra.Command, c *client.Client, args []strin
 		return err == nil && list.LeaderId == leader
 	})
 	if errors.Is(err, errTimeout) {
-		return fmt.Errorf("node %s was chosen, but still isn't the leader after %v: see chorale members list", leader, leadTimeout)
+		return fmt.Errorf("node %s was chosen, but still isn't the leader after %v: see chorale members list",
+			leader, leadTimeout)
 	}
 	if err != nil {
 		return err
@@ -257,16 +267,21 @@ func printMembers(w io.Writer, r *api.ListMembersResponse) error {
 	t := cli.Table(w)
 	fmt.Fprintln(t, "NODE\tROLE\tWANTED\tGOSSIP\tCAUGHT UP\tVERSION\tAPI")
 	for _, m := range r.Members {
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", m.NodeId, roleOf(m), wantedRole(m), m.Gossip, caughtUp(m, r.LeaderId != ""), cmp.Or(m.Version, "-"), cmp.Or(m.ApiAddress, "-"))
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n",
+			m.NodeId, roleOf(m), wantedRole(m), m.Gossip, caughtUp(m, r.LeaderId != ""), cmp.Or(m.Version, "-"),
+			cmp.Or(m.ApiAddress, "-"))
 	}
 	if err := t.Flush(); err != nil {
 		return err
 	}
 	switch held := r.FeatureLevel.GetHeld(); {
 	case len(r.Members) == 0:
-		fmt.Fprintf(w, "\nNode %s doesn't belong to a cluster yet. Run chorale status to see what it is waiting for.\n", r.NodeId)
+		fmt.Fprintf(w, "\nNode %s doesn't belong to a cluster yet. Run chorale status to see what it is waiting for.\n",
+			r.NodeId)
 	case r.LeaderId == "":
-		fmt.Fprintf(w, "\nNo leader is known: this is only what node %s knows. Nothing can change until a majority of the\nvoters runs. If it is lost for good, see chorale recover-quorum --help.\n", r.NodeId)
+		fmt.Fprintf(w,
+			"\nNo leader is known: this is only what node %s knows. Nothing can change until a majority of the\nvoters runs. "+
+				"If it is lost for good, see chorale recover-quorum --help.\n", r.NodeId)
 	case held != "":
 		fmt.Fprintf(w, "\nThe cluster uses feature level %d: %s.\n", r.FeatureLevel.InUse, held)
 	}

@@ -36,7 +36,10 @@ func TestOutput(t *testing.T) {
 		{formatJSON, message("\xff"), jsonHead + `"payload_base64":"/w=="}`},
 		{formatJSON, message("x", client.Header{Key: "k", Value: []byte("v")}, client.Header{Key: "b", Value: []byte{0xff}}),
 			jsonHead + `"headers":[{"key":"k","value":"v"},{"key":"b","value_base64":"/w=="}],"payload":"x"}`},
-		{formatJSON, message("x", client.Header{Key: "\xff"}), jsonHead + `"headers":[{"key_base64":"/w==","value":""}],"payload":"x"}`},
+		{
+			formatJSON, message("x", client.Header{Key: "\xff"}),
+			jsonHead + `"headers":[{"key_base64":"/w==","value":""}],"payload":"x"}`,
+		},
 	} {
 		var out strings.Builder
 		w := bufio.NewWriter(&out)

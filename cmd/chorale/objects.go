@@ -64,14 +64,15 @@ func (o *objectsCmd) run(cmd *cobra.Command, all *client.Client, _ []string) err
 		err = o.print(cmd.OutOrStdout(), r)
 	}
 	if err == nil && len(r.Lost) > 0 {
-		err = fmt.Errorf("the store has lost %s. Nodes that still have the files upload them again within 10 minutes. Otherwise, copy them back from a full backup or an older version of the bucket",
+		err = fmt.Errorf("the store has lost %s. Nodes that still have the files upload them again within 10 minutes. "+
+			"Otherwise, copy them back from a full backup or an older version of the bucket",
 			cli.Plural(len(r.Lost), "object"))
 	}
 	return err
 }
 
-// deleteOrphans shows the orphans that were found, and asks for confirmation. The cluster then deletes all orphans, including
-// any that have appeared in the meantime.
+// deleteOrphans shows the orphans that were found, and asks for confirmation. The cluster then deletes all orphans,
+// including any that have appeared in the meantime.
 func deleteOrphans(cmd *cobra.Command, c *client.Client, known []*api.StoredObject) (*api.CheckObjectsResponse, error) {
 	for _, x := range known {
 		fmt.Fprintf(cmd.ErrOrStderr(), "%s, %s\n", x.Key, cli.Bytes(x.Bytes))
@@ -124,7 +125,10 @@ func printStore(t io.Writer, nodes []cli.NodeStatus) {
 		if s := n.Status.GetObjectStore(); s != nil {
 			urls, same = append(urls, n.Status.NodeId+": "+s.Url), same && (store == nil || store.Url == s.Url)
 			store, usd = s, usd+s.RequestUsd
-			needed, fetched, requests, failed = needed+s.NeededBytes, fetched+s.FetchedBytes, requests+s.Requests, failed+s.Errors
+			needed += s.NeededBytes
+			fetched += s.FetchedBytes
+			requests += s.Requests
+			failed += s.Errors
 		}
 	}
 	if store == nil {
@@ -134,7 +138,8 @@ func printStore(t io.Writer, nodes []cli.NodeStatus) {
 	if !same {
 		where = "warning: the nodes have different URLs, but must use the same store\n\t" + strings.Join(urls, "\n\t")
 	}
-	fmt.Fprintf(t, "object store\t%s\n\t%s\n\t%s, %s failed", where, storedSummary(store), cli.Plural(requests, "request"), cli.Count(failed))
+	fmt.Fprintf(t, "object store\t%s\n\t%s\n\t%s, %s failed",
+		where, storedSummary(store), cli.Plural(requests, "request"), cli.Count(failed))
 	if needed > 0 {
 		fmt.Fprintf(t, ", %d %% of reads from the cache", 100*(needed-min(fetched, needed))/needed)
 	}
@@ -156,7 +161,8 @@ func addStoreFlags(cmd *cobra.Command, c *node.Config) (open func() error) {
 	address := f.String("object-store", "", "copy old files to this `URL`: s3://, gs:// or file://")
 	f.Var((*localHistory)(&c.LocalHistory), "local-history", "size or age of local history: 500GiB, 30d")
 	f.Var((*cli.Size)(&c.ObjectCacheBytes), "object-cache-size", "disk space for caching the object store")
-	f.Var(cli.PositiveDuration(&c.DeleteObjectsAfter), "keep-old-objects", "keep deleted files in the object store this long")
+	f.Var(cli.PositiveDuration(&c.DeleteObjectsAfter), "keep-old-objects",
+		"keep deleted files in the object store this long")
 	return func() (err error) {
 		if *address != "" {
 			c.ObjectStore, err = openStore(*address)

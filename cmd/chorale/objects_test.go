@@ -10,7 +10,9 @@ import (
 )
 
 func TestLocalHistoryNeedsAUnit(t *testing.T) {
-	for s, want := range map[string]localHistory{"all": {}, "1KiB": {Bytes: 1024}, "30m": {Age: 30 * time.Minute}, "1d": {Age: 24 * time.Hour}} {
+	for s, want := range map[string]localHistory{
+		"all": {}, "1KiB": {Bytes: 1024}, "30m": {Age: 30 * time.Minute}, "1d": {Age: 24 * time.Hour},
+	} {
 		var got localHistory
 		if err := got.Set(s); err != nil || got != want {
 			t.Errorf("%s: got %+v and %v, want %+v", s, got, err, want)
@@ -27,7 +29,9 @@ func TestStatusWarnsOfDifferentStores(t *testing.T) {
 	node := func(id, url string) cli.NodeStatus {
 		return cli.NodeStatus{Status: &api.GetStatusResponse{NodeId: id, ObjectStore: &api.ObjectStoreStatus{Url: url}}}
 	}
-	for second, want := range map[string]string{"s3://x": "object store\ts3://x\n", "s3://y": "same store\n\ta: s3://x\n\tb: s3://y\n\tc: s3://x\n"} {
+	for second, want := range map[string]string{
+		"s3://x": "object store\ts3://x\n", "s3://y": "same store\n\ta: s3://x\n\tb: s3://y\n\tc: s3://x\n",
+	} {
 		var out strings.Builder
 		printStore(&out, []cli.NodeStatus{node("a", "s3://x"), node("b", second), {}, node("c", "s3://x")})
 		if !strings.Contains(out.String(), want) {

@@ -142,11 +142,13 @@ func (p *publishCmd) run(cmd *cobra.Command, args []string) error {
 func (p *publishCmd) check(cmd *cobra.Command, args []string) (headers []client.Header, err error) {
 	switch {
 	case cmd.Flags().Changed("count") && (p.count < 1 || len(args) != 2):
-		return nil, cli.Usagef("--count needs a number above 0, a topic and one payload. Usage: chorale publish TOPIC PAYLOAD --count N")
+		return nil, cli.Usagef(
+			"--count needs a number above 0, a topic and one payload. Usage: chorale publish TOPIC PAYLOAD --count N")
 	case cmd.Flags().Changed("first-number") && (p.firstNumber == 0 || p.producer == ""):
 		return nil, cli.Usagef("--first-number needs a number above 0, and --producer")
 	case len(args) == 1 && p.topic == "":
-		return nil, cli.Usagef("no payload for topic %s: add it as an argument, or use --topic %s and write it to stdin", args[0], args[0])
+		return nil, cli.Usagef("no payload for topic %s: add it as an argument, or use --topic %s and write it to stdin",
+			args[0], args[0])
 	case len(args) > 0 && p.topic != "":
 		return nil, cli.Usagef("--topic is for lines of stdin. With payloads as arguments, the first argument is the topic")
 	case len(args) > 0 || cmd.Flags().Changed("topic"):
@@ -184,7 +186,9 @@ func (p *publishCmd) argument(n int, args []string) (name, payload string) {
 }
 
 // messages yields the messages from the arguments or from stdin. It stops after yielding an error.
-func (p *publishCmd) messages(ctx context.Context, in io.Reader, args []string, headers []client.Header) iter.Seq2[client.Message, error] {
+func (p *publishCmd) messages(
+	ctx context.Context, in io.Reader, args []string, headers []client.Header,
+) iter.Seq2[client.Message, error] {
 	return func(yield func(client.Message, error) bool) {
 		for i := range p.total(args) {
 			name, payload := p.argument(i+1, args)
@@ -200,7 +204,8 @@ func (p *publishCmd) messages(ctx context.Context, in io.Reader, args []string, 
 			n++
 			name, payload, ok := p.topic, line, true
 			if err == nil && name == "" {
-				if name, payload, ok = strings.Cut(strings.TrimPrefix(line, "\ufeff"), "\t"); !ok { // after cat, any line can have a BOM
+				// after cat, any line can have a BOM
+				if name, payload, ok = strings.Cut(strings.TrimPrefix(line, "\ufeff"), "\t"); !ok {
 					err = fmt.Errorf("line %d of stdin: no tab: want topic, tab, payload, or use --topic", n)
 				} else if err = topic.Validate(name); err != nil {
 					err = fmt.Errorf("line %d of stdin: %w", n, err)
@@ -219,7 +224,8 @@ func (p *publishCmd) publishEach(cmd *cobra.Command, pub *publisher, args []stri
 	// An error in a callback cancels ctx, so the error is reported at once, even if stdin is an idle pipe.
 	ctx, stop := context.WithCancelCause(cmd.Context())
 	defer stop(nil)
-	// stored counts the stored messages, and last is the input position of the last one. Callbacks update both until Close.
+	// stored counts the stored messages, and last is the input position of the last one. Callbacks
+	// update both until Close.
 	stored, last, uncertain := 0, 0, false
 	publish := func() error {
 		n, pace := 0, rate.NewLimiter(rate.Every(p.interval), 1)
@@ -275,12 +281,14 @@ func (p *publishCmd) retryHint(pub *publisher) string {
 	if p.producer == "" || err != nil {
 		return ""
 	}
-	return fmt.Sprintf("To finish without duplicates, publish the same input again with --first-number %d", cmp.Or(p.firstNumber, last+1))
+	return fmt.Sprintf("To finish without duplicates, publish the same input again with --first-number %d",
+		cmp.Or(p.firstNumber, last+1))
 }
 
 // withRetryHint adds the hint to an error that leaves the outcome in doubt.
 func (p *publishCmd) withRetryHint(pub *publisher, err error) error {
-	if hint := p.retryHint(pub); hint != "" && errors.Is(err, client.ErrUncertain) && !errors.Is(err, client.ErrForgotten) {
+	if hint := p.retryHint(pub); hint != "" && errors.Is(err, client.ErrUncertain) &&
+		!errors.Is(err, client.ErrForgotten) {
 		return fmt.Errorf("%w\n%s", err, hint)
 	}
 	return err
@@ -301,18 +309,22 @@ func (p *publishCmd) howToContinue(stored, last int, args []string, uncertain bo
 		return fmt.Sprintf("%s stored. Everything up to %s was already sent, and only the messages to new topics "+
 			"or beyond a quota were refused", count, p.placeOf(last, args))
 	case uncertain:
-		return fmt.Sprintf("%s stored. %s and later ones may be stored, too: check that before you publish them again", count, next)
+		return fmt.Sprintf("%s stored. %s and later ones may be stored, too: check that before you publish them again",
+			count, next)
 	case len(args) > 0:
 		return fmt.Sprintf("%s stored, nothing from %s on", count, next)
 	case stored == 0:
 		return "nothing was stored"
 	default:
-		return fmt.Sprintf("%s stored, nothing from %s on. To continue, publish the rest of the input: tail -n +%d", count, next, stored+1)
+		return fmt.Sprintf("%s stored, nothing from %s on. To continue, publish the rest of the input: tail -n +%d",
+			count, next, stored+1)
 	}
 }
 
 // publishUnit publishes all messages as one atomic unit.
-func (p *publishCmd) publishUnit(cmd *cobra.Command, c *client.Client, pub *publisher, args []string, headers []client.Header) error {
+func (p *publishCmd) publishUnit(
+	cmd *cobra.Command, c *client.Client, pub *publisher, args []string, headers []client.Header,
+) error {
 	status, err := c.Status(cmd.Context(), "")
 	if err != nil {
 		return err

@@ -17,8 +17,8 @@ type publisher struct {
 	throttled atomic.Bool
 }
 
-// newPublisher returns a publisher for a command with the flag --timeout. The flag's default only limits outages. If the user has
-// set the flag, it also ends the wait for a quota.
+// newPublisher returns a publisher for a command with the flag --timeout. The flag's default only limits outages. If
+// the user has set the flag, it also ends the wait for a quota.
 func newPublisher(cmd *cobra.Command, c *client.Client, o client.PublisherOptions) (p *publisher, err error) {
 	p = new(publisher)
 	report := o.OnWait
@@ -32,8 +32,9 @@ func newPublisher(cmd *cobra.Command, c *client.Client, o client.PublisherOption
 	return p, err
 }
 
-// finish waits for the outcomes of all accepted messages, even after ctx has ended, so that the command can say what is stored.
-// Under a quota, that can take hours. So if ctx has ended and a quota holds the messages back, finish gives them up.
+// finish waits for the outcomes of all accepted messages, even after ctx has ended, so that the command can say
+// what is stored. Under a quota, that can take hours. So if ctx has ended and a quota holds the messages back,
+// finish gives them up.
 func (p *publisher) finish(ctx context.Context) error {
 	patient, giveUp := context.WithCancel(context.WithoutCancel(ctx))
 	defer giveUp()

@@ -94,7 +94,8 @@ func (c *recoverQuorumCmd) compare(cmd *cobra.Command, dirs []string) error {
 			return err
 		}
 		if r.Cluster != reports[0].Cluster {
-			all = errors.Join(all, fmt.Errorf("%s and %s belong to different clusters: compare directories of one cluster", reports[0].Directory, r.Directory))
+			all = errors.Join(all, fmt.Errorf("%s and %s belong to different clusters: compare directories of one cluster",
+				reports[0].Directory, r.Directory))
 		}
 	}
 	return all
@@ -114,7 +115,8 @@ func (c *recoverQuorumCmd) recover(cmd *cobra.Command, s *datadir.Recovery) erro
 	if _, err := fmt.Fprintln(out, consequences(s.Report)); err != nil {
 		return err
 	}
-	if err := cli.ConfirmWord(cmd, fmt.Sprintf("\nTo continue, type the id of this node (%s)", s.Node), s.Node); err != nil {
+	if err := cli.ConfirmWord(cmd, fmt.Sprintf("\nTo continue, type the id of this node (%s)", s.Node),
+		s.Node); err != nil {
 		return err
 	}
 	cluster, err := s.Run()
@@ -128,7 +130,9 @@ Node %s is now the only voter of a new cluster, %x.
 3. Start the others with empty data directories and --join, without --bootstrap-expect.
 `, s.Node, cluster)
 	if err == nil && c.json {
-		return cli.JSON(cmd.OutOrStdout(), map[string]any{"node_id": s.Node, "cluster_id": fmt.Sprintf("%x", cluster), "last_seq": s.LastSeq})
+		return cli.JSON(cmd.OutOrStdout(), map[string]any{
+			"node_id": s.Node, "cluster_id": fmt.Sprintf("%x", cluster), "last_seq": s.LastSeq,
+		})
 	}
 	return err
 }
@@ -201,23 +205,30 @@ func serverIDs(r datadir.Report, voters bool) (ids []string) {
 // consequences describes what a recovery with this data directory means.
 func consequences(r datadir.Report) string {
 	lines := []string{"", "What will happen:"}
-	others := slices.DeleteFunc(append(serverIDs(r, true), serverIDs(r, false)...), func(id string) bool { return id == r.Node })
+	others := slices.DeleteFunc(append(serverIDs(r, true), serverIDs(r, false)...), func(id string) bool {
+		return id == r.Node
+	})
 	if len(others) > 0 {
 		lines = append(lines,
 			fmt.Sprintf("- Node %s becomes the only voter. These nodes are removed: %s.", r.Node, strings.Join(others, ", ")),
 			"- If a majority of the old voters starts with its old data, it continues as the old cluster.",
 			"  Messages published there are lost. Empty or move these directories before you start this node.")
 	}
-	lines = append(lines, fmt.Sprintf("- This node has messages up to %s. Acknowledged messages after that are lost.", cli.Count(r.LastSeq)))
+	lines = append(lines,
+		fmt.Sprintf("- This node has messages up to %s. Acknowledged messages after that are lost.", cli.Count(r.LastSeq)))
 	if r.LastSeq > r.CommittedSeq {
-		lines = append(lines, fmt.Sprintf("- Messages %s to %s are kept, although some of them may not have been acknowledged.", cli.Count(r.CommittedSeq+1), cli.Count(r.LastSeq)))
+		lines = append(lines, fmt.Sprintf(
+			"- Messages %s to %s are kept, although some of them may not have been acknowledged.",
+			cli.Count(r.CommittedSeq+1), cli.Count(r.LastSeq)))
 	}
 	if len(r.Missing) > 0 {
-		lines = append(lines, "- The messages in missing files can't be read until you copy these files into the data directory.")
+		lines = append(lines,
+			"- The messages in missing files can't be read until you copy these files into the data directory.")
 	}
 	if r.Cold > 0 {
 		lines = append(lines, "- This node needs --object-store to read its cold files. If that store no longer exists, copy",
 			"  the files that this node lacks from another survivor before you empty its directory.")
 	}
-	return strings.Join(append(lines, "- The cluster gets a new id. Nodes and positions of the old one are refused."), "\n")
+	return strings.Join(append(lines, "- The cluster gets a new id. Nodes and positions of the old one are refused."),
+		"\n")
 }

@@ -41,14 +41,18 @@ type quotaCmd struct {
 }
 
 func newQuotaCmd() *cobra.Command {
-	const example = "  chorale quota set shop --publish-rate 5000 --read-bytes 20MiB\n  chorale quota set 'app/orders/**' --max-topics 100000" +
+	const example = "  chorale quota set shop --publish-rate 5000 --read-bytes 20MiB\n" +
+		"  chorale quota set 'app/orders/**' --max-topics 100000" +
 		"\n  chorale quota set --default --stored-bytes 100GiB"
-	cmd := &cobra.Command{Use: "quota", Short: "Limit what a token or a subtree can use", Long: quotaLong, Example: example}
+	cmd := &cobra.Command{
+		Use: "quota", Short: "Limit what a token or a subtree can use", Long: quotaLong, Example: example,
+	}
 	var q quotaCmd
 	list := &cobra.Command{Use: "list", Short: "Show the quotas", Args: cobra.NoArgs}
 	set := &cobra.Command{
 		Use: "set TOKEN|SUBTREE", Short: "Change limits of a token or a subtree", Example: example, Args: q.checkArgs,
-		Long:              "Change limits of a token or a subtree. Limits that you omit don't change. 0 removes a limit.\n" + perNode,
+		Long: "Change limits of a token or a subtree. Limits that you omit don't change. 0 removes a limit.\n" +
+			perNode,
 		ValidArgsFunction: completeTokens(&q.Connection),
 	}
 	f := set.Flags()
@@ -58,7 +62,8 @@ func newQuotaCmd() *cobra.Command {
 	f.Uint64Var(&q.subscriptions, "max-subscriptions", 0, "`number` of open subscriptions")
 	f.Uint64Var(&q.topics, "max-topics", 0, "`number` of topics in a subtree")
 	f.Var(&q.stored, "stored-bytes", "bytes of the messages that retention hasn't deleted")
-	set.MarkFlagsOneRequired("publish-rate", "publish-bytes", "read-bytes", "max-subscriptions", "max-topics", "stored-bytes")
+	set.MarkFlagsOneRequired("publish-rate", "publish-bytes", "read-bytes", "max-subscriptions", "max-topics",
+		"stored-bytes")
 	unset := &cobra.Command{
 		Use: "clear TOKEN|SUBTREE", Short: "Remove all limits of a token or a subtree", Args: q.checkArgs,
 		ValidArgsFunction: completeTokens(&q.Connection),

@@ -67,7 +67,8 @@ func (r *resumeFile) load(filters []string, start *client.Start) error {
 		return err
 	}
 	if p.Filters != nil && !slices.Equal(p.Filters, wanted.Canonical()) {
-		return cli.Usagef("--resume %s: the position belongs to the filters %s. To continue with other filters, use a new file and --from %d",
+		return cli.Usagef("--resume %s: the position belongs to the filters %s. To continue with other filters, "+
+			"use a new file and --from %d",
 			r.path, p.Filters, p.Seq+1)
 	}
 	*start, r.saved = client.Resume(p), p.String()
@@ -77,7 +78,9 @@ func (r *resumeFile) load(filters []string, start *client.Start) error {
 // advise adds advice to err if the cluster has refused the saved position.
 func (r *resumeFile) advise(err error) error {
 	if r.saved != "" && (errors.Is(err, client.ErrOtherCluster) || errors.Is(err, client.ErrOutOfRange)) {
-		return fmt.Errorf("--resume %s: %w\nCheck --context or --addr. If the cluster was restored or replaced, use a new file and --from", r.path, err)
+		return fmt.Errorf(
+			"--resume %s: %w\nCheck --context or --addr. If the cluster was restored or replaced, use a new file and --from",
+			r.path, err)
 	}
 	return err
 }

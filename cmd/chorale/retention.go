@@ -96,7 +96,10 @@ func newRetentionCmd() *cobra.Command {
 		Long: "Show the policies and what they have deleted. Also show the oldest message and the total file size.",
 	}
 	set := &cobra.Command{
-		Use: "set FILTER", Short: "Set a policy that deletes messages by age, size or count", Long: setRetentionLong, Args: cobra.ExactArgs(1),
+		Use:   "set FILTER",
+		Short: "Set a policy that deletes messages by age, size or count",
+		Long:  setRetentionLong,
+		Args:  cobra.ExactArgs(1),
 		Example: "  chorale retention set '**' --age 30d\n  chorale retention set 'app/debug/**' --age 7d --bytes 10GiB\n" +
 			"  chorale retention set 'app/prices/**' --keep-last 1",
 		ValidArgsFunction: cli.FirstArg(cli.CompleteTopics(&r.Connection)),
@@ -108,15 +111,17 @@ func newRetentionCmd() *cobra.Command {
 	cli.AddYes(set)
 	unset := &cobra.Command{
 		Use: "clear FILTER", Short: "Remove a policy, so that it deletes nothing more", Args: cobra.ExactArgs(1),
-		Long:    "Remove the policy of a filter. Deleted messages don't come back.\n\"chorale retention list\" still shows what the policy has deleted.",
+		Long: "Remove the policy of a filter. Deleted messages don't come back.\n" +
+			"\"chorale retention list\" still shows what the policy has deleted.",
 		Example: "  chorale retention clear 'app/debug/**'",
-		ValidArgsFunction: cli.FirstArg(cli.Complete(&r.Connection, func(ctx context.Context, c *client.Client, _ string) (filters []string, err error) {
-			kept, err := c.Admin().Retention(ctx)
-			for _, p := range kept.Policies {
-				filters = append(filters, p.Filter)
-			}
-			return filters, err
-		})),
+		ValidArgsFunction: cli.FirstArg(cli.Complete(&r.Connection,
+			func(ctx context.Context, c *client.Client, _ string) (filters []string, err error) {
+				kept, err := c.Admin().Retention(ctx)
+				for _, p := range kept.Policies {
+					filters = append(filters, p.Filter)
+				}
+				return filters, err
+			})),
 	}
 	cmd.AddCommand(r.command(list, r.list), r.command(set, r.set), r.command(unset, r.clear))
 	return cmd
@@ -189,7 +194,8 @@ func (r *retentionCmd) printPreview(w io.Writer, filter string, due client.Reten
 	return err
 }
 
-// removePolicy removes the policy of a filter. It first looks whether there is one, so that a mistyped filter is an error.
+// removePolicy removes the policy of a filter. It first looks whether there is one, so that a
+// mistyped filter is an error.
 func removePolicy(ctx context.Context, c *client.Client, filter string) error {
 	if filter == retention.WholeStream {
 		return c.Admin().SetRetention(ctx, client.RetentionPolicy{Filter: filter})
@@ -250,20 +256,25 @@ func policies(kept client.Retention) []policyStatus {
 			bounds = append(bounds, p)
 		}
 	}
-	deleted, replaced, out := retention.NewTrimPoints(trimPoints), retention.NewTrimPoints(bounds), []policyStatus{}
+	deleted := retention.NewTrimPoints(trimPoints)
+	replaced := retention.NewTrimPoints(bounds)
+	out := []policyStatus{}
 	for _, p := range kept.Policies {
 		row := policyStatus{Filter: p.Filter, MaxBytes: p.MaxBytes, KeepLast: p.KeepLast, DeletedBefore: kept.OldestSeq}
 		if p.MaxAge > 0 {
 			row.MaxAge, row.age = p.MaxAge.Seconds(), cli.DurationString(p.MaxAge)
 		}
 		if p.Filter != retention.WholeStream {
-			row.DeletedBefore, row.ReplacedBefore = deleted.Of(p.Filter), replaced.Of(p.Filter)
+			row.DeletedBefore = deleted.Of(p.Filter)
+			row.ReplacedBefore = replaced.Of(p.Filter)
 		}
 		out = append(out, row)
 	}
 	for _, f := range kept.TrimPoints {
 		if !slices.ContainsFunc(out, func(p policyStatus) bool { return p.Filter == f.Filter }) {
-			out = append(out, policyStatus{Filter: f.Filter, DeletedBefore: deleted.Of(f.Filter), ReplacedBefore: replaced.Of(f.Filter)})
+			out = append(out, policyStatus{
+				Filter: f.Filter, DeletedBefore: deleted.Of(f.Filter), ReplacedBefore: replaced.Of(f.Filter),
+			})
 		}
 	}
 	return out

@@ -56,8 +56,9 @@ func TestMain(m *testing.M) {
 //	                          [mounts], which holds if the machine lets tests mount disks
 //	cut PATTERN BYTES         cut bytes off the end of the first file of this name
 //
-// Under the race detector, a command takes several times as long to start. So nodes run in the test binary, and other commands
-// run in a plain one. To use one binary for everything, a script puts $TEST_BINARY or $PLAIN_BINARY first in its PATH.
+// Under the race detector, a command takes several times as long to start. So nodes run in the test binary, and
+// other commands run in a plain one. To use one binary for everything, a script puts $TEST_BINARY or
+// $PLAIN_BINARY first in its PATH.
 func TestScripts(t *testing.T) {
 	test, plain, mixed := binaries(t)
 	commands := doctest.Commands()
@@ -116,7 +117,8 @@ exec "$PLAIN_BINARY/chorale" "$@"
 func binaries(t *testing.T) (test, plain, mixed string) {
 	self, err := exec.LookPath("chorale")
 	plain, mixed = t.TempDir(), t.TempDir()
-	err = errors.Join(err, os.WriteFile(filepath.Join(mixed, "chorale"), []byte(chooser), 0o700), procs.Build(filepath.Join(plain, "chorale"), ""))
+	err = errors.Join(err, os.WriteFile(filepath.Join(mixed, "chorale"), []byte(chooser), 0o700),
+		procs.Build(filepath.Join(plain, "chorale"), ""))
 	if err != nil {
 		t.Fatal(err)
 	}

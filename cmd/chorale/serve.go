@@ -124,10 +124,12 @@ func newServeCmd() *cobra.Command {
 	f.Var(cli.DurationOrZero(&c.ScrubEvery), "scrub-every", "read and check each file this often; 0 means never")
 	f.Var((*cli.Size)(&c.ScrubRate), "scrub-rate", "bytes/s for checking files; 0 derives it from --scrub-every")
 	f.Var((*cli.Size)(&c.FetchRate), "fetch-rate", "bytes/s for copying data files; 0 is unlimited")
-	f.Var((*cli.Size)(&c.ConnectionBytes), "connection-memory", "memory for clients' connections; 0 follows the memory limit")
+	f.Var((*cli.Size)(&c.ConnectionBytes), "connection-memory",
+		"memory for clients' connections; 0 follows the memory limit")
 	f.BoolVar(&c.FairShare, "fair-share", c.FairShare, "slow down a busy team while other teams publish")
 	f.IntVar(&c.MaxRecoveries, "max-recoveries", 0, "max `number` of clients catching up at once; 0 means CPUs - 1")
-	f.Var(cli.DurationOrZero(&c.RemoveDead), "remove-dead-after", "permanently remove a node that is down this long; 0 is never")
+	f.Var(cli.DurationOrZero(&c.RemoveDead), "remove-dead-after",
+		"permanently remove a node that is down this long; 0 is never")
 	f.Var(cli.PositiveDuration(&c.ElectionTimeout), "election-timeout", "replace a leader that is silent this long")
 	f.Var(cli.PositiveDuration(&c.ShutdownTimeout), "shutdown-timeout", "stop within this time, even if something hangs")
 	f.BoolVar(&c.AllowAnonymous, "allow-anonymous", false, "with TLS, give all rights to clients that have no token")
@@ -162,8 +164,8 @@ func flushLog(cmd *cobra.Command) {
 	}
 }
 
-// handleSignals makes SIGHUP reload the log level and the TLS files. It also ignores SIGPIPE, so that the node survives if the reader
-// of its log exits, for example when journald restarts.
+// handleSignals makes SIGHUP reload the log level and the TLS files. It also ignores SIGPIPE, so that the node survives
+// if the reader of its log exits, for example when journald restarts.
 func handleSignals(c *node.Config) (restore func()) {
 	signal.Ignore(syscall.SIGPIPE)
 	hangups := make(chan os.Signal, 1)
@@ -233,10 +235,13 @@ func newDevCmd() *cobra.Command {
 			d.Ready = func(list []node.Addresses) { printDev(out, list) }
 			d.Left = func(id string, err error) {
 				if err == nil {
-					fmt.Fprintf(out, "\n%s was drained and has stopped. The others keep running. Run chorale dev again to start it.\n", id)
+					fmt.Fprintf(out, "\n%s was drained and has stopped. The others keep running. Run chorale dev again to start it.\n",
+						id)
 					return
 				}
-				fmt.Fprintf(out, "\n%s has stopped, but the others keep running: %v\nTo replace it, stop chorale dev, delete %s, and run chorale dev again.\n", id, err, filepath.Join(d.Dir, id))
+				fmt.Fprintf(out,
+					"\n%s has stopped, but the others keep running: %v\nTo replace it, stop chorale dev, delete %s, "+
+						"and run chorale dev again.\n", id, err, filepath.Join(d.Dir, id))
 			}
 			d.LogOutput = queueLog(cmd, d.LogJSON)
 			return inUse(configError(node.RunDev(cmd.Context(), d)), "choose others with --port")
@@ -263,7 +268,8 @@ func printDev(out io.Writer, list []node.Addresses) {
 	}
 	fmt.Fprintf(out, "\nThe cluster is ready. Its console is at http://%s/. In another terminal:\n\n", list[0].HTTP)
 	// If the user has a current context, the commands printed below would go to that context's cluster.
-	if current, _ := cli.CurrentContext(); apis[0] != cli.DefaultAddr || current != cli.NoContext || os.Getenv(cli.EnvName("context")) != "" {
+	if current, _ := cli.CurrentContext(); apis[0] != cli.DefaultAddr || current != cli.NoContext ||
+		os.Getenv(cli.EnvName("context")) != "" {
 		fmt.Fprintf(out, "  export %s=%s\n", cli.EnvName("addr"), strings.Join(apis, ","))
 	}
 	fmt.Fprintf(out, "  chorale publish app/hello 'first message'\n"+

@@ -35,7 +35,8 @@ func TestGCPercent(t *testing.T) {
 	}
 }
 
-// TestSurplus has four collections per releaseEvery. A heap that only fluctuates keeps its memory, and one that has shrunk doesn't.
+// TestSurplus has four collections per releaseEvery. A heap that only fluctuates keeps its memory, and one
+// that has shrunk doesn't.
 func TestSurplus(t *testing.T) {
 	now := time.Unix(0, 0)
 	tuner := gcTuner{since: now}

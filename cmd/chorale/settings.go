@@ -32,8 +32,9 @@ func newSettingsCmd() *cobra.Command {
 	list := &cobra.Command{Use: "list", Short: "Show the settings", Args: cobra.NoArgs}
 	set := &cobra.Command{
 		Use: "set NAME VALUE", Short: "Change a setting on all nodes", Example: "  chorale settings set payload-limit 4MiB",
-		Args:              checkSetting,
-		ValidArgsFunction: cli.FirstArg(cobra.FixedCompletions([]string{"payload-limit", "segment-size", "topic-limit"}, cobra.ShellCompDirectiveNoFileComp)),
+		Args: checkSetting,
+		ValidArgsFunction: cli.FirstArg(cobra.FixedCompletions([]string{"payload-limit", "segment-size", "topic-limit"},
+			cobra.ShellCompDirectiveNoFileComp)),
 	}
 	cmd.AddCommand(s.command(list, s.list), s.command(set, s.set))
 	return cmd

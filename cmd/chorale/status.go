@@ -112,8 +112,8 @@ func (s *statusCmd) ask(ctx context.Context, c *client.Client) ([]cli.NodeStatus
 	return nodes, cli.OneCluster(nodes)
 }
 
-// otherMembers returns the addresses of the members that haven't been asked for their status yet. It also reports whether any
-// node has answered.
+// otherMembers returns the addresses of the members that haven't been asked for their status yet. It also reports
+// whether any node has answered.
 func otherMembers(nodes []cli.NodeStatus) (addresses []string, answered bool) {
 	known := map[string]bool{"": true}
 	var members []*api.MemberStatus
@@ -143,7 +143,8 @@ func (s *statusCmd) awaitReady(ctx context.Context, c *client.Client) error {
 			case n.Err != nil:
 				problems = append(problems, n.Err.Error())
 			case n.Status.NotReady != "":
-				problems = append(problems, fmt.Sprintf("node %s at %s is not ready: %s", n.Status.NodeId, n.Address, n.Status.NotReady))
+				problems = append(problems,
+					fmt.Sprintf("node %s at %s is not ready: %s", n.Status.NodeId, n.Address, n.Status.NotReady))
 			}
 		}
 		return len(problems) == 0
@@ -222,7 +223,8 @@ func statusObject(nodes []cli.NodeStatus) any {
 func newest(nodes []cli.NodeStatus) *api.GetStatusResponse {
 	answered := slices.DeleteFunc(slices.Clone(nodes), func(n cli.NodeStatus) bool { return n.Err != nil })
 	return slices.MaxFunc(answered, func(a, b cli.NodeStatus) int {
-		return cmp.Or(cmp.Compare(a.Status.LastSeq, b.Status.LastSeq), cmp.Compare(a.Status.RaftAppliedIndex, b.Status.RaftAppliedIndex))
+		return cmp.Or(cmp.Compare(a.Status.LastSeq, b.Status.LastSeq),
+			cmp.Compare(a.Status.RaftAppliedIndex, b.Status.RaftAppliedIndex))
 	}).Status
 }
 
@@ -288,7 +290,8 @@ func printCluster(w io.Writer, nodes []cli.NodeStatus, leader string) {
 	fmt.Fprintf(t, "leader\t%s\n", cmp.Or(leader, "none"))
 	stream := "empty"
 	if s.LastSeq > 0 {
-		stream = fmt.Sprintf("seq %s to %s, the last at %s", cli.Count(s.OldestSeq), cli.Count(s.LastSeq), time.Unix(0, s.LastTime).Format("2006-01-02 15:04:05 MST"))
+		stream = fmt.Sprintf("seq %s to %s, the last at %s",
+			cli.Count(s.OldestSeq), cli.Count(s.LastSeq), time.Unix(0, s.LastTime).Format("2006-01-02 15:04:05 MST"))
 	}
 	fmt.Fprintf(t, "stream\t%s\n", stream)
 	fmt.Fprintf(t, "topics\t%s\n", cli.Count(s.Topics))
@@ -296,7 +299,8 @@ func printCluster(w io.Writer, nodes []cli.NodeStatus, leader string) {
 		fmt.Fprintf(t, "backlog\t%s\n", backlog(n))
 	}
 	if c := s.Settings; c != nil {
-		fmt.Fprintf(t, "settings\tpayload-limit %s, segment-size %s, topic-limit %s\n", cli.Bytes(c.PayloadLimit), cli.Bytes(c.SegmentBytes), cli.Count(c.TopicLimit))
+		fmt.Fprintf(t, "settings\tpayload-limit %s, segment-size %s, topic-limit %s\n",
+			cli.Bytes(c.PayloadLimit), cli.Bytes(c.SegmentBytes), cli.Count(c.TopicLimit))
 	}
 	if held := s.FeatureLevel.GetHeld(); held != "" {
 		fmt.Fprintf(t, "feature level\t%d: %s\n", s.FeatureLevel.InUse, held)
@@ -311,7 +315,9 @@ func nodeRow(n cli.NodeStatus, newest *api.GetStatusResponse) string {
 	if s.NotReady != "" {
 		health = "not ready"
 	}
-	if s.State == "follower" && slices.ContainsFunc(s.Members, func(m *api.MemberStatus) bool { return m.NodeId == s.NodeId && !m.Voter }) {
+	if s.State == "follower" && slices.ContainsFunc(s.Members, func(m *api.MemberStatus) bool {
+		return m.NodeId == s.NodeId && !m.Voter
+	}) {
 		role = "non-voter" // Raft reports non-voters as followers
 	}
 	if s.Disk.GetTotalBytes() > 0 {
@@ -332,17 +338,21 @@ func problems(s *api.GetStatusResponse) (out []string) {
 		out = append(out, "has a wrong clock: "+s.ClockWrong)
 	}
 	if short := s.GetDisk().GetShortage(); short != "" {
-		out = append(out, fmt.Sprintf("takes no new messages, because its disk is nearly full: %s.\nFree some space, or delete old messages with chorale retention set.", short))
+		out = append(out,
+			fmt.Sprintf("takes no new messages, because its disk is nearly full: %s.\nFree some space, "+
+				"or delete old messages with chorale retention set.", short))
 	}
 	if n := s.GetHistory().GetMissingFiles(); n > 0 {
 		f, text := s.Fetch, "lacks "+cli.Plural(n, "file")
 		if f.GetActiveFiles() > 0 {
-			text += fmt.Sprintf(", and copies them from other nodes: %s to go at %s/s", cli.Bytes(f.MissingBytes-min(f.PartialBytes, f.MissingBytes)), cli.Bytes(f.Rate))
+			text += fmt.Sprintf(", and copies them from other nodes: %s to go at %s/s",
+				cli.Bytes(f.MissingBytes-min(f.PartialBytes, f.MissingBytes)), cli.Bytes(f.Rate))
 		}
 		out = append(out, text)
 	}
 	if c := s.GetScrub(); c.GetBadFiles() > 0 {
-		out = append(out, fmt.Sprintf("has found %s, the last at %s", cli.Plural(c.BadFiles, "damaged file"), time.Unix(0, c.LastBadTime).Format(time.DateTime)))
+		out = append(out, fmt.Sprintf("has found %s, the last at %s",
+			cli.Plural(c.BadFiles, "damaged file"), time.Unix(0, c.LastBadTime).Format(time.DateTime)))
 	}
 	return append(out, s.GetObjectStore().GetProblems()...)
 }

@@ -40,12 +40,16 @@ func TestOtherMembers(t *testing.T) {
 }
 
 func TestPrintStatus(t *testing.T) {
-	members := []*api.MemberStatus{{NodeId: "a", Voter: true}, {NodeId: "b"}, {NodeId: "c", ApiAddress: "c:1", Gossip: "drained"}}
+	members := []*api.MemberStatus{
+		{NodeId: "a", Voter: true}, {NodeId: "b"}, {NodeId: "c", ApiAddress: "c:1", Gossip: "drained"},
+	}
 	var out bytes.Buffer
 	err := printStatus(&out, []cli.NodeStatus{
 		{Address: "a:1", Status: &api.GetStatusResponse{
 			ClusterId: "c1", NodeId: "a", State: "follower", LastSeq: 100, Members: members,
-			Disk: &api.DiskStatus{FreeBytes: 1 << 30, TotalBytes: 4 << 30, Low: true, Shortage: "9 of 100 inodes free, 10 reserved"},
+			Disk: &api.DiskStatus{
+				FreeBytes: 1 << 30, TotalBytes: 4 << 30, Low: true, Shortage: "9 of 100 inodes free, 10 reserved",
+			},
 		}},
 		{Address: "b:1", Status: &api.GetStatusResponse{
 			NodeId: "b", State: "follower", LastSeq: 90, Members: members, NotReady: "catching up",

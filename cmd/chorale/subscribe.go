@@ -82,7 +82,10 @@ type subscribeCmd struct {
 }
 
 func newSubscribeCmd() *cobra.Command {
-	s := subscribeCmd{output: cli.Choice{Value: formatText, Allowed: []string{formatText, formatJSON, formatRaw}}, timeout: 15 * time.Second}
+	s := subscribeCmd{
+		output:  cli.Choice{Value: formatText, Allowed: []string{formatText, formatJSON, formatRaw}},
+		timeout: 15 * time.Second,
+	}
 	cmd := &cobra.Command{
 		Use:     "subscribe FILTER...",
 		Aliases: []string{"sub"},
@@ -167,7 +170,9 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 }
 
 // open starts the subscription. --timeout limits only this step. Its default doesn't limit the wait for a quota.
-func (s *subscribeCmd) open(ctx context.Context, c *client.Client, o client.SubscribeOptions) (*client.Subscription, error) {
+func (s *subscribeCmd) open(
+	ctx context.Context, c *client.Client, o client.SubscribeOptions,
+) (*client.Subscription, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	late := time.AfterFunc(s.timeout, func() { cancel(context.DeadlineExceeded) })
@@ -187,7 +192,8 @@ func (s *subscribeCmd) open(ctx context.Context, c *client.Client, o client.Subs
 		if errors.Is(err, client.ErrThrottled) {
 			what = errors.New("gave up waiting for a quota")
 		}
-		return nil, fmt.Errorf("%w after %s%s", what, s.timeout, strings.Replace(strings.TrimPrefix(err.Error(), context.Canceled.Error()), ";", ":", 1))
+		return nil, fmt.Errorf("%w after %s%s",
+			what, s.timeout, strings.Replace(strings.TrimPrefix(err.Error(), context.Canceled.Error()), ";", ":", 1))
 	}
 	return sub, err
 }
@@ -222,7 +228,9 @@ const silence = 2 * time.Second
 
 // print writes messages and returns how many it wrote. It flushes once per batch, which shows live messages at once
 // and needs few writes during catch-up. It stops the hint timer at the first message.
-func (s *subscribeCmd) print(cmd *cobra.Command, sub *client.Subscription, bar *cli.Progress, hint *time.Timer) (n uint64, err error) {
+func (s *subscribeCmd) print(
+	cmd *cobra.Command, sub *client.Subscription, bar *cli.Progress, hint *time.Timer,
+) (n uint64, err error) {
 	out := bufio.NewWriterSize(cmd.OutOrStdout(), 256<<10)
 	write, start := messagePrinter(s.output.Value), sub.Position().Seq
 	printBatch := func(messages iter.Seq[client.Delivery]) error {
@@ -255,7 +263,9 @@ func (s *subscribeCmd) print(cmd *cobra.Command, sub *client.Subscription, bar *
 }
 
 // readFor passes messages to handle until the period is over or an error occurs.
-func (s *subscribeCmd) readFor(ctx context.Context, period time.Duration, sub *client.Subscription, handle func(iter.Seq[client.Delivery]) error) (err error) {
+func (s *subscribeCmd) readFor(
+	ctx context.Context, period time.Duration, sub *client.Subscription, handle func(iter.Seq[client.Delivery]) error,
+) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, period)
 	defer cancel()
 	for err == nil && ctx.Err() == nil {

@@ -6,11 +6,12 @@ import (
 	"time"
 )
 
-// relaxTimers lets the kernel fire this process's timers up to 2 ms late. Otherwise, while the node is active, Go's monitor
-// thread wakes every 20 to 70 µs, and takes a core away from other threads. With more than two cores, relaxTimers does nothing,
-// because late timers could leave cores idle. See docs/decisions/timings.md.
+// relaxTimers lets the kernel fire this process's timers up to 2 ms late. Otherwise, while the node is active, Go's
+// monitor thread wakes every 20 to 70 µs, and takes a core away from other threads. With more than two cores,
+// relaxTimers does nothing, because late timers could leave cores idle. See docs/decisions/timings.md.
 func relaxTimers() {
 	if runtime.GOMAXPROCS(0) <= 2 {
-		_, _, _ = syscall.AllThreadsSyscall(syscall.SYS_PRCTL, syscall.PR_SET_TIMERSLACK, uintptr(2*time.Millisecond), 0) // fails with cgo
+		// fails with cgo
+		_, _, _ = syscall.AllThreadsSyscall(syscall.SYS_PRCTL, syscall.PR_SET_TIMERSLACK, uintptr(2*time.Millisecond), 0)
 	}
 }

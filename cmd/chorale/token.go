@@ -51,8 +51,12 @@ func newTokenCmd() *cobra.Command {
 	cmd := &cobra.Command{Use: "token", Short: "Give clients rights to topics", Long: tokenLong, Example: tokenExample}
 	var t tokenCmd
 	create := &cobra.Command{
-		Use: "create NAME", Short: "Create a token and print its secret", Long: createTokenLong, Args: cobra.ExactArgs(1),
-		Example: "  chorale token create shop --publish 'app/orders/**' --subscribe 'app/**'", ValidArgsFunction: cobra.NoFileCompletions,
+		Use:               "create NAME",
+		Short:             "Create a token and print its secret",
+		Long:              createTokenLong,
+		Args:              cobra.ExactArgs(1),
+		Example:           "  chorale token create shop --publish 'app/orders/**' --subscribe 'app/**'",
+		ValidArgsFunction: cobra.NoFileCompletions,
 	}
 	rights := &t.options.Rights
 	f := create.Flags()
@@ -64,7 +68,10 @@ func newTokenCmd() *cobra.Command {
 		"create no secret; give the rights to client certificates named NAME")
 	list := &cobra.Command{Use: "list", Short: "Show your token and the tokens that you manage", Args: cobra.NoArgs}
 	rotate := &cobra.Command{
-		Use: "rotate NAME", Short: "Replace the secret of a token", Args: cobra.ExactArgs(1), ValidArgsFunction: completeTokens(&t.Connection),
+		Use:               "rotate NAME",
+		Short:             "Replace the secret of a token",
+		Args:              cobra.ExactArgs(1),
+		ValidArgsFunction: completeTokens(&t.Connection),
 		Long: "Replace the secret of a token and print the new one. The old secret stops working at once.\n" +
 			"The token keeps its rights, its quota, its producers and the tokens that it has created.\n" +
 			"Contexts keep the old secret: save the new one with chorale context add --replace.",
@@ -75,7 +82,8 @@ func newTokenCmd() *cobra.Command {
 	}
 	cli.AddYes(rotate)
 	cli.AddYes(revoke)
-	cmd.AddCommand(t.command(create, t.create), t.command(list, t.list), t.command(rotate, t.rotate), t.command(revoke, t.revoke))
+	cmd.AddCommand(t.command(create, t.create), t.command(list, t.list), t.command(rotate, t.rotate),
+		t.command(revoke, t.revoke))
 	return cmd
 }
 
@@ -123,7 +131,8 @@ func (t *tokenCmd) rotate(cmd *cobra.Command, c *client.Client, args []string) e
 	if _, err := family(cmd.Context(), c, args[0]); err != nil {
 		return err
 	}
-	if err := cli.Confirm(cmd, fmt.Sprintf("Clients with the old secret will be disconnected. Rotate token %s?", args[0])); err != nil {
+	if err := cli.Confirm(cmd,
+		fmt.Sprintf("Clients with the old secret will be disconnected. Rotate token %s?", args[0])); err != nil {
 		return err
 	}
 	secret, err := c.Admin().RotateToken(cmd.Context(), args[0])
@@ -141,7 +150,8 @@ func (t *tokenCmd) printSecret(cmd *cobra.Command, name, secret string) (err err
 	case secret == "":
 		_, err = fmt.Fprintf(cmd.OutOrStdout(), "Client certificates with the common name %s now have these rights.\n", name)
 	default:
-		fmt.Fprintf(cmd.ErrOrStderr(), "Save the secret of token %s: it can't be shown again. To use it, set CHORALE_TOKEN.\n", name)
+		fmt.Fprintf(cmd.ErrOrStderr(),
+			"Save the secret of token %s: it can't be shown again. To use it, set CHORALE_TOKEN.\n", name)
 		_, err = fmt.Fprintln(cmd.OutOrStdout(), secret)
 	}
 	return err

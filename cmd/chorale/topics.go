@@ -53,7 +53,8 @@ func newTopicsCmd() *cobra.Command {
 }
 
 // onlyLists is the advice for someone who has tried a subcommand of chorale topics.
-const onlyLists = "This command only lists topics. To delete messages, see chorale retention. To list a subtree, write '%s/**'"
+const onlyLists = "This command only lists topics. To delete messages, see chorale retention. To list a subtree, " +
+	"write '%s/**'"
 
 func checkTopicsArgs(cmd *cobra.Command, args []string) error {
 	for _, word := range args {
@@ -64,8 +65,8 @@ func checkTopicsArgs(cmd *cobra.Command, args []string) error {
 	return cli.Filters(0)(cmd, args)
 }
 
-// checkWords refuses a filter that is a plain word, unless a topic has that name. The user may have meant it as a subcommand, and
-// would take the listing for a confirmation.
+// checkWords refuses a filter that is a plain word, unless a topic has that name. The user may have meant it as a
+// subcommand, and would take the listing for a confirmation.
 func checkWords(cmd *cobra.Command, c *client.Client, filters []string) error {
 	for _, word := range filters {
 		found := strings.ContainsAny(word, "/*")
@@ -142,13 +143,16 @@ func (s *subtree) add(name string, messages, bytes uint64) {
 }
 
 func (s *subtree) count(messages, bytes uint64) {
-	s.messages, s.bytes, s.topics = s.messages+messages, s.bytes+bytes, s.topics+1
+	s.messages += messages
+	s.bytes += bytes
+	s.topics += 1
 }
 
 // print writes the subtree down to the given depth; -1 means no limit. It prefixes the subtree's own line with
 // "first", and the lines below it with "rest".
 func (s *subtree) print(out io.Writer, first, rest string, depth int, sort string) {
-	fmt.Fprintf(out, "%13s  %11s  %9s  %s%s\n", cli.Count(s.messages), cli.Bytes(s.bytes), cli.Count(s.topics), first, s.level)
+	fmt.Fprintf(out, "%13s  %11s  %9s  %s%s\n",
+		cli.Count(s.messages), cli.Bytes(s.bytes), cli.Count(s.topics), first, s.level)
 	if depth == 0 {
 		return
 	}

@@ -90,26 +90,31 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 		return err
 	}
 	if n := len(differences); n > 0 {
-		return fmt.Errorf("%s. Nodes copy missing files from each other, and some can be a step ahead with compaction: run chorale verify again in a minute. If a file stays missing, see chorale status", cli.Plural(n, "difference"))
+		return fmt.Errorf("%s. Nodes copy missing files from each other, and some can be a step ahead with compaction: "+
+			"run chorale verify again in a minute. If a file stays missing, see chorale status", cli.Plural(n, "difference"))
 	}
 	for _, n := range nodes {
 		if errors.Is(n.Err, client.ErrNotReady) || errors.Is(n.Err, client.ErrTLS) {
 			return fmt.Errorf("a node was not compared: %w", n.Err)
 		} else if n.Err != nil {
-			return fmt.Errorf("node %s was not compared: start it, remove it with chorale members remove, or leave it out of --addr: %w", cmp.Or(n.id, n.Address), n.Err)
+			return fmt.Errorf(
+				"node %s was not compared: start it, remove it with chorale members remove, or leave it out of --addr: %w",
+				cmp.Or(n.id, n.Address), n.Err)
 		}
 	}
 	return nil
 }
 
-// withUnasked appends an entry with an error for each member that couldn't be asked. This happens after a restart, when nodes
-// don't know the address of a member that is down.
+// withUnasked appends an entry with an error for each member that couldn't be asked. This happens after a restart, when
+// nodes don't know the address of a member that is down.
 func withUnasked(nodes []cli.NodeStatus) []cli.NodeStatus {
 	for _, m := range newest(nodes).Members {
 		if !slices.ContainsFunc(nodes, func(n cli.NodeStatus) bool {
 			return n.Status.GetNodeId() == m.NodeId || n.Status == nil && n.Address == m.ApiAddress
 		}) {
-			nodes = append(nodes, cli.NodeStatus{Status: &api.GetStatusResponse{NodeId: m.NodeId}, Err: errors.New("its address is unknown")})
+			nodes = append(nodes, cli.NodeStatus{
+				Status: &api.GetStatusResponse{NodeId: m.NodeId}, Err: errors.New("its address is unknown"),
+			})
 		}
 	}
 	return nodes
@@ -216,7 +221,8 @@ func compareFiles(nodes []nodeFiles) (out []difference) {
 		}
 		for name, f := range named {
 			if !has[name] && f.FirstSeq <= n.end && f.LastSeq >= n.oldest {
-				add(&api.FileCheck{Name: name, FirstSeq: f.FirstSeq, LastSeq: f.LastSeq}, "in different files than on node "+by[name])
+				add(&api.FileCheck{Name: name, FirstSeq: f.FirstSeq, LastSeq: f.LastSeq},
+					"in different files than on node "+by[name])
 			}
 		}
 	}
@@ -270,7 +276,8 @@ func (v *verifyCmd) printFiles(w io.Writer, nodes []nodeFiles, differences []dif
 			fmt.Fprintf(t, "%s\tno answer\t\t\t\t%s\n", cmp.Or(r.Node, "?"), r.Address)
 			continue
 		}
-		fmt.Fprintf(t, "%s\t%d\t%s\t%s\t%d\t%s\n", r.Node, r.Files, cli.Bytes(r.Bytes), seqRange(r.Oldest, r.End), r.Differences, r.Address)
+		fmt.Fprintf(t, "%s\t%d\t%s\t%s\t%d\t%s\n",
+			r.Node, r.Files, cli.Bytes(r.Bytes), seqRange(r.Oldest, r.End), r.Differences, r.Address)
 	}
 	if err := t.Flush(); err != nil {
 		return err

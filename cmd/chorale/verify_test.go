@@ -19,8 +19,12 @@ func check(name string, first, last uint64) *api.FileCheck {
 
 // TestCompareFiles: a node that is behind, has deleted old files, or didn't answer has no differences.
 func TestCompareFiles(t *testing.T) {
-	a, b, c := check("a", 1, 10), check("b", 11, 20), check("c", 21, 30)
-	missing, bad, other := check("b", 11, 20), check("b", 11, 20), check("b", 11, 20)
+	a := check("a", 1, 10)
+	b := check("b", 11, 20)
+	c := check("c", 21, 30)
+	missing := check("b", 11, 20)
+	bad := check("b", 11, 20)
+	other := check("b", 11, 20)
 	missing.State = api.FileCheck_MISSING
 	bad.State, bad.Why = api.FileCheck_BAD, "hash"
 	other.Hash = []byte("x")
@@ -50,7 +54,9 @@ func TestCompareFiles(t *testing.T) {
 
 func TestMemberWithoutAddress(t *testing.T) {
 	members := []*api.MemberStatus{{NodeId: "a"}, {NodeId: "b", ApiAddress: "b:1"}, {NodeId: "c"}, {NodeId: "d"}}
-	got := withUnasked([]cli.NodeStatus{{Address: "b:1", Err: errors.New("down")}, {Status: &api.GetStatusResponse{NodeId: "a", Members: members}}})
+	got := withUnasked([]cli.NodeStatus{
+		{Address: "b:1", Err: errors.New("down")}, {Status: &api.GetStatusResponse{NodeId: "a", Members: members}},
+	})
 	if len(got) != 4 || got[2].Status.NodeId != "c" || got[2].Err == nil {
 		t.Errorf("got %v, want errors for c and d", got)
 	}
@@ -102,7 +108,8 @@ func TestFailedDeepCheck(t *testing.T) {
 
 // TestDeepCheckWaitsForLargeFiles: a node needs 256 s to read 16 GiB, and answers only then.
 func TestDeepCheckWaitsForLargeFiles(t *testing.T) {
-	small, large := pageTimeout(nil), pageTimeout([]*api.FileCheck{{Bytes: 1}, {Bytes: 16 << 30}, {Bytes: 1}})
+	small := pageTimeout(nil)
+	large := pageTimeout([]*api.FileCheck{{Bytes: 1}, {Bytes: 16 << 30}, {Bytes: 1}})
 	if small.Seconds() != 10 || large.Seconds() < 2*256 {
 		t.Errorf("the timeout is %v without files, and %v with a large one", small, large)
 	}

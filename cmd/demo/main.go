@@ -93,7 +93,8 @@ func run(ctx context.Context, binary, data string) (err error) {
 			return fmt.Errorf("%s from %s: %w", filter, from.Name, err)
 		}
 	}
-	fmt.Printf("\nEvery acknowledged message is there once and in order, even on the node that was killed.\nThe demo took %.0f s.\n", time.Since(begun).Seconds())
+	fmt.Printf("\nEvery acknowledged message is there once and in order, even on the node that was killed.\n"+
+		"The demo took %.0f s.\n", time.Since(begun).Seconds())
 	return nil
 }
 

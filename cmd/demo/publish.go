@@ -38,15 +38,17 @@ func (a *acks) await(ctx context.Context, n int) error {
 	return nil
 }
 
-// publishAll publishes the stream. It kills the leader when half of the messages are acknowledged, and restarts that node
-// when three quarters are acknowledged. It returns the node that it killed.
+// publishAll publishes the stream. It kills the leader when half of the messages are acknowledged, and restarts that
+// node when three quarters are acknowledged. It returns the node that it killed.
 func publishAll(ctx context.Context, c *procs.Cluster, stream []tsv.Line) (killed *procs.Node, err error) {
 	all, err := procs.Dial(c.Nodes...)
 	if err != nil {
 		return nil, err
 	}
 	defer all.Close()
-	total, a, begun := len(stream), &acks{}, time.Now()
+	total := len(stream)
+	a := &acks{}
+	begun := time.Now()
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return publish(ctx, all, stream, a) })
 	g.Go(func() error {
@@ -70,7 +72,8 @@ func publishAll(ctx context.Context, c *procs.Cluster, stream []tsv.Line) (kille
 	if err := g.Wait(); err != nil {
 		return nil, err
 	}
-	step(begun, "%s acknowledged, each on the disks of at least two nodes: %s messages/s", count(total), count(int(float64(total)/time.Since(begun).Seconds())))
+	step(begun, "%s acknowledged, each on the disks of at least two nodes: %s messages/s",
+		count(total), count(int(float64(total)/time.Since(begun).Seconds())))
 	fmt.Printf("          the longest wait between two acknowledgements was %.2f s\n", a.longest.Seconds())
 	return killed, nil
 }

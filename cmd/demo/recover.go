@@ -66,7 +66,8 @@ func (c *comparison) message(d client.Delivery) error {
 	c.next++
 	c.payload = line.Payload(c.payload[:0], payloadCap)
 	if d.Seq != line.Number || d.Topic != line.Topic || !bytes.Equal(d.Payload, c.payload) {
-		return fmt.Errorf("got seq %d (%s, %d bytes), want seq %d (%s, %d bytes) or other bytes", d.Seq, d.Topic, len(d.Payload), line.Number, line.Topic, len(c.payload))
+		return fmt.Errorf("got seq %d (%s, %d bytes), want seq %d (%s, %d bytes) or other bytes",
+			d.Seq, d.Topic, len(d.Payload), line.Number, line.Topic, len(c.payload))
 	}
 	return nil
 }

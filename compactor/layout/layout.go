@@ -73,9 +73,15 @@ func Compare(ctx context.Context, stream string, t *compactor.Tree, budget int, 
 		s := a.split()
 		topics, subtrees := compactor.ReadCosts(t, s)
 		c.Layouts = append(c.Layouts, Layout{
-			Name: a.name, Stores: s.Stores, storeOf: s.StoreOf,
-			SumWaste: topics.SumWaste, MaxWaste: topics.MaxWaste, WorstRatio: topics.WorstRatio, Amplification: topics.Amplification,
-			Topics: &topics, Subtrees: &subtrees,
+			Name:          a.name,
+			Stores:        s.Stores,
+			storeOf:       s.StoreOf,
+			SumWaste:      topics.SumWaste,
+			MaxWaste:      topics.MaxWaste,
+			WorstRatio:    topics.WorstRatio,
+			Amplification: topics.Amplification,
+			Topics:        &topics,
+			Subtrees:      &subtrees,
 		})
 	}
 	return c, nil

@@ -42,7 +42,9 @@ func TestJSON(t *testing.T) {
 	var names []string
 	for _, a := range out.Algorithms {
 		names = append(names, a["name"].(string))
-		for _, key := range []string{"stores", "sum_waste_bytes", "max_waste_bytes", "worst_ratio", "byte_weighted_amplification"} {
+		for _, key := range []string{
+			"stores", "sum_waste_bytes", "max_waste_bytes", "worst_ratio", "byte_weighted_amplification",
+		} {
 			if _, ok := a[key]; !ok {
 				t.Errorf("%s lacks %s", a["name"], key)
 			}
@@ -52,7 +54,9 @@ func TestJSON(t *testing.T) {
 		t.Errorf("stream %q, algorithms %q", out.Stream, got)
 	}
 	subtrees := out.Algorithms[0]["subtrees"].(map[string]any)
-	for _, key := range []string{"readers", "sum_waste_bytes", "max_waste_of", "p99_ratio", "byte_weighted_amplification"} {
+	for _, key := range []string{
+		"readers", "sum_waste_bytes", "max_waste_of", "p99_ratio", "byte_weighted_amplification",
+	} {
 		if _, ok := subtrees[key]; !ok {
 			t.Errorf("subtrees lack %s: %v", key, subtrees)
 		}
@@ -65,7 +69,8 @@ func TestPicture(t *testing.T) {
 	}, "1")
 	// The splits are fixed3, partition, topic and adaptive. The cells a/b/c/y and a-z are too small.
 	const subtree = "3 91 [182 182 0 209]"
-	want := "{ 4 100 [182 182 0 300] [{a " + subtree + " [{a/b " + subtree + " [{a/b/c " + subtree + " [{a/b/c/x 1 60 [31 31 0 40] []}]}]}]}]}"
+	want := "{ 4 100 [182 182 0 300] [{a " + subtree + " [{a/b " + subtree + " [{a/b/c " + subtree +
+		" [{a/b/c/x 1 60 [31 31 0 40] []}]}]}]}]}"
 	if got := fmt.Sprint(c.Picture(10).Root); got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}

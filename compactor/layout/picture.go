@@ -47,12 +47,14 @@ type painter struct {
 	least      uint64     // cells with at most this many bytes are left out
 }
 
-// cell returns the cell for topics[from:to]. These topics all begin with the given name, and depth is the number of levels
-// in that name.
+// cell returns the cell for topics[from:to]. These topics all begin with the given name, and depth is the
+// number of levels in that name.
 func (p painter) cell(name string, depth, from, to int) Cell {
 	c := Cell{Name: name, Topics: to - from, Waste: make([]float64, len(p.splits))}
 	for i := from; i < to; {
-		child, first, bytes := topic.Head(p.topics[i].Topic, depth+1), i, uint64(0)
+		child := topic.Head(p.topics[i].Topic, depth+1)
+		first := i
+		bytes := uint64(0)
 		for ; i < to && topic.Head(p.topics[i].Topic, depth+1) == child; i++ {
 			bytes += p.topics[i].Bytes
 			for k, s := range p.splits {

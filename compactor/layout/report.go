@@ -28,7 +28,8 @@ func (c Comparison) WriteTable(w io.Writer) error {
 		fmt.Fprintln(t, "algorithm\tstores\tsum of waste\tmost waste\tworst ratio\tmedian\tp99\tamplification")
 		for _, l := range c.Layouts {
 			x := section.cost(l)
-			fmt.Fprintf(t, "%s\t%d\t%s\t%s\t%s\t%s\t%s\t%s\n", l.Name, l.Stores, formatBytes(x.SumWaste), formatBytes(x.MaxWaste),
+			fmt.Fprintf(t, "%s\t%d\t%s\t%s\t%s\t%s\t%s\t%s\n",
+				l.Name, l.Stores, formatBytes(x.SumWaste), formatBytes(x.MaxWaste),
 				format(x.WorstRatio), format(x.MedianRatio), format(x.P99Ratio), format(x.Amplification))
 		}
 		if err := t.Flush(); err != nil {

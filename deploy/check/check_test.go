@@ -26,13 +26,15 @@ func TestKubernetes(t *testing.T) {
 		e.Setenv("IMAGE", image)
 		e.Setenv("DOCKER_HOST", os.Getenv("DOCKER_HOST"))
 		e.Defer(func() {
-			_ = exec.Command("sh", "-c", "docker rm -fv $(docker ps -aqf label=$0); docker network rm $0; docker rmi $0:dev $0:new", name).Run()
+			_ = exec.Command("sh", "-c",
+				"docker rm -fv $(docker ps -aqf label=$0); docker network rm $0; docker rmi $0:dev $0:new", name).Run()
 		})
 		return doctest.Setup(e, "../..")
 	}})
 }
 
-// build returns the path of a new static binary. It builds in the main module, which chooses the versions of the libraries.
+// build returns the path of a new static binary. It builds in the main module, which chooses the
+// versions of the libraries.
 func build(t *testing.T) string {
 	binary := filepath.Join(t.TempDir(), "chorale")
 	cmd := exec.Command("go", "build", "-C", "../..", "-trimpath", "-ldflags", "-s -w", "-o", binary, "./cmd/chorale")

@@ -14,8 +14,8 @@ import (
 	core "k8s.io/api/core/v1"
 )
 
-// kubectl stands in for kubectl and the Kubernetes cluster behind it. Pods are Docker containers in the network $CLUSTER.
-// Other objects are directories, such as $WORK/kubernetes/secret/NAME. It knows only what the README needs.
+// kubectl stands in for kubectl and the Kubernetes cluster behind it. Pods are Docker containers in the network
+// $CLUSTER. Other objects are directories, such as $WORK/kubernetes/secret/NAME. It knows only what the README needs.
 func kubectl() {
 	args, namespace := os.Args[1:], "default"
 	if args[0] == "-n" {
@@ -106,7 +106,8 @@ func (m manifests) start(pod, namespace string) {
 		"run", "--detach", "--name", containerName(pod), "--label", os.Getenv("CLUSTER"), "--no-healthcheck",
 		"--network", os.Getenv("CLUSTER"), "--ip", ip, "--add-host", pod + "." + domain + ":" + ip,
 		"--user", fmt.Sprint(*spec.SecurityContext.RunAsUser, ":", *spec.SecurityContext.RunAsGroup),
-		"--memory", fmt.Sprint(c.Resources.Limits.Memory().Value()), "--cap-drop", string(c.SecurityContext.Capabilities.Drop[0]),
+		"--memory", fmt.Sprint(c.Resources.Limits.Memory().Value()), "--cap-drop",
+		string(c.SecurityContext.Capabilities.Drop[0]),
 		fmt.Sprint("--read-only=", *c.SecurityContext.ReadOnlyRootFilesystem),
 	}
 	if spec.SecurityContext.FSGroup != nil { // the volumes belong to the group of the test
@@ -158,14 +159,17 @@ func (m manifests) volume(name, pod string) string {
 
 // stop deletes a pod, and prints the exit code of its node.
 func (m manifests) stop(pod string) {
-	docker("stop", "-t", fmt.Sprint(*m.set.Spec.Template.Spec.TerminationGracePeriodSeconds-m.container().Lifecycle.PreStop.Sleep.Seconds), containerName(pod))
+	docker("stop", "-t", fmt.Sprint(*m.set.Spec.Template.Spec.TerminationGracePeriodSeconds-
+		m.container().Lifecycle.PreStop.Sleep.Seconds), containerName(pod))
 	fmt.Println(pod, "exited with", inspect(pod, "{{.State.ExitCode}}"))
 	docker("rm", containerName(pod))
 }
 
 // awaitReady waits until the pods pass their three probes. Like Kubernetes, it doesn't verify certificates.
 func (m manifests) awaitReady(pods ...string) {
-	client := http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
+	client := http.Client{
+		Timeout: 5 * time.Second, Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}},
+	}
 	c, deadline := m.container(), time.Now().Add(3*time.Minute)
 	for _, pod := range pods {
 		ip := inspect(pod, "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}")

@@ -23,7 +23,8 @@ type manifests struct {
 	image    string // after Kustomize has replaced it
 }
 
-// load reads a directory with a kustomization. Like the API server, it refuses unknown fields, repeated fields and wrong types.
+// load reads a directory with a kustomization. Like the API server, it refuses unknown fields, repeated
+// fields and wrong types.
 func load(dir string) (m manifests) {
 	var k struct {
 		Resources []string
@@ -44,7 +45,8 @@ func load(dir string) (m manifests) {
 				m.services = append(m.services, new(core.Service))
 				object = m.services[len(m.services)-1]
 			}
-			if problems, err := json.UnmarshalStrict(must(yaml.YAMLToJSONStrict([]byte(text))), object); err != nil || problems != nil {
+			if problems, err := json.UnmarshalStrict(must(yaml.YAMLToJSONStrict([]byte(text))), object); err != nil ||
+				problems != nil {
 				panic(fmt.Sprint(file, ": ", head, err, problems))
 			}
 		}

@@ -30,7 +30,9 @@ func TestTraces(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 
-	parent := trace.NewSpanContext(trace.SpanContextConfig{TraceID: trace.TraceID{1}, SpanID: trace.SpanID{2}, TraceFlags: trace.FlagsSampled, Remote: true})
+	parent := trace.NewSpanContext(trace.SpanContextConfig{
+		TraceID: trace.TraceID{1}, SpanID: trace.SpanID{2}, TraceFlags: trace.FlagsSampled, Remote: true,
+	})
 	missing := map[string]bool{}
 	expect := func(span, node string) {
 		missing[fmt.Sprint(span, " ", node, " ", parent.TraceID(), " ", parent.SpanID())] = true
@@ -42,7 +44,8 @@ func TestTraces(t *testing.T) {
 		propagation.TraceContext{}.Inject(trace.ContextWithSpanContext(ctx, parent), client.Carrier{Headers: &m.Headers})
 		must(must(c.Publisher(client.PublisherOptions{})).Publish(ctx, m).Wait(ctx))
 		d := must(must(c.Subscribe(ctx, client.SubscribeOptions{Filters: []string{m.Topic}})).Next(ctx))
-		if got := trace.SpanContextFromContext(propagation.TraceContext{}.Extract(ctx, client.Carrier{Headers: &d.Headers})); !got.Equal(parent) {
+		if got := trace.SpanContextFromContext(propagation.TraceContext{}.Extract(ctx,
+			client.Carrier{Headers: &d.Headers})); !got.Equal(parent) {
 			t.Errorf("the subscriber got %v, want %v", got, parent)
 		}
 		status := must(c.Status(ctx, ""))
@@ -79,7 +82,9 @@ func startReceiver(t *testing.T) (string, <-chan string) {
 	factory, address := otlpreceiver.NewFactory(), must(procs.FreePorts(1))[0]
 	config := factory.CreateDefaultConfig().(*otlpreceiver.Config)
 	config.Protocols.HTTP.GetOrInsertDefault().ServerConfig.NetAddr.Endpoint = address
-	settings := receiver.Settings{ID: component.NewID(factory.Type()), TelemetrySettings: componenttest.NewNopTelemetrySettings()}
+	settings := receiver.Settings{
+		ID: component.NewID(factory.Type()), TelemetrySettings: componenttest.NewNopTelemetrySettings(),
+	}
 	r := must(factory.CreateTraces(t.Context(), settings, config, sink))
 	check(r.Start(t.Context(), componenttest.NewNopHost()))
 	t.Cleanup(func() { check(r.Shutdown(context.Background())) })

@@ -17,14 +17,16 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 )
 
-var prometheus = flag.Bool("prometheus", false, "also run the dashboard's queries, with the installed prometheus and promtool")
+var prometheus = flag.Bool("prometheus", false,
+	"also run the dashboard's queries, with the installed prometheus and promtool")
 
 // TestCompose follows deploy/compose.md. It needs a container engine but no registry.
 func TestCompose(t *testing.T) {
 	if out, err := exec.Command("docker", "info").CombinedOutput(); err != nil {
 		t.Skipf("no container engine is running: %v\n%s", err, out)
 	}
-	if exec.Command("docker", "compose", "version").Run() != nil && exec.Command("docker-compose", "version").Run() != nil {
+	if exec.Command("docker", "compose", "version").Run() != nil &&
+		exec.Command("docker-compose", "version").Run() != nil {
 		t.Skip("neither docker compose nor docker-compose is installed")
 	}
 	commands := doctest.Commands()
@@ -53,7 +55,8 @@ docker volume rm $(docker volume ls -qf $label)
 docker network rm $(docker network ls -qf $label)
 docker rmi -f $0 $0-prometheus`
 
-// dashboard waits until each query of a Grafana dashboard has a result. The arguments are the file and the URL of Prometheus.
+// dashboard waits until each query of a Grafana dashboard has a result. The arguments are the file and
+// the URL of Prometheus.
 func dashboard(ts *testscript.TestScript, _ bool, args []string) {
 	var d struct {
 		Panels []struct{ Targets []struct{ Expr string } }

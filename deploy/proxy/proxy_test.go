@@ -38,7 +38,8 @@ http {
 	include nginx.conf;
 }`
 
-// start runs a proxy with its file from this directory, in which it replaces only addresses and paths. It returns the site's URL.
+// start runs a proxy with its file from this directory, in which it replaces only addresses and paths. It
+// returns the site's URL.
 func start(t *testing.T, cluster *procs.Cluster, file, program string, args ...string) string {
 	binary, err := exec.LookPath(program)
 	if err != nil {
@@ -55,8 +56,10 @@ func start(t *testing.T, cluster *procs.Cluster, file, program string, args ...s
 	must(t, err)
 	dir, certs := t.TempDir(), cluster.Certs.Files("n1")
 	local := strings.NewReplacer(
-		"chorale-a:7071", cluster.Nodes[0].HTTP, "chorale-b:7071", cluster.Nodes[1].HTTP, "chorale-c:7071", cluster.Nodes[2].HTTP,
-		"listen 443", "listen "+ports[0], "bind :443", "bind "+ports[0], "/etc/chorale/proxy", dir, "/etc/chorale/ca.crt", certs.CA)
+		"chorale-a:7071", cluster.Nodes[0].HTTP, "chorale-b:7071", cluster.Nodes[1].HTTP, "chorale-c:7071",
+		cluster.Nodes[2].HTTP,
+		"listen 443", "listen "+ports[0], "bind :443", "bind "+ports[0], "/etc/chorale/proxy", dir, "/etc/chorale/ca.crt",
+		certs.CA)
 	for name, text := range map[string]string{
 		file: local.Replace(read(file)), "main.conf": nginxMain, "site.pem": read(certs.Cert) + read(certs.Key),
 		"htpasswd": "alice:{PLAIN}change-me\n",
@@ -146,12 +149,16 @@ func TestProxies(t *testing.T) {
 	options, err := cluster.Nodes[0].ClientOptions()
 	must(t, err)
 
-	for _, command := range [][]string{{"nginx.conf", "nginx", "-p", ".", "-c", "main.conf"}, {"haproxy.cfg", "haproxy", "-f", "haproxy.cfg"}} {
+	for _, command := range [][]string{
+		{"nginx.conf", "nginx", "-p", ".", "-c", "main.conf"}, {"haproxy.cfg", "haproxy", "-f", "haproxy.cfg"},
+	} {
 		t.Run(command[1], func(t *testing.T) {
 			jar, err := cookiejar.New(nil)
 			must(t, err)
 			transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: options.TLS.RootCAs}, ForceAttemptHTTP2: true}
-			b := browser{t, ctx, &http.Client{Jar: jar, Transport: transport}, start(t, cluster, command[0], command[1], command[2:]...)}
+			b := browser{
+				t, ctx, &http.Client{Jar: jar, Transport: transport}, start(t, cluster, command[0], command[1], command[2:]...),
+			}
 			b.signIn(token)
 			b.publish()
 			b.failOver(cluster, command[1])
@@ -178,8 +185,8 @@ func (b browser) publish() {
 	b.want("GET /v1/messages?until=tip"+filters, 200, `"event":"end"`)
 }
 
-// failOver kills each node in turn, so also the one that serves the events. A message is published only after the previous one
-// has arrived, so the proxy must not hold events back.
+// failOver kills each node in turn, so also the one that serves the events. A message is published only after the
+// previous one has arrived, so the proxy must not hold events back.
 func (b browser) failOver(cluster *procs.Cluster, topic string) {
 	number := 0
 	b.follow("/v1/messages?from=tip&filter="+topic, func(data string) bool {

@@ -1,5 +1,5 @@
-// Package doctest runs the commands in the documentation, so that the documentation stays true. It adds these commands to the
-// scripts of package testscript:
+// Package doctest runs the commands in the documentation, so that the documentation stays true. It adds these commands
+// to the scripts of package testscript:
 //
 //	follow PAGE [HEADING...]   run the code blocks of a Markdown page, or only those under these headings
 //	checkout FILE...           copy files from the repository
@@ -7,9 +7,9 @@
 //	within TIME REGEXP COMMAND...
 //	                           run a command until its output matches
 //
-// Blocks marked "sh" run in bash, and must succeed. Their variables and their directory carry over to the script. Prompts
-// get $ANSWER, or "y". A block with a file name after its language ("go main.go") is saved under that name. A command whose
-// comment mentions Ctrl-C runs until the script ends, and writes to $WORK/background.
+// Blocks marked "sh" run in bash, and must succeed. Their variables and their directory carry over to the script.
+// Prompts get $ANSWER, or "y". A block with a file name after its language ("go main.go") is saved under that name. A
+// command whose comment mentions Ctrl-C runs until the script ends, and writes to $WORK/background.
 //
 // The documents use fixed ports, several machines and system directories. The scripts get free ports and relative paths
 // instead, and machines.sh stands in for ssh and systemd.
@@ -41,11 +41,13 @@ var machines string
 
 // Commands returns the commands that the package comment describes. They need Setup.
 func Commands() map[string]func(*testscript.TestScript, bool, []string) {
-	return map[string]func(*testscript.TestScript, bool, []string){"follow": follow, "checkout": checkout, "replace": replace, "within": within}
+	return map[string]func(*testscript.TestScript, bool, []string){
+		"follow": follow, "checkout": checkout, "replace": replace, "within": within,
+	}
 }
 
-// Setup prepares a script. root is the path of the repository. $PORT, $PORT2 and $PORT3 are the API ports of three nodes,
-// spaced as for "chorale dev". $PORT_HTTP, $PORT2_RAFT, $PORT3_GOSSIP and so on are their other ports.
+// Setup prepares a script. root is the path of the repository. $PORT, $PORT2 and $PORT3 are the API ports of three
+// nodes, spaced as for "chorale dev". $PORT_HTTP, $PORT2_RAFT, $PORT3_GOSSIP and so on are their other ports.
 func Setup(e *testscript.Env, root string) error {
 	addresses, err := procs.FreePorts(24)
 	if err != nil {
@@ -57,7 +59,8 @@ func Setup(e *testscript.Env, root string) error {
 			address := addresses[10*i+j]
 			_, port, _ := net.SplitHostPort(address)
 			e.Setenv(node+suffix, port)
-			pairs = append(pairs, fmt.Sprintf("n%d.example.org:%d", i+1, 7070+j), address, fmt.Sprintf("localhost:%d", 7070+10*i+j), address)
+			pairs = append(pairs, fmt.Sprintf("n%d.example.org:%d", i+1, 7070+j), address,
+				fmt.Sprintf("localhost:%d", 7070+10*i+j), address)
 		}
 	}
 	e.Values[replacements{}] = &pairs
@@ -97,7 +100,8 @@ type block struct{ heading, language, file, text string }
 
 // under reports whether the block's heading begins with one of the given headings. If none are given, it returns true.
 func (b block) under(headings ...string) bool {
-	return len(headings) == 0 || slices.ContainsFunc(headings, func(h string) bool { return strings.HasPrefix(b.heading, h) })
+	return len(headings) == 0 ||
+		slices.ContainsFunc(headings, func(h string) bool { return strings.HasPrefix(b.heading, h) })
 }
 
 func blocks(page string) (out []block) {

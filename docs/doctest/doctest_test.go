@@ -34,9 +34,11 @@ func files(t *testing.T, extension string) map[string]string {
 	return out
 }
 
-// TestFollowed checks that a script which follows a part of a page leaves no commands out. All runbooks must be followed.
+// TestFollowed checks that a script which follows a part of a page leaves no commands out. All
+// runbooks must be followed.
 func TestFollowed(t *testing.T) {
-	command, word := regexp.MustCompile(`(?m)^(?:\[.*\] )?follow (\S+)(.*)`), regexp.MustCompile(`'[^']*'|\S+`)
+	command := regexp.MustCompile(`(?m)^(?:\[.*\] )?follow (\S+)(.*)`)
+	word := regexp.MustCompile(`'[^']*'|\S+`)
 	followed := map[string][]string{} // headings by page
 	for _, script := range files(t, ".txtar") {
 		for _, m := range command.FindAllStringSubmatch(script, -1) {
@@ -65,7 +67,9 @@ func TestFollowed(t *testing.T) {
 
 // TestLinks checks the links between the documents.
 func TestLinks(t *testing.T) {
-	link, heading, punctuation := regexp.MustCompile(`\]\(([^):#]*)(?:#([^)]*))?\)`), regexp.MustCompile(`(?m)^#+ (.*)`), regexp.MustCompile(`[^\w -]`)
+	link := regexp.MustCompile(`\]\(([^):#]*)(?:#([^)]*))?\)`)
+	heading := regexp.MustCompile(`(?m)^#+ (.*)`)
+	punctuation := regexp.MustCompile(`[^\w -]`)
 	pages := files(t, ".md")
 	for page, text := range pages {
 		for _, m := range link.FindAllStringSubmatch(text, -1) {
@@ -74,9 +78,10 @@ func TestLinks(t *testing.T) {
 				target = path.Join(path.Dir(page), m[1])
 			}
 			_, err := fs.Stat(repository, target)
-			if err != nil || m[2] != "" && !slices.ContainsFunc(heading.FindAllStringSubmatch(pages[target], -1), func(h []string) bool {
-				return strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(h[1]), ""), " ", "-") == m[2]
-			}) {
+			if err != nil ||
+				m[2] != "" && !slices.ContainsFunc(heading.FindAllStringSubmatch(pages[target], -1), func(h []string) bool {
+					return strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(h[1]), ""), " ", "-") == m[2]
+				}) {
 				t.Errorf("%s: broken link %s", page, m[0][1:])
 			}
 		}

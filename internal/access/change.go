@@ -10,8 +10,9 @@ import (
 )
 
 const (
-	// maxEntries limits the number of tokens in a cluster, and separately the number of subtrees with a quota. maxDelegated is
-	// the same limit for one team (see Policy.Team), so that a single team can't use up the cluster's limit.
+	// maxEntries limits the number of tokens in a cluster, and separately the number of subtrees with a
+	// quota. maxDelegated is the same limit for one team (see Policy.Team), so that a single team can't
+	// use up the cluster's limit.
 	maxEntries, maxDelegated = 10_000, 1_000
 	// maxDepth limits the number of ancestors of a token, including Root.
 	maxDepth = 8
@@ -25,8 +26,9 @@ type Change struct {
 	// Revoke deletes the token with this name and its descendants.
 	Revoke string    `json:"revoke,omitzero"`
 	Rotate *Rotation `json:"rotate,omitzero"`
-	// Limit changes a quota. It sets the limits that aren't 0 in it, and removes those that aren't 0 in Remove. The others stay,
-	// so concurrent changes of different limits don't undo each other. If the change names no limit at all, it removes the quota.
+	// Limit changes a quota. It sets the limits that aren't 0 in it, and removes those that aren't 0 in Remove. The
+	// others stay, so concurrent changes of different limits don't undo each other. If the change names no limit at
+	// all, it removes the quota.
 	Limit  *Limit `json:"limit,omitzero"`
 	Remove Quota  `json:"remove,omitzero"`
 }
@@ -37,8 +39,8 @@ type Rotation struct {
 	Hash string `json:"hash,omitzero"`
 }
 
-// Apply returns the policy after the change in the Raft entry with the given index. The rights of c.By are checked in log
-// order, so a token can change nothing after it was revoked or rotated.
+// Apply returns the policy after the change in the Raft entry with the given index. The rights of c.By are checked in
+// log order, so a token can change nothing after it was revoked or rotated.
 func (p *Policy) Apply(index uint64, c Change) (*Policy, error) {
 	by := p.ByCredential(c.By)
 	switch {
@@ -72,10 +74,13 @@ func (p *Policy) create(by *Token, id ID, t Token) (*Policy, error) {
 			"ask an operator, or create a token with a secret", ErrDenied)
 	}
 	if p.byName[t.Name] != nil {
-		return nil, fmt.Errorf("%w: a token named %s already exists: choose another name, or rotate or revoke that token", ErrInvalid, t.Name)
+		return nil, fmt.Errorf("%w: a token named %s already exists: choose another name, or rotate or revoke that token",
+			ErrInvalid, t.Name)
 	}
 	if p.Depth(by) >= maxDepth {
-		return nil, fmt.Errorf("%w: tokens can be nested at most %d levels deep: create this one with an ancestor of token %s", ErrInvalid, maxDepth, by.Name)
+		return nil, fmt.Errorf(
+			"%w: tokens can be nested at most %d levels deep: create this one with an ancestor of token %s",
+			ErrInvalid, maxDepth, by.Name)
 	}
 	if len(p.tokens) >= maxEntries || !by.Operator() && len(p.Tokens(p.Team(by))) > maxDelegated {
 		return nil, tooMany("tokens")
@@ -95,8 +100,8 @@ func tooMany(what string) error {
 		ErrInvalid, what, maxEntries, maxDelegated)
 }
 
-// managed returns a copy of the named token, if the token "by" manages it. The error omits the name, because the user may have
-// passed a secret as the name by mistake.
+// managed returns a copy of the named token, if the token "by" manages it. The error omits the name, because the user
+// may have passed a secret as the name by mistake.
 func (p *Policy) managed(by *Token, name string) (Token, error) {
 	t := p.byName[name]
 	if t == nil || !p.manages(by, t) {
@@ -126,7 +131,9 @@ func (p *Policy) rotate(by *Token, r Rotation) (*Policy, error) {
 	case err != nil:
 		return nil, err
 	case !p.descends(&t, by): // otherwise an operator could take over a token that expires later than the operator's
-		return nil, fmt.Errorf("%w: token %s can be rotated only by itself or by one of its ancestors. You can revoke the token instead", ErrDenied, t.Name)
+		return nil, fmt.Errorf(
+			"%w: token %s can be rotated only by itself or by one of its ancestors. You can revoke the token instead",
+			ErrDenied, t.Name)
 	case t.Hash == "":
 		return nil, fmt.Errorf("%w: token %s has no secret, because it belongs to a client certificate", ErrInvalid, t.Name)
 	}
@@ -134,7 +141,8 @@ func (p *Policy) rotate(by *Token, r Rotation) (*Policy, error) {
 	return p.replace(t), nil
 }
 
-var errTopicsOfToken = fmt.Errorf("%w: topics don't belong to a token: limit the topics of its subtree instead", ErrInvalid)
+var errTopicsOfToken = fmt.Errorf("%w: topics don't belong to a token: limit the topics of its subtree instead",
+	ErrInvalid)
 
 func (p *Policy) limitNewTeams(by *Token, l Limit, remove Quota) (*Policy, error) {
 	switch {
@@ -159,9 +167,11 @@ func (p *Policy) limitToken(by *Token, l Limit, remove Quota) (*Policy, error) {
 	case l.Topics != 0:
 		return nil, errTopicsOfToken
 	case t.ID == by.ID && !by.Operator():
-		return nil, fmt.Errorf("%w: token %s can't change its own quota: ask the administrator who created it", ErrDenied, t.Name)
+		return nil, fmt.Errorf("%w: token %s can't change its own quota: ask the administrator who created it",
+			ErrDenied, t.Name)
 	case l.StoredBytes != 0 && p.Team(&t).ID != t.ID:
-		return nil, fmt.Errorf("%w: token %s shares the stored bytes of its team: limit the stored bytes of a subtree instead", ErrInvalid, t.Name)
+		return nil, fmt.Errorf(
+			"%w: token %s shares the stored bytes of its team: limit the stored bytes of a subtree instead", ErrInvalid, t.Name)
 	}
 	next, loosens := t.Quota.with(l.Quota, remove)
 	switch {
@@ -170,8 +180,9 @@ func (p *Policy) limitToken(by *Token, l Limit, remove Quota) (*Policy, error) {
 	case t.Quota == Quota{} || p.descends(p.ByID(t.QuotaOwner), by):
 		t.QuotaOwner = by.ID
 	case loosens:
-		return nil, fmt.Errorf("%w: an administrator above token %s has set the quota of token %s, so you can only tighten it: "+
-			"ask that administrator", ErrDenied, by.Name, t.Name)
+		return nil,
+			fmt.Errorf("%w: an administrator above token %s has set the quota of token %s, so you can only tighten it: "+
+				"ask that administrator", ErrDenied, by.Name, t.Name)
 	}
 	t.Quota = next
 	return p.replace(t), nil
@@ -186,7 +197,8 @@ func (p *Policy) limitSubtree(by *Token, l Limit, remove Quota) (*Policy, error)
 		return nil, err
 	}
 	if slices.Contains(by.Admin, l.Subtree) {
-		return nil, fmt.Errorf("%w: token %s can set quotas only below %s: ask the administrator of a larger subtree", ErrDenied, by.Name, l.Subtree)
+		return nil, fmt.Errorf("%w: token %s can set quotas only below %s: ask the administrator of a larger subtree",
+			ErrDenied, by.Name, l.Subtree)
 	}
 	old := p.subtrees[root]
 	next, loosens := old.with(l.Quota, remove)

@@ -9,8 +9,8 @@ import (
 	"chorale/internal/strictjson"
 )
 
-// Policy holds the tokens and quotas of a cluster. The zero value has none. A Policy is immutable and safe for concurrent
-// use.
+// Policy holds the tokens and quotas of a cluster. The zero value has none. A Policy is immutable and
+// safe for concurrent use.
 type Policy struct {
 	tokens   []*Token         // oldest first, so parents come before their children
 	subtrees map[string]Limit // by the subtree's root: a/b for a/b/**
@@ -57,7 +57,8 @@ func (p *Policy) ByCredential(c Credential) *Token {
 	return nil
 }
 
-// BySecret returns the token with this secret, or nil. It compares hashes, so its timing reveals nothing about the secrets.
+// BySecret returns the token with this secret, or nil. It compares hashes, so its timing reveals
+// nothing about the secrets.
 func (p *Policy) BySecret(secret string) *Token { return p.byHash[HashSecret(secret)] }
 
 // ByCertificate returns the token for a client certificate, or nil.
@@ -74,9 +75,9 @@ func (p *Policy) Tokens(by *Token) []*Token {
 	return slices.DeleteFunc(slices.Clone(p.tokens), func(t *Token) bool { return !p.manages(by, t) })
 }
 
-// Team returns the top token of t's team. That is t's oldest ancestor that isn't an operator, or t itself if there is no such
-// ancestor. A team consists of the top token and its descendants. The limits on the number of tokens, quotas and retention
-// rules apply to a team as a whole, so creating more tokens doesn't get around them.
+// Team returns the top token of t's team. That is t's oldest ancestor that isn't an operator, or t itself if there is
+// no such ancestor. A team consists of the top token and its descendants. The limits on the number of tokens, quotas
+// and retention rules apply to a team as a whole, so creating more tokens doesn't get around them.
 func (p *Policy) Team(t *Token) *Token {
 	for up := range p.lineage(t.ID) {
 		if !up.Operator() {

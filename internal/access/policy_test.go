@@ -11,14 +11,17 @@ import (
 	"pgregory.net/rapid"
 )
 
-var ops, team, app, other = Credential{1, HashSecret("ops")}, Credential{2, HashSecret("team")}, Credential{3, HashSecret("app")}, Credential{ID: 4}
+var ops, team, app, other = Credential{1, HashSecret("ops")}, Credential{2, HashSecret("team")},
+	Credential{3, HashSecret("app")}, Credential{ID: 4}
 
 // delegated returns a policy with the tokens ops (1) > team (2) > app (3), and ops > other (4).
 func delegated(t *testing.T) *Policy {
 	p := new(Policy)
 	for i, c := range []Change{
 		{Create: &Token{Name: "ops", Hash: HashSecret("ops"), Rights: Rights{Admin: []string{"**"}}}},
-		{By: ops, Create: &Token{Name: "team", Hash: HashSecret("team"), Rights: Rights{Admin: []string{"a/b/**"}, Subscribe: []string{"news"}}}},
+		{By: ops, Create: &Token{
+			Name: "team", Hash: HashSecret("team"), Rights: Rights{Admin: []string{"a/b/**"}, Subscribe: []string{"news"}},
+		}},
 		{By: team, Create: &Token{Name: "app", Hash: HashSecret("app"), Rights: Rights{Publish: []string{"a/b/c"}}}},
 		{By: ops, Create: &Token{Name: "other", Rights: Rights{Admin: []string{"**"}}}},
 	} {
@@ -79,15 +82,17 @@ func TestCredentialsDontMix(t *testing.T) {
 	if p.BySecret("ops") != p.ByID(1) || p.ByCertificate("other") != p.ByID(4) {
 		t.Error("valid credentials are refused")
 	}
-	for i, found := range []*Token{p.ByCertificate("ops"), p.ByCertificate(""), p.BySecret(""), p.BySecret("other"), p.BySecret(HashSecret("ops"))} {
+	for i, found := range []*Token{
+		p.ByCertificate("ops"), p.ByCertificate(""), p.BySecret(""), p.BySecret("other"), p.BySecret(HashSecret("ops")),
+	} {
 		if found != nil {
 			t.Errorf("credentials %d give token %s", i, found.Name)
 		}
 	}
 }
 
-// TestNoEscalation applies random changes, with a snapshot after each. No token may outlive its parent, or reach a topic
-// that its parent doesn't administer.
+// TestNoEscalation applies random changes, with a snapshot after each. No token may outlive its parent, or reach a
+// topic that its parent doesn't administer.
 func TestNoEscalation(t *testing.T) {
 	names := rapid.SampledFrom([]string{"p", "q", "r", "s", "t"})
 	filters := rapid.SliceOfN(rapid.SampledFrom([]string{"**", "a/**", "a/b/**", "a/*", "*/b", "a/b", "ab/**"}), 0, 2)
@@ -119,8 +124,10 @@ func TestNoEscalation(t *testing.T) {
 					t.Fatalf("%+v outlives %+v", token, parent)
 				}
 				for _, name := range []string{"a", "ab", "a/b", "a/c", "c/b", "a/b/c", "a/c/c"} {
-					publish, read := token.CheckPublish(name) == nil, token.CheckSubscribe(name) == nil
-					if publish != matches(name, slices.Concat(token.Publish, token.Admin)) || read != matches(name, token.Readable()) ||
+					publish := token.CheckPublish(name) == nil
+					read := token.CheckSubscribe(name) == nil
+					if publish != matches(name, slices.Concat(token.Publish, token.Admin)) ||
+						read != matches(name, token.Readable()) ||
 						(publish || read) && !matches(name, parent.Admin) {
 						t.Fatalf("%s: publish %v, read %v for %+v, a child of %+v", name, publish, read, token, parent)
 					}

@@ -8,16 +8,17 @@ import (
 	"strings"
 )
 
-// Quota limits a token or a subtree. 0 means no limit. Topics and StoredBytes are limits for the whole cluster. The other limits
-// apply to each node separately.
+// Quota limits a token or a subtree. 0 means no limit. Topics and StoredBytes are limits for the whole cluster. The
+// other limits apply to each node separately.
 type Quota struct {
-	Messages      uint64 `json:"messages,omitzero"`      // published per second
-	Bytes         uint64 `json:"bytes,omitzero"`         // published per second
-	ReadBytes     uint64 `json:"read_bytes,omitzero"`    // read per second, including what a node examines but doesn't send
+	Messages uint64 `json:"messages,omitzero"` // published per second
+	Bytes    uint64 `json:"bytes,omitzero"`    // published per second
+	// read per second, including what a node examines but doesn't send
+	ReadBytes     uint64 `json:"read_bytes,omitzero"`
 	Subscriptions uint64 `json:"subscriptions,omitzero"` // open at the same time
 	Topics        uint64 `json:"topics,omitzero"`        // for subtrees only, because topics have no owner
-	// StoredBytes limits the records that retention hasn't deleted. For a token, it counts all topics that the token may publish
-	// to, and only the top token of a team can have it.
+	// StoredBytes limits the records that retention hasn't deleted. For a token, it counts all topics that the token may
+	// publish to, and only the top token of a team can have it.
 	StoredBytes uint64 `json:"stored_bytes,omitzero"`
 }
 
@@ -81,8 +82,8 @@ func (p *Policy) TokenLimits(id ID) (out []Limit) {
 // HasSubtreeLimits reports whether any subtree has a quota.
 func (p *Policy) HasSubtreeLimits() bool { return len(p.subtrees) > 0 }
 
-// SubtreeLimits ranges over the quotas of all subtrees that contain name. If name is a filter, a subtree counts only if it
-// contains every topic that the filter can match.
+// SubtreeLimits ranges over the quotas of all subtrees that contain name. If name is a filter, a subtree counts only if
+// it contains every topic that the filter can match.
 func (p *Policy) SubtreeLimits(name string) iter.Seq[Limit] {
 	return func(yield func(Limit) bool) {
 		for end := len(name); end > 0; end = strings.LastIndexByte(name[:end], '/') {

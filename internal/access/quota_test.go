@@ -9,7 +9,9 @@ import (
 // TestQuotaChanges applies changes in order, and checks the quota of their scope after each.
 func TestQuotaChanges(t *testing.T) {
 	p := delegated(t)
-	child, below, defaults := Scope{Token: "app"}, Scope{Subtree: "a/b/c/**"}, Scope{Default: true}
+	child := Scope{Token: "app"}
+	below := Scope{Subtree: "a/b/c/**"}
+	defaults := Scope{Default: true}
 	type step struct {
 		what              string
 		by                Credential
@@ -30,7 +32,8 @@ func TestQuotaChanges(t *testing.T) {
 		{"and removes it", team, Quota{}, Quota{}, Quota{}, nil},
 	}
 	for scope, steps := range map[Scope][]step{
-		child: append(slices.Clone(steps), step{"stored bytes of a child", ops, Quota{StoredBytes: 1}, Quota{}, Quota{}, ErrInvalid}),
+		child: append(slices.Clone(steps),
+			step{"stored bytes of a child", ops, Quota{StoredBytes: 1}, Quota{}, Quota{}, ErrInvalid}),
 		below: steps,
 		defaults: {
 			{"a team sets the default", team, Quota{Bytes: 1}, Quota{}, Quota{}, ErrDenied},

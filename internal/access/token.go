@@ -1,5 +1,5 @@
-// Package access defines who may do what: tokens, their rights per subtree, and quotas. A Policy holds all of them. It is
-// part of the replicated state, so this package uses neither clocks nor randomness.
+// Package access defines who may do what: tokens, their rights per subtree, and quotas. A Policy holds all of them. It
+// is part of the replicated state, so this package uses neither clocks nor randomness.
 package access
 
 import (
@@ -58,7 +58,8 @@ type Token struct {
 	Rights  `json:"rights,omitzero"`
 	// Quota limits this token and all its descendants together.
 	Quota Quota `json:"quota,omitzero"`
-	// QuotaOwner is the highest ancestor that has set the quota, or 0 for an operator. Tokens below it can only tighten the quota.
+	// QuotaOwner is the highest ancestor that has set the quota, or 0 for an operator. Tokens below it can
+	// only tighten the quota.
 	QuotaOwner ID `json:"quota_owner,omitzero"`
 
 	publish *topic.Filters // nil if the token may publish nowhere
@@ -67,7 +68,8 @@ type Token struct {
 // Root has all rights and is the ancestor of all tokens. Nodes act as Root.
 var Root = &Token{Rights: Rights{Admin: []string{everything}}}
 
-// HashSecret returns what the cluster stores instead of a secret. Secrets are long and random, so a fast hash is enough.
+// HashSecret returns what the cluster stores instead of a secret. Secrets are long and random, so a
+// fast hash is enough.
 func HashSecret(secret string) string {
 	sum := sha256.Sum256([]byte(secret))
 	return hex.EncodeToString(sum[:])
@@ -81,10 +83,13 @@ func (t *Token) Expired(now int64) bool { return t.Expires != 0 && now >= t.Expi
 // prepare checks a token, and brings its filters into canonical form.
 func (t *Token) prepare() (err error) {
 	if !validName.MatchString(t.Name) {
-		return fmt.Errorf("%w: token name %.70q: want 1 to 63 letters, digits and ._@-, the first a letter or digit", ErrInvalid, t.Name)
+		return fmt.Errorf("%w: token name %.70q: want 1 to 63 letters, digits and ._@-, the first a letter or digit",
+			ErrInvalid, t.Name)
 	}
-	if all := slices.Concat(t.Publish, t.Subscribe, t.Admin); len(all) > maxFilters || len(strings.Join(all, "")) > maxFilterBytes {
-		return fmt.Errorf("%w: a token can have at most %d filters with %d bytes in total: use wider filters", ErrInvalid, maxFilters, maxFilterBytes)
+	if all := slices.Concat(t.Publish, t.Subscribe, t.Admin); len(all) > maxFilters ||
+		len(strings.Join(all, "")) > maxFilterBytes {
+		return fmt.Errorf("%w: a token can have at most %d filters with %d bytes in total: use wider filters",
+			ErrInvalid, maxFilters, maxFilterBytes)
 	}
 	for _, list := range []*[]string{&t.Publish, &t.Subscribe, &t.Admin} {
 		if len(*list) == 0 {
@@ -110,8 +115,9 @@ func (t *Token) CheckPublish(name string) error {
 	return t.deny("publish to", name, t.Publish)
 }
 
-// CheckSubscribe returns an error unless the token may read everything that the filters can match. A subscription that asks for
-// too much is refused rather than narrowed to the allowed topics. Otherwise the client would miss messages without knowing it.
+// CheckSubscribe returns an error unless the token may read everything that the filters can match. A subscription
+// that asks for too much is refused rather than narrowed to the allowed topics. Otherwise the client would miss
+// messages without knowing it.
 func (t *Token) CheckSubscribe(filters ...string) error {
 	for _, f := range filters {
 		if !covers(t.Subscribe, f) && !covers(t.Admin, f) {
@@ -131,8 +137,8 @@ func (t *Token) CheckAdmin(filters ...string) error {
 	return nil
 }
 
-// Authority returns one of the token's admin filters that covers the given filter, or "". It says how wide an administrator
-// the token is there.
+// Authority returns one of the token's admin filters that covers the given filter, or "". It says how wide an
+// administrator the token is there.
 func (t *Token) Authority(filter string) string {
 	if i := slices.IndexFunc(t.Admin, func(own string) bool { return topic.Covers(own, filter) }); i >= 0 {
 		return t.Admin[i]
@@ -140,9 +146,9 @@ func (t *Token) Authority(filter string) string {
 	return ""
 }
 
-// Takeover returns the owner that a limit on a filter has after the token has changed it. An owner is the Authority of the
-// widest administrator who has set the limit, and is "" for a new limit. Any administrator of the filter may tighten the limit.
-// Only an administrator of the owner may loosen or remove it.
+// Takeover returns the owner that a limit on a filter has after the token has changed it. An owner is the Authority of
+// the widest administrator who has set the limit, and is "" for a new limit. Any administrator of the filter may
+// tighten the limit. Only an administrator of the owner may loosen or remove it.
 func (t *Token) Takeover(filter, owner string, loosens bool) (string, error) {
 	if err := t.CheckAdmin(filter); err != nil {
 		return "", err
@@ -151,7 +157,8 @@ func (t *Token) Takeover(filter, owner string, loosens bool) (string, error) {
 		return wider, nil
 	}
 	if loosens {
-		return "", fmt.Errorf("%w: an administrator of %s has set the limits of %s, so token %s can only tighten them: ask that administrator",
+		return "", fmt.Errorf(
+			"%w: an administrator of %s has set the limits of %s, so token %s can only tighten them: ask that administrator",
 			ErrDenied, owner, filter, t.Name)
 	}
 	return owner, nil
@@ -163,11 +170,12 @@ func (t *Token) Operator() bool { return covers(t.Admin, everything) }
 // Readable returns the filters that the token may subscribe to.
 func (t *Token) Readable() []string { return slices.Concat(t.Subscribe, t.Admin) }
 
-// Concerns reports whether a filter matches any topic that the token has a right to. A token sees only the retention policies
-// and quotas that concern it.
+// Concerns reports whether a filter matches any topic that the token has a right to. A token sees only the retention
+// policies and quotas that concern it.
 func (t *Token) Concerns(filter string) bool {
 	overlaps := func(own string) bool { return topic.Overlap(own, filter) }
-	return slices.ContainsFunc(t.Admin, overlaps) || slices.ContainsFunc(t.Subscribe, overlaps) || slices.ContainsFunc(t.Publish, overlaps)
+	return slices.ContainsFunc(t.Admin, overlaps) || slices.ContainsFunc(t.Subscribe, overlaps) ||
+		slices.ContainsFunc(t.Publish, overlaps)
 }
 
 func covers(rights []string, filter string) bool {
@@ -176,7 +184,9 @@ func covers(rights []string, filter string) bool {
 
 func (t *Token) deny(verb, filter string, rights []string) error {
 	if rights = slices.Concat(rights, t.Admin); len(rights) == 0 {
-		return fmt.Errorf("%w: token %s may not %s any topic: ask an administrator for another token", ErrDenied, t.Name, verb)
+		return fmt.Errorf("%w: token %s may not %s any topic: ask an administrator for another token",
+			ErrDenied, t.Name, verb)
 	}
-	return fmt.Errorf("%w: token %s may not %s %.200q: it may only %s %.300s", ErrDenied, t.Name, verb, filter, verb, strings.Join(rights, ", "))
+	return fmt.Errorf("%w: token %s may not %s %.200q: it may only %s %.300s",
+		ErrDenied, t.Name, verb, filter, verb, strings.Join(rights, ", "))
 }

@@ -9,7 +9,8 @@ import (
 const mark = "\ufeff"
 
 // ErrUTF16 means that text starts with the byte order mark of UTF-16.
-var ErrUTF16 = errors.New("the text is UTF-16, but must be UTF-8: save it as UTF-8, or convert it with iconv -f UTF-16 -t UTF-8")
+var ErrUTF16 = errors.New(
+	"the text is UTF-16, but must be UTF-8: save it as UTF-8, or convert it with iconv -f UTF-16 -t UTF-8")
 
 // Strip returns text without UTF-8 byte order marks at the start of its lines. A later line has one if files were
 // concatenated. The only error is ErrUTF16.

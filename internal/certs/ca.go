@@ -35,8 +35,8 @@ type CA struct {
 	signer tls.Certificate
 }
 
-// NewCA returns a new CA. Its name is unique, so that programs can tell the old CA from the new one while the CA is being
-// replaced.
+// NewCA returns a new CA. Its name is unique, so that programs can tell the old CA from the new one while the
+// CA is being replaced.
 func NewCA(validFor time.Duration) (*CA, error) {
 	p, err := sign(nil, validFor, &x509.Certificate{
 		Subject: pkix.Name{CommonName: "Chorale CA " + rand.Text()[:8]},
@@ -61,7 +61,8 @@ func parseCA(cert, key []byte) (*CA, error) {
 	return &CA{Pair{cert, key, signer.Leaf.NotAfter}, signer}, nil
 }
 
-// Node returns a new node certificate. It is valid for api.NodeName, for loopback, and for the given host names and IP addresses.
+// Node returns a new node certificate. It is valid for api.NodeName, for loopback, and for the given host
+// names and IP addresses.
 func (ca *CA) Node(name string, validFor time.Duration, hosts ...string) (Pair, error) {
 	c := leaf(name, x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth)
 	hosts = append([]string{api.NodeName, "localhost", "127.0.0.1", "::1"}, hosts...)
@@ -111,7 +112,9 @@ func (ca *CA) Client(name string, validFor time.Duration) (Pair, error) {
 }
 
 func leaf(name string, usages ...x509.ExtKeyUsage) *x509.Certificate {
-	return &x509.Certificate{Subject: pkix.Name{CommonName: name}, KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: usages}
+	return &x509.Certificate{
+		Subject: pkix.Name{CommonName: name}, KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: usages,
+	}
 }
 
 // sign creates a key and a certificate that expires no later than the CA. If ca is nil, the certificate signs itself.
@@ -121,7 +124,9 @@ func sign(ca *CA, validFor time.Duration, c *x509.Certificate) (Pair, error) {
 		return Pair{}, err
 	}
 	now := time.Now().UTC().Truncate(time.Second)
-	c.NotBefore, c.NotAfter, c.BasicConstraintsValid = now.Add(-backdate), now.Add(validFor), true
+	c.NotBefore = now.Add(-backdate)
+	c.NotAfter = now.Add(validFor)
+	c.BasicConstraintsValid = true
 	parent, parentKey := c, any(key)
 	if ca != nil {
 		parent, parentKey = ca.signer.Leaf, ca.signer.PrivateKey

@@ -25,10 +25,13 @@ type Dir string
 // Files returns the paths that the node or client with this name uses.
 func (d Dir) Files(name string) Files {
 	at := func(file string) string { return filepath.Join(string(d), file) }
-	return Files{CA: at(CAName + ".crt"), Cert: at(name + ".crt"), Key: at(name + ".key"), GossipKeys: at(gossipName + ".key")}
+	return Files{
+		CA: at(CAName + ".crt"), Cert: at(name + ".crt"), Key: at(name + ".key"), GossipKeys: at(gossipName + ".key"),
+	}
 }
 
-// CreateCA creates the directory, a CA and a gossip key. If one of the files exists, it returns fs.ErrExist and writes nothing.
+// CreateCA creates the directory, a CA and a gossip key. If one of the files exists, it returns
+// fs.ErrExist and writes nothing.
 func (d Dir) CreateCA(validFor time.Duration) (*CA, error) {
 	f := d.Files(CAName)
 	if err := cmp.Or(os.MkdirAll(string(d), 0o755), absent(f.Cert, f.Key, f.GossipKeys)); err != nil {
@@ -64,7 +67,8 @@ func CheckName(name string) error {
 	return nil
 }
 
-// Save writes NAME.crt and NAME.key. If one of them exists and overwrite is false, it returns fs.ErrExist and writes nothing.
+// Save writes NAME.crt and NAME.key. If one of them exists and overwrite is false, it returns
+// fs.ErrExist and writes nothing.
 func (d Dir) Save(name string, p Pair, overwrite bool) error {
 	if err := CheckName(name); err != nil {
 		return err

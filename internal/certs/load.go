@@ -27,8 +27,8 @@ type Files struct {
 	GossipKeys string // one key per line; only nodes need it
 }
 
-// ClientConfig returns the TLS configuration of a client. Cert and Key are optional. The client reads them again for each
-// connection, so they can be renewed while it runs.
+// ClientConfig returns the TLS configuration of a client. Cert and Key are optional. The client reads them again for
+// each connection, so they can be renewed while it runs.
 func (f Files) ClientConfig() (*tls.Config, error) {
 	c := new(tls.Config)
 	if f.CA != SystemRoots {
@@ -43,8 +43,8 @@ func (f Files) ClientConfig() (*tls.Config, error) {
 	if f.Cert == "" && f.Key == "" {
 		return c, nil
 	}
-	// Use a callback rather than c.Certificates. If we set that field, Go would silently send no certificate to a node that
-	// doesn't know the certificate's CA.
+	// Use a callback rather than c.Certificates. If we set that field, Go would silently send no certificate to a node
+	// that doesn't know the certificate's CA.
 	c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 		cert, certErr := read("certificate", f.Cert)
 		key, keyErr := read("key", f.Key)
@@ -79,7 +79,8 @@ func (f Files) parsePair(cert, key string) (*tls.Certificate, error) {
 		return nil, fmt.Errorf("certificate %s with key %s: %w", f.Cert, f.Key, err)
 	}
 	if end := pair.Leaf.NotAfter; time.Now().After(end) {
-		return nil, fmt.Errorf("certificate %s expired at %s: renew it, or correct this machine's clock", f.Cert, end.Format(time.RFC3339))
+		return nil, fmt.Errorf("certificate %s expired at %s: renew it, or correct this machine's clock",
+			f.Cert, end.Format(time.RFC3339))
 	}
 	return &pair, nil
 }
@@ -118,12 +119,14 @@ func parseGossipKeys(path, text string) (keys [][]byte, err error) {
 		}
 		key, err := base64.StdEncoding.DecodeString(line)
 		if err != nil || len(key) != gossipKeyBytes {
-			return nil, fmt.Errorf("%s:%d: invalid gossip key: want %d bytes in base64, as printed by chorale cert gossip-key", path, i+1, gossipKeyBytes)
+			return nil, fmt.Errorf("%s:%d: invalid gossip key: want %d bytes in base64, as printed by chorale cert gossip-key",
+				path, i+1, gossipKeyBytes)
 		}
 		keys = append(keys, key)
 	}
 	if len(keys) == 0 {
-		return nil, fmt.Errorf("%s has no gossip key: copy the file from another node, or create a key with chorale cert gossip-key", path)
+		return nil, fmt.Errorf(
+			"%s has no gossip key: copy the file from another node, or create a key with chorale cert gossip-key", path)
 	}
 	return keys, nil
 }

@@ -25,10 +25,12 @@ type Set struct {
 // IsNode reports whether c is a node's certificate. A wildcard name doesn't count. The caller must have verified c.
 func IsNode(c *x509.Certificate) bool { return slices.Contains(c.DNSNames, api.NodeName) }
 
-// Verify checks that the certificate chain[0] is valid at the given time. The rest of chain holds its intermediate CAs. Verify
-// returns the time at which the chain expires.
+// Verify checks that the certificate chain[0] is valid at the given time. The rest of chain holds its intermediate CAs.
+// Verify returns the time at which the chain expires.
 func (s *Set) Verify(chain []*x509.Certificate, usage x509.ExtKeyUsage, now time.Time) (until time.Time, err error) {
-	o := x509.VerifyOptions{Roots: s.CAs, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{usage}, CurrentTime: now}
+	o := x509.VerifyOptions{
+		Roots: s.CAs, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{usage}, CurrentTime: now,
+	}
 	for _, c := range chain[1:] {
 		o.Intermediates.AddCert(c)
 	}
@@ -42,7 +44,8 @@ func (s *Set) Verify(chain []*x509.Certificate, usage x509.ExtKeyUsage, now time
 	return until, err
 }
 
-// ExpiresSoon reports whether the time until s.Expires is less than min(30 days, a quarter of the certificate's lifetime).
+// ExpiresSoon reports whether the time until s.Expires is less than min(30 days, a quarter of the
+// certificate's lifetime).
 func (s *Set) ExpiresSoon(now time.Time) bool {
 	c := s.Certificate.Leaf
 	return s.Expires.Sub(now) < min(30*24*time.Hour, c.NotAfter.Sub(c.NotBefore)/4)
@@ -76,8 +79,8 @@ func (s *Store) Current() *Set { return s.current.Load() }
 // Reload reads the files again. After an error, Current stays the same.
 func (s *Store) Reload() error { return s.reload(true) }
 
-// Poll is like Reload, for periodic calls. It loads changed files only after two calls in a row have read the same content,
-// because the writer may not have finished. It returns an error only once for the same invalid files.
+// Poll is like Reload, for periodic calls. It loads changed files only after two calls in a row have read the same
+// content, because the writer may not have finished. It returns an error only once for the same invalid files.
 func (s *Store) Poll() error { return s.reload(false) }
 
 func (s *Store) reload(force bool) error {
@@ -121,7 +124,9 @@ func (f Files) parse(c contents) (*Set, error) {
 		return nil, err
 	}
 	if !IsNode(pair.Leaf) {
-		return nil, fmt.Errorf("certificate %s is not for a node, because it lacks the DNS name %s: create one with chorale cert node", f.Cert, api.NodeName)
+		return nil, fmt.Errorf(
+			"certificate %s is not for a node, because it lacks the DNS name %s: create one with chorale cert node",
+			f.Cert, api.NodeName)
 	}
 	chain, err := x509.ParseCertificates(bytes.Join(pair.Certificate, nil))
 	if err != nil {
@@ -130,7 +135,9 @@ func (f Files) parse(c contents) (*Set, error) {
 	s := &Set{Certificate: pair, CAs: cas, GossipKeys: keys}
 	for _, usage := range []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth} {
 		if s.Expires, err = s.Verify(chain, usage, time.Now()); err != nil {
-			return nil, fmt.Errorf("certificate %s: %w: want a valid certificate for server and client authentication, signed by a CA in %s", f.Cert, err, f.CA)
+			return nil, fmt.Errorf(
+				"certificate %s: %w: want a valid certificate for server and client authentication, signed by a CA in %s",
+				f.Cert, err, f.CA)
 		}
 	}
 	return s, nil

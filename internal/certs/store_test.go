@@ -18,7 +18,9 @@ func must[T any](v T, err error) T {
 // TestPoll checks that invalid files are reported once and change nothing, and that valid ones are loaded.
 func TestPoll(t *testing.T) {
 	d := Dir(t.TempDir())
-	ca, other, f := must(d.CreateCA(time.Hour)), must(NewCA(time.Hour)), d.Files("n1")
+	ca := must(d.CreateCA(time.Hour))
+	other := must(NewCA(time.Hour))
+	f := d.Files("n1")
 	good, key := must(ca.Node("n1", time.Hour)), NewGossipKey()
 	with := func(p Pair) contents { return contents{string(ca.Cert), string(p.Cert), string(p.Key), key} }
 	write := func(c contents) {
@@ -49,7 +51,8 @@ func TestPoll(t *testing.T) {
 	} {
 		write(c)
 		early, err, again := s.Poll(), s.Poll(), s.Poll()
-		if early != nil || again != nil || err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), key[:32]) {
+		if early != nil || again != nil || err == nil || !strings.Contains(err.Error(), want) ||
+			strings.Contains(err.Error(), key[:32]) {
 			t.Errorf("%s: three polls returned %v, %v, %v", want, early, err, again)
 		}
 		if s.Reload() == nil || s.Current() != first {
@@ -60,7 +63,8 @@ func TestPoll(t *testing.T) {
 	if s.Poll() != nil || s.Current() != first || s.Poll() != nil || s.Current() == first {
 		t.Fatal("valid files weren't loaded at the second poll")
 	}
-	if set := s.Current(); !set.Expires.Equal(ca.Expires) || set.ExpiresSoon(ca.Expires.Add(-time.Hour)) || !set.ExpiresSoon(ca.Expires.Add(-time.Minute)) {
+	if set := s.Current(); !set.Expires.Equal(ca.Expires) || set.ExpiresSoon(ca.Expires.Add(-time.Hour)) ||
+		!set.ExpiresSoon(ca.Expires.Add(-time.Minute)) {
 		t.Errorf("the set expires at %v, the CA at %v", set.Expires, ca.Expires)
 	}
 	for _, secret := range []string{key, g.key} {

@@ -48,8 +48,8 @@ func (m *Mem) move(n *inode, from, to location) {
 	m.pending = append(m.pending, &move{node: n, from: from, to: to, fromSynced: from.dir == nil, toSynced: to.dir == nil})
 }
 
-// syncNames marks dir as synced in each pending move that changed dir. Then it makes the moves durable in order, and stops
-// at the first unsettled move. Later moves stay pending until that move is settled, or until the next crash.
+// syncNames marks dir as synced in each pending move that changed dir. Then it makes the moves durable in order, and
+// stops at the first unsettled move. Later moves stay pending until that move is settled, or until the next crash.
 func (m *Mem) syncNames(dir *inode) {
 	if dir.broken {
 		return
@@ -157,7 +157,8 @@ func tear(n *inode, rng *rand.Rand) []byte {
 	return out
 }
 
-// Unsynced returns the names of the files and directories that a crash can still change. Directory names end with a slash.
+// Unsynced returns the names of the files and directories that a crash can still change. Directory
+// names end with a slash.
 func (m *Mem) Unsynced() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()

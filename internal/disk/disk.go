@@ -1,6 +1,6 @@
-// Package disk abstracts the file system. OS is the real one. Mem is an in-memory file system for tests that can simulate
-// power cuts and failing disks. Mem gives the guarantees of FS and no others. So if code assumes stronger guarantees, it
-// fails in a test.
+// Package disk abstracts the file system. OS is the real one. Mem is an in-memory file system for tests that can
+// simulate power cuts and failing disks. Mem gives the guarantees of FS and no others. So if code assumes stronger
+// guarantees, it fails in a test.
 package disk
 
 import (
@@ -129,8 +129,8 @@ func WriteSynced(fsys FS, name string, write func(io.Writer) error) (err error) 
 // PieceBytes is how much InPieces writes between two syncs.
 const PieceBytes = 2 << 20
 
-// InPieces returns a writer that calls sync whenever it has written PieceBytes to w. Use it for large files. A sync of the Raft
-// log waits behind all other writes to the device, so syncing a large file at once would stall publishers.
+// InPieces returns a writer that calls sync whenever it has written PieceBytes to w. Use it for large files. A sync of
+// the Raft log waits behind all other writes to the device, so syncing a large file at once would stall publishers.
 func InPieces(w io.Writer, sync func() error) io.Writer { return &pieceWriter{w: w, sync: sync} }
 
 type pieceWriter struct {
@@ -159,8 +159,8 @@ func Forget(f File) {
 	}
 }
 
-// ReadAhead asks the operating system to start reading n bytes at an offset into the page cache. It doesn't wait for them.
-// It does nothing on systems other than Linux.
+// ReadAhead asks the operating system to start reading n bytes at an offset into the page cache. It doesn't wait for
+// them. It does nothing on systems other than Linux.
 func ReadAhead(f File, off, n int64) {
 	if x, ok := f.(interface{ readAhead(off, n int64) }); ok {
 		x.readAhead(off, n)

@@ -12,7 +12,9 @@ import (
 )
 
 // operations are the values of OP in a fault.
-var operations = []string{"any", "create", "append", "open", "read", "write", "sync", "rename", "remove", "mkdir", "list", "syncdir"}
+var operations = []string{
+	"any", "create", "append", "open", "read", "write", "sync", "rename", "remove", "mkdir", "list", "syncdir",
+}
 
 // failures are the errors that a fault can return.
 var failures = map[string]syscall.Errno{
@@ -130,7 +132,8 @@ func (v *mount) admit(op string, bytes int, names ...string) (verdict, error) {
 	return out, nil
 }
 
-// hits counts a call and reports whether the fault applies. For a failing write, it lowers *pass to the bytes still allowed.
+// hits counts a call and reports whether the fault applies. For a failing write, it lowers *pass to
+// the bytes still allowed.
 func (r *rule) hits(op string, names []string, pass *int) bool {
 	if r.op != "any" && r.op != op || r.times == 0 || !slices.ContainsFunc(names, r.matches) {
 		return false
@@ -211,7 +214,8 @@ func (r *rule) parseAction(w []string) error {
 		ok = false
 	}
 	if !ok || r.limit >= 0 && (r.op != "write" || r.action != "fail") {
-		return fmt.Errorf("impossible action %q for %s: want fail [ERRNO], stall, crash, lie (a sync) or flip bit N (a read); a limit needs write and fail",
+		return fmt.Errorf("impossible action %q for %s: want fail [ERRNO], stall, crash, "+
+			"lie (a sync) or flip bit N (a read); a limit needs write and fail",
 			strings.Join(w, " "), r.op)
 	}
 	return nil

@@ -56,8 +56,9 @@ func NewMem(seed uint64) *Mem {
 	return m
 }
 
-// Mount returns the file system for one simulated process. After the next Crash, all calls to it fail with ErrPowerLost. So
-// goroutines that are left over from the crashed process can't change the files of the restarted process.
+// Mount returns the file system for one simulated process. After the next Crash, all calls to it fail
+// with ErrPowerLost. So goroutines that are left over from the crashed process can't change the files
+// of the restarted process.
 func (m *Mem) Mount() FS {
 	m.mu.Lock()
 	defer m.mu.Unlock()

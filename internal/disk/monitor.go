@@ -68,8 +68,9 @@ type SpaceMonitor struct {
 	failed bool
 }
 
-// NewSpaceMonitor returns a monitor that calls space to measure the disk. If space is nil, the disk never counts as full.
-// The pending callback returns how many bytes in memory will soon be written to files. A reserve of 0 selects the default.
+// NewSpaceMonitor returns a monitor that calls space to measure the disk. If space is nil, the disk never
+// counts as full. The pending callback returns how many bytes in memory will soon be written to files. A
+// reserve of 0 selects the default.
 func NewSpaceMonitor(space func() (Space, error), pending func() int64, reserve int64, log hclog.Logger) *SpaceMonitor {
 	m := &SpaceMonitor{space: space, pending: pending, reserve: reserve, log: log}
 	m.check()
@@ -102,8 +103,8 @@ func (m *SpaceMonitor) Admit(bytes int64) SpaceStatus {
 	return s
 }
 
-// Spare returns an error that wraps ENOSPC if less than half of the reserve is free. Work that can be postponed, such as
-// compaction, calls Spare so that it leaves the last half of the reserve untouched.
+// Spare returns an error that wraps ENOSPC if less than half of the reserve is free. Work that can be postponed, such
+// as compaction, calls Spare so that it leaves the last half of the reserve untouched.
 func (m *SpaceMonitor) Spare() error {
 	if s := m.Status(); s.Free < s.Reserve/2 || s.FreeFiles < s.reservedFiles()/2 {
 		return fmt.Errorf("%w: %v", syscall.ENOSPC, s)

@@ -14,8 +14,12 @@ const mib = 1 << 20
 // TestSpaceMonitor checks that the disk is low below the reserve, and stays low until the margin is free,
 // too. Messages in memory count as used space.
 func TestSpaceMonitor(t *testing.T) {
-	space, pending, fail := Space{Free: 50 * mib, Total: 100 * mib}, int64(0), error(nil)
-	r := NewSpaceMonitor(func() (Space, error) { return space, fail }, func() int64 { return pending }, 0, hclog.NewNullLogger())
+	space := Space{Free: 50 * mib, Total: 100 * mib}
+	pending := int64(0)
+	fail := error(nil)
+	r := NewSpaceMonitor(func() (Space, error) { return space, fail }, func() int64 {
+		return pending
+	}, 0, hclog.NewNullLogger())
 	for _, step := range []struct {
 		free, pending int64
 		low, spare    bool

@@ -22,7 +22,8 @@ func TestInPieces(t *testing.T) {
 			t.Fatalf("wrote %d of %d bytes: %v", n, len(b), err)
 		}
 	}
-	if want := []int{PieceBytes, 2 * PieceBytes, 3 * PieceBytes}; !slices.Equal(synced, want) || !bytes.Equal(out.Bytes(), all) {
+	if want := []int{PieceBytes, 2 * PieceBytes, 3 * PieceBytes}; !slices.Equal(synced, want) ||
+		!bytes.Equal(out.Bytes(), all) {
 		t.Errorf("synced at %d, want %d; wrote %d of %d bytes", synced, want, out.Len(), len(all))
 	}
 }

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// TooManyOpen reports whether a call failed because no file descriptor was free. The disk is fine then, and the call can
-// succeed after files or connections are closed.
+// TooManyOpen reports whether a call failed because no file descriptor was free. The disk is fine then, and the call
+// can succeed after files or connections are closed.
 func TooManyOpen(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
 }
@@ -19,8 +19,8 @@ func TooManyOpen(err error) bool {
 // IsShortage reports whether an error comes from a temporary lack of resources: a full disk, an exhausted quota, or
 // too many open files. The caller should wait and try again.
 //
-// After any other error, the disk may have lost data. A failed sync can lose data too, so it is never a shortage, even if
-// the cause is a full disk.
+// After any other error, the disk may have lost data. A failed sync can lose data too, so it is never a shortage, even
+// if the cause is a full disk.
 func IsShortage(err error) bool {
 	if TooManyOpen(err) {
 		return true
@@ -84,8 +84,9 @@ func (p *patient) MkdirAll(dir string) error {
 // failedGrowth matches the text of an fs.PathError at the end of a longer text.
 var failedGrowth = regexp.MustCompile(`: (write|truncate) ([^:]+): ([a-z ]+)$`)
 
-// ParseFull restores the cause of an error that a library has turned into text, as bbolt and hashicorp/raft do. If the text
-// says that a file couldn't grow on a full disk, IsShortage recognizes the result. Other errors are returned unchanged.
+// ParseFull restores the cause of an error that a library has turned into text, as bbolt and hashicorp/raft
+// do. If the text says that a file couldn't grow on a full disk, IsShortage recognizes the result. Other
+// errors are returned unchanged.
 func ParseFull(err error) error {
 	if err == nil {
 		return nil

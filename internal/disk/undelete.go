@@ -30,8 +30,9 @@ func CheckName(f File) error {
 	return err
 }
 
-// Undelete restores a file that another program has deleted, by copying it from the open descriptor f. It reports whether it
-// made a copy. If so, f now refers to the copy. During the call, other goroutines may read f but must not write to it.
+// Undelete restores a file that another program has deleted, by copying it from the open descriptor f. It
+// reports whether it made a copy. If so, f now refers to the copy. During the call, other goroutines may read f
+// but must not write to it.
 func Undelete(f File) (bool, error) {
 	if err := CheckName(f); !errors.Is(err, fs.ErrNotExist) {
 		return false, err

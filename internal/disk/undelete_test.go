@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestUndeleteWithoutSpace checks that a file that doesn't fit is a shortage. After any other error, a node would stop and
-// lose the file.
+// TestUndeleteWithoutSpace checks that a file that doesn't fit is a shortage. After any other error, a node would
+// stop and lose the file.
 func TestUndeleteWithoutSpace(t *testing.T) {
 	dir := t.TempDir()
 	space, err := SpaceOf(dir)

@@ -6,10 +6,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Map allocates memory of at least the given size in huge pages, outside the Go heap. It returns nil if the system refuses.
-// To free the memory, pass the second result to Unmap.
+// Map allocates memory of at least the given size in huge pages, outside the Go heap. It returns nil if the system
+// refuses. To free the memory, pass the second result to Unmap.
 func Map(size int64) (usable, mapped []byte) {
-	mapped, err := unix.Mmap(-1, 0, int(size)+HugePage, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE|unix.MAP_NORESERVE)
+	mapped, err := unix.Mmap(-1, 0, int(size)+HugePage, unix.PROT_READ|unix.PROT_WRITE,
+		unix.MAP_ANON|unix.MAP_PRIVATE|unix.MAP_NORESERVE)
 	if err != nil {
 		return nil, nil
 	}

@@ -46,11 +46,13 @@ type Batch struct {
 	Records  []byte   // padded
 }
 
-// Number returns the producer number of a record in a batch. A producer numbers its atomic units, so retries can be detected.
+// Number returns the producer number of a record in a batch. A producer numbers its atomic units, so
+// retries can be detected.
 func (r Record) Number() uint64 { return r.Seq() }
 
-// Expected returns the publish condition of a record in a batch. The message is stored only if the topic's last sequence
-// number equals the returned seq. If seq is 0, the topic must not exist. ok is false if the record has no condition.
+// Expected returns the publish condition of a record in a batch. The message is stored only if the topic's
+// last sequence number equals the returned seq. If seq is 0, the topic must not exist. ok is false if the
+// record has no condition.
 func (r Record) Expected() (seq uint64, ok bool) {
 	if p := r.Prev(); p > 0 {
 		return p - 1, true
@@ -109,16 +111,19 @@ func parseBatch(b []byte, bodies bool) (Batch, error) {
 		return Batch{}, err
 	}
 	out := Batch{Count: BatchCount(b), Producer: ProducerID(b[16:32])}
-	out.Instance, out.Team = binary.LittleEndian.Uint64(b[40:]), binary.LittleEndian.Uint64(b[48:])
+	out.Instance = binary.LittleEndian.Uint64(b[40:])
+	out.Team = binary.LittleEndian.Uint64(b[48:])
 	if out.Producer == (ProducerID{}) && out.Instance != 0 {
 		return Batch{}, fmt.Errorf("%w: the batch has an instance, but no producer", ErrCorrupt)
 	}
-	topics, table := int(binary.LittleEndian.Uint32(b[32:])), int(binary.LittleEndian.Uint32(b[36:]))
+	topics := int(binary.LittleEndian.Uint32(b[32:]))
+	table := int(binary.LittleEndian.Uint32(b[36:]))
 	if out.Count == 0 || out.Count > MaxBatchMessages {
 		return Batch{}, fmt.Errorf("%w: batch of %d messages: 1 to %d are allowed", ErrCorrupt, out.Count, MaxBatchMessages)
 	}
 	if table > len(b)-BatchHeadBytes || table%Align != 0 || topics > out.Count {
-		return Batch{}, fmt.Errorf("%w: table of %d topics, %d bytes, for %d messages in %d bytes", ErrCorrupt, topics, table, out.Count, len(b))
+		return Batch{}, fmt.Errorf("%w: table of %d topics, %d bytes, for %d messages in %d bytes",
+			ErrCorrupt, topics, table, out.Count, len(b))
 	}
 	var err error
 	if out.Topics, err = parseTable(b[BatchHeadBytes:BatchHeadBytes+table], topics); err != nil {
@@ -145,7 +150,10 @@ func parseTable(b []byte, count int) ([][]byte, error) {
 }
 
 func (v Batch) check(bodies bool) error {
-	rest, left, number, used := v.Records, 0, uint64(0), 0
+	rest := v.Records
+	left := 0
+	number := uint64(0)
+	used := 0
 	for i := range v.Count {
 		r, tail, err := Split(rest)
 		if err != nil {
@@ -225,7 +233,8 @@ type Entry struct {
 	Expected *uint64
 }
 
-// Add adds an atomic unit. number is its producer number, or 0 if the batch has no producer. Add doesn't check size limits.
+// Add adds an atomic unit. number is its producer number, or 0 if the batch has no producer. Add
+// doesn't check size limits.
 func (b *Builder) Add(number uint64, unit ...Entry) {
 	if b.topics == nil {
 		b.topics = make(map[string]uint32)
@@ -289,5 +298,7 @@ func (b *Builder) EncodeInstance(dst []byte, producer ProducerID, instance uint6
 // Reset removes all messages from the batch. The Builder can then be used again.
 func (b *Builder) Reset() {
 	clear(b.topics)
-	b.table, b.records, b.count = b.table[:0], b.records[:0], 0
+	b.table = b.table[:0]
+	b.records = b.records[:0]
+	b.count = 0
 }

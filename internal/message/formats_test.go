@@ -16,7 +16,8 @@ func TestFormatsPage(t *testing.T) {
 		}
 	}
 	for name, n := range map[string]int{"MaxRecordBytes": MaxRecordBytes, "MaxBatchBytes": MaxBatchBytes} {
-		if want := fmt.Sprintf("%d,%03d,%03d bytes (`%s`)", n/1_000_000, n/1000%1000, n%1000, name); !strings.Contains(page, want) {
+		if want := fmt.Sprintf("%d,%03d,%03d bytes (`%s`)",
+			n/1_000_000, n/1000%1000, n%1000, name); !strings.Contains(page, want) {
 			t.Errorf("docs/formats.md does not say %q", want)
 		}
 	}

@@ -1,7 +1,8 @@
-// Package message defines the encoding of messages. It is the same on the wire, in the Raft log, in memory and in files.
+// Package message defines the encoding of messages. It is the same on the wire, in the Raft log, in
+// memory and in files.
 //
-// An encoded message is called a record. It has a 40-byte head and a body. The publisher encodes the body. The state machine
-// completes the head when it assigns the sequence number. After that, the record is copied but never changed.
+// An encoded message is called a record. It has a 40-byte head and a body. The publisher encodes the body. The state
+// machine completes the head when it assigns the sequence number. After that, the record is copied but never changed.
 //
 //	offset size
 //	0      4    size      bytes of head and body

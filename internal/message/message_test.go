@@ -136,7 +136,9 @@ func sameHeader(a, b Header) bool { return a.Key == b.Key && bytes.Equal(a.Value
 // TestEveryBit checks that each flipped bit of a batch and of a stamped record is found.
 func TestEveryBit(t *testing.T) {
 	batch := buildBatch(t, "producer-one", "1 a/b expect=0 kind=text hello\n1 a/c there\n2 a/b again")
-	record := []byte(NewRecord(Draft{Headers: []Header{{"kind", []byte("text")}}, Payload: []byte("hello")}, 7, 42, 40, 1700000000000000000))
+	record := []byte(NewRecord(Draft{
+		Headers: []Header{{"kind", []byte("text")}}, Payload: []byte("hello"),
+	}, 7, 42, 40, 1700000000000000000))
 	for name, c := range map[string]struct {
 		bytes []byte
 		check func([]byte) error
@@ -273,7 +275,9 @@ func TestWrongBodies(t *testing.T) {
 
 func TestSplit(t *testing.T) {
 	r := NewRecord(Draft{}, 1, 1, 0, 1)
-	for n, b := range map[string][]byte{"nothing": nil, "no padding": r, "a head": r[:HeadBytes], "all zero": make([]byte, 64)} {
+	for n, b := range map[string][]byte{
+		"nothing": nil, "no padding": r, "a head": r[:HeadBytes], "all zero": make([]byte, 64),
+	} {
 		if _, _, err := Split(b); !errors.Is(err, ErrCorrupt) {
 			t.Errorf("%s: %v", n, err)
 		}
@@ -292,9 +296,11 @@ func TestSplit(t *testing.T) {
 func TestLimits(t *testing.T) {
 	big := strings.Repeat("v", MaxHeaderBytes)
 	for want, d := range map[string]Draft{
-		"payload of 5 bytes: at most 4 bytes are allowed":                           {Payload: make([]byte, 5)},
-		"header key of 0 bytes: 1 to 255 are allowed":                               {Headers: []Header{{"", nil}}},
-		"header key of 256 bytes: 1 to 255 are allowed":                             {Headers: []Header{{strings.Repeat("k", 256), nil}}},
+		"payload of 5 bytes: at most 4 bytes are allowed": {Payload: make([]byte, 5)},
+		"header key of 0 bytes: 1 to 255 are allowed":     {Headers: []Header{{"", nil}}},
+		"header key of 256 bytes: 1 to 255 are allowed": {
+			Headers: []Header{{strings.Repeat("k", 256), nil}},
+		},
 		"headers of 64 KiB (65541 bytes): at most 64 KiB (65536 bytes) are allowed": {Headers: []Header{{"k", []byte(big)}}},
 	} {
 		if err := d.Validate(4); err == nil || err.Error() != want {

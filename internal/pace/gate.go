@@ -11,13 +11,14 @@ import (
 const (
 	// A gate holds back one connection for at most gateSteps pauses of gateStep.
 	gateStep, gateSteps = time.Millisecond, 5
-	// All pauses come out of gateBudget, which refills at gateShare seconds per second. Without a budget, a node that is always
-	// busy would accept connections so slowly that its clients would keep timing out.
+	// All pauses come out of gateBudget, which refills at gateShare seconds per second. Without a budget, a node that is
+	// always busy would accept connections so slowly that its clients would keep timing out.
 	gateBudget, gateShare = 5 * time.Second, 0.1
 )
 
-// NewGate returns a function that a listener calls for each new connection, from one goroutine. The function pauses while
-// goroutines are queued for the processors. A crowd then waits in the kernel's backlog, where it doesn't delay publishers.
+// NewGate returns a function that a listener calls for each new connection, from one goroutine. The function
+// pauses while goroutines are queued for the processors. A crowd then waits in the kernel's backlog, where it
+// doesn't delay publishers.
 func NewGate() (wait func()) { return newGate(busy) }
 
 func newGate(busy func() bool) (wait func()) {

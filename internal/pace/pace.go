@@ -1,7 +1,7 @@
 // Package pace splits long computations into short bursts and holds back crowds, so that neither delays publishers.
 //
-// A publish passes through a dozen goroutines on several nodes. Each goroutine can wait for milliseconds if the processors are
-// busy: Go has no priorities, and it hardly polls the network while it has other work.
+// A publish passes through a dozen goroutines on several nodes. Each goroutine can wait for milliseconds if the
+// processors are busy: Go has no priorities, and it hardly polls the network while it has other work.
 package pace
 
 import (
@@ -16,9 +16,9 @@ const (
 	maxWork = 5 * time.Millisecond
 )
 
-// New returns a function that a computation calls between its steps, from one goroutine. A step should take less than 0.5 ms.
-// After each burst of work, the function sleeps for the burst's duration multiplied by rest(). If rest returns 0, the function
-// only lets other goroutines run.
+// New returns a function that a computation calls between its steps, from one goroutine. A step should take less than
+// 0.5 ms. After each burst of work, the function sleeps for the burst's duration multiplied by rest(). If rest returns
+// 0, the function only lets other goroutines run.
 func New(rest func() int) (yield func()) {
 	resumed := time.Now()
 	return func() {

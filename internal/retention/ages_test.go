@@ -16,7 +16,9 @@ func TestAges(t *testing.T) {
 		var stored []int64 // uptime of each message
 		uptime := int64(0)
 		for range rapid.IntRange(1, 300).Draw(t, "entries") {
-			uptime += int64(rapid.SampledFrom([]time.Duration{0, time.Millisecond, time.Second, time.Minute, time.Hour, 24 * time.Hour}).Draw(t, "passes"))
+			uptime += int64(rapid.SampledFrom([]time.Duration{
+				0, time.Millisecond, time.Second, time.Minute, time.Hour, 24 * time.Hour,
+			}).Draw(t, "passes"))
 			for range rapid.IntRange(0, 3).Draw(t, "messages") {
 				stored = append(stored, uptime)
 			}
@@ -29,11 +31,13 @@ func TestAges(t *testing.T) {
 			age := rapid.Int64Range(0, uptime+1).Draw(t, "age")
 			got := a.Before(uptime - age)
 			if got > 0 && stored[got-1] >= uptime-age {
-				t.Fatalf("message %d counts as older than %v, it is %v old", got, time.Duration(age), time.Duration(uptime-stored[got-1]))
+				t.Fatalf("message %d counts as older than %v, it is %v old",
+					got, time.Duration(age), time.Duration(uptime-stored[got-1]))
 			}
 			late := age + age/agesSteps + 2*agesEvery
 			if int(got) < len(stored) && stored[got] < uptime-late-late/agesSteps {
-				t.Fatalf("message %d does not count as older than %v, it is %v old", got+1, time.Duration(age), time.Duration(uptime-stored[got]))
+				t.Fatalf("message %d does not count as older than %v, it is %v old",
+					got+1, time.Duration(age), time.Duration(uptime-stored[got]))
 			}
 		}
 	})

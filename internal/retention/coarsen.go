@@ -8,11 +8,11 @@ import (
 )
 
 // Coarsen reduces the number of points in a set without lowering the trim point of any topic. If t has more than limit
-// points, Coarsen picks the subtrees with the most points, and merges the points of each such subtree into one. The result
-// depends only on the arguments.
+// points, Coarsen picks the subtrees with the most points, and merges the points of each such subtree into one. The
+// result depends only on the arguments.
 //
-// A merged point covers only messages that the set "within" also covers. This can prevent merges, so the result can exceed
-// the limit by as many points as "within" has.
+// A merged point covers only messages that the set "within" also covers. This can prevent merges, so the result can
+// exceed the limit by as many points as "within" has.
 func (t *TrimPoints) Coarsen(limit int, within *TrimPoints) *TrimPoints {
 	if len(t.List()) <= limit {
 		return t
@@ -20,12 +20,12 @@ func (t *TrimPoints) Coarsen(limit int, within *TrimPoints) *TrimPoints {
 	return NewTrimPoints(coarsen(t.list, "", limit, within))
 }
 
-// coarsen handles the points of one subtree. The prefix is the name of the subtree's root followed by a slash, or "" for the
-// whole stream.
+// coarsen handles the points of one subtree. The prefix is the name of the subtree's root followed by a slash, or ""
+// for the whole stream.
 //
-// The limit is divided equally among the children of the root. If a child needs less than its share, the rest goes to the
-// larger children. So a child with few points keeps them all, no matter how many points the other children have. Points of
-// different children are merged only if the root has more children than the limit.
+// The limit is divided equally among the children of the root. If a child needs less than its share, the rest goes to
+// the larger children. So a child with few points keeps them all, no matter how many points the other children have.
+// Points of different children are merged only if the root has more children than the limit.
 func coarsen(points []TrimPoint, prefix string, limit int, within *TrimPoints) (out []TrimPoint) {
 	if len(points) <= limit {
 		return points
@@ -56,8 +56,8 @@ func coarsen(points []TrimPoint, prefix string, limit int, within *TrimPoints) (
 	return out
 }
 
-// byChild groups the points of a subtree by child. The key is the prefix plus the next level of the point's filter. A point
-// for the subtree's root gets its own group.
+// byChild groups the points of a subtree by child. The key is the prefix plus the next level of the point's filter. A
+// point for the subtree's root gets its own group.
 func byChild(points []TrimPoint, prefix string) map[string][]TrimPoint {
 	children := map[string][]TrimPoint{}
 	for _, p := range points {

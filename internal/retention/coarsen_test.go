@@ -17,14 +17,17 @@ func TestCoarsenSparesSmallSubtrees(t *testing.T) {
 		all = append(all, TrimPoint{fmt.Sprintf("c/%d/%d/%d", i%2, i/2%2, i), 10 + i})
 	}
 	got := NewTrimPoints(all).Coarsen(9, NewTrimPoints([]TrimPoint{{WholeStream, 200}})).List()
-	want := NewTrimPoints(append(small, TrimPoint{"a/random/**", 109}, TrimPoint{"c/0/**", 108}, TrimPoint{"c/1/0/**", 107}, TrimPoint{"c/1/1/**", 109})).List()
+	want := NewTrimPoints(append(small, TrimPoint{"a/random/**", 109}, TrimPoint{"c/0/**", 108},
+		TrimPoint{"c/1/0/**", 107}, TrimPoint{"c/1/1/**", 109})).List()
 	if !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
 
 func TestCoarsen(t *testing.T) {
-	names := rapid.Map(rapid.SliceOfN(rapid.SampledFrom([]string{"a", "a-", "b", "c"}), 1, 3), func(l []string) string { return strings.Join(l, "/") })
+	names := rapid.Map(rapid.SliceOfN(rapid.SampledFrom([]string{"a", "a-", "b", "c"}), 1, 3), func(l []string) string {
+		return strings.Join(l, "/")
+	})
 	rapid.Check(t, func(t *rapid.T) {
 		var within, set *TrimPoints
 		var added []TrimPoint

@@ -44,10 +44,12 @@ func (r Rule) Check() error {
 		return err
 	}
 	if r.KeepLast < 0 || r.KeepLast > MaxKeepLast {
-		return fmt.Errorf("%w for %q: can't keep the last %d messages per topic: want at most %d", ErrBad, r.Filter, r.KeepLast, MaxKeepLast)
+		return fmt.Errorf("%w for %q: can't keep the last %d messages per topic: want at most %d",
+			ErrBad, r.Filter, r.KeepLast, MaxKeepLast)
 	}
 	if r.Age < 0 || r.Bytes < 0 || r.Age == 0 && r.Bytes == 0 && r.KeepLast == 0 {
-		return fmt.Errorf("%w for %q: age %d ns, %d bytes: want at least one limit above 0, and none below 0", ErrBad, r.Filter, r.Age, r.Bytes)
+		return fmt.Errorf("%w for %q: age %d ns, %d bytes: want at least one limit above 0, and none below 0",
+			ErrBad, r.Filter, r.Age, r.Bytes)
 	}
 	return nil
 }

@@ -13,7 +13,9 @@ import (
 	"pgregory.net/rapid"
 )
 
-var someFilters = rapid.SampledFrom([]string{"a", "a/**", "a/b", "a/b/**", "a/b/c", "a/b/c/**", "a-b", "a-b/**", "x/y/**", "x/**"})
+var someFilters = rapid.SampledFrom([]string{
+	"a", "a/**", "a/b", "a/b/**", "a/b/c", "a/b/c/**", "a-b", "a-b/**", "x/y/**", "x/**",
+})
 
 var somePoints = rapid.SliceOfN(rapid.Custom(func(t *rapid.T) TrimPoint {
 	return TrimPoint{someFilters.Draw(t, "filter"), rapid.Uint64Range(1, 20).Draw(t, "seq")}
@@ -75,7 +77,9 @@ func TestTrimPointsModel(t *testing.T) {
 				t.Fatalf("%v reach %d at and below %q, want %d", all, f.Reach(name), name, reach)
 			}
 		}
-		want := rapid.SliceOfN(rapid.SampledFrom([]string{"**", "a/**", "a/b", "a/*", "a/*/c", "*/y", "x/**", "x/y/**", "a/b/c/**", "a-b/c"}), 1, 3).Draw(t, "filters")
+		want := rapid.SliceOfN(rapid.SampledFrom([]string{
+			"**", "a/**", "a/b", "a/*", "a/*/c", "*/y", "x/**", "x/y/**", "a/b/c/**", "a-b/c",
+		}), 1, 3).Draw(t, "filters")
 		oldest := f.Oldest(want)
 		filters, err := topic.ParseFilters(want...)
 		if err != nil {
@@ -107,7 +111,8 @@ func TestOldest(t *testing.T) {
 		}
 	}
 	var none *TrimPoints
-	if none.Of("a") != 0 || none.Oldest([]string{"a"}) != 0 || none.Highest() != 0 || none.List() != nil || none.With().List() != nil {
+	if none.Of("a") != 0 || none.Oldest([]string{"a"}) != 0 || none.Highest() != 0 || none.List() != nil ||
+		none.With().List() != nil {
 		t.Error("no floors have a floor")
 	}
 }

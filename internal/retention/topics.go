@@ -56,7 +56,9 @@ func (t *TopicPoints) Of(id uint32) uint64 {
 // With returns the next version of the set, which also has the given points. The filter must match the topics of these
 // points. An existing point is never lowered.
 func (t *TopicPoints) With(filter string, risen []TopicPoint) *TopicPoints {
-	next, own, bound := &TopicPoints{version: t.Version() + 1}, map[*page]bool{}, TrimPoint{Filter: filter}
+	next := &TopicPoints{version: t.Version() + 1}
+	own := map[*page]bool{}
+	bound := TrimPoint{Filter: filter}
 	if t != nil {
 		next.pages = slices.Clone(t.pages)
 	}
@@ -77,8 +79,8 @@ func (t *TopicPoints) With(filter string, risen []TopicPoint) *TopicPoints {
 }
 
 // Without returns a copy of the set without the points of the given topics, which are being forgotten. The IDs must be
-// ascending. All messages of these topics are already deleted by other trim points. So readers see no difference, and the
-// version stays the same.
+// ascending. All messages of these topics are already deleted by other trim points. So readers see no difference, and
+// the version stays the same.
 func (t *TopicPoints) Without(ids []uint32) *TopicPoints {
 	ids = slices.DeleteFunc(slices.Clone(ids), func(id uint32) bool { return t.Of(id) == 0 })
 	if len(ids) == 0 {

@@ -26,7 +26,8 @@ func TestTopicPoints(t *testing.T) {
 			set = set.WithPerTopic(set.PerTopic().With("a/**", risen)).With(somePoints.Draw(t, "others")...)
 			models[set] = maps.Clone(model)
 			changes++
-			forgotten := rapid.SliceOfDistinct(rapid.SampledFrom(append(slices.Sorted(maps.Keys(model)), ids)), rapid.ID).Draw(t, "forgotten")
+			forgotten := rapid.SliceOfDistinct(rapid.SampledFrom(append(slices.Sorted(maps.Keys(model)), ids)), rapid.ID).Draw(t,
+				"forgotten")
 			slices.Sort(forgotten)
 			maps.DeleteFunc(model, func(id uint32, _ uint64) bool { return slices.Contains(forgotten, id) })
 			set = set.WithPerTopic(set.PerTopic().Without(forgotten))

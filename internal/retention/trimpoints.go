@@ -31,7 +31,8 @@ type TrimPoints struct {
 	perTopic *TopicPoints
 }
 
-// NewTrimPoints returns a set of the given trim points. It omits a point if a wider filter has the same or a higher seq.
+// NewTrimPoints returns a set of the given trim points. It omits a point if a wider filter has the
+// same or a higher seq.
 func NewTrimPoints(list []TrimPoint) *TrimPoints {
 	all := &TrimPoints{topics: map[string]uint64{}, below: map[string]uint64{}}
 	for _, p := range list {
@@ -124,8 +125,9 @@ func (t *TrimPoints) Of(filter string) uint64 {
 	return max(t.topics[filter], t.above(filter))
 }
 
-// OfID returns the trim point for the messages with the given topic ID. IDs are reused, so the result is at least the first
-// seq of the topic that has the ID now. Earlier messages with this ID belong to forgotten topics and count as deleted.
+// OfID returns the trim point for the messages with the given topic ID. IDs are reused, so the result is at
+// least the first seq of the topic that has the ID now. Earlier messages with this ID belong to forgotten
+// topics and count as deleted.
 func (t *TrimPoints) OfID(topics *topic.View, id uint32) uint64 {
 	return max(topics.First(id), t.OfTopic(id, topics.Name(id)))
 }
@@ -175,7 +177,9 @@ func (t *TrimPoints) Reach(name string) (seq uint64) {
 	}
 	seq = max(t.Of(name), t.perTopic.Bounds().Reach(name))
 	below := name + "/"
-	at, _ := slices.BinarySearchFunc(t.list, below, func(one TrimPoint, prefix string) int { return strings.Compare(one.Filter, prefix) })
+	at, _ := slices.BinarySearchFunc(t.list, below, func(one TrimPoint, prefix string) int {
+		return strings.Compare(one.Filter, prefix)
+	})
 	for ; at < len(t.list) && strings.HasPrefix(t.list[at].Filter, below); at++ {
 		seq = max(seq, t.list[at].Seq)
 	}
@@ -190,8 +194,8 @@ func (t *TrimPoints) DeletesAfter(seq uint64, filters []string) bool {
 	})
 }
 
-// Oldest returns the lowest trim point of the filters. All matching messages before that seq are deleted. It returns 0 if
-// one of the filters has no trim point.
+// Oldest returns the lowest trim point of the filters. All matching messages before that seq are deleted. It returns 0
+// if one of the filters has no trim point.
 func (t *TrimPoints) Oldest(filters []string) uint64 {
 	if t == nil || len(filters) == 0 {
 		return 0

@@ -53,7 +53,8 @@ func (t *tree) checkCalls(f file) {
 		case *ast.SelectorExpr:
 			x, ok := n.X.(*ast.Ident)
 			if ok && x.Name == "os" && strings.HasPrefix(n.Sel.Name, "Mkdir") && !f.test && within(f.pkg, "node") {
-				t.report(n.Pos(), "%s must not call os.%s: use disk.OS(dir).MkdirAll, or a crash can lose the directory", f.pkg, n.Sel.Name)
+				t.report(n.Pos(), "%s must not call os.%s: use disk.OS(dir).MkdirAll, or a crash can lose the directory",
+					f.pkg, n.Sel.Name)
 			}
 			if !ok || !slices.Contains(clock[x.Name], n.Sel.Name) {
 				return true

@@ -9,7 +9,8 @@ import (
 const pageLen = 256
 
 // dictionary maps ids to names, for one writer and any number of readers. Adding a name fills a free entry in place. To
-// remove names, the writer makes a copy without them, called a fork. Readers of the original still see the removed names.
+// remove names, the writer makes a copy without them, called a fork. Readers of the original still
+// see the removed names.
 type dictionary struct {
 	pages atomic.Pointer[[]atomic.Pointer[page]] // a page without names is nil
 	index *index                                 // shared by all forks; finds only the names in the newest fork
@@ -93,8 +94,8 @@ func (d *dictionary) lookup(name string) (id uint32, ok bool) {
 	return d.index.find(d.index.hash(name), func(id uint32) bool { return d.name(id) == name })
 }
 
-// add copies a new name to a free id. If the argument "later" isn't nil, add puts the id there instead of into the index,
-// and the caller must call index.insertAll.
+// add copies a new name to a free id. If the argument "later" isn't nil, add puts the id there instead of into the
+// index, and the caller must call index.insertAll.
 func (d *dictionary) add(id uint32, name string, first uint64, value uint32, later *bulk) {
 	if d.page(id) == nil {
 		if pages := d.pages.Load(); pages == nil || int(id/pageLen) >= len(*pages) {

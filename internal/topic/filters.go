@@ -11,9 +11,9 @@ import (
 // MaxFilters is the limit for the number of filters in a set.
 const MaxFilters = 10_000
 
-// maxStarPatterns limits the number of different star patterns in a set. A filter's star pattern says which of its levels
-// are "*". Matching a name follows at most one path through the trie per pattern, so the limit bounds the work of
-// ParseFilters and Match. The limit must be at least the number of filters that an access token can have.
+// maxStarPatterns limits the number of different star patterns in a set. A filter's star pattern says which of its
+// levels are "*". Matching a name follows at most one path through the trie per pattern, so the limit bounds the work
+// of ParseFilters and Match. The limit must be at least the number of filters that an access token can have.
 const maxStarPatterns = 100
 
 // maxSetLevels limits the total number of levels in the filters of a set. During parsing, a level can take 600 bytes of
@@ -81,14 +81,16 @@ func eachFilter(list []string, take func(filter)) (levels int, err error) {
 			return 0, err
 		}
 		if levels += len(f.levels); levels > maxSetLevels {
-			return 0, fmt.Errorf("%w set: its filters have more than %d levels in total; use fewer or shorter filters", ErrFilter, maxSetLevels)
+			return 0, fmt.Errorf("%w set: its filters have more than %d levels in total; use fewer or shorter filters",
+				ErrFilter, maxSetLevels)
 		}
 		if take(f); f.stars != 0 {
 			patterns[f.stars] = true
 		}
 	}
 	if len(patterns) > maxStarPatterns {
-		return 0, fmt.Errorf("%w set: its filters have '*' in %d different combinations of levels; at most %d are allowed", ErrFilter, len(patterns), maxStarPatterns)
+		return 0, fmt.Errorf("%w set: its filters have '*' in %d different combinations of levels; at most %d are allowed",
+			ErrFilter, len(patterns), maxStarPatterns)
 	}
 	return levels, nil
 }
@@ -175,8 +177,8 @@ func (f filter) partition() (string, bool) {
 	return f.levels[0] + "/" + f.levels[1], true
 }
 
-// Match reports whether any filter matches the topic name, which must be valid. The cost depends on the number of filters
-// only if they contain "*".
+// Match reports whether any filter matches the topic name, which must be valid. The cost depends on the number of
+// filters only if they contain "*".
 func (f *Filters) Match(name string) bool { return f.root.match(name) }
 
 // All reports whether the set contains "**".
@@ -185,7 +187,8 @@ func (f *Filters) All() bool { return f.all }
 // Canonical returns the sorted filters, except those that a wider filter makes redundant. Don't modify the slice.
 func (f *Filters) Canonical() []string { return f.canonical }
 
-// Reaches reports whether the filters can match the given topic or any topic below it. The name "" stands for all topics.
+// Reaches reports whether the filters can match the given topic or any topic below it. The name ""
+// stands for all topics.
 func (f *Filters) Reaches(name string) bool {
 	return name == "" || f.all || f.root.extent(name, false) != nothing
 }
@@ -215,7 +218,8 @@ func Covers(outer, inner string) bool {
 // Overlap reports whether some topic matches both filters. They must be valid.
 func Overlap(f, g string) bool { return Intersect(f, g) != "" }
 
-// Intersect returns the filter for the topics that match both filters, or "" if there are none. The filters must be valid.
+// Intersect returns the filter for the topics that match both filters, or "" if there are none. The
+// filters must be valid.
 func Intersect(f, g string) string {
 	var levels []string
 	for f != subtree && g != subtree && (f != "" || g != "") {

@@ -15,7 +15,8 @@ func TestCostlyFilters(t *testing.T) {
 		deep = append(deep, fmt.Sprint(i, strings.Repeat("/a", maxSetLevels/MaxFilters)))
 	}
 	for i := range maxStarPatterns + 1 {
-		different = append(different, strings.NewReplacer("0", "a/", "1", "*/").Replace(fmt.Sprintf("%08b", i+1))+fmt.Sprint(i))
+		different = append(different,
+			strings.NewReplacer("0", "a/", "1", "*/").Replace(fmt.Sprintf("%08b", i+1))+fmt.Sprint(i))
 	}
 	for _, c := range []struct {
 		list []string

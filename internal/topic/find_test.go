@@ -29,7 +29,8 @@ func TestFindAgainstModel(t *testing.T) {
 			rapid.SampledFrom([]string{"", "/**"}).Draw(t, "end")
 	})
 	rapid.Check(t, func(t *rapid.T) {
-		table, rng := NewTable(), rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))
+		table := NewTable()
+		rng := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))
 		t.Repeat(map[string]func(*rapid.T){
 			"add": func(*rapid.T) {
 				for range rng.IntN(500) {

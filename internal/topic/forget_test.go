@@ -43,7 +43,9 @@ func TestForgetModel(t *testing.T) {
 				checkMatches(t, s, model)
 			}
 		}
-		old, before, share := table.View(), slices.Clone(model), 1.2*rng.Float64()
+		old := table.View()
+		before := slices.Clone(model)
+		share := 1.2 * rng.Float64()
 		var ids []uint32
 		for id, one := range model {
 			if one.Name != "" && rng.Float64() < share {
@@ -157,7 +159,9 @@ func TestIntersect(t *testing.T) {
 	}
 	for _, f := range filters {
 		for _, g := range filters {
-			inF, inG, inBoth := parse(f), parse(g), parse(Intersect(f, g))
+			inF := parse(f)
+			inG := parse(g)
+			inBoth := parse(Intersect(f, g))
 			for _, name := range names {
 				if inBoth(name) != (inF(name) && inG(name)) {
 					t.Fatalf("Intersect(%s, %s) = %q, which is wrong for %s", f, g, Intersect(f, g), name)

@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 )
 
-// index is a hash table of ids with open addressing, for one writer and any number of readers. It has many shards, so that
-// resizing one of them doesn't stall the writer.
+// index is a hash table of ids with open addressing, for one writer and any number of readers. It has many shards, so
+// that resizing one of them doesn't stall the writer.
 type index struct {
 	seed   maphash.Seed
 	shards [shards]shard
@@ -17,8 +17,8 @@ type index struct {
 
 const shards = 256
 
-// shard is a part of an index. A reader may keep using the old slots while the writer replaces them. Such a reader still
-// finds all ids, except those that are added in the meantime.
+// shard is a part of an index. A reader may keep using the old slots while the writer replaces them. Such a reader
+// still finds all ids, except those that are added in the meantime.
 type shard struct {
 	slots       atomic.Pointer[[]atomic.Uint32] // id+1, empty or tombstone; nil before the first id
 	count, used int                             // ids, and ids plus tombstones; only the writer uses these fields
@@ -103,8 +103,8 @@ func (x *index) remove(name string, id uint32, d *dictionary) {
 	}
 }
 
-// bulk collects ids that are inserted into an index later, all at once. If there are millions, inserting them shard by shard
-// avoids most cache misses. An element holds the upper half of the hash, and the id.
+// bulk collects ids that are inserted into an index later, all at once. If there are millions, inserting them shard by
+// shard avoids most cache misses. An element holds the upper half of the hash, and the id.
 type bulk [shards][]uint64
 
 func (b *bulk) add(hash uint64, id uint32) {

@@ -110,7 +110,9 @@ func checkIrreducible(t *rapid.T, list []string) {
 // TestTableAgainstModel compares a table and a selection with maps.
 func TestTableAgainstModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		table, ids, names := NewTable(), map[string]uint32{}, []string{}
+		table := NewTable()
+		ids := map[string]uint32{}
+		names := []string{}
 		parts, partNames := map[string]bool{}, []string{}
 		list := rapid.SliceOfN(filterOf, 1, 4).Draw(t, "filters")
 		f, err := ParseFilters(list...)
@@ -301,7 +303,9 @@ func TestReaches(t *testing.T) {
 		}
 	})
 	f, _ := ParseFilters("a/b/**", "c/*/d")
-	for node, want := range map[string]bool{"": true, "a": true, "a/b": true, "a/b/c": true, "a/c": false, "c": true, "c/x": true, "c/x/e": false, "d": false} {
+	for node, want := range map[string]bool{
+		"": true, "a": true, "a/b": true, "a/b/c": true, "a/c": false, "c": true, "c/x": true, "c/x/e": false, "d": false,
+	} {
 		if got := f.Reaches(node); got != want {
 			t.Errorf("%s is reached: %v, want %v", node, got, want)
 		}

@@ -99,9 +99,9 @@ func (s *Selection) mark(id uint32, result byte) {
 // All reports whether every topic matches.
 func (s *Selection) All() bool { return s.filters.all }
 
-// Named returns the ids of the selected topics, so that a reader can compare ids instead of calling Match. ok is false if a
-// filter has a wildcard or if the number of filters exceeds limit. Topics that don't exist yet are left out. The slice is
-// valid until the next call.
+// Named returns the ids of the selected topics, so that a reader can compare ids instead of calling Match. ok is false
+// if a filter has a wildcard or if the number of filters exceeds limit. Topics that don't exist yet are left out. The
+// slice is valid until the next call.
 func (s *Selection) Named(limit int) (ids []uint32, ok bool) {
 	names := s.filters.canonical
 	if len(names) > limit {
@@ -125,8 +125,8 @@ func (s *Selection) Named(limit int) (ids []uint32, ok bool) {
 // Partitions returns the ids of all partitions that may have a matching topic, in ascending order.
 // The slice is valid until the next call.
 //
-// A reader must load the head of the stream (the newest seq) before it calls Partitions. The result is then complete for
-// all messages up to that head, because a partition is added to the table before its first message is appended.
+// A reader must load the head of the stream (the newest seq) before it calls Partitions. The result is then complete
+// for all messages up to that head, because a partition is added to the table before its first message is appended.
 func (s *Selection) Partitions() []uint32 {
 	d, m := &s.view.partitions, &s.partitions
 	if s.filters.anywhere {
@@ -181,8 +181,8 @@ type matches struct {
 	free  uint32 // dictionary.free at the last update
 }
 
-// unchecked returns the range of ids [from, to) that the next update must check, and the lowest free id. A new name always
-// gets the lowest free id. So each name that was added since the last update has an id in [m.free, free).
+// unchecked returns the range of ids [from, to) that the next update must check, and the lowest free id. A new name
+// always gets the lowest free id. So each name that was added since the last update has an id in [m.free, free).
 func (m *matches) unchecked(d *dictionary) (from, to, free uint32) {
 	if free = d.free.Load(); m.begun {
 		return m.free, free, free

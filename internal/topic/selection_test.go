@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// TestHalfAddedPartition checks that a selection doesn't lose a partition if it looks between the steps of dictionary.add.
+// TestHalfAddedPartition checks that a selection doesn't lose a partition if it looks between the
+// steps of dictionary.add.
 func TestHalfAddedPartition(t *testing.T) {
 	for _, filter := range []string{"a/b/c", "a/b/**", "*/b/c"} {
 		f, err := ParseFilters(filter)

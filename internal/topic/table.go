@@ -10,10 +10,10 @@ import (
 	"unsafe"
 )
 
-// Table assigns ids to topics and to their partitions. A new topic gets the lowest free id, so the id of a forgotten topic is
-// used again. Only one goroutine may call Intern, InternAt, Forget and Restore. All other methods are safe for
-// concurrent use, and never wait for more than a few instructions of the writer. These other methods use the current
-// View.
+// Table assigns ids to topics and to their partitions. A new topic gets the lowest free id, so the id of a
+// forgotten topic is used again. Only one goroutine may call Intern, InternAt, Forget and Restore. All other
+// methods are safe for concurrent use, and never wait for more than a few instructions of the writer. These other
+// methods use the current View.
 type Table struct {
 	view     atomic.Pointer[View]
 	added    uint64        // counts new topics; only the writer uses it
@@ -21,12 +21,12 @@ type Table struct {
 	sorting  sync.Mutex    // held during Sort
 }
 
-// View is the contents of a table between two calls of Forget. New topics appear in the current view, but a topic is never
-// removed from a view, and its id never gets another name. So a reader can cache what it has learned about an id for as long
-// as it uses the same view.
+// View is the contents of a table between two calls of Forget. New topics appear in the current view, but a topic is
+// never removed from a view, and its id never gets another name. So a reader can cache what it has learned about an id
+// for as long as it uses the same view.
 //
-// A message with seq s and topic id i belongs to the topic Name(i) if First(i) <= s <= End(). If s < First(i), its topic was
-// forgotten. If s > End(), the reader needs a newer view.
+// A message with seq s and topic id i belongs to the topic Name(i) if First(i) <= s <= End(). If s < First(i), its
+// topic was forgotten. If s > End(), the reader needs a newer view.
 type View struct {
 	topics     dictionary // entry.value is the id of the topic's partition
 	partitions dictionary // entry.value is the partition's number of topics; only the writer uses it
@@ -61,8 +61,8 @@ func (t *Table) View() *View { return t.view.Load() }
 // Intern is InternAt for a table that never forgets a topic.
 func (t *Table) Intern(name []byte) (id uint32, fresh bool) { return t.InternAt(name, 1) }
 
-// InternAt returns the id of a topic. If the topic is new, InternAt adds it and records seq as the seq of its first message.
-// The name must be valid, and is copied.
+// InternAt returns the id of a topic. If the topic is new, InternAt adds it and records seq as the seq of its first
+// message. The name must be valid, and is copied.
 func (t *Table) InternAt(name []byte, seq uint64) (id uint32, fresh bool) {
 	v := t.View()
 	if id, ok := v.Lookup(borrow(name)); ok {
@@ -81,7 +81,8 @@ func (t *Table) InternAt(name []byte, seq uint64) (id uint32, fresh bool) {
 // borrow converts a name without copying it.
 func borrow(name []byte) string { return unsafe.String(unsafe.SliceData(name), len(name)) }
 
-// add adds a topic. It adds the topic's partition first, so that a reader that finds the topic also finds the partition.
+// add adds a topic. It adds the topic's partition first, so that a reader that finds the topic also
+// finds the partition.
 func (v *View) add(t Topic, later *bulk) {
 	p, ok := v.partitions.lookup(Partition(t.Name))
 	if !ok {
@@ -92,13 +93,13 @@ func (v *View) add(t Topic, later *bulk) {
 	v.topics.add(t.ID, t.Name, t.First, p, later)
 }
 
-// Forget removes topics, and the partitions that have no other topics. The ids must be in use and ascending. The current view
-// ends at the given seq, which must be the seq of the newest message.
+// Forget removes topics, and the partitions that have no other topics. The ids must be in use and ascending. The
+// current view ends at the given seq, which must be the seq of the newest message.
 func (t *Table) Forget(ids []uint32, seq uint64) { t.replace(t.View().without(ids), seq) }
 
 // Restore removes topics as Forget does, and then adds other topics. The ids of the added topics must be free after the
-// removal. Restore copies their names. If a name exists already, Restore returns an error, and the table can't be changed
-// any more.
+// removal. Restore copies their names. If a name exists already, Restore returns an error, and the table
+// can't be changed any more.
 func (t *Table) Restore(forget []uint32, add iter.Seq[Topic], seq uint64) error {
 	v := t.View().without(forget)
 	later := new(bulk)
@@ -132,15 +133,15 @@ func (v *View) without(ids []uint32) *View {
 	return next
 }
 
-// replace installs a new view, and only then sets the End of the old view. So a reader that sees that the old view has ended
-// always finds the new one.
+// replace installs a new view, and only then sets the End of the old view. So a reader that sees that the old view has
+// ended always finds the new one.
 func (t *Table) replace(next *View, seq uint64) {
 	t.view.Swap(next).end.Store(seq)
 	t.wakeSorter() // the new view may have new topics, and it doesn't benefit from a Sort that is running
 }
 
-// End returns the last seq for which the view is valid, or math.MaxUint64 while it is the current view. To check that the
-// view is valid for some messages, read the messages first and call End afterwards.
+// End returns the last seq for which the view is valid, or math.MaxUint64 while it is the current view. To check that
+// the view is valid for some messages, read the messages first and call End afterwards.
 func (v *View) End() uint64 { return v.end.Load() }
 
 // Name returns the name of a topic, or "" if the id is free.
@@ -171,8 +172,8 @@ func (v *View) Len() uint32 { return v.topics.bound.Load() }
 
 // LookupAll sets ids[i] to the id of names[i], or to Unknown.
 //
-// In a large table, each step of a lookup is a cache miss. So the first two loops only warm the CPU cache with the slots,
-// entries and names of all topics, which lets the misses overlap. The third loop does the real lookups.
+// In a large table, each step of a lookup is a cache miss. So the first two loops only warm the CPU cache with the
+// slots, entries and names of all topics, which lets the misses overlap. The third loop does the real lookups.
 func (t *Table) LookupAll(names [][]byte, ids []uint32) {
 	d := &t.View().topics
 	for i, name := range names {

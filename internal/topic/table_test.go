@@ -78,7 +78,9 @@ func TestMemory(t *testing.T) {
 		limit float64
 		of    func(b []byte, i int) []byte
 	}{
-		{"1,000 topics per partition", 40, func(b []byte, i int) []byte { return fmt.Appendf(b, "app/%d/orders/%d", i/1000, i) }},
+		{"1,000 topics per partition", 40, func(b []byte, i int) []byte {
+			return fmt.Appendf(b, "app/%d/orders/%d", i/1000, i)
+		}},
 		{"each its own partition", 80, func(b []byte, i int) []byte { return fmt.Appendf(b, "app/%d", i) }},
 	}
 	for _, c := range cases {

@@ -102,7 +102,8 @@ func violation(s string) string {
 		return fmt.Sprintf("it has the control character %U, which is not allowed", r)
 	}
 	if strings.Contains(s, "\ufeff") {
-		return "it has a byte order mark (U+FEFF), which is not allowed; save the file that it comes from as UTF-8 without one"
+		return "it has a byte order mark (U+FEFF), which is not allowed; " +
+			"save the file that it comes from as UTF-8 without one"
 	}
 	return ""
 }

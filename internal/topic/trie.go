@@ -42,10 +42,10 @@ func (n *node) child(level string) *node {
 	return c
 }
 
-// covers reports whether a filter f is redundant, because another filter in the trie matches all its topics. The argument
-// "levels" holds the levels of f that come after n, and "below" is true if f ends with "**". The trie also contains f, which
-// must not count as covering itself. To recognize f, the search uses the argument "own", which is true as long as the path
-// to n consists of f's own levels.
+// covers reports whether a filter f is redundant, because another filter in the trie matches all its topics. The
+// argument "levels" holds the levels of f that come after n, and "below" is true if f ends with "**". The trie also
+// contains f, which must not count as covering itself. To recognize f, the search uses the argument "own", which is
+// true as long as the path to n consists of f's own levels.
 func (n *node) covers(levels []string, below, own bool) bool {
 	last := len(levels) == 0
 	if n.below && !(own && last && below) {

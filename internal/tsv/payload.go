@@ -17,8 +17,8 @@ var words = [...]string{
 	"target ", "module ", "export ", "require(", "new ", "null ", "this.",
 }
 
-// Payload appends the message's payload to dst. The payload is l.Short, padded with generated text to min(l.Size, limit)
-// bytes. It is the same in every run and on every machine.
+// Payload appends the message's payload to dst. The payload is l.Short, padded with generated text to min(l.Size,
+// limit) bytes. It is the same in every run and on every machine.
 func (l Line) Payload(dst []byte, limit int64) []byte {
 	start := len(dst)
 	dst = append(dst, l.Short...)

@@ -2,8 +2,8 @@
 //
 //	unix seconds <TAB> topic <TAB> size in bytes <TAB> short payload
 //
-// A file may be compressed with gzip or zstd. The third column is the size of the original message. Line.Payload generates a
-// payload of this size.
+// A file may be compressed with gzip or zstd. The third column is the size of the original message. Line.Payload
+// generates a payload of this size.
 package tsv
 
 import (
@@ -43,7 +43,8 @@ type LineError struct {
 
 func (e *LineError) Error() string { return fmt.Sprintf("line %d: %s", e.Number, e.Reason) }
 
-// Lines iterates over a stream. For a malformed line, it yields a *LineError and continues. It stops after any other error.
+// Lines iterates over a stream. For a malformed line, it yields a *LineError and continues. It stops
+// after any other error.
 func Lines(r io.Reader) iter.Seq2[Line, error] {
 	return func(yield func(Line, error) bool) {
 		text, err := Decompress(r)
@@ -111,7 +112,8 @@ func parse(s string) (l Line, reason string) {
 	return l, ""
 }
 
-// Decompress returns a reader that decompresses r if it contains gzip or zstd data. Other data passes through unchanged.
+// Decompress returns a reader that decompresses r if it contains gzip or zstd data. Other data
+// passes through unchanged.
 func Decompress(r io.Reader) (io.ReadCloser, error) {
 	in := bufio.NewReaderSize(r, 64<<10)
 	head, err := in.Peek(4)

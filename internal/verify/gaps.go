@@ -16,8 +16,8 @@ import (
 type Expired struct {
 	Topic       string
 	After, Last uint64
-	// Forgotten means that Topic is a filter. The cluster no longer knows the names of the affected topics. It only knows that
-	// matching messages in (After, Last] may have been deleted.
+	// Forgotten means that Topic is a filter. The cluster no longer knows the names of the affected topics. It only knows
+	// that matching messages in (After, Last] may have been deleted.
 	Forgotten bool
 	// Replaced means that the topic keeps only its last messages, and that newer ones have replaced these.
 	Replaced bool
@@ -60,9 +60,9 @@ func (g Gap) lastBefore() uint64 {
 // From is the seq at which a reported gap begins. It normally equals After. If an earlier span is still open, the new
 // span inherits its From. This is because the message that would reveal the earlier gap may now be deleted too.
 //
-// If Version isn't 0, only some messages of the span are deleted, because their topics keep only their last messages. The node
-// then reports each gap when the subscription reaches the end of that gap. After a failover, the new node can do that only if
-// its trim points have at least this version; see api.TrimPoint.
+// If Version isn't 0, only some messages of the span are deleted, because their topics keep only their last messages.
+// The node then reports each gap when the subscription reaches the end of that gap. After a failover, the new node can
+// do that only if its trim points have at least this version; see api.TrimPoint.
 type Span struct {
 	Filter                   string
 	From, After, Last, Until uint64
@@ -94,7 +94,9 @@ func before(spans []Span, seq uint64) (out []Span) {
 
 // Switch tells the verifier that the next frame comes from another node.
 func (v *Verifier) Switch() {
-	v.gaps.trimPoints, v.gaps.bounds, v.gaps.emptied = nil, nil, nil
+	v.gaps.trimPoints = nil
+	v.gaps.bounds = nil
+	v.gaps.emptied = nil
 	v.lowerStarts()
 }
 
@@ -106,8 +108,8 @@ func (v *Verifier) Gaps() []Gap {
 	return found
 }
 
-// StopAtGap makes the subscription end before its first gap, unless the messages were only replaced. Accept then returns
-// only the records before the gap, and Stopped returns the gap.
+// StopAtGap makes the subscription end before its first gap, unless the messages were only replaced. Accept then
+// returns only the records before the gap, and Stopped returns the gap.
 func (v *Verifier) StopAtGap() { v.strict = true }
 
 // Stopped reports whether the subscription has reached the gap at which it ends. If so, don't call Accept again.
@@ -141,8 +143,8 @@ func (v *Verifier) stop(records []byte, count int, after uint64) ([]byte, int) {
 }
 
 // reportGap records Gap{At: at, Last: last} for a topic. The gap begins after the topic's last delivered message. If
-// there is none, it begins at the start of the subscription or of an open span, whichever is earlier. It records nothing
-// if the subscription didn't ask for these messages; see History.
+// there is none, it begins at the start of the subscription or of an open span, whichever is earlier. It records
+// nothing if the subscription didn't ask for these messages; see History.
 func (v *Verifier) reportGap(at uint64, t *topicState, last uint64) {
 	start := max(v.gaps.starts.Of(t.name), 1)
 	replaced := at == last && last >= v.trimPoints.Of(t.name) // no other policy explains it
@@ -158,12 +160,13 @@ func (v *Verifier) reportGap(at uint64, t *topicState, last uint64) {
 			}
 		}
 	}
-	v.gaps.found = append(v.gaps.found, Gap{at, Expired{Topic: t.name, After: max(after, start-1), Last: last, Replaced: replaced}})
+	v.gaps.found = append(v.gaps.found,
+		Gap{at, Expired{Topic: t.name, After: max(after, start-1), Last: last, Replaced: replaced}})
 }
 
-// reportForgotten records a gap for the forgotten topics that match a filter. The gap normally begins at the current position.
-// If an open span overlaps the filter, the gap begins at that span's From instead. This is because the message that would have
-// revealed a gap in the span may belong to a forgotten topic.
+// reportForgotten records a gap for the forgotten topics that match a filter. The gap normally begins at the current
+// position. If an open span overlaps the filter, the gap begins at that span's From instead. This is because the
+// message that would have revealed a gap in the span may belong to a forgotten topic.
 func (v *Verifier) reportForgotten(filter string, last uint64) {
 	at := max(v.scanned, v.after)
 	after := at
@@ -189,22 +192,25 @@ func (s Span) covers(topic string) bool {
 	return topic == s.Filter || ok && strings.HasPrefix(topic+"/", subtree)
 }
 
-// reportEmptied reports gaps in topics whose messages are all deleted, or that keep only their last messages. A frame can
-// list such a topic before the scan has reached the topic's last deleted seq. reportEmptied then keeps the entry until a
-// later frame reaches that seq.
+// reportEmptied reports gaps in topics whose messages are all deleted, or that keep only their last messages. A frame
+// can list such a topic before the scan has reached the topic's last deleted seq. reportEmptied then keeps the entry
+// until a later frame reaches that seq.
 func (v *Verifier) reportEmptied(f *api.Frame) *Finding {
 	later := []*api.DeletedTopic(nil)
 	for _, d := range append(v.gaps.emptied, f.Deleted...) {
 		t := v.topics.get(d.TopicId)
 		switch {
 		case d.Forgotten != "" && d.LastSeq > f.TipSeq:
-			return found(d.LastSeq, "the node reports seq %d of %s as deleted, but the stream ends at %d", d.LastSeq, d.Forgotten, f.TipSeq)
+			return found(d.LastSeq, "the node reports seq %d of %s as deleted, but the stream ends at %d",
+				d.LastSeq, d.Forgotten, f.TipSeq)
 		case d.Forgotten != "":
 			v.reportForgotten(d.Forgotten, d.LastSeq)
 		case d.LastSeq > f.ScannedSeq:
 			later = append(later, d)
 		case t == nil || !t.wanted || !v.mayBeDeleted(t, d.LastSeq):
-			return found(d.LastSeq, "the node reports seq %d of topic id %d as deleted, but it is after the trim point, or no filter matches the topic", d.LastSeq, d.TopicId)
+			return found(d.LastSeq,
+				"the node reports seq %d of topic id %d as deleted, but it is after the trim point, or no filter matches the topic",
+				d.LastSeq, d.TopicId)
 		case d.LastSeq > max(t.last, v.after) && d.LastSeq <= v.until:
 			v.reportGap(d.LastSeq, t, d.LastSeq)
 			t.last = d.LastSeq
@@ -242,7 +248,8 @@ func (g *gaps) advance(filters []string, after, to, asOf uint64) {
 // addSpan appends a span, or extends an earlier span to cover it.
 func addSpan(spans []Span, next Span) []Span {
 	for i, s := range spans {
-		sameGap := s.Version == 0 && next.Version == 0 && s.Last == next.After && s.Until == next.Until // the previous frame ended inside the deleted range
+		// the previous frame ended inside the deleted range
+		sameGap := s.Version == 0 && next.Version == 0 && s.Last == next.After && s.Until == next.Until
 		if s.Filter == next.Filter && (sameGap || s.Version > 0 && next.Version > 0) {
 			spans[i].Last, spans[i].Until, spans[i].Version = next.Last, max(s.Until, next.Until), max(s.Version, next.Version)
 			return spans

@@ -9,8 +9,8 @@ import (
 // History describes a subscription that asks for whatever the cluster keeps, such as one from the first message. Each
 // subtree with a trim point then starts at its oldest message. What was deleted before that message is no gap.
 //
-// The start of a subtree moves with its trim point until the subscription gets there, but never beyond End. So the subscriber
-// gets each subtree without holes, and all messages that were published after it subscribed.
+// The start of a subtree moves with its trim point until the subscription gets there, but never beyond End. So the
+// subscriber gets each subtree without holes, and all messages that were published after it subscribed.
 //
 // The zero value describes a subscription that asks for every message after its position.
 type History struct {

@@ -14,8 +14,8 @@ import (
 	"chorale/internal/retention"
 )
 
-// Position is all that a subscription needs to continue on any node. The Go client keeps its own. For other clients, the
-// node keeps it and sends it as text.
+// Position is all that a subscription needs to continue on any node. The Go client keeps its own. For other clients,
+// the node keeps it and sends it as text.
 type Position struct {
 	Cluster string
 	Seq     uint64
@@ -41,14 +41,17 @@ func (p Position) At(seq uint64) Position {
 // Resume makes q start at the position.
 func (p Position) Resume(q *api.SubscribeRequest) {
 	q.Start = &api.SubscribeRequest_AfterSeq{AfterSeq: p.Seq}
-	q.ClusterId, q.LatestSeq, q.Epoch, q.TrimVersion = p.Cluster, p.Latest, p.Epoch, 0
+	q.ClusterId = p.Cluster
+	q.LatestSeq = p.Latest
+	q.Epoch = p.Epoch
+	q.TrimVersion = 0
 	for _, s := range p.Spans {
 		q.TrimVersion = max(q.TrimVersion, s.Version)
 	}
 }
 
-// CheckFilters returns an error if the position belongs to other filters. Resuming with them would skip messages that were
-// never delivered.
+// CheckFilters returns an error if the position belongs to other filters. Resuming with them would skip messages that
+// were never delivered.
 func (p Position) CheckFilters(canonical []string) error {
 	switch {
 	case p.Filters != nil && !slices.Equal(p.Filters, canonical):
@@ -62,8 +65,8 @@ func (p Position) CheckFilters(canonical []string) error {
 // maxShortBytes limits the text of a short position. It is sent with each message, and must fit into an HTTP header.
 const maxShortBytes = 1024
 
-// Short returns a position whose text has at most maxShortBytes. It has only a checksum of the filters. If it lists too many
-// subtrees, Short replaces them with the whole stream, beginning with the list for which that matters least.
+// Short returns a position whose text has at most maxShortBytes. It has only a checksum of the filters. If it lists too
+// many subtrees, Short replaces them with the whole stream, beginning with the list for which that matters least.
 func (p Position) Short() Position {
 	if p.Filters != nil {
 		p.Filters, p.FiltersSum = nil, filtersSum(p.Filters)
@@ -103,8 +106,8 @@ func widen(spans []Span, chosen func(Span) bool) []Span {
 // PositionPrefix is the version of the text form.
 const PositionPrefix = "chorale1:"
 
-// String returns the position as a line without spaces: a version, fields as in the query of a URL and sorted by key, and a
-// checksum.
+// String returns the position as a line without spaces: a version, fields as in the query of a URL and sorted
+// by key, and a checksum.
 func (p Position) String() string {
 	text := append(make([]byte, 0, 160), PositionPrefix+"cluster="...)
 	text = append(text, url.QueryEscape(p.Cluster)...)
@@ -143,8 +146,8 @@ func (p Position) String() string {
 	return string(text)
 }
 
-// ParsePosition reads the result of Position.String. It returns an error if the text was modified or truncated. It doesn't
-// parse the filters.
+// ParsePosition reads the result of Position.String. It returns an error if the text was modified or truncated. It
+// doesn't parse the filters.
 func ParsePosition(whole string) (Position, error) {
 	text, sum, _ := strings.Cut(whole, "&sum=")
 	query, ok := strings.CutPrefix(text, PositionPrefix)
@@ -162,9 +165,14 @@ func ParsePosition(whole string) (Position, error) {
 	optional := func(key string) string { return cmp.Or(fields.Get(key), "0") }
 	notBefore, timeErr := strconv.ParseInt(optional("time"), 10, 64)
 	p := Position{
-		Cluster: fields.Get("cluster"), Seq: number(fields.Get("seq")), Filters: fields["filter"], FiltersSum: fields.Get("filters"),
-		Latest: number(optional("latest")), NotBefore: notBefore, Epoch: number(optional("epoch")),
-		History: History{End: number(optional("history"))},
+		Cluster:    fields.Get("cluster"),
+		Seq:        number(fields.Get("seq")),
+		Filters:    fields["filter"],
+		FiltersSum: fields.Get("filters"),
+		Latest:     number(optional("latest")),
+		NotBefore:  notBefore,
+		Epoch:      number(optional("epoch")),
+		History:    History{End: number(optional("history"))},
 	}
 	for _, filter := range fields["unread"] {
 		p.History.starts = append(p.History.starts, retention.TrimPoint{Filter: filter, Seq: p.Seq + 1})
@@ -172,7 +180,8 @@ func ParsePosition(whole string) (Position, error) {
 	for _, text := range fields["deleted"] {
 		numbers, filter, _ := strings.Cut(text, " ") // the filter may contain spaces
 		s := Span{Filter: filter}
-		_, bad := fmt.Sscanf(numbers+"-0", "%d-%d-%d-%d-%d", &s.From, &s.After, &s.Last, &s.Until, &s.Version) // the version is optional
+		// the version is optional
+		_, bad := fmt.Sscanf(numbers+"-0", "%d-%d-%d-%d-%d", &s.From, &s.After, &s.Last, &s.Until, &s.Version)
 		if filter == "" {
 			bad = errors.New("a deleted range has no filter")
 		}

@@ -5,8 +5,8 @@ import (
 	"unsafe"
 )
 
-// Topics is a table indexed by topic ID. It is a tree of three levels, so that a subscription to a few topics needs little
-// memory, whatever their IDs are.
+// Topics is a table indexed by topic ID. It is a tree of three levels, so that a subscription to a few topics needs
+// little memory, whatever their IDs are.
 //
 // Another goroutine may read names from a copy while the original grows. This is safe because those names were written
 // before the copy was made. To change a name, the original first clones the page (the leaf of the tree) that holds it.
@@ -63,8 +63,8 @@ func (t *Topics) make(id uint32) *topicState {
 	return &t.groups[g][p][i]
 }
 
-// unshare copies the pages that hold the given IDs, so that their names can change without affecting earlier copies of t. The
-// IDs must exist.
+// unshare copies the pages that hold the given IDs, so that their names can change without affecting earlier copies of
+// t. The IDs must exist.
 func (t *Topics) unshare(ids []uint32) {
 	if len(ids) == 0 {
 		return

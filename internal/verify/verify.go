@@ -41,36 +41,44 @@ func New(filters *topic.Filters, after, until uint64) *Verifier {
 
 // Open returns the verifier of a subscription, and its first position. A node has answered the request q with the frame
 // "first". If q resumes a subscription, "from" is its position. See New for until.
-func Open(q *api.SubscribeRequest, from Position, filters *topic.Filters, first *api.Frame, until uint64) (*Verifier, Position) {
+func Open(
+	q *api.SubscribeRequest, from Position, filters *topic.Filters, first *api.Frame, until uint64,
+) (*Verifier, Position) {
 	o := first.Opened
 	p := Position{
 		Cluster: o.ClusterId, Seq: o.AfterSeq, Filters: filters.Canonical(), Latest: o.GetLatestSeq(), Epoch: first.Epoch,
 		NotBefore: cmp.Or(q.GetFromTime(), from.NotBefore), Spans: from.Spans, History: from.History,
 	}
 	if q.Start == nil || q.GetFromLast() > 0 {
-		p.History = History{End: max(first.TipSeq, o.UntilSeq), starts: []retention.TrimPoint{{Filter: retention.WholeStream, Seq: p.Seq + 1}}}
+		p.History = History{
+			End: max(first.TipSeq, o.UntilSeq), starts: []retention.TrimPoint{{Filter: retention.WholeStream, Seq: p.Seq + 1}},
+		}
 	}
 	v := New(filters, p.Seq, until)
 	v.OnlyLatest(p.Latest)
 	if p.NotBefore != 0 {
 		v.StartAt(p.NotBefore)
 	}
-	v.gaps.spans, v.gaps.starts, v.historyEnd = p.Spans, retention.NewTrimPoints(p.History.starts), p.History.End
+	v.gaps.spans = p.Spans
+	v.gaps.starts = retention.NewTrimPoints(p.History.starts)
+	v.historyEnd = p.History.End
 	return v, p
 }
 
 // Update adds to p what the last frame, f, has revealed. It leaves p.Seq to the caller; see Position.At.
 func (v *Verifier) Update(p *Position, f *api.Frame) {
-	p.Spans, p.History.starts, p.Epoch = v.gaps.spans, v.gaps.starts.List(), f.Epoch
+	p.Spans = v.gaps.spans
+	p.History.starts = v.gaps.starts.List()
+	p.Epoch = f.Epoch
 }
 
 // StartAt makes Accept skip messages until the first one at or after the given time. This is needed for a start time in
 // the future, because the node then sends all new messages.
 func (v *Verifier) StartAt(time int64) { v.from = time }
 
-// OnlyLatest makes Accept expect only the last message of each topic up to seq. If such a message has expired, Accept doesn't
-// report a gap. If the node omits a topic's last message or sends an older one, Accept detects this at the topic's next
-// message.
+// OnlyLatest makes Accept expect only the last message of each topic up to seq. If such a message has expired, Accept
+// doesn't report a gap. If the node omits a topic's last message or sends an older one, Accept detects this at the
+// topic's next message.
 func (v *Verifier) OnlyLatest(seq uint64) { v.after = max(v.after, seq) }
 
 // Scanned returns the seq up to which everything is verified.
@@ -130,7 +138,8 @@ func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding
 		}
 	}
 	if f.ScannedSeq < last || f.ScannedSeq > f.TipSeq {
-		return nil, 0, found(0, "scanned up to %d, but seq %d was delivered and the tip is at %d", f.ScannedSeq, last, f.TipSeq)
+		return nil, 0, found(0, "scanned up to %d, but seq %d was delivered and the tip is at %d",
+			f.ScannedSeq, last, f.TipSeq)
 	}
 	scanned := min(f.ScannedSeq, v.until)
 	v.gaps.advance(v.filters.Canonical(), max(v.scanned, v.after), scanned, cmp.Or(f.DeletedAsOf, scanned))
@@ -186,9 +195,12 @@ func (v *Verifier) message(r message.Record, last uint64) *Finding {
 		return found(seq, "seq %d was delivered as the latest message of topic %s, but seq %d is newer", t.last, t.name, seq)
 	case prev == 0: // the topic is new, or it was forgotten after all its messages had expired
 	case !first && prev != t.last:
-		return found(seq, "the message before seq %d in topic %s is seq %d, but the last one delivered was seq %d", seq, t.name, prev, t.last)
+		return found(seq, "the message before seq %d in topic %s is seq %d, but the last one delivered was seq %d",
+			seq, t.name, prev, t.last)
 	case first && prev > v.after:
-		return found(seq, "the message before seq %d in topic %s is seq %d, which was not delivered although the subscription starts after %d", seq, t.name, prev, v.after)
+		return found(seq,
+			"the message before seq %d in topic %s is seq %d, which was not delivered although the subscription starts after %d",
+			seq, t.name, prev, v.after)
 	case first && prev > v.start && seq > v.after && !v.mayBeDeleted(t, prev):
 		return found(seq, "seq %d was the latest message of topic %s, but was not delivered", prev, t.name)
 	}
@@ -196,7 +208,8 @@ func (v *Verifier) message(r message.Record, last uint64) *Finding {
 	return nil
 }
 
-// announce adds the names of topic IDs. All nodes use the same IDs. If an ID has a new name, its old topic was forgotten.
+// announce adds the names of topic IDs. All nodes use the same IDs. If an ID has a new name, its
+// old topic was forgotten.
 func (v *Verifier) announce(names []*api.TopicName) *Finding {
 	// Find the new names first. In this short loop, the cache misses of several topics overlap.
 	var renamed []uint32

@@ -23,7 +23,8 @@ func stream(n, topics int, pick func(i int) int) (records []message.Record, name
 	for i := range n {
 		id := pick(i)
 		seq := uint64(i + 1)
-		records = append(records, message.NewRecord(message.Draft{Payload: []byte(fmt.Sprint("message ", i))}, uint32(id), seq, last[id], int64(seq)))
+		records = append(records,
+			message.NewRecord(message.Draft{Payload: []byte(fmt.Sprint("message ", i))}, uint32(id), seq, last[id], int64(seq)))
 		last[id] = seq
 	}
 	for id := range topics {
@@ -122,7 +123,8 @@ func TestTrimPointsExplainHoles(t *testing.T) {
 		all, names := stream(len(picks), 5, func(i int) int { return picks[i] })
 		start := rapid.Uint64Range(0, uint64(len(all)-1)).Draw(t, "start")
 		told := []*api.TrimPoint{{
-			Filter: rapid.SampledFrom([]string{"t/1", "t/**", "t/2/**", "s/**"}).Draw(t, "filter"), Seq: rapid.Uint64Range(1, uint64(len(all)+1)).Draw(t, "floor"),
+			Filter: rapid.SampledFrom([]string{"t/1", "t/**", "t/2/**", "s/**"}).Draw(t, "filter"),
+			Seq:    rapid.Uint64Range(1, uint64(len(all)+1)).Draw(t, "floor"),
 		}}
 		gone := func(r message.Record) bool {
 			return r.Seq() < told[0].Seq && filters(t, told[0].Filter).Match(names[r.Topic()].Name)
@@ -169,7 +171,9 @@ func TestTrimPointsExplainHoles(t *testing.T) {
 // TestBadTrimPoints: a node can't say that more is deleted than there is, or use a filter that no policy can
 // have.
 func TestBadTrimPoints(t *testing.T) {
-	for _, f := range []*api.TrimPoint{{Filter: "a", Seq: 12}, {Filter: "a", Seq: 0}, {Filter: "a/*/b", Seq: 3}, {Filter: "", Seq: 3}} {
+	for _, f := range []*api.TrimPoint{
+		{Filter: "a", Seq: 12}, {Filter: "a", Seq: 0}, {Filter: "a/*/b", Seq: 3}, {Filter: "", Seq: 3},
+	} {
 		v := New(filters(t, "**"), 0, math.MaxUint64)
 		if _, _, bad := v.Accept(&api.Frame{ScannedSeq: 0, TipSeq: 10, TrimPoints: []*api.TrimPoint{f}}); bad == nil {
 			t.Errorf("%v was taken", f)
@@ -265,21 +269,28 @@ type part struct {
 	deleted             []*api.DeletedTopic
 }
 
-// TestResumeWithinAFrame: a subscriber that stops within a frame and resumes is told of a deleted message once. The node lists the
-// topics that were empty at some time, and the topic may have got a message since then.
+// TestResumeWithinAFrame: a subscriber that stops within a frame and resumes is told of a deleted message once. The
+// node lists the topics that were empty at some time, and the topic may have got a message since then.
 func TestResumeWithinAFrame(t *testing.T) {
 	all, names := stream(5, 2, func(i int) int { return []int{0, 1, 0, 0, 1}[i] })
 	empty := []*api.DeletedTopic{{TopicId: 1, LastSeq: 2}}
 	for name, parts := range map[string][]part{
-		"the second node is behind": {{[]message.Record{all[0], all[2]}, 3, 5, 1, nil}, {[]message.Record{all[2], all[3]}, 4, 4, 4, empty}, {[]message.Record{all[4]}, 5, 5, 5, nil}},
-		"the list is old":           {{[]message.Record{all[0], all[2], all[3], all[4]}, 5, 4, 3, empty}, {[]message.Record{all[3], all[4]}, 5, 4, 5, nil}},
+		"the second node is behind": {
+			{[]message.Record{all[0], all[2]}, 3, 5, 1, nil}, {[]message.Record{all[2], all[3]}, 4, 4, 4, empty},
+			{[]message.Record{all[4]}, 5, 5, 5, nil},
+		},
+		"the list is old": {
+			{[]message.Record{all[0], all[2], all[3], all[4]}, 5, 4, 3, empty}, {[]message.Record{all[3], all[4]}, 5, 4, 5, nil},
+		},
 	} {
 		told, at, spans := 0, uint64(0), []Span(nil)
 		for _, p := range parts {
 			v := New(filters(t, "**"), at, math.MaxUint64)
 			v.gaps.spans = spans
 			f := frame(p.scanned, 5, names, p.records...)
-			f.TrimPoints, f.Deleted, f.DeletedAsOf = []*api.TrimPoint{{Filter: "t/1", Seq: 3}}, p.deleted, p.asOf
+			f.TrimPoints = []*api.TrimPoint{{Filter: "t/1", Seq: 3}}
+			f.Deleted = p.deleted
+			f.DeletedAsOf = p.asOf
 			if _, _, bad := v.Accept(f); bad != nil {
 				t.Fatalf("%s: %+v", name, bad)
 			}
@@ -328,7 +339,9 @@ func TestOnlyLatest(t *testing.T) {
 func TestTopicsAgainstMaps(t *testing.T) {
 	all := filters(t, "**")
 	rapid.Check(t, func(t *rapid.T) {
-		anyID := rapid.SampledFrom([]uint32{0, 1, pageTopics - 1, pageTopics, pageTopics*groupPages - 1, pageTopics * groupPages, 10_000_000})
+		anyID := rapid.SampledFrom([]uint32{
+			0, 1, pageTopics - 1, pageTopics, pageTopics*groupPages - 1, pageTopics * groupPages, 10_000_000,
+		})
 		v, model := New(all, 0, math.MaxUint64), map[uint32]string{}
 		var copies []Topics
 		var models []map[uint32]string

@@ -20,7 +20,8 @@ func For[T any](ctx context.Context, c <-chan T) bool {
 // Sleep waits until d has passed. It returns false if ctx ends first.
 func Sleep(ctx context.Context, d time.Duration) bool { return For(ctx, time.After(d)) }
 
-// Until polls done, first immediately and then periodically, until done returns true. The result is false if ctx ends first.
+// Until polls done, first immediately and then periodically, until done returns true. The result is
+// false if ctx ends first.
 func Until(ctx context.Context, every time.Duration, done func() bool) bool {
 	for tick := time.Tick(every); !done(); {
 		if !For(ctx, tick) {
@@ -39,8 +40,8 @@ func Retry(ctx context.Context, every time.Duration, try func() error) (err erro
 	return err
 }
 
-// All calls work(0) to work(n-1) at the same time, and waits for them. It calls work(0) itself, even if n is 0. The callback
-// "start" must run each other call in a new goroutine.
+// All calls work(0) to work(n-1) at the same time, and waits for them. It calls work(0) itself, even if n is 0. The
+// callback "start" must run each other call in a new goroutine.
 func All(start func(func()), n int, work func(i int)) {
 	var others sync.WaitGroup
 	for i := 1; i < n; i++ {

@@ -40,7 +40,8 @@ func Plan(s scenario.Scenario, c testbed.Config) (scenario.Scenario, error) {
 		random = append(random, f)
 	}
 	rng := rand.New(rand.NewPCG(s.Seed, 1))
-	s.Events, s.Random = slices.Concat(s.Events, draw(random, s.Duration, rng)), nil
+	s.Events = slices.Concat(s.Events, draw(random, s.Duration, rng))
+	s.Random = nil
 	s.Sort()
 	for i, e := range s.Events {
 		var err error
@@ -70,8 +71,8 @@ func between(rng *rand.Rand, low, high time.Duration) time.Duration {
 
 func pick[T any](rng *rand.Rand, list []T) T { return list[rng.IntN(len(list))] }
 
-// draw fills a duration with rounds of one to three overlapping faults, and quiet periods between them. The faults in the list
-// take turns at being the first fault of a round, in random order.
+// draw fills a duration with rounds of one to three overlapping faults, and quiet periods between them. The faults in
+// the list take turns at being the first fault of a round, in random order.
 func draw(list []*faults.Fault, duration time.Duration, rng *rand.Rand) (out []scenario.Event) {
 	var order []int
 	for at := 2 * time.Second; len(list) > 0 && at < duration; at += between(rng, time.Second, 3*time.Second) {
@@ -105,7 +106,8 @@ func complete(e scenario.Event, nodes int, c testbed.Config, rng *rand.Rand) (sc
 		return e, fmt.Errorf("the fault %s has no target", f.Name)
 	case len(f.Targets) > 0 && e.Target == "":
 		e.Target = pick(rng, f.Targets)
-	case e.Target != "" && !slices.Contains(roles, e.Target) && c.Attach == nil: // the names of an attached cluster aren't known yet
+		// the names of an attached cluster aren't known yet
+	case e.Target != "" && !slices.Contains(roles, e.Target) && c.Attach == nil:
 		var names []string
 		for i := range nodes {
 			names = append(names, fmt.Sprintf("n%d", i+1))
@@ -133,7 +135,8 @@ func complete(e scenario.Event, nodes int, c testbed.Config, rng *rand.Rand) (sc
 		delete(given, o.Name)
 	}
 	if len(given) > 0 {
-		return e, fmt.Errorf("unknown option %q: want %s", slices.Min(slices.Collect(maps.Keys(given))), strings.Join(known, ", "))
+		return e, fmt.Errorf("unknown option %q: want %s",
+			slices.Min(slices.Collect(maps.Keys(given))), strings.Join(known, ", "))
 	}
 	return e, nil
 }

@@ -1,7 +1,7 @@
 //go:build linux
 
-// Package chaos runs a scenario: it starts a cluster and traffic, injects the faults, waits for the cluster to recover, and
-// passes the evidence to package judge.
+// Package chaos runs a scenario: it starts a cluster and traffic, injects the faults, waits for the cluster to recover,
+// and passes the evidence to package judge.
 package chaos
 
 import (
@@ -31,7 +31,8 @@ const (
 	recoverers = 2
 	// startTimeout is the least time that a new cluster gets to become ready.
 	startTimeout = 2 * time.Minute
-	// If a node exits crashLoop times for the same reason, the run ends early. Each remaining wait then takes at most brokenWait.
+	// If a node exits crashLoop times for the same reason, the run ends early. Each remaining wait then
+	// takes at most brokenWait.
 	crashLoop  = 3
 	brokenWait = 10 * time.Second
 )
@@ -62,8 +63,8 @@ type run struct {
 	trouble error          // a failure of the tool or the machine, not of the cluster
 }
 
-// Run runs a scenario that Plan has returned, with data directories and logs in dir. If ctx ends, Run undoes the faults and still
-// judges the run. An error means that the run couldn't be carried out, and says nothing about the invariants.
+// Run runs a scenario that Plan has returned, with data directories and logs in dir. If ctx ends, Run undoes the faults
+// and still judges the run. An error means that the run couldn't be carried out, and says nothing about the invariants.
 //
 // The program must have called netns.Enter, unless the cluster is attached.
 func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *report.Run, err error) {
@@ -72,7 +73,9 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 		root = "chaos-" + strings.ToLower(rand.Text()[:8])
 	}
 	r := &run{Options: o, scenario: s, rec: traffic.NewRecord(root, o.Dialer()), crashes: map[string]int{}}
-	r.out = &report.Run{Scenario: s.String(), Seed: s.Seed, Started: time.Now().UTC(), Topics: root + "/**", Planned: len(s.Events)}
+	r.out = &report.Run{
+		Scenario: s.String(), Seed: s.Seed, Started: time.Now().UTC(), Topics: root + "/**", Planned: len(s.Events),
+	}
 	ctx, r.abort = context.WithCancel(ctx)
 	defer r.abort()
 	r.broken, r.giveUp = context.WithCancel(context.Background())
@@ -183,8 +186,8 @@ func (r *run) limit(ctx context.Context, extra time.Duration) (context.Context, 
 	return ctx, cancel
 }
 
-// await calls f, which waits for the cluster to do something, with the time limit from r.limit. If f times out, await records a
-// stall. It returns whether f succeeded.
+// await calls f, which waits for the cluster to do something, with the time limit from r.limit. If f times out, await
+// records a stall. It returns whether f succeeded.
 func (r *run) await(ctx context.Context, extra time.Duration, what string, f func(context.Context) error) bool {
 	ctx, cancel := r.limit(ctx, extra)
 	defer cancel()
@@ -196,9 +199,12 @@ func (r *run) await(ctx context.Context, extra time.Duration, what string, f fun
 	case err == nil:
 		return true
 	case r.broken.Err() != nil && ctx.Err() != nil:
-		r.out.Evidence.Stalls = append(r.out.Evidence.Stalls, history.Note{At: r.rec.Now(), Text: what + ": not done, because a node keeps exiting"})
+		r.out.Evidence.Stalls = append(r.out.Evidence.Stalls, history.Note{
+			At: r.rec.Now(), Text: what + ": not done, because a node keeps exiting",
+		})
 	case errors.Is(err, context.DeadlineExceeded):
-		text := fmt.Sprintf("%s: not done within %v%s: %s", what, r.Settle, overload(), strings.ReplaceAll(err.Error(), "\n", "; "))
+		text := fmt.Sprintf("%s: not done within %v%s: %s",
+			what, r.Settle, overload(), strings.ReplaceAll(err.Error(), "\n", "; "))
 		r.out.Evidence.Stalls = append(r.out.Evidence.Stalls, history.Note{At: r.rec.Now(), Text: text})
 		r.progress("%s", text)
 	default:
@@ -240,7 +246,9 @@ func (r *run) finish(ctx context.Context) {
 		e.Restored, e.Backups = r.cluster.RestoreBackup(ctx, e.Nodes)
 	}
 	e.Samples, e.Exits = r.cluster.Observations()
-	e.History, e.Errors, e.Attached = r.rec.History(), r.rec.Errors(), r.Attach != nil
+	e.History = r.rec.History()
+	e.Errors = r.rec.Errors()
+	e.Attached = r.Attach != nil
 	r.out.Length = r.rec.Now()
 	for _, n := range r.cluster.Nodes {
 		r.out.AddLog(n.Name, n.Log())

@@ -20,8 +20,9 @@ import (
 	"chorale/jepsen/history"
 )
 
-// schedule injects the events at their times, and returns when all have ended. If an event must run alone (see Fault.Alone),
-// later events wait until it has ended. If an event has to wait (see Fault.Serial), later events are delayed as well.
+// schedule injects the events at their times, and returns when all have ended. If an event must run alone
+// (see Fault.Alone), later events wait until it has ended. If an event has to wait (see Fault.Serial),
+// later events are delayed as well.
 func (r *run) schedule(ctx context.Context) {
 	var active, serial sync.WaitGroup
 	defer active.Wait()
@@ -74,7 +75,8 @@ func (r *run) inject(stop context.Context, f *faults.Fault, e scenario.Event) {
 			r.mu.Lock()
 			defer r.mu.Unlock()
 			note := history.Note{At: r.rec.Now(), Text: fmt.Sprintf(format, args...)}
-			r.out.Evidence.Breaches = append(r.out.Evidence.Breaches, judge.Breach{Note: note, Invariant: invariant, Known: known})
+			r.out.Evidence.Breaches = append(r.out.Evidence.Breaches,
+				judge.Breach{Note: note, Invariant: invariant, Known: known})
 		}
 	}
 	line := e.Describe(strings.Join(done.Victims, ","))

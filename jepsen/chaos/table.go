@@ -15,9 +15,9 @@ const rowSettings = "rate 100\npayload 3000\nduration 5s\n"
 
 const everyFile = "file={data,log,vote,snapshot,snapshot-meta,identity}"
 
-// rowEvents replaces the default event "at 2s FAULT for=500ms" for some faults. A row has one variant for each combination of
-// the values in braces. The seed chooses missing targets and options. Faults that damage a file come late, so that a snapshot
-// exists.
+// rowEvents replaces the default event "at 2s FAULT for=500ms" for some faults. A row has one variant for each
+// combination of the values in braces. The seed chooses missing targets and options. Faults that damage a file come
+// late, so that a snapshot exists.
 var rowEvents = map[string]string{
 	"bad-block":  "at 5s bad-block for=100ms " + everyFile,
 	"client":     "at 1s client for=200ms\nrepeat 3 every 1s",
@@ -57,7 +57,8 @@ func (v Variant) String() string { return strings.Join(append([]string{v.Row}, v
 // Variants returns the scenarios of the table, row by row. Each fault has a row, and the last rows combine faults.
 func Variants() (out []Variant) {
 	for _, f := range faults.All() {
-		out = append(out, expand(Variant{Row: f.Name, Text: rowSettings + cmp.Or(rowEvents[f.Name], "at 2s "+f.Name+" for=500ms")})...)
+		out = append(out,
+			expand(Variant{Row: f.Name, Text: rowSettings + cmp.Or(rowEvents[f.Name], "at 2s "+f.Name+" for=500ms")})...)
 	}
 	for _, b := range Builtins() {
 		if slices.Contains(combined, b.Name) {

@@ -24,7 +24,8 @@ func named(target string, names []string) (out []int, err error) {
 	for name := range strings.SplitSeq(target, ",") {
 		i := slices.Index(names, name)
 		if i < 0 || slices.Contains(out, i) {
-			return nil, fmt.Errorf("bad target %q: want %s, or some of %s", target, strings.Join(roles, ", "), strings.Join(names, ","))
+			return nil, fmt.Errorf("bad target %q: want %s, or some of %s",
+				target, strings.Join(roles, ", "), strings.Join(names, ","))
 		}
 		out = append(out, i)
 	}

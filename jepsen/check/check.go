@@ -1,7 +1,7 @@
 // Package check finds anomalies in histories. Each checker is a small function for one kind of anomaly.
 //
-// Checkers compare the clients' results against the final stream, which was read after all faults had ended. The functions
-// Same and Chain check the final stream itself.
+// Checkers compare the clients' results against the final stream, which was read after all faults had ended. The
+// functions Same and Chain check the final stream itself.
 package check
 
 import (
@@ -23,8 +23,8 @@ type Finding struct {
 
 func (f Finding) String() string { return f.Check + ": " + f.Text }
 
-// DifferentFile is part of the error that a node logs if it has built a data file differently from the cluster. All nodes must
-// build the same bytes, so that is a finding even though the node repairs the file.
+// DifferentFile is part of the error that a node logs if it has built a data file differently from the cluster. All
+// nodes must build the same bytes, so that is a finding even though the node repairs the file.
 const DifferentFile = "but the cluster has a different file"
 
 // maxFindings limits the findings of one checker.
@@ -58,8 +58,8 @@ func Subtree(h *history.History, stream []history.Message, deleted ...history.Tr
 	return slices.Concat(out, Reads(h.Reads, stream, deleted...), Fresh(h.Reads))
 }
 
-// farOff is a threshold in ns. If timestamps go back by more than farOff, that counts as a clock correction. A smaller step
-// back is a bug.
+// farOff is a threshold in ns. If timestamps go back by more than farOff, that counts as a clock correction. A
+// smaller step back is a bug.
 const farOff = int64(60e9)
 
 // Consecutive checks that the seqs of the whole stream are 1, 2, 3 and so on.
@@ -74,11 +74,13 @@ func Consecutive(stream []history.Message) []Finding {
 }
 
 // Chain checks that each Prev is the seq of the topic's previous message, and that timestamps make no small steps back.
-// A large step back (over a minute) means that a wrong clock was corrected. The chain of a topic starts again after the topic
-// was forgotten.
+// A large step back (over a minute) means that a wrong clock was corrected. The chain of a topic starts again after
+// the topic was forgotten.
 func Chain(stream []history.Message) []Finding {
 	f := findings{name: "broken-chain"}
-	last, forgotten, time := map[string]uint64{}, map[string]uint64{}, int64(0)
+	last := map[string]uint64{}
+	forgotten := map[string]uint64{}
+	time := int64(0)
 	for _, m := range stream {
 		if at := forgotten[m.Topic]; at >= last[m.Topic] && at < m.Seq {
 			delete(last, m.Topic)
@@ -123,13 +125,14 @@ type reader struct {
 	last    map[string]uint64            // by topic: the seq of the last delivered message
 	warned  []history.Expired            // notices about forgotten topics
 	history uint64                       // see history.Read
-	timed   bool                         // the reader started at a timestamp, so expiry notices may cover messages before its start
+	// the reader started at a timestamp, so expiry notices may cover messages before its start
+	timed bool
 }
 
-// Reads checks that each reader received exactly the messages that match its filters, and that each session resumed where the
-// previous one ended. A deleted message may be missing, but the reader must be notified exactly once. This must happen by the
-// time the reader gets a later message of that topic, or reaches the end of the stream. If the topic was forgotten, a
-// notice for a whole subtree is enough. Messages up to history.Read.History need no notice.
+// Reads checks that each reader received exactly the messages that match its filters, and that each session resumed
+// where the previous one ended. A deleted message may be missing, but the reader must be notified exactly once. This
+// must happen by the time the reader gets a later message of that topic, or reaches the end of the stream. If the topic
+// was forgotten, a notice for a whole subtree is enough. Messages up to history.Read.History need no notice.
 func Reads(reads []history.Read, stream []history.Message, deleted ...history.TrimPoint) []Finding {
 	f := findings{name: "wrong-read"}
 	readers, end := map[int]*reader{}, uint64(0)
@@ -140,7 +143,9 @@ func Reads(reads []history.Read, stream []history.Message, deleted ...history.Tr
 		s := readers[r.Reader]
 		switch {
 		case s == nil:
-			s = &reader{missed: map[string][]history.Message{}, last: map[string]uint64{}, timed: r.FromTime != 0, history: r.History}
+			s = &reader{
+				missed: map[string][]history.Message{}, last: map[string]uint64{}, timed: r.FromTime != 0, history: r.History,
+			}
 			readers[r.Reader] = s
 			if n := r.After; s.timed && n > 0 && n <= uint64(len(stream)) && stream[n-1].Seq == n &&
 				stream[n-1].Time >= r.FromTime && !Deleted(deleted, stream[n-1]) {
@@ -170,13 +175,14 @@ func Reads(reads []history.Read, stream []history.Message, deleted ...history.Tr
 	return f.list
 }
 
-// Fresh finds sessions that were given an outdated end of the stream. An end is outdated if a later message was acknowledged
-// before the session began.
+// Fresh finds sessions that were given an outdated end of the stream. An end is outdated if a later message was
+// acknowledged before the session began.
 func Fresh(reads []history.Read) []Finding {
 	f := findings{name: "stale-read"}
 	for _, r := range reads {
 		if now := max(r.After, r.Latest); r.FromNow && now < r.Acknowledged {
-			f.add("reader %d on %s starts after %d, but %d was acknowledged before the call", r.Reader, r.Node, now, r.Acknowledged)
+			f.add("reader %d on %s starts after %d, but %d was acknowledged before the call",
+				r.Reader, r.Node, now, r.Acknowledged)
 		}
 		if r.Ended && r.To < r.Acknowledged {
 			f.add("reader %d on %s ends at %d, but %d was acknowledged before the call", r.Reader, r.Node, r.To, r.Acknowledged)
@@ -185,10 +191,11 @@ func Fresh(reads []history.Read) []Finding {
 	return f.list
 }
 
-// values returns what a session must deliver up to r.Latest: the last message of each topic. If that message is deleted, it
-// may be missing without a notice.
+// values returns what a session must deliver up to r.Latest: the last message of each topic. If that message is
+// deleted, it may be missing without a notice.
 func values(r history.Read, stream []history.Message, deleted []history.TrimPoint) []history.Message {
-	all, last := model.Select(stream, r.Filters, r.After, r.Latest), map[string]uint64{}
+	all := model.Select(stream, r.Filters, r.After, r.Latest)
+	last := map[string]uint64{}
 	for _, m := range all {
 		last[m.Topic] = m.Seq
 	}
@@ -198,15 +205,18 @@ func values(r history.Read, stream []history.Message, deleted []history.TrimPoin
 	})
 }
 
-// newest checks the start of a session that asked for the newest messages. r.Last is how many it asked for. Deleted messages
-// may or may not count toward that number.
+// newest checks the start of a session that asked for the newest messages. r.Last is how many it asked for. Deleted
+// messages may or may not count toward that number.
 func newest(f *findings, r history.Read, stream []history.Message, deleted []history.TrimPoint) {
 	kept := func(after, to uint64) uint64 {
-		return uint64(len(slices.DeleteFunc(model.Select(stream, r.Filters, after, to), func(m history.Message) bool { return Deleted(deleted, m) })))
+		return uint64(len(slices.DeleteFunc(model.Select(stream, r.Filters, after, to), func(m history.Message) bool {
+			return Deleted(deleted, m)
+		})))
 	}
 	tooFew := r.Ended && uint64(len(model.Select(stream, r.Filters, r.After, r.To))) < r.Last && kept(0, r.After) > 0
 	if tooFew || kept(r.After, r.Now) > r.Last {
-		f.add("reader %d on %s %q asked for the last %d messages at seq %d, but starts after %d", r.Reader, r.Node, r.Filters, r.Last, r.Now, r.After)
+		f.add("reader %d on %s %q asked for the last %d messages at seq %d, but starts after %d",
+			r.Reader, r.Node, r.Filters, r.Last, r.Now, r.After)
 	}
 }
 
@@ -229,16 +239,20 @@ func (s *reader) session(f *findings, r history.Read, want []history.Message) {
 		}
 	}
 	if len(got) > 0 {
-		f.add("reader %d on %s %q (%d, %d]: delivered %v, which is wrong or not what it asked for", r.Reader, r.Node, r.Filters, r.After, r.To, got[0])
+		f.add("reader %d on %s %q (%d, %d]: delivered %v, which is wrong or not what it asked for",
+			r.Reader, r.Node, r.Filters, r.After, r.To, got[0])
 	}
 	for _, e := range r.Expired {
 		if e.Forgotten {
 			s.warned = append(s.warned, e)
 			continue
 		}
-		left := slices.DeleteFunc(slices.Clone(s.missed[e.Topic]), func(m history.Message) bool { return m.Seq > e.After && m.Seq <= e.Last })
+		left := slices.DeleteFunc(slices.Clone(s.missed[e.Topic]), func(m history.Message) bool {
+			return m.Seq > e.After && m.Seq <= e.Last
+		})
 		if len(left) == len(s.missed[e.Topic]) && !s.timed {
-			f.add("reader %d on %s %q (%d, %d]: was told that the range %+v expired, but missed no message in it", r.Reader, r.Node, r.Filters, r.After, r.To, e)
+			f.add("reader %d on %s %q (%d, %d]: was told that the range %+v expired, but missed no message in it",
+				r.Reader, r.Node, r.Filters, r.After, r.To, e)
 		}
 		s.missed[e.Topic] = left
 	}

@@ -73,8 +73,8 @@ func TestGoodHistory(t *testing.T) {
 	}
 }
 
-// TestDeletedMessages leaves out a deleted message. The reader must be told so exactly once, unless it stops before a later message of
-// the topic.
+// TestDeletedMessages leaves out a deleted message. The reader must be told so exactly once, unless it stops before a
+// later message of the topic.
 func TestDeletedMessages(t *testing.T) {
 	gap := history.Expired{Topic: "a/x", Last: 1}
 	for _, c := range []struct {
@@ -87,7 +87,9 @@ func TestDeletedMessages(t *testing.T) {
 		{"told twice", func(h *history.History) {
 			h.Reads[0].Expired, h.Reads[1].Expired = []history.Expired{gap}, []history.Expired{gap}
 		}, false},
-		{"told only after the end", func(h *history.History) { h.Reads[0].Ended, h.Reads[1].Expired = true, []history.Expired{gap} }, false},
+		{"told only after the end", func(h *history.History) {
+			h.Reads[0].Ended, h.Reads[1].Expired = true, []history.Expired{gap}
+		}, false},
 		{"not told", func(*history.History) {}, false},
 		{"stopped before", func(h *history.History) { h.Reads = h.Reads[:1] }, true},
 		{"not told at the end", func(h *history.History) { h.Reads = h.Reads[:1]; h.Reads[0].Ended = true }, false},
@@ -156,7 +158,9 @@ func TestAnomalies(t *testing.T) {
 			return s
 		}, []string{"nonmonotonic-producer"}},
 		{"a retry is answered differently", func(h *history.History, s []history.Message) []history.Message {
-			h.Attempts = append(h.Attempts, history.Attempt{Unit: 3, Node: "n1", Invoke: 20, Return: 21, Result: history.Refused, Seq: 5})
+			h.Attempts = append(h.Attempts, history.Attempt{
+				Unit: 3, Node: "n1", Invoke: 20, Return: 21, Result: history.Refused, Seq: 5,
+			})
 			return s
 		}, []string{"changed-answer", "wrong-condition"}},
 		{"a retry is stored again", func(h *history.History, s []history.Message) []history.Message {
@@ -180,10 +184,13 @@ func TestAnomalies(t *testing.T) {
 			h.Attempts[4].Seq, h.Units[3].Messages[0].Expected = 0, ptr(9)
 			return s
 		}, []string{"wrong-condition"}},
-		{"stored before a message that was acknowledged earlier", func(h *history.History, s []history.Message) []history.Message {
-			h.Attempts[3].Invoke, h.Attempts[3].Return = 15, 16
-			return s
-		}, []string{"back-in-time", "wrong-condition"}},
+		{
+			"stored before a message that was acknowledged earlier",
+			func(h *history.History, s []history.Message) []history.Message {
+				h.Attempts[3].Invoke, h.Attempts[3].Return = 15, 16
+				return s
+			}, []string{"back-in-time", "wrong-condition"},
+		},
 		{"a seq is missing", func(h *history.History, s []history.Message) []history.Message {
 			s[4].Seq, h.Reads[2].Messages[1].Seq, h.Reads[2].To, h.Attempts[6].Seq = 6, 6, 6, 6
 			return s
@@ -209,10 +216,13 @@ func TestAnomalies(t *testing.T) {
 			h.Reads[1].Messages = append(h.Reads[1].Messages, s[2])
 			return s
 		}, []string{"wrong-read"}},
-		{"a reader gets a message that its filters don't match", func(h *history.History, s []history.Message) []history.Message {
-			h.Reads[1].Messages = append(h.Reads[1].Messages, s[3])
-			return s
-		}, []string{"wrong-read"}},
+		{
+			"a reader gets a message that its filters don't match",
+			func(h *history.History, s []history.Message) []history.Message {
+				h.Reads[1].Messages = append(h.Reads[1].Messages, s[3])
+				return s
+			}, []string{"wrong-read"},
+		},
 		{"a reader gets other bytes", func(h *history.History, s []history.Message) []history.Message {
 			h.Reads[1].Messages[0].Body = []byte("?")
 			return s
@@ -229,10 +239,13 @@ func TestAnomalies(t *testing.T) {
 			h.Reads[1].Ended, h.Reads[1].Acknowledged = true, 5
 			return s
 		}, []string{"stale-read"}},
-		{"a read from now starts before an acknowledged message", func(h *history.History, s []history.Message) []history.Message {
-			h.Reads[2].FromNow, h.Reads[2].Acknowledged = true, 4
-			return s
-		}, []string{"stale-read"}},
+		{
+			"a read from now starts before an acknowledged message",
+			func(h *history.History, s []history.Message) []history.Message {
+				h.Reads[2].FromNow, h.Reads[2].Acknowledged = true, 4
+				return s
+			}, []string{"stale-read"},
+		},
 		{"a start by time skips messages", func(h *history.History, s []history.Message) []history.Message {
 			h.Reads[2].After, h.Reads[2].Messages = 4, h.Reads[2].Messages[1:]
 			return s

@@ -11,8 +11,8 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// registerOp is an operation on the last seq of a topic. It takes effect only if that seq equals op.before, and changes it to
-// op.after.
+// registerOp is an operation on the last seq of a topic. It takes effect only if that seq equals op.before, and
+// changes it to op.after.
 type registerOp struct {
 	before, after uint64
 	blind         bool // an unconditional publish: the last seq may be anything below op.after
@@ -26,8 +26,9 @@ var register = porcupine.Model{
 	},
 }
 
-// Linearizable checks that each topic with conditional publishes or gets behaves like a single register with compare-and-set. It
-// returns the number of operations that it checked, and the topics for which the search took longer than limit.
+// Linearizable checks that each topic with conditional publishes or gets behaves like a single register with
+// compare-and-set. It returns the number of operations that it checked, and the topics for which the search
+// took longer than limit.
 func Linearizable(p *Placed, limit time.Duration) (found []Finding, checked int, undecided []string) {
 	f := findings{name: "not-linearizable"}
 	registers := p.registers()
@@ -44,12 +45,14 @@ func Linearizable(p *Placed, limit time.Duration) (found []Finding, checked int,
 	return f.list, checked, undecided
 }
 
-// registers returns the operations of each topic that is used as a register. The final stream says whether a publish without an
-// answer took effect.
+// registers returns the operations of each topic that is used as a register. The final stream says whether a publish
+// without an answer took effect.
 func (p *Placed) registers() map[string][]porcupine.Operation {
 	all, used := map[string][]porcupine.Operation{}, map[string]bool{}
 	add := func(topic string, s span, op registerOp) {
-		all[topic] = append(all[topic], porcupine.Operation{Input: op, Call: int64(s.invoke), Return: int64(min(s.answer, math.MaxInt64))})
+		all[topic] = append(all[topic], porcupine.Operation{
+			Input: op, Call: int64(s.invoke), Return: int64(min(s.answer, math.MaxInt64)),
+		})
 	}
 	for _, g := range p.h.Gets {
 		used[g.Topic] = true

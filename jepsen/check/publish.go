@@ -17,11 +17,17 @@ type Placed struct {
 	forgotten map[uint64]uint64   // Message.Forgotten, by seq
 }
 
-// Place looks up each unit in the stream. It also finds messages that were stored twice, stored under the wrong topic, or never
-// published.
+// Place looks up each unit in the stream. It also finds messages that were stored twice, stored under the wrong
+// topic, or never published.
 func Place(h *history.History, stream []history.Message) (*Placed, []Finding) {
 	twice, foreign := findings{name: "duplicate"}, findings{name: "unexpected"}
-	p := &Placed{h: h, stream: stream, seqs: make([][]uint64, len(h.Units)), topics: map[string][]uint64{}, forgotten: map[uint64]uint64{}}
+	p := &Placed{
+		h:         h,
+		stream:    stream,
+		seqs:      make([][]uint64, len(h.Units)),
+		topics:    map[string][]uint64{},
+		forgotten: map[uint64]uint64{},
+	}
 	type origin struct{ unit, message int }
 	origins := map[string]origin{}
 	for u, unit := range h.Units {
@@ -144,7 +150,9 @@ func Reordered(p *Placed) []Finding {
 		}
 	}
 	slices.SortStableFunc(numbered, func(a, b int) int { return cmp.Compare(p.h.Units[a].Number, p.h.Units[b].Number) })
-	last, hole, stored := map[int]uint64{}, map[int]int{}, map[number]bool{}
+	last := map[int]uint64{}
+	hole := map[int]int{}
+	stored := map[number]bool{}
 	for _, u := range numbered {
 		unit, at := p.h.Units[u], p.seqs[u][0]
 		k := number{unit.Client, unit.Number}
@@ -180,7 +188,8 @@ func Unfenced(p *Placed) []Finding {
 	for _, u := range stored {
 		unit := p.h.Units[u]
 		if unit.Instance < newest[unit.Client] {
-			f.add(unitName+": instance %d stored it after instance %d had taken over", append(p.name(u), unit.Instance, newest[unit.Client])...)
+			f.add(unitName+": instance %d stored it after instance %d had taken over",
+				append(p.name(u), unit.Instance, newest[unit.Client])...)
 		}
 		newest[unit.Client] = max(newest[unit.Client], unit.Instance)
 	}
@@ -212,15 +221,16 @@ func Answers(p *Placed) []Finding {
 			continue
 		}
 		if (a.Result == history.Refused) != (b.Result == history.Refused) || a.Seq != b.Seq || a.Index != b.Index {
-			f.add(unitName+": %s said %s %d, %s said %s %d", append(p.name(a.Unit), b.Node, b.Result, b.Seq, a.Node, a.Result, a.Seq)...)
+			f.add(unitName+": %s said %s %d, %s said %s %d",
+				append(p.name(a.Unit), b.Node, b.Result, b.Seq, a.Node, a.Result, a.Seq)...)
 		}
 	}
 	return f.list
 }
 
-// window says when the cluster stored or refused a unit U: at some point between two seqs of the stream. The lower bound is
-// the highest seq already acknowledged when U was sent. Once U has been answered, any newly sent unit must come later in
-// the stream. The lowest seq of these later units is the upper bound.
+// window says when the cluster stored or refused a unit U: at some point between two seqs of the stream. The lower
+// bound is the highest seq already acknowledged when U was sent. Once U has been answered, any newly sent unit must
+// come later in the stream. The lowest seq of these later units is the upper bound.
 type window struct{ after, before uint64 }
 
 // Conditions finds units that were stored despite a false condition, or refused although the condition held all along.
@@ -229,7 +239,8 @@ func Conditions(p *Placed) []Finding {
 	for u, unit := range p.h.Units {
 		for i, m := range unit.Messages {
 			if at := p.seqs[u][0]; m.Expected != nil && at != 0 && p.lastOf(m.Topic, at) != *m.Expected {
-				f.add(unitName+": stored at seq %d despite a false condition: message %d expected its topic's last seq to be %d, but it was %d",
+				f.add(unitName+
+					": stored at seq %d despite a false condition: message %d expected its topic's last seq to be %d, but it was %d",
 					append(p.name(u), at, i, *m.Expected, p.lastOf(m.Topic, at))...)
 			}
 		}
@@ -246,7 +257,8 @@ func Conditions(p *Placed) []Finding {
 func (p *Placed) refusal(f *findings, a history.Attempt, w window) {
 	m := p.h.Units[a.Unit].Messages[min(int(a.Index), len(p.h.Units[a.Unit].Messages)-1)]
 	if m.Expected == nil || *m.Expected == a.Seq {
-		f.add(unitName+": %s refused message %d, but the reported last seq %d meets the message's condition", append(p.name(a.Unit), a.Node, a.Index, a.Seq)...)
+		f.add(unitName+": %s refused message %d, but the reported last seq %d meets the message's condition",
+			append(p.name(a.Unit), a.Node, a.Index, a.Seq)...)
 		return
 	}
 	next, seqs := uint64(math.MaxUint64), p.topics[m.Topic]
@@ -262,12 +274,15 @@ func (p *Placed) refusal(f *findings, a history.Attempt, w window) {
 	_, known := slices.BinarySearch(seqs, a.Seq)
 	known = known || a.Seq == 0
 	if !known || a.Seq >= w.before || next <= w.after {
-		f.add(unitName+": %s refused it and wrongly reported the last seq of %s as %d. The topic's next message has seq %d, and the refusal came between seqs %d and %d",
+		f.add(unitName+
+			": %s refused it and wrongly reported the last seq of %s as %d. The topic's next message has seq %d, "+
+			"and the refusal came between seqs %d and %d",
 			append(p.name(a.Unit), a.Node, m.Topic, a.Seq, next, w.after, w.before)...)
 	}
 }
 
-// lastOf returns the topic's highest seq that is less than the given seq, or 0 if there is none or the topic was forgotten by then.
+// lastOf returns the topic's highest seq that is less than the given seq, or 0 if there is none or the topic
+// was forgotten by then.
 func (p *Placed) lastOf(topic string, below uint64) uint64 {
 	seqs := p.topics[topic]
 	if i, _ := slices.BinarySearch(seqs, below); i > 0 {

@@ -8,7 +8,8 @@ import (
 	"chorale/jepsen/history"
 )
 
-// span is the period in which a unit was stored or refused. It lasts from the first attempt until a final answer arrives.
+// span is the period in which a unit was stored or refused. It lasts from the first attempt until a
+// final answer arrives.
 type span struct{ invoke, answer uint64 }
 
 func (p *Placed) spans() []span {
@@ -60,7 +61,8 @@ func (p *Placed) windows() []window {
 	return out
 }
 
-// RealTime checks real-time order: if unit A was acknowledged before unit B was sent, A must come before B in the stream.
+// RealTime checks real-time order: if unit A was acknowledged before unit B was sent, A must come
+// before B in the stream.
 func RealTime(p *Placed) []Finding {
 	f := findings{name: "back-in-time"}
 	for u, w := range p.windows() {

@@ -22,9 +22,9 @@ type Expiry struct {
 	deleted map[uint64]bool // by seq
 }
 
-// Undelete puts deleted messages back into a final stream that was read up to the seq "end". The other checkers can then work as
-// if nothing had expired. A message counts as deleted if a client knows its seq, no other message has that seq, and a policy
-// matches its topic. Use Kept to check that the policy allowed the deletion.
+// Undelete puts deleted messages back into a final stream that was read up to the seq "end". The other checkers can
+// then work as if nothing had expired. A message counts as deleted if a client knows its seq, no other message has that
+// seq, and a policy matches its topic. Use Kept to check that the policy allowed the deletion.
 func Undelete(h *history.History, stream []history.Message, end uint64) *Expiry {
 	x := &Expiry{Stream: stream, h: h, deleted: map[uint64]bool{}}
 	if len(h.Policies) == 0 {
@@ -82,7 +82,9 @@ func Undelete(h *history.History, stream []history.Message, end uint64) *Expiry 
 // So does a message with a rounded time, if its predecessor is from the same microsecond.
 func (x *Expiry) link(all map[uint64]history.Message, unread, rounded map[uint64]bool) {
 	x.Stream, x.Deleted = nil, len(x.deleted)
-	last, points, now := map[string]uint64{}, map[string]uint64{}, int64(0)
+	last := map[string]uint64{}
+	points := map[string]uint64{}
+	now := int64(0)
 	for _, seq := range slices.Sorted(maps.Keys(all)) {
 		m := all[seq]
 		if unread[seq] {
@@ -99,11 +101,13 @@ func (x *Expiry) link(all map[uint64]history.Message, unread, rounded map[uint64
 	for _, topic := range slices.Sorted(maps.Keys(points)) {
 		x.Points = append(x.Points, history.TrimPoint{Filter: topic, Seq: points[topic]})
 	}
-	// The cluster may forget a topic whose messages have all expired by age. Clients can't see when that happens, except that the
-	// topic's next message has no predecessor.
+	// The cluster may forget a topic whose messages have all expired by age. Clients can't see when that happens, except
+	// that the topic's next message has no predecessor.
 	restarts := map[string]bool{}
 	for i, m := range slices.Backward(x.Stream) {
-		if x.deleted[m.Seq] && slices.ContainsFunc(x.h.Policies, func(p history.Policy) bool { return p.Age > 0 && matches(p, m) }) {
+		if x.deleted[m.Seq] && slices.ContainsFunc(x.h.Policies, func(p history.Policy) bool {
+			return p.Age > 0 && matches(p, m)
+		}) {
 			if x.Stream[i].Forgotten = math.MaxUint64; restarts[m.Topic] {
 				x.Stream[i].Forgotten = m.Seq
 			}
@@ -116,8 +120,9 @@ func matches(p history.Policy, m history.Message) bool {
 	return model.Match([]string{p.Filter}, m.Topic)
 }
 
-// Kept finds deletions that no policy allowed, and readers that were told of a deletion that didn't happen. The history doesn't
-// show when a message was deleted. So Kept accepts a deletion that came too early, if a policy would have allowed it later.
+// Kept finds deletions that no policy allowed, and readers that were told of a deletion that didn't happen. The
+// history doesn't show when a message was deleted. So Kept accepts a deletion that came too early, if a policy
+// would have allowed it later.
 func Kept(x *Expiry) []Finding {
 	f := findings{name: "expired-early"}
 	sent := map[string]time.Duration{} // by body; no message is stored before it is first sent

@@ -134,7 +134,8 @@ func (c *cluster) killAndStart(nodes ...*procs.Node) {
 	}
 }
 
-// pauseProcess stops a process for longer than an election takes. Then the process continues and still believes that it leads.
+// pauseProcess stops a process for longer than an election takes. Then the process continues and still
+// believes that it leads.
 func (c *cluster) pauseProcess(n *procs.Node) {
 	c.t.Helper()
 	c.logf("pause %s", n.Name)

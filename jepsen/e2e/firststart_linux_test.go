@@ -12,8 +12,8 @@ import (
 	"chorale/jepsen/procs"
 )
 
-// TestFirstStart interrupts the start of a new cluster at each step in turn. After a power cut, the node must start again.
-// On a full disk, it must wait for space.
+// TestFirstStart interrupts the start of a new cluster at each step in turn. After a power cut, the node must start
+// again. On a full disk, it must wait for space.
 func TestFirstStart(t *testing.T) {
 	t.Parallel()
 	t.Run("power", func(t *testing.T) {
@@ -25,14 +25,16 @@ func TestFirstStart(t *testing.T) {
 		})
 	})
 	t.Run("full", func(t *testing.T) {
-		atEachCall(t, faultfs.Rule{Ops: []faultfs.Op{faultfs.Grow}, Errno: syscall.ENOSPC}, func(_ *cluster, _ *faultfs.Disk, remove func() int) {
-			remove()
-		})
+		atEachCall(t, faultfs.Rule{Ops: []faultfs.Op{faultfs.Grow}, Errno: syscall.ENOSPC},
+			func(_ *cluster, _ *faultfs.Disk, remove func() int) {
+				remove()
+			})
 	})
 }
 
-// atEachCall starts a new node again and again, and lets the rule take effect one call later each time. When it does, atEachCall
-// calls "then", after which the node must become ready. It returns when a node is ready before the rule has taken effect.
+// atEachCall starts a new node again and again, and lets the rule take effect one call later each time. When it
+// does, atEachCall calls "then", after which the node must become ready. It returns when a node is ready before the
+// rule has taken effect.
 func atEachCall(t *testing.T, rule faultfs.Rule, then func(c *cluster, d *faultfs.Disk, remove func() int)) {
 	t.Parallel()
 	for interruptStart(t, rule, then) {
@@ -43,7 +45,9 @@ func atEachCall(t *testing.T, rule faultfs.Rule, then func(c *cluster, d *faultf
 	}
 }
 
-func interruptStart(t *testing.T, rule faultfs.Rule, then func(*cluster, *faultfs.Disk, func() int)) (interrupted bool) {
+func interruptStart(
+	t *testing.T, rule faultfs.Rule, then func(*cluster, *faultfs.Disk, func() int),
+) (interrupted bool) {
 	nodes, err := procs.New(chorale, t.TempDir(), 1, "--election-timeout", "200ms")
 	c := &cluster{Cluster: nodes, t: t, rng: rand.New(rand.NewPCG(*seed, uint64(rule.Skip)))}
 	c.must(err)

@@ -15,11 +15,13 @@ import (
 	"chorale/segments/format"
 )
 
-// TestFlips flips a bit in each part of a segment and of a store on one of three running nodes. The node must report the damage and
-// replace the file by an identical one. In every second case a client reads everything first, and must get every message unchanged.
+// TestFlips flips a bit in each part of a segment and of a store on one of three running nodes. The node must report
+// the damage and replace the file by an identical one. In every second case a client reads everything first, and must
+// get every message unchanged.
 func TestFlips(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, chorale, "--segment-size", "64KiB", "--store-size", "64KiB", "--compact-fan-out", "8", "--tip-size", "1MiB")
+	c := newCluster(t, chorale, "--segment-size", "64KiB", "--store-size", "64KiB", "--compact-fan-out", "8", "--tip-size",
+		"1MiB")
 	c.publishAndWait(1)
 	c.Stop()
 	for _, n := range c.Nodes { // the files must stay as they are
@@ -113,8 +115,8 @@ func (c *cluster) flipBit(path string, off int64) {
 	c.must(f.Close())
 }
 
-// reportsDamage checks that a deep verification reports the file. If a client has read it before, the node may have repaired it, and
-// then its log must have the file's name.
+// reportsDamage checks that a deep verification reports the file. If a client has read it before, the node may have
+// repaired it, and then its log must have the file's name.
 func (c *cluster) reportsDamage(n *procs.Node, path string, readBefore bool) {
 	c.t.Helper()
 	ctx, cancel := c.context()

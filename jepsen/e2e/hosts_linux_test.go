@@ -72,13 +72,15 @@ func (c *hostCluster) checkReachable(from *netns.Host, address string, want bool
 	}
 }
 
-// TestLife goes from three nodes to five and back to three, replaces each of the first three, and moves a node to another address.
-// The hosts of removed nodes are switched off.
+// TestLife goes from three nodes to five and back to three, replaces each of the first three, and moves a node to
+// another address. The hosts of removed nodes are switched off.
 func TestLife(t *testing.T) {
 	t.Parallel()
 	c := newHostCluster(t, largerFiles...)
 	first := slices.Clone(c.Nodes)
-	n4, n5, n6 := c.newNode("n4"), c.newNode("n5"), c.newNode("n6")
+	n4 := c.newNode("n4")
+	n5 := c.newNode("n5")
+	n6 := c.newNode("n6")
 	tr := c.startTraffic(float64(*rate), recoverers, c.all...)
 	removeOne := func() {
 		// The leader, if it is one of the first nodes.

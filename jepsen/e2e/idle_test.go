@@ -67,7 +67,8 @@ func metricsOf(ctx context.Context, n *procs.Node) (string, error) {
 	return string(b), err
 }
 
-// checkIdle returns an error unless all nodes are ready, build nothing, and have the files of the same manifest and no others.
+// checkIdle returns an error unless all nodes are ready, build nothing, and have the files of the same
+// manifest and no others.
 func (c *cluster) checkIdle(ctx context.Context) error {
 	var first []string
 	for i, n := range c.Nodes {
@@ -118,7 +119,8 @@ func checkStatus(ctx context.Context, n *procs.Node) error {
 	return err
 }
 
-// dataFiles returns the names of a node's data files, and of unfinished or quarantined files anywhere in its data directory.
+// dataFiles returns the names of a node's data files, and of unfinished or quarantined files anywhere
+// in its data directory.
 func dataFiles(n *procs.Node) (data, unfinished []string, err error) {
 	err = filepath.WalkDir(n.Dir, func(path string, d fs.DirEntry, err error) error {
 		if errors.Is(err, fs.ErrNotExist) {

@@ -1,5 +1,6 @@
-// Package e2e tests clusters of real processes. TestScenarios runs short scenarios of chorale-chaos. The other tests check what a
-// scenario can't express, for example the exact error of a node. `make jepsen` and `make life` run longer forms.
+// Package e2e tests clusters of real processes. TestScenarios runs short scenarios of chorale-chaos. The other
+// tests check what a scenario can't express, for example the exact error of a node. `make jepsen` and `make
+// life` run longer forms.
 package e2e
 
 import (
@@ -15,16 +16,19 @@ import (
 )
 
 var (
-	rounds   = flag.Int("rounds", 3, "rounds of TestSteps and TestMembers")
-	rate     = flag.Int("rate", 400, "messages per second in TestLife, TestMembers and TestRolling")
-	calm     = flag.Duration("calm", 500*time.Millisecond, "pause after each change in TestLife and TestMembers")
-	gap      = flag.Duration("gap", 0, "fail TestLife and TestMembers if a publisher waits longer for an answer (0: any time)")
-	down     = flag.Duration("down", 0, "run TestRolling, with this downtime for each node")
-	serve    = flag.Duration("serve", 3*time.Second, "fail TestRolling if a node serves later after its start (0: any time)")
+	rounds = flag.Int("rounds", 3, "rounds of TestSteps and TestMembers")
+	rate   = flag.Int("rate", 400, "messages per second in TestLife, TestMembers and TestRolling")
+	calm   = flag.Duration("calm", 500*time.Millisecond, "pause after each change in TestLife and TestMembers")
+	gap    = flag.Duration("gap", 0,
+		"fail TestLife and TestMembers if a publisher waits longer for an answer (0: any time)")
+	down  = flag.Duration("down", 0, "run TestRolling, with this downtime for each node")
+	serve = flag.Duration("serve", 3*time.Second,
+		"fail TestRolling if a node serves later after its start (0: any time)")
 	kill     = flag.Bool("kill", false, "in TestRolling, switch the machines off instead of stopping the nodes")
 	seed     = flag.Uint64("seed", 1, "seed of all random choices")
 	onlyStep = flag.String("step", "", "run TestSteps with this step only")
-	old      = flag.String("old", "", "`binary` of an earlier version from which TestUpgrade starts (default: this version)")
+	old      = flag.String("old", "",
+		"`binary` of an earlier version from which TestUpgrade starts (default: this version)")
 )
 
 // chorale is the binary under test. More binaries can be built in buildDir.

@@ -16,10 +16,12 @@ import (
 )
 
 // largerFiles are flags for tests with a high rate. A node that joins gets a snapshot.
-var largerFiles = []string{"--segment-size", "1MiB", "--compact-fan-out", "8", "--tip-size", "4MiB", "--snapshot-size", "4MiB"}
+var largerFiles = []string{
+	"--segment-size", "1MiB", "--compact-fan-out", "8", "--tip-size", "4MiB", "--snapshot-size", "4MiB",
+}
 
-// TestMembers adds a node and removes another one in each round. The removed node is refused with its old data, and joins again in
-// the next round with an empty data directory.
+// TestMembers adds a node and removes another one in each round. The removed node is refused with its old data, and
+// joins again in the next round with an empty data directory.
 func TestMembers(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, chorale, largerFiles...)

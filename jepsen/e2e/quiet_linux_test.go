@@ -12,8 +12,8 @@ import (
 	"chorale/jepsen/procs"
 )
 
-// TestQuietOperation does what operators and clients do every day, under load. No node may log an error. It also checks that a
-// node can be drained as soon as another one is back.
+// TestQuietOperation does what operators and clients do every day, under load. No node may log an error. It also checks
+// that a node can be drained as soon as another one is back.
 func TestQuietOperation(t *testing.T) {
 	t.Parallel()
 	// With the long timeout, a busy machine causes no elections.
@@ -31,7 +31,8 @@ func TestQuietOperation(t *testing.T) {
 		r.hangUp(n.API, "")
 		r.hangUp(n.API, "PRI * HTTP/2.0\r\n")
 		r.hangUp(n.HTTP, "GET /v1/messages?filter=** HTTP/1.1\r\nHost: localhost\r\n\r\n")
-		r.hangUp(n.HTTP, "POST /v1/messages HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 99\r\n\r\n{")
+		r.hangUp(n.HTTP,
+			"POST /v1/messages HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 99\r\n\r\n{")
 	}
 
 	r.logf("transfer the leadership")

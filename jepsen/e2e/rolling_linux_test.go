@@ -32,8 +32,8 @@ const (
 // progress matches the numbers in the reason why a node isn't ready. They change all the time.
 var progress = regexp.MustCompile(`: [0-9.]+ %.*`)
 
-// TestRolling restarts one node after the other under load. Each comes back at a new address. If there are network namespaces,
-// the old address drops packets. Each node must serve soon after its start, and no client may get an error.
+// TestRolling restarts one node after the other under load. Each comes back at a new address. If there are network
+// namespaces, the old address drops packets. Each node must serve soon after its start, and no client may get an error.
 func TestRolling(t *testing.T) {
 	if *down == 0 {
 		t.Skip("use make rolling")
@@ -74,7 +74,8 @@ func TestRolling(t *testing.T) {
 	tr.end()
 }
 
-// rolling is a cluster whose nodes move. Without network namespaces, it runs on loopback, and the nodes move to other ports.
+// rolling is a cluster whose nodes move. Without network namespaces, it runs on loopback, and the
+// nodes move to other ports.
 type rolling struct {
 	*cluster
 	onHosts *hostCluster // nil on loopback
@@ -103,7 +104,8 @@ func (r rolling) stop(n *procs.Node) {
 	}
 }
 
-// relocate replaces a stopped node by a copy that has its new addresses. Its --join still has the addresses of the first start.
+// relocate replaces a stopped node by a copy that has its new addresses. Its --join still has the
+// addresses of the first start.
 func (r rolling) relocate(n *procs.Node) *procs.Node {
 	r.t.Helper()
 	moved := *n
@@ -191,14 +193,17 @@ func notReady(ctx context.Context, n *procs.Node) string {
 	return "ready"
 }
 
-// delivers reads a topic from a node, up to the end of the cluster's stream. It returns an error unless that includes seq.
+// delivers reads a topic from a node, up to the end of the cluster's stream. It returns an error
+// unless that includes seq.
 func delivers(ctx context.Context, n *procs.Node, topic string, seq uint64) error {
 	c, err := procs.Dial(n)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	sub, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: []string{topic}, From: client.AfterSeq(seq - 1), UntilTip: true})
+	sub, err := c.Subscribe(ctx, client.SubscribeOptions{
+		Filters: []string{topic}, From: client.AfterSeq(seq - 1), UntilTip: true,
+	})
 	if err != nil {
 		return err
 	}

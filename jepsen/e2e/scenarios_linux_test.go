@@ -19,7 +19,9 @@ import (
 )
 
 // light adapts scenarios to the race detector on a busy machine, where the FUSE server in this process is very slow.
-var light = map[string]string{"crashes": "rate 100", "partitions": "rate 100", "blackout": "rate 50\nflags --election-timeout 2s"}
+var light = map[string]string{
+	"crashes": "rate 100", "partitions": "rate 100", "blackout": "rate 50\nflags --election-timeout 2s",
+}
 
 // TestScenarios runs built-in scenarios of chorale-chaos.
 func TestScenarios(t *testing.T) {
@@ -60,11 +62,13 @@ func TestAttach(t *testing.T) {
 func TestClone(t *testing.T) {
 	t.Parallel()
 	binary := filepath.Join(t.TempDir(), "chorale")
-	script := fmt.Sprintf("#!/bin/sh\ncase $* in *clone-of-*) mkdir \"$0.failed\" && exit 1 ;; esac\nexec '%s' \"$@\"\n", chorale)
+	script := fmt.Sprintf("#!/bin/sh\ncase $* in *clone-of-*) mkdir \"$0.failed\" && exit 1 ;; esac\nexec '%s' \"$@\"\n",
+		chorale)
 	if err := os.WriteFile(binary, []byte(script), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	r := runScenario(t, "rate 50\nat 500ms clone follower for=100ms\nat 700ms clone follower for=100ms", testbed.Config{Binary: binary})
+	r := runScenario(t, "rate 50\nat 500ms clone follower for=100ms\nat 700ms clone follower for=100ms",
+		testbed.Config{Binary: binary})
 	for i, e := range r.Events {
 		if e.NoEffect != (i == 0) {
 			t.Errorf("clone %d: NoEffect is %v; exits: %v", i+1, e.NoEffect, r.Evidence.Exits)
@@ -72,7 +76,8 @@ func TestClone(t *testing.T) {
 	}
 }
 
-// TestStartOnFullDisk restarts all nodes while they can't create or extend any file. They must wait for space, and not exit.
+// TestStartOnFullDisk restarts all nodes while they can't create or extend any file. They must wait
+// for space, and not exit.
 func TestStartOnFullDisk(t *testing.T) {
 	t.Parallel()
 	runScenario(t, "rate 50\nat 500ms disk-full all for=2s\nat 700ms kill all for=100ms", testbed.Config{Binary: chorale})
@@ -98,13 +103,16 @@ func runScenario(t *testing.T, text string, config testbed.Config) *report.Run {
 	} else if err != nil {
 		t.Fatal(err)
 	}
-	r, err := chaos.Run(t.Context(), s, t.TempDir(), chaos.Options{Config: config, Settle: timeout, Progress: func(at time.Duration, text string) {
-		t.Logf("%5.1f s  %s", at.Seconds(), text)
-	}})
+	r, err := chaos.Run(t.Context(), s, t.TempDir(), chaos.Options{
+		Config: config, Settle: timeout, Progress: func(at time.Duration, text string) {
+			t.Logf("%5.1f s  %s", at.Seconds(), text)
+		},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	checkVerdicts(t, r.Judgment, "durable", "genuine", "order", "producers", "reads", "backups", "replicas", "recovery", "clients")
+	checkVerdicts(t, r.Judgment, "durable", "genuine", "order", "producers", "reads", "backups", "replicas", "recovery",
+		"clients")
 	if config.Attach == nil {
 		checkPython(t, r.Evidence.History)
 	}

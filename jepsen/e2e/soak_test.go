@@ -52,17 +52,30 @@ var (
 	soakTopics  = []string{"a/x", "a/y", "a/x/deep", "b/x", "b/y", "brief/x", "brief/y"}
 	soakFilters = []string{"**", "a/**", "*/x", "b/y", "a/*/deep", "brief/**", "brief/y", "none"}
 	soakActions = map[string]func(actor){
-		"publish": actor.publish, "restart a producer": actor.restartProducer, "conditions": actor.conditions,
-		"follow": actor.follow, "read from first": actor.readFirst, "read from seq": actor.readSeq,
-		"read from time": actor.readTime, "read from tip": actor.readTip, "read latest": actor.readLatest, "read damage": actor.readDamage,
-		"read last": actor.readLast, "read stale": actor.readStale, "trace": actor.trace,
-		"close a subscription": actor.closeSubscription, "close a client": actor.closeClient,
-		"retention": actor.retain, "inspect": actor.inspect, "backup": actor.backup,
+		"publish":              actor.publish,
+		"restart a producer":   actor.restartProducer,
+		"conditions":           actor.conditions,
+		"follow":               actor.follow,
+		"read from first":      actor.readFirst,
+		"read from seq":        actor.readSeq,
+		"read from time":       actor.readTime,
+		"read from tip":        actor.readTip,
+		"read latest":          actor.readLatest,
+		"read damage":          actor.readDamage,
+		"read last":            actor.readLast,
+		"read stale":           actor.readStale,
+		"trace":                actor.trace,
+		"close a subscription": actor.closeSubscription,
+		"close a client":       actor.closeClient,
+		"retention":            actor.retain,
+		"inspect":              actor.inspect,
+		"backup":               actor.backup,
 	}
 )
 
-// TestSoak uses all of package client while nodes are killed and paused. Each round runs one fault and all actions concurrently.
-// After a round every message is acknowledged, so the whole stream is known, and the test compares each read with it.
+// TestSoak uses all of package client while nodes are killed and paused. Each round runs one fault and all
+// actions concurrently. After a round every message is acknowledged, so the whole stream is known, and the test
+// compares each read with it.
 //
 // It isn't parallel, because it counts the goroutines, files and memory of the process.
 func TestSoak(t *testing.T) {
@@ -217,12 +230,15 @@ func (s *soak) count(what string, n int) {
 func (s *soak) report() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.t.Logf("after %d s with seed %d: %d messages, %+v, %v", s.ticks.Load(), *seed, s.rec.Acknowledged(), measureUsage(), s.counts)
+	s.t.Logf("after %d s with seed %d: %d messages, %+v, %v",
+		s.ticks.Load(), *seed, s.rec.Acknowledged(), measureUsage(), s.counts)
 }
 
 func (s *soak) dial(options ...grpc.DialOption) *client.Client {
 	addresses := []string{s.Nodes[0].API, s.Nodes[1].API, s.Nodes[2].API}
-	c, err := client.Dial(addresses, client.Options{ConnectTimeout: -1, StallAfter: 1500 * time.Millisecond, DialOptions: options})
+	c, err := client.Dial(addresses, client.Options{
+		ConnectTimeout: -1, StallAfter: 1500 * time.Millisecond, DialOptions: options,
+	})
 	s.ok(err)
 	return c
 }
@@ -260,7 +276,8 @@ func (m soakMessage) build() client.Message {
 
 func (m soakMessage) equals(d client.Delivery) bool {
 	want := m.build()
-	return d.Topic == want.Topic && bytes.Equal(d.Payload, want.Payload) && bytes.Equal(traffic.Body(d.Headers, nil), traffic.Body(want.Headers, nil))
+	return d.Topic == want.Topic && bytes.Equal(d.Payload, want.Payload) &&
+		bytes.Equal(traffic.Body(d.Headers, nil), traffic.Body(want.Headers, nil))
 }
 
 func (a actor) draw() soakMessage {
@@ -335,7 +352,8 @@ func (a actor) restartProducer() {
 	defer cancel()
 	_ = p.Close(brief) // the Result has the outcome
 	first, err := r.Wait(brief)
-	a.want(err == nil || errors.Is(err, client.ErrUncertain) || errors.Is(err, client.ErrUnpublished), "outcome after Close: %v", err)
+	a.want(err == nil || errors.Is(err, client.ErrUncertain) || errors.Is(err, client.ErrUnpublished),
+		"outcome after Close: %v", err)
 	a.is(p.PublishFunc(a.ctx, x.build(), nil), client.ErrClosed)
 
 	p = a.newPublisher(a.client, o)
@@ -377,7 +395,8 @@ type reading struct {
 	complete bool   // matching messages up to from must have expired
 	got      []client.Delivery
 	gaps     []client.Expired
-	// ahead says that a call reported one gap and panicked at another. The position is before both, so a resume would repeat the first.
+	// ahead says that a call reported one gap and panicked at another. The position is before both, so a resume
+	// would repeat the first.
 	ahead bool
 }
 
@@ -387,7 +406,9 @@ func (a actor) open(o client.SubscribeOptions) *reading {
 	if o.Filters == nil {
 		o.Filters = []string{soakFilters[a.IntN(len(soakFilters))], soakFilters[a.IntN(len(soakFilters))]}
 	}
-	o.BatchBytes, o.OnWait, o.OnExpired = 4096<<a.IntN(6), a.onWait, r.onExpired
+	o.BatchBytes = 4096 << a.IntN(6)
+	o.OnWait = a.onWait
+	o.OnExpired = r.onExpired
 	sub, err := a.client.Subscribe(a.ctx, o)
 	a.ok(err)
 	r.options, r.sub, r.from, r.history = o, sub, sub.Position().Seq, sub.Position().HistorySeq
@@ -466,7 +487,8 @@ func (r *reading) take(ctx context.Context) error {
 		r.got = append(r.got, client.Delivery.Clone(d))
 	}
 	r.want(b.Len() == len(r.got)-before, "Len: got %d, want %d", b.Len(), len(r.got)-before)
-	r.want(b.ScannedSeq() == r.sub.Position().Seq && b.ScannedSeq() <= r.sub.TipSeq(), "a batch ends at %d, the position is %v", b.ScannedSeq(), r.sub.Position())
+	r.want(b.ScannedSeq() == r.sub.Position().Seq && b.ScannedSeq() <= r.sub.TipSeq(),
+		"a batch ends at %d, the position is %v", b.ScannedSeq(), r.sub.Position())
 	for range r.IntN(3) {
 		b.Release()
 	}
@@ -539,10 +561,12 @@ func (a actor) readLatest() {
 	seq := a.stored(a.publisher.Publish(a.ctx, sent), m).Seq
 	check := func(d client.Delivery, err error) error {
 		if err == io.EOF || errors.Is(err, client.ErrNoMessage) {
-			a.want(strings.HasPrefix(sent.Topic, "brief") || a.policies().OldestSeq > seq, "%s has no value after seq %d", sent.Topic, seq)
+			a.want(strings.HasPrefix(sent.Topic, "brief") || a.policies().OldestSeq > seq, "%s has no value after seq %d",
+				sent.Topic, seq)
 			return nil
 		}
-		a.want(err != nil || d.Topic == sent.Topic && d.Seq >= seq, "the latest of %s is %d, want at least %d", sent.Topic, d.Seq, seq)
+		a.want(err != nil || d.Topic == sent.Topic && d.Seq >= seq, "the latest of %s is %d, want at least %d",
+			sent.Topic, d.Seq, seq)
 		return err
 	}
 	a.retry(func() error { return check(a.client.Get(a.ctx, sent.Topic)) })
@@ -554,7 +578,8 @@ func (a actor) readLatest() {
 	a.ok(check(sub.Next(a.ctx)))
 }
 
-// readLast wants at most n of the messages from before the call. If it gets fewer than n in all, the others must have expired.
+// readLast wants at most n of the messages from before the call. If it gets fewer than n in all, the
+// others must have expired.
 func (a actor) readLast() {
 	n, acknowledged := 1+a.IntN(300), a.rec.Acknowledged()
 	r := a.readFrom(client.Last(uint64(n)))
@@ -573,13 +598,15 @@ func (a actor) readStale() {
 		err = r.step()
 	}
 	a.is(err, io.EOF)
-	a.want(r.sub.Stale() || r.sub.Position().Seq >= seq, "a read ended at %v, before seq %d, and isn't stale", r.sub.Position(), seq)
+	a.want(r.sub.Stale() || r.sub.Position().Seq >= seq, "a read ended at %v, before seq %d, and isn't stale",
+		r.sub.Position(), seq)
 	a.retry(func() error {
 		d, stale, err := a.client.GetStale(a.ctx, m.topic)
 		if errors.Is(err, client.ErrNoMessage) {
 			return nil
 		}
-		a.want(err != nil || stale || d.Seq >= seq, "the latest of %s is %d, before seq %d, and isn't stale", m.topic, d.Seq, seq)
+		a.want(err != nil || stale || d.Seq >= seq, "the latest of %s is %d, before seq %d, and isn't stale",
+			m.topic, d.Seq, seq)
 		return err
 	})
 }
@@ -589,7 +616,8 @@ func (a actor) trace() {
 	d := a.landmark
 	carrier := client.Carrier{Headers: &d.Headers}
 	carrier.Set("id", "changed")
-	a.want(carrier.Get("id") == "changed" && slices.Equal(carrier.Keys(), []string{"id"}), "headers after Set: %q", d.Headers)
+	a.want(carrier.Get("id") == "changed" && slices.Equal(carrier.Keys(), []string{"id"}), "headers after Set: %q",
+		d.Headers)
 	a.want(client.Carrier{Headers: &a.landmark.Headers}.Get("id") != "changed", "Set has changed shared headers")
 }
 
@@ -637,7 +665,10 @@ func (s damagedStream) RecvMsg(m any) error {
 }
 
 func (a actor) readDamage() {
-	c := a.dial(grpc.WithChainStreamInterceptor(func(ctx context.Context, d *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer, o ...grpc.CallOption) (grpc.ClientStream, error) {
+	c := a.dial(grpc.WithChainStreamInterceptor(func(
+		ctx context.Context, d *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer,
+		o ...grpc.CallOption,
+	) (grpc.ClientStream, error) {
 		s, err := open(ctx, d, conn, method, o...)
 		return damagedStream{s}, err
 	}))
@@ -748,8 +779,8 @@ func (s *soak) checkRound() {
 	s.reads = []*reading{f}
 }
 
-// check compares a read with the model. A missing message must have expired, and its gap must be reported once, at the latest
-// with the next message of its topic.
+// check compares a read with the model. A missing message must have expired, and its gap must be reported once, at the
+// latest with the next message of its topic.
 func (r *reading) check(policies client.Retention, end uint64) {
 	at, got := r.sub.Position(), r.got
 	gaps := map[uint64]client.Expired{}

@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// In each section, every publisher sends 120 messages of 4 KiB. That is less than minRetention, so nothing expires that
-	// readAll hasn't read.
+	// In each section, every publisher sends 120 messages of 4 KiB. That is less than minRetention, so nothing expires
+	// that readAll hasn't read.
 	sectionMessages = 120
 	payloadBytes    = 4 << 10
 
@@ -45,8 +45,8 @@ type stepTest struct {
 	retention  uint64
 }
 
-// TestSteps kills nodes at each step of their work on files. After each kill, all nodes must get the same files again, undamaged,
-// without leftovers. Run as many rounds as there are steps to reach each.
+// TestSteps kills nodes at each step of their work on files. After each kill, all nodes must get the same files again,
+// undamaged, without leftovers. Run as many rounds as there are steps to reach each.
 func TestSteps(t *testing.T) {
 	t.Parallel()
 	s := newStepTest(t)

@@ -21,11 +21,11 @@ import (
 // absence is long enough for the leader to notice that a member doesn't answer.
 const absence = 6 * time.Second
 
-// TestUpgrade upgrades three nodes one by one to a build of this tree that knows one more feature level. With -old, it first
-// upgrades them from that binary to this version.
+// TestUpgrade upgrades three nodes one by one to a build of this tree that knows one more feature level. With -old, it
+// first upgrades them from that binary to this version.
 //
-// The feature level rises when all nodes are upgraded. Until then a node can go back to the earlier version. Afterwards that version
-// refuses to start or to join, and changes nothing.
+// The feature level rises when all nodes are upgraded. Until then a node can go back to the earlier version. Afterwards
+// that version refuses to start or to join, and changes nothing.
 func TestUpgrade(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, cmp.Or(*old, chorale), append(smallFiles, "--snapshot-size", "1MiB")...)
@@ -126,8 +126,8 @@ func (c *cluster) featureLevel(n *procs.Node) *api.FeatureLevel {
 	return s.FeatureLevel
 }
 
-// levelWaits waits until the leader says why the feature level doesn't rise. A leader of the earlier version knows no higher level and
-// says nothing.
+// levelWaits waits until the leader says why the feature level doesn't rise. A leader of the earlier version knows no
+// higher level and says nothing.
 func (c *cluster) levelWaits(upgraded []*procs.Node, want string) {
 	c.t.Helper()
 	c.eventually("reason of the feature level", func(context.Context) error {

@@ -46,7 +46,10 @@ var steps = []step{
 	{"a merged store is complete", unix.IN_MOVED_TO, path(segmentsDir, `\.seg`), merges, nothing},
 	{"superseded files are deleted", unix.IN_DELETE, path(segmentsDir, `\.seg`), superseded, keepAll},
 	{"expired files are deleted", unix.IN_DELETE, path(segmentsDir, `\.seg`), both(not(superseded), oldest), lowerLimit},
-	{"files of an expired subtree are deleted", unix.IN_DELETE, path(segmentsDir, `\.seg`), both(not(superseded), not(oldest)), limitSubtree},
+	{
+		"files of an expired subtree are deleted", unix.IN_DELETE, path(segmentsDir, `\.seg`),
+		both(not(superseded), not(oldest)), limitSubtree,
+	},
 	{"a download is created", unix.IN_CREATE, path(files.DownloadsDir, `\.part`), always, loseFiles},
 	{"a download is complete", unix.IN_MOVED_FROM, path(files.DownloadsDir, `\.part`), always, loseFiles},
 	{"a snapshot is created", unix.IN_CREATE, path(snapshotsDir, `\.tmp`), always, nothing},
@@ -121,7 +124,8 @@ func watch(t *testing.T, n *procs.Node) *watcher {
 	}
 	w := &watcher{node: n, fd: fd, dirs: map[int32]string{}}
 	for _, dir := range []string{segmentsDir, files.DownloadsDir, snapshotsDir} {
-		id, err := unix.InotifyAddWatch(fd, filepath.Join(n.Dir, dir), unix.IN_CREATE|unix.IN_MOVED_TO|unix.IN_MOVED_FROM|unix.IN_DELETE)
+		id, err := unix.InotifyAddWatch(fd, filepath.Join(n.Dir, dir),
+			unix.IN_CREATE|unix.IN_MOVED_TO|unix.IN_MOVED_FROM|unix.IN_DELETE)
 		if err != nil {
 			t.Fatal(err)
 		}

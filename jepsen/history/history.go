@@ -31,9 +31,10 @@ type Result string
 
 // Possible results. The first five are final, so the publisher doesn't retry. Seq and Index are fields of Attempt.
 const (
-	Stored          Result = "stored"           // this attempt stored the unit at Seq
-	Duplicate       Result = "duplicate"        // an earlier attempt stored the unit at Seq
-	Forgotten       Result = "forgotten"        // a retry, but the cluster has forgotten the result, so the unit may or may not be stored
+	Stored    Result = "stored"    // this attempt stored the unit at Seq
+	Duplicate Result = "duplicate" // an earlier attempt stored the unit at Seq
+	// a retry, but the cluster has forgotten the result, so the unit may or may not be stored
+	Forgotten       Result = "forgotten"
 	Refused         Result = "refused"          // Messages[Index] failed its condition; Seq is the topic's last seq
 	OverQuota       Result = "over quota"       // the unit would exceed a quota for stored bytes
 	Gap             Result = "gap"              // the producer skipped a number; Seq is the expected number
@@ -44,8 +45,8 @@ const (
 	Unknown         Result = "unknown"          // this attempt may have stored the unit
 )
 
-// Attempt is one attempt to store a unit. Invoke and Return are the logical times of the send and the answer. Return is 0 until
-// there is an answer.
+// Attempt is one attempt to store a unit. Invoke and Return are the logical times of the send and the answer. Return is
+// 0 until there is an answer.
 type Attempt struct {
 	Unit   int    `json:"unit"` // index into History.Units
 	Node   string `json:"node"`
@@ -89,8 +90,8 @@ func (m Message) String() string {
 	return fmt.Sprintf("seq %d (prev %d, time %d, %s, %d bytes)", m.Seq, m.Prev, m.Time, m.Topic, len(m.Body))
 }
 
-// Read is one session of a reader. Every matching message in the range (After, To] must have been delivered or reported as
-// deleted. Each session of a reader resumes where the previous session ended.
+// Read is one session of a reader. Every matching message in the range (After, To] must have been delivered or reported
+// as deleted. Each session of a reader resumes where the previous session ended.
 type Read struct {
 	Reader   int       `json:"reader"`
 	Node     string    `json:"node"`
@@ -104,8 +105,8 @@ type Read struct {
 	Latest uint64 `json:"latest,omitempty"`
 	// History, if not 0, is the seq up to which the reader wants only the messages that the cluster still has.
 	History uint64 `json:"history,omitempty"`
-	// Last, if not 0, is how many of the newest messages the reader asked for. The count goes back from the end of the stream.
-	// Now is a lower bound for the seq of that end.
+	// Last, if not 0, is how many of the newest messages the reader asked for. The count goes back from the end of the
+	// stream. Now is a lower bound for the seq of that end.
 	Last uint64 `json:"last,omitempty"`
 	Now  uint64 `json:"now,omitempty"`
 	// Ended means that the reader came to the end of the stream.
@@ -123,7 +124,8 @@ type Read struct {
 // RoundTime rounds the time of a message down to microseconds.
 func RoundTime(ns int64) int64 { return time.Unix(0, ns).Truncate(time.Microsecond).UnixNano() }
 
-// Expired tells a reader that a topic's messages in the range (After, Last] were deleted. Last is the newest such message.
+// Expired tells a reader that a topic's messages in the range (After, Last] were deleted. Last is
+// the newest such message.
 type Expired struct {
 	Topic string `json:"topic"`
 	After uint64 `json:"after"`

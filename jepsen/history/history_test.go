@@ -10,7 +10,9 @@ func TestClock(t *testing.T) {
 	r.Answer(first, Attempt{Result: Stored, Seq: 7})
 	r.Invoke(u, "n2")
 	h := r.History()
-	a, f, b := h.Attempts[0], h.Faults[0], h.Attempts[1]
+	a := h.Attempts[0]
+	f := h.Faults[0]
+	b := h.Attempts[1]
 	if !(a.Invoke < f.At && f.At < a.Return && a.Return < b.Invoke) {
 		t.Fatalf("got moments out of order: %+v %+v %+v", a, f, b)
 	}

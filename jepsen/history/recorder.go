@@ -26,7 +26,8 @@ func (r *Recorder) Unit(u Unit) int {
 	return len(r.h.Units) - 1
 }
 
-// Invoke records that a unit is sent to a node, and returns the attempt's index. The attempt's result starts as Unknown.
+// Invoke records that a unit is sent to a node, and returns the attempt's index. The attempt's
+// result starts as Unknown.
 func (r *Recorder) Invoke(unit int, node string) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -42,11 +43,15 @@ func (r *Recorder) Answer(attempt int, a Attempt) {
 	if e.Return != 0 {
 		panic("an attempt was answered twice")
 	}
-	a.Unit, a.Node, a.Invoke, a.Return = e.Unit, e.Node, e.Invoke, r.tick()
+	a.Unit = e.Unit
+	a.Node = e.Node
+	a.Invoke = e.Invoke
+	a.Return = r.tick()
 	*e = a
 }
 
-// Get records the start of a request for the last message of a topic. Call the returned function if the request succeeds.
+// Get records the start of a request for the last message of a topic. Call the returned function if
+// the request succeeds.
 func (r *Recorder) Get(topic string) (answer func(seq uint64)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -65,7 +70,8 @@ func (r *Recorder) Read(s Read) {
 	r.h.Reads = append(r.h.Reads, s)
 }
 
-// Policies records a request to replace all retention policies. Call the returned function when the cluster has confirmed it.
+// Policies records a request to replace all retention policies. Call the returned function when the
+// cluster has confirmed it.
 func (r *Recorder) Policies(policies []Policy) (confirm func(at time.Duration)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -27,7 +27,8 @@ const (
 
 // chaosBugs says how chorale-chaos finds a bug, and which invariant it breaks.
 var chaosBugs = []struct{ bug, scenario, invariant string }{
-	// A node syncs its log when it starts. Without the kill, it would lose the cluster's configuration too, and serve no reads.
+	// A node syncs its log when it starts. Without the kill, it would lose the cluster's configuration
+	// too, and serve no reads.
 	{"skipped-fsync", "rate 20\nat 0s kill all for=100ms\nat 20s power all for=200ms lose=drop", "durable"},
 	{"unsynced-files", powerCut, "crashes"},
 	{"unsynced-votes", powerCut, "crashes"},
@@ -38,7 +39,8 @@ var chaosBugs = []struct{ bug, scenario, invariant string }{
 	{"files-differ", noFaults, "files"},
 }
 
-// TestChaos plants bugs in a real binary. chorale-chaos must find each, and the same scenario must pass without the bug.
+// TestChaos plants bugs in a real binary. chorale-chaos must find each, and the same scenario must
+// pass without the bug.
 func TestChaos(t *testing.T) {
 	if !*withChaos {
 		t.Skip("it needs -chaos; use make planted")
@@ -52,7 +54,9 @@ func TestChaos(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, args := range [][]string{append(flags, "-overlay", overlay, "chorale/cmd/chorale"), {"chorale/cmd/chorale-chaos"}} {
+	for _, args := range [][]string{
+		append(flags, "-overlay", overlay, "chorale/cmd/chorale"), {"chorale/cmd/chorale-chaos"},
+	} {
 		build := exec.Command("go", append([]string{"build", "-trimpath", "-ldflags", "-s -w", "-o", dir + "/"}, args...)...)
 		build.Env = append(os.Environ(), "CGO_ENABLED=0")
 		if out, err := build.CombinedOutput(); err != nil {
@@ -94,7 +98,8 @@ func testShrink(t *testing.T, dir string) {
 	const (
 		bug    = "ack-before-commit"
 		needed = "partition leader for=2s shape=apart\n"
-		text   = "rate 50\nat 500ms client for=100ms\nat 1s pause follower for=100ms\nat 3s " + needed + "at 6s client for=100ms"
+		text   = "rate 50\nat 500ms client for=100ms\nat 1s pause follower for=100ms\nat 3s " + needed +
+			"at 6s client for=100ms"
 	)
 	file, out := filepath.Join(dir, "shrink.chaos"), filepath.Join(dir, bug)
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
@@ -103,11 +108,13 @@ func testShrink(t *testing.T, dir string) {
 	if found := runChaos(t, dir, bug, file, "--count", "3"); len(found) == 0 {
 		t.Fatal("the scenario doesn't find the bug")
 	}
-	cmd := exec.CommandContext(t.Context(), filepath.Join(dir, "chorale-chaos"), "shrink", filepath.Join(out, "latest"), "--out", out, "--tries", "3")
+	cmd := exec.CommandContext(t.Context(), filepath.Join(dir, "chorale-chaos"), "shrink", filepath.Join(out, "latest"),
+		"--out", out, "--tries", "3")
 	var progress strings.Builder
 	cmd.Env, cmd.Stderr = append(os.Environ(), "PLANTED_BUG="+bug), &progress
 	small, err := cmd.Output()
-	if t.Logf("%s%s", &progress, small); err != nil || !bytes.HasPrefix(small, []byte("# 1 of 4 faults")) || !bytes.HasSuffix(small, []byte(needed)) {
+	if t.Logf("%s%s", &progress, small); err != nil || !bytes.HasPrefix(small, []byte("# 1 of 4 faults")) ||
+		!bytes.HasSuffix(small, []byte(needed)) {
 		t.Errorf("got the error %v, want a scenario with only the partition", err)
 	}
 }
@@ -115,7 +122,8 @@ func testShrink(t *testing.T, dir string) {
 // runChaos returns the first finding of each invariant that is broken.
 func runChaos(t *testing.T, dir, bug string, args ...string) map[string]string {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), filepath.Join(dir, "chorale-chaos"), append([]string{"run", "--json", "--out", filepath.Join(dir, bug)}, args...)...)
+	cmd := exec.CommandContext(t.Context(), filepath.Join(dir, "chorale-chaos"),
+		append([]string{"run", "--json", "--out", filepath.Join(dir, bug)}, args...)...)
 	var progress strings.Builder
 	cmd.Env, cmd.Stderr = append(os.Environ(), "PLANTED_BUG="+bug), &progress
 	out, err := cmd.Output()

@@ -1,10 +1,11 @@
-// Package mutations plants bugs in the product and checks that the simulation finds each. A *.patch file describes a bug and changes
-// a file of this tree or of a library. It is a unified diff without line numbers. The removed and context lines must occur exactly
-// once in the file. The files themselves aren't changed, because the go command builds with an overlay.
+// Package mutations plants bugs in the product and checks that the simulation finds each. A *.patch file describes
+// a bug and changes a file of this tree or of a library. It is a unified diff without line numbers. The removed and
+// context lines must occur exactly once in the file. The files themselves aren't changed, because the go command
+// builds with an overlay.
 //
-// All patches go into one binary, because a build takes longer than finding a bug. A patch must therefore change behavior only if
-// PLANTED is true. That is the case in a process that was started with the name of the patch as its last argument, or in
-// the environment variable PLANTED_BUG.
+// All patches go into one binary, because a build takes longer than finding a bug. A patch must therefore change
+// behavior only if PLANTED is true. That is the case in a process that was started with the name of the patch as its
+// last argument, or in the environment variable PLANTED_BUG.
 package mutations
 
 import (
@@ -32,8 +33,8 @@ const (
 	realOnly = "real"
 )
 
-// packageTests has the tests that find the bugs that the simulation can't, by the name of the patch. The simulation doesn't
-// damage the Raft log, and all its nodes run one version.
+// packageTests has the tests that find the bugs that the simulation can't, by the name of the patch. The simulation
+// doesn't damage the Raft log, and all its nodes run one version.
 var packageTests = map[string]struct{ pkg, test string }{
 	"damage-taken-for-torn-write": {"node/consensus/raftlog/wal", "^TestDamage$"},
 	"outcomes-without-shares":     {"raftfsm", "^TestNeighbourKeepsOutcomes$"},
@@ -56,7 +57,8 @@ func TestPatches(t *testing.T) {
 	}
 }
 
-// TestBugsAreFound turns on one bug at a time and runs histories until one has a finding. The same history must pass without the bug.
+// TestBugsAreFound turns on one bug at a time and runs histories until one has a finding. The same history must
+// pass without the bug.
 func TestBugsAreFound(t *testing.T) {
 	all := patches(t, ".")
 	sim, binaries := build(t, "jepsen/sim", all), map[string]string{}
@@ -75,7 +77,8 @@ func TestBugsAreFound(t *testing.T) {
 				if !simulated {
 					return fixed.Run(t.Context(), binaries[p.pkg], seed, 5*time.Minute, "-test.run", p.test, bug)
 				}
-				return fixed.Run(t.Context(), sim, seed, 5*time.Minute, "-test.run", "TestHistory$", "-test.v", "-first", "-history", fmt.Sprint(seed), bug)
+				return fixed.Run(t.Context(), sim, seed, 5*time.Minute, "-test.run", "TestHistory$", "-test.v", "-first",
+					"-history", fmt.Sprint(seed), bug)
 			}
 			for seed := uint64(1); seed <= maxHistories; seed++ {
 				out, err := run(seed, name)
@@ -168,7 +171,8 @@ func patches(t *testing.T, dirs ...string) map[string][]fixed.Edit {
 			t.Fatal(err)
 		}
 		name := strings.TrimSuffix(filepath.Base(file), ".patch")
-		if out[name] = parse(t, strings.ReplaceAll(string(b), "PLANTED", fmt.Sprintf("(planted == %q)", name))); len(out[name]) == 0 {
+		if out[name] = parse(t,
+			strings.ReplaceAll(string(b), "PLANTED", fmt.Sprintf("(planted == %q)", name))); len(out[name]) == 0 {
 			t.Fatalf("%s has no changes", file)
 		}
 	}
@@ -225,8 +229,8 @@ func exists(file string) bool {
 	return err == nil
 }
 
-// replaceLibrary copies the library that the first edit changes, because an overlay can't change the module cache. It returns the
-// flags for the go command, and none if the file is part of this tree.
+// replaceLibrary copies the library that the first edit changes, because an overlay can't change the module cache. It
+// returns the flags for the go command, and none if the file is part of this tree.
 func replaceLibrary(t *testing.T, edits []fixed.Edit) (flags []string) {
 	t.Helper()
 	here := absolute(t, ".")

@@ -17,8 +17,8 @@ import (
 // stopTimeout is how long a node may take to stop before it is killed.
 const stopTimeout = 10 * time.Second
 
-// Node controls the process of one Chorale node. Use it from one goroutine. Other goroutines may read only Name and Host.
-// Changes to the fields take effect at the next start.
+// Node controls the process of one Chorale node. Use it from one goroutine. Other goroutines may read only Name and
+// Host. Changes to the fields take effect at the next start.
 type Node struct {
 	Name string
 	Host

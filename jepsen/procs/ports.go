@@ -11,8 +11,8 @@ const (
 	lastPort  = 19999
 )
 
-// FreePorts returns n loopback addresses with consecutive free ports. On Linux, the ports stay reserved until this process
-// ends, even while no node listens on them. No other call to FreePorts, in any process, gets a reserved port.
+// FreePorts returns n loopback addresses with consecutive free ports. On Linux, the ports stay reserved until this
+// process ends, even while no node listens on them. No other call to FreePorts, in any process, gets a reserved port.
 func FreePorts(n int) (addrs []string, err error) {
 	const ports = lastPort - firstPort + 1
 	start := rand.IntN(ports)

@@ -2,9 +2,9 @@ package procs
 
 import "syscall"
 
-// reservePort binds a socket to the port and never closes the socket, so a second call for the same port fails. A node can
-// still listen on the port, because this socket has SO_REUSEADDR and doesn't listen. The option is set after the bind. If it
-// were set earlier, the second call would succeed too.
+// reservePort binds a socket to the port and never closes the socket, so a second call for the same port fails. A node
+// can still listen on the port, because this socket has SO_REUSEADDR and doesn't listen. The option is set after the
+// bind. If it were set earlier, the second call would succeed too.
 func reservePort(port int) error {
 	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
 	if err != nil {

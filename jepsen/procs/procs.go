@@ -1,5 +1,5 @@
-// Package procs runs a cluster of real processes, for tests and the demo. The nodes run on loopback, or on hosts that the
-// caller provides.
+// Package procs runs a cluster of real processes, for tests and the demo. The nodes run on loopback, or on hosts
+// that the caller provides.
 package procs
 
 import (
@@ -100,7 +100,15 @@ func (c *Cluster) NewNode(name string) (*Node, error) {
 // NewNodeAt is like NewNode, but on host h.
 func (c *Cluster) NewNodeAt(name string, h Host) *Node {
 	data := filepath.Join(c.dir, name)
-	n := &Node{Name: name, Host: h, Dir: data, LogFile: data + ".log", Binary: c.binary, Flags: slices.Clone(c.flags), certs: c.Certs}
+	n := &Node{
+		Name:    name,
+		Host:    h,
+		Dir:     data,
+		LogFile: data + ".log",
+		Binary:  c.binary,
+		Flags:   slices.Clone(c.flags),
+		certs:   c.Certs,
+	}
 	n.Join(c.Nodes...)
 	return n
 }
@@ -171,7 +179,8 @@ func (c *Cluster) Leader(ctx context.Context) (*Node, error) {
 	}
 }
 
-// Build compiles chorale and passes ldflags to the linker. It uses the same flags as `make build`, to share the build cache.
+// Build compiles chorale and passes ldflags to the linker. It uses the same flags as `make build`, to
+// share the build cache.
 func Build(binary, ldflags string) error {
 	// Concurrent go commands would each compile the same packages. With the lock, only the first one does.
 	lock := flock.New(filepath.Join(os.TempDir(), fmt.Sprintf("chorale-build-%d.lock", os.Getuid())))

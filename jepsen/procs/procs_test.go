@@ -20,7 +20,8 @@ func script(t *testing.T, text string) string {
 	return path
 }
 
-// TestExit checks that Start fails with the end of the log when a process exits, and that the node can be started again.
+// TestExit checks that Start fails with the end of the log when a process exits, and that the node
+// can be started again.
 func TestExit(t *testing.T) {
 	c, err := New(script(t, "echo 'one'; echo 'no such flag'; exit 2"), t.TempDir(), 1)
 	if err != nil {
@@ -29,7 +30,8 @@ func TestExit(t *testing.T) {
 	defer c.Stop()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if err := c.Start(ctx); err == nil || !strings.Contains(err.Error(), "n1 has exited: one\nno such flag") || ctx.Err() != nil {
+	if err := c.Start(ctx); err == nil || !strings.Contains(err.Error(), "n1 has exited: one\nno such flag") ||
+		ctx.Err() != nil {
 		t.Errorf("start: got %v, want the end of the log", err)
 	}
 	n := c.Nodes[0]

@@ -51,7 +51,8 @@ func (n *Node) certify() error {
 	return nil
 }
 
-// ClientOptions returns the options with which a client uses the node's certificate. They are zero if the node has none.
+// ClientOptions returns the options with which a client uses the node's certificate. They are zero
+// if the node has none.
 func (n *Node) ClientOptions() (o client.Options, err error) {
 	if n.certs != "" {
 		o.TLS, err = n.certs.Files(n.Name).ClientConfig()
@@ -71,14 +72,17 @@ func (n *Node) securityFlags() []string {
 	return nil
 }
 
-// Command returns a chorale command that connects to a node of a secured cluster with a token. It is interrupted when ctx ends.
+// Command returns a chorale command that connects to a node of a secured cluster with a token. It is
+// interrupted when ctx ends.
 func (c *Cluster) Command(ctx context.Context, n *Node, token string, args ...string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, c.binary, append(args, "--addr", n.API, "--tls-ca", c.Certs.Files(n.Name).CA, "--token", token)...)
+	cmd := exec.CommandContext(ctx, c.binary,
+		append(args, "--addr", n.API, "--tls-ca", c.Certs.Files(n.Name).CA, "--token", token)...)
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 	return cmd
 }
 
-// CreateToken creates a token that administers the filters, and returns its name and its secret. It retries during elections.
+// CreateToken creates a token that administers the filters, and returns its name and its secret. It
+// retries during elections.
 func (c *Cluster) CreateToken(ctx context.Context, filters ...string) (name, secret string, err error) {
 	conn, err := Dial(c.Nodes...)
 	if err != nil {

@@ -45,7 +45,8 @@ const (
 type result struct {
 	Name                                  string
 	Connections, Requests, Sent, Received int64
-	// Ended counts the connections that ended before the siege did, and Held is the time for which all connections were open.
+	// Ended counts the connections that ended before the siege did, and Held is the time for which all
+	// connections were open.
 	Ended int64
 	Held  time.Duration
 }
@@ -55,7 +56,8 @@ func printAttacks(results []*result) {
 	fmt.Fprintln(w, "attack\tconnections\tended\tmean life\trequests\tMiB sent\tMiB received")
 	for _, r := range results {
 		life := (r.Held / time.Duration(max(r.Connections, 1))).Round(time.Millisecond)
-		fmt.Fprintf(w, "%s\t%d\t%d\t%v\t%d\t%d\t%d\n", r.Name, r.Connections, r.Ended, life, r.Requests, r.Sent>>20, r.Received>>20)
+		fmt.Fprintf(w, "%s\t%d\t%d\t%v\t%d\t%d\t%d\n",
+			r.Name, r.Connections, r.Ended, life, r.Requests, r.Sent>>20, r.Received>>20)
 	}
 	w.Flush()
 }
@@ -167,7 +169,9 @@ func (l *line) drip(b []byte) {
 
 // attackerTLS makes handshakes cheap for the attacker.
 func attackerTLS(protocol string) *tls.Config {
-	return &tls.Config{InsecureSkipVerify: true, NextProtos: []string{protocol}, CurvePreferences: []tls.CurveID{tls.X25519}}
+	return &tls.Config{
+		InsecureSkipVerify: true, NextProtos: []string{protocol}, CurvePreferences: []tls.CurveID{tls.X25519},
+	}
 }
 
 func (l *line) secure(protocol string) {
@@ -208,7 +212,10 @@ const frameBytes = 16 << 10
 // frame queues a frame for a stream, or for the connection if id is 0.
 func (l *line) frame(kind http2.FrameType, flags http2.Flags, id uint32, payload []byte) {
 	n := len(payload)
-	l.frames.Write([]byte{byte(n >> 16), byte(n >> 8), byte(n), byte(kind), byte(flags), byte(id >> 24), byte(id >> 16), byte(id >> 8), byte(id)})
+	l.frames.Write([]byte{
+		byte(n >> 16), byte(n >> 8), byte(n), byte(kind), byte(flags), byte(id >> 24), byte(id >> 16), byte(id >> 8),
+		byte(id),
+	})
 	if l.frames.Write(payload); l.frames.Len() >= frameBytes {
 		l.flush()
 	}
@@ -225,11 +232,14 @@ func (l *line) call(headers, body []byte, finish bool) uint32 {
 		}
 		return 0
 	}
-	kind, end := http2.FrameHeaders, flags(finish && body == nil, http2.FlagHeadersEndStream)
+	kind := http2.FrameHeaders
+	end := flags(finish && body == nil, http2.FlagHeadersEndStream)
 	for len(headers) > 0 {
 		n := min(len(headers), frameBytes)
 		l.frame(kind, end|flags(n == len(headers), http2.FlagHeadersEndHeaders), id, headers[:n])
-		kind, end, headers = http2.FrameContinuation, 0, headers[n:]
+		kind = http2.FrameContinuation
+		end = 0
+		headers = headers[n:]
 	}
 	for len(body) > 0 && !l.broken {
 		n := min(len(body), frameBytes)
@@ -241,7 +251,9 @@ func (l *line) call(headers, body []byte, finish bool) uint32 {
 
 // headers encodes the headers of a request, so that any connection can send them. "more" has pairs of names and values.
 func headers(method, path, token string, more ...string) []byte {
-	fields := []string{":method", method, ":scheme", "https", ":path", path, ":authority", "localhost", "content-type", "application/grpc"}
+	fields := []string{
+		":method", method, ":scheme", "https", ":path", path, ":authority", "localhost", "content-type", "application/grpc",
+	}
 	if token != "" {
 		fields = append(fields, "authorization", "Bearer "+token)
 	}

@@ -37,8 +37,8 @@ func encode(m proto.Message) []byte {
 	return append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(b))), b...)
 }
 
-// calls returns an attack that repeats a request on HTTP/2, and then keeps its connection alive. It takes what the node sends,
-// but with a window of 0, that includes no bodies.
+// calls returns an attack that repeats a request on HTTP/2, and then keeps its connection alive. It takes what the node
+// sends, but with a window of 0, that includes no bodies.
 func calls(n int, window uint32, headers, body []byte, finish bool) func(*line) {
 	return func(l *line) {
 		l.http2(window)
@@ -124,9 +124,12 @@ func strangerAttacks() (list []maneuver) {
 	}
 	// An encrypted message of gossip has the type 10, its length, and the version 1.
 	state := append(binary.BigEndian.AppendUint32([]byte{10}, 20<<20), bytes.Repeat([]byte{1}, 20<<20-1)...)
-	check, watch := headers("POST", health.Health_Check_FullMethodName, ""), headers("POST", health.Health_Watch_FullMethodName, "")
-	empty, large := encode(&health.HealthCheckRequest{}), encode(&health.HealthCheckRequest{Service: strings.Repeat("x", 7<<20)})
-	script, send := headers("GET", "/console/console.css", ""), headers("POST", api.Messages_Send_FullMethodName, "wrong")
+	check := headers("POST", health.Health_Check_FullMethodName, "")
+	watch := headers("POST", health.Health_Watch_FullMethodName, "")
+	empty := encode(&health.HealthCheckRequest{})
+	large := encode(&health.HealthCheckRequest{Service: strings.Repeat("x", 7<<20)})
+	script := headers("GET", "/console/console.css", "")
+	send := headers("POST", api.Messages_Send_FullMethodName, "wrong")
 	var many []string
 	var lines strings.Builder
 	for i := range 5000 {
@@ -136,7 +139,8 @@ func strangerAttacks() (list []maneuver) {
 	return append(list,
 		maneuver{"gossip: large states", gossipPort, 20, func(l *line) { l.send(state); l.drain() }},
 		maneuver{"gossip: packet flood", gossipPackets, 1, func(l *line) {
-			for wait.Sleep(l.ctx, time.Millisecond) && !l.broken { // UDP never blocks, and the other attacks need the processor too
+			// UDP never blocks, and the other attacks need the processor too
+			for wait.Sleep(l.ctx, time.Millisecond) && !l.broken {
 				for range 50 {
 					l.send(state[5:200])
 					l.count(1)
@@ -149,9 +153,14 @@ func strangerAttacks() (list []maneuver) {
 		maneuver{"API: wrong token, large requests", apiPort, 4, calls(endless, maxWindow, send, large, true)},
 		maneuver{"API: rapid reset", apiPort, 4, rapidReset(check, empty)},
 		maneuver{"API: frame flood", apiPort, 4, frameFlood(check, empty)},
-		maneuver{"API: huge headers", apiPort, 4, calls(endless, maxWindow, headers("POST", "/x/y", "", many[:800]...), empty, true)},
+		maneuver{
+			"API: huge headers", apiPort, 4, calls(endless, maxWindow, headers("POST", "/x/y", "", many[:800]...), empty, true),
+		},
 		maneuver{"HTTP: unread console files", httpPort, 20, calls(250, 0, script, nil, true)},
-		maneuver{"HTTP: console files, socket unread", httpPort, 10, pipelined([]byte("GET /console/console.css HTTP/1.1\r\nHost: localhost\r\n\r\n"), false)},
+		maneuver{
+			"HTTP: console files, socket unread", httpPort, 10,
+			pipelined([]byte("GET /console/console.css HTTP/1.1\r\nHost: localhost\r\n\r\n"), false),
+		},
 		maneuver{"HTTP: rapid reset", httpPort, 4, rapidReset(script, nil)},
 		maneuver{"HTTP: frame flood", httpPort, 4, frameFlood(script, nil)},
 		maneuver{"HTTP: huge headers", httpPort, 4, calls(endless, 0, headers("GET", "/", "", many[:3000]...), nil, true)},
@@ -167,9 +176,12 @@ func post(path, token string, length int, body []byte) []byte {
 
 func tenantAttacks(p plan) []maneuver {
 	grpc := func(method string) []byte { return headers("POST", method, p.Hostile) }
-	subscribe, latest := grpc(api.Stream_Subscribe_FullMethodName), grpc(api.Messages_GetLatest_FullMethodName)
-	send, publish := grpc(api.Messages_Send_FullMethodName), grpc(api.Stream_Publish_FullMethodName)
-	status, rightless := grpc(api.Stream_GetStatus_FullMethodName), headers("POST", api.Stream_Subscribe_FullMethodName, p.Rightless)
+	subscribe := grpc(api.Stream_Subscribe_FullMethodName)
+	latest := grpc(api.Messages_GetLatest_FullMethodName)
+	send := grpc(api.Messages_Send_FullMethodName)
+	publish := grpc(api.Stream_Publish_FullMethodName)
+	status := grpc(api.Stream_GetStatus_FullMethodName)
+	rightless := headers("POST", api.Stream_Subscribe_FullMethodName, p.Rightless)
 	heavy := &api.SubscribeRequest{}
 	for i := range 3125 {
 		heavy.Filters = append(heavy.Filters, fmt.Sprint("hostile/", i, strings.Repeat("/a", 30)))
@@ -177,7 +189,8 @@ func tenantAttacks(p plan) []maneuver {
 	read := func(name string) []byte {
 		return encode(&api.SubscribeRequest{Filters: []string{name}, MaxBatchBytes: 4 << 20})
 	}
-	ask, nothing := encode(&api.GetLatestRequest{Topic: largeTopic}), encode(&api.GetStatusRequest{})
+	ask := encode(&api.GetLatestRequest{Topic: largeTopic})
+	nothing := encode(&api.GetStatusRequest{})
 	large := encode(&api.SendRequest{Messages: []*api.Message{{Topic: "hostile/a", Payload: make([]byte, 7<<20)}}})
 	lists := &api.Message{Topic: "hostile/a"}
 	lists.ProtoReflect().SetUnknown(bytes.Repeat([]byte{0x12, 0}, 500_000)) // empty headers
@@ -199,7 +212,10 @@ func tenantAttacks(p plan) []maneuver {
 		{"tenant: idle subscriptions", apiPort, 2, calls(endless, maxWindow, subscribe, read("hostile/idle"), true)},
 		{"tenant: calls without requests", apiPort, 2, calls(endless, maxWindow, send, nil, false)},
 		{"tenant: half requests", apiPort, 2, calls(100, maxWindow, send, large[:len(large)-1], false)},
-		{"tenant: long lists", apiPort, 2, calls(endless, maxWindow, send, encode(&api.SendRequest{Messages: []*api.Message{lists}}), true)},
+		{
+			"tenant: long lists", apiPort, 2,
+			calls(endless, maxWindow, send, encode(&api.SendRequest{Messages: []*api.Message{lists}}), true),
+		},
 		{"tenant: publish flood", apiPort, 2, calls(endless, maxWindow, publish, batches, true)},
 		{"tenant: empty batches", apiPort, 2, calls(endless, 0, publish, make([]byte, 5<<20), false)},
 		{"tenant: empty publish streams", apiPort, 2, calls(endless, maxWindow, publish, nil, true)},
@@ -213,10 +229,14 @@ func tenantAttacks(p plan) []maneuver {
 		{"tenant: handshake flood", httpPort, 20, func(l *line) {
 			l.secure("http/1.1")
 			l.count(1)
-			l.send([]byte("GET /v1/status HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nAuthorization: Bearer " + p.Hostile + "\r\n\r\n"))
+			l.send([]byte("GET /v1/status HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nAuthorization: Bearer " +
+				p.Hostile + "\r\n\r\n"))
 			l.drain()
 		}},
-		{"tenant: unread feeds", httpPort, 4, calls(250, 0, headers("GET", "/v1/messages?filter="+largeTopic, p.Hostile), nil, true)},
+		{
+			"tenant: unread feeds", httpPort, 4,
+			calls(250, 0, headers("GET", "/v1/messages?filter="+largeTopic, p.Hostile), nil, true),
+		},
 		{"tenant: metrics flood", httpPort, 2, calls(endless, maxWindow, headers("GET", "/metrics", p.Hostile), nil, true)},
 		{"tenant: slow large bodies", httpPort, 10, slowly(post("/v1/messages", p.Hostile, 32<<20, make([]byte, 30<<20)))},
 		{"tenant: refused batches", httpPort, 2, pipelined(post("/v1/messages", p.Hostile, len(junk), junk), true)},

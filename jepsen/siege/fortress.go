@@ -59,8 +59,8 @@ func (f *fortress) start(ctx context.Context) (err error) {
 	return err
 }
 
-// confine moves a process into a new cgroup below that of this program, with the memory limit. It does nothing if the system
-// doesn't allow that.
+// confine moves a process into a new cgroup below that of this program, with the memory limit. It does nothing if the
+// system doesn't allow that.
 func (f *fortress) confine(pid int) {
 	own, _ := os.ReadFile("/proc/self/cgroup")
 	for _, version := range []struct{ line, mount, limit string }{
@@ -144,7 +144,8 @@ func (f *fortress) plan(ctx context.Context) (p plan, err error) {
 		return p, err
 	}
 	for range 16 {
-		if _, err := publisher.Publish(ctx, client.Message{Topic: largeTopic, Payload: make([]byte, 1<<20)}).Wait(ctx); err != nil {
+		if _, err := publisher.Publish(ctx,
+			client.Message{Topic: largeTopic, Payload: make([]byte, 1<<20)}).Wait(ctx); err != nil {
 			return p, err
 		}
 	}

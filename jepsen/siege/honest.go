@@ -177,7 +177,8 @@ func (h *honest) arrive(ctx, attacking context.Context, n *procs.Node) error {
 	return nil
 }
 
-// timeNewcomer returns a function that records the wait. A newcomer that arrives together with the crowd is a part of it.
+// timeNewcomer returns a function that records the wait. A newcomer that arrives together with the
+// crowd is a part of it.
 func (h *honest) timeNewcomer() (done func()) {
 	start, crowded := time.Now(), h.arriving.Load() > 0
 	return func() {
@@ -215,7 +216,10 @@ func (h *honest) report() (failed error) {
 	for _, w := range []struct {
 		what string
 		*waits
-	}{{"acknowledgements", &h.acks}, {"deliveries", &h.deliveries}, {"newcomers", &h.newcomers}, {"clients of the crowd", &h.crowd}} {
+	}{
+		{"acknowledgements", &h.acks}, {"deliveries", &h.deliveries}, {"newcomers", &h.newcomers},
+		{"clients of the crowd", &h.crowd},
+	} {
 		fmt.Printf("honest tenant: %d %s, longest wait %v\n", w.count, w.what, w.longest.Round(time.Millisecond))
 		if w.waits != &h.crowd && w.longest > *maxWait {
 			failed = errors.Join(failed, fmt.Errorf("%s waited for more than %v", w.what, *maxWait))

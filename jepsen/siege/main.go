@@ -1,6 +1,6 @@
-// Siege attacks three secured nodes on all their ports, as strangers and as a hostile tenant, while another tenant publishes
-// and reads. It fails if a node ends or exceeds its memory, or if the honest tenant loses a message or waits too long. It needs
-// Linux. Run it with "make siege". Arguments after "--" go to the nodes.
+// Siege attacks three secured nodes on all their ports, as strangers and as a hostile tenant, while another tenant
+// publishes and reads. It fails if a node ends or exceeds its memory, or if the honest tenant loses a message or waits
+// too long. It needs Linux. Run it with "make siege". Arguments after "--" go to the nodes.
 package main
 
 import (
@@ -104,7 +104,8 @@ func attack(ctx context.Context, p plan) (results []*result, err error) {
 	}
 	text, _ := json.Marshal(p) // it has only strings and numbers
 	cmd := exec.CommandContext(ctx, "nice", "-n", fmt.Sprint(*niceness), self)
-	cmd.Env, cmd.Stderr = append(os.Environ(), planVariable+"="+string(text)), os.Stderr
+	cmd.Env = append(os.Environ(), planVariable+"="+string(text))
+	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
 		return nil, fmt.Errorf("the attackers: %w", err)

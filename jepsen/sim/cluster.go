@@ -90,8 +90,8 @@ type machine struct {
 	// leaving is true while an operator removes the node, which is then allowed to exit. The held flag is true while the
 	// operator replaces the disk. Only the operator may boot the machine during that time.
 	leaving, held atomic.Bool
-	// excused is true after an injected disk fault, which allows the node to exit with an error. The flag is never cleared,
-	// because the node may notice the damage much later.
+	// excused is true after an injected disk fault, which allows the node to exit with an error. The flag is never
+	// cleared, because the node may notice the damage much later.
 	excused atomic.Bool
 	// damaged is true if one of the machine's data files was damaged.
 	damaged atomic.Bool
@@ -166,7 +166,9 @@ func (c *cluster) rng(actor string, number int) *rand.Rand {
 func (c *cluster) found(what, format string, args ...any) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.findings = append(c.findings, check.Finding{Check: what, Text: fmt.Sprintf("after %v: ", time.Since(c.begin)) + fmt.Sprintf(format, args...)})
+	c.findings = append(c.findings, check.Finding{
+		Check: what, Text: fmt.Sprintf("after %v: ", time.Since(c.begin)) + fmt.Sprintf(format, args...),
+	})
 	if c.failFast {
 		panic(c.findings[0])
 	}
@@ -191,7 +193,8 @@ func (c *cluster) endAfter(pause time.Duration, end func()) {
 // storming reports whether the time for random faults isn't over yet.
 func (c *cluster) storming() bool { return time.Now().Before(c.stormEnd) }
 
-// fault logs a fault. During the storm, it also records the fault in the history. Later faults may end at once, so they don't count.
+// fault logs a fault. During the storm, it also records the fault in the history. Later faults may end at
+// once, so they don't count.
 func (c *cluster) fault(format string, args ...any) {
 	if c.storming() {
 		c.rec.Fault(time.Now().UnixNano(), fmt.Sprintf(format, args...))
@@ -215,8 +218,8 @@ func (w logWriter) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// logger returns the logger of a node. It reports a finding if the node logs that it built a file differently. The final
-// comparison can't see that, because the node replaces the file.
+// logger returns the logger of a node. It reports a finding if the node logs that it built a file differently. The
+// final comparison can't see that, because the node replaces the file.
 func (c *cluster) logger(node string) hclog.Logger {
 	o := &hclog.LoggerOptions{Level: hclog.Error, Output: logWriter{c, node}, DisableTime: true}
 	if c.verbose {
@@ -308,9 +311,17 @@ func (m *machine) boot() (*process, error) {
 	settings.Steady = steady
 	store := m.useStore(&settings)
 	p.replica, err = replica.Open(settings, replica.Environment{
-		Files: drive, Logs: garblingLog{log, m}, Committed: log.Committed, CommitIndex: log.CommitIndex(), Stable: log, Snapshots: snapshots,
-		Transport: transport{p.transport, m.c}, Peers: fetcher{p.peers, m.c}, Log: logger, Objects: store,
-		Wall: func() time.Time { return time.Now().Add(time.Duration(m.ahead.Load())) },
+		Files:       drive,
+		Logs:        garblingLog{log, m},
+		Committed:   log.Committed,
+		CommitIndex: log.CommitIndex(),
+		Stable:      log,
+		Snapshots:   snapshots,
+		Transport:   transport{p.transport, m.c},
+		Peers:       fetcher{p.peers, m.c},
+		Log:         logger,
+		Objects:     store,
+		Wall:        func() time.Time { return time.Now().Add(time.Duration(m.ahead.Load())) },
 	})
 	if err == nil {
 		p.meta.Expect = first.Expect
@@ -379,8 +390,8 @@ func (m *machine) watch(p *process) {
 }
 
 // handleExit handles a node that exited by itself. It restarts the node, unless the node was removed or runs on a
-// copied disk. Those two kinds of exit are expected. An exit is also expected if it follows an injected disk fault, or if
-// its error asks for a restart. Any other exit is a finding.
+// copied disk. Those two kinds of exit are expected. An exit is also expected if it follows an injected disk fault, or
+// if its error asks for a restart. Any other exit is a finding.
 func (m *machine) handleExit(err error) {
 	if m.copied {
 		return
@@ -414,8 +425,8 @@ func (m *machine) take() *process {
 // process returns the running process, or nil.
 func (m *machine) process() *process { return m.live.Load() }
 
-// crash ends the process immediately. If power is true, it simulates a power loss. Otherwise it simulates kill -9, which
-// keeps unsynced writes. Leftover goroutines can't reach the disk or the network, and end by themselves.
+// crash ends the process immediately. If power is true, it simulates a power loss. Otherwise it simulates kill -9,
+// which keeps unsynced writes. Leftover goroutines can't reach the disk or the network, and end by themselves.
 func (m *machine) crash(power bool) {
 	p := m.take()
 	if p == nil {
@@ -434,7 +445,8 @@ func (m *machine) crash(power bool) {
 	}
 }
 
-// shutdownTimeout is the default of --shutdown-timeout. After that time, a real process exits even if it is waiting for its disk.
+// shutdownTimeout is the default of --shutdown-timeout. After that time, a real process exits even if it is
+// waiting for its disk.
 const shutdownTimeout = 10 * time.Second
 
 // stop shuts the process down gracefully. During the shutdown, an operator may remove the node or replace its disk.

@@ -37,8 +37,8 @@ func copyOf(to, from *disk.Mem, dir string) error {
 	return nil
 }
 
-// copyDirectory copies a node's data directory and starts a second process on the copy while the original node runs. The
-// second process must exit by itself, and the cluster must keep working. This happens only if c.plan.copied is set.
+// copyDirectory copies a node's data directory and starts a second process on the copy while the original node runs.
+// The second process must exit by itself, and the cluster must keep working. This happens only if c.plan.copied is set.
 func (c *cluster) copyDirectory() {
 	if !c.plan.copied {
 		return
@@ -48,7 +48,15 @@ func (c *cluster) copyDirectory() {
 	rng := c.rng("copy", 0)
 	m := c.machines[rng.IntN(nodes)]
 	m.stop()
-	twin := &machine{c: c, index: m.index, name: m.name, disk: disk.NewMem(c.seed), starting: make(chan struct{}, 1), copied: true, starts: m.starts + 1}
+	twin := &machine{
+		c:        c,
+		index:    m.index,
+		name:     m.name,
+		disk:     disk.NewMem(c.seed),
+		starting: make(chan struct{}, 1),
+		copied:   true,
+		starts:   m.starts + 1,
+	}
 	twin.incarnation.Store(m.incarnation.Load())
 	twin.features.Store(m.features.Load())
 	if err := copyOf(twin.disk, m.disk, "."); err != nil {

@@ -28,10 +28,11 @@ func (n *nemesis) failDisk() {
 	}
 }
 
-// fillDisks makes writes fail on one or more machines for a while. Sometimes only the Raft log is affected, and sometimes only a
-// few of its writes, so that the failure hits entries of all kinds.
+// fillDisks makes writes fail on one or more machines for a while. Sometimes only the Raft log is affected, and
+// sometimes only a few of its writes, so that the failure hits entries of all kinds.
 func (n *nemesis) fillDisks() {
-	fault := pick(n.rng, `on write "*" fail ENOSPC`, `on write "*.wal" fail ENOSPC`, fmt.Sprintf(`on write "*.wal" after %d times 2 fail ENOSPC`, n.rng.IntN(20)))
+	fault := pick(n.rng, `on write "*" fail ENOSPC`, `on write "*.wal" fail ENOSPC`,
+		fmt.Sprintf(`on write "*.wal" after %d times 2 fail ENOSPC`, n.rng.IntN(20)))
 	for _, i := range pick(n.rng, []int{n.c.leader(n.rng)}, []int{n.rng.IntN(nodes)}, []int{0, 1, 2}) {
 		m := n.c.machines[i]
 		n.c.fault("%s: %s", m.name, fault)
@@ -98,8 +99,8 @@ func (c *cluster) markDamaged(name string) bool {
 	return !marked
 }
 
-// revealDamage makes each node that may have a damaged file read all its files, as "chorale verify --deep" does. A node notices
-// damage only when it reads the damaged part.
+// revealDamage makes each node that may have a damaged file read all its files, as "chorale verify --deep" does. A node
+// notices damage only when it reads the damaged part.
 func (c *cluster) revealDamage() {
 	for _, m := range c.machines {
 		p := m.process()
@@ -123,8 +124,8 @@ func (n *nemesis) garbleEntries() {
 	m.garbled.Store(true)
 }
 
-// garblingLog flips bits in entries that already have their checksum, before the node stores them. A faulty network card
-// or faulty memory can do that.
+// garblingLog flips bits in entries that already have their checksum, before the node stores them. A faulty network
+// card or faulty memory can do that.
 type garblingLog struct {
 	*raftlog.Store
 	m *machine

@@ -10,9 +10,13 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// interruptValues is an interceptor that breaks some subscription streams while they deliver the last message of each topic
-// (see client.Latest), so that the client fails over. This phase takes only milliseconds, so other faults rarely hit it.
-func (c *cluster) interruptValues(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer, o ...grpc.CallOption) (grpc.ClientStream, error) {
+// interruptValues is an interceptor that breaks some subscription streams while they deliver the last message of
+// each topic (see client.Latest), so that the client fails over. This phase takes only milliseconds, so other
+// faults rarely hit it.
+func (c *cluster) interruptValues(
+	ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer,
+	o ...grpc.CallOption,
+) (grpc.ClientStream, error) {
 	stream, err := open(ctx, desc, conn, method, o...)
 	if err != nil || method != api.Stream_Subscribe_FullMethodName {
 		return stream, err

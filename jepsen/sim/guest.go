@@ -65,7 +65,8 @@ func (g *guest) admit(ctx context.Context, e *replica.Replica) error {
 	subtree := []string{g.t.prefix + "**"}
 	rights := access.Rights{Publish: subtree, Subscribe: subtree}
 	token := &access.Token{Name: g.name, Hash: access.HashSecret(g.secret), Rights: rights}
-	if err := e.AsLeader().ChangeAccess(ctx, access.Change{By: g.t.by, Create: token}); !errors.Is(err, access.ErrInvalid) {
+	if err := e.AsLeader().ChangeAccess(ctx, access.Change{By: g.t.by, Create: token}); !errors.Is(err,
+		access.ErrInvalid) {
 		return err
 	}
 	return nil

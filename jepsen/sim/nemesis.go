@@ -52,7 +52,9 @@ func (n *nemesis) strike() {
 		{3, n.halfIsolateLeader},
 		{3, func() { n.someLinks(3, "cut", n.c.net.Cut) }},
 		{2, func() {
-			n.someLinks(2, "slow", func(from, to int) { n.c.net.Slow(from, to, time.Duration(n.rng.Int64N(int64(800*time.Millisecond)))) })
+			n.someLinks(2, "slow", func(from, to int) {
+				n.c.net.Slow(from, to, time.Duration(n.rng.Int64N(int64(800*time.Millisecond))))
+			})
 		}},
 		{4, func() { n.crash(n.c.leader(n.rng)) }},
 		{4, func() { n.crash(n.rng.IntN(nodes)) }},
@@ -144,8 +146,8 @@ func (c *cluster) crashFor(m *machine, power bool, pause time.Duration) {
 }
 
 // setClock sets a machine's clock to the correct time, to the future, to the past, or to 1970. With oneClock, it always
-// picks the same machine, so that most clocks stay correct. With anyClock, it sometimes makes all clocks wrong for a few
-// seconds, as a faulty time server would.
+// picks the same machine, so that most clocks stay correct. With anyClock, it sometimes makes all clocks wrong for a
+// few seconds, as a faulty time server would.
 func (n *nemesis) setClock() {
 	leader, machines := n.c.leader(n.rng), []int{n.rng.IntN(nodes)}
 	ahead := pick(n.rng, 0, 5*time.Second, time.Hour, 400*24*time.Hour, -time.Hour, -time.Duration(time.Now().UnixNano()))
@@ -217,8 +219,8 @@ func (n *nemesis) stall(m *machine, pause time.Duration) {
 	n.c.endAfter(pause, m.disk.Release)
 }
 
-// partThenKill replays a sequence that lost data in another system. It isolates node A while clients write, and crashes node
-// B. Then it reconnects A and isolates node C, so that A and B must form the majority.
+// partThenKill replays a sequence that lost data in another system. It isolates node A while clients write, and crashes
+// node B. Then it reconnects A and isolates node C, so that A and B must form the majority.
 func (n *nemesis) partThenKill() {
 	i := n.rng.IntN(nodes)
 	n.isolate(i)

@@ -78,7 +78,10 @@ type transport struct {
 }
 
 // InstallSnapshot implements raft.Transport.
-func (t transport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, q *raft.InstallSnapshotRequest, a *raft.InstallSnapshotResponse, data io.Reader) error {
+func (t transport) InstallSnapshot(
+	id raft.ServerID, to raft.ServerAddress, q *raft.InstallSnapshotRequest, a *raft.InstallSnapshotResponse,
+	data io.Reader,
+) error {
 	err := t.NetworkTransport.InstallSnapshot(id, to, q, a, data)
 	t.c.sawIf(err == nil && a.Success, "a snapshot was sent")
 	return err
@@ -91,7 +94,9 @@ type fetcher struct {
 }
 
 // Fetch implements replica.Peers.
-func (f fetcher) Fetch(ctx context.Context, from raft.ServerID, h segments.Hash, offset, length int64, w io.Writer) error {
+func (f fetcher) Fetch(
+	ctx context.Context, from raft.ServerID, h segments.Hash, offset, length int64, w io.Writer,
+) error {
 	err := f.Peers.Fetch(ctx, from, h, offset, length, w)
 	f.c.sawIf(err == nil, "a data file was fetched")
 	return err
@@ -115,7 +120,11 @@ func (p *process) connect(log hclog.Logger) {
 	}
 	known := directory{m, p.self}
 	layer := &handshake.Layer{
-		Listener: p.host.Listen(raftPort), Advertise: p.host.Address() + raftPort, Connect: p.host.Dial, Node: p.self, Log: log,
+		Listener:  p.host.Listen(raftPort),
+		Advertise: p.host.Address() + raftPort,
+		Connect:   p.host.Dial,
+		Node:      p.self,
+		Log:       log,
 	}
 	p.transport = handshake.NewTransport(layer, known)
 	p.peers = peers.New(known, grpc.WithContextDialer(p.host.Dial))

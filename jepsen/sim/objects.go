@@ -15,8 +15,8 @@ import (
 	"chorale/segments/objects/faulty"
 )
 
-// withStore gives a third of the plans an object store. In these plans, compaction produces small files, so that many files
-// move to the store.
+// withStore gives a third of the plans an object store. In these plans, compaction produces small files, so that many
+// files move to the store.
 func (p plan) withStore(rng *rand.Rand) plan {
 	if p.stored = rng.IntN(3) == 0; p.stored {
 		p.compaction.RangeBytes = pick(rng, int64(3<<10), 12<<10)
@@ -27,20 +27,23 @@ func (p plan) withStore(rng *rand.Rand) plan {
 	return p
 }
 
-// useStore configures the object store for one start of a machine. Each start gets a new random policy. One machine sometimes
-// starts without the store, as during a rolling restart that adds or removes the flag.
+// useStore configures the object store for one start of a machine. Each start gets a new random policy. One machine
+// sometimes starts without the store, as during a rolling restart that adds or removes the flag.
 func (m *machine) useStore(s *replica.Settings) objects.Store {
 	rng := m.c.rng("store of "+m.name, m.starts)
 	if !m.c.plan.stored || m.index == 0 && rng.IntN(4) == 0 {
 		return nil
 	}
-	s.LocalHistory = pick(rng, repair.LocalHistory{Bytes: 1}, repair.LocalHistory{Bytes: 1}, repair.LocalHistory{Bytes: 8 << 10}, repair.LocalHistory{Age: time.Second}, repair.LocalHistory{})
-	s.ObjectCacheBytes, s.ListObjectsEvery = pick(rng, int64(4<<10), 1<<20), 5*time.Second
+	s.LocalHistory = pick(rng, repair.LocalHistory{Bytes: 1}, repair.LocalHistory{Bytes: 1},
+		repair.LocalHistory{Bytes: 8 << 10}, repair.LocalHistory{Age: time.Second}, repair.LocalHistory{})
+	s.ObjectCacheBytes = pick(rng, int64(4<<10), 1<<20)
+	s.ListObjectsEvery = 5 * time.Second
 	s.DeleteObjectsAfter = pick(rng, 3*time.Second, 10*time.Second)
 	return m.c.store
 }
 
-// harmStore makes the object store misbehave from time to time, until ctx ends. It also lets random nodes delete orphans.
+// harmStore makes the object store misbehave from time to time, until ctx ends. It also lets random
+// nodes delete orphans.
 func (c *cluster) harmStore(ctx context.Context) {
 	rng := c.rng("store", 0)
 	pause := func() bool { return wait.Sleep(ctx, time.Duration(rng.Int64N(int64(3*time.Second)))) }

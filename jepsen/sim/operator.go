@@ -29,8 +29,8 @@ const (
 	operatorWait  = 3 * time.Second
 )
 
-// operator replaces machines while faults happen. It removes a node, gives the machine an empty disk, and lets the node join
-// again. It brings every removed machine back.
+// operator replaces machines while faults happen. It removes a node, gives the machine an empty disk, and lets the node
+// join again. It brings every removed machine back.
 type operator struct {
 	c   *cluster
 	rng *rand.Rand
@@ -130,7 +130,9 @@ func (o *operator) replace(ctx context.Context, m *machine) {
 	// Wait until the node is a voter again before removing the next node. Otherwise a single voter could remain and commit
 	// entries alone.
 	o.c.insist("return of "+m.name, func(_ context.Context, e *replica.Replica) error {
-		if !slices.Contains(e.Raft().Servers(), raft.Server{ID: serverID(m.name), Address: raft.ServerAddress(m.name), Suffrage: raft.Voter}) {
+		if !slices.Contains(e.Raft().Servers(), raft.Server{
+			ID: serverID(m.name), Address: raft.ServerAddress(m.name), Suffrage: raft.Voter,
+		}) {
 			return errNotYet
 		}
 		return nil
@@ -162,10 +164,10 @@ func (m *machine) readWhileRemoved(ctx context.Context) {
 	}
 }
 
-// replaceLeaderOfTwo makes one node a non-voter, which leaves two voters. It then removes the leader from the cluster and
-// replaces its disk. Meanwhile, the network drops the old leader's responses for a while. That node must keep answering
-// vote requests, or the other voter can't win an election. This runs without other faults, because a random restart could
-// hide a stuck election.
+// replaceLeaderOfTwo makes one node a non-voter, which leaves two voters. It then removes the leader from the cluster
+// and replaces its disk. Meanwhile, the network drops the old leader's responses for a while. That node must keep
+// answering vote requests, or the other voter can't win an election. This runs without other faults, because a random
+// restart could hide a stuck election.
 func (c *cluster) replaceLeaderOfTwo() {
 	o := &operator{c, c.rng("parting", 0)}
 	c.setDeadline(time.Now().Add(settleWithin))
@@ -177,7 +179,9 @@ func (c *cluster) replaceLeaderOfTwo() {
 			if voter {
 				suffrage = raft.Voter
 			}
-			if slices.ContainsFunc(e.Raft().Servers(), func(s raft.Server) bool { return s.ID == serverID(name) && s.Suffrage == suffrage }) {
+			if slices.ContainsFunc(e.Raft().Servers(), func(s raft.Server) bool {
+				return s.ID == serverID(name) && s.Suffrage == suffrage
+			}) {
 				return nil
 			}
 			return cmp.Or(e.Voters().SetVoter(ctx, serverID(name), voter), errNotYet)

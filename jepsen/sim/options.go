@@ -1,6 +1,6 @@
-// Package sim runs a cluster of three nodes in one process, with publishers, subscribers and faults. Disks and network are
-// simulated, and time is virtual (testing/synctest), so a run of many seconds takes under a second of CPU time. One seed
-// determines everything that happens. The checkers in jepsen/check then verify what the clients saw.
+// Package sim runs a cluster of three nodes in one process, with publishers, subscribers and faults. Disks and network
+// are simulated, and time is virtual (testing/synctest), so a run of many seconds takes under a second of CPU time. One
+// seed determines everything that happens. The checkers in jepsen/check then verify what the clients saw.
 package sim
 
 import (
@@ -49,17 +49,18 @@ type plan struct {
 	compact                   bool
 	compaction                compactor.Settings
 	compactRate               int64
-	replaced                  bool                 // machines are removed, wiped, and join again
-	leaderLeaves              bool                 // at the end, the leader is removed from a two-voter cluster while the network drops its responses
-	copied                    bool                 // at the end, a process starts on a copy of a data directory
-	retained                  bool                 // the retention of the stream changes now and then
-	ruled                     bool                 // the retention of subtrees changes now and then
-	forgetEvery               time.Duration        // see replica.Settings
-	earliest                  raftfsm.FeatureLevel // feature level of the version that the machines start with
-	latest                    raftfsm.FeatureLevel // feature level of the version that they can be upgraded to
-	clocks                    clocks
-	stored                    bool // old files move to an object store
-	earlyFaults               bool // the faults begin before the machines have formed a cluster
+	replaced                  bool // machines are removed, wiped, and join again
+	// at the end, the leader is removed from a two-voter cluster while the network drops its responses
+	leaderLeaves bool
+	copied       bool                 // at the end, a process starts on a copy of a data directory
+	retained     bool                 // the retention of the stream changes now and then
+	ruled        bool                 // the retention of subtrees changes now and then
+	forgetEvery  time.Duration        // see replica.Settings
+	earliest     raftfsm.FeatureLevel // feature level of the version that the machines start with
+	latest       raftfsm.FeatureLevel // feature level of the version that they can be upgraded to
+	clocks       clocks
+	stored       bool // old files move to an object store
+	earlyFaults  bool // the faults begin before the machines have formed a cluster
 }
 
 // clocks says which machines can get a wrong clock during a run.
@@ -132,12 +133,13 @@ func (p plan) withTenants(rng *rand.Rand) plan {
 }
 
 func (p plan) withStandbys(rng *rand.Rand) plan {
-	p.standbys, p.outcomes = rng.IntN(3) > 0, pick(rng, uint64(4), 32, raftfsm.OutcomeWindow)
+	p.standbys = rng.IntN(3) > 0
+	p.outcomes = pick(rng, uint64(4), 32, raftfsm.OutcomeWindow)
 	return p
 }
 
-// settings returns a node's settings. The sizes are tiny, so that messages constantly move from memory to files. Raft keeps
-// so few entries that a follower needs a snapshot after an outage.
+// settings returns a node's settings. The sizes are tiny, so that messages constantly move from memory to files. Raft
+// keeps so few entries that a follower needs a snapshot after an outage.
 func (p plan) settings(name string) replica.Settings {
 	c := consensus.DefaultConfig()
 	c.CommitTimeout = 20 * time.Millisecond

@@ -16,8 +16,8 @@ import (
 // The client IDs of simulated applications (see the type program) start at this value.
 const programs = 50
 
-// program simulates an application that publishes with the Go client. It crashes now and then, and resumes with the first
-// unit that has no final answer. Use it from one goroutine.
+// program simulates an application that publishes with the Go client. It crashes now and then, and resumes with the
+// first unit that has no final answer. Use it from one goroutine.
 type program struct {
 	c        *cluster
 	id       int
@@ -42,13 +42,15 @@ func (p *program) run(ctx context.Context) {
 	}
 }
 
-// live runs the program until it exits or crashes. It resends the given units and publishes new ones. It returns all units
-// that still have no final answer.
+// live runs the program until it exits or crashes. It resends the given units and publishes new ones. It returns all
+// units that still have no final answer.
 func (p *program) live(ctx context.Context, units []outgoing) (left []outgoing) {
 	cl := p.c.dialWith(p.token, p.rng)
 	defer cl.Close()
 	first := p.number + 1 - uint64(len(units))
-	publisher, err := cl.Publisher(client.PublisherOptions{Producer: ledger.ProducerOf(p.producer), FirstNumber: first, GiveUpAfter: time.Hour})
+	publisher, err := cl.Publisher(client.PublisherOptions{
+		Producer: ledger.ProducerOf(p.producer), FirstNumber: first, GiveUpAfter: time.Hour,
+	})
 	if err != nil {
 		p.c.found("bad-publisher", "program %d: %v", p.id, err)
 		return nil
@@ -56,7 +58,9 @@ func (p *program) live(ctx context.Context, units []outgoing) (left []outgoing) 
 	var answered sync.WaitGroup
 	var answers []*history.Attempt
 	publish := func(o outgoing) {
-		attempt, result, a := p.c.rec.Invoke(o.index, "any"), publisher.PublishAtomic(context.Background(), o.messages()...), new(history.Attempt)
+		attempt := p.c.rec.Invoke(o.index, "any")
+		result := publisher.PublishAtomic(context.Background(), o.messages()...)
+		a := new(history.Attempt)
 		answers = append(answers, a)
 		answered.Go(func() {
 			ack, err := result.Wait(context.Background())
@@ -92,7 +96,8 @@ func (p *program) live(ctx context.Context, units []outgoing) (left []outgoing) 
 		case a.Result == history.Failed || a.Result == history.Unknown:
 			left = append(left, units[i])
 		case len(left) > 0:
-			p.c.found("bad-answer", "program %d: unit %d has a final answer, but the earlier unit %d has none", p.id, units[i].unit.Number, left[0].unit.Number)
+			p.c.found("bad-answer", "program %d: unit %d has a final answer, but the earlier unit %d has none",
+				p.id, units[i].unit.Number, left[0].unit.Number)
 		}
 	}
 	p.c.sawIf(len(left) > 0, "a program continued after a crash")

@@ -111,8 +111,8 @@ func (p *publisher) round(units []outgoing) []outgoing {
 	return left
 }
 
-// send submits a batch to the publisher's node. The batch gets exactly one answer: the node's response, a connection error
-// or a timeout.
+// send submits a batch to the publisher's node. The batch gets exactly one answer: the node's response, a
+// connection error or a timeout.
 func (p *publisher) send(ctx context.Context, units []outgoing) *flying {
 	f := &flying{units: units, answered: make(chan struct{})}
 	m := p.c.machines[p.node]

@@ -23,8 +23,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// restoreFromStore takes a backup and restores it to a new cluster of one node. The backup only refers to the files that are in
-// the object store, without copying them. The new cluster must deliver the stream, and the old cluster must lose no object.
+// restoreFromStore takes a backup and restores it to a new cluster of one node. The backup only refers to the
+// files that are in the object store, without copying them. The new cluster must deliver the stream, and the
+// old cluster must lose no object.
 func (c *cluster) restoreFromStore(stream []history.Message) {
 	if !c.plan.stored || c.plan.latest == nextVersion {
 		return
@@ -112,7 +113,8 @@ func (r *restored) Dir() string    { return replica.Dir }
 func (r *restored) Close() error   { return nil }
 
 func (r *restored) Bootstrap(s *raftfsm.Saved) (raftfsm.ClusterID, error) {
-	id, voter := raftfsm.ClusterID{2}, raft.Configuration{Servers: []raft.Server{{ID: restoredID, Address: restoredID}}}
+	id := raftfsm.ClusterID{2}
+	voter := raft.Configuration{Servers: []raft.Server{{ID: restoredID, Address: restoredID}}}
 	sink, err := r.snapshots.Create(raft.SnapshotVersionMax, s.Index, 1, voter, s.Index, r.transport)
 	if err != nil {
 		return id, err
@@ -127,14 +129,23 @@ func (alone) Others() []raft.ServerID { return nil }
 
 // run starts the node while the object store has a fault. It calls checkRestored and then stops the node.
 func (r *restored) run(stream []history.Message) error {
-	store, s := &faulty.Store{Store: r.c.store.Store}, r.c.plan.settings(restoredID)
+	store := &faulty.Store{Store: r.c.store.Store}
+	s := r.c.plan.settings(restoredID)
 	store.Set(pick(r.c.rng("restore", 0), faulty.Faults...))
-	s.LocalHistory, s.DeleteObjectsAfter, s.ListObjectsEvery = repair.LocalHistory{Bytes: 1}, time.Millisecond, 5*time.Second
+	s.LocalHistory = repair.LocalHistory{Bytes: 1}
+	s.DeleteObjectsAfter = time.Millisecond
+	s.ListObjectsEvery = 5 * time.Second
 	others := peers.New(alone{})
 	defer others.Close()
 	node, err := replica.Open(s, replica.Environment{
-		Files: r.fs, Logs: r.log, Stable: r.log, Snapshots: r.snapshots, Transport: r.transport, Peers: others, Objects: store,
-		Log: r.c.logger(restoredID),
+		Files:     r.fs,
+		Logs:      r.log,
+		Stable:    r.log,
+		Snapshots: r.snapshots,
+		Transport: r.transport,
+		Peers:     others,
+		Objects:   store,
+		Log:       r.c.logger(restoredID),
 	})
 	if err != nil {
 		return err
@@ -147,8 +158,9 @@ func (r *restored) run(stream []history.Message) error {
 	return errors.Join(err, <-ended)
 }
 
-// checkRestored checks that the node stores a message although the object store has a fault. It then ends the fault. The node
-// must deliver the stream and the new message, both before and after it has copied the objects of the old cluster.
+// checkRestored checks that the node stores a message although the object store has a fault. It then ends
+// the fault. The node must deliver the stream and the new message, both before and after it has copied the
+// objects of the old cluster.
 func checkRestored(ctx context.Context, node *replica.Replica, store *faulty.Store, stream []history.Message) error {
 	if !wait.Until(ctx, operatorPause, func() bool { return node.Readiness().Ready() }) {
 		return fmt.Errorf("the new cluster isn't ready: %s", node.Readiness().Text)
@@ -156,7 +168,9 @@ func checkRestored(ctx context.Context, node *replica.Replica, store *faulty.Sto
 	var b message.Builder
 	b.Add(0, message.Entry{Topic: restoredID})
 	answer := make(chan error, 1)
-	node.Submit(ctx, replica.Root, b.Encode(nil, message.ProducerID{}), func(_ []raftfsm.Outcome, err error) { answer <- err })
+	node.Submit(ctx, replica.Root, b.Encode(nil, message.ProducerID{}), func(_ []raftfsm.Outcome, err error) {
+		answer <- err
+	})
 	if err := <-answer; err != nil {
 		return fmt.Errorf("publish to the new cluster: %w", err)
 	}

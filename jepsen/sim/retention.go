@@ -15,13 +15,15 @@ import (
 	"chorale/raftfsm"
 )
 
-// retain changes the retention of the stream and of subtrees until ctx ends. Then it removes all limits, so that no messages
-// expire while the nodes' streams are compared.
+// retain changes the retention of the stream and of subtrees until ctx ends. Then it removes all limits, so that no
+// messages expire while the nodes' streams are compared.
 func (c *cluster) retain(ctx context.Context) {
 	rng := c.rng("retainer", 0)
 	for ctx.Err() == nil {
 		wait.Sleep(ctx, time.Duration(rng.Int64N(int64(3*time.Second))))
-		change := setRetention(raftfsm.Retention{Age: int64(pick(rng, 0, time.Second, 4*time.Second)), Bytes: pick(rng, 0, int64(4<<10), 64<<10)})
+		change := setRetention(raftfsm.Retention{
+			Age: int64(pick(rng, 0, time.Second, 4*time.Second)), Bytes: pick(rng, 0, int64(4<<10), 64<<10),
+		})
 		if c.plan.ruled && (!c.plan.retained || rng.IntN(2) == 0) {
 			change = setRules(access.Root.Credential(), ruleFilters, randomRules(rng, ruleFilters))
 		}
@@ -43,7 +45,8 @@ func setRetention(r raftfsm.Retention) leaderCall {
 
 // ruleFilters lists the single topics and the subtrees of different depths that can get a rule.
 var ruleFilters = []string{
-	"app/**", "app/orders", "app/orders/**", "app/orders/created", "app/prices/**", "app/rare/**", "sys/**", "sys/log/n1/warn", "x/**",
+	"app/**", "app/orders", "app/orders/**", "app/orders/created", "app/prices/**", "app/rare/**", "sys/**",
+	"sys/log/n1/warn", "x/**",
 }
 
 // setRules sets the given rules, and removes those of the other filters.
@@ -64,7 +67,11 @@ func randomRules(rng *rand.Rand, filters []string) (out []retention.Rule) {
 		if rng.IntN(3) > 0 {
 			continue
 		}
-		r := retention.Rule{Filter: filter, Age: int64(pick(rng, 0, 300*time.Millisecond, time.Second, 4*time.Second)), Bytes: pick(rng, 0, int64(1<<10), 16<<10)}
+		r := retention.Rule{
+			Filter: filter,
+			Age:    int64(pick(rng, 0, 300*time.Millisecond, time.Second, 4*time.Second)),
+			Bytes:  pick(rng, 0, int64(1<<10), 16<<10),
+		}
 		if rng.IntN(2) == 0 {
 			r.KeepLast = pick(rng, int64(1), 1, 3, 20)
 			if rng.IntN(2) == 0 {
@@ -78,8 +85,9 @@ func randomRules(rng *rand.Rand, filters []string) (out []retention.Rule) {
 	return out
 }
 
-// sameTrimPoints waits until all nodes have the same trim points, so that they deliver the same messages. After all nodes
-// restart, they may briefly agree on outdated trim points. So each node must also have applied the log up to c.applied.
+// sameTrimPoints waits until all nodes have the same trim points, so that they deliver the same messages.
+// After all nodes restart, they may briefly agree on outdated trim points. So each node must also have
+// applied the log up to c.applied.
 func (c *cluster) sameTrimPoints() {
 	var known map[string]bool
 	least, most := uint64(0), uint64(0)
@@ -98,5 +106,6 @@ func (c *cluster) sameTrimPoints() {
 			return
 		}
 	}
-	c.found("diverged", "nodes still have different or outdated rules or trim points %v after all faults ended: %v", settleWithin, known)
+	c.found("diverged", "nodes still have different or outdated rules or trim points %v after all faults ended: %v",
+		settleWithin, known)
 }

@@ -10,23 +10,30 @@ import (
 	"chorale/segments"
 )
 
-// Each of these events must occur at least once in 100 simulation runs. A missing event means that the faults are too weak.
+// Each of these events must occur at least once in 100 simulation runs. A missing event means that
+// the faults are too weak.
 var events = []string{
 	"a snapshot was sent", "a data file was fetched", "segments became stores", "a tip was filled from the history",
-	"a retry was a duplicate", "a condition failed", "a number was missing", "an outcome stayed unknown", "a batch was refused",
+	"a retry was a duplicate", "a condition failed", "a number was missing", "an outcome stayed unknown",
+	"a batch was refused",
 	"a reader left the tip", "a reader passed 1000 messages", "a reader resumed among outdated latest values",
 	"a latest value was in a merged file", "a latest value was read under retention",
 	"a reader failed over among latest values", "a node served latest values after a restart",
 	"a topic kept only its last messages", "a read was stale", "a node served a reader after a restart without a leader",
-	"a node ended by itself", "a file was damaged", "an entry was damaged on its way", "a removed node refused a reader", "all machines were down at once",
-	"a machine was replaced", "nodes exchanged their addresses", "a copied data directory was refused", "the leader of two voters left", "a machine was upgraded", "messages expired", "messages of a subtree expired", "a reader was told of deleted messages", "a reader stopped at a gap", "a merge left out deleted messages",
+	"a node ended by itself", "a file was damaged", "an entry was damaged on its way", "a removed node refused a reader",
+	"all machines were down at once",
+	"a machine was replaced", "nodes exchanged their addresses", "a copied data directory was refused",
+	"the leader of two voters left", "a machine was upgraded", "messages expired", "messages of a subtree expired",
+	"a reader was told of deleted messages", "a reader stopped at a gap", "a merge left out deleted messages",
 	"an initial member restarted before it had data", "a node restarted while it was joining",
 	"a node learned of its removal by asking",
 	"sorted runs were merged", "a sorted run reached the top tier",
 	"a file without remaining messages was deleted", "a range was rewritten in place",
 	"a forgotten topic was used again", "a reader was told of forgotten topics",
-	"a program continued after a crash", "an instance of a producer was fenced", "a reused number was refused", "an outcome was forgotten",
-	"a node read files that only the object store had", "a request to the object store failed", "an orphan was deleted from the object store",
+	"a program continued after a crash", "an instance of a producer was fenced", "a reused number was refused",
+	"an outcome was forgotten",
+	"a node read files that only the object store had", "a request to the object store failed",
+	"an orphan was deleted from the object store",
 	"a backup was restored from the object store",
 	"a tenant was denied a rule", "a tenant was denied a neighbour's topics", "retention freed the quota of a tenant",
 	"a tenant reached its quota", "a full quota was counted again",
@@ -53,8 +60,11 @@ func (c *cluster) sawIf(happened bool, event string) {
 // lookAtHistory records the events that the clients saw.
 func (c *cluster) lookAtHistory(h *history.History) {
 	byResult := map[history.Result]string{
-		history.Duplicate: "a retry was a duplicate", history.Refused: "a condition failed", history.Gap: "a number was missing",
-		history.Unknown: "an outcome stayed unknown", history.Failed: "a batch was refused",
+		history.Duplicate: "a retry was a duplicate",
+		history.Refused:   "a condition failed",
+		history.Gap:       "a number was missing",
+		history.Unknown:   "an outcome stayed unknown",
+		history.Failed:    "a batch was refused",
 		history.OverQuota: "a tenant reached its quota",
 	}
 	for _, a := range h.Attempts {
@@ -64,7 +74,8 @@ func (c *cluster) lookAtHistory(h *history.History) {
 	}
 	for _, r := range h.Reads {
 		c.sawIf(len(r.Messages) > 1000 && r.Reader < finals, "a reader passed 1000 messages")
-		c.sawIf(slices.ContainsFunc(r.Expired, func(e history.Expired) bool { return e.Forgotten }), "a reader was told of forgotten topics")
+		c.sawIf(slices.ContainsFunc(r.Expired, func(e history.Expired) bool { return e.Forgotten }),
+			"a reader was told of forgotten topics")
 	}
 }
 
@@ -103,9 +114,12 @@ func (c *cluster) lookAtValues(r history.Read) {
 	seq := r.Messages[0].Seq
 	for _, m := range c.machines {
 		if p := m.process(); p != nil {
-			merged := slices.ContainsFunc(p.replica.Catalog().Files(), func(f segments.FileMeta) bool { return f.Tier > 0 && f.First <= seq && seq <= f.Last })
+			merged := slices.ContainsFunc(p.replica.Catalog().Files(), func(f segments.FileMeta) bool {
+				return f.Tier > 0 && f.First <= seq && seq <= f.Last
+			})
 			c.sawIf(merged && seq < p.replica.Catalog().TipFirst(), "a latest value was in a merged file")
-			c.sawIf(p.replica.State().Subtrees().TrimPoints.DeletesAfter(r.After, r.Filters), "a latest value was read under retention")
+			c.sawIf(p.replica.State().Subtrees().TrimPoints.DeletesAfter(r.After, r.Filters),
+				"a latest value was read under retention")
 		}
 	}
 }

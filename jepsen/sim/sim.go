@@ -113,8 +113,8 @@ func Run(o Options) Report {
 	return r
 }
 
-// align drops messages from the front of the streams until all streams start at the same seq. This is needed because a node
-// that hasn't applied an expiry yet still delivers the expired messages.
+// align drops messages from the front of the streams until all streams start at the same seq. This is needed because a
+// node that hasn't applied an expiry yet still delivers the expired messages.
 func align(streams [][]history.Message) {
 	oldest := uint64(0)
 	for _, s := range streams {
@@ -187,8 +187,8 @@ func (c *cluster) storm() {
 	}
 }
 
-// settle waits for all packets in flight and then publishes through each node. Afterwards the stream is complete, and the
-// cluster is known to work. The argument is the ID of the first publisher.
+// settle waits for all packets in flight and then publishes through each node. Afterwards the stream is complete, and
+// the cluster is known to work. The argument is the ID of the first publisher.
 func (c *cluster) settle(first int) {
 	time.Sleep(time.Until(c.net.Arrival()))
 	c.setDeadline(time.Now().Add(publishWithin))
@@ -245,8 +245,8 @@ func (c *cluster) compareFiles() {
 	c.found("diverged", "the data files still differ %v after all faults ended: %s", settleWithin, difference)
 }
 
-// checkCompaction checks that compaction isn't stuck: if a job is active or due, a file must be replaced or the backlog must
-// disappear. It doesn't wait for all jobs, because that would take too long.
+// checkCompaction checks that compaction isn't stuck: if a job is active or due, a file must be replaced or the backlog
+// must disappear. It doesn't wait for all jobs, because that would take too long.
 func (c *cluster) checkCompaction() {
 	p := c.machines[0].process()
 	if p == nil || !c.plan.compact {
@@ -264,7 +264,8 @@ func (c *cluster) checkCompaction() {
 	c.found("stuck", "compaction made no progress within %v: job %d, backlog %d", compactWithin, s.Job, s.Backlog)
 }
 
-// difference describes a difference between the data files of the nodes, or returns "". It compares each node with the next one.
+// difference describes a difference between the data files of the nodes, or returns "". It compares each
+// node with the next one.
 func (c *cluster) difference() string {
 	var all [nodes]map[string][]byte
 	for i, m := range c.machines {
@@ -280,7 +281,8 @@ func (c *cluster) difference() string {
 			case !ok && !c.isStored(name):
 				return fmt.Sprintf("%s is on %s and not on %s", name, m.name, next.name)
 			case ok && !bytes.Equal(all[i][name], other):
-				return fmt.Sprintf("%s differs between %s (%d bytes) and %s (%d bytes)", name, m.name, len(all[i][name]), next.name, len(other))
+				return fmt.Sprintf("%s differs between %s (%d bytes) and %s (%d bytes)",
+					name, m.name, len(all[i][name]), next.name, len(other))
 			}
 		}
 	}

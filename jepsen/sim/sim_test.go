@@ -39,7 +39,8 @@ var (
 // realTime is how long one history may take.
 const realTime = 5 * time.Minute
 
-// spoiled is a pool that overwrites each buffer that it gets back, so that a buffer that was returned too early is found.
+// spoiled is a pool that overwrites each buffer that it gets back, so that a buffer that was
+// returned too early is found.
 type spoiled struct{ mem.BufferPool }
 
 var garbage = bytes.Repeat([]byte{0xdd}, 4096)
@@ -57,8 +58,8 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// TestSim runs histories with consecutive seeds, each in its own process with a deterministic runtime. Each finding prints the
-// command that repeats it.
+// TestSim runs histories with consecutive seeds, each in its own process with a deterministic runtime. Each finding
+// prints the command that repeats it.
 func TestSim(t *testing.T) {
 	binary, err := fixed.Build(t.TempDir(), ".", nil)
 	switch {
@@ -132,8 +133,12 @@ func (all *totals) add(out string) {
 	for line := range strings.Lines(out) {
 		_, text, _ := strings.Cut(strings.TrimSpace(line), ": ") // after the name of the file
 		var unused, attempts, reads, faults, messages int
-		if _, err := fmt.Sscanf(text, countsFormat, &unused, &unused, &unused, &attempts, &reads, &faults, &messages); err == nil {
-			all.attempts, all.reads, all.faults, all.messages = all.attempts+attempts, all.reads+reads, all.faults+faults, all.messages+messages
+		if _, err := fmt.Sscanf(text, countsFormat, &unused, &unused, &unused, &attempts, &reads, &faults,
+			&messages); err == nil {
+			all.attempts += attempts
+			all.reads += reads
+			all.faults += faults
+			all.messages += messages
 		} else if list, ok := strings.CutPrefix(text, seenPrefix); ok {
 			for e := range strings.SplitSeq(list, "; ") {
 				all.events[e]++
@@ -145,7 +150,8 @@ func (all *totals) add(out string) {
 func (all *totals) String() string {
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	return fmt.Sprintf("%d histories: %d attempts to publish, %d reads, %d faults, %d stored messages", all.histories, all.attempts, all.reads, all.faults, all.messages)
+	return fmt.Sprintf("%d histories: %d attempts to publish, %d reads, %d faults, %d stored messages",
+		all.histories, all.attempts, all.reads, all.faults, all.messages)
 }
 
 // execute runs one history in its own process.
@@ -199,20 +205,22 @@ func judge(t *testing.T, o Options) {
 		t.Logf("digest %016x", digest.Sum64())
 	}
 	h := r.History
-	t.Logf(countsFormat, o.Seed, r.Virtual/time.Second, len(h.Units), len(h.Attempts), len(h.Reads), len(h.Faults), len(r.Stream))
+	t.Logf(countsFormat, o.Seed, r.Virtual/time.Second, len(h.Units), len(h.Attempts), len(h.Reads), len(h.Faults),
+		len(r.Stream))
 	t.Logf("%s%s", seenPrefix, r.Seen)
 	for _, f := range r.Findings {
 		t.Error(f)
 	}
 }
 
-// raftLeaves has the functions that hashicorp/raft v1.8.0 can leave running forever: a transfer of leadership and its callers, the
-// reader of a pipeline's answers if the log fails while an entry is sent, and the wait for an entry that was proposed during the
-// shutdown. The process of a real node ends soon after that.
+// raftLeaves has the functions that hashicorp/raft v1.8.0 can leave running forever: a transfer of leadership and its
+// callers, the reader of a pipeline's answers if the log fails while an entry is sent, and the wait for an entry that
+// was proposed during the shutdown. The process of a real node ends soon after that.
 var raftLeaves = regexp.MustCompile(`raft\.\(\*Raft\)\.(leadershipTransfer|leaderLoop\.func|pipelineDecode)|` +
 	`consensus\.\(\*Node\)\.Shutdown|consensus\.\(\*committer\)\.await\.func|consensus\.\(\*changes\)\.(end|run)`)
 
-// leftByRaft runs a bubble. It returns true if only raftLeaves are left at the end. Other leftover goroutines cause a panic.
+// leftByRaft runs a bubble. It returns true if only raftLeaves are left at the end. Other leftover
+// goroutines cause a panic.
 func leftByRaft(bubble func()) (left bool) {
 	defer func() {
 		p := recover()

@@ -17,8 +17,8 @@ import (
 // standbyClient is the client ID of the producer that standbys take over.
 const standbyClient = 70
 
-// standbys simulates a service whose instances take over one producer in turn, while the previous instance still publishes.
-// Some instances start at a number that is already used.
+// standbys simulates a service whose instances take over one producer in turn, while the previous instance still
+// publishes. Some instances start at a number that is already used.
 func (c *cluster) standbys(ctx context.Context) {
 	rng := c.rng("standbys", 0)
 	var running sync.WaitGroup
@@ -82,7 +82,8 @@ func (s *standby) run(ctx context.Context) {
 		unit := history.Unit{Client: standbyClient, Instance: s.instance, Number: number}
 		o := s.c.drawFor(s.rng, unit, fmt.Sprintf("standby%d#%d", s.instance, number))
 		replaced := s.newest.Load() > int64(s.instance)
-		attempt, result := s.c.rec.Invoke(o.index, "any"), s.publisher.PublishAtomic(context.Background(), o.messages()...)
+		attempt := s.c.rec.Invoke(o.index, "any")
+		result := s.publisher.PublishAtomic(context.Background(), o.messages()...)
 		answered.Go(func() {
 			ack, err := result.Wait(context.Background())
 			a := answer(ack, err)
@@ -98,7 +99,8 @@ func (s *standby) run(ctx context.Context) {
 			case errors.Is(err, client.ErrProducer):
 				s.c.found("bad-answer", "standby %d, number %d: %v", s.instance, number, err)
 			case replaced && a.Result != history.Failed && a.Result != history.Unknown:
-				s.c.found("not-fenced", "standby %d sent number %d after its successor had taken over, and got %s", s.instance, number, a.Result)
+				s.c.found("not-fenced", "standby %d sent number %d after its successor had taken over, and got %s",
+					s.instance, number, a.Result)
 			}
 		})
 		time.Sleep(time.Duration(s.rng.Int64N(4 * int64(s.c.plan.meanPause))))

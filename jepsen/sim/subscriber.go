@@ -19,7 +19,8 @@ import (
 	"google.golang.org/grpc"
 )
 
-// dial returns a client that uses only the given addresses. Without addresses, it discovers the cluster from a random node.
+// dial returns a client that uses only the given addresses. Without addresses, it discovers the
+// cluster from a random node.
 func (c *cluster) dial(rng *rand.Rand, addresses ...string) *client.Client {
 	return c.dialWith("", rng, addresses...)
 }
@@ -27,7 +28,9 @@ func (c *cluster) dial(rng *rand.Rand, addresses ...string) *client.Client {
 // dialWith is like dial, with the secret of a token if it isn't "".
 func (c *cluster) dialWith(token string, rng *rand.Rand, addresses ...string) *client.Client {
 	o := client.Options{Fixed: len(addresses) > 0, ConnectTimeout: -1}
-	o.DialOptions = []grpc.DialOption{grpc.WithContextDialer(c.clients.Dial), grpc.WithChainStreamInterceptor(c.interruptValues)}
+	o.DialOptions = []grpc.DialOption{
+		grpc.WithContextDialer(c.clients.Dial), grpc.WithChainStreamInterceptor(c.interruptValues),
+	}
 	if token != "" {
 		o.DialOptions = append(o.DialOptions, api.WithCallContext(withToken(token))...)
 	}
@@ -132,7 +135,14 @@ func (c *cluster) probe(ctx context.Context, number int) {
 			if near := int64(p.replica.Catalog().TipFirst()) - 10 + rng.Int64N(50); near >= 0 && rng.IntN(4) > 0 {
 				start = min(uint64(near), end)
 			}
-			s := &subscriber{c: c, id: probes*(number+1) + i, rng: rng, client: cl, filters: pick(rng, filterSets...), from: client.AfterSeq(start)}
+			s := &subscriber{
+				c:       c,
+				id:      probes*(number+1) + i,
+				rng:     rng,
+				client:  cl,
+				filters: pick(rng, filterSets...),
+				from:    client.AfterSeq(start),
+			}
 			switch {
 			case i%4 == 0 && !p.replica.Readiness().Ready():
 				s.readStale(ctx, p)
@@ -199,7 +209,8 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 		s.latest = sub.Position().LatestSeq
 	}
 	r.Latest = s.latest
-	s.c.sawIf(r.After > 0 && r.After < r.Latest && r.Latest < acknowledged, "a reader resumed among outdated latest values")
+	s.c.sawIf(r.After > 0 && r.After < r.Latest && r.Latest < acknowledged,
+		"a reader resumed among outdated latest values")
 	if now := max(r.After, r.Latest); s.fromNow && now < acknowledged {
 		s.found("wrong-now", "starts after %d, but %d was acknowledged before the call", now, acknowledged)
 	}

@@ -44,8 +44,8 @@ func tenantPrefix(client int) string {
 	return ""
 }
 
-// tenant is a team whose token administers one subtree. It has a program, a reader and retention rules. All tenants use the same
-// producer ID. It also keeps trying what it may not do. The operator has set a rule for it, which is never
+// tenant is a team whose token administers one subtree. It has a program, a reader and retention rules. All tenants use
+// the same producer ID. It also keeps trying what it may not do. The operator has set a rule for it, which is never
 // reached, and a quota for its stored bytes.
 type tenant struct {
 	c      *cluster
@@ -61,7 +61,8 @@ func (c *cluster) runTenant(ctx context.Context, id int, clients *sync.WaitGroup
 	if !c.insist("the setup of a tenant", t.setUp) {
 		return
 	}
-	// A node looks for a new token only in the log before the newest message. A real node writes to the audit log for that.
+	// A node looks for a new token only in the log before the newest message. A real node writes to
+	// the audit log for that.
 	p := c.publisher(setUps+id-tenants, true)
 	for left := p.draw(); len(left) > 0 && !c.expired(); time.Sleep(50 * time.Millisecond) {
 		p.node = p.rng.IntN(nodes)
@@ -91,7 +92,8 @@ func (c *cluster) runTenant(ctx context.Context, id int, clients *sync.WaitGroup
 func (t *tenant) setUp(ctx context.Context, e *replica.Replica) error {
 	name, subtree := strings.TrimSuffix(t.prefix, "/"), t.prefix+"**"
 	create := &access.Token{Name: name, Hash: access.HashSecret(t.secret), Rights: access.Rights{Admin: []string{subtree}}}
-	if err := e.AsLeader().ChangeAccess(ctx, access.Change{Create: create}); err != nil && !errors.Is(err, access.ErrInvalid) {
+	if err := e.AsLeader().ChangeAccess(ctx, access.Change{Create: create}); err != nil &&
+		!errors.Is(err, access.ErrInvalid) {
 		return err
 	}
 	p, _ := e.State().Policy()
@@ -101,7 +103,9 @@ func (t *tenant) setUp(ctx context.Context, e *replica.Replica) error {
 	if err := e.AsLeader().ChangeAccess(ctx, access.Change{Limit: quota}); err != nil {
 		return err
 	}
-	return e.AsLeader().SetRules(ctx, raftfsm.SetRules{Rules: []retention.Rule{{Filter: subtree, Age: int64(24 * time.Hour)}}})
+	return e.AsLeader().SetRules(ctx, raftfsm.SetRules{
+		Rules: []retention.Rule{{Filter: subtree, Age: int64(24 * time.Hour)}},
+	})
 }
 
 // neighbour returns the prefix of another tenant.
@@ -109,13 +113,15 @@ func (t *tenant) neighbour() string { return tenantPrefix(tenants + (t.id-tenant
 
 // retain changes the tenant's rules until ctx ends, and then removes them. No other change may get in its way.
 func (t *tenant) retain(ctx context.Context) {
-	rng, own := t.c.rng("tenant", t.id), []string{t.prefix + "app/**", t.prefix + "app/prices/**", t.prefix + "sys/**"}
+	rng := t.c.rng("tenant", t.id)
+	own := []string{t.prefix + "app/**", t.prefix + "app/prices/**", t.prefix + "sys/**"}
 	for wait.Sleep(ctx, time.Duration(rng.Int64N(int64(4*time.Second)))) {
 		err := t.c.lead(setRules(t.by, own, randomRules(rng, own)))
 		if errors.Is(err, access.ErrDenied) || errors.Is(err, replica.ErrInvalid) {
 			t.c.found("not-isolated", "tenant %s can't change its own rules: %v", t.prefix, err)
 		}
-		forbidden := pick(rng, retention.Rule{Filter: t.prefix + "**"}, retention.Rule{Filter: t.neighbour() + "app/**", Age: 1})
+		forbidden := pick(rng, retention.Rule{Filter: t.prefix + "**"},
+			retention.Rule{Filter: t.neighbour() + "app/**", Age: 1})
 		err = t.c.lead(setRules(t.by, nil, []retention.Rule{forbidden}))
 		if err == nil {
 			t.c.found("not-isolated", "tenant %s has set the rule %+v", t.prefix, forbidden)
@@ -125,8 +131,8 @@ func (t *tenant) retain(ctx context.Context) {
 	t.c.insist("the end of the retention of a tenant", setRules(t.by, own, nil))
 }
 
-// trespass tries to publish to a neighbour's topics and to read them, until ctx ends. If such a message were stored although its
-// publisher got an error, the checkers would find it in the stream.
+// trespass tries to publish to a neighbour's topics and to read them, until ctx ends. If such a message were stored
+// although its publisher got an error, the checkers would find it in the stream.
 func (t *tenant) trespass(ctx context.Context) {
 	rng := t.c.rng("trespasser", t.id)
 	cl := t.c.dialWith(t.secret, rng)
@@ -144,7 +150,9 @@ func (t *tenant) trespass(ctx context.Context) {
 
 func (t *tenant) tryNeighbour(ctx context.Context, cl *client.Client, rng *rand.Rand) error {
 	if rng.IntN(2) == 0 {
-		sub, err := cl.Subscribe(ctx, client.SubscribeOptions{Filters: []string{t.prefix + "**", pick(rng, t.neighbour()+"**", "*/sys")}})
+		sub, err := cl.Subscribe(ctx, client.SubscribeOptions{
+			Filters: []string{t.prefix + "**", pick(rng, t.neighbour()+"**", "*/sys")},
+		})
 		if err == nil {
 			sub.Close()
 		}
@@ -155,7 +163,8 @@ func (t *tenant) tryNeighbour(ctx context.Context, cl *client.Client, rng *rand.
 		return err
 	}
 	defer p.Close(ctx)
-	_, err = p.PublishAtomic(ctx, client.Message{Topic: t.prefix + "sys"}, client.Message{Topic: t.neighbour() + "sys"}).Wait(ctx)
+	_, err = p.PublishAtomic(ctx, client.Message{Topic: t.prefix + "sys"},
+		client.Message{Topic: t.neighbour() + "sys"}).Wait(ctx)
 	return err
 }
 
@@ -166,7 +175,8 @@ func withToken(secret string) func(context.Context, string) context.Context {
 	}
 }
 
-// checkUsage waits until each node has charged each tenant for exactly the messages that are left of it in the final stream.
+// checkUsage waits until each node has charged each tenant for exactly the messages that are left
+// of it in the final stream.
 func (c *cluster) checkUsage(stream []history.Message) {
 	want := map[string]uint64{}
 	for _, m := range stream {

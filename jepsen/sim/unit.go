@@ -21,7 +21,8 @@ type outgoing struct {
 // topics lists the simulation's topics. It includes large and small partitions, topics with subtopics, and rare topics.
 var topics = []string{
 	"app/orders/created", "app/orders/created/eu", "app/orders/filled", "app/orders",
-	"app/prices/a", "app/prices/b", "app/prices/c/bid", "app/prices/c/ask", "sys", "sys/log", "sys/log/n1/warn", "x/y/z/deep/er",
+	"app/prices/a", "app/prices/b", "app/prices/c/bid", "app/prices/c/ask", "sys", "sys/log", "sys/log/n1/warn",
+	"x/y/z/deep/er",
 }
 
 var filterSets = [][]string{
@@ -123,9 +124,14 @@ func encode(units []outgoing, producer message.ProducerID) []byte {
 }
 
 var results = map[raftfsm.OutcomeKind]history.Result{
-	raftfsm.Stored: history.Stored, raftfsm.Duplicate: history.Duplicate, raftfsm.OutcomeForgotten: history.Forgotten,
-	raftfsm.ConditionFailed: history.Refused, raftfsm.NumberGap: history.Gap, raftfsm.ProducerUnknown: history.ProducerUnknown,
-	raftfsm.Fenced: history.Fenced, raftfsm.NumberReused: history.Reused,
+	raftfsm.Stored:           history.Stored,
+	raftfsm.Duplicate:        history.Duplicate,
+	raftfsm.OutcomeForgotten: history.Forgotten,
+	raftfsm.ConditionFailed:  history.Refused,
+	raftfsm.NumberGap:        history.Gap,
+	raftfsm.ProducerUnknown:  history.ProducerUnknown,
+	raftfsm.Fenced:           history.Fenced,
+	raftfsm.NumberReused:     history.Reused,
 }
 
 // errRefused means that the node is down and received nothing.

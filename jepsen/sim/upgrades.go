@@ -6,12 +6,12 @@ import (
 	"chorale/raftfsm"
 )
 
-// nextVersion is the feature level of a future version. In some runs, the machines start with the current version and are
-// upgraded one by one.
+// nextVersion is the feature level of a future version. In some runs, the machines start with the current version and
+// are upgraded one by one.
 var nextVersion = raftfsm.NewestFeatures() + 1
 
-// version returns the feature level for the machine's next start. It may randomly upgrade the machine first. The caller must
-// hold m.starting.
+// version returns the feature level for the machine's next start. It may randomly upgrade the machine first. The caller
+// must hold m.starting.
 func (m *machine) version() raftfsm.FeatureLevel {
 	version := raftfsm.FeatureLevel(m.features.Load())
 	if version == 0 {
@@ -25,8 +25,8 @@ func (m *machine) version() raftfsm.FeatureLevel {
 	return version
 }
 
-// checkFeatures waits until the cluster uses the highest feature level that all machines support. A level that is too high
-// needs no check here: it would make a node exit, and that exit is already a finding.
+// checkFeatures waits until the cluster uses the highest feature level that all machines support. A level that is too
+// high needs no check here: it would make a node exit, and that exit is already a finding.
 func (c *cluster) checkFeatures() {
 	want := nextVersion
 	for _, m := range c.machines {

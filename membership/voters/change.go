@@ -64,7 +64,9 @@ func (vs *Voters) Remove(ctx context.Context, id raft.ServerID) error {
 }
 
 func (vs *Voters) remove(ctx context.Context, id raft.ServerID) error {
-	return vs.change(ctx, members.Change{Op: members.Remove, ID: string(id)}, func(v view) error { return v.mayRemove(id) })
+	return vs.change(ctx, members.Change{Op: members.Remove, ID: string(id)}, func(v view) error {
+		return v.mayRemove(id)
+	})
 }
 
 // MayRemove runs the safety checks of Remove without changing anything.
@@ -84,7 +86,8 @@ func (v view) mayRemove(id raft.ServerID) error {
 	return v.mayLose(id)
 }
 
-// SetVoter promotes or demotes a member. For a demotion, it waits until the other nodes no longer need the member's vote.
+// SetVoter promotes or demotes a member. For a demotion, it waits until the other nodes no longer
+// need the member's vote.
 func (vs *Voters) SetVoter(ctx context.Context, id raft.ServerID, voter bool) error {
 	check := func(v view) error {
 		if s, _ := v.find(id); voter || !v.stays(s) { // no vote is lost
@@ -105,7 +108,8 @@ func (vs *Voters) finish(ctx context.Context, id raft.ServerID, done string) err
 	defer cancel()
 	if err := vs.awaitNotNeeded(ctx, id); err != nil {
 		return &Refusal{ReasonUnfinished, fmt.Sprintf(
-			"node %s was %s, but the other nodes still need its vote: %v. Keep it running until it no longer votes (see chorale members list)", id, done, err)}
+			"node %s was %s, but the other nodes still need its vote: %v. "+
+				"Keep it running until it no longer votes (see chorale members list)", id, done, err)}
 	}
 	return nil
 }
@@ -133,13 +137,14 @@ func (vs *Voters) Transfer(ctx context.Context, id raft.ServerID) (raft.ServerID
 	}
 	if to != "" && err != nil && vs.Raft.IsElected() && ctx.Err() == nil {
 		return to, &Refusal{ReasonBehind, fmt.Sprintf(
-			"node %s still leads, because node %s did not take over: %v. Wait until that node has caught up (see chorale members list), or choose another one", vs.ID, to, err)}
+			"node %s still leads, because node %s did not take over: %v. "+
+				"Wait until that node has caught up (see chorale members list), or choose another one", vs.ID, to, err)}
 	}
 	return to, err
 }
 
-// begin is like lock, but returns an error if this node doesn't lead. It also waits for an abandoned change, so that the caller's
-// checks see that change.
+// begin is like lock, but returns an error if this node doesn't lead. It also waits for an abandoned change, so that
+// the caller's checks see that change.
 func (vs *Voters) begin(ctx context.Context) (unlock func(), err error) {
 	if err := vs.Raft.CheckLeader(); err != nil {
 		return nil, err
@@ -173,14 +178,16 @@ func (vs *Voters) change(ctx context.Context, c members.Change, check func(view)
 	return vs.commit(ctx, c)
 }
 
-// checkNow asks all nodes for their health before it calls check, so that a node that just died doesn't count towards the
-// remaining majority. If the check fails because nodes lag or lack files, checkNow retries for up to catchUpTimeout.
+// checkNow asks all nodes for their health before it calls check, so that a node that just died doesn't
+// count towards the remaining majority. If the check fails because nodes lag or lack files, checkNow
+// retries for up to catchUpTimeout.
 func (vs *Voters) checkNow(ctx context.Context, check func(view) error) error {
 	for until := time.Now().Add(catchUpTimeout); ; {
 		running := vs.Running(ctx)
 		err := check(vs.view().withAliveOnly(running))
 		var refused *Refusal
-		if !errors.As(err, &refused) || refused.Reason != ReasonFiles && refused.Reason != ReasonBehind || time.Now().After(until) {
+		if !errors.As(err, &refused) || refused.Reason != ReasonFiles && refused.Reason != ReasonBehind ||
+			time.Now().After(until) {
 			return err
 		}
 		if !wait.Sleep(ctx, askEvery) {
@@ -206,11 +213,15 @@ func (vs *Voters) explain(err error, id raft.ServerID) error {
 		return &Refusal{ReasonRemoved, (&RemovedError{id}).Error()}
 	case errors.Is(err, members.ErrOtherDirectory):
 		return &Refusal{ReasonOtherDirectory, fmt.Sprintf(
-			"node %s is already a member, with a different data directory. If that directory is lost, remove the node (chorale members remove %s) and then start it with an empty data directory. To add a new node instead, choose another --id", id, id)}
+			"node %s is already a member, with a different data directory. If that directory is lost, "+
+				"remove the node (chorale members remove %s) and then start it with an empty data directory. "+
+				"To add a new node instead, choose another --id", id, id)}
 	case errors.Is(err, members.ErrOtherRun):
 		return Superseded(id)
 	case errors.Is(err, members.ErrMember):
-		return &Refusal{ReasonMember, fmt.Sprintf("node %s is already a member: use promote or demote to change its role", id)}
+		return &Refusal{
+			ReasonMember, fmt.Sprintf("node %s is already a member: use promote or demote to change its role", id),
+		}
 	case errors.Is(err, members.ErrFull):
 		return &Refusal{ReasonFull, err.Error() + ": remove a member that isn't needed"}
 	}

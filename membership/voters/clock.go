@@ -17,16 +17,16 @@ import (
 const (
 	// Tolerance is how far apart two clocks may be and still count as the same.
 	Tolerance = 10 * time.Second
-	// steadyTime applies to a cluster with one voter. That voter's wall clock is trusted after it has run this long without a
-	// jump.
+	// steadyTime applies to a cluster with one voter. That voter's wall clock is trusted after it has run this
+	// long without a jump.
 	steadyTime = 10 * time.Minute
 	// maxUptime limits how much the cluster's uptime can grow between two clock comparisons. A longer gap means
 	// that the machine was suspended or that its monotonic clock jumped.
 	maxUptime = 10 * time.Second
 )
 
-// Clock tracks the cluster's time, which is the time that a majority of the voters agrees on. The leader uses it for message
-// timestamps, so a single wrong clock does no harm. Clock is safe for concurrent use.
+// Clock tracks the cluster's time, which is the time that a majority of the voters agrees on. The leader uses it for
+// message timestamps, so a single wrong clock does no harm. Clock is safe for concurrent use.
 type Clock struct {
 	wall func() time.Time
 	log  hclog.Logger
@@ -37,8 +37,8 @@ type Clock struct {
 	known bool // this node has led, or has received the time from a leader
 	leads bool
 	begun time.Time
-	// shift is the offset of the wall clock from the monotonic clock; see shiftOf. steady is when the last jump of the wall
-	// clock was noticed, or when the Clock was created.
+	// shift is the offset of the wall clock from the monotonic clock; see shiftOf. steady is when the last jump of the
+	// wall clock was noticed, or when the Clock was created.
 	shift  time.Duration
 	steady time.Time
 	ahead  time.Duration // the wall clock minus the cluster's time
@@ -53,7 +53,8 @@ type SentClock struct {
 	Backlog int64
 }
 
-// NewClock returns a Clock that starts at the local wall-clock time. It is adjusted when this node leads or calls Follow.
+// NewClock returns a Clock that starts at the local wall-clock time. It is adjusted when this node
+// leads or calls Follow.
 func NewClock(wall func() time.Time, log hclog.Logger) *Clock {
 	c := &Clock{wall: wall, log: log, begun: time.Now()}
 	c.at, c.steady = c.begun, c.begun
@@ -65,8 +66,8 @@ func NewClock(wall func() time.Time, log hclog.Logger) *Clock {
 // Wall returns the time of this node's wall clock in ns since 1970 UTC.
 func (c *Clock) Wall() int64 { return c.wall().UnixNano() }
 
-// shiftOf converts a reading of any node's wall clock to a "shift": an offset from this node's monotonic clock. Shifts stay
-// comparable even if this node's wall clock is changed.
+// shiftOf converts a reading of any node's wall clock to a "shift": an offset from this node's monotonic clock. Shifts
+// stay comparable even if this node's wall clock is changed.
 func (c *Clock) shiftOf(wall int64) time.Duration { return time.Duration(wall) - time.Since(c.begun) }
 
 // Now returns the cluster's time.
@@ -183,7 +184,9 @@ func choose(clocks []time.Duration, voters int, likely time.Duration) (ahead tim
 		}
 		return same[len(same)/2], true
 	}
-	return slices.MinFunc(clocks, func(a, b time.Duration) int { return cmp.Compare((a - likely).Abs(), (b - likely).Abs()) }), false
+	return slices.MinFunc(clocks, func(a, b time.Duration) int {
+		return cmp.Compare((a - likely).Abs(), (b - likely).Abs())
+	}), false
 }
 
 // set changes the cluster's time. The local wall clock counts as wrong if it is too far from messageTime, the timestamp
@@ -194,7 +197,8 @@ func (c *Clock) set(now raftfsm.Clock, messageTime int64) {
 	before := c.wrong
 	c.wrong = ""
 	if c.ahead.Abs() > Tolerance {
-		c.wrong = fmt.Sprintf("this node's clock is %s the cluster's time: set the time, for example with NTP", apart(c.ahead))
+		c.wrong = fmt.Sprintf("this node's clock is %s the cluster's time: set the time, for example with NTP",
+			apart(c.ahead))
 	}
 	switch {
 	case c.wrong != "" && before == "":
@@ -214,7 +218,8 @@ func (c *Clock) detectJump(wall int64) {
 	c.shift = shift
 }
 
-// Status returns how far this node's clock is ahead of the cluster's time. If the clock is wrong, it also returns a message.
+// Status returns how far this node's clock is ahead of the cluster's time. If the clock is wrong, it
+// also returns a message.
 func (c *Clock) Status() (ahead time.Duration, wrong string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -71,8 +71,8 @@ func (m *computer) clock(out *strings.Builder) *Clock {
 	return NewClock(m.wall, hclog.New(&hclog.LoggerOptions{Output: out, DisableTime: true}))
 }
 
-// TestSingleNode: a single node uses its own clock, and trusts it after it has run for a while without a jump. The uptime
-// doesn't depend on that clock.
+// TestSingleNode: a single node uses its own clock, and trusts it after it has run for a while without a jump. The
+// uptime doesn't depend on that clock.
 func TestSingleNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var m computer
@@ -86,7 +86,8 @@ func TestSingleNode(t *testing.T) {
 			}
 			return c.Now()
 		}
-		if now := lead(5); now.Sure || now.Time != time.Now().UnixNano() || now.Uptime < int64(time.Hour) || now.Uptime > int64(time.Hour+5*time.Second) {
+		if now := lead(5); now.Sure || now.Time != time.Now().UnixNano() || now.Uptime < int64(time.Hour) ||
+			now.Uptime > int64(time.Hour+5*time.Second) {
 			t.Errorf("at first %+v", now)
 		}
 		if now := lead(600); !now.Sure {
@@ -95,7 +96,8 @@ func TestSingleNode(t *testing.T) {
 		before := c.Now()
 		m.ahead = 400 * day
 		now := lead(1)
-		if now.Sure || time.Duration(now.Time-before.Time) != 400*day+time.Second || time.Duration(now.Uptime-before.Uptime) != time.Second {
+		if now.Sure || time.Duration(now.Time-before.Time) != 400*day+time.Second ||
+			time.Duration(now.Uptime-before.Uptime) != time.Second {
 			t.Errorf("%+v after its clock was set, %+v before", now, before)
 		}
 		if strings.Count(out.String(), "has jumped") != 1 {
@@ -117,8 +119,8 @@ func TestSingleNode(t *testing.T) {
 	})
 }
 
-// TestFollow: a node that learns the cluster's time logs once that its own clock is wrong. If it becomes the leader and no
-// majority has the same time, it keeps the cluster's time.
+// TestFollow: a node that learns the cluster's time logs once that its own clock is wrong. If it becomes the leader and
+// no majority has the same time, it keeps the cluster's time.
 func TestFollow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := computer{ahead: 400 * day}
@@ -136,12 +138,14 @@ func TestFollow(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		c.lead(raftfsm.View{}, []time.Duration{c.shiftOf(time.Now().Add(100 * day).UnixNano())}, 2)
-		if now := c.Now(); now.Time != time.Now().UnixNano() || now.Uptime != 7+int64(time.Second) || now.Sure || c.forFollowers() != now {
+		if now := c.Now(); now.Time != time.Now().UnixNano() || now.Uptime != 7+int64(time.Second) || now.Sure ||
+			c.forFollowers() != now {
 			t.Errorf("it leads with %+v", now)
 		}
 		m.ahead = 0
 		c.Follow(raftfsm.Clock{Time: time.Now().UnixNano(), Uptime: 8, Sure: true})
-		if _, wrong := c.Status(); wrong != "" || strings.Count(out.String(), "[ERROR]") != 1 || strings.Count(out.String(), "right again") != 1 {
+		if _, wrong := c.Status(); wrong != "" || strings.Count(out.String(), "[ERROR]") != 1 ||
+			strings.Count(out.String(), "right again") != 1 {
 			t.Errorf("%q, log: %s", wrong, out.String())
 		}
 	})

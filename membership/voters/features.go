@@ -47,8 +47,8 @@ func (vs *Voters) raiseFeatures(ctx context.Context, running map[raft.ServerID]b
 	return err
 }
 
-// FeaturesHeld explains why the cluster can't move to the leader's highest feature level yet. It returns "" if there is no
-// obstacle, or if this node isn't the leader.
+// FeaturesHeld explains why the cluster can't move to the leader's highest feature level yet. It returns "" if there is
+// no obstacle, or if this node isn't the leader.
 func (vs *Voters) FeaturesHeld() string {
 	if vs.View().Features >= vs.Features || vs.Raft.CheckLeader() != nil {
 		return ""
@@ -64,7 +64,8 @@ func (v view) featuresHeld() string {
 		case !n.Fresh(v.now):
 			out = append(out, fmt.Sprintf("node %s doesn't answer", s.ID))
 		case n.Features < v.newest:
-			out = append(out, fmt.Sprintf("node %s runs version %s, which supports levels up to %d", s.ID, n.Version, n.Features))
+			out = append(out,
+				fmt.Sprintf("node %s runs version %s, which supports levels up to %d", s.ID, n.Version, n.Features))
 		}
 	}
 	if len(out) == 0 {

@@ -90,8 +90,11 @@ func (vs *Voters) ask(ctx context.Context, id raft.ServerID) (Health, error) {
 	return h, err
 }
 
-// askAll asks the nodes for their health concurrently and returns the answers. The callback gets each answer on arrival.
-func (vs *Voters) askAll(ctx context.Context, ids []raft.ServerID, received func(raft.ServerID, Health)) map[raft.ServerID]Health {
+// askAll asks the nodes for their health concurrently and returns the answers. The callback gets
+// each answer on arrival.
+func (vs *Voters) askAll(
+	ctx context.Context, ids []raft.ServerID, received func(raft.ServerID, Health),
+) map[raft.ServerID]Health {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	out := make(map[raft.ServerID]Health)
@@ -112,7 +115,8 @@ func (vs *Voters) askAll(ctx context.Context, ids []raft.ServerID, received func
 	return out
 }
 
-// Running asks all servers in Raft's configuration for their health. It returns those that answer and aren't shutting down.
+// Running asks all servers in Raft's configuration for their health. It returns those that answer and
+// aren't shutting down.
 func (vs *Voters) Running(ctx context.Context) map[raft.ServerID]bool {
 	var ids []raft.ServerID
 	for _, s := range vs.Raft.Servers() {

@@ -33,11 +33,15 @@ func TestAppliedBefore(t *testing.T) {
 	}
 }
 
-// TestStoppedNodeIsNotPromoted: if the only voter promoted a node that has just stopped, the cluster would lose its majority.
+// TestStoppedNodeIsNotPromoted: if the only voter promoted a node that has just stopped, the cluster
+// would lose its majority.
 func TestStoppedNodeIsNotPromoted(t *testing.T) {
 	now := time.Now()
 	v := view{
-		self: "a", now: now, servers: []raft.Server{{ID: "a"}, {ID: "b", Suffrage: raft.Nonvoter}}, list: members.List{{ID: "b", Voter: true}},
+		self:    "a",
+		now:     now,
+		servers: []raft.Server{{ID: "a"}, {ID: "b", Suffrage: raft.Nonvoter}},
+		list:    members.List{{ID: "b", Voter: true}},
 		reports: map[raft.ServerID]Report{"b": {Heard: now.Add(-time.Second), CaughtUpSince: now.Add(-time.Hour)}},
 	}
 	for _, runs := range []bool{false, true} {

@@ -15,7 +15,8 @@ import (
 type JoinRequest struct {
 	ID          raft.ServerID
 	Incarnation members.Incarnation
-	// Runs has an ID for each recent run (process start) on this data directory, the current run last. See members.Directory.
+	// Runs has an ID for each recent run (process start) on this data directory, the current run last.
+	// See members.Directory.
 	Runs []members.Run
 	// LogEnd is the index of the last entry that the node's log had when the node started.
 	LogEnd  uint64
@@ -28,10 +29,10 @@ type JoinRequest struct {
 
 func (q JoinRequest) run() members.Run { return members.Directory{Runs: q.Runs}.Run() }
 
-// Join makes a node a member, and adds it to Raft's configuration as a non-voter. A future voter is promoted after it has
-// caught up. Join also registers the node's run ID in the member list, and returns the log index of that change. It returns 0
-// if the list has a different run ID afterwards. Only the leader can accept a request, but any node can refuse a request from a
-// removed member.
+// Join makes a node a member, and adds it to Raft's configuration as a non-voter. A future voter is promoted after it
+// has caught up. Join also registers the node's run ID in the member list, and returns the log index of that change. It
+// returns 0 if the list has a different run ID afterwards. Only the leader can accept a request, but any node can
+// refuse a request from a removed member.
 func (vs *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, err error) {
 	list, _ := vs.Members()
 	if m, _ := list.Find(string(q.ID)); m.Removed && m.Incarnation == q.Incarnation {
@@ -52,7 +53,11 @@ func (vs *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, e
 		// The sender is an initial member that lost its disk before it registered, or that has not bootstrapped yet.
 		return 0, vs.explain(members.ErrOtherDirectory, q.ID)
 	case !known && !configured && q.HasData:
-		return 0, &Refusal{ReasonNotMember, fmt.Sprintf("node %s has data but isn't a member of this cluster: empty its data directory and start it with --join", q.ID)}
+		return 0, &Refusal{
+			ReasonNotMember,
+			fmt.Sprintf("node %s has data but isn't a member of this cluster: empty its data directory and start it with --join",
+				q.ID),
+		}
 	case q.ID == vs.ID && m.Removed && !q.HasData:
 		return 0, &Refusal{ReasonMember, fmt.Sprintf("node %s is being removed: try again", q.ID)}
 	case m.Removed && configured && !q.HasData:
@@ -67,7 +72,13 @@ func (vs *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, e
 			return 0, err
 		}
 		err := vs.commit(ctx, members.Change{
-			Op: members.Join, ID: string(q.ID), Incarnation: q.Incarnation, Run: q.run(), After: m.Run, Voter: q.Voter, HasData: q.HasData,
+			Op:          members.Join,
+			ID:          string(q.ID),
+			Incarnation: q.Incarnation,
+			Run:         q.run(),
+			After:       m.Run,
+			Voter:       q.Voter,
+			HasData:     q.HasData,
 		})
 		if err == nil {
 			break
@@ -110,7 +121,8 @@ func (vs *Voters) checkCopy(ctx context.Context, q JoinRequest, m members.Member
 		return AlreadyRunning(q.ID)
 	}
 	if had := vs.Reports()[q.ID].appliedBefore(q); q.LogEnd < had {
-		return copied(q.ID, fmt.Sprintf("it is an old copy that ends at entry %d, but the node already had entry %d", q.LogEnd, had))
+		return copied(q.ID,
+			fmt.Sprintf("it is an old copy that ends at entry %d, but the node already had entry %d", q.LogEnd, had))
 	}
 	return nil
 }
@@ -138,5 +150,6 @@ func AlreadyRunning(id raft.ServerID) error {
 
 func copied(id raft.ServerID, why string) error {
 	return &Refusal{ReasonCopy, fmt.Sprintf("node %s must not run with this data directory: %s. "+
-		"Keep the other copy and delete this one. If the other copy is lost, remove the node (chorale members remove %s), empty this directory, and start the node with --join", id, why, id)}
+		"Keep the other copy and delete this one. If the other copy is lost, remove the node (chorale members remove %s), "+
+		"empty this directory, and start the node with --join", id, why, id)}
 }

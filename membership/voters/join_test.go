@@ -62,7 +62,9 @@ func TestLateRegistration(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		d := &delayed{list: list, index: 1, earlier: members.Change{Op: members.Join, ID: "a", Incarnation: 1, Run: 7, HasData: true}}
+		d := &delayed{
+			list: list, index: 1, earlier: members.Change{Op: members.Join, ID: "a", Incarnation: 1, Run: 7, HasData: true},
+		}
 		log := hclog.NewNullLogger()
 		r := New(Options{Node: d, Raft: d, ID: "leader", Clock: NewClock(time.Now, log), Log: log})
 		_, err = r.Join(t.Context(), JoinRequest{ID: "a", Incarnation: 1, Runs: c.runs, HasData: true})
@@ -111,7 +113,9 @@ func (*answering) Ask(context.Context, raft.ServerID, raftfsm.Clock) (Health, er
 
 // TestJoinWhileOriginalRuns checks that the leader refuses a copy that couldn't reach the original itself.
 func TestJoinWhileOriginalRuns(t *testing.T) {
-	list, err := members.List(nil).Apply(1, members.Change{Op: members.Join, ID: "a", Incarnation: 1, Run: 7, HasData: true})
+	list, err := members.List(nil).Apply(1, members.Change{
+		Op: members.Join, ID: "a", Incarnation: 1, Run: 7, HasData: true,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

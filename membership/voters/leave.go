@@ -24,7 +24,8 @@ const (
 type RemovedError struct{ ID raft.ServerID }
 
 func (e *RemovedError) Error() string {
-	return fmt.Sprintf("node %s was removed from the cluster and can't run with this data directory. To add it again, empty the directory and start the node with --join", e.ID)
+	return fmt.Sprintf("node %s was removed from the cluster and can't run with this data directory. To add it again, "+
+		"empty the directory and start the node with --join", e.ID)
 }
 
 // Removed reports whether this node was removed.
@@ -51,12 +52,14 @@ func (vs *Voters) Watch(ctx context.Context) error {
 	return &RemovedError{vs.ID}
 }
 
-// AwaitRemoval is called on a removed node. It waits up to a minute until the other nodes no longer need this node's vote.
+// AwaitRemoval is called on a removed node. It waits up to a minute until the other nodes no longer
+// need this node's vote.
 func (vs *Voters) AwaitRemoval(ctx context.Context) {
 	limited, cancel := context.WithTimeout(ctx, removalTimeout)
 	defer cancel()
 	if err := vs.awaitNotNeeded(limited, vs.ID); err != nil && ctx.Err() == nil {
-		vs.Log.Error("this node is stopping, although the other nodes still need its vote: make sure that they run, and start this node once more with its data directory", "waited", removalTimeout, "error", err)
+		vs.Log.Error("this node is stopping, although the other nodes still need its vote: make sure that they run, "+
+			"and start this node once more with its data directory", "waited", removalTimeout, "error", err)
 	}
 }
 
@@ -66,9 +69,9 @@ func (vs *Voters) awaitNotNeeded(ctx context.Context, id raft.ServerID) error {
 	return wait.Retry(ctx, retryEvery, func() error { return needed(id, vs.everyHealth(ctx)) })
 }
 
-// needed returns an error if the cluster still needs the vote of node id. It returns nil if three conditions hold: another
-// node leads, id is not among that leader's voters, and a majority of those voters reports the same leader and voters. The
-// function relies only on what the nodes report, because messages from a leaving node can be lost.
+// needed returns an error if the cluster still needs the vote of node id. It returns nil if three conditions hold:
+// another node leads, id is not among that leader's voters, and a majority of those voters reports the same leader and
+// voters. The function relies only on what the nodes report, because messages from a leaving node can be lost.
 func needed(id raft.ServerID, nodes map[raft.ServerID]Health) error {
 	err := errors.New("no other node leads")
 	for leader, l := range nodes {
@@ -137,9 +140,17 @@ func (vs *Voters) MayStop(ctx context.Context) error {
 	case !member || !v.stays(self) || v.canElectWithout(vs.ID, vs.everyHealth(ctx)):
 		return nil
 	case v.others(vs.ID) == 0:
-		return &Refusal{ReasonQuorum, fmt.Sprintf("node %s is the only voter, and nothing can be published without it: add others first, or stop it with SIGTERM", vs.ID)}
+		return &Refusal{
+			ReasonQuorum,
+			fmt.Sprintf(
+				"node %s is the only voter, and nothing can be published without it: add others first, or stop it with SIGTERM",
+				vs.ID),
+		}
 	}
-	return &Refusal{ReasonQuorum, fmt.Sprintf("without node %s, too few voters would run to elect a leader: start or add others first", vs.ID)}
+	return &Refusal{
+		ReasonQuorum,
+		fmt.Sprintf("without node %s, too few voters would run to elect a leader: start or add others first", vs.ID),
+	}
 }
 
 // canElectWithout reports whether enough other voters keep running to elect a leader.

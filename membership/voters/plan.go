@@ -34,8 +34,16 @@ func (vs *Voters) view() view {
 	clocks := vs.clocks
 	vs.mu.Unlock()
 	return view{
-		self: vs.ID, servers: servers, voters: Of(servers), list: list, reports: vs.Reports(), now: time.Now(), steady: vs.Steady,
-		clocks: clocks, features: state.Features, newest: vs.Features,
+		self:     vs.ID,
+		servers:  servers,
+		voters:   Of(servers),
+		list:     list,
+		reports:  vs.Reports(),
+		now:      time.Now(),
+		steady:   vs.Steady,
+		clocks:   clocks,
+		features: state.Features,
+		newest:   vs.Features,
 	}
 }
 
@@ -110,7 +118,8 @@ func (v view) due(kind stepKind, s raft.Server) (why string, due bool) {
 	steady := v.now.Sub(r.CaughtUpSince)
 	ready := r.Fresh(v.now) && !r.CaughtUpSince.IsZero() && steady >= v.steady && r.Undurable == 0 &&
 		r.Incarnation == m.Incarnation && r.Applied >= m.Changed
-	return fmt.Sprintf("it has been caught up for %v", steady.Round(time.Millisecond)), m.Voter && !m.Removed && !votes && ready
+	return fmt.Sprintf("it has been caught up for %v", steady.Round(time.Millisecond)), m.Voter && !m.Removed && !votes &&
+		ready
 }
 
 // Of returns the voters of a configuration, sorted. Nodes compare these lists to see whether they have the same
@@ -149,8 +158,8 @@ func (v view) others(id raft.ServerID) (n int) {
 	return n
 }
 
-// worksWithout reports whether Raft could still commit without a server's vote. If several voters must leave, a live one
-// may have to wait until a dead one has left.
+// worksWithout reports whether Raft could still commit without a server's vote. If several voters must leave, a live
+// one may have to wait until a dead one has left.
 func (v view) worksWithout(gone raft.Server) bool {
 	alive := 0
 	for _, s := range v.servers {
@@ -162,8 +171,8 @@ func (v view) worksWithout(gone raft.Server) bool {
 }
 
 // mayLose returns an error if the cluster still needs a node. A majority of the remaining voters
-// must be alive and know the current configuration. That majority must also have all files, because the leaving node may
-// hold the last copy of a file, even if it doesn't vote.
+// must be alive and know the current configuration. That majority must also have all files, because the leaving node
+// may hold the last copy of a file, even if it doesn't vote.
 func (v view) mayLose(id raft.ServerID) error {
 	m, _ := v.list.Find(string(id))
 	if _, ok := v.find(id); !ok || m.Removed {
@@ -190,7 +199,10 @@ func (v view) mayLose(id raft.ServerID) error {
 	}
 	majority := voters/2 + 1
 	refuse := func(reason string, n int, would, advice string) error {
-		return &Refusal{reason, fmt.Sprintf("without node %s, only %d of %d voters would %s, but the cluster needs %d: %s", id, n, voters, would, majority, advice)}
+		return &Refusal{
+			reason, fmt.Sprintf("without node %s, only %d of %d voters would %s, but the cluster needs %d: %s",
+				id, n, voters, would, majority, advice),
+		}
 	}
 	n := voters - len(dead)
 	if n < majority {
@@ -199,18 +211,21 @@ func (v view) mayLose(id raft.ServerID) error {
 	// A Raft node only votes for candidates that are voters in its own configuration. So if all nodes that know the
 	// current configuration leave or fail, the remaining nodes may be unable to elect a leader.
 	if n -= len(behind); n < majority {
-		return refuse(ReasonBehind, n, "know the current voters", fmt.Sprintf("wait until %v have caught up with the log (see chorale members list)", behind))
+		return refuse(ReasonBehind, n, "know the current voters",
+			fmt.Sprintf("wait until %v have caught up with the log (see chorale members list)", behind))
 	}
 	// Missing files matter only if the leaving node is alive. A dead node can't send its files anyway.
 	alive := id == v.self || v.reports[id].Fresh(v.now)
 	if n -= len(incomplete); alive && n < majority {
 		return refuse(ReasonFiles, n, "have all data files", fmt.Sprintf(
-			"wait until %v have fetched theirs (see chorale members list). If no node has those files, stop node %s and try again", incomplete, id))
+			"wait until %v have fetched theirs (see chorale members list). If no node has those files, "+
+				"stop node %s and try again", incomplete, id))
 	}
 	return nil
 }
 
-// successor returns the node with the given ID, or an error if that node can't lead. If id is "", it picks the best voter.
+// successor returns the node with the given ID, or an error if that node can't lead. If id is "", it
+// picks the best voter.
 func (v view) successor(id raft.ServerID) (raft.Server, error) {
 	if id == "" {
 		return v.bestSuccessor()
@@ -220,7 +235,11 @@ func (v view) successor(id raft.ServerID) (raft.Server, error) {
 	m, listed := v.list.Find(string(id))
 	switch {
 	case !ok && listed && (!m.Removed || m.Invited):
-		return s, &Refusal{ReasonNotVoter, fmt.Sprintf("node %s can't lead because it has not joined: start it, and wait until it votes (see chorale members list)", id)}
+		return s, &Refusal{
+			ReasonNotVoter,
+			fmt.Sprintf(
+				"node %s can't lead because it has not joined: start it, and wait until it votes (see chorale members list)", id),
+		}
 	case !ok:
 		return s, v.unknown(id)
 	case !v.stays(s):
@@ -228,9 +247,17 @@ func (v view) successor(id raft.ServerID) (raft.Server, error) {
 	case id == v.self:
 		return s, nil
 	case !r.Fresh(v.now) || r.CaughtUpSince.IsZero():
-		return s, &Refusal{ReasonBehind, fmt.Sprintf("node %s can't lead because it is down or has not caught up: wait until it has (see chorale members list), or choose another node", id)}
+		return s, &Refusal{
+			ReasonBehind,
+			fmt.Sprintf("node %s can't lead because it is down or has not caught up: "+
+				"wait until it has (see chorale members list), or choose another node", id),
+		}
 	case v.wrongClock(id):
-		return s, &Refusal{ReasonClock, fmt.Sprintf("node %s can't lead because its clock is %s that of most nodes: correct it, for example with NTP", id, apart(r.Shift-v.clocks.shift))}
+		return s, &Refusal{
+			ReasonClock,
+			fmt.Sprintf("node %s can't lead because its clock is %s that of most nodes: correct it, for example with NTP",
+				id, apart(r.Shift-v.clocks.shift)),
+		}
 	}
 	return s, nil
 }
@@ -276,8 +303,8 @@ func (v view) unknown(id raft.ServerID) error {
 	return &Refusal{ReasonUnknown, fmt.Sprintf("there is no node %s: the members are %v", id, slices.Compact(ids))}
 }
 
-// longestSilent returns the member that has been silent the longest, and for how long. Silence before the leader's election
-// or before the member joined doesn't count. The ID is "" if there is no other member.
+// longestSilent returns the member that has been silent the longest, and for how long. Silence before the leader's
+// election or before the member joined doesn't count. The ID is "" if there is no other member.
 func (v view) longestSilent(elected time.Time) (id raft.ServerID, longest time.Duration) {
 	for _, s := range v.servers {
 		if m, _ := v.list.Find(string(s.ID)); s.ID == v.self || m.Removed {

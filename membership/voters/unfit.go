@@ -6,11 +6,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// unfit returns why another node must lead instead of this one, or "". These faults don't stop Raft's heartbeats, so Raft
-// itself would keep the leader.
+// unfit returns why another node must lead instead of this one, or "". These faults don't stop Raft's heartbeats, so
+// Raft itself would keep the leader.
 //
-// A majority of all voters must show the fault. That majority can elect a leader alone, and a faulty follower can't depose a sound
-// leader.
+// A majority of all voters must show the fault. That majority can elect a leader alone, and a faulty follower can't
+// depose a sound leader.
 func (v view) unfit() string {
 	own := v.reports[v.self].Health
 	unreached := 0
@@ -26,7 +26,8 @@ func (v view) unfit() string {
 		if len(own.Built) > 0 && len(r.Built) > 0 && r.BuiltFrom == own.BuiltFrom && r.Built[0] != own.Built[0] {
 			otherSegments[r.Built[0]]++
 		}
-		if failed := (segments.Hash{}); r.Job == own.Job && r.JobSum != own.JobSum && r.JobSum != failed && own.JobSum != failed {
+		if failed := (segments.Hash{}); r.Job == own.Job && r.JobSum != own.JobSum && r.JobSum != failed &&
+			own.JobSum != failed {
 			otherStores[r.JobSum]++
 		}
 	}

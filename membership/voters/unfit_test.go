@@ -34,7 +34,8 @@ func TestUnfitLeader(t *testing.T) {
 		v := view{self: "n0", now: noon, reports: map[raft.ServerID]Report{}}
 		for i, h := range c.reports {
 			id := raft.ServerID(fmt.Sprint("n", i))
-			v.servers, v.reports[id] = append(v.servers, raft.Server{ID: id}), Report{Health: h, Heard: noon, CaughtUpSince: noon}
+			v.servers, v.reports[id] = append(v.servers, raft.Server{ID: id}),
+				Report{Health: h, Heard: noon, CaughtUpSince: noon}
 		}
 		if s, due := v.next(); due != c.want || due && s.kind != stepTransfer {
 			t.Errorf("%s: got step %+v, want a transfer: %t", c.what, s, c.want)

@@ -85,12 +85,13 @@ type Options struct {
 	Log        hclog.Logger
 }
 
-// Voters manages the members. Any node can query them, but only the leader can change them. It is safe for concurrent use.
+// Voters manages the members. Any node can query them, but only the leader can change them. It is
+// safe for concurrent use.
 type Voters struct {
 	Options
 
-	// changing is a lock that makes checking and applying a membership change atomic. It is a channel so that a context can
-	// cancel the wait.
+	// changing is a lock that makes checking and applying a membership change atomic. It is a channel so that a context
+	// can cancel the wait.
 	changing chan struct{}
 	// unsettled is true if a change may still be committed, although its caller has given up. Voters.changing guards it.
 	unsettled bool
@@ -204,8 +205,8 @@ func (vs *Voters) reconcile(ctx context.Context, running map[raft.ServerID]bool)
 	return nil
 }
 
-// removeDead removes the member that has been silent the longest, if Options.RemoveDead and the checks of Remove allow it. It
-// does nothing while a change of Raft's configuration is due, so it removes one member at a time.
+// removeDead removes the member that has been silent the longest, if Options.RemoveDead and the checks of Remove allow
+// it. It does nothing while a change of Raft's configuration is due, so it removes one member at a time.
 func (vs *Voters) removeDead(ctx context.Context, begun time.Time) error {
 	if vs.RemoveDead <= 0 {
 		return nil

@@ -49,7 +49,9 @@ func parse(t *testing.T, input string) view {
 			ago := noon.Add(-time.Duration(seconds) * time.Second)
 			switch key {
 			case "member":
-				v.list = append(v.list, members.Member{ID: words[0], Incarnation: 1, Changed: 1, Voter: value == "voter", Removed: value == "removed"})
+				v.list = append(v.list, members.Member{
+					ID: words[0], Incarnation: 1, Changed: 1, Voter: value == "voter", Removed: value == "removed",
+				})
 			case "heard":
 				n.Heard = ago
 			case "since":
@@ -141,9 +143,13 @@ func TestConverges(t *testing.T) {
 			}
 			if rapid.Bool().Draw(t, "listed") {
 				removed := rapid.Bool().Draw(t, "removed")
-				v.list = append(v.list, members.Member{ID: id, Incarnation: 1, Changed: 1, Removed: removed, Voter: !removed && rapid.Bool().Draw(t, "voter")})
+				v.list = append(v.list, members.Member{
+					ID: id, Incarnation: 1, Changed: 1, Removed: removed, Voter: !removed && rapid.Bool().Draw(t, "voter"),
+				})
 			}
-			v.reports[raft.ServerID(id)] = Report{Health: Health{Incarnation: 1, Applied: 1}, Heard: noon, CaughtUpSince: noon.Add(-time.Minute)}
+			v.reports[raft.ServerID(id)] = Report{
+				Health: Health{Incarnation: 1, Applied: 1}, Heard: noon, CaughtUpSince: noon.Add(-time.Minute),
+			}
 		}
 		for steps := 0; ; steps++ {
 			s, due := v.next()
@@ -179,7 +185,8 @@ func TestStepsKeepAMajority(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		v := view{self: "n0", now: noon, reports: map[raft.ServerID]Report{}}
 		for i := range rapid.IntRange(2, 5).Draw(t, "nodes") {
-			id, role := fmt.Sprintf("n%d", i), rapid.SampledFrom([]string{"voter", "demoted", "removed"}).Draw(t, "role")
+			id := fmt.Sprintf("n%d", i)
+			role := rapid.SampledFrom([]string{"voter", "demoted", "removed"}).Draw(t, "role")
 			v.servers = append(v.servers, raft.Server{ID: raft.ServerID(id)})
 			v.list = append(v.list, members.Member{ID: id, Voter: role == "voter", Removed: role == "removed"})
 			if i == 0 || rapid.Bool().Draw(t, "alive") {
@@ -268,8 +275,8 @@ func TestRemovedBeforeRaftRuns(t *testing.T) {
 	}
 }
 
-// TestMayLose: a node can be removed only if a majority of the other voters is alive. If the node is alive too, a majority
-// of them must have all files.
+// TestMayLose: a node can be removed only if a majority of the other voters is alive. If the node is alive too, a
+// majority of them must have all files.
 func TestMayLose(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		v := view{self: "n0", now: noon, steady: time.Second, reports: map[raft.ServerID]Report{}}
@@ -301,15 +308,16 @@ func TestMayLose(t *testing.T) {
 			}
 			err := v.mayLose(s.ID)
 			var r *Refusal
-			if ok := voters > 0 && 2*living > voters && (2*withFiles > voters || !alive[s.ID]); ok != (err == nil) || err != nil && !errors.As(err, &r) {
+			if ok := voters > 0 && 2*living > voters && (2*withFiles > voters || !alive[s.ID]); ok != (err == nil) ||
+				err != nil && !errors.As(err, &r) {
 				t.Fatalf("%s of %v, alive %v: %v", s.ID, v.servers, alive, err)
 			}
 		}
 	})
 }
 
-// TestMajorityOf: the result is what a majority is known to have. It is negative if no majority can succeed, whatever the
-// other voters (0) answer later.
+// TestMajorityOf: the result is what a majority is known to have. It is negative if no majority can succeed, whatever
+// the other voters (0) answer later.
 func TestMajorityOf(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		answers := rapid.SliceOfN(rapid.SampledFrom([]int{-1, 0, 0, 1, 2, 5}), 1, 7).Draw(t, "answers")

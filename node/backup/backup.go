@@ -1,4 +1,5 @@
-// Package backup copies a cluster into a directory or an object store, verifies such a backup, and creates a new cluster from it.
+// Package backup copies a cluster into a directory or an object store, verifies such a backup, and creates
+// a new cluster from it.
 package backup
 
 import (
@@ -128,7 +129,8 @@ func decode(b []byte) (*Description, error) {
 	err := json.Unmarshal(b, d)
 	switch {
 	case d.Format > format: // checked first, because a newer format may fail to parse
-		return nil, fmt.Errorf("%w: %s has format %d, but this version reads formats up to %d", ErrNewer, descriptionFile, d.Format, format)
+		return nil, fmt.Errorf("%w: %s has format %d, but this version reads formats up to %d",
+			ErrNewer, descriptionFile, d.Format, format)
 	case err != nil:
 		return nil, fmt.Errorf("%w: %s: %w", ErrDamaged, descriptionFile, err)
 	case d.Format != format || !bytes.Equal(d.encode(), b):
@@ -193,12 +195,13 @@ func list(fsys disk.FS, dir string) ([]fs.FileInfo, error) {
 	return entries, err
 }
 
-// find returns the description of the backup in a directory. If the directory is empty, d is nil. If its first backup is
-// unfinished, d is nil and begun is true. find returns ErrNotEmpty if the directory has other files and no backup.
+// find returns the description of the backup in a directory. If the directory is empty, d is nil. If its first backup
+// is unfinished, d is nil and begun is true. find returns ErrNotEmpty if the directory has other files and no backup.
 func find(fsys disk.FS) (d *Description, begun bool, err error) {
 	d, err = readDescription(fsys)
 	if errors.Is(err, ErrDamaged) {
-		err = fmt.Errorf("%w: if the cluster still runs, rename the file to %q and run chorale backup again, which reuses every intact data file", err, unfinishedFile)
+		err = fmt.Errorf("%w: if the cluster still runs, rename the file to %q and run chorale backup again, "+
+			"which reuses every intact data file", err, unfinishedFile)
 	}
 	if d != nil || err != nil {
 		return d, false, err
@@ -251,7 +254,8 @@ func complete(fsys disk.FS) (Description, *raftfsm.Saved, error) {
 	case err != nil:
 		return Description{}, nil, err
 	case begun:
-		return Description{}, nil, fmt.Errorf("%w has finished here: the first one was interrupted; run chorale backup again to continue it", ErrNone)
+		return Description{}, nil, fmt.Errorf(
+			"%w has finished here: the first one was interrupted; run chorale backup again to continue it", ErrNone)
 	case d == nil:
 		return Description{}, nil, fmt.Errorf("%w found: the directory is empty or does not exist", ErrNone)
 	}
@@ -262,7 +266,9 @@ func complete(fsys disk.FS) (Description, *raftfsm.Saved, error) {
 		return *d, nil, err
 	}
 	own := describe(saved, file, d.ObjectStore)
-	own.Taken, own.Node, own.Version = d.Taken, d.Node, d.Version
+	own.Taken = d.Taken
+	own.Node = d.Node
+	own.Version = d.Version
 	if !bytes.Equal(own.encode(), d.encode()) {
 		return *d, nil, fmt.Errorf("%w: %s is not the state that %s describes", ErrDamaged, d.State.Name, descriptionFile)
 	}
@@ -276,9 +282,11 @@ type BadFile struct {
 }
 
 // Verify reads a whole backup, and returns the description and the data files that are missing or damaged. The error is
-// ErrDamaged only if the description or the state is damaged. It can also be ErrNone, ErrNewer, ctx.Err() or a disk error.
-// If the backup depends on files in an object store, Verify opens the store and reads them too.
-func Verify(ctx context.Context, fsys disk.FS, open OpenStore, report func(done, total int64)) (Description, []BadFile, error) {
+// ErrDamaged only if the description or the state is damaged. It can also be ErrNone, ErrNewer, ctx.Err() or a disk
+// error. If the backup depends on files in an object store, Verify opens the store and reads them too.
+func Verify(
+	ctx context.Context, fsys disk.FS, open OpenStore, report func(done, total int64),
+) (Description, []BadFile, error) {
 	d, saved, err := complete(fsys)
 	var store objects.Store
 	if err == nil && d.StoredFiles > 0 {
@@ -368,7 +376,8 @@ func (s Space) check(want int64) error {
 	}
 	free, err := s()
 	if err == nil && free < want {
-		err = fmt.Errorf("not enough space: %d bytes are needed and %d are free. Nothing was written: free some space, or use a directory on another disk", want, free)
+		err = fmt.Errorf("not enough space: %d bytes are needed and %d are free. Nothing was written: free some space, "+
+			"or use a directory on another disk", want, free)
 	}
 	return err
 }

@@ -18,10 +18,21 @@ import (
 
 // golden is a description whose file is in testdata.
 var golden = Description{
-	Format: 1, Cluster: "0102030000000000000000000000ffff", Seq: 1234567, Time: time.Unix(1_700_000_000, 123456789).UTC(), OldestSeq: 17,
-	Topics: 12, Producers: 3, Files: 41, Bytes: 987654321,
-	State: StateFile{Name: "state-00000000000001234567-00112233445566aa.snap", Bytes: 4242, SHA256: strings.Repeat("00112233445566aa", 4)},
-	Taken: time.Unix(1_700_000_100, 0).UTC(), Node: "n2", Version: "v1.0.0",
+	Format:    1,
+	Cluster:   "0102030000000000000000000000ffff",
+	Seq:       1234567,
+	Time:      time.Unix(1_700_000_000, 123456789).UTC(),
+	OldestSeq: 17,
+	Topics:    12,
+	Producers: 3,
+	Files:     41,
+	Bytes:     987654321,
+	State: StateFile{
+		Name: "state-00000000000001234567-00112233445566aa.snap", Bytes: 4242, SHA256: strings.Repeat("00112233445566aa", 4),
+	},
+	Taken:   time.Unix(1_700_000_100, 0).UTC(),
+	Node:    "n2",
+	Version: "v1.0.0",
 }
 
 // TestDescription: the format of the file doesn't change, and any changed bit is found.
@@ -63,7 +74,15 @@ func TestIncremental(t *testing.T) {
 	c.publish(25)
 	c.expire()
 	second := c.mustTake(to)
-	want := Taken{Description: second.Description, Before: 25, Copied: second.Files - files + 1, Kept: files - 1, Removed: 1, States: 1, CopiedBytes: second.CopiedBytes}
+	want := Taken{
+		Description: second.Description,
+		Before:      25,
+		Copied:      second.Files - files + 1,
+		Kept:        files - 1,
+		Removed:     1,
+		States:      1,
+		CopiedBytes: second.CopiedBytes,
+	}
 	if second != want || sound(t, to) != 50 {
 		t.Errorf("second: %+v, want %+v", second, want)
 	}
@@ -110,7 +129,8 @@ func TestFilesThatGo(t *testing.T) {
 	c.publish(40)
 	c.afterState = c.lose
 	_, err := c.take(to)
-	if !errors.Is(err, fs.ErrNotExist) || !strings.Contains(err.Error(), "name all nodes with --addr") || sound(t, to) != 48 {
+	if !errors.Is(err, fs.ErrNotExist) || !strings.Contains(err.Error(), "name all nodes with --addr") ||
+		sound(t, to) != 48 {
 		t.Errorf("a file that no node has: %v", err)
 	}
 }
@@ -235,7 +255,8 @@ func TestDamage(t *testing.T) {
 	if err := to.FlipBit(descriptionFile, 77); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.take(to); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), `rename the file to "unfinished"`) {
+	if _, err := c.take(to); !errors.Is(err, ErrDamaged) ||
+		!strings.Contains(err.Error(), `rename the file to "unfinished"`) {
 		t.Errorf("a damaged description: %v", err)
 	}
 	if err := to.Rename(descriptionFile, unfinishedFile); err != nil {

@@ -44,7 +44,9 @@ func newCluster(t *testing.T, id byte) *cluster {
 		t.Fatal(err)
 	}
 	c.fsm = raftfsm.New(raftfsm.Options{Topics: topics, Tip: tip.New(1 << 20), History: c.history})
-	c.apply(raftfsm.Encode(raftfsm.Genesis{Cluster: raftfsm.ClusterID{id}, Settings: raftfsm.Settings{SegmentBytes: 1_000, PayloadLimit: 1 << 20}}))
+	c.apply(raftfsm.Encode(raftfsm.Genesis{
+		Cluster: raftfsm.ClusterID{id}, Settings: raftfsm.Settings{SegmentBytes: 1_000, PayloadLimit: 1 << 20},
+	}))
 	return c
 }
 
@@ -65,7 +67,8 @@ func (c *cluster) publish(n int) {
 			Topic: fmt.Sprintf("a/%d", c.number%3),
 			Draft: message.Draft{Payload: bytes.Repeat([]byte{byte(c.number)}, 100)},
 		})
-		c.apply(raftfsm.EncodePublish(raftfsm.Clock{Time: int64(c.number), Uptime: int64(c.number)}, [][]byte{b.Encode(nil, message.ProducerID{7})}))
+		c.apply(raftfsm.EncodePublish(raftfsm.Clock{Time: int64(c.number), Uptime: int64(c.number)},
+			[][]byte{b.Encode(nil, message.ProducerID{7})}))
 	}
 	for {
 		more, err := c.history.BuildOne()

@@ -32,8 +32,8 @@ func (e *storeFailure) Error() string {
 
 func (e *storeFailure) Unwrap() error { return e.cause }
 
-// InStore is the directory of a backup in an object store. It implements as much of disk.FS as this package needs. A new file
-// stays in a local directory until it is renamed, which uploads it. An InStore isn't safe for concurrent use.
+// InStore is the directory of a backup in an object store. It implements as much of disk.FS as this package needs. A
+// new file stays in a local directory until it is renamed, which uploads it. An InStore isn't safe for concurrent use.
 type InStore struct {
 	ctx    context.Context // disk.FS has no contexts
 	client *cold.Client
@@ -52,8 +52,9 @@ func (s *InStore) Close() { s.client.Close() }
 
 // Claim allows writing. The directory "local" needs room for the state and one data file.
 //
-// Two runs must not write at once, because each deletes files that the other needs. An object store has no locks that end with
-// their process. So the newest run wins: after it has called Claim, the changes of earlier runs fail with ErrTakenOver.
+// Two runs must not write at once, because each deletes files that the other needs. An object store has no
+// locks that end with their process. So the newest run wins: after it has called Claim, the changes of earlier
+// runs fail with ErrTakenOver.
 func (s *InStore) Claim(local disk.FS) error {
 	s.local, s.claim = local, rand.Text()
 	if err := local.MkdirAll(dataDir); err != nil {
@@ -160,7 +161,9 @@ func (s *InStore) List(dir string) ([]fs.FileInfo, error) {
 			entries[name] = entry{name: name, size: size, isDir: isDir}
 		}
 	}
-	return slices.SortedFunc(maps.Values(entries), func(a, b fs.FileInfo) int { return strings.Compare(a.Name(), b.Name()) }), nil
+	return slices.SortedFunc(maps.Values(entries), func(a, b fs.FileInfo) int {
+		return strings.Compare(a.Name(), b.Name())
+	}), nil
 }
 
 // entry has the methods of fs.FileInfo that this package calls.

@@ -47,7 +47,8 @@ func TestInStore(t *testing.T) {
 		t.Errorf("want %d data files, the description, the state and the lock; got %v, %v", second.Files, all, err)
 	}
 	to := &target{fs: disk.NewMem(2)}
-	if err := restore(reading(t, store), to); err != nil || to.bootstrapped.LastSeq != 60 || sound(t, reading(t, store)) != 60 {
+	if err := restore(reading(t, store), to); err != nil || to.bootstrapped.LastSeq != 60 ||
+		sound(t, reading(t, store)) != 60 {
 		t.Errorf("restore: %v", err)
 	}
 }

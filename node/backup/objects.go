@@ -15,7 +15,8 @@ import (
 // OpenStore opens the object store with the URL that a backup has recorded.
 type OpenStore func(url string) (objects.Store, error)
 
-// The method "own" returns the files of m that the backup keeps in its directory, as opposed to those in the object store.
+// The method "own" returns the files of m that the backup keeps in its directory, as opposed to
+// those in the object store.
 func (d Description) own(m segments.Manifest) segments.Manifest {
 	if d.ObjectStore == "" {
 		return m
@@ -26,8 +27,8 @@ func (d Description) own(m segments.Manifest) segments.Manifest {
 	})}
 }
 
-// checkListed returns an error unless the store has all objects of a manifest. If some are missing, the text in "advice" is
-// appended to the error.
+// checkListed returns an error unless the store has all objects of a manifest. If some are missing, the text in
+// "advice" is appended to the error.
 func checkListed(ctx context.Context, store objects.Store, m segments.Manifest, advice string) error {
 	client := cold.Uncached(store)
 	defer client.Close()

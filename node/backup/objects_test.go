@@ -20,14 +20,16 @@ import (
 
 // upload puts the oldest file into a new object store.
 func (c *cluster) upload() objects.Store {
-	store, m := objects.Dir{FS: disk.NewMem(2), URL: "file:///bucket"}, c.history.Manifest()
+	store := objects.Dir{FS: disk.NewMem(2), URL: "file:///bucket"}
+	m := c.history.Manifest()
 	var b bytes.Buffer
 	if err := c.ReadFile(c.t.Context(), m.Files[0].Hash, &b); err != nil {
 		c.t.Fatal(err)
 	}
 	client := cold.Uncached(store)
 	defer client.Close()
-	o, err := client.Upload(c.t.Context(), m.Bucket.Key(strings.Repeat("c", 32), m.Files[0]), m.Files[0], bytes.NewReader(b.Bytes()))
+	o, err := client.Upload(c.t.Context(), m.Bucket.Key(strings.Repeat("c", 32), m.Files[0]), m.Files[0],
+		bytes.NewReader(b.Bytes()))
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -37,13 +39,18 @@ func (c *cluster) upload() objects.Store {
 
 // TestFullBackupStaysFull checks that a backup that leaves files in the store doesn't delete them from a full backup.
 func TestFullBackupStaysFull(t *testing.T) {
-	c, full, thin := newCluster(t, 1), disk.NewMem(4), disk.NewMem(5)
+	c := newCluster(t, 1)
+	full := disk.NewMem(4)
+	thin := disk.NewMem(5)
 	c.publish(30)
 	store, before := c.upload(), c.mustTake(full)
-	if _, err := (Take{To: full, Source: c, Store: store}).Run(t.Context()); err == nil || !strings.Contains(err.Error(), "full backup") {
+	if _, err := (Take{To: full, Source: c, Store: store}).Run(t.Context()); err == nil ||
+		!strings.Contains(err.Error(), "full backup") {
 		t.Errorf("got %v", err)
 	}
-	if d, bad, err := Verify(t.Context(), full, func(string) (objects.Store, error) { return store, nil }, nil); d.Files != before.Files || len(bad) > 0 || err != nil {
+	if d, bad, err := Verify(t.Context(), full, func(string) (objects.Store, error) {
+		return store, nil
+	}, nil); d.Files != before.Files || len(bad) > 0 || err != nil {
 		t.Errorf("%d of %d files are left; bad: %v, %v", d.Files, before.Files, bad, err)
 	}
 	for range 2 {
@@ -59,10 +66,13 @@ func TestFullBackupStaysFull(t *testing.T) {
 // TestStoreFaults checks that a hanging store ends each command, and that Verify blames an object only if it is bad.
 func TestStoreFaults(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, dir, ctx := newCluster(t, 1), disk.NewMem(4), t.Context()
+		c := newCluster(t, 1)
+		dir := disk.NewMem(4)
+		ctx := t.Context()
 		c.publish(30)
 		store := &faulty.Store{Store: c.upload()}
-		take, open := Take{To: dir, Source: c, Store: store}, func(string) (objects.Store, error) { return store, nil }
+		take := Take{To: dir, Source: c, Store: store}
+		open := func(string) (objects.Store, error) { return store, nil }
 		if _, err := take.Run(ctx); err != nil {
 			t.Fatal(err)
 		}

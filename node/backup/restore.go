@@ -20,8 +20,8 @@ type Restore struct {
 	// the same cluster. The argument is the cluster ID from the backup.
 	Open  func(cluster string) (Target, error)
 	Space Space
-	// OpenStore is called if the backup depends on files in an object store. These files aren't copied: the new cluster reads them
-	// from the store.
+	// OpenStore is called if the backup depends on files in an object store. These files aren't copied: the new cluster
+	// reads them from the store.
 	OpenStore OpenStore
 	// Progress, if not nil, is called every few MiB with the number of bytes copied or checked so far.
 	Progress func(done, total int64)
@@ -38,8 +38,8 @@ type Target interface {
 	Close() error
 }
 
-// Run restores the backup. If it fails, call Run again to continue. No node can start with the data directory until the restore
-// is complete.
+// Run restores the backup. If it fails, call Run again to continue. No node can start with the data directory until
+// the restore is complete.
 func (r Restore) Run(ctx context.Context) (d Description, cluster raftfsm.ClusterID, err error) {
 	d, saved, err := complete(r.From)
 	if err == nil {
@@ -60,8 +60,8 @@ func (r Restore) Run(ctx context.Context) (d Description, cluster raftfsm.Cluste
 	return d, cluster, err
 }
 
-// checkStore returns an error if the backup needs objects that the store doesn't have. A full backup needs none, so checkStore
-// clears its manifest's list of objects. The old cluster may have deleted those objects long ago.
+// checkStore returns an error if the backup needs objects that the store doesn't have. A full backup needs none, so
+// checkStore clears its manifest's list of objects. The old cluster may have deleted those objects long ago.
 func (r Restore) checkStore(ctx context.Context, d Description, saved *raftfsm.Saved) error {
 	if d.StoredFiles == 0 {
 		saved.Manifest = segments.Manifest{Files: saved.Manifest.Files, ExpiredTime: saved.Manifest.ExpiredTime}
@@ -71,7 +71,8 @@ func (r Restore) checkStore(ctx context.Context, d Description, saved *raftfsm.S
 	if err != nil {
 		return err
 	}
-	if err := checkListed(ctx, store, saved.Manifest, "if the objects have moved, name the new place with --object-store; otherwise use a newer backup"); err != nil {
+	if err := checkListed(ctx, store, saved.Manifest,
+		"if the objects have moved, name the new place with --object-store; otherwise use a newer backup"); err != nil {
 		return fmt.Errorf("no cluster was created: %w", err)
 	}
 	return nil
@@ -102,7 +103,8 @@ func (r Restore) copyFiles(ctx context.Context, to Target, m segments.Manifest) 
 		}
 		err := r.copyFile(to, f, p)
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, errBadCopy) {
-			return fmt.Errorf("%w, and no cluster was created: messages %d to %d: %w: chorale backup verify lists all bad files; "+
+			return fmt.Errorf("%w, and no cluster was created: messages %d to %d: %w: "+
+				"chorale backup verify lists all bad files; "+
 				"if the cluster still runs, chorale backup replaces them; then restore again", ErrDamaged, f.First, f.Last, err)
 		} else if err != nil {
 			return err

@@ -22,7 +22,8 @@ const maxStates = 10
 
 var (
 	errBehind  = errors.New("the backup is newer than the node")
-	errDamaged = errors.New("the cluster sent a damaged file: run chorale verify --deep to repair it, and then chorale backup again")
+	errDamaged = errors.New(
+		"the cluster sent a damaged file: run chorale verify --deep to repair it, and then chorale backup again")
 )
 
 // Source is the cluster to back up. *client.Client implements it.
@@ -52,8 +53,9 @@ type Taken struct {
 	Description
 	// Before is the last seq of the previous backup, or 0 if this is the first backup.
 	Before uint64
-	// Copied counts the data files that were copied from the cluster, and Bad counts the copies that replaced a damaged file. Kept
-	// counts the files that were reused from the previous backup. Removed counts those that are no longer needed.
+	// Copied counts the data files that were copied from the cluster, and Bad counts the copies that replaced
+	// a damaged file. Kept counts the files that were reused from the previous backup. Removed counts those
+	// that are no longer needed.
 	Copied, Bad, Kept, Removed int
 	CopiedBytes                int64
 	// States is how many times the replicated state was read.
@@ -89,12 +91,14 @@ func (x *takeRun) prepare() (err error) {
 		return err
 	}
 	if x.old != nil && x.old.ObjectStore == "" && x.Store != nil {
-		return errors.New("the directory holds a full backup, and --leave-in would delete its copies of the stored files: name another directory, or leave out --leave-in")
+		return errors.New("the directory holds a full backup, and --leave-in would delete its copies of the stored files: " +
+			"name another directory, or leave out --leave-in")
 	}
 	if x.old != nil {
 		x.out.Before = x.old.Seq
 	} else if err = x.To.MkdirAll("."); err == nil {
-		err = disk.WriteBytes(x.To, ".", unfinishedFile, []byte("This backup is incomplete. Run chorale backup again to continue it.\n"))
+		err = disk.WriteBytes(x.To, ".", unfinishedFile,
+			[]byte("This backup is incomplete. Run chorale backup again to continue it.\n"))
 	}
 	if err != nil {
 		return err
@@ -108,7 +112,8 @@ func (x *takeRun) copy(ctx context.Context) (*raftfsm.Saved, error) {
 	for {
 		saved, err := x.readState(ctx)
 		if err == nil && x.Store != nil {
-			err = checkListed(ctx, x.Store, saved.Manifest, "give --leave-in the URL of the cluster's object store, or omit the flag to copy all files")
+			err = checkListed(ctx, x.Store, saved.Manifest,
+				"give --leave-in the URL of the cluster's object store, or omit the flag to copy all files")
 		}
 		if err == nil {
 			err = x.copyFiles(ctx, x.out.own(saved.Manifest))
@@ -131,7 +136,8 @@ func (x *takeRun) copyFiles(ctx context.Context, m segments.Manifest) error {
 		}
 		err := x.checkOrCopy(ctx, f, p)
 		if errors.Is(err, fs.ErrNotExist) {
-			missing = fmt.Errorf("messages %d to %d: %s: %w: run chorale backup again, and name all nodes with --addr", f.First, f.Last, f.Name(), err)
+			missing = fmt.Errorf("messages %d to %d: %s: %w: run chorale backup again, and name all nodes with --addr",
+				f.First, f.Last, f.Name(), err)
 			continue
 		} else if err != nil {
 			return fmt.Errorf("messages %d to %d: %w", f.First, f.Last, err)
@@ -191,11 +197,15 @@ func (x *takeRun) readState(ctx context.Context) (*raftfsm.Saved, error) {
 	x.out.Description = d
 	switch {
 	case x.old != nil && x.old.Cluster != d.Cluster:
-		return nil, fmt.Errorf("the directory holds a backup of cluster %s, but node %s belongs to cluster %s: name another directory, or nodes of that cluster with --addr",
-			x.old.Cluster, node, d.Cluster)
+		return nil,
+			fmt.Errorf("the directory holds a backup of cluster %s, but node %s belongs to cluster %s: "+
+				"name another directory, or nodes of that cluster with --addr",
+				x.old.Cluster, node, d.Cluster)
 	case x.old != nil && x.old.Seq > d.Seq:
-		return nil, fmt.Errorf("%w: it has messages up to %d, and node %s up to %d: if the node is behind, try again or name another node with --addr; "+
-			"if the cluster has lost messages, keep this backup and name another directory", errBehind, x.old.Seq, node, d.Seq)
+		return nil,
+			fmt.Errorf("%w: it has messages up to %d, and node %s up to %d: if the node is behind, "+
+				"try again or name another node with --addr; "+
+				"if the cluster has lost messages, keep this backup and name another directory", errBehind, x.old.Seq, node, d.Seq)
 	}
 	return saved, nil
 }
@@ -248,7 +258,8 @@ func (x *takeRun) finish(saved *raftfsm.Saved) (Taken, error) {
 		return stateName.MatchString(name) && name != d.State.Name
 	})
 	if err = errors.Join(err, other); err != nil {
-		return x.out, fmt.Errorf("the backup is complete, but files that it no longer needs could not be removed; the next one tries again: %w", err)
+		return x.out, fmt.Errorf(
+			"the backup is complete, but files that it no longer needs could not be removed; the next one tries again: %w", err)
 	}
 	return x.out, nil
 }

@@ -1,8 +1,8 @@
 // Package budget bounds what connections can take from a node: memory, file descriptors and processor time.
 //
-// Every accepted connection has an owner. It belongs to the strangers until it makes a call with valid credentials, and then
-// to the team of that token, or to the other nodes. An owner that takes much has to wait. If waiting isn't enough, the owner
-// that holds most loses connections. The other nodes never wait and never lose a connection. See DESIGN.md.
+// Every accepted connection has an owner. It belongs to the strangers until it makes a call with valid credentials, and
+// then to the team of that token, or to the other nodes. An owner that takes much has to wait. If waiting isn't enough,
+// the owner that holds most loses connections. The other nodes never wait and never lose a connection. See DESIGN.md.
 package budget
 
 import (
@@ -35,8 +35,8 @@ func (l Limits) strangerBytes() int64 { return min(l.Bytes/2, maxShareBytes) }
 // bufferBytes is how many bytes a team may have unsent, and how many unread, before its calls wait.
 func (l Limits) bufferBytes() int64 { return min(l.Bytes/4, maxShareBytes) }
 
-// The strangers together, and each team, may use workShare of the processors for overhead. An idle owner saves up workBurst.
-// A longer burst would fill the scheduler's queues, and Raft's heartbeats would wait behind it.
+// The strangers together, and each team, may use workShare of the processors for overhead. An idle owner saves up
+// workBurst. A longer burst would fill the scheduler's queues, and Raft's heartbeats would wait behind it.
 const workShare, workBurst = 0.05, 2 * time.Second
 
 // Strangers from familiar hosts have regularShare for their first regularPayments, which is enough to show credentials.
@@ -53,8 +53,8 @@ type Budget struct {
 
 	held             atomic.Int64 // bytes of all owners but the other nodes
 	strangers, peers *account
-	// Strangers from a familiar host have their own meter. So a flood from many addresses doesn't delay other nodes and regular
-	// clients when they reconnect.
+	// Strangers from a familiar host have their own meter. So a flood from many addresses doesn't delay other nodes and
+	// regular clients when they reconnect.
 	regulars *meter
 	familiar familiarHosts
 	closed   map[Reason]*atomic.Uint64
@@ -97,13 +97,17 @@ type Owner struct {
 	Valid func() bool
 }
 
-// holding counts bytes. The other fields are parts of total. Reserved bytes are for responses that handlers are producing.
+// holding counts bytes. The other fields are parts of total. Reserved bytes are for responses that
+// handlers are producing.
 type holding struct{ total, unsent, reserved, unread int64 }
 
 func (h holding) negated() holding { return holding{-h.total, -h.unsent, -h.reserved, -h.unread} }
 
 func (h *holding) add(d holding) {
-	h.total, h.unsent, h.reserved, h.unread = h.total+d.total, h.unsent+d.unsent, h.reserved+d.reserved, h.unread+d.unread
+	h.total += d.total
+	h.unsent += d.unsent
+	h.reserved += d.reserved
+	h.unread += d.unread
 }
 
 // account is what a team holds, or all strangers, or all other nodes.
@@ -141,8 +145,10 @@ func (b *Budget) team(o *Owner) *account {
 	a := b.teams[o.Team]
 	if a == nil {
 		if a = newAccount(nil); !o.Operator {
-			a.work, a.handshakes = b.newMeter(workShare, false), rate.NewLimiter(rate.Limit(connectionRate*b.limits.Processors), crowdConnections)
-			a.calls, a.starting = b.newMeter(workShare, false), make(chan struct{}, startsPerProcessor*b.limits.Processors)
+			a.work = b.newMeter(workShare, false)
+			a.handshakes = rate.NewLimiter(rate.Limit(connectionRate*b.limits.Processors), crowdConnections)
+			a.calls = b.newMeter(workShare, false)
+			a.starting = make(chan struct{}, startsPerProcessor*b.limits.Processors)
 		}
 		b.teams[o.Team] = a
 	}
@@ -205,7 +211,8 @@ func (b *Budget) Status() Status {
 		c.mu.Lock()
 		if c.account != b.peers {
 			s.Open, s.Calls = s.Open+1, s.Calls+len(c.calls)
-			s.UnsentBytes, s.UnreadBytes = s.UnsentBytes+c.held.unsent, s.UnreadBytes+c.held.unread
+			s.UnsentBytes += c.held.unsent
+			s.UnreadBytes += c.held.unread
 		}
 		if c.account == b.strangers {
 			s.OpenStrangers++

@@ -173,7 +173,10 @@ func TestWorkIsLimitedPerTeam(t *testing.T) {
 			}
 			return time.Since(start)
 		}
-		first, sibling, other, node := work(owner(1, 1)), work(owner(1, 2)), work(owner(2, 3)), work(nil)
+		first := work(owner(1, 1))
+		sibling := work(owner(1, 2))
+		other := work(owner(2, 3))
+		node := work(nil)
 		if first > 0 || sibling < 900*time.Millisecond || other > 0 || node > 0 {
 			t.Errorf("waited %v, %v, %v and %v", first, sibling, other, node)
 		}
@@ -200,7 +203,8 @@ func TestFramesAreFollowed(t *testing.T) {
 		b := newBudget(1<<30, 100)
 		c, conn, s := watch(b)
 		sizes := rapid.SliceOfN(rapid.IntRange(0, 3000), 1, 5).Draw(t, "sizes")
-		frame, step := rapid.IntRange(1, 4000).Draw(t, "frame"), rapid.IntRange(1, 5000).Draw(t, "step")
+		frame := rapid.IntRange(1, 4000).Draw(t, "frame")
+		step := rapid.IntRange(1, 5000).Draw(t, "step")
 		padding := make([]byte, rapid.IntRange(0, 3).Draw(t, "padding"))
 		var all []byte
 		for _, size := range sizes {
@@ -282,8 +286,12 @@ func (l counting) Accept() (net.Conn, error) {
 func TestUnreadHTTPResponses(t *testing.T) {
 	for _, size := range []int{10, 1 << 20} {
 		b, ctx := newBudget(1<<30, 100), t.Context()
-		s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Write(make([]byte, size)) }))
-		s.Listener, s.Config.HTTP2, s.Config.Protocols = counting{s.Listener, b}, &http.HTTP2Config{}, &http.Protocols{}
+		s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.Write(make([]byte, size))
+		}))
+		s.Listener = counting{s.Listener, b}
+		s.Config.HTTP2 = &http.HTTP2Config{}
+		s.Config.Protocols = &http.Protocols{}
 		s.Config.Protocols.SetUnencryptedHTTP2(true)
 		CountRequests(s.Config)
 		s.Start()
@@ -296,7 +304,10 @@ func TestUnreadHTTPResponses(t *testing.T) {
 		io.WriteString(conn, http2.ClientPreface)
 		f := http2.NewFramer(conn, conn)
 		f.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize})
-		f.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: []byte("\x82\x86\x84"), EndHeaders: true, EndStream: true}) // GET /
+		// GET /
+		f.WriteHeaders(http2.HeadersFrameParam{
+			StreamID: 1, BlockFragment: []byte("\x82\x86\x84"), EndHeaders: true, EndStream: true,
+		})
 		for frame, err := f.ReadFrame(); err != nil || frame.Header().Type != http2.FrameHeaders; frame, err = f.ReadFrame() {
 			if err != nil {
 				t.Fatal(err)
@@ -328,7 +339,8 @@ func TestStalledCallMakesRoom(t *testing.T) {
 	})
 }
 
-// TestLargeResponsesAreReserved checks that handlers can't all start on a large response before the first of them is counted.
+// TestLargeResponsesAreReserved checks that handlers can't all start on a large response before the
+// first of them is counted.
 func TestLargeResponsesAreReserved(t *testing.T) {
 	for size, want := range map[int64]int{100 << 10: 100, 5 << 20: 4} {
 		c := newBudget(100<<20, 100).Add(&script{from: "10.0.0.1"})

@@ -9,8 +9,8 @@ import (
 // ErrClosed means that the connection of a call is closed, possibly because its owner held too much.
 var ErrClosed = errors.New("the connection is closed")
 
-// Call is a gRPC call or an HTTP request. It counts until its handler has returned and its last byte is sent or dropped. A nil
-// *Call counts nothing and never waits. It is safe for concurrent use.
+// Call is a gRPC call or an HTTP request. It counts until its handler has returned and its last byte is sent or
+// dropped. A nil *Call counts nothing and never waits. It is safe for concurrent use.
 type Call struct {
 	conn *Conn
 
@@ -24,7 +24,8 @@ type Call struct {
 	after              func() // see Keep
 	started            func() // see Start
 	expected           bool   // the caller hasn't finished its side of the stream
-	// Sweeps since the call began to wait for its caller: to read, to send the rest of a message, and with invalid credentials.
+	// Sweeps since the call began to wait for its caller: to read, to send the rest of a message, and with
+	// invalid credentials.
 	unsentFor, partialFor, invalidFor int
 
 	// The remaining fields are for gRPC. The lists have the bytes of each message that is unsent, or whole but unread.
@@ -74,7 +75,10 @@ func (k *Call) closeStream() {
 	c.credit -= time.Duration(k.held.unsent) * droppedCost
 	k.add(holding{total: -k.held.unsent - k.held.unread, unsent: -k.held.unsent, unread: -k.held.unread})
 	c.backlog -= len(k.arrived)
-	k.open, k.sending, k.arrived, k.partial = false, nil, nil, 0
+	k.open = false
+	k.sending = nil
+	k.arrived = nil
+	k.partial = 0
 	k.finish()
 }
 
@@ -100,8 +104,8 @@ func (k *Call) finish() {
 	k.held, k.after = holding{}, nil
 }
 
-// Enter notes that the handler starts. It returns false if the caller has already given up. Otherwise the handler must call
-// Leave at its end.
+// Enter notes that the handler starts. It returns false if the caller has already given up. Otherwise the handler must
+// call Leave at its end.
 func (k *Call) Enter() bool {
 	if k == nil {
 		return true
@@ -145,8 +149,8 @@ func (k *Call) Identify(o *Owner) {
 	}
 }
 
-// Hold counts memory that the handler is about to allocate, until the call ends. If it returns ErrClosed, the handler must
-// give up.
+// Hold counts memory that the handler is about to allocate, until the call ends. If it returns ErrClosed, the
+// handler must give up.
 func (k *Call) Hold(bytes int64) error {
 	if k == nil {
 		return nil
@@ -189,8 +193,8 @@ func (k *Call) Keep(release func()) {
 	}
 }
 
-// Refused charges the work for a request that had no result. The argument is the size of the request. The connection pays
-// before it reads on.
+// Refused charges the work for a request that had no result. The argument is the size of the request. The connection
+// pays before it reads on.
 func (k *Call) Refused(bytes int) {
 	if k == nil {
 		return
@@ -203,7 +207,8 @@ func (k *Call) Refused(bytes int) {
 	}
 }
 
-// Throttled is like Refused, for a request that a quota has refused. That happens to honest clients too, so it costs less.
+// Throttled is like Refused, for a request that a quota has refused. That happens to honest clients
+// too, so it costs less.
 func (k *Call) Throttled(bytes int) { k.Refused(bytes / throttledDiscount) }
 
 // Work waits until the owner can pay for work that the handler is about to do. It fails only if ctx ends.

@@ -13,8 +13,8 @@ import (
 // maxStrangerWait is how long a stranger's connection waits for processor time before it is closed.
 const maxStrangerWait = 10 * time.Second
 
-// Conn is an accepted connection. Its reads wait while its owner has used up its processor time, even beyond their deadline.
-// It is safe for concurrent use, but only one goroutine may read at a time.
+// Conn is an accepted connection. Its reads wait while its owner has used up its processor time, even beyond their
+// deadline. It is safe for concurrent use, but only one goroutine may read at a time.
 type Conn struct {
 	net.Conn
 	budget  *Budget
@@ -33,7 +33,8 @@ type Conn struct {
 	owner   *Owner // of the last call that had credentials; nil for strangers and other nodes
 	held    holding
 	calls   map[*Call]struct{}
-	// The calls that are not identified, that are public, and the messages that have arrived but that no handler has taken.
+	// The calls that are not identified, that are public, and the messages that have arrived but that
+	// no handler has taken.
 	unidentified, public, backlog int
 	spoke                         bool  // the caller has sent something
 	preamble                      int64 // bytes; see preambleFactor
@@ -42,7 +43,8 @@ type Conn struct {
 	credit   time.Duration
 	paid     time.Duration // as a stranger
 	payments int
-	// While a write is under way, gRPC can't drop anything from its queue. So "parked" holds what would be released meanwhile.
+	// While a write is under way, gRPC can't drop anything from its queue. So "parked" holds what
+	// would be released meanwhile.
 	writing bool
 	parked  int64
 	stalled int   // sweeps since the caller has last read anything, while something was unsent
@@ -54,8 +56,15 @@ type Conn struct {
 func (b *Budget) Add(raw net.Conn) *Conn {
 	from := host(raw.RemoteAddr())
 	c := &Conn{
-		Conn: raw, budget: b, opened: time.Now(), host: from, source: from + " " + raw.LocalAddr().String(), regular: b.familiar.has(from),
-		done: make(chan struct{}), changed: wait.NewSignal(), account: b.strangers,
+		Conn:    raw,
+		budget:  b,
+		opened:  time.Now(),
+		host:    from,
+		source:  from + " " + raw.LocalAddr().String(),
+		regular: b.familiar.has(from),
+		done:    make(chan struct{}),
+		changed: wait.NewSignal(),
+		account: b.strangers,
 	}
 	c.add(holding{total: silentConnBytes})
 	b.mu.Lock()
@@ -88,7 +97,8 @@ func Of(remote net.Addr) *Conn {
 	return a.conn
 }
 
-// add changes what the connection holds. The caller holds c.mu. After adding bytes, it must unlock c.mu and call enforce.
+// add changes what the connection holds. The caller holds c.mu. After adding bytes, it must unlock
+// c.mu and call enforce.
 func (c *Conn) add(d holding) {
 	if !c.closed {
 		c.held.add(d)
@@ -215,11 +225,14 @@ func (c *Conn) lane() string {
 	return c.source
 }
 
-// pay waits until the owner has paid the connection's debt. If bytes may still be buffered, it's too early to call them waste.
+// pay waits until the owner has paid the connection's debt. If bytes may still be buffered, it's too
+// early to call them waste.
 func (c *Conn) pay(buffered bool) error {
 	for {
 		c.mu.Lock()
-		debt, from, m := min(c.debt(buffered), maxPayment), c.account, c.meter()
+		debt := min(c.debt(buffered), maxPayment)
+		from := c.account
+		m := c.meter()
 		if debt == 0 {
 			c.mu.Unlock()
 			return nil

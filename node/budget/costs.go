@@ -10,12 +10,13 @@ const (
 	fieldBytes      = 128      // one header of a request, without its text
 	// ListEntryBytes is for one entry of a list in a decoded message.
 	ListEntryBytes = 128
-	// While a connection has no call, its bytes go to a handshake or to headers. Parsing multiplies them by preambleFactor.
-	// The servers limit their size, so they never take more than maxPreambleBytes.
+	// While a connection has no call, its bytes go to a handshake or to headers. Parsing multiplies them by
+	// preambleFactor. The servers limit their size, so they never take more than maxPreambleBytes.
 	preambleFactor, maxPreambleBytes = 8, 1 << 20
 )
 
-// These are estimates of processor time. Measuring it wouldn't do: on a busy machine, honest callers would pay for their waits.
+// These are estimates of processor time. Measuring it wouldn't do: on a busy machine, honest callers
+// would pay for their waits.
 const (
 	handshakeCost = 400 * time.Microsecond
 	// CallCost is what it takes to begin and end a call.
@@ -26,7 +27,8 @@ const (
 	refusedCost, throttledDiscount = 5 * time.Nanosecond, 5
 	// droppedCost applies to each byte of a response that the node has produced in vain.
 	droppedCost = time.Nanosecond
-	// A connection that pays also buys this much in advance. So a newcomer queues once, for its handshake and its first call.
+	// A connection that pays also buys this much in advance. So a newcomer queues once, for its
+	// handshake and its first call.
 	advance = 600 * time.Microsecond
 	// A connection pays a larger debt in several turns, so that others don't wait for all of it.
 	maxPayment = 2 * time.Millisecond
@@ -36,8 +38,8 @@ const (
 const (
 	framingPerCall, framingPerMessage = 2 << 10, 128
 	framingShare                      = 64 // one byte for this many bytes of a message
-	// Bytes are read before they turn out to be useful. So a team pays only if the difference exceeds wasteSlack. Useful bytes
-	// count in advance for up to maxUsefulBytes.
+	// Bytes are read before they turn out to be useful. So a team pays only if the difference exceeds wasteSlack. Useful
+	// bytes count in advance for up to maxUsefulBytes.
 	wasteSlack, maxUsefulBytes = 32 << 10, 2 << 20
 )
 

@@ -31,10 +31,11 @@ const (
 	revokedSweeps = 2
 	// An eviction frees 1/evictShare of the limit, so that a flood doesn't cause one for each connection.
 	evictShare = 16
-	// What strangers hold counts strangerWeight times. They pay first, unless they hold so little that newcomers would suffer.
+	// What strangers hold counts strangerWeight times. They pay first, unless they hold so little that
+	// newcomers would suffer.
 	strangerWeight = 8
-	// The sizes of a token's connections are compared in steps of sizeStep. So if a crowd doesn't fit, its newest clients try
-	// again later, and those that are being served can finish.
+	// The sizes of a token's connections are compared in steps of sizeStep. So if a crowd doesn't fit, its newest clients
+	// try again later, and those that are being served can finish.
 	sizeStep = 2 << 20
 )
 
@@ -42,7 +43,9 @@ const (
 func (c *Conn) evict(why Reason) {
 	b := c.budget
 	c.mu.Lock()
-	trusted, held, owner := c.account == b.peers, c.held.total, "a stranger"
+	trusted := c.account == b.peers
+	held := c.held.total
+	owner := "a stranger"
 	if c.owner != nil {
 		owner = c.owner.Name
 	}
@@ -101,8 +104,8 @@ type member struct {
 	source string
 }
 
-// candidates ranks the connections within each member. A token loses its largest connection first, and then its newest. Among
-// strangers, age counts against a connection, because honest callers soon show their credentials.
+// candidates ranks the connections within each member. A token loses its largest connection first, and then its newest.
+// Among strangers, age counts against a connection, because honest callers soon show their credentials.
 func (b *Budget) candidates(amount func(*Conn) int64) (out []candidate) {
 	now := time.Now()
 	for _, c := range b.list() {
@@ -121,8 +124,8 @@ func (b *Budget) candidates(amount func(*Conn) int64) (out []candidate) {
 	return out
 }
 
-// evictMost closes connections that hold at least the given amount. It always takes from the account that holds most, and
-// there from the member that holds most.
+// evictMost closes connections that hold at least the given amount. It always takes from the account that holds most,
+// and there from the member that holds most.
 func (b *Budget) evictMost(list []candidate, amount int64, why Reason) {
 	rankBy(list, func(c candidate) member { return c.member })
 	for i, c := range list {

@@ -11,20 +11,22 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// gRPC doesn't say what it buffers. It accepts requests before a handler asks for them, and keeps responses after the handler
-// has returned. So the budget watches the frames that pass between gRPC and TLS.
+// gRPC doesn't say what it buffers. It accepts requests before a handler asks for them, and keeps responses after the
+// handler has returned. So the budget watches the frames that pass between gRPC and TLS.
 
 const (
-	// MaxPublicCalls limits the open calls of one connection that need no credentials, and MaxPublicBytes each of their requests.
+	// MaxPublicCalls limits the open calls of one connection that need no credentials, and MaxPublicBytes
+	// each of their requests.
 	MaxPublicCalls, MaxPublicBytes = 16, 1 << 10
-	// A connection isn't read while maxUnidentified calls, or one with maxUnidentifiedBytes, wait for their credentials to be checked.
+	// A connection isn't read while maxUnidentified calls, or one with maxUnidentifiedBytes, wait for their
+	// credentials to be checked.
 	maxUnidentified, maxUnidentifiedBytes = 64, 32 << 10
 	// writeBufferBytes is the buffer that gRPC borrows for a write; see api.ServerOptions.
 	writeBufferBytes = 256 << 10
 )
 
-// Credentials wraps the credentials of a gRPC server, so that the calls on connections from Budget.Add are counted. The server
-// must also call Begin from its tap handle, and report its messages with Call.Decoding and Call.Sending.
+// Credentials wraps the credentials of a gRPC server, so that the calls on connections from Budget.Add are counted. The
+// server must also call Begin from its tap handle, and report its messages with Call.Decoding and Call.Sending.
 func Credentials(inner credentials.TransportCredentials) credentials.TransportCredentials {
 	return watchingCredentials{inner}
 }
@@ -39,13 +41,15 @@ func (w watchingCredentials) ServerHandshake(raw net.Conn) (net.Conn, credential
 	conn, info, err := w.TransportCredentials.ServerHandshake(raw)
 	if c := Of(raw.RemoteAddr()); c != nil && err == nil {
 		s := &streams{conn: c, open: map[uint32]*Call{}}
-		conn = &watchedConn{Conn: conn, preface: len(http2.ClientPreface), in: incoming{streams: s}, out: outgoing{streams: s}}
+		conn = &watchedConn{
+			Conn: conn, preface: len(http2.ClientPreface), in: incoming{streams: s}, out: outgoing{streams: s},
+		}
 	}
 	return conn, info, err
 }
 
-// Begin returns the context for a call whose headers gRPC has just read. A public call is one that needs no credentials. Errors
-// are gRPC statuses.
+// Begin returns the context for a call whose headers gRPC has just read. A public call is one that needs no
+// credentials. Errors are gRPC statuses.
 func Begin(ctx context.Context, headers map[string][]string, public bool) (context.Context, error) {
 	p, _ := peer.FromContext(ctx)
 	c := Of(p.Addr)
@@ -60,7 +64,8 @@ func Begin(ctx context.Context, headers map[string][]string, public bool) (conte
 	}
 	if public {
 		if c.public >= MaxPublicCalls {
-			return ctx, status.Errorf(codes.ResourceExhausted, "this connection has %d open health checks: end one of them", MaxPublicCalls)
+			return ctx, status.Errorf(codes.ResourceExhausted, "this connection has %d open health checks: end one of them",
+				MaxPublicCalls)
 		}
 		k.public = true
 		c.public++
@@ -69,8 +74,8 @@ func Begin(ctx context.Context, headers map[string][]string, public bool) (conte
 	return context.WithValue(ctx, callKey{}, k), nil
 }
 
-// Decoding notes that the handler takes the next message. The message and the given bytes count until Processed is called or
-// the call ends. If Decoding returns ErrClosed, the handler must give up.
+// Decoding notes that the handler takes the next message. The message and the given bytes count until Processed is
+// called or the call ends. If Decoding returns ErrClosed, the handler must give up.
 func (k *Call) Decoding(bytes int64) error {
 	if k == nil {
 		return nil
@@ -165,8 +170,8 @@ func (w *watchedConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Write releases messages and calls before it sends their last bytes. Otherwise a client could see the end of one call, and
-// find that call still counted when it makes the next.
+// Write releases messages and calls before it sends their last bytes. Otherwise a client could see the end of one call,
+// and find that call still counted when it makes the next.
 func (w *watchedConn) Write(b []byte) (int, error) {
 	c := w.out.conn
 	c.mu.Lock()
@@ -204,7 +209,8 @@ type incoming struct {
 	paused, owes, oversized bool
 }
 
-// mustPause reports whether the connection must wait for its handlers. None of these waits needs more bytes from the caller.
+// mustPause reports whether the connection must wait for its handlers. None of these waits needs more
+// bytes from the caller.
 func (in *incoming) mustPause() bool {
 	c, k := in.conn, in.call
 	switch {

@@ -19,7 +19,8 @@ func host(a net.Addr) string {
 }
 
 const (
-	// A host stays familiar for one to two times familiarSweeps. An open connection renews that every familiarEvery sweeps.
+	// A host stays familiar for one to two times familiarSweeps. An open connection renews that every
+	// familiarEvery sweeps.
 	familiarSweeps, familiarEvery = 3600, 60
 	maxFamiliar                   = 1 << 16
 )

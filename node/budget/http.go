@@ -23,9 +23,11 @@ const (
 
 type connKey struct{}
 
-// CountRequests makes a server count the requests on connections from Budget.Add. Set the server's Handler and HTTP2 first.
+// CountRequests makes a server count the requests on connections from Budget.Add. Set the server's
+// Handler and HTTP2 first.
 func CountRequests(s *http.Server) {
-	s.HTTP2.MaxReadFrameSize, s.HTTP2.MaxReceiveBufferPerConnection = maxFrameBytes, receiveWindowBytes
+	s.HTTP2.MaxReadFrameSize = maxFrameBytes
+	s.HTTP2.MaxReceiveBufferPerConnection = receiveWindowBytes
 	s.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
 		return context.WithValue(ctx, connKey{}, Of(conn.RemoteAddr()))
 	}
@@ -51,7 +53,8 @@ func (c *Conn) serve(next http.Handler, w http.ResponseWriter, r *http.Request) 
 		k.handlers--
 		k.finish()
 	}()
-	in, out := &body{ReadCloser: r.Body, call: k}, &response{ResponseWriter: w, call: k}
+	in := &body{ReadCloser: r.Body, call: k}
+	out := &response{ResponseWriter: w, call: k}
 	if r.ProtoMajor > 1 && r.ContentLength != 0 {
 		if in.prepaid = receiveWindowBytes; r.ContentLength > 0 {
 			in.prepaid = min(r.ContentLength, receiveWindowBytes)

@@ -14,7 +14,8 @@ const maxDebt = 5 * time.Second
 type meter struct {
 	rate  float64 // seconds per second
 	burst time.Duration
-	// newestFirst reverses the order within a lane. In a flood, the oldest have waited so long that honest callers have given up.
+	// newestFirst reverses the order within a lane. In a flood, the oldest have waited so long that honest
+	// callers have given up.
 	newestFirst bool
 
 	mu      sync.Mutex
@@ -40,16 +41,19 @@ type ticket struct {
 }
 
 func newMeter(rate float64, burst time.Duration, newestFirst bool) *meter {
-	return &meter{rate: rate, burst: burst, newestFirst: newestFirst, balance: burst, at: time.Now(), lanes: map[string]*lane{}}
+	return &meter{
+		rate: rate, burst: burst, newestFirst: newestFirst, balance: burst, at: time.Now(), lanes: map[string]*lane{},
+	}
 }
 
 func (m *meter) refill() {
 	now := time.Now()
-	m.balance, m.at = min(m.balance+time.Duration(float64(now.Sub(m.at))*m.rate), m.burst), now
+	m.balance = min(m.balance+time.Duration(float64(now.Sub(m.at))*m.rate), m.burst)
+	m.at = now
 }
 
-// take charges the cost and returns nil if the work may begin at once, for free. Otherwise the caller must wait for the ticket, or
-// cancel it.
+// take charges the cost and returns nil if the work may begin at once, for free. Otherwise the caller must wait for the
+// ticket, or cancel it.
 func (m *meter) take(key string, cost time.Duration) *ticket {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -14,8 +14,8 @@ const (
 	maxStart = 100 * time.Millisecond
 )
 
-// Start waits until few enough calls of the team are starting. A call is starting until its first response or its end, but
-// only for a limited time. Start fails only if ctx ends.
+// Start waits until few enough calls of the team are starting. A call is starting until its first response or its end,
+// but only for a limited time. Start fails only if ctx ends.
 func (k *Call) Start(ctx context.Context) error {
 	if k == nil {
 		return nil

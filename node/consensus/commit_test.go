@@ -49,12 +49,15 @@ func TestStuckTransfer(t *testing.T) {
 
 // TestEntries checks that barriers cost no entries of their own while batches wait.
 func TestEntries(t *testing.T) {
-	batch, command, barrier := proposal{batch: []byte("b")}, proposal{command: []byte("c")}, proposal{}
+	batch := proposal{batch: []byte("b")}
+	command := proposal{command: []byte("c")}
+	barrier := proposal{}
 	for _, c := range []struct {
 		queue []proposal
 		want  int
 	}{
-		{nil, 0}, {[]proposal{barrier, barrier, barrier}, 3}, {[]proposal{barrier, batch, barrier}, 3}, {[]proposal{barrier, command}, 1},
+		{nil, 0}, {[]proposal{barrier, barrier, barrier}, 3}, {[]proposal{barrier, batch, barrier}, 3},
+		{[]proposal{barrier, command}, 1},
 		{[]proposal{batch, batch, barrier, command}, 3}, {[]proposal{command, command}, 1}, {[]proposal{batch, command}, 1},
 	} {
 		if got := entryLen(c.queue); got != c.want {
@@ -117,7 +120,8 @@ func TestMalformedEntryIsNotProposed(t *testing.T) {
 	changed[len(changed)-1]++
 	k := newCommitter(func() raftfsm.Clock { return raftfsm.Clock{} }, nil, nil)
 	for _, p := range []proposal{{batch: changed}, {command: append(raftfsm.Encode(raftfsm.CancelJob{}), '1')}} {
-		if _, err := k.await(k.apply([]proposal{p})); !errors.Is(err, failure.ErrUnavailable) || !errors.Is(err, raftfsm.ErrCorrupt) {
+		if _, err := k.await(k.apply([]proposal{p})); !errors.Is(err, failure.ErrUnavailable) ||
+			!errors.Is(err, raftfsm.ErrCorrupt) {
 			t.Errorf("%q%q: got %v, want a refusal", p.batch, p.command, err)
 		}
 	}

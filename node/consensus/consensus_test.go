@@ -195,8 +195,8 @@ func TestQuietSnapshot(t *testing.T) {
 	})
 }
 
-// TestRefusedSnapshotIsRenewed checks that an idle leader takes a snapshot if a follower has a newer one. A former leader can
-// have sent it that snapshot, and the follower then accepts neither older entries nor an older snapshot.
+// TestRefusedSnapshotIsRenewed checks that an idle leader takes a snapshot if a follower has a newer one. A former
+// leader can have sent it that snapshot, and the follower then accepts neither older entries nor an older snapshot.
 func TestRefusedSnapshotIsRenewed(t *testing.T) {
 	for refusal, want := range map[error]int{raftlog.ErrOldSnapshot: 1, syscall.ENOSPC: 0} {
 		synctest.Test(t, func(t *testing.T) {

@@ -18,7 +18,8 @@ type shortcutTransport struct {
 
 func (t *shortcutTransport) SetHeartbeatHandler(handle func(raft.RPC)) { t.handle = handle }
 
-// slowTerms is a stable store that takes longer to store lower terms. It records the terms in the order in which they are stored.
+// slowTerms is a stable store that takes longer to store lower terms. It records the terms in the order in
+// which they are stored.
 type slowTerms struct {
 	*raft.InmemStore
 	stored chan uint64
@@ -59,14 +60,18 @@ func TestTermNeverFalls(t *testing.T) {
 }
 
 func raceHeartbeats(t *testing.T, first uint64, delay time.Duration) {
-	config, logs, snapshots := raft.DefaultConfig(), raft.NewInmemStore(), raft.NewInmemSnapshotStore()
+	config := raft.DefaultConfig()
+	logs := raft.NewInmemStore()
+	snapshots := raft.NewInmemSnapshotStore()
 	config.LocalID, config.LogOutput = "follower", io.Discard
 	_, inner := raft.NewInmemTransport("follower")
 	servers := []raft.Server{{ID: "follower", Address: "follower"}, {ID: "leader", Address: "leader"}}
-	if err := raft.BootstrapCluster(config, logs, logs, snapshots, inner, raft.Configuration{Servers: servers}); err != nil {
+	if err := raft.BootstrapCluster(config, logs, logs, snapshots, inner,
+		raft.Configuration{Servers: servers}); err != nil {
 		t.Fatal(err)
 	}
-	network, stable := &shortcutTransport{InmemTransport: inner}, slowTerms{logs, make(chan uint64, 10)}
+	network := &shortcutTransport{InmemTransport: inner}
+	stable := slowTerms{logs, make(chan uint64, 10)}
 	var follower *raft.Raft
 	in := newInbox(newRaftTransport(network), stable, func() *raft.Raft { return follower })
 	follower, err := raft.NewRaft(config, new(noState), logs, in.terms, snapshots, lateInbox{in, delay})
@@ -90,8 +95,8 @@ func raceHeartbeats(t *testing.T, first uint64, delay time.Duration) {
 	}
 }
 
-// TestCommitOnlyVerified sends a follower entries that it has, with a commit index beyond them. The follower's next entry
-// is from a former leader, and must not be committed.
+// TestCommitOnlyVerified sends a follower entries that it has, with a commit index beyond them. The follower's next
+// entry is from a former leader, and must not be committed.
 func TestCommitOnlyVerified(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		config, logs := raft.DefaultConfig(), raft.NewInmemStore()
@@ -107,7 +112,9 @@ func TestCommitOnlyVerified(t *testing.T) {
 		defer func() { follower.Shutdown().Error() }()
 		header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("leader"), Addr: []byte("leader")}
 		entries := []*raft.Log{{Index: 1, Term: 1, Type: raft.LogNoop}, {Index: 2, Term: 1, Type: raft.LogNoop}}
-		for _, q := range []raft.AppendEntriesRequest{{Term: 1, Entries: entries}, {Term: 2, Entries: entries[:1], LeaderCommitIndex: 2}} {
+		for _, q := range []raft.AppendEntriesRequest{
+			{Term: 1, Entries: entries}, {Term: 2, Entries: entries[:1], LeaderCommitIndex: 2},
+		} {
 			q.RPCHeader = header
 			if err := leader.AppendEntries("follower", "follower", &q, new(raft.AppendEntriesResponse)); err != nil {
 				t.Fatal(err)
@@ -119,12 +126,15 @@ func TestCommitOnlyVerified(t *testing.T) {
 	})
 }
 
-// TestLeaderCommitNeverFalls checks that neither a heartbeat nor a former leader lowers the index that a starting node must reach.
+// TestLeaderCommitNeverFalls checks that neither a heartbeat nor a former leader lowers the index that a
+// starting node must reach.
 func TestLeaderCommitNeverFalls(t *testing.T) {
 	_, network := raft.NewInmemTransport("follower")
 	in := newInbox(newRaftTransport(network), raft.NewInmemStore(), func() *raft.Raft { return nil })
 	in.calls = make(chan raft.RPC, 3)
-	for _, q := range []*raft.AppendEntriesRequest{{Term: 2, LeaderCommitIndex: 900}, {Term: 2}, {Term: 1, LeaderCommitIndex: 100}} {
+	for _, q := range []*raft.AppendEntriesRequest{
+		{Term: 2, LeaderCommitIndex: 900}, {Term: 2}, {Term: 1, LeaderCommitIndex: 100},
+	} {
 		in.pass(raft.RPC{Command: q})
 		if got := in.leaderCommit.Load(); got != 900 {
 			t.Errorf("after term %d with commit index %d: got %d, want 900", q.Term, q.LeaderCommitIndex, got)

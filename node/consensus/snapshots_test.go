@@ -87,8 +87,9 @@ func TestSnapshotGate(t *testing.T) {
 	}
 }
 
-// TestSnapshotUndoesNothing sends a snapshot to a follower whose log continues after the snapshot's end. The follower must keep its
-// state and its configuration, unless the snapshot shows that its log has diverged. Either way, the leader must be able to continue.
+// TestSnapshotUndoesNothing sends a snapshot to a follower whose log continues after the snapshot's end. The follower
+// must keep its state and its configuration, unless the snapshot shows that its log has diverged. Either way, the
+// leader must be able to continue.
 func TestSnapshotUndoesNothing(t *testing.T) {
 	later := raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{{ID: "leader", Address: "leader"}}})
 	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("leader"), Addr: []byte("leader")}
@@ -97,27 +98,36 @@ func TestSnapshotUndoesNothing(t *testing.T) {
 		installed   bool
 	}{{1, 1, false}, {2, 1, false}, {3, 1, false}, {2, 2, true}, {4, 1, true}, {5, 1, true}} {
 		synctest.Test(t, func(t *testing.T) {
-			config, logs, fsm := raft.DefaultConfig(), raft.NewInmemStore(), new(noState)
+			config := raft.DefaultConfig()
+			logs := raft.NewInmemStore()
+			fsm := new(noState)
 			config.LocalID, config.LogOutput = "follower", io.Discard
 			_, own := raft.NewInmemTransport("follower")
 			_, leader := raft.NewInmemTransport("leader")
 			leader.Connect("follower", own)
-			follower, err := raft.NewRaft(config, fsm, logs, logs, new(snapshotGate).guard(raft.NewInmemSnapshotStore(), logs), own)
+			follower, err := raft.NewRaft(config, fsm, logs, logs, new(snapshotGate).guard(raft.NewInmemSnapshotStore(), logs),
+				own)
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer func() { follower.Shutdown().Error() }()
-			entries := []*raft.Log{{Index: 1, Term: 1}, {Index: 2, Term: 1}, {Index: 3, Term: 1, Type: raft.LogConfiguration, Data: later}, {Index: 4, Term: 1}}
-			err = leader.AppendEntries("follower", "follower", &raft.AppendEntriesRequest{RPCHeader: header, Term: 1, Entries: entries}, new(raft.AppendEntriesResponse))
+			entries := []*raft.Log{
+				{Index: 1, Term: 1}, {Index: 2, Term: 1}, {Index: 3, Term: 1, Type: raft.LogConfiguration, Data: later},
+				{Index: 4, Term: 1},
+			}
+			err = leader.AppendEntries("follower", "follower",
+				&raft.AppendEntriesRequest{RPCHeader: header, Term: 1, Entries: entries}, new(raft.AppendEntriesResponse))
 			q := raft.InstallSnapshotRequest{
 				RPCHeader: header, SnapshotVersion: raft.SnapshotVersionMax, Term: 2, LastLogIndex: c.index, LastLogTerm: c.term,
 				Configuration: raft.EncodeConfiguration(raft.Configuration{}),
 			}
 			var a raft.InstallSnapshotResponse
-			if err = cmp.Or(err, newRaftTransport(leader).InstallSnapshot("follower", "follower", &q, &a, strings.NewReader(""))); err != nil || !a.Success {
+			if err = cmp.Or(err, newRaftTransport(leader).InstallSnapshot("follower", "follower", &q, &a,
+				strings.NewReader(""))); err != nil || !a.Success {
 				t.Errorf("%+v: the leader got %+v and the error %v", c, a, err)
 			}
-			if got := follower.GetConfiguration().Configuration().Servers; fsm.restored != c.installed || (len(got) == 0) != c.installed {
+			if got := follower.GetConfiguration().Configuration().Servers; fsm.restored != c.installed ||
+				(len(got) == 0) != c.installed {
 				t.Errorf("%+v: restored: %v; servers: %v", c, fsm.restored, got)
 			}
 		})

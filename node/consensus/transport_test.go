@@ -10,8 +10,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// TestUnreadAnswers checks that Raft can send entries through a pipeline whose answers it no longer reads, and that closing
-// the transport ends that.
+// TestUnreadAnswers checks that Raft can send entries through a pipeline whose answers it no longer reads, and that
+// closing the transport ends that.
 func TestUnreadAnswers(t *testing.T) {
 	for name, answer := range map[string]raft.AppendEntriesResponse{
 		"newer term": {Term: 2, Success: true},
@@ -50,11 +50,13 @@ func TestUnreadAnswers(t *testing.T) {
 	}
 }
 
-// TestSendAheadLeavesRoom commits many entries after Raft has stopped reading answers. Raft's next request must not block.
+// TestSendAheadLeavesRoom commits many entries after Raft has stopped reading answers. Raft's next
+// request must not block.
 func TestSendAheadLeavesRoom(t *testing.T) {
 	transport, p := tcpPipeline(t, raft.AppendEntriesResponse{Term: 1})
 	send := func(after uint64) error {
-		_, err := p.AppendEntries(&raft.AppendEntriesRequest{Term: 1, PrevLogEntry: after, PrevLogTerm: 1}, new(raft.AppendEntriesResponse))
+		_, err := p.AppendEntries(&raft.AppendEntriesRequest{Term: 1, PrevLogEntry: after, PrevLogTerm: 1},
+			new(raft.AppendEntriesResponse))
 		return err
 	}
 	sent, stored := make(chan error, 1), make(chan struct{})
@@ -111,7 +113,8 @@ func tcpPipeline(t *testing.T, answer raft.AppendEntriesResponse) (*raftTranspor
 // TestCommitBeforeEntries checks that a follower learns of a commit before it has to sync the next entry.
 func TestCommitBeforeEntries(t *testing.T) {
 	transport, p := tcpPipeline(t, raft.AppendEntriesResponse{Term: 1, Success: true})
-	if _, err := p.AppendEntries(&raft.AppendEntriesRequest{Term: 1, PrevLogEntry: 1, PrevLogTerm: 1}, new(raft.AppendEntriesResponse)); err != nil {
+	if _, err := p.AppendEntries(&raft.AppendEntriesRequest{Term: 1, PrevLogEntry: 1, PrevLogTerm: 1},
+		new(raft.AppendEntriesResponse)); err != nil {
 		t.Fatal(err)
 	}
 	<-p.Consumer()
@@ -142,7 +145,8 @@ func (l fullLog) StoreLogs([]*raft.Log) error {
 func TestPipelineDuringFailedWrite(t *testing.T) {
 	transport, p := tcpPipeline(t, raft.AppendEntriesResponse{Term: 1, Success: true})
 	send := func(previous uint64) error {
-		_, err := p.AppendEntries(&raft.AppendEntriesRequest{Term: 1, PrevLogEntry: previous}, new(raft.AppendEntriesResponse))
+		_, err := p.AppendEntries(&raft.AppendEntriesRequest{Term: 1, PrevLogEntry: previous},
+			new(raft.AppendEntriesResponse))
 		return err
 	}
 	stall := func() {
@@ -168,7 +172,9 @@ type answering struct {
 	last   *raft.AppendEntriesRequest
 }
 
-func (t *answering) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) error {
+func (t *answering) AppendEntries(
+	_ raft.ServerID, _ raft.ServerAddress, q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse,
+) error {
 	t.last, *a = q, t.answer
 	return nil
 }
@@ -184,8 +190,10 @@ func TestRefusals(t *testing.T) {
 		"newer term":       {raft.AppendEntriesResponse{Term: 2}, nil},
 		"the disk is full": {raft.AppendEntriesResponse{Term: 1}, errNotStored},
 	} {
-		q, follower := raft.AppendEntriesRequest{Term: 1, LeaderCommitIndex: 7, Entries: []*raft.Log{{}}}, &answering{answer: c.answer}
-		if err := newRaftTransport(follower).AppendEntries("b", "b", &q, new(raft.AppendEntriesResponse)); !errors.Is(err, c.want) {
+		q := raft.AppendEntriesRequest{Term: 1, LeaderCommitIndex: 7, Entries: []*raft.Log{{}}}
+		follower := &answering{answer: c.answer}
+		if err := newRaftTransport(follower).AppendEntries("b", "b", &q, new(raft.AppendEntriesResponse)); !errors.Is(err,
+			c.want) {
 			t.Errorf("%s: got %v, want %v", name, err, c.want)
 		}
 		if last := follower.last; c.want != nil && (len(last.Entries) > 0 || last.LeaderCommitIndex != 7) {
@@ -205,7 +213,8 @@ func TestFormerLeaderIsSilent(t *testing.T) {
 	for name, err := range map[string]error{
 		"pipeline": piped,
 		"entries":  transport.AppendEntries("b", "b", &raft.AppendEntriesRequest{Term: 1}, new(raft.AppendEntriesResponse)),
-		"snapshot": transport.InstallSnapshot("b", "b", &raft.InstallSnapshotRequest{Term: 1}, new(raft.InstallSnapshotResponse), nil),
+		"snapshot": transport.InstallSnapshot("b", "b", &raft.InstallSnapshotRequest{Term: 1},
+			new(raft.InstallSnapshotResponse), nil),
 	} {
 		if err != errOldTerm {
 			t.Errorf("%s: got %v", name, err)

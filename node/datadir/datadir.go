@@ -90,9 +90,9 @@ func (d *Dir) Close() error { return d.lock.Unlock() }
 // Foreign lists the files in the directory that don't belong to Chorale.
 func (d *Dir) Foreign() []string { return d.foreign }
 
-// removeUnfinished removes the temporary files and unfinished snapshots that a killed process has left. Raft would keep such
-// snapshots forever. Unfinished data files can take the space that the node needs to start. Other subdirectories are
-// cleaned up by the packages that own them.
+// removeUnfinished removes the temporary files and unfinished snapshots that a killed process has left. Raft would keep
+// such snapshots forever. Unfinished data files can take the space that the node needs to start. Other subdirectories
+// are cleaned up by the packages that own them.
 func (d *Dir) removeUnfinished(ours []string) error {
 	for _, name := range ours {
 		dir := path.Dir(name)

@@ -20,7 +20,8 @@ import (
 	"chorale/raftfsm/members"
 )
 
-const replaceNode = "if other nodes have the data, remove this node (chorale members remove), and start it with an empty data " +
+const replaceNode = "if other nodes have the data, remove this node (chorale members remove), " +
+	"and start it with an empty data " +
 	"directory and --join. Otherwise restore a backup"
 
 // ReadIdentity returns the identity of a data directory. It takes no lock, so the directory may be in use.
@@ -59,7 +60,8 @@ const sumField = ",\n  \"sum\": "
 
 // withSum completes a JSON object with a last field, which is the checksum of all text before it.
 func withSum(fields []byte) []byte {
-	return fmt.Appendf(nil, "%s%s\"%08x\"\n}\n", fields, sumField, crc32.Checksum(fields, crc32.MakeTable(crc32.Castagnoli)))
+	return fmt.Appendf(nil, "%s%s\"%08x\"\n}\n",
+		fields, sumField, crc32.Checksum(fields, crc32.MakeTable(crc32.Castagnoli)))
 }
 
 // load reads the identity, or creates one for the node if the directory has none of Chorale's data.
@@ -92,8 +94,8 @@ func (d *Dir) Identity() membership.Identity {
 	return d.identity
 }
 
-// identityDeleted reports whether another program has deleted the identity file but left the rest of the directory. If so,
-// the next call to Change restores the file. A running node calls Change several times per second.
+// identityDeleted reports whether another program has deleted the identity file but left the rest of the directory. If
+// so, the next call to Change restores the file. A running node calls Change several times per second.
 func (d *Dir) identityDeleted() bool {
 	if _, err := os.Stat(filepath.Join(d.path, identityFile)); !errors.Is(err, fs.ErrNotExist) {
 		return false

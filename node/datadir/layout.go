@@ -28,13 +28,14 @@ const (
 )
 
 var (
-	topNames      = regexp.MustCompile(`^((identity|peers|scrub|restoring)\.json(\.tmp)?|lock|ballast|raft|segments|downloads|cache)$`)
+	topNames = regexp.MustCompile(
+		`^((identity|peers|scrub|restoring)\.json(\.tmp)?|lock|ballast|raft|segments|downloads|cache)$`)
 	raftNames     = regexp.MustCompile(`^([0-9]{8}\.wal(\.tmp)?|stable\.db(\.tmp)?|end|snapshots)$`)
 	snapshotNames = regexp.MustCompile(`^([0-9]+-[0-9]+-[0-9]+(\.tmp)?|permTest)$`)
 )
 
-// directories lists the data directory and its subdirectories. Each entry has a function that recognizes Chorale's files.
-// All other files are foreign, such as lost+found, .nfs0001 or NAME.bak. A node ignores them.
+// directories lists the data directory and its subdirectories. Each entry has a function that recognizes Chorale's
+// files. All other files are foreign, such as lost+found, .nfs0001 or NAME.bak. A node ignores them.
 var directories = []struct {
 	path string
 	ours func(name string) bool

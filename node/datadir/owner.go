@@ -22,8 +22,8 @@ func owner(dir string) (uid, gid int, err error) {
 	return os.Geteuid(), os.Getegid(), nil
 }
 
-// CheckOwner returns an error if the process runs as root but another user owns the directory. That user would be unable to
-// read the files that root creates. If the node later ran as that user, it would treat those files as lost.
+// CheckOwner returns an error if the process runs as root but another user owns the directory. That user would be
+// unable to read the files that root creates. If the node later ran as that user, it would treat those files as lost.
 func CheckOwner(dir string) error {
 	uid, _, err := owner(dir)
 	if errors.Is(err, fs.ErrNotExist) || err == nil && (os.Geteuid() != 0 || uid == 0) {
@@ -36,7 +36,8 @@ func CheckOwner(dir string) error {
 	if u, err := user.LookupId(strconv.Itoa(uid)); err == nil {
 		name = u.Username
 	}
-	return fmt.Errorf("it belongs to user %s, who can't read files that root creates: run chorale as this user (sudo -u '%s' chorale serve ...), or change the owner to root", name, name)
+	return fmt.Errorf("it belongs to user %s, who can't read files that root creates: "+
+		"run chorale as this user (sudo -u '%s' chorale serve ...), or change the owner to root", name, name)
 }
 
 // restoreOwner chowns all files in a directory to the directory's owner, if the process runs as root.

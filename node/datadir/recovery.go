@@ -57,8 +57,9 @@ type Report struct {
 	LastSeq      uint64 `json:"last_seq"`
 	// LastTime is the time of the newest message, or zero if there are no messages.
 	LastTime time.Time `json:"last_time,omitzero"`
-	// Missing lists the data files that are missing or damaged and have no copy in the object store. Cold counts the missing
-	// or damaged files for which the manifest lists such a copy. Recovery doesn't check that the copies still exist.
+	// Missing lists the data files that are missing or damaged and have no copy in the object store. Cold
+	// counts the missing or damaged files for which the manifest lists such a copy. Recovery doesn't check
+	// that the copies still exist.
 	Missing []File `json:"missing_files"`
 	Cold    int    `json:"cold_files"`
 	// Servers is Raft's newest configuration.
@@ -70,11 +71,12 @@ type Report struct {
 // Compare sorts the best candidate for recovery first: highest last term, then highest last index, then fewest missing
 // files, then fewest cold files. The best node has every acknowledged message that any of the compared nodes has.
 func Compare(a, b Report) int {
-	return cmp.Or(cmp.Compare(b.LastTerm, a.LastTerm), cmp.Compare(b.LastIndex, a.LastIndex), len(a.Missing)-len(b.Missing), a.Cold-b.Cold)
+	return cmp.Or(cmp.Compare(b.LastTerm, a.LastTerm), cmp.Compare(b.LastIndex, a.LastIndex),
+		len(a.Missing)-len(b.Missing), a.Cold-b.Cold)
 }
 
-// Recovery makes a stopped node the only voter of a new cluster, after the old cluster has permanently lost its majority. It
-// is not safe for concurrent use.
+// Recovery makes a stopped node the only voter of a new cluster, after the old cluster has permanently lost its
+// majority. It is not safe for concurrent use.
 type Recovery struct {
 	Report
 
@@ -89,12 +91,14 @@ type Recovery struct {
 	halted  error
 }
 
-// OpenRecovery locks the data directory of a stopped node and applies the whole log in memory. On disk, it only does the
-// cleanup that a normal start does.
+// OpenRecovery locks the data directory of a stopped node and applies the whole log in memory. On disk, it only does
+// the cleanup that a normal start does.
 func OpenRecovery(path string) (_ *Recovery, err error) {
 	for _, name := range []string{identityFile, raftDir} {
 		if _, err := os.Stat(filepath.Join(path, name)); errors.Is(err, fs.ErrNotExist) {
-			return nil, fmt.Errorf("%s has no %s: check that this is the data directory of a node, and that the node was started at least once", path, name)
+			return nil, fmt.Errorf(
+				"%s has no %s: check that this is the data directory of a node, and that the node was started at least once",
+				path, name)
 		} else if err != nil {
 			return nil, fmt.Errorf("data directory: %w", err)
 		}
@@ -135,11 +139,15 @@ func (r *Recovery) load() error {
 	topics := topic.NewTable()
 	var err error
 	// Nothing is flushed to files. The next snapshot will contain all messages that aren't in a file.
-	r.history, err = segments.Open(segments.Options{FS: r.dir.Files, Dir: replica.Dir, Topics: topics, MaxSealed: math.MaxInt})
+	r.history, err = segments.Open(segments.Options{
+		FS: r.dir.Files, Dir: replica.Dir, Topics: topics, MaxSealed: math.MaxInt,
+	})
 	if err != nil {
 		return fmt.Errorf("open the data files: %w", err)
 	}
-	r.fsm = raftfsm.New(raftfsm.Options{Topics: topics, Tip: tip.New(tip.MinBytes), History: r.history, Halt: func(err error) { r.halted = err }})
+	r.fsm = raftfsm.New(raftfsm.Options{
+		Topics: topics, Tip: tip.New(tip.MinBytes), History: r.history, Halt: func(err error) { r.halted = err },
+	})
 	if err := r.loadSnapshot(); err != nil {
 		return err
 	}
@@ -164,7 +172,9 @@ func (r *Recovery) loadSnapshot() error {
 		}
 		if err == nil {
 			r.SnapshotIndex, r.SnapshotTerm = m.Index, m.Term
-			r.LastIndex, r.LastTerm, r.servers = m.Index, m.Term, m.Configuration.Servers
+			r.LastIndex = m.Index
+			r.LastTerm = m.Term
+			r.servers = m.Configuration.Servers
 			r.CommittedSeq = r.fsm.View().LastSeq
 			return nil
 		}
@@ -259,7 +269,9 @@ func (r *Recovery) Check() error {
 	}
 	uid, _, err := owner(r.dir.path)
 	if self := os.Geteuid(); err == nil && self != uid && self != 0 {
-		err = fmt.Errorf("data directory %s belongs to user ID %d, but this command runs as %d: run it as that user or as root", r.Directory, uid, self)
+		err = fmt.Errorf(
+			"data directory %s belongs to user ID %d, but this command runs as %d: run it as that user or as root",
+			r.Directory, uid, self)
 	}
 	return err
 }
@@ -278,7 +290,11 @@ func (r *Recovery) Run() (cluster raftfsm.ClusterID, err error) {
 		return cluster, fmt.Errorf("data directory %s: %w", r.Directory, err)
 	}
 	return cluster, r.dir.Change(func(id *membership.Identity) {
-		id.Former, id.Cluster, id.Recovering, id.Joining, id.Bootstrapping = id.Cluster, cluster, false, false, false
+		id.Former = id.Cluster
+		id.Cluster = cluster
+		id.Recovering = false
+		id.Joining = false
+		id.Bootstrapping = false
 		id.Runs, id.Registered, id.Admitted = nil, 0, 0 // the node has never started in the new cluster
 	})
 }
@@ -296,7 +312,8 @@ func (r *Recovery) writeSnapshot(cluster raftfsm.ClusterID) error {
 	voter := r.servers[slices.Index(r.configured(), id.Node)]
 	voter.Suffrage = raft.Voter
 	_, transport := raft.NewInmemTransport("") // Create requires one
-	sink, err := r.snapshots.Create(raft.SnapshotVersionMax, r.LastIndex, r.LastTerm, raft.Configuration{Servers: []raft.Server{voter}}, 1, transport)
+	sink, err := r.snapshots.Create(raft.SnapshotVersionMax, r.LastIndex, r.LastTerm,
+		raft.Configuration{Servers: []raft.Server{voter}}, 1, transport)
 	if err != nil {
 		return fmt.Errorf("create a snapshot: %w", err)
 	}
@@ -305,7 +322,8 @@ func (r *Recovery) writeSnapshot(cluster raftfsm.ClusterID) error {
 	}
 	// Of two snapshots that end at the same entry, Raft uses the one with the later time in its name.
 	if list, err := r.snapshots.List(); err != nil || len(list) == 0 || list[0].ID != sink.ID() {
-		return cmp.Or(err, errors.New("an earlier snapshot has a time in the future: set the clock, and run this command again"))
+		return cmp.Or(err,
+			errors.New("an earlier snapshot has a time in the future: set the clock, and run this command again"))
 	}
 	first, err := r.log.FirstIndex()
 	if err != nil {

@@ -58,7 +58,9 @@ func (f *stopped) configure(voters ...string) {
 }
 
 func (f *stopped) bootstrap() {
-	f.log(raft.LogCommand, raftfsm.Encode(raftfsm.Genesis{Cluster: oldCluster, Settings: raftfsm.Settings{SegmentBytes: 4096, PayloadLimit: 1 << 20}}))
+	f.log(raft.LogCommand, raftfsm.Encode(raftfsm.Genesis{
+		Cluster: oldCluster, Settings: raftfsm.Settings{SegmentBytes: 4096, PayloadLimit: 1 << 20},
+	}))
 }
 
 func (f *stopped) member(c members.Change) { f.log(raft.LogCommand, raftfsm.Encode(c)) }
@@ -68,7 +70,8 @@ func (f *stopped) publish(n int) {
 	for i := range n {
 		var b message.Builder
 		b.Add(1, message.Entry{Topic: "a/b", Draft: message.Draft{Payload: bytes.Repeat([]byte{byte(i)}, 1000)}})
-		f.log(raft.LogCommand, raftfsm.EncodePublish(raftfsm.Clock{Time: int64(1000 + i)}, [][]byte{b.Encode(nil, message.ProducerID{1, byte(f.next)})}))
+		f.log(raft.LogCommand, raftfsm.EncodePublish(raftfsm.Clock{Time: int64(1000 + i)},
+			[][]byte{b.Encode(nil, message.ProducerID{1, byte(f.next)})}))
 	}
 }
 
@@ -95,7 +98,8 @@ func TestRecover(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if s.LastIndex != f.next-1 || s.LastTerm != 3 || s.SnapshotIndex != 0 || s.LastSeq != 21 || s.OldestSeq != 1 || s.CommittedSeq != 8 ||
+	if s.LastIndex != f.next-1 || s.LastTerm != 3 || s.SnapshotIndex != 0 || s.LastSeq != 21 || s.OldestSeq != 1 ||
+		s.CommittedSeq != 8 ||
 		s.Problem != "" || len(s.Missing) != 0 || s.Cluster != fmt.Sprintf("%x", oldCluster) {
 		t.Errorf("the report is %+v", s.Report)
 	}
@@ -118,10 +122,12 @@ func TestRecover(t *testing.T) {
 		t.Fatal(err)
 	}
 	list, _ := again.fsm.Members()
-	if got := fmt.Sprint(list); !strings.Contains(got, "{a 7 0 true false false") || !strings.Contains(got, "{b 8 0 false true false") || !strings.Contains(got, "{c 0 0 false true false") {
+	if got := fmt.Sprint(list); !strings.Contains(got, "{a 7 0 true false false") ||
+		!strings.Contains(got, "{b 8 0 false true false") || !strings.Contains(got, "{c 0 0 false true false") {
 		t.Errorf("the members are %s", got)
 	}
-	if len(again.Servers) != 1 || again.LastSeq != 21 || again.CommittedSeq != 21 || again.LastIndex != s.LastIndex || again.LastTerm != 3 ||
+	if len(again.Servers) != 1 || again.LastSeq != 21 || again.CommittedSeq != 21 || again.LastIndex != s.LastIndex ||
+		again.LastTerm != 3 ||
 		again.Cluster != fmt.Sprintf("%x", newCluster) || again.Problem != "" {
 		t.Errorf("afterwards the report is %+v", again.Report)
 	}
@@ -274,7 +280,8 @@ func TestCompare(t *testing.T) {
 	}
 }
 
-// TestRecoverFromOlderSnapshot damages the newest snapshot. After the recovery, only the new cluster's snapshot may remain.
+// TestRecoverFromOlderSnapshot damages the newest snapshot. After the recovery, only the new
+// cluster's snapshot may remain.
 func TestRecoverFromOlderSnapshot(t *testing.T) {
 	must := func(errs ...error) {
 		t.Helper()
@@ -298,7 +305,8 @@ func TestRecoverFromOlderSnapshot(t *testing.T) {
 		must(err)
 		state, err := r.fsm.Snapshot()
 		must(err)
-		sink, err = snapshots.Create(raft.SnapshotVersionMax, r.LastIndex, r.LastTerm, raft.Configuration{Servers: r.servers}, 1, transport)
+		sink, err = snapshots.Create(raft.SnapshotVersionMax, r.LastIndex, r.LastTerm, raft.Configuration{Servers: r.servers},
+			1, transport)
 		must(err)
 		for last, _ := store.LastIndex(); last < r.LastIndex; last++ {
 			var l raft.Log
@@ -308,7 +316,8 @@ func TestRecoverFromOlderSnapshot(t *testing.T) {
 	}
 	f.publish(1)
 	var l raft.Log
-	must(f.logs.GetLog(f.next-1, &l), store.StoreLog(&l), store.SetUint64([]byte("CurrentTerm"), 3), store.Close(), d.Close())
+	must(f.logs.GetLog(f.next-1, &l), store.StoreLog(&l), store.SetUint64([]byte("CurrentTerm"), 3), store.Close(),
+		d.Close())
 	state, err := os.OpenFile(filepath.Join(path, snapshotsDir, sink.ID(), "state.bin"), os.O_WRONLY, 0)
 	must(err)
 	_, err = state.WriteString("damage")
@@ -323,8 +332,8 @@ func TestRecoverFromOlderSnapshot(t *testing.T) {
 	}
 }
 
-// TestColdFilesCount checks that a node with a copy of a file is preferred to one that relies on the object store. The manifest
-// still lists the objects after a cluster has gone back to local disks.
+// TestColdFilesCount checks that a node with a copy of a file is preferred to one that relies on the object store. The
+// manifest still lists the objects after a cluster has gone back to local disks.
 func TestColdFilesCount(t *testing.T) {
 	must := func(err error) {
 		t.Helper()
@@ -338,7 +347,8 @@ func TestColdFilesCount(t *testing.T) {
 	f.publish(20)
 	list := f.build(8)
 	f.log(raft.LogCommand, raftfsm.Encode(segments.Edit{Add: list}))
-	path, o := "segments/"+list[0].Name(), manifest.Object{Key: manifest.Bucket{}.Key(fmt.Sprintf("%x", oldCluster), list[0])}
+	path := "segments/" + list[0].Name()
+	o := manifest.Object{Key: manifest.Bucket{}.Key(fmt.Sprintf("%x", oldCluster), list[0])}
 	must(disk.ReadFile(f.files, path, func(r io.Reader) error {
 		b, err := io.ReadAll(r)
 		o.Footer = b[len(b)-format.FooterBytes:]

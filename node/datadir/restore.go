@@ -20,8 +20,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Restore is a locked data directory into which a backup is restored. The directory then belongs to the first node of a new
-// cluster. Restore implements backup.Target.
+// Restore is a locked data directory into which a backup is restored. The directory then belongs to the first node of a
+// new cluster. Restore implements backup.Target.
 type Restore struct {
 	dir  *Dir
 	node string
@@ -33,8 +33,8 @@ type unfinished struct {
 	Cluster string `json:"from_cluster_id"`
 }
 
-// BeginRestore prepares a directory for restoring a backup of the given cluster. The directory must be empty, or hold an
-// unfinished restore with the same arguments.
+// BeginRestore prepares a directory for restoring a backup of the given cluster. The directory must be empty, or hold
+// an unfinished restore with the same arguments.
 func BeginRestore(path, node, cluster string) (*Restore, error) {
 	want := unfinished{node, cluster}
 	begun, err := checkTarget(path, want)
@@ -83,7 +83,9 @@ func checkTarget(path string, want unfinished) (begun bool, err error) {
 	}
 	var was unfinished
 	if err := json.Unmarshal(b, &was); err != nil || was != want {
-		return false, fmt.Errorf("has an unfinished restore for node %q from a backup of cluster %s: continue that one, or empty the directory", was.Node, was.Cluster)
+		return false, fmt.Errorf(
+			"has an unfinished restore for node %q from a backup of cluster %s: continue that one, or empty the directory",
+			was.Node, was.Cluster)
 	}
 	return true, nil
 }
@@ -97,14 +99,19 @@ func (r *Restore) Dir() string { return replica.Dir }
 // Close implements backup.Target.
 func (r *Restore) Close() error { return errors.Join(restoreOwner(r.dir.path), r.dir.Close()) }
 
-// Bootstrap implements backup.Target. It writes the identity last, because a node can start as soon as that file exists.
+// Bootstrap implements backup.Target. It writes the identity last, because a node can start as soon
+// as that file exists.
 func (r *Restore) Bootstrap(s *raftfsm.Saved) (cluster raftfsm.ClusterID, err error) {
 	rand.Read(cluster[:])
 	if err := r.writeSnapshot(s.Index, s.ForNewCluster(cluster)); err != nil {
 		return cluster, fmt.Errorf("data directory %s: write the snapshot: %w", r.dir.path, err)
 	}
 	err = r.dir.Change(func(id *membership.Identity) {
-		id.Node, id.Incarnation, id.Cluster, id.Expect, id.Features = r.node, members.Incarnation(Random()), cluster, 1, s.Features
+		id.Node = r.node
+		id.Incarnation = members.Incarnation(Random())
+		id.Cluster = cluster
+		id.Expect = 1
+		id.Features = s.Features
 	})
 	if err != nil {
 		return cluster, err

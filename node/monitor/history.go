@@ -1,6 +1,6 @@
-// Package monitor collects what the console shows about a node: the rates and latencies of the last hour, the progress of
-// subscriptions, totals for the subtrees of the topic tree, and a comparison of ways to split the topics over files. It also
-// turns the node's status into metrics. It checks no rights; package service does.
+// Package monitor collects what the console shows about a node: the rates and latencies of the last hour, the progress
+// of subscriptions, totals for the subtrees of the topic tree, and a comparison of ways to split the topics over files.
+// It also turns the node's status into metrics. It checks no rights; package service does.
 package monitor
 
 import (
@@ -74,7 +74,8 @@ func latency(before, after *dto.Histogram) *api.Latency {
 	quantile := func(q float64) float64 {
 		var low, below float64 // the previous bucket's bound and cumulative count
 		for i, b := range after.Bucket {
-			high, upTo := b.GetUpperBound(), float64(b.GetCumulativeCount()-before.Bucket[i].GetCumulativeCount())
+			high := b.GetUpperBound()
+			upTo := float64(b.GetCumulativeCount() - before.Bucket[i].GetCumulativeCount())
 			if upTo >= q*count {
 				return low + (high-low)*(q*count-below)/(upTo-below)
 			}
@@ -85,8 +86,8 @@ func latency(before, after *dto.Histogram) *api.Latency {
 	return &api.Latency{MedianSeconds: quantile(0.5), P99Seconds: quantile(0.99)}
 }
 
-// writeAmplification returns how many times the stored bytes were written on average. A byte is written once to a segment, and
-// once more by each merge.
+// writeAmplification returns how many times the stored bytes were written on average. A byte is written once to a
+// segment, and once more by each merge.
 func writeAmplification(files []segments.FileMeta) float64 {
 	var written, stored int64
 	for _, f := range files {

@@ -35,8 +35,11 @@ func TestHistory(t *testing.T) {
 		var m dto.Metric
 		ack.Write(&m)
 		h.Add(Reading{
-			Time: epoch.Add(time.Duration(step) * Interval), LastSeq: uint64(100 * step), Delivered: uint64(10 * step), Ack: m.Histogram,
-			Files: []segments.FileMeta{{Bytes: 300, Tier: 2}, {Bytes: 100}},
+			Time:      epoch.Add(time.Duration(step) * Interval),
+			LastSeq:   uint64(100 * step),
+			Delivered: uint64(10 * step),
+			Ack:       m.Histogram,
+			Files:     []segments.FileMeta{{Bytes: 300, Tier: 2}, {Bytes: 100}},
 		})
 	}
 	add(1, 0.1, 0.1, 0.1)
@@ -51,7 +54,8 @@ func TestHistory(t *testing.T) {
 	for step := 3; step <= 1000; step++ {
 		add(step)
 	}
-	if all, last := h.Since(epoch), h.Since(epoch.Add(999*Interval)); len(all) != 720 || len(last) != 1 || last[0].Ack != nil {
+	if all, last := h.Since(epoch), h.Since(epoch.Add(999*Interval)); len(all) != 720 || len(last) != 1 ||
+		last[0].Ack != nil {
 		t.Errorf("%d samples, and the last is %v", len(all), last)
 	}
 }
@@ -137,12 +141,17 @@ func TestBrowse(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		sizes := rapid.MapOf(name(1), rapid.Uint64Range(1, 5)).Draw(t, "topics")
 		q := &api.BrowseTopicsRequest{
-			Prefix: name(0).Draw(t, "prefix"), Search: rapid.SampledFrom([]string{"", "", "b"}).Draw(t, "search"), Limit: rapid.Uint32Range(1, 4).Draw(t, "limit"),
+			Prefix: name(0).Draw(t, "prefix"),
+			Search: rapid.SampledFrom([]string{"", "", "b"}).Draw(t, "search"),
+			Limit:  rapid.Uint32Range(1, 4).Draw(t, "limit"),
 		}
 		topics := topicSlice{{}}
-		sums, traffic := map[string]*api.Branch{}, Traffic{Window: 2 * time.Second, Topics: map[string]Volume{}}
+		sums := map[string]*api.Branch{}
+		traffic := Traffic{Window: 2 * time.Second, Topics: map[string]Volume{}}
 		for name, size := range sizes {
-			topics = append(topics, replica.Topic{Name: name, TopicStats: raftfsm.TopicStats{Messages: 1, Bytes: size, LastSeq: size}})
+			topics = append(topics, replica.Topic{
+				Name: name, TopicStats: raftfsm.TopicStats{Messages: 1, Bytes: size, LastSeq: size},
+			})
 			traffic.Topics[name] = Volume{2, 2 * size}
 			if q.Prefix != "" && !topic.Covers(q.Prefix+"/**", name) || !strings.Contains(strings.ToLower(name), q.Search) {
 				continue
@@ -162,7 +171,8 @@ func TestBrowse(t *testing.T) {
 		})
 		got, err := browse(q, topics, traffic, rapid.IntRange(0, 4).Draw(t, "first pass"))
 		same := func(a, b *api.Branch) bool { return proto.Equal(a, b) }
-		if err != nil || int(got.EntryCount) != len(want) || !slices.EqualFunc(got.Entries, want[:min(len(want), int(q.Limit))], same) {
+		if err != nil || int(got.EntryCount) != len(want) ||
+			!slices.EqualFunc(got.Entries, want[:min(len(want), int(q.Limit))], same) {
 			t.Fatalf("got %v, %v, want %v", got, err, want)
 		}
 	})
@@ -172,7 +182,9 @@ func TestBrowse(t *testing.T) {
 func manyTopics(n int, format string) topicSlice {
 	topics := make(topicSlice, n)
 	for i := range topics {
-		topics[i] = replica.Topic{Name: fmt.Sprintf(format, i%1000, i), TopicStats: raftfsm.TopicStats{Bytes: uint64(i % 9973)}}
+		topics[i] = replica.Topic{
+			Name: fmt.Sprintf(format, i%1000, i), TopicStats: raftfsm.TopicStats{Bytes: uint64(i % 9973)},
+		}
 	}
 	return topics
 }
@@ -185,7 +197,8 @@ func TestBrowseWideLevel(t *testing.T) {
 	got, err := Browse(&api.BrowseTopicsRequest{Limit: 50}, topics, Traffic{Window: time.Minute})
 	runtime.ReadMemStats(&after)
 	if allocated := after.TotalAlloc - before.TotalAlloc; err != nil || got.EntryCount != n || allocated > 3<<20 {
-		t.Errorf("%d entries, %v, and %d bytes allocated; want %d entries and at most 3 MiB", got.GetEntryCount(), err, allocated, n)
+		t.Errorf("%d entries, %v, and %d bytes allocated; want %d entries and at most 3 MiB",
+			got.GetEntryCount(), err, allocated, n)
 	}
 }
 

@@ -2,8 +2,8 @@ package monitor
 
 import "slices"
 
-// ranking selects the items that sort first according to r.compare. It returns at most r.limit items, and keeps at most twice
-// as many in memory.
+// ranking selects the items that sort first according to r.compare. It returns at most r.limit items, and keeps at most
+// twice as many in memory.
 type ranking[T any] struct {
 	limit   int // at least 1
 	compare func(a, b T) int

@@ -14,14 +14,14 @@ import (
 )
 
 const (
-	// A subscription is behind if it lags by more than behindLag messages, or hasn't moved between two calls of Measure. An
-	// idle subscription is never behind.
+	// A subscription is behind if it lags by more than behindLag messages, or hasn't moved between two calls of Measure.
+	// An idle subscription is never behind.
 	behindLag     = 4096
 	listedFilters = 10
 )
 
-// Subscription is the progress of one subscription. Set its exported fields before Subscriptions.Add. Its methods are cheap
-// enough to call for each batch.
+// Subscription is the progress of one subscription. Set its exported fields before Subscriptions.Add. Its methods are
+// cheap enough to call for each batch.
 type Subscription struct {
 	Token           access.ID
 	Client, Address string
@@ -59,7 +59,8 @@ func (s *Subscription) end(streamEnd uint64) uint64 {
 }
 
 func (s *Subscription) measure(now time.Time, streamEnd uint64) {
-	old, p := s.pace, pace{time: now, position: s.position.Load(), end: s.end(streamEnd), messages: s.messages.Load()}
+	old := s.pace
+	p := pace{time: now, position: s.position.Load(), end: s.end(streamEnd), messages: s.messages.Load()}
 	if seconds := now.Sub(old.time).Seconds(); seconds > 0 && !old.time.IsZero() {
 		p.rate = float64(p.messages-old.messages) / seconds
 		p.gain = (float64(p.position-old.position) - float64(p.end-old.end)) / seconds
@@ -133,15 +134,18 @@ func (all *Subscriptions) Measure(now time.Time, streamEnd uint64) {
 	}
 }
 
-// List returns the subscriptions for which visible(Token) is true, and whose client, address or filters contain the search
-// text. They are sorted with ByLag.
-func (all *Subscriptions) List(visible func(access.ID) bool, search string, limit int, streamEnd uint64) *api.ListSubscriptionsResponse {
-	// Search without the lock, so that new subscriptions can start meanwhile. A search can be slow, because the filters of a
-	// subscription can be megabytes long.
+// List returns the subscriptions for which visible(Token) is true, and whose client, address or filters contain the
+// search text. They are sorted with ByLag.
+func (all *Subscriptions) List(
+	visible func(access.ID) bool, search string, limit int, streamEnd uint64,
+) *api.ListSubscriptionsResponse {
+	// Search without the lock, so that new subscriptions can start meanwhile. A search can be slow, because the filters of
+	// a subscription can be megabytes long.
 	all.mu.Lock()
 	open := slices.Collect(maps.Keys(all.open))
 	all.mu.Unlock()
-	out, first := &api.ListSubscriptionsResponse{}, ranking[*api.SubscriptionStatus]{limit: limit, compare: ByLag}
+	out := &api.ListSubscriptionsResponse{}
+	first := ranking[*api.SubscriptionStatus]{limit: limit, compare: ByLag}
 	for _, s := range open {
 		if !visible(s.Token) || !s.contains(search) {
 			continue

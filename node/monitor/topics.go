@@ -34,10 +34,11 @@ type Traffic struct {
 // Volume is a number of messages and their size.
 type Volume struct{ Messages, Bytes uint64 }
 
-// RecentTraffic counts the newest messages in the tip, by topic. Counting on demand means that rates cost nothing until a
-// client asks for them. RecentTraffic calls yield between short steps of its work.
+// RecentTraffic counts the newest messages in the tip, by topic. Counting on demand means that rates cost nothing until
+// a client asks for them. RecentTraffic calls yield between short steps of its work.
 func RecentTraffic(ctx context.Context, r *replica.Replica, now time.Time, yield func()) (Traffic, error) {
-	tip, traffic := r.Status().Tip, Traffic{Window: rateWindow, Topics: map[string]Volume{}}
+	tip := r.Status().Tip
+	traffic := Traffic{Window: rateWindow, Topics: map[string]Volume{}}
 	if tip.Bytes == 0 {
 		return traffic, nil
 	}
@@ -85,8 +86,8 @@ func (b *branch) add(other branch) {
 	b.recent = Volume{b.recent.Messages + other.recent.Messages, b.recent.Bytes + other.recent.Bytes}
 }
 
-// orders maps the name of each sort order to a function that returns the sort key of a branch. Branches with equal keys are
-// sorted by name.
+// orders maps the name of each sort order to a function that returns the sort key of a branch. Branches with equal
+// keys are sorted by name.
 var orders = map[string]func(branch) uint64{
 	"bytes":    func(b branch) uint64 { return b.all.Bytes },
 	"messages": func(b branch) uint64 { return b.all.Messages },
@@ -111,21 +112,26 @@ type Topics interface {
 	At(position uint32) (t replica.Topic, exists bool)
 }
 
-// Browse answers a request. It ignores topics outside q.Prefix. q.Limit must be at least 1. The error wraps replica.ErrInvalid.
-// Even if a level has millions of children, Browse needs only about two bytes of memory per topic.
+// Browse answers a request. It ignores topics outside q.Prefix. q.Limit must be at least 1. The error wraps
+// replica.ErrInvalid. Even if a level has millions of children, Browse needs only about two bytes of memory per topic.
 func Browse(q *api.BrowseTopicsRequest, topics Topics, traffic Traffic) (*api.BrowseTopicsResponse, error) {
 	return browse(q, topics, traffic, 4096)
 }
 
-// browse implements Browse. Its first pass over the topics computes the totals of up to firstPass children of the prefix. To
-// save memory, it spreads the remaining children over 255 further passes.
-func browse(q *api.BrowseTopicsRequest, topics Topics, traffic Traffic, firstPass int) (*api.BrowseTopicsResponse, error) {
+// browse implements Browse. Its first pass over the topics computes the totals of up to firstPass children of the
+// prefix. To save memory, it spreads the remaining children over 255 further passes.
+func browse(
+	q *api.BrowseTopicsRequest, topics Topics, traffic Traffic, firstPass int,
+) (*api.BrowseTopicsResponse, error) {
 	order := orders[cmp.Or(q.Order, "bytes")]
 	if order == nil {
-		return nil, fmt.Errorf("%w: order %.40q: want bytes, messages, topics, rate, last_seq or name", replica.ErrInvalid, q.Order)
+		return nil, fmt.Errorf("%w: order %.40q: want bytes, messages, topics, rate, last_seq or name",
+			replica.ErrInvalid, q.Order)
 	}
-	entries, fastest := rankBranches(order, int(q.Limit)), rankBranches(orders["rate"], fastestTopics)
-	total, search := branch{name: q.Prefix, subtree: true}, strings.ToLower(q.Search)
+	entries := rankBranches(order, int(q.Limit))
+	fastest := rankBranches(orders["rate"], fastestTopics)
+	total := branch{name: q.Prefix, subtree: true}
+	search := strings.ToLower(q.Search)
 	children, seed := level{index: map[string]int{}}, maphash.MakeSeed()
 	var passOf []uint8 // by position; 0 if the first pass has dealt with the topic
 	for id := range topics.Len() {
@@ -158,8 +164,11 @@ func browse(q *api.BrowseTopicsRequest, topics Topics, traffic Traffic, firstPas
 		count += children.flush(entries)
 	}
 	return &api.BrowseTopicsResponse{
-		Total: traffic.describe(total)[0], Entries: traffic.describe(entries.sorted()...), Fastest: traffic.describe(fastest.sorted()...),
-		EntryCount: cmp.Or(uint64(count), total.topics), WindowNanos: int64(traffic.Window),
+		Total:       traffic.describe(total)[0],
+		Entries:     traffic.describe(entries.sorted()...),
+		Fastest:     traffic.describe(fastest.sorted()...),
+		EntryCount:  cmp.Or(uint64(count), total.topics),
+		WindowNanos: int64(traffic.Window),
 	}, nil
 }
 
@@ -182,8 +191,8 @@ type level struct {
 	index map[string]int // into sums
 }
 
-// add adds a topic to the totals of the given child. If the child is new and the level already has limit children, add does
-// nothing and returns false.
+// add adds a topic to the totals of the given child. If the child is new and the level already has limit children, add
+// does nothing and returns false.
 func (l *level) add(child string, topic branch, limit int) bool {
 	i, known := l.index[child]
 	if !known {

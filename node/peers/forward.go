@@ -47,7 +47,8 @@ func (p *Peers) Submit(
 		return
 	}
 	defer n.sending.Release(1)
-	// Copy the batch first. Once it is registered, a failing stream can call done at any time, and the caller then reuses the batch.
+	// Copy the batch first. Once it is registered, a failing stream can call done at any time, and the caller
+	// then reuses the batch.
 	frame := &api.BatchFrame{Batch: mem.Copy(batch, api.Buffers), TokenID: uint64(by.ID), TokenHash: by.Hash}
 	defer frame.Release()
 	s, ok := n.stream, false
@@ -56,7 +57,8 @@ func (p *Peers) Submit(
 			frame.ID, ok = s.add(done)
 		}
 		if !ok {
-			done(nil, fmt.Errorf("%w: the connection to node %s failed: %w", replica.ErrUnavailable, leader, cmp.Or(err, io.EOF)))
+			done(nil,
+				fmt.Errorf("%w: the connection to node %s failed: %w", replica.ErrUnavailable, leader, cmp.Or(err, io.EOF)))
 			return
 		}
 	}

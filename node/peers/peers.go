@@ -40,12 +40,14 @@ type Directory interface {
 
 // dialBackoff makes sure that a node which comes back is noticed soon. gRPC's default waits up to two minutes.
 var dialBackoff = grpc.ConnectParams{
-	Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
+	Backoff: backoff.Config{
+		BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second,
+	},
 	MinConnectTimeout: 2 * time.Second,
 }
 
-// dialKeepalive detects a node that disappears without closing its connections. The timeout also limits how long TCP waits
-// for the acknowledgement of sent bytes.
+// dialKeepalive detects a node that disappears without closing its connections. The timeout also limits how long TCP
+// waits for the acknowledgement of sent bytes.
 var dialKeepalive = keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 3 * time.Second}
 
 // Peers implements replica.Peers. Safe for concurrent use.
@@ -122,8 +124,8 @@ func (p *Peers) peer(id raft.ServerID) (*peer, error) {
 	return n, nil
 }
 
-// Restarted tells p that a node has started again. If the connection to that node is down, the next call opens a new one. It
-// would otherwise fail until gRPC's next attempt.
+// Restarted tells p that a node has started again. If the connection to that node is down, the next call opens a new
+// one. It would otherwise fail until gRPC's next attempt.
 func (p *Peers) Restarted(id raft.ServerID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -147,9 +149,11 @@ func (p *Peers) Forward(ctx context.Context, leader raft.ServerID, method string
 	return n.conn.Invoke(markForwarded(ctx), method, request, answer)
 }
 
-// AskJoin sends this node's join request to the given node, which forwards it to the leader. cluster is this node's cluster
-// ID, or "" if it has none yet.
-func (p *Peers) AskJoin(ctx context.Context, id raft.ServerID, cluster string, q voters.JoinRequest) (*api.JoinResponse, error) {
+// AskJoin sends this node's join request to the given node, which forwards it to the leader. cluster is this node's
+// cluster ID, or "" if it has none yet.
+func (p *Peers) AskJoin(
+	ctx context.Context, id raft.ServerID, cluster string, q voters.JoinRequest,
+) (*api.JoinResponse, error) {
 	n, err := p.peer(id)
 	if err != nil {
 		return nil, err
@@ -195,14 +199,17 @@ func (p *Peers) LeaderEnd(ctx context.Context, leader raft.ServerID) (uint64, er
 func (p *Peers) Others() []raft.ServerID { return p.directory.Others() }
 
 // Fetch implements files.Peers.
-func (p *Peers) Fetch(ctx context.Context, from raft.ServerID, h segments.Hash, offset, length int64, w io.Writer) error {
+func (p *Peers) Fetch(
+	ctx context.Context, from raft.ServerID, h segments.Hash, offset, length int64, w io.Writer,
+) error {
 	n, err := p.peer(from)
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stream, err := api.NewPeerClient(n.conn).FetchFile(ctx, &api.FetchFileRequest{Hash: h[:], Offset: uint64(offset), Length: uint64(length)})
+	stream, err := api.NewPeerClient(n.conn).FetchFile(ctx,
+		&api.FetchFileRequest{Hash: h[:], Offset: uint64(offset), Length: uint64(length)})
 	if err != nil {
 		return err
 	}

@@ -109,7 +109,8 @@ type result struct {
 func submit(p *Peers, leader raft.ServerID, count int) []result {
 	results := make(chan result, count)
 	for i := range count {
-		p.Submit(context.Background(), leader, replica.Root, fmt.Appendf(nil, "batch %d", i), func(o []raftfsm.Outcome, err error) { results <- result{o, err} })
+		p.Submit(context.Background(), leader, replica.Root, fmt.Appendf(nil, "batch %d", i),
+			func(o []raftfsm.Outcome, err error) { results <- result{o, err} })
 	}
 	out := make([]result, count)
 	for i := range out {
@@ -132,7 +133,9 @@ func TestForward(t *testing.T) {
 			if want := fmt.Sprintf("batch %d", i); string(q.Batch) != want {
 				return status.Errorf(codes.Internal, "got %q, want %q", q.Batch, want)
 			}
-			r := &api.PublishResponse{Id: q.Id, Outcomes: []*api.Outcome{{Kind: api.Outcome_STORED, Seq: uint64(i + 1), Units: 3}}}
+			r := &api.PublishResponse{
+				Id: q.Id, Outcomes: []*api.Outcome{{Kind: api.Outcome_STORED, Seq: uint64(i + 1), Units: 3}},
+			}
 			switch i {
 			case 1:
 				r = &api.PublishResponse{Id: q.Id, Error: &api.PublishError{Kind: api.PublishError_INVALID, Message: "bad"}}
@@ -151,14 +154,15 @@ func TestForward(t *testing.T) {
 		if !errors.Is(a.err, want) {
 			t.Fatalf("batch %d: %v, want %v", i, a.err, want)
 		}
-		if stored := (raftfsm.Outcome{Kind: raftfsm.Stored, Seq: uint64(i + 1), Units: 3}); want == nil && (len(a.outcomes) != 1 || a.outcomes[0] != stored) {
+		if stored := (raftfsm.Outcome{Kind: raftfsm.Stored, Seq: uint64(i + 1), Units: 3}); want == nil &&
+			(len(a.outcomes) != 1 || a.outcomes[0] != stored) {
 			t.Fatalf("batch %d: %v", i, a.outcomes)
 		}
 	}
 }
 
-// TestForwardFails ends a stream. Batches without a result end with ErrUnknown, and the next ones use a new stream. If the
-// node can't be reached, they end with ErrUnavailable.
+// TestForwardFails ends a stream. Batches without a result end with ErrUnknown, and the next ones use a new stream. If
+// the node can't be reached, they end with ErrUnavailable.
 func TestForwardFails(t *testing.T) {
 	streams := 0
 	p, d := serve(t, &fakeNode{publish: func(s grpc.BidiStreamingServer[api.PublishRequest, api.PublishResponse]) error {
@@ -192,8 +196,8 @@ func TestForwardFails(t *testing.T) {
 	}
 }
 
-// TestForwardReleasesBatch overwrites each batch as soon as it has failed, as a publisher may. The race detector reports it if
-// Submit still reads the batch.
+// TestForwardReleasesBatch overwrites each batch as soon as it has failed, as a publisher may. The race detector
+// reports it if Submit still reads the batch.
 func TestForwardReleasesBatch(t *testing.T) {
 	p, _ := serve(t, &fakeNode{publish: func(grpc.BidiStreamingServer[api.PublishRequest, api.PublishResponse]) error {
 		return status.Error(codes.Unavailable, "stopped")
@@ -251,7 +255,9 @@ func TestClose(t *testing.T) {
 // TestFetch fetches parts of files from nodes with different faults.
 func TestFetch(t *testing.T) {
 	file := bytes.Repeat([]byte("0123456789"), 10)
-	without, broken, whole := &fakeNode{}, &fakeNode{file: file, breakAt: 30}, &fakeNode{file: file}
+	without := &fakeNode{}
+	broken := &fakeNode{file: file, breakAt: 30}
+	whole := &fakeNode{file: file}
 	p, _ := serve(t, without, broken, whole, &fakeNode{file: file, breakAt: 30, damaged: true})
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -292,7 +298,8 @@ func TestAddressChange(t *testing.T) {
 			t.Errorf("%s: %d, %v", at, end, err)
 		}
 	}
-	if err := p.Forward(t.Context(), "z", api.Peer_GetEnd_FullMethodName, &api.GetEndRequest{}, &api.GetEndResponse{}); !errors.Is(err, replica.ErrUnavailable) {
+	if err := p.Forward(t.Context(), "z", api.Peer_GetEnd_FullMethodName, &api.GetEndRequest{},
+		&api.GetEndResponse{}); !errors.Is(err, replica.ErrUnavailable) {
 		t.Errorf("%v", err)
 	}
 }

@@ -109,7 +109,9 @@ func (s Source) explainTip(sel *topic.Selection, t *trimmer, after, until uint64
 			rest = tail
 		}
 	}
-	return Part{Tip: true, Plan: segments.Plan{First: after + 1, Last: until, Messages: exactly(messages), Bytes: exactly(bytes)}}, nil
+	return Part{
+		Tip: true, Plan: segments.Plan{First: after + 1, Last: until, Messages: exactly(messages), Bytes: exactly(bytes)},
+	}, nil
 }
 
 func exactly(n uint64) segments.Amount { return segments.Amount{Low: n, Estimate: n, High: n} }

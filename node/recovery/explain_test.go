@@ -50,7 +50,9 @@ func (w *world) explained(f *topic.Filters, p recovery.Part) {
 	}
 	files := w.history.Manifest()
 	i := files.Find(p.First)
-	if whole := i == len(files.Files) || files.Files[i].First == p.First; (whole && w.trimPoints.Highest() <= p.First || p.Files == 0) && !(m.Exact() && b.Exact()) {
+	if whole := i == len(files.Files) ||
+		files.Files[i].First == p.First; (whole && w.trimPoints.Highest() <= p.First || p.Files == 0) &&
+		!(m.Exact() && b.Exact()) {
 		w.t.Fatalf("%q: not exact: %+v", f.Canonical(), p)
 	}
 }

@@ -14,14 +14,16 @@ var lastSlack uint64 = 1024
 // lastReadBytes is the size of one read in FindLast.
 const lastReadBytes = 64 << 10
 
-// FindLast returns the seq after which the newest n matching messages begin. It counts back from the argument "end", a seq
-// that the source must already have. Deleted messages don't count. If fewer than n messages match, FindLast finds all of
-// them. It also returns the number of bytes that it has examined. It returns the same errors as Cursor.Next.
+// FindLast returns the seq after which the newest n matching messages begin. It counts back from the argument "end", a
+// seq that the source must already have. Deleted messages don't count. If fewer than n messages match, FindLast finds
+// all of them. It also returns the number of bytes that it has examined. It returns the same errors as Cursor.Next.
 //
-// Cursors can't read backwards. So FindLast reads the stream in parts, starting with the newest part and doubling the size
-// each time. If a part has far more matching messages than are needed, FindLast stops reading it and does a binary search
-// within it. So it reads O(n log end) messages at worst, and usually about 2n.
-func (s Source) FindLast(ctx context.Context, f *topic.Filters, n, end uint64) (after uint64, examined int64, err error) {
+// Cursors can't read backwards. So FindLast reads the stream in parts, starting with the newest part and doubling the
+// size each time. If a part has far more matching messages than are needed, FindLast stops reading it and does a binary
+// search within it. So it reads O(n log end) messages at worst, and usually about 2n.
+func (s Source) FindLast(
+	ctx context.Context, f *topic.Filters, n, end uint64,
+) (after uint64, examined int64, err error) {
 	search := lastSearch{source: s, filters: f}
 	after = end
 	// The messages that are still to be found are in (low, high].

@@ -15,7 +15,8 @@ import (
 func (w *world) findLast(rt *rapid.T) {
 	f, err := topic.ParseFilters(someFilters.Draw(rt, "filters")...)
 	check(rt, err)
-	n, end := rapid.Uint64Range(1, 100).Draw(rt, "n"), w.history.End()-rapid.Uint64Max(w.history.End()).Draw(rt, "newer")
+	n := rapid.Uint64Range(1, 100).Draw(rt, "n")
+	end := w.history.End() - rapid.Uint64Max(w.history.End()).Draw(rt, "newer")
 	want, left := end, n
 	for _, r := range slices.Backward(w.all[:end]) {
 		if left > 0 && f.Match(w.table.Name(r.Topic())) && !w.gone(w.risen, r) {
@@ -49,7 +50,8 @@ func TestFindLastSkipsHistory(t *testing.T) {
 	}{"old": {perFile * files, all / 4}, "new": {w.history.End(), all / 1000}} {
 		after, examined, err := w.source().FindLast(t.Context(), w.parsed(name), 10, w.history.End())
 		if err != nil || after != c.last-10 || examined == 0 || examined > c.bytes {
-			t.Errorf("%s: starts after %d, want %d; examined %d of %d bytes; error %v", name, after, c.last-10, examined, all, err)
+			t.Errorf("%s: starts after %d, want %d; examined %d of %d bytes; error %v",
+				name, after, c.last-10, examined, all, err)
 		}
 	}
 }

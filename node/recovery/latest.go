@@ -15,21 +15,23 @@ type LastSeqs struct {
 // typicalRecordBytes converts a number of seqs to a byte limit, because a tip reader can't stop at a seq.
 const typicalRecordBytes = 256
 
-// latest is the state of a cursor that delivers only values. A topic's value is its last message at or before latest.seq.
+// latest is the state of a cursor that delivers only values. A topic's value is its last message at
+// or before latest.seq.
 type latest struct {
 	start, seq uint64 // the cursor delivers the values in (start, seq]
 	last       LastSeqs
 	values     *valueSet // of the matching topics; nil before the first read
 
-	// If a topic has messages after l.seq, l.last has the seq of a newer message, not of the topic's value. The cursor then
-	// finds the topic's first message after l.seq, whose Prev is the seq of the value.
+	// If a topic has messages after l.seq, l.last has the seq of a newer message, not of the topic's value. The cursor
+	// then finds the topic's first message after l.seq, whose Prev is the seq of the value.
 	changed int               // how many of these first messages are still to be found
 	ahead   *Cursor           // finds these messages; nil when it is done
 	earlier map[uint32]uint64 // seqs of the values found so far, by topic
 }
 
-// OnlyLatest makes the cursor deliver each topic's value (its last message at or before seq), and then all messages after
-// seq. The list of last seqs must have been taken when the stream had reached at least seq. Call OnlyLatest before Next.
+// OnlyLatest makes the cursor deliver each topic's value (its last message at or before seq), and then all
+// messages after seq. The list of last seqs must have been taken when the stream had reached at least seq. Call
+// OnlyLatest before Next.
 func (c *Cursor) OnlyLatest(seq uint64, last LastSeqs) {
 	if c.pos < seq {
 		c.latest = &latest{seq: seq, last: last, start: c.pos, earlier: map[uint32]uint64{}}
@@ -44,8 +46,8 @@ func (l *latest) valueOf(id uint32) uint64 {
 	return l.earlier[id]
 }
 
-// FindingValues reports whether the cursor is still searching for the seqs of the values. The search can read far ahead of
-// Position.
+// FindingValues reports whether the cursor is still searching for the seqs of the values. The search can read
+// far ahead of Position.
 func (c *Cursor) FindingValues() bool {
 	return c.latest != nil && (c.latest.values == nil || c.latest.ahead != nil)
 }
@@ -71,8 +73,8 @@ func (c *Cursor) findValues(ctx context.Context, buf []byte, limit int) error {
 			}
 		}
 	}
-	// The search can't find a topic's value if the topic's first message after l.seq has expired. That does no harm, because
-	// the value is older and has expired too.
+	// The search can't find a topic's value if the topic's first message after l.seq has expired. That does no harm,
+	// because the value is older and has expired too.
 	if l.changed == 0 || l.ahead.pos >= l.ahead.end {
 		l.ahead.Close()
 		l.ahead = nil
@@ -80,8 +82,8 @@ func (c *Cursor) findValues(ctx context.Context, buf []byte, limit int) error {
 	return err
 }
 
-// markValues fills latest.values from the last seqs, and opens the cursor latest.ahead if any matching topic has messages
-// after latest.seq.
+// markValues fills latest.values from the last seqs, and opens the cursor latest.ahead if any matching topic has
+// messages after latest.seq.
 func (c *Cursor) markValues() {
 	l, end := c.latest, uint64(0)
 	mark := func(id uint32) {
@@ -152,8 +154,8 @@ func (c *Cursor) readLatest(dst []byte, limit int) (_ []byte, p message.Progress
 	return dst, p, err
 }
 
-// leaveLatest ends the delivery of values, so that the cursor delivers all matching messages from now on. It also discards
-// the readers, because they were set up for values.
+// leaveLatest ends the delivery of values, so that the cursor delivers all matching messages from now on. It also
+// discards the readers, because they were set up for values.
 func (c *Cursor) leaveLatest() {
 	if c.latest != nil && c.latest.ahead != nil {
 		c.latest.ahead.Close()

@@ -22,7 +22,9 @@ func (w *world) subscribeLatest(f *topic.Filters, after, latest uint64) *subscri
 
 // replaced reports whether r's topic has a newer message at or before seq.
 func (w *world) replaced(r message.Record, seq uint64) bool {
-	return r.Seq() < seq && slices.ContainsFunc(w.all[r.Seq():seq], func(x message.Record) bool { return x.Topic() == r.Topic() })
+	return r.Seq() < seq && slices.ContainsFunc(w.all[r.Seq():seq], func(x message.Record) bool {
+		return x.Topic() == r.Topic()
+	})
 }
 
 func upTo(files []segments.FileMeta, seq uint64) []segments.FileMeta {
@@ -103,8 +105,8 @@ func TestSearchForValuesYields(t *testing.T) {
 	}
 }
 
-// TestLatestBesideANewTopic uses a list of last seqs that lacks a topic which was created meanwhile. The first message of that
-// topic must not end the search for the values of the others.
+// TestLatestBesideANewTopic uses a list of last seqs that lacks a topic which was created meanwhile. The first message
+// of that topic must not end the search for the values of the others.
 func TestLatestBesideANewTopic(t *testing.T) {
 	w, large := newWorld(t, 1<<20, 1<<20), func() int { return 5000 }
 	w.publish([]string{"a/old"}, large)

@@ -23,7 +23,8 @@ func (w *world) draft(n int, rng *rand.Rand) {
 		name := fmt.Sprintf("p%d/q/t%d", rng.IntN(6), rng.IntN(8))
 		id, _ := w.table.Intern([]byte(name))
 		seq := uint64(i + 1)
-		w.all = append(w.all, message.NewRecord(message.Draft{Payload: make([]byte, rng.IntN(120))}, id, seq, w.last[id], int64(i/10)))
+		w.all = append(w.all,
+			message.NewRecord(message.Draft{Payload: make([]byte, rng.IntN(120))}, id, seq, w.last[id], int64(i/10)))
 		w.first[id], w.last[id] = cmp.Or(w.first[id], seq), seq
 	}
 }
@@ -111,8 +112,8 @@ func TestCursorWaitsAtTheEnd(t *testing.T) {
 	}
 }
 
-// TestSleeperReadsNothing checks that a cursor doesn't read what it slept through, even after the tip has evicted it. It must
-// still report the trim points.
+// TestSleeperReadsNothing checks that a cursor doesn't read what it slept through, even after the tip has evicted it.
+// It must still report the trim points.
 func TestSleeperReadsNothing(t *testing.T) {
 	w := newWorld(t, tip.MinBytes, 1<<20)
 	f, err := topic.ParseFilters("a/b/mine")

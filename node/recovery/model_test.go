@@ -56,7 +56,9 @@ func newWorld(t rapid.TB, ring, target int64) *world {
 }
 
 func (w *world) open() *segments.History {
-	l, err := segments.Open(segments.Options{FS: w.fsys.Mount(), Dir: "data", Topics: w.table, MaxSealed: 3, Go: func(f func()) { go f() }})
+	l, err := segments.Open(segments.Options{
+		FS: w.fsys.Mount(), Dir: "data", Topics: w.table, MaxSealed: 3, Go: func(f func()) { go f() },
+	})
 	check(w.t, err)
 	return l
 }
@@ -185,7 +187,8 @@ func (w *world) next(ctx context.Context, s *subscriber, limit int) error {
 		}
 		if w.gone(w.risen, want) {
 			if !w.gone(s.told, want) {
-				w.t.Fatalf("behind %d: %d of %q has gone, and the trimPoints told are %v", s.pos, want.Seq(), w.table.Name(want.Topic()), s.told)
+				w.t.Fatalf("behind %d: %d of %q has gone, and the trimPoints told are %v",
+					s.pos, want.Seq(), w.table.Name(want.Topic()), s.told)
 			}
 			continue
 		}
@@ -263,7 +266,8 @@ func TestCursorAgainstModel(t *testing.T) {
 }
 
 func runModel(rt *rapid.T) {
-	w := newWorld(rt, tip.MinBytes<<rapid.IntRange(0, 3).Draw(rt, "ring"), rapid.Int64Range(500, 30_000).Draw(rt, "target"))
+	w := newWorld(rt, tip.MinBytes<<rapid.IntRange(0, 3).Draw(rt, "ring"),
+		rapid.Int64Range(500, 30_000).Draw(rt, "target"))
 	var subscribers []*subscriber
 	payload := func() int { return rapid.IntRange(0, 300).Draw(rt, "payload") }
 	pick := func() int { return rapid.IntRange(0, len(subscribers)-1).Draw(rt, "who") }
@@ -319,7 +323,9 @@ func runModel(rt *rapid.T) {
 		},
 		"damage": func(rt *rapid.T) { w.damage(rt) },
 		"a floor rises": func(rt *rapid.T) {
-			filter := rapid.SampledFrom([]string{"a", "a/**", "a/1", "a/b1/**", "a/b2/c2", "x0/**", "x1/y/z0", "x1/y/**"}).Draw(rt, "rule")
+			filter := rapid.SampledFrom([]string{
+				"a", "a/**", "a/1", "a/b1/**", "a/b2/c2", "x0/**", "x1/y/z0", "x1/y/**",
+			}).Draw(rt, "rule")
 			w.rise(filter, rapid.Uint64Range(1, w.history.End()+1).Draw(rt, "floor"))
 		},
 		"expire": func(*rapid.T) { w.expire() },

@@ -29,7 +29,8 @@ func (t *trimmer) of(id uint32) uint64 {
 	return point
 }
 
-// keeps reports whether retention keeps a message. That is the case if the message's seq is at least its topic's trim point.
+// keeps reports whether retention keeps a message. That is the case if the message's seq is at least
+// its topic's trim point.
 func (t *trimmer) keeps(r message.Record) bool {
 	return r.Seq() >= t.points.Highest() || r.Seq() >= t.of(r.Topic())
 }
@@ -75,8 +76,8 @@ func (c *Cursor) reportTrimPoints(after uint64) {
 	}
 }
 
-// NewTrimPoints returns the trim points that the cursor has come across since the last call, even for unselected topics. A
-// client uses them to tell deleted messages from lost ones.
+// NewTrimPoints returns the trim points that the cursor has come across since the last call, even for unselected
+// topics. A client uses them to tell deleted messages from lost ones.
 func (c *Cursor) NewTrimPoints() []retention.TrimPoint {
 	points := c.unread
 	c.unread = nil
@@ -86,8 +87,8 @@ func (c *Cursor) NewTrimPoints() []retention.TrimPoint {
 // TrimPoints returns the trim points that the last read has applied.
 func (c *Cursor) TrimPoints() *retention.TrimPoints { return c.trimmer.points }
 
-// oldestWanted returns the first seq that the cursor needs to read. All earlier matching messages are deleted. The result
-// is 0 if the cursor has passed all trim points.
+// oldestWanted returns the first seq that the cursor needs to read. All earlier matching messages are deleted. The
+// result is 0 if the cursor has passed all trim points.
 func (c *Cursor) oldestWanted() uint64 {
 	f := c.source.trimPoints()
 	if f.Highest() <= c.pos+1 {

@@ -15,8 +15,8 @@ const (
 
 // valueSet says which messages in the seqs (start, end] are values. It implements segments.Wanted.
 //
-// A reader asks about many more messages than there are values. Calling seqOf for each message would cause a cache miss each
-// time. So the set has two small summaries, buckets and zones, that rule out most messages without that call.
+// A reader asks about many more messages than there are values. Calling seqOf for each message would cause a cache miss
+// each time. So the set has two small summaries, buckets and zones, that rule out most messages without that call.
 type valueSet struct {
 	start, end uint64
 	seqOf      func(id uint32) uint64 // returns the seq of a topic's value
@@ -24,8 +24,9 @@ type valueSet struct {
 	// The stream is divided into buckets of 1<<bucketShift seqs. A bucket's bit is set if the bucket contains a value.
 	buckets     []uint64
 	bucketShift int
-	// The stream is also divided into zones of 1<<zoneShift seqs, numbered from 1 to at most 255. For each topic, the pages
-	// hold the number of the zone that contains its value, or 0 if it has no value. A page is nil if it has only zeros.
+	// The stream is also divided into zones of 1<<zoneShift seqs, numbered from 1 to at most 255. For each
+	// topic, the pages hold the number of the zone that contains its value, or 0 if it has no value. A page is
+	// nil if it has only zeros.
 	zones     []*[zonePage]uint8
 	zoneShift int
 
@@ -35,7 +36,9 @@ type valueSet struct {
 // newValueSet returns an empty set for about n values, whose topic IDs are below "topics".
 func newValueSet(start, end uint64, n int, topics uint32, seqOf func(id uint32) uint64) *valueSet {
 	shiftFor := func(parts uint64) int { return bits.Len64((end - start - 1) / parts) }
-	s := &valueSet{start: start, end: end, seqOf: seqOf, zones: make([]*[zonePage]uint8, topics/zonePage+1), zoneShift: shiftFor(255)}
+	s := &valueSet{
+		start: start, end: end, seqOf: seqOf, zones: make([]*[zonePage]uint8, topics/zonePage+1), zoneShift: shiftFor(255),
+	}
 	s.bucketShift = shiftFor(max(uint64(n)*maxBucketsPerValue, minBuckets))
 	s.buckets = make([]uint64, s.bucket(end)/64+1)
 	return s
@@ -107,8 +110,8 @@ func (s *valueSet) nextRun(pos uint64) (from, to uint64) {
 	return max(pos, s.from), s.to
 }
 
-// skip advances pos over empty buckets. It returns the last seq that it skipped, pos if it skipped none, or s.end if no value
-// is left.
+// skip advances pos over empty buckets. It returns the last seq that it skipped, pos if it skipped none, or
+// s.end if no value is left.
 func (s *valueSet) skip(pos uint64) uint64 {
 	for b := s.bucket(pos + 1); b/64 < uint64(len(s.buckets)); b = b&^63 + 64 {
 		if word := s.buckets[b/64] >> (b % 64); word != 0 {

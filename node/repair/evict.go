@@ -27,8 +27,8 @@ const (
 	ageEvery = 10 * time.Second
 )
 
-// LocalHistory says how much of the history a node keeps on its disk. The object store holds the rest. At most one field is set.
-// The zero value keeps everything.
+// LocalHistory says how much of the history a node keeps on its disk. The object store holds the rest. At most one
+// field is set. The zero value keeps everything.
 type LocalHistory struct {
 	Bytes int64         // keep the newest files, up to this total size
 	Age   time.Duration // keep a file until its newest message is this old
@@ -84,8 +84,8 @@ func (k *Keeper) followPolicy() {
 	}
 }
 
-// repeat calls step again and again until ctx ends. If step has nothing more to do, repeat waits until the history changes, but
-// no longer than ageEvery.
+// repeat calls step again and again until ctx ends. If step has nothing more to do, repeat waits until the history
+// changes, but no longer than ageEvery.
 func (k *Keeper) repeat(ctx context.Context, task string, step func() (more bool, err error)) {
 	defer k.noteProblem(task, nil)
 	for failures := 0; ; {
@@ -104,7 +104,8 @@ func (k *Keeper) repeat(ctx context.Context, task string, step func() (more bool
 			wait.Sleep(ctx, backoff(failures, minObjectPause, maxObjectPause))
 		default:
 			failures = 0
-			idle, cancel := context.WithTimeout(ctx, min(ageEvery, k.o.Objects.ListEvery, max(k.o.Objects.DeleteAfter, minObjectPause)))
+			idle, cancel := context.WithTimeout(ctx,
+				min(ageEvery, k.o.Objects.ListEvery, max(k.o.Objects.DeleteAfter, minObjectPause)))
 			wait.For(idle, changed)
 			cancel()
 		}
@@ -124,9 +125,9 @@ func (k *Keeper) noteProblem(task string, err error) (first bool) {
 	return !known
 }
 
-// Evict runs until ctx ends. It deletes the local copies of files that are older than ObjectOptions.Local allows. It deletes a
-// file only if the manifest lists an object for it, and only after this node has read and verified the whole object. So a node
-// that was given the wrong bucket loses nothing.
+// Evict runs until ctx ends. It deletes the local copies of files that are older than ObjectOptions.Local allows. It
+// deletes a file only if the manifest lists an object for it, and only after this node has read and verified the whole
+// object. So a node that was given the wrong bucket loses nothing.
 func (k *Keeper) Evict(ctx context.Context) error {
 	if k.o.Objects.Client == nil || !wait.For(ctx, k.o.MayFree) {
 		return nil
@@ -154,8 +155,8 @@ func (k *Keeper) evict(ctx context.Context, f segments.FileMeta, key string) err
 	return err
 }
 
-// ensure verifies the object of a local file, and uploads the file again if the object is lost or damaged. The key and the
-// contents stay the same, so the other nodes need not know.
+// ensure verifies the object of a local file, and uploads the file again if the object is lost or damaged. The key and
+// the contents stay the same, so the other nodes need not know.
 func (k *Keeper) ensure(ctx context.Context, f segments.FileMeta, key string) error {
 	why := k.o.Objects.Client.Verify(ctx, key, f)
 	if !cold.IsBad(why) {
@@ -164,12 +165,14 @@ func (k *Keeper) ensure(ctx context.Context, f segments.FileMeta, key string) er
 	if _, err := k.upload(ctx, f, key); err != nil {
 		return fmt.Errorf("%w; %w", why, err)
 	}
-	k.o.Log.Warn("uploaded a file again because its object was lost or damaged: check that all nodes use the same object store, and that nothing else changes it", "cause", why)
+	k.o.Log.Warn("uploaded a file again because its object was lost or damaged: "+
+		"check that all nodes use the same object store, and that nothing else changes it", "cause", why)
 	return nil
 }
 
-// WatchObjects runs until ctx ends, and regularly looks for lost objects. If this node has the file of a lost object, WatchObjects uploads
-// the file again. WatchObjects also rechecks the objects that readers have reported as bad, because they may have been repaired.
+// WatchObjects runs until ctx ends, and regularly looks for lost objects. If this node has the file of a lost object,
+// WatchObjects uploads the file again. WatchObjects also rechecks the objects that readers have reported as bad,
+// because they may have been repaired.
 func (k *Keeper) WatchObjects(ctx context.Context) error {
 	s := k.o.Objects
 	if s.Client == nil || !wait.For(ctx, k.o.CaughtUp) {
@@ -209,24 +212,29 @@ func (k *Keeper) lost(ctx context.Context) (segments.Manifest, []segments.FileMe
 	m := k.o.History.Manifest()
 	lost, err := cold.Lost(ctx, m, k.o.Objects.Client.List)
 	now := k.o.History.Manifest().Bucket.Objects // an object may have been retired and deleted meanwhile
-	return m, slices.DeleteFunc(lost, func(f segments.FileMeta) bool { return now[f.Hash].Key != m.Bucket.Objects[f.Hash].Key }), err
+	return m, slices.DeleteFunc(lost, func(f segments.FileMeta) bool {
+		return now[f.Hash].Key != m.Bucket.Objects[f.Hash].Key
+	}), err
 }
 
 // ErrNoObjectStore is returned by a node that has no object store.
-var ErrNoObjectStore = errors.New("this node has no object store: start it with --object-store, or name another node with --addr")
+var ErrNoObjectStore = errors.New(
+	"this node has no object store: start it with --object-store, or name another node with --addr")
 
 // Inventory compares the object store with the manifest. Each map has sizes in bytes, by key.
 type Inventory struct {
-	// Lost objects are in the manifest, but not in the store. Orphans are objects of this cluster that aren't in the manifest
-	// and never will be, such as the remains of interrupted uploads.
+	// Lost objects are in the manifest, but not in the store. Orphans are objects of this cluster that aren't in the
+	// manifest and never will be, such as the remains of interrupted uploads.
 	Lost, Orphans map[string]int64
 	// Foreign has the total size of each directory of the store that doesn't belong to this cluster.
 	Foreign map[string]int64
 }
 
-// Inventory lists the object store, and optionally deletes the orphans. Any node can do that safely; see manifest.Bucket.
+// Inventory lists the object store, and optionally deletes the orphans. Any node can do that
+// safely; see manifest.Bucket.
 func (k *Keeper) Inventory(ctx context.Context, deleteOrphans bool) (Inventory, error) {
-	s, x := k.o.Objects, Inventory{map[string]int64{}, map[string]int64{}, map[string]int64{}}
+	s := k.o.Objects
+	x := Inventory{map[string]int64{}, map[string]int64{}, map[string]int64{}}
 	if s.Client == nil {
 		return x, ErrNoObjectStore
 	}
@@ -276,7 +284,9 @@ func (k *Keeper) ObjectStatus() (s ObjectStatus) {
 	if c == nil {
 		return s
 	}
-	s.Stats, s.URL, s.Objects = c.Stats(), c.String(), len(m.Bucket.Objects)
+	s.Stats = c.Stats()
+	s.URL = c.String()
+	s.Objects = len(m.Bucket.Objects)
 	cluster := k.o.Objects.Cluster()
 	for _, f := range m.Files {
 		if o, ok := m.Bucket.Objects[f.Hash]; ok {

@@ -55,7 +55,9 @@ type withObjects struct {
 
 func (p withObjects) Others() []raft.ServerID { return append(p.Peers.Others(), storeID) }
 
-func (p withObjects) Fetch(ctx context.Context, from raft.ServerID, h segments.Hash, offset, length int64, w io.Writer) error {
+func (p withObjects) Fetch(
+	ctx context.Context, from raft.ServerID, h segments.Hash, offset, length int64, w io.Writer,
+) error {
 	if from != storeID {
 		return p.Peers.Fetch(ctx, from, h, offset, length, w)
 	}
@@ -100,7 +102,9 @@ type Counts struct {
 	Dropped  int64 // bytes that were discarded, including those of earlier runs
 }
 
-func newFetcher(peers Peers, downloads *files.Downloads, install func(*files.Download) error, rate int64, log hclog.Logger) *fetcher {
+func newFetcher(
+	peers Peers, downloads *files.Downloads, install func(*files.Download) error, rate int64, log hclog.Logger,
+) *fetcher {
 	return &fetcher{
 		peers: peers, downloads: downloads, install: install, limit: disk.NewLimiter(rate), log: log,
 		failed: make(map[raft.ServerID]nodeFailure),
@@ -126,9 +130,9 @@ func (f *fetcher) discard(name string) error {
 	return err
 }
 
-// fetch downloads the rest of a file and installs the file. If the download fails, fetch keeps the received bytes for the
-// next call, unless ctx was canceled with errReplaced. badCopies is the number of damaged copies received so far. It rotates
-// the list of nodes, so that the next copy comes from a different node.
+// fetch downloads the rest of a file and installs the file. If the download fails, fetch keeps the received bytes for
+// the next call, unless ctx was canceled with errReplaced. badCopies is the number of damaged copies received so far.
+// It rotates the list of nodes, so that the next copy comes from a different node.
 func (f *fetcher) fetch(ctx context.Context, m segments.FileMeta, badCopies int) error {
 	nodes, err := f.nodes(int(m.Hash[0])+badCopies, badCopies > 0)
 	if begun, _ := f.downloads.Begun(m); err != nil && begun < m.Bytes {
@@ -164,9 +168,9 @@ func (f *fetcher) fetch(ctx context.Context, m segments.FileMeta, badCopies int)
 	return err
 }
 
-// nodes returns the nodes in the order in which to ask them for a file. The parameter "start" rotates the list to spread the
-// load. Nodes that failed recently come last, unless inTurn is set: after a damaged copy, such a node may have the only sound
-// one. If no node is available, the error says why.
+// nodes returns the nodes in the order in which to ask them for a file. The parameter "start" rotates the list to
+// spread the load. Nodes that failed recently come last, unless inTurn is set: after a damaged copy, such a node may
+// have the only sound one. If no node is available, the error says why.
 func (f *fetcher) nodes(start int, inTurn bool) (nodes []raft.ServerID, err error) {
 	others := f.peers.Others() // without the lock, because Others may lock too
 	f.mu.Lock()

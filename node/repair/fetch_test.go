@@ -55,8 +55,10 @@ type fetchTest struct {
 const writeBytes = 16 << 10
 
 func newFetchTest(t *testing.T, seed uint64, sizes ...int) *fetchTest {
-	w := &fetchTest{t: t, fsys: disk.NewMem(seed), bytes: make(map[segments.Hash][]byte), nodes: make(map[raft.ServerID]*peer),
-		sent: make(map[segments.Hash]int64), bad: make(map[segments.Hash]int), rate: 1 << 20, retry: 100 * time.Millisecond}
+	w := &fetchTest{
+		t: t, fsys: disk.NewMem(seed), bytes: make(map[segments.Hash][]byte), nodes: make(map[raft.ServerID]*peer),
+		sent: make(map[segments.Hash]int64), bad: make(map[segments.Hash]int), rate: 1 << 20, retry: 100 * time.Millisecond,
+	}
 	rng := rand.NewChaCha8([32]byte{byte(seed), byte(seed >> 8)})
 	for i, n := range sizes {
 		b := make([]byte, n)
@@ -78,7 +80,9 @@ func (w *fetchTest) must(err error) {
 // add adds a node that has all files and sends them.
 func (w *fetchTest) add(id raft.ServerID) *peer {
 	never := func() bool { return false }
-	n := &peer{has: func(segments.Hash) bool { return true }, fails: never, flips: never, asked: make(map[segments.Hash]int)}
+	n := &peer{
+		has: func(segments.Hash) bool { return true }, fails: never, flips: never, asked: make(map[segments.Hash]int),
+	}
 	w.order, w.nodes[id] = append(w.order, id), n
 	return n
 }
@@ -91,7 +95,9 @@ func (w *fetchTest) Others() []raft.ServerID {
 }
 
 // Fetch implements Peers.
-func (w *fetchTest) Fetch(ctx context.Context, from raft.ServerID, h segments.Hash, offset, length int64, to io.Writer) error {
+func (w *fetchTest) Fetch(
+	ctx context.Context, from raft.ServerID, h segments.Hash, offset, length int64, to io.Writer,
+) error {
 	w.mu.Lock()
 	n := w.nodes[from]
 	n.asked[h]++
@@ -294,9 +300,12 @@ func TestInterrupted(t *testing.T) {
 	for seed := range uint64(25) {
 		synctest.Test(t, func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 7))
-			w := newFetchTest(t, seed, rng.IntN(300_000), rng.IntN(300_000), rng.IntN(300_000), rng.IntN(300_000), rng.IntN(300_000))
+			w := newFetchTest(t, seed, rng.IntN(300_000), rng.IntN(300_000), rng.IntN(300_000), rng.IntN(300_000),
+				rng.IntN(300_000))
 			for _, id := range []raft.ServerID{"a", "b", "c"}[:1+rng.IntN(3)] {
-				n, fails, has := w.add(id), rng.IntN(40), rng.IntN(4)
+				n := w.add(id)
+				fails := rng.IntN(40)
+				has := rng.IntN(4)
 				n.fails = func() bool { return rng.IntN(100) < fails }
 				n.has = func(h segments.Hash) bool { return id == "a" || int(h[0])%4 >= has }
 				n.delay = time.Duration(rng.IntN(50)) * time.Millisecond
@@ -339,7 +348,8 @@ func TestBadPeers(t *testing.T) {
 				sum += m.Bytes
 				sent += w.sent[m.Hash]
 				if !w.done(m) || w.bad[m.Hash] > bad+1 || w.sent[m.Hash] != int64(1+w.bad[m.Hash])*m.Bytes {
-					t.Fatalf("seed %d: %s of %d bytes: got %d, and %d damaged copies", seed, m.Name(), m.Bytes, w.sent[m.Hash], w.bad[m.Hash])
+					t.Fatalf("seed %d: %s of %d bytes: got %d, and %d damaged copies",
+						seed, m.Name(), m.Bytes, w.sent[m.Hash], w.bad[m.Hash])
 				}
 			}
 			if c := f.Counts(); c.Received != sent || c.Dropped != sent-sum {
@@ -428,7 +438,8 @@ func TestNoPeer(t *testing.T) {
 	})
 }
 
-// TestSuspectHasSoundCopy checks that a node gets its turn after a damaged copy, even if it has failed a few seconds before.
+// TestSuspectHasSoundCopy checks that a node gets its turn after a damaged copy, even if it has failed
+// a few seconds before.
 func TestSuspectHasSoundCopy(t *testing.T) {
 	for seed := range uint64(4) {
 		synctest.Test(t, func(t *testing.T) {

@@ -20,8 +20,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// progressTimeout is how long a starting node waits for stalled downloads. After that, it serves clients even though files
-// are missing.
+// progressTimeout is how long a starting node waits for stalled downloads. After that, it serves clients even
+// though files are missing.
 const progressTimeout = 2 * time.Minute
 
 // Options configure a Keeper.
@@ -31,8 +31,8 @@ type Options struct {
 	Peers   Peers
 	// FetchRate limits how many bytes per second are fetched from other nodes. 0 means no limit.
 	FetchRate int64
-	// Current reports whether this node has applied all entries that it knows to be committed. Until then, the node's manifest
-	// may name files that have been replaced.
+	// Current reports whether this node has applied all entries that it knows to be committed. Until then, the node's
+	// manifest may name files that have been replaced.
 	Current func() bool
 	// Root is the data directory. Dir is the subdirectory that holds the data files.
 	Root disk.FS
@@ -134,8 +134,8 @@ func (m *missingFile) String() string {
 	return fmt.Sprintf("%s: %v", since, m.err)
 }
 
-// ReportMissing annotates a reader's error with the reason why a file is missing. It also makes Repair fetch that file first.
-// ReportMissing returns other errors unchanged.
+// ReportMissing annotates a reader's error with the reason why a file is missing. It also makes Repair fetch that file
+// first. ReportMissing returns other errors unchanged.
 func (k *Keeper) ReportMissing(err error) error {
 	var missing *segments.MissingError
 	if !errors.As(err, &missing) || missing.Cause != nil {
@@ -168,7 +168,8 @@ type FetchStatus struct {
 
 func (s FetchStatus) String() string {
 	left := s.MissingBytes - s.PartialBytes
-	text := fmt.Sprintf("%.1f %% of the data is here, %d files (%s) are missing", 100*(1-float64(left)/float64(max(s.AllBytes, 1))), s.Missing, mib(left))
+	text := fmt.Sprintf("%.1f %% of the data is here, %d files (%s) are missing",
+		100*(1-float64(left)/float64(max(s.AllBytes, 1))), s.Missing, mib(left))
 	if s.Left > 0 {
 		text += fmt.Sprintf(", %v left at %s/s", s.Left.Round(time.Second), mib(int64(s.Rate)))
 	}
@@ -201,8 +202,8 @@ func (k *Keeper) FetchStatus() FetchStatus {
 	return s
 }
 
-// Progressing reports whether files are missing and downloads are still making progress. It ignores files that can be read
-// from the object store.
+// Progressing reports whether files are missing and downloads are still making progress. It ignores files that can be
+// read from the object store.
 func (k *Keeper) Progressing() bool {
 	missing := slices.ContainsFunc(k.o.History.Files(), func(f segments.FileState) bool {
 		return !f.Here && !f.Stored && !k.o.Builds.IsBuilding(f.FileMeta)

@@ -244,7 +244,8 @@ func TestScrubRepairs(t *testing.T) {
 					w.must(damage(w, m, "segments/"+m.Name()))
 					time.Sleep(period)
 					w.complete()
-					if s := k.ScrubStatus(); s.Bad != int64(i+1) || s.LastBad.File != m.Name() || s.Due != 0 || time.Since(s.Round) > period {
+					if s := k.ScrubStatus(); s.Bad != int64(i+1) || s.LastBad.File != m.Name() || s.Due != 0 ||
+						time.Since(s.Round) > period {
 						t.Fatalf("%+v", s)
 					}
 				}
@@ -377,7 +378,8 @@ func TestLostFile(t *testing.T) {
 				}
 			}
 		}
-		contains(k.Lacking(), bad.Name(), "is missing since "+since, fmt.Sprintf("messages %d to %d", bad.First, bad.Last), "no other node is known")
+		contains(k.Lacking(), bad.Name(), "is missing since "+since, fmt.Sprintf("messages %d to %d", bad.First, bad.Last),
+			"no other node is known")
 
 		r := w.reader(bad.First - 1)
 		_, _, err := r.Read(nil, 1<<20)
@@ -385,7 +387,8 @@ func TestLostFile(t *testing.T) {
 		if !errors.Is(err, segments.ErrNotHere) {
 			t.Fatal(err)
 		}
-		contains(k.ReportMissing(err).Error(), bad.Name(), fmt.Sprint("position ", bad.First), "missing since "+since, "no other node is known")
+		contains(k.ReportMissing(err).Error(), bad.Name(), fmt.Sprint("position ", bad.First), "missing since "+since,
+			"no other node is known")
 		if other := errors.New("other"); k.ReportMissing(other) != other {
 			t.Error("Explain changed another error")
 		}
@@ -424,7 +427,8 @@ func TestChecks(t *testing.T) {
 			}
 		}
 		gone := segments.Hash{1}
-		if page, _, err := k.Checks(t.Context(), w.files[2].First, gone[:], false); err != nil || len(page) != len(w.files)-3 {
+		if page, _, err := k.Checks(t.Context(), w.files[2].First, gone[:], false); err != nil ||
+			len(page) != len(w.files)-3 {
 			t.Errorf("after a file that was replaced: %d files, %v", len(page), err)
 		}
 		bad := w.files[1]

@@ -151,8 +151,8 @@ func (r *repair) hasRoom(a *missingFile) bool {
 }
 
 // before reports whether file m has priority over file b. Files that readers are waiting for come first, and unfinished
-// downloads come second. Otherwise the newer file wins, because a node that was briefly down lacks only the newest files.
-// The caller holds Keeper.mu.
+// downloads come second. Otherwise the newer file wins, because a node that was briefly down lacks only the newest
+// files. The caller holds Keeper.mu.
 func (m *missingFile) before(b *missingFile, newer bool) bool {
 	switch {
 	case m.requested.IsZero() != b.requested.IsZero():
@@ -217,8 +217,8 @@ func (r *repair) wait() time.Duration {
 	return wait
 }
 
-// report logs the progress when a repair begins, once per reportEvery while it runs, and when it ends. It also updates the
-// values that FetchStatus and Progressing use.
+// report logs the progress when a repair begins, once per reportEvery while it runs, and when it ends. It also updates
+// the values that FetchStatus and Progressing use.
 func (r *repair) report() {
 	k, now, counts := r.k, time.Now(), r.k.fetcher.Counts()
 	first, last := r.started.IsZero(), len(r.k.missing) == 0

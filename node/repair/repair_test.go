@@ -70,7 +70,8 @@ func TestEmptyNode(t *testing.T) {
 		synctest.Wait()
 		s := k.FetchStatus()
 		stop()
-		if here := s.AllBytes - s.MissingBytes + s.PartialBytes; s.Active != s.Missing || here < all*4/10 || here > all*9/10 || s.Left <= 0 || s.Left > time.Minute {
+		if here := s.AllBytes - s.MissingBytes + s.PartialBytes; s.Active != s.Missing || here < all*4/10 ||
+			here > all*9/10 || s.Left <= 0 || s.Left > time.Minute {
 			t.Errorf("%d bytes are here after half the time: %+v", here, s)
 		}
 		w.open()
@@ -83,7 +84,10 @@ func TestEmptyNode(t *testing.T) {
 		if end := again.FetchStatus(); end.Received+s.Received > all+all/20 || end.Missing != 0 || end.Left != 0 {
 			t.Errorf("got %d and %d bytes for files of %d: %+v", s.Received, end.Received, all, end)
 		}
-		for _, want := range []string{`fetching missing files: progress="0.0 % of the data is here, 6 files`, "still fetching missing files", " left at ", "no file is missing any more: fetched="} {
+		for _, want := range []string{
+			`fetching missing files: progress="0.0 % of the data is here, 6 files`,
+			"still fetching missing files", " left at ", "no file is missing any more: fetched=",
+		} {
 			if !strings.Contains(log.String(), want) {
 				t.Errorf("the log doesn't have %q:\n%s", want, log.String())
 			}
@@ -118,7 +122,8 @@ func TestOldDownloads(t *testing.T) {
 	inBubble(t, func(t *testing.T, w *fixture) {
 		w.empty()
 		w.refuse(errors.New("unreachable"))
-		left, old := w.files[3], "00000000000000000001-00000000000000000009-0123456789abcdef.seg"
+		left := w.files[3]
+		old := "00000000000000000001-00000000000000000009-0123456789abcdef.seg"
 		w.must(w.fsys.MkdirAll("downloads"))
 		w.must(w.fsys.PutFile("downloads/"+left.Name()+".part", w.copies[left.Hash][:100]))
 		w.must(w.fsys.PutFile("downloads/"+old+".part", make([]byte, 50)))
@@ -227,7 +232,8 @@ func TestChoosingAFileIsCheap(t *testing.T) {
 
 // TestReadersDontWaitForOtherFetches: while all fetches are busy, Repair only starts files that a reader needs.
 func TestReadersDontWaitForOtherFetches(t *testing.T) {
-	x, missing := &repair{k: newFixture(t).keeper(0, 0), running: maxFetches}, manyMissing(10)
+	x := &repair{k: newFixture(t).keeper(0, 0), running: maxFetches}
+	missing := manyMissing(10)
 	x.update(missing)
 	if m, ok := x.next(missing); ok {
 		t.Errorf("%s is fetched", m.Name())

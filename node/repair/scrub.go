@@ -43,8 +43,8 @@ type Damage struct {
 
 // ScrubState is saved in scrubFile, so that the scrub resumes after a restart.
 type ScrubState struct {
-	// Round is when the current round began. The round continues after the file that starts at seq LastSeq and has the hash
-	// LastHash.
+	// Round is when the current round began. The round continues after the file that starts at seq LastSeq and
+	// has the hash LastHash.
 	Round    time.Time
 	LastSeq  uint64
 	LastHash segments.Hash
@@ -60,8 +60,8 @@ type ScrubStatus struct {
 	Due          int           // files that the current round has not read yet
 }
 
-// Scrub reads all files once per Options.ScrubEvery, until ctx ends. Each pass is called a round. Damaged files are marked
-// as missing, so Repair replaces them.
+// Scrub reads all files once per Options.ScrubEvery, until ctx ends. Each pass is called a round. Damaged files are
+// marked as missing, so Repair replaces them.
 func (k *Keeper) Scrub(ctx context.Context) error {
 	wait.For(ctx, k.o.CaughtUp)
 	if k.o.ScrubEvery <= 0 || ctx.Err() != nil {
@@ -101,8 +101,8 @@ func (k *Keeper) Scrub(ctx context.Context) error {
 	return nil
 }
 
-// Watch runs until ctx ends and finds files that another program has deleted or truncated. The scrub would find them too, but
-// it can take a week, and the other nodes may have lost their copies by then.
+// Watch runs until ctx ends and finds files that another program has deleted or truncated. The scrub would find them
+// too, but it can take a week, and the other nodes may have lost their copies by then.
 func (k *Keeper) Watch(ctx context.Context) error {
 	for wait.Sleep(ctx, listEvery) {
 		var last Check
@@ -181,13 +181,16 @@ func (k *Keeper) loadScrub() {
 	s := ScrubState{Round: time.Now()}
 	err := disk.ReadFile(k.o.Root, scrubFile, func(r io.Reader) error { return json.NewDecoder(r).Decode(&s) })
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		k.o.Log.Warn("verifying all files again, because the time of the last check is unknown", "file", scrubFile, "error", err)
+		k.o.Log.Warn("verifying all files again, because the time of the last check is unknown", "file", scrubFile, "error",
+			err)
 	}
 	k.changeScrub(func(status *ScrubStatus) { status.ScrubState = s })
 }
 
 func (k *Keeper) saveScrub() {
-	err := disk.WriteFile(k.o.Root, ".", scrubFile, func(w io.Writer) error { return json.NewEncoder(w).Encode(k.scrubState()) })
+	err := disk.WriteFile(k.o.Root, ".", scrubFile, func(w io.Writer) error {
+		return json.NewEncoder(w).Encode(k.scrubState())
+	})
 	if err != nil {
 		k.o.Log.Warn("the state of the scrub could not be saved", "file", scrubFile, "error", err)
 	}
@@ -199,10 +202,12 @@ type Check struct {
 	Bad error // the damage that this check found
 }
 
-// Checks verifies one page of the manifest's files, and reports whether more pages follow. The page starts after the file
-// with the given first seq and hash. If deep is true, Checks reads every file. Otherwise it only reads files whose size is
-// wrong. Damaged files are marked as missing, so Repair replaces them.
-func (k *Keeper) Checks(ctx context.Context, afterSeq uint64, afterHash []byte, deep bool) (page []Check, more bool, err error) {
+// Checks verifies one page of the manifest's files, and reports whether more pages follow. The page starts after the
+// file with the given first seq and hash. If deep is true, Checks reads every file. Otherwise it only reads files whose
+// size is wrong. Damaged files are marked as missing, so Repair replaces them.
+func (k *Keeper) Checks(
+	ctx context.Context, afterSeq uint64, afterHash []byte, deep bool,
+) (page []Check, more bool, err error) {
 	entries, err := k.o.Root.List(k.o.Dir)
 	if err != nil {
 		return nil, false, fmt.Errorf("list the data files: %w", err)

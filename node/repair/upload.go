@@ -26,8 +26,8 @@ const (
 	skipTime = time.Minute
 )
 
-// Upload runs on the leader until ctx ends. It copies settled files to the object store and records them in the manifest. It also
-// deletes retired objects when their delay has passed.
+// Upload runs on the leader until ctx ends. It copies settled files to the object store and records them in the
+// manifest. It also deletes retired objects when their delay has passed.
 //
 // The function settled returns the files that compaction has finished with. For propose, see leader.Proposer.
 func (k *Keeper) Upload(
@@ -43,7 +43,9 @@ func (k *Keeper) Upload(
 		deleted, deleteErr := k.deleteRetired(ctx, m.Bucket) // first, because the store may be full
 		added, uploadErr := k.uploadAll(ctx, m.Bucket, k.toUpload(m, settled(m), failed), failed)
 		err := cmp.Or(uploadErr, deleteErr)
-		if len(added)+len(deleted) == 0 && !slices.ContainsFunc(m.Bucket.Retired, func(r manifest.Retired) bool { return r.Since == 0 }) {
+		if len(added)+len(deleted) == 0 && !slices.ContainsFunc(m.Bucket.Retired, func(r manifest.Retired) bool {
+			return r.Since == 0
+		}) {
 			return false, err
 		}
 		_, uptime := k.o.Objects.Clock()
@@ -52,7 +54,8 @@ func (k *Keeper) Upload(
 	})
 }
 
-// toUpload returns the next files to upload. These files either have no object yet, or their object belongs to another cluster.
+// toUpload returns the next files to upload. These files either have no object yet, or their object
+// belongs to another cluster.
 func (k *Keeper) toUpload(
 	m segments.Manifest, settled []segments.FileMeta, failed map[segments.Hash]time.Time,
 ) []segments.FileMeta {
@@ -85,7 +88,9 @@ func firstBatch(files []segments.FileMeta) []segments.FileMeta {
 }
 
 // uploadAll uploads files, and returns the uploads that succeeded. It starts no further upload after a failure.
-func (k *Keeper) uploadAll(ctx context.Context, s manifest.Bucket, files []segments.FileMeta, failed map[segments.Hash]time.Time) (added []manifest.Upload, err error) {
+func (k *Keeper) uploadAll(
+	ctx context.Context, s manifest.Bucket, files []segments.FileMeta, failed map[segments.Hash]time.Time,
+) (added []manifest.Upload, err error) {
 	g, failing := errgroup.WithContext(ctx)
 	g.SetLimit(maxTransfers)
 	for _, f := range files {
@@ -123,8 +128,8 @@ func (k *Keeper) upload(ctx context.Context, f segments.FileMeta, key string) (m
 	return o, err
 }
 
-// deleteRetired deletes the retired objects whose delay has passed, and returns their keys. If a retired object belongs to
-// another cluster, deleteRetired returns its key without deleting it, so that the manifest forgets it.
+// deleteRetired deletes the retired objects whose delay has passed, and returns their keys. If a retired object belongs
+// to another cluster, deleteRetired returns its key without deleting it, so that the manifest forgets it.
 func (k *Keeper) deleteRetired(ctx context.Context, s manifest.Bucket) (keys []string, err error) {
 	_, uptime := k.o.Objects.Clock()
 	for _, r := range s.Retired {

@@ -12,7 +12,8 @@ import (
 	"chorale/segments/objects/cold"
 )
 
-// TestUploadRepairsItsSource checks that a damaged file is repaired and then uploaded, although no reader or scrub looks at it.
+// TestUploadRepairsItsSource checks that a damaged file is repaired and then uploaded, although no reader
+// or scrub looks at it.
 func TestUploadRepairsItsSource(t *testing.T) {
 	inBubble(t, func(t *testing.T, w *fixture) {
 		k, client := w.keeper(0, 0), cold.Uncached(objects.Dir{FS: disk.NewMem(2)})
@@ -27,7 +28,9 @@ func TestUploadRepairsItsSource(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 		defer cancel()
 		settled := func(m segments.Manifest) []segments.FileMeta { return m.Files }
-		k.Upload(ctx, settled, func(_ context.Context, e any) error { return w.log.InstallObjectEdit(e.(segments.ObjectEdit)) })
+		k.Upload(ctx, settled, func(_ context.Context, e any) error {
+			return w.log.InstallObjectEdit(e.(segments.ObjectEdit))
+		})
 		w.complete()
 		if err := client.Verify(t.Context(), w.log.Manifest().Bucket.Objects[m.Hash].Key, m); err != nil {
 			t.Error(err)

@@ -7,8 +7,8 @@ import (
 	"chorale/internal/message"
 )
 
-// TestBackPressureIsEven checks that a batch waits equally long at each node, and that the leader doesn't delay forwarded
-// batches. These share one stream, so their delays would add up.
+// TestBackPressureIsEven checks that a batch waits equally long at each node, and that the leader doesn't delay
+// forwarded batches. These share one stream, so their delays would add up.
 func TestBackPressureIsEven(t *testing.T) {
 	const backlog, pause = 1000, backlogPause * (1000 - 512) / (1024 - 1000)
 	inBubble(t, 3, nil, func(c *cluster) {

@@ -66,11 +66,14 @@ func TestLeaderWithWrongClock(t *testing.T) {
 			old.publishTime()
 			c.until("another node leads", func() bool { return c.leader() != old })
 			pass(5 * time.Second)
-			if s := old.replica.Status(); !strings.Contains(s.ClockWrong, "the cluster's time") || s.ClockAhead.Round(time.Second) != jump || !old.replica.Readiness().Ready() {
-				t.Errorf("got a clock %v ahead (%q), not ready because %q", s.ClockAhead, s.ClockWrong, old.replica.Readiness().Text)
+			if s := old.replica.Status(); !strings.Contains(s.ClockWrong, "the cluster's time") ||
+				s.ClockAhead.Round(time.Second) != jump || !old.replica.Readiness().Ready() {
+				t.Errorf("got a clock %v ahead (%q), not ready because %q",
+					s.ClockAhead, s.ClockWrong, old.replica.Readiness().Text)
 			}
 			var refused *voters.Refusal
-			if _, err := c.leader().replica.Voters().Transfer(context.Background(), old.id); !errors.As(err, &refused) || refused.Reason != voters.ReasonClock {
+			if _, err := c.leader().replica.Voters().Transfer(context.Background(), old.id); !errors.As(err, &refused) ||
+				refused.Reason != voters.ReasonClock {
 				t.Errorf("handing over to a node with a wrong clock: got %v", err)
 			}
 			c.leader().publishTime()
@@ -172,11 +175,14 @@ func TestClockOfFormerLeader(t *testing.T) {
 	})
 }
 
-// TestLeaderChecksExpiry checks that the leader refuses an expired token, whatever the node that forwards the batch thinks.
+// TestLeaderChecksExpiry checks that the leader refuses an expired token, whatever the node that
+// forwards the batch thinks.
 func TestLeaderChecksExpiry(t *testing.T) {
 	inBubble(t, 1, nil, func(c *cluster) {
 		r := c.leader().replica
-		token := access.Token{Name: "a", Expires: r.Clock().Time().Add(time.Second).UnixNano(), Rights: access.Rights{Publish: []string{"a"}}}
+		token := access.Token{
+			Name: "a", Expires: r.Clock().Time().Add(time.Second).UnixNano(), Rights: access.Rights{Publish: []string{"a"}},
+		}
 		if err := r.AsLeader().ChangeAccess(c.t.Context(), access.Change{Create: &token}); err != nil {
 			t.Fatal(err)
 		}

@@ -92,7 +92,9 @@ type lossy struct {
 }
 
 // RequestVote implements raft.Transport.
-func (v lossy) RequestVote(id raft.ServerID, to raft.ServerAddress, q *raft.RequestVoteRequest, a *raft.RequestVoteResponse) error {
+func (v lossy) RequestVote(
+	id raft.ServerID, to raft.ServerAddress, q *raft.RequestVoteRequest, a *raft.RequestVoteResponse,
+) error {
 	err := v.InmemTransport.RequestVote(id, to, q, a)
 	if v.node.voteless.Load() {
 		return io.EOF
@@ -137,7 +139,9 @@ func (n *testNode) narrows() (widen func()) {
 func (c *cluster) pass(d time.Duration) { time.Sleep(d) }
 
 // AppendEntries implements raft.Transport.
-func (v lossy) AppendEntries(id raft.ServerID, to raft.ServerAddress, q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) error {
+func (v lossy) AppendEntries(
+	id raft.ServerID, to raft.ServerAddress, q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse,
+) error {
 	if v.loses(q) {
 		time.Sleep(callLimit)
 		return os.ErrDeadlineExceeded
@@ -157,7 +161,9 @@ type lossyPipeline struct {
 }
 
 // AppendEntries implements raft.AppendPipeline.
-func (p lossyPipeline) AppendEntries(q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
+func (p lossyPipeline) AppendEntries(
+	q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse,
+) (raft.AppendFuture, error) {
 	if p.over.loses(q) {
 		return nil, os.ErrDeadlineExceeded
 	}
@@ -258,10 +264,18 @@ func (n *testNode) start() {
 	_, n.transport = raft.NewInmemTransport(raft.ServerAddress(n.id))
 	var err error
 	n.replica, err = Open(n.settings, Environment{
-		Files: n.files.Mount(), Logs: syncedLog{n.store, n}, Stable: n.store, Snapshots: n.snaps, CommitIndex: n.commit,
-		Unique:    n.unique,
-		Transport: lossy{n.transport, n}, Peers: n, Objects: n.objects, Space: n.space, Wall: func() time.Time { return time.Now().Add(time.Duration(n.ahead.Load())) },
-		Log: hclog.New(&hclog.LoggerOptions{Name: string(n.id), Level: hclog.Debug, Output: n.c}),
+		Files:       n.files.Mount(),
+		Logs:        syncedLog{n.store, n},
+		Stable:      n.store,
+		Snapshots:   n.snaps,
+		CommitIndex: n.commit,
+		Unique:      n.unique,
+		Transport:   lossy{n.transport, n},
+		Peers:       n,
+		Objects:     n.objects,
+		Space:       n.space,
+		Wall:        func() time.Time { return time.Now().Add(time.Duration(n.ahead.Load())) },
+		Log:         hclog.New(&hclog.LoggerOptions{Name: string(n.id), Level: hclog.Debug, Output: n.c}),
 	})
 	if err != nil {
 		n.c.t.Fatal(err)
@@ -329,7 +343,9 @@ func (n *testNode) Others() (out []raft.ServerID) {
 }
 
 // Fetch implements Peers.
-func (n *testNode) Fetch(_ context.Context, from raft.ServerID, h segments.Hash, offset, length int64, w io.Writer) error {
+func (n *testNode) Fetch(
+	_ context.Context, from raft.ServerID, h segments.Hash, offset, length int64, w io.Writer,
+) error {
 	for _, m := range n.c.machines() {
 		if m.id != from {
 			continue

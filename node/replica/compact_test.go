@@ -25,7 +25,9 @@ const largeRange = 4000
 func compacting(s *Settings) {
 	s.SegmentBytes = 2 << 10
 	s.Compact, s.CompactRate = true, 64<<10
-	s.Compaction = compactor.Settings{FanOut: 2, RangeBytes: 2 * largeRange, StoreBytes: 200, MaxStores: 3, MaxBacklog: 100}
+	s.Compaction = compactor.Settings{
+		FanOut: 2, RangeBytes: 2 * largeRange, StoreBytes: 200, MaxStores: 3, MaxBacklog: 100,
+	}
 }
 
 // traffic publishes to a few topics until a node has about this many new segments.
@@ -113,7 +115,8 @@ func TestCompaction(t *testing.T) {
 		c.sameEverywhere()
 		for _, n := range c.nodes {
 			if n.fetched.Load() > 0 || n.replica.mismatches.Load() > 0 {
-				t.Errorf("%s: %d files were copied and %d built differently, want 0", n.id, n.fetched.Load(), n.replica.mismatches.Load())
+				t.Errorf("%s: %d files were copied and %d built differently, want 0",
+					n.id, n.fetched.Load(), n.replica.mismatches.Load())
 			}
 		}
 	})
@@ -215,7 +218,8 @@ func TestOrphans(t *testing.T) {
 		if err := n.stop(); err != nil {
 			t.Fatal(err)
 		}
-		if err := n.files.PutFile(fmt.Sprintf("%s/%020d-%020d-%016x.seg", Dir, 3, 20, 0xdead), []byte("of no manifest")); err != nil {
+		if err := n.files.PutFile(fmt.Sprintf("%s/%020d-%020d-%016x.seg", Dir, 3, 20, 0xdead),
+			[]byte("of no manifest")); err != nil {
 			t.Fatal(err)
 		}
 		n.start()
@@ -283,7 +287,8 @@ func TestBacklog(t *testing.T) {
 	inBubble(t, 1, behind, func(c *cluster) {
 		n := c.leader()
 		c.traffic(n, 2)
-		n.replica.builds.SetResult(compaction.Result{Job: c.activeJob(), Failed: errors.New("this is a test")}) // no job for compaction.FailurePause
+		// no job for compaction.FailurePause
+		n.replica.builds.SetResult(compaction.Result{Job: c.activeJob(), Failed: errors.New("this is a test")})
 		var err error
 		for i := 0; err == nil && i < 1000; i++ {
 			err = n.fill(1000)
@@ -333,7 +338,10 @@ func TestJobFailsOnce(t *testing.T) {
 		if err := follower.files.Fault(`on sync "*.tmp" times 1 fail ENOSPC`); err != nil {
 			t.Fatal(err)
 		}
-		c.until("the job fails", func() bool { done, _ := follower.replica.builds.Newest(); return done.Job == job && done.Failed != nil })
+		c.until("the job fails", func() bool {
+			done, _ := follower.replica.builds.Newest()
+			return done.Job == job && done.Failed != nil
+		})
 		c.settled()
 	})
 }

@@ -128,7 +128,8 @@ func TestBarriersOnFullDisk(t *testing.T) {
 	})
 }
 
-// TestRestartOnFullDisk checks that a node which can't catch up deletes its leftover and uploaded files, because it needs their space.
+// TestRestartOnFullDisk checks that a node which can't catch up deletes its leftover and uploaded files,
+// because it needs their space.
 func TestRestartOnFullDisk(t *testing.T) {
 	inBubble(t, 3, tiering, func(c *cluster) {
 		store := newBucket()
@@ -139,7 +140,8 @@ func TestRestartOnFullDisk(t *testing.T) {
 		c.until("the node has uploaded files", func() bool {
 			m := n.replica.history.Manifest()
 			job, _ := n.replica.fsm.Job()
-			return job.Index == 0 && len(m.Bucket.Objects) == len(c.leader().replica.limits.Settled(m)) && len(n.folder()) == len(m.Files)
+			return job.Index == 0 && len(m.Bucket.Objects) == len(c.leader().replica.limits.Settled(m)) &&
+				len(n.folder()) == len(m.Files)
 		})
 		m := n.replica.history.Manifest()
 		n.commit = n.replica.fsm.View().Index

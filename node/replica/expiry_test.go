@@ -112,7 +112,8 @@ func TestExpiredRangesAreRewritten(t *testing.T) {
 		}
 		for i, f := range rewritten.Files {
 			if was := before.Files[i]; f.Messages > was.Messages/2+1 || f.Bytes >= was.Bytes {
-				t.Errorf("%d messages, %d bytes of tier %d became %d, %d of tier %d", was.Messages, was.Bytes, was.Tier, f.Messages, f.Bytes, f.Tier)
+				t.Errorf("%d messages, %d bytes of tier %d became %d, %d of tier %d",
+					was.Messages, was.Bytes, was.Tier, f.Messages, f.Bytes, f.Tier)
 			}
 		}
 		pass(10 * time.Minute)

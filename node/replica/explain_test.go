@@ -51,9 +51,11 @@ func TestExplain(t *testing.T) {
 					b, p, err = s.Next(t.Context(), nil, 4096)
 					delivered, size = delivered+uint64(p.Count), size+uint64(len(b))
 				}
-				if !errors.Is(err, io.EOF) || delivered < messages.Low || delivered > messages.High || size < bytes.Low || size > bytes.High ||
+				if !errors.Is(err, io.EOF) || delivered < messages.Low || delivered > messages.High || size < bytes.Low ||
+					size > bytes.High ||
 					after == 0 && !(messages.Exact() && bytes.Exact()) {
-					t.Errorf("%q after %d: got %d messages of %d bytes, explained were %+v and %+v: %v", filters, after, delivered, size, messages, bytes, err)
+					t.Errorf("%q after %d: got %d messages of %d bytes, explained were %+v and %+v: %v",
+						filters, after, delivered, size, messages, bytes, err)
 				}
 				s.Close()
 			}

@@ -79,7 +79,8 @@ func TestReadiness(t *testing.T) {
 		follower := c.follower()
 		follower.isolate()
 		pass(contactWait + time.Second)
-		if why := follower.replica.Readiness(); why.Reason != status.NoLeader || !strings.HasPrefix(why.Text, "no contact with a leader") {
+		if why := follower.replica.Readiness(); why.Reason != status.NoLeader ||
+			!strings.HasPrefix(why.Text, "no contact with a leader") {
 			t.Errorf("without contact: got %+v", why)
 		}
 		follower.connect()
@@ -98,7 +99,8 @@ func TestReadiness(t *testing.T) {
 			t.Errorf("ready with %d messages of 1", end)
 		}
 		st := follower.replica.Status()
-		if st.Role != status.RoleFollower || st.Leader != c.leader().id || len(c.leader().replica.Raft().Servers()) != 3 || st.View.LastSeq != 1 || st.Topics != 1 {
+		if st.Role != status.RoleFollower || st.Leader != c.leader().id || len(c.leader().replica.Raft().Servers()) != 3 ||
+			st.View.LastSeq != 1 || st.Topics != 1 {
 			t.Errorf("%+v", st)
 		}
 	})

@@ -41,7 +41,8 @@ func TestFeatureLevel(t *testing.T) {
 		})
 		all[2].stop()
 		pass(5 * time.Second)
-		if got := c.held(); got != "level 3 waits: node n3 doesn't answer" || c.leader().replica.State().View().Features != 1 {
+		if got := c.held(); got != "level 3 waits: node n3 doesn't answer" ||
+			c.leader().replica.State().View().Features != 1 {
 			t.Errorf("while a member is away: got level %d, %q", c.leader().replica.State().View().Features, got)
 		}
 		all[2].settings.Features = 2
@@ -100,7 +101,8 @@ func TestFeatureLevelStops(t *testing.T) {
 			return c.leader() != n3
 		})
 		// As if it had been put back to the old version just after it had answered.
-		if _, err := c.leader().replica.raft.Commit(context.Background(), raftfsm.Encode(raftfsm.RaiseFeatures{Level: 2})); err != nil {
+		if _, err := c.leader().replica.raft.Commit(context.Background(),
+			raftfsm.Encode(raftfsm.RaiseFeatures{Level: 2})); err != nil {
 			t.Fatal(err)
 		}
 		stops := func(how string) {
@@ -121,7 +123,8 @@ func TestFeatureLevelStops(t *testing.T) {
 		}
 		n3.upgrade(2)
 		c.until("it has caught up", func() bool {
-			return n3.replica.State().View().Features == 2 && n3.replica.Status().View.LastSeq == c.leader().replica.Status().View.LastSeq
+			return n3.replica.State().View().Features == 2 &&
+				n3.replica.Status().View.LastSeq == c.leader().replica.Status().View.LastSeq
 		})
 	})
 }

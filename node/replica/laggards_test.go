@@ -48,7 +48,8 @@ func TestFollowerCatchesUpUnderLoad(t *testing.T) {
 		follower.slowSync.Store(int64(time.Second * maxAppendEntries / (2 * perSecond))) // twice as fast as the load
 		follower.start()
 		leader.keepBusy(14)
-		n, behind := leader.installs.Load(), leader.replica.State().End()-follower.replica.State().End()
+		n := leader.installs.Load()
+		behind := leader.replica.State().End() - follower.replica.State().End()
 		if n != 1 || behind > 2*perSecond {
 			t.Errorf("the follower was sent %d snapshots, and is %d messages behind", n, behind)
 		}

@@ -84,7 +84,8 @@ func TestPublishersWaitForFiles(t *testing.T) {
 			}
 			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 			answers := make(chan error, 1)
-			leader.replica.Submit(ctx, Root, batchOf(message.ProducerID{}, 0, "a", strings.Repeat("x", 100)), func(_ []raftfsm.Outcome, err error) { answers <- err })
+			leader.replica.Submit(ctx, Root, batchOf(message.ProducerID{}, 0, "a", strings.Repeat("x", 100)),
+				func(_ []raftfsm.Outcome, err error) { answers <- err })
 			err = <-answers
 			cancel()
 			synctest.Wait() // until what was cut is built
@@ -154,8 +155,8 @@ func TestRemovalWaitsForFiles(t *testing.T) {
 	})
 }
 
-// TestDeviantLeader checks that a leader whose segments differ from those of its followers hands over, so that publishers needn't
-// wait for files.
+// TestDeviantLeader checks that a leader whose segments differ from those of its followers hands over, so that
+// publishers needn't wait for files.
 func TestDeviantLeader(t *testing.T) {
 	inBubble(t, 3, compacting, func(c *cluster) {
 		deviant := c.leader()

@@ -44,13 +44,21 @@ func (c *cluster) add(id string, folder members.Incarnation) *testNode {
 
 // wipe replaces the disk of a node.
 func (n *testNode) wipe(folder members.Incarnation) {
-	n.files, n.store, n.snaps = disk.NewMem(uint64(folder)), raft.NewInmemStore(), raft.NewInmemSnapshotStore()
+	n.files = disk.NewMem(uint64(folder))
+	n.store = raft.NewInmemStore()
+	n.snaps = raft.NewInmemSnapshotStore()
 	n.settings.Incarnation = folder
 }
 
 func (n *testNode) request() voters.JoinRequest {
 	data, _ := n.store.LastIndex()
-	return voters.JoinRequest{ID: n.id, Incarnation: n.settings.Incarnation, Voter: true, HasData: data > 0, Features: n.settings.withDefaults().Features}
+	return voters.JoinRequest{
+		ID:          n.id,
+		Incarnation: n.settings.Incarnation,
+		Voter:       true,
+		HasData:     data > 0,
+		Features:    n.settings.withDefaults().Features,
+	}
 }
 
 // join asks the leader until it gets a clear answer.
@@ -446,7 +454,9 @@ func TestLeavingLeaderIsStillNeeded(t *testing.T) {
 	}
 }
 
-func leaveVoteless(t *testing.T, change func(*voters.Voters, context.Context, raft.ServerID) error, lost time.Duration, stopped bool) {
+func leaveVoteless(
+	t *testing.T, change func(*voters.Voters, context.Context, raft.ServerID) error, lost time.Duration, stopped bool,
+) {
 	inBubble(t, 2, withIncarnations, func(c *cluster) {
 		c.introduceAll()
 		leader, other := c.leader(), c.follower()

@@ -29,13 +29,15 @@ func (c *cluster) rejoin(n *testNode) {
 func (n *testNode) copyLog(from *testNode, last uint64) {
 	for i := range last {
 		l := new(raft.Log)
-		if from.store.GetLog(i+1, l) != nil || n.store.StoreLog(l) != nil || n.store.SetUint64([]byte("CurrentTerm"), l.Term) != nil {
+		if from.store.GetLog(i+1, l) != nil || n.store.StoreLog(l) != nil ||
+			n.store.SetUint64([]byte("CurrentTerm"), l.Term) != nil {
 			n.c.t.Fatalf("can't copy entry %d", i+1)
 		}
 	}
 }
 
-// neverLead starts the given nodes while all others are stopped, and checks that they commit nothing. Then it starts the others.
+// neverLead starts the given nodes while all others are stopped, and checks that they commit nothing. Then
+// it starts the others.
 func (c *cluster) neverLead(few ...*testNode) {
 	c.t.Helper()
 	c.leader().mustPublish("a", "acknowledged")
@@ -65,8 +67,8 @@ func (c *cluster) neverLead(few ...*testNode) {
 	}
 }
 
-// TestNewcomerFormsNoMajority replaces a node while another one is down. When those two meet, they must not elect a leader,
-// although they are a majority of the configuration that they know.
+// TestNewcomerFormsNoMajority replaces a node while another one is down. When those two meet, they must not elect a
+// leader, although they are a majority of the configuration that they know.
 func TestNewcomerFormsNoMajority(t *testing.T) {
 	for _, copied := range []bool{false, true} {
 		inBubble(t, 3, withIncarnations, func(c *cluster) {
@@ -87,8 +89,8 @@ func TestNewcomerFormsNoMajority(t *testing.T) {
 	}
 }
 
-// TestNewcomerDoesNotLeadAlone replaces the node that has bootstrapped a cluster alone. The first entry that it copies makes it the
-// only voter.
+// TestNewcomerDoesNotLeadAlone replaces the node that has bootstrapped a cluster alone. The first entry that it copies
+// makes it the only voter.
 func TestNewcomerDoesNotLeadAlone(t *testing.T) {
 	inBubble(t, 1, withIncarnations, func(c *cluster) {
 		c.introduceAll()

@@ -29,8 +29,12 @@ func newBucket() *faulty.Store {
 // tiering merges each two segments once, and keeps no settled file on the disk.
 func tiering(s *Settings) {
 	compacting(s)
-	s.TipBytes, s.CompactRate, s.Compaction.RangeBytes = 8<<10, 64<<20, 1600
-	s.LocalHistory, s.DeleteObjectsAfter, s.ListObjectsEvery = repair.LocalHistory{Bytes: 1}, time.Minute, 20*time.Second
+	s.TipBytes = 8 << 10
+	s.CompactRate = 64 << 20
+	s.Compaction.RangeBytes = 1600
+	s.LocalHistory = repair.LocalHistory{Bytes: 1}
+	s.DeleteObjectsAfter = time.Minute
+	s.ListObjectsEvery = 20 * time.Second
 }
 
 // restartWith restarts a node with another object store and policy.
@@ -60,7 +64,8 @@ func (c *cluster) evicted(nodes ...*testNode) {
 			m := n.replica.history.Manifest()
 			job, _ := n.replica.fsm.Job()
 			stored := len(m.Bucket.Objects)
-			return job.Index == 0 && stored > 0 && stored == len(n.replica.limits.Settled(m)) && len(n.folder()) == len(m.Files)-stored
+			return job.Index == 0 && stored > 0 && stored == len(n.replica.limits.Settled(m)) &&
+				len(n.folder()) == len(m.Files)-stored
 		})
 	}
 }
@@ -75,7 +80,8 @@ func keysOf(t *testing.T, s *faulty.Store) []string {
 
 // tryRead is like read, but returns the messages before an error together with the error.
 func (n *testNode) tryRead() (seqs uint64, err error) {
-	s, err := n.replica.Stream().Subscribe(context.Background(), subscription.Request{Filters: []string{"**"}, UntilTip: true})
+	s, err := n.replica.Stream().Subscribe(context.Background(),
+		subscription.Request{Filters: []string{"**"}, UntilTip: true})
 	if err != nil {
 		return 0, err
 	}
@@ -116,7 +122,8 @@ func TestToTheStoreAndBack(t *testing.T) {
 	})
 }
 
-// TestJobWaitsForTheStore checks that a job continues soon after its input is readable again, although nothing else changes.
+// TestJobWaitsForTheStore checks that a job continues soon after its input is readable again, although
+// nothing else changes.
 func TestJobWaitsForTheStore(t *testing.T) {
 	for _, fault := range []faulty.Fault{faulty.Unreachable, faulty.Damaged, faulty.Empty} {
 		t.Run(string(fault), func(t *testing.T) {
@@ -132,7 +139,8 @@ func TestJobWaitsForTheStore(t *testing.T) {
 				for _, f := range n.replica.history.Manifest().Ranges()[0].Files {
 					job.Inputs = append(job.Inputs, f.Hash)
 				}
-				if result, err := n.replica.raft.Commit(context.Background(), raftfsm.Encode(job)); err != nil || result.Err != nil {
+				if result, err := n.replica.raft.Commit(context.Background(), raftfsm.Encode(job)); err != nil ||
+					result.Err != nil {
 					t.Fatal(err, result.Err)
 				}
 				pass(5 * time.Second)
@@ -147,8 +155,8 @@ func TestJobWaitsForTheStore(t *testing.T) {
 	}
 }
 
-// TestStoreFaults checks for each fault that no node deletes a file that the store can't supply, that nothing wrong is served, and
-// that the cluster catches up afterwards.
+// TestStoreFaults checks for each fault that no node deletes a file that the store can't supply, that nothing wrong is
+// served, and that the cluster catches up afterwards.
 func TestStoreFaults(t *testing.T) {
 	readable := []faulty.Fault{faulty.Slow, faulty.Full, faulty.Forgetful, faulty.Garbling}
 	for _, fault := range faulty.Faults {
@@ -164,9 +172,12 @@ func TestStoreFaults(t *testing.T) {
 				stored := n.replica.Status().History.ColdBytes
 				c.traffic(c.leader(), 6)
 				pass(30 * time.Second)
-				if s := n.replica.Status(); fault != faulty.Slow && fault != faulty.Throttling && fault != faulty.Garbling { // these succeed in the end
-					if s.History.ColdBytes != stored || !strings.Contains(fmt.Sprint(s.Objects.Problems), "since 2000-01-01T") || s.Backlog > 0 {
-						t.Errorf("%d bytes are cold, before %d; backlog %d; problems: %q", s.History.ColdBytes, stored, s.Backlog, s.Objects.Problems)
+				// these succeed in the end
+				if s := n.replica.Status(); fault != faulty.Slow && fault != faulty.Throttling && fault != faulty.Garbling {
+					if s.History.ColdBytes != stored || !strings.Contains(fmt.Sprint(s.Objects.Problems), "since 2000-01-01T") ||
+						s.Backlog > 0 {
+						t.Errorf("%d bytes are cold, before %d; backlog %d; problems: %q",
+							s.History.ColdBytes, stored, s.Backlog, s.Objects.Problems)
 					}
 				}
 				if fault != faulty.Throttling && len(n.read(uint64(len(want)), "**")) != 120 {
@@ -177,7 +188,8 @@ func TestStoreFaults(t *testing.T) {
 				case slices.Contains(readable, fault) && err != nil:
 					t.Error(err)
 				case slices.Contains(readable, fault), fault == faulty.Throttling && err == nil:
-				case !errors.Is(err, segments.ErrNotHere) || !strings.Contains(text, "are in the object store") || !strings.Contains(text, "since 2000-01-01T"):
+				case !errors.Is(err, segments.ErrNotHere) || !strings.Contains(text, "are in the object store") ||
+					!strings.Contains(text, "since 2000-01-01T"):
 					t.Errorf("got %v", err)
 				}
 				store.Set(faulty.None)
@@ -196,14 +208,19 @@ func TestStoreFaults(t *testing.T) {
 
 // TestObjectsChangeAfterUpload loses and damages objects while the nodes still have the files.
 func TestObjectsChangeAfterUpload(t *testing.T) {
-	inBubble(t, 1, func(s *Settings) { tiering(s); s.LocalHistory = repair.LocalHistory{Age: time.Hour} }, func(c *cluster) {
+	inBubble(t, 1, func(s *Settings) {
+		tiering(s)
+		s.LocalHistory = repair.LocalHistory{Age: time.Hour}
+	}, func(c *cluster) {
 		store, n := newBucket(), c.nodes[0]
 		c.traffic(n, 3)
 		c.useStore(store)
 		pass(time.Minute)
 		want, keys := c.sameEverywhere(), keysOf(t, store)
 		sizes, _ := store.List(context.Background(), ".")
-		if err := errors.Join(store.Delete(context.Background(), keys[0]), store.Put(context.Background(), keys[1], bytes.NewReader(make([]byte, sizes[keys[1]])), sizes[keys[1]])); err != nil {
+		if err := errors.Join(store.Delete(context.Background(), keys[0]),
+			store.Put(context.Background(), keys[1], bytes.NewReader(make([]byte, sizes[keys[1]])),
+				sizes[keys[1]])); err != nil {
 			t.Fatal(err)
 		}
 		pass(time.Minute)
@@ -220,7 +237,8 @@ func TestObjectsChangeAfterUpload(t *testing.T) {
 	})
 }
 
-// TestWrongBucket gives one node a store in which it can neither find nor put the objects. The node must keep its files.
+// TestWrongBucket gives one node a store in which it can neither find nor put the objects. The node
+// must keep its files.
 func TestWrongBucket(t *testing.T) {
 	inBubble(t, 3, tiering, func(c *cluster) {
 		store, wrong := newBucket(), newBucket()
@@ -242,8 +260,8 @@ func TestWrongBucket(t *testing.T) {
 	})
 }
 
-// TestObjectsAreDeletedLate checks that retention deletes objects only after the delay, even if the leader changes. It also rewrites
-// cold ranges, and checks that only orphans of this cluster are cleaned up.
+// TestObjectsAreDeletedLate checks that retention deletes objects only after the delay, even if the leader changes. It
+// also rewrites cold ranges, and checks that only orphans of this cluster are cleaned up.
 func TestObjectsAreDeletedLate(t *testing.T) {
 	inBubble(t, 3, tiering, func(c *cluster) {
 		store := newBucket()
@@ -259,7 +277,8 @@ func TestObjectsAreDeletedLate(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		c.rule(retention.Rule{Filter: "part0/**", Age: int64(time.Second)}, retention.Rule{Filter: "part1/topic1", Age: int64(time.Second)})
+		c.rule(retention.Rule{Filter: "part0/**", Age: int64(time.Second)},
+			retention.Rule{Filter: "part1/topic1", Age: int64(time.Second)})
 		c.until("objects are retired", func() bool { return c.leader().replica.Status().Objects.RetiredBytes > 0 })
 		old := c.leader()
 		old.restartWith(store, old.settings.LocalHistory)
@@ -290,8 +309,8 @@ func TestObjectsAreDeletedLate(t *testing.T) {
 	})
 }
 
-// TestLatestFromTheStore reads values that are spread over cold and local ranges. While the store hangs, the read must fail
-// instead of leaving out values.
+// TestLatestFromTheStore reads values that are spread over cold and local ranges. While the store hangs, the read must
+// fail instead of leaving out values.
 func TestLatestFromTheStore(t *testing.T) {
 	inBubble(t, 1, tiering, func(c *cluster) {
 		store, n := newBucket(), c.nodes[0]
@@ -300,7 +319,8 @@ func TestLatestFromTheStore(t *testing.T) {
 			c.traffic(n, 1)
 		}
 		latest := func() (records []byte, err error) {
-			s, err := n.replica.Stream().Subscribe(context.Background(), subscription.Request{Filters: []string{"**"}, FromLatest: true, UntilTip: true})
+			s, err := n.replica.Stream().Subscribe(context.Background(),
+				subscription.Request{Filters: []string{"**"}, FromLatest: true, UntilTip: true})
 			if err != nil {
 				return nil, err
 			}

@@ -9,8 +9,8 @@ import (
 	"chorale/internal/message"
 )
 
-// TestBackAfterOutage checks that a follower gets the new messages at once, however long it was down. The clock is that of the
-// bubble.
+// TestBackAfterOutage checks that a follower gets the new messages at once, however long it was down. The clock
+// is that of the bubble.
 func TestBackAfterOutage(t *testing.T) {
 	inBubble(t, 3, nil, func(c *cluster) {
 		leader, follower := c.leader(), c.follower()
@@ -81,14 +81,16 @@ func TestPassiveAlone(t *testing.T) {
 	})
 }
 
-// TestStoppingNodeRefusesAtOnce checks that a publisher needn't wait before it tries another node. The clock is that of the bubble.
+// TestStoppingNodeRefusesAtOnce checks that a publisher needn't wait before it tries another node. The
+// clock is that of the bubble.
 func TestStoppingNodeRefusesAtOnce(t *testing.T) {
 	inBubble(t, 3, nil, func(c *cluster) {
 		n := c.follower()
 		n.cancel()
 		synctest.Wait()
 		begin := time.Now()
-		if _, err := n.publish(batchOf(message.ProducerID{}, 0, "a", "x")); !errors.Is(err, ErrUnavailable) || time.Since(begin) > 0 {
+		if _, err := n.publish(batchOf(message.ProducerID{}, 0, "a", "x")); !errors.Is(err, ErrUnavailable) ||
+			time.Since(begin) > 0 {
 			t.Errorf("got %v after %v", err, time.Since(begin))
 		}
 	})

@@ -41,7 +41,8 @@ func TestPreview(t *testing.T) {
 				pass(5 * time.Second)
 				after, _ := c.leftEverywhere(policy.Filter)
 				gone := uint64(len(before) - len(after))
-				if gone < d.Messages.Low || gone > d.Messages.High || (gone == 0) != (name == "nothing") || (gone == 0) != (d.Before == 0) {
+				if gone < d.Messages.Low || gone > d.Messages.High || (gone == 0) != (name == "nothing") ||
+					(gone == 0) != (d.Before == 0) {
 					t.Errorf("%d of %d messages were deleted, the preview said %+v", gone, len(before), d)
 				}
 				if gone > 0 && len(after) > 0 && after[0] < d.Before {

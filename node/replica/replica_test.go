@@ -24,7 +24,8 @@ func TestPublish(t *testing.T) {
 		if err != nil || len(outcomes) != 1 || outcomes[0] != (raftfsm.Outcome{Kind: raftfsm.Stored, Seq: 1, Units: 2}) {
 			t.Fatal(outcomes, err)
 		}
-		if outcomes, err = follower.publish(batchOf(message.ProducerID{}, 0, "a/c", "three")); err != nil || outcomes[0].Seq != 3 {
+		if outcomes, err = follower.publish(batchOf(message.ProducerID{}, 0, "a/c", "three")); err != nil ||
+			outcomes[0].Seq != 3 {
 			t.Fatal(outcomes, err)
 		}
 		got := strings.Join(c.sameEverywhere(), "; ")
@@ -112,13 +113,14 @@ func TestOrder(t *testing.T) {
 			const batches = 500
 			done := make(chan uint64, batches)
 			for i := range batches {
-				n.replica.Submit(context.Background(), Root, batchOf(message.ProducerID{}, 0, string(n.id), fmt.Sprint(i)), func(o []raftfsm.Outcome, err error) {
-					if err != nil {
-						t.Error(err)
-						o = make([]raftfsm.Outcome, 1)
-					}
-					done <- o[0].Seq
-				})
+				n.replica.Submit(context.Background(), Root, batchOf(message.ProducerID{}, 0, string(n.id), fmt.Sprint(i)),
+					func(o []raftfsm.Outcome, err error) {
+						if err != nil {
+							t.Error(err)
+							o = make([]raftfsm.Outcome, 1)
+						}
+						done <- o[0].Seq
+					})
 			}
 			last := uint64(0)
 			for range batches {
@@ -183,7 +185,10 @@ func TestCutOff(t *testing.T) {
 			t.Errorf("without a leader: %v", err)
 		}
 		old.connect()
-		c.until("the old leader knows who leads, itself perhaps", func() bool { id, _ := old.replica.Raft().Leader(); return id == c.leader().id })
+		c.until("the old leader knows who leads, itself perhaps", func() bool {
+			id, _ := old.replica.Raft().Leader()
+			return id == c.leader().id
+		})
 		pass(2 * time.Second) // it may have brought a higher term, and with it another election
 		c.leader().mustPublish("a", "y")
 
@@ -276,7 +281,9 @@ func TestFetch(t *testing.T) {
 			t.Fatal(err)
 		}
 		away.connect()
-		c.until("the follower has the stream", func() bool { return away.replica.State().End() == leader.replica.State().End() })
+		c.until("the follower has the stream", func() bool {
+			return away.replica.State().End() == leader.replica.State().End()
+		})
 		c.until("the follower has the files", func() bool { return away.replica.Status().History.Missing == 0 })
 		fetched := int64(0)
 		for _, n := range c.nodes {
@@ -338,7 +345,8 @@ func TestProducer(t *testing.T) {
 		if last, err := leader.replica.AsLeader().Producer(context.Background(), producer); last.Last != 2 || err != nil {
 			t.Errorf("%d, %v", last, err)
 		}
-		if last, err := leader.replica.AsLeader().Producer(context.Background(), message.ProducerID{8}); last.Last != 0 || err != nil {
+		if last, err := leader.replica.AsLeader().Producer(context.Background(), message.ProducerID{8}); last.Last != 0 ||
+			err != nil {
 			t.Errorf("unknown: %d, %v", last, err)
 		}
 		if _, err := follower.replica.AsLeader().Producer(context.Background(), producer); !errors.Is(err, ErrNotLeader) {

@@ -18,7 +18,8 @@ import (
 // retain sets the retention on the leader.
 func (c *cluster) retain(r raftfsm.Retention) {
 	c.t.Helper()
-	if err := c.leader().replica.AsLeader().SetRetention(context.Background(), raftfsm.SetRetention{Retention: r}); err != nil {
+	if err := c.leader().replica.AsLeader().SetRetention(context.Background(),
+		raftfsm.SetRetention{Retention: r}); err != nil {
 		c.t.Fatal(err)
 	}
 }
@@ -49,7 +50,8 @@ func (c *cluster) keptEverywhere() (oldest uint64) {
 // readOldest reads everything, and checks each message's previous seq like a client.
 func (n *testNode) readOldest() (got []string, oldest uint64) {
 	n.c.t.Helper()
-	s, err := n.replica.Stream().Subscribe(context.Background(), subscription.Request{Filters: []string{"**"}, FromOldest: true, UntilTip: true})
+	s, err := n.replica.Stream().Subscribe(context.Background(),
+		subscription.Request{Filters: []string{"**"}, FromOldest: true, UntilTip: true})
 	if err != nil {
 		n.c.t.Fatal(err)
 	}
@@ -97,11 +99,13 @@ func TestRetentionByBytes(t *testing.T) {
 		}
 		const least = keep * 3 / 4 // later merges save headers, which are a large part of such small files
 		if bytes-first >= keep || bytes < least {
-			t.Errorf("got %d bytes, %d of them in the oldest range; want at least %d, and less than %d without that range", bytes, first, least, keep)
+			t.Errorf("got %d bytes, %d of them in the oldest range; want at least %d, and less than %d without that range",
+				bytes, first, least, keep)
 		}
 		for _, n := range c.nodes {
 			if n.fetched.Load() > 0 || n.replica.mismatches.Load() > 0 || n.replica.history.Stats().Orphans > 0 {
-				t.Errorf("%s: %d files were copied and %d built differently, want 0: %+v", n.id, n.fetched.Load(), n.replica.mismatches.Load(), n.replica.history.Stats())
+				t.Errorf("%s: %d files were copied and %d built differently, want 0: %+v",
+					n.id, n.fetched.Load(), n.replica.mismatches.Load(), n.replica.history.Stats())
 			}
 		}
 		c.retain(raftfsm.Retention{})
@@ -146,7 +150,8 @@ func TestRetentionByAge(t *testing.T) {
 			t.Errorf("got oldest %d", oldest)
 		}
 		k, err := c.leader().replica.AsLeader().Retention(context.Background())
-		if want := (raftfsm.Retention{Age: int64(10 * time.Minute)}); err != nil || k.Retention != want || k.Oldest != oldest || k.OldestTime == 0 || k.Bytes == 0 {
+		if want := (raftfsm.Retention{Age: int64(10 * time.Minute)}); err != nil || k.Retention != want ||
+			k.Oldest != oldest || k.OldestTime == 0 || k.Bytes == 0 {
 			t.Errorf("%+v: %v", k, err)
 		}
 	})
@@ -171,7 +176,8 @@ func TestRetentionAndReaders(t *testing.T) {
 			}
 			return s
 		}
-		slow, fast := open(subscription.Request{FromOldest: true}), open(subscription.Request{After: leader.replica.State().End() - 1})
+		slow := open(subscription.Request{FromOldest: true})
+		fast := open(subscription.Request{After: leader.replica.State().End() - 1})
 		defer slow.Close()
 		defer fast.Close()
 		if _, p, err := slow.Next(context.Background(), nil, 100); err != nil || p.Count != 1 {
@@ -188,7 +194,8 @@ func TestRetentionAndReaders(t *testing.T) {
 			t.Errorf("got trim points %v, want %v", got, want)
 		}
 		for _, d := range first(slow.Deleted()) {
-			if v, _ := leader.replica.fsm.AllTopicStats(); d.Last <= before || d.Last >= oldest || d.Last != v.At(d.Topic).LastSeq {
+			if v, _ := leader.replica.fsm.AllTopicStats(); d.Last <= before || d.Last >= oldest ||
+				d.Last != v.At(d.Topic).LastSeq {
 				t.Errorf("%+v is deleted, its newest message is %d", d, v.At(d.Topic).LastSeq)
 			}
 		}
@@ -200,8 +207,10 @@ func TestRetentionAndReaders(t *testing.T) {
 			q     subscription.Request
 			after uint64
 		}{
-			{subscription.Request{After: 1}, 1}, {subscription.Request{After: oldest - 1}, oldest - 1}, {subscription.Request{FromOldest: true}, oldest - 1},
-			{subscription.Request{FromTime: 1}, 0}, {subscription.Request{FromTime: expired}, 0}, {subscription.Request{FromTime: expired + 1}, oldest - 1},
+			{subscription.Request{After: 1}, 1}, {subscription.Request{After: oldest - 1}, oldest - 1},
+			{subscription.Request{FromOldest: true}, oldest - 1},
+			{subscription.Request{FromTime: 1}, 0}, {subscription.Request{FromTime: expired}, 0},
+			{subscription.Request{FromTime: expired + 1}, oldest - 1},
 		} {
 			s := open(c.q)
 			if s.After != c.after || s.Oldest != oldest {

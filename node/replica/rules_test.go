@@ -56,8 +56,10 @@ func (n *testNode) left(filter string) (seqs []uint64, bytes int) {
 			if r, b, err = message.Split(b); err != nil {
 				n.c.t.Fatal(err)
 			}
-			if name, before := n.replica.topics.Name(r.Topic()), max(last[r.Topic()], s.After); r.Prev() > before && r.Prev() >= floors.Of(name) {
-				n.c.t.Fatalf("%s: message %d of %s follows %d, but the last one was %d, and the trim point is %d", n.id, r.Seq(), name, r.Prev(), before, floors.Of(name))
+			if name, before := n.replica.topics.Name(r.Topic()),
+				max(last[r.Topic()], s.After); r.Prev() > before && r.Prev() >= floors.Of(name) {
+				n.c.t.Fatalf("%s: message %d of %s follows %d, but the last one was %d, and the trim point is %d",
+					n.id, r.Seq(), name, r.Prev(), before, floors.Of(name))
 			}
 			last[r.Topic()] = r.Seq()
 			seqs = append(seqs, r.Seq())
@@ -111,7 +113,8 @@ func TestRuleByAge(t *testing.T) {
 			}
 		}
 		check("behind the age")
-		if s, err := c.leader().subscribe(subscription.Request{Filters: []string{"part0/**"}, After: 3}); err != nil || s.Oldest != end+1 {
+		if s, err := c.leader().subscribe(subscription.Request{Filters: []string{"part0/**"}, After: 3}); err != nil ||
+			s.Oldest != end+1 {
 			t.Errorf("a reader of expired messages: got %+v, %v", s, err)
 		} else {
 			s.Close()
@@ -133,7 +136,8 @@ func TestRuleByAge(t *testing.T) {
 func TestRuleByBytes(t *testing.T) {
 	inBubble(t, 3, compacting, func(c *cluster) {
 		const keep = 6 << 10
-		c.rule(retention.Rule{Filter: "part0/**", Bytes: keep}, retention.Rule{Filter: "part0/topic0", Age: int64(time.Minute)})
+		c.rule(retention.Rule{Filter: "part0/**", Bytes: keep},
+			retention.Rule{Filter: "part0/topic0", Age: int64(time.Minute)})
 		for range 6 {
 			c.traffic(c.leader(), 8)
 			pass(10 * time.Second)
@@ -151,8 +155,8 @@ func TestRuleByBytes(t *testing.T) {
 	})
 }
 
-// TestRuleKeepLast checks that each topic keeps exactly its newest messages, that the preview says so, and that the files
-// shrink. The new leader after a restart must continue where the old one stopped.
+// TestRuleKeepLast checks that each topic keeps exactly its newest messages, that the preview says so, and that the
+// files shrink. The new leader after a restart must continue where the old one stopped.
 func TestRuleKeepLast(t *testing.T) {
 	inBubble(t, 3, compacting, func(c *cluster) {
 		const topics, keep = 5, 2 // traffic writes to the topics of both subtrees in turn
@@ -167,8 +171,10 @@ func TestRuleKeepLast(t *testing.T) {
 		if want := all[len(all)-topics*keep:]; !slices.Equal(got, want) {
 			t.Errorf("got %v, want %v", got, want)
 		}
-		if err != nil || preview.Messages.Estimate != uint64(len(all)-len(got)) || preview.Bytes.Estimate != uint64(allBytes-bytes) {
-			t.Errorf("preview %+v, error %v; deleted were %d messages with %d bytes", preview, err, len(all)-len(got), allBytes-bytes)
+		if err != nil || preview.Messages.Estimate != uint64(len(all)-len(got)) ||
+			preview.Bytes.Estimate != uint64(allBytes-bytes) {
+			t.Errorf("preview %+v, error %v; deleted were %d messages with %d bytes",
+				preview, err, len(all)-len(got), allBytes-bytes)
 		}
 		if now := c.leader().replica.history.Stats().Bytes; now > size/2 {
 			t.Errorf("the files had %d bytes, and still have %d", size, now)
@@ -208,7 +214,8 @@ func TestRulesRefused(t *testing.T) {
 		if c.rule(a...); err == nil || len(leader.State().Subtrees().Rules) != 1 {
 			t.Errorf("a canceled change: got %v and the rules %v", err, leader.State().Subtrees().Rules)
 		}
-		if err := leader.AsLeader().SetRules(ctx, raftfsm.SetRules{Rules: []retention.Rule{{Filter: "**", Age: 1}}}); !errors.Is(err, ErrInvalid) {
+		if err := leader.AsLeader().SetRules(ctx,
+			raftfsm.SetRules{Rules: []retention.Rule{{Filter: "**", Age: 1}}}); !errors.Is(err, ErrInvalid) {
 			t.Error(err)
 		}
 		if err := c.follower().replica.AsLeader().SetRules(ctx, raftfsm.SetRules{Rules: a}); !errors.Is(err, ErrNotLeader) {
@@ -250,8 +257,9 @@ func TestRuleFreesSpace(t *testing.T) {
 	})
 }
 
-// TestRetentionMovesTheEndOnce lets retention overtake a read with UntilTip twice, while its topics get new messages. The read
-// must end, and every topic that lost messages must be listed. A read that retention doesn't affect keeps its end.
+// TestRetentionMovesTheEndOnce lets retention overtake a read with UntilTip twice, while its topics get new
+// messages. The read must end, and every topic that lost messages must be listed. A read that retention doesn't
+// affect keeps its end.
 func TestRetentionMovesTheEndOnce(t *testing.T) {
 	inBubble(t, 1, compacting, func(c *cluster) {
 		n := c.leader()
@@ -309,7 +317,8 @@ func TestLatestOutlivesRetention(t *testing.T) {
 		for r := range message.Records(records) {
 			topics[r.Topic()] = true
 		}
-		if deleted, asOf := s.Deleted(); err != io.EOF || len(topics) != 6 || len(deleted) > 0 || asOf != n.replica.State().End() {
+		if deleted, asOf := s.Deleted(); err != io.EOF || len(topics) != 6 || len(deleted) > 0 ||
+			asOf != n.replica.State().End() {
 			t.Errorf("%v after %d of 6 topics; deleted as of seq %d: %v", err, len(topics), asOf, deleted)
 		}
 	})
@@ -324,7 +333,9 @@ func TestForgetting(t *testing.T) {
 		}
 		c.rule(retention.Rule{Filter: "brief/**", Age: int64(time.Second)})
 		check := func(n *testNode) {
-			c.until("the topics are forgotten", func() bool { return n.replica.Readiness().Ready() && n.replica.Status().Topics == 1 })
+			c.until("the topics are forgotten", func() bool {
+				return n.replica.Readiness().Ready() && n.replica.Status().Topics == 1
+			})
 			if list, _ := n.replica.Catalog().Topics(); len(list) != 1 || n.replica.Status().Partitions != 1 {
 				t.Errorf("%s has the topics %v in %d partitions", n.id, list, n.replica.Status().Partitions)
 			}

@@ -163,7 +163,8 @@ func (n *testNode) neverWrong(want []string) {
 			b = rest
 		}
 	}
-	if !strings.Contains(err.Error(), "EOF") && !errors.Is(err, segments.ErrCorrupt) && !errors.Is(err, segments.ErrNotHere) {
+	if !strings.Contains(err.Error(), "EOF") && !errors.Is(err, segments.ErrCorrupt) &&
+		!errors.Is(err, segments.ErrNotHere) {
 		n.c.t.Fatal(err)
 	}
 }
@@ -186,13 +187,15 @@ func TestAlone(t *testing.T) {
 				t.Errorf("got %q, want it to contain %q", said, part)
 			}
 		}
-		s, err := n.replica.Stream().Subscribe(t.Context(), subscription.Request{Filters: []string{"**"}, After: bad.First - 1})
+		s, err := n.replica.Stream().Subscribe(t.Context(),
+			subscription.Request{Filters: []string{"**"}, After: bad.First - 1})
 		if err != nil {
 			t.Fatal(err)
 		}
 		_, _, err = s.Next(t.Context(), nil, 1<<20)
 		s.Close()
-		if !errors.Is(err, segments.ErrNotHere) || !strings.Contains(err.Error(), bad.Name()) || !strings.Contains(err.Error(), "no other node sent") {
+		if !errors.Is(err, segments.ErrNotHere) || !strings.Contains(err.Error(), bad.Name()) ||
+			!strings.Contains(err.Error(), "no other node sent") {
 			t.Errorf("a reader got %v", err)
 		}
 		if got := n.read(bad.Last, "**"); !slices.Equal(got, want[bad.Last:]) {
@@ -243,7 +246,8 @@ func TestDeletedOnOneNodeAfterAnother(t *testing.T) {
 	})
 }
 
-// TestLostEverywhere checks that compaction continues without a file that no node has, and that retention can delete it.
+// TestLostEverywhere checks that compaction continues without a file that no node has, and that
+// retention can delete it.
 func TestLostEverywhere(t *testing.T) {
 	inBubble(t, 1, compacting, func(c *cluster) {
 		n := c.leader()

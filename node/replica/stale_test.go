@@ -10,8 +10,8 @@ import (
 	"chorale/node/recovery/subscription"
 )
 
-// TestStaleAfterRestart starts one of three nodes. It must serve what was committed but not the rest of its log, and later
-// continue with the others without applying anything twice.
+// TestStaleAfterRestart starts one of three nodes. It must serve what was committed but not the rest of its log, and
+// later continue with the others without applying anything twice.
 func TestStaleAfterRestart(t *testing.T) {
 	inBubble(t, 3, nil, func(c *cluster) {
 		n := c.leader()
@@ -31,7 +31,8 @@ func TestStaleAfterRestart(t *testing.T) {
 			t.Error("the node serves before it has applied its log")
 		}
 		pass(time.Minute)
-		s, err := n.replica.Stream().Subscribe(context.Background(), subscription.Request{Filters: []string{"a"}, UntilTip: true, AllowStale: true})
+		s, err := n.replica.Stream().Subscribe(context.Background(),
+			subscription.Request{Filters: []string{"a"}, UntilTip: true, AllowStale: true})
 		if err != nil || !n.replica.ServesStale() {
 			t.Fatalf("the node doesn't serve: %v", err)
 		}
@@ -39,7 +40,8 @@ func TestStaleAfterRestart(t *testing.T) {
 		if s.Close(); err != nil || p.Count != 3 || !s.Stale || s.Until != 3 {
 			t.Errorf("got %d messages up to %d, stale %v, error %v", p.Count, s.Until, s.Stale, err)
 		}
-		if _, err := n.replica.Stream().Subscribe(context.Background(), subscription.Request{Filters: []string{"a"}, UntilTip: true}); !errors.Is(err, ErrUnavailable) {
+		if _, err := n.replica.Stream().Subscribe(context.Background(),
+			subscription.Request{Filters: []string{"a"}, UntilTip: true}); !errors.Is(err, ErrUnavailable) {
 			t.Errorf("without AllowStale: got %v", err)
 		}
 		if err := n.replica.raft.Snapshot(maxTrailing); err == nil {

@@ -37,14 +37,15 @@ func TestStateOfLaggingNode(t *testing.T) {
 		sync <- nil
 		state, err := slow.replica.Snapshot(context.Background())
 		if err != nil || slow.replica.State().End() != c.leader().replica.State().End() {
-			t.Fatalf("got %v at seq %d, want the state at seq %d", err, slow.replica.State().End(), c.leader().replica.State().End())
+			t.Fatalf("got %v at seq %d, want the state at seq %d",
+				err, slow.replica.State().End(), c.leader().replica.State().End())
 		}
 		state.Release()
 	})
 }
 
-// TestReadyUnderLoad restarts a follower while the log keeps growing. Whatever the entries contain, the follower must become
-// ready, but not before it has the entries that it missed.
+// TestReadyUnderLoad restarts a follower while the log keeps growing. Whatever the entries contain, the follower must
+// become ready, but not before it has the entries that it missed.
 func TestReadyUnderLoad(t *testing.T) {
 	smallCalls := func(s *Settings) {
 		s.Raft = consensus.DefaultConfig()

@@ -29,10 +29,13 @@ func TestSubscribeRefused(t *testing.T) {
 			}
 		}
 		all := []string{"**"}
-		if _, err := leader.subscribe(subscription.Request{Filters: all, Cluster: raftfsm.ClusterID{1}}); !errors.Is(err, subscription.ErrOtherCluster) {
+		if _, err := leader.subscribe(subscription.Request{Filters: all, Cluster: raftfsm.ClusterID{1}}); !errors.Is(err,
+			subscription.ErrOtherCluster) {
 			t.Errorf("another cluster: got %v", err)
 		}
-		if s, err := leader.subscribe(subscription.Request{Filters: all, Cluster: leader.replica.State().Cluster(), After: 3}); err != nil {
+		if s, err := leader.subscribe(subscription.Request{
+			Filters: all, Cluster: leader.replica.State().Cluster(), After: 3,
+		}); err != nil {
 			t.Errorf("the end of the stream: got %v", err)
 		} else {
 			s.Close()
@@ -73,7 +76,8 @@ func TestSubscribeArrives(t *testing.T) {
 		follower.isolate()
 		leader.mustPublish("a", "4")
 		start := time.Now()
-		if _, err := follower.subscribe(subscription.Request{Filters: []string{"a"}, After: 4}); !errors.Is(err, ErrUnavailable) || time.Since(start) < arrivalWait {
+		if _, err := follower.subscribe(subscription.Request{Filters: []string{"a"}, After: 4}); !errors.Is(err,
+			ErrUnavailable) || time.Since(start) < arrivalWait {
 			t.Errorf("%v after %v", err, time.Since(start))
 		}
 	})
@@ -164,11 +168,13 @@ func TestClusterEnd(t *testing.T) {
 			t.Fatalf("until the tip: got %+v, %v", s, err)
 		}
 		s.Close()
-		if s, err := follower.subscribe(subscription.Request{Filters: []string{"**"}, FromTip: true}); !errors.Is(err, ErrUnavailable) {
+		if s, err := follower.subscribe(subscription.Request{Filters: []string{"**"}, FromTip: true}); !errors.Is(err,
+			ErrUnavailable) {
 			t.Errorf("from a tip that doesn't arrive: got %+v, %v", s, err)
 		}
 		follower.connect()
-		if s, err = follower.subscribe(subscription.Request{Filters: []string{"**"}, FromTip: true}); err != nil || s.After != 3 {
+		if s, err = follower.subscribe(subscription.Request{Filters: []string{"**"}, FromTip: true}); err != nil ||
+			s.After != 3 {
 			t.Fatalf("from the tip: got %+v, %v", s, err)
 		}
 		s.Close()

@@ -9,8 +9,8 @@ import (
 	"chorale/internal/message"
 )
 
-// TestFollowersSyncWithLeader stalls the leader's sync. The followers must get the entry meanwhile, and the publisher must
-// wait. If the sync then fails, the publisher must not be told that nothing was stored.
+// TestFollowersSyncWithLeader stalls the leader's sync. The followers must get the entry meanwhile, and the publisher
+// must wait. If the sync then fails, the publisher must not be told that nothing was stored.
 func TestFollowersSyncWithLeader(t *testing.T) {
 	for syncErr, want := range map[error]error{nil: nil, syscall.ENOSPC: ErrUnknown} {
 		inBubble(t, 3, nil, func(c *cluster) {
@@ -27,7 +27,8 @@ func TestFollowersSyncWithLeader(t *testing.T) {
 			c.pass(10 * syncTime)
 			for _, n := range c.nodes {
 				if last, _ := n.store.LastIndex(); (last > before) != (n != leader) || len(result) > 0 {
-					t.Errorf("during the sync of entry %d, %s has entry %d, and there are %d results", before+1, n.id, last, len(result))
+					t.Errorf("during the sync of entry %d, %s has entry %d, and there are %d results",
+						before+1, n.id, last, len(result))
 				}
 			}
 			sync <- syncErr

@@ -35,7 +35,9 @@ type world struct {
 func newWorld(t *testing.T, seed uint64, ring int64) *world {
 	w := &world{t: t, rnd: rand.New(rand.NewPCG(seed, 0)), last: make(map[uint32]uint64)}
 	topics := topic.NewTable()
-	log, err := segments.Open(segments.Options{FS: disk.NewMem(seed).Mount(), Dir: "segments", Topics: topics, MaxSealed: 2})
+	log, err := segments.Open(segments.Options{
+		FS: disk.NewMem(seed).Mount(), Dir: "segments", Topics: topics, MaxSealed: 2,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -163,7 +165,8 @@ func TestWarmUp(t *testing.T) {
 				t.Errorf("a warm-up still runs: %+v", f.Status())
 			}
 			// It was worth it unless the restart left much in the tip.
-			if f.Status().Done == 0 && before.Bytes < before.Capacity/2 || after.Bytes < min(before.Capacity/2, int64(len(w.all))*50) {
+			if f.Status().Done == 0 && before.Bytes < before.Capacity/2 ||
+				after.Bytes < min(before.Capacity/2, int64(len(w.all))*50) {
 				t.Errorf("seed %d: %d warm-ups, the tip changed from %+v to %+v", seed, f.Status().Done, before, after)
 			}
 		})
@@ -258,8 +261,8 @@ func TestNoWarmUp(t *testing.T) {
 	})
 }
 
-// TestWarmUpMeetsGap deletes the second of three messages during a warm-up. The warm-up must give up, even if the third message
-// doesn't fit into the same read.
+// TestWarmUpMeetsGap deletes the second of three messages during a warm-up. The warm-up must give up, even if the third
+// message doesn't fit into the same read.
 func TestWarmUpMeetsGap(t *testing.T) {
 	for _, size := range []int{1, warmUpRead} {
 		w := newWorld(t, 1, 1<<20)
@@ -276,7 +279,8 @@ func TestWarmUpMeetsGap(t *testing.T) {
 			Inputs: m.Files, Pace: func(int64) error { return nil },
 			TrimPoint: func(_ uint32, name string) uint64 { return map[string]uint64{"deleted": 4}[name] },
 		})
-		if err = errors.Join(err, errors.Join(h.Install(m.Replace(1, []segments.Hash{m.Files[0].Hash}, stores)))); err != nil {
+		if err = errors.Join(err,
+			errors.Join(h.Install(m.Replace(1, []segments.Hash{m.Files[0].Hash}, stores)))); err != nil {
 			t.Fatal(err)
 		}
 		cursor := recovery.NewCursor(w.source, everything(), 0)

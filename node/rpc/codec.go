@@ -18,8 +18,8 @@ import (
 const (
 	// maxMetadataBytes limits the headers of a call. HTTP/2 compresses them, so one byte can expand to a 4 KiB header.
 	maxMetadataBytes = 16 << 10
-	// maxListEntries limits the total number of entries in all repeated fields of a request. An entry of two bytes needs over
-	// 100 bytes when it is decoded.
+	// maxListEntries limits the total number of entries in all repeated fields of a request. An entry of two bytes needs
+	// over 100 bytes when it is decoded.
 	maxListEntries = 1 << 19
 	// Entries are counted only in requests of more than smallRequestBytes.
 	smallRequestBytes = 128
@@ -44,7 +44,8 @@ func (c boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	n := listEntries(b, m.ProtoReflect().Descriptor())
 	in.bytes.Add(int64(n) * budget.ListEntryBytes)
 	if n > maxListEntries {
-		return fmt.Errorf("the request has %d messages, headers or other list entries: send at most %d at a time", n, maxListEntries)
+		return fmt.Errorf("the request has %d messages, headers or other list entries: send at most %d at a time",
+			n, maxListEntries)
 	}
 	if err := in.call.Decoding(in.bytes.Load()); err != nil {
 		return err
@@ -69,7 +70,8 @@ func (c boundedCodec) Marshal(v any) (mem.BufferSlice, error) {
 	return data, nil
 }
 
-// listEntries counts the entries of all repeated fields in an encoded message. Like decoding, it stops at a malformed field.
+// listEntries counts the entries of all repeated fields in an encoded message. Like decoding, it stops
+// at a malformed field.
 func listEntries(b []byte, d protoreflect.MessageDescriptor) (count int) {
 	for {
 		number, wire, size := protowire.ConsumeField(b)

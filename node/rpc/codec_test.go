@@ -20,7 +20,8 @@ import (
 func TestRequestOfStrangerIsNotRead(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
-	ctx, streams := r.with(&api.TokenSecret{Secret: "wrong"}), map[string]grpc.ClientStream{}
+	ctx := r.with(&api.TokenSecret{Secret: "wrong"})
+	streams := map[string]grpc.ClientStream{}
 	for owner, info := range r.server.GetServiceInfo() {
 		for _, m := range info.Methods {
 			if name := "/" + owner + "/" + m.Name; !isPublic(name) {
@@ -37,7 +38,8 @@ func TestRequestOfStrangerIsNotRead(t *testing.T) {
 
 func TestLongListIsNotDecoded(t *testing.T) {
 	t.Parallel()
-	c, m := api.NewMessagesClient(newRig(t, true).conn), &api.Message{Topic: "a", Payload: make([]byte, maxListEntries)}
+	c := api.NewMessagesClient(newRig(t, true).conn)
+	m := &api.Message{Topic: "a", Payload: make([]byte, maxListEntries)}
 	q := &api.SendRequest{Messages: []*api.Message{m}}
 	must(c.Send(t.Context(), q))
 	m.ProtoReflect().SetUnknown(bytes.Repeat([]byte{0x12, 0}, maxListEntries)) // empty headers

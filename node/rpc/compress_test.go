@@ -35,7 +35,9 @@ func (w *wireBytes) HandleRPC(_ context.Context, s grpcstats.RPCStats) {
 
 func TestCompressedDelivery(t *testing.T) {
 	t.Parallel()
-	r, payload, wire := newRig(t, true), strings.Repeat("payload ", 10_000), new(wireBytes)
+	r := newRig(t, true)
+	payload := strings.Repeat("payload ", 10_000)
+	wire := new(wireBytes)
 	r.Publish(payload, "a", "b", "a")
 	counted := []grpc.DialOption{grpc.WithStatsHandler(wire), grpc.WithTransportCredentials(insecure.NewCredentials())}
 	conn := must(grpc.NewClient(r.conn.Target(), counted...))
@@ -77,7 +79,8 @@ func TestCompressedDelivery(t *testing.T) {
 
 func TestCompressedRequestIsRefused(t *testing.T) {
 	t.Parallel()
-	r, q := newRig(t, false), &grpc_health_v1.HealthCheckRequest{Service: strings.Repeat("x", 100<<10)}
+	r := newRig(t, false)
+	q := &grpc_health_v1.HealthCheckRequest{Service: strings.Repeat("x", 100<<10)}
 	_, err := r.health.Check(t.Context(), q, grpc.UseCompressor("gzip"))
 	if !strings.Contains(fmt.Sprint(err), "no compressed requests") {
 		t.Errorf("got %.200v", err)
@@ -93,7 +96,8 @@ func init() { encoding.RegisterCompressor(otherEncoding{}) }
 
 func TestCompressNeedsGzip(t *testing.T) {
 	t.Parallel()
-	r, q := newRig(t, true), &api.SubscribeRequest{Filters: []string{"a"}, Compress: true}
+	r := newRig(t, true)
+	q := &api.SubscribeRequest{Filters: []string{"a"}, Compress: true}
 	_, err := must(r.client.Subscribe(t.Context(), q, experimental.AcceptCompressors("other"))).Recv()
 	if status.Code(err) != codes.InvalidArgument {
 		t.Errorf("got %v", err)

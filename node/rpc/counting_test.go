@@ -35,7 +35,8 @@ func (l countingListener) Accept() (net.Conn, error) {
 
 // narrow returns another connection, which accepts only 64 KiB of each response that isn't read.
 func (r *rig) narrow() *grpc.ClientConn {
-	conn := must(grpc.NewClient(r.conn.Target(), grpc.WithStaticStreamWindowSize(64<<10), grpc.WithTransportCredentials(insecure.NewCredentials())))
+	conn := must(grpc.NewClient(r.conn.Target(), grpc.WithStaticStreamWindowSize(64<<10),
+		grpc.WithTransportCredentials(insecure.NewCredentials())))
 	r.t.Cleanup(func() { conn.Close() })
 	return conn
 }
@@ -73,7 +74,9 @@ func TestUnreadResponseCountsUntilRevoked(t *testing.T) {
 	if err := unread.RecvMsg(&api.Delivery{}); status.Code(err) != codes.Unavailable {
 		t.Errorf("after the revocation: %v", err)
 	}
-	r.untilBudget("all is released", func(s budget.Status) bool { return s.Calls == 0 && s.UnsentBytes == 0 && s.Closed[budget.Revoked] == 1 })
+	r.untilBudget("all is released", func(s budget.Status) bool {
+		return s.Calls == 0 && s.UnsentBytes == 0 && s.Closed[budget.Revoked] == 1
+	})
 }
 
 // TestReadersWaitForRoom checks that readers who ask for more than the budget at once wait, and that all are served.
@@ -82,7 +85,8 @@ func TestReadersWaitForRoom(t *testing.T) {
 	const readers, size = 120, 900 << 10
 	r := newRig(t, true)
 	r.Publish(strings.Repeat("x", size), "shop/a")
-	shop, other := r.token(t.Context(), "shop", &api.Rights{Subscribe: []string{"shop/**"}}), t.Context()
+	shop := r.token(t.Context(), "shop", &api.Rights{Subscribe: []string{"shop/**"}})
+	other := t.Context()
 	conn := r.narrow()
 	var streams []grpc.ClientStream
 	for range readers {
@@ -111,7 +115,8 @@ func TestOnlyWhatReadsNothingIsClosed(t *testing.T) {
 	r := newRig(t, true)
 	r.Publish(strings.Repeat("x", 500<<10), "a")
 	slow, deaf := r.narrow(), r.narrow()
-	paused, lost := askLatest(t.Context(), slow, "a"), askLatest(t.Context(), deaf, "a")
+	paused := askLatest(t.Context(), slow, "a")
+	lost := askLatest(t.Context(), deaf, "a")
 	must(paused.Header())
 	must(lost.Header())
 	r.Until("a connection is closed", func() bool { // the stall begins only when the window is full
@@ -132,7 +137,8 @@ func TestOnlyWhatReadsNothingIsClosed(t *testing.T) {
 func TestLargeHealthCheckIsNotRead(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, false)
-	_, err := r.health.Check(t.Context(), &grpc_health_v1.HealthCheckRequest{Service: strings.Repeat("x", budget.MaxPublicBytes)})
+	_, err := r.health.Check(t.Context(),
+		&grpc_health_v1.HealthCheckRequest{Service: strings.Repeat("x", budget.MaxPublicBytes)})
 	if n := r.budget.Status().Closed[budget.Oversized]; status.Code(err) != codes.Unavailable || n != 1 {
 		t.Errorf("%d connections closed, and the error %v", n, err)
 	}

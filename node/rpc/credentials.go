@@ -48,8 +48,8 @@ func header(ctx context.Context, key string) string {
 	return strings.Join(metadata.ValueFromIncomingContext(ctx, key), ",")
 }
 
-// parseOnBehalf returns a credential that no token has if the value is malformed. Ignoring the value would give the call
-// the rights of the node.
+// parseOnBehalf returns a credential that no token has if the value is malformed. Ignoring the value would give the
+// call the rights of the node.
 func parseOnBehalf(value string) *access.Credential {
 	number, hash, _ := strings.Cut(value, ":")
 	id, err := strconv.ParseUint(number, 10, 64)

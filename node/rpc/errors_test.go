@@ -58,7 +58,8 @@ func TestMalformedOnBehalfGrantsNothing(t *testing.T) {
 func TestReflectionNeedsAToken(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
-	wrong, valid := r.with(&api.TokenSecret{Secret: "wrong"}), r.token(t.Context(), "none", &api.Rights{})
+	wrong := r.with(&api.TokenSecret{Secret: "wrong"})
+	valid := r.token(t.Context(), "none", &api.Rights{})
 	for ctx, want := range map[context.Context]codes.Code{wrong: codes.Unauthenticated, valid: codes.OK} {
 		stream := must(reflection.NewServerReflectionClient(r.conn).ServerReflectionInfo(ctx))
 		q := &reflection.ServerReflectionRequest{MessageRequest: &reflection.ServerReflectionRequest_ListServices{}}

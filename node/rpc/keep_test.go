@@ -25,19 +25,24 @@ func (s spiedStream) SendMsg(m any) error {
 	return s.ClientStream.SendMsg(m)
 }
 
-// TestKeepLastAcrossReconnects stops reading in the middle of a gap. The report must still cover the whole gap, and a node that
-// doesn't know about the gap must refuse to continue.
+// TestKeepLastAcrossReconnects stops reading in the middle of a gap. The report must still cover the whole gap, and a
+// node that doesn't know about the gap must refuse to continue.
 func TestKeepLastAcrossReconnects(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	r.Publish(strings.Repeat("x", minBatchBytes), "a", "b", "b", "b", "b", "b", "b", "a", "a")
-	must(r.access.SetRetention(t.Context(), &api.SetRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a", KeepLast: 1}}))
+	must(r.access.SetRetention(t.Context(),
+		&api.SetRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a", KeepLast: 1}}))
 	r.Until("messages are deleted", func() bool { return must(r.Catalog().Topics("a"))[0].TrimPoint == 9 })
 
 	versions := make(chan uint64, 100)
-	cut := func(ctx context.Context, d *grpc.StreamDesc, c *grpc.ClientConn, method string, open grpc.Streamer, o ...grpc.CallOption) (grpc.ClientStream, error) {
+	cut := func(
+		ctx context.Context, d *grpc.StreamDesc, c *grpc.ClientConn, method string, open grpc.Streamer, o ...grpc.CallOption,
+	) (grpc.ClientStream, error) {
 		s, err := open(ctx, d, c, method, o...)
-		return spiedStream{&brittleStream{ClientStream: s, onCut: func() {}}, func(q *api.SubscribeRequest) { versions <- q.TrimVersion }}, err
+		return spiedStream{&brittleStream{ClientStream: s, onCut: func() {}}, func(q *api.SubscribeRequest) {
+			versions <- q.TrimVersion
+		}}, err
 	}
 	c := must(client.Dial([]string{r.conn.Target()}, client.Options{
 		Fixed: true, ConnectTimeout: -1, DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(cut)},

@@ -22,7 +22,9 @@ type throttled struct {
 	held atomic.Bool
 }
 
-func (v *throttled) AppendEntries(id raft.ServerID, to raft.ServerAddress, q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) error {
+func (v *throttled) AppendEntries(
+	id raft.ServerID, to raft.ServerAddress, q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse,
+) error {
 	if len(q.Entries) > 0 && v.held.Load() {
 		return errors.New("held back")
 	}
@@ -69,7 +71,9 @@ func TestRevocationAtLaggingNode(t *testing.T) {
 	t.Parallel()
 	leader, follower, link := startPair(t, nil)
 	cluster := api.NewAdminClient(follower.conn)
-	kept, revoked, rotated := leader.token(t.Context(), "kept", adminOf("**")), leader.token(t.Context(), "revoked", adminOf("**")), leader.token(t.Context(), "rotated", adminOf("**"))
+	kept := leader.token(t.Context(), "kept", adminOf("**"))
+	revoked := leader.token(t.Context(), "revoked", adminOf("**"))
+	rotated := leader.token(t.Context(), "rotated", adminOf("**"))
 	follower.Until("it has the tokens", func() bool { return follower.State().End() == leader.State().End() })
 	link.held.Store(true)
 	must(leader.access.RevokeToken(t.Context(), &api.TokenName{Name: "revoked"}))
@@ -84,7 +88,8 @@ func TestRevocationAtLaggingNode(t *testing.T) {
 		if _, err := cluster.Drain(ctx, &api.DrainRequest{NodeId: "nobody"}); status.Code(err) != codes.Unauthenticated {
 			t.Errorf("%s: draining: %v", name, err)
 		}
-		if err := finalError(must(cluster.ReadState(ctx, &api.ReadStateRequest{}))); status.Code(err) != codes.Unauthenticated {
+		if err := finalError(must(cluster.ReadState(ctx,
+			&api.ReadStateRequest{}))); status.Code(err) != codes.Unauthenticated {
 			t.Errorf("%s: a backup: %v", name, err)
 		}
 	}

@@ -39,21 +39,30 @@ func TestLatestAcrossReconnects(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	change := func() { r.Publish(strings.Repeat("x", minBatchBytes), "a/1", "a/2", "b", "a/3") }
-	secret := must(r.access.CreateToken(t.Context(), &api.CreateTokenRequest{Name: "a", Rights: &api.Rights{Subscribe: []string{"a/**"}}}))
+	secret := must(r.access.CreateToken(t.Context(), &api.CreateTokenRequest{
+		Name: "a", Rights: &api.Rights{Subscribe: []string{"a/**"}},
+	}))
 	change()
 	change()
 	end := r.State().End()
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
-	cut := func(ctx context.Context, d *grpc.StreamDesc, c *grpc.ClientConn, method string, open grpc.Streamer, o ...grpc.CallOption) (grpc.ClientStream, error) {
+	cut := func(
+		ctx context.Context, d *grpc.StreamDesc, c *grpc.ClientConn, method string, open grpc.Streamer, o ...grpc.CallOption,
+	) (grpc.ClientStream, error) {
 		s, err := open(ctx, d, c, method, o...)
 		return &brittleStream{ClientStream: s, onCut: change}, err
 	}
 	c := must(client.Dial([]string{r.conn.Target()}, client.Options{
-		Token: secret.Secret, Fixed: true, ConnectTimeout: -1, DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(cut)},
+		Token:          secret.Secret,
+		Fixed:          true,
+		ConnectTimeout: -1,
+		DialOptions:    []grpc.DialOption{grpc.WithChainStreamInterceptor(cut)},
 	}))
 	defer c.Close()
-	s := must(c.Subscribe(ctx, client.SubscribeOptions{Filters: []string{"a/**"}, From: client.Latest(), UntilTip: true, BatchBytes: minBatchBytes}))
+	s := must(c.Subscribe(ctx, client.SubscribeOptions{
+		Filters: []string{"a/**"}, From: client.Latest(), UntilTip: true, BatchBytes: minBatchBytes,
+	}))
 	var got []string
 	for m, err := range s.Messages(ctx) {
 		got = append(got, fmt.Sprint(must(m, err).Topic, " ", end-m.Seq))
@@ -62,7 +71,8 @@ func TestLatestAcrossReconnects(t *testing.T) {
 		t.Errorf("topics and distances from the end: got %q, want %q", got, want)
 	}
 
-	if _, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: []string{"b"}, From: client.Latest()}); !errors.Is(err, client.ErrDenied) {
+	if _, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: []string{"b"}, From: client.Latest()}); !errors.Is(err,
+		client.ErrDenied) {
 		t.Errorf("without the right: got %v", err)
 	}
 	for want, q := range map[string]*api.SubscribeRequest{
@@ -70,7 +80,8 @@ func TestLatestAcrossReconnects(t *testing.T) {
 		"OutOfRange.*latest_seq":     {LatestSeq: 1 << 40},
 	} {
 		q.Filters = []string{"a/**"}
-		if _, err := must(r.client.Subscribe(r.with(secret), q)).Recv(); !regexp.MustCompile(want).MatchString(fmt.Sprint(err)) {
+		if _, err := must(r.client.Subscribe(r.with(secret),
+			q)).Recv(); !regexp.MustCompile(want).MatchString(fmt.Sprint(err)) {
 			t.Errorf("got %v, want %s", err, want)
 		}
 	}

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-// translate returns a gRPC service whose methods make the calls of the same names. Each handler authenticates the caller
-// before gRPC reads a request. Generated handlers can't do that, because they decode first.
+// translate returns a gRPC service whose methods make the calls of the same names. Each handler authenticates the
+// caller before gRPC reads a request. Generated handlers can't do that, because they decode first.
 func (s *Server) translate(generated *grpc.ServiceDesc) *grpc.ServiceDesc {
 	out := &grpc.ServiceDesc{ServiceName: generated.ServiceName, Metadata: generated.Metadata}
 	for _, m := range generated.Methods {

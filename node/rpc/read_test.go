@@ -26,11 +26,14 @@ func TestMessages(t *testing.T) {
 	}
 	defer conn.Close()
 	c := api.NewMessagesClient(conn)
-	sent, err := c.Send(ctx, &api.SendRequest{Messages: []*api.Message{{Topic: "a", Text: "x"}, {Topic: "a", Payload: []byte("y")}}})
+	sent, err := c.Send(ctx, &api.SendRequest{
+		Messages: []*api.Message{{Topic: "a", Text: "x"}, {Topic: "a", Payload: []byte("y")}},
+	})
 	if err != nil || len(sent.Acks) != 2 || sent.Acks[1].Seq != 2 {
 		t.Fatal(sent, err)
 	}
-	if m, err := c.GetLatest(ctx, &api.GetLatestRequest{Topic: "a", Text: true}); err != nil || m.Text != "y" || m.Prev != 1 {
+	if m, err := c.GetLatest(ctx, &api.GetLatestRequest{Topic: "a", Text: true}); err != nil || m.Text != "y" ||
+		m.Prev != 1 {
 		t.Error(m, err)
 	}
 	stream, err := c.Read(ctx, &api.ReadRequest{Filters: []string{"a"}, UntilTip: true})

@@ -69,7 +69,9 @@ func TestPublishRights(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	root := t.Context()
-	a, b, ops := r.token(root, "a", adminOf("a/**")), r.token(root, "b", adminOf("b/**")), r.token(root, "ops", adminOf("**"))
+	a := r.token(root, "a", adminOf("a/**"))
+	b := r.token(root, "b", adminOf("b/**"))
+	ops := r.token(root, "ops", adminOf("**"))
 	must(r.access.SetQuota(root, &api.Quota{Subtree: "a/few/**", Topics: 2}))
 	numbered := func(topic string) []byte {
 		var b message.Builder
@@ -93,7 +95,10 @@ func TestPublishRights(t *testing.T) {
 		{"the producer of another team", b, numbered("b"), "STORED"},
 		{"that team's message", a, numbered("a"), "STORED"},
 		{"its retry", a, numbered("a"), "DUPLICATE"},
-		{"too many topics", ops, servicetest.Batch("x", "a/few", "a/few/1", "a/few/2", "a/few/1", "a/fewer"), "STORED TOO_MANY_TOPICS STORED"},
+		{
+			"too many topics", ops, servicetest.Batch("x", "a/few", "a/few/1", "a/few/2", "a/few/1", "a/fewer"),
+			"STORED TOO_MANY_TOPICS STORED",
+		},
 	} {
 		if got := r.outcomes(step.ctx, step.batch); got != step.want {
 			t.Errorf("%s: got %s, want %s", step.what, got, step.want)
@@ -123,8 +128,11 @@ func TestStreamsEndWithTheirToken(t *testing.T) {
 		{"rotated", 0, func() { must(r.access.RotateToken(root, &api.TokenName{Name: "rotated"})) }},
 		{"orphan", 0, func() { must(r.access.RevokeToken(root, &api.TokenName{Name: "parent"})) }},
 	} {
-		ctx := r.with(must(r.access.CreateToken(parent, &api.CreateTokenRequest{Name: c.name, Rights: adminOf("a/**"), TtlNanos: int64(c.ttl)})))
-		publish, subscribe := must(r.client.Publish(ctx)), must(r.client.Subscribe(ctx, &api.SubscribeRequest{Filters: []string{"a/**"}}))
+		ctx := r.with(must(r.access.CreateToken(parent, &api.CreateTokenRequest{
+			Name: c.name, Rights: adminOf("a/**"), TtlNanos: int64(c.ttl),
+		})))
+		publish := must(r.client.Publish(ctx))
+		subscribe := must(r.client.Subscribe(ctx, &api.SubscribeRequest{Filters: []string{"a/**"}}))
 		must(publish.Header())
 		must(subscribe.Header())
 		c.end()
@@ -137,7 +145,8 @@ func TestStreamsEndWithTheirToken(t *testing.T) {
 	}
 }
 
-// FuzzCalls sends any request to any method with a token for a/**. Nothing may panic, or reveal or change the other subtree.
+// FuzzCalls sends any request to any method with a token for a/**. Nothing may panic, or reveal or
+// change the other subtree.
 func FuzzCalls(f *testing.F) {
 	var names []string
 	for _, generated := range services {
@@ -150,7 +159,8 @@ func FuzzCalls(f *testing.F) {
 	}
 	for i := range names {
 		for _, q := range []proto.Message{
-			&api.SubscribeRequest{Filters: []string{"*/**"}, UntilTip: true}, &api.PublishRequest{Batch: servicetest.Batch("x", "a", "b/x")},
+			&api.SubscribeRequest{Filters: []string{"*/**"}, UntilTip: true},
+			&api.PublishRequest{Batch: servicetest.Batch("x", "a", "b/x")},
 			&api.SendRequest{Messages: []*api.Message{{Topic: "b/x"}}}, &api.TokenName{Name: "b/x"}, &api.Quota{},
 		} {
 			f.Add(uint8(i), must(proto.Marshal(q)))
@@ -171,7 +181,8 @@ func FuzzCalls(f *testing.F) {
 		}
 		for err == nil {
 			err = stream.RecvMsg(&raw)
-			if got := fmt.Sprintf("%s %v", raw.ProtoReflect().GetUnknown(), err); strings.Contains(got, secret) || strings.Contains(got, "bug in this node") {
+			if got := fmt.Sprintf("%s %v", raw.ProtoReflect().GetUnknown(), err); strings.Contains(got, secret) ||
+				strings.Contains(got, "bug in this node") {
 				t.Fatalf("response %q", got)
 			}
 		}

@@ -15,7 +15,8 @@ import (
 	"google.golang.org/grpc/reflection"
 )
 
-// services lists the gRPC services of package api. Each of their methods has a call of the same name in package service.
+// services lists the gRPC services of package api. Each of their methods has a call of the same
+// name in package service.
 var services = []*grpc.ServiceDesc{
 	&api.Stream_ServiceDesc, &api.Messages_ServiceDesc, &api.Admin_ServiceDesc, &api.Peer_ServiceDesc,
 }

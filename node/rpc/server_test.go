@@ -82,7 +82,9 @@ func serve(t testing.TB, node *servicetest.Node, forward service.Forward) *rig {
 		ElectionTimeout: time.Second, Plaintext: true,
 		Members: func() []*api.MemberStatus { r.mu.Lock(); defer r.mu.Unlock(); return r.members() },
 	})
-	self := handshake.Node{ID: r.ID(), Cluster: r.State().Cluster, Directory: func() (none members.Directory) { return none }}
+	self := handshake.Node{
+		ID: r.ID(), Cluster: r.State().Cluster, Directory: func() (none members.Directory) { return none },
+	}
 	r.server = New(Options{Service: r.service, Self: self})
 	r.listen()
 	return r
@@ -95,13 +97,16 @@ func (r *rig) listen() {
 	}
 	served := make(chan struct{})
 	go func() { defer close(served); r.server.Serve(countingListener{l, r.budget}) }()
-	conn, err := grpc.NewClient(l.Addr().String(), append(api.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
+	conn, err := grpc.NewClient(l.Addr().String(),
+		append(api.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	r.t.Cleanup(func() { conn.Close(); r.server.Stop(); <-served })
 	r.conn, r.access = conn, api.NewAdminClient(conn)
-	r.client, r.peer, r.health = api.NewStreamClient(conn), api.NewPeerClient(conn), grpc_health_v1.NewHealthClient(conn)
+	r.client = api.NewStreamClient(conn)
+	r.peer = api.NewPeerClient(conn)
+	r.health = grpc_health_v1.NewHealthClient(conn)
 }
 
 // received has what a subscription delivered.
@@ -141,9 +146,11 @@ func (g *received) take(t testing.TB, r *api.SubscribeResponse, names map[uint32
 	for rest := r.Records; len(rest) > 0; {
 		rec, tail, err := message.Split(rest)
 		if err != nil || rec.Check() != nil || names[rec.Topic()] == "" || rec.Seq() > r.ScannedSeq {
-			t.Fatalf("record %d of topic %q in a response up to %d: %v, %v", rec.Seq(), names[rec.Topic()], r.ScannedSeq, err, rec.Check())
+			t.Fatalf("record %d of topic %q in a response up to %d: %v, %v",
+				rec.Seq(), names[rec.Topic()], r.ScannedSeq, err, rec.Check())
 		}
-		g.lines, rest = append(g.lines, fmt.Sprint(rec.Seq(), " ", names[rec.Topic()])), tail
+		g.lines = append(g.lines, fmt.Sprint(rec.Seq(), " ", names[rec.Topic()]))
+		rest = tail
 	}
 }
 
@@ -180,7 +187,8 @@ func TestSubscribe(t *testing.T) {
 		t.Fatal(err)
 	}
 	o := g.opened
-	if o.NodeId != "solo" || o.AfterSeq != 0 || o.UntilSeq != 9 || o.OldestSeq != 1 || len(o.ClusterId) != 32 || !slices.Equal(o.Filters, []string{"a/**"}) {
+	if o.NodeId != "solo" || o.AfterSeq != 0 || o.UntilSeq != 9 || o.OldestSeq != 1 || len(o.ClusterId) != 32 ||
+		!slices.Equal(o.Filters, []string{"a/**"}) {
 		t.Errorf("opened with %v", o)
 	}
 	if got, want := strings.Join(g.lines, ", "), "1 a/1, 2 a/2, 4 a/1, 5 a/2, 7 a/1, 8 a/2"; got != want {
@@ -189,13 +197,18 @@ func TestSubscribe(t *testing.T) {
 	if g.last != 9 || g.frames < 3 {
 		t.Errorf("ended at %d after %d responses with records", g.last, g.frames)
 	}
-	if g, err = r.drain(&api.SubscribeRequest{Filters: []string{"c"}, UntilTip: true}); err != nil || len(g.lines) != 0 || g.progress != 1 || g.last != 9 {
+	if g, err = r.drain(&api.SubscribeRequest{Filters: []string{"c"}, UntilTip: true}); err != nil || len(g.lines) != 0 ||
+		g.progress != 1 || g.last != 9 {
 		t.Errorf("no matching message: %+v, %v", g, err)
 	}
-	if g, err = r.drain(&api.SubscribeRequest{Filters: []string{"**"}, UntilTip: true, ClusterId: o.ClusterId, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: 8}}); err != nil || len(g.lines) != 1 {
+	if g, err = r.drain(&api.SubscribeRequest{
+		Filters: []string{"**"}, UntilTip: true, ClusterId: o.ClusterId, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: 8},
+	}); err != nil || len(g.lines) != 1 {
 		t.Errorf("after 8: %+v, %v", g, err)
 	}
-	if g, err = r.drain(&api.SubscribeRequest{Filters: []string{"**"}, UntilTip: true, Start: &api.SubscribeRequest_FromTip{FromTip: true}}); err != nil || len(g.lines) != 0 || g.opened.AfterSeq != 9 {
+	if g, err = r.drain(&api.SubscribeRequest{
+		Filters: []string{"**"}, UntilTip: true, Start: &api.SubscribeRequest_FromTip{FromTip: true},
+	}); err != nil || len(g.lines) != 0 || g.opened.AfterSeq != 9 {
 		t.Errorf("from the tip: %+v, %v", g, err)
 	}
 }
@@ -238,7 +251,8 @@ func TestLive(t *testing.T) {
 	for err == nil {
 		_, err = stream.Recv()
 	}
-	if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "shutting down") || !strings.Contains(err.Error(), "b=b:1") || strings.Contains(err.Error(), "c:1") {
+	if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "shutting down") ||
+		!strings.Contains(err.Error(), "b=b:1") || strings.Contains(err.Error(), "c:1") {
 		t.Errorf("the stream ended with %v", err)
 	}
 }
@@ -261,13 +275,14 @@ func TestCutOff(t *testing.T) {
 			r.Conditions().SetJoining("no word from a leader") // any reason would do
 		}
 	}
-	if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "no word from a leader; other nodes: b=b:1") {
+	if status.Code(err) != codes.Unavailable ||
+		!strings.Contains(err.Error(), "no word from a leader; other nodes: b=b:1") {
 		t.Errorf("the stream ended with %v", err)
 	}
 }
 
-// TestPublish sends many batches, some of them invalid. Each gets its own result, in order, and the stream ends when the
-// node stops.
+// TestPublish sends many batches, some of them invalid. Each gets its own result, in order, and the stream
+// ends when the node stops.
 func TestPublish(t *testing.T) {
 	r := newRig(t, true)
 	stream, err := r.client.Publish(t.Context())
@@ -326,20 +341,25 @@ func TestWithoutCluster(t *testing.T) {
 		if err := stream.Send(&api.PublishRequest{Id: 1, Batch: servicetest.Batch("x", "a")}); err != nil {
 			t.Fatal(err)
 		}
-		if m, err := stream.Recv(); err != nil || m.Error.GetKind() != api.PublishError_UNAVAILABLE || !strings.Contains(m.Error.Message, c.says) {
+		if m, err := stream.Recv(); err != nil || m.Error.GetKind() != api.PublishError_UNAVAILABLE ||
+			!strings.Contains(m.Error.Message, c.says) {
 			t.Errorf("%s: %v, %v", name, m, err)
 		}
 	}
-	if _, err := r.drain(&api.SubscribeRequest{Filters: []string{"**"}}); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "cluster") {
+	if _, err := r.drain(&api.SubscribeRequest{Filters: []string{"**"}}); status.Code(err) != codes.Unavailable ||
+		!strings.Contains(err.Error(), "cluster") {
 		t.Errorf("subscribe: %v", err)
 	}
-	if err := finalError(must(r.client.ListTopics(t.Context(), &api.ListTopicsRequest{}))); status.Code(err) != codes.Unavailable {
+	if err := finalError(must(r.client.ListTopics(t.Context(),
+		&api.ListTopicsRequest{}))); status.Code(err) != codes.Unavailable {
 		t.Errorf("topics: %v", err)
 	}
-	if st, err := r.client.GetStatus(t.Context(), &api.GetStatusRequest{}); err != nil || st.NotReady == "" || st.ClusterId != "" {
+	if st, err := r.client.GetStatus(t.Context(), &api.GetStatusRequest{}); err != nil || st.NotReady == "" ||
+		st.ClusterId != "" {
 		t.Errorf("status: %v, %v", st, err)
 	}
-	if _, err := r.client.GetProducer(t.Context(), &api.GetProducerRequest{ProducerId: make([]byte, 16)}); status.Code(err) != codes.Unavailable {
+	if _, err := r.client.GetProducer(t.Context(),
+		&api.GetProducerRequest{ProducerId: make([]byte, 16)}); status.Code(err) != codes.Unavailable {
 		t.Errorf("producer: %v", err)
 	}
 	h, err := r.health.Check(t.Context(), &grpc_health_v1.HealthCheckRequest{})
@@ -385,12 +405,15 @@ func TestStatus(t *testing.T) {
 		got = append(got, m.Topics...)
 	}
 	sorted := slices.IsSortedFunc(got, func(a, b *api.TopicStats) int { return strings.Compare(a.Name, b.Name) })
-	if pages != 2 || len(got) != len(topics) || !sorted || got[0].Name != "t/0000" || got[0].Messages != 1 || got[0].LastSeq != 1 || got[0].Bytes == 0 {
+	if pages != 2 || len(got) != len(topics) || !sorted || got[0].Name != "t/0000" || got[0].Messages != 1 ||
+		got[0].LastSeq != 1 || got[0].Bytes == 0 {
 		t.Errorf("%d topics in %d pages, sorted %v, first %v", len(got), pages, sorted, got[0])
 	}
 	st, err := r.client.GetStatus(t.Context(), &api.GetStatusRequest{})
-	if err != nil || st.State != "leader" || st.LeaderId != "solo" || st.NotReady != "" || st.LastSeq != uint64(len(topics)+1) ||
-		st.Topics != uint64(len(topics)+1) || st.Tip.LastSeq != st.LastSeq || st.Version != "test" || len(st.Members) != 3 || st.RaftTerm == 0 {
+	if err != nil || st.State != "leader" || st.LeaderId != "solo" || st.NotReady != "" ||
+		st.LastSeq != uint64(len(topics)+1) ||
+		st.Topics != uint64(len(topics)+1) || st.Tip.LastSeq != st.LastSeq || st.Version != "test" || len(st.Members) != 3 ||
+		st.RaftTerm == 0 {
 		t.Errorf("status: %v, %v", st, err)
 	}
 	r.server.SetReady(true)
@@ -399,7 +422,11 @@ func TestStatus(t *testing.T) {
 		t.Errorf("health: %v, %v", h, err)
 	}
 	_, metrics := r.get("/metrics")
-	for _, line := range []string{"chorale_recovery_wait_seconds_count 0", "chorale_ready 1", "chorale_subscriptions_recovering 0", `chorale_build_info{node_id="solo",version="test"} 1`, fmt.Sprintf("chorale_last_seq %d", st.LastSeq), "chorale_raft_leader 1", "chorale_publish_ack_seconds_count 0", "go_goroutines"} {
+	for _, line := range []string{
+		"chorale_recovery_wait_seconds_count 0", "chorale_ready 1", "chorale_subscriptions_recovering 0",
+		`chorale_build_info{node_id="solo",version="test"} 1`, fmt.Sprintf("chorale_last_seq %d", st.LastSeq),
+		"chorale_raft_leader 1", "chorale_publish_ack_seconds_count 0", "go_goroutines",
+	} {
 		if !strings.Contains(metrics, line) {
 			t.Errorf("/metrics lacks %q", line)
 		}
@@ -425,7 +452,9 @@ func TestFetchFile(t *testing.T) {
 			t.Errorf("from %d: %d bytes, %v", offset, len(part), err)
 		}
 	}
-	for _, c := range []struct{ offset, length int }{{0, 1}, {1, 5}, {0, len(whole)}, {len(whole) - 1, 1}, {len(whole) - 1, 2}, {len(whole), 1}, {5, math.MaxInt}} {
+	for _, c := range []struct{ offset, length int }{
+		{0, 1}, {1, 5}, {0, len(whole)}, {len(whole) - 1, 1}, {len(whole) - 1, 2}, {len(whole), 1}, {5, math.MaxInt},
+	} {
 		want := whole[c.offset:][:min(c.length, len(whole)-c.offset)]
 		if part, err := r.fetch(hash[:], uint64(c.offset), uint64(c.length)); err != nil || string(part) != string(want) {
 			t.Errorf("%d from %d: %d bytes, %v", c.length, c.offset, len(part), err)
@@ -435,7 +464,10 @@ func TestFetchFile(t *testing.T) {
 		hash   []byte
 		offset uint64
 		code   codes.Code
-	}{{hash[:], uint64(len(whole) + 1), codes.InvalidArgument}, {hash[:5], 0, codes.InvalidArgument}, {make([]byte, 32), 0, codes.NotFound}} {
+	}{
+		{hash[:], uint64(len(whole) + 1), codes.InvalidArgument}, {hash[:5], 0, codes.InvalidArgument},
+		{make([]byte, 32), 0, codes.NotFound},
+	} {
 		if _, err := r.fetch(bad.hash, bad.offset); status.Code(err) != bad.code {
 			t.Errorf("%x from %d: %v, want %v", bad.hash, bad.offset, err, bad.code)
 		}

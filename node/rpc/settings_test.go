@@ -9,8 +9,8 @@ import (
 	"google.golang.org/grpc"
 )
 
-// TestLatePolicyChange delivers a copy of a request after its client has made a newer change. That happens to an attempt
-// that the client has given up on before it tried another node.
+// TestLatePolicyChange delivers a copy of a request after its client has made a newer change. That happens to an
+// attempt that the client has given up on before it tried another node.
 func TestLatePolicyChange(t *testing.T) {
 	t.Parallel()
 	r, ctx := newRig(t, true), t.Context()

@@ -22,8 +22,12 @@ func TestBatchBytes(t *testing.T) {
 		r.Publish(strings.Repeat("x", 3000), "a", "a")
 	}
 	r.Publish(strings.Repeat("x", 9000), "a")
-	for asked, want := range map[uint32]int{0: defaultBatchBytes, 1: minBatchBytes, 20_000: 20_000, 1 << 30: maxBatchBytes} {
-		stream, err := r.client.Subscribe(t.Context(), &api.SubscribeRequest{Filters: []string{"a"}, UntilTip: true, MaxBatchBytes: asked})
+	for asked, want := range map[uint32]int{
+		0: defaultBatchBytes, 1: minBatchBytes, 20_000: 20_000, 1 << 30: maxBatchBytes,
+	} {
+		stream, err := r.client.Subscribe(t.Context(), &api.SubscribeRequest{
+			Filters: []string{"a"}, UntilTip: true, MaxBatchBytes: asked,
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -65,7 +69,9 @@ func TestLongNames(t *testing.T) {
 // TestOtherCluster makes calls with the ID of this cluster and of another one.
 func TestOtherCluster(t *testing.T) {
 	r := newRig(t, true)
-	for id, want := range map[string]codes.Code{fmt.Sprintf("%x", r.State().Cluster()): codes.OK, "0123": codes.FailedPrecondition} {
+	for id, want := range map[string]codes.Code{
+		fmt.Sprintf("%x", r.State().Cluster()): codes.OK, "0123": codes.FailedPrecondition,
+	} {
 		ctx := metadata.AppendToOutgoingContext(t.Context(), api.ClusterKey, id)
 		_, err := r.access.GetRetention(ctx, &api.GetRetentionRequest{})
 		if got := status.Code(err); got != want {

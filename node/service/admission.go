@@ -30,8 +30,8 @@ var adminQuota = access.Quota{Messages: 20, Bytes: 8 << 10}
 // A call that scans all topics uses more of adminQuota: it counts as one extra call for every topicsPerCall topics.
 const topicsPerCall = 20_000
 
-// admitAdmin waits for adminQuota. Each level of a team's token tree has its own quota. Otherwise a token could use up the
-// quota that its parent needs to revoke it.
+// admitAdmin waits for adminQuota. Each level of a team's token tree has its own quota. Otherwise a token could use up
+// the quota that its parent needs to revoke it.
 func (s *Session) admitAdmin(ctx context.Context, r *rule, request any) error {
 	if r.audience != admins || s.token.Operator() || s.node {
 		return nil
@@ -88,8 +88,8 @@ func (s *Session) admitBatch(ctx context.Context, batch []byte, splittable bool)
 	return s.checkValid()
 }
 
-// awaitShare waits until the caller's team may submit a batch; see package share. The result calls done, and makes room for the
-// team's next batches.
+// awaitShare waits until the caller's team may submit a batch; see package share. The result calls done, and makes room
+// for the team's next batches.
 func (s *Session) awaitShare(ctx context.Context, bytes int, done onResult) (onResult, error) {
 	if !s.options.FairShare {
 		return done, nil
@@ -97,7 +97,8 @@ func (s *Session) awaitShare(ctx context.Context, bytes int, done onResult) (onR
 	release, waited, err := s.replica.Share().Admit(ctx, s.policy().Team(s.token).ID, bytes)
 	s.metrics.shareWait.Add(waited.Seconds())
 	if err != nil {
-		return nil, fmt.Errorf("%w: the call ended while the batch waited for its team's turn: %w", replica.ErrUnavailable, err)
+		return nil, fmt.Errorf("%w: the call ended while the batch waited for its team's turn: %w",
+			replica.ErrUnavailable, err)
 	}
 	return func(outcomes []raftfsm.Outcome, err error) {
 		release()
@@ -109,8 +110,8 @@ func (s *Session) awaitShare(ctx context.Context, bytes int, done onResult) (onR
 func borrow(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
 
 // producer returns the ID under which the cluster knows one of the caller's producers. Each token has its own IDs.
-// Otherwise a client could publish with the producer ID and numbers of another team. That team's messages would then be dropped
-// as retries.
+// Otherwise a client could publish with the producer ID and numbers of another team. That team's messages would
+// then be dropped as retries.
 func (s *Session) producer(id message.ProducerID) message.ProducerID {
 	if s.token == access.Root || id == (message.ProducerID{}) {
 		return id
@@ -149,13 +150,14 @@ func subtreeCosts(p *access.Policy, b message.Batch) (costs []quota.Cost) {
 	return costs
 }
 
-// admitRead checks that the caller may read what the filters match, and counts the read as a subscription. Call release on
-// the result when the read ends. The read then counts until its responses are sent.
+// admitRead checks that the caller may read what the filters match, and counts the read as a subscription. Call release
+// on the result when the read ends. The read then counts until its responses are sent.
 func (s *Session) admitRead(ctx context.Context, filters []string) (*allowance, error) {
 	if err := s.checkFilters(ctx, filters); err != nil {
 		return nil, err
 	}
-	a, call := &allowance{session: s, token: s.token, filters: filters}, budget.From(ctx)
+	a := &allowance{session: s, token: s.token, filters: filters}
+	call := budget.From(ctx)
 	call.Keep(nil) // a call that makes several reads counts as one
 	release, err := s.meter.Open(a.currentLimits())
 	if err != nil {
@@ -171,8 +173,8 @@ func (s *Session) admitRead(ctx context.Context, filters []string) (*allowance, 
 	return a, nil
 }
 
-// checkFilters checks the syntax of filters and the caller's rights, without building their set. It first waits until the
-// caller's team can pay for a large set, and then counts the memory that the set will take.
+// checkFilters checks the syntax of filters and the caller's rights, without building their set. It first waits until
+// the caller's team can pay for a large set, and then counts the memory that the set will take.
 func (s *Session) checkFilters(ctx context.Context, filters []string) error {
 	if err := topic.CheckFilters(filters[:min(1, len(filters))]...); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)

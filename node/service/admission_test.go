@@ -61,21 +61,24 @@ func TestQuotas(t *testing.T) {
 			var b message.Builder
 			b.Add(0, slices.Repeat([]message.Entry{{Topic: "a/x"}}, 1000)...)
 			atomic := b.Encode(nil, message.ProducerID{}) // can't be split, so it passes and leaves a debt
-			got := fmt.Sprintln(r.outcomes(noisy, many), r.outcomes(noisy, atomic), r.outcomes(noisy, atomic), r.outcomes(quiet, servicetest.Batch("x", "b")))
+			got := fmt.Sprintln(r.outcomes(noisy, many), r.outcomes(noisy, atomic), r.outcomes(noisy, atomic),
+				r.outcomes(quiet, servicetest.Batch("x", "b")))
 			if got != "THROTTLED STORED THROTTLED STORED\n" {
 				t.Errorf("publishing: %s", got)
 			}
 			request := &api.SubscribeRequest{Filters: []string{"a/x"}, UntilTip: true, MaxBatchBytes: minBatchBytes}
 			stream := open(r, Subscribe, noisy, request)
 			for i, want := range []bool{false, true, false} { // opened, messages, and a sign of life
-				if got := must(stream.Recv()); len(got.RecordBytes()) > 0 != want || strings.Contains(got.Throttled, "bytes read") != (i == 2) {
+				if got := must(stream.Recv()); len(got.RecordBytes()) > 0 != want ||
+					strings.Contains(got.Throttled, "bytes read") != (i == 2) {
 					t.Fatalf("response %d has %d bytes of messages, and says %q", i, len(got.RecordBytes()), got.Throttled)
 				}
 			}
 			if err := finalError(open(r, Subscribe, noisy, request)); kindOf(err) != Exhausted {
 				t.Errorf("a second subscription: %v", err)
 			}
-			if err := finalError(open(r, Subscribe, root, &api.SubscribeRequest{Filters: []string{"**"}, UntilTip: true})); err != io.EOF {
+			if err := finalError(open(r, Subscribe, root,
+				&api.SubscribeRequest{Filters: []string{"**"}, UntilTip: true})); err != io.EOF {
 				t.Errorf("a reader of everything: %v", err)
 			}
 			q.Subscriptions = 9
@@ -85,9 +88,12 @@ func TestQuotas(t *testing.T) {
 			if !namesWait(listing) || !namesWait(lookup) {
 				t.Errorf("a listing got %v, and a lookup %v; want the time to wait", listing, lookup)
 			}
-			q.ReadBytesPerSecond, q.Subscriptions, q.Remove = 0, 1, []string{"read_bytes_per_second"}
+			q.ReadBytesPerSecond = 0
+			q.Subscriptions = 1
+			q.Remove = []string{"read_bytes_per_second"}
 			must(SetQuota.Do(t.Context(), root, q))
-			if first, next := finalError(stream), finalError(open(r, Subscribe, noisy, request)); first != io.EOF || next != io.EOF {
+			if first, next := finalError(stream), finalError(open(r, Subscribe, noisy, request)); first != io.EOF ||
+				next != io.EOF {
 				t.Errorf("without the limit on reads: %v, then %v", first, next)
 			}
 		})
@@ -119,8 +125,8 @@ func TestReadQuotaCountsUnsentBytes(t *testing.T) {
 	}
 }
 
-// TestReadQuotaComesFirst checks the reads that search before they send anything. Their work must wait for the quota, and
-// count. Otherwise a client could repeat them at any rate, and cancel each one afterwards.
+// TestReadQuotaComesFirst checks the reads that search before they send anything. Their work must wait for the quota,
+// and count. Otherwise a client could repeat them at any rate, and cancel each one afterwards.
 func TestReadQuotaComesFirst(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
@@ -147,7 +153,9 @@ func TestReadQuotaComesFirst(t *testing.T) {
 	}
 
 	caller, inDebt := limited("time")
-	q = &api.SubscribeRequest{Filters: []string{"a/none"}, Start: &api.SubscribeRequest_FromTime{FromTime: r.Catalog().Files()[0].LastTime}}
+	q = &api.SubscribeRequest{
+		Filters: []string{"a/none"}, Start: &api.SubscribeRequest_FromTime{FromTime: r.Catalog().Files()[0].LastTime},
+	}
 	allowed := must(caller.admitRead(t.Context(), q.Filters))
 	defer allowed.release()
 	must(caller.openSubscription(t.Context(), q, allowed, segments.Owner{})).Close()
@@ -162,7 +170,9 @@ func TestDelegatedRetention(t *testing.T) {
 	root := r.root
 	team := r.token(root, "team", adminOf("a/b/**"))
 	set := func(caller *Session, filter string, bytes uint64) Kind {
-		_, err := SetRetention.Do(t.Context(), caller, &api.SetRetentionRequest{Policy: &api.RetentionPolicy{Filter: filter, MaxBytes: bytes}})
+		_, err := SetRetention.Do(t.Context(), caller, &api.SetRetentionRequest{
+			Policy: &api.RetentionPolicy{Filter: filter, MaxBytes: bytes},
+		})
 		return kindOf(err)
 	}
 	var all sync.WaitGroup // concurrent changes of different filters don't conflict
@@ -204,21 +214,25 @@ func TestDelegatedRetention(t *testing.T) {
 }
 
 func TestSpacing(t *testing.T) {
-	for quota, want := range map[uint64]time.Duration{0: 0, 1: maxSpacing, 100_000_000: time.Millisecond, math.MaxUint64: 0} {
+	for quota, want := range map[uint64]time.Duration{
+		0: 0, 1: maxSpacing, 100_000_000: time.Millisecond, math.MaxUint64: 0,
+	} {
 		if got := spacing(200_000, quota); got != want {
 			t.Errorf("200 kB with a quota of %d: got %v, want %v", quota, got, want)
 		}
 	}
 }
 
-// TestSearchesUseReadQuota checks that a preview uses up the quota, and that the search for the last messages then waits for it.
+// TestSearchesUseReadQuota checks that a preview uses up the quota, and that the search for the last
+// messages then waits for it.
 func TestSearchesUseReadQuota(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	team := r.token(r.root, "team", adminOf("a/**"))
 	must(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: "team", ReadBytesPerSecond: 1}))
 	r.Publish(strings.Repeat("x", 10_000), "a/x")
-	must(PreviewRetention.Do(t.Context(), team, &api.PreviewRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a/**", KeepLast: 1}}))
+	must(PreviewRetention.Do(t.Context(), team,
+		&api.PreviewRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a/**", KeepLast: 1}}))
 	last := &api.SubscribeRequest{Filters: []string{"a/**"}, Start: &api.SubscribeRequest_FromLast{FromLast: 1}}
 	if _, err := open(r, Subscribe, team, last).Recv(); kindOf(err) != Exhausted {
 		t.Errorf("got %v", err)

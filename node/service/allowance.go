@@ -24,9 +24,9 @@ type allowance struct {
 	throttled string
 }
 
-// currentLimits returns the quotas of the token, and of each subtree that contains all the filters. A read that reaches beyond
-// a subtree is exempt from that subtree's quota. Otherwise the subtree's administrator could stall the delivery of other
-// topics.
+// currentLimits returns the quotas of the token, and of each subtree that contains all the filters. A read that
+// reaches beyond a subtree is exempt from that subtree's quota. Otherwise the subtree's administrator could stall
+// the delivery of other topics.
 func (a *allowance) currentLimits() []access.Limit {
 	if p := a.session.policy(); p != a.policy {
 		a.policy = p
@@ -54,13 +54,14 @@ func (a *allowance) admit(ctx context.Context, bytes int64) error {
 
 type singleAnswerKey struct{}
 
-// withSingleAnswer marks the reads of a call that can't send keep-alives. They are refused if a quota would hold them for long.
+// withSingleAnswer marks the reads of a call that can't send keep-alives. They are refused if a quota
+// would hold them for long.
 func withSingleAnswer(ctx context.Context) context.Context {
 	return context.WithValue(ctx, singleAnswerKey{}, true)
 }
 
-// take waits for the quotas and charges them. It sets a.throttled. It calls keepAlive early in a wait, so that the client learns
-// the reason, and then after each progressInterval.
+// take waits for the quotas and charges them. It sets a.throttled. It calls keepAlive early in a wait, so that the
+// client learns the reason, and then after each progressInterval.
 func (a *allowance) take(ctx context.Context, bytes int64, keepAlive func() error) error {
 	if len(a.currentLimits()) > 0 && ctx.Value(singleAnswerKey{}) != nil {
 		return a.admit(ctx, bytes)
@@ -86,9 +87,9 @@ func (a *allowance) take(ctx context.Context, bytes int64, keepAlive func() erro
 // maxSpacing limits the result of spacing, so that even a recovery with a tiny quota sends its position regularly.
 const maxSpacing = 10 * time.Millisecond
 
-// spacing returns how long a recovery pauses after a response of the given size. The pause is half the time that the response
-// takes at the quota (in bytes per second), up to maxSpacing. The quota alone would allow bursts: a recovery pays for a whole
-// row group when it loads it, and could then send the row group at full speed.
+// spacing returns how long a recovery pauses after a response of the given size. The pause is half the time that the
+// response takes at the quota (in bytes per second), up to maxSpacing. The quota alone would allow bursts: a recovery
+// pays for a whole row group when it loads it, and could then send the row group at full speed.
 func spacing(bytes int, quota uint64) time.Duration {
 	if quota == 0 {
 		return 0
@@ -112,8 +113,8 @@ func (a *allowance) team() access.ID { return a.session.policy().Team(a.token).I
 // searchBytes is what a search pays in advance, so that the searches of one token take turns.
 const searchBytes = defaultBatchBytes
 
-// search admits a read that sends no response before it has finished. It waits only briefly for the quota. Call done after the
-// read.
+// search admits a read that sends no response before it has finished. It waits only briefly for the quota.
+// Call done after the read.
 func (a *allowance) search(ctx context.Context) (done func(examined int64), err error) {
 	if err := a.admit(ctx, searchBytes); err != nil {
 		return nil, err

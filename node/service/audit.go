@@ -20,8 +20,9 @@ import (
 )
 
 const (
-	// maxAuditedBytes limits the size of an administrative request, as JSON. It is large enough for a token with the longest
-	// rights. A larger request is refused rather than shortened, so padding can't hide a change from the audit log.
+	// maxAuditedBytes limits the size of an administrative request, as JSON. It is large enough for a token
+	// with the longest rights. A larger request is refused rather than shortened, so padding can't hide a
+	// change from the audit log.
 	maxAuditedBytes = 16 << 10
 	// auditTimeout limits how long a node tries to store the result of a call.
 	auditTimeout = 3 * time.Second
@@ -36,7 +37,8 @@ type auditRecord struct {
 	ID     string `json:"id"`
 	Action string `json:"action"`
 	By     string `json:"by"`
-	// Tokens lists the caller's token and then its ancestors. A name can be used again after a revocation, but an ID can't.
+	// Tokens lists the caller's token and then its ancestors. A name can be used again after a
+	// revocation, but an ID can't.
 	Tokens  []auditToken    `json:"tokens,omitempty"`
 	From    string          `json:"from"`
 	Node    string          `json:"node"`
@@ -111,7 +113,8 @@ func (s *Session) recordResult(ctx context.Context, r auditRecord, result error)
 	}
 }
 
-var errTooLargeToAudit = fmt.Errorf("the request is too large for the audit log, which allows %s of JSON: split it into smaller ones",
+var errTooLargeToAudit = fmt.Errorf(
+	"the request is too large for the audit log, which allows %s of JSON: split it into smaller ones",
 	message.Size(maxAuditedBytes))
 
 func encodeRequest(request any) (json.RawMessage, error) {

@@ -176,8 +176,8 @@ func TestCallDuringElection(t *testing.T) {
 	}
 }
 
-// TestCallsMatchTheAPI compares each call with the method of the same name. Adapters find calls by name, so the compiler
-// can't see that a handler has the wrong types. Protobuf would decode such a request without an error.
+// TestCallsMatchTheAPI compares each call with the method of the same name. Adapters find calls by name, so the
+// compiler can't see that a handler has the wrong types. Protobuf would decode such a request without an error.
 func TestCallsMatchTheAPI(t *testing.T) {
 	declared := map[string]protoreflect.MethodDescriptor{}
 	for file := range filesOfAPI {

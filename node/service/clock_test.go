@@ -14,7 +14,8 @@ func (r *rig) setTime(ahead time.Duration) {
 	r.Until("the cluster has the time", func() bool { return (time.Until(r.Clock().Time()) - ahead).Abs() < time.Minute })
 }
 
-// TestLimitWithWrongClock checks that the limit on recoveries notices a publish whose timestamp is old by the local clock.
+// TestLimitWithWrongClock checks that the limit on recoveries notices a publish whose timestamp is
+// old by the local clock.
 func TestLimitWithWrongClock(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
@@ -32,7 +33,9 @@ func TestTokensExpireByClusterTime(t *testing.T) {
 	const day = 24 * time.Hour
 	r := newRig(t, true)
 	r.setTime(-day)
-	secret := must(CreateToken.Do(t.Context(), r.root, &api.CreateTokenRequest{Name: "a", Rights: adminOf("a"), TtlNanos: int64(time.Hour)}))
+	secret := must(CreateToken.Do(t.Context(), r.root, &api.CreateTokenRequest{
+		Name: "a", Rights: adminOf("a"), TtlNanos: int64(time.Hour),
+	}))
 	old := r.with(secret)
 	stream := open(r, Subscribe, old, &api.SubscribeRequest{Filters: []string{"a"}})
 	must(stream.Recv())

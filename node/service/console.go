@@ -39,8 +39,8 @@ type consoleState struct {
 	waste    costly[*api.Waste] // guarded by layouts
 }
 
-// costly caches a result that is expensive to compute. All callers share it, because no quota limits that work. It isn't safe
-// for concurrent use.
+// costly caches a result that is expensive to compute. All callers share it, because no quota limits that work. It
+// isn't safe for concurrent use.
 type costly[T any] struct {
 	value   T
 	expires time.Time
@@ -89,7 +89,9 @@ func (s *Session) getCaller(_ context.Context, _ *api.GetCallerRequest) (*api.To
 // getOverview handles GetOverview. If another node asks, the answer describes only this one.
 func (s *Session) getOverview(ctx context.Context, q *api.GetOverviewRequest) (*api.Overview, error) {
 	own, _ := s.getStatus(ctx, nil)
-	self := &api.NodeOverview{Status: own, Samples: s.console.history.Since(time.Now().Add(-time.Duration(q.Seconds) * time.Second))}
+	self := &api.NodeOverview{
+		Status: own, Samples: s.console.history.Since(time.Now().Add(-time.Duration(q.Seconds) * time.Second)),
+	}
 	if s.forwarded {
 		return &api.Overview{Nodes: []*api.NodeOverview{self}}, nil
 	}
@@ -97,8 +99,8 @@ func (s *Session) getOverview(ctx context.Context, q *api.GetOverviewRequest) (*
 	var list *api.ListMembersResponse
 	listing.Go(func() { list, _ = s.listMembers(ctx, &api.ListMembersRequest{}) })
 	nodes := map[string]*api.NodeOverview{own.NodeId: self}
-	// Ask with this node's own credentials. A node that is catching up can't check tokens, yet that is when its status matters
-	// most. This is safe, because every token may see a node's status.
+	// Ask with this node's own credentials. A node that is catching up can't check tokens, yet that is when its status
+	// matters most. This is safe, because every token may see a node's status.
 	q = &api.GetOverviewRequest{Seconds: q.Seconds}
 	askOthers(ctx, s.asNode(), "GetOverview", q, func(id string, answer *api.Overview, err error) {
 		if err != nil {
@@ -109,7 +111,8 @@ func (s *Session) getOverview(ctx context.Context, q *api.GetOverviewRequest) (*
 	})
 	listing.Wait()
 	out := &api.Overview{NodeId: own.NodeId, LeaderId: list.LeaderId}
-	if !slices.ContainsFunc(list.Members, func(m *api.Member) bool { return m.NodeId == own.NodeId }) { // it hasn't joined yet
+	// it hasn't joined yet
+	if !slices.ContainsFunc(list.Members, func(m *api.Member) bool { return m.NodeId == own.NodeId }) {
 		list.Members = append(list.Members, &api.Member{NodeId: own.NodeId})
 	}
 	for _, m := range list.Members {
@@ -132,7 +135,9 @@ func checkList(search string, limit uint32) (uint32, error) {
 }
 
 // listSubscriptions handles ListSubscriptions. If another node asks, the answer has only the subscriptions of this one.
-func (s *Session) listSubscriptions(ctx context.Context, q *api.ListSubscriptionsRequest) (*api.ListSubscriptionsResponse, error) {
+func (s *Session) listSubscriptions(
+	ctx context.Context, q *api.ListSubscriptionsRequest,
+) (*api.ListSubscriptionsResponse, error) {
 	limit, err := checkList(q.Search, q.Limit)
 	if err != nil {
 		return nil, err
@@ -142,7 +147,9 @@ func (s *Session) listSubscriptions(ctx context.Context, q *api.ListSubscription
 		managed[t.ID] = true
 	}
 	operator := by.Operator()
-	out := s.console.subscriptions.List(func(id access.ID) bool { return operator || managed[id] }, q.Search, int(limit), s.replica.State().End())
+	out := s.console.subscriptions.List(func(id access.ID) bool {
+		return operator || managed[id]
+	}, q.Search, int(limit), s.replica.State().End())
 	for _, sub := range out.Subscriptions {
 		sub.NodeId = string(s.replica.ID())
 	}
@@ -162,7 +169,9 @@ func (s *Session) listSubscriptions(ctx context.Context, q *api.ListSubscription
 	return out, nil
 }
 
-func (s *Session) browseTopics(ctx context.Context, q *api.BrowseTopicsRequest) (_ *api.BrowseTopicsResponse, err error) {
+func (s *Session) browseTopics(
+	ctx context.Context, q *api.BrowseTopicsRequest,
+) (_ *api.BrowseTopicsResponse, err error) {
 	if err := s.ready(); err != nil && !s.replica.CaughtUp() {
 		return nil, err
 	}
@@ -177,7 +186,9 @@ func (s *Session) browseTopics(ctx context.Context, q *api.BrowseTopicsRequest) 
 		subtree = q.Prefix + "/**"
 	}
 	by, filters := s.token, []string{subtree}
-	if by.CheckSubscribe(subtree) != nil && slices.ContainsFunc(by.Readable(), func(own string) bool { return topic.Overlap(own, subtree) }) {
+	if by.CheckSubscribe(subtree) != nil && slices.ContainsFunc(by.Readable(), func(own string) bool {
+		return topic.Overlap(own, subtree)
+	}) {
 		filters = by.Readable()
 	}
 	allowed, err := s.admitRead(ctx, filters)
@@ -196,8 +207,8 @@ func (s *Session) browseTopics(ctx context.Context, q *api.BrowseTopicsRequest) 
 	if err := s.checkValid(); err != nil { // the call may have waited for a long time
 		return nil, err
 	}
-	// Finish counting the traffic even if the caller gives up. Otherwise callers that cancel early could keep the node from
-	// ever having a result to reuse.
+	// Finish counting the traffic even if the caller gives up. Otherwise callers that cancel early could keep the node
+	// from ever having a result to reuse.
 	yield := pace.New(s.consoleRest)
 	traffic, err := s.console.traffic.get(func() (monitor.Traffic, error) {
 		return monitor.RecentTraffic(s.life, s.replica, s.replica.Clock().Time(), yield)

@@ -60,7 +60,8 @@ func TestConsoleLimits(t *testing.T) {
 	must(team.browseTopics(t.Context(), &api.BrowseTopicsRequest{}))
 	r.service.console.traffic.expires = r.service.console.traffic.expires.Add(time.Hour)
 	r.Publish("x", "a/new")
-	if got := must(team.browseTopics(t.Context(), &api.BrowseTopicsRequest{})); got.Total.Topics != 2 || len(got.Fastest) != 1 {
+	if got := must(team.browseTopics(t.Context(), &api.BrowseTopicsRequest{})); got.Total.Topics != 2 ||
+		len(got.Fastest) != 1 {
 		t.Errorf("the rates weren't reused: %v", got)
 	}
 	must(RevokeToken.Do(t.Context(), root, &api.TokenName{Name: "team"}))

@@ -47,19 +47,24 @@ func newMetrics(o Options) *metrics {
 		registry: prometheus.NewRegistry(),
 		batches: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Namespace: monitor.Namespace, Name: "publish_batches_total",
-			Help: "Published batches that clients and other nodes sent to this node, by outcome: ok, invalid, denied, throttled, unavailable or unknown.",
+			Help: "Published batches that clients and other nodes sent to this node, by outcome: ok, invalid, denied, " +
+				"throttled, unavailable or unknown.",
 		}, []string{"outcome"}),
 		shareWait: counter("fair_share_wait_seconds_total",
 			"Time that published batches have waited, because their team was busy while other teams published (--fair-share)."),
-		batchBytes: counter("publish_bytes_total", "Bytes of published batches that clients and other nodes sent to this node."),
-		ack:        seconds("publish_ack_seconds", "Time from the arrival of a batch at this node to its acknowledgement. Refused batches don't count."),
+		batchBytes: counter("publish_bytes_total",
+			"Bytes of published batches that clients and other nodes sent to this node."),
+		ack: seconds("publish_ack_seconds",
+			"Time from the arrival of a batch at this node to its acknowledgement. Refused batches don't count."),
 		delivery: seconds("delivery_seconds",
-			"Time from the timestamp of a message until this node sends it to a subscriber. Each batch counts once. Messages that are older than their subscription don't count."),
+			"Time from the timestamp of a message until this node sends it to a subscriber. Each batch counts once. "+
+				"Messages that are older than their subscription don't count."),
 		messages:      counter("delivered_messages_total", "Messages sent to subscribers."),
 		recordBytes:   counter("delivered_bytes_total", "Bytes of messages sent to subscribers."),
 		sentFileBytes: counter("fetch_sent_bytes_total", "Bytes of data files sent to other nodes."),
 		recoveryWait: seconds("recovery_wait_seconds",
-			"Time that subscriptions wait before they read old messages. While messages are published, at most --max-recoveries of them read at the same time."),
+			"Time that subscriptions wait before they read old messages. While messages are published, "+
+				"at most --max-recoveries of them read at the same time."),
 		anonymous: counter("anonymous_calls_total", "Calls that were accepted without a token or a client certificate."),
 		refused: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Namespace: monitor.Namespace, Name: "access_refusals_total",
@@ -67,25 +72,32 @@ func newMetrics(o Options) *metrics {
 		}, []string{"reason"}),
 		panics: counter("handler_panics_total", "Requests that failed because of a bug in this node. The log has details."),
 	}
-	m.registry.MustRegister(m.batches, m.batchBytes, m.ack, m.delivery, m.messages, m.recordBytes, m.sentFileBytes, m.recoveryWait, m.shareWait, m.panics,
-		m.anonymous, m.refused, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
+	m.registry.MustRegister(m.batches, m.batchBytes, m.ack, m.delivery, m.messages, m.recordBytes, m.sentFileBytes,
+		m.recoveryWait, m.shareWait, m.panics,
+		m.anonymous, m.refused, collectors.NewGoCollector(),
+		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Namespace: monitor.Namespace, Name: "subscriptions_recovering",
 			Help: "Subscriptions on this node that are far behind the newest message and are catching up.",
 		}, func() float64 { return float64(m.recovering.Load()) }),
 		monitor.StatusCollector{Replica: o.Replica, Members: o.Members},
 		prometheus.NewCounterFunc(prometheus.CounterOpts{
-			Namespace: monitor.Namespace, Name: "trace_dropped_spans_total", Help: "Spans that didn't reach the receiver at --otlp-endpoint, because it failed or there were too many.",
+			Namespace: monitor.Namespace,
+			Name:      "trace_dropped_spans_total",
+			Help:      "Spans that didn't reach the receiver at --otlp-endpoint, because it failed or there were too many.",
 		}, func() float64 { return float64(o.Traces.Dropped()) }),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Namespace: monitor.Namespace, Name: "build_info", Help: "Always 1. The labels have the ID of this node and its version.",
+			Namespace:   monitor.Namespace,
+			Name:        "build_info",
+			Help:        "Always 1. The labels have the ID of this node and its version.",
 			ConstLabels: prometheus.Labels{"node_id": string(o.Replica.ID()), "version": o.Version},
 		}, func() float64 { return 1 }))
 	monitor.RegisterCompression(m.registry)
 	if o.Budget != nil {
 		m.registry.MustRegister(monitor.BudgetCollector{Budget: o.Budget})
 	}
-	// Create each series with the value 0. If a series first appeared with the value 1, Prometheus would miss that increase.
+	// Create each series with the value 0. If a series first appeared with the value 1, Prometheus
+	// would miss that increase.
 	for _, outcome := range []string{"ok", "invalid", "denied", "throttled", "unavailable", "unknown"} {
 		m.batches.WithLabelValues(outcome)
 	}
@@ -97,7 +109,8 @@ func newMetrics(o Options) *metrics {
 
 // AddGauge adds a metric whose value is computed when it is scraped.
 func (s *Service) AddGauge(name, help string, value func() float64) {
-	s.metrics.registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Namespace: monitor.Namespace, Name: name, Help: help}, value))
+	s.metrics.registry.MustRegister(
+		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Namespace: monitor.Namespace, Name: name, Help: help}, value))
 }
 
 // published records the result of a batch. A nil failure means that the batch was acknowledged.

@@ -17,7 +17,8 @@ const (
 	filterBytes, levelBytes = 512, 64
 	// levelCost is the processor time for one level of a filter. A read parses its filters up to three times.
 	levelCost = 5 * time.Microsecond
-	// freeLevels is how many levels a read may have without paying. So an ordinary subscription never waits for processor time.
+	// freeLevels is how many levels a read may have without paying. So an ordinary subscription never
+	// waits for processor time.
 	freeLevels = 64
 	// reportCost is the processor time for a call that describes the node or the cluster.
 	reportCost = 5 * time.Millisecond
@@ -64,8 +65,8 @@ func awaitWork(ctx context.Context, cost time.Duration) error {
 	return awaitBudget(ctx, func(held context.Context) error { return budget.From(ctx).Work(held, cost) })
 }
 
-// awaitBudget calls await, and refuses the call like a quota if that takes long. Otherwise the client would take the silence for
-// an outage.
+// awaitBudget calls await, and refuses the call like a quota if that takes long. Otherwise the client would take the
+// silence for an outage.
 func awaitBudget(ctx context.Context, await func(context.Context) error) error {
 	held, cancel := context.WithTimeout(ctx, quota.LongHold)
 	defer cancel()

@@ -36,7 +36,15 @@ func (s *Session) explain(ctx context.Context, q *api.SubscribeRequest, send fun
 		return err
 	}
 	defer sub.Close()
-	x := explanation{session: s, allowed: allowed, ctx: ctx, send: send, until: sub.Until, next: &api.ExplainResponse{Opened: s.opened(sub)}, sent: time.Now()}
+	x := explanation{
+		session: s,
+		allowed: allowed,
+		ctx:     ctx,
+		send:    send,
+		until:   sub.Until,
+		next:    &api.ExplainResponse{Opened: s.opened(sub)},
+		sent:    time.Now(),
+	}
 	if x.filters, err = topic.ParseFilters(sub.Filters...); err != nil {
 		return err
 	}
@@ -75,7 +83,11 @@ func (x *explanation) add(p recovery.Part) error {
 		cost = p.Bytes.Estimate
 	}
 	if !seesSizes(x.allowed.token) {
-		p.IndexBytes, p.Stored, p.Cached, p.Decoded, p.Fetched = 0, 0, 0, 0, 0
+		p.IndexBytes = 0
+		p.Stored = 0
+		p.Cached = 0
+		p.Decoded = 0
+		p.Fetched = 0
 	}
 	x.read += p.Read()
 	x.decoded += p.Decoded
@@ -105,8 +117,8 @@ func (x *explanation) add(p recovery.Part) error {
 	return x.flush()
 }
 
-// prepay waits for the read quota and charges it in advance. Call it before doing the work for a part. Otherwise a client could
-// get the work for free by canceling the call during the wait.
+// prepay waits for the read quota and charges it in advance. Call it before doing the work for a part. Otherwise a
+// client could get the work for free by canceling the call during the wait.
 func (x *explanation) prepay() error {
 	return cmp.Or(x.session.life.Err(), x.allowed.take(x.ctx, searchBytes, x.flush))
 }
@@ -155,9 +167,15 @@ func (x *explanation) flush() error {
 
 func (x *explanation) total() *api.ExplainTotal {
 	return &api.ExplainTotal{
-		ReadBytes: x.read, CachedBytes: x.cached, DecodedBytes: x.decoded, Bytes: amount(x.bytes), Messages: amount(x.messages),
-		ColdRequests: x.requests, ColdBytes: x.fetched, ColdNanos: int64(x.session.replica.Keeper().EstimateRequests(x.requests)),
-		SizesHidden: !seesSizes(x.allowed.token),
+		ReadBytes:    x.read,
+		CachedBytes:  x.cached,
+		DecodedBytes: x.decoded,
+		Bytes:        amount(x.bytes),
+		Messages:     amount(x.messages),
+		ColdRequests: x.requests,
+		ColdBytes:    x.fetched,
+		ColdNanos:    int64(x.session.replica.Keeper().EstimateRequests(x.requests)),
+		SizesHidden:  !seesSizes(x.allowed.token),
 	}
 }
 

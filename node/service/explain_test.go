@@ -50,7 +50,8 @@ func TestExplain(t *testing.T) {
 		return len(files) > 5 && files[len(files)-1].Last+1 >= r.Status().Tip.First
 	})
 	for _, q := range []*api.SubscribeRequest{
-		{Filters: []string{"**"}}, {Filters: []string{"a/**", "a/b/1"}}, {Filters: []string{"c/2", "none"}, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: 50}},
+		{Filters: []string{"**"}}, {Filters: []string{"a/**", "a/b/1"}},
+		{Filters: []string{"c/2", "none"}, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: 50}},
 		{Filters: []string{"**"}, Start: &api.SubscribeRequest_FromTip{FromTip: true}},
 	} {
 		opened, parts, total, err := r.explain(q)
@@ -77,7 +78,8 @@ func TestExplain(t *testing.T) {
 		g, err := r.drain(q)
 		n := uint64(len(g))
 		size := n * uint64(message.Stride(message.HeadBytes+1+8000))
-		if err != nil || n < total.Messages.Low || n > total.Messages.High || size < total.Bytes.Low || size > total.Bytes.High ||
+		if err != nil || n < total.Messages.Low || n > total.Messages.High || size < total.Bytes.Low ||
+			size > total.Bytes.High ||
 			q.Start == nil && n != total.Messages.Estimate {
 			t.Errorf("%q: got %d messages of %d bytes, the explanation was %v: %v", q.Filters, n, size, total, err)
 		}
@@ -100,7 +102,8 @@ func TestExplainRefused(t *testing.T) {
 			t.Errorf("%v: %v, a subscription: %v", q, err, other)
 		}
 	}
-	if _, _, _, err := newRig(t, false).explain(&api.SubscribeRequest{Filters: []string{"a"}}); kindOf(err) != Unavailable {
+	if _, _, _, err := newRig(t,
+		false).explain(&api.SubscribeRequest{Filters: []string{"a"}}); kindOf(err) != Unavailable {
 		t.Errorf("not ready: %v", err)
 	}
 }
@@ -130,7 +133,8 @@ func TestExplainHidesForeignTopics(t *testing.T) {
 					t.Errorf("the team must see its own bytes, and only others the sizes of blocks: %v", p)
 				}
 			}
-			if sum := m.Total; sum != nil && (sum.SizesHidden != (caller == team) || sum.SizesHidden != (sum.ReadBytes+sum.DecodedBytes == 0)) {
+			if sum := m.Total; sum != nil &&
+				(sum.SizesHidden != (caller == team) || sum.SizesHidden != (sum.ReadBytes+sum.DecodedBytes == 0)) {
 				t.Errorf("total %v", sum)
 			}
 			text := m.String()

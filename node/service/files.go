@@ -16,11 +16,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// FetchFile sends fileChunkBytes at a time. It reads fileReadBytes at a time, because each read can be a request to the object store.
+// FetchFile sends fileChunkBytes at a time. It reads fileReadBytes at a time, because each read can be a
+// request to the object store.
 const fileChunkBytes, fileReadBytes = 256 << 10, 4 << 20
 
-// stateStall is how long ReadState waits for a stalled client. Other clients may be queued for their turn, so the wait must be
-// shorter than their timeout of one minute.
+// stateStall is how long ReadState waits for a stalled client. Other clients may be queued for their turn, so the wait
+// must be shorter than their timeout of one minute.
 const stateStall = 30 * time.Second
 
 func (s *Session) fetchFile(_ context.Context, q *api.FetchFileRequest, send func(*api.FetchFileResponse) error) error {
@@ -43,7 +44,8 @@ func (s *Session) fetchFile(_ context.Context, q *api.FetchFileRequest, send fun
 		end = q.Offset + q.Length
 	}
 	chunk := make([]byte, min(fileChunkBytes, max(end-q.Offset, 1)))
-	r := bufio.NewReaderSize(io.NewSectionReader(file, int64(q.Offset), int64(end-q.Offset)), int(min(fileReadBytes, end-q.Offset)))
+	r := bufio.NewReaderSize(io.NewSectionReader(file, int64(q.Offset), int64(end-q.Offset)),
+		int(min(fileReadBytes, end-q.Offset)))
 	for offset := q.Offset; ; {
 		n, err := r.Read(chunk)
 		offset += uint64(n)
@@ -85,9 +87,11 @@ func (s *Session) verifyFiles(ctx context.Context, q *api.VerifyFilesRequest) (*
 		case c.Cold:
 			f.State = api.FileCheck_COLD
 		case !c.Here && c.Stored:
-			f.State, f.Why = api.FileCheck_MISSING, "missing; the node reads it from the object store"
+			f.State = api.FileCheck_MISSING
+			f.Why = "missing; the node reads it from the object store"
 		case !c.Here && c.Readable:
-			f.State, f.Why = api.FileCheck_MISSING, "missing; the node still has the files that it replaces"
+			f.State = api.FileCheck_MISSING
+			f.Why = "missing; the node still has the files that it replaces"
 		case !c.Here:
 			f.State = api.FileCheck_MISSING
 		}
@@ -98,7 +102,9 @@ func (s *Session) verifyFiles(ctx context.Context, q *api.VerifyFilesRequest) (*
 
 // readState handles ReadState. Only one call runs at a time, because each call holds a copy-on-write snapshot of
 // the state, which can take a lot of memory.
-func (s *Session) readState(ctx context.Context, _ *api.ReadStateRequest, send func(*api.ReadStateResponse) error) error {
+func (s *Session) readState(
+	ctx context.Context, _ *api.ReadStateRequest, send func(*api.ReadStateResponse) error,
+) error {
 	if err := s.ready(); err != nil {
 		return err
 	}

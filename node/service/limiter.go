@@ -14,10 +14,11 @@ import (
 )
 
 const (
-	// maxHold is how long a read can keep its slot without making progress. Without this limit, a stalled client would block the others.
+	// maxHold is how long a read can keep its slot without making progress. Without this limit, a stalled client
+	// would block the others.
 	maxHold = 20 * time.Millisecond
-	// maxRenewal is how long progress extends that time. A read that takes longer is probably waiting for a slow disk or the object
-	// store, and the processors are free for other reads.
+	// maxRenewal is how long progress extends that time. A read that takes longer is probably waiting for a slow disk or
+	// the object store, and the processors are free for other reads.
 	maxRenewal = 100 * time.Millisecond
 	// maxWait is how long a recovery waits for a slot. After that, it reads without a slot, because its client expects a
 	// response every api.ProgressInterval.
@@ -26,15 +27,16 @@ const (
 	publishPause = time.Second
 )
 
-// limiter limits how many recoveries (subscriptions that are catching up) read and send at the same time. This keeps them
-// from taking the processors away from publishers. Teams take turns, however many recoveries each of them has. The
+// limiter limits how many recoveries (subscriptions that are catching up) read and send at the same time. This keeps
+// them from taking the processors away from publishers. Teams take turns, however many recoveries each of them has. The
 // recoveries of one team get their slots in the order of arrival.
 //
-// While recoveries are queued, a slot is used only half of the time. It stays unused after each read for as long as the read
-// took, because gRPC and the kernel are still sending the response. A long read also rests after each burst; see package pace.
+// While recoveries are queued, a slot is used only half of the time. It stays unused after each read for as long as
+// the read took, because gRPC and the kernel are still sending the response. A long read also rests after each
+// burst; see package pace.
 //
-// While another team publishes, a read always rests. If its team has more recoveries than places, the team then rests once more
-// for as long as both took. Other teams can use the slot meanwhile.
+// While another team publishes, a read always rests. If its team has more recoveries than places, the team then rests
+// once more for as long as both took. Other teams can use the slot meanwhile.
 type limiter struct {
 	size    int64
 	slots   *semaphore.Weighted
@@ -49,7 +51,8 @@ type limiter struct {
 	lanes map[access.ID]*lane
 }
 
-// lane is the queue of one team. Its places limit how many of the team's recoveries can have a slot or be next in line for one.
+// lane is the queue of one team. Its places limit how many of the team's recoveries can have a slot or be
+// next in line for one.
 type lane struct {
 	places *semaphore.Weighted
 	users  int // the lane is deleted when it has none
@@ -61,11 +64,17 @@ func newLimiter(n int, lastPublish func() time.Time, onWait func(time.Duration))
 	if n == 0 {
 		n = max(runtime.GOMAXPROCS(0)-1, 1)
 	}
-	return &limiter{size: int64(n), slots: semaphore.NewWeighted(int64(n)), lanes: map[access.ID]*lane{}, lastPublish: lastPublish, onWait: onWait}
+	return &limiter{
+		size:        int64(n),
+		slots:       semaphore.NewWeighted(int64(n)),
+		lanes:       map[access.ID]*lane{},
+		lastPublish: lastPublish,
+		onWait:      onWait,
+	}
 }
 
-// newTurns returns a limiter for work of which a node does only one piece at a time. Use only its method queue. However many calls
-// a team has queued, another team waits for at most one of them.
+// newTurns returns a limiter for work of which a node does only one piece at a time. Use only its method queue. However
+// many calls a team has queued, another team waits for at most one of them.
 func newTurns() *limiter { return newLimiter(1, nil, nil) }
 
 // publishing reports whether a message has been published lately.
@@ -81,8 +90,8 @@ type slot struct {
 	resumed   time.Time // when the slot was granted, or the read last yielded
 }
 
-// acquire waits for a slot, and fails only if ctx ends. The caller must release the slot after sending its response. An unhurried
-// read rests even if no recoveries are queued.
+// acquire waits for a slot, and fails only if ctx ends. The caller must release the slot after sending its response. An
+// unhurried read rests even if no recoveries are queued.
 func (l *limiter) acquire(ctx context.Context, team access.ID, unhurried bool) (*slot, error) {
 	if !l.publishing() {
 		return nil, ctx.Err()

@@ -98,7 +98,9 @@ func TestLimiterStuckClient(t *testing.T) {
 func TestNoLimitWithoutPublishers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		last := time.Now()
-		l := newLimiter(1, func() time.Time { return last }, func(d time.Duration) { t.Errorf("a recovery has waited for %v", d) })
+		l := newLimiter(1, func() time.Time { return last }, func(d time.Duration) {
+			t.Errorf("a recovery has waited for %v", d)
+		})
 		time.Sleep(publishPause + 1)
 		for range 10 {
 			if _, err := l.acquire(t.Context(), 0, false); err != nil {
@@ -145,7 +147,9 @@ func TestRecoveriesAreLimited(t *testing.T) {
 	const reads = (messages-1)/(defaultBatchBytes/bytes) + 1
 	for after, want := range map[uint64]int64{0: reads - 1, messages - 1: 0} {
 		taken.Store(0)
-		q := &api.SubscribeRequest{Filters: []string{"**"}, UntilTip: true, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: after}}
+		q := &api.SubscribeRequest{
+			Filters: []string{"**"}, UntilTip: true, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: after},
+		}
 		if g, err := r.drain(q); err != nil || len(g) != messages-int(after) || taken.Load() != want {
 			t.Errorf("after %d: %d messages with %d slots, want %d: %v", after, len(g), taken.Load(), want, err)
 		}
@@ -214,8 +218,8 @@ func TestSlowReadLosesItsSlot(t *testing.T) {
 	})
 }
 
-// TestLongRead checks that a read which makes progress keeps its slot for longer than maxHold. It rests between its steps if
-// it is unhurried, or if another recovery is queued.
+// TestLongRead checks that a read which makes progress keeps its slot for longer than maxHold. It rests between its
+// steps if it is unhurried, or if another recovery is queued.
 func TestLongRead(t *testing.T) {
 	const steps = 50
 	for _, c := range []struct {
@@ -286,7 +290,12 @@ func TestTeamHasOneLane(t *testing.T) {
 		}
 	})
 	r.service.recoveries = l
-	q := &api.SubscribeRequest{Filters: []string{"a"}, UntilTip: true, MaxBatchBytes: minBatchBytes, Start: &api.SubscribeRequest_FromTime{FromTime: 1}}
+	q := &api.SubscribeRequest{
+		Filters:       []string{"a"},
+		UntilTip:      true,
+		MaxBatchBytes: minBatchBytes,
+		Start:         &api.SubscribeRequest_FromTime{FromTime: 1},
+	}
 	for _, caller := range []*Session{team, r.token(team, "child", adminOf("a/**"))} {
 		if err := finalError(open(r, Subscribe, caller, q)); !errors.Is(err, io.EOF) {
 			t.Fatal(err)

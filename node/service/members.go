@@ -26,7 +26,8 @@ const leaderTimeout = 2 * time.Second
 func (s *Session) changeMember(ctx context.Context, q *api.ChangeMemberRequest) (*api.ChangeMemberResponse, error) {
 	switch {
 	case !members.ValidID(q.NodeId):
-		return nil, fmt.Errorf("%w: node ID %q: want 1 to 63 letters, digits, dots, dashes and underscores", replica.ErrInvalid, q.NodeId)
+		return nil, fmt.Errorf("%w: node ID %q: want 1 to 63 letters, digits, dots, dashes and underscores",
+			replica.ErrInvalid, q.NodeId)
 	case q.DryRun && q.Change != api.ChangeMemberRequest_REMOVE:
 		return nil, fmt.Errorf("%w: dry_run is for removals, not for %v", replica.ErrInvalid, q.Change)
 	}
@@ -55,7 +56,8 @@ func (s *Session) applyMemberChange(ctx context.Context, q *api.ChangeMemberRequ
 	return fmt.Errorf("%w: change %v: want add, add-non-voter, remove, promote or demote", replica.ErrInvalid, q.Change)
 }
 
-// uncertain returns an error of the kind Unknown if the change may still be committed, so that clients don't blindly retry it.
+// uncertain returns an error of the kind Unknown if the change may still be committed, so that clients
+// don't blindly retry it.
 func uncertain(err error) error {
 	if errors.Is(err, replica.ErrUnknown) {
 		return unknownOutcome(err.Error())
@@ -63,7 +65,9 @@ func uncertain(err error) error {
 	return err
 }
 
-func (s *Session) transferLeadership(ctx context.Context, q *api.TransferLeadershipRequest) (*api.TransferLeadershipResponse, error) {
+func (s *Session) transferLeadership(
+	ctx context.Context, q *api.TransferLeadershipRequest,
+) (*api.TransferLeadershipResponse, error) {
 	if err := s.sameCluster(q.ClusterId); err != nil {
 		return nil, err
 	}
@@ -84,8 +88,8 @@ func (s *Session) drain(ctx context.Context, q *api.DrainRequest) (*api.DrainRes
 	if !s.stopping.Load() {
 		s.replica.Voters().AwaitOthers(ctx)
 	}
-	// Mark this node as stopping before checking the other nodes. If two nodes drain at the same time, at least one of them
-	// then sees that the other is stopping.
+	// Mark this node as stopping before checking the other nodes. If two nodes drain at the same time, at least one of
+	// them then sees that the other is stopping.
 	if !s.stopping.CompareAndSwap(false, true) { // already drained
 		return &api.DrainResponse{GossipAddress: s.options.GossipAddress}, nil
 	}
@@ -161,7 +165,9 @@ func (s *Session) listMembers(ctx context.Context, q *api.ListMembersRequest) (*
 		s.addReports(list)
 	}
 	return &api.ListMembersResponse{
-		Members:  slices.SortedFunc(maps.Values(list), func(a, b *api.Member) int { return strings.Compare(a.NodeId, b.NodeId) }),
+		Members: slices.SortedFunc(maps.Values(list), func(a, b *api.Member) int {
+			return strings.Compare(a.NodeId, b.NodeId)
+		}),
 		LeaderId: string(leader), NodeId: string(s.replica.ID()), FeatureLevel: featureLevel(s.replica.Status()),
 	}, nil
 }

@@ -22,7 +22,10 @@ func (s *Session) checkObjects(ctx context.Context, q *api.CheckObjectsRequest) 
 		return nil, s.unavailable(err.Error())
 	}
 	return &api.CheckObjectsResponse{
-		Store: storeStatus(s.replica.Status()), Lost: objectList(x.Lost), Orphans: objectList(x.Orphans), Foreign: objectList(x.Foreign),
+		Store:   storeStatus(s.replica.Status()),
+		Lost:    objectList(x.Lost),
+		Orphans: objectList(x.Orphans),
+		Foreign: objectList(x.Foreign),
 	}, nil
 }
 
@@ -40,8 +43,19 @@ func storeStatus(st status.Status) *api.ObjectStoreStatus {
 		return nil
 	}
 	return &api.ObjectStoreStatus{
-		Url: s.URL, Objects: uint64(s.Objects), Bytes: uint64(s.Bytes), RetiredBytes: uint64(s.RetiredBytes), BorrowedBytes: uint64(s.BorrowedBytes),
-		ColdBytes: uint64(st.History.ColdBytes), CacheBytes: uint64(s.CacheBytes), NeededBytes: uint64(s.Needed), FetchedBytes: uint64(s.Fetched),
-		Requests: uint64(s.Gets + s.Others), Errors: uint64(s.Errors), Problems: s.Problems, StorageUsd: s.StorageUSD, RequestUsd: s.CallUSD,
+		Url:           s.URL,
+		Objects:       uint64(s.Objects),
+		Bytes:         uint64(s.Bytes),
+		RetiredBytes:  uint64(s.RetiredBytes),
+		BorrowedBytes: uint64(s.BorrowedBytes),
+		ColdBytes:     uint64(st.History.ColdBytes),
+		CacheBytes:    uint64(s.CacheBytes),
+		NeededBytes:   uint64(s.Needed),
+		FetchedBytes:  uint64(s.Fetched),
+		Requests:      uint64(s.Gets + s.Others),
+		Errors:        uint64(s.Errors),
+		Problems:      s.Problems,
+		StorageUsd:    s.StorageUSD,
+		RequestUsd:    s.CallUSD,
 	}
 }

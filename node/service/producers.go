@@ -31,9 +31,11 @@ func (s *Session) openProducer(ctx context.Context, q *api.OpenProducerRequest) 
 	case err != nil:
 		return nil, err
 	case id == message.ProducerID{} || q.Instance == 0 || q.Instance > api.MaxInstance:
-		return nil, fmt.Errorf("%w: want a producer and an instance from 1 to %d", replica.ErrInvalid, uint64(api.MaxInstance))
+		return nil, fmt.Errorf("%w: want a producer and an instance from 1 to %d",
+			replica.ErrInvalid, uint64(api.MaxInstance))
 	case !publishes(s.token):
-		return nil, fmt.Errorf("%w: token %s can't open a producer, because it may not publish", access.ErrDenied, s.token.Name)
+		return nil, fmt.Errorf("%w: token %s can't open a producer, because it may not publish",
+			access.ErrDenied, s.token.Name)
 	case !leads: // only the leader charges the quota
 		return nil, replica.ErrNotLeader
 	}

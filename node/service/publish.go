@@ -92,8 +92,8 @@ func (s *Session) publish(ctx context.Context, pipeline Pipeline) error {
 	}
 }
 
-// receive submits batches until the stream ends. It returns io.EOF if the client closed the stream, or after a batch was
-// throttled. The batches after that one would use up the quota, only to be refused for the gap in their numbers.
+// receive submits batches until the stream ends. It returns io.EOF if the client closed the stream, or after a batch
+// was throttled. The batches after that one would use up the quota, only to be refused for the gap in their numbers.
 func (s *Session) receive(ctx context.Context, pipeline Pipeline, pending chan<- chan *api.PublishResponse) error {
 	for {
 		frame := new(api.BatchFrame)
@@ -131,7 +131,8 @@ func (s *Session) submit(ctx context.Context, batch []byte, splittable bool, don
 	traced := s.options.Traces.Publish("publish", batch, done)
 	if err := s.admitBatch(ctx, batch, splittable); err != nil {
 		s.metrics.countRefusal(s.toError(err))
-		if errors.Is(err, quota.ErrExceeded) { // trace only this refusal: it implies that the caller may publish to these topics
+		// trace only this refusal: it implies that the caller may publish to these topics
+		if errors.Is(err, quota.ErrExceeded) {
 			done = traced
 		}
 		done(nil, err)

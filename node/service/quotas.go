@@ -27,7 +27,8 @@ func (s *Session) setQuota(ctx context.Context, q *api.Quota) (*api.SetQuotaResp
 	}
 	for _, name := range q.Remove {
 		if limits[name] == nil {
-			return nil, fmt.Errorf("%w: can't remove the limit %.40q: want the name of a field, such as stored_bytes", replica.ErrInvalid, name)
+			return nil, fmt.Errorf("%w: can't remove the limit %.40q: want the name of a field, such as stored_bytes",
+				replica.ErrInvalid, name)
 		}
 		*limits[name] = 1
 	}
@@ -71,12 +72,13 @@ func (s *core) nearlyFullQuotas() (n float64) {
 	return n
 }
 
-// quotaMetrics returns the metrics of the quotas for stored bytes that a token may see. Their labels name tokens and subtrees,
-// so they can't be in the registry that all tokens read.
+// quotaMetrics returns the metrics of the quotas for stored bytes that a token may see. Their labels name tokens and
+// subtrees, so they can't be in the registry that all tokens read.
 func (s *Session) quotaMetrics(by *access.Token) prometheus.Gatherer {
 	registry := prometheus.NewRegistry()
 	gauge := func(name, help string) *prometheus.GaugeVec {
-		g := prometheus.NewGaugeVec(prometheus.GaugeOpts{Namespace: monitor.Namespace, Name: name, Help: help}, []string{"token", "subtree"})
+		g := prometheus.NewGaugeVec(prometheus.GaugeOpts{Namespace: monitor.Namespace, Name: name, Help: help},
+			[]string{"token", "subtree"})
 		registry.MustRegister(g)
 		return g
 	}

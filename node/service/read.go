@@ -19,8 +19,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// Each message and each gap in a ReadResponse carries the name of its topic, and each message carries a position. Even with
-// the longest names, these limits keep a response below the 4 MiB that gRPC clients accept by default.
+// Each message and each gap in a ReadResponse carries the name of its topic, and each message carries a position. Even
+// with the longest names, these limits keep a response below the 4 MiB that gRPC clients accept by default.
 const (
 	readBatchBytes  = 64 << 10
 	gapsPerResponse = 500
@@ -46,7 +46,8 @@ func (s *Session) read(ctx context.Context, q *api.ReadRequest, send func(*api.R
 	})
 }
 
-// reader does for the caller of Read what the Go client does for itself: it verifies frames, finds gaps, and keeps the position.
+// reader does for the caller of Read what the Go client does for itself: it verifies frames, finds gaps,
+// and keeps the position.
 type reader struct {
 	text     bool // see ReadRequest.text
 	send     func(*api.ReadResponse) error
@@ -78,9 +79,11 @@ func (r *reader) open(q *api.SubscribeRequest, f *api.Frame, allowGaps bool) err
 		return err
 	}
 	if err := r.position.CheckFilters(filters.Canonical()); err != nil {
-		return fmt.Errorf("%w: %w; to continue with other filters, start after seq %d", replica.ErrInvalid, err, r.position.Seq)
+		return fmt.Errorf("%w: %w; to continue with other filters, start after seq %d",
+			replica.ErrInvalid, err, r.position.Seq)
 	}
-	r.verifier, r.position = verify.Open(q, r.position, filters, f, math.MaxUint64) // Subscribe decides where the stream ends
+	// Subscribe decides where the stream ends
+	r.verifier, r.position = verify.Open(q, r.position, filters, f, math.MaxUint64)
 	if !allowGaps {
 		r.verifier.StopAtGap()
 	}
@@ -92,7 +95,14 @@ func (r *reader) open(q *api.SubscribeRequest, f *api.Frame, allowGaps bool) err
 // response returns a response that stays at the current position.
 func (r *reader) response(f *api.Frame) *api.ReadResponse {
 	p := r.position.At(r.position.Seq)
-	return &api.ReadResponse{ScannedSeq: p.Seq, TipSeq: f.TipSeq, Stale: f.Stale, Throttled: f.Throttled, Epoch: f.Epoch, Position: p.Short().String()}
+	return &api.ReadResponse{
+		ScannedSeq: p.Seq,
+		TipSeq:     f.TipSeq,
+		Stale:      f.Stale,
+		Throttled:  f.Throttled,
+		Epoch:      f.Epoch,
+		Position:   p.Short().String(),
+	}
 }
 
 // decode verifies a frame, and sends its gaps and then its messages.
@@ -112,7 +122,9 @@ func (r *reader) decode(f *api.Frame) error {
 	var trimmed []*api.Trimmed
 	for _, span := range r.position.Spans {
 		if span.Last > r.position.Seq {
-			trimmed = append(trimmed, &api.Trimmed{Filter: span.Filter, After: span.After, Last: span.Last, Until: span.Until, Version: span.Version})
+			trimmed = append(trimmed, &api.Trimmed{
+				Filter: span.Filter, After: span.After, Last: span.Last, Until: span.Until, Version: span.Version,
+			})
 		}
 	}
 	var expired []*api.Expired
@@ -127,7 +139,9 @@ func (r *reader) decode(f *api.Frame) error {
 				return err
 			}
 		}
-		expired = append(expired, &api.Expired{Topic: g.Topic, After: g.After, Last: g.Last, Forgotten: g.Forgotten, Replaced: g.Replaced, At: g.At})
+		expired = append(expired, &api.Expired{
+			Topic: g.Topic, After: g.After, Last: g.Last, Forgotten: g.Forgotten, Replaced: g.Replaced, At: g.At,
+		})
 	}
 	messages := r.messages(records)
 	r.position.Seq = v.Scanned()
@@ -139,9 +153,13 @@ func (r *reader) decode(f *api.Frame) error {
 		return err
 	}
 	if gap, ok := v.Stopped(); ok {
-		return newError(OutOfRange, api.ReasonExpired, gap.String()+"; to continue without them, set allow_gaps=true", map[string]string{
-			"topic": gap.Topic, "after": fmt.Sprint(gap.After), "last": fmt.Sprint(gap.Last), "forgotten": fmt.Sprint(gap.Forgotten),
-		})
+		return newError(OutOfRange, api.ReasonExpired, gap.String()+"; to continue without them, set allow_gaps=true",
+			map[string]string{
+				"topic":     gap.Topic,
+				"after":     fmt.Sprint(gap.After),
+				"last":      fmt.Sprint(gap.Last),
+				"forgotten": fmt.Sprint(gap.Forgotten),
+			})
 	}
 	return nil
 }
@@ -161,8 +179,8 @@ func (r *reader) messages(records []byte) (out []*api.Delivery) {
 	return out
 }
 
-// decodeRecord returns a copy of a record. If text is true, a payload or header value that is valid UTF-8 goes into the Text
-// field instead of the bytes field.
+// decodeRecord returns a copy of a record. If text is true, a payload or header value that is valid UTF-8 goes into the
+// Text field instead of the bytes field.
 func decodeRecord(r message.Record, name string, text bool) *api.Delivery {
 	split := func(b []byte, text bool) (string, []byte) {
 		if text && utf8.Valid(b) {
@@ -189,7 +207,10 @@ func (s *Session) getLatest(ctx context.Context, q *api.GetLatestRequest) (*api.
 	ctx = withSingleAnswer(ctx)
 	// An empty subscription checks the caller's rights, and waits until this node has all acknowledged messages.
 	empty := &api.SubscribeRequest{
-		Filters: []string{q.Topic}, Start: &api.SubscribeRequest_FromTip{FromTip: true}, UntilTip: true, AllowStale: q.AllowStale,
+		Filters:    []string{q.Topic},
+		Start:      &api.SubscribeRequest_FromTip{FromTip: true},
+		UntilTip:   true,
+		AllowStale: q.AllowStale,
 	}
 	stale := false
 	if err := s.subscribe(ctx, empty, func(f *api.Frame) error { stale = stale || f.Stale; return nil }); err != nil {
@@ -229,8 +250,11 @@ var errEnough = errors.New("no more frames are needed")
 // readOne returns the topic's message with this seq, or nil if it has expired.
 func (s *Session) readOne(ctx context.Context, q *api.GetLatestRequest, seq uint64) (out *api.Delivery, err error) {
 	request := &api.SubscribeRequest{
-		Filters: []string{q.Topic}, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: seq - 1}, UntilSeq: seq, MaxBatchBytes: minBatchBytes,
-		AllowStale: q.AllowStale,
+		Filters:       []string{q.Topic},
+		Start:         &api.SubscribeRequest_AfterSeq{AfterSeq: seq - 1},
+		UntilSeq:      seq,
+		MaxBatchBytes: minBatchBytes,
+		AllowStale:    q.AllowStale,
 	}
 	err = s.subscribe(ctx, request, func(f *api.Frame) error {
 		for r := range message.Records(f.RecordBytes()) {

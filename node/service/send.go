@@ -77,7 +77,8 @@ func encodeBatch(q *api.SendRequest) (_ []byte, err error) {
 		}
 	}
 	if b.Bytes() > message.MaxBatchBytes {
-		text := fmt.Sprintf("the messages have %s, but at most %s are allowed: send fewer at a time", message.Size(b.Bytes()), message.Size(message.MaxBatchBytes))
+		text := fmt.Sprintf("the messages have %s, but at most %s are allowed: send fewer at a time",
+			message.Size(b.Bytes()), message.Size(message.MaxBatchBytes))
 		return nil, TooLarge(text, message.MaxBatchBytes)
 	}
 	return b.EncodeInstance(nil, producer, q.Instance), nil
@@ -92,9 +93,13 @@ func batchEntry(m *api.Message) (message.Entry, error) {
 		both = both || len(b) > 0
 		return []byte(text)
 	}
-	e := message.Entry{Topic: m.Topic, Expected: m.ExpectedLastSeq, Draft: message.Draft{Payload: either(m.Text, m.Payload)}}
+	e := message.Entry{
+		Topic: m.Topic, Expected: m.ExpectedLastSeq, Draft: message.Draft{Payload: either(m.Text, m.Payload)},
+	}
 	for _, h := range m.Headers {
-		e.Draft.Headers = append(e.Draft.Headers, message.Header{Key: string(either(h.Key, h.BinaryKey)), Value: either(h.Text, h.Value)})
+		e.Draft.Headers = append(e.Draft.Headers, message.Header{
+			Key: string(either(h.Key, h.BinaryKey)), Value: either(h.Text, h.Value),
+		})
 	}
 	if both {
 		return e, errors.New("a payload, key or value is given both as text and as bytes: leave out one of them")
@@ -102,8 +107,9 @@ func batchEntry(m *api.Message) (message.Entry, error) {
 	return e, errors.Join(topic.Validate(e.Topic), e.Draft.Validate(message.MaxPayloadBytes))
 }
 
-// acknowledge turns the outcomes of a batch into one Ack per unit, which is a group of messages that is stored atomically. The
-// batch must come from encodeBatch, which puts either all messages into one unit, or each message into its own.
+// acknowledge turns the outcomes of a batch into one Ack per unit, which is a group of messages that is stored
+// atomically. The batch must come from encodeBatch, which puts either all messages into one unit, or each
+// message into its own.
 func acknowledge(outcomes []*api.Outcome, firstNumber uint64) (*api.SendResponse, error) {
 	out := &api.SendResponse{}
 	for _, o := range outcomes {

@@ -38,7 +38,8 @@ type Options struct {
 	Members func() []*api.MemberStatus
 	// Drain begins the shutdown of the node and returns at once.
 	Drain func()
-	// GossipAddress is the last host:port that a stopping node closes. "chorale drain" polls it to see if the node has stopped.
+	// GossipAddress is the last host:port that a stopping node closes. "chorale drain" polls it to see if
+	// the node has stopped.
 	GossipAddress string
 	// MaxRecoveries limits how many subscriptions can catch up at the same time. The limit only applies while messages are
 	// being published. 0 means the number of processors minus one.

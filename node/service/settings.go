@@ -24,7 +24,8 @@ func (s *Session) changeSettings(ctx context.Context, q *api.ChangeSettingsReque
 		TopicLimit:   int64(min(q.TopicLimit, math.MaxInt64)),
 	}
 	if n := change.SegmentBytes; n > 0 && n < raftfsm.MinSegmentBytes {
-		return nil, fmt.Errorf("%w: segment size of %s: it must be at least %s", replica.ErrInvalid, message.Size(n), message.Size(raftfsm.MinSegmentBytes))
+		return nil, fmt.Errorf("%w: segment size of %s: it must be at least %s",
+			replica.ErrInvalid, message.Size(n), message.Size(raftfsm.MinSegmentBytes))
 	}
 	settings, err := s.replica.AsLeader().ChangeSettings(ctx, change)
 	if err != nil {
@@ -38,7 +39,9 @@ func clusterSettings(s raftfsm.Settings) *api.ClusterSettings {
 	if s == (raftfsm.Settings{}) {
 		return nil
 	}
-	return &api.ClusterSettings{SegmentBytes: uint64(s.SegmentBytes), PayloadLimit: uint64(s.PayloadLimit), TopicLimit: uint64(s.TopicLimit)}
+	return &api.ClusterSettings{
+		SegmentBytes: uint64(s.SegmentBytes), PayloadLimit: uint64(s.PayloadLimit), TopicLimit: uint64(s.TopicLimit),
+	}
 }
 
 func (s *Session) getRetention(ctx context.Context, q *api.GetRetentionRequest) (*api.GetRetentionResponse, error) {
@@ -48,7 +51,9 @@ func (s *Session) getRetention(ctx context.Context, q *api.GetRetentionRequest) 
 	}
 	out := &api.GetRetentionResponse{OldestSeq: k.Oldest, OldestTime: k.OldestTime, Bytes: uint64(k.Bytes)}
 	if k.Retention != (raftfsm.Retention{}) {
-		out.Policies = []*api.RetentionPolicy{{Filter: retention.WholeStream, MaxAge: k.Age, MaxBytes: uint64(k.Retention.Bytes)}}
+		out.Policies = []*api.RetentionPolicy{
+			{Filter: retention.WholeStream, MaxAge: k.Age, MaxBytes: uint64(k.Retention.Bytes)},
+		}
 	}
 	by := s.token
 	for _, r := range k.Subtrees.Rules {
@@ -59,12 +64,13 @@ func (s *Session) getRetention(ctx context.Context, q *api.GetRetentionRequest) 
 		}
 	}
 	points, perTopic := k.Subtrees.TrimPoints, k.Subtrees.TrimPoints.PerTopic()
-	out.TrimPoints = append(trimPoints(by, points.List(), 0), trimPoints(by, perTopic.Bounds().List(), perTopic.Version())...)
+	out.TrimPoints = append(trimPoints(by, points.List(), 0),
+		trimPoints(by, perTopic.Bounds().List(), perTopic.Version())...)
 	return out, nil
 }
 
-// trimPoints converts the trim points that a token may see. The version is 0, except for the upper bounds of KeepLast rules;
-// see api.TrimPoint.
+// trimPoints converts the trim points that a token may see. The version is 0, except for the upper bounds of KeepLast
+// rules; see api.TrimPoint.
 func trimPoints(by *access.Token, list []retention.TrimPoint, version uint64) (out []*api.TrimPoint) {
 	for _, t := range list {
 		if by.Concerns(t.Filter) {
@@ -74,7 +80,9 @@ func trimPoints(by *access.Token, list []retention.TrimPoint, version uint64) (o
 	return out
 }
 
-func (s *Session) previewRetention(ctx context.Context, q *api.PreviewRetentionRequest) (*api.PreviewRetentionResponse, error) {
+func (s *Session) previewRetention(
+	ctx context.Context, q *api.PreviewRetentionRequest,
+) (*api.PreviewRetentionResponse, error) {
 	p := q.GetPolicy()
 	if p.GetFilter() != retention.WholeStream {
 		if err := retention.CheckFilter(p.GetFilter()); err != nil {
@@ -95,7 +103,8 @@ func (s *Session) previewRetention(ctx context.Context, q *api.PreviewRetentionR
 	return &api.PreviewRetentionResponse{BeforeSeq: d.Before, Messages: amount(d.Messages), Bytes: amount(d.Bytes)}, nil
 }
 
-// preview returns what a rule would delete. Previewing a KeepLast rule reads messages, so the caller's read quotas apply to it.
+// preview returns what a rule would delete. Previewing a KeepLast rule reads messages, so the caller's
+// read quotas apply to it.
 func (s *Session) preview(ctx context.Context, rule retention.Rule) (expiry.Deletion, error) {
 	if rule.KeepLast == 0 {
 		return s.replica.AsLeader().Preview(ctx, rule)
@@ -137,7 +146,8 @@ func (s *Session) setRetention(ctx context.Context, q *api.SetRetentionRequest) 
 	return &api.SetRetentionResponse{}, s.replica.AsLeader().SetRetention(ctx, change)
 }
 
-// changeID returns the ID under which the cluster remembers one of the caller's changes, or zero if the request has none.
+// changeID returns the ID under which the cluster remembers one of the caller's changes, or zero if
+// the request has none.
 func (s *Session) changeID(text string) raftfsm.ChangeID {
 	if text == "" {
 		return raftfsm.ChangeID{}
@@ -156,7 +166,10 @@ func retentionRule(p *api.RetentionPolicy) (retention.Rule, error) {
 		return retention.Rule{}, fmt.Errorf("%w: policy for %q: can't keep the last %d messages per topic: want at most %d",
 			replica.ErrInvalid, p.Filter, keep, retention.MaxKeepLast)
 	case keep > 0 && p.Filter == retention.WholeStream:
-		return retention.Rule{}, fmt.Errorf("%w: a policy for ** can't keep the last messages per topic: use a subtree such as a/**", replica.ErrInvalid)
+		return retention.Rule{}, fmt.Errorf(
+			"%w: a policy for ** can't keep the last messages per topic: use a subtree such as a/**", replica.ErrInvalid)
 	}
-	return retention.Rule{Filter: p.GetFilter(), Age: p.GetMaxAge(), Bytes: int64(p.GetMaxBytes()), KeepLast: int64(p.GetKeepLast())}, nil
+	return retention.Rule{
+		Filter: p.GetFilter(), Age: p.GetMaxAge(), Bytes: int64(p.GetMaxBytes()), KeepLast: int64(p.GetKeepLast()),
+	}, nil
 }

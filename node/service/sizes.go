@@ -14,9 +14,9 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// This file keeps sizes from revealing payloads. Topics of different teams can share a compressed block, which is a byte
-// shorter if one team has guessed a character of the other's payload. That byte also shows in the size of the file, and in
-// each total that includes the file. See docs/decisions/access.md.
+// This file keeps sizes from revealing payloads. Topics of different teams can share a compressed block, which is a
+// byte shorter if one team has guessed a character of the other's payload. That byte also shows in the size of the
+// file, and in each total that includes the file. See docs/decisions/access.md.
 
 // sizeStep is the precision of the totals that a team sees, in bytes.
 const sizeStep = 1 << 20
@@ -24,8 +24,8 @@ const sizeStep = 1 << 20
 // seesSizes reports whether a token may see exact sizes, because it can read all payloads anyway.
 func seesSizes(t *access.Token) bool { return t.CheckSubscribe("**") == nil }
 
-// rounded returns a figure as a team sees it. The name of the field or metric says whether the figure is a size, or is computed
-// from sizes. A size is rounded up, so that only 0 appears as 0.
+// rounded returns a figure as a team sees it. The name of the field or metric says whether the figure is a size, or is
+// computed from sizes. A size is rounded up, so that only 0 appears as 0.
 func rounded(name string, v float64) float64 {
 	switch {
 	case strings.Contains(name, "bytes"):
@@ -49,7 +49,8 @@ func roundTotals(t *access.Token, response any) any {
 	return response
 }
 
-// roundFields rounds the figures of a message and of all messages in it, except for limits that an administrator has set.
+// roundFields rounds the figures of a message and of all messages in it, except for limits that an
+// administrator has set.
 func roundFields(m protoreflect.Message) {
 	switch m.Interface().(type) {
 	case *api.ClusterSettings, *api.RetentionPolicy:

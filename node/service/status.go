@@ -20,7 +20,9 @@ const topicsPerPage = 1000
 
 // listTopics handles ListTopics. It fails until the node has caught up for the first time, because the list would
 // be incomplete. After that, it works even without a leader.
-func (s *Session) listTopics(ctx context.Context, q *api.ListTopicsRequest, send func(*api.ListTopicsResponse) error) error {
+func (s *Session) listTopics(
+	ctx context.Context, q *api.ListTopicsRequest, send func(*api.ListTopicsResponse) error,
+) error {
 	if err := s.ready(); err != nil && !s.replica.CaughtUp() {
 		return err
 	}
@@ -50,7 +52,9 @@ func (s *Session) listTopics(ctx context.Context, q *api.ListTopicsRequest, send
 	for len(topics) > 0 {
 		page := &api.ListTopicsResponse{}
 		for _, t := range topics[:min(topicsPerPage, len(topics))] {
-			page.Topics = append(page.Topics, &api.TopicStats{Name: t.Name, Messages: t.Messages, Bytes: t.Bytes, LastSeq: t.LastSeq, TrimSeq: t.TrimPoint})
+			page.Topics = append(page.Topics, &api.TopicStats{
+				Name: t.Name, Messages: t.Messages, Bytes: t.Bytes, LastSeq: t.LastSeq, TrimSeq: t.TrimPoint,
+			})
 		}
 		topics = topics[len(page.Topics):]
 		allowed.charge(int64(proto.Size(page)))
@@ -86,7 +90,9 @@ func (s *Session) getHealth(_ context.Context, q *api.GetHealthRequest) (*api.Ge
 // getStatus handles GetStatus. It also works if the node isn't ready.
 func (s *Session) getStatus(_ context.Context, q *api.GetStatusRequest) (*api.GetStatusResponse, error) {
 	if q.GetMembersOnly() {
-		return &api.GetStatusResponse{NodeId: string(s.replica.ID()), ClusterId: s.cluster(), Members: s.options.Members()}, nil
+		return &api.GetStatusResponse{
+			NodeId: string(s.replica.ID()), ClusterId: s.cluster(), Members: s.options.Members(),
+		}, nil
 	}
 	st := s.replica.Status()
 	return &api.GetStatusResponse{
@@ -109,8 +115,13 @@ func (s *Session) getStatus(_ context.Context, q *api.GetStatusRequest) (*api.Ge
 			FillFromSeq: st.WarmUp.From, FillAtSeq: st.WarmUp.At,
 		},
 		History: &api.HistoryStatus{
-			Segments: uint64(st.History.Files - st.History.Merged), Stores: uint64(st.History.Merged), Bytes: uint64(st.History.Bytes), Job: st.Job, Backlog: uint64(st.Backlog),
-			MissingFiles: uint64(st.History.Missing), DurableSeq: st.History.DurableEnd,
+			Segments:     uint64(st.History.Files - st.History.Merged),
+			Stores:       uint64(st.History.Merged),
+			Bytes:        uint64(st.History.Bytes),
+			Job:          st.Job,
+			Backlog:      uint64(st.Backlog),
+			MissingFiles: uint64(st.History.Missing),
+			DurableSeq:   st.History.DurableEnd,
 		},
 		Members:          s.options.Members(),
 		RaftAppliedIndex: st.Applied,
@@ -128,7 +139,9 @@ func (s *Session) getStatus(_ context.Context, q *api.GetStatusRequest) (*api.Ge
 }
 
 func diskStatus(s disk.SpaceStatus) *api.DiskStatus {
-	d := &api.DiskStatus{FreeBytes: uint64(s.Free), TotalBytes: uint64(s.Total), ReserveBytes: uint64(s.Reserve), Low: s.Low}
+	d := &api.DiskStatus{
+		FreeBytes: uint64(s.Free), TotalBytes: uint64(s.Total), ReserveBytes: uint64(s.Reserve), Low: s.Low,
+	}
 	if s.Low {
 		d.Shortage = s.String()
 	}
@@ -137,9 +150,15 @@ func diskStatus(s disk.SpaceStatus) *api.DiskStatus {
 
 func scrubStatus(s repair.ScrubStatus) *api.ScrubStatus {
 	return &api.ScrubStatus{
-		EverySeconds: uint64(s.Every / time.Second), Bytes: uint64(s.Bytes), SoundFiles: uint64(s.Sound),
-		BadFiles: uint64(s.Bad), LastBadFile: s.LastBad.File, LastBadTime: unixNano(s.LastBad.Time), LastBadReason: s.LastBad.Why,
-		RoundTime: unixNano(s.Round), DueFiles: uint64(s.Due),
+		EverySeconds:  uint64(s.Every / time.Second),
+		Bytes:         uint64(s.Bytes),
+		SoundFiles:    uint64(s.Sound),
+		BadFiles:      uint64(s.Bad),
+		LastBadFile:   s.LastBad.File,
+		LastBadTime:   unixNano(s.LastBad.Time),
+		LastBadReason: s.LastBad.Why,
+		RoundTime:     unixNano(s.Round),
+		DueFiles:      uint64(s.Due),
 	}
 }
 

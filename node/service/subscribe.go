@@ -27,16 +27,17 @@ const (
 	defaultBatchBytes = 256 << 10
 	minBatchBytes     = 4 << 10
 	maxBatchBytes     = 4 << 20
-	// The batches of all recoveries share crowdBytes, but each may have crowdBatchBytes. A stalled client keeps two batches and
-	// their topic names in memory.
+	// The batches of all recoveries share crowdBytes, but each may have crowdBatchBytes. A stalled client keeps two
+	// batches and their topic names in memory.
 	crowdBytes, crowdBatchBytes = 16 << 20, 16 << 10
 	// progressInterval is how often an idle subscription sends its position. It is half of the longest pause that the API
 	// allows.
 	progressInterval = api.ProgressInterval / 2
-	// An idle subscription sends its position at least stallMargin before the client would give up. The margin covers network
-	// delays, and the 3 s that a node needs to notice that it is cut off.
+	// An idle subscription sends its position at least stallMargin before the client would give up. The margin covers
+	// network delays, and the 3 s that a node needs to notice that it is cut off.
 	stallMargin = 5 * time.Second
-	// Positions are due at multiples of progressGrid, so that many subscriptions share a timer interrupt and a system call.
+	// Positions are due at multiples of progressGrid, so that many subscriptions share a timer
+	// interrupt and a system call.
 	progressGrid = 100 * time.Millisecond
 	// A subscription counts as catching up, and is subject to the limiter, if it lags by more than liveLag messages.
 	liveLag = 4096
@@ -55,9 +56,12 @@ func (s *Session) subscribe(ctx context.Context, q *api.SubscribeRequest, send f
 		return err
 	}
 	defer allowed.release()
-	d := delivery{session: s, allowed: allowed, out: send, limit: batchBytes(q.MaxBatchBytes), stallMillis: q.StallAfterMillis}
+	d := delivery{
+		session: s, allowed: allowed, out: send, limit: batchBytes(q.MaxBatchBytes), stallMillis: q.StallAfterMillis,
+	}
 	d.call = budget.From(ctx)
-	sub, err := s.openSubscription(ctx, q, allowed, segments.Owner{Yield: func() { d.slot.yield() }, Queued: d.queued.Load})
+	sub, err := s.openSubscription(ctx, q, allowed,
+		segments.Owner{Yield: func() { d.slot.yield() }, Queued: d.queued.Load})
 	if err != nil {
 		return err
 	}
@@ -74,7 +78,9 @@ func (s *Session) subscribe(ctx context.Context, q *api.SubscribeRequest, send f
 	if q.WantsLatest() {
 		opened.LatestSeq = &sub.Latest
 	}
-	first := &api.Frame{Opened: opened, TipSeq: s.replica.State().End(), Stale: sub.Stale || d.stale(), Epoch: sub.Epoch(sub.After)}
+	first := &api.Frame{
+		Opened: opened, TipSeq: s.replica.State().End(), Stale: sub.Stale || d.stale(), Epoch: sub.Epoch(sub.After),
+	}
 	if err := send(first); err != nil {
 		return err
 	}
@@ -82,7 +88,8 @@ func (s *Session) subscribe(ctx context.Context, q *api.SubscribeRequest, send f
 }
 
 // idleInterval returns how long a subscription may stay silent. The interval grows with the number of subscriptions, so
-// that the node sends about 1,000 positions per second in total. It stops growing at the client's limit minus stallMargin.
+// that the node sends about 1,000 positions per second in total. It stops growing at the client's
+// limit minus stallMargin.
 func idleInterval(subscriptions int64, stallMillis uint64) time.Duration {
 	stall := time.Duration(min(stallMillis, math.MaxInt32)) * time.Millisecond
 	return max(progressInterval, min(time.Duration(subscriptions)*time.Millisecond, stall-stallMargin))
@@ -95,21 +102,30 @@ func batchBytes(requested uint32) int {
 	return int(min(max(requested, minBatchBytes), maxBatchBytes))
 }
 
-// crowdedBatchBytes lowers the size of a batch if many subscriptions are catching up. The lower sizes are powers of two, as
-// those of api.Buffers are.
+// crowdedBatchBytes lowers the size of a batch if many subscriptions are catching up. The lower sizes are powers of
+// two, as those of api.Buffers are.
 func crowdedBatchBytes(size int, recovering int64) int {
 	share := crowdBytes >> bits.Len64(uint64(max(recovering-1, 0)))
 	return min(size, max(share, crowdBatchBytes))
 }
 
-func (s *Session) openSubscription(ctx context.Context, q *api.SubscribeRequest, allowed *allowance, owner segments.Owner) (*subscription.Subscription, error) {
+func (s *Session) openSubscription(
+	ctx context.Context, q *api.SubscribeRequest, allowed *allowance, owner segments.Owner,
+) (*subscription.Subscription, error) {
 	if err := s.readable(q.AllowStale); err != nil {
 		return nil, err
 	}
 	owner.Team = uint64(allowed.team())
 	r := subscription.Request{
-		Filters: q.Filters, UntilTip: q.UntilTip, Until: q.UntilSeq, Latest: q.LatestSeq, AllowStale: q.AllowStale, TrimVersion: q.TrimVersion,
-		Epoch: q.Epoch, Owner: owner, AdmitSearch: func() (func(int64), error) { return allowed.search(ctx) },
+		Filters:     q.Filters,
+		UntilTip:    q.UntilTip,
+		Until:       q.UntilSeq,
+		Latest:      q.LatestSeq,
+		AllowStale:  q.AllowStale,
+		TrimVersion: q.TrimVersion,
+		Epoch:       q.Epoch,
+		Owner:       owner,
+		AdmitSearch: func() (func(int64), error) { return allowed.search(ctx) },
 	}
 	switch start := q.Start.(type) {
 	case *api.SubscribeRequest_AfterSeq:
@@ -256,9 +272,9 @@ func (d *delivery) await(ctx context.Context) error {
 	}
 }
 
-// keepAlive sends the position. A node that loses contact with its cluster gets no more messages. In that case, keepAlive
-// returns an error that sends the client to another node. A client that allows stale reads can stay, unless its subscription
-// ends at a seq that this node hasn't reached.
+// keepAlive sends the position. A node that loses contact with its cluster gets no more messages. In that case,
+// keepAlive returns an error that sends the client to another node. A client that allows stale reads can stay, unless
+// its subscription ends at a seq that this node hasn't reached.
 func (d *delivery) keepAlive() error {
 	if err := d.session.readable(d.allowStale && d.sub.Until <= d.session.replica.State().End()); err != nil {
 		return err
@@ -311,14 +327,16 @@ func (d *delivery) read(ctx context.Context) (*api.Frame, int, error) {
 	return frame, p.Count, err
 }
 
-// deliver sends a frame. It skips a frame without messages, unless the client needs a position update or must be told about
-// deleted messages.
+// deliver sends a frame. It skips a frame without messages, unless the client needs a position update or must be told
+// about deleted messages.
 func (d *delivery) deliver(frame *api.Frame, count int, last bool) error {
 	if count == 0 {
-		if time.Now().Before(d.due) && len(d.trimPoints)+len(d.deleted)+len(d.forgotten) == 0 && !(last && frame.ScannedSeq > d.sent) {
+		if time.Now().Before(d.due) && len(d.trimPoints)+len(d.deleted)+len(d.forgotten) == 0 &&
+			!(last && frame.ScannedSeq > d.sent) {
 			return nil
 		}
-		if !last && d.sub.Until == 0 && frame.ScannedSeq >= frame.TipSeq { // the node may have been cut off while the subscription waited
+		// the node may have been cut off while the subscription waited
+		if !last && d.sub.Until == 0 && frame.ScannedSeq >= frame.TipSeq {
 			return d.keepAlive()
 		}
 		return d.sendProgress()
@@ -357,8 +375,8 @@ func (d *delivery) sendFrame(frame *api.Frame) error {
 	return d.out(frame)
 }
 
-// addTopics adds two lists to a frame: deleted topics, and topic names that the client doesn't know yet. The names can be
-// much larger than the messages. If they don't fit, addTopics sends some ahead, in frames without messages.
+// addTopics adds two lists to a frame: deleted topics, and topic names that the client doesn't know yet. The names can
+// be much larger than the messages. If they don't fit, addTopics sends some ahead, in frames without messages.
 func (d *delivery) addTopics(frame *api.Frame) error {
 	if v := d.sub.Topics(); v != d.topics {
 		d.named = topicSet{}
@@ -387,8 +405,8 @@ func (d *delivery) addTopics(frame *api.Frame) error {
 	return nil
 }
 
-// prefetchNames warms the CPU cache with the topic names that the client doesn't know yet. Among a million topics, each name
-// costs two cache misses. In this short loop, the misses of several names overlap.
+// prefetchNames warms the CPU cache with the topic names that the client doesn't know yet. Among a million topics, each
+// name costs two cache misses. In this short loop, the misses of several names overlap.
 func (d *delivery) prefetchNames(records []byte) {
 	for r := range message.Records(records) {
 		if !d.named.has(r.Topic()) {

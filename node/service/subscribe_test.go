@@ -20,8 +20,11 @@ func TestBatchBytesLimits(t *testing.T) {
 }
 
 func TestCrowdedBatchBytes(t *testing.T) {
-	for recovering, want := range map[int64]int{0: 256 << 10, 64: 256 << 10, 65: 128 << 10, 1000: 16 << 10, 1 << 40: 16 << 10} {
-		if got := crowdedBatchBytes(defaultBatchBytes, recovering); got != want || crowdedBatchBytes(5000, recovering) != 5000 {
+	for recovering, want := range map[int64]int{
+		0: 256 << 10, 64: 256 << 10, 65: 128 << 10, 1000: 16 << 10, 1 << 40: 16 << 10,
+	} {
+		if got := crowdedBatchBytes(defaultBatchBytes, recovering); got != want ||
+			crowdedBatchBytes(5000, recovering) != 5000 {
 			t.Errorf("%d recoveries: got %d, want %d", recovering, got, want)
 		}
 	}
@@ -33,7 +36,9 @@ func TestIdleInterval(t *testing.T) {
 		subscriptions int64
 		stallMillis   uint64
 		seconds       float64
-	}{{10, 10_000, 1}, {3000, 10_000, 3}, {20_000, 10_000, 5}, {20_000, 0, 1}, {20_000, 1500, 1}, {20_000, 1<<64 - 1, 20}} {
+	}{
+		{10, 10_000, 1}, {3000, 10_000, 3}, {20_000, 10_000, 5}, {20_000, 0, 1}, {20_000, 1500, 1}, {20_000, 1<<64 - 1, 20},
+	} {
 		if got := idleInterval(c.subscriptions, c.stallMillis); got.Seconds() != c.seconds {
 			t.Errorf("%+v: got %v", c, got)
 		}

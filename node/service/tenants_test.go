@@ -36,7 +36,8 @@ func TestAuditRecordsAreBounded(t *testing.T) {
 func TestAuditTellsNamesakesApart(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
-	shop, first := r.token(r.root, "shop", adminOf("shop/**")), r.token(r.root, "alice", adminOf("**"))
+	shop := r.token(r.root, "shop", adminOf("shop/**"))
+	first := r.token(r.root, "alice", adminOf("**"))
 	firstID := must(ListTokens.Do(t.Context(), first, &api.ListTokensRequest{})).Tokens[1].Id
 	must(RevokeToken.Do(t.Context(), first, &api.TokenName{Name: "alice"}))
 	must(RevokeToken.Do(t.Context(), r.token(shop, "alice", adminOf("shop/**")), &api.TokenName{Name: "alice"}))
@@ -58,7 +59,9 @@ func TestTotalsAreRounded(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	team := r.token(r.root, "team", adminOf("a/**"))
-	must(SetRetention.Do(t.Context(), team, &api.SetRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a/x", MaxBytes: 1001}}))
+	must(SetRetention.Do(t.Context(), team, &api.SetRetentionRequest{
+		Policy: &api.RetentionPolicy{Filter: "a/x", MaxBytes: 1001},
+	}))
 	r.Publish(strings.Repeat("x", 40_000), "b", "b", "b")
 	r.Until("there is a file", func() bool { return len(r.Catalog().Files()) > 0 })
 	for caller, coarse := range map[*Session]bool{r.root: false, team: true} {
@@ -78,22 +81,28 @@ func TestTotalsAreRounded(t *testing.T) {
 	}
 }
 
-// TestStoredBytesOfTeam checks that a team can't evade its quota, and that only those who may list a quota see its metrics.
+// TestStoredBytesOfTeam checks that a team can't evade its quota, and that only those who may list a
+// quota see its metrics.
 func TestStoredBytesOfTeam(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	root := r.root
 	must(SetQuota.Do(t.Context(), root, &api.Quota{Default: true, StoredBytes: 1500}))
-	team, other := r.token(root, "team", adminOf("a/**")), r.token(root, "other", adminOf("b/**"))
+	team := r.token(root, "team", adminOf("a/**"))
+	other := r.token(root, "other", adminOf("b/**"))
 	child := r.token(team, "child", &api.Rights{Publish: []string{"a/**"}})
 	payload := strings.Repeat("x", 1000)
 	forged := servicetest.Batch(payload, "a/x")
 	message.SetProducer(forged, message.ProducerID{}, 12345)
-	got := []string{r.outcomes(team, servicetest.Batch(payload, "a/x")), r.outcomes(child, forged), r.outcomes(other, servicetest.Batch(payload, "b/x"))}
+	got := []string{
+		r.outcomes(team, servicetest.Batch(payload, "a/x")), r.outcomes(child, forged),
+		r.outcomes(other, servicetest.Batch(payload, "b/x")),
+	}
 	if !slices.Equal(got, []string{"STORED", "STORAGE_FULL", "STORED"}) {
 		t.Errorf("the team, its child and another team got %v", got)
 	}
-	if _, err := SetQuota.Do(t.Context(), team, &api.Quota{Token: "team", Remove: []string{"stored_bytes"}}); kindOf(err) != Denied {
+	if _, err := SetQuota.Do(t.Context(), team,
+		&api.Quota{Token: "team", Remove: []string{"stored_bytes"}}); kindOf(err) != Denied {
 		t.Errorf("the team removes its quota: got %v", err)
 	}
 	for _, c := range []struct {
@@ -112,7 +121,8 @@ func TestStoredBytesOfTeam(t *testing.T) {
 func TestTeamsAreKnownFromTheLog(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
-	team, other := r.token(r.root, "team", adminOf("a/**")), r.token(r.root, "other", adminOf("b/**"))
+	team := r.token(r.root, "team", adminOf("a/**"))
+	other := r.token(r.root, "other", adminOf("b/**"))
 	id := access.ID(must(ListTokens.Do(t.Context(), team, &api.ListTokensRequest{})).Tokens[0].Id)
 	r.outcomes(r.token(team, "child", adminOf("a/**")), servicetest.Batch("x", "a"))
 	if r.Share().Crowded(id) {

@@ -30,7 +30,9 @@ func (s *Session) changeAccess(ctx context.Context, c access.Change) error {
 
 func (s *Session) createToken(ctx context.Context, q *api.CreateTokenRequest) (*api.TokenSecret, error) {
 	r := q.GetRights()
-	t := access.Token{Name: q.Name, Rights: access.Rights{Publish: r.GetPublish(), Subscribe: r.GetSubscribe(), Admin: r.GetAdmin()}}
+	t := access.Token{
+		Name: q.Name, Rights: access.Rights{Publish: r.GetPublish(), Subscribe: r.GetSubscribe(), Admin: r.GetAdmin()},
+	}
 	if q.TtlNanos < 0 {
 		return nil, fmt.Errorf("%w: the lifetime of a token can't be negative", replica.ErrInvalid)
 	}
@@ -72,7 +74,11 @@ func (s *Session) listTokens(ctx context.Context, _ *api.ListTokensRequest) (*ap
 
 func describeToken(p *access.Policy, t *access.Token) *api.Token {
 	return &api.Token{
-		Name: t.Name, Parent: cmp.Or(p.ByID(t.Parent), access.Root).Name, ExpireTime: t.Expires, Certificate: t.Hash == "" && t != access.Root,
-		Rights: &api.Rights{Publish: t.Publish, Subscribe: t.Subscribe, Admin: t.Admin}, Id: uint64(t.ID),
+		Name:        t.Name,
+		Parent:      cmp.Or(p.ByID(t.Parent), access.Root).Name,
+		ExpireTime:  t.Expires,
+		Certificate: t.Hash == "" && t != access.Root,
+		Rights:      &api.Rights{Publish: t.Publish, Subscribe: t.Subscribe, Admin: t.Admin},
+		Id:          uint64(t.ID),
 	}
 }

@@ -21,7 +21,8 @@ func (s *core) checkExpiry(t *access.Token) error {
 	}
 	end := time.Unix(0, t.Expires).UTC().Format(time.RFC3339)
 	if !s.replica.Clock().Known() { // the client must try another node
-		return s.unavailable(fmt.Sprintf("token %s expired at %s by this node's clock, but no leader has confirmed the time", t.Name, end))
+		return s.unavailable(fmt.Sprintf("token %s expired at %s by this node's clock, but no leader has confirmed the time",
+			t.Name, end))
 	}
 	return unauthenticated("token %s expired at %s: ask an administrator for a new one", t.Name, end)
 }

@@ -48,19 +48,21 @@ func CheckHost(name string) error {
 	return nil
 }
 
-// guard keeps pages of other web sites from using a browser's access to this node. It also answers CORS preflight requests.
-// docs/decisions/proxies.md has the reasons for its rules.
+// guard keeps pages of other web sites from using a browser's access to this node. It also answers CORS preflight
+// requests. docs/decisions/proxies.md has the reasons for its rules.
 func (x *exchange) guard() (answered bool, err error) {
 	if x.foreignHost() {
 		return false, refuse(http.StatusForbidden, "FOREIGN_HOST",
-			"the Host header %.100q doesn't name this machine: add the name to --http-hosts, use an IP address, or connect with TLS", x.r.Host)
+			"the Host header %.100q doesn't name this machine: add the name to --http-hosts, use an IP address, "+
+				"or connect with TLS", x.r.Host)
 	}
 	origin, h := x.r.Header.Get("Origin"), x.w.Header()
 	preflight := x.r.Method == http.MethodOptions && origin != ""
 	h.Set("Vary", "Origin")
 	if !x.allowsOrigin(origin) {
 		if preflight || http.NewCrossOriginProtection().Check(x.r) != nil && !x.originIsProxy() {
-			return false, refuse(http.StatusForbidden, "FOREIGN_ORIGIN", "the request comes from another web site: to allow it, add its origin to --http-origins")
+			return false, refuse(http.StatusForbidden, "FOREIGN_ORIGIN",
+				"the request comes from another web site: to allow it, add its origin to --http-origins")
 		}
 		return false, nil
 	}
@@ -76,8 +78,8 @@ func (x *exchange) guard() (answered bool, err error) {
 	return preflight, nil
 }
 
-// usualHeaders answers a preflight request that asks for no headers. An allowed page may send any header, because libraries add
-// their own.
+// usualHeaders answers a preflight request that asks for no headers. An allowed page may send any header, because
+// libraries add their own.
 const usualHeaders = "Authorization, Cache-Control, Content-Type, Last-Event-ID, " + producerHeader + ", " +
 	numberHeader + ", " + instanceHeader + ", Prefer"
 
@@ -92,8 +94,8 @@ func (s Site) allowsOrigin(origin string) bool {
 	return isLocalhost(hostname(address)) || net.ParseIP(hostname(address)).IsLoopback()
 }
 
-// foreignHost detects DNS rebinding, in which a web site points its own name at an address that only the browser can reach. With
-// TLS, this check is unnecessary, because the browser rejects the node's certificate for that name.
+// foreignHost detects DNS rebinding, in which a web site points its own name at an address that only the browser can
+// reach. With TLS, this check is unnecessary, because the browser rejects the node's certificate for that name.
 func (x *exchange) foreignHost() bool {
 	local, ok := x.r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
 	if x.r.TLS != nil || !ok {
@@ -111,8 +113,8 @@ func (x *exchange) foreignHost() bool {
 	return !relayed || mayBeBrowser(x.r.Header)
 }
 
-// mayBeBrowser is true for every request that a page can cause. A page can't change Accept-Encoding, and browsers always offer
-// deflate, except with Range. The other headers cover a proxy that replaces Accept-Encoding.
+// mayBeBrowser is true for every request that a page can cause. A page can't change Accept-Encoding, and browsers
+// always offer deflate, except with Range. The other headers cover a proxy that replaces Accept-Encoding.
 func mayBeBrowser(h http.Header) bool {
 	for _, key := range []string{"Range", "Origin", "Referer", "Accept-Language", "Sec-Fetch-Site"} {
 		if len(h.Values(key)) > 0 {
@@ -162,5 +164,7 @@ func (x *exchange) signOut() error {
 
 // cookie has no path, so the browser uses the directory of /v1/session. That is also right if a proxy adds a prefix.
 func (x *exchange) cookie(token string) *http.Cookie {
-	return &http.Cookie{Name: cookieName, Value: token, HttpOnly: true, SameSite: http.SameSiteStrictMode, Secure: x.clientUsesTLS()}
+	return &http.Cookie{
+		Name: cookieName, Value: token, HttpOnly: true, SameSite: http.SameSiteStrictMode, Secure: x.clientUsesTLS(),
+	}
 }

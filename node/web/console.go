@@ -40,7 +40,9 @@ func (x *exchange) tree() error {
 	if err != nil {
 		return err
 	}
-	q := &api.BrowseTopicsRequest{Prefix: x.query.Get("prefix"), Search: x.text("search"), Order: x.text("order"), Limit: uint32(limit)}
+	q := &api.BrowseTopicsRequest{
+		Prefix: x.query.Get("prefix"), Search: x.text("search"), Order: x.text("order"), Limit: uint32(limit),
+	}
 	return x.replyObject(unary(x, service.BrowseTopics, q))
 }
 

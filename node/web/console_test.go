@@ -12,11 +12,13 @@ func TestConsole(t *testing.T) {
 	s.want(`POST /v1/messages {"topic":"a/x"}{"topic":"a/y/z"}{"topic":"a/y/z"}{"topic":"b"}`, "201")
 	s.want("GET /v1/session", `200..."certificate":false,"id":0,"name":""..."admin":["**"]`)
 	s.want("GET /v1/cluster?seconds=60", `200..."leader_id":"solo"..."role":"voter"..."last_seq":4`)
-	s.want("GET /v1/tree?prefix=a", `200..."name":"a/y","subtree":true..."name":"a/x","subtree":false..."fastest"..."name":"a/y/z"..."topics":2`)
+	s.want("GET /v1/tree?prefix=a",
+		`200..."name":"a/y","subtree":true..."name":"a/x","subtree":false..."fastest"..."name":"a/y/z"..."topics":2`)
 	s.want("GET /v1/tree?search=Z&order=name&limit=1", `200..."name":"a/y/z"..."entry_count":1`)
 
 	live := s.open("GET /v1/messages?filter=c&limit=1")
-	s.want("GET /v1/subscriptions", `200..."address":"127..."client":"anonymous"..."filters":["c"]..."node_id":"solo"..."total":1`)
+	s.want("GET /v1/subscriptions",
+		`200..."address":"127..."client":"anonymous"..."filters":["c"]..."node_id":"solo"..."total":1`)
 	s.want("GET /v1/subscriptions?search=%ff", `200..."total":0`)
 	s.want("POST /v1/messages/c", "201")
 	s.finish(live, "200")
@@ -32,14 +34,17 @@ func TestConsole(t *testing.T) {
 		s.want("POST /v1/retention?filter="+policy, "204")
 	}
 	s.want("DELETE /v1/retention?filter=c", "204")
-	s.want("GET /v1/retention", `200..."filter":"**"...{"filter":"a/**"..."max_age":7200000000000...},{"filter":"b","keep_last":7..."max_bytes":1000...}]`)
+	s.want("GET /v1/retention",
+		`200..."filter":"**"...{"filter":"a/**"..."max_age":7200000000000...},`+
+			`{"filter":"b","keep_last":7..."max_bytes":1000...}]`)
 	s.want("DELETE /v1/retention?filter=**", "204")
 	s.want("GET /v1/retention", `200..."policies":[{"filter":"a/**"`)
 
 	for _, request := range []string{
 		"GET /v1/tree?order=size", "GET /v1/tree?prefix=a/**", "GET /v1/tree?limit=1001", "GET /v1/cluster?seconds=3601",
 		"POST /v1/members/solo", "POST /v1/members/?change=lead", "POST /v1/members/solo?change=drain&dry_run=true",
-		"POST /v1/retention?filter=a", "POST /v1/retention?filter=a&age=soon&bytes=1", "POST /v1/retention?filter=a/*&age=1h", "DELETE /v1/retention",
+		"POST /v1/retention?filter=a", "POST /v1/retention?filter=a&age=soon&bytes=1", "POST /v1/retention?filter=a/*&age=1h",
+		"DELETE /v1/retention",
 	} {
 		s.want(request, "400...INVALID")
 	}

@@ -56,7 +56,9 @@ type site struct {
 }
 
 func newSite(t *testing.T, a Authenticator, secure bool) site {
-	s := httptest.NewUnstartedServer(&Handler{Service: a, Next: http.NewServeMux(), Site: Site{Origins: []string{friend}}, Address: "n1:7071", Now: time.Now})
+	s := httptest.NewUnstartedServer(&Handler{
+		Service: a, Next: http.NewServeMux(), Site: Site{Origins: []string{friend}}, Address: "n1:7071", Now: time.Now,
+	})
 	if s.EnableHTTP2 = secure; secure {
 		s.StartTLS()
 	} else {
@@ -83,7 +85,8 @@ func (s site) open(request string, headers ...string) *http.Response {
 	return r
 }
 
-// want sends a request and returns the body. The pattern lists parts of the status, headers and body, separated by "...".
+// want sends a request and returns the body. The pattern lists parts of the status, headers and
+// body, separated by "...".
 func (s site) want(request, pattern string, headers ...string) string {
 	s.t.Helper()
 	return s.finish(s.open(request, headers...), pattern)
@@ -138,7 +141,8 @@ func conform(t testing.TB, q *http.Request, r *http.Response, body string) {
 		if operation == nil || q.URL.Path != path && !(named && strings.HasPrefix(q.URL.Path, prefix)) {
 			continue
 		}
-		response, kind := at(operation, "responses", fmt.Sprint(r.StatusCode)), r.Header.Get("Content-Type")
+		response := at(operation, "responses", fmt.Sprint(r.StatusCode))
+		kind := r.Header.Get("Content-Type")
 		schema := at(response, "content", kind, "schema")
 		if response == nil || body != "" && schema == nil {
 			t.Fatalf("%s %s: openapi.json lacks status %d with %q: %s", q.Method, q.URL, r.StatusCode, kind, body)

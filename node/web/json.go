@@ -61,7 +61,9 @@ func toDelivery(event string, m *api.Delivery) *delivery {
 		}
 		return text
 	}
-	d := &delivery{event, m.Seq, m.Prev, m.Time.AsTime(), m.Topic, nil, unless(m.Payload, &m.Text), m.Payload, m.Stale, m.Position}
+	d := &delivery{
+		event, m.Seq, m.Prev, m.Time.AsTime(), m.Topic, nil, unless(m.Payload, &m.Text), m.Payload, m.Stale, m.Position,
+	}
 	for _, h := range m.Headers {
 		d.Headers = append(d.Headers, header{h.Key, h.BinaryKey, unless(h.Value, &h.Text), h.Value})
 	}

@@ -22,7 +22,8 @@ func CheckPrefix(prefix string) error {
 	return nil
 }
 
-// stripPrefix removes Site.Prefix from the path of the request, if it is there. It reports whether it has answered the request.
+// stripPrefix removes Site.Prefix from the path of the request, if it is there. It reports whether it has
+// answered the request.
 func (x *exchange) stripPrefix() (answered bool) {
 	if x.Prefix == "" {
 		return false
@@ -52,16 +53,18 @@ func (x *exchange) forwarded(key string) string {
 	return strings.ToLower(strings.TrimSpace(first))
 }
 
-// originIsProxy reports whether the request comes from a page that the proxy in front has served. It matters without TLS, where
-// browsers send no Sec-Fetch-Site. Pages of other sites can't add X-Forwarded-Host, because that needs a preflight request.
+// originIsProxy reports whether the request comes from a page that the proxy in front has served. It matters
+// without TLS, where browsers send no Sec-Fetch-Site. Pages of other sites can't add X-Forwarded-Host, because that
+// needs a preflight request.
 func (x *exchange) originIsProxy() bool {
 	_, host, _ := strings.Cut(x.r.Header.Get("Origin"), "://")
 	return host != "" && host == x.forwarded("X-Forwarded-Host") && x.r.Header.Get("Sec-Fetch-Site") == ""
 }
 
-// clientUsesTLS reports whether the client has connected with TLS, to this node or to a proxy. A client can make it return true,
-// so use it only to protect that client.
+// clientUsesTLS reports whether the client has connected with TLS, to this node or to a proxy. A client can make it
+// return true, so use it only to protect that client.
 func (x *exchange) clientUsesTLS() bool {
-	return x.r.TLS != nil || x.forwarded("X-Forwarded-Proto") == "https" || strings.Contains(x.forwarded("Forwarded"), "proto=https") ||
+	return x.r.TLS != nil || x.forwarded("X-Forwarded-Proto") == "https" ||
+		strings.Contains(x.forwarded("Forwarded"), "proto=https") ||
 		strings.HasPrefix(x.r.Header.Get("Origin"), "https://")
 }

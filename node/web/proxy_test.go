@@ -35,7 +35,8 @@ func TestHosts(t *testing.T) {
 	} {
 		ctx := context.WithValue(t.Context(), http.LocalAddrContextKey, &net.TCPAddr{IP: net.ParseIP(c.local), Port: 7071})
 		for _, path := range []string{"/v1/openapi.json", "/metrics"} {
-			w, q := httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, "GET", "http://"+c.host+path, nil)
+			w := httptest.NewRecorder()
+			q := httptest.NewRequestWithContext(ctx, "GET", "http://"+c.host+path, nil)
 			if key, value, ok := strings.Cut(c.header, ": "); ok {
 				q.Header.Set(key, value)
 			}
@@ -58,7 +59,9 @@ func TestBehindAProxy(t *testing.T) {
 	if r := s.open("GET /tools/chorale"); r.Body.Close() != nil || r.Header.Get("Location") != "chorale/" {
 		t.Errorf("the prefix without a slash: %v", r)
 	}
-	for _, header := range []string{"X-Forwarded-Proto: https, http", "Forwarded: for=10.0.0.1;proto=https", "Origin: " + friend} {
+	for _, header := range []string{
+		"X-Forwarded-Proto: https, http", "Forwarded: for=10.0.0.1;proto=https", "Origin: " + friend,
+	} {
 		s.want(`POST /v1/session {"token":"t"}`, "204...chorale_token=t; HttpOnly; Secure;", header)
 	}
 	s.want(`POST /v1/session {"token":"t"}`, "204...chorale_token=t; HttpOnly; SameSite")
@@ -67,7 +70,9 @@ func TestBehindAProxy(t *testing.T) {
 	s.want("DELETE /v1/session", "204", proxy, "Origin: http://proxy.example:8080")
 	s.want("DELETE /v1/session", "403...FOREIGN_ORIGIN", proxy, "Origin: http://proxy.example:8081")
 	s.want("OPTIONS /v1/session", "403...FOREIGN_ORIGIN", "X-Forwarded-Host: evil.example", "Origin: http://evil.example")
-	for prefix, valid := range map[string]bool{"": true, "/a/b.c": true, "/": false, "a": false, "/a/": false, "/v1": false, "/..": false} {
+	for prefix, valid := range map[string]bool{
+		"": true, "/a/b.c": true, "/": false, "a": false, "/a/": false, "/v1": false, "/..": false,
+	} {
 		if err := CheckPrefix(prefix); (err == nil) != valid {
 			t.Errorf("prefix %q: %v", prefix, err)
 		}
@@ -76,8 +81,14 @@ func TestBehindAProxy(t *testing.T) {
 
 func TestLocalOrigins(t *testing.T) {
 	for origin, want := range map[string]bool{
-		"http://localhost:5173": true, "https://app.localhost": true, "http://127.0.0.1:3000": true, "http://[::1]:3000": true,
-		"http://localhost.evil.example": false, "http://10.0.0.1": false, "null": false, "": false,
+		"http://localhost:5173":         true,
+		"https://app.localhost":         true,
+		"http://127.0.0.1:3000":         true,
+		"http://[::1]:3000":             true,
+		"http://localhost.evil.example": false,
+		"http://10.0.0.1":               false,
+		"null":                          false,
+		"":                              false,
 	} {
 		if (Site{LocalOrigins: true}).allowsOrigin(origin) != want || (Site{}).allowsOrigin(origin) {
 			t.Errorf("%q: want %v, and only with LocalOrigins", origin, want)
@@ -89,7 +100,8 @@ func TestPolyfills(t *testing.T) {
 	s := newSite(t, newNode(t), false)
 	s.want(`POST /v1/messages {"topic":"a"}{"topic":"a"}{"topic":"a"}`, "201")
 	const get = "GET /v1/messages?filter=a&until=tip&"
-	s.want(get+"lastEventId=1&r=8351&lastEventId=2&padding=true", "200...:"+strings.Repeat(" ", 2048)+`..."after_seq":2`, sse)
+	s.want(get+"lastEventId=1&r=8351&lastEventId=2&padding=true", "200...:"+strings.Repeat(" ", 2048)+`..."after_seq":2`,
+		sse)
 	s.want(get+"evs_preamble=2056&evs_buffer_size_limit=262144&evs_last_event_id=1&_=7", `200..."after_seq":1`, sse)
 	s.want(get+"lastEventId=end", "204", sse)
 	s.want("OPTIONS /v1/messages", "204...Allow-Headers:[cache-control,x-requested-with]",

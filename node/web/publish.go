@@ -74,7 +74,8 @@ func (x *exchange) publishBatch() error {
 		q.Messages = append(q.Messages, m)
 		headers += len(m.Headers)
 		if len(q.Messages) > message.MaxBatchMessages || headers > maxBatchHeaders {
-			return invalid("the batch has more than %d messages or %d headers: send fewer at a time", message.MaxBatchMessages, maxBatchHeaders)
+			return invalid("the batch has more than %d messages or %d headers: send fewer at a time",
+				message.MaxBatchMessages, maxBatchHeaders)
 		}
 	}
 }
@@ -95,7 +96,8 @@ func decodeMessage(d *json.Decoder) (*api.Message, error) {
 	}
 	var headers []header
 	if len(in.Headers) > maxHeadersJSON || strictDecoder(in.Headers).Decode(&headers) != nil {
-		return nil, fmt.Errorf(`headers: want a list such as [{"key":"k","value":"v"}] of at most %s`, message.Size(message.MaxHeaderBytes))
+		return nil, fmt.Errorf(`headers: want a list such as [{"key":"k","value":"v"}] of at most %s`,
+			message.Size(message.MaxHeaderBytes))
 	}
 	m := &api.Message{Topic: in.Topic, Text: in.Payload, Payload: in.PayloadBase64, ExpectedLastSeq: in.Expect}
 	for _, h := range headers {
@@ -136,8 +138,8 @@ func (x *exchange) body(limit int) ([]byte, error) {
 	return nil, service.TooLarge(fmt.Sprintf("the body is too large: at most %s are allowed", message.Size(limit)), limit)
 }
 
-// send publishes the messages. An atomic request has one outcome, which determines the HTTP status. For any other request, the
-// response has one line per message.
+// send publishes the messages. An atomic request has one outcome, which determines the HTTP status. For any other
+// request, the response has one line per message.
 func (x *exchange) send(q *api.SendRequest) (err error) {
 	q.Producer = x.r.Header.Get(producerHeader)
 	if text := x.r.Header.Get(numberHeader); text != "" {
@@ -183,15 +185,19 @@ func outcome(a *api.Ack) (status int, body any) {
 		return http.StatusOK, ack{Seq: a.Seq, Duplicate: true}
 	case api.Outcome_OUTCOME_FORGOTTEN:
 		p = refuse(http.StatusGone, a.Outcome.String(),
-			"the message may or may not be stored: the cluster has forgotten the outcome of its number; read the topic to find out")
+			"the message may or may not be stored: the cluster has forgotten the outcome of its number; "+
+				"read the topic to find out")
 	case api.Outcome_CONDITION_FAILED:
-		p = refuse(http.StatusPreconditionFailed, a.Outcome.String(), "the condition of message %d failed: its topic's last seq is %d", a.Index, a.LastSeq)
+		p = refuse(http.StatusPreconditionFailed, a.Outcome.String(),
+			"the condition of message %d failed: its topic's last seq is %d", a.Index, a.LastSeq)
 		p.Index, p.LastSeq = &a.Index, &a.LastSeq
 	case api.Outcome_STORAGE_FULL:
 		p = refuse(http.StatusConflict, a.Outcome.String(),
-			"the quota for stored bytes is used up (see /v1/quotas): delete messages with a retention policy, or ask for a higher quota")
+			"the quota for stored bytes is used up (see /v1/quotas): delete messages with a retention policy, "+
+				"or ask for a higher quota")
 	case api.Outcome_TOO_MANY_TOPICS:
-		p = refuse(http.StatusConflict, a.Outcome.String(), "the topic is new, and the topic limit is reached: use an existing topic, or ask an operator to raise the limit")
+		p = refuse(http.StatusConflict, a.Outcome.String(),
+			"the topic is new, and the topic limit is reached: use an existing topic, or ask an operator to raise the limit")
 	default:
 		p = refuse(http.StatusConflict, a.Outcome.String(), "the cluster refused the message")
 	}

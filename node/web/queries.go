@@ -87,7 +87,9 @@ func (x *exchange) topics() error {
 	if err := cmp.Or(depthErr, limitErr); err != nil {
 		return err
 	}
-	size, after, sums := int(cmp.Or(limit, defaultPage)), x.query.Get("after"), map[string]topicSum{}
+	size := int(cmp.Or(limit, defaultPage))
+	after := x.query.Get("after")
+	sums := map[string]topicSum{}
 	q := &api.ListTopicsRequest{Filters: x.query["filter"]}
 	err := stream(x, service.ListTopics, q, func(r *api.ListTopicsResponse) bool {
 		for _, t := range r.Topics {

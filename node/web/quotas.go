@@ -8,7 +8,9 @@ import (
 // quotaScope lists the parameters that say whose quota is meant. quotaLimits lists those that set its limits.
 var (
 	quotaScope  = []string{"token", "subtree", "default"}
-	quotaLimits = []string{"messages_per_second", "bytes_per_second", "read_bytes_per_second", "subscriptions", "topics", "stored_bytes"}
+	quotaLimits = []string{
+		"messages_per_second", "bytes_per_second", "read_bytes_per_second", "subscriptions", "topics", "stored_bytes",
+	}
 )
 
 func (x *exchange) quotas() error {

@@ -23,12 +23,15 @@ import (
 const endID = "end"
 
 // polyfillParameters are what the common replacements for EventSource add to the URL.
-var polyfillParameters = []string{"lastEventId", "evs_last_event_id", "padding", "evs_preamble", "evs_buffer_size_limit", "r"}
+var polyfillParameters = []string{
+	"lastEventId", "evs_last_event_id", "padding", "evs_preamble", "evs_buffer_size_limit", "r",
+}
 
 // paddingBytes is the length of the comment that old browsers must receive before they pass on any events.
 const paddingBytes = 2056
 
-// lastEventID returns the ID with which an EventSource reconnects. A polyfill appends it to the URL, which may already have one.
+// lastEventID returns the ID with which an EventSource reconnects. A polyfill appends it to the URL, which
+// may already have one.
 func (x *exchange) lastEventID() string {
 	ids := slices.Concat([]string{""}, x.query["lastEventId"], x.query["evs_last_event_id"])
 	return cmp.Or(x.r.Header.Get("Last-Event-ID"), ids[len(ids)-1])
@@ -99,7 +102,9 @@ func acceptsGzip(values []string) bool {
 
 // readRequest parses the parameters that select messages.
 func (x *exchange) readRequest() (q *api.ReadRequest, err error) {
-	q = &api.ReadRequest{Filters: x.query["filter"], ClusterId: x.query.Get("cluster"), UntilTip: x.query.Get("until") == "tip", Text: true}
+	q = &api.ReadRequest{
+		Filters: x.query["filter"], ClusterId: x.query.Get("cluster"), UntilTip: x.query.Get("until") == "tip", Text: true,
+	}
 	if q.UntilSeq, err = x.number("until", 1, unlimited); err != nil && !q.UntilTip {
 		return nil, invalid("until = %.40q: want tip or a seq from 1", x.query.Get("until"))
 	}
@@ -145,7 +150,8 @@ func (x *exchange) readRequest() (q *api.ReadRequest, err error) {
 
 func setStart(q *api.ReadRequest, from string, now time.Time) error {
 	seq, seqErr := parseNumber("from", from, 1, unlimited)
-	at, timeErr := time.Parse(time.RFC3339, strings.Replace(from, " ", "+", 1)) // URL decoding turns the + of a time zone into a space
+	// URL decoding turns the + of a time zone into a space
+	at, timeErr := time.Parse(time.RFC3339, strings.Replace(from, " ", "+", 1))
 	switch age := parseDuration(from); {
 	case from == "first":
 	case from == "tip":
@@ -159,7 +165,8 @@ func setStart(q *api.ReadRequest, from string, now time.Time) error {
 	case age < 0:
 		q.Start = &api.ReadRequest_FromTime{FromTime: timestamppb.New(now.Add(age))}
 	default:
-		return invalid("from = %.40q: want first, latest, tip, a seq from 1, a time such as 2026-01-31T09:00:00Z, or an age such as -2h or -3d", from)
+		return invalid("from = %.40q: want first, latest, tip, a seq from 1, a time such as 2026-01-31T09:00:00Z, "+
+			"or an age such as -2h or -3d", from)
 	}
 	return nil
 }
@@ -255,8 +262,8 @@ func (f *feed) addGaps(gaps []*api.Expired, seq uint64) []*api.Expired {
 	return gaps
 }
 
-// finish writes the last event. If an error must be reported as an HTTP status instead of an event, finish writes nothing and
-// returns that error.
+// finish writes the last event. If an error must be reported as an HTTP status instead of an event, finish writes
+// nothing and returns that error.
 func (f *feed) finish(err error) error {
 	if f.broken {
 		return nil

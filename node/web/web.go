@@ -93,7 +93,8 @@ type exchange struct {
 	session *service.Session // nil until the first call
 }
 
-// ServeHTTP implements http.Handler. It doesn't use http.ServeMux, which would redirect the topic a/../b to the topic b.
+// ServeHTTP implements http.Handler. It doesn't use http.ServeMux, which would redirect the topic
+// a/../b to the topic b.
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	x := &exchange{Handler: h, w: w, r: r}
 	if r.ContentLength != 0 { // on a request without a body, a read deadline would cancel the context
@@ -142,7 +143,8 @@ func (x *exchange) dispatch() error {
 		return refuse(http.StatusNotFound, "UNKNOWN_PATH", "unknown path: /v1/openapi.json lists all paths")
 	}
 	x.w.Header().Set("Allow", strings.Join(allowed, ", "))
-	return refuse(http.StatusMethodNotAllowed, "WRONG_METHOD", "wrong method for this path: use %s", strings.Join(allowed, " or "))
+	return refuse(http.StatusMethodNotAllowed, "WRONG_METHOD", "wrong method for this path: use %s",
+		strings.Join(allowed, " or "))
 }
 
 func (x *exchange) parseQuery(known []string) (err error) {
@@ -273,7 +275,8 @@ func (x *exchange) limitWrite() {
 func (x *exchange) reply(status int, contentType string, body []byte) error {
 	x.limitWrite()
 	x.w.Header().Set("Content-Type", contentType)
-	x.w.Header().Set("Content-Length", strconv.Itoa(len(body))) // otherwise an HTTP/1.0 proxy can't detect a truncated body
+	// otherwise an HTTP/1.0 proxy can't detect a truncated body
+	x.w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 	x.w.WriteHeader(status)
 	x.w.Write(body)
 	return nil

@@ -50,7 +50,8 @@ func TestPublish(t *testing.T) {
 	s := newSite(t, newNode(t), false)
 	s.want("GET /v1/latest/a", "404...NO_MESSAGE")
 	s.want("POST /v1/messages/a?expect=0&header=k=v=w&header=%ff=%fe x=1", `201...{"seq":1}`)
-	s.want("GET /v1/latest/a", `200..."headers":[{"key":"k","value":"v=w"},{"key_base64":"/w==","value_base64":"/g=="}],"payload":"x=1"}`)
+	s.want("GET /v1/latest/a",
+		`200..."headers":[{"key":"k","value":"v=w"},{"key_base64":"/w==","value_base64":"/g=="}],"payload":"x=1"}`)
 	s.want("POST /v1/messages/a?expect=0", `412..."last_seq":1`)
 
 	const full = `{"topic":"b","payload_base64":"/w==","headers":[{"key":"k","value":""}],"expect":0}`
@@ -71,7 +72,9 @@ func TestPublish(t *testing.T) {
 	s.want("GET /v1/latest/b", `200..."value":""}],"payload_base64":"/w=="}`)
 	s.want("GET /v1/latest/c", `200..."seq":5,"prev":4..."payload":""`)
 
-	for path, name := range map[string]string{"a/../b": "a/../b", "a/./b": "a/./b", "../../x": "../../x", "a%2F..": "a/..", "%2541%3F%20+": "%41? +"} {
+	for path, name := range map[string]string{
+		"a/../b": "a/../b", "a/./b": "a/./b", "../../x": "../../x", "a%2F..": "a/..", "%2541%3F%20+": "%41? +",
+	} {
 		s.want("POST /v1/messages/"+path, "201")
 		s.want("GET /v1/latest/"+path, `200..."topic":"`+name+`"`)
 	}
@@ -104,21 +107,26 @@ func TestProducers(t *testing.T) {
 	const q, refused = "Chorale-Producer: q", `{"topic":"a","expect":0}`
 	s.want("POST /v1/messages/a?expect=0", "412", q, n+"1")
 	s.want("POST /v1/messages?atomic=true "+refused, "412", q, n+"1")
-	r := s.open("POST /v1/messages "+strings.Repeat(`{"topic":"a"}`, 1<<16), q, n+"2") // the response is too long to validate
+	// the response is too long to validate
+	r := s.open("POST /v1/messages "+strings.Repeat(`{"topic":"a"}`, 1<<16), q, n+"2")
 	r.Body.Close()
 	s.want("POST /v1/messages/a?expect=0", "410...OUTCOME_FORGOTTEN", q, n+"1")
 	s.want("POST /v1/messages "+refused, "207...OUTCOME_FORGOTTEN", q, n+"1")
 }
 
 var malformed = []string{
-	"POST /v1/messages/a//b", "POST /v1/messages/a/", "POST /v1/messages/", "POST /v1/messages/a?", "POST /v1/messages/a?b",
-	"POST /v1/messages/%ff", "POST /v1/messages/a?expect=", "POST /v1/messages/a?expect=1&expect=2", "POST /v1/messages/a?header==v",
-	"POST /v1/messages", "POST /v1/messages null", `POST /v1/messages {"topic":"a"}{`, `POST /v1/messages {"topic":"a","data":""}`,
+	"POST /v1/messages/a//b", "POST /v1/messages/a/", "POST /v1/messages/", "POST /v1/messages/a?",
+	"POST /v1/messages/a?b",
+	"POST /v1/messages/%ff",
+	"POST /v1/messages/a?expect=", "POST /v1/messages/a?expect=1&expect=2", "POST /v1/messages/a?header==v",
+	"POST /v1/messages", "POST /v1/messages null", `POST /v1/messages {"topic":"a"}{`,
+	`POST /v1/messages {"topic":"a","data":""}`,
 	`POST /v1/messages {"topic":"a","payload":"x","payload_base64":"eA=="}`, "POST /v1/messages {\"topic\":\"\xff\"}",
 	`POST /v1/messages {"topic":"a","headers":{"k":"v"}}`, `POST /v1/messages?atomic {"topic":"a"}`,
 	"GET /v1/latest/**", "GET /v1/messages", "GET /v1/messages?filter=**/a", "GET /v1/messages?filter=a&from=0",
 	"GET /v1/messages?filter=a&from=1&after=1", "GET /v1/messages?filter=a&until=0", "GET /v1/messages?filter=a&wait=3",
-	"GET /v1/messages?filter=a&cluster=%ff", "GET /v1/topics?limit=10001", "GET /v1/topics?filter=%ff", "GET /v1/status?token=x",
+	"GET /v1/messages?filter=a&cluster=%ff", "GET /v1/topics?limit=10001", "GET /v1/topics?filter=%ff",
+	"GET /v1/status?token=x",
 	"GET /v1/messages?filter=a&last=1&after=1", "GET /v1/messages?filter=a&last=1000001", "GET /v1/latest/a?stale=maybe",
 	"GET /v1/producers/", `POST /v1/session {"token":"a;b"}`,
 }
@@ -152,9 +160,22 @@ func TestRead(t *testing.T) {
 	s.want(`POST /v1/messages {"topic":"a"}{"topic":"a-b"}{"topic":"a/b"}{"topic":"a"}{"topic":"c"}`, "201")
 	const get = "GET /v1/messages?filter=a/**&"
 	for query, count := range map[string]int{
-		"until=tip": 3, "until=3": 2, "limit=1": 1, "after=3&until=tip": 1, "from=3&until=tip": 2, "from=-3d&until=tip": 3, "filter=c&until=tip": 4,
-		"from=latest&until=tip": 2, "last=2&until=tip": 2, "last=9&until=tip": 3, "last=0&until=tip": 0, "last=1&until=3": 1, "stale=true&until=tip": 3,
-		"from=tip&wait=1ms": 0, "from=0001-01-01T00:00:00+01:00&until=tip": 3, "from=9999-01-01T00:00:00Z&until=tip": 0,
+		"until=tip":             3,
+		"until=3":               2,
+		"limit=1":               1,
+		"after=3&until=tip":     1,
+		"from=3&until=tip":      2,
+		"from=-3d&until=tip":    3,
+		"filter=c&until=tip":    4,
+		"from=latest&until=tip": 2,
+		"last=2&until=tip":      2,
+		"last=9&until=tip":      3,
+		"last=0&until=tip":      0,
+		"last=1&until=3":        1,
+		"stale=true&until=tip":  3,
+		"from=tip&wait=1ms":     0,
+		"from=0001-01-01T00:00:00+01:00&until=tip": 3,
+		"from=9999-01-01T00:00:00Z&until=tip":      0,
 	} {
 		if body := s.want(get+query, `200..."opened"..."end"`); strings.Count(body, `"message"`) != count {
 			t.Errorf("%s: want %d messages, got %s", query, count, body)
@@ -164,7 +185,8 @@ func TestRead(t *testing.T) {
 	s.want(get+"after=3&epoch=1", "416...POSITION_LOST")
 	s.want(get+"after=0&epoch=1&until=tip", "200...message\nid: chorale1:...seq=4&", sse, "Last-Event-ID: 3")
 	s.want(get+"cluster="+strings.Repeat("ab", 16), "409...OTHER_CLUSTER")
-	s.want(get+"from=1&until=tip", "200...opened\n...seq=3&...message\n...seq=4&...progress\n...seq=5&...end\nid: end\n", sse, "Last-Event-ID: 3")
+	s.want(get+"from=1&until=tip", "200...opened\n...seq=3&...message\n...seq=4&...progress\n...seq=5&...end\nid: end\n",
+		sse, "Last-Event-ID: 3")
 	s.want(get+"after=9", "200...error\nid: end\n...BEYOND_END", sse)
 	s.want(get, "204", sse, "Last-Event-ID: end")
 
@@ -176,7 +198,8 @@ func TestRead(t *testing.T) {
 	s.want("GET /v1/status", `200..."last_seq":5,"last_time":"2`)
 	s.want("GET /v1/openapi.json", "200...Content-Length:[")
 
-	live, future := s.open(get+"from=tip&limit=1"), s.open(get+"from=2200-01-01T00:00:00Z&until=6", sse)
+	live := s.open(get + "from=tip&limit=1")
+	future := s.open(get+"from=2200-01-01T00:00:00Z&until=6", sse)
 	s.want("POST /v1/messages/a", "201")
 	s.finish(live, `200..."seq":6,"prev":4`)
 	s.finish(future, "200...opened\n...&time=...progress\n...seq=6&time=")
@@ -196,7 +219,8 @@ func TestExpired(t *testing.T) {
 	if body := s.want(get, `200..."seq":2..."seq":4..."end"`); strings.Contains(body, "expired") {
 		t.Errorf("a read from the first message has a gap: %s", body)
 	}
-	s.want(get+"&after=0", `200..."trimmed"..."seq":2..."code":"EXPIRED"...allow_gaps=true..."topic":"a/y","after":0,"last":3}`)
+	s.want(get+"&after=0",
+		`200..."trimmed"..."seq":2..."code":"EXPIRED"...allow_gaps=true..."topic":"a/y","after":0,"last":3}`)
 	s.want(get+"&after=0&allow_gaps=true", `200..."seq":2..."last":3,...:"a/y"..."last":1,...:"a/x"..."prev":1`)
 	// Only seq 4 reveals the gap in a/x. A reader that stops at seq 2 and resumes there must be told.
 	const two = "GET /v1/messages?filter=a/x&filter=b&after=0"
@@ -222,7 +246,9 @@ func TestEventIDIsAPosition(t *testing.T) {
 	s.want(get+"&position="+url.QueryEscape(id), `200..."after_seq":1`)
 	s.want(get+"&position="+url.QueryEscape(id)+"&after=1", "400")
 	full, _ := verify.ParsePosition(id)
-	full.Seq, full.Filters, full.FiltersSum = 0, []string{"a"}, ""
+	full.Seq = 0
+	full.Filters = []string{"a"}
+	full.FiltersSum = ""
 	onlyPosition := "GET /v1/messages?until=tip&position=" + url.QueryEscape(full.String())
 	s.want(onlyPosition, `200..."after_seq":1`, sse, "Last-Event-ID: "+id)
 	s.want(get+"&filter=b&position="+url.QueryEscape(id), "400...other filters")
@@ -273,7 +299,8 @@ func TestCredentials(t *testing.T) {
 		s.want(request, "403...DENIED", "Cookie: chorale_token=weak", api.ForwardedKey+": 1")
 		s.want(request, "429...Retry-After", "Cookie: chorale_token=weak", "Authorization: Bearer noisy")
 	}
-	s.want("GET /v1/messages?filter=a", "200...retry: 1000\nevent: error\nid: 7\n", sse, "Last-Event-ID: 7", "Authorization: Bearer noisy")
+	s.want("GET /v1/messages?filter=a", "200...retry: 1000\nevent: error\nid: 7\n", sse, "Last-Event-ID: 7",
+		"Authorization: Bearer noisy")
 	s.want(`POST /v1/session {"token":"wrong"}`, "401", "Cookie: chorale_token=weak")
 	s.want(`POST /v1/session {"token":"weak"}`, "204...chorale_token=weak; HttpOnly; Secure; SameSite=Strict")
 	s.want("POST /v1/session "+strings.Repeat("x", 5000), "413")
@@ -302,7 +329,8 @@ func (d *deadlines) SetWriteDeadline(t time.Time) error { d.write = t; return ni
 
 func TestAllPathsHaveDeadlines(t *testing.T) {
 	for _, path := range []string{"/healthz", "/v1/openapi.json"} {
-		h, w := &Handler{Next: http.NotFoundHandler()}, &deadlines{ResponseWriter: httptest.NewRecorder()}
+		h := &Handler{Next: http.NotFoundHandler()}
+		w := &deadlines{ResponseWriter: httptest.NewRecorder()}
 		if h.ServeHTTP(w, httptest.NewRequest("GET", path, strings.NewReader("x"))); w.read.IsZero() || w.write.IsZero() {
 			t.Errorf("%s: read until %v, write until %v", path, w.read, w.write)
 		}
@@ -315,7 +343,8 @@ func TestOtherSites(t *testing.T) {
 	for _, path := range []string{"/v1/status", "/metrics", "/debug/pprof/cmdline"} {
 		s.want("GET "+path, "403...FOREIGN_HOST", "Host: localhost.evil.example:7071", "Accept-Encoding: gzip, deflate")
 	}
-	if r := s.open("GET /readyz", "Host: balancer.example"); r.Body.Close() != nil || r.StatusCode == http.StatusForbidden {
+	if r := s.open("GET /readyz", "Host: balancer.example"); r.Body.Close() != nil ||
+		r.StatusCode == http.StatusForbidden {
 		t.Errorf("a health check: %s", r.Status)
 	}
 	for _, host := range []string{"localhost:1", "[::1]:1", "N1"} {
@@ -327,25 +356,30 @@ func TestOtherSites(t *testing.T) {
 	s.want("GET /v1/openapi.json", "200 map[Cache-Control", evil) // no Access-Control headers
 	s.want("OPTIONS /v1/messages", "204...Authorization...Allow-Origin:["+friend, "Origin: "+friend)
 	s.want("DELETE /v1/session", "204...Allow-Credentials:[true]", "Origin: "+friend, cross)
-	for _, origin := range []string{friend, "", "*", "null", friend + "/", "https://*.example", "https://A.example", "a.example"} {
+	for _, origin := range []string{
+		friend, "", "*", "null", friend + "/", "https://*.example", "https://A.example", "a.example",
+	} {
 		if err := CheckOrigin(origin); (err == nil) != (origin == friend) {
 			t.Errorf("origin %q: %v", origin, err)
 		}
 	}
 }
 
-// FuzzRequest checks that each request gets a response that openapi.json describes. That excludes redirects and status 500.
+// FuzzRequest checks that each request gets a response that openapi.json describes. That excludes
+// redirects and status 500.
 func FuzzRequest(f *testing.F) {
 	for _, request := range append([]string{
 		"POST /v1/messages/a?expect=0&header=k=v x", `POST /v1/messages {"topic":"a","headers":[{"key":"k","value":"v"}]}`,
-		"GET /v1/messages?filter=**&from=-1h&until=tip", "GET /v1/explain?filter=a", "GET /v1/topics?depth=1", "GET /v1/latest/a",
+		"GET /v1/messages?filter=**&from=-1h&until=tip", "GET /v1/explain?filter=a", "GET /v1/topics?depth=1",
+		"GET /v1/latest/a",
 	}, malformed...) {
 		parts := append(strings.SplitN(request, " ", 3), "")
 		f.Add(parts[0], strings.TrimPrefix(parts[1], "/v1/"), sse+"\nChorale-Producer: p\nChorale-Number: 1", parts[2])
 	}
 	h := &Handler{Service: newNode(f), Next: http.NotFoundHandler(), Now: time.Now}
 	f.Fuzz(func(t *testing.T, method, target, headers, body string) {
-		text := fmt.Sprintf("%s /v1/%s HTTP/1.1\nContent-Length: %d\n%s\n\n%s", strings.ToUpper(method), target, len(body), headers, body)
+		text := fmt.Sprintf("%s /v1/%s HTTP/1.1\nContent-Length: %d\n%s\n\n%s",
+			strings.ToUpper(method), target, len(body), headers, body)
 		q, err := http.ReadRequest(bufio.NewReader(strings.NewReader(text)))
 		if err != nil {
 			return

@@ -1,4 +1,5 @@
-// Package frames encodes snapshots. A snapshot consists of sections, and each section is split into frames with checksums.
+// Package frames encodes snapshots. A snapshot consists of sections, and each section is split into
+// frames with checksums.
 package frames
 
 import (
@@ -12,8 +13,9 @@ import (
 )
 
 // A snapshot is a header followed by frames. A section consists of the payloads of consecutive frames with the
-// same section number. The checksums are chained: each frame's CRC starts from the value of the previous one. So the reader
-// detects a frame that was lost, repeated, moved or taken from another snapshot. The columns are offset, size and name:
+// same section number. The checksums are chained: each frame's CRC starts from the value of the previous one.
+// So the reader detects a frame that was lost, repeated, moved or taken from another snapshot. The columns are
+// offset, size and name:
 //
 //	head   0  8  magic    "CHSNAP" and two zeros
 //	       8  4  version
@@ -176,8 +178,8 @@ func NewReader(r io.Reader) *Reader {
 	return fr
 }
 
-// Fail sets Err to an ErrMalformed, unless there is an error already. The Reader returns only bytes whose checksum is right,
-// so use Fail for any value that makes no sense.
+// Fail sets Err to an ErrMalformed, unless there is an error already. The Reader returns only bytes whose checksum is
+// right, so use Fail for any value that makes no sense.
 func (r *Reader) Fail(format string, args ...any) { r.fail(ErrMalformed, fmt.Errorf(format, args...)) }
 
 // Refuse is like Fail, but sets a plain ErrCorrupt. Use it if another snapshot, or another copy of this one, may work.
@@ -220,7 +222,8 @@ func (r *Reader) next() {
 		r.Refuse("frame is truncated: %w", err)
 		return
 	}
-	s, size := Section(binary.LittleEndian.Uint32(head)), int(binary.LittleEndian.Uint32(head[4:]))
+	s := Section(binary.LittleEndian.Uint32(head))
+	size := int(binary.LittleEndian.Uint32(head[4:]))
 	if size > MaxBytes {
 		r.Refuse("frame of %d bytes", size)
 		return

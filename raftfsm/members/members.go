@@ -57,11 +57,11 @@ type Incarnation uint64
 // Member is the list's record for one node ID.
 type Member struct {
 	ID string `json:"id,omitzero"`
-	// Incarnation identifies the node's data directory. For a newly invited node, it is 0 until the node joins. For an initial
-	// member, it is 0 until the member contacts the leader.
+	// Incarnation identifies the node's data directory. For a newly invited node, it is 0 until the node joins. For an
+	// initial member, it is 0 until the member contacts the leader.
 	Incarnation Incarnation `json:"incarnation,omitzero"`
-	// Each time the node starts, it picks a random ID and registers it with the cluster. Run is the latest registered ID. It
-	// is 0 if none is registered.
+	// Each time the node starts, it picks a random ID and registers it with the cluster. Run is the latest registered ID.
+	// It is 0 if none is registered.
 	Run Run `json:"run,omitzero"`
 	// Voter: the node should vote once it has caught up.
 	Voter bool `json:"voter,omitzero"`
@@ -135,8 +135,8 @@ type Change struct {
 	// Incarnation is only set for Join.
 	Incarnation Incarnation `json:"incarnation,omitzero"`
 	// Run is the random ID that the node picked at its latest start. The field After holds the ID that the node registered
-	// at an earlier start. Both fields are only set for Join. If the cluster has a registered run for this member, that run
-	// must equal Run or After. Otherwise the Join is refused.
+	// at an earlier start. Both fields are only set for Join. If the cluster has a registered run for this member, that
+	// run must equal Run or After. Otherwise the Join is refused.
 	Run   Run `json:"run,omitzero"`
 	After Run `json:"after,omitzero"`
 	// Voter is for Join, Invite and SetVoter.
@@ -147,7 +147,8 @@ type Change struct {
 
 func (c Change) check() error {
 	joins := c.Op == Join
-	if c.Op < Join || c.Op > SetVoter || !ValidID(c.ID) || joins != (c.Incarnation != 0) || !joins && (c.Run != 0 || c.After != 0 || c.HasData) {
+	if c.Op < Join || c.Op > SetVoter || !ValidID(c.ID) || joins != (c.Incarnation != 0) ||
+		!joins && (c.Run != 0 || c.After != 0 || c.HasData) {
 		return fmt.Errorf("%w: %v of %q", ErrBad, c.Op, c.ID)
 	}
 	return nil
@@ -182,7 +183,9 @@ func (m Member) apply(known bool, c Change) (Member, error) {
 		return m, fmt.Errorf("%w: %s", ErrRemoved, m.ID)
 	}
 	if c.Op == Remove {
-		m.Removed, m.Invited, m.Voter = true, false, false
+		m.Removed = true
+		m.Invited = false
+		m.Voter = false
 	} else {
 		m.Voter = c.Voter
 	}
@@ -200,8 +203,8 @@ func (m Member) apply(known bool, c Change) (Member, error) {
 //	member, directory unknown  refused               stays a member with this directory
 //	member, another directory  refused               refused
 //
-// A node with an empty directory can't use a member's ID. The node may be a member that has lost its disk, including the
-// record of its votes. If it were let in, it could vote twice in one term.
+// A node with an empty directory can't use a member's ID. The node may be a member that has lost its disk, including
+// the record of its votes. If it were let in, it could vote twice in one term.
 func (m Member) join(known bool, c Change) (Member, error) {
 	voter := c.Voter && (!m.Invited || m.Voter)
 	fresh := Member{ID: c.ID, Incarnation: c.Incarnation, Run: c.Run, Voter: voter}
@@ -250,8 +253,8 @@ func (l List) put(m Member) (List, error) {
 
 // Alone returns the list for a cluster that has lost all nodes except id. That node becomes a voter with the given data
 // directory. Alone marks all other members as removed. This includes nodes that have no record but are in Raft's
-// configuration (the argument "configured"). Invitations are kept. Alone returns an error if the node was removed, or if
-// its ID belongs to another data directory.
+// configuration (the argument "configured"). Invitations are kept. Alone returns an error if the node was removed, or
+// if its ID belongs to another data directory.
 func (l List) Alone(index uint64, id string, directory Incarnation, configured []string) (List, error) {
 	others := slices.Clone(configured)
 	for _, m := range l {
@@ -267,7 +270,9 @@ func (l List) Alone(index uint64, id string, directory Incarnation, configured [
 		}
 	}
 	run, _ := l.Find(id)
-	steps = append(steps, Change{Op: Join, ID: id, Incarnation: directory, After: run.Run, Voter: true, HasData: true}, Change{Op: SetVoter, ID: id, Voter: true})
+	steps = append(steps, Change{
+		Op: Join, ID: id, Incarnation: directory, After: run.Run, Voter: true, HasData: true,
+	}, Change{Op: SetVoter, ID: id, Voter: true})
 	for _, c := range steps {
 		var err error
 		if l, err = l.Apply(index, c); err != nil {
@@ -280,8 +285,8 @@ func (l List) Alone(index uint64, id string, directory Incarnation, configured [
 // live reports whether a record counts towards MaxLive.
 func (m Member) live() bool { return !m.Removed || m.Invited }
 
-// forget drops the record of the member that was removed first. Since MaxLive < MaxRecords, a full list always contains a
-// removed member.
+// forget drops the record of the member that was removed first. Since MaxLive < MaxRecords, a full list always
+// contains a removed member.
 func (l List) forget() List {
 	oldest := -1
 	for i, m := range l {

@@ -49,7 +49,9 @@ func (w world) apply(c Change) error {
 		} else {
 			l.wish = c.Voter
 		}
-		l.member, l.holder, l.invited = true, c.Incarnation, false
+		l.member = true
+		l.holder = c.Incarnation
+		l.invited = false
 	case Invite:
 		if l.member {
 			return ErrMember
@@ -66,7 +68,10 @@ func (w world) apply(c Change) error {
 		if !l.invited {
 			l.last = l.holder
 		}
-		l.gone, l.member, l.invited, l.holder = true, false, false, 0
+		l.gone = true
+		l.member = false
+		l.invited = false
+		l.holder = 0
 	}
 	w[c.ID] = l
 	return nil
@@ -76,7 +81,8 @@ func (w world) String() string {
 	var lines []string
 	for id, l := range w {
 		if l.member || l.invited {
-			lines = append(lines, fmt.Sprintf("%s folder %d member %v invited %v voter %v", id, l.holder, l.member, l.invited, l.wish))
+			lines = append(lines,
+				fmt.Sprintf("%s folder %d member %v invited %v voter %v", id, l.holder, l.member, l.invited, l.wish))
 		}
 	}
 	slices.Sort(lines)
@@ -94,7 +100,8 @@ func show(list List) string {
 		if !member {
 			holder = 0
 		}
-		lines = append(lines, fmt.Sprintf("%s folder %d member %v invited %v voter %v", m.ID, holder, member, m.Invited, m.Voter))
+		lines = append(lines,
+			fmt.Sprintf("%s folder %d member %v invited %v voter %v", m.ID, holder, member, m.Invited, m.Voter))
 	}
 	return strings.Join(lines, "\n")
 }
@@ -113,7 +120,8 @@ func TestModel(t *testing.T) {
 			}
 			switch c.Op {
 			case Join:
-				c.Incarnation, c.HasData = Incarnation(rapid.IntRange(1, 4).Draw(t, "folder")), rapid.Bool().Draw(t, "data")
+				c.Incarnation = Incarnation(rapid.IntRange(1, 4).Draw(t, "folder"))
+				c.HasData = rapid.Bool().Draw(t, "data")
 			case Remove:
 				c.Voter = false
 			}
@@ -136,7 +144,8 @@ func TestModel(t *testing.T) {
 			}
 			// A folder is remembered as removed until another one has joined; whoever held it
 			// then is refused because it is another folder.
-			if c.Op == Join && err == nil && c.HasData && removed[fmt.Sprint(c.ID, c.Incarnation)] && is.Incarnation == c.Incarnation && was.Incarnation != c.Incarnation {
+			if c.Op == Join && err == nil && c.HasData && removed[fmt.Sprint(c.ID, c.Incarnation)] &&
+				is.Incarnation == c.Incarnation && was.Incarnation != c.Incarnation {
 				t.Fatalf("%s came back with a folder that was removed", c.ID)
 			}
 		}

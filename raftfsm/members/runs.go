@@ -6,9 +6,9 @@ import "slices"
 type Run uint64
 
 // Directory is the membership information that a node stores in its data directory. It is used to detect copies
-// of the directory. Each time a node starts, it registers a new Run with the cluster. Suppose that a node starts from one
-// copy and registers its run. A node that starts from another copy doesn't find that run in Runs, so it knows that its copy
-// is outdated.
+// of the directory. Each time a node starts, it registers a new Run with the cluster. Suppose that a node starts from
+// one copy and registers its run. A node that starts from another copy doesn't find that run in Runs, so it knows that
+// its copy is outdated.
 type Directory struct {
 	Incarnation Incarnation `json:"incarnation"`
 	// Runs starts with the last run that is known to be registered, and ends with the current run.
@@ -39,9 +39,9 @@ func (d Directory) Register(index uint64) Directory {
 	return d
 }
 
-// Superseded reports whether d is outdated. That is the case if m shows a later start of the node from another directory,
-// such as a copy of d. Superseded ignores m unless m is newer than d's last registration, because an older record comes from
-// a lagging node.
+// Superseded reports whether d is outdated. That is the case if m shows a later start of the node from another
+// directory, such as a copy of d. Superseded ignores m unless m is newer than d's last registration, because an older
+// record comes from a lagging node.
 func (d Directory) Superseded(m Member) bool {
 	return m.Changed > d.Registered && m.Run != 0 && !m.Removed &&
 		(m.Incarnation != d.Incarnation || !slices.Contains(d.Runs, m.Run))

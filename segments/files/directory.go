@@ -11,9 +11,9 @@ import (
 	"chorale/segments/manifest"
 )
 
-// Directory keeps an old File from deleting a newer file with the same path. File names depend only on the contents, so a
-// new file can get the name of a dropped file that still has readers. Therefore one File owns each path, and only the owner
-// can delete the file from the disk.
+// Directory keeps an old File from deleting a newer file with the same path. File names depend only on the contents, so
+// a new file can get the name of a dropped file that still has readers. Therefore one File owns each path, and only the
+// owner can delete the file from the disk.
 type Directory struct {
 	fs       disk.FS
 	removing disk.IOLock // held while a file is deleted; taken before mu
@@ -26,8 +26,8 @@ func NewDirectory(fsys disk.FS) *Directory {
 	return &Directory{fs: fsys, removing: disk.NewIOLock(), owners: make(map[string]*File)}
 }
 
-// Claim takes a path away from the File that owns it. That File then can't delete a new file with the same path. Call Claim
-// before you move a new file to the path.
+// Claim takes a path away from the File that owns it. That File then can't delete a new file with the same path. Call
+// Claim before you move a new file to the path.
 func (d *Directory) Claim(path string) {
 	d.removing.Lock()
 	defer d.removing.Unlock()
@@ -69,9 +69,9 @@ func (d *Directory) remove(f *File) error {
 	return nil
 }
 
-// Adopt adds a file that was downloaded, or written before a restart. It compares only the size, the header and the footer
-// with meta. The rest is verified when it is read. The error wraps fs.ErrNotExist, format.ErrCorrupt, ErrForeign or
-// ErrNewer.
+// Adopt adds a file that was downloaded, or written before a restart. It compares only the size, the header and the
+// footer with meta. The rest is verified when it is read. The error wraps fs.ErrNotExist, format.ErrCorrupt,
+// ErrForeign or ErrNewer.
 func (d *Directory) Adopt(path string, meta manifest.FileMeta) (*File, error) {
 	h, err := d.fs.Open(path)
 	if err != nil {
@@ -87,8 +87,9 @@ func (d *Directory) Adopt(path string, meta manifest.FileMeta) (*File, error) {
 		return nil, err
 	}
 	if size != meta.Bytes || f.Footer.Sum != meta.Sum || f.Header != meta.Header() {
-		return nil, f.Damage(0, fmt.Errorf("it is a different file: seqs %d to %d, %d bytes, footer checksum %08x; want %d to %d, %d, %08x",
-			f.Header.First, f.Header.Last, size, f.Footer.Sum, meta.First, meta.Last, meta.Bytes, meta.Sum))
+		return nil, f.Damage(0,
+			fmt.Errorf("it is a different file: seqs %d to %d, %d bytes, footer checksum %08x; want %d to %d, %d, %08x",
+				f.Header.First, f.Header.Last, size, f.Footer.Sum, meta.First, meta.Last, meta.Bytes, meta.Sum))
 	}
 	return d.New(f, meta), nil
 }

@@ -36,7 +36,8 @@ func DownloadOf(name string) (of string, ok bool) {
 	return of, part && ok
 }
 
-// Downloads is the directory of unfinished downloads, which can be resumed even after a restart. Safe for concurrent use.
+// Downloads is the directory of unfinished downloads, which can be resumed even after a restart.
+// Safe for concurrent use.
 type Downloads struct {
 	fs  disk.FS
 	dir string

@@ -84,7 +84,9 @@ func TestBad(t *testing.T) {
 	b, m := content(1, 1000)
 	flipped := bytes.Clone(b)
 	flipped[10] ^= 1
-	for what, left := range map[string][]byte{"other bytes": flipped[:500], "all of other bytes": flipped, "too long": append(bytes.Clone(b), 1)} {
+	for what, left := range map[string][]byte{
+		"other bytes": flipped[:500], "all of other bytes": flipped, "too long": append(bytes.Clone(b), 1),
+	} {
 		fsys := disk.NewMem(1)
 		check(t, fsys.MkdirAll("downloads"))
 		check(t, fsys.PutFile("downloads/"+m.Name()+downloadSuffix, left))
@@ -259,7 +261,9 @@ func TestFull(t *testing.T) {
 func TestForeign(t *testing.T) {
 	fsys := disk.NewMem(1)
 	check(t, fsys.MkdirAll("downloads/lost+found"))
-	for _, name := range []string{"notes.txt", "00000000000000000001-00000000000000000009-0123456789abcdef.seg", "x.part"} {
+	for _, name := range []string{
+		"notes.txt", "00000000000000000001-00000000000000000009-0123456789abcdef.seg", "x.part",
+	} {
 		check(t, fsys.PutFile("downloads/"+name, nil))
 	}
 	s, err := OpenDownloads(fsys, "downloads")
@@ -286,7 +290,9 @@ func TestUnwanted(t *testing.T) {
 			check(t, p.Keep())
 		}
 	}
-	if got := s.Unwanted(func(name string) bool { return name != names[2] && name != names[0] }, 2); !slices.Equal(got[1:], []string{names[5], names[4]}) &&
+	if got := s.Unwanted(func(name string) bool {
+		return name != names[2] && name != names[0]
+	}, 2); !slices.Equal(got[1:], []string{names[5], names[4]}) &&
 		!slices.Equal(got, []string{names[2], names[5], names[4]}) {
 		t.Errorf("%v", got)
 	}

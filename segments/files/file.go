@@ -1,5 +1,6 @@
-// Package files manages the data files on a node's disk. All readers of a file share one handle. A file that is marked for
-// deletion (dropped) stays on the disk until its last reader has finished. The package also stores unfinished downloads.
+// Package files manages the data files on a node's disk. All readers of a file share one handle. A file that is
+// marked for deletion (dropped) stays on the disk until its last reader has finished. The package also stores
+// unfinished downloads.
 package files
 
 import (
@@ -28,8 +29,8 @@ type File struct {
 	damaged bool // the file is corrupt or has disappeared
 }
 
-// Remote is the handle of a file in the object store. Its errors are of type *MissingError. The parts that are passed to its
-// methods must be sorted by offset.
+// Remote is the handle of a file in the object store. Its errors are of type *MissingError. The parts that are passed
+// to its methods must be sorted by offset.
 type Remote interface {
 	disk.File
 	format.PartReader

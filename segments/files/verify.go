@@ -37,8 +37,8 @@ func (s *Digest) Check(meta manifest.FileMeta) error {
 // readBytes is how much of a file is read at once.
 const readBytes = 256 << 10
 
-// Verify reads a whole file and compares its size and hash with meta. It bypasses the page cache if the system allows that.
-// It calls pace before each read with the number of bytes, and stops if pace returns an error.
+// Verify reads a whole file and compares its size and hash with meta. It bypasses the page cache if the system allows
+// that. It calls pace before each read with the number of bytes, and stops if pace returns an error.
 //
 // If opened is false, the error doesn't indicate damage: the file couldn't be opened, or the callback failed.
 func Verify(fsys disk.FS, path string, meta manifest.FileMeta, pace func(bytes int64) error) (opened bool, err error) {

@@ -12,8 +12,8 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// A block stores the bodies of its records first, and then their heads. Bodies are compressed with zstd if that pays off.
-// Heads are delta-encoded, which saves as much space as zstd and is much faster.
+// A block stores the bodies of its records first, and then their heads. Bodies are compressed with zstd if that pays
+// off. Heads are delta-encoded, which saves as much space as zstd and is much faster.
 
 const (
 	// sumsAt is the offset of the two checksums at the end of a record's head. The checksums are stored, never recomputed,
@@ -43,7 +43,9 @@ func (e *blockEncoder) encode(records []byte) []byte {
 	var seq, time uint64 // of the previous record
 	for len(records) > 0 {
 		r := message.Record(records[:message.Record(records).Size()])
-		for _, v := range [...]uint64{uint64(len(r.Body())), uint64(r.Topic()), r.Seq() - seq, r.Seq() - r.Prev(), uint64(r.Time()) - time} {
+		for _, v := range [...]uint64{
+			uint64(len(r.Body())), uint64(r.Topic()), r.Seq() - seq, r.Seq() - r.Prev(), uint64(r.Time()) - time,
+		} {
 			e.heads = binary.AppendUvarint(e.heads, v)
 		}
 		e.heads = append(e.heads, r[sumsAt:message.HeadBytes]...)
@@ -58,8 +60,8 @@ func (e *blockEncoder) encode(records []byte) []byte {
 }
 
 // compress returns the compressed bodies, or the original bodies if compression saves too little. After several such
-// failures it stops trying for a few blocks, since neighbouring blocks tend to have similar payloads. Small blocks don't
-// count as failures, because they compress badly even if they contain text.
+// failures it stops trying for a few blocks, since neighbouring blocks tend to have similar payloads. Small blocks
+// don't count as failures, because they compress badly even if they contain text.
 func (e *blockEncoder) compress(bodies []byte) []byte {
 	if e.skip > 0 {
 		e.skip--
@@ -101,8 +103,8 @@ func decodeBlock(buf, b []byte, size int, keep func(id uint32, seq uint64) bool)
 	return joinRecords(records, heads, bodies, keep)
 }
 
-// joinRecords combines each head with its body and writes the padded records to buf, which must have the size of all records.
-// It returns the part of buf that the kept records fill.
+// joinRecords combines each head with its body and writes the padded records to buf, which must have the size of all
+// records. It returns the part of buf that the kept records fill.
 func joinRecords(buf, heads, bodies []byte, keep func(id uint32, seq uint64) bool) ([]byte, error) {
 	le := binary.LittleEndian
 	var seq, time uint64
@@ -138,9 +140,9 @@ func joinRecords(buf, heads, bodies []byte, keep func(id uint32, seq uint64) boo
 	return buf[:len(buf)-len(dst)], nil
 }
 
-// Encoder and decoder are shared, because their buffers are large. Each can work on one block per processor at a time. They
-// are created at program start. If they were created on first use, their goroutines could end up in a testing/synctest
-// bubble. The settings of the encoder are part of the format: all replicas must write the same bytes.
+// Encoder and decoder are shared, because their buffers are large. Each can work on one block per processor at a time.
+// They are created at program start. If they were created on first use, their goroutines could end up in a
+// testing/synctest bubble. The settings of the encoder are part of the format: all replicas must write the same bytes.
 var (
 	decoder = newDecoder()
 	encoder = newEncoder()
@@ -155,7 +157,8 @@ func newDecoder() *zstd.Decoder {
 }
 
 func newEncoder() *zstd.Encoder {
-	e, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(runtime.GOMAXPROCS(0)),
+	e, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest),
+		zstd.WithEncoderConcurrency(runtime.GOMAXPROCS(0)),
 		zstd.WithEncoderCRC(false), zstd.WithWindowSize(128<<10))
 	if err != nil {
 		panic(fmt.Sprintf("format: zstd encoder: %v", err))

@@ -18,7 +18,8 @@ func TestBlockRoundTrip(t *testing.T) {
 		for range rapid.IntRange(1, 20).Draw(t, "records") {
 			payload := bytes.Repeat(rapid.SliceOf(rapid.Byte()).Draw(t, "payload"), rapid.IntRange(1, 50).Draw(t, "repeats"))
 			records = message.AppendPadded(records, message.NewRecord(message.Draft{Payload: payload},
-				rapid.Uint32().Draw(t, "topic"), rapid.Uint64().Draw(t, "seq"), rapid.Uint64().Draw(t, "prev"), rapid.Int64().Draw(t, "time")))
+				rapid.Uint32().Draw(t, "topic"), rapid.Uint64().Draw(t, "seq"), rapid.Uint64().Draw(t, "prev"),
+				rapid.Int64().Draw(t, "time")))
 		}
 		for r := range message.Records(records) {
 			if keep(r.Topic(), r.Seq()) {
@@ -29,7 +30,8 @@ func TestBlockRoundTrip(t *testing.T) {
 		if got, err := decodeBlock(nil, stored, len(records), keep); err != nil || !bytes.Equal(got, kept) {
 			t.Fatalf("kept %x, error %v; want %x", got, err, kept)
 		}
-		if got, err := decodeBlock(bytes.Repeat([]byte{0xdd}, 2000), stored, len(records), nil); err != nil || !bytes.Equal(got, records) {
+		if got, err := decodeBlock(bytes.Repeat([]byte{0xdd}, 2000), stored, len(records), nil); err != nil ||
+			!bytes.Equal(got, records) {
 			t.Fatalf("got %x, error %v; want %x", got, err, records)
 		}
 		if len(stored) > 2*len(records) {
@@ -63,7 +65,9 @@ func FuzzBlock(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, b []byte, size uint16) {
 		_, all := decodeBlock(nil, b, int(size), nil)
-		if _, some := decodeBlock(nil, b, int(size), func(_ uint32, seq uint64) bool { return seq%2 == 0 }); (all == nil) != (some == nil) {
+		if _, some := decodeBlock(nil, b, int(size), func(_ uint32, seq uint64) bool {
+			return seq%2 == 0
+		}); (all == nil) != (some == nil) {
 			t.Fatalf("the error is %v for all records, but %v for some", all, some)
 		}
 	})

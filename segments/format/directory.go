@@ -90,7 +90,8 @@ func (d *Directory) encode(h Header) []byte {
 	}
 	before := ""
 	for _, p := range d.TopicPages {
-		b, before = appendName(appendPart(b, p.Part), before, p.FirstTopic), p.FirstTopic
+		b = appendName(appendPart(b, p.Part), before, p.FirstTopic)
+		before = p.FirstTopic
 	}
 	return appendName(b, before, d.LastTopic)
 }
@@ -131,7 +132,9 @@ func decodeDirectory(b []byte, h Header, t Footer) (*Directory, error) {
 }
 
 func (d *Directory) takeBlockPages(b []byte, h Header, t Footer) (rest []byte, ok bool) {
-	left, off, span := t.Sections[BlockIndex], int64(HeaderBytes), h.Last-h.First
+	left := t.Sections[BlockIndex]
+	off := int64(HeaderBytes)
+	span := h.Last - h.First
 	for i := range d.BlockPages {
 		p := &d.BlockPages[i]
 		var f [5]uint64
@@ -141,7 +144,10 @@ func (d *Directory) takeBlockPages(b []byte, h Header, t Footer) (rest []byte, o
 		if !ok || f[0] > uint64(t.Blocks) || f[1] > span || f[2] > span-f[1] {
 			return nil, false
 		}
-		p.BlocksOff, p.Stored, p.First, p.Last = off, int64(f[0]), uint32(f[1]), uint32(f[1]+f[2])
+		p.BlocksOff = off
+		p.Stored = int64(f[0])
+		p.First = uint32(f[1])
+		p.Last = uint32(f[1] + f[2])
 		p.FirstTime = h.FirstTime + int64(f[3])
 		p.LastTime, off = p.FirstTime+int64(f[4]), off+p.Stored
 	}

@@ -47,9 +47,9 @@ func (r *Report) add(finding error) {
 // Err returns the first problem that was found, or nil if the file is intact.
 func (r *Report) Err() error { return r.first }
 
-// Examine reads a whole file and checks everything that can be checked without other files. It verifies the checksums and
-// each message's link to the previous message of its topic. Then it rebuilds the indexes from the messages and compares them
-// with the stored indexes. If the file is damaged, the report describes the readable parts.
+// Examine reads a whole file and checks everything that can be checked without other files. It verifies the checksums
+// and each message's link to the previous message of its topic. Then it rebuilds the indexes from the messages and
+// compares them with the stored indexes. If the file is damaged, the report describes the readable parts.
 func Examine(r io.ReaderAt, size int64, path string) *Report {
 	x := &Report{Path: path, Bytes: size, Topics: []TopicVolume{}, Findings: []string{}} // not null in JSON
 	sum := sha256.New()
@@ -62,8 +62,11 @@ func Examine(r io.ReaderAt, size int64, path string) *Report {
 		return x
 	}
 	h := f.Header
-	x.Footer, x.First, x.Last = f.Footer, h.First, h.Last
-	x.FirstTime, x.LastTime = time.Unix(0, h.FirstTime).UTC(), time.Unix(0, h.LastTime).UTC()
+	x.Footer = f.Footer
+	x.First = h.First
+	x.Last = h.Last
+	x.FirstTime = time.Unix(0, h.FirstTime).UTC()
+	x.LastTime = time.Unix(0, h.LastTime).UTC()
 	d, err := f.Directory(r)
 	if err != nil {
 		x.add(err)
@@ -122,12 +125,13 @@ func (e *examiner) blocks(r io.ReaderAt, blocks []Block) {
 	s, err := w.Finish()
 	e.report.add(err)
 	if got := hex.EncodeToString(s.Hash[:]); got != e.report.Hash {
-		e.report.add(e.file.Damage(e.file.Footer.Sections[0].Off, fmt.Errorf("the indexes don't match the messages, which belong in a file with SHA-256 %s", got)))
+		e.report.add(e.file.Damage(e.file.Footer.Sections[0].Off,
+			fmt.Errorf("the indexes don't match the messages, which belong in a file with SHA-256 %s", got)))
 	}
 }
 
-// records checks and counts the records of a block. Within a file, the records of a topic are in stream order. The Prev of a
-// topic's first record is not checked, because the previous message may be deleted or in another file.
+// records checks and counts the records of a block. Within a file, the records of a topic are in stream order. The Prev
+// of a topic's first record is not checked, because the previous message may be deleted or in another file.
 func (e *examiner) records(b Block, records []byte) error {
 	h := e.file.Header
 	for len(records) > 0 {
@@ -143,7 +147,8 @@ func (e *examiner) records(b Block, records []byte) error {
 		case r.Seq() < h.First || r.Seq() > h.Last || t == nil:
 			err = fmt.Errorf("seq %d of topic %d doesn't belong to the file", r.Seq(), r.Topic())
 		case t.Messages > 0 && r.Prev() != t.Last:
-			err = fmt.Errorf("seq %d of topic %d: the previous one should be %d, the file has %d", r.Seq(), r.Topic(), r.Prev(), t.Last)
+			err = fmt.Errorf("seq %d of topic %d: the previous one should be %d, the file has %d",
+				r.Seq(), r.Topic(), r.Prev(), t.Last)
 		}
 		if err != nil {
 			return e.file.Damage(b.Off, err)

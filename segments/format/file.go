@@ -213,7 +213,9 @@ func (f *File) Decompress(buf []byte, b Block, stored []byte) ([]byte, error) {
 
 // DecompressOnly is like Decompress, but leaves out the records for which keep returns false. A nil function keeps all
 // records.
-func (f *File) DecompressOnly(buf []byte, b Block, stored []byte, keep func(id uint32, seq uint64) bool) ([]byte, error) {
+func (f *File) DecompressOnly(
+	buf []byte, b Block, stored []byte, keep func(id uint32, seq uint64) bool,
+) ([]byte, error) {
 	records, err := decodeBlock(buf, stored, int(b.Bytes), keep)
 	if err != nil {
 		return nil, f.Damage(b.Off, err)

@@ -81,7 +81,12 @@ func DecodeHeader(b []byte) (Header, error) {
 	if v := le.Uint32(b[8:]); v < version {
 		return Header{}, fmt.Errorf("%w: it has version %d, which no release has written", ErrForeign, v)
 	}
-	h := Header{First: le.Uint64(b[16:]), Last: le.Uint64(b[24:]), FirstTime: int64(le.Uint64(b[32:])), LastTime: int64(le.Uint64(b[40:]))}
+	h := Header{
+		First:     le.Uint64(b[16:]),
+		Last:      le.Uint64(b[24:]),
+		FirstTime: int64(le.Uint64(b[32:])),
+		LastTime:  int64(le.Uint64(b[40:])),
+	}
 	if !bytes.Equal(b, h.Encode()) {
 		return Header{}, fmt.Errorf("%w: reserved bytes of the header are not zero", ErrCorrupt)
 	}
@@ -145,7 +150,9 @@ func DecodeFooter(b []byte, size int64) (Footer, error) {
 	if len(b) != FooterBytes || string(b[56:]) != tailMagic {
 		return Footer{}, fmt.Errorf("%w: it has no footer: it was cut, or never finished", ErrCorrupt)
 	}
-	t := Footer{Blocks: int64(le.Uint64(b)), HeaderSum: le.Uint32(b[44:]), Topics: le.Uint32(b[48:]), Sum: le.Uint32(b[52:])}
+	t := Footer{
+		Blocks: int64(le.Uint64(b)), HeaderSum: le.Uint32(b[44:]), Topics: le.Uint32(b[48:]), Sum: le.Uint32(b[52:]),
+	}
 	if got := message.Sum(b[:52]); got != t.Sum {
 		return Footer{}, fmt.Errorf("%w: footer checksum %08x, want %08x", ErrCorrupt, got, t.Sum)
 	}
@@ -169,8 +176,8 @@ func DecodeFooter(b []byte, size int64) (Footer, error) {
 	return t, nil
 }
 
-// takeUvarints decodes len(out) numbers and returns the rest of b. It refuses a uvarint that is longer than necessary, so
-// that a section has exactly one encoding.
+// takeUvarints decodes len(out) numbers and returns the rest of b. It refuses a uvarint that is longer than necessary,
+// so that a section has exactly one encoding.
 func takeUvarints(b []byte, out []uint64) ([]byte, bool) {
 	for i := range out {
 		if len(b) > 0 && b[0] < 0x80 {

@@ -47,8 +47,8 @@ func FuzzFooter(f *testing.F) {
 	})
 }
 
-// FuzzTopicPage checks that a page of the topic index with a valid checksum is decoded or refused without a panic, and that
-// its entries name only blocks that exist.
+// FuzzTopicPage checks that a page of the topic index with a valid checksum is decoded or refused without a panic, and
+// that its entries name only blocks that exist.
 func FuzzTopicPage(f *testing.F) {
 	for _, n := range []int{1, 20, 300} {
 		whole, _ := fileOf(f, 1<<10, 1, n, 100, everyTopic)

@@ -44,7 +44,12 @@ func decodeBlocks(blocks []Block, b []byte, h Header, page BlockPage, n int) ([]
 		if !ok || len(rest) < 4 {
 			return nil, fmt.Errorf("%w: entry %d of a page of the block index is incomplete", ErrCorrupt, i)
 		}
-		stored, size, first, length, count, topics := f[0], f[1]*message.Align, f[2], f[3], f[4], f[5]
+		stored := f[0]
+		size := f[1] * message.Align
+		first := f[2]
+		length := f[3]
+		count := f[4]
+		topics := f[5]
 		if f[1] > message.MaxRecordBytes/message.Align || stored == 0 || stored > 2*size ||
 			topics == 0 || topics > count || count > size/minStride ||
 			first < uint64(page.First) || first > span || length > span-first || length < count-1 {

@@ -11,8 +11,9 @@ import (
 )
 
 // A row group is a part of the stream that is sorted by topic when it is written. A memtable becomes one row group, or
-// several if it exceeds RowGroupBytes. Each block holds one topic, or a few small topics that are adjacent in tree order.
-// Larger groups keep more messages of a topic together, but a reader needs more memory to restore the order of the stream.
+// several if it exceeds RowGroupBytes. Each block holds one topic, or a few small topics that are adjacent in
+// tree order. Larger groups keep more messages of a topic together, but a reader needs more memory to restore
+// the order of the stream.
 
 const (
 	// RowGroupBytes is the largest size of a row group.
@@ -38,7 +39,9 @@ const (
 
 // WriteSorted writes consecutive messages to a file, sorted by topic. The chunks hold padded records in stream order.
 // WriteSorted calls yield between short steps of its work.
-func WriteSorted(to io.Writer, h Header, chunks [][]byte, name func(topic uint32) string, yield func()) (Summary, error) {
+func WriteSorted(
+	to io.Writer, h Header, chunks [][]byte, name func(topic uint32) string, yield func(),
+) (Summary, error) {
 	w := NewWriter(to, h)
 	g := newRowGroup(w, name, yield)
 	g.records = make([]recordRef, 0, min(h.Last-h.First+1, RowGroupBytes/minStride))
@@ -93,7 +96,8 @@ func (g *rowGroup) add(chunk []byte, limit int) (rest []byte) {
 			break
 		}
 		g.step()
-		memory.PrefetchBytes(address(rest)+uintptr(prefetchAhead*n), 1) // the head of a later record, if the sizes are similar
+		// the head of a later record, if the sizes are similar
+		memory.PrefetchBytes(address(rest)+uintptr(prefetchAhead*n), 1)
 		i := g.file.number(r.Topic())
 		v := &g.file.at(i).volume
 		if v.Messages == 0 {
@@ -157,8 +161,8 @@ func (g *rowGroup) write(w *Writer) {
 	}
 }
 
-// share sorts g.present in tree order, and divides the topics into sets that share blocks. It returns the first topic (the
-// head) of each set.
+// share sorts g.present in tree order, and divides the topics into sets that share blocks. It returns the first topic
+// (the head) of each set.
 func (g *rowGroup) share() (heads []int32) {
 	file := g.file
 	slices.SortFunc(g.present, func(a, b int32) int {

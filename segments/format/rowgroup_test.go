@@ -137,7 +137,9 @@ func TestMemoryPerTopic(t *testing.T) {
 	var before, after runtime.MemStats
 	for range 2 { // the first round also sets up the compressor
 		runtime.ReadMemStats(&before)
-		if _, err := WriteSorted(io.Discard, Header{First: 1, Last: topics}, [][]byte{records}, func(id uint32) string { return names[id] }, func() {}); err != nil {
+		if _, err := WriteSorted(io.Discard, Header{First: 1, Last: topics}, [][]byte{records}, func(id uint32) string {
+			return names[id]
+		}, func() {}); err != nil {
 			t.Fatal(err)
 		}
 		runtime.ReadMemStats(&after)
@@ -169,7 +171,8 @@ func TestApart(t *testing.T) {
 			}
 		}
 	}
-	large, small := sharing{name: "a/b", last: separateBytes, bytes: separateBytes}, sharing{name: "a/b", last: 8, bytes: 8}
+	large := sharing{name: "a/b", last: separateBytes, bytes: separateBytes}
+	small := sharing{name: "a/b", last: 8, bytes: 8}
 	if large.next("a/c", 8) || small.next("a/c", separateBytes) {
 		t.Error("a large topic shares a block")
 	}

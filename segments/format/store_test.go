@@ -19,7 +19,9 @@ import (
 
 // fileOf generates messages from seq first on, and writes those whose topic take accepts. groupBytes is the size of a
 // row group. It returns the file and its records.
-func fileOf(t testing.TB, groupBytes int, first uint64, messages, payload int, take func(name string) bool) ([]byte, []message.Record) {
+func fileOf(
+	t testing.TB, groupBytes int, first uint64, messages, payload int, take func(name string) bool,
+) ([]byte, []message.Record) {
 	t.Helper()
 	table := topic.NewTable()
 	rng := rand.New(rand.NewPCG(7, uint64(messages)))
@@ -39,7 +41,8 @@ func fileOf(t testing.TB, groupBytes int, first uint64, messages, payload int, t
 	w := NewWriter(&out, h)
 	g := newRowGroup(w, table.Name, func() {})
 	for _, r := range in {
-		for padded := message.AppendPadded(nil, r); len(g.add(padded, groupBytes)) > 0; g = newRowGroup(w, table.Name, func() {}) {
+		for padded := message.AppendPadded(nil, r); len(g.add(padded, groupBytes)) > 0; g = newRowGroup(w, table.Name,
+			func() {}) {
 			g.write(w)
 		}
 	}
@@ -173,13 +176,15 @@ func TestBlockList(t *testing.T) {
 		}
 		x := Topic{runs: l.appendRuns(nil)}
 		last := int(want[len(want)-1])
-		if got := slices.Collect(x.Blocks()); !slices.Equal(got, want) || !validRuns(x.runs, last+1) || validRuns(x.runs, last) {
+		if got := slices.Collect(x.Blocks()); !slices.Equal(got, want) || !validRuns(x.runs, last+1) ||
+			validRuns(x.runs, last) {
 			t.Fatalf("got %v, want %v", got, want)
 		}
 	})
 }
 
-// TestSearch checks that a search finds every page with a matching topic, and at most two more for each filter without '*'.
+// TestSearch checks that a search finds every page with a matching topic, and at most two more for
+// each filter without '*'.
 func TestSearch(t *testing.T) {
 	var names []string
 	var records []byte
@@ -189,7 +194,9 @@ func TestSearch(t *testing.T) {
 	}
 	var file bytes.Buffer
 	h := Header{First: 1, Last: uint64(len(names))}
-	if _, err := WriteSorted(&file, h, [][]byte{records}, func(id uint32) string { return names[id] }, func() {}); err != nil {
+	if _, err := WriteSorted(&file, h, [][]byte{records}, func(id uint32) string {
+		return names[id]
+	}, func() {}); err != nil {
 		t.Fatal(err)
 	}
 	_, x := openFile(t, file.Bytes())

@@ -123,7 +123,9 @@ func (w *Writer) Count(v TopicVolume) {
 	if t.Messages == 0 {
 		t.Name, t.First = strings.Clone(v.Name), v.First
 	}
-	t.Messages, t.Bytes, t.Last = t.Messages+v.Messages, t.Bytes+v.Bytes, v.Last
+	t.Messages += v.Messages
+	t.Bytes += v.Bytes
+	t.Last = v.Last
 }
 
 func (w *Writer) topic(id uint32) *topicEntry { return w.topics.at(w.topics.number(id)) }
@@ -192,7 +194,9 @@ func (w *Writer) topicIndex(entries []*topicEntry) []byte {
 	b := make([]byte, 0, len(entries)*typicalEntryBytes)
 	var runs []byte
 	for len(entries) > 0 {
-		start, first, before := len(b), entries[0].volume.Name, ""
+		start := len(b)
+		first := entries[0].volume.Name
+		before := ""
 		for ; len(entries) > 0 && len(b)-start < topicPageBytes; entries = entries[1:] {
 			runs = entries[0].blocks.appendRuns(runs[:0])
 			b = appendTopic(b, w.header, before, entries[0].volume, runs)

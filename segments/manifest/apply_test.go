@@ -53,7 +53,9 @@ func (d *editor) run(first, last, messages uint64) (out []FileMeta) {
 	for stores := min(uint64(d.number(1, 3)), messages); stores > 0; stores-- {
 		d.files++
 		f := meta(first, last)
-		f.Tier, f.Messages, f.Hash = 1, messages/stores, Hash{byte(d.number(0, 3)), byte(d.files), byte(d.files >> 8)}
+		f.Tier = 1
+		f.Messages = messages / stores
+		f.Hash = Hash{byte(d.number(0, 3)), byte(d.files), byte(d.files >> 8)}
 		f.FirstTopic = fmt.Sprint("t", 9-2*stores-uint64(d.number(0, 1)))
 		f.LastTopic = f.FirstTopic
 		out, messages = append(out, f), messages-f.Messages
@@ -126,7 +128,8 @@ func TestApplyAgreesWithWholeCheck(t *testing.T) {
 				d.spoil(m, &e)
 			}
 			old := Manifest{Files: slices.Clone(m.Files), Bucket: m.Bucket}
-			old.Bucket.Objects, old.Bucket.Retired = maps.Clone(m.Bucket.Objects), slices.Clone(m.Bucket.Retired)
+			old.Bucket.Objects = maps.Clone(m.Bucket.Objects)
+			old.Bucket.Retired = slices.Clone(m.Bucket.Retired)
 			got, err := m.Apply(e)
 			want, wantErr := applyWhole(old, e)
 			if (err == nil) != (wantErr == nil) || !reflect.DeepEqual(got.Bucket, want.Bucket) ||

@@ -421,7 +421,8 @@ func (r Range) check() error {
 		}
 	}
 	if n := first.Last - first.First + 1; r.Messages() > n {
-		return fmt.Errorf("the files of the range %d to %d have %d messages, want %d", first.First, first.Last, r.Messages(), n)
+		return fmt.Errorf("the files of the range %d to %d have %d messages, want %d",
+			first.First, first.Last, r.Messages(), n)
 	}
 	return nil
 }

@@ -38,7 +38,8 @@ func TestEditsThatAreRefused(t *testing.T) {
 		{"older ones added", Edit{Add: []FileMeta{meta(1, 3)}}, "from 4 to 1"},
 		{"a wrong count", Edit{Add: []FileMeta{wrong}}, "Messages:2"},
 	} {
-		if got, err := m.Apply(c.edit); err == nil || !strings.Contains(err.Error(), c.want) || !slices.Equal(got.Files, m.Files) {
+		if got, err := m.Apply(c.edit); err == nil || !strings.Contains(err.Error(), c.want) ||
+			!slices.Equal(got.Files, m.Files) {
 			t.Errorf("%s: %v, want %q", c.name, err, c.want)
 		}
 	}
@@ -56,7 +57,10 @@ func TestEditsThatApply(t *testing.T) {
 		{Edit{}, nil},
 		{Edit{Add: []FileMeta{meta(1, 3), meta(4, 6)}}, []FileMeta{meta(1, 3), meta(4, 6)}},
 		{Edit{Add: []FileMeta{meta(7, 9)}}, []FileMeta{meta(1, 3), meta(4, 6), meta(7, 9)}},
-		{Edit{Remove: []Hash{meta(4, 6).Hash, meta(7, 9).Hash}, Add: []FileMeta{meta(4, 9)}}, []FileMeta{meta(1, 3), meta(4, 9)}},
+		{
+			Edit{Remove: []Hash{meta(4, 6).Hash, meta(7, 9).Hash}, Add: []FileMeta{meta(4, 9)}},
+			[]FileMeta{meta(1, 3), meta(4, 9)},
+		},
 		{Edit{Remove: []Hash{meta(1, 3).Hash}, Add: []FileMeta{meta(10, 10)}}, []FileMeta{meta(4, 9), meta(10, 10)}},
 	} {
 		next, err := m.Apply(step.edit)

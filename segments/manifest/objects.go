@@ -17,9 +17,9 @@ var ErrOutdated = errors.New("the list of objects has changed")
 
 // Bucket says which files have a verified copy in the object store. It is immutable.
 //
-// The key of an object contains the Version at which its upload began. The edit that adds the object is rejected if Version
-// has changed since then. So if a key has an old version and isn't in the manifest, no edit can ever add it. Any node can
-// then delete that object, even a former leader with an outdated manifest.
+// The key of an object contains the Version at which its upload began. The edit that adds the object is rejected if
+// Version has changed since then. So if a key has an old version and isn't in the manifest, no edit can ever add it.
+// Any node can then delete that object, even a former leader with an outdated manifest.
 type Bucket struct {
 	Version uint64          `json:"version,omitzero"` // number of ObjectEdits so far
 	Objects map[Hash]Object `json:"objects,omitempty"`
@@ -33,7 +33,8 @@ type Object struct {
 	Footer []byte `json:"footer,omitempty"`
 }
 
-// Retired is an object whose file has left the manifest. It is kept for a while, because readers and backups may need it.
+// Retired is an object whose file has left the manifest. It is kept for a while, because readers
+// and backups may need it.
 type Retired struct {
 	Key   string `json:"key,omitzero"`
 	Bytes int64  `json:"bytes,omitzero"`
@@ -42,8 +43,9 @@ type Retired struct {
 
 // ObjectEdit is a change to Manifest.Bucket.
 type ObjectEdit struct {
-	Version uint64   `json:"version,omitzero"` // must be the current version
-	Uptime  int64    `json:"uptime,omitzero"`  // cluster uptime in ns; becomes Retired.Since of the objects that have none yet
+	Version uint64 `json:"version,omitzero"` // must be the current version
+	// cluster uptime in ns; becomes Retired.Since of the objects that have none yet
+	Uptime  int64    `json:"uptime,omitzero"`
 	Add     []Upload `json:"add,omitempty"`
 	Deleted []string `json:"deleted,omitempty"` // keys of retired objects
 }
@@ -61,8 +63,8 @@ func (s Bucket) Key(cluster string, f FileMeta) string {
 	return fmt.Sprintf("%s/%s.%d", cluster, f.Name(), s.Version)
 }
 
-// Owns reports whether a key belongs to a cluster. A restored cluster starts with the objects of another cluster. It may read
-// them, but must not change or delete them.
+// Owns reports whether a key belongs to a cluster. A restored cluster starts with the objects of another cluster. It
+// may read them, but must not change or delete them.
 func Owns(cluster, key string) bool {
 	rest, ok := strings.CutPrefix(key, cluster)
 	return ok && strings.HasPrefix(rest, "/")
@@ -105,7 +107,8 @@ func (o Object) Open(f FileMeta) (*format.File, error) {
 // ApplyObjectEdit returns the manifest that results from an edit, or an error if the edit is not allowed.
 func (m Manifest) ApplyObjectEdit(e ObjectEdit) (Manifest, error) {
 	if e.Version != m.Bucket.Version {
-		return m, fmt.Errorf("%w: it has version %d, and the edit is for version %d", ErrOutdated, m.Bucket.Version, e.Version)
+		return m, fmt.Errorf("%w: it has version %d, and the edit is for version %d",
+			ErrOutdated, m.Bucket.Version, e.Version)
 	}
 	s := Bucket{Version: e.Version + 1, Objects: maps.Clone(m.Bucket.Objects)}
 	if s.Objects == nil {

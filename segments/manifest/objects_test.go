@@ -27,13 +27,15 @@ func variantOf(variant int) (FileMeta, []byte) {
 	return f, encoded
 }
 
-// TestListedObjectsExist lets any number of leaders upload, commit and delete in any order, each with an outdated manifest.
-// Meanwhile, the same few files leave the manifest and return.
+// TestListedObjectsExist lets any number of leaders upload, commit and delete in any order, each with an outdated
+// manifest. Meanwhile, the same few files leave the manifest and return.
 func TestListedObjectsExist(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		first, _ := variantOf(0)
 		m := Manifest{Files: []FileMeta{first}}
-		past, bucket, edits := []Manifest{m}, map[string]int64{}, []ObjectEdit{{}}
+		past := []Manifest{m}
+		bucket := map[string]int64{}
+		edits := []ObjectEdit{{}}
 		outdated := func() Manifest { return past[max(0, len(past)-1-rapid.IntRange(0, 6).Draw(t, "lag"))] }
 		t.Repeat(map[string]func(*rapid.T){
 			"upload": func(*rapid.T) {
@@ -79,7 +81,8 @@ func TestListedObjectsExist(t *testing.T) {
 				}
 				var decoded Manifest
 				b, _ := json.Marshal(m)
-				if err := errors.Join(json.Unmarshal(b, &decoded), decoded.Check()); err != nil || len(decoded.Bucket.Objects) != len(m.Bucket.Objects) {
+				if err := errors.Join(json.Unmarshal(b, &decoded), decoded.Check()); err != nil ||
+					len(decoded.Bucket.Objects) != len(m.Bucket.Objects) {
 					t.Fatalf("%s: %v", b, err)
 				}
 			},

@@ -12,7 +12,9 @@ import (
 // messages equally.
 func store(first, last uint64, n, of byte) FileMeta {
 	m := meta(first, last)
-	m.Tier, m.FirstTopic, m.LastTopic = 1, string('a'+rune(n)), string('a'+rune(n))
+	m.Tier = 1
+	m.FirstTopic = string('a' + rune(n))
+	m.LastTopic = string('a' + rune(n))
 	m.Messages = (last - first + 1) / uint64(of)
 	if n == 0 {
 		m.Messages += (last - first + 1) % uint64(of)
@@ -49,9 +51,11 @@ func TestRunsReplaceRanges(t *testing.T) {
 	}
 	step([]FileMeta{meta(4, 6), meta(1, 3)}, runOf(1, 6, 2), store(1, 6, 0, 2), store(1, 6, 1, 2), meta(7, 9))
 	step(runOf(1, 6, 2), runOf(1, 6, 3), store(1, 6, 0, 3), store(1, 6, 1, 3), store(1, 6, 2, 3), meta(7, 9))
-	step([]FileMeta{meta(7, 9)}, runOf(7, 9, 1), store(1, 6, 0, 3), store(1, 6, 1, 3), store(1, 6, 2, 3), store(7, 9, 0, 1))
+	step([]FileMeta{meta(7, 9)}, runOf(7, 9, 1), store(1, 6, 0, 3), store(1, 6, 1, 3), store(1, 6, 2, 3),
+		store(7, 9, 0, 1))
 	ranges := m.Ranges()
-	if len(ranges) != 2 || ranges[0].First != 1 || ranges[0].Last != 6 || len(ranges[0].Files) != 3 || ranges[1].First != 7 || len(ranges[1].Files) != 1 {
+	if len(ranges) != 2 || ranges[0].First != 1 || ranges[0].Last != 6 || len(ranges[0].Files) != 3 ||
+		ranges[1].First != 7 || len(ranges[1].Files) != 1 {
 		t.Fatalf("%v", ranges)
 	}
 	for i, f := range m.Files {
@@ -78,18 +82,49 @@ func TestRunsThatAreRefused(t *testing.T) {
 		want string
 	}{
 		{"a part of a run removed", Edit{Remove: []Hash{store(4, 9, 0, 2).Hash}}, "have 3 messages, want 6"},
-		{"a message twice", Edit{Remove: []Hash{meta(10, 12).Hash}, Add: []FileMeta{store(10, 12, 0, 1), store(10, 12, 1, 2)}}, "have 4 messages, want 3"},
+		{
+			"a message twice", Edit{
+				Remove: []Hash{meta(10, 12).Hash}, Add: []FileMeta{store(10, 12, 0, 1), store(10, 12, 1, 2)},
+			}, "have 4 messages, want 3",
+		},
 		{"a store next to a segment", Edit{Add: []FileMeta{store(10, 12, 0, 1)}}, "doesn't belong"},
-		{"stores of two ranges", Edit{Remove: []Hash{meta(10, 12).Hash}, Add: []FileMeta{store(10, 11, 0, 1), store(10, 12, 1, 2)}}, "doesn't belong"},
+		{
+			"stores of two ranges", Edit{
+				Remove: []Hash{meta(10, 12).Hash}, Add: []FileMeta{store(10, 11, 0, 1), store(10, 12, 1, 2)},
+			}, "doesn't belong",
+		},
 		{"longer than what it replaces", Edit{Remove: []Hash{meta(10, 12).Hash}, Add: runOf(10, 14, 2)}, "across the end"},
 		{"shorter at the start", Edit{Remove: hashes(runOf(4, 9, 2)), Add: runOf(6, 9, 2)}, "not the start of a range"},
-		{"two tiers", Edit{Remove: []Hash{meta(10, 12).Hash}, Add: []FileMeta{store(10, 12, 0, 2), change(store(10, 12, 1, 2), func(f *FileMeta) { f.Tier = 2 })}}, "doesn't belong"},
-		{"another time", Edit{Remove: []Hash{meta(10, 12).Hash}, Add: []FileMeta{store(10, 12, 0, 2), change(store(10, 12, 1, 2), func(f *FileMeta) { f.LastTime++ })}}, "doesn't belong"},
-		{"no topic", Edit{Remove: []Hash{meta(10, 12).Hash}, Add: []FileMeta{change(store(10, 12, 0, 1), func(f *FileMeta) { f.Topics = 0 })}}, "Topics:0"},
-		{"more topics than messages", Edit{Remove: []Hash{meta(10, 12).Hash}, Add: []FileMeta{change(store(10, 12, 0, 1), func(f *FileMeta) { f.Topics = 4 })}}, "Topics:4"},
-		{"the same store twice", Edit{Remove: []Hash{meta(10, 12).Hash}, Add: []FileMeta{store(10, 12, 1, 3), store(10, 12, 1, 3), store(10, 12, 1, 3)}}, "doesn't belong"},
+		{
+			"two tiers", Edit{
+				Remove: []Hash{meta(10, 12).Hash},
+				Add:    []FileMeta{store(10, 12, 0, 2), change(store(10, 12, 1, 2), func(f *FileMeta) { f.Tier = 2 })},
+			}, "doesn't belong",
+		},
+		{
+			"another time", Edit{
+				Remove: []Hash{meta(10, 12).Hash},
+				Add:    []FileMeta{store(10, 12, 0, 2), change(store(10, 12, 1, 2), func(f *FileMeta) { f.LastTime++ })},
+			}, "doesn't belong",
+		},
+		{
+			"no topic", Edit{
+				Remove: []Hash{meta(10, 12).Hash}, Add: []FileMeta{change(store(10, 12, 0, 1), func(f *FileMeta) { f.Topics = 0 })},
+			}, "Topics:0",
+		},
+		{
+			"more topics than messages", Edit{
+				Remove: []Hash{meta(10, 12).Hash}, Add: []FileMeta{change(store(10, 12, 0, 1), func(f *FileMeta) { f.Topics = 4 })},
+			}, "Topics:4",
+		},
+		{
+			"the same store twice", Edit{
+				Remove: []Hash{meta(10, 12).Hash}, Add: []FileMeta{store(10, 12, 1, 3), store(10, 12, 1, 3), store(10, 12, 1, 3)},
+			}, "doesn't belong",
+		},
 	} {
-		if got, err := m.Apply(c.edit); err == nil || !strings.Contains(err.Error(), c.want) || !slices.Equal(got.Files, m.Files) {
+		if got, err := m.Apply(c.edit); err == nil || !strings.Contains(err.Error(), c.want) ||
+			!slices.Equal(got.Files, m.Files) {
 			t.Errorf("%s: %v, want %q", c.name, err, c.want)
 		}
 	}
@@ -109,9 +144,11 @@ func TestTrims(t *testing.T) {
 		t.Error(err)
 	}
 	for name, bad := range map[string]Edit{
-		"more than before": {Trims: true, Remove: []Hash{meta(1, 3).Hash}, Add: []FileMeta{store(1, 3, 0, 1), store(1, 3, 1, 3)}},
-		"no file":          {Trims: true, Remove: hashes(runOf(4, 9, 2))},
-		"after the end":    {Trims: true, Add: runOf(10, 15, 2)[:1]},
+		"more than before": {
+			Trims: true, Remove: []Hash{meta(1, 3).Hash}, Add: []FileMeta{store(1, 3, 0, 1), store(1, 3, 1, 3)},
+		},
+		"no file":       {Trims: true, Remove: hashes(runOf(4, 9, 2))},
+		"after the end": {Trims: true, Add: runOf(10, 15, 2)[:1]},
 	} {
 		if _, err := m.Apply(bad); err == nil {
 			t.Errorf("%s: it applies", name)

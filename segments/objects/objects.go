@@ -1,5 +1,5 @@
-// Package objects defines the interface to an object store, and implements it for a directory. Package segments/objects/s3 implements it
-// for S3.
+// Package objects defines the interface to an object store, and implements it for a directory. Package
+// segments/objects/s3 implements it for S3.
 package objects
 
 import (
@@ -20,7 +20,8 @@ var ErrNotFound = errors.New("the object doesn't exist")
 // Store holds objects. A key is a relative path with slashes. Errors never contain credentials. A Store is safe for
 // concurrent use. If a method is blocked in the operating system, it may return long after its context has ended.
 type Store interface {
-	// Put creates or replaces an object, atomically and durably. It stores nothing if r fails before it has returned size bytes.
+	// Put creates or replaces an object, atomically and durably. It stores nothing if r fails before it has
+	// returned size bytes.
 	Put(ctx context.Context, key string, r io.Reader, size int64) error
 	// Get returns n > 0 bytes of an object, starting at off. It returns fewer bytes if the object ends earlier.
 	Get(ctx context.Context, key string, off, n int64) (io.ReadCloser, error)
@@ -32,8 +33,8 @@ type Store interface {
 	String() string
 }
 
-// Dir is a Store in a directory that all nodes share. The directory must exist. If it doesn't, its file system probably isn't
-// mounted, so all methods fail.
+// Dir is a Store in a directory that all nodes share. The directory must exist. If it doesn't, its file system probably
+// isn't mounted, so all methods fail.
 type Dir struct {
 	FS  disk.FS
 	URL string

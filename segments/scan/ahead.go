@@ -103,7 +103,8 @@ func (s *Scanner) OpenEarly(q *Query, r Range, pos uint64, ahead int) *Early {
 // Take waits for the scan and returns it, or nil if opening has failed.
 func (e *Early) Take(q *Query) *Scan {
 	c := <-e.opened
-	q.BytesRead, q.BytesExamined = q.BytesRead+e.q.BytesRead, q.BytesExamined+e.q.BytesExamined
+	q.BytesRead += e.q.BytesRead
+	q.BytesExamined += e.q.BytesExamined
 	if c != nil {
 		c.q = q
 	}

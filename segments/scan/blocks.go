@@ -184,7 +184,9 @@ func (d *decoder) block(slots []slot) ([]byte, error) {
 			parts, size = append(parts, s.Part()), size+int64(s.Stored)
 		}
 		*d.stored = slices.Grow((*d.stored)[:0], int(size))[:size]
-		d.part, d.off, d.read = e.part, e.Off, d.read+size
+		d.part = e.part
+		d.off = e.Off
+		d.read += size
 		if err := e.part.file.ReadParts(e.part.handle, parts, *d.stored); err != nil {
 			return nil, err
 		}

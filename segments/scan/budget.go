@@ -52,7 +52,9 @@ func (b *Budget) request(teamID uint64, bytes int64) *lease {
 		b.teams[teamID] = &team{id: teamID}
 	}
 	l := &lease{team: b.teams[teamID], number: b.requests, bytes: bytes, granted: make(chan struct{})}
-	l.place, b.requests, b.waiting = l.team.queue.PushBack(l), b.requests+1, b.waiting+1
+	l.place = l.team.queue.PushBack(l)
+	b.requests += 1
+	b.waiting += 1
 	b.grant()
 	return l
 }

@@ -9,7 +9,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestCacheModel checks that the cache returns the right values, respects its limit, and has the value that was used last.
+// TestCacheModel checks that the cache returns the right values, respects its limit, and has the
+// value that was used last.
 func TestCacheModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		const limit = 8 * entryBytes
@@ -84,13 +85,15 @@ func TestFind(t *testing.T) {
 func TestErrorsAreNotKept(t *testing.T) {
 	c := newCache[string, int](entryBytes + 10)
 	bad := errors.New("bad")
-	if _, err := c.get("k", func() (int, int64, error) { return 0, 5, bad }); !errors.Is(err, bad) || c.has("k") || c.Bytes() != 0 {
+	if _, err := c.get("k", func() (int, int64, error) { return 0, 5, bad }); !errors.Is(err, bad) || c.has("k") ||
+		c.Bytes() != 0 {
 		t.Fatal(err)
 	}
 	if v, err := c.get("k", func() (int, int64, error) { return 1, 5, nil }); v != 1 || err != nil {
 		t.Fatal(v, err)
 	}
-	if v, err := c.get("huge", func() (int, int64, error) { return 2, 50, nil }); v != 2 || err != nil || c.Bytes() > entryBytes+10 {
+	if v, err := c.get("huge", func() (int, int64, error) { return 2, 50, nil }); v != 2 || err != nil ||
+		c.Bytes() > entryBytes+10 {
 		t.Fatal("a value that is too large was not given out, or was kept")
 	}
 }

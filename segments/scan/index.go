@@ -47,7 +47,8 @@ func index[T any](c *Scan, p *part, at format.Part, load func() (T, int64, error
 		}
 		return load()
 	})
-	c.q.BytesExamined, c.q.indexBytes = c.q.BytesExamined+at.Bytes, c.q.indexBytes+at.Bytes
+	c.q.BytesExamined += at.Bytes
+	c.q.indexBytes += at.Bytes
 	if cached {
 		c.q.cachedIndexBytes += at.Bytes
 	} else {

@@ -8,7 +8,8 @@ import (
 	"chorale/segments/manifest"
 )
 
-// Query holds the topics that a reader wants, and counts the bytes read for that reader. It is not safe for concurrent use.
+// Query holds the topics that a reader wants, and counts the bytes read for that reader. It is not
+// safe for concurrent use.
 type Query struct {
 	BytesRead     int64 // bytes read from files
 	BytesExamined int64 // bytes of indexes, plus decoded bytes of blocks, whether they were cached or not

@@ -93,7 +93,8 @@ func (s *Scanner) hold(q *Query, r Range, pos uint64) (*Scan, error) {
 			c.Close()
 			return nil, err
 		}
-		c.parts, c.messages = append(c.parts, &part{file: f, number: i}), c.messages+f.Meta.Messages
+		c.parts = append(c.parts, &part{file: f, number: i})
+		c.messages += f.Meta.Messages
 	}
 	if err := c.readDirectories(); err != nil {
 		c.Close()
@@ -206,7 +207,8 @@ func (c *Scan) Load() (int64, error) {
 func (c *Scan) order(start, end uint32) error {
 	err := c.w.order(start, end)
 	complete := c.messages == c.last-c.first+1 // no message has expired
-	if n := uint64(end-start) + 1; err == nil && c.q.sel.All() && c.q.Only == nil && complete && uint64(len(c.w.refs)) != n {
+	if n := uint64(end-start) + 1; err == nil && c.q.sel.All() && c.q.Only == nil && complete &&
+		uint64(len(c.w.refs)) != n {
 		err = fmt.Errorf("%w: %d records for %d seqs", format.ErrCorrupt, len(c.w.refs), n)
 	}
 	if err != nil && len(c.parts) == 1 {

@@ -1,5 +1,5 @@
-// Package radix sorts the positions of records with a radix sort. The tip uses it to merge many partition indexes. The cost
-// per message is a few nanoseconds and doesn't depend on the number of indexes.
+// Package radix sorts the positions of records with a radix sort. The tip uses it to merge many partition indexes. The
+// cost per message is a few nanoseconds and doesn't depend on the number of indexes.
 package radix
 
 const (
@@ -35,7 +35,9 @@ func (s *Sorter) Sort(a []uint32, span uint64) {
 		s.buf = make([]uint32, len(a)+len(a)/4)
 	}
 	buf := s.buf[:len(a)]
-	low, middle, high := &s.counts[0], &s.counts[1], &s.counts[2]
+	low := &s.counts[0]
+	middle := &s.counts[1]
+	high := &s.counts[2]
 	clear(low[:])
 	clear(middle[:])
 	for _, p := range a {

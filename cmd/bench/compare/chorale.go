@@ -57,20 +57,23 @@ type choralePublisher struct {
 }
 
 func (p *choralePublisher) Publish(topic string, payload []byte, acknowledged func()) error {
-	return p.out.PublishFunc(context.Background(), client.Message{Topic: topic, Payload: payload}, func(_ client.Ack, err error) {
-		if err != nil {
-			p.failed = errors.Join(p.failed, err)
-		} else if acknowledged != nil {
-			acknowledged()
-		}
-	})
+	return p.out.PublishFunc(context.Background(), client.Message{Topic: topic, Payload: payload},
+		func(_ client.Ack, err error) {
+			if err != nil {
+				p.failed = errors.Join(p.failed, err)
+			} else if acknowledged != nil {
+				acknowledged()
+			}
+		})
 }
 
 func (p *choralePublisher) Close() error {
 	return errors.Join(p.out.Close(context.Background()), p.failed, p.client.Close())
 }
 
-func (c *chorale) Subscribe(ctx context.Context, node int, filter string, all bool, receive func([]byte)) (stop func(), err error) {
+func (c *chorale) Subscribe(
+	ctx context.Context, node int, filter string, all bool, receive func([]byte),
+) (stop func(), err error) {
 	conn, err := procs.Dial(c.Nodes[node])
 	if err != nil {
 		return nil, err

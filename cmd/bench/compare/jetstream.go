@@ -44,11 +44,13 @@ func (j *jetStream) Start(ctx context.Context, dir string) error {
 	clients, routes := ports[:nodes], ports[nodes:]
 	j.urls, j.procs = nil, nil
 	for i := range nodes {
-		config := fmt.Sprintf("server_name: n%d\nlisten: %q\nmax_payload: 8MB\njetstream {\n  store_dir: %q\n", i, clients[i], filepath.Join(dir, fmt.Sprint(i)))
+		config := fmt.Sprintf("server_name: n%d\nlisten: %q\nmax_payload: 8MB\njetstream {\n  store_dir: %q\n",
+			i, clients[i], filepath.Join(dir, fmt.Sprint(i)))
 		if j.fsync {
 			config += "  sync_interval: always\n"
 		}
-		config += fmt.Sprintf("}\ncluster {\n  name: compare\n  listen: %q\n  routes: [ nats://%s ]\n}\n", routes[i], strings.Join(routes, ", nats://"))
+		config += fmt.Sprintf("}\ncluster {\n  name: compare\n  listen: %q\n  routes: [ nats://%s ]\n}\n",
+			routes[i], strings.Join(routes, ", nats://"))
 		file := filepath.Join(dir, fmt.Sprintf("n%d.conf", i))
 		if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
 			return err
@@ -66,7 +68,11 @@ func (j *jetStream) Start(ctx context.Context, dir string) error {
 		}
 		defer conn.Close()
 		_, err = js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{
-			Name: stream, Subjects: []string{"app.>"}, Replicas: nodes, Storage: jetstream.FileStorage, AllowBatchPublish: j.batch,
+			Name:              stream,
+			Subjects:          []string{"app.>"},
+			Replicas:          nodes,
+			Storage:           jetstream.FileStorage,
+			AllowBatchPublish: j.batch,
 		})
 		return err
 	})
@@ -130,7 +136,9 @@ func (j *jetStream) Publisher(ctx context.Context) (publisher, error) {
 	}
 	p := &natsPublisher{}
 	p.conn, p.js, err = j.connect(leader, jetstream.WithPublishAsyncMaxPending(maxPending),
-		jetstream.WithPublishAsyncErrHandler(func(_ jetstream.JetStream, _ *nats.Msg, err error) { p.failed.CompareAndSwap(nil, &err) }))
+		jetstream.WithPublishAsyncErrHandler(func(_ jetstream.JetStream, _ *nats.Msg, err error) {
+			p.failed.CompareAndSwap(nil, &err)
+		}))
 	p.inBatches = j.batch
 	return p, err
 }
@@ -188,7 +196,9 @@ func (p *natsPublisher) Close() (err error) {
 	return err
 }
 
-func (j *jetStream) Subscribe(ctx context.Context, node int, filter string, all bool, receive func([]byte)) (stop func(), err error) {
+func (j *jetStream) Subscribe(
+	ctx context.Context, node int, filter string, all bool, receive func([]byte),
+) (stop func(), err error) {
 	conn, js, err := j.connect(node)
 	if err != nil {
 		return nil, err
@@ -196,11 +206,14 @@ func (j *jetStream) Subscribe(ctx context.Context, node int, filter string, all 
 	if !all { // push consumers are faster for new messages, and pull consumers are faster for old messages
 		push, err := conn.JetStream()
 		if err == nil {
-			_, err = push.Subscribe(subject(filter), func(m *nats.Msg) { receive(m.Data) }, nats.OrderedConsumer(), nats.DeliverNew(), nats.BindStream(stream))
+			_, err = push.Subscribe(subject(filter), func(m *nats.Msg) {
+				receive(m.Data)
+			}, nats.OrderedConsumer(), nats.DeliverNew(), nats.BindStream(stream))
 		}
 		return conn.Close, err
 	}
-	consumer, err := js.OrderedConsumer(ctx, stream, jetstream.OrderedConsumerConfig{FilterSubjects: []string{subject(filter)}})
+	consumer, err := js.OrderedConsumer(ctx, stream,
+		jetstream.OrderedConsumerConfig{FilterSubjects: []string{subject(filter)}})
 	if err == nil {
 		_, err = consumer.Consume(func(m jetstream.Msg) { receive(m.Data()) }, jetstream.PullMaxMessages(10_000))
 	}

@@ -1,6 +1,6 @@
 // Command compare runs the same workload on three-node clusters of Chorale and NATS JetStream, and reports medians and
-// ratios. Chorale always syncs a message on a majority of the nodes before it acknowledges the message. JetStream does that
-// only with "sync_interval: always". The command is a separate module, so that Chorale doesn't depend on NATS.
+// ratios. Chorale always syncs a message on a majority of the nodes before it acknowledges the message. JetStream does
+// that only with "sync_interval: always". The command is a separate module, so that Chorale doesn't depend on NATS.
 package main
 
 import (
@@ -30,7 +30,8 @@ func main() {
 	binary := flag.String("chorale", "../../../bin/chorale", "the binary to compare")
 	report := flag.String("report", "compare.html", "write a page with the results to this file")
 	flag.Parse()
-	if err := compare(strings.Split(*scenarios, ","), strings.Split(*systems, ","), *rounds, *binary, *report, run{busy: *busy, total: *total, seed: 1, only: *only}); err != nil {
+	if err := compare(strings.Split(*scenarios, ","), strings.Split(*systems, ","), *rounds, *binary, *report,
+		run{busy: *busy, total: *total, seed: 1, only: *only}); err != nil {
 		log.Fatal(err)
 	}
 }
@@ -61,7 +62,8 @@ func compare(scenarios, systems []string, rounds int, binary, page string, r run
 					continue // js-batch differs from js only in how it publishes
 				}
 				log.Printf("%s, round %d of %d: %s", scenario, round+1, rounds, name)
-				r.system, r.add = all[name], func(what string, value float64) { results.add(name, what, value) }
+				r.system = all[name]
+				r.add = func(what string, value float64) { results.add(name, what, value) }
 				if err := r.scenario(scenario, filepath.Join(dir, "cluster")); err != nil {
 					return fmt.Errorf("%s, %s: %w", scenario, name, err)
 				}
@@ -81,7 +83,8 @@ func build(dir, binary string, systems []string) (map[string]system, error) {
 		return map[string]system{"chorale": &chorale{binary: binary}}, nil
 	}
 	nats := filepath.Join(dir, "nats-server")
-	if out, err := exec.Command("go", "build", "-o", nats, "github.com/nats-io/nats-server/v2").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", "-o", nats,
+		"github.com/nats-io/nats-server/v2").CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("build nats-server: %w\n%s", err, out)
 	}
 	return map[string]system{
@@ -94,7 +97,9 @@ func build(dir, binary string, systems []string) (map[string]system, error) {
 
 // scenario runs a scenario on a new cluster.
 func (r run) scenario(name, dir string) error {
-	work := map[string]func(context.Context) error{"publish": r.publish, "live": r.live, "recover": r.recover, "failover": r.failover, "idle": r.idle}[name]
+	work := map[string]func(context.Context) error{
+		"publish": r.publish, "live": r.live, "recover": r.recover, "failover": r.failover, "idle": r.idle,
+	}[name]
 	if work == nil {
 		return fmt.Errorf("unknown scenario %q", name)
 	}

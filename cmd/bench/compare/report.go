@@ -61,7 +61,8 @@ func format(v float64) string {
 	return fmt.Sprintf("%.3g", v)
 }
 
-// writeTable writes the medians. Each number in parentheses is the first system's median divided by that column's median.
+// writeTable writes the medians. Each number in parentheses is the first system's median divided by
+// that column's median.
 func (r *results) writeTable(out io.Writer) error {
 	t := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(t, "\t%s\n", strings.Join(r.Systems, "\t"))

@@ -59,8 +59,8 @@ func (r *run) recordLatencies(l *latencies) {
 	r.record("p99, ms", l.percentile(99))
 }
 
-// warmUpBytes is how much a new cluster receives before its throughput is measured. That fills Chorale's tip. Using a page of
-// memory for the first time is slow, and happens only once.
+// warmUpBytes is how much a new cluster receives before its throughput is measured. That fills Chorale's tip. Using a
+// page of memory for the first time is slow, and happens only once.
 const warmUpBytes = 300 << 20
 
 // publish measures how fast messages become durable.
@@ -89,7 +89,9 @@ func (r *run) oneAtATime(ctx context.Context, label string) error {
 	if err != nil {
 		return err
 	}
-	w, took, payload := newWorkload(r.seed), newLatencies(), make([]byte, 128)
+	w := newWorkload(r.seed)
+	took := newLatencies()
+	payload := make([]byte, 128)
 	acknowledged := make(chan struct{}, 1)
 	for begun := time.Now(); time.Since(begun) < r.busy; {
 		sent := time.Now()
@@ -207,7 +209,9 @@ func (r *run) steady(ctx context.Context, rate int, duration time.Duration) (*la
 	if err != nil {
 		return nil, err
 	}
-	w, took, payload := newWorkload(r.seed), newLatencies(), make([]byte, 128)
+	w := newWorkload(r.seed)
+	took := newLatencies()
+	payload := make([]byte, 128)
 	begun := time.Now()
 	for sent := 0; time.Since(begun) < duration && ctx.Err() == nil; time.Sleep(500 * time.Microsecond) {
 		now := time.Now() // one start time for the whole burst, so the latencies include any wait in Publish

@@ -20,7 +20,9 @@ type system interface {
 	Publisher(ctx context.Context) (publisher, error)
 	// Subscribe connects to a node and calls receive for each matching message, one at a time. If all is false, it starts
 	// with the next message that is published.
-	Subscribe(ctx context.Context, node int, filter string, all bool, receive func(payload []byte)) (stop func(), err error)
+	Subscribe(
+		ctx context.Context, node int, filter string, all bool, receive func(payload []byte),
+	) (stop func(), err error)
 	// KillLeader kills the leader. It is not restarted.
 	KillLeader(ctx context.Context) error
 }
@@ -60,8 +62,8 @@ func measure(s system) (u usage, err error) {
 	return u, nil
 }
 
-// await calls try until it succeeds. A request to a cluster without a leader may never be answered, so each attempt times
-// out after a second.
+// await calls try until it succeeds. A request to a cluster without a leader may never be answered, so each attempt
+// times out after a second.
 func await(ctx context.Context, try func(context.Context) error) error {
 	for {
 		once, cancel := context.WithTimeout(ctx, time.Second)

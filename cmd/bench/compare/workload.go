@@ -14,7 +14,8 @@ const (
 	noiseBytes       = 16 << 20
 )
 
-// workload generates messages for 10,000 topics of very different volumes. The same seed gives the same topics in the same order.
+// workload generates messages for 10,000 topics of very different volumes. The same seed gives the same
+// topics in the same order.
 type workload struct {
 	subtree, topic *rand.Zipf
 	names          []string

@@ -33,9 +33,11 @@ func (b *bench) grow(ctx context.Context, after, until uint64) (s step, err erro
 		return s, err
 	}
 	used, err := b.node.usage()
-	s.Growth.Messages, s.Growth.Seconds = s.Messages-after, published.Sub(begin).Seconds()
+	s.Growth.Messages = s.Messages - after
+	s.Growth.Seconds = published.Sub(begin).Seconds()
 	s.Growth.SettleSeconds = time.Since(published).Seconds()
-	s.Growth.WrittenBytes, s.Growth.PeakBytes = used.since(before).written, used.peak
+	s.Growth.WrittenBytes = used.since(before).written
+	s.Growth.PeakBytes = used.peak
 	return s, err
 }
 

@@ -15,7 +15,9 @@ import (
 // TestHistory runs a tiny benchmark, and continues it in the same directory.
 func TestHistory(t *testing.T) {
 	dir := t.TempDir()
-	binary, file, svg := filepath.Join(dir, "chorale"), filepath.Join(dir, "r.json"), filepath.Join(dir, "r.svg")
+	binary := filepath.Join(dir, "chorale")
+	file := filepath.Join(dir, "r.json")
+	svg := filepath.Join(dir, "r.svg")
 	if err := procs.Build(binary, ""); err != nil {
 		t.Fatal(err)
 	}

@@ -60,7 +60,8 @@ func parse(args []string) (o options, err error) {
 	if err := f.Parse(args); err != nil {
 		return o, err
 	}
-	o.serve, o.crowds = f.Args(), strings.FieldsFunc(*crowds, func(r rune) bool { return r == ',' })
+	o.serve = f.Args()
+	o.crowds = strings.FieldsFunc(*crowds, func(r rune) bool { return r == ',' })
 	switch {
 	case slices.ContainsFunc(o.crowds, func(c string) bool { return c != "tiny" && c != "mixed" }):
 		return o, fmt.Errorf("unknown crowd in %q: use tiny, mixed or both", *crowds)

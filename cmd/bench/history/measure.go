@@ -168,7 +168,10 @@ func (b *bench) recover(ctx context.Context, t task) (recovery, error) {
 	}
 	after, err := b.node.usage()
 	used := after.since(before)
-	r.CPUSeconds, r.ReadBytes, r.DiskBytes, r.PeakBytes = used.cpu, used.read, used.disk, used.peak
+	r.CPUSeconds = used.cpu
+	r.ReadBytes = used.read
+	r.DiskBytes = used.disk
+	r.PeakBytes = used.peak
 	for _, c := range t.checks {
 		r.Messages, r.Bytes = r.Messages+c.Messages, r.Bytes+c.Bytes
 	}

@@ -94,7 +94,10 @@ func (n *node) await(ctx context.Context, idle func(*api.GetStatusResponse, usag
 
 // settle waits until compaction has nothing to do, or is stuck. It returns the backlog that is left.
 func (n *node) settle(ctx context.Context) (backlog uint64, err error) {
-	last, changed, logged, jobs := &api.HistoryStatus{}, time.Now(), time.Now(), 0
+	last := &api.HistoryStatus{}
+	changed := time.Now()
+	logged := time.Now()
+	jobs := 0
 	err = n.await(ctx, func(s *api.GetStatusResponse, used usage) bool {
 		h := s.History
 		if time.Since(logged) > 10*time.Second {
@@ -169,7 +172,9 @@ type usage struct {
 
 func (u usage) since(before usage) usage {
 	u.cpu -= before.cpu
-	u.read, u.disk, u.written = u.read-before.read, u.disk-before.disk, u.written-before.written
+	u.read -= before.read
+	u.disk -= before.disk
+	u.written -= before.written
 	return u
 }
 

@@ -230,7 +230,9 @@ func (c *canvas) row(top float64, label string, panels [][]curve, units ...strin
 			c.printf(`<g class="%s">`, line.class)
 			path := "M"
 			for _, p := range line.points {
-				px, py, marker := c.left(i)+c.width*c.x.at(p.x), bottom-panelHeight*y.at(p.y), `r="3"`
+				px := c.left(i) + c.width*c.x.at(p.x)
+				py := bottom - panelHeight*y.at(p.y)
+				marker := `r="3"`
 				if p.timedOut {
 					marker = `class="open" r="5"`
 				}

@@ -107,7 +107,8 @@ func (r *results) print(w io.Writer, i int) {
 	if g.Messages > 0 {
 		var payload, written, messages uint64
 		for _, earlier := range r.Steps[:i+1] {
-			payload, written = payload+earlier.Growth.PayloadBytes, written+earlier.Growth.WrittenBytes
+			payload += earlier.Growth.PayloadBytes
+			written += earlier.Growth.WrittenBytes
 			messages += earlier.Growth.Messages
 		}
 		fmt.Fprintf(w, "publishing: %s messages per second, then %.0f s of compaction; peak memory %d MiB\n",

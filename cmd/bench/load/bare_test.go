@@ -65,6 +65,8 @@ func writeSubscribe(frames *http2.Framer, filter string) {
 		sure(0, fields.WriteField(hpack.HeaderField{Name: h[0], Value: h[1]}))
 	}
 	sure(0, frames.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: headers.Bytes(), EndHeaders: true}))
-	request := sure(proto.Marshal(&api.SubscribeRequest{Filters: []string{filter}, Start: &api.SubscribeRequest_AfterSeq{}, StallAfterMillis: 10_000}))
+	request := sure(proto.Marshal(&api.SubscribeRequest{
+		Filters: []string{filter}, Start: &api.SubscribeRequest_AfterSeq{}, StallAfterMillis: 10_000,
+	}))
 	sure(0, frames.WriteData(1, true, append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(request))), request...)))
 }

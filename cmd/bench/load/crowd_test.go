@@ -24,7 +24,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// The benchmarks in this file put many subscribers on real three-node clusters. They need Linux. Use -benchtime 1x for one round.
+// The benchmarks in this file put many subscribers on real three-node clusters. They need Linux. Use
+// -benchtime 1x for one round.
 
 var (
 	subscribers   = flag.Int("subscribers", 10_000, "idle subscribers per node, and clients in the crowd")
@@ -50,7 +51,9 @@ func sleep(b *testing.B, nodes []*procs.Node, token string, n, perConnection int
 			}
 			conn := conns[len(conns)-1]
 			g.Go(func() error {
-				s, err := conn.Subscribe(b.Context(), client.SubscribeOptions{Filters: []string{fmt.Sprintf("a/new/idle%d/**", i)}, From: client.Tip()})
+				s, err := conn.Subscribe(b.Context(), client.SubscribeOptions{
+					Filters: []string{fmt.Sprintf("a/new/idle%d/**", i)}, From: client.Tip(),
+				})
 				if err == nil {
 					sleepers.Go(func() {
 						if _, err := s.Next(b.Context()); !errors.Is(err, client.ErrClosed) {
@@ -85,10 +88,12 @@ func usage(nodes []*procs.Node) (cpu, resident float64) {
 func ownCPU() float64 { return sure(sure(procfs.Self()).Stat()).CPUTime() }
 
 // BenchmarkIdleSubscribers compares publishing with 10 and with many idle subscribers per node. It measures
-// acknowledgements and CPU time while nothing matches. Then it measures delivery to one more subscriber, which wants 10 % of the
-// messages.
+// acknowledgements and CPU time while nothing matches. Then it measures delivery to one more subscriber, which
+// wants 10 % of the messages.
 func BenchmarkIdleSubscribers(b *testing.B) {
-	c, ctx, s := startCluster(b, false), b.Context(), samples{}
+	c := startCluster(b, false)
+	ctx := b.Context()
+	s := samples{}
 	t := newTenant(b, c, "a", "")
 	sure(t.publish(ctx, PublishOptions{Size: 128, Messages: 10_000}))
 	measure := func(idle int) map[string]float64 {
@@ -157,7 +162,8 @@ func BenchmarkIdleMemory(b *testing.B) {
 
 // liveBytes returns the size of a node's heap and stacks without garbage.
 func liveBytes(n *procs.Node) (sum float64) {
-	transport, scheme := &http.Transport{TLSClientConfig: sure(n.ClientOptions()).TLS, DisableKeepAlives: true}, "http://"
+	transport := &http.Transport{TLSClientConfig: sure(n.ClientOptions()).TLS, DisableKeepAlives: true}
+	scheme := "http://"
 	if transport.TLSClientConfig != nil {
 		scheme = "https://"
 	}
@@ -177,7 +183,8 @@ func liveBytes(n *procs.Node) (sum float64) {
 // in this one, the publisher would wait for thousands of other goroutines.
 func publishApart(b *testing.B, c *procs.Cluster) (stop func() *Latency) {
 	leader, out := sure(c.Leader(b.Context())), new(bytes.Buffer)
-	cmd := exec.CommandContext(b.Context(), leader.Binary, "bench", "publish", "--addr", leader.API, "--rate", "500", "--for", "1h", "--json")
+	cmd := exec.CommandContext(b.Context(), leader.Binary, "bench", "publish", "--addr", leader.API, "--rate", "500",
+		"--for", "1h", "--json")
 	cmd.Stdout, cmd.Stderr = out, os.Stderr
 	sure(0, cmd.Start())
 	<-time.After(time.Second)
@@ -196,8 +203,8 @@ const missed = 100
 // BenchmarkCrowd starts many clients at once, each with its own connection and topic. It measures when the last one has
 // recovered its messages, and how that slows down a publisher.
 //
-// The Go clients need as much processor time as the nodes, so they can't all arrive at once. The bare clients are cheaper,
-// so they behave more like clients on other machines.
+// The Go clients need as much processor time as the nodes, so they can't all arrive at once. The bare clients are
+// cheaper, so they behave more like clients on other machines.
 func BenchmarkCrowd(b *testing.B) {
 	b.Run("go", func(b *testing.B) { crowd(b, recoverInGo) })
 	b.Run("bare", func(b *testing.B) { crowd(b, recoverBare) })
@@ -205,7 +212,8 @@ func BenchmarkCrowd(b *testing.B) {
 
 // recoverInGo subscribes on a new connection, and returns when the missed messages have arrived.
 func recoverInGo(address, filter string) io.Closer {
-	ctx, conn := context.Background(), sure(client.Dial([]string{address}, client.Options{Fixed: true}))
+	ctx := context.Background()
+	conn := sure(client.Dial([]string{address}, client.Options{Fixed: true}))
 	s := sure(conn.Subscribe(ctx, client.SubscribeOptions{Filters: []string{filter}, From: client.AfterSeq(0)}))
 	for range missed {
 		sure(s.Next(ctx))
@@ -216,7 +224,14 @@ func recoverInGo(address, filter string) io.Closer {
 func crowd(b *testing.B, catchUp func(address, filter string) io.Closer) {
 	c, s := startCluster(b, false, "--tip-size", "256MiB"), samples{}
 	t := newTenant(b, c, "a", "")
-	sure(Publish(b.Context(), t.conn, PublishOptions{Publishers: 1, Messages: missed * *subscribers, Size: 128, Topics: *subscribers, Topic: "crowd", Progress: func(int) {}}))
+	sure(Publish(b.Context(), t.conn, PublishOptions{
+		Publishers: 1,
+		Messages:   missed * *subscribers,
+		Size:       128,
+		Topics:     *subscribers,
+		Topic:      "crowd",
+		Progress:   func(int) {},
+	}))
 	for b.Loop() {
 		t.settle(b)
 		stop := publishApart(b, c)

@@ -16,8 +16,8 @@ import (
 
 var topicCount = flag.Int("topics", 20_000, "the number of topics; BenchmarkLatest publishes 10 times as many messages")
 
-// BenchmarkLatest reads the latest values and the whole history from one node, and compares the times. The node's memory
-// grows with the number of topics, and has the default size at a million:
+// BenchmarkLatest reads the latest values and the whole history from one node, and compares the times. The node's
+// memory grows with the number of topics, and has the default size at a million:
 //
 //	go test ./cmd/bench/load -run '^$' -bench Latest -benchtime 3x -timeout 0 -topics 1000000
 func BenchmarkLatest(b *testing.B) {
@@ -60,7 +60,9 @@ func publishStates(b *testing.B, c *client.Client, topics int, pick func(i int) 
 	last := make([]uint64, topics)
 	for i := range 10 * topics {
 		id := pick(i)
-		m := client.Message{Topic: fmt.Sprintf("state/g%d/t%d", id/1000, id), Payload: bytes.Repeat(fmt.Appendf(nil, "%016x", rand.Uint64()), 8)}
+		m := client.Message{
+			Topic: fmt.Sprintf("state/g%d/t%d", id/1000, id), Payload: bytes.Repeat(fmt.Appendf(nil, "%016x", rand.Uint64()), 8),
+		}
 		sure(0, p.PublishFunc(b.Context(), m, func(a client.Ack, err error) {
 			if last[id] = a.Seq; err != nil {
 				b.Error(err)
@@ -73,7 +75,9 @@ func publishStates(b *testing.B, c *client.Client, topics int, pick func(i int) 
 }
 
 // timeRead returns the times until the first message and until the end.
-func timeRead(b *testing.B, c *client.Client, from client.Start, take func(client.Delivery)) (first, all time.Duration) {
+func timeRead(
+	b *testing.B, c *client.Client, from client.Start, take func(client.Delivery),
+) (first, all time.Duration) {
 	start := time.Now()
 	s := sure(c.Subscribe(b.Context(), client.SubscribeOptions{Filters: []string{"state/**"}, From: from, UntilTip: true}))
 	defer s.Close()

@@ -1,4 +1,5 @@
-// Package load runs load tests on a cluster through the Go client, so it sees the same rates and latencies as applications.
+// Package load runs load tests on a cluster through the Go client, so it sees the same rates and
+// latencies as applications.
 package load
 
 import (

@@ -60,8 +60,14 @@ func Publish(ctx context.Context, c *client.Client, o PublishOptions) (*Report, 
 	for i := range tallies {
 		tallies[i] = newTally()
 		p := publisher{
-			PublishOptions: o, tally: tallies[i], topics: topics, next: i, text: text, payload: make([]byte, o.Size), begun: begun,
-			share: (o.Messages + o.Publishers - 1 - i) / o.Publishers,
+			PublishOptions: o,
+			tally:          tallies[i],
+			topics:         topics,
+			next:           i,
+			text:           text,
+			payload:        make([]byte, o.Size),
+			begun:          begun,
+			share:          (o.Messages + o.Publishers - 1 - i) / o.Publishers,
 		}
 		if o.Rate > 0 {
 			p.interval = time.Duration(float64(time.Second) * float64(o.Publishers) / float64(o.Rate))

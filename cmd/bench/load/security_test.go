@@ -18,8 +18,8 @@ import (
 	"chorale/jepsen/procs/procstest"
 )
 
-// The benchmarks in this file compare variants in alternating rounds on real three-node clusters. Use -benchtime 9x for nine
-// rounds. They report the median of each round's ratio.
+// The benchmarks in this file compare variants in alternating rounds on real three-node clusters. Use -benchtime 9x for
+// nine rounds. They report the median of each round's ratio.
 
 func sure[T any](v T, err error) T {
 	if err != nil {
@@ -62,23 +62,32 @@ func newTenant(b *testing.B, c *procs.Cluster, root, token string) tenant {
 
 // fill publishes the history that the tenant recovers.
 func (t tenant) fill(b *testing.B) tenant {
-	sure(Publish(b.Context(), t.conn, PublishOptions{Publishers: 1, Messages: 1_000_000, Size: 128, Topics: 1000, Topic: t.root + "/old", Progress: func(int) {}}))
+	sure(Publish(b.Context(), t.conn, PublishOptions{
+		Publishers: 1, Messages: 1_000_000, Size: 128, Topics: 1000, Topic: t.root + "/old", Progress: func(int) {},
+	}))
 	return t
 }
 
 func (t tenant) publish(ctx context.Context, o PublishOptions) (*Report, error) {
-	o.Publishers, o.Topics, o.Topic, o.Progress = 1, 1000, t.root+"/new", func(int) {}
+	o.Publishers = 1
+	o.Topics = 1000
+	o.Topic = t.root + "/new"
+	o.Progress = func(int) {}
 	return Publish(ctx, t.conn, o)
 }
 
 func (t tenant) recover(ctx context.Context, clients int) (*Report, error) {
-	return Recover(ctx, RecoverOptions{Clients: clients, Filters: []string{t.root + "/old/**"}, Dial: t.dial, Progress: func(int) {}})
+	return Recover(ctx, RecoverOptions{
+		Clients: clients, Filters: []string{t.root + "/old/**"}, Dial: t.dial, Progress: func(int) {},
+	})
 }
 
 // settle waits until compaction no longer competes for the processors.
 func (t tenant) settle(b *testing.B) {
 	<-time.After(300 * time.Millisecond) // for the last segment
-	wait.Until(b.Context(), 100*time.Millisecond, func() bool { return sure(t.conn.Status(b.Context(), "")).History.Job == 0 })
+	wait.Until(b.Context(), 100*time.Millisecond, func() bool {
+		return sure(t.conn.Status(b.Context(), "")).History.Job == 0
+	})
 }
 
 // samples has one value per round for each metric.
@@ -98,7 +107,8 @@ func (s samples) report(b *testing.B) {
 
 // BenchmarkTLS compares the throughput of a cluster with TLS and one with plain text.
 func BenchmarkTLS(b *testing.B) {
-	plain, secured := newTenant(b, startCluster(b, false), "a", "").fill(b), newTenant(b, startCluster(b, true), "a", "").fill(b)
+	plain := newTenant(b, startCluster(b, false), "a", "").fill(b)
+	secured := newTenant(b, startCluster(b, true), "a", "").fill(b)
 	compare := func(name string, work func(tenant) (*Report, error)) {
 		inTurn(b, name, plain, secured, func(t tenant) (*Report, error) {
 			defer t.settle(b)
@@ -114,21 +124,28 @@ func BenchmarkTLS(b *testing.B) {
 }
 
 // BenchmarkAccessChecks compares the throughput with a token and with a node's certificate, which skips the checks. The
-// difference is small, so it takes thousands of short rounds on one cluster: use -benchtime 2000x. A round publishes about one
-// full batch. So most rounds run while no data file is being written, and the checks weigh more than under a steady load.
+// difference is small, so it takes thousands of short rounds on one cluster: use -benchtime 2000x. A round
+// publishes about one full batch. So most rounds run while no data file is being written, and the checks weigh more
+// than under a steady load.
 func BenchmarkAccessChecks(b *testing.B) {
 	c, ctx := startCluster(b, true), b.Context()
 	_, secret, err := c.CreateToken(ctx, "a/**")
-	unchecked, token := newTenant(b, c, "a", ""), newTenant(b, c, "a", sure(secret, err))
-	sure(Publish(ctx, token.conn, PublishOptions{Publishers: 1, Messages: 100_000, Size: 128, Topics: 1000, Topic: "a/old", Progress: func(int) {}}))
+	unchecked := newTenant(b, c, "a", "")
+	token := newTenant(b, c, "a", sure(secret, err))
+	sure(Publish(ctx, token.conn, PublishOptions{
+		Publishers: 1, Messages: 100_000, Size: 128, Topics: 1000, Topic: "a/old", Progress: func(int) {},
+	}))
 	token.settle(b)
 	inTurn(b, "recover", unchecked, token, func(t tenant) (*Report, error) { return t.recover(ctx, 1) })
 	for _, o := range []PublishOptions{{Size: 128, Messages: 1000}, {Size: 1024, Messages: 200}} {
-		inTurn(b, fmt.Sprint("publish", o.Size), unchecked, token, func(t tenant) (*Report, error) { return t.publish(ctx, o) })
+		inTurn(b, fmt.Sprint("publish", o.Size), unchecked, token, func(t tenant) (*Report, error) {
+			return t.publish(ctx, o)
+		})
 	}
 }
 
-// inTurn runs a sub-benchmark that lets two tenants do the same work, in random order. It reports the ratio of their rates.
+// inTurn runs a sub-benchmark that lets two tenants do the same work, in random order. It reports the
+// ratio of their rates.
 func inTurn(b *testing.B, name string, base, other tenant, work func(tenant) (*Report, error)) {
 	b.Run(name, func(b *testing.B) {
 		s := samples{}
@@ -155,7 +172,8 @@ func BenchmarkNoisyTenant(b *testing.B) {
 	operator := sure(procs.Dial(c.Nodes...))
 	defer operator.Close()
 	measure := func() (p99, recovery float64) {
-		return sure(quiet.publish(ctx, PublishOptions{Size: 128, Rate: 500, For: 3 * time.Second})).Latency.P99, sure(quiet.recover(ctx, 1)).Seconds
+		return sure(quiet.publish(ctx,
+			PublishOptions{Size: 128, Rate: 500, For: 3 * time.Second})).Latency.P99, sure(quiet.recover(ctx, 1)).Seconds
 	}
 	for _, q := range []client.Quota{
 		{MessagesPerSecond: 5000, ReadBytesPerSecond: 10 << 20},
@@ -182,12 +200,14 @@ func BenchmarkNoisyTenant(b *testing.B) {
 	}
 }
 
-// BenchmarkFairShare is like BenchmarkNoisyTenant without any quota, with and without fair sharing. It first measures the noisy
-// tenant while no other tenant has published. Use -benchtime 3x.
+// BenchmarkFairShare is like BenchmarkNoisyTenant without any quota, with and without fair sharing. It first measures
+// the noisy tenant while no other tenant has published. Use -benchtime 3x.
 func BenchmarkFairShare(b *testing.B) {
 	for _, fair := range []string{"false", "true"} {
 		b.Run("fair-share="+fair, func(b *testing.B) {
-			c, ctx, s := startCluster(b, true, "--fair-share="+fair), b.Context(), samples{}
+			c := startCluster(b, true, "--fair-share="+fair)
+			ctx := b.Context()
+			s := samples{}
 			_, secret, err := c.CreateToken(ctx, "noisy/**")
 			noisy := newTenant(b, c, "noisy", sure(secret, err)).fill(b)
 			for range 3 {
@@ -218,15 +238,16 @@ func BenchmarkFairShare(b *testing.B) {
 	}
 }
 
-// flood publishes and runs eight recoveries without a pause. stop returns the rate at which it has published. The clients are
-// separate processes. In the test's process, they would delay the quiet tenant's goroutines.
+// flood publishes and runs eight recoveries without a pause. stop returns the rate at which it has published. The
+// clients are separate processes. In the test's process, they would delay the quiet tenant's goroutines.
 func flood(b *testing.B, c *procs.Cluster, token string) (stop func() float64) {
 	ctx, cancel := context.WithCancel(b.Context())
 	leader := sure(c.Leader(ctx))
 	var running sync.WaitGroup
 	var published []byte
 	running.Go(func() {
-		published, _ = c.Command(ctx, leader, token, "bench", "publish", "--topic", "noisy/new", "--for", "1h", "--json").Output()
+		published, _ = c.Command(ctx, leader, token, "bench", "publish", "--topic", "noisy/new", "--for", "1h",
+			"--json").Output()
 	})
 	running.Go(func() {
 		for ctx.Err() == nil {

@@ -25,8 +25,8 @@ type SubscribeOptions struct {
 	Progress func(messages int)
 }
 
-// Subscribe receives new messages. It measures latency from the timestamp that Publish puts in each payload, so the clocks
-// of the publisher and the subscriber must agree.
+// Subscribe receives new messages. It measures latency from the timestamp that Publish puts in each payload, so the
+// clocks of the publisher and the subscriber must agree.
 func Subscribe(ctx context.Context, c *client.Client, o SubscribeOptions) (*Report, error) {
 	tallies := make([]*tally, o.Subscribers)
 	var first atomic.Int64 // arrival of the first message, ns since 1970
@@ -61,9 +61,11 @@ func Subscribe(ctx context.Context, c *client.Client, o SubscribeOptions) (*Repo
 	return newReport(tallies, took, "from publish to delivery"), err
 }
 
-// receive counts the messages of a subscription until the subscription ends or the callback returns false. If live is true,
-// it also measures their latencies.
-func receive(ctx context.Context, s *client.Subscription, t *tally, live bool, more func(now time.Time, messages int) bool) error {
+// receive counts the messages of a subscription until the subscription ends or the callback returns false. If live is
+// true, it also measures their latencies.
+func receive(
+	ctx context.Context, s *client.Subscription, t *tally, live bool, more func(now time.Time, messages int) bool,
+) error {
 	for {
 		b, err := s.NextBatch(ctx)
 		if errors.Is(err, io.EOF) {
@@ -103,8 +105,8 @@ type RecoverOptions struct {
 	Progress func(messages int)
 }
 
-// Recover runs all clients concurrently, and each client reads up to the newest message. The latencies in the report are the
-// clients' total recovery times.
+// Recover runs all clients concurrently, and each client reads up to the newest message. The latencies in the report
+// are the clients' total recovery times.
 func Recover(ctx context.Context, o RecoverOptions) (*Report, error) {
 	tallies := make([]*tally, o.Clients)
 	clients := make([]*client.Client, o.Clients)

@@ -25,17 +25,20 @@ import (
 //	go test ./cmd/bench/load -run '^$' -bench RandomNames -benchtime 1x -timeout 0 -topics 1000000
 
 var (
-	topicName = flag.String("topic-name", "dev/g%[1]d/d%[2]d/state", "for BenchmarkManyTopics: format for a group of 1,000 topics and a topic")
+	topicName = flag.String("topic-name", "dev/g%[1]d/d%[2]d/state",
+		"for BenchmarkManyTopics: format for a group of 1,000 topics and a topic")
 	topicRate = flag.Int("topic-rate", 50_000, "new topics per second; at full speed, queueing would hide stalls")
 )
 
 const tipMiB = 64
 
-// BenchmarkManyTopics creates topics while another client measures the longest pause in publishing. Then it measures the
-// memory of the nodes, and how long a follower takes to start after it was killed.
+// BenchmarkManyTopics creates topics while another client measures the longest pause in publishing. Then it measures
+// the memory of the nodes, and how long a follower takes to start after it was killed.
 func BenchmarkManyTopics(b *testing.B) {
 	for b.Loop() {
-		c, ctx, n := startCluster(b, false, "--pprof"), b.Context(), *topicCount
+		c := startCluster(b, false, "--pprof")
+		ctx := b.Context()
+		n := *topicCount
 		t := newTenant(b, c, "a", "")
 		sure(t.conn.Admin().ChangeSettings(ctx, client.Settings{TopicLimit: uint64(n) + 10_000}))
 		longest := probe(b, newTenant(b, c, "b", ""))
@@ -71,11 +74,13 @@ func BenchmarkManyTopics(b *testing.B) {
 	}
 }
 
-// BenchmarkRandomNames lets one client use a new name for each message until its quota is used up. It compares the nodes
-// before that and after the names have expired. Meanwhile, another client must be able to create topics.
+// BenchmarkRandomNames lets one client use a new name for each message until its quota is used up. It compares the
+// nodes before that and after the names have expired. Meanwhile, another client must be able to create topics.
 func BenchmarkRandomNames(b *testing.B) {
 	for b.Loop() {
-		c, ctx, n := startCluster(b, false, "--pprof"), b.Context(), *topicCount
+		c := startCluster(b, false, "--pprof")
+		ctx := b.Context()
+		n := *topicCount
 		good, bad := newTenant(b, c, "good", ""), newTenant(b, c, "bad", "")
 		sure(0, good.conn.Admin().SetQuota(ctx, client.Quota{Subtree: "bad/**", Topics: uint64(n)}))
 		// The same traffic fills the tip and the caches before each measurement. Its files are counted apart.
@@ -88,7 +93,9 @@ func BenchmarkRandomNames(b *testing.B) {
 		}
 		before, written := usual()
 
-		if refused := create(b, bad, n+1000, func(int) string { return fmt.Sprintf("bad/%016x%016x", rand.Uint64(), rand.Uint64()) }); refused != 1000 {
+		if refused := create(b, bad, n+1000, func(int) string {
+			return fmt.Sprintf("bad/%016x%016x", rand.Uint64(), rand.Uint64())
+		}); refused != 1000 {
 			b.Fatalf("%d topics were refused, want 1000", refused)
 		}
 		probe(b, newTenant(b, c, "other", ""))()
@@ -134,7 +141,8 @@ func create(b *testing.B, t tenant, n int, name func(i int) string) (refused int
 // probe publishes one message at a time. The result stops it, and returns the longest wait for an acknowledgement.
 func probe(b *testing.B, t tenant) (stop func() time.Duration) {
 	ctx, cancel := context.WithCancel(b.Context())
-	p, result := sure(t.conn.Publisher(client.PublisherOptions{})), make(chan time.Duration)
+	p := sure(t.conn.Publisher(client.PublisherOptions{}))
+	result := make(chan time.Duration)
 	go func() {
 		var longest time.Duration
 		for more := true; more; more = wait.For(ctx, time.After(5*time.Millisecond)) {
@@ -166,7 +174,10 @@ func measureNodes(c *procs.Cluster) (m nodeUsage) {
 				files += float64(sure(info, err).Size())
 			}
 		}
-		m = nodeUsage{max(m.resident, float64(status.VmRSS)), max(m.peak, float64(status.VmHWM)), max(m.live, liveBytes(n)), max(m.files, files)}
+		m = nodeUsage{
+			max(m.resident, float64(status.VmRSS)), max(m.peak, float64(status.VmHWM)), max(m.live, liveBytes(n)),
+			max(m.files, files),
+		}
 	}
 	return m
 }

@@ -1,4 +1,5 @@
-// Package objectstore runs three nodes against a real S3-compatible server, and measures reads from it. Use `make objects`.
+// Package objectstore runs three nodes against a real S3-compatible server, and measures reads from
+// it. Use `make objects`.
 package objectstore
 
 import (
@@ -80,9 +81,12 @@ func (r *run) startStore(dir string) {
 	ports, err := procs.FreePorts(1)
 	r.check(err)
 	r.check(os.Mkdir(filepath.Join(dir, "bucket"), 0o750))
-	cmd := exec.CommandContext(r.Context(), *server, "--quiet", "--keep-alive", "--access", accessKey, "--secret", secretKey, "--port", ports[0], "posix", dir)
-	// The server shares the cores with the nodes. By default, it allocates 1 MiB for each request, and needs more CPU time than they do.
-	cmd.Env, cmd.Stderr = append(os.Environ(), "VGW_POSIX_IO_BUFFER_SIZE=65536", "GOGC=400"), os.Stderr
+	cmd := exec.CommandContext(r.Context(), *server, "--quiet", "--keep-alive", "--access", accessKey, "--secret",
+		secretKey, "--port", ports[0], "posix", dir)
+	// The server shares the cores with the nodes. By default, it allocates 1 MiB for each request, and needs more
+	// CPU time than they do.
+	cmd.Env = append(os.Environ(), "VGW_POSIX_IO_BUFFER_SIZE=65536", "GOGC=400")
+	cmd.Stderr = os.Stderr
 	r.check(cmd.Start())
 	r.Cleanup(func() { _ = cmd.Wait() })
 	r.until("the S3 server listens", func() bool {
@@ -96,7 +100,10 @@ func (r *run) startStore(dir string) {
 	go r.proxy.serve(front)
 	r.Setenv("AWS_ACCESS_KEY_ID", accessKey)
 	r.Setenv("AWS_SECRET_ACCESS_KEY", secretKey)
-	r.flags = []string{"--object-store", "s3://bucket/history?region=us-east-1&endpoint=http://" + front.Addr().String(), "--local-history", fmt.Sprint(r.local, "MiB")}
+	r.flags = []string{
+		"--object-store", "s3://bucket/history?region=us-east-1&endpoint=http://" + front.Addr().String(), "--local-history",
+		fmt.Sprint(r.local, "MiB"),
+	}
 }
 
 // restart restarts a node with more flags. That also empties its caches.
@@ -125,7 +132,8 @@ func (r *run) status(n *procs.Node) *api.GetStatusResponse {
 // inHistory reports whether message i belongs to the history.
 func (r *run) inHistory(i uint64) bool { return i < r.messages }
 
-// publish publishes the next messages while more returns true. Message i goes to subtree i%subtrees, and its payload starts with i.
+// publish publishes the next messages while more returns true. Message i goes to subtree i%subtrees, and its
+// payload starts with i.
 func (r *run) publish(c *client.Client, more func(i uint64) bool) error {
 	p, err := c.Publisher(client.PublisherOptions{})
 	random, payload := rand.NewChaCha8([32]byte{}), make([]byte, payloadBytes)
@@ -224,8 +232,9 @@ func (r *run) restartIdle(n *procs.Node) {
 	r.proxy.take()
 }
 
-// compare reads subtrees from a node that has all files and from one that has few. It reads only the messages that are cold
-// on the second node. A node has just started before its first read, so it has no index in memory and no connection to the store.
+// compare reads subtrees from a node that has all files and from one that has few. It reads only the messages that are
+// cold on the second node. A node has just started before its first read, so it has no index in memory and no
+// connection to the store.
 func (r *run) compare(all, few *procs.Node) {
 	var fromDisk, fromPageCache, fromStore, withIndexes, fromCache []time.Duration
 	s := r.status(few)
@@ -245,7 +254,8 @@ func (r *run) compare(all, few *procs.Node) {
 		delivered := measure(&fromStore, few, i)
 		requests, fetched, _ := r.proxy.take()
 		ratio := float64(fetched) / float64(delivered)
-		if r.Logf("1 %% subtree: %d requests, %d bytes fetched for %d bytes of payloads: %.3f", requests, fetched, delivered, ratio); ratio > 1.2 {
+		if r.Logf("1 %% subtree: %d requests, %d bytes fetched for %d bytes of payloads: %.3f",
+			requests, fetched, delivered, ratio); ratio > 1.2 {
 			r.Error("want at most 1.2")
 		}
 		measure(&fromCache, few, i)
@@ -269,7 +279,8 @@ func (r *run) crowd(few *procs.Node) {
 	}
 	clients.Wait()
 	requests, fetched, repeated := r.proxy.take()
-	if r.Logf("32 clients: %v, %d requests, %d bytes, %d repeated", time.Since(begin).Round(time.Millisecond), requests, fetched, repeated); repeated > 0 {
+	if r.Logf("32 clients: %v, %d requests, %d bytes, %d repeated",
+		time.Since(begin).Round(time.Millisecond), requests, fetched, repeated); repeated > 0 {
 		r.Error("want each block to be fetched once")
 	}
 }
@@ -301,17 +312,20 @@ func (r *run) join() *procs.Node {
 	r.read(r.dial(n), 70)
 	served := time.Since(begin)
 	r.settle(n)
-	r.Logf("a new node is ready after %v, has served a subtree after %v, and copied %d MiB", ready.Round(time.Millisecond), served.Round(time.Millisecond), r.status(n).Fetch.ReceivedBytes>>20)
+	r.Logf("a new node is ready after %v, has served a subtree after %v, and copied %d MiB",
+		ready.Round(time.Millisecond), served.Round(time.Millisecond), r.status(n).Fetch.ReceivedBytes>>20)
 	return n
 }
 
-// checkNoCredentials takes a backup, and searches it and all files of the nodes for the credentials. It skips data files.
+// checkNoCredentials takes a backup, and searches it and all files of the nodes for the
+// credentials. It skips data files.
 func (r *run) checkNoCredentials() {
 	r.check(r.command("backup", filepath.Join(r.dir, "backup"), "--leave-in", r.flags[1]))
 	r.check(r.command("objects", "--json"))
 	r.check(r.command("status", "--json"))
 	r.Stop()
-	key, manifests := regexp.MustCompile(`[0-9a-f]{32}/[-0-9a-f]+\.seg\.[0-9]`), map[string]bool{}
+	key := regexp.MustCompile(`[0-9a-f]{32}/[-0-9a-f]+\.seg\.[0-9]`)
+	manifests := map[string]bool{}
 	r.check(filepath.WalkDir(r.dir, func(path string, e fs.DirEntry, err error) error {
 		if err != nil || !e.Type().IsRegular() || strings.HasSuffix(path, ".seg") {
 			return err
@@ -366,7 +380,9 @@ func TestObjectStore(t *testing.T) {
 	r := start(t, *history, *local)
 
 	// The cluster gets the flags under load. The last node keeps all files for now, for comparison.
-	published, publisher, begin := make(chan error, 1), r.dial(r.Nodes...), time.Now()
+	published := make(chan error, 1)
+	publisher := r.dial(r.Nodes...)
+	begin := time.Now()
 	go func() { published <- r.publish(publisher, r.inHistory) }()
 	for i, flags := range [][]string{r.flags, r.flags, r.flags[:2]} {
 		r.until("more is published", func() bool { return len(published) > 0 || r.sent.Load() >= r.messages*uint64(i+1)/8 })
@@ -385,12 +401,14 @@ func TestObjectStore(t *testing.T) {
 	t.Logf("it delivers the whole history in %v", took.Round(time.Millisecond))
 	for _, n := range r.Nodes {
 		s := r.status(n)
-		t.Logf("%s has %d of %d MiB; the store has %d MiB in %d objects", n.Name, files(n, false)>>20, s.History.Bytes>>20, s.ObjectStore.Bytes>>20, s.ObjectStore.Objects)
+		t.Logf("%s has %d of %d MiB; the store has %d MiB in %d objects",
+			n.Name, files(n, false)>>20, s.History.Bytes>>20, s.ObjectStore.Bytes>>20, s.ObjectStore.Objects)
 	}
 	r.checkNoCredentials()
 }
 
-// TestBackToLocalDisks follows the steps in docs/object-store.md, while one client publishes and another reads old messages.
+// TestBackToLocalDisks follows the steps in docs/object-store.md, while one client publishes and
+// another reads old messages.
 func TestBackToLocalDisks(t *testing.T) {
 	r := start(t, 512, 64)
 	without := slices.Clone(r.Nodes[0].Flags)
@@ -434,7 +452,8 @@ func TestBackToLocalDisks(t *testing.T) {
 	roll(without)
 	r.proxy.down.Store(true)
 	r.check(stop())
-	t.Logf("back on local disks after %v, %d more messages and %d reads of a subtree", time.Since(begin).Round(time.Second), r.sent.Load()-r.messages, reads)
+	t.Logf("back on local disks after %v, %d more messages and %d reads of a subtree",
+		time.Since(begin).Round(time.Second), r.sent.Load()-r.messages, reads)
 	r.messages = r.sent.Load()
 	for _, n := range r.Nodes {
 		r.read(r.dial(n), -1)

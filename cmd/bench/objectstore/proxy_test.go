@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// proxy delays and counts the requests to the S3 server. It shares the cores with the nodes, so it must be cheap: it leaves
-// the responses to the kernel.
+// proxy delays and counts the requests to the S3 server. It shares the cores with the nodes, so it must be cheap: it
+// leaves the responses to the kernel.
 type proxy struct {
 	server string // address
 	down   atomic.Bool

@@ -1,5 +1,5 @@
-// Package scaling estimates how much load a cluster can handle. The model is linear, and docs/scaling.md says where each of its
-// constants comes from.
+// Package scaling estimates how much load a cluster can handle. The model is linear, and docs/scaling.md says where
+// each of its constants comes from.
 package scaling
 
 import (
@@ -16,8 +16,8 @@ import (
 
 // These constants follow from docs/benchmarks.md. CPU times are in seconds.
 var (
-	// storeCPU is a node's CPU time per message. In the benchmark, three nodes shared two cores with a publisher, which took 15 %
-	// of the CPU time.
+	// storeCPU is a node's CPU time per message. In the benchmark, three nodes shared two cores with a publisher, which
+	// took 15 % of the CPU time.
 	storeCPU = bySize{2 * 0.85 / 3 / 257_000, 2 * 0.85 / 3 / 74_000}
 	// writtenBytes is how much a node writes to disk per message. fileBytes is how much of that stays in its data files.
 	writtenBytes = bySize{4.8 * 128, 4.3 * 1024}
@@ -76,7 +76,8 @@ type Use struct {
 	Share    float64 `json:"share"`
 }
 
-// Limit is how far one part of the load can grow while the others stay the same. The field By names the resource that runs out.
+// Limit is how far one part of the load can grow while the others stay the same. The field By names the
+// resource that runs out.
 type Limit struct {
 	Of  string  `json:"of"`
 	Max float64 `json:"max"`
@@ -86,8 +87,8 @@ type Limit struct {
 // demand is a load as numbers that the model can vary.
 type demand struct{ rate, payload, fanOut, subscribers, topics, days float64 }
 
-// The method "uses" is the model itself: it returns how much of each resource the leader needs. The leader is the busiest node,
-// because it also does all the work that other nodes do.
+// The method "uses" is the model itself: it returns how much of each resource the leader needs. The leader is the
+// busiest node, because it also does all the work that other nodes do.
 func (c Cluster) uses(d demand) []Use {
 	nodes := float64(c.Voters + c.Replicas)
 	store, deliveries := d.rate*storeCPU.at(d.payload), d.rate*d.fanOut/nodes
@@ -109,7 +110,10 @@ func Estimate(c Cluster, l Load) (Report, error) {
 	if min(c.Replicas, l.FanOut, l.Subscribers, l.Topics) < 0 || l.Payload < 0 || l.History < 0 {
 		return Report{}, errors.New("the replicas and the load can't be negative")
 	}
-	d := demand{float64(l.Rate), float64(l.Payload), float64(l.FanOut), float64(l.Subscribers), float64(l.Topics), l.History.Hours() / 24}
+	d := demand{
+		float64(l.Rate), float64(l.Payload), float64(l.FanOut), float64(l.Subscribers), float64(l.Topics),
+		l.History.Hours() / 24,
+	}
 	limit := func(name string, part *float64) Limit {
 		defer func(old float64) { *part = old }(*part)
 		*part = 0

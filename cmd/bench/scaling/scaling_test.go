@@ -8,8 +8,12 @@ import (
 )
 
 var (
-	someCluster = Cluster{Voters: 3, Replicas: 2, Cores: 8, Memory: 16 << 30, Disk: 2 << 40, DiskRate: 500 << 20, Network: 1 << 30}
-	someLoad    = Load{Rate: 10_000, Payload: 256, FanOut: 10, Subscribers: 10_000, Topics: 1_000_000, History: 24 * time.Hour}
+	someCluster = Cluster{
+		Voters: 3, Replicas: 2, Cores: 8, Memory: 16 << 30, Disk: 2 << 40, DiskRate: 500 << 20, Network: 1 << 30,
+	}
+	someLoad = Load{
+		Rate: 10_000, Payload: 256, FanOut: 10, Subscribers: 10_000, Topics: 1_000_000, History: 24 * time.Hour,
+	}
 )
 
 // TestLimitsAreTight checks that a load at one of its limits uses all of the named resource, and no more of any other.
@@ -40,8 +44,9 @@ func TestLimitsAreTight(t *testing.T) {
 	}
 }
 
-// TestMeasuredCluster checks that the model predicts what docs/benchmarks.md has measured: at 74,000 messages of 1 KiB per second,
-// three nodes write about 500 MB/s without merges. That is 2.2 bytes per byte, and each of the two merges adds 1.05.
+// TestMeasuredCluster checks that the model predicts what docs/benchmarks.md has measured: at 74,000 messages
+// of 1 KiB per second, three nodes write about 500 MB/s without merges. That is 2.2 bytes per byte, and each of
+// the two merges adds 1.05.
 func TestMeasuredCluster(t *testing.T) {
 	c := someCluster
 	c.DiskRate = 500_000_000 / 3 * 43 / 22

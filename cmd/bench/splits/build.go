@@ -45,7 +45,9 @@ var splits = []split{
 // adaptive returns the cuts that a leader would choose.
 func (b *bench) adaptive(ctx context.Context, h *segments.History, inputs []segments.FileMeta) ([]string, error) {
 	s := defaults
-	s.FanOut, s.StoreBytes, s.RangeBytes = len(inputs), b.storeKiB<<10, math.MaxInt64
+	s.FanOut = len(inputs)
+	s.StoreBytes = b.storeKiB << 10
+	s.RangeBytes = math.MaxInt64
 	ranges := compactor.Ranges(segments.Manifest{Files: inputs})
 	task, due := compactor.Choose(ranges, s)
 	if !due || task.To-task.From != len(inputs) {

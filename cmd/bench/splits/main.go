@@ -88,7 +88,8 @@ func classes(s *laps.Stream, n int) (out []class) {
 	add := func(kind string, all laps.BySize) {
 		for i, name := range names {
 			outside := func(p laps.Sized) bool { return p.Share < bounds[i] || p.Share >= bounds[i+1] }
-			members, c := slices.DeleteFunc(slices.Clone(all), outside), class{Name: kind + " " + name}
+			members := slices.DeleteFunc(slices.Clone(all), outside)
+			c := class{Name: kind + " " + name}
 			for j, k := 0, min(n, len(members)); j < k; j++ {
 				c.parts = append(c.parts, members[(2*j+1)*len(members)/(2*k)].Part)
 			}

@@ -45,8 +45,12 @@ type cost struct {
 }
 
 func (c *cost) add(x cost) {
-	c.Delivered, c.Read, c.Fetched = c.Delivered+x.Delivered, c.Read+x.Read, c.Fetched+x.Fetched
-	c.Requests, c.Files, c.Seconds = c.Requests+x.Requests, c.Files+x.Files, c.Seconds+x.Seconds
+	c.Delivered += x.Delivered
+	c.Read += x.Read
+	c.Fetched += x.Fetched
+	c.Requests += x.Requests
+	c.Files += x.Files
+	c.Seconds += x.Seconds
 	c.Late = c.Late || x.Late
 }
 
@@ -118,11 +122,15 @@ func (b *bench) read(ctx context.Context, m segments.Manifest, dir string, p lap
 	if err := b.drain(ctx, r, check); err != nil {
 		return c, err
 	}
-	c.Seconds, c.Delivered, c.Read = time.Since(begin).Seconds(), int64(check.Bytes), r.BytesRead()
+	c.Seconds = time.Since(begin).Seconds()
+	c.Delivered = int64(check.Bytes)
+	c.Read = r.BytesRead()
 	c.Late = time.Now().After(store.until)
 	store.mu.Lock()
 	defer store.mu.Unlock()
-	c.Fetched, c.Requests, c.Files = store.bytes, store.requests, int64(len(store.keys))
+	c.Fetched = store.bytes
+	c.Requests = store.requests
+	c.Files = int64(len(store.keys))
 	return c, nil
 }
 

@@ -25,7 +25,9 @@ func TestSplits(t *testing.T) {
 	if err := json.Unmarshal(text, &results); err != nil {
 		t.Fatal(err)
 	}
-	adaptive, three, one := results[0], results[1], results[2]
+	adaptive := results[0]
+	three := results[1]
+	one := results[2]
 	if one.Files != one.Runs || adaptive.Files <= one.Files || three.Files <= adaptive.Files {
 		t.Errorf("got %d, %d and %d files", adaptive.Files, three.Files, one.Files)
 	}

@@ -17,7 +17,8 @@ type cost struct {
 	allocs, allocBytes uint64
 }
 
-// costOf measures concurrent workers, each on its own thread. The callback returns how many messages the worker handled.
+// costOf measures concurrent workers, each on its own thread. The callback returns how many
+// messages the worker handled.
 func costOf(workers int, work func(worker int) int) cost {
 	var cpu, messages atomic.Int64
 	var wg sync.WaitGroup

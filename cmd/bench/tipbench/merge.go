@@ -27,8 +27,8 @@ type MergeOptions struct {
 	Progress func(done, total int64)
 }
 
-// recordUnits is the size of a record with a 128-byte payload. Like positions in the tip, this size is counted in units of
-// 8 bytes.
+// recordUnits is the size of a record with a 128-byte payload. Like positions in the tip, this size is
+// counted in units of 8 bytes.
 const recordUnits = 22
 
 func (o MergeOptions) validate() error {
@@ -41,12 +41,14 @@ func (o MergeOptions) validate() error {
 		return errors.New("density must be 0.0001 to 1, rounds at least 1")
 	}
 	if float64(o.Messages)/o.Density*recordUnits > math.MaxUint32/2 {
-		return fmt.Errorf("%d messages at density %g don't fit into a tip: use fewer messages or a higher density", o.Messages, o.Density)
+		return fmt.Errorf("%d messages at density %g don't fit into a tip: use fewer messages or a higher density",
+			o.Messages, o.Density)
 	}
 	return nil
 }
 
-// sources spreads the messages randomly over k indexes. It returns the entries of each index and the tip's end position.
+// sources spreads the messages randomly over k indexes. It returns the entries of each index and
+// the tip's end position.
 func (o MergeOptions) sources(k int) (sources [][]uint64, end uint32) {
 	rnd := rand.New(rand.NewPCG(o.Seed, uint64(k)))
 	sources = make([][]uint64, k)
@@ -76,9 +78,9 @@ type MergeResult struct {
 	Allocs  float64 `json:"allocs_per_message"`
 }
 
-// A merger is a function that merges the sources. It appends the position of each entry to "into", in ascending order. As
-// in the tip, the position is the lower 32 bits of an entry. Each source is sorted by position, and all positions are less
-// than the last argument.
+// A merger is a function that merges the sources. It appends the position of each entry to "into", in ascending order.
+// As in the tip, the position is the lower 32 bits of an entry. Each source is sorted by position, and all positions
+// are less than the last argument.
 type merger func(into []uint32, sources [][]uint64, end uint32) []uint32
 
 // Names of the merge algorithms.
@@ -111,14 +113,16 @@ func RunMerge(ctx context.Context, o MergeOptions) (*MergeReport, error) {
 					return len(into)
 				}))
 			}
-			r.Merges = append(r.Merges, MergeResult{m.name, k, median(rounds, cost.cpuPerMessage), median(rounds, cost.allocsPerMessage)})
+			r.Merges = append(r.Merges,
+				MergeResult{m.name, k, median(rounds, cost.cpuPerMessage), median(rounds, cost.allocsPerMessage)})
 		}
 	}
 	return r, nil
 }
 
 func (r *MergeReport) WriteTable(w io.Writer) error {
-	fmt.Fprintf(w, "CPU nanoseconds per message, %d messages, %g of the tip wanted, medians of %d rounds\n\n", r.Messages, r.Density, r.Rounds)
+	fmt.Fprintf(w, "CPU nanoseconds per message, %d messages, %g of the tip wanted, medians of %d rounds\n\n",
+		r.Messages, r.Density, r.Rounds)
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintf(t, "indexes\t%s\t%s\tratio\t\n", standardHeap, radixSort)
 	for i := 0; i < len(r.Merges); i += 2 {

@@ -34,7 +34,14 @@ type ring struct {
 
 func newRing(ctx context.Context, o Options, messageBytes, partitions int) (*ring, error) {
 	r := &ring{tip: tip.New(o.RingBytes), table: topic.NewTable(), next: 1}
-	r.Scenario = Scenario{Data: o.Data, RingBytes: o.RingBytes, MessageBytes: messageBytes, Partitions: partitions, Topics: o.Topics, Seed: o.Seed}
+	r.Scenario = Scenario{
+		Data:         o.Data,
+		RingBytes:    o.RingBytes,
+		MessageBytes: messageBytes,
+		Partitions:   partitions,
+		Topics:       o.Topics,
+		Seed:         o.Seed,
+	}
 	fill := r.fillRandom
 	if o.Data != "" {
 		fill = r.fillFromFile
@@ -137,7 +144,8 @@ func (r *ring) filters(share float64, reader int) (*topic.Filters, error) {
 		names = slices.Compact(names)
 		return topic.ParseFilters(names[:min(len(names), topic.MaxFilters)]...)
 	}
-	rnd, want := rand.New(rand.NewPCG(r.Seed, 1000+uint64(reader))), share*float64(r.messages)
+	rnd := rand.New(rand.NewPCG(r.Seed, 1000+uint64(reader)))
+	want := share * float64(r.messages)
 	names := pick(rnd, sizes, want, partition)
 	if names == nil {
 		names = pick(rnd, r.counts, want, func(id int) string { return r.table.Name(uint32(id)) })
@@ -148,7 +156,8 @@ func (r *ring) filters(share float64, reader int) (*topic.Filters, error) {
 	return topic.ParseFilters(names...)
 }
 
-// pick chooses random partitions or topics that together have about "want" messages. It returns their filters, or nil if it fails.
+// pick chooses random partitions or topics that together have about "want" messages. It returns their
+// filters, or nil if it fails.
 func pick(rnd *rand.Rand, sizes []int, want float64, name func(int) string) []string {
 	for range 20 {
 		sum, names := 0.0, []string(nil)

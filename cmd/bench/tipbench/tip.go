@@ -1,5 +1,6 @@
-// Package tipbench benchmarks reads from the tip, the in-memory buffer of the newest messages. It needs no cluster. It measures
-// the cost per delivered message, with and without the partition indexes. It also compares ways to merge the indexes.
+// Package tipbench benchmarks reads from the tip, the in-memory buffer of the newest messages. It needs no
+// cluster. It measures the cost per delivered message, with and without the partition indexes. It also compares
+// ways to merge the indexes.
 package tipbench
 
 import (
@@ -110,7 +111,8 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 		return nil, err
 	}
 	report := &Report{Rounds: o.Rounds}
-	done, total := 0, len(o.MessageBytes)*len(o.Partitions)*len(o.Readers)*len(o.Selectivities)
+	done := 0
+	total := len(o.MessageBytes) * len(o.Partitions) * len(o.Readers) * len(o.Selectivities)
 	for _, size := range o.MessageBytes {
 		for _, partitions := range o.Partitions {
 			r, err := newRing(ctx, o, size, partitions)
@@ -175,7 +177,8 @@ func (r *ring) measure(ctx context.Context, readers int, share float64, rounds i
 		Memory:     Memory{Messages: r.messages, Bytes: stats.Bytes, IndexBytes: int64(stats.Blocks) * blockBytes},
 	}
 	out.Readers, out.Selectivity = readers, share
-	out.Ratio, out.ColdRatio = out.LinearCPU/out.IndexCPU, out.LinearCPU/out.ColdCPU
+	out.Ratio = out.LinearCPU / out.IndexCPU
+	out.ColdRatio = out.LinearCPU / out.ColdCPU
 	out.Better = min(out.LinearCPU, out.MergeCPU) / out.IndexCPU
 	return out, nil
 }
@@ -210,7 +213,8 @@ func (r *Report) WriteTable(w io.Writer) error {
 	fmt.Fprintln(t, "payload\tpartitions\treaders\twanted\tdelivered\tlinear\tindex\tratio\tcold\tmerge\tallocs\t")
 	for _, s := range r.Scenarios {
 		fmt.Fprintf(t, "%d\t%d\t%d\t%g\t%d\t%.1f\t%.1f\t%.2f\t%.1f\t%.1f\t%.0f\t\n",
-			s.MessageBytes, s.Partitions, s.Readers, s.Selectivity, s.Delivered, s.LinearCPU, s.IndexCPU, s.Ratio, s.ColdCPU, s.MergeCPU, s.Allocs)
+			s.MessageBytes, s.Partitions, s.Readers, s.Selectivity, s.Delivered, s.LinearCPU, s.IndexCPU, s.Ratio, s.ColdCPU,
+			s.MergeCPU, s.Allocs)
 	}
 	if err := t.Flush(); err != nil {
 		return err

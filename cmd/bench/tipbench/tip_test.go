@@ -36,7 +36,10 @@ func TestRun(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, key := range []string{"scenarios", "selectivity", "message_bytes", "partitions", "readers", "linear_cpu_ns_per_message", "index_cpu_ns_per_message", "ratio"} {
+	for _, key := range []string{
+		"scenarios", "selectivity", "message_bytes", "partitions", "readers", "linear_cpu_ns_per_message",
+		"index_cpu_ns_per_message", "ratio",
+	} {
 		if !strings.Contains(string(out), `"`+key+`"`) {
 			t.Errorf("the JSON has no %q", key)
 		}
@@ -54,11 +57,14 @@ func TestRun(t *testing.T) {
 
 func TestData(t *testing.T) {
 	o := options()
-	o.Data, o.Selectivities, o.Readers = filepath.Join(t.TempDir(), "stream.tsv"), []float64{0.001, 1}, []int{1}
+	o.Data = filepath.Join(t.TempDir(), "stream.tsv")
+	o.Selectivities = []float64{0.001, 1}
+	o.Readers = []int{1}
 	if _, err := Run(t.Context(), o); err == nil {
 		t.Error("a missing file is no error")
 	}
-	if err := os.WriteFile(o.Data, []byte(strings.Repeat("1\ta/b/c\t100\tx\n1\ta/b/d\t20\ty\n2\te/f\t0\t\n", 500)), 0o600); err != nil {
+	if err := os.WriteFile(o.Data, []byte(strings.Repeat("1\ta/b/c\t100\tx\n1\ta/b/d\t20\ty\n2\te/f\t0\t\n", 500)),
+		0o600); err != nil {
 		t.Fatal(err)
 	}
 	r, err := Run(t.Context(), o)
@@ -72,7 +78,8 @@ func TestData(t *testing.T) {
 
 func TestBadOptions(t *testing.T) {
 	for _, change := range []func(*Options){
-		func(o *Options) { o.RingBytes = 1 }, func(o *Options) { o.MessageBytes = []int{-1} }, func(o *Options) { o.Selectivities = []float64{0} },
+		func(o *Options) { o.RingBytes = 1 }, func(o *Options) { o.MessageBytes = []int{-1} },
+		func(o *Options) { o.Selectivities = []float64{0} },
 		func(o *Options) { o.Readers = []int{1 << 21} }, func(o *Options) { o.Rounds = 0 },
 	} {
 		o := options()

@@ -19,14 +19,18 @@ const (
 
 // CompleteFlag registers the words as shell completions for a flag's value.
 func CompleteFlag(cmd *cobra.Command, flag string, words ...string) {
-	if err := cmd.RegisterFlagCompletionFunc(flag, cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp)); err != nil {
+	if err := cmd.RegisterFlagCompletionFunc(flag,
+		cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp)); err != nil {
 		panic(err) // there is no such flag
 	}
 }
 
-// Complete returns a shell completion function. That function gets names from the callback "list", and offers those that
-// start with what the user has typed. It ignores errors from list, such as a timeout, because a shell can't show them.
-func Complete(n *Connection, list func(ctx context.Context, c *client.Client, word string) ([]string, error)) cobra.CompletionFunc {
+// Complete returns a shell completion function. That function gets names from the callback "list", and offers
+// those that start with what the user has typed. It ignores errors from list, such as a timeout, because a
+// shell can't show them.
+func Complete(
+	n *Connection, list func(ctx context.Context, c *client.Client, word string) ([]string, error),
+) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, _ []string, word string) ([]string, cobra.ShellCompDirective) {
 		if err := Apply(cmd); err != nil {
 			return nil, cobra.ShellCompDirectiveError

@@ -14,7 +14,12 @@ import (
 // run executes a command that asks, and returns what it printed to stderr.
 func run(ctx context.Context, in io.Reader, ask func(*cobra.Command) error, args ...string) (string, error) {
 	var errs bytes.Buffer
-	cmd := &cobra.Command{Use: "delete", SilenceErrors: true, SilenceUsage: true, RunE: func(cmd *cobra.Command, _ []string) error { return ask(cmd) }}
+	cmd := &cobra.Command{
+		Use:           "delete",
+		SilenceErrors: true,
+		SilenceUsage:  true,
+		RunE:          func(cmd *cobra.Command, _ []string) error { return ask(cmd) },
+	}
 	AddYes(cmd)
 	cmd.SetArgs(args)
 	cmd.SetIn(in)
@@ -54,7 +59,9 @@ func TestYesAsksNothing(t *testing.T) {
 	for _, flag := range []string{"--yes", "-y"} {
 		terminal, w := io.Pipe()
 		defer w.Close()
-		printed, err := run(t.Context(), terminal, func(cmd *cobra.Command) error { return Confirm(cmd, "Delete all?") }, flag)
+		printed, err := run(t.Context(), terminal, func(cmd *cobra.Command) error {
+			return Confirm(cmd, "Delete all?")
+		}, flag)
 		if err != nil || printed != "" {
 			t.Errorf("%s: printed %q, error %v", flag, printed, err)
 		}
@@ -66,7 +73,9 @@ func TestAnInterruptIsNoAnswer(t *testing.T) {
 	cancel()
 	terminal, w := io.Pipe()
 	defer w.Close()
-	if _, err := run(ctx, terminal, func(cmd *cobra.Command) error { return Confirm(cmd, "Delete all?") }); !errors.Is(err, context.Canceled) {
+	if _, err := run(ctx, terminal, func(cmd *cobra.Command) error {
+		return Confirm(cmd, "Delete all?")
+	}); !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v", err)
 	}
 }

@@ -47,7 +47,8 @@ func (n *Connection) Dial() (*client.Client, error) {
 	return n.dial(n.Addrs, client.Options{})
 }
 
-// connectTimeout is how long Connect collects answers from the nodes. If no node answers, Connect retries with a longer timeout.
+// connectTimeout is how long Connect collects answers from the nodes. If no node answers, Connect retries
+// with a longer timeout.
 const connectTimeout = time.Second
 
 // Connect returns a client after it has checked that a node answers and that all nodes belong to one cluster.
@@ -86,7 +87,8 @@ func (n *Connection) Connected(run ClientFunc) func(*cobra.Command, []string) er
 	}
 }
 
-// Unreachable is called after all nodes have failed to answer. It picks the most useful of their errors and adds advice.
+// Unreachable is called after all nodes have failed to answer. It picks the most useful of their
+// errors and adds advice.
 func (n *Connection) Unreachable(nodes []NodeStatus) error {
 	err := nodes[0].Err
 	for _, kind := range []error{client.ErrDenied, client.ErrNotReady, client.ErrTLS} {

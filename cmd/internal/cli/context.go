@@ -114,7 +114,9 @@ func (c Contexts) check(name string) error {
 // Save creates or replaces a context with the flags that are set. Only the user can read its file.
 func (c Contexts) Save(name string, flags *pflag.FlagSet) (err error) {
 	if !contextName.MatchString(name) || name == NoContext {
-		return Usagef("invalid context name %q: want up to 64 letters, digits, '.', '_' and '-', such as prod-eu. %q is reserved", name, NoContext)
+		return Usagef(
+			"invalid context name %q: want up to 64 letters, digits, '.', '_' and '-', such as prod-eu. %q is reserved",
+			name, NoContext)
 	}
 	var text []byte
 	flags.VisitAll(func(f *pflag.Flag) {
@@ -210,8 +212,8 @@ func addContextFlag(cmd *cobra.Command) {
 }
 
 // chooseContext returns the context for a command, and the sources that can override its settings. The first
-// source that names a context or an address decides. This way, credentials that were saved for one cluster are never sent to
-// another.
+// source that names a context or an address decides. This way, credentials that were saved for one cluster are
+// never sent to another.
 func chooseContext(cmd *cobra.Command, all sources) (name string, above sources, err error) {
 	switch f := cmd.Flags(); {
 	case f.Changed("context"):
@@ -224,7 +226,8 @@ func chooseContext(cmd *cobra.Command, all sources) (name string, above sources,
 		addr, hasAddr := source("addr")
 		switch {
 		case hasContext && hasAddr && context.value != NoContext:
-			return "", nil, Usagef("both %s and %s name a cluster: remove one, or choose with --context or --addr", context.place, addr.place)
+			return "", nil, Usagef("both %s and %s name a cluster: remove one, or choose with --context or --addr",
+				context.place, addr.place)
 		case hasContext:
 			return context.value, all[:i+1], nil
 		case hasAddr:

@@ -72,7 +72,8 @@ func TestContextPrecedence(t *testing.T) {
 		find, err := withContext(cmd, sources{from(test.env), from(test.file)}, testKeys)
 		if err == nil {
 			must(t, fill(cmd, find))
-			got = cmd.Flag("context").Value.String() + "," + cmd.Flag("addr").Value.String() + "," + cmd.Flag("token").Value.String()
+			got = cmd.Flag("context").Value.String() + "," + cmd.Flag("addr").Value.String() + "," +
+				cmd.Flag("token").Value.String()
 		}
 		if got != test.want {
 			t.Errorf("%+v: got %s, %v", test, got, err)
@@ -87,13 +88,16 @@ func TestSaveContext(t *testing.T) {
 	must(t, err)
 	key, err := filepath.Abs("context.go")
 	must(t, err)
-	if got := hideSecrets(saved); !maps.Equal(got, map[string]string{"token": "(hidden)", "tls-ca": "system", "tls-key": key}) {
+	if got := hideSecrets(saved); !maps.Equal(got,
+		map[string]string{"token": "(hidden)", "tls-ca": "system", "tls-key": key}) {
 		t.Errorf("got %v", got)
 	}
 	if info, err := os.Stat(c.File("a")); err != nil || info.Mode() != 0o600 {
 		t.Errorf("got %v, %v", info, err)
 	}
-	for name, flag := range map[string]string{"../a": "", NoContext: "", "b": "--token=secret\naddr=x:1", "c": "--tls-ca=missing"} {
+	for name, flag := range map[string]string{
+		"../a": "", NoContext: "", "b": "--token=secret\naddr=x:1", "c": "--tls-ca=missing",
+	} {
 		if err := c.Save(name, parsed(t, flag).Flags()); err == nil || strings.Contains(err.Error(), "secret") {
 			t.Errorf("%s %q: got %v", name, flag, err)
 		}

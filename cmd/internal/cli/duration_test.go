@@ -27,7 +27,10 @@ func TestDuration(t *testing.T) {
 			t.Errorf("%q: got %s, %v", in, none, err)
 		}
 	}
-	for _, in := range []string{"", "-1s", "15", "soon", "d", "-1d", "1.5d", "1d-12h", "1d-48h", "1dx", "1d1d", "70000d", "65535d2000000h", "9999999999h"} {
+	for _, in := range []string{
+		"", "-1s", "15", "soon", "d", "-1d", "1.5d", "1d-12h", "1d-48h", "1dx", "1d1d", "70000d", "65535d2000000h",
+		"9999999999h",
+	} {
 		got := time.Second
 		for _, flag := range []*Duration{PositiveDuration(&got), DurationOrZero(&got)} {
 			if err := flag.Set(in); err == nil || got != time.Second {
@@ -48,7 +51,9 @@ func TestDurationString(t *testing.T) {
 		}
 	}
 	back := func(n uint32, unit uint8) bool {
-		want := time.Duration(n%100_000) * []time.Duration{1, time.Millisecond, time.Second, time.Minute, time.Hour, day}[unit%6]
+		want := time.Duration(n%100_000) * []time.Duration{
+			1, time.Millisecond, time.Second, time.Minute, time.Hour, day,
+		}[unit%6]
 		if want > 65_535*day { // 179 years
 			want %= day
 		}

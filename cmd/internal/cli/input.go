@@ -19,8 +19,8 @@ import (
 // MaxLineBytes limits the length of a line on stdin. It leaves room for the largest payload plus a topic.
 const MaxLineBytes = message.MaxPayloadBytes + 2048
 
-// Lines yields the lines of the input, without LF or CR LF, and without a byte order mark before the first one. It stops
-// after yielding an error. When ctx ends, it stops at once with the error of ctx, even if a read is blocked.
+// Lines yields the lines of the input, without LF or CR LF, and without a byte order mark before the first one. It
+// stops after yielding an error. When ctx ends, it stops at once with the error of ctx, even if a read is blocked.
 func Lines(ctx context.Context, in io.Reader) iter.Seq2[string, error] {
 	return func(yield func(string, error) bool) {
 		s := bufio.NewScanner(Interruptible(ctx, in))
@@ -75,8 +75,8 @@ func Filters(min int) cobra.PositionalArgs {
 	}
 }
 
-// AddYes adds --yes, which makes Confirm and ConfirmWord skip the prompt. The flag works only on the command line. If the
-// environment or the config file could set it, every deletion would be confirmed automatically.
+// AddYes adds --yes, which makes Confirm and ConfirmWord skip the prompt. The flag works only on the command line. If
+// the environment or the config file could set it, every deletion would be confirmed automatically.
 func AddYes(cmd *cobra.Command) {
 	cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation")
 }

@@ -17,8 +17,8 @@ var remotePath = regexp.MustCompile(`^(?:(?i:s3|gs):|[A-Za-z][\w+.-]+:/|[\w.-]+@
 // IsURL reports whether a path looks like a URL or a path on another machine.
 func IsURL(path string) bool { return remotePath.MatchString(path) }
 
-// checkPath returns an error if the user probably doesn't mean a local file by this path. The operating system would accept
-// s3://bucket, and create a directory called "s3:". The error doesn't repeat a URL, which may contain a secret.
+// checkPath returns an error if the user probably doesn't mean a local file by this path. The operating system would
+// accept s3://bucket, and create a directory called "s3:". The error doesn't repeat a URL, which may contain a secret.
 func checkPath(path string) error {
 	const escape = "If you mean a local name, start it with ./"
 	switch {
@@ -47,8 +47,8 @@ func checkPathFlags(cmd *cobra.Command) (err error) {
 	return err
 }
 
-// checkPathArgs checks the arguments of a command whose usage line calls them FILE or DIR. With FILE|- or DIR|URL, the command
-// handles that form itself.
+// checkPathArgs checks the arguments of a command whose usage line calls them FILE or DIR. With FILE|- or DIR|URL, the
+// command handles that form itself.
 func checkPathArgs(cmd *cobra.Command, args []string) error {
 	_, usage, _ := strings.Cut(cmd.Use, " ")
 	usage, _, _ = strings.Cut(usage, " ")

@@ -26,7 +26,10 @@ func TestStart(t *testing.T) {
 			t.Errorf("%s: got %+v, %v", in, got, err)
 		}
 	}
-	for _, in := range []string{"", "0", "-", "-2", "2h", "last", "2026-13-01", "-1dx", "-70000d", "--5h", "-1d-48h", "2026-03-10 12:01", "2999-01-01"} {
+	for _, in := range []string{
+		"", "0", "-", "-2", "2h", "last", "2026-13-01", "-1dx", "-70000d", "--5h", "-1d-48h", "2026-03-10 12:01",
+		"2999-01-01",
+	} {
 		if got, err := parseStart(in, now); err == nil {
 			t.Errorf("%q was accepted as %+v", in, got)
 		}

@@ -46,8 +46,8 @@ func (all sources) lookup(flag string) (setting, bool) {
 	return setting{}, false
 }
 
-// Apply fills in the flags that the command line didn't set. It looks in the environment first, then in the config file.
-// Connection flags can also come from a context: see chooseContext.
+// Apply fills in the flags that the command line didn't set. It looks in the environment first, then in the config
+// file. Connection flags can also come from a context: see chooseContext.
 func Apply(cmd *cobra.Command) error {
 	file, err := configFile(cmd)
 	if err != nil {

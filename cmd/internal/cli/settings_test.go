@@ -29,7 +29,8 @@ func TestByteOrderMark(t *testing.T) {
 
 func TestParseConfig(t *testing.T) {
 	allowed := []string{"addr", "data-dir", "tip-size"}
-	got, err := parseConfig("c.conf", strings.NewReader("# a node\n\naddr = a:1,b:2\n data-dir=\"/var/lib/a b\"  \n"), allowed)
+	got, err := parseConfig("c.conf", strings.NewReader("# a node\n\naddr = a:1,b:2\n data-dir=\"/var/lib/a b\"  \n"),
+		allowed)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -60,7 +60,8 @@ func TestBadEnds(t *testing.T) {
 func TestFailedRead(t *testing.T) {
 	var got []string
 	var last error
-	for line, err := range Lines(t.Context(), io.MultiReader(strings.NewReader("a\nb\nfrag"), iotest.ErrReader(io.ErrNoProgress))) {
+	for line, err := range Lines(t.Context(),
+		io.MultiReader(strings.NewReader("a\nb\nfrag"), iotest.ErrReader(io.ErrNoProgress))) {
 		got, last = append(got, line), err
 	}
 	if !slices.Equal(got, []string{"a", "b", ""}) || !errors.Is(last, io.ErrNoProgress) {

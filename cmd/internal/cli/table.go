@@ -35,8 +35,8 @@ func (f *folder) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// fold breaks a line that is too long. It breaks between two columns if the rest then fits on one line. Otherwise it breaks
-// between words.
+// fold breaks a line that is too long. It breaks between two columns if the rest then fits on one line. Otherwise it
+// breaks between words.
 func fold(line string) string {
 	const indent = "    "
 	fits := func(s string) bool { return utf8.RuneCountInString(s) <= Width }

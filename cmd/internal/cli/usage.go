@@ -26,11 +26,13 @@ func Usagef(format string, args ...any) error {
 // Prepare replaces cobra's argument and flag errors with clearer ones, in root and all its subcommands. It also adds
 // shell completion to every Choice flag, and the alias ls to every list command.
 //
-// A command takes no arguments unless its usage line has some. Arguments and flags that are local paths refuse anything else.
+// A command takes no arguments unless its usage line has some. Arguments and flags that are local paths
+// refuse anything else.
 func Prepare(root *cobra.Command) {
 	root.SetFlagErrorFunc(flagError)
 	// For a command group such as "chorale members", print only the usage line that ends in "[command]".
-	root.SetUsageTemplate(strings.Replace(root.UsageTemplate(), "{{if .Runnable}}", "{{if and .Runnable (or (ne .Use .Name) (not .HasAvailableSubCommands))}}", 1))
+	root.SetUsageTemplate(strings.Replace(root.UsageTemplate(), "{{if .Runnable}}",
+		"{{if and .Runnable (or (ne .Use .Name) (not .HasAvailableSubCommands))}}", 1))
 	root.InitDefaultHelpCmd()
 	if help, _, err := root.Find([]string{"help"}); err == nil && help != root {
 		help.Args = wantHelpTopic
@@ -42,7 +44,8 @@ func prepare(cmd *cobra.Command) {
 	switch check := cmd.Args; {
 	case cmd.HasParent() && cmd.HasSubCommands() && !cmd.Runnable():
 		cmd.Args = wantSubcommand
-		cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() } // never called, but without it cobra ignores Args
+		// never called, but without it cobra ignores Args
+		cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
 	case cmd.Runnable():
 		if check == nil && cmd.Use == cmd.Name() {
 			check = cobra.NoArgs
@@ -100,12 +103,14 @@ func wantHelpTopic(help *cobra.Command, args []string) error {
 
 // verbs are the subcommands that people expect from other tools.
 var verbs = []string{
-	"add", "check", "clear", "create", "del", "delete", "describe", "drop", "get", "help", "info", "inspect", "list", "ls", "prune",
+	"add", "check", "clear", "create", "del", "delete", "describe", "drop", "get", "help", "info", "inspect", "list", "ls",
+	"prune",
 	"purge", "remove", "restore", "rm", "run", "set", "show", "start", "status", "take", "truncate", "verify",
 }
 
-// RefuseVerb returns a UsageError if an argument looks like a subcommand. Use it where any word would be a valid argument, so
-// that "chorale topics delete X" doesn't seem to succeed. The text "escape" says how to give such a word as an argument.
+// RefuseVerb returns a UsageError if an argument looks like a subcommand. Use it where any word would be a
+// valid argument, so that "chorale topics delete X" doesn't seem to succeed. The text "escape" says how to give
+// such a word as an argument.
 func RefuseVerb(cmd *cobra.Command, word, escape string) error {
 	var names []string
 	for _, sub := range cmd.Commands() {

@@ -135,7 +135,9 @@ type From struct {
 }
 
 // timeLayouts are the formats that --from accepts. A time without a zone is local time.
-var timeLayouts = []string{time.RFC3339Nano, "2006-01-02T15:04:05", "2006-01-02 15:04:05", "2006-01-02 15:04", time.DateOnly}
+var timeLayouts = []string{
+	time.RFC3339Nano, "2006-01-02T15:04:05", "2006-01-02 15:04:05", "2006-01-02 15:04", time.DateOnly,
+}
 
 // Set implements pflag.Value.
 func (f *From) Set(s string) (err error) {
@@ -178,7 +180,9 @@ func parseStart(s string, now time.Time) (client.Start, error) {
 		}
 		return client.FromTime(t), nil
 	}
-	return client.Start{}, errors.New("want first, latest, tip, a sequence number from 1, a time such as 2026-01-31T09:00:00Z or 2026-01-31, or an age such as -2h or -3d")
+	return client.Start{},
+		errors.New("want first, latest, tip, a sequence number from 1, a time such as 2026-01-31T09:00:00Z or 2026-01-31, " +
+			"or an age such as -2h or -3d")
 }
 
 // Choice is a flag with a fixed set of values.

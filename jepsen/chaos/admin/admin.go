@@ -1,4 +1,5 @@
-// Package admin does what an operator does during a test: it asks nodes about their files and members, and changes members.
+// Package admin does what an operator does during a test: it asks nodes about their files and
+// members, and changes members.
 package admin
 
 import (
@@ -17,7 +18,8 @@ import (
 
 const retryEvery = 100 * time.Millisecond
 
-// Eventually repeats try until it succeeds. If ctx ends first, the returned error wraps ctx.Err() and says why try failed.
+// Eventually repeats try until it succeeds. If ctx ends first, the returned error wraps ctx.Err()
+// and says why try failed.
 func Eventually(ctx context.Context, try func() error) error {
 	var last error
 	if wait.Retry(ctx, retryEvery, func() error {
@@ -38,15 +40,15 @@ func (t timeout) Error() string { return "gave up waiting: " + t.last.Error() }
 
 func (t timeout) Unwrap() error { return t.cause }
 
-// Files returns the files in a node's manifest and their state. If deep is set, the node reads the files to check them. The
-// client must be connected to that node only.
+// Files returns the files in a node's manifest and their state. If deep is set, the node reads the files to check them.
+// The client must be connected to that node only.
 func Files(ctx context.Context, c *client.Client, deep bool) ([]*api.FileCheck, error) {
 	report, err := c.Admin().VerifyFiles(ctx, deep)
 	return report.GetFiles(), err
 }
 
-// LocalMembers returns the members that a node itself knows, sorted, as "NAME ROLE DESIRED-ROLE". The client must be connected
-// to that node only.
+// LocalMembers returns the members that a node itself knows, sorted, as "NAME ROLE DESIRED-ROLE". The client must be
+// connected to that node only.
 func LocalMembers(ctx context.Context, c *client.Client) (members []string, err error) {
 	// Mark the call as forwarded, so that the node answers it without asking the leader.
 	list, err := c.Admin().Members(metadata.AppendToOutgoingContext(ctx, api.ForwardedKey, "1"))
@@ -59,10 +61,12 @@ func LocalMembers(ctx context.Context, c *client.Client) (members []string, err 
 	return members, err
 }
 
-// Change makes a membership change. Like an operator, it tries again while the cluster can't make the change. If the outcome of
-// an attempt is unknown, a retry may be refused because that attempt has succeeded. In that case, Change succeeds if the
-// member's desired role is already the given role.
-func Change(ctx context.Context, c *client.Client, node string, change client.MemberChange, role api.Member_Role) error {
+// Change makes a membership change. Like an operator, it tries again while the cluster can't make the change. If the
+// outcome of an attempt is unknown, a retry may be refused because that attempt has succeeded. In that case, Change
+// succeeds if the member's desired role is already the given role.
+func Change(
+	ctx context.Context, c *client.Client, node string, change client.MemberChange, role api.Member_Role,
+) error {
 	uncertain := false
 	return Eventually(ctx, func() error {
 		err := c.Admin().ChangeMember(ctx, node, change)

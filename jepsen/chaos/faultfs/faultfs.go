@@ -1,9 +1,9 @@
 // Package faultfs is a FUSE file system that can lose power, fail, fill up and hang while a real process uses it.
 //
-// Mount reads a directory into memory and serves it at the same path. PowerOff unmounts it, and writes back what has survived. Like
-// disk.Mem, it promises no more than POSIX: a file's contents are durable after an fsync of the file. Its name is durable after
-// an fsync of its directory. Unlike disk.Mem, it can overwrite parts of files and rename directories, which bbolt and Raft's
-// snapshots need.
+// Mount reads a directory into memory and serves it at the same path. PowerOff unmounts it, and writes back what has
+// survived. Like disk.Mem, it promises no more than POSIX: a file's contents are durable after an fsync of the file.
+// Its name is durable after an fsync of its directory. Unlike disk.Mem, it can overwrite parts of files and rename
+// directories, which bbolt and Raft's snapshots need.
 //
 // The process that serves a mount must not access the mount's files, because that can deadlock.
 package faultfs
@@ -77,7 +77,11 @@ func Mount(dir string) (*Disk, error) {
 	defer syscall.ForkLock.RUnlock()
 	cache := time.Minute // all changes come through the kernel
 	d.server, err = fs.Mount(dir, &node{disk: d, inode: d.tree.root}, &fs.Options{
-		EntryTimeout: &cache, AttrTimeout: &cache, NegativeTimeout: &cache, UID: uint32(os.Getuid()), GID: uint32(os.Getgid()),
+		EntryTimeout:    &cache,
+		AttrTimeout:     &cache,
+		NegativeTimeout: &cache,
+		UID:             uint32(os.Getuid()),
+		GID:             uint32(os.Getgid()),
 		MountOptions: fuse.MountOptions{
 			Name: "faultfs", DirectMountStrict: true, DisableXAttrs: true, DisableReadDirPlus: true, MaxWrite: 1 << 20,
 			DisableSplice: true, // a read of MaxWrite bytes doesn't fit into a pipe, and the library logs each failure
@@ -100,8 +104,8 @@ func (d *Disk) PowerOff(loss Loss, rng *rand.Rand) (unsynced Unsynced, err error
 	return unsynced, errors.Join(os.RemoveAll(d.dir), save(d.tree.root, d.dir))
 }
 
-// Add activates a rule. The returned channel is closed when the rule first affects a call. The returned function removes the
-// rule, and returns how many calls the rule has affected.
+// Add activates a rule. The returned channel is closed when the rule first affects a call. The returned function
+// removes the rule, and returns how many calls the rule has affected.
 func (d *Disk) Add(r *Rule) (hit <-chan struct{}, remove func() int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -122,8 +126,8 @@ func (r *Rule) matches(name string, ops []Op) bool {
 		(len(r.Ops) == 0 || slices.ContainsFunc(ops, func(op Op) bool { return slices.Contains(r.Ops, op) }))
 }
 
-// admit applies the rules to a call. The caller holds d.mu, which admit releases while the call hangs. A signal ends the hang.
-// Otherwise the kernel couldn't kill a process that waits for the file system.
+// admit applies the rules to a call. The caller holds d.mu, which admit releases while the call hangs. A signal ends
+// the hang. Otherwise the kernel couldn't kill a process that waits for the file system.
 func (d *Disk) admit(ctx context.Context, name string, ops ...Op) syscall.Errno {
 	for {
 		i := slices.IndexFunc(d.rules, func(r *Rule) bool { return r.matches(name, ops) })

@@ -111,7 +111,8 @@ func TestPowerOff(t *testing.T) {
 
 func TestRemoveAndTruncate(t *testing.T) {
 	m := mount(t)
-	m.must(errors.Join(os.Mkdir(m.path("dir"), 0o750), m.write("dir/a", 0, "a"), os.Truncate(m.path("old"), 3), m.sync("old")))
+	m.must(errors.Join(os.Mkdir(m.path("dir"), 0o750), m.write("dir/a", 0, "a"), os.Truncate(m.path("old"), 3),
+		m.sync("old")))
 	if err := syscall.Rmdir(m.path("dir")); err != syscall.ENOTEMPTY {
 		t.Errorf("remove a directory with a file: got %v, want ENOTEMPTY", err)
 	}
@@ -139,7 +140,8 @@ func TestRules(t *testing.T) {
 	_, remove := m.Add(&Rule{Ops: []Op{Grow}, Errno: syscall.ENOSPC})
 	var space syscall.Statfs_t
 	m.must(errors.Join(m.write("old", 0, "a"), syscall.Statfs(m.dir, &space)))
-	if a, b := m.write("old", 10, "a"), m.write("new", 0, "a"); !errors.Is(a, syscall.ENOSPC) || !errors.Is(b, syscall.ENOSPC) || space.Bavail != 0 || remove() != 2 {
+	if a, b := m.write("old", 10, "a"), m.write("new", 0, "a"); !errors.Is(a, syscall.ENOSPC) ||
+		!errors.Is(b, syscall.ENOSPC) || space.Bavail != 0 || remove() != 2 {
 		t.Errorf("full disk: got %v, %v and %d free blocks", a, b, space.Bavail)
 	}
 
@@ -183,7 +185,8 @@ func TestSectors(t *testing.T) {
 	}
 }
 
-// TestMoves renames a new file over an old one. Whatever survives, the name exists, and the new file has at most one name.
+// TestMoves renames a new file over an old one. Whatever survives, the name exists, and the new file
+// has at most one name.
 func TestMoves(t *testing.T) {
 	seen := map[string]bool{}
 	for seed := range uint64(100) {
@@ -198,7 +201,8 @@ func TestMoves(t *testing.T) {
 		tr.crash(Reorder, rand.New(rand.NewPCG(seed, 0)))
 		seen[fmt.Sprint(slices.Sorted(maps.Keys(tr.root.durable)), tr.root.durable["final"] == file)] = true
 	}
-	if got, want := slices.Sorted(maps.Keys(seen)), []string{"[final tmp] false", "[final] false", "[final] true"}; !slices.Equal(got, want) {
+	if got, want := slices.Sorted(maps.Keys(seen)),
+		[]string{"[final tmp] false", "[final] false", "[final] true"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -78,7 +78,9 @@ func (n *node) Getattr(_ context.Context, _ fs.FileHandle, out *fuse.AttrOut) sy
 	return 0
 }
 
-func (n *node) Setattr(ctx context.Context, _ fs.FileHandle, in *fuse.SetAttrIn, out *fuse.AttrOut) (errno syscall.Errno) {
+func (n *node) Setattr(
+	ctx context.Context, _ fs.FileHandle, in *fuse.SetAttrIn, out *fuse.AttrOut,
+) (errno syscall.Errno) {
 	defer n.lock()()
 	if size, ok := in.GetSize(); ok {
 		errno = n.change(ctx, change{off: int(size)})
@@ -98,8 +100,8 @@ func (n *node) Statfs(_ context.Context, out *fuse.StatfsOut) syscall.Errno {
 	return 0
 }
 
-// openFlags returns flags that bypass the page cache, because rules can't affect reads that the cache serves. The exception is
-// bbolt's file: bbolt maps it into memory, which needs the cache.
+// openFlags returns flags that bypass the page cache, because rules can't affect reads that the cache serves. The
+// exception is bbolt's file: bbolt maps it into memory, which needs the cache.
 func openFlags(name string) uint32 {
 	if path.Ext(strings.TrimSuffix(name, ".tmp")) == ".db" {
 		return fuse.FOPEN_NOFLUSH
@@ -142,7 +144,8 @@ func (n *node) change(ctx context.Context, c change) syscall.Errno {
 	return errno
 }
 
-// Fsync makes changes durable. If it fails, it behaves as on Linux: the changes stay visible, but no later fsync writes them.
+// Fsync makes changes durable. If it fails, it behaves as on Linux: the changes stay visible, but no
+// later fsync writes them.
 func (n *node) Fsync(ctx context.Context, _ fs.FileHandle, _ uint32) syscall.Errno {
 	defer n.lock()()
 	errno := n.disk.admit(ctx, n.name(), Sync)
@@ -166,7 +169,9 @@ func (n *node) create(ctx context.Context, name string, dir bool, out *fuse.Entr
 	return n.child(ctx, c, out), 0
 }
 
-func (n *node) Create(ctx context.Context, name string, _, _ uint32, out *fuse.EntryOut) (*fs.Inode, fs.FileHandle, uint32, syscall.Errno) {
+func (n *node) Create(
+	ctx context.Context, name string, _, _ uint32, out *fuse.EntryOut,
+) (*fs.Inode, fs.FileHandle, uint32, syscall.Errno) {
 	c, errno := n.create(ctx, name, false, out)
 	return c, nil, openFlags(name), errno
 }
@@ -181,7 +186,9 @@ func (n *node) Unlink(ctx context.Context, name string) syscall.Errno {
 
 func (n *node) Rmdir(ctx context.Context, name string) syscall.Errno { return n.Unlink(ctx, name) }
 
-func (n *node) Rename(ctx context.Context, name string, parent fs.InodeEmbedder, newName string, flags uint32) syscall.Errno {
+func (n *node) Rename(
+	ctx context.Context, name string, parent fs.InodeEmbedder, newName string, flags uint32,
+) syscall.Errno {
 	if flags != 0 {
 		return syscall.EINVAL
 	}

@@ -109,8 +109,8 @@ func (t *tree) sync(n *inode) {
 	}
 }
 
-// settle makes the chosen moves durable. Earlier moves that involve the same names become durable too, as in a journaling file
-// system.
+// settle makes the chosen moves durable. Earlier moves that involve the same names become durable too, as in a
+// journaling file system.
 func (t *tree) settle(chosen func(i int) bool) {
 	settled, names := make([]bool, len(t.moves)), map[location]bool{}
 	for i, m := range slices.Backward(t.moves) {

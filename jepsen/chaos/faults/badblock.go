@@ -17,8 +17,10 @@ func init() {
 		Details: "The disk has lost a synced write of 4 KiB, or has put it in the wrong place." + repairDetails,
 		Needs:   testbed.Files,
 		Targets: oneNode,
-		Options: []Option{kindOption, {Name: "write", Help: "what happened to the write", Values: []string{"lost", "misplaced"}}},
-		Alone:   true,
+		Options: []Option{
+			kindOption, {Name: "write", Help: "what happened to the write", Values: []string{"lost", "misplaced"}},
+		},
+		Alone: true,
 		Inject: func(ctx context.Context, e *Event) error {
 			return e.damageFile(ctx, func(n *testbed.Node, name string, b []byte) []byte {
 				blocks := (len(b) + blockSize - 1) / blockSize

@@ -21,7 +21,12 @@ func init() {
 		Needs:   testbed.Clocks,
 		Targets: anyNodes,
 		Options: []Option{
-			{Name: "by", Help: "in whole seconds", Values: []string{"1h", "-1h", "5s", "-30s", "9600h"}, Check: durationBetween(-50*year, 50*year)},
+			{
+				Name:   "by",
+				Help:   "in whole seconds",
+				Values: []string{"1h", "-1h", "5s", "-30s", "9600h"},
+				Check:  durationBetween(-50*year, 50*year),
+			},
 			{Name: "strobe", Help: "jump back and forth five times per second", Values: []string{"no", "no", "yes"}},
 		},
 		Inject: func(_ context.Context, e *Event) error {

@@ -10,13 +10,16 @@ import (
 	"chorale/jepsen/chaos/testbed"
 )
 
-var copiedOption = Option{Name: "copied", Help: "the state of the original when it is copied", Values: []string{"running", "running", "stopped"}}
+var copiedOption = Option{
+	Name: "copied", Help: "the state of the original when it is copied", Values: []string{"running", "running", "stopped"},
+}
 
 func init() {
 	register(Fault{
 		Name:    "clone",
 		Summary: "run a copy of the data directory next to the original",
-		Details: "The clone starts on another host, with the same ID. It must exit because it is a copy, and the original must keep running.",
+		Details: "The clone starts on another host, with the same ID. It must exit because it is a copy, " +
+			"and the original must keep running.",
 		Needs:   testbed.Files,
 		Targets: oneNode,
 		Options: []Option{copiedOption},

@@ -19,7 +19,11 @@ var kinds = map[string][]string{
 	"snapshot": {"state.bin"}, "snapshot-meta": {"meta.json"},
 }
 
-var kindOption = Option{Name: "file", Help: "the kind of file", Values: []string{"data", "data", "log", "vote", "snapshot", "snapshot-meta", "identity"}}
+var kindOption = Option{
+	Name:   "file",
+	Help:   "the kind of file",
+	Values: []string{"data", "data", "log", "vote", "snapshot", "snapshot-meta", "identity"},
+}
 
 // repairDetails is appended to the Details of each fault that calls Event.damage.
 const repairDetails = " The node is killed first. It must then repair the damage or refuse to run. " +
@@ -43,8 +47,8 @@ func filesOf(dir, kind string) (out []string, err error) {
 	return out, err
 }
 
-// damage kills the victims and calls edit to change their data directories. It then waits for the duration of the fault, and
-// repairs the nodes.
+// damage kills the victims and calls edit to change their data directories. It then waits for the duration of the
+// fault, and repairs the nodes.
 func (e *Event) damage(ctx context.Context, edit func(n *testbed.Node, dir string) error) error {
 	err := testbed.Each(e.Nodes, (*testbed.Node).Kill)
 	for _, n := range e.Nodes {
@@ -70,8 +74,8 @@ func (e *Event) repair(ctx context.Context, n *testbed.Node) (replaced bool, err
 	return replaced, err
 }
 
-// damageFile is like damage, but edit changes the contents of a random file. The event's "file" option says which kind of file.
-// If edit returns nil, the file is deleted.
+// damageFile is like damage, but edit changes the contents of a random file. The event's "file" option says which kind
+// of file. If edit returns nil, the file is deleted.
 func (e *Event) damageFile(ctx context.Context, edit func(n *testbed.Node, name string, b []byte) []byte) error {
 	return e.damage(ctx, func(n *testbed.Node, dir string) error {
 		names, err := filesOf(dir, e.Options[kindOption.Name])

@@ -29,14 +29,17 @@ func init() {
 				defer n.Excuse()()
 			}
 			return e.withRule(ctx, faultfs.Rule{
-				Ops: []faultfs.Op{faultfs.Op(e.Options["call"])}, Glob: e.Options["file"], Errno: syscall.EIO, Once: e.Options["times"] == "once",
+				Ops:   []faultfs.Op{faultfs.Op(e.Options["call"])},
+				Glob:  e.Options["file"],
+				Errno: syscall.EIO,
+				Once:  e.Options["times"] == "once",
 			})
 		},
 	})
 }
 
-// withRule applies a rule to the disks of the victims for the duration of the fault. It then waits up to callWait until the
-// rule has affected a call on each disk.
+// withRule applies a rule to the disks of the victims for the duration of the fault. It then waits up to callWait until
+// the rule has affected a call on each disk.
 func (e *Event) withRule(ctx context.Context, r faultfs.Rule) error {
 	var hits []<-chan struct{}
 	var removers []func() int

@@ -14,7 +14,8 @@ func init() {
 	register(Fault{
 		Name:    "disk-full",
 		Summary: "leave no free space on the disk",
-		Details: "Files can't grow, and deleting files doesn't help. The node must keep running, and continue when there is space again.",
+		Details: "Files can't grow, and deleting files doesn't help. The node must keep running, " +
+			"and continue when there is space again.",
 		Needs:   testbed.Disks,
 		Targets: anyNodes,
 		Inject: func(ctx context.Context, e *Event) error {

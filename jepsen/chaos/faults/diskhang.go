@@ -14,7 +14,8 @@ func init() {
 	register(Fault{
 		Name:    "disk-hang",
 		Summary: "make all reads and writes of the disk hang",
-		Details: "A leader with such a disk still sends heartbeats. The node is allowed to exit, and does so if the disk hangs for 10 s.",
+		Details: "A leader with such a disk still sends heartbeats. The node is allowed to exit, " +
+			"and does so if the disk hangs for 10 s.",
 		Needs:   testbed.Disks,
 		Targets: oneNode,
 		Longest: 15 * time.Second,

@@ -1,7 +1,7 @@
 //go:build linux
 
-// Package faults has the faults of chorale-chaos, one in each file. To add a fault, copy pause.go. A fault knows nothing about
-// scenarios or reports.
+// Package faults has the faults of chorale-chaos, one in each file. To add a fault, copy pause.go. A fault knows
+// nothing about scenarios or reports.
 package faults
 
 import (
@@ -33,13 +33,14 @@ type Fault struct {
 	Options []Option
 	// Longest is the maximum duration if the duration is chosen at random. The default is 4 s.
 	Longest time.Duration
-	// Alone means that a correct cluster may fail if this fault overlaps with others, for example because the fault destroys
-	// synced data. Such a fault starts only when all nodes are ready, and later faults wait until it has ended.
+	// Alone means that a correct cluster may fail if this fault overlaps with others, for example because the fault
+	// destroys synced data. Such a fault starts only when all nodes are ready, and later faults wait until it has ended.
 	Alone bool
 	// Serial means that the fault doesn't start while a serial fault is active. The rest of the scenario waits, too.
 	Serial bool
 	// Inject injects the fault, calls Event.Hold, and undoes the fault, even after an error. If the returned error wraps
-	// ctx.Err(), the cluster didn't do something in time, which is a finding. Any other error except ErrNoEffect ends the run.
+	// ctx.Err(), the cluster didn't do something in time, which is a finding. Any other error except
+	// ErrNoEffect ends the run.
 	Inject func(ctx context.Context, e *Event) error
 }
 
@@ -65,20 +66,20 @@ type Event struct {
 	Hold func() error
 	// Notef tells the user what the fault did. It is safe for concurrent use.
 	Notef func(format string, args ...any)
-	// Foundf reports a broken invariant that only the fault can see. Limitedf does the same for the fault's Limitation. Both are
-	// safe for concurrent use.
+	// Foundf reports a broken invariant that only the fault can see. Limitedf does the same for the fault's Limitation.
+	// Both are safe for concurrent use.
 	Foundf, Limitedf func(invariant, format string, args ...any)
 }
 
-// The method "during" calls the function "do" for all victims at the same time. It then waits for the duration of the fault,
-// and calls undo for each victim.
+// The method "during" calls the function "do" for all victims at the same time. It then waits for the duration of the
+// fault, and calls undo for each victim.
 func (e *Event) during(do, undo func(*testbed.Node) error) error {
 	err := testbed.Each(e.Nodes, do)
 	return e.holdThen(func() error { return testbed.Each(e.Nodes, undo) }, err)
 }
 
-// holdThen waits for the duration of the fault and then calls undo. If err is not nil, injecting the fault has failed, so
-// holdThen calls undo without waiting.
+// holdThen waits for the duration of the fault and then calls undo. If err is not nil, injecting the fault has failed,
+// so holdThen calls undo without waiting.
 func (e *Event) holdThen(undo func() error, err error) error {
 	if err == nil {
 		err = e.Hold()

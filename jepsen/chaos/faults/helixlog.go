@@ -19,18 +19,21 @@ func init() {
 	register(Fault{
 		Name:    "helix-log",
 		Summary: "flip a bit in the Raft log of every node",
-		Details: "All nodes are killed first. Each must refuse to run. Its damaged file is then restored, and nothing may be lost.",
-		Needs:   testbed.Files,
-		Alone:   true,
+		Details: "All nodes are killed first. Each must refuse to run. Its damaged file is then restored, " +
+			"and nothing may be lost.",
+		Needs: testbed.Files,
+		Alone: true,
 		Inject: func(ctx context.Context, e *Event) error {
 			rands := e.rands(e.Cluster.Nodes)
 			killed := testbed.Each(e.Cluster.Nodes, (*testbed.Node).Kill)
-			return errors.Join(killed, testbed.Each(e.Cluster.Nodes, func(n *testbed.Node) error { return e.damageLog(ctx, n, rands[n]) }))
+			return errors.Join(killed,
+				testbed.Each(e.Cluster.Nodes, func(n *testbed.Node) error { return e.damageLog(ctx, n, rands[n]) }))
 		},
 	})
 }
 
-// damageLog flips a bit in the log of a node that is down, checks that the node refuses to run, and starts it with the intact log.
+// damageLog flips a bit in the log of a node that is down, checks that the node refuses to run, and starts
+// it with the intact log.
 func (e *Event) damageLog(ctx context.Context, n *testbed.Node, rng *rand.Rand) error {
 	var file string
 	var intact []byte
@@ -60,11 +63,12 @@ func (e *Event) damageLog(ctx context.Context, n *testbed.Node, rng *rand.Rand) 
 		return nil
 	}
 	e.Notef("%s refused to run", n.Name)
-	return errors.Join(n.Kill(), e.Hold(), n.Edit(func(string) error { return os.WriteFile(file, intact, 0o600) }), n.Start())
+	return errors.Join(n.Kill(), e.Hold(), n.Edit(func(string) error { return os.WriteFile(file, intact, 0o600) }),
+		n.Start())
 }
 
-// checkedByte chooses a byte in a file of the Raft log whose damage a node must notice. It skips the padding and the seals, which
-// have no checksum. It also skips the last frame, because damage there looks like an incomplete write.
+// checkedByte chooses a byte in a file of the Raft log whose damage a node must notice. It skips the padding and the
+// seals, which have no checksum. It also skips the last frame, because damage there looks like an incomplete write.
 func checkedByte(log []byte, rng *rand.Rand) (at int, ok bool) {
 	const block, seal = 4096, 8 // see package wal
 	last := 0

@@ -16,7 +16,8 @@ import (
 	"chorale/node/consensus/raftlog/wal"
 )
 
-// TestCheckedByte checks that helix-log can't blame a correct node: the real log must notice each flip that the fault may choose.
+// TestCheckedByte checks that helix-log can't blame a correct node: the real log must notice each flip that
+// the fault may choose.
 func TestCheckedByte(t *testing.T) {
 	dir := t.TempDir()
 	open := func() (*wal.Log, error) { return wal.Open(disk.OS(dir), ".", wal.Limits{File: 1 << 20}) }

@@ -30,7 +30,8 @@ func init() {
 	register(Fault{
 		Name:    "kill-at",
 		Summary: "kill -9 at a step of building, merging or deleting a data file",
-		Details: "All target nodes are killed when the first one reaches the step. The fault has no effect if none does within 20 s.",
+		Details: "All target nodes are killed when the first one reaches the step. " +
+			"The fault has no effect if none does within 20 s.",
 		Needs:   testbed.Disks,
 		Targets: []string{"leader", "follower", "all"},
 		Options: []Option{{Name: "step", Help: "the step at which to kill", Values: slices.Sorted(maps.Keys(steps))}},

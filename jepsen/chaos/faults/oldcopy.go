@@ -14,12 +14,15 @@ func init() {
 	register(Fault{
 		Name:    "old-copy",
 		Summary: "restore an older copy of the data directory",
-		Details: "The directory is copied during a restart, and the node then runs for the duration of the fault. Afterwards, the copy replaces the directory." + repairDetails,
+		Details: "The directory is copied during a restart, and the node then runs for the duration of the fault. " +
+			"Afterwards, the copy replaces the directory." + repairDetails,
 		Needs:   testbed.Files,
 		Targets: oneNode,
 		Alone:   true,
 		Inject: func(ctx context.Context, e *Event) error {
-			err := testbed.Each(e.Nodes, func(n *testbed.Node) error { return errors.Join(n.Kill(), n.Edit(saveCopy), n.Start()) })
+			err := testbed.Each(e.Nodes, func(n *testbed.Node) error {
+				return errors.Join(n.Kill(), n.Edit(saveCopy), n.Start())
+			})
 			if err := e.holdThen(func() error { return e.Cluster.AwaitReady(ctx) }, err); err != nil {
 				return err
 			}

@@ -16,7 +16,8 @@ func init() {
 	register(Fault{
 		Name:    "old-file",
 		Summary: "restore older copies of one kind of file",
-		Details: "The files are copied. The node then runs for the duration of the fault, and stores at least one new message. " +
+		Details: "The files are copied. The node then runs for the duration of the fault, " +
+			"and stores at least one new message. " +
 			"Afterwards, the disk loses all later writes to these files." + repairDetails,
 		Needs:   testbed.Files,
 		Targets: []string{"leader"}, // the restart of a follower changes no vote

@@ -20,7 +20,9 @@ func init() {
 			"  alone   like apart, and the nodes of the target don't reach each other either",
 		Needs:   testbed.Cuts,
 		Targets: []string{"leader", "leader", "follower", "minority", "majority"},
-		Options: []Option{{Name: "shape", Help: "which packets are lost", Values: []string{"apart", "mute", "deaf", "bridge", "alone"}}},
+		Options: []Option{
+			{Name: "shape", Help: "which packets are lost", Values: []string{"apart", "mute", "deaf", "bridge", "alone"}},
+		},
 		Inject: func(_ context.Context, e *Event) error {
 			links := partitioned(e)
 			if len(links) == 0 {

@@ -22,16 +22,22 @@ import (
 const callWait = 3 * time.Second
 
 // fileOption selects files by name.
-var fileOption = Option{Name: "file", Help: "a pattern for the file's name", Values: []string{"*", "*", "*.wal", "*.tmp"}, Check: func(v string) error {
-	_, err := path.Match(v, "")
-	return err
-}}
+var fileOption = Option{
+	Name:   "file",
+	Help:   "a pattern for the file's name",
+	Values: []string{"*", "*", "*.wal", "*.tmp"},
+	Check: func(v string) error {
+		_, err := path.Match(v, "")
+		return err
+	},
+}
 
 func init() {
 	register(Fault{
 		Name:    "power",
 		Summary: "cut the power, so that unsynced writes are lost",
-		Details: "The power fails just before a target node makes the chosen system call on a matching file. If no such call comes within 3 s, the power fails anyway. " +
+		Details: "The power fails just before a target node makes the chosen system call on a matching file. " +
+			"If no such call comes within 3 s, the power fails anyway. " +
 			"Unsynced changes of files and directories are then lost:\n" +
 			"  drop     all of them\n" +
 			"  tear     from a random sector on\n" +
@@ -62,7 +68,8 @@ func power(ctx context.Context, e *Event) error {
 			e.Notef("%s made no %s call on %s within %v", n.Name, e.Options["before"], e.Options["file"], callWait)
 		}
 		unsynced, err := n.PowerOff(faultfs.Loss(e.Options["lose"]), rands[n])
-		e.Notef("%s is off; unsynced contents: %s; unsynced names: %s", n.Name, summarize(unsynced.Contents), summarize(unsynced.Names))
+		e.Notef("%s is off; unsynced contents: %s; unsynced names: %s",
+			n.Name, summarize(unsynced.Contents), summarize(unsynced.Names))
 		if len(unsynced.Contents)+len(unsynced.Names) > 0 {
 			hadUnsynced.Store(true)
 		}

@@ -24,7 +24,8 @@ func init() {
 		Name:    "rollback",
 		Summary: "restore older copies of all data directories",
 		Details: "All nodes are killed and copied. They then serve only one client, which publishes and reads. " +
-			"Afterwards, the copies replace the directories. That client must get an error when it resumes, even after the stream has grown past its position. " +
+			"Afterwards, the copies replace the directories. That client must get an error when it resumes, " +
+			"even after the stream has grown past its position. " +
 			"The other clients only see an outage, so all invariants must hold for them.",
 		Limitation: "Messages that are newer than the copies are lost.",
 		Needs:      testbed.Hosts,
@@ -113,7 +114,8 @@ func (e *Event) checkPast(ctx context.Context, addresses []string, position clie
 	if end >= position.Seq { // many publishes had no answer when the nodes were copied
 		return fmt.Errorf("%w: the stream is as long as before", ErrNoEffect)
 	}
-	e.Limitedf("durable", "%d acknowledged messages are lost: the stream went back from seq %d to %d", futureMessages, position.Seq, end)
+	e.Limitedf("durable", "%d acknowledged messages are lost: the stream went back from seq %d to %d",
+		futureMessages, position.Seq, end)
 	return e.checkRefused(ctx, c, position, "is beyond the end of the stream")
 }
 
@@ -127,7 +129,8 @@ func endOf(ctx context.Context, c *client.Client) (uint64, error) {
 	return sub.Position().Seq, nil
 }
 
-// checkRefused checks that a subscriber can't resume at a position. The text says what is wrong with the position's seq.
+// checkRefused checks that a subscriber can't resume at a position. The text says what is wrong
+// with the position's seq.
 func (e *Event) checkRefused(ctx context.Context, c *client.Client, position client.Position, text string) error {
 	sub, err := c.Subscribe(ctx, client.SubscribeOptions{From: client.Resume(position)})
 	switch {

@@ -22,7 +22,9 @@ func init() {
 		Targets: anyNodes,
 		Longest: 8 * time.Second,
 		Options: []Option{
-			{Name: "delay", Help: "in each direction", Values: []string{"20ms", "200ms"}, Check: durationBetween(0, time.Minute)},
+			{
+				Name: "delay", Help: "in each direction", Values: []string{"20ms", "200ms"}, Check: durationBetween(0, time.Minute),
+			},
 			{Name: "loss", Help: "share of packets", Values: []string{"0%", "5%", "20%"}, Check: func(v string) error {
 				_, err := share(v)
 				return err
@@ -31,7 +33,8 @@ func init() {
 		Inject: func(_ context.Context, e *Event) error {
 			loss, _ := share(e.Options["loss"])
 			everybody := append(e.Cluster.Others(), nil) // nil stands for the clients
-			return e.holdThen(e.Cluster.Delay(testbed.Between(e.Nodes, everybody), netns.Quality{Delay: e.duration("delay"), Loss: loss}))
+			return e.holdThen(e.Cluster.Delay(testbed.Between(e.Nodes, everybody),
+				netns.Quality{Delay: e.duration("delay"), Loss: loss}))
 		},
 	})
 }

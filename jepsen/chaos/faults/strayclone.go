@@ -14,8 +14,10 @@ func init() {
 	register(Fault{
 		Name:    "stray-clone",
 		Summary: "run a copy of the data directory while the original is cut off",
-		Details: "The original can reach neither the clone nor the other nodes. The fault lasts until the clone is ready or has exited. " +
-			"When the network works again, one of the two must exit. The clone is then deleted. If the original has exited, it is replaced.",
+		Details: "The original can reach neither the clone nor the other nodes. " +
+			"The fault lasts until the clone is ready or has exited. " +
+			"When the network works again, one of the two must exit. The clone is then deleted. If the original has exited, " +
+			"it is replaced.",
 		Limitation: "The clone can take the place of the original. Messages that it lacks can then be lost.",
 		Needs:      testbed.Hosts,
 		Targets:    oneNode,

@@ -16,8 +16,9 @@ import (
 const unable = 125
 
 // Enter runs the program again as a child process in new network and mount namespaces, with the same arguments. In the
-// parent, it returns the child's exit code and true. In the child, it returns false. It also returns false if the system doesn't allow
-// namespaces; Missing then returns the reason. Call Enter before anything else, from the main goroutine.
+// parent, it returns the child's exit code and true. In the child, it returns false. It also returns false
+// if the system doesn't allow namespaces; Missing then returns the reason. Call Enter before anything else,
+// from the main goroutine.
 func Enter() (code int, ran bool) {
 	if os.Getenv(variable) != "" {
 		probe()
@@ -41,7 +42,8 @@ func Enter() (code int, ran bool) {
 	return 0, false
 }
 
-// runChild runs cmd and passes SIGTERM on to it. It doesn't pass on SIGINT, because a terminal sends Ctrl-C to the child too.
+// runChild runs cmd and passes SIGTERM on to it. It doesn't pass on SIGINT, because a terminal sends
+// Ctrl-C to the child too.
 func runChild(cmd *exec.Cmd) error {
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
@@ -60,7 +62,8 @@ func runChild(cmd *exec.Cmd) error {
 	return cmd.Wait()
 }
 
-// namespaces returns the sets of namespaces to try. Root doesn't need a user namespace, and may not be allowed to create one.
+// namespaces returns the sets of namespaces to try. Root doesn't need a user namespace, and may not be
+// allowed to create one.
 func namespaces() []uintptr {
 	out := []uintptr{syscall.CLONE_NEWNET | syscall.CLONE_NEWUSER}
 	if os.Geteuid() == 0 {
@@ -74,8 +77,12 @@ func restarted(flags uintptr) *exec.Cmd {
 	cmd := exec.Command("/proc/self/exe", os.Args[1:]...)
 	cmd.Args[0] = os.Args[0]
 	cmd.Env = append(os.Environ(), variable+"=1")
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
-	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: flags, Unshareflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
+	cmd.Stdin = os.Stdin
+	cmd.Stdout = os.Stdout
+	cmd.Stderr = os.Stderr
+	cmd.SysProcAttr = &syscall.SysProcAttr{
+		Cloneflags: flags, Unshareflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL,
+	}
 	if flags&syscall.CLONE_NEWUSER != 0 {
 		cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Geteuid(), Size: 1}}
 		cmd.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{HostID: os.Getegid(), Size: 1}}

@@ -30,7 +30,8 @@ type Host struct {
 	link     netlink.Link
 	port     netlink.Link // the other end of the virtual cable, at the bridge
 
-	// calls carries functions to the namespace's thread. It is nil for the clients' host, which uses the program's namespace.
+	// calls carries functions to the namespace's thread. It is nil for the clients' host, which uses the
+	// program's namespace.
 	calls     chan func()
 	ended     chan struct{}
 	namespace int // file descriptor of the namespace
@@ -161,13 +162,17 @@ func (h *Host) updateNeighbor(to *Host) {
 
 func (h *Host) setNeighbor(at netip.Addr, hardware net.HardwareAddr) {
 	err := h.handle.NeighSet(&netlink.Neigh{
-		LinkIndex: h.link.Attrs().Index, Family: netlink.FAMILY_V4, State: netlink.NUD_PERMANENT, IP: at.AsSlice(), HardwareAddr: hardware,
+		LinkIndex:    h.link.Attrs().Index,
+		Family:       netlink.FAMILY_V4,
+		State:        netlink.NUD_PERMANENT,
+		IP:           at.AsSlice(),
+		HardwareAddr: hardware,
 	})
 	h.network.must(err, "set the neighbour entry of %s for %v", h, at)
 }
 
-// close ends the host's thread, which kills the host's processes. The kernel removes the namespace only some time later, so
-// the virtual cable (a veth pair) is deleted explicitly to free its name for reuse.
+// close ends the host's thread, which kills the host's processes. The kernel removes the namespace only some time
+// later, so the virtual cable (a veth pair) is deleted explicitly to free its name for reuse.
 func (h *Host) close() error {
 	var err error
 	if h.calls == nil {

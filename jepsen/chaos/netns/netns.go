@@ -2,8 +2,8 @@
 // disconnected from each other in one or both directions, lose or delay packets, and move to other addresses.
 //
 // Call Enter first. It restarts the program in its own network namespace, so that the machine's network isn't affected.
-// Nothing is left behind, even if the program is killed: the namespaces are anonymous, and the processes on the hosts die
-// with the program. The package doesn't need root if ordinary users may create namespaces.
+// Nothing is left behind, even if the program is killed: the namespaces are anonymous, and the processes on the hosts
+// die with the program. The package doesn't need root if ordinary users may create namespaces.
 package netns
 
 // Enter sets this environment variable, so that the child process knows that it runs in the namespace.

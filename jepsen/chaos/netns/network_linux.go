@@ -26,8 +26,9 @@ var networks atomic.Int32
 // noHost is an unused hardware address. Packets sent there are lost silently, as if a cable were unplugged.
 var noHost = net.HardwareAddr{0x02, 0xff, 0, 0, 0, 0}
 
-// Network is a bridge with hosts. Each host has a static neighbour table. To drop packets from A to B, A's entry for B gets
-// a wrong hardware address. This needs neither packet filters nor traffic control. Use a Network from one goroutine.
+// Network is a bridge with hosts. Each host has a static neighbour table. To drop packets from A to B, A's
+// entry for B gets a wrong hardware address. This needs neither packet filters nor traffic control. Use a
+// Network from one goroutine.
 type Network struct {
 	fatal     func(...any)
 	number    byte
@@ -38,8 +39,8 @@ type Network struct {
 	addresses int    // number of addresses assigned so far
 }
 
-// New creates a network. The program must have called Enter. If New or a later change to the network fails, fatal is called.
-// That function must not return. Tests pass t.Fatal.
+// New creates a network. The program must have called Enter. If New or a later change to the network fails, fatal is
+// called. That function must not return. Tests pass t.Fatal.
 func New(fatal func(...any)) *Network {
 	number := (networks.Add(1)-1)%maxNetworks + 1
 	n := &Network{fatal: fatal, number: byte(number), cut: map[[2]*Host]bool{}}
@@ -80,7 +81,9 @@ func (n *Network) Host() *Host {
 	attrs.Name = fmt.Sprintf("port%d.%d", n.number, n.addresses)
 	attrs.MasterIndex = n.clients.link.Attrs().Index
 	cable := netlink.NewVeth(attrs)
-	cable.PeerName, cable.PeerHardwareAddr, cable.PeerNamespace = device, h.hardware, netlink.NsFd(h.namespace)
+	cable.PeerName = device
+	cable.PeerHardwareAddr = h.hardware
+	cable.PeerNamespace = netlink.NsFd(h.namespace)
 	n.must(n.clients.handle.LinkAdd(cable), "create a pair of devices")
 	h.port = n.clients.findLink(attrs.Name)
 	n.must(n.clients.handle.LinkSetUp(h.port), "enable device %s", attrs.Name)

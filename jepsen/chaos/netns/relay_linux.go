@@ -25,9 +25,9 @@ type mac [6]byte
 // detour returns the hardware address at which the relay receives the packets that one host sends to another.
 func detour(from, to *Host) mac { return mac{0x02, 0xfe, 0, 0, from.hardware[5], to.hardware[5]} }
 
-// relay is a TAP device on the bridge that delays and drops packets. It replaces netem, which not every kernel has. Only the
-// packets of bad links pass through the relay. For such a link, the sender's neighbour table has a detour address. The bridge
-// doesn't know that address, so it sends the packets to all its ports, including the relay.
+// relay is a TAP device on the bridge that delays and drops packets. It replaces netem, which not every kernel has.
+// Only the packets of bad links pass through the relay. For such a link, the sender's neighbour table has a detour
+// address. The bridge doesn't know that address, so it sends the packets to all its ports, including the relay.
 type relay struct {
 	tap *os.File
 

@@ -140,7 +140,9 @@ func (r *Run) Injected() map[string]int {
 
 // acknowledged returns the attempts that were acknowledged, in the order of their answers.
 func (r *Run) acknowledged() []history.Attempt {
-	out := slices.DeleteFunc(slices.Clone(r.Evidence.History.Attempts), func(a history.Attempt) bool { return !a.Acknowledged() })
+	out := slices.DeleteFunc(slices.Clone(r.Evidence.History.Attempts), func(a history.Attempt) bool {
+		return !a.Acknowledged()
+	})
 	slices.SortFunc(out, func(a, b history.Attempt) int { return int(a.Answered - b.Answered) })
 	return out
 }
@@ -154,8 +156,8 @@ func (r *Run) LongestGap() (longest time.Duration) {
 	return longest
 }
 
-// Around describes the faults that were active at the time of a finding, or had ended shortly before. If the finding is about
-// a node, the faults of that node come first.
+// Around describes the faults that were active at the time of a finding, or had ended shortly before. If the finding is
+// about a node, the faults of that node come first.
 func (r *Run) Around(finding history.Note) []string {
 	const shortly = 10 * time.Second
 	node, _, _ := strings.Cut(finding.Text, " ")
@@ -195,7 +197,9 @@ func (r *Run) WritePage(w io.Writer) error {
 	for _, a := range r.acknowledged() {
 		units[a.Unit] = true
 	}
-	exits := slices.CompactFunc(slices.Clone(r.Evidence.Exits), func(a, b judge.Exit) bool { return a.Text == b.Text && a.Excused == b.Excused })
+	exits := slices.CompactFunc(slices.Clone(r.Evidence.Exits), func(a, b judge.Exit) bool {
+		return a.Text == b.Text && a.Excused == b.Excused
+	})
 	return page.Execute(w, struct {
 		*Run
 		Exits        []judge.Exit

@@ -16,15 +16,21 @@ import (
 func TestPage(t *testing.T) {
 	r := &Run{
 		Scenario: "seed 7\n", Command: "chorale-chaos run 'a<b'", Length: 10 * time.Second,
-		Events: []*Event{{Fault: "power", Line: "power all", Victims: []string{"n1", "n2"}, Began: time.Second, Ended: 3 * time.Second}},
+		Events: []*Event{
+			{Fault: "power", Line: "power all", Victims: []string{"n1", "n2"}, Began: time.Second, Ended: 3 * time.Second},
+		},
 		Evidence: judge.Evidence{
 			History: &history.History{
-				Units:    []history.Unit{{Messages: []history.Draft{{Topic: "a"}}}},
-				Attempts: []history.Attempt{{Invoke: 1, Return: 2, Result: history.Stored, Seq: 1, Sent: time.Second, Answered: 2 * time.Second}},
-				Reads:    []history.Read{{Node: "n1", Final: true, Ended: true}},
+				Units: []history.Unit{{Messages: []history.Draft{{Topic: "a"}}}},
+				Attempts: []history.Attempt{
+					{Invoke: 1, Return: 2, Result: history.Stored, Seq: 1, Sent: time.Second, Answered: 2 * time.Second},
+				},
+				Reads: []history.Read{{Node: "n1", Final: true, Ended: true}},
 			},
-			Nodes:   []judge.Node{{Name: "n1"}, {Name: "n2"}},
-			Samples: []judge.Sample{{At: time.Second, Node: "n1", State: "leader", Ready: true}, {At: 2 * time.Second, Node: "n1"}},
+			Nodes: []judge.Node{{Name: "n1"}, {Name: "n2"}},
+			Samples: []judge.Sample{
+				{At: time.Second, Node: "n1", State: "leader", Ready: true}, {At: 2 * time.Second, Node: "n1"},
+			},
 		},
 	}
 	r.AddLog("n1", "12:00 [INFO] ordinary\n12:01 [ERROR] <script>\n")
@@ -41,8 +47,10 @@ func TestPage(t *testing.T) {
 	}
 	b, _ := os.ReadFile(filepath.Join(dir, PageFile))
 	for _, want := range []string{
-		"Failed: durable", "1 of 1 acknowledged publishes are lost", "during power n1,n2", "n2 didn&#39;t deliver the whole stream",
-		`class="finding"><title>durable`, `class="silent"><title>n1 from 1.0 s to 2.0 s`, "run &#39;a&lt;b&#39;", "[ERROR] &lt;script&gt;",
+		"Failed: durable", "1 of 1 acknowledged publishes are lost", "during power n1,n2",
+		"n2 didn&#39;t deliver the whole stream",
+		`class="finding"><title>durable`, `class="silent"><title>n1 from 1.0 s to 2.0 s`, "run &#39;a&lt;b&#39;",
+		"[ERROR] &lt;script&gt;",
 	} {
 		if !strings.Contains(string(b), want) {
 			t.Errorf("the page lacks %q", want)

@@ -82,7 +82,8 @@ func (t *timeline) vertical(at time.Duration, class, title string) {
 	t.Lines = append(t.Lines, line{fmt.Sprintf("%v,0 %[1]v,%v", t.x(at), t.Height-gap), class, title})
 }
 
-// faults puts each fault into the first lane that has room for it. If the run has few faults, it also draws a label for each.
+// faults puts each fault into the first lane that has room for it. If the run has few faults, it also
+// draws a label for each.
 func (t *timeline) faults(events []*Event) {
 	const charWidth, maxLabels = 6.5, 60
 	t.Texts = append(t.Texts, text{0, t.Height + 13, "name", "faults"})
@@ -118,8 +119,8 @@ func stateOf(s judge.Sample) string {
 	return "follower"
 }
 
-// nodes draws a lane for each node. It draws a sample's state for the interval before the sample, not after it. The reason is
-// that a node's silence is recorded only when the request times out.
+// nodes draws a lane for each node. It draws a sample's state for the interval before the sample, not after it. The
+// reason is that a node's silence is recorded only when the request times out.
 func (t *timeline) nodes(e judge.Evidence) {
 	for _, n := range e.Nodes {
 		t.Texts = append(t.Texts, text{0, t.Height + 13, "name", n.Name})
@@ -127,8 +128,10 @@ func (t *timeline) nodes(e judge.Evidence) {
 		var since time.Duration
 		for i, s := range samples {
 			if since = cmp.Or(since, s.At); i+1 == len(samples) || stateOf(samples[i+1]) != stateOf(s) {
-				title := fmt.Sprintf("%s from %.1f s to %.1f s: %s, term %d", n.Name, since.Seconds(), s.At.Seconds(), cmp.Or(s.State, "no answer"), s.Term)
-				t.Boxes, since = append(t.Boxes, t.span(since, s.At, t.Height, laneHeight-4, stateOf(s), title)), s.At
+				title := fmt.Sprintf("%s from %.1f s to %.1f s: %s, term %d",
+					n.Name, since.Seconds(), s.At.Seconds(), cmp.Or(s.State, "no answer"), s.Term)
+				t.Boxes = append(t.Boxes, t.span(since, s.At, t.Height, laneHeight-4, stateOf(s), title))
+				since = s.At
 			}
 		}
 		t.Height += laneHeight
@@ -148,7 +151,9 @@ func (t *timeline) newSeries(class string, initial float64) series {
 
 func (t *timeline) publishes(r *Run) {
 	latencies := make([][]float64, t.buckets)
-	rate, median, longest := t.newSeries("main", 0), t.newSeries("main", math.NaN()), t.newSeries("peak", math.NaN())
+	rate := t.newSeries("main", 0)
+	median := t.newSeries("main", math.NaN())
+	longest := t.newSeries("peak", math.NaN())
 	for _, a := range r.acknowledged() {
 		rate.values[t.bucket(a.Answered)] += float64(t.buckets) / t.length.Seconds()
 		latencies[t.bucket(a.Sent)] = append(latencies[t.bucket(a.Sent)], (a.Answered-a.Sent).Seconds()*1000)
@@ -188,7 +193,8 @@ func (t *timeline) chart(name, unit string, logarithmic bool, all ...series) {
 	}
 	power := math.Pow(10, math.Floor(math.Log10(top)))
 	top = math.Ceil(top/power) * power
-	ticks, share := []float64{0, top / 2, top}, func(v float64) float64 { return v / top }
+	ticks := []float64{0, top / 2, top}
+	share := func(v float64) float64 { return v / top }
 	if logarithmic {
 		ticks, share = nil, func(v float64) float64 { return math.Log(max(v, 1)) / math.Log(top) }
 		for v := 1.0; v <= top; v *= 10 {

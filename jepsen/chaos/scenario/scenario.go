@@ -1,5 +1,5 @@
-// Package scenario reads, writes and shrinks scenario files. A scenario describes a run of chorale-chaos: the cluster, the traffic,
-// and one line for each fault.
+// Package scenario reads, writes and shrinks scenario files. A scenario describes a run of chorale-chaos: the cluster,
+// the traffic, and one line for each fault.
 package scenario
 
 import (
@@ -215,7 +215,8 @@ func (e Event) Describe(target string) string {
 
 // String returns the text that Parse reads.
 func (s Scenario) String() string {
-	out := fmt.Sprintf("seed %d\nnodes %d\nrate %d\npayload %d\nduration %v\n", s.Seed, s.Nodes, s.Rate, s.Payload, s.Duration)
+	out := fmt.Sprintf("seed %d\nnodes %d\nrate %d\npayload %d\nduration %v\n",
+		s.Seed, s.Nodes, s.Rate, s.Payload, s.Duration)
 	if len(s.Flags) > 0 {
 		out += "flags " + strings.Join(s.Flags, " ") + "\n"
 	}

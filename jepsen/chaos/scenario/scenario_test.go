@@ -11,7 +11,8 @@ import (
 )
 
 func TestParse(t *testing.T) {
-	s, err := Parse("# a comment\nseed 7\nflags --a 1\nat 1m client\n\nat 2.5s power n1,n2 lose=drop progress=yes for=1s # why\nrandom kill")
+	s, err := Parse("# a comment\nseed 7\nflags --a 1\nat 1m client\n\n" +
+		"at 2.5s power n1,n2 lose=drop progress=yes for=1s # why\nrandom kill")
 	want := "seed 7\nnodes 3\nrate 200\npayload 1000\nduration 0s\nflags --a 1\nrandom kill\n" +
 		"at 2.5s power n1,n2 for=1s progress=yes lose=drop\nat 1m0s client\n"
 	if err != nil || s.String() != want {
@@ -48,7 +49,8 @@ func TestRepeat(t *testing.T) {
 
 // FuzzParse checks that String writes what Parse has read.
 func FuzzParse(f *testing.F) {
-	f.Add("seed 7\nflags --a 1\nat 1m client\nat 2.5s power n1,n2 lose=drop progress=yes for=1s\nrandom kill\nrepeat 2 every 1s")
+	f.Add("seed 7\nflags --a 1\nat 1m client\nat 2.5s power n1,n2 lose=drop progress=yes for=1s\nrandom kill\n" +
+		"repeat 2 every 1s")
 	f.Fuzz(func(t *testing.T, text string) {
 		s, err := Parse(text)
 		if err != nil {
@@ -64,7 +66,9 @@ func TestShrink(t *testing.T) {
 	s := Default()
 	s.Duration = 2 * time.Minute
 	for i := range 11 {
-		s.Events = append(s.Events, Event{At: time.Duration(i) * 10 * time.Second, For: time.Second, Fault: fmt.Sprint("f", i)})
+		s.Events = append(s.Events, Event{
+			At: time.Duration(i) * 10 * time.Second, For: time.Second, Fault: fmt.Sprint("f", i),
+		})
 	}
 	needs := func(names ...string) func(Scenario) (bool, error) {
 		return func(s Scenario) (bool, error) {
@@ -83,7 +87,8 @@ func TestShrink(t *testing.T) {
 		}
 	}
 	stop := errors.New("stop")
-	if got, err := Shrink(s, func(Scenario) (bool, error) { return false, stop }); err != stop || len(got.Events) != len(s.Events) {
+	if got, err := Shrink(s, func(Scenario) (bool, error) { return false, stop }); err != stop ||
+		len(got.Events) != len(s.Events) {
 		t.Errorf("after an error: got %v, %v", got.Events, err)
 	}
 }

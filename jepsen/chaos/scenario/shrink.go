@@ -8,9 +8,9 @@ import (
 // shortPause is the time between events after Shrink has moved them together.
 const shortPause = 2 * time.Second
 
-// Shrink returns a smaller scenario that still fails. It removes halves of the events, then quarters and so on, down to single
-// events. Then it shortens the pauses between them. If the callback "fails" returns an error, Shrink returns it with the
-// smallest scenario so far.
+// Shrink returns a smaller scenario that still fails. It removes halves of the events, then quarters and so on, down to
+// single events. Then it shortens the pauses between them. If the callback "fails" returns an error, Shrink returns it
+// with the smallest scenario so far.
 func Shrink(s Scenario, fails func(Scenario) (bool, error)) (Scenario, error) {
 	try := func(smaller Scenario) (ok bool, err error) {
 		if ok, err = fails(smaller); ok {

@@ -47,7 +47,8 @@ func (c *Cluster) command(ctx context.Context, args ...string) ([]byte, error) {
 	return out, nil
 }
 
-// backUp updates the backup, and verifies it. A fault may make the update fail, but the earlier backup must then still be intact.
+// backUp updates the backup, and verifies it. A fault may make the update fail, but the earlier backup must
+// then still be intact.
 func (c *Cluster) backUp(ctx context.Context) error {
 	var addresses []string
 	for _, n := range c.Nodes {
@@ -78,8 +79,8 @@ func (c *Cluster) KeepBackup(ctx context.Context) {
 	}
 }
 
-// RestoreBackup updates the backup for the last time, starts a new cluster of one node from it, and reads all messages. It also
-// returns all verifications of the backup. Call it after KeepBackup has returned, with the result of Inspect.
+// RestoreBackup updates the backup for the last time, starts a new cluster of one node from it, and reads all messages.
+// It also returns all verifications of the backup. Call it after KeepBackup has returned, with the result of Inspect.
 func (c *Cluster) RestoreBackup(ctx context.Context, nodes []judge.Node) (out judge.Restored, _ []judge.Backup) {
 	for _, n := range nodes {
 		if n.Unchecked != "" { // the cluster hasn't recovered, so a failed backup would prove nothing

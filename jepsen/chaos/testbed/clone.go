@@ -14,16 +14,18 @@ import (
 	"chorale/jepsen/chaos/admin"
 )
 
-// Clone copies the node's data directory to another host, and returns a node with the same ID that runs from the copy. The clone
-// is down until you call Start. It may exit, and isn't restarted. The original must be paused or down. Call Discard before you
-// make another clone.
+// Clone copies the node's data directory to another host, and returns a node with the same ID that runs from the copy.
+// The clone is down until you call Start. It may exit, and isn't restarted. The original must be paused or down. Call
+// Discard before you make another clone.
 func (n *Node) Clone(ctx context.Context) (*Node, error) {
 	c := n.cluster
 	clone, err := c.spare("clone-of-" + n.Name)
 	if err != nil {
 		return nil, err
 	}
-	clone.proc.Name, clone.proc.Binary, clone.excuses = n.ID(), n.binary(), 1
+	clone.proc.Name = n.ID()
+	clone.proc.Binary = n.binary()
+	clone.excuses = 1
 	if err = n.CopyTo(ctx, clone.proc.Dir); err == nil {
 		clone.client, err = c.config.Dialer()(clone.proc.API)
 	}
@@ -32,8 +34,8 @@ func (n *Node) Clone(ctx context.Context) (*Node, error) {
 
 // CopyTo replaces dir with a copy of the node's data directory. The node must be paused or down.
 func (n *Node) CopyTo(ctx context.Context, dir string) error {
-	// Use cp, because this process must not read its own FUSE mounts. Retry, because the node can still finish a system call
-	// after SIGSTOP.
+	// Use cp, because this process must not read its own FUSE mounts. Retry, because the node can still finish a
+	// system call after SIGSTOP.
 	return admin.Eventually(ctx, func() error {
 		if err := os.RemoveAll(dir); err != nil {
 			return err

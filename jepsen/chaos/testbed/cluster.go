@@ -29,12 +29,15 @@ const (
 	attachTries = 6
 )
 
-// smallFiles lists flags that set small sizes, so that even a short run overflows the tip, merges files and takes snapshots.
+// smallFiles lists flags that set small sizes, so that even a short run overflows the tip, merges
+// files and takes snapshots.
 var smallFiles = []string{
-	"--segment-size", "128KiB", "--store-size", "128KiB", "--compact-fan-out", "4", "--tip-size", "1MiB", "--snapshot-size", "1MiB",
+	"--segment-size", "128KiB", "--store-size", "128KiB", "--compact-fan-out", "4", "--tip-size", "1MiB",
+	"--snapshot-size", "1MiB",
 }
 
-// slowVotes gives elections more time. On a busy machine, storing a vote through FUSE can take longer than the default timeout.
+// slowVotes gives elections more time. On a busy machine, storing a vote through FUSE can take longer
+// than the default timeout.
 var slowVotes = []string{"--election-timeout", "1s"}
 
 // Cluster is a running cluster. It is safe for concurrent use.
@@ -107,12 +110,15 @@ func (c *Cluster) attach(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		c.Nodes = append(c.Nodes, &Node{Name: s.NodeId, cluster: c, hooks: a.Hooks, proc: &procs.Node{Name: s.NodeId, Host: procs.Host{API: address}}})
+		c.Nodes = append(c.Nodes, &Node{
+			Name: s.NodeId, cluster: c, hooks: a.Hooks, proc: &procs.Node{Name: s.NodeId, Host: procs.Host{API: address}},
+		})
 	}
 	return nil
 }
 
-// ownGroup puts a child process into its own process group. Ctrl-C then doesn't reach the child, so the run can still be judged.
+// ownGroup puts a child process into its own process group. Ctrl-C then doesn't reach the child, so the
+// run can still be judged.
 func ownGroup() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
 
 func (c *Cluster) launch() error {
@@ -247,7 +253,8 @@ func (c *Cluster) sample(ctx context.Context, n *Node) {
 	})
 }
 
-// Leader returns the node that reports being the leader, or nil. If several nodes do, it returns the one with the highest term.
+// Leader returns the node that reports being the leader, or nil. If several nodes do, it returns the one
+// with the highest term.
 func (c *Cluster) Leader() (leader *Node) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -1,8 +1,8 @@
 //go:build linux
 
-// Package testbed is the cluster that chorale-chaos breaks. It gives faults their primitives: processes that can be killed and
-// paused, a network that can be cut, and disks that can fail. It starts the cluster itself, or controls an existing one with the
-// user's commands. It also watches the nodes, and restarts those that exit.
+// Package testbed is the cluster that chorale-chaos breaks. It gives faults their primitives: processes that can be
+// killed and paused, a network that can be cut, and disks that can fail. It starts the cluster itself, or controls an
+// existing one with the user's commands. It also watches the nodes, and restarts those that exit.
 package testbed
 
 import (

@@ -53,7 +53,9 @@ func ParseHooks(text string) (Hooks, error) {
 }
 
 func (h Hooks) lack(need Need) error {
-	pair, ok := map[Need][2]string{Kills: {"kill", "start"}, Stops: {"stop", "start"}, Pauses: {"pause", "resume"}, Cuts: {"cut", "mend"}}[need]
+	pair, ok := map[Need][2]string{
+		Kills: {"kill", "start"}, Stops: {"stop", "start"}, Pauses: {"pause", "resume"}, Cuts: {"cut", "mend"},
+	}[need]
 	switch {
 	case !ok:
 		return errors.New("it works only on a cluster that chorale-chaos starts")

@@ -124,8 +124,8 @@ func (c *Cluster) Cut(links []Link) (mend func() error, err error) {
 	return mend, n.do(func() error { return change(1, "cut", (*netns.Network).Cut) })
 }
 
-// Delay makes the links slow and lossy. If two faults overlap on a link, the later one sets its quality. Call undo, even after
-// an error.
+// Delay makes the links slow and lossy. If two faults overlap on a link, the later one sets its quality. Call
+// undo, even after an error.
 func (c *Cluster) Delay(links []Link, q netns.Quality) (undo func() error, err error) {
 	n := &c.network
 	change := func(by int, q netns.Quality) error {

@@ -31,8 +31,9 @@ import (
 // restartAfter is how long a node stays down after it has exited by itself.
 const restartAfter = time.Second
 
-// Node is a node of the cluster. It is safe for concurrent use, so faults can overlap: each call of Kill, Stop or PowerOff needs
-// its own call of Start, and the node runs again after the last one. Pause and Resume pair up in the same way.
+// Node is a node of the cluster. It is safe for concurrent use, so faults can overlap: each call of Kill,
+// Stop or PowerOff needs its own call of Start, and the node runs again after the last one. Pause and
+// Resume pair up in the same way.
 type Node struct {
 	Name string // the machine's name, and the node's first ID
 
@@ -164,8 +165,8 @@ func (n *Node) pause(by int, hook string, s syscall.Signal) error {
 	return nil
 }
 
-// Excuse allows the node to exit, though not to panic. This applies to the current process, and to each process that starts
-// before the returned function is called.
+// Excuse allows the node to exit, though not to panic. This applies to the current process, and to each process that
+// starts before the returned function is called.
 func (n *Node) Excuse() (end func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -186,7 +187,8 @@ func (n *Node) endExcuse() {
 	n.excused = n.excuses > 0
 }
 
-// Disk adds a rule to the node's disk; see faultfs.Disk.Add. A reboot removes the rule. Disk has no effect if the machine is off.
+// Disk adds a rule to the node's disk; see faultfs.Disk.Add. A reboot removes the rule. Disk has no effect
+// if the machine is off.
 func (n *Node) Disk(r faultfs.Rule) (hit <-chan struct{}, remove func() int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -227,8 +229,8 @@ func (n *Node) UseOther(other bool) {
 	}
 }
 
-// ShiftClock sets the difference between the wall clock of the node's process and the real time, in whole seconds. A new process
-// has the real time again.
+// ShiftClock sets the difference between the wall clock of the node's process and the real time, in whole seconds. A
+// new process has the real time again.
 func (n *Node) ShiftClock(offset time.Duration) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -300,7 +302,9 @@ func (n *Node) lastWords() (text string, panicked bool) {
 func (n *Node) recordExit(text string, excused bool) {
 	n.exits, n.exitedAt = n.exits+1, time.Now()
 	c := n.cluster
-	exit := judge.Exit{Note: history.Note{At: c.options.Now(), Text: fmt.Sprintf("%s exited: %s", n.Name, text)}, Excused: excused}
+	exit := judge.Exit{
+		Note: history.Note{At: c.options.Now(), Text: fmt.Sprintf("%s exited: %s", n.Name, text)}, Excused: excused,
+	}
 	c.mu.Lock()
 	c.exits = append(c.exits, exit)
 	c.mu.Unlock()

@@ -22,19 +22,20 @@ import (
 	"chorale/jepsen/procs"
 )
 
-// Repair starts a node whose files were damaged while it was down. The node must repair its files, or refuse to run. In the
-// second case, Repair replaces the node as an operator would, and returns true.
+// Repair starts a node whose files were damaged while it was down. The node must repair its files, or refuse to run. In
+// the second case, Repair replaces the node as an operator would, and returns true.
 func (n *Node) Repair(ctx context.Context) (replaced bool, err error) {
 	defer n.Excuse()()
 	if refused, err := n.TryStart(ctx); !refused {
 		return false, err
 	}
-	// Kill the node before removing it. Otherwise, if its data directory is empty, it would join again as soon as it is removed.
+	// Kill the node before removing it. Otherwise, if its data directory is empty, it would join again as
+	// soon as it is removed.
 	return true, n.replace(ctx, false, func() error { return errors.Join(n.Kill(), n.cluster.remove(ctx, n.ID())) })
 }
 
-// TryStart starts a node that may refuse to run. It waits until the node has exited, or is ready and has intact data files. A node
-// that has exited keeps being restarted, so call Kill next.
+// TryStart starts a node that may refuse to run. It waits until the node has exited, or is ready and has intact data
+// files. A node that has exited keeps being restarted, so call Kill next.
 func (n *Node) TryStart(ctx context.Context) (refused bool, err error) {
 	defer n.Excuse()()
 	before := n.Exits()
@@ -66,8 +67,8 @@ func (n *Node) intact(ctx context.Context) error {
 	return err
 }
 
-// Replace removes the node from the cluster, and waits until it exits. It then calls the function "meanwhile", empties the data
-// directory, and lets the node join again. With promote, the node joins without a vote and is promoted later.
+// Replace removes the node from the cluster, and waits until it exits. It then calls the function "meanwhile", empties
+// the data directory, and lets the node join again. With promote, the node joins without a vote and is promoted later.
 func (n *Node) Replace(ctx context.Context, promote bool, meanwhile func() error) error {
 	return n.replace(ctx, promote, func() error { return n.removeRunning(ctx, meanwhile) })
 }
@@ -108,8 +109,8 @@ func (n *Node) forget(dir string) error {
 	return Empty(dir)
 }
 
-// ChangeID kills the node, and starts it with an empty data directory and a new ID. It then calls the function "meanwhile",
-// removes the old ID from the cluster, and waits until the node is a voter. The node may exit until then.
+// ChangeID kills the node, and starts it with an empty data directory and a new ID. It then calls the function
+// "meanwhile", removes the old ID from the cluster, and waits until the node is a voter. The node may exit until then.
 func (n *Node) ChangeID(ctx context.Context, meanwhile func() error) error {
 	c, old := n.cluster, n.ID()
 	c.replacing.Lock()
@@ -133,7 +134,8 @@ func (n *Node) ChangeID(ctx context.Context, meanwhile func() error) error {
 	return admin.AwaitRole(ctx, c.Client, n.ID(), api.Member_VOTER)
 }
 
-// Drain asks the node to drain until the cluster agrees, and waits until it exits. Call Start afterwards, even after an error.
+// Drain asks the node to drain until the cluster agrees, and waits until it exits. Call Start
+// afterwards, even after an error.
 func (n *Node) Drain(ctx context.Context) error {
 	defer n.endExcuse()
 	defer n.Excuse()()
@@ -156,9 +158,9 @@ func (c *Cluster) remove(ctx context.Context, id string) error {
 	return admin.AwaitRole(ctx, c.Client, id, api.Member_NONE)
 }
 
-// removeRunning removes a running node from the cluster, waits until it exits, and calls the function "meanwhile". During that
-// call, the node keeps being restarted with its old data, and must refuse to run. If removeRunning succeeds, the node is down
-// afterwards.
+// removeRunning removes a running node from the cluster, waits until it exits, and calls the function "meanwhile".
+// During that call, the node keeps being restarted with its old data, and must refuse to run. If removeRunning
+// succeeds, the node is down afterwards.
 func (n *Node) removeRunning(ctx context.Context, meanwhile func() error) error {
 	defer n.Excuse()()
 	before := n.Exits()
@@ -183,8 +185,8 @@ func (n *Node) removeRunning(ctx context.Context, meanwhile func() error) error 
 // Empty deletes everything in a directory.
 func Empty(dir string) error { return errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o750)) }
 
-// Inspect reads all messages from each node, makes the node verify its files, and asks it for the list of members. The readers'
-// IDs start at 1.
+// Inspect reads all messages from each node, makes the node verify its files, and asks it for the list of members. The
+// readers' IDs start at 1.
 func (c *Cluster) Inspect(ctx context.Context, rec *traffic.Record) []judge.Node {
 	out := make([]judge.Node, len(c.Nodes))
 	var all sync.WaitGroup
@@ -211,8 +213,8 @@ func (c *Cluster) Inspect(ctx context.Context, rec *traffic.Record) []judge.Node
 	return out
 }
 
-// CatchUp waits until a node is ready and has applied the whole stream. Before that, it may deliver messages that the others
-// have deleted.
+// CatchUp waits until a node is ready and has applied the whole stream. Before that, it may deliver messages that
+// the others have deleted.
 func (n *Node) CatchUp(ctx context.Context) error {
 	if err := admin.Eventually(ctx, func() error { return n.ready(ctx) }); err != nil {
 		return err
@@ -247,7 +249,8 @@ func (n *Node) inspect(ctx context.Context, rec *traffic.Record, reader int) jud
 		files, err := admin.Files(ctx, n.client, true)
 		for _, f := range files {
 			switch {
-			case f.State == api.FileCheck_BAD && n.wasEdited(f.Name): // it may have joined the manifest after the fault's own check
+			// it may have joined the manifest after the fault's own check
+			case f.State == api.FileCheck_BAD && n.wasEdited(f.Name):
 				err = fmt.Errorf("%s isn't repaired", f.Name)
 			case f.State == api.FileCheck_BAD:
 				out.Damaged = append(out.Damaged, fmt.Sprintf("%s is damaged: %s", f.Name, f.Why))

@@ -47,8 +47,8 @@ type unit struct {
 	messages []client.Message
 }
 
-// NewPublisher returns a publisher with at most maxPending unacknowledged messages; 0 means the client's default. Publishers
-// that share a Record must have different IDs.
+// NewPublisher returns a publisher with at most maxPending unacknowledged messages; 0 means the client's default.
+// Publishers that share a Record must have different IDs.
 func (r *Record) NewPublisher(id, maxPending int, nodes ...*procs.Node) (*Publisher, error) {
 	return r.newPublisher(r.goLibrary, id, maxPending, nodes)
 }
@@ -99,13 +99,16 @@ func (p *Publisher) Draw() client.Message {
 	return m
 }
 
-// Publish sends messages as one atomic unit. The channel receives the answer after it was recorded. If ctx ends while Publish
-// is blocked by the limit on unacknowledged messages, the unit isn't sent, and the publisher must not send further units.
+// Publish sends messages as one atomic unit. The channel receives the answer after it was recorded. If ctx ends
+// while Publish is blocked by the limit on unacknowledged messages, the unit isn't sent, and the publisher must
+// not send further units.
 func (p *Publisher) Publish(ctx context.Context, messages ...client.Message) <-chan history.Attempt {
 	p.number++
 	u := history.Unit{Client: p.id, Number: p.number}
 	for _, m := range messages {
-		u.Messages = append(u.Messages, history.Draft{Topic: m.Topic, Body: Body(m.Headers, m.Payload), Expected: m.ExpectedLastSeq})
+		u.Messages = append(u.Messages, history.Draft{
+			Topic: m.Topic, Body: Body(m.Headers, m.Payload), Expected: m.ExpectedLastSeq,
+		})
 	}
 	for len(p.recent) > 0 && p.recent[0].number+resent < p.answered.Load() {
 		p.recent = p.recent[1:]
@@ -152,8 +155,8 @@ func answer(a client.Ack, err error) history.Attempt {
 	return history.Attempt{Result: history.Stored, Seq: a.Seq}
 }
 
-// run publishes messages at a rate until ctx ends. If it falls behind, it publishes faster until it has caught up. Every tenth
-// unit has several messages.
+// run publishes messages at a rate until ctx ends. If it falls behind, it publishes faster until it has caught up.
+// Every tenth unit has several messages.
 func (p *Publisher) run(ctx context.Context, perSecond float64) error {
 	begin, first := time.Now(), p.drawn
 	for tick := time.Tick(max(2*time.Millisecond, time.Duration(float64(time.Second)/perSecond))); wait.For(ctx, tick); {
@@ -175,8 +178,8 @@ func (p *Publisher) run(ctx context.Context, perSecond float64) error {
 	return nil
 }
 
-// restart acts like a program that is killed and starts again from an older checkpoint. It drops its connections, and sends
-// the recent units again with their old numbers. Requests of the old connections can still be on their way.
+// restart acts like a program that is killed and starts again from an older checkpoint. It drops its connections, and
+// sends the recent units again with their old numbers. Requests of the old connections can still be on their way.
 func (p *Publisher) restart(ctx context.Context) error {
 	if len(p.recent) == 0 {
 		return nil

@@ -18,7 +18,8 @@ import (
 // stallCheck is how often a stalled reader checks whether it may continue.
 const stallCheck = 10 * time.Millisecond
 
-// Reader reads in sessions. Each session uses a new client, and resumes where the last one ended. Use it from one goroutine.
+// Reader reads in sessions. Each session uses a new client, and resumes where the last one ended. Use
+// it from one goroutine.
 type Reader struct {
 	ID      int // unique in a record
 	Filters []string
@@ -47,8 +48,8 @@ func (r *Record) everything() []string {
 	return []string{r.root + "/**"}
 }
 
-// Session reads through the given nodes and records what it gets. It ends without an error if ctx ends. With untilTip, it ends at
-// the end of the stream, and then returns true.
+// Session reads through the given nodes and records what it gets. It ends without an error if ctx ends. With untilTip,
+// it ends at the end of the stream, and then returns true.
 func (r *Record) Session(ctx context.Context, s *Reader, untilTip bool, nodes ...*procs.Node) (ended bool, err error) {
 	l := cmp.Or[library](s.library, r.goLibrary)
 	out := history.Read{
@@ -72,7 +73,9 @@ func (r *Record) Session(ctx context.Context, s *Reader, untilTip bool, nodes ..
 		if out.FromNow {
 			s.latest = sub.Position().LatestSeq
 		}
-		out.After, out.Latest, out.History = sub.Position().Seq, s.latest, sub.Position().HistorySeq
+		out.After = sub.Position().Seq
+		out.Latest = s.latest
+		out.History = sub.Position().HistorySeq
 		out.Messages, err = r.receive(ctx, s, sub)
 		out.To, out.Ended = sub.Position().Seq, errors.Is(err, io.EOF)
 		r.Read(out)

@@ -1,6 +1,6 @@
-// Package traffic has clients that use a cluster of real processes and record a history: publishers with single, atomic and
-// conditional publishes, readers that follow the stream or recover from all kinds of positions, and an operator that sets retention.
-// Most of them use the Go client. Some use the Python client, in processes of their own.
+// Package traffic has clients that use a cluster of real processes and record a history: publishers with single, atomic
+// and conditional publishes, readers that follow the stream or recover from all kinds of positions, and an operator
+// that sets retention. Most of them use the Go client. Some use the Python client, in processes of their own.
 package traffic
 
 import (
@@ -45,8 +45,9 @@ type Record struct {
 // OwnRoot is the root for a cluster that has no other clients.
 const OwnRoot = "app"
 
-// NewRecord returns an empty record for clients that publish to the subtree root. If root is OwnRoot, some of the clients read
-// the whole stream. With any other root, they read only that subtree, so the cluster can have other messages.
+// NewRecord returns an empty record for clients that publish to the subtree root. If root is OwnRoot, some
+// of the clients read the whole stream. With any other root, they read only that subtree, so the cluster
+// can have other messages.
 func NewRecord(root string, dialer Dialer) *Record {
 	return &Record{root: root, goLibrary: goLibrary{dialer}, start: time.Now(), bodies: map[uint64][]byte{}}
 }
@@ -54,8 +55,8 @@ func NewRecord(root string, dialer Dialer) *Record {
 // Now returns the time since the record was created.
 func (r *Record) Now() time.Duration { return time.Since(r.start) }
 
-// Fail records an error that a client returned to its caller. The client library must hide faults from its callers, so each
-// such error is a finding.
+// Fail records an error that a client returned to its caller. The client library must hide faults from its callers, so
+// each such error is a finding.
 func (r *Record) Fail(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

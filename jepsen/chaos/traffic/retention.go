@@ -64,8 +64,8 @@ func (t *Traffic) setPolicies(ctx context.Context, policies []history.Policy) er
 	})
 }
 
-// endRetention removes all policies, so that nothing expires while the nodes are compared. It then publishes a probe. A node
-// that has applied the probe has also applied the last deletion.
+// endRetention removes all policies, so that nothing expires while the nodes are compared. It then publishes a probe. A
+// node that has applied the probe has also applied the last deletion.
 func (t *Traffic) endRetention(ctx context.Context) error {
 	c, err := t.rec.goLibrary.dial(t.known())
 	if err != nil {

@@ -21,7 +21,8 @@ import (
 const (
 	// Publishers is the number of Go publishers with a fixed rate. Their IDs start at 1.
 	Publishers = 4
-	// contenders is the number of clients that compete with conditional publishes, and registers is the number of their topics.
+	// contenders is the number of clients that compete with conditional publishes, and registers is the
+	// number of their topics.
 	contenders, registers = 3, 2
 	// firstID is the lowest ID of all other clients. The caller may use lower IDs for its own clients.
 	firstID = 1000
@@ -232,7 +233,8 @@ func think(ctx context.Context, rng *rand.Rand) bool {
 // recover reads from random positions until ctx ends. Each session gets at most limit messages.
 func (t *Traffic) recover(ctx context.Context, l library, limit int, rng *rand.Rand) {
 	filters := [][]string{
-		t.rec.everything(), t.filters("shared/**"), t.filters("p1/**"), t.filters("*/t3"), t.filters("p2/t7", "p3/*"), t.filters("p4/t1"),
+		t.rec.everything(), t.filters("shared/**"), t.filters("p1/**"), t.filters("*/t3"), t.filters("p2/t7", "p3/*"),
+		t.filters("p4/t1"),
 	}
 	for think(ctx, rng) {
 		s := &Reader{ID: t.newID(), Filters: filters[rng.IntN(len(filters))], Limit: limit, library: l}
@@ -298,8 +300,8 @@ func (t *Traffic) Crash() {
 	}
 }
 
-// Stall makes all subscribers stop reading until the returned function is called. That function returns how many have stopped.
-// Stalls may overlap.
+// Stall makes all subscribers stop reading until the returned function is called. That function returns how many have
+// stopped. Stalls may overlap.
 func (t *Traffic) Stall() (resume func() int) {
 	t.rec.stalls.Add(1)
 	return func() int {
@@ -320,7 +322,8 @@ func (t *Traffic) Probe(ctx context.Context) error {
 	return p.Close(ctx)
 }
 
-// Stop stops all clients, and removes their retention policies. It returns an error if ctx ends before all publishes have an answer.
+// Stop stops all clients, and removes their retention policies. It returns an error if ctx ends before all
+// publishes have an answer.
 func (t *Traffic) Stop(ctx context.Context) (err error) {
 	t.stopSending()
 	t.sending.Wait()

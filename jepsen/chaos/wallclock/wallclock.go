@@ -1,8 +1,8 @@
 // Package wallclock shifts the wall clock of a running process.
 //
-// Time namespaces can't shift the wall clock, and a static Go binary ignores LD_PRELOAD. But such a binary reads the time by
-// calling clock_gettime in the vDSO, a small library that Linux maps into each process. So Shift redirects that function in the
-// process's private copy of the vDSO.
+// Time namespaces can't shift the wall clock, and a static Go binary ignores LD_PRELOAD. But such a binary reads the
+// time by calling clock_gettime in the vDSO, a small library that Linux maps into each process. So Shift redirects that
+// function in the process's private copy of the vDSO.
 package wallclock
 
 import (

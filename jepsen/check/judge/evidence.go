@@ -9,8 +9,8 @@ import (
 // Evidence is everything that was observed in a run. It says nothing about the faults.
 type Evidence struct {
 	History *history.History `json:"history"`
-	// Attached means that the cluster existed before the run. Such a cluster can have messages of other clients, and the tool
-	// doesn't watch its processes, set its retention or back it up.
+	// Attached means that the cluster existed before the run. Such a cluster can have messages of other clients, and the
+	// tool doesn't watch its processes, set its retention or back it up.
 	Attached bool           `json:"attached"`
 	Nodes    []Node         `json:"nodes"`
 	Samples  []Sample       `json:"samples"`
@@ -51,7 +51,8 @@ type Node struct {
 	Name    string   `json:"name"`
 	Members []string `json:"members"` // as the node knows them
 	Files   int      `json:"files"`   // how many data files it has verified
-	Damaged []string `json:"damaged"` // describes each file that is damaged, or that the node built differently from the cluster
+	// describes each file that is damaged, or that the node built differently from the cluster
+	Damaged []string `json:"damaged"`
 	// Unchecked says why the other fields are incomplete. It is empty if they are complete.
 	Unchecked string `json:"unchecked,omitempty"`
 }

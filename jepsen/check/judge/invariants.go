@@ -18,15 +18,32 @@ var ownOnly = []string{"retention", "backups", "crashes"}
 
 // Invariants lists what Judge checks.
 var Invariants = []Invariant{
-	{"durable", "Every acknowledged message is in the stream until it expires.", "acknowledged publishes", []string{"lost"}, durable},
-	{"genuine", "Every message was published, and wasn't refused.", "messages", []string{"unexpected", "resurrected"}, messages},
-	{"order", "Messages keep their acknowledged seq and follow real time.", "messages", []string{"misplaced", "broken-chain", "back-in-time"}, messages},
+	{
+		"durable", "Every acknowledged message is in the stream until it expires.", "acknowledged publishes",
+		[]string{"lost"}, durable,
+	},
+	{
+		"genuine", "Every message was published, and wasn't refused.", "messages", []string{"unexpected", "resurrected"},
+		messages,
+	},
+	{
+		"order", "Messages keep their acknowledged seq and follow real time.", "messages",
+		[]string{"misplaced", "broken-chain", "back-in-time"}, messages,
+	},
 	{"atomic", "An atomic publish is stored as a whole or not at all.", "atomic publishes", []string{"torn-unit"}, atomic},
-	{"producers", "Retries store nothing twice, and keep the order.", "publishes", []string{"duplicate", "nonmonotonic-producer", "changed-answer"}, producers},
-	{"conditions", "Conditional publishes and gets are linearizable.", "operations", []string{"wrong-condition"}, conditions},
+	{
+		"producers", "Retries store nothing twice, and keep the order.", "publishes",
+		[]string{"duplicate", "nonmonotonic-producer", "changed-answer"}, producers,
+	},
+	{
+		"conditions", "Conditional publishes and gets are linearizable.", "operations", []string{"wrong-condition"},
+		conditions,
+	},
 	{"reads", "Subscribers get exactly their messages, also after resuming.", "deliveries", []string{"wrong-read"}, reads},
 	{"fresh", "A read to the end includes all acknowledged messages.", "reads to the end", []string{"stale-read"}, fresh},
-	{"retention", "Retention deletes only what a policy allows.", "deleted messages", []string{"expired-early"}, retention},
+	{
+		"retention", "Retention deletes only what a policy allows.", "deleted messages", []string{"expired-early"}, retention,
+	},
 	{"backups", "Backups stay intact, and the last one restores the stream.", "verifications", nil, backups},
 	{"replicas", "All nodes deliver the same bytes.", "nodes", nil, replicas},
 	{"files", "All nodes build the same data files, and have them in the end.", "files", nil, files},
@@ -45,7 +62,8 @@ func count[T any](list []T, is func(T) bool) (n int) {
 	return n
 }
 
-// The check "durable" also reports how much was lost and when, because that helps to identify the fault that caused the loss.
+// The check "durable" also reports how much was lost and when, because that helps to identify the fault
+// that caused the loss.
 func durable(t *trial, v *Verdict) {
 	var lost []time.Duration
 	seen := map[int]bool{}
@@ -76,7 +94,8 @@ func conditions(t *trial, v *Verdict) {
 		v.add(0, "%v", f)
 	}
 	if v.Checked = checked; len(undecided) > 0 {
-		v.Doubt = fmt.Sprintf("the search for an order of the operations on %s took longer than %v", strings.Join(undecided, ", "), searchLimit)
+		v.Doubt = fmt.Sprintf("the search for an order of the operations on %s took longer than %v",
+			strings.Join(undecided, ", "), searchLimit)
 	}
 }
 
@@ -155,8 +174,8 @@ func files(t *trial, v *Verdict) {
 	}
 }
 
-// The check "members" counts a node as the leader of a term only if two consecutive samples say so, because a node's state and
-// term aren't read atomically.
+// The check "members" counts a node as the leader of a term only if two consecutive samples say so, because a node's
+// state and term aren't read atomically.
 func members(t *trial, v *Verdict) {
 	leaders, previous := map[uint64]string{}, map[string]Sample{}
 	for _, s := range t.Samples {

@@ -1,5 +1,5 @@
-// Package judge gives a verdict on each invariant of Chorale, from the evidence of a run. An invariant passes only if it was really
-// checked: missing evidence makes it unknown.
+// Package judge gives a verdict on each invariant of Chorale, from the evidence of a run. An invariant passes only if
+// it was really checked: missing evidence makes it unknown.
 package judge
 
 import (
@@ -61,7 +61,9 @@ const maxFindings = 10
 // add adds a finding, unless it repeats an earlier one.
 func (v *Verdict) add(at time.Duration, format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
-	if len(v.Findings) < maxFindings && !slices.ContainsFunc(v.Findings, func(f history.Note) bool { return f.Text == text }) {
+	if len(v.Findings) < maxFindings && !slices.ContainsFunc(v.Findings, func(f history.Note) bool {
+		return f.Text == text
+	}) {
 		v.Findings = append(v.Findings, history.Note{At: at, Text: text})
 	}
 }
@@ -94,8 +96,8 @@ func (j Judgment) With(o Outcome) (names []string) {
 	return names
 }
 
-// Sorted returns the verdicts, worst outcome first. Among the failed ones, the earliest finding comes first, because it often explains
-// the others.
+// Sorted returns the verdicts, worst outcome first. Among the failed ones, the earliest finding comes first, because it
+// often explains the others.
 func (j Judgment) Sorted() []Verdict {
 	first := func(v Verdict) time.Duration {
 		if len(v.Findings) == 0 || v.Findings[0].At == 0 {
@@ -104,7 +106,8 @@ func (j Judgment) Sorted() []Verdict {
 		return v.Findings[0].At
 	}
 	return slices.SortedStableFunc(slices.Values(j.Verdicts), func(a, b Verdict) int {
-		return cmp.Or(slices.Index(WorstFirst, a.Outcome)-slices.Index(WorstFirst, b.Outcome), cmp.Compare(first(a), first(b)))
+		return cmp.Or(slices.Index(WorstFirst, a.Outcome)-slices.Index(WorstFirst, b.Outcome),
+			cmp.Compare(first(a), first(b)))
 	})
 }
 
@@ -171,7 +174,9 @@ func digests(e Evidence) (out []Digest) {
 		d := Digest{Node: n.Name}
 		for _, r := range e.History.Reads {
 			if r.Final && r.Node == n.Name {
-				d.stream, d.Complete, d.end = append(d.stream, r.Messages...), r.Ended, r.To
+				d.stream = append(d.stream, r.Messages...)
+				d.Complete = r.Ended
+				d.end = r.To
 			}
 		}
 		h := sha256.New()
@@ -202,8 +207,8 @@ func (t *trial) replay() []check.Finding {
 	if !t.Attached {
 		return append(check.All(t.History, stream, t.expiry.Points...), check.Kept(t.expiry)...)
 	}
-	// A reader's position also advances over the messages of other clients, so it can be after the last message of the run. Cap
-	// the positions at that message.
+	// A reader's position also advances over the messages of other clients, so it can be after the last message of the
+	// run. Cap the positions at that message.
 	h, end := *t.History, uint64(0)
 	if len(stream) > 0 {
 		end = stream[len(stream)-1].Seq

@@ -9,12 +9,13 @@ import (
 	"chorale/jepsen/history"
 )
 
-// sound returns evidence with which every invariant passes. Reads 0 and 1 are final, and read 2 is a subscriber's. Retention has
-// deleted seq 4, which no reader has received.
+// sound returns evidence with which every invariant passes. Reads 0 and 1 are final, and read 2 is a subscriber's.
+// Retention has deleted seq 4, which no reader has received.
 func sound() Evidence {
 	draft := func(topic, body string) history.Draft { return history.Draft{Topic: topic, Body: []byte(body)} }
 	stream := []history.Message{
-		{Seq: 1, Topic: "a", Body: []byte("1")}, {Seq: 2, Topic: "b", Body: []byte("2")}, {Seq: 3, Topic: "c", Body: []byte("3")},
+		{Seq: 1, Topic: "a", Body: []byte("1")}, {Seq: 2, Topic: "b", Body: []byte("2")},
+		{Seq: 3, Topic: "c", Body: []byte("3")},
 		{Seq: 5, Prev: 4, Topic: "old/x", Body: []byte("5")},
 	}
 	read := func(id int, node string, final bool) history.Read {
@@ -44,7 +45,9 @@ func sound() Evidence {
 			Reads:    []history.Read{read(1, "n1", true), read(2, "n2", true), read(3, "n1", false)},
 			Policies: []history.Policy{{Filter: "old/**", Age: 2 * time.Second, Until: 3 * time.Second}},
 		},
-		Nodes:    []Node{{Name: "n1", Members: []string{"n1", "n2"}, Files: 1}, {Name: "n2", Members: []string{"n1", "n2"}, Files: 1}},
+		Nodes: []Node{
+			{Name: "n1", Members: []string{"n1", "n2"}, Files: 1}, {Name: "n2", Members: []string{"n1", "n2"}, Files: 1},
+		},
 		Samples:  []Sample{leads, leads},
 		Exits:    []Exit{{Excused: true}},
 		Waits:    1,
@@ -69,10 +72,16 @@ var anomalies = []struct {
 	{"a part of a unit is missing", "atomic", "", func(_ *Evidence, h *H) {
 		h.Units[0].Messages = append(h.Units[0].Messages, history.Draft{Topic: "e"})
 	}},
-	{"a retry is stored again", "producers", "", func(_ *Evidence, h *H) { h.Attempts = append(h.Attempts, h.Attempts[0]) }},
-	{"a condition is false", "conditions", "", func(_ *Evidence, h *H) { h.Units[1].Messages[0].Expected = new(uint64(1)) }},
+	{"a retry is stored again", "producers", "", func(_ *Evidence, h *H) {
+		h.Attempts = append(h.Attempts, h.Attempts[0])
+	}},
+	{"a condition is false", "conditions", "", func(_ *Evidence, h *H) {
+		h.Units[1].Messages[0].Expected = new(uint64(1))
+	}},
 	{"a get is stale", "conditions", "", func(_ *Evidence, h *H) { h.Gets[0].Seq = 0 }},
-	{"a subscriber misses a message", "reads", "", func(_ *Evidence, h *H) { h.Reads[2].Messages = h.Reads[2].Messages[1:] }},
+	{"a subscriber misses a message", "reads", "", func(_ *Evidence, h *H) {
+		h.Reads[2].Messages = h.Reads[2].Messages[1:]
+	}},
 	{"a read ends early", "fresh", "", func(_ *Evidence, h *H) {
 		h.Reads[2].Messages, h.Reads[2].To, h.Reads[2].Acknowledged = h.Reads[2].Messages[:2], 2, 3
 		h.Reads[2].Expired = nil
@@ -92,9 +101,12 @@ var anomalies = []struct {
 	{"a client fails", "clients", "", func(e *Evidence, _ *H) { e.Errors = []history.Note{{}} }},
 
 	{"a final read is incomplete", "", "replicas", func(_ *Evidence, h *H) { h.Reads[1].Ended = false }},
-	{"all final reads are incomplete", "", "durable genuine order atomic producers conditions reads fresh retention backups replicas", func(_ *Evidence, h *H) {
-		h.Reads[0].Ended, h.Reads[1].Ended = false, false
-	}},
+	{
+		"all final reads are incomplete", "",
+		"durable genuine order atomic producers conditions reads fresh retention backups replicas", func(_ *Evidence, h *H) {
+			h.Reads[0].Ended, h.Reads[1].Ended = false, false
+		},
+	},
 	{"a node doesn't answer", "", "files members", func(e *Evidence, _ *H) { e.Nodes[1].Unchecked = "down" }},
 	{"a node with a damaged file doesn't answer", "files", "members", func(e *Evidence, _ *H) {
 		e.Nodes[1].Unchecked, e.Nodes[1].Damaged = "down", []string{"x"}
@@ -108,7 +120,9 @@ var anomalies = []struct {
 
 	{"a message expires too early", "retention", "", func(_ *Evidence, h *H) { h.Policies[0].Until-- }},
 	{"a retry doesn't make a message younger", "", "", func(_ *Evidence, h *H) {
-		h.Attempts = append(h.Attempts, history.Attempt{Unit: 3, Invoke: 14, Return: 15, Result: history.Duplicate, Seq: 4, Sent: time.Hour})
+		h.Attempts = append(h.Attempts, history.Attempt{
+			Unit: 3, Invoke: 14, Return: 15, Result: history.Duplicate, Seq: 4, Sent: time.Hour,
+		})
 	}},
 	{"a replaced message is deleted", "", "", keepLast(1, 2*time.Second)},
 	{"one of the last messages is deleted", "retention", "", keepLast(2, 2*time.Second)},
@@ -116,14 +130,20 @@ var anomalies = []struct {
 	{"only another subtree has a short policy", "retention", "", func(_ *Evidence, h *H) {
 		h.Policies = []history.Policy{{Filter: "old/**", Age: time.Hour}, {Filter: "new/**", Age: 1, Until: time.Hour}}
 	}},
-	{"a message without a policy is deleted", "durable order producers reads retention", "", func(_ *Evidence, h *H) { h.Policies[0].Filter = "new/**" }},
+	{"a message without a policy is deleted", "durable order producers reads retention", "", func(_ *Evidence, h *H) {
+		h.Policies[0].Filter = "new/**"
+	}},
 	{"a message is deleted before an older one", "retention", "", func(e *Evidence, h *H) {
 		h.Policies[0].Until, e.Restored.Messages[3] = time.Hour, history.Message{Seq: 4, Topic: "old/x", Body: []byte("4")}
 		for i := range h.Reads {
-			h.Reads[i].Messages[3], h.Reads[i].Expired[0] = e.Restored.Messages[3], history.Expired{Topic: "old/x", After: 4, Last: 5}
+			h.Reads[i].Messages[3], h.Reads[i].Expired[0] = e.Restored.Messages[3],
+				history.Expired{Topic: "old/x", After: 4, Last: 5}
 		}
 	}},
-	{"a message that may expire has lost its seq to another", "durable order producers reads retention", "", func(_ *Evidence, h *H) { h.Attempts[3].Seq = 3 }},
+	{
+		"a message that may expire has lost its seq to another", "durable order producers reads retention", "",
+		func(_ *Evidence, h *H) { h.Attempts[3].Seq = 3 },
+	},
 	{"a subscriber isn't told of a deletion", "reads", "", func(_ *Evidence, h *H) { h.Reads[2].Expired = nil }},
 	{"a subscriber is told that a kept message is deleted", "retention", "", func(_ *Evidence, h *H) {
 		h.Reads[2].Messages, h.Reads[2].Expired[0].Last = h.Reads[2].Messages[:3], 5
@@ -150,9 +170,12 @@ var anomalies = []struct {
 		keepLast(1, time.Hour)(e, h)
 		forget(e, h)
 	}},
-	{"no client knows the seq of a deleted message", "", "durable genuine order atomic producers conditions reads fresh retention", func(_ *Evidence, h *H) {
-		h.Attempts[3].Result, h.Attempts[3].Seq = history.Forgotten, 0
-	}},
+	{
+		"no client knows the seq of a deleted message", "",
+		"durable genuine order atomic producers conditions reads fresh retention", func(_ *Evidence, h *H) {
+			h.Attempts[3].Result, h.Attempts[3].Seq = history.Forgotten, 0
+		},
+	},
 
 	{"a fault sees a breach", "reads", "", func(e *Evidence, _ *H) { e.Breaches = []Breach{{Invariant: "reads"}} }},
 	{"a known limitation doesn't excuse a finding", "files", "", func(e *Evidence, _ *H) {
@@ -162,7 +185,9 @@ var anomalies = []struct {
 	{"a backup is damaged", "backups", "", func(e *Evidence, _ *H) { e.Backups[0].Damage = "x" }},
 	{"a backup goes back", "backups", "", func(e *Evidence, _ *H) { e.Backups[1].Seq = 2 }},
 	{"a restored cluster doesn't start", "backups", "", func(e *Evidence, _ *H) { e.Restored.Error = "x" }},
-	{"a restored cluster lacks a message", "backups", "", func(e *Evidence, _ *H) { e.Restored.Messages = e.Restored.Messages[:3] }},
+	{"a restored cluster lacks a message", "backups", "", func(e *Evidence, _ *H) {
+		e.Restored.Messages = e.Restored.Messages[:3]
+	}},
 	{"a restored cluster has other bytes", "backups", "", func(e *Evidence, _ *H) { e.Restored.Messages[0].Body = nil }},
 	{"a backup isn't restored", "", "backups", func(e *Evidence, _ *H) { e.Restored = Restored{Unchecked: "x"} }},
 }
@@ -179,8 +204,10 @@ func TestJudge(t *testing.T) {
 		} else if c.unknown != "" {
 			want = Unknown
 		}
-		if failed, unknown := strings.Join(j.With(Failed), " "), strings.Join(j.With(Unknown), " "); failed != c.failed || unknown != c.unknown || j.Outcome != want {
-			t.Errorf("%s: got %s with failed %q and unknown %q; want %s, %q, %q", c.what, j.Outcome, failed, unknown, want, c.failed, c.unknown)
+		if failed, unknown := strings.Join(j.With(Failed), " "), strings.Join(j.With(Unknown), " "); failed != c.failed ||
+			unknown != c.unknown || j.Outcome != want {
+			t.Errorf("%s: got %s with failed %q and unknown %q; want %s, %q, %q",
+				c.what, j.Outcome, failed, unknown, want, c.failed, c.unknown)
 		}
 	}
 	for _, inv := range Invariants {
@@ -208,7 +235,8 @@ func keepLast(n int, until time.Duration) func(*Evidence, *H) {
 func early(body string) func(*Evidence, *H) {
 	return func(_ *Evidence, h *H) {
 		r := &h.Reads[2]
-		r.Messages, r.Expired = slices.Insert(r.Messages, 3, history.Message{Seq: 4, Topic: "old/x", Body: []byte(body)}), nil
+		r.Messages = slices.Insert(r.Messages, 3, history.Message{Seq: 4, Topic: "old/x", Body: []byte(body)})
+		r.Expired = nil
 	}
 }
 

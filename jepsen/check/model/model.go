@@ -11,7 +11,8 @@ import (
 	"chorale/jepsen/history"
 )
 
-// Match reports whether any filter matches the topic. "*" matches one level. "a/**" matches "a" and all topics below "a".
+// Match reports whether any filter matches the topic. "*" matches one level. "a/**" matches "a" and
+// all topics below "a".
 func Match(filters []string, topic string) bool {
 	return slices.ContainsFunc(filters, func(f string) bool { return match(f, topic) })
 }
@@ -58,8 +59,8 @@ type Outcome struct {
 	Index  uint32
 }
 
-// Clock is the clock reading that a leader writes to the log: the time and the cluster's uptime, both in ns. Sure is true if
-// a majority of the nodes' clocks agree on the time.
+// Clock is the clock reading that a leader writes to the log: the time and the cluster's uptime, both in ns. Sure is
+// true if a majority of the nodes' clocks agree on the time.
 type Clock struct {
 	Time, Uptime int64
 	Sure         bool
@@ -118,8 +119,9 @@ func (s *State) Advance(now int64) { s.clock.Uptime = max(s.clock.Uptime, now) }
 // Age returns the age of a message in ns of uptime.
 func (s *State) Age(seq uint64) int64 { return s.clock.Uptime - s.stored[seq-1] }
 
-// tick updates the stream's time from a leader's clock. The time goes back only if the clock is more than a minute behind.
-// Exception: if that clock is also behind s.sure and no majority confirms it, tick ignores it and adds the elapsed uptime.
+// tick updates the stream's time from a leader's clock. The time goes back only if the clock is more than a
+// minute behind. Exception: if that clock is also behind s.sure and no majority confirms it, tick ignores it
+// and adds the elapsed uptime.
 func (s *State) tick(now Clock) {
 	before := s.clock
 	s.Advance(now.Uptime)
@@ -235,7 +237,9 @@ func (s *State) store(u history.Unit) Outcome {
 		if s.last[m.Topic] == 0 {
 			s.create(m.Topic)
 		}
-		s.Stream = append(s.Stream, history.Message{Seq: seq, Prev: s.last[m.Topic], Time: s.clock.Time, Topic: m.Topic, Body: m.Body})
+		s.Stream = append(s.Stream, history.Message{
+			Seq: seq, Prev: s.last[m.Topic], Time: s.clock.Time, Topic: m.Topic, Body: m.Body,
+		})
 		s.stored = append(s.stored, s.clock.Uptime)
 		s.last[m.Topic] = seq
 	}

@@ -7,11 +7,12 @@ import (
 	"time"
 )
 
-// collectAbove is the smallest heap size that triggers a collection. The heap must also have doubled since the last one.
+// collectAbove is the smallest heap size that triggers a collection. The heap must also have
+// doubled since the last one.
 const collectAbove = 48 << 20
 
-// Collect starts a goroutine that collects garbage only while all other goroutines are blocked, so that collections don't
-// change the order in which goroutines run. Call the returned function to stop collecting.
+// Collect starts a goroutine that collects garbage only while all other goroutines are blocked, so that collections
+// don't change the order in which goroutines run. Call the returned function to stop collecting.
 func Collect() (stop func()) {
 	done := make(chan struct{})
 	var wg sync.WaitGroup

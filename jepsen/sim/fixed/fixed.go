@@ -1,12 +1,12 @@
 // Package fixed builds test binaries with a deterministic Go runtime.
 //
-// Virtual time alone doesn't make a program repeatable. The runtime makes random choices: which ready case a select takes,
-// which of two simultaneous timers fires first, the order of a map, and what math/rand returns. It also switches goroutines
-// after 10 ms of real time and during slow system calls.
+// Virtual time alone doesn't make a program repeatable. The runtime makes random choices: which ready case a select
+// takes, which of two simultaneous timers fires first, the order of a map, and what math/rand returns. It also switches
+// goroutines after 10 ms of real time and during slow system calls.
 //
 // Build patches the runtime so that a seed determines these choices. It uses a build overlay, so no other binary is
-// affected. Run starts the binary on one processor and without automatic garbage collection, because a second processor or a
-// collection would change the order of goroutines.
+// affected. Run starts the binary on one processor and without automatic garbage collection, because a second processor
+// or a collection would change the order of goroutines.
 package fixed
 
 import (
@@ -32,8 +32,8 @@ var ErrRuntime = errors.New("this version of the Go runtime cannot be fixed")
 // seedVariable is the environment variable that the patched runtime reads.
 const seedVariable = "CHORALE_SIM_SEED"
 
-// Edit replaces Old, which must occur exactly once in File, with New. If Old is empty, the edit appends New to File, which
-// need not exist.
+// Edit replaces Old, which must occur exactly once in File, with New. If Old is empty, the edit appends New to File,
+// which need not exist.
 type Edit struct {
 	File     string // absolute
 	Old, New string
@@ -49,18 +49,22 @@ func (e Edit) Apply(text string) (string, error) {
 	return strings.Replace(text, e.Old, e.New, 1), nil
 }
 
-// fixes are the edits that make the packages runtime and context deterministic. An unpatched context cancels its children in
-// map order, which depends on their memory addresses. The paths are relative to the directory of package runtime.
+// fixes are the edits that make the packages runtime and context deterministic. An unpatched context
+// cancels its children in map order, which depends on their memory addresses. The paths are relative to the
+// directory of package runtime.
 var fixes = []Edit{
 	{"synctest.go", "func synctestRun(f func()) {\n", "func synctestRun(f func()) {\n\tfixRand()\n"},
 	{"select.go", "cheaprandn(uint32(norder + 1))", "bubbleRandn(uint32(norder + 1))"},
 	{"time.go", "t.rand = cheaprand()", "t.rand = bubbleRand()"},
 	{"alg.go", "hashkey[i] = uintptr(bootstrapRand())", "hashkey[i] = uintptr(i) + 1"},
 	{"alg.go", "key[i] = bootstrapRand()", "key[i] = uint64(i) + 1"},
-	{"malloc.go", "randomizeHeapBase = goexperiment.RandomizedHeapBase64 &&", "randomizeHeapBase = false && goexperiment.RandomizedHeapBase64 &&"},
-	// The next four edits are for speed. Two use huge pages and keep free memory, because page faults can take a third of a
-	// simulation's run time on a virtual machine. The third gives goroutines larger stacks. The fourth lets the runtime's monitor
-	// thread sleep longer.
+	{
+		"malloc.go", "randomizeHeapBase = goexperiment.RandomizedHeapBase64 &&",
+		"randomizeHeapBase = false && goexperiment.RandomizedHeapBase64 &&",
+	},
+	// The next four edits are for speed. Two use huge pages and keep free memory, because page faults can take a third of
+	// a simulation's run time on a virtual machine. The third gives goroutines larger stacks. The fourth lets the
+	// runtime's monitor thread sleep longer.
 	{"mem_linux.go", "if debug.disablethp != 0 {\n\t\tsysNoHugePageOS(v, n)", "if true {\n\t\tsysHugePageOS(v, n)"},
 	{"mgcscavenge.go", "if lastHeapGoal == 0 {", "if true {"},
 	{"stack.go", "var startingStackSize uint32 = fixedStack", "var startingStackSize uint32 = 8 << 10"},
@@ -75,7 +79,10 @@ var fixes = []Edit{
 	{"../context/context.go", "children map[canceler]struct{} //", "children map[canceler]uint64 //"},
 	{"../context/context.go", "make(map[canceler]struct{})", "make(map[canceler]uint64)"},
 	{"../context/context.go", "p.children[child] = struct{}{}", "p.children[child] = order.Add(1)"},
-	{"../context/context.go", "for child := range c.children {", "for len(c.children) > 0 {\n\t\tchild := takeFirst(c.children)"},
+	{
+		"../context/context.go", "for child := range c.children {",
+		"for len(c.children) > 0 {\n\t\tchild := takeFirst(c.children)",
+	},
 	{"../context/context.go", "", `
 var order atomic.Uint64
 
@@ -125,7 +132,8 @@ func fixRand() {
 `},
 }
 
-// Overlay writes the edited files to dir, along with a JSON file for go's -overlay flag. It returns the JSON file's path.
+// Overlay writes the edited files to dir, along with a JSON file for go's -overlay flag. It returns
+// the JSON file's path.
 func Overlay(dir string, edits []Edit) (string, error) {
 	replace, texts := map[string]string{}, map[string]string{}
 	for _, e := range edits {
@@ -169,8 +177,9 @@ func runtimeEdits() ([]Edit, error) {
 	return out, nil
 }
 
-// Build compiles the tests in directory pkg with the given go flags and source edits. It writes the binary to dir, which
-// must be empty, and returns the binary's path. If the error is ErrRuntime, the binary works but isn't deterministic.
+// Build compiles the tests in directory pkg with the given go flags and source edits. It writes the binary
+// to dir, which must be empty, and returns the binary's path. If the error is ErrRuntime, the binary works
+// but isn't deterministic.
 func Build(dir, pkg string, flags []string, edits ...Edit) (string, error) {
 	fixed, err := runtimeEdits()
 	if err != nil {
@@ -191,7 +200,9 @@ func Build(dir, pkg string, flags []string, edits ...Edit) (string, error) {
 	}
 	defer lock.Unlock()
 	binary := filepath.Join(dir, "fixed.test")
-	args := append([]string{"test", "-c", "-trimpath", "-vet=off", "-ldflags", "-s -w", "-overlay", description, "-o", binary}, flags...)
+	args := append([]string{
+		"test", "-c", "-trimpath", "-vet=off", "-ldflags", "-s -w", "-overlay", description, "-o", binary,
+	}, flags...)
 	build := exec.Command("go", append(args, ".")...)
 	build.Dir = pkg
 	build.Env = append(build.Environ(), "CGO_ENABLED=0")
@@ -204,15 +215,16 @@ func Build(dir, pkg string, flags []string, edits ...Edit) (string, error) {
 // memory is the heap limit. Below this limit, the garbage collector runs only when Collect starts it.
 const memory = "GOMEMLIMIT=1500MiB"
 
-// Run runs the binary with a seed for the runtime and returns the output. If the process exceeds the time limit, it gets
-// SIGQUIT, so that it prints its goroutines and exits.
+// Run runs the binary with a seed for the runtime and returns the output. If the process exceeds the time limit, it
+// gets SIGQUIT, so that it prints its goroutines and exits.
 func Run(ctx context.Context, binary string, seed uint64, limit time.Duration, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	c := exec.CommandContext(ctx, binary, args...)
 	// A collection that Collect starts must end before other goroutines continue, hence gcstoptheworld=2.
 	c.Env = append(os.Environ(), fmt.Sprintf("%s=%d", seedVariable, seed),
-		"GOMAXPROCS=1", "GOGC=off", memory, "GODEBUG=asyncpreemptoff=1,gcstoptheworld=2,adaptivestackstart=0,gcshrinkstackoff=1,memprofilerate=0")
+		"GOMAXPROCS=1", "GOGC=off", memory,
+		"GODEBUG=asyncpreemptoff=1,gcstoptheworld=2,adaptivestackstart=0,gcshrinkstackoff=1,memprofilerate=0")
 	c.Cancel = func() error { return c.Process.Signal(syscall.SIGQUIT) }
 	c.WaitDelay = 10 * time.Second
 	out, err := c.CombinedOutput()

@@ -10,7 +10,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// slack is the longest allowed delay between reading the leader's clocks and storing the entry. The disk can hang in between.
+// slack is the longest allowed delay between reading the leader's clocks and storing the entry. The
+// disk can hang in between.
 const slack = time.Minute
 
 // Clocks compares the timestamps and uptimes in the log with the simulation's true time.
@@ -37,8 +38,8 @@ func (c *Clocks) note(e raft.Log, uptime int64) {
 	}
 }
 
-// messages checks the timestamps in s.Stream[first:], which are the messages that the entry stored. The argument sure is true
-// if a majority of the clocks agreed with the entry's time.
+// messages checks the timestamps in s.Stream[first:], which are the messages that the entry stored. The argument sure
+// is true if a majority of the clocks agreed with the entry's time.
 func (c *Clocks) messages(e raft.Log, sure bool, s *model.State, first int) {
 	for _, m := range s.Stream[first:] {
 		if m.Time < c.last {
@@ -46,13 +47,14 @@ func (c *Clocks) messages(e raft.Log, sure bool, s *model.State, first int) {
 		}
 		c.last = m.Time
 		if off := time.Duration(m.Time - e.AppendedAt.UnixNano()); sure && off.Abs() > 2*slack && c.Wrong == "" {
-			c.Wrong = fmt.Sprintf("message %d, stored at %v, has the time %v", m.Seq, e.AppendedAt.UTC(), time.Unix(0, m.Time).UTC())
+			c.Wrong = fmt.Sprintf("message %d, stored at %v, has the time %v",
+				m.Seq, e.AppendedAt.UTC(), time.Unix(0, m.Time).UTC())
 		}
 	}
 }
 
-// Compare returns the findings. Pass true if a majority of the clocks was always correct. A wrong message timestamp is a
-// finding only in that case.
+// Compare returns the findings. Pass true if a majority of the clocks was always correct. A wrong message timestamp is
+// a finding only in that case.
 func (c *Clocks) Compare(right bool) (out []check.Finding) {
 	if c.hasty != "" {
 		out = append(out, check.Finding{Check: "hasty-uptime", Text: c.hasty})

@@ -12,8 +12,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Ledger remembers the last entry that each node has durably stored at each index of the log. An entry is committed if a
-// majority has it. Safe for concurrent use.
+// Ledger remembers the last entry that each node has durably stored at each index of the log. An entry is committed if
+// a majority has it. Safe for concurrent use.
 type Ledger struct {
 	mu   sync.Mutex
 	last []map[uint64]raft.Log // by node, then index
@@ -40,7 +40,9 @@ func (l *Ledger) note(node int, e raft.Log) {
 	e.Data = slices.Clone(e.Data)
 	l.last[node][e.Index] = e
 	if e.Type == raft.LogConfiguration {
-		voters := slices.DeleteFunc(raft.DecodeConfiguration(e.Data).Servers, func(s raft.Server) bool { return s.Suffrage != raft.Voter })
+		voters := slices.DeleteFunc(raft.DecodeConfiguration(e.Data).Servers, func(s raft.Server) bool {
+			return s.Suffrage != raft.Voter
+		})
 		l.sole[node] = len(voters) == 1 && voters[0].ID == raft.ServerID(Name(node))
 		if l.sole[node] { // this also commits all earlier entries
 			for i, before := range l.last[node] {

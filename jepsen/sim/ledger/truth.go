@@ -50,17 +50,25 @@ type Truth struct {
 	retention raftfsm.Retention
 }
 
-// Replay applies the log to the model, up to the given index. It reports entries that lack a majority or can't be decoded.
-// See model.State.Window for the last argument.
+// Replay applies the log to the model, up to the given index. It reports entries that lack a majority or can't be
+// decoded. See model.State.Window for the last argument.
 func (l *Ledger) Replay(applied, window uint64) (Truth, []check.Finding) {
-	t := Truth{Oldest: 1, topics: map[uint64]int{}, TrimPoints: map[string]uint64{}, outcomes: map[string][]model.Outcome{}, ranges: map[[2]uint64]bool{}}
+	t := Truth{
+		Oldest:     1,
+		topics:     map[uint64]int{},
+		TrimPoints: map[string]uint64{},
+		outcomes:   map[string][]model.Outcome{},
+		ranges:     map[[2]uint64]bool{},
+	}
 	t.rules, t.tenants = map[string]retention.Rule{}, map[access.ID]string{}
 	t.quotas = map[string]*quota{}
 	s := model.State{Window: window, Reserve: t.reserve}
 	for index := uint64(1); index <= applied; index++ {
 		e, ok := l.committed(index)
 		if !ok {
-			return t, []check.Finding{{Check: "no-majority", Text: fmt.Sprintf("applied up to %d, no majority holds index %d", applied, index)}}
+			return t, []check.Finding{
+				{Check: "no-majority", Text: fmt.Sprintf("applied up to %d, no majority holds index %d", applied, index)},
+			}
 		}
 		if e.Type != raft.LogCommand {
 			continue
@@ -140,7 +148,8 @@ func (t *Truth) step(s *model.State, entry raft.Log) error {
 	return nil
 }
 
-// setRules ignores the change of a tenant unless all filters lie below its subtree. The rule of that subtree is the operator's.
+// setRules ignores the change of a tenant unless all filters lie below its subtree. The rule of that
+// subtree is the operator's.
 func (t *Truth) setRules(c raftfsm.SetRules) {
 	if subtree, ok := t.tenants[c.By.ID]; ok {
 		for _, r := range c.Rules {
@@ -154,8 +163,8 @@ func (t *Truth) setRules(c raftfsm.SetRules) {
 	}
 }
 
-// expire raises the trim point of the stream, unless the expiry would delete messages that are too young. Nodes must refuse
-// such an expiry. If they don't, Compare finds that messages are missing.
+// expire raises the trim point of the stream, unless the expiry would delete messages that are too young. Nodes must
+// refuse such an expiry. If they don't, Compare finds that messages are missing.
 func (t *Truth) expire(s *model.State, x raftfsm.Expire) {
 	if t.retention == (raftfsm.Retention{}) || x.Oldest <= t.Oldest || x.Oldest > uint64(len(s.Stream)) {
 		return
@@ -170,7 +179,8 @@ func (t *Truth) expire(s *model.State, x raftfsm.Expire) {
 	t.Oldest = x.Oldest
 }
 
-// rise raises the trim points of subtrees, with the same age check as Truth.expire. It ignores points with outdated rules.
+// rise raises the trim points of subtrees, with the same age check as Truth.expire. It ignores
+// points with outdated rules.
 func (t *Truth) rise(s *model.State, x raftfsm.Trim) {
 	already := t.trimPoints()
 	for _, f := range x.Points {
@@ -188,8 +198,8 @@ func (t *Truth) rise(s *model.State, x raftfsm.Trim) {
 	}
 }
 
-// keepLast raises the trim points of topics that have enough newer messages. It finds each topic by the seq of its last deleted
-// message, so it doesn't depend on topic IDs.
+// keepLast raises the trim points of topics that have enough newer messages. It finds each topic by the seq of its last
+// deleted message, so it doesn't depend on topic IDs.
 func (t *Truth) keepLast(s *model.State, x raftfsm.TrimTopics) {
 	rule := x.Rule
 	if t.rules[rule.Filter].Loosens(rule) {
@@ -233,19 +243,27 @@ func (t Truth) tooEarly(h *history.History) (out []check.Finding) {
 	points := t.Deleted()
 	for _, r := range h.Reads {
 		for _, e := range r.Expired {
-			if !check.Deleted(points, history.Message{Seq: e.Last, Topic: e.Topic}) || e.Forgotten && t.Stream[e.Last-1].Forgotten == 0 {
+			if !check.Deleted(points, history.Message{Seq: e.Last, Topic: e.Topic}) ||
+				e.Forgotten && t.Stream[e.Last-1].Forgotten == 0 {
 				out = append(out, check.Finding{Check: "expired-too-early", Text: fmt.Sprintf(
-					"reader %d on %s was told that messages of %s up to %d are deleted, but the log doesn't say that", r.Reader, r.Node, e.Topic, e.Last)})
+					"reader %d on %s was told that messages of %s up to %d are deleted, but the log doesn't say that",
+					r.Reader, r.Node, e.Topic, e.Last)})
 			}
 		}
 	}
 	return out
 }
 
-// Compare checks the stream and all answers to publishers against the model. The last argument is the cluster's oldest seq.
+// Compare checks the stream and all answers to publishers against the model. The last argument is the
+// cluster's oldest seq.
 func (t Truth) Compare(h *history.History, stream []history.Message, oldest uint64) []check.Finding {
 	if oldest > t.Oldest {
-		return []check.Finding{{Check: "expired-too-early", Text: fmt.Sprintf("the oldest message is %d, but messages from %d on must exist", oldest, t.Oldest)}}
+		return []check.Finding{
+			{
+				Check: "expired-too-early",
+				Text:  fmt.Sprintf("the oldest message is %d, but messages from %d on must exist", oldest, t.Oldest),
+			},
+		}
 	}
 	left := t.Stream[min(max(oldest, 1)-1, uint64(len(t.Stream))):]
 	for len(stream) > 0 && stream[0].Seq < oldest {
@@ -268,7 +286,10 @@ func (t Truth) Compare(h *history.History, stream []history.Message, oldest uint
 func (t Truth) CompareTopics(nodes []raftfsm.View) (out []check.Finding) {
 	for _, v := range nodes {
 		if want, ok := t.topics[v.Index]; ok && want != int(v.Topics) {
-			out = append(out, check.Finding{Check: "wrong-topics", Text: fmt.Sprintf("a node has %d topics at index %d, the model has %d", v.Topics, v.Index, want)})
+			out = append(out, check.Finding{
+				Check: "wrong-topics",
+				Text:  fmt.Sprintf("a node has %d topics at index %d, the model has %d", v.Topics, v.Index, want),
+			})
 		}
 	}
 	return out

@@ -15,8 +15,9 @@ import (
 // ErrOff is returned by a drive after its process has ended.
 var ErrOff = errors.New("the process has ended")
 
-// Drive is the file system of one process. Operations sleep without holding a lock, so a crash can happen before or during a
-// sync. After Off, the process can't change the disk, except through a call that is already blocked in the wrapped FS.
+// Drive is the file system of one process. Operations sleep without holding a lock, so a crash can happen
+// before or during a sync. After Off, the process can't change the disk, except through a call that is already
+// blocked in the wrapped FS.
 type Drive struct {
 	disk.FS
 	off atomic.Bool
@@ -37,7 +38,8 @@ const (
 	nameTime = 200 * time.Microsecond
 )
 
-// wait sleeps for a random time up to the given maximum, and sometimes eight times as long. It fails if the drive is off.
+// wait sleeps for a random time up to the given maximum, and sometimes eight times as long. It
+// fails if the drive is off.
 func (d *Drive) wait(most time.Duration) error {
 	d.mu.Lock()
 	t := time.Duration(d.rng.Int64N(int64(most)))
@@ -119,7 +121,8 @@ func (f *file) Write(b []byte) (int, error) {
 	return f.File.Write(b)
 }
 
-// Sync implements disk.File. The data becomes durable in the middle of the call, so a crash can come before or after that.
+// Sync implements disk.File. The data becomes durable in the middle of the call, so a crash can come
+// before or after that.
 func (f *file) Sync() error {
 	if err := f.d.wait(syncTime / 2); err != nil {
 		return err

@@ -24,8 +24,8 @@ const (
 	keptSnapshots  = 2
 )
 
-// Snapshots is a raft.SnapshotStore. Each snapshot is a file with a line of JSON metadata, followed by the state. The names
-// sort by age.
+// Snapshots is a raft.SnapshotStore. Each snapshot is a file with a line of JSON metadata, followed by the state.
+// The names sort by age.
 type Snapshots struct{ fsys disk.FS }
 
 // OpenSnapshots opens the store and syncs what an earlier process left in it.
@@ -37,7 +37,9 @@ func OpenSnapshots(fsys disk.FS) (*Snapshots, error) {
 }
 
 // Create implements raft.SnapshotStore.
-func (s *Snapshots) Create(v raft.SnapshotVersion, index, term uint64, c raft.Configuration, configIndex uint64, _ raft.Transport) (raft.SnapshotSink, error) {
+func (s *Snapshots) Create(
+	v raft.SnapshotVersion, index, term uint64, c raft.Configuration, configIndex uint64, _ raft.Transport,
+) (raft.SnapshotSink, error) {
 	return &sink{store: s, meta: raft.SnapshotMeta{
 		Version: v, ID: fmt.Sprintf("%010d-%010d", term, index), Index: index, Term: term,
 		Configuration: c, ConfigurationIndex: configIndex,
@@ -84,8 +86,8 @@ func (s *Snapshots) Open(id string) (_ *raft.SnapshotMeta, _ io.ReadCloser, err 
 	return meta, io.NopCloser(bytes.NewReader(state)), nil
 }
 
-// pauseAfter lets virtual time pass after a failure. During a transfer of leadership, Raft retries at once until its timeout, which
-// would otherwise never come.
+// pauseAfter lets virtual time pass after a failure. During a transfer of leadership, Raft retries at once until its
+// timeout, which would otherwise never come.
 func pauseAfter(err *error) {
 	if *err != nil {
 		time.Sleep(time.Millisecond)
@@ -152,7 +154,8 @@ func (k *sink) Close() error {
 	}
 	for _, m := range list[min(keptSnapshots, len(list)):] {
 		// Another snapshot that finished at the same time may have deleted the file already.
-		if err := k.store.fsys.Remove(path.Join(snapshotDir, m.ID+snapshotSuffix)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := k.store.fsys.Remove(path.Join(snapshotDir, m.ID+snapshotSuffix)); err != nil &&
+			!errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}

@@ -12,7 +12,8 @@ import (
 
 const stableFile = "stable.json"
 
-// Stable is a raft.StableStore that rewrites one JSON file on each change. It replaces raft-boltdb, which needs a real disk.
+// Stable is a raft.StableStore that rewrites one JSON file on each change. It replaces raft-boltdb,
+// which needs a real disk.
 type Stable struct {
 	fsys   disk.FS
 	mu     disk.IOLock

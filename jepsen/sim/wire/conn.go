@@ -12,7 +12,8 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// conn is one end of a connection. It implements net.Conn. Writes never block: a run sends too little data to need flow control.
+// conn is one end of a connection. It implements net.Conn. Writes never block: a run sends too little data
+// to need flow control.
 type conn struct {
 	host     *Host
 	peer     *conn
@@ -109,8 +110,8 @@ func (c *conn) Read(b []byte) (int, error) {
 	return c.take(b), nil
 }
 
-// ReadOnReady is like Read, but takes a buffer from the pool after data has arrived. gRPC reads from TCP connections in this way.
-// Without this method, it would allocate a large buffer for each connection.
+// ReadOnReady is like Read, but takes a buffer from the pool after data has arrived. gRPC reads from TCP connections in
+// this way. Without this method, it would allocate a large buffer for each connection.
 func (c *conn) ReadOnReady(size int, pool mem.BufferPool) (*[]byte, int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -1,8 +1,9 @@
-// Package wire simulates the network between the processes of one test. Each direction of each link can be cut or slowed
-// independently. Connections behave like TCP: dropped data is sent again, so bytes can arrive late but are never skipped.
+// Package wire simulates the network between the processes of one test. Each direction of each link can be cut
+// or slowed independently. Connections behave like TCP: dropped data is sent again, so bytes can arrive late
+// but are never skipped.
 //
-// The package blocks only on timers, channels and condition variables, and never while it holds a lock. This lets virtual
-// time advance inside a testing/synctest bubble.
+// The package blocks only on timers, channels and condition variables, and never while it holds a lock. This lets
+// virtual time advance inside a testing/synctest bubble.
 package wire
 
 import (
@@ -87,8 +88,8 @@ func (w *Network) Slow(from, to int, extra time.Duration) {
 	w.links[from][to].extra = extra
 }
 
-// LoseAnswers drops everything that a node sends on incoming connections. The node still receives and serves requests, and
-// its own calls succeed.
+// LoseAnswers drops everything that a node sends on incoming connections. The node still receives and serves requests,
+// and its own calls succeed.
 func (w *Network) LoseAnswers(node int, lost bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -153,8 +154,8 @@ func (w *Network) Find(from, to int) string {
 // Address returns an address without a port. Node i starts at Address(i).
 func Address(place int) string { return fmt.Sprintf("10.0.0.%d", place+1) }
 
-// Attach connects a node's process to the network, and disconnects any older process at the same address. A process with a
-// copy of the node's data directory gets an address that no other node knows. There can be only one copy.
+// Attach connects a node's process to the network, and disconnects any older process at the same address. A process
+// with a copy of the node's data directory gets an address that no other node knows. There can be only one copy.
 func (w *Network) Attach(node int, isCopy bool) *Host {
 	var old *Host
 	defer func() {
@@ -165,7 +166,9 @@ func (w *Network) Attach(node int, isCopy bool) *Host {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if h := &w.homes[node]; h.next != h.now && !isCopy {
-		h.before, h.now, h.since = h.now, h.next, time.Now()
+		h.before = h.now
+		h.now = h.next
+		h.since = time.Now()
 	}
 	h := newHost(w, node, w.homes[node].now)
 	if isCopy {
@@ -301,7 +304,8 @@ func (h *Host) Dial(ctx context.Context, address string) (net.Conn, error) {
 	}
 }
 
-// find returns the listener at an address, or nil. The second result is true if a connection attempt would get no answer.
+// find returns the listener at an address, or nil. The second result is true if a connection
+// attempt would get no answer.
 func (w *Network) find(from int, address string) (l *listener, lost bool) {
 	ip, port, _ := strings.Cut(address, ":")
 	port = ":" + port
@@ -322,7 +326,8 @@ func (w *Network) find(from int, address string) (l *listener, lost bool) {
 
 // connect returns the caller's end of a new connection, or nil if the listener is closed.
 func (l *listener) connect(from *Host) *conn {
-	caller, callee := newConn(from, addr(from.Address()+":1")), newConn(l.host, l.address)
+	caller := newConn(from, addr(from.Address()+":1"))
+	callee := newConn(l.host, l.address)
 	caller.peer, callee.peer, callee.accepted = callee, caller, true
 	if l.life.Err() != nil || !from.add(caller) || !l.host.add(callee) {
 		return nil

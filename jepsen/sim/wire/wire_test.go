@@ -36,7 +36,8 @@ func expect(t *testing.T, c net.Conn, want string) {
 	}
 }
 
-// TestConnection checks that bytes keep their order, that a cut link only delays them, and that the other direction still works.
+// TestConnection checks that bytes keep their order, that a cut link only delays them, and that the other
+// direction still works.
 func TestConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := New(2, 1)
@@ -78,8 +79,8 @@ func TestConnection(t *testing.T) {
 	})
 }
 
-// TestEnd checks what others notice when a process ends: at once after a kill, and after a loss of power when the machine has
-// started again.
+// TestEnd checks what others notice when a process ends: at once after a kill, and after a loss of power when the
+// machine has started again.
 func TestEnd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		read := func(c net.Conn) error {

@@ -8,9 +8,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// ErrForked means that a leader has sent an entry that conflicts with a committed entry. A majority of the voters must have
-// lost acknowledged messages, for example because old copies of data directories were restored. Without this error, Raft
-// would overwrite the last copies of those messages.
+// ErrForked means that a leader has sent an entry that conflicts with a committed entry. A majority of the voters must
+// have lost acknowledged messages, for example because old copies of data directories were restored. Without this
+// error, Raft would overwrite the last copies of those messages.
 var ErrForked = errors.New("the cluster has lost acknowledged messages that this node still has")
 
 // Committed records that the entries up to index are committed. From then on they can't be replaced (ErrForked).
@@ -18,16 +18,16 @@ func (s *Store) Committed(index uint64) {
 	_ = s.inner.StageCommitIndex(index) // the next write reports an error
 }
 
-// CommitIndex returns the highest index that was passed to Committed. After a crash, it can return the index from up to two
-// seconds before the crash.
+// CommitIndex returns the highest index that was passed to Committed. After a crash, it can return the index from up to
+// two seconds before the crash.
 func (s *Store) CommitIndex() uint64 {
 	index, _ := s.inner.GetCommitIndex() // it only reads memory
 	return index
 }
 
-// checkCommitted returns ErrForked if a new entry differs from the committed entry at the same index. Identical entries are
-// allowed, because Raft can store them again after it installs a snapshot. The comparison uses checksums, because two forked
-// histories can have the same terms.
+// checkCommitted returns ErrForked if a new entry differs from the committed entry at the same index. Identical entries
+// are allowed, because Raft can store them again after it installs a snapshot. The comparison uses checksums, because
+// two forked histories can have the same terms.
 func (s *Store) checkCommitted(logs []*raft.Log) error {
 	committed, err := s.inner.GetCommitIndex()
 	if err != nil {
@@ -50,5 +50,6 @@ func (s *Store) checkCommitted(logs []*raft.Log) error {
 }
 
 func forked(index uint64) error {
-	return fmt.Errorf("%w: the leader has a different entry %d; keep the data directory and see \"If the cluster has lost messages\" in docs/operating.md", ErrForked, index)
+	return fmt.Errorf("%w: the leader has a different entry %d; "+
+		"keep the data directory and see \"If the cluster has lost messages\" in docs/operating.md", ErrForked, index)
 }

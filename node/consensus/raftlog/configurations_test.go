@@ -11,8 +11,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// TestConfigurationNotStored fails a write to a log whose entry 3 is a configuration. The store must fail if Raft has changed its
-// configuration for that write, and must go on otherwise.
+// TestConfigurationNotStored fails a write to a log whose entry 3 is a configuration. The store must fail if Raft has
+// changed its configuration for that write, and must go on otherwise.
 func TestConfigurationNotStored(t *testing.T) {
 	own := func(index uint64, kind raft.LogType) *raft.Log { return &raft.Log{Index: index, Term: 2, Type: kind} }
 	received := func(index uint64, kind raft.LogType) *raft.Log {
@@ -35,7 +35,9 @@ func TestConfigurationNotStored(t *testing.T) {
 	} {
 		inner := newFaulty()
 		s := wrap(t, inner)
-		log := []*raft.Log{{Index: 1, Term: 1}, {Index: 2, Term: 1}, {Index: 3, Term: 1, Type: raft.LogConfiguration}, {Index: 4, Term: 1}}
+		log := []*raft.Log{
+			{Index: 1, Term: 1}, {Index: 2, Term: 1}, {Index: 3, Term: 1, Type: raft.LogConfiguration}, {Index: 4, Term: 1},
+		}
 		if err := s.StoreLogs(log); err != nil {
 			t.Fatal(err)
 		}

@@ -301,8 +301,8 @@ func wrap(t *testing.T, inner Inner) *Store {
 	return s
 }
 
-// TestDivergedEntriesStayDeleted restarts a follower after it has installed one snapshot and taken another. The file with the
-// diverged entries is still needed, but they must not return: the node could send them to others as a leader.
+// TestDivergedEntriesStayDeleted restarts a follower after it has installed one snapshot and taken another. The file
+// with the diverged entries is still needed, but they must not return: the node could send them to others as a leader.
 func TestDivergedEntriesStayDeleted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := &usedDir{t: t, path: t.TempDir()}
@@ -321,8 +321,8 @@ func TestDivergedEntriesStayDeleted(t *testing.T) {
 	})
 }
 
-// TestRestartDropsDivergedTail restarts a follower just after it has installed a snapshot. Its own entries after the snapshot
-// can't be committed, so recover-quorum must not find them.
+// TestRestartDropsDivergedTail restarts a follower just after it has installed a snapshot. Its own entries after the
+// snapshot can't be committed, so recover-quorum must not find them.
 func TestRestartDropsDivergedTail(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := &usedDir{t: t, path: t.TempDir()}

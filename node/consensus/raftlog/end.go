@@ -11,11 +11,11 @@ import (
 	"chorale/node/consensus/raftlog/wal"
 )
 
-// endFile is the name of the file that says how far the log was durable. A log that has lost its end looks like a shorter log.
-// Without this file, the node would vote although it has forgotten entries that it acknowledged.
+// endFile is the name of the file that says how far the log was durable. A log that has lost its end looks like a
+// shorter log. Without this file, the node would vote although it has forgotten entries that it acknowledged.
 //
-// The file is written after each sync of the log, but is never synced itself. So after a power cut it can be outdated or
-// damaged, but it is never ahead of the log.
+// The file is written after each sync of the log, but is never synced itself. So after a power cut it can be outdated
+// or damaged, but it is never ahead of the log.
 const endFile = "end"
 
 // endBytes is the size of endFile: the two numbers of a wal.End, and their checksum.

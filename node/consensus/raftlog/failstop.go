@@ -25,8 +25,8 @@ func (s *Store) fail(what string, cause error) error {
 	return s.Err()
 }
 
-// Run blocks until the store fails, and returns the failure. It returns nil if ctx ends first. A call to the inner store
-// that takes longer than Deadline counts as a failure. Run must be active for as long as Raft is running.
+// Run blocks until the store fails, and returns the failure. It returns nil if ctx ends first. A call to the inner
+// store that takes longer than Deadline counts as a failure. Run must be active for as long as Raft is running.
 func (s *Store) Run(ctx context.Context) error {
 	s.watched.Store(true)
 	ctx, cancel := context.WithCancel(ctx)
@@ -54,8 +54,9 @@ func (s *Store) keepFiles(ctx context.Context) {
 	}
 }
 
-// avoidPanic ends the calling goroutine, so that Raft's main loop exits cleanly and the node can log why it stops. Call it
-// before returning an error that would make Raft panic. It takes effect only if Run is active, or has returned a failure.
+// avoidPanic ends the calling goroutine, so that Raft's main loop exits cleanly and the node can log why it
+// stops. Call it before returning an error that would make Raft panic. It takes effect only if Run is active,
+// or has returned a failure.
 func (s *Store) avoidPanic() {
 	if s.watched.Load() {
 		runtime.Goexit()
@@ -63,7 +64,8 @@ func (s *Store) avoidPanic() {
 }
 
 // call runs f, an operation on the inner store, under the watchdog. An error marks the store as permanently failed. The
-// exceptions are a missing entry or key, and a shortage of disk space or file descriptors. The caller may retry after these.
+// exceptions are a missing entry or key, and a shortage of disk space or file descriptors. The caller
+// may retry after these.
 func (s *Store) call(what string, f func() error) error {
 	if err := s.Err(); err != nil {
 		return err
@@ -100,7 +102,8 @@ func (s *Store) set(f func() error) error {
 	}
 }
 
-// notFound reports whether err means that an entry or a key is missing. For keys it compares the error text, as Raft does.
+// notFound reports whether err means that an entry or a key is missing. For keys it compares the
+// error text, as Raft does.
 func notFound(err error) bool {
 	return errors.Is(err, raft.ErrLogNotFound) || err.Error() == "not found"
 }

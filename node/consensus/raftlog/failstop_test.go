@@ -220,7 +220,9 @@ type failingSnapshots struct{ raft.SnapshotStore }
 
 type failingSink struct{ raft.SnapshotSink }
 
-func (s failingSnapshots) Create(v raft.SnapshotVersion, index, term uint64, c raft.Configuration, at uint64, t raft.Transport) (raft.SnapshotSink, error) {
+func (s failingSnapshots) Create(
+	v raft.SnapshotVersion, index, term uint64, c raft.Configuration, at uint64, t raft.Transport,
+) (raft.SnapshotSink, error) {
 	sink, err := s.SnapshotStore.Create(v, index, term, c, at, t)
 	return failingSink{sink}, err
 }
@@ -277,7 +279,8 @@ func TestFullDisk(t *testing.T) {
 		go s.Run(ctx)
 		synctest.Wait()
 		inner.full.Store(true)
-		if err := s.StoreLog(&raft.Log{Index: 1, Term: 1}); !disk.IsShortage(err) || s.Err() != nil || !disk.IsShortage(s.Shortage()) {
+		if err := s.StoreLog(&raft.Log{Index: 1, Term: 1}); !disk.IsShortage(err) || s.Err() != nil ||
+			!disk.IsShortage(s.Shortage()) {
 			t.Fatalf("StoreLog returned %v; failure %v, shortage %v", err, s.Err(), s.Shortage())
 		}
 		voted := make(chan error)
@@ -298,8 +301,8 @@ func TestFullDisk(t *testing.T) {
 	})
 }
 
-// TestFullDiskInAConflict deletes entries to store a leader's in their place, as Raft does, while the disk is full. Raft
-// then goes on as if the old entries were still there, so they must be.
+// TestFullDiskInAConflict deletes entries to store a leader's in their place, as Raft does, while the disk is full.
+// Raft then goes on as if the old entries were still there, so they must be.
 func TestFullDiskInAConflict(t *testing.T) {
 	inner := newFaulty()
 	s := wrap(t, inner)

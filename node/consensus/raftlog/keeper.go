@@ -14,7 +14,8 @@ import (
 )
 
 // keeper restores Raft's files if another program deletes them. The node has the files open, so it can still read them.
-// Stopping the node instead would lose the data, possibly everywhere: a cleanup script usually runs on all nodes at once.
+// Stopping the node instead would lose the data, possibly everywhere: a cleanup script usually runs
+// on all nodes at once.
 type keeper struct {
 	files  disk.FS
 	dir    disk.File
@@ -80,11 +81,15 @@ func (k *keeper) check() error {
 		err = errors.Join(err, failed)
 	}
 	if restored > 0 {
-		k.logger.Warn("restored deleted files in the raft directory: never delete files there, use chorale retention set to free space", "files", restored)
+		k.logger.Warn(
+			"restored deleted files in the raft directory: never delete files there, use chorale retention set to free space",
+			"files", restored)
 	}
 	waited := k.waits
 	if k.waits = disk.IsShortage(err); k.waits && !waited {
-		k.logger.Error("files in the raft directory were deleted: free disk space, and don't stop the node until it has restored them", "error", err)
+		k.logger.Error(
+			"files in the raft directory were deleted: free disk space, and don't stop the node until it has restored them",
+			"error", err)
 	}
 	return err
 }

@@ -112,7 +112,8 @@ func TestSnapshotAfterCleanup(t *testing.T) {
 
 func TestFilesLostWhileOpen(t *testing.T) {
 	for _, command := range []string{
-		`rm -r "$PWD"`, `mv "$PWD" ../old; mkdir "$PWD"`, "for f in *.wal; do : >$f; done", "for f in *.wal; do cp $f x; mv x $f; done",
+		`rm -r "$PWD"`, `mv "$PWD" ../old; mkdir "$PWD"`, "for f in *.wal; do : >$f; done",
+		"for f in *.wal; do cp $f x; mv x $f; done",
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			d := newUsedDir(t)
@@ -128,7 +129,9 @@ func TestFilesLostWhileOpen(t *testing.T) {
 }
 
 func TestFilesDeletedWhileClosed(t *testing.T) {
-	for _, command := range []string{"rm *.wal", "rm *.wal; touch old.wal", "rm *[1-4].wal", "rm *4.wal", "rm *5.wal", "rm -r snapshots"} {
+	for _, command := range []string{
+		"rm *.wal", "rm *.wal; touch old.wal", "rm *[1-4].wal", "rm *4.wal", "rm *5.wal", "rm -r snapshots",
+	} {
 		d := newUsedDir(t)
 		d.must(d.Close())
 		d.run(command)

@@ -21,8 +21,8 @@ import (
 // summedStore adds a checksum of each snapshot's meta.json to the end of its state.bin. Raft's own checksum covers only
 // state.bin, so one flipped bit could change the snapshot's index or term, or the list of voters.
 //
-// It also deletes old snapshots. Raft's store would choose them by the contents of meta.json, and would delete all snapshots if
-// one had lost its ID.
+// It also deletes old snapshots. Raft's store would choose them by the contents of meta.json, and would delete all
+// snapshots if one had lost its ID.
 type summedStore struct {
 	*raft.FileSnapshotStore
 	dir    string // has one directory per snapshot
@@ -42,12 +42,16 @@ func metaSum(m *raft.SnapshotMeta) uint32 {
 }
 
 // Create implements raft.SnapshotStore.
-func (s summedStore) Create(version raft.SnapshotVersion, index, term uint64, c raft.Configuration, at uint64, t raft.Transport) (raft.SnapshotSink, error) {
+func (s summedStore) Create(
+	version raft.SnapshotVersion, index, term uint64, c raft.Configuration, at uint64, t raft.Transport,
+) (raft.SnapshotSink, error) {
 	inner, err := s.FileSnapshotStore.Create(version, index, term, c, at, t)
 	if err != nil {
 		return nil, err
 	}
-	sum := metaSum(&raft.SnapshotMeta{Version: version, Index: index, Term: term, Configuration: c, ConfigurationIndex: at})
+	sum := metaSum(&raft.SnapshotMeta{
+		Version: version, Index: index, Term: term, Configuration: c, ConfigurationIndex: at,
+	})
 	return &summedSink{SnapshotSink: inner, store: s, sum: sum}, nil
 }
 
@@ -111,14 +115,15 @@ const nameFormat = "%d-%d-%d"
 // parseName returns the numbers in the name of a finished snapshot, or nil for any other name.
 func parseName(name string) []uint64 {
 	var term, index, ms uint64
-	if _, err := fmt.Sscanf(name, nameFormat, &term, &index, &ms); err != nil || name != fmt.Sprintf(nameFormat, term, index, ms) {
+	if _, err := fmt.Sscanf(name, nameFormat, &term, &index, &ms); err != nil ||
+		name != fmt.Sprintf(nameFormat, term, index, ms) {
 		return nil
 	}
 	return []uint64{term, index, ms}
 }
 
-// deleteOld deletes the snapshots before a new one, except for the s.retain-1 newest. It looks only at the names of their
-// directories. Later names don't count, because those snapshots could be damaged.
+// deleteOld deletes the snapshots before a new one, except for the s.retain-1 newest. It looks only at the names of
+// their directories. Later names don't count, because those snapshots could be damaged.
 func (s summedStore) deleteOld(id string) error {
 	entries, err := os.ReadDir(s.dir)
 	if err != nil {

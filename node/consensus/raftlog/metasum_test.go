@@ -23,7 +23,9 @@ func TestDamagedMeta(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	members := raft.Configuration{Servers: []raft.Server{{ID: "n1", Address: "a1"}, {Suffrage: raft.Nonvoter, ID: "n2", Address: "a2"}}}
+	members := raft.Configuration{
+		Servers: []raft.Server{{ID: "n1", Address: "a1"}, {Suffrage: raft.Nonvoter, ID: "n2", Address: "a2"}},
+	}
 	_, transport := raft.NewInmemTransport("")
 	sink, err := store.Create(raft.SnapshotVersionMax, 70, 3, members, 5, transport)
 	if err != nil {
@@ -36,7 +38,14 @@ func TestDamagedMeta(t *testing.T) {
 	if err := cmp.Or(err, closed, unread); err != nil {
 		t.Fatal(err)
 	}
-	want := raft.SnapshotMeta{Version: raft.SnapshotVersionMax, Index: 70, Term: 3, Configuration: members, ConfigurationIndex: 5, Size: int64(len(state))}
+	want := raft.SnapshotMeta{
+		Version:            raft.SnapshotVersionMax,
+		Index:              70,
+		Term:               3,
+		Configuration:      members,
+		ConfigurationIndex: 5,
+		Size:               int64(len(state)),
+	}
 	// check returns how many of the calls List and Open have returned the snapshot.
 	check := func(meta []byte) (found int) {
 		err := os.WriteFile(file, meta, 0o600)
@@ -69,7 +78,8 @@ func TestDamagedMeta(t *testing.T) {
 	}
 }
 
-// TestOldSnapshots checks that the newest snapshots are kept and the others deleted, whatever the meta.json of the first one says.
+// TestOldSnapshots checks that the newest snapshots are kept and the others deleted, whatever the meta.json
+// of the first one says.
 func TestOldSnapshots(t *testing.T) {
 	for _, damage := range [][2]string{{"", ""}, {`"ID"`, `"IE"`}, {`"Term":1`, `"Term":9`}, {"{", "["}} {
 		dir := t.TempDir()
@@ -94,7 +104,8 @@ func TestOldSnapshots(t *testing.T) {
 			if index == 8 {
 				file := filepath.Join(names[0], metaFile)
 				meta, err := os.ReadFile(file)
-				if err = cmp.Or(err, os.WriteFile(file, bytes.Replace(meta, []byte(damage[0]), []byte(damage[1]), 1), 0o600)); err != nil {
+				if err = cmp.Or(err,
+					os.WriteFile(file, bytes.Replace(meta, []byte(damage[0]), []byte(damage[1]), 1), 0o600)); err != nil {
 					t.Fatal(err)
 				}
 			}

@@ -9,12 +9,13 @@ import (
 
 var termKey = []byte("CurrentTerm") // Raft uses this name
 
-// divergedKey is the stable store's key for the newest index at which the log has differed from a snapshot. Entries up to that
-// index may never have been committed. Deleting them isn't enough, because deleted entries can reappear at the next start.
+// divergedKey is the stable store's key for the newest index at which the log has differed from a snapshot.
+// Entries up to that index may never have been committed. Deleting them isn't enough, because deleted entries
+// can reappear at the next start.
 var divergedKey = []byte("chorale-diverged")
 
-// Reconcile checks that there is no gap between the newest snapshot and the log, and deletes entries that the snapshot has
-// replaced. Call it before Raft starts, and pass the store that s.Snapshots returns.
+// Reconcile checks that there is no gap between the newest snapshot and the log, and deletes entries that the snapshot
+// has replaced. Call it before Raft starts, and pass the store that s.Snapshots returns.
 func (s *Store) Reconcile(snapshots raft.SnapshotStore) error {
 	if diverged, err := s.GetUint64(divergedKey); err == nil { // List reports any failure
 		if err := s.DeleteRange(0, diverged); err != nil {
@@ -37,16 +38,20 @@ func (s *Store) Reconcile(snapshots raft.SnapshotStore) error {
 			return err
 		}
 	}
-	if committed, _ := s.inner.GetCommitIndex(); last == 0 && committed > 0 && (len(usable) == 0 || usable[0].Index < committed) {
-		return fmt.Errorf("%w: %s: it is empty, but had entry %d, which is in no snapshot", errDiscontinuous, s.name, committed)
+	if committed, _ := s.inner.GetCommitIndex(); last == 0 && committed > 0 &&
+		(len(usable) == 0 || usable[0].Index < committed) {
+		return fmt.Errorf("%w: %s: it is empty, but had entry %d, which is in no snapshot",
+			errDiscontinuous, s.name, committed)
 	}
 	if len(usable) == 0 {
 		if m := s.newest.Load(); m != nil && (first != 1 || last < m.index) {
-			return fmt.Errorf("%w: %s: the newest snapshot, which ends at index %d, is missing or damaged, and the log has only entries %d to %d",
+			return fmt.Errorf("%w: %s: the newest snapshot, which ends at index %d, is missing or damaged, "+
+				"and the log has only entries %d to %d",
 				errDiscontinuous, s.name, m.index, first, last)
 		}
 		if first > 1 {
-			return fmt.Errorf("%w: %s: it starts at index %d, and no snapshot has the entries before that", errDiscontinuous, s.name, first)
+			return fmt.Errorf("%w: %s: it starts at index %d, and no snapshot has the entries before that",
+				errDiscontinuous, s.name, first)
 		}
 		return nil
 	}
@@ -60,8 +65,8 @@ func (s *Store) Reconcile(snapshots raft.SnapshotStore) error {
 	return s.deleteOutdated()
 }
 
-// deleteOutdated deletes the whole log if it continues after the newest snapshot, but in an earlier term. Such entries can never be
-// committed.
+// deleteOutdated deletes the whole log if it continues after the newest snapshot, but in an earlier term. Such entries
+// can never be committed.
 func (s *Store) deleteOutdated() error {
 	first, last, err := s.bounds()
 	m := s.newest.Load()
@@ -75,8 +80,9 @@ func (s *Store) deleteOutdated() error {
 	return s.call("delete", func() error { return s.inner.DeleteRange(first, last) })
 }
 
-// UndoBootstrap removes what an interrupted raft.BootstrapCluster has left, so that it can be called again. That function
-// stores term 1 before the first entry. Nothing else leaves term 1 without an entry or a snapshot: the first election is for term 2.
+// UndoBootstrap removes what an interrupted raft.BootstrapCluster has left, so that it can be called again. That
+// function stores term 1 before the first entry. Nothing else leaves term 1 without an entry or a snapshot: the first
+// election is for term 2.
 func (s *Store) UndoBootstrap() error {
 	term, _ := s.GetUint64(termKey) // 0 if it is missing; LastIndex reports any failure
 	last, err := s.LastIndex()
@@ -86,12 +92,14 @@ func (s *Store) UndoBootstrap() error {
 	return s.SetUint64(termKey, 0)
 }
 
-// checkTerm checks that the stored term exists, and isn't lower than that of the last entry or the newest snapshot. Raft stores
-// a term before any entry or snapshot of that term. So otherwise the node may have forgotten a vote, and could vote twice.
+// checkTerm checks that the stored term exists, and isn't lower than that of the last entry or the newest snapshot.
+// Raft stores a term before any entry or snapshot of that term. So otherwise the node may have forgotten a vote,
+// and could vote twice.
 func (s *Store) checkTerm(last uint64, snapshots []*raft.SnapshotMeta) error {
 	term, err := s.GetUint64(termKey)
 	if err != nil {
-		return fmt.Errorf("%w: %s: Raft's term and vote are missing, but there are entries or snapshots", errDiscontinuous, s.name)
+		return fmt.Errorf("%w: %s: Raft's term and vote are missing, but there are entries or snapshots",
+			errDiscontinuous, s.name)
 	}
 	var l raft.Log
 	if err := s.read(last, &l); err != nil && !errors.Is(err, raft.ErrLogNotFound) {
@@ -102,7 +110,8 @@ func (s *Store) checkTerm(last uint64, snapshots []*raft.SnapshotMeta) error {
 		newest = max(newest, snapshots[0].Term)
 	}
 	if newest > term {
-		return fmt.Errorf("%w: %s: %s is older than the log: it has term %d, but the log has reached term %d", errDiscontinuous, s.name, stableFile, term, newest)
+		return fmt.Errorf("%w: %s: %s is older than the log: it has term %d, but the log has reached term %d",
+			errDiscontinuous, s.name, stableFile, term, newest)
 	}
 	return nil
 }
@@ -114,8 +123,8 @@ func (s *Store) bounds() (first, last uint64, err error) {
 	return first, last, err
 }
 
-// continues reports whether the log entries [first, last] follow the snapshot at the given index without a gap. If this node
-// once had a newer snapshot, the log must also reach the end of that newer snapshot.
+// continues reports whether the log entries [first, last] follow the snapshot at the given index without a gap. If this
+// node once had a newer snapshot, the log must also reach the end of that newer snapshot.
 func (s *Store) continues(index, first, last uint64) bool {
 	m := s.newest.Load()
 	if m == nil || index >= m.index {
@@ -124,8 +133,8 @@ func (s *Store) continues(index, first, last uint64) bool {
 	return first > 0 && first <= index+1 && last >= m.index
 }
 
-// deleteReplaced deletes the entries that the snapshot covers, unless the log agrees with the snapshot. They agree if the
-// log has an entry with the snapshot's index and term.
+// deleteReplaced deletes the entries that the snapshot covers, unless the log agrees with the snapshot. They agree if
+// the log has an entry with the snapshot's index and term.
 func (s *Store) deleteReplaced(end position, first, last uint64) error {
 	if first == 0 || first > end.index {
 		return nil
@@ -136,7 +145,8 @@ func (s *Store) deleteReplaced(end position, first, last uint64) error {
 	return s.DeleteRange(first, min(last, end.index))
 }
 
-// noteDiverged reports whether the log has an entry at the end of a snapshot, but with another term. If so, it sets divergedKey.
+// noteDiverged reports whether the log has an entry at the end of a snapshot, but with another term. If
+// so, it sets divergedKey.
 func (s *Store) noteDiverged(end position) (bool, error) {
 	var l raft.Log
 	switch err := s.read(end.index, &l); {

@@ -25,9 +25,9 @@ import (
 // raft.FileSnapshotStore uses these names.
 const snapshotsDir, stateFile, metaFile = "snapshots", "state.bin", "meta.json"
 
-// limitsFor returns the log's limits for a disk of the given size (0 if unknown). A small disk gets small files, because the
-// log frees space only by deleting whole files. The leader serves followers from the cache, which holds about 0.2 s of
-// entries at the highest measured publish rate.
+// limitsFor returns the log's limits for a disk of the given size (0 if unknown). A small disk gets small files,
+// because the log frees space only by deleting whole files. The leader serves followers from the cache, which holds
+// about 0.2 s of entries at the highest measured publish rate.
 func limitsFor(diskBytes int64) wal.Limits {
 	const file = 64 << 20
 	return wal.Limits{File: min(cmp.Or(diskBytes/32, file), file), Cache: 16 << 20}
@@ -40,8 +40,8 @@ var ErrOldSnapshot = errors.New("this node has a newer snapshot")
 // position is the index and term of an entry.
 type position struct{ index, term uint64 }
 
-// newestKey is the stable store's key for the index and term of the newest snapshot (8 bytes each, little-endian). The value
-// survives even if the snapshot's files are lost.
+// newestKey is the stable store's key for the index and term of the newest snapshot (8 bytes each, little-endian). The
+// value survives even if the snapshot's files are lost.
 var newestKey = []byte("chorale-newest-snapshot")
 
 func (s *Store) loadNewest() error {
@@ -74,7 +74,8 @@ func (s *Store) setNewest(p position) error {
 func OpenDir(dir string, retain int, logger hclog.Logger) (_ *Store, _ raft.SnapshotStore, err error) {
 	defer func() {
 		if errors.Is(err, errDiscontinuous) || errors.Is(err, wal.ErrDamaged) {
-			err = fmt.Errorf("%w. If files were moved, put them back. Otherwise remove the node (chorale members remove), and start it "+
+			err = fmt.Errorf("%w. If files were moved, put them back. Otherwise remove the node (chorale members remove), "+
+				"and start it "+
 				"with an empty data directory and --join. If no node can start, restore a backup", err)
 		}
 	}()
@@ -107,8 +108,8 @@ func OpenDir(dir string, retain int, logger hclog.Logger) (_ *Store, _ raft.Snap
 
 func syncDir(dir string) error { return disk.OS(dir).SyncDir(".") }
 
-// openSnapshots opens Raft's snapshot store and syncs its directories. A killed process may have left a snapshot that is
-// readable but not durable. Raft must not delete the entries that a snapshot covers until the snapshot is durable.
+// openSnapshots opens Raft's snapshot store and syncs its directories. A killed process may have left a snapshot that
+// is readable but not durable. Raft must not delete the entries that a snapshot covers until the snapshot is durable.
 func openSnapshots(dir string, retain int, log hclog.Logger) (raft.SnapshotStore, error) {
 	store, err := raft.NewFileSnapshotStoreWithLogger(dir, math.MaxInt, log) // summedStore deletes old snapshots
 	if err != nil {
@@ -128,12 +129,13 @@ func openSnapshots(dir string, retain int, log hclog.Logger) (raft.SnapshotStore
 			return nil, err
 		}
 	}
-	return summedStore{store, filepath.Join(dir, snapshotsDir), retain, log}, errors.Join(syncDir(filepath.Join(dir, snapshotsDir)), syncDir(dir))
+	return summedStore{store, filepath.Join(dir,
+		snapshotsDir), retain, log}, errors.Join(syncDir(filepath.Join(dir, snapshotsDir)), syncDir(dir))
 }
 
-// Snapshots wraps a snapshot store for Raft. The wrapper tells the log about each new snapshot, and hides snapshots that are
-// too old to connect to the log. Otherwise Raft could fall back to one of them if the newest is unreadable. Raft would then
-// panic, or the node would vote although it has lost acknowledged entries.
+// Snapshots wraps a snapshot store for Raft. The wrapper tells the log about each new snapshot, and hides snapshots
+// that are too old to connect to the log. Otherwise Raft could fall back to one of them if the newest is unreadable.
+// Raft would then panic, or the node would vote although it has lost acknowledged entries.
 func (s *Store) Snapshots(inner raft.SnapshotStore) raft.SnapshotStore {
 	return &snapshots{SnapshotStore: inner, log: s}
 }
@@ -144,10 +146,12 @@ type snapshots struct {
 	dir string // "" if the inner store has no directory
 }
 
-// Create implements raft.SnapshotStore. It refuses a snapshot that is older than this node's newest snapshot. A leader can
-// send an old snapshot before it learns how far this node has advanced. If Create accepted it, Raft would reset the state
-// machine, delete the entries that lead to the current state, and then panic because they are missing.
-func (s *snapshots) Create(version raft.SnapshotVersion, index, term uint64, c raft.Configuration, at uint64, t raft.Transport) (raft.SnapshotSink, error) {
+// Create implements raft.SnapshotStore. It refuses a snapshot that is older than this node's newest snapshot. A leader
+// can send an old snapshot before it learns how far this node has advanced. If Create accepted it, Raft would reset the
+// state machine, delete the entries that lead to the current state, and then panic because they are missing.
+func (s *snapshots) Create(
+	version raft.SnapshotVersion, index, term uint64, c raft.Configuration, at uint64, t raft.Transport,
+) (raft.SnapshotSink, error) {
 	if m := s.log.newest.Load(); m != nil && index < m.index {
 		return nil, fmt.Errorf("%w: it ends at index %d, the refused one at %d", ErrOldSnapshot, m.index, index)
 	}
@@ -166,15 +170,16 @@ func (s *snapshots) Create(version raft.SnapshotVersion, index, term uint64, c r
 	return to, nil
 }
 
-// makePrivate corrects the modes of Raft's store, which lets everyone read snapshots. They have messages and the hashes of tokens.
+// makePrivate corrects the modes of Raft's store, which lets everyone read snapshots. They have messages and
+// the hashes of tokens.
 func makePrivate(mode fs.FileMode, names ...string) {
 	for _, name := range names {
 		_ = os.Chmod(name, mode) // some file systems have no modes, and a node must still take snapshots there
 	}
 }
 
-// removeUnfinished removes the temporary files of a snapshot if err isn't nil. Raft's store leaves them behind when the disk
-// is full, and they would occupy the remaining space until the next start.
+// removeUnfinished removes the temporary files of a snapshot if err isn't nil. Raft's store leaves them behind when the
+// disk is full, and they would occupy the remaining space until the next start.
 func (s *snapshots) removeUnfinished(end position, err error) error {
 	if err == nil || s.dir == "" {
 		return err
@@ -221,8 +226,8 @@ type sink struct {
 // Write implements raft.SnapshotSink.
 func (s *sink) Write(b []byte) (int, error) { return s.out.Write(b) }
 
-// syncState syncs the unfinished snapshot, and drops it from the page cache, because it is rarely read. Raft's sink doesn't
-// expose its file, so syncState opens it again.
+// syncState syncs the unfinished snapshot, and drops it from the page cache, because it is rarely read. Raft's sink
+// doesn't expose its file, so syncState opens it again.
 func (s *sink) syncState() error {
 	f, err := disk.OS(s.store.dir).Open(path.Join(s.ID()+disk.TempSuffix, stateFile))
 	if err != nil {
@@ -234,8 +239,8 @@ func (s *sink) syncState() error {
 }
 
 // Close implements raft.SnapshotSink. An error marks the Store as failed. Otherwise Raft would only log the error and
-// continue, which is unsafe: after a failed sync, later syncs of the directory may succeed without making anything durable. A
-// full disk doesn't count as a failure, and Raft tries again later.
+// continue, which is unsafe: after a failed sync, later syncs of the directory may succeed without making anything
+// durable. A full disk doesn't count as a failure, and Raft tries again later.
 func (s *sink) Close() error {
 	if s.done {
 		return s.SnapshotSink.Close()
@@ -253,9 +258,9 @@ func (s *sink) Close() error {
 	return s.store.log.saved(s.end)
 }
 
-// finish makes the snapshot durable. Each snapshot has its own directory. Raft's store syncs that directory's files and its
-// parent, but not the directory itself. Without the sync here, a power cut could leave the directory empty, after Raft has
-// already deleted older snapshots and entries.
+// finish makes the snapshot durable. Each snapshot has its own directory. Raft's store syncs that directory's files and
+// its parent, but not the directory itself. Without the sync here, a power cut could leave the directory empty, after
+// Raft has already deleted older snapshots and entries.
 func (s *sink) finish() error {
 	if s.store.dir != "" {
 		if err := syncDir(filepath.Join(s.store.dir, s.ID()+disk.TempSuffix)); err != nil {
@@ -271,8 +276,9 @@ func (s *sink) Cancel() error {
 	return s.store.removeUnfinished(s.end, s.SnapshotSink.Cancel())
 }
 
-// saved records a new snapshot while Raft runs. If the last log entry has the snapshot's index but a different term, the
-// node must restart. Otherwise Raft would keep comparing the leader's entries with the old term, and refuse them all.
+// saved records a new snapshot while Raft runs. If the last log entry has the snapshot's index but a
+// different term, the node must restart. Otherwise Raft would keep comparing the leader's entries with the
+// old term, and refuse them all.
 func (s *Store) saved(end position) error {
 	if err := s.setNewest(end); err != nil {
 		return err
@@ -284,5 +290,6 @@ func (s *Store) saved(end position) error {
 	if err != nil || last != end.index {
 		return err
 	}
-	return s.fail("install a snapshot", fmt.Errorf("%w: its last entry %d doesn't have the snapshot's term %d", ErrStartAgain, last, end.term))
+	return s.fail("install a snapshot",
+		fmt.Errorf("%w: its last entry %d doesn't have the snapshot's term %d", ErrStartAgain, last, end.term))
 }

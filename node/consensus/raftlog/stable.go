@@ -25,7 +25,8 @@ import (
 
 const (
 	stableFile = "stable.db"
-	// lockWait limits how long bbolt waits for its file lock. The lock should be free: the node has locked the data directory.
+	// lockWait limits how long bbolt waits for its file lock. The lock should be free: the node has
+	// locked the data directory.
 	lockWait = time.Second
 )
 
@@ -89,8 +90,8 @@ type stable struct {
 	closed bool // the last call to reopen failed, so the next call must retry
 }
 
-// createStable creates an empty database under a temporary name, and renames it. bbolt can never open a file whose creation was
-// interrupted.
+// createStable creates an empty database under a temporary name, and renames it. bbolt can never open a file whose
+// creation was interrupted.
 func createStable(dir string) error {
 	path := filepath.Join(dir, stableFile)
 	s := &stable{path: path + disk.TempSuffix}

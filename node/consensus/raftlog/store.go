@@ -1,4 +1,5 @@
-// Package raftlog stores Raft's log and snapshots, and guards them against damage, failing disks and bugs in hashicorp/raft.
+// Package raftlog stores Raft's log and snapshots, and guards them against damage, failing disks and
+// bugs in hashicorp/raft.
 package raftlog
 
 import (
@@ -24,8 +25,9 @@ var (
 	errDiscontinuous = errors.New("the raft log is incomplete")
 )
 
-// Inner is the storage that a Store guards: a wal.Log, plus a store for Raft's term and vote. Its StoreLogs must replace all
-// entries at or after the first new index. If there is a gap before that index, it must also discard all older entries.
+// Inner is the storage that a Store guards: a wal.Log, plus a store for Raft's term and vote. Its StoreLogs
+// must replace all entries at or after the first new index. If there is a gap before that index, it must also
+// discard all older entries.
 type Inner interface {
 	raft.CommitTrackingLogStore
 	raft.StableStore
@@ -61,8 +63,8 @@ func Wrap(inner Inner, name string) (*Store, error) {
 	return s, nil
 }
 
-// Close closes the inner store. The exception is a failed store with a call in progress, because that call may hang. Close
-// then returns at once and leaves the inner store open; the process is about to exit anyway.
+// Close closes the inner store. The exception is a failed store with a call in progress, because that call may hang.
+// Close then returns at once and leaves the inner store open; the process is about to exit anyway.
 func (s *Store) Close() error {
 	if s.Err() != nil && s.watchdog.busy() {
 		return s.Err()
@@ -76,8 +78,8 @@ func (s *Store) Close() error {
 	return errors.Join(err, s.inner.Close())
 }
 
-// IsMonotonic implements raft.MonotonicLogStore. Returning true makes Raft delete the log when it installs a snapshot. See
-// docs/decisions/diverged-log.md.
+// IsMonotonic implements raft.MonotonicLogStore. Returning true makes Raft delete the log when it installs a snapshot.
+// See docs/decisions/diverged-log.md.
 func (s *Store) IsMonotonic() bool { return true }
 
 // FirstIndex implements raft.LogStore.
@@ -86,8 +88,8 @@ func (s *Store) FirstIndex() (uint64, error) { return get(s, "first index", s.in
 // LastIndex implements raft.LogStore.
 func (s *Store) LastIndex() (uint64, error) { return get(s, "last index", s.inner.LastIndex) }
 
-// GetLog implements raft.LogStore. The log may lack the last entry that the newest snapshot covers. Raft still compares the
-// term of that entry with the leader's log, so GetLog returns an empty entry with the snapshot's term.
+// GetLog implements raft.LogStore. The log may lack the last entry that the newest snapshot covers. Raft still compares
+// the term of that entry with the leader's log, so GetLog returns an empty entry with the snapshot's term.
 func (s *Store) GetLog(index uint64, log *raft.Log) error {
 	err := s.read(index, log)
 	if m := s.newest.Load(); m != nil && m.index == index && index > 1 && errors.Is(err, raft.ErrLogNotFound) {
@@ -107,8 +109,8 @@ func (s *Store) read(index uint64, log *raft.Log) error {
 // StoreLog implements raft.LogStore.
 func (s *Store) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{log}) }
 
-// StoreLogs implements raft.LogStore. On the leader, it adds a checksum to each new entry. On a follower, it verifies the
-// checksums. If an entry is damaged, StoreLogs returns an error and the leader resends the entry.
+// StoreLogs implements raft.LogStore. On the leader, it adds a checksum to each new entry. On a follower, it verifies
+// the checksums. If an entry is damaged, StoreLogs returns an error and the leader resends the entry.
 func (s *Store) StoreLogs(logs []*raft.Log) error {
 	own := len(logs) > 0 && len(logs[0].Extensions) == 0
 	err := s.storeLogs(logs)
@@ -118,11 +120,11 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 	return err
 }
 
-// changesConfiguration reports whether Raft changes its configuration for a write that begins with the given entry. Raft does that
-// even if the write fails, and would then count votes and acknowledgments of the wrong nodes.
+// changesConfiguration reports whether Raft changes its configuration for a write that begins with the given entry.
+// Raft does that even if the write fails, and would then count votes and acknowledgments of the wrong nodes.
 //
-// There are two cases. A leader starts to use the configuration that it writes, unless that is entry 1 (the bootstrap). A
-// follower stops using a configuration if the write would replace its entry.
+// There are two cases. A leader starts to use the configuration that it writes, unless that is entry 1 (the bootstrap).
+// A follower stops using a configuration if the write would replace its entry.
 func (s *Store) changesConfiguration(first *raft.Log, own bool) bool {
 	if own && first.Type == raft.LogConfiguration && first.Index > 1 {
 		return true
@@ -163,7 +165,8 @@ func (s *Store) storeLogs(logs []*raft.Log) error {
 	return err
 }
 
-// Shortage returns an error if new entries can't be stored at the moment, because the disk is full or too many files are open.
+// Shortage returns an error if new entries can't be stored at the moment, because the disk is full or
+// too many files are open.
 func (s *Store) Shortage() error {
 	if err := s.shortage.Load(); err != nil {
 		return *err
@@ -183,10 +186,10 @@ func (s *Store) checkGap(index uint64) error {
 // DeleteRange implements raft.LogStore. It deletes only from the start of the log, and only up to the newest snapshot.
 //
 // In two cases, DeleteRange deliberately deletes less than Raft asks for:
-//   - Raft deletes conflicting entries before it stores new ones. DeleteRange leaves the conflicting ones, and StoreLogs
-//     replaces them. So the old entries survive if the new ones can't be written.
-//   - Raft deletes the whole log after it installs a snapshot, but it still needs the entries after the snapshot. DeleteRange
-//     keeps those entries.
+//   - Raft deletes conflicting entries before it stores new ones. DeleteRange leaves the conflicting ones, and
+//     StoreLogs replaces them. So the old entries survive if the new ones can't be written.
+//   - Raft deletes the whole log after it installs a snapshot, but it still needs the entries after the snapshot.
+//     DeleteRange keeps those entries.
 func (s *Store) DeleteRange(first, last uint64) error {
 	start, err := s.FirstIndex()
 	m := s.newest.Load()

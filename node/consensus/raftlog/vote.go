@@ -5,9 +5,9 @@ import (
 	"encoding/binary"
 )
 
-// Raft stores a vote in two steps: first its term, and then the candidate. A crash in between pairs the new term with the
-// candidate of the previous vote. hashicorp/raft 1.8.0 would repeat that "vote" on request, without comparing logs, and could
-// elect a leader that lacks acknowledged entries. So the store appends the vote's term to the candidate.
+// Raft stores a vote in two steps: first its term, and then the candidate. A crash in between pairs the new term with
+// the candidate of the previous vote. hashicorp/raft 1.8.0 would repeat that "vote" on request, without comparing logs,
+// and could elect a leader that lacks acknowledged entries. So the store appends the vote's term to the candidate.
 var voteTermKey, candidateKey = []byte("LastVoteTerm"), []byte("LastVoteCand")
 
 // nobody is the candidate of an unfinished vote. It isn't the address of any node.

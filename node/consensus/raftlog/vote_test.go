@@ -8,8 +8,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// TestTornVote restarts a node that has voted for "a" in term 2, and may have begun to vote for another node in term 4. Then "a"
-// asks for a vote with a log that is too short. The node may only repeat a vote that it has really given.
+// TestTornVote restarts a node that has voted for "a" in term 2, and may have begun to vote for another node in term 4.
+// Then "a" asks for a vote with a log that is too short. The node may only repeat a vote that it has really given.
 func TestTornVote(t *testing.T) {
 	for term, want := range map[uint64]bool{2: true, 4: false} {
 		synctest.Test(t, func(t *testing.T) {

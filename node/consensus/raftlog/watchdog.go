@@ -10,7 +10,8 @@ import (
 	"chorale/internal/wait"
 )
 
-// Deadline is the time limit for a watched operation: applying a log entry, calling the log store, or changing a data file.
+// Deadline is the time limit for a watched operation: applying a log entry, calling the log store, or
+// changing a data file.
 const Deadline = 10 * time.Second
 
 const checkEvery = Deadline / 10
@@ -74,7 +75,8 @@ func (w *Watchdog) overdue() error {
 	return nil
 }
 
-// Files wraps f and watches each call that changes a file. It ignores reads, because a hanging read blocks only its caller.
+// Files wraps f and watches each call that changes a file. It ignores reads, because a hanging read
+// blocks only its caller.
 func (w *Watchdog) Files(f disk.FS) disk.FS { return watchedFS{f, w} }
 
 type watchedFS struct {

@@ -19,13 +19,14 @@ import (
 const (
 	// ChooseEvery is how often a leader must poll its Chooser. Trim points can advance even if no file changes.
 	ChooseEvery = 10 * time.Second
-	// maxLists limits how many topic indexes Chooser.update reads per call. update checks the limit only between ranges, so it
-	// can read a few more.
+	// maxLists limits how many topic indexes Chooser.update reads per call. update checks the limit only between ranges,
+	// so it can read a few more.
 	maxLists = 256
-	// maxListTime limits how long Chooser.update reads topic indexes, so that a slow object store doesn't hold up compaction.
+	// maxListTime limits how long Chooser.update reads topic indexes, so that a slow object store
+	// doesn't hold up compaction.
 	maxListTime = time.Second
-	// A range that covers more than longRange is rewritten before a rule has deleted all messages of a topic. In a shorter one,
-	// the rule soon will, and the store can then be dropped without a rewrite.
+	// A range that covers more than longRange is rewritten before a rule has deleted all messages of a topic. In a shorter
+	// one, the rule soon will, and the store can then be dropped without a rewrite.
 	longRange = 24 * time.Hour
 )
 
@@ -36,8 +37,8 @@ type Chooser struct {
 	history *segments.History
 	topics  func([]segments.FileMeta) iter.Seq2[format.TopicVolume, error] // History.Volumes
 	ranges  map[uint64]remains                                             // by first seq
-	// The trim points of single topics can change every second, so the chooser recounts only a few ranges at a time. The next
-	// recount is due at turnDue, and begins with the range whose first seq is c.turn.
+	// The trim points of single topics can change every second, so the chooser recounts only a few ranges at a time. The
+	// next recount is due at turnDue, and begins with the range whose first seq is c.turn.
 	turn    uint64
 	turnDue time.Time
 }
@@ -47,8 +48,8 @@ type remains struct {
 	version
 	topicPoints uint64          // see topicPointsIn
 	empty       []segments.Hash // stores whose messages have all expired
-	// A rewrite would replace the other stores that have expired messages. These are their size, and an estimate of how much
-	// of it would be left.
+	// A rewrite would replace the other stores that have expired messages. These are their size, and an estimate of how
+	// much of it would be left.
 	affected, left int64
 }
 
@@ -89,15 +90,15 @@ func (c *Chooser) empty(ranges []segments.Range, first, last uint64) (out []segm
 	return out
 }
 
-// Next returns the next job. The job either merges ranges, or rewrites the oldest range whose stores are at least half expired.
-// Call Empty first, because it refreshes the counts that Next uses. The errors are those of compactor.Plan.
+// Next returns the next job. The job either merges ranges, or rewrites the oldest range whose stores are at least half
+// expired. Call Empty first, because it refreshes the counts that Next uses. The errors are those of compactor.Plan.
 func (c *Chooser) Next(ctx context.Context, s compactor.Settings) (job segments.Job, due bool, err error) {
 	ranges := compactor.Ranges(c.history.Manifest(), c.history.Unusable()...)
 	task, due := compactor.Choose(ranges, s)
 	for i, r := range ranges {
 		x, known := c.ranges[r.Files[0].First]
-		// A rewrite goes before a merge only in the top tier, where no merge will free the space. It doesn't if it exceeds the
-		// limit on the size of a job: it might fail again and again.
+		// A rewrite goes before a merge only in the top tier, where no merge will free the space. It doesn't if it exceeds
+		// the limit on the size of a job: it might fail again and again.
 		if !known || due && (!s.Top(r) || r.Bytes > s.RangeBytes) || x.files != filesOf(r.Files) {
 			continue
 		}
@@ -135,7 +136,9 @@ func (c *Chooser) update(ranges []segments.Range, p *retention.TrimPoints) {
 		topicPoints := topicPointsIn(r, p, retention.WholeStream)
 		itsTurn := x.topicPoints != topicPoints && r.First >= turn
 		if itsTurn && read >= maxLists { // the old count is still valid, because it only underestimates what has expired
-			c.turn, turn, itsTurn = r.First, math.MaxUint64, false
+			c.turn = r.First
+			turn = math.MaxUint64
+			itsTurn = false
 		}
 		if !known || x.version != now || itsTurn {
 			if read >= maxLists {
@@ -175,7 +178,8 @@ func (c *Chooser) count(r segments.Range, p *retention.TrimPoints) (x remains, e
 			} else if t.Last == r.Last {
 				left += t.Bytes / t.Messages
 			}
-			empty, affected = empty && trim > t.Last && t.Last != r.Last, affected || trim > t.First
+			empty = empty && trim > t.Last && t.Last != r.Last
+			affected = affected || trim > t.First
 		}
 		if empty {
 			x.empty = append(x.empty, f.Hash)
@@ -195,9 +199,9 @@ func trimsSome(f segments.FileMeta, p *retention.TrimPoints) bool {
 	return slices.ContainsFunc(p.List(), overlaps) || slices.ContainsFunc(p.PerTopic().Bounds().List(), overlaps)
 }
 
-// unreplaced estimates how many of a topic's messages and bytes in one file are at or after the given seq. KeepLast rules
-// always need this estimate, because they never let a topic expire completely. The file with the topic's newest messages would
-// otherwise never be rewritten. For other rules, see longRange.
+// unreplaced estimates how many of a topic's messages and bytes in one file are at or after the given seq. KeepLast
+// rules always need this estimate, because they never let a topic expire completely. The file with the topic's newest
+// messages would otherwise never be rewritten. For other rules, see longRange.
 func unreplaced(t format.TopicVolume, from uint64) format.TopicVolume {
 	if from > t.First {
 		n := max(uint64(float64(t.Messages)*float64(t.Last-from+1)/float64(t.Last-t.First+1)), 1)

@@ -41,14 +41,16 @@ func (w *world) volumes(files []segments.FileMeta) iter.Seq2[format.TopicVolume,
 	}
 }
 
-// describe sets the size and the first and last topic of a file from its topic list. Each byte of a record takes one byte.
+// describe sets the size and the first and last topic of a file from its topic list. Each byte of a
+// record takes one byte.
 func (w *world) describe(f segments.FileMeta) segments.FileMeta {
 	var names []string
 	f.Bytes = 0
 	for _, v := range w.tables[f.Hash] {
 		names, f.Bytes = append(names, v.Name), f.Bytes+int64(v.Bytes)
 	}
-	f.FirstTopic, f.LastTopic = slices.MinFunc(names, topic.Compare), slices.MaxFunc(names, topic.Compare)
+	f.FirstTopic = slices.MinFunc(names, topic.Compare)
+	f.LastTopic = slices.MaxFunc(names, topic.Compare)
 	return f
 }
 
@@ -65,12 +67,16 @@ func drawWorld(t *rapid.T) *world {
 	for r := range rapid.IntRange(1, 4).Draw(t, "ranges") {
 		last := first + rapid.Uint64Range(0, 15).Draw(t, "length")
 		stores := rapid.IntRange(1, 4).Draw(t, "stores")
-		of, files := rapid.SliceOfN(rapid.IntRange(0, stores-1), len(topics), len(topics)).Draw(t, "store of"), map[int]segments.FileMeta{}
+		of := rapid.SliceOfN(rapid.IntRange(0, stores-1), len(topics), len(topics)).Draw(t, "store of")
+		files := map[int]segments.FileMeta{}
 		for seq := first; seq <= last; seq++ {
 			id := rapid.IntRange(0, len(topics)-1).Draw(t, "topic")
 			h := segments.Hash{byte(r), byte(of[id])}
 			f := files[of[id]]
-			f.First, f.Last, f.Hash, f.Messages = first, last, h, f.Messages+1
+			f.First = first
+			f.Last = last
+			f.Hash = h
+			f.Messages += 1
 			files[of[id]] = f
 			list := w.tables[h]
 			i := slices.IndexFunc(list, func(v format.TopicVolume) bool { return v.ID == uint32(id) })
@@ -93,7 +99,9 @@ func drawWorld(t *rapid.T) *world {
 // emptied lists the files without messages, topic by topic.
 func (w *world) emptied(p *retention.TrimPoints) (out []segments.Hash) {
 	for _, f := range w.m.Files {
-		if !slices.ContainsFunc(w.tables[f.Hash], func(v format.TopicVolume) bool { return v.Last >= p.Of(v.Name) || v.Last == f.Last }) {
+		if !slices.ContainsFunc(w.tables[f.Hash], func(v format.TopicVolume) bool {
+			return v.Last >= p.Of(v.Name) || v.Last == f.Last
+		}) {
 			out = append(out, f.Hash)
 		}
 	}
@@ -102,15 +110,20 @@ func (w *world) emptied(p *retention.TrimPoints) (out []segments.Hash) {
 
 // drop removes files from the manifest.
 func (w *world) drop(files []segments.Hash) {
-	w.m = segments.Manifest{Files: slices.DeleteFunc(slices.Clone(w.m.Files), func(f segments.FileMeta) bool { return slices.Contains(files, f.Hash) })}
+	w.m = segments.Manifest{
+		Files: slices.DeleteFunc(slices.Clone(w.m.Files), func(f segments.FileMeta) bool {
+			return slices.Contains(files, f.Hash)
+		}),
+	}
 }
 
-// rewrite removes the expired topics from the stores of a range, as a compaction job does. It returns how many bytes that
-// writes, and how many it frees. Stores without messages must have been dropped.
+// rewrite removes the expired topics from the stores of a range, as a compaction job does. It returns how many bytes
+// that writes, and how many it frees. Stores without messages must have been dropped.
 func (w *world) rewrite(first uint64, p *retention.TrimPoints, n int) (written, freed int64) {
 	w.m.Files = slices.Clone(w.m.Files)
 	for i, f := range w.m.Files {
-		if f.First != first || !slices.ContainsFunc(w.tables[f.Hash], func(v format.TopicVolume) bool { return v.First < p.Of(v.Name) }) {
+		if f.First != first ||
+			!slices.ContainsFunc(w.tables[f.Hash], func(v format.TopicVolume) bool { return v.First < p.Of(v.Name) }) {
 			continue
 		}
 		var table []format.TopicVolume
@@ -151,7 +164,9 @@ func TestChooser(t *testing.T) {
 		c := Chooser{topics: w.volumes}
 		var p *retention.TrimPoints
 		for step := range rapid.IntRange(1, 12).Draw(t, "steps") {
-			p = p.With(retention.TrimPoint{Filter: rapid.SampledFrom(filters).Draw(t, "filter"), Seq: rapid.Uint64Range(1, w.m.End()+1).Draw(t, "trim point")})
+			p = p.With(retention.TrimPoint{
+				Filter: rapid.SampledFrom(filters).Draw(t, "filter"), Seq: rapid.Uint64Range(1, w.m.End()+1).Draw(t, "trim point"),
+			})
 			if rapid.Bool().Draw(t, "broken") {
 				w.broken = true
 				c.update(w.m.Ranges(), p)
@@ -175,7 +190,8 @@ func TestChooser(t *testing.T) {
 				written, freed := w.rewrite(r.First, p, step)
 				got, want := due(c.ranges[r.First]), freed > 0 && written <= freed
 				if got != want {
-					t.Fatalf("range %d: due is %v, but a rewrite writes %d bytes and frees %d with %v", i, got, written, freed, p.List())
+					t.Fatalf("range %d: due is %v, but a rewrite writes %d bytes and frees %d with %v",
+						i, got, written, freed, p.List())
 				}
 				if !want {
 					w.m = before
@@ -195,7 +211,9 @@ func TestFewTopicListsAtOnce(t *testing.T) {
 	w := &world{tables: map[segments.Hash][]format.TopicVolume{}, looked: map[segments.Hash]int{}}
 	for i := range uint64(2*maxLists + 1) {
 		h := segments.Hash{byte(i), byte(i >> 8)}
-		w.m.Files = append(w.m.Files, segments.FileMeta{First: i*10 + 1, Last: i*10 + 10, Messages: 10, Bytes: 100, Hash: h, FirstTopic: "a", LastTopic: "a"})
+		w.m.Files = append(w.m.Files, segments.FileMeta{
+			First: i*10 + 1, Last: i*10 + 10, Messages: 10, Bytes: 100, Hash: h, FirstTopic: "a", LastTopic: "a",
+		})
 		w.tables[h] = []format.TopicVolume{{ID: 0, Name: "a", First: i*10 + 1, Last: i*10 + 10, Messages: 10, Bytes: 400}}
 	}
 	c := Chooser{topics: w.volumes}
@@ -215,10 +233,12 @@ func TestFewTopicListsAtOnce(t *testing.T) {
 	}
 }
 
-// TestRewriteKeepsAStore rewrites a range of two stores, but changes only one. The range must be counted again. Otherwise
-// it would be rewritten forever.
+// TestRewriteKeepsAStore rewrites a range of two stores, but changes only one. The range must be counted again.
+// Otherwise it would be rewritten forever.
 func TestRewriteKeepsAStore(t *testing.T) {
-	kept, expired, rewritten := segments.Hash{1}, segments.Hash{2}, segments.Hash{3}
+	kept := segments.Hash{1}
+	expired := segments.Hash{2}
+	rewritten := segments.Hash{3}
 	left := format.TopicVolume{ID: 2, Name: "e/g", First: 10, Last: 10, Messages: 1, Bytes: 48}
 	w := &world{looked: map[segments.Hash]int{}, tables: map[segments.Hash][]format.TopicVolume{
 		kept:      {{Name: "a", First: 1, Last: 1, Messages: 1, Bytes: 48}},
@@ -240,14 +260,17 @@ func TestRewriteKeepsAStore(t *testing.T) {
 	}
 }
 
-// TestPartlyExpired checks that a store in which most of a topic has expired is rewritten only if the rest won't expire soon.
+// TestPartlyExpired checks that a store in which most of a topic has expired is rewritten only if the
+// rest won't expire soon.
 func TestPartlyExpired(t *testing.T) {
 	w := &world{looked: map[segments.Hash]int{}, tables: map[segments.Hash][]format.TopicVolume{
 		{}: {{Name: "a", First: 1, Last: 100, Messages: 100, Bytes: 4800}},
 	}}
 	for span, want := range map[time.Duration]bool{time.Hour: false, 7 * 24 * time.Hour: true} {
-		c, f := &Chooser{topics: w.volumes}, w.describe(segments.FileMeta{First: 1, Last: 100, LastTime: int64(span)})
-		c.update(segments.Manifest{Files: []segments.FileMeta{f}}.Ranges(), retention.NewTrimPoints([]retention.TrimPoint{{Filter: "a", Seq: 80}}))
+		c := &Chooser{topics: w.volumes}
+		f := w.describe(segments.FileMeta{First: 1, Last: 100, LastTime: int64(span)})
+		c.update(segments.Manifest{Files: []segments.FileMeta{f}}.Ranges(),
+			retention.NewTrimPoints([]retention.TrimPoint{{Filter: "a", Seq: 80}}))
 		if got := due(c.ranges[1]); got != want {
 			t.Errorf("a range of %v: due is %v", span, got)
 		}

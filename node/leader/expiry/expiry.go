@@ -44,8 +44,8 @@ type Options struct {
 // Expirer deletes expired messages while its node leads. Only one goroutine may use it.
 type Expirer struct {
 	Options
-	// sizes caches the size of each subtree in each range during a check. e.previous holds the sizes from the check before, so
-	// that they can be reused.
+	// sizes caches the size of each subtree in each range during a check. e.previous holds the sizes from the check
+	// before, so that they can be reused.
 	sizes, previous map[subtreeRange]int64
 	forgetting      forgetting
 }
@@ -61,8 +61,8 @@ type subtreeRange struct {
 // New returns an Expirer for one term of a leader.
 func New(o Options) *Expirer { return &Expirer{Options: o} }
 
-// Run proposes the deletion of expired messages, until ctx ends. Refused proposals are retried at the next check. Run reads no
-// files. It leaves the limits that need them to RunTeams.
+// Run proposes the deletion of expired messages, until ctx ends. Refused proposals are retried at the next check. Run
+// reads no files. It leaves the limits that need them to RunTeams.
 func (e *Expirer) Run(ctx context.Context) {
 	tick := time.Tick(checkEvery)
 	for wait.For(ctx, tick) {
@@ -104,8 +104,8 @@ func (e *Expirer) trim(ctx context.Context, now int64, points []raftfsm.RulePoin
 	}
 }
 
-// storeUptime commits the cluster's uptime, which is the clock for expiry by age. Otherwise an idle cluster would lose its
-// uptime when all nodes restart. It does nothing if the stored uptime is recent, or no message is left to expire.
+// storeUptime commits the cluster's uptime, which is the clock for expiry by age. Otherwise an idle cluster would lose
+// its uptime when all nodes restart. It does nothing if the stored uptime is recent, or no message is left to expire.
 func (e *Expirer) storeUptime(ctx context.Context, now int64) {
 	v := e.State.View()
 	shortest, longest := v.Retention.Age, v.Retention.Age
@@ -114,7 +114,8 @@ func (e *Expirer) storeUptime(ctx context.Context, now int64) {
 			shortest, longest = min(cmp.Or(shortest, r.Age), r.Age), max(longest, r.Age)
 		}
 	}
-	if shortest > 0 && now-v.Uptime >= max(shortest/uptimeSteps, int64(uptimeEvery)) && e.State.Before(now-longest) < v.LastSeq {
+	if shortest > 0 && now-v.Uptime >= max(shortest/uptimeSteps, int64(uptimeEvery)) &&
+		e.State.Before(now-longest) < v.LastSeq {
 		e.put(ctx, raftfsm.Expire{Uptime: now})
 	}
 }
@@ -129,7 +130,9 @@ func (e *Expirer) put(ctx context.Context, command any) bool {
 }
 
 // trimPoint returns the seq before which a rule deletes everything.
-func (e *Expirer) trimPoint(ctx context.Context, rule retention.Rule, p *retention.TrimPoints, now int64) (uint64, error) {
+func (e *Expirer) trimPoint(
+	ctx context.Context, rule retention.Rule, p *retention.TrimPoints, now int64,
+) (uint64, error) {
 	seq, err := e.trimPointByBytes(ctx, rule, p)
 	if err != nil || rule.Age == 0 {
 		return seq, err
@@ -168,10 +171,11 @@ func (e *Expirer) size(filter string, r segments.Range, p *retention.TrimPoints)
 	key := subtreeRange{r.First, r.Last, filter, trimPointsIn(r, p, f), topicPointsIn(r, p, filter)}
 	n, known := e.previous[key]
 	if !known {
-		err = e.History.Explain(topic.NewSelection(e.Topics, f), e.byTopic(p, 0), r.First-1, r.Last, func(p segments.Plan) error {
-			n += int64(p.Bytes.Low)
-			return nil
-		})
+		err = e.History.Explain(topic.NewSelection(e.Topics, f), e.byTopic(p, 0), r.First-1, r.Last,
+			func(p segments.Plan) error {
+				n += int64(p.Bytes.Low)
+				return nil
+			})
 	}
 	if err == nil {
 		e.sizes[key] = n
@@ -187,8 +191,8 @@ func (e *Expirer) byTopic(p *retention.TrimPoints, lowest uint64) segments.TrimP
 	}
 }
 
-// trimPointsIn builds a cache key from the trim points that affect a range. If f is not nil, the key only includes the trim
-// points that match f.
+// trimPointsIn builds a cache key from the trim points that affect a range. If f is not nil, the key only includes the
+// trim points that match f.
 func trimPointsIn(r segments.Range, p *retention.TrimPoints, f *topic.Filters) string {
 	if p.Highest() <= r.First {
 		return ""
@@ -202,8 +206,8 @@ func trimPointsIn(r segments.Range, p *retention.TrimPoints, f *topic.Filters) s
 	return string(text)
 }
 
-// topicPointsIn is like trimPointsIn, but for the trim points that KeepLast rules set for single topics. It returns the version
-// of these trim points. It returns 0 if they delete no matching message in the range or after it.
+// topicPointsIn is like trimPointsIn, but for the trim points that KeepLast rules set for single topics. It returns the
+// version of these trim points. It returns 0 if they delete no matching message in the range or after it.
 func topicPointsIn(r segments.Range, p *retention.TrimPoints, filter string) uint64 {
 	if !p.PerTopic().Bounds().DeletesAfter(r.First-1, []string{filter}) {
 		return 0

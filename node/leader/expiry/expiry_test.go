@@ -11,8 +11,8 @@ import (
 	"chorale/segments"
 )
 
-// TestSizeAfterMerge asks for the size of a range that has just been merged with the next one. Counting that one too would make a size
-// limit delete too much.
+// TestSizeAfterMerge asks for the size of a range that has just been merged with the next one. Counting that one too
+// would make a size limit delete too much.
 func TestSizeAfterMerge(t *testing.T) {
 	check := func(errs ...error) {
 		if err := errors.Join(errs...); err != nil {

@@ -19,8 +19,9 @@ type forgetting struct {
 	done *retention.TrimPoints // the trim points of the last completed round; no topic is left to forget for them
 }
 
-// forgetTopics runs once per ForgetEvery, and removes the topics that were already empty in the previous round. The delay
-// helps a subscriber that lags only a little: it can still learn the names of the topics in which it has missed messages.
+// forgetTopics runs once per ForgetEvery, and removes the topics that were already empty in the previous
+// round. The delay helps a subscriber that lags only a little: it can still learn the names of the topics
+// in which it has missed messages.
 func (e *Expirer) forgetTopics(ctx context.Context) {
 	f := &e.forgetting
 	if time.Now().Before(f.due) {

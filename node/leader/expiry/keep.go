@@ -15,20 +15,21 @@ import (
 )
 
 const (
-	// keepReplaced is how long a message stays after newer ones have replaced it. The delay lets a live subscriber get every
-	// message, even across a failover.
+	// keepReplaced is how long a message stays after newer ones have replaced it. The delay lets a live subscriber get
+	// every message, even across a failover.
 	keepReplaced = 2 * time.Second
 	// pointsAtOnce limits the number of topics in one command, so that applying it doesn't delay publishers.
 	pointsAtOnce = 4096
 	// A counter reads countBytes at a time. The counters of a team examine about countBudget bytes per checkEvery.
 	countBytes, countBudget = 64 << 10, 256 << 20
-	// The pause between two checks grows by checkEvery for every topicsPerCheck topics. Checks are expensive if there are many
-	// topics: whenever a check changes the trim points, each node that has subscribers may scan all topics.
+	// The pause between two checks grows by checkEvery for every topicsPerCheck topics. Checks are expensive if there are
+	// many topics: whenever a check changes the trim points, each node that has subscribers may scan all topics.
 	topicsPerCheck = 100_000
 )
 
-// keepLast applies the lane's rules with KeepLast. It first reads all existing messages that a rule matches, and then follows
-// the stream. One call examines about budget bytes. The rules that are up to date come first, and leave the rest to the others.
+// keepLast applies the lane's rules with KeepLast. It first reads all existing messages that a rule matches, and
+// then follows the stream. One call examines about budget bytes. The rules that are up to date come first, and
+// leave the rest to the others.
 func (l *lane) keepLast(ctx context.Context, rules []retention.Rule, budget int64) {
 	var counted []retention.Rule
 	for _, r := range rules {
@@ -42,7 +43,9 @@ func (l *lane) keepLast(ctx context.Context, rules []retention.Rule, budget int6
 			l.counters[r] = newCounter(l.Source, r)
 		}
 	}
-	slices.SortStableFunc(counted, func(a, b retention.Rule) int { return cmp.Compare(l.counters[b].position, l.counters[a].position) })
+	slices.SortStableFunc(counted, func(a, b retention.Rule) int {
+		return cmp.Compare(l.counters[b].position, l.counters[a].position)
+	})
 	end := l.State.Before(l.Uptime() - int64(keepReplaced))
 	for i, r := range counted {
 		c := l.counters[r]
@@ -94,11 +97,13 @@ func newCounter(s recovery.Source, rule retention.Rule) *counter {
 	if err != nil {
 		panic(err)
 	}
-	return &counter{source: s, filters: filters, keep: int(rule.KeepLast), newest: map[uint32][]keptMessage{}, due: map[uint32]uint64{}}
+	return &counter{
+		source: s, filters: filters, keep: int(rule.KeepLast), newest: map[uint32][]keptMessage{}, due: map[uint32]uint64{},
+	}
 }
 
-// count reads and counts the messages after c.position, up to the seq given by end. It stops early after it has examined about
-// budget bytes.
+// count reads and counts the messages after c.position, up to the seq given by end. It stops early after it has
+// examined about budget bytes.
 func (c *counter) count(ctx context.Context, end uint64, budget int64) (examined int64, err error) {
 	cursor := recovery.NewCursor(c.source, c.filters, c.position)
 	defer cursor.Close()
@@ -133,7 +138,8 @@ func (c *counter) dropForgotten(view *topic.View) {
 func (c *counter) add(r message.Record) {
 	id := r.Topic()
 	list := c.newest[id]
-	if len(list) > 0 && list[len(list)-1].seq != r.Prev() { // the earlier messages are deleted, or belong to a forgotten topic
+	// the earlier messages are deleted, or belong to a forgotten topic
+	if len(list) > 0 && list[len(list)-1].seq != r.Prev() {
 		list = nil
 	}
 	list = append(list, keptMessage{r.Seq(), uint64(message.Stride(len(r)))})

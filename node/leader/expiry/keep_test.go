@@ -12,8 +12,8 @@ import (
 	"chorale/segments/format"
 )
 
-// TestChooserTakesTurns has more ranges than one call counts, and points that change before each call. Each range has lost
-// all but the last message of its only topic, so it must be found worth rewriting.
+// TestChooserTakesTurns has more ranges than one call counts, and points that change before each call. Each range has
+// lost all but the last message of its only topic, so it must be found worth rewriting.
 func TestChooserTakesTurns(t *testing.T) {
 	const ranges, size = 2*maxLists + 1, 10
 	w := &world{tables: map[segments.Hash][]format.TopicVolume{}, looked: map[segments.Hash]int{}}
@@ -43,7 +43,8 @@ func TestChooserTakesTurns(t *testing.T) {
 
 // TestCounterDropsForgotten has a topic that stays, one whose ID is used again, and one whose ID stays free.
 func TestCounterDropsForgotten(t *testing.T) {
-	table, c := topic.NewTable(), newCounter(recovery.Source{}, retention.Rule{Filter: "**", KeepLast: 1})
+	table := topic.NewTable()
+	c := newCounter(recovery.Source{}, retention.Rule{Filter: "**", KeepLast: 1})
 	for i, name := range []string{"stays", "reused", "free"} {
 		seq := uint64(i + 1)
 		id, _ := table.InternAt([]byte(name), seq)

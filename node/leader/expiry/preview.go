@@ -10,8 +10,8 @@ import (
 	"chorale/segments"
 )
 
-// Deletion describes what a policy deletes: the matching messages with seq < Before. A policy with KeepLast deletes only some
-// of these messages. Before is 0 if nothing is deleted.
+// Deletion describes what a policy deletes: the matching messages with seq < Before. A policy with KeepLast deletes
+// only some of these messages. Before is 0 if nothing is deleted.
 type Deletion struct {
 	Before          uint64
 	Messages, Bytes segments.Amount
@@ -54,9 +54,9 @@ func (e *Expirer) Preview(ctx context.Context, policy retention.Rule) (d Deletio
 // previewBudget limits the bytes that previewKeepLast examines, so that it answers before the client gives up.
 const previewBudget = 256 << 20
 
-// previewKeepLast counts the messages that a KeepLast policy deletes, by reading all messages that the policy matches. The
-// argument "before" is the trim point that the policy's age and size limits produce. If previewKeepLast can't read all
-// messages, it assumes that the policy deletes the unread ones.
+// previewKeepLast counts the messages that a KeepLast policy deletes, by reading all messages that the policy matches.
+// The argument "before" is the trim point that the policy's age and size limits produce. If previewKeepLast can't read
+// all messages, it assumes that the policy deletes the unread ones.
 func (e *Expirer) previewKeepLast(ctx context.Context, policy retention.Rule, before uint64) (d Deletion, err error) {
 	c, end := newCounter(e.Source, policy), e.History.End()
 	c.before = before
@@ -67,20 +67,23 @@ func (e *Expirer) previewKeepLast(ctx context.Context, policy retention.Rule, be
 	var rest Deletion
 	if err == nil && c.position < end {
 		d.Before = end
-		rest, err = e.count(ctx, topic.NewSelection(e.Topics, c.filters), e.byTopic(e.State.TrimPoints(), c.position+1), end+1)
+		rest, err = e.count(ctx, topic.NewSelection(e.Topics, c.filters), e.byTopic(e.State.TrimPoints(), c.position+1),
+			end+1)
 	}
 	if errors.Is(err, segments.ErrNotHere) || errors.Is(err, segments.ErrCorrupt) {
 		most := atMost(e.History.Manifest(), end)
 		most.Examined = d.Examined
 		return most, nil
 	}
-	d.Messages = segments.Amount{Low: c.messages, Estimate: c.messages + rest.Messages.Estimate, High: c.messages + rest.Messages.High}
+	d.Messages = segments.Amount{
+		Low: c.messages, Estimate: c.messages + rest.Messages.Estimate, High: c.messages + rest.Messages.High,
+	}
 	d.Bytes = segments.Amount{Low: c.bytes, Estimate: c.bytes + rest.Bytes.Estimate, High: c.bytes + rest.Bytes.High}
 	return d, err
 }
 
-// atMost estimates a deletion without reading files. It counts all messages before the given seq, and adds up the sizes of
-// their files.
+// atMost estimates a deletion without reading files. It counts all messages before the given seq, and adds up the
+// sizes of their files.
 func atMost(m segments.Manifest, before uint64) Deletion {
 	messages, bytes := before-max(m.Oldest(), 1), uint64(0)
 	for _, f := range m.Files {
@@ -88,11 +91,17 @@ func atMost(m segments.Manifest, before uint64) Deletion {
 			bytes += uint64(f.Bytes)
 		}
 	}
-	return Deletion{Before: before, Messages: segments.Amount{Estimate: messages, High: messages}, Bytes: segments.Amount{Estimate: bytes, High: bytes}}
+	return Deletion{
+		Before:   before,
+		Messages: segments.Amount{Estimate: messages, High: messages},
+		Bytes:    segments.Amount{Estimate: bytes, High: bytes},
+	}
 }
 
 // count estimates the number and size of the selected, unexpired messages before a seq.
-func (e *Expirer) count(ctx context.Context, sel *topic.Selection, p segments.TrimPoints, before uint64) (left Deletion, err error) {
+func (e *Expirer) count(
+	ctx context.Context, sel *topic.Selection, p segments.TrimPoints, before uint64,
+) (left Deletion, err error) {
 	err = e.History.Explain(sel, p, e.History.Oldest()-1, before-1, func(p segments.Plan) error {
 		left.Messages, left.Bytes = left.Messages.Plus(p.Messages), left.Bytes.Plus(p.Bytes)
 		return ctx.Err()

@@ -16,10 +16,11 @@ import (
 )
 
 const (
-	// After a count, the next one waits for a multiple of the time that it took. It waits less if half of the quota is used.
+	// After a count, the next one waits for a multiple of the time that it took. It waits less if half
+	// of the quota is used.
 	recountRest, urgentRecountRest = 30, 3
-	// recountEvery is how often a quota is counted although no deletion seems to affect it. That finds what other teams have
-	// published to the topics of a token.
+	// recountEvery is how often a quota is counted although no deletion seems to affect it. That finds what other teams
+	// have published to the topics of a token.
 	recountEvery = 10 * time.Minute
 )
 
@@ -89,8 +90,8 @@ func deletionsIn(p *retention.TrimPoints, filters []string) string {
 	return string(text)
 }
 
-// storedBytes returns the size of the matching records up to a seq that aren't deleted. The indexes have it, unless a trim point
-// lies within a file. storedBytes then reads the messages, because a team could mislead an estimate.
+// storedBytes returns the size of the matching records up to a seq that aren't deleted. The indexes have it, unless a
+// trim point lies within a file. storedBytes then reads the messages, because a team could mislead an estimate.
 func (l *lane) storedBytes(ctx context.Context, filters []string, end uint64) (bytes uint64, ok bool) {
 	f, err := topic.ParseFilters(filters...)
 	if err != nil || l.History.End() < end { // the entry with that seq is still being applied
@@ -98,7 +99,8 @@ func (l *lane) storedBytes(ctx context.Context, filters []string, end uint64) (b
 	}
 	var inexact []segments.Plan
 	ok = l.read(ctx, filters[0], func() error {
-		points, after := l.byTopic(l.State.TrimPoints(), 0), max(l.History.Oldest(), 1)-1
+		points := l.byTopic(l.State.TrimPoints(), 0)
+		after := max(l.History.Oldest(), 1) - 1
 		return l.History.Explain(topic.NewSelection(l.Topics, f), points, after, end, func(p segments.Plan) error {
 			if p.Bytes.Exact() {
 				bytes += p.Bytes.Estimate

@@ -14,10 +14,12 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// readingLanes is how many lanes can read at the same time. A lane does one read at a time, so one team can't occupy them all.
+// readingLanes is how many lanes can read at the same time. A lane does one read at a time, so one team
+// can't occupy them all.
 const readingLanes = 2
 
-// laneKey says whose work a lane does. Operators act for many teams, so each of their rules and quotas has its own lane.
+// laneKey says whose work a lane does. Operators act for many teams, so each of their rules and
+// quotas has its own lane.
 type laneKey struct {
 	team   access.ID
 	filter string // only if team is 0
@@ -41,8 +43,9 @@ type lane struct {
 	recounts map[uint64]recount // by raftfsm.Usage.ID
 }
 
-// RunTeams applies the limits on size and on the messages per topic, and counts the stored bytes of quotas, until ctx ends.
-// That needs to read files, which can take long. So each team has its own lane, and a busy lane only misses its own next check.
+// RunTeams applies the limits on size and on the messages per topic, and counts the stored bytes of quotas, until
+// ctx ends. That needs to read files, which can take long. So each team has its own lane, and a busy lane only
+// misses its own next check.
 func (e *Expirer) RunTeams(ctx context.Context) {
 	var running sync.WaitGroup
 	defer running.Wait()
@@ -111,7 +114,8 @@ func (l *lane) check(ctx context.Context, w *work, budget int64) {
 	l.recountAll(ctx, w.quotas, w.end)
 }
 
-// read runs a function that reads files, and reports whether it succeeded. Lanes take turns in the order of their arrival.
+// read runs a function that reads files, and reports whether it succeeded. Lanes take turns in the
+// order of their arrival.
 func (l *lane) read(ctx context.Context, filter string, f func() error) (ok bool) {
 	if l.reading.Acquire(ctx, 1) != nil {
 		return false

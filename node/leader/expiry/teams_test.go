@@ -30,7 +30,9 @@ type leader struct {
 }
 
 func newLeader(t *testing.T) *leader {
-	topics, recent, start := topic.NewTable(), tip.New(1<<20), time.Now()
+	topics := topic.NewTable()
+	recent := tip.New(1 << 20)
+	start := time.Now()
 	h, err := segments.Open(segments.Options{FS: disk.NewMem(1).Mount(), Dir: "data", Topics: topics, MaxSealed: 2})
 	if err != nil {
 		t.Fatal(err)
@@ -43,7 +45,9 @@ func newLeader(t *testing.T) *leader {
 		Propose: func(_ context.Context, command any) error { return l.apply(raftfsm.Encode(command)).Err },
 		Uptime:  func() int64 { return int64(time.Since(start)) },
 	}
-	l.must(raftfsm.Genesis{Cluster: raftfsm.ClusterID{1}, Settings: raftfsm.Settings{SegmentBytes: 1 << 20, PayloadLimit: 1 << 20}})
+	l.must(raftfsm.Genesis{
+		Cluster: raftfsm.ClusterID{1}, Settings: raftfsm.Settings{SegmentBytes: 1 << 20, PayloadLimit: 1 << 20},
+	})
 	return l
 }
 
@@ -109,7 +113,8 @@ func TestSlowTeamDelaysOnlyItself(t *testing.T) {
 	})
 }
 
-// TestRetentionFreesQuota sets a quota on messages that exist already, fills it, and deletes from files and from memory.
+// TestRetentionFreesQuota sets a quota on messages that exist already, fills it, and deletes from
+// files and from memory.
 func TestRetentionFreesQuota(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLeader(t)
@@ -133,7 +138,9 @@ func TestRetentionFreesQuota(t *testing.T) {
 		for range 4 {
 			l.publish("a/x", 1000)
 		}
-		l.must(access.Change{Limit: &access.Limit{Scope: access.Scope{Subtree: "a/**"}, Quota: access.Quota{StoredBytes: 10 * size}}})
+		l.must(access.Change{
+			Limit: &access.Limit{Scope: access.Scope{Subtree: "a/**"}, Quota: access.Quota{StoredBytes: 10 * size}},
+		})
 		fill("a new quota", 4, 6)
 		fill("a full quota", 10, 0)
 

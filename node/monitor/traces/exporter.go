@@ -27,8 +27,8 @@ const (
 	sendWait  = 10 * time.Second
 )
 
-// Exporter sends spans to an OTLP/HTTP receiver. It drops spans rather than delaying messages. It is safe for concurrent
-// use. On a nil Exporter, Publish and Deliver do nothing.
+// Exporter sends spans to an OTLP/HTTP receiver. It drops spans rather than delaying messages. It is safe for
+// concurrent use. On a nil Exporter, Publish and Deliver do nothing.
 type Exporter struct {
 	url      string
 	resource *resourcepb.Resource
@@ -65,7 +65,8 @@ func (e *Exporter) Dropped() int64 {
 	return e.dropped.Load()
 }
 
-// full reports whether the queue is full. If so, it counts one span as dropped, and the caller can skip building that span.
+// full reports whether the queue is full. If so, it counts one span as dropped, and the caller can
+// skip building that span.
 func (e *Exporter) full() bool {
 	full := len(e.queue) == maxQueued
 	if full {
@@ -115,7 +116,8 @@ func (e *Exporter) send(ctx context.Context, spans []*tracepb.Span) error {
 	// Use TracesData instead of ExportTraceServiceRequest, whose package would pull in a gRPC gateway. Both have the same
 	// encoding.
 	body, err := proto.Marshal(&tracepb.TracesData{ResourceSpans: []*tracepb.ResourceSpans{{
-		Resource: e.resource, ScopeSpans: []*tracepb.ScopeSpans{{Scope: &commonpb.InstrumentationScope{Name: "chorale"}, Spans: spans}},
+		Resource:   e.resource,
+		ScopeSpans: []*tracepb.ScopeSpans{{Scope: &commonpb.InstrumentationScope{Name: "chorale"}, Spans: spans}},
 	}}})
 	if err != nil {
 		return err

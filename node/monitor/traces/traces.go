@@ -31,8 +31,8 @@ const (
 // Done receives the result of a batch.
 type Done = func([]raftfsm.Outcome, error)
 
-// Publish starts a span with the given name for each traced message of a batch. The batch doesn't have to be valid. Publish
-// returns a function that ends the spans and calls done.
+// Publish starts a span with the given name for each traced message of a batch. The batch doesn't have to be valid.
+// Publish returns a function that ends the spans and calls done.
 func (e *Exporter) Publish(name string, batch []byte, done Done) Done {
 	if e == nil || !bytes.Contains(batch, []byte(header)) {
 		return done
@@ -127,7 +127,8 @@ func parentOf(r message.Record) (p parent, sampled bool) {
 	return p, sampled
 }
 
-// parseParent decodes "version-trace-span-flags". Versions above 00 may have more fields. An invalid value isn't sampled.
+// parseParent decodes "version-trace-span-flags". Versions above 00 may have more fields. An
+// invalid value isn't sampled.
 func parseParent(b []byte) (p parent, sampled bool) {
 	const size = 55
 	if len(b) < size || b[2] != '-' || b[35] != '-' || b[52] != '-' {
@@ -138,7 +139,8 @@ func parseParent(b []byte) (p parent, sampled bool) {
 		return err == nil && !bytes.ContainsAny(src, "ABCDEF")
 	}
 	var version, flags [1]byte
-	ok := decode(version[:], b[:2]) && decode(p.trace[:], b[3:35]) && decode(p.span[:], b[36:52]) && decode(flags[:], b[53:size])
+	ok := decode(version[:], b[:2]) && decode(p.trace[:], b[3:35]) && decode(p.span[:], b[36:52]) &&
+		decode(flags[:], b[53:size])
 	ok = ok && version[0] != 0xff && (len(b) == size || version[0] > 0 && b[size] == '-')
 	return p, ok && p.trace != [16]byte{} && p.span != [8]byte{} && flags[0]&1 == 1
 }
@@ -150,12 +152,17 @@ func (p parent) child(name string, kind tracepb.Span_SpanKind, start time.Time, 
 		Name: name, Kind: kind,
 		StartTimeUnixNano: uint64(start.UnixNano()),
 		EndTimeUnixNano:   uint64(start.Add(max(time.Since(start), 0)).UnixNano()), // start may come from the leader's clock
-		Attributes:        []*commonpb.KeyValue{text("messaging.system", "chorale"), text("messaging.destination.name", topic)},
+		Attributes: []*commonpb.KeyValue{
+			text("messaging.system", "chorale"), text("messaging.destination.name", topic),
+		},
 	}
 }
 
-// text returns a string attribute. It replaces invalid UTF-8, because one invalid string would prevent the whole request from
-// being encoded.
+// text returns a string attribute. It replaces invalid UTF-8, because one invalid string would prevent the whole
+// request from being encoded.
 func text(key, value string) *commonpb.KeyValue {
-	return &commonpb.KeyValue{Key: key, Value: &commonpb.AnyValue{Value: &commonpb.AnyValue_StringValue{StringValue: strings.ToValidUTF8(value, "?")}}}
+	return &commonpb.KeyValue{
+		Key:   key,
+		Value: &commonpb.AnyValue{Value: &commonpb.AnyValue_StringValue{StringValue: strings.ToValidUTF8(value, "?")}},
+	}
 }

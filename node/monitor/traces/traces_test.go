@@ -25,7 +25,9 @@ import (
 const sampled = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 
 func draft(traceparent string) message.Draft {
-	return message.Draft{Headers: []message.Header{{Key: "by", Value: []byte("test")}, {Key: header, Value: []byte(traceparent)}}}
+	return message.Draft{
+		Headers: []message.Header{{Key: "by", Value: []byte("test")}, {Key: header, Value: []byte(traceparent)}},
+	}
 }
 
 func name(uint32) string { return "a/\xff" }
@@ -39,7 +41,8 @@ func export(t *testing.T, status int, use func(*Exporter)) (e *Exporter, spans [
 			t.Errorf("%s: %v", r.URL, err)
 		}
 		for _, s := range data.ResourceSpans[0].ScopeSpans[0].Spans {
-			if got := fmt.Sprintf("00-%x-%x-01", s.TraceId, s.ParentSpanId); got != sampled || s.EndTimeUnixNano < s.StartTimeUnixNano {
+			if got := fmt.Sprintf("00-%x-%x-01", s.TraceId, s.ParentSpanId); got != sampled ||
+				s.EndTimeUnixNano < s.StartTimeUnixNano {
 				t.Errorf("wrong span: %v", s)
 			}
 			line := s.Name + s.Status.GetMessage()
@@ -70,12 +73,15 @@ func TestSpans(t *testing.T) {
 	batch := b.Encode(nil, message.ProducerID{})
 	var records []byte
 	for seq, age := range []time.Duration{2 * maxAge, 0, -time.Hour} {
-		records = message.AppendPadded(records, message.NewRecord(draft(sampled), 0, uint64(seq+1), 0, time.Now().Add(-age).UnixNano()))
+		records = message.AppendPadded(records,
+			message.NewRecord(draft(sampled), 0, uint64(seq+1), 0, time.Now().Add(-age).UnixNano()))
 	}
 	calls := 0
 	done := func([]raftfsm.Outcome, error) { calls++ }
 	_, got := export(t, http.StatusOK, func(e *Exporter) {
-		e.Publish("publish", batch, done)([]raftfsm.Outcome{{Kind: raftfsm.Stored, Units: 2}, {Kind: raftfsm.ConditionFailed, Units: 1}}, nil)
+		e.Publish("publish", batch, done)([]raftfsm.Outcome{
+			{Kind: raftfsm.Stored, Units: 2}, {Kind: raftfsm.ConditionFailed, Units: 1},
+		}, nil)
 		e.Publish("commit", batch, done)(nil, errors.New(": no leader"))
 		e.Publish("invalid", batch[:len(batch)-1], done)(nil, message.ErrCorrupt)
 		e.Deliver(records, name)
@@ -89,7 +95,10 @@ func TestSpans(t *testing.T) {
 	}
 
 	var off *Exporter
-	if n := testing.AllocsPerRun(10, func() { off.Publish("publish", batch, done)(nil, nil); off.Deliver(records, name) }); n > 0 {
+	if n := testing.AllocsPerRun(10, func() {
+		off.Publish("publish", batch, done)(nil, nil)
+		off.Deliver(records, name)
+	}); n > 0 {
 		t.Errorf("%v allocations without an exporter", n)
 	}
 }
@@ -105,14 +114,18 @@ func TestDropped(t *testing.T) {
 }
 
 func TestLogOmitsEndpoint(t *testing.T) {
-	receiver := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
+	receiver := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+		panic(http.ErrAbortHandler)
+	}))
 	defer receiver.Close()
 	var log strings.Builder
-	e := New("http://secret@"+receiver.Listener.Addr().String()+"?key=secret", "n1", "test", hclog.New(&hclog.LoggerOptions{Output: &log}))
+	e := New("http://secret@"+receiver.Listener.Addr().String()+"?key=secret", "n1", "test",
+		hclog.New(&hclog.LoggerOptions{Output: &log}))
 	e.add(&tracepb.Span{})
 	stopped, stop := context.WithCancel(t.Context())
 	stop()
-	if err := e.Run(stopped); err != nil || !strings.Contains(log.String(), "dropping spans") || strings.Contains(log.String(), "secret") {
+	if err := e.Run(stopped); err != nil || !strings.Contains(log.String(), "dropping spans") ||
+		strings.Contains(log.String(), "secret") {
 		t.Errorf("got %v, and the log %q", err, &log)
 	}
 }
@@ -120,7 +133,8 @@ func TestLogOmitsEndpoint(t *testing.T) {
 // FuzzParseParent compares parseParent with the grammar of W3C Trace Context.
 func FuzzParseParent(f *testing.F) {
 	for _, s := range []string{
-		"", sampled, sampled + "-x", sampled[:54], sampled[:54] + "2", "01" + sampled[2:] + "-x", "01" + sampled[2:] + "x", "ff" + sampled[2:],
+		"", sampled, sampled + "-x", sampled[:54], sampled[:54] + "2", "01" + sampled[2:] + "-x", "01" + sampled[2:] + "x",
+		"ff" + sampled[2:],
 		strings.ToUpper(sampled), sampled[:36] + "0000000000000000-01", "00-" + strings.Repeat("0", 32) + sampled[35:],
 	} {
 		f.Add(s)
@@ -129,7 +143,8 @@ func FuzzParseParent(f *testing.F) {
 	forbidden := regexp.MustCompile(`(?s)^(ff|00.{54}|.{3}0{32}|.{36}0{16})`)
 	f.Fuzz(func(t *testing.T, s string) {
 		p, got := parseParent([]byte(s))
-		if want := valid.MatchString(s) && !forbidden.MatchString(s); got != want || got && fmt.Sprintf("%x-%x", p.trace, p.span) != s[3:52] {
+		if want := valid.MatchString(s) && !forbidden.MatchString(s); got != want ||
+			got && fmt.Sprintf("%x-%x", p.trace, p.span) != s[3:52] {
 			t.Errorf("%q: got %x, %v", s, p, got)
 		}
 	})

@@ -13,7 +13,8 @@ import (
 const (
 	// LongHold is the default. It slows down clients that don't retry. Clients give up on a silent node after 10 s.
 	LongHold = 5 * time.Second
-	// ShortHold is for clients that wait on their own side. Such a client knows why it waits, and that its request had no effect.
+	// ShortHold is for clients that wait on their own side. Such a client knows why it waits, and that its
+	// request had no effect.
 	ShortHold = 100 * time.Millisecond
 )
 
@@ -77,8 +78,8 @@ func (m *Meter) Admit(ctx context.Context, costs []Cost) error {
 	}
 }
 
-// CheckSize returns a *Throttled if a request costs more than a rate allows in a second. Such a request would pass, but a long
-// silence would follow. Use CheckSize for callers that can split their requests.
+// CheckSize returns a *Throttled if a request costs more than a rate allows in a second. Such a request would pass, but
+// a long silence would follow. Use CheckSize for callers that can split their requests.
 func CheckSize(costs []Cost) error {
 	for _, c := range costs {
 		if rate := c.perSecond(); rate > 0 && float64(c.Amount) > rate*burst.Seconds() {

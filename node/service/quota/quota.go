@@ -1,8 +1,8 @@
 // Package quota measures what tokens and subtrees use on one node, and slows down callers that exceed a quota.
 //
-// Each rate is a token bucket that can go into debt: a request of any size passes if there is no debt, and the next one waits
-// until the debt is paid. Package x/time/rate can't do this. It refuses requests that are larger than the bucket, and it
-// needs to know the cost of a read in advance.
+// Each rate is a token bucket that can go into debt: a request of any size passes if there is no debt, and the next one
+// waits until the debt is paid. Package x/time/rate can't do this. It refuses requests that are larger than the bucket,
+// and it needs to know the cost of a read in advance.
 package quota
 
 import (
@@ -52,7 +52,8 @@ func (c Cost) perSecond() float64 {
 	return float64(c.ReadBytes)
 }
 
-// Meter tracks how much of each quota is in use on a node. The zero value is ready to use. It is safe for concurrent use.
+// Meter tracks how much of each quota is in use on a node. The zero value is ready to use. It is
+// safe for concurrent use.
 type Meter struct {
 	mu            sync.Mutex
 	buckets       map[key]bucket // a missing bucket is full
@@ -75,8 +76,8 @@ func (b bucket) usedAt(now time.Time) float64 {
 	return max(b.used-now.Sub(b.at).Seconds()*b.perSecond, 0)
 }
 
-// Take waits until no rate is in debt, and then charges the costs. If the wait exceeds the timeout, Take charges nothing
-// and returns a *Throttled.
+// Take waits until no rate is in debt, and then charges the costs. If the wait exceeds the timeout, Take charges
+// nothing and returns a *Throttled.
 func (m *Meter) Take(ctx context.Context, timeout time.Duration, costs []Cost) error {
 	if len(costs) == 0 {
 		return nil
@@ -96,8 +97,8 @@ func (m *Meter) Take(ctx context.Context, timeout time.Duration, costs []Cost) e
 	}
 }
 
-// try charges the costs if no rate is in debt. Otherwise it returns a cost whose rate is in debt, and the time until that
-// debt is paid.
+// try charges the costs if no rate is in debt. Otherwise it returns a cost whose rate is in debt, and the time
+// until that debt is paid.
 func (m *Meter) try(costs []Cost) (over *Cost, seconds float64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

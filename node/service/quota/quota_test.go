@@ -16,7 +16,8 @@ func bytesOf(token string, perSecond uint64, amount int64) Cost {
 	return Cost{access.Limit{Scope: access.Scope{Token: token}, Quota: access.Quota{Bytes: perSecond}}, Bytes, amount}
 }
 
-// TestRate lets many callers use one quota for 100 s of virtual time, with requests that are smaller and larger than the burst.
+// TestRate lets many callers use one quota for 100 s of virtual time, with requests that are smaller and
+// larger than the burst.
 func TestRate(t *testing.T) {
 	for _, size := range []int64{100, 1000, 7000} {
 		synctest.Test(t, func(t *testing.T) {

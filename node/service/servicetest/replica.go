@@ -48,7 +48,8 @@ func Solo(t testing.TB, bootstrap bool) *Node {
 	return n
 }
 
-// Start starts a node whose ID is the address of its transport. If there are servers, it bootstraps a cluster with them.
+// Start starts a node whose ID is the address of its transport. If there are servers, it bootstraps
+// a cluster with them.
 func Start(t testing.TB, transport consensus.Transport, others replica.Peers, servers ...raft.Server) *Node {
 	t.Helper()
 	config := consensus.DefaultConfig()

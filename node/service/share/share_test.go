@@ -12,8 +12,8 @@ import (
 
 const noisy, quiet access.ID = 1, 2
 
-// flood keeps eight full batches of a team in flight for a second. A simulated leader takes 1 ms for each, one at a time. flood
-// calls "beside" in the middle, and returns how many batches were stored.
+// flood keeps eight full batches of a team in flight for a second. A simulated leader takes 1 ms for each, one at a
+// time. flood calls "beside" in the middle, and returns how many batches were stored.
 func flood(t *testing.T, n *Node, beside func(publish func(access.ID, int))) (stored int) {
 	leader := make(chan struct{}, 1)
 	publish := func(team access.ID, bytes int) {

@@ -11,9 +11,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Restarted tells the layer that a node has a new run. The layer closes its connections to other runs of that node, and gives
-// up the attempts to open one. Raft then calls the node's current address. If the old address drops packets, Raft would
-// otherwise wait for rpcTimeout.
+// Restarted tells the layer that a node has a new run. The layer closes its connections to other runs of that node, and
+// gives up the attempts to open one. Raft then calls the node's current address. If the old address drops packets, Raft
+// would otherwise wait for rpcTimeout.
 func (l *Layer) Restarted(id raft.ServerID, run members.Run) {
 	l.calls.mu.Lock()
 	outdated := slices.DeleteFunc(slices.Clone(l.calls.open), func(c *call) bool { return c.to != id || c.run == run })

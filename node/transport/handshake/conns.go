@@ -54,7 +54,9 @@ func (s *Conns) CloseAll() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.closed = true
-	for _, c := range slices.SortedFunc(maps.Keys(s.open), func(a, b *openConn) int { return cmp.Compare(a.number, b.number) }) {
+	for _, c := range slices.SortedFunc(maps.Keys(s.open), func(a, b *openConn) int {
+		return cmp.Compare(a.number, b.number)
+	}) {
 		c.Conn.Close()
 	}
 }

@@ -124,7 +124,9 @@ func TestHandshake(t *testing.T) {
 
 // TestNoAddress: Dial returns an error if the address of the node isn't known.
 func TestNoAddress(t *testing.T) {
-	for address, want := range map[raft.ServerAddress]string{Address("b", ""): "the address of node b is not known", "127.0.0.1:1": "does not name a node"} {
+	for address, want := range map[raft.ServerAddress]string{
+		Address("b", ""): "the address of node b is not known", "127.0.0.1:1": "does not name a node",
+	} {
 		if _, err := newLayer(t, "a", 1).Dial(address, time.Minute); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", address, err)
 		}
@@ -249,7 +251,9 @@ func TestOriginal(t *testing.T) {
 		{"a node of another cluster", "a", 2, directory(20, 2), false},
 	} {
 		starting, other := newLayer(t, "a", 1).Node, newLayer(t, c.id, c.cluster)
-		starting.Directory, other.Node.Directory, other.Node.Recheck = directory(20, 2), c.directory, func() {}
+		starting.Directory = directory(20, 2)
+		other.Node.Directory = c.directory
+		other.Node.Recheck = func() {}
 		go serve(other)
 		if got := starting.Original(9, other.Listener.Addr().String(), other.Connect)(t.Context()); got != c.want {
 			t.Errorf("%s: got %v, want %v", c.what, got, c.want)
@@ -257,7 +261,8 @@ func TestOriginal(t *testing.T) {
 	}
 }
 
-// TestRestarted checks that a new run of a node ends the connections to its earlier runs, and attempts that hang, but no others.
+// TestRestarted checks that a new run of a node ends the connections to its earlier runs, and attempts
+// that hang, but no others.
 func TestRestarted(t *testing.T) {
 	caller := newLayer(t, "caller", 1)
 	open := func(id string, run members.Run) net.Conn {
@@ -270,7 +275,9 @@ func TestRestarted(t *testing.T) {
 		}
 		return conn
 	}
-	earlier, current, other := open("a", 1), open("a", 2), open("b", 1)
+	earlier := open("a", 1)
+	current := open("a", 2)
+	other := open("b", 1)
 	silent, failed := newLayer(t, "a", 1), make(chan error)
 	go func() {
 		_, err := caller.dial("a", silent.Listener.Addr().String(), time.Hour)

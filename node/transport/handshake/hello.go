@@ -1,8 +1,8 @@
-// Package handshake checks that a connection between two nodes reaches the intended node. An address isn't enough, because
-// containers and test clusters reuse addresses.
+// Package handshake checks that a connection between two nodes reaches the intended node. An address isn't enough,
+// because containers and test clusters reuse addresses.
 //
-// Each connection starts with a Hello. The called node refuses the connection if the Hello names another node or cluster.
-// Raft connections send the Hello before Raft's own protocol begins. API calls send it as metadata.
+// Each connection starts with a Hello. The called node refuses the connection if the Hello names another node or
+// cluster. Raft connections send the Hello before Raft's own protocol begins. API calls send it as metadata.
 package handshake
 
 import (
@@ -43,8 +43,8 @@ type Node struct {
 	Cluster   func() raftfsm.ClusterID
 	Directory func() members.Directory
 	Members   func() members.List
-	// Recheck is called when another node's member list names a different data directory for this node. That list may be out
-	// of date, so Recheck must ask the cluster.
+	// Recheck is called when another node's member list names a different data directory for this node. That list may be
+	// out of date, so Recheck must ask the cluster.
 	Recheck func()
 }
 
@@ -53,8 +53,8 @@ func (n Node) Hello(to raft.ServerID) Hello {
 	return Hello{Cluster: n.Cluster(), From: n.ID, To: to, Known: n.known(to)}
 }
 
-// Answer returns this node's reply to an accepted Hello. The calling node passes the reply to CheckAnswer. Both sides check,
-// because either node may be running on a copied data directory.
+// Answer returns this node's reply to an accepted Hello. The calling node passes the reply to CheckAnswer. Both sides
+// check, because either node may be running on a copied data directory.
 func (n Node) Answer(h Hello) Known { return n.known(h.From) }
 
 func (n Node) known(id raft.ServerID) Known {
@@ -79,8 +79,8 @@ func (n Node) Check(h Hello) error {
 	return n.CheckAnswer(h.From, h.Known)
 }
 
-// CheckAnswer compares this node's data directory with the record in the other node's member list. It returns an error if
-// the directory is the wrong one or an outdated copy.
+// CheckAnswer compares this node's data directory with the record in the other node's member list. It returns an error
+// if the directory is the wrong one or an outdated copy.
 func (n Node) CheckAnswer(from raft.ServerID, k Known) error {
 	if !n.Directory().Superseded(members.Member{Incarnation: k.Incarnation, Run: k.Run, Changed: k.Changed}) {
 		return nil

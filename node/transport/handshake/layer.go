@@ -165,7 +165,8 @@ func greet(ctx context.Context, connect Connector, hostPort string, h Hello) (ne
 
 // Original returns a function that reports whether another process with this node's ID answers at a Raft address. The
 // function takes up to 2 s if the address drops packets. A process that runs on an outdated copy of this node's data
-// directory doesn't count. Neither does the given run, which is this process: it may begin to listen at that address meanwhile.
+// directory doesn't count. Neither does the given run, which is this process: it may begin to listen at
+// that address meanwhile.
 func (n Node) Original(run members.Run, hostPort string, connect Connector) (runs func(context.Context) bool) {
 	d := n.Directory()
 	if len(d.Runs) == 0 {
@@ -236,8 +237,8 @@ func (l *Layer) add(conn net.Conn, ready func() error) (net.Conn, error) {
 	return &connection{conn, ready}, nil
 }
 
-// Read implements net.Conn. If this node has refused or closed the connection, Read returns io.EOF, because Raft would log
-// any other error.
+// Read implements net.Conn. If this node has refused or closed the connection, Read returns io.EOF, because Raft
+// would log any other error.
 func (c *connection) Read(b []byte) (int, error) {
 	if c.ready() != nil {
 		return 0, io.EOF

@@ -44,20 +44,30 @@ func (s Service) refusal() string {
 	switch s {
 	case HTTP:
 		const body = "this port requires TLS: use https://\n"
-		return fmt.Sprintf("HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Type: text/plain\r\nContent-Length: %d\r\n\r\n%s", len(body), body)
+		return fmt.Sprintf(
+			"HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Type: text/plain\r\nContent-Length: %d\r\n\r\n%s",
+			len(body), body)
 	case Raft: // see package handshake
-		return `{"Refused":"this port requires TLS: start the calling node with a certificate, and with --tls-mode prefer or require"}`
+		return `{"Refused":"this port requires TLS: start the calling node with a certificate, ` +
+			`and with --tls-mode prefer or require"}`
 	}
 	return "this port requires TLS\n" // gRPC reports "frame too large", which package client explains
 }
 
-// Listen returns a listener whose connections have completed their TLS handshake, or are plain text if the mode allows that.
-// Each handshake has its own goroutine, so a silent caller delays neither Accept nor Close.
+// Listen returns a listener whose connections have completed their TLS handshake, or are plain text if the mode allows
+// that. Each handshake has its own goroutine, so a silent caller delays neither Accept nor Close.
 func (t *Transport) Listen(inner net.Listener, s Service) net.Listener {
 	if t.Mode == Off {
 		return inner
 	}
-	l := &listener{Listener: inner, transport: t, service: s, conns: make(chan net.Conn), errs: make(chan error), warn: rate.Sometimes{Interval: warnEvery}}
+	l := &listener{
+		Listener:  inner,
+		transport: t,
+		service:   s,
+		conns:     make(chan net.Conn),
+		errs:      make(chan error),
+		warn:      rate.Sometimes{Interval: warnEvery},
+	}
 	l.life, l.end = context.WithCancel(context.Background())
 	return l
 }
@@ -130,8 +140,8 @@ func (l *listener) admit(w *watched) {
 	w.Close()
 }
 
-// handshake runs the TLS handshake, or accepts plain text if the mode allows that. It returns nil, nil if the caller sends
-// nothing, which is what a TCP health check does.
+// handshake runs the TLS handshake, or accepts plain text if the mode allows that. It returns nil, nil if the caller
+// sends nothing, which is what a TCP health check does.
 func (l *listener) handshake(w *watched) (net.Conn, error) {
 	socket := api.NewSocket(w)
 	switch first, _ := socket.Peek(); {

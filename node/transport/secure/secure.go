@@ -1,5 +1,5 @@
-// Package secure adds TLS to the connections that a node accepts and opens. It closes connections whose certificates stop
-// being valid.
+// Package secure adds TLS to the connections that a node accepts and opens. It closes connections whose
+// certificates stop being valid.
 package secure
 
 import (
@@ -19,8 +19,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 )
 
-// Mode says which connections use TLS. Two nodes can work together if their modes are the same, or next to each other in the
-// list below.
+// Mode says which connections use TLS. Two nodes can work together if their modes are the same, or next to each
+// other in the list below.
 type Mode string
 
 // To turn on TLS without downtime, a cluster goes through these modes in order.
@@ -81,7 +81,8 @@ func (t *Transport) Recheck(now time.Time) {
 		}
 		until, err := set.Verify(w.chain, w.usage, now)
 		if w.verified, w.until = set, until; err != nil {
-			t.Log.Info("closing a connection whose certificate is no longer valid", "name", w.chain[0].Subject.CommonName, "address", w.RemoteAddr(), "error", err)
+			t.Log.Info("closing a connection whose certificate is no longer valid", "name", w.chain[0].Subject.CommonName,
+				"address", w.RemoteAddr(), "error", err)
 			w.Close()
 		}
 	}
@@ -156,7 +157,9 @@ type grpcCredentials struct {
 
 func (g grpcCredentials) Clone() credentials.TransportCredentials { return g }
 
-func (g grpcCredentials) ClientHandshake(ctx context.Context, _ string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (g grpcCredentials) ClientHandshake(
+	ctx context.Context, _ string, raw net.Conn,
+) (net.Conn, credentials.AuthInfo, error) {
 	conn, err := g.transport.call(ctx, raw, API)
 	if err != nil {
 		return nil, nil, err
@@ -174,7 +177,9 @@ func (g grpcCredentials) ServerHandshake(conn net.Conn) (net.Conn, credentials.A
 
 func (g grpcCredentials) describe(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	if s, ok := conn.(*secured); ok {
-		return conn, credentials.TLSInfo{State: s.state, CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}}, nil
+		return conn, credentials.TLSInfo{
+			State: s.state, CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity},
+		}, nil
 	}
 	return g.TransportCredentials.ServerHandshake(conn)
 }

@@ -1,5 +1,5 @@
-// Package console has the pages of the web console. They are static: their scripts get all data from the HTTP API, with the
-// rights of the token that signs in. docs/console.md is the guide for users.
+// Package console has the pages of the web console. They are static: their scripts get all data from the HTTP API, with
+// the rights of the token that signs in. docs/console.md is the guide for users.
 package console
 
 import (
@@ -28,7 +28,10 @@ const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src
 
 // contentTypes doesn't depend on the machine's MIME tables, unlike mime.TypeByExtension.
 var contentTypes = map[string]string{
-	".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml",
+	".html": "text/html; charset=utf-8",
+	".css":  "text/css; charset=utf-8",
+	".js":   "text/javascript; charset=utf-8",
+	".svg":  "image/svg+xml",
 }
 
 // Handler serves the console at / and its files under /console/. It passes all other requests to next.
@@ -36,7 +39,9 @@ func Handler(next http.Handler) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/", next)
 	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, r *http.Request) { serve(w, r, "index.html") })
-	mux.HandleFunc("GET /console/{name}", func(w http.ResponseWriter, r *http.Request) { serve(w, r, r.PathValue("name")) })
+	mux.HandleFunc("GET /console/{name}", func(w http.ResponseWriter, r *http.Request) {
+		serve(w, r, r.PathValue("name"))
+	})
 	return mux
 }
 
@@ -82,7 +87,8 @@ func digest(content []byte) string {
 	return base64.StdEncoding.EncodeToString(sum[:])
 }
 
-// splitModules are splits.js and all modules that it needs. Their top-level names must differ, because WriteSplits joins them.
+// splitModules are splits.js and all modules that it needs. Their top-level names must differ, because
+// WriteSplits joins them.
 var splitModules = []string{"format.js", "dom.js", "treemap.js", "splits.js"}
 
 var importLine = regexp.MustCompile(`(?m)^import .*\n`)

@@ -18,7 +18,9 @@ func get(path string, headers ...string) *httptest.ResponseRecorder {
 	for h := range slices.Chunk(headers, 2) {
 		r.Header.Set(h[0], h[1])
 	}
-	Handler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusTeapot) })).ServeHTTP(w, r)
+	Handler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusTeapot)
+	})).ServeHTTP(w, r)
 	return w
 }
 
@@ -32,7 +34,8 @@ func TestFiles(t *testing.T) {
 	paths := []string{"/"}
 	for i := 0; i < len(paths); i++ {
 		w := get(paths[i])
-		if h := w.Header(); w.Code != http.StatusOK || h.Get("Content-Type") == "" || h.Get("Content-Security-Policy") != policy {
+		if h := w.Header(); w.Code != http.StatusOK || h.Get("Content-Type") == "" ||
+			h.Get("Content-Security-Policy") != policy {
 			t.Errorf("%s: %d %v", paths[i], w.Code, h)
 		}
 		if again := get(paths[i], "If-None-Match", w.Header().Get("ETag")); again.Code != http.StatusNotModified {
@@ -68,7 +71,8 @@ func TestWriteSplits(t *testing.T) {
 	}
 	_, script, _ := strings.Cut(b.String(), `<script type="module">`)
 	script, rest, _ := strings.Cut(script, "</script>")
-	if rest != "\n</html>\n" || !strings.Contains(b.String(), fmt.Sprintf("script-src 'sha256-%s'", digest([]byte(script)))) {
+	if rest != "\n</html>\n" ||
+		!strings.Contains(b.String(), fmt.Sprintf("script-src 'sha256-%s'", digest([]byte(script)))) {
 		t.Errorf("the script ends early, or the policy doesn't allow it: %.200q", rest)
 	}
 	declared := map[string]bool{}

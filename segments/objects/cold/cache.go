@@ -24,11 +24,12 @@ var slabName = regexp.MustCompile(`^[0-9]+\.slab$`)
 // IsCacheFile reports whether a name in CacheDir belongs to the cache.
 func IsCacheFile(name string) bool { return slabName.MatchString(name) }
 
-// cache keeps parts of files on the local disk. It appends them to a file (a slab), and deletes the oldest slab to make room.
-// If a reader uses a part from one of the older slabs, the cache appends that part again. This keeps frequently used parts in
-// the cache.
+// cache keeps parts of files on the local disk. It appends them to a file (a slab), and deletes the oldest slab to make
+// room. If a reader uses a part from one of the older slabs, the cache appends that part again. This keeps frequently
+// used parts in the cache.
 //
-// The index is only in memory, and nothing is synced. A disk error is a cache miss. The cache is safe for concurrent use.
+// The index is only in memory, and nothing is synced. A disk error is a cache miss. The cache is
+// safe for concurrent use.
 type cache struct {
 	fs        disk.FS
 	slabBytes int64

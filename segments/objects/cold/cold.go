@@ -33,8 +33,8 @@ const (
 	probeEvery = 500 * time.Millisecond
 	// copyBytes is how much of a file an upload reads at once. The source can be another object.
 	copyBytes = 4 << 20
-	// maxPending limits the requests that haven't returned, including those that have timed out. On a network file system that
-	// hangs, each of them blocks a thread.
+	// maxPending limits the requests that haven't returned, including those that have timed out. On a network file system
+	// that hangs, each of them blocks a thread.
 	maxPending = 4 * maxRequests
 )
 
@@ -85,8 +85,8 @@ type Stats struct {
 	Problem         string        // why reads fail, or ""
 }
 
-// New returns a client whose cache keeps up to cacheBytes in the directory CacheDir. It deletes the previous cache. Call Close
-// to end all requests.
+// New returns a client whose cache keeps up to cacheBytes in the directory CacheDir. It deletes the previous cache.
+// Call Close to end all requests.
 func New(store objects.Store, fsys disk.FS, cacheBytes int64) (*Client, error) {
 	cache, err := openCache(fsys, cacheBytes)
 	if err != nil {
@@ -150,7 +150,9 @@ func (c *Client) count(update func(*Stats)) {
 }
 
 // call makes a request. It returns after the timeout even if the request hangs, as it can on a network file system.
-func call[T any](ctx context.Context, c *Client, timeout time.Duration, request func(context.Context) (T, error)) (result T, err error) {
+func call[T any](
+	ctx context.Context, c *Client, timeout time.Duration, request func(context.Context) (T, error),
+) (result T, err error) {
 	return callInSteps(ctx, c, timeout, func(ctx context.Context, _ func()) (T, error) { return request(ctx) })
 }
 
@@ -235,11 +237,11 @@ func (c *Client) get(ctx context.Context, key string, off, n int64, w io.Writer)
 // IsBad reports whether an error concerns one object, not the whole store.
 func IsBad(err error) bool { return errors.Is(err, objects.ErrNotFound) || errors.Is(err, ErrDamaged) }
 
-// noteRead records the result of reading an object at an offset. If the read has failed, noteRead returns an error that says
-// when the failures began.
+// noteRead records the result of reading an object at an offset. If the read has failed, noteRead returns an error that
+// says when the failures began.
 //
-// After a failure of the whole store, reads fail immediately until the store answers again. Otherwise every read would block
-// until it timed out, including the reads of compaction and retention.
+// After a failure of the whole store, reads fail immediately until the store answers again. Otherwise every read would
+// block until it timed out, including the reads of compaction and retention.
 func (c *Client) noteRead(key string, off, n int64, err error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -285,8 +287,8 @@ func (c *Client) checkDown(key string) error {
 
 // probe keeps requesting one byte of an object until the store answers. It then allows reads again.
 //
-// It asks for the object that a reader wanted last, so it needs no other rights than reads do. A made-up key wouldn't work:
-// without the right to list, S3 answers "access denied" instead of "not found".
+// It asks for the object that a reader wanted last, so it needs no other rights than reads do. A made-up key wouldn't
+// work: without the right to list, S3 answers "access denied" instead of "not found".
 func (c *Client) probe() {
 	wait.Until(c.life, probeEvery, func() bool {
 		c.mu.Lock()
@@ -309,8 +311,8 @@ func (c *Client) probe() {
 	})
 }
 
-// Verify reads a whole object and compares it with the hash of its file. Use IsBad to tell a lost or damaged object from a
-// failure of the store.
+// Verify reads a whole object and compares it with the hash of its file. Use IsBad to tell a lost or damaged object
+// from a failure of the store.
 func (c *Client) Verify(ctx context.Context, key string, f manifest.FileMeta) error {
 	return c.Copy(ctx, key, f, io.Discard)
 }
@@ -336,11 +338,17 @@ func (c *Client) Copy(ctx context.Context, key string, f manifest.FileMeta, w io
 }
 
 // Upload writes a file to the store and verifies the object. A damaged source never replaces an existing object.
-func (c *Client) Upload(ctx context.Context, key string, f manifest.FileMeta, source io.ReaderAt) (manifest.Object, error) {
+func (c *Client) Upload(
+	ctx context.Context, key string, f manifest.FileMeta, source io.ReaderAt,
+) (manifest.Object, error) {
 	c.count(func(s *Stats) { s.Others++ })
 	timeout := timeoutFor(min(f.Bytes, stepBytes))
 	footer, err := callInSteps(ctx, c, timeout, func(ctx context.Context, extend func()) ([]byte, error) {
-		r := &checkedReader{r: bufio.NewReaderSize(io.NewSectionReader(source, 0, f.Bytes), int(min(f.Bytes, copyBytes))), file: f, sum: files.NewDigest()}
+		r := &checkedReader{
+			r:    bufio.NewReaderSize(io.NewSectionReader(source, 0, f.Bytes), int(min(f.Bytes, copyBytes))),
+			file: f,
+			sum:  files.NewDigest(),
+		}
 		if err := c.store.Put(ctx, key, io.TeeReader(r, &steps{ctx: ctx, extend: extend}), f.Bytes); err != nil {
 			return nil, r.explain(err)
 		}
@@ -357,7 +365,8 @@ func (c *Client) Upload(ctx context.Context, key string, f manifest.FileMeta, so
 	return manifest.Object{Key: key, Footer: footer}, c.Verify(ctx, key, f)
 }
 
-// checkedReader hashes a file while it is being read. If the hash is wrong, it returns an error instead of the file's last bytes.
+// checkedReader hashes a file while it is being read. If the hash is wrong, it returns an error instead of
+// the file's last bytes.
 type checkedReader struct {
 	r    io.Reader
 	file manifest.FileMeta
@@ -382,7 +391,8 @@ func (r *checkedReader) Read(b []byte) (int, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.err = err
-	if _, remote := errors.AsType[*files.MissingError](err); !remote { // if the source is another object, its error already says what is wrong
+	// if the source is another object, its error already says what is wrong
+	if _, remote := errors.AsType[*files.MissingError](err); !remote {
 		r.err = fmt.Errorf("%w: %w", ErrBadSource, err)
 	}
 	return 0, r.err
@@ -410,7 +420,9 @@ func (c *Client) Delete(ctx context.Context, key string) error {
 
 // List is like objects.Store.List.
 func (c *Client) List(ctx context.Context, dir string) (map[string]int64, error) {
-	sizes, err := call(ctx, c, listTimeout, func(ctx context.Context) (map[string]int64, error) { return c.store.List(ctx, dir) })
+	sizes, err := call(ctx, c, listTimeout, func(ctx context.Context) (map[string]int64, error) {
+		return c.store.List(ctx, dir)
+	})
 	c.count(func(s *Stats) { s.Others += int64(1 + len(sizes)/1000) }) // S3 lists 1,000 objects per request
 	if err != nil {
 		return nil, fmt.Errorf("list the objects: %w", err)
@@ -418,9 +430,9 @@ func (c *Client) List(ctx context.Context, dir string) (map[string]int64, error)
 	return sizes, nil
 }
 
-// Suspects returns the files of m whose objects are marked as bad. A read marks an object when it finds the object lost or
-// damaged. A successful read of the affected bytes, or a successful Verify, removes the mark. Suspects first marks the objects
-// of the files in "lost", and drops the marks of objects that are no longer in the manifest.
+// Suspects returns the files of m whose objects are marked as bad. A read marks an object when it finds the object lost
+// or damaged. A successful read of the affected bytes, or a successful Verify, removes the mark. Suspects first marks
+// the objects of the files in "lost", and drops the marks of objects that are no longer in the manifest.
 func (c *Client) Suspects(m manifest.Manifest, lost []manifest.FileMeta) (suspects []manifest.FileMeta) {
 	for _, f := range lost {
 		_ = c.noteRead(m.Bucket.Objects[f.Hash].Key, 0, 0, objects.ErrNotFound)
@@ -438,9 +450,11 @@ func (c *Client) Suspects(m manifest.Manifest, lost []manifest.FileMeta) (suspec
 	return suspects
 }
 
-// Lost returns the files whose objects are absent or have the wrong size. Each cluster has its own directory in the store, and
-// Lost calls list once for each directory that m refers to.
-func Lost(ctx context.Context, m manifest.Manifest, list func(ctx context.Context, dir string) (map[string]int64, error)) (lost []manifest.FileMeta, err error) {
+// Lost returns the files whose objects are absent or have the wrong size. Each cluster has its own directory in the
+// store, and Lost calls list once for each directory that m refers to.
+func Lost(
+	ctx context.Context, m manifest.Manifest, list func(ctx context.Context, dir string) (map[string]int64, error),
+) (lost []manifest.FileMeta, err error) {
 	dirs := map[string]map[string]int64{}
 	for _, f := range m.Files {
 		o, ok := m.Bucket.Objects[f.Hash]

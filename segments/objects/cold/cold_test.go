@@ -57,7 +57,9 @@ func TestHangingRequestsDontPileUp(t *testing.T) {
 func TestDamageIsReportedUntilItIsRepaired(t *testing.T) {
 	stored := "hhaaXb"
 	o := newObject(t, func(off, n int64) string { return stored[off:][:n] })
-	parts := []format.Part{{Off: 2, Bytes: 2, Sum: message.Sum([]byte("aa"))}, {Off: 4, Bytes: 2, Sum: message.Sum([]byte("bb"))}}
+	parts := []format.Part{
+		{Off: 2, Bytes: 2, Sum: message.Sum([]byte("aa"))}, {Off: 4, Bytes: 2, Sum: message.Sum([]byte("bb"))},
+	}
 	if err := o.ReadParts(parts, make([]byte, 4)); err == nil {
 		t.Fatal("the damaged part was read")
 	}
@@ -127,7 +129,8 @@ func TestLargeTransfers(t *testing.T) {
 	})
 }
 
-// unlistable is a store that denies access to missing objects, as S3 does without the right to list. It has only the object "key".
+// unlistable is a store that denies access to missing objects, as S3 does without the right to list. It has
+// only the object "key".
 type unlistable struct {
 	objects.Store
 	down atomic.Bool

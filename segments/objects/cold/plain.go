@@ -8,8 +8,8 @@ import (
 	"io"
 )
 
-// ReadPart returns n > 0 bytes of any object, starting at off. It returns fewer if the object ends earlier. It bypasses the cache
-// and verifies nothing.
+// ReadPart returns n > 0 bytes of any object, starting at off. It returns fewer if the object ends earlier. It bypasses
+// the cache and verifies nothing.
 func (c *Client) ReadPart(ctx context.Context, key string, off, n int64) ([]byte, error) {
 	b, err := call(ctx, c, timeoutFor(n), func(ctx context.Context) ([]byte, error) {
 		body, err := c.store.Get(ctx, key, off, n)
@@ -25,11 +25,13 @@ func (c *Client) ReadPart(ctx context.Context, key string, off, n int64) ([]byte
 	return b, nil
 }
 
-// Put is like Upload, for size > 0 bytes that need not be a data file. It returns ErrDamaged if it reads back other bytes.
+// Put is like Upload, for size > 0 bytes that need not be a data file. It returns ErrDamaged if it
+// reads back other bytes.
 func (c *Client) Put(ctx context.Context, key string, source io.ReaderAt, size int64) error {
 	_, err := callInSteps(ctx, c, timeoutFor(min(size, stepBytes)), func(ctx context.Context, extend func()) (any, error) {
 		sent, stored := sha256.New(), sha256.New()
-		if _, err := io.Copy(io.MultiWriter(&steps{ctx: ctx, extend: extend}, sent), io.NewSectionReader(source, 0, size)); err != nil {
+		if _, err := io.Copy(io.MultiWriter(&steps{ctx: ctx, extend: extend}, sent),
+			io.NewSectionReader(source, 0, size)); err != nil {
 			return nil, err
 		}
 		body := &seekingSteps{io.NewSectionReader(source, 0, size), steps{ctx: ctx, extend: extend}}
@@ -51,7 +53,8 @@ func (c *Client) Put(ctx context.Context, key string, source io.ReaderAt, size i
 	return nil
 }
 
-// seekingSteps counts the bytes that are read. Unlike an io.TeeReader it can seek, so a Store can retry a failed request.
+// seekingSteps counts the bytes that are read. Unlike an io.TeeReader it can seek, so a Store can
+// retry a failed request.
 type seekingSteps struct {
 	io.ReadSeeker
 	steps steps

@@ -45,8 +45,8 @@ type object struct {
 	meta manifest.FileMeta
 }
 
-// partKey identifies an index or a block. It holds only half of the file's hash. That is enough, because each part is also
-// verified by its checksum.
+// partKey identifies an index or a block. It holds only half of the file's hash. That is enough, because each part is
+// also verified by its checksum.
 type partKey struct {
 	file [16]byte
 	off  int64
@@ -63,8 +63,8 @@ type load struct {
 	err   error
 }
 
-// plan groups parts into requests. In the results, of[i] is the load that fetches parts[i], or nil if that part is cached, and
-// "fresh" lists the loads that haven't been started yet. The caller holds c.mu.
+// plan groups parts into requests. In the results, of[i] is the load that fetches parts[i], or nil if that part is
+// cached, and "fresh" lists the loads that haven't been started yet. The caller holds c.mu.
 func (o *object) plan(parts []format.Part) (of, fresh []*load) {
 	of = make([]*load, len(parts))
 	var l *load
@@ -81,8 +81,8 @@ func (o *object) plan(parts []format.Part) (of, fresh []*load) {
 	return of, fresh
 }
 
-// start begins to fetch the parts that are neither cached nor already being fetched. It returns the load of each part, as plan
-// does.
+// start begins to fetch the parts that are neither cached nor already being fetched. It returns the load of
+// each part, as plan does.
 func (o *object) start(parts []format.Part) []*load {
 	o.c.mu.Lock()
 	defer o.c.mu.Unlock()
@@ -111,7 +111,8 @@ func (o *object) run(l *load) {
 	close(l.done)
 }
 
-// fetch reads n bytes in one request, and verifies the checksums of the given parts. The error is a *files.MissingError.
+// fetch reads n bytes in one request, and verifies the checksums of the given parts. The error is a
+// *files.MissingError.
 func (o *object) fetch(off, n int64, parts []format.Part) ([]byte, error) {
 	c := o.c
 	c.slots <- struct{}{}
@@ -206,8 +207,8 @@ func (o *object) Cost(parts []format.Part) (requests, bytes uint64) {
 	return uint64(len(fresh)), bytes
 }
 
-// ReadAt bypasses the cache and verifies nothing. Use it only to copy a whole file. The receiver of the copy must check the
-// file's hash.
+// ReadAt bypasses the cache and verifies nothing. Use it only to copy a whole file. The receiver of the copy must
+// check the file's hash.
 func (o *object) ReadAt(b []byte, off int64) (n int, err error) {
 	if want := min(int64(len(b)), o.meta.Bytes-off); want > 0 {
 		data, err := o.fetch(off, want, nil)

@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	// maxSinglePut is the largest object that S3 accepts in one request. Put uses a multipart upload only for larger objects,
-	// because a failed multipart upload leaves hidden parts that cost money.
+	// maxSinglePut is the largest object that S3 accepts in one request. Put uses a multipart upload only for larger
+	// objects, because a failed multipart upload leaves hidden parts that cost money.
 	maxSinglePut = 5 << 30
 	// A multipart upload keeps one part in memory. Parts are larger only if maxParts of them wouldn't be enough.
 	partBytes, maxParts = 16 << 20, 10000
@@ -40,9 +40,9 @@ type store struct {
 	maxSinglePut        int64  // smaller in tests
 }
 
-// Open returns the store at s3://BUCKET/PREFIX or gs://BUCKET/PREFIX. The parameters "endpoint" and "region" are optional.
-// Credentials come from the environment, from the AWS credentials file, or from the machine's role. Open makes no request. Its
-// errors don't repeat the URL, which may contain a secret by mistake.
+// Open returns the store at s3://BUCKET/PREFIX or gs://BUCKET/PREFIX. The parameters "endpoint" and "region" are
+// optional. Credentials come from the environment, from the AWS credentials file, or from the machine's role. Open
+// makes no request. Its errors don't repeat the URL, which may contain a secret by mistake.
 func Open(u *url.URL) (objects.Store, error) {
 	q, malformed := url.ParseQuery(u.RawQuery)
 	endpoint, err := url.Parse(cmp.Or(q.Get("endpoint"), endpoints[u.Scheme]))
@@ -51,10 +51,12 @@ func Open(u *url.URL) (objects.Store, error) {
 	q.Del("region")
 	switch {
 	case u.User != nil || err == nil && endpoint.User != nil:
-		return nil, errors.New("the URL must not contain credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead")
+		return nil, errors.New(
+			"the URL must not contain credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead")
 	case len(q) > 0 || u.Fragment != "" || malformed != nil:
 		return nil, errors.New("the URL has an unknown parameter: only endpoint and region are allowed")
-	case err != nil || endpoint.Scheme != "http" && endpoint.Scheme != "https" || endpoint.Host == "" || strings.Trim(endpoint.Path, "/")+endpoint.RawQuery != "":
+	case err != nil || endpoint.Scheme != "http" && endpoint.Scheme != "https" || endpoint.Host == "" ||
+		strings.Trim(endpoint.Path, "/")+endpoint.RawQuery != "":
 		return nil, errors.New("the endpoint must be http://HOST[:PORT] or https://HOST[:PORT]")
 	case s3utils.CheckValidBucketNameStrict(u.Host) != nil:
 		return nil, errors.New("the name of the bucket must have 3 to 63 lower-case letters, digits, dots and dashes")
@@ -65,7 +67,9 @@ func Open(u *url.URL) (objects.Store, error) {
 	}
 	transport.MaxIdleConnsPerHost = idleConns
 	client, err := minio.NewCore(endpoint.Host, &minio.Options{
-		Creds:  credentials.NewChainCredentials([]credentials.Provider{&credentials.EnvAWS{}, &credentials.FileAWSCredentials{}, &credentials.IAM{}}),
+		Creds: credentials.NewChainCredentials([]credentials.Provider{
+			&credentials.EnvAWS{}, &credentials.FileAWSCredentials{}, &credentials.IAM{},
+		}),
 		Secure: endpoint.Scheme == "https", Region: region, Transport: transport, MaxRetries: attempts,
 	})
 	if err != nil {

@@ -39,7 +39,8 @@ func open(address string) (objects.Store, error) {
 	return Open(u)
 }
 
-// serve starts an S3 server and returns a function that opens a store in it. The callback may answer a request instead of the server.
+// serve starts an S3 server and returns a function that opens a store in it. The callback may answer a request
+// instead of the server.
 func serve(t *testing.T, intercept func(http.ResponseWriter, *http.Request) bool) func(path string) objects.Store {
 	t.Setenv("AWS_ACCESS_KEY_ID", accessKey)
 	t.Setenv("AWS_SECRET_ACCESS_KEY", secretKey)
@@ -126,18 +127,22 @@ func TestThrottlingIsRetried(t *testing.T) {
 
 func TestErrorsHaveNoCredentials(t *testing.T) {
 	s := serve(t, func(w http.ResponseWriter, r *http.Request) bool {
-		http.Error(w, fmt.Sprintf("<Error><Code>AccessDenied</Code><Message>%s</Message></Error>", r.Header.Get("Authorization")), http.StatusForbidden)
+		http.Error(w, fmt.Sprintf("<Error><Code>AccessDenied</Code><Message>%s</Message></Error>",
+			r.Header.Get("Authorization")), http.StatusForbidden)
 		return true
 	})("bucket")
 	_, getErr := get(t, s, "a/1", 0, 1)
 	_, listErr := s.List(t.Context(), "a")
-	for _, err := range []error{getErr, listErr, s.Put(t.Context(), "a/1", strings.NewReader("x"), 1), s.Delete(t.Context(), "a/1")} {
+	for _, err := range []error{
+		getErr, listErr, s.Put(t.Context(), "a/1", strings.NewReader("x"), 1), s.Delete(t.Context(), "a/1"),
+	} {
 		if text := fmt.Sprint(err); !strings.Contains(text, "AccessDenied") || strings.Contains(text, accessKey) {
 			t.Errorf("got %s", text)
 		}
 	}
 	for _, address := range []string{
-		"s3://key:%s@bucket", "s3://bucket?secret=%s", "s3://bucket?endpoint=https://key:%s@host", "s3://bucket?endpoint=%s", "s3://bucket#%s",
+		"s3://key:%s@bucket", "s3://bucket?secret=%s", "s3://bucket?endpoint=https://key:%s@host", "s3://bucket?endpoint=%s",
+		"s3://bucket#%s",
 		"s3://bucket?endpoint=https://host/%s", "s3://bucket?a=b;secret=%s", "s3://bucket?secret=%%zz%s", "s3://KEY_%s",
 	} {
 		if _, err := open(fmt.Sprintf(address, secretKey)); err == nil || strings.Contains(err.Error(), secretKey) {

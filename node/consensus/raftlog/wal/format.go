@@ -14,8 +14,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A frame holds the records of one write. Frames begin at multiples of blockBytes, so a write never touches a disk sector
-// that holds acknowledged data.
+// A frame holds the records of one write. Frames begin at multiples of blockBytes, so a write never touches a disk
+// sector that holds acknowledged data.
 const blockBytes = 4096
 
 const (
@@ -59,13 +59,15 @@ func checkMagic(b []byte) error {
 // before that offset is durable.
 func (f *file) seal(at int64) uint64 { return f.salt + uint64(at) }
 
-// sum returns the checksum of a record. It includes the file's salt and the offset, so a misplaced block fails the check.
+// sum returns the checksum of a record. It includes the file's salt and the offset, so a misplaced
+// block fails the check.
 func (f *file) sum(at int64, record []byte) uint32 {
 	return message.SumMore(uint32(f.salt>>32)+uint32(at), record)
 }
 
-// markContinued appends a marker to show that another file follows, so that Open notices if the next file is missing. It
-// writes nothing if the marker would reach the end of a block, because a partly written frame could then look complete.
+// markContinued appends a marker to show that another file follows, so that Open notices if the next file
+// is missing. It writes nothing if the marker would reach the end of a block, because a partly written
+// frame could then look complete.
 func (f *file) markContinued() {
 	if at, err := f.Size(); err == nil && at%blockBytes+sealBytes < blockBytes {
 		_, _ = f.Write(binary.LittleEndian.AppendUint64(nil, ^f.seal(at))) // the log also works without the marker
@@ -107,13 +109,14 @@ func (f *file) appendRecord(b []byte, at int64, l *raft.Log) []byte {
 	return b
 }
 
-// record decodes the record at the start of b, which was read from the given file offset. It returns false if the record is
-// incomplete or damaged. The result shares memory with b.
+// record decodes the record at the start of b, which was read from the given file offset. It returns false if the
+// record is incomplete or damaged. The result shares memory with b.
 func (f *file) record(b []byte, at int64) (l raft.Log, ok bool) {
 	if len(b) < recordBytes {
 		return l, false
 	}
-	extensions, data := uint64(binary.LittleEndian.Uint32(b[29:])), uint64(binary.LittleEndian.Uint32(b[33:]))
+	extensions := uint64(binary.LittleEndian.Uint32(b[29:]))
+	data := uint64(binary.LittleEndian.Uint32(b[33:]))
 	if extensions+data > uint64(len(b)-recordBytes) {
 		return l, false
 	}
@@ -131,8 +134,8 @@ func (f *file) record(b []byte, at int64) (l raft.Log, ok bool) {
 	return l, true
 }
 
-// frame decodes the frame at the given offset of b, which holds the whole file. It returns nil if the frame is incomplete or
-// damaged. Otherwise the last record is of type endType.
+// frame decodes the frame at the given offset of b, which holds the whole file. It returns nil if the frame is
+// incomplete or damaged. Otherwise the last record is of type endType.
 func (f *file) frame(b []byte, at int64) (records []raft.Log) {
 	for at += sealBytes; at < int64(len(b)); {
 		l, ok := f.record(b[at:], at)
@@ -150,7 +153,8 @@ func (f *file) frame(b []byte, at int64) (records []raft.Log) {
 	return nil
 }
 
-// sealed reports whether b has a seal after the given offset. Such a seal proves that the frame at that offset was durable.
+// sealed reports whether b has a seal after the given offset. Such a seal proves that the frame at
+// that offset was durable.
 func (f *file) sealed(b []byte, at int64) bool {
 	for at += blockBytes; at+sealBytes <= int64(len(b)); at += blockBytes {
 		if binary.LittleEndian.Uint64(b[at:]) == f.seal(at) {

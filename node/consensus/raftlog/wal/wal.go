@@ -20,8 +20,8 @@ import (
 // keepBytes is the capacity of the largest buffer that is kept for reuse.
 const keepBytes = 4 << 20
 
-// Whenever a file has grown by uncachedBytes, the log drops the file's pages from the page cache. The log is rarely read, so
-// keeping these pages would only push data files out of the cache.
+// Whenever a file has grown by uncachedBytes, the log drops the file's pages from the page cache. The log is rarely
+// read, so keeping these pages would only push data files out of the cache.
 const uncachedBytes = 256 << 10
 
 // Limits holds the size limits of a log, in bytes.
@@ -261,8 +261,8 @@ func (l *Log) begin() error {
 // StoreLog implements raft.LogStore.
 func (l *Log) StoreLog(log *raft.Log) error { return l.StoreLogs([]*raft.Log{log}) }
 
-// StoreLogs implements raft.LogStore. It replaces all stored entries at or after logs[0].Index. If there is a gap before
-// that index, all older entries are discarded.
+// StoreLogs implements raft.LogStore. It replaces all stored entries at or after logs[0].Index. If there is a gap
+// before that index, all older entries are discarded.
 func (l *Log) StoreLogs(logs []*raft.Log) error {
 	l.writing.Lock()
 	defer l.writing.Unlock()
@@ -324,8 +324,8 @@ func (l *Log) forget(from, to uint64) {
 	}
 }
 
-// DeleteRange implements raft.LogStore, but only deletes entries from the start of the log. Use StoreLogs to replace entries
-// at the end. Deleted entries can reappear after a crash, unless the call emptied the log.
+// DeleteRange implements raft.LogStore, but only deletes entries from the start of the log. Use StoreLogs to replace
+// entries at the end. Deleted entries can reappear after a crash, unless the call emptied the log.
 //
 // Deleting a large file can take 100 ms. StoreLogs doesn't wait for that.
 func (l *Log) DeleteRange(first, last uint64) error {
@@ -343,8 +343,8 @@ func (l *Log) DeleteRange(first, last uint64) error {
 	return nil
 }
 
-// dropEntries removes entries from memory, and returns the oldest file that is still needed. It returns nil if it has changed
-// nothing.
+// dropEntries removes entries from memory, and returns the oldest file that is still needed. It returns nil if
+// it has changed nothing.
 func (l *Log) dropEntries(first, last uint64) (needed *file, err error) {
 	l.writing.Lock()
 	defer l.writing.Unlock()
@@ -479,8 +479,8 @@ func (l *Log) StageCommitIndex(index uint64) error {
 	return nil
 }
 
-// StoreCommitIndex writes the commit index if it has advanced and the log has been idle since the previous call. Without
-// this write, an idle node that is killed would forget that its last entries are committed.
+// StoreCommitIndex writes the commit index if it has advanced and the log has been idle since the previous call.
+// Without this write, an idle node that is killed would forget that its last entries are committed.
 func (l *Log) StoreCommitIndex() (err error) {
 	l.writing.Lock()
 	defer l.writing.Unlock()
@@ -510,6 +510,8 @@ func (l *Log) closeFiles() (err error) {
 	for _, f := range l.files {
 		err = errors.Join(err, f.Close())
 	}
-	l.files, l.tail, l.failed = nil, nil, fs.ErrClosed
+	l.files = nil
+	l.tail = nil
+	l.failed = fs.ErrClosed
 	return err
 }

@@ -32,7 +32,9 @@ func open(t testing.TB, fsys disk.FS) *Log {
 
 func entries(first, last, term uint64) (out []*raft.Log) {
 	for i := first; i <= last; i++ {
-		out = append(out, &raft.Log{Index: i, Term: term, Data: fmt.Appendf(nil, "%d.%d", term, i), AppendedAt: time.Unix(0, int64(i))})
+		out = append(out, &raft.Log{
+			Index: i, Term: term, Data: fmt.Appendf(nil, "%d.%d", term, i), AppendedAt: time.Unix(0, int64(i)),
+		})
 	}
 	return out
 }
@@ -150,7 +152,8 @@ func (m *model) compare(s raft.LogStore) error {
 		if err := s.GetLog(i, &got); err != nil {
 			return fmt.Errorf("entry %d: %w", i, err)
 		}
-		if got.Index != i || got.Term != want.Term || !bytes.Equal(got.Data, want.Data) || !got.AppendedAt.Equal(want.AppendedAt) {
+		if got.Index != i || got.Term != want.Term || !bytes.Equal(got.Data, want.Data) ||
+			!got.AppendedAt.Equal(want.AppendedAt) {
 			return fmt.Errorf("entry %d is %v of term %d, want term %d", i, got.Index, got.Term, want.Term)
 		}
 	}
@@ -233,7 +236,8 @@ func TestCrashes(t *testing.T) {
 			before.restarted(l)
 			now.restarted(l)
 			if err, err2 := before.compare(l), now.compare(l); err != nil && err2 != nil {
-				t.Fatalf("seed %d, operation %d: the log is neither in the old state (%v) nor in the new one (%v)", seed, after, err, err2)
+				t.Fatalf("seed %d, operation %d: the log is neither in the old state (%v) nor in the new one (%v)",
+					seed, after, err, err2)
 			}
 		}
 	}
@@ -277,7 +281,8 @@ func TestDamage(t *testing.T) {
 		switch {
 		case err == nil:
 			err = m.compare(l)
-		case errors.Is(err, ErrDamaged) && strings.Contains(err.Error(), fmt.Sprintf("%s at byte %d", name, at/blockBytes*blockBytes)):
+		case errors.Is(err, ErrDamaged) &&
+			strings.Contains(err.Error(), fmt.Sprintf("%s at byte %d", name, at/blockBytes*blockBytes)):
 			found++
 			err = nil
 		case at == 3 && strings.Contains(err.Error(), "newer version"):
@@ -335,7 +340,8 @@ func TestMissingFile(t *testing.T) {
 		if err := fsys.Lose("raft/" + info.Name()); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := Open(fsys, "raft", small); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), info.Name()+" is missing") {
+		if _, err := Open(fsys, "raft", small); !errors.Is(err, ErrDamaged) ||
+			!strings.Contains(err.Error(), info.Name()+" is missing") {
 			t.Errorf("without %s: %v", info.Name(), err)
 		}
 		if err := fsys.PutFile("raft/"+info.Name(), b); err != nil {
@@ -360,7 +366,8 @@ func TestTornSector(t *testing.T) {
 			t.Fatal(err)
 		}
 		durable := l.tail.size &^ (blockBytes - 1)
-		if err := fsys.PutFile(name, append(bytes.Clone(sound[:durable]), bytes.Repeat([]byte{7}, blockBytes)...)); err != nil {
+		if err := fsys.PutFile(name,
+			append(bytes.Clone(sound[:durable]), bytes.Repeat([]byte{7}, blockBytes)...)); err != nil {
 			t.Fatal(err)
 		}
 		if err := m.compare(open(t, fsys)); err != nil {
@@ -372,11 +379,14 @@ func TestTornSector(t *testing.T) {
 	}
 }
 
-// TestShortages lets each operation of the disk fail once. The log must then accept an entry, and have it after a restart.
+// TestShortages lets each operation of the disk fail once. The log must then accept an entry, and
+// have it after a restart.
 func TestShortages(t *testing.T) {
 	for seed := range uint64(20) {
 		for after := 0; ; after++ {
-			fsys, rng, m := disk.NewMem(seed), rand.New(rand.NewPCG(seed, 1)), newModel()
+			fsys := disk.NewMem(seed)
+			rng := rand.New(rand.NewPCG(seed, 1))
+			m := newModel()
 			l := open(t, fsys)
 			err := fsys.Fault(fmt.Sprintf("on any * after %d times 1 fail EMFILE", after))
 			if err != nil {
@@ -702,8 +712,8 @@ func TestModelOfOthers(t *testing.T) {
 	})
 }
 
-// TestTornFrameStaysTorn cuts the last frame at each of its bytes. The log must ignore the frame at the next start, and also at
-// the start after that, when the file has been marked as continued.
+// TestTornFrameStaysTorn cuts the last frame at each of its bytes. The log must ignore the frame at the next start, and
+// also at the start after that, when the file has been marked as continued.
 func TestTornFrameStaysTorn(t *testing.T) {
 	must := func(err error) {
 		t.Helper()

@@ -18,7 +18,8 @@ import (
 const (
 	// devices is the number of children of the level that costs most to show. Each has a topic below it.
 	devices, devicesLevel = 1_000_000, "fleet/devices"
-	// window is how long each measurement publishes. It is also the shortest time between two refreshes of the Topics page.
+	// window is how long each measurement publishes. It is also the shortest time between two
+	// refreshes of the Topics page.
 	window = 5 * time.Second
 )
 
@@ -51,23 +52,29 @@ func BenchmarkConsole(b *testing.B) {
 	b.Run("layout", func(b *testing.B) { v.benchLayout(b, conn) })
 }
 
-// benchLoad loads pages with an empty cache. It reports when the browser first paints, and when the page's data has arrived.
+// benchLoad loads pages with an empty cache. It reports when the browser first paints, and when the
+// page's data has arrived.
 func (v visit) benchLoad(b *testing.B) {
 	s := samples{}
 	for v.t = b; b.Loop(); {
 		v.settle(b)
-		for name, page := range map[string][]string{"cluster": {"cluster"}, "topics": {"topics"}, "level": {"topics", "prefix", devicesLevel}} {
+		for name, page := range map[string][]string{
+			"cluster": {"cluster"}, "topics": {"topics"}, "level": {"topics", "prefix", devicesLevel},
+		} {
 			v.open(page[0], page[1:]...)
 			v.see(".tiles", "Topics")
-			s.add("first-paint-ms", v.MustEval(`() => performance.getEntriesByName("first-contentful-paint")[0].startTime`).Num())
-			s.add(name+"-data-ms", v.MustEval(`() => performance.getEntriesByType("resource").find((r) => /v1.(tree|cluster)/.test(r.name)).responseEnd`).Num())
+			s.add("first-paint-ms",
+				v.MustEval(`() => performance.getEntriesByName("first-contentful-paint")[0].startTime`).Num())
+			s.add(name+
+				"-data-ms", v.MustEval(
+				`() => performance.getEntriesByType("resource").find((r) => /v1.(tree|cluster)/.test(r.name)).responseEnd`).Num())
 		}
 	}
 	s.report(b)
 }
 
-// benchPublish publishes in turn without a console, with the top of the Topics page, and with the level of the devices. An
-// open page refreshes once in each window, even if it would pause for longer. A rate of 0 is full speed.
+// benchPublish publishes in turn without a console, with the top of the Topics page, and with the level of the devices.
+// An open page refreshes once in each window, even if it would pause for longer. A rate of 0 is full speed.
 func (v visit) benchPublish(b *testing.B, conn *client.Client, rate int) {
 	s := samples{}
 	v.t = b
@@ -78,7 +85,8 @@ func (v visit) benchPublish(b *testing.B, conn *client.Client, rate int) {
 			if v.settle(b); i > 0 {
 				v.open("topics", "prefix", []string{1: "", 2: devicesLevel}[i])
 				v.see(".tiles", "Topics")
-				v.MustEval(`() => { performance.clearResourceTimings(); setTimeout(() => dispatchEvent(new Event("refresh")), 500) }`)
+				v.MustEval(
+					`() => { performance.clearResourceTimings(); setTimeout(() => dispatchEvent(new Event("refresh")), 500) }`)
 			}
 			if results[i] = v.measure(b, conn, rate); i > 0 {
 				s.add("refreshes", v.MustEval(`() => performance.getEntriesByType("resource").length`).Num())
@@ -103,7 +111,9 @@ func (v visit) benchLayout(b *testing.B, conn *client.Client) {
 		v.MustEval(`() => { window.start = performance.now() + 500; setTimeout(() => location.hash = "layout", 500) }`)
 		s.compare(5000, closed, map[string]result{"layout": v.measure(b, conn, 5000)})
 		v.see("table", "Adaptive")
-		s.add("data-ms", v.MustEval(`() => performance.getEntriesByType("resource").findLast((r) => r.name.includes("v1/layout")).responseEnd - start`).Num())
+		s.add("data-ms", v.MustEval(
+			`() => performance.getEntriesByType("resource").findLast((r) => r.name.includes("v1/layout")).responseEnd - start`).
+			Num())
 	}
 	s.report(b)
 }

@@ -40,7 +40,8 @@ type browser struct {
 func startBrowser(t testing.TB, site string) *browser {
 	path, err := exec.LookPath("chromium")
 	must(t, err)
-	l := launcher.New().Bin(path).Leakless(false).NoSandbox(true).UserDataDir(t.TempDir()).Set("ignore-certificate-errors").
+	l := launcher.New().Bin(path).Leakless(false).NoSandbox(true).UserDataDir(t.TempDir()).Set(
+		"ignore-certificate-errors").
 		Set("no-proxy-server").Set("host-resolver-rules", "MAP * ~NOTFOUND, EXCLUDE 127.0.0.1").Set("hide-scrollbars")
 	control, err := l.Launch()
 	must(t, err)
@@ -63,7 +64,8 @@ func startBrowser(t testing.TB, site string) *browser {
 			}
 		},
 		func(e *proto.NetworkRequestWillBeSent) {
-			note(strings.HasPrefix(e.Request.URL, "http") && !strings.HasPrefix(e.Request.URL, site), "request for "+e.Request.URL)
+			note(strings.HasPrefix(e.Request.URL, "http") && !strings.HasPrefix(e.Request.URL, site),
+				"request for "+e.Request.URL)
 		},
 	)()
 	b.loadAxe(control)
@@ -71,7 +73,8 @@ func startBrowser(t testing.TB, site string) *browser {
 	return b
 }
 
-// loadAxe gets axe-core, the accessibility checker of Chromium's developer tools. Their Lighthouse bundle has it as a string.
+// loadAxe gets axe-core, the accessibility checker of Chromium's developer tools. Their Lighthouse
+// bundle has it as a string.
 func (b *browser) loadAxe(control string) {
 	u, err := url.Parse(control)
 	must(b.t, err)
@@ -144,7 +147,8 @@ func (b *browser) logSlow(what string, start time.Time) {
 
 // text returns the visible text of the first element that a selector matches, with single spaces.
 func (b *browser) text(selector string) string {
-	return strings.Join(strings.Fields(b.MustEval(`(s) => document.querySelector(s)?.innerText ?? ""`, selector).Str()), " ")
+	return strings.Join(strings.Fields(b.MustEval(`(s) => document.querySelector(s)?.innerText ?? ""`, selector).Str()),
+		" ")
 }
 
 // has reports whether an element has a text. "..." stands for anything.
@@ -231,13 +235,16 @@ func (b *browser) findings() (out []string) {
 func (b *browser) setView(width int, theme string) {
 	b.t.Helper()
 	b.MustSetViewport(width, 900, 1, false)
-	must(b.t, proto.EmulationSetEmulatedMedia{Features: []*proto.EmulationMediaFeature{{Name: "prefers-color-scheme", Value: theme}}}.Call(b))
+	must(b.t, proto.EmulationSetEmulatedMedia{
+		Features: []*proto.EmulationMediaFeature{{Name: "prefers-color-scheme", Value: theme}},
+	}.Call(b))
 	b.until("a page without a horizontal scrollbar", func() bool {
 		return b.MustEval(`() => document.documentElement.scrollWidth <= innerWidth`).Bool()
 	})
 }
 
-// audit checks the page on a desktop and a phone, in both themes: axe-core must find nothing, and nothing may stick out.
+// audit checks the page on a desktop and a phone, in both themes: axe-core must find nothing, and
+// nothing may stick out.
 func (b *browser) audit(name string) {
 	b.t.Helper()
 	defer b.logSlow("the audit of "+name, time.Now())

@@ -1,4 +1,5 @@
-// Package browsertest uses the console in headless Chromium, on a secured cluster of three processes. Run it with make console.
+// Package browsertest uses the console in headless Chromium, on a secured cluster of three processes. Run
+// it with make console.
 package browsertest
 
 import (
@@ -16,15 +17,17 @@ import (
 )
 
 var (
-	binary      = flag.String("chorale", "", "the chorale binary")
-	topicCount  = flag.Int("topics", 200_000, "how many topics of the sample stream to publish, at least 20,000")
-	stream      = flag.String("stream", "../../../../internal/tsv/testdata/forge.tsv.zst", "the sample stream, or a longer one that begins with it")
+	binary     = flag.String("chorale", "", "the chorale binary")
+	topicCount = flag.Int("topics", 200_000, "how many topics of the sample stream to publish, at least 20,000")
+	stream     = flag.String("stream", "../../../../internal/tsv/testdata/forge.tsv.zst",
+		"the sample stream, or a longer one that begins with it")
 	pictures    = flag.String("pictures", "", "save the pictures for the documents in this directory")
 	patience    = flag.Duration("patience", 5*time.Minute, "how long to wait for a page before failing")
 	screenshots = flag.String("screenshots", "", "save a picture of each page in this directory")
 )
 
-// markup tries to run a script, and to break out of an attribute, a script and an address. It is valid as a topic's level.
+// markup tries to run a script, and to break out of an attribute, a script and an address. It is
+// valid as a topic's level.
 const markup = `"'><img src=x onerror=hacked=1><!--<script>hacked=1&amp;#?%zz`
 
 func must(t testing.TB, err error) {
@@ -60,7 +63,8 @@ func startCluster(t testing.TB, flags ...string) *cluster {
 	return c
 }
 
-// publishSample publishes the sample stream until it has topicCount topics. If it has too few, copies of its topics follow.
+// publishSample publishes the sample stream until it has topicCount topics. If it has too few, copies
+// of its topics follow.
 func (c *cluster) publishSample(t testing.TB) {
 	f, err := os.Open(*stream)
 	must(t, err)
@@ -89,11 +93,12 @@ func (c *cluster) publishSample(t testing.TB) {
 
 // send publishes a message without waiting for its acknowledgement.
 func (c *cluster) send(t testing.TB, topic, payload string) {
-	must(t, c.publisher.PublishFunc(t.Context(), client.Message{Topic: topic, Payload: []byte(payload)}, func(_ client.Ack, err error) {
-		if err != nil {
-			t.Error(err)
-		}
-	}))
+	must(t, c.publisher.PublishFunc(t.Context(), client.Message{Topic: topic, Payload: []byte(payload)},
+		func(_ client.Ack, err error) {
+			if err != nil {
+				t.Error(err)
+			}
+		}))
 }
 
 // publish stores a message and returns its seq.

@@ -196,7 +196,8 @@ func (v visit) useSplits() {
 }
 
 func (v visit) split(t *testing.T) {
-	stream, page := filepath.Join(t.TempDir(), "sample.tsv"), filepath.Join(t.TempDir(), "page.html")
+	stream := filepath.Join(t.TempDir(), "sample.tsv")
+	page := filepath.Join(t.TempDir(), "page.html")
 	lines := ""
 	for _, topic := range []string{"npm-cli/a/b/c", "npm-cli/a/b/d", "npm-cli/e", markup + "/</script>"} {
 		lines += "1\t" + topic + "\t1000\tx\n"
@@ -221,7 +222,8 @@ func (v visit) seeMarkup(selector string) {
 
 func (v visit) publishMarkup(t *testing.T) {
 	v.publish(t, markup+"/"+markup+"/</script>", strings.Repeat(markup, 10_000))
-	v.publish(t, markup+"/"+markup+"/json", fmt.Sprintf("{%q:[%[1]q]}", markup), client.Header{Key: markup, Value: []byte(markup)})
+	v.publish(t, markup+"/"+markup+"/json", fmt.Sprintf("{%q:[%[1]q]}", markup),
+		client.Header{Key: markup, Value: []byte(markup)})
 }
 
 func (v visit) markup(t *testing.T) {
@@ -284,7 +286,9 @@ func (v visit) forgery(t *testing.T) {
 		await new Promise((loaded) => { frame.onload = loaded; document.body.append(frame); });
 		return fetch(site + "v1/cluster", { credentials: "include" }).then((r) => r.text(), () => "");
 	}`, v.site).Str()
-	v.until("the refusal of the frame", func() bool { return strings.Contains(fmt.Sprint(v.takeMistakes()), "frame-ancestors") })
+	v.until("the refusal of the frame", func() bool {
+		return strings.Contains(fmt.Sprint(v.takeMistakes()), "frame-ancestors")
+	})
 	loaded := v.MustWaitNavigation()
 	v.MustEval(`() => document.forms[0].submit()`)
 	loaded()
@@ -410,7 +414,8 @@ func (v visit) follower() (index int) {
 	return index
 }
 
-// absence checks that the console shows when a node was last seen, even if the page is opened after the node has gone silent.
+// absence checks that the console shows when a node was last seen, even if the page is opened after the
+// node has gone silent.
 func (v visit) absence(t *testing.T) {
 	v.open("cluster")
 	i := v.follower()

@@ -24,7 +24,9 @@ func TestPictures(t *testing.T) {
 	c.Stop() // the charts forget the import
 	must(t, c.Start(t.Context()))
 	v := visit{startBrowser(t, "https://"+c.Nodes[0].HTTP+"/"), c, c.token(t, "ops", client.Rights{Admin: []string{"**"}})}
-	for i, reader := range [][2]string{{"billing", "shop/orders/**"}, {"search", "shop/**"}, {"shipping", "shop/orders/paid"}} {
+	for i, reader := range [][2]string{
+		{"billing", "shop/orders/**"}, {"search", "shop/**"}, {"shipping", "shop/orders/paid"},
+	} {
 		s := c.subscribeAs(t, c.Nodes[i], c.token(t, reader[0], client.Rights{Subscribe: []string{"**"}}), reader[1])
 		go func() {
 			for range s.Messages(t.Context()) {
@@ -37,7 +39,8 @@ func TestPictures(t *testing.T) {
 	v.signIn(v.operator)
 	v.see("#caller", "ops")
 	wait.Until(t.Context(), 5*time.Second, func() bool {
-		return v.MustEval(`async () => (await (await fetch("v1/cluster?seconds=100")).json()).nodes[0].samples.length > 12`).Bool()
+		return v.MustEval(`async () => (await (await fetch("v1/cluster?seconds=100")).json()).nodes[0].samples.length > 12`).
+			Bool()
 	})
 	v.open("cluster")
 	v.see(".problems", "All is well")
