@@ -1,6 +1,6 @@
 // Package tidy checks the project's own coding rules. They limit what packages may import, what deterministic code may
-// call, what public packages may expose, and how long DESIGN.md files may be. They also require a comment for each
-// package. The test of this package applies the rules to the whole repository.
+// call, how wide lines may be, and how long DESIGN.md files may be. They also require a comment for each package. The
+// test of this package applies the rules to the whole repository.
 package tidy
 
 import (
@@ -73,6 +73,7 @@ func (t *tree) load(p string, d fs.DirEntry, err error) error {
 	}
 	parsed, err := parser.ParseFile(t.fset, p, src, parser.ParseComments|parser.SkipObjectResolution)
 	if err == nil && !ast.IsGenerated(parsed) {
+		t.checkWidth(p, string(src), parsed)
 		t.files = append(t.files, file{path: p, pkg: path.Dir(p), test: strings.HasSuffix(p, "_test.go"), ast: parsed})
 	}
 	return err
