@@ -129,10 +129,8 @@ func (j *Joiner) Run(ctx context.Context) error {
 	var gossipChanged <-chan struct{}
 	var synced chan struct{}
 	for {
-		news := isClosed(gossipChanged)
 		var o membership.Observation
-		o, gossipChanged = j.observe(state)
-		o.Gossip.Changed = news
+		o, gossipChanged = j.observe(state, gossipChanged)
 		o.Answer = answer
 
 		var actions []membership.Action
@@ -160,10 +158,12 @@ func (j *Joiner) Run(ctx context.Context) error {
 	}
 }
 
-// observe returns what the node knows now, and a channel that is closed when gossip changes.
-func (j *Joiner) observe(state membership.State) (membership.Observation, <-chan struct{}) {
+// observe returns what the node knows now, and a channel that is closed when gossip changes. The argument previous
+// is the channel from the last call, or nil.
+func (j *Joiner) observe(state membership.State, previous <-chan struct{}) (membership.Observation, <-chan struct{}) {
 	host, r := j.options.Host, j.options.Replica
 	gossip, changed := host.Gossip()
+	gossip.Changed = wait.Closed(previous) // after the call, so that no change falls between the two channels
 	if state.NeedsSeeds() {
 		for _, m := range gossip.Peers {
 			if host.IsSeed(m) {
@@ -175,9 +175,9 @@ func (j *Joiner) observe(state membership.State) (membership.Observation, <-chan
 	o := membership.Observation{
 		Uptime:   time.Since(j.options.Started),
 		Identity: host.Identity(),
-		Stopping: isClosed(j.options.Stopping),
+		Stopping: wait.Closed(j.options.Stopping),
 		Passive:  r.Raft().Passive(),
-		Copied:   isClosed(j.options.Copied),
+		Copied:   wait.Closed(j.options.Copied),
 		Gossip:   gossip,
 		Replica: membership.ReplicaView{
 			Cluster:  r.State().Cluster(),
@@ -195,15 +195,6 @@ func (j *Joiner) observe(state membership.State) (membership.Observation, <-chan
 	default:
 	}
 	return o, changed
-}
-
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
 }
 
 // errPostponed means that the remaining actions of a step must be dropped.
