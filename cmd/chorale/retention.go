@@ -226,14 +226,6 @@ func (r *retentionCmd) list(cmd *cobra.Command, c *client.Client, _ []string) er
 	return printRetention(cmd.OutOrStdout(), kept)
 }
 
-// unixNano converts an API timestamp. 0 becomes the zero time.
-func unixNano(ns int64) time.Time {
-	if ns == 0 {
-		return time.Time{}
-	}
-	return time.Unix(0, ns)
-}
-
 // policyStatus is a policy and what it has deleted. If no limit is set, the policy has been removed.
 type policyStatus struct {
 	Filter        string  `json:"filter"`
