@@ -182,8 +182,10 @@ func (c *cluster) checkUsage(stream []history.Message) {
 	for _, m := range stream {
 		want[ledger.TenantOf(m.Topic)] += ledger.StoredBytes(m.Body)
 	}
+	// After a count that a fault has slowed down, the leader rests 30 times as long as that count took.
+	const recountWithin = 10 * time.Minute
 	var wrong string
-	for deadline := time.Now().Add(settleWithin); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
+	for deadline := time.Now().Add(recountWithin); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
 		wrong = ""
 		for _, m := range c.machines {
 			if p := m.process(); p != nil {
