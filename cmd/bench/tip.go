@@ -22,7 +22,7 @@ func newTipCmd() *cobra.Command {
 		Short: "Measure recovery from memory, without a cluster",
 		Long:  tipLong,
 		Example: `  chorale bench tip --partitions 1000,10000
-  chorale bench tip --data internal/tsv/testdata/forge.tsv.zst --message-bytes 1024 --selectivity 0.01,0.1
+  chorale bench tip --data stream.tsv.zst --message-bytes 1024 --selectivity 0.01,0.1
   chorale bench tip --readers 1,32 --json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
