@@ -6,7 +6,7 @@ VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null)
 LDFLAGS := -s -w $(if $(VERSION),-X main.version=$(VERSION))
 FUZZTIME ?= 2m
 CHECKS   ?= 1000
-# Sizes of the long fault-injection runs. make test runs short versions of them.
+# Sizes of the long fault-injection runs. make test-all runs short versions of them.
 HISTORIES ?= 10000
 FROM      ?= 1
 ROUNDS    ?= 20
@@ -23,13 +23,13 @@ CC_NAME := $(firstword $(shell $(GO) env CC))
 RACE    := $(if $(shell command -v $(CC_NAME) 2>/dev/null),-race)
 
 # These targets link without debug information, so the compiler need not produce any. Tests that build programs inherit the flag.
-build test: export GOFLAGS := $(shell $(GO) env GOFLAGS) -gcflags=all=-dwarf=false
+build test test-all: export GOFLAGS := $(shell $(GO) env GOFLAGS) -gcflags=all=-dwarf=false
 
 .DEFAULT_GOAL := help
 
 .PHONY: help
 help: ## print this list
-	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "make %-8s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-8s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: build
 build: ## build the static binary bin/chorale
@@ -40,10 +40,18 @@ build: ## build the static binary bin/chorale
 # By default, the race detector makes each process sleep for a second before it exits,
 # and it maps new shadow memory for each large allocation, which causes many page faults.
 # make lint runs go vet.
+define run-tests
+@$(if $(RACE),:,echo 'no C compiler ($(CC_NAME)): testing without the race detector')
+GORACE="atexit_sleep_ms=10 clear_shadow_mmap_threshold=67108864 $$GORACE" $(GO) test $(RACE) -vet=off -count=1 -p 3 -timeout 20m $(1) ./...
+endef
+
 .PHONY: test
-test: ## run all tests, with the race detector if a C compiler is installed
-	@$(if $(RACE),:,echo 'no C compiler ($(CC_NAME)): testing without the race detector')
-	GORACE="atexit_sleep_ms=10 clear_shadow_mmap_threshold=67108864 $$GORACE" $(GO) test $(RACE) -vet=off -count=1 -p 3 -timeout 20m ./...
+test: ## test every package, without the slow suites; with the race detector if a C compiler is installed
+	$(call run-tests,-short)
+
+.PHONY: test-all
+test-all: ## like make test, with the slow suites: simulated histories, planted bugs, faults of real nodes, all clients
+	$(call run-tests)
 
 .PHONY: lint
 lint: ## run gofmt, go vet, staticcheck and govulncheck; check the other modules' dependencies

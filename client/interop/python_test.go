@@ -48,6 +48,9 @@ func startCluster(ctx context.Context, t *testing.T, flags ...string) (*procs.Cl
 // TestPython runs the tests of the Python client. They print "leader" to ask for the leader's address, and "kill" to
 // have that node killed.
 func TestPython(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
 	if err := exec.Command("python3", "-c", "import ssl, sys; sys.exit(sys.version_info < (3, 11))").Run(); err != nil {
 		t.Skipf("this test needs python3, version 3.11 or later: %v", err)
 	}

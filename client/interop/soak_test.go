@@ -30,6 +30,9 @@ var (
 // TestPythonSoak runs python/tests/soak, which has the activities and the checks, and injects the faults that it names.
 // It has no deadline, because that program notices if a round hangs.
 func TestPythonSoak(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
 	if err := exec.Command("python3", "-c", "import ssl, sys; sys.exit(sys.version_info < (3, 11))").Run(); err != nil {
 		t.Skipf("this test needs python3, version 3.11 or later: %v", err)
 	}

@@ -114,6 +114,9 @@ func ack(seq uint64, isDuplicate bool) event {
 
 // TestClients runs each scenario against all clients at the same time. Select one with -run TestClients/gaps/cli.
 func TestClients(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
 	binary := procstest.Build(t)
 	shared := startCluster(t, binary, 3)
 	// The scenarios mostly wait, so they don't use t.Parallel, which allows only one per core.

@@ -31,6 +31,11 @@ import (
 // atOnce is how many scripts run at the same time. They mostly wait for nodes.
 const atOnce = "3"
 
+// quickScripts are the only scripts that run with -short.
+var quickScripts = []string{
+	"testdata/start.txtar", "testdata/nodes.txtar", "testdata/producers.txtar", "testdata/retention.txtar",
+}
+
 // TestMain makes the chorale command available to the scripts.
 func TestMain(m *testing.M) {
 	if err := flag.Set("test.parallel", atOnce); err != nil {
@@ -78,8 +83,12 @@ func TestScripts(t *testing.T) {
 		"receiver": receiver,
 		"goenv":    goEnv,
 	})
+	scripts, _ := filepath.Glob("testdata/*.txtar")
+	if testing.Short() {
+		scripts = quickScripts
+	}
 	testscript.Run(t, testscript.Params{
-		Dir: "testdata",
+		Files: scripts,
 		Setup: func(e *testscript.Env) error {
 			if err := doctest.Setup(e, "../.."); err != nil {
 				return err
@@ -116,6 +125,9 @@ exec "$PLAIN_BINARY/chorale" "$@"
 // binaries returns three directories with a command named chorale: the test binary, a plain binary, and chooser.
 func binaries(t *testing.T) (test, plain, mixed string) {
 	self, err := exec.LookPath("chorale")
+	if testing.Short() && err == nil { // with an empty cache, the plain binary takes a minute to build
+		return filepath.Dir(self), filepath.Dir(self), filepath.Dir(self)
+	}
 	plain, mixed = t.TempDir(), t.TempDir()
 	err = errors.Join(err, os.WriteFile(filepath.Join(mixed, "chorale"), []byte(chooser), 0o700),
 		procs.Build(filepath.Join(plain, "chorale"), ""))

@@ -22,6 +22,9 @@ var prometheus = flag.Bool("prometheus", false,
 
 // TestCompose follows deploy/compose.md. It needs a container engine but no registry.
 func TestCompose(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
 	if out, err := exec.Command("docker", "info").CombinedOutput(); err != nil {
 		t.Skipf("no container engine is running: %v\n%s", err, out)
 	}

@@ -140,6 +140,9 @@ func (b browser) follow(path string, take func(data string) bool) {
 }
 
 func TestProxies(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
 	flags := []string{"--tip-size", "16MiB", "--http-prefix", "/chorale", "--http-origins", page}
 	cluster := procstest.Start(t, procstest.Options{Secure: true, Flags: flags})
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)

@@ -42,6 +42,10 @@ func TestMain(m *testing.M) {
 		panic(err)
 	}
 	flag.Parse()
+	if testing.Short() {
+		fmt.Println("all tests of this package are slow: use make test-all")
+		return
+	}
 	code, ran := netns.Enter()
 	if !ran {
 		code = run(m)

@@ -60,6 +60,9 @@ func TestPatches(t *testing.T) {
 // TestBugsAreFound turns on one bug at a time and runs histories until one has a finding. The same history must
 // pass without the bug.
 func TestBugsAreFound(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
 	all := patches(t, ".")
 	sim, binaries := build(t, "jepsen/sim", all), map[string]string{}
 	for _, p := range packageTests {

@@ -61,6 +61,9 @@ func TestMain(m *testing.M) {
 // TestSim runs histories with consecutive seeds, each in its own process with a deterministic runtime. Each finding
 // prints the command that repeats it.
 func TestSim(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
 	binary, err := fixed.Build(t.TempDir(), ".", nil)
 	switch {
 	case errors.Is(err, fixed.ErrRuntime):

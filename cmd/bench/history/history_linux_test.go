@@ -14,6 +14,9 @@ import (
 
 // TestHistory runs a tiny benchmark, and continues it in the same directory.
 func TestHistory(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
 	dir := t.TempDir()
 	binary := filepath.Join(dir, "chorale")
 	file := filepath.Join(dir, "r.json")
