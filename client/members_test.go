@@ -119,7 +119,9 @@ func TestMembersOutOfReach(t *testing.T) {
 		})
 		return took
 	}
-	if with, without := wait(t, false), wait(t, true); with > without+250*time.Millisecond {
+	// Backoffs have jitter, so a run without members can be faster than usual.
+	with, without := wait(t, false), max(wait(t, true), backoffMax*3/2)
+	if with > without+connectGrace {
 		t.Errorf("going on takes %v, and %v without members", with, without)
 	}
 }

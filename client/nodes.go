@@ -173,12 +173,19 @@ func (s *nodes) all() []*node {
 // next returns the node to try now. If all nodes are in backoff, it waits for the earliest backoff to end. If skip
 // isn't empty, next doesn't wait. It then returns a skipped node only if there is no other.
 func (s *nodes) next(ctx context.Context, skip ...*node) (*node, error) {
-	for slow := 1; ; slow++ {
+	slow := map[*node]bool{}
+	for tries := 1; ; tries++ {
 		n, rest := s.pick(skip)
 		if len(skip) == 0 && !wait.Sleep(ctx, time.Until(rest)) {
 			return nil, ctx.Err()
 		}
-		if s.settles(ctx, n) || slow >= len(s.all()) {
+		if s.settles(ctx, n) {
+			return n, ctx.Err()
+		}
+		// A call would wait for this node until connectTimeout, so it's the last resort. It can come up again and again
+		// while the other nodes are in backoff.
+		slow[n] = true
+		if all := len(s.all()); len(slow) >= all || len(skip) > 0 && tries >= all || ctx.Err() != nil {
 			return n, ctx.Err()
 		}
 		s.failed(n, false)
