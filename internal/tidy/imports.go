@@ -30,7 +30,8 @@ var layers = [][]string{
 	{"compactor/layout", "membership/voters"},
 	{"membership"},
 
-	{"node/failure"},
+	{"node/failure", "node/mqtt/packet"},
+	{"node/mqtt/names"},
 	{"node/budget", "node/compression", "node/consensus/raftlog/wal", "node/recovery", "node/repair"},
 	{"node/status"},
 	{"node/backup", "node/consensus/raftlog", "node/leader/expiry", "node/monitor/traces"},
