@@ -12,7 +12,8 @@
 // the same way: a percent sign, and their bytes in hexadecimal. A name that already looks like an escape gets "25"
 // after its percent sign: "a%2Ab" in MQTT is "a%252Ab" in Chorale. All other percent signs stay as they are.
 //
-// So the translation is one to one. Each side can name every topic of the other, and no topic has two names.
+// So the translation is one to one. Each side can name every topic of the other, and no topic has two names. The
+// only exception is the topic "%", whose name in MQTT would be empty; see Hidden.
 package names
 
 import (
@@ -80,9 +81,10 @@ func MQTT(name string) string {
 }
 
 // Hidden reports whether MQTT keeps a topic from a filter that matches it in Chorale. A filter that starts with a
-// wildcard doesn't match a topic that starts with '$' (section 4.7.2). Both arguments are in Chorale's form.
+// wildcard doesn't match a topic that starts with '$' (section 4.7.2). No filter matches "%", because a client would
+// disconnect when it gets an empty name. Both arguments are in Chorale's form.
 func Hidden(filter, name string) bool {
-	return strings.HasPrefix(filter, "*") && strings.HasPrefix(name, "$")
+	return name == "%" || strings.HasPrefix(filter, "*") && strings.HasPrefix(name, "$")
 }
 
 // maxBytes is the longest MQTT name that can stand for a topic: one in which each byte is escaped.
