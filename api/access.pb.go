@@ -128,7 +128,8 @@ type CreateTokenRequest struct {
 	// How long the token is valid, in ns. 0 for as long as the caller's token, which is also the maximum.
 	TtlNanos int64 `protobuf:"varint,3,opt,name=ttl_nanos,json=ttlNanos,proto3" json:"ttl_nanos,omitempty"`
 	// Give the rights to the client certificates whose common name is `name`, instead of creating a secret. Only the
-	// administrator of ** may do that.
+	// administrator of ** may do that. A name that ends with a star, such as sensor-*, stands for all common names that
+	// begin like it. The level {name} in its rights then stands for the name of each certificate.
 	Certificate   bool `protobuf:"varint,4,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

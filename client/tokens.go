@@ -22,7 +22,8 @@ type TokenOptions struct {
 	// TTL is how long the token is valid. 0 means as long as the client's own token, which is also the maximum.
 	TTL time.Duration
 	// Certificate gives the rights to the client certificates whose common name is the token's name, instead of
-	// creating a secret. It needs the admin right for **.
+	// creating a secret. It needs the admin right for **. A name that ends with a star, such as sensor-*, stands for all
+	// common names that begin like it. The level {name} in its rights then stands for the name of each certificate.
 	Certificate bool
 }
 

@@ -66,8 +66,7 @@ func (f *FSM) trimTopic(_ uint64, c TrimTopic) error {
 	next, point := old, []retention.TopicPoint{{ID: id, Seq: c.Seq}}
 	next.TrimPoints = old.TrimPoints.WithPerTopic(old.TrimPoints.PerTopic().With(c.Topic, point))
 	team := f.state.policy.Team(by)
-	owns := func(filter string) bool { return team.CheckPublish(filter) == nil }
-	if err := checkUsedFilters(team, owns, old, next); err != nil {
+	if err := checkUsedFilters(team, team.Owns, old, next); err != nil {
 		return err
 	}
 	f.setSubtrees(next)

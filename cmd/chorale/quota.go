@@ -89,7 +89,7 @@ func (q *quotaCmd) emptyQuota(args []string) client.Quota {
 	switch {
 	case q.isDefault:
 		return client.Quota{Default: true}
-	case strings.ContainsAny(args[0], "/*"):
+	case strings.Contains(args[0], "/") || strings.Contains(args[0], "**"): // a fleet's name ends with one star
 		return client.Quota{Subtree: args[0]}
 	}
 	return client.Quota{Token: args[0]}

@@ -40,7 +40,11 @@ secret again. A token without rights can still read the status and the metrics.
 
 You can grant rights only for filters on which your own token has the admin right. The new token
 is a child of yours: it shares your quota, and it stops working when your token expires or is
-revoked. --certificate needs the admin right for **.`
+revoked. --certificate needs the admin right for **.
+
+One token can serve a fleet of devices. With --certificate, a NAME that ends with a star stands
+for all certificates whose names begin like it. In its filters, the level {name} stands for the
+name of each certificate. To shut out one device, create a token with its name and no rights.`
 
 type tokenCmd struct {
 	adminCmd
@@ -55,8 +59,9 @@ func newTokenCmd() *cobra.Command {
 		Short:             "Create a token and print its secret",
 		Long:              createTokenLong,
 		Args:              cobra.ExactArgs(1),
-		Example:           "  chorale token create shop --publish 'app/orders/**' --subscribe 'app/**'",
 		ValidArgsFunction: cobra.NoFileCompletions,
+		Example: "  chorale token create shop --publish 'app/orders/**' --subscribe 'app/**'\n" +
+			"  chorale token create 'sensor-*' --certificate --publish 'devices/{name}/**'",
 	}
 	rights := &t.options.Rights
 	f := create.Flags()

@@ -1,6 +1,7 @@
 package access
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"iter"
@@ -18,14 +19,21 @@ type Policy struct {
 
 	byID           map[ID]*Token
 	byName, byHash map[string]*Token
+	fleets         map[string]*Token // by the prefix of their certificates' names
 }
 
 func newPolicy(tokens []*Token, subtrees map[string]Limit, defaults Quota) *Policy {
-	p := &Policy{tokens, subtrees, defaults, map[ID]*Token{}, map[string]*Token{}, map[string]*Token{}}
+	p := &Policy{
+		tokens: tokens, subtrees: subtrees, defaults: defaults,
+		byID: map[ID]*Token{}, byName: map[string]*Token{}, byHash: map[string]*Token{}, fleets: map[string]*Token{},
+	}
 	for _, t := range tokens {
 		p.byID[t.ID] = t
 		p.byName[t.Name] = t
 		p.byHash[t.Hash] = t
+		if prefix, ok := t.fleetPrefix(); ok {
+			p.fleets[prefix] = t
+		}
 	}
 	delete(p.byHash, "")
 	return p
@@ -34,7 +42,7 @@ func newPolicy(tokens []*Token, subtrees map[string]Limit, defaults Quota) *Poli
 // IsZero reports whether the policy has no tokens and no quotas.
 func (p *Policy) IsZero() bool { return len(p.tokens)+len(p.subtrees) == 0 && p.defaults == Quota{} }
 
-// ByID returns a token, or nil. ID 0 is Root.
+// ByID returns a token, or nil. ID 0 is Root. To act for a caller, use ByCredential.
 func (p *Policy) ByID(id ID) *Token {
 	if id == Root.ID {
 		return Root
@@ -44,19 +52,29 @@ func (p *Policy) ByID(id ID) *Token {
 
 // Credential identifies a token and its current secret, without revealing the secret. The zero value is Root.
 type Credential struct {
-	ID   ID     `json:"id,omitzero"`
+	ID ID `json:"id,omitzero"`
+	// Hash is the token's Hash. A fleet has none, and uses this field for the name in the caller's certificate.
 	Hash string `json:"hash,omitzero"`
 }
 
 // Credential returns what identifies t until it is rotated or revoked.
-func (t *Token) Credential() Credential { return Credential{t.ID, t.Hash} }
+func (t *Token) Credential() Credential { return Credential{t.ID, cmp.Or(t.holder, t.Hash)} }
 
 // ByCredential returns the token that c identifies, or nil if it was revoked or rotated.
 func (p *Policy) ByCredential(c Credential) *Token {
-	if t := p.ByID(c.ID); t != nil && t.Hash == c.Hash {
-		return t
+	if !p.Accepts(c) {
+		return nil
 	}
-	return nil
+	return p.ByID(c.ID).heldBy(c.Hash)
+}
+
+// Accepts reports whether ByCredential would return a token. It is cheaper.
+func (p *Policy) Accepts(c Credential) bool {
+	t := p.ByID(c.ID)
+	if t != nil && t.isFleet() { // a newer token may have taken the certificate out of the fleet
+		return p.forCertificate(c.Hash) == t
+	}
+	return t != nil && t.Hash == c.Hash
 }
 
 // BySecret returns the token with this secret, or nil. It compares hashes, so its timing reveals
@@ -65,10 +83,7 @@ func (p *Policy) BySecret(secret string) *Token { return p.byHash[HashSecret(sec
 
 // ByCertificate returns the token for a client certificate, or nil.
 func (p *Policy) ByCertificate(commonName string) *Token {
-	if t := p.byName[commonName]; t != nil && t.Hash == "" {
-		return t
-	}
-	return nil
+	return p.forCertificate(commonName).heldBy(commonName)
 }
 
 // Tokens returns the tokens that the given token may see, oldest first. A token sees itself and its descendants, and an

@@ -115,7 +115,7 @@ func (p *Policy) Limits(by *Token) (out []Limit) {
 // StoredIn returns the filters of the topics that count toward Quota.StoredBytes of a token or a subtree.
 func (p *Policy) StoredIn(s Scope) []string {
 	if t := p.byName[s.Token]; t != nil {
-		return slices.Concat(t.Publish, t.Admin)
+		return t.writable()
 	}
 	if s.Subtree != "" {
 		return []string{s.Subtree}

@@ -52,7 +52,7 @@ type Token struct {
 	Parent ID     `json:"parent,omitzero"` // the token that created this one
 	Name   string `json:"name,omitzero"`
 	// Hash is the result of HashSecret. If it is "", callers identify themselves with a client certificate whose common
-	// name is Name.
+	// name is Name, or begins like Name if that ends with a star.
 	Hash    string `json:"hash,omitzero"`
 	Expires int64  `json:"expires,omitzero"` // ns since 1970 UTC; 0 means never
 	Rights  `json:"rights,omitzero"`
@@ -63,6 +63,7 @@ type Token struct {
 	QuotaOwner ID `json:"quota_owner,omitzero"`
 
 	publish *topic.Filters // nil if the token may publish nowhere
+	holder  string         // see Holder
 }
 
 // Root has all rights and is the ancestor of all tokens. Nodes act as Root.
@@ -75,16 +76,17 @@ func HashSecret(secret string) string {
 	return hex.EncodeToString(sum[:])
 }
 
+const maxNameBytes = 63
+
 var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@-]{0,62}$`)
 
 // Expired reports whether the token has expired at a time in ns since 1970 UTC.
 func (t *Token) Expired(now int64) bool { return t.Expires != 0 && now >= t.Expires }
 
 // prepare checks a token, and brings its filters into canonical form.
-func (t *Token) prepare() (err error) {
-	if !validName.MatchString(t.Name) {
-		return fmt.Errorf("%w: token name %.70q: want 1 to 63 letters, digits and ._@-, the first a letter or digit",
-			ErrInvalid, t.Name)
+func (t *Token) prepare() error {
+	if err := t.checkName(); err != nil {
+		return err
 	}
 	if all := slices.Concat(t.Publish, t.Subscribe, t.Admin); len(all) > maxFilters ||
 		len(strings.Join(all, "")) > maxFilterBytes {
@@ -101,6 +103,14 @@ func (t *Token) prepare() (err error) {
 		}
 		*list = parsed.Canonical()
 	}
+	if t.isFleet() {
+		return t.prepareFleet()
+	}
+	return t.compile()
+}
+
+// compile builds the set of filters for CheckPublish.
+func (t *Token) compile() (err error) {
 	if list := slices.Concat(t.Publish, t.Admin); len(list) > 0 {
 		t.publish, err = topic.ParseFilters(list...)
 	}

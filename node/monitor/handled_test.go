@@ -63,15 +63,15 @@ func TestHandlingAfterFailover(t *testing.T) {
 // TestReport checks who may report, and that the node never gets more reports than it has planned for.
 func TestReport(t *testing.T) {
 	var all Subscriptions
-	id, _ := all.Add(&Subscription{Token: 1, Reports: true, Opened: epoch}, 0)
-	if _, ok := all.Report(2, id, 0); ok {
+	id, _ := all.Add(&Subscription{Identity: "1", Reports: true, Opened: epoch}, 0)
+	if _, ok := all.Report("2", id, 0); ok {
 		t.Error("another token may report")
 	}
 	const crowd = 10_000
 	for range crowd - 1 {
 		all.Add(&Subscription{Opened: epoch}, 0)
 	}
-	if interval, ok := all.Report(1, id, 0); !ok || crowd/interval.Seconds() > reportsPerSecond {
+	if interval, ok := all.Report("1", id, 0); !ok || crowd/interval.Seconds() > reportsPerSecond {
 		t.Errorf("got an interval of %v, %v", interval, ok)
 	}
 }

@@ -64,7 +64,7 @@ func TestSubscriptions(t *testing.T) {
 	var all Subscriptions
 	const start, end = 100_000, 100_500
 	open := func(client string, from, to, until uint64, a api.SubscriptionStatus_Activity) *Subscription {
-		s := &Subscription{Client: client, Opened: epoch, Until: until, Token: access.ID(len(client))}
+		s := &Subscription{Client: client, Opened: epoch, Until: until}
 		s.Sent(0, from)
 		all.Add(s, start)
 		s.Sent(50, to)
@@ -81,7 +81,7 @@ func TestSubscriptions(t *testing.T) {
 	all.Measure(epoch.Add(Interval), end)
 
 	list := func(visible func(access.ID) bool, search string, limit int) string {
-		r := all.List(func(s *Subscription) bool { return visible(s.Token) }, search, limit, end)
+		r := all.List(func(s *Subscription) bool { return visible(access.ID(len(s.Client))) }, search, limit, end)
 		text := fmt.Sprintf("%d of %d", r.Behind, r.Total)
 		for _, s := range r.Subscriptions {
 			text += fmt.Sprintf(", %s %d %v %v", s.Client, s.GetLag(), s.Rate, time.Duration(s.LeftNanos))

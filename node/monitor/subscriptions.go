@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/internal/access"
 	"chorale/internal/message"
 )
 
@@ -24,7 +23,7 @@ const (
 // Subscription is the progress of one subscription. Set its exported fields before Subscriptions.Add. Its methods are
 // cheap enough to call for each batch.
 type Subscription struct {
-	Token           access.ID
+	Identity        string // see access.Token.Identity
 	Name            string
 	Client, Address string
 	Filters         []string
@@ -154,12 +153,12 @@ func (all *Subscriptions) Add(s *Subscription, streamEnd uint64) (id uint64, int
 }
 
 // Report records that a program has handled a subscription up to seq, and returns the time until the next report. The
-// result ok is false unless the token has such a subscription.
-func (all *Subscriptions) Report(token access.ID, id, seq uint64) (interval time.Duration, ok bool) {
+// result ok is false unless the caller has such a subscription.
+func (all *Subscriptions) Report(identity string, id, seq uint64) (interval time.Duration, ok bool) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	s := all.open[id]
-	if s == nil || s.Token != token || !s.Reports {
+	if s == nil || s.Identity != identity || !s.Reports {
 		return 0, false
 	}
 	interval = reportInterval(len(all.open))

@@ -33,7 +33,7 @@ func (r *Replica) checkPublisher(by Publisher) error {
 	switch t := p.ByID(by.ID); {
 	case by == Publisher{}:
 		return fmt.Errorf("%w: the batch names no publisher", ErrInvalid)
-	case t == nil || PublisherFor(t) != by:
+	case by != Root && (t == access.Root || !p.Accepts(access.Credential(by))):
 		return fmt.Errorf("%w: the token was revoked, or its secret was replaced", ErrUnavailable)
 	case t.Expires != 0 && t.Expired(r.clock.Time().UnixNano()):
 		return fmt.Errorf("%w: the token has expired", ErrUnavailable)

@@ -72,7 +72,8 @@ func Forwarder(
 	}
 	return func(ctx context.Context, to raft.ServerID, as *access.Token, call string, request, answer any) error {
 		if as != access.Root {
-			ctx = metadata.AppendToOutgoingContext(ctx, onBehalfKey, fmt.Sprintf("%d:%s", as.ID, as.Hash))
+			c := as.Credential()
+			ctx = metadata.AppendToOutgoingContext(ctx, onBehalfKey, fmt.Sprintf("%d:%s", c.ID, c.Hash))
 		}
 		err := invoke(ctx, to, methods[call], request, answer)
 		if !api.Repeatable(methods[call]) {

@@ -140,7 +140,7 @@ func (s *Session) producer(id message.ProducerID) message.ProducerID {
 	if s.token == access.Root || id == (message.ProducerID{}) {
 		return id
 	}
-	sum := sha256.Sum256(fmt.Append(id[:], s.token.ID))
+	sum := sha256.Sum256(append(id[:], s.token.Identity()...))
 	return message.ProducerID(sum[:])
 }
 

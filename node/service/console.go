@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/internal/access"
 	"chorale/internal/pace"
 	"chorale/internal/topic"
 	"chorale/internal/wait"
@@ -131,13 +130,9 @@ func (s *Session) listSubscriptions(
 	if err != nil {
 		return nil, err
 	}
-	by, managed := s.token, map[access.ID]bool{}
-	for _, t := range s.policy().Tokens(by) {
-		managed[t.ID] = true
-	}
-	operator := by.Operator()
+	sees := s.policy().Oversees(s.token)
 	out := s.console.subscriptions.List(func(sub *monitor.Subscription) bool {
-		return (operator || managed[sub.Token]) && !(q.Plain && sub.InSlot)
+		return sees(sub.Identity) && !(q.Plain && sub.InSlot)
 	}, q.Search, int(limit), s.replica.State().End())
 	for _, sub := range out.Subscriptions {
 		sub.NodeId = string(s.replica.ID())

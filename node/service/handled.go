@@ -21,8 +21,8 @@ func (s *Session) watchProgress(
 	q *api.SubscribeRequest, sub *subscription.Subscription, opened *api.Opened,
 ) *monitor.Subscription {
 	m := &monitor.Subscription{
-		Token: s.token.ID, Name: q.Name, Client: s.who, Address: s.address, Filters: sub.Filters, Opened: time.Now(),
-		Until: sub.Until, Reports: q.ReportHandled, InSlot: q.Slot != nil,
+		Identity: s.token.Identity(), Name: q.Name, Client: s.who, Address: s.address, Filters: sub.Filters,
+		Opened: time.Now(), Until: sub.Until, Reports: q.ReportHandled, InSlot: q.Slot != nil,
 	}
 	m.Sent(0, sub.After)
 	id, interval := s.console.subscriptions.Add(m, s.replica.State().End())
@@ -46,7 +46,7 @@ func (s *Session) reportHandled(ctx context.Context, q *api.ReportHandledRequest
 	}
 	owner := raft.ServerID(node)
 	if owner == s.replica.ID() {
-		interval, ok := s.console.subscriptions.Report(s.token.ID, id, q.Seq)
+		interval, ok := s.console.subscriptions.Report(s.token.Identity(), id, q.Seq)
 		if !ok {
 			return nil, errNoSubscription
 		}

@@ -165,7 +165,11 @@ func (s *core) lookUp(
 	if err := s.checkExpiry(t); err != nil {
 		return nil, err
 	}
-	return &Session{core: s, token: t, who: "token " + t.Name}, nil
+	who := "token " + t.Name
+	if t.Holder() != "" {
+		who += " (" + t.Holder() + ")"
+	}
+	return &Session{core: s, token: t, who: who}, nil
 }
 
 // checkKnowsTokens returns an error unless this node's tokens are recent enough for a call. A node that is still

@@ -29,7 +29,7 @@ func (s *core) checkExpiry(t *access.Token) error {
 
 // checkToken returns an error if a token has expired, or was revoked or rotated.
 func (s *core) checkToken(p *access.Policy, t *access.Token) error {
-	if p.ByCredential(t.Credential()) == nil {
+	if !p.Accepts(t.Credential()) {
 		return unauthenticated("token %s was revoked, or its secret was replaced", t.Name)
 	}
 	return s.checkExpiry(t)

@@ -1,0 +1,137 @@
+package access
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"chorale/internal/topic"
+)
+
+// A fleet is a token for many client certificates. Its name is a prefix and a star, such as sensor-*. No caller has the
+// fleet's token itself. Each gets a copy, in whose rights the name of its certificate replaces the placeholder.
+
+// placeholder is a level of a fleet's filter.
+const placeholder = "{name}"
+
+// fleetPrefix returns how the names of a fleet's certificates begin. The result ok is false for other tokens.
+func (t *Token) fleetPrefix() (prefix string, ok bool) { return strings.CutSuffix(t.Name, "*") }
+
+func (t *Token) isFleet() bool { return strings.HasSuffix(t.Name, "*") }
+
+// checkName checks a token's name, and that only a fleet uses the placeholder.
+func (t *Token) checkName() error {
+	switch prefix, fleet := t.fleetPrefix(); {
+	case t.Name != "*" && !validName.MatchString(prefix):
+		return fmt.Errorf("%w: token name %.70q: want 1 to 63 letters, digits and ._@-, the first a letter or digit",
+			ErrInvalid, t.Name)
+	case fleet && t.Hash != "":
+		return fmt.Errorf("%w: the name %s ends with a star, so it stands for client certificates: add --certificate",
+			ErrInvalid, t.Name)
+	case fleet && len(t.Admin) > 0: // its certificates could manage each other's tokens
+		return fmt.Errorf("%w: token %s is for many certificates, so it can't have admin rights: "+
+			"grant publish and subscribe instead", ErrInvalid, t.Name)
+	}
+	for _, filter := range slices.Concat(t.Publish, t.Subscribe, t.Admin) {
+		for level := range strings.SplitSeq(filter, "/") {
+			switch {
+			case !strings.Contains(level, placeholder):
+			case level != placeholder:
+				return fmt.Errorf("%w: filter %.200q: %s must be a whole level, as in devices/%[3]s/**",
+					ErrInvalid, filter, placeholder)
+			case !t.isFleet():
+				return fmt.Errorf("%w: filter %.200q: %s needs a token for many certificates: "+
+					"use --certificate and a name that ends with a star, such as 'sensor-*'", ErrInvalid, filter, placeholder)
+			}
+		}
+	}
+	return nil
+}
+
+// prepareFleet checks that the filters are valid with any name. So a fleet has no certificate that is refused later.
+func (t *Token) prepareFleet() error {
+	all := fill(slices.Concat(t.Publish, t.Subscribe), strings.Repeat("x", maxNameBytes))
+	for _, filter := range all {
+		if err := topic.CheckFilters(filter); err != nil {
+			return fmt.Errorf("%w: with a name of %d bytes: %w", ErrInvalid, maxNameBytes, err)
+		}
+	}
+	return nil
+}
+
+// fill returns the filters with a level in place of each placeholder.
+func fill(filters []string, level string) (filled []string) {
+	for _, filter := range filters {
+		filled = append(filled, strings.ReplaceAll(filter, placeholder, level))
+	}
+	return filled
+}
+
+// heldBy returns the token that a certificate's holder gets. The name must match validName. Such a name is one level
+// without a wildcard, so it can't widen a filter.
+func (t *Token) heldBy(name string) *Token {
+	if t == nil || !t.isFleet() {
+		return t
+	}
+	own := *t
+	own.holder = name
+	own.Rights = Rights{Publish: fill(t.Publish, name), Subscribe: fill(t.Subscribe, name)}
+	if own.compile() != nil {
+		return nil
+	}
+	return &own
+}
+
+// forCertificate returns the token with a certificate's name, or else the fleet with the longest prefix of it, or nil.
+func (p *Policy) forCertificate(name string) *Token {
+	if !validName.MatchString(name) {
+		return nil
+	}
+	if t := p.byName[name]; t != nil && t.Hash == "" {
+		return t
+	}
+	for end := len(name); end >= 0; end-- {
+		if t := p.fleets[name[:end]]; t != nil {
+			return t
+		}
+	}
+	return nil
+}
+
+// Holder returns the name in the caller's certificate if the token is a fleet's, and otherwise "".
+func (t *Token) Holder() string { return t.holder }
+
+// Identity tells callers apart. All certificates of a fleet have the same ID, so whatever belongs to one caller must
+// use the identity instead. It is a valid level of a topic, such as "7" or "7.sensor-12".
+func (t *Token) Identity() string {
+	id := strconv.FormatUint(uint64(t.ID), 10)
+	if t.holder == "" {
+		return id
+	}
+	return id + "." + t.holder
+}
+
+// Oversees returns a function that reports whether a token may see the connections of an Identity. It sees its own and
+// those of its descendants, and an operator sees all.
+func (p *Policy) Oversees(by *Token) func(identity string) bool {
+	if by.Operator() {
+		return func(string) bool { return true }
+	}
+	seen := map[string]bool{by.Identity(): true}
+	for _, t := range p.Tokens(by) {
+		seen[t.Identity()] = true
+	}
+	return func(identity string) bool { return seen[identity] }
+}
+
+// writable returns the filters that any holder of the token may publish to.
+func (t *Token) writable() []string { return fill(slices.Concat(t.Publish, t.Admin), "*") }
+
+// Owns reports whether the topics of a filter count toward the limits of the team whose top token is t.
+func (t *Token) Owns(filter string) bool {
+	if t.isFleet() {
+		return covers(t.writable(), filter)
+	}
+	return t.CheckPublish(filter) == nil
+}
