@@ -44,7 +44,9 @@ var samples = []struct {
 	bytes   string
 	packet  Packet
 }{
-	{V311, "10 0d 0004 'MQTT' 04 02 003c 0001 'c'", &Connect{Version: V311, CleanStart: true, KeepAlive: 60, ClientID: "c"}},
+	{V311, "10 0d 0004 'MQTT' 04 02 003c 0001 'c'", &Connect{
+		Version: V311, CleanStart: true, KeepAlive: 60, ClientID: "c",
+	}},
 	{V311, "10 18 0004 'MQTT' 04 f4 0000 0000 0001 'w' 0001 'x' 0001 'u' 0001 'p'", &Connect{
 		Version: V311, Will: &Will{Topic: "w", Payload: []byte("x"), QoS: 2, Retain: true},
 		Username: Some("u"), Password: []byte("p"),
@@ -194,7 +196,8 @@ func TestInvalidPackets(t *testing.T) {
 
 // TestSizes crosses the points at which the length gains a byte, and at which Read grows its buffer.
 func TestSizes(t *testing.T) {
-	for remaining, size := range map[int]int{127: 129, 128: 131, 4097: 4100, 16383: 16386, 16384: 16388, 1 << 21: 1<<21 + 5} {
+	sizes := map[int]int{127: 129, 128: 131, 4097: 4100, 16383: 16386, 16384: 16388, 1 << 21: 1<<21 + 5}
+	for remaining, size := range sizes {
 		want := &Publish{Topic: "a", Payload: bytes.Repeat([]byte("0123456"), remaining)[:remaining-3]}
 		b, err := Append(nil, want, V311)
 		if err != nil || len(b) != size {
@@ -207,7 +210,8 @@ func TestSizes(t *testing.T) {
 			t.Errorf("%d bytes, above the limit: got %v", remaining, err)
 		}
 	}
-	if b, err := Append(nil, &Publish{Topic: strings.Repeat("a", 1<<16)}, V5); b != nil || reasonOf(err) != PacketTooLarge {
+	long := &Publish{Topic: strings.Repeat("a", 1<<16)}
+	if b, err := Append(nil, long, V5); b != nil || reasonOf(err) != PacketTooLarge {
 		t.Errorf("a topic that is too long: got %d bytes, %v", len(b), err)
 	}
 }
