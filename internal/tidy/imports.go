@@ -36,6 +36,7 @@ var layers = [][]string{
 	{"node/status"},
 	{"node/backup", "node/consensus/raftlog", "node/leader/expiry", "node/monitor/traces"},
 	{"node/service/quota", "node/service/share", "node/transport/handshake", "node/transport/secure"},
+	{"node/transport/websocket"},
 	{"node/compaction", "node/consensus", "node/groups", "node/groups/lag", "node/recovery/subscription"},
 	{"node/leader"},
 	{"node/replica"},

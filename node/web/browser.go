@@ -78,6 +78,22 @@ func (x *exchange) guard() (answered bool, err error) {
 	return preflight, nil
 }
 
+// CheckWebSocket returns an error if a request for a WebSocket comes from a page of another web site. Browsers leave
+// that check to the server. Other programs send no origin, or one with the host that they call.
+func (h *Handler) CheckWebSocket(r *http.Request) error {
+	origin := r.Header.Get("Origin")
+	_, host, _ := strings.Cut(origin, "://")
+	switch x := (&exchange{Handler: h, r: r}); {
+	case origin == "" || h.allowsOrigin(origin):
+		return nil
+	case !strings.EqualFold(host, r.Host):
+		return errors.New("the request comes from another web site: to allow it, add its origin to --http-origins")
+	case x.foreignHost():
+		return errors.New("the Host header doesn't name this machine: add the name to --http-hosts, or connect with TLS")
+	}
+	return nil
+}
+
 // usualHeaders answers a preflight request that asks for no headers. An allowed page may send any header, because
 // libraries add their own.
 const usualHeaders = "Authorization, Cache-Control, Content-Type, Last-Event-ID, " + producerHeader + ", " +

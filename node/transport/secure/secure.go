@@ -113,10 +113,18 @@ func (t *Transport) config(protocols []string, nodesOnly bool) *tls.Config {
 	return c
 }
 
-// secured is a TLS connection for gRPC or Raft.
+// secured is a TLS connection for gRPC, MQTT or Raft.
 type secured struct {
 	net.Conn
 	state tls.ConnectionState
+}
+
+// State returns the state of a connection from the listener for MQTT, or nil if it doesn't use TLS.
+func State(conn net.Conn) *tls.ConnectionState {
+	if s, ok := conn.(*secured); ok {
+		return &s.state
+	}
+	return nil
 }
 
 // DialRaft connects to the Raft port of another node.
