@@ -89,12 +89,12 @@ var File_chorale_v1_admin_proto protoreflect.FileDescriptor
 const file_chorale_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"\x16chorale/v1/admin.proto\x12\n" +
-	"chorale.v1\x1a\x17chorale/v1/access.proto\x1a\x18chorale/v1/console.proto\x1a\x16chorale/v1/files.proto\x1a\x18chorale/v1/members.proto\x1a\x1achorale/v1/retention.proto\x1a\x17chorale/v1/status.proto\"\x82\x01\n" +
+	"chorale.v1\x1a\x17chorale/v1/access.proto\x1a\x18chorale/v1/console.proto\x1a\x16chorale/v1/files.proto\x1a\x18chorale/v1/members.proto\x1a\x15chorale/v1/mqtt.proto\x1a\x1achorale/v1/retention.proto\x1a\x17chorale/v1/status.proto\"\x82\x01\n" +
 	"\x15ChangeSettingsRequest\x12#\n" +
 	"\rpayload_limit\x18\x01 \x01(\x04R\fpayloadLimit\x12#\n" +
 	"\rsegment_bytes\x18\x02 \x01(\x04R\fsegmentBytes\x12\x1f\n" +
 	"\vtopic_limit\x18\x03 \x01(\x04R\n" +
-	"topicLimit2\xfa\r\n" +
+	"topicLimit2\xd6\x0e\n" +
 	"\x05Admin\x12Q\n" +
 	"\fGetRetention\x12\x1f.chorale.v1.GetRetentionRequest\x1a .chorale.v1.GetRetentionResponse\x12]\n" +
 	"\x10PreviewRetention\x12#.chorale.v1.PreviewRetentionRequest\x1a$.chorale.v1.PreviewRetentionResponse\x12Q\n" +
@@ -118,7 +118,8 @@ const file_chorale_v1_admin_proto_rawDesc = "" +
 	"\tReadState\x12\x1c.chorale.v1.ReadStateRequest\x1a\x1d.chorale.v1.ReadStateResponse0\x01\x12I\n" +
 	"\bReadFile\x12\x1c.chorale.v1.FetchFileRequest\x1a\x1d.chorale.v1.FetchFileResponse0\x01\x12C\n" +
 	"\vGetOverview\x12\x1e.chorale.v1.GetOverviewRequest\x1a\x14.chorale.v1.Overview\x12`\n" +
-	"\x11ListSubscriptions\x12$.chorale.v1.ListSubscriptionsRequest\x1a%.chorale.v1.ListSubscriptionsResponse\x12Q\n" +
+	"\x11ListSubscriptions\x12$.chorale.v1.ListSubscriptionsRequest\x1a%.chorale.v1.ListSubscriptionsResponse\x12Z\n" +
+	"\x0fListMQTTClients\x12\".chorale.v1.ListMQTTClientsRequest\x1a#.chorale.v1.ListMQTTClientsResponse\x12Q\n" +
 	"\fBrowseTopics\x12\x1f.chorale.v1.BrowseTopicsRequest\x1a .chorale.v1.BrowseTopicsResponse\x12=\n" +
 	"\tGetLayout\x12\x1c.chorale.v1.GetLayoutRequest\x1a\x12.chorale.v1.LayoutB\rZ\vchorale/apib\x06proto3"
 
@@ -156,30 +157,32 @@ var file_chorale_v1_admin_proto_goTypes = []any{
 	(*FetchFileRequest)(nil),           // 17: chorale.v1.FetchFileRequest
 	(*GetOverviewRequest)(nil),         // 18: chorale.v1.GetOverviewRequest
 	(*ListSubscriptionsRequest)(nil),   // 19: chorale.v1.ListSubscriptionsRequest
-	(*BrowseTopicsRequest)(nil),        // 20: chorale.v1.BrowseTopicsRequest
-	(*GetLayoutRequest)(nil),           // 21: chorale.v1.GetLayoutRequest
-	(*GetRetentionResponse)(nil),       // 22: chorale.v1.GetRetentionResponse
-	(*PreviewRetentionResponse)(nil),   // 23: chorale.v1.PreviewRetentionResponse
-	(*SetRetentionResponse)(nil),       // 24: chorale.v1.SetRetentionResponse
-	(*Token)(nil),                      // 25: chorale.v1.Token
-	(*TokenSecret)(nil),                // 26: chorale.v1.TokenSecret
-	(*RevokeTokenResponse)(nil),        // 27: chorale.v1.RevokeTokenResponse
-	(*ListTokensResponse)(nil),         // 28: chorale.v1.ListTokensResponse
-	(*SetQuotaResponse)(nil),           // 29: chorale.v1.SetQuotaResponse
-	(*ListQuotasResponse)(nil),         // 30: chorale.v1.ListQuotasResponse
-	(*ListMembersResponse)(nil),        // 31: chorale.v1.ListMembersResponse
-	(*ChangeMemberResponse)(nil),       // 32: chorale.v1.ChangeMemberResponse
-	(*DrainResponse)(nil),              // 33: chorale.v1.DrainResponse
-	(*TransferLeadershipResponse)(nil), // 34: chorale.v1.TransferLeadershipResponse
-	(*ClusterSettings)(nil),            // 35: chorale.v1.ClusterSettings
-	(*VerifyFilesResponse)(nil),        // 36: chorale.v1.VerifyFilesResponse
-	(*CheckObjectsResponse)(nil),       // 37: chorale.v1.CheckObjectsResponse
-	(*ReadStateResponse)(nil),          // 38: chorale.v1.ReadStateResponse
-	(*FetchFileResponse)(nil),          // 39: chorale.v1.FetchFileResponse
-	(*Overview)(nil),                   // 40: chorale.v1.Overview
-	(*ListSubscriptionsResponse)(nil),  // 41: chorale.v1.ListSubscriptionsResponse
-	(*BrowseTopicsResponse)(nil),       // 42: chorale.v1.BrowseTopicsResponse
-	(*Layout)(nil),                     // 43: chorale.v1.Layout
+	(*ListMQTTClientsRequest)(nil),     // 20: chorale.v1.ListMQTTClientsRequest
+	(*BrowseTopicsRequest)(nil),        // 21: chorale.v1.BrowseTopicsRequest
+	(*GetLayoutRequest)(nil),           // 22: chorale.v1.GetLayoutRequest
+	(*GetRetentionResponse)(nil),       // 23: chorale.v1.GetRetentionResponse
+	(*PreviewRetentionResponse)(nil),   // 24: chorale.v1.PreviewRetentionResponse
+	(*SetRetentionResponse)(nil),       // 25: chorale.v1.SetRetentionResponse
+	(*Token)(nil),                      // 26: chorale.v1.Token
+	(*TokenSecret)(nil),                // 27: chorale.v1.TokenSecret
+	(*RevokeTokenResponse)(nil),        // 28: chorale.v1.RevokeTokenResponse
+	(*ListTokensResponse)(nil),         // 29: chorale.v1.ListTokensResponse
+	(*SetQuotaResponse)(nil),           // 30: chorale.v1.SetQuotaResponse
+	(*ListQuotasResponse)(nil),         // 31: chorale.v1.ListQuotasResponse
+	(*ListMembersResponse)(nil),        // 32: chorale.v1.ListMembersResponse
+	(*ChangeMemberResponse)(nil),       // 33: chorale.v1.ChangeMemberResponse
+	(*DrainResponse)(nil),              // 34: chorale.v1.DrainResponse
+	(*TransferLeadershipResponse)(nil), // 35: chorale.v1.TransferLeadershipResponse
+	(*ClusterSettings)(nil),            // 36: chorale.v1.ClusterSettings
+	(*VerifyFilesResponse)(nil),        // 37: chorale.v1.VerifyFilesResponse
+	(*CheckObjectsResponse)(nil),       // 38: chorale.v1.CheckObjectsResponse
+	(*ReadStateResponse)(nil),          // 39: chorale.v1.ReadStateResponse
+	(*FetchFileResponse)(nil),          // 40: chorale.v1.FetchFileResponse
+	(*Overview)(nil),                   // 41: chorale.v1.Overview
+	(*ListSubscriptionsResponse)(nil),  // 42: chorale.v1.ListSubscriptionsResponse
+	(*ListMQTTClientsResponse)(nil),    // 43: chorale.v1.ListMQTTClientsResponse
+	(*BrowseTopicsResponse)(nil),       // 44: chorale.v1.BrowseTopicsResponse
+	(*Layout)(nil),                     // 45: chorale.v1.Layout
 }
 var file_chorale_v1_admin_proto_depIdxs = []int32{
 	1,  // 0: chorale.v1.Admin.GetRetention:input_type -> chorale.v1.GetRetentionRequest
@@ -203,33 +206,35 @@ var file_chorale_v1_admin_proto_depIdxs = []int32{
 	17, // 18: chorale.v1.Admin.ReadFile:input_type -> chorale.v1.FetchFileRequest
 	18, // 19: chorale.v1.Admin.GetOverview:input_type -> chorale.v1.GetOverviewRequest
 	19, // 20: chorale.v1.Admin.ListSubscriptions:input_type -> chorale.v1.ListSubscriptionsRequest
-	20, // 21: chorale.v1.Admin.BrowseTopics:input_type -> chorale.v1.BrowseTopicsRequest
-	21, // 22: chorale.v1.Admin.GetLayout:input_type -> chorale.v1.GetLayoutRequest
-	22, // 23: chorale.v1.Admin.GetRetention:output_type -> chorale.v1.GetRetentionResponse
-	23, // 24: chorale.v1.Admin.PreviewRetention:output_type -> chorale.v1.PreviewRetentionResponse
-	24, // 25: chorale.v1.Admin.SetRetention:output_type -> chorale.v1.SetRetentionResponse
-	25, // 26: chorale.v1.Admin.GetCaller:output_type -> chorale.v1.Token
-	26, // 27: chorale.v1.Admin.CreateToken:output_type -> chorale.v1.TokenSecret
-	26, // 28: chorale.v1.Admin.RotateToken:output_type -> chorale.v1.TokenSecret
-	27, // 29: chorale.v1.Admin.RevokeToken:output_type -> chorale.v1.RevokeTokenResponse
-	28, // 30: chorale.v1.Admin.ListTokens:output_type -> chorale.v1.ListTokensResponse
-	29, // 31: chorale.v1.Admin.SetQuota:output_type -> chorale.v1.SetQuotaResponse
-	30, // 32: chorale.v1.Admin.ListQuotas:output_type -> chorale.v1.ListQuotasResponse
-	31, // 33: chorale.v1.Admin.ListMembers:output_type -> chorale.v1.ListMembersResponse
-	32, // 34: chorale.v1.Admin.ChangeMember:output_type -> chorale.v1.ChangeMemberResponse
-	33, // 35: chorale.v1.Admin.Drain:output_type -> chorale.v1.DrainResponse
-	34, // 36: chorale.v1.Admin.TransferLeadership:output_type -> chorale.v1.TransferLeadershipResponse
-	35, // 37: chorale.v1.Admin.ChangeSettings:output_type -> chorale.v1.ClusterSettings
-	36, // 38: chorale.v1.Admin.VerifyFiles:output_type -> chorale.v1.VerifyFilesResponse
-	37, // 39: chorale.v1.Admin.CheckObjects:output_type -> chorale.v1.CheckObjectsResponse
-	38, // 40: chorale.v1.Admin.ReadState:output_type -> chorale.v1.ReadStateResponse
-	39, // 41: chorale.v1.Admin.ReadFile:output_type -> chorale.v1.FetchFileResponse
-	40, // 42: chorale.v1.Admin.GetOverview:output_type -> chorale.v1.Overview
-	41, // 43: chorale.v1.Admin.ListSubscriptions:output_type -> chorale.v1.ListSubscriptionsResponse
-	42, // 44: chorale.v1.Admin.BrowseTopics:output_type -> chorale.v1.BrowseTopicsResponse
-	43, // 45: chorale.v1.Admin.GetLayout:output_type -> chorale.v1.Layout
-	23, // [23:46] is the sub-list for method output_type
-	0,  // [0:23] is the sub-list for method input_type
+	20, // 21: chorale.v1.Admin.ListMQTTClients:input_type -> chorale.v1.ListMQTTClientsRequest
+	21, // 22: chorale.v1.Admin.BrowseTopics:input_type -> chorale.v1.BrowseTopicsRequest
+	22, // 23: chorale.v1.Admin.GetLayout:input_type -> chorale.v1.GetLayoutRequest
+	23, // 24: chorale.v1.Admin.GetRetention:output_type -> chorale.v1.GetRetentionResponse
+	24, // 25: chorale.v1.Admin.PreviewRetention:output_type -> chorale.v1.PreviewRetentionResponse
+	25, // 26: chorale.v1.Admin.SetRetention:output_type -> chorale.v1.SetRetentionResponse
+	26, // 27: chorale.v1.Admin.GetCaller:output_type -> chorale.v1.Token
+	27, // 28: chorale.v1.Admin.CreateToken:output_type -> chorale.v1.TokenSecret
+	27, // 29: chorale.v1.Admin.RotateToken:output_type -> chorale.v1.TokenSecret
+	28, // 30: chorale.v1.Admin.RevokeToken:output_type -> chorale.v1.RevokeTokenResponse
+	29, // 31: chorale.v1.Admin.ListTokens:output_type -> chorale.v1.ListTokensResponse
+	30, // 32: chorale.v1.Admin.SetQuota:output_type -> chorale.v1.SetQuotaResponse
+	31, // 33: chorale.v1.Admin.ListQuotas:output_type -> chorale.v1.ListQuotasResponse
+	32, // 34: chorale.v1.Admin.ListMembers:output_type -> chorale.v1.ListMembersResponse
+	33, // 35: chorale.v1.Admin.ChangeMember:output_type -> chorale.v1.ChangeMemberResponse
+	34, // 36: chorale.v1.Admin.Drain:output_type -> chorale.v1.DrainResponse
+	35, // 37: chorale.v1.Admin.TransferLeadership:output_type -> chorale.v1.TransferLeadershipResponse
+	36, // 38: chorale.v1.Admin.ChangeSettings:output_type -> chorale.v1.ClusterSettings
+	37, // 39: chorale.v1.Admin.VerifyFiles:output_type -> chorale.v1.VerifyFilesResponse
+	38, // 40: chorale.v1.Admin.CheckObjects:output_type -> chorale.v1.CheckObjectsResponse
+	39, // 41: chorale.v1.Admin.ReadState:output_type -> chorale.v1.ReadStateResponse
+	40, // 42: chorale.v1.Admin.ReadFile:output_type -> chorale.v1.FetchFileResponse
+	41, // 43: chorale.v1.Admin.GetOverview:output_type -> chorale.v1.Overview
+	42, // 44: chorale.v1.Admin.ListSubscriptions:output_type -> chorale.v1.ListSubscriptionsResponse
+	43, // 45: chorale.v1.Admin.ListMQTTClients:output_type -> chorale.v1.ListMQTTClientsResponse
+	44, // 46: chorale.v1.Admin.BrowseTopics:output_type -> chorale.v1.BrowseTopicsResponse
+	45, // 47: chorale.v1.Admin.GetLayout:output_type -> chorale.v1.Layout
+	24, // [24:48] is the sub-list for method output_type
+	0,  // [0:24] is the sub-list for method input_type
 	0,  // [0:0] is the sub-list for extension type_name
 	0,  // [0:0] is the sub-list for extension extendee
 	0,  // [0:0] is the sub-list for field type_name
@@ -244,6 +249,7 @@ func file_chorale_v1_admin_proto_init() {
 	file_chorale_v1_console_proto_init()
 	file_chorale_v1_files_proto_init()
 	file_chorale_v1_members_proto_init()
+	file_chorale_v1_mqtt_proto_init()
 	file_chorale_v1_retention_proto_init()
 	file_chorale_v1_status_proto_init()
 	type x struct{}

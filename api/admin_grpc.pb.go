@@ -42,6 +42,7 @@ const (
 	Admin_ReadFile_FullMethodName           = "/chorale.v1.Admin/ReadFile"
 	Admin_GetOverview_FullMethodName        = "/chorale.v1.Admin/GetOverview"
 	Admin_ListSubscriptions_FullMethodName  = "/chorale.v1.Admin/ListSubscriptions"
+	Admin_ListMQTTClients_FullMethodName    = "/chorale.v1.Admin/ListMQTTClients"
 	Admin_BrowseTopics_FullMethodName       = "/chorale.v1.Admin/BrowseTopics"
 	Admin_GetLayout_FullMethodName          = "/chorale.v1.Admin/GetLayout"
 )
@@ -109,6 +110,8 @@ type AdminClient interface {
 	// ListSubscriptions returns the open subscriptions of all nodes, starting with the one that is furthest behind. It
 	// lists only the subscriptions of the caller's token and its descendants. The administrator of ** sees all.
 	ListSubscriptions(ctx context.Context, in *ListSubscriptionsRequest, opts ...grpc.CallOption) (*ListSubscriptionsResponse, error)
+	// ListMQTTClients returns the open MQTT connections of all nodes. The caller sees the same as in ListSubscriptions.
+	ListMQTTClients(ctx context.Context, in *ListMQTTClientsRequest, opts ...grpc.CallOption) (*ListMQTTClientsResponse, error)
 	// BrowseTopics returns one level of the topic tree, or the result of a search. It counts only topics that the caller
 	// may subscribe to.
 	BrowseTopics(ctx context.Context, in *BrowseTopicsRequest, opts ...grpc.CallOption) (*BrowseTopicsResponse, error)
@@ -354,6 +357,16 @@ func (c *adminClient) ListSubscriptions(ctx context.Context, in *ListSubscriptio
 	return out, nil
 }
 
+func (c *adminClient) ListMQTTClients(ctx context.Context, in *ListMQTTClientsRequest, opts ...grpc.CallOption) (*ListMQTTClientsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListMQTTClientsResponse)
+	err := c.cc.Invoke(ctx, Admin_ListMQTTClients_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminClient) BrowseTopics(ctx context.Context, in *BrowseTopicsRequest, opts ...grpc.CallOption) (*BrowseTopicsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(BrowseTopicsResponse)
@@ -437,6 +450,8 @@ type AdminServer interface {
 	// ListSubscriptions returns the open subscriptions of all nodes, starting with the one that is furthest behind. It
 	// lists only the subscriptions of the caller's token and its descendants. The administrator of ** sees all.
 	ListSubscriptions(context.Context, *ListSubscriptionsRequest) (*ListSubscriptionsResponse, error)
+	// ListMQTTClients returns the open MQTT connections of all nodes. The caller sees the same as in ListSubscriptions.
+	ListMQTTClients(context.Context, *ListMQTTClientsRequest) (*ListMQTTClientsResponse, error)
 	// BrowseTopics returns one level of the topic tree, or the result of a search. It counts only topics that the caller
 	// may subscribe to.
 	BrowseTopics(context.Context, *BrowseTopicsRequest) (*BrowseTopicsResponse, error)
@@ -516,6 +531,9 @@ func (UnimplementedAdminServer) GetOverview(context.Context, *GetOverviewRequest
 }
 func (UnimplementedAdminServer) ListSubscriptions(context.Context, *ListSubscriptionsRequest) (*ListSubscriptionsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListSubscriptions not implemented")
+}
+func (UnimplementedAdminServer) ListMQTTClients(context.Context, *ListMQTTClientsRequest) (*ListMQTTClientsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListMQTTClients not implemented")
 }
 func (UnimplementedAdminServer) BrowseTopics(context.Context, *BrowseTopicsRequest) (*BrowseTopicsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method BrowseTopics not implemented")
@@ -908,6 +926,24 @@ func _Admin_ListSubscriptions_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Admin_ListMQTTClients_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListMQTTClientsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).ListMQTTClients(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_ListMQTTClients_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).ListMQTTClients(ctx, req.(*ListMQTTClientsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Admin_BrowseTopics_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(BrowseTopicsRequest)
 	if err := dec(in); err != nil {
@@ -1026,6 +1062,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListSubscriptions",
 			Handler:    _Admin_ListSubscriptions_Handler,
+		},
+		{
+			MethodName: "ListMQTTClients",
+			Handler:    _Admin_ListMQTTClients_Handler,
 		},
 		{
 			MethodName: "BrowseTopics",

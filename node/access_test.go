@@ -56,6 +56,7 @@ var httpRights = map[string]string{
 	"GET /v1/session":       anyToken,
 	"GET /v1/cluster":       anyToken,
 	"GET /v1/subscriptions": anyToken,
+	"GET /v1/mqtt/clients":  anyToken,
 	"GET /v1/consumers":     anyToken,
 	"GET /v1/tree?prefix=a": "noasc",
 	"GET /v1/layout":        "no",

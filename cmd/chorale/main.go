@@ -104,7 +104,7 @@ func newRootCmd() *cobra.Command {
 		{"Security:", []*cobra.Command{newCertCmd(), newTokenCmd(), newQuotaCmd()}},
 		{
 			"Inspection:", []*cobra.Command{
-				newStatusCmd(), newVerifyCmd(), newObjectsCmd(), newInspectCmd(), newSplitCmd(), bench.NewCommand(),
+				newStatusCmd(), newMQTTCmd(), newVerifyCmd(), newObjectsCmd(), newInspectCmd(), newSplitCmd(), bench.NewCommand(),
 			},
 		},
 	} {

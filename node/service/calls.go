@@ -70,6 +70,7 @@ var (
 
 	GetOverview       = unary("GetOverview", users, report, (*Session).getOverview)
 	ListSubscriptions = unary("ListSubscriptions", users, report, (*Session).listSubscriptions)
+	ListMQTTClients   = unary("ListMQTTClients", users, report, (*Session).listMQTTClients)
 	BrowseTopics      = unary("BrowseTopics", users, 0, (*Session).browseTopics)
 	GetLayout         = unary("GetLayout", operators, 0, (*Session).getLayout)
 )

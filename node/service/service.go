@@ -8,6 +8,7 @@ package service
 import (
 	"context"
 	"fmt"
+	"iter"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -54,6 +55,8 @@ type Options struct {
 	AllowAnonymous bool
 	// Plaintext says that the node accepts connections without TLS. Callers without credentials then count as nodes.
 	Plaintext bool
+	// MQTTClients ranges over this node's MQTT clients whose identity is visible. It is nil if the node has no MQTT port.
+	MQTTClients func(visible func(identity string) bool) iter.Seq[*api.MQTTClient]
 	// Traces is nil if tracing is off.
 	Traces *traces.Exporter
 }

@@ -36,6 +36,15 @@ func (x *exchange) subscriptions() error {
 	return x.replyObject(unary(x, service.ListSubscriptions, q))
 }
 
+func (x *exchange) mqttClients() error {
+	limit, err := x.number("limit", 1, maxListed)
+	if err != nil {
+		return err
+	}
+	q := &api.ListMQTTClientsRequest{Limit: uint32(limit), Search: x.text("search")}
+	return x.replyObject(unary(x, service.ListMQTTClients, q))
+}
+
 func (x *exchange) tree() error {
 	limit, err := x.number("limit", 1, maxListed)
 	if err != nil {

@@ -79,6 +79,7 @@ var routes = []route{
 	{"GET", "/v1/status", nil, (*exchange).status},
 	{"GET", "/v1/cluster", []string{"seconds"}, (*exchange).overview},
 	{"GET", "/v1/subscriptions", []string{"search", "plain", "limit"}, (*exchange).subscriptions},
+	{"GET", "/v1/mqtt/clients", []string{"search", "limit"}, (*exchange).mqttClients},
 	{"GET", "/v1/consumers", []string{"search", "state", "limit"}, (*exchange).consumers},
 	{"GET", "/v1/consumers/{group}", nil, (*exchange).consumer},
 	{"GET", "/v1/tree", []string{"prefix", "search", "order", "limit"}, (*exchange).tree},

@@ -85,6 +85,7 @@ var Rights = map[string]struct {
 	"GetCaller":          {Allowed: AnyToken},
 	"GetOverview":        {Allowed: AnyToken},
 	"ListSubscriptions":  {Allowed: AnyToken},
+	"ListMQTTClients":    {Allowed: AnyToken},
 	"BrowseTopics":       {"noasc", `{"prefix":"a"}`, false},
 	"GetLayout":          {Allowed: "no"},
 	"ReadFile":           {Allowed: "no"},
