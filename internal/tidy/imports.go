@@ -48,7 +48,7 @@ var layers = [][]string{
 
 	{"jepsen/history", "jepsen/procs"},
 	{"jepsen/check/model", "jepsen/procs/procstest"},
-	{"jepsen/check", "jepsen/consumers"},
+	{"jepsen/check", "jepsen/consumers", "jepsen/devices"},
 	{"jepsen/check/judge"},
 	{"jepsen/chaos/admin", "jepsen/chaos/faultfs", "jepsen/chaos/netns", "jepsen/chaos/wallclock"},
 	{"jepsen/chaos/report", "jepsen/chaos/scenario", "jepsen/chaos/traffic"},

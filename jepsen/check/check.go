@@ -55,7 +55,8 @@ func Subtree(h *history.History, stream []history.Message, deleted ...history.Tr
 	} {
 		out = append(out, c(p)...)
 	}
-	return slices.Concat(out, Reads(h.Reads, stream, deleted...), Fresh(h.Reads), Work(h, stream, deleted...))
+	return slices.Concat(out, Reads(h.Reads, stream, deleted...), Fresh(h.Reads), Work(h, stream, deleted...),
+		MQTT(h.MQTT, stream))
 }
 
 // farOff is a threshold in ns. If timestamps go back by more than farOff, that counts as a clock correction. A

@@ -184,4 +184,6 @@ type History struct {
 	Work   *Work   `json:"work,omitempty"` // nil if the run has no consumers
 	Claims []Claim `json:"claims,omitempty"`
 	States []State `json:"states,omitempty"`
+
+	MQTT *MQTT `json:"mqtt,omitempty"` // nil if the run has no MQTT clients
 }

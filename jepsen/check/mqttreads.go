@@ -1,0 +1,148 @@
+package check
+
+import (
+	"slices"
+
+	"chorale/jepsen/check/model"
+	"chorale/jepsen/history"
+)
+
+// deliveries checks that each session gets the matching messages without a gap, in the order of the stream. It must
+// start no later than with the first message that was sent after its SUBACK. Only QoS 1 messages may come again.
+func (t *traffic) deliveries() []Finding {
+	f := findings{name: "mqtt-delivery"}
+	persistent := map[string]*subscriber{} // by client
+	for i, c := range t.Connections {
+		s := persistent[c.Client]
+		if s == nil || !c.Persistent {
+			s = new(subscriber)
+			persistent[c.Client] = s
+		}
+		if c.Subscription.Invoke != 0 {
+			s.subscribe(c.Subscription, t.stream)
+		}
+		for _, d := range c.Deliveries {
+			if d.Retained || s.failed {
+				continue
+			}
+			if problem, m := s.deliver(d); problem != "" {
+				s.failed = true
+				f.add("connection %d of %s on %s got %q of %s, "+problem+": seq %d, %q",
+					i, c.Client, c.Node, d.Payload, d.Topic, m.seq, m.payload)
+			}
+		}
+	}
+	return f.list
+}
+
+// subscriber follows the deliveries of one session.
+type subscriber struct {
+	qos      byte
+	matching []stored
+	due      int // index in matching: the session must get this message and all later ones
+	next     int // index in matching: the message after the newest delivered one
+	got      map[history.Delivery]stored
+	failed   bool // later findings would follow from the first one
+}
+
+func (s *subscriber) subscribe(to history.Subscription, stream []stored) {
+	if s.got == nil {
+		s.qos, s.matching, s.got = to.QoS, matching(stream, to.Filters), map[history.Delivery]stored{}
+	}
+	s.due = slices.IndexFunc(s.matching, func(m stored) bool {
+		return to.Return != 0 && m.origin != nil && m.origin.Sends[0].At > to.Return
+	})
+	if s.due < 0 {
+		s.due = len(s.matching)
+	}
+}
+
+// deliver returns what is wrong with a delivery, or "". The problem refers to the message that deliver returns.
+func (s *subscriber) deliver(d history.Delivery) (problem string, _ stored) {
+	is := func(m stored) bool { return m.topic == d.Topic && m.payload == d.Payload }
+	first, again := s.got[d]
+	if again && (s.next == len(s.matching) || !is(s.matching[s.next])) {
+		if s.qos == 2 && first.origin != nil && first.origin.QoS == 2 {
+			return "although it already had it with QoS 2", first
+		}
+		return "", stored{}
+	}
+	skipped := slices.IndexFunc(s.matching[s.next:], is)
+	if skipped < 0 {
+		var newest stored
+		if s.next > 0 {
+			newest = s.matching[s.next-1]
+		}
+		return "which isn't in the stream after its newest message", newest
+	}
+	at := s.next + skipped
+	if missed := max(s.next, s.due); missed < at {
+		return "but missed an earlier message", s.matching[missed]
+	}
+	s.got[d], s.next = s.matching[at], at+1
+	return "", stored{}
+}
+
+func matching(stream []stored, filters []string) (out []stored) {
+	for _, m := range stream {
+		if model.Match(filters, m.topic) {
+			out = append(out, m)
+		}
+	}
+	return out
+}
+
+// retained checks the retained messages that clean sessions got for their SUBSCRIBE. For each topic, they must show a
+// state that is as new as all earlier acknowledgements, and the live messages must continue from it without a gap.
+func (t *traffic) retained() []Finding {
+	f := findings{name: "mqtt-retained"}
+	for i, c := range t.Connections {
+		end := t.seqs[c.Marker]
+		if c.Marker == "" || len(end) == 0 {
+			continue
+		}
+		var topics []string
+		stream, got, live := map[string][]stored{}, map[string]string{}, map[string]int{} // by topic
+		for _, m := range matching(t.stream, c.Subscription.Filters) {
+			if m.seq <= end[0] {
+				if stream[m.topic] = append(stream[m.topic], m); len(stream[m.topic]) == 1 {
+					topics = append(topics, m.topic)
+				}
+			}
+		}
+		for _, d := range c.Deliveries {
+			switch {
+			case !d.Retained:
+				live[d.Topic]++
+			case got[d.Topic] != "" || d.Payload == "" || stream[d.Topic] == nil:
+				f.add("connection %d on %s got the extra retained message %q of %s", i, c.Node, d.Payload, d.Topic)
+			default:
+				got[d.Topic] = d.Payload
+			}
+		}
+		for _, topic := range topics {
+			if want := states(stream[topic], live[topic], c.Subscription.Invoke); !slices.Contains(want, got[topic]) {
+				f.add("connection %d on %s got the retained message %q of %s, want one of %q", i, c.Node, got[topic], topic, want)
+			}
+		}
+	}
+	return f.list
+}
+
+// states returns the retained payloads that a topic may have had for a subscriber, with "" for none. The subscriber got
+// the last messages of the topic live, and had sent its SUBSCRIBE at the given time.
+func states(topic []stored, live int, subscribed uint64) []string {
+	state, allowed := "", []string{""}
+	seen := map[string]bool{} // only the first copy of a message is sure to precede its acknowledgement
+	for i, m := range topic {
+		if m.origin == nil || m.origin.Retain {
+			state = m.payload
+		}
+		acknowledged := m.origin != nil && m.origin.Return != 0 && m.origin.Return < subscribed && !seen[m.payload]
+		if seen[m.payload] = true; acknowledged || i < len(topic)-live {
+			allowed = allowed[:0]
+		}
+		allowed = append(allowed, state)
+	}
+	return allowed
+}

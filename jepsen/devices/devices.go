@@ -1,0 +1,137 @@
+// Package devices has the MQTT clients of the simulation and of chorale-chaos. They record a history.MQTT, and
+// check.MQTT judges it.
+//
+// The clients send single packets instead of using a library. So they can stop in the middle of an exchange, keep a
+// replaced connection open, and run in virtual time.
+package devices
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"chorale/client"
+	"chorale/internal/wait"
+	"chorale/jepsen/history"
+	"chorale/node/mqtt/packet"
+)
+
+// The prefixes of the topics. Only stateTopics have retained messages.
+const (
+	dataTopics  = history.MQTTRoot + "data/"
+	stateTopics = history.MQTTRoot + "state/"
+	willTopics  = history.MQTTRoot + "wills/"
+)
+
+const (
+	// visitors is how many clients are only there for their wills at any time.
+	visitors   = 2
+	retryEvery = 100 * time.Millisecond
+)
+
+// Options describe a fleet.
+type Options struct {
+	Seed     uint64
+	Devices  int           // how many clients publish; two of three also subscribe
+	Pause    time.Duration // the mean time between two messages of a device
+	Nodes    []string      // their names
+	Recorder *history.Recorder
+	// Dial opens a connection to the MQTT port of a node. It must be safe for concurrent use.
+	Dial func(ctx context.Context, node string) (net.Conn, error)
+}
+
+// Fleet is a set of running clients.
+type Fleet struct {
+	Options
+	calmed  chan struct{} // closed when the faults have ended
+	abort   context.CancelFunc
+	running sync.WaitGroup
+	errs    []error // one for each goroutine
+	looks   atomic.Int64
+}
+
+// Start starts the clients. Call Finish to end them.
+func Start(o Options) *Fleet {
+	ctx, abort := context.WithCancel(context.Background())
+	f := &Fleet{Options: o, calmed: make(chan struct{}), abort: abort, errs: make([]error, o.Devices+visitors)}
+	o.Recorder.MQTT(func(*history.MQTT, uint64) {})
+	random := func(i int) *rand.Rand { return rand.New(rand.NewPCG(o.Seed, uint64(i))) }
+	for i := range o.Devices {
+		d := f.newDevice(i, random(i))
+		f.running.Go(func() { f.errs[i] = d.run(ctx) })
+	}
+	for i := o.Devices; i < len(f.errs); i++ {
+		f.running.Go(func() { f.errs[i] = f.visit(ctx, fmt.Sprint("visitor", i-o.Devices+1), random(i)) })
+	}
+	f.running.Go(func() { f.observe(ctx, random(len(f.errs))) })
+	return f
+}
+
+// newDevice returns a device with a persistent session and QoS 2, one with QoS 1, and one with clean sessions, in turn.
+func (f *Fleet) newDevice(i int, rng *rand.Rand) *device {
+	d := &device{fleet: f, rng: rng, qos: byte(2 - i%3), profile: profile{
+		id: fmt.Sprint("device", i+1), version: pickVersion(rng), persistent: i%3 < 2,
+		willQoS: pick[byte](rng, 1, 2), window: pick[uint16](rng, 0, 3, 10),
+	}}
+	if d.persistent && d.version == packet.V5 {
+		d.willDelay = pick[uint32](rng, 0, 0, 1)
+	}
+	return d
+}
+
+func (f *Fleet) calm() bool { return wait.Closed(f.calmed) }
+
+// Finish ends the clients. Call it once, when all faults have ended. It waits until each device has all its answers
+// and messages, each node has delivered the retained messages, and c finds all due wills in the stream. If ctx ends
+// first, the error wraps ctx.Err().
+func (f *Fleet) Finish(ctx context.Context, c *client.Client) error {
+	defer f.abort()
+	defer context.AfterFunc(ctx, f.abort)()
+	close(f.calmed)
+	f.running.Wait()
+	if err := errors.Join(f.errs...); err != nil {
+		return fmt.Errorf("%v: %w", err, ctx.Err())
+	}
+	for _, node := range f.Nodes {
+		if !wait.Until(ctx, retryEvery, func() bool { return f.look(ctx, node, packet.V5) }) {
+			return fmt.Errorf("%s doesn't deliver the retained messages: %w", node, ctx.Err())
+		}
+	}
+	return f.awaitWills(ctx, c)
+}
+
+func (f *Fleet) awaitWills(ctx context.Context, c *client.Client) error {
+	missing := map[string]bool{}
+	f.Recorder.MQTT(func(m *history.MQTT, _ uint64) {
+		for _, will := range m.DueWills() {
+			missing[will.Payload] = true
+		}
+	})
+	sub, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: []string{willTopics + "**"}, From: client.First()})
+	if err != nil {
+		return fmt.Errorf("read the wills: %w", err)
+	}
+	defer sub.Close()
+	defer f.Recorder.MQTT(func(m *history.MQTT, _ uint64) { m.Awaited = true })
+	for len(missing) > 0 {
+		d, err := sub.Next(ctx)
+		if err != nil {
+			return fmt.Errorf("%d wills are missing: %w", len(missing), err)
+		}
+		delete(missing, string(d.Payload))
+	}
+	return nil
+}
+
+func pick[T any](rng *rand.Rand, from ...T) T { return from[rng.IntN(len(from))] }
+
+func pickVersion(rng *rand.Rand) packet.Version { return pick(rng, packet.V311, packet.V5) }
+
+func upTo(rng *rand.Rand, most time.Duration) time.Duration {
+	return time.Duration(rng.Int64N(int64(most)))
+}

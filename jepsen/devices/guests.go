@@ -1,0 +1,88 @@
+package devices
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"chorale/internal/wait"
+	"chorale/jepsen/history"
+	"chorale/node/mqtt/packet"
+)
+
+// visit starts one client after the other until the faults end. Each has a will, and never returns after its first
+// connection. So if its node dies, only the cluster can publish the will.
+func (f *Fleet) visit(ctx context.Context, name string, rng *rand.Rand) error {
+	for i := 1; !f.calm(); i++ {
+		p := profile{id: fmt.Sprint(name, "-", i), version: pickVersion(rng), willQoS: pick[byte](rng, 1, 2)}
+		if p.version == packet.V5 && rng.IntN(2) == 0 {
+			p.persistent, p.willDelay = true, 1
+		}
+		var l *link
+		if !wait.Until(ctx, retryEvery, func() bool {
+			l = f.connect(ctx, pick(rng, f.Nodes...), p)
+			return l != nil
+		}) {
+			return fmt.Errorf("%s can't connect", p.id)
+		}
+		f.idle(l, upTo(rng, longestStay))
+		l.close()
+	}
+	return nil
+}
+
+// idle keeps a connection alive until it fails, the time has passed, or the faults end.
+func (f *Fleet) idle(l *link, most time.Duration) {
+	leave, ping := time.After(most), time.Tick(time.Second)
+	for {
+		select {
+		case _, ok := <-l.packets:
+			if !ok {
+				return
+			}
+		case <-ping:
+			l.send(&packet.Pingreq{})
+		case <-leave:
+			return
+		case <-f.calmed:
+			return
+		}
+	}
+}
+
+// observe asks random nodes for the retained messages, until the faults end.
+func (f *Fleet) observe(ctx context.Context, rng *rand.Rand) {
+	for wait.Sleep(ctx, upTo(rng, 8*f.Pause)) && !f.calm() {
+		f.look(ctx, pick(rng, f.Nodes...), pickVersion(rng))
+	}
+}
+
+// look gets the retained messages from a node, and reports whether it got all of them.
+func (f *Fleet) look(ctx context.Context, node string, version packet.Version) bool {
+	l := f.connect(ctx, node, profile{id: fmt.Sprint("observer-", f.looks.Add(1)), version: version})
+	if l == nil {
+		return false
+	}
+	defer l.disconnect()
+	defer context.AfterFunc(ctx, func() { l.conn.Close() })()
+	marker := &outgoing{Publish: packet.Publish{
+		Topic: stateTopics + "marker", QoS: 1, ID: 1, Payload: fmt.Append(nil, "marker ", l.index),
+	}}
+	l.subscribe(1, stateTopics)
+	for p := range l.packets {
+		switch p := p.(type) {
+		case *packet.Suback:
+			l.subscribed(p)
+			l.publish(marker)
+		case *packet.Publish:
+			l.deliver(p)
+			if string(p.Payload) == string(marker.Payload) {
+				l.record(func(c *history.Connection, _ uint64) { c.Marker = string(p.Payload) })
+				return true
+			}
+			l.send(&packet.Ack{Kind: packet.TypePuback, ID: p.ID})
+		}
+	}
+	return false
+}
