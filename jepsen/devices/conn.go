@@ -59,6 +59,9 @@ func (c *Conn) Send(packets ...packet.Packet) (err error) {
 // Receive waits for the next packet. The error is a *packet.Error if the server broke the protocol.
 func (c *Conn) Receive() (packet.Packet, error) { return packet.Read(c.in, c.version, maxPacket) }
 
+// Buffered returns how many bytes have arrived that Receive hasn't used yet.
+func (c *Conn) Buffered() int { return c.in.Buffered() }
+
 // Expect is like Conn.Receive, but takes any other type of packet for an error.
 func Expect[P packet.Packet](c *Conn) (P, error) {
 	got, err := c.Receive()

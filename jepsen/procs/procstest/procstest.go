@@ -20,6 +20,7 @@ type Options struct {
 	Nodes  int          // on loopback; 0 means 3
 	Hosts  []procs.Host // if not nil, one node runs on each of them instead
 	Secure bool         // see procs.Cluster.Secure
+	MQTT   bool         // see procs.Cluster.ServeMQTT
 	Flags  []string     // for chorale serve
 }
 
@@ -48,6 +49,9 @@ func Start(t testing.TB, o Options) *procs.Cluster {
 	})
 	if o.Secure {
 		must(t, c.Secure())
+	}
+	if o.MQTT {
+		c.ServeMQTT()
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), startTimeout)
 	defer cancel()
