@@ -135,7 +135,7 @@ func (x StoreFile_Place) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use StoreFile_Place.Descriptor instead.
 func (StoreFile_Place) EnumDescriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{16, 0}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{17, 0}
 }
 
 type GetOverviewRequest struct {
@@ -785,7 +785,13 @@ type BrowseTopicsRequest struct {
 	// bytes (the default), messages, topics, rate, last_seq or name. Numbers are sorted in descending order.
 	Order string `protobuf:"bytes,3,opt,name=order,proto3" json:"order,omitempty"`
 	// 1 to 1,000. 0 means 100.
-	Limit         uint32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
+	Limit uint32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
+	// If set, count only the entries of the next level with first <= name <= last. The names include the prefix.
+	First string `protobuf:"bytes,5,opt,name=first,proto3" json:"first,omitempty"`
+	Last  string `protobuf:"bytes,6,opt,name=last,proto3" json:"last,omitempty"`
+	// Also return a map, in which an entry at any depth gets an area if it has about 1/areas of the total. At most 500.
+	// The map measures messages or topics if `order` names them, and otherwise bytes.
+	Areas         uint32 `protobuf:"varint,7,opt,name=areas,proto3" json:"areas,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -848,6 +854,27 @@ func (x *BrowseTopicsRequest) GetLimit() uint32 {
 	return 0
 }
 
+func (x *BrowseTopicsRequest) GetFirst() string {
+	if x != nil {
+		return x.First
+	}
+	return ""
+}
+
+func (x *BrowseTopicsRequest) GetLast() string {
+	if x != nil {
+		return x.Last
+	}
+	return ""
+}
+
+func (x *BrowseTopicsRequest) GetAreas() uint32 {
+	if x != nil {
+		return x.Areas
+	}
+	return 0
+}
+
 type BrowseTopicsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The sum of all entries, including those beyond the limit.
@@ -857,7 +884,9 @@ type BrowseTopicsResponse struct {
 	// The five topics, at any depth, with the highest byte_rate.
 	Fastest []*Branch `protobuf:"bytes,4,rep,name=fastest,proto3" json:"fastest,omitempty"`
 	// The rates are averages over this time: ten seconds, or less if the stream is busy.
-	WindowNanos   int64 `protobuf:"varint,5,opt,name=window_nanos,json=windowNanos,proto3" json:"window_nanos,omitempty"`
+	WindowNanos int64 `protobuf:"varint,5,opt,name=window_nanos,json=windowNanos,proto3" json:"window_nanos,omitempty"`
+	// The parts of `total`, if the request asks for areas.
+	Map           []*Area `protobuf:"bytes,6,rep,name=map,proto3" json:"map,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -927,6 +956,76 @@ func (x *BrowseTopicsResponse) GetWindowNanos() int64 {
 	return 0
 }
 
+func (x *BrowseTopicsResponse) GetMap() []*Area {
+	if x != nil {
+		return x.Map
+	}
+	return nil
+}
+
+// A part of the map of a subtree: one entry, or a range of small ones. The sums are exact.
+type Area struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Sum   *Branch                `protobuf:"bytes,1,opt,name=sum,proto3" json:"sum,omitempty"`
+	// If set, the area is a range. It has the entries from sum.name to last, except those that have their own area.
+	Last string `protobuf:"bytes,2,opt,name=last,proto3" json:"last,omitempty"`
+	// If there are any, they add up to `sum`. Ranges come last, sorted by name.
+	Parts         []*Area `protobuf:"bytes,3,rep,name=parts,proto3" json:"parts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Area) Reset() {
+	*x = Area{}
+	mi := &file_chorale_v1_console_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Area) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Area) ProtoMessage() {}
+
+func (x *Area) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_console_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Area.ProtoReflect.Descriptor instead.
+func (*Area) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *Area) GetSum() *Branch {
+	if x != nil {
+		return x.Sum
+	}
+	return nil
+}
+
+func (x *Area) GetLast() string {
+	if x != nil {
+		return x.Last
+	}
+	return ""
+}
+
+func (x *Area) GetParts() []*Area {
+	if x != nil {
+		return x.Parts
+	}
+	return nil
+}
+
 // Branch is a topic or a subtree.
 type Branch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -947,7 +1046,7 @@ type Branch struct {
 
 func (x *Branch) Reset() {
 	*x = Branch{}
-	mi := &file_chorale_v1_console_proto_msgTypes[10]
+	mi := &file_chorale_v1_console_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -959,7 +1058,7 @@ func (x *Branch) String() string {
 func (*Branch) ProtoMessage() {}
 
 func (x *Branch) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[10]
+	mi := &file_chorale_v1_console_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -972,7 +1071,7 @@ func (x *Branch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Branch.ProtoReflect.Descriptor instead.
 func (*Branch) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{10}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Branch) GetName() string {
@@ -1041,7 +1140,7 @@ type GetLayoutRequest struct {
 
 func (x *GetLayoutRequest) Reset() {
 	*x = GetLayoutRequest{}
-	mi := &file_chorale_v1_console_proto_msgTypes[11]
+	mi := &file_chorale_v1_console_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1053,7 +1152,7 @@ func (x *GetLayoutRequest) String() string {
 func (*GetLayoutRequest) ProtoMessage() {}
 
 func (x *GetLayoutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[11]
+	mi := &file_chorale_v1_console_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1066,7 +1165,7 @@ func (x *GetLayoutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetLayoutRequest.ProtoReflect.Descriptor instead.
 func (*GetLayoutRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{11}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *GetLayoutRequest) GetSeq() uint64 {
@@ -1097,7 +1196,7 @@ type Layout struct {
 
 func (x *Layout) Reset() {
 	*x = Layout{}
-	mi := &file_chorale_v1_console_proto_msgTypes[12]
+	mi := &file_chorale_v1_console_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1109,7 +1208,7 @@ func (x *Layout) String() string {
 func (*Layout) ProtoMessage() {}
 
 func (x *Layout) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[12]
+	mi := &file_chorale_v1_console_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1122,7 +1221,7 @@ func (x *Layout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Layout.ProtoReflect.Descriptor instead.
 func (*Layout) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{12}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Layout) GetNodeId() string {
@@ -1189,7 +1288,7 @@ type Tier struct {
 
 func (x *Tier) Reset() {
 	*x = Tier{}
-	mi := &file_chorale_v1_console_proto_msgTypes[13]
+	mi := &file_chorale_v1_console_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1201,7 +1300,7 @@ func (x *Tier) String() string {
 func (*Tier) ProtoMessage() {}
 
 func (x *Tier) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[13]
+	mi := &file_chorale_v1_console_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1214,7 +1313,7 @@ func (x *Tier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tier.ProtoReflect.Descriptor instead.
 func (*Tier) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{13}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Tier) GetTier() uint32 {
@@ -1261,7 +1360,7 @@ type SortedRun struct {
 
 func (x *SortedRun) Reset() {
 	*x = SortedRun{}
-	mi := &file_chorale_v1_console_proto_msgTypes[14]
+	mi := &file_chorale_v1_console_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1273,7 +1372,7 @@ func (x *SortedRun) String() string {
 func (*SortedRun) ProtoMessage() {}
 
 func (x *SortedRun) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[14]
+	mi := &file_chorale_v1_console_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1286,7 +1385,7 @@ func (x *SortedRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SortedRun.ProtoReflect.Descriptor instead.
 func (*SortedRun) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{14}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SortedRun) GetTier() uint32 {
@@ -1345,7 +1444,7 @@ type FilesSize struct {
 
 func (x *FilesSize) Reset() {
 	*x = FilesSize{}
-	mi := &file_chorale_v1_console_proto_msgTypes[15]
+	mi := &file_chorale_v1_console_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1357,7 +1456,7 @@ func (x *FilesSize) String() string {
 func (*FilesSize) ProtoMessage() {}
 
 func (x *FilesSize) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[15]
+	mi := &file_chorale_v1_console_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1370,7 +1469,7 @@ func (x *FilesSize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilesSize.ProtoReflect.Descriptor instead.
 func (*FilesSize) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{15}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *FilesSize) GetFiles() uint64 {
@@ -1419,7 +1518,7 @@ type StoreFile struct {
 
 func (x *StoreFile) Reset() {
 	*x = StoreFile{}
-	mi := &file_chorale_v1_console_proto_msgTypes[16]
+	mi := &file_chorale_v1_console_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1431,7 +1530,7 @@ func (x *StoreFile) String() string {
 func (*StoreFile) ProtoMessage() {}
 
 func (x *StoreFile) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[16]
+	mi := &file_chorale_v1_console_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1444,7 +1543,7 @@ func (x *StoreFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreFile.ProtoReflect.Descriptor instead.
 func (*StoreFile) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{16}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *StoreFile) GetStore() *Store {
@@ -1479,7 +1578,7 @@ type Waste struct {
 
 func (x *Waste) Reset() {
 	*x = Waste{}
-	mi := &file_chorale_v1_console_proto_msgTypes[17]
+	mi := &file_chorale_v1_console_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1491,7 +1590,7 @@ func (x *Waste) String() string {
 func (*Waste) ProtoMessage() {}
 
 func (x *Waste) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[17]
+	mi := &file_chorale_v1_console_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1504,7 +1603,7 @@ func (x *Waste) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waste.ProtoReflect.Descriptor instead.
 func (*Waste) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{17}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Waste) GetMeasureTime() int64 {
@@ -1560,7 +1659,7 @@ type WasteSample struct {
 
 func (x *WasteSample) Reset() {
 	*x = WasteSample{}
-	mi := &file_chorale_v1_console_proto_msgTypes[18]
+	mi := &file_chorale_v1_console_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1572,7 +1671,7 @@ func (x *WasteSample) String() string {
 func (*WasteSample) ProtoMessage() {}
 
 func (x *WasteSample) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[18]
+	mi := &file_chorale_v1_console_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1585,7 +1684,7 @@ func (x *WasteSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WasteSample.ProtoReflect.Descriptor instead.
 func (*WasteSample) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{18}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *WasteSample) GetReaders() uint32 {
@@ -1651,7 +1750,7 @@ type ReaderCost struct {
 
 func (x *ReaderCost) Reset() {
 	*x = ReaderCost{}
-	mi := &file_chorale_v1_console_proto_msgTypes[19]
+	mi := &file_chorale_v1_console_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1663,7 +1762,7 @@ func (x *ReaderCost) String() string {
 func (*ReaderCost) ProtoMessage() {}
 
 func (x *ReaderCost) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[19]
+	mi := &file_chorale_v1_console_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1676,7 +1775,7 @@ func (x *ReaderCost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReaderCost.ProtoReflect.Descriptor instead.
 func (*ReaderCost) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{19}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ReaderCost) GetFilter() string {
@@ -1809,19 +1908,27 @@ const file_chorale_v1_console_proto_rawDesc = "" +
 	"\aSENDING\x10\x04B\x06\n" +
 	"\x04_lagB\n" +
 	"\n" +
-	"\b_handled\"q\n" +
+	"\b_handled\"\xb1\x01\n" +
 	"\x13BrowseTopicsRequest\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x16\n" +
 	"\x06search\x18\x02 \x01(\tR\x06search\x12\x14\n" +
 	"\x05order\x18\x03 \x01(\tR\x05order\x12\x14\n" +
-	"\x05limit\x18\x04 \x01(\rR\x05limit\"\xe0\x01\n" +
+	"\x05limit\x18\x04 \x01(\rR\x05limit\x12\x14\n" +
+	"\x05first\x18\x05 \x01(\tR\x05first\x12\x12\n" +
+	"\x04last\x18\x06 \x01(\tR\x04last\x12\x14\n" +
+	"\x05areas\x18\a \x01(\rR\x05areas\"\x84\x02\n" +
 	"\x14BrowseTopicsResponse\x12(\n" +
 	"\x05total\x18\x01 \x01(\v2\x12.chorale.v1.BranchR\x05total\x12,\n" +
 	"\aentries\x18\x02 \x03(\v2\x12.chorale.v1.BranchR\aentries\x12\x1f\n" +
 	"\ventry_count\x18\x03 \x01(\x04R\n" +
 	"entryCount\x12,\n" +
 	"\afastest\x18\x04 \x03(\v2\x12.chorale.v1.BranchR\afastest\x12!\n" +
-	"\fwindow_nanos\x18\x05 \x01(\x03R\vwindowNanos\"\xdb\x01\n" +
+	"\fwindow_nanos\x18\x05 \x01(\x03R\vwindowNanos\x12\"\n" +
+	"\x03map\x18\x06 \x03(\v2\x10.chorale.v1.AreaR\x03map\"h\n" +
+	"\x04Area\x12$\n" +
+	"\x03sum\x18\x01 \x01(\v2\x12.chorale.v1.BranchR\x03sum\x12\x12\n" +
+	"\x04last\x18\x02 \x01(\tR\x04last\x12&\n" +
+	"\x05parts\x18\x03 \x03(\v2\x10.chorale.v1.AreaR\x05parts\"\xdb\x01\n" +
 	"\x06Branch\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\asubtree\x18\x02 \x01(\bR\asubtree\x12\x16\n" +
@@ -1913,7 +2020,7 @@ func file_chorale_v1_console_proto_rawDescGZIP() []byte {
 }
 
 var file_chorale_v1_console_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_chorale_v1_console_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_chorale_v1_console_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_chorale_v1_console_proto_goTypes = []any{
 	(SubscriptionStatus_Activity)(0),  // 0: chorale.v1.SubscriptionStatus.Activity
 	(StoreFile_Place)(0),              // 1: chorale.v1.StoreFile.Place
@@ -1927,54 +2034,58 @@ var file_chorale_v1_console_proto_goTypes = []any{
 	(*SubscriptionStatus)(nil),        // 9: chorale.v1.SubscriptionStatus
 	(*BrowseTopicsRequest)(nil),       // 10: chorale.v1.BrowseTopicsRequest
 	(*BrowseTopicsResponse)(nil),      // 11: chorale.v1.BrowseTopicsResponse
-	(*Branch)(nil),                    // 12: chorale.v1.Branch
-	(*GetLayoutRequest)(nil),          // 13: chorale.v1.GetLayoutRequest
-	(*Layout)(nil),                    // 14: chorale.v1.Layout
-	(*Tier)(nil),                      // 15: chorale.v1.Tier
-	(*SortedRun)(nil),                 // 16: chorale.v1.SortedRun
-	(*FilesSize)(nil),                 // 17: chorale.v1.FilesSize
-	(*StoreFile)(nil),                 // 18: chorale.v1.StoreFile
-	(*Waste)(nil),                     // 19: chorale.v1.Waste
-	(*WasteSample)(nil),               // 20: chorale.v1.WasteSample
-	(*ReaderCost)(nil),                // 21: chorale.v1.ReaderCost
-	(*Member)(nil),                    // 22: chorale.v1.Member
-	(*GetStatusResponse)(nil),         // 23: chorale.v1.GetStatusResponse
-	(*HistoryStatus)(nil),             // 24: chorale.v1.HistoryStatus
-	(*Store)(nil),                     // 25: chorale.v1.Store
+	(*Area)(nil),                      // 12: chorale.v1.Area
+	(*Branch)(nil),                    // 13: chorale.v1.Branch
+	(*GetLayoutRequest)(nil),          // 14: chorale.v1.GetLayoutRequest
+	(*Layout)(nil),                    // 15: chorale.v1.Layout
+	(*Tier)(nil),                      // 16: chorale.v1.Tier
+	(*SortedRun)(nil),                 // 17: chorale.v1.SortedRun
+	(*FilesSize)(nil),                 // 18: chorale.v1.FilesSize
+	(*StoreFile)(nil),                 // 19: chorale.v1.StoreFile
+	(*Waste)(nil),                     // 20: chorale.v1.Waste
+	(*WasteSample)(nil),               // 21: chorale.v1.WasteSample
+	(*ReaderCost)(nil),                // 22: chorale.v1.ReaderCost
+	(*Member)(nil),                    // 23: chorale.v1.Member
+	(*GetStatusResponse)(nil),         // 24: chorale.v1.GetStatusResponse
+	(*HistoryStatus)(nil),             // 25: chorale.v1.HistoryStatus
+	(*Store)(nil),                     // 26: chorale.v1.Store
 }
 var file_chorale_v1_console_proto_depIdxs = []int32{
 	4,  // 0: chorale.v1.Overview.nodes:type_name -> chorale.v1.NodeOverview
-	22, // 1: chorale.v1.NodeOverview.member:type_name -> chorale.v1.Member
-	23, // 2: chorale.v1.NodeOverview.status:type_name -> chorale.v1.GetStatusResponse
+	23, // 1: chorale.v1.NodeOverview.member:type_name -> chorale.v1.Member
+	24, // 2: chorale.v1.NodeOverview.status:type_name -> chorale.v1.GetStatusResponse
 	5,  // 3: chorale.v1.NodeOverview.samples:type_name -> chorale.v1.Sample
 	6,  // 4: chorale.v1.Sample.ack:type_name -> chorale.v1.Latency
 	6,  // 5: chorale.v1.Sample.delivery:type_name -> chorale.v1.Latency
 	9,  // 6: chorale.v1.ListSubscriptionsResponse.subscriptions:type_name -> chorale.v1.SubscriptionStatus
 	0,  // 7: chorale.v1.SubscriptionStatus.activity:type_name -> chorale.v1.SubscriptionStatus.Activity
-	12, // 8: chorale.v1.BrowseTopicsResponse.total:type_name -> chorale.v1.Branch
-	12, // 9: chorale.v1.BrowseTopicsResponse.entries:type_name -> chorale.v1.Branch
-	12, // 10: chorale.v1.BrowseTopicsResponse.fastest:type_name -> chorale.v1.Branch
-	24, // 11: chorale.v1.Layout.history:type_name -> chorale.v1.HistoryStatus
-	15, // 12: chorale.v1.Layout.tiers:type_name -> chorale.v1.Tier
-	16, // 13: chorale.v1.Layout.run:type_name -> chorale.v1.SortedRun
-	16, // 14: chorale.v1.Layout.runs:type_name -> chorale.v1.SortedRun
-	18, // 15: chorale.v1.Layout.stores:type_name -> chorale.v1.StoreFile
-	19, // 16: chorale.v1.Layout.waste:type_name -> chorale.v1.Waste
-	17, // 17: chorale.v1.Tier.size:type_name -> chorale.v1.FilesSize
-	17, // 18: chorale.v1.SortedRun.size:type_name -> chorale.v1.FilesSize
-	25, // 19: chorale.v1.StoreFile.store:type_name -> chorale.v1.Store
-	1,  // 20: chorale.v1.StoreFile.place:type_name -> chorale.v1.StoreFile.Place
-	20, // 21: chorale.v1.Waste.topics:type_name -> chorale.v1.WasteSample
-	20, // 22: chorale.v1.Waste.subtrees:type_name -> chorale.v1.WasteSample
-	21, // 23: chorale.v1.WasteSample.total:type_name -> chorale.v1.ReaderCost
-	21, // 24: chorale.v1.WasteSample.median:type_name -> chorale.v1.ReaderCost
-	21, // 25: chorale.v1.WasteSample.most_waste:type_name -> chorale.v1.ReaderCost
-	21, // 26: chorale.v1.WasteSample.worst_ratio:type_name -> chorale.v1.ReaderCost
-	27, // [27:27] is the sub-list for method output_type
-	27, // [27:27] is the sub-list for method input_type
-	27, // [27:27] is the sub-list for extension type_name
-	27, // [27:27] is the sub-list for extension extendee
-	0,  // [0:27] is the sub-list for field type_name
+	13, // 8: chorale.v1.BrowseTopicsResponse.total:type_name -> chorale.v1.Branch
+	13, // 9: chorale.v1.BrowseTopicsResponse.entries:type_name -> chorale.v1.Branch
+	13, // 10: chorale.v1.BrowseTopicsResponse.fastest:type_name -> chorale.v1.Branch
+	12, // 11: chorale.v1.BrowseTopicsResponse.map:type_name -> chorale.v1.Area
+	13, // 12: chorale.v1.Area.sum:type_name -> chorale.v1.Branch
+	12, // 13: chorale.v1.Area.parts:type_name -> chorale.v1.Area
+	25, // 14: chorale.v1.Layout.history:type_name -> chorale.v1.HistoryStatus
+	16, // 15: chorale.v1.Layout.tiers:type_name -> chorale.v1.Tier
+	17, // 16: chorale.v1.Layout.run:type_name -> chorale.v1.SortedRun
+	17, // 17: chorale.v1.Layout.runs:type_name -> chorale.v1.SortedRun
+	19, // 18: chorale.v1.Layout.stores:type_name -> chorale.v1.StoreFile
+	20, // 19: chorale.v1.Layout.waste:type_name -> chorale.v1.Waste
+	18, // 20: chorale.v1.Tier.size:type_name -> chorale.v1.FilesSize
+	18, // 21: chorale.v1.SortedRun.size:type_name -> chorale.v1.FilesSize
+	26, // 22: chorale.v1.StoreFile.store:type_name -> chorale.v1.Store
+	1,  // 23: chorale.v1.StoreFile.place:type_name -> chorale.v1.StoreFile.Place
+	21, // 24: chorale.v1.Waste.topics:type_name -> chorale.v1.WasteSample
+	21, // 25: chorale.v1.Waste.subtrees:type_name -> chorale.v1.WasteSample
+	22, // 26: chorale.v1.WasteSample.total:type_name -> chorale.v1.ReaderCost
+	22, // 27: chorale.v1.WasteSample.median:type_name -> chorale.v1.ReaderCost
+	22, // 28: chorale.v1.WasteSample.most_waste:type_name -> chorale.v1.ReaderCost
+	22, // 29: chorale.v1.WasteSample.worst_ratio:type_name -> chorale.v1.ReaderCost
+	30, // [30:30] is the sub-list for method output_type
+	30, // [30:30] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_console_proto_init() }
@@ -1992,7 +2103,7 @@ func file_chorale_v1_console_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_console_proto_rawDesc), len(file_chorale_v1_console_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   20,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

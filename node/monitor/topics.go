@@ -128,24 +128,34 @@ func browse(
 		return nil, fmt.Errorf("%w: order %.40q: want bytes, messages, topics, rate, last_seq or name",
 			replica.ErrInvalid, q.Order)
 	}
+	if q.Areas > MaxAreas {
+		return nil, fmt.Errorf("%w: %d areas: want at most %d", replica.ErrInvalid, q.Areas, MaxAreas)
+	}
 	entries := rankBranches(order, int(q.Limit))
 	fastest := rankBranches(orders["rate"], fastestTopics)
 	total := branch{name: q.Prefix, subtree: true}
-	search := strings.ToLower(q.Search)
+	selected := selector(q)
+	weight, picked := orders["bytes"], newSample(samplesPerArea*int(q.Areas))
+	if q.Order == "messages" || q.Order == "topics" {
+		weight = order
+	}
 	children, seed := level{index: map[string]int{}}, maphash.MakeSeed()
 	var passOf []uint8 // by position; 0 if the first pass has dealt with the topic
 	for id := range topics.Len() {
 		t, exists := topics.At(id)
-		child, inside := childOf(q.Prefix, t.Name)
-		if !exists || !inside || search != "" && !strings.Contains(strings.ToLower(t.Name), search) {
+		child, inside := selected(t.Name)
+		if !exists || !inside {
 			continue
 		}
 		b := traffic.branchOf(t)
 		total.add(b)
+		if q.Areas > 0 {
+			picked.add(b.name, weight(b))
+		}
 		if b.recent.Messages > 0 {
 			fastest.add(b)
 		}
-		if search != "" {
+		if q.Search != "" {
 			entries.add(b)
 		} else if !children.add(child, b, firstPass) {
 			if passOf == nil {
@@ -163,13 +173,34 @@ func browse(
 		}
 		count += children.flush(entries)
 	}
+	whole := area{branch: branch{name: q.Prefix}}
+	if q.Areas > 0 && weight(total) > 0 {
+		whole.divide(picked.topics(), float64(weight(total))/float64(q.Areas), maxMapDepth)
+		for id := range topics.Len() {
+			t, exists := topics.At(id)
+			if _, inside := selected(t.Name); exists && inside {
+				whole.count(traffic.branchOf(t))
+			}
+		}
+	}
 	return &api.BrowseTopicsResponse{
+		Map:         whole.parts(traffic),
 		Total:       traffic.describe(total)[0],
 		Entries:     traffic.describe(entries.sorted()...),
 		Fastest:     traffic.describe(fastest.sorted()...),
 		EntryCount:  cmp.Or(uint64(count), total.topics),
 		WindowNanos: int64(traffic.Window),
 	}, nil
+}
+
+// selector returns a function that reports whether a request counts a topic, and for which child of the prefix.
+func selector(q *api.BrowseTopicsRequest) func(name string) (child string, ok bool) {
+	search := strings.ToLower(q.Search)
+	return func(name string) (string, bool) {
+		child, inside := childOf(q.Prefix, name)
+		inRange := child >= q.First && (q.Last == "" || child <= q.Last)
+		return child, inside && inRange && (search == "" || strings.Contains(strings.ToLower(name), search))
+	}
 }
 
 // indexesOf ranges over the positions of a byte in a list.
