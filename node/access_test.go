@@ -75,6 +75,12 @@ var httpRights = map[string]string{
 	"GET /v1/messages?filter=a/**&last=1&until=tip&stale=true": "noasc",
 	"GET /v1/retention/preview?filter=a/x&keep_last=1":         "noa",
 
+	"GET /v1/tokens":                         anyToken,
+	"POST /v1/tokens/-invalid?subscribe=a/x": "noab",
+	"POST /v1/rotate/nobody":                 "noab",
+	"DELETE /v1/tokens/nobody":               "noab",
+	"POST /v1/settings?topic_limit=10000000": "no",
+
 	"GET /v1/groups":                                   anyToken,
 	"GET /v1/groups/a/none":                            "noapsc",
 	"POST /v1/groups/a/g?filter=a/**":                  "noa",

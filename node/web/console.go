@@ -14,6 +14,9 @@ import (
 // maxListed is the largest number of entries that a client can request in a list of the console.
 const maxListed = 1000
 
+// maxAreas is the finest map that a client can request; see api.BrowseTopicsRequest.
+const maxAreas = 500
+
 func (x *exchange) whoami() error {
 	return x.replyObject(unary(x, service.GetCaller, &api.GetCallerRequest{}))
 }
@@ -47,11 +50,13 @@ func (x *exchange) mqttClients() error {
 
 func (x *exchange) tree() error {
 	limit, err := x.number("limit", 1, maxListed)
-	if err != nil {
+	areas, areasErr := x.number("areas", 1, maxAreas)
+	if err := cmp.Or(err, areasErr); err != nil {
 		return err
 	}
 	q := &api.BrowseTopicsRequest{
 		Prefix: x.query.Get("prefix"), Search: x.text("search"), Order: x.text("order"), Limit: uint32(limit),
+		First: x.text("first"), Last: x.text("last"), Areas: uint32(areas),
 	}
 	return x.replyObject(unary(x, service.BrowseTopics, q))
 }
@@ -84,6 +89,20 @@ func (x *exchange) changeMember() error {
 	default:
 		return invalid("change = %.40q: want drain, lead, promote, demote or remove, and a node's ID in the path", change)
 	}
+}
+
+func (x *exchange) changeSettings() error {
+	payload, payloadErr := x.number("payload_limit", 1, unlimited)
+	segment, segmentErr := x.number("segment_bytes", 1, unlimited)
+	topics, topicsErr := x.number("topic_limit", 1, unlimited)
+	if err := cmp.Or(payloadErr, segmentErr, topicsErr); err != nil {
+		return err
+	}
+	if payload == 0 && segment == 0 && topics == 0 {
+		return invalid("the request changes nothing: add payload_limit, segment_bytes or topic_limit")
+	}
+	q := &api.ChangeSettingsRequest{PayloadLimit: payload, SegmentBytes: segment, TopicLimit: topics}
+	return x.replyObject(unary(x, service.ChangeSettings, q))
 }
 
 func (x *exchange) retention() error {

@@ -1,6 +1,7 @@
 package web
 
 import (
+	"encoding/json"
 	"strings"
 	"testing"
 )
@@ -15,6 +16,8 @@ func TestConsole(t *testing.T) {
 	s.want("GET /v1/tree?prefix=a",
 		`200..."name":"a/y","subtree":true..."name":"a/x","subtree":false..."fastest"..."name":"a/y/z"..."topics":2`)
 	s.want("GET /v1/tree?search=Z&order=name&limit=1", `200..."name":"a/y/z"..."entry_count":1`)
+
+	s.want("GET /v1/tree?areas=100&first=a&last=a", `200..."map":[{..."name":"a/y/z"..."name":"a"..."topics":2}}]`)
 
 	live := s.open("GET /v1/messages?filter=c&limit=1")
 	s.want("GET /v1/subscriptions",
@@ -74,5 +77,41 @@ func TestQuotas(t *testing.T) {
 	s.want("POST /v1/messages/a/x "+strings.Repeat("x", 100), "201")
 	for _, request := range []string{"POST /v1/quotas?subtree=a/**", "POST /v1/quotas?topics=1", "DELETE /v1/quotas"} {
 		s.want(request, "400...INVALID")
+	}
+}
+
+func TestTokens(t *testing.T) {
+	s := newSite(t, newNode(t), false)
+	bearer := func(body string) string {
+		var answer struct{ Secret string }
+		must(t, json.Unmarshal([]byte(body), &answer))
+		return "Authorization: Bearer " + answer.Secret
+	}
+	team := bearer(s.want("POST /v1/tokens/team?admin=a/**&subscribe=b&subscribe=c&ttl=2d", "201"))
+	app := bearer(s.want("POST /v1/tokens/app?publish=a/x", "201", team))
+	s.want("POST /v1/tokens/greedy?publish=b", "403", team)
+	s.want("POST /v1/tokens/device?publish=d&certificate=true", `201...{"secret":""}`)
+	s.want("GET /v1/tokens",
+		`200..."expire_time"..."name":"team"..."subscribe":["b","c"]..."name":"app","parent":"team"..."certificate":true`)
+
+	rotated := bearer(s.want("POST /v1/rotate/app", "200", team))
+	s.want("POST /v1/messages/a/x", "401", app)
+	s.want("POST /v1/messages/a/x", "201", rotated)
+	s.want("DELETE /v1/tokens/team", "204")
+	s.want("POST /v1/messages/a/x", "401", rotated)
+	s.want("DELETE /v1/tokens/team", "404")
+	s.want("POST /v1/rotate/%ff", "404")
+	for _, query := range []string{"?admin=a", "x?admin=%ff", "x?admin=a&ttl=soon", "x?admin=a/**/b", "device?admin=a"} {
+		s.want("POST /v1/tokens/"+query, "400...INVALID")
+	}
+}
+
+func TestSettings(t *testing.T) {
+	s := newSite(t, newNode(t), false)
+	s.want("POST /v1/settings?payload_limit=2048&topic_limit=1", `200..."payload_limit":2048..."topic_limit":1}`)
+	s.want("POST /v1/settings?segment_bytes=131072", `200..."payload_limit":2048,"segment_bytes":131072`)
+	s.want("POST /v1/messages/a "+strings.Repeat("x", 2049), "413")
+	for _, query := range []string{"", "?topic_limit=0", "?segment_bytes=1", "?payload_limit=99999999999"} {
+		s.want("POST /v1/settings"+query, "400...INVALID")
 	}
 }

@@ -82,7 +82,7 @@ var routes = []route{
 	{"GET", "/v1/mqtt/clients", []string{"search", "limit"}, (*exchange).mqttClients},
 	{"GET", "/v1/consumers", []string{"search", "state", "limit"}, (*exchange).consumers},
 	{"GET", "/v1/consumers/{group}", nil, (*exchange).consumer},
-	{"GET", "/v1/tree", []string{"prefix", "search", "order", "limit"}, (*exchange).tree},
+	{"GET", "/v1/tree", []string{"prefix", "search", "order", "limit", "first", "last", "areas"}, (*exchange).tree},
 	{"GET", "/v1/layout", []string{"seq"}, (*exchange).layout},
 	{"POST", "/v1/members/{id}", []string{"change", "dry_run"}, (*exchange).changeMember},
 	{"GET", "/v1/retention", nil, (*exchange).retention},
@@ -92,6 +92,11 @@ var routes = []route{
 	{"GET", "/v1/quotas", nil, (*exchange).quotas},
 	{"POST", "/v1/quotas", slices.Concat(quotaScope, quotaLimits), (*exchange).setQuota},
 	{"DELETE", "/v1/quotas", quotaScope, (*exchange).deleteQuota},
+	{"GET", "/v1/tokens", nil, (*exchange).tokens},
+	{"POST", "/v1/tokens/{name}", append([]string{"ttl", "certificate"}, rightParameters...), (*exchange).createToken},
+	{"DELETE", "/v1/tokens/{name}", nil, (*exchange).revokeToken},
+	{"POST", "/v1/rotate/{name}", nil, (*exchange).rotateToken},
+	{"POST", "/v1/settings", []string{"payload_limit", "segment_bytes", "topic_limit"}, (*exchange).changeSettings},
 	{"GET", "/v1/session", nil, (*exchange).whoami},
 	{"POST", "/v1/session", nil, (*exchange).signIn},
 	{"DELETE", "/v1/session", nil, (*exchange).signOut},
@@ -185,7 +190,7 @@ func (x *exchange) parseQuery(known []string) (err error) {
 // repeatable reports whether a parameter is a list.
 func (x *exchange) repeatable(key string) bool {
 	return slices.Contains([]string{"filter", "add_filter", "header", "unchanged"}, key) ||
-		key == "name" && x.r.URL.Path == "/v1/groups"
+		slices.Contains(rightParameters, key) || key == "name" && x.r.URL.Path == "/v1/groups"
 }
 
 // number returns a parameter that must be between low and high, or 0 if it's missing.

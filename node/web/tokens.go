@@ -1,0 +1,56 @@
+package web
+
+import (
+	"net/http"
+	"strings"
+	"unicode/utf8"
+
+	"chorale/api"
+	"chorale/node/service"
+)
+
+// rightParameters lists the parameters that grant rights to a token. Each is a list of filters.
+var rightParameters = []string{"publish", "subscribe", "admin"}
+
+func (x *exchange) tokens() error {
+	return x.replyObject(unary(x, service.ListTokens, &api.ListTokensRequest{}))
+}
+
+// tokenName returns the name in the path. It is valid UTF-8, for the same reason as in the method text.
+func (x *exchange) tokenName() *api.TokenName {
+	return &api.TokenName{Name: strings.ToValidUTF8(x.name, "?")}
+}
+
+func (x *exchange) createToken() error {
+	certificate, err := x.flag("certificate")
+	if err != nil {
+		return err
+	}
+	ttl := parseDuration(x.query.Get("ttl"))
+	if ttl <= 0 && x.query.Has("ttl") {
+		return invalid("ttl = %.40q: want a duration such as 12h or 90d", x.query.Get("ttl"))
+	}
+	for _, key := range rightParameters {
+		for _, filter := range x.query[key] {
+			if !utf8.ValidString(filter) {
+				return invalid("%s = %.40q: want a filter in UTF-8", key, filter)
+			}
+		}
+	}
+	secret, err := unary(x, service.CreateToken, &api.CreateTokenRequest{
+		Name: x.tokenName().Name, TtlNanos: int64(ttl), Certificate: certificate,
+		Rights: &api.Rights{Publish: x.query["publish"], Subscribe: x.query["subscribe"], Admin: x.query["admin"]},
+	})
+	if err != nil {
+		return err
+	}
+	return x.replyJSON(http.StatusCreated, api.Object(secret))
+}
+
+func (x *exchange) rotateToken() error {
+	return x.replyObject(unary(x, service.RotateToken, x.tokenName()))
+}
+
+func (x *exchange) revokeToken() error {
+	return x.done(unary(x, service.RevokeToken, x.tokenName()))
+}
