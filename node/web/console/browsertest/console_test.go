@@ -108,7 +108,7 @@ func (v visit) messages(t *testing.T) {
 
 	v.fill("Filter", "shop/orders/**")
 	v.press(input.Enter)
-	v.see("main", "Start...Show Newest first Live")
+	v.see("main", "Start...Show Publish a message Newest first Live")
 	v.publish(t, "shop/orders/scan", "\xff\x00")
 	v.see(".messages", "shop/orders/scan 2 B of binary data...shop/orders/created")
 	v.tabTo("#")
@@ -231,7 +231,7 @@ func (v visit) publishMarkup(t *testing.T) {
 func (v visit) markup(t *testing.T) {
 	subtree := markup + "/" + markup + "/**"
 	v.open("topics", "order", "name")
-	v.click(markup)
+	v.MustElementR("tbody a", "hacked").MustClick()
 	v.seeMarkup(".crumbs")
 	v.seeMarkup("tbody")
 	v.audit("markup")
@@ -255,7 +255,7 @@ func (v visit) markup(t *testing.T) {
 	v.publish(t, "padding", strings.Repeat("x", 256<<10))
 	v.open("layout", "seq", fmt.Sprint(seq))
 	v.seeMarkup("main")
-	v.open("operate")
+	v.open("operate", "part", "retention")
 	v.fill("Filter", subtree)
 	v.fill("Keep for", "9d")
 	v.click("Preview")
@@ -301,6 +301,8 @@ func (v visit) forgery(t *testing.T) {
 
 	v.open("operate")
 	v.see("main", "n3 ...Voter")
+	v.click("Retention")
+	v.see("h2", "Retention")
 	v.until("the policies", func() bool { return !v.MustHas(".loading") })
 	if leak != "" || strings.Contains(v.text("main"), "forged") {
 		t.Errorf("the attacker has read %q, and the page says %s", leak, v.text("main"))
@@ -317,6 +319,8 @@ func (v visit) retention(t *testing.T) {
 	}
 	v.open("cluster")
 	v.tabTo("Operate")
+	v.press(input.Enter)
+	v.tabTo("Retention")
 	v.press(input.Enter)
 	typeInto("Filter", "npm-cli/**")
 	typeInto("Keep at most", "1KiB")
@@ -340,7 +344,7 @@ func (v visit) retention(t *testing.T) {
 
 // backup runs the command that the page shows.
 func (v visit) backup(t *testing.T) {
-	v.open("operate")
+	v.open("operate", "part", "backup")
 	v.see("main", "The audit log shows no backup...chorale backup")
 	paths := strings.NewReplacer("/backup/chorale", t.TempDir(), "chorale-certs", string(v.Certs))
 	command := exec.Command(*binary, strings.Fields(paths.Replace(v.text("pre")))[1:]...)
@@ -348,7 +352,7 @@ func (v visit) backup(t *testing.T) {
 	if out, err := command.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %v: %s", command, err, out)
 	}
-	v.open("operate")
+	v.open("operate", "part", "backup")
 	v.see("main", "The last backup started...ago, by token ops")
 }
 

@@ -225,7 +225,7 @@ func (v visit) loss(t *testing.T) {
 }
 
 func (v visit) limitLogs(limit, value, consequence string) {
-	v.open("operate")
+	v.open("operate", "part", "retention")
 	v.fill("Filter", "logs/**")
 	v.fill(limit, value)
 	v.ask("Preview", consequence)

@@ -12,6 +12,7 @@ import { messagesPage } from "./messages.js";
 import { operatePage } from "./operate.js";
 import { recoveryPage } from "./recovery.js";
 import { topicsPage } from "./topics.js";
+import { zoneField } from "./zone.js";
 
 const pages = new Map([
   ["#cluster", clusterPage],
@@ -34,7 +35,7 @@ function show(title, build) {
   visit = new AbortController();
   const focused = document.activeElement.id, heading = h("h1", { tabindex: -1 }, title);
   document.title = `${title} · Chorale`;
-  document.querySelector("main").replaceChildren(h("div.stack", heading, build(visit.signal)));
+  document.querySelector("main").replaceChildren(h("div.stack", h("div.toolbar", heading, caller && zoneField(route)), build(visit.signal)));
   const target = document.getElementById(focused) ?? document.querySelector("[autofocus]") ?? heading;
   target.focus({ preventScroll: true });
   if (target.type === "text") target.selectionStart = target.value.length;

@@ -1,19 +1,18 @@
 // The backups on the Operate page. The console doesn't take them; docs/decisions/console.md says why.
 
-import { subscribe } from "./api.js";
+import { get, refreshing, subscribe } from "./api.js";
 import { card, h, soft, update } from "./dom.js";
 import { ago, bytes, plural } from "./format.js";
 import { members } from "./health.js";
 
 const auditRecords = 1000; // how many of the newest records are searched for a backup
 
-// backupCard returns a card, and a function that fills it from an overview of the cluster.
-export function backupCard(caller, signal) {
-  const last = h("p"), advice = h("div.message");
+export function backupCard({ caller, signal }) {
+  const last = h("p", !caller.operator && "To take a backup, you need a token that administers **.");
   if (caller.operator) {
     lastBackup(signal).then((text) => update(last, text), (error) => update(last, soft(`The audit log can't be read: ${error.message}`)));
   }
-  return { element: card("Backup", null, last, advice), draw: (cluster) => update(advice, instructions(cluster)) };
+  return card("Backup", null, last, refreshing(signal, async () => h("div.message", instructions(await get("cluster", {}, signal)))));
 }
 
 // lastBackup describes the newest backup in the audit log. A cluster without TLS and tokens has no such log.

@@ -63,7 +63,7 @@ function nodeTable(cluster) {
     { title: "Role", cell: role },
     { title: "Lag", cell: (node) => (lagSince(cluster, node) > 0 ? `up to ${plural(lagSince(cluster, node), "message")}` : known(lacking)(node)) },
     { title: "Disk", cell: known(({ disk }) => gauge(1 - disk.free_bytes / (disk.total_bytes || 1), `${bytes(disk.free_bytes)} free`)) },
-    { title: "Recent messages in memory", cell: known(({ tip }) => gauge(tip.bytes / tip.capacity_bytes, `${bytes(tip.bytes)} of ${bytes(tip.capacity_bytes)}`)) },
+    { title: "Recent messages in memory", cell: known(({ tip }) => bytes(tip.bytes)) },
     { title: "Version", cell: (node) => node.status?.version || node.member.version || soft("unknown") },
   ], members(cluster)));
 }

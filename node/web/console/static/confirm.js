@@ -6,10 +6,11 @@ import { field, h, notice, textInput, update } from "./dom.js";
 // confirmChange shows the consequences of a change, and makes it if the user agrees.
 //
 // consequences() resolves to a list of sentences, or rejects if the change would be refused. Notices in the list go above the
-// sentences. run() makes the change and resolves to a report. For a change that can't be undone, set the option "typed" to a
-// text that the user must type to confirm.
+// sentences. run(signal) makes the change and resolves to a report; the signal is aborted when the dialog closes. For a change that
+// can't be undone, set the option "typed" to a text that the user must type to confirm.
 export async function confirmChange({ title, action, consequences, run, typed }) {
   const body = h("div.stack", h("p.soft", "Checking…")), trouble = h("div");
+  const closed = new AbortController();
   const proof = typed && textInput("proof", "", "");
   const yes = h(typed ? "button.danger" : "button.primary", { disabled: true }, action);
   const no = h("button", { type: "button", autofocus: true, onclick: () => dialog.close() }, "Cancel");
@@ -18,7 +19,7 @@ export async function confirmChange({ title, action, consequences, run, typed })
     event.preventDefault();
     yes.disabled = true;
     try {
-      body.replaceChildren(notice("good", await run()));
+      body.replaceChildren(notice("good", await run(closed.signal)));
       trouble.remove();
       yes.remove();
       no.textContent = "Close";
@@ -29,7 +30,11 @@ export async function confirmChange({ title, action, consequences, run, typed })
     dispatchEvent(new Event("refresh"));
   }
 
-  const dialog = h("dialog", { "aria-labelledby": "question", onclose: () => dialog.remove() },
+  const onclose = () => {
+    closed.abort();
+    dialog.remove();
+  };
+  const dialog = h("dialog", { "aria-labelledby": "question", onclose },
     h("form.stack", { onsubmit }, h("h2", { id: "question" }, title), h("div", { role: "status" }, body), trouble, h("div.buttons", no, yes)));
   document.querySelector("main").append(dialog);
   dialog.showModal();

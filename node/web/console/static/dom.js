@@ -50,9 +50,10 @@ function patch(old, fresh) {
   patchChildren(old, fresh);
 }
 
-// query encodes the parameters that have a value, with a leading "?".
+// query encodes the parameters that have a value, with a leading "?". A list repeats its parameter.
 export function query(parameters = {}) {
-  const text = new URLSearchParams(Object.entries(parameters).filter(([, value]) => value != null && value !== "")).toString();
+  const pairs = Object.entries(parameters).flatMap(([name, values]) => [values].flat().map((value) => [name, value]));
+  const text = new URLSearchParams(pairs.filter(([, value]) => value != null && value !== "")).toString();
   return text && `?${text}`;
 }
 
@@ -70,8 +71,9 @@ export const empty = (...children) => h("p.empty", children);
 export const field = (label, control) => h("label.field", h("span", label), control);
 export const meter = (share) => h("span.meter", { style: { "--share": Math.min(share, 1) } });
 
-export const textInput = (name, value, placeholder) =>
-  h("input", { id: name, name, value, placeholder, autocomplete: "off", autocapitalize: "off", spellcheck: "false" });
+const verbatim = { autocomplete: "off", autocapitalize: "off", spellcheck: "false" };
+export const textInput = (name, value, placeholder, more) => h("input", { id: name, name, value, placeholder, ...verbatim, ...more });
+export const textArea = (name, rows, placeholder) => h("textarea", { id: name, name, rows, placeholder, ...verbatim });
 
 // select creates a drop-down list. The argument options maps each value to its label.
 export const select = (attributes, options, chosen) =>
@@ -108,4 +110,11 @@ export function crumbs(name, target) {
     return h("li", h("a", attributes, label));
   };
   return h("nav.crumbs", { "aria-label": "Subtree" }, h("ol", ["All topics", ...levels].map(step)));
+}
+
+// download saves bytes or a blob as a file.
+export function download(content, name) {
+  const href = URL.createObjectURL(new Blob([content], { type: "application/octet-stream" }));
+  h("a", { href, download: name }).click();
+  URL.revokeObjectURL(href);
 }

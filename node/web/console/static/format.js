@@ -18,6 +18,25 @@ export function bytes(n) {
   return `${digits(n)} ${units[unit]}`;
 }
 
+// exactBytes shows a size without rounding, in the form that parseSize reads.
+export function exactBytes(n) {
+  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
+  let unit = 0;
+  for (; n % 1024 === 0 && unit < units.length - 1; unit++) n /= 1024;
+  return `${n}${units[unit]}`;
+}
+
+export function parseSize(text) {
+  const [, number, unit = "b"] = text.toLowerCase().match(/^(\d+(?:\.\d+)?) ?(b|[kmgt]ib)?$/) ?? [];
+  if (text && !number) throw new Error(`“${text}” isn't a size: use B, KiB, MiB, GiB or TiB, as in 500MiB`);
+  return text && Math.round(number * 1024 ** "bkmgt".indexOf(unit[0]));
+}
+
+export function parseCount(text) {
+  if (!/^(\d+|\d{1,3}(,\d{3})+)$/.test(text)) throw new Error(`“${text}” isn't a whole number: write it as in 20000`);
+  return Number(text.replaceAll(",", ""));
+}
+
 export function duration(seconds) {
   if (seconds < 1) return `${digits(seconds * 1000)} ms`;
   const [size, unit] = [[86400, "d"], [3600, "h"], [60, "min"], [1, "s"]].find(([size]) => seconds >= size);
@@ -26,10 +45,22 @@ export function duration(seconds) {
 
 export const ago = (time) => `${duration(Math.max(1, Math.round((Date.now() - new Date(time)) / 1000)))} ago`;
 
-// timestamp shows a time in the browser's zone, as 2026-01-31 09:00:00.000. The Swedish locale has that form.
+// clock has the user's choice between UTC and the browser's zone.
+export const clock = { utc: false };
+export const localZone = Intl.DateTimeFormat().resolvedOptions().timeZone;
+export const zoneName = () => (clock.utc ? "UTC" : localZone);
+
+// timestamp shows a time in the chosen zone, as 2026-01-31 09:00:00.000. The Swedish locale has that form.
 export function timestamp(time) {
   const date = new Date(time);
-  return `${date.toLocaleString("sv")}.${String(date.getMilliseconds()).padStart(3, "0")}`;
+  return `${date.toLocaleString("sv", { timeZone: zoneName() })}.${String(date.getMilliseconds()).padStart(3, "0")}`;
 }
+
+// parseTime turns the value of a field for date and time, which is in the chosen zone, into RFC 3339.
+export const parseTime = (value) => new Date(clock.utc ? `${value}Z` : value).toISOString();
+
+// shellWords returns a command for a POSIX shell. It quotes the words, because a topic can contain anything.
+export const shellWords = (...words) =>
+  words.filter(Boolean).map((word) => (/^[\w./:=,@+-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`)).join(" ");
 
 export const sum = (list, value) => list.reduce((total, item) => total + value(item), 0);

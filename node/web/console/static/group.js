@@ -92,7 +92,7 @@ function verdict(group) {
     ok: () => "The members keep up: no message has waited for a minute.",
   }[state]();
   return [
-    danger && say(danger.tone, danger.label, danger.advice, " ", h("a", { href: link("operate") }, "See the policies")),
+    danger && say(danger.tone, danger.label, danger.advice, " ", h("a", { href: link("operate", { part: "retention" }) }, "See the policies")),
     say(states[state].tone, states[state].label, advice, lag_error && ` The node can't show you the lag: ${lag_error.replace(/^denied: /, "")}.`),
   ];
 }

@@ -74,10 +74,10 @@ function* nodeProblems(cluster, node) {
   if (status.not_ready) yield problem("bad", `${id} isn't ready`, `It says: ${status.not_ready.replace(grpcNoise, "$1")}.`);
   if (lag(cluster, node) > 0) yield problem("warn", `${id} lags by ${plural(lag(cluster, node), "message")}`, causeOfLag(cluster, status));
   if (disk.low) {
-    yield problem("bad", `The disk of ${id} is full`, `It accepts no new messages: ${disk.shortage}. Free some space, or lower a retention limit.`, link("operate"));
+    yield problem("bad", `The disk of ${id} is full`, `It accepts no new messages: ${disk.shortage}. Free some space, or lower a retention limit.`, link("operate", { part: "retention" }));
   } else if (disk.free_bytes < 2 * disk.reserve_bytes || disk.free_bytes < disk.total_bytes / 20) {
     yield problem("warn", `The disk of ${id} is nearly full`,
-      `${bytes(disk.free_bytes)} are free. Below ${bytes(disk.reserve_bytes)}, it accepts no new messages.`, link("operate"));
+      `${bytes(disk.free_bytes)} are free. Below ${bytes(disk.reserve_bytes)}, it accepts no new messages.`, link("operate", { part: "retention" }));
   }
   if (status.clock_wrong) yield problem("warn", `The clock of ${id} is wrong`, `It says: ${status.clock_wrong}.`);
   if (Date.now() - new Date(scrub.last_bad_time) < 86_400_000) {

@@ -1,9 +1,11 @@
 // The Messages page: the messages of a filter, from a point in the past or live.
 
 import { failure, get, sleep, subscribe, visible } from "./api.js";
-import { badge, card, empty, h, link, soft, update } from "./dom.js";
-import { ago, plural, timestamp } from "./format.js";
+import { badge, empty, h, link, soft, update } from "./dom.js";
+import { askToExport } from "./export.js";
+import { ago, plural, timestamp, zoneName } from "./format.js";
 import { messageView, preview } from "./payload.js";
+import { publishCard } from "./publish.js";
 import { startForm } from "./start.js";
 
 const pageSize = 100;
@@ -14,6 +16,7 @@ export function messagesPage({ parameters, caller, signal }) {
   const { filter = caller.readable[0] ?? "**", from = "tip" } = parameters, isTopic = !filter.includes("*");
   return [
     h("div.card", startForm({ page: "messages", action: "Show", filter, from, more: { tip: "The newest, live" } })),
+    caller.writable.length > 0 && publishCard(filter),
     isTopic && latestValue(filter, signal),
     from === "tip" ? liveView(filter, signal) : pastView(filter, from, signal),
   ];
@@ -25,7 +28,16 @@ function latestValue(topic, signal) {
     (m) => content.replaceChildren(h("p.about", `#${m.seq}, ${timestamp(m.time)} (${ago(m.time)})`), messageView(m)),
     (error) => content.replaceChildren(error.code === "NO_MESSAGE" ? empty("This topic has no messages.") : failure(error)));
   load();
+  addEventListener("refresh", load, { signal });
   return h("section.card", h("div.toolbar", h("h2", "Latest value"), h("button", { onclick: load }, "Reload")), content);
+}
+
+// titles returns the titles of the columns. Screen readers don't need them, because the values speak for themselves.
+const titles = () => h("div.titles", { "aria-hidden": "true" }, h("span", "Seq"), h("span", `Time (${zoneName()})`), h("span", "Topic"), h("span", "Payload"));
+
+function exportButton(filter, from) {
+  const description = ["The file has the messages of ", h("span.topic", filter), from === "first" ? ", from the oldest to the newest." : ", from the chosen start to the newest."];
+  return h("button", { onclick: () => askToExport({ filter, from }, description) }, "Export…");
 }
 
 // row returns the list item for an event, or null if the event isn't shown. The details of a message are built when the user
@@ -61,7 +73,7 @@ function pastView(filter, from, signal) {
     }
   }
   load();
-  return card("Oldest first", null, list, footer);
+  return h("section.card", h("div.toolbar", h("h2", "Oldest first"), exportButton(filter, from)), h("div.listing", titles(), list), footer);
 }
 
 function liveView(filter, signal) {
@@ -126,5 +138,5 @@ function liveView(filter, signal) {
   }
 
   follow();
-  return h("section.card", h("div.toolbar", h("h2", "Newest first"), state, button), trouble, hint, list);
+  return h("section.card", h("div.toolbar", h("h2", "Newest first"), state, button, exportButton(filter, "first")), trouble, hint, h("div.listing", titles(), list));
 }

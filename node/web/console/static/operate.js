@@ -1,27 +1,40 @@
-// The Operate page: members, retention and backups.
+// The Operate page. It has one part for each task; this file has the part for members.
 
 import { get, post, refreshing } from "./api.js";
 import { backupCard } from "./backup.js";
 import { confirmChange } from "./confirm.js";
-import { card, h, notice, soft, table } from "./dom.js";
+import { card, field, form, h, link, notice, soft, table, textInput } from "./dom.js";
 import { plural } from "./format.js";
 import { majority, members, role, sighting, stateBadge, voters } from "./health.js";
+import { quotasCard } from "./quotas.js";
 import { retentionCard } from "./retention.js";
+import { settingsCard } from "./settings.js";
+import { tokensCard } from "./tokens.js";
 
-export function operatePage({ caller, signal }) {
-  const backup = backupCard(caller, signal);
-  const render = async () => {
-    const cluster = await get("cluster", {}, signal);
-    backup.draw(cluster);
-    return memberTable(cluster, caller);
-  };
+// Each part is like a page. It also receives a function that returns a form for the parameter "search".
+const parts = {
+  members: ["Members", membersCard],
+  retention: ["Retention", retentionCard],
+  tokens: ["Tokens", tokensCard],
+  quotas: ["Quotas", quotasCard],
+  settings: ["Settings", settingsCard],
+  backup: ["Backup", backupCard],
+};
+
+export function operatePage(page) {
+  const { parameters } = page, chosen = Object.hasOwn(parts, parameters.part) ? parameters.part : "members";
+  const tab = ([part, [label]]) => h("a", { id: `part-${part}`, href: link("operate", { part }), "aria-current": part === chosen && "true" }, label);
+  const searchForm = (placeholder) => form(({ search }) => (location.hash = link("operate", { part: chosen, search: search.trim() })),
+    field("Search", textInput("search", parameters.search, placeholder)), h("button", "Search"));
+  return [h("nav.parts", { "aria-label": "Tasks" }, Object.entries(parts).map(tab)), parts[chosen][1](page, searchForm)];
+}
+
+function membersCard({ caller, signal }) {
   return [
-    !caller.operator && notice("plain", "You can look, but changing members and taking backups need a token that administers **."),
+    !caller.operator && notice("plain", "You can look, but changing members needs a token that administers **."),
     card("Members", "Drain a node for maintenance. Demote it if it may be away for long, and remove it if it won't return. Each change shows its consequences first.",
-      refreshing(signal, render),
+      refreshing(signal, async () => memberTable(await get("cluster", {}, signal), caller)),
       h("p.about", "To add a node, start it with an empty data directory and ", h("code", "--join"), ". It copies the data, and then it votes.")),
-    retentionCard(caller, signal),
-    backup.element,
   ];
 }
 

@@ -1,6 +1,6 @@
 // Views of one message.
 
-import { h, link, soft, update } from "./dom.js";
+import { download, h, link, soft, update } from "./dom.js";
 import { bytes, count } from "./format.js";
 
 // A view shows at most this many characters or bytes. The download contains the whole payload.
@@ -37,12 +37,6 @@ export function messageView(message) {
     output,
     h("p.about", prev ? ["The previous message of this topic is ", h("a", { href: link("messages", { filter: topic, from: prev }) }, `#${prev}`), "."]
       : "This is the first message of its topic, or all earlier ones have expired."));
-}
-
-function download(content, name) {
-  const href = URL.createObjectURL(new Blob([content], { type: "application/octet-stream" }));
-  h("a", { href, download: name }).click();
-  URL.revokeObjectURL(href);
 }
 
 function isJSON(text) {

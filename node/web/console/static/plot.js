@@ -1,6 +1,7 @@
 // A plot of lines over time, drawn as SVG, with a legend. All plots of a page share one cursor.
 
 import { h, svg, update } from "./dom.js";
+import { zoneName } from "./format.js";
 
 // Sizes are in pixels. The margins have the labels of the axes.
 const height = 170;
@@ -103,7 +104,7 @@ function valueScale(lines) {
 }
 
 function clock(seconds, step = 1) {
-  return new Date(1000 * seconds).toLocaleTimeString("sv", { timeStyle: step < 60 ? "medium" : "short" });
+  return new Date(1000 * seconds).toLocaleTimeString("sv", { timeZone: zoneName(), timeStyle: step < 60 ? "medium" : "short" });
 }
 
 function axes(x, y, tick) {

@@ -3,10 +3,10 @@
 import { get, post, refreshing, remove } from "./api.js";
 import { confirmChange } from "./confirm.js";
 import { card, empty, field, form, h, notice, soft, table, textInput } from "./dom.js";
-import { bytes, count, duration, plural } from "./format.js";
+import { bytes, count, duration, parseSize, plural } from "./format.js";
 import { amount } from "./lag.js";
 
-export function retentionCard(caller, signal) {
+export function retentionCard({ caller, signal }) {
   const isAdmin = caller.admin.length > 0;
   const render = async () => {
     const { policies } = await get("retention", {}, signal);
@@ -29,12 +29,6 @@ export function retentionCard(caller, signal) {
       field("Keep at most", textInput("size", "", "500MiB or 2GiB")),
       field("Keep per topic", textInput("last", "", "number of messages")),
       h("button", "Preview…")) : h("p.about", "To change a policy, you need a token that administers its filter."));
-}
-
-function parseSize(text) {
-  const [, number, unit = "b"] = text.toLowerCase().match(/^(\d+(?:\.\d+)?) ?(b|[kmgt]ib)?$/) ?? [];
-  if (text && !number) throw new Error(`“${text}” isn't a size: use B, KiB, MiB, GiB or TiB, as in 500MiB`);
-  return text && Math.round(number * 1024 ** "bkmgt".indexOf(unit[0]));
 }
 
 function askToSet({ filter, age, size, last }) {

@@ -1,7 +1,7 @@
 // The form that chooses a filter and a start, on the pages Messages and Recovery. A seek uses its fields for the start.
 
 import { field, form, h, link, select, textInput } from "./dom.js";
-import { timestamp } from "./format.js";
+import { parseTime, timestamp, zoneName } from "./format.js";
 
 const pastStarts = { first: "The beginning", "-5m": "5 minutes ago", "-1h": "An hour ago", "-1d": "A day ago", time: "A time…", seq: "A sequence number…" };
 
@@ -20,7 +20,7 @@ export function startForm({ page, action, filter, from, more = {} }) {
 }
 
 // chosenStart turns the values of startFields into the parameter "from".
-export const chosenStart = ({ start, time, seq }) => (start === "time" ? new Date(time).toISOString() : start === "seq" ? seq : start);
+export const chosenStart = ({ start, time, seq }) => (start === "time" ? parseTime(time) : start === "seq" ? seq : start);
 
 // startFields returns the fields of a form that choose a start.
 export function startFields(label, from, more) {
@@ -31,7 +31,7 @@ export function startFields(label, from, more) {
     time: h("input", { id: "time", name: "time", type: "datetime-local", step: 1, value: timestamp(isTime ? from : Date.now()).slice(0, 19) }),
     seq: h("input", { id: "seq", name: "seq", type: "number", min: 1, value: isSeq ? from : 1 }),
   };
-  const fields = { time: field("Local time", exact.time), seq: field("Sequence number", exact.seq) };
+  const fields = { time: field(`Time (${zoneName()})`, exact.time), seq: field("Sequence number", exact.seq) };
   const reveal = (kind) => {
     for (const name in exact) [fields[name].hidden, exact[name].required] = [name !== kind, name === kind];
   };

@@ -1,9 +1,9 @@
-// The Topics page: one level of the topic tree at a time, or the result of a search.
+// The Topics page: a map of a subtree and a table of its next level, or the result of a search.
 
 import { get, refreshing } from "./api.js";
-import { card, crumbs, empty, field, form, h, link, meter, soft, table, textInput, tiles } from "./dom.js";
-import { bytes, count, digits, duration, percent, plural, sum } from "./format.js";
-import { mapBox, mapSize, treemap } from "./treemap.js";
+import { card, crumbs, empty, field, form, h, link, meter, notice, soft, table, textInput, tiles } from "./dom.js";
+import { bytes, count, digits, duration, percent } from "./format.js";
+import { areaCount, measures, shortName, topicMap } from "./topicmap.js";
 
 const mostEntries = 1000; // the limit of /v1/tree
 
@@ -11,12 +11,12 @@ const mostEntries = 1000; // the limit of /v1/tree
 const pause = (took) => Math.min(Math.max(5, 50 * took), 60);
 
 export function topicsPage({ parameters, signal }) {
-  const { prefix = "", search = "", order = "bytes", limit = 50 } = parameters;
+  const { prefix = "", search = "", order = "bytes", limit = 50, first, last } = parameters;
   const here = (change) => link("topics", { ...parameters, ...change });
   const render = async () => {
-    const tree = await get("tree", { prefix, search, order, limit }, signal);
+    const tree = await get("tree", { prefix, search, order, limit, first, last, areas: areaCount() }, signal);
     if (tree.total.topics === 0) return card("No topics", null, nothingFound(prefix, search));
-    return [totals(tree), h("div.pair.uneven", areaChart(tree, prefix), ranking(tree)), entries(tree, { prefix, search, order, here })];
+    return [totals(tree, first), areaChart(tree, parameters, here), ranking(tree), entries(tree, { prefix, search, order, here })];
   };
   return [
     h("div.toolbar",
@@ -24,6 +24,8 @@ export function topicsPage({ parameters, signal }) {
       form((values) => (location.hash = here({ search: values.search.trim(), limit: null })),
         field(prefix ? "Search this subtree" : "Search all topics", textInput("search", search, "part of a name")),
         h("button", "Search"))),
+    first && last && notice("plain", "This page counts only the entries from ", h("span.topic", shortName(first, prefix)), " to ",
+      h("span.topic", shortName(last, prefix)), ". ", h("a", { href: here({ first: null, last: null }) }, "Show all")),
     refreshing(signal, render, pause),
   ];
 }
@@ -38,39 +40,34 @@ const filterOf = ({ name, subtree }) => (subtree ? (name ? `${name}/**` : "**") 
 // target is where a click on a topic or subtree leads.
 const target = ({ name, subtree }) => (subtree ? link("topics", { prefix: name }) : link("messages", { filter: name }));
 
-const shortName = ({ name }, prefix) => (prefix && name !== prefix ? name.slice(prefix.length + 1) : name);
-
-function totals({ total, window_seconds }) {
+// totals has no links for a range of entries, because no filter matches just those.
+function totals({ total, window_seconds }, isRange) {
   const filter = filterOf(total);
   return tiles(
     ["Topics", count(total.topics)],
-    ["Messages", count(total.messages), h("a", { href: link("messages", { filter }) }, "Read them")],
-    ["Size before compression", bytes(total.bytes), h("a", { href: link("recovery", { filter }) }, "Cost of a recovery")],
+    ["Messages", count(total.messages), !isRange && h("a", { href: link("messages", { filter }) }, "Read them")],
+    ["Size before compression", bytes(total.bytes), !isRange && h("a", { href: link("recovery", { filter }) }, "Cost of a recovery")],
     [`Growth, last ${duration(window_seconds)}`, `${bytes(total.byte_rate)}/s`, `${digits(total.message_rate)} messages/s`],
   );
 }
 
-function areaChart({ total, entries, entry_count }, prefix) {
-  const others = { bytes: total.bytes - sum(entries, (entry) => entry.bytes) }, box = mapSize(1.6);
-  const highestRate = Math.max(...entries.map((entry) => entry.byte_rate)) || 1;
-  const cell = (entry) => {
-    const size = h("span.size", bytes(entry.bytes));
-    if (entry === others) return h("div.others", h("span.name", `${count(entry_count - entries.length)} more`), size);
-    const title = `${entry.name}\n${bytes(entry.bytes)}, ${plural(entry.topics, "topic")}`;
-    const style = { "--heat": Math.sqrt(entry.byte_rate / highestRate).toFixed(2) };
-    // The table has the same links, so keyboard navigation skips the links in the treemap.
-    return h("a.growth", { href: target(entry), title, style, tabindex: -1 }, h("span.name", shortName(entry, prefix)), size);
-  };
-  return card("Sizes", "The area is the size, and a stronger blue is faster growth. Click to zoom in.",
-    mapBox(box, "Sizes of the entries", treemap([...entries, others], box, cell)));
+function areaChart(tree, parameters, here) {
+  const measure = Object.hasOwn(measures, parameters.order) ? parameters.order : "bytes";
+  const choice = ([order, { label }]) => h("a", { href: here({ order }), "aria-current": order === measure && "true" }, label);
+  const zoom = (entry) => (entry.subtree ? here({ prefix: entry.name, first: null, last: null, limit: null }) : target(entry));
+  return h("section.card",
+    h("div.toolbar", h("h2", "Map"), h("nav.parts", { "aria-label": "What the area shows" }, Object.entries(measures).map(choice))),
+    topicMap(tree, measure, zoom, parameters),
+    h("p.about", "Click to zoom in. A stronger blue is faster growth. Grey areas have the smaller entries, in alphabetical order."));
 }
 
 function ranking({ fastest, window_seconds }) {
   const item = (topic) => h("li",
     h("a.topic", { href: target(topic) }, topic.name),
     h("span.gauge", meter(topic.byte_rate / fastest[0].byte_rate), `${bytes(topic.byte_rate)}/s`, soft(`${digits(topic.message_rate)} messages/s`)));
+  if (fastest.length === 0) return null; // the tiles say that nothing grows
   return card("Growing fastest", `Single topics at any depth, in the last ${duration(window_seconds)}.`,
-    fastest.length ? h("ol.ranking", fastest.map(item)) : empty("Nothing was published here in that time."));
+    h("ol.ranking", fastest.map(item)));
 }
 
 function entries(tree, { prefix, search, order, here }) {
@@ -81,7 +78,7 @@ function entries(tree, { prefix, search, order, here }) {
   });
   const share = (entry) => [meter(entry.bytes / tree.total.bytes), " ", soft(percent(entry.bytes / tree.total.bytes))];
   const list = table([
-    sortable("Name", "name", "", (e) => h("a.topic", { href: target(e) }, shortName(e, prefix), e.subtree && soft("/"))),
+    sortable("Name", "name", "", (e) => h("a.topic", { href: target(e) }, shortName(e.name, prefix), e.subtree && soft("/"))),
     sortable("Topics", "topics", "number.minor", (e) => count(e.topics)),
     sortable("Messages", "messages", "number.minor", (e) => count(e.messages)),
     sortable("Size", "bytes", "number", (e) => bytes(e.bytes)),

@@ -3,9 +3,9 @@
 import { h } from "./dom.js";
 
 // treemap returns a cell for each item, with an area in proportion to item.bytes. Together they fill a box, which is given by
-// its approximate width and height in pixels. cell(item, box) creates the element.
-export function treemap(items, box, cell) {
-  const sorted = items.filter((item) => item.bytes > 0).sort((a, b) => b.bytes - a.bytes);
+// its approximate width and height in pixels. cell(item, box) creates the element. The option keepOrder is for items of similar size.
+export function treemap(items, box, cell, { keepOrder } = {}) {
+  const sorted = items.filter((item) => item.bytes > 0).sort((a, b) => (keepOrder ? 0 : b.bytes - a.bytes));
   return squarify(sorted, box).filter((r) => r.width >= 1 && r.height >= 1).map(({ item, x, y, width, height }) => {
     const element = cell(item, { width, height });
     const share = (part, whole) => `${(100 * part) / whole}%`;

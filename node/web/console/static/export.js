@@ -1,0 +1,49 @@
+// The export of messages from the Messages page. The file has the format of "chorale subscribe --json".
+
+import { subscribe } from "./api.js";
+import { confirmChange } from "./confirm.js";
+import { download, h, update } from "./dom.js";
+import { bytes, plural, shellWords } from "./format.js";
+
+// The browser holds the file until it is complete, so its size is limited.
+const mostBytes = 256 << 20;
+
+// askToExport exports the messages that the parameters of a subscription select. description says in words which these are.
+export function askToExport(parameters, description) {
+  const progress = h("p.soft");
+  confirmChange({
+    title: "Export messages",
+    action: "Download",
+    consequences: () => [
+      description,
+      "It has one JSON object per line, with the topic, the headers and the payload.",
+      [`A download can have ${bytes(mostBytes)}. For more, use the command:`, h("pre.payload", { tabindex: 0 }, h("code", command(parameters))), progress],
+    ],
+    run: (signal) => exportMessages(parameters, signal, (text) => update(progress, text)),
+  });
+}
+
+const command = ({ filter, from }) => `${shellWords("chorale", "subscribe", filter, `--from=${from}`, "--until-tip", "--json")} >messages.jsonl`;
+
+async function exportMessages(parameters, signal, report) {
+  const chunks = [];
+  let lines = "", messages = 0, size = 0, gaps = 0;
+  const flush = () => {
+    chunks.push(new Blob([lines]));
+    [lines, size] = ["", size + chunks.at(-1).size];
+    if (size > mostBytes) throw new Error(`the export has more than ${bytes(mostBytes)}: choose fewer messages, or use the command`);
+    report(`${plural(messages, "message")} so far…`);
+  };
+  for await (const { event, position, ...message } of subscribe({ until: "tip", ...parameters, allow_gaps: true }, signal)) {
+    if (event === "expired") gaps++;
+    if (event !== "message") continue;
+    lines += `${JSON.stringify(message)}\n`;
+    messages++;
+    if (lines.length > 1 << 20) flush();
+  }
+  flush();
+  if (messages === 0) return "No message matches, so there is no file.";
+  download(new Blob(chunks), "messages.jsonl");
+  return [`messages.jsonl has ${plural(messages, "message")} (${bytes(size)}).`,
+    gaps > 0 && h("strong", ` It has ${plural(gaps, "gap")} where messages were deleted.`)];
+}

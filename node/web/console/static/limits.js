@@ -1,0 +1,29 @@
+// Forms that edit a set of numbers, for quotas and settings.
+//
+// A limit has the name of its field in the API, a label, and a unit: sizes or counts. The value 0 means no limit.
+
+import { field, textInput } from "./dom.js";
+import { bytes, count, exactBytes, parseCount, parseSize } from "./format.js";
+
+export const sizes = { format: bytes, exact: exactBytes, parse: parseSize };
+export const counts = { format: count, exact: String, parse: parseCount };
+
+// limitText returns a value as the form shows it. Unlike a rounded one, it parses to the same number.
+export const limitText = (limit, value) => (value ? limit.unit.exact(value) : "");
+
+export const limitFields = (limits) => limits.map((limit) => field(limit.label, textInput(limit.name, "", "unchanged")));
+
+// changedLimits compares the texts of a form with the old values. It returns the limits that differ, with the additional fields
+// "before" and "after". An empty text changes nothing.
+export const changedLimits = (limits, old, texts) =>
+  limits.filter((limit) => texts[limit.name].trim())
+    .map((limit) => ({ ...limit, before: old[limit.name] ?? 0, after: limit.unit.parse(texts[limit.name].trim()) }))
+    .filter(({ before, after }) => before !== after);
+
+export function describeChange({ label, unit, before, after }) {
+  const text = (value) => (value ? unit.format(value) : "no limit");
+  return `${label}: from ${text(before)} to ${text(after)}.`;
+}
+
+// changeParameters returns the new values as parameters of a request.
+export const changeParameters = (changes) => Object.fromEntries(changes.map(({ name, after }) => [name, after]));

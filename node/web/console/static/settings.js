@@ -1,0 +1,48 @@
+// The settings of the cluster on the Operate page.
+
+import { get, post, refreshing } from "./api.js";
+import { confirmChange } from "./confirm.js";
+import { card, form, h, table } from "./dom.js";
+import { changedLimits, changeParameters, counts, describeChange, limitFields, sizes } from "./limits.js";
+
+const settings = [
+  { name: "payload_limit", label: "Payload limit", unit: sizes, about: "Larger payloads are refused. The limit can be up to 16 MiB." },
+  { name: "segment_bytes", label: "Segment size", unit: sizes, about: "Each new segment holds this much before compression, from 64 KiB to 4 GiB." },
+  { name: "topic_limit", label: "Topic limit", unit: counts, about: "At this limit, messages to new topics are refused. Existing topics aren't affected." },
+];
+
+async function current(signal) {
+  const { settings } = await get("status", {}, signal);
+  if (!settings) throw new Error("this node hasn't joined a cluster yet");
+  return settings;
+}
+
+export function settingsCard({ caller, signal }) {
+  const render = async () => {
+    const values = await current(signal);
+    return table([
+      { title: "Setting", cell: (s) => h("strong", s.label) },
+      { title: "Value", kind: "number", cell: (s) => s.unit.format(values[s.name]) },
+      { title: "Meaning", kind: "wide", cell: (s) => s.about },
+    ], settings);
+  };
+  return card("Settings", "All nodes share these settings. A change takes effect at once, and survives restarts.",
+    refreshing(signal, render),
+    caller.operator ? form(askToChange, limitFields(settings), h("button", "Preview…"))
+      : h("p.about", "To change a setting, you need a token that administers **."));
+}
+
+function askToChange(texts) {
+  let changes;
+  confirmChange({
+    title: "Change the settings",
+    action: "Change settings",
+    async consequences() {
+      changes = changedLimits(settings, await current(), texts);
+      if (changes.length === 0) throw new Error("nothing would change: enter a new value");
+      if (changes.some((change) => change.after === 0)) throw new Error("a setting can't be 0: enter a higher value");
+      return changes.map((change) => [h("strong", describeChange(change)), " ", change.about]);
+    },
+    run: () => post("settings", changeParameters(changes)).then(() => "The settings are changed on all nodes."),
+  });
+}
